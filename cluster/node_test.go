@@ -297,6 +297,30 @@ func TestYield(t *testing.T) {
 	})
 }
 
+// A leader that yields waits for a disk that takes longer than an election.
+func TestYieldOnSlowDisk(t *testing.T) {
+	t.Parallel()
+	c, slow := newMembers(t, "a"), new(faulty)
+	c.config[0].Timeout = 20 * time.Millisecond
+	c.config[0].disk = func(d disk) disk { slow.disk = d; return slow }
+	c.startAll()
+	n := c.node[c.leader()]
+	d := startDuty(t.Context(), t, n)
+	term, hang := <-d.terms, make(chan struct{})
+	slow.set(nil, hang)
+	var yielding sync.WaitGroup
+	_, err := n.submit(term, func() raft.Future { // the request is in flight by now
+		yielding.Go(n.Yield)
+		time.AfterFunc(20*n.config.Timeout, func() { close(hang) })
+		return n.raft.Barrier(0)
+	})
+	if err != nil {
+		t.Errorf("a request that waited for the disk: %v", err)
+	}
+	promptly(t, "Yield", yielding.Wait)
+	d.wait()
+}
+
 func TestClose(t *testing.T) {
 	t.Parallel()
 	t.Run("hands over", func(t *testing.T) {

@@ -108,14 +108,18 @@ func (n *Node) start() (err error) {
 	return nil
 }
 
-// drain lets requests in flight finish, when no more are taken on. It gives up soon, as Raft
-// answers some only when it stops. Raft never answers those that are committed by then but not
-// yet applied.
-func (n *Node) drain() { n.await(func() bool { return len(n.slots) == 0 }) }
+// drain lets requests in flight finish, when no more are taken on. A sound leader gives them as
+// long as a disk may take. Any other member gives up soon, as Raft answers some only when it
+// stops. Raft never answers those that are committed by then but not yet applied.
+func (n *Node) drain() {
+	drained := func() bool { return len(n.slots) == 0 }
+	n.await(n.config.DiskTimeout, func() bool { return drained() || n.raft.State() != raft.Leader || n.disk.err() != nil })
+	n.await(n.config.Timeout, drained)
+}
 
-// await waits until something is done, for as long as an election may take.
-func (n *Node) await(done func() bool) {
-	for began := time.Now(); !done() && time.Since(began) < n.config.Timeout; {
+// await waits until something is done, or a time has passed.
+func (n *Node) await(limit time.Duration, done func() bool) {
+	for began := time.Now(); !done() && time.Since(began) < limit; {
 		sleep.For(context.Background(), n.config.Timeout/100)
 	}
 }
@@ -136,7 +140,7 @@ func (n *Node) yieldOnce() {
 		// If it fails, the others hold an election. Raft never answers if somebody else
 		// leads before it has begun.
 		n.raft.LeadershipTransfer()
-		n.await(func() bool { return n.raft.State() != raft.Leader })
+		n.await(n.config.Timeout, func() bool { return n.raft.State() != raft.Leader })
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
@@ -238,4 +239,19 @@ func TestJoinAClusterWithoutAnID(t *testing.T) {
 	if id, err := findCluster(t.Context(), users, slog.New(slog.DiscardHandler)); id != ids[1] || err != nil {
 		t.Errorf("found %s, %v", id, err)
 	}
+}
+
+// A server that is told to stop serves until it has yielded, however short its time to linger is.
+func TestOutlastWaitsForTheFinish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, stop := context.WithCancel(t.Context())
+		longer, cancel := outlast(ctx, func() { time.Sleep(time.Minute) }, time.Second)
+		defer cancel()
+		began := time.Now()
+		stop()
+		<-longer.Done()
+		if lasted := time.Since(began); lasted != time.Minute+time.Second {
+			t.Errorf("it has lasted %v", lasted)
+		}
+	})
 }

@@ -33,7 +33,7 @@ type Server struct {
 	ReplaceAfter time.Duration  // likewise
 	Undo         *time.Duration // likewise
 	Gather       time.Duration  // likewise
-	Linger       time.Duration  // for how long the server serves on when its context has ended
+	Linger       time.Duration  // for how long the server serves on when its context has ended and it has yielded
 
 	Identity *identity.Identity // nil: connections are not secured
 	Version  string             // of the program
@@ -149,10 +149,8 @@ func (s *Server) serve(ctx context.Context) error {
 	metrics := newRegistry("server", s.Version, s.Identity, serverFigures(s.node, s.coordinator))
 	s.admin.tell(metrics)
 	leaving := ctx.Done()
-	stop := context.AfterFunc(ctx, s.node.Yield) // close waits for it
-	defer stop()
 	tell(s.Ready)
-	ctx, cancel := outlast(ctx, s.Linger)
+	ctx, cancel := outlast(ctx, s.node.Yield, s.Linger) // close waits for Yield
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	administrators := api.Server{Metadata: s.coordinator, Identity: s.Identity, Log: s.log}
@@ -178,10 +176,14 @@ func (s *Server) serve(ctx context.Context) error {
 	return errors.Join(g.Wait(), s.close())
 }
 
-// outlast returns a context that ends some time after ctx.
-func outlast(ctx context.Context, by time.Duration) (context.Context, context.CancelFunc) {
+// outlast calls finish when ctx ends. It returns a context that ends some time after finish has
+// returned.
+func outlast(ctx context.Context, finish func(), by time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(by, cancel) })
+	stop := context.AfterFunc(ctx, func() {
+		finish()
+		time.AfterFunc(by, cancel)
+	})
 	return longer, func() { stop(); cancel() }
 }
 
