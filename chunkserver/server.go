@@ -321,17 +321,11 @@ func (s *Server) connected() map[chunk.ChunkserverID]*wire.Conn {
 func (s *Server) accept(c *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch {
-	case s.id == 0:
-		return nil, fmt.Errorf("%w: chunkserver has not joined its cluster yet", chunk.ErrNotReady)
-	case hello.Cluster != s.cluster:
-		return nil, fmt.Errorf("%w: caller is of cluster %q", wire.ErrForeign, hello.Cluster)
-	case hello.Role != wire.RoleChunkserver:
+	if err := hello.Check(s.cluster, s.id, s.peers[hello.Chunkserver] != nil); err != nil {
+		return nil, err
+	}
+	if hello.Role != wire.RoleChunkserver {
 		return clientCalls{s}, nil
-	case hello.Callee != 0 && hello.Callee != s.id:
-		return nil, fmt.Errorf("%w: this is chunkserver %d, not %d", chunk.ErrNotReady, s.id, hello.Callee)
-	case s.peers[hello.Chunkserver] == nil:
-		return nil, fmt.Errorf("%w: chunkserver %d is not known here yet", chunk.ErrNotReady, hello.Chunkserver)
 	}
 	return &peerCalls{s: s, hello: hello}, nil
 }

@@ -23,34 +23,6 @@ const version = 3
 // helloTimeout bounds the exchange of greetings.
 const helloTimeout = 5 * time.Second
 
-// Role is the kind of process that calls. Where connections are secured, the caller's
-// certificate must name the same one.
-type Role = identity.Role
-
-const (
-	RoleServer      = identity.Server // is only called
-	RoleChunkserver = identity.Chunkserver
-	RoleGateway     = identity.Gateway
-)
-
-// Hello opens every connection.
-type Hello struct {
-	Version int
-	Role    Role
-	// Cluster is the cluster that the caller belongs to; empty if it has
-	// not been told yet.
-	Cluster string
-	// Session names the caller's process run. It has one connection to
-	// each peer: the latest.
-	Session string
-	// Chunkserver is set by chunkservers that call each other.
-	Chunkserver chunk.ChunkserverID `json:"Node"`
-	// Callee is whom they mean to call, who may have moved. Older ones don't say.
-	Callee chunk.ChunkserverID `json:",omitempty"`
-	// Rechecks is set by them, too, but not by older ones: see replica.Message.
-	Rechecks bool `json:",omitempty"`
-}
-
 // Dialer opens the network connection below a Conn. Tests cut it.
 type Dialer func(ctx context.Context, address string) (net.Conn, error)
 

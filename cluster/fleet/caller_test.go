@@ -7,6 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
+	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
 // A caller asks the primary of a copyset for one thing after the other.
@@ -53,13 +54,8 @@ func (c *caller) primary() *shell {
 	if len(c.w.known) == 0 {
 		return nil
 	}
-	address := c.w.addresses[c.w.known[c.copyset].Primary]
-	i := slices.IndexFunc(c.w.chunkservers, func(cs *chunkserver) bool { return cs.address == address })
-	if i < 0 {
-		return nil
-	}
-	cs := c.w.chunkservers[i]
-	if !cs.up || !cs.joined || cs.frozen > c.w.now || cs.cores[c.copyset] == nil {
+	cs := c.w.listener(c.w.addresses[c.w.known[c.copyset].Primary])
+	if cs == nil || !cs.welcomes(wire.Hello{Role: wire.RoleGateway, Cluster: c.w.cluster}) {
 		return nil
 	}
 	return cs.cores[c.copyset]

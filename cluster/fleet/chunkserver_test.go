@@ -2,7 +2,6 @@ package fleet_test
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -34,14 +33,14 @@ type chunkserver struct {
 
 	// What follows is of the process.
 	up      bool
-	dark    bool // its machine does not run either
-	joined  bool
-	asked   []func() // to be done when it has joined
+	dark    bool                // its machine does not run either
+	self    chunk.ChunkserverID // as which it has joined, whoever has that number since a restore; else 0
+	asked   []func()            // to be done when it has joined
 	run     chunk.Incarnation
 	frozen  time.Duration // until when it stands still
 	room    *resync.Room
 	cores   []*shell
-	links   []*link // to the chunkservers with the same index
+	links   []*link // to its peers, in the order of their numbers
 	session *fleet.Session
 	leader  *leader         // whose session that is
 	calling func()          // ends its attempt to register, if there is one
@@ -62,19 +61,6 @@ type directory struct {
 	space    int     // blocks that fit there
 	advanced bool    // has a format that old chunkservers don't know
 	scrub    scrub
-}
-
-// A link is the connection on which a chunkserver talks to another one.
-type link struct {
-	from, to *chunkserver
-	moves    int               // to which address of it
-	run      chunk.Incarnation // of to
-	open     bool
-	queue    []replica.Message
-	arrive   func()            // delivers that
-	spare    []replica.Message // is empty
-	missed   int               // periods without a sign of life
-	full     bool              // to has no room, as of then
 }
 
 // maxChunkservers is how many there are at most.
@@ -163,10 +149,10 @@ func (cs *chunkserver) start() {
 	}
 	cs.w.disturb()
 	cs.w.runs++
-	cs.up, cs.dark, cs.joined, cs.asked, cs.run, cs.frozen = true, false, false, nil, cs.w.runs, 0
+	cs.up, cs.dark, cs.asked, cs.run, cs.frozen = true, false, nil, cs.w.runs, 0
 	cs.room = resync.NewRoom(chunk.PartSize)
 	cs.cores, cs.session, cs.leader = make([]*shell, cs.w.copysets), nil, nil
-	cs.links = make([]*link, maxChunkservers)
+	cs.self, cs.links = 0, nil
 	cs.seek(20 * time.Millisecond)
 }
 
@@ -192,9 +178,7 @@ func (cs *chunkserver) die() {
 		}
 	}
 	for _, other := range cs.w.chunkservers {
-		if other.up && other != cs {
-			other.links[cs.index].lose()
-		}
+		other.hangUpOn(cs)
 	}
 }
 
@@ -232,8 +216,8 @@ func (cs *chunkserver) seek(pause time.Duration) {
 					return
 				}
 				over, cs.calling = true, nil
-				if cs.joined && cs.id != s.Chunkserver.ID {
-					w.logf("chunkserver %d ends, as it is number %d now", cs.id, s.Chunkserver.ID)
+				if cs.joined() && cs.self != s.Chunkserver.ID {
+					w.logf("chunkserver %d ends, as it is number %d now", cs.self, s.Chunkserver.ID)
 					l.close(s)
 					cs.die()
 					w.after(time.Second, cs.start)
@@ -332,17 +316,6 @@ func (cs *chunkserver) sign() wire.Heartbeat {
 	return sign
 }
 
-// silent returns the others that have not answered lately.
-func (cs *chunkserver) silent() (silent []chunk.ChunkserverID) {
-	for _, l := range cs.links {
-		if l != nil && l.missed >= 5 && l.to.id != 0 {
-			silent = append(silent, l.to.id)
-		}
-	}
-	slices.Sort(silent)
-	return silent
-}
-
 // free is how many blocks still fit on the disk.
 func (cs *chunkserver) free() int {
 	return max(0, cs.space+cs.w.orphaned-cs.alien-cs.used())
@@ -360,11 +333,11 @@ func (cs *chunkserver) full() bool { return cs.free() == 0 }
 
 // join begins with the copysets that are on the disk.
 func (cs *chunkserver) join(id chunk.ChunkserverID) {
-	if cs.joined {
+	if cs.id = id; cs.joined() {
 		return
 	}
 	cs.w.disturb() // it may have taken long
-	cs.id, cs.joined, cs.cluster = id, true, cs.w.cluster
+	cs.self, cs.cluster = id, cs.w.cluster
 	if cs.scrub.suspect || cs.rotten() {
 		cs.searchSoon()
 	}
@@ -398,9 +371,11 @@ func (cs *chunkserver) join(id chunk.ChunkserverID) {
 	})
 }
 
+func (cs *chunkserver) joined() bool { return cs.self != 0 }
+
 // whenJoined has something happen when the chunkserver knows who it is.
 func (cs *chunkserver) whenJoined(do func()) {
-	if cs.joined {
+	if cs.joined() {
 		cs.later(0, do)
 	} else {
 		cs.asked = append(cs.asked, do)
@@ -412,122 +387,19 @@ func (cs *chunkserver) core(id chunk.CopysetID) *shell {
 		d := cs.disks[id]
 		cs.cores[id] = &shell{
 			cs: cs, id: id, disk: d, waiting: make(map[replica.Ticket]func(replica.Reply)),
-			core: replica.New(cs.id, cs.run, d.state(id)),
+			core: replica.New(cs.self, cs.run, d.state(id)),
 		}
 	}
 	return cs.cores[id]
 }
 
 func (cs *chunkserver) configure(what wire.Configure) {
-	for _, other := range cs.w.chunkservers {
-		if l := cs.links[other.index]; other == cs || l != nil && l.moves == other.moves || !contains(what.Peers, other.address) {
-			continue
-		}
-		l := &link{from: cs, to: other, moves: other.moves}
-		l.arrive = l.deliver
-		cs.links[other.index] = l
-		l.dial()
-	}
+	cs.meet(what.Peers)
 	for _, config := range what.Copysets {
-		if config.Member(cs.id) != nil {
+		if config.Member(cs.self) != nil {
 			cs.core(config.ID).step(replica.Configure{Config: config})
 		} else if s := cs.cores[config.ID]; s != nil {
 			s.step(replica.Configure{Config: config})
 		}
-	}
-}
-
-func contains(peers map[chunk.ChunkserverID]string, address string) bool {
-	for _, a := range peers {
-		if a == address {
-			return true
-		}
-	}
-	return false
-}
-
-// ping counts the silence of others, asks them for signs of life, and connects again to
-// those whose connections have broken. Whoever shares no copyset is asked seldom.
-func (cs *chunkserver) ping() {
-	for _, l := range cs.links {
-		if l == nil {
-			continue
-		}
-		if !l.open {
-			l.dial()
-		}
-		if l.missed == 0 && (cs.beats/2+l.to.index)%20 > 0 && !cs.shares(l.to) {
-			continue
-		}
-		if l.missed++; l.missed == 5 {
-			cs.news = true
-		}
-		if l.live() && cs.w.talks(cs.index, l.to.index) && l.to.frozen <= cs.w.now {
-			l.missed, l.full = 0, l.to.full()
-		}
-	}
-}
-
-// shares reports whether there is a copyset of which both are members.
-func (cs *chunkserver) shares(other *chunkserver) bool {
-	return slices.ContainsFunc(cs.cores, func(s *shell) bool {
-		if s == nil {
-			return false
-		}
-		config := s.core.Config()
-		return config.Member(cs.id) != nil && config.Member(other.id) != nil
-	})
-}
-
-// live reports whether a connection leads to a process that runs.
-func (l *link) live() bool { return l.open && l.to.up && l.to.run == l.run }
-
-// lose notes that a connection has broken.
-func (l *link) lose() {
-	if l != nil {
-		l.open, l.queue = false, nil
-	}
-}
-
-// dial connects, if that can be.
-func (l *link) dial() {
-	cs := l.from
-	if !l.to.up || l.to.moves != l.moves || !l.to.joined || l.to.frozen > cs.w.now || !cs.w.talks(cs.index, l.to.index) {
-		return
-	}
-	l.open, l.run, l.missed = true, l.to.run, 0
-	for _, s := range cs.cores {
-		if s != nil {
-			s.step(replica.PeerUp{Chunkserver: l.to.id})
-		}
-	}
-}
-
-// send has a message arrive, behind all that were sent before.
-func (l *link) send(m replica.Message) {
-	l.queue = append(l.queue, m)
-	if len(l.queue) == 1 {
-		l.from.w.after(l.from.w.delay(), l.arrive)
-	}
-}
-
-func (l *link) deliver() {
-	w := l.from.w
-	if !l.live() || len(l.queue) == 0 {
-		return
-	}
-	if l.to.frozen > w.now || !w.carries(l.from.index, l.to.index) {
-		w.after(100*time.Millisecond, l.arrive)
-		return
-	}
-	some := l.queue
-	l.queue, l.spare = l.spare[:0], nil
-	for _, m := range some {
-		m.Rechecks = !l.from.old
-		l.to.core(m.Copyset).step(replica.Receive{From: l.from.id, Message: m})
-	}
-	clear(some)
-	if l.spare = some; len(l.queue) > 0 { // was sent meanwhile
-		w.after(w.delay(), l.arrive)
 	}
 }

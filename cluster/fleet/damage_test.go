@@ -52,7 +52,7 @@ func (w *world) volume(id chunk.VolumeID) *volume {
 // search has the chunkserver look at its whole disk, and again until nothing is damaged.
 func (cs *chunkserver) search() {
 	w := cs.w
-	if !cs.up || !cs.joined || cs.frozen > w.now {
+	if !cs.up || !cs.joined() || cs.frozen > w.now {
 		if !cs.left {
 			w.after(time.Minute, cs.search)
 		}
@@ -80,7 +80,7 @@ func (cs *chunkserver) mend(copyset chunk.CopysetID, l *layer, i int) bool {
 	cs.alarm()
 	cs.scrub.found++
 	for _, link := range cs.links {
-		if link == nil || !link.live() || link.to.frozen > cs.w.now || !cs.w.talks(cs.index, link.to.index) {
+		if !link.answers() {
 			continue
 		}
 		if b := link.to.disks[copyset].at(l.LayerID, i); b.id == l.blocks[i].id && !b.damaged {

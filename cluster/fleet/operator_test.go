@@ -151,7 +151,7 @@ func (o *operator) concerns(a doctor.Action, how doctor.Severity) bool {
 	switch a.If {
 	case doctor.Lost:
 		if slices.Equal(a.IDs, []string{"0"}) { // those that are not known
-			return !slices.ContainsFunc(o.w.chunkservers, func(cs *chunkserver) bool { return !cs.left && !cs.joined })
+			return !slices.ContainsFunc(o.w.chunkservers, func(cs *chunkserver) bool { return !cs.left && !cs.joined() })
 		}
 		return len(o.w.named(a)) == 0
 	case doctor.Replaced:

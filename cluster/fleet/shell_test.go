@@ -114,10 +114,8 @@ func (s *shell) step(e replica.Event) {
 		s.copy(&c)
 	}
 	for _, sent := range effects.Send {
-		if to := w.byID(sent.To); to != nil && to != s.cs {
-			if l := s.cs.links[to.index]; l != nil && l.live() {
-				l.send(sent.Message)
-			}
+		if l := s.cs.link(sent.To); l.live() {
+			l.send(sent.Message)
 		}
 	}
 	if effects.Commit != 0 {
@@ -171,7 +169,7 @@ func (s *shell) admits() bool {
 		return false
 	}
 	for _, l := range s.cs.links {
-		if l != nil && l.full && s.core.Awaits(l.to.id) {
+		if l.full && s.core.Awaits(l.id) {
 			return false
 		}
 	}
@@ -182,7 +180,7 @@ func (s *shell) admits() bool {
 func (s *shell) makeRoom() {
 	config := s.core.Config()
 	var state chunk.MemberState
-	if m := config.Member(s.cs.id); m != nil {
+	if m := config.Member(s.cs.self); m != nil {
 		state = m.State
 	}
 	if s.cs.measured().Pressed(s.id, state) && s.shedding == nil {
@@ -202,12 +200,12 @@ func (s *shell) consult(at chunk.ChunkserverID, serve func(o *shell, reply func(
 		}
 	}
 	cs.later(10*time.Second, func() { answer(wire.ErrUnavailable) })
-	to := w.byID(at)
-	if to == nil || to == cs || cs.links[to.index] == nil || !cs.links[to.index].live() {
+	l := cs.link(at)
+	if !l.live() {
 		cs.later(0, func() { answer(wire.ErrUnavailable) })
 		return
 	}
-	run := to.run
+	to, run := l.to, l.run
 	w.after(w.delay(), func() {
 		if !to.up || to.run != run {
 			cs.later(0, func() { answer(wire.ErrUnavailable) })
@@ -229,6 +227,7 @@ func (s *shell) consult(at chunk.ChunkserverID, serve func(o *shell, reply func(
 // A pull brings a copy up to date on one stream (see package chunkserver).
 type pull struct {
 	shell   *shell
+	self    chunk.ChunkserverID // as which it asks
 	primary chunk.ChunkserverID
 	epoch   chunk.Epoch
 	round   uint64
@@ -243,7 +242,7 @@ func (s *shell) follow() {
 		s.pull.attempt, s.pull = nil, nil
 	}
 	if ok && s.pull == nil {
-		s.pull = &pull{shell: s, primary: primary, epoch: epoch, round: round, wanted: make(map[chunk.Part]func(error))}
+		s.pull = &pull{shell: s, self: s.cs.self, primary: primary, epoch: epoch, round: round, wanted: make(map[chunk.Part]func(error))}
 		s.pull.run(20 * time.Millisecond)
 	}
 }
@@ -322,7 +321,7 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 		room.Release(s.id)
 		s.consult(p.primary, func(o *shell, reply func(error)) {
 			o.ask(func(ticket replica.Ticket) replica.Event {
-				return replica.Need{Ticket: ticket, Epoch: p.epoch, Chunkserver: s.cs.id, Round: p.round}
+				return replica.Need{Ticket: ticket, Epoch: p.epoch, Chunkserver: p.self, Round: p.round}
 			}, func(r replica.Reply) { reply(r.Err) })
 		}, result)
 	}
@@ -376,7 +375,7 @@ func (s *shell) supply(p *pull, part chunk.Part, has block, done func(err error,
 	var ticket replica.Ticket
 	ticket = s.ask(func(t replica.Ticket) replica.Event {
 		return replica.Hold{
-			Ticket: t, Epoch: p.epoch, Chunkserver: p.shell.cs.id, Round: p.round,
+			Ticket: t, Epoch: p.epoch, Chunkserver: p.self, Round: p.round,
 			Ref: part.Ref, Off: part.Off(), Len: chunk.PartSize,
 		}
 	}, func(r replica.Reply) {

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
@@ -20,6 +22,7 @@ import (
 var (
 	firstSchedule = flag.Uint64("schedule", 1, "the first schedule of TestCluster")
 	schedules     = flag.Uint64("schedules", 5, "how many schedules TestCluster tries; one alone tells its story")
+	failures      = flag.Int("failures", 1, "after how many failed schedules TestCluster gives up")
 )
 
 // TestCluster runs whole clusters in virtual time: leaders with the real decisions and the
@@ -28,41 +31,13 @@ var (
 // and in the end all promises are to be kept (promises_test.go).
 func TestCluster(t *testing.T) {
 	t.Parallel()
-	var mu sync.Mutex
-	var sum tally
-	var failed *schedule
-	var why error
-	next, end := *firstSchedule, *firstSchedule+*schedules
-	var workers sync.WaitGroup
-	for range runtime.GOMAXPROCS(0) {
-		state := fsm.NewTrial()
-		workers.Go(func() {
-			for {
-				mu.Lock()
-				mine := schedule{seed: next}
-				next++
-				over := mine.seed >= end || failed != nil
-				mu.Unlock()
-				if over {
-					return
-				}
-				tally, err := mine.play(state, nil)
-				mu.Lock()
-				sum.add(&tally)
-				if err != nil && (failed == nil || mine.seed < failed.seed) {
-					failed, why = &mine, err
-				}
-				mu.Unlock()
-			}
-		})
-	}
-	workers.Wait()
-	if failed != nil {
-		t.Errorf("schedule %d: %v", failed.seed, why)
+	sum, failed := playAll(t)
+	if len(failed) > 0 {
+		first := schedule{seed: slices.Min(slices.Collect(maps.Keys(failed)))}
 		state, story := fsm.NewTrial(), new(strings.Builder)
-		shortened := failed.shorten(state, why)
+		shortened := first.shorten(state, failed[first.seed])
 		_, why := shortened.play(state, story)
-		t.Fatalf("shortened to %d of its troubles, schedule %d: %v\nits story:\n%s", troubles-len(shortened.spared), failed.seed, why, story)
+		t.Fatalf("shortened to %d of its troubles, schedule %d: %v\nits story:\n%s", troubles-len(shortened.spared), first.seed, why, story)
 	}
 	if *schedules == 1 {
 		story := new(strings.Builder)
@@ -74,6 +49,52 @@ func TestCluster(t *testing.T) {
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
 		sum.Damaged < n/10 || sum.Mended < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40) {
 		t.Errorf("that is too little to mean something")
+	}
+}
+
+// playAll plays the schedules that the flags name, on all CPUs, and returns why some have failed.
+func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
+	failed = make(map[uint64]error)
+	next, end := *firstSchedule, *firstSchedule+*schedules
+	var mu sync.Mutex
+	var workers sync.WaitGroup
+	for range runtime.GOMAXPROCS(0) {
+		workers.Go(func() {
+			state := fsm.NewTrial()
+			mu.Lock()
+			for next < end && len(failed) < *failures {
+				mine := schedule{seed: next}
+				next++
+				mu.Unlock()
+				tally, err := mine.play(state, nil)
+				mu.Lock()
+				if sum.add(&tally); err != nil {
+					failed[mine.seed] = err
+					t.Errorf("schedule %d: %v", mine.seed, err)
+				}
+				if mine.seed%50000 == 0 {
+					t.Logf("at schedule %d", mine.seed)
+				}
+			}
+			mu.Unlock()
+		})
+	}
+	workers.Wait()
+	return sum, failed
+}
+
+// TestSeedTellsAll: a schedule has the same story each time, and the same end if nobody listens.
+func TestSeedTellsAll(t *testing.T) {
+	t.Parallel()
+	state := fsm.NewTrial()
+	for seed := range 1 + *schedules/50 {
+		var first, second strings.Builder
+		s := schedule{seed: *firstSchedule + seed}
+		told, _ := s.play(state, &first)
+		s.play(state, &second)
+		if untold, _ := s.play(state, nil); first.String() != second.String() || told != untold {
+			t.Fatalf("schedule %d goes another way each time:\n%s\n%+v\n%+v", s.seed, cmp.Diff(first.String(), second.String()), told, untold)
+		}
 	}
 }
 

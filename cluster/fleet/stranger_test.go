@@ -41,7 +41,14 @@ func (w *world) intrude(cs *chunkserver, begin func(end func())) {
 	cs.guest = guest
 	w.logf("the machine of chunkserver %d gets the disk of another cluster", cs.id)
 	w.tally.Intruded++
-	w.after(w.between(time.Millisecond, 5*time.Second), guest.start)
+	start := guest.start
+	if w.rng.IntN(3) == 0 {
+		w.logf("it serves that cluster, with the same number")
+		start = func() {
+			guest.up, guest.self, guest.links, guest.cores = !guest.left, cs.self, slices.Clone(cs.links), make([]*shell, w.copysets)
+		}
+	}
+	w.after(w.between(time.Millisecond, 5*time.Second), start)
 	begin(guest.leave)
 }
 

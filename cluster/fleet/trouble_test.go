@@ -51,7 +51,10 @@ func (w *world) trouble() {
 	}
 	w.upgrade()
 	over := func() bool { return open == 0 && w.recovering == 0 && !w.old() }
-	for !over() {
+	for began := w.now; !over(); {
+		if w.now-began > longest+2*helped {
+			w.fail(helpful, "%v after the last trouble has begun, people still see to a restore or to a chunkserver that is refused", w.now-began)
+		}
 		w.run(w.now+resumed, over)
 		w.watch()
 	}
@@ -346,8 +349,8 @@ func (w *world) part(cs *chunkserver, begin func(end func())) {
 		}
 		for _, o := range w.chunkservers { // what was on connections may be lost
 			if o.up && cs.up && o != cs && w.rng.IntN(2) == 0 {
-				o.links[cs.index].lose()
-				cs.links[o.index].lose()
+				o.hangUpOn(cs)
+				cs.hangUpOn(o)
 			}
 		}
 	})
