@@ -39,12 +39,9 @@ type Revive struct {
 	Chunkservers int
 }
 
-// generation is more than are ever handed out of any number between two revivals.
-const generation = 1 << 40
-
 // Beyond returns the Time of a revival whose numbers are larger than all that were handed out
 // together with number. random tells the revival from others.
-func Beyond(number, random uint64) uint64 { return number + generation + random%generation }
+func Beyond(number, random uint64) uint64 { return number + chunk.Generation + random%chunk.Generation }
 
 // Renewal returns the Time of a revival after which no number is handed out again that the
 // state knows, nor any that was handed out since. Numbers handed out after another revival,
@@ -68,13 +65,13 @@ func (s *State) Renewal(now, random uint64) uint64 {
 // handed out before, together with an epoch that a chunkserver has promised. The first epoch
 // after the revival does not count: it was promised to the leader that found that out.
 func (s *State) Outdone(promised chunk.Epoch) bool {
-	return uint64(promised) != s.Revived()+1 && uint64(promised)+generation > s.Revived()
+	return uint64(promised) != s.Revived()+1 && uint64(promised)+chunk.Generation > s.Revived()
 }
 
 // Recent reports whether a chunkserver that has promised an epoch has taken part in the
 // cluster since the last revival.
 func (s *State) Recent(promised chunk.Epoch) bool {
-	return uint64(promised) >= s.Revived() && uint64(promised) < s.Revived()+generation
+	return uint64(promised) >= s.Revived() && uint64(promised) < s.Revived()+chunk.Generation
 }
 
 func (c Revive) apply(s *State) (any, error) {

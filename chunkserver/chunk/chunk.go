@@ -76,6 +76,13 @@ const MaxSeq Seq = math.MaxUint64
 // Epoch numbers a copyset's configurations; it grows by one with each.
 type Epoch uint64
 
+// Generation is more than are ever handed out of any number between two restores of the metadata.
+// After one, numbers go on at least so much further.
+const Generation = 1 << 40
+
+// RestoredSince reports whether the metadata was restored between an earlier epoch and e.
+func (e Epoch) RestoredSince(earlier Epoch) bool { return e >= earlier+Generation }
+
 // LSN is the position of an operation in the history of a copyset: 1, 2, 3 ...
 // without gaps. LSN 0 is the empty history.
 type LSN uint64

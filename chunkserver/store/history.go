@@ -66,6 +66,9 @@ func (hs *histories) record(r *journal.Record) {
 	h := hs.of(r.Copyset)
 	switch {
 	case r.Kind == journal.KindPromise:
+		if r.Epoch.RestoredSince(h.promised) {
+			h.trusted = 0
+		}
 		h.promised = max(h.promised, r.Epoch)
 	case r.Kind == journal.KindReset:
 		h.leave()

@@ -23,6 +23,10 @@ import (
 // that is not whole is trusted up to where it was before; and what has been
 // copied meanwhile counts as changed just now, as a third member that returns
 // later may have missed what it shows.
+//
+// After a restore of the metadata, a copyset goes on from the whole copy that reaches furthest.
+// One that is not whole may have more, of a history that is given up, and whose LSNs are used
+// again. So nothing of it is trusted from then on.
 
 // Reset forgets where the history of the copyset ended and lets it go on
 // behind lsn of epoch, with these tokens and no others: for a member that joins

@@ -62,6 +62,31 @@ func TestMembersAreBroughtTogether(t *testing.T) {
 	}
 }
 
+// A restore of the metadata ends the trust in a copy that is not whole, for good. Other epochs
+// don't, and a whole copy keeps it.
+func TestTrustAcrossRestores(t *testing.T) {
+	t.Parallel()
+	p, m := &pair{t: t, rng: newRand(1)}, &member{disk: vfstest.NewDisk()}
+	p.open(m)
+	defer func() { m.Close() }()
+	reset := func() {
+		must(t, await(func(done func(error)) error { return m.Reset(t.Context(), 0, 1, 7, nil, done) }))
+	}
+	trusted := func(promised chunk.Epoch, want chunk.LSN) {
+		t.Helper()
+		must(t, await(func(done func(error)) error { return m.Promise(t.Context(), 0, promised, done) }))
+		if p.crash(m); m.Trusted(0) != want {
+			t.Errorf("in epoch %d it is trusted up to %d, want %d", promised, m.Trusted(0), want)
+		}
+	}
+	reset()
+	must(t, await(func(done func(error)) error { return m.Trust(t.Context(), 0, 1, done) }))
+	trusted(2*chunk.Generation, 7)
+	reset()
+	trusted(2*chunk.Generation+1000, 7)
+	trusted(4*chunk.Generation, 0)
+}
+
 func (p *pair) note(format string, args ...any) { p.log = append(p.log, fmt.Sprintf(format, args...)) }
 
 func (p *pair) run() {
