@@ -176,7 +176,8 @@ func (leaderCalls) Closed(*wire.Conn, error) {}
 func (h leaderCalls) Handle(r *wire.Request) {
 	switch r.Kind {
 	case wire.KindConfigure:
-		wire.Answer(r, h.s.configure)
+		nth := h.s.told.Add(1)
+		wire.Answer(r, func(ctx context.Context, req wire.Configure) (struct{}, error) { return h.s.configure(ctx, req, nth) })
 	case wire.KindSeal:
 		wire.Answer(r, h.s.seal)
 	case wire.KindChunks:
@@ -210,12 +211,13 @@ func (s *Server) awaitJoin(ctx context.Context) error {
 }
 
 // configure returns when every copyset named has taken in its configuration, or
-// one of a later epoch. They do so at the same time, to share the store's syncs.
-func (s *Server) configure(ctx context.Context, req wire.Configure) (struct{}, error) {
+// one of a later epoch. They do so at the same time, to share the store's syncs. The request is
+// the nth of its kind that has arrived.
+func (s *Server) configure(ctx context.Context, req wire.Configure, nth uint64) (struct{}, error) {
 	if err := s.awaitJoin(ctx); err != nil {
 		return struct{}{}, err
 	}
-	s.meet(req.Peers)
+	s.meet(req.Peers, nth)
 	errs := make([]error, len(req.Copysets))
 	var all sync.WaitGroup
 	for i, config := range req.Copysets {

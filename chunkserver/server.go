@@ -99,6 +99,7 @@ type Server struct {
 	copied      atomic.Uint64       // bytes copied from others
 	mendings    atomic.Uint64       // damaged blocks that were put right
 	failures    atomic.Uint64       // to do so
+	told        atomic.Uint64       // counts the requests of leaders to configure
 	clients     meter.Traffic
 	writes      meter.Durations
 	room        *resync.Room
@@ -118,6 +119,7 @@ type Server struct {
 	found    []chunk.CopysetState // when the store was opened; nil once joined
 	copysets map[chunk.CopysetID]*copyset
 	peers    map[chunk.ChunkserverID]*peer
+	met      uint64 // the request that has named them (see told)
 }
 
 // maxReading bounds the data that reads hold while it is read and until it is
@@ -331,10 +333,15 @@ func (s *Server) accept(c *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 }
 
 // meet takes in where the other chunkservers are. Those that are not named have
-// left the cluster.
-func (s *Server) meet(addresses map[chunk.ChunkserverID]string) {
+// left the cluster. Requests that have piled up are worked on in any order, and the leader does not
+// repeat what was confirmed: so the nth never undoes a later one.
+func (s *Server) meet(addresses map[chunk.ChunkserverID]string, nth uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if nth < s.met {
+		return
+	}
+	s.met = nth
 	for id, p := range s.peers {
 		if _, known := addresses[id]; !known {
 			p.leave()

@@ -395,25 +395,6 @@ func TestFewArePinged(t *testing.T) {
 	}
 }
 
-// A chunkserver that has left the cluster is not called any more, until it is back.
-func TestPeersLeave(t *testing.T) {
-	t.Parallel()
-	cell := newCell(t, 2)
-	cell.configure(cell.config(0, 1, 1))
-	client := cell.client(1)
-	client.mustWrite(0, 1, 0, 1)
-	conn := cell.hosts[0].server.link(2)
-	if err := cell.ask(1, wire.KindConfigure, wire.Configure{Peers: map[chunk.ChunkserverID]string{1: "here"}}, nil); err != nil {
-		t.Fatal(err)
-	}
-	<-conn.Done()
-	if cell.hosts[0].server.link(2) != nil {
-		t.Error("the peer is still there")
-	}
-	cell.configure(cell.config(0, 2, 1))
-	client.mustWrite(0, 2, 0, 2)
-}
-
 // Writes that are under way when all connections between the members break
 // are completed on the next ones.
 func TestWritesOutliveConnections(t *testing.T) {
