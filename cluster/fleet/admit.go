@@ -21,18 +21,19 @@ import (
 // may reach further.
 //
 // While copysets look for their copies, all that may have some are awaited: one that has any, or
-// does not say, or has been of the cluster before and is not known any more. Whoever counted the
-// chunkservers has counted it.
+// has been of the cluster before and is not known any more. Whoever counted the chunkservers has
+// counted it. One of an older version, which says neither, does not count: it may be an empty
+// newcomer, and copysets would go on without the one that was meant.
 func Admit(state *fsm.State, cluster string, store uuid.UUID, said wire.Register) (fsm.RegisterChunkserver, *Stranger) {
 	known := slices.ContainsFunc(state.Chunkservers(), func(cs fsm.Chunkserver) bool { return cs.Store == store })
-	past := wire.Past{Copies: 1} // is as good as any for an older version, which does not say
+	var past wire.Past
 	if said.Past != nil {
 		past = *said.Past
 	}
 	switch {
 	case cluster != "" && cluster != state.Settings().Cluster.String():
 		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies, Cluster: cluster}
-	case !known && said.Past != nil && past.Copies > 0 && state.Revived() > 0 && state.Settled() && !state.Recent(past.Promised):
+	case !known && past.Copies > 0 && state.Revived() > 0 && state.Settled() && !state.Recent(past.Promised):
 		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies}
 	}
 	return fsm.RegisterChunkserver{
