@@ -149,6 +149,7 @@ func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 		f.known = known
 		changed = f.index() || changed
 	}
+	f.agree()
 	f.idle = f.idle && !changed
 	return changed
 }
@@ -165,7 +166,6 @@ func (f *Fleet) index() (moved bool) {
 	}
 	f.addresses = addresses
 	f.moves++
-	f.agree()
 	return true
 }
 

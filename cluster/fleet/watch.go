@@ -49,14 +49,17 @@ func (f *Fleet) Register(now time.Time, s *Session, cs fsm.Chunkserver, said wir
 func (f *Fleet) Sessions() map[chunk.ChunkserverID]*Session { return f.sessions }
 
 // Format returns the version of a store's directory that all chunkservers know; 0 if one of them
-// is not connected, or has not said any.
+// is not connected, or has not said any. One that is replaced, as it stays away, does not count: its
+// successor may need that version to take over a copy with a lost block.
 func (f *Fleet) Format() int { return f.format }
 
-// agree works out the format when somebody has come or gone.
+// agree works out the format when somebody has come or gone, or time has passed.
 func (f *Fleet) agree() {
 	f.format = 0
 	for id := range f.addresses {
-		if f.sessions[id] == nil {
+		since := f.chunkservers[id].Away
+		replaced := since != 0 && time.Duration(f.kept-since)*time.Microsecond > f.cfg.ReplaceAfter
+		if f.sessions[id] == nil && !replaced {
 			return
 		}
 	}
@@ -114,6 +117,7 @@ func (f *Fleet) severed(now time.Time, s *Session) (severed []chunk.ChunkserverI
 			severed = append(severed, id)
 		}
 	}
+	slices.Sort(severed)
 	return severed
 }
 

@@ -58,6 +58,13 @@ func TestFormatThatAllKnow(t *testing.T) {
 	expect("it was upgraded", 6)
 	f.Close(second)
 	expect("one has gone", 0)
+	f.cfg.ReplaceAfter, f.chunkservers = time.Minute, map[chunk.ChunkserverID]fsm.Chunkserver{2: {Away: 1}}
+	f.kept = 59e6
+	f.agree()
+	expect("it may be back", 0)
+	f.kept = 61e6
+	f.agree()
+	expect("it stays away", 7)
 }
 
 // Chunkservers count as severed when they have not reached each other for as long as one may
