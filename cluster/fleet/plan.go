@@ -95,10 +95,17 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 		}
 		p.ready = p.ready && whole(config) >= p.copies
 	}
-	for _, config := range configs {
-		p.leaving[config.ID] = p.surplus(config)
-		for _, id := range p.leaving[config.ID] {
-			p.share[id]--
+	// Members leave copysets at rest now, so these come last. They must see the shares on which their
+	// move was planned, or the member that has just come would leave again.
+	for _, resting := range []bool{false, true} {
+		for _, config := range configs {
+			if len(config.Members) <= p.copies || o.rests(config) != resting {
+				continue
+			}
+			p.leaving[config.ID] = p.surplus(config)
+			for _, id := range p.leaving[config.ID] {
+				p.share[id]--
+			}
 		}
 	}
 	return p
@@ -133,7 +140,7 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 
 // dispensable tells which members leave first, by the first number that differs: those
 // that are in sync, and on chunkservers that are to leave, or are full, or have much in
-// common with others, or have most p.copies; and rather others than the primary.
+// common with others, or have most copies; and rather others than the primary.
 func (p *placement) dispensable(config chunk.Copyset, staying []chunk.Member, m chunk.Member) []int {
 	seen := p.chunkservers[m.Chunkserver]
 	return []int{

@@ -147,6 +147,30 @@ func TestAFewCopiesAreMovedAtATime(t *testing.T) {
 	}
 }
 
+// A chunkserver that got a copy because it is about to give up others keeps it, however long those
+// take.
+func TestNewcomerStays(t *testing.T) {
+	t.Parallel()
+	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting)}
+	for i, host := range []string{"a", "b", "c", "d", "a", "e"} { // 5 takes the place of 1
+		o.chunkservers[chunk.ChunkserverID(i+1)] = sighting{standing: present, host: host}
+	}
+	var pool []chunk.Copyset
+	for i, ids := range [][]chunk.ChunkserverID{{2, 3, 4, 1}, {2, 1, 3, 5}, {2, 1, 3, 5}, {4, 1, 6, 5}} {
+		config := chunk.Copyset{ID: chunk.CopysetID(i), Epoch: 1, Primary: ids[0]}
+		for _, id := range ids {
+			config.Members = append(config.Members, chunk.Member{Chunkserver: id, State: chunk.InSync})
+		}
+		if m := config.Member(5); m != nil {
+			m.State = chunk.Syncing
+		}
+		pool = append(pool, config)
+	}
+	if changes, _ := o.plan(pool); planned(pool, changes) != "-3" {
+		t.Errorf("planned: %s", planned(pool, changes))
+	}
+}
+
 // joined is how many members a copyset has that it did not have before.
 func joined(before, next chunk.Copyset) (n int) {
 	for _, m := range next.Members {
