@@ -84,9 +84,12 @@ func (e *Evidence) start(away ...client.Chunkserver) (do []Action) {
 	}
 	var stopped []client.Chunkserver
 	for _, c := range away {
-		if runs[c.Address] {
+		switch {
+		case runs[c.Address]:
 			do = append(do, handAt(c, "give it its own directory back: it runs with another one"))
-		} else {
+		case e.ended(c.Address):
+			do = append(do, handAt(c, "give it another certificate: localsnap cert node --help"))
+		default:
 			stopped = append(stopped, c)
 		}
 	}
@@ -132,7 +135,7 @@ func checkConnected(e *Evidence, c client.Chunkserver, found *findings) {
 	case Silent(c):
 		found.add(Problem, fmt.Sprintf("%s has said nothing for %.1f s", name(c), float64(c.Silent)/1e6), "What it keeps has to wait, or go on without it.",
 			handAt(c, "look at its disk, its network and its load: journalctl -u localsnap-chunkserver"))
-	case c.Draining && c.Copysets == 0 && !c.Awaited:
+	case c.Draining && c.Copysets == 0 && !c.Awaited && e.takers(c) >= copies:
 		found.add(Note, name(c)+" has given all its copies to others", "It can go.", to(Stop, c), to(Remove, c))
 	case c.Slow && e.leftOut(c):
 		found.add(Warning, name(c)+" can't keep up with the others", "Copysets go on without its copy, and it is left alone for longer each time.",

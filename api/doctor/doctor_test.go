@@ -171,6 +171,8 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		{"one is drained", func(e *Evidence) {
 			e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c4", Connected: true, Draining: true, Free: 1})
 		}, []string{"note: chunkserver 4 (c4) has given all its copies to others"}},
+		{"one is drained, and needed", func(e *Evidence) { e.Fleet.Chunkservers[2].Draining, e.Fleet.Chunkservers[2].Copysets = true, 0 },
+			[]string{"warning: chunkserver 3 (c3) is to leave, and there are no three others that can have copies", "note: two of three copies share a machine, as there are two"}},
 		{"two chunkservers", func(e *Evidence) { e.Fleet.Chunkservers, e.Pool.Copysets = e.Fleet.Chunkservers[:2], nil },
 			[]string{"problem: 2 chunkservers have ever been seen"}},
 		{"space", func(e *Evidence) { e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[1].Free = true, 1<<30 },

@@ -22,7 +22,7 @@ var branches = flag.Bool("branches", false, "run TestBranches, with TestCluster'
 // decisions are the packages, and files, that decide what a simulated cluster does. The protocol
 // (package replica) has a random test of its own.
 var decisions = []string{
-	"cluster/fleet/", "cluster/lease/", "cluster/awake/", "chunkserver/resync/",
+	"cluster/fleet/", "cluster/lease/", "cluster/awake/", "chunkserver/resync/", "chunkserver/wire/hello.go",
 	"api/doctor/chunkservers.go", "api/doctor/copysets.go", "api/doctor/network.go", "api/doctor/placement.go", "api/doctor/space.go",
 }
 

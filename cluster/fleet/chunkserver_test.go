@@ -21,11 +21,14 @@ type chunkserver struct {
 	index         int
 	host          string
 	zone          string
+	misnamed      bool   // it calls its machine by another name
+	expired       bool   // its certificate has ended
 	moves         int    // how often its address has changed
 	address       string // where others reach it
 	old           bool   // of an earlier version
 	leaving, left bool   // removed by an operator
 	alien         int    // blocks that others have put on the disk
+	littered      bool   // those are small files, and inodes are as scarce as space
 	slow          time.Duration
 	pleading      bool         // an operator is to see why it is refused
 	guest         *chunkserver // runs in its place, with a disk of another cluster
@@ -41,6 +44,7 @@ type chunkserver struct {
 	room    *resync.Room
 	cores   []*shell
 	links   []*link // to its peers, in the order of their numbers
+	met     uint64  // what has named them (see configure)
 	session *fleet.Session
 	leader  *leader         // whose session that is
 	calling func()          // ends its attempt to register, if there is one
@@ -136,6 +140,9 @@ func (cs *chunkserver) introduce() wire.Register {
 		return said
 	}
 	said.Host, said.Zone, said.Format, said.Past = cs.host, cs.zone, present, new(wire.Past)
+	if said.Boot = cs.host; cs.misnamed {
+		said.Host += "b"
+	}
 	for _, d := range cs.disks {
 		said.Past.Copies += min(1, int(d.last))
 		said.Past.Promised = max(said.Past.Promised, d.promised)
@@ -301,6 +308,9 @@ func (cs *chunkserver) sign() wire.Heartbeat {
 		sign.Damage.Search = nil
 	} else {
 		sign.Crowded, sign.Cramped = cs.room.Crowded()
+		if cs.littered {
+			sign.Files, sign.FreeFiles = uint64(cs.space), uint64(cs.free())
+		}
 	}
 	for _, s := range cs.cores {
 		if s == nil {
@@ -317,9 +327,10 @@ func (cs *chunkserver) sign() wire.Heartbeat {
 }
 
 // free is how many blocks still fit on the disk.
-func (cs *chunkserver) free() int {
-	return max(0, cs.space+cs.w.orphaned-cs.alien-cs.used())
-}
+func (cs *chunkserver) free() int { return max(0, cs.spare()) }
+
+// spare is that, or less than 0 if some have to go before any fits.
+func (cs *chunkserver) spare() int { return cs.space + cs.w.orphaned - cs.alien - cs.used() }
 
 // used is how many are there.
 func (cs *chunkserver) used() (n int) {
@@ -393,8 +404,12 @@ func (cs *chunkserver) core(id chunk.CopysetID) *shell {
 	return cs.cores[id]
 }
 
-func (cs *chunkserver) configure(what wire.Configure) {
-	cs.meet(what.Peers)
+// configure takes in the nth thing that leaders have told, which may be overtaken.
+func (cs *chunkserver) configure(what wire.Configure, nth uint64) {
+	if nth > cs.met {
+		cs.met = nth
+		cs.meet(what.Peers)
+	}
 	for _, config := range what.Copysets {
 		if config.Member(cs.self) != nil {
 			cs.core(config.ID).step(replica.Configure{Config: config})

@@ -27,6 +27,7 @@ type client struct {
 	settled bool          // what is there is known
 	strays  bool          // a write was refused, and may yet be carried out
 	short   time.Duration // since when it has been refused for want of room, though others have some; -1: it isn't
+	epoch   chunk.Epoch   // in which it was
 	held    time.Duration // when it last began to wait for longer than sluggish
 }
 
@@ -161,8 +162,8 @@ func (c *client) refused() {
 	switch {
 	case roomy < fsm.MinInSync || w.now-w.disturbed < resumed:
 		c.short = -1
-	case c.short < 0:
-		c.short = w.now
+	case c.short < 0 || c.epoch != config.Epoch:
+		c.short, c.epoch = w.now, config.Epoch
 	case w.now-c.short > resumed:
 		w.fail(admitted, "for %v nobody could write to copyset %d for want of room, though %d members have some: %s", w.now-c.short, config.ID, roomy, shown(config))
 	}

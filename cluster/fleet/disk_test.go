@@ -2,6 +2,7 @@ package fleet_test
 
 import (
 	"encoding/binary"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -210,3 +211,5 @@ func (d *disk) survey(what resync.Survey) (chunks []chunk.Survey) {
 	}
 	return chunks
 }
+
+func (l layer) String() string { return fmt.Sprint(l.LayerID, l.blocks, l.changed) }

@@ -95,6 +95,9 @@ func (w *world) settle() {
 	for range 3 {
 		w.after(w.between(10*time.Second, 3*time.Minute), e.trouble)
 	}
+	if w.rng.IntN(200) == 0 {
+		e.crowd(read, snapshot.Name)
+	}
 	e.succeed(w.leader, 50)
 	w.after(w.between(20*time.Second, 5*time.Minute), func() {
 		w.whenLed(func() {
@@ -104,6 +107,15 @@ func (w *world) settle() {
 			}
 		})
 	})
+}
+
+// crowd has more readers open a snapshot than a leader sees to at a time.
+func (e *estate) crowd(v fsm.Volume, snapshot string) {
+	g := e.runs[0]
+	for range 300 {
+		reader := tenant{volume: v, snapshot: snapshot, at: g}
+		g.holds[e.w.must(reader.request()).(fsm.Grant).Attachment.ID] = true
+	}
 }
 
 // start begins a run of a gateway.

@@ -149,15 +149,21 @@ func (l *leader) pass() {
 			return
 		}
 	}
+	l.decide()
+}
+
+// decide is the rest of a pass, for the copysets that have members.
+func (l *leader) decide() {
 	l.tell()
 	if lacking := l.fleet.Lacking(); lacking != l.lacking {
 		l.lacking = lacking
 		l.w.logf("%d copysets lack copies", lacking)
 	}
-	next, _ := l.fleet.Decide(now)
+	next, _ := l.fleet.Decide(l.time())
 	if len(next) == 0 {
 		return
 	}
+	l.checkTurns(next)
 	l.busy = true
 	l.later(l.w.between(time.Millisecond, 30*time.Millisecond), func() {
 		l.busy = false
@@ -168,6 +174,19 @@ func (l *leader) pass() {
 			l.pass()
 		}
 	})
+}
+
+// checkTurns makes sure that nobody who is slow becomes a primary without need.
+func (l *leader) checkTurns(next []chunk.Copyset) {
+	for _, config := range next {
+		before := l.fleet.Copysets()[config.ID]
+		if !l.w.lagged[config.Primary] || !slices.Equal(before.Members, config.Members) {
+			continue
+		}
+		if seen := l.fleet.Presences(l.time()); seen[config.Primary].Slow && len(seen[before.Primary].Unreachable) == 0 {
+			l.w.fail(spared, "copyset %d is to be %s after %s", config.ID, shown(config), shown(before))
+		}
+	}
 }
 
 // commit has the state take new configurations.
@@ -202,6 +221,7 @@ func (l *leader) commit(next []chunk.Copyset) {
 				}
 			case old.State == chunk.Syncing && m.State == chunk.InSync:
 				w.tally.Joined++
+				w.checkJoined(config, m)
 			}
 		}
 	}
@@ -212,6 +232,21 @@ func (l *leader) commit(next []chunk.Copyset) {
 		}
 		w.logf("that is refused, as the state has changed since: %v", err)
 		l.ring()
+	}
+}
+
+// checkJoined makes sure that a member that was brought up to date has what the primary has, if
+// their histories end alike just now.
+func (w *world) checkJoined(config chunk.Copyset, m chunk.Member) {
+	primary, cs := w.byID(config.Primary), w.byID(m.Chunkserver)
+	if primary == nil || cs == nil || primary == w.doubtful || cs == w.doubtful {
+		return
+	}
+	same := func(a, b layer) bool {
+		return a.LayerID == b.LayerID && slices.EqualFunc(a.blocks[:], b.blocks[:], func(a, b block) bool { return a.id == b.id })
+	}
+	if a, b := primary.disks[config.ID], cs.disks[config.ID]; a.last == b.last && !slices.EqualFunc(a.layers, b.layers, same) {
+		w.fail(equal, "copyset %d is %v at chunkserver %d, and %v at chunkserver %d", config.ID, a.layers, primary.id, b.layers, cs.id)
 	}
 }
 
@@ -262,8 +297,10 @@ func (l *leader) configure(cs *chunkserver, s *fleet.Session, what wire.Configur
 		}
 	}
 	l.later(5*time.Second, func() { answer(false) })
+	l.w.count++
+	nth := l.w.count
 	l.ask(cs, func(reply func(func())) {
-		cs.configure(what)
+		cs.configure(what, nth)
 		reply(func() { answer(true) })
 	})
 }
@@ -285,6 +322,9 @@ func (l *leader) probe() {
 
 func (l *leader) tick() {
 	if next, due := l.fleet.Tick(l.time()); due {
+		if time.Duration(next.Clock)*time.Microsecond > l.w.now+time.Second {
+			l.w.fail(timed, "the state's clock is to show %d s", next.Clock/1e6)
+		}
 		l.later(time.Millisecond, func() { l.w.must(next); l.learn() })
 	}
 }
@@ -310,6 +350,7 @@ func (l *leader) register(cs *chunkserver, s *fleet.Session) *fleet.Stranger {
 			o.id = 0 // its number was forgotten by what was restored, and is another one's now
 		}
 	}
+	delete(l.w.replaced, uint64(value.(fsm.Chunkserver).ID))
 	if l.fleet.Register(l.time(), s, value.(fsm.Chunkserver), said) {
 		l.w.stir()
 		l.ring()

@@ -23,17 +23,25 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "take a member that contradicts itself for a slow one", File: "decide.go",
 		Old: "if i < 0 || !slices.ContainsFunc(members, reliable) {", New: "if _ = reliable; true || i < 0 {",
 		More: []mutants.Edit{{File: "reports.go", Old: "if there && !suspected {", New: "if _ = suspected; there {"}}},
+	{Name: "let the state's clock follow the leader's", File: "clock.go",
+		Old: "f.clock.shown + uint64((f.Ran(now) - f.clock.ran).Microseconds())", New: "max(f.kept, uint64(max(0, now.UnixMicro()-1e15)))"},
+	{Name: "purge nothing while a member is syncing", File: "../../chunkserver/replica/sync.go",
+		Old: "return p.rechecks", New: "return false"},
 
 	// Who is taken in.
+	{Name: "talk to callers of another cluster", File: "../../chunkserver/wire/hello.go", Old: "case h.Cluster != cluster:", New: "case false:"},
+	{Name: "answer in the place of another chunkserver", File: "../../chunkserver/wire/hello.go", Old: "case h.Callee != 0 && h.Callee != self:", New: "case false:"},
 	{Name: "take in disks of another cluster", File: "admit.go",
 		Old: "case cluster != \"\" && cluster != state.Settings().Cluster.String():", New: "case false:"},
 	{Name: "count only chunkservers with copies after a restore", File: "admit.go",
-		Old: "Copies: past.Copies > 0 || cluster != \"\" && !known,", New: "Copies: past.Copies > 0,", By: "TestAdmit"},
+		Old: "Copies: past.Copies > 0 || cluster != \"\" && !known,", New: "Copies: past.Copies > 0,"},
 	{Name: "forget at once who was not taken in", File: "admit.go", Old: "const callAgain = 10 * time.Second", New: "const callAgain = 0"},
 	{Name: "advise to start what runs with another disk", File: "../../api/doctor/chunkservers.go",
-		Old: "if runs[c.Address] {", New: "if false {"},
+		Old: "case runs[c.Address]:", New: "case false:"},
 
 	// What doctor says.
+	{Name: "advise to start what runs with a certificate that has ended", File: "../../api/doctor/chunkservers.go",
+		Old: "case e.ended(c.Address):", New: "case false:"},
 	{Name: "give up who may have the last copy without saying so", File: "../../api/doctor/chunkservers.go",
 		Old: "remove.GivesUp = true", New: "remove.GivesUp = false"},
 	{Name: "find nothing wrong where members can't reach each other", File: "../../api/doctor/network.go",
@@ -66,7 +74,7 @@ var decisionMutants = []mutants.Mutant{
 		Old: "|| seen.slow || o.missing(config, m.Chunkserver) > 0 {", New: "|| seen.slow {"},
 	{Name: "name who is full as in sync", File: "decide.go",
 		Old: "return o.chunkservers[m.Chunkserver].full || o.lags(", New: "return o.lags("},
-	{Name: "make a primary of who is slow", File: "plan.go", Old: "|| seen.slow ||", New: "||", By: "TestSlowPrimary"},
+	{Name: "make a primary of who is slow", File: "plan.go", Old: "|| seen.slow ||", New: "||"},
 	{Name: "share the work of primaries with nobody", File: "plan.go",
 		Old: "if len(led[at]) <= len(led[first])-2 {", New: "if len(led) < 0 {"},
 	{Name: "decide nothing when somebody has stayed away", File: "decide.go", Old: "s.away == o.away && ", New: ""},
@@ -75,11 +83,11 @@ var decisionMutants = []mutants.Mutant{
 
 	// What outlasts a leader, a disk that was full, and a restore.
 	{Name: "have the last copy free no space", File: "../../chunkserver/replica/primary.go",
-		Old: "e.Op.Kind != chunk.OpPurge && !c.primary.writable", New: "!c.primary.writable", By: "TestLastCopyAmongFullDisks"},
+		Old: "e.Op.Kind != chunk.OpPurge && !c.primary.writable", New: "!c.primary.writable"},
 	{Name: "spare room that writes wait for", File: "../../chunkserver/resync/room.go",
-		Old: "if awaited {", New: "if false {", By: "TestLastCopyAmongFullDisks"},
+		Old: "if awaited {", New: "if false {"},
 	{Name: "leave disks as they are that are full of what is gone", File: "plan.go",
-		Old: "if !ok && p.short(config) {", New: "if false {", By: "TestLastCopyAmongFullDisks"},
+		Old: "if !ok && p.short(config) {", New: "if false {"},
 	{Name: "count absence from zero", File: "watch.go",
 		Old: "if since := f.chunkservers[id].Away; since != 0 {", New: "if since := f.chunkservers[id].Away; since != 0 && f == nil {"},
 	{Name: "let a copy that is out never hear of purges", File: "../../chunkserver/resync/room.go",
@@ -89,9 +97,9 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "try again and again who can't keep up", File: "reports.go",
 		Old: "r.length = min(2*r.length, mostRest)", New: "r.length = leastRest"},
 	{Name: "wait for better copies than there will be", File: "adopt.go",
-		Old: "case end.Epoch > through && !lost:", New: "case end.Epoch > through:", By: "TestAssemble"},
+		Old: "case end.Epoch > through && !lost:", New: "case end.Epoch > through:"},
 	{Name: "take what nobody has acknowledged for a sign of others", File: "../../chunkserver/wire/chunkserver.go",
-		Old: "return max(s.Epoch, s.InSync)", New: "return s.Epoch", By: "TestAssemble"},
+		Old: "return max(s.Epoch, s.InSync)", New: "return s.Epoch"},
 
 	// Who keeps volumes.
 	{Name: "end attachments one after the other, with fences to all copysets, without an end", File: "../lease/errand.go",

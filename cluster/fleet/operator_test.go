@@ -46,7 +46,12 @@ func (w *world) examine() []doctor.Finding {
 	}
 	state := w.state.State()
 	known := api.Chunkservers(state, coordinator.Presences(l.fleet, l.time()), coordinator.Strangers(l.fleet, l.time()))
-	e := doctor.Evidence{Now: w.time(), Fleet: known, Pool: api.Copysets(state, nil)}
+	e := doctor.Evidence{Now: w.time(), Fleet: known, Pool: api.Copysets(state, nil), Ends: make(map[string]time.Time)}
+	for _, cs := range w.chunkservers {
+		if cs.expired && cs.up {
+			e.Ends[cs.address] = epoch
+		}
+	}
 	for _, c := range e.Fleet.Chunkservers {
 		for _, id := range c.Unreachable {
 			a, b := w.byID(chunk.ChunkserverID(c.ID)), w.byID(chunk.ChunkserverID(id))
@@ -60,7 +65,15 @@ func (w *world) examine() []doctor.Finding {
 			w.compare(c.ID, time.Duration(c.ReplacedIn)*time.Microsecond)
 		}
 	}
-	return doctor.Judge(&e)
+	found := doctor.Judge(&e)
+	for _, f := range found {
+		for _, a := range f.Actions {
+			if a.Do == doctor.Start && slices.ContainsFunc(a.On, func(address string) bool { return e.Ends[address] == epoch }) {
+				w.fail(truthful, "%v, though it runs, with a certificate that has ended", a)
+			}
+		}
+	}
+	return found
 }
 
 // A replacement is what was said of a chunkserver that is away.
@@ -151,7 +164,7 @@ func (o *operator) concerns(a doctor.Action, how doctor.Severity) bool {
 	switch a.If {
 	case doctor.Lost:
 		if slices.Equal(a.IDs, []string{"0"}) { // those that are not known
-			return !slices.ContainsFunc(o.w.chunkservers, func(cs *chunkserver) bool { return !cs.left && !cs.joined() })
+			return !slices.ContainsFunc(o.w.chunkservers, func(cs *chunkserver) bool { return !cs.left && cs.leader != o.w.leader && cs.refused == nil })
 		}
 		return len(o.w.named(a)) == 0
 	case doctor.Replaced:

@@ -10,6 +10,7 @@ type promise string
 
 const (
 	durable  promise = "what was answered is read again, in every copy in the end"
+	equal    promise = "a copy that was brought up to date is what the primary's is"
 	serving  promise = "writes go on within resumed if two members that have everything are there, and when all trouble is over"
 	unhurt   promise = "nobody waits for the disk of a third member that does not keep up"
 	admitted promise = "nobody is refused for want of room at a third member"
@@ -22,6 +23,10 @@ const (
 	apart    promise = "they are on as many machines and zones as there are"
 	calm     promise = "nothing moves any more then, and before that not again and again"
 	known    promise = "the leader says how chunkservers are"
+	counted  promise = "a restore waits for no chunkserver but those that were counted"
+	timed    promise = "the state's clock, by which deleted volumes expire, is no faster than time, whatever leaders' clocks show"
+	spared   promise = "nobody who was slow again and again becomes a primary only for the work to be shared"
+	relieved promise = "the last copy in sync frees space, and a member that has room for the second one gets it"
 	accepted promise = "the metadata servers accept what leaders decide"
 )
 

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -20,7 +22,11 @@ func (w *world) restore() {
 	kept := w.log[:since+w.rng.IntN(len(w.log)-since+1)]
 	w.logf("the metadata is restored as it was %d commands ago", len(w.log)-len(kept))
 	w.depose(w.between(time.Second, 30*time.Second))
-	late := w.late()
+	w.ruined = w.ruined || w.doubtful != nil
+	var late *chunkserver
+	if !w.ravage() {
+		late = w.late()
+	}
 	w.state.Undo()
 	w.log = nil
 	for _, c := range kept {
@@ -30,15 +36,16 @@ func (w *world) restore() {
 	if w.rng.IntN(3) == 0 {
 		clock = 1 // it is wrong
 	}
-	chunkservers := len(w.state.State().Chunkservers())
+	w.counted = []uuid.UUID{}
 	for _, cs := range w.chunkservers {
 		if cs.id != 0 && !cs.left && cs != late && !slices.ContainsFunc(w.state.State().Chunkservers(), func(o fsm.Chunkserver) bool { return o.Store == cs.store }) {
-			chunkservers++ // as the operator has counted
+			w.counted = append(w.counted, cs.store)
 		}
 	}
+	chunkservers := len(w.state.State().Chunkservers()) + len(w.counted)
 	if w.rng.IntN(4) == 0 {
 		w.logf("an operator counts a chunkserver too many")
-		chunkservers++
+		chunkservers, w.counted = chunkservers+1, nil
 	}
 	w.recover()
 	time := w.state.State().Renewal(clock, w.rng.Uint64())
@@ -102,6 +109,9 @@ func (l *leader) adopt(orphans []chunk.Copyset) {
 	w, state := l.w, l.w.state.State()
 	outdone, beyond, err := l.fleet.Seek(state)
 	if err != nil {
+		if l.hasAllCounted() {
+			w.fail(counted, "copysets wait: %v", err)
+		}
 		l.puzzled(err)
 		return
 	}
@@ -131,10 +141,14 @@ func (l *leader) adopt(orphans []chunk.Copyset) {
 				l.learn()
 				l.tell()
 			}
+			if err != nil && !w.ruined {
+				w.fail(counted, "members in sync are there, and copysets wait: %v", err)
+			}
 		}
 		if err != nil {
 			l.puzzled(err)
 		}
+		l.decide()
 	}
 	sessions := l.fleet.Sessions()
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
@@ -159,6 +173,18 @@ func (l *leader) adopt(orphans []chunk.Copyset) {
 		})
 	}
 	l.later(5*time.Second, func() { end(errors.New("a chunkserver does not answer")) })
+}
+
+// hasAllCounted reports whether an operator has counted right, and all are connected.
+func (l *leader) hasAllCounted() bool {
+	missing := len(l.w.counted)
+	for _, cs := range l.w.state.State().Chunkservers() {
+		if s := l.fleet.Sessions()[cs.ID]; s == nil || s.Chunkserver.Incarnation != cs.Incarnation {
+			return false
+		}
+		missing -= count(slices.Contains(l.w.counted, cs.Store))
+	}
+	return l.w.counted != nil && missing == 0
 }
 
 // puzzled tells why copysets have no members yet, when that changes.

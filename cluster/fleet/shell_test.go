@@ -84,6 +84,9 @@ func (s *shell) step(e replica.Event) {
 	d, w := s.disk, s.cs.w
 	if effects.Promise != 0 {
 		s.flush(len(s.pending))
+		if effects.Promise.RestoredSince(d.promised) {
+			d.trusted = 0
+		}
 		d.promised = effects.Promise
 	}
 	if effects.Trust {
@@ -350,12 +353,13 @@ func (p *pull) get(part chunk.Part, done func(error)) {
 	p.shell.consult(p.primary, func(o *shell, reply func(error)) {
 		o.supply(p, part, has, func(err error, differ bool) { differs = differ; reply(err) })
 	}, func(err error) {
-		answered = true
 		switch {
 		case err != nil || !differs:
 			done(err)
 		case !waits:
 			done(stored)
+		default:
+			answered = true
 		}
 	})
 }

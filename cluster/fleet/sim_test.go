@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -165,7 +166,7 @@ func (s schedule) inWorld(state *fsm.Trial, story *strings.Builder, happen func(
 		if v := recover(); v != nil {
 			found, ok := v.(violation)
 			if !ok {
-				panic(fmt.Sprintf("schedule %d: %v", s.seed, v))
+				found = violation{"nothing panics", fmt.Sprintf("%v\n%s", v, debug.Stack())}
 			}
 			err = found
 		}
@@ -238,6 +239,7 @@ func (w *world) watch() {
 			}
 		}
 		if there < fsm.MinInSync {
+			w.lastInSync(config)
 			continue
 		}
 		if slow != 0 && !full && slices.ContainsFunc(w.clients, func(c *client) bool { return c.copyset == config.ID && c.holdup() > w.now-resumed }) {
@@ -246,6 +248,50 @@ func (w *world) watch() {
 		}
 		w.answers(config, resumed, fmt.Sprintf("%d members in sync are there", there))
 	}
+}
+
+// lastInSync makes sure that a copyset does what it can with one member in sync.
+func (w *world) lastInSync(config chunk.Copyset) {
+	last := w.byID(config.Primary)
+	if len(config.Members) == 0 || last == nil || !w.sound(last) || w.old() {
+		return
+	}
+	for i := range w.purging {
+		if j := &w.purging[i]; len(fleet.InSync(config)) == 1 && j.copyset == config.ID && j.asked >= 0 && w.now-j.asked > resumed && !w.slow() {
+			w.fail(relieved, "nothing was purged for %v in copyset %d: %s", w.now-j.asked, config.ID, shown(config))
+		}
+	}
+	if len(fleet.InSync(config)) > 1 && w.now-w.disturbed < w.replaceAfter+unled || len(w.cuts) > 0 || w.slow() || last.rotten() {
+		return
+	}
+	for _, m := range config.Members {
+		cs := w.byID(m.Chunkserver)
+		if m.State != chunk.Out || cs == nil || !w.sound(cs) || w.lagged[cs.id] {
+			continue
+		}
+		w.lasts(resumed, func() bool {
+			return w.configs()[config.ID].Epoch == config.Epoch && cs.spare()+cs.disks[config.ID].data > last.disks[config.ID].data
+		}, func() {
+			w.fail(relieved, "writes wait in copyset %d, and chunkserver %d has room for it: %s", config.ID, cs.id, shown(config))
+		})
+	}
+}
+
+// lasts has something done if something stays so for a while, and no trouble begins or ends.
+func (w *world) lasts(while time.Duration, so func() bool, do func()) {
+	switch {
+	case w.now-w.disturbed < resumed || !so():
+	case while <= 0:
+		do()
+	default:
+		w.stir()
+		w.after(round, func() { w.lasts(while-round, so, do) })
+	}
+}
+
+// slow reports whether any disk is.
+func (w *world) slow() bool {
+	return slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.slow > 0 })
 }
 
 // parted makes sure that writes go on though chunkservers can't reach each other, if one that
@@ -311,8 +357,8 @@ func (w *world) calm() {
 	if w.doubtful != nil { // a copy may be gone for good
 		within += w.replaceAfter + lull
 	}
-	if !w.run(began+within, func() bool { return waiting() == nil }) {
-		c := waiting()
+	w.run(began+within, func() bool { return waiting() == nil })
+	if c := waiting(); c != nil {
 		w.fail(serving, "copyset %d does not answer %v after all trouble: %s", c.copyset, within, shown(w.configs()[c.copyset]))
 	}
 	w.tally.Resumed = w.now - began

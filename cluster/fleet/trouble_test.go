@@ -12,6 +12,9 @@ import (
 // troubles is how many there are at most.
 const troubles = 12
 
+// kinds is how many lots there are to draw a trouble from.
+const kinds = 24
+
 // trouble has things go wrong for some minutes.
 func (w *world) trouble() {
 	// Nobody can be helped whose disk forgets while those stay away for good who know more.
@@ -20,6 +23,9 @@ func (w *world) trouble() {
 	longest := 3 * w.replaceAfter
 	if forgetful {
 		longest = w.replaceAfter / 4
+	}
+	if w.rng.IntN(2) == 0 {
+		w.plagues = []int{w.rng.IntN(kinds), w.rng.IntN(kinds)}
 	}
 	open := 0 // troubles that have yet to end
 	begin := func(end func()) {
@@ -40,6 +46,9 @@ func (w *world) trouble() {
 		w.run(w.now+pause, nil)
 		w.watch()
 		w.rng = dice
+		if cs := w.some(); cs.shelf == nil {
+			cs.shelve()
+		}
 		switch {
 		case w.spared[i]:
 		case forgetful && w.rng.IntN(3) == 0:
@@ -96,7 +105,11 @@ func (w *world) happen(begin func(end func())) {
 		return
 	}
 	cs := w.some()
-	switch w.rng.IntN(21) {
+	kind := w.rng.IntN(kinds)
+	if len(w.plagues) > 0 && w.rng.IntN(3) > 0 {
+		kind = w.plagues[w.rng.IntN(len(w.plagues))]
+	}
+	switch kind {
 	case 0, 1:
 		w.logf("chunkserver %d dies", cs.id)
 		cs.die()
@@ -127,8 +140,12 @@ func (w *world) happen(begin func(end func())) {
 		}
 	case 7:
 		w.part(cs, begin)
-	case 8:
+	case 8, 22, 23:
 		cs.alien = max(0, cs.space-w.rng.IntN(blocks*w.copysets+1))
+		if w.rng.IntN(2) == 0 { // just about
+			cs.alien = max(0, cs.space+w.orphaned-cs.used()-w.rng.IntN(3))
+		}
+		cs.littered = w.rng.IntN(4) == 0
 		w.logf("the disk of chunkserver %d fills up: %d blocks are free", cs.id, cs.free())
 		begin(func() { w.logf("the disk of chunkserver %d has room again", cs.id); cs.alien = 0 })
 	case 9:
@@ -165,6 +182,13 @@ func (w *world) happen(begin func(end func())) {
 		w.rot(cs)
 	case 20:
 		w.intrude(cs, begin)
+	case 21:
+		if w.rng.IntN(2) == 0 {
+			w.expire(cs, begin)
+			break
+		}
+		cs.rename(true)
+		begin(func() { cs.rename(false) })
 	}
 }
 
@@ -225,6 +249,14 @@ func (w *world) move(cs *chunkserver) {
 	w.tally.Moved++
 	w.disturb()
 	w.after(w.between(time.Millisecond, 5*time.Second), cs.start)
+}
+
+// rename starts a chunkserver anew, with a wrong name of its machine or the right one.
+func (cs *chunkserver) rename(wrongly bool) {
+	cs.w.logf("chunkserver %d calls its machine by another name than the others: %v", cs.id, wrongly)
+	cs.die()
+	cs.misnamed = wrongly
+	cs.start()
 }
 
 // exchange has two machines get each other's disks, with all that makes a chunkserver what it is.
@@ -338,6 +370,22 @@ func (w *world) part(cs *chunkserver, begin func(end func())) {
 			}
 		}
 	}
+	w.sever(cs, cut, begin)
+}
+
+// expire has the certificate of a chunkserver end, so that nobody talks to it.
+func (w *world) expire(cs *chunkserver, begin func(end func())) {
+	w.logf("the certificate of chunkserver %d ends", cs.id)
+	cs.expired = true
+	var cut []way
+	for i := theLeader; i < len(w.chunkservers); i++ {
+		cut = append(cut, way{cs.index, i}, way{i, cs.index})
+	}
+	w.sever(cs, cut, func(end func()) { begin(func() { cs.expired = false; end() }) })
+}
+
+// sever has some ways to and from a chunkserver carry nothing for a while.
+func (w *world) sever(cs *chunkserver, cut []way, begin func(end func())) {
 	w.logf("chunkserver %d is cut off: %v", cs.id, cut)
 	for _, c := range cut {
 		w.cuts[c]++
@@ -345,7 +393,9 @@ func (w *world) part(cs *chunkserver, begin func(end func())) {
 	begin(func() {
 		w.logf("chunkserver %d is cut off no more: %v", cs.id, cut)
 		for _, c := range cut {
-			w.cuts[c]--
+			if w.cuts[c]--; w.cuts[c] == 0 {
+				delete(w.cuts, c)
+			}
 		}
 		for _, o := range w.chunkservers { // what was on connections may be lost
 			if o.up && cs.up && o != cs && w.rng.IntN(2) == 0 {
@@ -367,10 +417,7 @@ func (w *world) swapDisk() {
 	}
 	cs := w.some()
 	if cs.shelf == nil || w.rng.IntN(2) == 0 {
-		cs.shelf = make([]*disk, len(cs.disks))
-		for i, d := range cs.disks {
-			cs.shelf[i] = d.clone()
-		}
+		cs.shelve()
 		return
 	}
 	for _, config := range w.configs() {
@@ -383,18 +430,8 @@ func (w *world) swapDisk() {
 			return // nobody else has everything
 		}
 	}
-	cs.die()
-	if w.doubtful = cs; w.rng.IntN(2) == 0 {
-		w.logf("chunkserver %d gets an empty directory", cs.id)
-		w.tally.Emptied++
-		cs.format()
-	} else {
-		w.logf("chunkserver %d gets its directory back as it was", cs.id)
-		w.tally.Forgotten++
-		cs.disks, cs.shelf = cs.shelf, nil
-	}
-	w.disturb()
-	w.after(w.between(time.Millisecond, 5*time.Second), func() { w.logf("chunkserver %d starts", cs.id); cs.start() })
+	w.doubtful = cs
+	cs.forget(w.rng.IntN(2) == 0)
 }
 
 // cured reports whether all copysets have all their copies again, and a chunkserver what was

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -35,6 +37,7 @@ type world struct {
 	copysets     int
 	busy         int           // copysets that clients use
 	lazy         time.Duration // the most that clients rest while nothing happens
+	plagues      []int         // kinds of trouble that come again and again, so that they meet each other
 	tight        bool          // disks can't hold all that clients may write
 	frugal       bool          // clients write nothing that takes room
 	still        bool          // only operators have something to do
@@ -72,8 +75,10 @@ type world struct {
 	disturbed time.Duration                       // when trouble last began or ended
 	doubtful  *chunkserver                        // whose disk may lack what it has acknowledged; nil if none
 
-	recovering int  // what people see to: that copysets find their copies after a restore, and chunkservers their cluster
-	strange    bool // there may be chunkservers that are refused
+	recovering int         // what people see to: that copysets find their copies after a restore, and chunkservers their cluster
+	counted    []uuid.UUID // stores that an operator has counted beside those of the last backup; nil: he has miscounted
+	ruined     bool        // copysets may have had no whole copy at a restore
+	strange    bool        // there may be chunkservers that are refused
 
 	lagged    map[chunk.ChunkserverID]bool // ever
 	suspected []chunk.ChunkserverID        // as told last
@@ -83,7 +88,7 @@ type world struct {
 
 // A tally tells whether enough happens.
 type tally struct {
-	Advised, Written, Epochs, Leaders, Joined, Replaced, Suspected, Full, Forgotten, Emptied, Restored, Outdone, Foreign, Intruded, Removed, Added, Moved, Fenced, Late int
+	Advised, Written, Epochs, Leaders, Joined, Replaced, Suspected, Full, Forgotten, Emptied, Restored, Ruined, Outdone, Foreign, Intruded, Removed, Added, Moved, Fenced, Late int
 
 	Snapshots, Cloned, RolledBack, Deleted, Purged, Flattened, Handed, Exchanged int
 
@@ -108,6 +113,7 @@ func (t *tally) add(o *tally) {
 	t.Forgotten += o.Forgotten
 	t.Emptied += o.Emptied
 	t.Restored += o.Restored
+	t.Ruined += o.Ruined
 	t.Outdone += o.Outdone
 	t.Foreign += o.Foreign
 	t.Intruded += o.Intruded
