@@ -29,39 +29,17 @@ var decisions = []string{
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
-	"adopt.go: if err != nil {": onlyCopy,
-	"adopt.go: if len(members) == 0 || !found[members[0]].Whole && !lost {":                    onlyCopy,
-	"adopt.go: case end.Epoch > through && !lost:":                                             onlyCopy,
-	"decide.go: if *m = o.mend(config, *m); second == nil || m.State != chunk.Out {":           fewOrMany,
-	"watch.go: if f.sessions[s.Chunkserver.ID] == nil && s.Chunkserver.ID != 0 && !s.closed {": "TestLateRegistration does: a link has to be cut just then",
-
 	"errand.go: if len(fences) > 0 {": "nobody has a volume before there are copysets",
-	"errand.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // else it didn't have to wait any more": fewTenants,
-	"lease.go: if looked++; looked > reviewed {":                                                                   fewTenants,
-	"lease.go: if from == 0 {":                                                                                     fewTenants,
-	"lease.go: if r := l.runs[id]; r == nil || !r.connected {":                                                     "a connection is closed long before its gateway is lost, if that does not hang",
-	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].heard }":                         notDeciding,
-	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.standing(now, a) == held }": notDeciding,
+	"errand.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // else it didn't have to wait any more": "nobody wants a volume whose errand waits for its turn",
+	"lease.go: if r := l.runs[id]; r == nil || !r.connected {":                                                                     "a connection is closed long before its gateway is lost, if that does not hang",
+	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].heard }":                                         notDeciding,
+	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.standing(now, a) == held }":                 notDeciding,
 
 	"room.go: func (r *Room) Left() chunk.Room {":         notDeciding,
 	"survey.go: if differ == 0 && t.Digest != o.Digest {": "what is trusted is never wrong",
-
-	"chunkservers.go: } else if !e.ended(c.Address) { // else that is why, and said":                  "nobody shows certificates",
-	"space.go: case c.Full && c.Files > 0 && c.FreeFiles == 0:":                                       anyFiles,
-	"space.go: case float64(c.FreeFiles) < lowSpace*float64(c.Files):":                                anyFiles,
-	"placement.go: if hosts := machines[c.Boot]; c.Boot != \"\" && !slices.Contains(hosts, c.Host) {": oneName,
-	"placement.go: for _, boot := range slices.Sorted(maps.Keys(machines)) {":                         oneName,
-	"placement.go: if hosts := machines[boot]; len(hosts) > 1 && len(machines) > 1 {":                 oneName,
 }
 
-const (
-	onlyCopy    = "nobody restores metadata without counting the chunkserver that has the only whole copy"
-	fewOrMany   = "of two or four members, seldom one contradicts itself"
-	fewTenants  = "there are not that many attachments"
-	notDeciding = "it tells others what is known"
-	anyFiles    = "disks have room for any number of files"
-	oneName     = "machines have one name each"
-)
+const notDeciding = "it tells others what is known"
 
 // TestBranches: TestCluster alone takes every branch of the decisions, and passes it by.
 func TestBranches(t *testing.T) {

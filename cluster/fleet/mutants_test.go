@@ -81,6 +81,14 @@ var decisionMutants = []mutants.Mutant{
 
 	{Name: "move copies while somebody is expected to be back", File: "plan.go", Old: "if whole(config) != p.copies {\n\t\treturn next, false", New: "if false {\n\t\treturn next, false"},
 
+	// What chunkservers are told, and what they compare.
+	{Name: "take what was sent for confirmed", File: "fleet.go", Old: "if s.telling = 0; !confirmed {", New: "if s.telling = 0; false {"},
+	{Name: "tell nobody where others have moved", File: "fleet.go", Old: " || s.moves != f.moves {", New: " {"},
+	{Name: "compare only what the primary has changed", File: "../../chunkserver/resync/survey.go",
+		Old: "t.Fresh | o.Fresh | (t.Parts ^ o.Parts)", New: "t.Fresh"},
+	{Name: "keep layers that the primary has not", File: "../../chunkserver/resync/survey.go",
+		Old: "appendParts(parts, our.Ref, o.Seq, o.Parts)", New: "appendParts(parts, our.Ref, o.Seq, 0)"},
+
 	// What outlasts a leader, a disk that was full, and a restore.
 	{Name: "have the last copy free no space", File: "../../chunkserver/replica/primary.go",
 		Old: "e.Op.Kind != chunk.OpPurge && !c.primary.writable", New: "!c.primary.writable"},
@@ -99,7 +107,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "wait for better copies than there will be", File: "adopt.go",
 		Old: "case end.Epoch > through && !lost:", New: "case end.Epoch > through:"},
 	{Name: "take what nobody has acknowledged for a sign of others", File: "../../chunkserver/wire/chunkserver.go",
-		Old: "return max(s.Epoch, s.InSync)", New: "return s.Epoch"},
+		Old: "return max(s.Epoch, s.InSync)", New: "return s.Epoch", By: "TestAssemble"},
 
 	// Who keeps volumes.
 	{Name: "end attachments one after the other, with fences to all copysets, without an end", File: "../lease/errand.go",
