@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
 type volumeSpace struct {
@@ -23,8 +24,24 @@ in the volume, which still has what is under CURRENT. Data counts once; the disk
   localsnap volume space /vol`
 }
 
+// measuring is how long a new leader is given to find out what a volume takes.
+const measuring = 10 * time.Second
+
+// measured asks what the volume takes, until the leader knows it or has had its time.
+func (c *volumeSpace) measured(ctx context.Context, a *access) (client.SpaceReply, error) {
+	for began := time.Now(); ; {
+		reply, err := get(ctx, a, a.api.GetSpace, client.SpaceRequest{User: a.User, File: c.Path})
+		if err != nil || reply.Space != nil || time.Since(began) > measuring {
+			return reply, err
+		}
+		if err := sleep.For(ctx, waitPoll); err != nil {
+			return reply, err
+		}
+	}
+}
+
 func (c *volumeSpace) Run(ctx context.Context, a *access) error {
-	reply, err := get(ctx, a, a.api.GetSpace, client.SpaceRequest{User: a.User, File: c.Path})
+	reply, err := c.measured(ctx, a)
 	if err != nil {
 		return advise(err, c.Path)
 	}
