@@ -42,35 +42,45 @@ test: deps lint ## all checks and tests, as CI runs them
 
 # The race detector takes five times the time. It has nothing to find in logic without goroutines (PURE), nor in
 # processes that run the binary. Of backups, the metadata, stores and whole clusters it sees those tests where most
-# goroutines meet, and of random cases fewer. Long runs of these are for make chaos.
+# goroutines meet, and of random cases fewer. BULKY tests take much data, or long tables, along ways that it sees in
+# others. Long runs of all these are for make chaos.
 PURE    := api/(bytesize|doctor)|chunkserver/(backup|bolt|chunk|resync|space|store/(files|layer|slots|vfs)|trace)|cluster/(address|lease|retention)|fsm
 UNRACED := $(PURE)|api/(apitest|csi|docker)|chunkserver/(replica|store)|cluster/fleet|cmd|integration
 RANDOM  := chunkserver/(nbd|volume|wire)
 MEET    := Beside|While|AtATime|DoNotWait|GroupCommit|MadeLater|TestRandomHistories|TestMembersAreBroughtTogether|TestIdleStore
+BULKY   := ^Test(Rights|Requests|NewMemberIsSentEverything|LeaderChangesBetweenAnyTwoOperations)$$
+BULK    := ./api ./chunkserver ./chunkserver/nbd ./cluster/coordinator
 
-TEST := $(GO) test -vet=off -count=1 -timeout 9m
-RACE := CGO_ENABLED=1 $(TEST) -race -ldflags=-w
+# Tests keep what they have freed, as the program does (see LDFLAGS).
+TEST := GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m
+RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race -ldflags=-w
+
+# Clusters within one process keep their files in memory, if 4 GiB are free there. No power fails for them, and each
+# sync would wait for the data of other tests. Stores, and clusters of processes, are tested on the disk.
+IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] && echo "-exec 'env TMPDIR=/dev/shm'")
 
 test-clusters:
 	$(TEST) -p 1 -parallel 4 ./integration/... ./cmd/localsnap
 	$(TEST) ./api/csi ./api/docker
-	$(RACE) ./chunkserver/backup ./fsm -run 'TestAtOnce|TestPlaceFails|TestCopiesAndViews'
 
 test-races: export GOGC = 400
 test-races:
 	@# The tests of ./cluster mostly wait, so they begin first.
-	$(RACE) -p 2 -parallel 4 ./cluster ./chunkserver/store/journal $$($(GO) list ./... | grep -vE '/($(UNRACED)|$(RANDOM))(/|$$)')
-	$(RACE) $$($(GO) list ./... | grep -E '/$(RANDOM)$$') -rapid.checks 20
-	$(RACE) ./cmd/role -run 'TestRandomStories|TestWritingGoesOn' -story-steps 20
+	$(RACE) $(IN_MEMORY) -p 2 -parallel 4 -skip '$(BULKY)' ./cluster $$($(GO) list ./... | grep -vE '/($(UNRACED)|$(RANDOM))(/|$$)')
+	$(RACE) -skip '$(BULKY)' $$($(GO) list ./... | grep -E '/$(RANDOM)$$') -rapid.checks 20
+	$(RACE) $(IN_MEMORY) ./cmd/role -run 'TestRandomStories|TestWritingGoesOn' -story-steps 20
 	$(RACE) ./chunkserver/store -run '$(MEET)' -histories 5 -pairs 4
+	$(RACE) ./chunkserver/store/journal
+	$(RACE) ./chunkserver/backup ./fsm -run 'TestAtOnce|TestPlaceFails|TestCopiesAndViews'
 
 test-packages: export GOGC = 400
 test-packages:
-	$(TEST) ./chunkserver/replica -seeds 5000
-	$(TEST) ./cluster/fleet -schedules 2000
-	$(TEST) -parallel 4 ./cmd/role
+	$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/role
+	$(TEST) $(IN_MEMORY) -run '$(BULKY)' $(BULK)
 	$(TEST) ./chunkserver/store -histories 150 -pairs 30 -stride 2
 	$(TEST) $$($(GO) list ./... | grep -E '/($(PURE))(/|$$)')
+	$(TEST) ./chunkserver/replica -seeds 5000
+	$(TEST) ./cluster/fleet -schedules 2000
 
 test-containers: deps ## start a cluster of containers, and give containers volumes; needs Docker
 	$(MAKE) deps PACKAGES=busybox:busybox-static
@@ -135,6 +145,7 @@ chaos: ## long random runs: the simulators of the protocol and of whole clusters
 	$(GO) test -timeout 60m ./integration -run 'TestKilledLeader|TestLeadersDie' -leader-kills 50
 	$(GO) test -timeout 60m ./cluster -run TestChurn -churns 200
 	CGO_ENABLED=1 $(GO) test -race -timeout 60m ./chunkserver/volume ./chunkserver/nbd -run 'TestModel|TestSequencesMatchModel' -rapid.checks 5000
+	$(RACE) -run '$(BULKY)' $(BULK)
 	$(GO) test -v -timeout 60m ./integration -run TestUpgrade -previous $(PREVIOUS)
 	$(GO) test -v -timeout 60m ./integration -run TestDisaster -machines
 	$(GO) test -v -timeout 60m ./integration/nemesis -run TestRollingUpgrade -previous $(PREVIOUS)

@@ -422,10 +422,13 @@ func TestPurgeBesideAMemberThatIsSyncing(t *testing.T) {
 	layer(1, 1)
 	cell.configure(cell.without(0, 2, 1, 3, chunk.Out))
 	layer(2, 2)
-	pace := cell.hosts[0].server.pace
-	pace.mu.Lock()
-	pace.rate = 10 * looking // of parts with one block: ten in a second
-	pace.mu.Unlock()
+	supplyAt := func(rate float64) {
+		pace := cell.hosts[0].server.pace
+		pace.mu.Lock()
+		defer pace.mu.Unlock()
+		pace.rate = rate
+	}
+	supplyAt(chunk.BlockSize) // about a part in a second
 	cell.configure(cell.without(0, 3, 1, 3, chunk.Syncing))
 	member := cell.hosts[2].server
 	cell.eventually("the first copy", func() bool { return member.copied.Load() > 0 })
@@ -433,6 +436,7 @@ func TestPurgeBesideAMemberThatIsSyncing(t *testing.T) {
 	if copied := member.copied.Load(); copied >= parts*chunk.BlockSize {
 		t.Fatal("all was copied before the purge")
 	}
+	supplyAt(firstRate)
 	cell.synced(0, 3, 1, 3)
 	same(t, cell.hosts[0], cell.hosts[2])
 }

@@ -227,11 +227,11 @@ func (c *trio) until(what string, condition func() bool) {
 func until(t testing.TB, what string, condition func() bool) {
 	t.Helper()
 	deadline := time.Now().Add(patience)
-	for !condition() {
+	for pause := time.Millisecond; !condition(); pause = min(pause+time.Millisecond, 25*time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("waited %v for %s", patience, what)
 		}
-		time.Sleep(2 * time.Millisecond)
+		time.Sleep(pause)
 	}
 }
 

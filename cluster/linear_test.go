@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
 var seed = flag.Uint64("cluster.seed", 0, "of the random schedule; 0: a new one")
@@ -88,8 +90,8 @@ func TestLinearizable(t *testing.T) {
 				if random.IntN(2) == 0 {
 					a.write = fmt.Sprintf("%d.%d", client, i)
 				}
-				if n != nil {
-					h.do(ctx, client, n, a)
+				if n == nil || !h.do(ctx, client, n, a) {
+					sleep.For(ctx, 5*time.Millisecond) // or clients without a leader take all CPUs
 				}
 			}
 		})
@@ -147,21 +149,22 @@ func TestLinearizable(t *testing.T) {
 }
 
 // do carries out an access and records it, if it may have happened.
-func (h *history) do(ctx context.Context, client int, n *Node, a access) {
+func (h *history) do(ctx context.Context, client int, n *Node, a access) (noted bool) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	o := porcupine.Operation{ClientId: client, Input: a, Call: h.now()}
 	var err error
 	if a.write == "" {
 		if o.Output, err = get(ctx, n, a.key); err != nil {
-			return
+			return false
 		}
 	} else if _, err = n.Apply(ctx, register(a.key, a.write)); err != nil && !errors.Is(err, ErrUnknown) {
-		return
+		return false
 	}
 	o.Return = h.now()
 	if err != nil {
 		o.Return = int64(time.Hour) // it may yet happen
 	}
 	h.add(o)
+	return true
 }

@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -130,6 +131,7 @@ func TestReadsBesideWrites(t *testing.T) {
 					return
 				default:
 				}
+				runtime.Gosched() // or each step of the writer waits for the end of a time slice
 				slot, view := rng.IntN(slots), head(1)
 				if rng.IntN(2) == 0 {
 					view = frozen

@@ -102,8 +102,8 @@ func (r *rig) do(c *Coordinator, commands ...fsm.Command) (value any) {
 // await waits until something is so.
 func (r *rig) await(what string, so func() bool) {
 	r.t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !so(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
+	for began := time.Now(); !so(); time.Sleep(min(time.Millisecond+time.Since(began)/10, 50*time.Millisecond)) {
+		if time.Since(began) > 20*time.Second {
 			r.t.Fatalf("waited too long for %s", what)
 		}
 	}

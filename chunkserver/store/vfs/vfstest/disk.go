@@ -276,18 +276,11 @@ func (f *inode) lose(rng *rand.Rand) {
 	}
 	f.pending = nil
 	f.size = f.synced
-	f.pages = clonePages(f.durable)
+	f.pages = maps.Clone(f.durable)
 }
 
-func clonePages(pages map[int64]*[chunk.BlockSize]byte) map[int64]*[chunk.BlockSize]byte {
-	clone := make(map[int64]*[chunk.BlockSize]byte, len(pages))
-	for n, p := range pages {
-		page := *p
-		clone[n] = &page
-	}
-	return clone
-}
-
+// apply replaces pages, and changes none: what is durable and what is not share them, with each
+// other and with c.
 func (c change) apply(pages map[int64]*[chunk.BlockSize]byte, size *int64) {
 	if c.data == nil {
 		for off := c.off; off < c.off+c.n; off += chunk.BlockSize {
@@ -297,13 +290,18 @@ func (c change) apply(pages map[int64]*[chunk.BlockSize]byte, size *int64) {
 	}
 	for off, rest := c.off, c.data; len(rest) > 0; {
 		n, in := off/chunk.BlockSize, off%chunk.BlockSize
-		page := pages[n]
-		if page == nil {
-			page = new([chunk.BlockSize]byte)
-			pages[n] = page
+		piece := rest[:min(len(rest), int(chunk.BlockSize-in))]
+		off, rest = off+int64(len(piece)), rest[len(piece):]
+		if len(piece) == chunk.BlockSize {
+			pages[n] = (*[chunk.BlockSize]byte)(piece)
+			continue
 		}
-		copied := copy(page[in:], rest)
-		off, rest = off+int64(copied), rest[copied:]
+		page := new([chunk.BlockSize]byte)
+		if before := pages[n]; before != nil {
+			*page = *before
+		}
+		copy(page[in:], piece)
+		pages[n] = page
 	}
 	*size = max(*size, c.off+c.n)
 }
@@ -371,7 +369,7 @@ func (d *Disk) Poke(name string, off int64, data []byte) {
 	if err != nil {
 		panic(err)
 	}
-	c := change{off, int64(len(data)), data}
+	c := change{off, int64(len(data)), slices.Clone(data)}
 	c.apply(node.pages, &node.size)
 	c.apply(node.durable, &node.synced)
 }
