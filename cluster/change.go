@@ -159,7 +159,7 @@ type change func() raft.Future
 // which decide refuses. The membership does not change otherwise between the call of decide
 // and the end of that change.
 func (n *Node) reconfigure(ctx context.Context, decide func([]seat) (change, error)) error {
-	if err := n.barrier(ctx); err != nil { // who doesn't lead may not know the members
+	if err := n.barrier(ctx); err != nil { // a follower may not know the members
 		return err
 	}
 	future, err := n.submit(ctx, func() raft.Future {

@@ -59,7 +59,7 @@ var actions = map[string]action{
 		},
 	},
 	"extend": {
-		Title: "Make it larger", Says: "Snapshots keep their size. Who has the volume open sees its new size when they connect again.", done: "The volume is larger now.",
+		Title: "Make it larger", Says: "Snapshots keep their size. Clients that have the volume open see its new size when they connect again.", done: "The volume is larger now.",
 		Fields: []field{{Name: "Size", Label: "New size", Hint: "a whole number of GiB, as in 20G"}},
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			size, err := sizeOf(form)

@@ -181,7 +181,7 @@ func (p *page) show(w http.ResponseWriter, r *http.Request, status int, name str
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.WriteHeader(status)
-	w.Write(text.Bytes()) // who has gone misses nothing
+	w.Write(text.Bytes()) // a browser that has gone misses nothing
 }
 
 // fail writes a page that says why there is no other.

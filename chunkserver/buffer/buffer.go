@@ -32,7 +32,7 @@ func Size(n int) int { return 1 << class(n) }
 
 func class(n int) int { return bits.Len(uint(max(n, least) - 1)) }
 
-// Take returns n bytes with any content. Who has them last may give them back.
+// Take returns n bytes with any content. Their last holder may give them back.
 func Take(n int) []byte {
 	if first, ok := pools[class(n)].Get().(*byte); ok {
 		return unsafe.Slice(first, Size(n))[:n]

@@ -18,7 +18,7 @@ func (m *Machine) Detach(ctx context.Context, name string, force bool) error {
 	if os.Geteuid() != 0 {
 		return ErrNoRights
 	}
-	if force { // who has it locked may be waiting for it
+	if force { // the holder of the lock may be waiting for the disk
 		d, err := m.read(name)
 		if err == nil {
 			err = d.driver().disconnect(d)

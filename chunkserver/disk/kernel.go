@@ -94,7 +94,7 @@ const (
 // reconnect gives a disk's device a new connection, unless the one that it has works, and
 // the size that the volume has now. It reports whether the device has taken it.
 //
-// The caller needs no lock: who has the disk locked may be waiting for this very connection. If the
+// The caller needs no lock: its holder may be waiting for this very connection. If the
 // disk is detached meanwhile, the gateway refuses what was reserved for it.
 func (kernel) reconnect(ctx context.Context, d Disk) (taken bool, err error) {
 	c, err := openControl()

@@ -150,7 +150,7 @@ func (n name) String() string {
 // List returns the names of the volumes and snapshots that a client may use.
 func (g *Gateway) List(ctx context.Context, c Client) ([]string, error) {
 	switch c.User {
-	case "": // who is nobody owns nothing
+	case "": // a client without a name owns nothing
 		return nil, nil
 	case fsm.Root:
 		return g.volumes.List(ctx, "")

@@ -29,7 +29,7 @@ type Remote struct {
 	end   context.CancelCauseFunc
 	gone  chan struct{} // closed when receive has returned
 	slots chan struct{} // bounds the calls under way
-	turn  chan struct{} // who has it sends
+	turn  chan struct{} // its holder sends
 
 	mu      sync.Mutex
 	last    uint64           // cookie; guarded by mu

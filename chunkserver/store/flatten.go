@@ -10,7 +10,7 @@ import (
 
 // flatten gives the clone the blocks of a range that some view of it reads from its
 // parent, and that the parent has. Of the parent's zeros it gets those that hide data:
-// who has the clone open goes on with a view that reads through to the parent, and a
+// a gateway that has the clone open goes on with a view that reads through to the parent, and a
 // purge there may free the zeros, but not the data.
 //
 // Most blocks of a chunk come from one layer of the parent, as a rule. Those become

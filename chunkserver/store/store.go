@@ -414,7 +414,7 @@ func (s *Store) fail(err error) {
 	if !s.cause.CompareAndSwap(nil, &err) {
 		return
 	}
-	s.journal.Refuse(stopped(err)) // before anybody hears of it: who does is not to be taken in, and never answered
+	s.journal.Refuse(stopped(err)) // before anybody hears of it: a request that came then would never be answered
 	close(s.failed)
 	s.log.Error("store has failed", "err", err)
 }

@@ -282,7 +282,7 @@ func without(members []chunk.Member, ids []chunk.ChunkserverID) []chunk.Member {
 
 // turn gives copysets another primary, so that the work is shared more equally. It
 // finds a chain of copysets from a chunkserver that is the primary of many to one
-// that is the primary of at least two less: each hands one on to the next. Who is slow
+// that is the primary of at least two less: each hands one on to the next. A slow one
 // gets none, as it would soon have to give it away again.
 func (o *outlook) turn(configs []chunk.Copyset) []chunk.Copyset {
 	led := make(map[chunk.ChunkserverID][]chunk.Copyset)

@@ -85,8 +85,8 @@ func (f *Fleet) cramps(s *Session, sign wire.Heartbeat) []chunk.CopysetID {
 	return cramps
 }
 
-// refused returns the copies that chunkservers are not to get for want of room. Who has no more of
-// it than one that has refused a copyset is not asked for a whole copy of that.
+// refused returns the copies that chunkservers are not to get for want of room. If one has refused a
+// copyset, others with no more room are not asked for a whole copy of it.
 func (f *Fleet) refused(now time.Time) map[copyID]bool {
 	refused, wanting := make(map[copyID]bool), make(map[chunk.CopysetID]uint64)
 	for c, r := range f.refusals {

@@ -123,7 +123,7 @@ type queue struct {
 const (
 	// small is the size of items that may pass larger ones, in bytes.
 	small = 64 << 10
-	// shortBatch bounds a batch of large ones behind such a batch: who has written a little
+	// shortBatch bounds a batch of large ones behind such a batch: a client that has written a little
 	// will soon write more.
 	shortBatch = 1 << 20
 )

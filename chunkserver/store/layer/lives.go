@@ -10,7 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/space"
 )
 
-// Who wants to know what volumes take asks for the lives of all their blocks, again and again.
+// The leader, to know what volumes take, asks for the lives of all their blocks, again and again.
 // So those of a chunk are kept until it changes, which takes some 50 bytes: most chunks have the
 // same ones. The first change after a question makes the volume one that has altered.
 

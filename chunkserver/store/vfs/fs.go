@@ -86,7 +86,7 @@ type File interface {
 	ReadCached(p []byte, off int64) bool
 	// WriteAt writes p from off on.
 	WriteAt(p []byte, off int64) error
-	// WriteThrough is WriteAt that returns when p is durable. Who does so several times at
+	// WriteThrough is WriteAt that returns when p is durable. A caller that does so several times at
 	// once opens the file as often: of a write that has failed only one may be told.
 	WriteThrough(p []byte, off int64) error
 	// PassCache has WriteThrough write past the cache from now on, if the file system can. It
