@@ -38,6 +38,7 @@ type fleet struct {
 // A layout says what a fleet is to consist of, beside three servers.
 type layout struct {
 	chunkservers, gateways int
+	neighbours             int           // of the chunkservers, so many are on the machine of the first one, beside it
 	small                  bool          // each chunkserver has a small disk of its own
 	reconnect              bool          // a story's clients connect again when the gateway is back
 	program                string        // that all run at first; empty: the present localsnap
@@ -72,6 +73,10 @@ func startFleet(t *testing.T, l layout) *fleet {
 	servers := "--servers=" + strings.Join(addresses, ",")
 	for i := range l.chunkservers {
 		c := f.newProcess(fmt.Sprint("chunkserver", i+1))
+		port := chunkPort
+		if 0 < i && i <= l.neighbours {
+			c.host, port = f.chunkservers[0].host, fmt.Sprint(6000+i)
+		}
 		if l.small {
 			mountSmall(t, c.dir)
 			t.Cleanup(c.kill) // before its disk goes
@@ -80,7 +85,7 @@ func startFleet(t *testing.T, l layout) *fleet {
 		if !*long && l.program == "" { // earlier versions begin by themselves
 			must(t, integration.BeginSmall(c.dir))
 		}
-		c.args = []string{"chunkserver", "--insecure", "--data=" + c.dir, "--listen=" + c.address + ":" + chunkPort, servers}
+		c.args = []string{"chunkserver", "--insecure", "--data=" + c.dir, "--listen=" + c.address + ":" + port, servers}
 		c.start()
 		f.chunkservers = append(f.chunkservers, c)
 	}
