@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -166,11 +168,20 @@ func (o *operator) concerns(a doctor.Action, how doctor.Severity) bool {
 		if slices.Equal(a.IDs, []string{"0"}) { // those that are not known
 			return !slices.ContainsFunc(o.w.chunkservers, func(cs *chunkserver) bool { return !cs.left && cs.leader != o.w.leader && cs.refused == nil })
 		}
-		return len(o.w.named(a)) == 0
+		return !slices.ContainsFunc(o.w.state.State().Chunkservers(), func(known fsm.Chunkserver) bool { // it may not know its number yet
+			return slices.Contains(a.IDs, fmt.Sprint(known.ID)) && o.w.has(known.Store)
+		})
 	case doctor.Replaced:
 		return how == doctor.Problem
 	}
 	return true
+}
+
+// has reports whether a directory is still in use somewhere.
+func (w *world) has(store uuid.UUID) bool {
+	return slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool {
+		return cs.store == store && !cs.left && (cs.cluster == "" || cs.cluster == w.cluster)
+	})
 }
 
 // due reports whether something is to be done now. It takes its time to help, and mustn't
