@@ -51,10 +51,10 @@ type Set struct {
 
 	parted atomic.Bool // a file that layers shared has fewer of them
 
-	slots   vfs.File      // nil if the store has none
-	punched atomic.Bool   // since it was last synced
-	writers chan vfs.File // the same file for who writes to it, each one piece at a time
-	passers chan vfs.File // likewise, past the cache
+	slots   vfs.File    // nil if the store has none
+	punched atomic.Bool // since it was last synced
+	writers lane        // to the same file, through the cache
+	passers lane        // likewise, past the cache
 }
 
 // New returns the files of layers in fs, of which about limit are held open, and about
@@ -68,8 +68,8 @@ func New(fs vfs.FS, limit int, unwritten int64, log *slog.Logger) *Set {
 		dirs:  make(map[string]struct{}),
 		made:  make(map[chunk.VolumeID]struct{}),
 
-		writers: make(chan vfs.File, slotWriters),
-		passers: make(chan vfs.File, slotWriters),
+		writers: newLane(),
+		passers: newLane(),
 	}
 	f.fs = &vfs.Patient{FS: fs, Patience: vfs.Patience{Log: log, Shed: f.Shed}}
 	return f

@@ -14,10 +14,6 @@ import (
 // SlotFile is the file that slots are in: one after the other, sparse.
 const SlotFile = "slots"
 
-// slotWriters is how many writes to slots go on at a time in each of the two ways, through the
-// cache and past it. A disk has as much to do with them as with more.
-const slotWriters = 8
-
 // MakeSlots makes the file of slots, durably, unless there is one.
 func (f *Set) MakeSlots() error {
 	if _, err := f.fs.Links(SlotFile); !errors.Is(err, fs.ErrNotExist) {
@@ -35,17 +31,17 @@ func (f *Set) OpenSlots() (end slots.ID, err error) {
 	if f.slots, err = f.fs.Open(SlotFile); err != nil {
 		return 0, err
 	}
-	for range slotWriters {
+	for range laneWrites {
 		file, err := f.fs.Open(SlotFile)
 		if err != nil {
 			return 0, err
 		}
-		f.writers <- file
+		f.writers.files <- file
 		if file, err = f.fs.Open(SlotFile); err != nil {
 			return 0, err
 		}
 		file.PassCache()
-		f.passers <- file
+		f.passers.files <- file
 	}
 	size, err := f.slots.Size()
 	return slots.ID((size+chunk.PartSize-1)/chunk.PartSize) + 1, err // of the last one a crash may have left less
@@ -77,7 +73,7 @@ func (f *Set) WriteSlots(in []slots.ID, data []byte, soon bool) error {
 		for n < len(in) && in[n] == in[0]+slots.ID(n) {
 			n++
 		}
-		if err := writeThrough(by, in[0].Off(), data[:n*chunk.PartSize]); err != nil {
+		if err := by.write(in[0].Off(), data[:n*chunk.PartSize]); err != nil {
 			return fmt.Errorf("write slot %d: %w", in[0], err)
 		}
 		in, data = in[n:], data[n*chunk.PartSize:]
@@ -98,14 +94,7 @@ func (f *Set) ReadSlots(in []slots.ID) ([]byte, error) {
 
 // RepairSlot puts back what a block of a part was that lies in a slot.
 func (f *Set) RepairSlot(id slots.ID, block int, content []byte) error {
-	return writeThrough(f.writers, id.Off()+int64(block%chunk.PartBlocks)*chunk.BlockSize, content)
-}
-
-// writeThrough returns when data is durable in the file of slots, written by one of some.
-func writeThrough(by chan vfs.File, off int64, data []byte) error {
-	file := <-by
-	defer func() { by <- file }()
-	return file.WriteThrough(data, off)
+	return f.writers.write(id.Off()+int64(block%chunk.PartBlocks)*chunk.BlockSize, content)
 }
 
 // PunchSlots gives back the room of slots, in ascending order.
@@ -134,11 +123,5 @@ func (f *Set) closeSlots() error {
 	if f.slots == nil {
 		return nil
 	}
-	failure := f.slots.Close()
-	for _, by := range []chan vfs.File{f.writers, f.passers} {
-		for range len(by) {
-			failure = errors.Join(failure, (<-by).Close())
-		}
-	}
-	return failure
+	return errors.Join(f.slots.Close(), f.writers.close(), f.passers.close())
 }
