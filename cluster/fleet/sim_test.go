@@ -46,7 +46,7 @@ func TestCluster(t *testing.T) {
 		t.Log(story)
 	}
 	t.Logf("%d schedules: %+v", *schedules, sum)
-	if n := int(*schedules); n >= 200 && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Handed < n/4 ||
+	if n := int(*schedules); n >= 200 && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
 		sum.Damaged < n/10 || sum.Mended < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40) {
 		t.Errorf("that is too little to mean something")

@@ -84,7 +84,7 @@ func (b *bench) run(ctx context.Context, binary, only string) error {
 		peers = append(peers, rbd)
 	}
 	if b.vitastor != "" {
-		v, err := newVitastor(ctx, b.vitastor)
+		v, err := newVitastor(ctx, fmt.Sprintf("--size=%dg %s", b.size, b.vitastor))
 		if err != nil {
 			return err
 		}
