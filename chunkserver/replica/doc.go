@@ -88,8 +88,9 @@
 //     versions don't compare again ([Message].Rechecks): what is said of flattening
 //     is true of purging, too, beside them.
 //   - When the member has everything, the primary is told that it is needed
-//     ([Need]), and commits nothing without it from then on. Once R is
-//     committed and the member has acknowledged all that is, it is synced. The
+//     ([Need]), and commits nothing without it from then on. It orders an entry that
+//     changes nothing, the milestone, by which a member contradicts itself if its disk
+//     forgets what it has pulled. Once that is committed, the member is synced. The
 //     primary reports that ([Core.Report]), and the metadata leader makes it a
 //     member in sync with the next configuration, whenever it likes: as the
 //     leader may have done so already, nothing but a configuration ends the need

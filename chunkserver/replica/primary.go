@@ -41,7 +41,7 @@ type peer struct {
 
 	// Of a member that is syncing.
 	syncing bool
-	joined  chunk.LSN // where it got on the stream; what lies before it pulls
+	joined  chunk.LSN // where it got on the stream, and pulls what lies before; once it is needed, its milestone
 	needed  bool      // it has pulled everything: nothing is committed without it
 	gaveUp  bool      // its stream was ended for want of progress; a new connection begins another
 

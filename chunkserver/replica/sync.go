@@ -2,6 +2,7 @@ package replica
 
 import (
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -175,9 +176,7 @@ func (c *Core) mayRelease(p *peer) {
 // synced reports whether a peer that is syncing has all that is committed, and
 // will have all that ever is. It stays so until the epoch ends: what is needed
 // acknowledges before anything is committed.
-func (c *Core) synced(p *peer) bool {
-	return p.needed && p.acked >= c.commit && c.commit >= p.joined
-}
+func (c *Core) synced(p *peer) bool { return p.needed && c.commit >= p.joined }
 
 func (c *Core) hold(e Hold) {
 	if _, err := c.onStream(e.Epoch, e.Chunkserver, e.Round); err != nil {
@@ -232,13 +231,20 @@ func (c *Core) release(e Release) {
 	c.resume()
 }
 
+// milestone changes nothing, as no volume has that id. Copies have no LSNs: without an entry behind
+// them, the history of a member whose disk has forgotten them could end like everybody's.
+var milestone = chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: math.MaxUint64}}
+
 func (c *Core) need(e Need) {
 	p, err := c.onStream(e.Epoch, e.Chunkserver, e.Round)
 	if err != nil {
 		c.refuse(e.Ticket, err)
 		return
 	}
-	p.needed = true
+	if !p.needed {
+		p.needed, p.joined = true, c.tail.next
+		c.order(slot{entry: chunk.Entry{Copyset: c.config.ID, Epoch: c.config.Epoch, LSN: c.tail.next, Commit: c.commit, Op: milestone}})
+	}
 	c.reply(Reply{Ticket: e.Ticket})
 	c.advance()
 }

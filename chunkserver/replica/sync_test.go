@@ -63,6 +63,28 @@ func TestBackPressure(t *testing.T) {
 	}
 }
 
+// TestForgottenPull: a member whose disk goes back to before it had pulled everything contradicts
+// itself, also if nobody has written since.
+func TestForgottenPull(t *testing.T) {
+	t.Parallel()
+	c := syncingPeer(chunk.CopysetState{Last: 7, Commit: 7, LastEpoch: 4})
+	c.Step(Need{Ticket: 1, Epoch: 5, Chunkserver: 3, Round: 1})
+	last, _ := c.End()
+	c.Step(Durable{last})
+	c.Step(Receive{2, Message{Kind: Ack, Epoch: 5, LSN: last}})
+	c.Step(Receive{3, Message{Kind: Ack, Epoch: 5, LSN: last}})
+	if r := c.Report(); !slices.Contains(r.Synced, 3) {
+		t.Fatalf("reports %+v", r)
+	}
+	next := configuration(chunk.InSync, chunk.InSync, chunk.InSync)
+	next.Epoch++
+	c.Step(Configure{next})
+	c.Step(Receive{3, Message{Kind: Status, Epoch: 6, Round: 1, LSN: 7, Last: 7, LastEpoch: 4}})
+	if r := c.Report(); !slices.Contains(r.Suspects, 3) {
+		t.Errorf("reports %+v", r)
+	}
+}
+
 // TestWhatWaitsIsAnswered: what waits for a hold or to be ordered is sent away
 // with the epoch, and the end of a hold is no use behind it.
 func TestWhatWaitsIsAnswered(t *testing.T) {

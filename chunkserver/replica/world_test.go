@@ -296,7 +296,9 @@ func (w *world) checkCommit(cs *chunkserver, lsn chunk.LSN) {
 		w.content.execute(e)
 		w.checkHeld(at)
 		w.checkToken(e)
-		w.placed[binary.LittleEndian.Uint64(e.Op.Data)] = at
+		if e.Op.Ref != milestone.Ref { // else nobody has asked for it
+			w.placed[binary.LittleEndian.Uint64(e.Op.Data)] = at
+		}
 	}
 	w.commits[cs.core] = lsn
 }
