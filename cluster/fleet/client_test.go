@@ -26,8 +26,6 @@ type client struct {
 	void    uint64        // up to where nothing else can come up any more
 	settled bool          // what is there is known
 	strays  bool          // a write was refused, and may yet be carried out
-	short   time.Duration // since when it has been refused for want of room, though others have some; -1: it isn't
-	epoch   chunk.Epoch   // in which it was
 	held    time.Duration // when it last began to wait for longer than sluggish
 }
 
@@ -144,7 +142,7 @@ func (c *client) write(op chunk.Op) {
 			c.w.fail(serving, "a write to copyset %d is answered with %v", c.copyset, err)
 		default:
 			c.w.tally.Written++
-			c.certain, c.short, c.strays = c.written, -1, false
+			c.certain, c.strays = c.written, false
 		}
 		c.pause()
 	})
@@ -152,21 +150,18 @@ func (c *client) write(op chunk.Op) {
 
 // refused makes sure that nobody is refused for long while two members have plenty of room.
 func (c *client) refused() {
-	w, roomy := c.w, 0
+	w := c.w
 	config := w.configs()[c.copyset]
-	for _, m := range fleet.InSync(config) {
-		if cs := w.byID(m.Chunkserver); cs != nil && w.sound(cs) && cs.free() > blocks {
-			roomy++
+	w.lasts(resumed, func() bool {
+		roomy, s := 0, c.primary()
+		for _, m := range fleet.InSync(config) {
+			cs := w.byID(m.Chunkserver)
+			roomy += count(cs != nil && w.sound(cs) && cs.free() > blocks)
 		}
-	}
-	switch {
-	case roomy < fsm.MinInSync || w.now-w.disturbed < resumed:
-		c.short = -1
-	case c.short < 0 || c.epoch != config.Epoch:
-		c.short, c.epoch = w.now, config.Epoch
-	case w.now-c.short > resumed:
-		w.fail(admitted, "for %v nobody could write to copyset %d for want of room, though %d members have some: %s", w.now-c.short, config.ID, roomy, shown(config))
-	}
+		return roomy >= fsm.MinInSync && w.configs()[c.copyset].Epoch == config.Epoch && s != nil && !s.admits()
+	}, func() {
+		w.fail(admitted, "for %v nobody could write to copyset %d for want of room, though two members have some: %s", resumed, config.ID, shown(config))
+	})
 }
 
 // sees is the view that the client reads.

@@ -121,7 +121,7 @@ func (w *world) mourn(copyset chunk.CopysetID, l *layer, i int) {
 		for _, o := range w.volumes {
 			if o == v || o.cloned { // it may need what is to be deleted
 				o.spoilt = true
-				o.lose()
+				o.age()
 			}
 		}
 	}

@@ -22,11 +22,11 @@ func (w *world) restore() {
 	kept := w.log[:since+w.rng.IntN(len(w.log)-since+1)]
 	w.logf("the metadata is restored as it was %d commands ago", len(w.log)-len(kept))
 	w.depose(w.between(time.Second, 30*time.Second))
-	w.ruined = w.ruined || w.doubtful != nil
 	var late *chunkserver
 	if !w.ravage() {
 		late = w.late()
 	}
+	w.ruined = w.ruined || w.doubtful != nil || late != nil
 	w.state.Undo()
 	w.log = nil
 	for _, c := range kept {
@@ -38,7 +38,7 @@ func (w *world) restore() {
 	}
 	w.counted = []uuid.UUID{}
 	for _, cs := range w.chunkservers {
-		if cs.id != 0 && !cs.left && cs != late && !slices.ContainsFunc(w.state.State().Chunkservers(), func(o fsm.Chunkserver) bool { return o.Store == cs.store }) {
+		if cs.cluster == w.cluster && !cs.left && cs != late && !slices.ContainsFunc(w.state.State().Chunkservers(), func(o fsm.Chunkserver) bool { return o.Store == cs.store }) {
 			w.counted = append(w.counted, cs.store)
 		}
 	}

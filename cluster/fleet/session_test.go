@@ -8,6 +8,18 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
+// A new chunkserver that dies while it is registered is away from then on, not since the term began.
+func TestAwaySinceRegistration(t *testing.T) {
+	t.Parallel()
+	f, s, now := New(Config{}), NewSession(), time.Now()
+	f.Stir(now.Add(-time.Second))
+	f.Close(s)
+	f.Register(now, s, fsm.Chunkserver{ID: 1}, wire.Register{})
+	if away := f.absence(now, 1); away != 0 {
+		t.Errorf("it has been away for %v", away)
+	}
+}
+
 // TestLateRegistration: a chunkserver that has given up on a session, and registers on
 // another one, stays connected when the first one is registered after all, and ends.
 func TestLateRegistration(t *testing.T) {

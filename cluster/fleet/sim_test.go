@@ -355,7 +355,7 @@ func (w *world) calm() {
 	}
 	within := resumed
 	if w.doubtful != nil { // a copy may be gone for good
-		within += w.replaceAfter + lull
+		within += w.replaceAfter + 2*lull // a leader may make no pass between two
 	}
 	w.run(began+within, func() bool { return waiting() == nil })
 	if c := waiting(); c != nil {
@@ -451,13 +451,16 @@ func (w *world) lacks() (broken promise, how string) {
 	return "", ""
 }
 
-// untidy tells what is left to be flattened, freed, put right or deleted, if anything.
+// untidy tells what is left to be flattened, freed, put right, removed or deleted, if anything.
 func (w *world) untidy() string {
 	if flatten, purge := w.state.State().Jobs(); flatten+purge > 0 {
 		return fmt.Sprintf("%d volumes are to be flattened, and %d to be purged", flatten, purge)
 	}
 	if i := slices.IndexFunc(w.chunkservers, (*chunkserver).rotten); i >= 0 {
 		return fmt.Sprintf("something is damaged on the disk of chunkserver %d", w.chunkservers[i].id)
+	}
+	if i := slices.IndexFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.leaving && !cs.left }); i >= 0 {
+		return fmt.Sprintf("chunkserver %d is to be removed", w.chunkservers[i].id)
 	}
 	if i := slices.IndexFunc(w.volumes, func(v *volume) bool { return !v.tidied }); i >= 0 && w.frugal {
 		return fmt.Sprintf("volume %d is to be deleted", w.volumes[i].ref.Volume)

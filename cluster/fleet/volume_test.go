@@ -49,7 +49,7 @@ func (w *world) newVolume(copyset chunk.CopysetID) {
 func (w *world) addVolume(copyset chunk.CopysetID) *volume {
 	v := &volume{w: w, copyset: copyset, attachment: 1}
 	add := func(c *client) *client {
-		c.caller, c.volume, c.short = caller{w: w, copyset: copyset, asked: -1}, v, -1
+		c.caller, c.volume = caller{w: w, copyset: copyset, asked: -1}, v
 		w.callers = append(w.callers, &c.caller)
 		return c
 	}

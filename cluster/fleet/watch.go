@@ -34,6 +34,9 @@ func NewSession() *Session { return &Session{told: make(map[chunk.CopysetID]chun
 
 // Register notes that a chunkserver is connected, unless the session has ended by now.
 func (f *Fleet) Register(now time.Time, s *Session, cs fsm.Chunkserver, said wire.Register) bool {
+	if f.heard[cs.ID].IsZero() { // or it would have been away since before it came
+		f.heard[cs.ID] = now
+	}
 	if s.closed {
 		return false
 	}
