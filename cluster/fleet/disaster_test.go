@@ -44,7 +44,7 @@ func (w *world) ravage() bool {
 	hit := make(map[chunk.ChunkserverID]bool)
 	for _, cs := range w.chunkservers {
 		if cs != spared && !cs.leaving && cs.id != 0 && w.rng.IntN(4) > 0 {
-			hit[cs.id] = true
+			hit[cs.id], w.bereft = true, true
 			cs.forget(cs.shelf == nil || w.rng.IntN(4) == 0)
 		}
 	}
@@ -57,7 +57,6 @@ func (w *world) ravage() bool {
 		}
 		w.logf("copyset %d has lost all members in sync", config.ID)
 		w.tally.Ruined++
-		w.ruined = true
 		w.orphaned += blocks * (1 + maxSnapshots) * (1 + maxClones) // what was purged may be back
 		for _, v := range w.volumes {
 			if v.copyset == config.ID {

@@ -26,7 +26,7 @@ func (w *world) restore() {
 	if !w.ravage() {
 		late = w.late()
 	}
-	w.ruined = w.ruined || w.doubtful != nil || late != nil
+	w.bereft = w.bereft || w.doubtful != nil || late != nil
 	w.state.Undo()
 	w.log = nil
 	for _, c := range kept {
@@ -141,7 +141,7 @@ func (l *leader) adopt(orphans []chunk.Copyset) {
 				l.learn()
 				l.tell()
 			}
-			if err != nil && !w.ruined {
+			if err != nil && !w.bereft {
 				w.fail(counted, "members in sync are there, and copysets wait: %v", err)
 			}
 		}

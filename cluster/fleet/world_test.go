@@ -77,7 +77,7 @@ type world struct {
 
 	recovering int         // what people see to: that copysets find their copies after a restore, and chunkservers their cluster
 	counted    []uuid.UUID // stores that an operator has counted beside those of the last backup; nil: he has miscounted
-	ruined     bool        // a restore has lacked copies that were in sync
+	bereft     bool        // a restore has lacked copies that may have been in sync
 	strange    bool        // there may be chunkservers that are refused
 
 	lagged    map[chunk.ChunkserverID]bool // ever
