@@ -184,13 +184,16 @@ func (w *world) has(store uuid.UUID) bool {
 	})
 }
 
+// deed is what actions have in common that are the same advice.
+func deed(a doctor.Action) string { return fmt.Sprint(a.Do, a.IDs) }
+
 // due reports whether something is to be done now. It takes its time to help, and mustn't
 // be advised again and again.
 func (o *operator) due(a doctor.Action) bool {
 	if a.Do == doctor.Mend {
 		return true
 	}
-	what := fmt.Sprint(a.Do, a.IDs)
+	what := deed(a)
 	times := o.done[what]
 	if len(times) > 0 && o.w.now-times[len(times)-1] < complete {
 		return false
@@ -240,6 +243,7 @@ func (o *operator) do(a doctor.Action) {
 			w.newChunkserver(w.machines).start()
 		}
 	case doctor.Stop:
+		delete(o.done, deed(doctor.Action{Do: doctor.Add})) // the next disk that is replaced takes another one
 		for _, cs := range named {
 			cs.die()
 			cs.leaving, cs.left = true, true
