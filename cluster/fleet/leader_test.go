@@ -293,6 +293,8 @@ func (l *leader) configure(cs *chunkserver, s *fleet.Session, what wire.Configur
 			l.fleet.Told(s, what, confirmed)
 			if confirmed {
 				l.ring()
+			} else if cs.session == s && l.w.sound(cs) {
+				l.w.stir() // no lull is to put off the pass that tells it again
 			}
 		}
 	}
