@@ -200,7 +200,7 @@ func (o *outlook) mend(config chunk.Copyset, m chunk.Member) chunk.Member {
 }
 
 // relieve has members in sync be out that are full, that lag, or that the primary
-// can't reach. If too few others are left, it would be no use: a primary can't begin before
+// can't reach. If the others don't suffice, it would be no use: a primary can't begin before
 // it has heard what they have. But when it has not reached them for as long as one may be
 // away, it goes on alone if there is somebody whom it can bring up to date then. Nothing is
 // acknowledged before that is done.
@@ -208,7 +208,7 @@ func (o *outlook) relieve(config *chunk.Copyset) (parted bool) {
 	hampers := func(m chunk.Member) bool {
 		return o.chunkservers[m.Chunkserver].full || o.lags(*config, m.Chunkserver) || o.apart(config.Primary, m.Chunkserver)
 	}
-	if len(slices.DeleteFunc(InSync(*config), hampers)) < fsm.MinInSync {
+	if !o.suffice(slices.DeleteFunc(InSync(*config), hampers)) {
 		hampers = func(m chunk.Member) bool { return o.severed(config.Primary, m.Chunkserver) }
 		parted = slices.ContainsFunc(InSync(*config), hampers) && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 			return m.State == chunk.Syncing && o.chunkservers[m.Chunkserver].standing == present && !o.apart(config.Primary, m.Chunkserver)
@@ -223,6 +223,17 @@ func (o *outlook) relieve(config *chunk.Copyset) (parted bool) {
 		}
 	}
 	return parted
+}
+
+// suffice reports whether some members could go on alone: one of them reaches enough of them.
+func (o *outlook) suffice(members []chunk.Member) bool {
+	return slices.ContainsFunc(members, func(primary chunk.Member) bool {
+		reached := 0
+		for _, m := range members {
+			reached += count(m == primary || !o.apart(primary.Chunkserver, m.Chunkserver))
+		}
+		return reached >= fsm.MinInSync
+	})
 }
 
 // apart reports whether two chunkservers can't reach each other, though both are there.

@@ -242,6 +242,22 @@ func (o *outlook) miss(id chunk.ChunkserverID, others ...chunk.ChunkserverID) {
 	o.chunkservers[id] = n
 }
 
+// A primary whose disk is full stays if the other two can't reach each other: without it nobody could
+// even read, or free space.
+func TestFullPrimaryBetweenTwo(t *testing.T) {
+	t.Parallel()
+	o := outlook{copies: copies, chunkservers: seen("Fpp")}
+	if next, _ := o.decide(testConfig("iii")); next.Member(1).State != chunk.Out {
+		t.Errorf("the others reach each other: %+v", next)
+	}
+	second := o.chunkservers[2]
+	second.misses = []chunk.ChunkserverID{3}
+	o.chunkservers[2] = second
+	if next, ok := o.decide(testConfig("iii")); ok {
+		t.Errorf("the others don't reach each other: %+v", next)
+	}
+}
+
 // TestCutOff: of the links of one that is cut off, the leader hears one after the
 // other, in any order. The other two must be left in the end.
 func TestCutOff(t *testing.T) {
