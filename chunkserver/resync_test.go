@@ -440,3 +440,26 @@ func TestPurgeBesideAMemberThatIsSyncing(t *testing.T) {
 	cell.synced(0, 3, 1, 3)
 	same(t, cell.hosts[0], cell.hosts[2])
 }
+
+// A member ends when it has everything, and has not heard yet that it is in sync. Its store is
+// whole once the primary goes on with it, and not before.
+func TestSyncedMemberIsRestarted(t *testing.T) {
+	t.Parallel()
+	cell := newCell(t, 3)
+	cell.configure(cell.without(0, 1, 1, 3, chunk.Out))
+	cell.client(1).mustWrite(0, 1, 0, 7)
+	cell.configure(cell.without(0, 2, 1, 3, chunk.Syncing))
+	cell.synced(0, 2, 1, 3)
+	cell.restart()
+	member, config := cell.hosts[2].server, cell.config(0, 3, 1)
+	if err := cell.ask(3, wire.KindConfigure, wire.Configure{Copysets: []chunk.Copyset{config}}, nil); err != nil {
+		t.Fatal(err)
+	}
+	if member.store.Whole(0) != 0 {
+		t.Error("the store is whole, and no peer has heard of it")
+	}
+	cell.configure(config)
+	cell.client(1).mustWrite(0, 3, 0, 8)
+	cell.eventually("the store to be whole", func() bool { return member.store.Whole(0) == 3 })
+	same(t, cell.hosts[0], cell.hosts[2])
+}

@@ -257,6 +257,9 @@ func (s *Server) join(id chunk.ChunkserverID, cluster string) error {
 // add starts a copyset. mu must be held.
 func (s *Server) add(state chunk.CopysetState) *copyset {
 	c := newCopyset(s, state)
+	if s.store.Whole(state.Copyset) == 0 {
+		c.core.Doubt()
+	}
 	for id, p := range s.peers {
 		c.links[id] = p.conn
 	}

@@ -13,6 +13,8 @@ type Core struct {
 	primary  *primary          // nil unless this is the primary of config
 	round    uint64            // of the last probe heard under config
 
+	doubted bool // see Doubt
+
 	// Of a member that is syncing.
 	joined  uint64                         // the round in which it was last put on the stream, or 0
 	arrived map[chunk.VolumeID]chunk.Token // told in round, before it is put there
@@ -48,6 +50,18 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 		c.tokens = make(map[chunk.VolumeID]chunk.Token)
 	}
 	return c
+}
+
+// Doubt tells a new core that its store is not whole. A configuration may name it as in sync all the
+// same: the process has ended just before it heard of that, or the disk has forgotten the end of a
+// resync. Only the others can tell which. So the store is not trusted before they go on with it.
+func (c *Core) Doubt() { c.doubted = c.tail.last() > 0 }
+
+// confirm ends the doubt about a member in sync, as the others go on with it.
+func (c *Core) confirm() {
+	if c.doubted && c.standing == chunk.InSync {
+		c.doubted, c.effects.Trust = false, true
+	}
 }
 
 // Step takes in an event and returns what is to be done about it. The result
@@ -160,7 +174,7 @@ func (c *Core) configure(config chunk.Copyset) {
 	if m := config.Member(c.self); m != nil && m.Incarnation == c.run {
 		c.standing = m.State
 	}
-	c.effects.Trust = c.standing == chunk.InSync
+	c.effects.Trust = c.standing == chunk.InSync && !c.doubted
 	if config.Member(c.self) == nil {
 		c.leave()
 	}
@@ -183,7 +197,7 @@ func (c *Core) leave() {
 // durable when that is.
 func (c *Core) jump(last chunk.LSN, epoch chunk.Epoch) {
 	c.tail = newTail(last, nil) // what the other has pinned is left to the collector
-	c.lastEpoch, c.durable, c.commit = epoch, last, last
+	c.lastEpoch, c.durable, c.commit, c.doubted = epoch, last, last, false
 	for i := range c.settling {
 		c.settling[i].lsn = last
 	}

@@ -114,7 +114,7 @@
 // point when it was last in sync. What neither side has changed since is not
 // compared. The store is told when it can be trusted again ([Effects].Trust). A
 // resync that is cut off leaves content of which some is new; so the next one
-// must not trust more than this one did.
+// must not trust more than this one did, whatever a configuration says ([Core.Doubt]).
 //
 // A member that is out still has its copy, whole as of when it was last in sync: if all
 // others are lost, it is what is left. But if its disk is full, it is full of what the others

@@ -14,7 +14,8 @@ type Effects struct {
 	// Trust says that this member is in sync in the present epoch: the content of the
 	// store is what the history says. It is to be recorded like a promise. So whoever is
 	// found after a disaster knows until when nothing was acknowledged without him: an
-	// entry of an epoch means that all who were in sync in it have recorded that.
+	// entry of an epoch means that all who were in sync in it have recorded that, or
+	// are not whole (see Core.Doubt).
 	Trust bool
 
 	// Drop says that the copyset has no member here any more: all of it is to be

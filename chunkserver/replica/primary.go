@@ -343,6 +343,9 @@ func (c *Core) tick() {
 		c.appoint()
 		return
 	}
+	if c.primary.active {
+		c.confirm()
+	}
 	if c.primary.idle++; c.durable == c.tail.last() {
 		c.primary.idle = 0
 	}

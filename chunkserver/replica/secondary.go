@@ -66,10 +66,12 @@ func (c *Core) receiveAsSecondary(m *Message) {
 		if m.Entry.LSN == c.tail.next && c.reliable() {
 			c.accept(slot{entry: m.Entry})
 			c.commitTo(m.Entry.Commit)
+			c.confirm()
 		}
 	case Commit:
 		if c.reliable() {
 			c.commitTo(m.LSN)
+			c.confirm()
 		}
 	case Tokens, Reset, Copy:
 		if c.standing == chunk.Syncing && c.round != 0 && m.Round == c.round {

@@ -85,6 +85,26 @@ func TestForgottenPull(t *testing.T) {
 	}
 }
 
+// TestDoubt: a store that is not whole is trusted when the others go on with it, and not for being
+// named as in sync.
+func TestDoubt(t *testing.T) {
+	t.Parallel()
+	status := Message{Kind: Status, Epoch: 5, Round: 1, LSN: 7, Last: 7, LastEpoch: 4}
+	for self, events := range map[chunk.ChunkserverID][]Event{
+		1: {Tick{}, Receive{2, status}, Receive{3, status}, Tick{}},
+		2: {Tick{}, Receive{1, Message{Kind: Commit, Epoch: 5, LSN: 7}}},
+		3: {Receive{1, Message{Kind: Append, Epoch: 5, Entry: chunk.Entry{Epoch: 5, LSN: 8, Op: write(0)}}}},
+	} {
+		c := New(self, 1, chunk.CopysetState{Last: 7, Commit: 7, LastEpoch: 4})
+		c.Doubt()
+		for i, e := range append([]Event{Configure{configuration(chunk.InSync, chunk.InSync, chunk.InSync)}}, events...) {
+			if trusted := c.Step(e).Trust; trusted != (i == len(events)) {
+				t.Errorf("chunkserver %d, event %d: trusted: %v", self, i, trusted)
+			}
+		}
+	}
+}
+
 // TestWhatWaitsIsAnswered: what waits for a hold or to be ordered is sent away
 // with the epoch, and the end of a hold is no use behind it.
 func TestWhatWaitsIsAnswered(t *testing.T) {

@@ -400,6 +400,9 @@ func (cs *chunkserver) core(id chunk.CopysetID) *shell {
 			cs: cs, id: id, disk: d, waiting: make(map[replica.Ticket]func(replica.Reply)),
 			core: replica.New(cs.self, cs.run, d.state(id)),
 		}
+		if d.whole == 0 {
+			cs.cores[id].core.Doubt()
+		}
 	}
 	return cs.cores[id]
 }
