@@ -43,7 +43,7 @@ test: deps lint ## all checks and tests, as CI runs them
 # The race detector takes five times the time. It has nothing to find in logic without goroutines (PURE), nor in
 # processes that run the binary. Of backups, the metadata, stores and whole clusters it sees those tests where most
 # goroutines meet, and of random cases fewer. BULKY tests take much data, or long tables, along ways that it sees in
-# others. Long runs of all these are for make chaos.
+# others. Long runs of all these are for make chaos. Allocations can't be counted beside it, as it empties pools at random.
 PURE    := api/(bytesize|doctor)|chunkserver/(backup|bolt|chunk|resync|space|store/(files|layer|slots|vfs)|trace)|cluster/(address|lease|retention)|fsm
 UNRACED := $(PURE)|api/(apitest|csi|docker)|chunkserver/(replica|store)|cluster/fleet|cmd|integration
 RANDOM  := chunkserver/(nbd|volume|wire)
@@ -76,7 +76,7 @@ test-races:
 test-packages: export GOGC = 400
 test-packages:
 	$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/role
-	$(TEST) $(IN_MEMORY) -run '$(BULKY)' $(BULK)
+	$(TEST) $(IN_MEMORY) -run '$(BULKY)|NoMemory$$' $(BULK) ./chunkserver/turn ./chunkserver/wire
 	$(TEST) ./chunkserver/store -histories 150 -pairs 30 -stride 2
 	$(TEST) $$($(GO) list ./... | grep -E '/($(PURE))(/|$$)')
 	$(TEST) ./chunkserver/replica -seeds 5000

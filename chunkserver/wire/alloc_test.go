@@ -3,6 +3,7 @@
 package wire
 
 import (
+	"bytes"
 	"testing"
 	"time"
 
@@ -30,5 +31,21 @@ func TestSmallRequestsCostNoMemory(t *testing.T) {
 		}
 	}); n != 0 {
 		t.Errorf("%v allocations", n)
+	}
+}
+
+// What is received for a moment takes no new memory, of whatever size it is.
+func TestPayloadsCostNoMemory(t *testing.T) {
+	for _, size := range []int{1, 4096, 1 << 20} {
+		stream := bytes.Repeat(frame(header{kind: KindReplica}, string(make([]byte, size))), 22)
+		r := newReader(bytes.NewReader(stream))
+		if allocs := testing.AllocsPerRun(20, func() {
+			if _, payload, err := r.readFrame(); err != nil || len(payload) != size {
+				t.Fatal(len(payload), err)
+			}
+			r.shared.Unpin()
+		}); allocs != 0 {
+			t.Errorf("%v allocations for a payload of %d bytes", allocs, size)
+		}
 	}
 }
