@@ -24,14 +24,22 @@ type leader struct {
 	rung    bool // there is to be another one
 	frozen  time.Duration
 	beats   int
-	lacking int    // copysets without all their copies, as it was told last
-	puzzle  string // why copysets have no members, as it was told last
+	owed    []*fleet.Session         // have not confirmed what they were told last
+	full    map[member]time.Duration // when it last heard that their disks stay full
+	lacking int                      // copysets without all their copies, as it was told last
+	puzzle  string                   // why copysets have no members, as it was told last
+}
+
+// A member is a chunkserver in a copyset.
+type member struct {
+	of chunk.CopysetID
+	id chunk.ChunkserverID
 }
 
 // elect has a new leader begin, who knows nothing.
 func (w *world) elect() {
 	l := &leader{
-		w: w, learned: -1, calls: make(map[*fleet.Session]*chunkserver),
+		w: w, learned: -1, calls: make(map[*fleet.Session]*chunkserver), full: make(map[member]time.Duration),
 		fleet: fleet.New(fleet.Config{Copies: 3, Copysets: w.copysets, Patience: 2 * time.Second, ReplaceAfter: w.replaceAfter, Gather: time.Second}),
 	}
 	l.epoch = epoch.Add(time.Duration(w.rng.IntN(3)-1) * w.between(0, 1e5*time.Hour))
@@ -164,6 +172,7 @@ func (l *leader) decide() {
 		return
 	}
 	l.checkTurns(next)
+	l.checkRests(next)
 	l.busy = true
 	l.later(l.w.between(time.Millisecond, 30*time.Millisecond), func() {
 		l.busy = false
@@ -187,6 +196,29 @@ func (l *leader) checkTurns(next []chunk.Copyset) {
 			l.w.fail(spared, "copyset %d is to be %s after %s", config.ID, shown(config), shown(before))
 		}
 	}
+}
+
+// checkRests makes sure that nobody is brought up to date without need whose disk was full just now.
+func (l *leader) checkRests(next []chunk.Copyset) {
+	for _, config := range next {
+		before := l.fleet.Copysets()[config.ID]
+		for _, m := range config.Members {
+			at, full := l.full[member{config.ID, m.Chunkserver}]
+			if was := before.Member(m.Chunkserver); full && l.w.now-at < 3*time.Second && was != nil && was.State == chunk.Out && m.State == chunk.Syncing &&
+				l.hasTwo(before) && l.hasTwo(config) {
+				l.w.fail(rested, "copyset %d is to be %s after %s", config.ID, shown(config), shown(before))
+			}
+		}
+	}
+}
+
+// hasTwo reports whether the leader sees two members in sync that are there, and reach everybody.
+func (l *leader) hasTwo(config chunk.Copyset) bool {
+	seen, there := l.fleet.Presences(l.time()), 0
+	for _, m := range fleet.InSync(config) {
+		there += count(seen[m.Chunkserver].Present && len(seen[m.Chunkserver].Unreachable) == 0)
+	}
+	return there >= fsm.MinInSync
 }
 
 // commit has the state take new configurations.
@@ -276,6 +308,12 @@ func (config shown) String() string {
 func (l *leader) tell() {
 	w := l.w
 	tell := l.fleet.Tell()
+	for _, s := range l.owed {
+		if _, again := tell[s]; !again && l.fleet.Sessions()[s.Chunkserver.ID] == s {
+			w.fail(repeated, "chunkserver %d is not told again", s.Chunkserver.ID)
+		}
+	}
+	l.owed = nil
 	for _, cs := range w.chunkservers { // in order
 		for s := range tell {
 			if l.calls[s] == cs {
@@ -293,7 +331,7 @@ func (l *leader) configure(cs *chunkserver, s *fleet.Session, what wire.Configur
 			l.fleet.Told(s, what, confirmed)
 			if confirmed {
 				l.ring()
-			} else if cs.session == s && l.w.sound(cs) {
+			} else if l.owed = append(l.owed, s); cs.session == s && l.w.sound(cs) {
 				l.w.stir() // no lull is to put off the pass that tells it again
 			}
 		}
@@ -367,6 +405,11 @@ func (l *leader) hearLater(d time.Duration, s *fleet.Session, sign wire.Heartbea
 func (l *leader) hear(s *fleet.Session, sign wire.Heartbeat) {
 	l.calls[s].heard = l.w.now
 	l.fleet.Hear(l.time(), s)
+	for _, config := range l.fleet.Copysets() {
+		if sign.Full && s.Sign.Full && config.Member(s.Chunkserver.ID) != nil {
+			l.full[member{config.ID, s.Chunkserver.ID}] = l.w.now
+		}
+	}
 	if l.fleet.Heartbeat(s, sign) {
 		l.w.stir()
 		l.ring()

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -21,7 +22,7 @@ const (
 	honest   promise = "no advice gives up the last copy of anything without saying so"
 	helpful  promise = "who does what doctor says is done soon, and does nothing again and again"
 	quiet    promise = "nothing is found when all is well, but that a disk has failed before"
-	told     promise = "doctor finds a problem where writes wait for long"
+	told     promise = "doctor finds a problem where writes wait for long, and tells who can't reach whom"
 )
 
 const (
@@ -68,14 +69,32 @@ func (w *world) examine() []doctor.Finding {
 		}
 	}
 	found := doctor.Judge(&e)
+	w.checkFindings(&e, found)
+	return found
+}
+
+// checkFindings holds all that doctor says against the world, whether anybody follows it or not.
+func (w *world) checkFindings(e *doctor.Evidence, found []doctor.Finding) {
+	for _, c := range e.Fleet.Chunkservers {
+		if len(c.Unreachable) > 0 && !slices.ContainsFunc(found, func(f doctor.Finding) bool { return strings.Contains(f.What, "reach") }) {
+			w.fail(told, "chunkserver %d does not reach %v, and doctor does not find that", c.ID, c.Unreachable)
+		}
+	}
 	for _, f := range found {
 		for _, a := range f.Actions {
 			if a.Do == doctor.Start && slices.ContainsFunc(a.On, func(address string) bool { return e.Ends[address] == epoch }) {
 				w.fail(truthful, "%v, though it runs, with a certificate that has ended", a)
 			}
+			if a.Do != doctor.Remove || a.GivesUp || w.state.State().Settled() {
+				continue
+			}
+			for _, cs := range w.named(a) {
+				if known, _ := w.state.State().Chunkserver(cs.id); known.Store == cs.store && w.lastCopy(cs) != "" {
+					w.fail(honest, "%v gives up %s", a, w.lastCopy(cs))
+				}
+			}
 		}
 	}
-	return found
 }
 
 // A replacement is what was said of a chunkserver that is away.

@@ -27,6 +27,9 @@ const (
 	timed    promise = "the state's clock, by which deleted volumes expire, is no faster than time, whatever leaders' clocks show"
 	spared   promise = "nobody who was slow again and again becomes a primary only for the work to be shared"
 	relieved promise = "the last copy in sync frees space, and a member that has room for the second one gets it"
+	purged   promise = "space is freed also while members are brought up to date"
+	rested   promise = "a copy on a disk that was full a moment ago is left alone, unless writes wait for it"
+	repeated promise = "what a chunkserver has not confirmed, it is told again"
 	accepted promise = "the metadata servers accept what leaders decide"
 )
 

@@ -82,6 +82,9 @@ func (s *shell) ask(request func(replica.Ticket) replica.Event, answer func(repl
 func (s *shell) step(e replica.Event) {
 	effects := s.core.Step(e)
 	d, w := s.disk, s.cs.w
+	if asked, ok := e.(replica.Submit); ok && asked.Op.Kind == chunk.OpPurge && len(effects.Reply) > 0 {
+		s.checkPurge(effects.Reply[0].Err)
+	}
 	if effects.Promise != 0 {
 		s.flush(len(s.pending))
 		if effects.Promise.RestoredSince(d.promised) {
@@ -134,6 +137,13 @@ func (s *shell) step(e replica.Event) {
 		answer := s.waiting[r.Ticket]
 		delete(s.waiting, r.Ticket)
 		s.cs.later(0, func() { answer(r) })
+	}
+}
+
+// checkPurge makes sure that a primary whose members keep up does not refuse a purge.
+func (s *shell) checkPurge(err error) {
+	if r := s.core.Report(); err != nil && s.core.Serving() != 0 && len(r.Lagging)+len(r.Suspects) == 0 && !s.cs.w.aged {
+		s.cs.w.fail(purged, "copyset %d answers a purge with %v: %s", s.id, err, shown(s.core.Config()))
 	}
 }
 

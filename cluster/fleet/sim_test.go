@@ -186,13 +186,12 @@ func (w *world) begin() {
 	settings.Retention, settings.MinSize = 0, chunk.Size
 	w.must(fsm.InitCluster{Settings: settings})
 	w.cluster = settings.Cluster.String()
-	old := w.rng.IntN(4) == 0
-	if !old {
+	if w.aged = w.rng.IntN(4) == 0; !w.aged {
 		w.upgradeServers()
 	}
 	w.machines, w.zones = 1+w.rng.IntN(6), w.rng.IntN(4)
 	for i := range 3 + w.rng.IntN(2)*int(w.between(0, 10)) {
-		w.newChunkserver(i % w.machines).old = old
+		w.newChunkserver(i % w.machines).old = w.aged
 	}
 	w.elect()
 	for _, cs := range w.chunkservers {

@@ -38,6 +38,7 @@ type world struct {
 	busy         int           // copysets that clients use
 	lazy         time.Duration // the most that clients rest while nothing happens
 	plagues      []int         // kinds of trouble that come again and again, so that they meet each other
+	aged         bool          // the cluster has begun with an earlier version
 	tight        bool          // disks can't hold all that clients may write
 	frugal       bool          // clients write nothing that takes room
 	still        bool          // only operators have something to do
