@@ -29,6 +29,8 @@ var decisions = []string{
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
+	"decide.go: if *m = o.mend(config, *m); second == nil || m.State != chunk.Out {": "of four members seldom one contradicts itself: not all runs of 20,000 have that",
+
 	"errand.go: if len(fences) > 0 {": "nobody has a volume before there are copysets",
 	"errand.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // else it didn't have to wait any more": "nobody wants a volume whose errand waits for its turn",
 	"lease.go: if r := l.runs[id]; r == nil || !r.connected {":                                                                     "a connection is closed long before its gateway is lost, if that does not hang",
