@@ -174,16 +174,6 @@ func (c *copyset) submitLater(e replica.Submit, answer func(replica.Reply)) {
 	}
 }
 
-// readLater is askLater for what was read.
-func (c *copyset) readLater(e replica.Read, answer func(replica.Reply)) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	ok := false
-	if e.Ticket, ok = c.expect(answer); ok {
-		c.carryOut(c.core.Step(e))
-	}
-}
-
 // expect returns the ticket of a request that is to be answered. It reports false if that has been
 // done, as the copyset has ended. mu must be held.
 func (c *copyset) expect(answer func(replica.Reply)) (t replica.Ticket, ok bool) {

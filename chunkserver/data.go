@@ -2,31 +2,37 @@ package chunkserver
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
+	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
 // clientCalls handles what clients ask on the data plane.
-type clientCalls struct{ s *Server }
+type clientCalls struct {
+	s      *Server
+	reader *store.Reader
+}
 
-func (clientCalls) Closed(*wire.Conn, error) {}
+func (h clientCalls) Closed(*wire.Conn, error) { h.reader.Close() }
 
 func (h clientCalls) Handle(r *wire.Request) {
 	switch r.Kind {
 	case wire.KindSubmit:
 		h.s.submit(r, chunk.OpWrite, chunk.OpZero)
 	case wire.KindRead:
-		h.s.read(r, chunk.MaxOp, h.s.readData)
+		if q := h.s.question(r, chunk.MaxOp); q != nil {
+			q.start(h.reader)
+		}
 	case wire.KindExtents:
-		h.s.read(r, chunk.Size, h.s.readExtents)
+		if q := h.s.question(r, chunk.Size); q != nil {
+			q.goAndRead(q.extents)
+		}
 	case wire.KindDiff:
 		h.s.diff(r)
 	default:
@@ -111,167 +117,4 @@ func growth(op *chunk.Op) int {
 		return int(op.Len)
 	}
 	return 0
-}
-
-// content reads the answer to a request from the store.
-type content func(view *chunk.View, ref chunk.Ref, off, n uint32) ([]byte, error)
-
-func (s *Server) readData(view *chunk.View, ref chunk.Ref, off, n uint32) ([]byte, error) {
-	p := buffer.Take(int(n))
-	return p, s.store.ReadAt(view, ref, p, off)
-}
-
-func (s *Server) readExtents(view *chunk.View, ref chunk.Ref, off, n uint32) ([]byte, error) {
-	found, err := s.store.Extents(view, ref, off, n)
-	if err != nil {
-		return nil, err
-	}
-	extents := make([]wire.Extent, len(found))
-	for i, e := range found {
-		extents[i] = wire.Extent{Len: e.Len, Data: e.Data}
-	}
-	return wire.AppendExtents(nil, extents), nil
-}
-
-// read answers a request for a range of at most limit bytes. Data that is in
-// memory is read at once: handing the request to a goroutine would take longer.
-func (s *Server) read(r *wire.Request, limit uint32, get content) {
-	req, err := wire.ParseRead(r.Payload, limit)
-	c := s.addressee(r, req.Copyset, err)
-	if c == nil {
-		return
-	}
-	view, err := s.views.parse(req.View)
-	if err != nil {
-		r.Refuse(err)
-		return
-	}
-	q := question{Read: req, r: r, c: c, view: view, ref: chunk.Ref{Volume: view.Volume(), Index: req.Index}, weight: int64(min(req.Len, chunk.MaxOp))}
-	if r.Kind == wire.KindRead && req.Len <= atOnce && q.served() && s.reading.TryAcquire(q.weight) {
-		data := buffer.Take(int(req.Len))
-		if s.store.ReadCached(view, q.ref, data, req.Off) {
-			q.release(data)
-			return
-		}
-		buffer.Give(data)
-		s.reading.Release(q.weight)
-	}
-	q.goAndRead(get)
-}
-
-// atOnce bounds the bytes that are read before the next request is looked at.
-const atOnce = 16 << 10
-
-// question is a request to read something.
-type question struct {
-	wire.Read
-	r      *wire.Request
-	c      *copyset
-	view   *chunk.View
-	ref    chunk.Ref
-	weight int64 // what it takes of Server.reading
-}
-
-// served reports whether the copyset is served in the epoch that is asked for. If it isn't the core
-// knows why, and refuses the same.
-func (q *question) served() bool { return q.c.serving.Load() == uint64(q.Epoch) }
-
-// goAndRead has a goroutine read what is asked for.
-func (q question) goAndRead(get content) {
-	q.r.Go(func(ctx context.Context) {
-		s := q.c.server
-		if err := s.reading.Acquire(ctx, q.weight); err != nil {
-			q.r.Refuse(err)
-			return
-		}
-		var data []byte
-		if q.served() {
-			err := s.mended(ctx, func() (err error) {
-				data, err = get(q.view, q.ref, q.Off, q.Len)
-				return err
-			})
-			if err != nil {
-				s.reading.Release(q.weight)
-				q.r.Refuse(err)
-				return
-			}
-		}
-		q.release(data)
-	})
-}
-
-// release answers with what has been read when the core says that it will not
-// vanish; data is nil if the epoch was not served. The question's room in
-// reading is given back then.
-func (q *question) release(data []byte) {
-	a, _ := answers.Get().(*answer)
-	if a == nil {
-		a = new(answer)
-		a.give = a.given
-	}
-	a.r, a.c, a.data, a.weight = q.r, q.c, data, q.weight
-	q.c.readLater(replica.Read{Epoch: q.Epoch, Token: q.Token, Ref: q.ref, Off: q.Off, Len: q.Len}, a.give)
-}
-
-// answer is what was read, and may not be told yet. It is used again.
-type answer struct {
-	r      *wire.Request
-	c      *copyset
-	data   []byte
-	weight int64
-	give   func(replica.Reply) // given, made once
-}
-
-var answers sync.Pool
-
-func (a *answer) given(reply replica.Reply) {
-	s := a.c.server
-	s.reading.Release(a.weight)
-	switch {
-	case reply.Err != nil:
-		a.r.Refuse(a.c.refusal(reply.Err))
-	case a.data == nil: // the epoch has been served only since
-		a.r.Refuse(chunk.ErrNotReady)
-	case a.r.Kind != wire.KindRead:
-		a.r.Reply(nil, a.data)
-	default:
-		s.clients.Read(len(a.data))
-		a.r.ReplyLater(a.data)
-	}
-	*a = answer{give: a.give}
-	answers.Put(a)
-}
-
-// maxViews bounds the views that are remembered.
-const maxViews = 4096
-
-// views remembers the views that were asked for, as reads name the same ones
-// over and over. The zero value is empty.
-type views struct {
-	mu    sync.Mutex
-	known map[string]*chunk.View // by encoding
-}
-
-// parse returns the view that fills b.
-func (v *views) parse(b []byte) (*chunk.View, error) {
-	v.mu.Lock()
-	view := v.known[string(b)]
-	v.mu.Unlock()
-	if view != nil {
-		return view, nil
-	}
-	view, rest, err := chunk.ParseView(b)
-	if err != nil {
-		return nil, err
-	}
-	if len(rest) > 0 {
-		return nil, fmt.Errorf("%w: %d bytes behind a view", chunk.ErrInvalid, len(rest))
-	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if len(v.known) >= maxViews || v.known == nil {
-		v.known = make(map[string]*chunk.View)
-	}
-	v.known[view.Key()] = view
-	return view, nil
 }

@@ -13,7 +13,7 @@
 //   - A peer is another chunkserver, with the one connection on which this one
 //     sends to it. What it says comes on a connection that it has opened
 //     (peer.go).
-//   - Requests of clients come on connections of theirs (data.go).
+//   - Requests of clients come on connections of theirs (data.go, read.go).
 //   - A member that is being brought up to date compares what it has with the
 //     primary, part by part, and asks for what differs, as package resync decides
 //     (resync.go). The primary answers (supply.go), at a rate that its clients hardly
@@ -87,6 +87,7 @@ type Config struct {
 type Server struct {
 	cfg         Config
 	servers     *wire.Servers
+	wire        *wire.Server // of the data plane
 	store       *store.Store
 	incarnation chunk.Incarnation
 	boot        string // see wire.Register
@@ -156,7 +157,8 @@ func New(cfg Config) (*Server, error) {
 		peers:       make(map[chunk.ChunkserverID]*peer),
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
-	cfg.Store.Damaged, cfg.Store.Hurry, cfg.Store.Serves = s.mendFound, s.pace.wait, s.serves
+	s.wire = &wire.Server{Accept: s.accept, Log: s.log}
+	cfg.Store.Damaged, cfg.Store.Hurry = s.mendFound, s.pace.wait
 	st, err := store.Open(cfg.Dir, cfg.Store)
 	if err != nil {
 		return nil, err
@@ -186,9 +188,8 @@ func newIncarnation() chunk.Incarnation {
 func (s *Server) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { s.stop(nil) })
 	defer stop()
-	listener := wire.Server{Accept: s.accept, Log: s.log}
 	s.running.Go(func() {
-		if err := listener.Serve(s.ctx, s.cfg.Listeners...); err != nil {
+		if err := s.wire.Serve(s.ctx, s.cfg.Listeners...); err != nil {
 			s.stop(err)
 		}
 	})
@@ -220,6 +221,9 @@ func (s *Server) Close() error {
 	}
 	return s.store.Close()
 }
+
+// Wire returns what serves the data plane, for a gateway in this process: see [wire.Conn.Shortcut].
+func (s *Server) Wire() *wire.Server { return s.wire }
 
 // Joined returns a channel that is closed when the cluster has taken the chunkserver in.
 func (s *Server) Joined() <-chan struct{} { return s.joined }
@@ -275,12 +279,6 @@ func (s *Server) known(id chunk.CopysetID) *copyset {
 	return s.copysets[id]
 }
 
-// serves reports whether reads of a copyset come here.
-func (s *Server) serves(id chunk.CopysetID) bool {
-	c := s.known(id)
-	return c != nil && c.serving.Load() != 0
-}
-
 // copyset returns a copyset, which begins with an empty history if the
 // chunkserver has not heard of it. The chunkserver must have joined.
 func (s *Server) copyset(id chunk.CopysetID) *copyset {
@@ -330,7 +328,7 @@ func (s *Server) accept(c *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 		return nil, err
 	}
 	if hello.Role != wire.RoleChunkserver {
-		return clientCalls{s}, nil
+		return clientCalls{s, s.store.NewReader()}, nil
 	}
 	return &peerCalls{s: s, hello: hello}, nil
 }

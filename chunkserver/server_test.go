@@ -257,11 +257,6 @@ func TestWritesAreReadBack(t *testing.T) {
 		for i := range uint32(20) {
 			client.mustRead(chunk.CopysetID(id), 1, i*chunk.BlockSize, byte(10*id)+byte(i))
 		}
-		for i, h := range cell.hosts {
-			if serves := h.server.serves(chunk.CopysetID(id)); serves != (chunk.ChunkserverID(i+1) == primary) {
-				t.Errorf("store %d is told of copyset %d that reads come there: %t", i+1, id, serves)
-			}
-		}
 	}
 	for _, h := range cell.hosts[1:] {
 		same(t, cell.hosts[0], h)

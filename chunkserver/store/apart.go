@@ -21,9 +21,8 @@ import (
 //
 // Small data would gain nothing: to write it and then its entry takes two waits for the disk.
 //
-// Each write to a slot is synced by itself. One member of a copyset is asked for what was written: it
-// writes through the page cache, as to read that back from the disk would take nearly three times as
-// long. The others write past the cache: the first GiB of a volume takes two thirds of the CPU time so.
+// Each write to a slot is synced by itself, and goes past the page cache. Clients have a cache of
+// their own for what they have written, and a copy there would push out what is being read.
 
 // claim returns, for each of some entries whose data is to lie apart, slots for that; nil if
 // there is none. Whoever gets them has to call placeData, or to free them.
@@ -57,8 +56,8 @@ func (s *Store) unclaim(aparts []*journal.Apart) {
 
 // placeData writes the data of an entry to its slots, and then lets that be journaled. Where there
 // is no room the data goes to the journal, which has some.
-func (s *Store) placeData(a *journal.Apart, e *chunk.Entry) {
-	err := s.files.WriteSlots(a.Slots, e.Op.Data, s.opts.Serves == nil || s.opts.Serves(e.Copyset))
+func (s *Store) placeData(a *journal.Apart, data []byte) {
+	err := s.files.WriteSlots(a.Slots, data)
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
 		s.slots.Free(a.Slots)
 	} else if err != nil {

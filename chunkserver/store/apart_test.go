@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -17,7 +18,6 @@ import (
 func apart(d *vfstest.Disk) Options {
 	o := onDisk(d)
 	o.SegmentBytes = 1<<20 + 64<<10
-	o.Serves = func(copyset chunk.CopysetID) bool { return copyset != 0 }
 	return o
 }
 
@@ -75,36 +75,60 @@ func TestLargeDataIsWrittenOnce(t *testing.T) {
 	}
 }
 
-// Only what is read elsewhere goes past the cache, if it lies in memory as that takes.
-func TestWhatIsReadElsewherePassesTheCache(t *testing.T) {
-	for name, test := range map[string]struct {
-		copyset chunk.CopysetID
-		skewed  int
-		passes  int
-	}{
-		"read elsewhere":                   {0, 0, 1},
-		"read here":                        {1, 0, 0},
-		"read elsewhere, not whole blocks": {0, 1, 0},
-	} {
-		t.Run(name, func(t *testing.T) {
-			d := vfstest.NewDisk()
-			c := &client{Store: mustOpen(t, "", apart(d)), copyset: test.copyset}
-			must(t, c.Advance(Newest))
-			op := writeOp(ref10, 1, 0, stamped(1, part))
-			room := vfs.Buffer(chunk.PartSize + chunk.BlockSize)
-			want := op.Data
-			op.Data = room[test.skewed:][:len(want)]
-			copy(op.Data, want)
-			must(t, await(func(done func(error)) error {
-				return c.Append(t.Context(), []chunk.Entry{{Copyset: test.copyset, LSN: 1, Op: op}}, done)
-			}))
-			if n := d.Count("pass " + files.SlotFile); n != test.passes {
-				t.Errorf("%d writes passed the cache", n)
-			}
-			if got := c.mustRead(t, head(1), 0, 0, part); !bytes.Equal(got, want) {
-				t.Error("something else is read")
-			}
-		})
+// Large data goes past the cache, however it lies in memory.
+func TestLargeWritesPassTheCache(t *testing.T) {
+	for _, skewed := range []int{0, 1} {
+		d := vfstest.NewDisk()
+		c := openApart(t, d)
+		want := stamped(1, part)
+		data := vfs.Buffer(chunk.PartSize + chunk.BlockSize)[skewed:][:len(want)]
+		copy(data, want)
+		c.must(t, writeOp(ref10, 1, 0, data))
+		if n := d.Count("pass " + files.SlotFile); n != 1 {
+			t.Errorf("skewed by %d: %d writes passed the cache", skewed, n)
+		}
+		if got := c.mustRead(t, head(1), 0, 0, part); !bytes.Equal(got, want) {
+			t.Errorf("skewed by %d: something else is read", skewed)
+		}
+	}
+}
+
+// Whole parts are read past the cache, neighbours together, unless most of one lies elsewhere.
+func TestLargeReadsPassTheCache(t *testing.T) {
+	d := vfstest.NewDisk()
+	c := openApart(t, d)
+	want := stamped(1, 4*part)
+	c.must(t, writeOp(ref10, 1, 0, want))
+	read := func(first, n, passes int) {
+		t.Helper()
+		before := d.Count("pass " + files.SlotFile)
+		if got := c.mustRead(t, head(1), 0, first, n); !bytes.Equal(got, want[first*chunk.BlockSize:][:len(got)]) {
+			t.Errorf("%d blocks from %d on are something else", n, first)
+		}
+		if got := d.Count("pass "+files.SlotFile) - before; got != passes {
+			t.Errorf("%d blocks from %d on: %d reads passed the cache, want %d", n, first, got, passes)
+		}
+	}
+	overwrite := func(first, n int) {
+		data := stamped(uint64(1000+first), n)
+		c.must(t, writeOp(ref10, 1, first, data))
+		copy(want[first*chunk.BlockSize:], data)
+	}
+	read(0, 4*part, 1)
+	read(1, part, 0)
+	read(part-1, 2*part+2, 1)
+	overwrite(0, 1)
+	overwrite(part+7, part/2-1)
+	read(0, 4*part, 1)
+	overwrite(part, 1)
+	read(0, 4*part, 2)
+
+	d.Spoil(files.SlotFile, 0) // that block has been written anew
+	read(0, part, 1)
+	d.Corrupt(files.SlotFile, 3*chunk.PartSize+5*chunk.BlockSize)
+	var damage *DamageError
+	if err := c.ReadAt(head(1), ref10, vfs.Buffer(chunk.PartSize), 3*chunk.PartSize); !errors.As(err, &damage) || damage.Block != 3*part+5 {
+		t.Errorf("a damaged block in a slot: %v", err)
 	}
 }
 

@@ -311,34 +311,3 @@ func TestOutOfInodes(t *testing.T) {
 	must(t, c.Checkpoint(context.Background()))
 	must(t, c.Admit(chunk.BlockSize))
 }
-
-// What is read without waiting is what waiting would have read, and never
-// damage: that is for those who can do something about it.
-func TestReadCached(t *testing.T) {
-	d := vfstest.NewDisk()
-	c := &client{Store: mustOpen(t, "", onDisk(d))}
-	c.must(t, writeOp(ref10, 1, 2, filled(1, 7)))
-	view := head(1)
-	p := make([]byte, 3*chunk.BlockSize)
-	if c.ReadCached(view, ref10, p, chunk.BlockSize) {
-		t.Error("a chunk that has yet to be resolved was read")
-	}
-	want := c.mustRead(t, view, ref10.Index, 1, 3)
-	if !c.ReadCached(view, ref10, p, chunk.BlockSize) || !bytes.Equal(p, want) {
-		t.Error("what is in memory was not read")
-	}
-	if c.ReadCached(view, ref10, make([]byte, (piece+1)*chunk.BlockSize), 0) {
-		t.Error("a large range was read at once")
-	}
-	must(t, c.Checkpoint(context.Background()))
-	c.files.Shed()
-	d.Exhaust(1)
-	if c.ReadCached(view, ref10, p, chunk.BlockSize) {
-		t.Error("a file was opened, for which there may be no descriptor for long")
-	}
-	c.mustRead(t, view, ref10.Index, 1, 3)
-	d.Corrupt(fileOf(ref10, 1), 2*chunk.BlockSize+9)
-	if c.ReadCached(view, ref10, p, chunk.BlockSize) {
-		t.Error("a damaged block was read")
-	}
-}

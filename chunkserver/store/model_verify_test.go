@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 )
@@ -33,6 +34,10 @@ func (r *run) verify() {
 		base := all[r.rng.IntN(len(all))]
 		r.compareDiff(s.view, base.view, s.content, base.content)
 		r.compareDiff(s.view, nil, s.content, nil)
+	}
+	if len(all) > 0 { // whole parts are read in another way
+		s := all[r.rng.IntN(len(all))]
+		r.compareRange(s.view, s.content, uint32(r.rng.IntN(modelChunks)), 0, 2*chunk.PartBlocks+1)
 	}
 }
 
@@ -60,43 +65,53 @@ func (r *run) compareDiff(view, base *chunk.View, now, then content) {
 	}
 }
 
+// compare reads the blocks of the model, neighbours together.
 func (r *run) compare(view *chunk.View, want content) {
-	buffer := make([]byte, 4*chunk.BlockSize)
 	for index := range uint32(modelChunks) {
-		for i := 0; i < len(places); {
-			n := 1
-			for i+n < len(places) && n < 4 && places[i+n] == places[i]+n {
+		for i, n := 0, 0; i < len(places); i += n {
+			for n = 1; i+n < len(places) && n < mostStarted && places[i+n] == places[i]+n; {
 				n++
 			}
-			p := buffer[:n*chunk.BlockSize]
-			if err := r.s.ReadAt(view, chunk.Ref{Volume: view.Volume(), Index: index}, p, uint32(places[i]*chunk.BlockSize)); err != nil {
-				if r.mended(err) {
-					continue
-				}
-				if r.disk.Lost() {
-					r.recover()
-					return
-				}
-				r.errorf("read %d of chunk %d of volume %d, %v: %v", places[i], index, view.Volume(), view.Lineage(), err)
+			if !r.compareRange(view, want, index, places[i], n) {
 				return
 			}
-			cached := make([]byte, len(p))
-			if r.s.ReadCached(view, chunk.Ref{Volume: view.Volume(), Index: index}, cached, uint32(places[i]*chunk.BlockSize)) && !bytes.Equal(cached, p) {
-				r.errorf("read %d of chunk %d of volume %d, %v: memory has something else", places[i], index, view.Volume(), view.Lineage())
-			}
-			for j := range n {
-				stamp := want[place{index, places[i+j]}]
-				expected := make([]byte, chunk.BlockSize)
-				if stamp != 0 {
-					expected = stamped(stamp, 1)
-				}
-				if !bytes.Equal(p[j*chunk.BlockSize:][:chunk.BlockSize], expected) {
-					r.errorf("block %d of chunk %d of volume %d, %v: not stamp %d", places[i+j], index, view.Volume(), view.Lineage(), stamp)
-				}
-			}
-			i += n
 		}
 	}
+}
+
+// compareRange reads n blocks, from first on, in both ways. It reports false if nothing can be read.
+func (r *run) compareRange(view *chunk.View, want content, index uint32, first, n int) bool {
+	ref, off := chunk.Ref{Volume: view.Volume(), Index: index}, uint32(first*chunk.BlockSize)
+	p := buffer.Take(n * chunk.BlockSize)
+	defer buffer.Give(p)
+	err := r.s.ReadAt(view, ref, p, off)
+	for err != nil && r.mended(err) {
+		err = r.s.ReadAt(view, ref, p, off)
+	}
+	switch {
+	case err != nil && r.disk.Lost():
+		r.recover()
+		return false
+	case err != nil:
+		r.errorf("read %d of chunk %d of volume %d, %v: %v", first, index, view.Volume(), view.Lineage(), err)
+		return false
+	}
+	if got := readStarted(r.s, view, ref, first, n); got != nil && !bytes.Equal(got, p) {
+		r.errorf("read %d of chunk %d of volume %d, %v: a Reader has something else", first, index, view.Volume(), view.Lineage())
+	}
+	for _, b := range places {
+		if b < first || b >= first+n {
+			continue
+		}
+		stamp, expected := want[place{index, b}], make([]byte, chunk.BlockSize)
+		if stamp != 0 {
+			expected = stamped(stamp, 1)
+		}
+		if !bytes.Equal(blockOf(p, b-first), expected) {
+			r.errorf("block %d of chunk %d of volume %d, %v: not stamp %d", b, index, view.Volume(), view.Lineage(), stamp)
+		}
+	}
+	return true
 }
 
 // finish checks everything, deletes everything, and looks for leaks.

@@ -72,7 +72,7 @@ func TestFlattenSharesBlocks(t *testing.T) {
 	}
 }
 
-// Slots are written through the cache and past it, while others read what lies beside them, and the
+// Slots are written past the cache, while others read what lies beside them through it, and the
 // kernel reads ahead for these. What was written last is read, from memory and from the disk.
 func TestBothWaysLeadToTheSameFile(t *testing.T) {
 	t.Parallel()
@@ -112,8 +112,10 @@ func TestBothWaysLeadToTheSameFile(t *testing.T) {
 				id := slots.ID(1 + rng.IntN(n))
 				last[id] = byte(i)
 				copy(data, filled(part, byte(i)))
-				must(t, set.WriteSlots([]slots.ID{id}, data, rng.IntN(2) == 0))
-				if !bytes.Equal(read(id), data) {
+				must(t, set.WriteSlots([]slots.ID{id}, data))
+				past := vfs.Buffer(chunk.PartSize)
+				must(t, set.ReadPast(id, past))
+				if !bytes.Equal(read(id), data) || !bytes.Equal(past, data) {
 					t.Fatalf("write %d to slot %d is not what is read", i, id)
 				}
 			}

@@ -15,54 +15,6 @@ import (
 // piece is the number of blocks that are looked up at a time.
 const piece = 32
 
-// ReadCached is ReadAt for those who must not wait: it reports false, and p is
-// undefined, unless all that is asked for is in memory, and a few blocks at most.
-func (s *Store) ReadCached(view *chunk.View, ref chunk.Ref, p []byte, off uint32) bool {
-	n := len(p) / chunk.BlockSize
-	if n > piece || s.checkRead(view, ref, off, len(p)) != nil {
-		return false
-	}
-	first := int(off / chunk.BlockSize)
-	var room [piece]layer.Place
-	places := room[:n]
-	if !s.layers.Located(view, ref.Index, first, places) {
-		return false
-	}
-	for len(places) > 0 {
-		n := together(places)
-		if !s.readCachedRun(p[:n*chunk.BlockSize], first, places[:n]) {
-			return false
-		}
-		first, p, places = first+n, p[n*chunk.BlockSize:], places[n:]
-	}
-	return true
-}
-
-// readCachedRun reads blocks that lie together, or are all zeros.
-func (s *Store) readCachedRun(p []byte, first int, places []layer.Place) bool {
-	id, slot := places[0].Layer, places[0].Slot
-	if id == nil {
-		clear(p)
-		return true
-	}
-	var file *files.File
-	if slot != 0 {
-		file = s.files.InSlot(slot, first/chunk.PartBlocks)
-	} else if file = s.files.Opened(*id); file == nil {
-		return false
-	}
-	defer s.files.Release(file)
-	if !file.ReadCached(p, first) {
-		return false
-	}
-	for i := range places {
-		if !places[i].Matches(blockOf(p, i), first+i) {
-			return false
-		}
-	}
-	return true
-}
-
 // ReadAt fills p with what the view shows of chunk ref from off on. ref names
 // a chunk of the view's volume; off and len(p) are multiples of a block and
 // lie in the chunk. The error is [ErrDamaged] if a block does not match its
@@ -72,13 +24,17 @@ func (s *Store) ReadAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) er
 		return err
 	}
 	first := int(off / chunk.BlockSize)
+	var had parts
+	if err := s.readParts(view, ref.Index, p, first, &had); err != nil {
+		return err
+	}
 	var places [piece]layer.Place
 	for len(p) > 0 {
 		n := min(len(p)/chunk.BlockSize, piece)
 		if err := s.layers.Locate(view, ref.Index, first, places[:n]); err != nil {
 			return err
 		}
-		if err := s.readPiece(view, ref, p[:n*chunk.BlockSize], first, places[:n]); err != nil {
+		if err := s.readPiece(view, ref, p[:n*chunk.BlockSize], first, places[:n], &had); err != nil {
 			return err
 		}
 		first, p = first+n, p[n*chunk.BlockSize:]
@@ -96,19 +52,79 @@ func (s *Store) checkRead(view *chunk.View, ref chunk.Ref, off uint32, n int) er
 	return nil
 }
 
-// readPiece reads the blocks at their places, a run that lies together at a time.
-func (s *Store) readPiece(view *chunk.View, ref chunk.Ref, p []byte, first int, places []layer.Place) error {
-	for len(places) > 0 {
-		id, n := places[0].Layer, together(places)
-		part := p[:n*chunk.BlockSize]
-		if id == nil {
-			clear(part)
-		} else if err := s.readRun(view, ref, part, first, *id, places[:n]); err != nil {
+// parts tells of each part of a chunk from which slot it has been read, 0 for none.
+type parts [chunk.Parts]slots.ID
+
+// readParts reads the whole parts in p that lie in a slot, for the most part. It reads them past the cache,
+// as they were written: who reads so much at a time seldom reads it twice, and to fill the cache
+// takes longer than the disk does. Neighbouring slots are read together.
+func (s *Store) readParts(view *chunk.View, index uint32, p []byte, first int, had *parts) error {
+	from, until := (first+chunk.PartBlocks-1)/chunk.PartBlocks, (first+len(p)/chunk.BlockSize)/chunk.PartBlocks
+	if from >= until || !vfs.IsWhole(p) {
+		return nil
+	}
+	var places [chunk.PartBlocks]layer.Place
+	for i := from; i < until; i++ {
+		if err := s.layers.Locate(view, index, i*chunk.PartBlocks, places[:]); err != nil {
 			return err
+		}
+		had[i] = mainSlot(places[:])
+	}
+	for i, n := from, 0; i < until; i += n {
+		n = slots.Neighbours(had[i:until])
+		at := (i*chunk.PartBlocks - first) * chunk.BlockSize
+		if had[i] == 0 {
+			n = 1
+		} else if s.files.ReadPast(had[i], p[at:][:n*chunk.PartSize]) != nil {
+			clear(had[i : i+n]) // to be read run by run, which tells what is lost
+		}
+	}
+	return nil
+}
+
+// mainSlot returns the slot in which more than half of some places are, or 0.
+func mainSlot(places []layer.Place) slots.ID {
+	for i, candidate := range places[:(len(places)+1)/2] {
+		n := 0
+		for _, at := range places[i:] {
+			if at.Slot == candidate.Slot {
+				n++
+			}
+		}
+		if 2*n > len(places) {
+			return candidate.Slot
+		}
+	}
+	return 0
+}
+
+// readPiece reads the blocks at their places, a run that lies together at a time, unless p has them.
+func (s *Store) readPiece(view *chunk.View, ref chunk.Ref, p []byte, first int, places []layer.Place, had *parts) error {
+	for len(places) > 0 {
+		at, n := places[0], together(places)
+		run := p[:n*chunk.BlockSize]
+		switch {
+		case at.Layer == nil:
+			clear(run)
+		case at.Slot != 0 && at.Slot == had[first/chunk.PartBlocks] && match(run, first, places[:n]):
+		default:
+			if err := s.readRun(view, ref, run, first, *at.Layer, places[:n]); err != nil {
+				return err
+			}
 		}
 		first, p, places = first+n, p[n*chunk.BlockSize:], places[n:]
 	}
 	return nil
+}
+
+// match reports whether blocks, from first on, all match the checksums of their places.
+func match(p []byte, first int, places []layer.Place) bool {
+	for i, at := range places {
+		if !at.Matches(blockOf(p, i), first+i) {
+			return false
+		}
+	}
+	return true
 }
 
 // together is how many places, from the first one on, are in the same layer, and the same slot

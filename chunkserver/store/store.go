@@ -39,10 +39,6 @@ type Options struct {
 	Apart           int   // layers of a chunk that its views don't need, before some become one; default 16
 	ReserveBytes    int64 // kept free for journal, checkpoint and deletes; default 1 GiB
 
-	// Serves reports whether what is written of a copyset is read here, or from another member. It
-	// may be called at any time while an entry is being written; without it all is read here.
-	Serves func(chunk.CopysetID) bool
-
 	FreeEvery time.Duration // a checkpoint starts by itself this often while there is anything to free; default 5 s
 
 	ScrubBytes  int64         // read per second in search of damage; default 16 MiB; negative: none
@@ -387,8 +383,8 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 	}
 	for i, a := range aparts {
 		if a != nil {
-			e := entries[i]
-			s.pipeline.Go(func() { s.placeData(a, &e) }) // which does not end before the entry is journaled
+			data := entries[i].Op.Data
+			s.pipeline.Go(func() { s.placeData(a, data) }) // which does not end before the entry is journaled
 		}
 	}
 	return nil

@@ -30,7 +30,7 @@ var imports = map[string][]string{
 	"chunkserver/store/journal":     {"chunkserver/turn", "chunkserver/chunk", "chunkserver/meter", "chunkserver/store/slots", "chunkserver/store/vfs"}, // keeps records: who executes them is told by callbacks
 	"chunkserver/store/layer":       {"chunkserver/space", "chunkserver/chunk", "chunkserver/bolt", "chunkserver/store/slots"},                          // metadata only: never a file of blocks
 	"chunkserver/store/slots":       {"chunkserver/chunk"},                                                                                              // numbers of places: who writes there, and what, is the business of others
-	"chunkserver/store/vfs":         {"chunkserver/chunk"},                                                                                              // names, bytes and room: what they are of is not its business
+	"chunkserver/store/vfs":         {"chunkserver/turn", "chunkserver/chunk"},                                                                          // names, bytes and room: what they are of is not its business
 	"chunkserver/store/vfs/vfstest": {"chunkserver/chunk", "chunkserver/store/vfs"},
 	"chunkserver/bolt":              {"chunkserver/chunk"}, // whoever keeps a file of bbolt: its damage is theirs to tell
 	"chunkserver/replica":           {"chunkserver/chunk"}, // pure: the simulator runs the very code that serves
@@ -63,7 +63,7 @@ var imports = map[string][]string{
 	"api/doctor":                    {"api/bytesize", "api/client"},                                                                              // judges what others have asked for
 	"api/overview":                  {"api/client", "api/doctor"},                                                                                // as anybody may ask
 	"cmd/role": {"chunkserver/sleep", "api", "api/client", "api/page", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "fsm",
-		"chunkserver", "chunkserver/gateway", "chunkserver/chunk", "chunkserver/meter", "chunkserver/nbd", "chunkserver/store", "chunkserver/volume"}, // puts all together
+		"chunkserver", "chunkserver/gateway", "chunkserver/chunk", "chunkserver/meter", "chunkserver/nbd", "chunkserver/store", "chunkserver/volume", "chunkserver/wire"}, // puts all together
 	"cmd/role/scrape": {}, // roles are asked over HTTP, whatever version they are
 	"cmd/localsnap": {"api/bytesize", "chunkserver/sleep", "cmd/role", "cmd/role/scrape", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "fsm",
 		"chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/nbd", "chunkserver/chunk", "chunkserver/disk", "chunkserver/meter", "chunkserver/store", "chunkserver/trace"}, // flags, and what is printed: it reaches clusters as any program does, and looks into directories of roles that are down

@@ -42,15 +42,19 @@ func (f *File) Read(p []byte, first int) error {
 	}
 }
 
-// ReadCached is Read if that needs nothing but memory. Else it reports false, as it may
-// at any time, and p is undefined.
-func (f *File) ReadCached(p []byte, first int) bool {
+// Start is Read by a ring, for a goroutine that must not wait: see [vfs.Ring.Start].
+func (f *File) Start(ring *vfs.Ring, p []byte, first int, done func(filled bool)) {
 	if !f.unwritten.mu.TryRLock() {
-		return false
+		done(false)
+		return
 	}
 	found := f.recall(p, first)
 	f.unwritten.mu.RUnlock()
-	return found*chunk.BlockSize == len(p) || found == 0 && f.file.ReadCached(p, f.offset(first))
+	if found > 0 {
+		done(found*chunk.BlockSize == len(p))
+		return
+	}
+	ring.Start(f.file, p, f.offset(first), done)
 }
 
 // Salvage is Read for who wants what there is. Blocks that can't be read become zeros, and

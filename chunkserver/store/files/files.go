@@ -53,8 +53,8 @@ type Set struct {
 
 	slots   vfs.File    // nil if the store has none
 	punched atomic.Bool // since it was last synced
-	writers lane        // to the same file, through the cache
-	passers lane        // likewise, past the cache
+	past    vfs.File    // the same file, past the cache
+	lane    lane        // to the same file
 }
 
 // New returns the files of layers in fs, of which about limit are held open, and about
@@ -67,9 +67,7 @@ func New(fs vfs.FS, limit int, unwritten int64, log *slog.Logger) *Set {
 		dirty: make(map[*File]struct{}),
 		dirs:  make(map[string]struct{}),
 		made:  make(map[chunk.VolumeID]struct{}),
-
-		writers: newLane(),
-		passers: newLane(),
+		lane:  newLane(),
 	}
 	f.fs = &vfs.Patient{FS: fs, Patience: vfs.Patience{Log: log, Shed: f.Shed}}
 	return f

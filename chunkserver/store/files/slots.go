@@ -31,21 +31,31 @@ func (f *Set) OpenSlots() (end slots.ID, err error) {
 	if f.slots, err = f.fs.Open(SlotFile); err != nil {
 		return 0, err
 	}
+	if f.past, err = f.openPast(); err != nil {
+		return 0, err
+	}
 	for range laneWrites {
-		file, err := f.fs.Open(SlotFile)
+		file, err := f.openPast()
 		if err != nil {
 			return 0, err
 		}
-		f.writers.files <- file
-		if file, err = f.fs.Open(SlotFile); err != nil {
-			return 0, err
-		}
-		file.PassCache()
-		f.passers.files <- file
+		f.lane.files <- file
 	}
 	size, err := f.slots.Size()
 	return slots.ID((size+chunk.PartSize-1)/chunk.PartSize) + 1, err // of the last one a crash may have left less
 }
+
+// openPast opens the file of slots for whole blocks that go past the cache.
+func (f *Set) openPast() (vfs.File, error) {
+	file, err := f.fs.Open(SlotFile)
+	if err == nil {
+		file.PassCache()
+	}
+	return file, err
+}
+
+// ReadPast fills p, whole blocks of memory, from a slot and those behind it, past the cache.
+func (f *Set) ReadPast(id slots.ID, p []byte) error { return f.past.ReadAt(p, id.Off()) }
 
 // InSlot returns the file of slots for who reads blocks of a part that lie in one; Release must
 // follow.
@@ -58,22 +68,11 @@ func (f *Set) InSlot(id slots.ID, part int) *File {
 // inSlots holds what InSlot has returned and nobody uses any more.
 var inSlots = sync.Pool{New: func() any { return new(File) }}
 
-// WriteSlots returns when data is durable in slots, part by part. What is to be read soon goes
-// through the cache. The rest goes past it if it can, which takes neither copying nor memory.
-//
-// Both ways lead to the same file: the kernel drops from the cache what is written past it. It can't
-// if that is being changed through the cache at the same time, which never happens to a slot.
-func (f *Set) WriteSlots(in []slots.ID, data []byte, soon bool) error {
-	by := f.writers
-	if !soon && vfs.IsWhole(data) {
-		by = f.passers
-	}
+// WriteSlots returns when data is durable in slots, part by part.
+func (f *Set) WriteSlots(in []slots.ID, data []byte) error {
 	for len(in) > 0 {
-		n := 1
-		for n < len(in) && in[n] == in[0]+slots.ID(n) {
-			n++
-		}
-		if err := by.write(in[0].Off(), data[:n*chunk.PartSize]); err != nil {
+		n := slots.Neighbours(in)
+		if err := f.lane.write(in[0].Off(), data[:n*chunk.PartSize]); err != nil {
 			return fmt.Errorf("write slot %d: %w", in[0], err)
 		}
 		in, data = in[n:], data[n*chunk.PartSize:]
@@ -94,16 +93,13 @@ func (f *Set) ReadSlots(in []slots.ID) ([]byte, error) {
 
 // RepairSlot puts back what a block of a part was that lies in a slot.
 func (f *Set) RepairSlot(id slots.ID, block int, content []byte) error {
-	return f.writers.write(id.Off()+int64(block%chunk.PartBlocks)*chunk.BlockSize, content)
+	return f.lane.write(id.Off()+int64(block%chunk.PartBlocks)*chunk.BlockSize, content)
 }
 
 // PunchSlots gives back the room of slots, in ascending order.
 func (f *Set) PunchSlots(ids []slots.ID) error {
 	for len(ids) > 0 {
-		n := 1
-		for n < len(ids) && ids[n] == ids[0]+slots.ID(n) {
-			n++
-		}
+		n := slots.Neighbours(ids)
 		if err := f.slots.Punch(ids[0].Off(), int64(n)*chunk.PartSize); err != nil {
 			return err
 		}
@@ -120,8 +116,11 @@ func (f *Set) PunchInSlot(id slots.ID, first, n int) error {
 
 // closeSlots closes the file of slots. Nobody may use it.
 func (f *Set) closeSlots() error {
-	if f.slots == nil {
-		return nil
+	var err error
+	for _, file := range []vfs.File{f.slots, f.past} {
+		if file != nil {
+			err = errors.Join(err, file.Close())
+		}
 	}
-	return errors.Join(f.slots.Close(), f.writers.close(), f.passers.close())
+	return errors.Join(err, f.lane.close())
 }

@@ -26,6 +26,15 @@ type ID uint32
 // Off is where a slot begins in the file.
 func (id ID) Off() int64 { return int64(id-1) * chunk.PartSize }
 
+// Neighbours returns how many slots, from the first one on, lie one behind the other.
+func Neighbours(ids []ID) int {
+	n := 1
+	for n < len(ids) && ids[n] == ids[0]+ID(n) {
+		n++
+	}
+	return n
+}
+
 // last is the last slot that there can be: ext4 has no files above 16 TiB.
 const last ID = 16<<40/chunk.PartSize - 1
 

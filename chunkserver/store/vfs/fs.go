@@ -84,13 +84,15 @@ type File interface {
 	// ReadCached is ReadAt if that needs nothing but memory. Else it reports
 	// false, as it may at any time, and p is undefined.
 	ReadCached(p []byte, off int64) bool
+	// Descriptor returns that by which a [Ring] can read the file, if there is one.
+	Descriptor() (fd uintptr, ok bool)
 	// WriteAt writes p from off on.
 	WriteAt(p []byte, off int64) error
 	// WriteThrough is WriteAt that returns when p is durable. A caller that does so several times at
 	// once opens the file as often: of a write that has failed only one may be told.
 	WriteThrough(p []byte, off int64) error
-	// PassCache has WriteThrough write past the cache from now on, if the file system can. It
-	// takes whole blocks of memory only then: see IsWhole.
+	// PassCache has ReadAt and WriteThrough go past the cache from now on, if the file system can.
+	// They take whole blocks of memory only then: see IsWhole.
 	PassCache()
 	// Allocate takes the space for the first n bytes, which the file had not yet, if
 	// the file system can.

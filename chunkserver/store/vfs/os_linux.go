@@ -185,6 +185,8 @@ func (o osFile) ReadCached(p []byte, off int64) bool {
 	return errno == 0 && int(n) == len(p)
 }
 
+func (o osFile) Descriptor() (uintptr, bool) { return o.f.Fd(), true }
+
 func (o osFile) WriteAt(p []byte, off int64) error {
 	_, err := o.f.WriteAt(p, off)
 	return err

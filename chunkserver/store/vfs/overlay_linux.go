@@ -141,6 +141,8 @@ func (f *overlayFile) ReadAt(p []byte, off int64) error {
 
 func (f *overlayFile) ReadCached([]byte, int64) bool { return false }
 
+func (f *overlayFile) Descriptor() (uintptr, bool) { return 0, false }
+
 // WriteAt takes whole blocks only, as layers are written.
 func (f *overlayFile) WriteAt(p []byte, off int64) error {
 	if off%chunk.BlockSize != 0 || len(p)%chunk.BlockSize != 0 {

@@ -19,6 +19,9 @@ type diskFile struct {
 }
 
 func (f *diskFile) ReadAt(p []byte, off int64) error {
+	if err := f.pass(p, off); err != nil {
+		return err
+	}
 	d := f.node.disk
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -33,6 +36,8 @@ func (f *diskFile) ReadAt(p []byte, off int64) error {
 }
 
 func (f *diskFile) ReadCached(p []byte, off int64) bool { return f.ReadAt(p, off) == nil }
+
+func (f *diskFile) Descriptor() (uintptr, bool) { return 0, false }
 
 func (f *inode) read(p []byte, off int64) {
 	for len(p) > 0 {
@@ -69,12 +74,21 @@ func (f *diskFile) WriteAt(p []byte, off int64) error {
 
 func (f *diskFile) PassCache() { f.past = true }
 
+// pass counts what goes past the cache, or refuses it as the kernel would.
+func (f *diskFile) pass(p []byte, off int64) error {
+	if !f.past {
+		return nil
+	}
+	if !vfs.IsWhole(p) || off%chunk.BlockSize != 0 {
+		return fmt.Errorf("%w: %d bytes at %d are not whole blocks", unix.EINVAL, len(p), off)
+	}
+	f.node.disk.passed(f.name)
+	return nil
+}
+
 func (f *diskFile) WriteThrough(p []byte, off int64) error {
-	if f.past {
-		if !vfs.IsWhole(p) || off%chunk.BlockSize != 0 {
-			return fmt.Errorf("%w: %d bytes at %d are not whole blocks", unix.EINVAL, len(p), off)
-		}
-		f.node.disk.passed(f.name)
+	if err := f.pass(p, off); err != nil {
+		return err
 	}
 	if err := f.WriteAt(p, off); err != nil {
 		return err

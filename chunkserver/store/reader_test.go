@@ -1,0 +1,134 @@
+package store
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sync"
+	"testing"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/chunkserver/turn"
+)
+
+// readStarted returns what a Reader reads of n blocks, from first on; nil if it leaves them to ReadAt.
+func readStarted(s *Store, view *chunk.View, ref chunk.Ref, first, n int) (p []byte) {
+	reader := s.NewReader()
+	defer reader.Close()
+	p = make([]byte, n*chunk.BlockSize)
+	reader.Start(view, ref, p, uint32(first*chunk.BlockSize), func(filled bool) {
+		if !filled {
+			p = nil
+		}
+	})
+	return
+}
+
+// What is read without waiting is what waiting would have read, and never
+// damage: that is for those who can do something about it.
+func TestReaderLeavesWhatTakesLong(t *testing.T) {
+	d := vfstest.NewDisk()
+	c := &client{Store: mustOpen(t, "", onDisk(d))}
+	c.must(t, writeOp(ref10, 1, 2, filled(1, 7)))
+	view := head(1)
+	read := func(n int) []byte { return readStarted(c.Store, view, ref10, 1, n) }
+	if read(3) != nil {
+		t.Error("a chunk that has yet to be resolved was read")
+	}
+	if want := c.mustRead(t, view, ref10.Index, 1, 3); !bytes.Equal(read(3), want) {
+		t.Error("what is in memory was not read")
+	}
+	if read(mostStarted+1) != nil {
+		t.Error("a large range was read at once")
+	}
+	must(t, c.Checkpoint(context.Background()))
+	c.files.Shed()
+	d.Exhaust(1)
+	if read(3) != nil {
+		t.Error("a file was opened, for which there may be no descriptor for long")
+	}
+	c.mustRead(t, view, ref10.Index, 1, 3)
+	d.Corrupt(fileOf(ref10, 1), 2*chunk.BlockSize+9)
+	if read(3) != nil {
+		t.Error("a damaged block was read")
+	}
+}
+
+// Blocks are read from a real disk while they are written anew, in slots and in the file of their
+// layer, and while checkpoints free what they were. Each is one that was written there, and no older
+// than the read.
+func TestReaderBesideWriters(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	opts := small
+	opts.SegmentBytes, opts.QueueBytes = 2<<20, 4<<20
+	c := &client{Store: mustOpen(t, dir, opts)}
+	must(t, c.Advance(Newest))
+	reader, view, rng := c.NewReader(), head(1), seeded(t)
+	defer reader.Close()
+
+	var mu sync.Mutex
+	var versions [2 * part][][]byte // of each block, the latest last
+	write := func(first, n int, stamp uint64) {
+		data := stamped(stamp, n)
+		mu.Lock()
+		for i := range n {
+			versions[first+i] = append(versions[first+i], blockOf(data, i))
+		}
+		mu.Unlock()
+		c.must(t, writeOp(ref10, 1, first, data))
+	}
+	var reads sync.WaitGroup
+	filledReads := 0
+	read := func(first, n int) {
+		p, known := make([]byte, n*chunk.BlockSize), make([]int, n)
+		for i := range known {
+			known[i] = len(versions[first+i]) - 1
+		}
+		reads.Add(1)
+		reader.Start(view, ref10, p, uint32(first*chunk.BlockSize), func(filled bool) {
+			defer reads.Done()
+			if !filled {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			filledReads++
+			for i, oldest := range known {
+				if !slices.ContainsFunc(versions[first+i][oldest:], func(v []byte) bool { return bytes.Equal(v, blockOf(p, i)) }) {
+					t.Errorf("block %d is nothing that it has been since the read began", first+i)
+				}
+			}
+		})
+	}
+
+	write(0, 2*part, 1)
+	const rounds, each = 40, 30
+	for round := range uint64(rounds) {
+		c.mustRead(t, view, 0, 0, 1)
+		for _, name := range []string{files.SlotFile, fileOf(ref10, 1)} {
+			if file, err := vfs.Dir(dir).Open(name); err == nil {
+				file.Uncache(0, 0)
+				file.Close()
+			}
+		}
+		for range each {
+			read(rng.IntN(2*part-mostStarted), 1+rng.IntN(mostStarted))
+		}
+		turn.End()
+		if rng.IntN(4) == 0 {
+			write(rng.IntN(2)*part, part, 1000*(round+1))
+		} else {
+			write(rng.IntN(2*part-8), 1+rng.IntN(8), 1000*(round+1))
+		}
+		c.Committed(0, c.lsn)
+		must(t, c.Checkpoint(t.Context()))
+	}
+	reads.Wait()
+	if t.Logf("%d of %d reads were filled", filledReads, rounds*each); filledReads == 0 {
+		t.Error("that says nothing")
+	}
+}

@@ -1,0 +1,139 @@
+package vfs
+
+import (
+	"bytes"
+	"os"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/turn"
+)
+
+const ringBlocks = 2 * ringReads
+
+func blockOf(i int) []byte { return bytes.Repeat([]byte{byte(i), byte(i >> 8)}, chunk.BlockSize/2) }
+
+// uncachedFile returns a file of ringBlocks, none of which the cache has if the file system can do without.
+func uncachedFile(t *testing.T) File {
+	file, err := Dir(t.TempDir()).Create("blocks")
+	for i := 0; err == nil && i < ringBlocks; i++ {
+		err = file.WriteAt(blockOf(i), int64(i)*chunk.BlockSize)
+	}
+	if err == nil {
+		t.Cleanup(func() { file.Close() })
+		err = file.Sync()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	file.Uncache(0, 0)
+	return file
+}
+
+// openRing returns a Ring that the kernel has given queues.
+func openRing(t *testing.T) *Ring {
+	r := NewRing()
+	if r.opening.Do(r.open); r.queues == nil {
+		t.Skip("the kernel offers no io_uring here")
+	}
+	return r
+}
+
+// startBlock starts to read a block, and counts the read if it is filled.
+func startBlock(t *testing.T, r *Ring, file File, i int, filled *atomic.Int32, done func()) {
+	p := make([]byte, chunk.BlockSize)
+	r.Start(file, p, int64(i)*chunk.BlockSize, func(ok bool) {
+		if ok {
+			if filled.Add(1); !bytes.Equal(p, blockOf(i)) {
+				t.Errorf("block %d begins with %x", i, p[:2])
+			}
+		}
+		done()
+	})
+}
+
+// Reads end whether the cache has their blocks or not, while nobody calls the ring.
+func TestRingReadsFromTheDisk(t *testing.T) {
+	r, file := openRing(t), uncachedFile(t)
+	defer r.Close()
+	var filled atomic.Int32
+	var readers sync.WaitGroup
+	const goroutines, rounds = 4, 8
+	for g := range goroutines {
+		readers.Go(func() {
+			ended := make(chan struct{}, 1)
+			for i := range rounds * ringBlocks / goroutines {
+				if i%16 == 0 {
+					file.Uncache(0, 0)
+				}
+				startBlock(t, r, file, (g+37*i)%ringBlocks, &filled, func() { ended <- struct{}{} })
+				turn.End()
+				<-ended
+			}
+		})
+	}
+	if readers.Wait(); filled.Load() != rounds*ringBlocks {
+		t.Errorf("%d of %d reads were filled", filled.Load(), rounds*ringBlocks)
+	}
+}
+
+// All are told their end by Close, also more than have places; and nothing of the kernel is kept.
+func TestRingEndsAllReads(t *testing.T) {
+	file := uncachedFile(t)
+	descriptors := func() int {
+		all, _ := os.ReadDir("/proc/self/fd")
+		return len(all)
+	}
+	before := descriptors()
+	r := openRing(t)
+	var filled, ended atomic.Int32
+	for i := range ringBlocks {
+		startBlock(t, r, file, 37*i%ringBlocks, &filled, func() { ended.Add(1) })
+	}
+	if r.Close(); ended.Load() != ringBlocks || filled.Load() < ringReads {
+		t.Errorf("of %d reads %d have ended, and %d were filled", ringBlocks, ended.Load(), filled.Load())
+	}
+	if after := descriptors(); after > before {
+		t.Errorf("%d file descriptors, and %d before", after, before)
+	}
+}
+
+// What fails is not filled: a read beyond the end, and all that the kernel does not take.
+func TestRingTellsOfFailures(t *testing.T) {
+	r, file := openRing(t), uncachedFile(t)
+	defer r.Close()
+	read := func(block int) bool {
+		ended := make(chan bool, 1)
+		r.Start(file, make([]byte, 2*chunk.BlockSize), int64(block)*chunk.BlockSize, func(filled bool) { ended <- filled })
+		turn.End()
+		return <-ended
+	}
+	if read(ringBlocks - 1) {
+		t.Error("half of what was filled lies beyond the end")
+	}
+	fd := r.queues.fd
+	if r.queues.fd = -1; read(0) {
+		t.Error("the kernel has taken nothing, and the read is filled")
+	}
+	if r.queues.fd = fd; !read(0) {
+		t.Error("the ring does not go on")
+	}
+}
+
+// Without queues of the kernel a read ends at once.
+func TestRingWithoutTheKernel(t *testing.T) {
+	r, file := NewRing(), uncachedFile(t)
+	r.opening.Do(func() {})
+	defer r.Close()
+	p := make([]byte, chunk.BlockSize)
+	if err := file.ReadAt(p, 0); err != nil {
+		t.Fatal(err)
+	}
+	var filled, ended atomic.Int32
+	startBlock(t, r, file, 0, &filled, func() { ended.Add(1) })
+	if cached := file.ReadCached(p, 0); ended.Load() != 1 || cached != (filled.Load() == 1) {
+		t.Errorf("the cache has the block: %t; %d reads have ended, and %d were filled", cached, ended.Load(), filled.Load())
+	}
+}
