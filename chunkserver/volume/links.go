@@ -19,6 +19,7 @@ const redialPause = 20 * time.Millisecond
 // new one carries anything.
 type links struct {
 	dial  wire.Dialer
+	near  map[string]*wire.Server // see Config
 	hello wire.Hello
 	log   *slog.Logger
 	ctx   context.Context // ends with the session
@@ -62,6 +63,9 @@ func (t *links) connect(ctx context.Context, cluster, address string) (*wire.Con
 		hello := t.hello
 		hello.Cluster = cluster
 		conn, err := wire.Dial(ctx, t.dial.To(wire.RoleChunkserver), address, hello, wire.Deaf{})
+		if server := t.near[address]; server != nil && err == nil {
+			conn.Shortcut(server, hello.Session)
+		}
 		to.note(conn, err, t.log)
 		if err != nil {
 			return nil, err

@@ -32,6 +32,8 @@ type Config struct {
 	Build   string      // version of the program, which the leader is told
 	Dial    wire.Dialer // nil: wire.DialTCP
 	Log     *slog.Logger
+
+	Near map[string]*wire.Server // chunkservers in this process, by address
 }
 
 // Session is one gateway process' standing with a cluster: its connection to
@@ -109,7 +111,7 @@ func Connect(cfg Config) (*Session, error) {
 		err = s.ask(ctx, wire.KindMap, struct{}{}, &m)
 		return m, err
 	}
-	s.links = links{dial: s.dial, hello: s.hello, log: s.log, ctx: s.ctx, run: &s.run, byAddress: make(map[string]*link)}
+	s.links = links{dial: s.dial, near: cfg.Near, hello: s.hello, log: s.log, ctx: s.ctx, run: &s.run, byAddress: make(map[string]*link)}
 	s.run.Go(s.keepConnected)
 	return s, nil
 }

@@ -38,8 +38,7 @@ const (
 // Handler works on what arrives at a connection.
 type Handler interface {
 	// Handle is called for each request and one-way message in the order
-	// of arrival, on the connection's reading goroutine: what may block
-	// belongs into Request.Go.
+	// of arrival, one at a time: what may block belongs into Request.Go.
 	Handle(*Request)
 	// Closed is called once, after the last Handle has returned.
 	Closed(*Conn, error)
@@ -66,6 +65,9 @@ type Conn struct {
 	ctx     context.Context // ends with the connection
 	cancel  context.CancelCauseFunc
 	done    sync.WaitGroup
+	twin    *Conn // the other end, if reads are handed over to it: see Shortcut
+
+	handling sync.Mutex // held by whoever calls the handler
 
 	mu      sync.Mutex
 	calls   map[uint64]call // nil once closed
@@ -107,6 +109,8 @@ func (c *Conn) start(h Handler) {
 	c.done.Go(func() {
 		err := c.read()
 		c.fail(fmt.Errorf("read from %v: %w", c.nc.RemoteAddr(), err))
+		c.handling.Lock() // nothing is handed over from now on
+		defer c.handling.Unlock()
 		c.handler.Closed(c, context.Cause(c.ctx))
 	})
 }
@@ -152,12 +156,20 @@ func (c *Conn) fail(err error) {
 }
 
 // Start makes a request: done is called once, with the reply's payload or an
-// error, from another goroutine and without blocking. An error that wraps
+// error, maybe before Start returns, and must not wait. An error that wraps
 // ErrUnavailable leaves open whether the request was carried out. head is
 // copied; data must not change before done is called.
 func (c *Conn) Start(kind Kind, head, data []byte, done func(payload []byte, err error)) {
 	c.begin(kind, head, data, call{done: done})
+	c.send()
+}
+
+// send sends the requests that were begun.
+func (c *Conn) send() {
 	c.out.send()
+	if c.twin != nil {
+		turn.End() // its handler may have put off a read
+	}
 }
 
 // StartLater is Start for requests that are given up when ctx ends or patience is over, within
@@ -167,6 +179,7 @@ func (c *Conn) StartLater(ctx context.Context, patience time.Duration, kind Kind
 	turn.Later(&c.out.later)
 }
 
+// begin makes a request, which send or later must follow.
 func (c *Conn) begin(kind Kind, head, data []byte, call call) (id, frame uint64) {
 	c.mu.Lock()
 	if c.calls == nil {
@@ -174,17 +187,22 @@ func (c *Conn) begin(kind Kind, head, data []byte, call call) (id, frame uint64)
 		call.done(nil, fmt.Errorf("%w: connection lost: %w", ErrUnavailable, c.Err()))
 		return 0, 0
 	}
-	defer c.mu.Unlock()
 	c.lastID++
-	id = c.lastID
-	frame = c.out.enqueue(header{kind: kind, id: id}, head, part{data: data}) // a closed outbox comes with fail, which calls done
-	call.frame = frame
-	c.calls[id] = call
+	h := header{kind: kind, id: c.lastID}
+	short := c.twin != nil && kind == KindRead
+	if !short {
+		call.frame = c.out.enqueue(h, head, part{data: data}) // a closed outbox comes with fail, which calls done
+	}
+	c.calls[h.id] = call
 	if call.ctx != nil && !c.looking {
 		c.looking = true
 		time.AfterFunc(lookPeriod, c.look)
 	}
-	return id, frame
+	c.mu.Unlock()
+	if short && !c.handOver(h.id, head) {
+		c.out.enqueue(h, head, part{})
+	}
+	return h.id, call.frame
 }
 
 // lookPeriod is the time between two looks at calls that may have to be given up. A timer for
@@ -232,7 +250,7 @@ func (c *Conn) Try(ctx context.Context, patience time.Duration, kind Kind, head,
 	w := waiters.Get().(*waiter)
 	w.timer.Reset(patience)
 	id, frame := c.begin(kind, head, data, call{done: w.done})
-	c.out.send()
+	c.send()
 	var why error
 	select {
 	case r := <-w.replied:
@@ -297,17 +315,13 @@ func (c *Conn) read() error {
 			c.replied(h, payload)
 			continue
 		}
-		r := requests.Get().(*Request)
-		r.Kind, r.Payload, r.shared = h.kind, payload, c.in.shared
-		r.conn, r.id, r.oneWay = c, h.id, h.flags&flagOneWay != 0
-		r.users.Store(1)
-		if !r.oneWay {
-			if !c.admit(len(payload)) {
-				return c.Err()
-			}
-			r.users.Add(1) // who answers
+		if h.flags&flagOneWay == 0 && !c.admit(len(payload)) {
+			return c.Err()
 		}
+		r := c.newRequest(h, payload, c.in.shared)
+		c.handling.Lock()
 		c.handler.Handle(r)
+		c.handling.Unlock()
 		r.leave()
 	}
 }
@@ -331,18 +345,35 @@ func (c *Conn) admit(n int) bool {
 	c.out.drain(maxPendingBytes)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	full := func() bool {
-		return c.calls != nil && c.pending > 0 && (c.pending >= maxPending || c.bytes+n > maxPendingBytes)
-	}
-	if full() {
+	if c.full(n) {
 		c.mu.Unlock()
 		turn.End() // nobody can answer what he has not been sent
 		c.mu.Lock()
 	}
-	for full() {
+	for c.full(n) {
 		c.drained.Wait()
+	}
+	return c.countIn(n)
+}
+
+// admitAtOnce is admit for who must not wait for room.
+func (c *Conn) admitAtOnce(n int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.full(n) && c.countIn(n)
+}
+
+// full reports whether a request of n bytes has to wait. mu must be held.
+func (c *Conn) full(n int) bool {
+	return c.calls != nil && c.pending > 0 && (c.pending >= maxPending || c.bytes+n > maxPendingBytes)
+}
+
+// countIn counts in a request of n bytes, unless the connection has ended. mu must be held.
+func (c *Conn) countIn(n int) bool {
+	if c.calls == nil {
+		return false
 	}
 	c.pending++
 	c.bytes += n
-	return c.calls != nil
+	return true
 }

@@ -17,6 +17,7 @@ type Request struct {
 	Payload []byte
 
 	conn   *Conn
+	caller *Conn // that has handed it over; nil if it was sent
 	id     uint64
 	oneWay bool
 	shared *buffer.Shared // what Payload lies in; nil if there is none
@@ -24,6 +25,18 @@ type Request struct {
 }
 
 var requests = sync.Pool{New: func() any { return new(Request) }}
+
+// newRequest returns a request that is admitted. Who has had it handled must leave it.
+func (c *Conn) newRequest(h header, payload []byte, shared *buffer.Shared) *Request {
+	r := requests.Get().(*Request)
+	r.Kind, r.Payload, r.shared = h.kind, payload, shared
+	r.conn, r.id, r.oneWay = c, h.id, h.flags&flagOneWay != 0
+	r.users.Store(1)
+	if !r.oneWay {
+		r.users.Add(1) // who answers
+	}
+	return r
+}
 
 // leave is what each user of the request does last.
 func (r *Request) leave() {
@@ -36,7 +49,7 @@ func (r *Request) leave() {
 	if r.shared != nil {
 		r.shared.Unpin()
 	}
-	r.Payload, r.shared, r.conn = nil, nil, nil
+	r.Payload, r.shared, r.conn, r.caller = nil, nil, nil, nil
 	requests.Put(r)
 }
 
@@ -75,8 +88,12 @@ func (r *Request) reply(code Code, head []byte, data part) {
 	if r.oneWay {
 		return
 	}
-	c := r.conn
-	c.out.enqueue(header{kind: r.Kind, flags: flagReply, code: code, id: r.id}, head, data)
+	c, h := r.conn, header{kind: r.Kind, flags: flagReply, code: code, id: r.id}
+	if r.caller != nil {
+		r.caller.handBack(h, head, data)
+	} else {
+		c.out.enqueue(h, head, data)
+	}
 	c.mu.Lock()
 	c.pending--
 	c.bytes -= len(r.Payload)

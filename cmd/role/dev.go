@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -123,6 +124,7 @@ func (d *Dev) open(ctx context.Context) (err error) {
 		d.servers = append(d.servers, s)
 	}
 	d.Store.Stores = devChunkservers
+	near := make(map[string]*wire.Server)
 	for i := range devChunkservers {
 		c := &Chunkserver{
 			Dir: filepath.Join(d.Dir, fmt.Sprint("chunkserver", i+1)), Listen: address.Loopback(d.APIPort + chunkserverOffset + i),
@@ -132,11 +134,12 @@ func (d *Dev) open(ctx context.Context) (err error) {
 			return err
 		}
 		d.chunkservers = append(d.chunkservers, c)
+		near[c.Listen.String()] = c.server.Wire()
 	}
 	d.Socket = cmp.Or(d.Socket, filepath.Join(d.Dir, "nbd.sock"))
 	g := &Gateway{
 		Dir: filepath.Join(d.Dir, "gateway"), Servers: addresses, NBD: address.Loopback(d.NBDPort), Socket: d.Socket,
-		Identity: d.Identity, Version: d.Version, Log: d.Log,
+		Identity: d.Identity, Version: d.Version, Log: d.Log, near: near,
 	}
 	if err := g.open(); err != nil {
 		return err

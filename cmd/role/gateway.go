@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/gateway"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/volume"
+	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -43,6 +44,7 @@ type Gateway struct {
 	Log      *slog.Logger       // nil: nothing is logged
 	Ready    func()             // is called when the gateway takes requests; may be nil
 
+	near      map[string]*wire.Server // see volume.Config
 	log       *slog.Logger
 	dir       *Directory
 	admin     *admin
@@ -102,7 +104,7 @@ func (g *Gateway) open() (err error) {
 	}
 	g.session, err = volume.Connect(volume.Config{
 		Servers: address.Controls(g.Servers), Gateway: name, Run: uuid.NewString(), Build: g.Version, Log: g.log,
-		Dial: g.Identity.Dialer(identity.Server, identity.Chunkserver),
+		Dial: g.Identity.Dialer(identity.Server, identity.Chunkserver), Near: g.near,
 	})
 	return err
 }
