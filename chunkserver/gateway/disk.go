@@ -44,7 +44,8 @@ type Disk struct {
 	reservation string
 	client      Client
 	found       wire.Volume
-	gone        func() bool // see OpenDisk
+	gone        func() bool       // see OpenDisk
+	ifLost      func(error) error // lost, made once
 
 	life context.Context // ends with the use; its cause says why
 	end  context.CancelCauseFunc
@@ -78,6 +79,7 @@ func (g *Gateway) OpenDisk(ctx context.Context, c Client, reservation string, go
 		attaching: make(chan struct{}), ready: make(chan struct{}), over: make(chan struct{}),
 	}
 	d.life, d.end = context.WithCancelCause(context.WithoutCancel(ctx))
+	d.ifLost = d.lost
 	g.mu.Lock()
 	g.disks[reservation] = append(g.disks[reservation], d)
 	g.mu.Unlock()
@@ -192,12 +194,12 @@ func (d *Disk) WriteAt(ctx context.Context, p []byte, off uint64) error {
 
 // StartRead starts a Read, if it is the disk's turn.
 func (d *Disk) StartRead(ctx context.Context, off, n uint64, done func([]byte, error)) bool {
-	return d.serving() && d.volume.StartRead(ctx, off, n, func(data []byte, err error) { done(data, d.lost(err)) })
+	return d.serving() && startRead(ctx, d.volume, off, n, d.ifLost, done)
 }
 
 // StartWrite starts a WriteAt, if it is the disk's turn.
 func (d *Disk) StartWrite(ctx context.Context, p []byte, off uint64, done func(error)) bool {
-	return d.serving() && d.volume.StartWrite(ctx, p, off, func(err error) { done(d.lost(err)) })
+	return d.serving() && startWrite(ctx, d.volume, p, off, d.ifLost, done)
 }
 
 func (d *Disk) Sync(ctx context.Context) error {

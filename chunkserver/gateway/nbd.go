@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
@@ -92,8 +91,7 @@ type use interface {
 	ReadOnly() bool
 	Read(ctx context.Context, off, n uint64) ([]byte, error)
 	WriteAt(ctx context.Context, p []byte, off uint64) error
-	StartRead(ctx context.Context, off, n uint64, done func([]byte, error)) bool
-	StartWrite(ctx context.Context, p []byte, off uint64, done func(error)) bool
+	starter
 	Sync(ctx context.Context) error
 	Discard(ctx context.Context, off, n uint64) error
 	Zero(ctx context.Context, off, n uint64) error
@@ -124,51 +122,11 @@ func (d device) WriteAt(ctx context.Context, p []byte, off int64) error {
 // StartRead and StartWrite make the device a nbd.Prompt: every write is durable.
 
 func (d device) StartRead(ctx context.Context, off, n int64, done func([]byte, error)) bool {
-	t := translate()
-	t.read = done
-	return d.use.StartRead(ctx, uint64(off), uint64(n), t.onRead) || t.unused()
+	return startRead(ctx, d.use, uint64(off), uint64(n), nbdError, done)
 }
 
 func (d device) StartWrite(ctx context.Context, p []byte, off int64, done func(error)) bool {
-	t := translate()
-	t.write = done
-	return d.use.StartWrite(ctx, p, uint64(off), t.onWrite) || t.unused()
-}
-
-// translation tells a client of NBD in its words how a request has ended. It is used again.
-type translation struct {
-	read  func([]byte, error)
-	write func(error)
-
-	onRead  func([]byte, error) // made once, like onWrite
-	onWrite func(error)
-}
-
-var translations sync.Pool
-
-func translate() *translation {
-	t, _ := translations.Get().(*translation)
-	if t == nil {
-		t = new(translation)
-		t.onRead = func(data []byte, err error) {
-			done := t.read
-			t.unused()
-			done(data, nbdError(err))
-		}
-		t.onWrite = func(err error) {
-			done := t.write
-			t.unused()
-			done(nbdError(err))
-		}
-	}
-	return t
-}
-
-// unused gives t to those that come next, and returns false.
-func (t *translation) unused() bool {
-	t.read, t.write = nil, nil
-	translations.Put(t)
-	return false
+	return startWrite(ctx, d.use, p, uint64(off), nbdError, done)
 }
 
 func (d device) Pace(ctx context.Context, n int64) error { return nbdError(d.use.Pace(ctx, uint64(n))) }
@@ -217,6 +175,9 @@ var meanings = []struct{ err, meaning error }{
 
 // nbdError gives an error its meaning and keeps its text.
 func nbdError(err error) error {
+	if err == nil {
+		return nil
+	}
 	for _, m := range meanings {
 		if errors.Is(err, m.err) {
 			return fmt.Errorf("%w: %w", m.meaning, err)
