@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -46,22 +47,44 @@ func (l *asyncLog) Close() error {
 // asyncWrites is one of the kernel's contexts of asynchronous I/O, see io_setup(2),
 // for one write at a time.
 type asyncWrites struct {
-	context uintptr
+	context *aioRing
 	eventfd *os.File    // tells that there is something to see; nobody reads it
 	roused  atomic.Bool // since await has returned
 
 	// Of who awaits.
 	news  syscall.RawConn    // the eventfd
 	look  func(uintptr) bool // hasNews, made once
-	found int                // events, 0 or 1
+	found bool               // an event
 	event ioEvent
-	err   error // in place of an event
 
 	mu      sync.Mutex // guards what follows
 	request iocb
 	list    [1]*iocb
 	data    []byte // what is being written, so that it stays where it is
 	left    bool   // await is to begin that
+}
+
+// aioRing is what a context points to: memory of the kernel, with the events behind it. Its form has
+// been kept for programs that read it, as libaio does.
+type aioRing struct {
+	_, events    uint32
+	head, tail   atomic.Uint32
+	magic        uint32
+	_, unknown   uint32 // features without which it can't be read
+	headerLength uint32
+}
+
+const aioRingMagic = 0xa10a10a1
+
+// take takes out the next event without a system call, if there is one.
+func (r *aioRing) take(e *ioEvent) bool {
+	head := r.head.Load()
+	if head == r.tail.Load() {
+		return false
+	}
+	*e = unsafe.Slice((*ioEvent)(unsafe.Add(unsafe.Pointer(r), r.headerLength)), r.events)[head]
+	r.head.Store((head + 1) % r.events)
+	return true
 }
 
 // iocb and ioEvent are those of linux/aio_abi.h.
@@ -134,6 +157,11 @@ func newAsyncWrites() (*asyncWrites, error) {
 		w.eventfd.Close()
 		return nil, fmt.Errorf("io_setup: %w", errno)
 	}
+	if w.context.magic != aioRingMagic || w.context.unknown != 0 {
+		unix.Syscall(unix.SYS_IO_DESTROY, uintptr(unsafe.Pointer(w.context)), 0, 0)
+		w.eventfd.Close()
+		return nil, fmt.Errorf("events of asynchronous I/O: %w", errors.ErrUnsupported)
+	}
 	w.request = iocb{opcode: opcodePwrite, flags: flagEventfd, eventfd: uint32(fd)}
 	w.list[0] = &w.request
 	return w, nil
@@ -151,7 +179,7 @@ func (w *asyncWrites) begin(fd uintptr, off int64, p []byte) error {
 		return w.beginPatiently()
 	}
 	w.request.how = unix.RWF_NOWAIT
-	_, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, w.context, 1, uintptr(unsafe.Pointer(&w.list)))
+	_, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(w.context)), 1, uintptr(unsafe.Pointer(&w.list)))
 	if errno == unix.EOPNOTSUPP { // the file system always waits
 		w.leave()
 		return nil
@@ -169,7 +197,7 @@ func (w *asyncWrites) prepare(fd uintptr, off int64, p []byte) {
 // beginPatiently begins what may have to wait for the disk before it is under way. mu must be held.
 func (w *asyncWrites) beginPatiently() error {
 	w.request.how = 0
-	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, w.context, 1, uintptr(unsafe.Pointer(&w.list)))
+	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(w.context)), 1, uintptr(unsafe.Pointer(&w.list)))
 	return asError(errno)
 }
 
@@ -184,12 +212,9 @@ func (w *asyncWrites) await() (ended bool, err error) {
 		if err := w.news.Read(w.look); err != nil {
 			return false, err
 		}
-		if w.err != nil {
-			return false, w.err
-		}
 		again, err := w.outcome()
 		if !again {
-			return w.found == 1, err
+			return w.found, err
 		}
 	}
 }
@@ -199,13 +224,13 @@ func (w *asyncWrites) outcome() (begun bool, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.event.result
-	if w.left || w.found == 1 && n == -int64(unix.EAGAIN) && w.request.how == unix.RWF_NOWAIT {
+	if w.left || w.found && n == -int64(unix.EAGAIN) && w.request.how == unix.RWF_NOWAIT {
 		w.left = false
 		err = w.beginPatiently()
 		return err == nil, err
 	}
 	switch {
-	case w.found == 0:
+	case !w.found:
 		return false, nil
 	case n < 0:
 		return false, unix.Errno(-n)
@@ -217,17 +242,8 @@ func (w *asyncWrites) outcome() (begun bool, err error) {
 
 // hasNews looks whether the write has ended, or somebody has roused who awaits it.
 func (w *asyncWrites) hasNews(uintptr) bool {
-	var atOnce unix.Timespec
-	n, _, errno := unix.RawSyscall6(unix.SYS_IO_GETEVENTS, w.context, 0, 1, uintptr(unsafe.Pointer(&w.event)), uintptr(unsafe.Pointer(&atOnce)), 0)
-	w.found, w.err = 0, nil
-	switch errno {
-	case 0:
-		w.found = int(n)
-	case unix.EINTR: // there was nothing
-	default:
-		w.err = errno
-	}
-	return w.found == 1 || w.err != nil || w.roused.Swap(false)
+	w.found = w.context.take(&w.event)
+	return w.found || w.roused.Swap(false)
 }
 
 func (w *asyncWrites) rouse() {
