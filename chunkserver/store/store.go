@@ -89,7 +89,7 @@ type Store struct {
 	slots    *slots.Space
 	splits   atomic.Bool // large data goes to slots
 	light    atomic.Bool // the last checkpoint had no files of layers to sync
-	kept     atomic.Bool // blocks in slots could not be freed, which may be otherwise at the next checkpoint
+	kept     atomic.Bool // something was not freed that the next checkpoint may free
 	journal  *journal.Journal
 	scrubber scrubber
 

@@ -319,6 +319,16 @@ func (f *Set) syncDirty() error {
 	return failure
 }
 
+// Linger keeps a layer's file open until the result is called. If the file is removed meanwhile, the
+// file system frees it within that call, and not within Remove, for which all other files wait.
+func (f *Set) Linger(id chunk.LayerID) (end func()) {
+	file, err := f.fs.FS.Open(Name(id)) // not patiently
+	if err != nil {
+		return func() {}
+	}
+	return func() { file.Close() }
+}
+
 // Remove deletes the file of a layer, and the volume's directory with the
 // last one. It is fine if there is none.
 func (f *Set) Remove(id chunk.LayerID) error {

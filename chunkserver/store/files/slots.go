@@ -96,10 +96,13 @@ func (f *Set) RepairSlot(id slots.ID, block int, content []byte) error {
 	return f.lane.write(id.Off()+int64(block%chunk.PartBlocks)*chunk.BlockSize, content)
 }
 
+// mostPunched is how many slots are given back at once. All writes to the file wait meanwhile.
+const mostPunched = 64
+
 // PunchSlots gives back the room of slots, in ascending order.
 func (f *Set) PunchSlots(ids []slots.ID) error {
 	for len(ids) > 0 {
-		n := slots.Neighbours(ids)
+		n := slots.Neighbours(ids[:min(len(ids), mostPunched)])
 		if err := f.slots.Punch(ids[0].Off(), int64(n)*chunk.PartSize); err != nil {
 			return err
 		}
