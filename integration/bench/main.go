@@ -29,6 +29,7 @@ func main() {
 	flag.IntVar(&b.rounds, "rounds", 3, "how often each pair runs")
 	flag.DurationVar(&b.span, "time", 4*time.Second, "how long each run takes")
 	flag.IntVar(&b.size, "size", 2, "size of the volumes in GiB")
+	flag.BoolVar(&b.apart, "apart", false, "run each role of localsnap as a process of its own, not all in one")
 	flag.StringVar(&b.ceph, "ceph", "", "compare with RBD too: the `file` ceph.conf of a running cluster with a pool rbd")
 	flag.StringVar(&b.vitastor, "vitastor", "", "compare with Vitastor too: the `options` by which fio reaches an image of a running cluster, as large as the volumes, which is overwritten")
 	flag.Parse()
@@ -44,7 +45,8 @@ func main() {
 type bench struct {
 	rounds int
 	span   time.Duration
-	size   int    // GiB
+	size   int // GiB
+	apart  bool
 	ceph   string // path of ceph.conf, if any
 	table  *tabwriter.Writer
 
@@ -66,7 +68,7 @@ func (b *bench) run(ctx context.Context, binary, only string) error {
 	defer os.RemoveAll(dir)
 
 	fmt.Fprintf(os.Stderr, "filling volumes of %d GiB; load average %s", b.size, load())
-	us, err := startLocalsnap(ctx, binary, dir, b.size)
+	us, err := startLocalsnap(ctx, binary, dir, b.size, b.apart)
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/integration"
 )
 
 // user owns the volumes.
@@ -29,7 +28,7 @@ type target interface {
 
 // localsnap is a cluster with the volume /vol, full of data.
 type localsnap struct {
-	cluster *integration.Cluster
+	cluster cluster
 	api     *client.Client
 	image   string // the file that fills volumes
 	size    int    // GiB
@@ -38,13 +37,17 @@ type localsnap struct {
 	snapshots, hugeVolumes int // made so far
 }
 
-func startLocalsnap(ctx context.Context, binary, dir string, size int) (*localsnap, error) {
+func startLocalsnap(ctx context.Context, binary, dir string, size int, apart bool) (*localsnap, error) {
 	image := filepath.Join(dir, "image")
 	fill := exec.CommandContext(ctx, "sh", "-c", fmt.Sprintf("head -c %dG /dev/urandom > %s", size, image))
 	if out, err := fill.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("make an image: %w\n%s", err, out)
 	}
-	cluster, err := integration.Start(ctx, binary, dir)
+	start := startDev
+	if apart {
+		start = startApart
+	}
+	cluster, err := start(ctx, binary, dir)
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +64,7 @@ func (l *localsnap) create(ctx context.Context, volume string) error {
 	if err := l.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: volume, Size: uint64(l.size)}); err != nil {
 		return err
 	}
-	out, err := exec.CommandContext(ctx, "nbdcopy", "--flush", l.image, l.cluster.URI(volume)).CombinedOutput()
+	out, err := exec.CommandContext(ctx, "nbdcopy", "--flush", l.image, l.cluster.SocketURI(volume)).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("fill %s: %w\n%s", volume, err, out)
 	}
@@ -74,7 +77,7 @@ func (l *localsnap) open(_ context.Context, volume string) ([]string, error) {
 	return []string{"--ioengine=nbd", "--uri=" + l.cluster.SocketURI(volume)}, nil
 }
 
-func (l *localsnap) cpu() (time.Duration, error) { return cpuOf(l.cluster.Pid()) }
+func (l *localsnap) cpu() (time.Duration, error) { return cpuOf(l.cluster.pids()...) }
 
 func (l *localsnap) stop() { l.cluster.Kill() }
 
@@ -191,19 +194,15 @@ func cpuOfAll(name string) (time.Duration, error) {
 	if err != nil {
 		return 0, fmt.Errorf("find processes of %s: %w", name, err)
 	}
-	var sum time.Duration
+	var pids []int
 	for _, field := range strings.Fields(string(out)) {
 		pid, err := strconv.Atoi(field)
 		if err != nil {
 			return 0, err
 		}
-		used, err := cpuOf(pid)
-		if err != nil {
-			return 0, err
-		}
-		sum += used
+		pids = append(pids, pid)
 	}
-	return sum, nil
+	return cpuOf(pids...)
 }
 
 func (r *rbd) stop() {
@@ -220,19 +219,22 @@ func (r *rbd) stop() {
 	}
 }
 
-// cpuOf is the user and system time of a process, from proc(5).
-func cpuOf(pid int) (time.Duration, error) {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0, err
+// cpuOf is the user and system time of processes, from proc(5).
+func cpuOf(pids ...int) (sum time.Duration, err error) {
+	for _, pid := range pids {
+		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+		if err != nil {
+			return 0, err
+		}
+		// The command, in parentheses, may contain anything; fields 14 and 15
+		// are utime and stime in ticks of 10 ms.
+		fields := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
+		user, err1 := strconv.Atoi(fields[11])
+		system, err2 := strconv.Atoi(fields[12])
+		if err1 != nil || err2 != nil {
+			return 0, fmt.Errorf("/proc/%d/stat: %q", pid, text)
+		}
+		sum += time.Duration(user+system) * 10 * time.Millisecond
 	}
-	// The command, in parentheses, may contain anything; fields 14 and 15
-	// are utime and stime in ticks of 10 ms.
-	fields := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
-	user, err1 := strconv.Atoi(fields[11])
-	system, err2 := strconv.Atoi(fields[12])
-	if err1 != nil || err2 != nil {
-		return 0, fmt.Errorf("/proc/%d/stat: %q", pid, text)
-	}
-	return time.Duration(user+system) * 10 * time.Millisecond, nil
+	return sum, nil
 }
