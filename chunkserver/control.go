@@ -35,8 +35,8 @@ func (s *Server) keepRegistered() {
 		if s.ctx.Err() != nil {
 			return
 		}
-		// That there is no leader is usual for a while; that this chunkserver is not
-		// wanted has to be seen to.
+		// A cluster is often without a leader for a while. But a person has to see to a
+		// chunkserver that is not wanted.
 		if why := fmt.Sprint(err); !errors.Is(err, wire.ErrForeign) {
 			s.log.Log(s.ctx, s.servers.Told(time.Now()), "no session with the metadata leader, which is looked for", "err", err)
 		} else if why != told {

@@ -68,7 +68,7 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	}
 	if n := growth(&req.Op); n > 0 {
 		if full := cmp.Or(s.admit(n), c.admit()); full != nil {
-			r.Refuse(cmp.Or(c.check(req.Epoch), full)) // who asks the wrong one is told whom to ask
+			r.Refuse(cmp.Or(c.check(req.Epoch), full)) // a client of the wrong member is told whom to ask
 			return
 		}
 	}

@@ -125,7 +125,7 @@ func (q *question) release() {
 	q.releaseLocked()
 }
 
-// releaseLocked is release for who holds the copyset's lock, which it unlocks.
+// releaseLocked is release for a caller that holds the copyset's lock, which it unlocks.
 func (q *question) releaseLocked() {
 	c := q.c
 	defer c.mu.Unlock()

@@ -1,6 +1,6 @@
 package fsm
 
-// Account is what a user has, and may have. There is one for who has volumes, or a quota.
+// Account is what a user has, and may have. There is one for each user with volumes, or a quota.
 type Account struct {
 	User string
 	Size uint64 // bytes that the user's volumes have in all, written or not; see Promised

@@ -2,7 +2,7 @@
 // make volumes, take snapshots, clone, flatten, roll back, delete.
 //
 // The page is a client of the API like any other. Every metadata server serves it, and asks the
-// API in its own process, in the name of who looks: so people see and may do on the page just
+// API in its own process, in the name of the visitor: so people see and may do on the page just
 // what they may do elsewhere. It keeps nothing: any server can answer the next request.
 //
 // # Who looks

@@ -55,7 +55,7 @@ func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
 	return v, nil
 }
 
-// seen has a page shown to who may see it, and others log in.
+// seen has a page shown to visitors who may see it, and has others log in.
 func (p *page) seen(serve func(http.ResponseWriter, *http.Request, *visitor)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), patience)

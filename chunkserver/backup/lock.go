@@ -48,7 +48,7 @@ const (
 	checking purpose = "verify"
 )
 
-// backingUp is the purpose of who backs up a volume, given by its folder.
+// backingUp is the purpose of a process that backs up a volume, given by its folder.
 func backingUp(folder string) purpose { return purpose("backup-" + folder) }
 
 // opposes reports whether two can't be at work at once.

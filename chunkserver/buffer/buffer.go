@@ -5,8 +5,8 @@
 // Memory that one after the other has is taken, passed on, and given back by the last ([Take],
 // [Give]). Memory that several need, each for another time, is [Shared]:
 //
-//   - Whoever keeps any of it for longer than the call that brought it pins it, and unpins it when he
-//     refers to it no more. He does so himself: nobody pins for others.
+//   - A holder pins it to keep it for longer than the call that brought it, and unpins it when done.
+//     Nobody pins for others.
 //   - It is used again when nobody has it pinned.
 //
 // To give back nothing, or never to unpin, costs only work: the garbage collector takes what nobody refers
@@ -53,7 +53,7 @@ func Give(b []byte) {
 var spoils atomic.Bool
 
 // Spoil has all memory that is given back filled with garbage, or ends that. Tests of whatever passes
-// data on call it first, so that they find who uses what he has given back.
+// data on call it first, so that they find memory that is used after it was given back.
 func Spoil(on bool) { spoils.Store(on) }
 
 func spoil(b []byte) {

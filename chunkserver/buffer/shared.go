@@ -8,8 +8,8 @@ import (
 	"unsafe"
 )
 
-// Shared is memory that several need, each for another time: who needs it pins it. The one who has
-// it made has pinned it.
+// Shared is memory that several need, each for another time: each holder pins it. Share returns it
+// pinned once.
 type Shared struct {
 	Bytes []byte // end where a block of memory does, so that blocks at their end can go to a disk as they are
 

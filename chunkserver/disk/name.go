@@ -64,7 +64,7 @@ func (d Disk) link() error {
 		return nil
 	}
 	tmp := at + ".new"
-	os.Remove(tmp) // of who was killed here
+	os.Remove(tmp) // of a process that was killed here
 	if err := os.Symlink(target, tmp); err != nil {
 		return err
 	}

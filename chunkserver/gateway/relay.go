@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// A starter starts requests for who must not wait, as a volume.Volume does.
+// A starter starts requests for callers that must not wait, as a volume.Volume does.
 type starter interface {
 	StartRead(ctx context.Context, off, n uint64, done func([]byte, error)) bool
 	StartWrite(ctx context.Context, p []byte, off uint64, done func(error)) bool

@@ -12,8 +12,8 @@ type Effects struct {
 	Promise chunk.Epoch
 
 	// Trust says that this member is in sync in the present epoch: the content of the
-	// store is what the history says. It is to be recorded like a promise. So whoever is
-	// found after a disaster knows until when nothing was acknowledged without him: an
+	// store is what the history says. It is to be recorded like a promise. So a member that is
+	// found after a disaster knows until when nothing was acknowledged without it: an
 	// entry of an epoch means that all who were in sync in it have recorded that, or
 	// are not whole (see Core.Doubt).
 	Trust bool

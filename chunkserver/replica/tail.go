@@ -13,7 +13,7 @@ type tail struct {
 	first, next chunk.LSN
 }
 
-// A slot is an entry and who waits for it to be committed.
+// A slot is an entry and the client that waits for it to be committed.
 type slot struct {
 	entry  chunk.Entry
 	asked  bool // by the client with ticket

@@ -133,7 +133,7 @@ func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Findi
 	return nil
 }
 
-// unpaced is the pace of who is waited for.
+// unpaced is the pace of a check that somebody waits for.
 func unpaced(ctx context.Context, _ int) error { return ctx.Err() }
 
 // checkPart checks the blocks of one part, and returns how many there were.
@@ -172,7 +172,7 @@ func (s *Store) lookAt(id chunk.LayerID, i int, mask uint64, report func(Finding
 		report(Finding{id.Ref, id.Seq, i*chunk.PartBlocks + in, reason})
 	}
 	for _, spot := range p.Spots() {
-		file, err := s.reading(id, spot.Slot, i)
+		file, err := s.reading(id, spot.Slot)
 		if vfs.WantsDescriptor(err) {
 			return 0, 0, fmt.Errorf("read %v: %w", id, err)
 		}

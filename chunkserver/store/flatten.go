@@ -104,7 +104,7 @@ func (s *Store) share(lacks *layer.Lack, base chunk.LayerID) error {
 // are copied like the others: under the old checksum they stay what they
 // are, damaged, and are never returned. So are those that can't be read.
 func (s *Store) copyRun(id chunk.LayerID, r layer.Run) error {
-	from, err := s.reading(r.From, r.Slot, r.First/chunk.PartBlocks)
+	from, err := s.reading(r.From, r.Slot)
 	if errors.Is(err, fs.ErrNotExist) {
 		s.log.Error("block to be flattened is lost", "layer", r.From, "block", r.First)
 		return nil

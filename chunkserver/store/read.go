@@ -156,7 +156,7 @@ func (s *Store) readRun(view *chunk.View, ref chunk.Ref, p []byte, first int, id
 // readBlocks reads blocks of a layer, and tells of each whether it matches; if one
 // can't be read, none does.
 func (s *Store) readBlocks(id chunk.LayerID, p []byte, first int, places []layer.Place, ok []bool) error {
-	file, err := s.reading(id, places[0].Slot, first/chunk.PartBlocks)
+	file, err := s.reading(id, places[0].Slot)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -176,11 +176,11 @@ func (s *Store) readBlocks(id chunk.LayerID, p []byte, first int, places []layer
 	return nil
 }
 
-// reading returns the file in which blocks of a part of a layer lie: its own one, or that of a
+// reading returns the file in which blocks of a layer lie: its own one, or that of a
 // slot. Release must follow.
-func (s *Store) reading(id chunk.LayerID, slot slots.ID, part int) (*files.File, error) {
+func (s *Store) reading(id chunk.LayerID, slot slots.ID) (*files.File, error) {
 	if slot != 0 {
-		return s.files.InSlot(slot, part), nil
+		return s.files.InSlot(slot), nil
 	}
 	return s.files.Reading(id)
 }

@@ -107,7 +107,7 @@ func (run *startedRun) start(ring *vfs.Ring, p []byte, first int, places []layer
 		clear(p)
 		return
 	case at.Slot != 0:
-		run.file = set.InSlot(at.Slot, first/chunk.PartBlocks)
+		run.file = set.InSlot(at.Slot)
 	default:
 		run.file = set.Opened(*at.Layer)
 	}

@@ -182,7 +182,7 @@ func (s *Store) Differ(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, e
 	return c, differs, nil
 }
 
-// Remains is Differ for when nobody has what is damaged here: that is lost to who gets the copy, too.
+// Remains is Differ for when nobody has what is damaged here: that is lost to the member that gets the copy, too.
 func (s *Store) Remains(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, error) {
 	p, content, wrong, err := s.readPart(of)
 	if err != nil {
@@ -251,7 +251,7 @@ func (s *Store) tryPart(id chunk.LayerID, i int) (p layer.Part, content []byte, 
 // salvage reads blocks of part i of a layer, which lie together, into the content of the part.
 // Those that can't be read don't match their checksums then.
 func (s *Store) salvage(id chunk.LayerID, i int, spot layer.Spot, content []byte) error {
-	file, err := s.reading(id, spot.Slot, i)
+	file, err := s.reading(id, spot.Slot)
 	if err != nil {
 		return err
 	}

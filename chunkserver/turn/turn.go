@@ -2,7 +2,7 @@
 // between two waits. Whoever has something to send leaves that to the end of its turn: so one
 // system call sends all that has gathered, and no other goroutine has to be woken for it.
 //
-// Who puts something off must call [End] before it waits for anything that may depend on it.
+// A goroutine that puts something off must call [End] before it waits for anything that may depend on it.
 package turn
 
 import "sync/atomic"

@@ -347,7 +347,7 @@ func (c *Conn) admit(n int) bool {
 	defer c.mu.Unlock()
 	if c.full(n) {
 		c.mu.Unlock()
-		turn.End() // nobody can answer what he has not been sent
+		turn.End() // no peer can answer what it has not been sent
 		c.mu.Lock()
 	}
 	for c.full(n) {
@@ -356,7 +356,7 @@ func (c *Conn) admit(n int) bool {
 	return c.countIn(n)
 }
 
-// admitAtOnce is admit for who must not wait for room.
+// admitAtOnce is admit for a caller that must not wait for room.
 func (c *Conn) admitAtOnce(n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

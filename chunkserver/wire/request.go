@@ -26,7 +26,7 @@ type Request struct {
 
 var requests = sync.Pool{New: func() any { return new(Request) }}
 
-// newRequest returns a request that is admitted. Who has had it handled must leave it.
+// newRequest returns a request that is admitted. The caller must leave it when it has been handled.
 func (c *Conn) newRequest(h header, payload []byte, shared *buffer.Shared) *Request {
 	r := requests.Get().(*Request)
 	r.Kind, r.Payload, r.shared = h.kind, payload, shared

@@ -18,7 +18,7 @@ import (
 type credentials struct {
 	TLS       string `name:"tls" env:"LOCALSNAP_TLS" placeholder:"DIR" help:"Your certificate, from localsnap cert user, or only the authority's if you have a token. For servers that run with --tls (env ${env})."`
 	TokenFile string `env:"LOCALSNAP_TOKEN_FILE" placeholder:"PATH" help:"File with your token, from localsnap token create (env ${env})."`
-	Socket    string `env:"LOCALSNAP_SOCKET" placeholder:"PATH" help:"The admin.sock in the data directory of a server on this machine. Who may open it is an administrator (env ${env})."`
+	Socket    string `env:"LOCALSNAP_SOCKET" placeholder:"PATH" help:"The admin.sock in the data directory of a server on this machine. Anybody who may open it is an administrator (env ${env})."`
 }
 
 // client returns a client of the servers, and the name in the user's

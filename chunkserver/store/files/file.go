@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
@@ -14,16 +15,22 @@ type File struct {
 	set   *Set // nil for a slot
 	file  vfs.File
 	id    chunk.LayerID
-	shift int64        // of where blocks lie: 0 but for a slot
-	own   bool         // no other layer has the file, as far as is known; who writes to it guards it
+	slot  slots.ID     // 0 for the file of a layer
+	own   bool         // no other layer has the file, as far as is known; its writer guards it
 	used  atomic.Bool  // since it was last considered for closing
 	users atomic.Int64 // grows only under the mu of the set; the one that takes it below 0 closes the file
 
 	unwritten unwritten
 }
 
-// offset says where a block lies in the file. Nothing else does.
-func (f *File) offset(block int) int64 { return int64(block)*chunk.BlockSize + f.shift }
+// offset says where a block of a chunk lies: in the file of slots if it is in one, else in the file of
+// its layer. Nothing else does.
+func offset(in slots.ID, block int) int64 {
+	if in == 0 {
+		return int64(block) * chunk.BlockSize
+	}
+	return int64(in-1)*chunk.PartSize + int64(block%chunk.PartBlocks)*chunk.BlockSize
+}
 
 // Read fills p with blocks, from first on. What was never written reads as zeros, or as
 // anything.
@@ -35,7 +42,7 @@ func (f *File) Read(p []byte, first int) error {
 	case n:
 		return nil
 	case 0: // so the file has them, or gets them only now
-		return f.file.ReadAt(p, f.offset(first))
+		return f.file.ReadAt(p, offset(f.slot, first))
 	default:
 		half := n / 2
 		return errors.Join(f.Read(p[:half*chunk.BlockSize], first), f.Read(p[half*chunk.BlockSize:], first+half))
@@ -54,10 +61,10 @@ func (f *File) Start(ring *vfs.Ring, p []byte, first int, done func(filled bool)
 		done(found*chunk.BlockSize == len(p))
 		return
 	}
-	ring.Start(f.file, p, f.offset(first), done)
+	ring.Start(f.file, p, offset(f.slot, first), done)
 }
 
-// Salvage is Read for who wants what there is. Blocks that can't be read become zeros, and
+// Salvage is Read for a caller that wants what there is. Blocks that can't be read become zeros, and
 // so don't match their checksums, unless they were zeros.
 func (f *File) Salvage(p []byte, first int) {
 	if f.Read(p, first) == nil {
@@ -100,13 +107,13 @@ func (f *File) Repair(p []byte, first int) error {
 	f.forget(first, len(p)/chunk.BlockSize)
 	for done := 0; done < len(p); {
 		n := min(len(p)-done, writeRun)
-		if err := f.file.WriteAt(p[done:][:n], f.offset(first)+int64(done)); err != nil {
+		if err := f.file.WriteAt(p[done:][:n], offset(f.slot, first)+int64(done)); err != nil {
 			return err
 		}
 		done += n
 	}
 	if len(p) >= large {
-		f.file.WriteBack(f.offset(first), int64(len(p)))
+		f.file.WriteBack(offset(f.slot, first), int64(len(p)))
 	}
 	return nil
 }
@@ -114,13 +121,13 @@ func (f *File) Repair(p []byte, first int) error {
 // Punch frees n blocks, the content of which is undefined afterwards.
 func (f *File) Punch(first, n int) error {
 	f.forget(first, n)
-	return f.file.Punch(f.offset(first), int64(n)*chunk.BlockSize)
+	return f.file.Punch(offset(f.slot, first), int64(n)*chunk.BlockSize)
 }
 
 // Uncache drops what is cached of n blocks that are synced, so that the next Read sees the
 // medium.
 func (f *File) Uncache(first, n int) {
-	f.file.Uncache(f.offset(first), int64(n)*chunk.BlockSize)
+	f.file.Uncache(offset(f.slot, first), int64(n)*chunk.BlockSize)
 }
 
 // CopyTo copies n blocks to the same place of another layer's file, sharing them where the file
@@ -130,5 +137,6 @@ func (f *File) CopyTo(to *File, first, n int) error {
 	if err := errors.Join(f.writeOut(), to.writeOut()); err != nil {
 		return err
 	}
-	return copyReadable(to.file, f.file, f.offset(first), f.offset(first+n))
+	from := offset(f.slot, first)
+	return copyReadable(to.file, f.file, from, from+int64(n)*chunk.BlockSize)
 }

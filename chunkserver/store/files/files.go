@@ -11,7 +11,7 @@
 //   - Once a sync has failed all do.
 //   - What is in memory only is written before its file is synced, copied or shared
 //     (unwritten.go).
-//   - A file that several layers have is not changed: who writes to one of them has it
+//   - A file that several layers have is not changed: a writer to one of them has it
 //     copied first (share.go).
 //   - An open that fails for want of a file descriptor is tried again, and what was to be
 //     synced stays listed until then.
@@ -73,7 +73,7 @@ func New(fs vfs.FS, limit int, unwritten int64, log *slog.Logger) *Set {
 	return f
 }
 
-// FS returns the file system, on which files of layers are closed for who needs a file
+// FS returns the file system, on which files of layers are closed when a caller needs a file
 // descriptor.
 func (f *Set) FS() *vfs.Patient { return f.fs }
 
@@ -86,7 +86,7 @@ func (f *Set) Reading(id chunk.LayerID) (*File, error) {
 	return f.use(id, false)
 }
 
-// Opened is reading for who must not wait: it returns nil unless the file is open.
+// Opened is Reading for a caller that must not wait: it returns nil unless the file is open.
 func (f *Set) Opened(id chunk.LayerID) *File {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -124,7 +124,7 @@ func (f *Set) Writing(id chunk.LayerID) (*File, error) {
 	return f.Writing(id)
 }
 
-// Repairing is writing for who writes only what all layers that have the file
+// Repairing is Writing for a caller that writes only what all layers that have the file
 // take to be there.
 func (f *Set) Repairing(id chunk.LayerID) (*File, error) {
 	if err := f.limitDirty(); err != nil {
@@ -266,8 +266,8 @@ func (f *Set) Dirty() int {
 const syncers = 2
 
 // Sync makes durable everything that was written before it was called. Once that has
-// failed it always does: a file tells only once what it has lost, and who is told may
-// be somebody else than the checkpoint that relies on it.
+// failed it always does: a file tells only once what it has lost, and it may tell
+// somebody other than the checkpoint that relies on it.
 func (f *Set) Sync() error {
 	f.syncing.Lock()
 	defer f.syncing.Unlock()

@@ -83,7 +83,7 @@ func (f *Set) Owners(id chunk.LayerID) (int, error) {
 // ErrShared says that blocks can't be freed, as other layers may need them.
 var ErrShared = errors.New("other layers have the same file")
 
-// Freeing is Reading for who frees blocks; Wrote must follow. Its error is ErrShared if
+// Freeing is Reading for a caller that frees blocks; Wrote must follow. Its error is ErrShared if
 // other layers have the file.
 func (f *Set) Freeing(id chunk.LayerID) (*File, error) {
 	shared, err := f.Shared(id)

@@ -55,13 +55,12 @@ func (f *Set) openPast() (vfs.File, error) {
 }
 
 // ReadPast fills p, whole blocks of memory, from a slot and those behind it, past the cache.
-func (f *Set) ReadPast(id slots.ID, p []byte) error { return f.past.ReadAt(p, id.Off()) }
+func (f *Set) ReadPast(id slots.ID, p []byte) error { return f.past.ReadAt(p, offset(id, 0)) }
 
-// InSlot returns the file of slots for who reads blocks of a part that lie in one; Release must
-// follow.
-func (f *Set) InSlot(id slots.ID, part int) *File {
+// InSlot returns the file of slots for reading the blocks that lie in one. Release must follow.
+func (f *Set) InSlot(id slots.ID) *File {
 	file := inSlots.Get().(*File)
-	file.file, file.shift = f.slots, id.Off()-int64(part)*chunk.PartSize
+	file.file, file.slot = f.slots, id
 	return file
 }
 
@@ -72,7 +71,7 @@ var inSlots = sync.Pool{New: func() any { return new(File) }}
 func (f *Set) WriteSlots(in []slots.ID, data []byte) error {
 	for len(in) > 0 {
 		n := slots.Neighbours(in)
-		if err := f.lane.write(in[0].Off(), data[:n*chunk.PartSize]); err != nil {
+		if err := f.lane.write(offset(in[0], 0), data[:n*chunk.PartSize]); err != nil {
 			return fmt.Errorf("write slot %d: %w", in[0], err)
 		}
 		in, data = in[n:], data[n*chunk.PartSize:]
@@ -84,7 +83,7 @@ func (f *Set) WriteSlots(in []slots.ID, data []byte) error {
 func (f *Set) ReadSlots(in []slots.ID) ([]byte, error) {
 	data := make([]byte, len(in)*chunk.PartSize)
 	for i, id := range in {
-		if err := f.slots.ReadAt(data[i*chunk.PartSize:][:chunk.PartSize], id.Off()); err != nil {
+		if err := f.slots.ReadAt(data[i*chunk.PartSize:][:chunk.PartSize], offset(id, 0)); err != nil {
 			return nil, fmt.Errorf("read slot %d: %w", id, err)
 		}
 	}
@@ -93,7 +92,7 @@ func (f *Set) ReadSlots(in []slots.ID) ([]byte, error) {
 
 // RepairSlot puts back what a block of a part was that lies in a slot.
 func (f *Set) RepairSlot(id slots.ID, block int, content []byte) error {
-	return f.lane.write(id.Off()+int64(block%chunk.PartBlocks)*chunk.BlockSize, content)
+	return f.lane.write(offset(id, block), content)
 }
 
 // mostPunched is how many slots are given back at once. All writes to the file wait meanwhile.
@@ -103,7 +102,7 @@ const mostPunched = 64
 func (f *Set) PunchSlots(ids []slots.ID) error {
 	for len(ids) > 0 {
 		n := slots.Neighbours(ids[:min(len(ids), mostPunched)])
-		if err := f.slots.Punch(ids[0].Off(), int64(n)*chunk.PartSize); err != nil {
+		if err := f.slots.Punch(offset(ids[0], 0), int64(n)*chunk.PartSize); err != nil {
 			return err
 		}
 		ids = ids[n:]
@@ -114,7 +113,7 @@ func (f *Set) PunchSlots(ids []slots.ID) error {
 // PunchInSlot frees n blocks, from first on, of a part that lies in a slot.
 func (f *Set) PunchInSlot(id slots.ID, first, n int) error {
 	f.punched.Store(true)
-	return f.slots.Punch(id.Off()+int64(first%chunk.PartBlocks)*chunk.BlockSize, int64(n)*chunk.BlockSize)
+	return f.slots.Punch(offset(id, first), int64(n)*chunk.BlockSize)
 }
 
 // closeSlots closes the file of slots. Nobody may use it.

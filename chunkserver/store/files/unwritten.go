@@ -94,7 +94,7 @@ func (f *File) writeOut() error {
 			run = append(run, u.blocks[order[0]]...)
 			order = order[1:]
 		}
-		if err := f.file.WriteAt(run, f.offset(first)); err != nil {
+		if err := f.file.WriteAt(run, offset(f.slot, first)); err != nil {
 			return err
 		}
 	}

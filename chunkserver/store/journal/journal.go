@@ -87,7 +87,7 @@ type Journal struct {
 
 	writing sync.Mutex // guards what follows; nothing is waited for under it but by Run
 	writer  struct {
-		do      *Duties // of who runs the journal; nil while nobody does
+		do      *Duties // given to Run; nil while that does not run
 		segment *segment
 		off     int64         // Invariant: where the next batch begins; a multiple of the block size
 		chain   uint32        // header checksum of the last record
@@ -192,7 +192,7 @@ type Duties struct {
 // for it, until [Journal.Refuse] has been called and nothing is left. While the disk
 // writes a batch, the one before is executed.
 //
-// Whoever brings something begins to write it himself if nothing is being written: to wake Run for
+// The goroutine that brings a record begins to write it if nothing is being written: to wake Run for
 // that would take longer. So Run is woken only when the disk is done; and for what may have to wait
 // before it can be begun.
 func (j *Journal) Run(do Duties) {
@@ -262,7 +262,7 @@ func (j *Journal) ended(since time.Time, durable bool) []*item {
 	return items
 }
 
-// prompt bounds the bytes that whoever brings them begins to write himself.
+// prompt bounds the bytes that the goroutine which brings them begins to write.
 const prompt = 64 << 10
 
 // beginNext begins to write what has come, if nothing is being written. What would take long it

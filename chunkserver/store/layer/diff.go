@@ -16,7 +16,7 @@ import (
 
 // Two views show the same in a block if both find it in the same layer, or find it nowhere.
 // So what differs is told by the layers alone, whatever has become of them: what one lineage
-// sees and the other doesn't, what was flattened, and what a purge has left. Who asks sees to
+// sees and the other doesn't, what was flattened, and what a purge has left. The caller sees to
 // it that both views still exist, as a purge frees what only others see.
 //
 // Nothing is kept of what is looked at here: who asks goes through whole volumes.

@@ -15,7 +15,7 @@ import (
 // So blocks move to a younger layer: they are written there like any others, and the next purge
 // frees them in the older one, where no view reaches them any more. Nothing but the order of
 // these two matters. They never move to an older layer: views that are gone may still be asked
-// for, by who has a flattened clone open, or by a flatten that comes late. Those may lose what
+// for, by a gateway that has a flattened clone open, or by a flatten that comes late. Those may lose what
 // they see, but must not see more.
 //
 // Besides those that its views tell apart a chunk may have a number of layers ([Limits].Apart).

@@ -40,7 +40,7 @@ func (t *Table) Locate(view *chunk.View, index uint32, first int, places []Place
 	return nil
 }
 
-// Located is Locate for who must not wait: it reports false unless the chunk has been
+// Located is Locate for a caller that must not wait: it reports false unless the chunk has been
 // located in the view before.
 func (t *Table) Located(view *chunk.View, index uint32, first int, places []Place) bool {
 	s := t.shard(index)

@@ -7,7 +7,7 @@
 //
 //   - a claim: that of an entry which is being written
 //   - the metadata of layers, as it is and as the last checkpoint has saved it
-//   - an entry that may be replayed, or sent again to who has missed it
+//   - an entry that may be replayed, or sent again to a member that has missed it
 //
 // Which claims there are only memory knows. So a crash frees those without an entry.
 package slots
@@ -22,9 +22,6 @@ import (
 
 // ID names a slot. They count up from 1, and 0 is none.
 type ID uint32
-
-// Off is where a slot begins in the file.
-func (id ID) Off() int64 { return int64(id-1) * chunk.PartSize }
 
 // Neighbours returns how many slots, from the first one on, lie one behind the other.
 func Neighbours(ids []ID) int {

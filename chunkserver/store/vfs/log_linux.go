@@ -51,7 +51,7 @@ type asyncWrites struct {
 	eventfd *os.File    // tells that there is something to see; nobody reads it
 	roused  atomic.Bool // since await has returned
 
-	// Of who awaits.
+	// Of the goroutine that awaits.
 	news  syscall.RawConn    // the eventfd
 	look  func(uintptr) bool // hasNews, made once
 	found bool               // an event
@@ -240,7 +240,7 @@ func (w *asyncWrites) outcome() (begun bool, err error) {
 	return false, nil
 }
 
-// hasNews looks whether the write has ended, or somebody has roused who awaits it.
+// hasNews looks whether the write has ended, or somebody has roused the goroutine that awaits it.
 func (w *asyncWrites) hasNews(uintptr) bool {
 	w.found = w.context.take(&w.event)
 	return w.found || w.roused.Swap(false)

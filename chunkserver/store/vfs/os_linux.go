@@ -139,7 +139,7 @@ func (d osFS) Lock(name string) (func() error, error) {
 }
 
 // Space says nothing of the number of files where the file system doesn't, like btrfs.
-// That of XFS moves as its space fills up.
+// The number that XFS tells moves as its space fills up.
 func (d osFS) Space() (Space, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(string(d), &st); err != nil {

@@ -17,7 +17,7 @@ type Patience struct {
 }
 
 const (
-	// longestWait bounds the wait for a file descriptor. Who gets none for so long does
+	// longestWait bounds the wait for a file descriptor. A caller that gets none for so long does
 	// better to begin anew.
 	longestWait  = time.Minute
 	longestPause = 100 * time.Millisecond

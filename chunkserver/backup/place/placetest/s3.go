@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 )
 
-// S3 serves the bucket "bucket" to who has the access key "key", as far as a place needs it. The key "expired" was one. It
+// S3 serves the bucket "bucket" to clients with the access key "key", as far as a place needs it. The key "expired" was one. It
 // looks at no signature; the real servers of make test-s3 do.
 func (m *Memory) S3() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

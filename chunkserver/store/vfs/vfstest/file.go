@@ -125,7 +125,7 @@ func (f *inode) lacks(off int64, n int) (pages int64) {
 	return pages
 }
 
-// Allocate is durable at once: file systems see to that soon, and who needs it looks.
+// Allocate is durable at once: file systems see to that soon, and a caller that needs it looks.
 func (f *diskFile) Allocate(n int64) error {
 	d := f.node.disk
 	d.mu.Lock()
