@@ -60,7 +60,9 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 		p, seen := presences[cs.ID]
 		var unreachable []uint64
 		for _, id := range p.Unreachable {
-			unreachable = append(unreachable, uint64(id))
+			if _, err := s.Chunkserver(id); err == nil { // the leader may have yet to learn of its removal
+				unreachable = append(unreachable, uint64(id))
+			}
 		}
 		answer.Chunkservers = append(answer.Chunkservers, client.Chunkserver{
 			ID: uint64(cs.ID), Address: cs.Address, Host: cs.Host, Zone: cs.Zone, Boot: p.Boot, Connected: p.Connected, Unheard: p.Unheard || !seen, Silent: uint64(p.Silent / time.Microsecond),

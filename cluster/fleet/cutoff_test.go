@@ -3,12 +3,14 @@ package fleet_test
 import (
 	"slices"
 	"testing"
-
-	"github.com/localsnap/localsnap/fsm"
 	"time"
 
+	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/fleet"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // TestLastTwoApart: the last two members in sync can't reach each other, while all
@@ -52,5 +54,26 @@ func lastTwoApart(w *world) {
 	w.disturb()
 	if !w.run(w.now+resumed, func() bool { return !apart() }) {
 		w.fail(truthful, "chunkservers %d and %d reach each other again, and doctor finds %+v", a.id, b.id, w.examine())
+	}
+}
+
+// The list names no chunkserver as out of reach that has just been removed.
+func TestRemovedIsNotUnreachable(t *testing.T) {
+	t.Parallel()
+	_, err := schedule{seed: 1}.inWorld(fsm.NewTrial(), nil, func(w *world) {
+		w.begin()
+		a, b := w.chunkservers[0].id, w.chunkservers[1].id
+		const removed = 1000
+		list := api.Chunkservers(w.state.State(), map[chunk.ChunkserverID]cluster.Presence{a: {Unreachable: []chunk.ChunkserverID{b, removed}}}, nil)
+		var named []uint64
+		for _, c := range list.Chunkservers {
+			named = append(named, c.Unreachable...)
+		}
+		if !slices.Equal(named, []uint64{uint64(b)}) {
+			t.Errorf("%v are out of reach, want only %d", named, b)
+		}
+	})
+	if err != nil {
+		t.Error(err)
 	}
 }
