@@ -13,7 +13,6 @@
 package slots
 
 import (
-	"cmp"
 	"slices"
 	"sync"
 
@@ -38,7 +37,7 @@ const last ID = 16<<40/chunk.PartSize - 1
 // Space knows which slots are free.
 type Space struct {
 	mu      sync.Mutex
-	written []ID            // free ones that have room on the disk, the next one last
+	written []ID            // free ones that have room on the disk, descending
 	holes   []ID            // free ones that have none, likewise
 	end     ID              // the first that was never claimed
 	leaving map[ID]struct{} // that the present metadata doesn't name any more, but something else may
@@ -97,13 +96,22 @@ func (s *Space) Free(ids []ID) {
 	s.free(ids)
 }
 
-func (s *Space) free(ids []ID) { s.written = append(s.written, descending(ids)...) }
+func (s *Space) free(ids []ID) { s.written = merged(s.written, ids) }
 
-// descending returns slots as they are added to free ones: so neighbours are claimed together.
-func descending(ids []ID) []ID {
-	ids = slices.Clone(ids)
-	slices.SortFunc(ids, func(a, b ID) int { return cmp.Compare(b, a) })
-	return ids
+// merged adds slots to free ones, which stay descending. So slots that were freed at different
+// times are neighbours again when they are claimed, and are written and read together.
+func merged(free, ids []ID) []ID {
+	ids = slices.Sorted(slices.Values(ids))
+	i := len(free) - 1
+	free = append(free, ids...)
+	for to := len(free) - 1; len(ids) > 0; to-- {
+		if i >= 0 && free[i] < ids[0] {
+			free[to], i = free[i], i-1
+		} else {
+			free[to], ids = ids[0], ids[1:]
+		}
+	}
+	return free
 }
 
 // Saved takes in that a checkpoint has saved metadata which names some slots no more. Those
@@ -152,5 +160,5 @@ func (s *Space) Spare(n int) []ID {
 func (s *Space) Emptied(ids []ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.holes = append(s.holes, descending(ids)...)
+	s.holes = merged(s.holes, ids)
 }

@@ -56,3 +56,20 @@ func TestSpaceHasAnEnd(t *testing.T) {
 	expect(t, "too many", s.Claim(3))
 	expect(t, "the last", s.Claim(1), last-1)
 }
+
+// Slots that were freed one by one are neighbours when they are claimed.
+func TestFreeSlotsComeTogether(t *testing.T) {
+	s := NewSpace()
+	s.Claim(12)
+	for _, ids := range [][]ID{{3}, {1, 4}, {2}} {
+		s.Free(ids)
+	}
+	for _, ids := range [][]ID{{12, 9}, {11}, {10}} {
+		s.Emptied(ids)
+	}
+	claimed := s.Claim(8)
+	expect(t, "claims", claimed, 1, 2, 3, 4, 9, 10, 11, 12)
+	if n := Neighbours(claimed); n != 4 {
+		t.Errorf("%d neighbours", n)
+	}
+}
