@@ -9,6 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // A member of a copyset that has missed operations leaves its history for
@@ -249,8 +250,11 @@ func (s *Store) tryPart(id chunk.LayerID, i int) (p layer.Part, content []byte, 
 }
 
 // salvage reads blocks of part i of a layer, which lie together, into the content of the part.
-// Those that can't be read don't match their checksums then.
+// Those that can't be read don't match their checksums then. A whole slot goes past the cache.
 func (s *Store) salvage(id chunk.LayerID, i int, spot layer.Spot, content []byte) error {
+	if spot.Slot != 0 && spot.Blocks == ^uint64(0) && vfs.IsWhole(content) && s.files.ReadPast(spot.Slot, content) == nil {
+		return nil
+	}
 	file, err := s.reading(id, spot.Slot)
 	if err != nil {
 		return err
