@@ -26,6 +26,7 @@ func main() {
 	var b bench
 	binary := flag.String("binary", "bin/localsnap", "the localsnap to run")
 	only := flag.String("only", "", "run the jobs whose name matches this regular `expression`")
+	peers := flag.String("peers", "", "compare with the peers whose name matches this regular `expression`")
 	flag.IntVar(&b.rounds, "rounds", 3, "how often each pair runs")
 	flag.DurationVar(&b.span, "time", 4*time.Second, "how long each run takes")
 	flag.IntVar(&b.size, "size", 2, "size of the volumes in GiB")
@@ -35,7 +36,7 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := b.run(ctx, *binary, *only); err != nil {
+	if err := b.run(ctx, *binary, *only, *peers); err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(1)
 	}
@@ -53,8 +54,12 @@ type bench struct {
 	vitastor string // fio's options, if any
 }
 
-func (b *bench) run(ctx context.Context, binary, only string) error {
+func (b *bench) run(ctx context.Context, binary, only, onlyPeers string) error {
 	match, err := regexp.Compile(only)
+	if err != nil {
+		return err
+	}
+	matchPeer, err := regexp.Compile(onlyPeers)
 	if err != nil {
 		return err
 	}
@@ -104,7 +109,7 @@ func (b *bench) run(ctx context.Context, binary, only string) error {
 			continue
 		}
 		for _, p := range peers {
-			if goal, ok := j.goals[p.name()]; ok {
+			if goal, ok := j.goals[p.name()]; ok && matchPeer.MatchString(p.name()) {
 				if err := b.compare(ctx, j, us, p, goal); err != nil {
 					return fmt.Errorf("%s against %s: %w", j.name, p.name(), err)
 				}
