@@ -78,7 +78,7 @@ func (s *Store) place(op *chunk.Op, in []slots.ID, by layer.Stamp) error {
 }
 
 // mostLeft is how many slots wait for a checkpoint that frees them, as long as only large data is
-// written: then it takes less than to write to slots that have no room on the disk, nor in memory.
+// written: then it takes less than to write to slots that have no room on the disk.
 // Small writes would have to wait while it syncs the files of layers.
 //
 // To have room allocated before data comes gains nothing: it is the disk that is slow where nobody

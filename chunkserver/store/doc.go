@@ -13,6 +13,9 @@
 // This package executes operations on them in the order of the journal, takes
 // checkpoints, and searches for damage.
 //
+// Small reads go through the page cache, and no thread waits for them (reader.go). Whole parts in
+// slots go past it, both ways (apart.go, read.go).
+//
 // Flattening a clone gives its layers 0 and 1 the blocks that it reads from its
 // parent. As what is frozen does not change, the file of layer 0 can be the
 // parent's under a second name, and the file system counts who needs it
@@ -42,7 +45,7 @@
 //   - Metadata is saved as of one place in the journal, and only after all
 //     files written up to there have been synced (checkpoint.go).
 //   - Nothing is punched or deleted before the metadata that no longer refers
-//     to it is durable: a replayed flatten may have to copy it (checkpoint.go).
+//     to it is durable: a replayed flatten may have to copy it (checkpoint.go, free.go).
 //   - A segment is freed only if a checkpoint covers it, and all its entries
 //     are committed or have been copied to the end of the journal: so the
 //     entries that other members may lack can always be sent again (tail.go).
