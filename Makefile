@@ -71,7 +71,7 @@ test-races:
 	$(RACE) $(IN_MEMORY) ./cmd/role -run 'TestRandomStories|TestWritingGoesOn' -story-steps 20
 	$(RACE) ./chunkserver/store -run '$(MEET)' -histories 5 -pairs 4
 	$(RACE) ./chunkserver/store/journal
-	$(RACE) ./chunkserver/backup ./fsm -run 'TestAtOnce|TestPlaceFails|TestCopiesAndViews'
+	$(RACE) ./chunkserver/backup ./chunkserver/store/vfs ./fsm -run 'TestAtOnce|TestPlaceFails|TestRing|TestCopiesAndViews'
 
 test-packages: export GOGC = 400
 test-packages:
