@@ -37,7 +37,7 @@ func Take(n int) []byte {
 	if first, ok := pools[class(n)].Get().(*byte); ok {
 		return unsafe.Slice(first, Size(n))[:n]
 	}
-	return make([]byte, n, Size(n))
+	return advised(make([]byte, n, Size(n)))
 }
 
 // Give takes back what Take has returned. Nobody may refer to it any more.

@@ -27,7 +27,7 @@ func Share(n int) *Shared {
 	i := bits.Len(uint(blocks - 2))
 	s, _ := sharedPools[i].Get().(*Shared)
 	if s == nil {
-		s = &Shared{room: aligned((1<<i + 1) * least), pool: &sharedPools[i]}
+		s = &Shared{room: advised(aligned((1<<i + 1) * least)), pool: &sharedPools[i]}
 	}
 	s.Bytes = s.room[len(s.room)-n:]
 	s.pins.Store(1)
