@@ -377,6 +377,7 @@ func TestInspectSharedFiles(t *testing.T) {
 		must(t, c.Checkpoint(context.Background()))
 		frozen := chunk.NewView(2, chunk.NewLineage().Freeze(1), snapshotOf1)
 		c.must(t, chunk.Op{Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: 2}, Len: chunk.MaxOp, Views: []*chunk.View{frozen}})
+		awaitSegment(c.Store, running) // or cp misses the file that becomes it
 		dir := filepath.Join(quickDir(t), "killed")
 		must(t, exec.Command("cp", "-a", running, dir).Run())
 		if !named {
