@@ -121,8 +121,7 @@ func TestFreeingHoldsNoLock(t *testing.T) {
 }
 
 // A writer who needs checkpoints gets them while much is freed, and all is freed in the end.
-func TestFreeingGivesWayToCheckpoints(t *testing.T) {
-	t.Parallel()
+func TestFreeingGivesWayToCheckpoints(t *testing.T) { // not parallel: the bubble would end the turns of other tests
 	synctest.Test(t, func(t *testing.T) {
 		const layers, each = 40, time.Second
 		c, d := purgedOn(t, 1<<20, layers, func() { time.Sleep(each) })

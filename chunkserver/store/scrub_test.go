@@ -161,8 +161,7 @@ func TestScrubBesideWrites(t *testing.T) {
 	}
 }
 
-func TestScrubIsSlow(t *testing.T) {
-	t.Parallel()
+func TestScrubIsSlow(t *testing.T) { // not parallel: the bubble would end the turns of other tests
 	synctest.Test(t, func(t *testing.T) {
 		s := scrubber{rate: 1 << 20}
 		began := time.Now()

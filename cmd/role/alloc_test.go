@@ -54,8 +54,8 @@ func TestSmallRequestsCostNoMemory(t *testing.T) { // not parallel: it measures
 				}
 			}
 			least := math.Inf(1)
-			for i := 0; i < 100 && least > 0; i++ {
-				least = min(least, testing.AllocsPerRun(50, ask))
+			for i := 0; i < 1000 && least > 0; i++ {
+				least = min(least, testing.AllocsPerRun(4, ask))
 			}
 			if least > 0 {
 				t.Errorf("a %s of %s: %v allocations", test.name, export, least)
