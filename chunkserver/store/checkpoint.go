@@ -160,10 +160,9 @@ func (s *Store) considerCheckpoint() {
 	}
 }
 
-// overdue reports whether a checkpoint is due, or has been asked for.
+// overdue reports whether so much has been written that a checkpoint is due.
 func (s *Store) overdue() bool {
-	return s.opts.CheckpointBytes >= 0 &&
-		(len(s.due) > 0 || s.journal.Backlog() > s.opts.CheckpointBytes || s.files.Dirty() > s.opts.OpenFiles/2)
+	return s.opts.CheckpointBytes >= 0 && (s.journal.Backlog() > s.opts.CheckpointBytes || s.files.Dirty() > s.opts.OpenFiles/2)
 }
 
 // demandCheckpoint has a checkpoint taken soon.

@@ -43,7 +43,7 @@ func (s *Store) free(needless []chunk.LayerID, sent map[slots.ID]struct{}) error
 func (s *Store) freeLayers(ids []chunk.LayerID, sent map[slots.ID]struct{}, began time.Time) error {
 	var freed []chunk.LayerID
 	for i, id := range ids {
-		if i > 0 && time.Since(began) >= freeingTurn && s.overdue() {
+		if i > 0 && time.Since(began) >= freeingTurn && (len(s.due) > 0 || s.overdue()) {
 			s.kept.Store(true)
 			break
 		}

@@ -4,7 +4,7 @@ import "github.com/localsnap/localsnap/chunkserver/buffer"
 
 // Shortcut has the reads of c pass the socket by, as the server at its other end is in this process.
 // Their callers then call the server's Handler themselves, which must not wait for a read, and get
-// the memory that it has read into. That halves the time of a small read.
+// the memory that it has read into. That spares a third of the time of a small read from the cache.
 //
 // All else stays with the socket: who is who, the end of the connection, and operations, whose
 // Handler may have to wait for the disk. session is that of c's greeting. Nobody may use c yet.

@@ -32,11 +32,16 @@ func uncachedFile(t *testing.T) File {
 	return file
 }
 
-// openRing returns a Ring that the kernel has given queues.
+// openRing returns a Ring that the kernel has given queues. It skips the test on a machine that has
+// none, but not in CI: a Ring that fails to get them would pass unnoticed.
 func openRing(t *testing.T) *Ring {
 	r := NewRing()
 	if r.opening.Do(r.open); r.queues == nil {
-		t.Skip("the kernel offers no io_uring here")
+		unable := t.Skip
+		if os.Getenv("CI") != "" {
+			unable = t.Fatal
+		}
+		unable("the ring has got no queues: is io_uring forbidden here?")
 	}
 	return r
 }
