@@ -25,9 +25,13 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// startBalancer runs HAProxy with the configuration that is shipped.
+// startBalancer runs HAProxy with the configuration that is shipped, when the servers are ready. It
+// takes them for that until it has checked, and then cuts off what it has sent to one that is not.
 func (r *roles) startBalancer() (address string) {
 	r.t.Helper()
+	for i := range r.servers {
+		r.awaitServer(i)
+	}
 	address = r.address(45)
 	cmd := exec.Command("haproxy", "-db", "-q", "-f", "../deploy/haproxy.cfg")
 	if path, err := LookPath("haproxy"); err == nil {
@@ -160,10 +164,10 @@ func (p *public) goOn() {
 }
 
 // awaitServer waits until a server takes requests.
-func (p *public) awaitServer(i int) {
-	p.roles.t.Helper()
-	p.await(p.ctx, "the server to be back", func() (bool, error) {
-		resp, err := http.Get("http://" + p.address(i) + "/readyz")
+func (r *roles) awaitServer(i int) {
+	r.t.Helper()
+	r.await(testContext(r.t, time.Minute), "the server to be ready", func() (bool, error) {
+		resp, err := http.Get("http://" + r.address(i) + "/readyz")
 		if err != nil {
 			return false, nil
 		}
