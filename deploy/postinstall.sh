@@ -5,7 +5,7 @@ if ! getent passwd localsnap >/dev/null; then
 fi
 # Roles and disks have directories of their own in it. Whoever came first may have kept it to himself.
 install -d -m 0755 /var/lib/localsnap
-# For the certificate of the machine: see deploy/README.md.
+# For the certificate of the machine: see docs/install.md.
 install -d -o localsnap -g localsnap -m 0700 /etc/localsnap/tls
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload

@@ -8,9 +8,9 @@ import (
 // commander has the operator's commands find the cluster.
 const commander = "export LOCALSNAP_TLS=$PWD/admin LOCALSNAP_SERVERS=10.0.0.1:5555,10.0.0.2:5555,10.0.0.3:5555\n"
 
-// TestDisaster sets up a cluster as deploy/README.md says, restarts its machines one by
+// TestDisaster sets up a cluster as docs/install.md says, restarts its machines one by
 // one, loses two of its three metadata servers, and then all three, does what
-// deploy/disaster.md says, line by line, and replaces a server. What was written is there
+// docs/disaster-recovery.md says, line by line, and replaces a server. What was written is there
 // after each, also what was written after the backup.
 func TestDisaster(t *testing.T) {
 	needTools(t)
@@ -35,33 +35,33 @@ func TestDisaster(t *testing.T) {
 		m.await(ctx, "10.0.0.1", "qemu-img compare -f raw -F raw /mnt/backup/image "+volume)
 	}
 	fill()
-	m.do(ctx, "README.md", "Restart, upgrade")
+	m.do(ctx, "install.md", "Restart, upgrade")
 	compare()
 	// Who uses the socket of that section notices nothing when the gateway is restarted, nor of what follows.
 	m.on(ctx, "10.0.0.1", `(echo write -P 7 0 1M; systemctl restart localsnap-gateway; echo read -P 7 0 1M) |
 		qemu-io -f raw 'nbd+unix:///?socket=/run/disk.sock'`)
 
-	m.do(ctx, "README.md", "Add or replace a chunkserver")
+	m.do(ctx, "install.md", "Add or replace a chunkserver")
 	m.await(ctx, yours, commander+"test $(localsnap chunkserver list | grep -c connected) = 5")
 	fill()
-	m.do(ctx, "disaster.md", "Back up")
+	m.do(ctx, "disaster-recovery.md", "Back up")
 	fill()
 
 	m.lose("server", "10.0.0.2", "10.0.0.3")
-	m.do(ctx, "disaster.md", "One server is left")
-	m.do(ctx, "disaster.md", "Let others join")
+	m.do(ctx, "disaster-recovery.md", "One server is left")
+	m.do(ctx, "disaster-recovery.md", "Let others join")
 	compare()
 	fill()
 
 	m.lose("server", "10.0.0.1", "10.0.0.2", "10.0.0.3")
-	m.do(ctx, "disaster.md", "Only a backup is left")
-	m.do(ctx, "disaster.md", "Let others join")
+	m.do(ctx, "disaster-recovery.md", "Only a backup is left")
+	m.do(ctx, "disaster-recovery.md", "Let others join")
 	compare()
 	fill()
 	compare()
 	m.await(ctx, yours, commander+"localsnap cluster status | grep 'One more server may fail'")
 
-	m.do(ctx, "README.md", "Add or replace a metadata server")
+	m.do(ctx, "install.md", "Add or replace a metadata server")
 	m.await(ctx, yours, commander+"test $(localsnap cluster status | grep -cE 'leader|voter') = 4")
 	m.on(ctx, yours, commander+"localsnap cluster leave s1")
 	m.await(ctx, "10.0.0.1", "test $(systemctl is-active localsnap-server) = inactive")

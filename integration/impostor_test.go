@@ -15,7 +15,7 @@ import (
 	"testing"
 )
 
-// The load balancer, secured as deploy/README.md says, gives users' tokens to metadata
+// The load balancer, secured as docs/install.md says, gives users' tokens to metadata
 // servers only, and not to whoever else has a certificate of the cluster.
 func TestBalancerKnowsTheServers(t *testing.T) {
 	need(t, "haproxy")

@@ -40,7 +40,7 @@ var (
 // do runs all blocks below a heading of a page.
 func (m *manual) do(ctx context.Context, page, heading string) {
 	m.t.Helper()
-	text, err := os.ReadFile(filepath.Join("../deploy", page))
+	text, err := os.ReadFile(filepath.Join("../docs", page))
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -100,12 +100,12 @@ func (m *manual) lose(role string, hosts ...string) {
 func (m *manual) install(ctx context.Context) {
 	m.t.Helper()
 	if *withMachines {
-		m.do(ctx, "README.md", "1. Install")
+		m.do(ctx, "install.md", "1. Install")
 		m.on(ctx, yours, "scp bin/localsnap_*.deb root@10.0.0.4:")
 		m.on(ctx, "10.0.0.4", "apt install ./localsnap_*.deb")
 	}
 	for _, heading := range []string{"2. Make certificates", "3. Say who is who", "4. Start", "5. Let users in", "6. One address for the API"} {
-		m.do(ctx, "README.md", heading)
+		m.do(ctx, "install.md", heading)
 	}
 }
 

@@ -32,7 +32,7 @@ func metricsIn(t *testing.T, path string) (names []string) {
 // what the roles tell (TestMetrics in package role).
 func TestAlertsAndDashboardKnowTheMetrics(t *testing.T) {
 	t.Parallel()
-	written := metricsIn(t, "../deploy/prometheus/README.md")
+	written := metricsIn(t, "../docs/monitoring.md")
 	for _, path := range []string{"../deploy/prometheus/alerts.yml", "../deploy/prometheus/alerts_test.yml", "../deploy/grafana/localsnap.json"} {
 		used := metricsIn(t, path)
 		if len(used) < 10 {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestReadme runs what the README shows, and then deploy/operate.md, on other ports and in other
+// TestReadme runs what the README shows, and then docs/operations.md, on other ports and in other
 // directories than they say. Every line must succeed, and nothing be refused but
 // where the text says so.
 func TestReadme(t *testing.T) {
@@ -20,7 +20,7 @@ func TestReadme(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	operate, err := os.ReadFile("../deploy/operate.md")
+	operate, err := os.ReadFile("../docs/operations.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -31,7 +31,7 @@ build() {
   for i in 2 3; do sed "s/5585/558$((4+i))/" "$root/etc/localsnap/chunkserver.conf" >"$root/etc/localsnap/chunkserver$i.conf"; done
   mkdir "$root/etc/systemd/system/localsnap-disk@.service.d"
   printf '[Service]\nExecStart=\nExecStart=/usr/bin/localsnap attach --fuse --timeout 10m /%%I\n' >"$root/etc/systemd/system/localsnap-disk@.service.d/fuse.conf"
-  sed -nE "s|^echo '(/dev/disk/by-localsnap/db .*)' >>/etc/fstab|\1|p" ../deploy/disks.md >"$DIR/fstab"
+  sed -nE "s|^echo '(/dev/disk/by-localsnap/db .*)' >>/etc/fstab|\1|p" ../docs/disks.md >"$DIR/fstab"
   SYSTEMD_FSTAB=$DIR/fstab /lib/systemd/system-generators/systemd-fstab-generator "$DIR/units" "$DIR/units" "$DIR/units"
   cp -r "$DIR/units/." "$root/etc/systemd/system"
   systemctl --root="$root" -q enable localsnap-{server,chunkserver,gateway} localsnap-chunkserver@{2,3} remote-fs.target

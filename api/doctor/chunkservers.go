@@ -62,7 +62,7 @@ func checkChunkservers(e *Evidence, found *findings) {
 		}
 		found.add(Problem, fmt.Sprintf("a chunkserver (%s) is not taken in: its copies of %d copysets are from before the cluster was restored", s.Address, s.Copies),
 			"They may have writes that are lost elsewhere, so nothing in its directory is touched.",
-			hand("decide what becomes of them: deploy/disaster.md, \"A chunkserver comes back too late\"", machine(s.Address)))
+			hand("decide what becomes of them: docs/disaster-recovery.md, \"A chunkserver comes back too late\"", machine(s.Address)))
 	}
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Connected {

@@ -70,5 +70,5 @@ func checkVersions(e *Evidence, found *findings) {
 		what = "different versions run: " + strings.Join(all, ", ")
 	}
 	found.add(Warning, what, "That is meant for the time of an upgrade only. What is new in the metadata counts when all servers have it.",
-		hand("go on with the upgrade there, as deploy/README.md says"))
+		hand("go on with the upgrade there, as docs/install.md says"))
 }

@@ -13,7 +13,7 @@
 //
 // All but the first is compressed by zstd and then, if there is a key, encrypted by age: both are
 // programs that every distribution has. A list is text, so that a volume can be restored by a few
-// lines of shell (deploy/backup.md). Each of its lines says where blocks of 4 KiB are:
+// lines of shell (docs/backup.md). Each of its lines says where blocks of 4 KiB are:
 //
 //	AT COUNT FROM [PIECE TOTAL]
 //

@@ -11,10 +11,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 )
 
-// What deploy/backup.md shows restores a backup without this program.
+// What docs/backup.md shows restores a backup without this program.
 func TestRestoreByShell(t *testing.T) {
 	t.Parallel()
-	manual, err := os.ReadFile("../../deploy/backup.md")
+	manual, err := os.ReadFile("../../docs/backup.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -137,7 +137,7 @@ func (d device) Discard(ctx context.Context, off, n int64) error {
 	return nbdError(d.use.Discard(ctx, uint64(off), uint64(n)))
 }
 
-// Zero gives up the space even without punch, as deploy/promises.md tells: zeros that were written
+// Zero gives up the space even without punch, as docs/guarantees.md tells: zeros that were written
 // instead would take long and fill disks, as QEMU asks for that by default, and after the
 // next snapshot a write to them would need space all the same.
 func (d device) Zero(ctx context.Context, off, n int64, _ bool) error {

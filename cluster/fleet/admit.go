@@ -54,7 +54,7 @@ func (s *Stranger) Refusal() error {
 		return fmt.Errorf("%w: its directory is of cluster %s. Nothing in it is touched", wire.ErrForeign, s.Cluster)
 	}
 	return fmt.Errorf("%w: that was restored and has gone on without this chunkserver, whose copies may have writes that are lost elsewhere. "+
-		"Nothing in its directory is touched: deploy/disaster.md says how to decide what becomes of it", wire.ErrForeign)
+		"Nothing in its directory is touched: docs/disaster-recovery.md says how to decide what becomes of it", wire.ErrForeign)
 }
 
 // A call is when a stranger wanted to be taken in last.

@@ -219,7 +219,7 @@ func TestTroubles(t *testing.T) {
 }
 
 // An authority is replaced without a moment at which somebody is refused, but who
-// has a certificate of the old one in the end: the steps are those of deploy/SECURITY.md.
+// has a certificate of the old one in the end: the steps are those of docs/security.md.
 func TestAuthorityIsReplaced(t *testing.T) {
 	t.Parallel()
 	before, after := authority(t), authority(t)

@@ -33,7 +33,7 @@ type diskState struct {
 	State string `env:"LOCALSNAP_DISKS" hidden:"" help:"Where disks are written down."`
 }
 
-// gatewaySocket is where the gateway of an installed package listens, as deploy/README.md has it.
+// gatewaySocket is where the gateway of an installed package listens, as docs/install.md has it.
 const gatewaySocket = "/run/localsnap-gateway/nbd.sock"
 
 // devGateway is where that of localsnap dev does.
@@ -89,7 +89,7 @@ makes the disk and its file system as large as the volume has become. For exampl
   localsnap attach --fs ext4 --mount /srv/db /db
   localsnap attach --mount /mnt/monday /db@monday
 
-A restart of the gateway, or its upgrade, only has the disk wait. deploy/disks.md tells how disks come back after a restart of the machine.`
+A restart of the gateway, or its upgrade, only has the disk wait. docs/disks.md tells how disks come back after a restart of the machine.`
 }
 
 func (c *attachCmd) Validate() error {

@@ -146,7 +146,7 @@ changed. A backup that was broken off is begun again by the next one, which does
   localsnap backup create /db s3://bucket/localsnap --key backup.key
 
 S3 is reached as other programs do it: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and AWS_REGION, ~/.aws/credentials, or the role of the
-machine. deploy/backup.md tells how backups are made every night. What the metadata servers know is saved by localsnap cluster backup.`
+machine. docs/backup.md tells how backups are made every night. What the metadata servers know is saved by localsnap cluster backup.`
 }
 
 func (c *backupCreate) Run(ctx context.Context, a *access) error {
@@ -269,7 +269,7 @@ func (*backupRestore) Help() string {
   localsnap backup restore /mnt/backup /db /db-restored
   localsnap backup restore s3://bucket/localsnap /db@2026-12-20 /db-restored
 
-deploy/backup.md shows how to restore without a cluster, by zstd and a few lines of shell.`
+docs/backup.md shows how to restore without a cluster, by zstd and a few lines of shell.`
 }
 
 func (c *backupRestore) Run(ctx context.Context, a *access) error {

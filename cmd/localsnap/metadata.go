@@ -102,7 +102,7 @@ func (*clusterRestore) Help() string {
   - the directory of a server that has survived: what was answered in the last moments may be missing;
   - a backup: snapshots, clones and volumes made since are lost, deleted ones are back without their data.
 
-What was written to volumes is not lost. The lost servers must never run again with what is on their disks. deploy/disaster.md tells what
+What was written to volumes is not lost. The lost servers must never run again with what is on their disks. docs/disaster-recovery.md tells what
 to do, step by step. For example:
 
   localsnap cluster restore /mnt/backup/localsnap-07 --data ./new --id s1 --server s1=127.0.0.1:5555

@@ -121,7 +121,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		}
 	}
 
-	text, err := os.ReadFile("../../deploy/prometheus/README.md")
+	text, err := os.ReadFile("../../docs/monitoring.md")
 	must(err)
 	documented := ownMetric.FindAllString(string(text), -1)
 	slices.Sort(documented)

@@ -5,7 +5,7 @@
 #
 # The API is then at 127.0.0.1:5555, NBD at 127.0.0.1:10809. To be tried out
 # quickly, the containers trust their network (--insecure): whoever reaches these
-# ports may do anything. ../README.md tells how to secure a cluster.
+# ports may do anything. docs/install.md tells how to secure a cluster.
 
 version: "3.8"
 

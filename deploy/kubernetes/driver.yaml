@@ -1,4 +1,4 @@
-# localsnap's driver for Kubernetes: once for the cluster (Deployment), and on each node (DaemonSet). README.md says what it needs first.
+# localsnap's driver for Kubernetes: once for the cluster (Deployment), and on each node (DaemonSet). docs/kubernetes.md says what it needs first.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: localsnap.csi}

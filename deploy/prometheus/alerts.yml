@@ -1,4 +1,4 @@
-# What to wake up for (severity: critical), and what to see to on the next day (warning). What each metric says is in README.md.
+# What to wake up for (severity: critical), and what to see to on the next day (warning). What each metric says is in docs/monitoring.md.
 # "localsnap doctor" says more about the state that a cluster is in.
 groups:
   - name: localsnap-nodes
