@@ -25,6 +25,7 @@ var imports = map[string][]string{
 	"chunkserver/sleep":             {},                    // for whoever waits
 	"chunkserver/turn":              {},                    // puts work off, and knows none of it
 	"chunkserver/trace":             {},                    // in everybody's contexts
+	"chunkserver/internal/race":     {},
 	"chunkserver/store":             {"chunkserver/buffer", "chunkserver/turn", "chunkserver/space", "chunkserver/sleep", "chunkserver/chunk", "chunkserver/meter", "chunkserver/bolt", "chunkserver/store/files", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs"},
 	"chunkserver/store/files":       {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/slots", "chunkserver/store/vfs"},                    // blocks and where they lie: what they mean is the layers' business
 	"chunkserver/store/journal":     {"chunkserver/turn", "chunkserver/chunk", "chunkserver/meter", "chunkserver/store/slots", "chunkserver/store/vfs"}, // keeps records: who executes them is told by callbacks
