@@ -2,7 +2,11 @@ package api
 
 import (
 	"errors"
+	"maps"
 	"net/http/httptest"
+	"reflect"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -109,4 +113,50 @@ func TestClientSpeaksToServer(t *testing.T) {
 	nobody, err := c.GetCaller(ctx, client.CallerRequest{})
 	must(err)
 	same(client.CallerReply{}, nobody)
+}
+
+// TestClientSendsZeros calls every action through the client with all numbers zero and all bools
+// false. The server must not find a required parameter missing.
+func TestClientSendsZeros(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer((&Server{Metadata: newWorld(t, func(*fsm.Settings) {})}).Handler())
+	c := client.New(server.URL)
+	t.Cleanup(func() {
+		c.HTTP.CloseIdleConnections()
+		server.Close()
+	})
+	texts := map[string]string{
+		"UUID": exampleUUID, "After": exampleUUID, "Source": exampleUUID, "Hash": strings.Repeat("a", 64), "RaftAddress": "127.0.0.1:1",
+	}
+	for _, name := range actionNames() {
+		method := reflect.ValueOf(c).MethodByName(name)
+		if !method.IsValid() {
+			t.Errorf("the client has no method %s", name)
+			continue
+		}
+		request := reflect.New(method.Type().In(1)).Elem()
+		for field, value := range request.Fields() {
+			switch value.Kind() {
+			case reflect.String:
+				text, ok := texts[field.Name]
+				if !ok {
+					text = "/x"
+				}
+				value.SetString(text)
+			case reflect.Slice:
+				value.Set(reflect.ValueOf([]string{"/x@s"}))
+			}
+		}
+		results := method.Call([]reflect.Value{reflect.ValueOf(t.Context()), request})
+		if err, _ := results[len(results)-1].Interface().(error); client.Refused(err, client.BadRequest) {
+			t.Error(err)
+		}
+	}
+}
+
+// actionNames returns the names of all actions, sorted.
+func actionNames() []string {
+	names := slices.AppendSeq(slices.Collect(maps.Keys(actions)), maps.Keys(administration))
+	slices.Sort(names)
+	return names
 }

@@ -235,16 +235,18 @@ func TestEncode(t *testing.T) {
 	t.Parallel()
 	zero, deleting := SnapshotDone, SnapshotDeleting
 	for want, request := range map[string]any{
-		"User=ann&File=%2Fa%20b%2B%26%3D%E5%8D%B7&Size=18446744073709551615": CreateFileRequest{
+		"User=ann&File=%2Fa%20b%2B%26%3D%E5%8D%B7&Size=18446744073709551615": ExtendRequest{
 			User: "ann", File: "/a b+&=卷", Size: 1<<64 - 1},
 		"User=ann&Dir=%2F&Limit=5&Offset=10": ListFileRequest{User: "ann", Dir: "/", Page: Page{5, 10}},
 		"User=ann&File=%2Fv&Name=s&Readonly=true&Lazy=false&Destination=%2Fc": CloneRequest{
 			User: "ann", File: "/v", Name: "s", Readonly: true, Destination: "/c"},
-		"Readonly=false&Source=%2Fv&Lazy=true":      CloneRequest{Source: "/v", Lazy: true},
-		"Status=0&Made=false":                       SnapshotListRequest{Status: &zero},
-		"Status=2&Made=false&Limit=1":               SnapshotListRequest{Status: &deleting, Page: Page{Limit: 1}},
-		"Snapshot.1=%2Fa%40s&Snapshot.2=%2Fb%40s":   CreateSnapshotsRequest{Snapshot: []string{"/a@s", "/b@s"}},
-		"User=ann&File=%2Fv&StripeUnit=1&PoolSet=p": CreateFileRequest{User: "ann", File: "/v", StripeUnit: 1, PoolSet: "p"},
+		"Readonly=false&Source=%2Fv&Lazy=true":        CloneRequest{Source: "/v", Lazy: true},
+		"Status=0&Made=false&Offset=0":                SnapshotListRequest{Status: &zero},
+		"Status=2&Made=false&Limit=1&Offset=0":        SnapshotListRequest{Status: &deleting, Page: Page{Limit: 1}},
+		"Snapshot.1=%2Fa%40s&Snapshot.2=%2Fb%40s":     CreateSnapshotsRequest{Snapshot: []string{"/a@s", "/b@s"}},
+		"Size=0&StripeUnit=1&StripeCount=0&PoolSet=p": CreateFileRequest{StripeUnit: 1, PoolSet: "p"},
+		"ID=0&Lost=true":                              RemoveChunkserverRequest{Lost: true},
+		"For=ann&Used=0":                              SetQuotaRequest{For: "ann", Used: new(uint64)}, // Size=0 would remove the size quota
 	} {
 		if got := encode("A", request); got != "Action=A&Version=1.5&"+want {
 			t.Errorf("%+v is %s, want %s", request, got, want)

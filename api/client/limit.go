@@ -41,7 +41,7 @@ type Limit struct {
 // it is. If none is, the user has none any more.
 type SetQuotaRequest struct {
 	For  string
-	Size uint64  // GiB that volumes may have in all
+	Size uint64  `query:"omitzero"` // GiB that volumes may have in all
 	Used *uint64 // GiB that volumes and snapshots may take, see Quota.Used; 0: as much as the user likes
 }
 

@@ -4,7 +4,7 @@ import "iter"
 
 // Page says which part of a list is wanted.
 type Page struct {
-	Limit  uint64 // most elements; default: 10
+	Limit  uint64 `query:"omitzero"` // maximum number of elements; 0 means 10
 	Offset uint64 // elements to pass over
 }
 

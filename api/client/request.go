@@ -205,17 +205,20 @@ type FamilyRequest struct {
 	File string
 }
 
-// version is the generation that the client says it speaks.
+// version is the API generation that the client announces.
 const version = "1.5"
 
-// encode returns the query of a request. Bools are always sent, as some are
-// required.
+// encode returns the query string of a request. Zero and false are values, so numbers and bools
+// are always sent unless the field is tagged query:"omitzero". Empty strings and nil pointers are
+// omitted.
 func encode(action string, request any) string {
 	query := "Action=" + action + "&Version=" + version
 	v := reflect.ValueOf(request)
 	for _, field := range reflect.VisibleFields(v.Type()) {
 		value := v.FieldByIndex(field.Index)
-		if field.Anonymous || value.IsZero() && field.Type.Kind() != reflect.Bool {
+		kind := field.Type.Kind()
+		optional := kind == reflect.String || kind == reflect.Pointer || field.Tag.Get("query") == "omitzero"
+		if field.Anonymous || optional && value.IsZero() {
 			continue
 		}
 		if list, ok := value.Interface().([]string); ok {
