@@ -13,9 +13,16 @@ func (s *service) healthz(w http.ResponseWriter, _ *http.Request, _ httprouter.P
 	fmt.Fprintln(w, "ok")
 }
 
-// readyz answers whether this server can take requests. It can during an election, too:
-// it holds them until there is a leader, as long as that can be in time for them.
+// readyz reports whether this server can serve requests. If its Metadata has a Ready method, the
+// server is not ready while that returns an error. It stays ready during an election that is
+// shorter than the request timeout, because it holds requests until there is a leader.
 func (s *service) readyz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
+	if m, ok := s.metadata.(interface{ Ready() error }); ok {
+		if err := m.Ready(); err != nil {
+			s.tell(w, false, err.Error())
+			return
+		}
+	}
 	if _, self, known := s.metadata.Leader(); self || known {
 		now := time.Now()
 		s.led.Store(&now)

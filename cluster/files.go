@@ -31,6 +31,8 @@ type files struct {
 
 	directory uuid.UUID // names the directory for good
 	kept      roster    // as it was when the files were opened
+
+	bootstrapped bool // whether openFiles created the log of a new cluster
 }
 
 // openFiles opens the directory of a member, or makes it.
@@ -286,6 +288,7 @@ func (f *files) begin(c Config) error {
 		return err
 	}
 	if c.Join == nil {
+		f.bootstrapped = true
 		return raft.BootstrapCluster(c.raft(nil), f.disk, f.disk, f.snapshots, nil, c.membership())
 	}
 	if f.kept.Cluster, err = c.Join(); err != nil {

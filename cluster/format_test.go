@@ -40,3 +40,23 @@ func TestFormatIsThatOfTheOldestMember(t *testing.T) {
 	err := c.ask(func(ctx context.Context, leader *Node) error { return leader.Join(ctx, server("d")) })
 	refused(t, err, "present version")
 }
+
+// A rolling upgrade does not keep a member from becoming ready.
+func TestAwaitFormatDuringUpgrade(t *testing.T) {
+	t.Parallel()
+	c := newTrio(t)
+	c.config[1].format = fsm.Format - 1
+	c.startAll()
+	await := func(when string, delayed func(error)) {
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		if c.node[0].AwaitFormat(ctx, delayed); ctx.Err() != nil {
+			t.Fatalf("%s: AwaitFormat did not return", when)
+		}
+	}
+	await("with an older member", func(error) {})
+	c.stop(1)
+	c.stop(0)
+	c.start(0)
+	await("after a restart with a member down", func(reason error) { t.Errorf("an existing cluster is delayed: %v", reason) })
+}

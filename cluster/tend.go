@@ -13,6 +13,9 @@ import (
 
 // tend looks after new members as long as this one leads.
 func (n *Node) tend(term context.Context) {
+	if n.format() < fsm.Format { // a new cluster is not ready until its format is raised
+		_ = n.settle(term, n.raft.CommitIndex()) // the loop retries
+	}
 	for before := n.raft.CommitIndex(); term.Err() == nil; {
 		sleep.For(term, n.config.Timeout)
 		now := n.raft.CommitIndex()

@@ -25,11 +25,11 @@ func TestSmallRequestsCostNoMemory(t *testing.T) { // not parallel: it measures
 			t.Fatal(err)
 		}
 	}
-	await(t, "a reservation", func() bool { // the metadata have yet to get their present format
-		disk, err := users.CreateReservation(t.Context(), client.CreateReservationRequest{User: "ann", File: "/disk", Machine: "m", Device: "d"})
-		exports[1] = disk.Export()
-		return err == nil
-	})
+	disk, err := users.CreateReservation(t.Context(), client.CreateReservationRequest{User: "ann", File: "/disk", Machine: "m", Device: "d"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	exports[1] = disk.Export()
 	for _, export := range exports {
 		conn, err := nbd.Client{Address: d.Socket}.Connect(t.Context(), export)
 		if err != nil {

@@ -214,13 +214,13 @@ func (d *Dev) awaitReady(ctx context.Context) bool {
 	return true
 }
 
-// ready reports whether every server knows a leader, there is a place for
-// data, and the gateway has its session.
+// ready reports whether every server has finished startup and knows a leader, a pool exists,
+// and the gateway has a session.
 func (d *Dev) ready(ctx context.Context) bool {
 	placed := false
 	for _, s := range d.present() {
 		_, self, known := s.coordinator.Leader()
-		if !self && !known {
+		if !self && !known || s.metadata.Ready() != nil {
 			return false
 		}
 		if self {

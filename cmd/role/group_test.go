@@ -85,15 +85,9 @@ func TestSnapshotsOfOneMoment(t *testing.T) {
 	together := func(i int) {
 		t.Helper()
 		request := client.CreateSnapshotsRequest{User: "ann", Snapshot: []string{fmt.Sprint("/data@", i), fmt.Sprint("/log@", i)}}
-		for {
-			made, err := f.users.CreateSnapshots(ctx, request)
-			if client.Refused(err, client.NotSupported) { // the metadata have yet to get their present format
-				continue
-			}
-			if err != nil || len(made.Snapshots) != 2 {
-				t.Fatalf("%d snapshots, %v", len(made.Snapshots), err)
-			}
-			return
+		made, err := f.users.CreateSnapshots(ctx, request)
+		if err != nil || len(made.Snapshots) != 2 {
+			t.Fatalf("%d snapshots, %v", len(made.Snapshots), err)
 		}
 	}
 	const groups = 8

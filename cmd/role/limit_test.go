@@ -28,14 +28,7 @@ func TestLimitsReachWriters(t *testing.T) {
 		return 100
 	}
 	limit := func(iops uint64) {
-		v.await("the limit to be set", func() bool {
-			err := v.users.LimitFile(v.ctx, client.LimitFileRequest{User: "ann", File: "/limited", Limit: client.Limit{IOPS: iops}})
-			if client.Refused(err, client.NotSupported) { // the metadata have yet to get their present format
-				return false
-			}
-			v.must(err, "limit")
-			return true
-		})
+		v.must(v.users.LimitFile(v.ctx, client.LimitFileRequest{User: "ann", File: "/limited", Limit: client.Limit{IOPS: iops}}), "limit")
 	}
 	limit(10)
 	v.await("the limit to be kept", func() bool { return paces("/limited") < 20 })

@@ -81,12 +81,12 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		return len(open.Gateways) == 1 && open.Gateways[0].Version == d.Version
 	})
 
-	// What volumes have in all is known when the new cluster has the present format.
+	// The flatten and the measurement of used space run in the background.
 	for ; ; leader, chunkserver, gateway = scrapeRoles(t, d) {
 		if leader.Sum("localsnap_raft_term") != term {
 			return false
 		}
-		if leader.Sum("localsnap_job_chunks_total", "kind", "flatten") > 0 && leader.Sum("localsnap_promised_bytes") > 0 && leader.Sum("localsnap_taken_bytes", "user", "ann") > 0 {
+		if leader.Sum("localsnap_job_chunks_total", "kind", "flatten") > 0 && leader.Sum("localsnap_taken_bytes", "user", "ann") > 0 {
 			break
 		}
 		must(ctx.Err())

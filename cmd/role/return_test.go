@@ -12,7 +12,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/fsm"
 )
 
 // QEMU has a disk whose gateway loses the volume. It goes on, without an error, if nobody
@@ -30,13 +29,6 @@ func TestQEMUComesBack(t *testing.T) {
 	for _, s := range d.servers {
 		controls = append(controls, s.node.Self().Control)
 	}
-	await(t, "the state's format", func() (newest bool) {
-		d.servers[0].coordinator.ReadLocal(func(s *fsm.State) error {
-			newest = s.Format() == fsm.Format
-			return nil
-		})
-		return newest
-	})
 	// To the leader this is a later run of the gateway, and takes its volumes.
 	thief := connectGateway(t, controls, string(name), nil)
 	disks := []*qemuDisk{

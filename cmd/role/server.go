@@ -47,6 +47,7 @@ type Server struct {
 	admin        *admin
 	node         *cluster.Node
 	coordinator  *coordinator.Coordinator
+	metadata     *metadata
 	others       *client.Client // reaches the cluster to join; nil: there is none
 	api, control net.Listener
 }
@@ -117,6 +118,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	s.coordinator = coordinator.New(coordinator.Config{
 		Node: s.node, Log: s.log, Patience: s.Patience, ReplaceAfter: s.ReplaceAfter, Gather: s.Gather, Undo: s.Undo,
 	})
+	s.metadata = &metadata{Coordinator: s.coordinator, ready: make(chan struct{})}
 	return nil
 }
 
@@ -149,11 +151,10 @@ func (s *Server) serve(ctx context.Context) error {
 	metrics := newRegistry("server", s.Version, s.Identity, serverFigures(s.node, s.coordinator))
 	s.admin.tell(metrics)
 	leaving := ctx.Done()
-	tell(s.Ready)
 	ctx, cancel := outlast(ctx, s.node.Yield, s.Linger) // close waits for Yield
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
-	administrators := api.Server{Metadata: s.coordinator, Identity: s.Identity, Log: s.log}
+	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log}
 	s.admin.mux.Handle("/", administrators.Administration(ctx))
 	g.Go(func() error { return s.admin.Run(ctx) })
 	g.Go(func() error { return s.Identity.Watch(ctx) })
@@ -161,10 +162,11 @@ func (s *Server) serve(ctx context.Context) error {
 		return s.coordinator.Run(ctx, s.Identity.Listen(s.control, identity.Chunkserver, identity.Gateway))
 	})
 	g.Go(func() error {
-		users := api.Server{Metadata: s.coordinator, Identity: s.Identity, Log: s.log, Metrics: metrics, Page: page.New, Leaving: leaving}
+		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Metrics: metrics, Page: page.New, Leaving: leaving}
 		return users.Run(ctx, s.api)
 	})
 	g.Go(func() error { return s.introduce(ctx) })
+	g.Go(func() error { s.finishStartup(ctx); return nil })
 	g.Go(func() error {
 		select {
 		case err := <-s.node.Failed():

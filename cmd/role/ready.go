@@ -1,0 +1,74 @@
+package role
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/localsnap/localsnap/cluster/coordinator"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// startupHold bounds how long a starting server holds a command that is too new for the
+// metadata format. It is half of the API's request timeout.
+const startupHold = 5 * time.Second
+
+// metadata is the coordinator as the API sees it, with the server's startup state.
+type metadata struct {
+	*coordinator.Coordinator
+	ready   chan struct{}         // closed when startup has finished
+	delayed atomic.Pointer[error] // why startup is delayed; nil if it is not
+}
+
+// Ready returns nil once startup has finished, and otherwise the reason that /readyz reports.
+func (m *metadata) Ready() error {
+	select {
+	case <-m.ready:
+		return nil
+	default:
+	}
+	if reason := m.delayed.Load(); reason != nil {
+		return fmt.Errorf("the new cluster is not initialized: %w", *reason)
+	}
+	return errors.New("the server is starting")
+}
+
+// Do executes a command. During startup it retries a command that is too new for the metadata
+// format once startup has finished, for clients that do not check readiness first.
+func (m *metadata) Do(ctx context.Context, c fsm.Command) (any, error) {
+	starting := m.Ready() != nil
+	value, err := m.Coordinator.Do(ctx, c)
+	if refusal := (*fsm.Error)(nil); !starting || !errors.As(err, &refusal) || refusal.Kind != fsm.Unsupported {
+		return value, err
+	}
+	hold, cancel := context.WithTimeout(ctx, startupHold)
+	defer cancel()
+	select {
+	case <-m.ready:
+		return m.Coordinator.Do(ctx, c)
+	case <-hold.Done():
+		return value, err
+	}
+}
+
+// finishStartup waits for the metadata format and then marks the server ready.
+//
+// It calls s.Ready at that point, or earlier if a new cluster is waiting for another member.
+// Operators start servers one after the other, so a service manager that waited for the others
+// would time out. The last server to start reaches all members, so it does wait.
+func (s *Server) finishStartup(ctx context.Context) {
+	notify := sync.OnceFunc(func() { tell(s.Ready) })
+	s.node.AwaitFormat(ctx, func(reason error) {
+		if last := s.metadata.delayed.Swap(&reason); last == nil || (*last).Error() != reason.Error() {
+			s.log.Info("the new cluster is not initialized yet", "reason", reason)
+		}
+		notify()
+	})
+	if ctx.Err() == nil {
+		close(s.metadata.ready)
+		notify()
+	}
+}
