@@ -1,6 +1,8 @@
 package store
 
 import (
+	"errors"
+	"fmt"
 	"math/bits"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -21,33 +23,45 @@ func (s *Store) Moves(purge *chunk.Op) ([]layer.Move, error) {
 	})
 }
 
-// Moved returns the operations that carry out a move: they write to the younger layer what the
-// older one has. The error is a [DamageError] if that is damaged.
+// Moved returns the operations that execute a move: they write the older layer's blocks to the
+// younger layer. It returns a [DamageError] if a block is corrupt.
+//
+// No lock is held between Moves and Moved. If a purge, trim, resync or drop has removed any of
+// the blocks in the meantime, Moved returns [ErrNotReady] and the caller must plan again.
 func (s *Store) Moved(ref chunk.Ref, m layer.Move) (ops []chunk.Op, err error) {
-	op := func(kind chunk.OpKind, first, n int) chunk.Op {
-		return chunk.Op{
-			Kind: kind, Ref: ref, Token: chunk.Token{Seq: m.To},
-			Off: uint32(first * chunk.BlockSize), Len: uint32(n * chunk.BlockSize),
-		}
+	from := chunk.LayerID{Ref: ref, Seq: m.From}
+	var (
+		p       layer.Part
+		content []byte
+		wrong   uint64
+	)
+	if m.Data == 0 {
+		p, err = s.layers.Part(from, m.Part)
+	} else {
+		p, content, wrong, err = s.readPart(chunk.Part{Ref: ref, Seq: m.From, Part: uint8(m.Part)})
 	}
-	err = layer.InPart(m.Part, m.Zero).Runs(func(first, n int) error {
-		ops = append(ops, op(chunk.OpZero, first, n))
-		return nil
-	})
-	if m.Data == 0 || err != nil {
-		return ops, err
-	}
-	p, content, wrong, err := s.readPart(chunk.Part{Ref: ref, Seq: m.From, Part: uint8(m.Part)})
 	if err != nil {
 		return nil, err
 	}
-	return ops, layer.InPart(m.Part, m.Data).Runs(func(first, n int) error {
-		write, in := op(chunk.OpWrite, first, n), first-m.Part*chunk.PartBlocks
-		if bad := wrong >> in & (1<<n - 1); bad != 0 {
-			return s.damagedAt(chunk.LayerID{Ref: ref, Seq: m.From}, first+bits.TrailingZeros64(bad))
-		}
-		write.Data, write.Sums = content[in*chunk.BlockSize:][:n*chunk.BlockSize], p.Sums[in:in+n]
-		ops = append(ops, write)
-		return nil
-	})
+	if m.Data&^p.Data != 0 || m.Zero&^p.Zero != 0 {
+		return nil, fmt.Errorf("%w: part %d of %v changed after its move was planned", ErrNotReady, m.Part, from)
+	}
+	if bad := wrong & m.Data; bad != 0 {
+		return nil, s.damagedAt(from, m.Part*chunk.PartBlocks+bits.TrailingZeros64(bad))
+	}
+	add := func(kind chunk.OpKind, blocks uint64) error {
+		return layer.InPart(m.Part, blocks).Runs(func(first, n int) error {
+			op := chunk.Op{
+				Kind: kind, Ref: ref, Token: chunk.Token{Seq: m.To},
+				Off: uint32(first * chunk.BlockSize), Len: uint32(n * chunk.BlockSize),
+			}
+			if in := first % chunk.PartBlocks; kind == chunk.OpWrite {
+				op.Data, op.Sums = content[in*chunk.BlockSize:][:op.Len], p.Sums[in:in+n]
+			}
+			ops = append(ops, op)
+			return nil
+		})
+	}
+	err = errors.Join(add(chunk.OpZero, m.Zero), add(chunk.OpWrite, m.Data))
+	return ops, err
 }
