@@ -11,6 +11,7 @@ import (
 	"math"
 	"net"
 	"sync"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
@@ -50,6 +51,9 @@ type call struct {
 }
 
 var errLeft = errors.New("closed by its user")
+
+// disconnectTimeout bounds the wait for a server that has stopped reading.
+const disconnectTimeout = 5 * time.Second
 
 func newRemote(a *application) *Remote {
 	r := &Remote{
@@ -117,16 +121,21 @@ func (r *Remote) Extents(ctx context.Context, off, n int64) ([]Extent, error) {
 	return c.extents, nil
 }
 
-// Close ends the use of the export, after every other call has returned. done says to the server
-// that the export is needed no more, instead of being cut off.
+// Close closes the connection. All other calls must have returned. If done is set, Close first sends
+// NBD_CMD_DISC, so that the server releases the export instead of waiting for a reconnect.
+// It is not an error if the server has already hung up.
 func (r *Remote) Close(done bool) error {
 	if done && r.life.Err() == nil {
-		r.conn.Write(request{command: cmdDisc}.encode()) // there is no answer, nor anything to do if it fails
+		// The request has no reply, and the connection is closed whether or not it was sent.
+		r.conn.SetWriteDeadline(time.Now().Add(disconnectTimeout))
+		r.conn.Write(request{command: cmdDisc}.encode())
 	}
 	r.end(errLeft)
-	err := r.conn.Close()
+	// Every request has had its reply, so a failure to close loses nothing. It is routine: receive closes the
+	// connection when the server hangs up, and TLS cannot send close_notify to a peer that is gone.
+	r.conn.Close()
 	<-r.gone
-	return err
+	return nil
 }
 
 // ask sends a request and waits for its answer.

@@ -276,3 +276,15 @@ func TestRemoteOfNonsense(t *testing.T) {
 		})
 	}
 }
+
+// Close succeeds even if the server hung up first, as it does on receiving NBD_CMD_DISC.
+func TestRemoteCloseAfterServerHangsUp(t *testing.T) {
+	t.Parallel()
+	address, stop := serve(t, &Server{Exports: newShelf(t, map[string]*memory{"disk": newMemory(4096)}), DrainTimeout: 1})
+	r := reach(t, Client{Address: address}, "disk")
+	stop()
+	<-r.gone
+	if err := r.Close(true); err != nil {
+		t.Errorf("Close: %v", err)
+	}
+}
