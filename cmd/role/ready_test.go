@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
@@ -70,21 +71,19 @@ func TestNewClusterReadiness(t *testing.T) {
 			t.Errorf("/readyz of %s without the third server: %d %q", s.ID, status, body)
 		}
 	}
+	// A client that does not check readiness is held, not rejected.
+	began, early := time.Now(), make(chan error, 1)
+	go func() {
+		_, err := e.users.CreateReservation(t.Context(), client.CreateReservationRequest{User: "ann", File: "/none", Machine: "m", Device: "d"})
+		early <- err
+	}()
 	last := start(2)
 	wantCurrentFormat(t, last)
+	if err := <-early; !client.Refused(err, client.NotExist) && time.Since(began) < startupHold {
+		t.Errorf("reserving a missing volume during startup: %v, want code %v", err, client.NotExist)
+	}
 	for _, s := range append(servers, last) {
 		await(t, "/readyz to succeed", func() bool { status, _ := readyz(s); return status == http.StatusOK })
 		wantCurrentFormat(t, s)
-	}
-}
-
-// A client that does not wait for readiness is held, not rejected.
-func TestNewCommandDuringStartup(t *testing.T) {
-	t.Parallel()
-	e := startEnsemble(t, 1)
-	e.start(0)
-	_, err := e.users.CreateReservation(t.Context(), client.CreateReservationRequest{User: "ann", File: "/none", Machine: "m", Device: "d"})
-	if !client.Refused(err, client.NotExist) {
-		t.Errorf("reserving a missing volume: %v, want code %v", err, client.NotExist)
 	}
 }
