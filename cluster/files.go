@@ -21,6 +21,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/durable"
 )
 
 // files is what a member keeps in its directory.
@@ -37,7 +38,7 @@ type files struct {
 
 // openFiles opens the directory of a member, or makes it.
 func openFiles(c Config) (_ *files, err error) {
-	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, err
 	}
 	path := filepath.Join(c.Dir, "raft.db")
@@ -69,7 +70,7 @@ func openFiles(c Config) (_ *files, err error) {
 func openSnapshots(c Config, retain int) (raft.SnapshotStore, error) {
 	// Raft would make it as open to others as this process was started.
 	dir := filepath.Join(c.Dir, "snapshots")
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
 	store, err := raft.NewFileSnapshotStoreWithLogger(c.Dir, retain, raftLog(c.Log))

@@ -35,7 +35,7 @@ func Found(c Config, from string, revival fsm.Revive) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(tmp)) }()
-	if err := os.MkdirAll(tmp, 0o700); err != nil {
+	if err := durable.MkdirAll(tmp, 0o700); err != nil {
 		return err
 	}
 	c.Dir = tmp

@@ -15,6 +15,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/localsnap/localsnap/cluster/durable"
 )
 
 // skew is how far back a new certificate is dated, for clocks that differ.
@@ -109,7 +111,7 @@ func write(dir, certFile, keyFile string, template, parent *x509.Certificate, ke
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
+	if err := durable.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
 	if err := replace(filepath.Join(dir, certFile), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o644); err != nil {
@@ -133,5 +135,5 @@ func replace(path string, text []byte, mode fs.FileMode) error {
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	return os.Rename(tmp, path)
+	return durable.Replace(tmp, path)
 }

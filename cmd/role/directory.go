@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/localsnap/localsnap/cluster/durable"
 )
 
 // Directory is the data directory of a role, which this process has to itself.
@@ -22,7 +24,7 @@ const LockFile = "process.lock"
 // alone. So is what roles keep in one that others may enter. The lock ends with the
 // process, however that ends.
 func Claim(path string) (*Directory, error) {
-	if err := os.MkdirAll(path, 0o700); err != nil {
+	if err := durable.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
 	lock, err := os.OpenFile(filepath.Join(path, LockFile), os.O_CREATE|os.O_RDWR, 0o600)
