@@ -3,6 +3,7 @@ package store
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"math/bits"
 
 	"golang.org/x/sys/unix"
@@ -136,21 +137,28 @@ func (s *Store) emptySlots() error {
 	return nil
 }
 
-// openSlots opens what has the slots, if there are any, and returns the one behind the last.
-func (s *Store) openSlots() (end slots.ID, err error) {
+// openSlots opens the slot file, if the format has one, and returns the first slot past its end.
+func (s *Store) openSlots() (fileEnd slots.ID, err error) {
 	if !s.format.hasSlots() {
 		return 0, nil
 	}
-	if end, err = s.files.OpenSlots(); err != nil {
+	fileEnd, err = s.files.OpenSlots()
+	if errors.Is(err, fs.ErrNotExist) {
+		return 0, missingFile(files.SlotFile)
+	}
+	if err != nil {
 		return 0, fmt.Errorf("open slots: %w", err)
 	}
 	s.splits.Store(true)
-	return end, nil
+	return fileEnd, nil
 }
 
-// restoreSlots finds out which slots are free, when the journal has been replayed. Until the
-// next checkpoint those are not that another replay names.
-func (s *Store) restoreSlots(end slots.ID) {
+// restoreSlots rebuilds the free list after replay. Slots that another replay or a tail entry
+// could need stay allocated until the next checkpoint.
+//
+// The metadata decides which slots are in use. The file's size only adds free slots: a
+// truncated file ends before slots that are still referenced.
+func (s *Store) restoreSlots(fileEnd slots.ID) {
 	s.histories.mu.Lock()
 	sent := s.histories.sent()
 	s.histories.mu.Unlock()
@@ -160,5 +168,13 @@ func (s *Store) restoreSlots(end slots.ID) {
 			leaving = append(leaving, id)
 		}
 	}
-	s.slots.Restore(end, unnamed, leaving)
+	last := s.layers.LastSlot()
+	if last > 0 && last >= fileEnd {
+		s.log.Error("slot file is truncated; scrubbing to find the lost blocks", "file", files.SlotFile, "slots", max(fileEnd, 1)-1, "want", last)
+		s.scrubber.damage.suspect = true
+	}
+	for _, id := range leaving {
+		last = max(last, id)
+	}
+	s.slots.Restore(max(fileEnd, last+1), unnamed, leaving)
 }

@@ -71,11 +71,11 @@ func (s *Store) checkVolume(ctx context.Context, volume chunk.VolumeID, report f
 		report(Finding{Ref: chunk.Ref{Volume: volume}, Block: -1, Reason: fmt.Sprintf("file %q is not a layer's", name)})
 	}
 	for _, id := range layers {
-		if owned, err := s.ownsFile(id); errors.Is(err, ErrDamaged) {
+		if orphaned, err := s.orphaned(ctx, id); errors.Is(err, ErrDamaged) {
 			continue // all of its chunk is, which is found below
 		} else if err != nil {
 			return err
-		} else if !owned {
+		} else if orphaned {
 			report(Finding{id.Ref, id.Seq, -1, "file of a layer that does not exist"})
 		}
 	}
@@ -92,8 +92,29 @@ func (s *Store) checkVolume(ctx context.Context, volume chunk.VolumeID, report f
 	return nil
 }
 
-// ownsFile reports whether the layer has data, or a file that is to be freed. Nothing is
-// applied meanwhile: what is written may have a file, but no metadata yet.
+// orphaned reports whether a layer has a file although it has neither data nor blocks waiting
+// to be freed.
+func (s *Store) orphaned(ctx context.Context, id chunk.LayerID) (bool, error) {
+	if owned, err := s.ownsFile(id); owned || err != nil {
+		return false, err
+	}
+	// A checkpoint may be about to delete the file, or may have deleted it since it was listed.
+	if err := s.lockCheckpoint(ctx); err != nil {
+		return false, err
+	}
+	defer s.unlockCheckpoint()
+	if owned, err := s.ownsFile(id); owned || err != nil {
+		return false, err
+	}
+	if pending, err := s.layers.Needless(); slices.Contains(pending, id) || err != nil {
+		return false, err
+	}
+	links, err := s.files.Owners(id)
+	return links > 0, err
+}
+
+// ownsFile reports whether the layer has data, or blocks to free at the next checkpoint. It
+// holds applying because a write creates the file before it updates the metadata.
 func (s *Store) ownsFile(id chunk.LayerID) (bool, error) {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -198,46 +219,4 @@ func (s *Store) lookAt(id chunk.LayerID, i int, mask uint64, report func(Finding
 		s.files.Release(file)
 	}
 	return looked, wrong, nil
-}
-
-// Repair puts back the content of a damaged block, which a peer has supplied.
-// It refuses what does not match the checksum that is stored here, so it can't
-// make anything worse; nor is it an operation: no history changes.
-func (s *Store) Repair(ref chunk.Ref, seq chunk.Seq, block int, content []byte) error {
-	if block < 0 || block >= chunk.Blocks || len(content) != chunk.BlockSize {
-		return fmt.Errorf("%w: repair of block %d with %d bytes", chunk.ErrInvalid, block, len(content))
-	}
-	if err := s.rememberDamage(); err != nil {
-		s.fail(err)
-		return stopped(err)
-	}
-	id := chunk.LayerID{Ref: ref, Seq: seq}
-	defer s.lock(ref.Index).Unlock()
-	if err := s.Err(); err != nil {
-		return err
-	}
-	p, err := s.layers.Part(id, block/chunk.PartBlocks)
-	if err != nil {
-		return err
-	}
-	in := block % chunk.PartBlocks
-	if p.Data>>in&1 == 0 || chunk.Checksum(content) != p.Sums[in] {
-		return fmt.Errorf("%w: this is not the content of block %d of %v", chunk.ErrInvalid, block, id)
-	}
-	put := func() error { return s.files.RepairSlot(p.Slot, block, content) }
-	if p.Apart>>in&1 == 0 {
-		file, err := s.files.Repairing(id)
-		if err != nil {
-			return fmt.Errorf("repair block %d of %v: %w", block, id, err)
-		}
-		defer s.files.Wrote(file)
-		put = func() error { return file.Repair(content, block) }
-	}
-	if err := put(); err != nil {
-		s.fail(err)
-		return stopped(err)
-	}
-	s.scrubber.righted(id, block)
-	s.log.Warn("block repaired", "layer", id, "block", block)
-	return nil
 }

@@ -33,10 +33,7 @@ func (s *Store) Checkpoint(ctx context.Context) error {
 	if err := s.lockCheckpoint(ctx); err != nil {
 		return err
 	}
-	defer func() {
-		<-s.checkpointing
-		s.considerCheckpoint()
-	}()
+	defer s.unlockCheckpoint()
 	if err := s.failure(); err != nil {
 		return stopped(err)
 	}
@@ -58,6 +55,12 @@ func (s *Store) lockCheckpoint(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("another checkpoint is under way: %w", ctx.Err())
 	}
+}
+
+// unlockCheckpoint undoes lockCheckpoint, and requests a checkpoint if one became due meanwhile.
+func (s *Store) unlockCheckpoint() {
+	<-s.checkpointing
+	s.considerCheckpoint()
 }
 
 // checkpoint takes one, the last one if nothing will be journaled any more. checkpointing must be held

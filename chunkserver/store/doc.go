@@ -81,6 +81,8 @@
 //   - Damage to the very last batch of the journal can't be told from a batch torn
 //     by a crash. The other members of the copyset know better: its history then
 //     ends before what they know to be committed.
+//   - The same holds if the newest segments are all deleted, including the one that was
+//     prepared ahead. Any other missing or truncated segment is detected.
 //   - Tokens of volumes are kept for good, also when the volume is purged.
 //   - What is not whole parts is written twice, to the journal and to its layer: written on its
 //     own it would take two waits for the disk.

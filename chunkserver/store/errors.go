@@ -28,3 +28,6 @@ func (e *DamageError) Error() string {
 
 // Unwrap returns ErrDamaged.
 func (e *DamageError) Unwrap() error { return ErrDamaged }
+
+// missingFile reports the loss of a file without which the store cannot be opened.
+func missingFile(name string) error { return fmt.Errorf("%w: file %q is missing", ErrDamaged, name) }

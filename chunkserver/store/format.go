@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
+	"strings"
 
 	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
@@ -66,6 +68,14 @@ func readFormat(fs vfs.FS) (f format, found bool, err error) {
 		}
 	}
 	if !found {
+		// Creating a store here would discard the metadata and the journal of the existing one.
+		volumes, err := fs.List(files.Dir)
+		if err != nil {
+			return format{}, false, fmt.Errorf("list store: %w", err)
+		}
+		if slices.Contains(names, metaFile) && (len(volumes) > 0 || slices.Contains(names, files.SlotFile)) {
+			return format{}, false, missingFile(formatFile)
+		}
 		if foreign != "" {
 			return format{}, false, fmt.Errorf("not a store, and not empty: it holds %q", foreign)
 		}
@@ -86,11 +96,14 @@ func parseFormat(fs vfs.FS) (format, error) {
 	}
 	defer file.Close()
 	b := make([]byte, formatLen)
-	if err := file.ReadAt(b, 0); err != nil {
+	size, err := file.Size()
+	if err := errors.Join(err, file.ReadAt(b, 0)); err != nil {
 		return format{}, fmt.Errorf("read format: %w", err)
 	}
 	le := binary.LittleEndian
 	switch {
+	case size < formatLen && strings.HasPrefix(formatMagic, string(b[:min(size, 8)])):
+		return format{}, fmt.Errorf("%w: file %q is truncated", ErrDamaged, formatFile)
 	case string(b[:8]) != formatMagic:
 		return format{}, fmt.Errorf("file %q is not that of a store", formatFile)
 	case le.Uint32(b[8:]) < unshared || le.Uint32(b[8:]) > Newest:

@@ -5,12 +5,17 @@ import (
 	"fmt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
 // recover brings the state that the last checkpoint saved to the end of the
 // journal, and the journal to where it can be written.
 func (s *Store) recover(saved *capture) error {
+	// If the directory was removed, its blocks are repaired like those of any missing layer file.
+	if err := errors.Join(s.fs.Mkdir(files.Dir), s.fs.SyncDir(".")); err != nil {
+		return err
+	}
 	if err := s.files.Settle(); err != nil {
 		return fmt.Errorf("settle files of layers: %w", err)
 	}

@@ -272,13 +272,13 @@ func (s *Store) start() error {
 	if err != nil {
 		return err
 	}
+	s.scrubber.state = saved.scrub
+	s.scrubber.damage.restore(saved.damage)
 	if err := s.recover(saved); err != nil {
 		return err
 	}
-	s.scrubber.state = saved.scrub
-	s.scrubber.damage.restore(saved.damage)
-	if saved.damage.suspect {
-		s.scrubber.state.Next = chunk.Ref{} // all is searched anew
+	if s.scrubber.damage.suspect {
+		s.scrubber.state.Next = chunk.Ref{} // restart the pass
 	}
 	s.fillReserve()
 	s.pipeline.Go(s.process)

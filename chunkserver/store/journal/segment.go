@@ -115,7 +115,18 @@ func openForWriting(fs vfs.FS, store uuid.UUID, number uint64) (*segment, error)
 // openSegmentFile opens a file of length bytes, all of them written.
 func openSegmentFile(fs vfs.FS, name string, length int64, create bool, rest func(made int64) error) (vfs.File, error) {
 	if !create {
-		return fs.Open(name)
+		file, err := fs.Open(name)
+		if err != nil {
+			return nil, err
+		}
+		size, err := file.Size()
+		if err == nil && size == length {
+			return file, nil
+		}
+		// A truncated file is rebuilt: replay would reject the segment for its length.
+		if err := errors.Join(err, file.Close()); err != nil {
+			return nil, err
+		}
 	}
 	file, err := fs.Create(name)
 	if err != nil {
@@ -192,8 +203,10 @@ func checkSegment(name string, size int64, header []byte, store uuid.UUID, numbe
 		return fmt.Errorf("%s has version %d, this program knows %d", name, le.Uint32(header[8:]), segmentVersion)
 	case le.Uint32(header[12:]) != crc32.Checksum(header[16:48], castagnoli):
 		return fmt.Errorf("%w: header of %s", chunk.ErrDamaged, name)
-	case uuid.UUID(header[16:32]) != store || le.Uint64(header[32:]) != number || le.Uint64(header[40:]) != uint64(size):
-		return fmt.Errorf("%w: %s belongs to another store or place", chunk.ErrDamaged, name)
+	case uuid.UUID(header[16:32]) != store || le.Uint64(header[32:]) != number:
+		return fmt.Errorf("%w: %s belongs to another store or was renamed", chunk.ErrDamaged, name)
+	case le.Uint64(header[40:]) != uint64(size):
+		return fmt.Errorf("%w: %s is %d bytes long, want %d", chunk.ErrDamaged, name, size, le.Uint64(header[40:]))
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package layer
 
 import (
 	"encoding/binary"
+	"errors"
 	"math"
 	"math/bits"
 	"slices"
@@ -143,12 +144,80 @@ func (t *Table) Unnamed() (is func(slots.ID) bool, left []slots.ID) {
 }
 
 // Sole reports whether only one part names a slot.
-func (t *Table) Sole(id slots.ID) bool {
+func (t *Table) Sole(id slots.ID) bool { return t.named.references(id) == 1 }
+
+// references returns the number of parts that reference a slot.
+func (n *named) references(id slots.ID) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if g := n.groups[uint32(id)/uint32(len(group{}))]; g != nil {
+		return int(g[int(id)%len(g)])
+	}
+	return 0
+}
+
+// LastSlot returns the highest slot that a part references, or 0 if there is none.
+func (t *Table) LastSlot() (last slots.ID) {
 	n := &t.named
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	g := n.groups[uint32(id)/uint32(len(group{}))]
-	return g != nil && g[int(id)%len(g)] == 1
+	for number, g := range n.groups {
+		for i, count := range g {
+			if count > 0 {
+				last = max(last, slots.ID(int(number)*len(g)+i))
+			}
+		}
+	}
+	return last
+}
+
+// Contested reports whether a block is stored in a slot from which another part may expect
+// different content. Parts that share a slot by flattening agree on it, and have the same chunk
+// index and part number. Any other reference means that the slot was allocated twice, as
+// version 0.2.0 did after the slot file was truncated. The caller must keep chunks with that
+// index from changing.
+func (t *Table) Contested(id chunk.LayerID, block int) (bool, error) {
+	i, in := block/chunk.PartBlocks, block%chunk.PartBlocks
+	own, err := t.Part(id, i)
+	if err != nil || own.Apart>>in&1 == 0 {
+		return false, err
+	}
+	unexplained := t.named.references(own.Slot)
+	if unexplained <= 1 {
+		return false, nil
+	}
+	volumes, err := t.possibleVolumes()
+	if err != nil {
+		return false, err
+	}
+	for _, volume := range volumes {
+		err := t.look(chunk.Ref{Volume: volume, Index: id.Ref.Index}, func(c *column) {
+			for _, l := range c.layers {
+				p := l.parts[i]
+				if p != nil && p.slot == own.Slot && (p.apart>>in&1 == 0 || p.sums[in]^mix(l.id, block) == own.Sums[in]) {
+					unexplained--
+				}
+			}
+		})
+		if err != nil && !errors.Is(err, chunk.ErrDamaged) { // an unreadable chunk explains nothing
+			return false, err
+		}
+	}
+	return unexplained > 0, nil
+}
+
+// Relocate records that a block has moved from its slot to the layer's file. The layer's
+// content is unchanged, so the part keeps its stamp.
+func (t *Table) Relocate(id chunk.LayerID, block int) error {
+	i := block / chunk.PartBlocks
+	return t.look(id.Ref, func(c *column) {
+		if l := c.layer(id.Seq); l != nil && l.slot(block) != 0 {
+			l.change(i)
+			l.leave(i, 1<<(block%chunk.PartBlocks))
+			l.fresh = 0
+			t.shard(id.Ref.Index).changed(c, l)
+		}
+	})
 }
 
 // Left returns how many slots have lost their last name since the last Unsaved.

@@ -207,20 +207,12 @@ func (t *Table) Chunks(volumes []chunk.VolumeID) ([]uint32, error) {
 
 // Volumes returns the volumes, ascending, of which there are layers.
 func (t *Table) Volumes() ([]chunk.VolumeID, error) {
-	var candidates []chunk.VolumeID
-	for ref, holds := range t.held(anyChunk, anyLayer) {
-		if holds {
-			candidates = append(candidates, ref.Volume)
-		}
-	}
-	saved, err := t.savedVolumes()
+	candidates, err := t.possibleVolumes()
 	if err != nil {
 		return nil, err
 	}
-	candidates = append(candidates, saved...)
-	slices.Sort(candidates)
 	var volumes []chunk.VolumeID
-	for _, volume := range slices.Compact(candidates) {
+	for _, volume := range candidates {
 		indices, err := t.Chunks([]chunk.VolumeID{volume})
 		if err != nil {
 			return nil, err
@@ -230,4 +222,18 @@ func (t *Table) Volumes() ([]chunk.VolumeID, error) {
 		}
 	}
 	return volumes, nil
+}
+
+// possibleVolumes is a cheaper Volumes that may include volumes emptied since the last checkpoint.
+func (t *Table) possibleVolumes() ([]chunk.VolumeID, error) {
+	var volumes []chunk.VolumeID
+	for ref, holds := range t.held(anyChunk, anyLayer) {
+		if holds {
+			volumes = append(volumes, ref.Volume)
+		}
+	}
+	saved, err := t.savedVolumes()
+	volumes = append(volumes, saved...)
+	slices.Sort(volumes)
+	return slices.Compact(volumes), err
 }
