@@ -23,6 +23,7 @@ type request struct {
 	user           string // who is said to make it; "" in some that are about all users
 	administrative bool
 	do             operation
+	warnings       string // for client.Reply.Warnings
 }
 
 // actions is everything that users can ask about what is theirs.
@@ -115,8 +116,9 @@ func decode(query string, now time.Time) (request, error) {
 	}
 	p.required("Version")
 	r := request{action: name, administrative: administrative, do: take(p), user: p.optional("User")}
+	r.warnings = p.warnings()
 	if p.err != nil {
-		return request{action: name}, p.err
+		return request{action: name, warnings: r.warnings}, p.err
 	}
 	return r, nil
 }

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"unicode"
 
-	"github.com/julienschmidt/httprouter"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
@@ -97,22 +96,6 @@ func (s *service) peerOf(r *http.Request) (identity.Holder, error) {
 	return c.peer, c.err
 }
 
-// certified lets only callers with a certificate through to serve, unless connections
-// are not secured.
-func (s *service) certified(serve httprouter.Handle) httprouter.Handle {
-	return func(w http.ResponseWriter, r *http.Request, p httprouter.Params) {
-		who, err := s.callerOf(r)
-		switch {
-		case err != nil:
-			http.Error(w, err.Error(), http.StatusForbidden)
-		case s.identity != nil && who.user == "":
-			http.Error(w, "show a client certificate: localsnap cert user makes one", http.StatusForbidden)
-		default:
-			serve(w, r, p)
-		}
-	}
-}
-
 // vouch tells the leader who the caller of a request is.
 func (c caller) vouch(header http.Header) {
 	kind := identity.User
@@ -180,20 +163,27 @@ func getCaller(*params) operation {
 	}
 }
 
-// authorize refuses a request that its caller may not make, and returns the context in
-// which it is carried out. This server leads.
-func (s *service) authorize(ctx context.Context, c caller, r request) (context.Context, error) {
-	open := s.identity == nil
-	err := s.metadata.ReadLocal(func(state *fsm.State) error {
+// resolve fills in the user that the caller's token belongs to, according to this server's state.
+// open reports that the cluster requires no authentication.
+func (s *service) resolve(c caller) (_ caller, open bool, err error) {
+	open = s.identity == nil
+	err = s.metadata.ReadLocal(func(state *fsm.State) error {
 		open = open && !state.TokensNeeded()
 		if c.token != "" {
-			// Of the hash, the time that this takes may tell something; but
-			// no secret follows from a hash.
+			// The lookup is not constant-time. Its timing can leak only the hash, from which
+			// the secret cannot be derived.
 			t := state.Token(sha256.Sum256([]byte(c.token)))
 			c.user, c.admin = t.User, t.Admin
 		}
 		return nil
 	})
+	return c, open && err == nil, err
+}
+
+// authorize rejects a request that the caller may not make, and returns the context in which to
+// execute it. It runs on the leader.
+func (s *service) authorize(ctx context.Context, c caller, r request) (context.Context, error) {
+	c, open, err := s.resolve(c)
 	known := context.WithValue(ctx, callerKey{}, c)
 	switch {
 	case err != nil:

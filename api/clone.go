@@ -61,7 +61,11 @@ func children(p *params) operation {
 	user, file, name := p.required("User"), p.required("File"), p.optional("Name")
 	return survey(func(m Metadata, s *fsm.State) (reply, error) {
 		clones, err := s.Children(user, file, name)
-		return renderVolumes(m, clones), err
+		if err != nil {
+			return nil, err
+		}
+		deleted, err := s.TrashedChildren(user, file, name)
+		return &client.FilesReply{TotalCount: len(clones), FileInfos: renderVolumes(m, clones), Deleted: renderVolumes(m, deleted)}, err
 	})
 }
 

@@ -1,15 +1,19 @@
 package api
 
 import (
+	"errors"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/julienschmidt/httprouter"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	dto "github.com/prometheus/client_model/go"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // metrics is how the service is doing. A request that was passed on counts
@@ -51,8 +55,38 @@ func (m *metrics) answered(action string, code client.Code, took time.Duration) 
 	m.took.WithLabelValues(action).Observe(took.Seconds())
 }
 
-// serve answers Prometheus.
-func (m *metrics) serve() httprouter.Handle {
-	handler := promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{})
-	return func(w http.ResponseWriter, r *http.Request, _ httprouter.Params) { handler.ServeHTTP(w, r) }
+// monitoringUser is the user that the manual tells operators to create for Prometheus. It sees
+// every series without being an administrator.
+const monitoringUser = "prometheus"
+
+// serveMetrics serves /metrics. With TLS it requires a client certificate. Where callers must
+// authenticate, ordinary users see only their own per-user series.
+func (s *service) serveMetrics(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
+	who, err := s.callerOf(r)
+	if err == nil && s.identity != nil && who.user == "" {
+		err = errors.New("a client certificate is required: create one with localsnap cert user")
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusForbidden)
+		return
+	}
+	// A server that cannot read its state still serves metrics, to a caller whose token it ignores.
+	who, open, _ := s.resolve(who)
+	var visible prometheus.Gatherer = s.metrics.registry
+	if !open && !who.admin && who.user != fsm.Root && who.user != monitoringUser {
+		visible = onlyUser(visible, who.user)
+	}
+	promhttp.HandlerFor(visible, promhttp.HandlerOpts{}).ServeHTTP(w, r)
+}
+
+// onlyUser returns the series of all, except those whose "user" label names another user.
+func onlyUser(all prometheus.Gatherer, user string) prometheus.Gatherer {
+	foreign := func(l *dto.LabelPair) bool { return l.GetName() == "user" && l.GetValue() != user }
+	return prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
+		families, err := all.Gather()
+		for _, f := range families {
+			f.Metric = slices.DeleteFunc(f.Metric, func(m *dto.Metric) bool { return slices.ContainsFunc(m.Label, foreign) })
+		}
+		return slices.DeleteFunc(families, func(f *dto.MetricFamily) bool { return len(f.Metric) == 0 }), err
+	})
 }

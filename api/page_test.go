@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"html"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/cookiejar"
 	"net/http/httptest"
@@ -209,6 +210,7 @@ func TestPageForms(t *testing.T) {
 		{"/do/create", []string{"File", "/vol", "Size", "1G", "Owner", "ann"}, "The volume is there."},
 		{"/do/extend?File=%2Fvol", []string{"Size", "2G"}, "2 GiB"},
 		{"/do/snapshot?File=%2Fvol", []string{"Name", "monday"}, "The snapshot is taken."},
+		{"/do/snapshot?File=%2Fvol", []string{"Name", "monday"}, "/vol@monday already exists"},
 		{"/do/clone?File=%2Fvol&Name=monday", []string{"Destination", "/copy"}, "Make independent"},
 		{"/do/clone?File=%2Fvol", []string{"Destination", "/twin", "Flatten", "yes"}, "becoming independent, 0 %"},
 		{"/do/delete-snapshot?File=%2Fvol&Name=monday", nil, "has 1 clones"},
@@ -239,6 +241,118 @@ func TestPageForms(t *testing.T) {
 	for _, path := range []string{"/volumes", "/cluster", "/volume?file=" + url.QueryEscape(`/<script>alert("x")`)} {
 		if _, text, _ := b.get(path); strings.Contains(text, "<script>a") || strings.Contains(text, "<b>ann") {
 			t.Errorf("%s has a name as HTML: %s", path, text)
+		}
+	}
+}
+
+// The "Create a volume" link proposes a path in the current directory.
+func TestPageProposesPath(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateDir{User: "ann", Path: "/team"})
+	b := browse(t, w)
+	for dir, want := range map[string]string{"/": "/", "/team": "/team/"} {
+		_, text, _ := b.get("/volumes?dir=" + dir)
+		if _, text, _ = b.get(linkTo(t, text, "Create a volume")); !strings.Contains(text, `name="File" value="`+want+`"`) {
+			t.Errorf("the form in %s does not propose %s:\n%s", dir, want, text)
+		}
+	}
+}
+
+// linkTo returns the target of the link with the given label.
+func linkTo(t *testing.T, page, label string) string {
+	t.Helper()
+	m := regexp.MustCompile(`href="([^"]*)">` + label + `</a>`).FindStringSubmatch(page)
+	if m == nil {
+		t.Fatalf("no link %q in\n%s", label, page)
+	}
+	return html.UnescapeString(m[1])
+}
+
+func TestPageEncodesNBDAddress(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	b := browse(t, w)
+	for file, want := range map[string]string{
+		"/vol":       "nbd://GATEWAY:10809//vol",
+		"/a b?c#5%é": "nbd://GATEWAY:10809//a%20b%3Fc%235%25%C3%A9",
+		"/r&d's":     "'nbd://GATEWAY:10809//r&d%27s'",
+	} {
+		w.must(t, fsm.CreateVolume{User: "ann", Path: file, Size: 1 << 30})
+		if _, text, _ := b.get("/volume?file=" + url.QueryEscape(file)); !strings.Contains(html.UnescapeString(text), "nbdinfo "+want+"<") {
+			t.Errorf("the page of %s lacks %s:\n%s", file, want, text)
+		}
+	}
+}
+
+// The form for a volume in /RecycleBin states that the deletion is permanent, whichever link led to it.
+func TestPageDeletesPermanently(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
+	trash := fsm.RecycleBin + "/" + fsm.TrashName("v", w.volume(t, "/v").ID)
+	w.must(t, fsm.Delete{User: "ann", Path: "/v"})
+	b := browse(t, w)
+	_, text, _ := b.get("/volume?file=" + trash)
+	form := linkTo(t, text, "Delete permanently")
+	for _, path := range []string{form, "/do/delete?File=" + trash} {
+		if _, text, _ := b.get(path); !strings.Contains(text, "cannot be undone") || strings.Contains(text, "restore") {
+			t.Errorf("%s does not state that the deletion is permanent:\n%s", path, text)
+		}
+	}
+	b.submit(form)
+	if status, _, _ := b.get("/volume?file=" + trash); status != http.StatusNotFound {
+		t.Errorf("status %d after the deletion, want 404", status)
+	}
+}
+
+// A deletion that destroys clones in /RecycleBin names them, and does not proceed with a form that
+// was loaded before they were deleted.
+func TestPageNamesPurgedClones(t *testing.T) {
+	t.Parallel()
+	for form, name := range map[string]string{"/do/delete-snapshot?File=%2Fv&Name=s": "s", "/do/delete?File=%2Fv": ""} {
+		w := newWorld(t, func(*fsm.Settings) {})
+		w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
+		if name != "" {
+			w.must(t, fsm.CreateSnapshot{User: "ann", Path: "/v", Name: name, UUID: uuid.New()})
+		}
+		w.must(t, fsm.Clone{User: "ann", Path: "/v", Name: name, Destination: "/c", Lazy: true, UUID: uuid.New(), Hidden: uuid.New()})
+		trash := fsm.RecycleBin + "/" + fsm.TrashName("c", w.volume(t, "/c").ID)
+		w.must(t, fsm.Delete{User: "ann", Path: "/c"})
+		b := browse(t, w)
+		if _, text, _ := b.get(form); !strings.Contains(text, trash+"</bdi>") {
+			t.Errorf("%s does not name %s:\n%s", form, trash, text)
+		}
+		if status, text, _ := b.submit(form, "Purged", ""); status != http.StatusConflict || !strings.Contains(text, trash+"</bdi>") {
+			t.Errorf("%s without confirmation: status %d, want 409 and the clone's name:\n%s", form, status, text)
+		}
+		w.volume(t, trash)
+		b.submit(form)
+		if status, _, _ := b.get("/volume?file=" + trash); status != http.StatusNotFound {
+			t.Errorf("%s: the clone has status %d after the confirmed deletion, want 404", form, status)
+		}
+	}
+}
+
+func TestPageCookiesAreSecureOverHTTPS(t *testing.T) {
+	t.Parallel()
+	h := (&Server{Metadata: newWorld(t, func(*fsm.Settings) {}), Page: page.New}).Handler()
+	for _, c := range []struct {
+		scheme string // of the connection to the server
+		header http.Header
+		want   bool
+	}{
+		{"http", nil, false},
+		{"https", nil, true},
+		{"https", http.Header{"Cookie": {"localsnap-form=old"}}, true},
+		{"http", http.Header{"X-Forwarded-Proto": {"https"}}, true},
+		{"https", http.Header{"X-Forwarded-Proto": {"http"}}, false},
+		{"http", http.Header{"Origin": {"https://localhost"}}, true},
+	} {
+		r := httptest.NewRequest(http.MethodGet, c.scheme+"://localhost/login", nil)
+		maps.Copy(r.Header, c.header)
+		if cookies := do(h, r).Cookies(); len(cookies) != 1 || cookies[0].Secure != c.want {
+			t.Errorf("%s with %v: cookies %v, want one with Secure=%t", c.scheme, c.header, cookies, c.want)
 		}
 	}
 }

@@ -1,8 +1,10 @@
 package api
 
 import (
+	"fmt"
 	"math"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -27,10 +29,13 @@ type params struct {
 	now uint64            // when the request came, microseconds since the epoch
 	raw map[string]string // values still percent-encoded
 	err *client.Error
+
+	read     map[string]bool // names whose values the action has read
+	repeated map[string]bool // names given more than once, with different values
 }
 
 // aliases are other spellings of names.
-var aliases = map[string]string{"PoolSet": "Poolset"}
+var aliases = map[string]string{"PoolSet": "Poolset", "ReadOnly": "Readonly"}
 
 // formEncoded reports whether a query was written as forms are, where a plus stands for a
 // space. Clients that do so encode slashes, too, and never write %20. Others send names as
@@ -42,7 +47,7 @@ func formEncoded(query string) bool {
 // parse takes a query apart. Of a repeated parameter the last counts. Values
 // that nobody takes are not looked at.
 func parse(query string, now uint64) *params {
-	p := &params{now: now, raw: make(map[string]string)}
+	p := &params{now: now, raw: make(map[string]string), read: make(map[string]bool), repeated: make(map[string]bool)}
 	if formEncoded(query) {
 		query = strings.ReplaceAll(query, "+", "%20")
 	}
@@ -55,9 +60,48 @@ func parse(query string, now uint64) *params {
 		if alias, ok := aliases[name]; ok {
 			name = alias
 		}
+		if earlier := p.raw[name]; earlier != "" && earlier != value {
+			p.repeated[name] = true
+		}
 		p.raw[name] = value
 	}
 	return p
+}
+
+// warnings names the parameters that had no effect, or returns "". The contract requires the
+// server to accept them, but a misspelled name should not go unnoticed. Call it after the action
+// has read its parameters.
+func (p *params) warnings() string {
+	var ignored, repeated, warnings []string
+	for name := range p.raw {
+		switch {
+		case !p.read[name] && p.has(name) && name != "":
+			ignored = append(ignored, name)
+		case p.read[name] && p.repeated[name]:
+			repeated = append(repeated, name)
+		}
+	}
+	if len(ignored) > 0 {
+		warnings = append(warnings, "ignored parameters: "+listNames(ignored))
+	}
+	if len(repeated) > 0 {
+		warnings = append(warnings, "only the last value is used for: "+listNames(repeated))
+	}
+	return strings.Join(warnings, "; ")
+}
+
+// listNames formats parameter names from a request as a sorted list of printable, bounded text.
+func listNames(names []string) string {
+	const maxNames = 10
+	slices.Sort(names)
+	var list []string
+	for _, name := range names[:min(len(names), maxNames)] {
+		list = append(list, fmt.Sprintf("%.64s", url.PathEscape(name)))
+	}
+	if len(names) > maxNames {
+		list = append(list, fmt.Sprintf("and %d more", len(names)-maxNames))
+	}
+	return strings.Join(list, ", ")
 }
 
 func (p *params) fail(format string, args ...any) {
@@ -71,6 +115,7 @@ func (p *params) has(name string) bool { return p.raw[name] != "" }
 
 // optional returns a parameter, or "" if it is missing.
 func (p *params) optional(name string) string {
+	p.read[name] = true
 	value, err := url.PathUnescape(p.raw[name]) // a plus that is left is one
 	switch {
 	case err != nil:
@@ -97,6 +142,30 @@ func (p *params) filled(name string) string {
 		p.fail("parameter %s must not be empty if it is given", name)
 	}
 	return p.optional(name)
+}
+
+// list returns the values of the required parameters name.1, name.2 and so on. Any other index,
+// a gap or an empty value is an error: ignoring it would silently shorten the list.
+func (p *params) list(name string) []string {
+	values := []string{p.required(name + ".1")}
+	for {
+		next := fmt.Sprint(name, ".", len(values)+1)
+		if _, given := p.raw[next]; !given {
+			break
+		}
+		values = append(values, p.required(next))
+	}
+	var stray []string
+	for other := range p.raw {
+		if !p.read[other] && (other == name || strings.HasPrefix(other, name+".")) {
+			stray = append(stray, other)
+			p.read[other] = true
+		}
+	}
+	if len(stray) > 0 {
+		p.fail("parameter %s: %s.N must be numbered from 1 without gaps", listNames(stray), name)
+	}
+	return values
 }
 
 // number returns a whole number of at most most, or otherwise if it is missing.

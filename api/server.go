@@ -203,7 +203,7 @@ func (s *service) routes() http.Handler {
 		router.Handle(method, "/healthz", s.healthz)
 		router.Handle(method, "/readyz", s.readyz)
 		router.Handle(method, "/leader", s.leader)
-		router.Handle(method, "/metrics", s.certified(s.metrics.serve()))
+		router.Handle(method, "/metrics", s.serveMetrics)
 	}
 	if s.page != nil {
 		router.NotFound = s.page(router)

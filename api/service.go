@@ -101,7 +101,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 	defer cancel()
 	request, err := decode(r.URL.RawQuery, s.now())
 	answer := func(reply reply, err error) {
-		code := s.answer(w, id, reply, err)
+		code := s.answer(w, id, request.warnings, reply, err)
 		s.note(ctx, request.action, r.URL.RawQuery, code, time.Since(began))
 	}
 	select {
@@ -183,7 +183,7 @@ func requestID(r *http.Request) string {
 
 // answer writes the reply to a request, or tells why it failed. It returns the
 // code that it has answered with.
-func (s *service) answer(w http.ResponseWriter, id string, reply reply, err error) client.Code {
+func (s *service) answer(w http.ResponseWriter, id, warnings string, reply reply, err error) client.Code {
 	if err != nil {
 		failure := explain(err)
 		if failure.Code == client.Internal {
@@ -191,6 +191,7 @@ func (s *service) answer(w http.ResponseWriter, id string, reply reply, err erro
 		}
 		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail}
 	}
+	reply.Head().Warnings = warnings
 	s.write(w, reply.Head().Code.HTTPStatus(), id, reply)
 	return reply.Head().Code
 }

@@ -3,7 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"fmt"
 
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/api/client"
@@ -26,10 +25,9 @@ func createSnapshot(p *params) operation {
 // createSnapshots takes several at one moment: Snapshot.1 and so on, each as PATH@NAME.
 func createSnapshots(p *params) operation {
 	c := fsm.CreateSnapshots{User: p.required("User"), Time: p.now, Group: uuid.New()}
-	p.required("Snapshot.1")
 	var names error
-	for i := 1; p.has(fmt.Sprint("Snapshot.", i)); i++ {
-		path, name := fsm.SplitSnapshot(p.optional(fmt.Sprint("Snapshot.", i)))
+	for _, member := range p.list("Snapshot") {
+		path, name := fsm.SplitSnapshot(member)
 		c.Members = append(c.Members, fsm.Member{Path: path, Name: name, UUID: uuid.New()})
 		names = cmp.Or(names, fsm.CheckNewSnapshot(name))
 	}

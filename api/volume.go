@@ -2,10 +2,11 @@ package api
 
 import (
 	"fmt"
+	"math"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
-	"math"
 )
 
 func createFile(p *params) operation {
@@ -27,12 +28,12 @@ func extend(p *params) operation {
 	return just(fsm.Extend{User: p.required("User"), Path: p.required("File"), Size: p.gib("Size")})
 }
 
-func renderVolumes(m Metadata, volumes []fsm.Volume) reply {
+func renderVolumes(m Metadata, volumes []fsm.Volume) []client.FileInfo {
 	infos := make([]client.FileInfo, len(volumes))
 	for i, v := range volumes {
 		infos[i] = renderVolume(m, v)
 	}
-	return &client.FilesReply{TotalCount: len(infos), FileInfos: infos}
+	return infos
 }
 
 func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {

@@ -6,6 +6,7 @@ type Reply struct {
 	Message   string
 	RequestID string `json:"RequestId"`
 	Detail    string `json:",omitempty"` // only with a failure
+	Warnings  string `json:",omitempty"` // names the parameters that the server ignored
 }
 
 // Head returns the part that all replies have.
@@ -23,6 +24,10 @@ type FilesReply struct {
 	Reply
 	TotalCount int // without Limit and Offset
 	FileInfos  []FileInfo
+
+	// Deleted is set only by Children. It lists the dependent clones in /RecycleBin, which do not
+	// count toward TotalCount. Deleting the snapshot or its volume destroys them permanently.
+	Deleted []FileInfo `json:",omitempty"`
 }
 
 // FileInfo is a volume or directory.

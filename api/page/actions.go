@@ -3,6 +3,9 @@ package page
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -20,6 +23,7 @@ type action struct {
 	Danger bool   // something is lost by it
 	Fields []field
 	done   string // is said when it is done
+	purges bool   // it destroys dependent clones in /RecycleBin, so its form lists them
 
 	// do carries out a form, and returns the page to go on with.
 	do func(ctx context.Context, v *visitor, form url.Values) (next string, err error)
@@ -73,8 +77,17 @@ var actions = map[string]action{
 		Title: "Take a snapshot", Says: "The snapshot keeps what the volume has now. Whoever writes to the volume goes on.", done: "The snapshot is taken.",
 		Fields: []field{{Name: "Name", Label: "Name", Hint: "by which you will know it", now: today}},
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-			_, err := v.api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: v.user(), File: form.Get("File"), Name: form.Get("Name")})
-			return volumePage(form.Get("File")), err
+			// The API would treat an existing name as a retry and report the old snapshot as new.
+			file, name := form.Get("File"), form.Get("Name")
+			found, err := v.api.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: v.user(), File: file, Name: name})
+			if err == nil && name != "" && found.TotalCount > 0 {
+				return "", fmt.Errorf("%s@%s already exists: choose another name", file, name)
+			}
+			if err != nil && !client.Refused(err, client.NotExist) {
+				return "", err
+			}
+			_, err = v.api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: v.user(), File: file, Name: name})
+			return volumePage(file), err
 		},
 	},
 	"clone": {
@@ -115,17 +128,19 @@ var actions = map[string]action{
 		},
 	},
 	"delete-snapshot": {
-		Title: "Delete the snapshot", Says: "It can't be had back.", Danger: true, done: "The snapshot is being deleted.",
+		Title: "Delete the snapshot", Says: "It can't be had back.", Danger: true, done: "The snapshot is being deleted.", purges: true,
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			err := v.api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: v.user(), File: form.Get("File"), Name: form.Get("Name")})
 			return volumePage(form.Get("File")), err
 		},
 	},
 	"delete": {
-		Title: "Delete", Says: "The volume stays in /RecycleBin for a while, from where it can be restored.", Danger: true, done: "The volume is deleted.",
-		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-			return "/volumes", v.api.DeleteFile(ctx, client.DeleteFileRequest{User: v.user(), File: form.Get("File")})
-		},
+		Title: "Delete", Danger: true, done: "The volume is deleted.", purges: true, do: deleteVolume,
+		Says: "The volume moves to /RecycleBin. You can restore it until the cluster's retention period ends: one hour by default, immediately if it is set to 0.",
+	},
+	"purge": {
+		Title: "Delete permanently", Danger: true, done: "Volume permanently deleted.", do: deleteVolume,
+		Says: "The volume's data is destroyed. This cannot be undone.",
 	},
 	"restore": {
 		Title: "Restore", Says: "The volume goes back to where it was.", done: "The volume is back.",
@@ -133,6 +148,44 @@ var actions = map[string]action{
 			return "/volumes", v.api.RestoreFile(ctx, client.RestoreFileRequest{User: v.user(), File: form.Get("File")})
 		},
 	},
+}
+
+func deleteVolume(ctx context.Context, v *visitor, form url.Values) (string, error) {
+	return "/volumes", v.api.DeleteFile(ctx, client.DeleteFileRequest{User: v.user(), File: form.Get("File")})
+}
+
+// findAction returns the action that r asks for, and its name. Whether a deletion is permanent
+// depends on where the volume is, so the path and not the link selects between delete and purge.
+func findAction(r *http.Request) (name string, a action, ok bool) {
+	name = r.PathValue("action")
+	if name == "delete" || name == "purge" {
+		name = "delete"
+		if inTrash(r.FormValue("File")) {
+			name = "purge"
+		}
+	}
+	a, ok = actions[name]
+	return name, a, ok
+}
+
+// purged returns the clones in /RecycleBin that the action would destroy, and a digest that
+// identifies them. Both are empty if there are none.
+func (a action) purged(r *http.Request, v *visitor) (clones []client.FileInfo, digest string, err error) {
+	if !a.purges {
+		return nil, "", nil
+	}
+	reply, err := v.api.Children(r.Context(), client.ChildrenRequest{User: v.user(), File: r.FormValue("File"), Name: r.FormValue("Name")})
+	if client.Refused(err, client.NotExist) || client.Refused(err, client.NotSupported) { // already deleted, or a directory
+		return nil, "", nil
+	}
+	if err != nil || len(reply.Deleted) == 0 {
+		return nil, "", err
+	}
+	hash := sha256.New()
+	for _, clone := range reply.Deleted {
+		fmt.Fprintln(hash, clone.ID)
+	}
+	return reply.Deleted, hex.EncodeToString(hash.Sum(nil)), nil
 }
 
 // owner is whom an administrator makes something for.
@@ -157,6 +210,10 @@ type actionView struct {
 	File, Name string // what it is about
 	Back       string
 	Refusal    string // why it was not done
+
+	Purged     []client.FileInfo // clones in /RecycleBin that the action destroys
+	MorePurged int               // further ones that are not listed
+	Digest     string            // identifies all of them; the form posts it back as confirmation
 }
 
 // ask shows the form of an action.
@@ -166,13 +223,19 @@ func (p *page) ask(w http.ResponseWriter, r *http.Request, v *visitor) {
 
 // act carries out an action.
 func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
-	name := r.PathValue("action")
-	a, ok := actions[name]
+	name, a, ok := findAction(r)
 	if !ok {
 		http.NotFound(w, r)
 		return
 	}
-	next, err := a.do(r.Context(), v, r.PostForm)
+	_, digest, err := a.purged(r, v)
+	if err == nil && digest != "" && digest != r.PostFormValue("Purged") {
+		err = errors.New("the list of deleted clones has changed: review it and confirm again")
+	}
+	var next string
+	if err == nil {
+		next, err = a.do(r.Context(), v, r.PostForm)
+	}
 	if err != nil {
 		p.form(w, r, v, http.StatusConflict, reason(err))
 		return
@@ -185,8 +248,7 @@ func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
 }
 
 func (p *page) form(w http.ResponseWriter, r *http.Request, v *visitor, status int, refusal string) {
-	name := r.PathValue("action")
-	a, ok := actions[name]
+	name, a, ok := findAction(r)
 	if !ok {
 		http.NotFound(w, r)
 		return
@@ -195,6 +257,13 @@ func (p *page) form(w http.ResponseWriter, r *http.Request, v *visitor, status i
 	if body.File != "" && name != "create" {
 		body.Back = volumePage(body.File)
 	}
+	purged, digest, err := a.purged(r, v)
+	if err != nil && refusal == "" {
+		p.fail(w, r, v, err)
+		return
+	}
+	body.Digest = digest
+	body.MorePurged, body.Purged = cut(purged)
 	body.Fields = nil
 	for _, f := range a.Fields {
 		if f.Admin && !v.Admin {

@@ -122,9 +122,20 @@ func (p *page) logout(w http.ResponseWriter, r *http.Request) {
 func keep(w http.ResponseWriter, r *http.Request, name, value string, age time.Duration) {
 	http.SetCookie(w, &http.Cookie{
 		Name: name, Value: value, Path: "/", MaxAge: int(age / time.Second), HttpOnly: true, SameSite: http.SameSiteLaxMode,
-		// Behind a balancer only the browser knows whether its connection is secured.
-		Secure: strings.HasPrefix(r.Header.Get("Origin"), "https://"),
+		Secure: overHTTPS(r),
 	})
+}
+
+// overHTTPS reports whether the browser's own connection uses TLS. Behind a load balancer that can
+// differ from the connection of r. Browsers send Origin with forms but not with page loads.
+func overHTTPS(r *http.Request) bool {
+	if origin := r.Header.Get("Origin"); strings.Contains(origin, "://") {
+		return strings.HasPrefix(origin, "https://")
+	}
+	if scheme := r.Header.Get("X-Forwarded-Proto"); scheme != "" {
+		return strings.HasPrefix(scheme, "https")
+	}
+	return r.TLS != nil
 }
 
 func cookie(r *http.Request, name string) string {
@@ -140,8 +151,8 @@ func formSecret(w http.ResponseWriter, r *http.Request) string {
 	value := cookie(r, formCookie)
 	if value == "" {
 		value = rand.Text()
-		keep(w, r, formCookie, value, remembered)
 	}
+	keep(w, r, formCookie, value, remembered) // also if it exists: an older server omitted Secure
 	return derive(value)
 }
 

@@ -3,12 +3,14 @@ package page
 import (
 	"context"
 	"net/http"
+	"net/url"
 	"path"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // pageRows is how many volumes or snapshots a page shows.
@@ -64,6 +66,9 @@ type volumesView struct {
 	Trash  bool // these are deleted volumes
 }
 
+// Prefix returns the directory with a trailing slash, which is how the path of a new volume begins.
+func (v volumesView) Prefix() string { return strings.TrimSuffix(v.Dir, "/") + "/" }
+
 // volumes lists a directory.
 func (p *page) volumes(w http.ResponseWriter, r *http.Request, v *visitor) {
 	dir := r.FormValue("dir")
@@ -76,7 +81,7 @@ func (p *page) volumes(w http.ResponseWriter, r *http.Request, v *visitor) {
 		return
 	}
 	p.show(w, r, http.StatusOK, "volumes", view{Title: "Volumes", At: "/volumes", Visitor: v, Body: volumesView{
-		Dir: dir, Crumbs: crumbs(dir), Files: reply.FileInfos, Trash: dir == "/RecycleBin",
+		Dir: dir, Crumbs: crumbs(dir), Files: reply.FileInfos, Trash: dir == fsm.RecycleBin,
 		Pager: newPager("/volumes", r, len(reply.FileInfos), reply.TotalCount, "dir", dir),
 	}})
 }
@@ -103,6 +108,18 @@ func (v *volumeView) Frees(snapshot string) uint64 {
 	return 0
 }
 
+// URI returns the volume's NBD URI, with a placeholder for the gateway.
+func (v *volumeView) URI() string {
+	names := strings.Split(v.File, "/")
+	for i, name := range names {
+		names[i] = url.PathEscape(name)
+	}
+	return "nbd://GATEWAY:10809/" + strings.Join(names, "/")
+}
+
+// inTrash reports whether file is the path of a deleted volume.
+func inTrash(file string) bool { return strings.HasPrefix(file, fsm.RecycleBin+"/") }
+
 // volume shows one volume.
 func (p *page) volume(w http.ResponseWriter, r *http.Request, v *visitor) {
 	file := r.FormValue("file")
@@ -123,7 +140,7 @@ func (v *visitor) look(r *http.Request, file string) (*volumeView, error) {
 	if err != nil {
 		return nil, err
 	}
-	view := &volumeView{Crumbs: crumbs(path.Dir(file)), More: family.More, Trash: strings.HasPrefix(file, "/RecycleBin/")}
+	view := &volumeView{Crumbs: crumbs(path.Dir(file)), More: family.More, Trash: inTrash(file)}
 	for _, relative := range family.Family {
 		if relative.File == file {
 			view.FileInfo = relative.FileInfo

@@ -165,11 +165,15 @@ func (c *snapshotRollback) Run(ctx context.Context, a *access) error {
 type snapshotDelete struct {
 	Snapshot snapshotName `arg:"" help:"VOLUME@NAME."`
 	Held     bool         `help:"Also if somebody holds it, such as a backup that needs it."`
+	Force    bool         `help:"Do not ask before destroying its clones in /RecycleBin."`
 	waiting
 }
 
 func (*snapshotDelete) Help() string {
-	return "A snapshot with clones can't be deleted before they are flattened or deleted. For example:\n\n  localsnap snapshot delete /vol@monday --wait"
+	return `Flatten or delete the snapshot's clones first. Its clones in /RecycleBin are destroyed with it and can no longer be restored: the command
+names them and asks for confirmation. Without a terminal it prints a warning and proceeds. For example:
+
+  localsnap snapshot delete /vol@monday --wait`
 }
 
 func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
@@ -179,6 +183,9 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 	}
 	if len(s.Holds) > 0 && !c.Held {
 		return fmt.Errorf("%v is held for %s: --held deletes it all the same", c.Snapshot, owners(s.Holds))
+	}
+	if err := a.confirmPurge(ctx, c.Snapshot.file, c.Snapshot.name, c.Force); err != nil {
+		return err
 	}
 	err = tell(ctx, a, a.api.DeleteSnapshot, client.DeleteSnapshotRequest{User: a.User, File: c.Snapshot.file, Name: c.Snapshot.name, Held: c.Held})
 	if err != nil {
