@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
@@ -27,6 +28,10 @@ const (
 	seat = 64 << 10
 
 	defaultMemory = 512 << 20
+
+	// scarceLoan bounds what a connection may borrow while the machine is low on memory. Each
+	// byte in flight is also buffered by every replica, which may run on the same machine.
+	scarceLoan = 2 << 20
 )
 
 var errFull = errors.New("nbd: server is full")
@@ -60,6 +65,9 @@ func (m *Memory) join(maxRequests int) (*budget, error) {
 
 // lend lends a connection n bytes more than it has borrowed, if that is fair.
 func (m *Memory) lend(borrowed, n int64) bool {
+	if borrowed+n > scarceLoan && buffer.Scarce() {
+		return false
+	}
 	for {
 		lent := m.lent.Load()
 		if borrowed+n > (m.shared-lent+borrowed)/8 {

@@ -60,6 +60,7 @@ func (c *gatewayCmd) Run(ctx context.Context) (err error) {
 	if g.Identity, err = c.identity(identity.Gateway, "", g.Log); err != nil {
 		return err
 	}
+	defer guardMemory(ctx, g.Log)()
 	g.Ready = func() { tellManager(ctx, g.Log) }
 	return choose(g.Run(ctx), c.Metrics, "--metrics", "--nbd-port")
 }
