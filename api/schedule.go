@@ -68,4 +68,5 @@ func renderSchedules(volumes []fsm.Volume, total int, late func(fsm.Volume) bool
 var troubles = map[fsm.Kind]string{
 	fsm.SnapshotLimit: "it has as many snapshots that the system made as it may have",
 	fsm.BadStatus:     "its content is not whole",
+	fsm.OverQuota:     "its owner is over quota, and too many of its scheduled snapshots are held, cloned or open",
 }

@@ -130,7 +130,10 @@ func (c Clone) apply(s *State) (any, error) {
 		return nil, err
 	}
 	if !owns(c.User, source.User) {
-		return nil, refuse(NotOwner, "%s does not belong to %s", source.Path, c.User)
+		if c.Snapshot != uuid.Nil {
+			return nil, refuse(NotOwner, "snapshot %s does not belong to %s", c.Snapshot, c.User)
+		}
+		return nil, refuse(NotOwner, "%s does not belong to %s", c.Path, c.User)
 	}
 	if err := dir.admits(c.User); err != nil {
 		return nil, err
@@ -241,7 +244,7 @@ func (s *State) canClone(c Clone, source Volume, snap *Snapshot) error {
 	if snap != nil {
 		size = snap.Size
 	}
-	if err := s.afford(c.User, size); err != nil {
+	if err := s.checkQuota(c.User, size); err != nil {
 		return err
 	}
 	if snap == nil {
@@ -259,13 +262,17 @@ func (s *State) clone(c Clone, source Volume, snap Snapshot) Task {
 	if snap.Hidden {
 		t.Source, t.FromSnapshot = c.Path, false
 	}
-	put(s, Volume{
+	v := Volume{
 		ID: t.Volume, Path: c.Destination, User: c.User, Time: c.Time,
 		Size: snap.Size, Layout: source.Layout, Pool: source.Pool, ReadOnly: c.ReadOnly,
 		Root: source.Root, Seq: 1, Lineage: chunk.NewLineage(),
 		Origin: &Origin{Task: c.UUID, Source: t.Source, Lazy: c.Lazy, ReadOnly: c.ReadOnly},
 		Parent: snap.UUID, Flattening: !c.Lazy,
-	})
+	}
+	if s.Format() >= 6 {
+		v.Limit = source.Limit
+	}
+	put(s, v)
 	return s.record(t)
 }
 

@@ -30,7 +30,9 @@ const (
 	//	   whose volumes are reserved (reservation.go), that deleted snapshots are garbage of their
 	//	   volume (purge.go), whether copies were given up (see State.Lost), how fast volumes may be
 	//	   used (limit.go), and how much each user has and takes, and may (quota.go)
-	Format uint64 = 5
+	//	6  quota rules for rollbacks, restores and system snapshots (quota.go), clones that inherit
+	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go)
+	Format uint64 = 6
 )
 
 // newer tells with which format a command came, if not with the first. Upgrade is not in it,

@@ -47,6 +47,7 @@ func TestReleasedLogsGiveTheSameState(t *testing.T) {
 		if diff := cmp.Diff(want, dump(f)); diff != "" {
 			t.Errorf("%s (-released +now):\n%s", path, diff)
 		}
+		do(t, f, Upgrade{Format: Format}) // the cleanup of open checks the upgraded state
 	}
 }
 
@@ -81,6 +82,24 @@ func TestWhatCameLaterIsMarked(t *testing.T) {
 		for i := range c.NumField() {
 			if f := c.Field(i); since(f) > 0 && !strings.Contains(f.Tag.Get("json"), ",omit") {
 				t.Errorf("%v.%s would be written even while it must not be", c, f.Name)
+			}
+		}
+	}
+}
+
+// Servers of format 5 cannot parse the retention units min and mo, so they reject them.
+func TestRetentionUnitsNeedFormat6(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	do(t, f, CreateVolume{User: "ann", Path: "/a", Size: gib})
+	for _, c := range []struct {
+		format uint64
+		want   Kind
+	}{{5, InvalidArgument}, {6, 0}} {
+		do(t, f, Upgrade{Format: c.format})
+		for _, keep := range []string{"30min", "24h,12mo"} {
+			if _, err := apply(t, f, SetSchedule{User: "ann", Path: "/a", Every: minEvery, Keep: keep}); kind(t, err) != c.want {
+				t.Errorf("format %d, keep %s: %v, want kind %d", c.format, keep, err, c.want)
 			}
 		}
 	}

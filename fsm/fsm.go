@@ -36,7 +36,8 @@
 //
 // A command checks its values, then existence, then ownership, then state, and refuses with an
 // [*Error] before it has changed anything. A command that took effect and is repeated gets the
-// same answer, not a refusal. Paths and names are keys here and are never used as names of
+// same answer, not a refusal. A refusal names another user's object only as the command did.
+// Paths and names are keys here and are never used as names of
 // files.
 //
 // Servers of several versions may apply the same log. So a new command, a new field or another

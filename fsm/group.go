@@ -84,7 +84,7 @@ func (s *State) members(c CreateSnapshots) (volumes []Volume, done []Snapshot, e
 		return nil, done, nil
 	}
 	for i, v := range volumes {
-		if err := cmp.Or(s.afford(v.User, 0), s.canFreeze(v, c.Members[i].UUID, ByUser)); err != nil {
+		if err := cmp.Or(s.checkQuota(v.User, 0), s.canFreeze(v, c.Members[i].UUID, ByUser)); err != nil {
 			return nil, nil, err
 		}
 	}

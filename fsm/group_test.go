@@ -35,7 +35,7 @@ func (m *model) createSnapshots(c CreateSnapshots) (Kind, func(any)) {
 	}
 	stale := Kind(0)
 	for i, v := range volumes {
-		if k := m.freezable(v, c.Members[i].Writer, ByUser); k == Stale {
+		if k := firstOf(m.afford(v.user, 0), m.freezable(v, c.Members[i].Writer, ByUser)); k == Stale {
 			stale = k
 		} else if k != 0 {
 			return k, nil

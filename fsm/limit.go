@@ -14,8 +14,8 @@ const (
 	maxBurst     = 3600 // seconds
 )
 
-// LimitVolume says how fast the clients of a volume may go. A clone has no limit until it gets
-// its own.
+// LimitVolume sets the rate limit of a volume. From format 6 on, a new clone inherits the limit
+// of its source, so that an owner cannot shed a limit by cloning.
 type LimitVolume struct {
 	User  string
 	Path  string

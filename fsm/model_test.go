@@ -20,6 +20,7 @@ type model struct {
 	tasks     map[uuid.UUID]*mTask
 	attached  map[uint64]*mAttachment
 	reserved  map[uuid.UUID]*mReservation
+	accounts  map[string]Account // quotas and used space; the Size is not kept
 	clock     uint64
 	made      int // snapshots so far
 }
@@ -46,6 +47,7 @@ type mVolume struct {
 	past       map[uint64]past // attachments of its head
 	mark       Mark
 	schedule   *Schedule
+	limit      chunk.Limit
 }
 
 // past is whether an attachment that has ended would find the head as it left it.
@@ -115,6 +117,7 @@ func newModel(limit int, retention uint64) *model {
 		tasks:     map[uuid.UUID]*mTask{},
 		attached:  map[uint64]*mAttachment{},
 		reserved:  map[uuid.UUID]*mReservation{},
+		accounts:  map[string]Account{},
 	}
 }
 
@@ -275,7 +278,7 @@ func (m *model) createVolume(c CreateVolume) (Kind, func(any)) {
 		v := m.volumes[c.Path]
 		return when(v == nil || v.user != c.User || v.size != c.Size || v.task != nil, Exists), func(any) {}
 	}
-	return 0, func(value any) {
+	return m.afford(c.User, c.Size), func(value any) {
 		m.volumes[c.Path] = &mVolume{id: value.(Volume).ID, path: c.Path, user: c.User, size: c.Size, past: map[uint64]past{}}
 	}
 }
@@ -375,7 +378,7 @@ func (m *model) restoreFile(c RestoreFile) (Kind, func(any)) {
 	}
 	v := m.volumes[c.Path]
 	exists, admits := m.inside(v.trash)
-	return firstOf(exists(c.User), admits(c.User), when(m.exists(v.trash), Exists)), func(any) {
+	return firstOf(exists(c.User), admits(c.User), when(m.exists(v.trash), Exists), m.fits(v.user, v.size)), func(any) {
 		path := v.trash
 		v.trash = ""
 		m.move(v, path)
@@ -418,7 +421,7 @@ func (m *model) extend(c Extend) (Kind, func(any)) {
 	if v.size == c.Size {
 		return 0, func(any) {}
 	}
-	return firstOf(when(c.Size < v.size, InvalidArgument), when(v.flattening, BadStatus)),
+	return firstOf(when(c.Size < v.size, InvalidArgument), when(v.flattening, BadStatus), m.afford(v.user, c.Size-v.size)),
 		func(any) { v.size, v.recovered = c.Size, nil; v.change() }
 }
 
@@ -441,7 +444,8 @@ func (m *model) createSnapshot(c CreateSnapshot) (Kind, func(any)) {
 	if n := m.named(c.Path, c.Name); n != nil {
 		return when(n.deleting || n.maker != c.MadeBy, Exists), func(any) {}
 	}
-	return m.freezable(v, c.Writer, c.MadeBy), func(any) { m.take(v, mSnapshot{id: c.UUID, name: c.Name, maker: c.MadeBy}) }
+	quota := when(c.MadeBy == ByUser || m.pinnedBy(v, ByBackup) >= maxPinnedOverQuota, m.afford(v.user, 0))
+	return firstOf(quota, m.freezable(v, c.Writer, c.MadeBy)), func(any) { m.take(v, mSnapshot{id: c.UUID, name: c.Name, maker: c.MadeBy}) }
 }
 
 // frozen is what a snapshot that is taken now has of a volume.
@@ -524,12 +528,17 @@ func (m *model) clone(c Clone) (Kind, func(any)) {
 	if k := firstOf(k, exists(c.User)); k != 0 {
 		return k, nil
 	}
+	size := from.size
+	if n != nil {
+		size = n.size
+	}
 	k = firstOf(
 		when(c.User != Root && c.User != from.user, NotOwner),
 		admits(c.User),
 		when(from.trash != "", BadStatus),
 		when(n != nil && n.deleting, InvalidSnapshot),
 		when(m.exists(c.Destination), Exists),
+		m.afford(c.User, size),
 		when(n == nil && k == 0, m.freezable(from, c.Writer, ByUser)),
 	)
 	return k, func(value any) {
@@ -539,7 +548,7 @@ func (m *model) clone(c Clone) (Kind, func(any)) {
 		v := &mVolume{
 			past: map[uint64]past{},
 			id:   value.(Task).Volume, path: c.Destination, user: c.User, size: n.size, data: n.data, readOnly: c.ReadOnly,
-			parent: n, flattening: !c.Lazy, origin: c, source: source,
+			parent: n, flattening: !c.Lazy, origin: c, source: source, limit: from.limit,
 		}
 		v.task = &mTask{id: c.UUID, user: c.User, source: source, destination: c.Destination, of: v, lazy: c.Lazy}
 		m.volumes[v.path] = v
@@ -617,7 +626,11 @@ func (m *model) recover(c Recover) (Kind, func(any)) {
 	if t := v.recovered; t != nil && m.tasks[t.id] == t && t.source == n.id.String() && t.user == c.User && t.lazy == c.Lazy {
 		return 0, func(any) {}
 	}
-	return firstOf(when(n.deleting, InvalidSnapshot), when(v.trash != "", BadStatus), m.idle(v)), func(value any) {
+	quota := firstOf(
+		when(n.size > v.size, m.fits(v.user, n.size-v.size)),
+		when(c.Undo != nil && *c.Undo > 0 && m.pinnedBy(v, ByRollback) >= maxPinnedOverQuota, m.afford(v.user, 0)),
+	)
+	return firstOf(when(n.deleting, InvalidSnapshot), when(v.trash != "", BadStatus), m.idle(v), quota), func(value any) {
 		m.keepUndo(c, v, value.(Task).Undo)
 		v.data, v.size, v.mark = n.data, n.size, ""
 		v.change()

@@ -89,19 +89,55 @@ func (s *State) sizes() map[string]uint64 {
 	return sizes
 }
 
-// afford refuses to give a user so many more bytes, or with none another snapshot, if that is
-// against the user's quota.
-func (s *State) afford(user string, more uint64) error {
-	a := s.account(user)
-	if a.SpaceQuota > 0 && a.Space >= a.SpaceQuota {
-		return refuse(OverQuota, "%s takes %d GiB of disk space, and may take %d GiB: delete what is not needed, such as old snapshots, or ask an administrator for more",
+// checkQuota returns an OverQuota error if the user has reached the quota on used space, or if
+// provisioning more bytes would exceed the size quota. For a snapshot, more is 0.
+func (s *State) checkQuota(user string, more uint64) error {
+	if a := s.account(user); a.SpaceQuota > 0 && a.Space >= a.SpaceQuota {
+		return refuse(OverQuota, "%s uses %d GiB of disk space and has a quota of %d GiB: delete volumes or snapshots, or ask an administrator to raise the quota",
 			user, a.Space>>30, a.SpaceQuota>>30)
 	}
-	if a.Quota == 0 || a.Size+more <= a.Quota {
+	return s.checkSizeQuota(user, more)
+}
+
+// checkSizeQuota is checkQuota without the quota on used space. It applies to commands that
+// expose data which is already stored, and therefore already counts as used.
+func (s *State) checkSizeQuota(user string, more uint64) error {
+	a := s.account(user)
+	switch {
+	case a.Quota == 0 || a.Size+more <= a.Quota:
+		return nil
+	case more == 0:
+		return refuse(OverQuota, "%s has provisioned %d GiB and has a quota of %d GiB: delete volumes, or ask an administrator to raise the quota",
+			user, a.Size>>30, a.Quota>>30)
+	}
+	return refuse(OverQuota, "%s has provisioned %d GiB, and %d GiB more would exceed the quota of %d GiB: delete volumes, or ask an administrator to raise the quota",
+		user, a.Size>>30, more>>30, a.Quota>>30)
+}
+
+// maxPinnedOverQuota is the number of pinned system snapshots of one kind at which a volume whose
+// owner is over quota gets no more. It allows for backups to three repositories: one base
+// snapshot each, and one backup in progress.
+const maxPinnedOverQuota = 4
+
+// checkSystemQuota applies the quota to a new system snapshot. Backups, schedules and undo
+// snapshots protect data, so they continue over quota as long as old snapshots are deleted in
+// turn. A snapshot is pinned if the system cannot free it: it is held, cloned, reserved or open,
+// or it belongs to a backup, whose client deletes it. Formats before 6 have no such limit.
+func (s *State) checkSystemQuota(v Volume, by Maker) error {
+	over := s.checkQuota(v.User, 0)
+	if over == nil || s.Format() < 6 {
 		return nil
 	}
-	return refuse(OverQuota, "%s may have volumes of %d GiB in all, and has %d GiB, to which %d GiB would come: delete what is not needed, or ask an administrator for more",
-		user, a.Quota>>30, a.Size>>30, more>>30)
+	pinned := 0
+	for _, id := range s.uuids(bySeq, made(v.ID)) {
+		if n := s.snapshot(id); n.MadeBy == by && !s.purgeable(n) && (by == ByBackup || !s.spare(n)) {
+			pinned++
+		}
+	}
+	if pinned < maxPinnedOverQuota {
+		return nil
+	}
+	return refuse(OverQuota, "%s already has %d %s snapshots in use, and %v", v.Path, pinned, by, over)
 }
 
 func (c SetQuota) apply(s *State) (any, error) {

@@ -84,7 +84,11 @@ func newPlayer(t failer, intn func(int) int, f *FSM) *player {
 func (p *player) apply(c Command) Result {
 	e := LogEntry{Index: p.f.Applied() + 1 + uint64(p.intn(2)), Data: Encode(c)}
 	p.log = append(p.log, e)
-	return p.f.Apply([]LogEntry{e})[0]
+	before := p.accounts()
+	r := p.f.Apply([]LogEntry{e})[0]
+	p.checkQuotas(c, before)
+	p.checkPrivacy(c, r.Err)
+	return r
 }
 
 func pick[T any](p *player, from ...T) T { return from[p.intn(len(from))] }
@@ -184,6 +188,10 @@ func (p *player) command() {
 	}
 	if p.upgraded && p.intn(12) == 0 {
 		p.group()
+		return
+	}
+	if p.upgraded && p.intn(30) == 0 {
+		p.quotas()
 		return
 	}
 	switch p.intn(23) {
@@ -627,6 +635,7 @@ func (p *player) compareVolume(s *State, v Volume) {
 		ReadOnly bool
 		Status   VolumeStatus
 		Trash    bool
+		Limit    chunk.Limit
 	}
 	status := VolumeDone
 	if want.flattening {
@@ -635,8 +644,8 @@ func (p *player) compareVolume(s *State, v Volume) {
 		status = VolumeUnflattened
 	}
 	p.same(v.Path,
-		summary{want.id, want.user, want.size, want.readOnly, status, want.trash != ""},
-		summary{v.ID, v.User, v.Size, v.ReadOnly, v.Status(), v.Trash != nil})
+		summary{want.id, want.user, want.size, want.readOnly, status, want.trash != "", want.limit},
+		summary{v.ID, v.User, v.Size, v.ReadOnly, v.Status(), v.Trash != nil, v.Limit})
 	p.same("content of "+v.Path, want.data, p.read(s.headView(v)))
 	p.same("schedule of "+v.Path, want.schedule, v.Schedule)
 	if n := p.m.snapshots[v.Saved]; n != nil {

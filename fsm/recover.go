@@ -174,5 +174,16 @@ func (s *State) canRecover(c Recover, v Volume, n Snapshot) error {
 	if _, ok := load[Task](s, c.UUID[:]); ok {
 		return refuse(Exists, "another task has the UUID %s", c.UUID)
 	}
+	if s.Format() >= 6 && n.Size > v.Size {
+		if err := s.checkSizeQuota(v.User, n.Size-v.Size); err != nil {
+			return err
+		}
+	}
+	if c.Undo == nil || *c.Undo > 0 {
+		// Dropping the undo snapshot instead would lose data that the user expects to keep.
+		if err := s.checkSystemQuota(v, ByRollback); err != nil {
+			return refuse(OverQuota, "%v; a rollback without an undo snapshot is still possible", err)
+		}
+	}
 	return nil
 }

@@ -154,7 +154,7 @@ func (s *State) Reservation(user string, id uuid.UUID) (Reservation, error) {
 	}
 	v := s.volume(r.Volume)
 	if !owns(user, v.User) {
-		return Reservation{}, refuse(NotOwner, "%s does not belong to %s", v.Path, user)
+		return Reservation{}, refuse(NotOwner, "disk %s does not belong to %s", id, user)
 	}
 	return s.complete(r), nil
 }

@@ -1,8 +1,10 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -143,6 +145,8 @@ func (c SetSchedule) apply(s *State) (any, error) {
 	switch {
 	case err != nil:
 		return nil, refuse(InvalidArgument, "%v", err)
+	case s.Format() < 6 && (strings.Contains(c.Keep, "min") || strings.Contains(c.Keep, "mo")): // older servers cannot parse these
+		return nil, refuse(InvalidArgument, "retention policy %s: the units min and mo require an upgrade of all metadata servers", c.Keep)
 	case policy.Most() > maxKept:
 		return nil, refuse(InvalidArgument, "%s is up to %d snapshots: at most %d can be kept", c.Keep, policy.Most(), maxKept)
 	case c.Every < minEvery || c.Every > maxEvery:
@@ -154,6 +158,11 @@ func (c SetSchedule) apply(s *State) (any, error) {
 	}
 	if had := v.Schedule; had != nil && had.Every == c.Every && had.Keep == c.Keep {
 		return v, nil
+	}
+	if s.Format() >= 6 && (v.Schedule == nil || policy.Most() > v.Schedule.policy().Most()) {
+		if err := s.checkQuota(v.User, 0); err != nil {
+			return nil, err
+		}
 	}
 	next := Schedule{Every: c.Every, Keep: c.Keep, Next: c.Time, Late: max(s.Clock(), c.Clock)}
 	if v.Schedule != nil {
@@ -198,7 +207,7 @@ func (c RunSchedule) apply(s *State) (any, error) {
 		put(s, v)
 		return nil, nil
 	}
-	if err := s.canFreeze(v, c.UUID, BySchedule); err != nil {
+	if err := cmp.Or(s.canFreeze(v, c.UUID, BySchedule), s.checkSystemQuota(v, BySchedule)); err != nil {
 		next.Missed = err.(*Error).Kind
 		v.Schedule = &next
 		put(s, v)
@@ -208,6 +217,13 @@ func (c RunSchedule) apply(s *State) (any, error) {
 	n := s.freeze(v, Snapshot{UUID: c.UUID, Name: s.momentName(v, c.Time), Time: c.Time, MadeBy: BySchedule})
 	s.retain(v, next)
 	return n, nil
+}
+
+// policy returns the parsed form of d.Keep, which SetSchedule has validated.
+func (d Schedule) policy() retention.Policy {
+	policy, err := retention.Parse(d.Keep)
+	must(err)
+	return policy
 }
 
 // after is a schedule that has run. The next run is at the volume's own time within the period.
@@ -223,14 +239,12 @@ func (d Schedule) after(id chunk.VolumeID, wall, clock uint64) Schedule {
 
 // retain deletes the snapshots that a schedule is not to keep, after it has made one.
 func (s *State) retain(v Volume, d Schedule) {
-	policy, err := retention.Parse(d.Keep)
-	must(err)
 	snapshots := s.madeBy(v, BySchedule)
 	times := make([]time.Time, len(snapshots))
 	for i, n := range snapshots {
 		times[i] = time.UnixMicro(int64(n.Time))
 	}
-	for i, stays := range policy.Keep(times) {
+	for i, stays := range d.policy().Keep(times) {
 		if !stays && s.spare(snapshots[i]) {
 			s.deleteSnapshot(snapshots[i])
 		}

@@ -42,6 +42,9 @@ func TestSchedules(t *testing.T) {
 
 func (m *model) setSchedule(c SetSchedule) (Kind, func(any)) {
 	v, k := m.live(c.User, c.Path)
+	if k == 0 && (v.schedule == nil || most(c.Keep) > most(v.schedule.Keep)) {
+		k = m.afford(v.user, 0)
+	}
 	return k, func(any) {
 		next := Schedule{Every: c.Every, Keep: c.Keep, Next: c.Time, Late: max(m.clock, c.Clock)}
 		if v.schedule != nil {
@@ -52,6 +55,12 @@ func (m *model) setSchedule(c SetSchedule) (Kind, func(any)) {
 		}
 		v.schedule = &next
 	}
+}
+
+// most returns the largest number of snapshots that a valid policy retains.
+func most(keep string) int {
+	policy, _ := retention.Parse(keep)
+	return policy.Most()
 }
 
 func (m *model) removeSchedule(c RemoveSchedule) (Kind, func(any)) {
@@ -149,14 +158,15 @@ func (p *player) runSchedule(now uint64) {
 	saved := slices.ContainsFunc(made, func(n *mSnapshot) bool {
 		return n.maker == BySchedule && !n.deleting && n.data == v.data && n.size == v.size
 	})
+	missed := firstOf(when(v.mark != "", BadStatus), when(p.m.pinnedBy(v, BySchedule) >= maxPinnedOverQuota, p.m.afford(v.user, 0)))
 	switch {
-	case v.mark != "" && saved: // whether there was a need depends on what has been written, and written back
+	case missed != 0 && saved: // whether there was a need depends on what has been written, and written back
 		p.f.View(func(s *State) error {
 			next.Missed = s.volume(v.id).Schedule.Missed
 			return nil
 		})
-	case v.mark != "":
-		next.Missed = BadStatus
+	case missed != 0:
+		next.Missed = missed
 	case ok:
 		p.m.take(v, mSnapshot{id: taken.UUID, name: taken.Name, maker: BySchedule, time: c.Time})
 		policy, err := retention.Parse(next.Keep)
@@ -167,7 +177,7 @@ func (p *player) runSchedule(now uint64) {
 	case !saved:
 		p.t.Fatalf("%#v has taken no snapshot, though there is none with the same content", c)
 	}
-	if ok && v.mark != "" {
-		p.t.Fatalf("%#v has taken a snapshot of what is not whole", c)
+	if ok && missed != 0 {
+		p.t.Fatalf("%#v took a snapshot, want a run missed with kind %d", c, missed)
 	}
 }

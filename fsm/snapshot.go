@@ -136,10 +136,14 @@ func (s *State) Snapshot(user, path, name string) (Snapshot, error) {
 	}
 	f, ok := s.lookup(path)
 	if ok && f.Volume != nil {
-		if id := s.find(bySnapshot, number(f.Volume.ID), name); id != nil {
-			return s.SnapshotByUUID(user, uuid.UUID(id), "")
+		id := s.find(bySnapshot, number(f.Volume.ID), name)
+		switch {
+		case id == nil:
+			return Snapshot{}, refuse(NotExist, "%s has no snapshot %s", path, name)
+		case !owns(user, f.Volume.User):
+			return Snapshot{}, refuse(NotOwner, "snapshot %s of %s does not belong to %s", name, path, user)
 		}
-		return Snapshot{}, refuse(NotExist, "%s has no snapshot %s", path, name)
+		return s.snapshot(uuid.UUID(id)), nil
 	}
 	_, err := s.Volume(user, path)
 	return Snapshot{}, err
@@ -281,12 +285,12 @@ func (c CreateSnapshot) apply(s *State) (any, error) {
 		}
 		return n, nil
 	}
-	if c.MadeBy == "" { // the system's own go on, as their number is bounded
-		if err := s.afford(v.User, 0); err != nil {
-			return nil, err
-		}
+	if c.MadeBy == ByUser {
+		err = s.checkQuota(v.User, 0)
+	} else {
+		err = s.checkSystemQuota(v, c.MadeBy)
 	}
-	if err := cmp.Or(s.canFreeze(v, c.UUID, c.MadeBy), s.goneOn(v, c.Writer)); err != nil {
+	if err := cmp.Or(err, s.canFreeze(v, c.UUID, c.MadeBy), s.goneOn(v, c.Writer)); err != nil {
 		return nil, err
 	}
 	return s.freeze(v, Snapshot{UUID: c.UUID, Name: c.Name, Time: c.Time, MadeBy: c.MadeBy}), nil

@@ -189,7 +189,11 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	if _, ok := s.lookup(v.Trash.Path); ok {
 		return nil, refuse(Exists, "%s, where %s was, exists again", v.Trash.Path, c.Path)
 	}
-	if err := s.afford(v.User, v.Size); err != nil {
+	check := s.checkSizeQuota
+	if s.Format() < 6 {
+		check = s.checkQuota
+	}
+	if err := check(v.User, v.Size); err != nil {
 		return nil, err
 	}
 	trash := *v.Trash

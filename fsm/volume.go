@@ -220,7 +220,7 @@ func (c CreateVolume) apply(s *State) (any, error) {
 		}
 		return nil, refuse(Exists, "%s exists already", c.Path)
 	}
-	if err := s.afford(c.User, c.Size); err != nil {
+	if err := s.checkQuota(c.User, c.Size); err != nil {
 		return nil, err
 	}
 	id := chunk.VolumeID(s.next(counterFile))
@@ -334,7 +334,7 @@ func (c Extend) apply(s *State) (any, error) {
 	case v.Flattening:
 		return nil, refuse(BadStatus, "%s is being flattened", c.Path)
 	}
-	if err := s.afford(v.User, c.Size-v.Size); err != nil {
+	if err := s.checkQuota(v.User, c.Size-v.Size); err != nil {
 		return nil, err
 	}
 	v.Size, v.Recovered, v.Saved = c.Size, uuid.Nil, uuid.Nil

@@ -25,44 +25,50 @@ type Rule struct {
 // Period is a unit of the calendar, in UTC.
 type Period byte
 
-// Weeks begin on Mondays.
+// The periods of a rule. Weeks begin on Monday.
 const (
-	Hour  Period = 'h'
-	Day   Period = 'd'
-	Week  Period = 'w'
-	Month Period = 'm'
-	Year  Period = 'y'
+	Minute Period = 'i' // written "min"
+	Hour   Period = 'h'
+	Day    Period = 'd'
+	Week   Period = 'w'
+	Month  Period = 'm' // written "m" or "mo"
+	Year   Period = 'y'
 )
 
-// maxCount bounds what one rule keeps.
+// units maps the suffix of a rule to its period. The metadata state machine parses policies, so
+// a new unit requires a new metadata format.
+var units = map[string]Period{"": 0, "min": Minute, "h": Hour, "d": Day, "w": Week, "m": Month, "mo": Month, "y": Year}
+
+// maxCount is the largest count of a rule.
 const maxCount = 10_000
 
-// Parse reads a policy such as 24h,7d,4w,12m,5y. A number alone, as in 10, is how many of the
-// newest stay.
+// Parse parses a policy such as "30min,24h,7d,4w,12mo,5y". The unit "m" means months. A number
+// without a unit, such as "10", retains that many of the newest items.
 func Parse(text string) (Policy, error) {
 	var p Policy
 	for word := range strings.SplitSeq(text, ",") {
 		word = strings.TrimSpace(word)
-		digits := strings.TrimRight(word, "hdwmy")
-		n, err := strconv.Atoi(digits)
-		if err != nil || n < 1 || n > maxCount || len(word) > len(digits)+1 || digits[0] == '+' {
-			return nil, fmt.Errorf("%.64q does not say what to keep: numbers up to %d of hours, days, weeks, months or years, as in 24h,7d,4w,12m,5y", text, maxCount)
+		unit := strings.TrimLeft(word, "0123456789")
+		period, ok := units[unit]
+		n, err := strconv.Atoi(strings.TrimSuffix(word, unit))
+		if !ok || err != nil || n < 1 || n > maxCount {
+			return nil, fmt.Errorf("invalid retention policy %.64q: use counts from 1 to %d with the units min, h, d, w, mo or y, as in 24h,7d,4w,12mo", text, maxCount)
 		}
-		rule := Rule{Count: n}
-		if word != digits {
-			rule.Period = Period(word[len(digits)])
-		}
-		p = append(p, rule)
+		p = append(p, Rule{Count: n, Period: period})
 	}
 	return p, nil
 }
 
-// String is the inverse of Parse.
+// String is the inverse of Parse. It writes months as "m", which every release understands.
 func (p Policy) String() string {
 	words := make([]string, len(p))
 	for i, rule := range p {
 		words[i] = strconv.Itoa(rule.Count)
-		if rule.Period != 0 {
+		switch rule.Period {
+		case 0:
+		case Minute:
+			words[i] += "min"
+		default:
 			words[i] += string(rule.Period)
 		}
 	}
@@ -122,6 +128,8 @@ func (p Period) of(at time.Time) int64 {
 	at = at.UTC()
 	const day = 24 * 3600
 	switch p {
+	case Minute:
+		return at.Unix() / 60
 	case Hour:
 		return at.Unix() / 3600
 	case Day:

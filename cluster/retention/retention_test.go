@@ -58,6 +58,8 @@ func TestKeep(t *testing.T) {
 		// The last of each day was made at 23:00.
 		{"hourly for a month", "3h,3d,2w", every(hour, 30*24, noon), []time.Duration{0, hour, 2 * hour, 13 * hour, 37 * hour}},
 		{"on a Sunday", "1h,2w", every(hour, 30*24, monday.Add(-hour)), []time.Duration{0, 7 * day}},
+		{"minutes", "3min", every(30*time.Second, 10, noon), []time.Duration{0, 30 * time.Second, 90 * time.Second}},
+		{"mo means months", "2mo", every(day, 80, monday), []time.Duration{0, 21 * day}},
 		{"months and years", "2m,2y", every(day, 800, monday), []time.Duration{0, 21 * day, 355 * day}},
 		{"a month without power", "2h,3d", append(every(hour, 72, noon.Add(-30*day)), noon), []time.Duration{0, 30 * day, 30*day + 13*hour}},
 	} {
@@ -86,7 +88,7 @@ func TestWrongClocks(t *testing.T) {
 
 func TestParse(t *testing.T) {
 	t.Parallel()
-	for _, text := range []string{"24h,7d,4w", "10", "1y", "12m,10000d"} {
+	for _, text := range []string{"24h,7d,4w", "10", "1y", "12m,10000d", "30min,12m"} {
 		if p, err := Parse(text); err != nil || p.String() != text {
 			t.Errorf("%q is read as %v, %v", text, p, err)
 		}
@@ -94,7 +96,7 @@ func TestParse(t *testing.T) {
 	if p, err := Parse("24h, 7d"); err != nil || p.String() != "24h,7d" {
 		t.Errorf("with a blank it is read as %v, %v", p, err)
 	}
-	for _, text := range []string{"", ",", "h", "0h", "-1d", "+1d", "1hh", "1s", "1.5h", "24h,", "1 d", "10001h", "99999999999999999999d"} {
+	for _, text := range []string{"", ",", "h", "0h", "-1d", "+1d", "1hh", "1i", "1mi", "min", "1s", "1.5h", "24h,", "1 d", "10001h", "99999999999999999999d"} {
 		if p, err := Parse(text); err == nil {
 			t.Errorf("%q is read as %v", text, p)
 		}
