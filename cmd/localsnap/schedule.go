@@ -6,6 +6,7 @@ import (
 	"io"
 	"regexp"
 	"strconv"
+	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/retention"
@@ -20,25 +21,79 @@ type scheduleCmd struct {
 }
 
 type scheduleSet struct {
-	Volume string           `arg:""`
-	Every  interval         `default:"1h" placeholder:"TIME" help:"How often, in minutes, hours, days or weeks, as in 15m, 1h, 1d or 1w. Default: ${default}."`
-	Keep   retention.Policy `default:"24h,7d,4w" placeholder:"PERIODS" help:"Which snapshots stay: the newest of each of so many hours, days, weeks, months and years, or how many in all. Default: ${default}."`
+	Volume string   `arg:""`
+	Every  interval `default:"1h" placeholder:"TIME" help:"Interval between snapshots, in minutes (min or m), hours (h), days (d) or weeks (w), as in 15min. Default: ${default}."`
+	Keep   keepFlag `default:"24h,7d,4w" placeholder:"PERIODS" help:"Retention policy: keep the newest snapshot of each of the last N minutes (min), hours (h), days (d), weeks (w), months (mo) or years (y), in UTC. A plain N keeps the newest N. Default: ${default}."`
 }
 
 func (*scheduleSet) Help() string {
-	return `The first snapshot is taken at once. There is none while nobody has the volume open for writing, so those stay that show the last times at which it was in use.
-The schedule never deletes snapshots that you made, that have clones, or that somebody has open or holds. For example:
+	return `The first snapshot is taken immediately. Later runs are skipped unless the volume has been open for writing, and only periods that have a snapshot count.
+The schedule deletes only its own snapshots, and none that is cloned, open or held. For example:
 
   localsnap schedule set /db --every 1h --keep 24h,7d,4w
   localsnap snapshot list /db`
 }
 
 func (c *scheduleSet) Run(ctx context.Context, a *access) error {
+	c.Keep.warn(a.err)
 	err := tell(ctx, a, a.api.SetSchedule, client.SetScheduleRequest{User: a.User, File: c.Volume, Every: uint64(c.Every), Keep: c.Keep.String()})
 	if err != nil {
 		return advise(err, c.Volume)
 	}
-	return a.sayVolume(ctx, c.Volume, "a snapshot of %s is taken every %v; of these stay %v", c.Volume, c.Every, c.Keep)
+	return a.sayVolume(ctx, c.Volume, "%s: a snapshot every %s, keeping %s", c.Volume, c.Every.words(), c.Keep.words())
+}
+
+// keepFlag is the value of a --keep flag.
+type keepFlag struct {
+	retention.Policy
+	ambiguous string // the count of a rule with the unit "m", which reads as minutes but means months
+}
+
+var bareMonths = regexp.MustCompile(`([0-9]+)m\b`)
+
+func (k *keepFlag) UnmarshalText(text []byte) error {
+	if m := bareMonths.FindSubmatch(text); m != nil {
+		k.ambiguous = string(m[1])
+	}
+	return k.Policy.UnmarshalText(text)
+}
+
+// warn prints a warning if the flag uses the unit "m".
+func (k keepFlag) warn(w io.Writer) {
+	if k.ambiguous != "" {
+		fmt.Fprintf(w, "warning: m in --keep means months: write %[1]smo for months or %[1]smin for minutes\n", k.ambiguous)
+	}
+}
+
+var periodNames = map[retention.Period]string{
+	retention.Minute: "minute", retention.Hour: "hour", retention.Day: "day", retention.Week: "week", retention.Month: "month", retention.Year: "year",
+}
+
+// words describes what the policy retains, as in "the newest of each of the last 24 hours and 7 days (UTC)".
+func (k keepFlag) words() string {
+	var parts, periods []string
+	for _, rule := range k.Policy {
+		if rule.Period == 0 {
+			parts = append(parts, fmt.Sprint("the newest ", rule.Count))
+		} else {
+			periods = append(periods, quantity(uint64(rule.Count), periodNames[rule.Period]))
+		}
+	}
+	if last := len(periods) - 1; last > 0 {
+		periods = []string{strings.Join(periods[:last], ", "), periods[last]}
+	}
+	if len(periods) > 0 {
+		parts = append(parts, "the newest of each of the last "+strings.Join(periods, " and ")+" (UTC)")
+	}
+	return strings.Join(parts, " and ")
+}
+
+// quantity returns n with its unit, as in "1 day" or "2 days".
+func quantity(n uint64, unit string) string {
+	if n != 1 {
+		unit += "s"
+	}
+	return fmt.Sprint(n, " ", unit)
 }
 
 type scheduleList struct {
@@ -99,35 +154,45 @@ func scheduleText(s *client.SnapshotSchedule) string {
 	return fmt.Sprintf("%v:%s", interval(s.Every), s.Keep)
 }
 
-// interval is a time between two events, in seconds.
+// interval is the time between two runs of a schedule, in seconds.
 type interval uint64
 
 var (
-	intervals     = regexp.MustCompile(`^([1-9][0-9]{0,5})([mhdw])$`)
+	intervals     = regexp.MustCompile(`^([1-9][0-9]{0,5})(min|[mhdw])$`)
 	intervalUnits = []struct {
-		name    string
-		seconds uint64
-	}{{"w", 7 * 24 * 3600}, {"d", 24 * 3600}, {"h", 3600}, {"m", 60}}
+		suffix, name string
+		seconds      uint64
+	}{{"w", "week", 7 * 24 * 3600}, {"d", "day", 24 * 3600}, {"h", "hour", 3600}, {"m", "minute", 60}}
 )
 
 func (t *interval) UnmarshalText(text []byte) error {
 	if m := intervals.FindSubmatch(text); m != nil {
 		n, err := strconv.ParseUint(string(m[1]), 10, 64)
 		for _, unit := range intervalUnits {
-			if unit.name == string(m[2]) {
+			if unit.suffix == string(m[2][:1]) {
 				*t = interval(n * unit.seconds)
 			}
 		}
 		return err
 	}
-	return fmt.Errorf("%q is no time: write minutes, hours, days or weeks, as in 15m, 1h, 1d or 1w", text)
+	return fmt.Errorf("invalid interval %q: use minutes, hours, days or weeks, as in 15min, 1h, 30d or 1w", text)
 }
 
 func (t interval) String() string {
 	for _, unit := range intervalUnits {
 		if uint64(t)%unit.seconds == 0 {
-			return fmt.Sprint(uint64(t)/unit.seconds, unit.name)
+			return fmt.Sprint(uint64(t)/unit.seconds, unit.suffix)
 		}
 	}
 	return fmt.Sprintf("%ds", uint64(t))
+}
+
+// words spells the interval out, as in "15 minutes".
+func (t interval) words() string {
+	for _, unit := range intervalUnits {
+		if uint64(t)%unit.seconds == 0 {
+			return strings.TrimPrefix(quantity(uint64(t)/unit.seconds, unit.name), "1 ")
+		}
+	}
+	return quantity(uint64(t), "second")
 }
