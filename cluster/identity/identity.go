@@ -43,6 +43,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -167,25 +168,45 @@ func readPair(dir, certFile, keyFile string) (*tls.Certificate, error) {
 	return &pair, nil
 }
 
-// ReadSecret reads a text that must be its owner's alone.
+// maxSecret is the size limit of a key or token file, in bytes.
+const maxSecret = 64 << 10
+
+// ReadSecret reads a key or token file of at most 64 KiB that only its owner can access.
 func ReadSecret(path string) ([]byte, error) {
-	info, err := os.Stat(path)
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
 	if info.Mode().Perm()&0o077 != 0 {
 		return nil, fmt.Errorf("%s can be read by others (mode %o): chmod 600 it, and replace what it holds if somebody may have", path, info.Mode().Perm())
 	}
-	return readText(path)
+	text, err := io.ReadAll(io.LimitReader(f, maxSecret+1)) // a pipe has no size
+	if err != nil {
+		return nil, err
+	}
+	if len(text) > maxSecret {
+		return nil, fmt.Errorf("%s is larger than %d KiB: not a key or token file", path, maxSecret>>10)
+	}
+	return decodeText(text)
 }
 
-// readText reads a file that may have passed through an editor which marks texts, or makes UTF-16 of them.
+// readText reads and decodes a text file.
 func readText(path string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	text, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), text)
+	return decodeText(text)
+}
+
+// decodeText removes a byte order mark and converts UTF-16, both of which some editors write.
+func decodeText(text []byte) ([]byte, error) {
+	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), text)
 	return text, err
 }
 

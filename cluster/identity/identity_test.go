@@ -573,3 +573,16 @@ func TestLargeWrites(t *testing.T) {
 		t.Errorf("closed after %v", took)
 	}
 }
+
+func TestReadSecretLimitsSize(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "key")
+	for size, ok := range map[int]bool{maxSecret: true, maxSecret + 1: false} {
+		if err := os.WriteFile(path, make([]byte, size), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := ReadSecret(path); (err == nil) != ok {
+			t.Errorf("ReadSecret of %d bytes: %v", size, err)
+		}
+	}
+}
