@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -159,4 +160,32 @@ func actionNames() []string {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(actions)), maps.Keys(administration))
 	slices.Sort(names)
 	return names
+}
+
+// With Derive, a successor has the UUID that the caller computed, and cannot be created again once
+// its predecessor has ended.
+func TestDerivedReservation(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
+	w.must(t, fsm.Reserve{User: "ann", Path: "/v", Machine: "a", Device: "d", UUID: uuid.MustParse(exampleUUID)})
+	server := httptest.NewServer((&Server{Metadata: w}).Handler())
+	defer server.Close()
+	c := client.New(server.URL)
+	defer c.HTTP.CloseIdleConnections()
+
+	request := client.CreateReservationRequest{User: "ann", File: "/v", Machine: "b", Device: "d", Derive: true}
+	if _, err := c.CreateReservation(t.Context(), request); !client.Refused(err, client.BadRequest) {
+		t.Errorf("without After: got %v, want code -5", err)
+	}
+	request.After = exampleUUID
+	want := client.SuccessorUUID(exampleUUID, "b", "d")
+	if got, err := c.CreateReservation(t.Context(), request); err != nil || got.UUID != want {
+		t.Fatalf("got UUID %s, %v; want %s", got.UUID, err, want)
+	}
+	w.must(t, fsm.TakeOver{User: "ann", UUID: uuid.MustParse(want)})
+	w.must(t, fsm.Unreserve{User: "ann", UUID: uuid.MustParse(want)})
+	if _, err := c.CreateReservation(t.Context(), request); !client.Refused(err, client.NotExist) {
+		t.Errorf("after the successor ended: got %v, want code -8", err)
+	}
 }

@@ -15,6 +15,10 @@ func createReservation(p *params) operation {
 		Machine: p.required("Machine"), Device: p.required("Device"), Purpose: p.optional("Purpose"),
 		After: p.uuid("After"), Mark: fsm.Mark(p.optional("Mark")), UUID: uuid.New(),
 	}
+	if p.flag("Derive") {
+		c.After = p.requiredUUID("After")
+		c.UUID = uuid.MustParse(client.SuccessorUUID(c.After.String(), c.Machine, c.Device))
+	}
 	names := cmp.Or(fsm.CheckNewPlace(c.Machine), fsm.CheckNewPlace(c.Device))
 	if c.Purpose != "" {
 		names = cmp.Or(names, fsm.CheckNewPlace(c.Purpose))

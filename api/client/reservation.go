@@ -1,6 +1,11 @@
 package client
 
-import "context"
+import (
+	"context"
+	"strings"
+
+	"github.com/google/uuid"
+)
 
 // A disk of a machine, such as /dev/nbd0 or that of a virtual machine, has its volume or
 // snapshot reserved. It is used over NBD by the export "disk:" and the reservation's UUID,
@@ -54,6 +59,19 @@ type CreateReservationRequest struct {
 	Purpose  string // says to people what the disk is for
 	After    string // UUID of the reservation whose place this is to take, when that has ended
 	Mark     Mark   // what the disk goes on with: a volume that is Restoring is reserved for that only
+
+	// Derive assigns the UUID given by [SuccessorUUID] instead of a random one. It requires After.
+	// Servers up to version 0.2.0 ignore it.
+	Derive bool
+}
+
+// SuccessorUUID returns the UUID that CreateReservation assigns with Derive, so that a caller can
+// refer to a reservation before creating it.
+//
+// A predictable UUID does not weaken fencing. A successor gets access only after its predecessor
+// has ended, and from then on it cannot be created again.
+func SuccessorUUID(after, machine, device string) string {
+	return uuid.NewSHA1(uuid.NameSpaceURL, []byte("localsnap:"+strings.ToLower(after)+"\x00"+machine+"\x00"+device)).String()
 }
 
 // DeleteReservationRequest names a reservation.

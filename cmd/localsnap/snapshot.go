@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
+	"slices"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -43,7 +45,7 @@ func (c *snapshotCreate) Run(ctx context.Context, a *access) error {
 		return c.together(ctx, a)
 	}
 	name := c.Snapshots[0]
-	err := (&disk.Machine{Dir: c.State}).Frozen(ctx, name.file, func() error {
+	err := c.machine(a).Frozen(ctx, name.file, func() error {
 		_, err := get(ctx, a, a.api.CreateSnapshot, client.CreateSnapshotRequest{User: a.User, File: name.file, Name: name.name})
 		return err
 	})
@@ -59,6 +61,10 @@ func (c *snapshotCreate) Run(ctx context.Context, a *access) error {
 	return a.say(s, "made %v", name)
 }
 
+func (c *snapshotCreate) machine(a *access) *disk.Machine {
+	return &disk.Machine{API: a.api, User: a.User, Dir: c.State, Timeout: a.Timeout, Log: newLog(a.err, slog.LevelInfo)}
+}
+
 // together takes snapshots of several volumes at one moment, while those that are mounted here are
 // frozen.
 func (c *snapshotCreate) together(ctx context.Context, a *access) error {
@@ -68,10 +74,16 @@ func (c *snapshotCreate) together(ctx context.Context, a *access) error {
 		made, err = get(ctx, a, a.api.CreateSnapshots, request)
 		return err
 	}
+	var volumes []string
 	for _, name := range c.Snapshots {
 		request.Snapshot = append(request.Snapshot, name.String())
+		volumes = append(volumes, name.file)
+	}
+	// Frozen locks the disk. Taking each lock once, in sorted order, prevents deadlock.
+	slices.Sort(volumes)
+	for _, volume := range slices.Compact(volumes) {
 		inner := take
-		take = func() error { return (&disk.Machine{Dir: c.State}).Frozen(ctx, name.file, inner) }
+		take = func() error { return c.machine(a).Frozen(ctx, volume, inner) }
 	}
 	if err := take(); err != nil {
 		return advise(err, c.Snapshots[0].file)
