@@ -47,6 +47,7 @@ func (c *devCmd) Run(ctx context.Context) error {
 	began := time.Now()
 	d := c.role()
 	d.Log = newLog(os.Stderr, c.LogLevel)
+	defer guardMemory(ctx, d.Log)()
 	d.Ready = func() { fmt.Print(banner(time.Since(began), d.Present(), d.NBDPort, d.Socket)) }
 	fmt.Printf("localsnap %s is starting, with its data under %s\n", version, c.Data)
 	return choose(d.Run(ctx), address.Loopback(d.NBDPort), "--nbd-port", "--api-port")

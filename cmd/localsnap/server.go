@@ -75,6 +75,7 @@ func (c *serverCmd) Run(ctx context.Context) (err error) {
 	if s.Identity, err = c.identity(identity.Server, self.At.Host, s.Log); err != nil {
 		return err
 	}
+	defer guardMemory(ctx, s.Log)()
 	s.Ready = func() { tellManager(ctx, s.Log) }
 	return choose(s.Run(ctx), address.HostPort{}, "", "--server")
 }
