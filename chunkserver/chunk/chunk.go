@@ -1,40 +1,70 @@
-// Package chunk holds the words of the data plane: identifiers, geometry and
-// the pure arithmetic on them. It does no I/O and imports nothing of ours, so
-// that every other package can speak in its terms.
+// Package chunk defines the vocabulary of the data plane: identifiers, geometry, operations and
+// their encodings. It does no I/O and imports no other localsnap package.
 //
-// A volume is cut into chunks, a chunk into blocks. A volume has a sequence
-// number that starts at 1; taking a snapshot freezes the present number and
-// goes on with the next. A layer is what was written to one chunk at one
-// sequence number. A [View] says which layers somebody sees: a [Lineage] of
-// sequence numbers of the volume, and below it the view of the snapshot that
-// the volume was cloned from. Snapshot, clone and rollback are therefore
-// arithmetic on lineages and touch no chunk.
+// # Data
 //
-// Chunks are spread over copysets, the groups of chunkservers that hold equal
-// copies. A clone is placed by the root of its ancestry (see [Locate]), so
-// that its chunks lie beside those of its parent and reading through or
-// flattening never crosses the network.
+// A volume is a virtual disk. It is divided into 16 MiB chunks, a chunk into 256 KiB parts, and a
+// part into 4 KiB blocks. The chunk is the unit of placement, the part is the unit of resync, and
+// the block is the unit of I/O and checksums.
 //
-// Everything that changes a chunk is an [Op] in the history of one copyset.
+// Each volume has a sequence number ([Seq]) that starts at 1. A snapshot freezes the current
+// number, and later writes carry the next one. A layer holds the blocks written to one chunk at one
+// sequence number. In a layer, each block holds data, is zero, or is absent. A zero block hides the
+// layers below it; an absent block lets them show through.
 //
-// # Words
+// A [View] is a readable version of a volume: a snapshot, or the head, which takes the writes. It
+// consists of a [Lineage], the set of sequence numbers that it sees, and for a clone the view of
+// the parent snapshot. A read returns each block from the newest visible layer that has it:
 //
-// A word means one thing in all packages, logs and pages:
+//	             block 0  block 1  block 2
+//	layer 2      -        B        zero
+//	layer 1      A        A        A
+//	snapshot 1   A        A        A        lineage 0..1
+//	head         A        B        zero     lineage 0..MaxSeq
 //
-//   - A server is a metadata server. A node is what Raft calls one that runs. The
-//     leader is the server that decides, for the length of a term.
-//   - A chunkserver keeps chunks on its disk, under a number for good.
-//   - A gateway offers volumes to clients. What it has of a volume is an attachment; the
-//     metadata grant it, and its requests carry the attachment's stamp.
+// Snapshot, clone and rollback only compute new lineages, so their cost does not depend on the size
+// of the volume. Three background jobs change layers:
+//
+//   - A purge frees the blocks that no remaining view can read.
+//   - A flatten gives a clone the blocks that it still reads from its parent, after which the clone
+//     is independent.
+//   - A merge combines layers that no view distinguishes, to bound the number of files.
+//
+// # Replication
+//
+// A [Copyset] is a group of chunkservers, its members, that each store a replica of the same
+// chunks. [Locate] maps a chunk to its copyset by the root of the volume's ancestry. A clone's
+// chunks are therefore stored with its parent's, and neither a read through to the parent nor a
+// flatten crosses the network.
+//
+//   - The primary is the member that orders the copyset's operations. The other in-sync members are
+//     secondaries.
+//   - An [Epoch] numbers a copyset's configuration: its members, their states and its primary.
+//   - Every change to a chunk is an [Op]. An [Entry] is an operation with its log sequence number
+//     ([LSN]), and a copyset's history is the sequence of its entries.
+//   - An entry is committed when it is durable on every in-sync member. The tail is the part of a
+//     history after the last entry known to be committed.
+//   - A record is the unit of a store's journal. It holds an entry or a change to a copyset's
+//     state. "Log entry" always means a command in the Raft log of the metadata servers.
+//   - A resync copies to a member the data that it missed. A scrub verifies stored blocks against
+//     their checksums, and a repair replaces a corrupt (damaged) block from another replica.
+//
+// # Processes
+//
+//   - A server is a metadata server; Raft calls a running one a node. The servers are the members
+//     of the metadata cluster, and the leader is the one that makes decisions for a Raft term.
+//   - A chunkserver stores replicas in one directory, its store, under a permanent [ChunkserverID].
+//   - A gateway serves volumes to clients over NBD. An attachment is a gateway's right to use a
+//     volume. The metadata servers grant it, and a newer attachment fences the older ones (see
+//     [Token]).
+//   - A reservation ties a volume to one disk, a block device on a host or in a virtual machine.
+//     Unlike an attachment, it outlives the disk's connections.
 //   - A role is a server, a chunkserver or a gateway.
-//   - A peer is the process at the other end of a connection. The peers of a chunkserver
-//     are the other chunkservers.
-//   - A member belongs to a copyset, or to the cluster of servers. A copyset's primary is
-//     the member that orders its operations, for the length of an epoch; the others in
-//     sync are secondaries.
-//   - An entry is an operation at its place in the history of a copyset, and a record is
-//     an entry in the journal of a store. A log entry is a command in the log of Raft.
-//   - A cut is the place between two writes to a volume at which a snapshot is taken.
+//   - A peer is the process at the other end of a connection. A chunkserver's peers are the other
+//     chunkservers.
+//   - A cut is the point in a volume's stream of writes at which a snapshot is taken.
+//
+// Code, logs and the manual use these terms with these meanings.
 package chunk
 
 import (
@@ -44,50 +74,51 @@ import (
 )
 
 const (
-	// BlockSize is the unit of reading, writing and checksumming, in bytes.
+	// BlockSize is the unit of reads, writes and checksums, in bytes.
 	BlockSize = 4096
 	// Size is the length of a chunk in bytes.
 	Size = 16 << 20
 	// Blocks is the number of blocks in a chunk.
 	Blocks = Size / BlockSize
-	// MaxOp is the largest number of bytes that one operation may write,
-	// clear or copy: it bounds how long an operation holds up those behind it.
+	// MaxOp is the maximum number of bytes that one operation writes or flattens. It bounds how
+	// long an operation delays those queued after it.
 	MaxOp = 1 << 20
 )
 
-// VolumeID names a volume for good: ids count up from 1 and are never reused.
+// VolumeID identifies a volume. IDs count up from 1 and are never reused.
 type VolumeID uint64
 
-// ChunkserverID names a chunkserver's store for good. The zero ChunkserverID is nobody.
+// ChunkserverID permanently identifies a chunkserver's store. Zero means no chunkserver.
 type ChunkserverID uint32
 
-// Incarnation is the random number of one run of a chunkserver process.
-// Configurations name it, so that a restarted process is not taken for the
-// one that was trusted.
+// Incarnation is a random number that identifies one run of a chunkserver process. Copyset
+// configurations record it, so that a restarted process is not mistaken for the one that was known
+// to be in sync.
 type Incarnation uint64
 
-// Seq is a volume's sequence number. Writes begin with 1; what flattening brings
-// lies in layers 0 and 1.
+// Seq is a volume's sequence number. Writes start at 1. A flatten stores the blocks that it
+// inherits in layers 0 and 1.
 type Seq uint64
 
-// MaxSeq is the end of a lineage that is still written to.
+// MaxSeq is the upper bound of a head's lineage, which includes all future layers.
 const MaxSeq Seq = math.MaxUint64
 
-// Epoch numbers a copyset's configurations; it grows by one with each.
+// Epoch numbers a copyset's configurations. Each change increments it.
 type Epoch uint64
 
-// Generation is more than are ever handed out of any number between two restores of the metadata.
-// After one, numbers go on at least so much further.
+// Generation is the minimum amount by which a metadata restore advances every counter. No counter
+// grows this much between two restores, so numbers issued after a restore cannot collide with those
+// that the restore forgot.
 const Generation = 1 << 40
 
-// RestoredSince reports whether the metadata was restored between an earlier epoch and e.
+// RestoredSince reports whether the metadata was restored between epoch earlier and e.
 func (e Epoch) RestoredSince(earlier Epoch) bool { return e >= earlier+Generation }
 
-// LSN is the position of an operation in the history of a copyset: 1, 2, 3 ...
-// without gaps. LSN 0 is the empty history.
+// LSN is a log sequence number: the position of an operation in a copyset's history. LSNs count up
+// from 1 without gaps; 0 denotes the empty history.
 type LSN uint64
 
-// Ref names a chunk: the Index-th of a volume.
+// Ref identifies a chunk by its volume and its index in that volume.
 type Ref struct {
 	Volume VolumeID
 	Index  uint32
@@ -100,7 +131,7 @@ func (r Ref) Compare(o Ref) int {
 	return cmp.Or(cmp.Compare(r.Volume, o.Volume), cmp.Compare(r.Index, o.Index))
 }
 
-// LayerID names a layer: what was written to a chunk at one sequence number.
+// LayerID identifies a layer: the blocks written to one chunk at one sequence number.
 type LayerID struct {
 	Ref Ref
 	Seq Seq
@@ -108,9 +139,9 @@ type LayerID struct {
 
 func (id LayerID) String() string { return fmt.Sprintf("layer %d of chunk %v", id.Seq, id.Ref) }
 
-// Token orders the writers of a volume, and the snapshots under one writer.
-// It only ever grows: whoever knows a larger token refuses work that carries
-// a smaller one. It thereby fences a replaced writer.
+// Token is a fencing token. It orders a volume's writers by attachment, and one writer's snapshots
+// by sequence number. Tokens only grow. A copyset that has seen a token rejects operations that
+// carry a smaller one, so a replaced writer can no longer change the volume.
 type Token struct {
 	Attachment uint64
 	Seq        Seq

@@ -8,31 +8,30 @@ import (
 )
 
 const (
-	// PartBlocks is the number of blocks of a layer that are compared and
-	// copied together.
+	// PartBlocks is the number of blocks in a part, the unit in which a resync compares and copies
+	// layers.
 	PartBlocks = 64
 	// PartSize is the length of a part in bytes.
 	PartSize = PartBlocks * BlockSize
-	// Parts is the number of parts of a layer.
+	// Parts is the number of parts in a layer.
 	Parts = Blocks / PartBlocks
 )
 
-// Part names a part of a layer of a chunk.
+// Part identifies one part of a layer.
 type Part struct {
 	Ref  Ref
 	Seq  Seq
-	Part uint8 // Part times PartBlocks is its first block
+	Part uint8 // index in the layer; the first block is Part * PartBlocks
 }
 
 func (p Part) String() string {
 	return fmt.Sprintf("part %d of layer %d of chunk %v", p.Part, p.Seq, p.Ref)
 }
 
-// Off is where the part begins in its chunk, in bytes.
+// Off returns the part's byte offset in its chunk.
 func (p Part) Off() uint32 { return uint32(p.Part) * PartSize }
 
-// Hash tells the contents of blocks apart: the first half of the SHA-256 of
-// one.
+// Hash identifies a block's content during a resync. It is the first half of the content's SHA-256.
 type Hash [16]byte
 
 // HashBlock returns the hash of a block's content.
@@ -41,33 +40,34 @@ func HashBlock(block []byte) Hash {
 	return Hash(sum[:16])
 }
 
-// Outline tells what a part has: a bit of Data for each block with data, a bit
-// of Zero for each that is zeros and hides what lies below.
+// Outline summarizes a part so that two replicas can compare it. Data has a bit for each block that
+// holds data, and Zero has one for each zero block.
 type Outline struct {
 	Data, Zero uint64
-	Hashes     []Hash // of each block in Data, ascending
+	Hashes     []Hash // one per bit of Data, in block order
 }
 
-// Copy is what one part shall have, and nothing else: as a member that is
-// brought up to date is told.
+// Copy is the complete target state of one part, as the primary sends it to a member during a
+// resync. Blocks in neither Data nor Zero become absent.
 type Copy struct {
 	Part
 	Data, Zero uint64
-	Sent       uint64   // the blocks of Data that are in Content; the others are there already
-	Sums       []uint32 // the Checksum of each block in Sent, ascending
-	Content    []byte   // the blocks in Sent, ascending
+	Sent       uint64   // subset of Data included in Content; the receiver already has the rest
+	Sums       []uint32 // Checksum of each block in Sent, in block order
+	Content    []byte   // the blocks in Sent, in block order
 
-	// Lost is the blocks of Data that are damaged wherever they are. They stay so until somebody
-	// comes back who has what LostSums, ascending, are the Checksums of.
+	// Lost is the subset of Data that is corrupt on every reachable replica, and LostSums holds the
+	// expected checksums in block order. These blocks stay corrupt until a replica with matching
+	// content returns.
 	Lost     uint64
 	LostSums []uint32
 }
 
-// copyFixed is the length of a copy's fixed part.
+// copyFixed is the length in bytes of the fixed-size fields of an encoded Copy.
 const copyFixed = 56
 
-// AppendHeader appends the encoding of c without Content, which follows it as
-// the last part. Little-endian:
+// AppendHeader appends the encoding of c to b, except for Content, which the caller sends next. The
+// format is little-endian:
 //
 //	 0 u64 volume
 //	 8 u32 chunk index
@@ -76,8 +76,8 @@ const copyFixed = 56
 //	24 u64 data
 //	32 u64 zero
 //	40 u64 sent
-//	48 u64 lost; older versions, which refuse such a copy, have 0
-//	56 u32 checksum of each block that is sent, then of each that is lost
+//	48 u64 lost; older versions write 0 and reject any other value
+//	56 u32 checksum of each sent block, then of each lost block
 //	   content
 func (c *Copy) AppendHeader(b []byte) []byte {
 	le := binary.LittleEndian
@@ -97,11 +97,11 @@ func (c *Copy) AppendHeader(b []byte) []byte {
 	return b
 }
 
-// EncodedLen is the length of the encoding of c, content included.
+// EncodedLen returns the length of the encoding of c, including Content.
 func (c *Copy) EncodedLen() int { return copyFixed + 4*(len(c.Sums)+len(c.LostSums)) + len(c.Content) }
 
-// ParseCopy decodes the copy that fills b. The result's Content aliases b and
-// has not been compared with Sums: see Verify.
+// ParseCopy decodes a Copy that occupies all of b. The result's Content aliases b and is not
+// checked against Sums; see [Copy.Verify].
 func ParseCopy(b []byte) (Copy, error) {
 	if len(b) < copyFixed {
 		return Copy{}, fmt.Errorf("%w: copy of %d bytes", ErrInvalid, len(b))
@@ -131,7 +131,7 @@ func ParseCopy(b []byte) (Copy, error) {
 	return c, c.Validate()
 }
 
-// Validate tells whether the fields of c fit together.
+// Validate returns [ErrInvalid] if the fields of c are inconsistent.
 func (c *Copy) Validate() error {
 	n := bits.OnesCount64(c.Sent)
 	switch {
@@ -140,35 +140,35 @@ func (c *Copy) Validate() error {
 	case c.Data&c.Zero != 0, c.Sent&^c.Data != 0:
 		return fmt.Errorf("%w: copy of %v with data %x, zeros %x, sent %x", ErrInvalid, c.Part, c.Data, c.Zero, c.Sent)
 	case c.Lost&^c.Data != 0, c.Lost&c.Sent != 0, len(c.LostSums) != bits.OnesCount64(c.Lost):
-		return fmt.Errorf("%w: copy of %v with data %x, sent %x, lost %x, of which are %d sums", ErrInvalid, c.Part, c.Data, c.Sent, c.Lost, len(c.LostSums))
+		return fmt.Errorf("%w: copy of %v with data %x, sent %x, lost %x and %d lost sums", ErrInvalid, c.Part, c.Data, c.Sent, c.Lost, len(c.LostSums))
 	case len(c.Sums) != n, len(c.Content) != n*BlockSize:
 		return fmt.Errorf("%w: copy of %v: %d blocks with %d sums and %d bytes", ErrInvalid, c.Part, n, len(c.Sums), len(c.Content))
 	}
 	return nil
 }
 
-// Verify compares the content with its checksums.
+// Verify checks Content against Sums.
 func (c *Copy) Verify() error {
 	for i, sum := range c.Sums {
 		if got := Checksum(c.Content[i*BlockSize : (i+1)*BlockSize]); got != sum {
-			return fmt.Errorf("%w: block %d of the copy of %v came with checksum %08x but has %08x", ErrInvalid, i, c.Part, sum, got)
+			return fmt.Errorf("%w: block %d of the copy of %v has checksum %08x, want %08x", ErrInvalid, i, c.Part, got, sum)
 		}
 	}
 	return nil
 }
 
-// Survey tells which layers of a chunk there are.
+// Survey lists the layers of a chunk.
 type Survey struct {
 	Ref    Ref
-	Layers []LayerSurvey // ascending
+	Layers []LayerSurvey // in ascending order of Seq
 }
 
-// LayerSurvey tells about one layer what suffices to see in which parts another
-// copy of it may differ.
+// LayerSurvey summarizes a layer in enough detail to find the parts in which another replica may
+// differ.
 type LayerSurvey struct {
 	Seq    Seq
-	Parts  uint64 // a bit for each part that has anything
-	Fresh  uint64 // of these, for each that operations behind some LSN have changed
-	Sizes  []byte `json:",omitempty"` // of those that are Fresh, ascending: blocks with data; older versions don't tell
+	Parts  uint64 // bitmap of the non-empty parts
+	Fresh  uint64 // subset of Parts changed after the LSN given in the request
+	Sizes  []byte `json:",omitempty"` // number of data blocks in each Fresh part; older versions omit it
 	Digest [16]byte
 }

@@ -2,17 +2,17 @@ package chunk
 
 import "fmt"
 
-// CopysetID names one of a pool's copysets, 0 to N-1.
+// CopysetID identifies one of a pool's N copysets, from 0 to N-1.
 type CopysetID uint32
 
-// MemberState says what a member of a copyset may be relied on for.
+// MemberState is the replication state of a copyset member.
 type MemberState uint8
 
 const (
 	// InSync members hold every acknowledged operation.
 	InSync MemberState = 1
-	// Syncing members receive new operations while they are brought up to
-	// date; they count for nothing.
+	// Syncing members receive new operations while they resync. They do not count toward
+	// durability.
 	Syncing MemberState = 2
 	// Out members have missed operations.
 	Out MemberState = 3
@@ -30,24 +30,23 @@ func (s MemberState) String() string {
 	return fmt.Sprintf("MemberState(%d)", uint8(s))
 }
 
-// Member is a chunkserver's place in a copyset.
+// Member is a chunkserver's membership in a copyset.
 type Member struct {
 	Chunkserver ChunkserverID `json:"Node"`
-	Incarnation Incarnation   // of the process that the state was decided about
+	Incarnation Incarnation   // the process to which State applies
 	State       MemberState
 }
 
-// Copyset is the configuration of a group of chunkservers that hold equal
-// copies of many chunks. It is changed only by consensus of the metadata
-// servers, and each change raises Epoch by one.
+// Copyset is the configuration of a group of chunkservers that replicate the same chunks. Only the
+// metadata servers change it, through Raft, and each change increments Epoch.
 type Copyset struct {
 	ID      CopysetID
 	Epoch   Epoch
-	Primary ChunkserverID // orders the operations; 0 while none is decided on
+	Primary ChunkserverID // orders the operations; 0 if there is no primary
 	Members []Member
 }
 
-// Member returns the member that is id, or nil.
+// Member returns the member with the given ID, or nil.
 func (c *Copyset) Member(id ChunkserverID) *Member {
 	for i := range c.Members {
 		if c.Members[i].Chunkserver == id {
@@ -57,10 +56,10 @@ func (c *Copyset) Member(id ChunkserverID) *Member {
 	return nil
 }
 
-// Locate returns the copyset, of n, that holds a chunk of any volume in the
-// ancestry of root. n is a power of two.
+// Locate returns which of n copysets stores the chunk at index, for volume root and all its clones.
+// n must be a power of two.
 func Locate(root VolumeID, index uint32, n int) CopysetID {
-	// The finalizer of MurmurHash3: a fixed function, as data is found by it.
+	// This is MurmurHash3's finalizer. It must never change: stored data is found by it.
 	h := uint64(root)*0x9e3779b97f4a7c15 + uint64(index)
 	h ^= h >> 33
 	h *= 0xff51afd7ed558ccd

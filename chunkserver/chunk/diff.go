@@ -9,25 +9,24 @@ import (
 	"slices"
 )
 
-// BlockSet is a set of the blocks of a chunk: a word for each part, a bit for each block.
+// BlockSet is a bitmap of a chunk's blocks, with one word per part.
 type BlockSet [Parts]uint64
 
-// Diff tells which blocks of the chunks From to Next-1 of a volume a view shows otherwise than
-// another one, its base. Without a base it tells where the view has data, which is how it
-// differs from zeros.
+// Diff lists the blocks in chunks [From, Next) that differ between a view and a base view. Without
+// a base, it lists the blocks that hold data.
 //
-// Blocks may be in it that are equal all the same. What is not in it is equal.
+// A Diff is conservative: listed blocks may be equal, but unlisted blocks always are.
 type Diff struct {
 	From, Next uint32
-	chunks     []diffChunk // ascending; none without blocks
-	words      []uint64    // what diffChunks refer to
+	chunks     []diffChunk // in ascending order; chunks without differences are omitted
+	words      []uint64    // the bitmaps of chunks
 }
 
-// diffChunk is a chunk of a Diff. Its words are a bit for each part of which all blocks differ,
-// a bit for each of which some do, and a word for each of the latter.
+// diffChunk locates one chunk's bitmaps in Diff.words: one for the parts that differ entirely, one
+// for the parts that differ partly, and then a block bitmap for each of the latter.
 type diffChunk struct{ index, at uint32 }
 
-// Add adds the blocks of a chunk behind all others, and has the Diff reach to that.
+// Add appends a chunk's blocks and extends d to cover that chunk. Indices must ascend.
 func (d *Diff) Add(index uint32, blocks *BlockSet) {
 	d.Next = index + 1
 	var whole, some uint64
@@ -50,12 +49,12 @@ func (d *Diff) Add(index uint32, blocks *BlockSet) {
 	}
 }
 
-// wordsOf returns the words of a chunk.
+// wordsOf returns the bitmaps of c.
 func (d *Diff) wordsOf(c diffChunk) []uint64 {
 	return d.words[c.at:][:2+bits.OnesCount64(d.words[c.at+1])]
 }
 
-// blocksOf returns the blocks of a chunk.
+// blocksOf expands the bitmaps of c.
 func (d *Diff) blocksOf(c diffChunk) (blocks BlockSet) {
 	words := d.wordsOf(c)
 	for m := words[0]; m != 0; m &= m - 1 {
@@ -67,13 +66,13 @@ func (d *Diff) blocksOf(c diffChunk) (blocks BlockSet) {
 	return blocks
 }
 
-// find returns the place of the first chunk from index on.
+// find returns the position in d.chunks of the first chunk at or after index.
 func (d *Diff) find(index uint32) int {
 	i, _ := slices.BinarySearchFunc(d.chunks, index, func(c diffChunk, index uint32) int { return cmp.Compare(c.index, index) })
 	return i
 }
 
-// Chunks returns the chunks that have blocks in d, ascending, and those blocks.
+// Chunks iterates in ascending order over the chunks that differ, with their blocks.
 func (d *Diff) Chunks() iter.Seq2[uint32, BlockSet] {
 	return func(yield func(uint32, BlockSet) bool) {
 		for _, c := range d.chunks {
@@ -84,14 +83,14 @@ func (d *Diff) Chunks() iter.Seq2[uint32, BlockSet] {
 	}
 }
 
-// Has reports whether a chunk, which d tells about, has any blocks in it.
+// Has reports whether a chunk within d's range has any differing block.
 func (d *Diff) Has(index uint32) bool {
 	i := d.find(index)
 	return i < len(d.chunks) && d.chunks[i].index == index
 }
 
-// JoinDiffs puts together what has been told about different chunks of the same range. The
-// result reaches as far as all of the diffs do.
+// JoinDiffs merges diffs that start at the same chunk and list disjoint chunks. The result ends
+// where the shortest one ends.
 func JoinDiffs(diffs []Diff) Diff {
 	if len(diffs) == 0 {
 		return Diff{}
@@ -120,22 +119,22 @@ func JoinDiffs(diffs []Diff) Diff {
 }
 
 const (
-	diffFixed      = 8  // the length of the fixed part of a Diff
-	diffChunkFixed = 20 // and of a chunk of it
+	diffFixed      = 8  // bytes of an encoded Diff's header
+	diffChunkFixed = 20 // bytes of each chunk's header
 )
 
-// EncodedLen is the length of the encoding of d.
+// EncodedLen returns the length of the encoding of d.
 func (d *Diff) EncodedLen() int { return diffFixed + 4*len(d.chunks) + 8*len(d.words) }
 
-// Append appends the encoding of d. Little-endian:
+// Append appends the encoding of d to b. The format is little-endian:
 //
 //	0 u32 from
 //	4 u32 next
-//	  of each chunk:
+//	  for each chunk:
 //	   0 u32 index
-//	   4 u64 a bit for each part of which all blocks differ
-//	  12 u64 a bit for each part of which some do
-//	  20 u64 for each of the latter: a bit for each block
+//	   4 u64 bitmap of the parts that differ entirely
+//	  12 u64 bitmap of the parts that differ partly
+//	  20 u64 block bitmap of each such part
 func (d *Diff) Append(b []byte) []byte {
 	le := binary.LittleEndian
 	b = le.AppendUint32(le.AppendUint32(b, d.From), d.Next)
@@ -148,7 +147,7 @@ func (d *Diff) Append(b []byte) []byte {
 	return b
 }
 
-// ParseDiff decodes the Diff that fills b.
+// ParseDiff decodes a Diff that occupies all of b.
 func ParseDiff(b []byte) (Diff, error) {
 	le := binary.LittleEndian
 	if len(b) < diffFixed {
@@ -161,7 +160,7 @@ func ParseDiff(b []byte) (Diff, error) {
 	least := d.From
 	for b = b[diffFixed:]; len(b) > 0; {
 		if len(b) < diffChunkFixed {
-			return Diff{}, fmt.Errorf("%w: diff cut short", ErrInvalid)
+			return Diff{}, fmt.Errorf("%w: truncated diff", ErrInvalid)
 		}
 		index, whole, some := le.Uint32(b), le.Uint64(b[4:]), le.Uint64(b[12:])
 		b = b[diffChunkFixed:]
@@ -180,17 +179,17 @@ func ParseDiff(b []byte) (Diff, error) {
 	return d, nil
 }
 
-// Reach returns from where to where in the volume d tells about all bytes.
+// Reach returns the byte range of the volume that d covers completely.
 func (d *Diff) Reach(l Layout) (from, to uint64) {
 	return l.Begin(d.From + l.row() - 1), l.Begin(d.Next)
 }
 
-// Ranges returns the bytes of the volume from off on that are in d, ascending: where each run
-// begins, and its length. Runs neither overlap nor touch. off must be within d's Reach.
+// Ranges iterates in ascending order over the differing byte ranges at or after off, as offset and
+// length. Ranges neither overlap nor touch. off must be within [Diff.Reach].
 func (d *Diff) Ranges(l Layout, off uint64) iter.Seq2[uint64, uint64] {
 	return func(yield func(uint64, uint64) bool) {
 		row := l.row()
-		first, end := uint64(0), uint64(0) // the run that may go on
+		first, end := uint64(0), uint64(0) // the pending range, which the next one may extend
 		add := func(from, n uint64) bool {
 			from, to := max(from, off), from+n
 			switch {
@@ -205,13 +204,13 @@ func (d *Diff) Ranges(l Layout, off uint64) iter.Seq2[uint64, uint64] {
 			first, end = from, to
 			return true
 		}
-		blocks := make([]uint64, int(row)*Parts) // of a row of chunks, in the order of the volume
+		blocks := make([]uint64, int(row)*Parts) // one stripe set, in volume order
 		for i := d.find(uint32(off/Size) / row * row); i < len(d.chunks); {
 			begin := d.chunks[i].index / row * row
 			clear(blocks)
 			for ; i < len(d.chunks) && d.chunks[i].index < begin+row; i++ {
 				set := d.blocksOf(d.chunks[i])
-				l.deal(blocks, d.chunks[i].index-begin, &set)
+				l.interleave(blocks, d.chunks[i].index-begin, &set)
 			}
 			for at, n := range runs(blocks) {
 				if !add(uint64(begin)*Size+uint64(at)*BlockSize, uint64(n)*BlockSize) {
@@ -225,7 +224,7 @@ func (d *Diff) Ranges(l Layout, off uint64) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// runs returns the runs of bits that are set: where each begins, and its length.
+// runs iterates over the runs of set bits, as start and length.
 func runs(words []uint64) iter.Seq2[int, int] {
 	return func(yield func(int, int) bool) {
 		first, n := 0, 0

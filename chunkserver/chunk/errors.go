@@ -2,26 +2,25 @@ package chunk
 
 import "errors"
 
-// The ways in which the data plane refuses or fails. They are defined here,
-// at the bottom, because stores and replicas return them, connections carry
-// them as codes, and volumes decide by them what to do next.
+// Errors of the data plane. Stores and replicas return them, connections carry them as codes, and
+// volumes use them to decide whether to retry.
 var (
-	// ErrInvalid: the request is malformed; repeating it is pointless.
+	// ErrInvalid means that the request is malformed. A retry cannot succeed.
 	ErrInvalid = errors.New("invalid request")
-	// ErrStaleEpoch: the request was made under another configuration of
-	// the copyset; fetch the map and try again.
+	// ErrStaleEpoch means that the request was made for another configuration of the copyset. Fetch
+	// the copyset map and retry.
 	ErrStaleEpoch = errors.New("stale epoch")
-	// ErrNotReady: the copyset can't serve at the moment (it is being
-	// configured or brought together); try again.
+	// ErrNotReady means that the copyset is temporarily unavailable, for example during
+	// reconfiguration or recovery. Retry later.
 	ErrNotReady = errors.New("copyset not ready")
-	// ErrFenced: a larger token of the volume is known. Its writer has gone on
-	// with the next sequence number, or is done, as a later one exists.
+	// ErrFenced means that the copyset has seen a larger [Token] for the volume: either the writer
+	// has moved to the next sequence number, or a newer writer has replaced it.
 	ErrFenced = errors.New("fenced by a larger token")
-	// ErrNoSpace: the store would run full; nothing was changed.
+	// ErrNoSpace means that the store is too full for the request. Nothing was changed.
 	ErrNoSpace = errors.New("no space left")
-	// ErrDamaged: stored data does not match its checksum, or the journal
-	// is broken before its end. Damaged data is never returned.
+	// ErrDamaged means that stored data does not match its checksum, or that a store's journal or
+	// metadata is corrupt. Corrupt data is never returned.
 	ErrDamaged = errors.New("stored data is damaged")
-	// ErrStopped: the store or connection has been closed or has failed.
+	// ErrStopped means that the store or connection has been closed or has failed.
 	ErrStopped = errors.New("stopped")
 )

@@ -2,18 +2,18 @@ package chunk
 
 import "fmt"
 
-// MaxStripes bounds Layout.Count.
+// MaxStripes is the maximum Layout.Count.
 const MaxStripes = 64
 
-// Layout says how the bytes of a volume are dealt out to its chunks. The zero
-// Layout puts them one chunk after the other. Otherwise Count chunks are
-// filled side by side, Unit bytes of each in turn; then the next Count.
+// Layout maps a volume's bytes to its chunks. The zero Layout concatenates the chunks. Any other
+// stripes the bytes round-robin, Unit at a time, over a stripe set of Count chunks, and continues
+// with the next set when that one is full.
 type Layout struct {
-	Unit  uint64 // bytes, a multiple of BlockSize that divides Size
-	Count uint64 // chunks, 1 to MaxStripes
+	Unit  uint64 // stripe unit in bytes, a multiple of BlockSize that divides Size
+	Count uint64 // chunks per stripe set, 1 to MaxStripes
 }
 
-// Validate tells what is wrong with a layout.
+// Validate returns an error if l is not a valid layout.
 func (l Layout) Validate() error {
 	switch {
 	case l == Layout{}:
@@ -28,8 +28,8 @@ func (l Layout) Validate() error {
 	return nil
 }
 
-// Locate returns where the byte at off lies, and for how many bytes from
-// there on volume and chunk run in parallel.
+// Locate maps a volume offset to a chunk index and an offset in that chunk. run is the number of
+// bytes from off that are contiguous in the chunk.
 func (l Layout) Locate(off uint64) (index uint32, in uint32, run uint32) {
 	if l.Count <= 1 {
 		in = uint32(off % Size)
@@ -37,14 +37,14 @@ func (l Layout) Locate(off uint64) (index uint32, in uint32, run uint32) {
 	}
 	stripe, within := off/l.Unit, off%l.Unit
 	row, column := stripe/l.Count, stripe%l.Count
-	rows := Size / l.Unit // rows of stripes in one set of chunks
+	rows := Size / l.Unit // stripes in one stripe set
 	index = uint32(row/rows*l.Count + column)
 	in = uint32(row%rows*l.Unit + within)
 	return index, in, uint32(l.Unit - within)
 }
 
-// Chunks returns how many chunks a volume of size bytes may have; with
-// stripes, the last set of chunks is counted whole.
+// Chunks returns the number of chunks that a volume of size bytes can have, rounded up to whole
+// stripe sets.
 func (l Layout) Chunks(size uint64) uint32 {
 	n := (size + Size - 1) / Size
 	if l.Count > 1 {
@@ -53,22 +53,22 @@ func (l Layout) Chunks(size uint64) uint32 {
 	return uint32(n)
 }
 
-// Span returns the chunks, from first on and before until, that have the bytes from off to end
-// of a volume. Those that are filled side by side are all in it, or none.
+// Span returns the range of chunks [first, until) that covers the volume bytes [off, end), extended
+// to whole stripe sets.
 func (l Layout) Span(off, end uint64) (first, until uint32) {
 	row := uint64(l.row())
 	return uint32(off / Size / row * row), uint32((end + row*Size - 1) / Size / row * row)
 }
 
-// Begin returns where in the volume the chunks begin that are filled side by side with one.
+// Begin returns the volume offset of the stripe set that contains the chunk at index.
 func (l Layout) Begin(index uint32) uint64 { return uint64(index/l.row()*l.row()) * Size }
 
-// row is the number of chunks that are filled side by side.
+// row returns the number of chunks in a stripe set.
 func (l Layout) row() uint32 { return max(uint32(l.Count), 1) }
 
-// deal sets in to, which has a bit for each block of a row of chunks in the order of the
-// volume, the blocks of the chunk in a column.
-func (l Layout) deal(to []uint64, column uint32, blocks *BlockSet) {
+// interleave adds the blocks of one chunk of a stripe set to a bitmap that covers the whole set in
+// volume order. column is the chunk's position in the set.
+func (l Layout) interleave(to []uint64, column uint32, blocks *BlockSet) {
 	if l.Count <= 1 {
 		copy(to, blocks[:])
 		return

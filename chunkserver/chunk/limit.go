@@ -1,9 +1,9 @@
 package chunk
 
-// Limit says how fast the clients of a volume may go, together, through one gateway. Zeros mean
-// that there is no limit.
+// Limit is a volume's rate limit. It applies to the sum of the volume's clients on one gateway. A
+// zero rate means unlimited.
 type Limit struct {
-	IOPS      uint64 `json:",omitempty"` // per second
-	Bandwidth uint64 `json:",omitempty"` // read and written per second
-	Burst     uint64 `json:",omitempty"` // seconds for which a volume that was idle may go ahead of its limit
+	IOPS      uint64 `json:",omitempty"` // operations per second
+	Bandwidth uint64 `json:",omitempty"` // bytes read and written per second
+	Burst     uint64 `json:",omitempty"` // seconds of unused allowance that an idle volume can accumulate
 }

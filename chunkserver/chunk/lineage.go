@@ -1,19 +1,18 @@
 package chunk
 
-// Range is a run of sequence numbers, both ends included.
+// Range is an inclusive range of sequence numbers.
 type Range struct {
 	From, To Seq
 }
 
-// Lineage is the set of a volume's sequence numbers that a view sees, as
-// ranges in ascending order that neither overlap nor touch. It is immutable:
-// methods return new ones. Every lineage begins at 0, the base.
+// Lineage is the set of sequence numbers that a view sees. Its ranges ascend, and neither overlap
+// nor touch; the first starts at 0. A Lineage is immutable: methods return a new one.
 type Lineage []Range
 
-// NewLineage is the lineage of the head of a new volume: everything.
+// NewLineage returns the lineage of a new volume's head, which sees every layer.
 func NewLineage() Lineage { return Lineage{{0, MaxSeq}} }
 
-// Freeze is the lineage as of seq: what a snapshot that froze seq sees.
+// Freeze returns l cut off after seq: the lineage of a snapshot taken at seq.
 func (l Lineage) Freeze(seq Seq) Lineage {
 	var frozen Lineage
 	for _, r := range l {
@@ -25,8 +24,8 @@ func (l Lineage) Freeze(seq Seq) Lineage {
 	return frozen
 }
 
-// Rollback is the lineage of a head that continues from the frozen lineage l
-// and writes at next, which must lie above everything written before.
+// Rollback returns the lineage of a head that is rolled back to the frozen lineage l and resumes
+// writing at next. next must exceed every sequence number written so far.
 func (l Lineage) Rollback(next Seq) Lineage {
 	head := append(Lineage(nil), l...)
 	if n := len(head); n > 0 && head[n-1].To+1 == next {
@@ -36,7 +35,7 @@ func (l Lineage) Rollback(next Seq) Lineage {
 	return append(head, Range{next, MaxSeq})
 }
 
-// Sees reports whether the layer of seq belongs to the view.
+// Sees reports whether l contains seq.
 func (l Lineage) Sees(seq Seq) bool {
 	for _, r := range l {
 		if seq <= r.To {
@@ -46,7 +45,7 @@ func (l Lineage) Sees(seq Seq) bool {
 	return false
 }
 
-// valid reports whether l is in the form that the type promises.
+// valid reports whether l satisfies the invariants of [Lineage].
 func (l Lineage) valid() bool {
 	if len(l) == 0 || l[0].From != 0 {
 		return false

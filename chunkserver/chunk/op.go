@@ -6,24 +6,21 @@ import (
 	"unsafe"
 )
 
-// OpKind tells what an operation does. The numbers are part of the journal
-// and wire formats.
+// OpKind is the type of an operation. Its values are part of the journal and wire formats.
 type OpKind uint8
 
 const (
-	// OpWrite stores Data in the layer Token.Seq of Ref.
+	// OpWrite stores Data in layer Token.Seq of Ref.
 	OpWrite OpKind = 1
-	// OpZero makes a range of the layer Token.Seq of Ref read as zeros,
-	// whatever older layers and the parent hold.
+	// OpZero marks a range of layer Token.Seq of Ref as zero, which hides the data in older layers
+	// and in the parent.
 	OpZero OpKind = 2
-	// OpPurge frees every block of Ref in layers up to UpTo that none of
-	// Views reaches.
+	// OpPurge frees the blocks of Ref, in layers up to UpTo, that none of Views can read.
 	OpPurge OpKind = 3
-	// OpFlatten gives Ref's volume the blocks of a range of Ref that some of
-	// Views reads from its parent.
+	// OpFlatten gives a clone the blocks in a range of Ref that any of Views still reads from the
+	// parent.
 	OpFlatten OpKind = 4
-	// OpFence makes the copyset refuse everything for Ref.Volume that
-	// carries a smaller Token.
+	// OpFence makes the copyset reject operations on Ref.Volume that carry a smaller Token.
 	OpFence OpKind = 5
 )
 
@@ -43,57 +40,56 @@ func (k OpKind) String() string {
 	return fmt.Sprintf("OpKind(%d)", uint8(k))
 }
 
-// MaxViews bounds the views of one operation.
+// MaxViews is the maximum number of views in one operation.
 const MaxViews = 1 << 15
 
-// Op is an operation on a chunk: deterministic, and harmless to repeat.
+// Op is an operation on a chunk. Operations are deterministic and idempotent.
 type Op struct {
 	Kind  OpKind
 	Ref   Ref
-	Token Token  // of the writer; zero for OpPurge and OpFlatten
-	Off   uint32 // bytes into the chunk, a multiple of BlockSize; OpWrite, OpZero, OpFlatten
-	Len   uint32 // bytes, a multiple of BlockSize, 1 block to MaxOp; zero may span the whole chunk
+	Token Token  // the writer's token; zero for OpPurge and OpFlatten
+	Off   uint32 // byte offset in the chunk, block-aligned; for OpWrite, OpZero and OpFlatten
+	Len   uint32 // bytes, block-aligned, from one block to MaxOp; up to Size for OpZero
 
 	Sums []uint32 // OpWrite: the Checksum of each block of Data
 	Data []byte   // OpWrite: Len bytes
 
-	// Memory, unless nil, has Data and Sums, and is used again when nobody has it pinned: whoever
-	// keeps the operation for longer than the call that brought it pins it.
+	// Memory, if not nil, is the pooled buffer that backs Data and Sums. A callee that retains the
+	// operation after it returns must call Pin.
 	Memory Memory
 
-	// Views are, for OpPurge, all views of the volume that still exist; for
-	// OpFlatten, all views of the clone. The head is among them frozen at
-	// the volume's sequence number as of when the list was made: so nothing
-	// that a later snapshot can see is missed.
+	// Views lists all remaining views of the volume for OpPurge, and all views of the clone for
+	// OpFlatten. It includes the head, frozen at the sequence number that was current when the list
+	// was built, so it covers every block that a later snapshot can see.
 	Views []*View
 	UpTo  Seq // OpPurge: the sequence number up to which Views is complete
 }
 
-// Memory is what several refer to, each for another time: see package buffer.
+// Memory is a reference-counted buffer; see package buffer.
 type Memory interface {
 	Pin()
 	Unpin()
 }
 
-// Pin keeps the data of o as it is until Unpin.
+// Pin prevents the reuse of o's buffer until the matching Unpin.
 func (o *Op) Pin() {
 	if o.Memory != nil {
 		o.Memory.Pin()
 	}
 }
 
-// Unpin ends one Pin: whoever has called that refers to the data no more.
+// Unpin releases one Pin. The caller must not use o's data afterward.
 func (o *Op) Unpin() {
 	if o.Memory != nil {
 		o.Memory.Unpin()
 	}
 }
 
-// opFixed is the length of an operation's fixed part.
+// opFixed is the length in bytes of the fixed-size fields of an encoded Op.
 const opFixed = 48
 
-// AppendHeader appends the encoding of o without Data, which follows it as
-// the last part. Little-endian:
+// AppendHeader appends the encoding of o to b, except for Data, which the caller sends next. The
+// format is little-endian:
 //
 //	 0 u8  kind
 //	 1 u8  0
@@ -128,7 +124,7 @@ func (o *Op) AppendHeader(b []byte) []byte {
 	return b
 }
 
-// EncodedLen is the length of the encoding of o, data included.
+// EncodedLen returns the length of the encoding of o, including Data.
 func (o *Op) EncodedLen() int {
 	n := opFixed + 4*len(o.Sums) + len(o.Data)
 	for _, v := range o.Views {
@@ -137,9 +133,9 @@ func (o *Op) EncodedLen() int {
 	return n
 }
 
-// ParseOp decodes the operation that fills b. The result's Data aliases b, and Sums may.
-// What it accepts is well-formed: the geometry holds and no field is set that
-// the kind doesn't use. It does not compare Data with Sums: see Verify.
+// ParseOp decodes an operation that occupies all of b. The result's Data aliases b, and Sums may
+// too. ParseOp validates the range and rejects fields that the kind does not use. It does not check
+// Data against Sums; see [Op.Verify].
 func ParseOp(b []byte) (Op, error) {
 	o, views, rest, err := parseHeader(b)
 	if err != nil {
@@ -168,16 +164,17 @@ func ParseOp(b []byte) (Op, error) {
 	return o, nil
 }
 
-// ParseWrite decodes a write whose data is not behind its header, and returns what is.
+// ParseWrite decodes the header of a write whose data is stored elsewhere, and returns the bytes
+// after the header.
 func ParseWrite(b []byte) (o Op, rest []byte, err error) {
 	o, _, rest, err = parseHeader(b)
 	if err == nil && o.Kind != OpWrite {
-		err = fmt.Errorf("%w: %v where a write should be", ErrInvalid, o.Kind)
+		err = fmt.Errorf("%w: got %v, want a write", ErrInvalid, o.Kind)
 	}
 	return o, rest, err
 }
 
-// parseHeader decodes the fixed part of an operation, and the checksums of a write.
+// parseHeader decodes an operation's fixed-size fields and, for a write, its checksums.
 func parseHeader(b []byte) (o Op, views int, rest []byte, err error) {
 	if len(b) < opFixed {
 		return Op{}, 0, nil, fmt.Errorf("%w: operation of %d bytes", ErrInvalid, len(b))
@@ -202,14 +199,14 @@ func parseHeader(b []byte) (o Op, views int, rest []byte, err error) {
 	if len(rest) < 4*blocks {
 		return Op{}, 0, nil, fmt.Errorf("%w: write of %d bytes with %d bytes of sums", ErrInvalid, o.Len, len(rest))
 	}
-	o.Sums = numbers(rest[:4*blocks])
+	o.Sums = uint32s(rest[:4*blocks])
 	return o, views, rest[4*blocks:], nil
 }
 
 var littleEndian = binary.NativeEndian.Uint16([]byte{1, 0}) == 1
 
-// numbers returns what little-endian b has, where it lies if it can be read there.
-func numbers(b []byte) []uint32 {
+// uint32s decodes little-endian values. The result aliases b if byte order and alignment allow.
+func uint32s(b []byte) []uint32 {
 	first := unsafe.Pointer(unsafe.SliceData(b))
 	if littleEndian && uintptr(first)%4 == 0 {
 		return unsafe.Slice((*uint32)(first), len(b)/4)
@@ -221,7 +218,7 @@ func numbers(b []byte) []uint32 {
 	return found
 }
 
-// check tells whether the fixed fields of o fit together.
+// check returns an error if the fixed-size fields of o are inconsistent.
 func (o *Op) check(views int) error {
 	limit := uint32(MaxOp)
 	switch o.Kind {
@@ -247,13 +244,13 @@ func (o *Op) check(views int) error {
 	case (o.Kind == OpWrite || o.Kind == OpZero) && (o.Token.Seq == 0 || o.Token.Seq == MaxSeq):
 		return fmt.Errorf("%w: %v at sequence number %d", ErrInvalid, o.Kind, o.Token.Seq)
 	case o.Kind != OpPurge && o.UpTo != 0:
-		return fmt.Errorf("%w: %v with an end of its views", ErrInvalid, o.Kind)
+		return fmt.Errorf("%w: %v with UpTo set", ErrInvalid, o.Kind)
 	}
 	return nil
 }
 
-// Validate tells whether o is what ParseOp would accept, sums included but
-// not compared with the data: see Verify.
+// Validate returns an error unless ParseOp would accept the encoding of o. It does not check Data
+// against Sums; see [Op.Verify].
 func (o *Op) Validate() error {
 	if err := o.check(len(o.Views)); err != nil {
 		return err
@@ -273,39 +270,40 @@ func (o *Op) Validate() error {
 	return nil
 }
 
-// InChunk reports whether a range is made of whole blocks, lies within a
-// chunk, is not empty, and is no longer than limit.
+// InChunk reports whether the n bytes at off are block-aligned, non-empty, within a chunk, and at
+// most limit.
 func InChunk(off, n, limit uint32) bool {
 	return off%BlockSize == 0 && n%BlockSize == 0 && n > 0 && n <= limit && off <= Size && n <= Size-off
 }
 
-// Verify compares the data of a write with its checksums.
+// Verify checks a write's Data against its Sums.
 func (o *Op) Verify() error {
 	for i, sum := range o.Sums {
 		if got := Checksum(o.Data[i*BlockSize : (i+1)*BlockSize]); got != sum {
-			return fmt.Errorf("%w: block %d of chunk %v came with checksum %08x but has %08x",
-				ErrInvalid, int(o.Off)/BlockSize+i, o.Ref, sum, got)
+			return fmt.Errorf("%w: block %d of chunk %v has checksum %08x, want %08x",
+				ErrInvalid, int(o.Off)/BlockSize+i, o.Ref, got, sum)
 		}
 	}
 	return nil
 }
 
-// Entry is an operation at its place in the history of a copyset.
+// Entry is an operation at its position in a copyset's history.
 type Entry struct {
 	Copyset CopysetID
-	Epoch   Epoch // in which the primary gave it its LSN
+	Epoch   Epoch // in which the primary assigned the LSN
 	LSN     LSN
-	Commit  LSN // up to which the primary knew every in-sync member to be durable
+	Commit  LSN // highest LSN that the primary knew to be durable on all in-sync members
 	Op      Op
 }
 
-// CopysetState is what a store has kept of a copyset: its member goes on from there.
+// CopysetState is a copyset's durable state in one store. The member resumes from it after a
+// restart.
 type CopysetState struct {
 	Copyset   CopysetID
-	Promised  Epoch              // smaller epochs are refused
+	Promised  Epoch              // smaller epochs are rejected
 	LastEpoch Epoch              // of the entry at Last
-	Last      LSN                // the end of the history, all of it durable
-	Commit    LSN                // the largest commit point known
-	Tail      []Entry            // every entry above Commit, in order, with its data
-	Tokens    map[VolumeID]Token // the largest seen of each volume, writes included
+	Last      LSN                // end of the history, which is entirely durable
+	Commit    LSN                // highest LSN known to be committed
+	Tail      []Entry            // the entries after Commit, in order, with their data
+	Tokens    map[VolumeID]Token // largest token seen for each volume, including those of writes
 }

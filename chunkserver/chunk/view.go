@@ -5,18 +5,17 @@ import (
 	"fmt"
 )
 
-// MaxDepth bounds how many volumes a view may reach through: itself and the
-// ancestors that it has not been flattened from.
+// MaxDepth is the maximum length of a view's chain: the volume itself and the ancestors that it
+// still reads from.
 const MaxDepth = 64
 
-// maxRanges bounds the ranges of one lineage on the wire.
+// maxRanges is the maximum number of ranges in an encoded lineage.
 const maxRanges = 4096
 
-// View is what somebody can read of a volume: its head or a snapshot. A
-// block of the view comes from the youngest layer in its lineage that has
-// it; if none has it, from the parent; without a parent it is zeros.
+// View is a readable version of a volume: its head or a snapshot. Each block comes from the newest
+// layer in the lineage that has it, or else from the parent. Without a parent it reads as zeros.
 //
-// A View is immutable once made; two views with equal keys are equal.
+// A View is immutable. Two views are equal if their keys are equal.
 type View struct {
 	volume  VolumeID
 	lineage Lineage
@@ -24,27 +23,27 @@ type View struct {
 	key     string
 }
 
-// NewView returns the view of a volume through a lineage on top of parent,
-// which is nil for a volume that is not, or no longer, a clone.
+// NewView returns a view of volume with the given lineage. parent is nil unless the volume is a
+// clone that has not been flattened.
 func NewView(volume VolumeID, lineage Lineage, parent *View) *View {
 	v := &View{volume: volume, lineage: lineage, parent: parent}
 	v.key = string(v.encode(nil))
 	return v
 }
 
-// Volume is the volume whose layers the view sees.
+// Volume returns the volume that the view belongs to.
 func (v *View) Volume() VolumeID { return v.volume }
 
-// Lineage tells which of the volume's layers the view sees.
+// Lineage returns the sequence numbers that the view sees.
 func (v *View) Lineage() Lineage { return v.lineage }
 
-// Parent is the view below, or nil.
+// Parent returns the view of the snapshot that the volume was cloned from, or nil.
 func (v *View) Parent() *View { return v.parent }
 
-// Key identifies the view; it is also its encoding, as [ParseView] reads it.
+// Key returns the view's encoding, which identifies it. [ParseView] decodes it.
 func (v *View) Key() string { return v.key }
 
-// Depth is the number of volumes that the view reaches through.
+// Depth returns the number of volumes in the view's chain, including its own.
 func (v *View) Depth() int {
 	depth := 0
 	for ; v != nil; v = v.parent {
@@ -53,7 +52,7 @@ func (v *View) Depth() int {
 	return depth
 }
 
-// validate tells whether v is a view of volume that ParseView would accept.
+// validate returns an error unless v is a view of volume that ParseView would accept.
 func (v *View) validate(volume VolumeID) error {
 	if v.volume != volume {
 		return fmt.Errorf("%w: view of volume %d, not of %d", ErrInvalid, v.volume, volume)
@@ -69,7 +68,7 @@ func (v *View) validate(volume VolumeID) error {
 	return nil
 }
 
-// The encoding of a view, little-endian:
+// encode appends the little-endian encoding of v to b:
 //
 //	u64 volume | u16 number of ranges | (u64 from, u64 to) each | u8 1 if the parent's encoding follows, else 0
 func (v *View) encode(b []byte) []byte {
@@ -85,7 +84,7 @@ func (v *View) encode(b []byte) []byte {
 	return append(append(b, 1), v.parent.key...)
 }
 
-// ParseView decodes a view from the front of b and returns what follows it.
+// ParseView decodes a view from the start of b and returns the remaining bytes.
 func ParseView(b []byte) (v *View, rest []byte, err error) {
 	return parseView(b, MaxDepth)
 }
@@ -96,7 +95,7 @@ func parseView(b []byte, depth int) (*View, []byte, error) {
 	}
 	const fixed = 10
 	if len(b) < fixed {
-		return nil, nil, fmt.Errorf("%w: view cut short", ErrInvalid)
+		return nil, nil, fmt.Errorf("%w: truncated view", ErrInvalid)
 	}
 	volume := VolumeID(binary.LittleEndian.Uint64(b))
 	n := int(binary.LittleEndian.Uint16(b[8:]))
@@ -122,5 +121,5 @@ func parseView(b []byte, depth int) (*View, []byte, error) {
 		}
 		return NewView(volume, lineage, parent), rest, nil
 	}
-	return nil, nil, fmt.Errorf("%w: view with parent mark %d", ErrInvalid, hasParent)
+	return nil, nil, fmt.Errorf("%w: view with parent flag %d", ErrInvalid, hasParent)
 }
