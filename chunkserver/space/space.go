@@ -1,14 +1,13 @@
-// Package space tells what the views of a volume take: what each of them needs alone, and what
-// they share.
+// Package space computes how much storage each view of a volume uses, alone and shared.
 //
-// A block is written at a sequence number. From then on every view shows it, until it is written
-// over at a later one. So each block has a life, whatever snapshots there are. Chunkservers count
-// blocks by their lives ([Of]). With the views at hand, anybody can tell from these counts what each shows,
-// and what would come free without it ([Lives.Shares]). Taking or deleting a snapshot changes no
-// count, so nobody has to be asked again.
+// A block is written at one sequence number and stays visible until a later one overwrites it. This
+// lifetime, a [Life], does not depend on which snapshots exist. Chunkservers count blocks by
+// lifetime ([Of]). Given these counts and the current views, [Lives.Shares] derives how much each
+// view references and how much its deletion would free. Creating or deleting a snapshot changes no
+// count, so the chunkservers need not be queried again.
 //
-// A volume that was rolled back has gone on in several ways from one sequence number: a block may
-// be written over in one of them, and live on in another. [Turn] says where the ways part.
+// A rollback makes a volume's history branch: a block can be overwritten on one branch and stay
+// visible on another. A [Turn] is such a branch point.
 package space
 
 import (
@@ -22,12 +21,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Life is what some blocks of a volume have in common: they were written at From, and written over
-// at the first of Until that a view sees.
+// Life is the lifetime of a group of blocks. They were written at From, and a view sees them
+// overwritten if it sees any sequence number in Until.
 type Life struct {
 	From   chunk.Seq
-	Until  string // sequence numbers, ascending, each as 8 bytes, big-endian
-	Owners uint32 // layers, of this volume and of relatives, that have the blocks in one file; 0 stands for 1
+	Until  string // ascending sequence numbers, 8 big-endian bytes each
+	Owners uint32 // number of layers, in this and related volumes, that share the blocks' file; 0 means 1
 }
 
 const seqLen = 8
@@ -36,16 +35,15 @@ func encodeSeq(seq chunk.Seq) string {
 	return string(binary.BigEndian.AppendUint64(nil, uint64(seq)))
 }
 
-// Lives counts blocks.
+// Lives counts blocks by lifetime.
 type Lives map[Life]uint64
 
-// Turn says that the volume was rolled back: what was written at At came after what had been
-// written up to After.
+// Turn is the branch point that a rollback creates: layer At continues from the state at After.
 type Turn struct {
 	At, After chunk.Seq
 }
 
-// Turns returns the turns, ascending, that some views have taken.
+// Turns returns the branch points in the given lineages, in ascending order.
 func Turns(views []chunk.Lineage) (turns []Turn) {
 	for _, view := range views {
 		for i := 1; i < len(view); i++ {
@@ -56,28 +54,29 @@ func Turns(views []chunk.Lineage) (turns []Turn) {
 	return slices.Compact(turns)
 }
 
-// Layer is what was written to a chunk at one sequence number.
+// Layer lists the blocks written to a chunk at one sequence number.
 type Layer struct {
 	Seq        chunk.Seq
-	Data, Zero chunk.BlockSet // Zero hides what older layers have
+	Data, Zero chunk.BlockSet // Zero hides the data of older layers
 }
 
-// piece is some blocks of a part: those that come from a layer, or those of it that end alike.
-type piece struct {
+// A blockGroup is a set of blocks in one part that come from the same layer or have the same
+// overwrites.
+type blockGroup struct {
 	blocks uint64
 	layer  int
 	until  string
 }
 
-// Of counts the blocks of a chunk, of which layers has everything, ascending.
+// Of counts a chunk's blocks by lifetime. layers must hold all its layers in ascending order.
 func Of(layers []Layer, turns []Turn) Lives {
 	lives := make(Lives)
 	lower, seqs := make([]int, len(layers)), make([]string, len(layers))
 	for i, l := range layers {
 		lower[i], seqs[i] = lowerOf(layers, i, turns), encodeSeq(l.Seq)
 	}
-	shown := make([][]piece, len(layers)) // from the layer down, by the layer that it comes from
-	ends := make([][]piece, len(layers))  // of a layer's blocks, by what has written over them
+	shown := make([][]blockGroup, len(layers)) // blocks visible at each layer, grouped by source layer
+	ends := make([][]blockGroup, len(layers))  // each layer's own blocks, grouped by their overwrites
 	for part := range chunk.Parts {
 		for i := range layers {
 			data, zero := layers[i].Data[part], layers[i].Zero[part]
@@ -88,7 +87,7 @@ func Of(layers []Layer, turns []Turn) Lives {
 			if data|zero == 0 {
 				continue
 			}
-			var left []piece
+			var left []blockGroup
 			for _, p := range shown[i] {
 				if over := p.blocks & (data | zero); over != 0 {
 					ends[p.layer] = end(ends[p.layer], over, seqs[i])
@@ -99,8 +98,8 @@ func Of(layers []Layer, turns []Turn) Lives {
 				}
 			}
 			if data != 0 {
-				left = append(left, piece{blocks: data, layer: i})
-				ends[i] = append(ends[i], piece{blocks: data})
+				left = append(left, blockGroup{blocks: data, layer: i})
+				ends[i] = append(ends[i], blockGroup{blocks: data})
 			}
 			shown[i] = left
 		}
@@ -113,8 +112,7 @@ func Of(layers []Layer, turns []Turn) Lives {
 	return lives
 }
 
-// lowerOf returns the layer on which the i-th one lies in every view that sees it; -1 if there is
-// none.
+// lowerOf returns the index of the layer directly below layer i on its branch, or -1.
 func lowerOf(layers []Layer, i int, turns []Turn) int {
 	j := i - 1
 	for at := layers[i].Seq; ; {
@@ -122,14 +120,14 @@ func lowerOf(layers []Layer, i int, turns []Turn) int {
 		if found {
 			n++
 		}
-		var turn Turn // the latest one on the way to at
+		var turn Turn // the latest branch point up to at
 		if n > 0 {
 			turn = turns[n-1]
 		}
 		if j >= 0 && layers[j].Seq >= turn.At {
 			return j
 		}
-		if turn.After >= turn.At { // there is none
+		if turn.After >= turn.At { // no branch point is left
 			return -1
 		}
 		for at = turn.After; j >= 0 && layers[j].Seq > at; {
@@ -138,10 +136,11 @@ func lowerOf(layers []Layer, i int, turns []Turn) int {
 	}
 }
 
-// end notes that some of a layer's blocks, as they are in pieces, were written over.
-func end(pieces []piece, over uint64, at string) []piece {
-	for i := range pieces {
-		p := &pieces[i]
+// end records that the blocks in over were overwritten at sequence number at. It splits groups that
+// are only partly affected.
+func end(groups []blockGroup, over uint64, at string) []blockGroup {
+	for i := range groups {
+		p := &groups[i]
 		hit := p.blocks & over
 		switch {
 		case hit == 0:
@@ -149,22 +148,22 @@ func end(pieces []piece, over uint64, at string) []piece {
 			p.until += at
 		default:
 			p.blocks &^= hit
-			pieces = append(pieces, piece{blocks: hit, until: p.until + at})
+			groups = append(groups, blockGroup{blocks: hit, until: p.until + at})
 		}
 	}
-	return pieces
+	return groups
 }
 
-// Add adds n times what other counts.
+// Add adds n times the counts of other to l.
 func (l Lives) Add(other Lives, n uint64) {
 	for life, blocks := range other {
 		l[life] += n * blocks
 	}
 }
 
-// Blocks returns how many blocks there are, and how many of them lie in files that other layers
-// have, too. Part is what remains if these are divided among those that have them: the parts of
-// all volumes are what a disk holds.
+// Blocks returns the total number of blocks, the number in files shared with other layers, and the
+// volume's proportional part, in which shared blocks are divided among their owners. The parts of
+// all volumes add up to the disk usage.
 func (l Lives) Blocks() (all, shared, part uint64) {
 	for life, n := range l {
 		all += n
@@ -177,21 +176,21 @@ func (l Lives) Blocks() (all, shared, part uint64) {
 	return all, shared, part
 }
 
-// Share is what a view shows of its volume's own blocks.
+// Share is the usage of one view, in blocks. It excludes blocks read from a parent volume.
 type Share struct {
 	Shown uint64
-	Alone uint64 // of these, those that nobody else needs: they go with the view
-	First uint64 // of these, those that the first of the views shows, too
+	Alone uint64 // subset of Shown that nothing else references; deleting the view frees them
+	First uint64 // subset of Shown that the first view also references
 }
 
-// span is some views that follow each other.
+// span is a half-open range of views in sorted order.
 type span struct{ from, to int }
 
 func (s span) len() int       { return s.to - s.from }
 func (s span) sum() int       { return s.len() * (s.from + s.to - 1) / 2 }
 func (s span) has(i int) bool { return s.from <= i && i < s.to }
 
-// Shares tells what each of a volume's views takes, given all that there are.
+// Shares returns the usage of each view. views must hold all views of the volume.
 func (l Lives) Shares(views []chunk.Lineage) []Share {
 	shares, order := make([]Share, len(views)), make([]int, len(views))
 	for i := range order {
@@ -199,7 +198,7 @@ func (l Lives) Shares(views []chunk.Lineage) []Share {
 	}
 	slices.SortFunc(order, func(a, b int) int { return compare(views[a], views[b]) })
 	first := slices.Index(order, 0)
-	spans := make(map[chunk.Seq]span) // of the views that see a sequence number
+	spans := make(map[chunk.Seq]span) // the views that see each sequence number
 	seeing := func(seq chunk.Seq) span {
 		s, known := spans[seq]
 		if !known {
@@ -212,7 +211,8 @@ func (l Lives) Shares(views []chunk.Lineage) []Share {
 		}
 		return s
 	}
-	// What a view has more than the one before it. Sums may pass below zero on the way, and wrap.
+	// Difference arrays: each element is the change from the previous view. Intermediate sums may
+	// wrap around.
 	shown, also := make([]uint64, len(order)+1), make([]uint64, len(order)+1)
 	add := func(to []uint64, s span, n uint64) {
 		to[s.from] += n
@@ -233,7 +233,7 @@ func (l Lives) Shares(views []chunk.Lineage) []Share {
 			}
 		}
 		if count == 1 && life.Owners <= 1 && 0 <= sum && sum < len(order) {
-			shares[order[sum]].Alone += n // the sum of the places of one is its place
+			shares[order[sum]].Alone += n // with a single view, the sum of positions is its position
 		}
 	}
 	for i, view := range order {
@@ -246,7 +246,7 @@ func (l Lives) Shares(views []chunk.Lineage) []Share {
 	return shares
 }
 
-// overwritten returns the views that see the blocks written over, in spans.
+// overwritten iterates over the spans of views that see the blocks overwritten.
 func (life Life) overwritten(seeing func(chunk.Seq) span) func(yield func(span) bool) {
 	return func(yield func(span) bool) {
 		for until := life.Until; len(until) >= seqLen; until = until[seqLen:] {
@@ -257,8 +257,8 @@ func (life Life) overwritten(seeing func(chunk.Seq) span) func(yield func(span) 
 	}
 }
 
-// compare orders views so that those that see a sequence number lie together: as what they see,
-// ascending, is ordered like words.
+// compare orders views lexicographically by the sequence numbers that they see. The views that see
+// any one number are then adjacent.
 func compare(a, b chunk.Lineage) int {
 	for i := range min(len(a), len(b)) {
 		switch {
@@ -273,8 +273,8 @@ func compare(a, b chunk.Lineage) int {
 	return cmp.Compare(len(a), len(b))
 }
 
-// Encode returns the encoding of l, which is the same for equal ones. Of each life, in order, it
-// has as varints: from, owners, the number of until, until, and the blocks.
+// Encode returns the canonical encoding of l. Each lifetime, in sorted order, is a series of
+// varints: From, Owners, the length of Until, the elements of Until, and the block count.
 func (l Lives) Encode() (b []byte) {
 	sorted := slices.SortedFunc(maps.Keys(l), func(a, b Life) int {
 		return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(a.Until, b.Until), cmp.Compare(a.Owners, b.Owners))
@@ -313,7 +313,7 @@ func Parse(b []byte) (Lives, error) {
 		life.Until = string(until)
 		lives[life] += next()
 		if !valid {
-			return nil, fmt.Errorf("%w: lives of blocks cut short", chunk.ErrInvalid)
+			return nil, fmt.Errorf("%w: truncated block lifetimes", chunk.ErrInvalid)
 		}
 	}
 	return lives, nil
