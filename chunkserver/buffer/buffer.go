@@ -1,17 +1,16 @@
-// Package buffer lends memory for data in passing. What is read or written is
-// needed for a moment at each place that it comes through: to clear new memory for
-// it, and to collect that, would take longer than copying the data.
+// Package buffer pools I/O buffers with sync.Pool. Data passes through each stage only briefly, and
+// zeroing and garbage-collecting a new buffer would cost more than copying the data.
 //
-// Memory that one after the other has is taken, passed on, and given back by the last ([Take],
-// [Give]). Memory that several need, each for another time, is [Shared]:
+// A buffer with one owner at a time comes from [Take], and its last owner returns it with [Give]. A
+// buffer with several concurrent holders is [Shared] and reference-counted:
 //
-//   - A holder pins it to keep it for longer than the call that brought it, and unpins it when done.
-//     Nobody pins for others.
-//   - It is used again when nobody has it pinned.
+//   - A callee that retains the buffer after it returns must pin it, and unpin it when done. Each
+//     holder pins only for itself.
+//   - The buffer is reused when the last pin is released.
 //
-// To give back nothing, or never to unpin, costs only work: the garbage collector takes what nobody refers
-// to. So that is what to do where it is not certain who has the memory still. To give back early destroys data,
-// in all copies at once. Tests find that: see [Spoil].
+// Omitting Give or Unpin is safe, because the garbage collector frees the buffer; do that when
+// ownership is unclear. Releasing a buffer too early corrupts data on all replicas at once. Tests
+// detect that with [Spoil].
 package buffer
 
 import (
@@ -21,18 +20,18 @@ import (
 	"unsafe"
 )
 
-// least is the size of the smallest buffers. The others are powers of two, too.
-const least = 4096
+// minSize is the size of the smallest buffer, in bytes. All sizes are powers of two.
+const minSize = 4096
 
-// pools holds buffers of 2^i bytes at i, by their first byte.
+// pools[i] holds buffers of 2^i bytes, as pointers to their first byte.
 var pools [bits.UintSize]sync.Pool
 
-// Size returns how much memory a buffer for n bytes takes.
+// Size returns the capacity of the buffer that Take(n) returns.
 func Size(n int) int { return 1 << class(n) }
 
-func class(n int) int { return bits.Len(uint(max(n, least) - 1)) }
+func class(n int) int { return bits.Len(uint(max(n, minSize) - 1)) }
 
-// Take returns n bytes with any content. Their last holder may give them back.
+// Take returns a buffer of n bytes with undefined content. Its last owner may pass it to Give.
 func Take(n int) []byte {
 	if first, ok := pools[class(n)].Get().(*byte); ok {
 		return unsafe.Slice(first, Size(n))[:n]
@@ -40,20 +39,20 @@ func Take(n int) []byte {
 	return advised(make([]byte, n, Size(n)))
 }
 
-// Give takes back what Take has returned. Nobody may refer to it any more.
+// Give returns a buffer from Take to the pool. No reference to it may remain in use.
 func Give(b []byte) {
 	if cap(b) != Size(cap(b)) {
-		panic("buffer: this was not taken from here")
+		panic("buffer: Give of a buffer that Take did not return")
 	}
 	spoil(b[:cap(b)])
 	pools[class(cap(b))].Put(unsafe.SliceData(b))
 }
 
-// spoils is set while what is given back is filled with garbage.
+// spoils enables the poisoning of released buffers.
 var spoils atomic.Bool
 
-// Spoil has all memory that is given back filled with garbage, or ends that. Tests of whatever passes
-// data on call it first, so that they find memory that is used after it was given back.
+// Spoil sets whether released buffers are overwritten with a poison pattern. Tests of code that
+// passes buffers on enable it to detect use after release.
 func Spoil(on bool) { spoils.Store(on) }
 
 func spoil(b []byte) {

@@ -10,10 +10,10 @@ import (
 
 func TestTake(t *testing.T) {
 	t.Parallel()
-	for _, n := range []int{1, least - 1, least, least + 1, 3 * least, 4 << 20, 4<<20 + 1} {
+	for _, n := range []int{1, minSize - 1, minSize, minSize + 1, 3 * minSize, 4 << 20, 4<<20 + 1} {
 		for range 2 {
 			b := Take(n)
-			if len(b) != n || cap(b) != Size(n) || Size(n) >= 2*max(n, least) {
+			if len(b) != n || cap(b) != Size(n) || Size(n) >= 2*max(n, minSize) {
 				t.Fatalf("%d bytes: got %d of %d", n, len(b), cap(b))
 			}
 			Give(b)
@@ -25,15 +25,15 @@ func TestTake(t *testing.T) {
 func TestShared(t *testing.T) {
 	t.Parallel()
 	var all []*Shared
-	for i, n := range []int{1, least - 1, least, 2 * least, 2*least + 1, 40 << 10, 1<<20 + 1100} {
+	for i, n := range []int{1, minSize - 1, minSize, 2 * minSize, 2*minSize + 1, 40 << 10, 1<<20 + 1100} {
 		for range 2 {
 			s := Share(n)
 			b := s.Bytes
-			if end := uintptr(unsafe.Pointer(unsafe.SliceData(b))) + uintptr(n); len(b) != n || end%least != 0 {
+			if end := uintptr(unsafe.Pointer(unsafe.SliceData(b))) + uintptr(n); len(b) != n || end%minSize != 0 {
 				t.Errorf("%d bytes: got %d, which end at %x", n, len(b), end)
 			}
-			if len(s.room) > 2*max(n, 2*least) {
-				t.Errorf("%d bytes take %d", n, len(s.room))
+			if len(s.backing) > 2*max(n, 2*minSize) {
+				t.Errorf("%d bytes take %d", n, len(s.backing))
 			}
 			for j := range b {
 				b[j] = byte(i)

@@ -8,16 +8,16 @@ import (
 
 const (
 	hugePage = 2 << 20
-	// large is the size from which buffers go to a disk, or come from one, as they lie.
+	// large is the smallest buffer, in bytes, that is used for O_DIRECT I/O.
 	large = 256 << 10
 )
 
-// advised returns new memory, for which it has asked the kernel for huge pages if it is large. In
-// small pages a megabyte is 256 pieces for the disk, more than many take in one request: with
-// virtio large writes are a quarter faster so.
+// advised requests transparent huge pages for a new buffer if it is large, and returns it. In 4 KiB
+// pages, 1 MiB is 256 scatter-gather segments, more than many disks accept in one request. With
+// virtio, huge pages make large writes 25% faster.
 //
-// The advice covers neighbours in the heap, too, which are mostly of the same kind. The kernel may
-// ignore it, and many use huge pages without it.
+// The madvise call also covers neighboring heap objects, which are mostly buffers too. The kernel
+// may ignore it, and many kernels use huge pages without it.
 func advised(b []byte) []byte {
 	if cap(b) >= large {
 		first := uintptr(unsafe.Pointer(unsafe.SliceData(b)))

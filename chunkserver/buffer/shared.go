@@ -8,60 +8,59 @@ import (
 	"unsafe"
 )
 
-// Shared is memory that several need, each for another time: each holder pins it. Share returns it
-// pinned once.
+// Shared is a reference-counted buffer. Each holder pins it.
 type Shared struct {
-	Bytes []byte // end where a block of memory does, so that blocks at their end can go to a disk as they are
+	Bytes []byte // ends on a page boundary, so trailing blocks are aligned for O_DIRECT
 
-	room []byte
-	pool *sync.Pool
-	pins atomic.Int32 // Invariant: above 0 unless it is in the pool
+	backing []byte
+	pool    *sync.Pool
+	pins    atomic.Int32 // Invariant: positive unless the buffer is in the pool
 }
 
-// sharedPools holds at i what has 2^i blocks and one more, for what comes with them.
+// sharedPools[i] holds buffers of 2^i blocks, plus one block for headers.
 var sharedPools [bits.UintSize]sync.Pool
 
-// Share returns n bytes with any content.
+// Share returns a buffer of n bytes with undefined content, pinned once.
 func Share(n int) *Shared {
-	blocks := max(2, (n+least-1)/least)
+	blocks := max(2, (n+minSize-1)/minSize)
 	i := bits.Len(uint(blocks - 2))
 	s, _ := sharedPools[i].Get().(*Shared)
 	if s == nil {
-		s = &Shared{room: advised(aligned((1<<i + 1) * least)), pool: &sharedPools[i]}
+		s = &Shared{backing: advised(aligned((1<<i + 1) * minSize)), pool: &sharedPools[i]}
 	}
-	s.Bytes = s.room[len(s.room)-n:]
+	s.Bytes = s.backing[len(s.backing)-n:]
 	s.pins.Store(1)
 	return s
 }
 
-// aligned returns n bytes that begin where a block of memory does. They are not cleared: that
-// would take longer than to copy data there.
+// aligned allocates n page-aligned bytes. It uses strings.Builder to skip zeroing them, which would
+// take longer than copying the data in.
 func aligned(n int) []byte {
-	for more := 0; ; more = least {
-		var room strings.Builder
-		room.Grow(n + more)
-		room.WriteByte(0)
-		first := unsafe.StringData(room.String())
-		if skip := int(-uintptr(unsafe.Pointer(first)) % least); skip <= more {
+	for more := 0; ; more = minSize {
+		var backing strings.Builder
+		backing.Grow(n + more)
+		backing.WriteByte(0)
+		first := unsafe.StringData(backing.String())
+		if skip := int(-uintptr(unsafe.Pointer(first)) % minSize); skip <= more {
 			return unsafe.Slice(first, n+more)[skip:][:n:n]
 		}
 	}
 }
 
-// Pin keeps the memory as it is until Unpin. Somebody must have pinned it.
+// Pin adds a reference. The buffer must already be pinned.
 func (s *Shared) Pin() {
 	if s.pins.Add(1) < 2 {
-		panic("buffer: shared memory is pinned that nobody has any more")
+		panic("buffer: Pin of a released buffer")
 	}
 }
 
-// Unpin ends one Pin, or what Share began. With the last one the memory is used again.
+// Unpin releases a reference from Pin or Share. The last Unpin returns the buffer to the pool.
 func (s *Shared) Unpin() {
 	switch left := s.pins.Add(-1); {
 	case left > 0:
 		return
 	case left < 0:
-		panic("buffer: shared memory is unpinned more often than it was pinned")
+		panic("buffer: Unpin without a matching Pin")
 	}
 	spoil(s.Bytes)
 	s.Bytes = nil
