@@ -1,7 +1,6 @@
-// Package bolt tells of damage to the files of bbolt, which has no checksums but
-// of its first two pages, and panics, or faults, over whatever else it doesn't
-// expect in a file. Here that is an error, a [chunk.ErrDamaged], which names the
-// file.
+// Package bolt wraps bbolt to report file corruption as an error. bbolt checksums only its two meta
+// pages, and panics or faults on corruption elsewhere. This package turns such a failure into a
+// [chunk.ErrDamaged] that names the file.
 package bolt
 
 import (
@@ -18,14 +17,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// DB is a file of bbolt.
+// DB is a bbolt database whose View and Update return corruption as an error.
 type DB struct {
 	*bbolt.DB
 	path    string
 	damaged atomic.Bool
 }
 
-// Open is bbolt.Open. A file without a list of free pages is to be checked before.
+// Open is like bbolt.Open. If the file has no stored freelist, call [Check] first.
 func Open(path string, mode os.FileMode, options *bbolt.Options) (*DB, error) {
 	db := &DB{path: path}
 	err := Try(path, func() (err error) {
@@ -40,12 +39,12 @@ func Open(path string, mode os.FileMode, options *bbolt.Options) (*DB, error) {
 	return db, nil
 }
 
-// View calls fn with a transaction that reads.
+// View calls fn in a read-only transaction.
 func (db *DB) View(fn func(*bbolt.Tx) error) error {
 	return db.try(func() error { return db.DB.View(fn) })
 }
 
-// Update calls fn with a transaction that is committed if fn returns no error.
+// Update calls fn in a read-write transaction, and commits if fn returns nil.
 func (db *DB) Update(fn func(*bbolt.Tx) error) error {
 	return db.try(func() error { return db.DB.Update(fn) })
 }
@@ -58,11 +57,11 @@ func (db *DB) try(fn func() error) error {
 	return err
 }
 
-// Damaged reports whether the file was found to be damaged.
+// Damaged reports whether a transaction has found corruption.
 func (db *DB) Damaged() bool { return db.damaged.Load() }
 
-// Close closes the file. One that was found to be damaged stays open until the
-// process ends: bbolt may hold its locks for ever.
+// Close closes the database. A corrupt database stays open until the process exits, because bbolt
+// may never release its locks after a panic.
 func (db *DB) Close() error {
 	if db.Damaged() {
 		return nil
@@ -70,11 +69,11 @@ func (db *DB) Close() error {
 	return db.DB.Close()
 }
 
-// Try returns what fn does, which works on the file at path, or that this file is
-// damaged. A panic that has another cause goes on.
+// Try calls fn, which uses the bbolt file at path. It converts memory faults and panics inside
+// bbolt to [chunk.ErrDamaged]. Other panics propagate.
 func Try(path string, fn func() error) (err error) {
-	// Where the file has become too short, or the disk fails, what is mapped can't be
-	// read. Without this, that would end the process.
+	// Reading the mapping raises SIGBUS if the file was truncated or the disk fails. By default
+	// that would kill the process.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		cause := recover()
@@ -97,7 +96,7 @@ func damage(path, format string, args ...any) error {
 	return fmt.Errorf("%s: %w: %s", path, chunk.ErrDamaged, fmt.Sprintf(format, args...))
 }
 
-// origin returns the function that has caused the panic that is being recovered from.
+// origin returns the name of the function that raised the current panic.
 func origin() string {
 	pc := make([]uintptr, 32)
 	frames := runtime.CallersFrames(pc[:runtime.Callers(0, pc)])

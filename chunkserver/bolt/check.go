@@ -12,24 +12,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Check makes sure that the pages of a file, if it exists, make up what they
-// should. bbolt itself looks at them all when it opens a file that has no list of
-// free pages: on a goroutine of its own, whose panic nobody can recover from.
+// Check verifies the page structure of the bbolt file at path, if it exists. When bbolt opens a
+// file without a stored freelist, it walks all pages in a goroutine of its own, where a panic
+// cannot be recovered.
 //
-// A file is pages of equal size. The first two are metas, of which the newer whole
-// one counts, and has at these offsets:
+// The file consists of equal-sized pages. The first two are meta pages, and the newer valid one
+// applies. Its fields, by offset:
 //
 //	16 u32 magic | 24 u32 size of a page | 32 u64 page of the root
 //	56 u64 number of pages | 64 u64 transaction | 72 u64 FNV-1a of bytes 16 to 72
 //
-// All others begin with 16 bytes, followed by elements of 16 bytes, each with the
-// offset from itself to its key, and to its value behind that:
+// Every other page has a 16-byte header followed by 16-byte elements. Each element holds the offset
+// from itself to its key, and the value follows the key:
 //
-//	u64 page | u16 1: branch, 2: leaf | u16 elements | u32 pages that belong to this one
+//	u64 page | u16 1: branch, 2: leaf | u16 elements | u32 overflow pages
 //	branch: u32 offset | u32 length of the key | u64 page
 //	leaf:   u32 1: bucket | u32 offset | u32 length of the key | u32 of the value
 //
-// A bucket's value begins with the u64 page of its root, or 0 if that follows inline.
+// A bucket's value starts with the u64 page of its root, or 0 if the root follows inline.
 func Check(path string) error {
 	file, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -39,7 +39,7 @@ func Check(path string) error {
 	}
 	defer file.Close()
 	if unix.Flock(int(file.Fd()), unix.LOCK_SH|unix.LOCK_NB) != nil {
-		return nil // somebody writes it, as bbolt will find out, too
+		return nil // another process has it open for writing, which bbolt.Open reports
 	}
 	info, err := file.Stat()
 	if err != nil || info.Size() == 0 {
@@ -51,7 +51,7 @@ func Check(path string) error {
 		return err
 	}
 	if have := uint64(info.Size()) / uint64(t.pageSize); t.pages == 0 || t.pages > have {
-		return damage(path, "it has %d pages, and should have %d", have, t.pages)
+		return damage(path, "the file has %d pages, want %d", have, t.pages)
 	}
 	t.seen = make([]bool, t.pages)
 	return t.walk(root, nil, nil)
@@ -61,23 +61,23 @@ var le = binary.LittleEndian
 
 const (
 	magic  = 0xED0CDAED
-	header = 16 // of a page, and the length of an element
+	header = 16 // bytes of a page header, and of an element
 
 	branch = 1
 	leaf   = 2
 	bucket = 1
 )
 
-// tree is a file that is being checked.
+// tree holds the state of one Check.
 type tree struct {
 	path     string
 	file     io.ReaderAt
 	pageSize int
 	pages    uint64
-	seen     []bool // pages
+	seen     []bool // by page number
 }
 
-// newest reads the meta that counts, if any does, and returns the page of the root.
+// newest reads the newest valid meta page, if any, and returns its root page.
 func (t *tree) newest() (root uint64, err error) {
 	var last uint64
 	t.pageSize = os.Getpagesize()
@@ -99,10 +99,10 @@ func (t *tree) newest() (root uint64, err error) {
 	return root, nil
 }
 
-// read returns a page, and those that belong to it.
+// read returns a page with its overflow pages.
 func (t *tree) read(id uint64) ([]byte, error) {
 	if id < 2 || id >= t.pages {
-		return nil, damage(t.path, "there is no page %d", id)
+		return nil, damage(t.path, "page %d is out of range", id)
 	}
 	page := make([]byte, t.pageSize)
 	if _, err := t.file.ReadAt(page, int64(id)*int64(t.pageSize)); err != nil {
@@ -110,7 +110,7 @@ func (t *tree) read(id uint64) ([]byte, error) {
 	}
 	more := uint64(le.Uint32(page[12:]))
 	if le.Uint64(page) != id || more >= t.pages-id {
-		return nil, damage(t.path, "page %d is another one", id)
+		return nil, damage(t.path, "page %d has an invalid header", id)
 	}
 	for i := id; i <= id+more; i++ {
 		if t.seen[i] {
@@ -126,8 +126,7 @@ func (t *tree) read(id uint64) ([]byte, error) {
 	return page, err
 }
 
-// walk checks a page and all below it. Their keys ascend from one on, and end
-// before another one; nil: there is no such limit.
+// walk checks the subtree at page id. Its keys must ascend within [from, to); a nil bound is open.
 func (t *tree) walk(id uint64, from, to []byte) error {
 	page, err := t.read(id)
 	if err != nil {
@@ -135,7 +134,7 @@ func (t *tree) walk(id uint64, from, to []byte) error {
 	}
 	kind, count := le.Uint16(page[8:]), int(le.Uint16(page[10:]))
 	if kind != branch && kind != leaf || header*(1+count) > len(page) {
-		return damage(t.path, "page %d is of no kind", id)
+		return damage(t.path, "page %d has an invalid type or element count", id)
 	}
 	keys, values := make([][]byte, count), make([][]byte, count)
 	for i := range count {
@@ -151,7 +150,7 @@ func (t *tree) walk(id uint64, from, to []byte) error {
 		}
 		keys[i], values[i] = element[offset:offset+key], element[offset+key:end]
 		if i == 0 && bytes.Compare(keys[i], from) < 0 || i > 0 && bytes.Compare(keys[i], keys[i-1]) <= 0 || to != nil && bytes.Compare(keys[i], to) >= 0 {
-			return damage(t.path, "page %d has keys in disorder", id)
+			return damage(t.path, "page %d has keys out of order", id)
 		}
 	}
 	for i := range count {
@@ -165,7 +164,7 @@ func (t *tree) walk(id uint64, from, to []byte) error {
 			err = t.walk(le.Uint64(element[8:]), keys[i], next)
 		case le.Uint32(element)&bucket == 0:
 		case len(values[i]) < header:
-			err = damage(t.path, "page %d has half a bucket", id)
+			err = damage(t.path, "page %d has a truncated bucket", id)
 		default:
 			if root := le.Uint64(values[i]); root != 0 {
 				err = t.walk(root, nil, nil)
