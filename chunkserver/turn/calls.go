@@ -8,12 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mostHidden bounds the bytes of a system call that the runtime is not told of: the garbage collector
-// has to wait until it returns.
-const mostHidden = 64 << 10
+// maxRawBytes is the largest transfer done with RawSyscall. The garbage collector cannot stop the
+// world until a raw system call returns.
+const maxRawBytes = 64 << 10
 
 func read(fd int, p []byte) (int, error) {
-	if len(p) > mostHidden {
+	if len(p) > maxRawBytes {
 		return unix.Read(fd, p)
 	}
 	n, _, errno := unix.RawSyscall(unix.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)))
@@ -23,21 +23,21 @@ func read(fd int, p []byte) (int, error) {
 	return int(n), nil
 }
 
-// vectors is room for what the kernel is told of pieces.
+// vectors is a reusable iovec array for writev.
 type vectors []unix.Iovec
 
-func (room *vectors) write(fd int, pieces [][]byte) (int, error) {
-	all, bytes := (*room)[:0], 0
-	for _, p := range pieces {
+func (scratch *vectors) write(fd int, bufs [][]byte) (int, error) {
+	all, bytes := (*scratch)[:0], 0
+	for _, p := range bufs {
 		v := unix.Iovec{Base: unsafe.SliceData(p)}
 		v.SetLen(len(p))
 		all = append(all, v)
 		bytes += len(p)
 	}
-	*room = all
-	if bytes > mostHidden {
+	*scratch = all
+	if bytes > maxRawBytes {
 		clear(all)
-		return unix.Writev(fd, pieces)
+		return unix.Writev(fd, bufs)
 	}
 	n, _, errno := unix.RawSyscall(unix.SYS_WRITEV, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(all))), uintptr(len(all)))
 	clear(all)

@@ -8,15 +8,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The race detector is told here that what was written before something is sent happened before
-// it is received.
+// Race builds use the ordinary system call wrappers, which give the race detector a happens-before
+// edge from each send to the matching receive.
 
 func read(fd int, p []byte) (int, error) { return unix.Read(fd, p) }
 
 type vectors struct{}
 
-// write sends a copy, as unix tells the detector of what was read only when it is sent. By then the answer
-// may have come, and the pieces be used again.
-func (vectors) write(fd int, pieces [][]byte) (int, error) {
-	return unix.Write(fd, bytes.Join(pieces, nil))
+// write sends a copy, because package unix reports its read of the buffer to the detector only
+// after the call. By then the reply may have arrived and the buffers may have been reused.
+func (vectors) write(fd int, bufs [][]byte) (int, error) {
+	return unix.Write(fd, bytes.Join(bufs, nil))
 }

@@ -9,25 +9,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Socket reads and writes a connection with system calls that never block. The runtime is not
-// told of them: it would have a thread look at whether they block, and wake that each time.
-// One goroutine may read, and one write at a time.
+// Socket reads and writes a connection with raw non-blocking system calls. An ordinary system call
+// would wake the runtime's monitor thread each time to check whether it blocks. One reader and one
+// writer may use a Socket concurrently.
 type Socket struct {
 	conn syscall.RawConn
 	in   struct {
-		try func(fd uintptr) bool // readFrom, made once
+		try func(fd uintptr) bool // readFrom, bound once to avoid allocations
 		p   []byte
 		n   int
 		err error
 	}
 	out struct {
-		try  func(fd uintptr) bool // writeTo, made once
-		rest net.Buffers
-		room vectors
+		try    func(fd uintptr) bool // writeTo, bound once to avoid allocations
+		rest   net.Buffers
+		iovecs vectors
 	}
 }
 
-// SocketOf returns the socket of a connection, or nil if there is something in between, as TLS.
+// SocketOf returns the Socket of a TCP or Unix connection. For any other type, such as a TLS
+// connection, it returns nil.
 func SocketOf(conn any) *Socket {
 	var raw syscall.RawConn
 	var err error
@@ -47,7 +48,7 @@ func SocketOf(conn any) *Socket {
 	return s
 }
 
-// reader ends the caller's turn whenever something is read.
+// reader ends the caller's turn before each read.
 type reader struct{ io.Reader }
 
 func (r reader) Read(p []byte) (int, error) {
@@ -55,7 +56,7 @@ func (r reader) Read(p []byte) (int, error) {
 	return r.Reader.Read(p)
 }
 
-// Reader returns a reader of the same, mostly a connection, that ends the caller's turn first.
+// Reader wraps a reader, usually a connection, so that each read first calls [End].
 func Reader(of io.Reader) io.Reader {
 	if s := SocketOf(of); s != nil {
 		return reader{s}
@@ -63,7 +64,7 @@ func Reader(of io.Reader) io.Reader {
 	return reader{of}
 }
 
-// Read waits until there is something to read, as that of a net.Conn does.
+// Read blocks until data is available, like net.Conn.Read.
 func (s *Socket) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
@@ -83,7 +84,7 @@ func (s *Socket) Read(p []byte) (int, error) {
 	return in.n, nil
 }
 
-// readFrom reports false if there is nothing to read yet.
+// readFrom reports false if the read would block.
 func (s *Socket) readFrom(fd uintptr) bool {
 	in := &s.in
 	for {
@@ -97,8 +98,8 @@ func (s *Socket) readFrom(fd uintptr) bool {
 	}
 }
 
-// Write writes what the connection takes at once, and returns what is left: after a failure,
-// too, which whoever writes that meets again. It changes all.
+// Write writes as much as it can without blocking and returns the rest. It modifies all. It does
+// not report errors: the caller meets them when it writes the rest to the connection.
 func (s *Socket) Write(all net.Buffers) (rest net.Buffers) {
 	out := &s.out
 	out.rest = all
@@ -107,14 +108,14 @@ func (s *Socket) Write(all net.Buffers) (rest net.Buffers) {
 	return rest
 }
 
-// maxPieces is how many pieces one system call writes.
-const maxPieces = 1024
+// maxIovecs is the maximum number of buffers in one writev call.
+const maxIovecs = 1024
 
-// writeTo always reports that it is done: else it would be called again when there is room.
+// writeTo always returns true, so that RawConn.Write does not wait for the socket to drain.
 func (s *Socket) writeTo(fd uintptr) bool {
 	out := &s.out
 	for len(out.rest) > 0 {
-		n, err := out.room.write(int(fd), out.rest[:min(len(out.rest), maxPieces)])
+		n, err := out.iovecs.write(int(fd), out.rest[:min(len(out.rest), maxIovecs)])
 		if err == unix.EINTR {
 			continue
 		}

@@ -1,25 +1,27 @@
-// Package turn puts off what is cheaper to do once for many. A turn is what a goroutine does
-// between two waits. Whoever has something to send leaves that to the end of its turn: so one
-// system call sends all that has gathered, and no other goroutine has to be woken for it.
+// Package turn defers work so that it can be batched. A turn is a goroutine's run between two
+// blocking calls. A goroutine that has something to send defers the send to the end of its turn.
+// One system call then sends everything that has accumulated, and no other goroutine has to be
+// woken.
 //
-// A goroutine that puts something off must call [End] before it waits for anything that may depend on it.
+// A goroutine that defers a task must call [End] before it blocks on anything that may depend on
+// that task.
 package turn
 
 import "sync/atomic"
 
-// Task is something that can be put off. It is done once, however often it was put off.
+// Task is deferrable work. It runs once, however often it was deferred since its last run.
 type Task struct {
-	Do func() // must not wait
+	Do func() // must not block
 
-	due  atomic.Bool // it is in a list, or about to be
+	due  atomic.Bool // in the list, or about to be
 	next *Task       // in the list
 }
 
-// list is what has been put off and is not being done yet, the latest first. It belongs to
-// nobody: whose turn ends first does it all.
+// list is the process-wide stack of deferred tasks. The first goroutine to end its turn runs them
+// all.
 var list atomic.Pointer[Task]
 
-// Later has t done soon: at the end of the caller's turn, if nobody's ends before.
+// Later schedules t to run at the next End, which any goroutine may call.
 func Later(t *Task) {
 	if t.due.Swap(true) {
 		return
@@ -32,13 +34,13 @@ func Later(t *Task) {
 	}
 }
 
-// End does all that was put off, and what that puts off in turn.
+// End runs all deferred tasks, including any that they defer.
 func End() {
 	for list.Load() != nil {
 		for t := list.Swap(nil); t != nil; {
 			next := t.next
 			t.next = nil
-			t.due.Store(false) // from here on it is put off anew
+			t.due.Store(false) // from here on, Later schedules it again
 			t.Do()
 			t = next
 		}
