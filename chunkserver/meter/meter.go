@@ -1,5 +1,5 @@
-// Package meter counts what is done, and how long it takes, for two atomic
-// additions each. It knows nothing of who reads the figures.
+// Package meter provides operation counters and latency histograms that cost two atomic additions
+// per operation. It does not depend on any metrics format.
 package meter
 
 import (
@@ -8,21 +8,20 @@ import (
 	"time"
 )
 
-// Bucket i of a Durations counts what took at most least << i and longer than
-// the bucket before; the last one counts all that took longer.
+// Bucket i of a Durations counts latencies up to least << i that exceed the previous bucket's
+// bound. The last bucket has no upper bound.
 const (
 	least   = 16 * time.Microsecond
-	buckets = 23 // so the last but one is up to 34 s
+	buckets = 23 // the highest finite bound is 34 s
 )
 
-// Durations counts how long operations took. The zero value has seen none. It
-// may be used concurrently.
+// Durations is a latency histogram. The zero value is empty and ready for concurrent use.
 type Durations struct {
 	counts [buckets]atomic.Uint64
 	nanos  atomic.Uint64
 }
 
-// Add counts an operation.
+// Add records the latency of one operation.
 func (d *Durations) Add(took time.Duration) {
 	nanos := uint64(max(took, 0))
 	i := bits.Len64((max(nanos, 1) - 1) / uint64(least))
@@ -30,17 +29,17 @@ func (d *Durations) Add(took time.Duration) {
 	d.nanos.Add(nanos)
 }
 
-// Since counts an operation that ends now.
+// Since records an operation that started at began and ends now.
 func (d *Durations) Since(began time.Time) { d.Add(time.Since(began)) }
 
-// Distribution is what a Durations has seen.
+// Distribution is a snapshot of a Durations.
 type Distribution struct {
 	Count  uint64
-	Total  time.Duration      // of all operations together
-	AtMost map[float64]uint64 // how many took at most so many seconds
+	Total  time.Duration      // sum of all latencies
+	AtMost map[float64]uint64 // cumulative counts by upper bound in seconds
 }
 
-// Seen returns what was counted so far.
+// Seen returns a snapshot of the histogram.
 func (d *Durations) Seen() Distribution {
 	seen := Distribution{Total: time.Duration(d.nanos.Load()), AtMost: make(map[float64]uint64, buckets)}
 	for i := range d.counts {

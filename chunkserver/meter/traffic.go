@@ -2,39 +2,38 @@ package meter
 
 import "sync/atomic"
 
-// Traffic counts what clients read and write. The zero value has seen nothing.
-// It may be used concurrently.
+// Traffic counts clients' reads and writes. The zero value is ready for concurrent use.
 type Traffic struct {
 	reads, readBytes, writes, writtenBytes atomic.Uint64
 }
 
-// Read counts a read of n bytes, and reports whether it is one of the few that
-// should be timed: looking at the clock costs more than counting.
+// Read counts a read of n bytes and reports whether the caller should time it. Latency is sampled
+// because reading the clock costs more than counting.
 func (t *Traffic) Read(n int) (sampled bool) {
 	t.readBytes.Add(uint64(n))
 	return t.reads.Add(1)%Sampled == 1
 }
 
-// Write counts a change of n bytes, as Read does.
+// Write is like Read for a write of n bytes.
 func (t *Traffic) Write(n int) (sampled bool) {
 	t.writtenBytes.Add(uint64(n))
 	return t.writes.Add(1)%Sampled == 1
 }
 
-// Sampled is one in how many operations is timed.
+// Sampled is the sampling interval: one operation in Sampled is timed.
 const Sampled = 16
 
-// Seen returns what was counted so far.
+// Seen returns the current totals.
 func (t *Traffic) Seen() Amounts {
 	return Amounts{t.reads.Load(), t.readBytes.Load(), t.writes.Load(), t.writtenBytes.Load()}
 }
 
-// Amounts are what clients have read and written up to some moment.
+// Amounts is a snapshot of a Traffic.
 type Amounts struct {
 	Reads, ReadBytes, Writes, WrittenBytes uint64
 }
 
-// Plus adds two amounts.
+// Plus returns the sum of a and b.
 func (a Amounts) Plus(b Amounts) Amounts {
 	return Amounts{a.Reads + b.Reads, a.ReadBytes + b.ReadBytes, a.Writes + b.Writes, a.WrittenBytes + b.WrittenBytes}
 }

@@ -1,4 +1,4 @@
-// Package sleep lets time pass, unless there is no more need to.
+// Package sleep provides a sleep that a context can cancel.
 package sleep
 
 import (
@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// For returns nil when d has passed, at once if it isn't positive. It returns the error
-// of ctx if that has ended, or ends before.
+// For waits for d and returns nil, or returns ctx.Err() if ctx ends first. If d is not positive, it
+// returns ctx.Err() immediately.
 func For(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()

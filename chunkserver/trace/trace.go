@@ -1,9 +1,8 @@
-// Package trace carries the id of a user's request through everything that is
-// done because of it, so that each log line about it names the same one.
+// Package trace propagates the ID of a user's request, so that all log lines caused by the request
+// carry the same ID.
 //
-// Within a process it is in the context, between processes in the requests of
-// package wire and in a header of the HTTP API. [Log] adds it to lines that are logged with a context, as by
-// slog's InfoContext.
+// Within a process the ID travels in the context. Between processes it travels in wire requests and
+// in an HTTP header. [Log] adds it to records logged with a context, such as by slog.InfoContext.
 package trace
 
 import (
@@ -13,18 +12,18 @@ import (
 
 type key struct{}
 
-// With returns a context for what is done because of a request.
+// With returns a copy of ctx that carries a request ID.
 func With(ctx context.Context, request string) context.Context {
 	return context.WithValue(ctx, key{}, request)
 }
 
-// Request returns the id of the request that a context belongs to, or "".
+// Request returns the request ID in ctx, or "".
 func Request(ctx context.Context) string {
 	id, _ := ctx.Value(key{}).(string)
 	return id
 }
 
-// Log returns a handler that adds the request to what h is told with its context.
+// Log wraps h so that each record includes the request ID from its context.
 func Log(h slog.Handler) slog.Handler { return handler{h} }
 
 type handler struct{ slog.Handler }
