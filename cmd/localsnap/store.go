@@ -11,13 +11,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 )
 
-// storeCmd looks into the directory of a chunkserver that does not run. It
-// asks nobody, and changes nothing.
+// storeCmd examines the directory of a stopped chunkserver. It works offline and is read-only.
 type storeCmd struct {
 	JSON bool `name:"json" help:"Print JSON instead of tables."`
 
-	Inspect storeInspect `cmd:"" help:"Tell what the directory of a stopped chunkserver holds: volumes, copysets, journal."`
-	Verify  storeVerify  `cmd:"" help:"Read all of it and compare it with its checksums."`
+	Inspect storeInspect `cmd:"" help:"Show the volumes, copysets and journal in a stopped chunkserver's directory."`
+	Verify  storeVerify  `cmd:"" help:"Verify the checksums of all data in a stopped chunkserver's directory."`
 
 	out, err io.Writer
 }
@@ -30,23 +29,23 @@ func (s *storeCmd) AfterApply(k *kong.Context) error {
 
 // storeDir is the argument that names a directory.
 type storeDir struct {
-	Dir string `arg:"" help:"What the chunkserver was given as --data; of localsnap dev, DATA/chunkserver1 to 3."`
+	Dir string `arg:"" help:"The chunkserver's --data directory. For localsnap dev, one of DATA/chunkserver1 to DATA/chunkserver3."`
 }
 
 type storeInspect struct {
 	storeDir
-	Layers bool `help:"List each layer too: what was written to one chunk between two snapshots."`
+	Layers bool `help:"Also list each layer (the blocks written to one chunk between two snapshots)."`
 }
 
 func (*storeInspect) Help() string {
-	return `What the journal holds beyond the last checkpoint is counted as if it had been executed, as the chunkserver will when it starts.
-Nothing in the directory is changed. The blocks are not read: that is what verify does. The exit code is 1 if there is damage. For example:
+	return `The report includes journal records after the last checkpoint, which the chunkserver replays when it starts.
+The directory is not modified. Data blocks are not read; use verify to check them. The exit code is 1 if the store is damaged. For example:
 
   localsnap store inspect ./data/chunkserver1
   localsnap store inspect ./data/chunkserver1 --layers --json | jq '.Layers[] | select(.Volume == 3)'`
 }
 
-// storeReport is what inspect prints. Sizes are in bytes.
+// storeReport is the output of inspect. Sizes are in bytes.
 type storeReport struct {
 	Store    string
 	Cluster  string
@@ -137,7 +136,7 @@ func (r *storeReport) print(w io.Writer) error {
 	}
 	j := r.Journal
 	fmt.Fprintf(w, "store %s of %s, version %d, with %s of data\n", r.Store, cluster, r.Version, mebibytes(r.Data))
-	fmt.Fprintf(w, "journal segments %d to %d of %s each, %d unused ones; %d records since the last checkpoint, executed here in memory\n\n",
+	fmt.Fprintf(w, "journal segments %d to %d of %s each, %d spare; %d records since the last checkpoint, replayed in memory\n\n",
 		j.First, j.Last, mebibytes(uint64(j.SegmentBytes)), j.Spares, j.Pending)
 	err := table(w, "VOLUME\tCHUNKS\tLAYERS\tDATA\tZEROS", len(r.Volumes), func(i int) string {
 		v := r.Volumes[i]
@@ -167,20 +166,20 @@ func (r *storeReport) print(w io.Writer) error {
 	return err
 }
 
-// mebibytes writes a size as one of many in a column.
+// mebibytes formats a size in a fixed unit, so that the rows of a column are comparable.
 func mebibytes(n uint64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
 
 type storeVerify struct{ storeDir }
 
 func (*storeVerify) Help() string {
-	return `It reads every block, the journal and the metadata, and looks for files that nothing refers to. What it finds is on stdout, its
-progress on stderr. Nothing in the directory is changed. The exit code is 1 if there is damage. For example:
+	return `Reads every block, the journal and the metadata, and looks for unreferenced files. Findings go to stdout and
+progress to stderr. The directory is not modified. The exit code is 1 if the store is damaged. For example:
 
   localsnap store verify ./data/chunkserver1 && echo intact`
 }
 
-// storeFinding is a finding as JSON. Volume 0: it is about the store as a
-// whole; Block -1: about a layer or chunk as a whole.
+// storeFinding is the JSON form of a finding. Volume is 0 if it concerns the whole store, and Block
+// is -1 if it concerns a whole layer or chunk.
 type storeFinding struct {
 	Volume chunk.VolumeID
 	Chunk  uint32

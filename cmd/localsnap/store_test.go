@@ -16,7 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 )
 
-// stoppedStore makes a store with two layers in volume 3 and one in volume 5,
+// stoppedStore creates a store with two layers in volume 3 and one in volume 5,
 // and stops it.
 func stoppedStore(t *testing.T) string {
 	t.Helper()
@@ -46,7 +46,7 @@ func stoppedStore(t *testing.T) string {
 	return dir
 }
 
-// localsnap carries out a command line that must end with code.
+// localsnap runs a command line and checks its exit code.
 func localsnap(t *testing.T, code int, args ...string) (stdout, stderr string) {
 	t.Helper()
 	var out, err strings.Builder
@@ -61,7 +61,7 @@ func TestStoreInspect(t *testing.T) {
 	dir := stoppedStore(t)
 	text, _ := localsnap(t, 0, "store", "inspect", dir, "--layers")
 	const want = `store UUID of no cluster yet, version N, with 0.0 MiB of data
-journal segments 1 to N of 1.0 MiB each, N unused ones; 0 records since the last checkpoint, executed here in memory
+journal segments 1 to N of 1.0 MiB each, N spare; 0 records since the last checkpoint, replayed in memory
 
 VOLUME  CHUNKS  LAYERS  DATA     ZEROS
 3       1       2       0.0 MiB  1.0 MiB
@@ -77,8 +77,8 @@ VOLUME  CHUNK  SEQUENCE NUMBER  DATA     ZEROS
 `
 	text = regexp.MustCompile(`store \S{36} `).ReplaceAllString(text, "store UUID ")
 	text = regexp.MustCompile(`version \d+`).ReplaceAllString(text, "version N")
-	text = regexp.MustCompile(`segments 1 to \d+`).ReplaceAllString(text, "segments 1 to N") // one may have been made ahead
-	text = regexp.MustCompile(`\d+ unused`).ReplaceAllString(text, "N unused")
+	text = regexp.MustCompile(`segments 1 to \d+`).ReplaceAllString(text, "segments 1 to N") // the next one may already exist
+	text = regexp.MustCompile(`\d+ spare`).ReplaceAllString(text, "N spare")
 	if diff := cmp.Diff(want, text); diff != "" {
 		t.Error(diff)
 	}
@@ -98,7 +98,7 @@ func TestStoreVerify(t *testing.T) {
 	dir := stoppedStore(t)
 	text, progress := localsnap(t, 0, "store", "verify", dir)
 	if text != "verified 0.0 MiB of data: 0 findings\n" || !strings.Contains(progress, "verifying "+dir+": 100%") {
-		t.Errorf("said %q and %q", text, progress)
+		t.Errorf("stdout %q, stderr %q", text, progress)
 	}
 
 	layers, err := filepath.Glob(filepath.Join(dir, "layers", "*", "*"))
@@ -110,7 +110,7 @@ func TestStoreVerify(t *testing.T) {
 	}
 	text, complaint := localsnap(t, 1, "store", "verify", dir)
 	if !strings.Contains(text, "block 0 of layer 1 of chunk 3/0: content does not match the checksum\n") || !strings.Contains(complaint, "is damaged") {
-		t.Errorf("said %q and %q", text, complaint)
+		t.Errorf("stdout %q, stderr %q", text, complaint)
 	}
 	text, _ = localsnap(t, 1, "store", "verify", dir, "--json")
 	var result struct{ Findings []storeFinding }
@@ -128,7 +128,7 @@ func TestStoreVerify(t *testing.T) {
 	}
 	text, _ = localsnap(t, 1, "store", "inspect", dir)
 	if !strings.Contains(text, "journal/0000000000000001.seg is missing") || !strings.Contains(text, "VOLUME") {
-		t.Errorf("said %q", text)
+		t.Errorf("stdout %q", text)
 	}
 }
 
