@@ -4,6 +4,7 @@ import (
 	"errors"
 	"sync/atomic"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -96,7 +97,8 @@ func (f *File) Write(p []byte, first int) error {
 		return f.Repair(p, first)
 	}
 	f.keep(p, first)
-	if f.set.Unwritten() < f.set.most {
+	// While memory is scarce, blocks go to the page cache, which the kernel can reclaim.
+	if f.set.Unwritten() < f.set.most && !buffer.Scarce() {
 		return nil
 	}
 	return f.writeOut()

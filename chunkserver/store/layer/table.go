@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -263,17 +264,24 @@ func (s *shard) saved(c *column) bool {
 	return !dirty && !saving
 }
 
+// scarceBytes replaces Limits.Bytes while the machine is short of memory.
+const scarceBytes = 4 << 20
+
 // trim drops what was not used lately while the table is over its limit, and
 // this shard has more than its share. mu must be held for writing. What the
 // database lacks stays.
 func (s *shard) trim() {
 	t := s.table
-	if t.bytes.Load() <= t.limits.Bytes {
+	limit := t.limits.Bytes
+	if t.bytes.Load() > scarceBytes && buffer.Scarce() {
+		limit = min(limit, scarceBytes)
+	}
+	if t.bytes.Load() <= limit {
 		return
 	}
 	over := func() bool {
 		// Leave some room, so that this is not done for each new column.
-		return t.bytes.Load() > t.limits.Bytes-t.limits.Bytes/8 && s.bytes > t.limits.Bytes/shards
+		return t.bytes.Load() > limit-limit/8 && s.bytes > limit/shards
 	}
 	for range 2 {
 		for _, r := range s.resolutions {
