@@ -8,16 +8,16 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// What follows makes records. Each returns once the record is accepted, blocking while
-// there is no room, and calls done when it is durable and executed, or can't be: for each
-// copyset in the order of acceptance, by the goroutine that runs the journal. If a call
-// returns an error, nothing was accepted.
+// The methods in this file add records. Each blocks while the queue is full, and returns once the
+// record is accepted. Run's goroutine calls done when the record is durable and applied, or has
+// failed, in order of acceptance for each copyset. If a method returns an error, nothing was
+// accepted.
 
-// Append makes entries part of the history of their copysets. Their LSNs must follow on
-// the last ones; else the error is [chunk.ErrInvalid]. Those that have an Apart in the same
-// place wait for it. They are written at the end of the caller's turn: see package turn.
+// Append adds entries to the histories of their copysets. It returns [chunk.ErrInvalid] unless each
+// LSN follows the previous one. If aparts[i] is not nil, entry i waits for [Journal.Placed]. The
+// write starts at the end of the caller's turn; see package turn.
 func (j *Journal) Append(ctx context.Context, entries []chunk.Entry, aparts []*Apart, done func(error)) error {
-	var few [8]*item // in nearly all cases
+	var few [8]*item // avoids an allocation in the common case
 	items := few[:0]
 	for i := range entries {
 		it := entryItem(&entries[i])
@@ -27,19 +27,20 @@ func (j *Journal) Append(ctx context.Context, entries []chunk.Entry, aparts []*A
 		items = append(items, it)
 	}
 	err := j.queue.accept(ctx, items, done, func() error { return j.queue.extend(entries) })
-	if err == nil { // else what was pinned is left to the collector
+	if err == nil { // otherwise the garbage collector frees the pinned buffers
 		turn.Later(&j.beginning)
 	}
 	return err
 }
 
-// An Apart is data of an entry that is being written to slots, part by part.
+// An Apart is a pending write of an entry's data to slots, one slot per part.
 type Apart struct {
 	Slots []slots.ID
 	it    *item
 }
 
-// Placed tells that data is durable in its slots, or, if not, that it has to go to the journal.
+// Placed reports the end of a slot write. If durable is false, the data is written to the journal
+// instead.
 func (j *Journal) Placed(a *Apart, durable bool) {
 	as := a.it
 	if durable {
@@ -50,12 +51,12 @@ func (j *Journal) Placed(a *Apart, durable bool) {
 	j.beginNext()
 }
 
-// Promise says that a copyset refuses epochs smaller than epoch.
+// Promise records that a copyset rejects epochs below epoch.
 func (j *Journal) Promise(ctx context.Context, copyset chunk.CopysetID, epoch chunk.Epoch, done func(error)) error {
-	return j.accept(ctx, wordItem(Record{Kind: KindPromise, Copyset: copyset, Epoch: epoch}), done, anyway)
+	return j.accept(ctx, controlItem(Record{Kind: KindPromise, Copyset: copyset, Epoch: epoch}), done, noCheck)
 }
 
-// Reset lets the history of a copyset go on behind lsn of epoch, with these tokens.
+// Reset records that a copyset's history continues after lsn of epoch, with the given tokens.
 func (j *Journal) Reset(ctx context.Context, copyset chunk.CopysetID, epoch chunk.Epoch, lsn chunk.LSN, tokens map[chunk.VolumeID]chunk.Token, done func(error)) error {
 	it := resetItem(Record{Kind: KindReset, Copyset: copyset, Epoch: epoch, LSN: lsn}, tokens)
 	return j.accept(ctx, it, done, func() error {
@@ -64,19 +65,19 @@ func (j *Journal) Reset(ctx context.Context, copyset chunk.CopysetID, epoch chun
 	})
 }
 
-// Trust says that what is here of a copyset is what its history says, as of an epoch.
+// Trust records that a replica's data matches its history as of epoch.
 func (j *Journal) Trust(ctx context.Context, copyset chunk.CopysetID, epoch chunk.Epoch, done func(error)) error {
-	return j.accept(ctx, wordItem(Record{Kind: KindTrust, Copyset: copyset, Epoch: epoch}), done, anyway)
+	return j.accept(ctx, controlItem(Record{Kind: KindTrust, Copyset: copyset, Epoch: epoch}), done, noCheck)
 }
 
-// Copy says what a part of a layer is to be.
+// Copy records the new state of a part.
 func (j *Journal) Copy(ctx context.Context, copyset chunk.CopysetID, c *chunk.Copy, done func(error)) error {
-	return j.accept(ctx, copyItem(copyset, c), done, anyway)
+	return j.accept(ctx, copyItem(copyset, c), done, noCheck)
 }
 
-// Drop says that a copyset is no longer here.
+// Drop records that the store no longer holds a copyset.
 func (j *Journal) Drop(ctx context.Context, copyset chunk.CopysetID, done func(error)) error {
-	it := wordItem(Record{Kind: KindDrop, Copyset: copyset})
+	it := controlItem(Record{Kind: KindDrop, Copyset: copyset})
 	return j.accept(ctx, it, done, func() error {
 		j.queue.ends[copyset] = 0
 		return nil
@@ -91,4 +92,4 @@ func (j *Journal) accept(ctx context.Context, it *item, done func(error), check 
 	return err
 }
 
-func anyway() error { return nil }
+func noCheck() error { return nil }

@@ -10,9 +10,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// A version that knows of no [End] leaves it as it is, and goes on behind it. What it has written is
-// found, wherever in its segment the journal ended.
-func TestAnEndIsVoidWhenTheJournalGoesOn(t *testing.T) {
+// A version that predates [End] leaves it in place and appends after it. Replay finds those records
+// wherever in the segment the journal had ended.
+func TestStaleEndIsIgnored(t *testing.T) {
 	const blocks = minSegment/chunk.BlockSize - 1 // of a segment, without its header
 	for before := range blocks + 1 {
 		for behind := range 3 {
@@ -41,7 +41,7 @@ func TestAnEndIsVoidWhenTheJournalGoesOn(t *testing.T) {
 				write := func(j *Journal, n int) {
 					t.Helper()
 					for range n {
-						must(t, j.write([]*item{wordItem(Record{Kind: KindPromise})}))
+						must(t, j.write([]*item{controlItem(Record{Kind: KindPromise})}))
 					}
 				}
 				j := open(0)

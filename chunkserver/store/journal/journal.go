@@ -1,22 +1,21 @@
-// Package journal is the write-ahead log of a store: records of all copysets, in
-// segments that are written one after the other.
+// Package journal is a store's write-ahead log. It holds the records of all copysets in a sequence
+// of segment files.
 //
-// What must hold:
+// Its invariants:
 //
-//   - A record is durable, and executed, when its done is called. What arrives while
-//     a batch is being written becomes the next batch: so one write acknowledges many
-//     records.
-//   - The records of a copyset keep the order in which they were accepted. Those of others
-//     may pass them.
-//   - There is never more than one batch under way. So only the last one can be torn. A
-//     bad record with a later batch behind it is damage: [Journal.Replay] says so, and
-//     changes nothing.
-//   - What a process that was killed has left in memory only is made durable before
-//     anything is concluded from it (readSegment).
-//   - The end that is found is marked, so that it is the end of a batch
+//   - A record is durable and applied when its done callback runs. Records that arrive while a
+//     batch is being written form the next batch, so one write acknowledges many records (group
+//     commit).
+//   - The records of one copyset stay in order of acceptance. Records of other copysets may
+//     overtake them.
+//   - At most one batch is in flight, so only the last batch can be torn. A bad record followed by
+//     a later batch is corruption, which [Journal.Replay] reports without changing anything.
+//   - Data that a killed process left only in the page cache is synced before replay relies on it
+//     (readSegment).
+//   - After replay, a mark record makes the end of the journal the end of a batch
 //     ([Journal.Resume]).
-//   - The end that a store saves when it is closed is forgotten before anything is written
-//     behind it ([End]).
+//   - The end position saved at a clean shutdown is deleted before anything is written after it
+//     ([End]).
 package journal
 
 import (
@@ -37,13 +36,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// Position is a place in the journal: a byte of a segment.
+// Position is a byte offset in a journal segment.
 type Position struct {
 	Segment uint64
 	Off     int64
 }
 
-// Before reports whether p lies before q.
+// Before reports whether p precedes q.
 func (p Position) Before(q Position) bool {
 	return p.Segment < q.Segment || p.Segment == q.Segment && p.Off < q.Off
 }
@@ -53,55 +52,55 @@ func (p Position) String() string {
 }
 
 const (
-	// maxBatch bounds what is written at once, so that those who come last do not wait
-	// long for the first.
+	// maxBatch is the largest batch in bytes. It bounds the latency that one batch adds to the
+	// next.
 	maxBatch = 4 << 20
-	// minSegment is the length of a segment that holds a few blocks.
+	// minSegment is the smallest segment in bytes, which holds a few blocks.
 	minSegment = 32 << 10
-	// maxSegment bounds the memory that reading a segment takes.
+	// maxSegment is the largest segment in bytes. Replay reads a whole segment into memory.
 	maxSegment = 1 << 30
 )
 
-// Journal is the journal of one store.
+// Journal is the write-ahead log of one store.
 //
-// Commit point: a batch is durable when the Await of its log has returned.
+// The commit point of a batch is the return of [vfs.Log.Await].
 type Journal struct {
 	fs     vfs.FS
-	ahead  vfs.FS // the same, but without the reserve: for what is not needed yet
+	ahead  vfs.FS // fs without the reserve, for preallocation
 	store  uuid.UUID
 	length int64 // of a segment
-	spared int   // how many unused segments are kept for reuse
+	spared int   // maximum number of spare segments
 	queue  *queue
 
-	spares chan spare     // the segments that follow, made ahead by makeSegments
-	stop   chan struct{}  // closed to end makeSegments
+	spares chan spare     // the next segments, preallocated by makeSegments
+	stop   chan struct{}  // closed to stop makeSegments
 	making sync.WaitGroup // makeSegments
 
-	backlog atomic.Int64  // bytes written since the last checkpoint, with data that lies apart
-	written atomic.Uint64 // bytes, since the journal was opened
+	backlog atomic.Int64  // bytes written since the last checkpoint, including data in slots
+	written atomic.Uint64 // bytes written since the journal was opened
 	syncs   meter.Durations
 
-	found replay // by Replay, for Resume
+	found replay // result of Replay, for Resume
 
 	beginning turn.Task // beginNext
 
-	writing sync.Mutex // guards what follows; nothing is waited for under it but by Run
+	writing sync.Mutex // guards writer; only Run may block while holding it
 	writer  struct {
-		do      *Duties // given to Run; nil while that does not run
-		segment *segment
-		off     int64         // Invariant: where the next batch begins; a multiple of the block size
-		chain   uint32        // header checksum of the last record
-		batch   uint64        // number of the last batch
-		buffer  []byte        // by vfs.Buffer: where batches are put together
-		under   []*item       // the batch that was taken from the queue and is not durable yet
-		begun   time.Time     // when under was with the disk; zero if it isn't
-		waited  time.Duration // for the disk until then
-		err     error         // why under could not be begun
+		do       *Duties // Run's argument; nil unless Run is running
+		segment  *segment
+		off      int64         // Invariant: block-aligned offset of the next batch
+		chain    uint32        // header checksum of the last record
+		batch    uint64        // number of the last batch
+		buffer   []byte        // aligned buffer in which batches are assembled
+		inFlight []*item       // the batch that has left the queue and is not yet durable
+		begun    time.Time     // when inFlight was submitted; zero until then
+		waited   time.Duration // duration of the submission
+		err      error         // why inFlight could not be submitted
 	}
 
 	mu   sync.Mutex
 	live []uint64 // segments in use, ascending; the last is being written
-	free []string // files that may become segments
+	free []string // spare files that can become segments
 }
 
 type spare struct {
@@ -109,15 +108,16 @@ type spare struct {
 	err     error
 }
 
-// Options say how a journal is kept.
+// Options configures a journal.
 type Options struct {
-	SegmentBytes int64  // as SegmentLength returned when it was made
-	QueueBytes   int64  // of records accepted and not yet executed, before others wait
-	Spared       int    // unused segments that are kept for reuse
-	Ahead        vfs.FS // on which segments are made that are not needed yet
+	SegmentBytes int64  // result of SegmentLength when the journal was created
+	QueueBytes   int64  // bytes accepted but not yet applied before appends block
+	Spared       int    // maximum number of spare segments
+	Ahead        vfs.FS // file system on which segments are preallocated
 }
 
-// SegmentLength returns the length of segments that have n bytes, nearly.
+// SegmentLength rounds n up to whole blocks, and returns an error if that is not a valid segment
+// length.
 func SegmentLength(n int64) (int64, error) {
 	length := align(n, chunk.BlockSize)
 	if length < minSegment || length > maxSegment {
@@ -126,8 +126,8 @@ func SegmentLength(n int64) (int64, error) {
 	return length, nil
 }
 
-// Create makes a journal for a store in fs, in place of any other, and returns where it
-// begins.
+// Create creates an empty journal in fs, replacing any existing one, and returns its start
+// position.
 func Create(fs vfs.FS, store uuid.UUID, segmentBytes int64) (Position, error) {
 	if err := fs.Mkdir(Dir); err != nil {
 		return Position{}, err
@@ -148,7 +148,7 @@ func Create(fs vfs.FS, store uuid.UUID, segmentBytes int64) (Position, error) {
 	return Position{1, segmentHeader}, segment.log.Close()
 }
 
-// New returns the journal of a store in fs. Replay must follow.
+// New returns the journal of a store in fs. The caller must call Replay next.
 func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 	j := &Journal{
 		fs: fs, ahead: opts.Ahead, store: store, length: opts.SegmentBytes, spared: opts.Spared,
@@ -159,42 +159,41 @@ func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 	return j
 }
 
-// Load is what the records take that are accepted and not yet executed, at most.
+// Load returns an upper bound on the space needed to apply the queued records.
 func (j *Journal) Load() chunk.Room { return j.queue.load() }
 
 // Written returns the number of bytes written since the journal was opened.
 func (j *Journal) Written() uint64 { return j.written.Load() }
 
-// Backlog returns the number of bytes that were written since the last checkpoint, data that
-// lies apart included: a restart would replay no more.
+// Backlog returns the bytes written since the last checkpoint, including data in slots. It is an
+// upper bound on what a restart would replay.
 func (j *Journal) Backlog() int64 { return j.backlog.Load() }
 
-// Checkpointed takes off the backlog what a checkpoint has covered.
+// Checkpointed subtracts the bytes that a checkpoint covered from the backlog.
 func (j *Journal) Checkpointed(bytes int64) { j.backlog.Add(-bytes) }
 
-// Syncs tells how long batches took to become durable.
+// Syncs returns the latency distribution of batch writes.
 func (j *Journal) Syncs() meter.Distribution { return j.syncs.Seen() }
 
-// Duties are what somebody does who has a journal written.
+// Duties holds the callbacks of [Journal.Run].
 type Duties struct {
-	// Ready returns why no batch can be written now, if so. Executing one that grows may
-	// take room.
+	// Ready returns an error if the next batch must not be written. grows is true if applying it
+	// may allocate space.
 	Ready func(grows bool) error
-	// Execute does what a durable record says. Whoever waits for it is told the error.
+	// Execute applies a durable record. Its result goes to the record's done callback.
 	Execute func(*Record) error
-	// Executed is called behind each batch.
+	// Executed is called after each batch.
 	Executed func()
-	// Fail is told that a batch could not be written.
+	// Fail is called if a batch could not be written.
 	Fail func(error)
 }
 
-// Run has written what is accepted, batch by batch, has it executed and tells those who wait
-// for it, until [Journal.Refuse] has been called and nothing is left. While the disk
-// writes a batch, the one before is executed.
+// Run writes accepted records in batches, applies them and calls their callbacks, until
+// [Journal.Refuse] has been called and the queue is empty. It applies each batch while the disk
+// writes the next.
 //
-// The goroutine that brings a record begins to write it if nothing is being written: to wake Run for
-// that would take longer. So Run is woken only when the disk is done; and for what may have to wait
-// before it can be begun.
+// If the journal is idle, the appending goroutine submits the write itself, which is faster than
+// waking Run. Run wakes only for completions, and for submissions that may block.
 func (j *Journal) Run(do Duties) {
 	j.serve(&do)
 	defer j.serve(nil)
@@ -203,17 +202,17 @@ func (j *Journal) Run(do Duties) {
 	for {
 		j.writing.Lock()
 		more := true
-		if w.under == nil {
-			w.under, more = j.queue.next(min(maxBatch, j.queue.longest))
+		if w.inFlight == nil {
+			w.inFlight, more = j.queue.next(min(maxBatch, j.queue.longest))
 		}
-		if w.under != nil && w.begun.IsZero() && w.err == nil {
-			if !j.fits(batchBytes(w.under)) { // the next segment may have to be made first
+		if w.inFlight != nil && w.begun.IsZero() && w.err == nil {
+			if !j.fits(batchBytes(w.inFlight)) { // the next segment may not exist yet
 				j.execute(durable, do)
 				durable = nil
 			}
-			w.err = j.beginUnder()
+			w.err = j.submit()
 		}
-		idle, err := w.under == nil, w.err
+		idle, err := w.inFlight == nil, w.err
 		j.writing.Unlock()
 
 		j.execute(durable, do)
@@ -222,7 +221,7 @@ func (j *Journal) Run(do Duties) {
 			return
 		}
 		if idle && j.queue.fresh.Load() {
-			continue // it came while nobody else could begin it
+			continue // it arrived while Run held the lock
 		}
 		waits := time.Now()
 		if err == nil {
@@ -238,15 +237,15 @@ func (j *Journal) Run(do Duties) {
 	}
 }
 
-// serve notes for whom the journal is written, nil for nobody.
+// serve sets the callbacks, or clears them if do is nil.
 func (j *Journal) serve(do *Duties) {
 	j.writing.Lock()
 	defer j.writing.Unlock()
 	j.writer.do = do
 }
 
-// ended returns the batch that was under way. If it is durable Run has waited for that since some
-// time.
+// ended removes and returns the in-flight batch. If the batch is durable, it records the latency,
+// counting from when Run started to wait.
 func (j *Journal) ended(since time.Time, durable bool) []*item {
 	j.writing.Lock()
 	defer j.writing.Unlock()
@@ -257,43 +256,42 @@ func (j *Journal) ended(since time.Time, durable bool) []*item {
 		}
 		j.syncs.Add(w.waited + time.Since(since))
 	}
-	items := w.under
-	w.under, w.begun, w.err = nil, time.Time{}, nil
+	items := w.inFlight
+	w.inFlight, w.begun, w.err = nil, time.Time{}, nil
 	return items
 }
 
-// prompt bounds the bytes that the goroutine which brings them begins to write.
-const prompt = 64 << 10
+// maxInline is the largest batch, in bytes, that an appending goroutine submits itself.
+const maxInline = 64 << 10
 
-// beginNext begins to write what has come, if nothing is being written. What would take long it
-// leaves to Run.
+// beginNext submits the queued records if the journal is idle. It leaves slow submissions to Run.
 func (j *Journal) beginNext() {
 	w := &j.writer
 	for j.queue.fresh.Load() && j.writing.TryLock() {
-		if w.do == nil || w.under != nil { // Run looks when that is done
+		if w.do == nil || w.inFlight != nil { // Run checks the queue when the write completes
 			j.writing.Unlock()
 			return
 		}
 		var more bool
-		w.under, more = j.queue.next(min(prompt, j.queue.longest))
-		if bytes := batchBytes(w.under); bytes > 0 && bytes <= prompt && j.fits(bytes) {
-			w.err = j.beginUnder()
+		w.inFlight, more = j.queue.next(min(maxInline, j.queue.longest))
+		if bytes := batchBytes(w.inFlight); bytes > 0 && bytes <= maxInline && j.fits(bytes) {
+			w.err = j.submit()
 		}
-		if !more || w.under != nil && w.begun.IsZero() {
+		if !more || w.inFlight != nil && w.begun.IsZero() {
 			w.segment.log.Rouse()
 		}
 		j.writing.Unlock()
 	}
 }
 
-// beginUnder begins to write what was taken. writing must be held.
-func (j *Journal) beginUnder() error {
+// submit starts writing the in-flight batch. writing must be held.
+func (j *Journal) submit() error {
 	w := &j.writer
-	if err := w.do.Ready(slices.ContainsFunc(w.under, (*item).grows)); err != nil {
+	if err := w.do.Ready(slices.ContainsFunc(w.inFlight, (*item).grows)); err != nil {
 		return err
 	}
 	began := time.Now()
-	if err := j.begin(w.under); err != nil {
+	if err := j.begin(w.inFlight); err != nil {
 		return err
 	}
 	w.begun = time.Now()
@@ -301,14 +299,15 @@ func (j *Journal) beginUnder() error {
 	return nil
 }
 
-// execute has a batch executed that is durable, unless writing it has failed.
+// execute applies a batch and calls its callbacks. After a failed write, do.Execute returns the
+// failure instead.
 func (j *Journal) execute(items []*item, do Duties) {
 	if len(items) == 0 {
 		return
 	}
 	var bytes int64
 	for _, it := range items {
-		bytes += it.room
+		bytes += it.queued
 		err := do.Execute(&it.Record)
 		it.op.Unpin()
 		if it.done != nil {
@@ -316,22 +315,22 @@ func (j *Journal) execute(items []*item, do Duties) {
 		}
 		it.free()
 	}
-	turn.End() // what all that has led to is sent now
+	turn.End() // send the replies that the callbacks queued
 	j.queue.release(items, bytes)
 	do.Executed()
 }
 
-// Refuse ends the journal: err is what everybody gets who comes from now on.
+// Refuse stops accepting records. Later calls that add records return err.
 func (j *Journal) Refuse(err error) {
 	j.queue.close(err)
 	j.beginNext()
 }
 
-// HoldIf has everybody wait while full returns true. It is to be called whenever that may
-// have changed.
+// HoldIf blocks appends if full returns true, and unblocks them otherwise. Call it whenever the
+// result may have changed.
 func (j *Journal) HoldIf(full func() bool) { j.queue.holdIf(full) }
 
-// Close closes the segment that is written, when [Journal.Run] has returned.
+// Close stops preallocation and closes the current segment. [Journal.Run] must have returned.
 func (j *Journal) Close() error {
 	close(j.stop)
 	j.making.Wait()
@@ -343,11 +342,11 @@ func (j *Journal) closeSegment() error {
 	if segment == nil {
 		return nil
 	}
-	j.writer.segment = nil // closed, also if that fails
+	j.writer.segment = nil // closed even if Close fails
 	return segment.log.Close()
 }
 
-// write makes items durable as one batch, while nobody runs the journal.
+// write writes items as one batch and waits until they are durable. Run must not be running.
 func (j *Journal) write(items []*item) error {
 	err := j.begin(items)
 	if err == nil {
@@ -359,7 +358,7 @@ func (j *Journal) write(items []*item) error {
 	return nil
 }
 
-// begin begins to write items as one batch.
+// begin encodes items as one batch and submits the write.
 func (j *Journal) begin(items []*item) error {
 	bytes := batchBytes(items)
 	w := &j.writer
@@ -373,16 +372,16 @@ func (j *Journal) begin(items []*item) error {
 	if int64(len(w.buffer)) < bytes {
 		w.buffer = vfs.Buffer(bytes)
 	}
-	end, room := int64(0), int64(0)
+	end, queued := int64(0), int64(0)
 	for _, it := range items {
-		room += it.room
+		queued += it.queued
 		it.Batch, it.chain = w.batch, w.chain
 		it.At = Position{w.segment.number, w.off + end}
 		w.chain = it.put(it.head, w.segment.seed)
-		place := w.buffer[end : end+it.size()]
-		n := copy(place, it.head)
-		n += copy(place[n:], it.data)
-		clear(place[n:])
+		dst := w.buffer[end : end+it.size()]
+		n := copy(dst, it.head)
+		n += copy(dst[n:], it.data)
+		clear(dst[n:])
 		end += it.size()
 	}
 	clear(w.buffer[end:bytes])
@@ -390,15 +389,15 @@ func (j *Journal) begin(items []*item) error {
 		return err
 	}
 	w.off += bytes
-	j.backlog.Add(max(bytes, room))
+	j.backlog.Add(max(bytes, queued))
 	j.written.Add(uint64(bytes))
 	return nil
 }
 
-// fits reports whether a batch has room in the segment that is written.
+// fits reports whether a batch fits in the current segment.
 func (j *Journal) fits(bytes int64) bool { return j.writer.off+bytes <= j.length }
 
-// batchBytes is what items take as one batch.
+// batchBytes returns the padded size of items as one batch.
 func batchBytes(items []*item) int64 {
 	var bytes int64
 	for _, it := range items {
@@ -407,11 +406,11 @@ func batchBytes(items []*item) int64 {
 	return align(bytes, chunk.BlockSize)
 }
 
-// roll goes on with the next segment.
+// roll switches to the next segment.
 func (j *Journal) roll() error {
 	next := <-j.spares
 	if next.err != nil {
-		next = <-j.spares // made now: the disk may have been full only when it was tried ahead
+		next = <-j.spares // retry: the disk may have been full only during preallocation
 	}
 	if next.err != nil {
 		return next.err
@@ -427,8 +426,8 @@ func (j *Journal) roll() error {
 	return nil
 }
 
-// makeSegments makes one segment ahead, from number on, until stop is closed. When it has
-// failed it tries again as soon as somebody has heard of that.
+// makeSegments keeps one segment preallocated, starting at number, until stop is closed. After a
+// failure, it retries as soon as roll has received the error.
 func (j *Journal) makeSegments(number uint64) {
 	recycle, fs := "", j.ahead
 	for {
@@ -453,17 +452,17 @@ func (j *Journal) makeSegments(number uint64) {
 	}
 }
 
-// restPeriod is the time between two pieces of a segment that is made ahead. If all went to the
-// disk at once, others would wait behind it.
+// restPeriod is the pause between the writes that preallocate a segment. One large write would
+// delay the journal's own.
 const restPeriod = 8 * time.Millisecond
 
-// atOnce is for a segment that somebody waits for.
+// atOnce is the pacing function for a segment that is needed immediately.
 func atOnce(int64) error { return nil }
 
 var errStopped = errors.New("the journal is closed")
 
-// rest waits, if so much of a segment has been made since began bytes were written to the journal
-// that it will be there in time. It fails if there is no need for it any more.
+// rest paces preallocation. It pauses if the made bytes are well ahead of what the journal has
+// written since began. It returns an error if the journal is closed.
 func (j *Journal) rest(made int64, began uint64) error {
 	pause := time.Duration(0)
 	if int64(j.written.Load()-began) <= made/2 {
@@ -477,7 +476,7 @@ func (j *Journal) rest(made int64, began uint64) error {
 	}
 }
 
-// reusable returns the name of a file that may become a segment, or "".
+// reusable removes and returns the name of a spare file, or "" if there is none.
 func (j *Journal) reusable() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -489,8 +488,8 @@ func (j *Journal) reusable() string {
 	return name
 }
 
-// Release frees the segments before number. The metadata must say already
-// that the journal begins there.
+// Release frees the segments before number. The durable metadata must already record number as the
+// first segment.
 func (j *Journal) Release(number uint64) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -503,7 +502,7 @@ func (j *Journal) Release(number uint64) error {
 	return nil
 }
 
-// discard takes segment number out of use. mu must be held.
+// discard turns a segment into a spare, or deletes it. mu must be held.
 func (j *Journal) discard(number uint64) error {
 	name := SegmentName(number)
 	free := strings.TrimSuffix(name, segmentSuffix) + freeSuffix
@@ -520,8 +519,7 @@ func (j *Journal) discard(number uint64) error {
 	return nil
 }
 
-// read returns the record at a place where an entry is known to be, with its
-// payload.
+// read returns the record and payload at a position that is known to hold an entry.
 func (j *Journal) read(at Position) (Record, []byte, error) {
 	name := SegmentName(at.Segment)
 	file, err := j.fs.Open(name)
@@ -548,8 +546,8 @@ func (j *Journal) read(at Position) (Record, []byte, error) {
 	return r, payload, nil
 }
 
-// Entry reads the entry at a place where one is known to be, but for data that lies apart: it
-// tells in which slots.
+// Entry returns the entry at a position that is known to hold one. If the data is in slots, it
+// returns their numbers instead of the data.
 func (j *Journal) Entry(at Position) (chunk.Entry, []slots.ID, error) {
 	r, payload, err := j.read(at)
 	if err != nil {
@@ -558,8 +556,8 @@ func (j *Journal) Entry(at Position) (chunk.Entry, []slots.ID, error) {
 	return r.entry(payload)
 }
 
-// Keep copies entries to the end of the journal, so that the segments that they are in can
-// be released, and waits until the copies are durable.
+// Keep copies entries to the end of the journal so that their segments can be released, and waits
+// until the copies are durable.
 func (j *Journal) Keep(places []Position) error {
 	written := make(chan error, len(places))
 	for _, at := range places {
@@ -567,10 +565,10 @@ func (j *Journal) Keep(places []Position) error {
 		if err != nil {
 			return err
 		}
-		r.flags = flagKept | r.flags&flagApart
+		r.flags = flagKept | r.flags&flagInSlots
 		it := newItem()
 		it.head = append(it.head, payload...)
-		it.lay(r, nil, nil)
+		it.fill(r, nil, nil)
 		it.done = func(err error) { written <- err }
 		if err := j.queue.insist(it); err != nil {
 			return err

@@ -35,8 +35,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// What an earlier use of a segment's file, or an earlier, torn batch at the
-// same place has left is never taken for a record.
+// Remains of a reused file, or of a torn batch at the same offset, are never accepted as records.
 func TestStaleRecordsAreNotRead(t *testing.T) {
 	store := uuid.New()
 	content := make([]byte, 4*chunk.BlockSize)
@@ -73,7 +72,7 @@ func TestStaleRecordsAreNotRead(t *testing.T) {
 	}
 }
 
-// Where a record is bad, a batch further on tells damage from a torn end.
+// A later batch distinguishes a corrupt record from a torn end.
 func TestLostBatches(t *testing.T) {
 	store := uuid.New()
 	seg := &segment{number: 2, seed: segmentSeed(store, 2)}
@@ -98,8 +97,8 @@ func TestLostBatches(t *testing.T) {
 	}
 }
 
-// Two files are never offered under one name for reuse.
-func TestUnusedSegmentsHaveNamesOfTheirOwn(t *testing.T) {
+// Spare files always have distinct names.
+func TestSpareSegmentsHaveUniqueNames(t *testing.T) {
 	d := vfstest.NewDisk()
 	must(t, d.Mkdir(Dir))
 	j := &Journal{fs: d, store: uuid.New(), length: minSegment, spared: 9}
@@ -125,8 +124,8 @@ func TestUnusedSegmentsHaveNamesOfTheirOwn(t *testing.T) {
 	}
 }
 
-// A loss of power may leave a file its whole length and not all of its blocks. No segment is made of
-// that: where others have filled the disk, the journal would find no room for a record.
+// A power failure can leave a full-length file with holes. It must not become a segment, because a
+// write to a hole fails on a full disk.
 func TestOnlyWholeFilesAreUsedAgain(t *testing.T) {
 	for name, fs := range map[string]vfs.FS{"in memory": vfstest.NewDisk(), "on disk": vfs.Dir(t.TempDir())} {
 		t.Run(name, func(t *testing.T) {
@@ -217,8 +216,8 @@ func reopen(t *testing.T, d *vfstest.Disk, store uuid.UUID, begin Position) (*Jo
 	return j, entries
 }
 
-// What was done is there when the journal is opened again, through several segments, and
-// each time it ends with a whole batch, whatever was there.
+// Acknowledged records are replayed across several segments, and after each open the journal ends
+// with a complete batch.
 func TestJournalIsReplayed(t *testing.T) {
 	d, store := vfstest.NewDisk(), uuid.New()
 	begin, err := Create(d, store, minSegment)
@@ -270,7 +269,7 @@ type closer func() error
 
 func (c closer) Close() error { return c() }
 
-// The formats stay as they are until the version of the store's directory changes.
+// The encodings must not change unless the store's format version does.
 func TestFormatsDoNotChange(t *testing.T) {
 	store, dir := uuid.UUID{1, 2, 3}, t.TempDir()
 	must(t, vfs.Dir(dir).Mkdir(Dir))
@@ -301,8 +300,7 @@ func TestFormatsDoNotChange(t *testing.T) {
 	}
 }
 
-// A segment is made ahead a little at a time, but it is there when the journal needs it; and who
-// closes the journal doesn't wait for the next.
+// Preallocation is paced but finishes before the segment is needed, and Close does not wait for it.
 func TestSegmentsAreMadeInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := vfstest.NewDisk()
@@ -333,8 +331,8 @@ func TestSegmentsAreMadeInTime(t *testing.T) {
 	})
 }
 
-// Whoever brings a record begins to write it, unless somebody is writing: nobody waits for ever,
-// whatever comes at the same time.
+// An appending goroutine submits its record unless a write is in flight. No interleaving leaves a
+// record unwritten.
 func TestNoRecordIsLeftBehind(t *testing.T) {
 	for name, fs := range map[string]vfs.FS{"in memory": vfstest.NewDisk(), "on disk": vfs.Dir(t.TempDir())} {
 		t.Run(name, func(t *testing.T) {

@@ -14,117 +14,116 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// An item is a record on its way into the journal. It is used again when that is executed.
+// An item is a queued record. It returns to a pool after it is applied.
 type item struct {
 	Record
-	op   chunk.Op    // of an entry
-	head []byte      // room for the record's header, then the payload but for data
-	data []byte      // the rest of the payload
-	done func(error) // nil unless the item is the last of its request
-	sole bool        // it is all of its request
-	own  bool        // its request is of one copyset
-	room int64       // that it takes in the queue, in bytes
+	op     chunk.Op    // of an entry
+	head   []byte      // space for the record header, then the payload up to data
+	data   []byte      // the rest of the payload
+	done   func(error) // nil except on the last item of a request
+	sole   bool        // the only item of its request
+	own    bool        // all items of its request belong to one copyset
+	queued int64       // bytes counted against the queue's limit
 
-	waits bool // for data that lies apart; the queue's mu guards it
+	waits bool // its slot write is incomplete; guarded by queue.mu
 }
 
 var itemPool = sync.Pool{New: func() any { return new(item) }}
 
-// newItem returns an item whose head has room for the record's header, and more.
+// newItem returns an item whose head holds a blank record header.
 func newItem() *item {
 	it := itemPool.Get().(*item)
 	it.head = append(it.head, make([]byte, recordHeader)...)
 	return it
 }
 
-// mostHead is the longest head whose room is used again.
-const mostHead = 4 << 10
+// maxPooledHead is the capacity, in bytes, of the largest head buffer that is reused.
+const maxPooledHead = 4 << 10
 
-// free gives the item to those that come next.
+// free returns the item to the pool.
 func (it *item) free() {
 	head := it.head[:0]
-	if cap(head) > mostHead {
+	if cap(head) > maxPooledHead {
 		head = nil
 	}
 	*it = item{head: head}
 	itemPool.Put(it)
 }
 
-// lay lays out a record whose payload is what head holds behind the
-// record's header, then data: blocks of which sums are the checksums. The payload's is made
-// of these. So data that is not what its caller has verified is never taken for good.
-func (it *item) lay(r Record, data []byte, sums []uint32) *item {
+// fill sets the item's record. The payload is the rest of head followed by data, whose blocks have
+// the checksums sums. The payload's CRC is derived from sums, so data that changed after the caller
+// verified it fails replay instead of passing as intact.
+func (it *item) fill(r Record, data []byte, sums []uint32) *item {
 	payload := it.head[recordHeader:]
 	r.payloadLen = uint32(len(payload) + len(data))
 	r.payloadCRC = chunk.ChecksumBehind(crc32.Checksum(payload, castagnoli), sums)
 	it.Record, it.data = r, data
-	it.room = it.size()
+	it.queued = it.size()
 	return it
 }
 
-// entryItem pins the entry's data until the item is executed.
+// entryItem returns the item for an entry, and pins its data until it is applied.
 func entryItem(e *chunk.Entry) *item {
 	it := newItem()
 	it.op = e.Op
 	it.op.Pin()
 	it.head = it.op.AppendHeader(it.head)
 	r := Record{Kind: KindEntry, Copyset: e.Copyset, Epoch: e.Epoch, LSN: e.LSN, Commit: e.Commit, Op: &it.op}
-	return it.lay(r, it.op.Data, it.op.Sums)
+	return it.fill(r, it.op.Data, it.op.Sums)
 }
 
-// without returns the item with a record that names the slots which have its data, instead of
-// having it.
+// without returns a copy of the item that references slots instead of holding the data.
 func (it *item) without(in []slots.ID) *item {
 	as := newItem()
 	as.head = it.Op.AppendHeader(as.head)
 	for _, id := range in {
 		as.head = binary.LittleEndian.AppendUint32(as.head, uint32(id))
 	}
-	as.lay(it.Record, nil, nil)
-	as.Slots, as.flags = in, as.flags|flagApart
+	as.fill(it.Record, nil, nil)
+	as.Slots, as.flags = in, as.flags|flagInSlots
 	return as
 }
 
 func copyItem(copyset chunk.CopysetID, c *chunk.Copy) *item {
 	it := newItem()
 	it.head = c.AppendHeader(it.head)
-	return it.lay(Record{Kind: KindCopy, Copyset: copyset, Copied: c}, c.Content, c.Sums)
+	return it.fill(Record{Kind: KindCopy, Copyset: copyset, Copied: c}, c.Content, c.Sums)
 }
 
 func resetItem(r Record, tokens map[chunk.VolumeID]chunk.Token) *item {
 	it := newItem()
 	it.head = appendTokens(it.head, tokens)
 	r.Tokens = tokens
-	return it.lay(r, nil, nil)
+	return it.fill(r, nil, nil)
 }
 
-func wordItem(r Record) *item { return newItem().lay(r, nil, nil) }
+func controlItem(r Record) *item { return newItem().fill(r, nil, nil) }
 
-// queue holds what was accepted and not yet journaled, and decides what is.
+// queue holds the accepted records that are not yet written, and forms batches from them.
 type queue struct {
-	limit   int64 // of bytes
-	longest int64 // record that fits into a segment
+	limit   int64 // bytes
+	longest int64 // size of the largest record that fits in a segment
 
 	mu      sync.Mutex
 	waiting []*item
 	bytes   int64                         // accepted and not yet released
-	items   int                           // of these
-	held    bool                          // nothing is accepted for the time being
-	ends    map[chunk.CopysetID]chunk.LSN // Invariant: of each copyset, the last LSN accepted
-	err     error                         // why nothing is accepted any more
-	room    chan struct{}                 // closed when it may be worth asking again; nil if nobody waits for that
-	spares  [][]*item                     // empty: what batches were in, two at most
+	items   int                           // number of items counted in bytes
+	held    bool                          // appends are blocked
+	ends    map[chunk.CopysetID]chunk.LSN // Invariant: the last accepted LSN of each copyset
+	err     error                         // why the queue is closed
+	wakeup  chan struct{}                 // closed to wake blocked appends; nil if there are none
+	spares  [][]*item                     // up to two empty batch slices for reuse
 
-	passed bool // the last batch was of small items that had passed a large one
+	passed bool // the last batch held small items that overtook a large one
 
-	fresh atomic.Bool // something can be taken, or err is set, since next was called last
+	fresh atomic.Bool // an item became ready, or err was set, since the last call of next
 }
 
 const (
-	// small is the size of items that may pass larger ones, in bytes.
+	// small is the size, in bytes, of the largest item that may overtake larger ones.
 	small = 64 << 10
-	// shortBatch bounds a batch of large ones behind such a batch: a client that has written a little
-	// will soon write more.
+	// shortBatch limits, in bytes, the batch of large items that follows such a batch, because a
+	// client that made a small write will soon make another.
 	shortBatch = 1 << 20
 )
 
@@ -136,15 +135,15 @@ func newQueue(limit, longest int64) *queue {
 	}
 }
 
-// accept takes items, which become one piece of the order, and blocks while
-// there is no room. check is called with mu held when there is.
+// accept enqueues items consecutively, blocking while the queue is full. It calls check with mu
+// held just before, and enqueues nothing if that fails.
 func (q *queue) accept(ctx context.Context, items []*item, done func(error), check func() error) error {
 	var bytes int64
 	for _, it := range items {
 		if it.size() > q.longest {
 			return fmt.Errorf("%w: entry of %d bytes", chunk.ErrInvalid, it.payloadLen)
 		}
-		bytes += it.room
+		bytes += it.queued
 	}
 	items[len(items)-1].done = done
 	items[0].sole = len(items) == 1
@@ -155,14 +154,14 @@ func (q *queue) accept(ctx context.Context, items []*item, done func(error), che
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for q.err == nil && (q.held || q.bytes > 0 && q.bytes+bytes > q.limit) {
-		if q.room == nil {
-			q.room = make(chan struct{})
+		if q.wakeup == nil {
+			q.wakeup = make(chan struct{})
 		}
-		room := q.room
+		wakeup := q.wakeup
 		q.mu.Unlock()
-		turn.End() // what takes the room may not have been begun
+		turn.End() // the queued items may be waiting for this goroutine's turn to end
 		select {
-		case <-room:
+		case <-wakeup:
 		case <-ctx.Done():
 		}
 		q.mu.Lock()
@@ -180,7 +179,7 @@ func (q *queue) accept(ctx context.Context, items []*item, done func(error), che
 	return nil
 }
 
-// insist takes an item of the store's own, whatever the room.
+// insist enqueues one of the store's own items, ignoring the limit.
 func (q *queue) insist(it *item) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -191,17 +190,18 @@ func (q *queue) insist(it *item) error {
 	return nil
 }
 
-// push adds items behind the others. mu must be held.
+// push appends items to the queue. mu must be held.
 func (q *queue) push(items []*item) {
 	for _, it := range items {
-		q.bytes += it.room
+		q.bytes += it.queued
 	}
 	q.items += len(items)
 	q.waiting = append(q.waiting, items...)
 	q.fresh.Store(true)
 }
 
-// ready tells that an item waits for its data no more, and has the record and payload of another.
+// ready marks the slot write of it as complete, and replaces its record and payload with those of
+// as.
 func (q *queue) ready(it, as *item) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -210,8 +210,8 @@ func (q *queue) ready(it, as *item) {
 	q.fresh.Store(true)
 }
 
-// extend checks that entries go on where their copysets ended, and moves the
-// ends. mu must be held.
+// extend checks that entries continue their copysets' histories, and advances the ends. mu must be
+// held.
 func (q *queue) extend(entries []chunk.Entry) error {
 	for i := range entries {
 		e := &entries[i]
@@ -226,12 +226,11 @@ func (q *queue) extend(entries []chunk.Entry) error {
 	return nil
 }
 
-// next returns as many items, in order, as fit into limit bytes, but at least one if there are any
-// that can be taken. It reports false when there will never be more.
+// next returns the next batch: the ready items, in order, that fit in limit bytes, or at least one.
+// It reports false when the queue is closed and empty.
 //
-// Before a large item those small ones have a turn that needn't keep their place behind it.
-// Else a small write would wait for megabytes beside somebody who copies gigabytes: 59 ms
-// instead of 10.
+// Small items of other copysets get one batch ahead of a large item. Without that, a small write
+// beside a bulk copy takes 59 ms instead of 10 ms.
 func (q *queue) next(limit int64) ([]*item, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -248,26 +247,26 @@ func (q *queue) next(limit int64) ([]*item, bool) {
 	return items, len(items) > 0 || len(q.waiting) > 0 || q.err == nil
 }
 
-// first returns the first item that can be taken, or nil. mu must be held.
+// first returns the first item without a pending slot write, or nil. mu must be held.
 func (q *queue) first() *item {
 	for _, it := range q.waiting {
 		if !it.waits {
-			return it // or it is behind one of its copyset that waits: then it is looked at in vain
+			return it // it may be blocked by an earlier item of its copyset, which pick detects
 		}
 	}
 	return nil
 }
 
-// pick takes out items of at most longest bytes, in order, up to limit bytes: but one in any
-// case, unless longer ones are passed for it. Each copyset's stay in order, and so do those
-// of a request. mu must be held.
+// pick removes items of at most longest bytes each, in order, up to limit bytes in total. Unless it
+// is overtaking longer items, it takes the first regardless of limit. Items of one copyset, and of
+// one request, stay in order. mu must be held.
 func (q *queue) pick(limit, longest int64) []*item {
 	var picked []*item
 	if last := len(q.spares) - 1; last >= 0 {
 		picked, q.spares = q.spares[last], q.spares[:last]
 	}
 	passes := longest < q.longest
-	var stays map[chunk.CopysetID]bool // something of the copyset
+	var stays map[chunk.CopysetID]bool // copysets with an item left in the queue
 	left := q.waiting[:0]
 	for i, it := range q.waiting {
 		full := it.size() > limit && (passes || len(picked) > 0)
@@ -288,7 +287,7 @@ func (q *queue) pick(limit, longest int64) []*item {
 		left = append(left, it)
 	}
 	clear(q.waiting[len(left):])
-	if q.waiting = left; len(left) == 0 && cap(left) > mostKept {
+	if q.waiting = left; len(left) == 0 && cap(left) > maxPooledItems {
 		q.waiting = nil
 	}
 	if len(picked) == 0 {
@@ -298,39 +297,40 @@ func (q *queue) pick(limit, longest int64) []*item {
 	return picked
 }
 
-// mostKept is how many items a list has room for that is used again, at most.
-const mostKept = 1024
+// maxPooledItems is the capacity of the largest item slice that is reused.
+const maxPooledItems = 1024
 
-// spareList keeps an empty list for a batch to come: there is one under way, and one that is
-// executed. mu must be held.
+// spareList keeps an empty slice for a future batch. Two suffice: one batch is in flight while
+// another is applied. mu must be held.
 func (q *queue) spareList(items []*item) {
-	if len(q.spares) < 2 && cap(items) > 0 && cap(items) <= mostKept {
+	if len(q.spares) < 2 && cap(items) > 0 && cap(items) <= maxPooledItems {
 		q.spares = append(q.spares, items)
 	}
 }
 
-// release gives back the room of a batch, which is so many bytes. Nobody may use items any more.
+// release returns a batch's bytes to the queue's budget. The caller must not use items afterward.
 func (q *queue) release(items []*item, bytes int64) {
 	q.mu.Lock()
 	q.items -= len(items)
 	q.bytes -= bytes
 	clear(items)
 	q.spareList(items[:0])
-	q.stir()
+	q.wake()
 	q.mu.Unlock()
 }
 
-// holdIf stops accepting, or goes on with it. The latest call sees the latest state.
+// holdIf blocks or unblocks appends. It calls full under mu, so the last call sees the latest
+// state.
 func (q *queue) holdIf(full func() bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if held := full(); held != q.held {
 		q.held = held
-		q.stir()
+		q.wake()
 	}
 }
 
-// close refuses, with err, what comes from now on. The first call counts.
+// close rejects future items with err. Only the first call has an effect.
 func (q *queue) close(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -338,26 +338,26 @@ func (q *queue) close(err error) {
 		return
 	}
 	q.err = err
-	q.stir()
+	q.wake()
 	q.fresh.Store(true)
 }
 
-// stir makes those who wait for room look again. mu must be held.
-func (q *queue) stir() {
-	if q.room != nil {
-		close(q.room)
-		q.room = nil
+// wake wakes the blocked appends. mu must be held.
+func (q *queue) wake() {
+	if q.wakeup != nil {
+		close(q.wakeup)
+		q.wakeup = nil
 	}
 }
 
-// load is what the entries take that are accepted and not yet executed, at most.
+// load returns an upper bound on the space needed to apply the accepted items.
 func (q *queue) load() chunk.Room {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return chunk.Room{Bytes: uint64(q.bytes), Files: uint64(q.items)}
 }
 
-// grows reports whether executing it may take room.
+// grows reports whether applying the item may allocate space.
 func (it *item) grows() bool {
 	return it.Copied != nil && it.Copied.Sent|it.Copied.Lost != 0 || it.Op != nil && (it.Op.Kind == chunk.OpWrite || it.Op.Kind == chunk.OpFlatten)
 }

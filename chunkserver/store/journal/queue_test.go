@@ -17,7 +17,7 @@ func put(t *testing.T, q *queue, copyset chunk.CopysetID, first chunk.LSN, sizes
 	var items []*item
 	for i, size := range sizes {
 		r := Record{Kind: KindEntry, Copyset: copyset, LSN: first + chunk.LSN(i)}
-		items = append(items, newItem().lay(r, nothing[:size], nil))
+		items = append(items, newItem().fill(r, nothing[:size], nil))
 	}
 	must(t, q.accept(context.Background(), items, nil, func() error { return nil }))
 }
@@ -33,7 +33,7 @@ func take(q *queue) []*item {
 	return items
 }
 
-// Small records don't wait for large ones of other copysets, which have their turn all the same.
+// Small records overtake large ones of other copysets, without starving them.
 func TestSmallRecordsPassLargeOnes(t *testing.T) {
 	q := newQueue(1<<30, maxSegment)
 	const much, little = 900 << 10, 4 << 10
@@ -45,8 +45,8 @@ func TestSmallRecordsPassLargeOnes(t *testing.T) {
 	put(t, q, 3, 30, little, little)
 	for i, want := range [][]chunk.LSN{
 		{20},         // 8 keeps its place behind 7, and what came together stays together
-		{0},          // no more: somebody may be about to write a little
-		{1, 2, 3, 4}, // nobody was
+		{0},          // a short batch: another small write may follow
+		{1, 2, 3, 4}, // none did
 		{5, 6, 7, 8, 30, 31},
 	} {
 		var got []chunk.LSN
@@ -59,7 +59,8 @@ func TestSmallRecordsPassLargeOnes(t *testing.T) {
 	}
 }
 
-// What waits for data that lies apart is passed by records of other copysets, and not by its own.
+// A record with a pending slot write is overtaken by other copysets' records, but not by its own
+// copyset's.
 func TestRecordsWaitForTheirData(t *testing.T) {
 	q := newQueue(1<<30, maxSegment)
 	put(t, q, 1, 0, 256<<10)
@@ -92,8 +93,7 @@ func TestRecordsWaitForTheirData(t *testing.T) {
 	}
 }
 
-// Whatever passes what, each copyset's records stay in order, and none is lost or has to wait
-// for ever.
+// Each copyset's records stay in order, and none is lost or starved.
 func TestRecordsOfACopysetStayInOrder(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(1, 2))

@@ -11,8 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
-// A record is one entry of the journal, or one word about a copyset.
-// Little-endian:
+// A Record holds an entry or a change to a copyset's state. Its encoding is little-endian:
 //
 //	 0 u32 magic "LSR1"
 //	 4 u8  kind
@@ -22,23 +21,21 @@ import (
 //	12 u32 CRC32C of the payload
 //	16 u64 batch
 //	24 u32 copyset; 0 for KindMark
-//	28 u32 chain: the header checksum of the record before; 0 in the very first
+//	28 u32 chain: the previous record's header checksum; 0 in the first record
 //	32 u64 epoch, for KindEntry, KindPromise, KindReset and KindTrust, else 0
 //	40 u64 LSN, for KindEntry and KindReset, else 0
 //	48 u64 commit, for KindEntry, else 0
 //	56 u32 0
 //	60 u32 header checksum: CRC32C of store UUID, segment number and bytes 0 to 59
-//	64     payload, then zeros up to a multiple of 8; empty unless its kind says what it is
+//	64     payload, then zeros up to a multiple of 8; empty unless its Kind defines one
 //
-// A record has the version of its segment. The store and the segment are part
-// of the checksum, so that what an earlier use of a segment's file has left
-// never passes for a record of this one; the chain does the same for what an
-// earlier, torn write to this place has left.
+// A record has its segment's format version. The checksum covers the store and the segment number,
+// so stale records in a reused file are never valid. The chain likewise invalidates the remains of
+// an earlier torn write.
 //
-// Records that are written and synced together are a batch. Batches are
-// numbered from 1 on, begin on a block of their own, and are followed by
-// zeros to the end of the block, so that writing one never touches a block
-// that holds a durable one.
+// A batch is a group of records that are written and synced together. Batches are numbered from 1,
+// start on a block boundary and are zero-padded to the next, so writing one never touches a block
+// that holds a durable batch.
 type Record struct {
 	Kind    Kind
 	flags   flags
@@ -52,61 +49,59 @@ type Record struct {
 	payloadLen uint32
 	payloadCRC uint32
 
-	// What the payload says.
-	Op     *chunk.Op                      // of KindEntry, unless it is kept
-	Slots  []slots.ID                     // where its data lies, part by part, if that is apart
-	Tokens map[chunk.VolumeID]chunk.Token // of KindReset
-	Copied *chunk.Copy                    // of KindCopy
+	// The decoded payload.
+	Op     *chunk.Op                      // for KindEntry, unless Kept
+	Slots  []slots.ID                     // the slot of each part, if the data is in slots
+	Tokens map[chunk.VolumeID]chunk.Token // for KindReset
+	Copied *chunk.Copy                    // for KindCopy
 
 	At Position
 }
 
-// Kept reports whether r is a copy of an earlier entry, which was executed at its first
-// place.
+// Kept reports whether r is a copy of an earlier entry, which was applied at its original position.
 func (r *Record) Kept() bool { return r.flags&flagKept != 0 }
 
-// End is where the next record may begin.
+// End returns the position after r.
 func (r *Record) End() Position { return Position{r.At.Segment, r.At.Off + r.size()} }
 
-// Kind says what a record is.
+// Kind is the type of a record.
 type Kind uint8
 
 const (
-	// KindEntry: the payload is an operation, as chunk.ParseOp reads it, or a write apart.
+	// KindEntry holds an operation as [chunk.ParseOp] decodes it, or a write whose data is in
+	// slots.
 	KindEntry Kind = 1
-	// KindPromise: the copyset refuses epochs below the record's.
+	// KindPromise records that the copyset rejects epochs below the record's.
 	KindPromise Kind = 2
-	// KindReset: the copyset's history goes on behind the record's LSN. The
-	// payload has its tokens, ascending by volume: u64 volume, u64 attachment,
-	// u64 sequence number of each.
+	// KindReset records that the copyset's history continues after the record's LSN. The payload
+	// lists the tokens in order of volume, each as u64 volume, u64 attachment and u64 sequence
+	// number.
 	KindReset Kind = 3
-	// KindMark ends what the last run left: written whenever a store is
-	// opened, it makes the end of the journal the end of a batch.
+	// KindMark is written whenever a store is opened. It terminates a batch that the previous run
+	// left incomplete.
 	KindMark Kind = 4
-	// KindTrust: what is here of the copyset is what its history says, as its member here is
-	// in sync in the record's epoch. Earlier versions write 0 there, and don't read it.
+	// KindTrust records that the replica's data matches its history, because the member is in sync
+	// in the record's epoch. Older versions write epoch 0 and ignore the field.
 	KindTrust Kind = 5
-	// KindCopy: a part of a layer is to be as the payload says, which is as
-	// chunk.ParseCopy reads it.
+	// KindCopy holds the new state of a part, as [chunk.ParseCopy] decodes it.
 	KindCopy Kind = 6
-	// KindDrop: the copyset is no longer here.
+	// KindDrop records that the store no longer holds the copyset.
 	KindDrop Kind = 7
 )
 
 type flags uint8
 
 const (
-	// flagLast is on the last record of a batch.
+	// flagLast marks the last record of a batch.
 	flagLast flags = 1 << 0
-	// flagKept is on a copy of an earlier entry, which was applied at its
-	// first place: it keeps the entry for those who may need it to be sent
-	// again, so that the segment of the original can be freed.
+	// flagKept marks a copy of an entry that was already applied. The copy keeps the entry
+	// available for resending after the original's segment is freed.
 	flagKept flags = 1 << 1
-	// flagApart is on a write whose data lies in slots, durably. Behind its header the
-	// payload has a u32 for each part, which names the slot.
-	flagApart flags = 1 << 2
+	// flagInSlots marks a write whose data is durable in slots. After the operation's header, the
+	// payload has a u32 slot number for each part.
+	flagInSlots flags = 1 << 2
 
-	knownFlags = flagLast | flagKept | flagApart
+	knownFlags = flagLast | flagKept | flagInSlots
 )
 
 const (
@@ -117,7 +112,7 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// size is the number of bytes from the beginning of r to the next record.
+// size returns the encoded length of r, including padding.
 func (r *Record) size() int64 { return align(recordHeader+int64(r.payloadLen), recordAlign) }
 
 // put encodes the header of r into b and returns its checksum.
@@ -140,8 +135,8 @@ func (r *Record) put(b []byte, seed uint32) uint32 {
 	return sum
 }
 
-// parseRecord decodes the header at the front of b and returns its checksum.
-// It reports false for anything that is not a header of the segment of seed.
+// parseRecord decodes the header at the start of b and returns its checksum. It reports false
+// unless the header is valid for the segment with that seed.
 func parseRecord(b []byte, seed uint32) (r Record, sum uint32, ok bool) {
 	if len(b) < recordHeader || string(b[:4]) != recordMagic {
 		return Record{}, 0, false
@@ -165,50 +160,51 @@ func parseRecord(b []byte, seed uint32) (r Record, sum uint32, ok bool) {
 	}, sum, true
 }
 
-// entry puts the entry together that r and its payload hold. Data that lies apart is not in it.
-func (r *Record) entry(payload []byte) (e chunk.Entry, apart []slots.ID, err error) {
+// entry decodes the entry in r's payload. If the data is in slots, it returns their numbers instead
+// of the data.
+func (r *Record) entry(payload []byte) (e chunk.Entry, inSlots []slots.ID, err error) {
 	var op chunk.Op
-	if r.flags&flagApart != 0 {
-		op, apart, err = parseApart(payload)
+	if r.flags&flagInSlots != 0 {
+		op, inSlots, err = parseSlotWrite(payload)
 	} else {
 		op, err = chunk.ParseOp(payload)
 	}
 	if err != nil {
-		// The checksums hold, so this is not damage: a newer version has
-		// written it, or an older one wrongly.
-		return e, nil, fmt.Errorf("entry %d of copyset %d can't be read by this version: %v", r.LSN, r.Copyset, err)
+		// The checksums match, so this is not corruption. A newer version or a bug wrote the
+		// record.
+		return e, nil, fmt.Errorf("entry %d of copyset %d cannot be decoded by this version: %v", r.LSN, r.Copyset, err)
 	}
-	return chunk.Entry{Copyset: r.Copyset, Epoch: r.Epoch, LSN: r.LSN, Commit: r.Commit, Op: op}, apart, nil
+	return chunk.Entry{Copyset: r.Copyset, Epoch: r.Epoch, LSN: r.LSN, Commit: r.Commit, Op: op}, inSlots, nil
 }
 
-func parseApart(b []byte) (op chunk.Op, apart []slots.ID, err error) {
+func parseSlotWrite(b []byte) (op chunk.Op, inSlots []slots.ID, err error) {
 	op, rest, err := chunk.ParseWrite(b)
 	if err == nil && (op.Off%chunk.PartSize != 0 || len(rest)*chunk.PartSize != int(op.Len)*4) {
 		err = fmt.Errorf("%w: write of %d bytes at %d with %d bytes of slots", chunk.ErrInvalid, op.Len, op.Off, len(rest))
 	}
 	for ; err == nil && len(rest) > 0; rest = rest[4:] {
-		apart = append(apart, slots.ID(binary.LittleEndian.Uint32(rest)))
+		inSlots = append(inSlots, slots.ID(binary.LittleEndian.Uint32(rest)))
 	}
-	return op, apart, err
+	return op, inSlots, err
 }
 
-// read takes in what the payload of r says.
+// read decodes the payload into r.
 func (r *Record) read(payload []byte) error {
 	switch {
 	case r.Kind == KindEntry && !r.Kept():
-		e, apart, err := r.entry(payload)
-		r.Op, r.Slots = &e.Op, apart
+		e, inSlots, err := r.entry(payload)
+		r.Op, r.Slots = &e.Op, inSlots
 		return err
 	case r.Kind == KindReset:
 		tokens, ok := parseTokens(payload)
 		if !ok {
-			return fmt.Errorf("tokens of copyset %d can't be read by this version", r.Copyset)
+			return fmt.Errorf("tokens of copyset %d cannot be decoded by this version", r.Copyset)
 		}
 		r.Tokens = tokens
 	case r.Kind == KindCopy:
 		c, err := chunk.ParseCopy(payload)
 		if err != nil {
-			return fmt.Errorf("copy for copyset %d can't be read by this version: %v", r.Copyset, err)
+			return fmt.Errorf("copy for copyset %d cannot be decoded by this version: %v", r.Copyset, err)
 		}
 		r.Copied = &c
 	}
@@ -239,7 +235,7 @@ func parseTokens(b []byte) (map[chunk.VolumeID]chunk.Token, bool) {
 // align rounds n up to a multiple of to.
 func align(n, to int64) int64 { return (n + to - 1) / to * to }
 
-// holds reports whether payload is that of r.
+// holds reports whether payload matches r's checksum.
 func (r *Record) holds(payload []byte) bool {
 	return crc32.Checksum(payload, castagnoli) == r.payloadCRC
 }

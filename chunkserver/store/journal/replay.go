@@ -9,8 +9,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// list returns the numbers of the segments from first on, and takes files
-// that are none of them out of use.
+// list returns the numbers of the segments from first on. It deletes older segments and adopts
+// spare files.
 func (j *Journal) list(first uint64) ([]uint64, error) {
 	names, err := j.fs.List(Dir)
 	if err != nil {
@@ -27,7 +27,7 @@ func (j *Journal) list(first uint64) ([]uint64, error) {
 		number, ok := parseSegmentName(name)
 		switch {
 		case !ok:
-			return nil, fmt.Errorf("%s/%s is not a file of a store", Dir, name)
+			return nil, fmt.Errorf("unexpected file %s/%s; move it out of the store", Dir, name)
 		case number < first:
 			if err := j.fs.Remove(SegmentName(number)); err != nil {
 				return nil, fmt.Errorf("free journal segment: %w", err)
@@ -48,9 +48,8 @@ func (j *Journal) list(first uint64) ([]uint64, error) {
 	return numbers, nil
 }
 
-// adopt keeps a file that a segment may be made of, or removes it if it is not complete. Its length
-// does not tell: a loss of power may leave that, and holes. A record written there would need room,
-// which others may have taken.
+// adopt keeps a spare file for reuse, or deletes it if it is not fully allocated. The length is not
+// enough: a power failure can leave holes, and writing a record into one could fail on a full disk.
 func (j *Journal) adopt(name string) error {
 	file, err := j.fs.Open(name)
 	if err != nil {
@@ -72,42 +71,42 @@ func (j *Journal) adopt(name string) error {
 	return nil
 }
 
-// Start is what a checkpoint has saved of a journal.
+// Start is the journal state that a checkpoint saved.
 type Start struct {
 	First uint64   // segment
-	Saved Position // up to which it has saved what records do: the end of a batch
-	Batch uint64   // number of that
-	End   *End     // nil unless it was the store's last
+	Saved Position // end of the last batch that the checkpoint covers
+	Batch uint64   // number of that batch
+	End   *End     // nil except after a clean shutdown
 }
 
-// replay reads the journal from its beginning to its end.
+// replay is the state of one pass over the journal.
 type replay struct {
 	journal *Journal
-	from    Position // where the saved state ends: what lies behind is executed
+	from    Position // the checkpoint; later records are applied
 	take    func(r *Record, executed bool) error
-	pending int // records behind from
+	pending int // records after from
 
 	any       bool     // a record was read
 	chain     uint32   // header checksum of the last record
 	lastBatch uint64   // its batch
-	ended     bool     // and whether it was the last of that
-	end       Position // behind it; when done, of the journal
+	ended     bool     // whether it was the last of its batch
+	end       Position // its end; when done, the end of the journal
 	done      bool     // the journal has ended
 	numbers   []uint64 // of the segments
 }
 
-// Found tells what a journal has.
+// Found summarizes a replayed journal.
 type Found struct {
 	First, Last uint64 // numbers of the segments
 	Spares      int    // unused segments
-	Pending     int    // records behind what a checkpoint has saved
+	Pending     int    // records after the checkpoint
 	End         Position
 }
 
-// Replay reads the journal, and calls take for each record: with true if a checkpoint has saved
-// what it does. If the end is known it reads only what is needed. If it fails, what it has found
-// goes as far as it came; the error is [chunk.ErrDamaged], with the place, if the journal is broken
-// before its end.
+// Replay reads the journal and calls take for each record; executed is true if the checkpoint
+// already covers the record. If start.End is still valid, it reads only the tail records. If the
+// journal is corrupt before its end, it returns [chunk.ErrDamaged] with the position. After any
+// error, Found describes the part that was read.
 func (j *Journal) Replay(start Start, take func(r *Record, executed bool) error) (Found, error) {
 	j.found = replay{
 		journal: j, from: start.Saved, take: take,
@@ -142,8 +141,8 @@ func (r *replay) read(start Start) error {
 	return nil
 }
 
-// segment replays the next segment, or, behind the end of the journal, makes
-// sure that it is the end.
+// segment replays one segment. Past the end of the journal, it checks that the segment holds no
+// later batch.
 func (r *replay) segment(number uint64) error {
 	content, err := readSegment(r.journal.fs, r.journal.store, number)
 	if err != nil {
@@ -166,7 +165,7 @@ func (r *replay) segment(number uint64) error {
 	return nil
 }
 
-// damage says that there is no good record where one must be.
+// damage returns the error for a missing or corrupt record after r.end.
 func (r *replay) damage() error {
 	at := r.end
 	if r.ended {
@@ -175,8 +174,7 @@ func (r *replay) damage() error {
 	return damagedAt(at)
 }
 
-// records takes in the records of a segment, up to the first place where
-// there is none.
+// records replays a segment up to the first position without a valid record.
 func (r *replay) records(segment *segment, content []byte) error {
 	for off := int64(segmentHeader); ; {
 		rec, sum, ok := r.at(segment, content, off)
@@ -193,14 +191,13 @@ func (r *replay) records(segment *segment, content []byte) error {
 	}
 }
 
-// found is a record that was read, with its payload.
+// found is a decoded record header with its payload.
 type found struct {
 	Record
 	payload []byte
 }
 
-// at returns the record that follows on the last one, at off or, as the first
-// of a batch, at the next block.
+// at returns the next record, which is at off or, if it starts a batch, at the next block boundary.
 func (r *replay) at(segment *segment, content []byte, off int64) (found, uint32, bool) {
 	block := align(off, chunk.BlockSize)
 	if !r.ended {
@@ -212,8 +209,8 @@ func (r *replay) at(segment *segment, content []byte, off int64) (found, uint32,
 	return rec, sum, ok && (!r.any || rec.chain == r.chain)
 }
 
-// lost reports whether a batch begins at or behind off that was written when
-// the place where the journal seems to end had been durable.
+// lost reports whether a later batch starts at or after off. That proves that the apparent end of
+// the journal was once durable, so it is corrupt and not torn.
 func (r *replay) lost(segment *segment, content []byte, off int64) bool {
 	torn := r.lastBatch
 	if r.ended {
@@ -222,7 +219,7 @@ func (r *replay) lost(segment *segment, content []byte, off int64) bool {
 	return beginsLater(content[min(off, int64(len(content))):], segment.seed, torn)
 }
 
-// beginsLater reports whether a batch with a number above last begins in some blocks.
+// beginsLater reports whether any of blocks starts a batch numbered above last.
 func beginsLater(blocks []byte, seed uint32, last uint64) bool {
 	for ; len(blocks) >= recordHeader; blocks = blocks[min(chunk.BlockSize, len(blocks)):] {
 		if rec, _, ok := parseRecord(blocks, seed); ok && rec.Batch > last {
@@ -232,7 +229,7 @@ func beginsLater(blocks []byte, seed uint32, last uint64) bool {
 	return false
 }
 
-// readRecord returns the record at off, if there is one that is whole.
+// readRecord returns the record at off and its header checksum, and reports whether it is intact.
 func readRecord(segment *segment, content []byte, off int64) (found, uint32, bool) {
 	if off+recordHeader > int64(len(content)) {
 		return found{}, 0, false
@@ -246,10 +243,11 @@ func readRecord(segment *segment, content []byte, off int64) (found, uint32, boo
 	return found{rec, payload}, sum, rec.holds(payload)
 }
 
-// execute passes on one record, and reads what it says unless that is executed already.
+// execute passes a record to take. It decodes the payload only if the checkpoint does not cover the
+// record.
 func (r *replay) execute(rec *found) error {
 	if rec.flags&^knownFlags != 0 || rec.Kind < KindEntry || rec.Kind > KindDrop {
-		return fmt.Errorf("record of kind %d with flags %x: this program does not know it", rec.Kind, rec.flags)
+		return fmt.Errorf("unsupported record of kind %d with flags %x; a newer version may have written it", rec.Kind, rec.flags)
 	}
 	if rec.At.Before(r.from) {
 		return r.take(&rec.Record, true)
@@ -261,8 +259,8 @@ func (r *replay) execute(rec *found) error {
 	return r.take(&rec.Record, false)
 }
 
-// Resume makes the journal go on behind what Replay has found, and marks the place. The
-// histories of copysets end at ends.
+// Resume prepares the journal for writing after Replay, and writes a mark record. ends holds the
+// last LSN of each copyset.
 func (j *Journal) Resume(ends map[chunk.CopysetID]chunk.LSN) error {
 	r, w := &j.found, &j.writer
 	j.queue.ends = ends
@@ -283,11 +281,11 @@ func (j *Journal) Resume(ends map[chunk.CopysetID]chunk.LSN) error {
 	j.found = replay{}
 	next := j.Last() + 1
 	j.making.Go(func() { j.makeSegments(next) })
-	return j.write([]*item{wordItem(Record{Kind: KindMark})})
+	return j.write([]*item{controlItem(Record{Kind: KindMark})})
 }
 
-// discardFrom takes the segments behind the end of the journal out of use,
-// the last one first: a crash must not leave a gap in the numbers.
+// discardFrom discards the segments past the end of the journal. It starts with the last, so that a
+// crash cannot leave a gap in the numbers.
 func (j *Journal) discardFrom(numbers []uint64) error {
 	for _, number := range slices.Backward(numbers) {
 		if err := j.discard(number); err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// A segment is one file of the journal. Its first block is the header,
-// little-endian, the rest of it zero:
+// A segment is one file of the journal. Its first block holds a little-endian header, padded with
+// zeros:
 //
 //	 0 8   magic "LSJOURNL"
 //	 8 u32 version, 1
@@ -24,14 +24,12 @@ import (
 //	32 u64 number of the segment
 //	40 u64 length of the file
 //
-// Records follow from the second block on. The file has its full length, all
-// blocks allocated and written, before it gets the name under which it is
-// used: syncing a record then changes no metadata of the file system. A
-// segment that is not needed any more is not deleted but renamed, and becomes
-// a later one.
+// Records start at the second block. The file is fully allocated and written before it gets its
+// final name, so syncing a record changes no file system metadata. An obsolete segment is renamed
+// and reused instead of deleted.
 type segment struct {
 	number uint64
-	seed   uint32  // of the checksums of its records
+	seed   uint32  // initial value of its records' header checksums
 	log    vfs.Log // nil unless it is being written
 }
 
@@ -42,16 +40,15 @@ const (
 	freeSuffix     = ".free"
 	segmentMagic   = "LSJOURNL"
 	segmentVersion = 1
-	segmentHeader  = chunk.BlockSize // its length, padding included
+	segmentHeader  = chunk.BlockSize // bytes, including padding
 )
 
-// SegmentName returns the name of the file of a segment.
+// SegmentName returns the path of a segment, relative to the store.
 func SegmentName(number uint64) string {
 	return fmt.Sprintf("%s/%016x%s", Dir, number, segmentSuffix)
 }
 
-// parseSegmentName returns the number of the segment whose file is called
-// name within the journal's directory.
+// parseSegmentName returns the segment number in a file's base name.
 func parseSegmentName(name string) (number uint64, ok bool) {
 	digits, ok := strings.CutSuffix(name, segmentSuffix)
 	if !ok || len(digits) != 16 {
@@ -61,14 +58,14 @@ func parseSegmentName(name string) (number uint64, ok bool) {
 	return number, err == nil
 }
 
-// segmentSeed is where the checksums of a segment's records start from.
+// segmentSeed returns the initial value of a segment's header checksums.
 func segmentSeed(store uuid.UUID, number uint64) uint32 {
 	return crc32.Checksum(binary.LittleEndian.AppendUint64(store[:], number), castagnoli)
 }
 
-// makeSegment makes a segment of length bytes, out of the file called recycle
-// if that is not empty. When it returns, the segment is durable under its name. Of a new file
-// rest is told, again and again, how much there is of it; if it fails there will be none.
+// makeSegment durably creates a segment of length bytes, reusing the file recycle unless that is
+// "". While it fills a new file, it calls rest with the bytes written so far, and aborts if rest
+// fails.
 func makeSegment(fs vfs.FS, store uuid.UUID, number uint64, length int64, recycle string, rest func(made int64) error) (*segment, error) {
 	name := recycle
 	if name == "" {
@@ -76,7 +73,7 @@ func makeSegment(fs vfs.FS, store uuid.UUID, number uint64, length int64, recycl
 	}
 	file, err := openSegmentFile(fs, name, length, recycle == "", rest)
 	if err != nil {
-		return nil, fmt.Errorf("make journal segment: %w", err)
+		return nil, fmt.Errorf("create journal segment: %w", err)
 	}
 	header := make([]byte, segmentHeader)
 	le := binary.LittleEndian
@@ -96,14 +93,14 @@ func makeSegment(fs vfs.FS, store uuid.UUID, number uint64, length int64, recycl
 	if err == nil {
 		err = fs.SyncDir(Dir)
 	}
-	file.Close() // what was written is durable, or not needed
+	file.Close() // the content is already durable, or will not be used
 	if err != nil {
-		return nil, fmt.Errorf("make journal segment: %w", err)
+		return nil, fmt.Errorf("create journal segment: %w", err)
 	}
 	return openForWriting(fs, store, number)
 }
 
-// openForWriting opens an existing segment to go on with it.
+// openForWriting opens an existing segment for appending.
 func openForWriting(fs vfs.FS, store uuid.UUID, number uint64) (*segment, error) {
 	log, err := fs.OpenLog(SegmentName(number))
 	if err != nil {
@@ -112,7 +109,7 @@ func openForWriting(fs vfs.FS, store uuid.UUID, number uint64) (*segment, error)
 	return &segment{number: number, seed: segmentSeed(store, number), log: log}, nil
 }
 
-// openSegmentFile opens a file of length bytes, all of them written.
+// openSegmentFile returns a fully written file of length bytes.
 func openSegmentFile(fs vfs.FS, name string, length int64, create bool, rest func(made int64) error) (vfs.File, error) {
 	if !create {
 		file, err := fs.Open(name)
@@ -134,30 +131,30 @@ func openSegmentFile(fs vfs.FS, name string, length int64, create bool, rest fun
 	}
 	zeros := make([]byte, min(length, 256<<10))
 	for off := int64(0); off < length; {
-		piece := zeros[:min(int64(len(zeros)), length-off)]
-		err := file.WriteAt(piece, off)
+		p := zeros[:min(int64(len(zeros)), length-off)]
+		err := file.WriteAt(p, off)
 		if err == nil {
-			file.WriteBack(off, int64(len(piece)))
-			off += int64(len(piece))
+			file.WriteBack(off, int64(len(p)))
+			off += int64(len(p))
 			err = rest(off)
 		}
 		if err != nil {
 			file.Close()
-			return nil, errors.Join(err, fs.Remove(name)) // it may have taken the last room that there was
+			return nil, errors.Join(err, fs.Remove(name)) // it may have taken the disk's last free space
 		}
 	}
 	return file, nil
 }
 
-// readSegment returns all that an existing segment holds.
+// readSegment returns the content of a segment.
 func readSegment(fs vfs.FS, store uuid.UUID, number uint64) ([]byte, error) {
 	file, size, err := openForReading(fs, store, number)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
-	// What a crash of the process has left in memory only must be durable
-	// before anything is concluded from it.
+	// A killed process may have left records only in the page cache. They must be durable before
+	// replay relies on them.
 	if err := file.Sync(); err != nil {
 		return nil, fmt.Errorf("sync journal segment: %w", err)
 	}
@@ -168,7 +165,7 @@ func readSegment(fs vfs.FS, store uuid.UUID, number uint64) ([]byte, error) {
 	return content, nil
 }
 
-// openForReading opens an existing segment, and tells its length.
+// openForReading opens and validates a segment, and returns its length.
 func openForReading(fs vfs.FS, store uuid.UUID, number uint64) (file vfs.File, size int64, err error) {
 	name := SegmentName(number)
 	if file, err = fs.Open(name); err != nil {
@@ -191,7 +188,7 @@ func openForReading(fs vfs.FS, store uuid.UUID, number uint64) (file vfs.File, s
 	return file, size, nil
 }
 
-// checkSegment tells what is wrong with a segment by its length and header.
+// checkSegment validates a segment's length and header.
 func checkSegment(name string, size int64, header []byte, store uuid.UUID, number uint64) error {
 	le := binary.LittleEndian
 	switch {
@@ -200,7 +197,7 @@ func checkSegment(name string, size int64, header []byte, store uuid.UUID, numbe
 	case string(header[:8]) != segmentMagic:
 		return fmt.Errorf("%w: %s is not a journal segment", chunk.ErrDamaged, name)
 	case le.Uint32(header[8:]) != segmentVersion:
-		return fmt.Errorf("%s has version %d, this program knows %d", name, le.Uint32(header[8:]), segmentVersion)
+		return fmt.Errorf("%s has format version %d, this program supports up to %d", name, le.Uint32(header[8:]), segmentVersion)
 	case le.Uint32(header[12:]) != crc32.Checksum(header[16:48], castagnoli):
 		return fmt.Errorf("%w: header of %s", chunk.ErrDamaged, name)
 	case uuid.UUID(header[16:32]) != store || le.Uint64(header[32:]) != number:
