@@ -1,15 +1,14 @@
-// Package slots knows which slots are free. A slot is room for one part of a layer, in a
-// file that all layers have in common: there large data is written once, before the entry
-// that names the slot is journaled.
+// Package slots allocates slots. A slot holds one part of a layer, in a file common to all layers.
+// A large write goes to slots before the journal entry that references them.
 //
-// A slot is written once, by whoever has claimed it, and never changed until it is free
-// again. It is free only if none of these names it:
+// A slot is written once after allocation, and is immutable until it is freed. It is free only if
+// none of these references it:
 //
-//   - a claim: that of an entry which is being written
-//   - the metadata of layers, as it is and as the last checkpoint has saved it
-//   - an entry that may be replayed, or sent again to a member that has missed it
+//   - an allocation for an entry that is being written
+//   - the layer metadata, either in memory or in the last checkpoint
+//   - an entry that may be replayed, or resent to a member that missed it
 //
-// Which claims there are only memory knows. So a crash frees those without an entry.
+// Allocations exist only in memory, so a crash frees those that have no entry.
 package slots
 
 import (
@@ -19,10 +18,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// ID names a slot. They count up from 1, and 0 is none.
+// ID identifies a slot. IDs count up from 1; 0 means no slot.
 type ID uint32
 
-// Neighbours returns how many slots, from the first one on, lie one behind the other.
+// Neighbours returns the length of the leading run of consecutive IDs. ids must not be empty.
 func Neighbours(ids []ID) int {
 	n := 1
 	for n < len(ids) && ids[n] == ids[0]+ID(n) {
@@ -31,24 +30,25 @@ func Neighbours(ids []ID) int {
 	return n
 }
 
-// last is the last slot that there can be: ext4 has no files above 16 TiB.
+// last is the highest possible slot: ext4 limits files to 16 TiB.
 const last ID = 16<<40/chunk.PartSize - 1
 
-// Space knows which slots are free.
+// Space is a slot allocator. It is safe for concurrent use.
 type Space struct {
 	mu      sync.Mutex
-	written []ID            // free ones that have room on the disk, descending
-	holes   []ID            // free ones that have none, likewise
-	end     ID              // the first that was never claimed
-	leaving map[ID]struct{} // that the present metadata doesn't name any more, but something else may
-	busy    bool            // some were claimed since the last Spare
+	written []ID            // free slots that are allocated on disk, descending
+	holes   []ID            // free slots that are holes, descending
+	end     ID              // the first slot that was never used
+	leaving map[ID]struct{} // unreferenced by the current metadata, but not yet free
+	busy    bool            // Claim was called since the last Spare
 }
 
-// NewSpace returns a space of slots that were never claimed.
+// NewSpace returns an allocator in which all slots are unused.
 func NewSpace() *Space { return &Space{end: 1, leaving: make(map[ID]struct{})} }
 
-// Restore takes in which slots before end are free, and which are leaving, when nobody has
-// claimed any yet.
+// Restore initializes the allocator before the first Claim. Slots from end on are unused. A lower
+// slot is free if free reports so and it is not in leaving, which lists the slots that a later
+// Saved frees.
 func (s *Space) Restore(end ID, free func(ID) bool, leaving []ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,8 +63,8 @@ func (s *Space) Restore(end ID, free func(ID) bool, leaving []ID) {
 	}
 }
 
-// Claim returns n slots, or none if there aren't so many. First come those that have room on
-// the disk: writing there is faster.
+// Claim allocates n slots, or returns nil if too few are free. It prefers slots that are allocated
+// on disk, which are faster to write.
 func (s *Space) Claim(n int) []ID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -89,7 +89,7 @@ func (s *Space) Claim(n int) []ID {
 
 func pop(ids []ID) (ID, []ID) { return ids[len(ids)-1], ids[:len(ids)-1] }
 
-// Free makes slots free.
+// Free returns slots to the allocator.
 func (s *Space) Free(ids []ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -98,8 +98,8 @@ func (s *Space) Free(ids []ID) {
 
 func (s *Space) free(ids []ID) { s.written = merged(s.written, ids) }
 
-// merged adds slots to free ones, which stay descending. So slots that were freed at different
-// times are neighbours again when they are claimed, and are written and read together.
+// merged inserts ids into the descending list free. Sorting makes slots that were freed at
+// different times consecutive again, so that their I/O can be coalesced.
 func merged(free, ids []ID) []ID {
 	ids = slices.Sorted(slices.Values(ids))
 	i := len(free) - 1
@@ -114,8 +114,8 @@ func merged(free, ids []ID) []ID {
 	return free
 }
 
-// Saved takes in that a checkpoint has saved metadata which names some slots no more. Those
-// that entries may have to be sent from stay until the next one.
+// Saved frees the slots in left, which a checkpoint no longer references. Slots in sent belong to
+// tail entries, and wait for a later call.
 func (s *Space) Saved(left []ID, sent map[ID]struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,16 +132,16 @@ func (s *Space) Saved(left []ID, sent map[ID]struct{}) {
 	s.free(free)
 }
 
-// HasNeedless reports whether the next checkpoint may free slots, or give back the room of some.
+// HasNeedless reports whether the next checkpoint may free or punch slots.
 func (s *Space) HasNeedless() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.leaving)+len(s.written) > 0
 }
 
-// Spare takes out free slots, and returns them ascending, until n are left that have room on the
-// disk; until none is, if none was claimed since the last time. Their room is to be given back, and
-// then they are to be given to Emptied.
+// Spare removes all but n of the free slots that are allocated on disk, and returns them in
+// ascending order. If nothing was claimed since the last call, it removes them all. The caller must
+// punch them and then pass them to Emptied.
 func (s *Space) Spare(n int) []ID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -156,7 +156,7 @@ func (s *Space) Spare(n int) []ID {
 	return ids
 }
 
-// Emptied makes slots free that have no room on the disk any more.
+// Emptied returns punched slots to the allocator.
 func (s *Space) Emptied(ids []ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,8 +12,7 @@ func expect(t *testing.T, what string, got []ID, want ...ID) {
 	}
 }
 
-// A slot that the metadata names no more is free when no entry may have to be sent from it, and
-// not before.
+// An unreferenced slot is freed only when no tail entry needs it.
 func TestSlotIsFreeWhenNothingNamesIt(t *testing.T) {
 	s := NewSpace()
 	expect(t, "first claim", s.Claim(4), 1, 2, 3, 4)
@@ -27,7 +26,7 @@ func TestSlotIsFreeWhenNothingNamesIt(t *testing.T) {
 	expect(t, "when that is committed", s.Claim(2), 1, 6)
 }
 
-// Slots that have room on the disk are claimed first, neighbours together.
+// Slots that are allocated on disk are claimed first, in consecutive order.
 func TestWrittenSlotsComeFirst(t *testing.T) {
 	s := NewSpace()
 	s.Claim(8)
@@ -41,7 +40,7 @@ func TestWrittenSlotsComeFirst(t *testing.T) {
 	expect(t, "surplus when none was", s.Spare(3), 1, 2)
 }
 
-// After a restart all are free that nothing names, whoever had claimed them.
+// After a restart, all unreferenced slots are free, including those that were claimed.
 func TestRestoredSpace(t *testing.T) {
 	s := NewSpace()
 	s.Restore(7, func(id ID) bool { return id != 2 }, []ID{4})
@@ -57,7 +56,7 @@ func TestSpaceHasAnEnd(t *testing.T) {
 	expect(t, "the last", s.Claim(1), last-1)
 }
 
-// Slots that were freed one by one are neighbours when they are claimed.
+// Slots that were freed separately are claimed in consecutive order.
 func TestFreeSlotsComeTogether(t *testing.T) {
 	s := NewSpace()
 	s.Claim(12)
@@ -70,6 +69,6 @@ func TestFreeSlotsComeTogether(t *testing.T) {
 	claimed := s.Claim(8)
 	expect(t, "claims", claimed, 1, 2, 3, 4, 9, 10, 11, 12)
 	if n := Neighbours(claimed); n != 4 {
-		t.Errorf("%d neighbours", n)
+		t.Errorf("%d consecutive slots", n)
 	}
 }
