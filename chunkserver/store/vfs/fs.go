@@ -1,13 +1,12 @@
-// Package vfs is the file system below a store: a directory of the machine
-// ([Dir]), or one in memory at which tests lose power (package vfstest).
+// Package vfs abstracts the file system under a store. [Dir] is a real directory, and package
+// vfstest has an in-memory one that simulates power failures.
 //
-// Three layers can lie above it, each of which is an [FS] again:
+// Three more types implement [FS] on top of another one or a directory:
 //
-//   - [Reserve] finds room where others have filled the disk to the last byte
-//     and inode.
-//   - [Patient] waits for a file descriptor where there is none. An open that
-//     fails for want of one is tried again; a sync that has failed never is.
-//   - [Overlay] reads a directory as if it could be written, and changes nothing.
+//   - [Reserve] frees ballast files when other programs have used the disk's last byte or inode.
+//   - [Patient] retries opens that fail because file descriptors ran out. It never retries a failed
+//     fsync.
+//   - [Overlay] keeps writes in memory and leaves the directory unchanged.
 package vfs
 
 import (
@@ -17,61 +16,60 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// FS is the file system below a store, and the seam at which tests lose
-// power. Names are relative to the store's directory, with forward slashes.
+// FS is the file system under a store. Names are slash-separated and relative to the store's
+// directory.
 //
-// A file's name is durable once SyncDir of its directory has returned, its
-// content once Sync has; until then a loss of power may keep any part of it.
+// A file's name is durable after SyncDir of its directory, and its content after Sync. Until then,
+// a power failure may keep any part of either.
 type FS interface {
 	// Open opens an existing file for reading and writing.
 	Open(name string) (File, error)
-	// OpenLog opens an existing file, all of it written, for a journal.
+	// OpenLog opens an existing, fully written file as a journal segment.
 	OpenLog(name string) (Log, error)
-	// Create makes a file, or empties an existing one.
+	// Create creates or truncates a file.
 	Create(name string) (File, error)
-	// Mkdir makes a directory unless it exists.
+	// Mkdir creates a directory unless it exists.
 	Mkdir(name string) error
-	// Rename replaces newname by oldname atomically.
+	// Rename atomically renames oldname, replacing newname.
 	Rename(oldname, newname string) error
-	// Link makes newname another name of the file oldname, unless there is a
-	// newname, or the file system can't.
+	// Link creates newname as a hard link to oldname. It does nothing if newname exists or the file
+	// system cannot create the link.
 	Link(oldname, newname string) error
-	// Same reports whether two names are of the same file.
+	// Same reports whether two names refer to the same file.
 	Same(a, b string) (bool, error)
-	// Links returns the number of names that a file has.
+	// Links returns a file's link count.
 	Links(name string) (int, error)
-	// Remove deletes an empty directory, or a name, and with its last name
-	// the file.
+	// Remove unlinks a file or removes an empty directory.
 	Remove(name string) error
-	// List returns the names in a directory, sorted; none if it does not exist.
+	// List returns the sorted names in a directory, or none if it does not exist.
 	List(dir string) ([]string, error)
 	// SyncDir makes creations, renames and removals in dir durable.
 	SyncDir(dir string) error
-	// Lock keeps every other process from locking name, until the returned
-	// function is called.
+	// Lock takes an exclusive lock on name until unlock is called. It fails if another process
+	// holds the lock.
 	Lock(name string) (unlock func() error, err error)
-	// Space tells how full the file system is.
+	// Space returns the file system's usage.
 	Space() (Space, error)
-	// Database opens, or creates, the file that bbolt maps and syncs itself.
+	// Database opens or creates the file that bbolt maps and syncs itself.
 	Database(name string) (*os.File, error)
 }
 
-// Space is how full a file system is.
+// Space is the usage of a file system.
 type Space struct {
-	Free  chunk.Room // what may still be written, and made
-	Taken uint64     // bytes, by whomever
-	Files uint64     // that there can be, those that there are included; 0 if nothing is said of that
+	Free  chunk.Room // available bytes and inodes
+	Taken uint64     // bytes used by all programs
+	Files uint64     // total inodes; 0 if the file system does not report them
 }
 
-// Log is a file of a journal, for one write after the other. One goroutine waits for them, which
-// whoever else may begin.
+// Log is a journal segment with at most one write in flight. Any goroutine may begin a write, and a
+// single goroutine awaits them.
 type Log interface {
-	// Begin begins to write p at off: whole blocks in a buffer made by Buffer,
-	// as it may go past the cache. They must not be changed before Await has
-	// returned. Of a few blocks it never waits for the disk, however busy that is.
+	// Begin starts writing p at off. For O_DIRECT, p must be whole blocks from [Buffer]. It must
+	// not change until Await returns. For a few blocks, Begin never blocks, however busy the disk
+	// is.
 	Begin(off int64, p []byte) error
-	// Await waits for the write that is begun, or will be, and returns when that is durable. It
-	// reports false if none has ended, but somebody has called Rouse.
+	// Await blocks until the current or next write is durable. It reports false if Rouse woke it
+	// first.
 	Await() (ended bool, err error)
 	Rouse()
 	Close() error
@@ -79,53 +77,51 @@ type Log interface {
 
 // File is an open file. Offsets and lengths are in bytes.
 type File interface {
-	// ReadAt fills p; what lies beyond the end of the file reads as zeros.
+	// ReadAt fills p. Bytes past the end of the file read as zeros.
 	ReadAt(p []byte, off int64) error
-	// ReadCached is ReadAt if that needs nothing but memory. Else it reports
-	// false, as it may at any time, and p is undefined.
+	// ReadCached is a ReadAt that does not block (RWF_NOWAIT). It may report false at any time, and
+	// p is then undefined.
 	ReadCached(p []byte, off int64) bool
-	// Descriptor returns that by which a [Ring] can read the file, if there is one.
+	// Descriptor returns the file descriptor for a [Ring], if there is one.
 	Descriptor() (fd uintptr, ok bool)
-	// WriteAt writes p from off on.
+	// WriteAt writes p at off.
 	WriteAt(p []byte, off int64) error
-	// WriteThrough is WriteAt that returns when p is durable. A caller that does so several times at
-	// once opens the file as often: of a write that has failed only one may be told.
+	// WriteThrough is a WriteAt that returns when p is durable (RWF_DSYNC). Concurrent calls need
+	// separate Files, because Linux reports a write error only once per open file.
 	WriteThrough(p []byte, off int64) error
-	// PassCache has ReadAt and WriteThrough go past the cache from now on, if the file system can.
-	// They take whole blocks of memory only then: see IsWhole.
+	// PassCache enables O_DIRECT if the file system supports it. Buffers for ReadAt and
+	// WriteThrough must then satisfy [IsWhole].
 	PassCache()
-	// Allocate takes the space for the first n bytes, which the file had not yet, if
-	// the file system can.
+	// Allocate preallocates the first n bytes of an empty file, if the file system supports
+	// fallocate.
 	Allocate(n int64) error
-	// CopyTo copies a range to the same place of dst without passing it
-	// through the caller, sharing the blocks where the file system can.
+	// CopyTo copies a range to the same offset of dst with copy_file_range, which reflinks where
+	// the file system can.
 	CopyTo(dst File, off, n int64) error
-	// Data returns the next range, from off on, that may hold something other
-	// than zeros; nothing of it, at the end of the file, if there is none.
+	// Data returns the next range at or after off that is not a hole. If there is none, start
+	// equals end.
 	Data(off int64) (start, end int64, err error)
-	// Punch frees a range, the content of which is undefined afterwards.
+	// Punch deallocates a range, whose content is undefined afterward.
 	Punch(off, n int64) error
-	// WriteBack begins to write to the disk what is in memory only of a range. It
-	// promises nothing, but leaves less to do for Sync.
+	// WriteBack starts writeback of a range. It guarantees nothing, but shortens a later Sync.
 	WriteBack(off, n int64)
-	// Sync makes content and length durable.
+	// Sync makes content and length durable (fdatasync).
 	Sync() error
-	// Uncache drops what is cached in memory of a synced range, so that the
-	// next ReadAt sees the medium.
+	// Uncache drops a synced range from the page cache, so that the next ReadAt reads the disk.
 	Uncache(off, n int64)
 	// Size returns the length of the file.
 	Size() (int64, error)
 	Close() error
 }
 
-// IsWhole reports whether p is made of whole blocks of memory.
+// IsWhole reports whether the address and length of p are block-aligned, as O_DIRECT requires.
 func IsWhole(p []byte) bool {
 	return (uintptr(unsafe.Pointer(unsafe.SliceData(p)))|uintptr(len(p)))%chunk.BlockSize == 0
 }
 
-// Buffer makes a buffer of n bytes that begins where a block of memory does.
+// Buffer allocates n bytes at a block-aligned address.
 func Buffer(n int64) []byte {
-	room := make([]byte, n+chunk.BlockSize)
-	skip := -uintptr(unsafe.Pointer(unsafe.SliceData(room))) % chunk.BlockSize
-	return room[skip:][:n:n]
+	backing := make([]byte, n+chunk.BlockSize)
+	skip := -uintptr(unsafe.Pointer(unsafe.SliceData(backing))) % chunk.BlockSize
+	return backing[skip:][:n:n]
 }

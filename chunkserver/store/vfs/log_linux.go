@@ -13,11 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// asyncLog is a Log that the kernel writes to by itself, while the goroutine waits
-// as it does for a network connection. One that is blocked by a write keeps a
-// processor from all others until the runtime notices, which takes about as long as
-// the write: of several stores in a process some would begin only when others have
-// ended.
+// asyncLog is a Log that writes with Linux AIO and waits in the network poller. A goroutine in a
+// blocking write would hold its processor until the runtime notices, which takes about as long as
+// the write. Several stores in one process would then write one after another.
 type asyncLog struct {
 	file   *os.File
 	writes *asyncWrites
@@ -44,39 +42,38 @@ func (l *asyncLog) Close() error {
 	return l.file.Close()
 }
 
-// asyncWrites is one of the kernel's contexts of asynchronous I/O, see io_setup(2),
-// for one write at a time.
+// asyncWrites is an AIO context for one write at a time; see io_setup(2).
 type asyncWrites struct {
 	context *aioRing
-	eventfd *os.File    // tells that there is something to see; nobody reads it
-	roused  atomic.Bool // since await has returned
+	eventfd *os.File    // signals completions to the poller; never read
+	roused  atomic.Bool // rouse was called since await last returned
 
-	// Of the goroutine that awaits.
+	// Used only by the awaiting goroutine.
 	news  syscall.RawConn    // the eventfd
-	look  func(uintptr) bool // hasNews, made once
-	found bool               // an event
+	look  func(uintptr) bool // hasNews, bound once to avoid allocations
+	found bool               // event is valid
 	event ioEvent
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	request iocb
 	list    [1]*iocb
-	data    []byte // what is being written, so that it stays where it is
-	left    bool   // await is to begin that
+	data    []byte // keeps the buffer alive during the write
+	left    bool   // await must submit the write
 }
 
-// aioRing is what a context points to: memory of the kernel, with the events behind it. Its form has
-// been kept for programs that read it, as libaio does.
+// aioRing is the header of the completion ring that an AIO context points to. The kernel keeps its
+// layout stable because libaio reads it.
 type aioRing struct {
 	_, events    uint32
 	head, tail   atomic.Uint32
 	magic        uint32
-	_, unknown   uint32 // features without which it can't be read
+	_, unknown   uint32 // incompatible features
 	headerLength uint32
 }
 
 const aioRingMagic = 0xa10a10a1
 
-// take takes out the next event without a system call, if there is one.
+// take dequeues the next event, if any, without a system call.
 func (r *aioRing) take(e *ioEvent) bool {
 	head := r.head.Load()
 	if head == r.tail.Load() {
@@ -87,9 +84,9 @@ func (r *aioRing) take(e *ioEvent) bool {
 	return true
 }
 
-// iocb and ioEvent are those of linux/aio_abi.h.
+// iocb and ioEvent mirror linux/aio_abi.h.
 type iocb struct {
-	_       uint64 // what comes back with the event
+	_       uint64 // user data, returned in the event
 	_       uint32
 	how     uint32 // RWF_*
 	opcode  uint16
@@ -114,8 +111,7 @@ const (
 	flagEventfd  = 1 // IOCB_FLAG_RESFD
 )
 
-// spareWrites are those that no log has. They are kept, as it takes the kernel many
-// milliseconds to end one.
+// spareWrites pools idle contexts, because io_destroy takes many milliseconds.
 var spareWrites struct {
 	sync.Mutex
 	all []*asyncWrites
@@ -160,49 +156,49 @@ func newAsyncWrites() (*asyncWrites, error) {
 	if w.context.magic != aioRingMagic || w.context.unknown != 0 {
 		unix.Syscall(unix.SYS_IO_DESTROY, uintptr(unsafe.Pointer(w.context)), 0, 0)
 		w.eventfd.Close()
-		return nil, fmt.Errorf("events of asynchronous I/O: %w", errors.ErrUnsupported)
+		return nil, fmt.Errorf("AIO ring layout: %w", errors.ErrUnsupported)
 	}
 	w.request = iocb{opcode: opcodePwrite, flags: flagEventfd, eventfd: uint32(fd)}
 	w.list[0] = &w.request
 	return w, nil
 }
 
-// mostHidden bounds the bytes of a write that the runtime is not told of while it begins. Else
-// the runtime would wake a thread each time, to look at whether that takes long.
-const mostHidden = 64 << 10
+// maxRawBytes is the largest write submitted with RawSyscall. An ordinary system call would wake
+// the runtime's monitor thread each time.
+const maxRawBytes = 64 << 10
 
 func (w *asyncWrites) begin(fd uintptr, off int64, p []byte) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.prepare(fd, off, p)
-	if len(p) > mostHidden {
-		return w.beginPatiently()
+	if len(p) > maxRawBytes {
+		return w.submitBlocking()
 	}
 	w.request.how = unix.RWF_NOWAIT
 	_, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(w.context)), 1, uintptr(unsafe.Pointer(&w.list)))
-	if errno == unix.EOPNOTSUPP { // the file system always waits
-		w.leave()
+	if errno == unix.EOPNOTSUPP { // the file system does not support RWF_NOWAIT
+		w.deferSubmit()
 		return nil
 	}
 	return asError(errno)
 }
 
-// prepare notes what is to be written. mu must be held.
+// prepare fills in the request. mu must be held.
 func (w *asyncWrites) prepare(fd uintptr, off int64, p []byte) {
 	w.data = p
 	r := &w.request
 	r.fd, r.buffer, r.length, r.offset = uint32(fd), uint64(uintptr(unsafe.Pointer(unsafe.SliceData(p)))), uint64(len(p)), off
 }
 
-// beginPatiently begins what may have to wait for the disk before it is under way. mu must be held.
-func (w *asyncWrites) beginPatiently() error {
+// submitBlocking submits the request without RWF_NOWAIT. mu must be held.
+func (w *asyncWrites) submitBlocking() error {
 	w.request.how = 0
 	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(w.context)), 1, uintptr(unsafe.Pointer(&w.list)))
 	return asError(errno)
 }
 
-// leave leaves it to await to begin the write. mu must be held.
-func (w *asyncWrites) leave() {
+// deferSubmit makes await submit the request. mu must be held.
+func (w *asyncWrites) deferSubmit() {
 	w.left = true
 	w.rouse()
 }
@@ -219,14 +215,15 @@ func (w *asyncWrites) await() (ended bool, err error) {
 	}
 }
 
-// outcome tells how the write has ended, if it has. It reports true if it has only now been begun.
+// outcome returns the result of a completed write. If the write has yet to be submitted, outcome
+// submits it and reports true.
 func (w *asyncWrites) outcome() (begun bool, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.event.result
 	if w.left || w.found && n == -int64(unix.EAGAIN) && w.request.how == unix.RWF_NOWAIT {
 		w.left = false
-		err = w.beginPatiently()
+		err = w.submitBlocking()
 		return err == nil, err
 	}
 	switch {
@@ -240,7 +237,7 @@ func (w *asyncWrites) outcome() (begun bool, err error) {
 	return false, nil
 }
 
-// hasNews looks whether the write has ended, or somebody has roused the goroutine that awaits it.
+// hasNews reports whether the write has completed or rouse was called.
 func (w *asyncWrites) hasNews(uintptr) bool {
 	w.found = w.context.take(&w.event)
 	return w.found || w.roused.Swap(false)
@@ -249,7 +246,7 @@ func (w *asyncWrites) hasNews(uintptr) bool {
 func (w *asyncWrites) rouse() {
 	w.roused.Store(true)
 	one := [8]byte{1}
-	_, _ = w.eventfd.Write(one[:]) // fails only if there is news for years
+	_, _ = w.eventfd.Write(one[:]) // fails only if the counter overflows, which takes years
 }
 
 func asError(errno unix.Errno) error {
@@ -259,31 +256,30 @@ func asError(errno unix.Errno) error {
 	return nil
 }
 
-// patientLog is a Log that writes when it is waited for, to a file that syncs
-// what is written.
-type patientLog struct {
+// blockingLog is the fallback Log. It writes to an O_DSYNC file in Await.
+type blockingLog struct {
 	File
-	begun  chan piece
+	begun  chan queuedWrite
 	roused chan struct{}
 }
 
-type piece struct {
+type queuedWrite struct {
 	off  int64
 	data []byte
 }
 
-func newPatientLog(f File) *patientLog {
-	return &patientLog{f, make(chan piece, 1), make(chan struct{}, 1)}
+func newBlockingLog(f File) *blockingLog {
+	return &blockingLog{f, make(chan queuedWrite, 1), make(chan struct{}, 1)}
 }
 
-// Begin only notes what is to be written.
-func (l *patientLog) Begin(off int64, p []byte) error {
-	l.begun <- piece{off, p}
+// Begin only queues the write.
+func (l *blockingLog) Begin(off int64, p []byte) error {
+	l.begun <- queuedWrite{off, p}
 	return nil
 }
 
-// Await writes it.
-func (l *patientLog) Await() (ended bool, err error) {
+// Await performs the queued write.
+func (l *blockingLog) Await() (ended bool, err error) {
 	select {
 	case p := <-l.begun:
 		return true, l.WriteAt(p.data, p.off)
@@ -292,7 +288,7 @@ func (l *patientLog) Await() (ended bool, err error) {
 	}
 }
 
-func (l *patientLog) Rouse() {
+func (l *blockingLog) Rouse() {
 	select {
 	case l.roused <- struct{}{}:
 	default:

@@ -7,7 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// A log writes one piece after the other, small and large ones.
+// A log performs small and large writes in sequence.
 func TestLogWritesInTurn(t *testing.T) {
 	d := Dir(t.TempDir())
 	file, err := d.Create("log")
@@ -45,7 +45,7 @@ func TestLogWritesInTurn(t *testing.T) {
 		copy(piece, bytes.Repeat([]byte{99}, chunk.BlockSize))
 		w.mu.Lock()
 		w.prepare(async.file.Fd(), 0, piece)
-		w.leave()
+		w.deferSubmit()
 		w.mu.Unlock()
 		if ended, err := log.Await(); !ended || err != nil {
 			t.Fatal(ended, err)

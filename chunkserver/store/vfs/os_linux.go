@@ -15,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Dir is the directory dir of the machine's file system.
+// Dir returns the FS for a directory of the operating system.
 func Dir(dir string) FS { return osFS(dir) }
 
 type osFS string
@@ -33,12 +33,12 @@ func (d osFS) OpenLog(name string) (Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	if direct { // or the kernel would write within Begin
-		if writes, err := takeAsyncWrites(); err == nil { // else the kernel has no more, or a container may not
+	if direct { // without O_DIRECT, io_submit would block in Begin
+		if writes, err := takeAsyncWrites(); err == nil { // AIO contexts may be exhausted, or forbidden in a container
 			return &asyncLog{f.f, writes}, nil
 		}
 	}
-	return newPatientLog(f), nil
+	return newBlockingLog(f), nil
 }
 
 func (d osFS) Create(name string) (File, error) {
@@ -138,8 +138,8 @@ func (d osFS) Lock(name string) (func() error, error) {
 	return f.Close, nil
 }
 
-// Space says nothing of the number of files where the file system doesn't, like btrfs.
-// The number that XFS tells moves as its space fills up.
+// Space reports no inode limit on file systems that have none, such as btrfs. On XFS, the inode
+// count shrinks as the disk fills.
 func (d osFS) Space() (Space, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(string(d), &st); err != nil {
@@ -156,11 +156,11 @@ func (d osFS) Database(name string) (*os.File, error) {
 	return os.OpenFile(d.path(name), os.O_RDWR|os.O_CREATE, 0o600)
 }
 
-// MaxOpenFiles is the number of files that the process may have open.
+// MaxOpenFiles returns the process's RLIMIT_NOFILE.
 func MaxOpenFiles() int {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
-		return 1024 // what Linux grants at least
+		return 1024 // the Linux default
 	}
 	return int(min(limit.Cur, math.MaxInt32))
 }
@@ -176,8 +176,8 @@ func (o osFile) ReadAt(p []byte, off int64) error {
 	return err
 }
 
-// ReadCached does not tell the runtime of the system call, which never blocks: a thread would look
-// at whether it does, and be woken for that.
+// ReadCached uses a raw system call because it never blocks. An ordinary one would wake the
+// runtime's monitor thread.
 func (o osFile) ReadCached(p []byte, off int64) bool {
 	into := unix.Iovec{Base: unsafe.SliceData(p)}
 	into.SetLen(len(p))
@@ -208,7 +208,7 @@ func (o osFile) WriteThrough(p []byte, off int64) error {
 	return nil
 }
 
-// PassCache leaves everything as it is where the kernel refuses, as it does on tmpfs.
+// PassCache does nothing if the kernel rejects O_DIRECT, as on tmpfs.
 func (o osFile) PassCache() {
 	flags, err := unix.FcntlInt(o.f.Fd(), unix.F_GETFL, 0)
 	if err == nil {
@@ -250,7 +250,7 @@ func (o osFile) Allocate(n int64) error {
 	return nil
 }
 
-// copyThrough copies by reading and writing.
+// copyThrough is the fallback for copy_file_range.
 func copyThrough(dst, src *os.File, off, n int64) error {
 	_, err := io.Copy(io.NewOffsetWriter(dst, off), io.NewSectionReader(src, off, n))
 	return err
@@ -269,7 +269,7 @@ func (o osFile) Data(off int64) (start, end int64, err error) {
 func (o osFile) Punch(off, n int64) error {
 	err := unix.Fallocate(int(o.f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, n)
 	if err == unix.EOPNOTSUPP {
-		return nil // the space stays taken, that is all
+		return nil // the space just stays allocated
 	}
 	if err != nil {
 		return &os.PathError{Op: "punch", Path: o.f.Name(), Err: err}
@@ -277,8 +277,8 @@ func (o osFile) Punch(off, n int64) error {
 	return nil
 }
 
-// WriteBack doesn't wait for the disk: the kernel would then tell of a failure to write, and
-// not tell Sync of it any more.
+// WriteBack does not wait for completion. Waiting would consume a write error that Sync must
+// report.
 func (o osFile) WriteBack(off, n int64) {
 	_ = unix.SyncFileRange(int(o.f.Fd()), off, n, unix.SYNC_FILE_RANGE_WRITE)
 }
@@ -297,8 +297,8 @@ func (o osFile) Sync() error {
 }
 
 func (o osFile) Uncache(off, n int64) {
-	// Advice only: a kernel that keeps the pages costs the check its
-	// sharpness, nothing else.
+	// This is only advice. If the kernel keeps the pages, a scrub verifies the cache instead of the
+	// disk.
 	_ = unix.Fadvise(int(o.f.Fd()), off, n, unix.FADV_DONTNEED)
 }
 

@@ -11,20 +11,19 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Overlay is the directory of a stopped store, for reading. Nothing in it is
-// changed: what is written stays in memory, and what is done to names is
-// forgotten, as recovery does not come back to names that it has changed. It
-// is for one goroutine.
+// Overlay is a copy-on-write view of a stopped store's directory. Writes stay in memory. Renames
+// and removals are ignored, because recovery never revisits a name that it has changed. An Overlay
+// is not safe for concurrent use.
 type Overlay struct {
 	osFS
 	written map[string]pages  // by name
-	links   map[string]string // what names are of files in the directory that have others there
+	links   map[string]string // simulated hard links, from new name to name on disk
 }
 
-// pages are the blocks of a file that were written, by number.
+// pages holds the written blocks of a file by block number.
 type pages map[int64]*[chunk.BlockSize]byte
 
-// NewOverlay returns the directory dir for reading.
+// NewOverlay returns an Overlay of dir.
 func NewOverlay(dir string) *Overlay {
 	return &Overlay{osFS: osFS(dir), written: make(map[string]pages), links: make(map[string]string)}
 }
@@ -47,7 +46,7 @@ func (o *Overlay) Open(name string) (File, error) {
 
 func (o *Overlay) OpenLog(name string) (Log, error) {
 	f, err := o.Open(name)
-	return newPatientLog(f), err
+	return newBlockingLog(f), err
 }
 
 func (o *Overlay) Create(name string) (File, error) {
@@ -55,7 +54,7 @@ func (o *Overlay) Create(name string) (File, error) {
 	return &overlayFile{nil, o.written[name]}, nil
 }
 
-// linked returns the name that a file has in the directory.
+// linked resolves a simulated hard link to the name on disk.
 func (o *Overlay) linked(name string) string {
 	if other, ok := o.links[name]; ok {
 		return other
@@ -77,8 +76,8 @@ func (o *Overlay) Link(oldname, newname string) error {
 	return nil
 }
 
-// Same reports false, too, if something was written under one of the names: it
-// does not show under the other.
+// Same reports false if either name has been written, because the write is not visible under the
+// other.
 func (o *Overlay) Same(a, b string) (bool, error) {
 	if len(o.written[a])+len(o.written[b]) > 0 {
 		return false, nil
@@ -86,8 +85,7 @@ func (o *Overlay) Same(a, b string) (bool, error) {
 	return o.osFS.Same(o.linked(a), o.linked(b))
 }
 
-// Links says that no file is shared, as what is written to one name does not
-// show under the others.
+// Links reports every file as unshared, because writes are not visible under other names.
 func (*Overlay) Links(string) (int, error) { return 1, nil }
 
 func (*Overlay) Mkdir(string) error          { return nil }
@@ -97,11 +95,11 @@ func (*Overlay) SyncDir(string) error        { return nil }
 
 func (o *Overlay) Database(name string) (*os.File, error) { return os.Open(o.path(name)) }
 
-// Lock keeps stores, but not other inspections, from using the directory.
+// Lock takes a shared lock, which excludes a running store but not other inspections.
 func (o *Overlay) Lock(name string) (func() error, error) {
 	f, err := os.Open(o.path(name))
 	if errors.Is(err, fs.ErrNotExist) {
-		return func() error { return nil }, nil // no store can have been opened here
+		return func() error { return nil }, nil // no store was ever opened here
 	}
 	if err != nil {
 		return nil, err
@@ -116,9 +114,9 @@ func (o *Overlay) Lock(name string) (func() error, error) {
 	return f.Close, nil
 }
 
-// overlayFile is a file of which some blocks have been written.
+// overlayFile is a file on disk with in-memory writes on top.
 type overlayFile struct {
-	base    *osFile // nil if there is none in the directory
+	base    *osFile // nil if the file is not on disk
 	written pages
 }
 
@@ -143,7 +141,7 @@ func (f *overlayFile) ReadCached([]byte, int64) bool { return false }
 
 func (f *overlayFile) Descriptor() (uintptr, bool) { return 0, false }
 
-// WriteAt takes whole blocks only, as layers are written.
+// WriteAt accepts only whole blocks, which is how layers are written.
 func (f *overlayFile) WriteAt(p []byte, off int64) error {
 	if off%chunk.BlockSize != 0 || len(p)%chunk.BlockSize != 0 {
 		return fmt.Errorf("%w: %d bytes at %d are not whole blocks", chunk.ErrInvalid, len(p), off)

@@ -9,44 +9,45 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Patience is what somebody has who needs a file descriptor while the process, or the
-// machine, has none left.
+// Patience configures the retry of an open when the process or the machine is out of file
+// descriptors.
 type Patience struct {
 	Log  *slog.Logger
-	Shed func() // closes what needn't be open
+	Shed func() // closes idle files
 }
 
 const (
-	// longestWait bounds the wait for a file descriptor. A caller that gets none for so long does
-	// better to begin anew.
+	// longestWait is the timeout for getting a file descriptor. After that long, a restart is the
+	// better remedy.
 	longestWait  = time.Minute
 	longestPause = 100 * time.Millisecond
 )
 
-// Patiently calls open until it no longer fails for want of a file descriptor.
+// Patiently retries open with backoff while it fails for lack of a file descriptor, for up to a
+// minute.
 func Patiently[T any](p Patience, open func() (T, error)) (T, error) {
-	began, told := time.Now(), false
+	began, logged := time.Now(), false
 	for pause := time.Millisecond; ; pause = min(2*pause, longestPause) {
 		opened, err := open()
 		if !WantsDescriptor(err) || time.Since(began) > longestWait {
 			return opened, err
 		}
-		if pause == longestPause && !told {
+		if pause == longestPause && !logged {
 			p.Log.Warn("waiting for a file descriptor", "err", err)
-			told = true
+			logged = true
 		}
 		p.Shed()
 		time.Sleep(pause)
 	}
 }
 
-// WantsDescriptor reports whether something failed only as it could not be opened now.
+// WantsDescriptor reports whether err is EMFILE or ENFILE.
 func WantsDescriptor(err error) bool {
 	return errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE)
 }
 
-// Patient is a file system on which nothing fails for want of a file descriptor. Only what
-// has opened nothing is tried again: a sync that has failed never is.
+// Patient is an FS that retries operations with [Patiently]. Only a failed open is retried, never a
+// failed fsync.
 type Patient struct {
 	FS
 	Patience

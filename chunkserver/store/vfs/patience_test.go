@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Who needs a file descriptor waits for it, but not for ever, and nothing else is waited for.
+// An open is retried, up to a timeout, only if file descriptors ran out.
 func TestPatience(t *testing.T) {
 	errOther := errors.New("something else")
 	synctest.Test(t, func(t *testing.T) {

@@ -11,26 +11,25 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Reserve is a file system that finds room where there is none. Others may write to the
-// disk, too, until not a byte or not an inode is left. What has been accepted must be
-// applied even so, a store must start, and must be able to delete. So it has files that
-// nobody needs: where an operation finds no room one of them goes, and it is tried again.
+// Reserve is an FS that holds ballast files against a full disk. Other programs may use the disk's
+// last byte or inode, yet a store must still apply accepted writes, open, and delete data. When an
+// operation fails with ENOSPC or EDQUOT, Reserve deletes a ballast file and retries.
 type Reserve struct {
 	FS
 
 	mu   sync.Mutex
-	held []string // Invariant: the files of the reserve, but for one that is being made
+	held []string // Invariant: all ballast files, except one being created
 }
 
 const (
 	reserveDir = "reserve"
-	// reserveBytes is what each file of the reserve takes, besides an inode.
+	// reserveBytes is the size of each ballast file, which also holds one inode.
 	reserveBytes = 1 << 20
-	// SharesOfFiles is how few of the files that there can be are set aside: one in so many.
+	// SharesOfFiles limits reserves to 1/SharesOfFiles of the file system's inodes.
 	SharesOfFiles = 8
 )
 
-// HoldReserve returns fs with the reserve that is there.
+// HoldReserve wraps fs in a Reserve that adopts the existing ballast files.
 func HoldReserve(fs FS) (*Reserve, error) {
 	r := &Reserve{FS: fs}
 	names, err := fs.List(reserveDir)
@@ -38,12 +37,12 @@ func HoldReserve(fs FS) (*Reserve, error) {
 		err = errors.Join(err, r.adopt(reserveDir+"/"+name))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("look for the reserve: %w", err)
+		return nil, fmt.Errorf("open the space reserve: %w", err)
 	}
 	return r, nil
 }
 
-// adopt takes a file into the reserve, or removes it if a crash has left less of it.
+// adopt adds a file to the reserve, or deletes it if a crash left it incomplete.
 func (r *Reserve) adopt(name string) error {
 	file, err := r.FS.Open(name)
 	if err != nil {
@@ -60,15 +59,15 @@ func (r *Reserve) adopt(name string) error {
 	return nil
 }
 
-// Room is what the files of the reserve take.
+// Room returns the bytes and inodes that the reserve holds.
 func (r *Reserve) Room() chunk.Room {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return chunk.Room{Bytes: uint64(len(r.held)) * reserveBytes, Files: uint64(len(r.held))}
 }
 
-// Yields reports whether an operation that has failed with err is worth another try: it
-// found no room, and now there is more.
+// Yields deletes one ballast file if err means that the disk is full, and reports whether it did.
+// The caller should then retry.
 func (r *Reserve) Yields(err error) bool {
 	if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EDQUOT) {
 		return false
@@ -83,21 +82,22 @@ func (r *Reserve) Yields(err error) bool {
 	return true
 }
 
-// Fill makes files until they have n bytes, if the disk has twice as much room as they take.
+// Fill grows the reserve to n bytes, provided that this takes at most half of the free space.
 func (r *Reserve) Fill(n int64) error {
 	added, err := r.grow(int(n / reserveBytes))
 	if !added {
 		return err
 	}
-	return errors.Join(err, r.FS.SyncDir(reserveDir), r.FS.SyncDir(".")) // without mu: writes ask for room
+	return errors.Join(err, r.FS.SyncDir(reserveDir), r.FS.SyncDir(".")) // without mu, which writes need for Room
 }
 
-// grow makes files until there are most. It reports whether any was added, which is not durable yet.
-func (r *Reserve) grow(most int) (added bool, err error) {
+// grow creates ballast files until there are limit of them, and reports whether it added any. It
+// does not sync the directory.
+func (r *Reserve) grow(limit int) (added bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	before := len(r.held)
-	if before >= most {
+	if before >= limit {
 		return false, nil
 	}
 	space, err := r.FS.Space()
@@ -105,14 +105,14 @@ func (r *Reserve) grow(most int) (added bool, err error) {
 		return false, err
 	}
 	if space.Files > 0 {
-		most = min(most, int(space.Files/SharesOfFiles))
+		limit = min(limit, int(space.Files/SharesOfFiles))
 	}
-	lacking := uint64(max(0, most-before))
+	lacking := uint64(max(0, limit-before))
 	if space.Free.Bytes/2 < lacking*reserveBytes || space.Free.Files/2 < lacking {
 		return false, nil
 	}
 	err = r.FS.Mkdir(reserveDir)
-	for i := 0; err == nil && len(r.held) < most; i++ {
+	for i := 0; err == nil && len(r.held) < limit; i++ {
 		if name := fmt.Sprintf("%s/%03d", reserveDir, i); !slices.Contains(r.held, name) {
 			err = r.add(name)
 		}
@@ -120,7 +120,7 @@ func (r *Reserve) grow(most int) (added bool, err error) {
 	return len(r.held) > before, err
 }
 
-// add makes a file. mu must be held.
+// add creates a ballast file. mu must be held.
 func (r *Reserve) add(name string) error {
 	file, err := r.FS.Create(name)
 	if err != nil {
@@ -174,8 +174,8 @@ func (r *Reserve) Link(oldname, newname string) error {
 	return err
 }
 
-// reservedFile is a file that grows into the reserve. A sync that finds no room is not
-// tried again: nobody knows what it has lost.
+// reservedFile is a file whose writes draw on the reserve. Sync is never retried, because a failed
+// fsync may have dropped dirty pages.
 type reservedFile struct {
 	File
 	reserve *Reserve
@@ -200,7 +200,7 @@ func (f *reservedFile) CopyTo(dst File, off, n int64) error {
 	return err
 }
 
-// Punch may need room, too, to note that a range has been parted.
+// Punch may need space too, to split an extent.
 func (f *reservedFile) Punch(off, n int64) error {
 	err := f.File.Punch(off, n)
 	for f.reserve.Yields(err) {

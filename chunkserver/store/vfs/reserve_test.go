@@ -2,7 +2,7 @@ package vfs
 
 import "testing"
 
-// dirWatch tells of each directory that is synced.
+// dirWatch reports each directory sync.
 type dirWatch struct {
 	FS
 	syncing func()
@@ -13,15 +13,14 @@ func (w dirWatch) SyncDir(dir string) error {
 	return w.FS.SyncDir(dir)
 }
 
-// Each write asks how much room there is. It must not wait for the disk while the reserve
-// is being filled.
+// Every write calls Room, which must not block on the disk while the reserve is being filled.
 func TestReserveIsFilledBesideWrites(t *testing.T) {
 	var r *Reserve
 	syncs := 0
 	r, err := HoldReserve(dirWatch{Dir(t.TempDir()), func() {
 		syncs++
 		if !r.mu.TryLock() {
-			t.Fatal("nobody can ask for room during a sync")
+			t.Fatal("Room blocks during a sync")
 		}
 		r.mu.Unlock()
 	}})

@@ -7,46 +7,46 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// A Ring reads files for goroutines that must not wait. One system call begins all reads of a turn
-// (see package turn), through the cache. Those that the cache has end within that call. The others
-// end when the disk has answered, and no thread waits for them meanwhile.
+// A Ring reads files through the page cache with io_uring, without blocking the caller. One system
+// call submits all reads of a turn (see package turn). Cached reads complete within that call; the
+// others complete later, and occupy no thread meanwhile.
 //
-// Where the kernel has no io_uring, or a container forbids it, only what the cache has is read.
+// If io_uring is unavailable or forbidden, only cached reads succeed.
 //
-// The kernel ends a read on the thread that has begun it. If that thread has gone on to a sync by then,
-// the read waits for the sync, too.
+// The kernel completes a read on the thread that submitted it. If that thread is in an fsync by
+// then, the read waits for it.
 type Ring struct {
-	opening sync.Once
-	later   turn.Task      // submit
-	ending  sync.WaitGroup // the goroutine that awaits completions
-	under   sync.WaitGroup // reads that were not told their end
+	opening  sync.Once
+	later    turn.Task      // submit
+	ending   sync.WaitGroup // the goroutine that awaits completions
+	inFlight sync.WaitGroup // reads whose callback has not run
 
-	submitting sync.Mutex // guards the queue of submissions. Before mu.
-	mu         sync.Mutex // guards the queue of completions, and what follows
-	queues     *queues    // nil if the kernel has refused, and when closed; changes under both locks
+	submitting sync.Mutex // guards the submission queue; acquired before mu
+	mu         sync.Mutex // guards the completion queue and the fields below
+	queues     *queues    // nil without io_uring and after Close; written under both locks
 	reads      [ringReads]ringRead
-	free       []int // places in reads
+	free       []int // unused indices of reads
 }
 
-// ringReads bounds the reads that a Ring has under way.
+// ringReads is the maximum number of reads in flight per Ring.
 const ringReads = 128
 
-// A ringRead is under way. It refers to its memory, which the kernel writes to.
+// A ringRead is a read in flight. It keeps the buffer alive while the kernel writes to it.
 type ringRead struct {
 	p    []byte
 	done func(filled bool)
 }
 
-// NewRing returns a Ring, which takes nothing of the kernel before its first read.
+// NewRing returns a Ring. It allocates no kernel resources before its first read.
 func NewRing() *Ring {
 	r := new(Ring)
 	r.later.Do = r.submit
 	return r
 }
 
-// Start reads at the end of the caller's turn. done is told once whether p is filled, maybe before
-// Start returns, and must not wait. If p is not filled it is undefined, and ReadAt has to find out
-// why. The file must stay open until then.
+// Start schedules a read for the end of the caller's turn. It calls done once, possibly before
+// returning, and done must not block. The file must stay open until then. If filled is false, p is
+// undefined and the caller should fall back to ReadAt.
 func (r *Ring) Start(f File, p []byte, off int64, done func(filled bool)) {
 	if fd, ok := f.Descriptor(); ok && r.put(fd, off, ringRead{p, done}) {
 		turn.Later(&r.later)
@@ -55,15 +55,15 @@ func (r *Ring) Start(f File, p []byte, off int64, done func(filled bool)) {
 	done(f.ReadCached(p, off))
 }
 
-// open makes the queues, if the kernel has any.
+// open sets up io_uring, if it is available.
 func (r *Ring) open() {
 	q, err := newQueues()
 	if err != nil {
 		return
 	}
 	r.queues = q
-	for place := range ringReads {
-		r.free = append(r.free, place)
+	for index := range ringReads {
+		r.free = append(r.free, index)
 	}
 	r.ending.Go(func() {
 		q.await(func() {
@@ -73,7 +73,7 @@ func (r *Ring) open() {
 	})
 }
 
-// put puts a read into the queue, unless there is no place for it.
+// put queues a read. It reports false if the ring is full or unavailable.
 func (r *Ring) put(fd uintptr, off int64, read ringRead) bool {
 	r.opening.Do(r.open)
 	r.submitting.Lock()
@@ -84,17 +84,17 @@ func (r *Ring) put(fd uintptr, off int64, read ringRead) bool {
 	if last < 0 {
 		return false
 	}
-	place := r.free[last]
-	r.reads[place], r.free = read, r.free[:last]
-	r.under.Add(1)
+	index := r.free[last]
+	r.reads[index], r.free = read, r.free[:last]
+	r.inFlight.Add(1)
 	r.queues.put(submission{
-		opcode: opcodeRead, fd: int32(fd), offset: off, place: uint64(place),
+		opcode: opcodeRead, fd: int32(fd), offset: off, index: uint64(index),
 		buffer: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(read.p)))), length: uint32(len(read.p)),
 	})
 	return true
 }
 
-// submit begins the reads that are in the queue, and tells of those that end at once.
+// submit submits the queued reads and handles those that complete immediately.
 func (r *Ring) submit() {
 	var refused []completion
 	r.submitting.Lock()
@@ -109,7 +109,7 @@ func (r *Ring) submit() {
 	r.reap()
 }
 
-// reap tells of the reads that have ended.
+// reap handles all available completions.
 func (r *Ring) reap() {
 	for {
 		r.mu.Lock()
@@ -121,19 +121,19 @@ func (r *Ring) reap() {
 	}
 }
 
-// end tells a read its end. It unlocks mu, which must be held.
+// end calls a read's callback. mu must be held, and end unlocks it.
 func (r *Ring) end(c completion) {
-	read := r.reads[c.place]
-	r.reads[c.place], r.free = ringRead{}, append(r.free, int(c.place))
+	read := r.reads[c.index]
+	r.reads[c.index], r.free = ringRead{}, append(r.free, int(c.index))
 	r.mu.Unlock()
 	read.done(int(c.result) == len(read.p))
-	r.under.Done()
+	r.inFlight.Done()
 }
 
-// Close returns when all reads have been told their end. Nobody may start one any more.
+// Close waits for the callbacks of all reads. No read may start after it is called.
 func (r *Ring) Close() {
 	turn.End()
-	r.under.Wait()
+	r.inFlight.Wait()
 	r.submitting.Lock()
 	r.mu.Lock()
 	q := r.queues

@@ -59,7 +59,7 @@ func startBlock(t *testing.T, r *Ring, file File, i int, filled *atomic.Int32, d
 	})
 }
 
-// Reads end whether the cache has their blocks or not, while nobody calls the ring.
+// Cached and uncached reads complete without further calls to the ring.
 func TestRingReadsFromTheDisk(t *testing.T) {
 	r, file := openRing(t), uncachedFile(t)
 	defer r.Close()
@@ -84,7 +84,8 @@ func TestRingReadsFromTheDisk(t *testing.T) {
 	}
 }
 
-// All are told their end by Close, also more than have places; and nothing of the kernel is kept.
+// Close waits for all callbacks, even with more reads than ring entries, and releases the kernel's
+// resources.
 func TestRingEndsAllReads(t *testing.T) {
 	file := uncachedFile(t)
 	descriptors := func() int {
@@ -105,8 +106,8 @@ func TestRingEndsAllReads(t *testing.T) {
 	}
 }
 
-// What fails is not filled: a read beyond the end, and all that the kernel does not take.
-func TestRingTellsOfFailures(t *testing.T) {
+// A read past the end of the file, or one that the kernel rejects, reports filled as false.
+func TestRingReportsFailures(t *testing.T) {
 	r, file := openRing(t), uncachedFile(t)
 	defer r.Close()
 	read := func(block int) bool {
@@ -127,7 +128,7 @@ func TestRingTellsOfFailures(t *testing.T) {
 	}
 }
 
-// Without queues of the kernel a read ends at once.
+// Without io_uring, a read completes immediately.
 func TestRingWithoutTheKernel(t *testing.T) {
 	r, file := NewRing(), uncachedFile(t)
 	r.opening.Do(func() {})

@@ -10,20 +10,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// queues is the memory that a Ring shares with the kernel: see io_uring(7). Heads and tails count on for ever.
+// queues is the memory that a Ring shares with the kernel; see io_uring(7). Heads and tails are
+// free-running counters.
 type queues struct {
 	fd     int
-	news   *os.File // an eventfd that tells of completions; nobody reads it
+	news   *os.File // eventfd that signals completions; never read
 	mapped [][]byte
 
 	submissions            []submission
-	submitHead, submitTail *atomic.Uint32 // the kernel moves the head, and only within submit
+	submitHead, submitTail *atomic.Uint32 // the kernel advances the head, only during submit
 	completions            []completion
-	endHead, endTail       *atomic.Uint32 // the kernel moves the tail
+	endHead, endTail       *atomic.Uint32 // the kernel advances the tail
 	endFlags               *atomic.Uint32
 }
 
-// submission, completion and ringParameters are those of linux/io_uring.h.
+// submission, completion and ringParameters mirror linux/io_uring.h.
 type submission struct {
 	opcode uint8
 	_      [3]uint8
@@ -32,12 +33,12 @@ type submission struct {
 	buffer uint64
 	length uint32
 	_      uint32
-	place  uint64 // comes back with the completion
+	index  uint64 // user data, returned in the completion
 	_      [3]uint64
 }
 
 type completion struct {
-	place  uint64
+	index  uint64
 	result int32 // bytes, or -errno
 	_      uint32
 }
@@ -47,7 +48,7 @@ type ringParameters struct {
 	_                        [3]uint32
 	features                 uint32
 	_                        [4]uint32
-	// Where things lie in the mapping.
+	// Offsets in the mapping.
 	submit struct {
 		head, tail uint32
 		_          [4]uint32
@@ -67,7 +68,8 @@ const (
 	registerEventfd   = 4          // IORING_REGISTER_EVENTFD
 	offsetSubmissions = 0x10000000 // IORING_OFF_SQES
 	flagNoEventfd     = 1          // IORING_CQ_EVENTFD_DISABLED
-	// featureOwnWorkers (IORING_FEAT_NATIVE_WORKERS) came with Linux 5.12, which has all that a Ring needs.
+	// featureOwnWorkers is IORING_FEAT_NATIVE_WORKERS. It implies Linux 5.12, which has everything
+	// that a Ring needs.
 	featureOwnWorkers = 1 << 9
 )
 
@@ -86,7 +88,7 @@ func newQueues() (_ *queues, err error) {
 	if p.features&featureOwnWorkers == 0 {
 		return nil, errors.ErrUnsupported
 	}
-	if err := q.lay(&p); err != nil {
+	if err := q.mapQueues(&p); err != nil {
 		return nil, err
 	}
 	news, err := unix.Eventfd(0, unix.EFD_NONBLOCK|unix.EFD_CLOEXEC)
@@ -102,8 +104,8 @@ func newQueues() (_ *queues, err error) {
 	return q, nil
 }
 
-// lay maps the queues.
-func (q *queues) lay(p *ringParameters) error {
+// mapQueues maps the queues into memory.
+func (q *queues) mapQueues(p *ringParameters) error {
 	length := max(p.submit.order+4*p.submissions, p.end.entries+uint32(unsafe.Sizeof(completion{}))*p.completions)
 	both, err := q.mmap(0, length)
 	if err != nil {
@@ -127,22 +129,22 @@ func (q *queues) lay(p *ringParameters) error {
 func (q *queues) mmap(off int64, n uint32) ([]byte, error) {
 	b, err := unix.Mmap(q.fd, off, int(n), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
 	if err != nil {
-		return nil, fmt.Errorf("map the queues of a ring: %w", err)
+		return nil, fmt.Errorf("map io_uring queues: %w", err)
 	}
 	q.mapped = append(q.mapped, b)
 	return b, nil
 }
 
-// put adds a submission. There is room for all reads that have a place.
+// put adds a submission. The queue has an entry for each of the Ring's ringReads.
 func (q *queues) put(s submission) {
 	tail := q.submitTail.Load()
 	q.submissions[tail%uint32(len(q.submissions))] = s
 	q.submitTail.Store(tail + 1)
 }
 
-// submit has the kernel take the submissions. It returns failures for those that the kernel has
-// left, as it is short of something. Nobody is woken for what ends meanwhile: the caller has to look.
-// The runtime is not told of the system call, which waits for no data.
+// submit passes the submissions to the kernel, and returns failed completions for those that it did
+// not accept. The eventfd is disabled during the call, so the caller must check for completions.
+// The system call is raw because it never waits for data.
 func (q *queues) submit() (refused []completion) {
 	tail := q.submitTail.Load()
 	if tail == q.submitHead.Load() {
@@ -153,16 +155,16 @@ func (q *queues) submit() (refused []completion) {
 	q.endFlags.Store(0)
 	head := q.submitHead.Load()
 	for i := head; i != tail; i++ {
-		refused = append(refused, completion{place: q.submissions[i%uint32(len(q.submissions))].place, result: -int32(unix.EAGAIN)})
+		refused = append(refused, completion{index: q.submissions[i%uint32(len(q.submissions))].index, result: -int32(unix.EAGAIN)})
 	}
 	q.submitTail.Store(head)
 	return refused
 }
 
-// completed reports whether there is a completion.
+// completed reports whether a completion is available.
 func (q *queues) completed() bool { return q.endHead.Load() != q.endTail.Load() }
 
-// next takes out the next completion. There must be one.
+// next dequeues a completion. There must be one.
 func (q *queues) next() completion {
 	defer q.endHead.Add(1)
 	return q.completions[q.endHead.Load()%uint32(len(q.completions))]
@@ -170,7 +172,7 @@ func (q *queues) next() completion {
 
 // await calls look whenever there may be completions, until news is closed.
 func (q *queues) await(look func()) {
-	if news, err := q.news.SyscallConn(); err == nil { // else it is closed already
+	if news, err := q.news.SyscallConn(); err == nil { // otherwise it is already closed
 		news.Read(func(uintptr) bool {
 			look()
 			return false

@@ -13,18 +13,16 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// database is the file of a disk that bbolt maps and syncs by itself. bbolt
-// writes the pages of a transaction, syncs them, writes one of its two meta
-// pages, and syncs that. So if power is lost while a transaction is committed,
-// any part of its pages is there, or all of them and the meta page.
+// database is the file that bbolt maps and syncs itself. bbolt writes a transaction's pages, syncs
+// them, writes one of its two meta pages, and syncs again. A power failure during a commit
+// therefore leaves either any subset of the pages, or all of them and the meta page.
 //
-// The disk does not see when a transaction has been committed. It takes the
-// last one for under way until the store does something else to the disk: until
-// then nothing can depend on it.
+// The Disk cannot see when a commit ends. It treats the last transaction as in progress until the
+// store's next disk operation, since nothing can depend on it before that.
 type database struct {
 	file      *os.File
 	settled   []byte // content as of the disk's last operation
-	abandoned uint64 // number of a transaction that is not settled, as its process was killed
+	abandoned uint64 // ID of a transaction left unsynced by a killed process
 }
 
 func newDatabase(name string, content []byte) (*database, error) {
@@ -37,7 +35,7 @@ func newDatabase(name string, content []byte) (*database, error) {
 	return db, err
 }
 
-// open returns the file as another one, for bbolt to close.
+// open returns a second handle of the file, which bbolt may close.
 func (db *database) open() (*os.File, error) {
 	fd, err := unix.Dup(int(db.file.Fd()))
 	if err != nil {
@@ -46,14 +44,13 @@ func (db *database) open() (*os.File, error) {
 	return os.NewFile(uintptr(fd), db.file.Name()), nil
 }
 
-// bbolt's meta pages are the first two. At these offsets they have the number of
-// pages in use and the number of the transaction.
+// Offsets of the page count and the transaction ID in bbolt's two meta pages.
 const (
 	pagesOffset = 56
 	txidOffset  = 64
 )
 
-// newest returns the larger of the numbers that the meta pages have at off.
+// newest returns the larger of the two meta pages' values at off.
 func newest(content []byte, off int) uint64 {
 	var n uint64
 	for ; off < 2*chunk.BlockSize && off+8 <= len(content); off += chunk.BlockSize {
@@ -64,7 +61,7 @@ func newest(content []byte, off int) uint64 {
 
 func transaction(content []byte) uint64 { return newest(content, txidOffset) }
 
-// metas returns the meta pages; less if there are none yet.
+// metas returns the meta pages, or fewer bytes if they are not written yet.
 func (db *database) metas() []byte {
 	b := make([]byte, 2*chunk.BlockSize)
 	n, _ := db.file.ReadAt(b, 0)
@@ -79,7 +76,7 @@ func (db *database) content() []byte {
 	return content[:n]
 }
 
-// settle makes what was committed durable.
+// settle makes the committed transactions durable.
 func (db *database) settle() {
 	last := transaction(db.metas())
 	if db.settled == nil || last != transaction(db.settled) && last != db.abandoned {
@@ -87,14 +84,14 @@ func (db *database) settle() {
 	}
 }
 
-// abandon leaves the last transaction in memory only, if it may have been under way.
+// abandon marks the last transaction as unsynced if it may have been in progress.
 func (db *database) abandon() {
 	if last := transaction(db.metas()); last == transaction(db.settled)+1 {
 		db.abandoned = last
 	}
 }
 
-// databaseFile is the database as any other file.
+// databaseFile exposes the database as a vfs.File.
 type databaseFile struct {
 	vfs.File
 	disk *Disk
@@ -127,14 +124,14 @@ func (f *databaseFile) Sync() error {
 
 func (f *databaseFile) Close() error { return nil }
 
-// seal lets every write to the file fail from now on.
+// seal makes all further writes to the file fail.
 func (db *database) seal() {
 	if _, err := unix.FcntlInt(db.file.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_FUTURE_WRITE); err != nil {
 		panic(err)
 	}
 }
 
-// unsealed returns a copy that can be written.
+// unsealed returns a writable copy.
 func (db *database) unsealed() *database {
 	free, err := newDatabase(db.file.Name(), db.content())
 	if err := errors.Join(err, db.file.Close()); err != nil {
@@ -143,13 +140,13 @@ func (db *database) unsealed() *database {
 	return free
 }
 
-// lose returns the database as a loss of power leaves it.
+// lose returns the database as a power failure would leave it.
 func (db *database) lose(rng *rand.Rand) (*database, error) {
 	content := db.content()
-	// Of several transactions all but the last were durable before that began,
-	// and what they have written is not known.
+	// With several transactions, all but the last were durable before it began, and their pages are
+	// unknown.
 	if transaction(content) == transaction(db.settled)+1 && rng.IntN(2) == 0 {
-		old := make([]byte, len(content)) // it had grown before the transaction
+		old := make([]byte, len(content)) // the file grew before the transaction
 		copy(old, db.settled)
 		for off := 0; off < len(content); off += sector {
 			if off < 2*chunk.BlockSize || rng.IntN(2) == 0 {

@@ -1,5 +1,5 @@
-// Package vfstest has a disk in memory that loses its power, gets full, damages
-// blocks, and fails as tests say.
+// Package vfstest provides an in-memory file system that simulates power failures, a full disk,
+// corruption and I/O errors.
 package vfstest
 
 import (
@@ -18,17 +18,16 @@ import (
 )
 
 var (
-	// ErrPowerLoss is what everything returns while the power is off.
+	// ErrPowerLoss is returned by every operation while the power is off.
 	ErrPowerLoss = errors.New("the power is off")
-	// ErrFault is what an operation returns that Fail lets fail.
+	// ErrFault is returned by the operations that [Disk.Fail] selects.
 	ErrFault = errors.New("injected fault")
 )
 
 const sector = 512
 
-// Disk is a file system in memory that can lose its power: of what was not
-// synced then, any part survives, sector by sector, and of the operations on
-// a directory that were not synced, any number of the first.
+// Disk is an in-memory vfs.FS that can lose power. A power failure keeps an arbitrary subset of the
+// unsynced sectors, and an arbitrary prefix of each directory's unsynced operations.
 type Disk struct {
 	mu       sync.Mutex
 	dirs     map[string]*directory
@@ -36,23 +35,23 @@ type Disk struct {
 	locked   bool
 	pages    int64 // allocated
 	capacity int64 // in pages; 0: no limit
-	inodes   int   // files and directories that there can be; 0: no limit
+	inodes   int   // maximum number of files and directories; 0: no limit
 
-	ops      int                   // that changed or synced something
-	offAt    int                   // op at which the power goes off; 0: never
-	off      bool                  // it has gone
-	misused  []string              // names of files that were changed while they had others
-	unlinked bool                  // no file gets a second name
-	failing  string                // op and name of what fails, see fail
-	bad      sectors               // can't be read until they are written
-	counts   map[string]int        // of operations, by kind and top directory: "sync journal"
+	ops      int                   // mutations and syncs so far
+	offAt    int                   // operation at which the power fails; 0: never
+	off      bool                  // the power has failed
+	misused  []string              // files that were modified while hard-linked
+	unlinked bool                  // hard links are unsupported
+	failing  string                // prefix of the operations that fail; see Fail
+	bad      sectors               // unreadable until rewritten
+	counts   map[string]int        // operations by kind and top directory, such as "sync journal"
 	before   func(op, name string) // called without locks before an operation; may be nil
 
-	scarce   int  // so many opens fail for want of a file descriptor
-	occupied bool // others have taken all that is free
+	scarce   int  // number of upcoming opens that fail for lack of a file descriptor
+	occupied bool // other programs have taken all free space
 }
 
-// Occupy has others take every page and inode that is free, or give them back.
+// Occupy simulates other programs that take, or release, all free pages and inodes.
 func (d *Disk) Occupy(all bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -62,14 +61,14 @@ func (d *Disk) Occupy(all bool) {
 	}
 }
 
-// Exhaust has the next n opens fail for want of a file descriptor.
+// Exhaust makes the next n opens fail for lack of a file descriptor.
 func (d *Disk) Exhaust(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.scarce = n
 }
 
-// opens tells whether something can be opened now. mu must be held.
+// opens returns the error, if any, for the next open. mu must be held.
 func (d *Disk) opens() error {
 	switch {
 	case d.off:
@@ -81,7 +80,7 @@ func (d *Disk) opens() error {
 	return nil
 }
 
-// sectors are those of one block of a file.
+// sectors identifies one block of a file.
 type sectors struct {
 	name  string
 	block int64
@@ -101,7 +100,7 @@ type inode struct {
 	disk    *Disk
 	pages   map[int64]*[chunk.BlockSize]byte
 	durable map[int64]*[chunk.BlockSize]byte
-	blank   int64 // pages that are allocated and never written
+	blank   int64 // pages that are allocated but never written
 	size    int64
 	synced  int64 // durable size
 	pending []change
@@ -124,7 +123,7 @@ func newDirectory() *directory {
 	return &directory{names: make(map[string]*inode), durable: make(map[string]*inode)}
 }
 
-// fault counts an operation, and tells whether it fails. mu must be held.
+// fault counts an operation and returns its injected error, if any. mu must be held.
 func (d *Disk) fault(op, name string) error {
 	d.ops++
 	d.counts[op+" "+top(name)]++
@@ -146,15 +145,14 @@ func top(name string) string {
 	return top
 }
 
-// passed counts a write past the cache.
+// passed counts an O_DIRECT access.
 func (d *Disk) passed(name string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.counts["pass "+top(name)]++
 }
 
-// Lose takes the power away and brings it back: what was not durable is lost,
-// as rng says.
+// Lose simulates a power cycle. rng decides which unsynced changes survive.
 func (d *Disk) Lose(rng *rand.Rand) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -194,19 +192,19 @@ func (d *Disk) Lose(rng *rand.Rand) {
 		d.pages += int64(len(node.pages)) + node.blank
 	}
 	d.off, d.offAt, d.locked, d.failing = false, 0, false, ""
-	if d.occupied { // what was lost, too
+	if d.occupied { // including the space that the failure freed
 		d.capacity, d.inodes = d.pages, d.files()
 	}
 }
 
-// Interrupt has fn called from now on.
+// Interrupt sets a hook that runs before each operation, or clears it if fn is nil.
 func (d *Disk) Interrupt(fn func(op, name string)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.before = fn
 }
 
-// Permit does something that may change files that have several names.
+// Permit runs do, which may modify hard-linked files without counting as a misuse.
 func (d *Disk) Permit(do func()) {
 	d.mu.Lock()
 	misused := d.misused
@@ -217,8 +215,7 @@ func (d *Disk) Permit(do func()) {
 	d.misused = misused
 }
 
-// Killed ends the process that used the disk, with everything that it has
-// written, synced or not.
+// Killed simulates the death of the process. All its writes remain, synced or not.
 func (d *Disk) Killed() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -228,7 +225,7 @@ func (d *Disk) Killed() {
 	d.off, d.offAt, d.locked, d.failing = false, 0, false, ""
 }
 
-// Crash ends what uses the disk: by losing power, but for one time in four. It tells which.
+// Crash simulates a power failure or, one time in four, a kill. It returns a description of which.
 func (d *Disk) Crash(rng *rand.Rand) string {
 	if rng.IntN(4) == 0 {
 		d.Killed()
@@ -238,8 +235,8 @@ func (d *Disk) Crash(rng *rand.Rand) string {
 	return "power lost"
 }
 
-// Fail lets the operations on names fail whose kind and name begin like that:
-// "sync journal". Of the database only all writes can.
+// Fail injects ErrFault into operations whose kind and name start with failing, such as "sync
+// journal". For the database, it can only fail all writes.
 func (d *Disk) Fail(failing string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -250,7 +247,7 @@ func (d *Disk) Fail(failing string) {
 	}
 }
 
-// Heal lets nothing fail any more.
+// Heal removes the injected faults.
 func (d *Disk) Heal() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -279,8 +276,8 @@ func (f *inode) lose(rng *rand.Rand) {
 	f.pages = maps.Clone(f.durable)
 }
 
-// apply replaces pages, and changes none: what is durable and what is not share them, with each
-// other and with c.
+// apply applies c by replacing pages. It never modifies one, because the durable state, the current
+// state and c share them.
 func (c change) apply(pages map[int64]*[chunk.BlockSize]byte, size *int64) {
 	if c.data == nil {
 		for off := c.off; off < c.off+c.n; off += chunk.BlockSize {
@@ -322,8 +319,7 @@ func (d *Disk) Spoil(name string, block int64) {
 	d.bad = sectors{name, block}
 }
 
-// SomeBlock returns one that a file has in a directory of top, and the file's name; "" if
-// there is none.
+// SomeBlock returns a random block of a file under directory top. name is "" if there is none.
 func (d *Disk) SomeBlock(rng *rand.Rand, top string) (name string, block int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -361,7 +357,7 @@ func (d *Disk) Peek(name string, off int64, n int) []byte {
 	return p
 }
 
-// Poke changes a file behind the back of whoever uses it, durably.
+// Poke durably overwrites part of a file, bypassing fault injection.
 func (d *Disk) Poke(name string, off int64, data []byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -374,14 +370,14 @@ func (d *Disk) Poke(name string, off int64, data []byte) {
 	c.apply(node.durable, &node.synced)
 }
 
-// Lost reports whether the power has gone.
+// Lost reports whether the power has failed.
 func (d *Disk) Lost() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.off
 }
 
-// CutAfter makes the power go n operations from now; never if n is 0.
+// CutAfter makes the power fail after n more operations, or never if n is 0.
 func (d *Disk) CutAfter(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -391,7 +387,7 @@ func (d *Disk) CutAfter(n int) {
 	}
 }
 
-// Kill ends the store s like kill -9 would.
+// Kill closes s with the effect of kill -9.
 func (d *Disk) Kill(s io.Closer) {
 	d.mu.Lock()
 	d.off = true
@@ -400,14 +396,14 @@ func (d *Disk) Kill(s io.Closer) {
 	d.Killed()
 }
 
-// Count returns how often something was done: "sync journal".
+// Count returns the number of operations of a kind, such as "sync journal".
 func (d *Disk) Count(what string) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.counts[what]
 }
 
-// Leave leaves so many bytes free, and no more whatever is deleted or comes.
+// Leave sets the capacity so that free bytes remain.
 func (d *Disk) Leave(free int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -421,14 +417,14 @@ func (d *Disk) LimitFiles(n int) {
 	d.inodes = n
 }
 
-// RefuseLinks says whether files can have several names.
+// RefuseLinks sets whether hard links are unsupported.
 func (d *Disk) RefuseLinks(refused bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.unlinked = refused
 }
 
-// Names returns what is in a directory, whatever fails.
+// Names lists a directory, bypassing fault injection.
 func (d *Disk) Names(dir string) []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -438,14 +434,14 @@ func (d *Disk) Names(dir string) []string {
 	return sortedKeys(d.dirs[dir].names)
 }
 
-// Misuses returns the names of files that were changed while they had others.
+// Misuses returns the files that were modified while hard-linked.
 func (d *Disk) Misuses() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.misused
 }
 
-// Unshared returns the pages that take space of each file that has one name only.
+// Unshared returns the allocated pages of each file that has a single link.
 func (d *Disk) Unshared() map[string][]int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()

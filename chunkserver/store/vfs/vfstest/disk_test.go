@@ -14,8 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// Both file systems do what the interface says: the one that stores run on,
-// and the one that tests lose power on.
+// The real and the simulated file system both satisfy the contract of vfs.FS.
 func TestFileSystems(t *testing.T) {
 	for name, make := range map[string]func() vfs.FS{
 		"OSFS": func() vfs.FS { return vfs.Dir(t.TempDir()) },
@@ -242,7 +241,7 @@ func testLock(t *testing.T, f vfs.FS) {
 	}
 }
 
-// What was not synced may be lost with the power, and what was is kept.
+// A power failure may lose unsynced data, and keeps synced data.
 func TestDiskLosesWhatWasNotSynced(t *testing.T) {
 	outcomes := make(map[string]bool)
 	for seed := range uint64(200) {

@@ -15,7 +15,7 @@ import (
 type diskFile struct {
 	node *inode
 	name string
-	past bool // the cache
+	past bool // O_DIRECT
 }
 
 func (f *diskFile) ReadAt(p []byte, off int64) error {
@@ -62,7 +62,7 @@ func (f *diskFile) WriteAt(p []byte, off int64) error {
 		return err
 	}
 	if err == ErrPowerLoss && d.ops > d.offAt {
-		return err // only what goes on at the moment may leave traces
+		return err // only the operation in progress may have a partial effect
 	}
 	f.changed()
 	data := bytes.Clone(p)
@@ -74,7 +74,7 @@ func (f *diskFile) WriteAt(p []byte, off int64) error {
 
 func (f *diskFile) PassCache() { f.past = true }
 
-// pass counts what goes past the cache, or refuses it as the kernel would.
+// pass counts an O_DIRECT access, and rejects it if it is unaligned, as the kernel does.
 func (f *diskFile) pass(p []byte, off int64) error {
 	if !f.past {
 		return nil
@@ -96,7 +96,7 @@ func (f *diskFile) WriteThrough(p []byte, off int64) error {
 	return f.Sync()
 }
 
-// changed notes whether f has other names. The disk's mu must be held.
+// changed records a misuse if f is hard-linked. The disk's mu must be held.
 func (f *diskFile) changed() {
 	if d := f.node.disk; d.links(f.node) > 1 {
 		d.misused = append(d.misused, f.name)
@@ -115,7 +115,7 @@ func (f *inode) write(off int64, data []byte) error {
 	return nil
 }
 
-// lacks counts the pages that a range needs and has not.
+// lacks returns the number of unallocated pages in a range.
 func (f *inode) lacks(off int64, n int) (pages int64) {
 	for page := off / chunk.BlockSize; page*chunk.BlockSize < off+int64(n); page++ {
 		if f.pages[page] == nil {
@@ -125,7 +125,8 @@ func (f *inode) lacks(off int64, n int) (pages int64) {
 	return pages
 }
 
-// Allocate is durable at once: file systems see to that soon, and a caller that needs it looks.
+// Allocate is durable immediately. Real file systems commit it soon, and callers that depend on it
+// check after a restart.
 func (f *diskFile) Allocate(n int64) error {
 	d := f.node.disk
 	d.mu.Lock()

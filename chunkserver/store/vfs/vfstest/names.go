@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// enter makes name be node in its directory; nil removes it.
+// enter links name to node in its directory, or removes name.
 func (d *Disk) enter(name string, node *inode, remove bool) {
 	dir := d.dirs[path.Dir(name)]
 	base := path.Base(name)
@@ -62,10 +62,10 @@ func (d *Disk) OpenLog(name string) (vfs.Log, error) {
 	return l, nil
 }
 
-// diskLog makes durable when it is waited for what may be lost until then.
+// diskLog is a vfs.Log whose write becomes durable in Await.
 type diskLog struct {
 	*diskFile
-	given, data   []byte // what is being written, and a copy
+	given, data   []byte // the caller's buffer, and a copy of it
 	begun, roused chan struct{}
 }
 
@@ -74,7 +74,7 @@ func (l *diskLog) Begin(off int64, p []byte) error {
 		return fmt.Errorf("%w: %d bytes at %d are not whole blocks", unix.EINVAL, len(p), off)
 	}
 	if l.given != nil {
-		return errors.New("one write is begun during another")
+		return errors.New("Begin while a write is in flight")
 	}
 	l.given, l.data = p, bytes.Clone(p)
 	err := l.WriteAt(l.data, off)
@@ -91,7 +91,7 @@ func (l *diskLog) Await() (ended bool, err error) {
 		return false, nil
 	}
 	if !bytes.Equal(l.given, l.data) {
-		return true, errors.New("data has changed while it was written")
+		return true, errors.New("buffer modified during the write")
 	}
 	l.given = nil
 	return true, l.Sync()
@@ -125,7 +125,7 @@ func (d *Disk) Create(name string) (vfs.File, error) {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: fs.ErrNotExist}
 	}
 	if old, _ := d.find(name); old != nil && d.links(old) > 1 {
-		panic(name + " is emptied under its other names, too")
+		panic(name + " is truncated while hard-linked")
 	} else if old == nil && d.full() != nil {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: d.full()}
 	}
@@ -212,7 +212,7 @@ func (d *Disk) Rename(oldname, newname string) error {
 		return err
 	}
 	old, _ := d.find(newname)
-	if path.Dir(oldname) != path.Dir(newname) { // one may be durable without the other
+	if path.Dir(oldname) != path.Dir(newname) { // either directory's change may be durable without the other's
 		d.enter(newname, node, false)
 		d.enter(oldname, nil, true)
 	} else {
@@ -228,7 +228,7 @@ func (d *Disk) Rename(oldname, newname string) error {
 	return nil
 }
 
-// release frees the pages of a file that has lost its last name. mu must be held.
+// release frees the pages of a file whose last link is gone. mu must be held.
 func (d *Disk) release(node *inode) {
 	if node != nil && d.links(node) == 0 {
 		d.pages -= int64(len(node.pages)) + node.blank
@@ -249,7 +249,7 @@ func (d *Disk) Remove(name string) error {
 		if len(dir.names) > 0 {
 			return fmt.Errorf("remove %s: not empty", name)
 		}
-		// Its removals are durable with it, or before.
+		// The removals inside it are durable no later than its own.
 		dir.durable, dir.pending = make(map[string]*inode), nil
 		delete(d.dirs, name)
 		d.enter(name, nil, true)
@@ -336,7 +336,7 @@ func (d *Disk) files() int {
 	return len(d.dirs) + len(seen)
 }
 
-// full says that there is no room for one more file. mu must be held.
+// full returns an error if no inode is free. mu must be held.
 func (d *Disk) full() error {
 	if d.inodes > 0 && d.files() >= d.inodes {
 		return unix.ENOSPC
@@ -360,7 +360,7 @@ func (d *Disk) Database(name string) (*os.File, error) {
 	return d.database.open()
 }
 
-// isDatabase reports whether name is that of the database. mu must be held.
+// isDatabase reports whether name is the database. mu must be held.
 func (d *Disk) isDatabase(name string) bool {
 	return d.database != nil && d.database.file.Name() == name
 }
