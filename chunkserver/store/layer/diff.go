@@ -14,12 +14,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Two views show the same in a block if both find it in the same layer, or find it nowhere.
-// So what differs is told by the layers alone, whatever has become of them: what one lineage
-// sees and the other doesn't, what was flattened, and what a purge has left. The caller sees to
-// it that both views still exist, as a purge frees what only others see.
+// Two views agree on a block if both find it in the same layer, or in none. The layers alone
+// therefore determine the difference, even after a rollback, flatten or purge. The caller must
+// ensure that both views still exist, because a purge frees the blocks that only deleted views see.
 //
-// Nothing is kept of what is looked at here: who asks goes through whole volumes.
+// A diff caches nothing, because its callers scan whole volumes.
 
 // Diff returns the blocks of a chunk that a view shows from another place than base does, if
 // one of them shows data. Without a base it returns the blocks that have data.
@@ -153,7 +152,7 @@ func (t *top) pile(tx *bbolt.Tx, layers []glimpse, tell func(chunk.LayerID, *Set
 	return nil
 }
 
-// savedBlocks tells of each part of a layer which blocks have data and which are zeros.
+// savedBlocks passes the data and zero bitmaps of each saved part of a layer to tell.
 func savedBlocks(tx *bbolt.Tx, id chunk.LayerID, tell func(part int, data, zero uint64)) error {
 	prefix := key(id)
 	cursor := tx.Bucket(bucketParts).Cursor()

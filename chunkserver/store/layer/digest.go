@@ -70,7 +70,7 @@ func (p *part) digest(i int, some uint64) (d digest) {
 	return d
 }
 
-// summed computes the sum of a layer anew.
+// summed recomputes a layer's digest from its parts.
 func (l *layer) summed() digest {
 	fresh := &layer{id: l.id}
 	l.each(fresh.restore)

@@ -1,29 +1,27 @@
-// Package layer knows what the layers of a store have, and where the blocks of a
-// view lie. It holds metadata only: nothing here reads or writes a block.
+// Package layer holds the metadata of a store's layers, and locates the blocks of a view. It never
+// reads or writes block data.
 //
-// What is written to a chunk while its volume is at one sequence number is a
-// layer. A block of a layer is absent, or holds data, or is zero, which hides what
-// lies below. A [chunk.View] shows, of each block, what the youngest layer in its
-// lineage has; failing that what its parent shows; failing that zeros. So a
-// snapshot costs nothing here, and the first write after one costs what every
-// write costs: it goes to a new layer, and nothing is copied.
+// A layer is the set of blocks written to a chunk at one sequence number. Each block of a layer is
+// absent, holds data, or is zero, which hides older layers. A [chunk.View] reads each block from
+// the newest layer in its lineage that has it, or else from its parent, or else as zeros. A
+// snapshot therefore costs nothing here, and the first write after one goes to a new layer without
+// copying anything.
 //
-// Which layer a block of a view comes from is worked out once per view and
-// chunk, and kept right as layers change, so that depth costs nothing either.
+// The source layer of each block is resolved once per view and chunk, and updated as layers change,
+// so read cost does not depend on depth.
 //
-// Deleting is reachability, not bookkeeping: a purge brings along the views
-// that are left, and frees each block that none of them reaches.
+// Deletion works by reachability instead of reference counts: a purge lists the remaining views,
+// and frees every block that none of them can read.
 //
-// What must hold:
+// Invariants:
 //
-//   - What is changed stays in memory until the database has it ([Table.Saved]).
-//     So whoever looks for layers looks in memory first.
-//   - The database has all parts of a layer as of one moment: their digest is
-//     saved with them, and compared when they are loaded.
-//   - A checksum is stored mixed with the place of its block (mix). Nobody outside
-//     sees it so.
-//   - What a layer has no more is noted as needless, saved with the metadata that no
-//     longer refers to it, and only then freed (needless.go).
+//   - A change stays in memory until the database has it ([Table.Saved]), so lookups check memory
+//     first.
+//   - The database holds all parts of a layer as of one moment. Their digest is saved with them and
+//     verified on load.
+//   - Stored checksums are mixed with the block's address (mix). Callers see only plain checksums.
+//   - A block that a layer stops referencing is recorded as needless, saved together with the
+//     metadata that drops it, and only then freed (needless.go).
 package layer
 
 import (

@@ -24,7 +24,7 @@ type lives = unique.Handle[string]
 // Lives returns the encoded lives of a chunk's blocks. The turns of its volume are known up to a
 // sequence number.
 func (t *Table) Lives(ref chunk.Ref, turns []space.Turn, upTo chunk.Seq) (string, error) {
-	t.counting.Lock() // so nobody else works out the same
+	t.counting.Lock() // avoids concurrent computations of the same result
 	defer t.counting.Unlock()
 	s := t.shard(ref.Index)
 	s.mu.Lock()

@@ -50,7 +50,7 @@ func TestLivesAreKeptUntilSomethingChanges(t *testing.T) {
 	write(1, 0, 70)
 	write(1, 0, 71)
 	altered(7)
-	write(1, 0, 72) // nobody has asked for the lives since
+	write(1, 0, 72) // Lives has not been called since
 	altered()
 	shown(72, 0)
 	write(2, 60, 10)

@@ -34,9 +34,9 @@ type Move struct {
 	Data, Zero uint64 // blocks of the part
 }
 
-// Moves returns what has to move when a purge has left too many layers in its chunk. Nothing
-// moves to a layer that is fixed. Until it has been done, nobody else may change the layers below
-// purge.UpTo.
+// Moves plans the merge of a chunk that a purge has left with too many layers. No block moves to a
+// layer for which fixed reports true. The plan is valid only while no other operation changes the
+// layers below purge.UpTo.
 func (t *Table) Moves(purge *chunk.Op, fixed func(chunk.LayerID) bool) (moves []Move, err error) {
 	err = t.look(purge.Ref, func(c *column) {
 		together := c.together(purge)
@@ -61,8 +61,8 @@ type lot struct {
 // lots are the layers that no view tells apart, the youngest first. It stays.
 type lots []lot
 
-// together returns the layers below purge.UpTo, which nobody writes to any more, by what
-// purge.Views tell apart.
+// together groups the frozen layers below purge.UpTo so that purge.Views cannot distinguish the
+// layers of a group.
 func (c *column) together(purge *chunk.Op) (all []lots) {
 	cuts := cuts(purge.Views)
 	var hidden Set

@@ -68,9 +68,8 @@ type savedLayer struct {
 	last Stamp
 }
 
-// Unsaved collects what has changed since the last time. Nothing may change
-// meanwhile, so it only takes hold of the parts: whoever changes one before it is
-// saved makes a copy.
+// Unsaved collects the changes since the previous call. Layers must not change during the call. It
+// only references the parts, which are copied on write until they are saved.
 func (t *Table) Unsaved() *Unsaved {
 	t.freeing.Lock()
 	u := &Unsaved{Used: t.used.Load(), needless: t.needless}
@@ -334,7 +333,7 @@ func (t *Table) load(ref chunk.Ref) ([]*layer, error) {
 			key := key(l.id)
 			saved, ok := decodeLayer(key, tx.Bucket(bucketLayers).Get(key))
 			if !ok || saved.sum != l.sum || saved.kept != l.kept {
-				return fmt.Errorf("%w: %v has other parts than were saved", damaged(tx, bucketParts), l.id)
+				return fmt.Errorf("%w: the parts of %v do not match their saved digest", damaged(tx, bucketParts), l.id)
 			}
 			l.last = saved.last
 		}

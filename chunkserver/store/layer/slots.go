@@ -28,7 +28,7 @@ type named struct {
 	parted  bool                // a slot that several parts named has only one since then
 }
 
-// group has the counts of neighbouring slots.
+// group holds the reference counts of consecutive slots.
 type group [1024]uint16
 
 func newNamed() named {
@@ -131,8 +131,8 @@ func (n *named) restore(tx *bbolt.Tx) error {
 	})
 }
 
-// Unnamed tells of each slot whether no part names it, and which of them one has named since the
-// last Unsaved.
+// Unnamed returns a function that reports whether a slot is unreferenced, and the slots that lost
+// their last reference since the last Unsaved.
 func (t *Table) Unnamed() (is func(slots.ID) bool, left []slots.ID) {
 	n := &t.named
 	n.mu.Lock()

@@ -120,8 +120,8 @@ func (c *column) survey(trusted chunk.LSN) (layers []chunk.LayerSurvey) {
 	return layers
 }
 
-// What the database lacks, and what it has of a column that has changed, is in memory until it
-// is saved. So whoever looks for layers looks there first.
+// A changed column stays in memory until it is saved, so the lookups below check memory before the
+// database.
 
 // ChunksOf returns the chunks behind after that have layers of a copyset, in
 // order, at most limit.
@@ -145,8 +145,8 @@ func (t *Table) ChunksOf(copyset chunk.CopysetID, after chunk.Ref, limit int) ([
 	return refs[:min(len(refs), limit)], err
 }
 
-// held tells of some columns that are not saved whether they have a layer that is not empty and
-// as asked for.
+// held reports, for each unsaved column that some selects, whether it has a non-empty layer that
+// satisfies is.
 func (t *Table) held(some func(chunk.Ref) bool, is func(*layer) bool) map[chunk.Ref]bool {
 	refs := make(map[chunk.Ref]bool)
 	for i := range t.shards {

@@ -90,8 +90,7 @@ func (cs columns) remove(ref chunk.Ref) {
 type column struct {
 	ref    chunk.Ref
 	layers []*layer // ascending by seq; some may be empty until the next checkpoint
-	// Invariant: all resolutions that depend on this column, so that
-	// whoever changes it keeps them right.
+	// Invariant: all resolutions that depend on this column, so that a change can update them.
 	dependents map[*resolution]struct{}
 	used       atomic.Bool // since it was last considered for dropping
 	size       int64       // as counted in shard.bytes
@@ -227,7 +226,7 @@ func (s *shard) changed(c *column, l *layer) {
 	s.measure(c, l)
 }
 
-// measure counts anew what layer l of c takes. mu must be held for writing.
+// measure updates the memory accounting of layer l of c. mu must be held for writing.
 func (s *shard) measure(c *column, l *layer) {
 	size := int64(layerSize + bits.OnesCount64(l.kept)*partSize)
 	s.count(c, size-l.size)

@@ -45,7 +45,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 }
 
-// A chunk that nobody has written to takes little memory, until somebody does.
+// An unwritten chunk uses little memory until its first write.
 func TestEmptyChunksAreSmall(t *testing.T) {
 	const chunks = 1000
 	table := openTable(t, 64<<20)

@@ -11,8 +11,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
-// A Place tells where a block of a view lies: in a layer, or nowhere if it is
-// zeros. [Table.Locate] says it, and nobody else.
+// A Place is the location of one block of a view: a layer, or none if the block is zeros.
+// [Table.Locate] returns it.
 type Place struct {
 	Layer *chunk.LayerID // the same pointer for the same layer; nil for zeros
 	Slot  slots.ID       // 0: in the layer's file
@@ -76,10 +76,9 @@ func (r *resolution) locate(first int, places []Place) {
 	}
 }
 
-// A resolution tells for each block of a chunk in a view which layer it comes
-// from, and its checksum. It is built once, by walking down the layers and the
-// view's parents, and then kept right by whoever changes a layer: reading costs
-// the same however deep the view is. The shard's mu guards it.
+// A resolution maps each block of a chunk in a view to its source layer and checksum. It is built
+// once by walking the layers and the view's parents, and is updated when a layer changes, so read
+// cost does not depend on depth. The shard's mu guards it.
 type resolution struct {
 	key     resolutionKey
 	view    *chunk.View
@@ -200,8 +199,8 @@ func (r *resolution) number(l *layer) (uint16, bool) {
 	return uint16(len(r.layers)), true
 }
 
-// update resolves n blocks anew after layer l of c has changed there. It
-// reports false if r can't be kept.
+// update resolves n blocks again after layer l of c has changed them. It reports false if r must be
+// dropped.
 func (r *resolution) update(c *column, l *layer, first, n int) bool {
 	for i, v := 0, r.view; v != nil; i, v = i+1, v.Parent() {
 		if r.columns[i] != c || !v.Lineage().Sees(l.id.Seq) {
