@@ -84,10 +84,10 @@ func (f *File) Salvage(p []byte, first int) {
 // and 25 %.
 const writeRun = 256 << 10
 
-// large is what goes to the disk without waiting for a checkpoint, in bytes. If hundreds of
-// megabytes went there at once, each write of the journal would wait behind them: the slowest
-// percent of writes of 1 MiB takes 0.16 s instead of 0.4 s. Small pieces wait: they may be
-// overwritten, or get neighbours.
+// large is the smallest write, in bytes, whose writeback starts before the next checkpoint. Writing
+// back hundreds of megabytes at once would delay the journal: the 99th percentile latency of 1 MiB
+// writes is 0.16 s instead of 0.4 s. Smaller writes wait, because they may be overwritten or
+// coalesced.
 const large = 64 << 10
 
 // Write writes blocks, from first on, which the journal has. Small pieces stay in memory, unless
@@ -120,7 +120,7 @@ func (f *File) Repair(p []byte, first int) error {
 	return nil
 }
 
-// Punch frees n blocks, the content of which is undefined afterwards.
+// Punch frees n blocks, whose content is undefined afterward.
 func (f *File) Punch(first, n int) error {
 	f.forget(first, n)
 	return f.file.Punch(offset(f.slot, first), int64(n)*chunk.BlockSize)

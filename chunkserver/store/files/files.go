@@ -1,20 +1,17 @@
-// Package files keeps the blocks of layers in files, one for each layer: sparse, with
-// block b at b times the block size (offset). What was written in large pieces is in slots of
-// one more file (slots.go). Which blocks have data, where, and with what checksums, package
-// layer knows. What a file has in the places of the others is not
-// defined; it may end before them.
+// Package files stores the blocks of layers. Each layer has a sparse file, with block b at offset b
+// times the block size. Whole parts are stored in the slots of one common file (slots.go). Package
+// layer records which blocks hold data, where, and with which checksums. The rest of a file is
+// undefined, and may be past its end.
 //
-// What must hold:
+// Invariants:
 //
-//   - A file that was written stays open until it is synced: one that is opened later
-//     may never be told that writing back has failed.
-//   - Once a sync has failed all do.
-//   - What is in memory only is written before its file is synced, copied or shared
-//     (unwritten.go).
-//   - A file that several layers have is not changed: a writer to one of them has it
-//     copied first (share.go).
-//   - An open that fails for want of a file descriptor is tried again, and what was to be
-//     synced stays listed until then.
+//   - A written file stays open until it is synced, because a descriptor opened later may never see
+//     the writeback error.
+//   - After one fsync fails, all later syncs fail.
+//   - Buffered blocks are written before their file is synced, copied or shared (unwritten.go).
+//   - A file that several layers share is not modified: a writer copies it first (share.go).
+//   - An open that fails for lack of a file descriptor is retried, and pending syncs stay listed
+//     meanwhile.
 package files
 
 import (
@@ -101,9 +98,8 @@ func (f *Set) Opened(id chunk.LayerID) *File {
 	return file
 }
 
-// Writing returns the file of a layer, made if need be, and copied if other
-// layers have it, too; Wrote must follow. Nobody else may write to layers of the
-// same chunk index meanwhile.
+// Writing returns a layer's file for writing, creating or unsharing it if necessary. The caller
+// must call Wrote, and must exclude other writers to chunks with the same index.
 func (f *Set) Writing(id chunk.LayerID) (*File, error) {
 	file, err := f.Repairing(id)
 	if err != nil || file.own {
@@ -260,14 +256,12 @@ func (f *Set) Dirty() int {
 	return len(f.dirty)
 }
 
-// syncers is the number of files that are synced at a time. More would be done
-// sooner, as the file system's own journal commits for all of them together;
-// but whoever waits for a sync of our journal meanwhile would wait behind all.
+// syncers is the number of files synced concurrently. More would finish sooner, because they share
+// the file system's journal commits, but would delay the store's own journal writes.
 const syncers = 2
 
-// Sync makes durable everything that was written before it was called. Once that has
-// failed it always does: a file tells only once what it has lost, and it may tell
-// somebody other than the checkpoint that relies on it.
+// Sync makes all earlier writes durable. After one failure it always fails: Linux reports a
+// writeback error only once, and not necessarily to the checkpoint that depends on it.
 func (f *Set) Sync() error {
 	f.syncing.Lock()
 	defer f.syncing.Unlock()
@@ -360,7 +354,7 @@ func (f *Set) Remove(id chunk.LayerID) error {
 	return nil
 }
 
-// Close closes all files. Nobody may use any.
+// Close closes all files. None may be in use.
 func (f *Set) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

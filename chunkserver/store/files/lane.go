@@ -47,7 +47,7 @@ func (l lane) write(off int64, data []byte) error {
 	return file.WriteThrough(data, off)
 }
 
-// close closes the files. Nobody may write.
+// close closes the files. No write may be in progress.
 func (l lane) close() (err error) {
 	for range len(l.files) {
 		err = errors.Join(err, (<-l.files).Close())

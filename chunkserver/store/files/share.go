@@ -9,16 +9,15 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// Layers of one chunk, of a volume and its clones, may have the same file: one
-// with several names, of which each layer has one. What must hold:
+// Layers of the same chunk in a volume and its clones may share a file through hard links, one per
+// layer. Invariants:
 //
-//   - Such a file is never changed, but for the repair of a block. Whoever
-//     writes to a layer has a copy made first (Writing), and its needless blocks stay
-//     until one layer is left (Freeing).
-//   - All layers agree on a block that several of them have: they got the file
-//     as it was, and it has not changed since.
-//   - A name is gone for good, also after a loss of power, or no saved metadata
-//     refers to what it named, before the last layer writes to the file.
+//   - A shared file is modified only to repair a block. A writer copies it first (Writing), and its
+//     needless blocks stay until one layer is left (Freeing).
+//   - Layers agree on the blocks that they have in common, because the file has not changed since
+//     they linked it.
+//   - Before the last layer writes to the file, every other link is durably removed or is no longer
+//     referenced by saved metadata.
 
 // Names in the top directory, while a layer gets a copy of its file.
 const (
@@ -26,8 +25,8 @@ const (
 	sharedFile = "layer.shared" // the file that it is of
 )
 
-// Share gives a layer the file of another one of the same chunk, unless it has
-// one, or the file system can't. As for Writing, nobody else may write.
+// Share hard-links a layer to the file of another layer of the same chunk, unless it has a file or
+// links are unsupported. As with Writing, the caller must exclude other writers.
 func (f *Set) Share(from, to chunk.LayerID) error {
 	if err := f.writeOut(from); err != nil {
 		return fmt.Errorf("share %v: %w", from, err)
@@ -49,8 +48,8 @@ func (f *Set) Share(from, to chunk.LayerID) error {
 	return nil
 }
 
-// Same reports whether two layers have the same file. As for Writing, nobody else may
-// write.
+// Same reports whether two layers share a file. As with Writing, the caller must exclude other
+// writers.
 func (f *Set) Same(a, b chunk.LayerID) (bool, error) {
 	f.mu.RLock()
 	file := f.open[b]
@@ -100,7 +99,7 @@ func (f *Set) Freeing(id chunk.LayerID) (*File, error) {
 // Parted.
 func (f *Set) HasParted() bool { return f.parted.Load() }
 
-// Parted is HasParted, and begins anew.
+// Parted is like HasParted, and resets the flag.
 func (f *Set) Parted() bool { return f.parted.Swap(false) }
 
 // separate gives a layer a copy of the file that it shares, and forgets file.
@@ -175,8 +174,8 @@ func copyReadable(to, from vfs.File, off, end int64) error {
 	return nil
 }
 
-// Settle ends what separate had under way in a process that was killed. It
-// does not know which directory is not synced.
+// Settle cleans up after a process that was killed in separate. It syncs all volume directories,
+// because it cannot know which one was affected.
 func (f *Set) Settle() error {
 	_, err := f.fs.Links(sharedFile)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -64,7 +64,7 @@ func (f *Set) InSlot(id slots.ID) *File {
 	return file
 }
 
-// inSlots holds what InSlot has returned and nobody uses any more.
+// inSlots pools the Files that InSlot returns.
 var inSlots = sync.Pool{New: func() any { return new(File) }}
 
 // WriteSlots returns when data is durable in slots, part by part.
@@ -116,7 +116,7 @@ func (f *Set) PunchInSlot(id slots.ID, first, n int) error {
 	return f.slots.Punch(offset(id, first), int64(n)*chunk.BlockSize)
 }
 
-// closeSlots closes the file of slots. Nobody may use it.
+// closeSlots closes the slot file, which must not be in use.
 func (f *Set) closeSlots() error {
 	var err error
 	for _, file := range []vfs.File{f.slots, f.past} {

@@ -9,10 +9,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Small pieces stay in memory until there are many, or their files are synced. So what is
-// written again soon goes to its file once, and neighbours go there together. Others go one after
-// the other, which takes the kernel half as long as if all files took turns. Nobody relies on
-// what was not synced: the journal has it.
+// Small writes are buffered until the buffer is full or their file is synced. That absorbs
+// overwrites and coalesces adjacent blocks. Writing one file at a time also takes the kernel half
+// as long as alternating between files. The journal keeps buffered data durable.
 
 // unwritten are blocks of a file that are in memory only.
 type unwritten struct {

@@ -32,7 +32,7 @@ func (c countedFile) WriteAt(p []byte, off int64) error {
 	return c.File.WriteAt(p, off)
 }
 
-// Small pieces that are written again, and neighbours, go to the file at once, when it is synced.
+// Overwritten and adjacent small writes reach the file in one write when it is synced.
 func TestSmallPiecesAreWrittenTogether(t *testing.T) {
 	d, writes := vfstest.NewDisk(), 0
 	must(t, d.Mkdir(Dir))
