@@ -8,7 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// A small write takes no memory but its share of what many have together.
+// A small write does not allocate, apart from amortized growth.
 func TestSmallWritesCostNoMemory(t *testing.T) {
 	opts := full()
 	opts.ReserveBytes = 64 << 20 // else it looks each time how full the disk is

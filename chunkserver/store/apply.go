@@ -12,8 +12,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
 )
 
-// process has the journal written and its records executed, until it is closed and empty.
-// After an error nothing is written any more.
+// process runs the journal, applying each durable record, until the journal is closed and drained.
+// Nothing is written after an error.
 func (s *Store) process() {
 	s.journal.Run(journal.Duties{
 		Ready:    s.ready,
@@ -23,17 +23,17 @@ func (s *Store) process() {
 	})
 }
 
-// ready returns why nothing more can be journaled, if so. If executing it takes room there
-// must be some: what can't be applied must never be in the journal, as the store could not
-// be opened again. It gets so far only if others have filled the disk, and operations with
-// data go on that Admit has refused.
+// ready returns an error if the next batch must not be journaled. A batch that grows the store
+// needs space to be applied: a journaled record that cannot be applied would prevent the store from
+// reopening. This happens only if other programs fill the disk and writes keep arriving although
+// Admit rejects them.
 func (s *Store) ready(grows bool) error {
 	if err := s.failure(); err != nil || !grows {
 		return err
 	}
 	held, load := s.reserve.Room(), s.load()
 	if held.Bytes > load.Bytes && held.Files > load.Files {
-		return nil // whatever others do with the rest of the disk
+		return nil // the reserve suffices, however full the disk is
 	}
 	space, err := s.fs.Space()
 	if err != nil {
@@ -41,12 +41,12 @@ func (s *Store) ready(grows bool) error {
 	}
 	left := space.Free.With(held).Without(load)
 	if left.Bytes == 0 || left.Files == 0 {
-		return fmt.Errorf("%w: not even in reserve", unix.ENOSPC)
+		return fmt.Errorf("%w, and the reserve is exhausted", unix.ENOSPC)
 	}
 	return nil
 }
 
-// applyDurable executes a record that is durable, unless the store has failed.
+// applyDurable applies a durable record, unless the store has failed.
 func (s *Store) applyDurable(r *journal.Record) error {
 	if err := s.failure(); err != nil {
 		return err
@@ -60,9 +60,8 @@ func (s *Store) applyDurable(r *journal.Record) error {
 	return err
 }
 
-// apply executes a record: when it has become durable, and when the journal is
-// replayed. An error that is ErrNotReady says that the record asks for what can't
-// be, and has changed nothing. applying must be held.
+// apply applies a record, either when it becomes durable or during replay. ErrNotReady means that
+// the record's precondition does not hold and no layer was changed. applying must be held.
 func (s *Store) apply(r *journal.Record) error {
 	var err error
 	switch {
@@ -71,7 +70,7 @@ func (s *Store) apply(r *journal.Record) error {
 			return fmt.Errorf("%v of chunk %v, entry %d of copyset %d: %w", r.Op.Kind, r.Op.Ref, r.LSN, r.Copyset, err)
 		}
 	case r.Copied != nil:
-		// It shows what every operation up to here has done.
+		// The copy reflects every operation up to this point.
 		by := layer.Stamp{Copyset: r.Copyset, LSN: s.histories.end(r.Copyset) + 1}
 		if err = s.replace(r.Copied, by); err != nil && !errors.Is(err, ErrNotReady) {
 			return fmt.Errorf("copy of %v, of copyset %d: %w", r.Copied.Part, r.Copyset, err)
@@ -91,7 +90,7 @@ func (s *Store) execute(r *journal.Record, by layer.Stamp) error {
 	switch op.Kind {
 	case chunk.OpWrite:
 		if r.Slots != nil {
-			return s.place(op, r.Slots, by)
+			return s.applySlotWrite(op, r.Slots, by)
 		}
 		return s.write(op, by)
 	case chunk.OpZero:
@@ -101,32 +100,31 @@ func (s *Store) execute(r *journal.Record, by layer.Stamp) error {
 	case chunk.OpFlatten:
 		return s.flatten(op, by)
 	case chunk.OpFence:
-		return nil // its token is all
+		return nil // a fence only records its token
 	}
 	return fmt.Errorf("%w: operation of unknown kind %d", chunk.ErrInvalid, op.Kind)
 }
 
-// blocks returns the range of an operation in blocks.
+// blocks converts a byte range to blocks.
 func blocks(off, n uint32) (first, count int) {
 	return int(off / chunk.BlockSize), int(n / chunk.BlockSize)
 }
 
-// lock keeps files of layers from being changed together with their metadata, of all
-// chunks of one index, until the result is unlocked. Readers don't take it, but for a
-// second look at a block whose checksum does not match.
+// lock locks all chunks with the given index, so that layer files and their metadata change
+// together, and returns the locked mutex. Readers take it only to reread a block whose checksum did
+// not match.
 func (s *Store) lock(index uint32) *sync.Mutex {
 	mu := &s.changing[index%uint32(len(s.changing))]
 	mu.Lock()
 	return mu
 }
 
-// write puts the blocks into the layer's file, then into its metadata. A
-// reader in between finds that block and checksum don't match, and looks
-// again when the chunk is not being changed.
+// write stores blocks in the layer's file, then updates the metadata. A reader in between sees a
+// checksum mismatch and rereads under the lock.
 func (s *Store) write(op *chunk.Op, by layer.Stamp) error {
 	id := chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}
 	defer s.lock(op.Ref.Index).Unlock()
-	file, err := s.files.Writing(id) // under the lock: before, the file might yet be deleted
+	file, err := s.files.Writing(id) // under the lock, or a checkpoint could still delete the file
 	if err != nil {
 		return err
 	}
@@ -139,15 +137,14 @@ func (s *Store) write(op *chunk.Op, by layer.Stamp) error {
 		return err
 	}
 	for i := first / chunk.PartBlocks; i*chunk.PartBlocks < first+len(op.Sums); i++ {
-		if err := s.gather(id, by, i, file); err != nil {
+		if err := s.evacuate(id, by, i, file); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// zero marks the blocks as zeros. What the layer itself had there is freed after the next
-// checkpoint.
+// zero marks blocks as zero. The layer's previous data is freed after the next checkpoint.
 func (s *Store) zero(op *chunk.Op, by layer.Stamp) error {
 	defer s.lock(op.Ref.Index).Unlock()
 	first, n := blocks(op.Off, op.Len)
@@ -159,7 +156,7 @@ func (s *Store) purge(op *chunk.Op, by layer.Stamp) error {
 	return s.layers.Purge(op, by)
 }
 
-// drop makes all layers of a copyset empty.
+// drop empties all layers of a copyset.
 func (s *Store) drop(copyset chunk.CopysetID) error {
 	for after := (chunk.Ref{}); ; {
 		refs, err := s.layers.ChunksOf(copyset, after, 1024)

@@ -17,12 +17,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// Times mean nothing on a shared machine. So each benchmark does the same work
-// on something plain, in turns with the store, and reports the median ratio of
-// neighbouring turns, as x-of-<what it is compared with>: 1 is as fast as
-// that, 2 twice as fast; and as low and high what nine of ten turns exceed and
-// stay under. "goal" is the least ratio that is aimed at, "limit" the most.
-// "make bench" puts them all into one table.
+// Absolute times mean nothing on a shared machine. Each benchmark therefore alternates between the
+// store and a baseline that does the same work. It reports the median ratio of adjacent runs as
+// x-of-<baseline>, where 1 is as fast and 2 is twice as fast, and the 10th and 90th percentiles as
+// low and high. "goal" is the lowest acceptable ratio and "limit" the highest. "make bench" prints
+// them all in one table.
 
 const benchChunks = 16
 
@@ -249,8 +248,7 @@ func benchmarkLarge(b *testing.B, blocks int) {
 	compared{with: "journaled", goal: 1, ops: 3 * n, bytes: len(data), plain: three(formatVersion), own: three(Newest)}.run(b)
 }
 
-// writeDeep writes data in n places, each a multiple of its length, with depth of them under way
-// at a time.
+// writeDeep writes data at n offsets, each a multiple of its length, with depth writes in flight.
 func (c *client) writeDeep(first, n, depth int, data []byte) error {
 	slots := make(chan error, depth)
 	for range depth {

@@ -12,11 +12,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// Finding is something that Check found wrong.
+// Finding is a problem that a check or scrub found.
 type Finding struct {
-	Ref    chunk.Ref // of volume 0: the store as a whole
+	Ref    chunk.Ref // volume 0 for the whole store
 	Seq    chunk.Seq
-	Block  int // -1: the layer as a whole
+	Block  int // -1 for the whole layer
 	Reason string
 }
 
@@ -30,9 +30,9 @@ func (f Finding) String() string {
 	return fmt.Sprintf("block %d of %v: %s", f.Block, chunk.LayerID{Ref: f.Ref, Seq: f.Seq}, f.Reason)
 }
 
-// Check compares every block, as the medium has it, with its checksum, and
-// the metadata with the files. It calls report for what it finds; its error is
-// about Check itself. It may run beside everything else.
+// Check verifies every block on disk against its checksum, and the layer files against the
+// metadata. It passes each problem to report, and returns an error only if the check itself fails.
+// It may run concurrently with any other method.
 func (s *Store) Check(ctx context.Context, report func(Finding)) error {
 	if err := s.Checkpoint(ctx); err != nil {
 		return err
@@ -50,7 +50,7 @@ func (s *Store) check(ctx context.Context, report func(Finding), pace func(conte
 		return fmt.Errorf("check: %w", err)
 	}
 	for _, name := range strange {
-		report(Finding{Block: -1, Reason: fmt.Sprintf("directory %s is not a volume's", name)})
+		report(Finding{Block: -1, Reason: fmt.Sprintf("unexpected directory %s", name)})
 	}
 	volumes = append(volumes, found...)
 	slices.Sort(volumes)
@@ -68,11 +68,11 @@ func (s *Store) checkVolume(ctx context.Context, volume chunk.VolumeID, report f
 		return fmt.Errorf("check: %w", err)
 	}
 	for _, name := range strange {
-		report(Finding{Ref: chunk.Ref{Volume: volume}, Block: -1, Reason: fmt.Sprintf("file %q is not a layer's", name)})
+		report(Finding{Ref: chunk.Ref{Volume: volume}, Block: -1, Reason: fmt.Sprintf("unexpected file %q", name)})
 	}
 	for _, id := range layers {
 		if orphaned, err := s.orphaned(ctx, id); errors.Is(err, ErrDamaged) {
-			continue // all of its chunk is, which is found below
+			continue // the chunk's metadata is corrupt, which checkChunk reports
 		} else if err != nil {
 			return err
 		} else if orphaned {
@@ -121,8 +121,7 @@ func (s *Store) ownsFile(id chunk.LayerID) (bool, error) {
 	return s.layers.Owns(id)
 }
 
-// checkChunk checks the blocks of one chunk. It calls pace after it has looked
-// at some.
+// checkChunk verifies the blocks of one chunk, and calls pace after each part.
 func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Finding), pace func(context.Context, int) error) error {
 	if err := s.Err(); err != nil {
 		return err
@@ -154,22 +153,21 @@ func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Findi
 	return nil
 }
 
-// unpaced is the pace of a check that somebody waits for.
+// unpaced is a pace function without a rate limit.
 func unpaced(ctx context.Context, _ int) error { return ctx.Err() }
 
-// checkPart checks the blocks of one part, and returns how many there were.
-// Those that seem wrong may have changed between the looks at metadata and
-// file: they are looked at again while nothing changes. So operations wait for
-// a look at the medium only where there is damage. What is found is reported
-// when they go on, as it may then be repaired.
+// checkPart verifies the blocks of one part and returns their number. A mismatch may come from a
+// concurrent write, so mismatched blocks are reread under the chunk's lock. Operations therefore
+// wait for a disk read only where there is corruption. Findings are reported after the unlock,
+// because report may repair them.
 func (s *Store) checkPart(id chunk.LayerID, i int, report func(Finding)) (looked int, err error) {
-	looked, wrong, err := s.lookAt(id, i, ^uint64(0), func(Finding) {})
+	looked, wrong, err := s.verifyBlocks(id, i, ^uint64(0), func(Finding) {})
 	if err != nil || wrong == 0 {
 		return looked, err
 	}
 	var found []Finding
 	lock := s.lock(id.Ref.Index)
-	_, _, err = s.lookAt(id, i, wrong, func(f Finding) { found = append(found, f) })
+	_, _, err = s.verifyBlocks(id, i, wrong, func(f Finding) { found = append(found, f) })
 	lock.Unlock()
 	for _, f := range found {
 		report(f)
@@ -177,9 +175,9 @@ func (s *Store) checkPart(id chunk.LayerID, i int, report func(Finding)) (looked
 	return looked, err
 }
 
-// lookAt compares those blocks of a part that are in mask with their
-// checksums. It returns how many have data, and which of them are wrong.
-func (s *Store) lookAt(id chunk.LayerID, i int, mask uint64, report func(Finding)) (looked int, wrong uint64, err error) {
+// verifyBlocks verifies the blocks of part i that are in mask. It returns the number verified and a
+// bitmap of the corrupt ones.
+func (s *Store) verifyBlocks(id chunk.LayerID, i int, mask uint64, report func(Finding)) (looked int, wrong uint64, err error) {
 	if err := s.Err(); err != nil {
 		return 0, 0, err
 	}

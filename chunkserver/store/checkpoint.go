@@ -13,22 +13,20 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
-// A checkpoint lets the journal begin later. Its order is what crash safety
-// rests on:
+// A checkpoint advances the start of the journal. Crash safety depends on the order of its steps:
 //
-//  1. capture: collect what has changed in memory, as of one place in the journal
-//  2. sync the files of layers, and the directories in which files were made
-//  3. save the capture in one transaction: the commit point
-//  4. free the segments before the new beginning
-//  5. free the blocks and slots that were needless as of the capture (free.go)
+//  1. Capture the in-memory changes as of one journal position.
+//  2. Sync the layer files, and the directories in which files were created.
+//  3. Save the capture in one transaction. This is the commit point.
+//  4. Free the segments before the new start.
+//  5. Free the blocks and slots that were unreferenced at the capture (free.go).
 //
-// A crash before 3 leaves the old state and a journal that leads on from it;
-// files may be newer than the database then, but replay writes all of that
-// again. A crash after 3 leaves segments below the saved beginning, which the
-// next Open frees, and needless blocks, which are saved as such.
+// A crash before step 3 leaves the old state and a journal that continues from it. Files may then
+// be newer than the database, but replay rewrites those blocks. A crash after step 3 leaves
+// obsolete segments, which the next Open frees, and unreferenced blocks, which the database lists.
 
-// Checkpoint makes everything applied so far durable outside the journal and
-// frees the segments that are then needless. The store does so by itself too.
+// Checkpoint makes all applied records durable outside the journal, and frees the segments that are
+// no longer needed. The store also takes checkpoints automatically.
 func (s *Store) Checkpoint(ctx context.Context) error {
 	if err := s.lockCheckpoint(ctx); err != nil {
 		return err
@@ -47,13 +45,13 @@ func (s *Store) Checkpoint(ctx context.Context) error {
 	return stopped(err)
 }
 
-// lockCheckpoint waits until no other checkpoint is under way.
+// lockCheckpoint waits until no other checkpoint is in progress, and excludes new ones.
 func (s *Store) lockCheckpoint(ctx context.Context) error {
 	select {
 	case s.checkpointing <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("another checkpoint is under way: %w", ctx.Err())
+		return fmt.Errorf("another checkpoint is in progress: %w", ctx.Err())
 	}
 }
 
@@ -63,8 +61,8 @@ func (s *Store) unlockCheckpoint() {
 	s.considerCheckpoint()
 }
 
-// checkpoint takes one, the last one if nothing will be journaled any more. checkpointing must be held
-// if somebody else could take one.
+// checkpoint takes a checkpoint. last is true if the journal has ended. The caller must hold the
+// checkpoint lock, unless no other goroutine is running.
 func (s *Store) checkpoint(last bool) error {
 	defer s.checkpoints.Since(time.Now())
 	backlog := s.journal.Backlog()
@@ -84,7 +82,7 @@ func (s *Store) checkpoint(last bool) error {
 	s.log.Debug("checkpoint", "first segment", c.first)
 	s.slots.Saved(c.layers.Left(), c.sent)
 	if c.layers.Parted() {
-		s.kept.Store(true)
+		s.freePending.Store(true)
 	}
 	if err := errors.Join(s.free(c.layers.Needless(), c.sent), s.emptySlots(), s.saveDamage()); err != nil {
 		return err
@@ -93,7 +91,7 @@ func (s *Store) checkpoint(last bool) error {
 	return nil
 }
 
-// saving calls save, which changes the database. That may have to grow into the reserve.
+// saving runs a database update, and retries it with space from the reserve if the disk is full.
 func (s *Store) saving(save func() error) error {
 	err := save()
 	for unwritten(err) && s.reserve.Yields(err) {
@@ -102,26 +100,26 @@ func (s *Store) saving(save func() error) error {
 	return err
 }
 
-// unwritten reports whether bbolt has failed to write, and not to sync: what it writes are
-// pages that are not in use yet.
+// unwritten reports whether bbolt failed in a write rather than an fsync. That is safe to retry,
+// because bbolt writes only to unused pages.
 func unwritten(err error) bool {
 	var failure *fs.PathError
 	return errors.As(err, &failure) && failure.Op == "write"
 }
 
-// capture collects what has changed, and the end of the journal if that is the last. Nothing is
-// applied meanwhile.
+// capture collects the changes since the previous checkpoint and, if last is true, the end of the
+// journal. No record is applied meanwhile.
 func (s *Store) capture(last bool) *capture {
 	s.applying.Lock()
 	defer s.applying.Unlock()
 	select {
-	case <-s.due: // whoever has asked by now gets this one
+	case <-s.due: // this checkpoint satisfies all requests so far
 	default:
 	}
 	c := &capture{applied: s.applied, batch: s.appliedBatch, layers: s.layers.Unsaved(), scrub: s.Scrub()}
 	c.used = c.layers.Used
-	// In this order: the journal must have what the database takes for uncommitted,
-	// and more may be committed in between.
+	// Find the oldest entry before capturing the commit points. More entries may be committed in
+	// between, and the journal must retain all that the database considers uncommitted.
 	c.first = s.histories.oldest(c.applied).Segment
 	if last {
 		c.end = s.journal.End(s.histories.before(math.MaxUint64))
@@ -130,8 +128,7 @@ func (s *Store) capture(last bool) *capture {
 	return c
 }
 
-// capture returns what is to be saved of the histories, and the slots from which entries may
-// have to be sent again.
+// capture returns the state to save for each history, and the slots that tail entries reference.
 func (hs *histories) capture() (map[chunk.CopysetID]savedCopyset, map[slots.ID]struct{}) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
@@ -148,27 +145,27 @@ func (hs *histories) capture() (map[chunk.CopysetID]savedCopyset, map[slots.ID]s
 	return saved, hs.sent()
 }
 
-// considerCheckpoint asks for a checkpoint if one is due, and has entries wait while
-// the journal is far too long. It is called whenever that may have changed.
+// considerCheckpoint requests a checkpoint if one is due, and blocks appends while the backlog
+// exceeds maxBacklog. Call it whenever either may have changed.
 func (s *Store) considerCheckpoint() {
 	if s.opts.CheckpointBytes < 0 {
 		return
 	}
 	s.journal.HoldIf(func() bool { return s.journal.Backlog() > s.maxBacklog() })
 	if len(s.checkpointing) > 0 {
-		return // what is there may be what it deals with
+		return // the running checkpoint may cover the backlog
 	}
 	if s.overdue() {
 		s.demandCheckpoint()
 	}
 }
 
-// overdue reports whether so much has been written that a checkpoint is due.
+// overdue reports whether the backlog or the number of dirty files calls for a checkpoint.
 func (s *Store) overdue() bool {
 	return s.opts.CheckpointBytes >= 0 && (s.journal.Backlog() > s.opts.CheckpointBytes || s.files.Dirty() > s.opts.OpenFiles/2)
 }
 
-// demandCheckpoint has a checkpoint taken soon.
+// demandCheckpoint requests a checkpoint without waiting for it.
 func (s *Store) demandCheckpoint() {
 	if s.opts.CheckpointBytes < 0 {
 		return
@@ -179,11 +176,11 @@ func (s *Store) demandCheckpoint() {
 	}
 }
 
-// maxBacklog bounds the journal, in bytes, when checkpoints are slow.
+// maxBacklog is the backlog, in bytes, at which appends wait for a checkpoint.
 func (s *Store) maxBacklog() int64 { return 2 * s.opts.CheckpointBytes }
 
-// runCheckpoints takes the checkpoints that are due: for what has been
-// written, and, however little that is, for what has become needless. In between it looks after the reserve.
+// runCheckpoints takes checkpoints on request, and periodically while there is space to free. It
+// also refills the reserve.
 func (s *Store) runCheckpoints() {
 	tick := time.NewTicker(s.opts.FreeEvery)
 	defer tick.Stop()
@@ -192,7 +189,7 @@ func (s *Store) runCheckpoints() {
 		case <-s.stop:
 			return
 		case <-tick.C:
-			s.fillReserve() // others may have given back what it lacked
+			s.fillReserve() // other programs may have freed space
 			if !s.hasNeedless(ticks) {
 				continue
 			}
@@ -205,20 +202,22 @@ func (s *Store) runCheckpoints() {
 	}
 }
 
-// patience is how many ticks slots wait, beside small writes, for the checkpoint that frees them. Those leave
-// some again and again, and would be slowed down by it: it syncs the files that they have changed.
-const patience = 12
+// slotFreeTicks is how many FreeEvery ticks unreferenced slots wait for a checkpoint during small
+// writes. Small writes release slots continually, and each checkpoint slows them by syncing their
+// files.
+const slotFreeTicks = 12
 
-// hasNeedless reports whether there is anything that a checkpoint would free, some ticks after the last one.
+// hasNeedless reports whether a checkpoint would free space. ticks counts the ticks since the last
+// one.
 func (s *Store) hasNeedless(ticks int) bool {
 	if s.opts.CheckpointBytes < 0 {
 		return false
 	}
-	left := s.layers.Left() > 0 && (s.files.Dirty() == 0 || ticks >= patience)
-	return left || s.layers.HasNeedless() || s.files.HasParted() || s.slots.HasNeedless() || s.kept.Load()
+	left := s.layers.Left() > 0 && (s.files.Dirty() == 0 || ticks >= slotFreeTicks)
+	return left || s.layers.HasNeedless() || s.files.HasParted() || s.slots.HasNeedless() || s.freePending.Load()
 }
 
-// restore turns what a checkpoint saved into histories.
+// restore loads the histories from a checkpoint.
 func (hs *histories) restore(saved map[chunk.CopysetID]savedCopyset) {
 	for id, c := range saved {
 		h := hs.of(id)

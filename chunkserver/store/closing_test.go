@@ -32,8 +32,8 @@ func (l *closingLog) Close() error {
 	return l.Log.Close()
 }
 
-// A log is closed once, also if that fails: it has passed on what it wrote with, and two
-// that did so would take each other's writes for done.
+// A log is closed only once, even if Close fails. Closing returns its AIO context to a pool, and
+// two logs with the same context would receive each other's completions.
 func TestLogsAreClosedOnce(t *testing.T) {
 	d := &closings{vfstest.NewDisk(), false, make(map[*closingLog]int)}
 	opts := small

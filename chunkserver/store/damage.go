@@ -7,51 +7,51 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// damage is what a store knows of damaged blocks. The zero value knows of none.
+// damage tracks a store's known corrupt blocks. The zero value has none.
 type damage struct {
-	suspect bool // some was met, and no whole pass since has met none
-	pass    int  // number of the present pass of the search
-	last    int  // pass in which some was met last
+	suspect bool // corruption was found, and no full pass has been clean since
+	pass    int  // number of the current scrub pass
+	last    int  // the last pass that found corruption
 
-	blocks map[damagedBlock]int // that are not put right, and the pass that has met them last
-	before uint64               // how many there were when the store was closed, until a pass has ended
+	blocks map[damagedBlock]int // unrepaired blocks, each with the last pass that found it
+	before uint64               // unrepaired count from before the restart, until a pass completes
 
-	again time.Time     // when it is tried again to put them right
-	wait  time.Duration // since the last time
+	again time.Time     // time of the next repair attempt
+	wait  time.Duration // current backoff
 
-	saving sync.Mutex // held while saved is brought up to date; before the scrubber's mu
+	saving sync.Mutex // guards saved; acquired before scrubber.mu
 	saved  savedDamage
 }
 
 type damagedBlock struct {
 	layer chunk.LayerID
-	block int // -1: the layer as a whole
+	block int // -1 for the whole layer
 }
 
-// savedDamage is what the database has.
+// savedDamage is the part of damage that the database stores.
 type savedDamage struct {
 	suspect bool
 	left    uint64
 }
 
 const (
-	// mostDamaged bounds the blocks that are remembered. The next pass meets the others.
-	mostDamaged = 1 << 16
-	// Bounds of the time between two attempts to put the same block right.
+	// maxDamaged limits the number of tracked blocks. The next pass finds the rest.
+	maxDamaged = 1 << 16
+	// Bounds of the backoff between repair attempts.
 	firstRetry = 10 * time.Second
 	lastRetry  = time.Hour
 )
 
 func (d *damage) left() uint64 { return max(d.before, uint64(len(d.blocks))) }
 
-// damagedAt takes in that a block was found damaged, which its error says.
+// damagedAt records a corrupt block and returns the error that describes it.
 func (s *Store) damagedAt(id chunk.LayerID, block int) error {
-	s.scrubber.met(id, block)
+	s.scrubber.markDamaged(id, block)
 	return &DamageError{id.Ref, id.Seq, block}
 }
 
-// met takes in that a block was found damaged, by whomever.
-func (s *scrubber) met(id chunk.LayerID, block int) {
+// markDamaged records a corrupt block, whether a read or the scrub found it.
+func (s *scrubber) markDamaged(id chunk.LayerID, block int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d := &s.damage
@@ -61,7 +61,7 @@ func (s *scrubber) met(id chunk.LayerID, block int) {
 		d.wait = firstRetry
 		d.again = time.Now().Add(d.wait)
 	}
-	if len(d.blocks) < mostDamaged {
+	if len(d.blocks) < maxDamaged {
 		d.blocks[damagedBlock{id, block}] = d.pass
 	}
 	select {
@@ -70,14 +70,14 @@ func (s *scrubber) met(id chunk.LayerID, block int) {
 	}
 }
 
-// righted takes in that a block is as it should be, or no longer needed.
-func (s *scrubber) righted(id chunk.LayerID, block int) {
+// markRepaired records that a block is intact or no longer needed.
+func (s *scrubber) markRepaired(id chunk.LayerID, block int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.damage.blocks, damagedBlock{id, block})
 }
 
-// passed takes in that a pass has ended: what it has not met is no more.
+// passed records the end of a pass, and forgets the blocks that it did not find corrupt.
 func (s *scrubber) passed() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,7 +90,7 @@ func (s *scrubber) passed() {
 	}
 }
 
-// due returns the blocks that are to be put right, if it is time to try that again.
+// due returns the blocks to repair, if the backoff has expired.
 func (s *scrubber) due() (blocks []damagedBlock) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -108,7 +108,7 @@ func (s *scrubber) due() (blocks []damagedBlock) {
 	return blocks
 }
 
-// untilRetry is the time until something is due.
+// untilRetry returns the time until the next repair attempt.
 func (s *scrubber) untilRetry() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,13 +118,13 @@ func (s *scrubber) untilRetry() time.Duration {
 	return time.Until(s.damage.again)
 }
 
-// restore takes in what the database has.
+// restore loads the saved state.
 func (d *damage) restore(saved savedDamage) {
 	d.saved, d.suspect, d.before = saved, saved.suspect, saved.left
 	d.pass = 1
 }
 
-// saveDamage makes what is known of damage outlast the process.
+// saveDamage saves the suspect flag and the unrepaired count if they have changed.
 func (s *Store) saveDamage() error {
 	d := &s.scrubber.damage
 	d.saving.Lock()
@@ -142,8 +142,8 @@ func (s *Store) saveDamage() error {
 	return err
 }
 
-// rememberDamage is called before a block is put right: if the process ends then, nothing
-// else tells that the disk is suspect.
+// rememberDamage saves the suspect flag before a repair. Otherwise a crash after the repair would
+// leave no evidence that the disk is failing.
 func (s *Store) rememberDamage() error {
 	d := &s.scrubber.damage
 	d.saving.Lock()

@@ -11,8 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// suspicious is a store on a disk that loses blocks, which somebody puts right unless that
-// one is away.
+// suspicious is a store with corrupt blocks, which a peer repairs unless away is set.
 type suspicious struct {
 	client
 	disk *vfstest.Disk
@@ -46,8 +45,8 @@ func (s *suspicious) expect(t *testing.T, suspect bool, left uint64) {
 	}
 }
 
-// From the first damaged block on that anybody meets, the whole disk is searched, until a
-// pass meets none.
+// The first corrupt block, however it is found, starts full scrubs that repeat until a pass is
+// clean.
 func TestSuspectDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &suspicious{disk: vfstest.NewDisk()}
@@ -62,7 +61,7 @@ func TestSuspectDisk(t *testing.T) {
 		s.damage(2, 5)
 		s.damage(2, 7)
 		time.Sleep(time.Hour)
-		s.expect(t, false, 0) // nobody has read them
+		s.expect(t, false, 0) // no read has found them yet
 
 		s.away.Store(true)
 		err := s.ReadAt(head(1), ref10, make([]byte, 8*chunk.BlockSize), 0)
@@ -85,8 +84,7 @@ func TestSuspectDisk(t *testing.T) {
 	})
 }
 
-// That a disk is suspect is known after a restart, also when all damage had been put right
-// the moment before.
+// A disk stays suspect across a restart, even if all its blocks were repaired just before.
 func TestSuspicionOutlastsRepair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &suspicious{disk: vfstest.NewDisk()}
@@ -110,8 +108,8 @@ func TestSuspicionOutlastsRepair(t *testing.T) {
 	})
 }
 
-// Blocks that can't be put right don't have the disk read over and over.
-func TestFutileSearch(t *testing.T) {
+// Unrepairable blocks do not cause continuous scrubbing.
+func TestUnrepairableBlocksSlowTheScrub(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &suspicious{disk: vfstest.NewDisk()}
 		s.open(t)

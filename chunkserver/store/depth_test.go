@@ -9,10 +9,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// A thousand snapshots, each with one block of its own, deleted in random
-// order: every one that is left shows what it froze, memory stays within its
-// budget however many are read, and in the end only what the head shows takes
-// space.
+// Many snapshots with one block each are deleted in random order. The remaining ones keep their
+// content, the cache stays within its budget, and finally only the head's blocks use space.
 func TestManySnapshots(t *testing.T) {
 	const n, blocks = 1000, 7
 	opts := onDisk(vfstest.NewDisk())
@@ -72,9 +70,8 @@ func TestManySnapshots(t *testing.T) {
 	must(t, c.Check(context.Background(), func(f Finding) { t.Error(f) }))
 }
 
-// Clones of clones, each with a block of its own, each showing those of all
-// below. One in the middle is flattened, then those below it are deleted in
-// random order: it and those above it show the same without them.
+// In a chain of clones, each adds one block. After one in the middle is flattened and its ancestors
+// are deleted in random order, it and its descendants keep their content.
 func TestChainOfClones(t *testing.T) {
 	t.Parallel()
 	const n, flat = 32, 16

@@ -7,13 +7,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// diffTime is how long a Diff may go on.
+// diffTime is the time budget of one Diff call.
 const diffTime = 500 * time.Millisecond
 
-// Diff tells which blocks of the chunks from one on, and before until, a view shows otherwise
-// than base does; without a base, which have data. Of chunks that are not wanted it tells
-// nothing. It may stop early, so that it takes about room bytes, encoded, and little time; but
-// not before it has told about as many chunks as may lie side by side.
+// Diff returns the blocks in the wanted chunks of [from, until) that differ between view and base.
+// With a nil base it returns the blocks that hold data. It stops early when the encoding reaches
+// about room bytes or the time budget is spent, but always covers at least one full stripe set.
 func (s *Store) Diff(view, base *chunk.View, from, until uint32, wanted func(index uint32) bool, room int) (chunk.Diff, error) {
 	if err := s.failure(); err != nil {
 		return chunk.Diff{}, stopped(err)
@@ -43,7 +42,7 @@ func (s *Store) Diff(view, base *chunk.View, from, until uint32, wanted func(ind
 	return d, nil
 }
 
-// volumesOf lists the volumes that a view reaches through.
+// volumesOf returns the volumes in a view's chain.
 func volumesOf(view *chunk.View) (volumes []chunk.VolumeID) {
 	for v := view; v != nil; v = v.Parent() {
 		volumes = append(volumes, v.Volume())

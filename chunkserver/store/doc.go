@@ -1,103 +1,97 @@
-// Package store keeps the chunks of one chunkserver in one directory. It knows
-// nothing of networks or replication: it executes the operations of copysets
-// and answers reads.
+// Package store keeps one chunkserver's chunks in one directory. It applies the operations of
+// copysets and serves reads; networking and replication are the caller's concern.
 //
-// Its rooms, each of which says what must hold in it:
+// It builds on five packages, each of which documents its own invariants:
 //
-//   - journal: what is to be done, durably and in order
-//   - layer: what each layer has, and where the blocks of a view lie
-//   - files: the blocks of layers, in files
-//   - slots: which room is free for what is written in large pieces
-//   - vfs: the file system below, and what helps when it is full
+//   - journal: the write-ahead log
+//   - layer: the metadata of layers, and the location of each block of a view
+//   - files: the files that hold the blocks
+//   - slots: the allocator for 256 KiB writes
+//   - vfs: the file system interface, and the handling of a full disk
 //
-// This package executes operations on them in the order of the journal, takes
-// checkpoints, and searches for damage.
+// This package applies operations in journal order, takes checkpoints, and scrubs.
 //
-// Small reads go through the page cache, and no thread waits for them (reader.go). Whole parts in
-// slots go past it, both ways (apart.go, read.go).
+// Small reads go through the page cache without blocking a thread (reader.go). Whole parts are
+// written to slots, and read from them, with O_DIRECT (slotwrite.go, read.go).
 //
-// Flattening a clone gives its layers 0 and 1 the blocks that it reads from its
-// parent. As what is frozen does not change, the file of layer 0 can be the
-// parent's under a second name, and the file system counts who needs it
-// (flatten.go, files/share.go).
+// A flatten puts the blocks that a clone reads from its parent into the clone's layers 0 and 1.
+// Frozen layers do not change, so layer 0 can be a hard link to the parent's file, and the file
+// system does the reference counting (flatten.go, files/share.go).
 //
-// Deleting snapshots leaves layers that no view tells apart. The store tells of them, and how
-// their blocks can move to few (merge.go, layer/merge.go). What comes of it are writes and a
-// purge like any others, which a primary has to order: so all copies stay equal.
+// Deleting snapshots leaves layers that no view distinguishes. The store reports such chunks and
+// plans a merge (merge.go, layer/merge.go). The primary orders the resulting writes and purge like
+// any other operations, so all replicas stay identical.
 //
 // # Durability
 //
-// All operations of all copysets go, with their data, to one journal, where one
-// sync acknowledges many of them. Data of whole parts, 256 KiB each, is written only once,
-// before its entry, to room that nothing refers to (apart.go). Then operations are applied
-// to the layers, in memory at first (files/unwritten.go). A checkpoint syncs the layers, saves their metadata
-// in a database, and lets the journal begin later. Opening a store executes
-// the journal again from there on. Operations are physical redo: executing
-// them again on files that have some of their effects already ends in the
-// same state.
+// The operations of all copysets go to one journal with their data, and one synchronous write
+// acknowledges many of them. Whole parts are the exception: their data is written once, to free
+// slots, before the entry (slotwrite.go). Durable operations are applied to the layers, at first in
+// memory (files/unwritten.go). A checkpoint syncs the layer files, saves their metadata in a
+// database, and advances the start of the journal. Open replays the journal from there. Operations
+// are physical redo records: replay is idempotent, even on files that already have some of their
+// effects.
 //
-// What must hold besides, and where it is kept:
+// The invariants, and the code that enforces them:
 //
-//   - A slot is as its entry says until no replay can need it any more, nor a member that may
-//     have missed the entry. Replay takes the metadata of such entries only.
-//   - Files of layers are written from synced entries only. Hence what a crash
-//     leaves in them that the database does not know, replay writes again.
-//   - Metadata is saved as of one place in the journal, and only after all
-//     files written up to there have been synced (checkpoint.go).
-//   - Nothing is punched or deleted before the metadata that no longer refers
-//     to it is durable: a replayed flatten may have to copy it (checkpoint.go, free.go).
-//   - A segment is freed only if a checkpoint covers it, and all its entries
-//     are committed or have been copied to the end of the journal: so the
-//     entries that other members may lack can always be sent again (tail.go).
-//   - What a process that was killed has left in memory only is made durable
-//     before anything is concluded from it (readFormat, settleMeta; files.Set.Settle;
-//     journal).
-//   - What is journaled can be applied, and a store can start and delete, also when
-//     others have filled the disk to the last byte and inode (vfs.Reserve, Store.ready).
-//   - Once a write or sync has failed nothing is acknowledged any more; the
-//     kernel may have dropped what it could not write (Store.fail).
-//   - All blocks are read again and again, and what is found damaged is told,
-//     so that it can be repaired while others still have it (scrub.go).
-//   - What is copied from another member takes its place among the operations
-//     in the journal, and counts as changed by the last of them (resync.go).
-//   - A block is returned only if it matches its checksum, which is stored
-//     apart from it and mixed with its place (layer.Place). Flatten carries
-//     checksums along instead of computing them.
+//   - A slot matches its entry for as long as a replay or a lagging member can need it. Replay
+//     applies only the metadata of such entries.
+//   - Layer files are written only from durable entries, so replay rewrites any block that is
+//     newer than the database.
+//   - Metadata is saved as of one journal position, after all files written up to that position
+//     are synced (checkpoint.go).
+//   - Nothing is punched or deleted until the metadata that stops referencing it is durable,
+//     because a replayed flatten may have to copy it (checkpoint.go, free.go).
+//   - A segment is freed only when a checkpoint covers it and each of its entries is committed or
+//     copied to the end of the journal. Entries that other members may have missed can therefore
+//     always be resent (tail.go).
+//   - State that a killed process left only in the page cache is synced before recovery relies on
+//     it (readFormat, syncMeta, files.Set.Settle, package journal).
+//   - A journaled record can be applied, and a store can open and delete data, even if other
+//     programs have used the disk's last byte and inode (vfs.Reserve, Store.ready).
+//   - After a failed write or fsync nothing is acknowledged, because the kernel may have dropped
+//     the dirty pages (Store.fail).
+//   - All blocks are scrubbed periodically, so that corruption is repaired while another replica
+//     is intact (scrub.go, repair.go).
+//   - Data copied by a resync is journaled in order with the operations, and counts as changed by
+//     the latest of them (resync.go).
+//   - A block is returned only if it matches its checksum, which is stored in the metadata and
+//     mixed with the block's address (layer.Place). A flatten copies checksums instead of
+//     recomputing them.
+//   - The metadata, not the size of the slot file, determines which slots are in use
+//     (Store.restoreSlots).
 //
 // # Directory
 //
-//	format                          whose directory it is            format.go
-//	lock                            locked while it is in use
-//	meta.db                         what checkpoints save             meta.go
+//	format                          identity and format version       format.go
+//	lock                            flocked while the store is open
+//	meta.db                         the last checkpoint               meta.go
 //	journal/<number>.seg            journal segments                  journal/segment.go, record.go
-//	journal/<number>.free           segments to be reused
+//	journal/<number>.free           spare segments
 //	layers/<volume>/<chunk>.<seq>   blocks                            files/names.go
-//	slots                           large pieces                      files/slots.go
+//	slots                           whole parts                       files/slots.go
 //	layer.tmp, layer.shared         while a shared file is copied     files/share.go
-//	reserve/<number>                room for when there is none       vfs.Reserve
+//	reserve/<number>                ballast, deleted on ENOSPC        vfs.Reserve
 //
 // # Limits
 //
-//   - Damage to the very last batch of the journal can't be told from a batch torn
-//     by a crash. The other members of the copyset know better: its history then
-//     ends before what they know to be committed.
-//   - The same holds if the newest segments are all deleted, including the one that was
-//     prepared ahead. Any other missing or truncated segment is detected.
-//   - Tokens of volumes are kept for good, also when the volume is purged.
-//   - What is not whole parts is written twice, to the journal and to its layer: written on its
-//     own it would take two waits for the disk.
-//   - Where three quarters of a slot were written anew the rest is copied out. Until then a part takes
-//     up to one and three quarters times its size.
-//   - On btrfs, which never writes in place, the journal itself needs room: there a disk that
-//     others have filled ends the store until some of it is free.
-//   - Layers share files only as a whole. Of a chunk that a clone takes from several
-//     layers of its parent, what is not in the main one is copied; and what shares
-//     files here takes the space of all its layers at a member that gets them from
-//     this one, or in a copy of the directory that does not keep links.
-//   - A purge of a chunk is one step, as long as that takes: some milliseconds
-//     with a thousand snapshots. Dropping a copyset is one, too: nothing else is
-//     executed while its layers are taken out of the metadata.
-//   - Every block is compared with its checksum whenever it is read, also when
-//     the page cache has it: of 1 MiB read from memory that takes longer than
-//     the reading itself.
+//   - Corruption of the journal's last batch looks like a torn write. Only the other members can
+//     detect it: the history then ends before the commit point that they know.
+//   - The same holds if the newest segments are all deleted, including the preallocated one. Any
+//     other missing or truncated segment that replay needs is detected.
+//   - A volume's tokens are retained permanently, even after the volume is purged.
+//   - Writes that are not whole parts are written twice, to the journal and to the layer. Writing
+//     them once would take two disk round trips.
+//   - A slot is evacuated when three quarters of it have been overwritten. Until then a part uses
+//     up to 1.75 times its size.
+//   - btrfs never writes in place, so even the preallocated journal needs free space. If other
+//     programs fill such a disk, the store stops until space is freed.
+//   - Layers share only whole files. If a clone inherits a chunk from several layers, the blocks
+//     outside the main layer are copied. Sharing is lost in a resync, and in a copy of the
+//     directory that does not preserve hard links.
+//   - A purge of a chunk is one step, which takes a few milliseconds with a thousand snapshots. So
+//     is dropping a copyset: no other record is applied while its layers are removed from the
+//     metadata.
+//   - Every read verifies checksums, even from the page cache. For a cached 1 MiB read, that takes
+//     longer than the read itself.
 package store

@@ -6,7 +6,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// The errors that a caller decides by, under the names of this package.
+// Aliases of the errors in package chunk that callers of a store handle.
 var (
 	ErrDamaged  = chunk.ErrDamaged
 	ErrNoSpace  = chunk.ErrNoSpace
@@ -14,8 +14,7 @@ var (
 	ErrStopped  = chunk.ErrStopped
 )
 
-// DamageError is an [ErrDamaged] that says which block it is, so that
-// [Store.Repair] can put it right.
+// DamageError is an [ErrDamaged] that identifies the corrupt block for [Store.Repair].
 type DamageError struct {
 	Ref   chunk.Ref
 	Seq   chunk.Seq

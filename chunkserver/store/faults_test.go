@@ -13,8 +13,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// After any failure of the disk nothing is acknowledged any more, every call
-// says why, and what was acknowledged is there after a restart.
+// After an I/O error nothing is acknowledged, every call returns the cause, and acknowledged writes
+// survive a restart.
 func TestFailureIsFinal(t *testing.T) {
 	t.Parallel()
 	for failing, fault := range map[string]error{
@@ -64,9 +64,9 @@ func TestFailureIsFinal(t *testing.T) {
 	}
 }
 
-// Whoever writes syncs files, too, if many are dirty. If that fails, a checkpoint that is
-// under way must not take them for synced.
-func TestCheckpointHearsOfFailedSync(t *testing.T) {
+// A writer also syncs files when many are dirty. If that fails, a concurrent checkpoint must not
+// consider them synced.
+func TestCheckpointSeesFailedSync(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(10) {
 		d := vfstest.NewDisk()
@@ -90,8 +90,8 @@ func TestCheckpointHearsOfFailedSync(t *testing.T) {
 	}
 }
 
-// A process is killed in a checkpoint, and the power goes when the next one has opened
-// the store: that must not have taken for durable what only memory had.
+// A process is killed during a checkpoint, and the power fails after the next Open. That Open must
+// not have relied on data that was only in the page cache.
 func TestKilledInCheckpoint(t *testing.T) {
 	t.Parallel()
 	for n := range 6 {
@@ -126,8 +126,7 @@ func TestKilledInCheckpoint(t *testing.T) {
 	}
 }
 
-// A block that is not what was written there is never returned, whatever
-// happened to it.
+// A corrupt block is never returned, whatever the kind of corruption.
 func TestDamagedBlocksAreNotReturned(t *testing.T) {
 	for name, damage := range map[string]func(d *vfstest.Disk, file string){
 		"flipped bit": func(d *vfstest.Disk, file string) { d.Corrupt(file, 1*chunk.BlockSize+17) },
@@ -185,7 +184,7 @@ func TestDamagedBlocksAreNotReturned(t *testing.T) {
 	}
 }
 
-// A damaged block comes back from a peer, and nothing else is accepted for it.
+// Repair accepts a corrupt block's original content, and nothing else.
 func TestRepair(t *testing.T) {
 	d := vfstest.NewDisk()
 	s := mustOpen(t, "", onDisk(d))
@@ -221,8 +220,8 @@ func TestRepair(t *testing.T) {
 	}
 }
 
-// Of blocks that lie together, only the one that can't be read is damaged, for readers
-// as for members that are brought up to date, and it comes back from a peer.
+// In a contiguous run, only the unreadable block counts as corrupt, for reads and for resync, and
+// it can be repaired.
 func TestUnreadableBlock(t *testing.T) {
 	d := vfstest.NewDisk()
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
@@ -252,8 +251,8 @@ func TestUnreadableBlock(t *testing.T) {
 	}
 }
 
-// A full store refuses before anything is ordered, applies what was, and can
-// be emptied.
+// A full store rejects new writes before they are ordered, applies ordered ones, and can delete
+// data.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	d := vfstest.NewDisk()
@@ -291,7 +290,7 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// Files are counted like space: each layer of a chunk is one, and there may be few.
+// Inodes are accounted like bytes, because each layer needs one.
 func TestOutOfInodes(t *testing.T) {
 	t.Parallel()
 	d := vfstest.NewDisk()

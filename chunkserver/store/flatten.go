@@ -8,15 +8,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
 )
 
-// flatten gives the clone the blocks of a range that some view of it reads from its
-// parent, and that the parent has. Of the parent's zeros it gets those that hide data:
-// a gateway that has the clone open goes on with a view that reads through to the parent, and a
-// purge there may free the zeros, but not the data.
+// flatten gives a clone the blocks in a range that any of its views reads from the parent. It also
+// takes over those of the parent's zero blocks that hide data: a gateway with the clone open still
+// reads through to the parent, where a purge may free the zeros but not the data below them.
 //
-// Most blocks of a chunk come from one layer of the parent, as a rule. Those become
-// layer 0, which no write ever goes to, and shares the file that they are in. The
-// others are copied to layer 1: every view of the clone sees that, too, as it is where
-// its first writes go. What lies in slots is never copied: both name the same slot.
+// Usually one parent layer supplies most of a chunk. Its blocks become layer 0, which is never
+// written and hard-links the parent's file. The other blocks are copied to layer 1, which takes the
+// clone's first writes and is therefore in all its views. Blocks in slots are not copied: both
+// layers reference the same slot.
 func (s *Store) flatten(op *chunk.Op, by layer.Stamp) error {
 	defer s.lock(op.Ref.Index).Unlock()
 	lacks, err := s.layers.Lacks(op)
@@ -54,7 +53,7 @@ func (s *Store) flatten(op *chunk.Op, by layer.Stamp) error {
 				return err
 			}
 		}
-		// The checksums are those that the parent has, not computed from what was copied.
+		// Keep the parent's checksums, so that corruption stays detectable.
 		if err := s.layers.Write(to, by, r.First, r.Sums); err != nil {
 			return err
 		}
@@ -62,9 +61,9 @@ func (s *Store) flatten(op *chunk.Op, by layer.Stamp) error {
 	return nil
 }
 
-// Lacking returns the operations that give a chunk of a clone what some view of it reads from its
-// parent: few if that is little, none if it is nothing. As what is frozen does not change, no
-// more can be lacking later.
+// Lacking returns the flatten operations that a chunk of a clone needs, covering only the ranges
+// that its views read from the parent. The parent's view is frozen, so the result cannot grow
+// later.
 func (s *Store) Lacking(ref chunk.Ref, views []*chunk.View) (ops []chunk.Op, err error) {
 	if err := s.Err(); err != nil {
 		return nil, err
@@ -78,9 +77,9 @@ func (s *Store) Lacking(ref chunk.Ref, views []*chunk.View) (ops []chunk.Op, err
 	return ops, err
 }
 
-// share gives the base of a clone the file of the layer that has most, if the database has that
-// as it is. Otherwise a replay of the journal would write to it again, and have the
-// whole file copied for that.
+// share links the clone's base layer to the file of its main source layer, provided that the source
+// is fully checkpointed. Otherwise a replay would write to the source again, which would copy the
+// whole file.
 func (s *Store) share(lacks *layer.Lack, base chunk.LayerID) error {
 	saved, err := s.layers.Inherit(*lacks.Most, base)
 	if err != nil {
@@ -90,7 +89,7 @@ func (s *Store) share(lacks *layer.Lack, base chunk.LayerID) error {
 		s.demandCheckpoint()
 		return nil
 	}
-	if lacks.Apart { // a file without blocks tells how many layers have the slots
+	if lacks.Apart { // an empty file's link count tracks how many layers share the slots
 		file, err := s.files.Repairing(*lacks.Most)
 		if err != nil {
 			return err
@@ -100,13 +99,12 @@ func (s *Store) share(lacks *layer.Lack, base chunk.LayerID) error {
 	return s.files.Share(*lacks.Most, base)
 }
 
-// copyRun copies the blocks of a run. Those that don't match their checksums
-// are copied like the others: under the old checksum they stay what they
-// are, damaged, and are never returned. So are those that can't be read.
+// copyRun copies a run of blocks. Corrupt and unreadable blocks keep their old checksums, so they
+// stay detectably corrupt and are never returned.
 func (s *Store) copyRun(id chunk.LayerID, r layer.Run) error {
 	from, err := s.reading(r.From, r.Slot)
 	if errors.Is(err, fs.ErrNotExist) {
-		s.log.Error("block to be flattened is lost", "layer", r.From, "block", r.First)
+		s.log.Error("flatten: source layer file is missing", "layer", r.From, "block", r.First)
 		return nil
 	}
 	if err != nil {
@@ -122,7 +120,7 @@ func (s *Store) copyRun(id chunk.LayerID, r layer.Run) error {
 	from.Salvage(content, r.First)
 	for i, sum := range r.Sums {
 		if chunk.Checksum(blockOf(content, i)) != sum {
-			s.log.Error("block to be flattened is damaged", "layer", r.From, "block", r.First+i)
+			s.log.Error("flatten: source block is corrupt", "layer", r.From, "block", r.First+i)
 		}
 	}
 	if r.Slot != 0 {

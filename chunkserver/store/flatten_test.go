@@ -7,7 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// A chunk takes as many operations to be flattened as what its clone lacks is spread over.
+// The number of flatten operations depends on the ranges that the clone reads from its parent.
 func TestFlatteningFollowsTheData(t *testing.T) {
 	t.Parallel()
 	c := &client{Store: mustOpen(t, "", onDisk(vfstest.NewDisk()))}

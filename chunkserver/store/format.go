@@ -16,12 +16,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// The file "format" says whose directory it is. It is 64 bytes long,
-// little-endian, and only ever replaced as a whole:
+// format is the content of the file "format", which identifies the store. The file is 64 bytes
+// long, little-endian, and is only replaced atomically:
 //
 //	 0 8   magic "LSSTORE\n"
-//	 8 u32 version of everything in the directory: 5; 6 if there are slots; or 4, if no layers
-//	       share a file
+//	 8 u32 version of the whole directory: 4 without shared layer files, 5 with them,
+//	       6 with slots as well
 //	12 u32 CRC32C of bytes 16 to 63
 //	16 16  store UUID
 //	32 16  cluster UUID, or zeros
@@ -39,17 +39,17 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 const (
 	formatFile    = "format"
 	formatMagic   = "LSSTORE\n"
-	formatVersion = 5 // of a new directory
-	unshared      = 4 // what wrote that would change files that are shared
-	slotted       = 6 // the first that may have slots
+	formatVersion = 5 // version of a new directory
+	unshared      = 4 // the last version without shared layer files
+	slotted       = 6 // the first version with slots
 	formatLen     = 64
 
-	// Newest is the newest version of a directory that this program knows.
+	// Newest is the newest directory format that this program supports.
 	Newest = slotted
 )
 
-// readFormat reads the format file of fs. It reports false if the directory
-// is as good as empty, so that a store may be made in it.
+// readFormat reads the format file. It reports false if the directory holds no store and one may be
+// created in it.
 func readFormat(fs vfs.FS) (f format, found bool, err error) {
 	names, err := fs.List(".")
 	if err != nil {
@@ -62,7 +62,7 @@ func readFormat(fs vfs.FS) (f format, found bool, err error) {
 			found = true
 		case formatFile + tmpSuffix, lockFile, "lost+found":
 		case journal.Dir, files.Dir, metaFile:
-			// Of a store that was being made: the format file comes last.
+			// Left by an interrupted creation, which writes the format file last.
 		default:
 			foreign = name
 		}
@@ -77,11 +77,11 @@ func readFormat(fs vfs.FS) (f format, found bool, err error) {
 			return format{}, false, missingFile(formatFile)
 		}
 		if foreign != "" {
-			return format{}, false, fmt.Errorf("not a store, and not empty: it holds %q", foreign)
+			return format{}, false, fmt.Errorf("not a store, and not empty: it contains %q", foreign)
 		}
 		return format{}, false, nil
 	}
-	// A process that was killed may have left names that are not durable.
+	// A killed process may have left directory entries that are not durable.
 	if err := fs.SyncDir("."); err != nil {
 		return format{}, false, fmt.Errorf("sync store: %w", err)
 	}
@@ -105,16 +105,16 @@ func parseFormat(fs vfs.FS) (format, error) {
 	case size < formatLen && strings.HasPrefix(formatMagic, string(b[:min(size, 8)])):
 		return format{}, fmt.Errorf("%w: file %q is truncated", ErrDamaged, formatFile)
 	case string(b[:8]) != formatMagic:
-		return format{}, fmt.Errorf("file %q is not that of a store", formatFile)
+		return format{}, fmt.Errorf("not a store: file %q has the wrong magic number", formatFile)
 	case le.Uint32(b[8:]) < unshared || le.Uint32(b[8:]) > Newest:
-		return format{}, fmt.Errorf("store has version %d, this program knows %d", le.Uint32(b[8:]), Newest)
+		return format{}, fmt.Errorf("store has format version %d, this program supports up to %d", le.Uint32(b[8:]), Newest)
 	case le.Uint32(b[12:]) != crc32.Checksum(b[16:], castagnoli):
 		return format{}, fmt.Errorf("%w: file %q", ErrDamaged, formatFile)
 	}
 	return format{version: le.Uint32(b[8:]), store: uuid.UUID(b[16:32]), cluster: uuid.UUID(b[32:48]), segments: int64(le.Uint64(b[48:]))}, nil
 }
 
-// write makes f what the directory says of itself, durably.
+// write durably replaces the format file with f.
 func (f format) write(fs vfs.FS) error {
 	b := make([]byte, formatLen)
 	le := binary.LittleEndian
@@ -127,15 +127,14 @@ func (f format) write(fs vfs.FS) error {
 	return replaceFile(fs, formatFile, b)
 }
 
-// hasSlots reports whether large data may lie in slots.
+// hasSlots reports whether the format has a slot file.
 func (f format) hasSlots() bool { return f.version >= slotted }
 
-// Advanced reports whether older programs refuse the directory, so that it may have what they don't
-// know.
-func (s *Store) Advanced() bool { return s.splits.Load() }
+// Advanced reports whether the directory has the newest format, which older programs reject.
+func (s *Store) Advanced() bool { return s.useSlots.Load() }
 
-// Advance has the store use what directories up to a version have, which all who may come to
-// read this one know. That is for good: older programs refuse the directory from then on.
+// Advance upgrades the directory to the given format version, which every program that may open it
+// must support. This is irreversible: older programs reject the directory afterward.
 func (s *Store) Advance(version int) error {
 	s.formatMu.Lock()
 	defer s.formatMu.Unlock()
@@ -152,22 +151,21 @@ func (s *Store) Advance(version int) error {
 		_, err = s.files.OpenSlots()
 	}
 	if errors.Is(err, unix.ENOSPC) {
-		return nil // the next call may find room
+		return nil // a later call retries
 	}
 	if err != nil {
 		s.fail(err)
 		return stopped(err)
 	}
 	s.format = f
-	s.splits.Store(true)
-	s.log.Info("the directory has a new version", "version", f.version)
+	s.useSlots.Store(true)
+	s.log.Info("store format upgraded", "version", f.version)
 	return nil
 }
 
 const tmpSuffix = ".tmp"
 
-// replaceFile gives the file called name, in the top directory, a new
-// content: after a crash it has the old or the new one.
+// replaceFile atomically and durably replaces a file in the top directory.
 func replaceFile(fs vfs.FS, name string, content []byte) error {
 	file, err := fs.Create(name + tmpSuffix)
 	if err != nil {

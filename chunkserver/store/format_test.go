@@ -40,9 +40,9 @@ func TestFormatFile(t *testing.T) {
 		damaged    bool
 		change     func(b []byte)
 	}{
-		{"magic", "not that of a store", false, func(b []byte) { b[0] = 'X' }},
-		{"newer", "version 7, this program knows 6", false, func(b []byte) { b[8] = 7 }},
-		{"older", "version 1, this program knows 6", false, func(b []byte) { b[8] = 1 }},
+		{"magic", "wrong magic number", false, func(b []byte) { b[0] = 'X' }},
+		{"newer", "version 7, this program supports up to 6", false, func(b []byte) { b[8] = 7 }},
+		{"older", "version 1, this program supports up to 6", false, func(b []byte) { b[8] = 1 }},
 		{"flipped bit", "damaged", true, func(b []byte) { b[20] ^= 1 }},
 		{"another store's journal", "another store", true, func(b []byte) { b[20] ^= 1; reseal(b) }},
 	} {
@@ -62,8 +62,7 @@ func TestFormatFile(t *testing.T) {
 	}
 }
 
-// Each file of a store is refused, by its name and with the reason, if it is
-// not what this store has written, and so is a file that is no store's.
+// Open rejects foreign and corrupt files, with the file's name and the reason.
 func TestForeignFilesAreRefused(t *testing.T) {
 	segment := journal.SegmentName(1)
 	for _, test := range []struct {
@@ -78,11 +77,11 @@ func TestForeignFilesAreRefused(t *testing.T) {
 		{"no database", metaFile, "is empty", true, remove},
 		{"segment of another store", segment, "belongs to another store", true, takeFrom},
 		{"segment that is none", segment, "is not a journal segment", true, overwrite(0, []byte("X"))},
-		{"segment of another version", segment, "version 9, this program knows 1", false, overwrite(8, []byte{9, 0, 0, 0, 1})},
+		{"segment of another version", segment, "version 9, this program supports up to 1", false, overwrite(8, []byte{9, 0, 0, 0, 1})},
 		{"segment with a damaged header", segment, "header of", true, overwrite(20, []byte{1, 2, 3})},
 		{"empty segment", segment, "0 bytes long", true, truncate},
 		{"no segment", segment, "is missing", true, remove},
-		{"another file in the journal", journal.Dir + "/holiday.jpg", "holiday.jpg is not a file of a store", false, overwrite(0, nil)},
+		{"another file in the journal", journal.Dir + "/holiday.jpg", "unexpected file journal/holiday.jpg", false, overwrite(0, nil)},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
@@ -116,8 +115,7 @@ func overwrite(off int64, b []byte, further ...int64) func(t *testing.T, name, _
 	}
 }
 
-// A directory in which no files are shared yet is taken over, and refused from
-// then on by programs that know of no such files.
+// Open upgrades a directory from before shared files, so that older programs reject it.
 func TestOlderVersion(t *testing.T) {
 	t.Parallel()
 	dir := quickDir(t)
@@ -154,8 +152,8 @@ func TestBind(t *testing.T) {
 	}
 }
 
-// A crash at any moment while a store is being made leaves a directory in
-// which one can be made, or is one.
+// A crash at any point during creation leaves either a store or a directory in which one can be
+// created.
 func TestCreateSurvivesLossOfPower(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(60) {
@@ -183,7 +181,7 @@ func TestCreateSurvivesLossOfPower(t *testing.T) {
 	}
 }
 
-// The formats stay as they are until formatVersion changes.
+// The encodings must not change unless formatVersion does.
 func TestFormatsDoNotChange(t *testing.T) {
 	store, cluster := uuid.UUID{1, 2, 3}, uuid.UUID{4, 5, 6}
 	dir := quickDir(t)
@@ -204,8 +202,7 @@ func TestFormatsDoNotChange(t *testing.T) {
 	}
 }
 
-// However the database is damaged, a store that opens it says so, if it can't go on. Its
-// process doesn't panic.
+// A corrupt database causes an error, never a panic.
 func TestDamagedDatabaseIsAnError(t *testing.T) {
 	t.Parallel()
 	whole := killedStore(t)

@@ -11,21 +11,20 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
-// Freeing is the last step of a checkpoint. It can take minutes: a file that small writes have made
-// lies in a thousand pieces, and a file system may tell the disk of each. Writes never wait for that:
+// Freeing is the last step of a checkpoint. It can take minutes: small writes fragment a file into
+// thousands of extents, and the file system may issue a discard for each. Writes never wait for it:
 //
-//   - No lock that they need is held for more than one part.
-//   - Freeing gives way to the next checkpoint, which goes on with it.
+//   - It holds a chunk's lock for one part at a time.
+//   - It yields to the next checkpoint, which resumes it.
 
-// freeingTurn is how long freeing goes on before it gives way. So it advances also while checkpoints
-// follow each other.
-const freeingTurn = 250 * time.Millisecond
+// freeingSlice is how long freeing runs before it yields, so that it progresses even when
+// checkpoints run back to back.
+const freeingSlice = 250 * time.Millisecond
 
-// free frees blocks in files and slots that no durable metadata refers to any more, and the files
-// of layers that are gone. What is in a file or slot that other layers have, too, is freed when
-// they don't; what entries may have to be sent from, when they are committed.
+// free releases the blocks and layer files that no durable metadata references. Blocks in a shared
+// file or slot wait until the sharing ends. Slots in sent wait until their entries are committed.
 func (s *Store) free(needless []chunk.LayerID, sent map[slots.ID]struct{}) error {
-	again, began := s.kept.Swap(false), time.Now()
+	again, began := s.freePending.Swap(false), time.Now()
 	if err := s.freeLayers(needless, sent, began); err != nil {
 		return err
 	}
@@ -39,12 +38,12 @@ func (s *Store) free(needless []chunk.LayerID, sent map[slots.ID]struct{}) error
 	return s.freeLayers(left, sent, began)
 }
 
-// freeLayers frees what is needless of some layers, and records of which all is free.
+// freeLayers frees the unreferenced blocks of the given layers, and records which layers are done.
 func (s *Store) freeLayers(ids []chunk.LayerID, sent map[slots.ID]struct{}, began time.Time) error {
 	var freed []chunk.LayerID
 	for i, id := range ids {
-		if i > 0 && time.Since(began) >= freeingTurn && (len(s.due) > 0 || s.overdue()) {
-			s.kept.Store(true)
+		if i > 0 && time.Since(began) >= freeingSlice && (len(s.due) > 0 || s.overdue()) {
+			s.freePending.Store(true)
 			break
 		}
 		all, err := s.freeBlocks(id, sent)
@@ -64,8 +63,8 @@ func (s *Store) freeLayers(ids []chunk.LayerID, sent map[slots.ID]struct{}, bega
 	return s.saving(func() error { return s.layers.Freed(freed) })
 }
 
-// freeBlocks frees what is needless of one layer, part by part, so that operations never wait
-// long for it. It reports false if something is left.
+// freeBlocks frees a layer's unreferenced blocks one part at a time, to keep lock hold times short.
+// It reports whether it freed them all.
 func (s *Store) freeBlocks(id chunk.LayerID, sent map[slots.ID]struct{}) (all bool, err error) {
 	f, err := s.layers.Freeable(id)
 	if err != nil {
@@ -96,9 +95,9 @@ func (s *Store) freeBlocks(id chunk.LayerID, sent map[slots.ID]struct{}) (all bo
 	return all, nil
 }
 
-// freeFile deletes the file of a layer, unless that has got data again.
+// freeFile deletes a layer's file, unless the layer has been written again.
 func (s *Store) freeFile(id chunk.LayerID) (gone bool, err error) {
-	defer s.files.Linger(id)() // its room is given back when the lock has been
+	defer s.files.Linger(id)() // the slow final close happens after the unlock
 	defer s.lock(id.Ref.Index).Unlock()
 	if holds, err := s.layers.Holds(id); holds || err != nil {
 		return false, err
@@ -106,8 +105,8 @@ func (s *Store) freeFile(id chunk.LayerID) (gone bool, err error) {
 	return true, s.files.Remove(id)
 }
 
-// freePart frees blocks of one part in the layer's file that have not got data there again, but for
-// those that are kept. It reports false if other layers have the file, too.
+// freePart punches the needless blocks of part i out of the layer's file, except those in kept and
+// those written again since. It reports false if the file is shared.
 func (s *Store) freePart(id chunk.LayerID, i int, needless, kept uint64) (freed bool, err error) {
 	defer s.lock(id.Ref.Index).Unlock()
 	p, err := s.layers.Part(id, i)
@@ -128,8 +127,8 @@ func (s *Store) freePart(id chunk.LayerID, i int, needless, kept uint64) (freed 
 	return true, layer.InPart(i, widened(needless, ^kept)).Runs(file.Punch)
 }
 
-// widened returns the runs of blocks in free that have any of some. To free a few long ranges takes
-// the file system far less than as many blocks, one by one; what holds nothing may be among them.
+// widened returns the runs of free that intersect some. Punching a few long ranges is far cheaper
+// than punching single blocks, and the ranges may include holes.
 func widened(some, free uint64) uint64 {
 	for {
 		more := (some | some<<1 | some>>1) & free
@@ -140,8 +139,8 @@ func widened(some, free uint64) uint64 {
 	}
 }
 
-// freeInSlot frees blocks of one part in its slot, if it still has that. It reports false if other
-// parts have it, too, or an entry may have to be sent from there.
+// freeInSlot punches the needless blocks of part i out of its slot, if the part still uses that
+// slot. It reports false if the slot is shared or a tail entry needs it.
 func (s *Store) freeInSlot(id chunk.LayerID, i int, in slots.ID, needless uint64, sent map[slots.ID]struct{}) (freed bool, err error) {
 	defer s.lock(id.Ref.Index).Unlock()
 	apart, now, err := s.layers.Apart(id, i)
@@ -149,7 +148,7 @@ func (s *Store) freeInSlot(id chunk.LayerID, i int, in slots.ID, needless uint64
 		return true, err
 	}
 	if _, needed := sent[in]; needed {
-		s.kept.Store(true)
+		s.freePending.Store(true)
 		return false, nil
 	}
 	if !s.layers.Sole(in) {

@@ -96,7 +96,7 @@ func purgedOn(t *testing.T, checkpointBytes int64, n uint32, free func()) (*clie
 	return c, d
 }
 
-// Chunks are written and read while the disk frees a file, also those that share a lock with it.
+// Reads and writes continue while a file is being freed, even on chunks that share its lock.
 func TestFreeingHoldsNoLock(t *testing.T) {
 	t.Parallel()
 	frees, goOn := make(chan struct{}), make(chan struct{})
@@ -120,7 +120,7 @@ func TestFreeingHoldsNoLock(t *testing.T) {
 	}
 }
 
-// A writer who needs checkpoints gets them while much is freed, and all is freed in the end.
+// Checkpoints continue during a long free, and the free still completes.
 func TestFreeingGivesWayToCheckpoints(t *testing.T) { // not parallel: the bubble would end the turns of other tests
 	synctest.Test(t, func(t *testing.T) {
 		const layers, each = 40, time.Second

@@ -15,9 +15,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// On a file system that fills up the store refuses in time, takes checkpoints
-// and deletes. When something else takes the reserve too, it stops: what was
-// acknowledged is there when it is opened with some space again.
+// As a file system fills, the store rejects writes in time, and can still checkpoint and delete. If
+// another program takes the reserve too, the store stops. Acknowledged writes are intact when it
+// reopens with free space.
 func TestFullFileSystem(t *testing.T) {
 	for _, mkfs := range [][]string{{"mkfs.ext4", "-q", "-m", "0"}, {"mkfs.xfs", "-q"}} {
 		t.Run(mkfs[0], func(t *testing.T) {
@@ -58,8 +58,8 @@ func TestFullFileSystem(t *testing.T) {
 	}
 }
 
-// On a disk on which others have left neither a byte nor an inode a store goes on with what
-// was ordered, stops, starts, and has room again when something is deleted.
+// With no free byte or inode, a store still applies ordered writes, closes, opens, and frees space
+// when data is deleted.
 func TestStartsOnFullFileSystem(t *testing.T) {
 	for _, mkfs := range [][]string{{"mkfs.ext4", "-q", "-m", "0"}, {"mkfs.xfs", "-q"}} {
 		t.Run(mkfs[0], func(t *testing.T) {
@@ -86,7 +86,7 @@ func TestStartsOnFullFileSystem(t *testing.T) {
 			c.Store = mustOpen(t, dir, opts)
 			for index := range uint32(4) {
 				if got := c.mustRead(t, head(2), index, 0, 1); !bytes.Equal(got, filled(1, 2)) {
-					t.Error("what was ordered is lost")
+					t.Error("an ordered write is lost")
 				}
 			}
 			before := freeSynced(t, dir)

@@ -83,8 +83,8 @@ func (c *client) do(op chunk.Op) error {
 	return <-done
 }
 
-// appendLent appends an entry whose data lies in memory that is garbage as soon as nobody has it
-// pinned, as that of a connection.
+// appendLent appends an entry whose data is in a pooled buffer, as a connection's is. The buffer is
+// poisoned when its last pin is released.
 func appendLent(s *Store, e chunk.Entry, done func(error)) error {
 	if e.Op.Data != nil {
 		lent := buffer.Share(len(e.Op.Data))
@@ -180,7 +180,7 @@ const (
 	stampInverse = 0xf1de83e19937733d
 )
 
-// stamped returns n blocks that are recognisable in every sector.
+// stamped returns n blocks in which every sector identifies the stamp.
 func stamped(stamp uint64, n int) []byte {
 	p := make([]byte, n*chunk.BlockSize)
 	for i := 0; i < len(p); i += 8 {

@@ -10,36 +10,36 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
-// histories is what is known of each copyset, as of what has been applied.
+// histories holds each copyset's state as of the last applied record.
 type histories struct {
 	mu   sync.Mutex
 	byID map[chunk.CopysetID]*history
 }
 
-// A history is one copyset's.
+// A history is the state of one copyset.
 type history struct {
 	promised chunk.Epoch
 	epoch    chunk.Epoch // of the entry at last
 	last     chunk.LSN
 	commit   chunk.LSN
 	tokens   map[chunk.VolumeID]chunk.Token
-	changed  map[chunk.VolumeID]struct{} // tokens that the database lacks
-	replaced bool                        // the database has tokens that are gone
+	changed  map[chunk.VolumeID]struct{} // tokens not yet saved
+	replaced bool                        // the saved tokens are obsolete
 
-	whole   chunk.Epoch // see Whole
-	trusted chunk.LSN   // what no later operation has changed, here or elsewhere, is too
+	whole   chunk.Epoch // see Store.Whole
+	trusted chunk.LSN   // see Store.Trusted; used while whole is 0
 
-	// tail is where the entries above commit are, in order. Invariant: the
-	// journal keeps their segments.
-	tail []keptEntry
-	room []keptEntry // empty: where tail was when it was last moved
+	// tail locates the entries after commit, in order. Invariant: the journal retains their
+	// segments.
+	tail    []keptEntry
+	backing []keptEntry // empty slice at the start of tail's backing array
 }
 
 type keptEntry struct {
 	epoch chunk.Epoch
 	lsn   chunk.LSN
 	at    journal.Position
-	slots []slots.ID // that have its data
+	slots []slots.ID // where its data is stored, if not in the journal
 }
 
 func newHistories() *histories {
@@ -56,7 +56,7 @@ func (hs *histories) of(id chunk.CopysetID) *history {
 	return h
 }
 
-// record takes in what a journal record says about its copyset.
+// record updates a copyset's history from an applied record.
 func (hs *histories) record(r *journal.Record) {
 	if r.Kind == journal.KindMark {
 		return
@@ -77,7 +77,7 @@ func (hs *histories) record(r *journal.Record) {
 			h.take(volume, token)
 		}
 	case r.Kind == journal.KindTrust:
-		h.whole = max(h.whole, r.Epoch, 1) // an earlier version has not noted the epoch
+		h.whole = max(h.whole, r.Epoch, 1) // older versions record no epoch
 	case r.Kind == journal.KindDrop:
 		h.leave()
 		h.epoch, h.last, h.commit, h.trusted = 0, 0, 0, 0
@@ -89,8 +89,8 @@ func (hs *histories) record(r *journal.Record) {
 	h.committed(r.Commit)
 }
 
-// retained takes in a record of before the state that a checkpoint saved:
-// only the tail is not in there. When all are, trim must follow.
+// retained handles a replayed record from before the checkpoint. The checkpoint has all its effects
+// except the tail. Call trim after the last such record.
 func (hs *histories) retained(r *journal.Record) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
@@ -99,7 +99,7 @@ func (hs *histories) retained(r *journal.Record) {
 	}
 }
 
-// trim drops what is committed from the tails.
+// trim drops committed entries from the tails.
 func (hs *histories) trim() {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
@@ -108,7 +108,7 @@ func (hs *histories) trim() {
 	}
 }
 
-// retain brings the tail up to date with a record.
+// retain updates the tail from a record.
 func (h *history) retain(r *journal.Record) {
 	switch {
 	case r.Kind == journal.KindReset, r.Kind == journal.KindDrop:
@@ -117,10 +117,10 @@ func (h *history) retain(r *journal.Record) {
 	case !r.Kept():
 		i, _ := h.search(r.LSN)
 		h.tail = h.tail[:i]
-		h.makeRoom()
+		h.growTail()
 		h.tail = append(h.tail, keptEntry{r.Epoch, r.LSN, r.At, r.Slots})
 	default:
-		// The copy may be of an entry that a reset has made void since.
+		// The copy may be of an entry that a later reset discarded.
 		i, found := h.search(r.LSN)
 		if !found && r.LSN <= h.last {
 			h.tail = slices.Insert(h.tail, i, keptEntry{r.Epoch, r.LSN, r.At, r.Slots})
@@ -130,25 +130,26 @@ func (h *history) retain(r *journal.Record) {
 	}
 }
 
-// makeRoom makes room for another entry in the tail. What was let go of at its front is used again.
-func (h *history) makeRoom() {
+// growTail ensures capacity for one more tail entry, reusing the space that committed entries left
+// at the front.
+func (h *history) growTail() {
 	if len(h.tail) < cap(h.tail) {
 		return
 	}
-	if cap(h.room) <= 2*len(h.tail) {
-		h.room = make([]keptEntry, 0, 4*len(h.tail)+16)
+	if cap(h.backing) <= 2*len(h.tail) {
+		h.backing = make([]keptEntry, 0, 4*len(h.tail)+16)
 	}
-	h.tail = append(h.room, h.tail...)
+	h.tail = append(h.backing, h.tail...)
 }
 
 func (h *history) search(lsn chunk.LSN) (int, bool) {
 	if n := len(h.tail); n == 0 || h.tail[n-1].lsn < lsn {
-		return n, false // as nearly always
+		return n, false // the common case
 	}
 	return slices.BinarySearchFunc(h.tail, lsn, func(k keptEntry, lsn chunk.LSN) int { return cmp.Compare(k.lsn, lsn) })
 }
 
-// committed raises the commit LSN and lets go of the tail up to there.
+// committed advances the commit point and drops the tail up to it.
 func (h *history) committed(lsn chunk.LSN) {
 	h.commit = max(h.commit, min(lsn, h.last))
 	i, found := h.search(h.commit)
@@ -158,8 +159,8 @@ func (h *history) committed(lsn chunk.LSN) {
 	h.tail = h.tail[i:]
 }
 
-// leave ends the history as it was. What was committed of it remains true of
-// the content, unless that was being brought up to date.
+// leave abandons the history. The data stays trusted up to the commit point, unless a resync was in
+// progress.
 func (h *history) leave() {
 	if h.whole != 0 {
 		h.whole, h.trusted = 0, h.commit
@@ -168,7 +169,7 @@ func (h *history) leave() {
 	clear(h.changed)
 }
 
-// end returns where the history of a copyset ends.
+// end returns the last LSN of a copyset.
 func (hs *histories) end(id chunk.CopysetID) chunk.LSN {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
@@ -182,8 +183,7 @@ func (h *history) take(volume chunk.VolumeID, token chunk.Token) {
 	}
 }
 
-// oldest returns the place of the oldest entry that is kept, or end if that
-// comes before.
+// oldest returns the position of the oldest tail entry, or end if that is earlier.
 func (hs *histories) oldest(end journal.Position) journal.Position {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
@@ -197,7 +197,7 @@ func (hs *histories) oldest(end journal.Position) journal.Position {
 	return end
 }
 
-// sent returns the slots from which entries may have to be sent again. mu must be held.
+// sent returns the slots that tail entries reference, which may have to be resent. mu must be held.
 func (hs *histories) sent() map[slots.ID]struct{} {
 	sent := make(map[slots.ID]struct{})
 	for _, h := range hs.byID {
@@ -210,21 +210,20 @@ func (hs *histories) sent() map[slots.ID]struct{} {
 	return sent
 }
 
-// before returns the places, in order, of the kept entries that lie before
-// segment.
+// before returns the sorted positions of the tail entries in segments before segment.
 func (hs *histories) before(segment uint64) []journal.Position {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
-	var places []journal.Position
+	var positions []journal.Position
 	for _, h := range hs.byID {
 		for _, k := range h.tail {
 			if k.at.Segment < segment {
-				places = append(places, k.at)
+				positions = append(positions, k.at)
 			}
 		}
 	}
-	slices.SortFunc(places, func(a, b journal.Position) int {
+	slices.SortFunc(positions, func(a, b journal.Position) int {
 		return cmp.Or(cmp.Compare(a.Segment, b.Segment), cmp.Compare(a.Off, b.Off))
 	})
-	return places
+	return positions
 }

@@ -12,29 +12,27 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// An Inspection is a look at a store that no process runs. It shows what Open
-// would find, and changes nothing in the directory: what the journal holds
-// beyond the last checkpoint is executed in memory, which takes as much of it
-// as that data.
+// An Inspection is a read-only view of a stopped store. It shows what Open would find. Records
+// after the last checkpoint are replayed in memory, which needs as much memory as their data.
 //
-// Its methods are for one goroutine.
+// An Inspection is not safe for concurrent use.
 type Inspection struct {
-	ID      string // the store's
-	Cluster string // that it is bound to; "" if none yet
-	Version int    // of the directory
+	ID      string // store UUID
+	Cluster string // cluster UUID, or "" if the store is not bound
+	Version int    // format version
 
 	Journal  Journal
 	Copysets []chunk.CopysetState // without Tail
-	Used     uint64               // bytes of the blocks of layers
+	Used     uint64               // bytes of layer data
 
-	// Damage is why the journal can't be executed to its end, or nil. All
-	// else is as of the place that it names.
+	// Damage is the error that stopped the replay, or nil. The other fields reflect the journal up
+	// to that point.
 	Damage error
 
 	store *Store
 }
 
-// Journal tells what a journal holds.
+// Journal summarizes a store's journal.
 type Journal struct {
 	First, Last  uint64 // numbers of the segments in use
 	SegmentBytes int64
@@ -42,16 +40,16 @@ type Journal struct {
 	Pending      int // records since the last checkpoint
 }
 
-// LayerInfo tells what a layer of a chunk holds.
+// LayerInfo summarizes a layer.
 type LayerInfo struct {
 	Ref   chunk.Ref
 	Seq   chunk.Seq
 	Data  int // blocks with data
-	Zeros int // blocks that hide what lies below
+	Zeros int // zero blocks
 }
 
-// Inspect looks at the store in dir. It refuses a directory that is in use,
-// that is not a store's, or that another version has written.
+// Inspect opens the store in dir for inspection. It rejects a directory that is in use, is not a
+// store, or has an unsupported format.
 func Inspect(dir string) (*Inspection, error) {
 	if _, err := os.Stat(dir); err != nil {
 		return nil, fmt.Errorf("inspect store: %w", err)
@@ -96,14 +94,14 @@ func inspect(fs *vfs.Overlay) (*Inspection, error) {
 	return i, nil
 }
 
-// replay executes the journal, and tells what it has found.
+// replay replays the journal and fills in the results.
 func (i *Inspection) replay() error {
 	s := i.store
 	saved, err := s.meta.load()
 	if err != nil {
 		return err
 	}
-	saved.end = nil // all is read
+	saved.end = nil // read the whole journal, even after a clean shutdown
 	found, err := s.replay(saved)
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err
@@ -115,9 +113,8 @@ func (i *Inspection) replay() error {
 	return nil
 }
 
-// Layers calls fn for each layer, in the order of volume, chunk and sequence
-// number. The error is [ErrDamaged] if the metadata of some can't be read; the
-// others are shown nevertheless.
+// Layers calls fn for each layer, ordered by volume, chunk and sequence number. It skips chunks
+// with corrupt metadata, and then returns [ErrDamaged].
 func (i *Inspection) Layers(fn func(LayerInfo)) error {
 	volumes, err := i.store.Volumes()
 	for _, volume := range volumes {
@@ -137,18 +134,16 @@ func (i *Inspection) Layers(fn func(LayerInfo)) error {
 	return err
 }
 
-// Verify reads everything and compares it with its checksums: the database,
-// the journal, which [Inspect] has read already, and every block as the medium
-// has it; and it looks for files that nothing refers to. It calls report for
-// what is wrong, and progress now and then with the number of bytes that it
-// has read, which grows to Used. Its error is about Verify itself.
+// Verify checks the database, the journal and every block on disk, and looks for unreferenced
+// files. It passes each problem to report, and periodically passes the number of bytes verified, up
+// to Used, to progress. It returns an error only if the verification itself fails.
 func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress func(done uint64)) error {
 	damaged := func(err error) { report(Finding{Block: -1, Reason: err.Error()}) }
 	if i.Damage != nil {
 		damaged(i.Damage)
 	}
 	if intact, err := i.verifyDatabase(damaged); err != nil || !intact {
-		return err // nothing else can be relied on
+		return err // all other checks depend on the database
 	}
 	for _, state := range i.Copysets {
 		if err := i.store.readTail(&state); err != nil {
@@ -168,7 +163,7 @@ func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress 
 	return err
 }
 
-// verifyDatabase reports whether all pages of the database fit together.
+// verifyDatabase reports whether the database's page structure is consistent.
 func (i *Inspection) verifyDatabase(damaged func(error)) (intact bool, err error) {
 	tx, err := i.store.meta.db.Begin(false)
 	if err != nil {
@@ -183,7 +178,7 @@ func (i *Inspection) verifyDatabase(damaged func(error)) (intact bool, err error
 	return intact, nil
 }
 
-// Close releases the directory.
+// Close unlocks the directory.
 func (i *Inspection) Close() error {
 	s := i.store
 	return errors.Join(s.files.Close(), s.meta.close(), s.unlock())

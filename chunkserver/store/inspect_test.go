@@ -100,8 +100,7 @@ func verify(t *testing.T, i *Inspection) (findings []Finding) {
 	return findings
 }
 
-// What is shown of a store that was killed is what Open then finds, and
-// nothing in the directory is touched.
+// Inspect shows the same state of a killed store as Open, and does not modify the directory.
 func TestInspectShowsWhatOpenFinds(t *testing.T) {
 	t.Parallel()
 	dir := killedStore(t)
@@ -140,7 +139,7 @@ func TestInspectShowsWhatOpenFinds(t *testing.T) {
 	}
 }
 
-// Each kind of damage is found, where it is, and read-only.
+// Verify finds and locates each kind of corruption without modifying the directory.
 func TestVerifyFindsDamage(t *testing.T) {
 	t.Parallel()
 	file := func(id chunk.LayerID) string { return filepath.FromSlash(files.Name(id)) }
@@ -175,7 +174,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 		}, "layer 77 of chunk 1/0: file of a layer that does not exist"},
 		"stray file": {func(t *testing.T, dir string) {
 			must(t, os.WriteFile(filepath.Join(dir, filepath.Dir(file(first)), "notes"), nil, 0o600))
-		}, `file "notes" is not a layer's`},
+		}, `unexpected file "notes"`},
 		"database": {func(t *testing.T, dir string) {
 			// All pages but the first two, by which the database is opened.
 			name := filepath.Join(dir, metaFile)
@@ -207,7 +206,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 	}
 }
 
-// What is not a stopped store of this version is refused, and left alone.
+// Inspect rejects anything but a stopped store with a supported format, and leaves it unchanged.
 func TestInspectRefuses(t *testing.T) {
 	t.Parallel()
 	empty, foreign, other := quickDir(t), quickDir(t), killedStore(t)
@@ -243,7 +242,7 @@ func TestInspectRefuses(t *testing.T) {
 	must(t, mustInspect(t, dir).Close())
 	if s, err := Open(dir, small); err == nil {
 		s.Close()
-		t.Error("opened while somebody was looking")
+		t.Error("Open succeeded during an inspection")
 	}
 	must(t, i.Close())
 	mustOpen(t, dir, small)

@@ -18,8 +18,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// Each record of a journal is damaged in turn: the last one may be torn and
-// is dropped, any other one is damage, told with file and offset.
+// Each record is corrupted in turn. The last one counts as torn and is dropped; any other is
+// reported with its file and offset.
 func TestDamageAndTornTail(t *testing.T) {
 	const n = 6
 	for i := 1; i <= n; i++ {
@@ -94,8 +94,7 @@ func (g *gate) open() {
 	g.held = nil
 }
 
-// What arrives while a batch is synced is synced together, and is told done
-// in order.
+// Records that arrive during a sync form one batch, and their callbacks run in order.
 func TestGroupCommit(t *testing.T) {
 	d, g := vfstest.NewDisk(), &gate{}
 	d.Interrupt(g.before)
@@ -128,8 +127,8 @@ func TestGroupCommit(t *testing.T) {
 	}
 }
 
-// What is durable is answered also while the next entry waits for its segment.
-func TestAnswersDoNotWaitForASegment(t *testing.T) {
+// Durable entries are acknowledged while the next entry waits for a new segment.
+func TestAcksDoNotWaitForASegment(t *testing.T) {
 	d, g := vfstest.NewDisk(), &gate{}
 	allowed := make(chan struct{}, 2)
 	allowed <- struct{}{} // the first segment
@@ -205,9 +204,8 @@ func TestAppendBlocksWhileTheQueueIsFull(t *testing.T) {
 	}
 }
 
-// A segment that could not be made ahead, as when the disk was full for a moment, is made
-// when it is needed.
-func TestSegmentIsMadeLater(t *testing.T) {
+// If preallocation fails, as on a briefly full disk, the segment is created when it is needed.
+func TestSegmentCreationIsRetried(t *testing.T) {
 	d := vfstest.NewDisk()
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
 	await := func(n int) {
@@ -254,7 +252,7 @@ func stallCheckpoints(t *testing.T, d *vfstest.Disk, every int64) (c *client, sy
 	return c, begun, release
 }
 
-// What is written during a checkpoint brings on no second one right behind it.
+// Writes during a checkpoint do not trigger a second one immediately after it.
 func TestOneCheckpointAtATime(t *testing.T) {
 	c, syncing, _ := stallCheckpoints(t, vfstest.NewDisk(), 64<<10)
 	for c.journal.Backlog() <= c.opts.CheckpointBytes {
@@ -269,8 +267,7 @@ func TestOneCheckpointAtATime(t *testing.T) {
 	}
 }
 
-// While checkpoints don't get on, the journal grows to a bound, and what would
-// go beyond that waits.
+// While checkpoints are stalled, the journal grows to a limit and further appends block.
 func TestJournalIsBounded(t *testing.T) {
 	t.Parallel()
 	d := vfstest.NewDisk()
@@ -319,8 +316,7 @@ func TestJournalIsBounded(t *testing.T) {
 	}
 }
 
-// An entry that nobody commits does not keep the journal from being freed,
-// and is still there to be sent again.
+// An uncommitted entry does not pin old segments, and can still be resent.
 func TestUncommittedEntryIsKept(t *testing.T) {
 	d := vfstest.NewDisk()
 	s := mustOpen(t, "", onDisk(d))
@@ -355,8 +351,8 @@ func TestUncommittedEntryIsKept(t *testing.T) {
 	}
 }
 
-// What the database takes for uncommitted is in the journal, also if it is committed
-// while a checkpoint begins.
+// The journal retains every entry that the database considers uncommitted, even one that is
+// committed as the checkpoint starts.
 func TestCommitBesideCheckpoint(t *testing.T) {
 	opts := onDisk(vfstest.NewDisk())
 	opts.SegmentBytes = 32 << 10
@@ -439,8 +435,7 @@ func TestReset(t *testing.T) {
 	}
 }
 
-// TestWhole: what a member was told last of being in sync outlasts its process, and ends when it
-// leaves its history.
+// The last in-sync epoch survives a restart, and is cleared when the member abandons its history.
 func TestWhole(t *testing.T) {
 	d, ctx := vfstest.NewDisk(), context.Background()
 	s := mustOpen(t, "", onDisk(d))
@@ -467,8 +462,8 @@ func TestWhole(t *testing.T) {
 	}
 }
 
-// What a store reads of its journal after a clean stop are the entries that may have to be sent
-// again: the rest could as well be damaged.
+// After a clean shutdown, Open reads only the tail entries, so corruption elsewhere in the journal
+// is harmless.
 func TestCleanStopLeavesNothingToReplay(t *testing.T) {
 	d := vfstest.NewDisk()
 	s := mustOpen(t, "", onDisk(d))

@@ -19,9 +19,9 @@ const victimDir = "LOCALSNAP_TEST_VICTIM_DIR"
 
 var killCount = flag.Int("kills", 4, "how often TestKilledProcess kills a process")
 
-// A process is killed over and over while it writes as fast as it can, and
-// sometimes while it recovers from the last time. All that it has acknowledged
-// is found by the next one, which goes on from there. Halfway the directory gets slots.
+// A process is killed repeatedly while it writes at full speed, and sometimes during recovery. The
+// next one finds every acknowledged write and continues. Halfway, the directory is upgraded to
+// slots.
 func TestKilledProcess(t *testing.T) {
 	if dir := os.Getenv(victimDir); dir != "" {
 		writeUntilKilled(t, dir)

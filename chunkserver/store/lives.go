@@ -10,29 +10,29 @@ import (
 )
 
 const (
-	// livesTime is how long a call of Lives may go on.
+	// livesTime is the time budget of one Lives call.
 	livesTime = 200 * time.Millisecond
-	// maxLives bounds the different lives that it returns, nearly.
+	// maxLives is the approximate limit on distinct lifetimes in one result.
 	maxLives = 1 << 14
 )
 
-// A Whole is a volume as one asks for the lives of all its blocks.
+// A Whole describes the volume whose blocks [Store.Lives] counts.
 type Whole struct {
 	ID        chunk.VolumeID
 	Turns     []space.Turn
-	UpTo      chunk.Seq // up to which Turns is complete
-	Relatives bool      // others may have the same files, as after flattening
+	UpTo      chunk.Seq // sequence number up to which Turns is complete
+	Relatives bool      // other volumes may share its files after a flatten
 }
 
-// Lives counts the blocks of those chunks of a volume that are wanted, from one on. It may stop
-// early: next is where to go on, 0 if nothing is left.
+// Lives counts a volume's blocks by lifetime, in the wanted chunks starting at from. It may stop
+// early: next is the chunk at which to resume, or 0 at the end.
 func (s *Store) Lives(of Whole, from uint32, wanted func(index uint32) bool) (found space.Lives, next uint32, err error) {
 	if err := s.failure(); err != nil {
 		return nil, 0, stopped(err)
 	}
 	began := time.Now()
 	found = make(space.Lives)
-	alike := make(map[string]uint64) // chunks, by their encoded lives
+	alike := make(map[string]uint64) // number of chunks for each encoded result
 	for index, err := range s.layers.ChunksWithin([]chunk.VolumeID{of.ID}, from, math.MaxUint32) {
 		if err != nil {
 			return nil, 0, err
@@ -65,7 +65,7 @@ func (s *Store) Lives(of Whole, from uint32, wanted func(index uint32) bool) (fo
 	return found, next, nil
 }
 
-// addOwned adds the lives of a chunk's blocks, with how many layers have their files.
+// addOwned adds a chunk's block counts to to, with the number of layers that share each file.
 func (s *Store) addOwned(to space.Lives, ref chunk.Ref, lives string) error {
 	all, err := space.Parse([]byte(lives))
 	owners := make(map[chunk.Seq]uint32)
@@ -84,8 +84,9 @@ func (s *Store) addOwned(to space.Lives, ref chunk.Ref, lives string) error {
 	return err
 }
 
-// Altered returns the volumes whose blocks may have other lives than when they were asked for
-// last, if an earlier answer has not said so, and what to name as that answer the next time.
+// Altered returns the volumes whose block counts may have changed since Lives last reported them.
+// It omits those already reported by the call that returned since. Pass now as since in the next
+// call.
 func (s *Store) Altered(since uint64) (volumes []chunk.VolumeID, now uint64) {
 	return s.layers.Altered(since)
 }

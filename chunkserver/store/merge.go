@@ -9,16 +9,16 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
 )
 
-// Scattered returns the purges since the last time after which a chunk has more layers than its
-// views need. Whoever orders the operations of the copyset can have blocks move, and then purge
-// the chunk again.
+// Scattered returns the purges since the previous call that left a chunk with more layers than its
+// views need. The copyset's primary can merge layers by moving blocks, and then purge the chunk
+// again.
 func (s *Store) Scattered() []chunk.Entry { return s.layers.Scattered() }
 
-// Moves returns what has to move so that the chunk of such a purge has fewer layers. Until it
-// has been done, nobody else may change the layers below purge.UpTo.
+// Moves plans the moves that reduce the layers of a purged chunk. The plan is valid only while no
+// other operation changes the layers below purge.UpTo.
 func (s *Store) Moves(purge *chunk.Op) ([]layer.Move, error) {
 	return s.layers.Moves(purge, func(id chunk.LayerID) bool {
-		shared, err := s.files.Shared(id) // who writes to such a file copies all of it
+		shared, err := s.files.Shared(id) // writing to a shared file copies all of it
 		return shared || err != nil
 	})
 }

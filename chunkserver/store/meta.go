@@ -19,23 +19,23 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// The database "meta.db" (bbolt) holds what checkpoints save. Its version is
-// that of the file "format". Keys are big-endian, so that they sort; values
-// little-endian. Layers have buckets of their own there (package layer); the others are:
+// meta is the bbolt database "meta.db", which holds the last checkpoint. The format file gives its
+// version. Keys are big-endian so that they sort, and values are little-endian. Package layer has
+// buckets of its own; the others are:
 //
 //	copysets  u32 copyset -> u64 promised epoch, u64 epoch, u64 last, u64 commit,
-//	            u64 last epoch in which it was in sync if it is whole (earlier versions: 1), else 0,
-//	            u64 LSN up to which it is trusted if it isn't
+//	            u64 last in-sync epoch if whole (older versions write 1), else 0,
+//	            u64 trusted LSN if not whole
 //	tokens    u32 copyset, u64 volume -> u64 attachment, u64 sequence number
 //	journal   "store" -> UUID of the store
-//	          "state" -> u64 first segment, u64 segment and u64 offset up to
-//	            which the rest of the database goes, u64 batch, u64 blocks with data
-//	          "scrub" -> i64 start of the search for damage, seconds since 1970, or 0,
-//	            u64 volume and u32 chunk where it goes on, volume 0 if it has ended
-//	          "end" -> where the journal ended, of a store that was closed: u64 segment, u64 offset,
+//	          "state" -> u64 first segment, u64 segment and u64 offset of the
+//	            checkpoint, u64 batch, u64 blocks with data
+//	          "scrub" -> i64 start of the pass in Unix seconds, or 0,
+//	            u64 volume and u32 chunk at which it resumes (volume 0 between passes)
+//	          "end" -> end of the journal after a clean shutdown: u64 segment, u64 offset,
 //	            u64 batch, u32 header checksum of the last record; u64 segment and u64 offset of
-//	            each record that is needed
-//	          "damage" -> u64 damaged blocks that are not put right; none unless the disk is suspect
+//	            each tail record
+//	          "damage" -> u64 unrepaired blocks; absent unless the disk is suspect
 type meta struct {
 	db    *bolt.DB
 	store uuid.UUID
@@ -54,15 +54,15 @@ var (
 	keyEnd         = []byte("end")
 )
 
-// metaMap is how much of the database is mapped from the start: growing
-// beyond it waits for those who read.
+// metaMap is the initial size of the database's mapping. Remapping blocks until all read
+// transactions end.
 const metaMap = 1 << 30
 
 func openMeta(fs vfs.FS, store uuid.UUID, readOnly bool) (*meta, error) {
 	db, err := bolt.Open(metaFile, 0o600, &bbolt.Options{
 		ReadOnly:        readOnly,
 		Timeout:         time.Second,
-		FreelistType:    bbolt.FreelistMapType, // saved, too: looking for free pages would take long at start
+		FreelistType:    bbolt.FreelistMapType, // the freelist is stored: rebuilding it would slow Open
 		InitialMmapSize: metaMap,
 		OpenFile: func(name string, _ int, _ os.FileMode) (*os.File, error) {
 			return fs.Database(name)
@@ -76,11 +76,11 @@ func openMeta(fs vfs.FS, store uuid.UUID, readOnly bool) (*meta, error) {
 
 func (m *meta) close() error { return m.db.Close() }
 
-// settleMeta makes durable what the database says. Its last transaction may be in
-// memory only: of a process that was killed amid it, or whose sync has failed. The next
-// one would overwrite pages that the disk still needs. The first two pages are rewritten,
-// as bbolt ends a transaction with one of them, and the kernel may take it for clean.
-func settleMeta(fs vfs.FS) error {
+// syncMeta makes the database's last transaction durable. After a kill or a failed fsync it may
+// exist only in the page cache, and the next transaction would overwrite pages that the on-disk
+// state still needs. The two meta pages are rewritten first, because the kernel may have marked
+// them clean.
+func syncMeta(fs vfs.FS) error {
 	file, err := fs.Open(metaFile)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", metaFile, err)
@@ -100,31 +100,31 @@ func settleMeta(fs vfs.FS) error {
 	return nil
 }
 
-// capture is the state of a store at one place of its journal.
+// capture is the state of a store at one journal position.
 type capture struct {
-	first    uint64 // segment that the journal begins with
+	first    uint64 // first segment of the journal
 	applied  journal.Position
 	batch    uint64       // number of the last batch
-	end      *journal.End // nil unless the store is closed
+	end      *journal.End // nil except at Close
 	used     int64        // blocks with data
-	scrub    Scrub        // Began and Next of it are saved
+	scrub    Scrub        // only Began and Next are saved
 	damage   savedDamage
 	layers   *layer.Unsaved
 	copysets map[chunk.CopysetID]savedCopyset
-	sent     map[slots.ID]struct{} // from which entries may have to be sent again
+	sent     map[slots.ID]struct{} // slots that tail entries reference
 }
 
-// savedCopyset is what is saved of a history.
+// savedCopyset is the saved form of a history.
 type savedCopyset struct {
 	promised, epoch chunk.Epoch
 	last, commit    chunk.LSN
 	whole           chunk.Epoch
 	trusted         chunk.LSN
-	replaced        bool                           // there are no other tokens
-	tokens          map[chunk.VolumeID]chunk.Token // those that have changed
+	replaced        bool                           // delete the previously saved tokens
+	tokens          map[chunk.VolumeID]chunk.Token // only the changed ones
 }
 
-// save makes c the state of the database, in one transaction.
+// save writes c to the database in one transaction.
 func (m *meta) save(c *capture) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
 		for _, name := range [][]byte{bucketCopysets, bucketTokens, bucketJournal} {
@@ -199,7 +199,7 @@ func deletePrefix(bucket *bbolt.Bucket, prefix []byte) error {
 	return nil
 }
 
-// load returns what was saved, but for the layers.
+// load returns the last checkpoint, without the layers.
 func (m *meta) load() (*capture, error) {
 	c := &capture{copysets: make(map[chunk.CopysetID]savedCopyset)}
 	le, be := binary.LittleEndian, binary.BigEndian
@@ -288,7 +288,7 @@ func encodeEnd(e *journal.End) []byte {
 	return b
 }
 
-// decodeEnd returns nil if there is none.
+// decodeEnd decodes the end of the journal. It returns nil if b is nil.
 func decodeEnd(b []byte) (e *journal.End, ok bool) {
 	const fixed, each = 28, 16
 	if b == nil {
@@ -312,7 +312,8 @@ func parsePosition(b []byte) journal.Position {
 	return journal.Position{Segment: binary.LittleEndian.Uint64(b), Off: int64(binary.LittleEndian.Uint64(b[8:]))}
 }
 
-// forgetEnd has the next start read the journal, as it is about to go on.
+// forgetEnd deletes the saved end before the journal is written again, so that the next Open
+// replays it.
 func (m *meta) forgetEnd() error {
 	err := m.db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(bucketJournal).Delete(keyEnd) })
 	if err != nil {
@@ -321,7 +322,7 @@ func (m *meta) forgetEnd() error {
 	return nil
 }
 
-// saveDamage saves what is known of damage.
+// saveDamage saves the suspect flag and the unrepaired count.
 func (m *meta) saveDamage(d savedDamage) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
 		if !d.suspect {

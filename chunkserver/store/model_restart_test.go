@@ -27,7 +27,7 @@ func (r *run) options() Options {
 	}
 	o.OpenFiles = 1 + r.rng.IntN(4)
 	if r.crowded {
-		o.ReserveBytes = 128 << 20 * reserveShare // more than records can take that are accepted at once, as nobody asks Admit
+		o.ReserveBytes = 128 << 20 * reserveShare // more than the queued records can need, because the test does not call Admit
 	}
 	return o
 }
@@ -65,7 +65,7 @@ func (r *run) openTwin() {
 
 // advance has the store use slots.
 func (r *run) advance() {
-	if !r.s.splits.Load() {
+	if !r.s.useSlots.Load() {
 		r.note("slots are used from now on")
 		r.tolerate(r.s.Advance(Newest))
 	}
@@ -74,7 +74,7 @@ func (r *run) advance() {
 // rot damages a block of some layer, or makes it unreadable.
 func (r *run) rot() {
 	name, block := r.disk.SomeBlock(r.rng, files.Dir)
-	if r.rng.IntN(2) == 0 && r.s.splits.Load() {
+	if r.rng.IntN(2) == 0 && r.s.useSlots.Load() {
 		name, block = r.inSomeSlot()
 	}
 	if name == "" {
@@ -127,8 +127,8 @@ func (r *run) crowd() {
 	}
 }
 
-// mended reports whether err is of a damaged block, which it repairs.
-func (r *run) mended(err error) bool {
+// repaired reports whether err is a DamageError, and repairs the block if so.
+func (r *run) repaired(err error) bool {
 	var damage *DamageError
 	if !r.rotting || !errors.As(err, &damage) || r.disk.Lost() {
 		return false
@@ -166,7 +166,7 @@ func (r *run) restart() {
 	r.checkStates(r.s.Copysets())
 }
 
-// recover restarts after a loss of power with nothing under way.
+// recover restarts after a power failure with no operation in flight.
 func (r *run) recover() {
 	r.restartAfterLoss()
 	states := r.s.Copysets()

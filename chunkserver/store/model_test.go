@@ -22,10 +22,9 @@ var (
 	histSeed   = flag.Uint64("seed", 0, "seed of the first history; 0: by chance")
 )
 
-// TestRandomHistories runs a store against a model that keeps every view as
-// an array of blocks, through all operations, checkpoints, losses of power at
-// any moment, recovery included, and clean restarts. Its layers are compared with
-// those of a twin.
+// TestRandomHistories compares a store with a model that keeps every view as an array of blocks. It
+// covers all operations, checkpoints, clean restarts, and power failures at any point, including
+// during recovery. It also compares the layers with those of a second store.
 func TestRandomHistories(t *testing.T) {
 	t.Parallel()
 	first := *histSeed
@@ -112,7 +111,7 @@ func (v *modelVolume) listed() []*chunk.View {
 	return views
 }
 
-// issued is an operation under way, and what it does to the model.
+// issued is an operation in flight, with its effect on the model.
 type issued struct {
 	entry chunk.Entry
 	apply func()
@@ -206,7 +205,7 @@ func (r *run) copyAgain() {
 	}
 	part := chunk.Part{Ref: ref, Seq: layers[r.rng.IntN(len(layers))].Seq}
 	c, ok, err := r.s.Differ(part, chunk.Outline{})
-	if r.mended(err) {
+	if r.repaired(err) {
 		return
 	}
 	if err != nil || !ok {
@@ -508,7 +507,7 @@ func (r *run) merge(v *modelVolume) {
 	for i := 0; i < len(moves); i++ {
 		moved, err := r.s.Moved(ref, moves[i])
 		switch {
-		case r.mended(err):
+		case r.repaired(err):
 			i--
 			continue
 		case err != nil:

@@ -65,11 +65,11 @@ func (r *run) compareDiff(view, base *chunk.View, now, then content) {
 	}
 }
 
-// compare reads the blocks of the model, neighbours together.
+// compare reads the model's blocks, adjacent ones in one call.
 func (r *run) compare(view *chunk.View, want content) {
 	for index := range uint32(modelChunks) {
 		for i, n := 0, 0; i < len(places); i += n {
-			for n = 1; i+n < len(places) && n < mostStarted && places[i+n] == places[i]+n; {
+			for n = 1; i+n < len(places) && n < maxAsyncBlocks && places[i+n] == places[i]+n; {
 				n++
 			}
 			if !r.compareRange(view, want, index, places[i], n) {
@@ -85,7 +85,7 @@ func (r *run) compareRange(view *chunk.View, want content, index uint32, first, 
 	p := buffer.Take(n * chunk.BlockSize)
 	defer buffer.Give(p)
 	err := r.s.ReadAt(view, ref, p, off)
-	for err != nil && r.mended(err) {
+	for err != nil && r.repaired(err) {
 		err = r.s.ReadAt(view, ref, p, off)
 	}
 	switch {
@@ -165,7 +165,7 @@ func (r *run) finish() {
 func (r *run) check() {
 	r.verify()
 	err := r.s.Check(context.Background(), func(f Finding) {
-		if !r.mended(&DamageError{f.Ref, f.Seq, f.Block}) {
+		if !r.repaired(&DamageError{f.Ref, f.Seq, f.Block}) {
 			r.errorf("check: %v", f)
 		}
 	})

@@ -20,8 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// Flattening copies no data and takes no space if the parent is saved, or where
-// the file system can share blocks between files.
+// A flatten copies no data if the parent is checkpointed or the file system supports reflinks.
 func TestFlattenSharesBlocks(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -72,9 +71,9 @@ func TestFlattenSharesBlocks(t *testing.T) {
 	}
 }
 
-// Slots are written past the cache, while others read what lies beside them through it, and the
-// kernel reads ahead for these. What was written last is read, from memory and from the disk.
-func TestBothWaysLeadToTheSameFile(t *testing.T) {
+// Slots are written with O_DIRECT while buffered reads and readahead cover their neighbors. Both
+// kinds of read must return the latest write.
+func TestDirectAndBufferedIOAreCoherent(t *testing.T) {
 	t.Parallel()
 	for _, mkfs := range [][]string{{"mkfs.ext4", "-q"}, {"mkfs.xfs", "-q"}, {"mkfs.btrfs", "-q"}} {
 		t.Run(mkfs[0], func(t *testing.T) {
@@ -116,7 +115,7 @@ func TestBothWaysLeadToTheSameFile(t *testing.T) {
 				past := vfs.Buffer(chunk.PartSize)
 				must(t, set.ReadPast(id, past))
 				if !bytes.Equal(read(id), data) || !bytes.Equal(past, data) {
-					t.Fatalf("write %d to slot %d is not what is read", i, id)
+					t.Fatalf("write %d to slot %d does not read back", i, id)
 				}
 			}
 			cancel()
@@ -127,7 +126,7 @@ func TestBothWaysLeadToTheSameFile(t *testing.T) {
 			file.Uncache(0, n*chunk.PartSize)
 			for id, b := range last {
 				if !bytes.Equal(read(id), filled(part, b)) {
-					t.Errorf("slot %d has something else on the disk", id)
+					t.Errorf("slot %d has the wrong content on disk", id)
 				}
 			}
 		})

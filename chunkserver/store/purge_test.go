@@ -12,9 +12,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// What is copied and deleted while a checkpoint is under way has to be copied
-// again if the power goes before it is done: what it is copied from must still
-// be there.
+// If the power fails during a checkpoint, replay repeats a concurrent flatten. The checkpoint must
+// not have freed its source, although that was purged.
 func TestFreeingSparesWhatReplayNeeds(t *testing.T) {
 	t.Parallel()
 	for _, rewritten := range []bool{true, false} {
@@ -68,11 +67,11 @@ func copyDuringCheckpoint(t *testing.T, rewritten bool, seed uint64) {
 	}
 }
 
-// Blocks that lay here and there in a file are given back together when large data takes their
-// place, and what lies between them stays if it is needed.
+// When a slot replaces scattered blocks, they are punched as one range. Live blocks between punched
+// ones survive.
 func TestScatteredBlocksAreFreedTogether(t *testing.T) {
 	d := vfstest.NewDisk()
-	c := openApart(t, d)
+	c := openWithSlots(t, d)
 	for b := 0; b < 2*part; b += 2 {
 		c.must(t, writeOp(ref10, 1, b, filled(1, byte(b+1))))
 	}

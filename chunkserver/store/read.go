@@ -12,13 +12,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// piece is the number of blocks that are looked up at a time.
-const piece = 32
+// lookupBlocks is the number of blocks located per metadata lookup.
+const lookupBlocks = 32
 
-// ReadAt fills p with what the view shows of chunk ref from off on. ref names
-// a chunk of the view's volume; off and len(p) are multiples of a block and
-// lie in the chunk. The error is [ErrDamaged] if a block does not match its
-// checksum; p is then undefined.
+// ReadAt reads len(p) bytes at off from chunk ref, as view sees it. ref must belong to the view's
+// volume, and the range must be block-aligned and within the chunk. If a block does not match its
+// checksum, the error is [ErrDamaged] and p is undefined.
 func (s *Store) ReadAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) error {
 	if err := s.checkRead(view, ref, off, len(p)); err != nil {
 		return err
@@ -28,13 +27,13 @@ func (s *Store) ReadAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) er
 	if err := s.readParts(view, ref.Index, p, first, &had); err != nil {
 		return err
 	}
-	var places [piece]layer.Place
+	var places [lookupBlocks]layer.Place
 	for len(p) > 0 {
-		n := min(len(p)/chunk.BlockSize, piece)
+		n := min(len(p)/chunk.BlockSize, lookupBlocks)
 		if err := s.layers.Locate(view, ref.Index, first, places[:n]); err != nil {
 			return err
 		}
-		if err := s.readPiece(view, ref, p[:n*chunk.BlockSize], first, places[:n], &had); err != nil {
+		if err := s.readLocated(view, ref, p[:n*chunk.BlockSize], first, places[:n], &had); err != nil {
 			return err
 		}
 		first, p = first+n, p[n*chunk.BlockSize:]
@@ -52,12 +51,12 @@ func (s *Store) checkRead(view *chunk.View, ref chunk.Ref, off uint32, n int) er
 	return nil
 }
 
-// parts tells of each part of a chunk from which slot it has been read, 0 for none.
+// parts records the slot from which each part of a chunk was read, or 0.
 type parts [chunk.Parts]slots.ID
 
-// readParts reads the whole parts in p that lie in a slot, for the most part. It reads them past the cache,
-// as they were written: who reads so much at a time seldom reads it twice, and to fill the cache
-// takes longer than the disk does. Neighbouring slots are read together.
+// readParts reads those whole parts of p that are mostly stored in one slot, coalescing adjacent
+// slots. It uses O_DIRECT: large reads are rarely repeated, and filling the page cache takes longer
+// than the disk read.
 func (s *Store) readParts(view *chunk.View, index uint32, p []byte, first int, had *parts) error {
 	from, until := (first+chunk.PartBlocks-1)/chunk.PartBlocks, (first+len(p)/chunk.BlockSize)/chunk.PartBlocks
 	if from >= until || !vfs.IsWhole(p) {
@@ -76,13 +75,13 @@ func (s *Store) readParts(view *chunk.View, index uint32, p []byte, first int, h
 		if had[i] == 0 {
 			n = 1
 		} else if s.files.ReadPast(had[i], p[at:][:n*chunk.PartSize]) != nil {
-			clear(had[i : i+n]) // to be read run by run, which tells what is lost
+			clear(had[i : i+n]) // fall back to reading run by run, which identifies the bad blocks
 		}
 	}
 	return nil
 }
 
-// mainSlot returns the slot in which more than half of some places are, or 0.
+// mainSlot returns the slot that holds more than half of places, or 0.
 func mainSlot(places []layer.Place) slots.ID {
 	for i, candidate := range places[:(len(places)+1)/2] {
 		n := 0
@@ -98,8 +97,9 @@ func mainSlot(places []layer.Place) slots.ID {
 	return 0
 }
 
-// readPiece reads the blocks at their places, a run that lies together at a time, unless p has them.
-func (s *Store) readPiece(view *chunk.View, ref chunk.Ref, p []byte, first int, places []layer.Place, had *parts) error {
+// readLocated reads the blocks at places into p, one contiguous run at a time. It skips runs that
+// readParts has already read.
+func (s *Store) readLocated(view *chunk.View, ref chunk.Ref, p []byte, first int, places []layer.Place, had *parts) error {
 	for len(places) > 0 {
 		at, n := places[0], together(places)
 		run := p[:n*chunk.BlockSize]
@@ -117,7 +117,7 @@ func (s *Store) readPiece(view *chunk.View, ref chunk.Ref, p []byte, first int, 
 	return nil
 }
 
-// match reports whether blocks, from first on, all match the checksums of their places.
+// match reports whether the blocks in p, starting at block first, all match their checksums.
 func match(p []byte, first int, places []layer.Place) bool {
 	for i, at := range places {
 		if !at.Matches(blockOf(p, i), first+i) {
@@ -127,8 +127,7 @@ func match(p []byte, first int, places []layer.Place) bool {
 	return true
 }
 
-// together is how many places, from the first one on, are in the same layer, and the same slot
-// or all in none.
+// together returns the length of the leading run of places in the same layer and slot.
 func together(places []layer.Place) int {
 	n := 1
 	for n < len(places) && places[n].Layer == places[0].Layer && places[n].Slot == places[0].Slot {
@@ -138,7 +137,7 @@ func together(places []layer.Place) int {
 }
 
 func (s *Store) readRun(view *chunk.View, ref chunk.Ref, p []byte, first int, id chunk.LayerID, places []layer.Place) error {
-	ok := make([]bool, 0, piece)[:len(places)]
+	ok := make([]bool, 0, lookupBlocks)[:len(places)]
 	if err := s.readBlocks(id, p, first, places, ok); err != nil {
 		return err
 	}
@@ -153,8 +152,8 @@ func (s *Store) readRun(view *chunk.View, ref chunk.Ref, p []byte, first int, id
 	return nil
 }
 
-// readBlocks reads blocks of a layer, and tells of each whether it matches; if one
-// can't be read, none does.
+// readBlocks reads blocks of a layer and sets ok for each that matches its checksum. After a read
+// error, none is set.
 func (s *Store) readBlocks(id chunk.LayerID, p []byte, first int, places []layer.Place, ok []bool) error {
 	file, err := s.reading(id, places[0].Slot)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -176,8 +175,8 @@ func (s *Store) readBlocks(id chunk.LayerID, p []byte, first int, places []layer
 	return nil
 }
 
-// reading returns the file in which blocks of a layer lie: its own one, or that of a
-// slot. Release must follow.
+// reading returns the slot file if slot is not 0, and otherwise the layer's file. The caller must
+// release it.
 func (s *Store) reading(id chunk.LayerID, slot slots.ID) (*files.File, error) {
 	if slot != 0 {
 		return s.files.InSlot(slot), nil
@@ -185,8 +184,8 @@ func (s *Store) reading(id chunk.LayerID, slot slots.ID) (*files.File, error) {
 	return s.files.Reading(id)
 }
 
-// readAgain reads a block that did not match while nothing is being changed:
-// if it does not match now, it is damaged.
+// readAgain rereads a mismatched block under the chunk's lock. If it still does not match, it is
+// corrupt.
 func (s *Store) readAgain(view *chunk.View, ref chunk.Ref, p []byte, block int) error {
 	defer s.lock(ref.Index).Unlock()
 	var places [1]layer.Place
@@ -208,17 +207,16 @@ func (s *Store) readAgain(view *chunk.View, ref chunk.Ref, p []byte, block int) 
 	return nil
 }
 
-// blockOf returns the i-th of some blocks.
+// blockOf returns block i of p.
 func blockOf(p []byte, i int) []byte { return p[i*chunk.BlockSize:][:chunk.BlockSize] }
 
-// Extent is a run of blocks of a view that hold data, or that read as zeros.
+// Extent is a byte range of a view that either holds data or reads as zeros.
 type Extent struct {
 	Off, Len uint32
 	Data     bool
 }
 
-// Extents tells which blocks of a range hold data in the view; neighbours
-// differ in Data, and together they cover the range.
+// Extents divides a range of a view into alternating data and zero extents.
 func (s *Store) Extents(view *chunk.View, ref chunk.Ref, off, n uint32) ([]Extent, error) {
 	if err := s.checkRead(view, ref, off, int(n)); err != nil {
 		return nil, err

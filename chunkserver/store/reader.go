@@ -10,32 +10,33 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// A Reader makes small reads for goroutines that must not wait, as they have more to do. It does
-// so where the places of the blocks are in memory, their files are open, and the blocks match their
-// checksums: nearly always. All else is left to [Store.ReadAt].
+// A Reader performs small reads without blocking the calling goroutine. It handles the common case,
+// in which the block locations are cached, the files are open and the checksums match. Otherwise
+// the caller falls back to [Store.ReadAt].
 type Reader struct {
 	store *Store
 	ring  *vfs.Ring
 }
 
-// mostStarted is the number of blocks that a Reader reads at once, at most. Longer reads take so
-// long that the goroutine should go on meanwhile.
-const mostStarted = 4
+// maxAsyncBlocks is the longest read that a Reader handles, in blocks. Longer reads would hold up
+// the calling goroutine.
+const maxAsyncBlocks = 4
 
-// NewReader returns a Reader, which is to be closed before the store is.
+// NewReader returns a Reader. Close it before the store.
 func (s *Store) NewReader() *Reader { return &Reader{s, vfs.NewRing()} }
 
-// Start starts a ReadAt at the end of the caller's turn: see package turn. done is told once whether
-// p is filled, maybe before Start returns, and must not wait. If p is not filled it is undefined.
+// Start schedules a read, like ReadAt, for the end of the caller's turn; see package turn. It calls
+// done once, possibly before returning, and done must not block. If filled is false, p is
+// undefined.
 func (r *Reader) Start(view *chunk.View, ref chunk.Ref, p []byte, off uint32, done func(filled bool)) {
 	s := r.store
 	first, n := blocks(off, uint32(len(p)))
-	if n > mostStarted || s.checkRead(view, ref, off, len(p)) != nil {
+	if n > maxAsyncBlocks || s.checkRead(view, ref, off, len(p)) != nil {
 		done(false)
 		return
 	}
-	read := newStarted(s, done)
-	defer read.leave()
+	read := newAsyncRead(s, done)
+	defer read.release()
 	places := read.places[:n]
 	if !s.layers.Located(view, ref.Index, first, places) {
 		read.failed.Store(true)
@@ -48,25 +49,25 @@ func (r *Reader) Start(view *chunk.View, ref chunk.Ref, p []byte, off uint32, do
 	}
 }
 
-// Close returns when all reads have been told their end.
+// Close waits for the callbacks of all reads.
 func (r *Reader) Close() { r.ring.Close() }
 
-// started is a read of a Reader. It is used again.
-type started struct {
+// An asyncRead is the pooled state of one Reader.Start call.
+type asyncRead struct {
 	store  *Store
 	done   func(filled bool)
-	users  atomic.Int32 // Start, and the runs under way
+	users  atomic.Int32 // Start itself, plus the runs in flight
 	failed atomic.Bool
-	places [mostStarted]layer.Place
-	runs   [mostStarted]startedRun
+	places [maxAsyncBlocks]layer.Place
+	runs   [maxAsyncBlocks]asyncRun
 }
 
-var starteds sync.Pool
+var asyncReads sync.Pool
 
-func newStarted(s *Store, done func(bool)) *started {
-	read, _ := starteds.Get().(*started)
+func newAsyncRead(s *Store, done func(bool)) *asyncRead {
+	read, _ := asyncReads.Get().(*asyncRead)
 	if read == nil {
-		read = new(started)
+		read = new(asyncRead)
 		for i := range read.runs {
 			run := &read.runs[i]
 			run.of, run.done = read, run.ended
@@ -77,22 +78,22 @@ func newStarted(s *Store, done func(bool)) *started {
 	return read
 }
 
-// leave is what each user does last.
-func (read *started) leave() {
+// release drops a reference. The last one recycles the read and calls done.
+func (read *asyncRead) release() {
 	if read.users.Add(-1) > 0 {
 		return
 	}
 	done, failed := read.done, read.failed.Swap(false)
 	read.store, read.done = nil, nil
 	clear(read.places[:])
-	starteds.Put(read)
+	asyncReads.Put(read)
 	done(!failed)
 }
 
-// A startedRun is blocks of a read that lie together, or are all zeros.
-type startedRun struct {
-	of   *started
-	done func(filled bool) // ended, made once
+// An asyncRun is a run of an asyncRead that is stored contiguously or is all zeros.
+type asyncRun struct {
+	of   *asyncRead
+	done func(filled bool) // ended, bound once to avoid allocations
 
 	file   *files.File
 	p      []byte
@@ -100,7 +101,7 @@ type startedRun struct {
 	places []layer.Place
 }
 
-func (run *startedRun) start(ring *vfs.Ring, p []byte, first int, places []layer.Place) {
+func (run *asyncRun) start(ring *vfs.Ring, p []byte, first int, places []layer.Place) {
 	set := run.of.store.files
 	switch at := places[0]; {
 	case at.Layer == nil:
@@ -120,13 +121,13 @@ func (run *startedRun) start(ring *vfs.Ring, p []byte, first int, places []layer
 	run.file.Start(ring, p, first, run.done)
 }
 
-// ended compares the blocks with their checksums. So nothing has to keep them from being changed,
-// or their slot from being used again, while they are read.
-func (run *startedRun) ended(filled bool) {
+// ended verifies the checksums. That detects a concurrent overwrite or reuse of the slot, so the
+// read needs no lock.
+func (run *asyncRun) ended(filled bool) {
 	if !filled || !match(run.p, run.first, run.places) {
 		run.of.failed.Store(true)
 	}
 	run.of.store.files.Release(run.file)
 	run.file, run.p = nil, nil
-	run.of.leave()
+	run.of.release()
 }

@@ -27,9 +27,9 @@ func readStarted(s *Store, view *chunk.View, ref chunk.Ref, first, n int) (p []b
 	return
 }
 
-// What is read without waiting is what waiting would have read, and never
-// damage: that is for those who can do something about it.
-func TestReaderLeavesWhatTakesLong(t *testing.T) {
+// A Reader returns the same data as ReadAt, and leaves corrupt blocks to ReadAt, which reports
+// them.
+func TestReaderFallsBack(t *testing.T) {
 	d := vfstest.NewDisk()
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
 	c.must(t, writeOp(ref10, 1, 2, filled(1, 7)))
@@ -41,7 +41,7 @@ func TestReaderLeavesWhatTakesLong(t *testing.T) {
 	if want := c.mustRead(t, view, ref10.Index, 1, 3); !bytes.Equal(read(3), want) {
 		t.Error("what is in memory was not read")
 	}
-	if read(mostStarted+1) != nil {
+	if read(maxAsyncBlocks+1) != nil {
 		t.Error("a large range was read at once")
 	}
 	must(t, c.Checkpoint(context.Background()))
@@ -57,9 +57,8 @@ func TestReaderLeavesWhatTakesLong(t *testing.T) {
 	}
 }
 
-// Blocks are read from a real disk while they are written anew, in slots and in the file of their
-// layer, and while checkpoints free what they were. Each is one that was written there, and no older
-// than the read.
+// Reads on a real disk race with overwrites, in slots and layer files, and with checkpoints that
+// free the old blocks. Each read returns a version that was current during the read.
 func TestReaderBesideWriters(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -116,7 +115,7 @@ func TestReaderBesideWriters(t *testing.T) {
 			}
 		}
 		for range each {
-			read(rng.IntN(2*part-mostStarted), 1+rng.IntN(mostStarted))
+			read(rng.IntN(2*part-maxAsyncBlocks), 1+rng.IntN(maxAsyncBlocks))
 		}
 		turn.End()
 		if rng.IntN(4) == 0 {

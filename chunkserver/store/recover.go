@@ -9,15 +9,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
-// recover brings the state that the last checkpoint saved to the end of the
-// journal, and the journal to where it can be written.
+// recover replays the journal on top of the last checkpoint, and prepares the journal for writing.
 func (s *Store) recover(saved *capture) error {
 	// If the directory was removed, its blocks are repaired like those of any missing layer file.
 	if err := errors.Join(s.fs.Mkdir(files.Dir), s.fs.SyncDir(".")); err != nil {
 		return err
 	}
 	if err := s.files.Settle(); err != nil {
-		return fmt.Errorf("settle files of layers: %w", err)
+		return fmt.Errorf("recover layer files: %w", err)
 	}
 	end, err := s.openSlots()
 	if err != nil {
@@ -46,7 +45,7 @@ func (s *Store) recover(saved *capture) error {
 	return s.journal.Resume(ends)
 }
 
-// replay executes the journal. If it fails, everything is as of where it came to.
+// replay applies the journal. After an error, the state reflects the records before the failure.
 func (s *Store) replay(saved *capture) (journal.Found, error) {
 	s.applied, s.appliedBatch = saved.applied, saved.batch
 	s.histories.restore(saved.copysets)
@@ -63,6 +62,6 @@ func (s *Store) replay(saved *capture) (journal.Found, error) {
 		if err := s.apply(r); !errors.Is(err, ErrNotReady) {
 			return err
 		}
-		return nil // as it was when it was applied first
+		return nil // the record was rejected the first time too
 	})
 }

@@ -13,8 +13,8 @@ import (
 
 var release = flag.String("release", "", "have TestReleasedDirectories write testdata/NAME.tar.gz, as this version leaves a directory")
 
-// A directory that a released version has left when it was killed shows what was written
-// to it, and stays whole as it is used.
+// A directory left by a killed process of each release has the right content, and stays intact in
+// use.
 func TestReleasedDirectories(t *testing.T) {
 	t.Parallel()
 	if *release != "" {

@@ -29,7 +29,7 @@ func (s *Store) Repair(ref chunk.Ref, seq chunk.Seq, block int, content []byte) 
 		err = s.repairElsewhere(id, block, content)
 	}
 	if err == nil {
-		s.scrubber.righted(id, block)
+		s.scrubber.markRepaired(id, block)
 		s.log.Warn("block repaired", "layer", id, "block", block)
 	}
 	return err

@@ -194,7 +194,7 @@ func TestSlotAllocatedTwiceIsRepaired(t *testing.T) {
 	t.Parallel()
 	for _, cut := range []int{0, 1, 2, 3, 5, 8} {
 		d, m := vfstest.NewDisk(), make(mirror)
-		c := openApart(t, d)
+		c := openWithSlots(t, d)
 		m.write(t, c, 1, part)
 		c.slots.Free([]slots.ID{1})
 		m.write(t, c, 2, part)
@@ -206,7 +206,7 @@ func TestSlotAllocatedTwiceIsRepaired(t *testing.T) {
 			d.CutAfter(cut)
 			c.Close()
 			d.Lose(newRand(uint64(cut)))
-			c = openApart(t, d)
+			c = openWithSlots(t, d)
 			m.heal(t, c)
 		}
 		m.verify(t, c)
@@ -219,7 +219,7 @@ func TestSlotAllocatedTwiceIsRepaired(t *testing.T) {
 // A slot that a flattened clone shares with its parent is repaired once, for both.
 func TestRepairOfSharedSlot(t *testing.T) {
 	d, m := vfstest.NewDisk(), make(mirror)
-	c := openApart(t, d)
+	c := openWithSlots(t, d)
 	m.write(t, c, 1, part)
 	clone := chunk.NewView(2, chunk.NewLineage().Freeze(1), snapshotOf1)
 	c.must(t, chunk.Op{Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: 2}, Len: chunk.MaxOp, Views: []*chunk.View{clone}})

@@ -13,9 +13,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// What was journaled is applied, also by a store that was killed, when others have taken
-// all room, and even what a loss of power gave back. When there is room again the reserve
-// is as it was.
+// Journaled records are applied on a disk that other programs have filled, even after a kill or a
+// power failure. The reserve is refilled when space returns.
 func TestReserve(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(8) {
@@ -54,8 +53,8 @@ func TestReserve(t *testing.T) {
 	}
 }
 
-// A store that does nothing has its reserve back soon after there is room again: the next who fills
-// the disk may come before the next checkpoint.
+// An idle store refills its reserve soon after space returns, because the disk may fill again
+// before the next checkpoint.
 func TestReserveComesBack(t *testing.T) {
 	t.Parallel()
 	d := vfstest.NewDisk()
@@ -76,8 +75,8 @@ func TestReserveComesBack(t *testing.T) {
 	}
 }
 
-// When the reserve can't hold it, an operation is not journaled: a store that has
-// something in its journal that it can't apply could not be opened.
+// An operation that the reserve cannot cover is not journaled, because a record that cannot be
+// applied would prevent Open.
 func TestNothingIsJournaledWithoutRoom(t *testing.T) {
 	d := vfstest.NewDisk()
 	opts := onDisk(d)

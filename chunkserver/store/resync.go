@@ -12,39 +12,36 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// A member of a copyset that has missed operations leaves its history for
-// that of the primary (Reset), compares what both have (Survey, Outline,
-// Differ), takes in what differs (Copy) while it already executes new
-// operations, and is whole again (Trust).
+// A member that has missed operations resyncs in four steps. It abandons its history for the
+// primary's (Reset), compares its data with the primary's (Survey, Outline, Differ), receives the
+// differences (Copy) while it already applies new operations, and becomes whole again (Trust). A
+// replica is whole when its data matches its history.
 //
-// What need not be compared is known by the LSN of the last change of a part.
-// When a copyset that is whole leaves its history, its content is right as of
-// the commit point: up to there it is trusted. A part that was changed by no
-// later operation here, nor at the primary, is the same at both. A copyset
-// that is not whole is trusted up to where it was before; and what has been
-// copied meanwhile counts as changed just now, as a third member that returns
-// later may have missed what it shows.
+// Each part records the LSN of its last change, which limits the comparison. When a whole replica
+// abandons its history, its data is correct, or trusted, up to the commit point. A part that
+// neither side has changed since then is equal on both. A replica that is not whole keeps its
+// previous trusted LSN. Copied parts count as changed at the time of the copy, because a third
+// member that returns later may have missed their content.
 //
-// After a restore of the metadata, a copyset goes on from the whole copy that reaches furthest.
-// One that is not whole may have more, of a history that is given up, and whose LSNs are used
-// again. So nothing of it is trusted from then on.
+// After a metadata restore, a copyset continues from the most advanced whole replica. A replica
+// that is not whole may hold later entries of an abandoned history, whose LSNs will be reused, so
+// none of its data is trusted.
 
-// Reset forgets where the history of the copyset ended and lets it go on
-// behind lsn of epoch, with these tokens and no others: for a member that joins
-// a history or has to leave its own. Layers stay as they are; there is no tail
-// afterwards. done as for Append.
+// Reset discards the copyset's history, which continues after lsn of epoch with exactly the given
+// tokens and an empty tail. A member calls it to adopt the primary's history. Layers are unchanged.
+// Reset calls done as Append does.
 func (s *Store) Reset(ctx context.Context, copyset chunk.CopysetID, epoch chunk.Epoch, lsn chunk.LSN, tokens map[chunk.VolumeID]chunk.Token, done func(error)) error {
 	return s.journal.Reset(ctx, copyset, epoch, lsn, tokens, done)
 }
 
-// Trust says that what is here of the copyset is what its history says, as the member is in
-// sync in epoch. done as for Append.
+// Trust records that the replica is whole, because the member is in sync in epoch. It calls done as
+// Append does.
 func (s *Store) Trust(ctx context.Context, copyset chunk.CopysetID, epoch chunk.Epoch, done func(error)) error {
 	return s.journal.Trust(ctx, copyset, epoch, done)
 }
 
-// Trusted returns the LSN up to which a copyset is trusted, or would be if it left its
-// history now.
+// Trusted returns the LSN up to which the replica's data is known to be correct, or would be after
+// a Reset now.
 func (s *Store) Trusted(copyset chunk.CopysetID) chunk.LSN {
 	s.histories.mu.Lock()
 	defer s.histories.mu.Unlock()
@@ -55,19 +52,19 @@ func (s *Store) Trusted(copyset chunk.CopysetID) chunk.LSN {
 	return h.trusted
 }
 
-// Whole returns 0 if what is here of the copyset is not what its history says. Else it is the
-// last epoch in which the member was in sync, or an earlier one: an earlier version has not
-// noted which.
+// Whole returns 0 if the replica's data does not match its history. Otherwise it returns the last
+// epoch in which the member was in sync, or a lower bound if an older version, which did not record
+// the epoch, wrote the state.
 func (s *Store) Whole(copyset chunk.CopysetID) chunk.Epoch {
 	s.histories.mu.Lock()
 	defer s.histories.mu.Unlock()
 	return s.histories.of(copyset).whole
 }
 
-// Copy makes a part of a layer what c says, in order with what is appended.
-// done as for Append; its error is [chunk.ErrNotReady], and nothing was changed,
-// if a block that c does not bring is not here. c must not be changed before
-// done, and its content must match its sums: the caller has verified them.
+// Copy sets a part to the state that c describes, in order with appended entries, and calls done as
+// Append does. If c omits a block that the store does not have, done receives [chunk.ErrNotReady]
+// and nothing changes. The caller must have verified c, and must not modify it before done is
+// called.
 func (s *Store) Copy(ctx context.Context, copyset chunk.CopysetID, c *chunk.Copy, done func(error)) error {
 	if err := c.Validate(); err != nil {
 		return err
@@ -75,13 +72,13 @@ func (s *Store) Copy(ctx context.Context, copyset chunk.CopysetID, c *chunk.Copy
 	return s.journal.Copy(ctx, copyset, c, done)
 }
 
-// Drop forgets the copyset: its history, but for what it has promised, and its
-// layers, whose space is freed like that of purged ones. done as for Append.
+// Drop deletes the copyset's history and layers, and retains only its promised epoch. The space is
+// freed as after a purge. Drop calls done as Append does.
 func (s *Store) Drop(ctx context.Context, copyset chunk.CopysetID, done func(error)) error {
 	return s.journal.Drop(ctx, copyset, done)
 }
 
-// replace executes a copy. What it does not bring must be here.
+// replace applies a copy. The blocks that it omits must already be present.
 func (s *Store) replace(c *chunk.Copy, by layer.Stamp) error {
 	id := chunk.LayerID{Ref: c.Ref, Seq: c.Seq}
 	defer s.lock(c.Ref.Index).Unlock()
@@ -90,7 +87,7 @@ func (s *Store) replace(c *chunk.Copy, by layer.Stamp) error {
 		return err
 	}
 	if missing := c.Data &^ c.Sent &^ c.Lost &^ has.Data; missing != 0 {
-		return fmt.Errorf("%w: copy of %v without the blocks %x, which are not here", ErrNotReady, c.Part, missing)
+		return fmt.Errorf("%w: copy of %v omits blocks %x, which this replica does not have", ErrNotReady, c.Part, missing)
 	}
 	if err := s.writeSent(id, c); err != nil {
 		return err
@@ -98,14 +95,13 @@ func (s *Store) replace(c *chunk.Copy, by layer.Stamp) error {
 	if err := s.layers.Replace(c, by); err != nil {
 		return err
 	}
-	for m := c.Lost; m != 0; m &= m - 1 { // it is to be put right as soon as somebody is back who has it
-		s.scrubber.met(id, int(c.Part.Part)*chunk.PartBlocks+bits.TrailingZeros64(m))
+	for m := c.Lost; m != 0; m &= m - 1 { // repair it when a replica that has it returns
+		s.scrubber.markDamaged(id, int(c.Part.Part)*chunk.PartBlocks+bits.TrailingZeros64(m))
 	}
 	return nil
 }
 
-// writeSent puts the blocks that a copy brings into the layer's file. The chunk must be
-// locked.
+// writeSent writes the blocks included in c to the layer's file. The chunk must be locked.
 func (s *Store) writeSent(id chunk.LayerID, c *chunk.Copy) error {
 	if c.Sent == 0 {
 		return nil
@@ -123,9 +119,8 @@ func (s *Store) writeSent(id chunk.LayerID, c *chunk.Copy) error {
 	})
 }
 
-// Survey tells which chunks of a copyset have layers: those behind after, in
-// order, at most limit, and none only if there are none. Of their parts it
-// tells which operations behind trusted have changed.
+// Survey lists, in order, up to limit chunks of a copyset that follow after. The result is empty
+// only at the end. Parts changed after LSN trusted are marked as fresh.
 func (s *Store) Survey(copyset chunk.CopysetID, after chunk.Ref, limit int, trusted chunk.LSN) ([]chunk.Survey, error) {
 	if err := s.Err(); err != nil {
 		return nil, err
@@ -148,18 +143,18 @@ func (s *Store) Survey(copyset chunk.CopysetID, after chunk.Ref, limit int, trus
 		if len(chunks) > 0 {
 			return chunks, nil
 		}
-		after = refs[len(refs)-1] // all of these have vanished meanwhile
+		after = refs[len(refs)-1] // all of these were purged meanwhile
 	}
 }
 
-// Outline tells what a part has. A block that is damaged counts as not there.
+// Outline summarizes a part. Corrupt blocks count as absent.
 func (s *Store) Outline(of chunk.Part) (chunk.Outline, error) {
 	p, content, wrong, err := s.readPart(of)
 	if err != nil {
 		return chunk.Outline{}, err
 	}
 	for m := wrong; m != 0; m &= m - 1 {
-		s.scrubber.met(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks+bits.TrailingZeros64(m))
+		s.scrubber.markDamaged(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks+bits.TrailingZeros64(m))
 	}
 	o := chunk.Outline{Data: p.Data &^ wrong, Zero: p.Zero}
 	for m := o.Data; m != 0; m &= m - 1 {
@@ -168,9 +163,9 @@ func (s *Store) Outline(of chunk.Part) (chunk.Outline, error) {
 	return o, nil
 }
 
-// Differ returns what somebody who has theirs must be copied to have the same
-// as is here; false if that is nothing. Nobody may be changing the part. The
-// error is a [DamageError] if a block that is needed is damaged.
+// Differ returns the Copy that makes a replica with outline theirs equal to this one, and whether
+// they differ. The part must not change meanwhile. Differ returns a [DamageError] if a block is
+// corrupt.
 func (s *Store) Differ(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, error) {
 	p, content, wrong, err := s.readPart(of)
 	if err == nil && wrong != 0 {
@@ -183,7 +178,8 @@ func (s *Store) Differ(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, e
 	return c, differs, nil
 }
 
-// Remains is Differ for when nobody has what is damaged here: that is lost to the member that gets the copy, too.
+// Remains is like Differ, for a part whose corrupt blocks no replica can repair. It marks them as
+// lost in the Copy.
 func (s *Store) Remains(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, error) {
 	p, content, wrong, err := s.readPart(of)
 	if err != nil {
@@ -212,14 +208,14 @@ func difference(of chunk.Part, p layer.Part, content []byte, lost uint64, theirs
 	return c, c.Sent != 0 || c.Data != theirs.Data || c.Zero != theirs.Zero
 }
 
-// readPart reads the blocks of a part, and tells which of them don't match
-// their checksums.
+// readPart reads a part's metadata and content, and returns a bitmap of the blocks that do not
+// match their checksums. content is nil if the part has no data.
 func (s *Store) readPart(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
 	id := chunk.LayerID{Ref: of.Ref, Seq: of.Seq}
 	if p, content, wrong, err = s.tryPart(id, int(of.Part)); err != nil || wrong == 0 {
 		return p, content, wrong, err
 	}
-	// It may have changed between the looks at metadata and file.
+	// The part may have changed between the metadata lookup and the read.
 	defer s.lock(of.Ref.Index).Unlock()
 	return s.tryPart(id, int(of.Part))
 }
@@ -249,8 +245,8 @@ func (s *Store) tryPart(id chunk.LayerID, i int) (p layer.Part, content []byte, 
 	return p, content, wrong, nil
 }
 
-// salvage reads blocks of part i of a layer, which lie together, into the content of the part.
-// Those that can't be read don't match their checksums then. A whole slot goes past the cache.
+// salvage reads the blocks of spot into content, the buffer for part i. Unreadable blocks become
+// zeros, and so fail their checksums. A whole slot is read with O_DIRECT.
 func (s *Store) salvage(id chunk.LayerID, i int, spot layer.Spot, content []byte) error {
 	if spot.Slot != 0 && spot.Blocks == ^uint64(0) && vfs.IsWhole(content) && s.files.ReadPast(spot.Slot, content) == nil {
 		return nil
@@ -267,8 +263,7 @@ func (s *Store) salvage(id chunk.LayerID, i int, spot layer.Spot, content []byte
 	})
 }
 
-// Block returns the content of a block of a layer, for somebody whose copy is
-// damaged.
+// Block returns the verified content of one block of a layer, to repair another replica.
 func (s *Store) Block(ref chunk.Ref, seq chunk.Seq, block int) ([]byte, error) {
 	if block < 0 || block >= chunk.Blocks {
 		return nil, fmt.Errorf("%w: block %d of a chunk", chunk.ErrInvalid, block)

@@ -19,9 +19,8 @@ import (
 
 var pairCount = flag.Int("pairs", 8, "number of random pairs of stores that are brought together")
 
-// A pair is two members of a copyset: one after the other is away, comes back
-// with what it had, and more that nobody else has, and is brought up to date
-// while operations go on, through losses of power.
+// A pair is two members of a copyset. They take turns going down and returning with divergent data,
+// and resync during further operations and power failures.
 type pair struct {
 	t    *testing.T
 	rng  *rand.Rand
@@ -62,8 +61,8 @@ func TestMembersAreBroughtTogether(t *testing.T) {
 	}
 }
 
-// A restore of the metadata ends the trust in a copy that is not whole, for good. Other epochs
-// don't, and a whole copy keeps it.
+// A metadata restore permanently ends the trust in a replica that is not whole. Other epoch changes
+// do not, and a whole replica stays trusted.
 func TestTrustAcrossRestores(t *testing.T) {
 	t.Parallel()
 	p, m := &pair{t: t, rng: newRand(1)}, &member{disk: vfstest.NewDisk()}
@@ -236,7 +235,7 @@ func (p *pair) bring(m, other *member, surely bool) (sent int, whole bool) {
 		}
 	}
 	m.disk.CutAfter(0)
-	if m.disk.Lost() { // amid what nobody has waited for
+	if m.disk.Lost() { // during an unacknowledged operation
 		p.crash(m)
 		return sent, false
 	}

@@ -10,40 +10,39 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// scrubber looks at every block, over and over, so that damage is found while
-// another member still has what is lost: a pass through all chunks in a fixed
-// order, at a bounded rate, and a pause until the next is due. Checkpoints save
-// where it is, so that a restart does not begin again.
+// scrubber verifies every block periodically, so that corruption is found while another replica can
+// still repair it. A pass visits all chunks in a fixed order at a limited rate. Checkpoints save
+// its position, so a restart resumes the pass.
 //
-// Where one block was damaged there are others. So from the first one on, whoever has
-// met it, the disk is suspect: it is searched at once, and again, until a whole pass has
-// met none. That outlasts restarts (damage.go).
+// Corruption rarely affects only one block. The first corrupt block, however it is found, makes the
+// disk suspect. A suspect disk is scrubbed immediately and repeatedly until a full pass is clean,
+// even across restarts (damage.go).
 type scrubber struct {
 	rate    int64         // bytes per second
-	period  time.Duration // from the start of one pass to that of the next
+	period  time.Duration // between the starts of passes
 	hurry   func(ctx context.Context, bytes int) error
 	damaged func(Finding)
-	alarm   chan struct{} // holds a token when damage was met lately
+	alarm   chan struct{} // holds a token after corruption was found
 
 	mu     sync.Mutex
 	state  Scrub
 	damage damage
 }
 
-// Scrub tells how far the search for damage has come.
+// Scrub is the state of a store's scrub.
 type Scrub struct {
-	Began time.Time // the present pass, or else the last one; zero before the first
-	Next  chunk.Ref // where the present pass goes on; of volume 0 if none is under way
+	Began time.Time // start of the current or last pass; zero before the first
+	Next  chunk.Ref // next chunk of the current pass; volume 0 between passes
 
-	Done    float64 // share of the present pass, by the volumes that it has passed; 1 if none is under way
-	Blocks  uint64  // looked at since the store was opened
-	Damaged uint64  // of them
+	Done    float64 // completed fraction of the current pass, by volumes; 1 between passes
+	Blocks  uint64  // blocks verified since Open
+	Damaged uint64  // corrupt blocks among them
 
-	Suspect bool   // damage was met, and no whole pass since has met none
-	Left    uint64 // damaged blocks that are known and not put right
+	Suspect bool   // corruption was found, and no full pass has been clean since
+	Left    uint64 // known corrupt blocks that are not yet repaired
 }
 
-// Scrub tells how far the search for damage has come.
+// Scrub returns the state of the scrub.
 func (s *Store) Scrub() Scrub {
 	s.scrubber.mu.Lock()
 	defer s.scrubber.mu.Unlock()
@@ -52,18 +51,18 @@ func (s *Store) Scrub() Scrub {
 	return at
 }
 
-// Pauses of the search of a suspect disk.
+// Scrub timing after corruption or an error.
 const (
-	// breather is the time between two passes.
-	breather = 10 * time.Second
-	// futile is the share of a period between two passes while blocks are left that can't
-	// be put right: they would be met again.
-	futile = 168
-	// interruption is the time for which the search rests when it could not go on.
-	interruption = time.Minute
+	// suspectPause is the time between passes over a suspect disk.
+	suspectPause = 10 * time.Second
+	// unrepairedPasses is the number of passes per period while unrepairable blocks remain. More
+	// frequent passes would only find them again.
+	unrepairedPasses = 168
+	// errorPause is the delay before a pass resumes after an error.
+	errorPause = time.Minute
 )
 
-// runScrub makes one pass after the other until the store stops.
+// runScrub runs scrub passes until the store stops.
 func (s *Store) runScrub() {
 	ctx, cancel := context.WithCancel(context.Background())
 	s.helpers.Go(func() {
@@ -83,30 +82,30 @@ func (s *Store) runScrub() {
 			return
 		}
 		if err != nil {
-			s.log.Error("the search for damage is interrupted", "err", err)
-			if sleep.For(ctx, interruption) != nil {
+			s.log.Error("scrub interrupted", "err", err)
+			if sleep.For(ctx, errorPause) != nil {
 				return
 			}
 			continue
 		}
 		ended = time.Now()
 		at := s.Scrub()
-		s.log.Info("searched all blocks for damage", "blocks", at.Blocks, "damaged", at.Damaged, "left", at.Left)
+		s.log.Info("scrub pass complete", "blocks", at.Blocks, "damaged", at.Damaged, "left", at.Left)
 	}
 }
 
-// awaitPass waits until the next pass is due: on a suspect disk soon after the last one
-// has ended, which is at once if there was none since the store was opened.
+// awaitPass waits until the next pass is due, and retries repairs meanwhile. ended is when the last
+// pass ended; if it is zero, a suspect disk is due immediately.
 func (s *Store) awaitPass(ctx context.Context, ended time.Time) error {
 	period := s.scrubber.period
 	for {
 		at := s.Scrub()
-		wait := min(period, time.Until(at.Began.Add(period))) // clocks may have been set back
+		wait := min(period, time.Until(at.Began.Add(period))) // the clock may have been set back
 		switch {
 		case at.Left > 0:
-			wait = min(wait, period/futile-time.Since(ended))
+			wait = min(wait, period/unrepairedPasses-time.Since(ended))
 		case at.Suspect:
-			wait = min(wait, breather-time.Since(ended))
+			wait = min(wait, suspectPause-time.Since(ended))
 		}
 		if ctx.Err() != nil || wait <= 0 {
 			return ctx.Err()
@@ -124,7 +123,7 @@ func (s *Store) awaitPass(ctx context.Context, ended time.Time) error {
 	}
 }
 
-// begin begins a pass.
+// begin starts a pass.
 func (s *scrubber) begin() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,8 +131,7 @@ func (s *scrubber) begin() {
 	s.damage.pass++
 }
 
-// scrub goes on with the present pass until its end. Volumes that are new
-// since it went on wait for the next pass.
+// scrub runs the current pass to its end. Volumes created meanwhile wait for the next pass.
 func (s *Store) scrub(ctx context.Context) error {
 	volumes, err := s.Volumes()
 	if err != nil {
@@ -168,22 +166,22 @@ func (s *Store) scrub(ctx context.Context) error {
 	return s.saveDamage()
 }
 
-// damage passes on what the search has met.
+// damage logs, records and reports a finding of the scrub.
 func (s *Store) damage(f Finding) {
 	s.log.Error("damage found", "where", f)
 	s.scrubber.note(func(at *Scrub) { at.Damaged++ })
-	s.scrubber.met(chunk.LayerID{Ref: f.Ref, Seq: f.Seq}, f.Block)
-	s.tell(f)
+	s.scrubber.markDamaged(chunk.LayerID{Ref: f.Ref, Seq: f.Seq}, f.Block)
+	s.notify(f)
 }
 
-// tell has damage put right, if somebody can.
-func (s *Store) tell(f Finding) {
+// notify passes a finding to Options.Damaged, which attempts a repair.
+func (s *Store) notify(f Finding) {
 	if s.scrubber.damaged != nil {
 		s.scrubber.damaged(f)
 	}
 }
 
-// retry has damage put right that could not be when it was met, if it is time for that.
+// retry attempts the outstanding repairs again, if their backoff has expired.
 func (s *Store) retry(ctx context.Context) error {
 	for _, b := range s.scrubber.due() {
 		_, err := s.Block(b.layer.Ref, b.layer.Seq, b.block)
@@ -192,9 +190,9 @@ func (s *Store) retry(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case errors.As(err, &damage):
-			s.tell(Finding{b.layer.Ref, b.layer.Seq, b.block, "still damaged"})
-		case err == nil || errors.Is(err, chunk.ErrInvalid): // it was written anew, or deleted
-			s.scrubber.righted(b.layer, b.block)
+			s.notify(Finding{b.layer.Ref, b.layer.Seq, b.block, "still damaged"})
+		case err == nil || errors.Is(err, chunk.ErrInvalid): // overwritten or deleted
+			s.scrubber.markRepaired(b.layer, b.block)
 		}
 	}
 	return nil
@@ -206,7 +204,7 @@ func (s *scrubber) note(change func(*Scrub)) {
 	change(&s.state)
 }
 
-// pace waits as long as looking at some blocks may take.
+// pace counts verified blocks, and waits as long as the rate limit requires for them.
 func (s *scrubber) pace(ctx context.Context, blocks int) error {
 	s.mu.Lock()
 	s.state.Blocks += uint64(blocks)

@@ -47,8 +47,8 @@ func awaitPass(t *testing.T, s *Store, t0 time.Time) Scrub {
 	return Scrub{}
 }
 
-// Damage that nobody reads is found, told once a pass, and gone when it has
-// been repaired.
+// The scrub finds corruption that no read touches, and reports it once per pass until it is
+// repaired.
 func TestScrubFindsDamage(t *testing.T) {
 	d := vfstest.NewDisk()
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
@@ -85,8 +85,8 @@ func TestScrubFindsDamage(t *testing.T) {
 	}
 }
 
-// Damaged metadata and files that can't be opened don't end the search.
-func TestScrubGoesOnBehindDamage(t *testing.T) {
+// Corrupt metadata and files that cannot be opened do not stop the scrub.
+func TestScrubContinuesPastDamage(t *testing.T) {
 	d := vfstest.NewDisk()
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
 	for volume := range chunk.VolumeID(3) {
@@ -109,9 +109,8 @@ func TestScrubGoesOnBehindDamage(t *testing.T) {
 	}
 }
 
-// A pass goes on after a restart where it was, and the next one waits until it
-// is due.
-func TestScrubGoesOn(t *testing.T) {
+// A pass resumes at its position after a restart, and the next pass waits until it is due.
+func TestScrubResumesAfterRestart(t *testing.T) {
 	d := vfstest.NewDisk()
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
 	for volume := range chunk.VolumeID(4) {
@@ -142,7 +141,7 @@ func TestScrubGoesOn(t *testing.T) {
 	}
 }
 
-// What changes while it is looked at is not taken for damage.
+// The scrub does not report concurrent writes as corruption.
 func TestScrubBesideWrites(t *testing.T) {
 	t.Parallel()
 	opts := small
@@ -157,11 +156,11 @@ func TestScrubBesideWrites(t *testing.T) {
 		}
 	}
 	if at := c.Scrub(); at.Blocks < 100 {
-		t.Errorf("only %d blocks were looked at meanwhile", at.Blocks)
+		t.Errorf("only %d blocks were scrubbed during the writes", at.Blocks)
 	}
 }
 
-func TestScrubIsSlow(t *testing.T) { // not parallel: the bubble would end the turns of other tests
+func TestScrubIsRateLimited(t *testing.T) { // not parallel: the bubble would end the turns of other tests
 	synctest.Test(t, func(t *testing.T) {
 		s := scrubber{rate: 1 << 20}
 		began := time.Now()
@@ -174,7 +173,7 @@ func TestScrubIsSlow(t *testing.T) { // not parallel: the bubble would end the t
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if err := s.pace(ctx, chunk.PartBlocks); err == nil {
-			t.Error("it goes on although the store stops")
+			t.Error("pace ignores a canceled context")
 		}
 	})
 }

@@ -142,10 +142,9 @@ func (f *family) shows(t *testing.T, v *chunk.View, want ...[]byte) {
 	}
 }
 
-// The power goes, or the process is killed, at every operation on the disk from
-// the flattening of a clone on, which shares the files of its parent; then one
-// of them is deleted, or both get content of their own. They never see that of
-// the other, nor keep space that nobody needs.
+// A clone is flattened and shares its parent's files; then one of them is deleted, or both are
+// overwritten. A crash is injected at each disk operation. Neither may see the other's data or leak
+// space.
 func TestSharedFilesThroughLossOfPower(t *testing.T) {
 	const all = ^uint64(0)
 	base, layer := layerOf(chunk.Ref{Volume: 2}, 0), layerOf(ref10, 1)
@@ -198,17 +197,16 @@ func TestSharedFilesThroughLossOfPower(t *testing.T) {
 				}
 				must(t, f.Close())
 				if t.Failed() {
-					t.Logf("the power went at operation %d", n)
+					t.Logf("the power failed at operation %d", n)
 				}
 			}
 		})
 	}
 }
 
-// A process is killed while a layer gets a file of its own. The next one writes
-// to the one that the clone has kept, and then the power goes: the layer must not
-// come back to that.
-func TestKilledWhileFilesPart(t *testing.T) {
+// A process is killed while it unshares a layer's file. The next one writes to the file that the
+// clone kept, and then the power fails. The layer must not revert to that file.
+func TestKilledWhileUnsharing(t *testing.T) {
 	t.Parallel()
 	for n := rand.IntN(*stride); n < 16; n += *stride {
 		for seed := range uint64(6) {
@@ -310,7 +308,7 @@ func wastedSlots(d *vfstest.Disk, s *Store) error {
 	return failure
 }
 
-// A file that several layers have is repaired for all of them at once.
+// Repairing a shared file repairs it for all its layers.
 func TestRepairOfSharedFile(t *testing.T) {
 	f := newFamily(t, newRand(0))
 	f.flatten(t)
@@ -323,9 +321,8 @@ func TestRepairOfSharedFile(t *testing.T) {
 	f.shows(t, snapshotOf1, filled(10, 1))
 }
 
-// What can't be read does not keep a layer from getting a file of its own: it
-// may be for replacing just that.
-func TestUnreadableFileIsParted(t *testing.T) {
+// Unreadable blocks do not prevent unsharing a file, since the write may be replacing them.
+func TestUnreadableFileIsUnshared(t *testing.T) {
 	f := newFamily(t, newRand(0))
 	f.flatten(t)
 	f.disk.Fail("read " + fileOf(ref10, 1))
@@ -335,7 +332,7 @@ func TestUnreadableFileIsParted(t *testing.T) {
 	f.shows(t, flatClone, filled(1, 1), filled(1, 3), filled(8, 1))
 }
 
-// Where files can't have several names blocks are copied.
+// Without hard links, a flatten copies the blocks.
 func TestFlattenWithoutLinks(t *testing.T) {
 	f := newFamily(t, newRand(0))
 	f.disk.RefuseLinks(true)
@@ -346,8 +343,7 @@ func TestFlattenWithoutLinks(t *testing.T) {
 	must(t, wasted(f.disk, f.Store))
 }
 
-// Blocks that can't be read don't keep a clone from being flattened, nor the store
-// from being opened: the clone gets them as damaged as they are.
+// Unreadable blocks prevent neither a flatten nor Open. The clone inherits them as corrupt.
 func TestUnreadableBlocksAreFlattened(t *testing.T) {
 	f := newFamily(t, newRand(0))
 	f.disk.RefuseLinks(true)
@@ -366,8 +362,7 @@ func TestUnreadableBlocksAreFlattened(t *testing.T) {
 	f.shows(t, flatClone, filled(1, 1), filled(1, 3), filled(8, 1))
 }
 
-// A stopped store is inspected with what the journal still has to share: the
-// file may have its second name already, or not.
+// Inspect replays a flatten correctly whether or not its hard link already exists.
 func TestInspectSharedFiles(t *testing.T) {
 	t.Parallel()
 	for _, named := range []bool{true, false} {

@@ -6,22 +6,23 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// Usage is how full a store is.
+// Usage describes a store's used and free capacity.
 type Usage struct {
-	Used  uint64     // bytes by the blocks of layers, each counted in every layer; but no more than is taken of the disk
-	Room  chunk.Room // for new data: the reserve, and what has been accepted, are taken off
-	Files uint64     // that the file system can have; 0 if nothing is said of that
+	Used  uint64     // bytes of layer data, counting shared blocks in each layer, capped at the file system's used space
+	Room  chunk.Room // capacity for new data, excluding the reserve and accepted writes
+	Files uint64     // total inodes of the file system; 0 if it does not report them
 }
 
 const (
-	// mostReserved bounds the files that may still be made when the store is full. There
-	// are fewer if that would be too large a share of those that the file system can have.
-	mostReserved = 16384
-	// reserveShare is the part of Options.ReserveBytes that is held in files: one in so many.
+	// maxReservedFiles is the number of inodes held back from new data. A file system with few
+	// inodes reserves fewer; see vfs.SharesOfFiles.
+	maxReservedFiles = 16384
+	// reserveShare is the inverse of the fraction of Options.ReserveBytes that is held in reserve
+	// files.
 	reserveShare = 8
 )
 
-// Usage tells how full the store is.
+// Usage returns the store's used and free capacity.
 func (s *Store) Usage() (Usage, error) {
 	space, err := s.fs.Space()
 	if err != nil {
@@ -29,7 +30,7 @@ func (s *Store) Usage() (Usage, error) {
 	}
 	taken := s.load()
 	taken.Bytes += uint64(s.opts.ReserveBytes)
-	taken.Files += min(mostReserved, space.Files/vfs.SharesOfFiles)
+	taken.Files += min(maxReservedFiles, space.Files/vfs.SharesOfFiles)
 	return Usage{
 		Used:  min(uint64(s.layers.Used())*chunk.BlockSize, space.Taken),
 		Room:  space.Free.With(s.reserve.Room()).Without(taken),
@@ -37,22 +38,22 @@ func (s *Store) Usage() (Usage, error) {
 	}, nil
 }
 
-// load is what will yet be taken of the disk by what has been accepted, at most.
+// load returns an upper bound on the space that accepted writes have yet to allocate.
 func (s *Store) load() chunk.Room {
 	load := s.journal.Load()
 	load.Bytes += uint64(s.files.Unwritten())
 	return load
 }
 
-// fillReserve makes files of the reserve that are missing.
+// fillReserve recreates missing reserve files.
 func (s *Store) fillReserve() {
 	if err := s.reserve.Fill(s.opts.ReserveBytes / reserveShare); err != nil {
-		s.log.Warn("can't hold space in reserve", "err", err)
+		s.log.Warn("cannot refill the space reserve", "err", err)
 	}
 }
 
-// Admit returns [ErrNoSpace] if n more bytes of data would eat the reserve.
-// Whoever orders writes asks before; what is ordered is always accepted.
+// Admit returns [ErrNoSpace] if n more bytes of data would cut into the reserve. The primary calls
+// it before it orders a write; Append accepts an ordered write regardless.
 func (s *Store) Admit(n int) error {
 	usage, err := s.Usage()
 	if err != nil {
@@ -61,11 +62,11 @@ func (s *Store) Admit(n int) error {
 	return usage.Room.Admit(n)
 }
 
-// Volumes returns the volumes, ascending, of which the store has layers.
+// Volumes returns the volumes that have layers in the store, in ascending order.
 func (s *Store) Volumes() ([]chunk.VolumeID, error) { return s.layers.Volumes() }
 
-// Chunks returns the indices, ascending, of the chunks of which the store has
-// a layer in any of the volumes.
+// Chunks returns the indices of the chunks that have a layer in any of the volumes, in ascending
+// order.
 func (s *Store) Chunks(volumes []chunk.VolumeID) ([]uint32, error) { return s.layers.Chunks(volumes) }
 
 // Digest returns the digests of the layers of a chunk, in ascending order of Seq.

@@ -23,9 +23,8 @@ var startOptions = Options{SegmentBytes: 8 << 20, CheckpointBytes: -1, ReserveBy
 // journalBytes tells a process how much journal to leave behind.
 const journalBytes = "LOCALSNAP_TEST_JOURNAL_BYTES"
 
-// TestStart opens a store that was killed with a long journal, and one that was
-// closed, which has as much data. How long that takes on a machine that is not
-// busy, make bench tells.
+// TestStart opens a store that was killed with a long journal, and a cleanly closed one with as
+// much data. "make bench" measures the times on an idle machine.
 func TestStart(t *testing.T) {
 	if dir := os.Getenv(victimDir); dir != "" {
 		fillJournal(t, dir)

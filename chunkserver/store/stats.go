@@ -2,20 +2,20 @@ package store
 
 import "github.com/localsnap/localsnap/chunkserver/meter"
 
-// Stats is how a store is doing. What is counted is counted since Open.
+// Stats holds a store's metrics. Counters start at Open.
 type Stats struct {
 	Usage
 
 	Queued      uint64             // bytes accepted and not yet applied
 	Journaled   uint64             // bytes written to the journal
-	Backlog     int64              // of these, what a restart would replay, at most
-	Syncs       meter.Distribution // of the journal
+	Backlog     int64              // upper bound on the bytes that a restart would replay
+	Syncs       meter.Distribution // latency of journal writes
 	Checkpoints meter.Distribution
 
 	Scrub Scrub
 }
 
-// Stats tells how the store is doing.
+// Stats returns the store's metrics.
 func (s *Store) Stats() (Stats, error) {
 	usage, err := s.Usage()
 	return Stats{

@@ -24,30 +24,29 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// Options tune a store. The zero value is meant for production; what is zero
-// is replaced by the default named at the field.
+// Options configures a store. The zero value suits production: each zero field takes the default in
+// its comment.
 type Options struct {
 	FS  vfs.FS       // default vfs.Dir of the directory
-	Log *slog.Logger // told of recovery, checkpoints and failure; default discards
+	Log *slog.Logger // logs recovery, checkpoints and failures; default discards
 
-	QueueBytes      int64 // of entries accepted but not yet applied, before Append blocks; default 64 MiB
-	SegmentBytes    int64 // length of a journal segment; default 64 MiB; fixed when the directory is made
-	CheckpointBytes int64 // journal written before a checkpoint starts by itself; default 512 MiB; negative: none ever does
-	CacheBytes      int64 // memory that clean metadata, resolutions and data on its way to files take, with what the garbage collector has yet to free of them; default 256 MiB
-	OpenFiles       int   // layer files held open; default its share of half of what the process may open, at most 8192
-	Stores          int   // open in this process, this one included, which share its files; default 1
-	Apart           int   // layers of a chunk that its views don't need, before some become one; default 16
-	ReserveBytes    int64 // kept free for journal, checkpoint and deletes; default 1 GiB
+	QueueBytes      int64 // bytes accepted but not yet applied before Append blocks; default 64 MiB
+	SegmentBytes    int64 // length of a journal segment, fixed when the store is created; default 64 MiB
+	CheckpointBytes int64 // journal bytes between automatic checkpoints; default 512 MiB; negative disables them
+	CacheBytes      int64 // memory for clean metadata, resolved views and buffered writes, including GC overhead; default 256 MiB
+	OpenFiles       int   // layer files kept open; default is half of RLIMIT_NOFILE divided by Stores, at most 8192
+	Stores          int   // number of stores that share this process's file descriptors; default 1
+	Apart           int   // layers per chunk, beyond those its views need, that trigger a merge; default 16
+	ReserveBytes    int64 // free space kept for the journal, checkpoints and deletions; default 1 GiB
 
-	FreeEvery time.Duration // a checkpoint starts by itself this often while there is anything to free; default 5 s
+	FreeEvery time.Duration // interval of automatic checkpoints while there is space to free; default 5 s
 
-	ScrubBytes  int64         // read per second in search of damage; default 16 MiB; negative: none
-	ScrubPeriod time.Duration // from the start of one search to that of the next; default a week
-	// Hurry paces the search of a disk on which damage was met: it returns when so many
-	// more bytes may be read. Without it ScrubBytes counts there, too.
+	ScrubBytes  int64         // scrub rate in bytes per second; default 16 MiB; negative disables the scrub
+	ScrubPeriod time.Duration // interval between the starts of scrub passes; default one week
+	// Hurry paces the scrub of a suspect disk. It blocks until that many more bytes may be read. If
+	// it is nil, ScrubBytes applies.
 	Hurry func(ctx context.Context, bytes int) error
-	// Damaged is told of what the search finds, by the goroutine that
-	// searches and waits for it.
+	// Damaged receives each finding of the scrub. The scrub waits for it to return.
 	Damaged func(Finding)
 }
 
@@ -72,65 +71,62 @@ func (o Options) withDefaults(dir string) Options {
 	return o
 }
 
-// Store is the chunkserver's directory of layers and its journal. All methods
-// may be called concurrently.
+// Store is a chunkserver's directory of layers and its journal. It is safe for concurrent use.
 //
-// Four goroutines belong to it: one has the journal written and applies what is durable,
-// one makes segments ahead, one takes checkpoints, one searches for damage.
+// A store owns four long-lived goroutines: one writes the journal and applies durable records, one
+// preallocates segments, one takes checkpoints, and one scrubs.
 type Store struct {
-	opts     Options
-	fs       vfs.FS // of the directory, with the reserve, and patient
-	reserve  *vfs.Reserve
-	log      *slog.Logger
-	unlock   func() error // of the directory
-	meta     *meta
-	layers   *layer.Table
-	files    *files.Set
-	slots    *slots.Space
-	splits   atomic.Bool // large data goes to slots
-	light    atomic.Bool // the last checkpoint had no files of layers to sync
-	kept     atomic.Bool // something was not freed that the next checkpoint may free
-	journal  *journal.Journal
-	scrubber scrubber
+	opts        Options
+	fs          vfs.FS // the directory, wrapped in vfs.Reserve and vfs.Patient
+	reserve     *vfs.Reserve
+	log         *slog.Logger
+	unlock      func() error // releases the directory
+	meta        *meta
+	layers      *layer.Table
+	files       *files.Set
+	slots       *slots.Space
+	useSlots    atomic.Bool // whole parts are written to slots
+	light       atomic.Bool // the last checkpoint had no layer files to sync
+	freePending atomic.Bool // freeing is incomplete, and the next checkpoint should resume it
+	journal     *journal.Journal
+	scrubber    scrubber
 
 	histories *histories
 
-	// applying is held while a record is applied and while a capture is made.
-	// It guards what follows; after it come changing, and the locks of layers,
-	// files and histories.
+	// applying is held while a record is applied and while a checkpoint captures the state. It
+	// guards the two fields below. Lock order: applying, changing, then the locks of layers, files
+	// and histories.
 	applying     sync.Mutex
-	applied      journal.Position // behind the last record that was applied
+	applied      journal.Position // end of the last applied record
 	appliedBatch uint64
 
-	changing [64]sync.Mutex // by index of chunk, see lock
+	changing [64]sync.Mutex // striped by chunk index; see lock
 
 	checkpoints   meter.Durations
-	checkpointing chan struct{} // holds a token while a checkpoint is under way
+	checkpointing chan struct{} // holds a token while a checkpoint runs
 	due           chan struct{} // holds a token when a checkpoint is due
 
 	formatMu sync.Mutex
 	format   format
 
 	foundMu sync.Mutex
-	found   []chunk.CopysetState // for Copysets
+	found   []chunk.CopysetState // state at Open, for Copysets
 
-	cause  atomic.Pointer[error] // why the store has failed or is closed; set once
-	failed chan struct{}         // closed when it has failed
+	cause  atomic.Pointer[error] // why the store failed or was closed; set once
+	failed chan struct{}         // closed on failure
 
-	stop      chan struct{}  // closed to end the goroutines
-	pipeline  sync.WaitGroup // the one that ends when the queue is closed and empty
-	helpers   sync.WaitGroup // the others, which end with stop
+	stop      chan struct{}  // closed to stop the helpers
+	pipeline  sync.WaitGroup // the journal writer and slot writes, which end when the queue is closed and drained
+	helpers   sync.WaitGroup // the checkpointer and the scrubber
 	closeOnce sync.Once
 	closeErr  error
 }
 
 const lockFile = "lock"
 
-// Open opens the store in dir, which it creates if it does not exist or is
-// empty, and brings it to the end of its journal. It refuses a directory that
-// is in use, that is not a store's, or that a newer version has written; and
-// reports [ErrDamaged] with file and offset if the journal is broken before
-// its end.
+// Open opens the store in dir and replays its journal. It creates a store if dir is missing or
+// empty. It rejects a directory that is in use, is not a store, or has a newer format. If the
+// journal is corrupt before its end, the error is [ErrDamaged] and names the file and offset.
 func Open(dir string, opts Options) (*Store, error) {
 	if opts.FS == nil {
 		if err := makeDir(dir); err != nil {
@@ -144,7 +140,7 @@ func Open(dir string, opts Options) (*Store, error) {
 	}
 	s, err := open(opts)
 	if errors.Is(err, ErrDamaged) {
-		err = fmt.Errorf("%w; keep this directory, and start with an empty one, which is given copies of the data that others have", err)
+		err = fmt.Errorf("%w; keep this directory for analysis and restart with an empty one, which the cluster refills from other replicas", err)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open store %s: %w", dir, err), unlock())
@@ -153,7 +149,7 @@ func Open(dir string, opts Options) (*Store, error) {
 	return s, nil
 }
 
-// makeDir makes dir and its parents, durably.
+// makeDir creates dir and its parents, and syncs each new entry.
 func makeDir(dir string) error {
 	if _, err := os.Stat(dir); err == nil {
 		return nil
@@ -203,8 +199,8 @@ func open(opts Options) (*Store, error) {
 	return s, nil
 }
 
-// create makes a store's directory. The format file comes last: without it
-// there is no store, and whatever is there is made anew.
+// create initializes a store. It writes the format file last, so an interrupted creation starts
+// over at the next Open.
 func create(fs vfs.FS, opts Options) (format, error) {
 	length, err := journal.SegmentLength(opts.SegmentBytes)
 	if err != nil {
@@ -247,8 +243,8 @@ func newStore(opts Options, held *vfs.Reserve, f format, m *meta) *Store {
 		journal: journal.New(fs, f.store, journal.Options{
 			SegmentBytes: f.segments,
 			QueueBytes:   opts.QueueBytes,
-			Spared:       2 + int(max(0, opts.CheckpointBytes)/f.segments), // what a checkpoint frees, and the next
-			Ahead:        &vfs.Patient{FS: held.FS, Patience: fs.Patience}, // not at the expense of the reserve
+			Spared:       2 + int(max(0, opts.CheckpointBytes)/f.segments), // the segments that one checkpoint frees, and the next
+			Ahead:        &vfs.Patient{FS: held.FS, Patience: fs.Patience}, // preallocation must not use up the reserve
 		}),
 		scrubber: scrubber{
 			rate: opts.ScrubBytes, period: opts.ScrubPeriod, hurry: opts.Hurry, damaged: opts.Damaged,
@@ -265,7 +261,7 @@ func newStore(opts Options, held *vfs.Reserve, f format, m *meta) *Store {
 
 // start recovers the store and starts its goroutines.
 func (s *Store) start() error {
-	if err := settleMeta(s.fs); err != nil {
+	if err := syncMeta(s.fs); err != nil {
 		return err
 	}
 	saved, err := s.meta.load()
@@ -291,9 +287,8 @@ func (s *Store) start() error {
 
 var errClosed = errors.New("store is closed")
 
-// Close stops the store: it waits for what was accepted, takes a checkpoint,
-// so that the next Open has nothing to read of the journal, and releases the directory.
-// Nobody may be reading.
+// Close drains the accepted records, takes a checkpoint so that the next Open has nothing to
+// replay, and unlocks the directory. No reads may be in progress.
 func (s *Store) Close() error {
 	s.closeOnce.Do(func() { s.closeErr = s.close() })
 	return s.closeErr
@@ -312,10 +307,10 @@ func (s *Store) close() error {
 	return errors.Join(err, s.journal.Close(), s.files.Close(), s.meta.close(), s.unlock())
 }
 
-// ID is the UUID that the directory got when it was made.
+// ID returns the UUID that the store was given at creation.
 func (s *Store) ID() string { return s.format.store.String() }
 
-// Cluster is the cluster that the store is tied to, empty if it is to none.
+// Cluster returns the UUID of the cluster that the store is bound to, or "".
 func (s *Store) Cluster() string {
 	s.formatMu.Lock()
 	defer s.formatMu.Unlock()
@@ -325,8 +320,8 @@ func (s *Store) Cluster() string {
 	return s.format.cluster.String()
 }
 
-// Bind ties the store to a cluster for good, durably; it refuses any but the
-// first.
+// Bind permanently and durably binds the store to a cluster. It is idempotent, and rejects any
+// other cluster afterward.
 func (s *Store) Bind(cluster string) error {
 	id, err := uuid.Parse(cluster)
 	if err != nil {
@@ -350,23 +345,23 @@ func (s *Store) Bind(cluster string) error {
 	return fmt.Errorf("%w: store %v belongs to cluster %v, not to %v", chunk.ErrInvalid, s.format.store, s.format.cluster, id)
 }
 
-// Append makes entries part of the history of their copysets. It returns once
-// they are accepted, blocking while the queue is full, and then calls done
-// exactly once: with nil as soon as they are durable and applied, so that
-// every later ReadAt sees them, or with the error that ended the store. done
-// is called in the order of acceptance for each copyset, by a goroutine of the
-// store that waits for it: it must neither take long nor wait for the store.
+// Append adds entries to the histories of their copysets. It blocks while the queue is full, and
+// returns once the entries are accepted.
 //
-// The LSN of an entry must follow on the last one of its copyset; otherwise,
-// and for an entry that is malformed, Append returns an error that is
-// [chunk.ErrInvalid], and nothing was accepted. The data of entries
-// is pinned until done, and must match its sums: the caller has verified that.
+// It then calls done exactly once: with nil when the entries are durable and visible to ReadAt, or
+// with the error that stopped the store. For each copyset, callbacks run in order of acceptance on
+// the journal's goroutine, so done must be quick and must not wait for the store.
+//
+// Each entry's LSN must follow the last one of its copyset. If it does not, or an entry is
+// malformed, Append returns [chunk.ErrInvalid] and accepts nothing. The caller must have verified
+// the data against its checksums. The data stays pinned until done is called.
 func (s *Store) Append(ctx context.Context, entries []chunk.Entry, done func(error)) error {
 	defer turn.End()
 	return s.AppendLater(ctx, entries, done)
 }
 
-// AppendLater is Append that has the entries written at the end of the caller's turn: see package turn.
+// AppendLater is like Append, but defers the write to the end of the caller's turn; see package
+// turn.
 func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done func(error)) error {
 	if len(entries) == 0 {
 		return fmt.Errorf("%w: no entries", chunk.ErrInvalid)
@@ -376,46 +371,46 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 			return err
 		}
 	}
-	aparts := s.claim(entries)
-	if err := s.journal.Append(ctx, entries, aparts, done); err != nil {
-		s.unclaim(aparts)
+	slotWrites := s.allocateSlots(entries)
+	if err := s.journal.Append(ctx, entries, slotWrites, done); err != nil {
+		s.releaseSlots(slotWrites)
 		return err
 	}
-	for i, a := range aparts {
+	for i, a := range slotWrites {
 		if a != nil {
 			data := entries[i].Op.Data
-			s.pipeline.Go(func() { s.placeData(a, data) }) // which does not end before the entry is journaled
+			s.pipeline.Go(func() { s.writeSlots(a, data) }) // the pipeline cannot end before the entry is journaled
 		}
 	}
 	return nil
 }
 
-// Promise records that the copyset will refuse epochs smaller than epoch,
-// and calls done as Append does when that is durable.
+// Promise durably records that the copyset rejects epochs below epoch. It calls done as Append
+// does.
 func (s *Store) Promise(ctx context.Context, copyset chunk.CopysetID, epoch chunk.Epoch, done func(error)) error {
 	return s.journal.Promise(ctx, copyset, epoch, done)
 }
 
-// Committed tells the store that every in-sync member of the copyset is
-// durable up to lsn, so that it need not keep the entries up to there.
+// Committed reports that the copyset's entries up to lsn are durable on every in-sync member, so
+// the store need not retain them.
 func (s *Store) Committed(copyset chunk.CopysetID, lsn chunk.LSN) {
 	s.histories.mu.Lock()
 	defer s.histories.mu.Unlock()
 	s.histories.of(copyset).committed(lsn)
 }
 
-// fail makes err the end of the store. What is not acknowledged by now will
-// not be: after a failed sync nobody knows what the disk has.
+// fail stops the store permanently. Nothing more is acknowledged, because after a failed fsync the
+// disk's content is unknown.
 func (s *Store) fail(err error) {
 	if !s.cause.CompareAndSwap(nil, &err) {
 		return
 	}
-	s.journal.Refuse(stopped(err)) // before anybody hears of it: a request that came then would never be answered
+	s.journal.Refuse(stopped(err)) // first, or a request sent after Failed fires might never get a reply
 	close(s.failed)
 	s.log.Error("store has failed", "err", err)
 }
 
-// failure is why the store is no longer usable, or nil.
+// failure returns why the store is unusable, or nil.
 func (s *Store) failure() error {
 	if cause := s.cause.Load(); cause != nil {
 		return *cause
@@ -423,7 +418,7 @@ func (s *Store) failure() error {
 	return nil
 }
 
-// stopped is what callers get when err has ended the store.
+// stopped wraps the cause of a store's failure in ErrStopped.
 func stopped(err error) error {
 	if err == nil || errors.Is(err, ErrStopped) {
 		return err
@@ -431,10 +426,10 @@ func stopped(err error) error {
 	return fmt.Errorf("%w: %w", ErrStopped, err)
 }
 
-// Failed is closed when the store has failed: a write or sync went wrong, and
-// nothing can be relied on any more but what was acknowledged.
+// Failed returns a channel that is closed when a write or fsync has failed. After that, only
+// acknowledged data can be relied on.
 func (s *Store) Failed() <-chan struct{} { return s.failed }
 
-// Err is why the store has failed or was closed, as [ErrStopped]; nil while
-// it works.
+// Err returns nil while the store works. After a failure or Close, it returns the cause wrapped in
+// [ErrStopped].
 func (s *Store) Err() error { return stopped(s.failure()) }

@@ -102,9 +102,8 @@ func TestGapIsRefused(t *testing.T) {
 	}
 }
 
-// Readers, a writer and checkpoints at the same time, with hardly any memory:
-// every block read is one that was written as a whole, and never an older one
-// than was read before; a snapshot does not change.
+// Readers, a writer and checkpoints run concurrently with a minimal cache. No read is torn or goes
+// back in time, and a snapshot never changes.
 func TestReadsBesideWrites(t *testing.T) {
 	t.Parallel()
 	const slots, rounds = 40, 400
@@ -180,8 +179,8 @@ func TestReadsBesideWrites(t *testing.T) {
 	readers.Wait()
 }
 
-// What a checkpoint is about to save is not dropped from memory before the
-// database has it, however little memory there is.
+// Metadata that a checkpoint is saving is not evicted before the database has it, however small the
+// cache.
 func TestReadsWhileACheckpointSyncs(t *testing.T) {
 	d := vfstest.NewDisk()
 	syncing, proceed := make(chan struct{}, 8), make(chan struct{})
@@ -210,8 +209,8 @@ func TestReadsWhileACheckpointSyncs(t *testing.T) {
 	must(t, <-done)
 }
 
-// A checkpoint saves the metadata as of its capture, whatever changes before it is
-// saved: the journal's records behind the capture are executed again.
+// A checkpoint saves the metadata as of its capture, despite later changes, which replay applies
+// again.
 func TestChangesWhileACheckpointSyncs(t *testing.T) {
 	d := vfstest.NewDisk()
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
@@ -244,8 +243,7 @@ func TestChangesWhileACheckpointSyncs(t *testing.T) {
 	must(t, c.Check(context.Background(), func(f Finding) { t.Error(f) }))
 }
 
-// The file of a layer without blocks is deleted while a block is about to be
-// written to the layer: the block goes to a new file.
+// An empty layer's file is deleted just before a write to the layer. The write goes to a new file.
 func TestWriteToALayerWhoseFileIsDeleted(t *testing.T) {
 	c := &client{Store: mustOpen(t, "", onDisk(vfstest.NewDisk()))}
 	c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
@@ -269,8 +267,7 @@ func TestWriteToALayerWhoseFileIsDeleted(t *testing.T) {
 	must(t, c.Check(context.Background(), func(f Finding) { t.Error(f) }))
 }
 
-// A read of what is resolved takes no memory: whoever reads much would pay for
-// collecting it.
+// A read of a resolved view does not allocate.
 func TestReadsDoNotAllocate(t *testing.T) {
 	c := &client{Store: mustOpen(t, quickDir(t), small)}
 	c.must(t, writeOp(ref10, 1, 0, filled(40, 1)))
@@ -285,7 +282,7 @@ func TestReadsDoNotAllocate(t *testing.T) {
 	}
 }
 
-// What a purge leaves behind is freed although nothing is written afterwards.
+// Purged blocks are freed even if no write follows.
 func TestIdleStoreFreesWhatWasPurged(t *testing.T) {
 	dir, opts := quickDir(t), small
 	opts.CheckpointBytes, opts.FreeEvery = math.MaxInt64/8, 10*time.Millisecond
@@ -311,8 +308,8 @@ func TestIdleStoreFreesWhatWasPurged(t *testing.T) {
 	}
 }
 
-// A deleted snapshot may still be read by somebody who does not know: what
-// comes back is undefined, but it is no damage.
+// A client may still read a deleted snapshot. The content is undefined, but is not reported as
+// corrupt.
 func TestReadOfAPurgedView(t *testing.T) {
 	s := mustOpen(t, quickDir(t), small)
 	c := &client{Store: s}
@@ -384,8 +381,8 @@ func TestVolumes(t *testing.T) {
 	check(2, 7, math.MaxUint64)
 }
 
-// Two stores that got the same operations have the same digests, one block
-// more or less and they don't.
+// Two stores have equal digests after the same operations, and different ones if a single block
+// differs.
 func TestDigest(t *testing.T) {
 	t.Parallel()
 	digestOf := func(ops ...chunk.Op) []layer.Digest {
@@ -418,9 +415,9 @@ func TestDigest(t *testing.T) {
 	}
 }
 
-// Who has a clone open while it is flattened goes on with the view from before. That
-// shows the same when the parent has lost a snapshot: what this had freed must not
-// come back from the older one. Nor does a flattening that comes late bring it back.
+// A gateway that has a clone open during a flatten keeps its old view. That view must not change
+// when the parent loses a snapshot: trimmed data must not reappear from an older layer, even after
+// a late flatten.
 func TestFlattenedCloneHidesItsParent(t *testing.T) {
 	c := &client{Store: mustOpen(t, quickDir(t), small)}
 	c.must(t, writeOp(ref10, 1, 0, filled(2, 1)))

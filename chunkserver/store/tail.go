@@ -9,9 +9,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Copysets tells, for every copyset that the store has heard of, what was
-// found when it was opened, in the order of their ids. The caller owns the
-// result; later calls return nothing, as the tails are not kept in memory.
+// Copysets returns the state of every known copyset as of Open, in order of ID. The caller owns the
+// result. Later calls return nil, so that the tails do not stay in memory.
 func (s *Store) Copysets() []chunk.CopysetState {
 	s.foundMu.Lock()
 	defer s.foundMu.Unlock()
@@ -20,8 +19,7 @@ func (s *Store) Copysets() []chunk.CopysetState {
 	return found
 }
 
-// states returns the state of every copyset, without tails, in the order of
-// their ids.
+// states returns the state of every copyset, without its tail, in order of ID.
 func (hs *histories) states() []chunk.CopysetState {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
@@ -36,7 +34,7 @@ func (hs *histories) states() []chunk.CopysetState {
 	return states
 }
 
-// readTail completes a state with its tail. Nothing may be applied meanwhile.
+// readTail reads a copyset's tail from the journal into state. No record may be applied meanwhile.
 func (s *Store) readTail(state *chunk.CopysetState) error {
 	h := s.histories.byID[state.Copyset]
 	next := h.commit + 1
@@ -61,17 +59,17 @@ func (s *Store) readTail(state *chunk.CopysetState) error {
 		next++
 	}
 	if next != h.last+1 {
-		return fmt.Errorf("%w: journal lacks entry %d of copyset %d", ErrDamaged, next, state.Copyset)
+		return fmt.Errorf("%w: entry %d of copyset %d is missing from the journal", ErrDamaged, next, state.Copyset)
 	}
 	return nil
 }
 
-// maxKept is the number of segments that entries may hold up that nobody
-// commits. Beyond that, the entries are copied to the end of the journal.
+// maxKept is the number of segments that uncommitted entries may pin. Older entries are copied to
+// the end of the journal.
 const maxKept = 4
 
-// keepTails copies the entries that hold up the oldest segments, if there are
-// too many of those, and waits until the copies are durable.
+// keepTails copies the uncommitted entries that are more than maxKept segments old to the end of
+// the journal, and waits until the copies are durable.
 func (s *Store) keepTails() error {
 	last := s.journal.Last()
 	return s.journal.Keep(s.histories.before(last - min(maxKept, last)))

@@ -16,19 +16,21 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
-// Large data is written once: whole parts go to slots, and then an entry is journaled that has
-// only their checksums, and names the slots. What is written again lies elsewhere. So a slot is
-// as its entry says for as long as that may be replayed, or sent again (package slots).
+// Whole parts are written once instead of twice: the data goes to free slots, and the journal entry
+// holds only checksums and slot numbers. An overwrite goes to another location, so a slot matches
+// its entry for as long as the entry can be replayed or resent (see package slots).
 //
-// Small data would gain nothing: to write it and then its entry takes two waits for the disk.
+// Small writes would gain nothing, because writing the data and then the entry takes two disk round
+// trips.
 //
-// Each write to a slot is synced by itself, and goes past the page cache. Clients have a cache of
-// their own for what they have written, and a copy there would push out what is being read.
+// Slot writes use O_DIRECT and RWF_DSYNC. Clients cache what they write, and a second copy in the
+// page cache would evict data that is being read.
 
-// claim returns, for each of some entries whose data is to lie apart, slots for that; nil if
-// there is none. Whoever gets them has to call placeData, or to free them.
-func (s *Store) claim(entries []chunk.Entry) (aparts []*journal.Apart) {
-	if !s.splits.Load() {
+// allocateSlots allocates slots for the entries that write whole parts. The result is parallel to
+// entries, or nil if no entry qualifies. The caller must pass each element to writeSlots, or
+// release them all.
+func (s *Store) allocateSlots(entries []chunk.Entry) (slotWrites []*journal.Apart) {
+	if !s.useSlots.Load() {
 		return nil
 	}
 	for i := range entries {
@@ -37,27 +39,27 @@ func (s *Store) claim(entries []chunk.Entry) (aparts []*journal.Apart) {
 			continue
 		}
 		if in := s.slots.Claim(int(op.Len / chunk.PartSize)); in != nil {
-			if aparts == nil {
-				aparts = make([]*journal.Apart, len(entries))
+			if slotWrites == nil {
+				slotWrites = make([]*journal.Apart, len(entries))
 			}
-			aparts[i] = &journal.Apart{Slots: in}
+			slotWrites[i] = &journal.Apart{Slots: in}
 		}
 	}
-	return aparts
+	return slotWrites
 }
 
-// unclaim frees slots that no entry will name.
-func (s *Store) unclaim(aparts []*journal.Apart) {
-	for _, a := range aparts {
+// releaseSlots frees the slots of entries that were not accepted.
+func (s *Store) releaseSlots(slotWrites []*journal.Apart) {
+	for _, a := range slotWrites {
 		if a != nil {
 			s.slots.Free(a.Slots)
 		}
 	}
 }
 
-// placeData writes the data of an entry to its slots, and then lets that be journaled. Where there
-// is no room the data goes to the journal, which has some.
-func (s *Store) placeData(a *journal.Apart, data []byte) {
+// writeSlots writes an entry's data to its slots and then lets the journal write the entry. If the
+// disk is full, the data goes to the journal instead, which is preallocated.
+func (s *Store) writeSlots(a *journal.Apart, data []byte) {
 	err := s.files.WriteSlots(a.Slots, data)
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
 		s.slots.Free(a.Slots)
@@ -67,39 +69,39 @@ func (s *Store) placeData(a *journal.Apart, data []byte) {
 	s.journal.Placed(a, err == nil)
 }
 
-// place executes a write whose data lies in slots.
-func (s *Store) place(op *chunk.Op, in []slots.ID, by layer.Stamp) error {
+// applySlotWrite applies a write whose data is already in slots.
+func (s *Store) applySlotWrite(op *chunk.Op, in []slots.ID, by layer.Stamp) error {
 	defer s.lock(op.Ref.Index).Unlock()
 	first, _ := blocks(op.Off, op.Len)
 	err := s.layers.Place(chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, by, first, op.Sums, in)
-	if s.layers.Left() >= mostLeft && s.light.Load() && s.files.Dirty() == 0 {
+	if s.layers.Left() >= maxUnreferencedSlots && s.light.Load() && s.files.Dirty() == 0 {
 		s.demandCheckpoint()
 	}
 	return err
 }
 
-// mostLeft is how many slots wait for a checkpoint that frees them, as long as only large data is
-// written: then it takes less than to write to slots that have no room on the disk.
-// Small writes would have to wait while it syncs the files of layers.
+// maxUnreferencedSlots is the number of unreferenced slots that triggers a checkpoint when all
+// writes are large. Such a checkpoint costs less than writing to slots that are not yet allocated
+// on disk. With small writes it would stall them while it syncs layer files.
 //
-// To have room allocated before data comes gains nothing: it is the disk that is slow where nobody
-// has written yet.
-const mostLeft = 32 << 20 / chunk.PartSize
+// Preallocating slots does not help: the disk itself is slow on the first write to a region.
+const maxUnreferencedSlots = 32 << 20 / chunk.PartSize
 
-// fewLeft is how many blocks a slot has left of a part when they are copied out: the rest of it would stay
-// taken. When data is written here and there, a quarter as much is copied as if that were done at half of the part.
-const fewLeft = chunk.PartBlocks / 4
+// evacuateBlocks is the number of live blocks at which a slot is evacuated, so that they do not pin
+// the whole slot. Under random writes, this copies a quarter as much as a threshold of half a part
+// would.
+const evacuateBlocks = chunk.PartBlocks / 4
 
-// gather copies what a slot has left of a part to the layer's file, if that is little. The chunk must be
-// locked.
-func (s *Store) gather(id chunk.LayerID, by layer.Stamp, i int, file *files.File) error {
+// evacuate moves the live blocks of part i from its slot to the layer's file, if few are left. The
+// chunk must be locked.
+func (s *Store) evacuate(id chunk.LayerID, by layer.Stamp, i int, file *files.File) error {
 	left, in, err := s.layers.Apart(id, i)
-	if err != nil || left == 0 || bits.OnesCount64(left) > fewLeft {
+	if err != nil || left == 0 || bits.OnesCount64(left) > evacuateBlocks {
 		return err
 	}
 	content := buffer.Take(chunk.PartSize)
 	defer buffer.Give(content)
-	// All of it, as the disk takes as long for each piece.
+	// One read of the whole slot costs no more than each small read would.
 	if err := s.salvage(id, i, layer.Spot{Slot: in, Blocks: ^uint64(0)}, content); err != nil {
 		return err
 	}
@@ -113,14 +115,14 @@ func (s *Store) gather(id chunk.LayerID, by layer.Stamp, i int, file *files.File
 }
 
 const (
-	// spareSlots is how many free slots keep their room on the disk while large data is
-	// written, at most: writing there takes half the time.
+	// spareSlots is the maximum number of free slots that stay allocated on disk during large
+	// writes. Writing to an allocated slot takes half the time.
 	spareSlots = 1 << 30 / chunk.PartSize
-	// spareShare is the part of the free space that they may take: one in so many.
+	// spareShare limits spare slots to 1/spareShare of the free space.
 	spareShare = 8
 )
 
-// emptySlots gives back the room of free slots that are not kept.
+// emptySlots punches holes for the free slots that are not kept as spares.
 func (s *Store) emptySlots() error {
 	space, err := s.fs.Space()
 	if err != nil {
@@ -149,7 +151,7 @@ func (s *Store) openSlots() (fileEnd slots.ID, err error) {
 	if err != nil {
 		return 0, fmt.Errorf("open slots: %w", err)
 	}
-	s.splits.Store(true)
+	s.useSlots.Store(true)
 	return fileEnd, nil
 }
 

@@ -15,16 +15,16 @@ import (
 )
 
 // apart are the options of a store on a disk whose journal has room for large data.
-func apart(d *vfstest.Disk) Options {
+func withSlots(d *vfstest.Disk) Options {
 	o := onDisk(d)
 	o.SegmentBytes = 1<<20 + 64<<10
 	return o
 }
 
-// openApart opens a store that has large data in slots.
-func openApart(t *testing.T, d *vfstest.Disk) *client {
+// openWithSlots opens a store that has large data in slots.
+func openWithSlots(t *testing.T, d *vfstest.Disk) *client {
 	t.Helper()
-	c := &client{Store: mustOpen(t, "", apart(d))}
+	c := &client{Store: mustOpen(t, "", withSlots(d))}
 	must(t, c.Advance(Newest))
 	c.lsn = lastOf(c.Store, 0).Last
 	return c
@@ -35,7 +35,7 @@ func openApart(t *testing.T, d *vfstest.Disk) *client {
 func (c *client) killed(t *testing.T, d *vfstest.Disk) []chunk.Entry {
 	t.Helper()
 	d.Kill(c.Store)
-	c.Store = mustOpen(t, "", apart(d))
+	c.Store = mustOpen(t, "", withSlots(d))
 	return lastOf(c.Store, 0).Tail
 }
 
@@ -57,7 +57,7 @@ func (c *client) leftInSlots(t *testing.T, d *vfstest.Disk, ref chunk.Ref) int {
 
 func TestLargeDataIsWrittenOnce(t *testing.T) {
 	d := vfstest.NewDisk()
-	c := openApart(t, d)
+	c := openWithSlots(t, d)
 	before := c.journal.Written()
 	data := stamped(1, 4*part)
 	c.must(t, writeOp(ref10, 1, 2*part, data))
@@ -69,44 +69,45 @@ func TestLargeDataIsWrittenOnce(t *testing.T) {
 	}
 	for range 2 {
 		if got := c.mustRead(t, head(1), 0, 2*part, 4*part); !bytes.Equal(got, data) {
-			t.Error("something else is read")
+			t.Error("read returned the wrong data")
 		}
 		c.killed(t, d)
 	}
 }
 
-// Large data goes past the cache, however it lies in memory.
-func TestLargeWritesPassTheCache(t *testing.T) {
+// Slot writes use O_DIRECT whatever the buffer's alignment.
+func TestLargeWritesUseDirectIO(t *testing.T) {
 	for _, skewed := range []int{0, 1} {
 		d := vfstest.NewDisk()
-		c := openApart(t, d)
+		c := openWithSlots(t, d)
 		want := stamped(1, part)
 		data := vfs.Buffer(chunk.PartSize + chunk.BlockSize)[skewed:][:len(want)]
 		copy(data, want)
 		c.must(t, writeOp(ref10, 1, 0, data))
 		if n := d.Count("pass " + files.SlotFile); n != 1 {
-			t.Errorf("skewed by %d: %d writes passed the cache", skewed, n)
+			t.Errorf("skewed by %d: %d writes used O_DIRECT", skewed, n)
 		}
 		if got := c.mustRead(t, head(1), 0, 0, part); !bytes.Equal(got, want) {
-			t.Errorf("skewed by %d: something else is read", skewed)
+			t.Errorf("skewed by %d: read returned the wrong data", skewed)
 		}
 	}
 }
 
-// Whole parts are read past the cache, neighbours together, unless most of one lies elsewhere.
-func TestLargeReadsPassTheCache(t *testing.T) {
+// Whole parts are read with O_DIRECT, adjacent slots in one call, unless most of a part has left
+// its slot.
+func TestLargeReadsUseDirectIO(t *testing.T) {
 	d := vfstest.NewDisk()
-	c := openApart(t, d)
+	c := openWithSlots(t, d)
 	want := stamped(1, 4*part)
 	c.must(t, writeOp(ref10, 1, 0, want))
 	read := func(first, n, passes int) {
 		t.Helper()
 		before := d.Count("pass " + files.SlotFile)
 		if got := c.mustRead(t, head(1), 0, first, n); !bytes.Equal(got, want[first*chunk.BlockSize:][:len(got)]) {
-			t.Errorf("%d blocks from %d on are something else", n, first)
+			t.Errorf("%d blocks at %d have the wrong content", n, first)
 		}
 		if got := d.Count("pass "+files.SlotFile) - before; got != passes {
-			t.Errorf("%d blocks from %d on: %d reads passed the cache, want %d", n, first, got, passes)
+			t.Errorf("%d blocks from %d on: %d reads used O_DIRECT, want %d", n, first, got, passes)
 		}
 	}
 	overwrite := func(first, n int) {
@@ -123,7 +124,7 @@ func TestLargeReadsPassTheCache(t *testing.T) {
 	overwrite(part, 1)
 	read(0, 4*part, 2)
 
-	d.Spoil(files.SlotFile, 0) // that block has been written anew
+	d.Spoil(files.SlotFile, 0) // that block has been overwritten
 	read(0, part, 1)
 	d.Corrupt(files.SlotFile, 3*chunk.PartSize+5*chunk.BlockSize)
 	var damage *DamageError
@@ -132,10 +133,10 @@ func TestLargeReadsPassTheCache(t *testing.T) {
 	}
 }
 
-// Data is durable before the entry is that names its slot.
-func TestEntryComesBehindItsData(t *testing.T) {
+// Data is durable before the entry that references its slot is journaled.
+func TestSlotDataPrecedesItsEntry(t *testing.T) {
 	d := vfstest.NewDisk()
-	c := openApart(t, d)
+	c := openWithSlots(t, d)
 	journaled, synced := c.journal.Written(), false
 	d.Interrupt(func(op, name string) {
 		if op+" "+name != "sync "+files.SlotFile {
@@ -153,12 +154,11 @@ func TestEntryComesBehindItsData(t *testing.T) {
 	}
 }
 
-// Whatever is written over large data, its entry can be sent again as it was until it is
-// committed, and its slot is not used for anything else, also when checkpoints are taken. Then
-// it is free.
-func TestSlotStaysAsItsEntrySays(t *testing.T) {
+// Until an entry is committed, its slot is not reused and it can be resent unchanged, despite
+// overwrites and checkpoints. Then the slot is freed.
+func TestSlotIsKeptUntilCommit(t *testing.T) {
 	d := vfstest.NewDisk()
-	c := openApart(t, d)
+	c := openWithSlots(t, d)
 	var sent []chunk.Op
 	do := func(op chunk.Op) {
 		c.must(t, op)
@@ -168,7 +168,7 @@ func TestSlotStaysAsItsEntrySays(t *testing.T) {
 		for i := range 3 {
 			do(writeOp(ref10, 1, 0, stamped(uint64(10*round+i+1), part)))
 			do(writeOp(ref10, 1, i, filled(1, byte(i))))
-			do(writeOp(ref10, 1, 8, filled(part-fewLeft, 9))) // what is left of the slot moves to the layer's file
+			do(writeOp(ref10, 1, 8, filled(part-evacuateBlocks, 9))) // what is left of the slot moves to the layer's file
 			do(zeroOp(ref10, 1, 0, part))
 			must(t, c.Checkpoint(context.Background()))
 		}
@@ -189,19 +189,20 @@ func TestSlotStaysAsItsEntrySays(t *testing.T) {
 	}
 }
 
-// When little of a slot is not written anew the rest is copied, and the slot is free: whatever happens meanwhile.
-func TestLittleThatIsLeftIsCopied(t *testing.T) {
+// When most of a slot is overwritten, the rest is copied out and the slot is freed, even across
+// kills.
+func TestMostlyOverwrittenSlotIsEvacuated(t *testing.T) {
 	d := vfstest.NewDisk()
-	c := openApart(t, d)
+	c := openWithSlots(t, d)
 	var data []byte
 	for b := range part {
 		data = append(data, stamped(uint64(b+1), 1)...)
 	}
 	c.must(t, writeOp(ref10, 1, part, slices.Clone(data)))
-	for i, b := range newRand(1).Perm(part)[:part-fewLeft] {
+	for i, b := range newRand(1).Perm(part)[:part-evacuateBlocks] {
 		must(t, c.Checkpoint(context.Background()))
 		if slotPages(d) == 0 {
-			t.Fatalf("the slot is free when %d blocks were written anew", i)
+			t.Fatalf("the slot was freed after only %d overwrites", i)
 		}
 		block := filled(1, byte(b))
 		copy(data[b*chunk.BlockSize:], block)
@@ -210,7 +211,7 @@ func TestLittleThatIsLeftIsCopied(t *testing.T) {
 	}
 	for range 2 {
 		if got := c.mustRead(t, head(1), 0, part, part); !bytes.Equal(got, data) {
-			t.Error("something else is read")
+			t.Error("read returned the wrong data")
 		}
 		c.killed(t, d)
 	}
@@ -221,12 +222,12 @@ func TestLittleThatIsLeftIsCopied(t *testing.T) {
 	}
 }
 
-// Who writes the same place over and over needs few slots, and no checkpoint is taken early while there
-// are small writes, which it would have to sync.
+// Rewriting one part needs few slots. During small writes there is no early checkpoint, because it
+// would have to sync their files.
 func TestSlotsAreFreedEarly(t *testing.T) {
 	for _, small := range []bool{false, true} {
 		d := vfstest.NewDisk()
-		o := apart(d)
+		o := withSlots(d)
 		o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour
 		c := &client{Store: mustOpen(t, "", o)}
 		must(t, c.Advance(Newest))
@@ -235,21 +236,21 @@ func TestSlotsAreFreedEarly(t *testing.T) {
 			c.must(t, writeOp(ref10, 1, part, filled(1, 1)))
 		}
 		data := filled(part, 1)
-		for range 3 * mostLeft {
+		for range 3 * maxUnreferencedSlots {
 			c.must(t, writeOp(ref10, 1, 0, data))
 			c.Committed(0, c.lsn)
 		}
-		if taken := slotPages(d) / part; small != (taken == 3*mostLeft) {
-			t.Errorf("beside small writes: %t; %d slots have room, of %d that were written", small, taken, 3*mostLeft)
+		if taken := slotPages(d) / part; small != (taken == 3*maxUnreferencedSlots) {
+			t.Errorf("beside small writes: %t; %d slots have room, of %d that were written", small, taken, 3*maxUnreferencedSlots)
 		}
 		must(t, c.Close())
 	}
 }
 
-// Slots that are left beside small writes wait for their checkpoint, but not for long.
+// During small writes, unreferenced slots wait a bounded time for a checkpoint.
 func TestSlotsWaitBesideSmallWrites(t *testing.T) {
 	d := vfstest.NewDisk()
-	o := apart(d)
+	o := withSlots(d)
 	o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour
 	c := &client{Store: mustOpen(t, "", o)}
 	must(t, c.Advance(Newest))
@@ -261,15 +262,15 @@ func TestSlotsWaitBesideSmallWrites(t *testing.T) {
 		t.Error("a slot is left, and waits for nothing")
 	}
 	c.must(t, writeOp(ref10, 1, part, filled(1, 1)))
-	if c.hasNeedless(1) || !c.hasNeedless(patience) {
-		t.Errorf("beside small writes: freed at once %t, later %t", c.hasNeedless(1), c.hasNeedless(patience))
+	if c.hasNeedless(1) || !c.hasNeedless(slotFreeTicks) {
+		t.Errorf("beside small writes: freed at once %t, later %t", c.hasNeedless(1), c.hasNeedless(slotFreeTicks))
 	}
 }
 
-// Data of committed entries is not looked at when a store is opened.
+// Open does not read the slots of committed entries.
 func TestReplayTakesMetadataOnly(t *testing.T) {
 	d := vfstest.NewDisk()
-	c := openApart(t, d)
+	c := openWithSlots(t, d)
 	c.must(t, writeOp(ref10, 1, 0, filled(part, 1)))
 	c.Committed(0, c.lsn)
 	c.lsn++ // its entry says what is committed
@@ -279,20 +280,19 @@ func TestReplayTakesMetadataOnly(t *testing.T) {
 	}))
 	d.Kill(c.Store)
 	d.Fail("read " + files.SlotFile)
-	c.Store = mustOpen(t, "", apart(d))
+	c.Store = mustOpen(t, "", withSlots(d))
 	d.Heal()
 	if got := c.mustRead(t, head(1), 0, 0, 2); !bytes.Equal(got, append(filled(1, 2), filled(1, 1)...)) {
-		t.Error("something else is read")
+		t.Error("read returned the wrong data")
 	}
 }
 
-// The power goes at any moment while large data is written. What is left in slots without an
-// entry is free.
+// The power fails at each step of a slot write. Slots without an entry are free afterward.
 func TestClaimsWithoutEntryAreFreed(t *testing.T) {
 	t.Parallel()
 	for n := 1; n < 12; n++ {
 		d := vfstest.NewDisk()
-		c := openApart(t, d)
+		c := openWithSlots(t, d)
 		d.CutAfter(n)
 		acknowledged := 0
 		for i := range 4 {
@@ -302,7 +302,7 @@ func TestClaimsWithoutEntryAreFreed(t *testing.T) {
 		}
 		c.Close()
 		d.Lose(newRand(uint64(n)))
-		c.Store = mustOpen(t, "", apart(d))
+		c.Store = mustOpen(t, "", withSlots(d))
 		if c.lsn = lastOf(c.Store, 0).Last; int(c.lsn) < acknowledged {
 			t.Errorf("power lost at %d: %d writes of %d are there", n, c.lsn, acknowledged)
 		}
@@ -313,14 +313,14 @@ func TestClaimsWithoutEntryAreFreed(t *testing.T) {
 	}
 }
 
-// The power goes at any moment while a directory gets the version with slots. It has the one or
-// the other then, and everything that it had.
+// The power fails at each step of the upgrade to slots. The directory has one version or the other,
+// and all its data.
 func TestAdvanceSurvivesLossOfPower(t *testing.T) {
 	t.Parallel()
 	versions := make(map[uint32]int)
 	for n := range 12 {
 		d := vfstest.NewDisk()
-		c := &client{Store: mustOpen(t, "", apart(d))}
+		c := &client{Store: mustOpen(t, "", withSlots(d))}
 		must(t, c.Advance(formatVersion))
 		c.must(t, writeOp(ref10, 1, 0, filled(part, 1)))
 		if slotPages(d) > 0 || c.format.version != formatVersion {
@@ -330,13 +330,13 @@ func TestAdvanceSurvivesLossOfPower(t *testing.T) {
 		err := c.Advance(Newest)
 		c.Close()
 		d.Lose(newRand(uint64(n)))
-		c.Store = mustOpen(t, "", apart(d))
+		c.Store = mustOpen(t, "", withSlots(d))
 		if c.format.version == formatVersion && err == nil {
 			t.Errorf("power lost at %d: the directory has its old version again", n)
 		}
 		versions[c.format.version]++
 		if got := c.mustRead(t, head(1), 0, 0, part); !bytes.Equal(got, filled(part, 1)) {
-			t.Errorf("power lost at %d: something else is read", n)
+			t.Errorf("power lost at %d: read returned the wrong data", n)
 		}
 		must(t, c.Advance(Newest))
 		c.lsn = lastOf(c.Store, 0).Last
@@ -350,10 +350,10 @@ func TestAdvanceSurvivesLossOfPower(t *testing.T) {
 	}
 }
 
-// Where slots find no room data goes to the journal.
+// If there is no space for slots, the data goes to the journal.
 func TestFullDiskHasNoSlots(t *testing.T) {
 	d := vfstest.NewDisk()
-	o := apart(d)
+	o := withSlots(d)
 	o.ReserveBytes = 8 << 20 * reserveShare
 	c := &client{Store: mustOpen(t, "", o)}
 	must(t, c.Advance(Newest))
@@ -361,14 +361,14 @@ func TestFullDiskHasNoSlots(t *testing.T) {
 	d.Occupy(true)
 	c.must(t, writeOp(ref10, 1, 0, filled(2*part, 2)))
 	if got := c.mustRead(t, head(1), 0, 0, 2*part); !bytes.Equal(got, filled(2*part, 2)) {
-		t.Error("something else is read")
+		t.Error("read returned the wrong data")
 	}
 }
 
-// A clone that is flattened has its parent's slots, until both are gone.
-func TestFlattenedCloneNamesSlots(t *testing.T) {
+// A flattened clone shares its parent's slots until both are deleted.
+func TestFlattenedCloneSharesSlots(t *testing.T) {
 	d := vfstest.NewDisk()
-	c := openApart(t, d)
+	c := openWithSlots(t, d)
 	data := stamped(1, 2*part)
 	c.must(t, writeOp(ref10, 1, 0, data))
 	c.must(t, writeOp(ref10, 1, 1, filled(1, 2)))
