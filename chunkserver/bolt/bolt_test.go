@@ -61,8 +61,8 @@ func use(path string, rng *rand.Rand) error {
 	})
 }
 
-// However a file is damaged, its use ends with an error, if not well: a panic on
-// another goroutine would end this test.
+// Any corruption is either harmless or an error. A panic in another goroutine would crash this
+// test.
 func TestDamageIsAnError(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")
@@ -124,8 +124,8 @@ func TestTry(t *testing.T) {
 	Try("file", func() error { return []error{}[len(t.Name())] })
 }
 
-// A file that is cut short under those who read it is an error, too, and can be
-// left, although bbolt holds its locks.
+// Truncation under a reader is an error too, and Close returns although bbolt still holds its
+// locks.
 func TestFault(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")

@@ -21,7 +21,7 @@ func TestTake(t *testing.T) {
 	}
 }
 
-// Shared memory ends where a block does, and is nobody else's until all have unpinned it.
+// A Shared buffer ends on a page boundary, and is not reused until its last Unpin.
 func TestShared(t *testing.T) {
 	t.Parallel()
 	var all []*Shared
@@ -55,7 +55,7 @@ func TestShared(t *testing.T) {
 func TestSharedMemoryIsNotGivenBackTwice(t *testing.T) {
 	t.Parallel()
 	for name, again := range map[string]func(*Shared){"unpin": (*Shared).Unpin, "pin": (*Shared).Pin} {
-		s := &Shared{pool: new(sync.Pool)} // where nobody else gets it
+		s := &Shared{pool: new(sync.Pool)} // a private pool, so that no other test takes it
 		s.pins.Store(1)
 		s.Unpin()
 		func() {
@@ -69,7 +69,7 @@ func TestSharedMemoryIsNotGivenBackTwice(t *testing.T) {
 	}
 }
 
-// What is given back is garbage at once, for whoever still looks at it.
+// A released buffer is poisoned immediately.
 func TestSpoil(t *testing.T) {
 	Spoil(true)
 	defer Spoil(false)

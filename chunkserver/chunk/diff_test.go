@@ -20,8 +20,7 @@ func randomBlocks(rng *rand.Rand) (blocks BlockSet) {
 	return blocks
 }
 
-// What a Diff says of bytes is what was added of blocks, however the volume is striped, and
-// after it was sent in parts.
+// A Diff's byte ranges match the added blocks for any layout, also after encoding and joining.
 func TestDiffOfBytes(t *testing.T) {
 	t.Parallel()
 	seed := rand.Uint64()
@@ -79,7 +78,7 @@ func TestDiffOfBytes(t *testing.T) {
 	}
 }
 
-// A Diff that ends within a row of chunks says nothing about the bytes there.
+// A Diff that ends within a stripe set does not cover that set's bytes.
 func TestReachOfDiffs(t *testing.T) {
 	t.Parallel()
 	d := Diff{From: 3, Next: 9}

@@ -17,8 +17,7 @@ func anyLayout(t *rapid.T) Layout {
 	}
 }
 
-// Every byte of a volume has a place of its own: following the runs from any
-// offset on never leads to a place twice, and stays within the chunks.
+// A layout maps distinct volume offsets to distinct locations, all within the volume's chunks.
 func TestLayoutIsOneToOne(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := anyLayout(t)
@@ -52,7 +51,7 @@ func TestLayoutIsOneToOne(t *testing.T) {
 	})
 }
 
-// A whole set of chunks is filled without gaps.
+// A stripe set is filled without gaps.
 func TestLayoutFillsChunks(t *testing.T) {
 	for _, l := range []Layout{{}, {BlockSize, 3}, {64 << 10, 4}, {1 << 20, MaxStripes}, {Size, 2}, {4 << 20, 1}} {
 		t.Run(fmt.Sprintf("%+v", l), func(t *testing.T) {
@@ -86,7 +85,7 @@ func TestLayoutValidate(t *testing.T) {
 	}
 }
 
-// Data is found by Locate: its results must never change.
+// Stored data is found by Locate, so its results must never change.
 func TestLocateIsStable(t *testing.T) {
 	for _, test := range []struct {
 		root  VolumeID

@@ -41,7 +41,7 @@ func seqs(l Lineage, limit Seq) map[Seq]bool {
 	return set
 }
 
-// Snapshots and rollbacks in any order, against sets of sequence numbers.
+// Random snapshots and rollbacks are checked against plain sets of sequence numbers.
 func TestLineageAgainstSets(t *testing.T) {
 	const limit = 60
 	rapid.Check(t, func(t *rapid.T) {

@@ -70,8 +70,8 @@ func (h *history) sources(view chunk.Lineage) map[int]chunk.Seq {
 	return found
 }
 
-// Whatever is written, discarded, frozen, deleted and rolled back, each view has just what it
-// shows, and alone what no other one shows.
+// After random writes, trims, snapshots, deletions and rollbacks, each view's total and exclusive
+// usage matches a model.
 func TestShares(t *testing.T) {
 	t.Parallel()
 	alone := uint64(0)
@@ -121,7 +121,7 @@ func TestShares(t *testing.T) {
 	}
 }
 
-// Blocks in files that several layers have count once in all, and go with none of the views.
+// Blocks in shared files count once in total, and are exclusive to no view.
 func TestSharedFiles(t *testing.T) {
 	t.Parallel()
 	lives := Lives{{From: 1}: 10, {From: 2, Owners: 2}: 6}

@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// What is put off is done once, however often that was, and so is what it puts off in turn.
-func TestEndDoesWhatWasPutOff(t *testing.T) {
+// End runs a task once however often it was deferred, and also runs the tasks that it defers.
+func TestEndRunsDeferredTasks(t *testing.T) {
 	var first, second int
 	behind := Task{Do: func() { second++ }}
 	task := Task{}
@@ -37,7 +37,7 @@ func TestEndDoesWhatWasPutOff(t *testing.T) {
 	}
 }
 
-// Whoever ends the turn, nothing that was put off before is left when all turns have ended.
+// When all turns have ended, every deferred task has run, whichever goroutine ran it.
 func TestNothingIsLeft(t *testing.T) {
 	var given, taken [4]atomic.Int64
 	var tasks [4]Task
@@ -84,7 +84,7 @@ func connected(t *testing.T) (near, far net.Conn) {
 	return near, far
 }
 
-// A write takes what there is room for, and all arrives in order when the rest is written.
+// Write sends what fits without blocking, and the data arrives in order once the rest is written.
 func TestWriteDoesNotWait(t *testing.T) {
 	near, far := connected(t)
 	var pieces net.Buffers
@@ -119,7 +119,7 @@ func TestReaderEndsTheTurn(t *testing.T) {
 	}
 }
 
-// A read ends as that of a connection does: at its deadline, when it is closed here, or there.
+// Like a net.Conn's, a read ends at its deadline or when either side closes.
 func TestReadEnds(t *testing.T) {
 	near, far := connected(t)
 	in, p := SocketOf(near), make([]byte, 10)
