@@ -1,15 +1,17 @@
-//go:build !race
-
 package store
 
 import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/race"
 )
 
 // A small write does not allocate, apart from amortized growth.
 func TestSmallWritesCostNoMemory(t *testing.T) {
+	if race.Enabled {
+		t.Skip("the race detector changes allocation counts")
+	}
 	opts := full()
 	opts.ReserveBytes = 64 << 20 // else it looks each time how full the disk is
 	c := &client{Store: mustOpen(t, t.TempDir(), opts)}

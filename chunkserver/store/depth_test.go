@@ -12,12 +12,13 @@ import (
 // Many snapshots with one block each are deleted in random order. The remaining ones keep their
 // content, the cache stays within its budget, and finally only the head's blocks use space.
 func TestManySnapshots(t *testing.T) {
-	const n, blocks = 1000, 7
+	const blocks = 7
+	n := weight(1000, 223)
 	opts := onDisk(vfstest.NewDisk())
 	opts.SegmentBytes, opts.QueueBytes, opts.CacheBytes = 1<<20, 8<<20, 4<<20
 	c := &client{Store: mustOpen(t, "", opts)}
 	left := make(map[chunk.Seq]*chunk.View)
-	for seq := chunk.Seq(1); seq <= n; seq++ {
+	for seq := chunk.Seq(1); seq <= chunk.Seq(n); seq++ {
 		c.must(t, writeOp(ref10, seq, int(seq)%blocks, stamped(uint64(seq), 1)))
 		left[seq] = chunk.NewView(1, chunk.NewLineage().Freeze(seq), nil)
 	}
@@ -58,7 +59,7 @@ func TestManySnapshots(t *testing.T) {
 		for _, v := range left {
 			views = append(views, v)
 		}
-		c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: ref10, Views: views, UpTo: n})
+		c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: ref10, Views: views, UpTo: chunk.Seq(n)})
 		for seq, v := range left {
 			check(seq, v)
 		}

@@ -19,7 +19,7 @@ import (
 // another program takes the reserve too, the store stops. Acknowledged writes are intact when it
 // reopens with free space.
 func TestFullFileSystem(t *testing.T) {
-	for _, mkfs := range [][]string{{"mkfs.ext4", "-q", "-m", "0"}, {"mkfs.xfs", "-q"}} {
+	for _, mkfs := range fileSystems([]string{"mkfs.ext4", "-q", "-m", "0"}, []string{"mkfs.xfs", "-q"}) {
 		t.Run(mkfs[0], func(t *testing.T) {
 			t.Parallel()
 			dir := mountImage(t, mkfs)
@@ -61,7 +61,7 @@ func TestFullFileSystem(t *testing.T) {
 // With no free byte or inode, a store still applies ordered writes, closes, opens, and frees space
 // when data is deleted.
 func TestStartsOnFullFileSystem(t *testing.T) {
-	for _, mkfs := range [][]string{{"mkfs.ext4", "-q", "-m", "0"}, {"mkfs.xfs", "-q"}} {
+	for _, mkfs := range fileSystems([]string{"mkfs.ext4", "-q", "-m", "0"}, []string{"mkfs.xfs", "-q"}) {
 		t.Run(mkfs[0], func(t *testing.T) {
 			t.Parallel()
 			dir := mountImage(t, mkfs)
@@ -74,6 +74,10 @@ func TestStartsOnFullFileSystem(t *testing.T) {
 					c.must(t, writeOp(chunk.Ref{Volume: 1, Index: index}, 1, block, filled(32, 1)))
 				}
 			}
+			ballast, err := os.Create(filepath.Join(filepath.Dir(dir), "ballast"))
+			must(t, err)
+			defer ballast.Close()
+			leaveFree(t, ballast, 4<<20) // fallocate is much faster than the writes in occupy
 			occupy(t, filepath.Dir(dir))
 			for index := range uint32(4) { // ordered already
 				c.must(t, writeOp(chunk.Ref{Volume: 2, Index: index}, 1, 0, filled(1, 2)))
@@ -109,7 +113,7 @@ func occupy(t *testing.T, dir string) {
 	ballast, err := os.CreateTemp(dir, "ballast")
 	if err == nil {
 		defer ballast.Close()
-		for n := 64 << 20; n >= 1; n /= 2 {
+		for n := 1 << 20; n >= 1; n /= 2 {
 			for p := make([]byte, n); err == nil; {
 				_, err = ballast.Write(p)
 			}

@@ -34,6 +34,17 @@ var small = Options{
 	ScrubBytes:      -1,
 }
 
+// weight returns long, or short if the tests run with -short.
+func weight(long, short int) int {
+	if testing.Short() {
+		return short
+	}
+	return long
+}
+
+// fileSystems returns the mkfs commands to test with: only the first with -short.
+func fileSystems(mkfs ...[]string) [][]string { return mkfs[:weight(len(mkfs), 1)] }
+
 func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {

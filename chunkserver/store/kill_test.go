@@ -17,7 +17,7 @@ import (
 // victimDir names the directory that a process writes to until it is killed.
 const victimDir = "LOCALSNAP_TEST_VICTIM_DIR"
 
-var killCount = flag.Int("kills", 4, "how often TestKilledProcess kills a process")
+var killCount = flag.Int("kills", 4, "number of kills in TestKilledProcess")
 
 // A process is killed repeatedly while it writes at full speed, and sometimes during recovery. The
 // next one finds every acknowledged write and continues. Halfway, the directory is upgraded to
@@ -27,14 +27,12 @@ func TestKilledProcess(t *testing.T) {
 		writeUntilKilled(t, dir)
 		return
 	}
-	if testing.Short() {
-		t.Skip("starts processes")
-	}
 	t.Parallel()
 	rng := seeded(t)
 	dir := t.TempDir()
-	for round := range *killCount {
-		acked := killVictim(t, dir, rng.IntN(10)*rng.IntN(150))
+	kills := weight(*killCount, min(*killCount, 3))
+	for round := range kills {
+		acked := killVictim(t, dir, rng.IntN(10)*rng.IntN(weight(150, 8)))
 		s := mustOpen(t, dir, victimOptions)
 		last := lastOf(s, 0).Last
 		if last < acked {
@@ -42,7 +40,7 @@ func TestKilledProcess(t *testing.T) {
 		}
 		checkVictim(t, &client{Store: s}, last)
 		must(t, s.Check(context.Background(), func(f Finding) { t.Error(f) }))
-		if round == *killCount/2 {
+		if round == kills/2 {
 			must(t, s.Advance(Newest))
 		}
 		must(t, s.Close())

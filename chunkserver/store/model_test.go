@@ -18,8 +18,8 @@ import (
 
 var (
 	histLength = flag.Int("length", 25, "steps of a random history")
-	histCount  = flag.Int("histories", 40, "number of random histories")
-	histSeed   = flag.Uint64("seed", 0, "seed of the first history; 0: by chance")
+	histCount  = flag.Int("histories", 150, "number of random histories; at most 4 with -short")
+	histSeed   = flag.Uint64("seed", 0, "seed of the first history; 0 picks one at random")
 )
 
 // TestRandomHistories compares a store with a model that keeps every view as an array of blocks. It
@@ -31,11 +31,8 @@ func TestRandomHistories(t *testing.T) {
 	if first == 0 {
 		first = rand.Uint64N(1 << 40)
 	}
-	t.Logf("seeds %d to %d", first, first+uint64(*histCount)-1)
-	count := *histCount
-	if testing.Short() {
-		count = min(count, 100)
-	}
+	count := weight(*histCount, min(*histCount, 4))
+	t.Logf("seeds %d to %d", first, first+uint64(count)-1)
 	var shared, parted, moved atomic.Int64
 	var group sync.WaitGroup
 	seeds := make(chan uint64)

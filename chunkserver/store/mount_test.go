@@ -23,7 +23,7 @@ import (
 // A flatten copies no data if the parent is checkpointed or the file system supports reflinks.
 func TestFlattenSharesBlocks(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct {
+	tests := []struct {
 		mkfs   []string
 		saved  bool
 		shares bool
@@ -32,7 +32,8 @@ func TestFlattenSharesBlocks(t *testing.T) {
 		{[]string{"mkfs.ext4", "-q"}, false, false},
 		{[]string{"mkfs.xfs", "-q", "-m", "reflink=1"}, false, true},
 		{[]string{"mkfs.btrfs", "-q"}, false, true},
-	} {
+	}
+	for _, test := range tests[:weight(len(tests), 1)] {
 		t.Run(fmt.Sprintf("%s saved=%t", test.mkfs[0], test.saved), func(t *testing.T) {
 			dir := mountImage(t, test.mkfs)
 			opts := small
@@ -75,7 +76,7 @@ func TestFlattenSharesBlocks(t *testing.T) {
 // kinds of read must return the latest write.
 func TestDirectAndBufferedIOAreCoherent(t *testing.T) {
 	t.Parallel()
-	for _, mkfs := range [][]string{{"mkfs.ext4", "-q"}, {"mkfs.xfs", "-q"}, {"mkfs.btrfs", "-q"}} {
+	for _, mkfs := range fileSystems([]string{"mkfs.ext4", "-q"}, []string{"mkfs.xfs", "-q"}, []string{"mkfs.btrfs", "-q"}) {
 		t.Run(mkfs[0], func(t *testing.T) {
 			dir := vfs.Dir(filepath.Dir(mountImage(t, mkfs)))
 			set := files.New(dir, 16, 0, slog.New(slog.DiscardHandler))
@@ -107,7 +108,7 @@ func TestDirectAndBufferedIOAreCoherent(t *testing.T) {
 			rng := seeded(t)
 			data := vfs.Buffer(chunk.PartSize)
 			last := make(map[slots.ID]byte)
-			for i := range 150 {
+			for i := range weight(150, 15) {
 				id := slots.ID(1 + rng.IntN(n))
 				last[id] = byte(i)
 				copy(data, filled(part, byte(i)))

@@ -17,7 +17,7 @@ import (
 func TestFreeingSparesWhatReplayNeeds(t *testing.T) {
 	t.Parallel()
 	for _, rewritten := range []bool{true, false} {
-		for seed := range uint64(60) {
+		for seed := range uint64(weight(60, 6)) {
 			copyDuringCheckpoint(t, rewritten, seed)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-var release = flag.String("release", "", "have TestReleasedDirectories write testdata/NAME.tar.gz, as this version leaves a directory")
+var release = flag.String("release", "", "make TestReleasedDirectories write this version's directory to testdata/NAME.tar.gz")
 
 // A directory left by a killed process of each release has the right content, and stays intact in
 // use.

@@ -3,12 +3,10 @@ package store
 import (
 	"bytes"
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
@@ -168,10 +166,7 @@ func TestTruncatedSpareSegment(t *testing.T) {
 	}
 	fill(2)
 	// Once the next segment exists, nothing touches the spares until the journal moves on.
-	next := filepath.Join(dir, journal.SegmentName(c.journal.Last()+1))
-	for _, err := os.Stat(next); errors.Is(err, fs.ErrNotExist); _, err = os.Stat(next) {
-		time.Sleep(time.Millisecond)
-	}
+	awaitSegment(c.Store, dir)
 	must(t, c.Checkpoint(t.Context()))
 	spares, err := filepath.Glob(filepath.Join(dir, journal.Dir, "*.free"))
 	if len(spares) == 0 {
@@ -192,7 +187,7 @@ func TestTruncatedSpareSegment(t *testing.T) {
 // such a slot instead of overwriting each with the other, even if the power fails in between.
 func TestSlotAllocatedTwiceIsRepaired(t *testing.T) {
 	t.Parallel()
-	for _, cut := range []int{0, 1, 2, 3, 5, 8} {
+	for _, cut := range []int{0, 2, 1, 3, 5, 8}[:weight(6, 2)] {
 		d, m := vfstest.NewDisk(), make(mirror)
 		c := openWithSlots(t, d)
 		m.write(t, c, 1, part)

@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-var pairCount = flag.Int("pairs", 8, "number of random pairs of stores that are brought together")
+var pairCount = flag.Int("pairs", 30, "number of random pairs of stores to resync; at most 2 with -short")
 
 // A pair is two members of a copyset. They take turns going down and returning with divergent data,
 // and resync during further operations and power failures.
@@ -45,7 +45,7 @@ func TestMembersAreBroughtTogether(t *testing.T) {
 	if first == 0 {
 		first = rand.Uint64N(1 << 40)
 	}
-	for seed := first; seed < first+uint64(*pairCount) && !t.Failed(); seed++ {
+	for seed := first; seed < first+uint64(weight(*pairCount, min(*pairCount, 2))) && !t.Failed(); seed++ {
 		p := &pair{
 			t: t, rng: newRand(seed),
 			seqs:   map[chunk.VolumeID]chunk.Seq{1: 1, 2: 1, 3: 1, 4: 1},

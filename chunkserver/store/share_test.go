@@ -18,7 +18,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-var stride = flag.Int("stride", 4, "of the moments at which the power may go while files are shared, try one in so many")
+var stride = flag.Int("stride", 2, "in tests of shared files, crash at every Nth disk operation; at least 16 with -short")
+
+func crashStride() int { return weight(*stride, max(*stride, 16)) }
 
 // family is a volume with a snapshot and a clone of that, in a store that loses
 // power or is killed now and then.
@@ -178,7 +180,7 @@ func TestSharedFilesThroughLossOfPower(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			rng := seeded(t)
-			for n, restarts := 1+rng.IntN(*stride), 1; restarts > 0 && !t.Failed(); n += *stride {
+			for n, restarts := 1+rng.IntN(crashStride()), 1; restarts > 0 && !t.Failed(); n += crashStride() {
 				f := newFamily(t, rng)
 				f.disk.CutAfter(n)
 				f.flatten(t)
@@ -208,7 +210,7 @@ func TestSharedFilesThroughLossOfPower(t *testing.T) {
 // clone kept, and then the power fails. The layer must not revert to that file.
 func TestKilledWhileUnsharing(t *testing.T) {
 	t.Parallel()
-	for n := rand.IntN(*stride); n < 16; n += *stride {
+	for n := rand.IntN(crashStride()); n < 16; n += crashStride() {
 		for seed := range uint64(6) {
 			f := newFamily(t, newRand(seed))
 			f.flatten(t)

@@ -31,7 +31,7 @@ func TestStart(t *testing.T) {
 		return
 	}
 	if testing.Short() {
-		t.Skip("starts processes")
+		t.Skip("measures the time to open a store")
 	}
 	dir := t.TempDir()
 	acked := leaveJournal(t, dir, *startMiB<<20)

@@ -106,7 +106,8 @@ func TestGapIsRefused(t *testing.T) {
 // back in time, and a snapshot never changes.
 func TestReadsBesideWrites(t *testing.T) {
 	t.Parallel()
-	const slots, rounds = 40, 400
+	const slots = 40
+	rounds := uint64(weight(400, 100))
 	opts := small
 	opts.CacheBytes = 1
 	opts.OpenFiles = 2

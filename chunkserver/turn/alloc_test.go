@@ -1,13 +1,16 @@
-//go:build !race
-
 package turn
 
 import (
 	"net"
 	"testing"
+
+	"github.com/localsnap/localsnap/chunkserver/internal/race"
 )
 
 func TestSocketsCostNoMemory(t *testing.T) {
+	if race.Enabled {
+		t.Skip("the race detector changes allocation counts")
+	}
 	near, far := connected(t)
 	out, in := SocketOf(near), Reader(far)
 	data, p := make([]byte, 100), make([]byte, 200)
