@@ -114,7 +114,7 @@ func TestTry(t *testing.T) {
 	}
 	err := Try("file", func() error { panic(fmt.Errorf("record: %w", chunk.ErrDamaged)) })
 	if !errors.Is(err, chunk.ErrDamaged) {
-		t.Errorf("what was found to be damaged: %v", err)
+		t.Errorf("panic with ErrDamaged: %v", err)
 	}
 	defer func() {
 		if recover() == nil {
@@ -140,7 +140,7 @@ func TestFault(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := db.View(func(*bbolt.Tx) error { return nil }); !errors.Is(err, chunk.ErrDamaged) {
-		t.Errorf("reading what is not there: %v", err)
+		t.Errorf("reading a truncated file: %v", err)
 	}
 	if err := db.Close(); err != nil {
 		t.Error(err)

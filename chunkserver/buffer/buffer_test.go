@@ -61,7 +61,7 @@ func TestSharedMemoryIsNotGivenBackTwice(t *testing.T) {
 		func() {
 			defer func() {
 				if recover() == nil {
-					t.Errorf("%s: it is not noticed", name)
+					t.Errorf("%s: not detected", name)
 				}
 			}()
 			again(s)
@@ -81,7 +81,7 @@ func TestSpoil(t *testing.T) {
 	Give(b)
 	for _, kept := range [][]byte{shared, b} {
 		if bytes.IndexByte(kept, 0) >= 0 {
-			t.Error("some of it is as it was")
+			t.Error("the buffer is not completely poisoned")
 		}
 	}
 }

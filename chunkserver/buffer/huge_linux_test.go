@@ -34,7 +34,7 @@ func TestLargeBuffersAskForHugePages(t *testing.T) {
 	for name, b := range map[string][]byte{"taken": Take(8 << 20), "shared": Share(8 << 20).Bytes} {
 		for _, i := range []int{0, len(b) / 2, len(b) - 1} {
 			if !mayBeHuge(t, &b[i]) {
-				t.Errorf("byte %d of what is %s is in small pages", i, name)
+				t.Errorf("byte %d of the %s buffer is not advised to use huge pages", i, name)
 			}
 		}
 	}

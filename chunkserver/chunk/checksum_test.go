@@ -15,7 +15,7 @@ func TestChecksumBehind(t *testing.T) {
 			rng.Read(p)
 			sums := Checksums(nil, p[before:])
 			if got, want := ChecksumBehind(crc32.Checksum(p[:before], castagnoli), sums), crc32.Checksum(p, castagnoli); got != want {
-				t.Errorf("%d blocks behind %d bytes: %08x, want %08x", blocks, before, got, want)
+				t.Errorf("%d blocks after %d bytes: %08x, want %08x", blocks, before, got, want)
 			}
 		}
 	}

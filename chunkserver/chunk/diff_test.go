@@ -61,7 +61,7 @@ func TestDiffOfBytes(t *testing.T) {
 		last := uint64(0)
 		for at, n := range d.Ranges(l, off) {
 			if at < off || n == 0 || last > 0 && at <= last {
-				t.Fatalf("seed %d: %+v: a run of %d at %d, behind one that ends at %d", seed, l, n, at, last)
+				t.Fatalf("seed %d: %+v: a run of %d at %d, after one that ends at %d", seed, l, n, at, last)
 			}
 			last = at + n
 			for b := at / BlockSize; b < last/BlockSize; b++ {

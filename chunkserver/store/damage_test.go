@@ -124,7 +124,7 @@ func TestUnrepairableBlocksSlowTheScrub(t *testing.T) {
 		time.Sleep(24 * time.Hour)
 		s.expect(t, true, 1)
 		if at := s.Scrub(); at.Blocks < 8*24 || at.Blocks > 8*26 {
-			t.Errorf("%d blocks were looked at in a day", at.Blocks)
+			t.Errorf("%d blocks were scrubbed in a day", at.Blocks)
 		}
 		s.must(t, writeOp(ref10, 1, 3, filled(1, 1)))
 		time.Sleep(2 * time.Hour)

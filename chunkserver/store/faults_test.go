@@ -233,7 +233,7 @@ func TestUnreadableBlock(t *testing.T) {
 		t.Errorf("outline %b, %v", has.Data, err)
 	}
 	if got, err := c.Block(ref10, 1, 4); err != nil || !bytes.Equal(got, filled(1, 1)) {
-		t.Errorf("the block before it can't be had: %v", err)
+		t.Errorf("the preceding block is unreadable: %v", err)
 	}
 	_, _, differ := c.Differ(part, chunk.Outline{})
 	for what, err := range map[string]error{

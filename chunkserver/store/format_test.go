@@ -176,7 +176,7 @@ func TestCreateSurvivesLossOfPower(t *testing.T) {
 			}
 		}
 		if id == "" {
-			t.Errorf("seed %d: no store was made", seed)
+			t.Errorf("seed %d: no store was created", seed)
 		}
 	}
 }

@@ -167,7 +167,7 @@ func (w *filler) check(t *testing.T) {
 	for run, b := range w.acked {
 		ref, block := w.place(run)
 		if !bytes.Equal(w.mustRead(t, head(1), ref.Index, block, 16), filled(16, b)) {
-			t.Fatalf("run %d is not what was acknowledged", run)
+			t.Fatalf("run %d differs from the acknowledged write", run)
 		}
 	}
 }

@@ -161,7 +161,7 @@ func TestAcksDoNotWaitForASegment(t *testing.T) {
 	g.open()
 	must(t, <-done)
 	if len(done) > 0 {
-		t.Error("the second entry has found room")
+		t.Error("the second entry was accepted by a full queue")
 	}
 	close(allowed)
 	must(t, <-done)
@@ -195,7 +195,7 @@ func TestAppendBlocksWhileTheQueueIsFull(t *testing.T) {
 	go func() { blocked <- s.Append(context.Background(), entry(accepted+1), func(err error) { done <- err }) }()
 	g.open()
 	if err := <-blocked; err != nil {
-		t.Fatalf("the entry was not accepted when there was room: %v", err)
+		t.Fatalf("the entry was not accepted after the queue drained: %v", err)
 	}
 	for range accepted + 1 {
 		if err := <-done; err != nil {
@@ -312,7 +312,7 @@ func TestJournalIsBounded(t *testing.T) {
 	names, err = d.List(journal.Dir)
 	must(t, err)
 	if size := int64(len(names)) * c.opts.SegmentBytes; size > 2*c.maxBacklog() {
-		t.Errorf("the journal has %d bytes after checkpoints have got on", size)
+		t.Errorf("the journal has %d bytes after checkpoints resumed", size)
 	}
 }
 

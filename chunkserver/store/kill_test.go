@@ -148,7 +148,7 @@ func killVictim(t *testing.T, dir string, n int) chunk.LSN {
 	for i := 0; lines.Scan(); i++ {
 		lsn, err := strconv.ParseUint(lines.Text(), 10, 64)
 		if err != nil {
-			t.Errorf("the victim said %q", lines.Text())
+			t.Errorf("the child process printed %q", lines.Text())
 			break
 		}
 		acked = chunk.LSN(lsn)

@@ -97,7 +97,7 @@ func (r *run) compareRange(view *chunk.View, want content, index uint32, first, 
 		return false
 	}
 	if got := readStarted(r.s, view, ref, first, n); got != nil && !bytes.Equal(got, p) {
-		r.errorf("read %d of chunk %d of volume %d, %v: a Reader has something else", first, index, view.Volume(), view.Lineage())
+		r.errorf("read %d of chunk %d of volume %d, %v: Reader returned different data", first, index, view.Volume(), view.Lineage())
 	}
 	for _, b := range places {
 		if b < first || b >= first+n {
@@ -143,7 +143,7 @@ func (r *run) finish() {
 		r.errorf("%v have blocks still to be freed, %v", ids, err)
 	}
 	if left := r.disk.Names(files.Dir); len(left) > 0 {
-		r.errorf("of volumes %v something is left after everything was deleted", left)
+		r.errorf("volumes %v still use space after everything was deleted", left)
 	}
 	for i, last := range r.last {
 		r.s.Committed(chunk.CopysetID(i), last)

@@ -91,7 +91,7 @@ func TestScatteredBlocksAreFreedTogether(t *testing.T) {
 		t.Error("the large data differs")
 	}
 	if got := c.mustRead(t, head(1), 0, part, 4); got[0] != 0 || got[chunk.BlockSize] != 9 || got[2*chunk.BlockSize] != part+3 {
-		t.Error("what lay beside it differs")
+		t.Error("the neighboring blocks changed")
 	}
 	must(t, c.Check(t.Context(), func(f Finding) { t.Error(f) }))
 }

@@ -39,7 +39,7 @@ func TestReaderFallsBack(t *testing.T) {
 		t.Error("a chunk that has yet to be resolved was read")
 	}
 	if want := c.mustRead(t, view, ref10.Index, 1, 3); !bytes.Equal(read(3), want) {
-		t.Error("what is in memory was not read")
+		t.Error("cached data was not read")
 	}
 	if read(maxAsyncBlocks+1) != nil {
 		t.Error("a large range was read at once")
@@ -98,7 +98,7 @@ func TestReaderBesideWriters(t *testing.T) {
 			filledReads++
 			for i, oldest := range known {
 				if !slices.ContainsFunc(versions[first+i][oldest:], func(v []byte) bool { return bytes.Equal(v, blockOf(p, i)) }) {
-					t.Errorf("block %d is nothing that it has been since the read began", first+i)
+					t.Errorf("block %d matches no version that was current during the read", first+i)
 				}
 			}
 		})

@@ -41,7 +41,7 @@ func TestReserve(t *testing.T) {
 		}
 		for index := range uint32(chunks) {
 			if got := c.mustRead(t, head(1), index, 0, 4); !bytes.Equal(got, filled(4, 1)) {
-				t.Error("what was acknowledged is lost")
+				t.Error("an acknowledged write is lost")
 			}
 		}
 		must(t, c.Checkpoint(context.Background()))
@@ -89,7 +89,7 @@ func TestNothingIsJournaledWithoutRoom(t *testing.T) {
 		err = c.do(writeOp(chunk.Ref{Volume: 1, Index: index}, 1, 0, filled(1, 1)))
 	}
 	if !errors.Is(err, unix.ENOSPC) || !errors.Is(err, ErrStopped) {
-		t.Fatalf("writes that have no room: %v", err)
+		t.Fatalf("writes to a full disk: %v", err)
 	}
 	d.Kill(c.Store)
 	c.Store = mustOpen(t, "", opts)

@@ -148,7 +148,7 @@ func (p *pair) visit(m, other *member) {
 	p.note("it is back, %d blocks were sent in %d tries", sent, tries)
 	apart += int(p.last - began)
 	if sent > apart*tries && !dropped {
-		p.t.Errorf("%d blocks were sent in %d tries, after operations apart on %d", sent, tries, apart)
+		p.t.Errorf("%d blocks were sent in %d attempts, after divergent operations on %d", sent, tries, apart)
 	}
 	p.compare(m, other)
 	p.crash(m)

@@ -43,7 +43,7 @@ func awaitPass(t *testing.T, s *Store, t0 time.Time) Scrub {
 		}
 		time.Sleep(time.Millisecond)
 	}
-	t.Fatal("the search for damage does not end")
+	t.Fatal("the scrub does not finish")
 	return Scrub{}
 }
 
@@ -66,7 +66,7 @@ func TestScrubFindsDamage(t *testing.T) {
 	s := mustOpen(t, "", opts)
 	at := awaitPass(t, s, time.Time{})
 	if at.Blocks != 202 || at.Damaged != 2 {
-		t.Errorf("looked at %d blocks, %d damaged", at.Blocks, at.Damaged)
+		t.Errorf("scrubbed %d blocks, %d damaged", at.Blocks, at.Damaged)
 	}
 	got := found()
 	if len(got) != 2 || got[0].Block != 150 || got[0].Seq != 1 || got[0].Ref != ref10 || got[1].Ref != other || got[1].Block != 4095 {
@@ -105,7 +105,7 @@ func TestScrubContinuesPastDamage(t *testing.T) {
 	opts, found := scrubbing(d)
 	at := awaitPass(t, mustOpen(t, "", opts), time.Time{})
 	if got := found(); at.Blocks != 1 || len(got) != 2 || got[0].Ref != ref10 || got[1].Ref.Volume != 2 {
-		t.Errorf("looked at %d blocks, found %v", at.Blocks, got)
+		t.Errorf("scrubbed %d blocks, found %v", at.Blocks, got)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestScrubResumesAfterRestart(t *testing.T) {
 	s := mustOpen(t, "", opts)
 	at := awaitPass(t, s, time.Time{})
 	if at.Blocks != 3 || !at.Began.Equal(began) {
-		t.Errorf("looked at %d blocks of a pass that began %v, want 3 of that of %v", at.Blocks, at.Began, began)
+		t.Errorf("scrubbed %d blocks in a pass that began %v, want 3 in the pass of %v", at.Blocks, at.Began, began)
 	}
 	must(t, s.Close())
 	s = mustOpen(t, "", opts)
@@ -137,7 +137,7 @@ func TestScrubResumesAfterRestart(t *testing.T) {
 	opts.ScrubPeriod = 30 * time.Second
 	s = mustOpen(t, "", opts)
 	if at := awaitPass(t, s, began); at.Blocks != 8 {
-		t.Errorf("the pass that was due looked at %d blocks", at.Blocks)
+		t.Errorf("the pass that was due scrubbed %d blocks", at.Blocks)
 	}
 }
 

@@ -140,7 +140,7 @@ func (f *family) shows(t *testing.T, v *chunk.View, want ...[]byte) {
 		return f.ReadAt(v, chunk.Ref{Volume: v.Volume()}, last, chunk.Size-chunk.BlockSize)
 	})
 	if !bytes.Equal(got, bytes.Join(want, nil)) || !bytes.Equal(last, filled(1, 2)) {
-		t.Errorf("volume %d shows something else", v.Volume())
+		t.Errorf("volume %d has the wrong content", v.Volume())
 	}
 }
 
@@ -295,7 +295,7 @@ func wastedSlots(d *vfstest.Disk, s *Store) error {
 	unnamed, _ := s.layers.Unnamed()
 	for id := range slots.ID(4096) {
 		if unnamed(id) != (names[id] == 0) {
-			failure = errors.Join(failure, fmt.Errorf("%d parts name slot %d, but the store says %t of whether none does", names[id], id, unnamed(id)))
+			failure = errors.Join(failure, fmt.Errorf("%d parts reference slot %d, but Unnamed reports %t", names[id], id, unnamed(id)))
 		}
 	}
 	s.histories.mu.Lock()
@@ -354,7 +354,7 @@ func TestUnreadableBlocksAreFlattened(t *testing.T) {
 	f.disk.Fail("")
 	clone := chunk.Ref{Volume: 2}
 	if err := f.ReadAt(flatClone, clone, make([]byte, chunk.BlockSize), 0); !errors.Is(err, ErrDamaged) {
-		t.Errorf("read of what could not be copied: %v", err)
+		t.Errorf("read of a block that could not be copied: %v", err)
 	}
 	for block := range 10 {
 		if block != 1 { // the clone's own

@@ -241,7 +241,7 @@ func TestSlotsAreFreedEarly(t *testing.T) {
 			c.Committed(0, c.lsn)
 		}
 		if taken := slotPages(d) / part; small != (taken == 3*maxUnreferencedSlots) {
-			t.Errorf("beside small writes: %t; %d slots have room, of %d that were written", small, taken, 3*maxUnreferencedSlots)
+			t.Errorf("with small writes: %t; %d of %d written slots are allocated", small, taken, 3*maxUnreferencedSlots)
 		}
 		must(t, c.Close())
 	}
@@ -259,7 +259,7 @@ func TestSlotsWaitBesideSmallWrites(t *testing.T) {
 		c.must(t, writeOp(ref10, 1, 0, filled(part, 1)))
 	}
 	if !c.hasNeedless(1) {
-		t.Error("a slot is left, and waits for nothing")
+		t.Error("an unreferenced slot does not trigger a checkpoint")
 	}
 	c.must(t, writeOp(ref10, 1, part, filled(1, 1)))
 	if c.hasNeedless(1) || !c.hasNeedless(slotFreeTicks) {
@@ -386,7 +386,7 @@ func TestFlattenedCloneSharesSlots(t *testing.T) {
 	must(t, c.Checkpoint(context.Background()))
 	c.killed(t, d)
 	if got := c.mustRead(t, head(2), 0, 0, 2*part); !bytes.Equal(got, data) {
-		t.Error("the clone shows something else when its parent is gone")
+		t.Error("the clone has the wrong content when its parent is gone")
 	}
 	if left := c.leftInSlots(t, d, clone); left > 0 {
 		t.Errorf("%d blocks in slots are left after both were deleted", left)

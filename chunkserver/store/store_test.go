@@ -440,7 +440,7 @@ func TestFlattenedCloneHidesItsParent(t *testing.T) {
 		}
 		for name, view := range map[string]*chunk.View{"before": chunk.NewView(2, chunk.NewLineage(), snapshot), "after": head(2)} {
 			if got := c.mustRead(t, view, 0, 0, 2); !bytes.Equal(got, want) {
-				t.Errorf("flattened again: %t: the view from %s shows something else", late, name)
+				t.Errorf("flattened again: %t: the view from %s has the wrong content", late, name)
 			}
 		}
 	}

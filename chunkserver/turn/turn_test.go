@@ -28,7 +28,7 @@ func TestEndRunsDeferredTasks(t *testing.T) {
 	Later(&task)
 	Later(&task)
 	if first != 0 {
-		t.Error("it was not put off")
+		t.Error("the task was not deferred")
 	}
 	End()
 	End()
@@ -96,7 +96,7 @@ func TestWriteDoesNotWait(t *testing.T) {
 	}
 	rest := SocketOf(near).Write(pieces)
 	if len(rest) == 0 || len(rest) == len(pieces) {
-		t.Fatalf("%d of %d pieces are left of more than the connection takes at once", len(rest), len(pieces))
+		t.Fatalf("%d of %d buffers are left of a write that exceeds the socket buffer", len(rest), len(pieces))
 	}
 	go func() {
 		rest.WriteTo(near)
@@ -125,7 +125,7 @@ func TestReadEnds(t *testing.T) {
 	in, p := SocketOf(near), make([]byte, 10)
 	near.SetReadDeadline(time.Unix(1, 0))
 	if _, err := in.Read(p); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("behind the deadline: %v", err)
+		t.Errorf("after the deadline: %v", err)
 	}
 	near.SetReadDeadline(time.Time{})
 	far.Close()
@@ -137,6 +137,6 @@ func TestReadEnds(t *testing.T) {
 		t.Errorf("closed: %v", err)
 	}
 	if rest := SocketOf(far); rest != nil && len(rest.Write(net.Buffers{p})) != 1 {
-		t.Error("a closed connection has taken something")
+		t.Error("a closed connection accepted data")
 	}
 }

@@ -192,7 +192,7 @@ func FuzzParseRecord(f *testing.F) {
 		}
 		again := make([]byte, recordHeader)
 		if r.put(again, 5) != sum {
-			t.Error("accepted something else than what is written")
+			t.Error("accepted input that does not round-trip")
 		}
 	})
 }
@@ -316,7 +316,7 @@ func TestSegmentsAreMadeInTime(t *testing.T) {
 			return time.Since(began)
 		}
 		if took := next(); took < 4*restPeriod {
-			t.Errorf("all went to the disk within %v", took)
+			t.Errorf("preallocation was not paced: it took %v", took)
 		}
 		synctest.Wait()
 		j.written.Add(length)

@@ -84,7 +84,7 @@ func TestRecordsWaitForTheirData(t *testing.T) {
 	expect(10, 11, 20)
 	q.close(context.Canceled)
 	if _, more := q.next(maxBatch); !more {
-		t.Error("the queue ends before all is journaled that it has accepted")
+		t.Error("the queue ended with accepted records unwritten")
 	}
 	q.ready(waits, waits)
 	expect(0, 1)

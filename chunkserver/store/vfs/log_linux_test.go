@@ -58,6 +58,6 @@ func TestLogWritesInTurn(t *testing.T) {
 	}
 	got := make([]byte, size)
 	if err := file.ReadAt(got, 0); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("the file has something else: %v", err)
+		t.Errorf("the file has the wrong content: %v", err)
 	}
 }

@@ -118,7 +118,7 @@ func testLinks(t *testing.T, f vfs.FS) {
 	must(t, err)
 	defer again.Close()
 	if !bytes.Equal(mustReadFile(t, again, 5*chunk.BlockSize, chunk.BlockSize), filled(1, 2)) {
-		t.Error("the other name shows something else")
+		t.Error("the other name has the wrong content")
 	}
 }
 
@@ -133,10 +133,10 @@ func testPassCache(t *testing.T, f vfs.FS) {
 	copy(block, filled(1, 2))
 	must(t, past.WriteThrough(block, chunk.BlockSize))
 	if got := mustReadFile(t, file, 0, 3*chunk.BlockSize); !bytes.Equal(got, slices.Concat(filled(1, 1), filled(1, 2), filled(1, 1))) {
-		t.Error("something else is read")
+		t.Error("read returned the wrong data")
 	}
 	if vfs.IsWhole(block[:1]) || vfs.IsWhole(vfs.Buffer(2 * chunk.BlockSize)[1:][:chunk.BlockSize]) || !vfs.IsWhole(block) {
-		t.Error("whole blocks are not told from others")
+		t.Error("IsWhole misjudges alignment")
 	}
 }
 
@@ -161,7 +161,7 @@ func testLog(t *testing.T, f vfs.FS) {
 		}
 	}
 	if got := mustReadFile(t, file, 0, 3*chunk.BlockSize); got[0] != 1 || got[chunk.BlockSize] != 2 || got[3*chunk.BlockSize-1] != 3 {
-		t.Error("what was logged is not there")
+		t.Error("data written to the log is missing")
 	}
 	must(t, log.Close())
 }
@@ -207,7 +207,7 @@ func testContent(t *testing.T, f vfs.FS) {
 		t.Error("read after the punch differs")
 	}
 	if got := mustReadFile(t, file, 100*chunk.BlockSize, 10); !bytes.Equal(got, make([]byte, 10)) {
-		t.Error("what lies behind the end is not zeros")
+		t.Error("bytes past the end of the file are not zeros")
 	}
 	again := mustCreate(t, f, "a")
 	if size, err := again.Size(); err != nil || size != 0 {
