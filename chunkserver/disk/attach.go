@@ -16,91 +16,167 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// Attach makes a volume a disk. One that is attached already stays as it is.
+// Attach attaches a volume as a disk. If it is attached already, Attach verifies that the disk
+// holds that volume and matches w. A first attach that fails is rolled back.
 func (m *Machine) Attach(ctx context.Context, w Wish) (Disk, error) {
 	if os.Geteuid() != 0 {
 		return Disk{}, ErrNoRights
 	}
-	if err := CheckFileSystem(w.FileSystem); err != nil {
+	if err := cmp.Or(CheckFileSystem(w.FileSystem), checkSectorSize(w.SectorSize)); err != nil {
 		return Disk{}, err
 	}
 	_, snapshot := SplitSnapshot(w.Volume)
+	w.Name = cmp.Or(w.Name, NameOf(w.Volume))
 	w.Copy = w.Copy && snapshot != ""
 	w.ReadOnly = w.ReadOnly || snapshot != "" && !w.Copy
-	r, err := m.open(ctx, NameOf(w.Volume), true)
+	r, err := m.open(ctx, w.Name, true)
 	if err != nil {
 		return Disk{}, err
 	}
 	defer r.close()
-	switch {
-	case r.disk.ID == "":
-		r.disk = Disk{
-			Name: NameOf(w.Volume), Volume: w.Volume, ReadOnly: w.ReadOnly, Patience: cmp.Or(w.Patience, DefaultPatience),
-			Fuse: w.Fuse, Gateway: m.Gateway, ID: uuid.NewString(),
+	if r.disk.ID == "" {
+		r.disk = m.newDisk(w)
+		if err := r.disk.checkNew(); err != nil {
+			return Disk{}, errors.Join(err, r.remove())
 		}
-		if w.Copy {
-			r.disk.Copy = path.Join(path.Dir(w.Volume), "copy-"+r.disk.ID)
-		}
-	case r.disk.Volume != w.Volume || r.disk.ReadOnly != w.ReadOnly || r.disk.Fuse != w.Fuse || r.disk.Copy == "" && w.Copy:
-		return r.disk, fmt.Errorf("%s is attached already, but not as now asked for: detach it first", r.disk.Volume)
+	} else if !r.disk.matches(w) {
+		return r.disk, fmt.Errorf("%s is already attached with different options: detach it first", r.disk.Volume)
 	}
-	var reserved client.Reservation
+
 	fresh := r.disk.Reservation == ""
 	err = r.find()
-	attached := err == nil
-	if errors.Is(err, fs.ErrNotExist) || fresh && errors.Is(err, errEnded) { // what is left is of one that was detached by force
-		reserved, err = m.begin(ctx, r, w)
-	} else if err == nil { // what it holds in its caches is of this reservation, and of no later one
-		if reserved, err = m.reservation(ctx, r.disk); err == nil {
-			reserved, err = m.hold(ctx, r.disk, reserved, w.TakeOver)
+	// An ended device that a fresh disk finds belongs to a predecessor that was detached by force.
+	if !errors.Is(err, fs.ErrNotExist) && !(fresh && errors.Is(err, errEnded)) {
+		err = m.reattach(ctx, r, w, err)
+		return r.disk, err
+	}
+	if !fresh {
+		if err := r.disk.driver().check(); err != nil {
+			return r.disk, err
+		}
+		// Without a device nothing is cached, so a lost reservation can be replaced.
+		if _, err := m.reservationFor(ctx, r.disk, w.Volume); err != nil && !errors.Is(err, ErrReplaced) {
+			return r.disk, err
 		}
 	}
-	if err == nil {
-		err = m.format(ctx, r, w.FileSystem, reserved.Mark)
-	}
-	if attached && errors.Is(err, ErrHasData) { // or is empty, which was not looked for: it may be written to
-		err = fmt.Errorf("%s is attached already, without a file system that is known: detach it first", r.disk.Volume)
-	}
-	// Nothing is left of it, unless the cluster may have it noted all the same.
+	err = m.createDevice(ctx, r, w)
+	// If the cluster neither granted nor rejected the reservation, it may exist: keep the record.
 	if err != nil && fresh && (r.disk.Reservation != "" || errors.As(err, new(*client.Error))) {
-		err = errors.Join(err, m.detach(context.WithoutCancel(ctx), r, false))
+		err = errors.Join(err, m.rollBack(context.WithoutCancel(ctx), r))
 	}
 	return r.disk, err
 }
 
-// begin makes the device of a disk that has none.
-func (m *Machine) begin(ctx context.Context, r *record, w Wish) (client.Reservation, error) {
-	reserved, err := m.reserve(ctx, r, w)
-	if err != nil {
-		return reserved, err
+func (m *Machine) newDisk(w Wish) Disk {
+	d := Disk{
+		Name: w.Name, Volume: w.Volume, ReadOnly: w.ReadOnly, Patience: cmp.Or(w.Patience, DefaultPatience),
+		Fuse: w.Fuse, Gateway: m.Gateway, ID: uuid.NewString(),
 	}
-	// A process that was killed on the way to a device may have left a connection, for which the next one would wait.
-	if err := r.disk.driver().disconnect(r.disk); err != nil {
-		return reserved, err
+	if w.Copy {
+		d.Copy = path.Join(path.Dir(w.Volume), "copy-"+d.ID)
 	}
-	if w.FileSystem != "" && reserved.Mark == "" {
-		blank := false
-		err := m.served(ctx, func() (err error) {
-			blank, err = empty(ctx, r.disk.Gateway, r.disk.export())
-			return err
-		})
-		if err != nil {
-			return reserved, err
-		}
-		if blank {
-			reserved.Mark = client.Formatting
-			if err := tell(ctx, m, m.API.MarkFile, client.MarkFileRequest{User: m.User, UUID: reserved.UUID, Mark: reserved.Mark}); err != nil {
-				return reserved, err
-			}
-		}
-	}
-	return reserved, m.served(ctx, func() error { return r.connect(ctx) })
+	return d
 }
 
-// served has do talk to the gateway, again while that is away or finds no leader, as after a
+// checkNew verifies, before anything is reserved, that this machine can create the disk's device.
+func (d Disk) checkNew() error {
+	if err := d.driver().check(); err != nil {
+		return err
+	}
+	if device, err := d.driver().find(d); err == nil {
+		return fmt.Errorf("%s is connected as %s but has no record: unmount it and run nbd-client -d %[1]s", device, d.Name)
+	}
+	return nil
+}
+
+// matches reports whether an existing disk has the options of w. Once the disk has a
+// reservation, that identifies its volume and the recorded path is irrelevant.
+func (d Disk) matches(w Wish) bool {
+	return (d.Reservation != "" || d.Volume == w.Volume) && d.ReadOnly == w.ReadOnly && d.Fuse == w.Fuse && (d.Copy != "" || !w.Copy)
+}
+
+// reattach repeats Attach for a disk that has a device; found is the result of r.find. It never
+// creates a reservation, because the device's caches are valid only under the original one.
+func (m *Machine) reattach(ctx context.Context, r *record, w Wish, found error) error {
+	if found != nil && !errors.Is(found, errEnded) {
+		return found
+	}
+	reserved, err := m.reservationFor(ctx, r.disk, w.Volume)
+	if err != nil {
+		return err
+	}
+	if found != nil || r.disk.Fuse && !(fuse{}).running(r.disk) {
+		return r.disk.failed()
+	}
+	if w.SectorSize != 0 {
+		size, err := r.disk.deviceSectorSize()
+		if err != nil {
+			return err
+		}
+		if size != w.SectorSize {
+			return fmt.Errorf("%s is already attached with %d-byte sectors: detach it first", r.disk.Volume, size)
+		}
+	}
+	if reserved, err = m.activate(ctx, r.disk, reserved, w.TakeOver); err != nil {
+		return err
+	}
+	if err := r.disk.link(); err != nil {
+		return err
+	}
+	err = m.format(ctx, r, w.FileSystem, reserved.Mark)
+	if errors.Is(err, ErrHasData) { // it may be empty, but a check would race with the device's users
+		err = fmt.Errorf("%s is already attached and has no recognized file system: detach it first", r.disk.Volume)
+	}
+	return err
+}
+
+// createDevice reserves the volume for a disk that has no device, connects it and formats it.
+func (m *Machine) createDevice(ctx context.Context, r *record, w Wish) error {
+	reserved, err := m.reserve(ctx, r, w)
+	if err != nil {
+		return err
+	}
+	// A killed attach may have left a connection, and the gateway allows one per disk.
+	if err := r.disk.driver().disconnect(r.disk); err != nil {
+		return err
+	}
+	var found content
+	err = m.withGateway(ctx, func() (err error) {
+		found, err = inspect(ctx, r.disk.Gateway, r.disk.export(), w.FileSystem != "" && reserved.Mark == "")
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	r.disk.SectorSize = cmp.Or(w.SectorSize, found.sectorSize)
+	if err := r.write(); err != nil {
+		return err
+	}
+	if found.empty {
+		r.blank, reserved.Mark = true, client.Formatting
+		if err := m.mark(ctx, r.disk, client.Formatting); err != nil {
+			return err
+		}
+	}
+	if err := m.withGateway(ctx, func() error { return r.connect(ctx) }); err != nil {
+		return err
+	}
+	return m.format(ctx, r, w.FileSystem, reserved.Mark)
+}
+
+// rollBack undoes a first attach that failed. It clears the Formatting mark of a volume that
+// is still empty, because the mark blocks snapshots.
+func (m *Machine) rollBack(ctx context.Context, r *record) (err error) {
+	if r.blank {
+		err = m.mark(ctx, r.disk, "")
+	}
+	return errors.Join(err, m.detach(ctx, r, false))
+}
+
+// withGateway calls do and retries it while the gateway is down or finds no leader, as after a
 // power failure.
-func (m *Machine) served(ctx context.Context, do func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(m.Timeout, DefaultTimeout))
+func (m *Machine) withGateway(ctx context.Context, do func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, m.timeout())
 	defer cancel()
 	for {
 		err := do()

@@ -4,21 +4,27 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// Detach ends a disk: it unmounts what Mount has mounted, has everything written, and lets
-// go of the volume. It refuses with ErrInUse while somebody uses the disk, in a container,
-// too. With force it does not, nor does it wait: what was not written is lost. So it is if
-// another disk has taken the place of this one; the log tells that.
+// Detach unmounts what Mount mounted, flushes the disk, removes its device and releases the
+// volume. It returns ErrInUse while the disk is in use, in any mount namespace, and ErrFailed
+// if the disk is unused but cannot be flushed.
+//
+// With force it neither checks for users nor flushes, so unwritten data is lost. Unwritten data
+// is also lost if another disk has taken over the volume; Detach logs a warning then.
 func (m *Machine) Detach(ctx context.Context, name string, force bool) error {
 	if os.Geteuid() != 0 {
 		return ErrNoRights
 	}
-	if force { // the holder of the lock may be waiting for the disk
+	if force { // before locking: the lock's holder may be blocked in I/O on the disk
 		d, err := m.read(name)
 		if err == nil {
 			err = d.driver().disconnect(d)
@@ -38,65 +44,122 @@ func (m *Machine) Detach(ctx context.Context, name string, force bool) error {
 func (m *Machine) detach(ctx context.Context, r *record, force bool) error {
 	err := r.find()
 	if err == nil && !force && r.disk.Reservation != "" {
-		// Nothing is written any more for a disk that was replaced, which would be waited for.
+		// The gateway rejects a replaced disk, so flushing it would block.
 		if _, err = m.reservation(ctx, r.disk); errors.Is(err, ErrReplaced) {
 			err = cmp.Or(r.disk.driver().disconnect(r.disk), errEnded)
 		}
 	}
+	d := r.disk
 	switch {
-	case force && r.disk.Mount != "":
-		err = unix.Unmount(r.disk.Mount, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
-		if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) { // not mounted any more
-			err = nil
-		}
-	case errors.Is(err, fs.ErrNotExist): // but what makes one may be there, if a process was killed that made or ended it
-		err = r.disk.driver().disconnect(r.disk)
+	case errors.Is(err, fs.ErrNotExist): // a killed attach or detach may have left helper processes
+		err = d.driver().disconnect(d)
+	case err != nil && !errors.Is(err, errEnded):
 	case force:
-		err = nil
+		err = errors.Join(d.unmountLazily(), d.removeReadOnlyDevices(), d.driver().disconnect(d))
 	case err == nil:
-		err = r.disk.end()
-	case errors.Is(err, errEnded):
-		if err = r.disk.leave(); err == nil {
-			m.Log.Warn("another disk has taken its place: what it had not written is lost", "disk", r.disk.Name)
+		err = d.removeDevice(ctx)
+	default:
+		if err = d.unmount(ctx); err == nil {
+			m.log().Warn("the disk was disconnected, as after a takeover: unwritten data is lost", "disk", d.Name)
+			err = errors.Join(d.removeReadOnlyDevices(), d.driver().disconnect(d))
 		}
 	}
 	if err != nil {
 		return err
 	}
-	if err := unlink(r.disk); err != nil {
+	if err := d.unlink(); err != nil {
 		return err
 	}
-	if err := m.letGo(ctx, r.disk); err != nil {
+	if err := m.release(ctx, d); err != nil {
 		return err
 	}
 	return r.remove()
 }
 
-// end ends the device of a disk that nobody uses.
-func (d Disk) end() error {
-	if d.Mount != "" {
-		if err := d.leave(); err != nil {
-			return err
-		}
+// removeDevice unmounts, flushes and disconnects a disk, unless it is in use.
+func (d Disk) removeDevice(ctx context.Context) error {
+	if err := d.unmount(ctx); err != nil {
+		return err
 	}
-	idle, err := d.idle()
+	mode := os.O_RDWR
+	if d.ReadOnly {
+		mode = os.O_RDONLY
+	}
+	var f *os.File
+	err := d.whenIdle(ctx, func() (err error) {
+		f, err = os.OpenFile(d.Device, mode|unix.O_EXCL, 0) // prevents a new mount until the device is gone
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	defer idle.Close() // nobody can mount it meanwhile
+	defer f.Close()
+	if err := d.checkUnused(); err != nil { // O_EXCL ignores processes that merely have the device open
+		return err
+	}
+	if !d.ReadOnly {
+		if err := f.Sync(); err != nil {
+			return fmt.Errorf("%s: %w: %w", d.Volume, ErrFailed, err)
+		}
+	}
+	if err := d.removeReadOnlyDevices(); err != nil {
+		return err
+	}
 	return d.driver().disconnect(d)
 }
 
-// leave unmounts a disk that nobody uses otherwise.
-func (d Disk) leave() error {
-	// What a container has of it hangs on no mount here. But the next one would get an empty
-	// directory.
-	users, err := d.users(true)
-	if err == nil && len(users) > 0 {
-		err = d.inUse(users)
-	}
-	if err != nil {
+// unmount undoes Mount, unless the disk is in use.
+func (d Disk) unmount(ctx context.Context) error {
+	// A container's bind mount would survive the unmount, but the next container would get an
+	// empty directory.
+	if err := d.checkUnused(); err != nil {
 		return err
 	}
-	return d.unmount()
+	dir, err := d.mountToUndo()
+	if dir == "" {
+		return err
+	}
+	return d.whenIdle(ctx, func() error { return unmount(dir, 0) })
+}
+
+// unmountLazily undoes Mount even if the disk is in use. It leaves the mount alone if another
+// file system covers it.
+func (d Disk) unmountLazily() error {
+	dir, err := d.mountToUndo()
+	if errors.Is(err, ErrInUse) {
+		return nil
+	}
+	if dir == "" {
+		return err
+	}
+	return unmount(dir, unix.MNT_DETACH)
+}
+
+// unmount unmounts dir if it is a mount point.
+func unmount(dir string, flags int) error {
+	err := unix.Unmount(dir, flags|unix.UMOUNT_NOFOLLOW)
+	if err == nil || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
+		return nil
+	}
+	return &fs.PathError{Op: "unmount", Path: dir, Err: err}
+}
+
+// A device can be busy for a moment without a user to name, for example while udev probes it.
+const (
+	busyTries = 20
+	busyPause = 50 * time.Millisecond
+)
+
+// whenIdle calls do and retries it briefly while it fails with EBUSY. If the disk has a user or
+// stays busy, the error is ErrInUse.
+func (d Disk) whenIdle(ctx context.Context, do func() error) error {
+	for range busyTries {
+		if err := do(); !errors.Is(err, unix.EBUSY) {
+			return err
+		}
+		if err := cmp.Or(d.checkUnused(), sleep.For(ctx, busyPause)); err != nil {
+			return err
+		}
+	}
+	return d.inUse("the kernel, perhaps for swap, another device or a mount below it")
 }

@@ -1,87 +1,103 @@
-// Package disk makes volumes disks of this machine, formats and mounts them.
+// Package disk attaches volumes as block devices of this machine, and formats and mounts them.
 //
 //	m := disk.Machine{API: api, User: "root", Gateway: "/run/localsnap-gateway/nbd.sock"}
 //	d, err := m.Attach(ctx, disk.Wish{Volume: "/db", FileSystem: "ext4"})
 //	...
 //	err = m.Mount(ctx, d.Name, "/srv/db")
 //	...
-//	err = m.Detach(ctx, d.Name, false)           // unmounts first
+//	err = m.Detach(ctx, d.Name, false) // unmounts first
 //
-// Each call can be repeated and brings about what it says, also after a process was killed
-// in the middle of one. So whoever wants a disk calls all of them, every time.
+// Every call is idempotent and completes the work of an earlier call whose process was
+// killed, so a caller can run the full sequence each time.
 //
-// A disk outlives the process that attached it, the gateway, and the cluster's absence: the
-// kernel holds requests back, for as long as the Wish says, while [Machine.Watch] looks for a new connection.
+// A disk outlives the process that attached it and survives outages of the gateway and the
+// cluster: the kernel queues requests for up to Wish.Patience while [Machine.Watch] reconnects.
+//
+// # Identity
+//
+// A disk's reservation says which volume it holds. Its name is only a local handle, derived
+// from the path that the volume had when it was attached. Volumes can be renamed, so code
+// that starts from a path asks the cluster for its reservations ([Machine.Find]). Mounts are
+// matched to a disk by device number, never by their path alone (mounts.go).
 //
 // # Invariants
 //
-//   - A disk is written down before anything is done for it, and forgotten last (record.go).
-//     So whatever was begun can be ended.
-//   - The cluster keeps the volume for this very disk from before it exists until after it
-//     is gone. One that was replaced by a disk elsewhere is refused from then on, and its
-//     device fails: it never writes old data over newer.
-//   - A device is found by what the kernel knows of it, never by its number, which may have
-//     passed to another disk.
-//   - A disk that somebody uses is not detached, unless by force.
-//   - A file system is made only where no block has data, or where the making of one was
-//     broken off.
-//   - A process that changes a disk has it locked. One that connects the disk again does not lock it, as
-//     the other one may be waiting for that.
+//   - A disk's record is written before any other step and removed last (record.go), so an
+//     interrupted attach or detach can always be completed.
+//   - The reservation is created before the device and deleted after it. Once another disk has
+//     taken the volume over, the gateway rejects the old one and its device fails, so stale
+//     data never overwrites newer data.
+//   - A device is found by its nbd backend identifier or loop backing file, never by its
+//     number, which the kernel reuses.
+//   - A disk that is in use is detached only by force.
+//   - mkfs runs only on a volume without allocated blocks, or after an interrupted mkfs.
+//   - A process that changes a disk holds the lock on its record. Reconnecting takes no lock,
+//     because the lock's holder may be blocked in I/O on the disk.
 package disk
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
-	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 )
 
 var (
-	// ErrNoDriver: the kernel has no nbd devices.
-	ErrNoDriver = errors.New("this machine's kernel has not loaded its module nbd: modprobe nbd")
-	// ErrNoRights: only an administrator of the machine has disks.
+	// ErrNoDriver means that the kernel has no nbd driver.
+	ErrNoDriver = errors.New("the kernel module nbd is not loaded: run modprobe nbd")
+	// ErrOldKernel means that the kernel's nbd driver has no backend identifiers.
+	ErrOldKernel = errors.New("the kernel's nbd driver is too old: Linux 5.14 or later is required")
+	// ErrNoRights means that the caller is not root.
 	ErrNoRights = errors.New("only root can attach and detach disks")
-	// ErrInUse: somebody has the disk open or mounted.
+	// ErrInUse means that the disk is open or mounted.
 	ErrInUse = errors.New("in use")
-	// ErrNotAttached: there is no such disk.
+	// ErrNotAttached means that this machine has no such disk.
 	ErrNotAttached = errors.New("is not attached here")
-	// ErrHasData: no file system is made where something else is.
-	ErrHasData = errors.New("has data, but no file system that is known")
-	// ErrOtherFileSystem: nor where there is another one.
+	// ErrHasData means that a file system was requested on a volume that holds other data.
+	ErrHasData = errors.New("has data, but no recognized file system")
+	// ErrOtherFileSystem means that the volume has a different file system than requested.
 	ErrOtherFileSystem = errors.New("has another file system")
-	// ErrNoFileSystem: there is nothing to mount.
-	ErrNoFileSystem = errors.New("has no file system that is known")
-	// ErrReplaced: another disk has taken the place of this one.
-	ErrReplaced = errors.New("another disk has taken its place")
+	// ErrNoFileSystem means that there is no file system to mount.
+	ErrNoFileSystem = errors.New("has no recognized file system")
+	// ErrReplaced means that the disk has lost its reservation, usually to a takeover.
+	ErrReplaced = errors.New("another disk has taken over the volume")
+	// ErrRenamed means that the disk attached under a path holds a volume that now has
+	// another path.
+	ErrRenamed = errors.New("was renamed while attached")
+	// ErrFailed means that the device fails all I/O, because it was disconnected or because
+	// nbdfuse or qemu-nbd exited.
+	ErrFailed = errors.New("the disk has failed")
 
-	// errEnded: the device is no disk any more, but somebody still has it mounted or open.
-	errEnded = errors.New("has ended while it was in use: detach it")
+	// errEnded means that the device is disconnected but still mounted or open.
+	errEnded = errors.New("was disconnected while in use: detach it")
 )
 
-// Machine is this machine with its disks. Its methods may be called concurrently, also by
-// several processes.
+// Machine manages the disks of this machine. Its methods are safe for concurrent use, also
+// across processes.
 type Machine struct {
-	API     *client.Client // of the cluster
-	User    string         // whose volumes are attached
-	Gateway string         // through which new disks reach their volumes: the path of its socket, or HOST:PORT
-	Log     *slog.Logger
+	API     *client.Client // the cluster's API
+	User    string         // the user on whose behalf volumes are attached
+	Gateway string         // the gateway for new disks: a socket path or HOST:PORT
+	Log     *slog.Logger   // may be nil
 
-	// Timeout is for how long servers and the gateway are looked for when something is asked
-	// of them, and for how long another process is waited for that changes the same disk; 0:
-	// DefaultTimeout.
+	// Timeout limits each request to the cluster or the gateway, including retries, and the
+	// wait for a disk's lock. Zero means DefaultTimeout.
 	Timeout time.Duration
 
-	// Dir is where disks are written down; a restart of the machine must not empty it.
-	// Empty: DefaultDir.
+	// Dir holds the disk records and must survive a reboot. Empty means DefaultDir.
 	Dir string
 }
 
-// Disks are the methods of a Machine by which disks are given to containers. Tests of who
-// does that pretend to have disks.
+func (m *Machine) timeout() time.Duration { return cmp.Or(m.Timeout, DefaultTimeout) }
+
+func (m *Machine) log() *slog.Logger { return cmp.Or(m.Log, slog.New(slog.DiscardHandler)) }
+
+// Disks is the part of Machine that the container front ends need. Their tests use a fake.
 type Disks interface {
 	Attach(context.Context, Wish) (Disk, error)
 	Mount(ctx context.Context, name, dir string, options ...string) error
@@ -90,59 +106,70 @@ type Disks interface {
 	Disk(name string) (Disk, error)
 }
 
-// DefaultDir is where a machine's disks are written down.
+// DefaultDir is the default of Machine.Dir.
 const DefaultDir = "/var/lib/localsnap/disks"
 
-// DefaultTimeout is that of a Machine.
+// DefaultTimeout is the default of Machine.Timeout.
 const DefaultTimeout = 30 * time.Second
 
-// DefaultPatience is for how long requests wait for a gateway and a cluster that are away.
+// DefaultPatience is the default of Wish.Patience.
 const DefaultPatience = 10 * time.Minute
 
-// Wish is a disk that is to be.
-type Wish struct {
-	Volume   string        // path, or PATH@SNAPSHOT
-	ReadOnly bool          // as snapshots are anyway
-	Patience time.Duration // for how long requests wait while nobody can serve them, before they fail; 0: DefaultPatience
-	Purpose  string        // tells people elsewhere what it is for; may be empty
+// AttachOptions specifies a disk to attach.
+type AttachOptions = Wish
 
-	// FileSystem is made if no block of the volume has data: ext4, xfs or btrfs. If the volume has
-	// another one, or something else, that is an error.
+// Wish specifies a disk to attach. New code should use the alias [AttachOptions].
+type Wish struct {
+	Volume   string        // PATH or PATH@SNAPSHOT
+	Name     string        // the disk's name; empty means NameOf(Volume)
+	ReadOnly bool          // implied for a snapshot unless Copy is set
+	Patience time.Duration // how long I/O waits during an outage before it fails; zero means DefaultPatience
+	Purpose  string        // optional description, shown with the reservation
+
+	// FileSystem is ext4, xfs or btrfs. It is created if the volume has no allocated blocks.
+	// Attach fails if the volume holds anything else. If FileSystem is empty, any content is
+	// accepted.
 	FileSystem string
 
-	// Copy: the disk is a clone of the snapshot, which can be written, and is deleted with the
-	// disk. File systems want that, as they put their journals in order when they are mounted.
+	// SectorSize is the logical sector size, 512 or 4096 bytes. Zero means 512, unless the
+	// volume's partition table or boot sector was written for 4096.
+	SectorSize int
+
+	// Copy attaches a writable clone of the snapshot, which Detach deletes. File systems need
+	// one to replay their journal when they are mounted.
 	Copy bool
-	// TakeOver: a disk elsewhere that has the volume loses it.
+	// TakeOver revokes the reservation of another disk that holds the volume.
 	TakeOver bool
-	// Fuse: made by programs instead of the kernel's driver. It doesn't outlive them.
+	// Fuse uses nbdfuse, qemu-nbd and a loop device instead of the kernel's nbd driver. The disk
+	// fails if either program exits.
 	Fuse bool
 }
 
-// Disk is a volume that is attached here.
+// Disk is a volume that is attached to this machine.
 type Disk struct {
-	Name        string // below /dev/disk/by-localsnap, and what it is called here
-	Volume      string // path, or PATH@SNAPSHOT, by which it was attached
+	Name        string // local handle, and the path below /dev/disk/by-localsnap
+	Volume      string // PATH or PATH@SNAPSHOT at the time it was attached
 	ReadOnly    bool
 	Patience    time.Duration
-	Copy        string `json:",omitempty"` // path of the clone that it is instead of the snapshot
+	SectorSize  int    `json:",omitempty"` // in bytes; zero in records written by version 0.2
+	Copy        string `json:",omitempty"` // path of the clone that stands in for the snapshot
 	Fuse        bool   `json:",omitempty"`
 	Gateway     string
-	ID          string // tells it from all other disks; by it the cluster keeps the volume for it
-	Reservation string // UUID of what keeps it
-	Mount       string `json:",omitempty"` // where Mount has mounted it
+	ID          string // random and unique; the Device of its reservation
+	Reservation string // UUID of its reservation
+	Mount       string `json:",omitempty"` // where Mount mounted it, with symbolic links resolved
 
-	Device string    `json:"-"` // as /dev/nbd0; empty if there is none at present, as after a restart of the machine
-	Lost   time.Time `json:"-"` // since when it has waited for a connection, if it has for long
-	Ended  bool      `json:"-"` // what still uses the device gets errors
-	Failed bool      `json:"-"` // likewise, as one of the programs has ended that made it
-	At     string    `json:"-"` // where it is mounted, by whomever
+	Device string    `json:"-"` // such as /dev/nbd0; empty if there is none, as after a reboot
+	Lost   time.Time `json:"-"` // when a reconnect last failed; zero while connected
+	Ended  bool      `json:"-"` // the device is disconnected but still open, and fails all I/O
+	Failed bool      `json:"-"` // nbdfuse or qemu-nbd has exited, so the device fails all I/O
+	At     string    `json:"-"` // a mount point of the disk, whether or not Mount created it
 }
 
-// Path is the disk's stable name in the file system.
+// Path returns the disk's stable device path.
 func (d Disk) Path() string { return linkPath(d.Name) }
 
-// export is by what name a gateway serves the disk.
+// export returns the NBD export name of the disk.
 func (d Disk) export() string { return client.Reservation{UUID: d.Reservation}.Export() }
 
 func (d Disk) driver() driver {
@@ -152,27 +179,29 @@ func (d Disk) driver() driver {
 	return kernel{}
 }
 
-// driver makes block devices of exports.
+// A driver turns NBD exports into block devices.
 type driver interface {
+	// check returns an error if this machine does not meet the driver's requirements.
+	check() error
 	// find returns the device of a disk. The error is fs.ErrNotExist if there is none, and
-	// errEnded if there is only what is left of it.
+	// errEnded, along with the device, if it is disconnected but still open.
 	find(d Disk) (device string, err error)
-	// connect makes the device.
+	// connect creates the device.
 	connect(ctx context.Context, d Disk) (device string, err error)
-	// disconnect ends the device. What uses it gets errors.
+	// disconnect removes the device, if any. Its remaining users get I/O errors.
 	disconnect(d Disk) error
 }
 
-// Disks returns the disks of this machine, in the order of their names.
+// Disks returns the disks of this machine, sorted by name.
 func (m *Machine) Disks() ([]Disk, error) {
-	names, err := m.names()
+	records, err := m.records()
 	if err != nil {
 		return nil, err
 	}
 	disks := []Disk{}
-	for _, name := range names {
-		d, err := m.Disk(name)
-		if errors.Is(err, ErrNotAttached) { // any more
+	for _, r := range records {
+		d, err := m.Disk(r.Name)
+		if errors.Is(err, ErrNotAttached) { // detached since the listing
 			continue
 		}
 		if err != nil {
@@ -183,7 +212,7 @@ func (m *Machine) Disks() ([]Disk, error) {
 	return disks, nil
 }
 
-// Disk returns the disk of a name; the error is ErrNotAttached if there is none.
+// Disk returns the named disk, or ErrNotAttached. It does not contact the cluster.
 func (m *Machine) Disk(name string) (Disk, error) {
 	d, err := m.read(name)
 	if err != nil {
@@ -198,13 +227,64 @@ func (m *Machine) Disk(name string) (Disk, error) {
 	if err != nil && !d.Ended {
 		return d, err
 	}
-	d.Failed = d.Fuse && !fuse{}.lives(d)
-	at, err := d.mounts()
-	if !slices.Contains(at, d.Mount) { // any more
-		d.Mount = ""
-	}
-	if d.At = d.Mount; d.At == "" && len(at) > 0 {
-		d.At = at[0]
+	d.Failed = d.Fuse && !fuse{}.running(d)
+	mounts, own, err := d.mounts()
+	d.Mount = ""
+	if own != nil {
+		d.Mount, d.At = own.Mountpoint, own.Mountpoint
+	} else if len(mounts) > 0 {
+		d.At = mounts[0].Mountpoint
 	}
 	return d, err
+}
+
+// Find returns the disk that holds the volume or snapshot that has the given path now,
+// whatever path it was attached by. The error is ErrNotAttached if there is none.
+func (m *Machine) Find(ctx context.Context, volume string) (Disk, error) {
+	records, err := m.records()
+	if err != nil {
+		return Disk{}, err
+	}
+	if len(records) > 0 {
+		for reserved, err := range m.reservationsOf(ctx, volume) {
+			if err != nil {
+				return Disk{}, err
+			}
+			for _, d := range records {
+				if d.Reservation == reserved.UUID {
+					return m.Disk(d.Name)
+				}
+			}
+		}
+	}
+	return Disk{}, fmt.Errorf("%s %w", volume, ErrNotAttached)
+}
+
+// Check returns nil if the named disk has a working device and still holds its reservation.
+// Otherwise the error is ErrNotAttached, ErrReplaced, ErrFailed or an error from the cluster.
+func (m *Machine) Check(ctx context.Context, name string) error {
+	d, err := m.Disk(name)
+	if err != nil {
+		return err
+	}
+	if d.Reservation != "" {
+		reserved, err := m.reservation(ctx, d)
+		if err == nil {
+			_, err = m.activate(ctx, d, reserved, false)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	switch {
+	case d.Reservation == "" || d.Device == "":
+		return fmt.Errorf("%s %w", d.Volume, ErrNotAttached)
+	case d.Ended || d.Failed:
+		return d.failed()
+	}
+	return nil
+}
+
+func (d Disk) failed() error {
+	return fmt.Errorf("%s: %w; run localsnap detach --force, then attach it again", d.Volume, ErrFailed)
 }

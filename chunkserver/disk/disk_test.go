@@ -272,8 +272,8 @@ func serveUntil(t *testing.T, e exports) (address string, stop func()) {
 func TestEmpty(t *testing.T) {
 	t.Parallel()
 	for _, data := range []int64{-1, 0, 4096, 3 << 30, 5<<30 - 4096} {
-		blank, err := empty(t.Context(), serve(t, exports{data}), "/db")
-		if err != nil || blank != (data < 0) {
+		found, err := inspect(t.Context(), serve(t, exports{data}), "/db", true)
+		if blank := found.empty; err != nil || blank != (data < 0) {
 			t.Errorf("with data at %d: empty is %v, %v", data, blank, err)
 		}
 	}
@@ -310,30 +310,6 @@ func TestHandedOver(t *testing.T) {
 		if got, err := l.handedOver(); err != nil || got != taken {
 			t.Errorf("taken: %v, %v, want %v", got, err, taken)
 		}
-	}
-}
-
-// Somebody who has a file open on a disk is found, and told of by name.
-func TestUsers(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	var stat unix.Stat_t
-	if err := unix.Stat(dir, &stat); err != nil {
-		t.Fatal(err)
-	}
-	if hasOpen("/proc/self", stat.Dev+1<<40) {
-		t.Error("this process uses a device that there is not")
-	}
-	f, err := os.Create(filepath.Join(dir, "file"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	if !hasOpen("/proc/self", stat.Dev) {
-		t.Error("this process has a file open, but is not found")
-	}
-	if len(mountsOf("/proc/self/mountinfo", stat.Dev)) == 0 && stat.Dev != 0 {
-		t.Logf("%s is on a device without mounts", dir) // as in a container
 	}
 }
 
@@ -381,8 +357,8 @@ func TestDetachAfterAKill(t *testing.T) {
 		if err := m.Detach(t.Context(), name, false); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		if devices, err := (fuse{}).devices(r.disk); len(devices) > 0 || err != nil {
-			t.Errorf("%s: %v are left, %v", name, devices, err)
+		if devices := (fuse{}).devices(r.disk); len(devices) > 0 {
+			t.Errorf("%s: %v are left", name, devices)
 		}
 		if _, err := os.Stat(fuseDir(r.disk)); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%s: the directory is left, %v", name, err)
@@ -419,7 +395,7 @@ func TestFuseEndsItsPrograms(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !(fuse{}).lives(d) {
+	if !(fuse{}).running(d) {
 		t.Error("not all programs run that make the disk")
 	}
 	stop()

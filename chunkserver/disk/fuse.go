@@ -1,13 +1,12 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,36 +32,46 @@ const fuseStart = 40 * time.Second
 // fuseDir is where nbdfuse shows a disk, in a file called volume.
 func fuseDir(d Disk) string { return "/run/localsnap/disks/" + d.ID }
 
-func (f fuse) find(d Disk) (string, error) {
-	devices, err := f.devices(d)
-	if err == nil && len(devices) == 0 {
-		err = fmt.Errorf("loop device of %s: %w", d.Name, fs.ErrNotExist)
-	}
-	if err != nil {
-		return "", err
-	}
-	return devices[0], nil
-}
-
-// devices are the loop devices of a disk.
-func (fuse) devices(d Disk) (devices []string, err error) {
-	files, err := filepath.Glob(sysfs + "/loop*/loop/backing_file")
-	for _, file := range files {
-		if backing, err := os.ReadFile(file); err == nil && strings.TrimSpace(string(backing)) == fuseDir(d)+"/volume" {
-			devices = append(devices, "/dev/"+filepath.Base(filepath.Dir(filepath.Dir(file))))
+func (fuse) check() error {
+	for _, program := range []string{"nbdfuse", "qemu-nbd", "losetup", "setsid"} {
+		if _, err := lookPath(program); err != nil {
+			return fmt.Errorf("%w: --fuse needs the Debian packages libnbd-bin, qemu-utils, mount and util-linux", err)
 		}
 	}
-	return devices, err
+	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
+		if _, err := os.Stat(device); err != nil {
+			return fmt.Errorf("--fuse needs %s: run modprobe -a fuse loop", device)
+		}
+	}
+	return nil
+}
+
+func (f fuse) find(d Disk) (string, error) {
+	if devices := f.devices(d); len(devices) > 0 {
+		return devices[0], nil
+	}
+	// A loop device that is still open outrunning disconnect, which unmounts the directory of its
+	// backing file. Only the link identifies it then.
+	if name := d.linkedDevice(); loopDevices()[name] == "/volume" {
+		return "/dev/" + name, errEnded
+	}
+	return "", fmt.Errorf("loop device of %s: %w", d.Name, fs.ErrNotExist)
+}
+
+// devices returns the loop devices of a disk. An interrupted connect can leave more than one.
+func (fuse) devices(d Disk) (devices []string) {
+	for name, backing := range loopDevices() {
+		if strings.HasSuffix(backing, "/"+d.ID+"/volume") { // the prefix depends on the reader's root directory
+			devices = append(devices, "/dev/"+name)
+		}
+	}
+	slices.Sort(devices)
+	return devices
 }
 
 func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
-	if device, err := f.find(d); !errors.Is(err, fs.ErrNotExist) {
-		return device, err // qemu-nbd connects it again by itself
-	}
-	for _, program := range []string{"nbdfuse", "qemu-nbd"} {
-		if _, err := exec.LookPath(program); err != nil {
-			return "", fmt.Errorf("%w: a disk without the kernel's driver takes nbdfuse and qemu-nbd, which Debian has in libnbd-bin and qemu-utils", err)
-		}
+	if devices := f.devices(d); len(devices) > 0 {
+		return devices[0], nil // qemu-nbd reconnects by itself
 	}
 	dir := fuseDir(d)
 	l, err := dial(ctx, d.Gateway, d.export()) // what is wrong, qemu-nbd would only say in a log
@@ -82,7 +91,7 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 	if d.ReadOnly {
 		args = append([]string{"--readonly"}, args...)
 	}
-	args = append(args, "[", "qemu-nbd", "--persistent", "--shared=16")
+	args = append(args, "[", "qemu-nbd", "--persistent", "--shared=16", "--discard=unmap")
 	if d.ReadOnly {
 		args = append(args, "--read-only")
 	}
@@ -92,9 +101,12 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 	}
 	defer living.Close()
 	args = append([]string{"--fork", "nbdfuse"}, append(args, "--image-opts", f.image(d), "]")...)
-	server := exec.Command("setsid", args...) // they outlive this process
-	server.Dir, server.Stdout, server.Stderr, server.ExtraFiles = "/", log, log, []*os.File{theirs}
-	err = errors.Join(server.Run(), theirs.Close())
+	server, err := command(ctx, "setsid", args...) // they outlive this process
+	if err == nil {
+		server.Stdout, server.Stderr, server.ExtraFiles = log, log, []*os.File{theirs}
+		err = server.Run()
+	}
+	err = errors.Join(err, theirs.Close())
 	if err == nil {
 		err = f.await(ctx, dir, living)
 	}
@@ -102,7 +114,7 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 		said, _ := os.ReadFile(log.Name())
 		return "", errors.Join(fmt.Errorf("nbdfuse: %w: %s", err, strings.TrimSpace(string(said))), f.disconnect(d))
 	}
-	loop := []string{"--find", "--show", "--direct-io=on", dir + "/volume"}
+	loop := []string{"--find", "--show", "--direct-io=on", "--sector-size", strconv.Itoa(cmp.Or(d.SectorSize, smallSector)), dir + "/volume"}
 	if d.ReadOnly {
 		loop = append([]string{"--read-only"}, loop...)
 	}
@@ -110,7 +122,7 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 	if err != nil {
 		return "", errors.Join(err, f.disconnect(d))
 	}
-	return strings.TrimSpace(device), nil
+	return device, nil
 }
 
 // image describes the export to qemu-nbd, in whose options a comma separates.
@@ -149,19 +161,15 @@ func (f fuse) disconnect(d Disk) error {
 	if err := f.kill(d, "setsid", "losetup"); err != nil { // which that process has started, and which go on
 		return err
 	}
-	devices, err := f.devices(d)
-	if err != nil {
-		return err
-	}
-	for _, device := range devices {
-		if _, err := run(context.Background(), nil, "losetup", "--detach", device); err != nil {
+	for _, device := range f.devices(d) {
+		if err := detachLoop(device); err != nil {
 			return err
 		}
 	}
 	dir := fuseDir(d)
 	// What is under way fails, so that nobody waits for it who still has the device open.
-	if err := unix.Unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) {
-		return fmt.Errorf("unmount %s: %w", dir, err)
+	if err := unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH); err != nil {
+		return err
 	}
 	if err := f.kill(d, makers...); err != nil {
 		return err
@@ -190,8 +198,8 @@ func (f fuse) kill(d Disk, names ...string) error {
 // makers are the programs that make a disk for as long as they run.
 var makers = []string{"nbdfuse", "qemu-nbd"}
 
-// lives reports whether both makers of a disk run.
-func (f fuse) lives(d Disk) bool {
+// running reports whether both makers of a disk run.
+func (f fuse) running(d Disk) bool {
 	programs, err := f.programs(d, makers...)
 	for _, p := range programs {
 		p.Release()
@@ -209,7 +217,8 @@ func (fuse) programs(d Disk, names ...string) ([]*os.Process, error) {
 	var found []*os.Process
 	for _, dir := range all {
 		pid, err := strconv.Atoi(dir.Name())
-		if err != nil {
+		// Check the name first: reading the arguments blocks if the process is stuck in a page fault.
+		if err != nil || !slices.Contains(names, programName("/proc/"+dir.Name())) {
 			continue
 		}
 		process, err := os.FindProcess(pid) // before its arguments are read: another one may get its number
@@ -217,8 +226,7 @@ func (fuse) programs(d Disk, names ...string) ([]*os.Process, error) {
 			return nil, err
 		}
 		args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // none of one that has ended
-		program, rest, _ := strings.Cut(string(args), "\x00")
-		if slices.Contains(names, filepath.Base(program)) && (strings.Contains(rest, d.export()) || strings.Contains(rest, fuseDir(d))) {
+		if strings.Contains(string(args), d.export()) || strings.Contains(string(args), fuseDir(d)) {
 			found = append(found, process)
 		} else {
 			process.Release()

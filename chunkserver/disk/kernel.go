@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/mdlayher/genetlink"
 	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
 )
 
 // The numbers of linux/nbd-netlink.h.
@@ -36,8 +38,6 @@ const (
 )
 
 const (
-	blockSize = 4096
-
 	// resendPeriod is how often the kernel looks whether a request that has no answer yet
 	// was sent over a connection that has been replaced, and sends it anew if so. A request
 	// that is only slow costs a line in the kernel's log each time.
@@ -56,6 +56,14 @@ type kernel struct{}
 
 // backendPrefix makes a backend the name of the disk's link below /dev/disk.
 const backendPrefix = "by-localsnap/"
+
+func (kernel) check() error {
+	c, err := openControl()
+	if err == nil {
+		c.close()
+	}
+	return err
+}
 
 func (kernel) find(d Disk) (string, error) {
 	index, err := findDevice(d.Name)
@@ -113,8 +121,11 @@ func (kernel) reconnect(ctx context.Context, d Disk) (taken bool, err error) {
 
 func (kernel) disconnect(d Disk) error {
 	index, err := findDevice(d.Name)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errEnded) { // also where there is no driver
+	if errors.Is(err, errEnded) {
 		return nil
+	}
+	if errors.Is(err, fs.ErrNotExist) { // also where there is no driver
+		return checkUnidentified(d)
 	}
 	if err != nil {
 		return err
@@ -125,6 +136,19 @@ func (kernel) disconnect(d Disk) error {
 	}
 	defer c.close()
 	return c.disconnect(index, d)
+}
+
+// checkUnidentified returns an error if version 0.2 may have connected the disk on a kernel
+// without backend identifiers. Its reservation must not be released while that device exists.
+func checkUnidentified(d Disk) error {
+	name := d.linkedDevice()
+	if _, err := os.Stat(filepath.Join(sysfs, name, "pid")); err != nil { // present while connected
+		return nil
+	}
+	if err := (kernel{}).check(); errors.Is(err, ErrOldKernel) {
+		return fmt.Errorf("%s may still be connected as /dev/%s: unmount it and run nbd-client -d /dev/%[2]s; %w", d.Volume, name, err)
+	}
+	return nil
 }
 
 // control is a connection to the driver.
@@ -139,15 +163,44 @@ func openControl() (*control, error) {
 	if err != nil {
 		return nil, fmt.Errorf("netlink: %w", err)
 	}
-	family, err := conn.GetFamily("nbd")
-	if errors.Is(err, fs.ErrNotExist) {
-		err = ErrNoDriver
-	}
+	family, err := findDriver(conn)
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
 	return &control{conn, family}, nil
+}
+
+// findDriver returns the nbd netlink family, or ErrNoDriver or ErrOldKernel.
+//
+// A driver without backend identifiers would ignore the attribute and create a device that can
+// never be found. The family's highest attribute number reveals support, also in distribution
+// kernels that have backported it.
+func findDriver(conn *genetlink.Conn) (genetlink.Family, error) {
+	family, err := conn.GetFamily("nbd")
+	if errors.Is(err, fs.ErrNotExist) {
+		err = ErrNoDriver
+	}
+	if err != nil {
+		return family, err
+	}
+	ae := netlink.NewAttributeEncoder()
+	ae.Uint16(unix.CTRL_ATTR_FAMILY_ID, family.ID)
+	data, err := ae.Encode()
+	if err != nil {
+		return family, err
+	}
+	request := genetlink.Message{Header: genetlink.Header{Command: unix.CTRL_CMD_GETFAMILY, Version: 1}, Data: data}
+	replies, err := conn.Execute(request, unix.GENL_ID_CTRL, netlink.Request)
+	if err != nil {
+		return family, err
+	}
+	for _, reply := range replies {
+		if highest, ok := attribute(reply, unix.CTRL_ATTR_MAXATTR); ok && highest < attrBackend {
+			return family, ErrOldKernel
+		}
+	}
+	return family, nil
 }
 
 func (c *control) close() { c.conn.Close() }
@@ -159,7 +212,7 @@ func (c *control) connect(l *link, d Disk) (int, error) {
 	// for the answer to the next command.
 	answers, err := c.command(nbdConnect, netlink.Request, func(ae *netlink.AttributeEncoder) {
 		ae.Uint64(attrSize, l.size)
-		ae.Uint64(attrBlockSize, blockSize)
+		ae.Uint64(attrBlockSize, uint64(cmp.Or(d.SectorSize, smallSector)))
 		ae.Uint64(attrTimeout, 0)
 		ae.Uint64(attrDeadTimeout, uint64(d.Patience/time.Second))
 		ae.Uint64(attrServerFlags, uint64(l.flags))
@@ -170,7 +223,7 @@ func (c *control) connect(l *link, d Disk) (int, error) {
 		return 0, err
 	}
 	for _, a := range answers {
-		if index, ok := indexIn(a); ok {
+		if index, ok := attribute(a, attrIndex); ok {
 			return index, nil
 		}
 	}
@@ -268,14 +321,14 @@ func socket(ae *netlink.AttributeEncoder, l *link) {
 	})
 }
 
-// indexIn returns the number of the device that a message is about.
-func indexIn(m genetlink.Message) (int, bool) {
+// attribute returns a 32-bit attribute of a message.
+func attribute(m genetlink.Message, kind uint16) (int, bool) {
 	ad, err := netlink.NewAttributeDecoder(m.Data)
 	if err != nil {
 		return 0, false
 	}
 	for ad.Next() {
-		if ad.Type() == attrIndex {
+		if ad.Type() == kind {
 			return int(ad.Uint32()), true
 		}
 	}
@@ -305,7 +358,7 @@ func (c *control) deaths(ctx context.Context, died func(index int)) error {
 			return fmt.Errorf("listen to the nbd driver: %w", err)
 		}
 		for _, m := range messages {
-			if index, ok := indexIn(m); ok && m.Header.Command == nbdLinkDead {
+			if index, ok := attribute(m, attrIndex); ok && m.Header.Command == nbdLinkDead {
 				died(index)
 			}
 		}
@@ -367,6 +420,6 @@ func setResend(index int) error {
 // backend can't be seen yet, by which udev's rule names the device.
 func announce(index int) error { return writeSysfs(index, "uevent", "change") }
 
-func writeSysfs(index int, attribute, value string) error {
-	return os.WriteFile(fmt.Sprintf("%s/nbd%d/%s", sysfs, index, attribute), []byte(value), 0)
+func writeSysfs(index int, file, value string) error {
+	return os.WriteFile(fmt.Sprintf("%s/nbd%d/%s", sysfs, index, file), []byte(value), 0)
 }

@@ -49,28 +49,3 @@ func (l *link) handedOver() (bool, error) {
 	watched, err := os.ReadFile(fmt.Sprintf("/proc/self/fdinfo/%d", epoll))
 	return strings.Contains(string(watched), "tfd:"), err
 }
-
-// statusRange is how much of a volume one request asks about.
-const statusRange = 1 << 31
-
-// empty reports whether no block of an export has data.
-func empty(ctx context.Context, gateway, export string) (bool, error) {
-	r, err := nbd.Client{Address: gateway}.Open(ctx, export)
-	if err != nil {
-		return false, err
-	}
-	defer r.Close(false) // the disk is still needed
-	for at, size := int64(0), r.Info().Size; at < size; {
-		extents, err := r.Extents(ctx, at, min(size-at, statusRange))
-		if err != nil {
-			return false, fmt.Errorf("look for data in %s: %w", export, err)
-		}
-		for _, e := range extents {
-			if !e.Hole {
-				return false, nil
-			}
-			at += e.Length
-		}
-	}
-	return true, nil
-}

@@ -1,12 +1,19 @@
 package disk
 
 import (
+	"crypto/sha256"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"golang.org/x/sys/unix"
 )
 
 // links is where the stable names of disks are. udev's rule makes the same ones, so that
@@ -30,7 +37,28 @@ func NameOf(volume string) string {
 		}
 		parts[i] = name.String()
 	}
-	return strings.Join(parts, "/")
+	return shorten(strings.Join(parts, "/"))
+}
+
+// maxName is the longest name that fits in a path below links and in a sysfs attribute.
+const maxName = unix.PathMax - 28
+
+// shorten returns name if it can be a path below links. Otherwise it returns the start of the
+// last element followed by a hash of the full name.
+func shorten(name string) string {
+	if len(name) <= maxName && !slices.ContainsFunc(strings.Split(name, "/"), func(part string) bool { return len(part) > unix.NAME_MAX }) {
+		return name
+	}
+	const keep = 200
+	base := path.Base(name)
+	if len(base) > keep {
+		base = strings.ToValidUTF8(base[:keep], "")
+		if i := strings.LastIndexByte(base, '\\'); i > len(base)-len(`\x00`) { // do not split an escape
+			base = base[:i]
+		}
+	}
+	sum := sha256.Sum256([]byte(name))
+	return fmt.Sprintf("%s#%x", base, sum[:16])
 }
 
 // plain reports whether udev takes a character as it is.
@@ -48,36 +76,59 @@ func SplitSnapshot(volume string) (file, snapshot string) {
 	return volume, ""
 }
 
-func linkPath(name string) string { return links + "/" + name }
+// linkPath returns the stable path of a disk. Version 0.2 recorded names without shortening them.
+func linkPath(name string) string { return links + "/" + shorten(name) }
 
-// link gives a disk's device its stable name.
+// link points the disk's stable path at its device, atomically.
 func (d Disk) link() error {
 	at := d.Path()
-	if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
-		return err
-	}
 	target, err := filepath.Rel(filepath.Dir(at), d.Device)
-	if err != nil {
-		return err
+	if err != nil || len(target) >= unix.PathMax {
+		target = d.Device
 	}
 	if now, err := os.Readlink(at); err == nil && now == target {
 		return nil
 	}
-	tmp := at + ".new"
-	os.Remove(tmp) // of a process that was killed here
-	if err := os.Symlink(target, tmp); err != nil {
+	if err := os.MkdirAll(links, 0o755); err != nil {
 		return err
 	}
-	return os.Rename(tmp, at)
+	os.Remove(d.tempLink()) // left by a killed process
+	if err := os.Symlink(target, d.tempLink()); err != nil {
+		return err
+	}
+	for range 3 { // a concurrent unlink may remove the directory while it is empty
+		if err = os.MkdirAll(filepath.Dir(at), 0o755); err == nil {
+			err = os.Rename(d.tempLink(), at)
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+	}
+	return err
 }
 
-// unlink removes the stable name of a disk that has no device, and the directories that
-// were made for it.
-func unlink(d Disk) error {
-	if err := os.Remove(d.Path()); err != nil && !os.IsNotExist(err) {
-		return err
+// tempLink cannot be the path of a disk, because NameOf escapes the tilde.
+func (d Disk) tempLink() string { return links + "/~" + d.ID }
+
+// linkedDevice returns the name of the device, such as nbd0, that the disk's stable path points
+// at, or "".
+func (d Disk) linkedDevice() string {
+	target, err := os.Readlink(d.Path())
+	if err != nil {
+		return ""
 	}
-	for dir := filepath.Dir(d.Path()); dir != links && os.Remove(dir) == nil; dir = filepath.Dir(dir) {
+	return filepath.Base(target)
+}
+
+// unlink removes the disk's stable path and the directories that this leaves empty. After a
+// rename, the path or one of its parents can belong to another disk, and is then left alone.
+func (d Disk) unlink() error {
+	os.Remove(d.tempLink())
+	err := unix.Unlink(d.Path())
+	if err != nil && err != unix.ENOENT && err != unix.ENOTDIR && err != unix.EISDIR {
+		return &fs.PathError{Op: "unlink", Path: d.Path(), Err: err}
+	}
+	for dir := filepath.Dir(d.Path()); dir != links && unix.Rmdir(dir) == nil; dir = filepath.Dir(dir) {
 	}
 	return nil
 }

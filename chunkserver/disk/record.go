@@ -1,7 +1,6 @@
 package disk
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -12,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -29,6 +29,9 @@ const recordFile = "disk.json"
 type record struct {
 	dir  *os.File
 	disk Disk // without an ID if it is not written down yet
+
+	// blank is set while the volume is marked Formatting and known to be empty.
+	blank bool
 }
 
 func (m *Machine) dirOf(name string) string {
@@ -44,11 +47,11 @@ func (m *Machine) dirOf(name string) string {
 // or else returns ErrNotAttached.
 func (m *Machine) open(ctx context.Context, name string, make bool) (*record, error) {
 	path := m.dirOf(name)
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(m.Timeout, DefaultTimeout))
+	ctx, cancel := context.WithTimeout(ctx, m.timeout())
 	defer cancel()
 	for {
 		if make {
-			if err := os.MkdirAll(path, 0o700); err != nil {
+			if err := durable.MkdirAll(path, 0o700); err != nil {
 				return nil, err
 			}
 		}
@@ -72,6 +75,19 @@ func (m *Machine) open(ctx context.Context, name string, make bool) (*record, er
 		}
 		return r, nil
 	}
+}
+
+// openConnected locks the record of a disk that has a device.
+func (m *Machine) openConnected(ctx context.Context, name string) (*record, error) {
+	r, err := m.open(ctx, name, false)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.find(); err != nil {
+		r.close()
+		return nil, err
+	}
+	return r, nil
 }
 
 // openDir opens a directory and locks it, unless it is removed before.
@@ -182,14 +198,14 @@ func readRecord(dir string) (d Disk, err error) {
 	return d, nil
 }
 
-// names returns the names of all disks that are written down.
-func (m *Machine) names() ([]string, error) {
+// records returns all disk records, sorted by name.
+func (m *Machine) records() ([]Disk, error) {
 	all := filepath.Dir(m.dirOf(""))
 	dirs, err := os.ReadDir(all)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	var names []string
+	var disks []Disk
 	for _, dir := range dirs {
 		d, err := readRecord(filepath.Join(all, dir.Name()))
 		if errors.Is(err, fs.ErrNotExist) { // about to be written, or just removed
@@ -198,8 +214,8 @@ func (m *Machine) names() ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		names = append(names, d.Name)
+		disks = append(disks, d)
 	}
-	slices.Sort(names)
-	return names, nil
+	slices.SortFunc(disks, func(a, b Disk) int { return strings.Compare(a.Name, b.Name) })
+	return disks, nil
 }

@@ -1,26 +1,28 @@
 package disk
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// reserve has the cluster keep the volume for a disk that has no device.
+// reserve reserves the volume for a disk that has no device.
 func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved client.Reservation, err error) {
 	r.disk.Gateway = m.Gateway
-	if err := r.write(); err != nil { // before the cluster knows of it
+	if err := r.write(); err != nil { // before the cluster learns the disk's ID
 		return reserved, err
 	}
 	volume, snapshot := SplitSnapshot(w.Volume)
 	if r.disk.Copy != "" {
-		_, err := ask(ctx, m, m.API.Clone, client.CloneRequest{User: m.User, File: volume, Name: snapshot, Destination: r.disk.Copy})
+		_, err := call(ctx, m, m.API.Clone, client.CloneRequest{User: m.User, File: volume, Name: snapshot, Destination: r.disk.Copy})
 		if err != nil {
 			return reserved, err
 		}
@@ -35,12 +37,19 @@ func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved clie
 		Machine: host, Device: r.disk.ID, Purpose: w.Purpose,
 	}
 	if !w.ReadOnly {
-		request.Mark = client.Formatting // if the making of a file system was broken off, it is begun again
+		request.Mark = client.Formatting // keeps the mark of an interrupted mkfs, which is then repeated
 	}
-	reserved, err = ask(ctx, m, m.API.CreateReservation, request)
+	// Repeating CreateReservation would not find the disk's reservation if the host name has changed.
+	err = ErrReplaced
+	if r.disk.Reservation != "" {
+		reserved, err = m.reservation(ctx, r.disk)
+	}
+	if errors.Is(err, ErrReplaced) {
+		reserved, err = call(ctx, m, m.API.CreateReservation, request)
+	}
 	if client.Refused(err, client.Occupied) && w.TakeOver {
-		if request.After, err = m.inTheWay(ctx, request); err == nil {
-			reserved, err = ask(ctx, m, m.API.CreateReservation, request)
+		if request.After, err = m.holder(ctx, request.File+snapshotSuffix(request.Name)); err == nil {
+			reserved, err = call(ctx, m, m.API.CreateReservation, request)
 		}
 	}
 	if err != nil {
@@ -50,60 +59,123 @@ func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved clie
 	if err := r.write(); err != nil {
 		return reserved, err
 	}
-	return m.hold(ctx, r.disk, reserved, w.TakeOver)
+	return m.activate(ctx, r.disk, reserved, w.TakeOver)
 }
 
-// inTheWay returns the UUID of the reservation that forbids the one that is asked for; empty if
-// there is none.
-func (m *Machine) inTheWay(ctx context.Context, wanted client.CreateReservationRequest) (string, error) {
-	for other, err := range client.All(func(p client.Page) ([]client.Reservation, error) {
-		found, err := ask(ctx, m, m.API.GetReservations, client.ReservationsRequest{User: m.User, File: wanted.File, Page: p})
-		return found.Reservations, err
-	}) {
-		if err != nil || other.Name == wanted.Name && other.After == "" {
-			return other.UUID, err
+func snapshotSuffix(name string) string {
+	if name == "" {
+		return ""
+	}
+	return "@" + name
+}
+
+// reservationsOf yields the reservations of PATH or PATH@SNAPSHOT, and none if it does not exist.
+func (m *Machine) reservationsOf(ctx context.Context, volume string) iter.Seq2[client.Reservation, error] {
+	file, snapshot := SplitSnapshot(volume)
+	return func(yield func(client.Reservation, error) bool) {
+		if file == "" { // would list the reservations of all volumes
+			return
+		}
+		for r, err := range client.All(func(p client.Page) ([]client.Reservation, error) {
+			found, err := call(ctx, m, m.API.GetReservations, client.ReservationsRequest{User: m.User, File: file, Page: p})
+			return found.Reservations, err
+		}) {
+			if client.Refused(err, client.NotExist) || (err != nil || r.Name == snapshot) && !yield(r, err) {
+				return
+			}
+		}
+	}
+}
+
+// holder returns the UUID of the reservation that holds a volume, or "" if there is none.
+func (m *Machine) holder(ctx context.Context, volume string) (string, error) {
+	for r, err := range m.reservationsOf(ctx, volume) {
+		if err != nil || r.After == "" {
+			return r.UUID, err
 		}
 	}
 	return "", nil
 }
 
-// hold sees to it that a disk has what is reserved for it, and doesn't wait for that: whatever
-// used its device would wait, too. A takeover that was broken off is finished here.
-func (m *Machine) hold(ctx context.Context, d Disk, r client.Reservation, takeOver bool) (client.Reservation, error) {
+// activate ensures that a reservation holds its volume and is not waiting, because I/O on its
+// device would wait too. With takeOver it completes an interrupted takeover.
+func (m *Machine) activate(ctx context.Context, d Disk, r client.Reservation, takeOver bool) (client.Reservation, error) {
 	switch {
 	case r.After == "" && !r.Doubtful:
 		return r, nil
 	case takeOver:
-		return ask(ctx, m, m.API.TakeOver, client.TakeOverRequest{User: m.User, UUID: r.UUID})
+		return call(ctx, m, m.API.TakeOver, client.TakeOverRequest{User: m.User, UUID: r.UUID})
 	case r.Doubtful:
-		return r, fmt.Errorf("%s: the metadata were restored, and another disk may have taken the place of this one since: if not, localsnap attach --take-over", d.Volume)
+		return r, fmt.Errorf("%s: the metadata was restored from a backup, and another disk may have taken over since: if none has, run localsnap attach --take-over", d.Volume)
 	}
-	return r, fmt.Errorf("%s is attached elsewhere, and to take it over was broken off: repeat that with localsnap attach --take-over", d.Volume)
+	return r, fmt.Errorf("%s is attached elsewhere and a takeover was interrupted: retry with localsnap attach --take-over", d.Volume)
 }
 
-// reservation returns what the cluster keeps for a disk; the error is ErrReplaced if that
-// is nothing any more.
+// reservation returns the disk's reservation, or ErrReplaced if it no longer exists.
 func (m *Machine) reservation(ctx context.Context, d Disk) (client.Reservation, error) {
-	reply, err := ask(ctx, m, m.API.GetReservations, client.ReservationsRequest{User: m.User, UUID: d.Reservation})
+	if d.Reservation == "" {
+		return client.Reservation{}, d.replaced()
+	}
+	reply, err := call(ctx, m, m.API.GetReservations, client.ReservationsRequest{User: m.User, UUID: d.Reservation})
 	switch {
 	case client.Refused(err, client.NotExist):
 		return client.Reservation{}, d.replaced()
 	case err != nil:
 		return client.Reservation{}, err
 	case len(reply.Reservations) != 1:
-		return client.Reservation{}, fmt.Errorf("the server lists %d reservations of one disk", len(reply.Reservations))
+		return client.Reservation{}, fmt.Errorf("the server returned %d reservations for %s, want one", len(reply.Reservations), d.export())
 	}
 	return reply.Reservations[0], nil
 }
 
-func (d Disk) replaced() error {
-	return fmt.Errorf("%s: %w; what it had not written is lost: localsnap detach %s", d.Volume, ErrReplaced, d.Volume)
+// reservationFor is like reservation, but returns ErrRenamed unless the disk holds the volume or
+// snapshot that has the given path now.
+func (m *Machine) reservationFor(ctx context.Context, d Disk, volume string) (client.Reservation, error) {
+	reserved, err := m.reservation(ctx, d)
+	if err != nil {
+		return reserved, err
+	}
+	if d.Copy == "" {
+		if now := reserved.File + snapshotSuffix(reserved.Name); now != volume {
+			return reserved, fmt.Errorf("%s %w and is now %s: detach it before you attach another volume as %s", d.Volume, ErrRenamed, now, volume)
+		}
+		return reserved, nil
+	}
+	file, snapshot := SplitSnapshot(volume)
+	clones, err := call(ctx, m, m.API.Children, client.ChildrenRequest{User: m.User, File: file, Name: snapshot})
+	if err == nil && !slices.ContainsFunc(clones.FileInfos, func(f client.FileInfo) bool { return f.File == reserved.File }) {
+		err = fmt.Errorf("the source of %s %w, or its copy was flattened: detach it first", d.Volume, ErrRenamed)
+	}
+	return reserved, err
 }
 
-// letGo ends what the cluster keeps for a disk that is no more.
-func (m *Machine) letGo(ctx context.Context, d Disk) error {
+func (d Disk) replaced() error {
+	return fmt.Errorf("%s: %w and unwritten data is lost: run localsnap detach %s", d.Volume, ErrReplaced, d.Volume)
+}
+
+// mark sets or clears the mark of the disk's volume.
+func (m *Machine) mark(ctx context.Context, d Disk, mark client.Mark) error {
+	return callNoReply(ctx, m, m.API.MarkFile, client.MarkFileRequest{User: m.User, UUID: d.Reservation, Mark: mark})
+}
+
+// release deletes the reservation and the copy of a disk whose device is gone.
+func (m *Machine) release(ctx context.Context, d Disk) error {
+	if d.Reservation == "" { // a killed attach may have created one without recording it
+		volume := d.Volume
+		if d.Copy != "" {
+			volume = d.Copy
+		}
+		for r, err := range m.reservationsOf(ctx, volume) {
+			if err != nil && !errors.As(err, new(*client.Error)) { // a rejected query implies a rejected reservation
+				return err
+			}
+			if r.Device == d.ID {
+				d.Reservation = r.UUID
+			}
+		}
+	}
 	if d.Reservation != "" {
-		err := tell(ctx, m, m.API.DeleteReservation, client.DeleteReservationRequest{User: m.User, UUID: d.Reservation})
+		err := callNoReply(ctx, m, m.API.DeleteReservation, client.DeleteReservationRequest{User: m.User, UUID: d.Reservation})
 		if err != nil {
 			return err
 		}
@@ -114,9 +186,9 @@ func (m *Machine) letGo(ctx context.Context, d Disk) error {
 	if err := m.delete(ctx, d.Copy); err != nil {
 		return err
 	}
-	// Nobody wants it back: it leaves the recycle bin, too, where a number follows its name.
+	// Also delete the copy from the recycle bin, where its name has a numeric suffix.
 	for f, err := range client.All(func(p client.Page) ([]client.FileInfo, error) {
-		kept, err := ask(ctx, m, m.API.ListFile, client.ListFileRequest{User: m.User, Dir: "/RecycleBin", Page: p})
+		kept, err := call(ctx, m, m.API.ListFile, client.ListFileRequest{User: m.User, Dir: "/RecycleBin", Page: p})
 		return kept.FileInfos, err
 	}) {
 		if err != nil {
@@ -129,12 +201,12 @@ func (m *Machine) letGo(ctx context.Context, d Disk) error {
 	return nil
 }
 
-// delete deletes a volume, if it exists, when the gateway has given it back.
+// delete deletes a volume if it exists, retrying until the gateway has closed it.
 func (m *Machine) delete(ctx context.Context, volume string) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(m.Timeout, DefaultTimeout))
+	ctx, cancel := context.WithTimeout(ctx, m.timeout())
 	defer cancel()
 	for {
-		err := tell(ctx, m, m.API.DeleteFile, client.DeleteFileRequest{User: m.User, File: volume})
+		err := callNoReply(ctx, m, m.API.DeleteFile, client.DeleteFileRequest{User: m.User, File: volume})
 		if client.Refused(err, client.NotExist) {
 			return nil
 		}
@@ -147,15 +219,16 @@ func (m *Machine) delete(ctx context.Context, volume string) error {
 	}
 }
 
-// ask makes one request to the cluster.
-func ask[Request, Reply any](ctx context.Context, m *Machine, do func(context.Context, Request) (Reply, error), request Request) (Reply, error) {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(m.Timeout, DefaultTimeout))
+// call sends one request to the cluster, within the machine's timeout.
+func call[Request, Reply any](ctx context.Context, m *Machine, do func(context.Context, Request) (Reply, error), request Request) (Reply, error) {
+	ctx, cancel := context.WithTimeout(ctx, m.timeout())
 	defer cancel()
 	return do(ctx, request)
 }
 
-// tell is ask for a request without an answer.
-func tell[Request any](ctx context.Context, m *Machine, do func(context.Context, Request) error, request Request) error {
-	_, err := ask(ctx, m, func(ctx context.Context, r Request) (struct{}, error) { return struct{}{}, do(ctx, r) }, request)
-	return err
+// callNoReply is call for a request that returns only an error.
+func callNoReply[Request any](ctx context.Context, m *Machine, do func(context.Context, Request) error, request Request) error {
+	ctx, cancel := context.WithTimeout(ctx, m.timeout())
+	defer cancel()
+	return do(ctx, request)
 }

@@ -1,9 +1,7 @@
 package disk
 
 import (
-	"bufio"
 	"bytes"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,147 +12,89 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// idle returns the device of a disk, opened so that nobody can mount it, with everything
-// written that was to be. The error is ErrInUse if somebody uses it.
-func (d Disk) idle() (*os.File, error) {
-	mode := os.O_RDWR
-	if d.ReadOnly {
-		mode = os.O_RDONLY
-	}
-	f, err := os.OpenFile(d.Device, mode|unix.O_EXCL, 0)
-	busy := errors.Is(err, unix.EBUSY)
-	if err != nil && !busy {
-		return nil, err
-	}
-	users, err := d.users(false)
-	if err == nil && (busy || len(users) > 0) {
-		err = d.inUse(users)
-	}
-	if err == nil && !d.ReadOnly {
-		err = f.Sync()
-	}
-	if err != nil {
-		f.Close()
-		return nil, fmt.Errorf("detach %s: %w", d.Volume, err)
-	}
-	return f, nil
-}
-
-// inUse says by whom a disk is in use, as far as that is known.
-func (d Disk) inUse(users []string) error {
-	if len(users) == 0 {
-		users = []string{"the kernel, perhaps as part of another device"}
-	}
-	return fmt.Errorf("%s is %w by %s", d.Volume, ErrInUse, strings.Join(users, ", "))
-}
-
-// maxUsers is how many users of a disk are told of.
+// maxUsers limits how many users of a disk an error names.
 const maxUsers = 5
 
-// users tells who has a disk mounted or open, or a file on it, in whichever container. A mount
-// made by Mount is no use, nor are those of other mount namespaces that go away with it, if it
-// is about to be undone.
-func (d Disk) users(unmounting bool) ([]string, error) {
-	number, err := d.number()
+func (d Disk) inUse(users ...string) error {
+	return fmt.Errorf("%s is %w by %s", d.Volume, ErrInUse, strings.Join(users[:min(len(users), maxUsers)], ", "))
+}
+
+// checkUnused returns ErrInUse, naming the users, if the disk is mounted in any namespace or
+// another process has the disk or a file on it open. The mount that Mount created does not
+// count, and neither do its copies that an unmount propagates to.
+func (d Disk) checkUnused() error {
+	devices, err := d.stack()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	processes, err := filepath.Glob("/proc/[0-9]*")
+	for _, name := range d.readOnlyDevices() {
+		more, err := stackOn(name)
+		if err != nil {
+			return err
+		}
+		devices = append(devices, more...)
+	}
+	spaces, err := namespaces()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	here, err := os.Readlink("/proc/self/ns/mnt")
-	if err != nil {
-		return nil, err
-	}
+	here := spaces[0].mounts
+	own := here.on(devices).recorded(d.Mount)
 	var users []string
-	seen := make(map[string]bool) // mount namespaces
-	for _, process := range processes {
-		pid := filepath.Base(process)
-		if space, err := os.Readlink(process + "/ns/mnt"); err == nil && !seen[space] {
-			seen[space] = true
-			at := mountsOf(process+"/mountinfo", number)
-			if space == here || unmounting {
-				at = slices.DeleteFunc(at, func(dir string) bool { return dir == d.Mount })
+	var mounts mountTable
+	for _, space := range spaces {
+		for _, m := range space.mounts.on(devices) {
+			mounts = append(mounts, m)
+			switch {
+			case own != nil && here.propagates(own, space.mounts, m):
+			case space.process == "":
+				users = append(users, "a mount at "+m.Mountpoint)
+			default:
+				users = append(users, fmt.Sprintf("a mount at %s in the mount namespace of %s", m.Mountpoint, describe(space.process)))
 			}
-			if len(at) > 0 {
-				users = append(users, fmt.Sprintf("a mount at %s, as process %s sees it", at[0], pid))
-			}
-		}
-		if pid != strconv.Itoa(os.Getpid()) && hasOpen(process, number) {
-			users = append(users, fmt.Sprintf("process %s (%s)", pid, command(process)))
-		}
-		if len(users) == maxUsers {
-			break
 		}
 	}
-	return users, nil
-}
-
-// number is that of the disk's device.
-func (d Disk) number() (uint64, error) {
-	var stat unix.Stat_t
-	if err := unix.Stat(d.Device, &stat); err != nil {
-		return 0, fmt.Errorf("%s: %w", d.Device, err)
+	self := "/proc/" + strconv.Itoa(os.Getpid())
+	for _, process := range processes() {
+		if len(users) < maxUsers && process != self && hasOpen(process, devices, mounts) {
+			users = append(users, describe(process))
+		}
 	}
-	return stat.Rdev, nil
+	if len(users) > 0 {
+		return d.inUse(users...)
+	}
+	return nil
 }
 
-func command(process string) string {
+// processes returns the /proc directories of all processes.
+func processes() []string {
+	all, _ := filepath.Glob("/proc/[0-9]*") // fails only for a malformed pattern
+	return all
+}
+
+// programName returns the command name of a process, or "" if it has exited.
+func programName(process string) string {
 	name, _ := os.ReadFile(process + "/comm")
 	return string(bytes.TrimSpace(name))
 }
 
-// hasOpen reports whether a process has a device open, or a file or directory on it.
-func hasOpen(process string, number uint64) bool {
-	files, _ := filepath.Glob(process + "/fd/*") // none of a process that has ended
-	for _, file := range append(files, process+"/cwd", process+"/root") {
-		var stat unix.Stat_t
-		if unix.Stat(file, &stat) != nil {
-			continue
-		}
-		if stat.Dev == number || stat.Mode&unix.S_IFMT == unix.S_IFBLK && stat.Rdev == number {
-			return true
-		}
-	}
-	return false
+func describe(process string) string {
+	return fmt.Sprintf("process %s (%s)", filepath.Base(process), programName(process))
 }
 
-// mountsOf returns where a device is mounted, as a mountinfo file tells.
-func mountsOf(mountinfo string, number uint64) (at []string) {
-	wanted := fmt.Sprintf("%d:%d", unix.Major(number), unix.Minor(number))
-	for fields := range mountsIn(mountinfo) {
-		if fields[2] == wanted {
-			at = append(at, unescape(fields[4]))
+// hasOpen reports whether a process has one of the devices open, or a file on one of them.
+// Files on btrfs have anonymous device numbers and are recognized by their mount instead.
+func hasOpen(process string, devices blockDevices, mounts mountTable) bool {
+	files, _ := filepath.Glob(process + "/fd/*") // empty if the process has exited
+	return slices.ContainsFunc(append(files, process+"/cwd", process+"/root", process+"/exe"), func(file string) bool {
+		// AT_STATX_DONT_SYNC uses cached attributes. A plain stat of a file on an unresponsive
+		// NFS or FUSE server would block indefinitely.
+		var stat unix.Statx_t
+		if unix.Statx(unix.AT_FDCWD, file, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE|unix.STATX_MNT_ID, &stat) != nil {
+			return false
 		}
-	}
-	return at
+		return devices.contain(unix.Mkdev(stat.Dev_major, stat.Dev_minor)) ||
+			stat.Mode&unix.S_IFMT == unix.S_IFBLK && devices.contain(unix.Mkdev(stat.Rdev_major, stat.Rdev_minor)) ||
+			stat.Mask&unix.STATX_MNT_ID != 0 && mounts.byID(int(stat.Mnt_id)) != nil
+	})
 }
-
-// mounted reports whether something is mounted at a directory of this process.
-func mounted(dir string) bool {
-	for fields := range mountsIn("/proc/self/mountinfo") {
-		if unescape(fields[4]) == dir {
-			return true
-		}
-	}
-	return false
-}
-
-// mountsIn goes through the lines of a mountinfo file, as their fields.
-func mountsIn(path string) func(yield func([]string) bool) {
-	return func(yield func([]string) bool) {
-		text, err := os.ReadFile(path)
-		if err != nil { // the process has ended
-			return
-		}
-		for lines := bufio.NewScanner(bytes.NewReader(text)); lines.Scan(); {
-			if fields := strings.Fields(lines.Text()); len(fields) > 5 && !yield(fields) {
-				return
-			}
-		}
-	}
-}
-
-// unescape undoes what the kernel does to spaces and backslashes in paths.
-var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace

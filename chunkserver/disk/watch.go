@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/cluster/durable"
 )
 
 const (
@@ -46,13 +47,16 @@ func (m *Machine) Watch(ctx context.Context) error {
 	defer w.looks.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	names, err := m.names()
+	disks, err := m.records()
 	if err != nil {
 		return err
 	}
-	for _, name := range names { // nobody has listened until now
-		w.look(ctx, name)
+	for _, d := range disks { // nobody has listened until now
+		w.look(ctx, d.Name)
 	}
+	// Watch does not wait for this goroutine. It ends with ctx, unless fstrim is blocked on a
+	// disk that only the next watcher can reconnect.
+	go m.trimDaily(ctx)
 	return c.deaths(ctx, func(index int) {
 		if name := nameOfDevice(index); name != "" {
 			w.look(ctx, name)
@@ -77,7 +81,7 @@ func (m *Machine) Watched() (bool, error) {
 // post is the directory of all disks, which who watches has locked.
 func (m *Machine) post() (*record, error) {
 	path := filepath.Dir(m.dirOf(""))
-	if err := os.MkdirAll(path, 0o700); err != nil {
+	if err := durable.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
 	dir, err := os.Open(path)
@@ -119,7 +123,7 @@ func (w *watch) look(ctx context.Context, name string) {
 
 // reconnect gives a disk a new connection if it has none, however long that takes.
 func (m *Machine) reconnect(ctx context.Context, name string) {
-	log, began, told := m.Log.With("disk", name), time.Now(), time.Time{}
+	log, began, told := m.log().With("disk", name), time.Now(), time.Time{}
 	for ctx.Err() == nil {
 		d, err := m.read(name)
 		taken := false

@@ -64,22 +64,47 @@ func (g gatewayAddress) address() string {
 	return gatewaySocket
 }
 
-// machine is the disks of this machine, of volumes that the user may use.
+// local returns the disks of this machine for commands that attach none.
+func (s diskState) local(a *access) *disk.Machine {
+	return &disk.Machine{API: a.api, User: a.User, Dir: s.State, Timeout: a.Timeout, Log: newLog(a.err, slog.LevelInfo)}
+}
+
+// machine returns the disks of this machine, with the gateway for new ones.
 func (d disks) machine(a *access) *disk.Machine {
-	return &disk.Machine{API: a.api, User: a.User, Gateway: d.Gateway.address(), Dir: d.State, Timeout: a.Timeout, Log: newLog(a.err, slog.LevelInfo)}
+	m := d.local(a)
+	m.Gateway = d.Gateway.address()
+	return m
+}
+
+// diskName returns the name of the disk that a path on the command line refers to: the disk that
+// was attached by that path or, failing that, the disk whose volume was renamed to it.
+func diskName(ctx context.Context, m *disk.Machine, volume string) (name string, attached bool, err error) {
+	name = disk.NameOf(volume)
+	d, err := m.Disk(name)
+	if errors.Is(err, disk.ErrNotAttached) {
+		d, err = m.Find(ctx, volume)
+	}
+	switch {
+	case errors.Is(err, disk.ErrNotAttached):
+		return name, false, nil
+	case errors.Is(err, os.ErrPermission) && os.Geteuid() != 0:
+		return name, false, disk.ErrNoRights
+	}
+	return d.Name, true, err
 }
 
 type attachCmd struct {
 	access `embed:""`
 	disks  `embed:""`
 
-	Volume   string        `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
-	Mount    string        `placeholder:"DIR" help:"Mount it there, too. Of a snapshot a copy is mounted, which can be written and is deleted when it is detached."`
-	FS       string        `name:"fs" placeholder:"KIND" help:"If the volume is empty, make this file system on it: ext4, xfs or btrfs."`
-	ReadOnly bool          `help:"It can only be read, here and meanwhile elsewhere."`
-	Patience time.Duration `default:"10m" help:"For how long reads and writes wait while the gateway or the cluster is away, before they fail. Default: ${default}."`
-	TakeOver bool          `help:"Take the volume away from the machine that has it attached. What that has not written yet is lost."`
-	Fuse     bool          `help:"For machines whose kernel has no module nbd: use nbdfuse and a loop device. Slower, and it fails when one of these programs is killed."`
+	Volume     string        `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
+	Mount      string        `placeholder:"DIR" help:"Mount it there, too. Of a snapshot a copy is mounted, which can be written and is deleted when it is detached."`
+	FS         string        `name:"fs" placeholder:"KIND" help:"If the volume is empty, make this file system on it: ext4, xfs or btrfs."`
+	ReadOnly   bool          `help:"It can only be read, here and meanwhile elsewhere."`
+	Patience   time.Duration `default:"10m" help:"For how long reads and writes wait while the gateway or the cluster is away, before they fail. Default: ${default}."`
+	SectorSize int           `placeholder:"BYTES" help:"Logical sector size, 512 or 4096. Default: 512, unless the partition table on the volume was written for 4096."`
+	TakeOver   bool          `help:"Take the volume away from the machine that has it attached. What that has not written yet is lost."`
+	Fuse       bool          `help:"For machines whose kernel has no module nbd: use nbdfuse and a loop device. Slower, and it fails when one of these programs is killed."`
 }
 
 func (*attachCmd) Help() string {
@@ -96,6 +121,9 @@ func (c *attachCmd) Validate() error {
 	if err := disk.CheckFileSystem(c.FS); err != nil {
 		return fmt.Errorf("--fs: %w", err)
 	}
+	if c.SectorSize != 0 && c.SectorSize != 512 && c.SectorSize != 4096 {
+		return errors.New("--sector-size must be 512 or 4096")
+	}
 	if c.Patience < time.Second {
 		return errors.New("--patience must be at least 1s")
 	}
@@ -107,10 +135,13 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 		return a.nobody
 	}
 	m := c.machine(a)
-	_, found := m.Disk(disk.NameOf(c.Volume))
+	name, repeated, err := diskName(ctx, m, c.Volume)
+	if err != nil {
+		return a.troubled(err)
+	}
 	d, err := m.Attach(ctx, disk.Wish{
-		Volume: c.Volume, ReadOnly: c.ReadOnly, Patience: c.Patience, Purpose: c.Mount, FileSystem: c.FS,
-		Copy: c.Mount != "", TakeOver: c.TakeOver, Fuse: c.Fuse,
+		Volume: c.Volume, Name: name, ReadOnly: c.ReadOnly, Patience: c.Patience, Purpose: c.Mount, FileSystem: c.FS,
+		Copy: c.Mount != "", TakeOver: c.TakeOver, Fuse: c.Fuse, SectorSize: c.SectorSize,
 	})
 	if err != nil {
 		return a.troubled(err)
@@ -120,14 +151,17 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	}
 	if c.Mount != "" {
 		if err := m.Mount(ctx, d.Name, c.Mount); err != nil {
-			if errors.Is(found, disk.ErrNotAttached) { // so that it can be repeated otherwise
+			if !repeated { // so that it can be repeated otherwise
 				err = errors.Join(err, m.Detach(context.WithoutCancel(ctx), d.Name, false))
 			}
 			return a.troubled(err)
 		}
 	}
-	if err := m.Grow(ctx, d.Name); err != nil {
+	// Growing is the purpose of a repeated attach. After a first one the disk is usable regardless.
+	if err := m.Grow(ctx, d.Name); err != nil && repeated {
 		return a.troubled(err)
+	} else if err != nil {
+		m.Log.Warn("cannot grow the file system to the size of the volume: repeat attach to retry", "volume", c.Volume, "err", err)
 	}
 	if d, err = m.Disk(d.Name); err != nil {
 		return err
@@ -142,10 +176,10 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 // troubled is an error with disks as the user of a command is to see it.
 func (a *access) troubled(err error) error {
 	switch {
-	case errors.Is(err, disk.ErrNoDriver):
-		err = fmt.Errorf("%w; where there is no such module: --fuse", err)
+	case errors.Is(err, disk.ErrNoDriver), errors.Is(err, disk.ErrOldKernel):
+		err = fmt.Errorf("%w; attach --fuse works without that driver", err)
 	case errors.Is(err, disk.ErrNoFileSystem):
-		err = fmt.Errorf("%w; if it is empty, --fs ext4 makes one", err)
+		err = fmt.Errorf("%w; if it is empty, --fs ext4 creates one", err)
 	}
 	return commandError{a.command, err}
 }
@@ -198,12 +232,18 @@ func (c *detachCmd) Run(ctx context.Context, a *access) error {
 	if a.nobody != nil {
 		return a.nobody
 	}
-	err := c.machine(a).Detach(ctx, disk.NameOf(c.Volume), c.Force)
-	if errors.Is(err, disk.ErrNotAttached) { // it knows the disk by another name
-		err = fmt.Errorf("%s %w: localsnap attached says what is", c.Volume, disk.ErrNotAttached)
+	m := c.machine(a)
+	name, _, err := diskName(ctx, m, c.Volume)
+	if err == nil {
+		err = m.Detach(ctx, name, c.Force)
 	}
-	if errors.Is(err, syscall.EIO) {
-		err = fmt.Errorf("%w: the disk has failed; localsnap detach --force %s gives up what it had not written", err, argument(c.Volume))
+	switch {
+	case errors.Is(err, disk.ErrNotAttached): // name the volume, not the disk
+		err = fmt.Errorf("%s %w: localsnap attached lists the disks", c.Volume, disk.ErrNotAttached)
+	case errors.Is(err, disk.ErrInUse):
+		err = fmt.Errorf("%w; stop that first, or run localsnap detach --force %s and lose unwritten data", err, argument(c.Volume))
+	case errors.Is(err, disk.ErrFailed), errors.Is(err, syscall.EIO):
+		err = fmt.Errorf("%w; localsnap detach --force %s discards its unwritten data", err, argument(c.Volume))
 	}
 	if err != nil {
 		return a.troubled(err)

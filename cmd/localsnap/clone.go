@@ -23,6 +23,7 @@ type cloneCreate struct {
 	ReadOnly    bool   `help:"Nobody may write to the clone. Only of a snapshot."`
 	Flatten     bool   `help:"Begin at once to make it independent of its source."`
 	waiting
+	diskState `embed:""`
 }
 
 func (*cloneCreate) Help() string {
@@ -51,11 +52,7 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 	if err := missing(c.Destination, err); err != nil {
 		return err
 	}
-	request := client.CloneRequest{User: a.User, File: c.Source.file, Name: c.Source.name, Readonly: c.ReadOnly, Destination: c.Destination}
-	if c.Source.name == "" {
-		request = client.CloneRequest{User: a.User, Source: c.Source.file, Lazy: !c.Flatten, Destination: c.Destination}
-	}
-	id, err := get(ctx, a, a.api.Clone, request)
+	id, err := c.clone(ctx, a)
 	if err != nil {
 		return advise(err, c.Source.String())
 	}
@@ -66,6 +63,19 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 		}
 	}
 	return a.sayTask(ctx, id, "made %s of %v", c.Destination, c.Source)
+}
+
+// clone creates the clone and returns the ID of its task. A source volume that is attached here
+// is flushed first.
+func (c *cloneCreate) clone(ctx context.Context, a *access) (id string, err error) {
+	if c.Source.name != "" {
+		return get(ctx, a, a.api.Clone, client.CloneRequest{User: a.User, File: c.Source.file, Name: c.Source.name, Readonly: c.ReadOnly, Destination: c.Destination})
+	}
+	err = c.local(a).Frozen(ctx, c.Source.file, func() (err error) {
+		id, err = get(ctx, a, a.api.Clone, client.CloneRequest{User: a.User, Source: c.Source.file, Lazy: !c.Flatten, Destination: c.Destination})
+		return err
+	})
+	return id, err
 }
 
 // flatten begins to flatten a clone, or finds that that has begun, and waits

@@ -1,0 +1,172 @@
+package disk
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+)
+
+// The supported logical sector sizes.
+const (
+	smallSector = 512
+	largeSector = 4096
+)
+
+func checkSectorSize(size int) error {
+	if size != 0 && size != smallSector && size != largeSector {
+		return fmt.Errorf("invalid sector size %d: use 512 or 4096", size)
+	}
+	return nil
+}
+
+// deviceSectorSize returns the logical sector size of the disk's device.
+func (d Disk) deviceSectorSize() (int, error) {
+	text, err := os.ReadFile(filepath.Join(sysfs, filepath.Base(d.Device), "queue/logical_block_size"))
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(strings.TrimSpace(string(text)))
+}
+
+// content is what Attach needs to know about a volume before it creates the device.
+type content struct {
+	empty      bool // no block is allocated
+	sectorSize int
+}
+
+// inspect reads an export's sector size and, if checkEmpty is set, its allocation.
+func inspect(ctx context.Context, gateway, export string, checkEmpty bool) (c content, err error) {
+	remote, err := nbd.Client{Address: gateway}.Open(ctx, export)
+	if err != nil {
+		return c, err
+	}
+	defer remote.Close(false) // true would tell the gateway that the disk is finished
+	c.sectorSize, err = detectSectorSize(remote.Info().Size, func(off, n int64) ([]byte, error) { return remote.Read(ctx, off, n) })
+	if err == nil && checkEmpty {
+		c.empty, err = isEmpty(ctx, remote)
+	}
+	if err != nil {
+		return c, fmt.Errorf("inspect %s: %w", export, err)
+	}
+	return c, nil
+}
+
+// statusRange is how many bytes one block status request covers.
+const statusRange = 1 << 31
+
+func isEmpty(ctx context.Context, remote *nbd.Remote) (bool, error) {
+	for at, size := int64(0), remote.Info().Size; at < size; {
+		extents, err := remote.Extents(ctx, at, min(size-at, statusRange))
+		if err != nil {
+			return false, err
+		}
+		for _, e := range extents {
+			if !e.Hole {
+				return false, nil
+			}
+			at += e.Length
+		}
+	}
+	return true, nil
+}
+
+// detectSectorSize returns the logical sector size for a volume of the given size.
+//
+// A file system made for 4096-byte sectors also mounts on 512-byte sectors, but not the other way
+// around, and VM images assume 512. So the result is 512 unless the volume starts with a
+// structure that counts in 4096-byte sectors: a partition table, or a FAT or NTFS boot sector.
+// Version 0.2 gave all kernel disks 4096-byte sectors.
+func detectSectorSize(size int64, read func(off, n int64) ([]byte, error)) (int, error) {
+	head, err := read(0, 2*largeSector)
+	if err != nil || !hasMagic(head, 510, "\x55\xaa") {
+		return smallSector, err
+	}
+	if sector := bootSectorSize(head); sector != 0 {
+		return sector, nil
+	}
+	var starts []int64 // of the MBR's partitions, in sectors
+	fitsLarge := true
+	for entry := range slices.Chunk(head[446:510], 16) {
+		const protectiveGPT = 0xee
+		kind, start, length := entry[4], int64(binary.LittleEndian.Uint32(entry[8:])), int64(binary.LittleEndian.Uint32(entry[12:]))
+		switch {
+		case kind == protectiveGPT: // the GPT header is in sector 1
+			if !hasMagic(head, smallSector, "EFI PART") && hasMagic(head, largeSector, "EFI PART") {
+				return largeSector, nil
+			}
+			return smallSector, nil
+		case kind != 0 && length != 0:
+			starts = append(starts, start)
+			fitsLarge = fitsLarge && (start+length)*largeSector <= size
+		}
+	}
+	if len(starts) == 0 || !fitsLarge {
+		return smallSector, nil
+	}
+	// An MBR does not record its unit. Choose the one that puts more partitions on a signature.
+	found := make(map[int64]int)
+	for _, sector := range []int64{smallSector, largeSector} {
+		for _, start := range starts {
+			data, err := read(start*sector, min(signatureRange, size-start*sector))
+			if err != nil {
+				return 0, err
+			}
+			if slices.ContainsFunc(signatures, func(s signature) bool { return hasMagic(data, s.offset, s.magic) }) {
+				found[sector]++
+			}
+		}
+	}
+	// On a tie, rely on partitioning tools placing the first partition at 1 MiB.
+	if found[largeSector] > found[smallSector] || found[largeSector] == found[smallSector] && slices.Min(starts) == 1<<20/largeSector {
+		return largeSector, nil
+	}
+	return smallSector, nil
+}
+
+// bootSectorSize returns the sector size for a FAT, exFAT or NTFS boot sector, or 0 if head is none.
+func bootSectorSize(head []byte) int {
+	var size int
+	switch {
+	case hasMagic(head, 3, "EXFAT   "):
+		size = 1 << head[108]
+	case hasMagic(head, 3, "NTFS    "), hasMagic(head, 54, "FAT1"), hasMagic(head, 82, "FAT32"):
+		size = int(binary.LittleEndian.Uint16(head[11:]))
+	default:
+		return 0
+	}
+	if size != largeSector {
+		return smallSector
+	}
+	return largeSector
+}
+
+// A signature identifies the start of a partition's content.
+type signature struct {
+	offset int
+	magic  string
+}
+
+// signatureRange is the number of bytes that contain all signatures.
+const signatureRange = 68 << 10
+
+var signatures = []signature{
+	{0, "XFSB"},
+	{0, "LUKS\xba\xbe"},
+	{510, "\x55\xaa"},    // FAT, NTFS or an extended partition
+	{512, "LABELONE"},    // LVM
+	{1080, "\x53\xef"},   // ext2, ext3, ext4
+	{4086, "SWAPSPACE2"}, // swap
+	{65600, "_BHRfS_M"},  // btrfs
+}
+
+func hasMagic(data []byte, offset int, magic string) bool {
+	return offset < len(data) && bytes.HasPrefix(data[offset:], []byte(magic))
+}

@@ -1,0 +1,117 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"time"
+)
+
+// maxFreeze limits how long a file system stays frozen, even if this process hangs or is stopped.
+const maxFreeze = time.Minute
+
+// Frozen calls do, which should be quick, while the volume is flushed and its file systems are
+// frozen. If the volume is not attached here, or the caller is not root, it only calls do.
+//
+// The file systems are thawed even if this process is killed, and after a minute at the latest.
+// A file system that another program has frozen stays frozen.
+//
+// Frozen finds the disk by its reservation. If m.API is nil it uses the disk's name instead,
+// and misses a volume that was renamed.
+func (m *Machine) Frozen(ctx context.Context, volume string, do func() error) error {
+	r, err := m.openVolume(ctx, volume)
+	if errors.Is(err, ErrNotAttached) || errors.Is(err, fs.ErrPermission) {
+		return do()
+	}
+	if err != nil {
+		return err
+	}
+	defer r.close()
+	err = r.find()
+	if r.disk.ReadOnly || errors.Is(err, fs.ErrNotExist) || errors.Is(err, errEnded) {
+		return do()
+	}
+	if err != nil {
+		return err
+	}
+	devices, err := r.disk.stack()
+	if err != nil {
+		return err
+	}
+	// Flush writes that bypass a file system, upper devices first.
+	for _, device := range slices.Backward(devices) {
+		if err := syncDevice(device.path()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("flush %s: %w", volume, err)
+		}
+	}
+	roots, err := m.openFileSystems(devices)
+	if err != nil {
+		return err
+	}
+	for _, root := range roots {
+		defer root.Close()
+	}
+	return m.whileFrozen(ctx, r, roots, do)
+}
+
+// openVolume locks the record of the disk that holds a volume.
+func (m *Machine) openVolume(ctx context.Context, volume string) (*record, error) {
+	if m.API == nil {
+		return m.open(ctx, NameOf(volume), false)
+	}
+	d, err := m.Find(ctx, volume)
+	if err != nil {
+		return nil, err
+	}
+	return m.open(ctx, d.Name, false)
+}
+
+// openFileSystems opens one directory of each file system on the devices, in whichever mount
+// namespace it is mounted.
+func (m *Machine) openFileSystems(devices blockDevices) ([]*os.File, error) {
+	spaces, err := namespaces()
+	if err != nil {
+		return nil, err
+	}
+	roots, failures := make(map[uint64]*os.File), make(map[uint64]error) // by superblock
+	for _, space := range spaces {
+		for _, mount := range space.mounts.on(devices) {
+			id := superblock(mount)
+			if roots[id] != nil {
+				continue
+			}
+			if root, err := space.open(mount); err != nil {
+				failures[id] = err
+			} else {
+				roots[id] = root
+				delete(failures, id)
+			}
+		}
+	}
+	for _, err := range failures {
+		m.log().Warn("cannot freeze the file system: data that was not fsynced may be missing", "err", err)
+	}
+	return slices.Collect(maps.Values(roots)), nil
+}
+
+// whileFrozen calls do while the file systems of all roots are frozen.
+func (m *Machine) whileFrozen(ctx context.Context, r *record, roots []*os.File, do func() error) (err error) {
+	for _, root := range roots {
+		g, freezeErr := freeze(ctx, root, r.dir, maxFreeze)
+		if freezeErr != nil {
+			return fmt.Errorf("freeze %s: %w", root.Name(), freezeErr)
+		}
+		defer func() {
+			if thawErr := g.thaw(); errors.Is(thawErr, errThawedEarly) {
+				m.log().Warn("the file system was thawed early: the result is flushed but only crash-consistent", "dir", root.Name(), "limit", maxFreeze)
+			} else if thawErr != nil {
+				err = errors.Join(err, fmt.Errorf("thaw %s: %w: run fsfreeze --unfreeze %[1]s", root.Name(), thawErr))
+			}
+		}()
+	}
+	return do()
+}

@@ -1,0 +1,274 @@
+package disk
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/moby/sys/mountinfo"
+	"golang.org/x/sys/unix"
+)
+
+// A blockDevice is a disk's device, or a device layered on it.
+type blockDevice struct {
+	name   string // such as nbd0p1
+	number uint64
+}
+
+func (b blockDevice) path() string { return "/dev/" + b.name }
+
+type blockDevices []blockDevice
+
+// stack returns the disk's device followed by its partitions and by the device-mapper and RAID
+// devices on top of them. It is empty if the device has just been removed.
+func (d Disk) stack() (blockDevices, error) { return stackOn(filepath.Base(d.Device)) }
+
+func stackOn(name string) (blockDevices, error) {
+	dir := "/sys/class/block/" + name
+	text, err := os.ReadFile(dir + "/dev")
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	var major, minor uint32
+	if _, err := fmt.Sscanf(string(text), "%d:%d", &major, &minor); err != nil {
+		return nil, fmt.Errorf("%s/dev: %w", dir, err)
+	}
+	stack := blockDevices{{name, unix.Mkdev(major, minor)}}
+	for _, pattern := range []string{"/" + name + "p*", "/holders/*"} {
+		above, _ := filepath.Glob(dir + pattern) // fails only for a malformed pattern
+		for _, path := range above {
+			more, err := stackOn(filepath.Base(path))
+			if err != nil {
+				return nil, err
+			}
+			stack = append(stack, more...)
+		}
+	}
+	return stack, nil
+}
+
+func (bs blockDevices) contain(number uint64) bool {
+	return slices.ContainsFunc(bs, func(b blockDevice) bool { return b.number == number })
+}
+
+// back reports whether m mounts a file system that is stored on one of the devices.
+func (bs blockDevices) back(m *mountinfo.Info) bool {
+	if m.FSType == "btrfs" { // reports an anonymous device number; only the source names its device
+		var stat unix.Stat_t
+		return strings.HasPrefix(m.Source, "/dev/") && unix.Stat(m.Source, &stat) == nil && bs.contain(uint64(stat.Rdev))
+	}
+	return bs.contain(superblock(m))
+}
+
+// superblock returns the device number that all mounts of one file system share.
+func superblock(m *mountinfo.Info) uint64 { return unix.Mkdev(uint32(m.Major), uint32(m.Minor)) }
+
+func hasOption(options, option string) bool {
+	return slices.ContainsFunc(strings.Split(options, ","), func(o string) bool {
+		return o == option || strings.HasPrefix(o, option+"=")
+	})
+}
+
+func writable(m *mountinfo.Info) bool {
+	return !hasOption(m.Options, "ro") && !hasOption(m.VFSOptions, "ro")
+}
+
+// A mountTable lists the mounts of one mount namespace, oldest first.
+type mountTable []*mountinfo.Info
+
+func ownMountTable() (mountTable, error) { return mountinfo.GetMounts(nil) }
+
+// on returns the mounts of file systems that are stored on the devices.
+func (t mountTable) on(devices blockDevices) (mounts mountTable) {
+	for _, m := range t {
+		if devices.back(m) {
+			mounts = append(mounts, m)
+		}
+	}
+	return mounts
+}
+
+// at returns the topmost mount at a resolved path, or nil.
+func (t mountTable) at(dir string) *mountinfo.Info {
+	for _, m := range slices.Backward(t) {
+		if m.Mountpoint == dir {
+			return m
+		}
+	}
+	return nil
+}
+
+// byID returns the mount with the given ID, or nil.
+func (t mountTable) byID(id int) *mountinfo.Info {
+	if i := slices.IndexFunc(t, func(m *mountinfo.Info) bool { return m.ID == id }); i >= 0 {
+		return t[i]
+	}
+	return nil
+}
+
+// recorded returns the mount at the path in a disk's record, or nil. Version 0.2 recorded paths
+// without resolving symbolic links.
+func (t mountTable) recorded(dir string) *mountinfo.Info {
+	if m := t.at(dir); m != nil || dir == "" || len(t) == 0 {
+		return m
+	}
+	resolved, err := filepath.EvalSymlinks(dir)
+	if err != nil { // stat fails on the root of a file system that has shut down
+		resolved, _ = filepath.EvalSymlinks(filepath.Dir(dir))
+		resolved = filepath.Join(resolved, filepath.Base(dir))
+	}
+	return t.at(resolved)
+}
+
+// mounts returns the mounts of the disk's whole device in this mount namespace. Of these, own
+// is the one that Mount created, or nil.
+func (d Disk) mounts() (all mountTable, own *mountinfo.Info, err error) {
+	stack, err := d.stack()
+	if len(stack) == 0 {
+		return nil, nil, err
+	}
+	table, err := ownMountTable()
+	all = table.on(stack[:1])
+	return all, all.recorded(d.Mount), err
+}
+
+// mountToUndo returns the mount point that Mount created, or "" if the disk is not mounted
+// there. The error is ErrInUse if unmounting that path would unmount another file system.
+func (d Disk) mountToUndo() (string, error) {
+	_, own, err := d.mounts()
+	if own == nil {
+		return "", err
+	}
+	table, err := ownMountTable()
+	if err != nil {
+		return "", err
+	}
+	if top := table.at(own.Mountpoint); top != nil && superblock(top) != superblock(own) {
+		return "", d.inUse(fmt.Sprintf("%s, which is mounted over it at %s", top.Source, top.Mountpoint))
+	}
+	return own.Mountpoint, nil
+}
+
+// A mountSite is the directory that a mount covers, independent of the path that leads to it.
+type mountSite struct {
+	superblock uint64 // of the parent mount
+	path       string // relative to the root of the parent's file system
+}
+
+// site returns the directory that m covers and m's parent mount. The parent is nil if it is
+// outside the root directory of the process that t was read from.
+func (t mountTable) site(m *mountinfo.Info) (mountSite, *mountinfo.Info) {
+	parent := t.byID(m.Parent)
+	if parent == nil {
+		return mountSite{}, nil
+	}
+	below := strings.TrimPrefix(m.Mountpoint, parent.Mountpoint)
+	return mountSite{superblock(parent), filepath.Join(parent.Root, below)}, parent
+}
+
+// propagates reports whether unmounting own, a mount in t, also removes m, a mount in other.
+// That holds if both cover the same directory and m's parent is a peer or slave of own's
+// parent; see mount_namespaces(7). In case of doubt it returns true, and Detach finds the
+// device busy after the unmount.
+func (t mountTable) propagates(own *mountinfo.Info, other mountTable, m *mountinfo.Info) bool {
+	if m.ID == own.ID {
+		return true
+	}
+	ownSite, ownParent := t.site(own)
+	site, parent := other.site(m)
+	if ownParent == nil || parent == nil {
+		return m.Mountpoint == own.Mountpoint
+	}
+	group := propagationTag(ownParent, "shared:")
+	return site == ownSite && group != "" && (propagationTag(parent, "shared:") == group || propagationTag(parent, "master:") != "")
+}
+
+// propagationTag returns the optional mountinfo field with the given prefix, or "".
+func propagationTag(m *mountinfo.Info, prefix string) string {
+	for tag := range strings.FieldsSeq(m.Optional) {
+		if strings.HasPrefix(tag, prefix) {
+			return tag
+		}
+	}
+	return ""
+}
+
+// A namespace is a mount namespace as seen by one of its processes.
+type namespace struct {
+	process string // its directory in /proc; empty for this process
+	mounts  mountTable
+}
+
+// namespaces returns all mount namespaces that have a process, this process's first.
+func namespaces() ([]namespace, error) {
+	table, err := ownMountTable()
+	if err != nil {
+		return nil, err
+	}
+	own, err := os.Readlink("/proc/self/ns/mnt")
+	if err != nil {
+		return nil, err
+	}
+	all, seen := []namespace{{mounts: table}}, map[string]bool{own: true}
+	for _, process := range processes() {
+		id, err := os.Readlink(process + "/ns/mnt")
+		if err != nil || seen[id] {
+			continue
+		}
+		f, err := os.Open(process + "/mountinfo")
+		if err != nil { // the process has exited
+			continue
+		}
+		table, err := mountinfo.GetMountsFromReader(f, nil)
+		f.Close()
+		if err == nil {
+			all, seen[id] = append(all, namespace{process, table}), true
+		}
+	}
+	return all, nil
+}
+
+// open opens the root directory of a mount. It fails if the path leads to another file system,
+// because the mount is covered or gone.
+func (n namespace) open(m *mountinfo.Info) (*os.File, error) {
+	path := m.Mountpoint
+	if n.process != "" {
+		path = n.process + "/root" + path
+	}
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, err
+	}
+	info, err := os.ReadFile(fmt.Sprintf("/proc/self/fdinfo/%d", f.Fd()))
+	if err == nil {
+		var id int
+		_, field, _ := strings.Cut(string(info), "mnt_id:")
+		_, err = fmt.Sscan(field, &id)
+		if opened := n.mounts.byID(id); err == nil && (opened == nil || superblock(opened) != superblock(m)) {
+			err = fmt.Errorf("another file system covers %s", m.Mountpoint)
+		}
+	}
+	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
+// reachable reports whether the mount point of m, a mount in this namespace, is a directory
+// that no other file system covers.
+func reachable(m *mountinfo.Info) bool {
+	table, err := ownMountTable()
+	if err != nil {
+		return false
+	}
+	f, err := namespace{mounts: table}.open(m)
+	return err == nil && f.Close() == nil
+}
