@@ -44,8 +44,8 @@ type copyset struct {
 	halted  error       // why nothing is done any more, as chunk.ErrStopped
 	told    wire.Report // what the leader was rung about
 
-	pull    *pull    // what is under way to bring the copyset up to date, or nil
-	merging *merging // the chunk whose layers are being merged, or nil
+	pull    *pull      // what is under way to bring the copyset up to date, or nil
+	merging *mergePlan // the chunk whose layers are being merged, or nil
 
 	// links are the connections to the peers. A copyset changes over to a
 	// new one as it tells its core of it, so that nothing is sent there

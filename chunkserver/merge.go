@@ -9,97 +9,124 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/store"
 )
 
-// mergePeriod is the time between two looks for chunks that purges have left too many layers in.
+// mergePeriod is the interval between checks for chunks that purges have left with too many
+// layers.
 const mergePeriod = time.Second
 
-// maxAgain bounds the chunks that are remembered as they were in use. The next purge finds the
-// others.
-const maxAgain = 1000
+// maxMergeRetries bounds the chunks queued for another merge attempt. The next purge finds the
+// others again.
+const maxMergeRetries = 1000
 
-// movedAtOnce is how many moves are ordered before those who order others have their turn: at
-// most 4 MiB.
-const movedAtOnce = 16
+// movesPerBatch is the number of moves ordered before client operations can interleave. A batch
+// has at most 4 MiB.
+const movesPerBatch = 16
 
-// mergeLayers has layers become one that no view tells apart any more, until the server stops.
-// The store says what is to be done (package layer, merge.go). As nothing but writes and purges
-// comes of it, chunkservers of any version can have the other copies.
+// mergeLayers merges layers that no view distinguishes any more, until the server stops. The
+// store plans the moves (package layer, merge.go). They are replicated as ordinary writes and a
+// purge, so the other replicas may run any version.
 func (s *Server) mergeLayers() {
-	var again []chunk.Entry // purges whose chunks were in use
+	var retries []chunk.Entry
 	for sleep.For(s.ctx, mergePeriod) == nil {
-		purges := append(s.store.Scattered(), again...)
-		again = nil
+		purges := append(s.store.Scattered(), retries...)
+		retries = nil
+		seen := make(map[chunk.Ref]bool)
 		for _, purge := range purges {
 			c := s.known(purge.Copyset)
-			if c == nil || s.ctx.Err() != nil {
+			if c == nil || seen[purge.Op.Ref] || s.ctx.Err() != nil {
 				continue
 			}
-			err := c.merge(s.ctx, &purge.Op)
-			switch {
-			case errors.Is(err, chunk.ErrNotReady) && len(again) < maxAgain:
-				again = append(again, purge)
+			seen[purge.Op.Ref] = true // a new purge supersedes the retry of an older one
+			switch err := c.merge(s.ctx, &purge.Op); {
+			case outdated(err) && len(retries) < maxMergeRetries:
+				retries = append(retries, purge)
 			case err != nil:
-				s.log.Debug("layers are left as they are until the next purge", "chunk", purge.Op.Ref, "err", err)
+				s.log.Debug("layer merge postponed until the next purge", "chunk", purge.Op.Ref, "err", err)
 			}
 		}
 	}
 }
 
-// merging is a chunk in which blocks are moved. Nobody else may change the layers below upTo
-// meanwhile, or the blocks might hide something newer.
-type merging struct {
-	ref     chunk.Ref
-	upTo    chunk.Seq
-	changed bool
+// outdated reports whether a merge failed because its chunk or copyset was changing.
+func outdated(err error) bool {
+	return errors.Is(err, chunk.ErrNotReady) || errors.Is(err, chunk.ErrStaleEpoch)
 }
 
-// journaled takes in what has been ordered.
-func (m *merging) journaled(entries []chunk.Entry) {
+// A mergePlan lists the moves that merge the layers of one chunk. No lock is held while it is
+// executed, and a move from an outdated plan could hide newer data or recreate purged layers.
+// So a move is ordered only if two conditions hold, both checked under copyset.mu:
+//
+//   - No other operation on the layers below purge.UpTo has been ordered since planning began.
+//   - The epoch is unchanged. A resync or a drop of this replica requires a new epoch.
+type mergePlan struct {
+	purge   *chunk.Op
+	epoch   chunk.Epoch
+	moves   []store.Move
+	changed bool // the first condition is violated; guarded by copyset.mu
+}
+
+// journaled invalidates the plan if any of the entries may change its layers.
+func (m *mergePlan) journaled(entries []chunk.Entry) {
 	if m == nil {
 		return
 	}
 	for i := range entries {
 		op := &entries[i].Op
-		later := (op.Kind == chunk.OpWrite || op.Kind == chunk.OpZero) && op.Token.Seq >= m.upTo
-		if op.Ref == m.ref && !later && !moves(op) {
+		later := (op.Kind == chunk.OpWrite || op.Kind == chunk.OpZero) && op.Token.Seq >= m.purge.UpTo
+		if op.Ref == m.purge.Ref && !later && !isMove(op) {
 			m.changed = true
 		}
 	}
 }
 
-// moves reports whether an operation is one of those that merge has ordered: writers have
-// an attachment.
-func moves(op *chunk.Op) bool {
+// isMove reports whether a merge issued op. Client writes always carry an attachment.
+func isMove(op *chunk.Op) bool {
 	return (op.Kind == chunk.OpWrite || op.Kind == chunk.OpZero) && op.Token.Attachment == 0
 }
 
-// merge moves blocks of a chunk to younger layers, and purges it again, if this is the primary.
+// merge moves blocks of a chunk to younger layers and repeats the purge. It does nothing unless
+// this is the primary. Calls must not overlap.
 func (c *copyset) merge(ctx context.Context, purge *chunk.Op) error {
+	defer c.endMerge()
+	plan, err := c.planMerge(ctx, purge)
+	if err != nil || len(plan.moves) == 0 {
+		return err
+	}
+	return c.executeMerge(ctx, plan)
+}
+
+// planMerge plans a merge, and tracks conflicting operations until endMerge.
+func (c *copyset) planMerge(ctx context.Context, purge *chunk.Op) (plan *mergePlan, err error) {
 	c.mu.Lock()
-	epoch := c.core.Serving()
-	c.merging = &merging{ref: purge.Ref, upTo: purge.UpTo}
+	plan = &mergePlan{purge: purge, epoch: c.core.Serving()}
+	c.merging = plan
 	c.mu.Unlock()
-	defer func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.merging = nil
-	}()
-	if epoch == 0 {
-		return nil // the primary does it
+	if plan.epoch == 0 {
+		return plan, nil
 	}
-	if err := c.settle(ctx, epoch); err != nil {
-		return err
+	// Operations that were ordered before tracking began must be visible in the store.
+	if err := c.settle(ctx, plan.epoch); err != nil {
+		return nil, err
 	}
-	moves, err := c.server.store.Moves(purge)
-	if err != nil || len(moves) == 0 {
-		return err
-	}
-	for some := range slices.Chunk(moves, movedAtOnce) {
+	plan.moves, err = c.server.store.Moves(purge)
+	return plan, err
+}
+
+func (c *copyset) endMerge() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.merging = nil
+}
+
+// executeMerge orders the moves of a plan, and then the purge that frees their sources.
+func (c *copyset) executeMerge(ctx context.Context, plan *mergePlan) error {
+	for batch := range slices.Chunk(plan.moves, movesPerBatch) {
 		var ops []chunk.Op
-		for _, m := range some {
+		for _, m := range batch {
 			err := c.server.mended(ctx, func() error {
-				moved, err := c.server.store.Moved(purge.Ref, m)
+				moved, err := c.server.store.Moved(plan.purge.Ref, m)
 				if err == nil {
 					ops = append(ops, moved...)
 				}
@@ -109,22 +136,22 @@ func (c *copyset) merge(ctx context.Context, purge *chunk.Op) error {
 				return err
 			}
 		}
-		if err := c.orderOwn(ctx, epoch, ops); err != nil {
+		if err := c.orderPlanned(ctx, plan, ops); err != nil {
 			return err
 		}
 	}
-	return c.orderOwn(ctx, epoch, []chunk.Op{*purge})
+	return c.orderPlanned(ctx, plan, []chunk.Op{*plan.purge})
 }
 
-// orderOwn orders operations of merge, and returns when they are committed.
-func (c *copyset) orderOwn(ctx context.Context, epoch chunk.Epoch, ops []chunk.Op) error {
+// orderPlanned orders ops if their plan is still valid, and waits until they are committed.
+func (c *copyset) orderPlanned(ctx context.Context, plan *mergePlan, ops []chunk.Op) error {
 	if err := c.server.pace.wait(ctx, growths(ops)); err != nil {
 		return err
 	}
 	return c.order(ctx, ops, func(t replica.Ticket, op chunk.Op) (replica.Event, error) {
-		if c.merging.changed {
+		if plan.changed {
 			return nil, chunk.ErrNotReady
 		}
-		return replica.Submit{Ticket: t, Epoch: epoch, Op: op, Own: true}, nil
+		return replica.Submit{Ticket: t, Epoch: plan.epoch, Op: op, Own: true}, nil
 	})
 }

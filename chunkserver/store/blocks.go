@@ -1,0 +1,20 @@
+package store
+
+import (
+	"fmt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/layer"
+)
+
+// Move is one step of a layer merge. See [Store.Moves].
+type Move = layer.Move
+
+// DataBlocks returns a bitmap of the blocks that hold data in a part. It reads only metadata.
+func (s *Store) DataBlocks(of chunk.Part) (uint64, error) {
+	if of.Part >= chunk.Parts {
+		return 0, fmt.Errorf("%w: part %d is outside the chunk", chunk.ErrInvalid, of.Part)
+	}
+	p, err := s.layers.Part(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part))
+	return p.Data, err
+}
