@@ -209,6 +209,8 @@ func (p *peerCalls) Handle(r *wire.Request) {
 		p.receive(r)
 	case wire.KindSurvey:
 		wire.Answer(r, p.s.survey)
+	case wire.KindDataBlocks:
+		wire.Answer(r, p.s.dataBlocks)
 	case wire.KindPull:
 		p.s.supply(r, p.hello.Chunkserver, p.s.store.Differ)
 	case wire.KindRemain:

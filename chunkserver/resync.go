@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -127,9 +128,7 @@ func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 	case resync.Copy:
 		answer.Err = p.part(ctx, t.Part)
 	case resync.Shed:
-		answer.Err = p.copyset.decide(func(ticket replica.Ticket) replica.Event {
-			return replica.Shed{Ticket: ticket, Epoch: p.stream.Epoch, Parts: t.Parts}
-		})
+		answer.Err = p.shed(ctx, t)
 	case resync.Finish:
 		p.copyset.server.room.Release(p.stream.Copyset)
 		answer.Err = p.copyset.server.askPeer(ctx, p.primary, wire.KindPulled, wire.Pulled{Stream: p.stream}, nil)
@@ -150,6 +149,37 @@ func (p *pull) survey(ctx context.Context, t resync.Survey) (chunks []chunk.Surv
 		return nil, err
 	}
 	return p.copyset.server.store.Survey(p.stream.Copyset, t.After, surveyed, t.Trusted)
+}
+
+// shed frees the blocks of an out replica that the primary no longer has. It never frees a
+// live block, which would have to be copied again and might be the last intact one.
+func (p *pull) shed(ctx context.Context, t resync.Shed) error {
+	s := p.copyset.server
+	shed := replica.Shed{Epoch: p.stream.Epoch, Parts: slices.Clip(t.Parts), Keep: make(map[chunk.Part]uint64)}
+	for parts := range slices.Chunk(t.Shrunk, maxBitmaps) {
+		var live []uint64
+		err := s.askPeer(ctx, p.primary, wire.KindDataBlocks, wire.DataBlocks{Stream: p.stream, Parts: parts}, &live)
+		if errors.Is(err, chunk.ErrInvalid) {
+			break // an older primary: free only whole parts
+		}
+		if err != nil {
+			return fmt.Errorf("query the primary's live blocks: %w", err)
+		}
+		if len(live) != len(parts) {
+			return fmt.Errorf("%w: the primary returned %d bitmaps for %d parts", chunk.ErrInvalid, len(live), len(parts))
+		}
+		for i, part := range parts {
+			ours, err := s.store.DataBlocks(part)
+			if err != nil {
+				return err
+			}
+			shed.Parts, shed.Keep[part] = append(shed.Parts, part), ours&live[i]
+		}
+	}
+	return p.copyset.decide(func(ticket replica.Ticket) replica.Event {
+		shed.Ticket = ticket
+		return shed
+	})
 }
 
 // journaled notes what is purged by entries that have come on the stream.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"io/fs"
+	"math/bits"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
@@ -96,6 +97,84 @@ func TestRoomIsMadeForACopyThatIsOut(t *testing.T) {
 	cell.configure(cell.without(0, 5, 1, 3, chunk.Syncing))
 	cell.synced(0, 5, 1, 3)
 	same(t, cell.hosts[0], cell.hosts[2])
+}
+
+// A replica that is out because its disk filled up frees the blocks that the primary has freed,
+// however the data shrank, and then resyncs.
+func TestFullReplicaRejoinsAfterDataShrinks(t *testing.T) {
+	t.Parallel()
+	const size = 4 << 20
+	ref, clone := chunk.Ref{Volume: volume}, chunk.Ref{Volume: volume + 1}
+	// zero zeroes the first n bytes of every part, in the layer of seq.
+	zero := func(ref chunk.Ref, seq chunk.Seq, n uint32) (ops []chunk.Op) {
+		for off := uint32(0); off < size; off += chunk.PartSize {
+			ops = append(ops, chunk.Op{Kind: chunk.OpZero, Ref: ref, Token: chunk.Token{Attachment: 1, Seq: seq}, Off: off, Len: n})
+		}
+		return ops
+	}
+	purge := func(upTo chunk.Seq, views ...*chunk.View) chunk.Op {
+		return chunk.Op{Kind: chunk.OpPurge, Ref: ref, Views: views, UpTo: upTo}
+	}
+	cloneView := chunk.NewView(clone.Volume, chunk.NewLineage(), chunk.NewView(volume, chunk.NewLineage().Freeze(1), nil))
+	var flatten []chunk.Op
+	for off := uint32(0); off < size; off += chunk.MaxOp {
+		flatten = append(flatten, chunk.Op{Kind: chunk.OpFlatten, Ref: clone, Off: off, Len: chunk.MaxOp, Views: []*chunk.View{cloneView}})
+	}
+	const most = chunk.PartSize - chunk.BlockSize
+	for _, test := range []struct {
+		name string
+		ops  []chunk.Op
+		live int // blocks of each part that the replica must keep
+	}{
+		{"trim", zero(ref, 1, chunk.PartSize), 0},
+		{"trim within parts", zero(ref, 1, most), 1},
+		{"snapshot deletion", append(zero(ref, 2, chunk.PartSize), purge(2, head())), 0},
+		{"snapshot deletion within parts", append(zero(ref, 2, most), purge(2, head())), 1},
+		{"rollback", []chunk.Op{purge(2, chunk.NewView(volume, chunk.NewLineage().Freeze(0).Rollback(2), nil))}, 0},
+		{"flatten, then deletion of the parent", slices.Concat(zero(clone, 1, most), flatten, []chunk.Op{purge(chunk.MaxSeq)}), 0},
+		{"volume deletion", []chunk.Op{purge(chunk.MaxSeq)}, 0},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			cell := newCell(t, 3)
+			disk := cell.onSmallDisk(3, 1<<30)
+			cell.configure(cell.config(0, 1, 1))
+			client := cell.client(1)
+			client.fill(1, ref, size/chunk.MaxOp)
+			primary, full := cell.hosts[0].server, cell.hosts[2].server
+			if err := full.store.Checkpoint(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			disk.size.Store(2*room + size/2) // a resync fits only if most of the data is freed first
+			crowded := func() bool { return slices.Contains(cell.signs[3].Crowded, 0) }
+			cell.configure(cell.without(0, 2, 1, 3, chunk.Syncing))
+			cell.await("the replica to report that it has no space", crowded)
+			cell.configure(cell.without(0, 3, 1, 3, chunk.Out))
+
+			for _, op := range test.ops {
+				client.retry(func() error {
+					if op.Kind == chunk.OpZero {
+						return client.submit(0, 3, op)
+					}
+					return cell.submit(1, 3, op)
+				})
+			}
+			cell.await("the replica to report that it has space", func() bool { return !crowded() })
+			kept, err := full.store.DataBlocks(chunk.Part{Ref: ref, Seq: 1})
+			if err != nil || bits.OnesCount64(kept) != test.live {
+				t.Errorf("the first part keeps blocks %#x, %v; want %d blocks", kept, err, test.live)
+			}
+			cell.configure(cell.without(0, 4, 1, 3, chunk.Syncing))
+			cell.synced(0, 4, 1, 3)
+			for _, ref := range []chunk.Ref{ref, clone} {
+				want, wantErr := primary.store.Digest(ref)
+				got, err := full.store.Digest(ref)
+				if err != nil || wantErr != nil || !slices.Equal(got, want) {
+					t.Errorf("digests of %v = %v, %v; the primary has %v, %v", ref, got, err, want, wantErr)
+				}
+			}
+		})
+	}
 }
 
 // A write is refused as long as it would have to wait for a member that is full; one that

@@ -3,6 +3,7 @@ package chunkserver
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"math/bits"
 	"time"
 
@@ -28,6 +29,28 @@ func (s *Server) survey(ctx context.Context, req wire.Survey) ([]chunk.Survey, e
 		return nil, err
 	}
 	return s.store.Survey(req.Copyset, req.After, surveyed, req.Trusted)
+}
+
+// maxBitmaps is the maximum number of parts in one wire.DataBlocks request.
+const maxBitmaps = 1024
+
+// dataBlocks tells a member that is out which blocks of some parts are still live.
+func (s *Server) dataBlocks(_ context.Context, req wire.DataBlocks) (bitmaps []uint64, err error) {
+	if len(req.Parts) > maxBitmaps {
+		return nil, fmt.Errorf("%w: request for %d parts exceeds the limit of %d", chunk.ErrInvalid, len(req.Parts), maxBitmaps)
+	}
+	c := s.known(req.Copyset)
+	if c == nil {
+		return nil, chunk.ErrNotReady
+	}
+	bitmaps = make([]uint64, len(req.Parts))
+	for i, part := range req.Parts {
+		if bitmaps[i], err = s.store.DataBlocks(part); err != nil {
+			return nil, err
+		}
+	}
+	// Check the epoch last: a deposed primary may have dropped its replica during the loop.
+	return bitmaps, c.check(req.Epoch)
 }
 
 // settle returns when all that is part of the history by now can be seen in the store.

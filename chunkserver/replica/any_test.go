@@ -112,7 +112,7 @@ func anyEvent(t *rapid.T, c *Core, ticket Ticket) Event {
 	case 13:
 		return Need{ticket, epoch, id, round}
 	case 14:
-		return Shed{ticket, epoch, make([]chunk.Part, 1)}
+		return Shed{ticket, epoch, make([]chunk.Part, 1), nil}
 	}
 	return Receive{id, anyMessage(t, c, epoch, op)}
 }

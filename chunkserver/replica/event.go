@@ -112,6 +112,9 @@ type Shed struct {
 	Ticket Ticket
 	Epoch  chunk.Epoch
 	Parts  []chunk.Part
+
+	// Keep has, for some of Parts, a bitmap of data blocks to retain. The replica must have them.
+	Keep map[chunk.Part]uint64
 }
 
 // Receive is a message of another member.

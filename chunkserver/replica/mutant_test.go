@@ -162,6 +162,8 @@ var protocolMutants = []mutants.Mutant{
 		Old: "m == nil, m.State != chunk.Out:", New: "m == nil:"},
 	{Name: "let go of parts of one of the last copies", File: "secondary.go",
 		Old: "case inSync(&c.config) < minInSync:", New: "case false:", By: "TestShed"},
+	{Name: "shed live blocks", File: "secondary.go",
+		Old: ", Data: e.Keep[part]}", New: "}", By: "TestShedKeepsLiveBlocks"},
 
 	// The store's and the leader's part, as the simulator plays it.
 	{Name: "trust what a cut off resync has left", File: "disk_test.go",

@@ -122,12 +122,15 @@ func (c *Core) shed(e Shed) {
 	case inSync(&c.config) < minInSync:
 		c.refuse(e.Ticket, chunk.ErrNotReady)
 		return
+	case len(e.Parts) == 0: // the replica stays whole
+		c.reply(Reply{Ticket: e.Ticket})
+		return
 	}
 	last := c.tail.last()
 	c.jump(last, c.lastEpoch)
 	c.effects.Reset = &History{LastEpoch: c.lastEpoch, LSN: last, Tokens: maps.Clone(c.tokens)}
 	for _, part := range e.Parts {
-		c.effects.Copies = append(c.effects.Copies, chunk.Copy{Part: part})
+		c.effects.Copies = append(c.effects.Copies, chunk.Copy{Part: part, Data: e.Keep[part]})
 	}
 	c.reply(Reply{Ticket: e.Ticket})
 }

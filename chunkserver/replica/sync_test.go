@@ -241,6 +241,21 @@ func TestShed(t *testing.T) {
 	}
 }
 
+// Shed retains the blocks in Keep. With nothing to free, it leaves the replica whole.
+func TestShedKeepsLiveBlocks(t *testing.T) {
+	t.Parallel()
+	c := New(3, 7, history(2, 1, 1, 2))
+	c.Step(Configure{configuration(chunk.InSync, chunk.InSync, chunk.Out)})
+	if e := c.Step(Shed{Ticket: 1, Epoch: 5}); len(e.Reply) != 1 || e.Reply[0].Err != nil || e.Reset != nil {
+		t.Errorf("Shed of no parts = %+v, want only a successful reply", e)
+	}
+	part := chunk.Part{Ref: write(0).Ref, Seq: 1, Part: 2}
+	e := c.Step(Shed{Ticket: 2, Epoch: 5, Parts: []chunk.Part{part}, Keep: map[chunk.Part]uint64{part: 0b101}})
+	if len(e.Copies) != 1 || e.Copies[0].Data != 0b101 || e.Reset == nil {
+		t.Errorf("Shed = %+v, want a reset and a copy that keeps blocks 0 and 2", e)
+	}
+}
+
 // TestStrangersTakeNoPart: a member that is out, or that a configuration does
 // not name, heeds nothing that its primary says.
 func TestStrangersTakeNoPart(t *testing.T) {

@@ -65,8 +65,13 @@ type Claim struct {
 // Copy asks that a part be made equal to the primary's, durably.
 type Copy struct{ Part chunk.Part }
 
-// Shed asks that the copy let go of some parts, as the protocol allows.
-type Shed struct{ Parts []chunk.Part }
+// Shed frees blocks that the primary no longer has, if the protocol allows it.
+type Shed struct {
+	Parts  []chunk.Part // have no data on the primary: free them entirely
+	Shrunk []chunk.Part // have fewer data blocks on the primary: keep only those that it has
+}
+
+func (s *Shed) len() int { return len(s.Parts) + len(s.Shrunk) }
 
 // Finish asks that the primary be told that everything is here.
 type Finish struct{}
@@ -93,11 +98,11 @@ type Attempt struct {
 	theirs, ours side
 	tasks        []Task // that the present step asks for
 
-	need    chunk.Room   // of the chunks that were weighed
-	surplus uint64       // likewise: bytes that come free when the copy is brought up to date
-	gone    []chunk.Part // that it is to let go of before
-	taken   uint64       // bytes, by those
-	keeps   bool         // it may not let go of anything
+	need    chunk.Room // of the chunks that were weighed
+	surplus uint64     // likewise: bytes that come free when the copy is brought up to date
+	stale   Shed       // to be freed before the claim
+	taken   uint64     // bytes, by those
+	keeps   bool       // it may not let go of anything
 
 	comparing bool
 	again     []chunk.Ref        // the chunks left to be compared, ascending, unless all are
@@ -186,7 +191,7 @@ func (a *Attempt) take() []Task {
 // weigh goes through all chunks to find out how much room the copy takes when it is up to
 // date. It goes on with the answer to what it asks for.
 func (a *Attempt) weigh() {
-	for len(a.gone) < shedAtOnce {
+	for a.stale.len() < shedAtOnce {
 		their, our, known := a.next()
 		if !known {
 			return
@@ -195,16 +200,18 @@ func (a *Attempt) weigh() {
 			break
 		}
 		b := weigh(their, our)
-		a.need, a.surplus = a.need.With(b.lacks), a.surplus+b.spares
+		a.need = a.need.With(b.lacks)
 		if a.out && !a.keeps {
-			a.gone, a.taken = append(a.gone, b.gone...), a.taken+b.taken
+			a.stale.Parts = append(a.stale.Parts, b.stale.Parts...)
+			a.stale.Shrunk = append(a.stale.Shrunk, b.stale.Shrunk...)
+			a.taken += b.freed
 		} else {
-			a.surplus += b.taken
+			a.surplus += b.freed
 		}
 	}
-	if len(a.gone) > 0 {
-		a.ask(Shed{a.gone})
-		a.gone = nil
+	if a.stale.len() > 0 {
+		a.ask(a.stale)
+		a.stale = Shed{}
 		return
 	}
 	a.ask(Claim{a.need, a.surplus})

@@ -25,6 +25,17 @@ type cell struct {
 	changed chunk.LSN
 }
 
+// blocks returns the number of data blocks in the part. It is one, unless sized made the cell.
+func (c cell) blocks() byte {
+	if c.value < 0 {
+		return byte(^c.value)
+	}
+	return 1
+}
+
+// sized returns a cell with a given number of data blocks. The part's other blocks are zeros.
+func sized(blocks int, changed chunk.LSN) cell { return cell{^blocks, changed} }
+
 // contents are the parts that have anything.
 type contents map[chunk.Part]cell
 
@@ -52,7 +63,7 @@ func (c contents) survey(after chunk.Ref, trusted chunk.LSN) []chunk.Survey {
 		l.Parts |= 1 << part.Part
 		if c[part].changed > trusted {
 			l.Fresh |= 1 << part.Part
-			l.Sizes = append(l.Sizes, 1)
+			l.Sizes = append(l.Sizes, c[part].blocks())
 		}
 	}
 	if next.Ref == (chunk.Ref{}) {
@@ -295,7 +306,7 @@ func TestOutCopyMakesRoom(t *testing.T) {
 	ours := contents{part(1, 1, 0): {1, 1}, part(1, 2, 1): {4, 2}, part(2, 1, 2): {5, 3}}
 	asked, err := play(t, 5, true, theirs, ours, func(*Attempt, Task) error { return nil })
 	want := []Task{
-		Shed{[]chunk.Part{part(1, 2, 1), part(2, 1, 2)}},
+		Shed{Parts: []chunk.Part{part(1, 2, 1), part(2, 1, 2)}},
 		Claim{Need: chunk.Room{Bytes: 2 * chunk.BlockSize, Files: 1}},
 	}
 	if diff := cmp.Diff(want, asked); diff != "" || err != nil {
@@ -312,6 +323,56 @@ func TestOutCopyMakesRoom(t *testing.T) {
 	}
 }
 
+// Whichever parts grow, shrink or disappear on the primary, an out replica that sheds and then
+// receives what it claimed uses exactly as much space as the primary, and sheds no live block.
+func TestOutReplicaShedsFreedBlocks(t *testing.T) {
+	t.Parallel()
+	for seed := *firstSeed; seed < *firstSeed+min(*seeds, 1000); seed++ {
+		s := &stand{Rand: rand.New(rand.NewPCG(seed, 0)), ours: make(contents)}
+		for range s.IntN(30) {
+			s.ours[s.somePart()] = sized(s.IntN(4), 1)
+		}
+		s.theirs = maps.Clone(s.ours)
+		for range s.IntN(30) {
+			if p := s.somePart(); s.IntN(4) == 0 {
+				delete(s.theirs, p)
+			} else {
+				s.theirs[p] = sized(s.IntN(4), 2)
+			}
+		}
+		tasks, err := play(t, 1, true, s.theirs, s.ours, func(*Attempt, Task) error { return nil })
+		if err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+		used := func(c contents) (bytes uint64) {
+			for _, cell := range c {
+				bytes += uint64(cell.blocks()) * chunk.BlockSize
+			}
+			return bytes
+		}
+		var claimed uint64
+		for _, task := range tasks {
+			switch task := task.(type) {
+			case Shed:
+				for _, p := range task.Parts {
+					if live, ok := s.theirs[p]; ok && live.blocks() > 0 {
+						t.Fatalf("seed %d: shed %v, which has data on the primary", seed, p)
+					}
+					delete(s.ours, p)
+				}
+				for _, p := range task.Shrunk {
+					s.ours[p] = s.theirs[p]
+				}
+			case Claim:
+				claimed = task.Need.Bytes
+			}
+		}
+		if kept, want := used(s.ours), used(s.theirs); kept+claimed != want {
+			t.Fatalf("seed %d: replica keeps %d bytes and claims %d, but the primary has %d", seed, kept, claimed, want)
+		}
+	}
+}
+
 // TestOutCopyIsKept: a copy that is out, and may be needed, keeps what is gone, and counts it as
 // room. When it is brought up to date, that makes room for what it lacks.
 func TestOutCopyIsKept(t *testing.T) {
@@ -324,7 +385,7 @@ func TestOutCopyIsKept(t *testing.T) {
 		}
 		return nil
 	})
-	if diff := cmp.Diff([]Task{Shed{[]chunk.Part{part(2, 1, 0)}}, claim}, asked); diff != "" || err != nil {
+	if diff := cmp.Diff([]Task{Shed{Parts: []chunk.Part{part(2, 1, 0)}}, claim}, asked); diff != "" || err != nil {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
 	for _, never := range []bool{false, true} {

@@ -146,15 +146,15 @@ func appendParts(parts []chunk.Part, ref chunk.Ref, seq chunk.Seq, set uint64) [
 	return parts
 }
 
-// A balance tells how the room that a chunk takes here changes when it is brought up to date.
+// A balance describes how a resync changes the space that a chunk uses on this replica.
 type balance struct {
-	lacks  chunk.Room
-	spares uint64       // bytes, in parts that both have
-	gone   []chunk.Part // that only this copy has
-	taken  uint64       // bytes, by those
+	lacks chunk.Room // to be allocated
+	stale Shed       // the parts that hold blocks which the primary has freed
+	freed uint64     // bytes in those blocks
 }
 
-// weigh compares a chunk here with the primary's. Ours tells the sizes of all parts.
+// weigh compares a local chunk with the primary's. The local survey must include the sizes of
+// all parts.
 func weigh(their, our chunk.Survey) (b balance) {
 	has := make(map[chunk.Seq]chunk.LayerSurvey, len(our.Layers))
 	for _, l := range our.Layers {
@@ -162,33 +162,47 @@ func weigh(their, our chunk.Survey) (b balance) {
 	}
 	for _, t := range their.Layers {
 		o, known := has[t.Seq]
-		if !known {
-			b.lacks.Files++
-		}
+		lacked := b.lacks.Bytes
 		theirs, ours := sizes(&t), sizes(&o)
 		for m := t.Fresh | t.Parts&^o.Parts; m != 0; m &= m - 1 {
 			i := bits.TrailingZeros64(m)
 			size := theirs[i]
 			if size < 0 && o.Parts&(1<<i) != 0 {
-				size = ours[i] // an older primary does not tell: mostly as much as before
+				size = ours[i] // an older primary omits sizes: assume no change
 			} else if size < 0 {
 				size = chunk.PartBlocks
 			}
-			more := size - max(0, ours[i])
-			b.lacks.Bytes += uint64(max(0, more)) * chunk.BlockSize
-			b.spares += uint64(max(0, -more)) * chunk.BlockSize
+			b.resize(chunk.Part{Ref: our.Ref, Seq: t.Seq, Part: uint8(i)}, max(0, ours[i]), size)
+		}
+		if !known && b.lacks.Bytes > lacked { // a layer of only zeros has no file
+			b.lacks.Files++
 		}
 		o.Parts &^= t.Parts
 		has[t.Seq] = o
 	}
 	for _, l := range our.Layers {
 		only, ours := has[l.Seq].Parts, sizes(&l)
-		b.gone = appendParts(b.gone, our.Ref, l.Seq, only)
+		b.stale.Parts = appendParts(b.stale.Parts, our.Ref, l.Seq, only)
 		for m := only; m != 0; m &= m - 1 {
-			b.taken += uint64(max(0, ours[bits.TrailingZeros64(m)])) * chunk.BlockSize
+			b.freed += uint64(max(0, ours[bits.TrailingZeros64(m)])) * chunk.BlockSize
 		}
 	}
 	return b
+}
+
+// resize accounts for a part that the primary has, given the number of data blocks on each
+// side. A trimmed part still exists on the primary, as zeros that hide older layers.
+func (b *balance) resize(part chunk.Part, ours, theirs int) {
+	switch {
+	case theirs >= ours:
+		b.lacks.Bytes += uint64(theirs-ours) * chunk.BlockSize
+		return
+	case theirs == 0:
+		b.stale.Parts = append(b.stale.Parts, part)
+	default: // some blocks are still live
+		b.stale.Shrunk = append(b.stale.Shrunk, part)
+	}
+	b.freed += uint64(ours-theirs) * chunk.BlockSize
 }
 
 // sizes are the numbers of blocks with data in each part of a layer; -1 if it isn't told.

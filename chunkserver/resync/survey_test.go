@@ -1,7 +1,6 @@
 package resync
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -29,34 +28,30 @@ func TestDiffering(t *testing.T) {
 func TestWeigh(t *testing.T) {
 	t.Parallel()
 	ours := chunk.Survey{Ref: part(1, 1, 0).Ref, Layers: []chunk.LayerSurvey{{Seq: 1, Parts: 3, Fresh: 3, Sizes: []byte{2, 1}}}}
+	first, second := part(1, 1, 0), part(1, 1, 1)
+	type parts = []chunk.Part
 	for _, test := range []struct {
 		name   string
 		theirs []chunk.LayerSurvey
 		lacks  chunk.Room
-		spares uint64  // blocks
-		gone   []uint8 // parts of layer 1
+		stale  Shed
+		freed  uint64 // blocks
 	}{
-		{"nothing", nil, chunk.Room{}, 0, []uint8{0, 1}},
-		{"the same", ours.Layers, chunk.Room{}, 0, nil},
-		{"less in one part", []chunk.LayerSurvey{{Seq: 1, Parts: 1, Fresh: 1, Sizes: []byte{1}}}, chunk.Room{}, 1, []uint8{1}},
-		{"more in one part", []chunk.LayerSurvey{{Seq: 1, Parts: 3, Fresh: 1, Sizes: []byte{12}}}, chunk.Room{Bytes: 10 * chunk.BlockSize}, 0, nil},
-		{"another part", []chunk.LayerSurvey{{Seq: 1, Parts: 7, Fresh: 4, Sizes: []byte{3}}}, chunk.Room{Bytes: 3 * chunk.BlockSize}, 0, nil},
-		{"another layer", []chunk.LayerSurvey{ours.Layers[0], {Seq: 2, Parts: 3, Fresh: 3, Sizes: []byte{3, 4}}}, chunk.Room{Bytes: 7 * chunk.BlockSize, Files: 1}, 0, nil},
-		{"one that does not tell sizes", []chunk.LayerSurvey{{Seq: 2, Parts: 1, Fresh: 1}}, chunk.Room{Bytes: chunk.PartSize, Files: 1}, 0, []uint8{0, 1}},
-		{"one that does not tell them of parts that are here", []chunk.LayerSurvey{{Seq: 1, Parts: 7, Fresh: 7}}, chunk.Room{Bytes: chunk.PartSize}, 0, nil},
+		{"deleted", nil, chunk.Room{}, Shed{Parts: parts{first, second}}, 3},
+		{"unchanged", ours.Layers, chunk.Room{}, Shed{}, 0},
+		{"trimmed", []chunk.LayerSurvey{{Seq: 1, Parts: 3, Fresh: 3, Sizes: []byte{0, 0}}}, chunk.Room{}, Shed{Parts: parts{first, second}}, 3},
+		{"one part shrunk, one purged", []chunk.LayerSurvey{{Seq: 1, Parts: 1, Fresh: 1, Sizes: []byte{1}}}, chunk.Room{}, Shed{parts{second}, parts{first}}, 2},
+		{"one part trimmed, one grown", []chunk.LayerSurvey{{Seq: 1, Parts: 3, Fresh: 3, Sizes: []byte{0, 11}}}, chunk.Room{Bytes: 10 * chunk.BlockSize}, Shed{Parts: parts{first}}, 2},
+		{"new part", []chunk.LayerSurvey{{Seq: 1, Parts: 7, Fresh: 4, Sizes: []byte{3}}}, chunk.Room{Bytes: 3 * chunk.BlockSize}, Shed{}, 0},
+		{"new layer", []chunk.LayerSurvey{ours.Layers[0], {Seq: 2, Parts: 3, Fresh: 3, Sizes: []byte{3, 4}}}, chunk.Room{Bytes: 7 * chunk.BlockSize, Files: 1}, Shed{}, 0},
+		{"new layer of zeros", []chunk.LayerSurvey{ours.Layers[0], {Seq: 2, Parts: 1, Fresh: 1, Sizes: []byte{0}}}, chunk.Room{}, Shed{}, 0},
+		{"new layer without sizes", []chunk.LayerSurvey{{Seq: 2, Parts: 1, Fresh: 1}}, chunk.Room{Bytes: chunk.PartSize, Files: 1}, Shed{Parts: parts{first, second}}, 3},
+		{"changed layer without sizes", []chunk.LayerSurvey{{Seq: 1, Parts: 7, Fresh: 7}}, chunk.Room{Bytes: chunk.PartSize}, Shed{}, 0},
 	} {
-		b := weigh(chunk.Survey{Ref: ours.Ref, Layers: test.theirs}, ours)
-		var parts []uint8
-		var taken uint64
-		for _, part := range b.gone {
-			if part.Ref != ours.Ref || part.Seq != 1 {
-				t.Errorf("%s: too much is %v", test.name, part)
-			}
-			parts = append(parts, part.Part)
-			taken += uint64(ours.Layers[0].Sizes[part.Part]) * chunk.BlockSize
-		}
-		if b.lacks != test.lacks || b.spares != test.spares*chunk.BlockSize || !slices.Equal(parts, test.gone) || b.taken != taken {
-			t.Errorf("%s: %+v", test.name, b)
+		got := weigh(chunk.Survey{Ref: ours.Ref, Layers: test.theirs}, ours)
+		want := balance{test.lacks, test.stale, test.freed * chunk.BlockSize}
+		if diff := cmp.Diff(want, got, cmp.AllowUnexported(balance{})); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", test.name, diff)
 		}
 	}
 }

@@ -19,12 +19,13 @@ const (
 	KindReplica Kind = 5 // replica.Message
 
 	// From members of a copyset to others.
-	KindSurvey Kind = 6  // Survey -> []chunk.Survey
-	KindPull   Kind = 7  // Pull; the reply is a u32
-	KindPulled Kind = 8  // Pulled -> empty
-	KindBlock  Kind = 9  // Block; the reply is its content
-	KindRemain Kind = 12 // like KindPull, where the answer was that blocks are damaged; older chunkservers don't know it
-	KindPing   Kind = 10 // empty -> Alive; empty from older versions
+	KindSurvey     Kind = 6  // Survey -> []chunk.Survey
+	KindPull       Kind = 7  // Pull; the reply is a u32
+	KindPulled     Kind = 8  // Pulled -> empty
+	KindBlock      Kind = 9  // Block; the reply is its content
+	KindRemain     Kind = 12 // like KindPull, where the answer was that blocks are damaged; older chunkservers don't know it
+	KindDataBlocks Kind = 13 // DataBlocks -> []uint64; unknown to older chunkservers
+	KindPing       Kind = 10 // empty -> Alive; empty from older versions
 
 	// From chunkservers to the metadata leader.
 	KindRegister  Kind = 16 // Register -> Registered

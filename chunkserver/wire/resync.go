@@ -26,6 +26,13 @@ type Survey struct {
 	Trusted chunk.LSN
 }
 
+// DataBlocks asks the primary which blocks of some parts hold data. The reply has one bitmap
+// per part, in the same order.
+type DataBlocks struct {
+	Stream
+	Parts []chunk.Part
+}
+
 // Pulled tells the primary that the caller has, durably, everything that it
 // had to pull.
 type Pulled struct {
