@@ -25,19 +25,34 @@ const (
 	// registerTimeout bounds how long the leader may take to register this
 	// chunkserver, for which it needs other servers.
 	registerTimeout = 3 * time.Second
+	// duplicateTimeout is how long a new process retries while it is rejected as a duplicate. The
+	// leader stops rejecting it sooner if the other process is dead.
+	duplicateTimeout = 5 * time.Second
 )
 
 // keepRegistered keeps a session with the metadata leader until the server stops.
 func (s *Server) keepRegistered() {
 	wait, told := leastPause, ""
+	var duplicateSince time.Time
 	for s.ctx.Err() == nil {
 		registered, err := s.servers.Seek(s.attend)
 		if s.ctx.Err() != nil {
 			return
 		}
+		switch {
+		case !errors.Is(err, wire.ErrDuplicate):
+			duplicateSince = time.Time{}
+		case duplicateSince.IsZero():
+			duplicateSince = time.Now()
+		case time.Since(duplicateSince) > duplicateTimeout && !s.hasJoined():
+			// If it kept retrying, this stale copy would take over at the next restart of the
+			// original or leader failover. A process that has joined is the displaced original.
+			s.stop(err)
+			return
+		}
 		// A cluster is often without a leader for a while. But a person has to see to a
 		// chunkserver that is not wanted.
-		if why := fmt.Sprint(err); !errors.Is(err, wire.ErrForeign) {
+		if why := fmt.Sprint(err); !errors.Is(err, wire.ErrForeign) && !errors.Is(err, wire.ErrDuplicate) {
 			s.log.Log(s.ctx, s.servers.Told(time.Now()), "no session with the metadata leader, which is looked for", "err", err)
 		} else if why != told {
 			s.log.Error("this chunkserver is refused, and keeps trying", "err", err)
@@ -48,6 +63,13 @@ func (s *Server) keepRegistered() {
 		}
 		wait = pause(s.ctx, wait)
 	}
+}
+
+// hasJoined reports whether any leader has admitted this process.
+func (s *Server) hasJoined() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.id != 0
 }
 
 // attend registers with a metadata server and heartbeats until the session

@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"sync"
@@ -200,4 +201,20 @@ func (l *leader) session(id chunk.ChunkserverID) *session {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.sessions[id]
+}
+
+// A new process that the leader keeps rejecting as a duplicate exits with that error.
+func TestDuplicateExits(t *testing.T) {
+	t.Parallel()
+	address := serve(t, func(*wire.Conn, wire.Hello) (wire.Handler, error) { return nil, wire.ErrDuplicate })
+	s, err := New(Config{Dir: t.TempDir(), Servers: []string{address}, Listeners: []net.Listener{listen(t)}, Store: small()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := s.Run(ctx); !errors.Is(err, wire.ErrDuplicate) {
+		t.Errorf("Run = %v, want %v", err, wire.ErrDuplicate)
+	}
 }

@@ -29,6 +29,7 @@ const (
 	codeForeign     Code = 13
 	codeUnavailable Code = 14
 	codeChanged     Code = 15
+	codeDuplicate   Code = 16
 )
 
 // The refusals of the control plane. The refusals of the data plane are in package chunk.
@@ -45,6 +46,8 @@ var (
 	ErrChanged = errors.New("changed since its client lost it")
 	// ErrForeign: the peer belongs to another cluster.
 	ErrForeign = errors.New("belongs to another cluster")
+	// ErrDuplicate means that another live process has registered the same store.
+	ErrDuplicate = errors.New("duplicate chunkserver")
 	// ErrUnavailable: it can't be done at present; try again.
 	ErrUnavailable = errors.New("unavailable at present")
 )
@@ -67,6 +70,7 @@ var codes = []struct {
 	{codeReadOnly, ErrReadOnly},
 	{codeForeign, ErrForeign},
 	{codeChanged, ErrChanged},
+	{codeDuplicate, ErrDuplicate},
 	{codeUnavailable, ErrUnavailable},
 	{codeUnavailable, context.DeadlineExceeded},
 	{codeUnavailable, context.Canceled},

@@ -107,6 +107,9 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	if stranger != nil {
 		return wire.Registered{}, cs.refuse(*stranger)
 	}
+	if err := cs.checkDuplicate(req); err != nil {
+		return wire.Registered{}, err
+	}
 	value, err := cs.node.Apply(ctx, registration)
 	if err != nil {
 		return wire.Registered{}, refusal(err)
@@ -133,6 +136,17 @@ func (cs *chunkservers) refuse(s fleet.Stranger) error {
 	err := s.Refusal()
 	if cs.fleet.Refuse(time.Now(), s) {
 		cs.log.Error("a chunkserver is not taken in", "address", s.Address, "copysets", s.Copies, "err", err)
+	}
+	return err
+}
+
+// checkDuplicate rejects a process whose store is in use by a live chunkserver.
+func (cs *chunkservers) checkDuplicate(req wire.Register) error {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	news, err := cs.fleet.Duplicate(time.Now(), req)
+	if news {
+		cs.log.Warn("rejected a duplicate chunkserver", "address", req.Address, "err", err)
 	}
 	return err
 }

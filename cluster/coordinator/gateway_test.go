@@ -188,13 +188,6 @@ func TestAttachingAgain(t *testing.T) {
 	r := newRig(t)
 	c, _ := r.lead()
 	id := r.makeVolume(c, "/v", 0)
-	r.await("the newest format", func() (newest bool) {
-		r.node.ReadLocal(func(s *fsm.State) error {
-			newest = s.Format() == fsm.Format
-			return nil
-		})
-		return newest
-	})
 	conn := r.greet()
 	open := func(line uint64) (opened wire.Opened, err error) {
 		err = wire.Ask(t.Context(), conn, wire.KindOpen, wire.Open{Path: "/v", Volume: id, Line: line}, &opened)

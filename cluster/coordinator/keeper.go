@@ -39,6 +39,9 @@ func (k *keeper) keep(ctx context.Context) error {
 	if err := errors.Join(k.locateChunkservers(ctx), k.learn()); err != nil {
 		return err
 	}
+	if err := k.reregister(ctx); err != nil {
+		return err
+	}
 	k.mu.Lock()
 	empty, orphans := len(k.fleet.Copysets()) == 0, k.fleet.Orphans()
 	k.mu.Unlock()
@@ -75,6 +78,24 @@ func (k *keeper) locateChunkservers(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// reregister corrects the metadata of chunkservers that it lists with the address and incarnation
+// of a process other than the connected one.
+func (k *keeper) reregister(ctx context.Context) error {
+	k.mu.Lock()
+	again := k.fleet.Reregister()
+	k.mu.Unlock()
+	if len(again) == 0 {
+		return nil
+	}
+	for _, registration := range again {
+		if _, err := k.node.Apply(ctx, registration); err != nil {
+			return fmt.Errorf("register the chunkserver at %s again: %w", registration.Address, err)
+		}
+		k.log.Info("restored the registration of a chunkserver", "address", registration.Address)
+	}
+	return k.learn()
 }
 
 func (k *keeper) makePool(ctx context.Context) error {

@@ -9,6 +9,8 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -38,4 +40,43 @@ func TestOnlyStoppedChunkserversAreRemoved(t *testing.T) {
 	}
 	leading.chunkservers.lose(remove.Chunkserver)
 	r.do(c, remove)
+}
+
+// The leader rejects the duplicate of a live chunkserver, and restores the address of one whose
+// registration was overwritten.
+func TestDuplicateChunkserver(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.lead()
+	store := uuid.New()
+	register := func(address string, run chunk.Incarnation) (cs wire.Registered, err error) {
+		conn, err := wire.Dial(t.Context(), wire.DialTCP, r.control, wire.Hello{Role: wire.RoleChunkserver, Session: address}, fakeChunkserver{r.pool})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(conn.Close)
+		err = wire.Ask(t.Context(), conn, wire.KindRegister, wire.Register{Store: store.String(), Address: address, Incarnation: run}, &cs)
+		return cs, err
+	}
+	var original wire.Registered
+	r.await("the duplicate to be rejected", func() bool { // a slow machine makes the original look silent
+		var err error
+		store = uuid.New()
+		if original, err = register("original", 1); err != nil {
+			t.Fatal(err)
+		}
+		_, err = register("copy", 2)
+		return errors.Is(err, wire.ErrDuplicate)
+	})
+	if _, err := r.node.Apply(t.Context(), fsm.RegisterChunkserver{Store: store, Address: "copy", Incarnation: 2}); err != nil {
+		t.Fatal(err)
+	}
+	r.await("the original address to be restored", func() bool {
+		var cs fsm.Chunkserver
+		err := r.node.ReadLocal(func(s *fsm.State) (err error) {
+			cs, err = s.Chunkserver(original.Chunkserver)
+			return err
+		})
+		return err == nil && cs.Address == "original" && cs.Incarnation == 1
+	})
 }

@@ -86,3 +86,33 @@ func (f *Fleet) Strangers(now time.Time) (strangers []Stranger) {
 	slices.SortFunc(strangers, func(a, b Stranger) int { return cmp.Compare(a.Address, b.Address) })
 	return strangers
 }
+
+// Duplicate returns [wire.ErrDuplicate] if a live process at another address has registered the
+// same store, which means that one of the two runs on a copy of the directory. The registered
+// process keeps its identity. news is false if the same process was also the last one rejected.
+//
+// A chunkserver that has moved is admitted once its old session has ended or fallen silent.
+func (f *Fleet) Duplicate(now time.Time, said wire.Register) (news bool, err error) {
+	for id, s := range f.sessions {
+		if s.Said.Store != said.Store || s.Said.Address == said.Address || f.Silent(now, s.heard) > silence {
+			continue
+		}
+		news, s.rival = s.rival != said.Incarnation, said.Incarnation
+		return news, fmt.Errorf("%w: chunkserver %d is running at %s with a copy of this data directory: "+
+			"stop one of the two, or use an empty directory to add a chunkserver", wire.ErrDuplicate, id, s.Said.Address)
+	}
+	return false, nil
+}
+
+// Reregister returns the registrations that must be applied again because the metadata names
+// another process than the one that is connected. The metadata keeps the registration that was
+// committed last, which may be that of a process that has since exited.
+func (f *Fleet) Reregister() (again []fsm.RegisterChunkserver) {
+	for _, known := range f.known {
+		s := f.sessions[known.ID]
+		if s != nil && s.Chunkserver.Incarnation != known.Incarnation {
+			again = append(again, fsm.RegisterChunkserver{Store: s.Chunkserver.Store, Address: s.Said.Address, Incarnation: s.Said.Incarnation})
+		}
+	}
+	return again
+}

@@ -37,6 +37,7 @@ var untried = map[string]string{
 	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].heard }":                                         notDeciding,
 	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.standing(now, a) == held }":                 notDeciding,
 
+	"survey.go: default: // some blocks are still live":   "simulated parts have one block",
 	"room.go: func (r *Room) Left() chunk.Room {":         notDeciding,
 	"survey.go: if differ == 0 && t.Digest != o.Digest {": "what is trusted is never wrong",
 }

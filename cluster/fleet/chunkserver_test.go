@@ -222,6 +222,11 @@ func (cs *chunkserver) seek(pause time.Duration) {
 				if over || !w.carries(theLeader, cs.index) {
 					return
 				}
+				if s.Chunkserver.ID == 0 { // rejected as a duplicate
+					cs.calling()
+					cs.later(pause, func() { cs.seek(min(2*pause, time.Second)) })
+					return
+				}
 				over, cs.calling = true, nil
 				if cs.joined() && cs.self != s.Chunkserver.ID {
 					w.logf("chunkserver %d ends, as it is number %d now", cs.self, s.Chunkserver.ID)

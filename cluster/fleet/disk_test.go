@@ -99,6 +99,12 @@ func (d *disk) at(id chunk.LayerID, i int) block {
 	return block{}
 }
 
+// freedSince reports whether a block is absent, or was zeroed after lsn.
+func (d *disk) freedSince(id chunk.LayerID, i int, lsn chunk.LSN) bool {
+	at, found := d.find(id)
+	return !found || d.layers[at].blocks[i] == block{} || !d.layers[at].blocks[i].data && d.layers[at].changed[i] > lsn
+}
+
 // put makes a block of a layer something else, or nothing.
 func (d *disk) put(id chunk.LayerID, i int, b block, by chunk.LSN) {
 	at, found := d.find(id)

@@ -143,6 +143,12 @@ func (l *leader) pass() {
 		l.w.apply(where) // refused while metadata servers are old
 	}
 	l.learn()
+	for _, registration := range l.fleet.Reregister() {
+		l.w.logf("the chunkserver at %s is registered again", registration.Address)
+		l.w.tally.Reregistered++
+		l.w.must(registration)
+	}
+	l.learn()
 	now := l.time()
 	if len(l.fleet.Copysets()) == 0 {
 		if pool, err := l.fleet.NewPool(now); err == nil {
@@ -380,6 +386,10 @@ func (l *leader) register(cs *chunkserver, s *fleet.Session) *fleet.Stranger {
 	}
 	if cs.cluster != "" && cs.cluster != l.w.cluster {
 		l.w.fail(ours, "a chunkserver at %s is taken in, whose disk is of cluster %s", cs.address, cs.cluster)
+	}
+	if _, err := l.fleet.Duplicate(l.time(), said); err != nil {
+		l.w.logf("the chunkserver at %s is rejected: %v", cs.address, err)
+		return nil
 	}
 	value, err := l.w.apply(registration)
 	if err != nil {

@@ -42,6 +42,16 @@ var decisionMutants = []mutants.Mutant{
 		Old: "case cluster != \"\" && cluster != state.Settings().Cluster.String():", New: "case false:"},
 	{Name: "say for ever that a disk was damaged", File: "../../api/doctor/chunkservers.go",
 		Old: "left, damaged = s.Left, s.Suspect", New: "left, damaged = s.Left, c.Damaged > 0"},
+	{Name: "keep trimmed parts on a full disk", File: "../../chunkserver/resync/survey.go",
+		Old: "b.stale.Parts = append(b.stale.Parts, part)", New: "_ = part"},
+	{Name: "keep the address of a duplicate that has exited", File: "admit.go",
+		Old: "if s != nil && s.Chunkserver.Incarnation != known.Incarnation {", New: "if s != nil && false {"},
+	{Name: "count a chunkserver as dead because its duplicate is", File: "watch.go",
+		Old: "if f.outlived(s) {\n\t\tf.activate(s)", New: "if f.outlived(s) {\n\t\tf.sessions[s.Chunkserver.ID] = s"},
+	{Name: "keep the session of a silent duplicate", File: "watch.go",
+		Old: "current == nil || current != s && f.Silent(s.heard, current.heard) > silence", New: "current == nil"},
+	{Name: "admit the duplicate of a live chunkserver", File: "admit.go",
+		Old: "if s.Said.Store != said.Store ||", New: "if true ||"},
 
 	// Who is taken in.
 	{Name: "talk to callers of another cluster", File: "../../chunkserver/wire/hello.go", Old: "case h.Cluster != cluster:", New: "case false:"},

@@ -27,6 +27,7 @@ const (
 	timed    promise = "the state's clock, by which deleted volumes expire, is no faster than time, whatever leaders' clocks show"
 	spared   promise = "nobody who was slow again and again becomes a primary only for the work to be shared"
 	relieved promise = "the last copy in sync frees space, and a member that has room for the second one gets it"
+	shed     promise = "an out replica on a full disk frees the blocks that the primary has freed"
 	purged   promise = "space is freed also while members are brought up to date"
 	rested   promise = "a copy on a disk that was full a moment ago is left alone, unless writes wait for it"
 	repeated promise = "what a chunkserver has not confirmed, it is told again"

@@ -48,7 +48,7 @@ func TestCluster(t *testing.T) {
 	t.Logf("%d schedules: %+v", *schedules, sum)
 	if n := int(*schedules); n >= 200 && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
-		sum.Damaged < n/10 || sum.Mended < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40) {
+		sum.Damaged < n/10 || sum.Mended < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100) {
 		t.Errorf("that is too little to mean something")
 	}
 }
@@ -220,6 +220,7 @@ func (w *world) watch() {
 		w.parted()
 	}
 	for _, config := range w.configs() {
+		w.checkShed(config)
 		if !slices.ContainsFunc(w.clients, func(c *client) bool { return c.copyset == config.ID }) {
 			continue // nothing is written that anybody could wait for
 		}
@@ -273,6 +274,32 @@ func (w *world) lastInSync(config chunk.Copyset) {
 		}, func() {
 			w.fail(relieved, "writes wait in copyset %d, and chunkserver %d has room for it: %s", config.ID, cs.id, shown(config))
 		})
+	}
+}
+
+// checkShed checks that an out replica on a full disk does not keep a block that the primary has
+// trimmed or purged.
+func (w *world) checkShed(config chunk.Copyset) {
+	primary := w.byID(config.Primary)
+	if len(fleet.InSync(config)) < fsm.MinInSync || primary == nil || w.old() {
+		return
+	}
+	for _, m := range config.Members {
+		cs := w.byID(m.Chunkserver)
+		if m.State != chunk.Out || cs == nil || !cs.full() {
+			continue
+		}
+		for _, l := range cs.disks[config.ID].layers {
+			for i := range blocks {
+				w.lasts(resumed, func() bool {
+					return w.configs()[config.ID].Epoch == config.Epoch && cs.full() && w.sound(cs) && w.sound(primary) &&
+						primary.cores[config.ID] != nil && primary.cores[config.ID].core.Serving() == config.Epoch &&
+						cs.disks[config.ID].at(l.LayerID, i).data && primary.disks[config.ID].freedSince(l.LayerID, i, cs.disks[config.ID].trustedTo())
+				}, func() {
+					w.fail(shed, "chunkserver %d is full and keeps block %d of %v, which the primary has freed: %s", cs.id, i, l.LayerID, shown(config))
+				})
+			}
+		}
 	}
 }
 

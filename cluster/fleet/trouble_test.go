@@ -13,7 +13,7 @@ import (
 const troubles = 12
 
 // kinds is how many lots there are to draw a trouble from.
-const kinds = 24
+const kinds = 25
 
 // trouble has things go wrong for some minutes.
 func (w *world) trouble() {
@@ -189,6 +189,8 @@ func (w *world) happen(begin func(end func())) {
 		}
 		cs.rename(true)
 		begin(func() { cs.rename(false) })
+	case 24:
+		w.duplicate(cs, begin)
 	}
 }
 

@@ -23,6 +23,8 @@ type Session struct {
 
 	misses  map[chunk.ChunkserverID]time.Time // others that it can't reach, and since when
 	since   time.Time                         // when it registered
+	heard   time.Time                         // when its last message arrived
+	rival   chunk.Incarnation                 // the last process rejected as its duplicate
 	told    map[chunk.CopysetID]chunk.Epoch   // configurations that it has confirmed
 	moves   int                               // of others, likewise (see Fleet)
 	telling int                               // the moves of which it is being told; 0: it isn't told anything
@@ -40,12 +42,18 @@ func (f *Fleet) Register(now time.Time, s *Session, cs fsm.Chunkserver, said wir
 	if s.closed {
 		return false
 	}
-	s.Chunkserver, s.Said, s.since = cs, said, now
-	f.sessions[cs.ID], f.heard[cs.ID] = s, now
-	delete(f.gone, cs.ID)
+	s.Chunkserver, s.Said, s.since, s.heard = cs, said, now, now
+	f.heard[cs.ID] = now
 	delete(f.strangers, said.Address)
-	f.agree()
+	f.activate(s)
 	return true
+}
+
+// activate makes s the current session of its chunkserver.
+func (f *Fleet) activate(s *Session) {
+	f.sessions[s.Chunkserver.ID] = s
+	delete(f.gone, s.Chunkserver.ID)
+	f.agree()
 }
 
 // Sessions returns those of connected chunkservers, which nobody else may change.
@@ -78,7 +86,7 @@ func (f *Fleet) agree() {
 // Hear notes that a chunkserver has said something.
 func (f *Fleet) Hear(now time.Time, s *Session) {
 	if s.Chunkserver.ID != 0 {
-		f.heard[s.Chunkserver.ID] = now
+		f.heard[s.Chunkserver.ID], s.heard = now, now
 	}
 }
 
@@ -91,13 +99,22 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 	if !slices.Equal(sign.Silent, before.Silent) {
 		s.miss(f.heard[s.Chunkserver.ID])
 	}
-	if f.sessions[s.Chunkserver.ID] == nil && s.Chunkserver.ID != 0 && !s.closed {
-		f.sessions[s.Chunkserver.ID] = s // an earlier one was registered later, and has ended
-		f.agree()
+	if f.outlived(s) {
+		f.activate(s)
 		news = true
 	}
 	f.refuse(s, before)
 	return news
+}
+
+// outlived reports whether s is alive while the session that superseded it has ended or fallen
+// silent. That one was a delayed registration, or ran on a copy of the directory.
+func (f *Fleet) outlived(s *Session) bool {
+	if s.Chunkserver.ID == 0 || s.closed {
+		return false
+	}
+	current := f.sessions[s.Chunkserver.ID]
+	return current == nil || current != s && f.Silent(s.heard, current.heard) > silence
 }
 
 // miss notes whom a chunkserver can't reach now.

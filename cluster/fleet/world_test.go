@@ -93,6 +93,8 @@ type tally struct {
 
 	Snapshots, Cloned, RolledBack, Deleted, Purged, Flattened, Handed, Exchanged int
 
+	Duplicates, Reregistered int
+
 	Damaged, Mended, Remained, Lost int // blocks
 
 	Busiest int // the most configurations that a copyset got in a while (see steady)
@@ -135,6 +137,8 @@ func (t *tally) add(o *tally) {
 	t.Lost += o.Lost
 	t.Handed += o.Handed
 	t.Exchanged += o.Exchanged
+	t.Duplicates += o.Duplicates
+	t.Reregistered += o.Reregistered
 	t.Busiest = max(t.Busiest, o.Busiest)
 	t.Resumed, t.Complete = max(t.Resumed, o.Resumed), max(t.Complete, o.Complete)
 }
