@@ -174,8 +174,8 @@ func TestFoundRefuses(t *testing.T) {
 		why     string
 	}{
 		"a state without copysets": {whole, "no copysets"},
-		"a file cut short":         {whole[:len(whole)-1], "has been damaged"},
-		"an empty file":            {nil, "has been damaged"},
+		"a file cut short":         {whole[:len(whole)-1], "has been corrupted"},
+		"an empty file":            {nil, "has been corrupted"},
 	} {
 		path := filepath.Join(dir, "test")
 		if err := os.WriteFile(path, test.content, 0o600); err != nil {

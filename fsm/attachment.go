@@ -9,29 +9,28 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Attachment is the right of a gateway to use a volume's head or a snapshot.
+// Attachment is a gateway's right to access a volume's head or a snapshot.
 type Attachment struct {
-	ID       uint64 // counts up; never used again
+	ID       uint64 // increasing; never reused
 	Volume   chunk.VolumeID
-	Snapshot uuid.UUID // nil for the head
+	Snapshot uuid.UUID // uuid.Nil for the head
 	ReadOnly bool
-	Gateway  string    // says who holds it, to people
-	Session  uuid.UUID // of the gateway
+	Gateway  string    // name of the holder, for display
+	Session  uuid.UUID // the gateway's session
 	Line     uint64    `json:",omitempty"` // see Reattach
 
-	// Reservation is that of the disk for which the gateway has the attachment; nil if there
-	// is none. An attachment whose reservation has ended is to be ended, too.
+	// Reservation is the reservation of the disk that the attachment serves, or uuid.Nil. When the
+	// reservation ends, the leader must end the attachment too.
 	Reservation uuid.UUID `json:",omitzero"`
 }
 
-// A writer goes on with the next sequence number before the snapshot of what lies below is
-// committed, if it ever is: see CreateSnapshot. So the writer may be ahead of its volume.
+// A writer advances to the next sequence number before the snapshot of the previous one is
+// committed, which may never happen (see CreateSnapshot). The writer may therefore be ahead of its
+// volume.
 //
-// Invariant: a writer is ahead by one at most, as it only goes on to the number behind one
-// that its volume has had. Resume and Detach bring the volume to the writer's number. So
-// nobody writes at a smaller number after the writer, and no lineage begins at a number that
-// was used.
-// number that was used.
+// Invariant: a writer is at most one ahead, because it advances only from a number that its volume
+// has had. Resume and Detach advance the volume to the writer's number. So no later writer uses a
+// smaller number, and no lineage starts at a number that was already used.
 
 func (a Attachment) table() string { return "attachments" }
 
@@ -52,19 +51,20 @@ const (
 	reader = "r"
 )
 
-// heads is the group of the attachments of a volume's head, as writer or reader.
+// heads returns the index group of a volume's attachments or reservations in one mode, such as
+// writer or reader.
 func heads(id chunk.VolumeID, as string) string { return number(id) + as }
 
-// Grant is what an attached gateway works with.
+// Grant is the information that a gateway needs to serve an attachment.
 type Grant struct {
 	Attachment Attachment
-	Volume     Volume // with the snapshot's size, if one is attached
+	Volume     Volume // for an attached snapshot, Size is the snapshot's
 	Token      chunk.Token
 	View       *chunk.View
 }
 
-// Attach gives a gateway a volume or snapshot. A volume has one writer, or any number of
-// readers. The value of the command is the Grant.
+// Attach attaches a volume or snapshot to a gateway. A volume has one writer or any number of
+// readers. The command's value is the Grant.
 type Attach struct {
 	Path     string
 	Snapshot string // name; empty for the head
@@ -73,12 +73,11 @@ type Attach struct {
 	Session  uuid.UUID
 }
 
-// Reattach is an Attach for a client that has lost a volume's head: the attachment was ended,
-// and not by the client, which may hold data that it has yet to write. The client gets the
-// head as it was left to it. The command is refused as Stale if others could write since, or
-// the volume was rolled back or resized.
+// Reattach is an Attach for a client whose attachment to a volume's head was revoked. The client
+// may still cache unwritten data, so the head must be exactly as the client left it. The command is
+// Stale if the volume has since had another writer, or was rolled back or resized.
 //
-// Attachments that follow each other in this way are a line. Line is the first of them.
+// Attachments that succeed each other in this way form a line. Line is the ID of the first.
 type Reattach struct {
 	Attach
 	Line uint64
@@ -87,20 +86,20 @@ type Reattach struct {
 // Resume continues an attachment. Its value is the Grant.
 type Resume struct {
 	Attachment uint64
-	Seq        chunk.Seq // that its holder has come to
+	Seq        chunk.Seq // the holder's current sequence number
 }
 
-// Detach ends an attachment. One that doesn't exist has ended already.
+// Detach ends an attachment. Detaching a missing attachment succeeds.
 type Detach struct {
 	Attachment uint64
-	Seq        chunk.Seq // that its holder had come to; 0 if nobody can tell
+	Seq        chunk.Seq // the holder's last sequence number; 0 if unknown
 
-	// Closed: the disk that had the attachment has said that it is done. If another disk waits
-	// for that, it has what is reserved from now on.
+	// Closed reports that the disk closed the attachment itself. If another disk is waiting to
+	// replace it, that disk takes over the reservation.
 	Closed bool `json:",omitempty" since:"4"`
 }
 
-// Grant returns what an attachment works with at present.
+// Grant returns the current grant of an attachment.
 func (s *State) Grant(attachment uint64) (Grant, error) {
 	a, ok := load[Attachment](s, Attachment{ID: attachment}.key())
 	if !ok {
@@ -130,22 +129,22 @@ func (s *State) Writer(id chunk.VolumeID) (a Attachment, ok bool) {
 	return a, ok
 }
 
-// InTheWay returns the writer of a volume, if nothing but that writer is in the way of a
-// snapshot. c is the command that takes the snapshot, without a token.
+// InTheWay returns the writer of a volume if that writer is the only obstacle to a snapshot. c is
+// the command that takes the snapshot, without a writer's token.
 func (s *State) InTheWay(id chunk.VolumeID, c Command) (writer Grant, ok bool) {
 	a, ok := s.Writer(id)
 	if !ok {
 		return Grant{}, false
 	}
-	_, err := c.apply(s) // changes nothing, as there is a writer
+	_, err := c.apply(s) // changes nothing, because c lacks the writer's token
 	refusal, ok := err.(*Error)
 	return s.grant(a), ok && refusal.Kind == Stale
 }
 
-// Attachments lists all attachments, in the order of their ids.
+// Attachments returns all attachments, sorted by ID.
 func (s *State) Attachments() []Attachment { return slices.Collect(s.AttachmentsFrom(0)) }
 
-// AttachmentsFrom is an iterator over the attachments from an id on, in order.
+// AttachmentsFrom iterates over the attachments in ID order, starting at id.
 func (s *State) AttachmentsFrom(id uint64) iter.Seq[Attachment] {
 	return func(yield func(Attachment) bool) {
 		c := s.bucket(Attachment{}.table()).cursor()
@@ -157,10 +156,10 @@ func (s *State) AttachmentsFrom(id uint64) iter.Seq[Attachment] {
 	}
 }
 
-// Attached counts the attachments that may write, and the others.
+// Attached returns the numbers of writable and read-only attachments.
 func (s *State) Attached() (writers, readers int) {
 	s.scan(byHead, "", "", func(key, _ []byte) bool {
-		if key[8] == writer[0] { // behind the volume
+		if key[8] == writer[0] { // the mode follows the 8-byte volume ID
 			writers++
 		} else {
 			readers++
@@ -174,7 +173,7 @@ func (s *State) Attached() (writers, readers int) {
 // Holders lists the attachments of a volume's head.
 func (s *State) Holders(id chunk.VolumeID) (held []Attachment) {
 	s.scan(byHead, number(id), "", func(key, _ []byte) bool {
-		a, _ := load[Attachment](s, key[len(writer):]) // it follows writer or reader
+		a, _ := load[Attachment](s, key[len(writer):]) // the ID follows the mode
 		held = append(held, a)
 		return true
 	})
@@ -185,8 +184,7 @@ func (c Attach) apply(s *State) (any, error) { return s.attach(c, 0) }
 
 func (c Reattach) apply(s *State) (any, error) { return s.attach(c.Attach, c.Line) }
 
-// attach gives a gateway a volume or snapshot, as the next attachment of a line unless
-// that is 0.
+// attach implements Attach and Reattach. line is 0 for an Attach.
 func (s *State) attach(c Attach, line uint64) (any, error) {
 	if err := checkPath(c.Path); err != nil {
 		return nil, err
@@ -201,25 +199,25 @@ func (s *State) attach(c Attach, line uint64) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.admit(a), nil
+	return s.addAttachment(a), nil
 }
 
-// admit makes an attachment that nothing is opposed to.
-func (s *State) admit(a Attachment) Grant {
+// addAttachment stores a validated attachment under a new ID.
+func (s *State) addAttachment(a Attachment) Grant {
 	a.ID = s.next(counterAttachment)
 	put(s, a)
 	s.erode(a.Volume)
 	return s.grant(a)
 }
 
-// attachable returns the snapshot that is to be attached, and its volume.
+// attachable returns the volume ID and UUID of the snapshot that c attaches.
 func (s *State) attachable(c Attach) (chunk.VolumeID, uuid.UUID, error) {
 	n, err := s.Snapshot(Root, c.Path, c.Snapshot)
 	switch {
 	case err != nil:
 		return 0, uuid.Nil, err
 	case !c.ReadOnly:
-		return 0, uuid.Nil, refuse(Unsupported, "snapshot %s of %s can only be read", c.Snapshot, c.Path)
+		return 0, uuid.Nil, refuse(Unsupported, "snapshot %s of %s is read-only", c.Snapshot, c.Path)
 	case n.Status != SnapshotDone:
 		return 0, uuid.Nil, refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", c.Snapshot, c.Path)
 	case s.volume(n.Volume).Trash != nil:
@@ -228,31 +226,32 @@ func (s *State) attachable(c Attach) (chunk.VolumeID, uuid.UUID, error) {
 	return n.Volume, n.UUID, nil
 }
 
-// attachableHead returns the volume that is to be attached.
+// attachableHead validates an attachment to a volume's head, records its use, and returns the
+// volume's ID.
 func (s *State) attachableHead(c Attach, line uint64) (chunk.VolumeID, error) {
 	v, err := s.liveVolume(Root, c.Path)
 	if err != nil {
 		return 0, err
 	}
 	if !c.ReadOnly && v.ReadOnly {
-		return 0, refuse(Unsupported, "%s can only be read", c.Path)
+		return 0, refuse(Unsupported, "%s is read-only", c.Path)
 	}
-	if err := cmp.Or(s.unreserved(v, c.ReadOnly), s.vacant(v, c.ReadOnly)); err != nil {
+	if err := cmp.Or(s.checkUnreserved(v, c.ReadOnly), s.checkVacant(v, c.ReadOnly)); err != nil {
 		return 0, err
 	}
 	if v.Mark == Restoring {
 		return 0, v.unfinished()
 	}
 	if line != 0 && !v.leftTo(line, c.ReadOnly) {
-		return 0, refuse(Stale, "others could write to %s since, or it was rolled back or resized", c.Path)
+		return 0, refuse(Stale, "%s has had another writer, a rollback or a resize since the client lost it", c.Path)
 	}
 	s.use(v, c.ReadOnly, false)
 	return v.ID, nil
 }
 
-// vacant refuses a volume's head if it has attachments that forbid another one, which
-// only reads or also writes.
-func (s *State) vacant(v Volume, readOnly bool) error {
+// checkVacant returns an error if the attachments of v's head conflict with a new one of the given
+// mode.
+func (s *State) checkVacant(v Volume, readOnly bool) error {
 	if _, ok := s.Writer(v.ID); ok {
 		return refuse(Occupied, "%s has a writer", v.Path)
 	}
@@ -262,8 +261,8 @@ func (s *State) vacant(v Volume, readOnly bool) error {
 	return nil
 }
 
-// use notes that a volume is about to be read, or also written, by one that formats it or
-// by another one. What the latter writes must never be taken for a file system half made.
+// use records that v is about to be attached. A writer that does not format the volume clears the
+// Formatting mark, so that its data is never mistaken for a half-created file system.
 func (s *State) use(v Volume, readOnly, formats bool) {
 	if readOnly {
 		return
@@ -275,14 +274,14 @@ func (s *State) use(v Volume, readOnly, formats bool) {
 	put(s, v)
 }
 
-// leftTo reports whether nothing has happened to the head of a volume since a line of
-// attachments had it, which all were readers or all could write.
+// leftTo reports whether the head of v is unchanged since the given line of attachments had it. The
+// attachments of a line are either all readers or all writers.
 func (v Volume) leftTo(line uint64, readers bool) bool {
 	return line == v.Left || line == v.Line || readers && line > v.Left
 }
 
-// change notes that the head of a volume is no longer as any client knows it.
-func (s *State) change(v *Volume) {
+// markChanged records that the head of v differs from what any earlier client saw.
+func (s *State) markChanged(v *Volume) {
 	if s.Format() >= 3 {
 		v.Left, v.Line = s.next(counterAttachment), 0
 	}
@@ -316,7 +315,7 @@ func (c Detach) apply(s *State) (any, error) {
 		put(s, v)
 	}
 	if n, ok := load[Snapshot](s, a.Snapshot[:]); ok {
-		s.spoil(n)
+		s.markGarbage(n)
 	}
 	s.erode(a.Volume)
 	if r, ok := load[Reservation](s, a.Reservation[:]); ok && c.Closed && r.Next != uuid.Nil {
@@ -325,7 +324,7 @@ func (c Detach) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// catchUp lets a volume go on with the number that its writer has come to.
+// catchUp advances a volume to its writer's sequence number.
 func (s *State) catchUp(a Attachment, seq chunk.Seq) error {
 	v := s.volume(a.Volume)
 	switch {

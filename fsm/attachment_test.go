@@ -6,7 +6,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// A client that has lost a volume gets it back as it left it, or not at all.
+// A client that lost its attachment gets the volume back only if it is unchanged.
 func TestReattach(t *testing.T) {
 	t.Parallel()
 	attach := func(t *testing.T, f *FSM, readOnly bool) uint64 {
@@ -43,8 +43,8 @@ func TestReattach(t *testing.T) {
 	}
 }
 
-// A client that gets a volume back again and again has what it had first. So nothing is lost
-// if a gateway never got the answer to a Reattach, and asks again when that has ended.
+// Reattach can be repeated along a line, so a gateway that missed the reply can retry after that
+// attachment has ended.
 func TestReattachAgain(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -55,12 +55,12 @@ func TestReattachAgain(t *testing.T) {
 	}
 	do(t, f, Detach{Attachment: do(t, f, Attach{Path: "/a"}).(Grant).Attachment.ID})
 	if _, err := apply(t, f, again); kind(t, err) != Stale {
-		t.Errorf("after somebody else: %v", err)
+		t.Errorf("after another writer: %v", err)
 	}
 }
 
-// The state doesn't know who wrote while the cluster was being upgraded. So a client that has
-// lost a volume by then does not get it back, but one that loses it later does.
+// Format 2 does not record the last writer, so Reattach fails for attachments lost before the
+// upgrade and works for later ones.
 func TestReattachAfterAnUpgrade(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -73,8 +73,8 @@ func TestReattachAfterAnUpgrade(t *testing.T) {
 	do(t, f, Reattach{Attach{Path: "/b"}, 2})
 }
 
-// A state that was revived doesn't know who has written since: its last writer may have been
-// followed by others, and hold older data than they wrote.
+// After a revival the last known writer may have had successors, so its cache may be stale and
+// Reattach must fail.
 func TestReattachAfterARevival(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -87,7 +87,7 @@ func TestReattachAfterARevival(t *testing.T) {
 	}
 }
 
-// A writer is told to go on for a snapshot only if that is the last thing in its way.
+// A writer is asked to advance only if it is the only obstacle to the snapshot.
 func TestInTheWay(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -101,11 +101,11 @@ func TestInTheWay(t *testing.T) {
 	}{
 		"a snapshot":             {"/a", CreateSnapshot{User: "ann", Path: "/a", Name: "t", UUID: id(4)}, true},
 		"one that is there":      {"/a", CreateSnapshot{User: "ann", Path: "/a", Name: "s", UUID: id(4)}, false},
-		"by somebody else":       {"/a", CreateSnapshot{User: "eve", Path: "/a", Name: "t", UUID: id(4)}, false},
+		"by another user":        {"/a", CreateSnapshot{User: "eve", Path: "/a", Name: "t", UUID: id(4)}, false},
 		"a clone":                {"/a", Clone{User: "ann", Path: "/a", Destination: "/d", UUID: id(4), Hidden: id(5)}, true},
 		"one that was made":      {"/a", Clone{User: "ann", Path: "/a", Destination: "/c", UUID: id(4), Hidden: id(5)}, false},
 		"to where something is":  {"/a", Clone{User: "ann", Path: "/a", Destination: "/free", UUID: id(4), Hidden: id(5)}, false},
-		"of what nobody writes":  {"/free", CreateSnapshot{User: "ann", Path: "/free", Name: "t", UUID: id(4)}, false},
+		"without a writer":       {"/free", CreateSnapshot{User: "ann", Path: "/free", Name: "t", UUID: id(4)}, false},
 		"of what does not exist": {"/none", CreateSnapshot{User: "ann", Path: "/none", Name: "t", UUID: id(4)}, false},
 	} {
 		writer := ask(t, f, func(s *State) (Grant, error) {

@@ -5,8 +5,8 @@ import (
 	"io"
 )
 
-// Backup writes a copy of the state, sealed, so that Open takes it. The copy includes
-// everything applied before the call.
+// Backup writes a sealed copy of the state, which Open accepts. The copy includes every entry
+// applied before the call.
 func (f *FSM) Backup(w io.Writer) error {
 	hash := sha256.New()
 	if _, err := f.WriteTo(io.MultiWriter(w, hash)); err != nil {

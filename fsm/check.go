@@ -11,13 +11,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Check verifies the invariants of the package comment, and the file beneath. It returns an
-// error that joins one for each that does not hold. Apply waits meanwhile.
+// Check verifies the bbolt file and the invariants of the package comment. The error joins all
+// violations. Check blocks Apply.
 func (f *FSM) Check() error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	// Writable though nothing is written: bbolt's own check compares the tree
-	// with the list of free pages, which must not change under it.
+	// The transaction is writable only to exclude writers: bbolt's check compares the tree with the
+	// freelist, which must not change meanwhile.
 	tx, err := f.db.Begin(true)
 	if err != nil {
 		return fmt.Errorf("check metadata: %w", err)
@@ -38,7 +38,7 @@ func (c *checker) fail(format string, args ...any) {
 
 func (c *checker) run() {
 	defer func() {
-		// Damage shows as a panic, of ours or of bbolt.
+		// Corruption surfaces as a panic, from must or from bbolt.
 		if r := recover(); r != nil {
 			c.fail("%v", r)
 		}
@@ -58,7 +58,7 @@ func (c *checker) run() {
 	c.copysets()
 }
 
-// indexes makes the index and the counts anew and compares.
+// indexes recomputes the index and the counts, and compares them with the stored ones.
 func (c *checker) indexes() {
 	index := map[string]indexEntry{}
 	enter[Volume](c, index)
@@ -97,17 +97,17 @@ func (c *checker) indexes() {
 	}
 }
 
-// enter adds what the records of a type say to an index.
+// enter adds the entries of all records of type R to index.
 func enter[R record](c *checker, index map[string]indexEntry) {
 	for _, r := range all[R](c.State) {
 		if _, ok := load[R](c.State, r.key()); !ok {
 			c.fail("record %+v is not under its key", r)
 		}
 		for _, e := range r.entries() {
-			if !c.keeps(e.index) {
+			if !c.hasIndex(e.index) {
 				continue
 			}
-			key := string(e.place())
+			key := string(e.fullKey())
 			if _, ok := index[key]; ok {
 				c.fail("two records have the index entry %q", key)
 			}
@@ -116,13 +116,13 @@ func enter[R record](c *checker, index map[string]indexEntry) {
 	}
 }
 
-// names checks that whatever has a path is in a directory.
+// names checks that every path is valid and has a parent directory.
 func (c *checker) names() {
 	inDirectory := func(path string) {
 		if err := checkPath(path); err != nil {
 			c.fail("name: %w", err)
 		} else if _, err := c.parent(path); err != nil {
-			c.fail("%s lies in nothing: %w", path, err)
+			c.fail("%s has no parent directory: %w", path, err)
 		}
 	}
 	for _, d := range all[Directory](c.State) {
@@ -136,7 +136,7 @@ func (c *checker) names() {
 			inDirectory(v.Path)
 		}
 		if dir, _ := split("/" + v.Path); (dir == "/"+RecycleBin) != (v.Trash != nil) {
-			c.fail("volume %d is at %q but has the trash %v", v.ID, v.Path, v.Trash)
+			c.fail("volume %d at %q has the inconsistent trash record %v", v.ID, v.Path, v.Trash)
 		}
 	}
 }
@@ -148,7 +148,7 @@ func (c *checker) accounts() {
 	sizes := c.sizes()
 	for _, a := range c.Accounts() {
 		if a.Size != sizes[a.User] || a == (Account{User: a.User}) {
-			c.fail("%s has volumes of %d bytes in all, and the account is %+v", a.User, sizes[a.User], a)
+			c.fail("%s has provisioned %d bytes, but the account is %+v", a.User, sizes[a.User], a)
 		}
 		delete(sizes, a.User)
 	}
@@ -158,8 +158,8 @@ func (c *checker) accounts() {
 }
 
 func (c *checker) volumes() {
-	if sum := c.sumPromises(); c.Format() >= 3 && c.Promised() != sum {
-		c.fail("volumes have %d bytes in all, and %d are noted", sum, c.Promised())
+	if sum := c.sumProvisioned(); c.Format() >= 3 && c.Provisioned() != sum {
+		c.fail("volumes have %d provisioned bytes, but the recorded total is %d", sum, c.Provisioned())
 	}
 	for _, v := range all[Volume](c.State) {
 		if uint64(v.ID) > c.last(counterFile) {
@@ -170,7 +170,7 @@ func (c *checker) volumes() {
 		}
 		c.ancestry(v)
 		if v.Flattening && v.Parent == uuid.Nil || v.Flattening && v.Trash != nil {
-			c.fail("volume %d is being flattened without need", v.ID)
+			c.fail("volume %d is being flattened, but is deleted or has no parent", v.ID)
 		}
 		snapshots := c.count(bySeq, visible(v.ID)) + c.count(bySeq, hidden(v.ID))
 		writers, readers := c.count(byHead, heads(v.ID, writer)), c.count(byHead, heads(v.ID, reader))
@@ -187,7 +187,7 @@ func (c *checker) volumes() {
 			}
 		}
 		if v.Purging && (v.Parent != uuid.Nil || v.Path != "" || v.Garbage == 0) {
-			c.fail("volume %d is purging but is still referred to, or won't be found: %+v", v.ID, v)
+			c.fail("volume %d is being purged, but still has a parent or path, or no garbage mark: %+v", v.ID, v)
 		}
 		if eroding := writers > 0 && c.erodible(v); eroding != v.Eroding {
 			c.fail("volume %d is eroding: %v, but its record says otherwise", v.ID, eroding)
@@ -201,7 +201,7 @@ func (c *checker) volumes() {
 	}
 }
 
-// ancestry checks what a volume reads through to.
+// ancestry checks a clone against its parent.
 func (c *checker) ancestry(v Volume) {
 	if v.Parent == uuid.Nil {
 		return
@@ -215,7 +215,7 @@ func (c *checker) ancestry(v Volume) {
 		c.fail("volume %d has the parent %s, which is being deleted", v.ID, v.Parent)
 	}
 	if source := c.volume(n.Volume); source.Root != v.Root || source.Layout != v.Layout || source.Pool != v.Pool {
-		c.fail("volume %d lies elsewhere than volume %d, from which it was cloned", v.ID, source.ID)
+		c.fail("volume %d has a different placement than its source, volume %d", v.ID, source.ID)
 	}
 	if depth := c.depth(v); depth > chunk.MaxDepth {
 		c.fail("volume %d is %d volumes deep", v.ID, depth)
@@ -240,12 +240,12 @@ func (c *checker) snapshots() {
 		}
 		clones := c.count(byParent, children(n.UUID, true)) + c.count(byParent, children(n.UUID, false))
 		if n.Hidden && (clones == 0 || n.Status != SnapshotDone || n.Name != "") {
-			c.fail("hidden snapshot %s is without use, or not as one must be: %+v", n.UUID, n)
+			c.fail("hidden snapshot %s has no clones, has a name, or is being deleted: %+v", n.UUID, n)
 		}
 	}
 }
 
-// purges checks that all that is garbage is found, and nothing else.
+// purges checks that Purges finds exactly the volumes that have garbage.
 func (c *checker) purges() {
 	kept, deleted := map[chunk.VolumeID]int{}, map[chunk.VolumeID]int{} // snapshots
 	for _, n := range all[Snapshot](c.State) {
@@ -257,12 +257,12 @@ func (c *checker) purges() {
 	}
 	purges := c.Purges(0, math.MaxInt)
 	if _, n := c.Jobs(); n != len(purges) {
-		c.fail("%d volumes are to be purged, and %d are found", n, len(purges))
+		c.fail("Jobs counts %d volumes to purge, but Purges returns %d", n, len(purges))
 	}
 	for _, v := range all[Volume](c.State) {
 		needed := v.Garbage != 0 || deleted[v.ID] > 0
 		if _, found := slices.BinarySearch(purges, v.ID); found != needed {
-			c.fail("volume %d is to be purged: %v, but is found: %v", v.ID, needed, found)
+			c.fail("volume %d needs a purge: %v, but Purges returns it: %v", v.ID, needed, found)
 		}
 		views := 1 + kept[v.ID]
 		if v.Purging {
@@ -290,7 +290,7 @@ func (c *checker) attachments() {
 			continue
 		}
 		if n, ok := load[Snapshot](c.State, a.Snapshot[:]); !ok || n.Volume != a.Volume || n.Hidden || !a.ReadOnly {
-			c.fail("attachment %d is to the snapshot %s, which it can't be", a.ID, a.Snapshot)
+			c.fail("attachment %d is not a read-only attachment of a visible snapshot %s of its volume", a.ID, a.Snapshot)
 		}
 	}
 }
@@ -304,11 +304,11 @@ func (c *checker) reservations() {
 		}
 		if r.Snapshot != uuid.Nil {
 			if n, ok := load[Snapshot](c.State, r.Snapshot[:]); !ok || n.Volume != r.Volume || n.Status != SnapshotDone || !r.ReadOnly {
-				c.fail("reservation %s is of the snapshot %s, which it can't be", r.UUID, r.Snapshot)
+				c.fail("reservation %s is not a read-only reservation of a live snapshot %s of its volume", r.UUID, r.Snapshot)
 			}
 		}
 		if !r.ReadOnly && v.ReadOnly {
-			c.fail("reservation %s is to write to volume %d, which can't be", r.UUID, v.ID)
+			c.fail("reservation %s is writable, but volume %d is read-only", r.UUID, v.ID)
 		}
 		before, _ := load[Reservation](c.State, r.After[:])
 		next, _ := load[Reservation](c.State, r.Next[:])
@@ -317,24 +317,24 @@ func (c *checker) reservations() {
 		}
 		writers, readers := c.count(byReservation, heads(v.ID, writer)), c.count(byReservation, heads(v.ID, reader))
 		if writers > 1 || writers == 1 && readers > 0 {
-			c.fail("volume %d is reserved by %d that write and %d that read", v.ID, writers, readers)
+			c.fail("volume %d is reserved by %d writers and %d readers", v.ID, writers, readers)
 		}
 	}
 }
 
 func (c *checker) tasks() {
-	type place struct {
+	type taskKey struct {
 		path string
 		kind TaskType
 	}
-	held := map[place]uuid.UUID{}
+	held := map[taskKey]uuid.UUID{}
 	for _, t := range all[Task](c.State) {
 		if t.Number == 0 || t.Number > c.last(counterTask) {
 			c.fail("task %s has the number %d", t.UUID, t.Number)
 		}
-		p := place{t.Destination, t.Type}
+		p := taskKey{t.Destination, t.Type}
 		if other, ok := held[p]; ok {
-			c.fail("tasks %s and %s are of one type and destination, %s", t.UUID, other, t.Destination)
+			c.fail("tasks %s and %s have the same type and destination, %s", t.UUID, other, t.Destination)
 		}
 		held[p] = t.UUID
 		if v, err := c.VolumeByID(t.Volume); err == nil && v.Trash == nil && !v.Purging && v.Path != t.Destination {

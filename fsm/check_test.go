@@ -10,18 +10,18 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// changed stores a record that has been changed past all commands.
+// changed stores a modified record, bypassing the commands.
 func changed[R record](s *State, r R, change func(*R)) {
 	change(&r)
 	put(s, r)
 }
 
-// Check must see what it promises to see: each of these breaks one thing.
+// Each case violates one invariant, which Check must report.
 func TestCheckSeesDamage(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		breakIt func(*State)
-		want    string // in what it says
+		want    string // substring of the error
 	}{
 		"index entry lost":    {func(s *State) { s.bucket(bucketIndex).Delete([]byte("n/\x00a")) }, "is missing"},
 		"index entry made up": {func(s *State) { s.bucket(bucketIndex).Put([]byte("n/\x00z"), []byte("v12345678")) }, "index entry"},
@@ -40,9 +40,9 @@ func TestCheckSeesDamage(t *testing.T) {
 
 		"directory beyond the counter": {func(s *State) { put(s, Directory{ID: 77, Path: "/x", User: "ann"}) }, "directory 77 is beyond"},
 		"volume beyond the counter":    {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.ID, v.Path = 77, "/x" }) }, "volume 77 is beyond"},
-		"volume without directory":     {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Path = "/no/a" }) }, "lies in nothing"},
+		"volume without directory":     {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Path = "/no/a" }) }, "no parent directory"},
 		"volume without a name":        {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Path = "/a\n" }) }, "control character"},
-		"trash out of the bin":         {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Trash = &Trash{} }) }, "has the trash"},
+		"trash out of the bin":         {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Trash = &Trash{} }) }, "inconsistent trash record"},
 		"trash without its task":       {func(s *State) { changed(s, s.volume(8), func(v *Volume) { v.Trash.Task = nil }) }, "wrong task"},
 		"trash with another's task":    {func(s *State) { changed(s, s.volume(8), func(v *Volume) { v.Trash.Task.Volume = 4 }) }, "wrong task"},
 		"snapshot in the trash": {func(s *State) {
@@ -50,20 +50,20 @@ func TestCheckSeesDamage(t *testing.T) {
 		}, "is deleted but has 1 snapshots"},
 
 		"head blind to its writes":   {func(s *State) { changed(s, s.volume(3), func(v *Volume) { v.Lineage = v.Lineage.Freeze(1) }) }, "does not see"},
-		"flattening for nothing":     {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Flattening = true }) }, "without need"},
+		"flattening for nothing":     {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Flattening = true }) }, "has no parent"},
 		"orphan clone":               {func(s *State) { remove(s, s.snapshot(id(1))) }, "which does not exist"},
 		"parent being deleted":       {func(s *State) { changed(s, s.snapshot(id(1)), func(n *Snapshot) { n.Status = SnapshotDeleting }) }, "which is being deleted"},
-		"clone elsewhere":            {func(s *State) { changed(s, s.volume(4), func(v *Volume) { v.Root = 4 }) }, "lies elsewhere"},
+		"clone elsewhere":            {func(s *State) { changed(s, s.volume(4), func(v *Volume) { v.Root = 4 }) }, "different placement"},
 		"clone too deep":             {tooDeep, "volumes deep"},
 		"task lost":                  {func(s *State) { remove(s, Task{UUID: id(10)}) }, "lost its task"},
 		"snapshot of the future":     {func(s *State) { changed(s, s.volume(3), func(v *Volume) { v.Seq = 1 }) }, "snapshot " + id(1).String() + " froze"},
 		"snapshot of nothing":        {func(s *State) { put(s, Snapshot{UUID: id(5), Volume: 99, Name: "s"}) }, "volume 99 does not exist"},
 		"snapshot of another":        {func(s *State) { changed(s, s.snapshot(id(1)), func(n *Snapshot) { n.User = "bob" }) }, "belongs to bob"},
-		"hidden snapshot unused":     {func(s *State) { changed(s, s.volume(5), func(v *Volume) { v.Parent = id(1) }) }, "without use"},
+		"hidden snapshot unused":     {func(s *State) { changed(s, s.volume(5), func(v *Volume) { v.Parent = id(1) }) }, "has no clones"},
 		"garbage of the future":      {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Garbage = 1 << 40 }) }, "was not applied"},
-		"purging, but not found":     {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Path, v.Purging = "", true }) }, "won't be found"},
+		"purging, but not found":     {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Path, v.Purging = "", true }) }, "no garbage mark"},
 		"eroding without a writer":   {func(s *State) { changed(s, s.volume(7), func(v *Volume) { v.Eroding = true }) }, "is eroding"},
-		"deleted snapshot not found": {loseDeletion, "to be purged: true, but is found: false"},
+		"deleted snapshot not found": {loseDeletion, "needs a purge: true, but Purges returns it: false"},
 
 		"two writers": {func(s *State) {
 			put(s, Attachment{ID: s.next(counterAttachment), Volume: 7})
@@ -73,17 +73,17 @@ func TestCheckSeesDamage(t *testing.T) {
 		"attachment beyond the counter": {func(s *State) { put(s, Attachment{ID: 1, Volume: 7, ReadOnly: true}) }, "attachment 1 is beyond"},
 		"reader of nothing": {func(s *State) {
 			put(s, Attachment{ID: s.next(counterAttachment), Volume: 3, Snapshot: id(99), ReadOnly: true})
-		}, "which it can't be"},
+		}, "not a read-only attachment"},
 
 		"task without a number": {func(s *State) { changed(s, theTask(s), func(t *Task) { t.Number = 0 }) }, "has the number 0"},
 		"task left behind":      {func(s *State) { changed(s, theTask(s), func(t *Task) { t.Destination = "/x" }) }, "but its volume is at"},
 		"two tasks of one kind": {func(s *State) {
 			changed(s, theTask(s), func(t *Task) { t.UUID, t.Number = id(50), s.next(counterTask) })
-		}, "of one type and destination"},
+		}, "same type and destination"},
 
 		"pool of three":     {func(s *State) { put(s, pool{Name: DefaultPool, Copysets: 3}) }, "has 3 copysets"},
 		"copyset misplaced": {func(s *State) { put(s, copyset{DefaultPool, chunk.Copyset{ID: 0}}) }, "of epoch 0"},
-		"copyset of nobody": {func(s *State) {
+		"copyset without members": {func(s *State) {
 			put(s, copyset{DefaultPool, chunk.Copyset{Epoch: 1, Members: []chunk.Member{{Chunkserver: 9, State: chunk.InSync}}}})
 		}, "chunkserver 9 does not exist"},
 	} {
@@ -134,8 +134,8 @@ func tooDeep(s *State) {
 	}
 }
 
-// loseDeletion makes a deleted snapshot one that no purge is told of.
+// loseDeletion hides a deleted snapshot from Purges.
 func loseDeletion(s *State) {
 	n := s.snapshot(id(3))
-	s.unlist([]indexEntry{{byDeletion, number(n.Volume), number(n.Seq), string(n.UUID[:])}})
+	s.removeEntries([]indexEntry{{byDeletion, number(n.Volume), number(n.Seq), string(n.UUID[:])}})
 }

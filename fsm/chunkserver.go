@@ -9,27 +9,26 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Chunkserver is a store, and the process that last served it.
+// Chunkserver is the record of a store and of the process that last served it.
 type Chunkserver struct {
 	ID          chunk.ChunkserverID
 	Store       uuid.UUID
-	Address     string // where its data plane listens
+	Address     string // address of the data plane
 	Incarnation chunk.Incarnation
-	Capacity    uint64 // always 0: servers of all versions have it in their records, and compare these
+	Capacity    uint64 // always 0; kept because all versions store it and compare digests
 
-	// Draining: the chunkserver is to leave, and its copies are moved to others.
+	// Draining is set while the chunkserver's replicas are being moved to others.
 	Draining bool `json:",omitempty"`
 
-	// Host names the machine that the chunkserver runs on, and Zone what that machine shares
-	// with others, as LocateChunkserver has told.
+	// Host and Zone are the chunkserver's failure domains, as set by LocateChunkserver.
 	Host string `json:",omitempty"`
 	Zone string `json:",omitempty"`
 
-	// Away is since when the chunkserver has been away, on the state's clock; 0: it isn't.
+	// Away is the cluster clock time at which the chunkserver went down, or 0 if it is up.
 	Away uint64 `json:",omitempty"`
 
-	// Awaited: since the last revival copysets look for their copies, and the chunkserver may
-	// have some. See Revive.
+	// Awaited is set if the chunkserver may hold replicas that copysets have been seeking since the
+	// last revival. See Revive.
 	Awaited bool `json:",omitempty"`
 }
 
@@ -41,40 +40,40 @@ func (cs Chunkserver) entries() []indexEntry {
 	return []indexEntry{{byStore, "", string(cs.Store[:]), string(cs.key())}}
 }
 
-// RegisterChunkserver makes a chunkserver's process known. A store keeps its number.
-// Its value is the Chunkserver.
+// RegisterChunkserver records a chunkserver process. A known store keeps its ID. The command's
+// value is the Chunkserver.
 type RegisterChunkserver struct {
 	Store       uuid.UUID
 	Address     string
 	Incarnation chunk.Incarnation
 	Capacity    uint64
-	Copies      bool `json:",omitempty" since:"3"` // it brings copies, or does not say
+	Copies      bool `json:",omitempty" since:"3"` // the store has replicas, or does not report whether it has
 }
 
-// LocateChunkserver tells on which machine a chunkserver runs, and in which zone that machine
-// is. Both are empty for a chunkserver that hasn't told.
+// LocateChunkserver sets the host and zone of a chunkserver. Both are empty if the chunkserver does
+// not report them.
 type LocateChunkserver struct {
 	Chunkserver chunk.ChunkserverID `json:"Node"`
 	Host        string
 	Zone        string
 }
 
-// DrainChunkserver has a chunkserver's copies moved to others, or no longer.
+// DrainChunkserver starts or stops moving a chunkserver's replicas to others.
 type DrainChunkserver struct {
 	Chunkserver chunk.ChunkserverID `json:"Node"`
 	Draining    bool
 }
 
-// RemoveChunkserver forgets a chunkserver that is a member of no copyset. Its number is not
-// given to another store, nor to its own again. A chunkserver that copysets wait for after a
-// revival is only removed if it is said to be lost, as it may have had their latest copies. If
-// it is 0, all are lost that may have some and are not known.
+// RemoveChunkserver removes a chunkserver that is not a member of any copyset. Its ID is never
+// reused, even for the same store. A chunkserver that is awaited after a revival may hold the
+// newest replicas, so removing it requires Lost. ID 0 with Lost gives up on all awaited
+// chunkservers that the state does not know.
 type RemoveChunkserver struct {
 	Chunkserver chunk.ChunkserverID `json:"Node"`
 	Lost        bool                `json:",omitempty" since:"3"`
 }
 
-// Chunkservers lists all chunkservers, in the order of their ids.
+// Chunkservers returns all chunkservers, sorted by ID.
 func (s *State) Chunkservers() []Chunkserver { return all[Chunkserver](s) }
 
 // Chunkserver returns a chunkserver.
@@ -133,7 +132,7 @@ func (c DrainChunkserver) apply(s *State) (any, error) {
 
 func (c RemoveChunkserver) apply(s *State) (any, error) {
 	if c.Chunkserver != 0 && uint64(c.Chunkserver) <= s.last(counterChunkserver) && s.bucket(Chunkserver{}.table()).Get(Chunkserver{ID: c.Chunkserver}.key()) == nil {
-		return nil, nil // the same command has done it
+		return nil, nil // already removed
 	}
 	seeking, awaited := s.Seeking(DefaultPool)
 	if c.Chunkserver == 0 && c.Lost && len(seeking) > 0 && s.Format() >= 5 {
@@ -163,7 +162,7 @@ func (c RemoveChunkserver) apply(s *State) (any, error) {
 		return nil, refuse(BadStatus, "chunkserver %d is a member of %d copysets", c.Chunkserver, held)
 	}
 	if cs.Awaited && len(seeking) > 0 && !c.Lost {
-		return nil, refuse(BadStatus, "chunkserver %d may have the latest copies of copysets %s, which look for them: start it, or say that it is lost", c.Chunkserver, Ranges(seeking))
+		return nil, refuse(BadStatus, "chunkserver %d may have the newest replicas of copysets %s, which are waiting for it: start it, or remove it as lost", c.Chunkserver, Ranges(seeking))
 	}
 	remove(s, cs)
 	for _, p := range all[pool](s) {
@@ -175,7 +174,7 @@ func (c RemoveChunkserver) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// Ranges lists copysets for people, as in "0-3, 7".
+// Ranges formats sorted copyset IDs as ranges, as in "0-3, 7".
 func Ranges(copysets []chunk.CopysetID) string {
 	var text strings.Builder
 	for i := 0; i < len(copysets); {

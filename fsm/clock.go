@@ -6,27 +6,25 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// The state has a clock of its own, which only a running leader advances, by the time that the
-// leader measures itself. No wall clock that jumps moves the state's clock, and it stands
-// while the cluster does. What has to last for some time is counted on it: absences of
-// chunkservers, stays in the recycle bin, the time between two sweeps, holds on snapshots.
+// The state has its own clock, the cluster clock. The leader advances it by the elapsed time that
+// it measures, so it ignores jumps of the wall clock and stops while the cluster is down. It times
+// the absence of chunkservers, retention in the recycle bin, the interval between sweeps, and
+// holds.
 //
-// States of a format before 3 have no clock. There these times are those of the wall clocks of
-// leaders. As nobody knows under which format a command will be applied, a command carries
-// both times, and [State.Time] tells which one counts.
+// Formats before 3 have no cluster clock and use the leader's wall clock instead. The proposer
+// cannot know the format under which a command will be applied, so a command carries both times and
+// [State.Time] picks one.
 
-// Tick advances the clock, and says which chunkservers are away. A clock never goes
-// back.
+// Tick advances the cluster clock, which never goes back, and records which chunkservers are down.
 type Tick struct {
 	Clock uint64 // microseconds
 	Away  []chunk.ChunkserverID
 }
 
-// Clock returns the time on the state's clock as of its last Tick, in microseconds; 0 if the
-// state has none.
+// Clock returns the cluster clock as of the last Tick, in microseconds, or 0 before format 3.
 func (s *State) Clock() uint64 { return s.meta(metaClock) }
 
-// Time returns the one of two readings that times of the state are compared with.
+// Time returns the reading, wall or clock, that is comparable with the times stored in the state.
 func (s *State) Time(wall, clock uint64) uint64 {
 	if s.Format() < 3 {
 		return wall
@@ -34,10 +32,10 @@ func (s *State) Time(wall, clock uint64) uint64 {
 	return clock
 }
 
-// startClock gives the state its clock. What is counted on it begins anew, as nobody
-// knows how right the wall clocks were.
+// startClock initializes the cluster clock. All timers restart, because the wall clocks that they
+// were based on may have been wrong.
 func (s *State) startClock() {
-	const start = 1 // 0 says that there is none
+	const start = 1 // 0 means that there is no clock
 	s.setMeta(metaClock, start)
 	s.setMeta(metaSwept, start)
 	for _, v := range all[Volume](s) {

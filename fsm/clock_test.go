@@ -6,8 +6,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// A state that gets its clock forgets what wall clocks said; from then on only the
-// clock counts.
+// From format 3 on, only the cluster clock expires deleted volumes.
 func TestOnlyTheClockEmptiesTheRecycleBin(t *testing.T) {
 	t.Parallel()
 	const hour = 3600 * 1e6
@@ -33,7 +32,7 @@ func TestOnlyTheClockEmptiesTheRecycleBin(t *testing.T) {
 	}
 }
 
-// A chunkserver that is away stays away for the leaders to come, until it is seen.
+// A chunkserver's downtime survives leader changes until it reconnects.
 func TestAbsencesAreKept(t *testing.T) {
 	t.Parallel()
 	f := open(t)

@@ -7,18 +7,19 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Origin says how a clone was made.
+// Origin records how a clone was created.
 type Origin struct {
-	Task     uuid.UUID // the answer
+	Task     uuid.UUID // the task that the Clone command returned
 	Source   string    // the snapshot's UUID, or the path of a volume
 	Lazy     bool
 	ReadOnly bool
 }
 
-// Clone makes a volume with the content of Snapshot, or else of the snapshot
-// Name of the volume Path, or else of the present content of the volume Path,
-// by a hidden snapshot, for which Writer is as in CreateSnapshot.
-// Its value is the Task.
+// Clone creates a copy-on-write volume. Its value is the Task.
+//
+// The source is Snapshot, or else the snapshot Name of the volume Path, or else the current content
+// of Path. In the last case Clone takes a hidden snapshot, for which Writer is as in
+// CreateSnapshot.
 type Clone struct {
 	User        string
 	Time        uint64
@@ -27,40 +28,38 @@ type Clone struct {
 	Name        string
 	Destination string
 	ReadOnly    bool
-	Pool        string    // empty for that of the source
-	Lazy        bool      // else flattening begins at once
+	Pool        string    // empty for the source's pool
+	Lazy        bool      // if false, flattening starts immediately
 	UUID        uuid.UUID // for the task
 	Hidden      uuid.UUID // for the hidden snapshot
 	Writer      chunk.Token
 }
 
-// Flatten begins to make a clone independent of its parent. The clone is named by the UUID of
-// its task, or else by its path. A volume that is not a clone, or no longer one, is flat
-// already.
+// Flatten starts making a clone independent of its parent. The clone is identified by the UUID of
+// its task, or else by Path. Flattening a volume without a parent succeeds and does nothing.
 type Flatten struct {
 	User string
 	UUID uuid.UUID
 	Path string
 }
 
-// FlattenProgress reports how far the flattening of a clone has come.
+// FlattenProgress records the progress of flattening a clone.
 type FlattenProgress struct {
 	Volume  chunk.VolumeID
 	Percent int // 0 to 100
 }
 
-// FlattenDone reports that a clone has all data that its views see.
+// FlattenDone records that a clone stores all the data that its views see.
 type FlattenDone struct {
 	Volume chunk.VolumeID
 }
 
-// Flattening lists the clones that are being flattened, from an id on and at most limit.
+// Flattening returns up to limit IDs of clones that are being flattened, starting at from.
 func (s *State) Flattening(from chunk.VolumeID, limit int) []chunk.VolumeID {
 	return s.idsFrom(byFlattening, "", from, limit)
 }
 
-// FlattenViews returns all views of a clone, the head frozen at its present
-// sequence number.
+// FlattenViews returns all views of a clone, with the head frozen at the current sequence number.
 func (s *State) FlattenViews(id chunk.VolumeID) ([]*chunk.View, error) {
 	v, err := s.VolumeByID(id)
 	if err != nil {
@@ -69,9 +68,19 @@ func (s *State) FlattenViews(id chunk.VolumeID) ([]*chunk.View, error) {
 	return s.views(v, s.below(v)), nil
 }
 
-// Children returns the clones that read through to a snapshot of the volume at
-// path; if name is not empty, to that one. The volume must belong to user.
+// Children returns the live, unflattened clones of the snapshot name of the volume at path, or of
+// all its snapshots if name is empty. The volume must belong to user.
 func (s *State) Children(user, path, name string) ([]Volume, error) {
+	return s.clones(user, path, name, true)
+}
+
+// TrashedChildren is like Children, but returns the clones in /RecycleBin. Deleting the snapshot
+// that such a clone depends on, or that snapshot's volume, purges the clone.
+func (s *State) TrashedChildren(user, path, name string) ([]Volume, error) {
+	return s.clones(user, path, name, false)
+}
+
+func (s *State) clones(user, path, name string, live bool) ([]Volume, error) {
 	var snapshots []Snapshot
 	if name != "" {
 		n, err := s.Snapshot(user, path, name)
@@ -88,15 +97,14 @@ func (s *State) Children(user, path, name string) ([]Volume, error) {
 	}
 	clones := []Volume{}
 	for _, n := range snapshots {
-		for _, id := range s.ids(byParent, children(n.UUID, true)) {
+		for _, id := range s.ids(byParent, children(n.UUID, live)) {
 			clones = append(clones, s.volume(id))
 		}
 	}
 	return clones, nil
 }
 
-// children is the group of the clones that read through to a snapshot: those
-// that are live, or those in /RecycleBin.
+// children returns the byParent group of a snapshot's live clones, or of those in /RecycleBin.
 func children(snapshot uuid.UUID, live bool) string {
 	if live {
 		return string(snapshot[:]) + "l"
@@ -104,7 +112,7 @@ func children(snapshot uuid.UUID, live bool) string {
 	return string(snapshot[:]) + "t"
 }
 
-// depth is the number of volumes that the views of a volume reach through.
+// depth returns the number of volumes that a read of v can traverse.
 func (s *State) depth(v Volume) int {
 	depth := 1
 	for ; v.Parent != uuid.Nil; depth++ {
@@ -159,9 +167,9 @@ func (c Clone) check() error {
 	return cmp.Or(err, checkPath(c.Path), checkUUID(c.Hidden))
 }
 
-// cloned returns the task of a command that has been applied and asked for the same volume,
-// whether that was to be flattened or not. The source may be gone by now, if it was not named
-// by a snapshot's name.
+// cloned detects a repeated command: it returns the task of an earlier Clone with the same
+// arguments, ignoring Lazy. The source may no longer exist, unless c identifies it by snapshot
+// name.
 func (s *State) cloned(c Clone) (Task, bool) {
 	f, ok := s.lookup(c.Destination)
 	if !ok || f.Volume == nil || f.Volume.Origin == nil {
@@ -183,20 +191,20 @@ func (s *State) cloned(c Clone) (Task, bool) {
 	return s.cloneTask(*v), same
 }
 
-// cloneTask is the task of a clone, made up again if its record was cleaned.
+// cloneTask returns the task of a clone, reconstructing it if its record was cleaned.
 func (s *State) cloneTask(v Volume) Task {
 	if t, ok := load[Task](s, v.Origin.Task[:]); ok {
-		return s.follow(t)
+		return s.withStatus(t)
 	}
 	_, err := uuid.Parse(v.Origin.Source)
-	return s.follow(Task{
+	return s.withStatus(Task{
 		UUID: v.Origin.Task, User: v.User, Type: TaskClone, Source: v.Origin.Source, FromSnapshot: err == nil,
 		Destination: v.Path, Volume: v.ID, Time: v.Time, Lazy: v.Origin.Lazy,
 	})
 }
 
-// source returns the volume whose content is cloned, and the snapshot of it
-// unless it is the present content. It does not ask who owns it.
+// source returns the source volume of c, and the source snapshot unless c clones the current
+// content. It does not check ownership.
 func (s *State) source(c Clone) (Volume, *Snapshot, error) {
 	if c.Snapshot == uuid.Nil && c.Name == "" {
 		f, ok := s.lookup(c.Path)
@@ -219,8 +227,8 @@ func (s *State) source(c Clone) (Volume, *Snapshot, error) {
 	return s.volume(n.Volume), &n, nil
 }
 
-// canClone refuses what the state of the source and destination forbids. snap
-// is nil if a hidden snapshot is to be taken.
+// canClone returns an error if the state of the source or destination, or a quota, forbids the
+// clone. snap is nil if a hidden snapshot is needed.
 func (s *State) canClone(c Clone, source Volume, snap *Snapshot) error {
 	if source.Trash != nil {
 		return refuse(BadStatus, "%s is deleted", source.Path)
@@ -229,10 +237,10 @@ func (s *State) canClone(c Clone, source Volume, snap *Snapshot) error {
 		return refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", snap.Name, source.Path)
 	}
 	if _, ok := s.lookup(c.Destination); ok {
-		return refuse(Exists, "%s exists already", c.Destination)
+		return refuse(Exists, "%s already exists", c.Destination)
 	}
 	if c.Pool != source.Pool {
-		return refuse(Unsupported, "%s is in poolset %s: a clone can't be in poolset %s", source.Path, source.Pool, c.Pool)
+		return refuse(Unsupported, "%s is in poolset %s: its clone cannot be in poolset %s", source.Path, source.Pool, c.Pool)
 	}
 	if s.depth(source) >= chunk.MaxDepth {
 		return refuse(Unsupported, "%s is %d clones deep: flatten it first", source.Path, chunk.MaxDepth)
@@ -248,12 +256,12 @@ func (s *State) canClone(c Clone, source Volume, snap *Snapshot) error {
 		return err
 	}
 	if snap == nil {
-		return cmp.Or(s.canFreeze(source, c.Hidden, ByUser), s.goneOn(source, c.Writer))
+		return cmp.Or(s.canFreeze(source, c.Hidden, ByUser), s.checkWriter(source, c.Writer))
 	}
 	return nil
 }
 
-// clone makes the volume and its task.
+// clone stores the new volume and its task.
 func (s *State) clone(c Clone, source Volume, snap Snapshot) Task {
 	t := Task{
 		UUID: c.UUID, User: c.User, Type: TaskClone, Source: snap.UUID.String(), FromSnapshot: true,
@@ -287,8 +295,8 @@ func (c Flatten) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// toFlatten returns the volume that is to be flattened. The volume of a task that is done may
-// be gone; there is nothing to flatten then.
+// toFlatten returns the volume that c names. For a finished task it returns the zero Volume,
+// because the volume may be gone and needs no flattening.
 func (s *State) toFlatten(c Flatten) (Volume, error) {
 	if c.UUID == uuid.Nil {
 		return s.liveVolume(c.User, c.Path)

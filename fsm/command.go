@@ -8,17 +8,16 @@ import (
 	"reflect"
 )
 
-// Command is a change of the state. It carries everything that it depends on besides the
-// state: whoever proposes it chooses ids, times and randomness.
+// Command is a state change. It carries every input other than the state itself: the proposer
+// chooses IDs, times and random values.
 type Command interface {
-	// apply does it, or refuses with an *Error before anything is changed.
+	// apply executes the command, or returns an *Error without changing anything.
 	apply(s *State) (any, error)
 }
 
-// commands tells which command a type byte stands for. Both numbers are part
-// of the log's format: a type byte is never given to another command. New commands
-// and new fields are marked as format.go says; any other change of a command's fields
-// raises its version and leaves the old form in earlier.
+// commands maps type bytes to commands. The type byte and the version are part of the log format,
+// so a type byte is never reassigned. New commands and fields are gated as format.go describes. Any
+// other change to a command's fields increments its version and moves the old form to earlier.
 var commands = [...]struct {
 	version byte
 	command Command
@@ -84,8 +83,7 @@ var types = func() map[reflect.Type]byte {
 	return types
 }()
 
-// Encode returns the form of a command (a struct, not a pointer to it) that
-// goes into the log:
+// Encode returns the log encoding of a command, which must be a struct and not a pointer:
 //
 //	u8 type | u8 version | body: JSON
 func Encode(c Command) []byte {
@@ -95,17 +93,17 @@ func Encode(c Command) []byte {
 	}
 	body, err := json.Marshal(c)
 	if err != nil {
-		panic(fmt.Sprintf("fsm: encode %T: %v", c, err)) // plain values only: can't fail
+		panic(fmt.Sprintf("fsm: encode %T: %v", c, err)) // cannot happen: commands contain only plain values
 	}
 	return append([]byte{kind, commands[kind].version}, body...)
 }
 
-// decode is the inverse of Encode. It takes nothing that it doesn't wholly
-// understand.
+// decode is the inverse of Encode. It rejects unknown types, versions and fields, and trailing
+// data.
 func decode(data []byte) (Command, error) {
 	const header = 2
 	if len(data) < header {
-		return nil, fmt.Errorf("command of %d bytes", len(data))
+		return nil, fmt.Errorf("truncated command of %d bytes", len(data))
 	}
 	kind, version := int(data[0]), data[1]
 	if kind == 0 || kind >= len(commands) {
@@ -115,7 +113,7 @@ func decode(data []byte) (Command, error) {
 	form := row.command
 	if version != row.version {
 		if form = earlier[[2]byte(data)]; form == nil {
-			return nil, fmt.Errorf("%T of version %d, this server knows version %d", row.command, version, row.version)
+			return nil, fmt.Errorf("%T has version %d, but this server supports version %d", row.command, version, row.version)
 		}
 	}
 	d := json.NewDecoder(bytes.NewReader(data[header:]))
@@ -125,7 +123,7 @@ func decode(data []byte) (Command, error) {
 		return nil, fmt.Errorf("decode %T: %w", row.command, err)
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return nil, fmt.Errorf("decode %T: something follows it", row.command)
+		return nil, fmt.Errorf("decode %T: trailing data", row.command)
 	}
 	return c.Elem().Interface().(Command), nil
 }

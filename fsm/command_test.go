@@ -9,8 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// What the log holds must be understood for ever: these are entries as version
-// 1 wrote them.
+// The log encoding is stable: these entries were written by version 1.
 func TestLogFormat(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -33,8 +32,7 @@ func TestLogFormat(t *testing.T) {
 	}
 }
 
-// A log that version 1 has written goes on: a writer that was paused, a snapshot
-// and a clone beside it, and the end.
+// A version 1 log with a paused writer, a snapshot, a clone and a detach still replays.
 func TestVersion1IsUnderstood(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -68,8 +66,7 @@ func TestEncodeRefusesForeignCommands(t *testing.T) {
 	Encode(&CreateDir{})
 }
 
-// Whatever bytes come: they are refused, or are a command that is encoded and
-// decoded to the same bytes.
+// Any input is either rejected or decodes to a command that round-trips.
 func FuzzDecode(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte{2, 1, '{', '}'})

@@ -5,21 +5,21 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Content is what a snapshot has, or the head of a volume.
+// Content describes the data of a snapshot or of a volume's head.
 type Content struct {
-	Volume   Volume    // with the snapshot's size, if it is that of one
-	Snapshot uuid.UUID // nil for the head
+	Volume   Volume    // for a snapshot, Size is the snapshot's
+	Snapshot uuid.UUID // uuid.Nil for the head
 	View     *chunk.View
 }
 
-// Same reports whether nothing has happened since to what c shows: neither was a snapshot
-// deleted, nor a volume rolled back.
+// Same reports whether c and since are the same view of the data, with no intervening snapshot
+// deletion or rollback.
 func (c Content) Same(since Content) bool {
 	return c.Snapshot == since.Snapshot && c.View.Key() == since.View.Key()
 }
 
-// ContentOf returns the content of the snapshot with a name of the volume at path, or that of
-// the volume's head if there is no name. It must belong to user.
+// ContentOf returns the content of the snapshot name of the volume at path, or of the volume's head
+// if name is empty. It must belong to user.
 func (s *State) ContentOf(user, path, name string) (Content, error) {
 	if name != "" {
 		n, err := s.Snapshot(user, path, name)

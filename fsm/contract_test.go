@@ -10,7 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// refused carries out a command that must be refused.
+// refused applies a command that must be rejected.
 func refused(t *testing.T, f *FSM, c Command, want Kind) {
 	t.Helper()
 	if _, err := apply(t, f, c); kind(t, err) != want {
@@ -28,7 +28,7 @@ func task(t *testing.T, f *FSM, id uuid.UUID) Task {
 	return ask(t, f, func(s *State) (Task, error) { return s.Task(Root, id) })
 }
 
-// list is a page of a directory, directories with a slash behind.
+// list returns a page of a directory. Directory names end in a slash.
 func list(t *testing.T, f *FSM, dir string, p Page) string {
 	t.Helper()
 	return ask(t, f, func(s *State) (string, error) {
@@ -124,8 +124,7 @@ func TestRepetitionsGetTheSameAnswer(t *testing.T) {
 	}
 }
 
-// renewed is what a command is like if the same request comes again: the
-// proposer has chosen other ids and another time.
+// renewed returns a command as a retried request would produce it, with new IDs and a new time.
 func renewed(c Command) Command {
 	switch c := c.(type) {
 	case CreateVolume:
@@ -191,7 +190,7 @@ func TestSnapshotsFreezeAndCountUp(t *testing.T) {
 	do(t, f, Flatten{User: "ann", UUID: id(10)}) // of a recover: nothing to do
 }
 
-// A repeated Recover is one only as long as nobody has written to the result.
+// Recover counts as a repetition only until the volume is written.
 func TestRecoverAfterWritingIsNew(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -300,7 +299,7 @@ func TestTrashKeepsAndExpires(t *testing.T) {
 	}
 }
 
-// A name that is cut to make room for a number is cut between characters.
+// Trash names are truncated at a character boundary.
 func TestTrashNamesAreNames(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -383,7 +382,7 @@ func TestTasksFollowTheirVolumes(t *testing.T) {
 	refused(t, f, CleanTask{User: "ann", UUID: id(12)}, NotExist)
 }
 
-// A volume that was at a path before leaves no task beside those of the one that is there now.
+// The tasks of a volume that used to have a path give way to those of the path's current volume.
 func TestDeadTasksGiveWay(t *testing.T) {
 	t.Parallel()
 	for name, next := range map[string][]Command{
@@ -483,7 +482,7 @@ func TestHiddenSnapshotGoesWithItsLastClone(t *testing.T) {
 	do(t, f, RestoreFile{User: "ann", Path: "/RecycleBin/a-3"})
 }
 
-// A purge that was begun before something became garbage does not hide it.
+// A purge does not clear garbage that was created after it started.
 func TestLatePurgeHidesNothing(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -562,8 +561,8 @@ func token(attachment uint64, seq chunk.Seq) chunk.Token {
 	return chunk.Token{Attachment: attachment, Seq: seq}
 }
 
-// A snapshot beside a writer freezes what is below the number that the writer
-// has gone on with, or nothing.
+// A snapshot of a volume with a writer freezes exactly the numbers below the writer's token, or
+// fails.
 func TestSnapshotFreezesWhatTheWriterLeft(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -580,8 +579,8 @@ func TestSnapshotFreezesWhatTheWriterLeft(t *testing.T) {
 	}
 	refused(t, f, take(2, token(1, 2)), Stale)
 
-	// The writer has gone on to 3 for nothing. The state learns that, and the
-	// command that comes late after all is void.
+	// The writer advanced to 3 without a snapshot. Once the state records that, the delayed command
+	// is stale.
 	if c = do(t, f, Resume{Attachment: 1, Seq: 3}).(Grant); c.Token != token(1, 3) {
 		t.Errorf("resumed: %+v", c)
 	}
@@ -594,7 +593,7 @@ func TestSnapshotFreezesWhatTheWriterLeft(t *testing.T) {
 	}
 }
 
-// A writer that comes after another begins at no smaller number, whatever became of the first.
+// A writer never starts at a smaller sequence number than its predecessor, however that one ended.
 func TestNumbersNeverGoBack(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -646,7 +645,7 @@ func TestChunkserversKeepTheirNumbers(t *testing.T) {
 	}
 }
 
-// Where a chunkserver runs is known until it says something else.
+// A chunkserver keeps its host and zone until it reports others.
 func TestChunkserversAreLocated(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -684,7 +683,7 @@ func TestChunkserversLeave(t *testing.T) {
 	}
 
 	refused(t, f, RemoveChunkserver{Chunkserver: 1}, BadStatus)
-	do(t, f, RemoveChunkserver{Chunkserver: spare.ID}, RemoveChunkserver{Chunkserver: spare.ID}) // who asks again is answered alike
+	do(t, f, RemoveChunkserver{Chunkserver: spare.ID}, RemoveChunkserver{Chunkserver: spare.ID}) // idempotent
 	refused(t, f, DrainChunkserver{Chunkserver: spare.ID, Draining: true}, NotExist)
 	again := do(t, f, RegisterChunkserver{Store: id(503), Address: "n3:1", Incarnation: 1}).(Chunkserver)
 	if again.ID <= spare.ID || again.Draining {

@@ -7,33 +7,32 @@ import (
 )
 
 const (
-	maxCopysets = 1 << 16 // of a pool
-	maxMembers  = 16      // of a copyset
+	maxCopysets = 1 << 16 // per pool
+	maxMembers  = 16      // per copyset
 )
 
-// MinInSync is how many members of a copyset have to be in sync for it to
-// accept writes, if it has that many members.
+// MinInSync is the write quorum: the number of members that must be in sync for a copyset to accept
+// writes, if it has that many members.
 const MinInSync = 2
 
-// CreatePool makes a pool of copysets: a power of two of them, with the ids 0,
-// 1, 2 ... in this order, and epochs of 1. A pool that exists stays as it is.
-// Its value is the []chunk.Copyset of the pool.
+// CreatePool creates a pool. The number of copysets must be a power of two, their IDs must count up
+// from 0, and their epochs must be 1. An existing pool is left unchanged. The command's value is
+// the pool's []chunk.Copyset.
 type CreatePool struct {
 	Name     string
 	Copysets []chunk.Copyset
 }
 
-// Reconfigure gives copysets of a pool new configurations: all, if each may follow on the
-// present one, or none. A configuration whose epoch is not the next is Stale.
+// Reconfigure atomically replaces the configurations of some copysets of a pool. Each must be a
+// valid successor of the current one. The command is Stale if an epoch is not the next.
 //
-// Members in sync hold every acknowledged operation. That stays so, as only members join them
-// that were Syncing, in the same process: no chunkserver that is out, or new, is in sync one
-// step later. Some member always is in sync. The members in sync become fewer than MinInSync
-// only in a step that has another one synced. So the last two are not parted because one is
-// away: writes wait in any case, but as nothing is acknowledged meanwhile, either alone is as
-// good as both.
+// In-sync members hold every acknowledged operation. To preserve that, a member can become in sync
+// only from Syncing, within the same process; a member that is out or new cannot do so in one step.
+// At least one member is always in sync, and their number drops below MinInSync only in a step in
+// which another member is syncing. So when one of the last two goes down, both stay in sync: writes
+// block either way, and since none is acknowledged, either replica alone remains complete.
 //
-// A copyset without members, which Revive leaves, may get any.
+// A copyset without members, as Revive leaves it, may get any members.
 type Reconfigure struct {
 	Pool     string
 	Copysets []chunk.Copyset
@@ -74,8 +73,8 @@ func (s *State) Pools() []string {
 	return names
 }
 
-// Copysets returns the copysets of a pool, in the order of their ids: none if
-// it has none yet.
+// Copysets returns the copysets of a pool, sorted by ID. The result is empty before the pool is
+// created.
 func (s *State) Copysets(name string) []chunk.Copyset {
 	p, _ := load[pool](s, []byte(name))
 	copysets := make([]chunk.Copyset, p.Copysets)
@@ -90,7 +89,7 @@ func (s *State) copyset(pool string, id chunk.CopysetID) (copyset, bool) {
 	return load[copyset](s, copyset{Pool: pool, Copyset: chunk.Copyset{ID: id}}.key())
 }
 
-// checkPool refuses a pool that is not known.
+// checkPool returns an error for an unknown pool.
 func (s *State) checkPool(name string) error {
 	if _, ok := load[pool](s, []byte(name)); !ok && name != DefaultPool {
 		return refuse(NotExist, "poolset %q does not exist", name)
@@ -108,7 +107,7 @@ func (c CreatePool) apply(s *State) (any, error) {
 	}
 	for i, set := range c.Copysets {
 		if set.ID != chunk.CopysetID(i) || set.Epoch != 1 {
-			return nil, refuse(InvalidArgument, "copyset %d of epoch %d is number %d of a new poolset", set.ID, set.Epoch, i)
+			return nil, refuse(InvalidArgument, "copyset %d with epoch %d cannot be at position %d of a new poolset", set.ID, set.Epoch, i)
 		}
 		if err := s.checkMembers(set); err != nil {
 			return nil, err
@@ -124,8 +123,8 @@ func (c CreatePool) apply(s *State) (any, error) {
 	return c.Copysets, nil
 }
 
-// checkMembers refuses a configuration that makes no sense: its members are
-// different chunkservers, some are in sync, and its primary is one of these.
+// checkMembers validates a configuration: the members are distinct chunkservers, at least one is in
+// sync, and the primary is in sync.
 func (s *State) checkMembers(set chunk.Copyset) error {
 	if len(set.Members) == 0 || len(set.Members) > maxMembers {
 		return refuse(InvalidArgument, "copyset %d has %d members: must be 1 to %d", set.ID, len(set.Members), maxMembers)
@@ -145,12 +144,12 @@ func (s *State) checkMembers(set chunk.Copyset) error {
 		return refuse(InvalidArgument, "copyset %d has no member in sync", set.ID)
 	}
 	if p := set.Member(set.Primary); set.Primary != 0 && (p == nil || p.State != chunk.InSync) {
-		return refuse(InvalidArgument, "primary %d of copyset %d is no member in sync", set.Primary, set.ID)
+		return refuse(InvalidArgument, "primary %d of copyset %d is not an in-sync member", set.Primary, set.ID)
 	}
 	return nil
 }
 
-// checkFollows refuses a configuration that must not come next after present.
+// checkFollows returns an error unless next is a valid successor of present.
 func checkFollows(present, next chunk.Copyset) error {
 	if next.Epoch != present.Epoch+1 {
 		return refuse(Stale, "copyset %d is in epoch %d: epoch %d does not follow", next.ID, present.Epoch, next.Epoch)
@@ -163,7 +162,7 @@ func checkFollows(present, next chunk.Copyset) error {
 	}
 	for _, m := range next.Members {
 		if before := present.Member(m.Chunkserver); !mayBecome(before, m) {
-			return refuse(InvalidArgument, "chunkserver %d can't become %v in copyset %d: it was %s", m.Chunkserver, m.State, next.ID, standing(before))
+			return refuse(InvalidArgument, "chunkserver %d cannot become %v in copyset %d: it was %s", m.Chunkserver, m.State, next.ID, describeMember(before))
 		}
 	}
 	n, least := count(next, chunk.InSync), min(MinInSync, count(present, chunk.InSync))
@@ -172,14 +171,13 @@ func checkFollows(present, next chunk.Copyset) error {
 	}
 	for _, m := range present.Members {
 		if m.State == chunk.InSync && next.Member(m.Chunkserver) == nil && n < least {
-			return refuse(InvalidArgument, "chunkserver %d is in sync and can't leave copyset %d with %d others in sync: must be %d", m.Chunkserver, next.ID, n, least)
+			return refuse(InvalidArgument, "chunkserver %d is in sync and cannot leave copyset %d with %d others in sync: must be %d", m.Chunkserver, next.ID, n, least)
 		}
 	}
 	return nil
 }
 
-// mayBecome reports whether a chunkserver may be what m says, after it was what before says.
-// If before is nil, the chunkserver was no member.
+// mayBecome reports whether a member may change from before to m. before is nil for a new member.
 func mayBecome(before *chunk.Member, m chunk.Member) bool {
 	switch {
 	case before == nil:
@@ -191,17 +189,17 @@ func mayBecome(before *chunk.Member, m chunk.Member) bool {
 	case m.State == chunk.Out:
 		return m.Incarnation == before.Incarnation
 	}
-	return before.State != chunk.InSync // it is out first, and loses its part in the history
+	return before.State != chunk.InSync // an in-sync member must first go out, which ends its part in the history
 }
 
-func standing(m *chunk.Member) string {
+func describeMember(m *chunk.Member) string {
 	if m == nil {
-		return "no member"
+		return "not a member"
 	}
 	return fmt.Sprintf("%v in process %x", m.State, m.Incarnation)
 }
 
-// count is the number of members with a state.
+// count returns the number of members in the given state.
 func count(set chunk.Copyset, state chunk.MemberState) (n int) {
 	for _, m := range set.Members {
 		if m.State == state {

@@ -28,7 +28,7 @@ func config(epoch chunk.Epoch, members ...string) chunk.Copyset {
 	return set
 }
 
-func TestWhatMayFollow(t *testing.T) {
+func TestConfigurationSuccessors(t *testing.T) {
 	t.Parallel()
 	type members = []string
 	for _, tc := range []struct {
@@ -42,7 +42,7 @@ func TestWhatMayFollow(t *testing.T) {
 		{"one of the last two fails", members{"1:i", "2:i", "3:o"}, members{"1:i", "2:o", "3:o"}, false},
 		{"one of the last two fails, as another is synced", members{"1:i", "2:i", "3:o"}, members{"1:i", "2:o", "3:s"}, true},
 		{"the last two leave, as another is synced", members{"1:i", "2:i"}, members{"1:i", "3:s"}, false},
-		{"nobody in sync", members{"1:i", "2:i", "3:i"}, members{"1:o", "2:o", "3:s"}, false},
+		{"none in sync", members{"1:i", "2:i", "3:i"}, members{"1:o", "2:o", "3:s"}, false},
 		{"in sync in a new process", members{"1:i", "2:i", "3:i"}, members{"1:i*", "2:i", "3:i"}, true},
 		{"out in a new process", members{"1:i", "2:i", "3:i"}, members{"1:i", "2:i", "3:o*"}, false},
 		{"out, back in the same process", members{"1:i", "2:i", "3:o"}, members{"1:i", "2:i", "3:s"}, true},
@@ -51,7 +51,7 @@ func TestWhatMayFollow(t *testing.T) {
 		{"in sync, at once syncing", members{"1:i", "2:i", "3:i"}, members{"1:i", "2:i", "3:s"}, false},
 		{"synced", members{"1:i", "2:i", "3:s"}, members{"1:i", "2:i", "3:i"}, true},
 		{"synced in another process", members{"1:i", "2:i", "3:s"}, members{"1:i", "2:i", "3:i*"}, false},
-		{"syncing begins anew", members{"1:i", "2:i", "3:s"}, members{"1:i", "2:i", "3:s*"}, true},
+		{"syncing restarts", members{"1:i", "2:i", "3:s"}, members{"1:i", "2:i", "3:s*"}, true},
 		{"syncing is given up", members{"1:i", "2:i", "3:s"}, members{"1:i", "2:i", "3:o"}, true},
 		{"a new member", members{"1:i", "2:i", "3:o"}, members{"1:i", "2:i", "3:o", "4:s"}, true},
 		{"a new member in sync", members{"1:i", "2:i", "3:o"}, members{"1:i", "2:i", "3:o", "4:i"}, false},
@@ -72,10 +72,10 @@ func TestWhatMayFollow(t *testing.T) {
 	}
 }
 
-// TestOnlyMembersThatHoldEverythingAreInSync proposes configurations at random
-// and keeps account of who holds every acknowledged operation. An operation is
-// acknowledged by everybody in sync, if they are MinInSync; it is lost to
-// everybody else but one who is syncing and has caught up.
+// TestOnlyMembersThatHoldEverythingAreInSync proposes random configurations and tracks which
+// members hold every acknowledged operation. An operation is acknowledged by all in-sync members if
+// there are at least MinInSync. Every other member misses it, unless it is syncing and has caught
+// up.
 func TestOnlyMembersThatHoldEverythingAreInSync(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)
@@ -114,7 +114,7 @@ func TestOnlyMembersThatHoldEverythingAreInSync(t *testing.T) {
 			accepted++
 			present = next
 			if count(present, chunk.InSync) == 0 {
-				t.Fatalf("nobody is in sync: %+v", present)
+				t.Fatalf("no member is in sync: %+v", present)
 			}
 			for _, m := range present.Members {
 				if m.State == chunk.InSync && held[m.Chunkserver] < acked {

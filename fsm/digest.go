@@ -11,24 +11,25 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 )
 
-// comparePeriod is how often, in microseconds of the state's clock, servers compare their
-// states: each as it is after the first Tick of a period.
+// comparePeriod is the interval at which servers compare their states, in microseconds of the
+// cluster clock. Each server hashes its state after the first Tick of a period.
 const comparePeriod = 10 * 60 * 1_000_000
 
-// Digest is a hash of the whole state: equal on all servers that have applied the same
+// Digest is a hash of the entire state. It is equal on all servers that have applied the same
 // entries.
 type Digest struct {
-	Index uint64 // of the last one
+	Index uint64 // last applied entry
 	Sum   string
 }
 
-// Digest returns that of the present state.
+// Digest computes the digest of the current state.
 func (f *FSM) Digest() (d Digest, err error) {
 	err = f.View(func(s *State) error { d = s.digest(); return nil })
 	return d, err
 }
 
-// Taken is the digest that was last taken for servers to compare; zero: none yet.
+// Taken returns the latest digest computed for comparison between servers, or the zero Digest if
+// there is none yet.
 func (f *FSM) Taken() Digest {
 	if d := f.taken.Load(); d != nil {
 		return *d
@@ -36,9 +37,9 @@ func (f *FSM) Taken() Digest {
 	return Digest{}
 }
 
-// take takes the digest of the present state, while Apply goes on, unless an earlier one is
-// still being taken: a log that is replayed may have very many ticks.
-func (f *FSM) take() error {
+// startDigest hashes the current state in the background. It does nothing while an earlier digest
+// is being computed, because a replayed log may contain many ticks.
+func (f *FSM) startDigest() error {
 	if !f.taking.TryLock() {
 		return nil
 	}
@@ -49,7 +50,8 @@ func (f *FSM) take() error {
 	}
 	go func() {
 		defer f.taking.Unlock()
-		// Damage shows where the state is used. There is no digest then.
+		// Corruption is reported where the state is used. Here it only means that there is no
+		// digest.
 		_ = bolt.Try(f.path, func() error {
 			defer tx.Rollback()
 			d := (&State{tx: tx}).digest()
@@ -62,8 +64,8 @@ func (f *FSM) take() error {
 
 func (s *State) digest() Digest {
 	all := sha256.New()
-	// In the order of their names. Which of them are there is up to the server's version,
-	// as long as they are empty.
+	// Buckets are hashed in name order. Empty ones are skipped, because servers of different
+	// versions create different buckets.
 	must(s.tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 		if first, _ := b.Cursor().First(); first == nil {
 			return nil
@@ -78,7 +80,7 @@ func (s *State) digest() Digest {
 	return Digest{Index: s.meta(metaApplied), Sum: hex.EncodeToString(all.Sum(nil))}
 }
 
-// add hashes p so that it can't be taken for a part of what is beside it.
+// add hashes p with a length prefix, so that adjacent values are unambiguous.
 func add(all hash.Hash, p []byte) {
 	var length [8]byte
 	binary.BigEndian.PutUint64(length[:], uint64(len(p)))

@@ -2,7 +2,7 @@ package fsm
 
 import "testing"
 
-// States are compared as of one entry, however the log is cut into batches.
+// The digest is taken at the same entry however the log is batched.
 func TestDigestIsTakenAtItsEntry(t *testing.T) {
 	t.Parallel()
 	one, other := open(t), open(t)
@@ -39,8 +39,7 @@ func TestDigestIsTakenAtItsEntry(t *testing.T) {
 	}
 }
 
-// A log that is replayed may have a tick of every ten minutes of a week. No more than one
-// state is looked at for that at a time.
+// A replayed log may contain a week of ticks, but only one digest is computed at a time.
 func TestOneDigestIsTakenAtATime(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -61,7 +60,7 @@ func TestOneDigestIsTakenAtATime(t *testing.T) {
 	}
 }
 
-// BenchmarkDigest is what a comparison of 10,000 volumes costs each server.
+// BenchmarkDigest measures the digest of a state with 10,000 volumes.
 func BenchmarkDigest(b *testing.B) {
 	f := open(b)
 	for range 100 {

@@ -11,16 +11,15 @@ import (
 // RecycleBin is the path of the directory that holds deleted volumes.
 const RecycleBin = "/RecycleBin"
 
-// Directory is a named set of volumes and directories. It is numbered like a
-// volume.
+// Directory is a named set of volumes and directories. It shares the ID space of volumes.
 type Directory struct {
 	ID   chunk.VolumeID
 	Path string
-	User string // its owner
-	Time uint64 // of creation, microseconds since the epoch
+	User string // owner
+	Time uint64 // creation time in microseconds since the epoch
 }
 
-// The directories that are always there.
+// IDs of the built-in directories.
 const (
 	rootID       chunk.VolumeID = 1
 	recycleBinID chunk.VolumeID = 2
@@ -39,18 +38,18 @@ func (d Directory) entries() []indexEntry {
 	return []indexEntry{{byName, text(dir), name, ref}, possession(d.User, d.Path, ref)}
 }
 
-// What a name may lead to.
+// Kinds of fileRef.
 const (
 	isVolume    = 'v'
 	isDirectory = 'd'
 )
 
-// fileRef leads from a name to its volume or directory: u8 which | u64 id.
+// fileRef encodes a reference to a volume or directory: u8 kind | u64 id.
 func fileRef(which byte, id chunk.VolumeID) string {
 	return string(binary.BigEndian.AppendUint64([]byte{which}, uint64(id)))
 }
 
-// File is an entry of a directory: exactly one of the two is set.
+// File is a directory entry. Exactly one field is set.
 type File struct {
 	Volume    *Volume
 	Directory *Directory
@@ -63,7 +62,7 @@ func (f File) owner() string {
 	return f.Directory.User
 }
 
-// CreateDir makes a directory. Its value is the Directory.
+// CreateDir creates a directory. Its value is the Directory.
 type CreateDir struct {
 	User string
 	Time uint64
@@ -85,8 +84,8 @@ func (s *State) File(user, path string) (File, error) {
 	return f, nil
 }
 
-// List returns what a user sees in the directory at path, in the order of names, and how many
-// entries that are in all: see owned.go. Root sees everything.
+// List returns one page of the entries that user can see in the directory at path, sorted by name,
+// and their total number. Root sees all entries; see owned.go for other users.
 func (s *State) List(user, path string, p Page) (files []File, total int, err error) {
 	if err := cmp.Or(checkUser(user), checkPath(path)); err != nil {
 		return nil, 0, err
@@ -94,15 +93,15 @@ func (s *State) List(user, path string, p Page) (files []File, total int, err er
 	if _, err := s.directory(path); err != nil {
 		return nil, 0, err
 	}
-	if user != Root && s.keeps(byPossession) {
-		files, total = s.seen(user, path, p)
+	if user != Root && s.hasIndex(byPossession) {
+		files, total = s.listVisible(user, path, p)
 	} else {
 		files, total = page(s, byName, text(path), p, s.file, nil)
 	}
 	return files, total, nil
 }
 
-// makeDirectories makes the directories that are always there.
+// makeDirectories creates the built-in directories.
 func (s *State) makeDirectories(time uint64) {
 	put(s, Directory{ID: rootID, Path: "/", User: Root, Time: time})
 	put(s, Directory{ID: recycleBinID, Path: RecycleBin, User: Root, Time: time})
@@ -112,7 +111,7 @@ func (s *State) makeDirectories(time uint64) {
 	}
 }
 
-// file follows a fileRef.
+// file resolves a fileRef.
 func (s *State) file(ref []byte) File {
 	which, key := ref[0], ref[1:]
 	if which == isVolume {
@@ -123,12 +122,12 @@ func (s *State) file(ref []byte) File {
 	}
 	d, ok := load[Directory](s, key)
 	if !ok {
-		must(fmt.Errorf("a name leads to %x, which does not exist", ref))
+		must(fmt.Errorf("an index entry refers to %x, which does not exist", ref))
 	}
 	return File{Directory: &d}
 }
 
-// lookup returns what has a name.
+// lookup returns the volume or directory at path.
 func (s *State) lookup(path string) (File, bool) {
 	if path == "/" {
 		return s.file([]byte(fileRef(isDirectory, rootID))), true
@@ -153,13 +152,13 @@ func (s *State) directory(path string) (Directory, error) {
 	return *f.Directory, nil
 }
 
-// parent returns the directory that path is, or would be, in.
+// parent returns the directory that contains, or would contain, path.
 func (s *State) parent(path string) (Directory, error) {
 	dir, _ := split(path)
 	return s.directory(dir)
 }
 
-// admits refuses users who may not make anything in the directory.
+// admits returns an error unless user may create entries in d.
 func (d Directory) admits(user string) error {
 	switch {
 	case d.ID == rootID:
@@ -167,7 +166,7 @@ func (d Directory) admits(user string) error {
 	case !owns(user, d.User):
 		return refuse(NotOwner, "directory %s does not belong to %s", d.Path, user)
 	case d.ID == recycleBinID:
-		return refuse(Unsupported, "only deleted volumes get into %s", RecycleBin)
+		return refuse(Unsupported, "%s can contain only deleted volumes", RecycleBin)
 	}
 	return nil
 }
@@ -190,7 +189,7 @@ func (c CreateDir) apply(s *State) (any, error) {
 		if f.Directory != nil && f.Directory.User == c.User {
 			return *f.Directory, nil
 		}
-		return nil, refuse(Exists, "%s exists already", c.Path)
+		return nil, refuse(Exists, "%s already exists", c.Path)
 	}
 	d := Directory{ID: chunk.VolumeID(s.next(counterFile)), Path: c.Path, User: c.User, Time: c.Time}
 	put(s, d)
@@ -200,7 +199,7 @@ func (c CreateDir) apply(s *State) (any, error) {
 // delete removes an empty directory.
 func (d Directory) delete(s *State) error {
 	if d.ID == rootID || d.ID == recycleBinID {
-		return refuse(Unsupported, "directory %s is always there", d.Path)
+		return refuse(Unsupported, "directory %s is built in and cannot be deleted", d.Path)
 	}
 	if n := s.count(byName, text(d.Path)); n > 0 {
 		return refuse(BadStatus, "directory %s has %d entries", d.Path, n)

@@ -2,9 +2,8 @@ package fsm
 
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
-// earlier has the forms that commands had in earlier versions, by type and version. A log may
-// hold such commands, and they still have to be applied when a server is started anew by this
-// version.
+// earlier maps a type byte and version to an obsolete form of a command. An existing log may
+// contain these forms, and a restarted server must still replay them.
 var earlier = map[[2]byte]Command{
 	{8, 1}:  createSnapshot1{},
 	{10, 1}: clone1{},
@@ -12,8 +11,8 @@ var earlier = map[[2]byte]Command{
 	{16, 1}: resume1{},
 }
 
-// In version 1 a writer was paused while a snapshot was taken, so it was never
-// ahead of its volume.
+// In version 1 the writer was paused during a snapshot, so its sequence number was never ahead of
+// the volume's.
 type (
 	createSnapshot1 struct {
 		CreateSnapshot
@@ -29,7 +28,7 @@ type (
 
 type paused1 struct {
 	Attachment uint64
-	Turn       uint64 // of which nothing is known any more
+	Turn       uint64 // decoded but ignored
 }
 
 func (c createSnapshot1) apply(s *State) (any, error) {
@@ -42,7 +41,7 @@ func (c clone1) apply(s *State) (any, error) {
 	return c.Clone.apply(s)
 }
 
-// writer is the token with which the paused writer of the volume at path went on.
+// writer returns the token with which the paused writer of the volume at path resumed.
 func (p paused1) writer(s *State, path string) chunk.Token {
 	f, ok := s.lookup(path)
 	if !ok || f.Volume == nil {

@@ -5,28 +5,27 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// A volume's head may read data in layers older than the one that it is written to. Such data
-// becomes garbage when it is written over, unless the snapshot that the head went on from
-// keeps it. If that snapshot is gone, a volume that has a writer erodes: its writes leave
-// garbage that no command tells of. This garbage is purged when the erosion ends, and by a
-// [Sweep] at times.
+// A volume's head may read data from layers older than the one that it writes to. Overwriting such
+// data turns it into garbage, unless the snapshot from which the head continued still references
+// it. If that snapshot is gone, a volume with a writer erodes: its writes create garbage that no
+// command records. That garbage is purged when the erosion ends, and periodically by a [Sweep].
 //
-// A volume that was never cloned, and no snapshot of which was deleted, does not erode.
+// A volume that is not a clone and never had a snapshot deleted does not erode.
 
-// Sweep has the volumes purged that are eroding. Its value is their number, an int.
+// Sweep flags all eroding volumes for purging. Its value is their number, an int.
 type Sweep struct {
 	Time  uint64 // microseconds since the epoch
-	Clock uint64 `json:",omitempty" since:"3"` // the leader's reading
+	Clock uint64 `json:",omitempty" since:"3"` // the leader's reading of the cluster clock
 }
 
-// Swept returns when the last Sweep was (see Time), 0 for never, and whether any volume is
-// eroding, for which another may be worth while.
+// Swept returns the time of the last Sweep (see [State.Time]), or 0, and whether any volume is
+// eroding and could benefit from another.
 func (s *State) Swept() (time uint64, eroding bool) {
 	return s.meta(metaSwept), s.count(byErosion, "") > 0
 }
 
-// erode brings Eroding up to date after a command that may have changed what
-// it depends on: the writer, the snapshots, the flattening.
+// erode recomputes Volume.Eroding. Commands call it after changing a volume's writer, snapshots or
+// flattening state.
 func (s *State) erode(id chunk.VolumeID) {
 	v := s.volume(id)
 	_, written := s.Writer(id)
@@ -41,14 +40,14 @@ func (s *State) erode(id chunk.VolumeID) {
 	put(s, v)
 }
 
-// erodible reports whether the head may read older layers that no snapshot is
-// to keep as the head sees them.
+// erodible reports whether the head may read older layers that no snapshot preserves as the head
+// sees them.
 func (s *State) erodible(v Volume) bool {
-	if v.Seq == 1 { // then only flattening makes an older layer
+	if v.Seq == 1 { // only flattening can have created an older layer
 		return v.Origin != nil && (v.Flattening || v.Parent == uuid.Nil)
 	}
 	before := v.Lineage.Freeze(v.Seq - 1)
-	from := number(before[len(before)-1].To) // which only the snapshot froze that the head went on from
+	from := number(before[len(before)-1].To) // the sequence number of the snapshot from which the head continued
 	var id []byte
 	for _, group := range []string{visible(v.ID), hidden(v.ID), made(v.ID)} {
 		if id == nil {

@@ -6,7 +6,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// game is a player that plays by hand.
+// game is a player that follows a script.
 func game(t *testing.T) *player {
 	t.Helper()
 	return newPlayer(t, func(int) int { return 1 }, open(t))
@@ -55,8 +55,8 @@ func (p *player) purgeOnce(t *testing.T, path string) {
 	do(t, p.f, work.Done())
 }
 
-// What a writer writes over after the purge of the snapshot that had frozen it
-// comes back: by a sweep, when it lets go, and after the next snapshot.
+// Blocks that are overwritten after their snapshot was purged are freed by a sweep, on detach, and
+// after the next snapshot.
 func TestErosion(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]Command{
@@ -90,7 +90,7 @@ func TestErosion(t *testing.T) {
 	}
 }
 
-// What flattening copied for the head is older than what the head writes.
+// Blocks copied by a flatten become garbage when the head overwrites them.
 func TestFlattenedClonesErode(t *testing.T) {
 	t.Parallel()
 	for name, early := range map[string]bool{"written while it is flattened": true, "written later": false} {
@@ -132,7 +132,7 @@ func TestFlattenedClonesErode(t *testing.T) {
 	}
 }
 
-// The state tells when the last sweep was, and whether another is worth while.
+// Swept reports the last sweep and whether another would be useful.
 func TestSweptIsRemembered(t *testing.T) {
 	t.Parallel()
 	f := open(t)

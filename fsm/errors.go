@@ -2,8 +2,8 @@ package fsm
 
 import "fmt"
 
-// Kind says why a command or a query was refused. Kinds are results of
-// replicated commands: new ones are appended, none is ever renumbered.
+// Kind classifies why a command or query was rejected. Kinds are results of replicated commands, so
+// new ones are appended and none is renumbered.
 type Kind uint8
 
 const (
@@ -14,13 +14,13 @@ const (
 	NotExist
 	// NotOwner: the object belongs to another user.
 	NotOwner
-	// Exists: the name is taken, and not by what the same command made.
+	// Exists: the name is in use, and not as the result of the same command.
 	Exists
-	// BadStatus: the object's state forbids it, and no other kind says why.
+	// BadStatus: the object's state forbids the operation, and no more specific kind applies.
 	BadStatus
-	// Unsupported: this kind of object can't do that.
+	// Unsupported: the object or the metadata format does not support the operation.
 	Unsupported
-	// NameMismatch: the snapshot belongs to another volume than was named.
+	// NameMismatch: the snapshot does not belong to the named volume.
 	NameMismatch
 	// InvalidSnapshot: the snapshot is being deleted, or is in error.
 	InvalidSnapshot
@@ -28,7 +28,7 @@ const (
 	CancelFinished
 	// SnapshotInUse: the snapshot has clones that read from it.
 	SnapshotInUse
-	// SnapshotLimit: the volume has as many snapshots as it may have.
+	// SnapshotLimit: the volume has the maximum number of snapshots.
 	SnapshotLimit
 	// UnderSnapshot: the volume has snapshots.
 	UnderSnapshot
@@ -36,18 +36,18 @@ const (
 	Occupied
 	// TaskRunning: the task is not finished.
 	TaskRunning
-	// Stale: the command was decided on facts that are no longer so (the
-	// writer's turn, a copyset's epoch). Look again and decide anew.
+	// Stale: the command was based on outdated state, such as a writer's token or a copyset's
+	// epoch. The caller should read the state again and retry.
 	Stale
-	// Reserved: the volume is kept for a disk, or the disk waits for another one.
+	// Reserved: the volume is reserved for a disk, or the disk is waiting to replace another.
 	Reserved
-	// OverQuota: the user has as much as an administrator allows.
+	// OverQuota: the operation would exceed the user's quota.
 	OverQuota
 
 	kindsEnd
 )
 
-// Kinds lists every kind, for tables that must be total.
+// Kinds returns every Kind, so that tests can check that a table covers them all.
 func Kinds() []Kind {
 	var kinds []Kind
 	for k := InvalidArgument; k < kindsEnd; k++ {
@@ -56,10 +56,10 @@ func Kinds() []Kind {
 	return kinds
 }
 
-// Error is a refusal. The state is as it was before.
+// Error is the rejection of a command or query. The state is unchanged.
 type Error struct {
 	Kind   Kind
-	Detail string // one human sentence: what was wrong with which value
+	Detail string // one sentence for the user that names the value and the fault
 }
 
 func (e *Error) Error() string { return e.Detail }

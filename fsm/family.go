@@ -6,18 +6,18 @@ import (
 	"github.com/google/uuid"
 )
 
-// Relative is a volume of a family: of those that read from each other.
+// Relative is a volume in a tree of clones.
 type Relative struct {
 	Volume Volume
-	// Parent is the snapshot that the volume reads from. Its UUID is nil if there is none, or if
-	// it is not the user's.
+	// Parent is the snapshot that the volume reads from. Its UUID is uuid.Nil if there is none, or
+	// if it belongs to another user.
 	Parent Snapshot
 }
 
-// Family returns the volume at path with those that it reads from, the farthest first, and behind
-// it those that read from it, each behind its parent and the clones of later snapshots before
-// those of earlier ones. Of these there are at most limit, and more tells whether some are left
-// out. The volume must belong to user, who sees of the others what is theirs.
+// Family returns the ancestors of the volume at path, oldest first, then the volume, then up to
+// limit of its descendants. Descendants are in depth-first order, with clones of newer snapshots
+// first, and more reports whether any were omitted. The volume must belong to user. Other users'
+// volumes are omitted.
 func (s *State) Family(user, path string, limit int) (family []Relative, more bool, err error) {
 	v, err := s.Volume(user, path)
 	if err != nil {
@@ -56,7 +56,7 @@ func (s *State) Family(user, path string, limit int) (family []Relative, more bo
 	return family, more, nil
 }
 
-// origin returns the snapshot that a volume reads from, if there is one and it is the user's.
+// origin returns the parent snapshot of v, if there is one and it belongs to user.
 func (s *State) origin(user string, v Volume) (Snapshot, bool) {
 	if v.Parent == uuid.Nil {
 		return Snapshot{}, false

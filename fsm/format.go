@@ -6,37 +6,36 @@ import (
 	"strconv"
 )
 
-// A state has a format: what its records and its log may hold, and what commands do. All
-// servers must make the same state of the same log, and a server stops at what it doesn't
-// know. So in a cluster that is being upgraded, server by server, the format is that of the
-// oldest server, and commands have the form and the effect that they have there. When all
-// members have said that they know the next format, the leader raises the state's format by an
-// [Upgrade], for good. From then on older servers refuse the state, and are not taken in.
+// The format of a state defines what its records and log may contain, and what commands do. All
+// servers must derive the same state from the same log, and a server stops at an entry that it does
+// not understand. During a rolling upgrade the cluster therefore keeps the format of its oldest
+// server, with that format's command encodings and effects. Once every member reports that it
+// supports a newer format, the leader applies an [Upgrade]. This is irreversible: older servers
+// then refuse to open the state and cannot join.
 //
-// What came with a format is marked with it: commands in newer, fields of commands by the tag
-// `since:"3"` beside omitempty, effects by a look at [State.Format]. Records get new fields,
-// with omitempty, by such effects only.
+// Everything that a format introduces is gated: commands by an entry in newer, command fields by a
+// tag such as `since:"3"` with omitempty, and effects by a check of [State.Format]. Only gated
+// effects may set new record fields, which must also be omitempty.
 const (
-	// oldestFormat is that of the first release.
+	// oldestFormat is the format of the first release, and of a new cluster until its first
+	// Upgrade.
 	oldestFormat uint64 = 2
-	// Format is the newest one that this program knows. What it brings:
+	// Format is the newest format that this version supports. The formats added:
 	//
-	//	3  the cluster's clock (clock.go), which leaders made the state (history.go), how
-	//	   volumes were left (see Reattach), who sees what in directories (owned.go), on
-	//	   which machines chunkservers are (see LocateChunkserver), and how much volumes have in
-	//	   all (promise.go)
-	//	4  what is reserved for disks, and whose content is not whole (reservation.go)
-	//	5  snapshots that are held (hold.go), and that the system makes (schedule.go, recover.go),
-	//	   whose volumes are reserved (reservation.go), that deleted snapshots are garbage of their
-	//	   volume (purge.go), whether copies were given up (see State.Lost), how fast volumes may be
-	//	   used (limit.go), and how much each user has and takes, and may (quota.go)
+	//	3  the cluster clock (clock.go), the history of terms (history.go), Reattach, directory
+	//	   listings by owner (owned.go), hosts and zones of chunkservers (LocateChunkserver),
+	//	   and the total provisioned size (promise.go)
+	//	4  reservations (reservation.go) and marks for incomplete content (mark.go)
+	//	5  holds (hold.go), system snapshots (schedule.go, recover.go), the index of reservations
+	//	   by owner, garbage marks for deleted snapshots (purge.go), State.Lost, rate limits
+	//	   (limit.go) and quotas (quota.go)
 	//	6  quota rules for rollbacks, restores and system snapshots (quota.go), clones that inherit
 	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go)
 	Format uint64 = 6
 )
 
-// newer tells with which format a command came, if not with the first. Upgrade is not in it,
-// as it only comes when all servers know it.
+// newer maps each command that is not in the oldest format to the format that introduced it.
+// Upgrade is absent because the leader proposes it only when all servers support it.
 var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[Tick]():              3,
 	reflect.TypeFor[Reattach]():          3,
@@ -60,18 +59,18 @@ var newer = map[reflect.Type]uint64{
 
 var keyFormat = []byte("format")
 
-// Format is the state's format.
+// Format returns the format of the state.
 func (s *State) Format() uint64 { return s.meta(string(keyFormat)) }
 
-// Upgrade raises the state's format, after every member has said that it knows the new one. An
-// Upgrade to a lower format changes nothing.
+// Upgrade raises the format of the state. The leader proposes it only after every member has
+// reported that it supports the new format. An Upgrade to a lower format has no effect.
 type Upgrade struct {
 	Format uint64
 }
 
 func (c Upgrade) apply(s *State) (any, error) {
 	if c.Format > Format {
-		return nil, fmt.Errorf("format %d was agreed on, this version knows %d: install the one that the other servers run", c.Format, Format)
+		return nil, fmt.Errorf("the cluster was upgraded to format %d, but this version supports only %d: install the version that the other servers run", c.Format, Format)
 	}
 	before := s.Format()
 	if before < 3 && c.Format >= 3 {
@@ -79,28 +78,28 @@ func (c Upgrade) apply(s *State) (any, error) {
 	}
 	s.setMeta(string(keyFormat), max(before, c.Format))
 	if before < 3 && c.Format >= 3 {
-		s.makeOwned()
-		s.setMeta(metaPromised, s.sumPromises())
+		s.buildPossessions()
+		s.setMeta(metaPromised, s.sumProvisioned())
 		if seeking, _ := s.Seeking(DefaultPool); len(seeking) > 0 {
-			s.await() // as in a revival of now: those that are connected don't register again
+			s.awaitChunkservers() // as Revive does in format 3; connected chunkservers do not register again
 		}
 	}
 	if before < 5 && c.Format >= 5 {
 		s.ownReservations()
-		s.spoilAll()
-		s.openAccounts()
+		s.markAllGarbage()
+		s.createAccounts()
 	}
 	return nil, nil
 }
 
-// Long reports whether the command goes through the whole state, which takes its time on
-// any disk.
+// Long reports whether the entry's command scans the entire state, and may therefore be slow even
+// on a healthy disk.
 func (e LogEntry) Long() bool {
 	return len(e.Data) > 0 && (e.Data[0] == types[reflect.TypeFor[Upgrade]()] || e.Data[0] == types[reflect.TypeFor[Revive]()])
 }
 
-// Admit returns a command in the form that every server of the cluster knows: without the
-// fields that are newer than the state's format. It refuses a command that is newer itself.
+// Admit returns c in a form that every server understands, by clearing the fields that are newer
+// than the state's format. It returns an Unsupported error if the command itself is newer.
 func (f *FSM) Admit(c Command) (Command, error) {
 	var format uint64
 	if err := f.View(func(s *State) error { format = s.Format(); return nil }); err != nil {
@@ -111,12 +110,12 @@ func (f *FSM) Admit(c Command) (Command, error) {
 
 func admit(c Command, format uint64) (Command, error) {
 	if newer[reflect.TypeOf(c)] > format {
-		return nil, refuse(Unsupported, "this has to wait until every metadata server runs the present version")
+		return nil, refuse(Unsupported, "this operation requires that every metadata server runs the current version: finish the upgrade, and start or remove servers that are down")
 	}
 	return withoutNewer(c, format), nil
 }
 
-// withoutNewer returns a command whose fields that are newer than a format are zero.
+// withoutNewer returns a copy of c in which the fields that are newer than format are zero.
 func withoutNewer(c Command, format uint64) Command {
 	known := reflect.New(reflect.TypeOf(c)).Elem()
 	known.Set(reflect.ValueOf(c))
@@ -128,7 +127,7 @@ func withoutNewer(c Command, format uint64) Command {
 	return known.Interface().(Command)
 }
 
-// since is the format that a field came with, 0 for the first.
+// since returns the format that introduced a field, or 0 if it has always existed.
 func since(f reflect.StructField) uint64 {
 	tag, ok := f.Tag.Lookup("since")
 	if !ok {

@@ -12,9 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// The logs in testdata were written by the release that they are named after, with the
-// state that it made of them. As long as its servers may be members, this one makes the
-// same state.
+// Each directory in testdata is named after the commit that wrote its logs and the resulting
+// states. This version must derive the same states, because those servers may be in its cluster.
 func TestReleasedLogsGiveTheSameState(t *testing.T) {
 	t.Parallel()
 	paths, err := filepath.Glob("testdata/*/*.json.gz")
@@ -51,7 +50,7 @@ func TestReleasedLogsGiveTheSameState(t *testing.T) {
 	}
 }
 
-// Nothing that came later gets into the log before the format is raised.
+// No newer command or field enters the log before the format is raised.
 func TestNothingNewerIsAdmitted(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -71,7 +70,7 @@ func TestNothingNewerIsAdmitted(t *testing.T) {
 	}
 }
 
-func TestWhatCameLaterIsMarked(t *testing.T) {
+func TestNewCommandsAreGated(t *testing.T) {
 	t.Parallel()
 	const released = 31 // commands of the first release
 	for i, row := range commands[1:] {

@@ -1,47 +1,44 @@
-// Package fsm is the metadata of a cluster: a deterministic state machine over one bbolt file.
-// It knows nothing of consensus, clocks or randomness. Equal logs give equal states, however
-// they are cut into batches.
+// Package fsm stores the metadata of a cluster as a deterministic state machine in one bbolt file.
+// It has no consensus, clock or randomness of its own. The same log always produces the same state,
+// however it is split into batches.
 //
-// # The story
+// # Overview
 //
-// Names lead to directories and volumes. Both are numbered from one counter, and a number is
-// never used again. A volume has a sequence number, at which its data is written.
-// [CreateSnapshot] freezes the present number and goes on with the next, [Recover] lets the
-// volume go on from an older lineage of numbers, and [Clone] makes a volume whose views
-// continue in those of a snapshot (see package chunk). None of them touches data. What they
-// leave to be done is work for the leader, which finds it in the state ([State.Flattening],
-// [State.Purges], [State.OldestTrash], [State.Swept]) and reports it done by a command. So a
-// leader that is replaced leaves nothing behind that its successor can't see.
+// Paths name directories and volumes. Both get their IDs from one counter, and an ID is never
+// reused. Data is written at the volume's current sequence number. [CreateSnapshot] freezes that
+// number and advances to the next, [Recover] continues the volume from an older lineage of numbers,
+// and [Clone] creates a volume whose reads fall through to a snapshot (see package chunk). None of
+// them touches data. The leader finds the remaining work in the state ([State.Flattening],
+// [State.Purges], [State.OldestTrash], [State.Swept]) and reports completion with a command, so no
+// work is lost in a failover.
 //
-// A deleted volume lies in /RecycleBin until it expires. Then it is purging: it has no name,
-// and is gone when its last chunk is. A deleted snapshot keeps its name until its data is
-// purged, and stays readable for those who read it.
+// A deleted volume stays in /RecycleBin until it expires. It is then purged: it loses its path, and
+// its record is removed after its last chunk. A deleted snapshot keeps its name until its data is
+// purged, and stays readable for clients that have it open.
 //
 // # Invariants
 //
-// [FSM.Check] verifies these, and every test ends with it.
+// [FSM.Check] verifies the following, and every test ends by calling it.
 //
-//   - A clone's parent exists and is neither deleting nor hidden without use.
-//   - A view reaches through at most chunk.MaxDepth volumes.
-//   - A volume has one writer or any number of readers. The same holds for the disks that it
-//     is reserved for.
-//   - A volume in the recycle bin has no attachment, no reservation, and no snapshot but those
-//     that the system made. One that is purging has none at all.
-//   - A hidden snapshot has a clone.
-//   - The purging of volumes finds all garbage, and no view of that garbage is left.
+//   - A clone's parent snapshot exists and is not being deleted.
+//   - A view spans at most chunk.MaxDepth volumes.
+//   - A volume has one writer or any number of readers. The same holds for its reservations.
+//   - A volume in the recycle bin has no attachments, no reservations, and only system snapshots. A
+//     volume that is being purged has no snapshots at all.
+//   - A hidden snapshot has at least one clone.
+//   - [State.Purges] finds all garbage, and no view references that garbage.
 //   - A path has at most one clone task and one recover task.
-//   - Every index and every count is what the records say (see index.go and rank.go).
+//   - All indexes and counts agree with the records (see index.go and rank.go).
 //
 // # Rules for commands
 //
-// A command checks its values, then existence, then ownership, then state, and refuses with an
-// [*Error] before it has changed anything. A command that took effect and is repeated gets the
-// same answer, not a refusal. A refusal names another user's object only as the command did.
-// Paths and names are keys here and are never used as names of
-// files.
+// A command validates its arguments, then existence, then ownership, then state. It returns an
+// [*Error] only before it has changed anything, and that error names another user's object only as
+// the command did. Commands are idempotent: repeating one that took effect returns the same result.
+// Paths and names are only keys, and are never used as file names.
 //
-// Servers of several versions may apply the same log. So a new command, a new field or another
-// effect counts from the next format on (format.go).
+// Servers of different versions may apply the same log, so a new command, field or effect requires
+// a new format (see format.go).
 package fsm
 
 import (
@@ -60,36 +57,35 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 )
 
-// FSM is the state machine. Its methods may be called concurrently, but Apply
-// and Restore by one goroutine at a time.
+// FSM is the state machine. It is safe for concurrent use, but only one goroutine at a time may
+// call Apply or Restore.
 type FSM struct {
 	path    string
 	applied atomic.Uint64
 	taken   atomic.Pointer[Digest] // see Taken
-	taking  sync.Mutex             // held while that is taken
+	taking  sync.Mutex             // held while a digest is computed
 
 	mu sync.RWMutex // held for writing while db is replaced
 	db *bolt.DB
 }
 
-// LogEntry is a command at its place in the log.
+// LogEntry is a command and its position in the Raft log.
 type LogEntry struct {
 	Index uint64
 	Data  []byte // see Encode
-	Term  uint64 // of the leader that made it, which with Index names the entry for good; 0: not known
+	Term  uint64 // Raft term, which with Index identifies the entry; 0 if unknown
 }
 
-// Result is the answer to a command: what its documentation promises as Value, or an *Error.
-// The zero Result answers an entry that had been applied before. Any other error is the reason
-// why the state can't go on.
+// Result is the outcome of a command: the Value that the command documents, or an *Error. An entry
+// that was already applied yields the zero Result. Any other error is fatal to the state machine.
 type Result struct {
 	Value any
 	Err   error
 }
 
-// Open opens the state in the file at path, and makes the file if there is none. The error is
-// ErrUnsealed if the file is not as Close has left it. Whoever has the log and a copy of the
-// state then makes the state anew.
+// Open opens the state file at path, creating it if necessary. It returns ErrUnsealed if the file
+// differs from what Close left. The caller must then rebuild the state from a Raft snapshot and the
+// log.
 func Open(path string) (*FSM, error) {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		if err := create(path); err != nil {
@@ -105,7 +101,7 @@ func Open(path string) (*FSM, error) {
 	return f, nil
 }
 
-// open opens the file that is in place.
+// open opens the existing file at f.path.
 func (f *FSM) open() error {
 	db, err := openFile(f.path, false)
 	if err != nil {
@@ -113,7 +109,7 @@ func (f *FSM) open() error {
 	}
 	f.db = db
 	return db.Update(func(tx *bbolt.Tx) error {
-		for _, name := range buckets { // an earlier version knew fewer
+		for _, name := range buckets { // older versions created fewer buckets
 			if _, err := tx.CreateBucketIfNotExists([]byte(name)); err != nil {
 				return err
 			}
@@ -123,37 +119,36 @@ func (f *FSM) open() error {
 	})
 }
 
-// openFile opens a bbolt file and makes sure that it is whole and of a format that
-// we know.
+// openFile opens a bbolt file and verifies that it is complete and has a supported format.
 func openFile(path string, readOnly bool) (*bolt.DB, error) {
 	if err := bolt.Check(path); err != nil {
 		return nil, err
 	}
 	db, err := bolt.Open(path, 0o600, &bbolt.Options{
-		Timeout:  time.Second, // another process has it
+		Timeout:  time.Second, // wait for another process's lock
 		ReadOnly: readOnly,
-		// An open view would hold up Apply when the file outgrows its
-		// mapping; a mapping costs nothing until it is used.
+		// An open read transaction would block Apply when the file outgrows its mapping. An unused
+		// mapping costs nothing.
 		InitialMmapSize: 1 << 30,
 		FreelistType:    bbolt.FreelistMapType,
 		NoFreelistSync:  true,
-		NoSync:          true, // Close makes it durable; what was not closed is never used again
+		NoSync:          true, // Close fsyncs, and a file that was not closed is discarded
 	})
 	if err != nil {
 		return nil, err
 	}
-	db.AllocSize = 1 << 20 // by which the file grows: all of it is read when it is sealed, and when it is opened again
+	db.AllocSize = 1 << 20 // small, because sealing and reopening read the entire file
 	err = db.View(func(tx *bbolt.Tx) error {
 		meta := tx.Bucket([]byte(bucketMeta))
 		if meta == nil {
-			return fmt.Errorf("%s holds no metadata", path)
+			return fmt.Errorf("%s contains no metadata", path)
 		}
 		got := meta.Get(keyFormat)
 		if len(got) != len(number(Format)) {
-			return fmt.Errorf("%s has the format %x, which is none", path, got)
+			return fmt.Errorf("%s has an invalid format number %x", path, got)
 		}
 		if n := fromNumber(got); n < oldestFormat || n > Format {
-			return fmt.Errorf("%s has format %d, this version knows %d to %d", path, n, oldestFormat, Format)
+			return fmt.Errorf("%s has format %d, but this version supports only %d to %d", path, n, oldestFormat, Format)
 		}
 		return nil
 	})
@@ -163,7 +158,7 @@ func openFile(path string, readOnly bool) (*bolt.DB, error) {
 	return db, nil
 }
 
-// create makes the file of an empty state.
+// create atomically creates a file with the initial state.
 func create(path string) error {
 	tmp := path + ".tmp"
 	if err := os.RemoveAll(tmp); err != nil {
@@ -179,7 +174,7 @@ func create(path string) error {
 				return err
 			}
 		}
-		(&State{tx: tx}).found()
+		(&State{tx: tx}).bootstrap()
 		return nil
 	})
 	if err := errors.Join(err, db.Close()); err != nil {
@@ -188,15 +183,15 @@ func create(path string) error {
 	return durable.Replace(tmp, path)
 }
 
-// found makes the state of a new cluster of an empty one.
-func (s *State) found() {
+// bootstrap writes the initial state of a new cluster.
+func (s *State) bootstrap() {
 	s.setMeta(metaApplied, 0)
 	s.makeDirectories(0)
 	s.setMeta(string(keyFormat), oldestFormat)
 }
 
-// Close waits for views to end, and closes and seals the file, unless that was found
-// to be damaged.
+// Close waits for open views, then closes the file. It seals the file unless corruption was
+// detected.
 func (f *FSM) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -208,11 +203,12 @@ func (f *FSM) Close() error {
 	return sealFile(f.path)
 }
 
-// Apply carries out commands, and answers each. It skips entries up to Applied. The state is
-// durable only when it has been closed: until then the caller must keep the log. If the file
-// fails, or a command is not understood, Apply goes no further, as the state would diverge.
-// The Result of each entry that is not applied for this reason says why; the last entry is
-// always among them.
+// Apply applies entries and returns one Result for each. It skips entries up to Applied. The state
+// is durable only after Close; until then the caller must retain the log.
+//
+// Apply stops at an I/O error or an unknown command, because the state would diverge from that of
+// other servers. Every entry that it did not apply, which always includes the last, has the cause
+// in its Result.
 func (f *FSM) Apply(entries []LogEntry) []Result {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -221,7 +217,7 @@ func (f *FSM) Apply(entries []LogEntry) []Result {
 		n, err := f.applyBatch(entries[next:], results[next:])
 		if err != nil {
 			for i := next; i < len(results); i++ {
-				results[i] = Result{Err: fmt.Errorf("%s can't go on: %w", f.path, err)}
+				results[i] = Result{Err: fmt.Errorf("cannot apply the log to %s: %w", f.path, err)}
 			}
 			break
 		}
@@ -230,8 +226,8 @@ func (f *FSM) Apply(entries []LogEntry) []Result {
 	return results
 }
 
-// applyBatch applies entries in one transaction, and returns their number: all, or up to
-// one as of which states are compared.
+// applyBatch applies entries in one transaction and returns how many it consumed. It stops early
+// after an entry at which servers compare digests.
 func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error) {
 	applied, compare := f.applied.Load(), false
 	err = f.db.Update(func(tx *bbolt.Tx) error {
@@ -250,7 +246,7 @@ func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error
 				return fmt.Errorf("entry %d: %w", e.Index, err)
 			}
 			results[n].Err = err
-			s.enter(e.Term, applied)
+			s.recordTerm(e.Term, applied)
 			applied, compare = e.Index, s.compare
 		}
 		(&State{tx: tx}).setMeta(metaApplied, applied)
@@ -261,24 +257,24 @@ func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error
 	}
 	f.applied.Store(applied)
 	if compare {
-		err = f.take()
+		err = f.startDigest()
 	}
 	return n, err
 }
 
-// Applied is the index of the last entry applied.
+// Applied returns the index of the last applied entry.
 func (f *FSM) Applied() uint64 { return f.applied.Load() }
 
-// View calls fn with a consistent state that it may query until it returns. It
-// returns what fn returns.
+// View calls fn with a consistent read-only state and returns fn's error. The state is valid only
+// until fn returns.
 func (f *FSM) View(fn func(*State) error) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return f.db.View(func(tx *bbolt.Tx) error { return fn(&State{tx: tx}) })
 }
 
-// WriteTo writes a consistent copy of the state that includes everything
-// applied before the call. Apply goes on meanwhile.
+// WriteTo writes a consistent copy of the state that includes every entry applied before the call.
+// It does not block Apply.
 func (f *FSM) WriteTo(w io.Writer) (n int64, err error) {
 	err = f.View(func(s *State) error {
 		n, err = s.tx.WriteTo(w)
@@ -287,9 +283,9 @@ func (f *FSM) WriteTo(w io.Writer) (n int64, err error) {
 	return n, err
 }
 
-// Restore replaces the state by a copy that WriteTo made. If accept is not nil and returns an
-// error for the copy, Restore refuses it. If Restore fails before the copy is known to be
-// whole, the state is as it was.
+// Restore replaces the state with a copy written by WriteTo. If accept is not nil, it can reject
+// the copy by returning an error. The state is unchanged if Restore fails before the copy has been
+// verified.
 func (f *FSM) Restore(r io.Reader, accept func(*State) error) error {
 	tmp := f.path + ".tmp"
 	if err := receive(r, tmp, accept); err != nil {
@@ -306,7 +302,7 @@ func (f *FSM) Restore(r io.Reader, accept func(*State) error) error {
 	return f.open()
 }
 
-// receive writes a copy to a file of its own and makes sure that it is whole.
+// receive writes a copy of the state to the file tmp, fsyncs it and verifies it.
 func receive(r io.Reader, tmp string, accept func(*State) error) error {
 	file, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {

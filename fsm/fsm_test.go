@@ -26,7 +26,7 @@ func id(n uint64) (u uuid.UUID) {
 	return u
 }
 
-// open opens a state that doesn't wait for the disk, and checks it at the end.
+// open opens a state without fsync, and checks its invariants when the test ends.
 func open(t testing.TB) *FSM {
 	t.Helper()
 	f, err := Open(filepath.Join(t.TempDir(), "state"))
@@ -45,7 +45,7 @@ func open(t testing.TB) *FSM {
 	return f
 }
 
-// apply carries out one command, and makes sure that a refusal changes nothing.
+// apply applies one command, and verifies that a rejection changes nothing.
 func apply(t testing.TB, f *FSM, c Command) (any, error) {
 	t.Helper()
 	before := dump(f)
@@ -58,7 +58,7 @@ func apply(t testing.TB, f *FSM, c Command) (any, error) {
 	return r.Value, r.Err
 }
 
-// do carries out commands that must succeed, and returns the value of the last.
+// do applies commands that must succeed, and returns the value of the last.
 func do(t testing.TB, f *FSM, commands ...Command) (value any) {
 	t.Helper()
 	for _, c := range commands {
@@ -88,7 +88,7 @@ func contents(s *State) map[string]string {
 	return all
 }
 
-// ask makes a query.
+// ask runs a query that must succeed.
 func ask[T any](t testing.TB, f *FSM, query func(*State) (T, error)) T {
 	t.Helper()
 	var got T
@@ -154,7 +154,7 @@ func TestEntriesAreAppliedOnce(t *testing.T) {
 	}
 }
 
-func TestWhatIsNotUnderstoodStopsTheServer(t *testing.T) {
+func TestUnknownEntryStopsApply(t *testing.T) {
 	t.Parallel()
 	f := open(t)
 	good := Encode(CreateDir{User: "ann", Path: "/d"})
@@ -182,8 +182,8 @@ func TestWhatIsNotUnderstoodStopsTheServer(t *testing.T) {
 	do(t, f, CreateDir{User: "ann", Path: "/d"}) // still works
 }
 
-// A file that can't grow is told of in the results, and what they are of was not done.
-func TestNoRoom(t *testing.T) {
+// If the file cannot grow, the results report it and no entry is applied.
+func TestFileCannotGrow(t *testing.T) {
 	t.Parallel()
 	f := open(t)
 	do(t, f, CreateDir{User: "ann", Path: "/d"})
@@ -215,7 +215,7 @@ func TestEveryCommandIsInTheTable(t *testing.T) {
 	}
 }
 
-func TestRestoreRefusesWhatIsNotWhole(t *testing.T) {
+func TestRestoreRejectsTruncatedCopy(t *testing.T) {
 	t.Parallel()
 	f := open(t)
 	do(t, f, CreateVolume{User: "ann", Path: "/a", Size: gib})
@@ -269,7 +269,7 @@ func TestOpenRefusesForeignFiles(t *testing.T) {
 	}
 }
 
-// A copy that is being written while commands are applied is of one moment.
+// A copy written during Apply is a consistent state.
 func TestCopiesAndViewsAreConsistent(t *testing.T) {
 	t.Parallel()
 	f, g := open(t), open(t)
@@ -304,8 +304,8 @@ func TestCopiesAndViewsAreConsistent(t *testing.T) {
 	wg.Wait()
 }
 
-// Servers agree: the log applied one by one, in batches, twice, and through a
-// copy midway gives one digest.
+// A log gives the same digest whether it is applied entry by entry, in batches, twice, or through a
+// restored copy.
 func TestEqualLogsGiveEqualStates(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)

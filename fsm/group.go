@@ -7,34 +7,34 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// CreateSnapshots takes snapshots of several volumes at one moment: what was written to any of
-// them, and answered, before something else was written to another one, is in its snapshot if that
-// is. All are taken or none. The value of the command is the []Snapshot, in the order of Members.
+// CreateSnapshots snapshots several volumes atomically at one point in time. If write A was
+// acknowledged before write B was sent to another volume, and B is in its snapshot, then A is in
+// its snapshot too. The command's value is the []Snapshot, in the order of Members.
 //
-// Whoever proposes it has held back the answers of all writers while they went on, one after the
-// other. If any volume has had another writer since, the command is Stale.
+// The proposer must hold back the acknowledgments of all writers while it advances them one by one.
+// The command is Stale if any of the volumes has had another writer since.
 type CreateSnapshots struct {
 	User    string
 	Time    uint64
-	Group   uuid.UUID // of these snapshots
+	Group   uuid.UUID // shared by the new snapshots
 	Members []Member
 }
 
-// Member is a volume of which a snapshot is taken together with others.
+// Member is one volume of a CreateSnapshots command.
 type Member struct {
 	Path   string
 	Name   string
 	UUID   uuid.UUID
 	Writer chunk.Token // as in CreateSnapshot
-	Left   uint64      // Volume.Left before the first writer went on
+	Left   uint64      // Volume.Left before the first writer advanced
 }
 
-// maxTogether bounds how many snapshots are taken at one moment.
-const maxTogether = 64
+// maxGroupSize is the maximum number of members of a CreateSnapshots command.
+const maxGroupSize = 64
 
-// Writers returns the volumes of which c takes snapshots, in the order of its members, and what
-// their writers work with, if they have any. It refuses what the command would be refused
-// whoever writes. done is what the command has made already.
+// Writers returns the volumes of c's members and the grants of their writers, with nil for a volume
+// that has none. It returns any error that c would return regardless of the writers. If c has
+// already taken effect, Writers returns only its snapshots, as done.
 func (s *State) Writers(c CreateSnapshots) (volumes []Volume, writers []*Grant, done []Snapshot, err error) {
 	if volumes, done, err = s.members(c); err != nil || done != nil {
 		return nil, nil, done, err
@@ -49,11 +49,10 @@ func (s *State) Writers(c CreateSnapshots) (volumes []Volume, writers []*Grant, 
 	return volumes, writers, nil, nil
 }
 
-// members returns the volumes of which c takes snapshots, or else these snapshots, if they were
-// taken together.
+// members validates c and returns its volumes, or its snapshots if it has already taken effect.
 func (s *State) members(c CreateSnapshots) (volumes []Volume, done []Snapshot, err error) {
-	if len(c.Members) == 0 || len(c.Members) > maxTogether {
-		return nil, nil, refuse(InvalidArgument, "snapshots of %d volumes: must be 1 to %d", len(c.Members), maxTogether)
+	if len(c.Members) == 0 || len(c.Members) > maxGroupSize {
+		return nil, nil, refuse(InvalidArgument, "snapshots of %d volumes: must be 1 to %d", len(c.Members), maxGroupSize)
 	}
 	for _, m := range c.Members {
 		if err := cmp.Or(checkUser(c.User), checkPath(m.Path), checkSnapshot(m.Name), checkUUID(m.UUID), checkUUID(c.Group)); err != nil {
@@ -78,7 +77,7 @@ func (s *State) members(c CreateSnapshots) (volumes []Volume, done []Snapshot, e
 	if len(done) > 0 {
 		for _, n := range done {
 			if len(done) < len(volumes) || n.Status != SnapshotDone || n.Group == uuid.Nil || n.Group != done[0].Group {
-				return nil, nil, refuse(Exists, "%s has a snapshot %s already, which was not taken together with the others", n.Path, n.Name)
+				return nil, nil, refuse(Exists, "%s already has a snapshot %s that is not part of this group", n.Path, n.Name)
 			}
 		}
 		return nil, done, nil
@@ -97,11 +96,11 @@ func (c CreateSnapshots) apply(s *State) (any, error) {
 		return snapshots, err
 	}
 	for i, v := range volumes {
-		if err := s.goneOn(v, c.Members[i].Writer); err != nil {
+		if err := s.checkWriter(v, c.Members[i].Writer); err != nil {
 			return nil, err
 		}
 		if v.Left != c.Members[i].Left {
-			return nil, refuse(Stale, "%s has had another writer meanwhile", v.Path)
+			return nil, refuse(Stale, "%s has had another writer in the meantime", v.Path)
 		}
 	}
 	for i, v := range volumes {

@@ -48,7 +48,7 @@ func (m *model) createSnapshots(c CreateSnapshots) (Kind, func(any)) {
 	}
 }
 
-// group has a random command take snapshots of two volumes, or of one, at one moment.
+// group applies a random CreateSnapshots of one or two volumes.
 func (p *player) group() {
 	c := CreateSnapshots{User: p.user(), Time: p.time, Group: p.uuid()}
 	for range 1 + p.intn(2) {
@@ -64,8 +64,8 @@ func (p *player) group() {
 	p.expect(c)(p.m.createSnapshots(c))
 }
 
-// Snapshots are of one moment only if nobody had one of the volumes between the moments at which
-// the writers went on and that of the command.
+// A group snapshot is consistent only if no volume had another writer between the first cut and the
+// command.
 func TestGroupIsStaleAfterAnotherWriter(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -78,7 +78,7 @@ func TestGroupIsStaleAfterAnotherWriter(t *testing.T) {
 	log := do(t, f, Attach{Path: "/log", Gateway: "h"}).(Grant)
 	for range 2 {
 		if _, err := apply(t, f, c); kind(t, err) != Stale {
-			t.Errorf("somebody has, or has had, the log: %v", err)
+			t.Errorf("/log has or had another writer: %v, want Stale", err)
 		}
 		do(t, f, Detach{Attachment: log.Attachment.ID, Seq: log.Token.Seq})
 	}

@@ -1,14 +1,13 @@
 package fsm
 
-// From format 3 on a state tells which leaders' commands have made it: the bucket "terms" has,
-// for each term but the present one, the index of its last command. A leader makes one entry
-// after the other, and no other leader makes any in its term. So a state that has a later
-// command of a term has all that came before it in the term. One look tells whether something
-// that had been answered is part of a state, or was forgotten.
+// From format 3 on, the state records the Raft terms of the commands that produced it. The bucket
+// "terms" maps each past term to the index of its last command. A term has only one leader, whose
+// entries are applied in order, so a state that includes a command also includes all earlier ones
+// of that term. One lookup therefore shows whether an acknowledged command is part of the state or
+// was lost.
 
-// enter notes of which term the present command is. The command before it had the index
-// applied.
-func (s *State) enter(term, applied uint64) {
+// recordTerm records the term of the current command. applied is the index of the previous one.
+func (s *State) recordTerm(term, applied uint64) {
 	last := s.meta(metaTerm)
 	if term == last || term == 0 || s.Format() < 3 {
 		return
@@ -19,7 +18,7 @@ func (s *State) enter(term, applied uint64) {
 	s.setMeta(metaTerm, term)
 }
 
-// forgetTerms begins anew, as a new cluster does with its terms.
+// forgetTerms clears the history, because the terms of a restored cluster start over.
 func (s *State) forgetTerms() {
 	if s.Format() < 3 {
 		return
@@ -31,11 +30,11 @@ func (s *State) forgetTerms() {
 	s.setMeta(metaTerm, 0)
 }
 
-// Last is the last entry applied, without its data.
+// Last returns the last applied entry, without its data.
 func (s *State) Last() LogEntry { return LogEntry{Index: s.meta(metaApplied), Term: s.meta(metaTerm)} }
 
-// Includes reports whether a command is among those that have made the state, as far as the
-// history was kept.
+// Includes reports whether e is among the entries that produced the state. It assumes so for
+// entries that precede the recorded history.
 func (s *State) Includes(e LogEntry) bool {
 	last := s.Last()
 	since := last.Term

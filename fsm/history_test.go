@@ -19,7 +19,7 @@ func TestStateKnowsItsHistory(t *testing.T) {
 		known       bool
 	}{
 		{0, 0, true},
-		{3, 4, true}, // nobody kept terms then
+		{3, 4, true}, // terms were not recorded yet
 		{4, 5, true},
 		{6, 5, true},
 		{7, 5, false},

@@ -7,36 +7,36 @@ import (
 	"github.com/google/uuid"
 )
 
-// Hold keeps a snapshot for somebody who needs it, such as a backup that reads it, or that will
-// ask what has changed since. A snapshot that is held is deleted only by users who say that they
-// know. As whoever needs it may be gone, a hold ends by itself unless it is renewed.
+// Hold protects a snapshot for a client, such as a backup that is reading it or will diff against
+// it. A held snapshot is deleted only with DeleteSnapshot.Held. A hold expires unless it is
+// renewed, because its owner may be gone.
 type Hold struct {
-	Owner string // tells people who needs the snapshot; each owner has one hold of it
-	Until uint64 // on the state's clock, microseconds
+	Owner string // describes the holder to users; each owner has at most one hold per snapshot
+	Until uint64 // expiry on the cluster clock, in microseconds
 }
 
 const (
-	// maxHolds bounds how many hold one snapshot.
+	// maxHolds is the maximum number of holds per snapshot.
 	maxHolds = 16
-	// maxHoldTime is the longest that a hold lasts unless it is renewed, in microseconds.
+	// maxHoldTime is the maximum duration of a hold between renewals, in microseconds.
 	maxHoldTime = 10 * 365 * 24 * 3600 * 1_000_000
-	// maxEndedHolds bounds the snapshots that one Tick looks at.
+	// maxEndedHolds is the maximum number of snapshots whose holds one Tick expires.
 	maxEndedHolds = 1000
 )
 
-// HoldSnapshot holds a snapshot, named by UUID, or else by Path and Name, or renews the hold that
-// its owner has.
+// HoldSnapshot adds or renews Owner's hold on the snapshot identified by UUID, or else by Path and
+// Name.
 type HoldSnapshot struct {
 	User  string
 	UUID  uuid.UUID
-	Path  string // with a UUID: if set, the volume that it must belong to
+	Path  string // optional with a UUID: the volume that the snapshot must belong to
 	Name  string
 	Owner string
-	Time  uint64 // how long, in microseconds
-	Clock uint64 // the leader's reading
+	Time  uint64 // duration in microseconds
+	Clock uint64 // the leader's reading of the cluster clock
 }
 
-// ReleaseSnapshot ends a hold. One that doesn't exist has ended already.
+// ReleaseSnapshot removes a hold. Releasing a missing hold succeeds.
 type ReleaseSnapshot struct {
 	User  string
 	UUID  uuid.UUID
@@ -45,13 +45,13 @@ type ReleaseSnapshot struct {
 	Owner string
 }
 
-// held returns the holds of a snapshot that have not ended.
+// held returns the unexpired holds of a snapshot.
 func (s *State) held(n Snapshot) []Hold {
 	clock := s.Clock()
 	return slices.DeleteFunc(slices.Clone(n.Holds), func(h Hold) bool { return h.Until <= clock })
 }
 
-// holdEntries are the index entries of a snapshot for the sake of its holds.
+// holdEntries returns the index entries by which expired holds are found.
 func (n Snapshot) holdEntries() []indexEntry {
 	if len(n.Holds) == 0 {
 		return nil
@@ -61,7 +61,7 @@ func (n Snapshot) holdEntries() []indexEntry {
 	return []indexEntry{{byHold, "", number(first.Until) + id, id}}
 }
 
-// endHolds removes the holds that have ended by the state's clock.
+// endHolds removes expired holds.
 func (s *State) endHolds() {
 	clock := s.Clock()
 	var ended []uuid.UUID
@@ -95,14 +95,14 @@ func (c HoldSnapshot) apply(s *State) (any, error) {
 	}
 	n.Holds = slices.DeleteFunc(s.held(n), func(h Hold) bool { return h.Owner == c.Owner })
 	if len(n.Holds) >= maxHolds {
-		return nil, refuse(BadStatus, "snapshot %s of %s is held by %d others, more are not allowed", n.Name, n.Path, maxHolds)
+		return nil, refuse(BadStatus, "snapshot %s of %s has %d other holds, which is the limit", n.Name, n.Path, maxHolds)
 	}
 	n.Holds = append(n.Holds, Hold{Owner: c.Owner, Until: max(s.Clock(), c.Clock) + c.Time})
 	put(s, n)
 	return nil, nil
 }
 
-// checkHold refuses what can't be the owner of a hold.
+// checkHold validates the owner of a hold.
 func checkHold(owner string) error {
 	if err := checkName(owner); err != nil {
 		return refuse(InvalidArgument, "owner %q: %v", owner, err)

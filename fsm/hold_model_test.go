@@ -5,14 +5,14 @@ import (
 	"slices"
 )
 
-// tick lets the clock go on, which ends holds.
+// tick advances the clock, which expires holds.
 func (m *model) tick(c Tick) {
 	m.clock = max(m.clock, c.Clock)
 	for _, n := range m.snapshots {
 		maps.DeleteFunc(n.holds, func(_ string, until uint64) bool { return until <= m.clock })
 		if n.until != 0 && n.until <= m.clock && !n.deleting {
 			n.deleting = !m.needed(n)
-			n.until = m.clock + busyUndo
+			n.until = m.clock + undoRetry
 		}
 	}
 }
@@ -41,7 +41,7 @@ func (m *model) releaseSnapshot(c ReleaseSnapshot) (Kind, func(any)) {
 	return firstOf(k, when(n != nil && c.User != Root && c.User != n.of.user, NotOwner)), func(any) { delete(n.holds, c.Owner) }
 }
 
-// holds carries out a random command about who needs snapshots.
+// holds applies a random command that concerns holds.
 func (p *player) holds() {
 	path, name, id := p.existing(p.intn(10) == 0), p.name(), p.snapshot()
 	if p.intn(2) == 0 {

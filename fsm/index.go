@@ -12,21 +12,19 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// The file holds the records, in one bucket per type: JSON under a key that never changes.
-// What is needed to find and count records is not in them but follows from them. Each record
-// tells its index entries, and put and remove keep the index in step. An entry belongs to a
-// group, and groups are counted. So "the volumes in this directory" or "the clones of this
-// snapshot" is a scan and a count, and there is no reference count that could be wrong.
+// Records are stored as JSON under immutable keys, in one bucket per type. Indexes are derived from
+// the records: each record lists its index entries, and put and remove keep the index consistent.
+// Every entry belongs to a group, and groups are counted. "The volumes in this directory" or "the
+// clones of this snapshot" is thus a scan or a count, with no reference count that could drift.
 //
 //	index: u8 index | group | key -> value
 //
-// Groups of one index are of equal length or end in a zero byte, which names don't contain, so
-// that no group is the beginning of another. Numbers are big-endian, so their order is that of
-// their bytes.
+// The groups of an index either have equal length or end in a zero byte, which names cannot
+// contain, so no group is a prefix of another. Numbers are big-endian, so they sort bytewise.
 
-// record is one of the things that the state is made of.
+// record is a stored object, such as a volume or a snapshot.
 type record interface {
-	table() string // the bucket
+	table() string // name of the bucket
 	key() []byte
 	entries() []indexEntry
 }
@@ -35,7 +33,7 @@ type record interface {
 type indexEntry struct {
 	index      index
 	group, key string
-	value      string // what leads to the record
+	value      string // identifies the record
 }
 
 type index byte
@@ -43,27 +41,27 @@ type index byte
 const (
 	byName        index = 'n' // directories and volumes; group: path of the directory; key: name; value: a fileRef
 	byPossession  index = 'p' // directories and volumes; group: owner, path of the directory; key: name; value: a fileRef
-	byParent      index = 'c' // clones that read through; group: snapshot, live or trashed; key: id
+	byParent      index = 'c' // unflattened clones; group: parent snapshot, live or trashed; key: id
 	byFlattening  index = 'f' // clones being flattened; key: id
 	byTrash       index = 'x' // volumes in the recycle bin; key: time, id
 	byGarbage     index = 'g' // volumes with garbage; key: id
 	byErosion     index = 'e' // volumes that are eroding; key: id
-	bySeq         index = 's' // snapshots; group: visible or hidden, volume; key: sequence number; value: UUID
+	bySeq         index = 's' // snapshots; group: visible, hidden or system, volume; key: sequence number; value: UUID
 	bySnapshot    index = 'm' // visible snapshots; group: volume; key: name; value: UUID
 	byOwner       index = 'u' // visible snapshots; group: user; key: volume, sequence number; value: UUID
 	byVolume      index = 'v' // visible snapshots; key: volume, sequence number; value: UUID
 	byDeletion    index = 'd' // snapshots being deleted; group: volume; key: sequence number; value: UUID
-	bySchedule    index = 'k' // volumes with a schedule; group: user, or everybody; key: path; value: id
-	byDue         index = 'l' // likewise; group: by which clock, or missed; key: when, id
-	byEnd         index = 'E' // snapshots that end by themselves; key: when, UUID; value: UUID
-	byHold        index = 'H' // snapshots that are held; key: when the first hold ends, UUID; value: UUID
+	bySchedule    index = 'k' // volumes with a schedule; group: user, or allUsers; key: path; value: id
+	byDue         index = 'l' // volumes with a schedule; group: wall clock, cluster clock, or missed; key: due time, id
+	byEnd         index = 'E' // snapshots that expire; key: expiry, UUID; value: UUID
+	byHold        index = 'H' // held snapshots; key: expiry of the first hold, UUID; value: UUID
 	byNumber      index = 't' // tasks; key: number; value: UUID
 	byUser        index = 'o' // tasks; group: user; key: number; value: UUID
 	byDestination index = 'w' // tasks; group: path; key: number; value: UUID
 	byHead        index = 'h' // attachments of heads; group: volume, writer or reader; key: id
 	byReader      index = 'r' // attachments of snapshots; group: UUID; key: id
-	byReservation index = 'R' // reservations; group: volume, how it is reserved; key: snapshot, UUID; value: UUID
-	byReserved    index = 'O' // reservations; group: owner of the volume; key: volume, how it is reserved, snapshot, UUID; value: UUID
+	byReservation index = 'R' // reservations; group: volume, mode; key: snapshot, UUID; value: UUID
+	byReserved    index = 'O' // reservations; group: owner of the volume; key: volume, mode, snapshot, UUID; value: UUID
 	byDevice      index = 'D' // reservations; group: machine, device; key: volume, snapshot; value: UUID
 	byStore       index = 'N' // chunkservers; key: UUID of the store; value: id
 	byHash        index = 'T' // tokens; key: hash
@@ -76,14 +74,14 @@ const (
 	bucketTerms  = "terms" // see history.go
 )
 
-// buckets are all there are.
+// buckets lists all buckets of the file.
 var buckets = []string{
 	bucketMeta, bucketIndex, bucketCounts, bucketTerms,
 	Volume{}.table(), Directory{}.table(), Snapshot{}.table(), Task{}.table(),
 	Attachment{}.table(), Chunkserver{}.table(), pool{}.table(), copyset{}.table(), Token{}.table(), Reservation{}.table(), Account{}.table(),
 }
 
-// number is the key form of a number.
+// number encodes n for use in a key.
 func number[N ~uint64 | ~uint32](n N) string {
 	return string(binary.BigEndian.AppendUint64(nil, uint64(n)))
 }
@@ -91,7 +89,7 @@ func number[N ~uint64 | ~uint32](n N) string {
 // fromNumber is the inverse of number.
 func fromNumber(key []byte) uint64 { return binary.BigEndian.Uint64(key) }
 
-// text is the key form of a string that begins a longer key.
+// text encodes a string that is followed by more of the key.
 func text(s string) string { return s + "\x00" }
 
 func (s *State) bucket(name string) table {
@@ -101,8 +99,8 @@ func (s *State) bucket(name string) table {
 	return bucket{s.tx.Bucket([]byte(name))}
 }
 
-// must turns a failure that only damage or a mistake can cause into a panic, and
-// bolt.Try that into an error: whoever continued would diverge from the other servers.
+// must panics on an error that only corruption or a bug can cause. bolt.Try converts the panic into
+// an error that stops the server, which would otherwise diverge from the others.
 func must(err error) {
 	if err != nil {
 		panic(fmt.Errorf("%w: %w", chunk.ErrDamaged, err))
@@ -118,7 +116,8 @@ func load[R record](s *State, key []byte) (r R, ok bool) {
 	return read[R](s, data), true
 }
 
-// read decodes a record. A trial is asked for the same ones again and again, and keeps them.
+// read decodes a record. A Trial caches decoded records, because simulations read the same ones
+// repeatedly.
 func read[R record](s *State, data []byte) R {
 	if s.trial == nil {
 		return parse[R](data)
@@ -127,7 +126,7 @@ func read[R record](s *State, data []byte) R {
 		return r
 	}
 	r := parse[R](data)
-	s.trial.know(data, r)
+	s.trial.cache(data, r)
 	return r
 }
 
@@ -147,26 +146,26 @@ func all[R record](s *State) []R {
 	return records
 }
 
-// put stores a record in place of the one that has its key.
+// put inserts or replaces a record and updates the indexes and totals.
 func put[R record](s *State, r R) {
 	var before []indexEntry
 	old, ok := load[R](s, r.key())
 	if ok {
 		before = old.entries()
 	}
-	s.promiseInstead(old, r)
+	s.updateProvisioned(old, r)
 	if after := r.entries(); !slices.Equal(before, after) {
-		s.unlist(before)
-		s.enlist(after)
+		s.removeEntries(before)
+		s.addEntries(after)
 	}
 	data, err := json.Marshal(r)
 	must(err)
 	must(s.bucket(r.table()).Put(r.key(), data))
 	if s.trial != nil {
 		switch any(r).(type) {
-		case Snapshot, Task, Reservation: // have fields that are not stored
+		case Snapshot, Task, Reservation: // not cached, because they have fields that are not stored
 		default:
-			s.trial.know(data, r)
+			s.trial.cache(data, r)
 		}
 	}
 }
@@ -177,52 +176,51 @@ func remove[R record](s *State, r R) {
 	if !ok {
 		return
 	}
-	s.unlist(old.entries())
-	s.promiseInstead(old, nil)
+	s.removeEntries(old.entries())
+	s.updateProvisioned(old, nil)
 	must(s.bucket(r.table()).Delete(r.key()))
 }
 
-// place is the entry's key in the index.
-func (e indexEntry) place() []byte { return place(e.index, e.group, e.key) }
+// fullKey returns the entry's key in the index bucket.
+func (e indexEntry) fullKey() []byte { return indexKey(e.index, e.group, e.key) }
 
-func place(i index, group, key string) []byte {
+func indexKey(i index, group, key string) []byte {
 	return slices.Concat([]byte{byte(i)}, []byte(group), []byte(key))
 }
 
-// keeps reports whether the state has an index. One index came with a later format.
-func (s *State) keeps(i index) bool { return i != byPossession || s.Format() >= 3 }
+// hasIndex reports whether the state's format maintains index i.
+func (s *State) hasIndex(i index) bool { return i != byPossession || s.Format() >= 3 }
 
-func (s *State) enlist(entries []indexEntry) {
+func (s *State) addEntries(entries []indexEntry) {
 	for _, e := range entries {
-		if !s.keeps(e.index) {
+		if !s.hasIndex(e.index) {
 			continue
 		}
-		must(s.bucket(bucketIndex).Put(e.place(), []byte(e.value)))
+		must(s.bucket(bucketIndex).Put(e.fullKey(), []byte(e.value)))
 		s.countIn(e)
 	}
 }
 
-func (s *State) unlist(entries []indexEntry) {
+func (s *State) removeEntries(entries []indexEntry) {
 	for _, e := range entries {
-		if !s.keeps(e.index) {
+		if !s.hasIndex(e.index) {
 			continue
 		}
-		must(s.bucket(bucketIndex).Delete(e.place()))
+		must(s.bucket(bucketIndex).Delete(e.fullKey()))
 		s.countOut(e)
 	}
 }
 
-// find returns the value of the entry of a key, nil if there is none.
+// find returns the value of an index entry, or nil if there is none.
 func (s *State) find(i index, group, key string) []byte {
-	return s.bucket(bucketIndex).Get(place(i, group, key))
+	return s.bucket(bucketIndex).Get(indexKey(i, group, key))
 }
 
-// scan calls fn with the keys and values of a group, in order, from a key on or
-// from the beginning, until fn returns false. It may also be given what several
-// groups begin with; then keys include the rest of their groups. fn must not
-// change the state.
+// scan calls fn for each entry of a group in key order, starting at from, until fn returns false.
+// group may also be a prefix of several groups; keys then include the rest of the group. fn must
+// not modify the state.
 func (s *State) scan(i index, group, from string, fn func(key, value []byte) bool) {
-	prefix := place(i, group, "")
+	prefix := indexKey(i, group, "")
 	c := s.bucket(bucketIndex).cursor()
 	for k, v := c.Seek(append(prefix, from...)); bytes.HasPrefix(k, prefix); k, v = c.Next() {
 		if !fn(k[len(prefix):], v) {
@@ -231,12 +229,12 @@ func (s *State) scan(i index, group, from string, fn func(key, value []byte) boo
 	}
 }
 
-// ids returns the volumes whose ids are the keys of a group.
+// ids returns the keys of a group as volume IDs.
 func (s *State) ids(i index, group string) []chunk.VolumeID {
 	return s.idsFrom(i, group, 0, math.MaxInt)
 }
 
-// idsFrom is ids, from one on and at most limit, which is not 0.
+// idsFrom is like ids, but starts at from and returns at most limit IDs. limit must be positive.
 func (s *State) idsFrom(i index, group string, from chunk.VolumeID, limit int) []chunk.VolumeID {
 	ids := []chunk.VolumeID{}
 	s.scan(i, group, number(from), func(key, _ []byte) bool {
@@ -246,7 +244,7 @@ func (s *State) idsFrom(i index, group string, from chunk.VolumeID, limit int) [
 	return ids
 }
 
-// uuids returns the values of a group.
+// uuids returns the values of a group as UUIDs.
 func (s *State) uuids(i index, group string) []uuid.UUID {
 	ids := []uuid.UUID{}
 	s.scan(i, group, "", func(_, value []byte) bool {
@@ -256,9 +254,8 @@ func (s *State) uuids(i index, group string) []uuid.UUID {
 	return ids
 }
 
-// page returns a part of the entries of a group of a ranked index, each made into
-// a T, and their total number. With a match, only what it accepts is counted and
-// returned, and the whole group is looked at.
+// page returns one page of a group of a ranked index, converted by get, and the total count. If
+// match is not nil, page scans the entire group, and counts and returns only the matches.
 func page[T any](s *State, i index, group string, p Page, get func(value []byte) T, match func(*T) bool) ([]T, int) {
 	found, total := []T{}, 0
 	if match == nil {
@@ -282,7 +279,7 @@ func page[T any](s *State, i index, group string, p Page, get func(value []byte)
 	return found, total
 }
 
-// single returns a part of a list of one.
+// single returns one page of a list that contains only t.
 func single[T any](t T, p Page) []T {
 	if p.Offset > 0 || p.Limit <= 0 {
 		return []T{}
@@ -290,7 +287,7 @@ func single[T any](t T, p Page) []T {
 	return []T{t}
 }
 
-// counter names a sequence of numbers, of which none is handed out twice.
+// counter names a sequence of IDs that are never reused.
 type counter string
 
 const (
@@ -301,10 +298,10 @@ const (
 	counterToken       counter = "tokens"
 )
 
-// last returns the number that was handed out last, 0 for none.
+// last returns the last allocated ID, or 0 if there is none.
 func (s *State) last(c counter) uint64 { return s.meta(string(c)) }
 
-// next hands out a number.
+// next allocates an ID.
 func (s *State) next(c counter) uint64 {
 	n := s.last(c) + 1
 	s.setMeta(string(c), n)

@@ -6,8 +6,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// The least that a volume can be limited to: with less, its clients would take their requests
-// for lost.
+// Bounds of a rate limit. Below the minimums, clients would time out their requests.
 const (
 	minIOPS      = 10
 	minBandwidth = 1 << 20
@@ -29,11 +28,11 @@ func (c LimitVolume) apply(s *State) (any, error) {
 	}
 	switch {
 	case l.IOPS != 0 && l.IOPS < minIOPS:
-		return nil, refuse(InvalidArgument, "a limit of %d operations per second: must be at least %d, or 0 for none", l.IOPS, minIOPS)
+		return nil, refuse(InvalidArgument, "limit of %d operations per second: must be at least %d, or 0 for none", l.IOPS, minIOPS)
 	case l.Bandwidth != 0 && l.Bandwidth < minBandwidth:
-		return nil, refuse(InvalidArgument, "a limit of %d bytes per second: must be at least %d, or 0 for none", l.Bandwidth, minBandwidth)
+		return nil, refuse(InvalidArgument, "limit of %d bytes per second: must be at least %d, or 0 for none", l.Bandwidth, minBandwidth)
 	case l.Burst > maxBurst:
-		return nil, refuse(InvalidArgument, "bursts of %d seconds: at most %d are allowed", l.Burst, maxBurst)
+		return nil, refuse(InvalidArgument, "burst of %d seconds: at most %d are allowed", l.Burst, maxBurst)
 	}
 	v, err := s.liveVolume(c.User, c.Path)
 	if err != nil || v.Limit == l {
@@ -45,10 +44,10 @@ func (c LimitVolume) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// Limited tells when a limit was last changed: an index of the log.
+// Limited returns the log index of the last change to any rate limit.
 func (s *State) Limited() uint64 { return s.meta(metaLimited) }
 
-// LimitOf returns the limit of the volume that an attachment is of.
+// LimitOf returns the rate limit of an attachment's volume.
 func (s *State) LimitOf(attachment uint64) chunk.Limit {
 	a, ok := load[Attachment](s, Attachment{ID: attachment}.key())
 	if !ok {

@@ -2,25 +2,23 @@ package fsm
 
 import "github.com/google/uuid"
 
-// Mark says that the content of a volume is not whole yet. No snapshot is taken of such a
-// volume.
+// Mark flags a volume whose content is incomplete. A marked volume cannot be snapshotted.
 type Mark string
 
 const (
-	// Formatting: a file system is being made. If that was broken off it is begun again, though
-	// the volume is not empty any more, unless somebody else has written to it since.
+	// Formatting means that a file system is being created. After an interruption, formatting
+	// restarts even though the volume is not empty, unless another client has written to it since.
 	Formatting Mark = "formatting"
-	// Restoring: the content is brought back from elsewhere. Nothing but what brings it back
-	// can use the volume.
+	// Restoring means that the content is being restored from a backup. Only the restore can use
+	// the volume.
 	Restoring Mark = "restoring"
 )
 
-// MarkVolume says whether the content of a volume is whole, on behalf of the disk that
-// writes it.
+// MarkVolume sets or clears the Mark of a volume on behalf of the disk that writes to it.
 type MarkVolume struct {
 	User        string
 	Reservation uuid.UUID
-	Mark        Mark // empty: it is whole
+	Mark        Mark // empty when the content is complete
 }
 
 func (m Mark) check() error {
@@ -30,9 +28,9 @@ func (m Mark) check() error {
 	return nil
 }
 
-// unfinished refuses what needs content that is whole.
+// unfinished returns the error for an operation that requires complete content.
 func (v Volume) unfinished() error {
-	return refuse(BadStatus, "%s is not whole: %s it was begun, and has to be finished first", v.Path, v.Mark)
+	return refuse(BadStatus, "%s is incomplete: %s has started and must finish first", v.Path, v.Mark)
 }
 
 func (c MarkVolume) apply(s *State) (any, error) {
@@ -46,11 +44,11 @@ func (c MarkVolume) apply(s *State) (any, error) {
 	v := s.volume(r.Volume)
 	switch {
 	case r.ReadOnly || r.After != uuid.Nil:
-		return nil, refuse(Unsupported, "disk %s does not write", r.UUID)
+		return nil, refuse(Unsupported, "disk %s does not have write access", r.UUID)
 	case c.Mark == "" && v.Mark == "":
 		return nil, nil
 	case c.Mark != v.Mark && c.Mark != "" && r.Whole:
-		return nil, refuse(BadStatus, "disk %s has said already that %s is whole: detach it, and reserve the volume anew", r.UUID, v.Path)
+		return nil, refuse(BadStatus, "disk %s has already reported %s as complete: detach it and reserve the volume again", r.UUID, v.Path)
 	}
 	r.Whole = r.Whole || c.Mark == ""
 	r.Formats = r.Formats || c.Mark == Formatting

@@ -2,8 +2,7 @@ package fsm
 
 import "testing"
 
-// Where the making of a file system was broken off it is begun again, over whatever is there.
-// So nobody else's data may be there with that mark.
+// Interrupted formatting restarts and overwrites the volume, so another writer must clear the mark.
 func TestFormattingEndsWithAnotherWriter(t *testing.T) {
 	t.Parallel()
 	disk := Reserve{User: "ann", Path: "/v", Machine: "m", Device: "2", UUID: id(2)}
@@ -16,7 +15,7 @@ func TestFormattingEndsWithAnotherWriter(t *testing.T) {
 		next []Command
 		want Mark
 	}{
-		"nobody":                       {[]Command{broken}, Formatting},
+		"no other client":              {[]Command{broken}, Formatting},
 		"one that goes on":             {[]Command{broken, formatting, claim}, Formatting},
 		"one that marks it itself":     {[]Command{broken, disk, MarkVolume{User: "ann", Reservation: id(2), Mark: Formatting}, claim}, Formatting},
 		"a reader":                     {[]Command{broken, Attach{Path: "/v", ReadOnly: true}}, Formatting},

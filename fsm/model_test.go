@@ -7,10 +7,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// model is the contract once more, with plain maps and pointers, and with the
-// content of every volume and snapshot as a value instead of layers. Its
-// methods say how a command is refused (0: it succeeds), and, if it succeeds,
-// what it does to the model.
+// model is a second implementation of the rules, with plain maps and pointers. It stores the
+// content of each volume and snapshot as a value instead of as layers. Its methods return the Kind
+// with which a command is rejected, or 0, and a function that applies its effect.
 type model struct {
 	limit     int
 	retention uint64
@@ -123,7 +122,7 @@ func newModel(limit int, retention uint64) *model {
 
 func (m *model) exists(path string) bool { return m.dirs[path] != "" || m.volumes[path] != nil }
 
-// inside says why nothing can be made at path, in two steps.
+// inside returns the two checks of the directory in which path would be created.
 func (m *model) inside(path string) (exists, admits func(user string) Kind) {
 	dir, _ := split(path)
 	exists = func(string) Kind {
@@ -247,7 +246,7 @@ func (m *model) pinned(n *mSnapshot) bool {
 	return false
 }
 
-// idle says why the content of a volume can't be taken away.
+// idle returns the reason why a volume cannot be deleted or rolled back, or 0.
 func (m *model) idle(v *mVolume) Kind {
 	return firstOf(when(v.flattening, Occupied), m.barred(v, false), m.vacant(v, false))
 }
@@ -425,7 +424,7 @@ func (m *model) extend(c Extend) (Kind, func(any)) {
 		func(any) { v.size, v.recovered = c.Size, nil; v.change() }
 }
 
-// freezable says why no snapshot can be taken.
+// freezable returns the reason why no snapshot can be taken, or 0.
 func (m *model) freezable(v *mVolume, writer chunk.Token, by Maker) Kind {
 	visible, hidden, _ := m.snapshotsOf(v)
 	w, _ := m.heads(v)

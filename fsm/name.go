@@ -6,44 +6,49 @@ import (
 	"unicode"
 )
 
-// What follows is for the doors at which people give names: the API, the command line and the
-// gateway. Commands don't ask it. A volume or user keeps the name that it has, and all servers
-// carry out a log alike, also those that had no such rule.
+// The API, the command line and the gateway apply the checks in this file to new names. Commands do
+// not: existing volumes and users keep their names, and every server must apply a log the same way
+// as the versions that predate these rules.
 
-// Visible reports whether somebody who reads a name sees the character. Characters that can't
-// be seen make one name look like another, or the rest of a line like something else.
+// Visible reports whether r is visible when printed. Invisible characters can make a name look like
+// another one, or disguise the rest of a line.
 func Visible(r rune) bool {
 	return unicode.IsPrint(r) && !unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
 }
 
-// CheckNewPath refuses what must not become the path of a volume or directory. The
-// directories that it leads through have their names already.
+// CheckNewPath validates the path of a new volume or directory. Only the last element is checked
+// for invisible characters, because the parent directories already exist.
 func CheckNewPath(path string) error {
-	return cmp.Or(checkPath(path), checkSeen(path[strings.LastIndexByte(path, '/')+1:]))
+	return cmp.Or(checkPath(path), checkVisible(path[strings.LastIndexByte(path, '/')+1:]))
 }
 
-// CheckNewSnapshot refuses what must not become the name of a snapshot.
-func CheckNewSnapshot(name string) error { return cmp.Or(checkSnapshot(name), checkSeen(name)) }
+// CheckNewSnapshot validates the name of a new snapshot.
+func CheckNewSnapshot(name string) error { return cmp.Or(checkSnapshot(name), checkVisible(name)) }
 
-// CheckNewUser refuses what must not become the name of a user.
-func CheckNewUser(name string) error { return cmp.Or(checkUser(name), checkSeen(name)) }
+// CheckNewUser validates the name of a new user.
+func CheckNewUser(name string) error { return cmp.Or(checkUser(name), checkVisible(name)) }
 
-// CheckNewPlace refuses what must not become the name of a machine or zone.
-func CheckNewPlace(name string) error { return cmp.Or(checkName(name), checkSeen(name)) }
+// CheckNewName validates any other new name, such as that of a host, zone, device or hold owner.
+func CheckNewName(name string) error { return cmp.Or(checkName(name), checkVisible(name)) }
 
-// checkSeen refuses a name that looks like another one.
-func checkSeen(name string) error {
+// CheckNewPlace is the former name of CheckNewName.
+//
+// Deprecated: Use [CheckNewName].
+func CheckNewPlace(name string) error { return CheckNewName(name) }
+
+// checkVisible rejects a name that could be mistaken for another one.
+func checkVisible(name string) error {
 	if strings.TrimSpace(name) != name {
-		return refuse(InvalidArgument, "%+q begins or ends with a blank, and would look like another name", name)
+		return refuse(InvalidArgument, "%+q begins or ends with a space, so it would look like another name", name)
 	}
 	if at := strings.IndexFunc(name, func(r rune) bool { return !Visible(r) }); at >= 0 {
-		return refuse(InvalidArgument, "%+q has a character that can't be seen, at byte %d, and would look like another name", name, at)
+		return refuse(InvalidArgument, "%+q has an invisible character at byte %d, so it would look like another name", name, at)
 	}
 	return nil
 }
 
-// SplitSnapshot takes the name of a snapshot, PATH@NAME, apart. A text without an @ in its
-// last part is the path of a volume; directories may have one.
+// SplitSnapshot splits PATH@NAME into a volume path and a snapshot name. The name is empty if the
+// last path element has no @; directory names may contain one.
 func SplitSnapshot(text string) (path, snapshot string) {
 	if at := strings.LastIndexByte(text, '@'); at >= 0 && !strings.Contains(text[at:], "/") {
 		return text[:at], text[at+1:]

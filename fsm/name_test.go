@@ -10,7 +10,7 @@ func TestNewNames(t *testing.T) {
 		"a ": false, " a": false, "a\u00a0": false, "a\u00a0b": false,
 		"a\u202eb": false, "a\u2066": false, "a\u200b": false, "\ufeffa": false, "a\u00ad": false, "a\ufe0f": false, "a\u3164": false,
 	} {
-		for _, check := range []func(string) error{CheckNewUser, CheckNewSnapshot, CheckNewPlace, func(name string) error { return CheckNewPath("/d/" + name) }} {
+		for _, check := range []func(string) error{CheckNewUser, CheckNewSnapshot, CheckNewName, func(name string) error { return CheckNewPath("/d/" + name) }} {
 			if err := check(name); (err == nil) != ok {
 				t.Errorf("%+q: %v", name, err)
 			}

@@ -7,20 +7,20 @@ import (
 	"strings"
 )
 
-// Users who list a directory see what belongs to them, and the directories of others that lead
-// to something of theirs. In the root directory they also see RecycleBin, where all find what
-// they have deleted. The possessions of a user are a group of the index byPossession, so a
-// page of them is found like any other. The directories of others are few. They follow from
-// the same index, and are merged in. States of a format before 3 have no such index: there,
-// all see everything.
+// A directory listing shows a user's own entries, and other users' directories that contain
+// something of the user's. The root directory also shows RecycleBin, which holds every user's
+// deleted volumes. A user's own entries form a group of the index byPossession and are paged like
+// any other group. The few foreign directories are derived from the same index and merged in.
+// Formats before 3 lack the index, so there every user sees every entry.
 
-// makeOwned gives a state the index: all at once and in order, as there may be very many.
-func (s *State) makeOwned() {
+// buildPossessions builds the byPossession index. It inserts in key order, because there may be
+// very many entries.
+func (s *State) buildPossessions() {
 	index := map[string]indexEntry{}
 	collect := func(entries []indexEntry) {
 		for _, e := range entries {
 			if e.index == byPossession {
-				index[string(e.place())] = e
+				index[string(e.fullKey())] = e
 			}
 		}
 	}
@@ -30,8 +30,8 @@ func (s *State) makeOwned() {
 	for _, d := range all[Directory](s) {
 		collect(d.entries())
 	}
-	for _, place := range slices.Sorted(maps.Keys(index)) {
-		must(s.bucket(bucketIndex).Put([]byte(place), []byte(index[place].value)))
+	for _, key := range slices.Sorted(maps.Keys(index)) {
+		must(s.bucket(bucketIndex).Put([]byte(key), []byte(index[key].value)))
 	}
 	counts := countAll(index)
 	for _, span := range slices.Sorted(maps.Keys(counts)) {
@@ -39,32 +39,32 @@ func (s *State) makeOwned() {
 	}
 }
 
-// possession is the entry by which a volume or directory is found as its owner's.
+// possession returns the byPossession entry of a volume or directory.
 func possession(owner, path, value string) indexEntry {
 	dir, name := split(path)
 	return indexEntry{byPossession, possessions(owner, dir), name, value}
 }
 
-// possessions is the group of what a user has in a directory.
+// possessions returns the group of a user's entries in a directory.
 func possessions(user, dir string) string { return text(user) + text(dir) }
 
-// seen returns a part of what a user sees in a directory, in the order of names, and how
-// much that is in all.
-func (s *State) seen(user, dir string, p Page) ([]File, int) {
-	group, ways := possessions(user, dir), s.ways(user, dir)
+// listVisible returns one page of the entries of dir that user can see, sorted by name, and their
+// total number.
+func (s *State) listVisible(user, dir string, p Page) ([]File, int) {
+	group, dirs := possessions(user, dir), s.foreignDirs(user, dir)
 	own := s.count(byPossession, group)
-	// Of the ways, so many come before the page.
-	passed := sort.Search(len(ways), func(i int) bool { return s.rank(byPossession, group, ways[i])+i >= p.Offset })
+	// passed is the number of foreign directories that precede the page.
+	passed := sort.Search(len(dirs), func(i int) bool { return s.rank(byPossession, group, dirs[i])+i >= p.Offset })
 	found, offset := []File{}, p.Offset-passed
-	follow := func(before func(way string) bool) {
-		for ; passed < len(ways) && len(found) < p.Limit && before(ways[passed]); passed++ {
-			f, _ := s.lookup(join(dir, ways[passed]))
+	follow := func(before func(name string) bool) {
+		for ; passed < len(dirs) && len(found) < p.Limit && before(dirs[passed]); passed++ {
+			f, _ := s.lookup(join(dir, dirs[passed]))
 			found = append(found, f)
 		}
 	}
 	if p.Limit > 0 && offset < own {
 		s.scan(byPossession, group, s.seek(byPossession, group, offset), func(key, value []byte) bool {
-			follow(func(way string) bool { return way < string(key) })
+			follow(func(name string) bool { return name < string(key) })
 			if len(found) < p.Limit {
 				found = append(found, s.file(value))
 			}
@@ -72,18 +72,18 @@ func (s *State) seen(user, dir string, p Page) ([]File, int) {
 		})
 	}
 	follow(func(string) bool { return true })
-	return found, own + len(ways)
+	return found, own + len(dirs)
 }
 
-// ways returns the names of the directories in dir that don't belong to a user, but lead
-// to something that does; in order.
-func (s *State) ways(user, dir string) (names []string) {
+// foreignDirs returns the sorted names of the directories in dir that do not belong to user but
+// contain something that does.
+func (s *State) foreignDirs(user, dir string) (names []string) {
 	if dir == "/" {
 		_, bin := split(RecycleBin)
 		names = append(names, bin)
 	}
-	// What the user has below dir is in groups that begin alike. Of each directory one
-	// entry is looked at, or two: "a" comes before "a-b", and "a/b" behind it.
+	// The groups of the user's entries below dir share a prefix. The scan visits one entry per
+	// directory, or two, because "a-b" sorts between "a" and "a/b".
 	below := text(user) + join(dir, "")
 	for from := "\x01"; from != ""; {
 		next := ""

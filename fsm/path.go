@@ -7,12 +7,11 @@ import (
 )
 
 const (
-	maxName = 255  // bytes of one part of a path, or of the name of a snapshot or user
+	maxName = 255  // maximum bytes in a path element, snapshot name or user name
 	maxPath = 4096 // bytes
 )
 
-// checkPath refuses what can't be the path of anything. A path that it accepts
-// is the only form of that path.
+// checkPath validates a path. It accepts only the canonical form.
 func checkPath(path string) error {
 	switch {
 	case !strings.HasPrefix(path, "/"):
@@ -30,7 +29,7 @@ func checkPath(path string) error {
 	return nil
 }
 
-// checkNew refuses what can't be the path of a new volume.
+// checkNew validates the path of a new volume.
 func checkNew(path string) error {
 	if err := checkPath(path); err != nil {
 		return err
@@ -39,23 +38,23 @@ func checkNew(path string) error {
 		return refuse(InvalidArgument, "/ is the root directory")
 	}
 	if _, name := split(path); strings.Contains(name, "@") {
-		return refuse(InvalidArgument, "volume %q: a name with @ would mean a snapshot", path)
+		return refuse(InvalidArgument, "volume %q: the name must not contain @, which denotes a snapshot", path)
 	}
 	return nil
 }
 
-// checkSnapshot refuses what can't be the name of a snapshot.
+// checkSnapshot validates the name of a snapshot.
 func checkSnapshot(name string) error {
 	if err := checkName(name); err != nil {
 		return refuse(InvalidArgument, "snapshot %q: %v", name, err)
 	}
 	if strings.ContainsAny(name, "/@") {
-		return refuse(InvalidArgument, "snapshot %q: the name of a snapshot has no / or @", name)
+		return refuse(InvalidArgument, "snapshot %q: the name must not contain / or @", name)
 	}
 	return nil
 }
 
-// checkUser refuses what can't be the name of a user.
+// checkUser validates the name of a user.
 func checkUser(user string) error {
 	if err := checkName(user); err != nil {
 		return refuse(InvalidArgument, "user %q: %v", user, err)
@@ -63,7 +62,7 @@ func checkUser(user string) error {
 	return nil
 }
 
-// checkGiven refuses a value that is given but that check refuses.
+// checkGiven applies check to an optional value, unless it is empty.
 func checkGiven(value string, check func(string) error) error {
 	if value == "" {
 		return nil
@@ -71,24 +70,24 @@ func checkGiven(value string, check func(string) error) error {
 	return check(value)
 }
 
-// checkName refuses what can't be a name at all.
+// checkName applies the rules that all names share.
 func checkName(name string) error {
 	switch {
 	case name == "":
-		return refuse(InvalidArgument, "a name is empty")
+		return refuse(InvalidArgument, "the name is empty")
 	case name == "." || name == "..":
-		return refuse(InvalidArgument, "%q is no name", name)
+		return refuse(InvalidArgument, "%q is not a valid name", name)
 	case len(name) > maxName:
 		return refuse(InvalidArgument, "name of %d bytes: at most %d are allowed", len(name), maxName)
 	case !utf8.ValidString(name):
-		return refuse(InvalidArgument, "a name is not valid UTF-8")
+		return refuse(InvalidArgument, "the name is not valid UTF-8")
 	case strings.ContainsFunc(name, unicode.IsControl):
-		return refuse(InvalidArgument, "a name has a control character")
+		return refuse(InvalidArgument, "the name contains a control character")
 	}
 	return nil
 }
 
-// split cuts a path into that of its directory, and its name there.
+// split splits a path into its directory and its last element.
 func split(path string) (dir, name string) {
 	i := strings.LastIndexByte(path, '/')
 	return path[:max(i, 1)], path[i+1:]

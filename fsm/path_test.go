@@ -60,8 +60,7 @@ func TestTrashNames(t *testing.T) {
 	}
 }
 
-// Whatever is accepted as a path is one: it can be cut and joined, and none of
-// its parts could mean anything to a file system.
+// An accepted path survives split and join, and none of its elements is special to a file system.
 func FuzzPath(f *testing.F) {
 	for _, seed := range []string{"/", "/a", "/a/../b", "//", "/a\x00b", "/é", "/\xc3", "a"} {
 		f.Add(seed)

@@ -1,27 +1,32 @@
 package fsm
 
-// Volumes take room as they are written, so they may have more in all than the disks can hold.
-// Their sum is kept, as there may be very many volumes. The sum leaves out volumes in the
-// recycle bin, which nobody can write. States of a format before 3 don't know it.
+// Volumes are thin-provisioned, so their total size may exceed the capacity of the disks. The total
+// is maintained incrementally, because there may be very many volumes. It excludes volumes in the
+// recycle bin, which cannot be written. Formats before 3 do not record it.
 
-// Promised returns how many bytes all volumes have in all; 0 if that is not known.
-func (s *State) Promised() uint64 { return s.meta(metaPromised) }
+// Provisioned returns the total size of all volumes in bytes, or 0 before format 3.
+func (s *State) Provisioned() uint64 { return s.meta(metaPromised) }
 
-// promise is what a record adds to the sum.
-func promise(r record) uint64 {
+// Promised returns the total size of all volumes in bytes.
+//
+// Deprecated: Use [State.Provisioned].
+func (s *State) Promised() uint64 { return s.Provisioned() }
+
+// provisioned returns the bytes that a record contributes to the total.
+func provisioned(r record) uint64 {
 	if v, ok := r.(Volume); ok && v.Trash == nil && !v.Purging {
 		return v.Size
 	}
 	return 0
 }
 
-// promiseInstead keeps the sum in step when a record takes the place of another one.
-func (s *State) promiseInstead(old, now record) {
-	before, after := promise(old), promise(now)
+// updateProvisioned updates the total and the owner's account when the record now replaces old.
+func (s *State) updateProvisioned(old, now record) {
+	before, after := provisioned(old), provisioned(now)
 	if before == after || s.Format() < 3 {
 		return
 	}
-	s.setMeta(metaPromised, s.Promised()-before+after)
+	s.setMeta(metaPromised, s.Provisioned()-before+after)
 	if s.Format() >= 5 {
 		v, ok := now.(Volume)
 		if !ok {
@@ -29,14 +34,14 @@ func (s *State) promiseInstead(old, now record) {
 		}
 		a := s.account(v.User)
 		a.Size += after - before
-		s.keepAccount(a)
+		s.putAccount(a)
 	}
 }
 
-// sumPromises is the sum, made anew.
-func (s *State) sumPromises() (sum uint64) {
+// sumProvisioned recomputes the total from the volumes.
+func (s *State) sumProvisioned() (sum uint64) {
 	for _, v := range all[Volume](s) {
-		sum += promise(v)
+		sum += provisioned(v)
 	}
 	return sum
 }

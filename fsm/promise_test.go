@@ -2,14 +2,13 @@ package fsm
 
 import "testing"
 
-// The size of all volumes is known from the upgrade on, and stays right whatever becomes of
-// them. Check makes it anew when the test ends.
-func TestPromisesAreSummed(t *testing.T) {
+// The provisioned total is correct from the upgrade on. Check recomputes it when the test ends.
+func TestProvisionedTotal(t *testing.T) {
 	t.Parallel()
 	f := open(t)
 	want := func(gibs uint64) {
 		t.Helper()
-		if got := ask(t, f, func(s *State) (uint64, error) { return s.Promised(), nil }); got != gibs*gib {
+		if got := ask(t, f, func(s *State) (uint64, error) { return s.Provisioned(), nil }); got != gibs*gib {
 			t.Errorf("%d bytes are promised, want %d GiB", got, gibs)
 		}
 	}

@@ -8,37 +8,37 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Purge is the work of freeing what no view of a volume sees. The work can be repeated, and
-// done by several at once, without harm. Nothing of a flattening may reach a volume that is gone:
-// chunkservers see to it that none goes on beside the purge.
+// Purge describes the job of freeing the blocks that no view of a volume sees. The job is
+// idempotent and may run concurrently with itself. A flatten must not write to a purged volume, so
+// chunkservers never run the two at once.
 type Purge struct {
 	Volume    Volume
-	Views     []*chunk.View // all that exist, without parents, the head frozen at Volume.Seq; none of a purging volume
-	UpTo      chunk.Seq     // up to which Views is complete
-	Snapshots []uuid.UUID   // whose deletion it completes
+	Views     []*chunk.View // all views, without parents, the head frozen at Volume.Seq; empty if the volume is being purged
+	UpTo      chunk.Seq     // highest sequence number for which Views is complete
+	Snapshots []uuid.UUID   // snapshots whose deletion the job completes
 }
 
-// Done returns the command that reports the work done.
+// Done returns the command that records the job's completion.
 func (p Purge) Done() PurgeDone {
 	return PurgeDone{Volume: p.Volume.ID, Garbage: p.Volume.Garbage, Snapshots: p.Snapshots}
 }
 
-// PurgeProgress reports how far the deletion of some snapshots has come.
+// PurgeProgress records the progress of deleting some snapshots.
 type PurgeProgress struct {
 	Snapshots []uuid.UUID
 	Percent   int // 0 to 100
 }
 
-// PurgeDone reports that everything a Purge named is free. With it a purging volume is gone,
-// and so are the snapshots. What has become garbage since stays to be purged.
+// PurgeDone records the completion of a Purge. It removes the snapshots, and the volume if that was
+// being purged. Garbage created since the job started remains for another purge.
 type PurgeDone struct {
 	Volume    chunk.VolumeID
 	Garbage   uint64
 	Snapshots []uuid.UUID
 }
 
-// Purges lists the volumes that have something to purge now, from an id on and at most limit.
-// A deleted snapshot that is still being read must wait.
+// Purges returns up to limit IDs of volumes with garbage to purge, starting at from. A deleted
+// snapshot is not garbage while it has readers.
 func (s *State) Purges(from chunk.VolumeID, limit int) []chunk.VolumeID {
 	volumes := s.idsFrom(byGarbage, "", from, limit)
 	if s.Format() >= 5 {
@@ -57,7 +57,7 @@ func (s *State) Purges(from chunk.VolumeID, limit int) []chunk.VolumeID {
 	return volumes[:min(len(volumes), limit)]
 }
 
-// Jobs counts the clones that are being flattened, and the volumes that have something to purge.
+// Jobs returns the numbers of clones being flattened and of volumes with garbage to purge.
 func (s *State) Jobs() (flatten, purge int) {
 	flatten, purge = s.count(byFlattening, ""), s.count(byGarbage, "")
 	if s.Format() < 5 {
@@ -66,9 +66,9 @@ func (s *State) Jobs() (flatten, purge int) {
 	return flatten, purge
 }
 
-// spoil notes that a snapshot that is being deleted is garbage, if nobody reads it any more.
-// States of a format before 5 look for such snapshots instead.
-func (s *State) spoil(n Snapshot) {
+// markGarbage flags the volume of a deleted snapshot for purging once the snapshot has no readers.
+// Formats before 5 scan for such snapshots instead.
+func (s *State) markGarbage(n Snapshot) {
 	if s.Format() >= 5 && s.purgeable(n) {
 		v := s.volume(n.Volume)
 		v.Garbage = s.index
@@ -76,14 +76,14 @@ func (s *State) spoil(n Snapshot) {
 	}
 }
 
-// spoilAll makes up for what was not noted while the format was older.
-func (s *State) spoilAll() {
+// markAllGarbage applies markGarbage to all deleted snapshots during the upgrade to format 5.
+func (s *State) markAllGarbage() {
 	for _, id := range s.uuids(byDeletion, "") {
-		s.spoil(s.snapshot(id))
+		s.markGarbage(s.snapshot(id))
 	}
 }
 
-// Purge returns the work that is to be done on a volume.
+// Purge returns the purge job for a volume.
 func (s *State) Purge(id chunk.VolumeID) (Purge, error) {
 	v, err := s.VolumeByID(id)
 	if err != nil {
@@ -117,7 +117,7 @@ func (c PurgeProgress) apply(s *State) (any, error) {
 
 func checkPercent(percent int) error {
 	if percent < 0 || percent > 100 {
-		return refuse(InvalidArgument, "a progress of %d percent", percent)
+		return refuse(InvalidArgument, "invalid progress of %d percent", percent)
 	}
 	return nil
 }

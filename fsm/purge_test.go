@@ -9,8 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// What is to be purged is found part by part, and is the same before and after the upgrade by
-// which states note it.
+// Purges pages correctly, and returns the same volumes before and after the upgrade to format 5.
 func TestPurgesAreFoundInParts(t *testing.T) {
 	t.Parallel()
 	f := open(t)

@@ -1,17 +1,17 @@
 package fsm
 
-// Account is what a user has, and may have. There is one for each user with volumes, or a quota.
+// Account holds the usage and quotas of a user. It exists for each user with volumes or a quota.
 type Account struct {
 	User string
-	Size uint64 // bytes that the user's volumes have in all, written or not; see Promised
+	Size uint64 // provisioned bytes of the user's volumes; see Provisioned
 
-	// Quota is the Size beyond which the user gets no new volumes, snapshots or clones, and no
-	// larger ones. 0: there is none. What is there can be written whatever the quota is.
+	// Quota is the limit for Size, or 0 for none. Above it the user cannot create volumes,
+	// snapshots or clones, or grow volumes. Writes are never rejected.
 	Quota uint64
 
-	// Space is what the user's volumes and snapshots take on disks, in bytes of one copy, as the
-	// leader has noted it last. From SpaceQuota on the user gets nothing new, as beyond Quota. If
-	// that is 0 there is no such quota, and Space isn't noted.
+	// Space is the disk space that the user's volumes and snapshots use, in bytes of one replica,
+	// as last reported by the leader. Reaching SpaceQuota has the same effect as exceeding Quota.
+	// If SpaceQuota is 0, there is no limit and Space is not recorded.
 	Space      uint64 `json:",omitempty"`
 	SpaceQuota uint64 `json:",omitempty"`
 }
@@ -22,30 +22,30 @@ func (a Account) key() []byte { return []byte(a.User) }
 
 func (a Account) entries() []indexEntry { return nil }
 
-// SetQuota says how much the volumes of a user may have in all.
+// SetQuota sets a user's quota on provisioned size.
 type SetQuota struct {
 	User  string
-	Quota uint64 // bytes; 0: as much as the user likes
+	Quota uint64 // bytes; 0 for no limit
 }
 
-// LimitSpace says how much the volumes and snapshots of a user may take on disks.
+// LimitSpace sets a user's quota on used disk space.
 type LimitSpace struct {
 	User  string
-	Quota uint64 // bytes of one copy; 0: as much as the user likes
+	Quota uint64 // bytes of one replica; 0 for no limit
 }
 
-// NoteSpace says what users take who have a SpaceQuota. Others are passed over.
+// NoteSpace records the used disk space of users. It ignores users without a SpaceQuota.
 type NoteSpace struct {
 	Users []Taken
 }
 
-// Taken is what a user takes on disks, in bytes of one copy.
+// Taken is the disk space that a user uses, in bytes of one replica.
 type Taken struct {
 	User  string
 	Space uint64
 }
 
-// Account returns what a user has, and may have.
+// Account returns the usage and quotas of a user.
 func (s *State) Account(user string) (Account, error) {
 	if err := checkUser(user); err != nil {
 		return Account{}, err
@@ -53,7 +53,7 @@ func (s *State) Account(user string) (Account, error) {
 	return s.account(user), nil
 }
 
-// Accounts returns all accounts, by user.
+// Accounts returns all accounts, sorted by user.
 func (s *State) Accounts() []Account { return all[Account](s) }
 
 func (s *State) account(user string) Account {
@@ -62,8 +62,8 @@ func (s *State) account(user string) Account {
 	return a
 }
 
-// keepAccount stores an account, unless it says nothing.
-func (s *State) keepAccount(a Account) {
+// putAccount stores an account, or removes it if all its numbers are zero.
+func (s *State) putAccount(a Account) {
 	if a == (Account{User: a.User}) {
 		remove(s, a)
 	} else {
@@ -71,18 +71,18 @@ func (s *State) keepAccount(a Account) {
 	}
 }
 
-// openAccounts makes the accounts of a state that had none.
-func (s *State) openAccounts() {
-	for user, size := range s.sizes() { // each has its own key, so the order makes no difference
-		s.keepAccount(Account{User: user, Size: size})
+// createAccounts creates the accounts during the upgrade to format 5.
+func (s *State) createAccounts() {
+	for user, size := range s.sizes() { // the keys are distinct, so map order does not affect the result
+		s.putAccount(Account{User: user, Size: size})
 	}
 }
 
-// sizes is what the users' volumes have in all, made anew.
+// sizes recomputes each user's provisioned size from the volumes.
 func (s *State) sizes() map[string]uint64 {
 	sizes := make(map[string]uint64)
 	for _, v := range all[Volume](s) {
-		if size := promise(v); size > 0 {
+		if size := provisioned(v); size > 0 {
 			sizes[v.User] += size
 		}
 	}
@@ -130,7 +130,7 @@ func (s *State) checkSystemQuota(v Volume, by Maker) error {
 	}
 	pinned := 0
 	for _, id := range s.uuids(bySeq, made(v.ID)) {
-		if n := s.snapshot(id); n.MadeBy == by && !s.purgeable(n) && (by == ByBackup || !s.spare(n)) {
+		if n := s.snapshot(id); n.MadeBy == by && !s.purgeable(n) && (by == ByBackup || !s.unused(n)) {
 			pinned++
 		}
 	}
@@ -146,7 +146,7 @@ func (c SetQuota) apply(s *State) (any, error) {
 	}
 	a := s.account(c.User)
 	a.Quota = c.Quota
-	s.keepAccount(a)
+	s.putAccount(a)
 	return nil, nil
 }
 
@@ -158,7 +158,7 @@ func (c LimitSpace) apply(s *State) (any, error) {
 	if a.SpaceQuota = c.Quota; c.Quota == 0 {
 		a.Space = 0
 	}
-	s.keepAccount(a)
+	s.putAccount(a)
 	return nil, nil
 }
 
@@ -166,7 +166,7 @@ func (c NoteSpace) apply(s *State) (any, error) {
 	for _, now := range c.Users {
 		if a := s.account(now.User); a.SpaceQuota > 0 {
 			a.Space = now.Space
-			s.keepAccount(a)
+			s.putAccount(a)
 		}
 	}
 	return nil, nil

@@ -7,7 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// What users have is counted from the upgrade on, whatever happened before.
+// The upgrade to format 5 accounts for existing volumes.
 func TestAccounts(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -54,7 +54,8 @@ func TestAccounts(t *testing.T) {
 	}
 }
 
-// Who takes too much gets nothing new, until that has changed. Only who has a quota is noted.
+// A user at the quota on used space can create nothing. Usage is recorded only for users with that
+// quota.
 func TestQuotaOfSpace(t *testing.T) {
 	t.Parallel()
 	f := open(t)

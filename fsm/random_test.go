@@ -28,8 +28,8 @@ func testSeed(t *testing.T) uint64 {
 	return seed
 }
 
-// player makes random commands and keeps what it needs to know for that: the
-// model, and layers as chunkservers would have them.
+// player generates random commands. It maintains the model, and the layers that chunkservers would
+// store.
 type player struct {
 	t      failer
 	intn   func(n int) int
@@ -136,8 +136,7 @@ func (p *player) uuid() (u uuid.UUID) {
 	return id(p.time)
 }
 
-// writer is the token with which a volume's writer has gone on, now and then
-// long ago, or a wrong one.
+// writer returns the token of a volume's writer after a cut, which is sometimes old or wrong.
 func (p *player) writer(path string) chunk.Token {
 	if v := p.m.volumes[path]; v != nil && p.intn(8) > 0 {
 		if w, _ := p.m.heads(v); w != nil {
@@ -150,7 +149,7 @@ func (p *player) writer(path string) chunk.Token {
 	return chunk.Token{Attachment: uint64(p.intn(3)), Seq: chunk.Seq(p.intn(3))}
 }
 
-// cut lets a writer go on with the next number, when the state knows the present
+// cut advances a writer to the next sequence number, after the state has caught up with the current
 // one.
 func (p *player) cut(w *mAttachment) {
 	if w.ahead {
@@ -171,7 +170,7 @@ func (p *player) seq(attachment uint64) chunk.Seq {
 
 func (p *player) size() uint64 { return uint64(1+p.intn(3)) * gib }
 
-// command carries out a random command.
+// command applies a random command.
 func (p *player) command() {
 	p.time++
 	if p.upgraded && p.intn(6) == 0 {
@@ -318,7 +317,7 @@ func (p *player) step() {
 	}
 }
 
-// expect carries out a command that the model has an opinion about.
+// expect applies a command and compares the outcome with the model's.
 func (p *player) expect(c Command) func(want Kind, effect func(any)) {
 	return func(want Kind, effect func(any)) {
 		p.t.Helper()
@@ -448,8 +447,7 @@ func (p *player) purged(work Purge) {
 	}
 }
 
-// settle lets the leader sweep, and again when everybody is gone. There must be
-// no garbage after either.
+// settle sweeps, detaches all clients and purges again. No garbage may remain after either step.
 func (p *player) settle() {
 	p.sweep()
 	for n := range p.m.attached {
@@ -460,7 +458,7 @@ func (p *player) settle() {
 	p.compare()
 }
 
-// sweep lets the leader purge what it is told of and what it is not.
+// sweep purges both recorded garbage and erosion.
 func (p *player) sweep() {
 	p.time++
 	p.apply(Sweep{Time: p.time, Clock: p.time})
@@ -565,13 +563,13 @@ func (p *player) same(what string, want, got any) {
 
 var everything = Page{Limit: 1000}
 
-// compareList holds what some user sees in some directory against what is there: what is
-// theirs, and what leads to it.
+// compareList checks a random user's listing of a random directory: the user's own entries, and the
+// directories that lead to them.
 func (p *player) compareList(s *State) {
 	if s.Format() < 3 {
 		return
 	}
-	user, dir := pick(p, "ann", "bob", "nobody"), pick(p, slices.Sorted(maps.Keys(p.m.dirs))...)
+	user, dir := pick(p, "ann", "bob", "eve"), pick(p, slices.Sorted(maps.Keys(p.m.dirs))...)
 	leads := func(path string) bool {
 		theirs := func(owner, below string) bool { return owner == user && strings.HasPrefix(below, path+"/") }
 		for dir, owner := range p.m.dirs {
@@ -724,15 +722,15 @@ func (p *player) compareTasks(s *State) {
 	}
 }
 
-// Whatever users, gateways and leaders do, in whatever order, the state is what
-// the contract says; every view reads as it should from layers that jobs, late
-// or cut off, have worked on; and the invariants hold.
+// For any interleaving of users, gateways and leaders, the state matches the model and the
+// invariants hold. Every view reads the right data, even from layers that delayed or interrupted
+// jobs have modified.
 func TestModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) { play(t, rt, 120, (*player).step) })
 }
 
-// play lets a new player take at most so many random steps.
+// play runs a new player for up to the given number of random steps.
 func play(t *testing.T, rt *rapid.T, steps int, step func(*player)) {
 	f, err := Open(filepath.Join(t.TempDir(), "state"))
 	if err != nil {
@@ -750,7 +748,7 @@ func play(t *testing.T, rt *rapid.T, steps int, step func(*player)) {
 	p.settle()
 }
 
-// randomLog is what a player leaves behind.
+// randomLog returns the log of a random run.
 func randomLog(t *testing.T, rng *rand.Rand, n int) []LogEntry {
 	p := newPlayer(t, rng.IntN, open(t))
 	for i := 0; len(p.log) < n; i++ {

@@ -9,42 +9,39 @@ import (
 	"slices"
 )
 
-// The page of a list at an offset is found without passing over all that comes
-// before it, as entries are counted in spans. Some keys of a group are fences,
-// of a level from 1 up, which makes them fences of the levels below too. A span
-// begins at a fence, or at the beginning of the group, and ends before the next
-// fence of its level; on the highest level there is one span, the whole group.
-// The search for an offset passes over spans, level by level, and in the end over
-// entries: over some 1<<fenceSpacing of each.
+// Ranked indexes find the entry at an offset without scanning the entries before it. They work like
+// a deterministic skip list with counts. Some keys of a group are fences, and a fence of one level
+// is also a fence of all lower levels. A span starts at a fence, or at the start of the group, and
+// ends before the next fence of its level. The top level has one span, the entire group. A search
+// skips spans level by level and finally single entries, about 1<<fenceSpacing at each step.
 //
 //	counts: u8 level | u8 index | group | first key -> u64 number of entries, if not 0
 //
-// The first key is left out of the span at the beginning of a group. Which keys
-// are fences follows from the keys alone, so the counts do not depend on the
-// order in which entries came and went, and Check can make them anew.
+// The first span of a group has an empty first key. A hash of the key determines whether it is a
+// fence, so the counts do not depend on the order of insertions and deletions, and Check can
+// recompute them.
 const (
 	fenceLevels  = 3
-	fenceSpacing = 5 // binary logarithm of the number of spans, on average, that a span of the next level consists of
+	fenceSpacing = 5 // log2 of the average number of spans in a span of the next level
 	wholeGroup   = fenceLevels + 1
 )
 
-// ranked are the indexes of which pages are asked for. Of the others only the
-// whole groups are counted.
+// ranked marks the indexes that support paging. The others count only entire groups.
 var ranked = [256]bool{
 	byName: true, byPossession: true, bySeq: true, byOwner: true, byVolume: true, byNumber: true, byUser: true, byDestination: true, byReserved: true,
 	bySchedule: true,
 }
 
-// fence is the highest level on which the entry's key is a fence, 0 for none.
+// fence returns the highest level on which the entry's key is a fence, or 0.
 func (e indexEntry) fence() int {
 	if !ranked[e.index] {
 		return 0
 	}
-	hash := sha256.Sum256([]byte(e.key)) // spreads keys of every kind
+	hash := sha256.Sum256([]byte(e.key)) // uniform for any distribution of keys
 	return min(bits.TrailingZeros64(binary.BigEndian.Uint64(hash[:]))/fenceSpacing, fenceLevels)
 }
 
-// lowest is the lowest level on which the index of an entry is counted.
+// lowest returns the lowest level on which the entry's index keeps counts.
 func (e indexEntry) lowest() int {
 	if ranked[e.index] {
 		return 1
@@ -52,17 +49,17 @@ func (e indexEntry) lowest() int {
 	return wholeGroup
 }
 
-// span is the key in counts of the span of a level that begins at first.
+// span returns the key, in the counts bucket, of the span of a level that starts at first.
 func span(level int, i index, group, first string) []byte {
 	return slices.Concat([]byte{byte(level), byte(i)}, []byte(group), []byte(first))
 }
 
-// count is the number of entries of a group.
+// count returns the number of entries in a group.
 func (s *State) count(i index, group string) int {
 	return s.spanned(span(wholeGroup, i, group, ""))
 }
 
-// spanned is the number of entries in a span.
+// spanned returns the number of entries in a span.
 func (s *State) spanned(span []byte) int {
 	data := s.bucket(bucketCounts).Get(span)
 	if data == nil {
@@ -81,13 +78,13 @@ func (s *State) add(span []byte, n int) {
 	must(counts.Put(span, []byte(number(uint64(n)))))
 }
 
-// countIn counts an entry that the index has now.
+// countIn updates the counts after e was added to the index.
 func (s *State) countIn(e indexEntry) {
 	fence := e.fence()
 	for level := e.lowest(); level <= wholeGroup; level++ {
-		around, n := s.around(level, e), 1
-		if level <= fence { // the span is cut in two
-			behind := s.behind(level, e)
+		around, n := s.enclosingSpan(level, e), 1
+		if level <= fence { // e splits the span
+			behind := s.countToFence(level, e)
 			s.add(span(level, e.index, e.group, e.key), behind)
 			n -= behind
 		}
@@ -95,26 +92,26 @@ func (s *State) countIn(e indexEntry) {
 	}
 }
 
-// countOut is the inverse of countIn, when the index has the entry no more.
+// countOut updates the counts after e was removed from the index.
 func (s *State) countOut(e indexEntry) {
 	fence := e.fence()
 	for level := e.lowest(); level <= wholeGroup; level++ {
 		n := -1
-		if level <= fence { // what it began joins the span before
+		if level <= fence { // merge e's span into the previous one
 			own := span(level, e.index, e.group, e.key)
 			behind := s.spanned(own)
 			s.add(own, -behind)
 			n += behind
 		}
-		s.add(s.around(level, e), n)
+		s.add(s.enclosingSpan(level, e), n)
 	}
 }
 
-// countAll returns the spans of whole groups, by their keys in counts. The entries are
-// given by their places.
+// countAll computes the counts of all spans from scratch. index must contain complete groups, keyed
+// by fullKey.
 func countAll(index map[string]indexEntry) map[string]int {
 	counts := map[string]int{}
-	spans := map[string]string{} // the one that an entry lies in, of a level
+	spans := map[string]string{} // the current span of each level and group
 	for _, k := range slices.Sorted(maps.Keys(index)) {
 		e := index[k]
 		for level := e.lowest(); level <= wholeGroup; level++ {
@@ -131,16 +128,15 @@ func countAll(index map[string]indexEntry) map[string]int {
 	return counts
 }
 
-// around is the span of a level that an entry lies in, not counting one that
-// begins with it.
-func (s *State) around(level int, e indexEntry) []byte {
+// enclosingSpan returns the span of a level that contains e, ignoring a span that starts at e.
+func (s *State) enclosingSpan(level int, e indexEntry) []byte {
 	whole := span(level, e.index, e.group, "")
 	if level == wholeGroup {
 		return whole
 	}
 	c := s.bucket(bucketCounts).cursor()
 	if k, _ := c.Seek(span(level, e.index, e.group, e.key)); k == nil {
-		return whole // as there is not even a whole group, of whatever index: these come last
+		return whole // the bucket has no top-level spans, which sort last, so it is empty
 	}
 	if before, _ := c.Prev(); bytes.HasPrefix(before, whole) {
 		return slices.Clone(before)
@@ -148,9 +144,9 @@ func (s *State) around(level int, e indexEntry) []byte {
 	return whole
 }
 
-// behind is the number of entries from e on up to the next fence of a level, of
-// which e is to become one.
-func (s *State) behind(level int, e indexEntry) (n int) {
+// countToFence returns the number of entries from e up to the next fence of a level. e is about to
+// become a fence of that level.
+func (s *State) countToFence(level int, e indexEntry) (n int) {
 	var end []byte
 	s.spans(level, e.index, e.group, e.key, func(first []byte, _ int) bool {
 		end = first
@@ -166,8 +162,8 @@ func (s *State) behind(level int, e indexEntry) (n int) {
 	return n
 }
 
-// spans calls fn with the spans of a level that begin at a key or behind it, in
-// order, until fn returns false. On level 0, each entry is a span.
+// spans calls fn, in order, for the spans of a level that start at or after from, until fn returns
+// false. On level 0 each entry is a span.
 func (s *State) spans(level int, i index, group, from string, fn func(first []byte, n int) bool) {
 	bucket, prefix := s.bucket(bucketCounts), span(level, i, group, "")
 	if level == 0 {
@@ -185,8 +181,7 @@ func (s *State) spans(level int, i index, group, from string, fn func(first []by
 	}
 }
 
-// seek returns the key of the entry at an offset in a ranked group, which must
-// have so many.
+// seek returns the key at an offset in a ranked group. The offset must be in range.
 func (s *State) seek(i index, group string, offset int) (key string) {
 	for level := fenceLevels; level >= 0; level-- {
 		s.spans(level, i, group, key, func(first []byte, n int) bool {
@@ -203,7 +198,7 @@ func (s *State) seek(i index, group string, offset int) (key string) {
 
 // rank returns how many entries of a ranked group come before a key.
 func (s *State) rank(i index, group, key string) (rank int) {
-	from, last := "", 0 // the span that the key lies in, or behind which it comes
+	from, last := "", 0 // the last span that starts before key, and its count
 	for level := fenceLevels; level >= 0; level-- {
 		last = 0
 		s.spans(level, i, group, from, func(first []byte, n int) bool {

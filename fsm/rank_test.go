@@ -11,8 +11,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// ranks is a state to which entries of one index are given and taken from,
-// beside which other groups lie.
+// ranks is a state in which entries of one index are added and removed, next to other groups.
 type ranks struct {
 	f      *FSM
 	groups map[string]map[string]bool // keys by group
@@ -32,10 +31,10 @@ func (r *ranks) change(t *testing.T, entries map[indexEntry]bool) {
 				r.groups[e.group] = map[string]bool{}
 			}
 			if there {
-				s.enlist([]indexEntry{e})
+				s.addEntries([]indexEntry{e})
 				r.groups[e.group][e.key] = true
 			} else {
-				s.unlist([]indexEntry{e})
+				s.removeEntries([]indexEntry{e})
 				delete(r.groups[e.group], e.key)
 			}
 		}
@@ -79,8 +78,8 @@ func (r *ranks) counts() map[string]string {
 	})
 }
 
-// Whatever comes and goes, every entry is found at its offset. The counts depend on what is
-// there, not on how it came, and nothing is left of them.
+// After any insertions and deletions, every entry is found at its offset. The counts depend only on
+// the current entries, and vanish with them.
 func TestEveryOffsetIsFound(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)
@@ -129,8 +128,7 @@ func TestEveryOffsetIsFound(t *testing.T) {
 	}
 }
 
-// A directory that is read page by page is read whole, whatever the page; also by who
-// sees only a part of it.
+// Paging through a directory returns every entry once, for any page size and any user.
 func TestPagesJoin(t *testing.T) {
 	t.Parallel()
 	for _, format := range []uint64{oldestFormat, Format} {

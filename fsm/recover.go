@@ -6,37 +6,37 @@ import (
 	"github.com/google/uuid"
 )
 
-// maxRanges bounds the ranges of a lineage. Each rollback to a snapshot that
-// was taken after a rollback adds one, and every operation carries views.
+// maxRanges is the maximum number of ranges in a lineage, which every chunk operation carries. Each
+// rollback to a snapshot that was taken after a rollback adds one range.
 const maxRanges = 256
 
-// Recover makes the content of a volume that of its snapshot, which is named by
-// UUID, or else by Path and Name. Its value is the Task.
+// Recover rolls a volume back to the snapshot identified by Snapshot, or else by Path and Name. Its
+// value is the Task.
 type Recover struct {
 	User        string
 	Time        uint64
 	Snapshot    uuid.UUID
 	Path        string
 	Name        string
-	Destination string // if set, the path of the volume, to be compared
-	Lazy        bool   // only remembered: it is done at once
+	Destination string // optional: the volume that the snapshot must belong to
+	Lazy        bool   // only recorded in the task; a rollback is always immediate
 	UUID        uuid.UUID
 
-	// Undo is how long what the volume was stays as a snapshot, in microseconds: 0 for not at
-	// all, nil for as long as usual.
+	// Undo is how long the previous content is kept as a snapshot, in microseconds. Zero keeps
+	// none, and nil means one day.
 	Undo  *uint64 `json:",omitempty" since:"5"`
-	Clock uint64  `json:",omitempty" since:"5"` // the leader's reading
+	Clock uint64  `json:",omitempty" since:"5"` // the leader's reading of the cluster clock
 }
 
 const (
-	// usualUndo is a day, in microseconds.
-	usualUndo = 24 * 3600 * 1_000_000
-	// maxUndo is how many snapshots of a volume stay for the sake of rollbacks. Whoever rolls
-	// back every minute needs the room.
+	// defaultUndo is one day, in microseconds.
+	defaultUndo = 24 * 3600 * 1_000_000
+	// maxUndo is the number of undo snapshots kept per volume. It bounds the space that frequent
+	// rollbacks use.
 	maxUndo = 8
-	// busyUndo is how long one that is in use stays before it is looked at again.
-	busyUndo = 3600 * 1_000_000
-	// maxEndedUndo bounds the snapshots that one Tick deletes.
+	// undoRetry is the delay before an expired undo snapshot that is in use is checked again.
+	undoRetry = 3600 * 1_000_000
+	// maxEndedUndo is the maximum number of undo snapshots that one Tick expires.
 	maxEndedUndo = 100
 )
 
@@ -50,7 +50,7 @@ func (c Recover) apply(s *State) (any, error) {
 	}
 	v := s.volume(n.Volume)
 	if t, ok := load[Task](s, v.Recovered[:]); ok && t.Source == n.UUID.String() && t.User == c.User && t.Lazy == c.Lazy {
-		return s.follow(t), nil
+		return s.withStatus(t), nil
 	}
 	if err := s.canRecover(c, v, n); err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func (c Recover) apply(s *State) (any, error) {
 	v.Seq++
 	v.Lineage, v.Size = n.Lineage.Rollback(v.Seq), n.Size
 	v.Garbage, v.Recovered, v.Mark = s.index, c.UUID, ""
-	s.change(&v)
+	s.markChanged(&v)
 	if s.Format() >= 5 {
 		v.Saved = n.UUID
 	}
@@ -71,10 +71,10 @@ func (c Recover) apply(s *State) (any, error) {
 	}), nil
 }
 
-// keepUndo keeps what a volume is before it is rolled back to a snapshot, and returns the name of the snapshot that has
-// it. Where there is no room for a snapshot, the rollback has to do without.
+// keepUndo preserves the content of v before a rollback and returns the name of the snapshot that
+// holds it. If no snapshot can be taken, it returns "" and the rollback proceeds without one.
 func (s *State) keepUndo(c Recover, v Volume, to Snapshot) (name string) {
-	last := uint64(usualUndo)
+	last := uint64(defaultUndo)
 	if c.Undo != nil {
 		last = *c.Undo
 	}
@@ -95,17 +95,17 @@ func (s *State) keepUndo(c Recover, v Volume, to Snapshot) (name string) {
 	if s.canFreeze(v, id, ByRollback) != nil {
 		return ""
 	}
-	n := s.freeze(v, Snapshot{UUID: id, Name: s.momentName(v, c.Time), Time: c.Time, MadeBy: ByRollback, Until: until})
+	n := s.freeze(v, Snapshot{UUID: id, Name: s.timestampName(v, c.Time), Time: c.Time, MadeBy: ByRollback, Until: until})
 	had := s.madeBy(v, ByRollback)
 	for _, older := range had[min(maxUndo, len(had)):] {
-		if s.spare(older) {
+		if s.unused(older) {
 			s.deleteSnapshot(older)
 		}
 	}
 	return n.Name
 }
 
-// endUndo deletes the snapshots whose time is over by the state's clock.
+// endUndo deletes the undo snapshots that have expired on the cluster clock.
 func (s *State) endUndo() {
 	clock := s.Clock()
 	var ended []uuid.UUID
@@ -118,11 +118,11 @@ func (s *State) endUndo() {
 	})
 	for _, id := range ended {
 		n := s.snapshot(id)
-		if s.spare(n) {
+		if s.unused(n) {
 			s.deleteSnapshot(n)
 			continue
 		}
-		n.Until = clock + busyUndo
+		n.Until = clock + undoRetry
 		put(s, n)
 	}
 }
@@ -135,8 +135,8 @@ func (c Recover) check() error {
 	return err
 }
 
-// recoverable returns the snapshot, if it exists and belongs to the user, as
-// does the destination.
+// recoverable returns the snapshot that c names, after checking that it and the destination exist,
+// match, and belong to the user.
 func (s *State) recoverable(c Recover) (n Snapshot, err error) {
 	if c.Destination != "" {
 		if _, ok := s.lookup(c.Destination); !ok {
@@ -154,10 +154,11 @@ func (s *State) recoverable(c Recover) (n Snapshot, err error) {
 	if _, err := s.File(c.User, c.Destination); err != nil {
 		return n, err
 	}
-	return n, refuse(Unsupported, "snapshot %s belongs to %s: only that can be recovered from it", n.UUID, n.Path)
+	return n, refuse(Unsupported, "snapshot %s belongs to %s and cannot roll back another volume", n.UUID, n.Path)
 }
 
-// canRecover refuses what the state of the volume and its snapshot forbids.
+// canRecover returns an error if the state of the volume or snapshot, or a quota, forbids the
+// rollback.
 func (s *State) canRecover(c Recover, v Volume, n Snapshot) error {
 	if n.Status != SnapshotDone {
 		return refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", n.Name, v.Path)
@@ -165,11 +166,11 @@ func (s *State) canRecover(c Recover, v Volume, n Snapshot) error {
 	if v.Trash != nil {
 		return refuse(BadStatus, "%s is deleted", v.Path)
 	}
-	if err := s.idle(v); err != nil {
+	if err := s.checkIdle(v); err != nil {
 		return err
 	}
 	if len(n.Lineage) >= maxRanges {
-		return refuse(Unsupported, "snapshot %s of %s has %d rollbacks behind it: copy the volume", n.Name, v.Path, len(n.Lineage)-1)
+		return refuse(Unsupported, "snapshot %s of %s descends from %d rollbacks, which is the limit: copy the volume instead", n.Name, v.Path, len(n.Lineage)-1)
 	}
 	if _, ok := load[Task](s, c.UUID[:]); ok {
 		return refuse(Exists, "another task has the UUID %s", c.UUID)

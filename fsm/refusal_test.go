@@ -224,7 +224,7 @@ func TestRefusals(t *testing.T) {
 		{DeleteSnapshot{User: "ann", UUID: id(21)}, SnapshotInUse},
 
 		{CreateSnapshots{User: "ann", Group: id(90)}, InvalidArgument},
-		{CreateSnapshots{User: "ann", Group: id(90), Members: make([]Member, maxTogether+1)}, InvalidArgument},
+		{CreateSnapshots{User: "ann", Group: id(90), Members: make([]Member, maxGroupSize+1)}, InvalidArgument},
 		{CreateSnapshots{User: "ann", Group: id(90), Members: []Member{{Path: "/a", Name: "n"}}}, InvalidArgument},
 		{CreateSnapshots{User: "ann", Group: id(90), Members: []Member{{Path: "/a", Name: "s1", UUID: id(91)}}}, Exists},
 		{CreateSnapshots{User: "ann", Group: id(90), Members: []Member{{Path: "/full", Name: "n", UUID: id(91)}}}, SnapshotLimit},
@@ -436,13 +436,13 @@ func TestRefusedQueries(t *testing.T) {
 		query func(*State) error
 		want  Kind
 	}{
-		"file of nobody":          {func(s *State) error { _, err := s.File("ann", "/no"); return err }, NotExist},
+		"missing file":            {func(s *State) error { _, err := s.File("ann", "/no"); return err }, NotExist},
 		"file of another":         {func(s *State) error { _, err := s.File("bob", "/a"); return err }, NotOwner},
 		"file of no name":         {func(s *State) error { _, err := s.File("bob", "a"); return err }, InvalidArgument},
 		"list of a volume":        {func(s *State) error { _, _, err := s.List("ann", "/a", Page{}); return err }, InvalidArgument},
 		"list of nothing":         {func(s *State) error { _, _, err := s.List("ann", "/no", Page{}); return err }, NotExist},
 		"list of no name":         {func(s *State) error { _, _, err := s.List("ann", "", Page{}); return err }, InvalidArgument},
-		"list for nobody":         {func(s *State) error { _, _, err := s.List("", "/", Page{}); return err }, InvalidArgument},
+		"list without a user":     {func(s *State) error { _, _, err := s.List("", "/", Page{}); return err }, InvalidArgument},
 		"file of no user":         {func(s *State) error { _, err := s.File("..", "/a"); return err }, InvalidArgument},
 		"snapshot of no user":     {func(s *State) error { _, err := s.Snapshot("..", "/a", "s1"); return err }, InvalidArgument},
 		"snapshot, no user":       {func(s *State) error { _, err := s.SnapshotByUUID("..", id(1), ""); return err }, InvalidArgument},

@@ -9,51 +9,49 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Reservation keeps a volume's head, or a snapshot, for one disk of one machine. The disk may
-// hold data that it has yet to write, and shows what it has read for as long as it likes. So
-// the reservation outlives the gateway through which the disk is used, and that gateway's
-// lease. The reservation ends when the disk says that it is no more ([Unreserve]), or somebody
-// says that another disk takes its place ([TakeOver]). Until then nobody else writes to the
-// volume, takes it back to a snapshot or deletes it. A reservation that has ended never comes
-// back, as no UUID is given twice: a disk that was replaced is refused for good.
+// Reservation reserves a volume's head, or a snapshot, for one disk of one machine. The disk may
+// cache dirty data, and may serve cached reads indefinitely. A reservation therefore outlives the
+// gateway that serves the disk, and that gateway's lease. It ends when the disk is detached
+// ([Unreserve]) or the user replaces the disk with another ([TakeOver]). Until then no other client
+// can write to the volume, roll it back or delete it. UUIDs are never reused, so a replaced disk is
+// fenced permanently.
 //
-// A reservation that is to take the place of another can wait behind it. A virtual machine
-// that moves has two disks for a while, and only whoever moves it knows when the second may
-// begin: when the first was closed, or when the mover says so.
+// A reservation can wait to replace another. A virtual machine has two disks during a live
+// migration, and the second may start only when the first is closed or the migration tool requests
+// a takeover.
 type Reservation struct {
 	UUID     uuid.UUID
 	Volume   chunk.VolumeID
-	Snapshot uuid.UUID // nil for the head
+	Snapshot uuid.UUID // uuid.Nil for the head
 	ReadOnly bool
 
-	User    string // who made it
+	User    string // creator
 	Machine string
-	Device  string // tells the disk from others of its machine
-	Purpose string // says to people what the disk is for; may be empty
-	Time    uint64 // of creation, microseconds since the epoch
+	Device  string // distinguishes the disks of one machine
+	Purpose string // optional description for users
+	Time    uint64 // creation time in microseconds since the epoch
 
-	// Invariant: of two reservations each names the other, or neither does. A reservation that
-	// another one waits for doesn't wait itself.
-	After uuid.UUID `json:",omitzero"` // the one that it waits for; nil if it holds what it reserves
-	Next  uuid.UUID `json:",omitzero"` // the one that waits for it
+	// Invariant: a.After is b exactly if b.Next is a, and no reservation has both fields set.
+	After uuid.UUID `json:",omitzero"` // the reservation that this one waits for; uuid.Nil if it is active
+	Next  uuid.UUID `json:",omitzero"` // the reservation that waits for this one
 
-	// Doubtful: the state was revived, and another reservation may have taken the place of
-	// this one since. This one holds, but can't be used before somebody says by TakeOver that
-	// it is the right one.
+	// Doubtful is set when the state is revived, because another reservation may have replaced this
+	// one in the lost history. The reservation still excludes others, but cannot be used until a
+	// TakeOver confirms it.
 	Doubtful bool `json:",omitempty"`
 
-	// Whole: the disk has said that the content, which it had marked, is whole. The disk can't
-	// take that back: a request to mark the content that arrives late would cost it.
+	// Whole is set once the disk has cleared the volume's Mark. The disk cannot set a mark again,
+	// because a delayed request to do so would cause the content to be overwritten.
 	Whole bool `json:",omitempty"`
 
-	// Formats: the disk makes a file system where the making of one was broken off. Any other
-	// writer ends the mark of that, as the volume has its data from then on.
+	// Formats is set if the disk creates a file system, or restarts an interrupted attempt. Any
+	// other writer clears the Formatting mark, because the volume then holds that writer's data.
 	Formats bool `json:",omitempty"`
 
-	// Owner is the user whose volume it is; from format 5 on.
+	// Owner is the owner of the volume, from format 5 on.
 	Owner string `json:",omitempty"`
 
-	// What follows is filled in by queries.
+	// The remaining fields are set by queries.
 	Path string `json:"-"` // of the volume
 	Name string `json:"-"` // of the snapshot
 	Mark Mark   `json:"-"` // of the volume
@@ -75,7 +73,7 @@ func (r Reservation) entries() []indexEntry {
 	return entries
 }
 
-// ownReservations notes whose volumes are reserved.
+// ownReservations sets the Owner of all reservations during the upgrade to format 5.
 func (s *State) ownReservations() {
 	for _, r := range all[Reservation](s) {
 		r.Owner = s.volume(r.Volume).User
@@ -84,8 +82,8 @@ func (s *State) ownReservations() {
 }
 
 const (
-	waiting = "q" // a group like writer and reader
-	frozen  = "s" // likewise, of those of snapshots
+	waiting = "q" // mode of waiting reservations, beside writer and reader
+	frozen  = "s" // mode of reservations of snapshots
 )
 
 func (r Reservation) group() string {
@@ -100,9 +98,9 @@ func (r Reservation) group() string {
 	return heads(r.Volume, writer)
 }
 
-// Reserve makes a reservation. A volume's head can be reserved by one disk that writes, or any
-// number that read. The value of the command is the Reservation. A repetition gets the one
-// that the Device has.
+// Reserve creates a reservation. A volume's head can be reserved by one writing disk or any number
+// of reading disks. The command's value is the Reservation. Repeating the command returns the
+// Device's existing reservation.
 type Reserve struct {
 	User     string
 	Time     uint64
@@ -112,45 +110,45 @@ type Reserve struct {
 	Machine  string
 	Device   string
 	Purpose  string
-	After    uuid.UUID // waits for this one, if set
-	Mark     Mark      // what the disk goes on with: a volume that is Restoring can be reserved for that only
+	After    uuid.UUID // optional: the reservation to wait for
+	Mark     Mark      // the operation that the disk performs; must be Restoring for a volume with that mark
 	UUID     uuid.UUID
 }
 
-// Unreserve ends a reservation, in favour of the one that waits for it. A reservation that
-// doesn't exist has ended already.
+// Unreserve ends a reservation and activates the one that waits for it, if any. Ending a missing
+// reservation succeeds.
 type Unreserve struct {
 	User string
 	UUID uuid.UUID
 }
 
-// TakeOver has a reservation take the place of the one that it waits for. Its value is the
+// TakeOver activates a reservation by ending the one that it waits for. Its value is the
 // Reservation.
 type TakeOver struct {
 	User string
 	UUID uuid.UUID
 }
 
-// Claim gives a gateway what a disk has reserved, as the Attachment of that. Its value is the
-// Grant. Claim is refused as NotExist for good, as Reserved for as long as the reservation
-// waits, and as Occupied by attachments from before.
+// Claim attaches the target of a reservation to a gateway. Its value is the Grant. It fails with
+// NotExist, which is permanent, with Reserved while the reservation is waiting, and with Occupied
+// while earlier attachments remain.
 type Claim struct {
 	Reservation uuid.UUID
 	Gateway     string
 	Session     uuid.UUID
 }
 
-// maxReservations bounds how many disks may read a volume's head, and how many its snapshots.
+// maxReservations is the maximum number of reservations per volume in each mode.
 const maxReservations = 1024
 
-// Reservation returns a reservation of something that belongs to user.
+// Reservation returns a reservation. Its volume must belong to user.
 func (s *State) Reservation(user string, id uuid.UUID) (Reservation, error) {
 	if err := checkUser(user); err != nil {
 		return Reservation{}, err
 	}
 	r, ok := load[Reservation](s, id[:])
 	if !ok {
-		return r, refuse(NotExist, "disk %s has no reservation: it was detached, or another one has taken its place", id)
+		return r, refuse(NotExist, "disk %s has no reservation: it was detached or replaced by another disk", id)
 	}
 	v := s.volume(r.Volume)
 	if !owns(user, v.User) {
@@ -159,7 +157,7 @@ func (s *State) Reservation(user string, id uuid.UUID) (Reservation, error) {
 	return s.complete(r), nil
 }
 
-// complete fills in what a reservation is of, as that is at present.
+// complete sets the fields of r that are not stored.
 func (s *State) complete(r Reservation) Reservation {
 	v := s.volume(r.Volume)
 	r.Path, r.Mark = v.Path, v.Mark
@@ -169,9 +167,9 @@ func (s *State) complete(r Reservation) Reservation {
 	return r
 }
 
-// ReservationFilter chooses reservations; what is left empty matches all.
+// ReservationFilter selects reservations. Zero fields match all.
 type ReservationFilter struct {
-	User    string // owner of what is reserved
+	User    string // owner of the volume
 	Path    string
 	Machine string
 }
@@ -206,7 +204,8 @@ func (s *State) Reservations(f ReservationFilter, p Page) ([]Reservation, int, e
 	return found, total, nil
 }
 
-// reservation returns a reservation that must exist, as something refers to it.
+// reservation returns a reservation that another record refers to. It panics if the reservation is
+// missing.
 func (s *State) reservation(id uuid.UUID) Reservation {
 	r, ok := load[Reservation](s, id[:])
 	if !ok {
@@ -215,23 +214,23 @@ func (s *State) reservation(id uuid.UUID) Reservation {
 	return s.complete(r)
 }
 
-// Claimable refuses what a Claim of a reservation would be refused.
+// Claimable returns a reservation, and the error that a Claim of it would return.
 func (s *State) Claimable(id uuid.UUID) (Reservation, error) {
 	r, err := s.Reservation(Root, id)
 	switch {
 	case err != nil:
 		return r, err
 	case r.After != uuid.Nil:
-		return r, refuse(Reserved, "disk %s waits for the one whose place it is to take: %s", id, s.reservation(r.After))
+		return r, refuse(Reserved, "disk %s is waiting to replace %s", id, s.reservation(r.After))
 	case r.Doubtful:
-		return r, refuse(Reserved, "the metadata were restored, and may have forgotten who took the place of disk %s: nobody has said that it is the right one", id)
+		return r, refuse(Reserved, "the metadata was restored, and disk %s may have been replaced since: confirm it with a takeover", id)
 	case r.Snapshot != uuid.Nil:
 		return r, nil
 	}
-	return r, s.vacant(s.volume(r.Volume), r.ReadOnly)
+	return r, s.checkVacant(s.volume(r.Volume), r.ReadOnly)
 }
 
-// String says to people whose a reservation is, and since when.
+// String describes the holder and age of a reservation to users.
 func (r Reservation) String() string {
 	purpose := ""
 	if r.Purpose != "" {
@@ -241,25 +240,25 @@ func (r Reservation) String() string {
 	return fmt.Sprintf("disk %s of %s on %s%s, since %s", r.UUID, r.User, r.Machine, purpose, since)
 }
 
-// Ended reports whether an attachment has outlived the reservation that it is for.
+// Ended reports whether an attachment has outlived its reservation.
 func (s *State) Ended(a Attachment) bool {
 	return a.Reservation != uuid.Nil && s.bucket(Reservation{}.table()).Get(a.Reservation[:]) == nil
 }
 
-// unreserved refuses what a reservation forbids: to write to a volume's head, or only to
-// read that.
-func (s *State) unreserved(v Volume, readOnly bool) error {
+// checkUnreserved returns an error if a reservation of v's head conflicts with access in the given
+// mode.
+func (s *State) checkUnreserved(v Volume, readOnly bool) error {
 	r, ok := s.reserved(v.ID, writer)
 	if !ok && !readOnly {
 		r, ok = s.reserved(v.ID, reader)
 	}
 	if ok {
-		return s.taken(v.Path, r)
+		return s.reservedError(v.Path, r)
 	}
 	return nil
 }
 
-// reserved returns the first reservation of a volume that is as writer, reader or frozen.
+// reserved returns the first reservation of a volume in one mode: writer, reader or frozen.
 func (s *State) reserved(id chunk.VolumeID, as string) (r Reservation, ok bool) {
 	s.scan(byReservation, heads(id, as), "", func(_, value []byte) bool {
 		r, ok = s.reservation(uuid.UUID(value)), true
@@ -278,9 +277,9 @@ func (s *State) snapshotReserved(n Snapshot) (r Reservation, ok bool) {
 	return r, ok
 }
 
-func (s *State) taken(what string, r Reservation) error {
+func (s *State) reservedError(what string, r Reservation) error {
 	if s.volume(r.Volume).Mark == Restoring {
-		return refuse(Reserved, "%s is reserved for %s: repeat that there, or give it up: localsnap reservation delete disk:%s", what, r, r.UUID)
+		return refuse(Reserved, "%s is reserved for %s: repeat the restore there, or abort it with localsnap reservation delete disk:%s", what, r, r.UUID)
 	}
 	return refuse(Reserved, "%s is reserved for %s: detach it there, or take it over with localsnap attach --take-over", what, r)
 }
@@ -312,7 +311,7 @@ func (c Reserve) apply(s *State) (any, error) {
 		if had := s.reservation(uuid.UUID(id)); had.ReadOnly == r.ReadOnly {
 			return had, nil
 		}
-		return nil, refuse(Exists, "device %s of %s has %s already, but not as now asked for", c.Device, c.Machine, c.Path)
+		return nil, refuse(Exists, "device %s of %s has already reserved %s with a different access mode", c.Device, c.Machine, c.Path)
 	}
 	if err := s.canReserve(c, v, r); err != nil {
 		return nil, err
@@ -330,12 +329,12 @@ func (c Reserve) check() error {
 	err := cmp.Or(checkUser(c.User), checkPath(c.Path), checkGiven(c.Snapshot, checkSnapshot),
 		checkName(c.Machine), checkName(c.Device), checkGiven(c.Purpose, checkName), c.Mark.check(), checkUUID(c.UUID))
 	if err == nil && c.Mark != "" && (c.ReadOnly || c.Snapshot != "") {
-		err = refuse(InvalidArgument, "%s is to be %s, which takes a disk that writes", c.Path, c.Mark)
+		err = refuse(InvalidArgument, "%s cannot be marked as %s by a read-only disk", c.Path, c.Mark)
 	}
 	return err
 }
 
-// canReserve refuses a new reservation that the state forbids.
+// canReserve returns an error if the state forbids the new reservation r.
 func (s *State) canReserve(c Reserve, v Volume, r Reservation) error {
 	if _, ok := load[Reservation](s, r.key()); ok {
 		return refuse(Exists, "another reservation has the UUID %s", r.UUID)
@@ -344,7 +343,7 @@ func (s *State) canReserve(c Reserve, v Volume, r Reservation) error {
 		return v.unfinished()
 	}
 	if s.count(byReservation, r.group()) >= maxReservations {
-		return refuse(Occupied, "%s is reserved for %d disks in this way, which is the limit", c.Path, maxReservations)
+		return refuse(Occupied, "%s has %d reservations of this kind, which is the limit", c.Path, maxReservations)
 	}
 	if r.After != uuid.Nil {
 		return s.canWait(c, r)
@@ -356,25 +355,24 @@ func (s *State) canReserve(c Reserve, v Volume, r Reservation) error {
 		return nil
 	}
 	if !r.ReadOnly && v.ReadOnly {
-		return refuse(Unsupported, "%s can only be read", c.Path)
+		return refuse(Unsupported, "%s is read-only", c.Path)
 	}
-	return cmp.Or(s.unreserved(v, r.ReadOnly), s.vacant(v, r.ReadOnly))
+	return cmp.Or(s.checkUnreserved(v, r.ReadOnly), s.checkVacant(v, r.ReadOnly))
 }
 
-// canWait refuses a reservation that can't wait for the one that it names. The one that waits
-// must be for the same, in the same way, so that it can take the other's place whenever it is
-// told to.
+// canWait returns an error if r cannot wait for r.After. Both must have the same target and mode,
+// so that a takeover can never fail.
 func (s *State) canWait(c Reserve, r Reservation) error {
 	before, err := s.Reservation(c.User, r.After)
 	switch {
 	case err != nil:
 		return err
 	case before.Volume != r.Volume || before.Snapshot != r.Snapshot || before.ReadOnly != r.ReadOnly:
-		return refuse(Unsupported, "disk %s is not of what is now asked for, or only reads that: its place can't be taken", before.UUID)
+		return refuse(Unsupported, "disk %s cannot be replaced: it has a different volume, snapshot or access mode", before.UUID)
 	case before.After != uuid.Nil:
-		return refuse(BadStatus, "disk %s waits itself", before.UUID)
+		return refuse(BadStatus, "disk %s is itself waiting to replace another disk", before.UUID)
 	case before.Next != uuid.Nil:
-		return refuse(Reserved, "another one waits already: %s", s.reservation(before.Next))
+		return refuse(Reserved, "another disk is already waiting: %s", s.reservation(before.Next))
 	}
 	return nil
 }
@@ -391,7 +389,7 @@ func (c Unreserve) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// unreserve ends a reservation. The one that waits for it has what it had.
+// unreserve ends a reservation and activates the one that waits for it.
 func (s *State) unreserve(r Reservation) {
 	remove(s, r)
 	if r.After != uuid.Nil {
@@ -430,5 +428,5 @@ func (c Claim) apply(s *State) (any, error) {
 		Gateway: c.Gateway, Session: c.Session, Reservation: r.UUID,
 	}
 	s.use(s.volume(r.Volume), r.ReadOnly, r.Formats)
-	return s.admit(a), nil
+	return s.addAttachment(a), nil
 }

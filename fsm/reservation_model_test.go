@@ -8,8 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Whatever disks, gateways and those who would like to have their volumes do, whoever has
-// reserved one has it.
+// A reservation stays exclusive under any interleaving of disks, gateways and competing clients.
 func TestReservations(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
@@ -49,7 +48,7 @@ func (m *model) next(r *mReservation) *mReservation {
 	return nil
 }
 
-// barred says why a head can't be used for the sake of reservations.
+// barred returns the reason why reservations forbid using a head, or 0.
 func (m *model) barred(v *mVolume, readOnly bool) Kind {
 	for _, r := range m.reserved {
 		if r.of == v && r.snapshot == nil && r.after == nil && !(r.readOnly && readOnly) {
@@ -59,7 +58,7 @@ func (m *model) barred(v *mVolume, readOnly bool) Kind {
 	return 0
 }
 
-// vacant says why a head can't be used for the sake of attachments.
+// vacant returns the reason why attachments forbid using a head, or 0.
 func (m *model) vacant(v *mVolume, readOnly bool) Kind {
 	writer, readers := m.heads(v)
 	return when(writer != nil || !readOnly && readers > 0, Occupied)
@@ -174,15 +173,14 @@ func (m *model) detach(c Detach) (Kind, func(any)) {
 	}
 }
 
-// overwrite notes that somebody has the head who ends the making of a file system, or leaves
-// that as it is.
+// overwrite records a new attachment of the head. A writer clears the Formatting mark.
 func (v *mVolume) overwrite(leaves bool) {
 	if v.mark == Formatting && !leaves {
 		v.mark = ""
 	}
 }
 
-// reservations carries out a random command about disks.
+// reservations applies a random command that concerns reservations.
 func (p *player) reservations() {
 	reserved := some(p, p.m.reserved, id(99), byBytes)
 	switch p.intn(8) {

@@ -27,8 +27,8 @@ func TestReservationsHaveALimit(t *testing.T) {
 	do(t, f, Unreserve{User: "ann", UUID: id(1)}, reader(maxReservations))
 }
 
-// Who meets a restore that was broken off is told how it ends, and not to take the volume over half way.
-func TestRestoresCanBeGivenUp(t *testing.T) {
+// The error for an interrupted restore advises repeating or aborting it, not a takeover.
+func TestInterruptedRestoreAdvice(t *testing.T) {
 	t.Parallel()
 	f := open(t)
 	do(t, f, Upgrade{Format: Format}, CreateVolume{User: "ann", Path: "/v", Size: gib},
@@ -39,8 +39,8 @@ func TestRestoresCanBeGivenUp(t *testing.T) {
 	}
 }
 
-// What others have reserved costs a user who asks for the own reservations nothing. Those from
-// before the format knew whose they are, are among them.
+// Listing a user's reservations does not read other users' records, including those from before
+// format 5.
 func TestReservationsOfOneUser(t *testing.T) { // not beside others, whose allocations would count
 	f := open(t)
 	do(t, f, Upgrade{Format: 4})

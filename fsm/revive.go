@@ -5,48 +5,44 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Revive lets a cluster go on from a state that may not be its last: a backup, or what a
-// server knew that has survived the others. Meanwhile gateways and chunkservers have gone on
-// under later states, which are lost. What they know must neither be contradicted nor taken
-// for something else:
+// Revive resumes a cluster from a state that may be outdated: a backup, or the state of the only
+// surviving server. Gateways and chunkservers may have seen later states, which are lost. Revive
+// ensures that what they know is neither contradicted nor misinterpreted:
 //
-//   - Numbers that were handed out since are not handed out again. They go on from Time, which
-//     is larger than any that is known (see State.Renewal).
-//   - A head sees everything that was written since; new writes lie above it.
-//   - Nobody knows who has which copies. So copysets have no members until the leader has
-//     asked the chunkservers: all that the state knows, and those that have come since. So no
-//     chunkserver is told to drop a copy.
-//   - Unknown writers may be at work. So each volume without a writer gets an attachment of
-//     nobody. It ends like that of a gateway that is gone, when every copyset refuses what
-//     came before. Nor is it known who has written last, so no client that has lost a volume
-//     gets it back as it was (see Reattach).
-//   - Disks may have taken the place of others that are reserved for here. None of these is
-//     used until somebody says that it is the right one (see Reservation).
-//   - A volume in the recycle bin may have been restored. It stays there as long as if it had
-//     been deleted now.
+//   - IDs, sequence numbers and epochs from the lost history are not reused. They continue from
+//     Time, which exceeds all known ones (see [State.Renewal]).
+//   - A head sees everything that was written in the lost history, and new writes go on top.
+//   - The locations of replicas are unknown. Copysets have no members until the leader has queried
+//     all chunkservers, both those in the state and those added since, so no chunkserver is told to
+//     drop a replica.
+//   - Unknown writers may be active, so each volume without a writer gets a placeholder attachment.
+//     It ends like that of a dead gateway, once every copyset has fenced earlier writers. The last
+//     writer is unknown too, so [Reattach] fails for all earlier clients.
+//   - Reserved disks may have been replaced. None can be used until a takeover confirms it (see
+//     [Reservation]).
+//   - A volume in the recycle bin may have been restored, so its retention period restarts.
 //
-// A clock may have been wrong, then or now. So the leader revives the state, too, with a
-// larger Time, if chunkservers turn out to know later numbers. Nothing is handed out before
-// that is known.
+// A wall clock may have been wrong, then or now. If chunkservers report larger numbers, the leader
+// revives the state again with a larger Time. No number is allocated before that is known.
 //
-// A repetition changes nothing. A state is revived in the newest format, as the one server
-// that the cluster has then knows it.
+// Revive is idempotent. It is applied in the newest format that the cluster's single server
+// supports.
 type Revive struct {
-	Time uint64 // where numbers go on
+	Time uint64 // the value from which IDs, sequence numbers and epochs continue
 
-	// Chunkservers is how many there are, all told: the copysets wait for as
-	// many, so that the latest copies are among those that are seen.
+	// Chunkservers is the total number of chunkservers. Copysets wait for that many, so that the
+	// newest replicas are certain to be found.
 	Chunkservers int
 }
 
-// Beyond returns the Time of a revival whose numbers are larger than all that were handed out
-// together with number. random tells the revival from others.
+// Beyond returns a revival Time that exceeds every number of the same generation as number. random
+// distinguishes the revival from others.
 func Beyond(number, random uint64) uint64 { return number + chunk.Generation + random%chunk.Generation }
 
-// Renewal returns the Time of a revival after which no number is handed out again that the
-// state knows, nor any that was handed out since. Numbers handed out after another revival,
-// which the state doesn't know of, are the exception. Against those the present time helps, in
-// microseconds, as nothing is counted faster. Whether that time was right, chunkservers know.
+// Renewal returns a revival Time that exceeds every number in the state and every number allocated
+// since, except after another revival that the state does not know of. The current time now, in
+// microseconds, covers that case, because no counter grows faster. The epochs of chunkservers later
+// show whether that time was right.
 func (s *State) Renewal(now, random uint64) uint64 {
 	latest := s.Revived()
 	for _, c := range []counter{counterFile, counterTask, counterAttachment} {
@@ -61,26 +57,25 @@ func (s *State) Renewal(now, random uint64) uint64 {
 	return max(now, Beyond(latest, random))
 }
 
-// Outdone reports whether numbers that are handed out after the last revival may have been
-// handed out before, together with an epoch that a chunkserver has promised. The first epoch
-// after the revival does not count: it was promised to the leader that found that out.
+// Outdone reports whether an epoch that a chunkserver has promised shows that the last revival
+// could reuse numbers. The first epoch after the revival does not count: it was promised to the
+// leader that performs this check.
 func (s *State) Outdone(promised chunk.Epoch) bool {
 	return uint64(promised) != s.Revived()+1 && uint64(promised)+chunk.Generation > s.Revived()
 }
 
-// Recent reports whether a chunkserver that has promised an epoch has taken part in the
-// cluster since the last revival.
+// Recent reports whether a chunkserver's promised epoch dates from after the last revival.
 func (s *State) Recent(promised chunk.Epoch) bool {
 	return uint64(promised) >= s.Revived() && uint64(promised) < s.Revived()+chunk.Generation
 }
 
 func (c Revive) apply(s *State) (any, error) {
 	if c.Time == 0 || c.Chunkservers < 1 {
-		return nil, refuse(InvalidArgument, "a revival at %d with %d chunkservers", c.Time, c.Chunkservers)
+		return nil, refuse(InvalidArgument, "invalid revival at %d with %d chunkservers", c.Time, c.Chunkservers)
 	}
 	pools := all[pool](s)
 	if len(pools) == 0 {
-		return nil, refuse(BadStatus, "there are no copysets yet, so no data: begin a new cluster instead")
+		return nil, refuse(BadStatus, "the metadata has no copysets, so there is no data to recover: create a new cluster instead")
 	}
 	if c.Time <= s.Revived() {
 		return nil, nil
@@ -95,10 +90,10 @@ func (c Revive) apply(s *State) (any, error) {
 		if v.Trash != nil {
 			v.Trash.Time = s.Time(c.Time, s.Clock())
 		}
-		s.change(&v)
+		s.markChanged(&v)
 		put(s, v)
 		if v.Trash == nil && !v.Purging && !v.ReadOnly {
-			s.occupy(v.ID)
+			s.addUnknownWriter(v.ID)
 		}
 		s.erode(v.ID)
 	}
@@ -106,7 +101,7 @@ func (c Revive) apply(s *State) (any, error) {
 		r.Doubtful = true
 		put(s, r)
 	}
-	s.await()
+	s.awaitChunkservers()
 	for _, p := range pools {
 		p.Awaited, p.Lost = c.Chunkservers, false
 		put(s, p)
@@ -118,14 +113,14 @@ func (c Revive) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// nobody is the gateway of writers that are not known.
-const nobody = "unknown"
+// unknownGateway is the gateway name of the placeholder attachments that Revive creates.
+const unknownGateway = "unknown"
 
-// occupy gives a volume a writer if it has none that is known.
-func (s *State) occupy(id chunk.VolumeID) {
+// addUnknownWriter gives a volume a new placeholder writer, unless it has a known writer.
+func (s *State) addUnknownWriter(id chunk.VolumeID) {
 	a, ok := s.Writer(id)
 	switch {
-	case ok && a.Gateway != nobody:
+	case ok && a.Gateway != unknownGateway:
 		return
 	case ok:
 		remove(s, a)
@@ -136,13 +131,13 @@ func (s *State) occupy(id chunk.VolumeID) {
 		return true
 	})
 	for _, a := range readers {
-		remove(s, Attachment{ID: a}) // it reads on as long as it likes, but can't stay beside a writer
+		remove(s, Attachment{ID: a}) // the client may keep reading, but a reader's record cannot coexist with a writer's
 	}
-	put(s, Attachment{ID: s.next(counterAttachment), Volume: id, Gateway: nobody})
+	put(s, Attachment{ID: s.next(counterAttachment), Volume: id, Gateway: unknownGateway})
 }
 
-// await notes that every known chunkserver may have copies for which copysets look.
-func (s *State) await() {
+// awaitChunkservers marks every known chunkserver as a possible holder of replicas.
+func (s *State) awaitChunkservers() {
 	if s.Format() < 3 {
 		return
 	}
@@ -152,13 +147,13 @@ func (s *State) await() {
 	}
 }
 
-// Revived is when the state was last revived, 0 for never. Servers of before that
-// are to have no say any more.
+// Revived returns the Time of the last revival, or 0. Servers from before that revival must be
+// fenced.
 func (s *State) Revived() uint64 { return s.meta(metaRevived) }
 
-// Seeking returns the copysets of a pool that have had no members since a revival. Before they
-// get some, all chunkservers must be there that may have their copies (see
-// Chunkserver.Awaited), and these must be as many as awaited says.
+// Seeking returns the copysets of a pool that have had no members since a revival. They get members
+// only when every awaited chunkserver (see Chunkserver.Awaited) is connected, and there are at
+// least awaited of those.
 func (s *State) Seeking(name string) (copysets []chunk.CopysetID, awaited int) {
 	for _, set := range s.Copysets(name) {
 		if len(set.Members) == 0 {
@@ -169,18 +164,19 @@ func (s *State) Seeking(name string) (copysets []chunk.CopysetID, awaited int) {
 	return copysets, p.Awaited
 }
 
-// Lost reports whether everybody was given up since the last revival who is not there and may
-// have the latest copies of a pool. Then what is left is the best that there will be.
+// Lost reports whether, since the last revival, the operator has given up on all absent
+// chunkservers that may hold the pool's newest replicas. The remaining replicas are then the best
+// available.
 func (s *State) Lost(name string) bool {
 	p, _ := load[pool](s, []byte(name))
 	return p.Lost
 }
 
-// Settled reports whether it is certain since the last revival that no number is handed
-// out twice: the chunkservers have been asked, and copysets have got members.
+// Settled reports whether the last revival is known not to reuse numbers: the chunkservers have
+// been queried, and copysets have members again.
 func (s *State) Settled() bool {
 	p, _ := load[pool](s, []byte(DefaultPool))
-	for i := range p.Copysets { // one is enough, and nearly always the first
+	for i := range p.Copysets { // one copyset with members suffices, and it is usually the first
 		if set, _ := s.copyset(DefaultPool, chunk.CopysetID(i)); len(set.Members) > 0 {
 			return true
 		}

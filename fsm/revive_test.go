@@ -12,10 +12,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// A state is revived that knows nothing of what has been done since: that
-// volumes were written, that snapshots, clones and volumes were made. Heads show
-// what was written last, snapshots what they froze, also after all has been
-// purged that the state takes for garbage; and what is written anew is on top.
+// The revived state predates some writes, snapshots, clones and volumes. Heads must show the latest
+// writes and snapshots their frozen content, even after the state's garbage is purged, and new
+// writes must go on top.
 func TestRevive(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)
@@ -71,8 +70,8 @@ func TestReviveRefuses(t *testing.T) {
 	refused(t, f, Revive{Time: 200}, InvalidArgument)
 }
 
-// After a revival copysets wait for all chunkservers that may have their copies: those
-// that the state knows, and those that bring some. They are not removed by mistake.
+// After a revival, copysets wait for every chunkserver that may have their replicas: those in the
+// state and those that report some. These cannot be removed by accident.
 func TestAwaited(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -123,8 +122,8 @@ func TestAwaited(t *testing.T) {
 	}
 }
 
-// Whatever a clock says, no number is handed out twice: neither one that the state
-// knows, nor one that was handed out after another revival of the same state.
+// Whatever the clock reads, no number is reused: neither one in the state nor one allocated after
+// another revival of the same state.
 func TestRenewal(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -161,8 +160,8 @@ func TestRenewal(t *testing.T) {
 	}
 }
 
-// Copysets that have looked for their copies since before the upgrade go on doing so:
-// the chunkservers that are there already are awaited like others.
+// Copysets that were seeking replicas before the upgrade keep doing so, and chunkservers that are
+// already connected are awaited too.
 func TestUpgradeWhileCopysetsLookForCopies(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -198,7 +197,7 @@ func reopen(t *testing.T, backup []byte) *FSM {
 	return f
 }
 
-// goOn does something that takes nothing away from what there is.
+// goOn applies a command that destroys no data.
 func (p *player) goOn() {
 	p.time++
 	switch path := p.existing(false); p.intn(11) {
@@ -273,7 +272,7 @@ func (p *player) freeAll() {
 	}
 }
 
-// overwrite attaches every volume anew and writes to it.
+// overwrite attaches every volume again and writes to it.
 func (p *player) overwrite(latest map[chunk.VolumeID]content) {
 	var held []Attachment
 	var volumes []Volume
@@ -301,8 +300,8 @@ func (p *player) overwrite(latest map[chunk.VolumeID]content) {
 	}
 }
 
-// What is reserved may be another disk's by now, of which the state knows nothing: it is
-// kept, and used only when somebody has said that it is the right one.
+// After a revival another disk may hold a reservation, so it is kept but unusable until a takeover
+// confirms it.
 func TestReservationsAfterARevival(t *testing.T) {
 	t.Parallel()
 	f := open(t)

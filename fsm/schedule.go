@@ -12,26 +12,26 @@ import (
 	"github.com/localsnap/localsnap/cluster/retention"
 )
 
-// Schedule has the leader take snapshots of a volume, and says which of them stay. The leader
-// finds what is due ([State.Due]) and carries out a [RunSchedule] for each. That names the run by
-// the time at which it was to be, so it takes effect once, whoever leads. Runs that were missed
-// are made up by one.
+// Schedule specifies periodic snapshots of a volume and their retention. The leader finds due
+// volumes with [State.Due] and proposes a [RunSchedule] for each. That command identifies the run
+// by its due time, so it takes effect once even across a failover. One run replaces any number of
+// missed runs.
 //
-// A volume is due by the clock of the wall, at times of its own: volumes with the same schedule
-// take turns. It is also due by the state's clock when that says that a run is overdue. So a
-// leader whose clock was ahead holds up nothing for long.
+// A run is due by the wall clock, at a per-volume offset that staggers volumes with the same
+// interval. It is also due when it is overdue by the cluster clock, so a former leader whose wall
+// clock was ahead cannot delay it for long.
 //
-// A volume that nobody could write to since its last run gets no other snapshot, as it would have
-// the same content. So what stays are the last hours, days and weeks in which it was in use.
+// A run takes no snapshot if the volume has had no writer since the last one. Retention therefore
+// covers the last hours, days and weeks in which the volume was in use.
 type Schedule struct {
 	Every uint64 // microseconds
 	Keep  string // a retention.Policy
 
-	Next uint64 // run, microseconds since the epoch
-	Late uint64 // when that is overdue, on the state's clock
-	Last uint64 // run, likewise; 0 for none
+	Next uint64 // time of the next run in microseconds since the epoch
+	Late uint64 // cluster clock time at which the next run is overdue
+	Last uint64 // time of the last run in microseconds since the epoch; 0 for none
 
-	// Missed is why the last run could take no snapshot, 0 if it could or had no need.
+	// Missed is the reason why the last run failed to take a snapshot, or 0.
 	Missed Kind `json:",omitempty"`
 }
 
@@ -39,49 +39,49 @@ const (
 	// minEvery and maxEvery bound the time between two runs, in microseconds.
 	minEvery = 60 * 1_000_000
 	maxEvery = 366 * 24 * 3600 * 1_000_000
-	// maxKept bounds how many snapshots a schedule keeps.
+	// maxKept is the maximum number of snapshots that a policy may retain.
 	maxKept = 1024
 )
 
-// SetSchedule gives a volume a schedule in place of the one that it has. The first run is due at
-// once. The value of the command is the Volume.
+// SetSchedule sets or replaces the schedule of a volume. The first run is due immediately. Its
+// value is the Volume.
 type SetSchedule struct {
 	User  string
 	Time  uint64
 	Path  string
 	Every uint64 // microseconds
 	Keep  string // a retention.Policy
-	Clock uint64 // the leader's reading
+	Clock uint64 // the leader's reading of the cluster clock
 }
 
-// RemoveSchedule ends a schedule. Its snapshots stay, unless they are to go, too: then all go that
-// nobody needs.
+// RemoveSchedule removes the schedule of a volume. If Snapshots is set, it also deletes the
+// scheduled snapshots that are not in use.
 type RemoveSchedule struct {
 	User      string
 	Path      string
 	Snapshots bool
 }
 
-// RunSchedule takes the snapshot that is due. Writer is as in CreateSnapshot. The value of the
-// command is the Snapshot, or nil if none was taken: the run has been, or nothing has changed, or
-// there can't be one, which the volume's Schedule tells then.
+// RunSchedule executes a due run. Writer is as in CreateSnapshot. The command's value is the
+// Snapshot, or nil if the run has already happened, the content is unchanged, or a snapshot is not
+// possible. Schedule.Missed records the last case.
 type RunSchedule struct {
 	Volume chunk.VolumeID
-	Next   uint64 // of the schedule: which run this is
+	Next   uint64 // Schedule.Next, which identifies the run
 	Time   uint64
-	Clock  uint64 // the leader's reading
+	Clock  uint64 // the leader's reading of the cluster clock
 	UUID   uuid.UUID
 	Writer chunk.Token
 }
 
-// scheduleEntries are the index entries of a volume for the sake of its schedule.
+// scheduleEntries returns the index entries for a volume's schedule.
 func (v Volume) scheduleEntries() []indexEntry {
 	if v.Schedule == nil || v.Purging || v.Trash != nil {
 		return nil
 	}
 	id := number(v.ID)
 	entries := []indexEntry{
-		{bySchedule, everybody, v.Path, id},
+		{bySchedule, allUsers, v.Path, id},
 		{bySchedule, text(v.User), v.Path, id},
 		{byDue, dueByWall, number(v.Schedule.Next) + id, ""},
 		{byDue, dueByClock, number(v.Schedule.Late) + id, ""},
@@ -93,29 +93,29 @@ func (v Volume) scheduleEntries() []indexEntry {
 }
 
 const (
-	everybody = "\x00" // a group beside those of users
+	allUsers = "\x00" // the bySchedule group that lists every user's volumes
 
 	dueByWall  = "w"
 	dueByClock = "c"
 	missed     = "m"
 )
 
-// Schedules returns the volumes of a user that have a schedule, by path, and their number. Root
-// gets those of all.
+// Schedules returns one page of a user's volumes that have a schedule, sorted by path, and their
+// total number. Root sees those of all users.
 func (s *State) Schedules(user string, p Page) ([]Volume, int, error) {
 	if err := checkUser(user); err != nil {
 		return nil, 0, err
 	}
 	group := text(user)
 	if user == Root {
-		group = everybody
+		group = allUsers
 	}
 	volumes, total := page(s, bySchedule, group, p, func(id []byte) Volume { return s.volume(chunk.VolumeID(fromNumber(id))) }, nil)
 	return volumes, total, nil
 }
 
-// Due lists the volumes whose schedules are to run, by the time of the wall or that of the state's
-// clock. It looks at these alone.
+// Due returns the volumes whose schedules are due by the wall clock or the cluster clock. It reads
+// only the index entries of those volumes.
 func (s *State) Due(wall, clock uint64) []chunk.VolumeID {
 	var due []chunk.VolumeID
 	for group, now := range map[string]uint64{dueByWall: wall, dueByClock: clock} {
@@ -131,11 +131,11 @@ func (s *State) Due(wall, clock uint64) []chunk.VolumeID {
 	return slices.Compact(due)
 }
 
-// Late lists the volumes that lack a scheduled snapshot: one was due for some minutes, or could not
-// be taken.
+// Late returns the volumes whose run is more than ten minutes overdue, or whose last run was
+// missed.
 func (s *State) Late(wall, clock uint64) []chunk.VolumeID {
-	const patience = 10 * 60 * 1_000_000
-	late := append(s.Due(wall-min(wall, patience), clock-min(clock, patience)), s.ids(byDue, missed)...)
+	const grace = 10 * 60 * 1_000_000
+	late := append(s.Due(wall-min(wall, grace), clock-min(clock, grace)), s.ids(byDue, missed)...)
 	slices.Sort(late)
 	return slices.Compact(late)
 }
@@ -148,9 +148,9 @@ func (c SetSchedule) apply(s *State) (any, error) {
 	case s.Format() < 6 && (strings.Contains(c.Keep, "min") || strings.Contains(c.Keep, "mo")): // older servers cannot parse these
 		return nil, refuse(InvalidArgument, "retention policy %s: the units min and mo require an upgrade of all metadata servers", c.Keep)
 	case policy.Most() > maxKept:
-		return nil, refuse(InvalidArgument, "%s is up to %d snapshots: at most %d can be kept", c.Keep, policy.Most(), maxKept)
+		return nil, refuse(InvalidArgument, "retention policy %s keeps up to %d snapshots: the limit is %d", c.Keep, policy.Most(), maxKept)
 	case c.Every < minEvery || c.Every > maxEvery:
-		return nil, refuse(InvalidArgument, "a snapshot every %v: must be %v to %v", duration(c.Every), duration(minEvery), duration(maxEvery))
+		return nil, refuse(InvalidArgument, "interval of %v: must be %v to %v", duration(c.Every), duration(minEvery), duration(maxEvery))
 	}
 	v, err := s.liveVolume(c.User, c.Path)
 	if err != nil {
@@ -182,7 +182,7 @@ func (c RemoveSchedule) apply(s *State) (any, error) {
 	put(s, v)
 	if c.Snapshots {
 		for _, n := range s.madeBy(v, BySchedule) {
-			if s.spare(n) {
+			if s.unused(n) {
 				s.deleteSnapshot(n)
 			}
 		}
@@ -198,7 +198,7 @@ func (c RunSchedule) apply(s *State) (any, error) {
 	if !ok || v.Purging || v.Trash != nil || v.Schedule == nil || v.Schedule.Next != c.Next {
 		return nil, nil
 	}
-	if err := s.goneOn(v, c.Writer); err != nil {
+	if err := s.checkWriter(v, c.Writer); err != nil {
 		return nil, err
 	}
 	next := v.Schedule.after(v.ID, c.Time, max(s.Clock(), c.Clock))
@@ -214,7 +214,7 @@ func (c RunSchedule) apply(s *State) (any, error) {
 		return nil, nil
 	}
 	v.Schedule = &next
-	n := s.freeze(v, Snapshot{UUID: c.UUID, Name: s.momentName(v, c.Time), Time: c.Time, MadeBy: BySchedule})
+	n := s.freeze(v, Snapshot{UUID: c.UUID, Name: s.timestampName(v, c.Time), Time: c.Time, MadeBy: BySchedule})
 	s.retain(v, next)
 	return n, nil
 }
@@ -226,18 +226,19 @@ func (d Schedule) policy() retention.Policy {
 	return policy
 }
 
-// after is a schedule that has run. The next run is at the volume's own time within the period.
+// after returns the schedule that follows a run. The next run is at the volume's own offset within
+// the interval.
 func (d Schedule) after(id chunk.VolumeID, wall, clock uint64) Schedule {
-	const spread = 0x9e3779b97f4a7c15 // times small numbers: spread evenly
+	const spread = 0x9e3779b97f4a7c15 // Fibonacci hashing, which spreads consecutive IDs evenly
 	next := wall - wall%d.Every + uint64(id)*spread%d.Every
 	if next <= wall {
 		next += d.Every
 	}
-	// By then it has run, unless the wall's clock has been set back.
+	// Late passes without a run only if the wall clock was set back.
 	return Schedule{Every: d.Every, Keep: d.Keep, Next: next, Late: clock + d.Every + d.Every/8, Last: wall}
 }
 
-// retain deletes the snapshots that a schedule is not to keep, after it has made one.
+// retain deletes the unused scheduled snapshots that the retention policy does not keep.
 func (s *State) retain(v Volume, d Schedule) {
 	snapshots := s.madeBy(v, BySchedule)
 	times := make([]time.Time, len(snapshots))
@@ -245,13 +246,13 @@ func (s *State) retain(v Volume, d Schedule) {
 		times[i] = time.UnixMicro(int64(n.Time))
 	}
 	for i, stays := range d.policy().Keep(times) {
-		if !stays && s.spare(snapshots[i]) {
+		if !stays && s.unused(snapshots[i]) {
 			s.deleteSnapshot(snapshots[i])
 		}
 	}
 }
 
-// madeBy returns the snapshots of a volume that the system made for one reason, the newest first.
+// madeBy returns a volume's system snapshots of one kind that are not being deleted, newest first.
 func (s *State) madeBy(v Volume, by Maker) []Snapshot {
 	var snapshots []Snapshot
 	for _, id := range s.uuids(bySeq, made(v.ID)) {
@@ -263,8 +264,8 @@ func (s *State) madeBy(v Volume, by Maker) []Snapshot {
 	return snapshots
 }
 
-// momentName is a free name for a snapshot that the system makes: when that is.
-func (s *State) momentName(v Volume, micros uint64) string {
+// timestampName returns an unused name for a system snapshot, based on its UTC creation time.
+func (s *State) timestampName(v Volume, micros uint64) string {
 	moment := time.UnixMicro(int64(micros)).UTC().Format("2006-01-02T15:04:05Z")
 	name := moment
 	for i := 2; s.find(bySnapshot, number(v.ID), name) != nil; i++ {

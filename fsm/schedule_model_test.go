@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Whatever becomes of volumes and of those who need their snapshots, each run of a schedule takes
-// effect once, and deletes what nobody needs.
+// Under any other commands, each run of a schedule takes effect once and deletes only unused
+// snapshots.
 func TestSchedules(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
@@ -73,8 +73,7 @@ func (m *model) removeSchedule(c RemoveSchedule) (Kind, func(any)) {
 	}
 }
 
-// retain deletes the snapshots that schedules made of a volume if they don't stay, and nobody
-// needs them.
+// retain deletes the scheduled snapshots of a volume that are neither retained nor in use.
 func (m *model) retain(v *mVolume, stays func(i int, made []time.Time) bool) {
 	_, _, made := m.snapshotsOf(v)
 	made = slices.DeleteFunc(made, func(n *mSnapshot) bool { return n.maker != BySchedule || n.deleting })
@@ -113,7 +112,7 @@ func (m *model) keepUndo(c Recover, v *mVolume, name string) {
 	}
 }
 
-// schedules carries out a random command about schedules. Periods pass quickly.
+// schedules applies a random command that concerns schedules. Time passes quickly.
 func (p *player) schedules() {
 	const minute = 60 * 1_000_000
 	now := p.time * 10 * minute

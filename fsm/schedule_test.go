@@ -47,7 +47,7 @@ func (d *schedule) pass(wall, clock uint64) (taken int) {
 
 func id2(n uint64) [16]byte { return id(10_000 + n) }
 
-// write has somebody open the volume, who may write to it.
+// write attaches and detaches a writer.
 func (d *schedule) write() {
 	a := do(d.t, d.f, Attach{Path: "/v", Gateway: "g"}).(Grant)
 	do(d.t, d.f, Detach{Attachment: a.Attachment.ID, Seq: a.Token.Seq})
@@ -85,7 +85,7 @@ func TestScheduleRuns(t *testing.T) {
 		{"the next run is late by an eighth at most", hour, hour, true, 0},
 		{"as the state's clock says", hour / 8, hour / 8, true, 1},
 		{"in step again", hour, hour, true, 1},
-		{"nobody has written", 3 * hour, 3 * hour, true, 1},
+		{"no writes", 3 * hour, 3 * hour, true, 1},
 		{"since then", hour, hour, false, 1},
 		{"so there is nothing to take", hour, hour, false, 0},
 		{"for a long time", 100 * hour, 100 * hour, false, 0},
@@ -99,7 +99,8 @@ func TestScheduleRuns(t *testing.T) {
 	}
 }
 
-// What is in use stays until the next run after that, and so does what others made.
+// A schedule keeps a snapshot that is in use until the first run after that use, and never deletes
+// other snapshots.
 func TestScheduleSparesWhatIsNeeded(t *testing.T) {
 	t.Parallel()
 	d := newSchedule(t, "1")
@@ -128,11 +129,11 @@ func TestScheduleSparesWhatIsNeeded(t *testing.T) {
 	}
 	do(t, d.f, Tick{Clock: d.clock}, Delete{User: "ann", Path: "/clone"}, ExpireTrash{Clock: 1 << 60}, Unreserve{User: "ann", UUID: id(5)}, Detach{Attachment: reader})
 	if diff := cmp.Diff([]string{"mine", "backup", run()}, d.left()); diff != "" {
-		t.Errorf("when nobody needs them any more, there are left (-want +got):\n%s", diff)
+		t.Errorf("after the snapshots are released (-want +got):\n%s", diff)
 	}
 }
 
-// Whoever doesn't know of the snapshots that the system makes deletes the volume as ever.
+// Scheduled snapshots do not prevent the deletion of their volume.
 func TestScheduledSnapshotsGoWithTheirVolume(t *testing.T) {
 	t.Parallel()
 	d := newSchedule(t, "10")
@@ -159,9 +160,8 @@ func TestScheduledSnapshotsGoWithTheirVolume(t *testing.T) {
 	}
 }
 
-// Volumes with the same schedule take turns, and finding those that are due costs nothing for
-// the others.
-func TestSchedulesTakeTurns(t *testing.T) {
+// Volumes with the same schedule are staggered, and finding the due ones does not read the others.
+func TestSchedulesAreStaggered(t *testing.T) {
 	t.Parallel()
 	const volumes, parts = 6000, 60
 	var each [parts]int
@@ -177,7 +177,7 @@ func TestSchedulesTakeTurns(t *testing.T) {
 	}
 }
 
-func TestLateSchedulesTell(t *testing.T) {
+func TestLateSchedulesAreReported(t *testing.T) {
 	t.Parallel()
 	d := newSchedule(t, "10")
 	late := func(want int) {
@@ -206,8 +206,8 @@ func TestLateSchedulesTell(t *testing.T) {
 	late(0)
 }
 
-// What a volume was before a rollback can be had back for as long as was asked for, whatever its
-// limit on snapshots, and without one more where a snapshot has that already.
+// A rollback can be undone for the requested time, regardless of the snapshot limit. An existing
+// snapshot with the same content is reused.
 func TestRollbackCanBeUndone(t *testing.T) {
 	t.Parallel()
 	d := newSchedule(t, "1")
@@ -222,7 +222,7 @@ func TestRollbackCanBeUndone(t *testing.T) {
 		return do(t, d.f, Recover{User: "ann", Time: d.wall, Path: "/v", Name: to, UUID: id(tasks), Undo: undo, Clock: d.clock}).(Task).Undo
 	}
 	if undo := roll("monday", nil); undo != "" {
-		t.Errorf("nobody has written since Monday, and that is kept as %q", undo)
+		t.Errorf("unchanged since Monday, but the undo snapshot is %q", undo)
 	}
 	d.write()
 	never, brief := uint64(0), uint64(hour)
@@ -240,11 +240,11 @@ func TestRollbackCanBeUndone(t *testing.T) {
 	if again := roll("monday", nil); again != undo {
 		t.Errorf("what is kept as %q is kept once more, as %q", undo, again)
 	}
-	do(t, d.f, Tick{Clock: d.clock + usualUndo - 1})
+	do(t, d.f, Tick{Clock: d.clock + defaultUndo - 1})
 	if left := d.left(); len(left) != 2 {
 		t.Errorf("within a day there are left %q", left)
 	}
-	do(t, d.f, Tick{Clock: d.clock + usualUndo})
+	do(t, d.f, Tick{Clock: d.clock + defaultUndo})
 	if left := d.left(); len(left) != 1 {
 		t.Errorf("after a day there are left %q", left)
 	}

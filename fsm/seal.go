@@ -9,26 +9,25 @@ import (
 	"os"
 )
 
-// ErrUnsealed: the file is not as it was when it was closed, or never was. The
-// state may be damaged in ways that show late, or not at all.
-var ErrUnsealed = errors.New("was not closed in order, or has been damaged since")
+// ErrUnsealed means that the state file was not closed cleanly or has changed since. It may be
+// corrupt in ways that would be detected late or never.
+var ErrUnsealed = errors.New("was not closed cleanly, or has been corrupted since")
 
-// A file that is not open is sealed: what bbolt knows of is followed by
+// A closed state file is sealed. The bbolt data is followed by
 //
-//	8 bytes "lsnpseal" | SHA-256 of everything before
+//	8 bytes "lsnpseal" | SHA-256 of all preceding bytes
 //
-// bbolt itself finds no damage but in its first two pages; a damaged tree gives
-// wrong answers, or ends the process. So nothing looks into a file before its
-// seal is found right.
+// bbolt detects corruption only in its first two pages, and a corrupt tree returns wrong results or
+// crashes the process. A file is therefore never read before its seal is verified.
 const (
 	sealMark = "lsnpseal"
 	sealLen  = int64(len(sealMark) + sha256.Size)
 )
 
-// seal returns what follows content whose hash is given.
+// seal returns the trailer for content with the given hash.
 func seal(hash []byte) []byte { return append([]byte(sealMark), hash...) }
 
-// sealFile seals a file that was closed, durably.
+// sealFile appends the seal to a closed file and fsyncs it.
 func sealFile(path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -42,8 +41,7 @@ func sealFile(path string) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// unseal makes sure that a file is as it was when it was sealed, and removes
-// the seal.
+// unseal verifies and removes the seal of a file.
 func unseal(path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -56,7 +54,7 @@ func unseal(path string) error {
 	return errors.Join(err, f.Close())
 }
 
-// verifySeal returns the size of a sealed file without its seal.
+// verifySeal verifies the seal of f and returns the file's size without it.
 func verifySeal(f *os.File) (size int64, err error) {
 	info, err := f.Stat()
 	if err != nil {

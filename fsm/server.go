@@ -6,15 +6,15 @@ import (
 	"github.com/google/uuid"
 )
 
-// NoteServers says which directory each metadata server has, by the servers'
-// ids, in place of what was said before.
+// NoteServers replaces the record of the metadata servers' data directories, which maps server IDs
+// to directory UUIDs.
 type NoteServers struct {
 	Directories map[string]uuid.UUID
 }
 
 var keyServers = []byte("servers")
 
-// Servers returns the directories of the metadata servers, as last noted.
+// Servers returns the directory UUIDs last recorded by NoteServers.
 func (s *State) Servers() map[string]uuid.UUID {
 	directories := make(map[string]uuid.UUID)
 	if data := s.bucket(bucketMeta).Get(keyServers); data != nil {

@@ -6,13 +6,13 @@ import (
 	"github.com/google/uuid"
 )
 
-// Settings hold for a whole cluster.
+// Settings is the cluster-wide configuration.
 type Settings struct {
-	Cluster       uuid.UUID // nil until the cluster is initialised
-	Retention     uint64    // microseconds that a deleted volume stays in /RecycleBin; 0: not at all
-	SnapshotLimit int       // most snapshots of a volume, hidden ones included
-	MinSize       uint64    // of a volume, bytes
-	MaxSize       uint64    // of a volume, bytes
+	Cluster       uuid.UUID // uuid.Nil until the cluster is initialized
+	Retention     uint64    // microseconds that a deleted volume stays in /RecycleBin; 0 purges it immediately
+	SnapshotLimit int       // maximum number of snapshots per volume, including hidden ones
+	MinSize       uint64    // minimum volume size in bytes
+	MaxSize       uint64    // maximum volume size in bytes
 }
 
 // DefaultSettings are the settings that a cluster starts with.
@@ -21,8 +21,8 @@ func DefaultSettings(cluster uuid.UUID) Settings {
 	return Settings{Cluster: cluster, Retention: hour, SnapshotLimit: 1024, MinSize: gib, MaxSize: 20480 * gib}
 }
 
-// InitCluster gives a new cluster its identity and settings. In a cluster that
-// has them it changes nothing. Its value is the Settings that hold.
+// InitCluster sets the ID and settings of a new cluster. It has no effect on an initialized
+// cluster. Its value is the Settings in effect.
 type InitCluster struct {
 	Time     uint64 // microseconds since the epoch
 	Settings Settings
@@ -30,7 +30,7 @@ type InitCluster struct {
 
 var keySettings = []byte("settings")
 
-// Settings returns the settings that hold.
+// Settings returns the settings in effect.
 func (s *State) Settings() Settings {
 	data := s.bucket(bucketMeta).Get(keySettings)
 	if data == nil {
@@ -44,7 +44,7 @@ func (s *State) Settings() Settings {
 func (c InitCluster) apply(s *State) (any, error) {
 	switch n := c.Settings; {
 	case n.Cluster == uuid.Nil:
-		return nil, refuse(InvalidArgument, "a cluster needs an id")
+		return nil, refuse(InvalidArgument, "the cluster ID is missing")
 	case n.SnapshotLimit < 1 || n.SnapshotLimit > maxSnapshotLimit:
 		return nil, refuse(InvalidArgument, "snapshot limit %d: must be 1 to %d", n.SnapshotLimit, maxSnapshotLimit)
 	case n.MinSize == 0 || n.MaxSize < n.MinSize || n.MaxSize > maxVolumeSize:

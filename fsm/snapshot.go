@@ -9,46 +9,46 @@ import (
 )
 
 const (
-	// maxSnapshotLimit bounds what a cluster may be set to allow: the head and all
-	// snapshots must be nameable in one operation.
+	// maxSnapshotLimit is the upper bound for Settings.SnapshotLimit. One chunk operation must be
+	// able to carry the views of the head and of all snapshots.
 	maxSnapshotLimit = chunk.MaxViews - 1
-	// maxMade bounds the snapshots of a volume that the system makes.
-	maxMade = 2048
+	// maxSystemSnapshots is the maximum number of system snapshots per volume.
+	maxSystemSnapshots = 2048
 )
 
-// Snapshot is a volume's content as of a moment.
+// Snapshot is the content of a volume at one point in time.
 type Snapshot struct {
 	UUID     uuid.UUID
 	Volume   chunk.VolumeID
-	Path     string `json:"-"` // of the volume; filled in by queries
+	Path     string `json:"-"` // path of the volume; set by queries
 	Name     string
-	User     string // its owner: that of the volume
-	Time     uint64 // of creation, microseconds since the epoch
+	User     string // owner, the same as the volume's
+	Time     uint64 // creation time in microseconds since the epoch
 	Size     uint64 // bytes
 	Seq      chunk.Seq
 	Lineage  chunk.Lineage
-	Hidden   bool // made by Clone of a volume; without a name, gone with its last clone
+	Hidden   bool // created by a Clone of a volume; has no name and is removed with its last clone
 	Status   SnapshotStatus
 	Progress int // percent of creation (always 100), or of deletion
 
-	Holds  []Hold `json:",omitempty"` // some of which may have ended, see held
+	Holds  []Hold `json:",omitempty"` // may include expired holds; see held
 	MadeBy Maker  `json:",omitempty"`
-	Until  uint64 `json:",omitempty"` // when the system deletes it, on the state's clock; 0 for never
+	Until  uint64 `json:",omitempty"` // expiry on the cluster clock; 0 for none
 
-	Group uuid.UUID `json:",omitzero"` // others with the same one are of the same moment
+	Group uuid.UUID `json:",omitzero"` // shared by the snapshots of one CreateSnapshots command
 }
 
-// Maker says who made a snapshot: a user, or the system and what for. Those that the system made
-// don't count towards the limit that users have, and are not in lists of snapshots unless they
-// are asked for. They don't keep a volume from being deleted, but go to /RecycleBin with it, and
-// come back with it. So nobody is surprised by them who doesn't know of them.
+// Maker identifies the creator of a snapshot. Any value other than ByUser denotes a system
+// snapshot. System snapshots do not count toward the user's snapshot limit, are listed only on
+// request, and do not prevent the deletion of their volume: they move to /RecycleBin and back with
+// it. Clients that are unaware of them therefore keep working.
 type Maker string
 
 const (
 	ByUser     Maker = ""
 	BySchedule Maker = "schedule"
-	ByRollback Maker = "rollback" // has what the volume was before
-	ByBackup   Maker = "backup"   // made by a user's program, which is to see to it that it goes
+	ByRollback Maker = "rollback" // the content before a rollback
+	ByBackup   Maker = "backup"   // created by a backup client, which must also delete it
 )
 
 func (n Snapshot) table() string { return "snapshots" }
@@ -78,14 +78,13 @@ func (n Snapshot) entries() []indexEntry {
 	return append(entries, n.holdEntries()...)
 }
 
-// visible, hidden and made are the groups of a volume's snapshots in bySeq: those of users,
-// those that are hidden, and those that the system made.
+// visible, hidden and made return the bySeq groups of a volume's user, hidden and system snapshots.
 func visible(id chunk.VolumeID) string { return "v" + number(id) }
 func hidden(id chunk.VolumeID) string  { return "h" + number(id) }
 func made(id chunk.VolumeID) string    { return "s" + number(id) }
 
-// SnapshotStatus is what the contract calls the status of a snapshot. The
-// contract knows more; these are the ones that occur.
+// SnapshotStatus is the status of a snapshot in the API. The API defines more values, which never
+// occur.
 type SnapshotStatus uint8
 
 const (
@@ -93,10 +92,11 @@ const (
 	SnapshotDeleting SnapshotStatus = 2
 )
 
-// CreateSnapshot takes a snapshot. If the volume has a writer, the writer has gone on with the
-// next sequence number already, and has nothing under way that it had begun before. Writer is
-// the writer's token since then, or else the command is Stale. The value of the command is the
-// Snapshot.
+// CreateSnapshot creates a snapshot. Its value is the Snapshot.
+//
+// If the volume has a writer, the writer must already have advanced to the next sequence number and
+// completed all earlier writes. Writer must be its token after advancing; otherwise the command is
+// Stale.
 type CreateSnapshot struct {
 	User   string
 	Time   uint64
@@ -108,24 +108,24 @@ type CreateSnapshot struct {
 	MadeBy Maker `json:",omitempty" since:"5"` // ByUser or ByBackup
 }
 
-// DeleteSnapshot deletes a snapshot, named by UUID, or else by Path and Name. A snapshot that
-// doesn't exist is deleted already.
+// DeleteSnapshot deletes the snapshot identified by UUID, or else by Path and Name. Deleting a
+// missing snapshot succeeds.
 type DeleteSnapshot struct {
 	User string
 	UUID uuid.UUID
-	Path string // with a UUID: if set, the volume that it must belong to
+	Path string // optional with a UUID: the volume that the snapshot must belong to
 	Name string
 
-	Held bool `json:",omitempty" since:"5"` // also if it is held
+	Held bool `json:",omitempty" since:"5"` // delete even if the snapshot is held
 }
 
-// SnapshotFilter chooses snapshots; what is left empty matches all.
+// SnapshotFilter selects snapshots. Zero fields match all.
 type SnapshotFilter struct {
 	User   string
 	UUID   uuid.UUID
 	Path   string
 	Status *SnapshotStatus
-	Made   bool // with a Path: also those that the system made
+	Made   bool // with a Path: include system snapshots
 }
 
 // Snapshot returns a snapshot by the path of its volume and its name. It must
@@ -169,8 +169,8 @@ func (s *State) SnapshotByUUID(user string, id uuid.UUID, path string) (Snapshot
 	return n, nil
 }
 
-// Snapshots returns the snapshots that match, by volume and sequence number,
-// and their total number.
+// Snapshots returns one page of the matching snapshots, sorted by volume and sequence number, and
+// their total number.
 func (s *State) Snapshots(f SnapshotFilter, p Page) (snapshots []Snapshot, total int, err error) {
 	if err := cmp.Or(checkGiven(f.User, checkUser), checkGiven(f.Path, checkPath)); err != nil {
 		return nil, 0, err
@@ -190,7 +190,7 @@ func (s *State) snapshots(f SnapshotFilter, p Page) (snapshots []Snapshot, total
 	get := func(id []byte) Snapshot { return s.snapshot(uuid.UUID(id)) }
 	match := f.match
 	if f.Status == nil && (f.Path == "" || f.User == "") {
-		match = nil // what an index says is enough
+		match = nil // the index group is already exact
 	}
 	if f.Path != "" {
 		v, err := s.Volume(Root, f.Path)
@@ -208,7 +208,7 @@ func (s *State) snapshots(f SnapshotFilter, p Page) (snapshots []Snapshot, total
 	return page(s, byVolume, "", p, get, match)
 }
 
-// allSnapshots returns those snapshots of a volume that match, also those that the system made.
+// allSnapshots returns the matching snapshots of a volume, including system snapshots.
 func (s *State) allSnapshots(v Volume, f SnapshotFilter, p Page) ([]Snapshot, int) {
 	found := slices.DeleteFunc(s.snapshotsOf(v), func(n Snapshot) bool { return n.Hidden || !f.match(&n) })
 	slices.SortFunc(found, func(a, b Snapshot) int { return cmp.Compare(a.Seq, b.Seq) })
@@ -225,25 +225,25 @@ func (f SnapshotFilter) match(n *Snapshot) bool {
 	return (f.User == "" || f.User == n.User) && (f.Status == nil || *f.Status == n.Status)
 }
 
-// CancelSnapshot answers a request to cancel a snapshot. As snapshots are
-// finished at once, it comes too late.
+// CancelSnapshot returns the error for a request to cancel a snapshot. It always fails, because
+// snapshots complete immediately.
 func (s *State) CancelSnapshot(user, path string, id uuid.UUID) error {
 	v, err := s.Volume(user, path)
 	if err != nil {
 		return err
 	}
 	if n, ok := load[Snapshot](s, id[:]); ok && n.Volume != v.ID && !n.Hidden {
-		return refuse(NameMismatch, "snapshot %s belongs to another volume than %s", id, path)
+		return refuse(NameMismatch, "snapshot %s does not belong to volume %s", id, path)
 	}
 	return refuse(CancelFinished, "snapshot %s is finished, or does not exist", id)
 }
 
-// snapshotView is what a reader of a snapshot sees.
+// snapshotView returns the view of a snapshot's content.
 func (s *State) snapshotView(n Snapshot) *chunk.View {
 	return chunk.NewView(n.Volume, n.Lineage, s.below(s.volume(n.Volume)))
 }
 
-// snapshot returns a snapshot that must exist, as something refers to it.
+// snapshot returns a snapshot that another record refers to. It panics if the snapshot is missing.
 func (s *State) snapshot(id uuid.UUID) Snapshot {
 	n, ok := load[Snapshot](s, id[:])
 	if !ok {
@@ -253,8 +253,7 @@ func (s *State) snapshot(id uuid.UUID) Snapshot {
 	return n
 }
 
-// snapshotsOf returns all snapshots of a volume: those of users, then those that the system
-// made, then the hidden ones.
+// snapshotsOf returns a volume's user, system and hidden snapshots, in that order.
 func (s *State) snapshotsOf(v Volume) []Snapshot {
 	ids := slices.Concat(s.uuids(bySeq, visible(v.ID)), s.uuids(bySeq, made(v.ID)), s.uuids(bySeq, hidden(v.ID)))
 	snapshots := make([]Snapshot, len(ids))
@@ -266,7 +265,7 @@ func (s *State) snapshotsOf(v Volume) []Snapshot {
 
 func (c CreateSnapshot) apply(s *State) (any, error) {
 	if c.MadeBy != ByUser && c.MadeBy != ByBackup {
-		return nil, refuse(InvalidArgument, "snapshots that somebody asks for are made by users, or by %s, not by %q", ByBackup, string(c.MadeBy))
+		return nil, refuse(InvalidArgument, "MadeBy must be empty or %s, not %q", ByBackup, string(c.MadeBy))
 	}
 	if err := cmp.Or(checkUser(c.User), checkPath(c.Path), checkSnapshot(c.Name), checkUUID(c.UUID)); err != nil {
 		return nil, err
@@ -281,7 +280,7 @@ func (c CreateSnapshot) apply(s *State) (any, error) {
 			return nil, refuse(Exists, "snapshot %s of %s is still being deleted", c.Name, c.Path)
 		}
 		if n.MadeBy != c.MadeBy {
-			return nil, refuse(Exists, "%s has a snapshot %s that somebody else made", c.Path, c.Name)
+			return nil, refuse(Exists, "%s already has a snapshot %s with a different MadeBy", c.Path, c.Name)
 		}
 		return n, nil
 	}
@@ -290,7 +289,7 @@ func (c CreateSnapshot) apply(s *State) (any, error) {
 	} else {
 		err = s.checkSystemQuota(v, c.MadeBy)
 	}
-	if err := cmp.Or(err, s.canFreeze(v, c.UUID, c.MadeBy), s.goneOn(v, c.Writer)); err != nil {
+	if err := cmp.Or(err, s.canFreeze(v, c.UUID, c.MadeBy), s.checkWriter(v, c.Writer)); err != nil {
 		return nil, err
 	}
 	return s.freeze(v, Snapshot{UUID: c.UUID, Name: c.Name, Time: c.Time, MadeBy: c.MadeBy}), nil
@@ -303,7 +302,7 @@ func checkUUID(id uuid.UUID) error {
 	return nil
 }
 
-// canFreeze refuses if somebody can't take a snapshot of a volume, whoever writes to it.
+// canFreeze returns an error if v cannot get another snapshot. It does not check the writer.
 func (s *State) canFreeze(v Volume, id uuid.UUID, by Maker) error {
 	if _, ok := load[Snapshot](s, id[:]); ok {
 		return refuse(Exists, "another snapshot has the UUID %s", id)
@@ -314,24 +313,24 @@ func (s *State) canFreeze(v Volume, id uuid.UUID, by Maker) error {
 	users, others := s.count(bySeq, visible(v.ID))+s.count(bySeq, hidden(v.ID)), s.count(bySeq, made(v.ID))
 	had, limit := users, s.Settings().SnapshotLimit
 	if by != ByUser {
-		had, limit = others, maxMade
+		had, limit = others, maxSystemSnapshots
 	}
 	if had >= limit || users+others >= maxSnapshotLimit {
-		return refuse(SnapshotLimit, "%s has %d snapshots, more are not allowed", v.Path, had)
+		return refuse(SnapshotLimit, "%s has %d snapshots, which is the limit: delete some first", v.Path, had)
 	}
 	return nil
 }
 
-// goneOn refuses a snapshot if a volume has a writer, unless that has gone on with a token.
-func (s *State) goneOn(v Volume, writer chunk.Token) error {
+// checkWriter returns a Stale error unless v has no writer, or writer is its token for the next
+// sequence number.
+func (s *State) checkWriter(v Volume, writer chunk.Token) error {
 	if w, ok := s.Writer(v.ID); ok && writer != (chunk.Token{Attachment: w.ID, Seq: v.Seq + 1}) {
-		return refuse(Stale, "%s has a writer that has not gone on from %d", v.Path, v.Seq)
+		return refuse(Stale, "the writer of %s has not advanced past sequence number %d", v.Path, v.Seq)
 	}
 	return nil
 }
 
-// freeze takes a snapshot and lets the volume go on with the next sequence
-// number.
+// freeze stores snapshot n of v and advances v to the next sequence number.
 func (s *State) freeze(v Volume, n Snapshot) Snapshot {
 	n.Volume, n.Path, n.User, n.Size = v.ID, v.Path, v.User, v.Size
 	n.Seq, n.Lineage = v.Seq, v.Lineage.Freeze(v.Seq)
@@ -355,7 +354,7 @@ func (c DeleteSnapshot) apply(s *State) (any, error) {
 		return nil, refuse(SnapshotInUse, "snapshot %s of %s has %d clones that are not flattened", n.Name, n.Path, clones)
 	}
 	if r, ok := s.snapshotReserved(n); ok {
-		return nil, refuse(SnapshotInUse, "%v", s.taken("snapshot "+n.Name+" of "+n.Path, r))
+		return nil, refuse(SnapshotInUse, "%v", s.reservedError("snapshot "+n.Name+" of "+n.Path, r))
 	}
 	if holds := s.held(n); len(holds) > 0 && !c.Held {
 		return nil, refuse(SnapshotInUse, "snapshot %s of %s is held for %s", n.Name, n.Path, holds[0].Owner)
@@ -364,24 +363,24 @@ func (c DeleteSnapshot) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// deleteSnapshot begins to delete a snapshot that nothing keeps.
+// deleteSnapshot starts the deletion of a snapshot. The caller has checked that it is not in use.
 func (s *State) deleteSnapshot(n Snapshot) {
 	s.purgeTrashed(n.UUID)
 	n.Status, n.Progress, n.Holds = SnapshotDeleting, 0, nil
 	put(s, n)
-	s.spoil(n)
+	s.markGarbage(n)
 	s.erode(n.Volume)
 }
 
-// spare reports whether nobody uses a snapshot or needs it, so that the system may delete it by
-// itself. A clone in /RecycleBin may be restored, so that counts, too.
-func (s *State) spare(n Snapshot) bool {
+// unused reports whether the system may delete a snapshot: it has no clones, reservations, holds or
+// readers. A clone in /RecycleBin counts, because it may be restored.
+func (s *State) unused(n Snapshot) bool {
 	_, reserved := s.snapshotReserved(n)
 	clones := s.count(byParent, children(n.UUID, true)) + s.count(byParent, children(n.UUID, false))
 	return n.Status == SnapshotDone && clones == 0 && !reserved && len(s.held(n)) == 0 && s.count(byReader, string(n.UUID[:])) == 0
 }
 
-// named returns the snapshot that is to be deleted, if it exists.
+// named returns the snapshot that c deletes, if it exists.
 func (s *State) named(c DeleteSnapshot) (n Snapshot, ok bool, err error) {
 	n, err = s.namedSnapshot(c.User, c.UUID, c.Path, c.Name)
 	if e, refused := err.(*Error); refused && e.Kind == NotExist {
@@ -390,8 +389,8 @@ func (s *State) named(c DeleteSnapshot) (n Snapshot, ok bool, err error) {
 	return n, err == nil, err
 }
 
-// namedSnapshot returns the snapshot with a UUID, or else that of a path and name. It must
-// belong to user.
+// namedSnapshot returns the snapshot identified by id, or else by path and name. It must belong to
+// user.
 func (s *State) namedSnapshot(user string, id uuid.UUID, path, name string) (Snapshot, error) {
 	if id != uuid.Nil {
 		return s.SnapshotByUUID(user, id, path)
@@ -399,13 +398,12 @@ func (s *State) namedSnapshot(user string, id uuid.UUID, path, name string) (Sna
 	return s.Snapshot(user, path, name)
 }
 
-// purgeable reports whether nobody can see a snapshot any more.
+// purgeable reports whether a snapshot is deleted and has no readers left.
 func (s *State) purgeable(n Snapshot) bool {
 	return n.Status == SnapshotDeleting && s.count(byReader, string(n.UUID[:])) == 0
 }
 
-// release lets go of a snapshot that a clone has read through to. A hidden one
-// goes with its last clone.
+// release removes a hidden snapshot if its last clone no longer depends on it.
 func (s *State) release(id uuid.UUID) {
 	n, ok := load[Snapshot](s, id[:])
 	if !ok || !n.Hidden || s.count(byParent, children(id, true))+s.count(byParent, children(id, false)) > 0 {

@@ -2,14 +2,13 @@ package fsm
 
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
-// Sharer is a snapshot that keeps data of its volume.
+// Sharer is a snapshot that shares data with its volume.
 type Sharer struct {
 	Snapshot
-	Clones int // that read from it, those in /RecycleBin included
+	Clones int // number of unflattened clones, including those in /RecycleBin
 }
 
-// Sharers returns the snapshots of a volume that somebody can still read. They share its data
-// with what the volume has now.
+// Sharers returns the snapshots of v that are still readable, and therefore retain data.
 func (s *State) Sharers(v Volume) (sharers []Sharer) {
 	for _, n := range s.snapshotsOf(v) {
 		if !s.purgeable(n) {
@@ -19,7 +18,7 @@ func (s *State) Sharers(v Volume) (sharers []Sharer) {
 	return sharers
 }
 
-// Sharing returns what all views of a volume see of its data: first the head, then the sharers.
+// Sharing returns the lineage of the head, followed by those of sharers.
 func (v Volume) Sharing(sharers []Sharer) []chunk.Lineage {
 	views := []chunk.Lineage{v.Lineage}
 	for _, n := range sharers {

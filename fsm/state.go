@@ -2,41 +2,40 @@ package fsm
 
 import "go.etcd.io/bbolt"
 
-// State is the state at one moment. Its methods are the queries, each in the file of what it
-// asks about. Like commands, they refuse with an *Error. A State must not be used after the
-// function that was given it.
+// State is a consistent view of the metadata. Its methods are the queries, which are defined beside
+// the records that they return and fail with an *Error. A State must not be used after the function
+// that received it returns.
 type State struct {
 	tx      *bbolt.Tx
-	trial   *Trial // in place of tx, or nil
-	index   uint64 // of the command being applied
-	compare bool   // servers compare their states as of that
+	trial   *Trial // used instead of tx if not nil
+	index   uint64 // log index of the command being applied
+	compare bool   // set by a command after which servers compare digests
 }
 
-// Root is the user who may do everything. Queries on behalf of the cluster itself are made as
-// Root.
+// Root is the superuser. The cluster's own queries run as Root.
 const Root = "root"
 
-// Page says which part of a list to return.
+// Page selects a range of a list.
 type Page struct {
 	Offset, Limit int
 }
 
-// owns reports whether user may do as owner may.
+// owns reports whether user has the rights of owner.
 func owns(user, owner string) bool { return user == owner || user == Root }
 
-// The numbers that are kept of the state as a whole, besides the counters.
+// Keys of the global numbers in the meta bucket, other than the counters.
 const (
 	metaApplied = "applied" // index of the last entry applied
 	metaSwept   = "swept"   // see Sweep
 	metaRevived = "revived" // see Revive
 	metaClock   = "clock"   // see Tick
-	metaTerm    = "term"    // of the last entry applied; see history.go
+	metaTerm    = "term"    // term of the last applied entry; see history.go
 
 	metaPromised = "promised" // see Promised
 	metaLimited  = "limited"  // see Limited
 )
 
-// meta returns a number that is kept of the state as a whole, 0 if it was never set.
+// meta returns a global number, or 0 if it was never set.
 func (s *State) meta(key string) uint64 {
 	if data := s.bucket(bucketMeta).Get([]byte(key)); data != nil {
 		return fromNumber(data)

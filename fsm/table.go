@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A table has things by their keys, in the order of these: a bucket of the file, or what a
-// Trial has in its place. What it returns must not be changed, nor kept longer than the State.
+// A table is an ordered key-value map: a bbolt bucket, or its in-memory replacement in a Trial.
+// Returned slices must not be modified, and are valid only as long as the State.
 type table interface {
 	Get(key []byte) (value []byte)
 	Put(key, value []byte) error
@@ -17,7 +17,7 @@ type table interface {
 	cursor() cursor
 }
 
-// A cursor goes through a table. It returns nil behind the last key.
+// A cursor iterates over a table. It returns a nil key past either end.
 type cursor interface {
 	First() (key, value []byte)
 	Seek(from []byte) (key, value []byte)
@@ -25,17 +25,17 @@ type cursor interface {
 	Prev() (key, value []byte)
 }
 
-// A bucket is a table of the file.
+// A bucket is a table in the bbolt file.
 type bucket struct{ *bbolt.Bucket }
 
 func (b bucket) cursor() cursor { return b.Cursor() }
 
-// A memory is a table of a Trial. The zero value is empty.
+// A memory is an in-memory table for a Trial. The zero value is empty.
 type memory struct{ entries []entry }
 
 type entry struct{ key, value []byte }
 
-// find returns where a key is, or would be.
+// find returns the position of key, or the position at which it would be inserted.
 func (m *memory) find(key []byte) (i int, found bool) {
 	return slices.BinarySearchFunc(m.entries, key, func(e entry, key []byte) int { return bytes.Compare(e.key, key) })
 }
@@ -72,28 +72,28 @@ func (m *memory) ForEach(fn func(key, value []byte) error) error {
 	return nil
 }
 
-func (m *memory) cursor() cursor { return &walk{m, 0} }
+func (m *memory) cursor() cursor { return &memoryCursor{m, 0} }
 
-// A walk is the cursor of a memory, at the entry i.
-type walk struct {
+// A memoryCursor is a cursor over a memory, positioned at entry i.
+type memoryCursor struct {
 	*memory
 	i int
 }
 
-func (w *walk) at(i int) (key, value []byte) {
+func (w *memoryCursor) at(i int) (key, value []byte) {
 	if w.i = i; i < 0 || i >= len(w.entries) {
 		return nil, nil
 	}
 	return w.entries[i].key, w.entries[i].value
 }
 
-func (w *walk) First() (key, value []byte) { return w.at(0) }
+func (w *memoryCursor) First() (key, value []byte) { return w.at(0) }
 
-func (w *walk) Seek(from []byte) (key, value []byte) {
+func (w *memoryCursor) Seek(from []byte) (key, value []byte) {
 	i, _ := w.find(from)
 	return w.at(i)
 }
 
-func (w *walk) Next() (key, value []byte) { return w.at(w.i + 1) }
+func (w *memoryCursor) Next() (key, value []byte) { return w.at(w.i + 1) }
 
-func (w *walk) Prev() (key, value []byte) { return w.at(w.i - 1) }
+func (w *memoryCursor) Prev() (key, value []byte) { return w.at(w.i - 1) }

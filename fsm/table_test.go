@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A table in memory is like a bucket of a file.
+// An in-memory table behaves like a bbolt bucket.
 func TestMemory(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(testSeed(t), 0))

@@ -10,19 +10,19 @@ import (
 // Task is the record of a clone or recover.
 type Task struct {
 	UUID         uuid.UUID
-	Number       uint64 // tasks are listed in this order
+	Number       uint64 // orders the tasks in lists
 	User         string
 	Type         TaskType
 	Source       string // the snapshot's UUID, or the path of a volume
-	FromSnapshot bool   // what Source is
+	FromSnapshot bool   // whether Source is a snapshot
 	Destination  string // path of the volume; after a rename, the new one
 	Volume       chunk.VolumeID
-	Time         uint64 // of creation, microseconds since the epoch
+	Time         uint64 // creation time in microseconds since the epoch
 	Lazy         bool
-	Undo         string `json:",omitempty"` // name of the snapshot that has what a volume was before it was recovered
+	Undo         string `json:",omitempty"` // name of the snapshot that holds the content before the rollback
 
-	Status   TaskStatus `json:"-"` // follows from the volume; filled in by queries
-	Progress int        `json:"-"` // percent; likewise
+	Status   TaskStatus `json:"-"` // derived from the volume; set by queries
+	Progress int        `json:"-"` // percent; set by queries
 }
 
 func (t Task) table() string { return "tasks" }
@@ -38,7 +38,7 @@ func (t Task) entries() []indexEntry {
 	}
 }
 
-// TaskType is what the contract calls the type of a task.
+// TaskType is the type of a task in the API.
 type TaskType uint8
 
 const (
@@ -46,8 +46,7 @@ const (
 	TaskRecover TaskType = 1
 )
 
-// TaskStatus is what the contract calls the status of a task. The contract
-// knows more; these are the ones that occur.
+// TaskStatus is the status of a task in the API. The API defines more values, which never occur.
 type TaskStatus uint8
 
 const (
@@ -62,7 +61,7 @@ type CleanTask struct {
 	UUID uuid.UUID
 }
 
-// TaskFilter chooses tasks; what is left empty matches all.
+// TaskFilter selects tasks. Zero fields match all.
 type TaskFilter struct {
 	User        string
 	UUID        uuid.UUID
@@ -84,7 +83,7 @@ func (s *State) Task(user string, id uuid.UUID) (Task, error) {
 	case !owns(user, t.User):
 		return t, refuse(NotOwner, "task %s does not belong to %s", id, user)
 	}
-	return s.follow(t), nil
+	return s.withStatus(t), nil
 }
 
 // Tasks returns the tasks that match, oldest first, and their total number.
@@ -100,7 +99,7 @@ func (s *State) Tasks(f TaskFilter, p Page) (tasks []Task, total int, err error)
 func (s *State) tasks(f TaskFilter, p Page) (tasks []Task, total int) {
 	get := func(id []byte) Task {
 		t, _ := load[Task](s, id)
-		return s.follow(t)
+		return s.withStatus(t)
 	}
 	index, group, match := byNumber, "", f.match
 	switch {
@@ -116,13 +115,12 @@ func (s *State) tasks(f TaskFilter, p Page) (tasks []Task, total int) {
 		index, group = byUser, text(f.User)
 	}
 	if f == (TaskFilter{User: f.User}) || f == (TaskFilter{Destination: f.Destination}) {
-		match = nil // what an index says is enough
+		match = nil // the index group is already exact
 	}
 	return page(s, index, group, p, get, match)
 }
 
-// checkSource refuses what can't be the source of a task: neither the UUID of a
-// snapshot nor the path of a volume.
+// checkSource validates the source of a task: a snapshot UUID or a volume path.
 func checkSource(source string) error {
 	if _, err := uuid.Parse(source); err == nil {
 		return nil
@@ -138,8 +136,8 @@ func (f TaskFilter) match(t *Task) bool {
 		(f.Type == nil || *f.Type == t.Type)
 }
 
-// follow fills in what follows from the volume.
-func (s *State) follow(t Task) Task {
+// withStatus returns t with the Status and Progress that follow from its volume.
+func (s *State) withStatus(t Task) Task {
 	t.Status, t.Progress = TaskDone, 100
 	v, ok := load[Volume](s, Volume{ID: t.Volume}.key())
 	if !ok || t.Type != TaskClone || v.Trash != nil {
@@ -154,8 +152,8 @@ func (s *State) follow(t Task) Task {
 	return t
 }
 
-// record stores a new task. An earlier one of the same type gives way to it:
-// clients can't tell apart what a destination has two of.
+// record stores a new task. It replaces an earlier task with the same type and destination, because
+// clients could not distinguish the two.
 func (s *State) record(t Task) Task {
 	s.dropTasks(t.Destination, t.Volume)
 	for _, old := range s.tasksAt(t.Destination) {
@@ -165,7 +163,7 @@ func (s *State) record(t Task) Task {
 	}
 	t.Number = s.next(counterTask)
 	put(s, t)
-	return s.follow(t)
+	return s.withStatus(t)
 }
 
 // tasksAt returns the tasks of a destination.
@@ -178,8 +176,7 @@ func (s *State) tasksAt(path string) []Task {
 	return tasks
 }
 
-// dropTasks removes what is left of volumes that were at a destination before
-// the one that is there now.
+// dropTasks removes the tasks of volumes that had path before the volume now.
 func (s *State) dropTasks(path string, now chunk.VolumeID) {
 	for _, t := range s.tasksAt(path) {
 		if t.Volume != now {
@@ -188,8 +185,8 @@ func (s *State) dropTasks(path string, now chunk.VolumeID) {
 	}
 }
 
-// takeUnfinished removes the task of a clone that is not flattened, and returns
-// it; nil for another volume. It is there, as it can't be cleaned before.
+// takeUnfinished removes and returns the task of an unflattened clone, or returns nil for any other
+// volume. The record exists, because CleanTask rejects unfinished tasks.
 func (s *State) takeUnfinished(v Volume) *Task {
 	if v.Status() == VolumeDone {
 		return nil

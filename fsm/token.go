@@ -6,17 +6,16 @@ import (
 	"fmt"
 )
 
-// Token lets whoever knows a secret act as a user. The secret is not known here, and can't be
-// found out from what is known.
+// Token authenticates the holder of a secret as a user. The state stores only a hash of the secret.
 type Token struct {
 	Hash  TokenHash
 	User  string
-	Admin bool   `json:",omitempty"` // may act for all users, and change the cluster
-	Time  uint64 // of creation, microseconds since the epoch
+	Admin bool   `json:",omitempty"` // may act for any user and administer the cluster
+	Time  uint64 // creation time in microseconds since the epoch
 }
 
-// TokenHash is the SHA-256 of a token's secret. Secrets have 256 random bits, so
-// that a slow hash would protect them no better.
+// TokenHash is the SHA-256 of a token's secret. Secrets have 256 random bits, so a slow hash would
+// add no protection.
 type TokenHash [sha256.Size]byte
 
 func (h TokenHash) String() string { return hex.EncodeToString(h[:]) }
@@ -27,7 +26,7 @@ func (h TokenHash) MarshalText() ([]byte, error) { return []byte(h.String()), ni
 // UnmarshalText is the inverse of MarshalText.
 func (h *TokenHash) UnmarshalText(text []byte) error {
 	if n, err := hex.Decode(h[:], text[:min(len(text), 2*len(h))]); err != nil || n != len(h) || len(text) != 2*len(h) {
-		return fmt.Errorf("%.80q is no SHA-256 in hexadecimal", text)
+		return fmt.Errorf("%.80q is not a hexadecimal SHA-256", text)
 	}
 	return nil
 }
@@ -38,15 +37,15 @@ func (t Token) key() []byte { return t.Hash[:] }
 
 func (t Token) entries() []indexEntry { return []indexEntry{{byHash, "", string(t.Hash[:]), ""}} }
 
-// maxTokens bounds the tokens of a cluster.
+// maxTokens is the maximum number of tokens in a cluster.
 const maxTokens = 4096
 
-// CreateToken makes a token. See TokensNeeded.
+// CreateToken adds a token. See [State.TokensNeeded].
 type CreateToken struct {
 	Token Token
 }
 
-// RevokeToken forgets a token.
+// RevokeToken removes a token.
 type RevokeToken struct {
 	Hash TokenHash
 }
@@ -54,12 +53,11 @@ type RevokeToken struct {
 // Tokens lists all tokens.
 func (s *State) Tokens() []Token { return all[Token](s) }
 
-// TokensNeeded reports whether users have to prove who they are. They have to from the first
-// token on, and for good. Otherwise, if the only token was stolen, to revoke it would let
-// everybody in.
+// TokensNeeded reports whether users must authenticate. This becomes true with the first token and
+// stays true. Otherwise, revoking the only token after a theft would disable authentication.
 func (s *State) TokensNeeded() bool { return s.last(counterToken) > 0 }
 
-// Token returns the token of a hash, which is nobody's if there is none.
+// Token returns the token with the given hash, or the zero Token if there is none.
 func (s *State) Token(hash TokenHash) Token {
 	t, _ := load[Token](s, hash[:])
 	return t
@@ -71,7 +69,7 @@ func (c CreateToken) apply(s *State) (any, error) {
 	}
 	if held := s.Token(c.Token.Hash); held.User != "" {
 		if held.User != c.Token.User || held.Admin != c.Token.Admin {
-			return nil, refuse(Exists, "the token exists, for user %s", held.User)
+			return nil, refuse(Exists, "the token already exists for user %s", held.User)
 		}
 		return nil, nil
 	}

@@ -11,42 +11,41 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Trash says where a volume in /RecycleBin came from.
+// Trash describes a volume in /RecycleBin.
 type Trash struct {
-	Time uint64 // of its deletion, see State.Time
-	Path string // where it was
-	Task *Task  // its clone task, if that was not finished
+	Time uint64 // deletion time; see State.Time
+	Path string // path before the deletion
+	Task *Task  // the clone task, if it was unfinished
 }
 
-// Delete moves a volume to /RecycleBin, or removes an empty directory. Without retention, or
-// if the volume is in /RecycleBin already, Delete starts to purge it. What doesn't exist is
-// deleted already.
+// Delete moves a volume to /RecycleBin, or removes an empty directory. If Settings.Retention is 0
+// or the volume is already in /RecycleBin, Delete starts purging it. Deleting a missing path
+// succeeds.
 type Delete struct {
 	User  string
 	Time  uint64 // microseconds since the epoch
 	Path  string
-	Clock uint64 `json:",omitempty" since:"3"` // the leader's reading
+	Clock uint64 `json:",omitempty" since:"3"` // the leader's reading of the cluster clock
 }
 
-// RestoreFile takes a volume out of /RecycleBin, back to where it was. Its
-// value is the Volume.
+// RestoreFile moves a volume from /RecycleBin back to its original path. Its value is the Volume.
 type RestoreFile struct {
 	User string
 	Path string // in /RecycleBin
 }
 
-// ExpireTrash starts to purge the volumes, oldest first and at most a thousand,
-// that were deleted at a time or before. Its value is their number, an int.
+// ExpireTrash starts purging up to 1,000 volumes that were deleted at or before a given time,
+// oldest first. Its value is their number, an int.
 type ExpireTrash struct {
 	Before uint64 // microseconds since the epoch
-	Clock  uint64 `json:",omitempty" since:"3"` // as much before the leader's reading
+	Clock  uint64 `json:",omitempty" since:"3"` // the same cutoff on the cluster clock
 }
 
-// maxExpired bounds what one ExpireTrash does.
+// maxExpired is the maximum number of volumes that one ExpireTrash purges.
 const maxExpired = 1000
 
-// OldestTrash returns when the volume that lies in /RecycleBin longest was
-// deleted (see Time), or false if none lies there.
+// OldestTrash returns the earliest deletion time in /RecycleBin (see [State.Time]), or false if the
+// recycle bin is empty.
 func (s *State) OldestTrash() (time uint64, ok bool) {
 	s.scan(byTrash, "", "", func(key, _ []byte) bool {
 		time, ok = fromNumber(key), true
@@ -72,7 +71,7 @@ func (c Delete) apply(s *State) (any, error) {
 	return nil, s.discard(*f.Volume, s.Time(c.Time, max(s.Clock(), c.Clock)))
 }
 
-// discard moves a volume towards its end.
+// discard moves a volume to /RecycleBin, or starts purging it.
 func (s *State) discard(v Volume, time uint64) error {
 	if v.Trash != nil {
 		s.startPurge(v)
@@ -87,16 +86,16 @@ func (s *State) discard(v Volume, time uint64) error {
 			return refuse(UnderSnapshot, "%s has clones that are not flattened", v.Path)
 		}
 	}
-	if err := s.idle(v); err != nil {
+	if err := s.checkIdle(v); err != nil {
 		return err
 	}
-	if err := s.unread(v, others); err != nil {
+	if err := s.checkSnapshotsIdle(v, others); err != nil {
 		return err
 	}
 	for _, id := range others {
 		s.purgeTrashed(id)
 	}
-	v = s.volume(v.ID) // without the hidden snapshots, it has got garbage
+	v = s.volume(v.ID) // reload: removing hidden snapshots changed its Garbage
 	trash := &Trash{Time: time, Path: v.Path, Task: s.takeUnfinished(v)}
 	if s.Settings().Retention == 0 {
 		s.startPurge(v)
@@ -108,10 +107,11 @@ func (s *State) discard(v Volume, time uint64) error {
 	return nil
 }
 
-// unread refuses a volume some of whose snapshots are attached or reserved.
-func (s *State) unread(v Volume, snapshots []uuid.UUID) error {
+// checkSnapshotsIdle returns an error if a snapshot of v is reserved, or one of snapshots is
+// attached.
+func (s *State) checkSnapshotsIdle(v Volume, snapshots []uuid.UUID) error {
 	if r, ok := s.reserved(v.ID, frozen); ok {
-		return s.taken("snapshot "+r.Name+" of "+v.Path, r)
+		return s.reservedError("snapshot "+r.Name+" of "+v.Path, r)
 	}
 	for _, id := range snapshots {
 		if s.count(byReader, string(id[:])) > 0 {
@@ -121,12 +121,12 @@ func (s *State) unread(v Volume, snapshots []uuid.UUID) error {
 	return nil
 }
 
-// idle refuses a volume that is attached, reserved or being flattened.
-func (s *State) idle(v Volume) error {
+// checkIdle returns an error if v is attached, reserved or being flattened.
+func (s *State) checkIdle(v Volume) error {
 	if v.Flattening {
 		return refuse(Occupied, "%s is being flattened", v.Path)
 	}
-	if err := s.unreserved(v, false); err != nil {
+	if err := s.checkUnreserved(v, false); err != nil {
 		return err
 	}
 	if s.count(byHead, heads(v.ID, writer))+s.count(byHead, heads(v.ID, reader)) > 0 {
@@ -135,8 +135,8 @@ func (s *State) idle(v Volume) error {
 	return nil
 }
 
-// TrashName is the name in /RecycleBin of what had a name: <name>-<id>, with as
-// much of the name as there is room for.
+// TrashName returns the name of a volume in /RecycleBin: <name>-<id>, with the name truncated to
+// fit the length limit.
 func TrashName(name string, id chunk.VolumeID) string {
 	suffix := fmt.Sprintf("-%d", id)
 	end := min(len(name), maxName-len(suffix))
@@ -146,7 +146,8 @@ func TrashName(name string, id chunk.VolumeID) string {
 	return name[:end] + suffix
 }
 
-// startPurge takes a volume's name away, and everything that it refers to or that belongs to it.
+// startPurge marks a volume for purging. It removes the volume's path, schedule and system
+// snapshots, and releases its parent.
 func (s *State) startPurge(v Volume) {
 	parent := v.Parent
 	for _, id := range s.uuids(bySeq, made(v.ID)) {
@@ -158,7 +159,7 @@ func (s *State) startPurge(v Volume) {
 	s.release(parent)
 }
 
-// purgeTrashed starts to purge the clones in /RecycleBin that need a snapshot.
+// purgeTrashed starts purging the clones of a snapshot that are in /RecycleBin.
 func (s *State) purgeTrashed(snapshot uuid.UUID) {
 	for _, id := range s.ids(byParent, children(snapshot, false)) {
 		s.startPurge(s.volume(id))
@@ -187,7 +188,7 @@ func (c RestoreFile) apply(s *State) (any, error) {
 		return nil, err
 	}
 	if _, ok := s.lookup(v.Trash.Path); ok {
-		return nil, refuse(Exists, "%s, where %s was, exists again", v.Trash.Path, c.Path)
+		return nil, refuse(Exists, "%s is in use, so %s cannot be restored there: rename or delete it first", v.Trash.Path, c.Path)
 	}
 	check := s.checkSizeQuota
 	if s.Format() < 6 {
@@ -205,8 +206,7 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	return v, nil
 }
 
-// restored returns the volume that was restored from a path in /RecycleBin, if
-// a command that is now repeated has done so.
+// restored detects a repeated command: it returns the volume that was already restored from path.
 func (s *State) restored(user, path string) (Volume, bool) {
 	dir, name := split(path)
 	id, err := strconv.ParseUint(name[strings.LastIndexByte(name, '-')+1:], 10, 64)

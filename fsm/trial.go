@@ -1,24 +1,24 @@
 package fsm
 
-// A Trial is the state of a new cluster, in memory: it shows what commands do, and forgets
-// them. One goroutine at a time may use it.
+// A Trial is an in-memory state for simulations, initially that of a new cluster. It is not safe
+// for concurrent use.
 type Trial struct {
 	tables  map[string]*memory
-	known   map[*byte]any // records, by where their encoding begins
+	known   map[*byte]any // decoded records, by the address of their encoding
 	applied uint64
 }
 
-// NewTrial begins a trial.
+// NewTrial returns a Trial with the initial state.
 func NewTrial() *Trial {
 	t := &Trial{tables: make(map[string]*memory), known: make(map[*byte]any)}
 	for _, name := range buckets {
 		t.tables[name] = new(memory)
 	}
-	t.State().found()
+	t.State().bootstrap()
 	return t
 }
 
-// Apply carries out a command, as [FSM.Apply] does with one that [FSM.Admit] returned.
+// Apply executes a command like [FSM.Admit] followed by [FSM.Apply].
 func (t *Trial) Apply(c Command) (any, error) {
 	s := t.State()
 	s.index = t.applied + 1
@@ -32,10 +32,10 @@ func (t *Trial) Apply(c Command) (any, error) {
 	return c.apply(s)
 }
 
-// State is the state after the last command, and must not be used after the next one.
+// State returns the current state, which is valid until the next command.
 func (t *Trial) State() *State { return &State{trial: t} }
 
-// Undo takes back all commands.
+// Undo resets the trial to the initial state.
 func (t *Trial) Undo() {
 	for _, l := range t.tables {
 		clear(l.entries)
@@ -43,11 +43,11 @@ func (t *Trial) Undo() {
 	}
 	clear(t.known)
 	t.applied = 0
-	t.State().found()
+	t.State().bootstrap()
 }
 
-// know keeps a record decoded, unless what it points to may be changed.
-func (t *Trial) know(data []byte, r record) {
+// cache stores a decoded record, unless it points to data that commands modify in place.
+func (t *Trial) cache(data []byte, r record) {
 	if v, ok := r.(Volume); !ok || v.Trash == nil {
 		t.known[&data[0]] = r
 	}

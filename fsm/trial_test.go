@@ -10,8 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
-// A trial answers and becomes what the log makes of the state, and begins anew when all is
-// taken back.
+// A Trial gives the same results and state as an FSM, and Undo resets it.
 func TestTrial(t *testing.T) {
 	t.Parallel()
 	trial, seed := NewTrial(), testSeed(t)

@@ -7,54 +7,53 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// DefaultPool is the pool of volumes that name none. It is known before it has
-// any copysets.
+// DefaultPool is the pool of volumes that do not specify one. It is valid even before it has
+// copysets.
 const DefaultPool = "default"
 
-// maxVolumeSize bounds what a cluster may be set to allow, in bytes: the index
-// of a chunk has 32 bits, and a set of stripes may be counted whole.
+// maxVolumeSize is the upper bound for Settings.MaxSize, in bytes. A chunk index has 32 bits, and
+// striping may round the size up to a full set of stripes.
 const maxVolumeSize = (1<<32 - chunk.MaxStripes) * chunk.Size
 
-// Volume is a block device with a name.
+// Volume is a named block device.
 type Volume struct {
 	ID       chunk.VolumeID
-	Path     string // empty when purging
-	User     string // its owner
-	Time     uint64 // of creation, microseconds since the epoch
+	Path     string // empty while the volume is being purged
+	User     string // owner
+	Time     uint64 // creation time in microseconds since the epoch
 	Size     uint64 // bytes
 	Layout   chunk.Layout
 	Pool     string
 	ReadOnly bool
 
-	Root    chunk.VolumeID // places its chunks: its own ID, or the Root of what it was cloned from
-	Seq     chunk.Seq      // at which it is written
-	Lineage chunk.Lineage  // of its head
+	Root    chunk.VolumeID // determines chunk placement: the volume's own ID, or the Root of its clone source
+	Seq     chunk.Seq      // sequence number of new writes
+	Lineage chunk.Lineage  // sequence numbers that the head sees
 
-	Origin     *Origin   // set for ever on a clone
-	Parent     uuid.UUID // the snapshot that it reads through to; nil for one that isn't, or is no longer, a lazy clone
+	Origin     *Origin   // how a clone was created; kept after flattening
+	Parent     uuid.UUID // snapshot that reads fall through to; uuid.Nil unless this is an unflattened clone
 	Flattening bool
-	Progress   int       // percent of independence: 0 of a lazy clone, 100 of other volumes, between them while flattening
-	Recovered  uuid.UUID // the recover task whose result has not been touched since
-	Was        string    // path before it was renamed or restored, by which a repetition is known
+	Progress   int       // flattening progress in percent; 0 for a lazy clone, 100 without a parent
+	Recovered  uuid.UUID // last recover task, until the volume is next modified
+	Was        string    // path before the last rename or restore, to detect a repeated command
 
-	Mark Mark `json:",omitempty"` // says that the content is not whole
+	Mark Mark `json:",omitempty"` // set while the content is incomplete
 
 	Limit chunk.Limit `json:",omitzero"` // see LimitVolume
 
-	Trash   *Trash // set in /RecycleBin
+	Trash   *Trash // set while the volume is in /RecycleBin
 	Purging bool
-	Garbage uint64 // index of the last command that left layers that no view sees; 0 when they are purged
-	Eroding bool   // what its writer writes over becomes garbage of which no command tells; see erode
+	Garbage uint64 // log index of the last command that left unreferenced layers; 0 once they are purged
+	Eroding bool   // whether overwrites create garbage that no command records; see erosion.go
 
-	// Left is the last attachment that could write to the head and has ended, and Line is the
-	// line of that attachment. If the head was rolled back or resized, or the state revived,
-	// after that attachment began, Left is instead a number that was drawn from those of
-	// attachments. See Reattach.
+	// Left is the ID of the last writer's attachment that has ended, and Line is that attachment's
+	// line. If the volume was rolled back or resized, or the state was revived, after that
+	// attachment began, Left is instead a fresh ID from the attachment counter. See Reattach.
 	Left uint64 `json:",omitempty"`
 	Line uint64 `json:",omitempty"`
 
 	Schedule *Schedule `json:",omitempty"`
-	Saved    uuid.UUID `json:",omitzero"` // a snapshot that has what the head has: nobody could write to that since
+	Saved    uuid.UUID `json:",omitzero"` // a snapshot identical to the head, because there has been no writer since
 }
 
 func (v Volume) table() string { return "volumes" }
@@ -86,7 +85,7 @@ func (v Volume) entries() []indexEntry {
 	return append(entries, v.scheduleEntries()...)
 }
 
-// VolumeStatus is what the contract calls the status of a volume.
+// VolumeStatus is the status of a volume in the API.
 type VolumeStatus uint8
 
 const (
@@ -95,7 +94,7 @@ const (
 	VolumeUnflattened VolumeStatus = 2
 )
 
-// Status tells how a volume stands to what it was cloned from.
+// Status reports whether the volume still depends on a parent snapshot.
 func (v Volume) Status() VolumeStatus {
 	switch {
 	case v.Flattening:
@@ -106,7 +105,7 @@ func (v Volume) Status() VolumeStatus {
 	return VolumeDone
 }
 
-// CreateVolume makes a volume that reads as zeros. Its value is the Volume.
+// CreateVolume creates a volume that reads as zeros. Its value is the Volume.
 type CreateVolume struct {
 	User   string
 	Time   uint64
@@ -116,14 +115,14 @@ type CreateVolume struct {
 	Pool   string // empty for the default
 }
 
-// Rename gives a volume another path. Its value is the Volume.
+// Rename moves a volume to another path. Its value is the Volume.
 type Rename struct {
 	User        string
 	Path        string
 	Destination string
 }
 
-// Extend makes a volume larger. Its value is the Volume.
+// Extend increases the size of a volume. Its value is the Volume.
 type Extend struct {
 	User string
 	Path string
@@ -143,7 +142,7 @@ func (s *State) Volume(user, path string) (Volume, error) {
 	return *f.Volume, nil
 }
 
-// liveVolume is Volume without those in /RecycleBin.
+// liveVolume is like Volume, but rejects a volume in /RecycleBin.
 func (s *State) liveVolume(user, path string) (Volume, error) {
 	v, err := s.Volume(user, path)
 	if err == nil && v.Trash != nil {
@@ -152,7 +151,7 @@ func (s *State) liveVolume(user, path string) (Volume, error) {
 	return v, err
 }
 
-// VolumeByID returns a volume, also one that is purging.
+// VolumeByID returns a volume, even one that is being purged.
 func (s *State) VolumeByID(id chunk.VolumeID) (Volume, error) {
 	v, ok := load[Volume](s, Volume{ID: id}.key())
 	if !ok {
@@ -161,7 +160,7 @@ func (s *State) VolumeByID(id chunk.VolumeID) (Volume, error) {
 	return v, nil
 }
 
-// Roots returns the root of every volume that is not wholly purged.
+// Roots maps the ID of every volume, including those still being purged, to its Root.
 func (s *State) Roots() map[chunk.VolumeID]chunk.VolumeID {
 	roots := make(map[chunk.VolumeID]chunk.VolumeID)
 	for _, v := range all[Volume](s) {
@@ -170,19 +169,19 @@ func (s *State) Roots() map[chunk.VolumeID]chunk.VolumeID {
 	return roots
 }
 
-// volume returns a volume that must exist, as something refers to it.
+// volume returns a volume that another record refers to. It panics if the volume is missing.
 func (s *State) volume(id chunk.VolumeID) Volume {
 	v, err := s.VolumeByID(id)
 	must(err)
 	return v
 }
 
-// headView is what a reader or the writer of a volume sees.
+// headView returns the view of a volume's current content.
 func (s *State) headView(v Volume) *chunk.View {
 	return chunk.NewView(v.ID, v.Lineage, s.below(v))
 }
 
-// below is the view that a volume reads through to, nil if it is flat.
+// below returns the view of a volume's parent snapshot, or nil if it has no parent.
 func (s *State) below(v Volume) *chunk.View {
 	if v.Parent == uuid.Nil {
 		return nil
@@ -190,8 +189,8 @@ func (s *State) below(v Volume) *chunk.View {
 	return s.snapshotView(s.snapshot(v.Parent))
 }
 
-// views returns all views of a volume on top of parent: the head frozen at the
-// present sequence number, and those snapshots that somebody can still read.
+// views returns all views of a volume, stacked on parent: the head, frozen at the current sequence
+// number, and the snapshots that are still readable.
 func (s *State) views(v Volume, parent *chunk.View) []*chunk.View {
 	views := []*chunk.View{chunk.NewView(v.ID, v.Lineage.Freeze(v.Seq), parent)}
 	for _, snap := range s.snapshotsOf(v) {
@@ -218,7 +217,7 @@ func (c CreateVolume) apply(s *State) (any, error) {
 		if c.made(f) {
 			return *f.Volume, nil
 		}
-		return nil, refuse(Exists, "%s exists already", c.Path)
+		return nil, refuse(Exists, "%s already exists", c.Path)
 	}
 	if err := s.checkQuota(c.User, c.Size); err != nil {
 		return nil, err
@@ -239,7 +238,7 @@ func (c CreateVolume) checkLayout() error {
 	return nil
 }
 
-// made reports whether f is what an identical command made.
+// made reports whether f could be the result of an identical command.
 func (c CreateVolume) made(f File) bool {
 	v := f.Volume
 	return v != nil && v.Origin == nil && v.User == c.User && v.Size == c.Size && v.Layout == c.Layout && v.Pool == c.Pool
@@ -247,7 +246,7 @@ func (c CreateVolume) made(f File) bool {
 
 func (s *State) checkSize(size uint64) error {
 	if limits := s.Settings(); size < limits.MinSize || size > limits.MaxSize {
-		return refuse(InvalidArgument, "a volume has %d to %d GiB", limits.MinSize>>30, limits.MaxSize>>30)
+		return refuse(InvalidArgument, "the size of a volume must be %d to %d GiB", limits.MinSize>>30, limits.MaxSize>>30)
 	}
 	if size%chunk.BlockSize != 0 {
 		return refuse(InvalidArgument, "size of %d bytes: must be a multiple of %d", size, chunk.BlockSize)
@@ -287,13 +286,12 @@ func (c Rename) apply(s *State) (any, error) {
 		return nil, refuse(BadStatus, "%s is being flattened", c.Path)
 	}
 	if _, ok := s.lookup(c.Destination); ok {
-		return nil, refuse(Exists, "%s exists already", c.Destination)
+		return nil, refuse(Exists, "%s already exists", c.Destination)
 	}
 	return s.move(v, c.Destination), nil
 }
 
-// moved returns the volume at destination if a command that was now repeated
-// has brought it there from path.
+// moved detects a repeated move: it returns the volume at destination if that came from path.
 func (s *State) moved(user, path, destination string) (Volume, bool) {
 	if _, ok := s.lookup(path); ok {
 		return Volume{}, false
@@ -305,7 +303,7 @@ func (s *State) moved(user, path, destination string) (Volume, bool) {
 	return *f.Volume, true
 }
 
-// move gives a volume a path that is free, and takes its tasks along.
+// move moves a volume and its tasks to an unused path.
 func (s *State) move(v Volume, path string) Volume {
 	s.dropTasks(path, v.ID)
 	for _, t := range s.tasksAt(v.Path) {
@@ -330,7 +328,7 @@ func (c Extend) apply(s *State) (any, error) {
 	case c.Size == v.Size:
 		return v, nil
 	case c.Size < v.Size:
-		return nil, refuse(InvalidArgument, "size of %d GiB: %s has %d and can't shrink", c.Size>>30, c.Path, v.Size>>30)
+		return nil, refuse(InvalidArgument, "size of %d GiB: %s has %d GiB and cannot shrink", c.Size>>30, c.Path, v.Size>>30)
 	case v.Flattening:
 		return nil, refuse(BadStatus, "%s is being flattened", c.Path)
 	}
@@ -338,7 +336,7 @@ func (c Extend) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v.Size, v.Recovered, v.Saved = c.Size, uuid.Nil, uuid.Nil
-	s.change(&v)
+	s.markChanged(&v)
 	put(s, v)
 	return v, nil
 }

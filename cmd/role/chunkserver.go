@@ -47,7 +47,7 @@ func (c *Chunkserver) Validate() error {
 		if place.name == "" {
 			continue
 		}
-		if err := fsm.CheckNewPlace(place.name); err != nil {
+		if err := fsm.CheckNewName(place.name); err != nil {
 			return fmt.Errorf("%s: %w", place.kind, err)
 		}
 	}
