@@ -1,0 +1,325 @@
+package disk
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+	"golang.org/x/sys/unix"
+)
+
+// TestMain runs the tests in a private mount namespace. Otherwise a namespace that another
+// package's test creates would copy their mounts and keep their devices busy.
+func TestMain(m *testing.M) {
+	const isolated = "LOCALSNAP_TEST_ISOLATED"
+	if os.Getenv(isolated) != "" {
+		// For the same reason, drop the copies of other tests' mounts.
+		table, _ := ownMountTable()
+		for _, mount := range slices.Backward(table) {
+			if strings.HasPrefix(mount.Source, "/dev/loop") && strings.HasPrefix(mount.Mountpoint, os.TempDir()+"/") {
+				_ = unmount(mount.Mountpoint, unix.MNT_DETACH)
+			}
+		}
+	} else if os.Geteuid() == 0 {
+		cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
+		cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), isolated+"=1"), os.Stdout, os.Stderr
+		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
+		if cmd.Start() == nil {
+			_ = cmd.Wait()
+			os.Exit(cmd.ProcessState.ExitCode())
+		}
+	}
+	os.Exit(m.Run())
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func mustRun(t *testing.T, program string, args ...string) string {
+	t.Helper()
+	out, err := run(t.Context(), nil, program, args...)
+	must(t, err)
+	return out
+}
+
+func eventually(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	for end := time.Now().Add(30 * time.Second); !done(); time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
+// loopDisk returns a recorded Fuse disk with a file system, whose loop device is backed by the
+// returned plain file. It needs no cluster.
+func loopDisk(t *testing.T, kind string) (m *Machine, d Disk, image string) {
+	t.Helper()
+	needFuse(t)
+	m, d = &Machine{Dir: t.TempDir()}, Disk{ID: uuid.NewString(), Fuse: true}
+	d.Name, d.Volume = d.ID, "/"+d.ID
+	image = filepath.Join(t.TempDir(), d.ID, "volume")
+	must(t, os.Mkdir(filepath.Dir(image), 0o700))
+	must(t, os.WriteFile(image, nil, 0o600))
+	must(t, os.Truncate(image, 512<<20))
+	d.Device = mustRun(t, "losetup", "--find", "--show", image)
+	t.Cleanup(func() { must(t, errors.Join(d.removeReadOnlyDevices(), detachLoop(d.Device))) })
+	r, err := m.open(t.Context(), d.Name, true)
+	must(t, err)
+	defer r.close()
+	r.disk = d
+	must(t, r.write())
+	must(t, r.mkfs(t.Context(), fileSystems[kind]))
+	return m, d, image
+}
+
+// mountAt mounts a disk until the test ends and returns its updated state.
+func mountAt(t *testing.T, m *Machine, d Disk, dir string, options ...string) Disk {
+	t.Helper()
+	must(t, m.Mount(t.Context(), d.Name, dir, options...))
+	t.Cleanup(func() { unmount(dir, unix.MNT_DETACH) })
+	d, err := m.Disk(d.Name)
+	must(t, err)
+	return d
+}
+
+func bindAt(t *testing.T, source, target string, readOnly bool) {
+	t.Helper()
+	must(t, Bind(source, target, readOnly))
+	t.Cleanup(func() { unmount(target, unix.MNT_DETACH) })
+}
+
+// background starts a process that runs until stop is called or the test ends.
+func background(t *testing.T, cmd *exec.Cmd) (stop func()) {
+	t.Helper()
+	must(t, cmd.Start())
+	stop = func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	}
+	t.Cleanup(stop)
+	return stop
+}
+
+// The mount is found below a symbolic link and a shared bind mount, and only real users block
+// the unmount. Not parallel: the new namespace would copy the mounts of other tests.
+func TestUsersOfAMount(t *testing.T) {
+	for kind := range fileSystems {
+		t.Run(kind, func(t *testing.T) {
+			m, d, _ := loopDisk(t, kind)
+			base, peer, link := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "link")
+			must(t, unix.Mount("tmpfs", base, "tmpfs", 0, ""))
+			t.Cleanup(func() { unmount(base, unix.MNT_DETACH) })
+			must(t, unix.Mount("", base, "", unix.MS_SHARED, ""))
+			bindAt(t, base, peer, false)
+			must(t, os.Symlink(base, link))
+			d = mountAt(t, m, d, link+"/db")
+			must(t, m.Mount(t.Context(), d.Name, link+"/db"))
+			if d.Mount != base+"/db" {
+				t.Fatalf("Mount = %q, want %s/db", d.Mount, base)
+			}
+			d.Mount = link + "/db" // as version 0.2 recorded it
+			refused := func(user string) {
+				t.Helper()
+				if err := d.unmount(t.Context()); !errors.Is(err, ErrInUse) || !strings.Contains(err.Error(), user) {
+					t.Fatalf("unmount: %v, want ErrInUse naming %q", err, user)
+				}
+			}
+
+			inside := exec.Command("sleep", "600")
+			inside.Dir = base + "/db"
+			stop := background(t, inside)
+			refused("(sleep)")
+			stop()
+
+			private := exec.Command("sleep", "600")
+			private.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
+			stop = background(t, private)
+			refused(fmt.Sprintf("mount namespace of process %d (sleep)", private.Process.Pid))
+			stop()
+
+			pod := t.TempDir()
+			bindAt(t, base+"/db", pod, false)
+			refused("a mount at " + pod)
+			must(t, unmount(pod, 0))
+
+			must(t, unix.Mount("cover", base+"/db", "tmpfs", 0, ""))
+			refused("cover")
+			must(t, unmount(base+"/db", 0))
+
+			must(t, d.unmount(t.Context()))
+			if left, _, err := d.mounts(); len(left) > 0 || err != nil {
+				t.Errorf("%d mounts are left, error %v", len(left), err)
+			}
+		})
+	}
+}
+
+// A file on a server that has stopped responding, as with a dead NFS mount, does not block the
+// search for users.
+func TestUsersOnAnUnresponsiveFileSystem(t *testing.T) {
+	needFuse(t)
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
+	must(t, err)
+	defer unix.Close(fd) // fails all pending requests
+	dir := t.TempDir()
+	must(t, unix.Mount("dead", dir, "fuse", 0, fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", fd)))
+	defer unmount(dir, unix.MNT_DETACH)
+	held, err := unix.Open(dir, unix.O_PATH|unix.O_CLOEXEC, 0)
+	must(t, err)
+	defer unix.Close(held)
+	found := make(chan bool, 1)
+	go func() { found <- hasOpen("/proc/self", nil, nil) }()
+	eventually(t, "the search for users returns", func() bool { return len(found) > 0 })
+}
+
+func TestFreeze(t *testing.T) {
+	m, d, _ := loopDisk(t, "btrfs")
+	dir, err := os.Open(mountAt(t, m, d, t.TempDir()).Mount)
+	must(t, err)
+	defer dir.Close()
+	fd := int(dir.Fd())
+	defer thawDirectory(fd)
+	frozen := func() bool {
+		err := unix.IoctlSetInt(fd, fiFreeze, 0)
+		if err == nil {
+			must(t, thawDirectory(fd))
+		}
+		return errors.Is(err, unix.EBUSY)
+	}
+	check := func(t *testing.T, want bool) {
+		t.Helper()
+		if got := frozen(); got != want {
+			t.Errorf("frozen = %v, want %v", got, want)
+		}
+	}
+	start := func(t *testing.T, limit time.Duration) *guard {
+		g, err := freeze(t.Context(), dir, nil, limit)
+		must(t, err)
+		return g
+	}
+	t.Run("without PATH", func(t *testing.T) {
+		t.Setenv("PATH", "")
+		must(t, m.Frozen(t.Context(), d.Volume, func() error { check(t, true); return nil }))
+		check(t, false)
+	})
+	t.Run("frozen by another program", func(t *testing.T) {
+		must(t, unix.IoctlSetInt(fd, fiFreeze, 0))
+		defer thawDirectory(fd)
+		must(t, m.Frozen(t.Context(), d.Volume, func() error { return nil }))
+		check(t, true)
+	})
+	t.Run("service stopped and parent killed", func(t *testing.T) {
+		g := start(t, time.Hour)
+		must(t, g.process.Signal(unix.SIGTERM))
+		g.stdin.Close() // all that the guard sees of its parent's death
+		must(t, g.await(t.Context()))
+		check(t, false)
+	})
+	t.Run("guard killed", func(t *testing.T) {
+		g := start(t, time.Hour)
+		must(t, g.process.Kill())
+		must(t, g.thaw())
+		check(t, false)
+	})
+	t.Run("parent hangs", func(t *testing.T) {
+		g := start(t, time.Millisecond)
+		eventually(t, "the guard thaws", func() bool { return len(g.reports) > 0 })
+		check(t, false)
+		if err := g.thaw(); !errors.Is(err, errThawedEarly) {
+			t.Errorf("thaw: %v, want %v", err, errThawedEarly)
+		}
+	})
+}
+
+func TestReadOnly(t *testing.T) {
+	m, d, _ := loopDisk(t, "xfs")
+	d = mountAt(t, m, d, t.TempDir(), "nosuid,nodev,noexec")
+	for _, wasBound := range []bool{false, true} {
+		pod := t.TempDir()
+		if wasBound {
+			bindAt(t, d.Mount, pod, false)
+		}
+		bindAt(t, d.Mount, pod, true)
+		table, err := ownMountTable()
+		must(t, err)
+		if got := table.at(pod).Options; !strings.HasPrefix(got, "ro,nosuid,nodev,noexec") {
+			t.Errorf("already bound %v: mount options are %s", wasBound, got)
+		}
+		must(t, unmount(pod, 0))
+	}
+	device, err := m.ReadOnlyDevice(t.Context(), d.Name)
+	must(t, err)
+	if again, err := m.ReadOnlyDevice(t.Context(), d.Name); again != device || err != nil {
+		t.Errorf("second ReadOnlyDevice = %s, %v, want %s", again, err, device)
+	}
+	if err := os.WriteFile(device, make([]byte, 4096), 0); err == nil {
+		t.Error("a write to the read-only device succeeded")
+	}
+	must(t, d.removeDevice(t.Context()))
+	eventually(t, "both loop devices are gone", func() bool { return len(fuse{}.devices(d)) == 0 })
+}
+
+func TestTrimWithoutDiscard(t *testing.T) {
+	m, d, image := loopDisk(t, "ext4")
+	d = mountAt(t, m, d, t.TempDir(), "nodiscard")
+	allocated := func() int64 {
+		mustRun(t, "sync", "--file-system", d.Mount)
+		var stat unix.Stat_t
+		must(t, unix.Stat(image, &stat))
+		return stat.Blocks * 512
+	}
+	must(t, os.WriteFile(d.Mount+"/file", make([]byte, 16<<20), 0o600))
+	full := allocated()
+	must(t, os.Remove(d.Mount+"/file"))
+	if allocated() < full {
+		t.Fatal("nodiscard did not override the default")
+	}
+	must(t, m.trim(t.Context()))
+	if freed := full - allocated(); freed < 15<<20 {
+		t.Errorf("trim freed %d bytes of a 16 MiB file", freed)
+	}
+}
+
+func TestSeveralSignatures(t *testing.T) {
+	_, d, _ := loopDisk(t, "btrfs")
+	_, _, other := loopDisk(t, "ext4")
+	mustRun(t, "dd", "if="+other, "of="+d.Device, "bs=4096", "count=1", "conv=fsync")
+	must(t, d.verifyFileSystem(t.Context(), ""))
+	if err := d.verifyFileSystem(t.Context(), "ext4"); !errors.Is(err, ErrOtherFileSystem) || !strings.Contains(err.Error(), "several signatures") {
+		t.Errorf("verify ext4: %v, want an error about several signatures", err)
+	}
+}
+
+func TestLinks(t *testing.T) {
+	needFuse(t)
+	dir := "/" + uuid.NewString()
+	var disks []Disk
+	for _, volume := range []string{"/db.new", "/db", "/" + strings.Repeat("a ", 127), "/" + strings.Repeat("b", 255), strings.Repeat("/c d", 1000)} {
+		d := Disk{Name: NameOf(dir + volume), ID: uuid.NewString(), Device: os.DevNull}
+		defer d.unlink()
+		must(t, d.link())
+		disks = append(disks, d)
+	}
+	must(t, Disk{Name: NameOf(dir + "/db/below")}.unlink()) // must not remove the link of /db
+	for _, d := range disks {
+		_, err := os.Stat(d.Path())
+		must(t, errors.Join(err, d.unlink()))
+	}
+	if _, err := os.Lstat(links + dir); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("the directory of the links is left: %v", err)
+	}
+}
