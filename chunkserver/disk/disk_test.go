@@ -39,12 +39,12 @@ func TestNames(t *testing.T) {
 		"/zero\u200bwidth": `zero\xe2\x80\x8bwidth`,
 	} {
 		if got := NameOf(volume); got != want {
-			t.Errorf("%q is called %q, want %q", volume, got, want)
+			t.Errorf("NameOf(%q) = %q, want %q", volume, got, want)
 		}
 	}
-	// No volume has such a path. It leads nowhere else all the same.
+	// The cluster rejects such a path, but the name must be safe regardless.
 	if got := NameOf("/../../sda"); strings.Contains(got, "..") {
-		t.Errorf("a name leads out of its directory: %q", got)
+		t.Errorf("name %q escapes its directory", got)
 	}
 }
 
@@ -62,7 +62,7 @@ func TestSnapshotsHaveNamesAtTheEnd(t *testing.T) {
 	}
 }
 
-// Who changes a disk is alone, also when another one has just removed it.
+// The lock on a record is exclusive, also when its holder removes the record.
 func TestRecordsAreLocked(t *testing.T) {
 	t.Parallel()
 	m := &Machine{Dir: t.TempDir()}
@@ -76,7 +76,7 @@ func TestRecordsAreLocked(t *testing.T) {
 	}
 	impatient := &Machine{Dir: m.Dir, Timeout: 3 * lockPause}
 	if _, err := impatient.open(t.Context(), "db", true); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a locked record is opened: %v", err)
+		t.Errorf("open of a locked record: %v, want a timeout", err)
 	}
 	if d, err := m.Disk("db"); err != nil || d.ID != "first" || d.Device != "" {
 		t.Errorf("read while it is locked: %+v, %v", d, err)
@@ -91,7 +91,7 @@ func TestRecordsAreLocked(t *testing.T) {
 		r, err := m.open(t.Context(), "db", true)
 		next <- opened{r, err}
 	}()
-	time.Sleep(lockPause) // most likely it waits now; if not, that is right, too
+	time.Sleep(lockPause) // makes it likely that open is waiting; either order must work
 	if err := r.remove(); err != nil {
 		t.Fatal(err)
 	}
@@ -108,11 +108,11 @@ func TestRecordsAreLocked(t *testing.T) {
 		t.Errorf("write after another one was removed: %v", err)
 	}
 	if _, err := m.open(t.Context(), "other", false); !errors.Is(err, ErrNotAttached) {
-		t.Errorf("open what is not there: %v", err)
+		t.Errorf("open of a missing record: %v, want ErrNotAttached", err)
 	}
 }
 
-// A program that changes a disk outlives the process that has started it: others wait for the program.
+// A program that changes a disk keeps the record locked, even if it outlives its parent.
 func TestProgramsHaveRecordsLocked(t *testing.T) {
 	t.Parallel()
 	m := &Machine{Dir: t.TempDir()}
@@ -138,7 +138,7 @@ func TestProgramsHaveRecordsLocked(t *testing.T) {
 	r.close()
 }
 
-// A disk that waits for its turn is no disk yet: whatever used it would wait, too.
+// reserve completes a takeover only on request, and never returns a waiting reservation.
 func TestTakingOverIsFinished(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -146,11 +146,11 @@ func TestTakingOverIsFinished(t *testing.T) {
 		takeOver bool
 		done     bool
 	}{
-		"begun":                       {takeOver: true, done: true},
-		"broken off before, repeated": {client.Reservation{UUID: "mine", After: "theirs"}, true, true},
-		"broken off, not repeated":    {client.Reservation{UUID: "mine", After: "theirs"}, false, false},
-		"metadata restored, repeated": {client.Reservation{UUID: "mine", Doubtful: true}, true, true},
-		"metadata restored":           {client.Reservation{UUID: "mine", Doubtful: true}, false, false},
+		"begun":                        {takeOver: true, done: true},
+		"interrupted before, repeated": {client.Reservation{UUID: "mine", After: "theirs"}, true, true},
+		"interrupted, not repeated":    {client.Reservation{UUID: "mine", After: "theirs"}, false, false},
+		"metadata restored, repeated":  {client.Reservation{UUID: "mine", Doubtful: true}, true, true},
+		"metadata restored":            {client.Reservation{UUID: "mine", Doubtful: true}, false, false},
 	} {
 		had := tt.had
 		cluster := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -159,7 +159,7 @@ func TestTakingOverIsFinished(t *testing.T) {
 			switch q := r.URL.Query(); q.Get("Action") {
 			case "CreateReservation":
 				if q.Get("Mark") != string(client.Formatting) {
-					t.Errorf("%s: the disk does not go on where a file system was half made: %s", name, r.URL.RawQuery)
+					t.Errorf("%s: the reservation would not resume an interrupted mkfs: %s", name, r.URL.RawQuery)
 				}
 				if after := q.Get("After"); had.UUID == "" && after != "theirs" {
 					reply = client.Reply{Code: client.Occupied, Message: "reserved"}
@@ -197,8 +197,8 @@ func TestTakingOverIsFinished(t *testing.T) {
 	}
 }
 
-// exports is a gateway's, as a disk sees it: each has 5 GiB.
-type exports struct{ data int64 } // where there is a block with data; none if negative
+// exports is a fake gateway whose exports have 5 GiB each.
+type exports struct{ data int64 } // offset of the only allocated block; negative for none
 
 func (exports) List(context.Context) ([]string, error) { return nil, nil }
 
@@ -244,7 +244,7 @@ func serve(t *testing.T, e exports) string {
 	return address
 }
 
-// serveUntil does so until stop is called, or the test ends.
+// serveUntil is like serve, but also stops when stop is called.
 func serveUntil(t *testing.T, e exports) (address string, stop func()) {
 	dir, err := os.MkdirTemp("", "disk") // shorter than TempDir, as a socket's path must be
 	if err != nil {
@@ -285,11 +285,11 @@ func TestRefusals(t *testing.T) {
 		t.Errorf("an export that is gone: %v", err)
 	}
 	if _, err := dial(t.Context(), filepath.Join(t.TempDir(), "s"), "/db"); !errors.Is(err, nbd.ErrShutdown) {
-		t.Errorf("a gateway that is away: %v", err)
+		t.Errorf("dial of a stopped gateway: %v, want ErrShutdown", err)
 	}
 }
 
-// Whether the kernel has taken a connection shows in who has it, here another descriptor.
+// handedOver detects another reference to the socket. A duplicate descriptor stands in for the kernel.
 func TestHandedOver(t *testing.T) {
 	t.Parallel()
 	for _, taken := range []bool{true, false} {
@@ -323,8 +323,8 @@ func needFuse(t *testing.T) {
 	}
 }
 
-// A process was killed while it ended a disk, or one after it had started to make a device, of which
-// there came to be two. A detach leaves nothing of such a disk.
+// Detach cleans up after a killed disconnect, and after a killed connect that led to two loop
+// devices.
 func TestDetachAfterAKill(t *testing.T) {
 	needFuse(t)
 	t.Parallel()
@@ -367,11 +367,11 @@ func TestDetachAfterAKill(t *testing.T) {
 	}
 }
 
-// awaitEnd waits until no program makes a disk any more.
+// awaitEnd waits until the helpers of a disk have exited.
 func awaitEnd(t *testing.T, d Disk) {
 	t.Helper()
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
-		left, err := fuse{}.programs(d, makers...)
+		left, err := fuse{}.programs(d, helpers...)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -379,12 +379,12 @@ func awaitEnd(t *testing.T, d Disk) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatal("its programs are still there")
+			t.Fatal("the helpers are still running")
 		}
 	}
 }
 
-// The programs of a disk end with it, also while nobody serves it and somebody waits.
+// disconnect kills the helpers, even while the gateway is down and a read is blocked.
 func TestFuseEndsItsPrograms(t *testing.T) {
 	needFuse(t)
 	t.Parallel()
@@ -396,7 +396,7 @@ func TestFuseEndsItsPrograms(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !(fuse{}).running(d) {
-		t.Error("not all programs run that make the disk")
+		t.Error("not all helpers are running")
 	}
 	stop()
 	waits := exec.Command("dd", "if="+device, "of=/dev/null", "iflag=direct", "bs=4096", "count=1", "skip=4096")
@@ -409,7 +409,7 @@ func TestFuseEndsItsPrograms(t *testing.T) {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("nobody waits for the gateway: %s", state)
+			t.Fatalf("the read did not block: %s", state)
 		}
 	}
 	if err := (fuse{}).disconnect(d); err != nil {

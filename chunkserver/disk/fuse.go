@@ -15,21 +15,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fuse makes a disk without the kernel's nbd driver: nbdfuse shows the export as a file, of
-// which a loop device is made. Between nbdfuse and the gateway qemu-nbd holds requests back
-// while the gateway is away.
+// fuse creates a disk without the kernel's nbd driver: nbdfuse presents the export as a file,
+// which backs a loop device. qemu-nbd sits between nbdfuse and the gateway and queues requests
+// while the gateway is down.
 //
 // # Limits
 //
-//   - If nbdfuse or qemu-nbd is killed, what uses the disk gets errors.
+//   - If nbdfuse or qemu-nbd is killed, all I/O fails.
 //   - The disk keeps its size until it is attached again.
-//   - It takes more time and memory.
+//   - Latency and memory use are higher.
 type fuse struct{}
 
-// fuseStart bounds how long the programs may take to open the volume.
+// fuseStart limits how long the helper programs may take to open the volume.
 const fuseStart = 40 * time.Second
 
-// fuseDir is where nbdfuse shows a disk, in a file called volume.
+// fuseDir returns the mount point of a disk's nbdfuse, which contains one file, "volume".
 func fuseDir(d Disk) string { return "/run/localsnap/disks/" + d.ID }
 
 func (fuse) check() error {
@@ -50,7 +50,7 @@ func (f fuse) find(d Disk) (string, error) {
 	if devices := f.devices(d); len(devices) > 0 {
 		return devices[0], nil
 	}
-	// A loop device that is still open outrunning disconnect, which unmounts the directory of its
+	// A loop device that is still open outlives disconnect, which unmounts the directory of its
 	// backing file. Only the link identifies it then.
 	if name := d.linkedDevice(); loopDevices()[name] == "/volume" {
 		return "/dev/" + name, errEnded
@@ -74,7 +74,7 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 		return devices[0], nil // qemu-nbd reconnects by itself
 	}
 	dir := fuseDir(d)
-	l, err := dial(ctx, d.Gateway, d.export()) // what is wrong, qemu-nbd would only say in a log
+	l, err := dial(ctx, d.Gateway, d.export()) // for a typed error; qemu-nbd would only log it
 	if err != nil {
 		return "", err
 	}
@@ -95,11 +95,11 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 	if d.ReadOnly {
 		args = append(args, "--read-only")
 	}
-	living, theirs, err := os.Pipe() // ends when they do
+	alive, theirs, err := os.Pipe() // reports EOF when the helpers have exited
 	if err != nil {
 		return "", err
 	}
-	defer living.Close()
+	defer alive.Close()
 	args = append([]string{"--fork", "nbdfuse"}, append(args, "--image-opts", f.image(d), "]")...)
 	server, err := command(ctx, "setsid", args...) // they outlive this process
 	if err == nil {
@@ -108,11 +108,11 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 	}
 	err = errors.Join(err, theirs.Close())
 	if err == nil {
-		err = f.await(ctx, dir, living)
+		err = f.await(ctx, dir, alive)
 	}
 	if err != nil {
-		said, _ := os.ReadFile(log.Name())
-		return "", errors.Join(fmt.Errorf("nbdfuse: %w: %s", err, strings.TrimSpace(string(said))), f.disconnect(d))
+		output, _ := os.ReadFile(log.Name())
+		return "", errors.Join(fmt.Errorf("nbdfuse: %w: %s", err, strings.TrimSpace(string(output))), f.disconnect(d))
 	}
 	loop := []string{"--find", "--show", "--direct-io=on", "--sector-size", strconv.Itoa(cmp.Or(d.SectorSize, smallSector)), dir + "/volume"}
 	if d.ReadOnly {
@@ -125,7 +125,7 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 	return device, nil
 }
 
-// image describes the export to qemu-nbd, in whose options a comma separates.
+// image returns the --image-opts of qemu-nbd for the disk's export. Commas in values are doubled.
 func (fuse) image(d Disk) string {
 	quote := func(s string) string { return strings.ReplaceAll(s, ",", ",,") }
 	server := "file.server.type=unix,file.server.path=" + quote(d.Gateway)
@@ -136,29 +136,28 @@ func (fuse) image(d Disk) string {
 	return fmt.Sprintf("driver=raw,file.driver=nbd,file.export=%s,file.reconnect-delay=%d,%s", quote(d.export()), d.Patience/time.Second, server)
 }
 
-// await returns when nbdfuse shows the volume, or has ended, which living tells.
-func (fuse) await(ctx context.Context, dir string, living *os.File) error {
+// await waits until nbdfuse presents the volume. It fails when alive reports that the helpers have exited.
+func (fuse) await(ctx context.Context, dir string, alive *os.File) error {
 	ctx, cancel := context.WithTimeout(ctx, fuseStart)
 	defer cancel()
 	for ctx.Err() == nil {
 		if _, err := os.Stat(dir + "/volume"); err == nil {
 			return nil
 		}
-		if err := living.SetReadDeadline(time.Now().Add(20 * time.Millisecond)); err != nil {
+		if err := alive.SetReadDeadline(time.Now().Add(20 * time.Millisecond)); err != nil {
 			return err
 		}
-		if _, err := living.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			return errors.New("it has ended")
+		if _, err := alive.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+			return errors.New("exited during startup")
 		}
 	}
 	return ctx.Err()
 }
 
-// disconnect ends the programs, too: qemu-nbd would wait for the gateway, and with what is under
-// way, for as long as the disk may. There may be any part of the disk, as a process may have been
-// killed that made or ended it.
+// disconnect also kills the helpers, because qemu-nbd would hold in-flight requests for up to
+// Disk.Patience. It handles any partial state that a killed connect or disconnect leaves.
 func (f fuse) disconnect(d Disk) error {
-	if err := f.kill(d, "setsid", "losetup"); err != nil { // which that process has started, and which go on
+	if err := f.kill(d, "setsid", "losetup"); err != nil { // orphans of a killed connect
 		return err
 	}
 	for _, device := range f.devices(d) {
@@ -167,11 +166,11 @@ func (f fuse) disconnect(d Disk) error {
 		}
 	}
 	dir := fuseDir(d)
-	// What is under way fails, so that nobody waits for it who still has the device open.
+	// MNT_FORCE fails in-flight requests, which unblocks processes that still have the device open.
 	if err := unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH); err != nil {
 		return err
 	}
-	if err := f.kill(d, makers...); err != nil {
+	if err := f.kill(d, helpers...); err != nil {
 		return err
 	}
 	os.Remove(dir + ".log")
@@ -188,27 +187,27 @@ func (f fuse) kill(d Disk, names ...string) error {
 	}
 	for _, p := range programs {
 		if err := p.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-			return fmt.Errorf("end process %d: %w", p.Pid, err)
+			return fmt.Errorf("kill process %d: %w", p.Pid, err)
 		}
 		p.Release()
 	}
 	return nil
 }
 
-// makers are the programs that make a disk for as long as they run.
-var makers = []string{"nbdfuse", "qemu-nbd"}
+// helpers are the programs that serve a Fuse disk.
+var helpers = []string{"nbdfuse", "qemu-nbd"}
 
-// running reports whether both makers of a disk run.
+// running reports whether both helpers of a disk are running.
 func (f fuse) running(d Disk) bool {
-	programs, err := f.programs(d, makers...)
+	programs, err := f.programs(d, helpers...)
 	for _, p := range programs {
 		p.Release()
 	}
-	return err != nil || d.Reservation == "" || len(programs) == len(makers)
+	return err != nil || d.Reservation == "" || len(programs) == len(helpers)
 }
 
-// programs are the processes of these names that were started for a disk. Their arguments name
-// its export or its directory, which are like no other.
+// programs returns the disk's processes that have one of the given names. It recognizes them by
+// the disk's export or directory in their arguments; both are unique.
 func (fuse) programs(d Disk, names ...string) ([]*os.Process, error) {
 	all, err := os.ReadDir("/proc")
 	if err != nil || d.Reservation == "" {
@@ -221,11 +220,11 @@ func (fuse) programs(d Disk, names ...string) ([]*os.Process, error) {
 		if err != nil || !slices.Contains(names, programName("/proc/"+dir.Name())) {
 			continue
 		}
-		process, err := os.FindProcess(pid) // before its arguments are read: another one may get its number
+		process, err := os.FindProcess(pid) // opens a pidfd first, because the PID may be reused
 		if err != nil {
 			return nil, err
 		}
-		args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // none of one that has ended
+		args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // empty if it has exited
 		if strings.Contains(string(args), d.export()) || strings.Contains(string(args), fuseDir(d)) {
 			found = append(found, process)
 		} else {

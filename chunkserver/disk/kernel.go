@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The numbers of linux/nbd-netlink.h.
+// Commands and attributes from linux/nbd-netlink.h.
 const (
 	nbdConnect     = 1
 	nbdDisconnect  = 2
@@ -38,23 +38,22 @@ const (
 )
 
 const (
-	// resendPeriod is how often the kernel looks whether a request that has no answer yet
-	// was sent over a connection that has been replaced, and sends it anew if so. A request
-	// that is only slow costs a line in the kernel's log each time.
+	// resendPeriod is how often the kernel checks whether a pending request was sent on a
+	// connection that has since been replaced, and resends it if so. A request that is merely
+	// slow adds a line to the kernel log each time.
 	resendPeriod = 3 * time.Second
 )
 
-// kernel is the nbd driver of Linux, as it is controlled over generic netlink. A device that
-// it has connected outlives whoever asked for it, and is found again by its backend, which
-// is the disk's name.
+// kernel is the Linux nbd driver, controlled over generic netlink. A device outlives the process
+// that connected it and is found by its backend identifier, which contains the disk's name.
 //
-// A device has one connection and no request timeout. With either of the two the kernel would
-// take a connection for dead because one request is slow, and there is no bound to how
-// slow one may be while a cluster is away or a volume's bandwidth is limited. Without, it
-// sends a request anew only when its connection has been replaced.
+// A device has one connection and no request timeout. With several connections or a timeout, the
+// kernel would declare a connection dead because of one slow request, and latency is unbounded
+// during an outage or under a rate limit. As configured, it resends a request only after the
+// connection has been replaced.
 type kernel struct{}
 
-// backendPrefix makes a backend the name of the disk's link below /dev/disk.
+// backendPrefix turns a disk's name into the path of its link below /dev/disk, for the udev rule.
 const backendPrefix = "by-localsnap/"
 
 func (kernel) check() error {
@@ -93,17 +92,17 @@ func (kernel) connect(ctx context.Context, d Disk) (string, error) {
 	return deviceOf(index), errors.Join(setResend(index), announce(index))
 }
 
-// The kernel may need a moment to notice that a connection has ended.
+// The kernel may take a moment to notice that a connection is closed, so reconnect retries.
 const (
 	aliveTries = 25
 	alivePause = 40 * time.Millisecond
 )
 
-// reconnect gives a disk's device a new connection, unless the one that it has works, and
-// the size that the volume has now. It reports whether the device has taken it.
+// reconnect replaces a device's dead connection and sets the device to the volume's current
+// size. It reports whether the kernel accepted the new connection.
 //
-// The caller needs no lock: its holder may be waiting for this very connection. If the
-// disk is detached meanwhile, the gateway refuses what was reserved for it.
+// The caller need not lock the record: the lock's holder may be waiting for this connection. If
+// the disk is detached concurrently, the gateway rejects its export.
 func (kernel) reconnect(ctx context.Context, d Disk) (taken bool, err error) {
 	c, err := openControl()
 	if err != nil {
@@ -151,13 +150,13 @@ func checkUnidentified(d Disk) error {
 	return nil
 }
 
-// control is a connection to the driver.
+// control is a netlink connection to the driver.
 type control struct {
 	conn   *genetlink.Conn
 	family genetlink.Family
 }
 
-// openControl finds the driver.
+// openControl connects to the driver, or returns ErrNoDriver or ErrOldKernel.
 func openControl() (*control, error) {
 	conn, err := genetlink.Dial(nil)
 	if err != nil {
@@ -205,12 +204,12 @@ func findDriver(conn *genetlink.Conn) (genetlink.Family, error) {
 
 func (c *control) close() { c.conn.Close() }
 
-// connect makes a device and returns its number. The kernel has the link from then on,
-// whoever closes it here.
+// connect creates a device and returns its index. The kernel keeps its own reference to the
+// socket, so the caller may close l.
 func (c *control) connect(l *link, d Disk) (int, error) {
-	// CONNECT is answered by a message of its own. An acknowledgement besides would be taken
-	// for the answer to the next command.
-	answers, err := c.command(nbdConnect, netlink.Request, func(ae *netlink.AttributeEncoder) {
+	// CONNECT has a reply of its own. An additional acknowledgement would be mistaken for the
+	// reply to the next command.
+	replies, err := c.command(nbdConnect, netlink.Request, func(ae *netlink.AttributeEncoder) {
 		ae.Uint64(attrSize, l.size)
 		ae.Uint64(attrBlockSize, uint64(cmp.Or(d.SectorSize, smallSector)))
 		ae.Uint64(attrTimeout, 0)
@@ -222,15 +221,15 @@ func (c *control) connect(l *link, d Disk) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	for _, a := range answers {
+	for _, a := range replies {
 		if index, ok := attribute(a, attrIndex); ok {
 			return index, nil
 		}
 	}
-	return 0, errors.New("the kernel doesn't say which device it has connected")
+	return 0, errors.New("the nbd driver did not report the index of the new device")
 }
 
-// replace hands a new link to a disk's device, which takes it only in place of a dead one.
+// replace offers a new connection to a disk's device, which accepts it only if its own is dead.
 func (c *control) replace(ctx context.Context, d Disk) (taken bool, err error) {
 	l, err := dial(ctx, d.Gateway, d.export())
 	if err != nil {
@@ -247,11 +246,11 @@ func (c *control) replace(ctx context.Context, d Disk) (taken bool, err error) {
 	if taken, err = l.handedOver(); err != nil || !taken {
 		return false, err
 	}
-	// Only this link serves what is behind the former end.
+	// Resize last: only the new connection serves offsets beyond the old size.
 	return true, c.reconfigure(index, d.Name, func(ae *netlink.AttributeEncoder) { ae.Uint64(attrSize, l.size) })
 }
 
-// reconfigure changes a device if it is the disk of a name.
+// reconfigure changes a device. The kernel rejects the change unless the device belongs to the named disk.
 func (c *control) reconfigure(index int, name string, set func(*netlink.AttributeEncoder)) error {
 	_, err := c.command(nbdReconfigure, netlink.Request|netlink.Acknowledge, func(ae *netlink.AttributeEncoder) {
 		ae.Uint32(attrIndex, uint32(index))
@@ -261,8 +260,8 @@ func (c *control) reconfigure(index int, name string, set func(*netlink.Attribut
 	return err
 }
 
-// disconnect ends a device. Requests under way fail. Where it would still take a new connection
-// while somebody has it mounted or open, it gets the size 0 (see ended).
+// disconnect disconnects a device and fails its in-flight requests. If the device is still open
+// and the driver would accept a new connection for it, its size is set to 0 (see ended).
 func (c *control) disconnect(index int, d Disk) error {
 	_, err := c.command(nbdDisconnect, netlink.Request|netlink.Acknowledge, func(ae *netlink.AttributeEncoder) {
 		ae.Uint32(attrIndex, uint32(index))
@@ -271,15 +270,15 @@ func (c *control) disconnect(index int, d Disk) error {
 		return err
 	}
 	err = c.reconfigure(index, d.Name, func(ae *netlink.AttributeEncoder) { ae.Uint64(attrSize, 0) })
-	if errors.Is(err, syscall.EINVAL) { // the device takes none, or nobody has it any more
+	if errors.Is(err, syscall.EINVAL) { // the device accepts no changes, or has been closed
 		err = nil
 	}
 	return err
 }
 
-// ended reports whether the device that was the disk of a name is none any more. As long as
-// somebody has it mounted or open it keeps its backend. But it can't be changed, which is tried
-// here with no change; or else it has the size 0, as later versions of the driver let it be changed.
+// ended reports whether a device is disconnected but keeps its backend identifier because it is
+// still open. Older drivers reject changes to such a device, which an empty RECONFIGURE detects.
+// Newer ones accept them, so disconnect has set its size to 0.
 func ended(index int, name string) (bool, error) {
 	size, err := os.ReadFile(fmt.Sprintf("%s/nbd%d/size", sysfs, index))
 	if err != nil || strings.TrimSpace(string(size)) == "0" {
@@ -304,11 +303,11 @@ func (c *control) command(command uint8, flags netlink.HeaderFlags, set func(*ne
 	if err != nil {
 		return nil, err
 	}
-	answers, err := c.conn.Execute(genetlink.Message{Header: genetlink.Header{Command: command, Version: 1}, Data: data}, c.family.ID, flags)
+	replies, err := c.conn.Execute(genetlink.Message{Header: genetlink.Header{Command: command, Version: 1}, Data: data}, c.family.ID, flags)
 	if errors.Is(err, syscall.EPERM) {
 		err = ErrNoRights
 	}
-	return answers, err
+	return replies, err
 }
 
 func socket(ae *netlink.AttributeEncoder, l *link) {
@@ -335,7 +334,7 @@ func attribute(m genetlink.Message, kind uint16) (int, bool) {
 	return 0, false
 }
 
-// listen has the driver say which devices lose their connections.
+// listen subscribes to the driver's notifications of dead connections.
 func (c *control) listen() error {
 	for _, g := range c.family.Groups {
 		if err := c.conn.JoinGroup(g.ID); err != nil {
@@ -345,7 +344,7 @@ func (c *control) listen() error {
 	return nil
 }
 
-// deaths calls died with the number of each device that loses its connection, until ctx ends.
+// deaths calls died with the index of each device that loses its connection, until ctx is done.
 func (c *control) deaths(ctx context.Context, died func(index int)) error {
 	stop := context.AfterFunc(ctx, func() { c.conn.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -365,13 +364,11 @@ func (c *control) deaths(ctx context.Context, died func(index int)) error {
 	}
 }
 
-// A device of the driver has a directory in sysfs, from which these functions read.
-
-// sysfs is where the kernel shows its block devices.
+// sysfs has a directory for each block device.
 const sysfs = "/sys/block"
 
-// findDevice returns the number of the device that is the disk of a name. The error is
-// fs.ErrNotExist if there is none, and errEnded if there is only one that has ended.
+// findDevice returns the index of the named disk's device. The error is fs.ErrNotExist if there
+// is none, and errEnded if there is only a disconnected one.
 func findDevice(name string) (int, error) {
 	found, err := filepath.Glob(sysfs + "/nbd*/backend")
 	if err != nil {
@@ -401,23 +398,23 @@ func findDevice(name string) (int, error) {
 	return 0, fmt.Errorf("nbd device of %s: %w", name, fs.ErrNotExist)
 }
 
-// nameOfDevice returns the name of the disk that a device is; empty if it is none.
+// nameOfDevice returns the name of the disk that a device belongs to, or "".
 func nameOfDevice(index int) string {
 	backend, err := os.ReadFile(fmt.Sprintf("%s/nbd%d/backend", sysfs, index))
-	if err != nil { // as it is disconnected
+	if err != nil { // not connected
 		return ""
 	}
 	name, _ := strings.CutPrefix(strings.TrimSuffix(string(backend), "\n"), backendPrefix)
 	return name
 }
 
-// setResend has the kernel look after requests that were lost with their connection.
+// setResend makes the kernel resend requests that were lost with their connection.
 func setResend(index int) error {
 	return writeSysfs(index, "queue/io_timeout", strconv.FormatInt(resendPeriod.Milliseconds(), 10))
 }
 
-// announce tells udev that a device has changed. When the kernel does so itself the
-// backend can't be seen yet, by which udev's rule names the device.
+// announce sends udev a change event. The kernel's own event precedes the backend attribute,
+// which the udev rule needs to name the device.
 func announce(index int) error { return writeSysfs(index, "uevent", "change") }
 
 func writeSysfs(index int, file, value string) error {

@@ -11,14 +11,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
-// link is a connection to an export: what the kernel needs of it.
+// A link is an NBD connection after the handshake, ready to be passed to the kernel.
 type link struct {
 	file  *os.File
 	size  uint64
 	flags uint16
 }
 
-// dial connects to an export of a gateway, which is a path or HOST:PORT.
+// dial connects to an export. The gateway is a socket path or HOST:PORT.
 func dial(ctx context.Context, gateway, export string) (*link, error) {
 	conn, err := nbd.Client{Address: gateway}.Connect(ctx, export)
 	if err != nil {
@@ -31,8 +31,8 @@ func dial(ctx context.Context, gateway, export string) (*link, error) {
 
 func (l *link) close() { l.file.Close() }
 
-// handedOver closes the link here and reports whether the kernel keeps it. Nothing says so
-// directly, but epoll forgets a socket only when nobody has it any more.
+// handedOver closes the link and reports whether the kernel still holds the socket. The driver
+// does not report that, but epoll drops a socket only when its last reference is gone.
 func (l *link) handedOver() (bool, error) {
 	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {

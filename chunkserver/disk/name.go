@@ -16,12 +16,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// links is where the stable names of disks are. udev's rule makes the same ones, so that
-// systemd knows them.
+// links holds the stable device paths. The udev rule creates the same links, so that systemd
+// knows them.
 const links = "/dev/disk/by-localsnap"
 
-// NameOf is the name of the disk that a volume or PATH@SNAPSHOT becomes: its path without
-// the first slash. What udev would replace is written as it writes labels.
+// NameOf returns the disk name for PATH or PATH@SNAPSHOT: the path without its leading slash.
+// Characters that udev would replace are hex-escaped, as in /dev/disk/by-label. A name that is
+// too long for a file name is shortened and ends in a hash.
 func NameOf(volume string) string {
 	parts := strings.Split(strings.TrimPrefix(volume, "/"), "/")
 	for i, part := range parts {
@@ -61,14 +62,14 @@ func shorten(name string) string {
 	return fmt.Sprintf("%s#%x", base, sum[:16])
 }
 
-// plain reports whether udev takes a character as it is.
+// plain reports whether udev accepts r in a link name.
 func plain(r rune) bool {
 	return r > unicode.MaxASCII && unicode.IsPrint(r) ||
 		'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("#+-.:=@_", r)
 }
 
-// SplitSnapshot takes PATH@SNAPSHOT apart; of a path alone snapshot is empty. An @ in the name of a directory
-// means nothing.
+// SplitSnapshot splits PATH@SNAPSHOT. For a plain path, snapshot is empty. An @ in a directory
+// name is not a separator.
 func SplitSnapshot(volume string) (file, snapshot string) {
 	if at := strings.LastIndexByte(volume, '@'); at > strings.LastIndexByte(volume, '/') {
 		return volume[:at], volume[at+1:]

@@ -20,15 +20,15 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 )
 
-// A disk has a directory, called by the hash of its name, as names may be longer than
-// those of files. Processes lock it to change the disk. disk.json in it says what the disk is.
+// Each disk has a directory, named by a hash because disk names can be longer than file names.
+// A process flocks the directory to change the disk. The file disk.json in it holds the Disk.
 
 const recordFile = "disk.json"
 
-// record is a disk that is written down, and locked.
+// A record is a disk's locked directory and its content.
 type record struct {
 	dir  *os.File
-	disk Disk // without an ID if it is not written down yet
+	disk Disk // has no ID if disk.json does not exist yet
 
 	// blank is set while the volume is marked Formatting and known to be empty.
 	blank bool
@@ -43,22 +43,22 @@ func (m *Machine) dirOf(name string) string {
 	return filepath.Join(dir, hex.EncodeToString(sum[:16]))
 }
 
-// open locks a disk's record when others have done with it. If there is none it makes one,
-// or else returns ErrNotAttached.
-func (m *Machine) open(ctx context.Context, name string, make bool) (*record, error) {
+// open locks a disk's record, waiting for other processes. If there is no record, it creates one
+// or, unless create is set, returns ErrNotAttached.
+func (m *Machine) open(ctx context.Context, name string, create bool) (*record, error) {
 	path := m.dirOf(name)
 	ctx, cancel := context.WithTimeout(ctx, m.timeout())
 	defer cancel()
 	for {
-		if make {
+		if create {
 			if err := durable.MkdirAll(path, 0o700); err != nil {
 				return nil, err
 			}
 		}
 		r, err := openDir(ctx, path)
 		if errors.Is(err, fs.ErrNotExist) {
-			if make {
-				continue // somebody has just removed it
+			if create {
+				continue // a concurrent detach removed it
 			}
 			return nil, fmt.Errorf("%s %w", name, ErrNotAttached)
 		}
@@ -66,7 +66,7 @@ func (m *Machine) open(ctx context.Context, name string, make bool) (*record, er
 			return nil, err
 		}
 		r.disk, err = m.read(name)
-		if errors.Is(err, ErrNotAttached) && make {
+		if errors.Is(err, ErrNotAttached) && create {
 			err = nil
 		}
 		if err != nil {
@@ -90,7 +90,7 @@ func (m *Machine) openConnected(ctx context.Context, name string) (*record, erro
 	return r, nil
 }
 
-// openDir opens a directory and locks it, unless it is removed before.
+// openDir opens and locks a directory. The error is fs.ErrNotExist if it was removed meanwhile.
 func openDir(ctx context.Context, path string) (*record, error) {
 	dir, err := os.Open(path)
 	if err != nil {
@@ -113,7 +113,7 @@ func openDir(ctx context.Context, path string) (*record, error) {
 	return r, nil
 }
 
-// lock waits until no other process has the directory locked.
+// lock takes an exclusive flock on the directory, waiting until ctx is done.
 func (r *record) lock(ctx context.Context) error {
 	for {
 		err := unix.Flock(int(r.dir.Fd()), unix.LOCK_EX|unix.LOCK_NB)
@@ -121,18 +121,18 @@ func (r *record) lock(ctx context.Context) error {
 			return err
 		}
 		if sleep.For(ctx, lockPause) != nil {
-			return fmt.Errorf("another process has it locked: %w", context.Cause(ctx))
+			return fmt.Errorf("wait for another process to unlock %s: %w", r.dir.Name(), context.Cause(ctx))
 		}
 	}
 }
 
-// lockPause is between two tries to lock a directory.
+// lockPause is the interval between attempts to lock a directory.
 const lockPause = 20 * time.Millisecond
 
 // close unlocks the record.
 func (r *record) close() { r.dir.Close() }
 
-// write makes the record durable.
+// write stores the record atomically and fsyncs it.
 func (r *record) write() error {
 	text, err := json.MarshalIndent(r.disk, "", "  ")
 	if err != nil {
@@ -141,10 +141,11 @@ func (r *record) write() error {
 	return durable.WriteFile(filepath.Join(r.dir.Name(), recordFile), append(text, '\n'))
 }
 
-// remove forgets the disk.
+// remove deletes the record. It does not fsync: a record that reappears after a power failure has
+// neither a device nor a reservation, and Attach and Detach handle that.
 func (r *record) remove() error { return os.RemoveAll(r.dir.Name()) }
 
-// find looks for the disk's device, with the errors of driver.find.
+// find sets r.disk.Device. Its errors are those of driver.find.
 func (r *record) find() (err error) {
 	r.disk.Device, err = r.disk.driver().find(r.disk)
 	if errors.Is(err, errEnded) {
@@ -153,7 +154,7 @@ func (r *record) find() (err error) {
 	return err
 }
 
-// connect gives the disk a device.
+// connect creates the disk's device and its link.
 func (r *record) connect(ctx context.Context) (err error) {
 	if r.disk.Device, err = r.disk.driver().connect(ctx, r.disk); err != nil {
 		return err
@@ -161,11 +162,11 @@ func (r *record) connect(ctx context.Context) (err error) {
 	return r.disk.link()
 }
 
-// lostFile is there while a disk waits for a connection. It is written without the disk's lock.
+// lostFile exists while a disk waits for a connection. It is written without the disk's lock.
 const lostFile = "lost"
 
-// lose notes whether a disk waits for a connection, for people to see.
-func (m *Machine) lose(d Disk, lost bool) {
+// setLost records whether a disk waits for a connection. It is best effort and only for display.
+func (m *Machine) setLost(d Disk, lost bool) {
 	path := filepath.Join(m.dirOf(d.Name), lostFile)
 	if lost {
 		_ = os.WriteFile(path, nil, 0o600)
@@ -174,7 +175,7 @@ func (m *Machine) lose(d Disk, lost bool) {
 	}
 }
 
-// read returns the disk that is written down under a name, whoever has it locked.
+// read returns the record of the named disk without locking it.
 func (m *Machine) read(name string) (Disk, error) {
 	d, err := readRecord(m.dirOf(name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -208,7 +209,7 @@ func (m *Machine) records() ([]Disk, error) {
 	var disks []Disk
 	for _, dir := range dirs {
 		d, err := readRecord(filepath.Join(all, dir.Name()))
-		if errors.Is(err, fs.ErrNotExist) { // about to be written, or just removed
+		if errors.Is(err, fs.ErrNotExist) { // being created or removed
 			continue
 		}
 		if err != nil {
