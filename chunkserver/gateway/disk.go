@@ -206,8 +206,10 @@ func (d *Disk) Sync(ctx context.Context) error {
 	return d.serve(ctx, func(v attached) error { return v.Sync(ctx) })
 }
 
+// Discard is Zero, so it also clears partial blocks. A loop device over nbdfuse turns
+// write-zeroes into a trim, and its sectors can be smaller than a block.
 func (d *Disk) Discard(ctx context.Context, off, n uint64) error {
-	return d.serve(ctx, func(v attached) error { return v.Discard(ctx, off, n) })
+	return d.Zero(ctx, off, n)
 }
 
 func (d *Disk) Zero(ctx context.Context, off, n uint64) error {
