@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
@@ -18,6 +19,39 @@ import (
 
 // ExportsOf returns what an nbd.Server offers to the client of a connection.
 func (g *Gateway) ExportsOf(conn net.Conn) nbd.Exports { return exports{g, clientOf(conn), conn} }
+
+// SharedExportsOf is ExportsOf for a Unix socket that other users can open, such as the one
+// that runs virtual machines. They can use only reserved disks whose names they know. Root and
+// the gateway's own user can use everything.
+func (g *Gateway) SharedExportsOf(conn net.Conn) nbd.Exports {
+	if unix, ok := conn.(*net.UnixConn); ok {
+		if user, err := local.UserOf(unix); err == nil && (user == 0 || int(user) == os.Geteuid()) {
+			return g.ExportsOf(conn)
+		}
+	}
+	return disksOnly{g.ExportsOf(conn)}
+}
+
+// disksOnly restricts exports to reserved disks.
+type disksOnly struct{ all nbd.Exports }
+
+var errDisksOnly = fmt.Errorf("%w: the socket's group can open only reserved disks; see localsnap reservation create", nbd.ErrForbidden)
+
+func (disksOnly) List(context.Context) ([]string, error) { return nil, nil }
+
+func (e disksOnly) Stat(ctx context.Context, name string) (nbd.Info, error) {
+	if _, ok := reservationOf(name); !ok {
+		return nbd.Info{}, errDisksOnly
+	}
+	return e.all.Stat(ctx, name)
+}
+
+func (e disksOnly) Open(ctx context.Context, name string) (nbd.Device, error) {
+	if _, ok := reservationOf(name); !ok {
+		return nil, errDisksOnly
+	}
+	return e.all.Open(ctx, name)
+}
 
 // clientOf tells who is at the other end of a connection. A client that has shown a
 // certificate may use the volumes of the user whom the certificate names, or all volumes as an

@@ -14,13 +14,14 @@ import (
 )
 
 type gatewayCmd struct {
-	Data      string           `required:"" placeholder:"DIR" help:"Directory for the gateway's identity."`
-	Servers   []address.Server `required:"" placeholder:"HOST:PORT" help:"Metadata servers, by the addresses at which users reach them."`
-	NbdHost   string           `default:"127.0.0.1" help:"Address to listen on for NBD."`
-	NbdPort   uint16           `default:"10809" help:"Port to listen on for NBD."`
-	NbdSocket string           `placeholder:"PATH" help:"Unix socket to listen on for NBD. Default: nbd.sock in the data directory."`
-	NbdMemory int64            `default:"512" placeholder:"MIB" help:"Memory for what NBD clients read and write at a time, in MiB. There can be four connections for each."`
-	network   `embed:""`
+	Data           string           `required:"" placeholder:"DIR" help:"Directory for the gateway's identity."`
+	Servers        []address.Server `required:"" placeholder:"HOST:PORT" help:"Metadata servers, by the addresses at which users reach them."`
+	NbdHost        string           `default:"127.0.0.1" help:"Address to listen on for NBD."`
+	NbdPort        uint16           `default:"10809" help:"Port to listen on for NBD."`
+	NbdSocket      string           `placeholder:"PATH" help:"Unix socket to listen on for NBD. Default: nbd.sock in the data directory."`
+	NbdSocketGroup string           `placeholder:"GROUP" help:"Group whose members may open reserved disks at the Unix socket, such as libvirt-qemu. The gateway must be a member."`
+	NbdMemory      int64            `default:"512" placeholder:"MIB" help:"Memory for what NBD clients read and write at a time, in MiB. There can be four connections for each."`
+	network        `embed:""`
 
 	ReconnectTime time.Duration `default:"90s" help:"For how long clients may try to get back a volume that the gateway has lost. Not less than their reconnect-delay. Default: ${default}."`
 
@@ -42,7 +43,7 @@ A gateway that is started again on its directory takes up the volumes that it ha
 func (c *gatewayCmd) role() *role.Gateway {
 	return &role.Gateway{
 		Dir: c.Data, Servers: c.Servers, NBD: address.HostPort{Host: c.NbdHost, Port: int(c.NbdPort)}, Socket: c.NbdSocket, Metrics: c.Metrics,
-		Memory: c.NbdMemory << 20, ReconnectTime: c.ReconnectTime, Version: version,
+		SocketGroup: c.NbdSocketGroup, Memory: c.NbdMemory << 20, ReconnectTime: c.ReconnectTime, Version: version,
 	}
 }
 

@@ -37,6 +37,10 @@ type Gateway struct {
 	Metrics address.HostPort // where there are metrics, too; zero: only at the admin socket
 	Memory  int64            // for what clients read and write at a time, in bytes; 0: the default
 
+	// SocketGroup is the name or ID of a group whose members may open reserved disks at
+	// Socket. If it is empty, only the socket's owner can connect.
+	SocketGroup string
+
 	ReconnectTime time.Duration // see gateway.New
 
 	Identity *identity.Identity // nil: connections are not secured
@@ -102,6 +106,11 @@ func (g *Gateway) open() (err error) {
 	if g.unix, err = local.ListenAt(cmp.Or(g.Socket, filepath.Join(g.Dir, "nbd.sock"))); err != nil {
 		return fmt.Errorf("NBD: %w", err)
 	}
+	if g.SocketGroup != "" {
+		if err := shareSocket(g.unix.Addr().String(), g.SocketGroup); err != nil {
+			return fmt.Errorf("NBD: %w", err)
+		}
+	}
 	g.session, err = volume.Connect(volume.Config{
 		Servers: address.Controls(g.Servers), Gateway: name, Run: uuid.NewString(), Build: g.Version, Log: g.log,
 		Dial: g.Identity.Dialer(identity.Server, identity.Chunkserver), Near: g.near,
@@ -121,6 +130,9 @@ func (g *Gateway) serve(ctx context.Context) error {
 	clients := local
 	if g.Identity != nil {
 		clients.TLS = g.Identity.Accept(identity.User, identity.Admin)
+	}
+	if g.SocketGroup != "" {
+		local.ExportsOf = volumes.SharedExportsOf
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return g.admin.Run(ctx) })

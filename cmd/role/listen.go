@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
+	"os/user"
+	"strconv"
 	"syscall"
 
 	"github.com/localsnap/localsnap/cluster/address"
@@ -47,6 +50,27 @@ func listenForPeers(at address.HostPort, id *identity.Identity, log *slog.Logger
 		log.Warn("gateways and chunkservers on this machine have to use TCP, which is slower", "err", failed)
 	}
 	return append(listeners, id.Listen(far, identity.Chunkserver, identity.Gateway)), nil
+}
+
+// shareSocket lets the members of a group, given by name or ID, connect to a Unix socket.
+func shareSocket(path, group string) error {
+	gid, err := strconv.Atoi(group)
+	if err != nil {
+		found, err := user.LookupGroup(group)
+		if err != nil {
+			return fmt.Errorf("socket %s: %w", path, err)
+		}
+		if gid, err = strconv.Atoi(found.Gid); err != nil {
+			return fmt.Errorf("socket %s: ID of group %s: %w", path, group, err)
+		}
+	}
+	if gid < 0 { // chown would keep the current group
+		return fmt.Errorf("socket %s: invalid group ID %d", path, gid)
+	}
+	if err := os.Chown(path, -1, gid); err != nil {
+		return fmt.Errorf("%w; the gateway must be a member of group %s (SupplementaryGroups in its systemd unit)", err, group)
+	}
+	return os.Chmod(path, 0o660)
 }
 
 // hangUp closes listeners that are there. Those that were served are closed already.
