@@ -10,7 +10,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
@@ -27,6 +26,7 @@ func Cluster(t *testing.T) (api *client.Client, gateway string) {
 	}
 	ready := make(chan struct{})
 	d := &role.Dev{Dir: t.TempDir(), APIPort: port, NBDPort: port + 40, Version: "test", Ready: func() { close(ready) }}
+	d.Store.SegmentBytes, d.Store.ReserveBytes = 4<<20, 1 // the defaults preallocate 128 MiB per chunkserver
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- d.Run(ctx) }()
@@ -42,17 +42,7 @@ func Cluster(t *testing.T) (api *client.Client, gateway string) {
 		ended <- err
 		t.Fatal(err)
 	}
-	api = client.New(fmt.Sprintf("127.0.0.1:%d", port))
-	for { // the metadata get their present format when all servers have told that they know it
-		_, err := api.CreateReservation(ctx, client.CreateReservationRequest{User: "root", File: "/none", Machine: "test", Device: "none"})
-		if client.Refused(err, client.NotExist) {
-			return api, fmt.Sprintf("127.0.0.1:%d", port+40)
-		}
-		if !client.Refused(err, client.NotSupported) {
-			t.Fatalf("a reservation of nothing: %v", err)
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
+	return client.New(fmt.Sprintf("127.0.0.1:%d", port)), fmt.Sprintf("127.0.0.1:%d", port+40)
 }
 
 // Machine pretends to have disks.
