@@ -2,7 +2,6 @@ package csi
 
 import (
 	"context"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,12 +11,14 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster/keyed"
 )
 
 // controller makes and deletes volumes and snapshots, for all nodes.
 type controller struct {
 	csi.UnimplementedControllerServer
-	driver *Driver
+	driver   *Driver
+	creating *keyed.Locks[string] // serializes CreateVolume by path, because a failed call deletes its clone
 }
 
 func (controller) ControllerGetCapabilities(context.Context, *csi.ControllerGetCapabilitiesRequest) (*csi.ControllerGetCapabilitiesResponse, error) {
@@ -72,64 +73,6 @@ func checkCapabilities(wanted ...*csi.VolumeCapability) error {
 	return nil
 }
 
-func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
-	if r.Name == "" {
-		return nil, refuse(codes.InvalidArgument, "the volume has no name")
-	}
-	if strings.Contains(r.Name, "/") {
-		return nil, refuse(codes.InvalidArgument, "names of volumes have no slashes")
-	}
-	if err := checkCapabilities(r.VolumeCapabilities...); err != nil {
-		return nil, err
-	}
-	for key := range r.Parameters {
-		return nil, refuse(codes.InvalidArgument, "there is no parameter "+strconv.Quote(key))
-	}
-	size, err := sizeOf(r.CapacityRange)
-	if err != nil {
-		return nil, err
-	}
-	d := c.driver
-	if err := d.API.CreateDir(ctx, client.CreateDirRequest{User: d.User, File: d.Dir}); err != nil {
-		return nil, err
-	}
-	file := path.Join(d.Dir, r.Name)
-	if r.VolumeContentSource == nil {
-		err = d.API.CreateFile(ctx, client.CreateFileRequest{User: d.User, File: file, Size: size})
-	} else {
-		size, err = c.copy(ctx, r.VolumeContentSource, file, r.CapacityRange, size)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return &csi.CreateVolumeResponse{Volume: &csi.Volume{VolumeId: file, CapacityBytes: int64(size * gib), ContentSource: r.VolumeContentSource}}, nil
-}
-
-// copy makes a volume with the content of another one, or of a snapshot, and returns its size.
-func (c controller) copy(ctx context.Context, of *csi.VolumeContentSource, file string, wanted *csi.CapacityRange, size uint64) (uint64, error) {
-	d := c.driver
-	var source string
-	var length uint64
-	if s := of.GetSnapshot(); s != nil {
-		found, err := c.snapshot(ctx, s.SnapshotId)
-		if err != nil {
-			return 0, err
-		}
-		source, length = found.UUID, found.FileLength
-	} else {
-		found, err := c.volume(ctx, of.GetVolume().GetVolumeId())
-		if err != nil {
-			return 0, err
-		}
-		source, length = found.File, found.FileLength
-	}
-	if limit := wanted.GetLimitBytes(); limit > 0 && length > uint64(limit) {
-		return 0, refuse(codes.OutOfRange, "what the volume is made from is larger than it may be")
-	}
-	made, err := d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Size: size})
-	return made.FileLength / gib, err
-}
-
 // volume returns a volume by its ID.
 func (c controller) volume(ctx context.Context, id string) (client.FileInfo, error) {
 	if !strings.HasPrefix(id, "/") {
@@ -174,6 +117,10 @@ func (c controller) ControllerExpandVolume(ctx context.Context, r *csi.Controlle
 	if has := found.FileLength / gib; has > size {
 		size = has
 	} else if err := c.driver.API.Extend(ctx, client.ExtendRequest{User: c.driver.User, File: r.VolumeId, Size: size}); err != nil {
+		err = c.sizeError(ctx, err, (size-has)*gib)
+		if client.Refused(err, client.InvalidStatus) { // being flattened; the resizer retries Aborted
+			err = refuse(codes.Aborted, err.Error())
+		}
 		return nil, err
 	}
 	// The node's part is never too much: it finds out by itself whether there is a file system.

@@ -18,7 +18,7 @@ import (
 	"errors"
 	"log/slog"
 	"path"
-	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -26,10 +26,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	registration "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
+	"github.com/localsnap/localsnap/cluster/keyed"
 	"github.com/localsnap/localsnap/cluster/local"
 )
 
@@ -58,18 +58,32 @@ func (d *Driver) Serve(ctx context.Context, socket, registry string) error {
 	group.Go(func() error {
 		return d.serve(ctx, socket, func(s *grpc.Server) {
 			csi.RegisterIdentityServer(s, identity{driver: d})
-			csi.RegisterControllerServer(s, controller{driver: d})
-			csi.RegisterNodeServer(s, node{driver: d})
+			csi.RegisterControllerServer(s, controller{driver: d, creating: new(keyed.Locks[string])})
+			csi.RegisterNodeServer(s, node{driver: d, changing: new(keyed.Locks[string])})
 		})
 	})
 	if registry != "" {
-		group.Go(func() error {
-			return d.serve(ctx, filepath.Join(registry, Name+"-reg.sock"), func(s *grpc.Server) {
-				registration.RegisterRegistrationServer(s, registrar{socket: socket, log: d.Log})
-			})
-		})
+		group.Go(func() error { return d.register(ctx, socket, registry) })
 	}
 	return group.Wait()
+}
+
+// machine is the part of disk.Machine that disk.Disks lacks. A fake may omit it.
+type machine interface {
+	Check(ctx context.Context, name string) error
+	Frozen(ctx context.Context, volume string, do func() error) error
+	ReadOnlyDevice(ctx context.Context, name string) (string, error)
+}
+
+var _ machine = (*disk.Machine)(nil)
+
+// frozen calls do. If volume is mounted on this machine, its file system is
+// flushed first and frozen during the call. The volume may be empty.
+func (d *Driver) frozen(ctx context.Context, volume string, do func() error) error {
+	if m, ok := d.Disks.(machine); ok && volume != "" {
+		return m.Frozen(ctx, volume, do)
+	}
+	return do()
 }
 
 // serve answers at one socket.
@@ -88,6 +102,9 @@ func (d *Driver) serve(ctx context.Context, socket string, register func(*grpc.S
 	err = server.Serve(listener)
 	if !cancel() {
 		<-stopped
+	}
+	if errors.Is(err, grpc.ErrServerStopped) { // ctx was done before Serve started
+		return nil
 	}
 	return err
 }
@@ -136,6 +153,12 @@ var clientCodes = map[client.Code]codes.Code{
 	client.SnapshotLimit:   codes.ResourceExhausted,
 }
 
+// diskErrors are the errors of package disk that a retry alone does not fix.
+var diskErrors = []error{
+	disk.ErrInUse, disk.ErrHasData, disk.ErrOtherFileSystem, disk.ErrNoFileSystem, disk.ErrReplaced,
+	disk.ErrRenamed, disk.ErrFailed, disk.ErrNoDriver, disk.ErrOldKernel,
+}
+
 func codeOf(err error) codes.Code {
 	var refused refusal
 	var answered *client.Error
@@ -147,10 +170,12 @@ func codeOf(err error) codes.Code {
 			return code
 		}
 		return codes.FailedPrecondition
-	case errors.Is(err, disk.ErrInUse), errors.Is(err, disk.ErrHasData), errors.Is(err, disk.ErrOtherFileSystem), errors.Is(err, disk.ErrReplaced), errors.Is(err, disk.ErrNoDriver):
+	case slices.ContainsFunc(diskErrors, func(e error) bool { return errors.Is(err, e) }):
 		return codes.FailedPrecondition
 	case errors.Is(err, context.DeadlineExceeded):
 		return codes.DeadlineExceeded
+	case errors.Is(err, context.Canceled):
+		return codes.Canceled
 	}
 	return codes.Internal
 }
@@ -178,22 +203,4 @@ func (i identity) Probe(ctx context.Context, _ *csi.ProbeRequest) (*csi.ProbeRes
 		return nil, refuse(codes.FailedPrecondition, err.Error())
 	}
 	return &csi.ProbeResponse{}, nil
-}
-
-// registrar tells the kubelet of the driver, which finds it by a socket in its registry.
-type registrar struct {
-	registration.UnimplementedRegistrationServer
-	socket string
-	log    *slog.Logger
-}
-
-func (r registrar) GetInfo(context.Context, *registration.InfoRequest) (*registration.PluginInfo, error) {
-	return &registration.PluginInfo{Type: registration.CSIPlugin, Name: Name, Endpoint: r.socket, SupportedVersions: []string{"1.0.0"}}, nil
-}
-
-func (r registrar) NotifyRegistrationStatus(_ context.Context, s *registration.RegistrationStatus) (*registration.RegistrationStatusResponse, error) {
-	if !s.PluginRegistered {
-		r.log.Error("the kubelet does not take the driver", "err", s.Error)
-	}
-	return &registration.RegistrationStatusResponse{}, nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sys/unix"
+	"google.golang.org/grpc/codes"
 
 	"github.com/localsnap/localsnap/chunkserver/disk"
 )
@@ -25,47 +26,32 @@ type Mounts interface {
 // System is this machine's Mounts.
 type System struct{}
 
-// Bind implements Mounts.
+// Bind implements Mounts. The target inherits the flags of the source's mount.
 func (System) Bind(source, target string, readOnly bool) error {
 	info, err := os.Stat(source)
 	if err != nil {
 		return err
 	}
-	if info.IsDir() {
-		err = os.MkdirAll(target, 0o750)
-	} else if err = os.MkdirAll(filepath.Dir(target), 0o750); err == nil {
-		var f *os.File
-		if f, err = os.OpenFile(target, os.O_CREATE, 0o660); err == nil {
-			err = f.Close()
-		}
-	}
-	if err != nil {
+	if err := createTarget(target, info.IsDir()); err != nil {
 		return err
 	}
-	bound, err := same(source, target)
-	if err != nil {
-		return err
-	}
-	if !bound {
-		if err := unix.Mount(source, target, "", unix.MS_BIND, ""); err != nil {
-			return &fs.PathError{Op: "mount", Path: target, Err: err}
-		}
-	}
-	if readOnly { // which a bind takes in a second step only
-		if err := unix.Mount("", target, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
-			return &fs.PathError{Op: "remount", Path: target, Err: err}
-		}
-	}
-	return nil
+	return disk.Bind(source, target, readOnly)
 }
 
-// same reports whether two paths lead to one directory or device.
-func same(a, b string) (bool, error) {
-	var first, second unix.Stat_t
-	if err := errors.Join(unix.Stat(a, &first), unix.Stat(b, &second)); err != nil {
-		return false, err
+// createTarget creates a directory or an empty file to mount on, unless it exists.
+func createTarget(target string, dir bool) error {
+	switch info, err := os.Lstat(target); {
+	case err == nil && info.Mode().Type() == fs.ModeSymlink: // Unbind does not follow it
+		return refuse(codes.InvalidArgument, "target_path "+target+" is a symbolic link")
+	case !errors.Is(err, fs.ErrNotExist):
+		return err
+	case dir:
+		return os.MkdirAll(target, 0o750)
 	}
-	return first.Dev == second.Dev && first.Ino == second.Ino, nil
+	if err := os.MkdirAll(filepath.Dir(target), 0o750); err != nil {
+		return err
+	}
+	return os.WriteFile(target, nil, 0o660)
 }
 
 // Unbind implements Mounts.

@@ -1,10 +1,13 @@
 package csi
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -12,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
+	"github.com/localsnap/localsnap/cluster/keyed"
 )
 
 // purpose tells people elsewhere what has a volume, and the controller which disks are its own.
@@ -20,7 +24,8 @@ const purpose = "a pod"
 // node makes volumes disks of this machine, and shows them to pods.
 type node struct {
 	csi.UnimplementedNodeServer
-	driver *Driver
+	driver   *Driver
+	changing *keyed.Locks[string] // serializes calls by volume, because a failed call detaches its disk
 }
 
 func (node) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
@@ -67,71 +72,130 @@ func (n node) NodeStageVolume(ctx context.Context, r *csi.NodeStageVolumeRequest
 	if err := checkCapabilities(r.VolumeCapability); err != nil {
 		return nil, err
 	}
-	d := n.driver
-	wish := disk.Wish{Volume: r.VolumeId, ReadOnly: readOnly(r.VolumeCapability), Purpose: purpose, Fuse: d.Fuse}
-	mount := r.VolumeCapability.GetMount()
-	if mount != nil && !wish.ReadOnly {
-		if wish.FileSystem = mount.FsType; wish.FileSystem == "" {
-			wish.FileSystem = "ext4"
-		}
-		if err := disk.CheckFileSystem(wish.FileSystem); err != nil {
-			return nil, refuse(codes.InvalidArgument, err.Error())
-		}
-	}
-	attached, err := d.Disks.Attach(ctx, wish)
+	unlock, err := n.changing.Lock(ctx, r.VolumeId)
 	if err != nil {
 		return nil, err
 	}
-	if mount != nil {
-		if err := d.Disks.Mount(ctx, attached.Name, r.StagingTargetPath, mount.MountFlags...); err != nil {
-			return nil, err
-		}
-	}
-	// A copy may be larger than what it was made from, and so than its file system. A disk that can't
-	// grow in use was staged before, and does so the next time.
-	if err := d.Disks.Grow(ctx, attached.Name); err != nil && !errors.Is(err, disk.ErrInUse) {
+	defer unlock()
+	if err := n.stage(ctx, r.VolumeId, r.StagingTargetPath, r.VolumeCapability); err != nil {
 		return nil, err
 	}
 	return &csi.NodeStageVolumeResponse{}, nil
 }
 
+// stage attaches a volume and, unless it is used as a block device, mounts it at
+// dir. It replaces a stale disk that is no longer in use.
+func (n node) stage(ctx context.Context, volume, dir string, use *csi.VolumeCapability) error {
+	d, name, mount := n.driver, disk.NameOf(volume), use.GetMount()
+	wish := disk.Wish{Volume: volume, ReadOnly: readOnly(use), Purpose: purpose, Fuse: d.Fuse}
+	if mount != nil && !wish.ReadOnly {
+		wish.FileSystem = cmp.Or(mount.FsType, "ext4")
+		if err := disk.CheckFileSystem(wish.FileSystem); err != nil {
+			return refuse(codes.InvalidArgument, err.Error())
+		}
+	}
+	before, err := n.working(ctx, name)
+	if stale(err) {
+		if failed := d.Disks.Detach(ctx, name, false); failed != nil {
+			return fmt.Errorf("%w; the old disk cannot be detached yet: %w", err, failed)
+		}
+	} else if err != nil && !errors.Is(err, disk.ErrNotAttached) {
+		return err
+	}
+	_, err = d.Disks.Attach(ctx, wish)
+	if err == nil && mount != nil {
+		err = d.Disks.Mount(ctx, name, dir, mount.MountFlags...)
+	}
+	if err != nil {
+		// The kubelet does not unstage after a failure, so remove the disk here,
+		// unless it was usable before this call.
+		if usable := before.Device != "" && (mount == nil || before.At != ""); !usable {
+			if failed := d.Disks.Detach(context.WithoutCancel(ctx), name, false); failed != nil && !errors.Is(failed, disk.ErrNotAttached) {
+				return refuse(codes.Unavailable, fmt.Sprintf("%v; detach: %v", err, failed)) // not final, so the kubelet unstages
+			}
+		}
+		return err
+	}
+	// A clone can be larger than its file system. The volume is usable at the old size, too.
+	if err := d.Disks.Grow(ctx, name); err != nil {
+		d.Log.Warn("cannot grow the file system; it keeps its size", "volume", volume, "err", err)
+	}
+	return nil
+}
+
+// working returns a disk if it has a working device and still holds its reservation.
+func (n node) working(ctx context.Context, name string) (disk.Disk, error) {
+	if m, ok := n.driver.Disks.(machine); ok {
+		if err := m.Check(ctx, name); err != nil {
+			return disk.Disk{}, err
+		}
+	}
+	return n.driver.Disks.Disk(name)
+}
+
+// stale reports whether err means that a disk can only be detached. Its caches
+// may hold data that another node has overwritten since.
+func stale(err error) bool {
+	return errors.Is(err, disk.ErrReplaced) || errors.Is(err, disk.ErrFailed)
+}
+
+// NodeUnstageVolume unmounts and detaches a volume.
 func (n node) NodeUnstageVolume(ctx context.Context, r *csi.NodeUnstageVolumeRequest) (*csi.NodeUnstageVolumeResponse, error) {
 	if r.VolumeId == "" || r.StagingTargetPath == "" {
-		return nil, refuse(codes.InvalidArgument, "it is not said which volume is where")
+		return nil, refuse(codes.InvalidArgument, "volume_id and staging_target_path are required")
 	}
-	d, name := n.driver, disk.NameOf(r.VolumeId)
-	err := d.Disks.Detach(ctx, name, false)
-	// Containers that look after the whole node, as exporters of metrics do, have its mounts, too.
-	// Theirs end with the node's own.
-	if errors.Is(err, disk.ErrInUse) && d.Mounts.Unbind(r.StagingTargetPath) == nil {
-		err = d.Disks.Detach(ctx, name, false)
+	unlock, err := n.changing.Lock(ctx, r.VolumeId)
+	if err != nil {
+		return nil, err
 	}
-	if err != nil && !errors.Is(err, disk.ErrNotAttached) {
+	defer unlock()
+	if err := n.driver.Disks.Detach(ctx, disk.NameOf(r.VolumeId), false); err != nil && !errors.Is(err, disk.ErrNotAttached) {
 		return nil, err
 	}
 	return &csi.NodeUnstageVolumeResponse{}, nil
 }
 
-// NodePublishVolume shows a pod the staged volume.
+// NodePublishVolume bind-mounts a staged volume at a pod's target path.
 func (n node) NodePublishVolume(ctx context.Context, r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
 	if r.VolumeId == "" || r.TargetPath == "" {
-		return nil, refuse(codes.InvalidArgument, "it is not said which volume is wanted where")
+		return nil, refuse(codes.InvalidArgument, "volume_id and target_path are required")
 	}
 	if err := checkCapabilities(r.VolumeCapability); err != nil {
 		return nil, err
 	}
-	staged, err := n.staged(r.VolumeId)
+	if r.StagingTargetPath == "" {
+		return nil, refuse(codes.FailedPrecondition, "staging_target_path is required")
+	}
+	unlock, err := n.changing.Lock(ctx, r.VolumeId)
 	if err != nil {
 		return nil, err
 	}
-	source := staged.Mount
+	defer unlock()
+	d, name := n.driver, disk.NameOf(r.VolumeId)
+	staged, err := n.working(ctx, name)
+	// The kubelet does not stage a volume again while any pod on the node needs it.
+	// If the disk was lost meanwhile, only this call can replace it.
+	if stale(err) || errors.Is(err, disk.ErrNotAttached) {
+		if err = n.stage(ctx, r.VolumeId, r.StagingTargetPath, r.VolumeCapability); err == nil {
+			staged, err = d.Disks.Disk(name)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	source, readOnly := staged.Mount, r.Readonly || staged.ReadOnly || readOnly(r.VolumeCapability)
 	if r.VolumeCapability.GetBlock() != nil {
 		source = staged.Device
+		if m, ok := d.Disks.(machine); ok && readOnly { // a read-only mount of a device node does not stop writes
+			if source, err = m.ReadOnlyDevice(ctx, name); err != nil {
+				return nil, err
+			}
+		}
 	}
 	if source == "" {
-		return nil, refuse(codes.FailedPrecondition, r.VolumeId+" is not staged in this way")
+		return nil, refuse(codes.FailedPrecondition, r.VolumeId+" is not staged with this access type")
 	}
-	return &csi.NodePublishVolumeResponse{}, n.driver.Mounts.Bind(source, r.TargetPath, r.Readonly || staged.ReadOnly)
+	return &csi.NodePublishVolumeResponse{}, d.Mounts.Bind(source, r.TargetPath, readOnly)
 }
 
 // staged returns the disk of a volume.
@@ -172,7 +236,13 @@ func (n node) NodeExpandVolume(ctx context.Context, r *csi.NodeExpandVolumeReque
 	if err != nil {
 		return nil, err
 	}
-	return &csi.NodeExpandVolumeResponse{}, n.driver.Disks.Grow(ctx, staged.Name)
+	err = n.driver.Disks.Grow(ctx, staged.Name)
+	// If the resize tool fails, FailedPrecondition is the only code with which the
+	// kubelet still starts pods. The next NodeStageVolume tries again.
+	if err != nil && ctx.Err() == nil && (errors.As(err, new(*exec.ExitError)) || errors.Is(err, exec.ErrNotFound)) {
+		err = refuse(codes.FailedPrecondition, err.Error())
+	}
+	return &csi.NodeExpandVolumeResponse{}, err
 }
 
 func (n node) NodeGetVolumeStats(_ context.Context, r *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {

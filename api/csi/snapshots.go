@@ -32,7 +32,10 @@ func (c controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotReq
 			return nil, err
 		}
 		if err = c.unused(ctx, r.Name); err == nil {
-			_, err = d.API.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: d.User, File: r.SourceVolumeId, Name: r.Name})
+			err = c.quotaError(ctx, d.frozen(ctx, r.SourceVolumeId, func() error {
+				_, err := d.API.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: d.User, File: r.SourceVolumeId, Name: r.Name})
+				return err
+			}), 0)
 		}
 		if err == nil {
 			found, err = c.snapshot(ctx, id)

@@ -1,0 +1,200 @@
+package csi
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+
+	"github.com/localsnap/localsnap/api/apitest"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster/keyed"
+)
+
+var ext4 = &csi.VolumeCapability{
+	AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{FsType: "ext4"}},
+	AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
+}
+
+// provisioner calls a controller as one user, whose directory is /USER.
+type provisioner struct {
+	*testing.T
+	controller
+	api  *client.Client
+	user string
+}
+
+func newProvisioner(t *testing.T, api *client.Client, user string) provisioner {
+	d := &Driver{API: api, User: user, Dir: "/" + user, Log: slog.New(slog.DiscardHandler)}
+	return provisioner{t, controller{driver: d, creating: new(keyed.Locks[string])}, api, user}
+}
+
+func (p provisioner) id(name string) string { return "/" + p.user + "/" + name }
+
+// create creates a volume of size GiB. Source is empty, VOLUME or VOLUME@SNAPSHOT.
+func (p provisioner) create(name string, size int64, source string) error {
+	r := &csi.CreateVolumeRequest{Name: name, CapacityRange: &csi.CapacityRange{RequiredBytes: size * gib}, VolumeCapabilities: []*csi.VolumeCapability{ext4}}
+	if strings.Contains(source, "@") {
+		r.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: p.id(source)}}}
+	} else if source != "" {
+		r.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: p.id(source)}}}
+	}
+	reply, err := p.CreateVolume(p.Context(), r)
+	if err == nil && reply.Volume.CapacityBytes < size*gib {
+		p.Errorf("%s has %d bytes, want at least %d GiB", name, reply.Volume.CapacityBytes, size)
+	}
+	return err
+}
+
+func (p provisioner) expand(name string, size int64) error {
+	_, err := p.ControllerExpandVolume(p.Context(), &csi.ControllerExpandVolumeRequest{VolumeId: p.id(name), CapacityRange: &csi.CapacityRange{RequiredBytes: size * gib}})
+	return err
+}
+
+func (p provisioner) takeSnapshot(volume, name string) error {
+	_, err := p.CreateSnapshot(p.Context(), &csi.CreateSnapshotRequest{SourceVolumeId: p.id(volume), Name: name})
+	return err
+}
+
+// delete deletes a volume or a snapshot.
+func (p provisioner) delete(name string) (err error) {
+	if strings.Contains(name, "@") {
+		_, err = p.DeleteSnapshot(p.Context(), &csi.DeleteSnapshotRequest{SnapshotId: p.id(name)})
+	} else {
+		_, err = p.DeleteVolume(p.Context(), &csi.DeleteVolumeRequest{VolumeId: p.id(name)})
+	}
+	return err
+}
+
+func (p provisioner) want(code codes.Code, err error) {
+	p.Helper()
+	got := codes.OK
+	if err != nil {
+		got = codeOf(err)
+	}
+	if got != code {
+		p.Errorf("got %v (%v), want %v", got, err, code)
+	}
+}
+
+func (p provisioner) waitFlattened(name string) {
+	p.Helper()
+	ctx, cancel := context.WithTimeout(p.Context(), time.Minute)
+	defer cancel()
+	for ; ; time.Sleep(10 * time.Millisecond) {
+		found, err := p.volume(ctx, p.id(name))
+		if err != nil {
+			p.Fatalf("waiting for the flatten of %s: %v", name, err)
+		}
+		if found.Status == client.FileDone {
+			return
+		}
+	}
+}
+
+func TestCreateVolume(t *testing.T) {
+	t.Parallel()
+	api, _ := apitest.Cluster(t)
+	const tooLarge = 1 << 20 // GiB
+	for user, test := range map[string]func(provisioner){
+		"rejected-clone-leaves-nothing": func(p provisioner) {
+			p.want(codes.OK, api.SetQuota(p.Context(), client.SetQuotaRequest{For: p.user, Size: 5}))
+			for _, source := range []string{"db@s", "db"} {
+				p.want(codes.ResourceExhausted, p.create("clone", 5, source))
+				p.want(codes.OutOfRange, p.create("clone", tooLarge, source))
+			}
+			_, err := p.volume(p.Context(), p.id("clone"))
+			p.want(codes.NotFound, err)
+			p.want(codes.OK, p.delete("db@s"))
+			p.want(codes.OK, p.delete("db"))
+		},
+		"quota": func(p provisioner) {
+			p.want(codes.OK, p.expand("db", 2))
+			p.want(codes.OK, api.SetQuota(p.Context(), client.SetQuotaRequest{For: p.user, Size: 1}))
+			p.want(codes.ResourceExhausted, p.create("new", 1, ""))
+			p.want(codes.ResourceExhausted, p.create("new", 1, "db@s"))
+			p.want(codes.ResourceExhausted, p.expand("db", 3))
+			p.want(codes.ResourceExhausted, p.takeSnapshot("db", "over-quota"))
+		},
+		"invalid": func(p provisioner) {
+			p.want(codes.OutOfRange, p.create("new", tooLarge, ""))
+			p.want(codes.OutOfRange, p.expand("db", tooLarge))
+			for _, name := range []string{"a@b", "..", strings.Repeat("n", 5000)} {
+				p.want(codes.InvalidArgument, p.create(name, 1, ""))
+			}
+		},
+		"source-deleted": func(p provisioner) {
+			p.want(codes.OK, p.create("of-snapshot", 2, "db@s"))
+			p.want(codes.OK, p.create("of-volume", 2, "db"))
+			p.waitFlattened("of-snapshot")
+			p.waitFlattened("of-volume")
+			p.want(codes.NotFound, p.create("of-snapshot", 2, "db@other"))
+			p.want(codes.OK, p.delete("db@s"))
+			p.want(codes.OK, p.delete("db"))
+			p.want(codes.OK, p.create("of-snapshot", 2, "db@s"))
+			p.want(codes.OK, p.create("of-volume", 2, "db"))
+			p.want(codes.NotFound, p.create("of-volume", 2, "other"))
+			p.want(codes.NotFound, p.create("new", 2, "db@s"))
+		},
+		"existing": func(p provisioner) {
+			p.want(codes.OK, p.create("clone", 1, "db@s"))
+			p.want(codes.AlreadyExists, p.create("clone", 2, "db@s"))
+			p.want(codes.AlreadyExists, p.create("clone", 1, "db"))
+			p.want(codes.OK, p.expand("db", 2))
+			p.want(codes.OK, p.create("db", 1, ""))
+		},
+		"interrupted": func(p provisioner) {
+			_, err := api.Clone(p.Context(), client.CloneRequest{User: p.user, File: p.id("db"), Name: "s", Destination: p.id("clone")})
+			p.want(codes.OK, err)
+			p.want(codes.AlreadyExists, p.create("clone", 2, "db")) // and does not delete it
+			_, err = p.volume(p.Context(), p.id("clone"))
+			p.want(codes.OK, err)
+			p.want(codes.OK, p.create("clone", 2, "db@s"))
+			p.waitFlattened("clone")
+		},
+	} {
+		t.Run(user, func(t *testing.T) {
+			t.Parallel()
+			p := newProvisioner(t, api, user)
+			p.want(codes.OK, p.create("db", 1, ""))
+			p.want(codes.OK, p.takeSnapshot("db", "s"))
+			test(p)
+		})
+	}
+}
+
+// scripted returns a client of a fake cluster in which every path is a volume
+// of 1 GiB with the given status, and the actions in failures fail.
+func scripted(t *testing.T, status client.FileStatus, failures map[string]client.Code) *client.Client {
+	cluster := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		code := failures[r.FormValue("Action")]
+		json.NewEncoder(w).Encode(client.FilesReply{
+			Reply:     client.Reply{Code: code, Message: code.Message()},
+			FileInfos: []client.FileInfo{{File: r.FormValue("File"), FileLength: gib, Status: status}},
+		})
+	}))
+	t.Cleanup(cluster.Close)
+	return client.New(cluster.Listener.Addr().String())
+}
+
+func TestRetryableErrors(t *testing.T) {
+	t.Parallel()
+	p := newProvisioner(t, scripted(t, client.Flattening, map[string]client.Code{"Extend": client.InvalidStatus}), "k8s")
+	p.want(codes.Aborted, p.expand("db", 2))
+
+	// The provisioner must retry as long as an incomplete clone may exist.
+	for _, failures := range []map[string]client.Code{
+		{"Extend": client.InvalidArgument, "DeleteFile": client.Internal},
+		{"Flatten": client.Internal},
+	} {
+		p = newProvisioner(t, scripted(t, client.Unflattened, failures), "k8s")
+		p.want(codes.Unavailable, p.create("clone", 2, "db"))
+	}
+}
