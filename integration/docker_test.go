@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,23 +14,12 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// A real engine makes volumes by the plugin, and containers write to them and read them,
-// while the plugin is killed between any two steps.
+// TestDockerVolumes uses volumes through a real Docker engine, and kills the
+// plugin between steps.
 func TestDockerVolumes(t *testing.T) {
-	if !*withContainers {
-		t.Skip("runs with make test-containers")
-	}
-	needTools(t)
-	dir := t.TempDir()
-	c, err := Start(t.Context(), binary, dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(c.Kill)
-	e := engine{t: t, cluster: c, dir: dir, name: fmt.Sprintf("localsnap-test-%d", os.Getpid())}
+	e := newEngine(t, "docker")
 	e.importImage()
-	e.start()
-	t.Cleanup(func() { e.kill(); os.Remove(e.socket()) })
+	c := e.cluster
 
 	volume := e.name + "-db"
 	e.docker("volume", "create", "-d", e.name, "-o", "size=1G", "-o", "fs=xfs", volume) // which grows without CAP_SYS_RESOURCE
@@ -39,6 +29,16 @@ func TestDockerVolumes(t *testing.T) {
 	e.restart()
 	if got := e.run(volume, "cat /data/file"); got != "first" {
 		t.Errorf("the second container reads %q", got)
+	}
+
+	// While the cluster rejects the plugin, a container fails to start. It does not
+	// get an empty local volume, and unrelated local volumes still work.
+	e.restart("--user=stranger")
+	e.fails("stranger", "run", "--rm", "--network", "none", "-v", volume+":/data", e.name, "/bin/sh", "-c", "true")
+	e.docker("run", "--rm", "--network", "none", "-v", "/anonymous", e.name, "/bin/sh", "-c", "true")
+	e.restart()
+	if got := e.docker("volume", "inspect", "-f", "{{.Driver}}", volume); got != e.name {
+		t.Fatalf("after an outage the volume's driver is %q, want %q", got, e.name)
 	}
 
 	// Two at once, and the plugin dies under them.
@@ -66,9 +66,7 @@ func TestDockerVolumes(t *testing.T) {
 	if got := e.docker("volume", "ls", "-q", "-f", "driver="+e.name); got != volume+"\n"+volume+"-copy" {
 		t.Errorf("there are %q", got)
 	}
-	if out, err := exec.Command("docker", "volume", "create", "-d", e.name, "-o", "size=much", "x").CombinedOutput(); err == nil || !strings.Contains(string(out), "sizes are written like 10G") {
-		t.Errorf("a size that is none: %v, %s", err, out)
-	}
+	e.fails("10G", "volume", "create", "-d", e.name, "-o", "size=much", e.name+"-invalid")
 
 	// All is gone in the end, also from this machine.
 	e.docker("volume", "rm", volume+"-copy")
@@ -83,13 +81,78 @@ func TestDockerVolumes(t *testing.T) {
 	}
 }
 
-// engine is the Docker engine of this machine, with a plugin and an image of the test's own.
+// TestPodmanVolumes uses a volume through Podman, which detects errors only by
+// their HTTP status.
+func TestPodmanVolumes(t *testing.T) {
+	e := newEngine(t, "podman")
+	conf := filepath.Join(e.dir, "containers.conf")
+	if err := os.WriteFile(conf, fmt.Appendf(nil, podmanConf, e.name, e.socket()), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("CONTAINERS_CONF", conf)
+	e.client = append(e.client, "--storage-driver=vfs", "--root="+filepath.Join(e.dir, "podman"),
+		"--runroot="+filepath.Join(e.dir, "run"), "--tmpdir="+filepath.Join(e.dir, "tmp"))
+	e.importImage()
+	run := func(script string) []string {
+		return []string{"run", "--rm", "--network", "none", "--cgroups=disabled", "-v", "db:/data", e.name, "/bin/sh", "-c", script}
+	}
+
+	e.fails("10G", "volume", "create", "--driver", e.name, "-o", "size=much", "db")
+	e.docker("volume", "create", "--driver", e.name, "-o", "size=1G", "db")
+	e.docker(run("echo first >/data/file")...)
+	e.restart("--user=stranger")
+	e.fails("stranger", run("true")...)
+	e.docker("volume", "reload")
+	e.restart()
+	if got := e.docker(run("cat /data/file")...); got != "first" {
+		t.Errorf("after an outage the file contains %q, want %q", got, "first")
+	}
+	e.docker("volume", "rm", "db")
+	if _, err := e.cluster.Client().ListFile(t.Context(), client.ListFileRequest{User: "docker", File: "/docker/db"}); !client.Refused(err, client.NotExist) {
+		t.Errorf("removed volume: got %v, want NotExist", err)
+	}
+}
+
+// podmanConf is a containers.conf that works without systemd and without the
+// right to raise resource limits. It takes the plugin's name and socket.
+const podmanConf = `
+[containers]
+default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "none"
+volume_plugin_timeout = 120
+[engine.volume_plugins]
+%s = %q
+`
+
+// engine is a container engine of this machine, with the test's own cluster, plugin and image.
 type engine struct {
 	t       *testing.T
+	client  []string // the engine's command and its global flags
 	cluster *Cluster
 	dir     string
-	name    string // of plugin and image
+	name    string // of the plugin and the image
 	plugin  *exec.Cmd
+}
+
+// newEngine starts a cluster and a plugin for the engine whose command is program.
+func newEngine(t *testing.T, program string) *engine {
+	t.Helper()
+	if !*withContainers {
+		t.Skip("runs with make test-containers")
+	}
+	need(t, program, "busybox", "nbdfuse", "qemu-nbd", "mkfs.xfs")
+	e := &engine{t: t, client: []string{program}, dir: t.TempDir(), name: fmt.Sprintf("localsnap-%s-%d", program, os.Getpid())}
+	beginAllSmall(t, e.dir)
+	var err error
+	if e.cluster, err = Start(context.Background(), binary, e.dir); err != nil { // t.Context ends before volumes are removed
+		t.Fatal(err)
+	}
+	t.Cleanup(e.cluster.Kill)
+	e.start()
+	t.Cleanup(func() { e.kill(); os.Remove(e.socket()) })
+	return e
 }
 
 func (e *engine) socket() string { return filepath.Join("/run/docker/plugins", e.name+".sock") }
@@ -98,14 +161,15 @@ func (e *engine) socket() string { return filepath.Join("/run/docker/plugins", e
 func (e *engine) importImage() {
 	e.t.Helper()
 	script := fmt.Sprintf(`mkdir -p %[1]s/root/bin && cp "$(command -v busybox)" %[1]s/root/bin/ && for a in sh cat touch sleep test echo df awk; do ln -sf busybox %[1]s/root/bin/$a; done &&
-		tar -C %[1]s/root -c . | docker import - %[2]s`, e.dir, e.name)
+		tar -C %[1]s/root -cf %[1]s/image.tar .`, e.dir)
 	if out, err := exec.Command("sh", "-c", script).CombinedOutput(); err != nil {
 		e.t.Fatalf("%v\n%s", err, out)
 	}
-	e.t.Cleanup(func() { exec.Command("docker", "image", "rm", "-f", e.name).Run() })
+	e.docker("import", filepath.Join(e.dir, "image.tar"), e.name)
+	e.t.Cleanup(func() { e.try("image", "rm", "-f", e.name) })
 }
 
-func (e *engine) start() {
+func (e *engine) start(flags ...string) {
 	e.t.Helper()
 	log, err := os.OpenFile(filepath.Join(e.dir, "plugin.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -114,6 +178,7 @@ func (e *engine) start() {
 	defer log.Close()
 	e.plugin = exec.Command(binary, "docker", "--fuse", "--user=docker", "--servers="+e.cluster.server(0), "--gateway="+filepath.Join(e.cluster.dir, "nbd.sock"),
 		"--listen="+e.socket(), "--data="+filepath.Join(e.dir, "docker"))
+	e.plugin.Args = append(e.plugin.Args, flags...)
 	e.plugin.Env = append(os.Environ(), "LOCALSNAP_DISKS="+filepath.Join(e.dir, "disks"))
 	e.plugin.Stdout, e.plugin.Stderr = log, log
 	if err := e.plugin.Start(); err != nil {
@@ -127,23 +192,38 @@ func (e *engine) start() {
 
 func (e *engine) kill() { kill(e.plugin) }
 
-// restart kills the plugin and starts it again.
-func (e *engine) restart() {
+// restart kills the plugin and starts it again with additional flags.
+func (e *engine) restart(flags ...string) {
 	e.t.Helper()
 	e.kill()
 	os.Remove(e.socket())
-	e.start()
+	e.start(flags...)
 }
 
+// try runs a command of the engine and returns its output.
+func (e *engine) try(args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, e.client[0], slices.Concat(e.client[1:], args)...).CombinedOutput()
+	return strings.TrimSpace(string(out)), err
+}
+
+// docker is like try for a command that must succeed.
 func (e *engine) docker(args ...string) string {
 	e.t.Helper()
-	ctx, cancel := context.WithTimeout(e.t.Context(), 2*time.Minute)
-	defer cancel()
-	out, err := exec.CommandContext(ctx, "docker", args...).CombinedOutput()
+	out, err := e.try(args...)
 	if err != nil {
-		e.t.Fatalf("docker %q: %v\n%s\n%s", args, err, out, Tail(filepath.Join(e.dir, "plugin.log")))
+		e.t.Fatalf("%s %q: %v\n%s\n%s", e.client[0], args, err, out, Tail(filepath.Join(e.dir, "plugin.log")))
 	}
-	return strings.TrimSpace(string(out))
+	return out
+}
+
+// fails checks that a command fails with a message that contains want.
+func (e *engine) fails(want string, args ...string) {
+	e.t.Helper()
+	if out, err := e.try(args...); err == nil || !strings.Contains(out, want) {
+		e.t.Errorf("%s %q: got %q, %v; want an error with %q", e.client[0], args, out, err, want)
+	}
 }
 
 // run has a container with a volume do something, and returns what it prints.

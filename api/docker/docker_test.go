@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,8 +27,8 @@ import (
 func TestPlugin(t *testing.T) {
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
-	used := make(map[string]bool) // by containers
-	machine := &apitest.Machine{API: api, User: "docker", InUse: func(d disk.Disk) bool { return used[d.Volume] }}
+	var used atomic.Bool // whether a container uses db
+	machine := &apitest.Machine{API: api, User: "docker", InUse: func(d disk.Disk) bool { return d.Volume == "/docker/db" && used.Load() }}
 	var log bytes.Buffer
 	t.Cleanup(func() {
 		if strings.Contains(log.String(), "VolumeDriver.Get") {
@@ -85,7 +86,7 @@ func TestPlugin(t *testing.T) {
 	if r := well("VolumeDriver.List", "{}"); len(r.Volumes) > 0 {
 		t.Errorf("at first there are %v", r.Volumes)
 	}
-	refused("VolumeDriver.Get", `{"Name":"db"}`, "not exist")
+	refused("VolumeDriver.Get", `{"Name":"db"}`, "no such volume")
 	refused("VolumeDriver.Create", `{"Name":"db","Opts":{"size":"10"}}`, "sizes are written like 10G")
 	refused("VolumeDriver.Create", `{"Name":"db","Opts":{"colour":"red"}}`, `no option "colour"`)
 	refused("VolumeDriver.Create", `{"Name":"../db"}`, "no name of a volume")
@@ -103,6 +104,14 @@ func TestPlugin(t *testing.T) {
 	well("VolumeDriver.Create", `{"Name":"again","Opts":{"size":"1G","fs":"btrfs"}}`)
 	well("VolumeDriver.Create", `{"Name":"copy","Opts":{"from":"/docker/db","size":"4G"}}`)
 	refused("VolumeDriver.Create", `{"Name":"less","Opts":{"from":"/docker/db","size":"1G"}}`, "can't be smaller")
+
+	// A rejected Create leaves no draft, and a repeated Remove succeeds.
+	refused("VolumeDriver.Create", `{"Name":"huge","Opts":{"from":"/docker/db","size":"999T"}}`, "GiB")
+	if _, err := api.ListFile(t.Context(), client.ListFileRequest{User: "docker", File: p.draft("huge")}); !client.Refused(err, client.NotExist) {
+		t.Errorf("draft of a rejected clone: got %v, want NotExist", err)
+	}
+	well("VolumeDriver.Remove", `{"Name":"huge"}`)
+
 	var names []string
 	for _, v := range well("VolumeDriver.List", "{}").Volumes {
 		names = append(names, v.Name)
@@ -141,7 +150,7 @@ func TestPlugin(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, inUse := range []bool{true, false} {
-		used["/docker/db"] = inUse
+		used.Store(inUse)
 		err := p.settle(t.Context(), "db")
 		if err != nil || len(machine.Disks()) > 0 != inUse {
 			t.Errorf("in use: %t, attached: %q, %v", inUse, machine.Disks(), err)
@@ -150,5 +159,5 @@ func TestPlugin(t *testing.T) {
 	for _, name := range names {
 		well("VolumeDriver.Remove", `{"Name":"`+name+`"}`)
 	}
-	refused("VolumeDriver.Get", `{"Name":"db"}`, "not exist")
+	refused("VolumeDriver.Get", `{"Name":"db"}`, "no such volume")
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -70,21 +71,40 @@ func (p *Plugin) mount(ctx context.Context, r request) (response, error) {
 		return response{}, err
 	}
 	dir := p.mountpoint(r.Name)
-	d, err := p.Disks.Attach(ctx, disk.Wish{Volume: p.file(r.Name), Purpose: "docker volume " + r.Name, Fuse: p.Fuse})
+	d, err := p.attach(ctx, r.Name)
 	if err == nil {
 		err = p.Disks.Mount(ctx, d.Name, dir)
-	}
-	if err == nil {
-		// Engines copy what an image has there, and databases make their files, only into an empty
-		// directory. e2fsck makes lost+found again if it needs one.
-		os.Remove(filepath.Join(dir, "lost+found"))
-		err = p.Disks.Grow(ctx, d.Name)
 	}
 	if err != nil {
 		delete(m, r.ID)
 		return response{}, errors.Join(err, p.writeMounts(r.Name, m), p.settle(ctx, r.Name))
 	}
+	p.setKnown(r.Name, true)
+	// Engines copy an image's files, and databases initialize, only into an empty
+	// directory. e2fsck recreates lost+found if it needs one.
+	os.Remove(filepath.Join(dir, "lost+found"))
+	// The volume may have been extended. It is usable at the old size, too.
+	if err := p.Disks.Grow(ctx, d.Name); err != nil {
+		p.Log.Warn("cannot grow the file system; it keeps its size", "volume", r.Name, "err", err)
+	}
 	return response{Mountpoint: dir}, nil
+}
+
+// attach attaches a volume. A disk that has failed or lost its reservation may
+// cache stale data, so attach replaces it, or fails while it is still in use.
+func (p *Plugin) attach(ctx context.Context, name string) (disk.Disk, error) {
+	if m, ok := p.Disks.(machine); ok {
+		name := disk.NameOf(p.file(name))
+		err := m.Check(ctx, name)
+		if errors.Is(err, disk.ErrReplaced) || errors.Is(err, disk.ErrFailed) {
+			if failed := p.Disks.Detach(ctx, name, false); failed != nil {
+				return disk.Disk{}, fmt.Errorf("%w; the old disk cannot be detached yet: %w", err, failed)
+			}
+		} else if err != nil && !errors.Is(err, disk.ErrNotAttached) {
+			return disk.Disk{}, err
+		}
+	}
+	return p.Disks.Attach(ctx, disk.Wish{Volume: p.file(name), Purpose: "docker volume " + name, Fuse: p.Fuse})
 }
 
 // unmount ends the mount of one container.
@@ -146,12 +166,17 @@ func (p *Plugin) settle(ctx context.Context, name string) error {
 	return nil
 }
 
-// tidy ends what an earlier process has begun, and lets go of volumes that nobody uses any
-// more, until ctx ends.
+// tidy periodically updates the list of known volumes and detaches unused ones,
+// until ctx is done. It also completes the clones of an earlier process.
 func (p *Plugin) tidy(ctx context.Context) {
 	for flattened := false; ; {
-		if !flattened {
-			flattened = p.flattenCopies(ctx)
+		files, err := p.refreshKnown(ctx)
+		if err == nil && !flattened {
+			err = p.flattenClones(ctx, files)
+			flattened = err == nil
+		}
+		if err != nil && ctx.Err() == nil {
+			p.Log.Warn("cannot check the cluster's volumes; will retry", "err", err)
 		}
 		p.settleAll(ctx)
 		if sleep.For(ctx, tidyPeriod) != nil {
@@ -160,18 +185,19 @@ func (p *Plugin) tidy(ctx context.Context) {
 	}
 }
 
-// flattenCopies has copies flattened whose making was broken off before that.
-func (p *Plugin) flattenCopies(ctx context.Context) (done bool) {
-	err := p.each(ctx, func(f client.FileInfo) error {
+// flattenClones starts the flatten of clones whose Create was interrupted before that step.
+func (p *Plugin) flattenClones(ctx context.Context, files []client.FileInfo) error {
+	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	defer cancel()
+	for _, f := range files {
 		if f.Status != client.Unflattened {
-			return nil
+			continue
 		}
-		return p.flatten(ctx, f.File)
-	})
-	if err != nil && ctx.Err() == nil {
-		p.Log.Warn("copies may depend on what they were made from for now", "err", err)
+		if err := p.flatten(ctx, f.File); err != nil {
+			return err
+		}
 	}
-	return err == nil
+	return nil
 }
 
 // settleAll settles all volumes that are written down as mounted.

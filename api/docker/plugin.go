@@ -41,7 +41,16 @@ type Plugin struct {
 	Log   *slog.Logger
 
 	changing keyed.Locks[string] // volumes
+	known    knownVolumes
 }
+
+// machine is the part of disk.Machine that disk.Disks lacks. A fake may omit it.
+type machine interface {
+	Check(ctx context.Context, name string) error
+	Frozen(ctx context.Context, volume string, do func() error) error
+}
+
+var _ machine = (*disk.Machine)(nil)
 
 // request is what the engine sends; which fields depends on the path.
 type request struct {
@@ -138,15 +147,19 @@ func (p *Plugin) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		answer, err = method(p, ctx, asked)
 	}
+	w.Header().Set("Content-Type", "application/vnd.docker.plugins.v1.2+json")
 	if err != nil {
 		level := slog.LevelWarn
-		if r.URL.Path == "/VolumeDriver.Get" && client.Refused(err, client.NotExist) {
-			level = slog.LevelDebug // the engine asks so before it has a volume made
+		if r.URL.Path == "/VolumeDriver.Get" && errors.Is(err, errNoVolume) {
+			level = slog.LevelDebug // the engine calls Get before every Create
 		}
-		p.Log.Log(ctx, level, "refused", "method", r.URL.Path, "volume", asked.Name, "err", err)
+		p.Log.Log(ctx, level, "request failed", "method", r.URL.Path, "volume", asked.Name, "err", err)
+		if errors.Is(err, errNoList) {
+			panic(http.ErrAbortHandler)
+		}
 		answer = response{Err: err.Error()}
+		w.WriteHeader(http.StatusInternalServerError) // Podman ignores Err in a 200 reply
 	}
-	w.Header().Set("Content-Type", "application/vnd.docker.plugins.v1.2+json")
 	if err := json.NewEncoder(w).Encode(answer); err != nil {
 		p.Log.Debug("the engine did not wait", "method", r.URL.Path, "err", err)
 	}

@@ -78,8 +78,8 @@ func (p *Plugin) create(ctx context.Context, r request) (none response, err erro
 		return none, err
 	}
 	defer unlock()
-	if _, err := p.find(ctx, r.Name); !client.Refused(err, client.NotExist) {
-		return none, err // the volume exists already, or nobody can tell
+	if _, err := p.lookup(ctx, r.Name, answerTime); !errors.Is(err, errNoVolume) {
+		return none, err // nil if the volume exists
 	}
 	if err := p.API.CreateDir(ctx, client.CreateDirRequest{User: p.User, File: p.Dir}); err != nil {
 		return none, err
@@ -91,11 +91,19 @@ func (p *Plugin) create(ctx context.Context, r request) (none response, err erro
 		err = p.format(ctx, wanted, draft)
 	}
 	if err != nil {
+		// The engine cannot see a draft, which would count against the quota and pin
+		// its source. If it is occupied, another machine is creating the same volume.
+		if !client.Refused(err, client.Occupied) {
+			if failed := p.discard(ctx, draft); failed != nil {
+				p.Log.Warn("cannot delete an incomplete volume", "volume", draft, "err", failed)
+			}
+		}
 		return none, err
 	}
 	if err := p.API.Rename(ctx, client.RenameRequest{User: p.User, File: draft, Destination: p.file(r.Name)}); err != nil {
 		return none, err
 	}
+	p.setKnown(r.Name, true)
 	if wanted.from != "" {
 		return none, p.flatten(ctx, p.file(r.Name))
 	}
@@ -137,13 +145,27 @@ func (p *Plugin) copy(ctx context.Context, wanted options, draft string) error {
 		return fmt.Errorf("%s has %v, and its copy can't be smaller", wanted.from, has)
 	}
 	request := client.CopyRequest{User: p.User, Source: source, Destination: draft, Size: uint64(wanted.size), Lazy: true}
-	_, err = p.API.Copy(ctx, request)
+	clone := func() error {
+		_, err := p.API.Copy(ctx, request)
+		return err
+	}
+	err = p.frozen(ctx, wanted.from, clone)
 	if client.Refused(err, client.Exists) { // something else, by a request that was broken off
 		if err = p.discard(ctx, draft); err == nil {
-			_, err = p.API.Copy(ctx, request)
+			err = p.frozen(ctx, wanted.from, clone)
 		}
 	}
 	return err
+}
+
+// frozen calls do. If source is a volume that is mounted on this machine, its
+// file system is flushed first and frozen during the call.
+func (p *Plugin) frozen(ctx context.Context, source string, do func() error) error {
+	m, ok := p.Disks.(machine)
+	if _, snapshot := disk.SplitSnapshot(source); !ok || snapshot != "" {
+		return do()
+	}
+	return m.Frozen(ctx, source, do)
 }
 
 // source returns what the API calls a volume or snapshot of which a copy is wanted, and its
@@ -183,71 +205,52 @@ func (p *Plugin) remove(ctx context.Context, r request) (none response, err erro
 	if err := p.settle(ctx, r.Name); err != nil {
 		return none, err
 	}
-	return none, p.API.Remove(ctx, client.DeleteFileRequest{User: p.User, File: p.file(r.Name)})
+	// Podman retains its record of a volume until Remove succeeds.
+	err = p.API.Remove(ctx, client.DeleteFileRequest{User: p.User, File: p.file(r.Name)})
+	if err != nil && !client.Refused(err, client.NotExist) {
+		return none, err
+	}
+	p.setKnown(r.Name, false)
+	return none, nil
 }
 
-// find returns a volume of the cluster.
-func (p *Plugin) find(ctx context.Context, name string) (client.FileInfo, error) {
-	if err := checkName(name); err != nil {
-		return client.FileInfo{}, err
-	}
+// errNoVolume means that the cluster has confirmed that a volume does not exist.
+var errNoVolume = errors.New("no such volume")
+
+// lookup returns a volume of the cluster, or errNoVolume, and records the
+// outcome in the list of known volumes.
+func (p *Plugin) lookup(ctx context.Context, name string, timeout time.Duration) (client.FileInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	found, err := p.API.ListFile(ctx, client.ListFileRequest{User: p.User, File: p.file(name)})
-	if err != nil {
+	if err != nil && !client.Refused(err, client.NotExist) {
 		return client.FileInfo{}, err
 	}
-	if len(found.FileInfos) != 1 || found.FileInfos[0].Type == client.Directory {
-		return client.FileInfo{}, fmt.Errorf("%s is no volume", p.file(name))
+	exists := len(found.FileInfos) == 1 && found.FileInfos[0].Type != client.Directory
+	p.setKnown(name, exists)
+	if !exists {
+		return client.FileInfo{}, fmt.Errorf("%s: %w", p.file(name), errNoVolume)
 	}
 	return found.FileInfos[0], nil
 }
 
-// get is asked before nearly everything else, so it makes one request only.
-func (p *Plugin) get(ctx context.Context, r request) (response, error) {
-	found, err := p.find(ctx, r.Name)
-	if err != nil {
-		return response{}, err
-	}
-	v := p.render(found)
-	v.Status = map[string]any{"volume": found.File, "size": bytesize.GiB(found.FileLength >> 30).String()}
-	return response{Volume: &v}, nil
-}
-
-func (p *Plugin) render(f client.FileInfo) volume {
-	v := volume{Name: path.Base(f.File), CreatedAt: time.UnixMicro(int64(f.Time)).UTC().Format(time.RFC3339)}
-	if d, err := p.Disks.Disk(disk.NameOf(f.File)); err == nil {
+// local describes a volume without contacting the cluster.
+func (p *Plugin) local(name string) volume {
+	v := volume{Name: name}
+	if d, err := p.Disks.Disk(disk.NameOf(p.file(name))); err == nil {
 		v.Mountpoint = d.Mount
 	}
 	return v
 }
 
-// list returns all volumes of the directory.
-func (p *Plugin) list(ctx context.Context, _ request) (response, error) {
-	all := response{Volumes: []volume{}}
-	err := p.each(ctx, func(f client.FileInfo) error {
-		all.Volumes = append(all.Volumes, p.render(f))
-		return nil
-	})
-	return all, err
+// render describes a volume of the cluster.
+func (p *Plugin) render(f client.FileInfo) volume {
+	v := p.local(path.Base(f.File))
+	v.CreatedAt = time.UnixMicro(int64(f.Time)).UTC().Format(time.RFC3339)
+	return v
 }
 
-// each calls do for all volumes of the directory, until that fails.
-func (p *Plugin) each(ctx context.Context, do func(client.FileInfo) error) error {
-	for f, err := range client.All(func(at client.Page) ([]client.FileInfo, error) {
-		found, err := p.API.ListFile(ctx, client.ListFileRequest{User: p.User, Dir: p.Dir, Page: at})
-		return found.FileInfos, err
-	}) {
-		if client.Refused(err, client.NotExist) { // no volume has been made yet
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if f.Type == client.Directory || !named.MatchString(path.Base(f.File)) {
-			continue
-		}
-		if err := do(f); err != nil {
-			return err
-		}
-	}
-	return nil
+// status returns the details that "docker volume inspect" prints.
+func status(f client.FileInfo) map[string]any {
+	return map[string]any{"volume": f.File, "size": bytesize.GiB(f.FileLength >> 30).String()}
 }

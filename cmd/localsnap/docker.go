@@ -3,10 +3,10 @@ package main
 import (
 	"context"
 	"log/slog"
-	"os"
 	"path/filepath"
 
 	"github.com/localsnap/localsnap/api/docker"
+	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/local"
 )
 
@@ -35,7 +35,7 @@ func (c *dockerCmd) Run(ctx context.Context, a *access) error {
 		return a.nobody
 	}
 	for _, dir := range []string{filepath.Dir(c.Listen), c.Data} {
-		if err := os.MkdirAll(dir, 0o700); err != nil {
+		if err := durable.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
 	}
