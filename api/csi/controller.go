@@ -2,6 +2,7 @@ package csi
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/keyed"
 )
 
-// controller makes and deletes volumes and snapshots, for all nodes.
+// controller implements the CSI Controller service.
 type controller struct {
 	csi.UnimplementedControllerServer
 	driver   *Driver
@@ -23,7 +24,7 @@ type controller struct {
 
 func (controller) ControllerGetCapabilities(context.Context, *csi.ControllerGetCapabilitiesRequest) (*csi.ControllerGetCapabilitiesResponse, error) {
 	reply := new(csi.ControllerGetCapabilitiesResponse)
-	for _, can := range []csi.ControllerServiceCapability_RPC_Type{
+	for _, capability := range []csi.ControllerServiceCapability_RPC_Type{
 		csi.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME,
 		csi.ControllerServiceCapability_RPC_PUBLISH_UNPUBLISH_VOLUME,
 		csi.ControllerServiceCapability_RPC_LIST_VOLUMES,
@@ -33,7 +34,7 @@ func (controller) ControllerGetCapabilities(context.Context, *csi.ControllerGetC
 		csi.ControllerServiceCapability_RPC_EXPAND_VOLUME,
 	} {
 		reply.Capabilities = append(reply.Capabilities, &csi.ControllerServiceCapability{
-			Type: &csi.ControllerServiceCapability_Rpc{Rpc: &csi.ControllerServiceCapability_RPC{Type: can}},
+			Type: &csi.ControllerServiceCapability_Rpc{Rpc: &csi.ControllerServiceCapability_RPC{Type: capability}},
 		})
 	}
 	return reply, nil
@@ -41,46 +42,46 @@ func (controller) ControllerGetCapabilities(context.Context, *csi.ControllerGetC
 
 const gib = 1 << 30
 
-// sizeOf returns the least size in GiB that fits a range.
+// sizeOf returns the smallest volume size in GiB that is within a capacity range.
 func sizeOf(r *csi.CapacityRange) (uint64, error) {
 	required, limit := r.GetRequiredBytes(), r.GetLimitBytes()
 	if required < 0 || limit < 0 {
-		return 0, refuse(codes.OutOfRange, "sizes are not negative")
+		return 0, refuse(codes.OutOfRange, "capacity_range must not be negative")
 	}
 	size := max(1, (uint64(required)+gib-1)/gib)
 	if limit > 0 && size*gib > uint64(limit) {
-		return 0, refuse(codes.OutOfRange, "volumes have whole GiB: none fits between "+strconv.FormatInt(required, 10)+" and "+strconv.FormatInt(limit, 10)+" bytes")
+		return 0, refuse(codes.OutOfRange, fmt.Sprintf("capacity_range of %d to %d bytes contains no multiple of 1 GiB", required, limit))
 	}
 	return size, nil
 }
 
-// checkCapabilities refuses what a volume can't be.
+// checkCapabilities rejects missing or unsupported volume capabilities.
 func checkCapabilities(wanted ...*csi.VolumeCapability) error {
 	if len(wanted) == 0 || slices.Contains(wanted, nil) {
-		return refuse(codes.InvalidArgument, "it is not said how the volume is to be used")
+		return refuse(codes.InvalidArgument, "a volume capability is required")
 	}
 	for _, w := range wanted {
 		if w.GetBlock() == nil && w.GetMount() == nil {
-			return refuse(codes.InvalidArgument, "a volume is used as a block device or as a file system")
+			return refuse(codes.InvalidArgument, "the volume capability must have the access type block or mount")
 		}
 		switch w.GetAccessMode().GetMode() {
 		case csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER, csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY,
 			csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY:
 		default:
-			return refuse(codes.InvalidArgument, "one node can write to a volume, or any number can read it, but not "+w.GetAccessMode().GetMode().String())
+			return refuse(codes.InvalidArgument, fmt.Sprintf("unsupported access mode %v: a volume has either one writing node or any number of reading nodes", w.GetAccessMode().GetMode()))
 		}
 	}
 	return nil
 }
 
-// volume returns a volume by its ID.
+// volume returns the volume with the given ID.
 func (c controller) volume(ctx context.Context, id string) (client.FileInfo, error) {
 	if !strings.HasPrefix(id, "/") {
-		return client.FileInfo{}, refuse(codes.NotFound, strconv.Quote(id)+" is no volume")
+		return client.FileInfo{}, refuse(codes.NotFound, fmt.Sprintf("volume %q not found: a volume ID is an absolute path", id))
 	}
 	found, err := c.driver.API.ListFile(ctx, client.ListFileRequest{User: c.driver.User, File: id})
 	if err == nil && (len(found.FileInfos) != 1 || found.FileInfos[0].Type == client.Directory) {
-		err = refuse(codes.NotFound, strconv.Quote(id)+" is no volume")
+		err = refuse(codes.NotFound, fmt.Sprintf("%q is not a volume", id))
 	}
 	if err != nil {
 		return client.FileInfo{}, err
@@ -90,9 +91,9 @@ func (c controller) volume(ctx context.Context, id string) (client.FileInfo, err
 
 func (c controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
 	if r.VolumeId == "" {
-		return nil, refuse(codes.InvalidArgument, "it is not said which volume")
+		return nil, refuse(codes.InvalidArgument, "volume_id is required")
 	}
-	if !strings.HasPrefix(r.VolumeId, "/") { // nothing that this driver has made
+	if !strings.HasPrefix(r.VolumeId, "/") { // cannot exist, which CSI counts as success
 		return &csi.DeleteVolumeResponse{}, nil
 	}
 	err := c.driver.API.Remove(ctx, client.DeleteFileRequest{User: c.driver.User, File: r.VolumeId})
@@ -104,7 +105,7 @@ func (c controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest
 
 func (c controller) ControllerExpandVolume(ctx context.Context, r *csi.ControllerExpandVolumeRequest) (*csi.ControllerExpandVolumeResponse, error) {
 	if r.VolumeId == "" || r.CapacityRange == nil {
-		return nil, refuse(codes.InvalidArgument, "it is not said which volume is to have which size")
+		return nil, refuse(codes.InvalidArgument, "volume_id and capacity_range are required")
 	}
 	size, err := sizeOf(r.CapacityRange)
 	if err != nil {
@@ -123,13 +124,13 @@ func (c controller) ControllerExpandVolume(ctx context.Context, r *csi.Controlle
 		}
 		return nil, err
 	}
-	// The node's part is never too much: it finds out by itself whether there is a file system.
+	// Node expansion is harmless without a file system, so always request it.
 	return &csi.ControllerExpandVolumeResponse{CapacityBytes: int64(size * gib), NodeExpansionRequired: true}, nil
 }
 
 func (c controller) ValidateVolumeCapabilities(ctx context.Context, r *csi.ValidateVolumeCapabilitiesRequest) (*csi.ValidateVolumeCapabilitiesResponse, error) {
 	if r.VolumeId == "" || len(r.VolumeCapabilities) == 0 {
-		return nil, refuse(codes.InvalidArgument, "it is not said how which volume is to be used")
+		return nil, refuse(codes.InvalidArgument, "volume_id and volume_capabilities are required")
 	}
 	if _, err := c.volume(ctx, r.VolumeId); err != nil {
 		return nil, err
@@ -140,10 +141,11 @@ func (c controller) ValidateVolumeCapabilities(ctx context.Context, r *csi.Valid
 	return &csi.ValidateVolumeCapabilitiesResponse{Confirmed: &csi.ValidateVolumeCapabilitiesResponse_Confirmed{VolumeCapabilities: r.VolumeCapabilities}}, nil
 }
 
-// ControllerPublishVolume checks that a node can have a volume. The node's disk reserves it.
+// ControllerPublishVolume checks that the volume and the node exist, and that no
+// other node has a conflicting reservation. NodeStageVolume creates the reservation.
 func (c controller) ControllerPublishVolume(ctx context.Context, r *csi.ControllerPublishVolumeRequest) (*csi.ControllerPublishVolumeResponse, error) {
 	if r.VolumeId == "" || r.NodeId == "" {
-		return nil, refuse(codes.InvalidArgument, "it is not said which volume is for which node")
+		return nil, refuse(codes.InvalidArgument, "volume_id and node_id are required")
 	}
 	if err := checkCapabilities(r.VolumeCapability); err != nil {
 		return nil, err
@@ -167,21 +169,22 @@ func (c controller) ControllerPublishVolume(ctx context.Context, r *csi.Controll
 	return &csi.ControllerPublishVolumeResponse{}, nil
 }
 
-// ControllerUnpublishVolume takes a volume away from a node, which has let go of it, or is gone.
+// ControllerUnpublishVolume deletes a node's reservations of a volume. That fences
+// the node if it failed before it could unstage the volume.
 func (c controller) ControllerUnpublishVolume(ctx context.Context, r *csi.ControllerUnpublishVolumeRequest) (*csi.ControllerUnpublishVolumeResponse, error) {
 	if r.VolumeId == "" {
-		return nil, refuse(codes.InvalidArgument, "it is not said which volume")
+		return nil, refuse(codes.InvalidArgument, "volume_id is required")
 	}
 	d := c.driver
 	reserved, err := d.API.GetReservations(ctx, client.ReservationsRequest{User: d.User, File: r.VolumeId, Machine: r.NodeId, Page: client.Page{Limit: 1000}})
-	if client.Refused(err, client.NotExist) || client.Refused(err, client.InvalidArgument) { // so no node has it
+	if client.Refused(err, client.NotExist) || client.Refused(err, client.InvalidArgument) { // no such volume, so no reservation
 		return &csi.ControllerUnpublishVolumeResponse{}, nil
 	}
 	if err != nil {
 		return nil, err
 	}
 	for _, held := range reserved.Reservations {
-		if held.Name == "" && held.Purpose == purpose { // not one that somebody has attached by hand
+		if held.Name == "" && held.Purpose == purpose { // skip disks from "localsnap attach"
 			if err := d.API.DeleteReservation(ctx, client.DeleteReservationRequest{User: d.User, UUID: held.UUID}); err != nil {
 				return nil, err
 			}
@@ -197,7 +200,7 @@ func (c controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest) 
 	}
 	d := c.driver
 	found, err := d.API.ListFile(ctx, client.ListFileRequest{User: d.User, Dir: d.Dir, Page: page})
-	if client.Refused(err, client.NotExist) { // none has been made yet
+	if client.Refused(err, client.NotExist) { // the driver creates the directory on first use
 		return &csi.ListVolumesResponse{}, nil
 	}
 	if err != nil {
@@ -212,29 +215,29 @@ func (c controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest) 
 	return reply, nil
 }
 
-// deletionPoll is how often it is asked whether a snapshot is gone. That takes a moment.
+// deletionPoll is the interval at which DeleteSnapshot checks whether the purge has finished.
 const deletionPoll = 50 * time.Millisecond
 
-// pageOf returns the part of a list that a token stands for, which is where the part begins.
-func pageOf(most int32, token string) (client.Page, error) {
+// pageOf converts max_entries and starting_token to a page. A token is a decimal offset.
+func pageOf(maxEntries int32, token string) (client.Page, error) {
 	page := client.Page{Limit: 1000}
-	if most < 0 {
-		return page, refuse(codes.InvalidArgument, "a list has no negative number of entries")
+	if maxEntries < 0 {
+		return page, refuse(codes.InvalidArgument, "max_entries must not be negative")
 	}
-	if most > 0 {
-		page.Limit = min(page.Limit, uint64(most))
+	if maxEntries > 0 {
+		page.Limit = min(page.Limit, uint64(maxEntries))
 	}
 	if token != "" {
 		offset, err := strconv.ParseUint(token, 10, 32)
 		if err != nil {
-			return page, refuse(codes.Aborted, strconv.Quote(token)+" is no token that a list has ended with")
+			return page, refuse(codes.Aborted, fmt.Sprintf("invalid starting_token %q: restart the listing", token))
 		}
 		page.Offset = offset
 	}
 	return page, nil
 }
 
-// next returns the token of what follows a page, which is empty if that was the last one.
+// next returns the token of the page after p, or "" if p was not full.
 func next(p client.Page, found int) string {
 	if uint64(found) < p.Limit {
 		return ""

@@ -28,18 +28,18 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/disk"
 )
 
-// The interface's own tests, which nobody here wrote, against a real cluster. Only what takes
-// an administrator's rights is pretended: block devices and mounts.
+// TestSanity runs the csi-sanity suite against a real cluster. Block devices and
+// mounts are fakes, because they need root.
 func TestSanity(t *testing.T) {
 	api, _ := apitest.Cluster(t)
 	dir := t.TempDir()
-	shown := &mounts{bound: make(map[string]string)}
-	pretended := &apitest.Machine{API: api, User: "k8s", InUse: func(d disk.Disk) bool {
-		shown.mu.Lock()
-		defer shown.mu.Unlock()
-		return slices.Contains(slices.Collect(maps.Values(shown.bound)), d.Mount)
+	fake := &mounts{bound: make(map[string]string)}
+	disks := &apitest.Machine{API: api, User: "k8s", InUse: func(d disk.Disk) bool {
+		fake.mu.Lock()
+		defer fake.mu.Unlock()
+		return slices.Contains(slices.Collect(maps.Values(fake.bound)), d.Mount)
 	}}
-	d := &Driver{API: api, User: "k8s", Dir: "/kubernetes", Version: "test", Log: slog.New(slog.DiscardHandler), Node: "node1", Disks: pretended, Mounts: shown}
+	d := &Driver{API: api, User: "k8s", Dir: "/kubernetes", Version: "test", Log: slog.New(slog.DiscardHandler), Node: "node1", Disks: disks, Mounts: fake}
 	socket := filepath.Join(dir, "csi.sock")
 	ctx, cancel := context.WithCancel(t.Context())
 	served := make(chan error, 1)
@@ -56,12 +56,12 @@ func TestSanity(t *testing.T) {
 	if err := <-served; err != nil {
 		t.Error(err)
 	}
-	if len(pretended.Disks())+len(shown.bound) > 0 {
-		t.Errorf("left behind: %v, %v", pretended.Disks(), shown.bound)
+	if len(disks.Disks())+len(fake.bound) > 0 {
+		t.Errorf("left behind: %v, %v", disks.Disks(), fake.bound)
 	}
 }
 
-// To take a snapshot costs the same however many others there are.
+// CreateSnapshot does not list other snapshots if the name ends with a UUID.
 func TestSnapshotsAreNotCompared(t *testing.T) {
 	t.Parallel()
 	taken := false
@@ -71,7 +71,7 @@ func TestSnapshotsAreNotCompared(t *testing.T) {
 		switch q := r.URL.Query(); q.Get("Action") {
 		case "GetFileSnapshotInfo":
 			if q.Get("Name") == "" {
-				t.Errorf("it asks for many snapshots: %s", r.URL.RawQuery)
+				t.Errorf("unexpected listing of snapshots: %s", r.URL.RawQuery)
 			}
 			if reply = (client.Reply{Code: client.NotExist, Message: "none"}); taken {
 				reply = client.SnapshotsReply{Reply: well, TotalCount: 1, Snapshots: []client.Snapshot{{File: "/kubernetes/db", Name: q.Get("Name")}}}
@@ -99,16 +99,16 @@ func TestCodes(t *testing.T) {
 		&client.Error{Code: client.NotSupported}:    codes.FailedPrecondition,
 		&client.Error{Code: client.Internal}:        codes.Internal,
 		disk.ErrInUse:                               codes.FailedPrecondition,
-		errors.New("what nobody has foreseen"):      codes.Internal,
+		errors.New("unexpected"):                    codes.Internal,
 	} {
 		if got := codeOf(err); got != want {
-			t.Errorf("%v is %v, want %v", err, got, want)
+			t.Errorf("codeOf(%v) = %v, want %v", err, got, want)
 		}
 	}
 }
 
-// A call that has no end doesn't keep the driver from ending.
-func TestStops(t *testing.T) {
+// A call that hangs does not block shutdown.
+func TestStopCutsOffHangingCalls(t *testing.T) {
 	t.Parallel()
 	asked, silence := make(chan struct{}), make(chan struct{})
 	cluster := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
@@ -118,7 +118,7 @@ func TestStops(t *testing.T) {
 	defer cluster.Close()
 	defer close(silence)
 	d := &Driver{API: client.New(cluster.Listener.Addr().String()), Log: slog.New(slog.DiscardHandler)}
-	server := grpc.NewServer(grpc.UnaryInterceptor(d.answer))
+	server := grpc.NewServer(grpc.UnaryInterceptor(d.intercept))
 	csi.RegisterIdentityServer(server, identity{driver: d})
 	listener, err := net.Listen("unix", filepath.Join(t.TempDir(), "csi.sock"))
 	if err != nil {
@@ -138,14 +138,14 @@ func TestStops(t *testing.T) {
 	<-asked
 	stop(server, time.Millisecond)
 	if err := <-answered; err == nil {
-		t.Error("a cluster that says nothing is well")
+		t.Error("Probe succeeded although the cluster never replied")
 	}
 }
 
-// mounts pretends to show pods what is staged.
+// mounts is a fake Mounts.
 type mounts struct {
 	mu    sync.Mutex
-	bound map[string]string // sources by targets
+	bound map[string]string // target to source
 }
 
 func (m *mounts) Bind(source, target string, _ bool) error {

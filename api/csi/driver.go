@@ -1,16 +1,18 @@
-// Package csi gives a container orchestrator, such as Kubernetes, volumes of localsnap: it is
-// a driver of the Container Storage Interface, with the services of controller and node in one.
+// Package csi is a Container Storage Interface driver for Kubernetes and other
+// orchestrators. One process serves the Identity, Controller and Node services.
 //
-// A volume's ID is its path in the cluster, and that of a snapshot PATH@NAME, as everywhere.
-// So what localsnap has already can be given to pods too, by its path.
+// A volume ID is the volume's path in the cluster, and a snapshot ID is PATH@NAME.
+// An existing volume can therefore be provisioned statically by its path.
 //
 // # Invariants
 //
-//   - Every call can be repeated, and goes on where it was broken off. What is to be is asked
-//     of the cluster each time; nothing is remembered here.
-//   - A volume that can be written is on one node at a time. The reservation of its disk sees to
-//     that, whatever the orchestrator believes. ControllerUnpublishVolume ends it for a node that
-//     is gone, and whatever that had not written yet is refused from then on.
+//   - Every call is idempotent, and a retry completes an interrupted call. The
+//     driver has no state of its own: it reads the cluster and the disk records.
+//   - CreateVolume and NodeStageVolume undo their work before they return a final
+//     error, because the orchestrator does not clean up after them.
+//   - A writable volume is on one node at a time. The disk's reservation enforces
+//     this regardless of the orchestrator. ControllerUnpublishVolume deletes the
+//     reservation of a failed node, after which the cluster rejects its writes.
 package csi
 
 import (
@@ -33,26 +35,26 @@ import (
 	"github.com/localsnap/localsnap/cluster/local"
 )
 
-// Name is what orchestrators call the driver.
+// Name is the driver name used in CSIDriver and StorageClass objects.
 const Name = "localsnap.csi"
 
-// Driver serves volumes of one directory of the cluster.
+// Driver serves the volumes in one directory of the cluster.
 type Driver struct {
 	API     *client.Client
-	User    string // whose volumes they are
-	Dir     string // of the cluster, where new ones are made
+	User    string // owner of the volumes
+	Dir     string // cluster directory for new volumes
 	Version string
 	Log     *slog.Logger
 
-	// What follows is for the service of the node.
-	Node   string // this machine, as the orchestrator knows it
+	// The remaining fields configure the Node service.
+	Node   string // node ID; must be the host name, which reservations record
 	Disks  disk.Disks
 	Mounts Mounts
 	Fuse   bool // see disk.Wish
 }
 
-// Serve answers the orchestrator on a socket until ctx ends. If registry is given, it is where
-// the kubelet of this machine looks for drivers.
+// Serve serves CSI on a Unix socket until ctx is done. If registry is not empty,
+// it is the kubelet's plugin registration directory, and Serve registers there.
 func (d *Driver) Serve(ctx context.Context, socket, registry string) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error {
@@ -78,7 +80,7 @@ type machine interface {
 var _ machine = (*disk.Machine)(nil)
 
 // frozen calls do. If volume is mounted on this machine, its file system is
-// flushed first and frozen during the call. The volume may be empty.
+// flushed first and frozen during the call. An empty volume means none.
 func (d *Driver) frozen(ctx context.Context, volume string, do func() error) error {
 	if m, ok := d.Disks.(machine); ok && volume != "" {
 		return m.Frozen(ctx, volume, do)
@@ -86,13 +88,13 @@ func (d *Driver) frozen(ctx context.Context, volume string, do func() error) err
 	return do()
 }
 
-// serve answers at one socket.
+// serve runs a gRPC server on one Unix socket until ctx is done.
 func (d *Driver) serve(ctx context.Context, socket string, register func(*grpc.Server)) error {
 	listener, err := local.ListenAt(socket)
 	if err != nil {
 		return err
 	}
-	server := grpc.NewServer(grpc.UnaryInterceptor(d.answer))
+	server := grpc.NewServer(grpc.UnaryInterceptor(d.intercept))
 	register(server)
 	stopped := make(chan struct{})
 	cancel := context.AfterFunc(ctx, func() {
@@ -109,29 +111,29 @@ func (d *Driver) serve(ctx context.Context, socket string, register func(*grpc.S
 	return err
 }
 
-// stopTime is less than the time after which Kubernetes kills who was told to end.
+// stopTime is shorter than the 30 s that Kubernetes allows between SIGTERM and SIGKILL.
 const stopTime = 20 * time.Second
 
-// stop ends a server when it has answered the calls that are under way, or after some time. A client that got no answer
-// repeats its call.
-func stop(server *grpc.Server, most time.Duration) {
-	late := time.AfterFunc(most, server.Stop)
+// stop stops a server once its in-flight calls have finished, or after timeout.
+// Clients retry the calls that were cut off.
+func stop(server *grpc.Server, timeout time.Duration) {
+	late := time.AfterFunc(timeout, server.Stop)
 	defer late.Stop()
 	server.GracefulStop()
 }
 
-// answer makes a status of an error, in the one place where that is done, and tells the log.
-func (d *Driver) answer(ctx context.Context, request any, call *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+// intercept logs the error of a call and converts it to a gRPC status.
+func (d *Driver) intercept(ctx context.Context, request any, call *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	reply, err := handle(ctx, request)
 	if err == nil {
 		return reply, nil
 	}
 	code := codeOf(err)
-	d.Log.Warn("refused", "call", path.Base(call.FullMethod), "code", code, "err", err)
+	d.Log.Warn("call failed", "call", path.Base(call.FullMethod), "code", code, "err", err)
 	return nil, status.Error(code, err.Error())
 }
 
-// refusal is an error whose code the interface prescribes.
+// A refusal is an error with the gRPC code that the CSI specification requires.
 type refusal struct {
 	code codes.Code
 	text string
@@ -141,7 +143,7 @@ func (r refusal) Error() string { return r.text }
 
 func refuse(code codes.Code, text string) error { return refusal{code, text} }
 
-// clientCodes are those of the API's refusals. The others say that something is in no state for what was asked.
+// clientCodes maps API codes to gRPC codes. All others become FailedPrecondition.
 var clientCodes = map[client.Code]codes.Code{
 	client.Internal:        codes.Internal,
 	client.Stopped:         codes.Unavailable,
@@ -161,12 +163,12 @@ var diskErrors = []error{
 
 func codeOf(err error) codes.Code {
 	var refused refusal
-	var answered *client.Error
+	var apiErr *client.Error
 	switch {
 	case errors.As(err, &refused):
 		return refused.code
-	case errors.As(err, &answered):
-		if code, ok := clientCodes[answered.Code]; ok {
+	case errors.As(err, &apiErr):
+		if code, ok := clientCodes[apiErr.Code]; ok {
 			return code
 		}
 		return codes.FailedPrecondition
@@ -180,7 +182,7 @@ func codeOf(err error) codes.Code {
 	return codes.Internal
 }
 
-// identity says what the driver is.
+// identity implements the CSI Identity service.
 type identity struct {
 	csi.UnimplementedIdentityServer
 	driver *Driver
@@ -197,7 +199,7 @@ func (identity) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitie
 	}}, nil
 }
 
-// Probe says whether the cluster answers.
+// Probe succeeds if the cluster is reachable and accepts the driver's credentials.
 func (i identity) Probe(ctx context.Context, _ *csi.ProbeRequest) (*csi.ProbeResponse, error) {
 	if _, err := i.driver.API.GetCaller(ctx, client.CallerRequest{}); err != nil {
 		return nil, refuse(codes.FailedPrecondition, err.Error())

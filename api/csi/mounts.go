@@ -13,17 +13,18 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/disk"
 )
 
-// Mounts shows pods what is staged. Tests without an administrator's rights have their own.
+// Mounts publishes staged volumes at the target paths of pods. Tests replace it
+// to run without root.
 type Mounts interface {
-	// Bind has a directory or device seen at another path too.
+	// Bind bind-mounts a directory or device at target, which it creates if necessary.
 	Bind(source, target string, readOnly bool) error
-	// Unbind undoes that, and removes the path.
+	// Unbind unmounts and removes target. It succeeds if target does not exist.
 	Unbind(target string) error
-	// Usage is how full a disk is that is seen at a path.
+	// Usage returns the capacity and usage of a disk that is published at path.
 	Usage(d disk.Disk, path string) ([]*csi.VolumeUsage, error)
 }
 
-// System is this machine's Mounts.
+// System implements Mounts with Linux system calls.
 type System struct{}
 
 // Bind implements Mounts. The target inherits the flags of the source's mount.
@@ -56,9 +57,9 @@ func createTarget(target string, dir bool) error {
 
 // Unbind implements Mounts.
 func (System) Unbind(target string) error {
-	for { // also if it was bound twice, by calls that were broken off
+	for { // mounts can be stacked after interrupted calls
 		err := unix.Unmount(target, unix.UMOUNT_NOFOLLOW)
-		if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) { // nothing is mounted there
+		if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) { // not mounted
 			break
 		}
 		if err != nil {

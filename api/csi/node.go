@@ -18,10 +18,11 @@ import (
 	"github.com/localsnap/localsnap/cluster/keyed"
 )
 
-// purpose tells people elsewhere what has a volume, and the controller which disks are its own.
+// purpose marks the driver's reservations. ControllerUnpublishVolume matches the
+// stored value, so it must not change.
 const purpose = "a pod"
 
-// node makes volumes disks of this machine, and shows them to pods.
+// node implements the CSI Node service.
 type node struct {
 	csi.UnimplementedNodeServer
 	driver   *Driver
@@ -30,25 +31,26 @@ type node struct {
 
 func (node) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
 	reply := new(csi.NodeGetCapabilitiesResponse)
-	for _, can := range []csi.NodeServiceCapability_RPC_Type{
+	for _, capability := range []csi.NodeServiceCapability_RPC_Type{
 		csi.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME,
 		csi.NodeServiceCapability_RPC_EXPAND_VOLUME,
 		csi.NodeServiceCapability_RPC_GET_VOLUME_STATS,
 	} {
 		reply.Capabilities = append(reply.Capabilities, &csi.NodeServiceCapability{
-			Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: can}},
+			Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: capability}},
 		})
 	}
 	return reply, nil
 }
 
-// nodeDir is a directory of the cluster that there is for each node, so that the controller
-// knows them.
+// nodeDir returns the cluster directory whose existence shows the controller
+// that a node ID is valid.
 func (d *Driver) nodeDir(node string) string { return path.Join(d.nodes(), node) }
 
 func (d *Driver) nodes() string { return path.Join(d.Dir, ".nodes") }
 
-// NodeGetInfo is asked when the orchestrator finds the driver on a node.
+// NodeGetInfo returns the node ID and creates the node's directory. The kubelet
+// calls it during registration.
 func (n node) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
 	d := n.driver
 	for _, dir := range []string{d.Dir, d.nodes(), d.nodeDir(d.Node)} {
@@ -63,11 +65,11 @@ func readOnly(c *csi.VolumeCapability) bool {
 	return c.GetAccessMode().GetMode() != csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER
 }
 
-// NodeStageVolume makes a volume a disk of this machine. Its file system is made if it is
-// empty, and mounted at the staging path.
+// NodeStageVolume attaches a volume. For the mount access type, it also formats
+// the volume if it is empty, and mounts it at the staging path.
 func (n node) NodeStageVolume(ctx context.Context, r *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
 	if r.VolumeId == "" || r.StagingTargetPath == "" {
-		return nil, refuse(codes.InvalidArgument, "it is not said which volume is wanted where")
+		return nil, refuse(codes.InvalidArgument, "volume_id and staging_target_path are required")
 	}
 	if err := checkCapabilities(r.VolumeCapability); err != nil {
 		return nil, err
@@ -198,7 +200,7 @@ func (n node) NodePublishVolume(ctx context.Context, r *csi.NodePublishVolumeReq
 	return &csi.NodePublishVolumeResponse{}, d.Mounts.Bind(source, r.TargetPath, readOnly)
 }
 
-// staged returns the disk of a volume.
+// staged returns the disk of a volume, or a NotFound error.
 func (n node) staged(volume string) (disk.Disk, error) {
 	staged, err := n.driver.Disks.Disk(disk.NameOf(volume))
 	if errors.Is(err, disk.ErrNotAttached) {
@@ -209,22 +211,22 @@ func (n node) staged(volume string) (disk.Disk, error) {
 
 func (n node) NodeUnpublishVolume(_ context.Context, r *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
 	if r.VolumeId == "" || r.TargetPath == "" {
-		return nil, refuse(codes.InvalidArgument, "it is not said which volume is where")
+		return nil, refuse(codes.InvalidArgument, "volume_id and target_path are required")
 	}
 	return &csi.NodeUnpublishVolumeResponse{}, n.driver.Mounts.Unbind(r.TargetPath)
 }
 
-// at returns the disk of a volume that is seen at a path.
-func (n node) at(volume, path string) (disk.Disk, error) {
+// stagedAt is like staged, and also requires that path exists.
+func (n node) stagedAt(volume, path string) (disk.Disk, error) {
 	if volume == "" || path == "" {
-		return disk.Disk{}, refuse(codes.InvalidArgument, "it is not said which volume is where")
+		return disk.Disk{}, refuse(codes.InvalidArgument, "volume_id and volume_path are required")
 	}
 	staged, err := n.staged(volume)
 	if err != nil {
 		return staged, err
 	}
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		return staged, refuse(codes.NotFound, volume+" is not at "+path)
+		return staged, refuse(codes.NotFound, volume+" is not published at "+path)
 	} else if err != nil {
 		return staged, err
 	}
@@ -232,7 +234,7 @@ func (n node) at(volume, path string) (disk.Disk, error) {
 }
 
 func (n node) NodeExpandVolume(ctx context.Context, r *csi.NodeExpandVolumeRequest) (*csi.NodeExpandVolumeResponse, error) {
-	staged, err := n.at(r.VolumeId, r.VolumePath)
+	staged, err := n.stagedAt(r.VolumeId, r.VolumePath)
 	if err != nil {
 		return nil, err
 	}
@@ -246,7 +248,7 @@ func (n node) NodeExpandVolume(ctx context.Context, r *csi.NodeExpandVolumeReque
 }
 
 func (n node) NodeGetVolumeStats(_ context.Context, r *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
-	staged, err := n.at(r.VolumeId, r.VolumePath)
+	staged, err := n.stagedAt(r.VolumeId, r.VolumePath)
 	if err != nil {
 		return nil, err
 	}

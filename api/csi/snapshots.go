@@ -2,8 +2,8 @@ package csi
 
 import (
 	"context"
+	"fmt"
 	"path"
-	"strconv"
 	"strings"
 	"time"
 
@@ -19,10 +19,10 @@ import (
 
 func (c controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
 	if r.Name == "" || r.SourceVolumeId == "" {
-		return nil, refuse(codes.InvalidArgument, "it is not said which volume the snapshot is of, or what its name is")
+		return nil, refuse(codes.InvalidArgument, "name and source_volume_id are required")
 	}
 	if strings.ContainsAny(r.Name, "/@") {
-		return nil, refuse(codes.InvalidArgument, "names of snapshots have neither / nor @")
+		return nil, refuse(codes.InvalidArgument, fmt.Sprintf(`invalid snapshot name %q: it must not contain "/" or "@"`, r.Name))
 	}
 	d := c.driver
 	id := r.SourceVolumeId + "@" + r.Name
@@ -31,7 +31,7 @@ func (c controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotReq
 		if _, err := c.volume(ctx, r.SourceVolumeId); err != nil {
 			return nil, err
 		}
-		if err = c.unused(ctx, r.Name); err == nil {
+		if err = c.checkUnique(ctx, r.Name); err == nil {
 			err = c.quotaError(ctx, d.frozen(ctx, r.SourceVolumeId, func() error {
 				_, err := d.API.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: d.User, File: r.SourceVolumeId, Name: r.Name})
 				return err
@@ -56,9 +56,9 @@ func render(s client.Snapshot) *csi.Snapshot {
 	}
 }
 
-// snapshot returns a snapshot by its ID.
+// snapshot returns the snapshot with the given ID.
 func (c controller) snapshot(ctx context.Context, id string) (client.Snapshot, error) {
-	missing := refuse(codes.NotFound, strconv.Quote(id)+" is no snapshot")
+	missing := refuse(codes.NotFound, fmt.Sprintf("snapshot %q not found", id))
 	file, name := disk.SplitSnapshot(id)
 	if name == "" || !strings.HasPrefix(file, "/") {
 		return client.Snapshot{}, missing
@@ -73,10 +73,10 @@ func (c controller) snapshot(ctx context.Context, id string) (client.Snapshot, e
 	return found.Snapshots[0], nil
 }
 
-// unused refuses the name of a new snapshot if one of another volume has it: the interface wants
-// that, though here a name is one volume's business. A name with a UUID, as Kubernetes makes
-// them, is unique by itself. For others all snapshots are looked at.
-func (c controller) unused(ctx context.Context, name string) error {
+// checkUnique rejects a snapshot name that another of the driver's volumes uses.
+// CSI requires unique names, whereas localsnap scopes them to a volume. Kubernetes
+// ends its names with a UUID, so only other names need the scan of all snapshots.
+func (c controller) checkUnique(ctx context.Context, name string) error {
 	if uuid.Validate(name[max(0, len(name)-len(uuid.Nil.String())):]) == nil {
 		return nil
 	}
@@ -89,7 +89,7 @@ func (c controller) unused(ctx context.Context, name string) error {
 			return err
 		}
 		if s.Name == name && path.Dir(s.File) == d.Dir {
-			return refuse(codes.AlreadyExists, s.File+" has a snapshot "+name)
+			return refuse(codes.AlreadyExists, s.File+" already has a snapshot named "+name)
 		}
 	}
 	return nil
@@ -97,14 +97,14 @@ func (c controller) unused(ctx context.Context, name string) error {
 
 func (c controller) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotRequest) (*csi.DeleteSnapshotResponse, error) {
 	if r.SnapshotId == "" {
-		return nil, refuse(codes.InvalidArgument, "it is not said which snapshot")
+		return nil, refuse(codes.InvalidArgument, "snapshot_id is required")
 	}
 	file, name := disk.SplitSnapshot(r.SnapshotId)
-	if name == "" || !strings.HasPrefix(file, "/") { // nothing that this driver has made
+	if name == "" || !strings.HasPrefix(file, "/") { // cannot exist, which CSI counts as success
 		return &csi.DeleteSnapshotResponse{}, nil
 	}
 	err := c.driver.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: c.driver.User, File: file, Name: name})
-	for err == nil { // its volume can't be deleted before its data is let go of
+	for err == nil { // wait for the purge, which would block DeleteVolume
 		if _, err = c.snapshot(ctx, r.SnapshotId); err != nil {
 			break
 		}

@@ -18,25 +18,25 @@ type csiCmd struct {
 	access `embed:""`
 	disks  `embed:""`
 
-	Listen    string `default:"/csi/csi.sock" placeholder:"PATH" help:"Where the orchestrator asks. Default: ${default}."`
-	Registry  string `placeholder:"DIR" help:"Where the kubelet of this machine looks for drivers, as /var/lib/kubelet/plugins_registry. Without it somebody else has to register this one."`
-	Root      string `placeholder:"DIR" help:"In a container on a node: where the root directory of the machine is mounted. Its programs are used, and absolute paths are its own."`
-	Directory string `default:"/kubernetes" help:"Where new volumes are made in the cluster. Default: ${default}."`
-	Fuse      bool   `env:"LOCALSNAP_FUSE" help:"See localsnap attach --help (env ${env})."`
+	Listen    string `default:"/csi/csi.sock" placeholder:"PATH" help:"Unix socket for the CSI services. Default: ${default}."`
+	Registry  string `placeholder:"DIR" help:"The kubelet's plugin registration directory, such as /var/lib/kubelet/plugins_registry. Without it, a separate registrar must register the driver."`
+	Root      string `placeholder:"DIR" help:"Mount point of the node's root directory in the driver's container. The driver changes its root to it, so it runs the node's programs and absolute paths refer to the node."`
+	Directory string `default:"/kubernetes" help:"Cluster directory for new volumes. Default: ${default}."`
+	Fuse      bool   `env:"LOCALSNAP_FUSE" help:"Use nbdfuse and loop devices instead of the nbd kernel module; see localsnap attach --help (env ${env})."`
 }
 
 func (*csiCmd) Help() string {
-	return `It serves both the controller, once in a cluster of containers, and each node, where it needs the machine's own
-name, network and processes. With --root it also keeps the node's disks connected, as localsnap disks does elsewhere.
+	return `One process serves both the CSI Controller and Node services. On a node it must share the host name, network namespace
+and PID namespace of the host. With --root it also reconnects the node's disks, as localsnap disks does on other machines.
 
-deploy/kubernetes has what Kubernetes needs.`
+The manifests are in deploy/kubernetes; see docs/kubernetes.md.`
 }
 
 func (c *csiCmd) Run(ctx context.Context, a *access) error {
 	if a.nobody != nil {
 		return a.nobody
 	}
-	// Reservations name machines so, too.
+	// The node ID must match the machine name in reservations.
 	node, err := os.Hostname()
 	if err != nil {
 		return err
@@ -57,16 +57,15 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return driver.Serve(ctx, c.Listen, c.Registry) })
-	if c.Root != "" && !c.Fuse { // elsewhere there is a service for that
+	if c.Root != "" && !c.Fuse { // outside a container, localsnap-disks.service does this
 		if out, err := exec.CommandContext(ctx, "modprobe", "nbd").CombinedOutput(); err != nil {
-			log.Warn("modprobe nbd", "err", err, "out", string(out)) // the kernel may have it without a module
+			log.Warn("modprobe nbd failed", "err", err, "out", string(out)) // nbd may be built into the kernel
 		}
 		group.Go(func() error { return machine.Watch(ctx) })
 	}
 	return group.Wait()
 }
 
-// enter has this process work on a machine's files instead of those of its container. Its
-// working directory stays where it is, so the container's files, as certificates, are found
-// by relative paths.
+// enter changes the root directory to that of the node. The working directory
+// stays in the container, so relative paths still find its files, such as certificates.
 func enter(root string) error { return unix.Chroot(root) }
