@@ -22,8 +22,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/disk"
 )
 
-// The engine's requests, as it sends them, against a real cluster and disks that are pretended.
-// make test-containers has a real engine.
+// TestPlugin sends the engine's requests to a plugin with a real cluster and
+// fake disks. "make test-containers" uses a real engine.
 func TestPlugin(t *testing.T) {
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
@@ -32,7 +32,7 @@ func TestPlugin(t *testing.T) {
 	var log bytes.Buffer
 	t.Cleanup(func() {
 		if strings.Contains(log.String(), "VolumeDriver.Get") {
-			t.Errorf("the log tells of questions that every creation begins with:\n%s", log.String())
+			t.Errorf("the log reports the expected failures of Get:\n%s", log.String())
 		}
 	})
 	p := &Plugin{API: api, User: "docker", Dir: "/docker", Disks: machine, State: t.TempDir(), Log: slog.New(slog.NewTextHandler(&log, nil))}
@@ -65,7 +65,7 @@ func TestPlugin(t *testing.T) {
 		}
 		return r
 	}
-	well := func(method, body string) response {
+	succeeds := func(method, body string) response {
 		t.Helper()
 		r := ask(method, body)
 		if r.Err != "" {
@@ -80,84 +80,84 @@ func TestPlugin(t *testing.T) {
 		}
 	}
 
-	if r := well("Plugin.Activate", ""); !slices.Equal(r.Implements, []string{"VolumeDriver"}) {
-		t.Errorf("it implements %q", r.Implements)
+	if r := succeeds("Plugin.Activate", ""); !slices.Equal(r.Implements, []string{"VolumeDriver"}) {
+		t.Errorf("Implements = %q, want VolumeDriver", r.Implements)
 	}
-	if r := well("VolumeDriver.List", "{}"); len(r.Volumes) > 0 {
-		t.Errorf("at first there are %v", r.Volumes)
+	if r := succeeds("VolumeDriver.List", "{}"); len(r.Volumes) > 0 {
+		t.Errorf("initial List = %v, want no volumes", r.Volumes)
 	}
 	refused("VolumeDriver.Get", `{"Name":"db"}`, "no such volume")
-	refused("VolumeDriver.Create", `{"Name":"db","Opts":{"size":"10"}}`, "sizes are written like 10G")
-	refused("VolumeDriver.Create", `{"Name":"db","Opts":{"colour":"red"}}`, `no option "colour"`)
-	refused("VolumeDriver.Create", `{"Name":"../db"}`, "no name of a volume")
-	well("VolumeDriver.Create", `{"Name":"db","Opts":{"size":"2G","fs":"xfs"}}`)
-	well("VolumeDriver.Create", `{"Name":"db","Opts":{"size":"2G","fs":"xfs"}}`)
+	refused("VolumeDriver.Create", `{"Name":"db","Opts":{"size":"10"}}`, "10G")
+	refused("VolumeDriver.Create", `{"Name":"db","Opts":{"color":"red"}}`, `unknown option "color"`)
+	refused("VolumeDriver.Create", `{"Name":"../db"}`, "invalid volume name")
+	succeeds("VolumeDriver.Create", `{"Name":"db","Opts":{"size":"2G","fs":"xfs"}}`)
+	succeeds("VolumeDriver.Create", `{"Name":"db","Opts":{"size":"2G","fs":"xfs"}}`)
 
-	// What a creation has left that was broken off is no volume, and in nobody's way.
+	// The draft of an interrupted Create is not listed and does not block a retry.
 	if err := api.CreateFile(t.Context(), client.CreateFileRequest{User: "docker", File: "/docker/.new", Size: 1}); err != nil {
 		t.Fatal(err)
 	}
-	well("VolumeDriver.Create", `{"Name":"new","Opts":{"size":"3G"}}`)
+	succeeds("VolumeDriver.Create", `{"Name":"new","Opts":{"size":"3G"}}`)
 	if err := p.format(t.Context(), options{size: 1, fs: "xfs"}, p.draft("again")); err != nil {
 		t.Fatal(err)
 	}
-	well("VolumeDriver.Create", `{"Name":"again","Opts":{"size":"1G","fs":"btrfs"}}`)
-	well("VolumeDriver.Create", `{"Name":"copy","Opts":{"from":"/docker/db","size":"4G"}}`)
-	refused("VolumeDriver.Create", `{"Name":"less","Opts":{"from":"/docker/db","size":"1G"}}`, "can't be smaller")
+	succeeds("VolumeDriver.Create", `{"Name":"again","Opts":{"size":"1G","fs":"btrfs"}}`)
+	succeeds("VolumeDriver.Create", `{"Name":"copy","Opts":{"from":"/docker/db","size":"4G"}}`)
+	refused("VolumeDriver.Create", `{"Name":"less","Opts":{"from":"/docker/db","size":"1G"}}`, "smaller than the source")
 
 	// A rejected Create leaves no draft, and a repeated Remove succeeds.
 	refused("VolumeDriver.Create", `{"Name":"huge","Opts":{"from":"/docker/db","size":"999T"}}`, "GiB")
 	if _, err := api.ListFile(t.Context(), client.ListFileRequest{User: "docker", File: p.draft("huge")}); !client.Refused(err, client.NotExist) {
 		t.Errorf("draft of a rejected clone: got %v, want NotExist", err)
 	}
-	well("VolumeDriver.Remove", `{"Name":"huge"}`)
+	succeeds("VolumeDriver.Remove", `{"Name":"huge"}`)
 
 	var names []string
-	for _, v := range well("VolumeDriver.List", "{}").Volumes {
+	for _, v := range succeeds("VolumeDriver.List", "{}").Volumes {
 		names = append(names, v.Name)
 	}
 	if !slices.Equal(names, []string{"again", "copy", "db", "new"}) {
-		t.Errorf("there are %q", names)
+		t.Errorf("List = %q, want again, copy, db and new", names)
 	}
 	for name, size := range map[string]string{"db": "2 GiB", "new": "3 GiB", "copy": "4 GiB"} {
-		if v := well("VolumeDriver.Get", `{"Name":"`+name+`"}`).Volume; v == nil || v.Status["size"] != size {
-			t.Errorf("%s is %+v", name, v)
+		if v := succeeds("VolumeDriver.Get", `{"Name":"`+name+`"}`).Volume; v == nil || v.Status["size"] != size {
+			t.Errorf("Get %s = %+v, want size %s", name, v, size)
 		}
 	}
 
-	// It stays mounted for the second container, and is let go of after that.
+	// A volume stays mounted until its last container unmounts it.
 	lost := filepath.Join(p.mountpoint("db"), "lost+found")
 	if err := os.MkdirAll(lost, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	at := well("VolumeDriver.Mount", `{"Name":"db","ID":"1"}`).Mountpoint
+	at := succeeds("VolumeDriver.Mount", `{"Name":"db","ID":"1"}`).Mountpoint
 	if _, err := os.Stat(lost); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a new volume is not empty: %v", err)
 	}
-	well("VolumeDriver.Mount", `{"Name":"db","ID":"2"}`)
-	well("VolumeDriver.Unmount", `{"Name":"db","ID":"1"}`)
-	if got := well("VolumeDriver.Path", `{"Name":"db"}`).Mountpoint; got != at || at != p.mountpoint("db") {
+	succeeds("VolumeDriver.Mount", `{"Name":"db","ID":"2"}`)
+	succeeds("VolumeDriver.Unmount", `{"Name":"db","ID":"1"}`)
+	if got := succeeds("VolumeDriver.Path", `{"Name":"db"}`).Mountpoint; got != at || at != p.mountpoint("db") {
 		t.Errorf("mounted at %q, then at %q", at, got)
 	}
-	well("VolumeDriver.Unmount", `{"Name":"db","ID":"2"}`)
+	succeeds("VolumeDriver.Unmount", `{"Name":"db","ID":"2"}`)
 	if disks := machine.Disks(); len(disks) > 0 {
 		t.Errorf("%q are still attached", disks)
 	}
 
-	// An engine that was killed never unmounts. What a container uses stays all the same.
-	well("VolumeDriver.Mount", `{"Name":"db","ID":"3"}`)
-	if err := p.writeMounts("db", mounts{"3": time.Now().Add(-2 * starting)}); err != nil {
+	// An engine that was killed never unmounts. The volume is detached once it is unused.
+	succeeds("VolumeDriver.Mount", `{"Name":"db","ID":"3"}`)
+	if err := p.writeMounts("db", mounts{"3": time.Now().Add(-2 * startGrace)}); err != nil {
 		t.Fatal(err)
 	}
 	for _, inUse := range []bool{true, false} {
 		used.Store(inUse)
-		err := p.settle(t.Context(), "db")
+		err := p.detachIfUnused(t.Context(), "db")
 		if err != nil || len(machine.Disks()) > 0 != inUse {
 			t.Errorf("in use: %t, attached: %q, %v", inUse, machine.Disks(), err)
 		}
 	}
 	for _, name := range names {
-		well("VolumeDriver.Remove", `{"Name":"`+name+`"}`)
+		succeeds("VolumeDriver.Remove", `{"Name":"`+name+`"}`)
 	}
 	refused("VolumeDriver.Get", `{"Name":"db"}`, "no such volume")
 }

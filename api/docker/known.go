@@ -126,7 +126,7 @@ func (p *Plugin) refreshKnown(ctx context.Context) ([]client.FileInfo, error) {
 		if err != nil {
 			return nil, err
 		}
-		if name := path.Base(f.File); f.Type != client.Directory && named.MatchString(name) {
+		if name := path.Base(f.File); f.Type != client.Directory && validName.MatchString(name) {
 			files, listed[name] = append(files, f), true
 		}
 	}

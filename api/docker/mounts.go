@@ -17,20 +17,21 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 )
 
-// The engine mounts a volume once for each container that uses it, under an ID, and unmounts
-// it by that. But an engine that was killed forgets what it had mounted, and one that was not
-// answered in time never unmounts. So what is written down is compared with what really uses
-// the volume, and counts alone only while a container is being started.
+// The engine calls Mount and Unmount once per container, with an ID. The plugin
+// cannot rely on those calls to balance: an engine that is killed forgets its
+// mounts, and one whose Mount times out never calls Unmount. A recorded mount
+// therefore pins a volume only while its container starts. After that, the volume
+// stays attached only as long as it is actually in use.
 
 const (
-	// starting is how long the engine may take to start a container after Mount.
-	starting = 2 * time.Minute
-	// tidyPeriod is how often volumes are looked for that nobody uses any more.
+	// startGrace is the time that the engine has to start a container after Mount.
+	startGrace = 2 * time.Minute
+	// tidyPeriod is the interval between two rounds of tidy.
 	tidyPeriod = time.Minute
 )
 
-// mounts is when a volume was mounted, by the engine's IDs. There is a file of it for each
-// volume that is mounted.
+// mounts maps the engine's mount IDs to the time of their Mount call. Each
+// mounted volume has a file with this map in JSON.
 type mounts map[string]time.Time
 
 func (p *Plugin) mountsFile(name string) string { return filepath.Join(p.State, name+".json") }
@@ -55,9 +56,9 @@ func (p *Plugin) writeMounts(name string, m mounts) error {
 	return durable.WriteFile(p.mountsFile(name), text)
 }
 
-// mount mounts a volume for one more container.
+// mount implements VolumeDriver.Mount.
 func (p *Plugin) mount(ctx context.Context, r request) (response, error) {
-	unlock, err := p.change(ctx, r.Name)
+	unlock, err := p.lock(ctx, r.Name)
 	if err != nil {
 		return response{}, err
 	}
@@ -67,7 +68,7 @@ func (p *Plugin) mount(ctx context.Context, r request) (response, error) {
 		return response{}, err
 	}
 	m[r.ID] = time.Now()
-	if err := p.writeMounts(r.Name, m); err != nil { // first, so that it is found to be let go of
+	if err := p.writeMounts(r.Name, m); err != nil { // first, so that tidy finds the disk after a crash
 		return response{}, err
 	}
 	dir := p.mountpoint(r.Name)
@@ -77,7 +78,7 @@ func (p *Plugin) mount(ctx context.Context, r request) (response, error) {
 	}
 	if err != nil {
 		delete(m, r.ID)
-		return response{}, errors.Join(err, p.writeMounts(r.Name, m), p.settle(ctx, r.Name))
+		return response{}, errors.Join(err, p.writeMounts(r.Name, m), p.detachIfUnused(ctx, r.Name))
 	}
 	p.setKnown(r.Name, true)
 	// Engines copy an image's files, and databases initialize, only into an empty
@@ -107,9 +108,9 @@ func (p *Plugin) attach(ctx context.Context, name string) (disk.Disk, error) {
 	return p.Disks.Attach(ctx, disk.Wish{Volume: p.file(name), Purpose: "docker volume " + name, Fuse: p.Fuse})
 }
 
-// unmount ends the mount of one container.
+// unmount implements VolumeDriver.Unmount. The last one detaches the volume.
 func (p *Plugin) unmount(ctx context.Context, r request) (none response, err error) {
-	unlock, err := p.change(ctx, r.Name)
+	unlock, err := p.lock(ctx, r.Name)
 	if err != nil {
 		return none, err
 	}
@@ -122,7 +123,7 @@ func (p *Plugin) unmount(ctx context.Context, r request) (none response, err err
 	if err := p.writeMounts(r.Name, m); err != nil {
 		return none, err
 	}
-	if err := p.settle(ctx, r.Name); err != nil && !errors.Is(err, disk.ErrInUse) { // tidy sees to that
+	if err := p.detachIfUnused(ctx, r.Name); err != nil && !errors.Is(err, disk.ErrInUse) { // tidy retries
 		return none, err
 	}
 	return none, nil
@@ -139,15 +140,16 @@ func (p *Plugin) path(_ context.Context, r request) (response, error) {
 	return response{Mountpoint: d.Mount}, err
 }
 
-// settle detaches a volume that no container has mounted. The error is disk.ErrInUse if
-// something uses it that is not written down. The volume's name must be locked.
-func (p *Plugin) settle(ctx context.Context, name string) error {
+// detachIfUnused detaches a volume unless a container uses it or is starting. It
+// returns disk.ErrInUse if the volume is in use without a recorded mount. The
+// caller must hold the volume's lock.
+func (p *Plugin) detachIfUnused(ctx context.Context, name string) error {
 	m, err := p.mountsOf(name)
 	if err != nil {
 		return err
 	}
 	for _, since := range m {
-		if time.Since(since) < starting {
+		if time.Since(since) < startGrace {
 			return nil
 		}
 	}
@@ -178,7 +180,7 @@ func (p *Plugin) tidy(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			p.Log.Warn("cannot check the cluster's volumes; will retry", "err", err)
 		}
-		p.settleAll(ctx)
+		p.detachUnused(ctx)
 		if sleep.For(ctx, tidyPeriod) != nil {
 			return
 		}
@@ -187,7 +189,7 @@ func (p *Plugin) tidy(ctx context.Context) {
 
 // flattenClones starts the flatten of clones whose Create was interrupted before that step.
 func (p *Plugin) flattenClones(ctx context.Context, files []client.FileInfo) error {
-	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for _, f := range files {
 		if f.Status != client.Unflattened {
@@ -200,11 +202,11 @@ func (p *Plugin) flattenClones(ctx context.Context, files []client.FileInfo) err
 	return nil
 }
 
-// settleAll settles all volumes that are written down as mounted.
-func (p *Plugin) settleAll(ctx context.Context) {
+// detachUnused calls detachIfUnused for each volume that has a mounts file.
+func (p *Plugin) detachUnused(ctx context.Context) {
 	files, err := filepath.Glob(p.mountsFile("*"))
 	if err != nil {
-		p.Log.Warn("mounted volumes can't be listed", "err", err)
+		p.Log.Warn("cannot list mounted volumes", "err", err)
 	}
 	for _, file := range files {
 		name := strings.TrimSuffix(filepath.Base(file), ".json")
@@ -212,8 +214,8 @@ func (p *Plugin) settleAll(ctx context.Context) {
 		if err != nil {
 			return
 		}
-		if err := p.settle(ctx, name); err != nil && !errors.Is(err, disk.ErrInUse) && ctx.Err() == nil {
-			p.Log.Warn("a volume that no container uses stays attached for now", "volume", name, "err", err)
+		if err := p.detachIfUnused(ctx, name); err != nil && !errors.Is(err, disk.ErrInUse) && ctx.Err() == nil {
+			p.Log.Warn("cannot detach an unused volume; will retry", "volume", name, "err", err)
 		}
 		unlock()
 	}

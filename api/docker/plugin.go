@@ -1,16 +1,18 @@
-// Package docker gives a Docker engine volumes of localsnap: it is a volume plugin, which the
-// engine finds by a socket and asks over HTTP.
+// Package docker is a volume plugin for Docker and Podman. The container engine
+// calls it over HTTP on a Unix socket.
 //
-// An engine's volume is the volume of that name in one directory of the cluster. So all
-// engines that use the same directory see the same volumes, and a container can have its
-// volume back on another machine.
+// Each engine volume is the volume of the same name in one cluster directory.
+// Engines that share the directory see the same volumes, so a container can move
+// to another machine with its data.
 //
 // # Invariants
 //
-//   - A volume has the name by which the engine knows it only when its file system is whole.
-//     Until then it is called by that name after a dot, which no engine's volume can be.
-//   - A volume stays mounted as long as the engine has it mounted for some container, or
-//     something on this machine uses it (mounts.go).
+//   - A volume gets its final name only when its file system is complete. Until
+//     then it is a draft, whose name starts with a dot and is invalid for the engine.
+//   - A volume stays mounted while the engine has it mounted for a container, or
+//     while a process on this machine uses it (mounts.go).
+//   - A volume that the engine has seen is reported as missing only after the
+//     cluster has confirmed that (known.go).
 package docker
 
 import (
@@ -30,17 +32,17 @@ import (
 	"github.com/localsnap/localsnap/cluster/keyed"
 )
 
-// Plugin serves the volumes of one directory of the cluster to the engine of this machine.
+// Plugin serves the volumes in one cluster directory to this machine's engine.
 type Plugin struct {
 	API   *client.Client
-	User  string // whose volumes they are
-	Dir   string // of the cluster, where they are
+	User  string // owner of the volumes
+	Dir   string // cluster directory of the volumes
 	Disks disk.Disks
 	Fuse  bool   // see disk.Wish
-	State string // directory of this machine where volumes are mounted, and that is written down
+	State string // local directory for mount points and state files
 	Log   *slog.Logger
 
-	changing keyed.Locks[string] // volumes
+	changing keyed.Locks[string] // serializes changes by volume name
 	known    knownVolumes
 }
 
@@ -52,14 +54,14 @@ type machine interface {
 
 var _ machine = (*disk.Machine)(nil)
 
-// request is what the engine sends; which fields depends on the path.
+// request is the union of the request bodies of all methods.
 type request struct {
 	Name string
-	ID   string // of a container's mount
+	ID   string // identifies one container's mount
 	Opts map[string]string
 }
 
-// response is what the engine gets. Err is empty if all went well.
+// response is the union of the response bodies. Err is empty on success.
 type response struct {
 	Implements   []string      `json:",omitempty"`
 	Capabilities *capabilities `json:",omitempty"`
@@ -71,7 +73,7 @@ type response struct {
 
 type capabilities struct{ Scope string }
 
-// volume is a volume as the engine knows it.
+// volume describes a volume in the plugin protocol.
 type volume struct {
 	Name       string
 	Mountpoint string         `json:",omitempty"`
@@ -79,7 +81,7 @@ type volume struct {
 	Status     map[string]any `json:",omitempty"`
 }
 
-// methods are what the engine asks for.
+// methods maps URL paths to their handlers.
 var methods = map[string]func(*Plugin, context.Context, request) (response, error){
 	"/Plugin.Activate": func(*Plugin, context.Context, request) (response, error) {
 		return response{Implements: []string{"VolumeDriver"}}, nil
@@ -97,28 +99,29 @@ var methods = map[string]func(*Plugin, context.Context, request) (response, erro
 }
 
 const (
-	// maxRequest bounds what is read of a request.
+	// maxRequest is the size limit of a request body in bytes.
 	maxRequest = 1 << 20
-	// answerTime bounds how long a request takes. The engine itself waits for two minutes.
-	answerTime = 100 * time.Second
+	// requestTimeout bounds one request. Docker waits two minutes for Create and Mount.
+	requestTimeout = 100 * time.Second
 )
 
-// Serve answers the engine until ctx ends, and lets go of volumes that nobody uses any more.
+// Serve serves the engine until ctx is done. It also detaches unused volumes in
+// the background.
 func (p *Plugin) Serve(ctx context.Context, engine net.Listener) error {
-	server := http.Server{Handler: p, ReadHeaderTimeout: answerTime}
+	server := http.Server{Handler: p, ReadHeaderTimeout: requestTimeout}
 	var tidying sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
 	defer tidying.Wait()
 	defer cancel()
 	tidying.Go(func() { p.tidy(ctx) })
 	stop := context.AfterFunc(ctx, func() {
-		// What has begun is carried out: its container would not start otherwise.
-		ending, cancel := context.WithTimeout(context.Background(), answerTime)
+		// Finish the in-flight requests, whose containers would otherwise fail to start.
+		ending, cancel := context.WithTimeout(context.Background(), requestTimeout)
 		defer cancel()
 		server.Shutdown(ending)
 	})
 	err := server.Serve(engine)
-	if !stop() { // the listener is closed, and requests may still be answered
+	if !stop() { // Serve returns as soon as Shutdown begins; wait for the requests
 		server.Shutdown(context.Background())
 	}
 	if errors.Is(err, http.ErrServerClosed) {
@@ -134,18 +137,18 @@ func (p *Plugin) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.NotFound(w, r)
 		return
 	}
-	// The engine hangs up when its user does. A mount that is broken off would be done again
-	// from the beginning, so it goes on.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), answerTime)
+	// The engine disconnects when its own client does. Finish the request anyway,
+	// because an interrupted mount would have to start over.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), requestTimeout)
 	defer cancel()
-	var asked request
-	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequest)).Decode(&asked)
-	if r.ContentLength == 0 { // some methods need nothing
+	var req request
+	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequest)).Decode(&req)
+	if r.ContentLength == 0 { // some methods have no body
 		err = nil
 	}
-	var answer response
+	var resp response
 	if err == nil {
-		answer, err = method(p, ctx, asked)
+		resp, err = method(p, ctx, req)
 	}
 	w.Header().Set("Content-Type", "application/vnd.docker.plugins.v1.2+json")
 	if err != nil {
@@ -153,33 +156,34 @@ func (p *Plugin) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/VolumeDriver.Get" && errors.Is(err, errNoVolume) {
 			level = slog.LevelDebug // the engine calls Get before every Create
 		}
-		p.Log.Log(ctx, level, "request failed", "method", r.URL.Path, "volume", asked.Name, "err", err)
+		p.Log.Log(ctx, level, "request failed", "method", r.URL.Path, "volume", req.Name, "err", err)
 		if errors.Is(err, errNoList) {
 			panic(http.ErrAbortHandler)
 		}
-		answer = response{Err: err.Error()}
+		resp = response{Err: err.Error()}
 		w.WriteHeader(http.StatusInternalServerError) // Podman ignores Err in a 200 reply
 	}
-	if err := json.NewEncoder(w).Encode(answer); err != nil {
-		p.Log.Debug("the engine did not wait", "method", r.URL.Path, "err", err)
+	if err := json.NewEncoder(w).Encode(resp); err != nil {
+		p.Log.Debug("cannot send the reply", "method", r.URL.Path, "err", err)
 	}
 }
 
-// mountpoint is where a volume is mounted on this machine, when it is.
+// mountpoint returns the directory at which the plugin mounts a volume.
 func (p *Plugin) mountpoint(name string) string { return filepath.Join(p.State, "mounts", name) }
 
-// change has a volume changed by one request at a time, which calls unlock at its end.
-func (p *Plugin) change(ctx context.Context, name string) (unlock func(), err error) {
+// lock validates a volume name and locks it. The caller must call unlock.
+func (p *Plugin) lock(ctx context.Context, name string) (unlock func(), err error) {
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
 	return p.changing.Lock(ctx, name)
 }
 
-// checkName refuses what no engine calls a volume, and what would lead elsewhere.
+// checkName rejects names that Docker does not allow, including all that could
+// escape the plugin's directories.
 func checkName(name string) error {
-	if !named.MatchString(name) {
-		return fmt.Errorf("%q is no name of a volume: letters, digits, and after the first one also _ . -", name)
+	if !validName.MatchString(name) {
+		return fmt.Errorf(`invalid volume name %q: use letters, digits, "_", "." and "-", and start with a letter or digit`, name)
 	}
 	return nil
 }

@@ -17,19 +17,19 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/disk"
 )
 
-// named is how the engine names volumes.
-var named = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]*$`)
+// validName matches the volume names that Docker allows.
+var validName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]*$`)
 
 const (
-	defaultSize       = 10 // GiB; it takes room only as it is written
+	defaultSize       = 10 // GiB, thinly provisioned
 	defaultFileSystem = "ext4"
 )
 
-// options say what volume is to be made: docker volume create -o size=20G -o fs=xfs.
+// options holds the -o options of "docker volume create".
 type options struct {
 	size bytesize.GiB
 	fs   string
-	from string // a volume, or VOLUME@SNAPSHOT, whose content it gets
+	from string // source of a clone: VOLUME or VOLUME@SNAPSHOT
 }
 
 func parse(given map[string]string) (o options, err error) {
@@ -46,25 +46,25 @@ func parse(given map[string]string) (o options, err error) {
 			o.fs = value
 		case "from":
 			if !strings.HasPrefix(value, "/") {
-				return o, fmt.Errorf("from=%s: a volume of localsnap begins with a slash, as /db or /db@monday", value)
+				return o, fmt.Errorf("from=%s: the source must be an absolute path, such as /db or /db@monday", value)
 			}
 			o.from = value
 		default:
-			return o, fmt.Errorf("there is no option %q: size=10G, fs=ext4|xfs|btrfs and from=VOLUME[@SNAPSHOT] are", key)
+			return o, fmt.Errorf("unknown option %q: the options are size=10G, fs=ext4|xfs|btrfs and from=VOLUME[@SNAPSHOT]", key)
 		}
 	}
 	if o.from != "" && o.fs != "" {
-		return o, errors.New("a volume that is made from another one has the file system of that: leave fs out")
+		return o, errors.New("fs cannot be combined with from: a clone has the file system of its source")
 	}
 	return o, nil
 }
 
 func (p *Plugin) file(name string) string { return path.Join(p.Dir, name) }
 
-// draft is what a volume is called until it is whole.
+// draft returns the path of a volume while it is being created.
 func (p *Plugin) draft(name string) string { return path.Join(p.Dir, "."+name) }
 
-// create makes a volume. Where it was broken off it goes on when it is repeated.
+// create implements VolumeDriver.Create. A retry completes an interrupted call.
 func (p *Plugin) create(ctx context.Context, r request) (none response, err error) {
 	if err := checkName(r.Name); err != nil {
 		return none, err
@@ -78,7 +78,7 @@ func (p *Plugin) create(ctx context.Context, r request) (none response, err erro
 		return none, err
 	}
 	defer unlock()
-	if _, err := p.lookup(ctx, r.Name, answerTime); !errors.Is(err, errNoVolume) {
+	if _, err := p.lookup(ctx, r.Name, requestTimeout); !errors.Is(err, errNoVolume) {
 		return none, err // nil if the volume exists
 	}
 	if err := p.API.CreateDir(ctx, client.CreateDirRequest{User: p.User, File: p.Dir}); err != nil {
@@ -110,20 +110,20 @@ func (p *Plugin) create(ctx context.Context, r request) (none response, err erro
 	return none, nil
 }
 
-// flatten has a copy become independent of what it was made from, in the background. That
-// begins last, as volumes keep their name and size meanwhile.
+// flatten starts to make a clone independent of its source. It must be the last
+// step, because a volume cannot be renamed or extended during a flatten.
 func (p *Plugin) flatten(ctx context.Context, file string) error {
 	return p.API.Flatten(ctx, client.FlattenRequest{User: p.User, File: file})
 }
 
-// format makes a volume with an empty file system.
+// format creates a draft with an empty file system.
 func (p *Plugin) format(ctx context.Context, wanted options, draft string) error {
 	err := p.API.CreateFile(ctx, client.CreateFileRequest{User: p.User, File: draft, Size: uint64(cmp.Or(wanted.size, defaultSize))})
 	var d disk.Disk
 	if err == nil {
 		d, err = p.Disks.Attach(ctx, disk.Wish{Volume: draft, FileSystem: cmp.Or(wanted.fs, defaultFileSystem), Purpose: "docker volume create", Fuse: p.Fuse})
 	}
-	// Of another size or with another file system, by a request that was broken off.
+	// An interrupted request left a draft with another size or file system.
 	if client.Refused(err, client.Exists) || errors.Is(err, disk.ErrOtherFileSystem) {
 		if err = p.discard(ctx, draft); err == nil {
 			return p.format(ctx, wanted, draft)
@@ -135,14 +135,14 @@ func (p *Plugin) format(ctx context.Context, wanted options, draft string) error
 	return p.Disks.Detach(ctx, d.Name, false)
 }
 
-// copy makes a volume with the content of another one, or of a snapshot.
+// copy creates a draft that is a clone of a volume or snapshot.
 func (p *Plugin) copy(ctx context.Context, wanted options, draft string) error {
 	source, length, err := p.source(ctx, wanted.from)
 	if err != nil {
 		return err
 	}
 	if has := bytesize.GiB(length >> 30); wanted.size > 0 && has > wanted.size {
-		return fmt.Errorf("%s has %v, and its copy can't be smaller", wanted.from, has)
+		return fmt.Errorf("size=%v is smaller than the source %s (%v)", wanted.size, wanted.from, has)
 	}
 	request := client.CopyRequest{User: p.User, Source: source, Destination: draft, Size: uint64(wanted.size), Lazy: true}
 	clone := func() error {
@@ -150,7 +150,7 @@ func (p *Plugin) copy(ctx context.Context, wanted options, draft string) error {
 		return err
 	}
 	err = p.frozen(ctx, wanted.from, clone)
-	if client.Refused(err, client.Exists) { // something else, by a request that was broken off
+	if client.Refused(err, client.Exists) { // an interrupted request left a different draft
 		if err = p.discard(ctx, draft); err == nil {
 			err = p.frozen(ctx, wanted.from, clone)
 		}
@@ -168,25 +168,25 @@ func (p *Plugin) frozen(ctx context.Context, source string, do func() error) err
 	return m.Frozen(ctx, source, do)
 }
 
-// source returns what the API calls a volume or snapshot of which a copy is wanted, and its
-// length.
+// source resolves the from option to a volume's path or a snapshot's UUID, and
+// returns its length in bytes.
 func (p *Plugin) source(ctx context.Context, from string) (source string, length uint64, err error) {
 	file, name := disk.SplitSnapshot(from)
 	if name == "" {
 		found, err := p.API.ListFile(ctx, client.ListFileRequest{User: p.User, File: from})
 		if err != nil || len(found.FileInfos) != 1 {
-			return "", 0, cmp.Or(err, fmt.Errorf("%s is no volume", from))
+			return "", 0, cmp.Or(err, fmt.Errorf("%s is not a volume", from))
 		}
 		return from, found.FileInfos[0].FileLength, nil
 	}
 	found, err := p.API.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: p.User, File: file, Name: name})
 	if err != nil || len(found.Snapshots) != 1 {
-		return "", 0, cmp.Or(err, fmt.Errorf("%s is no snapshot", from))
+		return "", 0, cmp.Or(err, fmt.Errorf("%s is not a snapshot", from))
 	}
 	return found.Snapshots[0].UUID, found.Snapshots[0].FileLength, nil
 }
 
-// discard deletes what is left of a request that was broken off.
+// discard detaches and deletes a draft.
 func (p *Plugin) discard(ctx context.Context, draft string) error {
 	err := p.Disks.Detach(ctx, disk.NameOf(draft), false)
 	if err != nil && !errors.Is(err, disk.ErrNotAttached) {
@@ -195,14 +195,14 @@ func (p *Plugin) discard(ctx context.Context, draft string) error {
 	return p.API.DeleteFile(ctx, client.DeleteFileRequest{User: p.User, File: draft})
 }
 
-// remove deletes a volume; for a while it is kept in the recycle bin.
+// remove implements VolumeDriver.Remove. It moves the volume to /RecycleBin.
 func (p *Plugin) remove(ctx context.Context, r request) (none response, err error) {
-	unlock, err := p.change(ctx, r.Name)
+	unlock, err := p.lock(ctx, r.Name)
 	if err != nil {
 		return none, err
 	}
 	defer unlock()
-	if err := p.settle(ctx, r.Name); err != nil {
+	if err := p.detachIfUnused(ctx, r.Name); err != nil {
 		return none, err
 	}
 	// Podman retains its record of a volume until Remove succeeds.

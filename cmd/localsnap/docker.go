@@ -14,20 +14,20 @@ type dockerCmd struct {
 	access `embed:""`
 	disks  `embed:""`
 
-	Listen    string `default:"/run/docker/plugins/localsnap.sock" placeholder:"PATH" help:"Where the engine asks; the file's name is that of the driver. Default: ${default}."`
-	Directory string `default:"/docker" help:"Where the volumes are in the cluster. Engines with the same directory see the same volumes. Default: ${default}."`
-	Data      string `default:"/var/lib/localsnap/docker" placeholder:"DIR" help:"Where volumes are mounted on this machine. Default: ${default}."`
-	Fuse      bool   `help:"See localsnap attach --help."`
+	Listen    string `default:"/run/docker/plugins/localsnap.sock" placeholder:"PATH" help:"Unix socket of the plugin. Its name without .sock is the driver name. Default: ${default}."`
+	Directory string `default:"/docker" help:"Cluster directory of the volumes. Engines that share it see the same volumes. Default: ${default}."`
+	Data      string `default:"/var/lib/localsnap/docker" placeholder:"DIR" help:"Local directory for mount points and the plugin's state. Default: ${default}."`
+	Fuse      bool   `help:"Use nbdfuse and loop devices instead of the nbd kernel module; see localsnap attach --help."`
 }
 
 func (*dockerCmd) Help() string {
-	return `The package runs it as the service localsnap-docker. Then, for example:
+	return `The Debian package runs the plugin as the service localsnap-docker. Examples:
 
   docker volume create -d localsnap -o size=10G db
   docker volume create -d localsnap -o from=/docker/db@monday yesterday
   docker run --mount type=volume,src=db,dst=/var/lib/postgresql/data postgres
 
-It can be restarted while containers run.`
+The plugin can be restarted while containers run. See docs/docker.md for the volume options and for Podman.`
 }
 
 func (c *dockerCmd) Run(ctx context.Context, a *access) error {
