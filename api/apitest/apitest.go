@@ -1,5 +1,5 @@
-// Package apitest has a cluster, and a machine that pretends to have disks, to try with what
-// gives others volumes as disks.
+// Package apitest provides an in-process cluster and fake disks for the tests of
+// the CSI driver and the Docker plugin.
 package apitest
 
 import (
@@ -17,7 +17,8 @@ import (
 	"github.com/localsnap/localsnap/integration"
 )
 
-// Cluster runs a whole cluster until the test ends, and returns the address of its gateway, too.
+// Cluster runs a cluster until the test ends. It returns a client and the
+// gateway's NBD address.
 func Cluster(t *testing.T) (api *client.Client, gateway string) {
 	t.Helper()
 	port, err := integration.FreePorts()
@@ -45,24 +46,26 @@ func Cluster(t *testing.T) (api *client.Client, gateway string) {
 	return client.New(fmt.Sprintf("127.0.0.1:%d", port)), fmt.Sprintf("127.0.0.1:%d", port+40)
 }
 
-// Machine pretends to have disks.
+// Machine is a fake disk.Disks. It checks that volumes exist, but creates no
+// devices, mounts or reservations.
 type Machine struct {
 	API   *client.Client
 	User  string
-	InUse func(disk.Disk) bool // by others than the doors; nil: none is
+	InUse func(disk.Disk) bool // if set, reports whether Detach fails with disk.ErrInUse
 
 	mu    sync.Mutex
 	disks map[string]disk.Disk
-	made  map[string]string // file systems, by volume and when that was made
+	made  map[string]string // file system type by volume path and creation time
 }
 
-// Disks returns the names of the disks that there are.
+// Disks returns the sorted names of the attached disks.
 func (m *Machine) Disks() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Sorted(maps.Keys(m.disks))
 }
 
+// Attach implements disk.Disks.
 func (m *Machine) Attach(ctx context.Context, w disk.Wish) (disk.Disk, error) {
 	found, err := m.API.ListFile(ctx, client.ListFileRequest{User: m.User, File: w.Volume})
 	if err != nil {
@@ -91,6 +94,7 @@ func (m *Machine) Attach(ctx context.Context, w disk.Wish) (disk.Disk, error) {
 	return d, nil
 }
 
+// Mount implements disk.Disks.
 func (m *Machine) Mount(_ context.Context, name, dir string, _ ...string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -100,11 +104,13 @@ func (m *Machine) Mount(_ context.Context, name, dir string, _ ...string) error 
 	return nil
 }
 
+// Grow implements disk.Disks.
 func (m *Machine) Grow(_ context.Context, name string) error {
 	_, err := m.Disk(name)
 	return err
 }
 
+// Detach implements disk.Disks.
 func (m *Machine) Detach(_ context.Context, name string, _ bool) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -119,6 +125,7 @@ func (m *Machine) Detach(_ context.Context, name string, _ bool) error {
 	return nil
 }
 
+// Disk implements disk.Disks.
 func (m *Machine) Disk(name string) (disk.Disk, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
