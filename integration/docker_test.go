@@ -22,7 +22,7 @@ func TestDockerVolumes(t *testing.T) {
 	c := e.cluster
 
 	volume := e.name + "-db"
-	e.docker("volume", "create", "-d", e.name, "-o", "size=1G", "-o", "fs=xfs", volume) // which grows without CAP_SYS_RESOURCE
+	e.docker("volume", "create", "-d", e.name, "-o", "size=1G", "-o", "fs=xfs", volume) // xfs grows without CAP_SYS_RESOURCE
 	t.Cleanup(func() { exec.Command("docker", "volume", "rm", "-f", volume, volume+"-copy").Run() })
 	e.restart()
 	e.run(volume, "echo first >/data/file")
@@ -41,7 +41,7 @@ func TestDockerVolumes(t *testing.T) {
 		t.Fatalf("after an outage the volume's driver is %q, want %q", got, e.name)
 	}
 
-	// Two at once, and the plugin dies under them.
+	// Two containers share the volume while the plugin restarts.
 	e.docker("run", "-d", "--name", e.name+"-long", "--network", "none", "-v", volume+":/data", e.name, "/bin/sh", "-c",
 		"while ! test -e /data/stop; do sleep 0.1; done; echo stopped >/data/file")
 	t.Cleanup(func() { exec.Command("docker", "rm", "-f", e.name+"-long").Run() })
@@ -53,7 +53,7 @@ func TestDockerVolumes(t *testing.T) {
 		t.Errorf("after two containers the file has %q", got)
 	}
 
-	// A copy of what it was, and what the engine tells.
+	// A larger clone of a snapshot.
 	api := c.Client()
 	if _, err := api.CreateSnapshot(t.Context(), client.CreateSnapshotRequest{User: "docker", File: "/docker/" + volume, Name: "then"}); err != nil {
 		t.Fatal(err)
@@ -64,11 +64,11 @@ func TestDockerVolumes(t *testing.T) {
 		t.Errorf("the copy has %q", got)
 	}
 	if got := e.docker("volume", "ls", "-q", "-f", "driver="+e.name); got != volume+"\n"+volume+"-copy" {
-		t.Errorf("there are %q", got)
+		t.Errorf("docker volume ls = %q, want the volume and its copy", got)
 	}
 	e.fails("10G", "volume", "create", "-d", e.name, "-o", "size=much", e.name+"-invalid")
 
-	// All is gone in the end, also from this machine.
+	// Removing the volumes leaves no state on this machine.
 	e.docker("volume", "rm", volume+"-copy")
 	e.until("its snapshot to be gone", func() bool {
 		err := api.DeleteSnapshot(t.Context(), client.DeleteSnapshotRequest{User: "docker", File: "/docker/" + volume, Name: "then"})
@@ -77,7 +77,7 @@ func TestDockerVolumes(t *testing.T) {
 	})
 	e.docker("volume", "rm", volume)
 	if files, _ := filepath.Glob(filepath.Join(e.dir, "docker", "*.json")); len(files) > 0 {
-		t.Errorf("still mounted, as it is written down: %q", files)
+		t.Errorf("mounts files remain: %q", files)
 	}
 }
 
@@ -157,7 +157,7 @@ func newEngine(t *testing.T, program string) *engine {
 
 func (e *engine) socket() string { return filepath.Join("/run/docker/plugins", e.name+".sock") }
 
-// importImage makes an image of nothing but a shell.
+// importImage creates an image that contains only busybox.
 func (e *engine) importImage() {
 	e.t.Helper()
 	script := fmt.Sprintf(`mkdir -p %[1]s/root/bin && cp "$(command -v busybox)" %[1]s/root/bin/ && for a in sh cat touch sleep test echo df awk; do ln -sf busybox %[1]s/root/bin/$a; done &&
@@ -226,7 +226,7 @@ func (e *engine) fails(want string, args ...string) {
 	}
 }
 
-// run has a container with a volume do something, and returns what it prints.
+// run runs a script in a container with the volume at /data, and returns its output.
 func (e *engine) run(volume, script string) string {
 	e.t.Helper()
 	return e.docker("run", "--rm", "--network", "none", "--mount", "type=volume,volume-driver="+e.name+",source="+volume+",target=/data", e.name, "/bin/sh", "-c", script)
@@ -236,7 +236,7 @@ func (e *engine) until(what string, done func() bool) {
 	e.t.Helper()
 	for end := time.Now().Add(time.Minute); !done(); time.Sleep(pollInterval) {
 		if time.Now().After(end) {
-			e.t.Fatalf("waited in vain for %s\n%s", what, Tail(filepath.Join(e.dir, "plugin.log")))
+			e.t.Fatalf("timed out waiting for %s\n%s", what, Tail(filepath.Join(e.dir, "plugin.log")))
 		}
 	}
 }

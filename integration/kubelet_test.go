@@ -23,19 +23,19 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// The life of a claim, as Kubernetes asks for it: by its sidecars and by a kubelet. The
-// driver is killed in the middle of each step, and each step is repeated when it is done.
-// The disks are real ones. make test-kubernetes has the real Kubernetes, too.
+// TestKubelet makes the calls of the sidecars and the kubelet for the life cycle
+// of a claim, with real disks. It kills the driver during each call and then
+// repeats the call. "make test-kubernetes" uses a real Kubernetes.
 func TestKubelet(t *testing.T) {
 	need(t, "nbdfuse", "qemu-nbd", "losetup", "mkfs.xfs")
 	if os.Getuid() != 0 {
-		t.Skip("only root has disks")
+		t.Skip("needs root")
 	}
 	t.Parallel()
 	k := newKubelet(t)
 	const gib = 1 << 30
 	use := &csi.VolumeCapability{
-		AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{FsType: "xfs"}}, // which grows without CAP_SYS_RESOURCE
+		AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{FsType: "xfs"}}, // xfs grows without CAP_SYS_RESOURCE
 		AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
 	}
 	node := step(k, driver.NodeGetInfo, &csi.NodeGetInfoRequest{}).NodeId
@@ -49,7 +49,7 @@ func TestKubelet(t *testing.T) {
 		}
 		return made.VolumeId
 	}
-	// A pod that has the volume starts, and ends.
+	// begin and end make the calls for the start and the end of a pod.
 	staging := func(volume string) string { return filepath.Join(k.dir, "staging", filepath.Base(volume)) }
 	target := func(volume string) string { return filepath.Join(k.dir, "pods", filepath.Base(volume), "mount") }
 	begin := func(volume string) (dir string) {
@@ -71,14 +71,14 @@ func TestKubelet(t *testing.T) {
 	snapshot := step(k, driver.CreateSnapshot, &csi.CreateSnapshotRequest{Name: "monday", SourceVolumeId: db}).Snapshot.SnapshotId
 	k.write(target(db), "second")
 
-	// It grows, and its file system with it, when it is attached again, as this disk is made by
-	// programs. A kubelet that is told so lets other pods use it until then.
+	// A --fuse disk and its file system grow only at the next attach. Until then,
+	// FailedPrecondition makes the kubelet start other pods anyway.
 	grown := step(k, driver.ControllerExpandVolume, &csi.ControllerExpandVolumeRequest{VolumeId: db, CapacityRange: &csi.CapacityRange{RequiredBytes: 2 * gib}})
 	if grown.CapacityBytes != 2*gib || !grown.NodeExpansionRequired {
 		t.Errorf("grown: %v", grown)
 	}
 	if _, err := k.driver.NodeExpandVolume(t.Context(), &csi.NodeExpandVolumeRequest{VolumeId: db, VolumePath: target(db)}); status.Code(err) != codes.FailedPrecondition {
-		t.Errorf("grown in use: %v, want FailedPrecondition", err)
+		t.Errorf("NodeExpandVolume of an attached --fuse disk: %v, want FailedPrecondition", err)
 	}
 	if _, err := k.driver.NodeStageVolume(t.Context(), &csi.NodeStageVolumeRequest{VolumeId: db, StagingTargetPath: staging(db), VolumeCapability: use}); err != nil {
 		t.Errorf("staged again: %v", err)
@@ -87,7 +87,7 @@ func TestKubelet(t *testing.T) {
 	k.has(begin(db), "second", 2*gib)
 	step(k, driver.NodeExpandVolume, &csi.NodeExpandVolumeRequest{VolumeId: db, VolumePath: target(db)})
 
-	// Copies of what it was, and of what it is while it is in use.
+	// Clones of the snapshot and of the mounted volume.
 	was := create("was", 3*gib, &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: snapshot}}})
 	is := create("is", 2*gib, &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: db}}})
 	k.has(begin(was), "first", 3*gib)
@@ -101,7 +101,7 @@ func TestKubelet(t *testing.T) {
 	k.gone()
 }
 
-// kubelet is what asks the driver, which is a process of its own.
+// kubelet runs the driver as a process and calls it.
 type kubelet struct {
 	t       *testing.T
 	cluster *Cluster
@@ -113,7 +113,7 @@ type kubelet struct {
 	driver  driver
 }
 
-// driver is the services that are asked.
+// driver combines the clients of the driver's services.
 type driver struct {
 	csi.ControllerClient
 	csi.NodeClient
@@ -172,8 +172,8 @@ func (k *kubelet) kill() {
 	k.conn.Close()
 }
 
-// detach ends the disks that a test has left which has failed: who uses them would wait for the
-// cluster.
+// detach removes the disks that a failed test leaves. I/O to them would block
+// once the cluster is gone.
 func (k *kubelet) detach() {
 	pods, _ := filepath.Glob(filepath.Join(k.dir, "pods/*/mount"))
 	for _, dir := range pods {
@@ -195,27 +195,27 @@ func (k *kubelet) log() string { return filepath.Join(k.dir, "driver.log") }
 // stepLimit bounds one call.
 const stepLimit = time.Minute
 
-// step has the driver killed somewhere in a call, and then makes the call twice: it goes on
-// where it was broken off, and is done the second time.
+// step kills the driver at a random point of a call, and then makes the call
+// twice. The first must complete the work, and the second must return the same reply.
 func step[Request any, Reply fmt.Stringer](k *kubelet, call func(driver, context.Context, Request, ...grpc.CallOption) (Reply, error), request Request) Reply {
 	k.t.Helper()
 	ctx, cancel := context.WithTimeout(k.t.Context(), stepLimit)
 	defer cancel()
-	brokenOff := make(chan struct{})
+	interrupted := make(chan struct{})
 	go func() {
-		defer close(brokenOff)
+		defer close(interrupted)
 		_, _ = call(k.driver, ctx, request)
 	}()
-	// Most calls take some milliseconds, and few a second.
+	// Most calls take a few milliseconds, and some take a second.
 	time.Sleep(time.Millisecond << k.random.IntN(10))
 	k.kill()
-	<-brokenOff
+	<-interrupted
 	k.start()
 	var replies [2]Reply
 	for i := range replies {
 		if err := wait(ctx, "the driver", func() (done bool, err error) {
 			replies[i], err = call(k.driver, ctx, request)
-			if status.Code(err) == codes.FailedPrecondition { // as other containers that start have all mounts for a moment
+			if status.Code(err) == codes.FailedPrecondition { // a new mount namespace of another test briefly holds all mounts
 				return false, nil
 			}
 			return true, err
@@ -224,12 +224,12 @@ func step[Request any, Reply fmt.Stringer](k *kubelet, call func(driver, context
 		}
 	}
 	if first, second := replies[0].String(), replies[1].String(); first != second {
-		k.t.Errorf("%T: %s, and the second time %s", request, first, second)
+		k.t.Errorf("%T is not idempotent: first reply %s, second reply %s", request, first, second)
 	}
 	return replies[1]
 }
 
-// write has a pod write something that survives a power failure.
+// write writes and fsyncs a file in dir.
 func (k *kubelet) write(dir, word string) {
 	k.t.Helper()
 	f, err := os.Create(filepath.Join(dir, "file"))
@@ -245,7 +245,7 @@ func (k *kubelet) write(dir, word string) {
 	f.Close()
 }
 
-// has checks what a pod reads, and how large the file system is.
+// has checks the content of the file in dir and the size of its file system.
 func (k *kubelet) has(dir, word string, size int64) {
 	k.t.Helper()
 	got, err := os.ReadFile(filepath.Join(dir, "file"))
@@ -258,7 +258,7 @@ func (k *kubelet) has(dir, word string, size int64) {
 	}
 }
 
-// gone checks that nothing is left, neither in the cluster nor on this machine.
+// gone checks that no volume, reservation, disk or mount remains.
 func (k *kubelet) gone() {
 	k.t.Helper()
 	ctx, api := k.t.Context(), k.cluster.Client()
@@ -269,12 +269,12 @@ func (k *kubelet) gone() {
 		}
 		for _, f := range left.FileInfos {
 			switch {
-			case dir == "/RecycleBin": // nothing refers to it, or it could not be deleted for good
+			case dir == "/RecycleBin": // purging fails if anything still refers to it
 				if err := api.DeleteFile(ctx, client.DeleteFileRequest{User: "k8s", File: f.File}); err != nil {
 					k.t.Errorf("%s: %v", f.File, err)
 				}
 			case f.Type != client.Directory:
-				k.t.Errorf("%s is left", f.File)
+				k.t.Errorf("%s still exists", f.File)
 			}
 		}
 	}

@@ -15,26 +15,26 @@ import (
 	"time"
 )
 
-var withKubernetes = flag.Bool("kubernetes", false, "give volumes to a real Kubernetes, with the manifests of deploy; the first time it is built, which takes an hour")
+var withKubernetes = flag.Bool("kubernetes", false, "test deploy/kubernetes with a real Kubernetes; the first run builds it, which can take an hour")
 
-// kubernetesLimit bounds how long the story of a claim may take.
+// kubernetesLimit bounds the test, without the build.
 const kubernetesLimit = 15 * time.Minute
 
-// Kubernetes runs on this machine with one node, in namespaces of its own. What is done there
-// is in the directory kubernetes.
+// TestKubernetes runs a single-node Kubernetes in its own namespaces. The setup
+// is in kubernetes/node and the checks are in kubernetes/job.
 func TestKubernetes(t *testing.T) {
 	if !*withKubernetes {
 		t.Skip("runs with make test-kubernetes")
 	}
 	need(t, "docker", "etcd", "containerd", "ctr", "runc", "busybox", "openssl", "unshare", "ip", "nbdfuse", "qemu-nbd", "mkfs.xfs")
 	if os.Getuid() != 0 {
-		t.Fatal("-kubernetes needs root's rights")
+		t.Fatal("-kubernetes needs root")
 	}
 	programs, err := buildKubernetes(t)
 	if err != nil {
 		t.Fatal(err)
 	}
-	module := func(name string) (dir string) { // where its files are
+	module := func(name string) (dir string) { // downloads a module and returns its directory
 		t.Helper()
 		name = "github.com/kubernetes-csi/external-snapshotter/" + name
 		_, err := run(t.Context(), "kubernetes", "go", "mod", "download", name)
@@ -80,9 +80,9 @@ func TestKubernetes(t *testing.T) {
 		ended = ended || strings.HasSuffix(lines.Text(), "== the end")
 	}
 	if err := node.Wait(); err != nil || !ended {
-		t.Errorf("the node did not come to its end: %v, %v", err, context.Cause(ctx))
+		t.Errorf("the node script did not finish: %v, %v", err, context.Cause(ctx))
 	}
-	// What a container leaves when it is killed with its node.
+	// Remove the cgroups of containers that were killed with the node.
 	exec.Command("find", "/sys/fs/cgroup", "-depth", "-type", "d", "-path", "*/k8s.io*", "-exec", "rmdir", "{}", "+").Run()
 	if t.Failed() {
 		logs, _ := filepath.Glob(filepath.Join(dir, "node", "*.log"))
@@ -92,7 +92,7 @@ func TestKubernetes(t *testing.T) {
 	}
 }
 
-// buildKubernetes returns where Kubernetes' programs are, which are built only once.
+// buildKubernetes returns the directory of the Kubernetes binaries, which it builds once and caches.
 func buildKubernetes(t *testing.T) (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
