@@ -1,9 +1,9 @@
-# localsnap's driver for Kubernetes: once for the cluster (Deployment), and on each node (DaemonSet). docs/kubernetes.md says what it needs first.
+# The localsnap CSI driver: a controller Deployment and a node DaemonSet. See docs/kubernetes.md for the prerequisites.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: localsnap.csi}
 spec:
-  attachRequired: true # when a node is gone, this is how its volumes get free
+  attachRequired: true # ControllerUnpublishVolume releases the volumes of a failed node
   fsGroupPolicy: File
 ---
 apiVersion: v1
@@ -14,7 +14,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {name: controller, namespace: localsnap}
 spec:
-  replicas: 2 # one of them works, the other one takes over
+  replicas: 2 # one leader and one standby
   selector: {matchLabels: {app: controller}}
   template:
     metadata: {labels: {app: controller}}
@@ -71,7 +71,7 @@ spec:
   template:
     metadata: {labels: {app: node}}
     spec:
-      # The kernel has NBD devices in the machine's own network only. Who uses a disk is found among the machine's processes.
+      # The nbd netlink interface exists only in the host's network namespace. The host's PIDs are needed to find a disk's users.
       hostNetwork: true
       hostPID: true
       automountServiceAccountToken: false
@@ -91,7 +91,7 @@ spec:
         envFrom: [configMapRef: {name: localsnap}]
         securityContext:
           readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL], add: [SYS_RESOURCE]} # to tell the kernel that it writes what others have in their page caches
+          capabilities: {drop: [ALL], add: [SYS_RESOURCE]} # for PR_SET_IO_FLUSHER, which avoids writeback deadlocks
         resources: {requests: {cpu: 100m, memory: 128Mi}}
         volumeMounts:
         - {name: gateway, mountPath: /etc/localsnap/gateway}
@@ -100,7 +100,7 @@ spec:
       - name: driver
         image: localhost/localsnap
         imagePullPolicy: IfNotPresent
-        # It works with the node's files and programs. A relative path is one of the container, from its working directory on.
+        # --root makes absolute paths refer to the node. Relative paths stay in the container, below this directory.
         workingDir: /etc/localsnap
         args:
         - csi
@@ -148,7 +148,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: controller, namespace: localsnap}
 rules:
-- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, list, watch, create, update, patch, delete]} # which of the two works
+- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, list, watch, create, update, patch, delete]} # leader election
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
