@@ -98,7 +98,7 @@ func (n node) stage(ctx context.Context, volume, dir string, use *csi.VolumeCapa
 	}
 	before, err := n.working(ctx, name)
 	if stale(err) {
-		if failed := d.Disks.Detach(ctx, name, false); failed != nil {
+		if failed := n.detach(ctx, name); failed != nil {
 			return fmt.Errorf("%w; the old disk cannot be detached yet: %w", err, failed)
 		}
 	} else if err != nil && !errors.Is(err, disk.ErrNotAttached) {
@@ -112,7 +112,7 @@ func (n node) stage(ctx context.Context, volume, dir string, use *csi.VolumeCapa
 		// The kubelet does not unstage after a failure, so remove the disk here,
 		// unless it was usable before this call.
 		if usable := before.Device != "" && (mount == nil || before.At != ""); !usable {
-			if failed := d.Disks.Detach(context.WithoutCancel(ctx), name, false); failed != nil && !errors.Is(failed, disk.ErrNotAttached) {
+			if failed := n.detach(context.WithoutCancel(ctx), name); failed != nil {
 				return refuse(codes.Unavailable, fmt.Sprintf("%v; detach: %v", err, failed)) // not final, so the kubelet unstages
 			}
 		}
@@ -123,6 +123,20 @@ func (n node) stage(ctx context.Context, volume, dir string, use *csi.VolumeCapa
 		d.Log.Warn("cannot grow the file system; it keeps its size", "volume", volume, "err", err)
 	}
 	return nil
+}
+
+// detach detaches a disk, if there is one. An unused disk that cannot be flushed
+// is detached by force, or its volume could never leave this node.
+func (n node) detach(ctx context.Context, name string) error {
+	err := n.driver.Disks.Detach(ctx, name, false)
+	if errors.Is(err, disk.ErrFailed) {
+		n.driver.Log.Warn("detaching a failed disk; unwritten data is lost", "disk", name, "err", err)
+		err = n.driver.Disks.Detach(ctx, name, true)
+	}
+	if errors.Is(err, disk.ErrNotAttached) {
+		return nil
+	}
+	return err
 }
 
 // working returns a disk if it has a working device and still holds its reservation.
@@ -151,7 +165,7 @@ func (n node) NodeUnstageVolume(ctx context.Context, r *csi.NodeUnstageVolumeReq
 		return nil, err
 	}
 	defer unlock()
-	if err := n.driver.Disks.Detach(ctx, disk.NameOf(r.VolumeId), false); err != nil && !errors.Is(err, disk.ErrNotAttached) {
+	if err := n.detach(ctx, disk.NameOf(r.VolumeId)); err != nil {
 		return nil, err
 	}
 	return &csi.NodeUnstageVolumeResponse{}, nil

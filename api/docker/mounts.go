@@ -98,7 +98,7 @@ func (p *Plugin) attach(ctx context.Context, name string) (disk.Disk, error) {
 		name := disk.NameOf(p.file(name))
 		err := m.Check(ctx, name)
 		if errors.Is(err, disk.ErrReplaced) || errors.Is(err, disk.ErrFailed) {
-			if failed := p.Disks.Detach(ctx, name, false); failed != nil {
+			if failed := p.detach(ctx, name); failed != nil {
 				return disk.Disk{}, fmt.Errorf("%w; the old disk cannot be detached yet: %w", err, failed)
 			}
 		} else if err != nil && !errors.Is(err, disk.ErrNotAttached) {
@@ -106,6 +106,20 @@ func (p *Plugin) attach(ctx context.Context, name string) (disk.Disk, error) {
 		}
 	}
 	return p.Disks.Attach(ctx, disk.Wish{Volume: p.file(name), Purpose: "docker volume " + name, Fuse: p.Fuse})
+}
+
+// detach detaches a disk, if there is one. An unused disk that cannot be flushed
+// is detached by force, or its volume could never leave this machine.
+func (p *Plugin) detach(ctx context.Context, name string) error {
+	err := p.Disks.Detach(ctx, name, false)
+	if errors.Is(err, disk.ErrFailed) {
+		p.Log.Warn("detaching a failed disk; unwritten data is lost", "disk", name, "err", err)
+		err = p.Disks.Detach(ctx, name, true)
+	}
+	if errors.Is(err, disk.ErrNotAttached) {
+		return nil
+	}
+	return err
 }
 
 // unmount implements VolumeDriver.Unmount. The last one detaches the volume.
@@ -153,11 +167,11 @@ func (p *Plugin) detachIfUnused(ctx context.Context, name string) error {
 			return nil
 		}
 	}
-	err = p.Disks.Detach(ctx, disk.NameOf(p.file(name)), false)
+	err = p.detach(ctx, disk.NameOf(p.file(name)))
 	if errors.Is(err, disk.ErrInUse) && len(m) > 0 {
 		return nil
 	}
-	if err != nil && !errors.Is(err, disk.ErrNotAttached) {
+	if err != nil {
 		return err
 	}
 	for _, path := range []string{p.mountpoint(name), p.mountsFile(name)} {

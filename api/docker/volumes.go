@@ -188,8 +188,7 @@ func (p *Plugin) source(ctx context.Context, from string) (source string, length
 
 // discard detaches and deletes a draft.
 func (p *Plugin) discard(ctx context.Context, draft string) error {
-	err := p.Disks.Detach(ctx, disk.NameOf(draft), false)
-	if err != nil && !errors.Is(err, disk.ErrNotAttached) {
+	if err := p.detach(ctx, disk.NameOf(draft)); err != nil {
 		return err
 	}
 	return p.API.DeleteFile(ctx, client.DeleteFileRequest{User: p.User, File: draft})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -113,6 +114,43 @@ func TestLostDisk(t *testing.T) {
 			m.unmount(f, "db", "old", "new")
 		})
 	}
+}
+
+// TestFailedDisk checks that a volume is released after the nbdfuse process of its disk has died.
+func TestFailedDisk(t *testing.T) {
+	if *withNBD {
+		t.Skip("only --fuse disks have helper processes")
+	}
+	for _, name := range []string{"csi", "docker"} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachine(t, "ext4", "plain")
+			f := frontends[name](m)
+			m.must(f.create("db"))
+			m.writeSynced(filepath.Join(m.mount(f, "db", "1"), "file"), pattern("file"))
+			m.must(unix.Kill(m.nbdfuse("db"), unix.SIGKILL))
+			m.unmount(f, "db", "1")
+			m.checkFile(filepath.Join(m.mount(f, "db", "2"), "file"), pattern("file"))
+			m.unmount(f, "db", "2")
+		})
+	}
+}
+
+// nbdfuse returns the process that serves a volume's disk. Its arguments contain the reservation's UUID.
+func (m *machine) nbdfuse(name string) (pid int) {
+	m.Helper()
+	uuid := []byte(m.reservations(name)[0].UUID)
+	files, err := filepath.Glob("/proc/[0-9]*/cmdline")
+	m.must(err)
+	for _, file := range files {
+		args, _ := os.ReadFile(file) // the process may have exited
+		if program, _, _ := bytes.Cut(args, []byte{0}); bytes.HasSuffix(program, []byte("nbdfuse")) && bytes.Contains(args, uuid) {
+			pid, err = strconv.Atoi(filepath.Base(filepath.Dir(file)))
+			m.must(err)
+			return pid
+		}
+	}
+	m.Fatalf("no nbdfuse process for %s", name)
+	return 0
 }
 
 // TestMountAfterExtend checks that a second user can mount a volume that was
