@@ -2,16 +2,17 @@ package client
 
 import "context"
 
-// GetBackup returns a copy of the cluster's metadata.
+// GetBackup returns a consistent copy of the cluster's metadata. It contains no volume data. Only
+// administrators may call it.
 func (c *Client) GetBackup(ctx context.Context, r GetBackupRequest) (BackupReply, error) {
 	return get[BackupReply](ctx, c, "GetBackup", r)
 }
 
-// GetBackupRequest asks for a copy of the cluster's metadata.
+// GetBackupRequest is the request of [Client.GetBackup]. It has no parameters.
 type GetBackupRequest struct{}
 
-// BackupReply answers GetBackup.
+// BackupReply is the reply of [Client.GetBackup].
 type BackupReply struct {
 	Reply
-	File []byte // compressed by gzip; for localsnap cluster restore
+	File []byte // gzip-compressed input for "localsnap cluster restore"
 }

@@ -1,35 +1,32 @@
-// Package client is the HTTP interface of localsnap as Go: its requests,
-// replies and codes as types, and a client.
+// Package client is a Go client for the localsnap HTTP API.
+//
+// Each action of the API is a method of [Client] that takes a request struct. The struct's fields
+// are the action's parameters; docs/api.md describes them in full. Paths are absolute. The User
+// field names the owner of the object, or "root", who may access all objects.
 //
 //	c := client.New("10.0.0.1:5555", "10.0.0.2:5555", "10.0.0.3:5555")
 //	err := c.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 10})
-//	var refused *client.Error
-//	if errors.As(err, &refused) && refused.Code == client.Exists { ...
+//	if client.Refused(err, client.Exists) { ... }
 //
-// Any server can be asked anything: those that don't lead pass requests on.
-// The package imports nothing of ours, so that any program can use it.
+// Any metadata server accepts any request: followers forward it to the leader. The package imports
+// no other localsnap package.
 //
-// # Servers that ask who you are
+// # Authentication
 //
-// Servers that are secured are named by URLs, and want a client certificate or a
-// token. With the directory that "localsnap cert user" makes:
-//
-//	pair, err := tls.LoadX509KeyPair("ann/client-cert.pem", "ann/client-key.pem")
-//	...
-//	c := client.New("https://10.0.0.1:5555")
-//	c.HTTP.Transport.(*http.Transport).TLSClientConfig = &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: authority}
+// A cluster that uses TLS is addressed by https URLs and requires a client certificate or a token.
+// Set [Client.Token], or load the certificate that "localsnap cert user" creates into the transport
+// of [Client.HTTP], as the example for [New] shows.
 //
 // # Retries
 //
-// A request that got no answer is sent to the next server, with growing pauses. So is one that
-// was answered that its server is stopping or reaches no leader (code -4). The client goes on
-// until there is an answer or the context ends, or until one end of each connection has
-// refused the certificate of the other, which no pause changes. A context without an end means
-// to wait as long as it takes.
+// If a server does not reply, or replies with code [Stopped], the client tries the next one. After
+// each round it waits, with exponential backoff and jitter. It stops when it gets a reply, when the
+// context ends, or when certificate verification has failed with every server. With a context that
+// has no deadline, it retries indefinitely.
 //
-// Retries are safe, as all requests can be repeated: one that has taken effect is answered
-// alike again. The one exception is CleanCloneTask, which then finds nothing to clean and
-// fails with NotExist.
+// Retries are safe because requests are idempotent: repeating one that has taken effect returns the
+// same result. The exceptions are [Client.CleanCloneTask], which then fails with [NotExist], and
+// [Client.TransferLeadership] without an ID, which moves the leadership again.
 package client
 
 import (
@@ -53,34 +50,31 @@ import (
 const (
 	path = "/SnapshotCloneService"
 
-	// dialTimeout is how long a server may take to accept a connection before the next one is
-	// tried.
+	// dialTimeout limits the wait for a connection before the next server is tried.
 	dialTimeout = 2 * time.Second
-	// tryTimeout is more than a server takes for any reply.
+	// tryTimeout limits one attempt. It exceeds the server's request deadline of 10 s.
 	tryTimeout = 15 * time.Second
-	// minPause and maxPause bound the pause after all servers were tried.
+	// minPause and maxPause bound the backoff between rounds over all servers.
 	minPause = 50 * time.Millisecond
 	maxPause = 2 * time.Second
-	// maxReply bounds the memory that a server's reply can take.
+	// maxReply is the largest reply that is read, in bytes.
 	maxReply = 256 << 20
 )
 
-// Client asks the servers of one cluster. Its methods are the actions of the
-// service and may be called concurrently. They return an [*Error] for what the
-// service refused.
+// Client sends requests to the metadata servers of one cluster. It is safe for concurrent use. When
+// the server rejects a request, the method's error wraps an [*Error].
 type Client struct {
-	// HTTP sends the requests, over connections that it keeps open. It may be
-	// replaced before the first.
+	// HTTP sends the requests and reuses connections. It may be replaced before the first request.
 	HTTP *http.Client
-	// Token proves who asks, where that must be proven: see NewToken.
+	// Token is the secret that authenticates the caller, if the cluster requires one. See [NewToken].
 	Token string
 
 	servers []string      // base URLs
-	current atomic.Uint64 // the server that is asked first, modulo their number
+	current atomic.Uint64 // index of the server to try first, modulo len(servers)
 }
 
-// New returns a client of a cluster's servers, each given as host:port or as a
-// URL. It asks the first until that fails.
+// New returns a client for the given metadata servers, each written as host:port or as a URL. The
+// client keeps using one server, starting with the first, until that server fails.
 func New(servers ...string) *Client {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.DialContext = (&net.Dialer{Timeout: dialTimeout}).DialContext
@@ -97,42 +91,43 @@ func New(servers ...string) *Client {
 	return c
 }
 
-// CreateFile makes a volume.
+// CreateFile creates a volume that reads as zeros.
 func (c *Client) CreateFile(ctx context.Context, r CreateFileRequest) error {
 	return c.do(ctx, "CreateFile", r, new(Reply))
 }
 
-// CreateDir makes a directory.
+// CreateDir creates a directory.
 func (c *Client) CreateDir(ctx context.Context, r CreateDirRequest) error {
 	return c.do(ctx, "CreateDir", r, new(Reply))
 }
 
-// DeleteFile deletes a volume or an empty directory.
+// DeleteFile moves a volume to /RecycleBin or removes an empty directory. A volume that is already
+// in /RecycleBin is deleted permanently. Deleting a path that does not exist succeeds.
 func (c *Client) DeleteFile(ctx context.Context, r DeleteFileRequest) error {
 	return c.do(ctx, "DeleteFile", r, new(Reply))
 }
 
-// ListFile returns a volume, or the entries of a directory.
+// ListFile returns one volume or directory, or a page of a directory's entries.
 func (c *Client) ListFile(ctx context.Context, r ListFileRequest) (FilesReply, error) {
 	return get[FilesReply](ctx, c, "ListFile", r)
 }
 
-// Rename gives a volume another path.
+// Rename moves a volume to another path.
 func (c *Client) Rename(ctx context.Context, r RenameRequest) error {
 	return c.do(ctx, "Rename", r, new(Reply))
 }
 
-// Extend makes a volume larger.
+// Extend grows a volume. Existing snapshots keep their size.
 func (c *Client) Extend(ctx context.Context, r ExtendRequest) error {
 	return c.do(ctx, "Extend", r, new(Reply))
 }
 
-// RestoreFile takes a deleted volume back.
+// RestoreFile moves a volume from /RecycleBin back to its original path.
 func (c *Client) RestoreFile(ctx context.Context, r RestoreFileRequest) error {
 	return c.do(ctx, "RestoreFile", r, new(Reply))
 }
 
-// Children returns the clones that depend on a volume or snapshot.
+// Children returns the unflattened clones that depend on a volume or snapshot.
 func (c *Client) Children(ctx context.Context, r ChildrenRequest) (FilesReply, error) {
 	return get[FilesReply](ctx, c, "Children", r)
 }
@@ -143,56 +138,61 @@ func (c *Client) CreateSnapshot(ctx context.Context, r CreateSnapshotRequest) (s
 	return reply.UUID, err
 }
 
-// CreateSnapshots takes snapshots of several volumes at one moment: what was written to any of them,
-// and answered, before something else was written to another one, is in its snapshot if that is.
+// CreateSnapshots snapshots several volumes at one point in time. It creates all snapshots or none.
+// If write A was acknowledged before write B was sent to another volume, and B is in its snapshot,
+// then A is in its snapshot too.
 func (c *Client) CreateSnapshots(ctx context.Context, r CreateSnapshotsRequest) (SnapshotsReply, error) {
 	return get[SnapshotsReply](ctx, c, "CreateSnapshots", r)
 }
 
-// DeleteSnapshot deletes a snapshot.
+// DeleteSnapshot deletes a snapshot and frees its space in the background. Deleting a snapshot that
+// does not exist succeeds. Clones in /RecycleBin that depend on the snapshot are destroyed with it;
+// [Client.Children] lists them.
 func (c *Client) DeleteSnapshot(ctx context.Context, r DeleteSnapshotRequest) error {
 	return c.do(ctx, "DeleteSnapshot", r, new(Reply))
 }
 
-// CancelSnapshot cancels a snapshot that is not finished.
+// CancelSnapshot exists for compatibility with API version 0.0.6. Snapshots complete immediately,
+// so a valid request always fails with [CancelFinished].
 func (c *Client) CancelSnapshot(ctx context.Context, r CancelSnapshotRequest) error {
 	return c.do(ctx, "CancelSnapshot", r, new(Reply))
 }
 
-// GetFileSnapshotInfo returns snapshots of the user.
+// GetFileSnapshotInfo returns a page of one user's snapshots.
 func (c *Client) GetFileSnapshotInfo(ctx context.Context, r SnapshotInfoRequest) (SnapshotsReply, error) {
 	return get[SnapshotsReply](ctx, c, "GetFileSnapshotInfo", r)
 }
 
-// GetFileSnapshotList returns snapshots of all users.
+// GetFileSnapshotList returns a page of the snapshots that match a filter, across users.
 func (c *Client) GetFileSnapshotList(ctx context.Context, r SnapshotListRequest) (SnapshotsReply, error) {
 	return get[SnapshotsReply](ctx, c, "GetFileSnapshotList", r)
 }
 
-// Clone makes a volume of a snapshot or volume and returns its task's UUID.
+// Clone creates a volume from a snapshot or another volume, and returns the UUID of the clone task.
 func (c *Client) Clone(ctx context.Context, r CloneRequest) (string, error) {
 	reply, err := get[UUIDReply](ctx, c, "Clone", r)
 	return reply.UUID, err
 }
 
-// Recover makes a volume's content that of a snapshot and returns the UUID of
-// its task.
+// Recover rolls a volume back to one of its snapshots, and returns the UUID of the rollback task.
+// The rollback is complete when Recover returns. Later snapshots are retained.
 func (c *Client) Recover(ctx context.Context, r RecoverRequest) (string, error) {
 	reply, err := get[UUIDReply](ctx, c, "Recover", r)
 	return reply.UUID, err
 }
 
-// Flatten begins to make a clone independent of what it was cloned from.
+// Flatten starts to make a clone independent of its parent. The work continues in the background;
+// [FileInfo.Progress] reports it. Flattening an independent volume succeeds and does nothing.
 func (c *Client) Flatten(ctx context.Context, r FlattenRequest) error {
 	return c.do(ctx, "Flatten", r, new(Reply))
 }
 
-// GetCloneTasks returns tasks of the user.
+// GetCloneTasks returns a page of one user's clone and rollback tasks.
 func (c *Client) GetCloneTasks(ctx context.Context, r CloneTasksRequest) (TasksReply, error) {
 	return get[TasksReply](ctx, c, "GetCloneTasks", r)
 }
 
-// GetCloneTaskList returns tasks of all users.
+// GetCloneTaskList returns a page of the tasks that match a filter, across users.
 func (c *Client) GetCloneTaskList(ctx context.Context, r CloneTaskListRequest) (TasksReply, error) {
 	return get[TasksReply](ctx, c, "GetCloneTaskList", r)
 }
@@ -202,20 +202,20 @@ func (c *Client) CleanCloneTask(ctx context.Context, r CleanCloneTaskRequest) er
 	return c.do(ctx, "CleanCloneTask", r, new(Reply))
 }
 
-// GetCloneRefStatus tells whether clones depend on a volume.
+// GetCloneRefStatus reports whether any clone depends on a volume.
 func (c *Client) GetCloneRefStatus(ctx context.Context, r CloneRefStatusRequest) (RefStatusReply, error) {
 	return get[RefStatusReply](ctx, c, "GetCloneRefStatus", r)
 }
 
-// GetFamily returns a volume with those that it reads from and those that read from it.
+// GetFamily returns a volume together with its ancestors and descendants by cloning.
 func (c *Client) GetFamily(ctx context.Context, r FamilyRequest) (FamilyReply, error) {
 	return get[FamilyReply](ctx, c, "GetFamily", r)
 }
 
-// headed is a reply of any kind.
+// headed is implemented by every reply type.
 type headed interface{ Head() *Reply }
 
-// get is do for a reply that says more than that it was done.
+// get calls do and returns the reply, of type R.
 func get[R any, P interface {
 	*R
 	headed
@@ -224,15 +224,15 @@ func get[R any, P interface {
 	return reply, err
 }
 
-// do sends a request until a server answers it.
+// do sends a request and retries it as the package comment describes.
 func (c *Client) do(ctx context.Context, action string, request any, reply headed) error {
 	if len(c.servers) == 0 {
-		return fmt.Errorf("%s: no server is known", action)
+		return fmt.Errorf("%s: the client has no server address", action)
 	}
 	query, id := encode(action, request), uuid.NewString()
 	pause := minPause
-	var last error // of a try that had its time, if there was one
-	strangers := 0 // servers in a row that don't accept us, or are not to be trusted
+	var last error   // most recent failure, preferring one that was not caused by ctx ending
+	tlsFailures := 0 // consecutive servers with which certificate verification failed
 	for tries := 1; ; tries++ {
 		current := c.current.Load()
 		err := c.try(ctx, c.servers[current%uint64(len(c.servers))], query, id, reply)
@@ -246,11 +246,11 @@ func (c *Client) do(ctx context.Context, action string, request any, reply heade
 		if last == nil || ctx.Err() == nil {
 			last = again.err
 		}
-		if strangers++; !distrusted(err) {
-			strangers = 0
+		if tlsFailures++; !certificateRejected(err) {
+			tlsFailures = 0
 		}
-		if strangers == len(c.servers) {
-			return fmt.Errorf("%s: a certificate is refused: %w", action, again.err)
+		if tlsFailures == len(c.servers) {
+			return fmt.Errorf("%s: TLS certificate rejected: %w", action, again.err)
 		}
 		c.current.CompareAndSwap(current, current+1)
 		if tries%len(c.servers) == 0 {
@@ -263,14 +263,14 @@ func (c *Client) do(ctx context.Context, action string, request any, reply heade
 	}
 }
 
-// distrusted reports whether one end of a connection has refused the certificate of the
-// other.
-func distrusted(err error) bool {
+// certificateRejected reports whether either end of a TLS connection rejected the other's
+// certificate.
+func certificateRejected(err error) bool {
 	var op *net.OpError
 	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, &op) && op.Op == "remote error"
 }
 
-// retryable is a failure that another server, or a later try, may not have.
+// retryable wraps a failure that may not recur with another server or a later attempt.
 type retryable struct{ err error }
 
 func (e *retryable) Error() string { return e.err.Error() }
@@ -290,7 +290,7 @@ func (c *Client) try(ctx context.Context, server, query, id string, reply headed
 	}
 	response, err := c.HTTP.Do(r)
 	if errors.Is(err, http.ErrSchemeMismatch) || errors.As(err, new(tls.RecordHeaderError)) {
-		return fmt.Errorf("%s takes no secured connections: it needs an http:// URL, and a client without TLS", server)
+		return fmt.Errorf("%s does not use TLS: use an http:// URL and no client certificate", server)
 	}
 	if err != nil {
 		return &retryable{err}
@@ -298,21 +298,21 @@ func (c *Client) try(ctx context.Context, server, query, id string, reply headed
 	defer response.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(response.Body, maxReply))
 	if err != nil {
-		return &retryable{fmt.Errorf("reply of %s: %w", server, err)}
+		return &retryable{fmt.Errorf("read reply from %s: %w", server, err)}
 	}
 	return parse(server, response.StatusCode, body, reply)
 }
 
-// parse fills in a reply and returns the refusal that it is, if it is one.
+// parse decodes body into reply. It returns an *Error if the reply's code is not OK.
 func parse(server string, status int, body []byte, reply headed) error {
 	head := reply.Head()
 	*head = Reply{}
 	if err := json.Unmarshal(body, reply); err != nil || head.Message == "" {
-		err := fmt.Errorf("%s is no server of this service: HTTP status %d", server, status)
-		if status == http.StatusBadRequest && bytes.Contains(body, []byte("HTTPS")) { // so says Go's library
-			err = fmt.Errorf("%s takes only secured connections: it needs an https:// URL, and a client that trusts its certificate", server)
+		err := fmt.Errorf("%s is not a localsnap API server: HTTP status %d", server, status)
+		if status == http.StatusBadRequest && bytes.Contains(body, []byte("HTTPS")) { // net/http's reply to plain HTTP on a TLS port
+			err = fmt.Errorf("%s requires TLS: use an https:// URL and a client that trusts its certificate", server)
 		}
-		if status >= http.StatusInternalServerError { // a load balancer, perhaps
+		if status >= http.StatusInternalServerError { // possibly from a load balancer without backends
 			return &retryable{err}
 		}
 		return err
@@ -327,7 +327,7 @@ func parse(server string, status int, body []byte, reply headed) error {
 	return refused
 }
 
-// sleep returns after a while, or when ctx ends.
+// sleep returns after d, or earlier if ctx ends.
 func sleep(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -17,8 +17,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// peer is a server that answers with what it was told, one after the other, and
-// the last for ever.
+// peer is a server that sends canned replies in order, and then repeats
+// the last one.
 type peer struct {
 	*httptest.Server
 	mu       sync.Mutex
@@ -76,11 +76,11 @@ func newClient(t *testing.T, servers ...string) *Client {
 	return c
 }
 
-// nobody is an address at which nothing listens, nor ever will: a port that was free a
-// moment ago may be another test's now.
-const nobody = "127.0.0.1:1"
+// closedPort is an address at which nothing ever listens. A port that was free a
+// moment ago could belong to another test by now.
+const closedPort = "127.0.0.1:1"
 
-func TestAsksUntilThereIsAnAnswer(t *testing.T) {
+func TestRetriesUntilReply(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		first, second []answer
@@ -109,7 +109,7 @@ func TestAsksUntilThereIsAnAnswer(t *testing.T) {
 
 func TestStaysWithTheServerThatAnswered(t *testing.T) {
 	t.Parallel()
-	dead, alive := nobody, newPeer(t, done)
+	dead, alive := closedPort, newPeer(t, done)
 	c := newClient(t, dead, strings.TrimPrefix(alive.URL, "http://")+"/")
 	for range 3 {
 		if err := c.DeleteFile(t.Context(), DeleteFileRequest{User: "ann", File: "/v"}); err != nil {
@@ -148,7 +148,7 @@ func TestNotAServer(t *testing.T) {
 			t.Parallel()
 			p := newPeer(t, a)
 			err := newClient(t, p.URL).Flatten(t.Context(), FlattenRequest{User: "ann", File: "/v"})
-			if err == nil || !strings.Contains(err.Error(), "no server of this service") || p.asked() != 1 {
+			if err == nil || !strings.Contains(err.Error(), "not a localsnap API server") || p.asked() != 1 {
 				t.Errorf("asked %d times: %v", p.asked(), err)
 			}
 		})
@@ -161,19 +161,19 @@ func TestNotAServer(t *testing.T) {
 	}
 }
 
-// Who secures connections to a server that doesn't is told so at once.
+// TLS to a plain HTTP port fails immediately.
 func TestUnsecuredServer(t *testing.T) {
 	t.Parallel()
 	p := newPeer(t, done)
 	err := newClient(t, strings.Replace(p.URL, "http", "https", 1)).Flatten(t.Context(), FlattenRequest{User: "ann", File: "/v"})
-	if err == nil || !strings.Contains(err.Error(), "takes no secured connections") {
+	if err == nil || !strings.Contains(err.Error(), "does not use TLS") {
 		t.Errorf("error %v", err)
 	}
 }
 
-// A context that ends, ends the trying; the error says why, and what the last
-// try met.
-func TestContextEndsTheTrying(t *testing.T) {
+// When the context ends, the error reports both its cause and the failure of the last
+// attempt.
+func TestContextEndsRetries(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	p := newPeer(t, stopping)
@@ -194,7 +194,7 @@ func TestContextEndsTheTrying(t *testing.T) {
 	}
 }
 
-// All tries of one request bear one id, and another request bears another.
+// All attempts of one request carry the same ID, and each request has its own.
 func TestRequestID(t *testing.T) {
 	t.Parallel()
 	p := newPeer(t, gateway, gateway, done)
@@ -213,7 +213,7 @@ func TestRequestID(t *testing.T) {
 	}
 }
 
-func TestRepliesAreFilledIn(t *testing.T) {
+func TestRepliesAreDecoded(t *testing.T) {
 	t.Parallel()
 	// The first try leaves nothing behind.
 	c := newClient(t, newPeer(t, stopping, answer{200, `{"Code":"0","Message":"Exec success.","RequestId":"r","TotalCount":7,"TaskInfos":[
@@ -254,7 +254,7 @@ func TestEncode(t *testing.T) {
 	}
 }
 
-// A volume that is being flattened is deleted when that is done, and one that somebody uses is not waited for.
+// Remove waits for a flatten to finish, but not for an attached volume.
 func TestRemoveWaitsForFlattening(t *testing.T) {
 	t.Parallel()
 	occupied := answer{500, `{"Code":"-23","Message":"File is occuiped","RequestId":"r"}`}

@@ -7,39 +7,40 @@ import (
 	"strconv"
 )
 
-// Code says how a request ended. In a reply it is a string: "0", "-8".
+// Code is the result of a request. In JSON it is a string, such as "0" or "-8".
 type Code int
 
+// The result codes. Those marked "never sent" exist for compatibility with the original service.
 const (
 	OK                 Code = 0
-	Internal           Code = -1  // a fault of the server
+	Internal           Code = -1  // unexpected server failure
 	InitFailed         Code = -2  // never sent
 	StartFailed        Code = -3  // never sent
-	Stopped            Code = -4  // nothing may have been done: the server is stopping, or what it needs does not answer; try again
-	BadRequest         Code = -5  // malformed, or an unknown action
+	Stopped            Code = -4  // the server is stopping, overloaded or without a leader; the request may have taken effect; retry
+	BadRequest         Code = -5  // malformed request or unknown action
 	TaskExists         Code = -6  // never sent
-	InvalidUser        Code = -7  // the user doesn't own the volume, directory, snapshot or task
-	NotExist           Code = -8  // no such volume, directory, snapshot, task or poolset
-	InvalidStatus      Code = -9  // the object's state forbids it, and no other code says why
+	InvalidUser        Code = -7  // authentication failed, or the user does not own the object
+	NotExist           Code = -8  // no such volume, directory, snapshot, task, reservation or poolset
+	InvalidStatus      Code = -9  // a quota or the object's state forbids the action, and no other code applies
 	NotAligned         Code = -10 // never sent
 	NameMismatch       Code = -11 // the snapshot belongs to another volume
-	SnapshotUnfinished Code = -12 // never sent: snapshots are finished at once
-	HasError           Code = -13 // never sent: no snapshot is ever in error
-	CancelFinished     Code = -14 // the snapshot is finished, or unknown
+	SnapshotUnfinished Code = -12 // never sent: snapshots complete immediately
+	HasError           Code = -13 // never sent: snapshots have no error state
+	CancelFinished     Code = -14 // the snapshot is complete or does not exist
 	InvalidSnapshot    Code = -15 // the snapshot is being deleted
-	SnapshotInUse      Code = -16 // the snapshot has clones that are not flattened
+	SnapshotInUse      Code = -16 // the snapshot has unflattened clones, a hold or a reservation
 	TaskRunning        Code = -17 // the task is not finished
-	SnapshotLimit      Code = -18 // the volume has as many snapshots as it may have
-	Exists             Code = -19 // the name is taken, and not by what the same request made
+	SnapshotLimit      Code = -18 // the volume has the maximum number of snapshots
+	Exists             Code = -19 // the name is in use by an object that this request did not create
 	TaskFull           Code = -20 // never sent
-	NotSupported       Code = -21 // this kind of object can't do that
-	UnderSnapshot      Code = -22 // the volume has snapshots
-	Occupied           Code = -23 // the volume is attached or being flattened
-	InvalidArgument    Code = -24 // a value is well-formed but unacceptable
+	NotSupported       Code = -21 // the object or the cluster's version does not support the action
+	UnderSnapshot      Code = -22 // the volume has snapshots or unflattened clones
+	Occupied           Code = -23 // the volume is attached, reserved or being flattened
+	InvalidArgument    Code = -24 // a value is well-formed but not allowed
 )
 
-// messages holds the text of Code c at -c. Clients in the field compare it:
-// its spelling is part of the contract.
+// messages holds the text of code c at index -c. Existing clients compare these strings, so they
+// are part of the API contract, misspellings included.
 var messages = [...]string{
 	"Exec success.",
 	"Internal error.",
@@ -68,8 +69,7 @@ var messages = [...]string{
 	"Invalid argument.",
 }
 
-// Message is the text that goes with a code in every reply, empty for a number
-// that is no code.
+// Message returns the fixed text that accompanies the code in a reply, or "" for an unknown code.
 func (c Code) Message() string {
 	if c > 0 || int(-c) >= len(messages) {
 		return ""
@@ -77,7 +77,7 @@ func (c Code) Message() string {
 	return messages[-c]
 }
 
-// HTTPStatus is the status of the HTTP response that carries a code.
+// HTTPStatus returns the HTTP status of a reply with this code.
 func (c Code) HTTPStatus() int {
 	switch c {
 	case OK:
@@ -88,11 +88,11 @@ func (c Code) HTTPStatus() int {
 	return http.StatusInternalServerError
 }
 
-// MarshalText makes a Code a string in JSON.
+// MarshalText encodes the code in decimal, so that it is a string in JSON.
 func (c Code) MarshalText() ([]byte, error) { return strconv.AppendInt(nil, int64(c), 10), nil }
 
-// UnmarshalText is the inverse of MarshalText. It also takes numbers that are
-// no codes: a newer server may know more of them.
+// UnmarshalText is the inverse of MarshalText. It accepts unknown codes, which a newer server may
+// send.
 func (c *Code) UnmarshalText(text []byte) error {
 	n, err := strconv.Atoi(string(text))
 	if err != nil {
@@ -102,12 +102,12 @@ func (c *Code) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Error is a server's refusal.
+// Error is a reply whose code is not [OK].
 type Error struct {
 	Code      Code
-	Message   string // the server's text for Code
-	Detail    string // one sentence that says what was wrong with which value; may be empty
-	RequestID string // by which the servers' logs know the request
+	Message   string // fixed text for Code
+	Detail    string // one sentence naming the value and the fault; may be empty
+	RequestID string // identifies the request in the servers' logs
 }
 
 func (e *Error) Error() string {
@@ -118,7 +118,7 @@ func (e *Error) Error() string {
 	return text
 }
 
-// Refused reports whether err is a server's refusal with that code.
+// Refused reports whether err is or wraps an [*Error] with the given code.
 func Refused(err error, code Code) bool {
 	var refused *Error
 	return errors.As(err, &refused) && refused.Code == code

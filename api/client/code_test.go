@@ -87,7 +87,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-func TestErrorSaysAllItKnows(t *testing.T) {
+func TestErrorText(t *testing.T) {
 	t.Parallel()
 	for want, e := range map[string]*Error{
 		"File not exist. (-8)":                    {Code: NotExist, Message: "File not exist."},

@@ -6,19 +6,19 @@ import (
 	"time"
 )
 
-// CopyRequest asks for a volume with the content of another one, or of a snapshot.
+// CopyRequest is the request of [Client.Copy].
 type CopyRequest struct {
 	User        string
 	Source      string // path of a volume, or UUID of a snapshot
 	Destination string
-	Size        uint64 // GiB that it has at least; 0: what the source has
-	Lazy        bool   // it reads from the source until somebody has it flattened
+	Size        uint64 // minimum size in GiB; 0 means the size of the source
+	Lazy        bool   // leave the copy dependent on its source instead of flattening it
 }
 
-// Copy makes a volume that can be used at once. Unless r.Lazy is set, the volume soon does not
-// depend on what it was made from. A Copy that was broken off goes on when it is repeated.
+// Copy clones a volume or snapshot, extends the clone to r.Size and, unless r.Lazy is set, starts
+// to flatten it. The new volume is usable immediately. Repeating an interrupted Copy resumes it.
 func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
-	// A volume does not grow while it is flattened, so that begins last.
+	// A volume cannot be extended while it is being flattened, so flattening starts last.
 	if _, err := c.Clone(ctx, CloneRequest{User: r.User, Source: r.Source, Lazy: true, Destination: r.Destination}); err != nil {
 		return FileInfo{}, err
 	}
@@ -27,7 +27,7 @@ func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
 		return FileInfo{}, err
 	}
 	if len(found.FileInfos) != 1 {
-		return FileInfo{}, fmt.Errorf("the server lists %d files as %s", len(found.FileInfos), r.Destination)
+		return FileInfo{}, fmt.Errorf("the server returned %d entries for %s, want 1", len(found.FileInfos), r.Destination)
 	}
 	made := found.FileInfos[0]
 	if length := r.Size << 30; made.FileLength < length {
@@ -42,11 +42,11 @@ func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
 	return made, c.Flatten(ctx, FlattenRequest{User: r.User, File: r.Destination})
 }
 
-// flattenedPoll is between two questions whether a volume is flattened.
+// flattenedPoll is the interval at which Remove retries.
 const flattenedPoll = 200 * time.Millisecond
 
-// Remove deletes a volume. One that is being flattened, as by Copy, can't be deleted yet: Remove
-// waits for that until ctx ends. The error is then that of the last try.
+// Remove is like [Client.DeleteFile], but waits if the volume is being flattened, as it is after
+// [Client.Copy]. If ctx ends first, Remove returns the error of the last attempt.
 func (c *Client) Remove(ctx context.Context, r DeleteFileRequest) error {
 	for {
 		found, err := c.ListFile(ctx, ListFileRequest{User: r.User, File: r.File})

@@ -2,47 +2,48 @@ package client
 
 import "context"
 
-// ChangedRangesRequest asks what differs between a snapshot, or a volume as it is now, and an
-// earlier snapshot: Base. Without a Base it asks where there is data at all.
+// ChangedRangesRequest is the request of [Client.GetChangedRanges]. It compares a target with the
+// snapshot Base. Without Base it requests the target's allocated ranges.
 //
-// The snapshot is the one with a UUID (which must belong to File if that is set), or else that
-// with a Name of the volume File. Without either it is the volume File as it is now. Base is
-// the UUID of a snapshot, or else the name of one of the same volume.
+// The target is the snapshot with the given UUID (which must belong to File, if File is set), or
+// else the snapshot Name of the volume File, or else the current content of File. Base is a
+// snapshot's UUID, or the name of a snapshot of the same volume.
 type ChangedRangesRequest struct {
 	User   string
 	File   string
 	Name   string
 	UUID   string
 	Base   string
-	Offset uint64 // bytes: where to begin
-	Length uint64 // bytes to be told about; 0: up to the end
+	Offset uint64 // first byte to compare
+	Length uint64 // bytes to compare; 0 means to the end
 }
 
-// ChangedRangesReply answers GetChangedRanges with a page.
+// ChangedRangesReply is one page of the result of [Client.GetChangedRanges].
 //
-// All that differs is in it, and some of it may be equal all the same: what was written again
-// as it was, and more of it if the two don't follow each other, as after a rollback or between
-// a clone and what it was made of. Outside the ranges both are equal, or there are zeros if no
-// Base was asked for.
+// Outside the ranges, target and base are identical; without a base, the target reads as zeros.
+// The ranges may include unchanged data: blocks that were rewritten with the same content, and
+// more if the target does not descend linearly from the base, as after a rollback or between a
+// clone and its source.
 type ChangedRangesReply struct {
 	Reply
-	UUID       string `json:",omitempty"` // of the snapshot; empty for a volume as it is now
+	UUID       string `json:",omitempty"` // of the target; empty for a volume's current content
 	Base       string `json:",omitempty"` // UUID of the base
-	FileLength uint64 // bytes of the snapshot or volume
+	FileLength uint64 // size of the target in bytes
 	Ranges     []Range
 
-	// Next is the Offset of the next page; 0 if there is none. Whoever asks for it names the
-	// snapshots by their UUIDs: a name may have passed to another one meanwhile.
+	// Next is the Offset of the next page, or 0 on the last page. Request further pages by UUID,
+	// because a name may be reassigned to another snapshot in the meantime.
 	Next uint64 `json:",omitempty"`
 }
 
-// Range is a run of bytes.
+// Range is a contiguous range of a volume, in bytes.
 type Range struct {
 	Offset uint64
 	Length uint64
 }
 
-// GetChangedRanges returns a page of what differs between two snapshots.
+// GetChangedRanges returns a page of the byte ranges that differ between two snapshots, or between
+// a snapshot and a volume. It reads no volume data.
 func (c *Client) GetChangedRanges(ctx context.Context, r ChangedRangesRequest) (ChangedRangesReply, error) {
 	return get[ChangedRangesReply](ctx, c, "GetChangedRanges", r)
 }

@@ -2,192 +2,197 @@ package client
 
 import "context"
 
-// ListChunkservers returns all chunkservers.
+// ListChunkservers returns the state of all chunkservers. Only administrators may call it.
 func (c *Client) ListChunkservers(ctx context.Context, r ListChunkserversRequest) (ChunkserversReply, error) {
 	return get[ChunkserversReply](ctx, c, "ListChunkservers", r)
 }
 
-// DrainChunkserver has a chunkserver's copies moved to others, until it keeps
-// none.
+// DrainChunkserver starts to move all of a chunkserver's replicas to other chunkservers. Only
+// administrators may call it.
 func (c *Client) DrainChunkserver(ctx context.Context, r DrainChunkserverRequest) error {
 	return c.do(ctx, "DrainChunkserver", r, &Reply{})
 }
 
-// RemoveChunkserver forgets a chunkserver that keeps no copies and does not run.
+// RemoveChunkserver unregisters a chunkserver that is stopped and holds no replicas. Only
+// administrators may call it.
 func (c *Client) RemoveChunkserver(ctx context.Context, r RemoveChunkserverRequest) error {
 	return c.do(ctx, "RemoveChunkserver", r, &Reply{})
 }
 
-// ListCopysets returns all copysets.
+// ListCopysets returns all copysets and the state of their replicas. Only administrators may call
+// it.
 func (c *Client) ListCopysets(ctx context.Context, r ListCopysetsRequest) (CopysetsReply, error) {
 	return get[CopysetsReply](ctx, c, "ListCopysets", r)
 }
 
-// ListAttachments returns what gateways have open.
+// ListAttachments returns the connected gateways, the volumes and snapshots that gateways have
+// open, and all reservations. Only administrators may call it.
 func (c *Client) ListAttachments(ctx context.Context, r ListAttachmentsRequest) (AttachmentsReply, error) {
 	return get[AttachmentsReply](ctx, c, "ListAttachments", r)
 }
 
-// ListChunkserversRequest asks how the chunkservers are.
+// ListChunkserversRequest is the request of [Client.ListChunkservers]. It has no parameters.
 type ListChunkserversRequest struct{}
 
-// DrainChunkserverRequest names a chunkserver that is to leave.
+// DrainChunkserverRequest is the request of [Client.DrainChunkserver].
 type DrainChunkserverRequest struct {
 	ID     uint64
-	Cancel bool // it is to stay
+	Cancel bool // stop draining
 }
 
-// RemoveChunkserverRequest names a chunkserver that has left.
+// RemoveChunkserverRequest is the request of [Client.RemoveChunkserver].
 type RemoveChunkserverRequest struct {
-	ID   uint64
-	Lost bool // for good, although copysets may wait for copies that it has; with ID 0: all that have some and are not known
+	ID uint64
+
+	// Lost declares, after a metadata restore, that the chunkserver will never return. Copysets
+	// then stop waiting for its replicas, which may be the newest. With ID 0 it applies to all
+	// chunkservers that the restored metadata does not list.
+	Lost bool
 }
 
-// ListCopysetsRequest asks who keeps which copies.
+// ListCopysetsRequest is the request of [Client.ListCopysets].
 type ListCopysetsRequest struct {
-	Verify bool // compare the copies, which may take some seconds
+	Verify bool // compare the replicas' content, which can take several seconds
 }
 
-// ListAttachmentsRequest asks what gateways have open.
+// ListAttachmentsRequest is the request of [Client.ListAttachments]. It has no parameters.
 type ListAttachmentsRequest struct{}
 
-// ChunkserversReply answers ListChunkservers.
+// ChunkserversReply is the reply of [Client.ListChunkservers].
 type ChunkserversReply struct {
 	Reply
 	Chunkservers []Chunkserver
 	Strangers    []Stranger `json:",omitempty"`
-	Promised     uint64     `json:",omitempty"` // bytes that all volumes have in all, written or not; 0 if it is not known
-	Taken        uint64     `json:",omitempty"` // bytes that volumes and snapshots take in all, as Space counts them; 0 if it is not known
+	Promised     uint64     `json:",omitempty"` // provisioned bytes: the sum of all volume sizes; 0 if unknown
+	Taken        uint64     `json:",omitempty"` // bytes used by all volumes and snapshots, counted as in Space; 0 if unknown
 }
 
-// Stranger is a chunkserver that is not taken in, as its copies are from before the
-// cluster was restored, and may have writes that are lost elsewhere; or as its directory is of
-// another cluster.
+// Stranger is a chunkserver that the cluster refuses to register. Either its directory belongs to
+// another cluster, or its replicas predate a metadata restore and may hold writes that the other
+// replicas have lost.
 type Stranger struct {
 	Address string
-	Copies  int    // of copysets
-	Cluster string `json:",omitempty"` // that its directory is of; empty if of this one
+	Copies  int    // number of replicas that it holds
+	Cluster string `json:",omitempty"` // cluster that its directory belongs to; empty for this one
 }
 
-// Chunkserver keeps copies of data.
+// Chunkserver is the state of a server that stores replicas, as the leader sees it.
 type Chunkserver struct {
 	ID        uint64
 	Address   string
-	Host      string `json:",omitempty"` // the machine, by which copies are kept apart; empty until it is known
-	Zone      string `json:",omitempty"` // what the machine shares with others, if it was given one
-	Boot      string `json:",omitempty"` // id of the machine's kernel, if Connected, and nobody has named the Host
-	Connected bool   // to the leader
-	Unheard   bool   `json:",omitempty"` // the leader is new, and has yet to hear of it
-	Silent    uint64 // microseconds since it gave a sign of life, if Connected
+	Host      string `json:",omitempty"` // machine name, used to spread replicas; empty until known
+	Zone      string `json:",omitempty"` // failure domain of the machine, if configured
+	Boot      string `json:",omitempty"` // boot ID of the machine's kernel, if Connected and Host was not set explicitly
+	Connected bool   // it has a session with the leader
+	Unheard   bool   `json:",omitempty"` // it has not yet reported to a newly elected leader
+	Silent    uint64 // microseconds since its last heartbeat, if Connected
 
-	// Away is how long the chunkserver has been away, in microseconds, unless it is Connected.
-	// ReplacedIn is how many microseconds are left until others get its copies, if it stays
-	// away.
+	// Away is the time since the chunkserver disconnected. ReplacedIn is the time left until its
+	// replicas are rebuilt elsewhere. Both are in microseconds, and 0 while it is Connected.
 	Away       uint64 `json:",omitempty"`
 	ReplacedIn uint64 `json:",omitempty"`
 
-	Draining  bool   // its copies are moved to others
-	Awaited   bool   `json:",omitempty"` // after a restore: copysets that look for their copies wait until it has been asked
-	Copysets  int    // that it is a member of
-	Primaries int    // of these, whose primary it is
+	Draining  bool   // its replicas are being moved to other chunkservers
+	Awaited   bool   `json:",omitempty"` // after a metadata restore, copysets are waiting for it to report its replicas
+	Copysets  int    // number of copysets that it is a member of
+	Primaries int    // number of copysets that it is the primary of
 	Used      uint64 // bytes, if Connected
 	Free      uint64 // bytes, if Connected
-	Full      bool   // nothing more is written there
-	Version   string // of its program, if Connected
-	Damaged   uint64 // blocks that its search for damage has found since its process began
-	Unmended  uint64 // attempts to put a damaged block right that failed, since then
-	Crowded   int    // copysets that go on without it, as it has no room for what it lacks of them
-	Slow      bool   // it has failed to keep up with the others, again and again
-	Forgetful bool   // it lacked what it had acknowledged, since the leader leads
-	Traffic          // of clients, since then
+	Full      bool   // it rejects writes for lack of space
+	Version   string // software version, if Connected
+	Damaged   uint64 // corrupt blocks found by scrubbing since its process started
+	Unmended  uint64 // failed block repairs since its process started
+	Crowded   int    // number of copysets that it cannot resync for lack of space
+	Slow      bool   // it has repeatedly fallen behind the other replicas
+	Forgetful bool   // it was found to have lost acknowledged writes during this leader's term
+	Traffic          // client I/O since its process started
 
-	FreeFiles uint64  `json:",omitempty"` // that can still be made there, if Files is not 0: each layer of a chunk is one
-	Files     uint64  `json:",omitempty"` // that its file system can have; 0 if nothing is said of that
-	Search    *Search `json:",omitempty"` // for damage; nil if its version does not tell
+	FreeFiles uint64  `json:",omitempty"` // free inodes, if Files is not 0; each layer of a chunk needs one
+	Files     uint64  `json:",omitempty"` // total inodes; 0 if the file system reports no limit
+	Search    *Search `json:",omitempty"` // scrub state; nil for versions that do not report it
 
-	// Unreachable are IDs of others that are Connected: one of the two can't reach the other one.
+	// Unreachable lists connected chunkservers that this one cannot reach, or that cannot reach it.
 	Unreachable []uint64 `json:",omitempty"`
 }
 
-// Search tells how the disk of a chunkserver is searched for damage.
+// Search is the state of a chunkserver's scrubber, which reads the disk to detect corruption.
 type Search struct {
-	Suspect bool    // damage was found, and no search of the whole disk has come through clean since
-	Left    uint64  // known damaged blocks that have not been put right
-	Done    float64 // share of the present search; 1 between two
+	Suspect bool    // corruption was found, and no full scrub has passed cleanly since
+	Left    uint64  // known corrupt blocks that are not yet repaired
+	Done    float64 // completed fraction of the current scrub; 1 between scrubs
 }
 
-// Traffic is what clients have read and written since something began. Two of
-// them, and the time between, make a rate.
+// Traffic holds cumulative counters of client I/O. Subtract two samples to compute a rate.
 type Traffic struct {
 	Reads, ReadBytes, Writes, WrittenBytes uint64
 }
 
-// AttachmentsReply answers ListAttachments.
+// AttachmentsReply is the reply of [Client.ListAttachments].
 type AttachmentsReply struct {
 	Reply
 	Attachments []Attachment
-	Gateways    []Gateway `json:",omitempty"` // that are connected, whether or not they have anything open
+	Gateways    []Gateway `json:",omitempty"` // all connected gateways, including idle ones
 
-	Reservations []Reservation `json:",omitempty"` // for disks, whether or not they are connected
+	Reservations []Reservation `json:",omitempty"` // all reservations, including those of disconnected disks
 }
 
-// Gateway exports volumes.
+// Gateway is a server that exports volumes over NBD.
 type Gateway struct {
 	ID      string
-	Host    string `json:",omitempty"` // address of its machine, unless that is the leader's
-	Version string // of its program; empty of those that are too old to tell
+	Host    string `json:",omitempty"` // address of its machine; empty for the leader's machine
+	Version string // software version; empty for versions that do not report it
 }
 
 // Attachment is a volume or snapshot that a gateway has open.
 type Attachment struct {
-	ID        uint64 // of no other attachment, ever
+	ID        uint64 // unique and never reused
 	File      string
-	Snapshot  string `json:",omitempty"` // name, if it is one
+	Snapshot  string `json:",omitempty"` // name of the snapshot; empty for the volume itself
 	Readonly  bool
 	Gateway   string
-	Connected bool   // the gateway is, to the leader
-	Silent    uint64 // microseconds since it gave a sign of life
-	Traffic          // since the attachment began, as of then
+	Connected bool   // the gateway has a session with the leader
+	Silent    uint64 // microseconds since the gateway's last heartbeat
+	Traffic          // I/O from the start of the attachment to that heartbeat
 
-	Reservation string `json:",omitempty"` // UUID of the one that it is for, if it is a disk's
+	Reservation string `json:",omitempty"` // UUID of the reservation that it serves, if any
 }
 
-// CopysetsReply answers ListCopysets.
+// CopysetsReply is the reply of [Client.ListCopysets].
 type CopysetsReply struct {
 	Reply
 	Copysets []Copyset
 }
 
-// Copyset is a group of chunkservers with equal copies of some of the data.
+// Copyset is a group of chunkservers that store replicas of the same chunks.
 type Copyset struct {
 	ID      uint64
-	Epoch   uint64 // counts its configurations
-	Primary uint64 // the chunkserver that is read and written
+	Epoch   uint64 // incremented by each configuration change
+	Primary uint64 // ID of the chunkserver that serves reads and orders writes
 	Members []CopysetMember
-	Copies  Copies `json:",omitempty"` // unless ListCopysetsRequest.Verify
+	Copies  Copies `json:",omitempty"` // set only with ListCopysetsRequest.Verify
 }
 
-// CopysetMember is a chunkserver's place in a copyset.
+// CopysetMember is one replica of a copyset.
 type CopysetMember struct {
 	Chunkserver uint64
 	State       MemberState
 }
 
-// MemberState tells what a copy may be relied on for.
+// MemberState is the replication state of a replica.
 type MemberState int
 
 const (
-	MemberInSync  MemberState = 1 // has everything that was acknowledged
-	MemberSyncing MemberState = 2 // is being brought up to date
-	MemberOut     MemberState = 3 // lacks something
+	MemberInSync  MemberState = 1 // has every acknowledged write
+	MemberSyncing MemberState = 2 // is being resynced
+	MemberOut     MemberState = 3 // is missing writes
 )
 
-// Copies tells how the copies in sync of a copyset compare.
+// Copies is the result of comparing a copyset's in-sync replicas.
 type Copies int
 
 const (
 	CopiesIdentical Copies = 1
 	CopiesDiffer    Copies = 2
-	CopiesBusy      Copies = 3 // were written all the time
-	CopiesMissing   Copies = 4 // a chunkserver did not answer
+	CopiesBusy      Copies = 3 // continuous writes prevented the comparison
+	CopiesMissing   Copies = 4 // a chunkserver did not reply
 )

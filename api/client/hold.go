@@ -2,33 +2,32 @@ package client
 
 import "context"
 
-// A snapshot can be held by those who need it, such as a backup that reads it, or that will ask
-// what has changed since. What is held isn't deleted by schedules, and by users only if they say
-// that they know. A hold ends when it is released, or after its time: repeating the request
-// renews it.
-
-// HoldSnapshot holds a snapshot, or renews the hold that its owner has.
+// HoldSnapshot places a hold on a snapshot, or renews the hold of the same Owner.
+//
+// A hold protects a snapshot that is still needed, for example as the base of the next incremental
+// backup. Schedules never delete a held snapshot, and DeleteSnapshot does so only with Held set. A
+// hold ends when it is released or expires.
 func (c *Client) HoldSnapshot(ctx context.Context, r HoldSnapshotRequest) error {
 	return c.do(ctx, "HoldSnapshot", r, new(Reply))
 }
 
-// ReleaseSnapshot ends a hold. One that doesn't exist has ended already.
+// ReleaseSnapshot removes a hold. Releasing a hold that does not exist succeeds.
 func (c *Client) ReleaseSnapshot(ctx context.Context, r ReleaseSnapshotRequest) error {
 	return c.do(ctx, "ReleaseSnapshot", r, new(Reply))
 }
 
-// HoldSnapshotRequest names the snapshot Name of the volume File, or else that with a UUID, which
-// must belong to File if that is set.
+// HoldSnapshotRequest selects the snapshot Name of the volume File, or else the snapshot with the
+// given UUID, which must belong to File if File is set.
 type HoldSnapshotRequest struct {
 	User    string
 	File    string
 	Name    string
 	UUID    string
-	Owner   string // tells people who needs the snapshot, in at most 255 bytes; each owner has one hold of it
-	Seconds uint64 // from now on
+	Owner   string // identifies the holder, at most 255 bytes; each owner has one hold per snapshot
+	Seconds uint64 // time until the hold expires, from 1 second to 10 years
 }
 
-// ReleaseSnapshotRequest names a snapshot as HoldSnapshotRequest does.
+// ReleaseSnapshotRequest selects a snapshot as [HoldSnapshotRequest] does, and the hold by Owner.
 type ReleaseSnapshotRequest struct {
 	User  string
 	File  string
@@ -37,8 +36,8 @@ type ReleaseSnapshotRequest struct {
 	Owner string
 }
 
-// Hold says who needs a snapshot.
+// Hold protects a snapshot from deletion. See [Client.HoldSnapshot].
 type Hold struct {
 	Owner   string
-	Seconds uint64 // that are left
+	Seconds uint64 // time until it expires
 }

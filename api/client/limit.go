@@ -2,80 +2,80 @@ package client
 
 import "context"
 
-// LimitFile says how fast the clients of a volume may go, from the next second on.
+// LimitFile replaces a volume's I/O rate limit. The limit takes effect within about a second. Only
+// administrators may call it.
 func (c *Client) LimitFile(ctx context.Context, r LimitFileRequest) error {
 	return c.do(ctx, "LimitFile", r, new(Reply))
 }
 
-// SetQuota says how much the volumes of a user may have in all.
+// SetQuota sets or removes a user's quotas. Only administrators may call it.
 func (c *Client) SetQuota(ctx context.Context, r SetQuotaRequest) error {
 	return c.do(ctx, "SetQuota", r, new(Reply))
 }
 
-// ListQuotas returns what each user has and may have.
+// ListQuotas returns the usage and quotas of all users. Only administrators may call it.
 func (c *Client) ListQuotas(ctx context.Context, r ListQuotasRequest) (QuotasReply, error) {
 	return get[QuotasReply](ctx, c, "ListQuotas", r)
 }
 
-// GetQuota returns what the user has and may have.
+// GetQuota returns the usage and quotas of one user.
 func (c *Client) GetQuota(ctx context.Context, r QuotaRequest) (QuotaReply, error) {
 	return get[QuotaReply](ctx, c, "GetQuota", r)
 }
 
-// LimitFileRequest limits a volume. What is left empty is not limited.
+// LimitFileRequest is the request of [Client.LimitFile]. The zero Limit removes the limit.
 type LimitFileRequest struct {
 	User string
 	File string
 	Limit
 }
 
-// Limit says how fast the clients of a volume may go together. Zeros mean that there is no
-// limit.
+// Limit is the I/O rate limit that all clients of a volume share. Zero means unlimited.
 type Limit struct {
-	IOPS      uint64 `json:",omitempty"` // reads and writes per second
-	Bandwidth uint64 `json:",omitempty"` // read and written per second
-	Burst     uint64 `json:",omitempty"` // seconds for which a volume that was idle may go ahead of its limit
+	IOPS      uint64 `json:",omitempty"` // reads plus writes per second, at least 10
+	Bandwidth uint64 `json:",omitempty"` // bytes read plus written per second, at least 1 MiB
+	Burst     uint64 `json:",omitempty"` // seconds of unused allowance that an idle volume may accumulate, at most 3600
 }
 
-// SetQuotaRequest sets the quotas of a user. If only one of the two is set, the other one stays as
-// it is. If none is, the user has none any more.
+// SetQuotaRequest is the request of [Client.SetQuota]. If only one of Size and Used is set, the
+// other quota is unchanged. If neither is set, both quotas are removed.
 type SetQuotaRequest struct {
-	For  string
-	Size uint64  `query:"omitzero"` // GiB that volumes may have in all
-	Used *uint64 // GiB that volumes and snapshots may take, see Quota.Used; 0: as much as the user likes
+	For  string  // the user
+	Size uint64  `query:"omitzero"` // limit on Quota.Size in GiB
+	Used *uint64 // limit on Quota.Used in GiB; a pointer to 0 removes this quota
 }
 
-// ListQuotasRequest asks for the quotas of all users.
+// ListQuotasRequest is the request of [Client.ListQuotas]. It has no parameters.
 type ListQuotasRequest struct{}
 
-// QuotaRequest asks for the quota of the user.
+// QuotaRequest is the request of [Client.GetQuota].
 type QuotaRequest struct{ User string }
 
-// QuotasReply answers ListQuotas.
+// QuotasReply is the reply of [Client.ListQuotas].
 type QuotasReply struct {
 	Reply
 	Quotas []Quota
 }
 
-// QuotaReply answers GetQuota.
+// QuotaReply is the reply of [Client.GetQuota].
 type QuotaReply struct {
 	Reply
 	Quota Quota
 }
 
-// Quota is what a user has, and may have.
+// Quota is a user's usage and limits.
 type Quota struct {
 	User string
-	Size uint64 // bytes that the user's volumes have in all, written or not
+	Size uint64 // provisioned bytes: the sum of the user's volume sizes
 
-	// Used is what the user's volumes and snapshots take, in bytes, as Space counts them. What
-	// several volumes have in one file is divided among them. It is nil while it is not known.
+	// Used is the space that the user's volumes and snapshots occupy, in bytes, counted as in
+	// [Space]. A file shared by several volumes is split among them. It is nil while unknown.
 	Used *uint64 `json:",omitempty"`
 
-	// MaxSize is the Size beyond which the user gets no new volumes, snapshots or clones, and no
-	// larger ones. 0: there is none. What is there can be written all the same.
+	// MaxSize is the quota on Size, or 0 for none. Beyond it the user cannot create or extend
+	// volumes, snapshots or clones. Existing volumes remain writable.
 	MaxSize uint64 `json:",omitempty"`
 
-	// MaxUsed is likewise of Used. It holds some ten seconds after that was reached.
+	// MaxUsed is the same kind of quota on Used. It is enforced about ten seconds after it is reached.
 	MaxUsed uint64 `json:",omitempty"`
 }

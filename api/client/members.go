@@ -2,83 +2,83 @@ package client
 
 import "context"
 
-// ListServers returns the metadata servers.
+// ListServers returns the state of the metadata servers. Only administrators may call it.
 func (c *Client) ListServers(ctx context.Context, r ListServersRequest) (ServersReply, error) {
 	return get[ServersReply](ctx, c, "ListServers", r)
 }
 
-// JoinServer takes in a metadata server that waits for it, or finds one at its new address.
-// The server is brought up to date, and votes then.
+// JoinServer adds a metadata server that is waiting to join, or records a member's new address. A
+// new server becomes a voter after it has caught up. Only administrators may call it.
 func (c *Client) JoinServer(ctx context.Context, r JoinServerRequest) error {
 	return c.do(ctx, "JoinServer", r, &Reply{})
 }
 
-// RemoveServer takes a metadata server out of the cluster. The leader hands its
-// leadership over first.
+// RemoveServer removes a metadata server from the cluster. If it is the leader, it transfers the
+// leadership first. Only administrators may call it.
 func (c *Client) RemoveServer(ctx context.Context, r RemoveServerRequest) error {
 	return c.do(ctx, "RemoveServer", r, &Reply{})
 }
 
-// TransferLeadership makes another metadata server the leader.
+// TransferLeadership makes another metadata server the leader. Only administrators may call it.
 func (c *Client) TransferLeadership(ctx context.Context, r TransferLeadershipRequest) error {
 	return c.do(ctx, "TransferLeadership", r, &Reply{})
 }
 
-// ListServersRequest asks how the metadata servers are.
+// ListServersRequest is the request of [Client.ListServers]. It has no parameters.
 type ListServersRequest struct{}
 
-// JoinServerRequest names a metadata server that runs.
+// JoinServerRequest is the request of [Client.JoinServer]. The server must be running.
 type JoinServerRequest struct {
 	ID          string
-	RaftAddress string // where the other servers reach it
+	RaftAddress string // host:port at which the other servers reach it
 }
 
-// RemoveServerRequest names a metadata server that is to leave.
+// RemoveServerRequest is the request of [Client.RemoveServer].
 type RemoveServerRequest struct {
 	ID   string
-	Dead bool // it doesn't run, and never will again; else it must run
+	Dead bool // the server is permanently down; without Dead it must be running
 }
 
-// TransferLeadershipRequest names the next leader.
+// TransferLeadershipRequest is the request of [Client.TransferLeadership].
 type TransferLeadershipRequest struct {
-	ID string // default: the one that is most up to date
+	ID string // the new leader; by default the most up-to-date follower
 }
 
-// ServersReply answers ListServers.
+// ServersReply is the reply of [Client.ListServers].
 type ServersReply struct {
 	Reply
-	Cluster string // its UUID
-	MayFail int    // how many more servers may fail without stopping the cluster
+	Cluster string // UUID of the cluster
+	MayFail int    // number of further servers that can fail without loss of quorum
 	Servers []Server
 }
 
-// Server is a metadata server.
+// Server is the state of a metadata server, as the leader sees it.
 type Server struct {
 	ID          string
-	Address     string // of its API
-	RaftAddress string // where the other servers reach it
+	Address     string // host:port of its API
+	RaftAddress string // host:port at which the other servers reach it
 	Role        ServerRole
-	Connected   bool   // it answers the leader
-	Healthy     bool   // and hears of it
-	Silent      uint64 // microseconds since it heard of the leader, if Connected
-	Applied     uint64 // the last log entry that it has carried out, if Connected
-	Behind      uint64 // how many others have more, if Connected
-	Version     string // of its program, if Connected
+	Connected   bool   // it replies to the leader
+	Healthy     bool   // it is Connected and receives the leader's heartbeats
+	Silent      uint64 // microseconds since it received a heartbeat, if Connected
+	Applied     uint64 // index of the last log entry that it has applied, if Connected
+	Behind      uint64 // log entries by which it lags the most advanced server, if Connected
+	Version     string // software version, if Connected
 
-	// Fault is what is wrong with it, or why it has given up, if it has told.
+	// Fault describes a failure that the server has reported, such as the reason why it stopped.
 	Fault string `json:",omitempty"`
 }
 
-// ServerRole is what a metadata server does.
+// ServerRole is a metadata server's role in Raft.
 type ServerRole int
 
 const (
 	ServerLeader  ServerRole = 1
 	ServerVoter   ServerRole = 2
-	ServerJoining ServerRole = 3 // is being brought up to date, and votes then
+	ServerJoining ServerRole = 3 // catching up; it becomes a voter afterward
 )
 
-// String names the role to people.
+// String returns "leader", "voter" or "joining".
 func (r ServerRole) String() string {
 	switch r {
 	case ServerLeader:

@@ -2,25 +2,24 @@ package client
 
 import "iter"
 
-// Page says which part of a list is wanted.
+// Page selects a part of a list.
 type Page struct {
 	Limit  uint64 `query:"omitzero"` // maximum number of elements; 0 means 10
-	Offset uint64 // elements to pass over
+	Offset uint64 // number of elements to skip
 }
 
-// pageSize is how many elements All asks for at once.
+// pageSize is the number of elements that All requests at a time.
 const pageSize = 1000
 
-// All goes through a list, however long it is, for which it asks page by page. An error is the last that comes.
+// All returns an iterator over a list of any length. It calls fetch for one page after another.
+// If fetch fails, the iterator yields the error and stops.
 //
-//	for snapshot, err := range client.All(func(p client.Page) ([]client.Snapshot, error) {
-//		reply, err := c.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: "ann", Page: p})
-//		return reply.Snapshots, err
-//	}) {
-func All[E any](ask func(Page) ([]E, error)) iter.Seq2[E, error] {
+// Pages are selected by offset, so concurrent changes to the list can cause elements to be skipped
+// or repeated.
+func All[E any](fetch func(Page) ([]E, error)) iter.Seq2[E, error] {
 	return func(yield func(E, error) bool) {
 		for page := (Page{Limit: pageSize}); ; page.Offset += page.Limit {
-			found, err := ask(page)
+			found, err := fetch(page)
 			if err != nil {
 				var none E
 				yield(none, err)

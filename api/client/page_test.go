@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// A list is gone through to its end, or to its first error, and no further than somebody wants.
+// All stops at the end of the list, at the first error, or when the caller breaks.
 func TestAll(t *testing.T) {
 	t.Parallel()
 	failure := errors.New("failure")

@@ -1,28 +1,28 @@
 package client
 
-// Reply is what all replies begin with, and all that most consist of.
+// Reply holds the fields common to all replies.
 type Reply struct {
 	Code      Code
 	Message   string
 	RequestID string `json:"RequestId"`
-	Detail    string `json:",omitempty"` // only with a failure
+	Detail    string `json:",omitempty"` // explains a failure
 	Warnings  string `json:",omitempty"` // names the parameters that the server ignored
 }
 
-// Head returns the part that all replies have.
+// Head returns r. Through embedding, it gives access to the common fields of any reply.
 func (r *Reply) Head() *Reply { return r }
 
-// UUIDReply answers CreateSnapshot, with the snapshot's UUID, and Clone and
-// Recover, with that of their task.
+// UUIDReply is the reply of CreateSnapshot, with the snapshot's UUID, and of Clone and Recover,
+// with the task's UUID.
 type UUIDReply struct {
 	Reply
 	UUID string
 }
 
-// FilesReply answers ListFile and Children.
+// FilesReply is the reply of [Client.ListFile] and [Client.Children].
 type FilesReply struct {
 	Reply
-	TotalCount int // without Limit and Offset
+	TotalCount int // length of the whole list, regardless of Limit and Offset
 	FileInfos  []FileInfo
 
 	// Deleted is set only by Children. It lists the dependent clones in /RecycleBin, which do not
@@ -30,28 +30,28 @@ type FilesReply struct {
 	Deleted []FileInfo `json:",omitempty"`
 }
 
-// FileInfo is a volume or directory.
+// FileInfo describes a volume or directory.
 type FileInfo struct {
 	File        string // full path
-	User        string // its owner
+	User        string // owner
 	Type        FileType
-	Time        uint64 // of creation, microseconds since the epoch
-	FileLength  uint64 // bytes
+	Time        uint64 // creation time in microseconds since the Unix epoch
+	FileLength  uint64 // size in bytes
 	StripeUnit  uint64 // bytes
 	StripeCount uint64
 	Status      FileStatus
 	Readonly    bool
-	Progress    int // percent: of the flattening while Flattening, 0 while Unflattened, else 100
+	Progress    int // percent flattened: 0 while Unflattened, 100 when FileDone
 
-	Mark     Mark              `json:",omitempty"` // says that the content of a volume is not whole
+	Mark     Mark              `json:",omitempty"` // set while the volume's content is incomplete
 	Schedule *SnapshotSchedule `json:",omitempty"`
 
-	Limit *Limit `json:",omitempty"` // how fast the clients of a volume may go; nil: as fast as they can
-	Space *Space `json:",omitempty"` // what a volume takes with its snapshots; nil while that is not known
-	ID    string `json:",omitempty"` // names a volume for good, whatever its path; no other has it, in any cluster
+	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none
+	Space *Space `json:",omitempty"` // space used by the volume and its snapshots; nil while unknown
+	ID    string `json:",omitempty"` // identifies the volume across renames; unique across clusters
 }
 
-// FileType is the type of a FileInfo.
+// FileType distinguishes volumes from directories.
 type FileType int
 
 const (
@@ -60,39 +60,41 @@ const (
 	UnknownFile FileType = 2
 )
 
-// FileStatus tells how a volume stands to what it was cloned from.
+// FileStatus reports whether a volume depends on the snapshot that it was cloned from.
 type FileStatus int
 
 const (
-	FileDone    FileStatus = 0
-	Flattening  FileStatus = 1
+	FileDone    FileStatus = 0 // an independent volume
+	Flattening  FileStatus = 1 // a clone that is becoming independent
 	Unflattened FileStatus = 2 // a clone that still reads from its parent
 )
 
-// SnapshotsReply answers GetFileSnapshotInfo and GetFileSnapshotList.
+// SnapshotsReply is the reply of [Client.GetFileSnapshotInfo], [Client.GetFileSnapshotList] and
+// [Client.CreateSnapshots].
 type SnapshotsReply struct {
 	Reply
-	TotalCount int // without Limit and Offset
+	TotalCount int // length of the whole list, regardless of Limit and Offset
 	Snapshots  []Snapshot
 }
 
-// Snapshot is a volume's content as of a moment.
+// Snapshot describes a read-only, point-in-time image of a volume.
 type Snapshot struct {
 	UUID       string
-	User       string // its owner: that of the volume
+	User       string // owner of the volume
 	File       string // path of the volume
-	SeqNum     uint64 // counts up per volume
+	SeqNum     uint64 // increases with each snapshot of the volume
 	Name       string
-	Time       uint64 // of creation, microseconds since the epoch
-	FileLength uint64 // bytes
+	Time       uint64 // creation time in microseconds since the Unix epoch
+	FileLength uint64 // size in bytes
 	Status     SnapshotStatus
-	Progress   int // percent: of the deletion while SnapshotDeleting, else 100
+	Progress   int // percent deleted while SnapshotDeleting, otherwise 100
 
-	Holds  []Hold `json:",omitempty"` // of those who need it
+	Holds  []Hold `json:",omitempty"` // unexpired holds
 	MadeBy Maker  `json:",omitempty"`
 }
 
-// SnapshotStatus is the status of a Snapshot.
+// SnapshotStatus is the state of a snapshot. Servers send only SnapshotDone and SnapshotDeleting;
+// the other values exist for compatibility.
 type SnapshotStatus int
 
 const (
@@ -104,31 +106,31 @@ const (
 	SnapshotError         SnapshotStatus = 5
 )
 
-// TasksReply answers GetCloneTasks and GetCloneTaskList.
+// TasksReply is the reply of [Client.GetCloneTasks] and [Client.GetCloneTaskList].
 type TasksReply struct {
 	Reply
-	TotalCount int // without Limit and Offset
+	TotalCount int // length of the whole list, regardless of Limit and Offset
 	TaskInfos  []TaskInfo
 }
 
-// TaskInfo is the record of a clone or recover.
+// TaskInfo is the record of a clone or rollback.
 type TaskInfo struct {
 	UUID       string
-	User       string // who asked for it
-	File       string // path of the volume that is made or recovered
-	Src        string // UUID of a snapshot, or path of a volume
+	User       string // user that requested the task
+	File       string // path of the volume that is created or rolled back
+	Src        string // source: UUID of a snapshot, or path of a volume
 	TaskType   TaskType
 	TaskStatus TaskStatus
-	Time       uint64 // of creation, microseconds since the epoch
+	Time       uint64 // creation time in microseconds since the Unix epoch
 	IsLazy     bool
-	FileType   SourceType // what Src is
+	FileType   SourceType // kind of Src
 	NextStep   int        // StepRecoverChunk or StepEnd
 	Progress   int        // percent
 
-	Undo string `json:",omitempty"` // name of the snapshot that has what a volume was before it was recovered
+	Undo string `json:",omitempty"` // name of the snapshot that holds the content from before a rollback
 }
 
-// TaskType is the type of a TaskInfo.
+// TaskType distinguishes clones from rollbacks.
 type TaskType int
 
 const (
@@ -136,7 +138,8 @@ const (
 	TaskRecover TaskType = 1
 )
 
-// TaskStatus is the status of a TaskInfo.
+// TaskStatus is the state of a task. Servers send only TaskDone, TaskCloning (while flattening) and
+// TaskMetaInstalled; the other values exist for compatibility.
 type TaskStatus int
 
 const (
@@ -147,17 +150,17 @@ const (
 	TaskErrorCleaning TaskStatus = 4
 	TaskError         TaskStatus = 5
 	TaskRetrying      TaskStatus = 6
-	TaskMetaInstalled TaskStatus = 7 // a lazy clone, usable, not flattened
+	TaskMetaInstalled TaskStatus = 7 // a lazy clone that is usable but not flattened
 )
 
-// The steps of a task, as the original service numbers them. Of the nine there are, these
-// are what a task has before it here: the others take no time.
+// Values of [TaskInfo.NextStep]. The original service numbers nine steps. The other seven take no
+// time here, so they are never reported.
 const (
-	StepRecoverChunk = 4 // the volume is there, and still reads from its source
+	StepRecoverChunk = 4 // the volume exists and still reads from its source
 	StepEnd          = 8
 )
 
-// SourceType says what a clone was made of.
+// SourceType is the kind of object that a task reads from.
 type SourceType int
 
 const (
@@ -165,21 +168,21 @@ const (
 	FromSnapshot SourceType = 1
 )
 
-// RefStatusReply answers GetCloneRefStatus.
+// RefStatusReply is the reply of [Client.GetCloneRefStatus].
 type RefStatusReply struct {
 	Reply
 	RefStatus     RefStatus
 	TotalCount    int
-	CloneFileInfo []CloneFile // those to be checked
+	CloneFileInfo []CloneFile // always empty, because servers never send RefUnchecked
 }
 
-// RefStatus says whether anything depends on a volume.
+// RefStatus reports whether clones depend on a volume.
 type RefStatus int
 
 const (
 	Unreferenced RefStatus = 0
 	Referenced   RefStatus = 1
-	RefUnchecked RefStatus = 2 // if any of CloneFileInfo exists
+	RefUnchecked RefStatus = 2 // referenced if any volume in CloneFileInfo exists; never sent
 )
 
 // CloneFile is a clone that may depend on a volume.
@@ -189,16 +192,16 @@ type CloneFile struct {
 	Inode uint64
 }
 
-// FamilyReply answers GetFamily. Family has the volumes that the one asked for reads from, the
-// farthest first, that volume, and those that read from it, each behind its parent.
+// FamilyReply is the reply of [Client.GetFamily]. Family lists the volume's ancestors, most distant
+// first, then the volume, then its descendants, each after its parent.
 type FamilyReply struct {
 	Reply
 	Family []Relative
-	More   bool // there are more clones than are told
+	More   bool // descendants beyond the first 200 were omitted
 }
 
-// Relative is a volume, and the snapshot that it reads from. A snapshot without a Name was made
-// for a clone of its volume.
+// Relative is a volume and the snapshot that it reads from. A Parent without a Name is a hidden
+// snapshot, taken when a volume was cloned directly.
 type Relative struct {
 	FileInfo
 	Parent *Snapshot `json:",omitempty"`

@@ -7,35 +7,31 @@ import (
 	"strings"
 )
 
-// The fields of a request are its parameters. What is left empty is not sent.
-// Paths are absolute. User is the owner of what the request is about, or
-// "root", who may do everything.
-
-// CreateFileRequest makes a volume. Parents of File must exist.
+// CreateFileRequest is the request of [Client.CreateFile]. The parent directory of File must exist.
 type CreateFileRequest struct {
 	User        string
 	File        string
 	Size        uint64 // GiB
-	StripeUnit  uint64 // bytes, a multiple of 4 KiB that divides the chunk size; 0 if StripeCount is
-	StripeCount uint64 // 1 to 64; 0 for no stripes
-	PoolSet     string // default: the default poolset
+	StripeUnit  uint64 // bytes; a multiple of 4 KiB that divides the chunk size, or 0 for no striping
+	StripeCount uint64 // 1 to 64, or 0 for no striping
+	PoolSet     string // empty means "default"
 }
 
-// CreateDirRequest makes a directory.
+// CreateDirRequest is the request of [Client.CreateDir].
 type CreateDirRequest struct {
 	User string
 	File string
 }
 
-// DeleteFileRequest deletes a volume or an empty directory.
+// DeleteFileRequest is the request of [Client.DeleteFile] and [Client.Remove].
 type DeleteFileRequest struct {
 	User string
 	File string
 }
 
-// ListFileRequest asks for the volume or directory File, or else for the entries of the
-// directory Dir, sorted by name. These are what belongs to the user, and the directories of
-// others that lead to something of the user's. Root and administrators see everything.
+// ListFileRequest selects the volume or directory File, or else the entries of the directory Dir,
+// sorted by name. Users see their own entries and the directories that lead to them. Root and
+// administrators see all entries.
 type ListFileRequest struct {
 	User string
 	Dir  string
@@ -43,36 +39,35 @@ type ListFileRequest struct {
 	Page
 }
 
-// RenameRequest gives a volume another path.
+// RenameRequest is the request of [Client.Rename].
 type RenameRequest struct {
 	User        string
 	File        string
 	Destination string
 }
 
-// ExtendRequest makes a volume larger.
+// ExtendRequest is the request of [Client.Extend].
 type ExtendRequest struct {
 	User string
 	File string
-	Size uint64 // GiB
+	Size uint64 // new size in GiB
 }
 
-// RestoreFileRequest takes a deleted volume out of /RecycleBin, back to where
-// it was.
+// RestoreFileRequest is the request of [Client.RestoreFile].
 type RestoreFileRequest struct {
 	User string
-	File string // in /RecycleBin
+	File string // the volume's path in /RecycleBin
 }
 
-// ChildrenRequest asks for the clones that read from a volume's snapshots, or
-// from the one with a Name.
+// ChildrenRequest selects the clones of the snapshot Name of the volume File or, without Name, the
+// clones of the volume and of all its snapshots.
 type ChildrenRequest struct {
 	User string
 	File string
 	Name string
 }
 
-// CreateSnapshotRequest takes a snapshot.
+// CreateSnapshotRequest is the request of [Client.CreateSnapshot].
 type CreateSnapshotRequest struct {
 	User   string
 	File   string
@@ -80,43 +75,42 @@ type CreateSnapshotRequest struct {
 	MadeBy Maker // ByUser or ByBackup
 }
 
-// CreateSnapshotsRequest takes snapshots of several volumes at one moment.
+// CreateSnapshotsRequest is the request of [Client.CreateSnapshots].
 type CreateSnapshotsRequest struct {
 	User     string
-	Snapshot []string // each as PATH@NAME
+	Snapshot []string // 1 to 64 names of the form PATH@NAME, each of a different volume
 }
 
-// DeleteSnapshotRequest deletes the snapshot Name of the volume File, or else
-// that with a UUID, which must belong to File if that is set.
+// DeleteSnapshotRequest selects the snapshot Name of the volume File, or else the snapshot with the
+// given UUID, which must belong to File if File is set.
 type DeleteSnapshotRequest struct {
 	User string
 	File string
 	Name string
 	UUID string
-	Held bool // also if somebody holds it
+	Held bool // delete it even if it has holds
 }
 
-// CancelSnapshotRequest cancels a snapshot that is not finished.
+// CancelSnapshotRequest is the request of [Client.CancelSnapshot].
 type CancelSnapshotRequest struct {
 	User string
 	File string
 	UUID string
 }
 
-// SnapshotInfoRequest asks for the snapshot with a UUID (which must belong to
-// File if that is set), or else for that with a Name of the volume File, or
-// else for all of the volume File, or else for all of the user. Those that the system made are in
-// the list of a volume only if Made is set, and not in that of a user.
+// SnapshotInfoRequest selects snapshots by the first of these that is set: UUID (the snapshot must
+// belong to File, if File is set), Name together with File, File, or User.
 type SnapshotInfoRequest struct {
 	User string
 	File string
 	Name string
 	UUID string
-	Made bool
+	Made bool // when listing a volume, include snapshots made by schedules, rollbacks and backups
 	Page
 }
 
-// SnapshotListRequest asks for all users' snapshots that match; Made is as in SnapshotInfoRequest.
+// SnapshotListRequest is a filter for [Client.GetFileSnapshotList]. Empty fields match everything.
+// Made has the same meaning as in [SnapshotInfoRequest].
 type SnapshotListRequest struct {
 	User   string
 	UUID   string
@@ -126,12 +120,13 @@ type SnapshotListRequest struct {
 	Page
 }
 
-// CloneRequest makes a volume with the content of the snapshot Name of the volume File. The
-// volume is a lazy clone: it can be used at once, and reads from the snapshot until it is
-// flattened.
+// CloneRequest is the request of [Client.Clone]. It has two forms.
 //
-// Without File and Name, the content is that of Source: the UUID of a snapshot, or the path of
-// a volume, for its present content. Unless Lazy is set, flattening then starts by itself.
+// With File and Name, it creates a lazy clone of that snapshot. The clone is usable immediately and
+// reads from the snapshot until it is flattened.
+//
+// Otherwise it clones Source, which is the UUID of a snapshot or the path of a volume, meaning its
+// current content. Flattening then starts automatically unless Lazy is set.
 type CloneRequest struct {
 	User        string
 	File        string
@@ -140,35 +135,34 @@ type CloneRequest struct {
 	Source      string
 	Lazy        bool // only with Source
 	Destination string
-	Poolset     string // default: that of the volume, and no other is supported
+	Poolset     string // must be empty or the source's poolset
 }
 
-// RecoverRequest makes a volume's content that of the snapshot Name of the
-// volume File, or else that of the snapshot with the UUID Source, which must
-// belong to the volume Destination.
+// RecoverRequest selects the snapshot Name of the volume File, or else the snapshot whose UUID is
+// Source, which must belong to the volume Destination.
 type RecoverRequest struct {
 	User        string
 	File        string
 	Name        string
 	Source      string
 	Destination string // only with Source
-	Lazy        bool   // only with Source, and only remembered: it is done at once
+	Lazy        bool   // only with Source; recorded in the task but has no effect
 
-	// Undo is how long a snapshot keeps what the volume was before, in seconds: 0 frees that at
-	// once, nil means as long as the cluster is set to, which is a day unless somebody changed it.
+	// Undo is the time, in seconds, for which a snapshot retains the content from before the
+	// rollback. Zero frees that content immediately. Nil means the cluster's setting, one day by
+	// default.
 	Undo *uint64
 }
 
-// FlattenRequest makes the clone File, or else that with the task UUID,
-// independent of what it was cloned from.
+// FlattenRequest selects the clone File, or else the clone whose task has the given UUID.
 type FlattenRequest struct {
 	User string
 	File string
 	UUID string
 }
 
-// CloneTasksRequest asks for the user's task with a UUID, or else for those of
-// the volume File, or else for all.
+// CloneTasksRequest selects the task with the given UUID, or else the tasks of the volume File, or
+// else all of the user's tasks.
 type CloneTasksRequest struct {
 	User string
 	UUID string
@@ -176,13 +170,13 @@ type CloneTasksRequest struct {
 	Page
 }
 
-// CleanCloneTaskRequest removes the record of a finished task.
+// CleanCloneTaskRequest is the request of [Client.CleanCloneTask].
 type CleanCloneTaskRequest struct {
 	User string
 	UUID string
 }
 
-// CloneTaskListRequest asks for all users' tasks that match.
+// CloneTaskListRequest is a filter for [Client.GetCloneTaskList]. Empty fields match everything.
 type CloneTaskListRequest struct {
 	User        string
 	UUID        string
@@ -193,13 +187,13 @@ type CloneTaskListRequest struct {
 	Page
 }
 
-// CloneRefStatusRequest asks whether clones depend on a volume.
+// CloneRefStatusRequest is the request of [Client.GetCloneRefStatus].
 type CloneRefStatusRequest struct {
 	User   string
-	Source string // path
+	Source string // path of a volume
 }
 
-// FamilyRequest asks for the family of a volume.
+// FamilyRequest is the request of [Client.GetFamily].
 type FamilyRequest struct {
 	User string
 	File string
@@ -233,7 +227,7 @@ func encode(action string, request any) string {
 	return query
 }
 
-// escape is url.QueryEscape for a server to which a plus is a plus.
+// escape is url.QueryEscape, but encodes a space as %20 because the server can read "+" literally.
 func escape(value string) string {
 	return strings.ReplaceAll(url.QueryEscape(value), "+", "%20")
 }

@@ -7,58 +7,47 @@ import (
 	"github.com/google/uuid"
 )
 
-// A disk of a machine, such as /dev/nbd0 or that of a virtual machine, has its volume or
-// snapshot reserved. It is used over NBD by the export "disk:" and the reservation's UUID,
-// through any gateway, by one connection at a time. The reservation outlives connections
-// and gateways. While it lasts nobody else can write to the volume, take it back to a
-// snapshot or delete it; when it has ended, the export is gone for good.
-//
-// To take the place of another disk, a new one names the other's reservation as After. The new
-// disk can connect and learn its size. Its requests wait until the other one has disconnected
-// properly, or was deleted, or TakeOver says so. The former disk is shut out before the first
-// of them is carried out.
-
-// CreateReservation reserves a volume or snapshot for a disk.
+// CreateReservation reserves a volume or snapshot for a disk. See [Reservation].
 func (c *Client) CreateReservation(ctx context.Context, r CreateReservationRequest) (Reservation, error) {
 	reply, err := get[ReservationReply](ctx, c, "CreateReservation", r)
 	return reply.Reservation, err
 }
 
-// DeleteReservation ends the reservation of a disk that is no more. If another reservation
-// waits for it, that one takes its place.
+// DeleteReservation ends the reservation of a disk that no longer exists. A successor that is
+// waiting for it takes over. Deleting a reservation that does not exist succeeds.
 func (c *Client) DeleteReservation(ctx context.Context, r DeleteReservationRequest) error {
 	return c.do(ctx, "DeleteReservation", r, new(Reply))
 }
 
-// TakeOver has a reservation take the place of the one that it waits for.
+// TakeOver ends the reservation that the given one is waiting for, which fences the old disk. It
+// also confirms a reservation that is Doubtful.
 func (c *Client) TakeOver(ctx context.Context, r TakeOverRequest) (Reservation, error) {
 	reply, err := get[ReservationReply](ctx, c, "TakeOver", r)
 	return reply.Reservation, err
 }
 
-// GetReservations returns reservations of what is the user's.
+// GetReservations returns a page of the reservations of the user's volumes and snapshots.
 func (c *Client) GetReservations(ctx context.Context, r ReservationsRequest) (ReservationsReply, error) {
 	return get[ReservationsReply](ctx, c, "GetReservations", r)
 }
 
-// MarkFile says whether the content of a volume is whole.
+// MarkFile marks a volume's content as incomplete, or clears the mark.
 func (c *Client) MarkFile(ctx context.Context, r MarkFileRequest) error {
 	return c.do(ctx, "MarkFile", r, new(Reply))
 }
 
-// CreateReservationRequest reserves the volume File, or its snapshot Name, for a disk. A
-// request with the same Machine and Device gets the same reservation, as long as that
-// lasts.
+// CreateReservationRequest selects the volume File, or its snapshot Name. While a reservation
+// lasts, a request with the same Machine and Device returns it again.
 type CreateReservationRequest struct {
 	User     string
 	File     string
 	Name     string
-	Readonly bool   // as snapshots are anyway
-	Machine  string // where the disk is
-	Device   string // names the disk on its machine: best at random, and written down before
-	Purpose  string // says to people what the disk is for
-	After    string // UUID of the reservation whose place this is to take, when that has ended
-	Mark     Mark   // what the disk goes on with: a volume that is Restoring is reserved for that only
+	Readonly bool   // implied for a snapshot
+	Machine  string // name of the machine that has the disk
+	Device   string // identifies the disk on that machine; preferably random, and persisted before the request
+	Purpose  string // optional description for operators
+	After    string // UUID of the reservation to wait for and then replace
+	Mark     Mark   // work that the disk resumes; a Restoring volume can be reserved only with that mark
 
 	// Derive assigns the UUID given by [SuccessorUUID] instead of a random one. It requires After.
 	// Servers up to version 0.2.0 ignore it.
@@ -74,20 +63,20 @@ func SuccessorUUID(after, machine, device string) string {
 	return uuid.NewSHA1(uuid.NameSpaceURL, []byte("localsnap:"+strings.ToLower(after)+"\x00"+machine+"\x00"+device)).String()
 }
 
-// DeleteReservationRequest names a reservation.
+// DeleteReservationRequest is the request of [Client.DeleteReservation].
 type DeleteReservationRequest struct {
 	User string
 	UUID string
 }
 
-// TakeOverRequest names a reservation that waits, or is Doubtful.
+// TakeOverRequest selects a reservation that is waiting or Doubtful.
 type TakeOverRequest struct {
 	User string
 	UUID string
 }
 
-// ReservationsRequest asks for the reservation with a UUID, or else for all of File, or
-// else of what is the user's, those of one Machine if that is set.
+// ReservationsRequest selects the reservation with the given UUID, or else the reservations of
+// File, or else those of all the user's volumes. Machine, if set, filters the list.
 type ReservationsRequest struct {
 	User    string
 	UUID    string
@@ -96,55 +85,64 @@ type ReservationsRequest struct {
 	Page
 }
 
-// MarkFileRequest says, on behalf of the disk that writes a volume, whether the volume's
-// content is whole. Once the disk has said that it is, it can't take that back.
+// MarkFileRequest is sent on behalf of the disk that writes a volume. After a reservation has
+// cleared the mark it cannot set it again, so a delayed request cannot invalidate finished data.
 type MarkFileRequest struct {
 	User string
 	UUID string // of the disk's reservation
-	Mark Mark   // empty: it is whole
+	Mark Mark   // empty clears the mark
 }
 
-// Mark says that the content of a volume is not whole yet. No snapshot is taken of such a
-// volume.
+// Mark indicates that a volume's content is incomplete. A marked volume cannot be snapshotted.
 type Mark string
 
 const (
-	Formatting Mark = "formatting" // a file system is being made: to be begun again if it was broken off, before anybody else writes
-	Restoring  Mark = "restoring"  // nothing but what brings the content back can use the volume
+	Formatting Mark = "formatting" // mkfs is running; if interrupted it is restarted, unless another writer has used the volume
+	Restoring  Mark = "restoring"  // a backup is being restored, and only the restore may use the volume
 )
 
-// ReservationReply answers CreateReservation and TakeOver.
+// ReservationReply is the reply of [Client.CreateReservation] and [Client.TakeOver].
 type ReservationReply struct {
 	Reply
 	Reservation
 }
 
-// ReservationsReply answers GetReservations.
+// ReservationsReply is the reply of [Client.GetReservations].
 type ReservationsReply struct {
 	Reply
-	TotalCount   int // without Limit and Offset
+	TotalCount   int // length of the whole list, regardless of Limit and Offset
 	Reservations []Reservation
 }
 
-// Reservation keeps a volume or snapshot for a disk.
+// Reservation assigns a volume or snapshot to one disk, such as /dev/nbd0 or a virtual machine's
+// drive.
+//
+// The disk connects to the NBD export named by [Reservation.Export], through any gateway, with one
+// connection at a time. The reservation outlives connections and gateways. While it lasts, no other
+// client can write, roll back or delete the volume. When it ends, the export is gone permanently.
+//
+// To replace a disk, as in live migration, create a reservation with After set to the old one. The
+// new disk can connect and read its size, but its I/O waits until the old disk disconnects cleanly,
+// the old reservation is deleted, or [Client.TakeOver] is called. The old disk is fenced before
+// any I/O of the new one is executed.
 type Reservation struct {
 	UUID     string
 	File     string
-	Name     string `json:",omitempty"` // of the snapshot, if it is one
+	Name     string `json:",omitempty"` // name of the snapshot; empty for the volume itself
 	Readonly bool
-	User     string // who made it
+	User     string // user that created it
 	Machine  string
 	Device   string
 	Purpose  string `json:",omitempty"`
-	Time     uint64 // of creation, microseconds since the epoch
-	Mark     Mark   `json:",omitempty"` // of the volume
-	After    string `json:",omitempty"` // UUID of the one that it waits for
-	Next     string `json:",omitempty"` // UUID of the one that waits for it
+	Time     uint64 // creation time in microseconds since the Unix epoch
+	Mark     Mark   `json:",omitempty"` // the volume's mark
+	After    string `json:",omitempty"` // UUID of the reservation that this one waits for
+	Next     string `json:",omitempty"` // UUID of the reservation that waits for this one
 
-	// Doubtful: the metadata were restored, and may have forgotten who took its place. The
-	// disk waits until TakeOver says that it is the right one.
+	// Doubtful is set after a metadata restore, because another disk may have replaced this one
+	// since the metadata was saved. The disk's I/O waits until [Client.TakeOver] confirms it.
 	Doubtful bool `json:",omitempty"`
 }
 
-// Export is the name by which the disk is used over NBD.
+// Export returns the NBD export name of the reserved disk.
 func (r Reservation) Export() string { return "disk:" + r.UUID }

@@ -2,79 +2,83 @@ package client
 
 import "context"
 
-// A volume can have a schedule, by which the cluster takes snapshots of it and deletes those that
-// need not stay. It never deletes one that a user made, that has clones, or that somebody holds or
-// has open.
-
-// SetSchedule gives a volume a schedule in place of the one that it has. The first snapshot is
-// taken at once.
+// SetSchedule sets or replaces a volume's snapshot schedule. The first snapshot is taken
+// immediately.
+//
+// The cluster then takes snapshots periodically and deletes those that the retention policy no
+// longer covers. It never deletes a snapshot that a user created, or one that has clones, is held
+// or is open.
 func (c *Client) SetSchedule(ctx context.Context, r SetScheduleRequest) error {
 	return c.do(ctx, "SetSchedule", r, new(Reply))
 }
 
-// RemoveSchedule ends the schedule of a volume.
+// RemoveSchedule removes a volume's snapshot schedule.
 func (c *Client) RemoveSchedule(ctx context.Context, r RemoveScheduleRequest) error {
 	return c.do(ctx, "RemoveSchedule", r, new(Reply))
 }
 
-// GetSchedules returns the schedules of the user's volumes.
+// GetSchedules returns a page of the schedules of the user's volumes.
 func (c *Client) GetSchedules(ctx context.Context, r SchedulesRequest) (SchedulesReply, error) {
 	return get[SchedulesReply](ctx, c, "GetSchedules", r)
 }
 
-// SetScheduleRequest says how often snapshots of a volume are taken, and which stay.
+// SetScheduleRequest is the request of [Client.SetSchedule].
 type SetScheduleRequest struct {
 	User  string
 	File  string
-	Every uint64 // seconds, from 60
-	Keep  string // as in "24h,7d,4w": the newest of each of the last hours, days and weeks that have any; also m and y, or how many in all
+	Every uint64 // interval in seconds, from 60 to 366 days
+
+	// Keep is the retention policy. "24h,7d,4w" retains the newest snapshot of each of the last 24
+	// hours, 7 days and 4 weeks that have one. The units are min, h, d, w, mo (or m) and y, and
+	// periods are in UTC. A count without a unit retains that many of the newest snapshots.
+	Keep string
 }
 
-// RemoveScheduleRequest names a volume.
+// RemoveScheduleRequest is the request of [Client.RemoveSchedule].
 type RemoveScheduleRequest struct {
 	User      string
 	File      string
-	Snapshots bool // that the schedule made are to go, too, if nobody needs them
+	Snapshots bool // also delete the schedule's snapshots, except those in use
 }
 
-// SchedulesRequest asks for all schedules of a user, or for those that are late.
+// SchedulesRequest selects all of a user's schedules or, with Late, only the overdue ones.
 type SchedulesRequest struct {
 	User string
 	Late bool
 	Page
 }
 
-// SchedulesReply answers GetSchedules.
+// SchedulesReply is the reply of [Client.GetSchedules].
 type SchedulesReply struct {
 	Reply
-	TotalCount int // without Limit and Offset
+	TotalCount int // length of the whole list, regardless of Limit and Offset
 	Schedules  []Schedule
 }
 
-// SnapshotSchedule says how often snapshots of a volume are taken, and which stay.
+// SnapshotSchedule is the interval and retention policy of a schedule.
 type SnapshotSchedule struct {
-	Every uint64 // seconds
-	Keep  string // see SetScheduleRequest
+	Every uint64 // interval in seconds
+	Keep  string // see SetScheduleRequest.Keep
 }
 
-// Schedule is that of a volume. A run takes no snapshot if nobody could write to the volume since
-// the last one.
+// Schedule is the state of a volume's schedule. A run takes no snapshot if the volume has not been
+// open for writing since the previous one.
 type Schedule struct {
 	File string
 	User string // owner of the volume
 	SnapshotSchedule
-	Next    uint64 // run, microseconds since the epoch
-	Last    uint64 // run, likewise; 0 for none
-	Late    bool   // a snapshot should have been taken, and was not
-	Trouble string `json:",omitempty"` // why the last run could take none
+	Next    uint64 // time of the next run in microseconds since the Unix epoch
+	Last    uint64 // time of the last run, or 0
+	Late    bool   // a snapshot is overdue
+	Trouble string `json:",omitempty"` // why the last run failed to take a snapshot
 }
 
-// Maker says who made a snapshot: a user, or the system and what for.
+// Maker identifies the creator of a snapshot: a user or a feature of the system.
 type Maker string
 
 const (
 	ByUser     Maker = ""
 	BySchedule Maker = "schedule"
-	ByRollback Maker = "rollback" // has what the volume was before
-	ByBackup   Maker = "backup"   // by a program that sees to it that the snapshot goes
+	ByRollback Maker = "rollback" // holds the content from before a rollback
+	ByBackup   Maker = "backup"   // created by a backup program, which also deletes it
 )

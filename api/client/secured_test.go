@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// What the package comment says of servers that ask who you are.
+// The client sends its certificate and token to a TLS server.
 func TestSecuredServer(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -34,8 +34,8 @@ func TestSecuredServer(t *testing.T) {
 	}
 }
 
-// A certificate that one end refuses is no reason to ask again and again, unless another
-// server may take it.
+// A rejected certificate is not retried indefinitely, but the client does try the other
+// servers.
 func TestRefusedCertificates(t *testing.T) {
 	t.Parallel()
 	serve := func(auth tls.ClientAuthType) *httptest.Server {
@@ -68,7 +68,7 @@ func TestRefusedCertificates(t *testing.T) {
 	}
 }
 
-// A client that speaks plain HTTP to a secured server is told so.
+// Plain HTTP to a TLS port gives a helpful error.
 func TestPlainToASecuredServer(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewUnstartedServer(http.NotFoundHandler())
@@ -78,7 +78,7 @@ func TestPlainToASecuredServer(t *testing.T) {
 	c := New(server.Listener.Addr().String())
 	defer c.HTTP.CloseIdleConnections()
 	_, err := c.ListFile(t.Context(), ListFileRequest{})
-	if err == nil || !strings.Contains(err.Error(), "only secured connections") {
-		t.Errorf("the client is told %v", err)
+	if err == nil || !strings.Contains(err.Error(), "requires TLS") {
+		t.Errorf("got error %v", err)
 	}
 }

@@ -2,55 +2,55 @@ package client
 
 import "context"
 
-// Space is what something takes, in bytes. All data counts once. The disks keep it in three
-// copies, so they have three times as much free when it goes.
+// Space is the storage used by a volume or snapshot, in bytes, before replication. With three
+// replicas the disks hold three times as much.
 type Space struct {
-	Used   uint64 // also what others need, too
-	Shared uint64 `json:",omitempty"` // of Used, what stays when this alone is deleted, as others need it
-	Age    uint64 `json:",omitempty"` // microseconds since it was so, for all that is known
+	Used   uint64 // includes Shared
+	Shared uint64 `json:",omitempty"` // part of Used that other volumes or snapshots also reference
+	Age    uint64 `json:",omitempty"` // microseconds since the measurement was last known to be current
 }
 
-// Free is what would come free if this alone were deleted.
+// Free returns the number of bytes that deleting only this volume or snapshot would free.
 func (s Space) Free() uint64 { return s.Used - min(s.Used, s.Shared) }
 
-// GetSpace tells what a volume takes, what it has now and what its snapshots have.
+// GetSpace returns the space used by a volume, broken down by snapshot.
 func (c *Client) GetSpace(ctx context.Context, r SpaceRequest) (SpaceReply, error) {
 	return get[SpaceReply](ctx, c, "GetSpace", r)
 }
 
-// SpaceRequest asks what a volume takes.
+// SpaceRequest is the request of [Client.GetSpace].
 type SpaceRequest struct {
 	User string
 	File string
 }
 
-// SpaceReply answers GetSpace.
+// SpaceReply is the reply of [Client.GetSpace].
 type SpaceReply struct {
 	Reply
 	VolumeSpace
 }
 
-// VolumeSpace is what a volume takes.
+// VolumeSpace is the space used by a volume and by each of its snapshots.
 type VolumeSpace struct {
-	// Space is of the volume with all its snapshots. A volume that was flattened, or cloned, may
-	// share data with its relatives. It is nil while it is not known, as after a change of leader,
-	// or while chunkservers run that can't tell it. Then the rest is empty.
+	// Space covers the volume and all its snapshots. After a flatten, a clone and its former parent
+	// may share data. Space is nil while unknown, for example after a leader change or while older
+	// chunkservers are running. Now and Snapshots are then empty too.
 	Space *Space `json:",omitempty"`
 
-	// Parent is the snapshot that a clone reads from what it lacks. That is not counted here.
+	// Parent is the snapshot that an unflattened clone reads from. Its data is not counted.
 	Parent *Snapshot `json:",omitempty"`
 
-	Now       *Space          `json:",omitempty"` // of what the volume has now; it shares with its snapshots
-	Snapshots []SnapshotSpace // the oldest first, with those that the system made
+	Now       *Space          `json:",omitempty"` // the current content, which shares data with the snapshots
+	Snapshots []SnapshotSpace // oldest first, including those that the system created
 }
 
-// SnapshotSpace is what a snapshot takes of its volume's space.
+// SnapshotSpace is one snapshot's part of a volume's space.
 type SnapshotSpace struct {
 	UUID    string
-	Name    string `json:",omitempty"` // empty for one that was made for a clone of its volume
-	Time    uint64 // of creation, microseconds since the epoch
+	Name    string `json:",omitempty"` // empty for a hidden snapshot, taken when the volume was cloned directly
+	Time    uint64 // creation time in microseconds since the Unix epoch
 	MadeBy  Maker  `json:",omitempty"`
-	Clones  int    `json:",omitempty"` // that read from it
-	Current uint64 `json:",omitempty"` // of Shared, what the volume still has now; the rest is only in other snapshots
+	Clones  int    `json:",omitempty"` // number of clones that read from it
+	Current uint64 `json:",omitempty"` // bytes of Shared that are in the current content; the rest is only in other snapshots
 	Space
 }

@@ -7,8 +7,8 @@ import (
 	"encoding/hex"
 )
 
-// NewToken returns a new secret and its hash. Whoever has the secret may act as the
-// user for whom CreateToken has made the hash known.
+// NewToken generates a random secret and its SHA-256 hash, both in hexadecimal. Register the hash
+// with [Client.CreateToken], and give the secret to the user for [Client.Token].
 func NewToken() (secret, hash string) {
 	random := make([]byte, 32)
 	rand.Read(random)
@@ -17,62 +17,62 @@ func NewToken() (secret, hash string) {
 	return secret, hex.EncodeToString(sum[:])
 }
 
-// CreateToken makes a token known. From the first one on, and for good, all users
-// need one, or a certificate.
+// CreateToken registers a token. Once the first token exists, every request needs a token or a
+// client certificate, even if all tokens are later revoked. Only administrators may call it.
 func (c *Client) CreateToken(ctx context.Context, r CreateTokenRequest) error {
 	return c.do(ctx, "CreateToken", r, &Reply{})
 }
 
-// RevokeToken makes a token invalid.
+// RevokeToken invalidates a token immediately. Only administrators may call it.
 func (c *Client) RevokeToken(ctx context.Context, r RevokeTokenRequest) error {
 	return c.do(ctx, "RevokeToken", r, &Reply{})
 }
 
-// ListTokens returns all tokens.
+// ListTokens returns all tokens, without their secrets. Only administrators may call it.
 func (c *Client) ListTokens(ctx context.Context, r ListTokensRequest) (TokensReply, error) {
 	return get[TokensReply](ctx, c, "ListTokens", r)
 }
 
-// GetCaller returns who makes the request, by its token or certificate.
+// GetCaller returns the user that the client's token or certificate authenticates.
 func (c *Client) GetCaller(ctx context.Context, r CallerRequest) (CallerReply, error) {
 	return get[CallerReply](ctx, c, "GetCaller", r)
 }
 
-// CallerRequest asks who makes it.
+// CallerRequest is the request of [Client.GetCaller]. It has no parameters.
 type CallerRequest struct{}
 
-// CallerReply answers GetCaller.
+// CallerReply is the reply of [Client.GetCaller].
 type CallerReply struct {
 	Reply
-	User  string // empty where nobody has to say who they are
+	User  string // empty if the cluster requires no authentication
 	Admin bool
 }
 
-// CreateTokenRequest makes a token known.
+// CreateTokenRequest is the request of [Client.CreateToken].
 type CreateTokenRequest struct {
-	Hash  string // the SHA-256 of its secret, in hexadecimal: see NewToken
-	For   string // the User that it is for
-	Admin bool   // it may act for all users, and change the cluster
+	Hash  string // SHA-256 of the secret, in hexadecimal; see NewToken
+	For   string // user that the token authenticates
+	Admin bool   // allow acting as any user and administering the cluster
 }
 
-// RevokeTokenRequest names a token.
+// RevokeTokenRequest is the request of [Client.RevokeToken].
 type RevokeTokenRequest struct {
 	Hash string
 }
 
-// ListTokensRequest asks for all tokens.
+// ListTokensRequest is the request of [Client.ListTokens]. It has no parameters.
 type ListTokensRequest struct{}
 
-// TokensReply answers ListTokens.
+// TokensReply is the reply of [Client.ListTokens].
 type TokensReply struct {
 	Reply
 	Tokens []Token
 }
 
-// Token is what is known of a token.
+// Token describes a registered token. The cluster stores only the hash of its secret.
 type Token struct {
 	Hash  string
 	User  string
 	Admin bool
-	Time  uint64 // of creation, microseconds since the epoch
+	Time  uint64 // creation time in microseconds since the Unix epoch
 }
