@@ -10,23 +10,23 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// action takes the parameters of a request and returns what is to be done. If a
-// parameter is refused, what it returns is not used.
+// An action parses a request's parameters and returns the operation to execute. If a parameter is
+// invalid, the operation is discarded.
 type action func(*params) operation
 
-// operation carries out a request on the leader.
+// An operation executes a request on the leader.
 type operation func(context.Context, Metadata) (reply, error)
 
-// request is a request whose parameters make sense.
+// request is a parsed request.
 type request struct {
 	action         string
-	user           string // who is said to make it; "" in some that are about all users
+	user           string // the User parameter; empty in requests that span all users
 	administrative bool
 	do             operation
 	warnings       string // for client.Reply.Warnings
 }
 
-// actions is everything that users can ask about what is theirs.
+// actions are the actions that users may call on their own objects.
 var actions = map[string]action{
 	"CreateDir":   createDir,
 	"ListFile":    listFile,
@@ -72,8 +72,8 @@ var actions = map[string]action{
 	"GetSpace":  getSpace,
 }
 
-// administration is what only administrators can ask: everything about the
-// machines that make up the cluster, and about who may use it.
+// administration are the actions reserved for administrators: cluster membership, tokens, quotas
+// and rate limits.
 var administration = map[string]action{
 	"ListChunkservers":  listChunkservers,
 	"DrainChunkserver":  drainChunkserver,
@@ -96,22 +96,22 @@ var administration = map[string]action{
 	"TransferLeadership": transferLeadership,
 }
 
-// asks reports whether an action changes nothing, whatever its parameters are.
-func asks(action string) bool {
+// isQuery reports whether an action is read-only for all parameters.
+func isQuery(action string) bool {
 	return strings.HasPrefix(action, "List") || strings.HasPrefix(action, "Get") || action == "Children"
 }
 
-// decode returns what a request wants to be done. With an error it still returns the
-// name of the action, if that is a known one.
+// decode parses a query string. On error the request still has the action's name, if it is known,
+// and its warnings.
 func decode(query string, now time.Time) (request, error) {
 	if len(query) > maxQuery {
-		return request{}, refuse(client.BadRequest, "the query has %d bytes: at most %d are allowed", len(query), maxQuery)
+		return request{}, refuse(client.BadRequest, "the query is %d bytes long; the limit is %d", len(query), maxQuery)
 	}
 	p := parse(query, uint64(now.UnixMicro()))
 	name := p.required("Action")
 	take, administrative := find(name)
 	if take == nil {
-		p.fail("parameter Action: %.64q is no action of this service", name)
+		p.fail("parameter Action: unknown action %.64q", name)
 		return request{}, p.err
 	}
 	p.required("Version")
@@ -123,7 +123,7 @@ func decode(query string, now time.Time) (request, error) {
 	return r, nil
 }
 
-// find returns an action, or nil, and whether only administrators can ask for it.
+// find returns the named action, or nil, and whether it is reserved for administrators.
 func find(name string) (take action, administrative bool) {
 	if take, ok := actions[name]; ok {
 		return take, false
@@ -131,12 +131,12 @@ func find(name string) (take action, administrative bool) {
 	return administration[name], true
 }
 
-// query asks the state.
+// query returns an operation that reads the state.
 func query(ask func(*fsm.State) (reply, error)) operation {
 	return survey(func(_ Metadata, s *fsm.State) (reply, error) { return ask(s) })
 }
 
-// survey asks the state, and for what the leader knows besides.
+// survey is like query, but also gives access to the leader's in-memory knowledge.
 func survey(ask func(Metadata, *fsm.State) (reply, error)) operation {
 	return func(ctx context.Context, m Metadata) (answer reply, err error) {
 		err = m.Read(ctx, func(s *fsm.State) (err error) {
@@ -147,7 +147,7 @@ func survey(ask func(Metadata, *fsm.State) (reply, error)) operation {
 	}
 }
 
-// change carries out a command and makes a reply of its value.
+// change returns an operation that applies a command and renders its value as the reply.
 func change[T any](c fsm.Command, render func(T) reply) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		value, err := m.Do(ctx, c)
@@ -156,13 +156,13 @@ func change[T any](c fsm.Command, render func(T) reply) operation {
 		}
 		t, ok := value.(T)
 		if !ok {
-			return nil, fmt.Errorf("%T has the value %T", c, value)
+			return nil, fmt.Errorf("command %T returned unexpected type %T", c, value)
 		}
 		return render(t), nil
 	}
 }
 
-// just carries out a command of which only the success is told.
+// just returns an operation that applies a command and replies only with the result code.
 func just(c fsm.Command) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		_, err := m.Do(ctx, c)
@@ -170,10 +170,9 @@ func just(c fsm.Command) operation {
 	}
 }
 
-// naming guards an operation that gives something a name. If refusal is not nil, the name is
-// not given any more: the operation is refused, unless taken finds something that has the
-// name. What has the name keeps it, and a repetition of the request that gave it gets the same
-// answer.
+// naming guards an operation that assigns a name. A non-nil refusal means that the name is no
+// longer allowed for new objects. The operation then fails with refusal, unless taken returns nil
+// because an object already has the name. That keeps retries of the creating request idempotent.
 func naming(refusal error, taken func(*fsm.State) error, do operation) operation {
 	if refusal == nil {
 		return do
@@ -202,7 +201,7 @@ func namingFile(path string, do operation) operation {
 	}, do)
 }
 
-// pageOf returns the part of a list that a page is.
+// pageOf returns the elements of list that p selects.
 func pageOf[T any](list []T, p fsm.Page) []T {
 	list = list[min(p.Offset, len(list)):]
 	return list[:min(p.Limit, len(list))]

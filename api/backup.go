@@ -9,8 +9,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// getBackup returns a copy of the metadata, in memory: however slowly the client takes it, the
-// state is not held up. Compressed, a hundred thousand volumes come to a few megabytes.
+// getBackup returns a copy of the metadata. It buffers the copy so that a slow client cannot hold
+// a read transaction open. 100,000 volumes compress to a few megabytes.
 func getBackup(*params) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		var file bytes.Buffer

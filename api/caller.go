@@ -15,28 +15,27 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// caller is who makes a request. The zero value is somebody who has not said so.
+// caller is the sender of a request. The zero value is anonymous.
 type caller struct {
 	user  string
 	admin bool
-	// token is the secret with which the caller proves who it is, if it does
-	// so. Only the leader is sure to know the tokens that hold.
+	// token is the secret that the caller presented, if any. Only the leader is certain to know
+	// which tokens are valid.
 	token string
 }
 
 const (
-	// headerCaller names the caller of a request that another server passed on,
-	// after "user " or "admin ". Nobody else is believed.
+	// headerCaller identifies the caller of a forwarded request as "user NAME" or "admin NAME". It
+	// is trusted only from a peer with a server certificate.
 	headerCaller = "Localsnap-Caller"
-	// headerEscaped is the same with the name percent-encoded, for a name that would
-	// not arrive as it is: HTTP takes blanks off the end of a header, and "root " is
-	// not root. A server that doesn't know it refuses the caller.
+	// headerEscaped replaces headerCaller, with a percent-encoded name, when HTTP would alter the
+	// name: it trims trailing spaces, and "root " must not become "root". An older server ignores
+	// this header and so rejects the caller.
 	headerEscaped = "Localsnap-Caller-Escaped"
 )
 
-// callerOf returns who makes a request, as far as this server can tell. A token
-// counts before the certificate of the connection, which may be a balancer's. A
-// certificate that counts for nothing is refused, with the reason.
+// callerOf identifies the caller of r without resolving a token. A token takes precedence over the
+// connection's certificate, which may belong to a load balancer. An invalid certificate is an error.
 func (s *service) callerOf(r *http.Request) (caller, error) {
 	if s.local {
 		return caller{user: fsm.Root, admin: true}, nil
@@ -59,8 +58,8 @@ func (s *service) callerOf(r *http.Request) (caller, error) {
 
 const bearer = "Bearer "
 
-// tokenOf returns the token that a request brings, or "": as a bearer's, or as the
-// password of clients that know nothing else.
+// tokenOf returns the bearer token of r, or "". For clients that support only basic
+// authentication, the password is the token.
 func tokenOf(r *http.Request) string {
 	if _, password, ok := r.BasicAuth(); ok {
 		return password
@@ -72,21 +71,21 @@ func tokenOf(r *http.Request) string {
 	return strings.TrimSpace(text[len(bearer):])
 }
 
-// connection is what a server finds out once about each connection.
+// connection caches the verification of one connection's certificate.
 type connection struct {
 	once sync.Once
 	peer identity.Holder
-	err  error // why its certificate counts for nothing
+	err  error // why the certificate is invalid
 }
 
-// connectionKey is that of the *connection in a request's context.
+// connectionKey is the context key of the *connection.
 type connectionKey struct{}
 
 func withConnection(ctx context.Context, _ net.Conn) context.Context {
 	return context.WithValue(ctx, connectionKey{}, new(connection))
 }
 
-// peerOf returns who has made the connection of a request, by its certificate.
+// peerOf returns the holder of the certificate on r's connection.
 func (s *service) peerOf(r *http.Request) (identity.Holder, error) {
 	c, ok := r.Context().Value(connectionKey{}).(*connection)
 	if !ok {
@@ -96,7 +95,7 @@ func (s *service) peerOf(r *http.Request) (identity.Holder, error) {
 	return c.peer, c.err
 }
 
-// vouch tells the leader who the caller of a request is.
+// vouch sets the headers that identify c in a forwarded request.
 func (c caller) vouch(header http.Header) {
 	kind := identity.User
 	if c.admin {
@@ -126,8 +125,8 @@ func vouched(header http.Header) caller {
 	return caller{user: user, admin: kind == string(identity.Admin)}
 }
 
-// Speak returns the transport of a client with which a server asks the others on its own
-// behalf, as an administrator. The others believe its certificate.
+// Speak returns a transport with which the named server calls other servers as an administrator.
+// They trust it because of its server certificate.
 func Speak(server string, id *identity.Identity) http.RoundTripper {
 	return speaker{newPeers(id).Transport, caller{user: server, admin: true}}
 }
@@ -143,11 +142,11 @@ func (s speaker) RoundTrip(r *http.Request) (*http.Response, error) {
 	return s.RoundTripper.RoundTrip(r)
 }
 
-// callerKey is that of the caller in the context of a request that is carried out.
+// callerKey is the context key of the authorized caller.
 type callerKey struct{}
 
-// sight returns the user in whose name a request looks at what belongs to many. Administrators
-// see everything.
+// sight returns the user whose objects a listing shows: root for administrators, who see
+// everything, and otherwise user.
 func sight(ctx context.Context, user string) string {
 	if who, _ := ctx.Value(callerKey{}).(caller); who.admin {
 		return fsm.Root
@@ -155,7 +154,7 @@ func sight(ctx context.Context, user string) string {
 	return user
 }
 
-// getCaller tells callers who they are. Callers that have only a token may not know.
+// getCaller returns the caller's identity, which the holder of a token may not know.
 func getCaller(*params) operation {
 	return func(ctx context.Context, _ Metadata) (reply, error) {
 		who, _ := ctx.Value(callerKey{}).(caller)
@@ -191,29 +190,29 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 	case c.admin, open:
 		return known, nil
 	case c.user == "" && c.token != "":
-		return nil, refuse(client.InvalidUser, "the token is unknown here, or revoked")
+		return nil, refuse(client.InvalidUser, "the token is unknown or revoked")
 	case c.user == "":
-		return nil, refuse(client.InvalidUser, "say who you are: by a token (Authorization: Bearer ...), a client certificate, or the admin socket of the leader")
+		return nil, refuse(client.InvalidUser, "authentication required: use a token (Authorization: Bearer ...), a client certificate or the leader's admin socket")
 	case r.administrative:
-		return nil, refuse(client.InvalidUser, "%s is for administrators, and %s is none", r.action, c.user)
-	case r.user == "" && r.action == "GetCaller": // which is asked to learn that
+		return nil, refuse(client.InvalidUser, "%s requires an administrator, but you are authenticated as user %s", r.action, c.user)
+	case r.user == "" && r.action == "GetCaller": // its purpose is to find out the user
 		return known, nil
 	case r.user == "":
-		return nil, refuse(client.InvalidUser, "only administrators may ask without a User, which means all of them; you are %s", c.user)
+		return nil, refuse(client.InvalidUser, "only administrators may omit User; you are authenticated as %s", c.user)
 	case r.user != c.user:
-		return nil, refuse(client.InvalidUser, "you are %s, and not %.64q", c.user, r.user)
+		return nil, refuse(client.InvalidUser, "you are authenticated as %s and cannot act as %.64q", c.user, r.user)
 	}
 	return known, nil
 }
 
-// checkOrigin refuses what a browser sends for a web page: a page from elsewhere could do
-// whatever it likes with the volumes of a developer's machine.
+// checkOrigin rejects requests that a browser sends on behalf of a web page. Otherwise any site
+// could control an unauthenticated cluster on a developer's machine.
 func checkOrigin(r *http.Request) error {
 	site := r.Header.Get("Sec-Fetch-Site")
 	if r.Header.Get("Origin") != "" || site != "" && site != "none" {
-		return refuse(client.InvalidUser, "web pages may not use this service")
+		return refuse(client.InvalidUser, "requests from web pages are not allowed")
 	}
-	// A page can also have its own name lead here. Then no browser says so.
+	// With DNS rebinding the browser sends neither header, so check Host on loopback connections.
 	local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	if !ok || !local.IP.IsLoopback() {
 		return nil
@@ -223,8 +222,8 @@ func checkOrigin(r *http.Request) error {
 		host = name
 	}
 	if net.ParseIP(strings.Trim(host, "[]")) == nil && strings.Contains(host, ".") {
-		return refuse(client.InvalidUser, "the header Host says %.64q, which should not lead to this machine's own address, as web pages could have it do: "+
-			"ask for localhost, or 127.0.0.1; a load balancer on this machine has to say that, as deploy/haproxy.cfg does", host)
+		return refuse(client.InvalidUser, "Host %.64q is not allowed on a loopback connection, to prevent DNS rebinding: "+
+			"use localhost or 127.0.0.1; a load balancer on this machine must rewrite the header, as deploy/haproxy.cfg does", host)
 	}
 	return nil
 }

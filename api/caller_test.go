@@ -16,7 +16,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-func TestWhoMayDoWhat(t *testing.T) {
+func TestAuthorization(t *testing.T) {
 	t.Parallel()
 	const (
 		own     = servicePath + "?Action=ListFile&Version=1&User=ann&Dir=/"
@@ -29,9 +29,9 @@ func TestWhoMayDoWhat(t *testing.T) {
 	anything := []string{own, others, root, twice, allOf, machine}
 	w := newWorld(t, func(*fsm.Settings) {})
 	plain := (&Server{Metadata: w}).service(nil)
-	everybody := newAuthority(t)
-	with := func(role identity.Role, name string) *tls.ConnectionState { return everybody.shown(t, role, name) }
-	secured := (&Server{Metadata: w, Identity: everybody.server(t)}).service(nil)
+	ca := newAuthority(t)
+	with := func(role identity.Role, name string) *tls.ConnectionState { return ca.shown(t, role, name) }
+	secured := (&Server{Metadata: w, Identity: ca.server(t)}).service(nil)
 	local := (&Server{Metadata: w}).service(nil)
 	local.local = true
 
@@ -45,7 +45,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 				t.Errorf("%s asks for %s: %s", who, target, text)
 			}
 			if strings.Contains(text, "secret") {
-				t.Errorf("%s is told a token: %s", who, text)
+				t.Errorf("%s received a token's secret: %s", who, text)
 			}
 		}
 	}
@@ -57,14 +57,14 @@ func TestWhoMayDoWhat(t *testing.T) {
 	}
 	forged := http.Header{headerCaller: {"admin root"}, headerForwarded: {"1s"}}
 
-	check("anybody, where nobody is asked", plain, nil, nil, anything...)
+	check("an anonymous caller, without authentication", plain, nil, nil, anything...)
 	check("a stranger", secured, &tls.ConnectionState{}, nil)
 	check("a user's certificate", secured, with(identity.User, "ann"), nil, own)
 	check("a user who would be another's server", secured, with(identity.User, "ann"), forged, own)
 	check("the certificate of a gateway", secured, with(identity.Gateway, "ann"), nil)
 	check("another authority's certificate", secured, newAuthority(t).shown(t, identity.Admin, "eve"), nil)
 	check("an administrator's certificate", secured, with(identity.Admin, "eve"), nil, anything...)
-	check("a server that speaks for nobody", secured, with(identity.Server, "s1"), nil)
+	check("a server that names no caller", secured, with(identity.Server, "s1"), nil)
 	check("a server that speaks for a user", secured, with(identity.Server, "s1"), http.Header{headerCaller: {"user ann"}}, own)
 	check("a server that speaks for an administrator", secured, with(identity.Server, "s1"), forged, anything...)
 
@@ -72,7 +72,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 		user, _, _ := strings.Cut(secret, "'")
 		w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte(secret)), User: user, Admin: admin}})
 	}
-	check("anybody, where tokens are needed", plain, nil, nil)
+	check("an anonymous caller, where tokens are needed", plain, nil, nil)
 	check("who says what another server would", plain, nil, forged)
 	check("a user's token", plain, nil, token("ann's secret"), own)
 	check("a user's token, in small letters", plain, nil, http.Header{"Authorization": {"bearer  ann's secret"}}, own)
@@ -86,25 +86,25 @@ func TestWhoMayDoWhat(t *testing.T) {
 	w.must(t, fsm.RevokeToken{Hash: sha256.Sum256([]byte("ann's secret"))})
 	check("a revoked token", plain, nil, token("ann's secret"))
 	w.must(t, fsm.RevokeToken{Hash: sha256.Sum256([]byte("eve's secret"))})
-	check("anybody, when all tokens are revoked", plain, nil, nil)
+	check("an anonymous caller, when all tokens are revoked", plain, nil, nil)
 }
 
 // Callers that have only a secret learn whose it is, and so do all others.
-func TestCallersLearnWhoTheyAre(t *testing.T) {
+func TestGetCaller(t *testing.T) {
 	t.Parallel()
-	w, everybody := newWorld(t, func(*fsm.Settings) {}), newAuthority(t)
+	w, ca := newWorld(t, func(*fsm.Settings) {}), newAuthority(t)
 	w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte("secret")), User: "ann"}})
-	secured := (&Server{Metadata: w, Identity: everybody.server(t)}).service(nil)
-	ann := everybody.shown(t, identity.User, "ann")
+	secured := (&Server{Metadata: w, Identity: ca.server(t)}).service(nil)
+	ann := ca.shown(t, identity.User, "ann")
 	for _, c := range []struct {
 		state *tls.ConnectionState
 		token string
 		want  string
 	}{
 		{&tls.ConnectionState{}, "secret", `"User":"ann","Admin":false`},
-		{everybody.shown(t, identity.Admin, "eve"), "secret", `"User":"ann","Admin":false`},
+		{ca.shown(t, identity.Admin, "eve"), "secret", `"User":"ann","Admin":false`},
 		{ann, "", `"User":"ann","Admin":false`},
-		{everybody.shown(t, identity.Admin, "eve"), "", `"User":"eve","Admin":true`},
+		{ca.shown(t, identity.Admin, "eve"), "", `"User":"eve","Admin":true`},
 		{&tls.ConnectionState{}, "", `"Code":"-7"`},
 		{ann, "another", `"Code":"-7"`},
 	} {
@@ -119,7 +119,7 @@ func TestCallersLearnWhoTheyAre(t *testing.T) {
 }
 
 // A name arrives at the leader as it is in the certificate, or not at all.
-func TestNamesArrive(t *testing.T) {
+func TestCallerNameSurvivesForwarding(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"ann", "ann b", "ann ", " ann", "ann\t", "ann%20", "änn", "änn\u00a0", "a\nb", "a\u0085b", " ", ""} {
 		for _, admin := range []bool{false, true} {
@@ -144,18 +144,18 @@ func TestNamesArrive(t *testing.T) {
 	}
 }
 
-func TestMetricsAreForTheCertified(t *testing.T) {
+func TestMetricsRequireCertificate(t *testing.T) {
 	t.Parallel()
-	everybody := newAuthority(t)
+	ca := newAuthority(t)
 	for _, c := range []struct {
 		server *Server
 		state  *tls.ConnectionState
 		want   int
 	}{
 		{&Server{Metadata: &member{}}, nil, http.StatusOK},
-		{&Server{Metadata: &member{}, Identity: everybody.server(t)}, &tls.ConnectionState{}, http.StatusForbidden},
-		{&Server{Metadata: &member{}, Identity: everybody.server(t)}, newAuthority(t).shown(t, identity.User, "prometheus"), http.StatusForbidden},
-		{&Server{Metadata: &member{}, Identity: everybody.server(t)}, everybody.shown(t, identity.User, "prometheus"), http.StatusOK},
+		{&Server{Metadata: &member{}, Identity: ca.server(t)}, &tls.ConnectionState{}, http.StatusForbidden},
+		{&Server{Metadata: &member{}, Identity: ca.server(t)}, newAuthority(t).shown(t, identity.User, "prometheus"), http.StatusForbidden},
+		{&Server{Metadata: &member{}, Identity: ca.server(t)}, ca.shown(t, identity.User, "prometheus"), http.StatusOK},
 	} {
 		r := httptest.NewRequest(http.MethodGet, "/metrics", nil)
 		r.TLS = c.state
@@ -182,7 +182,7 @@ func TestBrowsersAreRefused(t *testing.T) {
 		{"a program that knows names", loopback, "localhost:5555", nil, true},
 		{"a program on the network", network, "storage.example:5555", nil, true},
 		{"IPv6", loopback, "[::1]:5555", nil, true},
-		{"somebody who types the address", loopback, "127.0.0.1:5555", http.Header{"Sec-Fetch-Site": {"none"}}, true},
+		{"a typed address", loopback, "127.0.0.1:5555", http.Header{"Sec-Fetch-Site": {"none"}}, true},
 		{"an image in a page", loopback, "127.0.0.1:5555", http.Header{"Sec-Fetch-Site": {"cross-site"}}, false},
 		{"a script", network, "10.0.0.1:5555", http.Header{"Origin": {"https://evil.example"}}, false},
 		{"a page whose name leads here", loopback, "evil.example:5555", nil, false},
@@ -214,7 +214,7 @@ func TestRequestsAreLimited(t *testing.T) {
 	first := make(chan string)
 	go func() { first <- body(t, do(h, httptest.NewRequest(http.MethodGet, makeDir, nil))) }()
 	<-begun
-	expect(t, body(t, do(h, httptest.NewRequest(http.MethodGet, makeDir, nil))), client.Stopped, "1 requests are being answered already")
+	expect(t, body(t, do(h, httptest.NewRequest(http.MethodGet, makeDir, nil))), client.Stopped, "1 requests are in flight")
 	close(finish)
 	expect(t, <-first, client.OK, "")
 }

@@ -16,9 +16,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// TestClientSpeaksToServer goes through all methods of the client: what they
+// TestClientAgainstServer goes through all methods of the client: what they
 // send is what the server takes, and every field of a reply arrives.
-func TestClientSpeaksToServer(t *testing.T) {
+func TestClientAgainstServer(t *testing.T) {
 	t.Parallel()
 	world := newWorld(t, func(*fsm.Settings) {})
 	server := httptest.NewServer((&Server{Metadata: world, Now: (&clock{now: epoch}).Now}).Handler())
@@ -111,9 +111,9 @@ func TestClientSpeaksToServer(t *testing.T) {
 			t.Errorf("%v, want code %d", err, want)
 		}
 	}
-	nobody, err := c.GetCaller(ctx, client.CallerRequest{})
+	anonymous, err := c.GetCaller(ctx, client.CallerRequest{})
 	must(err)
-	same(client.CallerReply{}, nobody)
+	same(client.CallerReply{}, anonymous)
 }
 
 // TestClientSendsZeros calls every action through the client with all numbers zero and all bools

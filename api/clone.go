@@ -9,7 +9,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// clone goes by File and Name, which makes a lazy clone, or else by Source.
+// clone creates a lazy clone of the snapshot given by File and Name, or else clones Source.
 func clone(p *params) operation {
 	c := fsm.Clone{
 		User: p.required("User"), Time: p.now, Destination: p.required("Destination"), Pool: p.filled("Poolset"),
@@ -32,7 +32,7 @@ func bySource(p *params) bool {
 	return p.has("Source") && !(p.has("File") && p.has("Name"))
 }
 
-// source returns what Source names: a snapshot or the path of a volume.
+// source parses Source, which is a snapshot's UUID or a volume's path.
 func source(p *params) (snapshot uuid.UUID, path string) {
 	text := p.optional("Source")
 	if strings.HasPrefix(text, "/") {
@@ -45,7 +45,7 @@ func source(p *params) (snapshot uuid.UUID, path string) {
 	return snapshot, ""
 }
 
-// flatten goes by File, or else by the UUID of a task.
+// flatten selects the clone by File, or else by the UUID of its task.
 func flatten(p *params) operation {
 	c := fsm.Flatten{User: p.required("User"), Path: p.optional("File")}
 	if c.Path == "" {
@@ -69,7 +69,7 @@ func children(p *params) operation {
 	})
 }
 
-// maxFamily bounds how many clones a family is told with.
+// maxFamily limits the descendants in a GetFamily reply.
 const maxFamily = 200
 
 func getFamily(p *params) operation {
@@ -93,8 +93,8 @@ func renderParent(s *fsm.State, r fsm.Relative) *client.Snapshot {
 	return &parent
 }
 
-// getCloneRefStatus never leaves anything to be checked: a clone that is gone
-// depends on nothing, and nothing depends on a volume that is gone.
+// getCloneRefStatus never returns RefUnchecked, because dependencies are known exactly. A volume
+// that does not exist is unreferenced.
 func getCloneRefStatus(p *params) operation {
 	user, path := p.required("User"), p.required("Source")
 	return query(func(s *fsm.State) (reply, error) {

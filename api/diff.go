@@ -11,13 +11,13 @@ import (
 )
 
 const (
-	// maxRanges bounds the ranges of one page.
+	// maxRanges limits the ranges in one page.
 	maxRanges = 10_000
-	// pageTime is how long it may take until a page ends with what is known by then.
+	// pageTime is the time after which a page is returned with the ranges found so far.
 	pageTime = time.Second
 )
 
-// getChangedRanges goes by UUID, or else by File and Name, or else by File.
+// getChangedRanges selects its target by UUID, or else File and Name, or else File.
 func getChangedRanges(p *params) operation {
 	d := diff{
 		user: p.required("User"), file: p.optional("File"), name: p.optional("Name"), id: p.uuid("UUID"), base: p.optional("Base"),
@@ -32,7 +32,7 @@ func getChangedRanges(p *params) operation {
 	return d.page
 }
 
-// diff is what a GetChangedRanges asks for.
+// diff holds the parameters of GetChangedRanges.
 type diff struct {
 	user, file, name string
 	id               uuid.UUID
@@ -40,14 +40,14 @@ type diff struct {
 	from, length     uint64
 }
 
-// compared is the contents that a diff is about. then has no View if there is no base.
+// compared is the target (now) and base (then) of a diff. Without a base, then.View is nil.
 type compared struct{ now, then fsm.Content }
 
 func (c compared) same(since compared) bool {
 	return c.now.Same(since.now) && (c.then.View == nil || c.then.Same(since.then))
 }
 
-// find returns the contents that are to be compared.
+// find looks up the target and the base.
 func (d diff) find(s *fsm.State) (c compared, err error) {
 	if d.id != uuid.Nil {
 		c.now, err = s.ContentByUUID(d.user, d.id, d.file)
@@ -63,13 +63,13 @@ func (d diff) find(s *fsm.State) (c compared, err error) {
 		c.then, err = s.ContentOf(d.user, c.now.Volume.Path, d.base)
 	}
 	if err == nil && c.then.Volume.Root != c.now.Volume.Root {
-		err = refuse(client.NotSupported, "%s and %s have nothing in common: read all of it", c.then.Volume.Path, c.now.Volume.Path)
+		err = refuse(client.NotSupported, "%s and %s are not related by cloning and cannot be compared: omit Base to get all allocated ranges", c.then.Volume.Path, c.now.Volume.Path)
 	}
 	return c, err
 }
 
-// page asks the chunkservers until there is a page. What they say counts only if both
-// contents were there all the time: of what was deleted they may have let go.
+// page queries the chunkservers for one page. It starts over if the target or base changed in the
+// meantime, because the chunkservers may have purged the blocks of a deleted view.
 func (d diff) page(ctx context.Context, m Metadata) (answer reply, err error) {
 	find := func() (c compared, err error) {
 		err = m.Read(ctx, func(s *fsm.State) (err error) {
@@ -95,7 +95,7 @@ func (d diff) page(ctx context.Context, m Metadata) (answer reply, err error) {
 	return nil, err
 }
 
-// fill puts ranges into a page, up to its end.
+// fill appends ranges to page until it is full, pageTime has passed or the diff is complete.
 func (d diff) fill(ctx context.Context, m Metadata, c compared, page *client.ChangedRangesReply) error {
 	began, layout := time.Now(), c.now.Volume.Layout
 	end := min(c.now.Volume.Size, d.from+d.length)
@@ -126,7 +126,7 @@ func (d diff) fill(ctx context.Context, m Metadata, c compared, page *client.Cha
 	return nil
 }
 
-// appendRange appends a run of bytes, to the last range if it goes on there.
+// appendRange appends a range, merging it with the last one if they are adjacent.
 func appendRange(to []client.Range, off, n uint64) []client.Range {
 	if last := len(to) - 1; last >= 0 && to[last].Offset+to[last].Length == off {
 		to[last].Length += n

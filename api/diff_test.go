@@ -22,9 +22,9 @@ func changedRanges(t *testing.T, w *world, more string) (reply client.ChangedRan
 	return reply
 }
 
-// An answer counts only if what it is about was there all the time: a purge may free what a
-// deleted snapshot had, and the chunkservers then take for equal what was not.
-func TestDiffOfWhatVanishes(t *testing.T) {
+// A diff is valid only if both views existed throughout. After a purge, the chunkservers can
+// report blocks as equal that differed.
+func TestDiffRestartsAfterChange(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
 	w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})

@@ -10,8 +10,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// codes is the one table between refusals and codes. Their texts and HTTP
-// statuses go with the codes.
+// codes maps each kind of fsm error to its API code. The code determines the message and the HTTP
+// status.
 var codes = map[fsm.Kind]client.Code{
 	fsm.InvalidArgument: client.InvalidArgument,
 	fsm.NotExist:        client.NotExist,
@@ -27,17 +27,17 @@ var codes = map[fsm.Kind]client.Code{
 	fsm.UnderSnapshot:   client.UnderSnapshot,
 	fsm.Occupied:        client.Occupied,
 	fsm.TaskRunning:     client.TaskRunning,
-	fsm.Stale:           client.InvalidStatus, // the volume's writer changed again and again
+	fsm.Stale:           client.InvalidStatus, // the volume's writer kept changing
 	fsm.Reserved:        client.Occupied,
 	fsm.OverQuota:       client.InvalidStatus,
 }
 
-// refuse is a failure for which no command or query is needed.
+// refuse returns an error that the API layer detects by itself.
 func refuse(code client.Code, format string, args ...any) *client.Error {
 	return &client.Error{Code: code, Detail: fmt.Sprintf(format, args...)}
 }
 
-// explain translates the failure of a request: what nobody foresaw is Internal.
+// explain converts any error to an API error. Unexpected errors become Internal.
 func explain(err error) *client.Error {
 	var known *client.Error
 	var refused *fsm.Error
@@ -49,9 +49,9 @@ func explain(err error) *client.Error {
 			return &client.Error{Code: code, Detail: refused.Detail}
 		}
 	case errors.Is(err, cluster.ErrBusy):
-		return refuse(client.Stopped, "%v; nothing was done, and the request can be repeated", cluster.ErrBusy)
+		return refuse(client.Stopped, "%v; nothing was done, and it is safe to retry", cluster.ErrBusy)
 	case errors.Is(err, cluster.ErrUnknown), errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
-		return refuse(client.Stopped, "no answer before the request's deadline, or the leader was lost: the request may have taken effect, and can be repeated")
+		return refuse(client.Stopped, "the request timed out or the leader changed; it may have taken effect, and it is safe to retry")
 	}
 	return &client.Error{Code: client.Internal}
 }

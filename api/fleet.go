@@ -15,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// listChunkservers tells how the chunkservers are.
+// listChunkservers reports the state of all chunkservers.
 func listChunkservers(*params) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		presences, err := m.Presences()
@@ -40,8 +40,8 @@ func listChunkservers(*params) operation {
 	}
 }
 
-// Chunkservers tells how the chunkservers are that the state knows, as the leader sees them, and who
-// wants to be one.
+// Chunkservers builds the reply of ListChunkservers from the metadata, the leader's view of each
+// chunkserver and the rejected registrations.
 func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, strangers []cluster.Stranger) client.ChunkserversReply {
 	answer := client.ChunkserversReply{Chunkservers: []client.Chunkserver{}}
 	for _, s := range strangers {
@@ -60,7 +60,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 		p, seen := presences[cs.ID]
 		var unreachable []uint64
 		for _, id := range p.Unreachable {
-			if _, err := s.Chunkserver(id); err == nil { // the leader may have yet to learn of its removal
+			if _, err := s.Chunkserver(id); err == nil { // presences can still name a removed chunkserver
 				unreachable = append(unreachable, uint64(id))
 			}
 		}
@@ -77,8 +77,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 	return answer
 }
 
-// listAttachments tells which volumes and snapshots are open, what is done with them, and
-// what is reserved.
+// listAttachments reports gateways, open volumes and snapshots with their I/O, and reservations.
 func listAttachments(*params) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		gateways, err := m.Gateways()
@@ -122,19 +121,18 @@ func listAttachments(*params) operation {
 	}
 }
 
-// drainChunkserver has a chunkserver's copies moved to others, or no longer.
+// drainChunkserver starts or cancels the migration of a chunkserver's replicas.
 func drainChunkserver(p *params) operation {
 	return just(fsm.DrainChunkserver{Chunkserver: p.chunkserver(), Draining: !p.flag("Cancel")})
 }
 
-// removeChunkserver forgets a chunkserver that keeps nothing any more, or is lost. The
-// leader sees to it that it does not run.
+// removeChunkserver unregisters an empty or lost chunkserver. The coordinator checks that it is
+// not connected.
 func removeChunkserver(p *params) operation {
 	return just(fsm.RemoveChunkserver{Chunkserver: p.chunkserver(), Lost: p.flag("Lost")})
 }
 
-// listCopysets tells who keeps which copies, and on request whether they are
-// equal.
+// listCopysets reports the members of each copyset and, with Verify, compares their replicas.
 func listCopysets(p *params) operation {
 	verify := p.flag("Verify")
 	return func(ctx context.Context, m Metadata) (_ reply, err error) {
@@ -153,7 +151,7 @@ func listCopysets(p *params) operation {
 	}
 }
 
-// Copysets tells who keeps which copies, and how these compare, if that is known.
+// Copysets builds the reply of ListCopysets. verdicts may be nil.
 func Copysets(s *fsm.State, verdicts map[chunk.CopysetID]cluster.Verdict) client.CopysetsReply {
 	answer := client.CopysetsReply{Copysets: []client.Copyset{}}
 	for _, set := range s.Copysets(fsm.DefaultPool) {

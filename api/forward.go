@@ -15,9 +15,8 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 )
 
-// headerForwarded marks a request that another server passed on, and says how
-// much time it has left. A request that bears it is not passed on again: two
-// servers that take each other for the leader would do so for ever.
+// headerForwarded marks a forwarded request and carries its remaining time. Such a request is not
+// forwarded again, which prevents a loop between two servers that each believe the other leads.
 const headerForwarded = "Localsnap-Forwarded"
 
 const (
@@ -26,9 +25,8 @@ const (
 	idlePeerTimeout = 30 * time.Second
 )
 
-// newPeers returns the client by which requests are passed on. It follows no
-// redirects and asks no proxies: a request goes where it is sent. HTTP is spoken
-// over whatever connections id makes.
+// newPeers returns the client that forwards requests. It ignores redirects and proxies, so a
+// request reaches only the chosen address. id's dialer provides TLS, if any.
 func newPeers(id *identity.Identity) *http.Client {
 	dial := id.Dialer(identity.Server)
 	return &http.Client{
@@ -46,8 +44,7 @@ func newPeers(id *identity.Identity) *http.Client {
 	}
 }
 
-// left returns how much time a request has, and whether another server passed
-// it on.
+// left returns the time allowed for r, and whether another server forwarded it.
 func (s *service) left(r *http.Request) (left time.Duration, forwarded bool) {
 	text := r.Header.Get(headerForwarded)
 	if text == "" {
@@ -60,16 +57,15 @@ func (s *service) left(r *http.Request) (left time.Duration, forwarded bool) {
 	return min(left, s.timeout), true
 }
 
-// forward passes a request of a caller on to the leader at address and its reply back. If
-// it fails nothing has been written; the error is cluster.ErrNotLeader if it is
-// sure that the request was not carried out, else cluster.ErrUnknown.
+// forward sends a request to the leader at address and relays the reply. On error nothing has been
+// written to w. The error is cluster.ErrNotLeader if the request certainly had no effect, and
+// cluster.ErrUnknown if it may have.
 func (s *service) forward(ctx context.Context, w http.ResponseWriter, address, query, id string, who caller) error {
 	target := url.URL{Scheme: "http", Host: address, Path: servicePath, RawQuery: query}
-	// The method makes no difference to the service, but the library repeats
-	// a GET on its own account.
+	// Use POST because net/http retries a GET by itself.
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, target.String(), nil)
 	if err != nil {
-		return fmt.Errorf("pass on to %s: %w", address, err)
+		return fmt.Errorf("forward to %s: %w", address, err)
 	}
 	request.Header.Set(headerRequestID, id)
 	who.vouch(request.Header)
@@ -86,7 +82,7 @@ func (s *service) forward(ctx context.Context, w http.ResponseWriter, address, q
 	}
 	defer response.Body.Close()
 	if response.StatusCode == http.StatusMisdirectedRequest {
-		return fmt.Errorf("%w: says %s", cluster.ErrNotLeader, address)
+		return fmt.Errorf("forward to %s: %w", address, cluster.ErrNotLeader)
 	}
 	for _, name := range []string{"Content-Type", "Content-Length", headerRequestID} {
 		if value := response.Header.Get(name); value != "" {
@@ -95,15 +91,15 @@ func (s *service) forward(ctx context.Context, w http.ResponseWriter, address, q
 	}
 	w.WriteHeader(response.StatusCode)
 	if _, err := io.Copy(w, response.Body); err != nil {
-		s.log.Warn("api: reply was cut off", "request", id, "leader", address, "error", err)
+		s.log.Warn("api: forwarded reply was truncated", "request", id, "leader", address, "error", err)
 	}
 	return nil
 }
 
-// misdirected tells a server that passed a request on to this one that nothing
-// happened, as this one doesn't lead, or soon won't.
+// misdirected replies to a forwarded request that this server is not the leader, or is stopping,
+// and has not executed it.
 func (s *service) misdirected(w http.ResponseWriter, id string) {
 	s.write(w, http.StatusMisdirectedRequest, id, &client.Reply{
-		Code: client.Stopped, Detail: "this server does not lead, or is stopping; nothing was done",
+		Code: client.Stopped, Detail: "this server is not the leader, or is stopping; nothing was done",
 	})
 }

@@ -66,7 +66,7 @@ func expect(t *testing.T, reply string, code client.Code, detail string) {
 // made answers a command as a leader does.
 func made(context.Context, fsm.Command) (any, error) { return fsm.Directory{}, nil }
 
-func TestFollowerPassesOn(t *testing.T) {
+func TestFollowerForwards(t *testing.T) {
 	t.Parallel()
 	leader, follower := &member{}, &member{}
 	var got []fsm.Command
@@ -95,9 +95,8 @@ func TestFollowerPassesOn(t *testing.T) {
 	}
 }
 
-// Two servers that take each other for the leader don't pass a request to and
-// fro.
-func TestRequestIsPassedOnOnce(t *testing.T) {
+// Two servers that each believe the other leads do not forward in a loop.
+func TestRequestIsForwardedOnce(t *testing.T) {
 	t.Parallel()
 	a, b := &member{}, &member{}
 	atA, reachedA := startServer(t, a, 2*time.Second) // B is to be reached before, on any machine
@@ -220,7 +219,7 @@ func TestLeaderDiesWithTheRequest(t *testing.T) {
 	}
 }
 
-// A reply that breaks off is not taken for whole.
+// A truncated reply is not relayed as complete.
 func TestReplyIsCutOff(t *testing.T) {
 	t.Parallel()
 	leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -185,7 +185,7 @@ func (p *play) event(words []string) {
 		return n
 	}
 	switch words[0] {
-	case "cluster": // cluster <snapshots per volume> <retention>: start anew
+	case "cluster": // cluster <snapshots per volume> <retention>: start a new cluster
 		p.begin(func(s *fsm.Settings) { s.SnapshotLimit, s.Retention = number(1), uint64(number(2)) })
 	case "pool": // pool <name>
 		cs := p.world.must(p.t, fsm.RegisterChunkserver{Store: uuid.New(), Address: "test"}).(fsm.Chunkserver)

@@ -25,8 +25,8 @@ func releaseSnapshot(p *params) operation {
 	return just(c)
 }
 
-// namedSnapshot returns what names a snapshot: File and Name, or else UUID, and File if that is
-// to be compared.
+// namedSnapshot reads the parameters that select a snapshot: File and Name, or else UUID with an
+// optional File that must match.
 func namedSnapshot(p *params) (id uuid.UUID, file, name string) {
 	file, name = p.optional("File"), p.optional("Name")
 	switch {
@@ -40,7 +40,7 @@ func namedSnapshot(p *params) (id uuid.UUID, file, name string) {
 	return id, file, name
 }
 
-// renderHolds tells how long snapshots are held yet, by the state's clock.
+// renderHolds returns the unexpired holds and their remaining time by the state's clock.
 func renderHolds(holds []fsm.Hold, clock uint64) []client.Hold {
 	var rendered []client.Hold
 	for _, h := range holds {

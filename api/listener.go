@@ -5,15 +5,14 @@ import (
 	"sync"
 )
 
-// limitConns bounds the connections of a listener that are open at a time. More
-// wait to be accepted.
+// limitConns limits the number of open connections of l. Further ones wait to be accepted.
 func limitConns(l net.Listener, limit int) net.Listener {
 	return &limitedListener{Listener: l, slots: make(chan struct{}, limit), closed: make(chan struct{})}
 }
 
 type limitedListener struct {
 	net.Listener
-	slots     chan struct{} // holds an element per open connection
+	slots     chan struct{} // semaphore of open connections
 	closed    chan struct{}
 	closeOnce sync.Once
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// inTouch is how long a server that is well may hear nothing of the leader. The leader says
-// something many times meanwhile.
+// inTouch is the longest time without a heartbeat for which a server counts as healthy. It spans
+// many heartbeat intervals.
 const inTouch = 2 * time.Second
 
-// listServers tells who makes up the metadata cluster, and how they are.
+// listServers reports the members of the metadata cluster and their health.
 func listServers(*params) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		answer := &client.ServersReply{Servers: []client.Server{}}
@@ -62,7 +62,7 @@ func renderServer(m cluster.Member, latest uint64) client.Server {
 	return s
 }
 
-// joinServer takes in a server that waits for it.
+// joinServer adds a server that is waiting to join.
 func joinServer(p *params) operation {
 	s := cluster.Server{ID: p.required("ID"), Raft: p.required("RaftAddress")}
 	if _, _, err := net.SplitHostPort(s.Raft); err != nil {
@@ -71,8 +71,7 @@ func joinServer(p *params) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) { return &client.Reply{}, m.Join(ctx, s) }
 }
 
-// removeServer takes a server out of the cluster: one that runs, or one that is
-// dead.
+// removeServer removes a running or dead server from the cluster.
 func removeServer(p *params) operation {
 	id, dead := p.required("ID"), p.flag("Dead")
 	return func(ctx context.Context, m Metadata) (reply, error) { return &client.Reply{}, m.Remove(ctx, id, dead) }

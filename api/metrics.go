@@ -16,8 +16,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// metrics is how the service is doing. A request that was passed on counts
-// where it was answered, so that the servers' figures add up.
+// metrics are the API's request metrics. A forwarded request is counted only by the server that
+// executes it, so that sums over all servers are correct.
 type metrics struct {
 	registry *prometheus.Registry
 	answers  *prometheus.CounterVec   // by action and code
@@ -32,21 +32,21 @@ func newMetrics(registry *prometheus.Registry) *metrics {
 	m := &metrics{
 		registry: registry,
 		answers: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "localsnap_api_requests_total", Help: "Requests answered, by action and code; code 0 is success.",
+			Name: "localsnap_api_requests_total", Help: "Completed API requests, by action and result code. Code 0 is success.",
 		}, []string{"action", "code"}),
 		took: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "localsnap_api_request_duration_seconds", Help: "Time to answer a request, by action.",
+			Name: "localsnap_api_request_duration_seconds", Help: "API request latency, by action.",
 			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},
 		}, []string{"action"}),
 		inFlight: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "localsnap_api_requests_in_flight", Help: "Requests that are being worked on, or passed on.",
+			Name: "localsnap_api_requests_in_flight", Help: "API requests that are being executed or forwarded.",
 		}),
 	}
 	registry.MustRegister(m.answers, m.took, m.inFlight)
 	return m
 }
 
-// answered counts a request. One without a known action counts as "none".
+// answered records a completed request. An unknown action is labeled "none".
 func (m *metrics) answered(action string, code client.Code, took time.Duration) {
 	if action == "" {
 		action = "none"

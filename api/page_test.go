@@ -75,8 +75,8 @@ func (b *browser) submit(path string, typed ...string) (status int, text, at str
 	return b.read(b.PostForm(b.base+to, form))
 }
 
-// The page says what volumes take, and what a snapshot frees, as soon as that is known.
-func TestPageTellsSpace(t *testing.T) {
+// The page shows space usage once it has been measured.
+func TestPageShowsSpace(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
 	w.must(t, fsm.CreateVolume{User: fsm.Root, Path: "/v", Size: 1 << 30})
@@ -92,7 +92,7 @@ func TestPageTellsSpace(t *testing.T) {
 	}
 }
 
-// The page of a volume has all its snapshots, also those that the system made: what was before a rollback is one.
+// A volume's page lists system snapshots too, such as the undo snapshot of a rollback.
 func TestPageHasAllSnapshots(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
@@ -102,15 +102,15 @@ func TestPageHasAllSnapshots(t *testing.T) {
 	}
 	_, text, _ := browse(t, w).get("/volume?file=/v")
 	var shown []string
-	for _, row := range regexp.MustCompile(`<bdi>(snapshot\d)</bdi>( <span class="tag">made by backup</span>)?`).FindAllStringSubmatch(text, -1) {
+	for _, row := range regexp.MustCompile(`<bdi>(snapshot\d)</bdi>( <span class="tag">created by backup</span>)?`).FindAllStringSubmatch(text, -1) {
 		shown = append(shown, row[1]+row[2])
 	}
-	if want := []string{"snapshot2", `snapshot1 <span class="tag">made by backup</span>`, "snapshot0"}; !slices.Equal(shown, want) {
+	if want := []string{"snapshot2", `snapshot1 <span class="tag">created by backup</span>`, "snapshot0"}; !slices.Equal(shown, want) {
 		t.Errorf("it shows %q", shown)
 	}
 }
 
-// The page of a busy cluster is not as long as what it does.
+// The cluster page truncates long job lists.
 func TestPageCutsJobs(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
@@ -125,8 +125,8 @@ func TestPageCutsJobs(t *testing.T) {
 	}
 }
 
-// People log in with a token, and then see and do on the page what the token's user may.
-func TestPageKnowsWhoLooks(t *testing.T) {
+// After logging in with a token, a visitor has exactly the rights of the token's user.
+func TestPageAuthentication(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
 	for _, user := range []string{"ann", "bob"} {
@@ -136,9 +136,9 @@ func TestPageKnowsWhoLooks(t *testing.T) {
 	w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte("all")), User: "eve", Admin: true}})
 	b := browse(t, w)
 	if _, text, at := b.get("/volumes?dir=%2F"); at != "/login?to=%2Fvolumes%3Fdir%3D%252F" || !strings.Contains(text, "Log in") {
-		t.Errorf("who has not logged in gets %s: %s", at, text)
+		t.Errorf("an anonymous visitor gets %s: %s", at, text)
 	}
-	if status, text, _ := b.submit("/login", "token", "guessed"); status != http.StatusForbidden || !strings.Contains(text, "unknown here, or revoked") {
+	if status, text, _ := b.submit("/login", "token", "guessed"); status != http.StatusForbidden || !strings.Contains(text, "unknown or revoked") {
 		t.Errorf("a wrong token: %d, %s", status, text)
 	}
 	if _, text, at := b.submit("/login?to=%2Fvolumes", "token", "ann's secret"); at != "/volumes" || !strings.Contains(text, "/ann&#39;s") && !strings.Contains(text, "ann&#39;s</bdi>") || strings.Contains(text, "bob&#39;s") {
@@ -158,7 +158,7 @@ func TestPageKnowsWhoLooks(t *testing.T) {
 	}
 	for _, elsewhere := range []string{"//elsewhere.example", "/\\elsewhere.example", "/\t/elsewhere.example", "https://elsewhere.example"} {
 		if _, _, at := b.submit("/login?to="+url.QueryEscape(elsewhere), "token", "all"); at != "/cluster" {
-			t.Errorf("who logs in by way of %q is led to %s", elsewhere, at)
+			t.Errorf("login with target %q redirects to %s", elsewhere, at)
 		}
 	}
 	if _, text, _ := b.get("/volumes"); !strings.Contains(text, "bob&#39;s</bdi>") {
@@ -166,8 +166,8 @@ func TestPageKnowsWhoLooks(t *testing.T) {
 	}
 }
 
-// No other web page can have a visitor's browser do something, or read what the visitor sees.
-func TestPageIsNobodyElses(t *testing.T) {
+// Another site can neither submit forms nor read pages through a visitor's browser.
+func TestPageRejectsCrossSiteRequests(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
 	w.must(t, fsm.CreateVolume{User: "ann", Path: "/vol", Size: 1 << 30})
@@ -188,7 +188,7 @@ func TestPageIsNobodyElses(t *testing.T) {
 	if status, _ := ask(http.MethodPost, "/do/delete", func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "cross-site") }); status != http.StatusForbidden {
 		t.Errorf("a form from elsewhere: %d", status)
 	}
-	// A name of somebody else's that leads to this machine.
+	// DNS rebinding: a foreign name that resolves to this machine.
 	if _, text := ask(http.MethodGet, "/volumes", func(r *http.Request) { r.Host = "elsewhere.example" }); strings.Contains(text, "1 GiB") {
 		t.Errorf("another site is shown %s", text)
 	}
@@ -207,15 +207,15 @@ func TestPageForms(t *testing.T) {
 		shows string // on the page that it leads to
 	}{
 		{"/do/create", []string{"File", "/vol", "Size", "lots"}, `value="lots"`},
-		{"/do/create", []string{"File", "/vol", "Size", "1G", "Owner", "ann"}, "The volume is there."},
+		{"/do/create", []string{"File", "/vol", "Size", "1G", "Owner", "ann"}, "Volume created."},
 		{"/do/extend?File=%2Fvol", []string{"Size", "2G"}, "2 GiB"},
-		{"/do/snapshot?File=%2Fvol", []string{"Name", "monday"}, "The snapshot is taken."},
+		{"/do/snapshot?File=%2Fvol", []string{"Name", "monday"}, "Snapshot created."},
 		{"/do/snapshot?File=%2Fvol", []string{"Name", "monday"}, "/vol@monday already exists"},
-		{"/do/clone?File=%2Fvol&Name=monday", []string{"Destination", "/copy"}, "Make independent"},
-		{"/do/clone?File=%2Fvol", []string{"Destination", "/twin", "Flatten", "yes"}, "becoming independent, 0 %"},
+		{"/do/clone?File=%2Fvol&Name=monday", []string{"Destination", "/copy"}, "Flatten"},
+		{"/do/clone?File=%2Fvol", []string{"Destination", "/twin", "Flatten", "yes"}, "flattening, 0%"},
 		{"/do/delete-snapshot?File=%2Fvol&Name=monday", nil, "has 1 clones"},
-		{"/do/flatten?File=%2Fcopy", nil, "It is being made independent."},
-		{"/do/rollback?File=%2Fvol&Name=monday", nil, "The volume is as it was."},
+		{"/do/flatten?File=%2Fcopy", nil, "Flattening started."},
+		{"/do/rollback?File=%2Fvol&Name=monday", nil, "Volume rolled back."},
 		{"/do/delete?File=%2Fvol", nil, "snapshots"},
 	} {
 		if _, text, at := b.submit(step.path, step.typed...); !strings.Contains(text, step.shows) {

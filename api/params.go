@@ -15,18 +15,16 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// maxQuery bounds a request's query, in bytes.
+// maxQuery is the maximum length of a query string, in bytes.
 const maxQuery = 8 << 10
 
-// defaultLimit is how many elements of a list are returned unless more or fewer
-// are asked for.
+// defaultLimit is the page size of a list when Limit is absent.
 const defaultLimit = 10
 
-// params are the parameters of a request. Taking one that is malformed, or
-// required and missing, yields the zero value and is remembered as the error;
-// the first counts. A parameter that is given but empty counts as missing.
+// params holds the parameters of a request. Reading a malformed or missing required parameter
+// returns the zero value and records the first such error. An empty parameter counts as missing.
 type params struct {
-	now uint64            // when the request came, microseconds since the epoch
+	now uint64            // arrival time in microseconds since the Unix epoch
 	raw map[string]string // values still percent-encoded
 	err *client.Error
 
@@ -34,18 +32,18 @@ type params struct {
 	repeated map[string]bool // names given more than once, with different values
 }
 
-// aliases are other spellings of names.
+// aliases maps alternative spellings to parameter names.
 var aliases = map[string]string{"PoolSet": "Poolset", "ReadOnly": "Readonly"}
 
-// formEncoded reports whether a query was written as forms are, where a plus stands for a
-// space. Clients that do so encode slashes, too, and never write %20. Others send names as
-// they are, or encode less: to them a plus is a plus.
+// formEncoded reports whether a query uses form encoding, in which "+" means a space. Form encoders
+// also escape slashes and never write %20. Other clients send names raw or partly escaped, and
+// their "+" is literal.
 func formEncoded(query string) bool {
 	return !strings.Contains(query, "/") && !strings.Contains(query, "%20") && (strings.Contains(query, "%2F") || strings.Contains(query, "%2f"))
 }
 
-// parse takes a query apart. Of a repeated parameter the last counts. Values
-// that nobody takes are not looked at.
+// parse splits a query string into parameters. If one is repeated, the last value wins. Values are
+// validated only when they are read.
 func parse(query string, now uint64) *params {
 	p := &params{now: now, raw: make(map[string]string), read: make(map[string]bool), repeated: make(map[string]bool)}
 	if formEncoded(query) {
@@ -116,7 +114,7 @@ func (p *params) has(name string) bool { return p.raw[name] != "" }
 // optional returns a parameter, or "" if it is missing.
 func (p *params) optional(name string) string {
 	p.read[name] = true
-	value, err := url.PathUnescape(p.raw[name]) // a plus that is left is one
+	value, err := url.PathUnescape(p.raw[name]) // any remaining "+" is literal
 	switch {
 	case err != nil:
 		p.fail("parameter %s: %v", name, err)
@@ -168,7 +166,7 @@ func (p *params) list(name string) []string {
 	return values
 }
 
-// number returns a whole number of at most most, or otherwise if it is missing.
+// number returns an integer from 0 to most, or otherwise if the parameter is missing.
 func (p *params) number(name string, most, otherwise uint64) uint64 {
 	text := p.optional(name)
 	if text == "" {
@@ -176,19 +174,19 @@ func (p *params) number(name string, most, otherwise uint64) uint64 {
 	}
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil || n > most {
-		p.fail("parameter %s: %.64q is not a whole number from 0 to %d", name, text, most)
+		p.fail("parameter %s: %.64q is not an integer from 0 to %d", name, text, most)
 	}
 	return n
 }
 
-// chunkserver returns the required number of a chunkserver.
+// chunkserver returns the required parameter ID.
 func (p *params) chunkserver() chunk.ChunkserverID {
 	p.required("ID")
 	return chunk.ChunkserverID(p.number("ID", math.MaxUint32, 0))
 }
 
-// gib returns a required size in bytes, given in GiB. A size that is too large for 64 bits
-// becomes the largest that isn't, which no volume can have either.
+// gib reads a required size in GiB and returns it in bytes. On overflow it returns the largest
+// uint64, which is also an invalid volume size.
 func (p *params) gib(name string) uint64 {
 	const gib = 1 << 30
 	p.required(name)
@@ -206,12 +204,12 @@ func (p *params) flag(name string) bool {
 		return true
 	case "", "false", "False", "FALSE", "0":
 	default:
-		p.fail("parameter %s: %.64q is none of true True TRUE 1 false False FALSE 0", name, text)
+		p.fail("parameter %s: %.64q is not a boolean; use true, True, TRUE, 1, false, False, FALSE or 0", name, text)
 	}
 	return false
 }
 
-// uuid returns a UUID, or the nil one if it is missing.
+// uuid returns a UUID, or uuid.Nil if the parameter is missing.
 func (p *params) uuid(name string) uuid.UUID {
 	text := p.optional(name)
 	if text == "" {
@@ -224,7 +222,7 @@ func (p *params) uuid(name string) uuid.UUID {
 	return id
 }
 
-// parseUUID returns the UUID that a text is. The nil one names nothing.
+// parseUUID parses a UUID in canonical form. It rejects uuid.Nil, which stands for "none".
 func parseUUID(text string) (id uuid.UUID, ok bool) {
 	id, err := uuid.Parse(text)
 	return id, err == nil && len(text) == len(id.String()) && id != uuid.Nil
@@ -236,15 +234,14 @@ func (p *params) requiredUUID(name string) uuid.UUID {
 	return p.uuid(name)
 }
 
-// page returns which part of a list is wanted.
+// page returns the parameters Limit and Offset.
 func (p *params) page() fsm.Page {
 	limit := p.number("Limit", math.MaxUint64, defaultLimit)
 	offset := p.number("Offset", math.MaxUint64, 0)
 	return fsm.Page{Limit: int(min(limit, math.MaxInt)), Offset: int(min(offset, math.MaxInt))}
 }
 
-// choice returns the number of one of some alternatives, counted from 0, or nil
-// if it is missing.
+// choice returns an enumeration value from 0 to last, or nil if the parameter is missing.
 func choice[T ~uint8](p *params, name string, last T) *T {
 	if !p.has(name) {
 		return nil

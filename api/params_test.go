@@ -91,7 +91,7 @@ func TestPages(t *testing.T) {
 	}
 }
 
-// The first thing that is wrong is told.
+// The first invalid parameter is reported.
 func TestFirstErrorCounts(t *testing.T) {
 	t.Parallel()
 	p := parse("B=x", 0)
@@ -103,7 +103,7 @@ func TestFirstErrorCounts(t *testing.T) {
 }
 
 // The server reads what a client escapes as it was.
-func TestValuesSurviveTheWay(t *testing.T) {
+func TestValuesRoundTrip(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		values := rapid.MapOfN(rapid.StringMatching(`[A-Za-z%&=+ ]{1,5}`), rapid.String(), 0, 5).Draw(t, "values")

@@ -5,10 +5,10 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// maxUndo is how long what a volume was before a rollback can be kept, in seconds.
+// maxUndo is the longest retention of a rollback's undo snapshot, in seconds.
 const maxUndo = 366 * 24 * 3600
 
-// recoverVolume goes by File and Name, or else by Source and Destination.
+// recoverVolume selects the snapshot by File and Name, or else by Source and Destination.
 func recoverVolume(p *params) operation {
 	c := fsm.Recover{User: p.required("User"), Time: p.now, UUID: uuid.New()}
 	if bySource(p) {

@@ -23,7 +23,7 @@ func createReservation(p *params) operation {
 	if c.Purpose != "" {
 		names = cmp.Or(names, fsm.CheckNewPlace(c.Purpose))
 	}
-	// A name that is refused has no reservation.
+	// Reservations are newer than the naming rules, so no existing one has a disallowed name.
 	return naming(names, func(*fsm.State) error { return names }, change(c, replyReservation))
 }
 
@@ -39,7 +39,7 @@ func markFile(p *params) operation {
 	return just(fsm.MarkVolume{User: p.required("User"), Reservation: p.requiredUUID("UUID"), Mark: fsm.Mark(p.optional("Mark"))})
 }
 
-// getReservations goes by UUID, or else by File, or else by User.
+// getReservations selects by UUID, or else File, or else User.
 func getReservations(p *params) operation {
 	user, id, page := p.required("User"), p.uuid("UUID"), p.page()
 	filter := fsm.ReservationFilter{Path: p.optional("File"), Machine: p.optional("Machine")}
@@ -83,7 +83,7 @@ func renderReservation(r fsm.Reservation) client.Reservation {
 	}
 }
 
-// given returns the text of a UUID, "" if that is nil.
+// given formats a UUID, or returns "" for uuid.Nil.
 func given(id uuid.UUID) string {
 	if id == uuid.Nil {
 		return ""

@@ -20,8 +20,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// aboutThings are all ways to ask for something that belongs to somebody. Words in braces
-// stand for things of an owner, see belongings.
+// aboutThings lists every request for a single owned object. Words in braces stand for the
+// objects that belongings creates.
 var aboutThings = []string{
 	"ListFile&File={volume}", "ListFile&File={dir}", "ListFile&File={trash}",
 	"GetFileSnapshotInfo&File={volume}", "GetFileSnapshotInfo&File={volume}&Name=s", "GetFileSnapshotInfo&UUID={snapshot}",
@@ -75,12 +75,12 @@ func belongings(t *testing.T, w *world, user string) *strings.Replacer {
 		"{disk}", url.PathEscape(disk), "{reservation}", reservation.UUID.String())
 }
 
-// Everybody asks for everything about everybody's things, as themselves and as others, at the
-// leader and at a follower. Callers that may not make a request are refused, and nothing
-// happens. Nobody is told of what belongs to others.
+// Every caller sends every request for every owner's objects, as itself and as other users, to the
+// leader and to a follower. Unauthorized requests fail without effect, and no list reveals another
+// user's objects.
 func TestRights(t *testing.T) {
 	t.Parallel()
-	everybody, w := newAuthority(t), newWorld(t, func(*fsm.Settings) {})
+	ca, w := newAuthority(t), newWorld(t, func(*fsm.Settings) {})
 	w.must(t, fsm.CreateDir{User: "host", Path: "/common"})
 	owners := []string{"ann", "ann ", "bob", fsm.Root}
 	things := map[string]*strings.Replacer{}
@@ -91,7 +91,7 @@ func TestRights(t *testing.T) {
 	w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte(secret)), User: "ann"}})
 
 	changes := &counted{world: w}
-	leader := &Server{Metadata: changes, Identity: everybody.server(t)}
+	leader := &Server{Metadata: changes, Identity: ca.server(t)}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -99,7 +99,7 @@ func TestRights(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error)
 	go func() { ended <- leader.Run(ctx, l) }()
-	follower := (&Server{Metadata: &member{leader: l.Addr().String()}, Identity: everybody.server(t)}).service(nil)
+	follower := (&Server{Metadata: &member{leader: l.Addr().String()}, Identity: ca.server(t)}).service(nil)
 	defer func() {
 		follower.peers.CloseIdleConnections()
 		cancel()
@@ -110,18 +110,18 @@ func TestRights(t *testing.T) {
 	servers := map[string]http.Handler{"the leader": leader.Handler(), "a follower": follower.routes()}
 
 	callers := []struct {
-		name  string // "": nobody
+		name  string // "": anonymous
 		admin bool
 		state *tls.ConnectionState
 		token string
 	}{
-		{name: "ann", state: everybody.shown(t, identity.User, "ann")},
-		{name: "ann ", state: everybody.shown(t, identity.User, "ann ")},
+		{name: "ann", state: ca.shown(t, identity.User, "ann")},
+		{name: "ann ", state: ca.shown(t, identity.User, "ann ")},
 		{name: "ann", state: &tls.ConnectionState{}, token: "bearer " + secret},
-		{name: fsm.Root, state: everybody.shown(t, identity.User, fsm.Root)},
-		{name: "root ", state: everybody.shown(t, identity.User, "root ")},
-		{name: "eve", admin: true, state: everybody.shown(t, identity.Admin, "eve")},
-		{state: everybody.shown(t, identity.Gateway, "ann")},
+		{name: fsm.Root, state: ca.shown(t, identity.User, fsm.Root)},
+		{name: "root ", state: ca.shown(t, identity.User, "root ")},
+		{name: "eve", admin: true, state: ca.shown(t, identity.Admin, "eve")},
+		{state: ca.shown(t, identity.Gateway, "ann")},
 		{state: newAuthority(t).shown(t, identity.User, "ann")},
 		{state: &tls.ConnectionState{}},
 	}
@@ -166,7 +166,7 @@ func TestRights(t *testing.T) {
 						}
 						for _, owner := range owners {
 							theirs := fmt.Sprintf(`"User":"%s"`, owner)
-							// The recycle bin is root's, and everybody's way to what they have deleted.
+							// The recycle bin is root's, and leads every user to their deleted volumes.
 							told := strings.Contains(strings.ReplaceAll(reply, `"/RecycleBin","User":"root"`, ""), theirs)
 							everything := speaks && (user == fsm.Root || c.admin)
 							if told && owner != user && !everything {
@@ -191,7 +191,7 @@ func TestRights(t *testing.T) {
 	for name := range actions {
 		is := func(about string) bool { return strings.HasPrefix(about, name+"&") }
 		if !slices.ContainsFunc(aboutThings, is) && !slices.ContainsFunc(aboutMany, is) {
-			t.Errorf("nobody asks for %s", name)
+			t.Errorf("no test request covers %s", name)
 		}
 	}
 }

@@ -1,33 +1,27 @@
-// Package api is the HTTP interface: what users ask is translated into commands
-// and queries of package fsm, and their answers into replies.
+// Package api implements the HTTP API. It translates requests into commands and queries of package
+// fsm, and their results into the reply types of package client. docs/api.md is the reference.
 //
-// # The story
+// # Path of a request
 //
-// A request comes to any server. serve (service.go) gives it an id and a
-// deadline; decode (action.go) finds its action by name and has it take its
-// parameters, which yields an operation: what is to be done, without a question
-// left. Only now a leader is needed. On the leader the operation is carried out
-// through [Metadata]; any other server passes the request on (forward.go); and
-// while no leader is known the request waits. A failure becomes one of the codes
-// of package client by the one table of errors.go.
+// Any server accepts a request. serve (service.go) assigns it an ID and a deadline. decode
+// (action.go) looks up the action and parses its parameters into an operation. The leader executes
+// the operation through [Metadata]. A follower forwards the request (forward.go), or holds it
+// while no leader is known. errors.go maps every failure to a code of package client.
 //
-// The actions are in the files of what they are about (directory.go, volume.go,
-// snapshot.go, clone.go, recover.go, task.go; and about the cluster itself, fleet.go
-// and members.go). Two generations of clients use the same ones; which of them asks
-// is told from the parameters that are present. The shapes of replies are those of
-// package client.
+// Actions are grouped by object: directory.go, volume.go, snapshot.go, clone.go and so on, with
+// fleet.go and members.go for the cluster itself. API versions 1.5 and 0.0.6 share the actions;
+// the parameters that are present select the form.
 //
 // # Invariants
 //
-//   - A malformed request is refused by the server that it came to, whether or
-//     not there is a leader.
-//   - A request is passed on at most once, only to an address that Metadata
-//     names, and is not tried again unless it is sure that nothing happened.
-//   - No reply takes longer than the request's deadline.
-//   - A failure that may have taken effect says so.
-//   - The server that a request came to finds out who calls, or the leader does if a token
-//     proves it. The leader decides what the caller may do (caller.go). Only another server,
-//     by its certificate, can speak for somebody else.
+//   - The receiving server rejects a malformed request, with or without a leader.
+//   - A request is forwarded at most one hop, and only to an address that Metadata names. It is
+//     retried only if it is certain to have had no effect.
+//   - Every reply is sent within the request's deadline.
+//   - If a failed request may have taken effect, its reply says so.
+//   - The receiving server authenticates certificates, and the leader authenticates tokens and
+//     authorizes the request (caller.go). Only a peer with a server certificate can act on behalf
+//     of another caller.
 package api
 
 import (
@@ -53,71 +47,67 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Metadata is what the server needs of the metadata cluster. An error that is
-// cluster.ErrNotLeader means that nothing happened and that another server must
-// be asked; cluster.ErrUnknown, that the command may have taken effect.
+// Metadata is the server's interface to the metadata cluster. cluster.ErrNotLeader means that the
+// call had no effect and must go to another server. cluster.ErrUnknown means that the command may
+// have taken effect.
 type Metadata interface {
 	cluster.Membership
-	// Do carries out one command and returns its value, or the *fsm.Error
-	// with which it was refused.
+	// Do applies one command and returns its value, or the *fsm.Error that rejected it.
 	Do(ctx context.Context, c fsm.Command) (any, error)
-	// Read calls fn with a state that includes everything answered before,
-	// and returns what fn returns.
+	// Read calls fn with a linearizable view of the state and returns fn's error.
 	Read(ctx context.Context, fn func(*fsm.State) error) error
-	// ReadLocal calls fn with a state that, on the leader, includes everything
-	// answered by the time that it began to lead, and is at most a moment old.
+	// ReadLocal calls fn with this server's state, without contacting a quorum. On the leader it
+	// includes everything acknowledged before its term began, and is only slightly stale.
 	ReadLocal(fn func(*fsm.State) error) error
-	// Leader tells whether this server leads, and else the address (host:port)
-	// at which the leader's users reach it, if one is known.
+	// Leader reports whether this server is the leader and, if another one is known to be, the
+	// host:port of that server's API.
 	Leader() (apiAddress string, self, known bool)
-	// Presences returns how the leader sees the chunkservers.
+	// Presences returns the leader's view of each chunkserver.
 	Presences() (map[chunk.ChunkserverID]cluster.Presence, error)
-	// Strangers returns the chunkservers that are not taken in.
+	// Strangers returns the chunkservers whose registration was rejected.
 	Strangers() ([]cluster.Stranger, error)
-	// Gateways returns the gateways that the leader has heard of, by name.
+	// Gateways returns the gateways that have reported to the leader, by ID.
 	Gateways() (map[string]cluster.Gateway, error)
-	// Verify compares the copies of every copyset.
+	// Verify compares the replicas of every copyset.
 	Verify(context.Context) (map[chunk.CopysetID]cluster.Verdict, error)
-	// Diff tells which blocks of some chunks a view shows otherwise than base does, if there
-	// is one, and where it has data if not. It may stop early. See coordinator.Coordinator.
+	// Diff returns the blocks of the chunks [from, until) that differ between view and base or,
+	// with a nil base, the allocated blocks. It may stop early. See coordinator.Coordinator.
 	Diff(ctx context.Context, root chunk.VolumeID, view, base *chunk.View, from, until uint32) (chunk.Diff, error)
-	// Space returns the lives of a volume's blocks, and how long ago they were so, if that is known.
+	// Space returns the lifetimes of a volume's blocks and the age of that measurement.
 	Space(chunk.VolumeID) (lives space.Lives, age time.Duration, known bool)
-	// Taken returns how many bytes the volumes of each user take, counted once, if that is known.
+	// Taken returns the bytes used by each user's volumes, before replication.
 	Taken() (by map[string]uint64, known bool)
-	// Backup writes a copy of the state that includes everything answered
-	// before. See fsm.FSM.Backup.
+	// Backup writes a copy of the state that includes every acknowledged command. See
+	// fsm.FSM.Backup.
 	Backup(context.Context, io.Writer) error
 }
 
-// Server serves users. Its fields are set before it is used; the zero value of
-// a limit is its default.
+// Server serves the API. Set its fields before use. A zero limit selects the default.
 type Server struct {
 	Metadata Metadata
-	Identity *identity.Identity // nil: connections are not secured
+	Identity *identity.Identity // nil disables TLS
 	Log      *slog.Logger       // nil: nothing is logged
 	Now      func() time.Time   // nil: time.Now
 
-	// Metrics is what /metrics tells. The server adds what it knows of requests,
-	// once: to be served again it needs another one. Nil: only that.
+	// Metrics is the registry served at /metrics; nil creates an empty one. The server registers
+	// its request metrics in it, so each call of Run, Handler or Administration needs its own.
 	Metrics *prometheus.Registry
 
-	// Page serves people with a browser what is no path of the API. It is given the API's
-	// routes, to ask as clients do. Nil: there is no page.
+	// Page returns the web UI, which serves all paths that the API does not. It receives the API's
+	// handler and uses it as a client. Nil disables the web UI.
 	Page func(api http.Handler) http.Handler
 
-	// Leaving is closed some time before Run is ended: load balancers are told
-	// to send nothing more here, and whatever still comes is answered. Nil: they
-	// aren't told.
+	// Leaving, if not nil, is closed shortly before Run's context ends. Health checks then direct
+	// load balancers elsewhere, while requests are still served.
 	Leaving <-chan struct{}
 
-	// Timeout bounds how long a request waits for its answer: 10 s.
+	// Timeout is the deadline of each request. The default is 10 s.
 	Timeout time.Duration
-	// MaxConns bounds the connections of one Run: 1024. More wait to be
-	// accepted.
+	// MaxConns limits the open connections of one Run. Further ones wait to be accepted. The
+	// default is 1024.
 	MaxConns int
-	// MaxRequests bounds the requests that are being answered: 512. More are
-	// refused, and can be repeated.
+	// MaxRequests limits the requests in flight. Further ones fail with a retryable code. The
+	// default is 512.
 	MaxRequests int
 }
 
@@ -129,19 +119,17 @@ const (
 	headerTimeout  = 5 * time.Second
 	idleTimeout    = 2 * time.Minute
 	maxHeaderBytes = 16 << 10
-	// maxBody bounds the body of a request. The service reads no body, but there are clients
-	// that send one.
+	// maxBody limits the body of a request. The service ignores it, but some clients send one.
 	maxBody = 64 << 10
-	// slack is what may pass beyond a request's deadline until its reply, or
-	// a body that nobody wants, is through.
+	// slack is the time allowed beyond a request's deadline to write the reply or discard a body.
 	slack = 5 * time.Second
 )
 
-// Handler returns the routes. It serves until its process ends.
+// Handler returns the API's routes as a handler that never shuts down.
 func (s *Server) Handler() http.Handler { return s.service(nil).routes() }
 
-// Administration returns the routes for a listener that only administrators can
-// reach, so that nobody is asked who they are. It serves until ctx ends.
+// Administration returns routes that treat every caller as an administrator, for a listener that
+// only administrators can reach. They serve until ctx ends.
 func (s *Server) Administration(ctx context.Context) http.Handler {
 	service := s.service(ctx.Done())
 	service.local = true
@@ -149,9 +137,8 @@ func (s *Server) Administration(ctx context.Context) http.Handler {
 	return service.routes()
 }
 
-// Run serves a listener until ctx ends, and closes it. Then requests that wait
-// for a leader, and new ones, are answered that the service is stopping; those
-// that are being carried out are finished.
+// Run serves l until ctx ends, and closes it. During shutdown, requests that are executing finish.
+// New requests, and those waiting for a leader, fail with code -4.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	service := s.service(ctx.Done())
 	server := &http.Server{
@@ -172,23 +159,23 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	}
 	err := server.Serve(l)
 	if stop() { // it failed before ctx ended
-		return fmt.Errorf("serve users: %w", errors.Join(err, service.drain(server)))
+		return fmt.Errorf("serve API: %w", errors.Join(err, service.drain(server)))
 	}
 	return <-drained
 }
 
-// drain ends a server when its requests have been answered.
+// drain shuts server down after its requests in flight have finished.
 func (s *service) drain(server *http.Server) error {
 	defer s.peers.CloseIdleConnections()
 	ctx, cancel := context.WithTimeout(context.Background(), s.timeout+slack)
 	defer cancel()
 	if err := server.Shutdown(ctx); err != nil {
-		return fmt.Errorf("stop serving users: %w", errors.Join(err, server.Close()))
+		return fmt.Errorf("shut down API: %w", errors.Join(err, server.Close()))
 	}
 	return nil
 }
 
-// methods are those that the service may be asked by. The method makes no difference.
+// methods are the HTTP methods that the service accepts. All have the same meaning.
 var methods = []string{
 	http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch,
 	http.MethodDelete, http.MethodOptions, http.MethodTrace, http.MethodConnect,
@@ -208,15 +195,14 @@ func (s *service) routes() http.Handler {
 	if s.page != nil {
 		router.NotFound = s.page(router)
 	}
-	return tidied(router)
+	return cleanPaths(router)
 }
 
-// tidied has a handler see paths without slashes that say nothing, which some clients
-// put before or behind them.
-func tidied(h http.Handler) http.Handler {
+// cleanPaths removes redundant slashes, which some clients send, from the path before calling h.
+func cleanPaths(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if tidy := path.Clean(r.URL.Path); tidy != r.URL.Path && r.URL.Path != "" {
-			r.URL.Path = tidy // the request is ours
+			r.URL.Path = tidy // safe to modify: this is the outermost handler
 		}
 		h.ServeHTTP(w, r)
 	})

@@ -74,7 +74,7 @@ func TestRequestIsFinishedBeforeTheServerStops(t *testing.T) {
 	server.stop()
 	select {
 	case err := <-server.done:
-		t.Fatalf("Run returned %v while a request was under way", err)
+		t.Fatalf("Run returned %v while a request was in flight", err)
 	case text := <-reply:
 		t.Fatalf("%s before the command was done", text)
 	default:
@@ -88,7 +88,7 @@ func TestRequestIsFinishedBeforeTheServerStops(t *testing.T) {
 	}
 }
 
-func TestWaitingRequestsAreToldOfTheStop(t *testing.T) {
+func TestShutdownFailsWaitingRequests(t *testing.T) {
 	t.Parallel()
 	m := &member{}
 	server := run(t, &Server{Metadata: m, Timeout: time.Hour})
@@ -104,7 +104,7 @@ func TestWaitingRequestsAreToldOfTheStop(t *testing.T) {
 }
 
 // A server that has stopped holds no connection to another.
-func TestStoppedServerLetsGoOfItsPeers(t *testing.T) {
+func TestShutdownClosesPeerConnections(t *testing.T) {
 	t.Parallel()
 	closed := make(chan struct{}, 1)
 	leader := httptest.NewUnstartedServer(http.NotFoundHandler())
@@ -149,7 +149,7 @@ func TestStoppingServer(t *testing.T) {
 	}
 }
 
-// A server that is leaving tells load balancers, and answers whoever still comes.
+// A server that is leaving fails health checks but still serves requests.
 func TestLeaving(t *testing.T) {
 	t.Parallel()
 	m, leaving := &member{}, make(chan struct{})
@@ -259,7 +259,7 @@ func TestRequestIDs(t *testing.T) {
 	}
 }
 
-// An unforeseen error is logged under the request's id, and not told.
+// An unexpected error is logged with the request ID and not revealed to the client.
 func TestInternalError(t *testing.T) {
 	t.Parallel()
 	for name, do := range map[string]func(context.Context, fsm.Command) (any, error){

@@ -27,11 +27,11 @@ const (
 	servicePath     = "/SnapshotCloneService"
 	headerRequestID = "X-Request-Id"
 
-	// pollInterval is how often a request that waits for a leader looks for one.
+	// pollInterval is how often a waiting request checks for a leader.
 	pollInterval = 20 * time.Millisecond
 )
 
-// service is a Server at work.
+// service is the runtime state of a Server.
 type service struct {
 	metadata Metadata
 	log      *slog.Logger
@@ -39,12 +39,12 @@ type service struct {
 	timeout  time.Duration
 	page     func(api http.Handler) http.Handler // see Server.Page
 	leaving  <-chan struct{}                     // see Server.Leaving
-	stopping <-chan struct{}                     // closed when no new requests are taken; nil: never
-	peers    *http.Client                        // reaches the other servers
+	stopping <-chan struct{}                     // closed when shutdown begins; may be nil
+	peers    *http.Client                        // forwards requests to other servers
 	metrics  *metrics
-	identity *identity.Identity // nil: connections are not secured
-	local    bool               // only administrators come here
-	slots    chan struct{}      // holds an element per request that is being answered
+	identity *identity.Identity // nil without TLS
+	local    bool               // every caller is an administrator
+	slots    chan struct{}      // semaphore of requests in flight
 
 	led atomic.Pointer[time.Time] // when a leader was last known; nil: never yet
 }
@@ -80,18 +80,18 @@ func closed(c <-chan struct{}) bool {
 	}
 }
 
-// reply is one of the replies of package client.
+// reply is any reply type of package client.
 type reply interface{ Head() *client.Reply }
 
-// admit refuses requests for reasons that don't depend on their action.
+// admit applies the checks that do not depend on the action.
 func admit(r *http.Request) error {
 	if r.ContentLength > maxBody {
-		return refuse(client.BadRequest, "the body has %d bytes, of which none is read: at most %d are allowed", r.ContentLength, maxBody)
+		return refuse(client.BadRequest, "the body is %d bytes long; the limit is %d, and parameters belong in the query", r.ContentLength, maxBody)
 	}
 	return checkOrigin(r)
 }
 
-// serve answers one request.
+// serve handles one API request.
 func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
 	s.metrics.inFlight.Inc()
 	defer s.metrics.inFlight.Dec()
@@ -108,7 +108,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 	case s.slots <- struct{}{}:
 		defer func() { <-s.slots }()
 	default:
-		answer(nil, refuse(client.Stopped, "%d requests are being answered already; nothing was done", cap(s.slots)))
+		answer(nil, refuse(client.Stopped, "the server is at its limit of %d requests in flight; nothing was done", cap(s.slots)))
 		return
 	}
 	if err := cmp.Or(admit(r), err); err != nil {
@@ -152,28 +152,28 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 			return
 		}
 	}
-	if forwarded { // the one that it came to finds the next leader
+	if forwarded { // the forwarding server will look for the next leader
 		s.misdirected(w, id)
 		return
 	}
 	answer(nil, refuse(client.Stopped, "this server is stopping; nothing was done"))
 }
 
-// note counts and logs a request that was answered. Questions are many, and no
-// event.
+// note records a completed request in the metrics and the log. Queries are frequent and change
+// nothing, so they are logged at debug level.
 func (s *service) note(ctx context.Context, action, query string, code client.Code, took time.Duration) {
 	s.metrics.answered(action, code, took)
 	level := slog.LevelInfo
-	if asks(action) {
+	if isQuery(action) {
 		level = slog.LevelDebug
 	}
 	s.log.Log(ctx, level, "api: answered", "code", int(code), "took", took, "query", fmt.Sprintf("%.512s", query))
 }
 
-// validRequestID is what is taken over as the id of a request.
+// validRequestID matches the request IDs that a client may supply.
 var validRequestID = regexp.MustCompile(`^[0-9A-Za-z._:-]{1,128}$`)
 
-// requestID returns the id that a request brings, or a new one.
+// requestID returns the client's request ID if it is valid, or a new one.
 func requestID(r *http.Request) string {
 	if id := r.Header.Get(headerRequestID); validRequestID.MatchString(id) {
 		return id
@@ -181,8 +181,7 @@ func requestID(r *http.Request) string {
 	return uuid.NewString()
 }
 
-// answer writes the reply to a request, or tells why it failed. It returns the
-// code that it has answered with.
+// answer writes the reply, or a failure if err is not nil, and returns the code that it sent.
 func (s *service) answer(w http.ResponseWriter, id, warnings string, reply reply, err error) client.Code {
 	if err != nil {
 		failure := explain(err)
@@ -196,7 +195,7 @@ func (s *service) answer(w http.ResponseWriter, id, warnings string, reply reply
 	return reply.Head().Code
 }
 
-// write completes a reply and sends it.
+// write fills in the common fields of a reply and sends it.
 func (s *service) write(w http.ResponseWriter, status int, id string, reply reply) {
 	head := reply.Head()
 	head.Message, head.RequestID = head.Code.Message(), id
@@ -211,6 +210,6 @@ func (s *service) write(w http.ResponseWriter, status int, id string, reply repl
 	w.Header().Set(headerRequestID, id)
 	w.WriteHeader(status)
 	if _, err := w.Write(body.Bytes()); err != nil {
-		s.log.Debug("api: client has gone", "request", id, "error", err)
+		s.log.Debug("api: client disconnected before the reply", "request", id, "error", err)
 	}
 }

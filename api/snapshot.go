@@ -22,7 +22,7 @@ func createSnapshot(p *params) operation {
 	}))
 }
 
-// createSnapshots takes several at one moment: Snapshot.1 and so on, each as PATH@NAME.
+// createSnapshots snapshots several volumes atomically. Each Snapshot.N is PATH@NAME.
 func createSnapshots(p *params) operation {
 	c := fsm.CreateSnapshots{User: p.required("User"), Time: p.now, Group: uuid.New()}
 	var names error
@@ -31,7 +31,7 @@ func createSnapshots(p *params) operation {
 		c.Members = append(c.Members, fsm.Member{Path: path, Name: name, UUID: uuid.New()})
 		names = cmp.Or(names, fsm.CheckNewSnapshot(name))
 	}
-	// A name that is refused was not given together with others.
+	// Group snapshots are newer than the naming rules, so no existing one has a disallowed name.
 	return naming(names, func(*fsm.State) error { return names }, func(ctx context.Context, m Metadata) (reply, error) {
 		value, err := m.Do(ctx, c)
 		if err != nil {
@@ -42,7 +42,7 @@ func createSnapshots(p *params) operation {
 	})
 }
 
-// deleteSnapshot goes by File and Name, or else by UUID.
+// deleteSnapshot selects the snapshot by File and Name, or else by UUID.
 func deleteSnapshot(p *params) operation {
 	c := fsm.DeleteSnapshot{User: p.required("User"), Held: p.flag("Held")}
 	c.UUID, c.Path, c.Name = namedSnapshot(p)
@@ -56,8 +56,7 @@ func cancelSnapshot(p *params) operation {
 	})
 }
 
-// getFileSnapshotInfo goes by UUID, or else by File and Name, or else by File,
-// or else by User.
+// getFileSnapshotInfo selects by UUID, or else File and Name, or else File, or else User.
 func getFileSnapshotInfo(p *params) operation {
 	user, id, file, name, page := p.required("User"), p.uuid("UUID"), p.optional("File"), p.optional("Name"), p.page()
 	made := p.flag("Made")

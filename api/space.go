@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// getSpace tells what a volume takes, and what each of its snapshots has part in that.
+// getSpace reports the space used by a volume and by each of its snapshots.
 func getSpace(p *params) operation {
 	user, file := p.required("User"), p.required("File")
 	return func(ctx context.Context, m Metadata) (reply, error) {
@@ -47,12 +47,12 @@ func getSpace(p *params) operation {
 	}
 }
 
-// renderSpace makes bytes of blocks.
+// renderSpace converts block counts to bytes.
 func renderSpace(used, shared uint64, age time.Duration) client.Space {
 	return client.Space{Used: used * chunk.BlockSize, Shared: shared * chunk.BlockSize, Age: uint64(age / time.Microsecond)}
 }
 
-// spaceOf returns what a volume takes, nil while that is not known.
+// spaceOf returns the space used by a volume, or nil while it is unknown.
 func spaceOf(m Metadata, id chunk.VolumeID) *client.Space {
 	lives, age, known := m.Space(id)
 	if !known {
@@ -63,7 +63,7 @@ func spaceOf(m Metadata, id chunk.VolumeID) *client.Space {
 	return &taken
 }
 
-// usedBy returns what the volumes of a user take, nil while that is not known.
+// usedBy returns a function that reports a user's used bytes, or nil while they are unknown.
 func usedBy(m Metadata) func(user string) *uint64 {
 	by, known := m.Taken()
 	return func(user string) *uint64 {

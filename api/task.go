@@ -8,7 +8,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// getCloneTasks goes by UUID, or else by File, or else by User.
+// getCloneTasks selects by UUID, or else File, or else User.
 func getCloneTasks(p *params) operation {
 	user, id, file, page := p.required("User"), p.uuid("UUID"), p.optional("File"), p.page()
 	return query(func(s *fsm.State) (reply, error) {
@@ -23,7 +23,7 @@ func getCloneTasks(p *params) operation {
 	})
 }
 
-// tasksOf returns the user's tasks of a volume, which may be gone.
+// tasksOf returns the user's tasks for a volume, even if the volume no longer exists.
 func tasksOf(s *fsm.State, user, file string, page fsm.Page) (reply, error) {
 	filter := fsm.TaskFilter{User: user, Destination: file}
 	if user == fsm.Root {
@@ -36,7 +36,7 @@ func tasksOf(s *fsm.State, user, file string, page fsm.Page) (reply, error) {
 	if _, err := s.File(user, file); err != nil {
 		return nil, err
 	}
-	return nil, &fsm.Error{Kind: fsm.NotExist, Detail: fmt.Sprintf("%s has no task of %s", file, user)}
+	return nil, &fsm.Error{Kind: fsm.NotExist, Detail: fmt.Sprintf("%s has no task owned by %s", file, user)}
 }
 
 func getCloneTaskList(p *params) operation {

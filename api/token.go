@@ -8,11 +8,11 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// createToken makes a token. The request has only the hash of the token's secret, so it can be
-// repeated, and written to logs.
+// createToken registers a token. The request carries only the hash of the secret, so it is safe to
+// retry and to log.
 func createToken(p *params) operation {
 	t := fsm.Token{Hash: p.hash(), User: p.required("For"), Admin: p.flag("Admin"), Time: p.now}
-	// A caller that has a token already can get another one.
+	// A user whose name is no longer allowed can still replace an existing token.
 	taken := func(s *fsm.State) error {
 		if !slices.ContainsFunc(s.Tokens(), func(held fsm.Token) bool { return held.User == t.User }) {
 			return fmt.Errorf("%s has no token", t.User)

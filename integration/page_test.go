@@ -10,8 +10,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// Everything that the page offers is done by clicks and keys, in a browser that nobody here
-// wrote. No script or style that it needs is refused, and what changes is shown by itself.
+// TestPageInABrowser drives the web UI in Chromium. It checks that the content security policy
+// allows the UI's scripts and styles, and that pages refresh by themselves.
 func TestPageInABrowser(t *testing.T) {
 	need(t, "chromium")
 	t.Parallel()
@@ -46,23 +46,23 @@ func TestPageInABrowser(t *testing.T) {
 		{"look at the cluster", []chromedp.Action[chromedp.Void]{chromedp.Navigate("http://" + c.server(0)), says("Metadata servers"), says("connected")}},
 		{"create a volume", []chromedp.Action[chromedp.Void]{
 			chromedp.Click(`//nav/a[text()="Volumes"]`), press("Create a volume"),
-			fill("File", "/db"), fill("Size", "10G"), send, says("The volume is there."),
+			fill("File", "/db"), fill("Size", "10G"), send, says("Volume created."),
 		}},
-		{"take a snapshot", []chromedp.Action[chromedp.Void]{press("Take a snapshot"), fill("Name", "monday"), send, says("The snapshot is taken."), says("monday")}},
-		{"clone it", []chromedp.Action[chromedp.Void]{press("Clone"), fill("Destination", "/staging"), send, says("The clone is there.")}},
+		{"take a snapshot", []chromedp.Action[chromedp.Void]{press("Take a snapshot"), fill("Name", "monday"), send, says("Snapshot created."), says("monday")}},
+		{"clone it", []chromedp.Action[chromedp.Void]{press("Clone"), fill("Destination", "/staging"), send, says("Clone created.")}},
 		{"see it appear on another page", []chromedp.Action[chromedp.Void]{
 			volume("/db"), says("staging"),
-			chromedp.Func(func(context.Context, *chromedp.Target) error { // what somebody else does
+			chromedp.Func(func(context.Context, *chromedp.Target) error { // another client
 				_, err := c.Client().CreateSnapshot(t.Context(), client.CreateSnapshotRequest{User: "root", File: "/db", Name: "tuesday"})
 				return err
 			}),
 			says("tuesday"),
 		}},
 		{"copy a command", []chromedp.Action[chromedp.Void]{chromedp.Click(".copy button"), says("Copied")}},
-		{"flatten the clone", []chromedp.Action[chromedp.Void]{volume("/staging"), press("Make independent"), send, says("It is being made independent.")}},
-		{"roll back", []chromedp.Action[chromedp.Void]{volume("/db"), press("Roll back"), send, says("The volume is as it was.")}},
-		{"make it larger", []chromedp.Action[chromedp.Void]{press("Make larger"), fill("Size", "20G"), send, says("20 GiB")}},
-		{"delete the clone", []chromedp.Action[chromedp.Void]{volume("/staging"), press("Delete"), send, says("The volume is deleted.")}},
+		{"flatten the clone", []chromedp.Action[chromedp.Void]{volume("/staging"), press("Flatten"), send, says("Flattening started.")}},
+		{"roll back", []chromedp.Action[chromedp.Void]{volume("/db"), press("Roll back"), send, says("Volume rolled back.")}},
+		{"make it larger", []chromedp.Action[chromedp.Void]{press("Extend"), fill("Size", "20G"), send, says("20 GiB")}},
+		{"delete the clone", []chromedp.Action[chromedp.Void]{volume("/staging"), press("Delete"), send, says("Volume deleted.")}},
 	} {
 		step, cancel := context.WithTimeout(ctx, 30*time.Second)
 		if err := chromedp.Do(step, s.do...); err != nil {

@@ -1,4 +1,4 @@
-// Package bytesize has sizes as people write and read them.
+// Package bytesize parses and formats human-readable sizes. All units are powers of 1024.
 package bytesize
 
 import (
@@ -8,13 +8,13 @@ import (
 	"strings"
 )
 
-// GiB is a size in the API's unit, which people write as 10G or 1.5T.
+// GiB is a size in gibibytes, the API's unit. Its text form is like 10G or 1.5T.
 type GiB uint64
 
-// units are those in which sizes are written, in MiB.
+// units maps each suffix to its size in MiB.
 var units = map[string]uint64{"m": 1, "g": 1 << 10, "t": 1 << 20, "p": 1 << 30}
 
-// written is how people write sizes.
+// written matches a size and captures its number and unit.
 var written = regexp.MustCompile(`^(?i)\s*([0-9.]+)\s*([mgtp])i?b?\s*$`)
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -24,13 +24,13 @@ func (g *GiB) UnmarshalText(text []byte) error {
 		return err
 	}
 	if mib%units["g"] != 0 {
-		return refuse(text, ": it must be a whole number of GiB")
+		return refuse(text, ": not a whole number of GiB")
 	}
 	*g = GiB(mib / units["g"])
 	return nil
 }
 
-// Bandwidth is a number of bytes per second, which people write as 50M or 1.5G.
+// Bandwidth is a rate in bytes per second. Its text form is like 50M or 1.5G.
 type Bandwidth uint64
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -54,24 +54,24 @@ func parse(text []byte) (uint64, error) {
 		return 0, refuse(text, "")
 	}
 	if mib != float64(uint64(mib)) {
-		return 0, refuse(text, ": it must be a whole number of MiB")
+		return 0, refuse(text, ": not a whole number of MiB")
 	}
 	return uint64(mib), nil
 }
 
 func refuse(text []byte, why string) error {
-	return fmt.Errorf("%q is no size%s; sizes are written like 10G, 512GiB or 1.5T, in powers of 1024", text, why)
+	return fmt.Errorf("invalid size %q%s; sizes are written like 10G, 512GiB or 1.5T, in powers of 1024", text, why)
 }
 
 func (g GiB) String() string { return Text(uint64(g) << 30) }
 
-// Text writes a number of bytes with the largest unit that leaves it above one.
+// Text formats a size exactly, in the largest unit in which it is at least 1.
 func Text(bytes uint64) string {
 	value, unit := scaled(bytes)
 	return strconv.FormatFloat(value, 'f', -1, 64) + " " + unit
 }
 
-// About is Text to one digit behind the point, for what was measured.
+// About is like Text but rounds to one decimal place. Use it for measured values.
 func About(bytes uint64) string {
 	value, unit := scaled(bytes)
 	return fmt.Sprintf("%.1f %s", value, unit)

@@ -1,5 +1,5 @@
-// Package overview asks a cluster how it is. All that shows a cluster to people (the command
-// line, the page, doctor) asks by it, so that they tell the same story.
+// Package overview collects a cluster's status through the API. The command line, the web UI and
+// doctor all use it, so they report the same state.
 package overview
 
 import (
@@ -14,47 +14,47 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 )
 
-// Cluster is how a cluster is at one moment.
+// Cluster is the status of a cluster at one point in time.
 type Cluster struct {
 	Time         time.Time
 	Servers      []client.Server
 	Copysets     int
-	Degraded     int // copysets with less than all copies in sync
+	Degraded     int // copysets with a replica that is not in sync
 	Chunkservers []Chunkserver
 	Attachments  []Attachment // the busiest first
 	Jobs         []Job
 }
 
-// Chunkserver is a chunkserver, and what clients read and write there.
+// Chunkserver is a chunkserver and its client I/O rate.
 type Chunkserver struct {
 	client.Chunkserver
 	Rate
 }
 
-// Attachment is what somebody has open, and what they read and write there.
+// Attachment is an open volume or snapshot and its I/O rate.
 type Attachment struct {
 	client.Attachment
 	Rate
 }
 
-// Job is something that goes on in the background.
+// Job is a background job.
 type Job struct {
-	Job     string // flatten, or delete
-	Of      string
+	Job     string // "flatten" or "delete"
+	Of      string // the volume or snapshot
 	Percent int
 }
 
-// maxJobs bounds how many jobs of a kind are told.
+// maxJobs limits the jobs listed of each kind.
 const maxJobs = 1000
 
-// Ask asks the leader everything that only an administrator may know, for doctor to judge.
-// What is not answered is evidence, too.
+// Ask collects the evidence for doctor, which requires an administrator. Failed requests are
+// recorded in the evidence.
 func Ask(ctx context.Context, c *client.Client) *doctor.Evidence {
 	e, _ := ask(ctx, c)
 	return e
 }
 
-// heard is when answers came that tell how long ago something was.
+// heard holds the arrival times of the replies that contain relative times.
 type heard struct{ chunkservers, attachments time.Time }
 
 func ask(ctx context.Context, c *client.Client) (e *doctor.Evidence, when heard) {
@@ -77,7 +77,7 @@ func ask(ctx context.Context, c *client.Client) (e *doctor.Evidence, when heard)
 	return e, when
 }
 
-// Look asks how a cluster is. The evidence is what that was told from.
+// Look returns the cluster's status and the evidence from which it was derived.
 func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *doctor.Evidence, error) {
 	e, when := ask(ctx, c)
 	if e.Refusal != nil {
@@ -104,12 +104,12 @@ func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *docto
 	return now, e, err
 }
 
-// Lacking reports whether a copyset has less than all copies in sync.
+// Lacking reports whether a copyset is degraded: one of its replicas is not in sync.
 func Lacking(s client.Copyset) bool {
 	return slices.ContainsFunc(s.Members, func(m client.CopysetMember) bool { return m.State != client.MemberInSync })
 }
 
-// jobs lists what goes on in the background.
+// jobs lists the flattens and snapshot deletions in progress.
 func jobs(ctx context.Context, c *client.Client) ([]Job, error) {
 	jobs := []Job{}
 	flattening, deleting := client.TaskCloning, client.SnapshotDeleting

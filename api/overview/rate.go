@@ -8,7 +8,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// Rate is what clients do per second.
+// Rate is client I/O per second.
 type Rate struct {
 	ReadsPerSecond, ReadBytesPerSecond, WritesPerSecond, WrittenBytesPerSecond float64
 }
@@ -23,24 +23,23 @@ func (r Rate) Plus(other Rate) Rate {
 	}
 }
 
-// Observer remembers what was counted at earlier looks, to tell how fast it grows. The zero
-// value has seen nothing. Several may look by one Observer at a time.
+// Observer computes I/O rates from the counters seen by successive calls of Look. The zero value is
+// ready to use. It is safe for concurrent use.
 type Observer struct {
 	mu     sync.Mutex
 	counts map[string]*count
 }
 
-// count is what somebody has told of themselves.
+// count is the latest sample from one chunkserver or attachment.
 type count struct {
 	at      time.Time
 	traffic client.Traffic
 	rate    Rate
-	seen    bool // since forget
+	seen    bool // since the last call of forget
 }
 
-// rate takes in a count and returns the latest rate, which is zero before the second count.
-// The count was made when somebody last gave a sign of life: silent microseconds before the
-// answer with it was heard. mu must be held.
+// rate records a sample and returns the latest rate, which is zero until the second sample. The
+// sample dates from the source's last heartbeat, silent microseconds before heard. mu must be held.
 func (o *Observer) rate(who string, heard time.Time, silent uint64, t client.Traffic) Rate {
 	if o.counts == nil {
 		o.counts = make(map[string]*count)
@@ -52,13 +51,13 @@ func (o *Observer) rate(who string, heard time.Time, silent uint64, t client.Tra
 		return Rate{}
 	}
 	last.seen = true
-	// The time of a sign is inexact, so one that is seen again seems to be another.
+	// Heartbeat times are inexact, so a sample this close is probably the same one again.
 	passed := next.at.Sub(last.at).Seconds()
 	if passed < 0.2 {
 		return last.rate
 	}
 	per := func(now, before uint64) float64 {
-		if now < before { // it has begun anew
+		if now < before { // the source restarted
 			return 0
 		}
 		return float64(now-before) / passed
@@ -71,8 +70,7 @@ func (o *Observer) rate(who string, heard time.Time, silent uint64, t client.Tra
 	return next.rate
 }
 
-// forget drops the counts of those that were not seen since it was last called. mu must be
-// held.
+// forget drops the sources that have not been seen since the previous call. mu must be held.
 func (o *Observer) forget() {
 	maps.DeleteFunc(o.counts, func(_ string, c *count) bool {
 		gone := !c.seen

@@ -7,8 +7,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// Signs of life come at times of their own: one that is seen twice changes
-// nothing, and a process that began anew was not infinitely fast.
+// Heartbeats are independent of polling. A sample seen twice changes nothing, and a restart does
+// not produce a spike.
 func TestRates(t *testing.T) {
 	t.Parallel()
 	o, began := new(Observer), time.Now()
@@ -20,7 +20,7 @@ func TestRates(t *testing.T) {
 	}{
 		{time.Second, 500 * time.Millisecond, 1000, 0},
 		{2 * time.Second, 500 * time.Millisecond, 1100, 100},
-		{3 * time.Second, 1490 * time.Millisecond, 1100, 100}, // the same sign
+		{3 * time.Second, 1490 * time.Millisecond, 1100, 100}, // the same heartbeat
 		{4 * time.Second, 500 * time.Millisecond, 1500, 200},
 		{5 * time.Second, 500 * time.Millisecond, 7, 0},
 		{6 * time.Second, 500 * time.Millisecond, 8, 1},
@@ -32,6 +32,6 @@ func TestRates(t *testing.T) {
 		o.forget()
 	}
 	if o.forget(); len(o.counts) != 0 {
-		t.Error("who is gone is remembered for ever")
+		t.Error("a vanished source was not forgotten")
 	}
 }

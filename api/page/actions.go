@@ -15,43 +15,42 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// action is something that people do with a volume or snapshot. Its form says what will happen,
-// and asks for what is missing.
+// action is an operation on a volume or snapshot, and its confirmation form.
 type action struct {
-	Title  string // of the form, and of its button
-	Says   string // what will happen
-	Danger bool   // something is lost by it
+	Title  string // heading and button label
+	Says   string // explains the effect
+	Danger bool   // the action can lose data
 	Fields []field
-	done   string // is said when it is done
+	done   string // confirmation shown afterward
 	purges bool   // it destroys dependent clones in /RecycleBin, so its form lists them
 
-	// do carries out a form, and returns the page to go on with.
+	// do executes a submitted form and returns the URL to redirect to.
 	do func(ctx context.Context, v *visitor, form url.Values) (next string, err error)
 }
 
-// field is what a form asks for. What the form is about is given: File, and Name for a snapshot.
+// field is an input of a form. The form's object is passed separately, as File and Name.
 type field struct {
 	Name, Label, Hint string
-	Value             string        // at first
-	now               func() string // gives the Value, if that depends on the time
-	Admin             bool          // only administrators are asked for it
-	Check             bool          // yes or no
+	Value             string        // initial value
+	now               func() string // computes an initial value that depends on the time
+	Admin             bool          // shown only to administrators
+	Check             bool          // a checkbox
 }
 
-// volumePage is where most forms lead when they are done.
+// volumePage returns the URL of a volume's page.
 func volumePage(file string) string { return link("/volume", "file", file) }
 
-// today is a name for a snapshot of now.
+// today returns the default snapshot name: the current time in UTC.
 func today() string { return time.Now().UTC().Format("2006-01-02-1504") }
 
-// actions are all forms, by the names that their addresses have.
+// actions holds all forms, by the last element of their URL path.
 var actions = map[string]action{
 	"create": {
-		Title: "Create a volume", Says: "The volume can be used at once. It takes room only as it is written.", done: "The volume is there.",
+		Title: "Create a volume", Says: "The volume is usable immediately. It is thin-provisioned: it uses space only for data that is written.", done: "Volume created.",
 		Fields: []field{
-			{Name: "File", Label: "Path", Hint: "/vol, or /team/vol if there is a directory /team", Value: "/"},
-			{Name: "Size", Label: "Size", Hint: "a whole number of GiB, as in 10G or 1T", Value: "10G"},
-			{Name: "Owner", Label: "Owner", Hint: "the user that it belongs to", Admin: true},
+			{Name: "File", Label: "Path", Hint: "For example /vol, or /team/vol if the directory /team exists", Value: "/"},
+			{Name: "Size", Label: "Size", Hint: "A whole number of GiB, such as 10G or 1T", Value: "10G"},
+			{Name: "Owner", Label: "Owner", Hint: "The user who will own the volume", Admin: true},
 		},
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			size, err := sizeOf(form)
@@ -63,8 +62,8 @@ var actions = map[string]action{
 		},
 	},
 	"extend": {
-		Title: "Make it larger", Says: "Snapshots keep their size. Clients that have the volume open see its new size when they connect again.", done: "The volume is larger now.",
-		Fields: []field{{Name: "Size", Label: "New size", Hint: "a whole number of GiB, as in 20G"}},
+		Title: "Extend", Says: "A volume can grow but not shrink. Connected clients see the new size when they reconnect. Snapshots keep their size.", done: "Volume extended.",
+		Fields: []field{{Name: "Size", Label: "New size", Hint: "A whole number of GiB, such as 20G"}},
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			size, err := sizeOf(form)
 			if err != nil {
@@ -74,8 +73,8 @@ var actions = map[string]action{
 		},
 	},
 	"snapshot": {
-		Title: "Take a snapshot", Says: "The snapshot keeps what the volume has now. Whoever writes to the volume goes on.", done: "The snapshot is taken.",
-		Fields: []field{{Name: "Name", Label: "Name", Hint: "by which you will know it", now: today}},
+		Title: "Take a snapshot", Says: "The snapshot preserves the volume's current content while clients keep writing. Data that a mounted file system has not yet flushed is not included.", done: "Snapshot created.",
+		Fields: []field{{Name: "Name", Label: "Name", Hint: "Must be unique for this volume", now: today}},
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			// The API would treat an existing name as a retry and report the old snapshot as new.
 			file, name := form.Get("File"), form.Get("Name")
@@ -91,10 +90,10 @@ var actions = map[string]action{
 		},
 	},
 	"clone": {
-		Title: "Clone", Says: "A new volume with the same content. It can be used at once, and takes room only for what is written to it.", done: "The clone is there.",
+		Title: "Clone", Says: "The clone is a new volume with the same content. It is usable immediately and uses space only for its own writes.", done: "Clone created.",
 		Fields: []field{
-			{Name: "Destination", Label: "Path of the new volume", Hint: "as in /copy"},
-			{Name: "Flatten", Label: "Make it independent of its source, which copies nothing twice", Check: true},
+			{Name: "Destination", Label: "Path of the new volume", Hint: "For example /copy"},
+			{Name: "Flatten", Label: "Flatten the clone, so that it does not depend on its source", Check: true},
 		},
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			request := client.CloneRequest{File: form.Get("File"), Name: form.Get("Name"), Destination: form.Get("Destination")}
@@ -106,7 +105,7 @@ var actions = map[string]action{
 				return "", err
 			}
 			for _, info := range source.FileInfos {
-				request.User = info.User // whoever clones it
+				request.User = info.User // the clone belongs to the source's owner
 			}
 			if _, err := v.api.Clone(ctx, request); err != nil || form.Get("Flatten") == "" {
 				return volumePage(request.Destination), err
@@ -115,35 +114,35 @@ var actions = map[string]action{
 		},
 	},
 	"flatten": {
-		Title: "Make it independent", Says: "The clone gets everything that it still reads from its parent, while it is in use. Then its parent can be deleted.", done: "It is being made independent.",
+		Title: "Flatten", Says: "Flattening makes the clone independent of its parent snapshot, which can then be deleted. The clone stays usable in the meantime.", done: "Flattening started.",
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			return volumePage(form.Get("File")), v.api.Flatten(ctx, client.FlattenRequest{User: v.user(), File: form.Get("File")})
 		},
 	},
 	"rollback": {
-		Title: "Roll back", Says: "The volume gets the content of this snapshot again. What was written since then stays as a snapshot for a day, unless this cluster is set otherwise.", Danger: true, done: "The volume is as it was.",
+		Title: "Roll back", Says: "The volume's content is replaced by this snapshot. The current content is retained as a snapshot, for one day by default.", Danger: true, done: "Volume rolled back.",
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			_, err := v.api.Recover(ctx, client.RecoverRequest{User: v.user(), File: form.Get("File"), Name: form.Get("Name")})
 			return volumePage(form.Get("File")), err
 		},
 	},
 	"delete-snapshot": {
-		Title: "Delete the snapshot", Says: "It can't be had back.", Danger: true, done: "The snapshot is being deleted.", purges: true,
+		Title: "Delete snapshot", Says: "The snapshot is deleted permanently. This cannot be undone.", Danger: true, done: "Snapshot deleted. Its space is freed in the background.", purges: true,
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			err := v.api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: v.user(), File: form.Get("File"), Name: form.Get("Name")})
 			return volumePage(form.Get("File")), err
 		},
 	},
 	"delete": {
-		Title: "Delete", Danger: true, done: "The volume is deleted.", purges: true, do: deleteVolume,
-		Says: "The volume moves to /RecycleBin. You can restore it until the cluster's retention period ends: one hour by default, immediately if it is set to 0.",
+		Title: "Delete", Danger: true, done: "Volume deleted.", purges: true, do: deleteVolume,
+		Says: "The volume moves to /RecycleBin. You can restore it during the cluster's retention period, one hour by default. If the retention is set to 0, the deletion is permanent.",
 	},
 	"purge": {
 		Title: "Delete permanently", Danger: true, done: "Volume permanently deleted.", do: deleteVolume,
 		Says: "The volume's data is destroyed. This cannot be undone.",
 	},
 	"restore": {
-		Title: "Restore", Says: "The volume goes back to where it was.", done: "The volume is back.",
+		Title: "Restore", Says: "The volume moves back to its original path.", done: "Volume restored.",
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			return "/volumes", v.api.RestoreFile(ctx, client.RestoreFileRequest{User: v.user(), File: form.Get("File")})
 		},
@@ -188,7 +187,7 @@ func (a action) purged(r *http.Request, v *visitor) (clones []client.FileInfo, d
 	return reply.Deleted, hex.EncodeToString(hash.Sum(nil)), nil
 }
 
-// owner is whom an administrator makes something for.
+// owner returns the user for whom an administrator creates a volume, or "".
 func (v *visitor) owner(form url.Values) string {
 	if v.Admin {
 		return form.Get("Owner")
@@ -203,25 +202,25 @@ func sizeOf(form url.Values) (uint64, error) {
 	return uint64(size), err
 }
 
-// actionView is a form.
+// actionView is the data of a form.
 type actionView struct {
 	action
 	Action     string // its name
-	File, Name string // what it is about
+	File, Name string // the volume and snapshot that it acts on
 	Back       string
-	Refusal    string // why it was not done
+	Refusal    string // why the last submission failed
 
 	Purged     []client.FileInfo // clones in /RecycleBin that the action destroys
 	MorePurged int               // further ones that are not listed
 	Digest     string            // identifies all of them; the form posts it back as confirmation
 }
 
-// ask shows the form of an action.
+// ask renders the form of an action.
 func (p *page) ask(w http.ResponseWriter, r *http.Request, v *visitor) {
 	p.form(w, r, v, http.StatusOK, "")
 }
 
-// act carries out an action.
+// act executes a submitted form.
 func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
 	name, a, ok := findAction(r)
 	if !ok {

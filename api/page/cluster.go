@@ -9,7 +9,7 @@ import (
 	"github.com/localsnap/localsnap/api/overview"
 )
 
-// start leads to what a visitor may see first.
+// start redirects to the visitor's home page.
 func (p *page) start(w http.ResponseWriter, r *http.Request, v *visitor) {
 	to := "/volumes"
 	if v.Admin {
@@ -18,7 +18,7 @@ func (p *page) start(w http.ResponseWriter, r *http.Request, v *visitor) {
 	http.Redirect(w, r, to, http.StatusSeeOther)
 }
 
-// cluster shows how the cluster is, as localsnap top and doctor tell it.
+// cluster renders the cluster's status, as localsnap top and doctor report it.
 func (p *page) cluster(w http.ResponseWriter, r *http.Request, v *visitor) {
 	now, evidence, err := p.observer.Look(r.Context(), v.api)
 	if err != nil {
@@ -28,22 +28,22 @@ func (p *page) cluster(w http.ResponseWriter, r *http.Request, v *visitor) {
 	p.show(w, r, http.StatusOK, "cluster", view{Title: "Cluster", At: "/cluster", Visitor: v, Body: newClusterView(now, evidence)})
 }
 
-// clusterView is what the page of the cluster shows.
+// clusterView is the data of the cluster page.
 type clusterView struct {
 	*overview.Cluster
 	Findings   []doctor.Finding
-	Well       bool // nothing is wrong
+	Well       bool // there are no warnings or problems
 	All        overview.Rate
 	Used, Free uint64 // bytes, on all disks
-	Promised   uint64 // bytes that volumes have in all
-	Taken      uint64 // bytes that they and their snapshots take, counted once; 0 if it is not known
+	Promised   uint64 // provisioned bytes
+	Taken      uint64 // bytes used by volumes and snapshots before replication; 0 if unknown
 	Lacking    []client.Copyset
-	MoreLack   int // copysets that are not in Lacking
+	MoreLack   int // degraded copysets that are not shown
 	MoreJobs   int // jobs that are not shown
 	MoreOpen   int // attachments that are not shown
 }
 
-// maxRows bounds the rows of tables that are as long as a cluster is large.
+// maxRows limits tables that grow with the cluster.
 const maxRows = 50
 
 func newClusterView(now *overview.Cluster, e *doctor.Evidence) clusterView {
@@ -65,7 +65,7 @@ func newClusterView(now *overview.Cluster, e *doctor.Evidence) clusterView {
 	return view
 }
 
-// cut returns the rows that there is room for, and how many more there are.
+// cut returns the number of rows beyond maxRows, and the rows up to it.
 func cut[T any](rows []T) (more int, shown []T) {
 	n := min(len(rows), maxRows)
 	return len(rows) - n, rows[:n]

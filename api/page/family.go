@@ -8,33 +8,33 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// picture shows a volume between what it reads from and what reads from it. Each volume is a
-// line from left to right, as time goes, with a dot for each snapshot and a box at its end for
-// what it is now. A clone's line begins at the dot of the snapshot that it reads from.
+// picture is a diagram of a volume with its ancestors and clones. Each volume is a timeline from
+// left to right, with a dot per snapshot and a box for its current content. A clone's line branches
+// from the dot of its parent snapshot.
 type picture struct {
 	Width, Height int
 	Lines         []line
 	Hidden        int // earlier snapshots of the volume that have no dot
 }
 
-// line is a volume of a picture.
+// line is one volume in a picture.
 type line struct {
 	File   string
-	Self   bool // the one that the picture is about
+	Self   bool // the volume whose page this is
 	Branch string
 	X, Y   int // where the line begins
 	End    int // where the box is
 	Dots   []dot
 }
 
-// dot is a snapshot of a picture.
+// dot is one snapshot in a picture.
 type dot struct {
 	X      int
-	Name   string // empty for one that was made for a clone
+	Name   string // empty for a hidden snapshot
 	seqNum uint64
 }
 
-// The measures of a picture.
+// Limits and dimensions of a picture, in pixels.
 const (
 	maxDots  = 12 // snapshots of the volume itself
 	stepX    = 92
@@ -43,10 +43,10 @@ const (
 	boxWidth = 150
 )
 
-// draw makes the picture of a volume. family is as client.FamilyReply has it, latest are the last
-// ones of the volume's snapshots, of which there are so many in all.
+// draw lays out the picture of a volume. family is ordered as in client.FamilyReply. latest holds
+// the volume's newest snapshots, and snapshots is their total number.
 func draw(file string, family []client.Relative, latest []client.Snapshot, snapshots int) picture {
-	dots := make(map[string][]dot) // by volume: those that clones begin at, and those of the volume itself
+	dots := make(map[string][]dot) // by volume: parents of clones, and the snapshots of file
 	add := func(of string, d dot) {
 		if !slices.ContainsFunc(dots[of], func(other dot) bool { return other.seqNum == d.seqNum }) {
 			dots[of] = append(dots[of], d)

@@ -1,21 +1,20 @@
-// Package page shows a cluster to people with a browser, and lets them do the everyday things:
-// make volumes, take snapshots, clone, flatten, roll back, delete.
+// Package page implements the web UI. It shows the cluster's status and offers the common volume
+// operations: create, extend, snapshot, clone, flatten, roll back, delete and restore.
 //
-// The page is a client of the API like any other. Every metadata server serves it, and asks the
-// API in its own process, in the name of the visitor: so people see and may do on the page just
-// what they may do elsewhere. It keeps nothing: any server can answer the next request.
+// The UI is an ordinary API client. Every metadata server serves it and calls the API in-process
+// as the visitor, so the API's access rules apply unchanged. It keeps no sessions, so any server
+// can handle the next request.
 //
-// # Who looks
+// # Authentication
 //
-// People log in with a token of the API, which stays in a cookie that only the page's own paths
-// read; the API knows tokens only from the header Authorization. A browser's client certificate
-// counts, too. Where nobody has to say who they are, nobody logs in.
+// Visitors log in with an API token, which is stored in a cookie. Only the UI reads that cookie;
+// the API accepts tokens only in the Authorization header. A browser's client certificate also
+// works. If the cluster requires no authentication, there is no login.
 //
-// # Web pages from elsewhere
+// # Cross-site requests
 //
-// They can't do anything by a visitor's browser: what changes something is a POST with a secret
-// that the visitor's own forms have, which no page from elsewhere can read. Nothing of the page
-// may be shown in a frame, and its scripts and styles are its own.
+// Every change is a POST with a CSRF token that other sites cannot read. The content security
+// policy forbids framing and allows only the UI's own scripts and styles.
 package page
 
 import (
@@ -38,13 +37,13 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// page answers requests of browsers.
+// page is the state shared by the UI's handlers.
 type page struct {
 	api      http.Handler
 	observer overview.Observer
 }
 
-// New returns what serves the page. It asks the handler api as clients do.
+// New returns the handler of the web UI. It sends its API requests to api.
 func New(api http.Handler) http.Handler {
 	p := &page{api: api}
 	mux := http.NewServeMux()
@@ -61,10 +60,10 @@ func New(api http.Handler) http.Handler {
 	return guarded(mux)
 }
 
-// maxForm bounds what a form can bring.
+// maxForm is the maximum size of a form, in bytes.
 const maxForm = 64 << 10
 
-// guarded has browsers keep web pages from elsewhere away from what h answers.
+// guarded sets security headers, rejects cross-site forms and limits the body before calling h.
 func guarded(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		header := w.Header()
@@ -73,7 +72,7 @@ func guarded(h http.Handler) http.Handler {
 		header.Set("Referrer-Policy", "same-origin")
 		header.Set("Cache-Control", "no-store")
 		if site := r.Header.Get("Sec-Fetch-Site"); r.Method != http.MethodGet && r.Method != http.MethodHead && site != "" && site != "same-origin" {
-			http.Error(w, "this form is not from here", http.StatusForbidden)
+			http.Error(w, "cross-site form submissions are not allowed", http.StatusForbidden)
 			return
 		}
 		r.Body = http.MaxBytesReader(w, r.Body, maxForm)
@@ -87,12 +86,12 @@ var files embed.FS
 func assets() http.Handler {
 	served := http.FileServerFS(files)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Cache-Control", "max-age=300") // so an upgraded server's are soon seen
+		w.Header().Set("Cache-Control", "max-age=300") // short, so that an upgrade takes effect soon
 		served.ServeHTTP(w, r)
 	})
 }
 
-// shown is a name as people can see it: a character that they can't see is shown to be there.
+// shown replaces each invisible character in name with U+FFFD.
 func shown(name string) string {
 	return strings.Map(func(r rune) rune {
 		if fsm.Visible(r) {
@@ -102,10 +101,10 @@ func shown(name string) string {
 	}, name)
 }
 
-// plainWord is what a shell takes as it is.
+// plainWord matches words that need no shell quoting.
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9@%+=:,./_-]+$`)
 
-// quoted is a name as a shell takes it, or "" for one that people can't copy.
+// quoted quotes name for a shell. It returns "" if name contains invisible characters.
 func quoted(name string) string {
 	switch {
 	case plainWord.MatchString(name):
@@ -116,8 +115,7 @@ func quoted(name string) string {
 	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }
 
-// link returns a path with parameters, given as pairs of name and value. Empty values are
-// left out.
+// link returns a URL with the given name and value pairs as its query. It omits empty values.
 func link(path string, pairs ...string) string {
 	values := url.Values{}
 	for i := 0; i+1 < len(pairs); i += 2 {
@@ -150,7 +148,7 @@ func parse() map[string]*template.Template {
 	layout := template.Must(template.New("layout.html").Funcs(functions).ParseFS(files, "templates/layout.html"))
 	names, err := fs.Glob(files, "templates/*.html")
 	if err != nil {
-		panic(err) // the pattern is ours
+		panic(err) // the pattern is constant
 	}
 	parsed := make(map[string]*template.Template)
 	for _, name := range names {
@@ -161,30 +159,30 @@ func parse() map[string]*template.Template {
 	return parsed
 }
 
-// view is what each template gets.
+// view is the data passed to every template.
 type view struct {
 	Title   string
-	At      string // the path whose link in the page's head is marked
+	At      string // path of the highlighted navigation link
 	Visitor *visitor
-	Form    string // the secret of the visitor's forms
-	Done    string // what was just done, if anything
+	Form    string // CSRF token
+	Done    string // confirmation of the action just completed, if any
 	Body    any
 }
 
-// show writes a page.
+// show renders the named template.
 func (p *page) show(w http.ResponseWriter, r *http.Request, status int, name string, v view) {
 	v.Form = formSecret(w, r)
 	v.Done = actions[r.FormValue("done")].done
 	var text bytes.Buffer
 	if err := templates[name].ExecuteTemplate(&text, "layout.html", v); err != nil {
-		panic(err) // it is given what it was written for
+		panic(err) // a template does not match its data
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.WriteHeader(status)
-	w.Write(text.Bytes()) // a browser that has gone misses nothing
+	w.Write(text.Bytes()) // fails only if the browser has disconnected
 }
 
-// fail writes a page that says why there is no other.
+// fail renders an error page.
 func (p *page) fail(w http.ResponseWriter, r *http.Request, v *visitor, err error) {
 	status := http.StatusServiceUnavailable
 	switch {
@@ -193,10 +191,10 @@ func (p *page) fail(w http.ResponseWriter, r *http.Request, v *visitor, err erro
 	case errors.As(err, new(*client.Error)):
 		status = http.StatusForbidden
 	}
-	p.show(w, r, status, "failure", view{Title: "That did not work", Visitor: v, Body: reason(err)})
+	p.show(w, r, status, "failure", view{Title: "Request failed", Visitor: v, Body: reason(err)})
 }
 
-// reason is an error as people read it.
+// reason returns the text of err to show to a visitor.
 func reason(err error) string {
 	var refused *client.Error
 	if !errors.As(err, &refused) {

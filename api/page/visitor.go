@@ -21,20 +21,20 @@ const (
 	tokenCookie = "localsnap-token"
 	formCookie  = "localsnap-form"
 
-	// patience bounds how long a page waits for the cluster.
-	patience = 8 * time.Second
-	// remembered is how long a browser that is closed stays logged in.
-	remembered = 30 * 24 * time.Hour
+	// pageTimeout limits the API calls for one page.
+	pageTimeout = 8 * time.Second
+	// cookieAge is how long a login lasts, even if the browser is closed.
+	cookieAge = 30 * 24 * time.Hour
 )
 
-// visitor is who looks at the page.
+// visitor is the authenticated user of the UI.
 type visitor struct {
-	Name  string // empty where nobody has to say who they are
-	Admin bool   // may see and do everything
+	Name  string // empty if the cluster requires no authentication
+	Admin bool   // has access to everything
 	api   *client.Client
 }
 
-// user is in whose name the API is asked.
+// user returns the User parameter for the visitor's API requests.
 func (v *visitor) user() string {
 	if v.Admin {
 		return fsm.Root
@@ -42,7 +42,7 @@ func (v *visitor) user() string {
 	return v.Name
 }
 
-// recognize returns who has sent a request.
+// recognize authenticates the sender of r by token or by client certificate.
 func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
 	v := &visitor{api: client.New("localhost")}
 	v.api.Token = token
@@ -55,10 +55,10 @@ func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
 	return v, nil
 }
 
-// seen has a page shown to visitors who may see it, and has others log in.
+// seen wraps serve with authentication and the CSRF check. It redirects to the login page if needed.
 func (p *page) seen(serve func(http.ResponseWriter, *http.Request, *visitor)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), patience)
+		ctx, cancel := context.WithTimeout(r.Context(), pageTimeout)
 		defer cancel()
 		r = r.WithContext(ctx)
 		v, err := p.recognize(r, cookie(r, tokenCookie))
@@ -68,27 +68,27 @@ func (p *page) seen(serve func(http.ResponseWriter, *http.Request, *visitor)) ht
 		case err != nil:
 			p.fail(w, r, nil, err)
 		case r.Method == http.MethodPost && !fromHere(r):
-			http.Error(w, "this form is too old, or not from here: go back, load the page again, and repeat it", http.StatusForbidden)
+			http.Error(w, "this form has expired or came from another site: reload the page and try again", http.StatusForbidden)
 		default:
 			serve(w, r, v)
 		}
 	}
 }
 
-// showLogin asks for a token.
+// showLogin renders the login form.
 func (p *page) showLogin(w http.ResponseWriter, r *http.Request) {
 	p.show(w, r, http.StatusOK, "login", view{Title: "Log in", Body: login{To: r.FormValue("to")}})
 }
 
 type login struct{ To, Refusal string }
 
-// login keeps a token that holds in the visitor's browser.
+// login verifies a token and stores it in a cookie.
 func (p *page) login(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithTimeout(r.Context(), patience)
+	ctx, cancel := context.WithTimeout(r.Context(), pageTimeout)
 	defer cancel()
 	r = r.WithContext(ctx)
 	if !fromHere(r) {
-		p.show(w, r, http.StatusForbidden, "login", view{Title: "Log in", Body: login{r.FormValue("to"), "Your browser has to keep cookies for that. Try again."}})
+		p.show(w, r, http.StatusForbidden, "login", view{Title: "Log in", Body: login{r.FormValue("to"), "Logging in requires cookies. Enable them and try again."}})
 		return
 	}
 	token := strings.TrimSpace(r.FormValue("token"))
@@ -96,7 +96,7 @@ func (p *page) login(w http.ResponseWriter, r *http.Request) {
 		p.show(w, r, http.StatusForbidden, "login", view{Title: "Log in", Body: login{r.FormValue("to"), reason(err)}})
 		return
 	}
-	keep(w, r, tokenCookie, token, remembered)
+	keep(w, r, tokenCookie, token, cookieAge)
 	to := r.FormValue("to")
 	if !ours(to) {
 		to = "/"
@@ -104,10 +104,10 @@ func (p *page) login(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, to, http.StatusSeeOther)
 }
 
-// ours reports whether an address can only lead to the page. Browsers pass over tabs and take \ for /, so
-// that "/\t/elsewhere" would lead elsewhere.
+// ours reports whether a redirect to address stays on this site. Browsers ignore tabs and treat \
+// as /, so "/\t/example.com" would leave it.
 func ours(address string) bool {
-	u, err := url.Parse(address) // which refuses characters of control
+	u, err := url.Parse(address) // rejects control characters
 	return err == nil && u.Scheme == "" && u.Host == "" && strings.HasPrefix(address, "/") && !strings.HasPrefix(address, "//") && !strings.Contains(address, `\`)
 }
 
@@ -118,7 +118,7 @@ func (p *page) logout(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, "/login", http.StatusSeeOther)
 }
 
-// keep has a browser keep a cookie, for a negative time none.
+// keep sets a cookie. A negative age deletes it.
 func keep(w http.ResponseWriter, r *http.Request, name, value string, age time.Duration) {
 	http.SetCookie(w, &http.Cookie{
 		Name: name, Value: value, Path: "/", MaxAge: int(age / time.Second), HttpOnly: true, SameSite: http.SameSiteLaxMode,
@@ -145,14 +145,14 @@ func cookie(r *http.Request, name string) string {
 	return ""
 }
 
-// formSecret returns what a visitor's forms bring to show that they are from here. It follows
-// from a cookie that the visitor gets with the first page.
+// formSecret returns the visitor's CSRF token. It is derived from a random cookie, which
+// formSecret sets.
 func formSecret(w http.ResponseWriter, r *http.Request) string {
 	value := cookie(r, formCookie)
 	if value == "" {
 		value = rand.Text()
 	}
-	keep(w, r, formCookie, value, remembered) // also if it exists: an older server omitted Secure
+	keep(w, r, formCookie, value, cookieAge) // also if it exists: an older server omitted Secure
 	return derive(value)
 }
 
@@ -161,14 +161,14 @@ func derive(value string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// fromHere reports whether a request is a form that this visitor was shown.
+// fromHere reports whether r carries the visitor's CSRF token.
 func fromHere(r *http.Request) bool {
 	value := cookie(r, formCookie)
 	return value != "" && subtle.ConstantTimeCompare([]byte(derive(value)), []byte(r.PostFormValue("form"))) == 1
 }
 
-// within has a handler of this process answer requests, over the connection by which another
-// request came: its certificate says who asks, unless a token does.
+// within is an http.RoundTripper that calls a handler in-process. Requests inherit the connection
+// state of came, so its client certificate authenticates them unless they carry a token.
 type within struct {
 	handler http.Handler
 	came    *http.Request
@@ -185,7 +185,7 @@ func (t within) RoundTrip(r *http.Request) (*http.Response, error) {
 	}, nil
 }
 
-// recorder keeps a response.
+// recorder buffers a response.
 type recorder struct {
 	header http.Header
 	status int

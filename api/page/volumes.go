@@ -13,16 +13,16 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// pageRows is how many volumes or snapshots a page shows.
+// pageRows is the number of volumes or snapshots per page.
 const pageRows = 50
 
-// pager says which part of a long list is shown, and leads to the others.
+// pager describes the visible part of a list and links to its neighbors.
 type pager struct {
 	First, Last, Total int
-	Previous, Next     string // links; empty if there is nothing there
+	Previous, Next     string // URLs; empty at either end
 }
 
-// offset is where the part of a list begins that a request wants to see.
+// offset returns the index of the first row that r asks for.
 func offset(r *http.Request) uint64 {
 	n, _ := strconv.ParseUint(r.FormValue("from"), 10, 32)
 	return n
@@ -41,10 +41,10 @@ func newPager(at string, r *http.Request, rows, total int, pairs ...string) page
 	return p
 }
 
-// crumb is a directory above what is shown.
+// crumb is one directory in the breadcrumb trail.
 type crumb struct{ Name, Path string }
 
-// crumbs lead from the root to the directory of a path.
+// crumbs returns the trail from the root to dir.
 func crumbs(dir string) []crumb {
 	list := []crumb{{"/", "/"}}
 	for at := 1; at < len(dir); {
@@ -92,13 +92,13 @@ type volumeView struct {
 	Snapshots    []client.Snapshot
 	Pager        pager
 	Picture      picture
-	More         bool // clones that the picture doesn't show
+	More         bool // the picture omits some clones
 	Reservations []client.Reservation
 	Trash        bool
 	Taken        client.VolumeSpace
 }
 
-// Frees returns what comes free when a snapshot is deleted.
+// Frees returns the bytes freed by deleting the snapshot with the given UUID.
 func (v *volumeView) Frees(snapshot string) uint64 {
 	for _, s := range v.Taken.Snapshots {
 		if s.UUID == snapshot {
@@ -133,7 +133,7 @@ func (p *page) volume(w http.ResponseWriter, r *http.Request, v *visitor) {
 	p.show(w, r, http.StatusOK, "volume", view)
 }
 
-// look asks for everything that the page of a volume shows.
+// look fetches the data of a volume's page.
 func (v *visitor) look(r *http.Request, file string) (*volumeView, error) {
 	ctx, user := r.Context(), v.user()
 	family, err := v.api.GetFamily(ctx, client.FamilyRequest{User: user, File: file})
@@ -146,7 +146,7 @@ func (v *visitor) look(r *http.Request, file string) (*volumeView, error) {
 			view.FileInfo = relative.FileInfo
 		}
 	}
-	// The picture has what people made; the list has also what the system did, as before a rollback.
+	// The picture shows only users' snapshots. The table also has those that the system created.
 	own, latest, err := v.snapshots(ctx, file, false, 0, maxDots)
 	if err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func (v *visitor) look(r *http.Request, file string) (*volumeView, error) {
 	view.Snapshots = snapshots
 	view.Pager = newPager("/volume", r, len(snapshots), all, "file", file)
 	space, err := v.api.GetSpace(ctx, client.SpaceRequest{User: user, File: file})
-	if err != nil && !client.Refused(err, client.BadRequest) { // which is what an older leader says
+	if err != nil && !client.Refused(err, client.BadRequest) { // an older leader lacks GetSpace
 		return nil, err
 	}
 	view.Taken = space.VolumeSpace
@@ -169,8 +169,8 @@ func (v *visitor) look(r *http.Request, file string) (*volumeView, error) {
 	return view, err
 }
 
-// snapshots returns the latest snapshots of a volume in the order of the API, which has the latest last, after
-// so many that are newer, and how many there are in all. made says whether those of the system count.
+// snapshots returns up to most of a volume's snapshots, oldest first, after skipping the newer
+// newest ones, and the total count. made includes the snapshots that the system created.
 func (v *visitor) snapshots(ctx context.Context, file string, made bool, newer, most int) (total int, latest []client.Snapshot, err error) {
 	request := client.SnapshotInfoRequest{User: v.user(), File: file, Made: made, Page: client.Page{Limit: 1}}
 	count, err := v.api.GetFileSnapshotInfo(ctx, request)

@@ -15,22 +15,22 @@ import (
 type snapshotCmd struct {
 	access `embed:""`
 
-	Create   snapshotCreate   `cmd:"" help:"Take a snapshot of a volume, also while it is in use."`
-	List     snapshotList     `cmd:"" help:"List the snapshots of a volume, or all that you made."`
+	Create   snapshotCreate   `cmd:"" help:"Take a snapshot of a volume, even while it is in use."`
+	List     snapshotList     `cmd:"" help:"List the snapshots of a volume, or all of your snapshots."`
 	Show     snapshotShow     `cmd:"" help:"Show one snapshot."`
-	Diff     snapshotDiff     `cmd:"" help:"Show what has changed between two snapshots, or since one."`
-	Rollback snapshotRollback `cmd:"" help:"Make a volume's content that of a snapshot."`
+	Diff     snapshotDiff     `cmd:"" help:"List the byte ranges that changed between two snapshots, or since one."`
+	Rollback snapshotRollback `cmd:"" help:"Roll a volume back to a snapshot."`
 	Delete   snapshotDelete   `cmd:"" help:"Delete a snapshot. Its space is freed in the background."`
 }
 
 type snapshotCreate struct {
-	Snapshots []snapshotName `arg:"" name:"snapshot" help:"VOLUME@NAME, as in /vol@monday. Several are taken at one moment."`
+	Snapshots []snapshotName `arg:"" name:"snapshot" help:"VOLUME@NAME, such as /vol@monday. Several snapshots are taken at one point in time."`
 	diskState `embed:""`
 }
 
 func (*snapshotCreate) Help() string {
-	return "It takes milliseconds, however large the volume is. If the volume is mounted here, all that was written is in it. For example:\n\n  localsnap snapshot create /vol@monday\n  nbdcopy nbd://127.0.0.1:10809//vol@monday monday.raw\n\n" +
-		"Snapshots of several volumes fit together: none has what an application wrote after something that another one lacks. For example:\n\n" +
+	return "A snapshot takes milliseconds regardless of the volume's size. If the volume is mounted on this machine, its file system is flushed and frozen first. For example:\n\n  localsnap snapshot create /vol@monday\n  nbdcopy nbd://127.0.0.1:10809//vol@monday monday.raw\n\n" +
+		"Snapshots of several volumes are crash-consistent with each other: if one contains a write, the others contain all writes acknowledged before it was sent. For example:\n\n" +
 		"  localsnap snapshot create /db@monday /log@monday"
 }
 
@@ -65,8 +65,7 @@ func (c *snapshotCreate) machine(a *access) *disk.Machine {
 	return &disk.Machine{API: a.api, User: a.User, Dir: c.State, Timeout: a.Timeout, Log: newLog(a.err, slog.LevelInfo)}
 }
 
-// together takes snapshots of several volumes at one moment, while those that are mounted here are
-// frozen.
+// together snapshots several volumes at one point in time. It freezes those mounted on this machine.
 func (c *snapshotCreate) together(ctx context.Context, a *access) error {
 	request := client.CreateSnapshotsRequest{User: a.User}
 	var made client.SnapshotsReply
@@ -91,26 +90,26 @@ func (c *snapshotCreate) together(ctx context.Context, a *access) error {
 	return a.say(made.Snapshots, "made %s", strings.Join(request.Snapshot, " "))
 }
 
-// snapshot returns the snapshot of a name.
+// snapshot looks up a snapshot by name.
 func (a *access) snapshot(ctx context.Context, name snapshotName) (client.Snapshot, error) {
 	reply, err := get(ctx, a, a.api.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: a.User, File: name.file, Name: name.name})
 	if err != nil {
 		return client.Snapshot{}, advise(err, name.String())
 	}
 	if len(reply.Snapshots) != 1 {
-		return client.Snapshot{}, fmt.Errorf("the server lists %d snapshots as %v", len(reply.Snapshots), name)
+		return client.Snapshot{}, fmt.Errorf("the server returned %d snapshots named %v, want 1", len(reply.Snapshots), name)
 	}
 	return reply.Snapshots[0], nil
 }
 
 type snapshotList struct {
-	Volume string `arg:"" optional:"" help:"Whose snapshots. Default: all that you made."`
-	All    bool   `help:"Those of all users."`
+	Volume string `arg:"" optional:"" help:"Volume whose snapshots to list. Default: all of your volumes."`
+	All    bool   `help:"List the snapshots of all users."`
 	window
 }
 
 func (*snapshotList) Help() string {
-	return "With a volume you see also those that its schedule made. For example:\n\n  localsnap snapshot list /vol\n  localsnap snapshot list --all --json"
+	return "With a volume, the list includes snapshots created by schedules, rollbacks and backups. For example:\n\n  localsnap snapshot list /vol\n  localsnap snapshot list --all --json"
 }
 
 func (c *snapshotList) Run(ctx context.Context, a *access) error {
@@ -144,12 +143,12 @@ func (c *snapshotShow) Run(ctx context.Context, a *access) error {
 
 type snapshotRollback struct {
 	Snapshot snapshotName `arg:"" help:"VOLUME@NAME."`
-	Undo     bool         `default:"true" negatable:"" help:"Keep what the volume holds now as a snapshot, for a day or as long as the servers are set to. --no-undo frees its space at once."`
+	Undo     bool         `default:"true" negatable:"" help:"Retain the current content as a snapshot, for one day unless the servers are configured otherwise. --no-undo frees its space immediately."`
 }
 
 func (*snapshotRollback) Help() string {
-	return `What the volume holds now stays for a day as a snapshot, which the command names, so that you can go back to it.
-Later snapshots stay, too. The volume must not be in use. For example:
+	return `The current content is retained for one day as a snapshot, and the command prints how to return to it.
+Later snapshots are retained too. The volume must not be in use. For example:
 
   localsnap snapshot rollback /vol@monday`
 }
@@ -176,7 +175,7 @@ func (c *snapshotRollback) Run(ctx context.Context, a *access) error {
 
 type snapshotDelete struct {
 	Snapshot snapshotName `arg:"" help:"VOLUME@NAME."`
-	Held     bool         `help:"Also if somebody holds it, such as a backup that needs it."`
+	Held     bool         `help:"Delete the snapshot even if it is held, for example by a backup."`
 	Force    bool         `help:"Do not ask before destroying its clones in /RecycleBin."`
 	waiting
 }
@@ -194,7 +193,7 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if len(s.Holds) > 0 && !c.Held {
-		return fmt.Errorf("%v is held for %s: --held deletes it all the same", c.Snapshot, owners(s.Holds))
+		return fmt.Errorf("%v is held for %s: use --held to delete it anyway", c.Snapshot, owners(s.Holds))
 	}
 	if err := a.confirmPurge(ctx, c.Snapshot.file, c.Snapshot.name, c.Force); err != nil {
 		return err

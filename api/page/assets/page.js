@@ -1,20 +1,20 @@
 "use strict";
 
-// Times are shown as the visitor's clock has them.
+// Show times in the visitor's time zone.
 function localize(root) {
   for (const time of root.querySelectorAll("time")) {
     time.textContent = new Date(time.dateTime).toLocaleString([], {dateStyle: "medium", timeStyle: "short"});
   }
 }
 
-// A line to copy gets a button that does it.
+// Add a Copy button to each command.
 function copyable(root) {
   for (const line of root.querySelectorAll(".copy")) {
     const button = document.createElement("button");
     button.textContent = "Copy";
     button.onclick = () => {
       getSelection().selectAllChildren(line.querySelector("code"));
-      document.execCommand("copy"); // the only way where connections are not secured
+      document.execCommand("copy"); // the Clipboard API requires HTTPS
       getSelection().removeAllRanges();
       button.textContent = "Copied";
     };
@@ -27,7 +27,7 @@ function dress(root) {
   copyable(root);
 }
 
-// What is marked data-live is kept as it is now, unless somebody works with it.
+// Reload the element marked data-live, unless the visitor has selected text or focused it.
 async function refresh() {
   const old = document.querySelector("[data-live]");
   if (!old || document.hidden || !getSelection().isCollapsed || old.contains(document.activeElement)) return;
@@ -40,7 +40,7 @@ async function refresh() {
       dress(now);
       if (now.innerHTML !== old.innerHTML) old.replaceWith(now);
     }
-  } catch { /* it is late */ }
+  } catch { /* late stays true */ }
   document.body.classList.toggle("late", late);
 }
 
