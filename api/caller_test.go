@@ -214,7 +214,7 @@ func TestRequestsAreLimited(t *testing.T) {
 	first := make(chan string)
 	go func() { first <- body(t, do(h, httptest.NewRequest(http.MethodGet, makeDir, nil))) }()
 	<-begun
-	expect(t, body(t, do(h, httptest.NewRequest(http.MethodGet, makeDir, nil))), client.Stopped, "1 requests are in flight")
+	expect(t, body(t, do(h, httptest.NewRequest(http.MethodGet, makeDir, nil))), client.Stopped, "limit of 1 requests in flight")
 	close(finish)
 	expect(t, <-first, client.OK, "")
 }

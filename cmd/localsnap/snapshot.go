@@ -4,12 +4,10 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"log/slog"
 	"slices"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/disk"
 )
 
 type snapshotCmd struct {
@@ -45,7 +43,7 @@ func (c *snapshotCreate) Run(ctx context.Context, a *access) error {
 		return c.together(ctx, a)
 	}
 	name := c.Snapshots[0]
-	err := c.machine(a).Frozen(ctx, name.file, func() error {
+	err := c.local(a).Frozen(ctx, name.file, func() error {
 		_, err := get(ctx, a, a.api.CreateSnapshot, client.CreateSnapshotRequest{User: a.User, File: name.file, Name: name.name})
 		return err
 	})
@@ -59,10 +57,6 @@ func (c *snapshotCreate) Run(ctx context.Context, a *access) error {
 		}
 	}
 	return a.say(s, "made %v", name)
-}
-
-func (c *snapshotCreate) machine(a *access) *disk.Machine {
-	return &disk.Machine{API: a.api, User: a.User, Dir: c.State, Timeout: a.Timeout, Log: newLog(a.err, slog.LevelInfo)}
 }
 
 // together snapshots several volumes at one point in time. It freezes those mounted on this machine.
@@ -82,7 +76,7 @@ func (c *snapshotCreate) together(ctx context.Context, a *access) error {
 	slices.Sort(volumes)
 	for _, volume := range slices.Compact(volumes) {
 		inner := take
-		take = func() error { return c.machine(a).Frozen(ctx, volume, inner) }
+		take = func() error { return c.local(a).Frozen(ctx, volume, inner) }
 	}
 	if err := take(); err != nil {
 		return advise(err, c.Snapshots[0].file)
