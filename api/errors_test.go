@@ -41,7 +41,7 @@ func TestExplain(t *testing.T) {
 		"an unknown end":    {fmt.Errorf("%w: lost", cluster.ErrUnknown), client.Stopped, perhaps},
 		"a slow gateway":    {fmt.Errorf("%w: %w", cluster.ErrBusy, context.DeadlineExceeded), client.Stopped, "nothing was done"},
 		"too late":          {fmt.Errorf("read: %w", context.DeadlineExceeded), client.Stopped, perhaps},
-		"canceled":    {context.Canceled, client.Stopped, perhaps},
+		"canceled":          {context.Canceled, client.Stopped, perhaps},
 		"a kind of its own": {&fsm.Error{Kind: 255, Detail: "?"}, client.Internal, ""},
 		"a surprise":        {errors.New("secret"), client.Internal, ""},
 	} {
