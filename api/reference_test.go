@@ -1,0 +1,109 @@
+package api
+
+import (
+	"fmt"
+	"maps"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// TestReference fails if docs/api*.md omits an action, or its example, parameters, reply fields or
+// codes, or if it describes an action that does not exist.
+func TestReference(t *testing.T) {
+	t.Parallel()
+	var text string
+	for _, path := range glob(t, "../docs/api*.md") {
+		text += strings.Join(lines(t, path), "\n") + "\n"
+	}
+	// Level 3 headings are actions, and level 4 headings are the objects in replies.
+	sections, objects := map[string]string{}, map[string]string{}
+	for _, section := range regexp.MustCompile(`(?m)^##`).Split(text, -1) {
+		heading, content, _ := strings.Cut(section, "\n")
+		if name, ok := strings.CutPrefix(heading, "# "); ok {
+			sections[name] = content
+		} else if name, ok := strings.CutPrefix(heading, "## "); ok {
+			objects[name] = content
+		}
+	}
+	if got := slices.Sorted(maps.Keys(sections)); !slices.Equal(got, actionNames()) {
+		t.Errorf("the reference describes the actions\n%v, want\n%v", got, actionNames())
+	}
+	mentions := func(text, name string) bool { return regexp.MustCompile("`" + name + "[`=]").MatchString(text) }
+
+	var fields func(where, text string, typ reflect.Type)
+	fields = func(where, text string, typ reflect.Type) {
+		for typ.Kind() == reflect.Pointer || typ.Kind() == reflect.Slice {
+			typ = typ.Elem()
+		}
+		if typ.Kind() != reflect.Struct || typ == reflect.TypeFor[client.Reply]() {
+			return
+		}
+		if object, ok := objects[typ.Name()]; ok {
+			where, text = typ.Name(), object
+		}
+		for field := range typ.Fields() {
+			if !field.Anonymous && field.Name != "TotalCount" && !mentions(text, field.Name) {
+				t.Errorf("%s: reply field %s is not documented", where, field.Name)
+			}
+			fields(where, text, field.Type)
+		}
+	}
+
+	for name, section := range sections {
+		method, ok := reflect.TypeFor[*client.Client]().MethodByName(name)
+		if !ok {
+			continue
+		}
+		if !regexp.MustCompile(`curl .*Action=` + name + `\b`).MatchString(section) {
+			t.Errorf("%s has no curl example", name)
+		}
+		for _, parameter := range parametersOf(t, name) {
+			paged := (parameter == "Limit" || parameter == "Offset") && strings.Contains(strings.ToLower(section), "paged")
+			if parameter != "User" && !paged && !mentions(section, parameter) {
+				t.Errorf("%s: parameter %s is not documented", name, parameter)
+			}
+		}
+		fields(name, section, method.Type.Out(0))
+	}
+
+	for code := client.OK; code.Message() != ""; code-- {
+		if row := fmt.Sprintf("| %d | `%s` | %d |", code, code.Message(), code.HTTPStatus()); !strings.Contains(text, row) {
+			t.Errorf("the table of codes lacks %s", row)
+		}
+	}
+	common := []string{"0", "-5", "-7", "-24"}
+	for _, row := range readMatrix(t).rows {
+		for _, code := range row.codes {
+			if !slices.Contains(common, code) && !regexp.MustCompile(`(?s)Codes:.* `+code+`\b`).MatchString(sections[row.action]) {
+				t.Errorf("%s: code %s is not documented", row.action, code)
+			}
+		}
+	}
+}
+
+// parametersOf returns the parameters that an action reads. To reach every form of the action, it
+// parses an empty request, and then one request for each parameter of the client's request type.
+func parametersOf(t *testing.T, action string) []string {
+	t.Helper()
+	method, _ := reflect.TypeFor[*client.Client]().MethodByName(action)
+	queries := []string{""}
+	for _, field := range reflect.VisibleFields(method.Type.In(2)) {
+		queries = append(queries, field.Name+"=1")
+	}
+	read := map[string]bool{}
+	for _, query := range queries {
+		p := parse(query, 0)
+		take, _ := find(action)
+		take(p)
+		for name := range p.read {
+			read[name] = read[name] || name != "Snapshot" // a bare list name is read only to be rejected
+		}
+	}
+	maps.DeleteFunc(read, func(_ string, valid bool) bool { return !valid })
+	return slices.Sorted(maps.Keys(read))
+}
