@@ -16,7 +16,7 @@ import (
 // codes, or if it describes an action that does not exist.
 func TestReference(t *testing.T) {
 	t.Parallel()
-	var text string
+	text := "\n" // so that the first title is not taken for a heading
 	for _, path := range glob(t, "../docs/api*.md") {
 		text += strings.Join(lines(t, path), "\n") + "\n"
 	}
