@@ -83,9 +83,10 @@ type commands struct {
 	Chunkserver chunkserverCmd `cmd:"" help:"Run one chunkserver, which keeps copies of the data, or list, drain and remove them."`
 	Gateway     gatewayCmd     `cmd:"" help:"Run one gateway, which exports volumes over NBD."`
 
-	Disks  disksCmd  `cmd:"" help:"Keep the disks of this machine connected to the gateway."`
-	Docker dockerCmd `cmd:"" help:"Give Docker volumes."`
-	CSI    csiCmd    `cmd:"" name:"csi" help:"Give Kubernetes volumes, by the Container Storage Interface."`
+	Disks       disksCmd       `cmd:"" help:"Keep the disks of this machine connected to the gateway."`
+	Docker      dockerCmd      `cmd:"" help:"Give Docker volumes."`
+	CSI         csiCmd         `cmd:"" name:"csi" help:"Give Kubernetes volumes, by the Container Storage Interface."`
+	LibvirtHook libvirtHookCmd `cmd:"" help:"Move the reservations of virtual machines with them. libvirt runs this."`
 
 	Token tokenCmd `cmd:"" help:"Make and revoke the tokens by which users prove who they are."`
 	Quota quotaCmd `cmd:"" help:"Say how much users may have."`

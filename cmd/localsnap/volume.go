@@ -175,8 +175,9 @@ func (c *volumeRename) Run(ctx context.Context, a *access) error {
 }
 
 type volumeDelete struct {
-	Path string `arg:"" help:"A volume, an empty directory, or a volume in /RecycleBin, which is then gone for good."`
-	Now  bool   `help:"Don't keep it in /RecycleBin: begin to free its space at once."`
+	Path  string `arg:"" help:"A volume, an empty directory, or a volume in /RecycleBin, which is then gone for good."`
+	Now   bool   `help:"Don't keep it in /RecycleBin: begin to free its space at once."`
+	Force bool   `help:"Do not ask before destroying its clones in /RecycleBin."`
 }
 
 func (*volumeDelete) Help() string {
@@ -188,6 +189,11 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 	info, err := a.volume(ctx, c.Path)
 	if err != nil {
 		return err
+	}
+	if info.Type == client.Volume {
+		if err := a.confirmPurge(ctx, c.Path, "", c.Force); err != nil {
+			return err
+		}
 	}
 	remove := func(path string) error {
 		return advise(tell(ctx, a, a.api.DeleteFile, client.DeleteFileRequest{User: a.User, File: path}), path)
