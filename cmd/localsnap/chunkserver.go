@@ -38,6 +38,9 @@ type chunkserverServe struct {
 	network  `embed:""`
 	LogLevel slog.Level `default:"info" help:"Least level that is logged: debug, info, warn or error."`
 
+	ScrubRate   bytesize.Bandwidth `default:"16M" placeholder:"SIZE" help:"Bytes per second that the scrubber reads to find corrupt blocks. Default: ${default}."`
+	ScrubPeriod time.Duration      `default:"168h" placeholder:"DURATION" help:"Time from the start of one scrub to the start of the next. Default: ${default}."`
+
 	exposed `embed:""`
 }
 
@@ -53,11 +56,18 @@ machines may share this one.`
 // role is the chunkserver that the flags describe.
 func (c *chunkserverServe) role() *role.Chunkserver {
 	return &role.Chunkserver{
-		Dir: c.Data, Listen: c.Listen, Servers: c.Servers, Host: c.Host, Zone: c.Zone, Metrics: c.Metrics, Store: store.Options{Stores: 1}, Version: version,
+		Dir: c.Data, Listen: c.Listen, Servers: c.Servers, Host: c.Host, Zone: c.Zone, Metrics: c.Metrics, Version: version,
+		Store: store.Options{Stores: 1, ScrubBytes: int64(c.ScrubRate), ScrubPeriod: c.ScrubPeriod},
 	}
 }
 
 func (c *chunkserverServe) Validate() error {
+	if c.ScrubRate < 1<<20 || c.ScrubRate > 1<<40 {
+		return fmt.Errorf("--scrub-rate %v is out of range: use 1M to 1T", c.ScrubRate)
+	}
+	if c.ScrubPeriod < time.Second {
+		return fmt.Errorf("--scrub-period %v is too short: use at least 1s", c.ScrubPeriod)
+	}
 	return cmp.Or(c.role().Validate(), c.guard("--listen", c.Listen), c.guard("--servers", hostPorts(c.Servers)...), c.exposed.allowed(c.network))
 }
 
@@ -67,6 +77,7 @@ func (c *chunkserverServe) Run(ctx context.Context) (err error) {
 	if s.Identity, err = c.identity(identity.Chunkserver, c.Listen.Host, s.Log); err != nil {
 		return err
 	}
+	defer guardMemory(ctx, s.Log)()
 	s.Ready = func() { tellManager(ctx, s.Log) }
 	return choose(s.Run(ctx), c.Metrics, "--metrics", "--listen")
 }
