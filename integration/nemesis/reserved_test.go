@@ -80,12 +80,8 @@ func outliveGateways(f *fleet, rounds int) {
 func (f *fleet) reserved(file string, by func() *process) *disk {
 	f.t.Helper()
 	ctx, cancel := context.WithCancel(f.t.Context())
-	var r client.Reservation
-	await(f.t, patient, "the newest format", func() (ok bool) {
-		var err error
-		r, err = f.api.CreateReservation(ctx, client.CreateReservationRequest{User: user, File: file, Machine: "m", Device: "d"})
-		return err == nil
-	})
+	r, err := f.api.CreateReservation(ctx, client.CreateReservationRequest{User: user, File: file, Machine: "m", Device: "d"})
+	must(f.t, err)
 	var size uint64
 	next := func() (conn net.Conn, replies io.Reader, err error) {
 		for ctx.Err() == nil {
