@@ -4,40 +4,40 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
 )
 
-// directory keeps each object in a file of its name. It holds the directory open: if that is
-// unmounted meanwhile, nothing is written to what lies below.
+// directory stores each object in a file of the same name. It keeps the directory open, so that
+// after a lazy unmount nothing is written to the file system under the mount point.
 type directory struct {
-	path string
-	root *os.Root
-	tidy sync.Once
+	path    string
+	root    *os.Root
+	cleanup sync.Once
 }
 
 const (
-	// drafts is the folder of files that are being written.
-	drafts = "tmp"
-	// abandoned is the age at which a draft counts as left by a process that was killed.
-	abandoned = 24 * time.Hour
+	// tempDir holds files that are being written.
+	tempDir = "tmp"
+	// staleTemp is the age at which a temporary file is assumed to be left over from a killed process.
+	staleTemp = 24 * time.Hour
 )
 
-func openDirectory(at string) (Place, error) {
+func openDirectory(at string) (Backend, error) {
 	full, err := filepath.Abs(at)
 	if err != nil {
 		return nil, err
 	}
 	root, err := os.OpenRoot(full)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("there is no directory %s: mount or make it first", at)
+		return nil, fmt.Errorf("directory %s does not exist: mount or create it first", at)
 	}
 	if err != nil {
 		return nil, err
@@ -47,19 +47,19 @@ func openDirectory(at string) (Place, error) {
 
 func (d *directory) String() string { return d.path }
 
-// Put has the file under its name only when its content is on disk.
+// Put writes and fsyncs a temporary file, renames it, and fsyncs the directory.
 func (d *directory) Put(ctx context.Context, name string, data []byte) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	draft := path.Join(drafts, fmt.Sprintf("%s.%x", path.Base(name), rand.Uint64()))
-	err := d.write(draft, data)
+	temp := path.Join(tempDir, fmt.Sprintf("%s.%x", path.Base(name), rand.Uint64()))
+	err := d.write(temp, data)
 	if err == nil {
-		err = d.rename(draft, name)
+		err = d.rename(temp, name)
 	}
 	if err != nil {
-		d.root.Remove(draft)
-		return meaning(err)
+		d.root.Remove(temp)
+		return classify(err)
 	}
 	return nil
 }
@@ -75,21 +75,21 @@ func (d *directory) write(name string, data []byte) error {
 		return err
 	}
 	_, err = f.Write(data)
-	d.tidy.Do(func() {
+	d.cleanup.Do(func() {
 		if now, err := f.Stat(); err == nil {
-			d.removeDrafts(now.ModTime().Add(-abandoned))
+			d.removeTemps(now.ModTime().Add(-staleTemp))
 		}
 	})
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// removeDrafts removes those from before a time, by the clock of the file system. What can't be removed now may be
-// the next time.
-func (d *directory) removeDrafts(before time.Time) {
-	left, _ := fs.ReadDir(d.root.FS(), drafts)
-	for _, draft := range left {
-		if info, err := draft.Info(); err == nil && info.ModTime().Before(before) {
-			_ = d.root.Remove(path.Join(drafts, draft.Name()))
+// removeTemps removes temporary files last modified before the given time, by the file system's
+// clock. Errors are ignored: the next process tries again.
+func (d *directory) removeTemps(before time.Time) {
+	left, _ := fs.ReadDir(d.root.FS(), tempDir)
+	for _, temp := range left {
+		if info, err := temp.Info(); err == nil && info.ModTime().Before(before) {
+			_ = d.root.Remove(path.Join(tempDir, temp.Name()))
 		}
 	}
 }
@@ -107,12 +107,13 @@ func (d *directory) rename(from, to string) error {
 	return d.sync(path.Dir(to))
 }
 
-// mkdir makes a folder that survives a power failure, with all above it.
+// mkdir creates folder and its parents, and fsyncs the directories that contain them.
 func (d *directory) mkdir(folder string) error {
 	if err := d.root.MkdirAll(folder, 0o700); err != nil {
 		return err
 	}
 	for folder != "." {
+		d.inheritOwner(folder)
 		folder = path.Dir(folder)
 		if err := d.sync(folder); err != nil {
 			return err
@@ -121,14 +122,23 @@ func (d *directory) mkdir(folder string) error {
 	return nil
 }
 
-// sync makes durable which files a folder has.
+// inheritOwner gives a folder that root has created to the user who first wrote to the directory.
+// Otherwise one restore with sudo would leave a folder that this user's prune cannot list.
+func (d *directory) inheritOwner(folder string) {
+	if info, err := d.root.Stat(tempDir); err == nil && os.Geteuid() == 0 {
+		owner := info.Sys().(*syscall.Stat_t)
+		_ = d.root.Lchown(folder, int(owner.Uid), int(owner.Gid)) // not every file system has owners
+	}
+}
+
+// sync fsyncs a directory.
 func (d *directory) sync(folder string) error {
 	f, err := d.root.Open(folder)
 	if err != nil {
 		return err
 	}
 	err = f.Sync()
-	if errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.ENOTSUP) { // the file system doesn't know that
+	if errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.ENOTSUP) { // some file systems cannot fsync directories
 		err = nil
 	}
 	return errors.Join(err, f.Close())
@@ -138,19 +148,21 @@ func (d *directory) Get(ctx context.Context, name string) ([]byte, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	f, err := d.root.Open(name)
+	f, err := d.root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // opening a FIFO would block
 	if err != nil {
-		return nil, meaning(err)
+		return nil, classify(err)
 	}
 	defer f.Close()
-	return readAll(f, name)
-}
-
-// readAll reads an object whose size nobody has promised.
-func readAll(r io.Reader, name string) ([]byte, error) {
-	data, err := io.ReadAll(io.LimitReader(r, maxObject+1))
-	if err == nil && len(data) > maxObject {
-		err = fmt.Errorf("%s is larger than any object of ours", name)
+	info, err := f.Stat()
+	if err != nil {
+		return nil, classify(err)
+	}
+	if !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("%w: %s is not a regular file", ErrUnreadable, name)
+	}
+	data, err := readObject(f, name, info.Size())
+	if errors.Is(err, syscall.EIO) { // the file system responds, but this file's data is bad
+		err = fmt.Errorf("%w: %w", ErrUnreadable, err)
 	}
 	return data, err
 }
@@ -161,7 +173,7 @@ func (d *directory) Stat(ctx context.Context, name string) (Object, error) {
 	}
 	info, err := d.root.Stat(name)
 	if err != nil {
-		return Object{}, meaning(err)
+		return Object{}, classify(err)
 	}
 	return Object{name, info.Size(), info.ModTime()}, nil
 }
@@ -171,23 +183,32 @@ func (d *directory) List(ctx context.Context, folder string) (found []Object, er
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err == nil && name == drafts {
+		switch {
+		case err == nil && name == tempDir:
 			return fs.SkipDir
-		}
-		if err != nil || entry.IsDir() {
-			return missingIsEmpty(err)
+		case entry == nil: // folder itself cannot be found
+			return ignoreNotExist(err)
+		case errors.Is(err, fs.ErrPermission) && (strings.HasPrefix(entry.Name(), ".") || entry.Name() == "lost+found"):
+			return fs.SkipDir // belongs to the operating system
+		case err != nil || entry.IsDir():
+			// A backend never removes directories. If one vanishes during the walk, the listing is
+			// incomplete and must not be trusted.
+			return err
 		}
 		info, err := entry.Info()
 		if err == nil {
 			found = append(found, Object{name, info.Size(), info.ModTime()})
 		}
-		return missingIsEmpty(err)
+		return ignoreNotExist(err)
 	})
-	return found, meaning(err)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, err // not ErrNotExist: worth a retry
+	}
+	return found, classify(err)
 }
 
-// missingIsEmpty passes over what has gone meanwhile, or was never there.
-func missingIsEmpty(err error) error {
+// ignoreNotExist returns nil if err reports a missing file, and err otherwise.
+func ignoreNotExist(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -198,18 +219,18 @@ func (d *directory) Delete(ctx context.Context, name string) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return meaning(missingIsEmpty(d.root.Remove(name)))
+	return classify(ignoreNotExist(d.root.Remove(name)))
 }
 
-// meaning adds to an error of the file system what it means for a place.
-func meaning(err error) error {
-	for _, m := range []struct{ err, means error }{
+// classify wraps a file system error in the matching error of this package, if there is one.
+func classify(err error) error {
+	for _, m := range []struct{ err, class error }{
 		{fs.ErrNotExist, ErrNotExist},
 		{fs.ErrPermission, ErrDenied}, {syscall.EROFS, ErrDenied},
 		{syscall.ENOSPC, ErrFull}, {syscall.EDQUOT, ErrFull}, {syscall.EFBIG, ErrFull},
 	} {
 		if errors.Is(err, m.err) {
-			return fmt.Errorf("%w: %w", m.means, err)
+			return fmt.Errorf("%w: %w", m.class, err)
 		}
 	}
 	return err

@@ -17,7 +17,7 @@ import (
 )
 
 // bucket returns a place in a bucket that a test serves, for who has an access key.
-func bucket(t *testing.T, m *placetest.Memory, where, key string) place.Place {
+func bucket(t *testing.T, m *placetest.Memory, where, key string) place.Backend {
 	t.Helper()
 	server := httptest.NewServer(m.S3())
 	t.Cleanup(server.Close)
@@ -81,14 +81,14 @@ func TestDraftsAreRemoved(t *testing.T) {
 func TestPlacesThatAreNone(t *testing.T) {
 	t.Parallel()
 	for where, want := range map[string]string{
-		filepath.Join(t.TempDir(), "unmounted"): "mount or make it",
+		filepath.Join(t.TempDir(), "unmounted"): "mount or create it",
 		"ftp://host/folder":                     "neither a directory nor s3://",
 	} {
 		if _, err := place.Open(where, os.Getenv); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", where, err)
 		}
 	}
-	for name, p := range map[string]place.Place{
+	for name, p := range map[string]place.Backend{
 		"a wrong key": bucket(t, new(placetest.Memory), "s3://bucket/x", "nobody"),
 		"old keys":    bucket(t, new(placetest.Memory), "s3://bucket/x", "expired"),
 		"no bucket":   bucket(t, new(placetest.Memory), "s3://nowhere/x", "key"),
@@ -136,7 +136,7 @@ func TestPatience(t *testing.T) {
 		took time.Duration // at most
 	}{
 		"away for a minute": {errors.New("no answer"), time.Minute, "", 2 * time.Minute},
-		"away for good":     {errors.New("no answer"), time.Hour, "has not answered for 10m0s: no answer", 10 * time.Minute},
+		"away for good":     {errors.New("no answer"), time.Hour, "still fails after 10m0s of retries: no answer", 10 * time.Minute},
 		"full":              {place.ErrFull, time.Minute, "no space left", 0},
 		"denied":            {place.ErrDenied, time.Minute, "denied", 0},
 	} {

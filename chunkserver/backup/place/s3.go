@@ -4,114 +4,137 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
-// bucket keeps objects in a folder of a bucket.
+// bucket stores objects under a key prefix in an S3 bucket.
 type bucket struct {
 	api    *minio.Client
+	keys   *keyChain
 	name   string
-	folder string // with a slash at its end, or empty
+	prefix string // empty, or ends with a slash
 }
 
-// openBucket takes BUCKET or BUCKET/FOLDER.
-func openBucket(where string, getenv func(string) string) (Place, error) {
-	name, folder, _ := strings.Cut(where, "/")
-	if folder = strings.Trim(folder, "/"); folder != "" {
-		folder += "/"
+// openBucket opens BUCKET or BUCKET/FOLDER.
+func openBucket(where string, getenv func(string) string) (Backend, error) {
+	name, prefix, _ := strings.Cut(where, "/")
+	if prefix = strings.Trim(prefix, "/"); prefix != "" {
+		prefix += "/"
 	}
 	at := cmp.Or(getenv("AWS_ENDPOINT_URL_S3"), getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
 	endpoint, err := url.Parse(at)
 	if err != nil || endpoint.Host == "" || strings.Trim(endpoint.Path, "/") != "" {
-		return nil, fmt.Errorf("AWS_ENDPOINT_URL is %q, which is no address as https://s3.example.com", at)
+		return nil, fmt.Errorf("invalid AWS_ENDPOINT_URL %q: want a URL such as https://s3.example.com", at)
 	}
+	transport, err := newTransport()
+	if err != nil {
+		return nil, err
+	}
+	keys := newKeyChain(getenv, &http.Client{Transport: transport, Timeout: credentialTimeout})
 	api, err := minio.New(endpoint.Host, &minio.Options{
-		Creds: keys(getenv), Secure: endpoint.Scheme != "http",
-		Region: cmp.Or(getenv("AWS_REGION"), getenv("AWS_DEFAULT_REGION")), MaxRetries: 1, // Patient tries again
+		Creds: credentials.New(keys), Secure: endpoint.Scheme != "http", Transport: replyChecker{transport},
+		Region: cmp.Or(getenv("AWS_REGION"), getenv("AWS_DEFAULT_REGION")), MaxRetries: 1, // retries are left to Patient
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &bucket{api, name, folder}, nil
+	return &bucket{api, keys, name, prefix}, nil
 }
 
-// keys says who we are: as the environment has it, or else a file of the user, or the machine.
-func keys(getenv func(string) string) *credentials.Credentials {
-	if id := getenv("AWS_ACCESS_KEY_ID"); id != "" {
-		return credentials.NewStaticV4(id, getenv("AWS_SECRET_ACCESS_KEY"), getenv("AWS_SESSION_TOKEN"))
-	}
-	providers := []credentials.Provider{new(credentials.FileAWSCredentials)}
-	if getenv("AWS_EC2_METADATA_DISABLED") != "true" {
-		providers = append(providers, new(credentials.IAM))
-	}
-	return credentials.NewChainCredentials(providers)
-}
+func (b *bucket) String() string { return strings.TrimSuffix("s3://"+b.name+"/"+b.prefix, "/") }
 
-func (b *bucket) String() string { return strings.TrimSuffix("s3://"+b.name+"/"+b.folder, "/") }
-
+// Put sends Content-MD5, which buckets with Object Lock require.
 func (b *bucket) Put(ctx context.Context, name string, data []byte) error {
-	_, err := b.api.PutObject(ctx, b.name, b.folder+name, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{DisableMultipart: true})
-	return b.meaning(err)
+	_, err := b.api.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
+		minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true})
+	return b.classify(err)
 }
 
 func (b *bucket) Get(ctx context.Context, name string) ([]byte, error) {
-	o, err := b.api.GetObject(ctx, b.name, b.folder+name, minio.GetObjectOptions{})
+	body, info, err := b.open(ctx, name)
 	if err != nil {
-		return nil, b.meaning(err)
+		return nil, err
 	}
-	defer o.Close()
-	data, err := readAll(o, name)
-	return data, b.meaning(err)
+	defer body.Close()
+	return readObject(body, name, info.Size)
+}
+
+// open starts a GET request. The caller must close the body.
+func (b *bucket) open(ctx context.Context, name string) (io.ReadCloser, minio.ObjectInfo, error) {
+	body, info, _, err := minio.Core{Client: b.api}.GetObject(ctx, b.name, b.prefix+name, minio.GetObjectOptions{})
+	return body, info, b.classify(err)
 }
 
 func (b *bucket) Stat(ctx context.Context, name string) (Object, error) {
-	found, err := b.api.StatObject(ctx, b.name, b.folder+name, minio.StatObjectOptions{})
-	return Object{name, found.Size, found.LastModified}, b.meaning(err)
+	info, err := b.api.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
+	if err = b.classify(err); errors.Is(err, ErrDenied) {
+		// The reply to HEAD has no body. Only GET reveals why the request was rejected.
+		var body io.ReadCloser
+		if body, info, err = b.open(ctx, name); err == nil {
+			body.Close()
+		}
+	}
+	return Object{name, info.Size, info.LastModified}, err
 }
 
 func (b *bucket) List(ctx context.Context, folder string) (found []Object, err error) {
-	for o := range b.api.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.folder + folder + "/", Recursive: true}) {
+	for o := range b.api.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix + folder + "/", Recursive: true}) {
 		if o.Err != nil {
-			return nil, b.meaning(o.Err)
+			return nil, b.classify(o.Err)
 		}
-		found = append(found, Object{strings.TrimPrefix(o.Key, b.folder), o.Size, o.LastModified})
+		found = append(found, Object{strings.TrimPrefix(o.Key, b.prefix), o.Size, o.LastModified})
 	}
 	return found, ctx.Err()
 }
 
 func (b *bucket) Delete(ctx context.Context, name string) error {
-	err := b.meaning(b.api.RemoveObject(ctx, b.name, b.folder+name, minio.RemoveObjectOptions{}))
+	err := b.classify(b.api.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
 	if errors.Is(err, ErrNotExist) {
 		return nil
 	}
 	return err
 }
 
-// meaning adds to an error of S3 what it means for a place, and what to do.
-func (b *bucket) meaning(err error) error {
-	var refused minio.ErrorResponse
-	if !errors.As(err, &refused) {
+// classify wraps an S3 error in the matching error of this package, if there is one, and adds
+// advice for the user.
+func (b *bucket) classify(err error) error {
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+		return fmt.Errorf("%w: %w; check the server's certificate and this machine's clock", ErrDenied, err)
+	}
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return fmt.Errorf("%w: %w; for a private CA, set SSL_CERT_FILE to its certificate", ErrDenied, err)
+	}
+	reply, ok := errors.AsType[minio.ErrorResponse](err)
+	if !ok {
 		return err
 	}
-	status := refused.StatusCode
-	// Keys that were given for a time are refused so when it has passed. An answer to HEAD doesn't say why.
-	expired := status == http.StatusBadRequest && (strings.Contains(refused.Code, "Token") || strings.HasPrefix(refused.Code, "400"))
+	status := reply.StatusCode
+	// Expired temporary credentials yield 400 ExpiredToken, or a bare 400 in reply to HEAD.
+	expired := status == http.StatusBadRequest && (strings.Contains(reply.Code, "Token") || strings.HasPrefix(reply.Code, "400"))
 	switch {
-	case refused.Code == minio.NoSuchBucket:
-		return fmt.Errorf("%w: there is no bucket %s", ErrDenied, b.name)
-	case status == http.StatusNotFound || refused.Code == minio.NoSuchKey:
+	case reply.Code == minio.NoSuchBucket:
+		return fmt.Errorf("%w: bucket %s does not exist", ErrDenied, b.name)
+	case status == http.StatusNotFound || reply.Code == minio.NoSuchKey:
 		return fmt.Errorf("%w: %w", ErrNotExist, err)
-	case expired || status == http.StatusForbidden || status == http.StatusUnauthorized || strings.HasPrefix(refused.Code, "InvalidAccessKey"):
-		return fmt.Errorf("%w: %s (%s); say who you are by AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or ~/.aws/credentials",
-			ErrDenied, strings.TrimSuffix(refused.Message, "."), refused.Code)
-	case status == http.StatusInsufficientStorage || strings.Contains(refused.Code, "QuotaExceeded") || strings.Contains(refused.Code, "StorageFull"):
+	case reply.Code == "RequestTimeTooSkewed":
+		return fmt.Errorf("%w: this machine's clock (%s) differs too much from the S3 server's (%s); synchronize the clocks, for example with NTP",
+			ErrDenied, time.Now().UTC().Format(time.RFC3339), reply.Code)
+	case expired || status == http.StatusForbidden || status == http.StatusUnauthorized || strings.HasPrefix(reply.Code, "InvalidAccessKey"):
+		return fmt.Errorf("%w: %s (%s); %s", ErrDenied, strings.TrimSuffix(reply.Message, "."), reply.Code, b.keys.advice())
+	case status == http.StatusMethodNotAllowed: // a read-only gateway
+		return fmt.Errorf("%w: %w", ErrDenied, err)
+	case status == http.StatusInsufficientStorage || strings.Contains(reply.Code, "QuotaExceeded") || strings.Contains(reply.Code, "StorageFull"):
 		return fmt.Errorf("%w: %w", ErrFull, err)
 	}
 	return err

@@ -17,7 +17,7 @@ import (
 )
 
 // Run judges a place, which is empty.
-func Run(t *testing.T, p place.Place) {
+func Run(t *testing.T, p place.Backend) {
 	t.Helper()
 	ctx := t.Context()
 	mustPut := func(name, content string) {
