@@ -165,12 +165,12 @@ func TestNeedsInCommon(t *testing.T) {
 	for i := range pieces {
 		pieces[i].name = fmt.Sprintf("%016x%048x", i, 0)
 	}
-	n := new(needs)
+	n := new(pieceSet)
 	for range 365 {
 		n.add(pieces)
 	}
-	if n.compact(); len(n.sorted) != len(pieces) || cap(n.sorted) > 10*len(pieces) {
-		t.Errorf("%d pieces are %d, in the memory of %d", len(pieces), len(n.sorted), cap(n.sorted))
+	if n.compact(); len(n.keys) != len(pieces) || cap(n.keys) > 10*len(pieces) {
+		t.Errorf("%d pieces are %d, in the memory of %d", len(pieces), len(n.keys), cap(n.keys))
 	}
 }
 
@@ -246,7 +246,7 @@ func TestFind(t *testing.T) {
 	r, v := open(t, new(placetest.Memory), nil), newVolume("db", 1)
 	early, late := create(t, r, v), create(t, r, v)
 	for text, want := range map[string]Backup{
-		"/db": late, "/db@2026-12-20": late, early.String(): early, "/db@2026-12-20T03:01": early, "/d": {}, "/db@2027": {}, "/dbx": {}, "": {},
+		"/db": late, "/db@1999-12-20": late, early.String(): early, "/db@1999-12-20T03:01": early, "/d": {}, "/db@2027": {}, "/dbx": {}, "": {},
 	} {
 		var got Backup
 		found, err := r.Find(t.Context(), text)
@@ -293,7 +293,7 @@ func TestKeys(t *testing.T) {
 	}
 	plain := open(t, new(placetest.Memory), nil)
 	create(t, plain, v)
-	names := plain.place.(*placetest.Memory).Objects()
+	names := plain.backend.(*placetest.Memory).Objects()
 	for name, data := range at.Objects() {
 		if _, ok := names[name]; ok && name != marker {
 			t.Errorf("%s is called as without a key", name)
@@ -306,7 +306,7 @@ func TestKeys(t *testing.T) {
 		r   *Repository
 		key *Key
 	}{{r, nil}, {r, newKey()}, {plain, key}} {
-		if _, err := Open(t.Context(), test.r.place, test.key, 0, slog.Default()); !errors.Is(err, ErrKey) {
+		if _, err := Open(t.Context(), test.r.backend, test.key, 0, slog.Default()); !errors.Is(err, ErrKey) {
 			t.Errorf("another key: %v", err)
 		}
 	}
@@ -353,8 +353,8 @@ func FuzzLists(f *testing.F) {
 			}
 			plan(pieces, []span{{0, 3}}, func(string) bool { return false })
 		}
-		if b, err := parseBackup([]byte(text)); err == nil {
-			if again, err := formatBackup(b); err != nil {
+		if b, err := parseManifest([]byte(text)); err == nil {
+			if again, err := formatManifest(b); err != nil {
 				t.Errorf("%q, %v", again, err)
 			}
 		}

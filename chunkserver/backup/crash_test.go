@@ -115,7 +115,7 @@ func TestKilledAnywhere(t *testing.T) {
 
 // sleeper has all that one process does at the place stand still.
 type sleeper struct {
-	place.Place
+	place.Backend
 	until *atomic.Int64 // in nanoseconds; 0: it doesn't sleep
 }
 
@@ -131,12 +131,12 @@ func (s sleeper) wait() {
 
 func (s sleeper) Put(ctx context.Context, name string, data []byte) error {
 	s.wait()
-	return s.Place.Put(ctx, name, data)
+	return s.Backend.Put(ctx, name, data)
 }
 
 func (s sleeper) Delete(ctx context.Context, name string) error {
 	s.wait()
-	return s.Place.Delete(ctx, name)
+	return s.Backend.Delete(ctx, name)
 }
 
 // A backup that was asleep for an hour, while others took it for dead and pruned, is whole in the end.
@@ -325,11 +325,11 @@ func TestPruneWhereNoLockFits(t *testing.T) {
 		create(t, r, v)
 	}
 	var room atomic.Bool
-	at.On = func(operation, _ string, _ func()) error {
+	at.On = func(operation, name string, _ func()) error {
 		if operation == "put" && !room.Load() {
 			return place.ErrFull
 		}
-		room.Store(room.Load() || operation == "delete")
+		room.Store(room.Load() || operation == "delete" && strings.HasPrefix(name, backups))
 		return nil
 	}
 	if done, err := r.Prune(t.Context(), keepLast(1)); err != nil || len(done.Deleted) != 1 || done.Freed == 0 {

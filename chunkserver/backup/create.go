@@ -5,9 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path"
 	"slices"
+	"strings"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -64,26 +64,19 @@ func (r *Repository) create(ctx context.Context, b Backup, from Source, w *Work)
 		return b, err
 	}
 	defer l.release(ctx)
-	c := creation{r: r, from: from, work: w, made: b, damaged: make(map[string]bool)}
+	c := creation{r: r, from: from, work: w, made: b, repaired: make(map[string]bool)}
 	c.base, err = r.load(ctx, r.object(backups, b))
-	again := err == nil
-	if harmed(err) {
+	exists := err == nil
+	if isDamage(err) {
 		c.base, err = r.base(ctx, b, from)
 	}
-	if err != nil {
-		return b, err
-	}
-	damaged, err := r.damaged(ctx, b.ID, c.damaged)
-	if err == nil && c.base.ID != b.ID {
-		_, err = r.damaged(ctx, c.base.ID, c.damaged)
-	}
 	if err == nil {
-		err = c.mend(ctx)
+		err = c.findDamage(ctx)
 	}
 	if err != nil {
 		return b, err
 	}
-	if again && len(c.damaged) == 0 {
+	if exists && len(c.damaged) == 0 {
 		return c.base, nil
 	}
 	if err := c.run(ctx); err != nil {
@@ -95,44 +88,32 @@ func (r *Repository) create(ctx context.Context, b Backup, from Source, w *Work)
 	if err := r.publish(ctx, l, c.made); err != nil {
 		return b, err
 	}
-	if !again { // it is the latest: from here on no backup of this volume goes on from damaged pieces
-		err = inParallel(ctx, damaged, func(ctx context.Context, o place.Object) error { return r.place.Delete(ctx, o.Name) })
-	}
-	return c.made, err
+	r.clearDamageRecords(ctx, c.records, func(piece string) bool { return c.repaired[piece] })
+	return c.made, nil
 }
 
-// mend has the backup make anew what the place has lost of its base. So no backup is complete that lacks something, and
-// earlier ones are whole again as far as the volume still has what they need.
-func (c *creation) mend(ctx context.Context) error {
-	if len(c.base.lists) == 0 {
-		return nil
+// findDamage finds the pieces of the base that are missing or known to be corrupt. The new backup
+// reads their blocks from the volume, so it does not inherit the damage. Where the blocks are
+// unchanged, that also repairs the earlier backups.
+func (c *creation) findDamage(ctx context.Context) (err error) {
+	if c.records, err = c.r.readDamageRecords(ctx); err != nil || len(c.base.lists) == 0 {
+		return err
 	}
-	lost, err := c.r.lost(ctx, c.base)
+	s, err := c.r.survey(ctx, []Backup{c.base}, c.records)
 	if err != nil {
 		return err
 	}
-	before := len(c.damaged)
-	maps.Copy(c.damaged, lost)
-	if n := len(c.damaged) - before; n > 0 {
-		c.r.log.Warn("the place has lost files of earlier backups: what the volume still has of that is sent again; localsnap backup verify says what stays lost",
-			"place", c.r, "volume", c.made.Volume, "files", n)
+	if c.damaged = s.damaged; len(c.damaged) > 0 {
+		c.r.log.Warn("the previous backup has missing or corrupt files; uploading their data again. Run localsnap backup verify to see which older backups remain damaged",
+			"repository", c.r, "volume", c.made.Volume, "files", len(c.damaged))
 	}
 	return nil
-}
-
-// damaged adds the pieces of a volume that were found damaged to a set, and returns the objects that say so.
-func (r *Repository) damaged(ctx context.Context, id string, to map[string]bool) ([]place.Object, error) {
-	marks, err := r.place.List(ctx, path.Join(damages, r.folder(id)))
-	for _, o := range marks {
-		to[path.Base(o.Name)] = true
-	}
-	return marks, err
 }
 
 // publish makes a backup complete, whose pieces are there. While it is unfinished Prune counts it already. So
 // what it names stays, if the lock still holds by then.
 func (r *Repository) publish(ctx context.Context, l *lock, b Backup) error {
-	text, err := formatBackup(b)
+	text, err := formatManifest(b)
 	if err != nil {
 		return err
 	}
@@ -141,12 +122,15 @@ func (r *Repository) publish(ctx context.Context, l *lock, b Backup) error {
 		return err
 	}
 	if err := l.held(ctx); err != nil {
-		return errors.Join(err, r.place.Delete(ctx, draft))
+		return errors.Join(err, r.backend.Delete(ctx, draft))
 	}
 	if err := r.put(ctx, r.object(backups, b), text); err != nil {
 		return err
 	}
-	return r.place.Delete(ctx, draft)
+	if err := r.cleanUp(ctx, draft); err != nil { // the backup is complete regardless
+		r.log.Warn("cannot delete the unfinished manifest; prune deletes it after a week", "object", draft, "error", err)
+	}
+	return nil
 }
 
 // base returns the latest backup since which the source can tell what has changed: one of the volume or, before
@@ -167,14 +151,15 @@ func (r *Repository) base(ctx context.Context, b Backup, from Source) (Backup, e
 
 // latest is base for the backups of one volume.
 func (r *Repository) latest(ctx context.Context, id string, from Source) (Backup, error) {
-	found, err := r.place.List(ctx, path.Join(backups, r.folder(id)))
+	found, err := r.backend.List(ctx, path.Join(backups, r.folder(id)))
 	if err != nil {
 		return Backup{}, err
 	}
-	slices.SortFunc(found, latestFirst)
+	found = slices.DeleteFunc(found, func(o place.Object) bool { _, ok := manifestTime(o.Name); return !ok })
+	slices.SortFunc(found, func(a, b place.Object) int { return strings.Compare(b.Name, a.Name) })
 	for _, o := range found {
 		earlier, err := r.load(ctx, o.Name)
-		if harmed(err) {
+		if isDamage(err) {
 			r.log.Warn("a backup can't be gone on from", "error", err)
 			continue
 		}
@@ -197,10 +182,12 @@ type creation struct {
 	from    Source
 	work    *Work
 	base    Backup
-	damaged map[string]bool // pieces, by name
+	damaged map[string]bool // pieces of base that are missing or corrupt
+	records damageRecords   // of the entire repository
 
-	mu   sync.Mutex
-	made Backup // its lists and Sent are guarded by mu
+	mu       sync.Mutex
+	made     Backup          // its lists and Sent are guarded by mu
+	repaired map[string]bool // damaged pieces that were uploaded again; guarded by mu
 }
 
 // run makes all lists of the backup, and the pieces that they name.
@@ -262,7 +249,7 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 	if had.name != "" {
 		old, err = c.r.list(ctx, region, had.name)
 	}
-	if errors.Is(err, ErrDamaged) || errors.Is(err, place.ErrNotExist) {
+	if isDamage(err) {
 		c.r.log.Warn("a list is made anew", "volume", c.made.Volume, "GiB", region, "error", err)
 		all, err := c.changed(ctx, "", region, 1)
 		if err != nil {
@@ -300,7 +287,7 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 	slices.SortStableFunc(now, func(a, b stored) int { return a.runs[0].at - b.runs[0].at })
 	l, more := list{blocks: blocksIn(now)}, 0
 	if len(now) > 0 {
-		if l.name, more, err = c.r.store(ctx, formatList(region, now), c.damaged); err != nil {
+		if l.name, more, err = c.store(ctx, formatList(region, now)); err != nil {
 			return err
 		}
 	}
@@ -338,7 +325,7 @@ func (r *Repository) list(ctx context.Context, region int, name string) ([]store
 	}
 	pieces, err := parseList(region, text)
 	if err != nil {
-		err = fmt.Errorf("%s %w: %w", at(name), ErrDamaged, err)
+		err = fmt.Errorf("%s %w: %w", pieceObject(name), ErrDamaged, err)
 	}
 	return pieces, err
 }
@@ -372,12 +359,42 @@ func (c *creation) piece(ctx context.Context, region int, spans []span) (made st
 		}
 	}
 	if made.total > 0 {
-		made.name, sent, err = c.r.store(ctx, full, c.damaged)
+		made.name, sent, err = c.store(ctx, full)
 	}
 	if err == nil {
 		c.work.did(n*blockSize, sent)
 	}
 	return made, sent, err
+}
+
+// store uploads content as a piece, and returns its name and the number of bytes uploaded. It skips the
+// upload if the piece exists, unless it is known to be damaged or has the wrong size, as it can after a
+// power failure.
+func (c *creation) store(ctx context.Context, content []byte) (name string, sent int, err error) {
+	name = c.r.key.name(content)
+	data, err := c.r.seal(content)
+	if err != nil {
+		return "", 0, err
+	}
+	damaged := c.damaged[name] || c.records[name] != nil
+	if !damaged {
+		found, err := c.r.backend.Stat(ctx, pieceObject(name))
+		if err == nil && found.Size == int64(len(data)) {
+			return name, 0, nil
+		}
+		if err != nil && !errors.Is(err, place.ErrNotExist) {
+			return "", 0, err
+		}
+	}
+	if err := c.r.backend.Put(ctx, pieceObject(name), data); err != nil {
+		return "", 0, err
+	}
+	if damaged {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.repaired[name] = true
+	}
+	return name, len(data), nil
 }
 
 // read fills content with blocks of a region.

@@ -1,40 +1,47 @@
-// Package backup keeps volumes outside the cluster, in a repository at some place (package place).
-// Each backup is complete: it can be restored alone, and any other can be deleted. Yet only what has
-// changed since the last one is read and sent.
+// Package backup stores volumes outside the cluster, in a repository on a storage backend
+// (package place). Every backup is logically full: it can be restored on its own, and any other
+// backup can be deleted. Only blocks that changed since the previous backup are read and uploaded.
 //
-// # What there is at a place
+// # Repository layout
 //
-//	localsnap-backups       says in plain text which format this is, and whether it is encrypted
-//	pieces/3f/3f2a...       up to 4 MiB of blocks, or a list; named by the SHA-256 of the content
-//	backups/VOLUME/TIME     one backup: a line of JSON about it, and a list for each GiB that has data
-//	unfinished/VOLUME/TIME  the same of a backup that isn't complete yet
-//	damaged/VOLUME/3f2a...  a piece of the volume that was found damaged or missing, to be made anew
-//	locks/...               who is at work
+//	localsnap-backups          the marker: format version, repository ID and key fingerprint
+//	pieces/3f/3f2a...          up to 4 MiB of blocks, or a block list; named by its SHA-256
+//	backups/VOLUME/TIME        a manifest: a line of JSON, then the block list of each GiB with data
+//	unfinished/VOLUME/TIME     a manifest that is about to be published
+//	pins/VOLUME-TIME-HOLDER    protects a backup from Prune while it is read (pin.go)
+//	damaged/pieces/3f2a...     marks a piece as corrupt or missing (damage.go)
+//	damaged/VOLUME/3f2a...     the same record, in the form that version 0.2.0 reads
+//	locks/PURPOSE-UUID         a running backup or prune (lock.go)
 //
-// All but the first is compressed by zstd and then, if there is a key, encrypted by age: both are
-// programs that every distribution has. A list is text, so that a volume can be restored by a few
-// lines of shell (docs/backup.md). Each of its lines says where blocks of 4 KiB are:
+// Files with other names, such as .DS_Store, are never deleted and never cause an error.
+//
+// The marker is plain text and damage records are empty. All other objects are compressed with zstd
+// and then, if the repository has a key, encrypted with age. Block lists are text, so that a shell
+// script with those two tools can restore a volume (docs/backup.md). Each line maps a run of 4 KiB
+// blocks:
 //
 //	AT COUNT FROM [PIECE TOTAL]
 //
-// COUNT blocks of the volume, from block AT on, are those of a piece from its block FROM on. PIECE is
-// its name, and is left out where it is that of the line above; TOTAL is how many blocks it has. Blocks
-// that no line names are zeros.
+// COUNT blocks of the volume, starting at block AT, are stored in PIECE, starting at its block FROM.
+// TOTAL is the number of blocks in the piece. PIECE and TOTAL are omitted if they are the same as on
+// the previous line. Blocks that no line mentions are zeros.
 //
 // # Pieces
 //
-// Most pieces are 4 MiB of a volume in a row, so that what two volumes have in common is stored once.
-// When little has changed, here and there, the blocks that have are gathered in pieces of their own:
-// who changes 1 % of a database sends 1 %, not each 4 MiB that it touched. plan.go keeps pieces from
-// becoming too scattered, or too useless.
+// Most pieces are 4 MiB of consecutive blocks, so that volumes with the same data share them.
+// Scattered changes are packed into pieces of their own: changing 1% of a database uploads 1%, not
+// every 4 MiB that was touched. plan.go bounds the resulting fragmentation and wasted space.
 //
 // # Invariants
 //
-//   - What is in backups/ is complete: each piece that it names was there before, and stays as long as
-//     anything names it.
-//   - Pieces are deleted by Prune alone, when no backup is under way, and only if none names them that is
-//     complete or unfinished. Backups and Prune exclude each other by locks (lock.go). One that can't be sure
-//     to have had its lock all the time begins again.
-//   - A piece is never changed. Two that write the same piece write the same content.
-//   - No clock is compared with another one: ages are told by the times that the place gives to objects.
+//   - A manifest is published only after all pieces that it references are stored.
+//   - Only Prune deletes pieces, and only those that no manifest, unfinished manifest or pin
+//     references. Locks keep Create and Prune from running together. A backup that may have lost
+//     its lock starts over.
+//   - Nothing is deleted because something could not be read. Prune stops if it cannot determine
+//     which pieces are referenced, and a damaged backup never displaces an intact one.
+//   - A piece's name determines its content, so concurrent uploads of a piece are harmless, and
+//     uploading a damaged piece again repairs every backup that references it.
+//   - Locks and pins expire by the backend's clock alone. The local clock is used only to detect
+//     backups dated in the future, which can only cause more backups to be kept.
 package backup

@@ -55,33 +55,33 @@ func parseList(region int, text []byte) ([]stored, error) {
 	for line := range bytes.Lines(text) {
 		fields := strings.Fields(string(line))
 		if len(fields) != 3 && len(fields) != 5 || len(fields) == 3 && len(pieces) == 0 {
-			return nil, fmt.Errorf("%w: %q", errList, line)
+			return nil, fmt.Errorf("%w: %.100q", errList, line)
 		}
 		var numbers [4]int64
 		for i, field := range append(fields[:3:3], fields[min(4, len(fields)):]...) {
 			n, err := strconv.ParseInt(field, 10, 64)
 			if err != nil || n < 0 {
-				return nil, fmt.Errorf("%w: %q", errList, line)
+				return nil, fmt.Errorf("%w: %.100q", errList, line)
 			}
 			numbers[i] = n
 		}
 		if len(fields) == 5 {
 			if !isName(fields[3]) || numbers[3] > pieceBlocks {
-				return nil, fmt.Errorf("%w: %q", errList, line)
+				return nil, fmt.Errorf("%w: %.100q", errList, line)
 			}
 			pieces = append(pieces, stored{name: fields[3], total: int(numbers[3])})
 		}
 		p := &pieces[len(pieces)-1]
 		at, count, from := numbers[0]-int64(region)*regionBlocks, numbers[1], numbers[2]
 		if at < 0 || at >= regionBlocks || count < 1 || count > regionBlocks-at || from > int64(p.total) || count > int64(p.total)-from {
-			return nil, fmt.Errorf("%w: %q", errList, line)
+			return nil, fmt.Errorf("%w: %.100q", errList, line)
 		}
 		p.runs = append(p.runs, run{int(at), int(count), int(from)})
 	}
 	return pieces, nil
 }
 
-// isName reports whether a text can be the name of a piece.
-func isName(text string) bool {
-	return len(text) == 64 && strings.Trim(text, "0123456789abcdef") == ""
-}
+// isName reports whether text is a valid piece name.
+func isName(text string) bool { return len(text) == 64 && isHex(text) }
+
+func isHex(text string) bool { return strings.Trim(text, "0123456789abcdef") == "" }

@@ -43,10 +43,7 @@ const (
 // purpose is what a lock is for: the beginning of its name.
 type purpose string
 
-const (
-	pruning  purpose = "prune"
-	checking purpose = "verify"
-)
+const pruning purpose = "prune"
 
 // backingUp is the purpose of a process that backs up a volume, given by its folder.
 func backingUp(folder string) purpose { return purpose("backup-" + folder) }
@@ -101,8 +98,7 @@ type lock struct {
 	at      time.Time // when that was here; likewise
 	lost    bool      // it may have counted as abandoned; likewise
 
-	end  context.CancelFunc
-	done chan struct{} // closed when nobody renews it any more
+	stop func() // ends the renewal
 }
 
 // errLost: the lock was not renewed in time, so somebody else may have been at work.
@@ -126,7 +122,7 @@ func (r *Repository) lock(ctx context.Context, p purpose) (*lock, error) {
 			err = errors.Join(err, l.remove(ctx))
 		}
 		for err == nil && len(others) > 0 {
-			if time.Since(began) > r.patience {
+			if time.Since(began) > r.lockTimeout {
 				err = fmt.Errorf("%v is in use by %s, who has begun a %s: try again later", r, others[0].owner.Who, others[0].purpose.word())
 				break
 			}
@@ -154,18 +150,19 @@ type other struct {
 
 // others returns the locks that oppose l. It deletes those that are abandoned.
 func (l *lock) others(ctx context.Context) (opposed []other, err error) {
-	found, err := l.r.place.List(ctx, locks)
+	found, err := l.r.backend.List(ctx, locks)
 	if err != nil {
 		return nil, err
 	}
 	now := l.now()
 	for _, o := range found {
 		name := path.Base(o.Name)
-		if o.Name == l.object || len(name) <= len(uuid.Nil.String()) {
-			continue
+		cut := len(name) - len(uuid.Nil.String())
+		if o.Name == l.object || cut < 1 || name[0] == '.' || uuid.Validate(name[cut:]) != nil {
+			continue // this lock, or a stray file
 		}
-		theirs := other{purpose: purpose(name[:len(name)-len(uuid.Nil.String())-1])}
-		text, err := l.r.get(ctx, o.Name)
+		theirs := other{purpose: purpose(name[:cut-1])}
+		text, err := l.r.getConfirmed(ctx, o.Name)
 		if errors.Is(err, place.ErrNotExist) {
 			continue
 		}
@@ -176,7 +173,7 @@ func (l *lock) others(ctx context.Context) (opposed []other, err error) {
 			theirs.owner = owner{Who: "somebody"}
 		}
 		if now.Sub(o.Time) > lockTime || theirs.owner.dead() {
-			if err := l.r.place.Delete(ctx, o.Name); err != nil {
+			if err := l.r.backend.Delete(ctx, o.Name); err != nil {
 				return nil, err
 			}
 		} else if l.purpose.opposes(theirs.purpose) {
@@ -202,7 +199,10 @@ func (l *lock) renew(ctx context.Context) error {
 	if err := l.r.put(ctx, l.object, text); err != nil {
 		return err
 	}
-	found, err := l.r.place.Stat(ctx, l.object)
+	found, err := l.r.backend.Stat(ctx, l.object)
+	if errors.Is(err, place.ErrNotExist) { // it was just written, so the reply is probably spurious
+		found, err = l.r.backend.Stat(ctx, l.object)
+	}
 	if err != nil {
 		return err
 	}
@@ -215,16 +215,11 @@ func (l *lock) renew(ctx context.Context) error {
 
 // keep renews the lock until it is released.
 func (l *lock) keep() {
-	ctx, cancel := context.WithCancel(context.Background())
-	l.end, l.done = cancel, make(chan struct{})
-	go func() {
-		defer close(l.done)
-		for sleep.For(ctx, renewal) == nil {
-			if err := l.renew(ctx); err != nil && ctx.Err() == nil {
-				l.r.log.Warn("the lock is not renewed", "place", l.r, "error", err)
-			}
+	l.stop = every(renewal, func(ctx context.Context) {
+		if err := l.renew(ctx); err != nil && ctx.Err() == nil {
+			l.r.log.Warn("cannot renew the lock", "repository", l.r, "error", err)
 		}
-	}()
+	})
 }
 
 // held returns an error unless the lock has held without a break up to now.
@@ -264,15 +259,17 @@ func (l *lock) during(ctx context.Context, do func(context.Context) error) error
 
 // release takes the lock back, also if ctx has ended.
 func (l *lock) release(ctx context.Context) {
-	l.end()
-	<-l.done
+	l.stop()
 	if err := l.remove(ctx); err != nil {
 		l.r.log.Warn("the lock stays for some minutes", "place", l.r, "error", err)
 	}
 }
 
-func (l *lock) remove(ctx context.Context) error {
+func (l *lock) remove(ctx context.Context) error { return l.r.cleanUp(ctx, l.object) }
+
+// cleanUp deletes an object within releaseTime, even if ctx is canceled.
+func (r *Repository) cleanUp(ctx context.Context, object string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
-	return l.r.place.Delete(ctx, l.object)
+	return r.backend.Delete(ctx, object)
 }

@@ -75,7 +75,7 @@ func (v *volume) snapshot() Backup {
 	v.past[id] = maps.Clone(v.now)
 	return Backup{
 		Volume: "/" + v.id, ID: v.id, User: "ann", Size: uint64(v.size), Snapshot: id,
-		Time: time.Date(2026, 12, 20, 3, len(v.past), 0, 0, time.UTC),
+		Time: time.Date(1999, 12, 20, 3, len(v.past), 0, 0, time.UTC), // before the clock of synctest starts
 	}
 }
 
@@ -221,7 +221,7 @@ func wantRestored(t testing.TB, r *Repository, v *volume, b Backup) {
 const patience = 10 * time.Minute
 
 // open opens the repository at a place, which it makes if need be.
-func open(t testing.TB, at place.Place, key *Key) *Repository {
+func open(t testing.TB, at place.Backend, key *Key) *Repository {
 	t.Helper()
 	if err := Init(t.Context(), at, key); err != nil {
 		t.Fatal(err)

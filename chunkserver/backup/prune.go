@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -13,128 +12,274 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 )
 
-// Pruned says what Prune has done.
+// Pruned is the result of [Repository.Prune]. Backups are named as VOLUME@TIME.
 type Pruned struct {
-	Deleted []string // backups, as VOLUME@TIME
-	Kept    int      // backups
-	Freed   uint64   // bytes that nothing needed any more
-	Touched []string // backups that lack something
+	Deleted []string // backups that were deleted
+	Kept    int      // number of backups that remain
+	Freed   uint64   // size in bytes of the pieces that were deleted
+	Touched []string // remaining backups that reference a missing or corrupt piece
+	Pinned  []string `json:",omitempty"` // backups that remain only because they are pinned
 }
 
-// abandoned is when an unfinished backup counts as given up.
-const abandoned = 7 * 24 * time.Hour
+const (
+	// abandoned is the age at which Prune deletes an unfinished manifest.
+	abandoned = 7 * 24 * time.Hour
+	// maxStray is the size of the largest stray file that Prune checks for being a renamed manifest.
+	maxStray = 4 << 20
+)
 
-// Prune deletes backups, and what nothing needs any more. keep decides for each volume, by the times of its
-// backups, the latest first; that one stays whatever it says. Prune finds out, too, whether something is missing.
+// Prune applies a retention policy and deletes unreferenced pieces. For each volume, keep receives
+// the times of its backups, newest first, and reports which to retain.
 //
-// Backups are deleted before there is a lock, as Delete may do it at any time: a place that is full has no room
-// for a lock.
-func (r *Repository) Prune(ctx context.Context, keep func(times []time.Time) []bool) (done Pruned, err error) {
-	if err := r.thin(ctx, keep, &done); err != nil {
-		return done, err
-	}
+// Regardless of keep, Prune retains each volume's latest backup, pinned backups, and backups dated in
+// the future. If some backups are damaged, it also retains those that keep selects from the intact
+// ones. It deletes nothing if a manifest, or a block list of a retained backup, is unreadable.
+func (r *Repository) Prune(ctx context.Context, keep func(times []time.Time) []bool) (Pruned, error) {
+	p := &pruner{r: r, keep: keep}
 	l, err := r.lock(ctx, pruning)
+	if errors.Is(err, place.ErrFull) {
+		// Deleting manifests needs no lock, and frees the space for one.
+		if err = p.deleteManifests(ctx, time.Time{}); err == nil {
+			l, err = r.lock(ctx, pruning)
+		}
+	}
 	if err != nil {
-		return done, err
+		return p.done, err
 	}
 	defer l.release(ctx)
-	n, err := r.allNeeds(ctx, l)
-	if err != nil {
-		return done, fmt.Errorf("nothing is freed: %w", err)
-	}
-	if err := r.sweep(ctx, l, n, &done); err != nil {
-		return done, err
-	}
-	missing, err := r.missing(ctx, n)
-	if err == nil {
-		done.Touched, err = r.setAside(ctx, n.backups, missing)
-	}
-	return done, err
+	err = p.run(ctx, l)
+	return p.done, err
 }
 
-// Delete deletes one backup. Prune frees what only that one needed.
+// Delete deletes one backup, even a pinned one. The next Prune frees its pieces, unless a restore
+// is still reading them.
 func (r *Repository) Delete(ctx context.Context, b Backup) error {
-	return r.place.Delete(ctx, r.object(backups, b))
+	return r.backend.Delete(ctx, r.object(backups, b))
 }
 
-// thin deletes the backups that are not to be kept.
-func (r *Repository) thin(ctx context.Context, keep func([]time.Time) []bool, done *Pruned) error {
-	found, err := r.place.List(ctx, backups)
+// pruner holds the state of one call to Prune.
+type pruner struct {
+	r    *Repository
+	keep func([]time.Time) []bool
+	done Pruned
+
+	// Set by deleteManifests.
+	catalog   *catalog
+	records   damageRecords
+	retained  *survey           // of the backups that the policy retains
+	remaining map[string]Backup // retained and pinned backups, by object name
+	pinned    []Backup          // backups that remain only because they are pinned
+}
+
+func (p *pruner) run(ctx context.Context, l *lock) error {
+	// A manifest moves from unfinished/ to backups/. Reading them in that order cannot miss it.
+	drafts, err := p.readDrafts(ctx, l.now())
 	if err != nil {
 		return err
 	}
-	volumes := make(map[string][]place.Object)
-	for _, o := range found {
-		volumes[path.Dir(o.Name)] = append(volumes[path.Dir(o.Name)], o)
+	if err := p.deleteManifests(ctx, l.now()); err != nil {
+		return err
 	}
-	for _, folder := range slices.Sorted(maps.Keys(volumes)) {
-		all := volumes[folder]
-		slices.SortFunc(all, latestFirst)
-		times := make([]time.Time, len(all))
-		for i, o := range all {
-			if times[i], err = timeOf(o.Name); err != nil {
-				return fmt.Errorf("%s is no backup of ours: %w", o.Name, err)
+	p.r.warnMisdated(p.catalog.entries())
+	pinned, obsolete, err := p.recheckPins(ctx, l.now())
+	if err != nil {
+		return fmt.Errorf("no space was freed: %w", err)
+	}
+	referenced := pieceSet{slices.Clone(p.retained.referenced.keys)}
+	unreadable, err := p.r.addReferences(ctx, &referenced, slices.Concat(drafts, p.pinned, pinned))
+	if err != nil {
+		return err
+	}
+	if err := firstError(unreadable); err != nil {
+		return fmt.Errorf("no space was freed: cannot read a block list of a pinned or unfinished backup: %w", err)
+	}
+	if err := p.protectStrays(ctx, &referenced); err != nil {
+		return err
+	}
+	if err := p.sweep(ctx, l, &referenced); err != nil {
+		return err
+	}
+	p.r.clearDamageRecords(ctx, p.records, func(piece string) bool {
+		_, surveyed := p.retained.referenced.index(piece)
+		_, stored := referenced.index(piece)
+		return !stored || surveyed && !p.retained.damaged[piece]
+	})
+	return inParallel(ctx, obsolete, p.r.backend.Delete)
+}
+
+// readDrafts returns the unfinished backups, after deleting the abandoned ones.
+func (p *pruner) readDrafts(ctx context.Context, now time.Time) (drafts []Backup, err error) {
+	c, err := p.r.readCatalog(ctx, unfinished)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range c.entries() {
+		switch {
+		case !e.Time.IsZero() && now.Sub(e.object.Time) > abandoned:
+			if err := p.r.backend.Delete(ctx, e.object.Name); err != nil {
+				return nil, err
 			}
-		}
-		kept := keep(times)
-		for i, o := range all {
-			if kept[i] || i == 0 {
-				done.Kept++
-				continue
-			}
-			name := o.Name
-			if b, err := r.load(ctx, o.Name); err == nil {
-				name = b.String()
-			}
-			if err := r.place.Delete(ctx, o.Name); err != nil {
-				return err
-			}
-			done.Deleted = append(done.Deleted, name)
+		case e.err != nil:
+			return nil, fmt.Errorf("nothing was pruned: %w; remove that file if no backup is running", e.err)
+		default:
+			drafts = append(drafts, e.Backup)
 		}
 	}
+	return drafts, nil
+}
+
+// deleteManifests applies the retention policy. Now is the backend's time; if it is zero, no pin
+// counts as expired.
+func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error) {
+	if p.catalog, err = p.r.readCatalog(ctx, backups); err != nil {
+		return err
+	}
+	if err := p.catalog.err(); err != nil {
+		return fmt.Errorf("nothing was pruned: %w", err)
+	}
+	if err := p.applyPolicy(ctx); err != nil {
+		return err
+	}
+	p.done.Touched = p.r.recordDamage(ctx, p.retained.backups, p.retained.damageOf)
+	if err := firstError(p.retained.unreadable); err != nil {
+		return fmt.Errorf("nothing was pruned: cannot read a block list: %w; back up the volume again to repair it, or delete the damaged backups: %v",
+			err, p.done.Touched)
+	}
+	all, err := p.r.readPins(ctx)
+	if err != nil {
+		return err
+	}
+	p.remaining, p.pinned, p.done.Pinned = make(map[string]Backup), nil, nil
+	for _, b := range p.retained.backups {
+		p.remaining[p.r.object(backups, b)] = b
+	}
+	for _, e := range p.catalog.entries() {
+		if _, retained := p.remaining[e.object.Name]; retained {
+			continue
+		}
+		if slices.ContainsFunc(all, func(pin storedPin) bool { return pin.manifest == e.object.Name && !pin.expired(now) }) {
+			p.remaining[e.object.Name] = e.Backup
+			p.pinned, p.done.Pinned = append(p.pinned, e.Backup), append(p.done.Pinned, e.String())
+			continue
+		}
+		if err := p.r.backend.Delete(ctx, e.object.Name); err != nil {
+			return err
+		}
+		p.done.Deleted = append(p.done.Deleted, e.String())
+	}
+	p.done.Kept = len(p.remaining)
 	return nil
 }
 
-// allNeeds returns what all backups need, complete ones and those that may yet be gone on with. It fails if one
-// of them can't be read, as nobody knows then what can go.
-func (r *Repository) allNeeds(ctx context.Context, l *lock) (*needs, error) {
-	drafts, err := r.place.List(ctx, unfinished)
-	if err != nil {
-		return nil, err
+// applyPolicy sets p.records and p.retained. It surveys the other backups only if a retained one is damaged.
+func (p *pruner) applyPolicy(ctx context.Context) (err error) {
+	if p.records, err = p.r.readDamageRecords(ctx); err != nil {
+		return err
 	}
-	for _, o := range drafts {
-		if l.now().Sub(o.Time) > abandoned {
-			if err := r.place.Delete(ctx, o.Name); err != nil {
-				return nil, err
+	p.retained, err = p.r.survey(ctx, p.selectRetained(func(Backup) bool { return true }), p.records)
+	if err != nil || len(p.retained.damaged) == 0 {
+		return err
+	}
+	all, err := p.r.survey(ctx, p.catalog.backups(), p.records)
+	if err != nil {
+		return err
+	}
+	p.retained, err = p.r.survey(ctx, p.selectRetained(func(b Backup) bool { return len(all.damageOf(b)) == 0 }), p.records)
+	return err
+}
+
+// selectRetained returns the misdated backups, and those that the policy selects either from all
+// correctly dated backups or from the intact ones among them.
+func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
+	for _, volume := range p.catalog.volumes {
+		selected := make(map[*entry]bool)
+		for _, onlyIntact := range []bool{false, true} {
+			var candidates []*entry
+			var times []time.Time
+			for _, e := range slices.Backward(volume) {
+				if !e.misdated && (!onlyIntact || intact(e.Backup)) {
+					candidates, times = append(candidates, e), append(times, e.Time)
+				}
+			}
+			if len(candidates) == 0 {
+				continue
+			}
+			for i, keep := range p.keep(times) {
+				selected[candidates[i]] = selected[candidates[i]] || keep || i == 0
+			}
+		}
+		for _, e := range volume {
+			if e.misdated || selected[e] {
+				retained = append(retained, e.Backup)
 			}
 		}
 	}
-	complete, err := r.loadAll(ctx, backups)
-	if errors.Is(err, ErrDamaged) {
-		err = fmt.Errorf("%w; nothing can be made of that: delete the object", err)
-	}
-	if err != nil {
-		return nil, err
-	}
-	rest, err := r.loadAll(ctx, unfinished)
-	if err != nil {
-		return nil, err
-	}
-	return r.needs(ctx, append(complete, rest...), func(_ string, err error) error {
-		return fmt.Errorf("%w; localsnap backup verify says which backups need that: delete them", err)
-	})
+	return retained
 }
 
-// sweep deletes the pieces that nothing needs, and notes which of the others are there.
-func (r *Repository) sweep(ctx context.Context, l *lock, n *needs, done *Pruned) error {
+// recheckPins reads the pins after the manifests have been deleted (see pin.go). It returns the backups
+// that they protect, and the names of the pins that no longer protect anything. A pin of a deleted
+// backup counts only while its holder runs, because a restore of that backup cannot be resumed.
+func (p *pruner) recheckPins(ctx context.Context, now time.Time) (pinned []Backup, obsolete []string, err error) {
+	all, err := p.r.readPins(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, pin := range all {
+		_, exists := p.remaining[pin.manifest]
+		switch {
+		case pin.expired(now) || !exists && !pin.active(now):
+			obsolete = append(obsolete, pin.object.Name)
+		case pin.err == nil:
+			pinned = append(pinned, pin.backup)
+		case !exists:
+			return nil, nil, fmt.Errorf("cannot read the pin %s of a running restore: %w", pin.object.Name, pin.err)
+		}
+	}
+	return pinned, obsolete, nil
+}
+
+// protectStrays adds the pieces of stray files that are manifests, such as one that a user or a file
+// synchronization tool has renamed. Other stray files are ignored.
+func (p *pruner) protectStrays(ctx context.Context, referenced *pieceSet) error {
+	var found []Backup
+	for _, o := range p.catalog.strays {
+		if o.Size == 0 || o.Size > maxStray {
+			continue
+		}
+		text, err := p.r.getConfirmed(ctx, o.Name)
+		if isDamage(err) || errors.Is(err, place.ErrDenied) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if b, err := parseManifest(text); err == nil && len(b.lists) > 0 {
+			p.r.log.Warn("keeping the data of a manifest with the wrong name; rename or remove the file", "file", o.Name, "want", p.r.object(backups, b))
+			found = append(found, b)
+		}
+	}
+	_, err := p.r.addReferences(ctx, referenced, found) // its block lists may have been pruned long ago
+	return err
+}
+
+// sweep deletes the pieces that are not referenced.
+func (p *pruner) sweep(ctx context.Context, l *lock, referenced *pieceSet) error {
 	var freed atomic.Int64
-	defer func() { done.Freed = uint64(freed.Load()) }()
-	return r.eachPiece(ctx, func(ctx context.Context, piece string, size int64) error {
-		if i, needed := n.index(piece); needed {
-			n.there[i] = true
+	defer func() { p.done.Freed = uint64(freed.Load()) }()
+	return p.r.eachPiece(ctx, p.retained.garbage, func(ctx context.Context, piece string, size int64) error {
+		if _, ok := referenced.index(piece); ok {
 			return nil
 		}
 		freed.Add(size)
-		return l.during(ctx, func(ctx context.Context) error { return r.place.Delete(ctx, at(piece)) })
+		return l.during(ctx, func(ctx context.Context) error { return p.r.backend.Delete(ctx, pieceObject(piece)) })
 	})
+}
+
+// firstError returns the error with the smallest key, or nil if errs is empty.
+func firstError(errs map[string]error) error {
+	if len(errs) == 0 {
+		return nil
+	}
+	return errs[slices.Min(slices.Collect(maps.Keys(errs)))]
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"path"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,117 +15,170 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// Repository is the backups at a place. Its methods may be called concurrently, also by many processes
-// at once.
+// Repository is a collection of backups on a backend. It is safe for concurrent use, and many
+// processes may use the same repository at once.
 type Repository struct {
-	place place.Place
-	id    string
-	key   *Key
-	log   *slog.Logger
-	zstd  *zstd.Encoder
-	unzip *zstd.Decoder
-	slots chan struct{} // bounds the pieces that are in memory
+	backend place.Backend
+	id      string
+	key     *Key
+	log     *slog.Logger
+	encoder *zstd.Encoder
+	decoder *zstd.Decoder
+	slots   chan struct{} // semaphore that bounds the pieces in memory
 
-	patience time.Duration // how long to wait for others who are at work
+	lockTimeout time.Duration // how long to wait for a conflicting lock
 }
 
-// The folders and the file of a repository.
+// Top-level names in a repository. The package comment describes them.
 const (
 	pieces     = "pieces"
 	backups    = "backups"
 	unfinished = "unfinished"
+	pins       = "pins"
 	damages    = "damaged"
 	locks      = "locks"
 	marker     = "localsnap-backups"
 )
 
 const (
-	// format is the first line of the marker. The second one names the repository, and the third one the key, if
-	// there is one.
+	// format is the first line of the marker. The second line is the repository's UUID. An
+	// encrypted repository has a third line with the key's fingerprint.
 	format = "localsnap backups, format 1\n"
-	// maxPieces is how many pieces are worked on at once: enough for a place that takes long to answer.
+	// maxPieces is the number of pieces processed concurrently. It is enough to hide the latency of S3.
 	maxPieces = 16
-	// maxContent bounds the memory that an object can take when it is decompressed. The longest list has about 25 MB.
+	// maxContent bounds the decompressed size of an object. The largest block list is about 25 MB.
 	maxContent = 64 << 20
+	// confirmAttempts is how often getConfirmed requests an object that is listed but not found,
+	// and confirmPause is the time between the attempts.
+	confirmAttempts = 3
+	confirmPause    = 200 * time.Millisecond
 )
 
 var (
-	// ErrNone: there is no repository.
-	ErrNone = errors.New("there are no backups here yet")
-	// ErrKey: the repository is encrypted otherwise.
-	ErrKey = errors.New("the key is not that of these backups")
-	// ErrDamaged: an object is not as it was written.
+	// ErrNone means that the backend holds no repository.
+	ErrNone = errors.New("no backup repository found")
+	// ErrKey means that the key, or its absence, does not match the repository.
+	ErrKey = errors.New("wrong key")
+	// ErrDamaged means that an object is corrupt or unreadable. Its text follows the object's name.
 	ErrDamaged = errors.New("is damaged")
+	// ErrDeleted means that a backup was deleted after it was found. Its text follows the backup's name.
+	ErrDeleted = errors.New("was deleted from the repository")
 )
 
-// Init makes a repository at a place that has none. key is nil if it is not to be encrypted.
-func Init(ctx context.Context, at place.Place, key *Key) error {
-	if _, err := at.Stat(ctx, marker); !errors.Is(err, place.ErrNotExist) {
-		return err
-	}
-	return at.Put(ctx, marker, []byte(format+uuid.NewString()+"\n"+key.line()))
+// isDamage reports whether err means that an object is corrupt or missing, as opposed to a
+// failure of the backend.
+func isDamage(err error) bool {
+	return errors.Is(err, ErrDamaged) || errors.Is(err, place.ErrNotExist)
 }
 
-// line is what the marker says of a key.
-func (k *Key) line() string {
+// isReadOnly reports whether err means that the backend accepts no writes at present.
+func isReadOnly(err error) bool {
+	return errors.Is(err, place.ErrDenied) || errors.Is(err, place.ErrFull)
+}
+
+// Init creates a repository on a backend, unless there is one already. If key is nil, the
+// repository is not encrypted. Init also replaces a lost marker, if key matches the existing backups.
+func Init(ctx context.Context, backend place.Backend, key *Key) error {
+	if _, err := backend.Get(ctx, marker); !errors.Is(err, place.ErrNotExist) {
+		return err
+	}
+	r, err := newRepository(backend, key, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return err
+	}
+	c, err := r.readCatalog(ctx, backups)
+	if err != nil {
+		return err
+	}
+	if len(c.volumes) > 0 && len(c.backups()) == 0 {
+		return fmt.Errorf("%v: %w: %s is missing, and none of the existing backups can be read", backend, ErrKey, marker)
+	}
+	// Check again: the first reply may have been spurious, or another process may have been faster.
+	if _, err := backend.Get(ctx, marker); !errors.Is(err, place.ErrNotExist) {
+		return err
+	}
+	return backend.Put(ctx, marker, []byte(format+uuid.NewString()+"\n"+key.markerLine()))
+}
+
+// markerLine returns the marker's third line, which is empty for a nil key.
+func (k *Key) markerLine() string {
 	if k == nil {
 		return ""
 	}
 	return "encrypted with key " + k.name([]byte("key"))[:16] + "\n"
 }
 
-// Open returns the repository at a place. It waits for patience for others who are at work, where only one
-// can be.
-func Open(ctx context.Context, at place.Place, key *Key, patience time.Duration, log *slog.Logger) (*Repository, error) {
-	found, err := at.Get(ctx, marker)
+// Open opens the repository on a backend. Create and Prune wait up to lockTimeout for a process
+// that holds a conflicting lock.
+func Open(ctx context.Context, backend place.Backend, key *Key, lockTimeout time.Duration, log *slog.Logger) (*Repository, error) {
+	found, err := backend.Get(ctx, marker)
 	if errors.Is(err, place.ErrNotExist) {
-		return nil, fmt.Errorf("%v: %w", at, ErrNone)
+		return nil, fmt.Errorf("%v: %w", backend, ErrNone)
 	}
 	if err != nil {
 		return nil, err
 	}
-	text, ours := strings.CutPrefix(string(found), format)
-	id, line, whole := strings.Cut(text, "\n")
+	text, known := strings.CutPrefix(string(found), format)
+	id, keyLine, complete := strings.Cut(text, "\n")
 	switch {
-	case !ours || !whole:
-		return nil, fmt.Errorf("%v: this program doesn't know backups of the kind %.60q", at, found)
-	case line == key.line():
+	case !known && !strings.HasPrefix(format, text):
+		return nil, fmt.Errorf("%v: unsupported repository format %.60q; a newer version of localsnap may be needed", backend, found)
+	case !complete || uuid.Validate(id) != nil:
+		return nil, fmt.Errorf("%v: %s %w: it has no repository ID; remove that file, and localsnap backup create --init recreates it",
+			backend, marker, ErrDamaged)
+	case keyLine == key.markerLine():
 	case key == nil:
-		return nil, fmt.Errorf("%v: %w: they are encrypted, and none was given", at, ErrKey)
-	case line == "":
-		return nil, fmt.Errorf("%v: %w: they are not encrypted", at, ErrKey)
+		return nil, fmt.Errorf("%v: %w: the repository is encrypted, and no key was given", backend, ErrKey)
+	case keyLine == "":
+		return nil, fmt.Errorf("%v: %w: the repository is not encrypted", backend, ErrKey)
 	default:
-		return nil, fmt.Errorf("%v: %w", at, ErrKey)
+		return nil, fmt.Errorf("%v: %w: the repository is encrypted with a different key", backend, ErrKey)
 	}
-	r := &Repository{place: at, id: id, key: key, log: log, slots: make(chan struct{}, maxPieces), patience: patience}
-	if r.zstd, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(runtime.GOMAXPROCS(0))); err != nil {
+	r, err := newRepository(backend, key, log)
+	if err != nil {
 		return nil, err
 	}
-	r.unzip, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(maxContent))
-	return r, err
+	r.id, r.lockTimeout = id, lockTimeout
+	return r, nil
 }
 
-// ID tells the repository from others, wherever it is.
+func newRepository(backend place.Backend, key *Key, log *slog.Logger) (*Repository, error) {
+	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(runtime.GOMAXPROCS(0)))
+	if err != nil {
+		return nil, err
+	}
+	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(maxContent))
+	if err != nil {
+		return nil, err
+	}
+	return &Repository{backend: backend, key: key, log: log, encoder: encoder, decoder: decoder, slots: make(chan struct{}, maxPieces)}, nil
+}
+
+// ID returns the repository's UUID, which does not depend on its location.
 func (r *Repository) ID() string { return r.id }
 
-// String names the place.
-func (r *Repository) String() string { return r.place.String() }
+// String returns the repository's location.
+func (r *Repository) String() string { return r.backend.String() }
 
-// seal returns content as it is put.
+// seal compresses and encrypts content.
 func (r *Repository) seal(content []byte) ([]byte, error) {
-	return r.key.encrypt(r.zstd.EncodeAll(content, nil))
+	return r.key.encrypt(r.encoder.EncodeAll(content, nil))
 }
 
-// get returns the content of an object. The error is ErrDamaged if that can't be made out.
+// get reads, decrypts and decompresses an object. It returns ErrDamaged if the object is corrupt.
 func (r *Repository) get(ctx context.Context, name string) ([]byte, error) {
-	data, err := r.place.Get(ctx, name)
-	if err != nil {
+	data, err := r.backend.Get(ctx, name)
+	if err != nil && !errors.Is(err, place.ErrUnreadable) {
 		return nil, err
 	}
-	if data, err = r.key.decrypt(data); err == nil {
-		data, err = r.unzip.DecodeAll(data, nil)
+	if err == nil {
+		data, err = r.key.decrypt(data)
+	}
+	if err == nil {
+		data, err = r.decoder.DecodeAll(data, nil)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s %w: %w", name, ErrDamaged, err)
@@ -132,40 +186,52 @@ func (r *Repository) get(ctx context.Context, name string) ([]byte, error) {
 	return data, nil
 }
 
+// getConfirmed is get for objects whose absence would let Prune delete data: manifests, pins and
+// locks. It returns place.ErrNotExist only if a listing confirms that the object is gone. An object
+// that stays listed but is not found yields ErrDamaged.
+func (r *Repository) getConfirmed(ctx context.Context, name string) ([]byte, error) {
+	for attempt := 1; ; attempt++ {
+		content, notFound := r.get(ctx, name)
+		if !errors.Is(notFound, place.ErrNotExist) {
+			return content, notFound
+		}
+		listed, err := r.backend.List(ctx, path.Dir(name))
+		switch {
+		case err != nil: // not wrapped, so that it cannot pass for the object's absence
+			return nil, fmt.Errorf("cannot confirm that %s is gone: %v", name, err)
+		case !slices.ContainsFunc(listed, func(o place.Object) bool { return o.Name == name }):
+			return nil, notFound
+		case attempt == confirmAttempts:
+			return nil, fmt.Errorf("%s %w: it is listed, but reading it fails: %v", name, ErrDamaged, notFound)
+		}
+		if err := sleep.For(ctx, confirmPause); err != nil {
+			return nil, err
+		}
+	}
+}
+
 func (r *Repository) put(ctx context.Context, name string, content []byte) error {
 	data, err := r.seal(content)
 	if err != nil {
 		return err
 	}
-	return r.place.Put(ctx, name, data)
+	return r.backend.Put(ctx, name, data)
 }
 
-// at returns where a piece is kept.
-func at(piece string) string { return path.Join(pieces, piece[:2], piece) }
+// pieceObject returns the object name of a piece.
+func pieceObject(piece string) string { return path.Join(pieces, piece[:2], piece) }
 
-// piece returns the content of a piece.
-func (r *Repository) piece(ctx context.Context, name string) ([]byte, error) {
-	content, err := r.get(ctx, at(name))
-	if err == nil && r.key.name(content) != name {
-		err = fmt.Errorf("%s %w: it has other content", at(name), ErrDamaged)
+// piece reads a piece and checks its hash. It reads twice before it reports damage, so that one
+// bad reply from a proxy or cache does not condemn an intact piece.
+func (r *Repository) piece(ctx context.Context, name string) (content []byte, err error) {
+	for range 2 {
+		content, err = r.get(ctx, pieceObject(name))
+		if err == nil && r.key.name(content) != name {
+			err = fmt.Errorf("%s %w: checksum mismatch", pieceObject(name), ErrDamaged)
+		}
+		if !isDamage(err) {
+			break
+		}
 	}
 	return content, err
-}
-
-// store keeps content as a piece, unless the place has that, and returns its name and how much was sent.
-// A piece of the wrong length is what a power failure has left, and is replaced, as is one that is damaged.
-func (r *Repository) store(ctx context.Context, content []byte, damaged map[string]bool) (name string, sent int, err error) {
-	name = r.key.name(content)
-	data, err := r.seal(content)
-	if err != nil {
-		return "", 0, err
-	}
-	found, err := r.place.Stat(ctx, at(name))
-	if err == nil && found.Size == int64(len(data)) && !damaged[name] {
-		return name, 0, nil
-	}
-	if err != nil && !errors.Is(err, place.ErrNotExist) {
-		return "", 0, err
-	}
-	return name, len(data), r.place.Put(ctx, at(name), data)
 }

@@ -1,27 +1,60 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 )
 
-// Target is a new volume that gets the content of a backup. Its methods are called concurrently.
+// Target is a volume that receives the content of a backup. Its methods are called concurrently.
 type Target interface {
-	// WriteAt stores p at off.
+	// WriteAt writes p at off.
 	WriteAt(ctx context.Context, p []byte, off int64) error
-	// Written returns the ranges between off and off+n that hold data, in order: what an earlier Restore of
-	// the same backup has written.
+	// Written returns the allocated ranges in [off, off+n), in order and exact to 4 KiB. They hold
+	// the data of an earlier, interrupted Restore of the same backup.
 	Written(ctx context.Context, off, n int64) ([]Range, error)
 }
 
-// Restore writes a backup to a volume, which must be as large, and empty but for what an earlier Restore has
-// written. That is not written again.
+// DamageError is returned by [Repository.Restore] after it has restored everything except the
+// ranges whose pieces are corrupt or missing. It matches [ErrDamaged].
+type DamageError struct {
+	Backup Backup
+	// Missing holds the ranges that were not restored, sorted and merged. A damaged block list
+	// accounts for its entire GiB, although parts of that may have been zeros.
+	Missing []Range
+	// Err is the error from reading one of the pieces.
+	Err error
+}
+
+// Bytes returns the total length of the missing ranges.
+func (e *DamageError) Bytes() (n int64) {
+	for _, r := range e.Missing {
+		n += r.Length
+	}
+	return n
+}
+
+func (e *DamageError) Error() string {
+	return fmt.Sprintf("backup %v %v: %d bytes cannot be restored (%v)", e.Backup, ErrDamaged, e.Bytes(), e.Err)
+}
+
+func (e *DamageError) Unwrap() []error { return []error{ErrDamaged, e.Err} }
+
+// Restore writes a backup to a volume of the same size. The volume must be empty, except for data
+// from an interrupted Restore of the same backup, which is not written again. The caller should
+// hold a [Pin].
+//
+// Restore skips damaged pieces, records them for the next backup to repair, and returns a
+// [DamageError] at the end.
 func (r *Repository) Restore(ctx context.Context, b Backup, to Target, w *Work) error {
 	w.plan(int(b.Data()))
+	job := &restoration{r: r, to: to, work: w, damaged: make(map[string]error)}
 	group, inner := errgroup.WithContext(ctx)
 	group.SetLimit(regionsAtOnce)
 	for region, l := range b.lists {
@@ -29,54 +62,99 @@ func (r *Repository) Restore(ctx context.Context, b Backup, to Target, w *Work) 
 			break
 		}
 		group.Go(func() error {
-			if err := r.restore(inner, region, l.name, to, w); err != nil {
+			if err := job.region(inner, region, l); err != nil {
 				return fmt.Errorf("%v, GiB %d: %w", b, region, err)
 			}
 			return nil
 		})
 	}
-	return errors.Join(group.Wait(), ctx.Err())
+	if err := errors.Join(group.Wait(), ctx.Err()); err != nil || len(job.damaged) == 0 {
+		return err
+	}
+	if err := r.checkExists(ctx, b); err != nil { // without a pin, Prune may have removed the pieces
+		return err
+	}
+	r.recordDamage(ctx, []Backup{b}, func(Backup) []string { return slices.Collect(maps.Keys(job.damaged)) })
+	return &DamageError{Backup: b, Missing: mergeRanges(job.missing), Err: firstError(job.damaged)}
 }
 
-// restore writes what one list tells of.
-func (r *Repository) restore(ctx context.Context, region int, list string, to Target, w *Work) error {
-	needed, err := r.list(ctx, region, list)
+// restoration holds the state of one call to Restore.
+type restoration struct {
+	r    *Repository
+	to   Target
+	work *Work
+
+	mu      sync.Mutex       // guards the fields below
+	damaged map[string]error // by piece
+	missing []Range
+}
+
+// region restores the blocks of one block list.
+func (job *restoration) region(ctx context.Context, region int, l list) error {
+	needed, err := job.r.list(ctx, region, l.name)
+	if isDamage(err) {
+		job.skip(region, stored{name: l.name, runs: []run{{count: regionBlocks}}}, err)
+		job.work.did(l.blocks*blockSize, 0)
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	written, err := to.Written(ctx, int64(region)*regionSize, regionSize)
+	written, err := job.to.Written(ctx, int64(region)*regionSize, regionSize)
 	if err != nil {
 		return err
 	}
 	group, inner := errgroup.WithContext(ctx)
 	for _, p := range needed {
-		blocks := blocksIn([]stored{p})
-		there := !slices.ContainsFunc(p.runs, func(one run) bool { return !covers(written, region, one) })
-		if there {
-			w.did(blocks*blockSize, 0)
+		size := blocksIn([]stored{p}) * blockSize
+		if !slices.ContainsFunc(p.runs, func(one run) bool { return !covers(written, region, one) }) {
+			job.work.did(size, 0)
 			continue
 		}
 		select {
-		case r.slots <- struct{}{}:
+		case job.r.slots <- struct{}{}:
 		case <-inner.Done():
 			return errors.Join(group.Wait(), ctx.Err())
 		}
 		group.Go(func() error {
-			defer func() { <-r.slots }()
-			if err := w.wait(inner, blocks*blockSize); err != nil {
+			defer func() { <-job.r.slots }()
+			if err := job.work.wait(inner, size); err != nil {
 				return err
 			}
-			if err := r.write(inner, region, p, to); err != nil {
+			if err := job.piece(inner, region, p); err != nil {
 				return err
 			}
-			w.did(blocks*blockSize, 0)
+			job.work.did(size, 0)
 			return nil
 		})
 	}
 	return group.Wait()
 }
 
-// covers reports whether all blocks of a run are written.
+// skip notes that the runs of a damaged piece are not restored.
+func (job *restoration) skip(region int, p stored, cause error) {
+	job.mu.Lock()
+	defer job.mu.Unlock()
+	job.damaged[p.name] = cause
+	for _, one := range p.runs {
+		job.missing = append(job.missing, Range{int64(region)*regionSize + int64(one.at)*blockSize, int64(one.count) * blockSize})
+	}
+}
+
+// mergeRanges sorts disjoint ranges and joins adjacent ones.
+func mergeRanges(ranges []Range) (merged []Range) {
+	slices.SortFunc(ranges, func(a, b Range) int { return cmp.Compare(a.Offset, b.Offset) })
+	for _, r := range ranges {
+		if last := len(merged) - 1; last >= 0 && merged[last].Offset+merged[last].Length == r.Offset {
+			merged[last].Length += r.Length
+		} else {
+			merged = append(merged, r)
+		}
+	}
+	return merged
+}
+
+// covers reports whether one of the written ranges contains the entire run.
 func covers(written []Range, region int, one run) bool {
 	off := int64(region)*regionSize + int64(one.at)*blockSize
 	i, _ := slices.BinarySearchFunc(written, off, func(r Range, off int64) int {
@@ -88,20 +166,24 @@ func covers(written []Range, region int, one run) bool {
 	return i < len(written) && written[i].Offset <= off && written[i].Offset+written[i].Length >= off+int64(one.count)*blockSize
 }
 
-// write puts the blocks of a piece where they belong.
-func (r *Repository) write(ctx context.Context, region int, p stored, to Target) error {
-	content, err := r.piece(ctx, p.name)
+// piece reads one piece and writes its runs to the target.
+func (job *restoration) piece(ctx context.Context, region int, p stored) error {
+	content, err := job.r.piece(ctx, p.name)
+	if err == nil && len(content) != p.total*blockSize {
+		err = fmt.Errorf("%s %w: it has %d bytes, want %d", pieceObject(p.name), ErrDamaged, len(content), p.total*blockSize)
+	}
+	if isDamage(err) {
+		job.skip(region, p, err)
+		return nil
+	}
 	if err != nil {
 		return err
-	}
-	if len(content) != p.total*blockSize {
-		return fmt.Errorf("%s %w: it has %d bytes", at(p.name), ErrDamaged, len(content))
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(readsAtOnce)
 	for _, one := range p.runs {
 		group.Go(func() error {
-			return to.WriteAt(ctx, content[one.from*blockSize:][:one.count*blockSize], int64(region)*regionSize+int64(one.at)*blockSize)
+			return job.to.WriteAt(ctx, content[one.from*blockSize:][:one.count*blockSize], int64(region)*regionSize+int64(one.at)*blockSize)
 		})
 	}
 	return group.Wait()

@@ -52,7 +52,7 @@ func (s *server) kill() {
 }
 
 // open returns a folder of the bucket, for who has a secret.
-func (s *server) open(folder, secret string) place.Place {
+func (s *server) open(folder, secret string) place.Backend {
 	s.t.Helper()
 	p, err := place.Open("s3://bucket/"+folder, func(name string) string {
 		return map[string]string{

@@ -2,47 +2,40 @@ package backup
 
 import (
 	"context"
-	"errors"
+	"maps"
+	"slices"
 	"sync"
 )
 
-// Verified says what Verify has found.
+// Verified is the result of [Repository.Verify].
 type Verified struct {
-	Backups int      // in the repository
-	Pieces  int      // needed by these
-	Damaged int      // pieces, or missing ones
-	Touched []string // backups that need a damaged piece, as VOLUME@TIME
+	Backups int      // number of readable backups
+	Pieces  int      // number of pieces that they reference
+	Damaged int      // number of those that are corrupt or missing
+	Touched []string // backups that reference a damaged piece, as VOLUME@TIME
 }
 
-// Verify reads all that backups need, and compares it with what was written. What is damaged is set aside: the
-// next backup of the volume makes it anew, where it can. The error tells of backups of which nothing can be
-// known.
-func (r *Repository) Verify(ctx context.Context, w *Work) (found Verified, err error) {
-	l, err := r.lock(ctx, checking)
+// Verify reads every referenced piece and checks its hash. If some manifests are unreadable, it
+// verifies the other backups and returns the result together with a [ManifestError] for each.
+//
+// Verify takes no lock and works without write access. With write access, it records the damage, so
+// that the next backup repairs the pieces whose data the volume still has.
+func (r *Repository) Verify(ctx context.Context, w *Work) (Verified, error) {
+	c, err := r.readCatalog(ctx, backups)
 	if err != nil {
-		return found, err
+		return Verified{}, err
 	}
-	defer l.release(ctx)
-	all, unknown := r.loadAll(ctx, backups)
-	if unknown != nil && !errors.Is(unknown, ErrDamaged) {
-		return found, unknown
-	}
-	n, err := r.needs(ctx, all, func(string, error) error { return nil }) // it will be found among the pieces, or missing
+	r.warnMisdated(c.entries())
+	all := c.backups()
+	s, err := r.survey(ctx, all, nil)
 	if err != nil {
-		return found, err
+		return Verified{}, err
 	}
-	size, err := r.look(ctx, n)
-	if err != nil {
-		return found, err
-	}
-	w.plan(int(size))
-	bad, err := r.missing(ctx, n)
-	if err != nil {
-		return found, err
-	}
+	w.plan(int(s.size))
 	var mu sync.Mutex
-	err = r.eachPiece(ctx, func(ctx context.Context, piece string, size int64) error {
-		if _, needed := n.index(piece); !needed {
+	causes := maps.Clone(s.unreadable)
+	err = r.eachPiece(ctx, shards, func(ctx context.Context, piece string, size int64) error {
+		if _, referenced := s.referenced.index(piece); !referenced {
 			return nil
 		}
 		if err := w.wait(ctx, int(size)); err != nil {
@@ -50,21 +43,53 @@ func (r *Repository) Verify(ctx context.Context, w *Work) (found Verified, err e
 		}
 		_, err := r.piece(ctx, piece)
 		w.did(int(size), 0)
-		if err == nil || !harmed(err) {
+		if !isDamage(err) {
 			return err
 		}
-		r.log.Warn("damage is found", "error", err)
 		mu.Lock()
 		defer mu.Unlock()
-		bad[piece] = true
+		s.damaged[piece], causes[piece] = true, err
 		return nil
 	})
 	if err != nil {
-		return found, err
+		return Verified{}, err
 	}
-	found = Verified{Backups: len(all), Pieces: len(n.sorted), Damaged: len(bad)}
-	if found.Touched, err = r.setAside(ctx, all, bad); err != nil {
-		return found, err
+	found := Verified{Backups: len(all), Pieces: len(s.referenced.keys)}
+	if len(s.damaged) == 0 {
+		return found, c.err()
 	}
-	return found, unknown
+	if err := r.locateDamage(ctx, s); err != nil {
+		return Verified{}, err
+	}
+	// A concurrent Prune makes pieces disappear, but only those of backups that it has deleted.
+	if all, err = r.unchanged(ctx, all); err != nil {
+		return Verified{}, err
+	}
+	damaged := make(map[string]bool)
+	for _, b := range all {
+		for _, piece := range s.damageOf(b) {
+			if !damaged[piece] && causes[piece] != nil {
+				r.log.Warn("damaged piece", "error", causes[piece])
+			}
+			damaged[piece] = true
+		}
+	}
+	found.Damaged, found.Touched = len(damaged), r.recordDamage(ctx, all, s.damageOf)
+	return found, c.err()
+}
+
+// unchanged removes the backups from all that have been deleted or rewritten since they were read.
+func (r *Repository) unchanged(ctx context.Context, all []Backup) ([]Backup, error) {
+	c, err := r.readCatalog(ctx, backups)
+	if err != nil {
+		return nil, err
+	}
+	current := make(map[string]*entry)
+	for _, e := range c.entries() {
+		current[e.object.Name] = e
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(b Backup) bool {
+		e := current[r.object(backups, b)]
+		return e == nil || e.err == nil && !maps.Equal(e.lists, b.lists)
+	}), nil
 }

@@ -19,11 +19,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
-	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cluster/retention"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -46,6 +44,19 @@ type repository struct {
 	Key     string             `env:"LOCALSNAP_BACKUP_KEY" placeholder:"FILE" help:"The key, if the backups are encrypted (env ${env})."`
 	Limit   bytesize.Bandwidth `placeholder:"SIZE" help:"Most that is read or written in a second, as in 50M. Default: as much as can be."`
 	Waiting time.Duration      `name:"patience" default:"10m" help:"How long to wait for a place or gateway that is away, and for others who are at work. Default: ${default}."`
+}
+
+// applyTimeout makes an explicit --timeout stand for --patience, unless that is given too.
+func (f *repository) applyTimeout(k *kong.Context) {
+	given := make(map[string]any)
+	for _, p := range k.Path {
+		if p.Flag != nil {
+			given[p.Flag.Name] = k.FlagValue(p.Flag)
+		}
+	}
+	if timeout, ok := given["timeout"].(time.Duration); ok && given["patience"] == nil {
+		f.Waiting = timeout
+	}
 }
 
 // open returns the backups at a place. If there are none and may be some from now on, it makes a repository.
@@ -149,12 +160,13 @@ S3 is reached as other programs do it: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
 machine. docs/backup.md tells how backups are made every night. What the metadata servers know is saved by localsnap cluster backup.`
 }
 
-func (c *backupCreate) Run(ctx context.Context, a *access) error {
+func (c *backupCreate) Run(ctx context.Context, k *kong.Context, a *access) error {
+	c.applyTimeout(k)
 	cluster, err := a.transfers(c.Gateway, c.repository)
 	if err != nil {
 		return err
 	}
-	cluster.Frozen = (&disk.Machine{Dir: c.State}).Frozen
+	cluster.Frozen = c.local(a).Frozen
 	to, err := c.open(ctx, c.Place, c.Init, cluster.Log)
 	if err != nil {
 		return err
@@ -165,13 +177,13 @@ func (c *backupCreate) Run(ctx context.Context, a *access) error {
 		return err
 	})
 	if err != nil {
-		return a.untransferred(err)
+		return a.transferError(err)
 	}
 	return a.say(shownBackup(made), "backed up %v to %v: %s, of which %s were sent", made, to, bytesize.About(made.Data()), bytesize.About(made.Sent))
 }
 
-// untransferred is an error of a transfer as the user is to see it.
-func (a *access) untransferred(err error) error {
+// transferError is an error of a transfer as the user is to see it.
+func (a *access) transferError(err error) error {
 	if errors.Is(err, place.ErrFull) {
 		err = fmt.Errorf("%w: make room, or have localsnap backup prune do it. What is complete is whole, and the next backup goes on", err)
 	}
@@ -216,10 +228,13 @@ type existing struct {
 	printer    `embed:""`
 	repository `embed:""`
 
-	Place string `arg:"" help:"A directory, or s3://BUCKET/FOLDER."`
+	Timeout time.Duration `placeholder:"DURATION" help:"Same as --patience."` // create and restore get this flag from access
+
+	Place string `arg:"" help:"The repository: a directory, or s3://BUCKET/FOLDER."`
 }
 
-func (e *existing) backups(ctx context.Context) (*backup.Repository, error) {
+func (e *existing) backups(ctx context.Context, k *kong.Context) (*backup.Repository, error) {
+	e.applyTimeout(k)
 	return e.open(ctx, e.Place, false, e.log())
 }
 
@@ -232,8 +247,8 @@ func (*backupList) Help() string {
 	return "For example:\n\n  localsnap backup list /mnt/backup /db"
 }
 
-func (c *backupList) Run(ctx context.Context) error {
-	r, err := c.backups(ctx)
+func (c *backupList) Run(ctx context.Context, k *kong.Context) error {
+	r, err := c.backups(ctx, k)
 	if err != nil {
 		return err
 	}
@@ -250,7 +265,7 @@ func (c *backupList) Run(ctx context.Context) error {
 			return fmt.Sprintf("%s\t%s\t%s\t%s\t%s", b.Backup, bytesize.Text(b.Size), bytesize.About(b.Data), bytesize.About(b.Sent), b.User)
 		})
 	})
-	return errors.Join(err, damaged)
+	return errors.Join(err, c.adviseUnreadable(damaged))
 }
 
 type backupRestore struct {
@@ -260,7 +275,9 @@ type backupRestore struct {
 
 	Place  string `arg:"" help:"Where the backup is: a directory, or s3://BUCKET/FOLDER."`
 	Backup string `arg:"" help:"VOLUME@TIME as localsnap backup list shows it, or how that begins: the latest that does."`
-	Volume string `arg:"" help:"The new volume."`
+	Volume string `arg:"" help:"Path of the new volume."`
+
+	Partial bool `help:"If the backup is damaged, make the volume usable anyway, with zeros in the missing ranges. The exit code is still 1."`
 }
 
 func (*backupRestore) Help() string {
@@ -272,7 +289,8 @@ func (*backupRestore) Help() string {
 docs/backup.md shows how to restore without a cluster, by zstd and a few lines of shell.`
 }
 
-func (c *backupRestore) Run(ctx context.Context, a *access) error {
+func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) error {
+	c.applyTimeout(k)
 	cluster, err := a.transfers(c.Gateway, c.repository)
 	if err != nil {
 		return err
@@ -282,21 +300,48 @@ func (c *backupRestore) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	found, err := from.Find(ctx, c.Backup)
+	if _, unreadable := errors.AsType[*backup.ManifestError](err); unreadable {
+		err = fmt.Errorf("%w; to restore an older backup, name it as VOLUME@TIME: localsnap backup list %s", err, argument(c.Place))
+	}
 	if err != nil {
 		return err
 	}
 	b, err := cluster.Choose(ctx, found, c.Volume)
 	if err != nil {
-		return a.untransferred(err)
+		return a.transferError(err)
 	}
-	err = c.work(ctx, a.err, "restore of "+b.String(), func(w *backup.Work) error { return cluster.Restore(ctx, b, from, c.Volume, w) })
-	if errors.Is(err, backup.ErrDamaged) || errors.Is(err, place.ErrNotExist) {
-		err = fmt.Errorf("%w. The backup is not whole: localsnap backup verify finds what it lacks, and the next backup of %s makes that anew if the volume still has it", err, b.Volume)
+	var damage *backup.DamageError
+	err = c.work(ctx, a.err, "restore of "+b.String(), func(w *backup.Work) (err error) {
+		if c.Partial {
+			damage, err = cluster.RestorePartial(ctx, b, from, c.Volume, w)
+			return err
+		}
+		return cluster.Restore(ctx, b, from, c.Volume, w)
+	})
+	if damage != nil {
+		return errors.Join(c.showMissing(a, damage), fmt.Errorf("%s was restored partially, and the listed ranges read as zeros: %w", c.Volume, damage))
+	}
+	if damage, ok := errors.AsType[*backup.DamageError](err); ok {
+		return errors.Join(c.showMissing(a, damage), fmt.Errorf("%w. Repeat it with --partial to use the volume without the listed ranges. "+
+			"If %s still has that data, a new backup of it repairs this one", a.transferError(err), b.Volume))
 	}
 	if err != nil {
-		return a.untransferred(err)
+		return a.transferError(err)
 	}
 	return a.sayVolume(ctx, c.Volume, "restored %v to %s", b, c.Volume)
+}
+
+// showMissing prints the byte ranges that were not restored.
+func (c *backupRestore) showMissing(a *access, damage *backup.DamageError) error {
+	report := struct {
+		Backup, File string
+		Missing      []backup.Range
+	}{damage.Backup.String(), c.Volume, damage.Missing}
+	return show(a.out, a.JSON, report, func(w io.Writer) error {
+		return table(w, "MISSING OFFSET\tLENGTH", len(report.Missing), func(i int) string {
+			return fmt.Sprintf("%d\t%d", report.Missing[i].Offset, report.Missing[i].Length)
+		})
+	})
 }
 
 type backupVerify struct{ existing }
@@ -308,33 +353,46 @@ if anything is damaged. For example, once a month:
   localsnap backup verify /mnt/backup --limit 100M`
 }
 
-func (c *backupVerify) Run(ctx context.Context) error {
-	r, err := c.backups(ctx)
+func (c *backupVerify) Run(ctx context.Context, k *kong.Context) error {
+	r, err := c.backups(ctx, k)
 	if err != nil {
 		return err
 	}
 	var found backup.Verified
 	err = c.work(ctx, c.err, "verification", func(w *backup.Work) (err error) { found, err = r.Verify(ctx, w); return err })
-	if err != nil {
+	if _, unreadable := errors.AsType[*backup.ManifestError](err); err != nil && !unreadable {
 		return err
 	}
-	if found.Damaged == 0 {
-		return c.say(found, "all is as it was written: backups: %d, pieces: %d", found.Backups, found.Pieces)
+	if found.Damaged == 0 && err == nil {
+		return c.say(found, "no damage found: backups: %d, pieces: %d", found.Backups, found.Pieces)
 	}
-	return errors.Join(c.say(found, "damaged or missing are %d of %d pieces", found.Damaged, found.Pieces), lacking(found.Touched))
+	return errors.Join(c.say(found, "checked %d readable backups: %d of %d pieces are corrupt or missing", found.Backups, found.Damaged, found.Pieces),
+		damagedBackups(found.Touched), c.adviseUnreadable(err))
 }
 
-// lacking is the error that some backups lack something.
-func lacking(backups []string) error {
+// damagedBackups returns an error that names damaged backups, or nil if there are none.
+func damagedBackups(backups []string) error {
 	if len(backups) == 0 {
 		return nil
 	}
-	return fmt.Errorf("not whole: %s; back these volumes up again, which makes anew what they still have", strings.Join(backups, ", "))
+	return fmt.Errorf("damaged backups: %s; back up these volumes again to repair the data that they still have", strings.Join(backups, ", "))
+}
+
+// adviseUnreadable adds the next step to an error about unreadable manifests.
+func (e *existing) adviseUnreadable(err error) error {
+	unreadable, ok := errors.AsType[*backup.ManifestError](err)
+	switch {
+	case !ok:
+		return err
+	case unreadable.Backup.Volume == "":
+		return fmt.Errorf("%w; recover that file, or remove it from the repository", err)
+	}
+	return fmt.Errorf("%w; recover that file, or discard the backup with localsnap backup delete %s %s", err, argument(e.Place), argument(unreadable.Backup.String()))
 }
 
 type backupPrune struct {
 	existing
-	Keep retention.Policy `required:"" placeholder:"POLICY" help:"What stays of each volume: the last backup of each of so many hours, days, weeks, months and years that have any."`
+	Keep keepFlag `required:"" placeholder:"POLICY" help:"What stays of each volume: the last backup of each of so many hours, days, weeks, months and years that have any."`
 }
 
 func (*backupPrune) Help() string {
@@ -344,19 +402,24 @@ and 12 months:
   localsnap backup prune /mnt/backup --keep 7d,4w,12m`
 }
 
-func (c *backupPrune) Run(ctx context.Context) error {
-	r, err := c.backups(ctx)
+func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
+	r, err := c.backups(ctx, k)
 	if err != nil {
 		return err
 	}
+	c.Keep.warn(c.err)
 	done, err := r.Prune(ctx, c.Keep.Keep)
 	if errors.Is(err, place.ErrFull) {
 		err = fmt.Errorf("%w: a few bytes are needed to begin. Keep less, or delete something else there", err)
 	}
 	if err != nil {
-		return err
+		return c.adviseUnreadable(err)
 	}
-	return errors.Join(c.say(done, "deleted %d backups and kept %d, which frees %s", len(done.Deleted), done.Kept, bytesize.About(done.Freed)), lacking(done.Touched))
+	summary := fmt.Sprintf("deleted %d backups and kept %d, which frees %s", len(done.Deleted), done.Kept, bytesize.About(done.Freed))
+	for _, name := range done.Pinned {
+		summary += fmt.Sprintf("\nkept %s: it is pinned by a running or interrupted restore", name)
+	}
+	return errors.Join(c.say(done, "%s", summary), damagedBackups(done.Touched))
 }
 
 type backupDelete struct {
@@ -375,12 +438,15 @@ func (c *backupDelete) Validate() error {
 	return nil
 }
 
-func (c *backupDelete) Run(ctx context.Context) error {
-	r, err := c.backups(ctx)
+func (c *backupDelete) Run(ctx context.Context, k *kong.Context) error {
+	r, err := c.backups(ctx, k)
 	if err != nil {
 		return err
 	}
 	found, err := r.Find(ctx, c.Backup)
+	if unreadable, ok := errors.AsType[*backup.ManifestError](err); ok {
+		found, err = []backup.Backup{unreadable.Backup}, nil
+	}
 	if err != nil {
 		return err
 	}

@@ -89,13 +89,12 @@ func (d *device) connected(ctx context.Context) (*nbd.Remote, error) {
 }
 
 // close ends the use, after every call has returned. done says that the export is needed no more.
-func (d *device) close(done bool) error {
+func (d *device) close(done bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.open == nil {
-		return nil
+	if d.open != nil {
+		d.open.Close(done)
 	}
-	return d.open.Close(done)
 }
 
 // extents returns where an export holds data.

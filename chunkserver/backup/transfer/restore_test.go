@@ -83,7 +83,7 @@ func TestKilledRestore(t *testing.T) {
 			}
 			return err
 		})
-		if err := errors.Join(err, d.close(true)); err != nil {
+		if d.close(true); err != nil {
 			t.Fatal(err)
 		}
 		return bytes.Equal(got, data)

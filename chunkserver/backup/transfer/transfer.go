@@ -12,11 +12,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
-	"path"
-	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
@@ -56,7 +54,7 @@ func get[Request, Reply any](ctx context.Context, c *Cluster, do func(context.Co
 }
 
 // tell is get for a request without a reply.
-func tell[Request any](ctx context.Context, c *Cluster, do func(context.Context, Request) error, request Request) error {
+func send[Request any](ctx context.Context, c *Cluster, do func(context.Context, Request) error, request Request) error {
 	_, err := get(ctx, c, func(ctx context.Context, r Request) (struct{}, error) { return struct{}{}, do(ctx, r) }, request)
 	return err
 }
@@ -87,7 +85,7 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 		return made, err
 	}
 	s := reply.Snapshots[0]
-	h := hold{c, s.UUID, "backup to " + to.String()}
+	h := hold{c, s.UUID, fitName("backup to " + to.String())}
 	if err := h.renew(ctx, holdTime); err != nil {
 		return made, err
 	}
@@ -97,10 +95,13 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	defer func() {
 		stop()
 		<-done
-		err = errors.Join(err, c.settle(ctx, h, s, to, own, err == nil))
+		// A failed cleanup does not fail the backup: holds expire, and the next backup deletes old snapshots.
+		if err := c.finishSnapshot(ctx, h, s, to, own, err == nil); err != nil {
+			c.Log.Warn("cannot clean up the backup's snapshot", "snapshot", volume+"@"+name, "error", err)
+		}
 	}()
 	from := &snapshot{device: c.open(volume + "@" + name), cluster: c, volume: v, uuid: s.UUID}
-	defer func() { err = errors.Join(err, from.close(true)) }()
+	defer from.close(true)
 	return to.Create(ctx, backup.Backup{
 		Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Time: time.UnixMicro(int64(s.Time)), Snapshot: s.UUID,
 	}, from, w)
@@ -146,14 +147,14 @@ var errSilent = errors.New("no server has answered while the volume was frozen")
 
 // settle decides what becomes of the snapshot of a backup that has ended. One that was made for the backup stays
 // for the next one, if the backup is complete, and takes the place of earlier ones.
-func (c *Cluster) settle(ctx context.Context, h hold, s client.Snapshot, to *backup.Repository, own, complete bool) error {
+func (c *Cluster) finishSnapshot(ctx context.Context, h hold, s client.Snapshot, to *backup.Repository, own, complete bool) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTime)
 	defer cancel()
 	switch {
 	case !own:
 		return h.release(ctx)
 	case !complete:
-		return tell(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: s.UUID, Held: true})
+		return send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: s.UUID, Held: true})
 	}
 	if err := h.renew(ctx, baseTime); err != nil {
 		return err
@@ -165,14 +166,36 @@ func (c *Cluster) settle(ctx context.Context, h hold, s client.Snapshot, to *bac
 		if err != nil {
 			return err
 		}
-		if other.UUID == s.UUID || other.Time > s.Time || other.Status != client.SnapshotDone || !strings.HasPrefix(other.Name, prefix(to)) {
+		if other.UUID == s.UUID || other.SeqNum > s.SeqNum || other.Status != client.SnapshotDone || !strings.HasPrefix(other.Name, prefix(to)) {
 			continue
 		}
-		if err := tell(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: other.UUID, Held: true}); err != nil {
+		if err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: other.UUID, Held: true}); err != nil {
 			c.Log.Warn("the snapshot of an earlier backup stays", "snapshot", other.File+"@"+other.Name, "error", err)
 		}
 	}
 	return nil
+}
+
+// maxName is the API's limit, in bytes, for the owner of a hold and the purpose of a reservation.
+const maxName = 255
+
+// fitName makes text acceptable as such a name. Text that is too long or has unprintable characters
+// is cleaned, shortened in the middle, and given a hash that keeps distinct texts distinct.
+func fitName(text string) string {
+	clean := strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return '?'
+		}
+		return r // invalid UTF-8 becomes U+FFFD
+	}, text)
+	if clean == text && len(text) <= maxName {
+		return text
+	}
+	if half := (maxName - len("... (12345678)")) / 2; len(clean) > 2*half {
+		clean = strings.ToValidUTF8(clean[:half]+"..."+clean[len(clean)-half:], "")
+	}
+	sum := sha256.Sum256([]byte(text))
+	return fmt.Sprintf("%s (%x)", clean, sum[:4])
 }
 
 // hold keeps a snapshot from being deleted.
@@ -185,7 +208,7 @@ type hold struct {
 // renew holds the snapshot for some time from now on. Servers of an earlier version can't: there it is on the
 // users not to delete the snapshot.
 func (h hold) renew(ctx context.Context, d time.Duration) error {
-	err := tell(ctx, h.Cluster, h.API.HoldSnapshot, client.HoldSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner, Seconds: uint64(d.Seconds())})
+	err := send(ctx, h.Cluster, h.API.HoldSnapshot, client.HoldSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner, Seconds: uint64(d.Seconds())})
 	if unknown(err) {
 		return nil
 	}
@@ -193,7 +216,7 @@ func (h hold) renew(ctx context.Context, d time.Duration) error {
 }
 
 func (h hold) release(ctx context.Context) error {
-	err := tell(ctx, h.Cluster, h.API.ReleaseSnapshot, client.ReleaseSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner})
+	err := send(ctx, h.Cluster, h.API.ReleaseSnapshot, client.ReleaseSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner})
 	if unknown(err) {
 		return nil
 	}
@@ -212,136 +235,4 @@ func (h hold) keep(ctx context.Context) {
 			h.Log.Warn("the snapshot is not held any longer", "error", err)
 		}
 	}
-}
-
-// Choose returns the backup of which a volume is to be made: the last one of those that are given, unless this machine
-// has begun with another of them. So a restore that is repeated goes on, though there may be a later backup by then.
-func (c *Cluster) Choose(ctx context.Context, of []backup.Backup, volume string) (backup.Backup, error) {
-	latest := of[len(of)-1]
-	machine, err := os.Hostname()
-	if err != nil {
-		return latest, err
-	}
-	reserved, err := get(ctx, c, c.API.GetReservations, client.ReservationsRequest{User: c.User, File: volume})
-	if err != nil && !client.Refused(err, client.NotExist) {
-		return latest, err
-	}
-	for _, r := range reserved.Reservations {
-		begun := slices.IndexFunc(of, func(b backup.Backup) bool { return r.Machine == machine && r.Device == restorer(b) })
-		if begun >= 0 {
-			return of[begun], nil
-		}
-	}
-	return latest, nil
-}
-
-// restorer names who restores a backup, among the disks of a machine.
-func restorer(b backup.Backup) string { return fmt.Sprintf("restore %s %d", b.ID, b.Time.UnixMicro()) }
-
-// Restore makes a volume of a backup. One that was broken off goes on when it is repeated on the same machine.
-func (c *Cluster) Restore(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work) error {
-	machine, err := os.Hostname()
-	if err != nil {
-		return err
-	}
-	request := client.CreateReservationRequest{
-		User: c.User, File: volume, Machine: machine, Device: restorer(b), Purpose: "the restore of " + b.String(), Mark: client.Restoring,
-	}
-	begun, err := c.begun(ctx, request)
-	if err != nil {
-		return err
-	}
-	if begun == none {
-		request.File = draft(request)
-		if err := tell(ctx, c, c.API.CreateFile, client.CreateFileRequest{User: c.User, File: request.File, Size: b.Size >> 30}); err != nil {
-			return err
-		}
-	}
-	r, err := get(ctx, c, c.API.CreateReservation, request)
-	if err != nil {
-		return err
-	}
-	err = tell(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: r.UUID, Mark: client.Restoring})
-	if client.Refused(err, client.InvalidStatus) && begun == ours { // the volume is whole already
-		return tell(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID})
-	}
-	if err != nil {
-		return err
-	}
-	if begun == none {
-		err := tell(ctx, c, c.API.Rename, client.RenameRequest{User: c.User, File: request.File, Destination: volume})
-		if errors.As(err, new(*client.Error)) { // the path is none, or somebody else has it by now
-			return errors.Join(err, tell(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID}),
-				tell(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: request.File}))
-		}
-		if err != nil {
-			return err
-		}
-	}
-	to := &target{c.open(r.Export())}
-	if err := c.fill(ctx, b, from, to, begun == somebodys, w); err != nil {
-		return errors.Join(fmt.Errorf("%w; the same command goes on with it. To give it up: localsnap reservation delete %s && localsnap volume delete %s",
-			err, r.Export(), volume), to.close(false))
-	}
-	if err := tell(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: r.UUID}); err != nil {
-		return errors.Join(err, to.close(false))
-	}
-	return errors.Join(to.close(true), tell(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID}))
-}
-
-// draft is what a new volume is called until it is known to be unfinished, so that nobody takes it for what is to be
-// restored. The same restore finds it again, wherever it was broken off.
-func draft(r client.CreateReservationRequest) string {
-	sum := sha256.Sum256([]byte(r.Machine + "\n" + r.Device + "\n" + r.File))
-	return path.Join(path.Dir(r.File), fmt.Sprintf("restore-%x", sum[:16]))
-}
-
-// begun says whether a volume is there already.
-type begun int
-
-const (
-	none      begun = iota
-	ours            // by the same restore, which goes on
-	somebodys       // by a restore that was given up, perhaps of something else
-)
-
-func (c *Cluster) begun(ctx context.Context, r client.CreateReservationRequest) (begun, error) {
-	found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, File: r.File})
-	if client.Refused(err, client.NotExist) {
-		return none, nil
-	}
-	if err != nil {
-		return none, err
-	}
-	reserved, err := get(ctx, c, c.API.GetReservations, client.ReservationsRequest{User: c.User, File: r.File})
-	if err != nil {
-		return none, err
-	}
-	for _, other := range reserved.Reservations {
-		if other.Machine == r.Machine && other.Device == r.Device {
-			return ours, nil
-		}
-		if other.Mark == client.Restoring {
-			return none, fmt.Errorf("%s is kept for %s, on %s: repeat that there, or end it: localsnap reservation delete %s", r.File, other.Purpose, other.Machine, other.Export())
-		}
-	}
-	if len(found.FileInfos) == 1 && found.FileInfos[0].Mark == client.Restoring {
-		return somebodys, nil
-	}
-	return none, fmt.Errorf("%s exists already: restore to another name", r.File)
-}
-
-// fill gives a volume the content of a backup. It is cleared first if it may hold something else.
-func (c *Cluster) fill(ctx context.Context, b backup.Backup, from *backup.Repository, to *target, clear bool, w *backup.Work) error {
-	if clear {
-		for off := int64(0); off < int64(b.Size); off += 1 << 30 {
-			if err := to.do(ctx, func(r *nbd.Remote) error { return r.Zero(ctx, off, 1<<30, true) }); err != nil {
-				return err
-			}
-		}
-	}
-	if err := from.Restore(ctx, b, to, w); err != nil {
-		return err
-	}
-	return to.do(ctx, func(r *nbd.Remote) error { return r.Flush(ctx) })
 }

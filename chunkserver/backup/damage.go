@@ -1,0 +1,83 @@
+package backup
+
+import (
+	"context"
+	"maps"
+	"path"
+	"slices"
+)
+
+// A backup trusts any stored piece of the right size, so it would keep referencing a corrupt one.
+// Verify, Prune and Restore therefore record the damage that they find, as an empty object named
+// after the piece. A backup that needs a recorded piece uploads it again, and then deletes the
+// record. The piece itself is left in place, so a wrong record costs an upload and never data.
+//
+// Each record is written twice. The copy under damaged/pieces/ applies to all volumes, and version
+// 0.2.0 does not touch it. The copy under damaged/VOLUME/ makes a backup by version 0.2.0 repair
+// the piece as well; that version deletes it afterward, whether or not it could repair the piece.
+
+// damageRecords maps the name of a piece to the objects that mark it as damaged.
+type damageRecords map[string][]string
+
+func (r *Repository) readDamageRecords(ctx context.Context) (damageRecords, error) {
+	found, err := r.backend.List(ctx, damages)
+	if err != nil {
+		return nil, err
+	}
+	records := make(damageRecords)
+	for _, o := range found {
+		if piece := path.Base(o.Name); isName(piece) {
+			records[piece] = append(records[piece], o.Name)
+		}
+	}
+	return records, nil
+}
+
+// recordDamage records the pieces that damageOf returns for some backups, and returns the names of
+// the affected backups. It only logs a failure: the caller may have no write access, and must still
+// report the damage.
+func (r *Repository) recordDamage(ctx context.Context, all []Backup, damageOf func(Backup) []string) (affected []string) {
+	missing := make(map[string]bool) // records to write
+	for _, b := range all {
+		damaged, folder := damageOf(b), r.folder(b.ID)
+		if len(damaged) > 0 {
+			affected = append(affected, b.String())
+		}
+		for _, piece := range damaged {
+			missing[path.Join(damages, pieces, piece)] = true
+			missing[path.Join(damages, folder, piece)] = true
+		}
+	}
+	if len(affected) == 0 {
+		return nil
+	}
+	existing, err := r.backend.List(ctx, damages)
+	if err == nil {
+		for _, o := range existing { // a record by version 0.2.0 holds the only copy of the piece
+			delete(missing, o.Name)
+		}
+		err = inParallel(ctx, slices.Collect(maps.Keys(missing)), func(ctx context.Context, name string) error { return r.backend.Put(ctx, name, nil) })
+	}
+	if err != nil {
+		r.log.Warn("cannot record the damage, so later backups may inherit it; run localsnap backup verify with write access", "error", err)
+	}
+	slices.Sort(affected)
+	return slices.Compact(affected)
+}
+
+// clearDamageRecords deletes the records of the pieces for which obsolete returns true. It only logs
+// a failure, because a stale record is harmless.
+func (r *Repository) clearDamageRecords(ctx context.Context, records damageRecords, obsolete func(piece string) bool) {
+	var names []string
+	for piece, objects := range records {
+		if obsolete(piece) {
+			names = append(names, objects...)
+		}
+	}
+	if len(names) == 0 {
+		return
+	}
+	if err := inParallel(ctx, names, r.backend.Delete); err != nil {
+		r.log.Warn("cannot delete obsolete damage records", "error", err)
+	}
+}

@@ -1,0 +1,211 @@
+package backup
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"sync"
+
+	"github.com/localsnap/localsnap/chunkserver/backup/place"
+)
+
+// pieceSet is a compact set of piece names. It stores only the first 8 bytes of each, because a
+// repository can have many millions. A collision can only make Prune keep an unreferenced piece.
+type pieceSet struct {
+	keys []uint64 // sorted and distinct after compact
+}
+
+func pieceKey(piece string) uint64 {
+	var b [8]byte
+	hex.Decode(b[:], []byte(piece[:16])) // cannot fail: names have passed isName
+	return binary.BigEndian.Uint64(b[:])
+}
+
+// add inserts pieces. Backups share most of their pieces, so add removes duplicates before it
+// grows the slice. The caller must call compact before index.
+func (s *pieceSet) add(pieces []stored) {
+	if len(s.keys)+len(pieces) > cap(s.keys) {
+		s.compact()
+		s.keys = slices.Grow(s.keys, len(s.keys)+len(pieces))
+	}
+	for _, p := range pieces {
+		s.keys = append(s.keys, pieceKey(p.name))
+	}
+}
+
+func (s *pieceSet) compact() {
+	slices.Sort(s.keys)
+	s.keys = slices.Compact(s.keys)
+}
+
+// index returns the position of a piece in s.keys, and whether the piece is in the set.
+func (s *pieceSet) index(piece string) (int, bool) {
+	return slices.BinarySearch(s.keys, pieceKey(piece))
+}
+
+// addReferences adds the block lists and data pieces of some backups to set. It returns the block
+// lists that are corrupt or missing; if there are any, the set is incomplete.
+func (r *Repository) addReferences(ctx context.Context, set *pieceSet, all []Backup) (unreadable map[string]error, err error) {
+	unreadable = make(map[string]error)
+	err = r.eachList(ctx, all, func(list string, pieces []stored, err error) {
+		if err != nil {
+			unreadable[list] = err
+		}
+		set.add(append(pieces, stored{name: list}))
+	})
+	set.compact()
+	return unreadable, err
+}
+
+// eachList reads each distinct block list of some backups, and calls visit with its content or with
+// an error that satisfies isDamage. Lists are read concurrently, but the calls are serialized.
+func (r *Repository) eachList(ctx context.Context, all []Backup, visit func(list string, pieces []stored, err error)) error {
+	regions := make(map[string]int)
+	for _, b := range all {
+		for region, l := range b.lists {
+			regions[l.name] = region
+		}
+	}
+	var mu sync.Mutex
+	return inParallel(ctx, slices.Collect(maps.Keys(regions)), func(ctx context.Context, name string) error {
+		pieces, err := r.list(ctx, regions[name], name)
+		if err != nil && !isDamage(err) {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		visit(name, pieces, err)
+		return nil
+	})
+}
+
+// shards are the 256 folders under pieces/.
+var shards = func() (all []string) {
+	for i := range 256 {
+		all = append(all, fmt.Sprintf("%s/%02x", pieces, i))
+	}
+	return all
+}()
+
+// listShard returns the pieces in a shard, without stray files.
+func (r *Repository) listShard(ctx context.Context, shard string) ([]place.Object, error) {
+	found, err := r.backend.List(ctx, shard)
+	return slices.DeleteFunc(found, func(o place.Object) bool {
+		piece := path.Base(o.Name)
+		return !isName(piece) || o.Name != pieceObject(piece)
+	}), err
+}
+
+// eachPiece calls visit concurrently for the pieces in some shards, one shard at a time.
+func (r *Repository) eachPiece(ctx context.Context, shards []string, visit func(ctx context.Context, piece string, size int64) error) error {
+	for _, shard := range shards {
+		found, err := r.listShard(ctx, shard)
+		if err != nil {
+			return err
+		}
+		err = inParallel(ctx, found, func(ctx context.Context, o place.Object) error { return visit(ctx, path.Base(o.Name), o.Size) })
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// survey compares the pieces that some backups reference with the pieces that are stored.
+type survey struct {
+	backups    []Backup
+	referenced pieceSet
+	present    []bool   // parallel to referenced.keys
+	size       int64    // of the referenced pieces that are present
+	garbage    []string // shards that hold unreferenced pieces
+
+	unreadable map[string]error    // block lists that are corrupt or missing
+	damaged    map[string]bool     // pieces and block lists that are corrupt or missing
+	byList     map[string][]string // the damaged names, by the block list that references them
+}
+
+// survey reads the block lists of some backups and lists all pieces. Of the data pieces it reads
+// only those that have a damage record, to see whether they are still damaged.
+func (r *Repository) survey(ctx context.Context, all []Backup, records damageRecords) (s *survey, err error) {
+	s = &survey{backups: all, damaged: make(map[string]bool)}
+	if s.unreadable, err = r.addReferences(ctx, &s.referenced, all); err != nil {
+		return nil, err
+	}
+	for list := range s.unreadable {
+		s.damaged[list] = true
+	}
+	s.present = make([]bool, len(s.referenced.keys))
+	var mu sync.Mutex
+	var suspects []string
+	err = inParallel(ctx, shards, func(ctx context.Context, shard string) error {
+		found, err := r.listShard(ctx, shard)
+		mu.Lock()
+		defer mu.Unlock()
+		garbage := false
+		for _, o := range found {
+			piece := path.Base(o.Name)
+			i, referenced := s.referenced.index(piece)
+			garbage = garbage || !referenced
+			if referenced && o.Size > 0 { // some file systems leave an empty file after a power failure
+				s.present[i] = true
+				s.size += o.Size
+				if records[piece] != nil {
+					suspects = append(suspects, piece)
+				}
+			}
+		}
+		if garbage {
+			s.garbage = append(s.garbage, shard)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	err = inParallel(ctx, suspects, func(ctx context.Context, piece string) error {
+		_, err := r.piece(ctx, piece)
+		if !isDamage(err) {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		s.damaged[piece] = true
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s, r.locateDamage(ctx, s)
+}
+
+// locateDamage adds the missing pieces to s.damaged and computes s.byList. This takes a second pass
+// over the block lists, because s.referenced does not hold complete names.
+func (r *Repository) locateDamage(ctx context.Context, s *survey) error {
+	s.byList = make(map[string][]string)
+	if len(s.damaged) == 0 && !slices.Contains(s.present, false) {
+		return nil
+	}
+	return r.eachList(ctx, s.backups, func(list string, pieces []stored, err error) {
+		if err != nil {
+			s.damaged[list] = true
+		}
+		for _, p := range append(pieces, stored{name: list}) {
+			if i, referenced := s.referenced.index(p.name); s.damaged[p.name] || referenced && !s.present[i] {
+				s.damaged[p.name] = true
+				s.byList[list] = append(s.byList[list], p.name)
+			}
+		}
+	})
+}
+
+// damageOf returns the damaged pieces and block lists of one of the surveyed backups.
+func (s *survey) damageOf(b Backup) (names []string) {
+	for _, l := range b.lists {
+		names = append(names, s.byList[l.name]...)
+	}
+	return names
+}

@@ -1,0 +1,199 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+)
+
+// Choose selects the backup to restore to volume. It returns the candidate that an interrupted
+// restore on this machine started with, if any, and otherwise the last one. Repeating a restore
+// therefore resumes it, even if a newer backup exists by then.
+func (c *Cluster) Choose(ctx context.Context, candidates []backup.Backup, volume string) (backup.Backup, error) {
+	latest := candidates[len(candidates)-1]
+	machine, err := os.Hostname()
+	if err != nil {
+		return latest, err
+	}
+	reserved, err := get(ctx, c, c.API.GetReservations, client.ReservationsRequest{User: c.User, File: volume})
+	if err != nil && !client.Refused(err, client.NotExist) {
+		return latest, err
+	}
+	for _, r := range reserved.Reservations {
+		i := slices.IndexFunc(candidates, func(b backup.Backup) bool { return r.Machine == machine && r.Device == deviceName(b) })
+		if i >= 0 {
+			return candidates[i], nil
+		}
+	}
+	return latest, nil
+}
+
+// deviceName returns the Device of the reservation that a restore of b holds.
+func deviceName(b backup.Backup) string {
+	return fmt.Sprintf("restore %s %d", b.ID, b.Time.UnixMicro())
+}
+
+// Restore creates a volume from a backup, which it pins meanwhile. The volume cannot be used until it
+// is complete. Repeating an interrupted restore on the same machine resumes it.
+//
+// If the backup is damaged, Restore writes the intact data, leaves the volume incomplete, and returns
+// a [backup.DamageError].
+func (c *Cluster) Restore(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work) error {
+	_, err := c.restore(ctx, b, from, volume, w, false)
+	return err
+}
+
+// RestorePartial is like Restore, but completes the volume even if the backup is damaged. It then
+// returns the damage and a nil error. The missing ranges read as zeros.
+func (c *Cluster) RestorePartial(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work) (*backup.DamageError, error) {
+	return c.restore(ctx, b, from, volume, w, true)
+}
+
+func (c *Cluster) restore(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work, partial bool) (*backup.DamageError, error) {
+	machine, err := os.Hostname()
+	if err != nil {
+		return nil, err
+	}
+	request := client.CreateReservationRequest{
+		User: c.User, File: volume, Machine: machine, Device: deviceName(b), Purpose: fitName("the restore of " + b.String()), Mark: client.Restoring,
+	}
+	state, err := c.targetState(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	// The gateway's address distinguishes restores to the same path in different clusters.
+	pin, err := from.Pin(ctx, b, machine+"\n"+c.Gateway.Address+"\n"+volume)
+	if err != nil {
+		return nil, err
+	}
+	defer pin.Suspend() // after a failure, the backup must remain so that the restore can be resumed
+	r, err := c.reserve(ctx, request, state, b.Size)
+	if err != nil {
+		if _, rejected := errors.AsType[*client.Error](err); rejected && state != resumable {
+			pin.Release(ctx) // there is nothing to resume
+		}
+		return nil, err
+	}
+	to := &target{c.open(r.Export())}
+	err = c.fill(ctx, b, from, to, state == abandoned, w)
+	damage, damaged := errors.AsType[*backup.DamageError](err)
+	if err != nil && !(damaged && partial) {
+		to.close(false)
+		resume := "repeat the command to resume, or discard it"
+		if errors.Is(err, backup.ErrDeleted) {
+			pin.Release(ctx)
+			resume = "discard it"
+		}
+		return nil, fmt.Errorf("%w; %s is incomplete: %s with localsnap reservation delete %s && localsnap volume delete %s", err, volume, resume, r.Export(), volume)
+	}
+	err = send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: r.UUID})
+	to.close(err == nil)
+	if err == nil {
+		err = send(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID})
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w; the data is written, but %s may still be reserved: repeat the command to finish", err, volume)
+	}
+	pin.Release(ctx)
+	return damage, nil
+}
+
+// reserve creates the volume if necessary, reserves it, and marks it as being restored.
+func (c *Cluster) reserve(ctx context.Context, request client.CreateReservationRequest, state targetState, size uint64) (r client.Reservation, err error) {
+	volume := request.File
+	if state == absent {
+		request.File = tempName(request)
+		if err := send(ctx, c, c.API.CreateFile, client.CreateFileRequest{User: c.User, File: request.File, Size: size >> 30}); err != nil {
+			return r, err
+		}
+	}
+	if r, err = get(ctx, c, c.API.CreateReservation, request); err != nil {
+		return r, err
+	}
+	err = send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: r.UUID, Mark: client.Restoring})
+	if client.Refused(err, client.InvalidStatus) && state == resumable {
+		// The interrupted restore had already cleared the mark. It may have been a partial one, so
+		// the caller must still check for missing ranges.
+		return r, nil
+	}
+	if err != nil || state != absent {
+		return r, err
+	}
+	err = send(ctx, c, c.API.Rename, client.RenameRequest{User: c.User, File: request.File, Destination: volume})
+	if _, rejected := errors.AsType[*client.Error](err); rejected { // the path is invalid, or taken by now
+		return r, errors.Join(err, send(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID}),
+			send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: request.File}))
+	}
+	return r, err
+}
+
+// tempName returns the path that a new volume has until it is marked as being restored, so that an
+// empty volume never appears under the final path. The name is deterministic, so a repeated restore
+// reuses the volume.
+func tempName(r client.CreateReservationRequest) string {
+	sum := sha256.Sum256([]byte(r.Machine + "\n" + r.Device + "\n" + r.File))
+	return path.Join(path.Dir(r.File), fmt.Sprintf("restore-%x", sum[:16]))
+}
+
+// targetState describes what a restore finds at its target path.
+type targetState int
+
+const (
+	absent    targetState = iota
+	resumable             // a volume from an interrupted run of the same restore
+	abandoned             // a volume from a restore, possibly of another backup, whose reservation was deleted
+)
+
+// targetState returns an error if the path is in use by anything else.
+func (c *Cluster) targetState(ctx context.Context, r client.CreateReservationRequest) (targetState, error) {
+	found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, File: r.File})
+	if client.Refused(err, client.NotExist) {
+		return absent, nil
+	}
+	if err != nil {
+		return absent, err
+	}
+	reserved, err := get(ctx, c, c.API.GetReservations, client.ReservationsRequest{User: c.User, File: r.File})
+	if err != nil {
+		return absent, err
+	}
+	for _, other := range reserved.Reservations {
+		if other.Machine == r.Machine && other.Device == r.Device {
+			return resumable, nil
+		}
+		if other.Mark == client.Restoring {
+			return absent, fmt.Errorf("%s is reserved for %s on %s: resume it there, or cancel it with localsnap reservation delete %s",
+				r.File, other.Purpose, other.Machine, other.Export())
+		}
+	}
+	if len(found.FileInfos) == 1 && found.FileInfos[0].Mark == client.Restoring {
+		return abandoned, nil
+	}
+	return absent, fmt.Errorf("%s already exists: restore to another name", r.File)
+}
+
+// fill writes a backup to a volume and flushes it. If zero is set, it first discards the volume's
+// content. It returns a backup.DamageError only if the intact data is durable.
+func (c *Cluster) fill(ctx context.Context, b backup.Backup, from *backup.Repository, to *target, zero bool, w *backup.Work) error {
+	if zero {
+		for off := int64(0); off < int64(b.Size); off += 1 << 30 {
+			if err := to.do(ctx, func(r *nbd.Remote) error { return r.Zero(ctx, off, 1<<30, true) }); err != nil {
+				return err
+			}
+		}
+	}
+	err := from.Restore(ctx, b, to, w)
+	if _, damaged := errors.AsType[*backup.DamageError](err); err != nil && !damaged {
+		return err
+	}
+	return cmp.Or(to.do(ctx, func(r *nbd.Remote) error { return r.Flush(ctx) }), err)
+}
