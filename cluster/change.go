@@ -19,19 +19,19 @@ func (n *Node) Join(ctx context.Context, s Server) error {
 		to := seat{ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Raft)}
 		r, err := n.inquireAt(ctx, s.ID, s.Raft)
 		if err != nil {
-			return nil, refuse(fsm.BadStatus, "can't take in %v", err)
+			return nil, refuse(fsm.BadStatus, "cannot admit %v", err)
 		}
 		if r.Cluster != n.Cluster() {
-			return nil, refuse(fsm.BadStatus, "server %s does not wait to join this cluster, %s: it must be started for that, with an empty directory", s.ID, n.Cluster())
+			return nil, refuse(fsm.BadStatus, "server %s is not waiting to join cluster %s: start it with --join and an empty directory", s.ID, n.Cluster())
 		}
 		if r.Health.Format < n.format() {
-			return nil, refuse(fsm.BadStatus, "server %s runs %s, which is older than what this cluster was upgraded to: start it with the present version", s.ID, r.Health.Version)
+			return nil, refuse(fsm.BadStatus, "server %s runs %s, which does not support this cluster's metadata format: start it with the current version", s.ID, r.Health.Version)
 		}
 		moves := false
 		for _, known := range seats {
 			switch {
 			case known.ID == to.ID && known.Address == to.Address:
-				return nil, nil // it is in already
+				return nil, nil // already a member
 			case known.Address == to.Address:
 				return nil, refuse(fsm.Exists, "server %s has the address %s: remove it first", known.ID, s.Raft)
 			case known.ID == to.ID:
@@ -39,12 +39,12 @@ func (n *Node) Join(ctx context.Context, s Server) error {
 			}
 		}
 		if moves && r.Address != "" && s.ID != n.self.ID {
-			return nil, nil // it notes that itself
+			return nil, nil // it will record its new address itself; see relocate
 		}
 		if r.Begun && !moves {
-			return nil, refuse(fsm.BadStatus, "server %s has been a member, and was removed: to join again it needs an empty directory", s.ID)
+			return nil, refuse(fsm.BadStatus, "server %s was removed from the cluster: it needs an empty directory to join again", s.ID)
 		}
-		if err := n.note(ctx, map[string]uuid.UUID{s.ID: r.Directory}); err != nil {
+		if err := n.recordDirectories(ctx, map[string]uuid.UUID{s.ID: r.Directory}); err != nil {
 			return nil, err
 		}
 		return func() raft.Future { return n.raft.AddNonvoter(to.ID, to.Address, 0, 0) }, nil
@@ -57,9 +57,9 @@ func (n *Node) Remove(ctx context.Context, id string, dead bool) error {
 	err := n.reconfigure(ctx, func(seats []seat) (change, error) {
 		i := slices.IndexFunc(seats, func(s seat) bool { return string(s.ID) == id })
 		if i < 0 {
-			return nil, nil // the same request has done it
+			return nil, nil // already removed
 		}
-		if err := n.spare(ctx, seats, i, dead); err != nil {
+		if err := n.checkRemovable(ctx, seats, i, dead); err != nil {
 			return nil, err
 		}
 		if handOver = id == n.self.ID; handOver {
@@ -77,34 +77,34 @@ func (n *Node) Remove(ctx context.Context, id string, dead bool) error {
 	return fmt.Errorf("%w any more: leadership was handed over", ErrNotLeader)
 }
 
-// spare returns an error unless the i-th member can be removed: it must be dead, or
-// run, as the caller says, and the others must be able to go on without it.
-func (n *Node) spare(ctx context.Context, seats []seat, i int, dead bool) error {
+// checkRemovable returns an error unless member i can be removed: it must be down or up as the
+// caller claims, and the others must have a quorum without it.
+func (n *Node) checkRemovable(ctx context.Context, seats []seat, i int, dead bool) error {
 	id := seats[i].ID
 	committed := n.raft.CommitIndex()
-	replies := n.ask(ctx, seats, 10*n.config.Timeout, committed)
+	replies := n.poll(ctx, seats, 10*n.config.Timeout, committed)
 	switch _, runs := replies[id]; {
 	case runs && dead:
-		return refuse(fsm.BadStatus, "server %s is not dead: it answers", id)
+		return refuse(fsm.BadStatus, "server %s is not dead: it responds", id)
 	case !runs && !dead:
-		return refuse(fsm.BadStatus, "server %s does not answer: if it is dead, remove it as such", id)
+		return refuse(fsm.BadStatus, "server %s does not respond: if it is dead, use localsnap cluster remove-dead", id)
 	}
 	rest := slices.Delete(slices.Clone(seats), i, i+1)
-	if err := abreast(rest, replies, committed); err != nil {
+	if err := checkCaughtUp(rest, replies, committed); err != nil {
 		return err
 	}
-	voters, running := electorate(rest, replies)
+	voters, running := countVoters(rest, replies)
 	if voters == 0 {
-		return refuse(fsm.BadStatus, "server %s is the last one that votes", id)
+		return refuse(fsm.BadStatus, "server %s is the last voter", id)
 	}
 	if need := majority(voters); running < need {
-		return refuse(fsm.BadStatus, "without server %s there are %d that vote, of which %d answer: %d must, or the cluster stops", id, voters, running, need)
+		return refuse(fsm.BadStatus, "without server %s there are %d voters, of which %d respond: the cluster would lose its quorum of %d", id, voters, running, need)
 	}
 	return nil
 }
 
-// electorate counts the voters, and those of them that have replied.
-func electorate(seats []seat, replies map[raft.ServerID]reply) (voters, running int) {
+// countVoters returns the number of voters, and how many of them have replied.
+func countVoters(seats []seat, replies map[raft.ServerID]reply) (voters, running int) {
 	for _, s := range seats {
 		if _, runs := replies[s.ID]; s.votes() {
 			voters++
@@ -118,10 +118,10 @@ func electorate(seats []seat, replies map[raft.ServerID]reply) (voters, running 
 
 func majority(voters int) int { return voters/2 + 1 }
 
-// abreast refuses to change who votes while a voter that runs lacks an entry. Members
-// don't vote for a candidate that they don't know: if the leader died before such a
-// voter had heard of several changes, there might be no next leader.
-func abreast(seats []seat, replies map[raft.ServerID]reply, entry uint64) error {
+// checkCaughtUp returns an error if a running voter has not applied entry. Members do not vote for
+// unknown candidates, so if the leader failed while a voter was several membership changes behind,
+// an election might be impossible.
+func checkCaughtUp(seats []seat, replies map[raft.ServerID]reply, entry uint64) error {
 	for _, s := range seats {
 		if r, runs := replies[s.ID]; runs && s.votes() && r.Health.Applied < entry {
 			return refuse(fsm.BadStatus, "server %s must catch up first: it has %d of %d log entries", s.ID, r.Health.Applied, entry)
@@ -141,9 +141,9 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	others := slices.DeleteFunc(n.seats(), func(s seat) bool {
 		return !s.votes() || string(s.ID) == n.self.ID || id != "" && string(s.ID) != id
 	})
-	replies := n.ask(ctx, others, 2*n.config.Timeout, 0)
+	replies := n.poll(ctx, others, 2*n.config.Timeout, 0)
 	if len(replies) == 0 {
-		return refuse(fsm.BadStatus, "there is no server%s that votes and answers, to lead instead of %s", strings.TrimRight(" "+id, " "), n.self.ID)
+		return refuse(fsm.BadStatus, "no other voter%s responds, so %s cannot transfer leadership", strings.TrimRight(" "+id, " "), n.self.ID)
 	}
 	next := slices.MaxFunc(others, func(a, b seat) int {
 		return cmp.Compare(replies[a.ID].Health.Applied, replies[b.ID].Health.Applied)
@@ -152,14 +152,13 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	return err
 }
 
-// change begins a change of Raft's configuration.
+// change starts a change of Raft's configuration.
 type change func() raft.Future
 
-// reconfigure carries out the change that decide wants, if any, or returns the error with
-// which decide refuses. The membership does not change otherwise between the call of decide
-// and the end of that change.
+// reconfigure applies the change that decide returns, if any, or returns decide's error. No other
+// membership change happens between the call of decide and the end of that change.
 func (n *Node) reconfigure(ctx context.Context, decide func([]seat) (change, error)) error {
-	if err := n.barrier(ctx); err != nil { // a follower may not know the members
+	if err := n.barrier(ctx); err != nil { // a follower's configuration may be stale
 		return err
 	}
 	future, err := n.submit(ctx, func() raft.Future {
@@ -170,7 +169,7 @@ func (n *Node) reconfigure(ctx context.Context, decide func([]seat) (change, err
 			return unchanged{err}
 		}
 		future := begin()
-		_ = future.Error() // waits
+		_ = future.Error() // blocks
 		return future
 	})
 	if u, ok := future.(unchanged); ok {
@@ -179,13 +178,13 @@ func (n *Node) reconfigure(ctx context.Context, decide func([]seat) (change, err
 	return err
 }
 
-// unchanged is the outcome of a request that was refused, and so not begun.
+// unchanged is the future of a request that was rejected before it reached Raft.
 type unchanged struct{ why error }
 
 func (unchanged) Error() error { return nil }
 
-// note adds to what is known of the members' directories.
-func (n *Node) note(ctx context.Context, met map[string]uuid.UUID) error {
+// recordDirectories adds the directory IDs in met to the replicated record.
+func (n *Node) recordDirectories(ctx context.Context, met map[string]uuid.UUID) error {
 	known := n.roster().Directories
 	directories := maps.Clone(met)
 	for _, s := range n.seats() {

@@ -12,8 +12,8 @@ import (
 
 var churns = flag.Int("churns", 1, "random stories of members that come, go and die")
 
-// Whatever comes over the members, as long as a majority of those of the moment
-// lives: nothing that was acknowledged is lost, and in the end all is well.
+// Under random joins, removals and failures that leave a quorum, no acknowledged command is lost
+// and the cluster recovers.
 func TestChurn(t *testing.T) {
 	t.Parallel()
 	for range *churns {

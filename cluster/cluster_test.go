@@ -165,8 +165,7 @@ func (c *trio) leader() (leader int) {
 	return leader
 }
 
-// put writes to a register at the leader until it is acknowledged, whoever
-// leads meanwhile.
+// put writes a register at the current leader, retrying until the write is acknowledged.
 func (c *trio) put(key uint64, value string) {
 	c.t.Helper()
 	c.until("put", func() bool {
@@ -177,7 +176,7 @@ func (c *trio) put(key uint64, value string) {
 	})
 }
 
-// has makes sure that a register has a value, whoever leads.
+// has checks the value of a register at the current leader.
 func (c *trio) has(key uint64, want string) {
 	c.t.Helper()
 	c.until("an answer", func() bool {

@@ -8,26 +8,25 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Members that have the same log have the same state, unless a disk, memory or this program
-// has failed in a way that nothing else notices. So they take digests of their states, each
-// as of the same entries of the log, and tell them in greetings.
+// Members with the same log have the same state, unless a disk, memory or software fault went
+// undetected. To catch that, all members compute digests of their states at the same log entries
+// and exchange them in handshakes.
 
-// forgotten returns the error with which a member gives up if it knows of more than the
-// others.
+// forgotten returns the fatal error of a member that has a committed entry which the others have
+// lost.
 func forgotten(entry uint64) error {
-	return fmt.Errorf("the other servers have forgotten what had been answered, and go on without it: they don't know entry %d of the log. One of them may have "+
-		"got an older copy of its directory. That of this server is kept as it is, and knows all. To go on with it, stop the others, and make a cluster of it: "+
-		"localsnap cluster restore. To go on without, let this server join with an empty one, after localsnap cluster remove-dead", entry)
+	return fmt.Errorf("the other servers have lost acknowledged changes and continue without them: they lack log entry %d. One of them may have "+
+		"been started from an old copy of its directory. This server's directory is complete and has been preserved. To continue from it, stop the others and run "+
+		"localsnap cluster restore. To continue without it, run localsnap cluster remove-dead and rejoin this server with an empty directory", entry)
 }
 
-// different returns the error with which a member gives up if its state is not that of the
-// others.
+// different returns the fatal error of a member whose state differs from the majority's.
 func different(entry uint64) error {
-	return fmt.Errorf("the state of this server is another one than most servers have, as of entry %d of the log: its disk or memory may be faulty. "+
-		"Its directory is kept as it is. Let this server join with an empty one, after localsnap cluster remove-dead", entry)
+	return fmt.Errorf("the state of this server differs from that of the majority at log entry %d: its disk or memory may be faulty. "+
+		"Its directory has been preserved. Run localsnap cluster remove-dead and rejoin this server with an empty directory", entry)
 }
 
-// compare ends this member if its state differs from what a majority has.
+// compare stops this member if its digest differs from the majority's.
 func (n *Node) compare() {
 	tick := time.NewTicker(5 * n.config.Timeout)
 	defer tick.Stop()
@@ -42,7 +41,7 @@ func (n *Node) compare() {
 			continue
 		}
 		switch agreed, ok := n.agreed(mine.Index); {
-		case !ok: // some have yet to take theirs, or don't answer
+		case !ok: // no majority has reported a digest for this entry yet
 		case agreed == mine:
 			compared = mine.Index
 		default:
@@ -52,11 +51,11 @@ func (n *Node) compare() {
 	}
 }
 
-// agreed returns the digest that a majority has as of an entry, if one has.
+// agreed returns the digest that a majority of the voters reports for an entry, if there is one.
 func (n *Node) agreed(entry uint64) (fsm.Digest, bool) {
 	seats := n.seats()
-	replies := n.ask(context.Background(), seats, n.config.Timeout, 0)
-	voters, _ := electorate(seats, replies)
+	replies := n.poll(context.Background(), seats, n.config.Timeout, 0)
+	voters, _ := countVoters(seats, replies)
 	have := make(map[fsm.Digest]int)
 	for _, s := range seats {
 		if d := replies[s.ID].Health.Digest; s.votes() && d.Index == entry {

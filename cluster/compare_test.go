@@ -10,7 +10,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// A member whose state has become another one, by whatever fault, is found out and ends.
+// A member whose state has diverged detects it and stops.
 func TestDifferentStateEndsMember(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -40,7 +40,7 @@ func TestDifferentStateEndsMember(t *testing.T) {
 	}
 	tick()
 	n := c.node[0]
-	if err := <-n.Failed(); !strings.Contains(err.Error(), "another one than most") {
+	if err := <-n.Failed(); !strings.Contains(err.Error(), "differs from that of the majority") {
 		t.Errorf("gave up because: %v", err)
 	}
 	if err := n.Close(); err != nil {
@@ -49,10 +49,10 @@ func TestDifferentStateEndsMember(t *testing.T) {
 	c.node[0] = nil
 	for _, other := range c.node[1:] {
 		c.until("the others to know why", func() bool {
-			return strings.Contains(other.Members(t.Context())[0].Fault, "another one than most")
+			return strings.Contains(other.Members(t.Context())[0].Fault, "differs from that of the majority")
 		})
 	}
-	if err := c.refusedToOpen(0); !strings.Contains(err.Error(), "another one than most") {
+	if err := c.refusedToOpen(0); !strings.Contains(err.Error(), "differs from that of the majority") {
 		t.Error(err)
 	}
 

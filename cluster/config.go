@@ -13,69 +13,65 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Server is a member of the cluster and where it is reached. Addresses are
-// host:port.
+// Server holds the ID and addresses of a member. Addresses have the form host:port.
 type Server struct {
 	ID      string
-	Raft    string // by the other members
-	API     string // by users
-	Control string // by chunkservers and gateways
+	Raft    string // for the other members
+	API     string // for users
+	Control string // for chunkservers and gateways
 }
 
-// Config says which member a Node is, and where it finds the others.
+// Config configures a Node.
 type Config struct {
-	ID      string   // of this member
-	Dir     string   // holds all that the member keeps; made if missing
-	Servers []Server // the members of a new cluster, this one included; each is given the same. Later, where they may be
-	Version string   // of the program, for Health
+	ID      string   // this member's ID
+	Dir     string   // data directory; created if missing
+	Servers []Server // initial members, including this one and identical on all; later only address hints
+	Version string   // program version, reported in Health
 	Log     *slog.Logger
 
-	// Join, if set, is called when the directory is empty, and returns the cluster that the
-	// member is to join. The member then waits until that cluster takes it in. Of Servers only
-	// its own entry counts.
+	// Join, if set, is called when the directory is empty, and returns the ID of the cluster to
+	// join. The member then waits to be admitted, and uses only its own entry in Servers.
 	Join func() (cluster uuid.UUID, err error)
-	// Near lists Raft addresses at which there are members, whichever. A member that is not
-	// where it was is looked for there, too.
+	// Near lists Raft addresses of unspecified members. They are tried for any member that has
+	// moved.
 	Near []string
-	// Locate derives a member's addresses from the one for Raft, which is all that the cluster
-	// keeps of them. Nil: the addresses are those in Servers, if the member is there.
+	// Locate derives a member's addresses from its Raft address, the only one that the cluster
+	// stores. If nil, the member's entry in Servers is used, if it has one.
 	Locate func(id, raft string) Server
 
-	// Timeout is how long a member that hears nothing of its leader waits
-	// before it stands for election, and how long a leader that hears
-	// nothing of a majority stays one. A leader that dies is replaced within
-	// two to three times this. Zero: 400 ms, for members in one data centre.
+	// Timeout is how long a follower waits for the leader before it starts an election, and how
+	// long a leader keeps its role without a quorum. Failover takes two to three times this. The
+	// default is 400 ms, which suits one data center.
 	Timeout time.Duration
-	// DiskTimeout is how long a write to disk may take before the member
-	// takes the disk for dead. Zero: 10 s.
+	// DiskTimeout is how long a write may take before the disk is considered failed. The default is
+	// 10 s.
 	DiskTimeout time.Duration
-	// SnapshotAfter is how many log entries may follow a snapshot before the
-	// next is taken, and how many are kept from before it for members that
-	// lag. Zero: 8192.
+	// SnapshotAfter is the number of log entries between Raft snapshots, and also the number
+	// retained before a snapshot for lagging members. The default is 8192.
 	SnapshotAfter uint64
 
-	// Listener accepts the other members' connections. Open takes it over, even
-	// if it fails. Nil: listen at this member's Raft address.
+	// Listener accepts connections from the other members. Open takes ownership of it, even on
+	// failure. If nil, Open listens on this member's Raft address.
 	Listener net.Listener
-	// Dial connects to another member. Nil: TCP.
+	// Dial connects to another member. The default is plain TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 
-	disk   func(disk) disk // the fault seam of tests: wraps the log's file
-	format uint64          // the newest that the member says it knows; zero: fsm.Format. Tests make it an older member by this
+	disk   func(disk) disk // wraps the log store, for fault injection in tests
+	format uint64          // newest format that the member reports; default fsm.Format, lower in tests
 }
 
-// Validate tells the first thing that is wrong with c.
+// Validate returns an error for the first invalid field of c.
 func (c *Config) Validate() error {
 	switch {
 	case c.Dir == "":
 		return errors.New("a cluster member needs a directory")
 	case c.Log == nil:
-		return errors.New("a cluster member needs a log")
+		return errors.New("a cluster member needs a logger")
 	case c.Timeout < 0 || c.DiskTimeout < 0:
 		return errors.New("a timeout of a cluster member is negative")
 	}
 	if _, ok := find(c.Servers, c.ID); !ok {
-		return fmt.Errorf("server %q is not among the cluster's", c.ID)
+		return fmt.Errorf("server %q is not in the list of servers", c.ID)
 	}
 	ids, addresses := map[string]bool{}, map[string]bool{}
 	for _, s := range c.Servers {
@@ -93,7 +89,7 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// withDefaults returns c with its zeros replaced.
+// withDefaults returns c with defaults for its zero fields.
 func (c Config) withDefaults() Config {
 	if c.Timeout == 0 {
 		c.Timeout = 400 * time.Millisecond
@@ -126,14 +122,14 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// raft is the library's form of c.
+// raft returns the Raft library's configuration for c.
 func (c Config) raft(notify chan<- bool) *raft.Config {
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(c.ID)
 	conf.HeartbeatTimeout = c.Timeout
 	conf.ElectionTimeout = c.Timeout
 	conf.LeaderLeaseTimeout = c.Timeout
-	conf.SnapshotInterval = 30 * time.Second // between looks at the log's length
+	conf.SnapshotInterval = 30 * time.Second // how often Raft checks the log's length
 	conf.SnapshotThreshold = c.SnapshotAfter
 	conf.TrailingLogs = c.SnapshotAfter
 	conf.NoSnapshotRestoreOnStart = true // see reconcile
@@ -143,7 +139,7 @@ func (c Config) raft(notify chan<- bool) *raft.Config {
 	return conf
 }
 
-// membership is the configuration that a new cluster's log begins with.
+// membership returns the initial Raft configuration of a new cluster.
 func (c Config) membership() raft.Configuration {
 	var m raft.Configuration
 	for _, s := range c.Servers {

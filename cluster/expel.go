@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// ErrExpelled: the cluster goes on without this member.
-var ErrExpelled = errors.New("this server is no member of its cluster: it has left, or lost the directory that it had. To take part again it must join with an empty one, and be removed first if it is still listed")
+// ErrExpelled means that this server is no longer a member of its cluster.
+var ErrExpelled = errors.New("this server is no longer a member of its cluster: it was removed, or has lost its data directory. To rejoin, remove it if it is still listed, and join with an empty directory")
 
-// doubt finds out whether this member has been removed: it asks the others when it
-// has heard nothing of a leader for a while, or is no member as far as it knows. And
-// it keeps the roster when that has changed.
-func (n *Node) doubt() {
+// watchRemoval detects that this member has been removed. It queries the others when the leader has
+// been silent for a while, or when the member is missing from its own configuration. It also
+// persists the roster when that changes.
+func (n *Node) watchRemoval() {
 	const silence = 5 // timeouts
 	tick := time.NewTicker(n.config.Timeout)
 	defer tick.Stop()
@@ -26,7 +26,7 @@ func (n *Node) doubt() {
 		case <-tick.C:
 		}
 		if r := n.roster(); r.Cluster != kept.Cluster || !maps.Equal(r.Directories, kept.Directories) {
-			if n.keepRoster(r) == nil {
+			if n.saveRoster(r) == nil {
 				kept = r
 			}
 		}
@@ -39,7 +39,7 @@ func (n *Node) doubt() {
 	}
 }
 
-// expelled reports whether the leader says that this is no member.
+// expelled reports whether the leader confirms that this server is not a member.
 func (n *Node) expelled() bool {
 	ctx, cancel := context.WithTimeout(n.stream.ctx, 5*n.config.Timeout)
 	defer cancel()
@@ -58,9 +58,9 @@ func (n *Node) expelled() bool {
 	return expelled.Load()
 }
 
-// retire gives this member up for good.
+// retire stops this member permanently.
 func (n *Node) retire() {
 	if err := n.disk.Set(keyExpelled, []byte{1}); err == nil {
-		n.disk.breaks(ErrExpelled)
+		n.disk.fail(ErrExpelled)
 	}
 }

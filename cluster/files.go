@@ -24,19 +24,19 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 )
 
-// files is what a member keeps in its directory.
+// files holds the open files of a member's directory.
 type files struct {
 	disk      *guard // raft.db
 	snapshots raft.SnapshotStore
 	state     *fsm.FSM // fsm.db
 
-	directory uuid.UUID // names the directory for good
-	kept      roster    // as it was when the files were opened
+	directory uuid.UUID // permanent ID of the directory
+	kept      roster    // the persisted roster at the time of opening
 
 	bootstrapped bool // whether openFiles created the log of a new cluster
 }
 
-// openFiles opens the directory of a member, or makes it.
+// openFiles opens a member's directory, creating it if necessary.
 func openFiles(c Config) (_ *files, err error) {
 	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, err
@@ -54,7 +54,7 @@ func openFiles(c Config) (_ *files, err error) {
 			err = errors.Join(err, f.Close())
 		}
 	}()
-	if err := f.claim(c); err != nil {
+	if err := f.checkOwner(c); err != nil {
 		return nil, err
 	}
 	if f.snapshots, err = openSnapshots(c, 2); err != nil {
@@ -66,9 +66,9 @@ func openFiles(c Config) (_ *files, err error) {
 	return f, f.reconcile(c)
 }
 
-// openSnapshots opens the snapshots, of which so many are retained, or makes the place for them.
+// openSnapshots opens or creates a snapshot store that retains the given number of snapshots.
 func openSnapshots(c Config, retain int) (raft.SnapshotStore, error) {
-	// Raft would make it as open to others as this process was started.
+	// Create the directory first, because Raft would make it readable by others.
 	dir := filepath.Join(c.Dir, "snapshots")
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -80,14 +80,14 @@ func openSnapshots(c Config, retain int) (raft.SnapshotStore, error) {
 	return snapshots{store, dir, c.Log}, nil
 }
 
-// snapshots are Raft's files of them, which it can discard.
+// snapshots is Raft's snapshot store, extended so that a snapshot can be discarded.
 type snapshots struct {
 	raft.SnapshotStore
 	dir string
 	log *slog.Logger
 }
 
-// openSnapshot is a snapshot that is read.
+// openSnapshot is a snapshot that is open for reading.
 type openSnapshot struct {
 	io.ReadCloser
 	path string
@@ -98,14 +98,13 @@ func (s snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, r, err := s.SnapshotStore.Open(id)
 	if err != nil {
 		err = fmt.Errorf("%s: %w: %w", path, chunk.ErrDamaged, err)
-		s.log.Error("cluster: a snapshot can't be read, until there is another one", "error", err)
+		s.log.Error("cluster: cannot read a Raft snapshot; the next one will replace it", "error", err)
 		return nil, nil, err
 	}
 	return meta, openSnapshot{r, path}, nil
 }
 
-// discard deletes a snapshot that Raft has given us to read: it would count from the next
-// start on.
+// discard deletes a snapshot that Raft passed to Restore. Otherwise the next start would use it.
 func discard(r io.ReadCloser) error {
 	if given, ok := r.(raft.ReadCloserWrapper); ok {
 		r = given.WrappedReadCloser()
@@ -121,7 +120,7 @@ func openLog(path string) (db *raftboltdb.BoltStore, err error) {
 		db, err = raftboltdb.New(raftboltdb.Options{
 			Path: path,
 			BoltOptions: &bbolt.Options{
-				Timeout:        time.Second, // for another process to let go of it
+				Timeout:        time.Second, // wait for another process's lock
 				NoFreelistSync: true,
 				FreelistType:   bbolt.FreelistMapType,
 			},
@@ -131,16 +130,15 @@ func openLog(path string) (db *raftboltdb.BoltStore, err error) {
 	return db, err
 }
 
-// openState opens the state. After a crash, or if it was damaged, it begins
-// empty: reconcile and Raft bring it up to date, from the newest snapshot and
-// the log.
+// openState opens the state. After a crash or corruption it starts empty, and reconcile and Raft
+// rebuild it from the newest snapshot and the log.
 func openState(c Config) (*fsm.FSM, error) {
 	path := statePath(c)
 	state, err := fsm.Open(path)
 	if !errors.Is(err, fsm.ErrUnsealed) {
 		return state, err
 	}
-	c.Log.Warn("making the state anew from snapshot and log", "because", err)
+	c.Log.Warn("rebuilding the state from snapshot and log", "because", err)
 	if err := os.Remove(path); err != nil {
 		return nil, err
 	}
@@ -158,23 +156,23 @@ func (f *files) Close() error {
 	return errors.Join(err, f.disk.Close())
 }
 
-// What raft.db holds besides the log, the term and the vote.
+// Keys in raft.db other than the log, the term and the vote.
 var (
 	keyMember    = []byte("localsnap member")    // the server's id
 	keyDirectory = []byte("localsnap directory") // see files.directory
 	keyRoster    = []byte("localsnap roster")    // JSON of a roster
-	keyExpelled  = []byte("localsnap expelled")  // is there when the cluster goes on without the member
-	keyEnded     = []byte("localsnap ended")     // why the member has given up for good, if its directory has to be looked at
+	keyExpelled  = []byte("localsnap expelled")  // present if the member was removed
+	keyEnded     = []byte("localsnap ended")     // the fatal error, if an operator must inspect the directory
 	keyMarked    = []byte("localsnap marked")    // see guard.marked
 )
 
-// claim makes sure that the directory is this member's, and that the cluster has not
-// gone on without it. A state without a log is refused: the votes are lost with it.
-func (f *files) claim(c Config) error {
+// checkOwner verifies that the directory belongs to this member and that the member was not
+// removed. It rejects a state without a log, because the votes were lost with the log.
+func (f *files) checkOwner(c Config) error {
 	if _, err := f.disk.Get(keyExpelled); err == nil {
 		return ErrExpelled
 	}
-	owner, err := f.keep(keyMember, func() ([]byte, error) {
+	owner, err := f.getOrInit(keyMember, func() ([]byte, error) {
 		if _, err := os.Stat(statePath(c)); !errors.Is(err, os.ErrNotExist) {
 			return nil, errors.Join(err, errLogLost)
 		}
@@ -184,17 +182,17 @@ func (f *files) claim(c Config) error {
 		return err
 	}
 	if string(owner) != c.ID {
-		return fmt.Errorf("the directory is that of server %s", owner)
+		return fmt.Errorf("the directory belongs to server %s", owner)
 	}
-	name, err := f.keep(keyDirectory, func() ([]byte, error) { return uuid.New().MarshalBinary() })
+	name, err := f.getOrInit(keyDirectory, func() ([]byte, error) { return uuid.New().MarshalBinary() })
 	if err != nil {
 		return err
 	}
 	return f.directory.UnmarshalBinary(name)
 }
 
-// keep returns the value of a key. If there is none, it first sets what first returns.
-func (f *files) keep(key []byte, first func() ([]byte, error)) ([]byte, error) {
+// getOrInit returns the value of a key, first storing the result of first if the key is missing.
+func (f *files) getOrInit(key []byte, first func() ([]byte, error)) ([]byte, error) {
 	value, err := f.disk.Get(key)
 	if !errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return value, err
@@ -205,27 +203,27 @@ func (f *files) keep(key []byte, first func() ([]byte, error)) ([]byte, error) {
 	return value, f.disk.Set(key, value)
 }
 
-// What to do about a damaged file.
+// Advice for corrupt files.
 const (
-	logDamaged   = "keep this directory, and let this server join with an empty one, after localsnap cluster remove-dead"
-	stateDamaged = "start this server again: it makes the file anew"
+	logDamaged   = "preserve this directory, run localsnap cluster remove-dead, and rejoin this server with an empty directory"
+	stateDamaged = "restart this server to rebuild the file"
 )
 
-// advise adds to an error what to do about it.
+// advise appends the next step to a corruption or disk-full error.
 func advise(err error, damaged string) error {
 	switch {
 	case errors.Is(err, chunk.ErrDamaged):
 		return fmt.Errorf("%w; %s", err, damaged)
-	case err != nil && strings.Contains(err.Error(), unix.ENOSPC.Error()): // of some errors bbolt keeps only the words
-		return fmt.Errorf("%w; make room there, and start this server again", err)
+	case err != nil && strings.Contains(err.Error(), unix.ENOSPC.Error()): // bbolt does not wrap some errors
+		return fmt.Errorf("%w; free some disk space and restart this server", err)
 	}
 	return err
 }
 
-var errLogLost = errors.New("there is a state but no log: it has been lost, and with it what this server has voted")
+var errLogLost = errors.New("the directory has a state but no log: the log has been lost, and with it this server's votes")
 
-// reconcile makes sure that log, snapshots and state fit together, and begins
-// them if they are new.
+// reconcile verifies that the log, snapshots and state are consistent, and initializes a new
+// directory.
 func (f *files) reconcile(c Config) error {
 	snapshots, err := f.snapshots.List()
 	if err != nil {
@@ -261,9 +259,9 @@ func (f *files) reconcile(c Config) error {
 	return f.begin(c)
 }
 
-// restore replaces the state by a snapshot. Raft begins after its newest snapshot, so the
-// state must be there. Without restore Raft would find an older state, or none, if the server
-// had stopped between receiving the snapshot and installing it, or if fsm.db had been lost.
+// restore replaces the state with a snapshot. Raft resumes after its newest snapshot, so the state
+// must have reached it. The state can be older or missing if the server stopped between receiving
+// and installing the snapshot, or if fsm.db was lost.
 func (f *files) restore(snapshot string) error {
 	_, r, err := f.snapshots.Open(snapshot)
 	if err != nil {
@@ -272,8 +270,8 @@ func (f *files) restore(snapshot string) error {
 	return errors.Join(f.state.Restore(r, nil), r.Close())
 }
 
-// begin begins the log of a new cluster, or notes which one is to be joined,
-// unless either has been done.
+// begin bootstraps the log of a new cluster, or records the cluster to join, unless either has been
+// done.
 func (f *files) begin(c Config) error {
 	data, err := f.disk.Get(keyRoster)
 	if err == nil {
@@ -295,10 +293,10 @@ func (f *files) begin(c Config) error {
 	if f.kept.Cluster, err = c.Join(); err != nil {
 		return fmt.Errorf("find the cluster to join: %w", err)
 	}
-	return f.keepRoster(f.kept)
+	return f.saveRoster(f.kept)
 }
 
-func (f *files) keepRoster(r roster) error {
+func (f *files) saveRoster(r roster) error {
 	data, err := json.Marshal(r)
 	if err != nil {
 		return err

@@ -159,8 +159,8 @@ func TestCatchUpBySnapshot(t *testing.T) {
 	}
 }
 
-// A follower that got a snapshot, and then entries of a leader that died, takes those of the
-// next one in their place.
+// A follower that received a snapshot and then entries from a failed leader replaces them with the
+// next leader's.
 func TestEntriesBehindSnapshotAreReplaced(t *testing.T) {
 	t.Parallel()
 	c := newTrio(t)

@@ -10,7 +10,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// The log may be shortened at its beginning, and at its end by what was not committed.
+// The log can be truncated at its start, and at its end only by uncommitted entries.
 func TestCommittedEntriesAreKept(t *testing.T) {
 	t.Parallel()
 	g, below := newLog(t)
@@ -48,9 +48,9 @@ func backUp(t *testing.T, c Config) (restore func()) {
 	}
 }
 
-// One member gets an older copy of its directory back while another one lags: so a
-// majority agrees on a history that lacks what was answered. The one that knows it does
-// not join them in that, nor when it is started again.
+// One member is restored from an old copy of its directory while another lags, so a quorum agrees
+// on a history without an acknowledged command. The member that has the command does not follow
+// them, even after a restart.
 func TestClusterForgets(t *testing.T) {
 	t.Parallel()
 	for name, snapshot := range map[string]bool{"entries": false, "snapshot": true} {
@@ -113,7 +113,7 @@ func TestClusterForgets(t *testing.T) {
 			// What it knows is not lost.
 			alone := c.config[2]
 			alone.Dir, alone.Servers = filepath.Join(t.TempDir(), "alone"), alone.Servers[2:]
-			if err := Found(alone, c.config[2].Dir, revival); err != nil {
+			if err := Bootstrap(alone, c.config[2].Dir, revival); err != nil {
 				t.Fatal(err)
 			}
 			c.config[2] = alone

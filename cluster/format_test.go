@@ -8,8 +8,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// An older member is enough for the log to hold only what that knows. When it has been
-// upgraded, too, older ones are not taken in any more.
+// One older member keeps newer commands out of the log. Once it is upgraded, older servers cannot
+// join.
 func TestFormatIsThatOfTheOldestMember(t *testing.T) {
 	t.Parallel()
 	c := newTrio(t)

@@ -16,12 +16,12 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Found makes the directory of a member that is a cluster by itself. The cluster goes on from
-// a backup, or from the directory of a member that has survived all others and does not run.
-// That state may not be the last one: see fsm.Revive for what follows. revival.Time may be
-// wrong, and revival.Chunkservers is raised to how many the state knows. The new directory must
-// be empty or missing. Afterwards it is complete, or as it was.
-func Found(c Config, from string, revival fsm.Revive) (err error) {
+// Bootstrap creates the directory of a single-member cluster that resumes from a backup, or from
+// the directory of a stopped member that is the only survivor. That state may be outdated; see
+// [fsm.Revive]. Bootstrap corrects revival.Time if it is too low, and raises revival.Chunkservers
+// to the number in the state. The new directory must be empty or missing, and is created
+// atomically.
+func Bootstrap(c Config, from string, revival fsm.Revive) (err error) {
 	if err := c.Validate(); err != nil {
 		return err
 	}
@@ -40,12 +40,18 @@ func Found(c Config, from string, revival fsm.Revive) (err error) {
 	}
 	c.Dir = tmp
 	if err := begin(c, from, revival); err != nil {
-		return fmt.Errorf("found a cluster on %s: %w", from, err)
+		return fmt.Errorf("restore a cluster from %s: %w", from, err)
 	}
 	return durable.Replace(tmp, dir)
 }
 
-// begin makes a snapshot of the revived state, and from that what every member has.
+// Found is the former name of Bootstrap.
+//
+// Deprecated: Use [Bootstrap].
+func Found(c Config, from string, revival fsm.Revive) error { return Bootstrap(c, from, revival) }
+
+// begin revives the saved state, stores it as a Raft snapshot, and creates the member's files from
+// that.
 func begin(c Config, from string, revival fsm.Revive) error {
 	path := filepath.Join(c.Dir, "saved")
 	save := copyFile
@@ -74,7 +80,7 @@ func begin(c Config, from string, revival fsm.Revive) error {
 
 func revive(c Config, state *fsm.FSM, revival fsm.Revive) error {
 	if err := state.Check(); err != nil {
-		return fmt.Errorf("the state contradicts itself: %w", err)
+		return fmt.Errorf("the state is inconsistent: %w", err)
 	}
 	err := state.View(func(s *fsm.State) error {
 		revival.Chunkservers = max(revival.Chunkservers, len(s.Chunkservers()))
@@ -93,7 +99,7 @@ func revive(c Config, state *fsm.FSM, revival fsm.Revive) error {
 	if err != nil {
 		return err
 	}
-	_, transport := raft.NewInmemTransport("") // to encode addresses
+	_, transport := raft.NewInmemTransport("") // used only to encode addresses
 	self, _ := find(c.Servers, c.ID)
 	alone := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(self.ID), Address: raft.ServerAddress(self.Raft)}}}
 	sink, err := store.Create(1, state.Applied(), 1, alone, state.Applied(), transport)
@@ -106,14 +112,13 @@ func revive(c Config, state *fsm.FSM, revival fsm.Revive) error {
 	return sink.Close()
 }
 
-// salvage writes all that the member with a directory knows to a new file: what it has
-// applied, and what it has received besides, as that may have been acknowledged. The member
-// could go on as if nothing had happened. salvage refuses while another member answers, as the
-// cluster may not be lost.
+// salvage writes the state of the member in dir to a new file. It includes entries that the member
+// received but did not apply, because they may have been acknowledged. The member remains usable.
+// salvage fails while another member responds, because the cluster may not be lost.
 func (c Config) salvage(path, dir string) (err error) {
 	c.Dir = dir
 	if _, err := os.Stat(statePath(c)); err != nil {
-		return err // nothing is to be made here
+		return err // openFiles must not create a new member
 	}
 	f, err := openFiles(c)
 	if err != nil {
@@ -137,12 +142,12 @@ func (c Config) salvage(path, dir string) (err error) {
 	return errors.Join(f.replay(state), state.Close())
 }
 
-// alone refuses if any other member that the log names can be reached.
+// alone returns an error if any other member in the log is reachable.
 func (f *files) alone(c Config) error {
 	_, transport := raft.NewInmemTransport("")
 	members, err := raft.GetConfiguration(c.raft(nil), &machine{state: f.state, disk: f.disk}, f.disk, f.disk, f.snapshots, transport)
 	if err != nil {
-		return fmt.Errorf("read who is a member: %w", err)
+		return fmt.Errorf("read the membership: %w", err)
 	}
 	for _, m := range members.Servers {
 		if string(m.ID) == c.ID {
@@ -153,13 +158,13 @@ func (f *files) alone(c Config) error {
 		cancel()
 		if err == nil {
 			conn.Close()
-			return fmt.Errorf("server %s answers at %s: this is for when all others are lost; if they are, stop what runs there", m.ID, m.Address)
+			return fmt.Errorf("server %s responds at %s: a restore requires that all other servers are lost; if they are, stop the process at that address", m.ID, m.Address)
 		}
 	}
 	return nil
 }
 
-// replay applies everything in the log to a copy of the state.
+// replay applies the entire log to a copy of the state.
 func (f *files) replay(state *fsm.FSM) error {
 	first, err := f.disk.FirstIndex()
 	if err != nil {
@@ -177,7 +182,7 @@ func (f *files) replay(state *fsm.FSM) error {
 		}
 		m.Apply(&entry)
 	}
-	return f.disk.err() // also if the last one could not be carried out
+	return f.disk.err() // also reports a failure of the last entry
 }
 
 func copyFile(to, from string) error {
@@ -194,8 +199,8 @@ func copyFile(to, from string) error {
 	return errors.Join(err, target.Sync(), target.Close())
 }
 
-// Backup writes a copy of the state that includes everything answered before
-// the call. Its own errors are those of Read.
+// Backup writes a copy of the state that includes every command acknowledged before the call. Its
+// other errors are those of Read.
 func (n *Node) Backup(ctx context.Context, w io.Writer) error {
 	if err := n.barrier(ctx); err != nil {
 		return fmt.Errorf("back up: %w", err)
@@ -203,9 +208,8 @@ func (n *Node) Backup(ctx context.Context, w io.Writer) error {
 	return n.state.Backup(w)
 }
 
-// revived is when the cluster was last made to go on by Found, as far as this
-// member knows.
+// revived returns the Time of the last revival in this member's state; see [fsm.State.Revived].
 func (n *Node) revived() (time uint64) {
-	n.look(func(s *fsm.State) { time = s.Revived() })
+	n.view(func(s *fsm.State) { time = s.Revived() })
 	return time
 }

@@ -28,9 +28,9 @@ func (c *trio) pooled() {
 
 var revival = fsm.Revive{Time: 1 << 50, Chunkservers: 1}
 
-// One of three goes on alone with everything that it has received, whether or
-// not it had applied it, and with or without snapshots.
-func TestSurvivorGoesOnAlone(t *testing.T) {
+// A sole survivor resumes with every entry that it received, applied or not, with or without
+// snapshots.
+func TestRestoreFromSurvivor(t *testing.T) {
 	t.Parallel()
 	for _, snapshots := range []bool{false, true} {
 		t.Run(fmt.Sprint("snapshots=", snapshots), func(t *testing.T) {
@@ -55,7 +55,7 @@ func TestSurvivorGoesOnAlone(t *testing.T) {
 			alone.Dir, alone.Servers = filepath.Join(t.TempDir(), "alone"), survivor.Servers[1:2]
 			c.stop(0)
 			c.stop(1)
-			if err := Found(alone, survivor.Dir, revival); err == nil || !strings.Contains(err.Error(), "server c answers at c:1") {
+			if err := Bootstrap(alone, survivor.Dir, revival); err == nil || !strings.Contains(err.Error(), "server c responds at c:1") {
 				t.Errorf("while another member runs: %v", err)
 			}
 			c.stop(2)
@@ -65,10 +65,10 @@ func TestSurvivorGoesOnAlone(t *testing.T) {
 			if _, err := fsm.Open(statePath(survivor)); err != nil {
 				t.Fatal(err)
 			}
-			if err := Found(alone, survivor.Dir, revival); err != nil {
+			if err := Bootstrap(alone, survivor.Dir, revival); err != nil {
 				t.Fatal(err)
 			}
-			if err := Found(alone, survivor.Dir, revival); err == nil || !strings.Contains(err.Error(), "is not empty") {
+			if err := Bootstrap(alone, survivor.Dir, revival); err == nil || !strings.Contains(err.Error(), "is not empty") {
 				t.Errorf("founded again: %v", err)
 			}
 			c.config[1] = alone
@@ -91,8 +91,8 @@ func TestSurvivorGoesOnAlone(t *testing.T) {
 	}
 }
 
-// Two servers that were taken for lost come back with their disks. They are a
-// majority of the cluster that was, and learn that it goes on without them.
+// Two servers that were given up as lost return with their disks. They are a quorum of the old
+// cluster, but learn that they were replaced.
 func TestLostServersComeBack(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -103,7 +103,7 @@ func TestLostServersComeBack(t *testing.T) {
 	}
 	alone := c.config[1]
 	alone.Dir, alone.Servers = filepath.Join(t.TempDir(), "alone"), alone.Servers[1:2]
-	if err := Found(alone, c.config[1].Dir, revival); err != nil {
+	if err := Bootstrap(alone, c.config[1].Dir, revival); err != nil {
 		t.Fatal(err)
 	}
 	c.start(0)
@@ -128,9 +128,9 @@ func TestLostServersComeBack(t *testing.T) {
 	}
 }
 
-// No cluster goes on from a survivor's directory without what that can't carry out, as if it
-// had never been answered.
-func TestSurvivorsLogIsCarriedOutToItsEnd(t *testing.T) {
+// A restore from a survivor fails if part of its log cannot be applied, instead of dropping that
+// part.
+func TestRestoreAppliesEntireLog(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
 	c.pooled()
@@ -148,7 +148,7 @@ func TestSurvivorsLogIsCarriedOutToItsEnd(t *testing.T) {
 	}
 	alone := c.config[1]
 	alone.Dir, alone.Servers = filepath.Join(t.TempDir(), "alone"), alone.Servers[1:2]
-	if err := Found(alone, c.config[1].Dir, revival); err == nil || !strings.Contains(err.Error(), "unknown command") {
+	if err := Bootstrap(alone, c.config[1].Dir, revival); err == nil || !strings.Contains(err.Error(), "unknown command") {
 		t.Errorf("founded without the last command: %v", err)
 	}
 }
@@ -181,7 +181,7 @@ func TestFoundRefuses(t *testing.T) {
 		if err := os.WriteFile(path, test.content, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := Found(c, path, revival); err == nil || !strings.Contains(err.Error(), test.why) {
+		if err := Bootstrap(c, path, revival); err == nil || !strings.Contains(err.Error(), test.why) {
 			t.Errorf("%s: %v, want %q", name, err, test.why)
 		}
 	}

@@ -16,65 +16,65 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Before Raft speaks on a connection, the ends get to know each other. The one that dialled
-// sends a greeting, the other a reply, each as
+// Every connection starts with a handshake before Raft uses it. The dialer sends a greeting and the
+// listener a reply, each encoded as
 //
 //	u16 length | JSON
 //
-// Greetings keep out servers of another cluster that have got a member's address, and
-// members that have lost their directory, and with it their votes. The reply also says
-// how a member is. A caller that wants to know only that hangs up then.
+// The handshake rejects servers of another cluster that have taken over a member's address, and
+// members that have lost their directory and with it their votes. The reply also reports the
+// member's health, so a health check is a handshake followed by a close.
 
-// protocol is the version of what members say to each other. Members with different
-// versions refuse each other.
+// protocol is the version of the protocol between members. Members with different versions reject
+// each other.
 const protocol = 1
 
-// greeting says who calls whom.
+// greeting identifies the dialer and the member that it wants to reach.
 type greeting struct {
 	Protocol  int
-	Cluster   uuid.UUID // nil: not known yet
+	Cluster   uuid.UUID // uuid.Nil if not known yet
 	ID        string
 	Directory uuid.UUID
-	To        string // whom the caller means
-	Address   string // where the caller is reached; earlier versions don't say it
+	To        string // ID of the intended member
+	Address   string // the dialer's Raft address; empty from older versions
 	Revived   uint64 // see fsm.State.Revived
-	Ends      string // why the caller has given up; empty: it hasn't
+	Ends      string // the error that stopped the dialer, if any
 }
 
-// reply is the answer to a greeting.
+// reply is the response to a greeting.
 type reply struct {
 	Protocol  int
 	Cluster   uuid.UUID
 	Directory uuid.UUID
-	Begun     bool   // it has a log
-	Refusal   string // why the connection is closed; empty: it isn't
-	Expelled  bool   // the caller is not a member, which only the leader says
+	Begun     bool   // the member has a log
+	Refusal   string // why the connection is rejected; empty if it is accepted
+	Expelled  bool   // the dialer is no longer a member; normally only the leader sets this
 	Revived   uint64 // see fsm.State.Revived
 	Health    Health
 
-	// Earlier versions don't say these.
+	// Older versions omit these fields.
 	ID      string
-	Address string            // where it is reached itself
-	Members map[string]string // where it would look for the members
+	Address string            // the member's own Raft address
+	Members map[string]string // its best guess of each member's address
 }
 
-// Health is how a member is, in its own words.
+// Health is a member's self-reported status.
 type Health struct {
-	Applied uint64        // index of the last log entry that is in its state
-	Silent  time.Duration // since it heard of the leader, or began; 0: it leads
+	Applied uint64        // index of the last applied log entry
+	Silent  time.Duration // time since it last heard from the leader, or started; 0 on the leader
 	Version string        // see Config
-	Format  uint64        // the newest that it knows, see fsm.Format; 0: the first
-	Digest  fsm.Digest    // of its state, as of an entry that all members take theirs of
+	Format  uint64        // newest supported format (see fsm.Format); 0 from the first release
+	Digest  fsm.Digest    // digest of its state at the last entry at which members compare
 }
 
-// door is the member's network with greetings.
-type door struct {
+// handshakeLayer is the raft.StreamLayer: a stream whose connections start with a handshake.
+type handshakeLayer struct {
 	*stream
 	node *Node
 }
 
 // Accept implements net.Listener.
-func (d door) Accept() (net.Conn, error) {
+func (d handshakeLayer) Accept() (net.Conn, error) {
 	if err := d.node.awaitRaft(); err != nil {
 		return nil, err
 	}
@@ -85,8 +85,8 @@ func (d door) Accept() (net.Conn, error) {
 	return &caller{Conn: c, node: d.node}, nil
 }
 
-// Dial implements raft.StreamLayer. Raft passes the member's id as the address: see byID.
-func (d door) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+// Dial implements raft.StreamLayer. Raft passes the member's ID as the address; see byID.
+func (d handshakeLayer) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	if err := d.node.awaitRaft(); err != nil {
 		return nil, err
 	}
@@ -94,9 +94,9 @@ func (d door) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, erro
 	defer cancel()
 	s, ok := d.node.seat(string(id))
 	if !ok {
-		return nil, fmt.Errorf("server %s is no member", id)
+		return nil, fmt.Errorf("server %s is not a member", id)
 	}
-	conn, _, err := d.node.call(ctx, string(id), d.node.places(s)...)
+	conn, _, err := d.node.call(ctx, string(id), d.node.candidates(s)...)
 	return conn, err
 }
 
@@ -110,8 +110,8 @@ func (n *Node) awaitRaft() error {
 	}
 }
 
-// caller is a connection that has been accepted. The greeting is read by the first
-// Read, so that one slow caller does not hold up Accept.
+// caller is an accepted connection. The first Read performs the handshake, so that a slow peer does
+// not block Accept.
 type caller struct {
 	net.Conn
 	node *Node
@@ -128,8 +128,8 @@ func (c *caller) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// greet connects to an address and greets the member that is to be there. The reply
-// counts even if it is a refusal, which is an error.
+// greet connects to the member id at address and performs the handshake. If the member rejects the
+// connection, greet returns both its reply and an error.
 func (n *Node) greet(ctx context.Context, id, address string) (_ net.Conn, r reply, err error) {
 	conn, err := n.stream.connect(ctx, address)
 	if err != nil {
@@ -147,7 +147,7 @@ func (n *Node) greet(ctx context.Context, id, address string) (_ net.Conn, r rep
 		n.retire()
 	}
 	if err == nil {
-		n.hear(r)
+		n.learnFrom(r)
 		err = n.check(id, r)
 	}
 	if err != nil {
@@ -158,16 +158,16 @@ func (n *Node) greet(ctx context.Context, id, address string) (_ net.Conn, r rep
 	return conn, r, nil
 }
 
-// hello is what this member says to another one.
+// hello returns this member's greeting to another member.
 func (n *Node) hello(to string) greeting {
 	return greeting{
 		Protocol: protocol, Cluster: n.Cluster(), ID: n.self.ID, Directory: n.directory, To: to, Address: n.self.Raft, Revived: n.revived(),
 	}
 }
 
-// part tells the others why this member has given up, so that they can tell whoever asks for
-// it. The member's own stream is closed.
-func (n *Node) part(cause error) {
+// announceFailure sends the error that stopped this member to the others, which report it to
+// operators. It dials directly, because the member's stream is already closed.
+func (n *Node) announceFailure(cause error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*n.config.Timeout)
 	defer cancel()
 	var calls sync.WaitGroup
@@ -177,7 +177,7 @@ func (n *Node) part(cause error) {
 		}
 		last := n.hello(string(s.ID))
 		last.Ends = fmt.Sprintf("%.1000v", cause)
-		for _, address := range n.places(s) {
+		for _, address := range n.candidates(s) {
 			calls.Go(func() {
 				conn, err := n.config.Dial(ctx, address)
 				if err != nil {
@@ -186,7 +186,7 @@ func (n *Node) part(cause error) {
 				defer conn.Close()
 				defer context.AfterFunc(ctx, func() { conn.Close() })()
 				if send(conn, last) == nil {
-					_ = receive(conn, new(reply)) // it has heard then
+					_ = receive(conn, new(reply)) // wait until the peer has read it
 				}
 			})
 		}
@@ -194,7 +194,7 @@ func (n *Node) part(cause error) {
 	calls.Wait()
 }
 
-// check refuses a reply that is not from the member that was meant.
+// check returns an error if r is a rejection or does not come from the intended member.
 func (n *Node) check(meant string, r reply) error {
 	mine := n.Cluster()
 	switch {
@@ -203,7 +203,7 @@ func (n *Node) check(meant string, r reply) error {
 	case r.Protocol != protocol:
 		return otherProtocol(r.Protocol)
 	case foreign(mine, r.Cluster):
-		return fmt.Errorf("is of cluster %s, not %s", r.Cluster, mine)
+		return fmt.Errorf("belongs to cluster %s, not %s", r.Cluster, mine)
 	case n.impostor(meant, r.Directory):
 		return errDirectory
 	}
@@ -211,17 +211,16 @@ func (n *Node) check(meant string, r reply) error {
 }
 
 func otherProtocol(theirs int) error {
-	return fmt.Errorf("is of another version: servers speak protocol %d there and %d here", theirs, protocol)
+	return fmt.Errorf("has an incompatible version: it speaks protocol %d, and this server speaks %d", theirs, protocol)
 }
 
-// foreign reports whether two clusters are known to be different ones.
+// foreign reports whether two cluster IDs are both known and differ.
 func foreign(a, b uuid.UUID) bool { return a != uuid.Nil && b != uuid.Nil && a != b }
 
-// errDirectory: a member's name is used on another directory than its own.
-var errDirectory = errors.New("has another directory than the member of that name: if that one's is lost, remove it first, or use another name")
+// errDirectory means that a server uses a member's ID with a different data directory.
+var errDirectory = errors.New("has a different data directory than the member with that ID: if the directory was lost, remove the member first, or use another ID")
 
-// answer answers the greeting on a connection. An error means that the
-// connection is of no use.
+// answer performs the listener's side of the handshake. After an error the connection is unusable.
 func (n *Node) answer(conn net.Conn) error {
 	ctx, cancel := context.WithTimeout(n.stream.ctx, 5*n.config.Timeout)
 	defer cancel()
@@ -243,7 +242,7 @@ func (n *Node) answer(conn net.Conn) error {
 	return nil
 }
 
-// reply returns what a caller is told.
+// reply returns the response to a greeting.
 func (n *Node) reply(ctx context.Context, g greeting) reply {
 	r := n.introduction()
 	_, member := n.seat(g.ID)
@@ -252,7 +251,7 @@ func (n *Node) reply(ctx context.Context, g greeting) reply {
 		r.Refusal = otherProtocol(g.Protocol).Error()
 		return r
 	case foreign(r.Cluster, g.Cluster):
-		r.Refusal = fmt.Sprintf("is of cluster %s, not %s", r.Cluster, g.Cluster)
+		r.Refusal = fmt.Sprintf("belongs to cluster %s, not %s", r.Cluster, g.Cluster)
 		return r
 	case g.To != n.self.ID:
 		r.Refusal = fmt.Sprintf("is server %s", n.self.ID)
@@ -260,28 +259,28 @@ func (n *Node) reply(ctx context.Context, g greeting) reply {
 	case n.impostor(g.ID, g.Directory):
 		r.Refusal = fmt.Sprintf("server %s %v", g.ID, errDirectory)
 	case !member && g.Revived < r.Revived:
-		// The caller was taken for lost. Raft would let it lead this member, too.
-		r.Refusal, r.Expelled = "the cluster goes on without server "+g.ID, true
+		// The dialer was given up as lost in a restore. Raft would still accept it as a leader.
+		r.Refusal, r.Expelled = "the cluster was restored without server "+g.ID, true
 		return r
 	case member:
 		n.learn(g.ID, g.Address)
 		return r
 	}
-	// The caller was no member when it called. If a log entry made since is committed,
-	// so is the configuration without it.
+	// The dialer was not a member when it connected. If a newer entry commits, then the
+	// configuration without it is committed too.
 	r.Expelled = n.raft.State() == raft.Leader && n.barrier(ctx) == nil
 	return r
 }
 
-// introduction is what everybody is told.
+// introduction returns the fields of a reply that are the same for every dialer.
 func (n *Node) introduction() reply {
 	return reply{
 		Protocol: protocol, Cluster: n.Cluster(), Directory: n.directory, Begun: n.raft.LastIndex() > 0, Revived: n.revived(), Health: n.health(),
-		ID: n.self.ID, Address: n.self.Raft, Members: n.whoIsWhere(),
+		ID: n.self.ID, Address: n.self.Raft, Members: n.memberAddresses(),
 	}
 }
 
-// health is how this member is.
+// health returns this member's status.
 func (n *Node) health() Health {
 	h := Health{Applied: n.raft.AppliedIndex(), Version: n.config.Version, Format: n.config.format, Digest: n.state.Taken()}
 	if n.raft.State() != raft.Leader {
@@ -290,7 +289,7 @@ func (n *Node) health() Health {
 	return h
 }
 
-// send writes one message of the greeting.
+// send writes one handshake message.
 func send(w io.Writer, message any) error {
 	body, err := json.Marshal(message)
 	if err != nil {
@@ -300,18 +299,18 @@ func send(w io.Writer, message any) error {
 	return err
 }
 
-// receive reads one message of the greeting, and nothing of what follows.
+// receive reads one handshake message, and no bytes beyond it.
 func receive(r io.Reader, message any) error {
 	var length [2]byte
 	if _, err := io.ReadFull(r, length[:]); err != nil {
-		return fmt.Errorf("no greeting: %w", err)
+		return fmt.Errorf("read the handshake: %w", err)
 	}
 	body := make([]byte, binary.BigEndian.Uint16(length[:]))
 	if _, err := io.ReadFull(r, body); err != nil {
-		return fmt.Errorf("half a greeting: %w", err)
+		return fmt.Errorf("truncated handshake: %w", err)
 	}
 	if err := json.Unmarshal(body, message); err != nil {
-		return fmt.Errorf("not a greeting: %w", err)
+		return fmt.Errorf("invalid handshake: %w", err)
 	}
 	return nil
 }

@@ -16,17 +16,17 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/meter"
 )
 
-// disk is where Raft keeps its log, term and vote.
+// disk stores Raft's log, term and vote.
 type disk interface {
 	raft.LogStore
 	raft.StableStore
 	Close() error
 }
 
-// guard is a disk that breaks for good: nothing succeeds after a write has failed or taken
-// longer than limit, after something was found to be damaged, or after the cluster wants what
-// the disk had answered to be forgotten. Raft itself would go on. The guard also marks the
-// entries of the log: see markLen.
+// guard is a fail-stop wrapper around a disk. Every operation fails once a write has failed or
+// exceeded limit, corruption has been found, or Raft has tried to truncate committed entries. Raft
+// alone would continue in these cases. The guard also adds a checksum to each log entry; see
+// markLen.
 type guard struct {
 	disk
 	path   string
@@ -34,9 +34,9 @@ type guard struct {
 	broken chan struct{} // closed when err is set
 	writes meter.Durations
 
-	marked    uint64        // entries from this one on have a mark
-	last      atomic.Uint64 // entry of the log
-	committed atomic.Uint64 // the last entry known to be
+	marked    uint64        // index from which every entry must have a mark
+	last      atomic.Uint64 // index of the last log entry
+	committed atomic.Uint64 // highest index known to be committed
 
 	once  sync.Once
 	cause error
@@ -46,15 +46,15 @@ func newGuard(d disk, path string, limit time.Duration) *guard {
 	return &guard{disk: d, path: path, limit: limit, broken: make(chan struct{})}
 }
 
-// breaks makes all writes fail from now on, with the first cause given.
-func (g *guard) breaks(cause error) {
+// fail makes all further operations fail. The first cause wins.
+func (g *guard) fail(cause error) {
 	g.once.Do(func() {
 		g.cause = cause
 		close(g.broken)
 	})
 }
 
-// err says why the disk is broken, if it is.
+// err returns the cause of the failure, or nil.
 func (g *guard) err() error {
 	select {
 	case <-g.broken:
@@ -64,9 +64,8 @@ func (g *guard) err() error {
 	}
 }
 
-// watch breaks the disk unless the function that it returns is called in time.
-// The time is counted in pieces: one that this process has slept through, on a
-// machine that was paused, says nothing about the disk.
+// watch fails the disk unless done is called within the limit. It counts the time in steps, so that
+// a pause of the process or machine costs only one step and is not blamed on the disk.
 func (g *guard) watch(what string) (done func()) {
 	const pieces = 8
 	var over atomic.Bool
@@ -78,7 +77,7 @@ func (g *guard) watch(what string) (done func()) {
 			case piece < pieces:
 				count(piece + 1)
 			default:
-				g.breaks(fmt.Errorf("%s: the disk takes longer than %v", what, g.limit))
+				g.fail(fmt.Errorf("%s: the disk takes longer than %v", what, g.limit))
 			}
 		})
 	}
@@ -89,7 +88,7 @@ func (g *guard) watch(what string) (done func()) {
 	}
 }
 
-// write carries out a write and confirms it only if no write has failed.
+// write runs op, and succeeds only if the disk has not failed before or during it.
 func (g *guard) write(what string, op func() error) error {
 	if err := g.err(); err != nil {
 		return err
@@ -99,19 +98,19 @@ func (g *guard) write(what string, op func() error) error {
 	err := bolt.Try(g.path, op)
 	done()
 	if err != nil {
-		g.breaks(fmt.Errorf("%s: %w", what, advise(err, logDamaged)))
+		g.fail(fmt.Errorf("%s: %w", what, advise(err, logDamaged)))
 	}
 	return g.err()
 }
 
-// read carries out a read. Errors other than damage are those of op.
+// read runs op and returns its error. Corruption also fails the disk.
 func (g *guard) read(op func() error) error {
 	if err := g.err(); err != nil {
 		return err
 	}
 	err := advise(bolt.Try(g.path, op), logDamaged)
 	if errors.Is(err, chunk.ErrDamaged) {
-		g.breaks(err)
+		g.fail(err)
 	}
 	return err
 }
@@ -128,8 +127,8 @@ func (g *guard) StoreLogs(entries []*raft.Log) error {
 	}
 	first, last := entries[0].Index, entries[len(entries)-1].Index
 	return g.write("write the log", func() error {
-		// After a snapshot that leaves out a part of it, what the log had before is of no
-		// use: nobody knows whether it was committed.
+		// A snapshot has left a gap. Drop the entries before it, because it is unknown whether they
+		// were committed.
 		if old := g.last.Load(); old != 0 && first > old+1 {
 			if err := g.disk.DeleteRange(0, old); err != nil {
 				return err
@@ -146,7 +145,7 @@ func (g *guard) GetLog(index uint64, l *raft.Log) error {
 	return err
 }
 
-// entry is GetLog, and returns what the entry's mark says, if it has one.
+// entry is like GetLog, but also returns the commit index in the entry's mark, if it has one.
 func (g *guard) entry(index uint64, l *raft.Log) (committed uint64, marked bool, err error) {
 	err = g.read(func() error {
 		if err := g.disk.GetLog(index, l); err == raft.ErrLogNotFound {
@@ -168,13 +167,13 @@ func (g *guard) mismatch(index uint64) error {
 	return fmt.Errorf("%s: %w: entry %d does not match its checksum", g.path, chunk.ErrDamaged, index)
 }
 
-// DeleteRange shortens the log, at its beginning when a snapshot has that, or at its end
-// when the leader has other entries there.
+// DeleteRange removes a prefix of the log that a snapshot covers, or a suffix that conflicts with
+// the leader's log.
 func (g *guard) DeleteRange(first, last uint64) error {
 	if committed := g.committed.Load(); first <= committed && last >= g.last.Load() {
 		return g.end(forgotten(committed))
 	}
-	return g.write("shorten the log", func() error {
+	return g.write("truncate the log", func() error {
 		if last >= g.last.Load() {
 			g.last.Store(first - 1)
 		}
@@ -182,21 +181,21 @@ func (g *guard) DeleteRange(first, last uint64) error {
 	})
 }
 
-// commits notes that an entry is known to be committed. The log keeps that with the next
-// entries, which costs nothing: a server that dies before there are any, the leader's next
-// tick at the latest, has not seen it.
+// commits records that an entry is committed. The index is persisted at no cost in the marks of
+// later entries, at the latest with the leader's next tick. A server that crashes before then
+// forgets it.
 func (g *guard) commits(index uint64) {
 	if index > g.committed.Load() {
 		g.committed.Store(index)
 	}
 }
 
-// end breaks the disk, and keeps the member from being started again.
+// end fails the disk and prevents the member from starting again.
 func (g *guard) end(cause error) error {
 	if err := g.Set(keyEnded, []byte(cause.Error())); err != nil {
 		return err
 	}
-	g.breaks(cause)
+	g.fail(cause)
 	return g.err()
 }
 
@@ -204,7 +203,7 @@ func (g *guard) Set(key, value []byte) error {
 	return g.write("write the vote", func() error { return g.disk.Set(key, value) })
 }
 
-// SetUint64 keeps a number with its checksum behind it, where earlier versions don't look.
+// SetUint64 stores a number followed by a checksum, which older versions ignore.
 func (g *guard) SetUint64(key []byte, value uint64) error {
 	return g.write("write the term", func() error {
 		b := binary.BigEndian.AppendUint64(nil, value)
@@ -246,7 +245,8 @@ func (g *guard) LastIndex() (index uint64, err error) {
 	return index, err
 }
 
-// Close closes the disk. Where bbolt has come upon damage, it may hold its locks for ever.
+// Close closes the disk. After corruption it uses a timeout, because bbolt may never release its
+// locks.
 func (g *guard) Close() error {
 	if errors.Is(g.err(), chunk.ErrDamaged) {
 		within(g.limit/8, func() { _ = g.disk.Close() })

@@ -112,8 +112,8 @@ func TestGuardBoundsWrites(t *testing.T) {
 	}
 }
 
-// A process that has stood still does not take its disk for slow.
-func TestGuardForgivesStandstill(t *testing.T) {
+// A pause of the process is not mistaken for a slow disk.
+func TestGuardToleratesPause(t *testing.T) {
 	t.Parallel()
 	const limit = 2 * time.Second
 	if os.Getenv("LOCALSNAP_STAND_STILL") != "" { // the process that does
@@ -130,7 +130,7 @@ func TestGuardForgivesStandstill(t *testing.T) {
 		}
 		return
 	}
-	child := exec.Command(os.Args[0], "-test.run=^TestGuardForgivesStandstill$")
+	child := exec.Command(os.Args[0], "-test.run=^TestGuardToleratesPause$")
 	child.Env = append(os.Environ(), "LOCALSNAP_STAND_STILL=yes")
 	in, err := child.StdinPipe()
 	if err != nil {
@@ -171,8 +171,8 @@ func startOnFaultyDisks(t *testing.T) (c *trio, disks []*faulty) {
 	return c, disks
 }
 
-// A leader whose disk fails or hangs is replaced, although its heartbeats need
-// no disk, and confirms nothing any more.
+// A leader whose disk fails or hangs acknowledges nothing more and is replaced, although its
+// heartbeats need no disk.
 func TestLeaderWithBadDisk(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -229,7 +229,7 @@ func TestLeaderWithBadDisk(t *testing.T) {
 	}
 }
 
-// A term that can't be written is the end of a member, but no panic.
+// A failure to write the term stops the member without a panic.
 func TestTermCantBeWritten(t *testing.T) {
 	t.Parallel()
 	c, disks := startOnFaultyDisks(t)
@@ -249,9 +249,9 @@ func TestTermCantBeWritten(t *testing.T) {
 	}
 }
 
-// Nor is a command that the state does not understand, or has no room for. Nobody is told
-// that it was carried out.
-func TestStateCantGoOn(t *testing.T) {
+// A command that the state cannot decode or store stops the member without a panic, and is not
+// acknowledged.
+func TestStateMachineFailure(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
 	c.put(1, "one")
@@ -279,7 +279,7 @@ func TestCloseGivesUpOnDisk(t *testing.T) {
 	<-n.Failed()
 	c.node[bad] = nil
 	promptly(t, "Close", func() {
-		if err := n.Close(); err == nil || !strings.Contains(err.Error(), "does not return") {
+		if err := n.Close(); err == nil || !strings.Contains(err.Error(), "is hanging") {
 			t.Errorf("Close while a write hangs: %v", err)
 		}
 	})
@@ -293,9 +293,8 @@ func TestCloseGivesUpOnDisk(t *testing.T) {
 	}
 }
 
-// A caller that has asked a member that gives up is answered, also if the state has yet to
-// come to what was asked.
-func TestWhoGivesUpAnswers(t *testing.T) {
+// A member that stops still completes its pending requests, even those that are not applied yet.
+func TestStoppedMemberCompletesRequests(t *testing.T) {
 	t.Parallel()
 	for range 3 {
 		c := newMembers(t, "a")
@@ -311,7 +310,7 @@ func TestWhoGivesUpAnswers(t *testing.T) {
 			})
 		}
 		c.put(2, "among them")
-		n.disk.breaks(errDisk)
+		n.disk.fail(errDisk)
 		promptly(t, "answers", asking.Wait)
 	}
 }

@@ -62,8 +62,8 @@ func (h *history) add(o porcupine.Operation) {
 	h.operations = append(h.operations, o)
 }
 
-// TestLinearizable lets clients ask any member, while members die, come back
-// and are cut off, and judges what they were answered.
+// TestLinearizable checks the history of clients that query any member while members crash, restart
+// and are partitioned.
 func TestLinearizable(t *testing.T) {
 	t.Parallel()
 	const clients, keys, rounds = 6, 3, 6

@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// raftLog passes what the library has to say on to l, all of it at debug: what
-// matters of it, a Node says itself.
+// raftLog returns a logger that forwards the Raft library's messages to l at debug level. Node logs
+// the important events itself.
 func raftLog(l *slog.Logger) hclog.Logger {
 	logger := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
 	logger.RegisterSink(sink{l})

@@ -13,16 +13,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Each server marks the entries of its log when it stores them, in a field that Raft
-// leaves to its users:
+// Each server adds a mark to the log entries that it stores, in the Extensions field:
 //
-//	u64 index of the last entry that it knew to be committed
-//	u32 CRC-32C of that, and of the entry's index, term, type and data
+//	u64 index of the last entry known to be committed
+//	u32 CRC-32C of that index and of the entry's index, term, type and data
 //
-// The state is made from the log after a crash, and other servers get it from there: so
-// damage that nobody notices would become the truth. Nobody else sees a mark. Entries of
-// earlier versions have none, nor do those that such a version has added since; the log
-// notes from which entry on there must be one.
+// The log rebuilds the state after a crash and is replicated to other servers, so undetected
+// corruption would spread. Marks are local and never sent. Older versions write entries without
+// marks, also after a downgrade, so raft.db records the index from which marks are required.
 const markLen = 12
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -38,8 +36,8 @@ func markSum(l *raft.Log, committed []byte) uint32 {
 	return crc32.Update(crc32.Checksum(b, castagnoli), castagnoli, l.Data)
 }
 
-// checkMark returns what the mark of an entry says, if it has one, and whether that is
-// the entry's.
+// checkMark returns the commit index in an entry's mark, whether it has a mark, and whether the
+// checksum matches. An unmarked entry is ok.
 func checkMark(l *raft.Log) (committed uint64, marked, ok bool) {
 	if len(l.Extensions) != markLen {
 		return 0, false, true
@@ -47,8 +45,8 @@ func checkMark(l *raft.Log) (committed uint64, marked, ok bool) {
 	return binary.BigEndian.Uint64(l.Extensions), true, binary.BigEndian.Uint32(l.Extensions[8:]) == markSum(l, l.Extensions)
 }
 
-// review reads the whole log, so that Raft finds in it what it needs, and learns from it
-// what was committed. The newest snapshot is of an entry, too; 0: there is none.
+// review verifies the entire log before Raft uses it, and recovers the commit index from the marks.
+// snapshot is the index of the newest snapshot, or 0.
 func (g *guard) review(snapshot uint64) error {
 	first, err := g.FirstIndex()
 	if err != nil {
@@ -65,15 +63,15 @@ func (g *guard) review(snapshot uint64) error {
 	must := cmp.Or(noted, last+1)
 	g.commits(snapshot)
 	g.last.Store(last)
-	g.marked = last + 1 // until it is known
-	seen := false       // a mark; behind the last one an earlier version has gone on
+	g.marked = last + 1 // provisional, until the scan is done
+	seen := false       // whether a mark was found; entries after the last one are from an older version
 	for i := last; i >= max(first, 1); i-- {
 		committed, marked, err := g.entry(i, new(raft.Log))
 		switch {
 		case err == raft.ErrLogNotFound && i > snapshot:
-			err = g.read(func() error { return fmt.Errorf("%s: %w: it has no entry %d", g.path, chunk.ErrDamaged, i) })
+			err = g.read(func() error { return fmt.Errorf("%s: %w: entry %d is missing", g.path, chunk.ErrDamaged, i) })
 		case err == raft.ErrLogNotFound: // see StoreLogs
-			err = g.write("shorten the log", func() error { return g.disk.DeleteRange(first, i) })
+			err = g.write("truncate the log", func() error { return g.disk.DeleteRange(first, i) })
 			first = i + 1
 		case marked:
 			seen = true

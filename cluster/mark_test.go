@@ -52,7 +52,7 @@ func (c *trio) refusedToOpen(i int) error {
 	return err
 }
 
-// A member does not make its state from a log that is damaged.
+// A member does not rebuild its state from a corrupt log.
 func TestDamagedLogIsRefused(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -69,7 +69,7 @@ func TestDamagedLogIsRefused(t *testing.T) {
 	c.has(1, "truth")
 }
 
-// Nor from a snapshot that is.
+// A member does not rebuild its state from a corrupt snapshot.
 func TestDamagedSnapshotIsRefused(t *testing.T) {
 	t.Parallel()
 	c := newTrio(t)
@@ -100,7 +100,7 @@ func TestDamagedSnapshotIsRefused(t *testing.T) {
 	}
 }
 
-// A leader whose log gets damaged sends nothing of it, and gives up.
+// A leader stops instead of replicating a corrupt entry.
 func TestDamagedEntryIsNotSent(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -144,8 +144,8 @@ func bare(t *testing.T, c Config, n, but uint64) {
 	}
 }
 
-// An earlier version may go on with the log for a while, and hand it back. But an entry
-// that had a mark can't have lost it.
+// An older version may append unmarked entries during a downgrade, but an entry that had a mark
+// must still have it.
 func TestEarlierVersionGoesOn(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -189,8 +189,8 @@ func entries(from, to uint64) (entries []*raft.Log) {
 	return entries
 }
 
-// Marks are nobody else's business.
-func TestMarksStayHere(t *testing.T) {
+// Marks are not replicated.
+func TestMarksAreNotReplicated(t *testing.T) {
 	t.Parallel()
 	g, below := newLog(t)
 	sent := entries(1, 3)
@@ -206,8 +206,8 @@ func TestMarksStayHere(t *testing.T) {
 	}
 }
 
-// Term and vote are checked, too. An earlier version has kept them without a checksum, and
-// reads them with one.
+// The term and the vote have checksums, in a form that is compatible with older versions in both
+// directions.
 func TestNumbersAreChecked(t *testing.T) {
 	t.Parallel()
 	g, below := newLog(t)
@@ -249,7 +249,7 @@ func TestReviewClosesGap(t *testing.T) {
 	}
 }
 
-// After a snapshot that leaves out a part, the log goes on without what it had.
+// A snapshot that leaves a gap drops the earlier entries.
 func TestLogHasNoGap(t *testing.T) {
 	t.Parallel()
 	g, _ := newLog(t)

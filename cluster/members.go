@@ -13,40 +13,39 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Member is a server of the cluster, as another one finds it.
+// Member describes a server of the cluster, as seen by another member.
 type Member struct {
 	Server
-	Voter  bool // false: it is being brought up to date, and becomes one then
+	Voter  bool // false while it is catching up after joining
 	Leader bool
-	Health *Health // nil: it does not answer
-	Fault  string  // why it has given up, or what is wrong with it, as far as that is known
+	Health *Health // nil if it does not respond
+	Fault  string  // why it has stopped or is faulty, if known
 }
 
-// Membership tells who makes up the cluster, and changes it. Only the leader can change it. A
-// refusal is an *fsm.Error; other errors are those of [Node.Apply]. All changes may be
-// repeated.
+// Membership lists and changes the members of the cluster. Only the leader can change them. A
+// rejected change returns an *fsm.Error; other errors are those of [Node.Apply]. All changes are
+// idempotent.
 type Membership interface {
-	// Members returns all members, and asks each how it is.
+	// Members returns all members and queries the health of each.
 	Members(context.Context) []Member
-	// Join takes in a server that runs and waits for it. The server gets the log, and a vote
-	// when it has caught up.
+	// Join admits a running server that is waiting to join. The server receives the log, and
+	// becomes a voter when it has caught up.
 	Join(context.Context, Server) error
-	// Remove takes a member out of the cluster. The member must run, or, if dead is set, must
-	// not. A majority of those that stay must run. A leader that is to be removed hands its
-	// leadership over first, and the next leader is to be asked.
+	// Remove removes a member. The member must be running or, if dead is set, down, and a quorum of
+	// the remaining members must be running. A leader that is asked to remove itself transfers
+	// leadership and returns ErrNotLeader; the caller retries at the new leader.
 	Remove(ctx context.Context, id string, dead bool) error
-	// Transfer makes another member the leader: the one named, or else the one
-	// that is most up to date.
+	// Transfer transfers leadership to the member id or, if id is empty, to the most up-to-date
+	// member.
 	Transfer(ctx context.Context, id string) error
 }
 
-// seat is a member in Raft's configuration, which is replicated and the one
-// truth about who is a member, and where.
+// seat is an entry of Raft's replicated configuration, which is the only authority on membership.
 type seat raft.Server
 
 func (s seat) votes() bool { return s.Suffrage == raft.Voter }
 
-// seats are the members as far as this one knows.
+// seats returns this member's current Raft configuration.
 func (n *Node) seats() []seat {
 	var seats []seat
 	for _, s := range n.raft.GetConfiguration().Configuration().Servers {
@@ -64,7 +63,7 @@ func (n *Node) seat(id string) (seat, bool) {
 	return seats[i], true
 }
 
-// Servers returns all members, as far as this one knows.
+// Servers returns the members in this member's current configuration.
 func (n *Node) Servers() []Server {
 	var servers []Server
 	for _, s := range n.seats() {
@@ -73,38 +72,36 @@ func (n *Node) Servers() []Server {
 	return servers
 }
 
-// Cluster is the cluster's id, or uuid.Nil if it has none yet.
+// Cluster returns the cluster's ID, or uuid.Nil if it has none yet.
 func (n *Node) Cluster() uuid.UUID { return n.roster().Cluster }
 
-// roster tells by what the cluster and its members are recognised. It is part of the state.
-// raft.db keeps a copy of it for the time after a crash, when the state is made anew.
+// roster holds the IDs that identify the cluster and its members' directories. It is part of the
+// state. raft.db stores a copy for use after a crash, while the state is being rebuilt.
 type roster struct {
-	Applied     uint64               // index of a log entry as of which it is so
-	Cluster     uuid.UUID            // uuid.Nil: not known
-	Directories map[string]uuid.UUID // of the members that a leader has met
+	Applied     uint64               // log index at which the roster was read
+	Cluster     uuid.UUID            // uuid.Nil if unknown
+	Directories map[string]uuid.UUID // by member ID, for the members that a leader has contacted
 }
 
-// look shows the state as far as this member knows it. When the member is closed, it
-// shows nothing.
-func (n *Node) look(fn func(*fsm.State)) {
+// view calls fn with this member's current state, unless the member is closed.
+func (n *Node) view(fn func(*fsm.State)) {
 	_ = n.state.View(func(s *fsm.State) error { fn(s); return nil })
 }
 
 func (n *Node) roster() roster {
 	r := roster{Applied: n.state.Applied()}
-	n.look(func(s *fsm.State) { r.Cluster, r.Directories = s.Settings().Cluster, s.Servers() })
+	n.view(func(s *fsm.State) { r.Cluster, r.Directories = s.Settings().Cluster, s.Servers() })
 	if r.Applied < n.kept.Applied {
 		r = n.kept
 	}
 	r.Cluster = cmp.Or(r.Cluster, n.kept.Cluster)
 	if r.Directories[n.self.ID] != n.directory {
-		r.Directories = nil // those of another cluster, whose state was restored here
+		r.Directories = nil // they belong to the cluster whose state was restored here
 	}
 	return r
 }
 
-// impostor reports whether the member with an id is known to have another directory
-// than this one.
+// impostor reports whether the member id is recorded with a different directory ID.
 func (n *Node) impostor(id string, directory uuid.UUID) bool {
 	noted, ok := n.roster().Directories[id]
 	_, member := n.seat(id)
@@ -114,7 +111,7 @@ func (n *Node) impostor(id string, directory uuid.UUID) bool {
 // Members implements Membership.
 func (n *Node) Members(ctx context.Context) []Member {
 	seats := n.seats()
-	replies := n.ask(ctx, seats, 2*n.config.Timeout, 0)
+	replies := n.poll(ctx, seats, 2*n.config.Timeout, 0)
 	_, leader := n.raft.LeaderWithID()
 	var members []Member
 	for _, s := range seats {
@@ -125,7 +122,7 @@ func (n *Node) Members(ctx context.Context) []Member {
 		} else {
 			m.Health = &r.Health
 			if mine, its := n.state.Taken(), r.Health.Digest; its != mine && its.Index == mine.Index {
-				m.Fault = "it has another state than server " + n.self.ID
+				m.Fault = "its state differs from that of server " + n.self.ID
 			}
 		}
 		members = append(members, m)
@@ -134,10 +131,10 @@ func (n *Node) Members(ctx context.Context) []Member {
 	return members
 }
 
-// ask calls members until each has replied that it has applied an entry, or patience
-// is over. It returns their last replies.
-func (n *Node) ask(ctx context.Context, seats []seat, patience time.Duration, entry uint64) map[raft.ServerID]reply {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// poll queries members until each has applied entry or the timeout expires, and returns the last
+// reply of each.
+func (n *Node) poll(ctx context.Context, seats []seat, timeout time.Duration, entry uint64) map[raft.ServerID]reply {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	defer context.AfterFunc(n.stream.ctx, cancel)()
 	var mu sync.Mutex
@@ -163,24 +160,24 @@ func (n *Node) ask(ctx context.Context, seats []seat, patience time.Duration, en
 	return replies
 }
 
-// inquire calls a member, perhaps this one, only for its reply.
+// inquire returns the handshake reply of a member, which may be this one.
 func (n *Node) inquire(ctx context.Context, s seat) (reply, error) {
-	return n.inquireAt(ctx, string(s.ID), n.places(s)...)
+	return n.inquireAt(ctx, string(s.ID), n.candidates(s)...)
 }
 
-func (n *Node) inquireAt(ctx context.Context, id string, places ...string) (reply, error) {
+func (n *Node) inquireAt(ctx context.Context, id string, addresses ...string) (reply, error) {
 	if id == n.self.ID {
 		return n.introduction(), nil
 	}
-	conn, r, err := n.call(ctx, id, places...)
+	conn, r, err := n.call(ctx, id, addresses...)
 	if err == nil {
 		conn.Close()
 	}
 	return r, err
 }
 
-// Seated reports whether the cluster has this member, and at its present address,
-// as far as it knows.
+// Seated reports whether this server is in its own Raft configuration, and whether it is there with
+// its current address.
 func (n *Node) Seated() (member, here bool) {
 	s, member := n.seat(n.self.ID)
 	return member, member && n.config.Locate(n.self.ID, string(s.Address)).Raft == n.self.Raft

@@ -38,7 +38,7 @@ func (c *trio) welcome(id string) int {
 	return i
 }
 
-// ask has whoever leads change the membership, until that is done or refused.
+// ask retries a membership change at the current leader until it succeeds or is rejected.
 func (c *trio) ask(change func(ctx context.Context, leader *Node) error) (err error) {
 	c.t.Helper()
 	c.until("a change of the membership", func() bool {
@@ -141,7 +141,7 @@ func TestGrowAndShrink(t *testing.T) {
 	}
 }
 
-// A server that dies while it joins costs nothing, and goes on when it is back.
+// A server that crashes while joining does no harm, and resumes when it restarts.
 func TestJoinerDies(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -168,8 +168,8 @@ func TestLeaderDiesDuringJoin(t *testing.T) {
 	c.settled()
 }
 
-// With a vote, a server that joins while another one is dead could stop the cluster
-// by dying, too.
+// A joining server gets no vote while another member is down, because its failure would then cost
+// the quorum.
 func TestNoVoteWhileAnotherIsDead(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -220,8 +220,8 @@ func TestReplaceDeadMember(t *testing.T) {
 	c.expelled(dead)
 }
 
-// A member that has lost its directory has forgotten whom it voted for and what
-// it had confirmed. It must not take part as if it knew.
+// A member that lost its directory has lost its votes and acknowledged entries, so it must not
+// participate.
 func TestLostDirectory(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -263,7 +263,7 @@ func TestLostDirectory(t *testing.T) {
 	c.voters("a", "b", "c")
 }
 
-// Members of versions that don't understand each other say so.
+// Members with different protocol versions report the mismatch.
 func TestOtherProtocol(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -276,7 +276,7 @@ func TestOtherProtocol(t *testing.T) {
 		t.Fatal(err)
 	}
 	var r reply
-	if err := receive(conn, &r); err != nil || !strings.Contains(r.Refusal, "servers speak protocol 2 there and 1 here") {
+	if err := receive(conn, &r); err != nil || !strings.Contains(r.Refusal, "it speaks protocol 2, and this server speaks 1") {
 		t.Errorf("a greeting of another version: %+v, %v", r, err)
 	}
 	if err := c.node[0].check("b", reply{Protocol: protocol + 1}); err == nil || !strings.Contains(err.Error(), "protocol 2") {
@@ -284,7 +284,7 @@ func TestOtherProtocol(t *testing.T) {
 	}
 }
 
-// Servers of two clusters that get at each other's addresses keep apart.
+// Servers of different clusters reject each other.
 func TestForeignCluster(t *testing.T) {
 	t.Parallel()
 	c, foreign := startTrio(t), newMembers(t, "d")
@@ -333,7 +333,7 @@ func (c *trio) noted(members ...Server) {
 	})
 }
 
-// A member that comes back at another address is found there, though nobody is told.
+// A member that restarts at a new address is found without reconfiguring the others.
 func TestMemberMoves(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -349,8 +349,8 @@ func TestMemberMoves(t *testing.T) {
 	c.settled()
 }
 
-// All members get other addresses at once. They find each other by what flags say,
-// even if that is not all, or not true any more; and then without.
+// All members move at once. They find each other from incomplete or outdated flags, and later
+// without flags.
 func TestAllMembersMove(t *testing.T) {
 	t.Parallel()
 	for name, flags := range map[string]struct {
@@ -391,8 +391,7 @@ func TestAllMembersMove(t *testing.T) {
 	}
 }
 
-// Members move to addresses that others had. Whoever is there now is not taken for the
-// one that was.
+// Members that take over each other's addresses are not confused.
 func TestMembersTakeEachOthersPlaces(t *testing.T) {
 	t.Parallel()
 	for name, to := range map[string][3]string{"a chain": {"b:1", "c:1", "d:1"}, "a circle": {"b:1", "c:1", "a:1"}} {
@@ -425,8 +424,8 @@ func TestMembersTakeEachOthersPlaces(t *testing.T) {
 	}
 }
 
-// Where members were there is another cluster now, whose members have the same names.
-// Flags that name it make nobody a member.
+// Another cluster with the same member IDs now runs at the old addresses. Its servers do not become
+// members.
 func TestStrangersAtOldPlaces(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)

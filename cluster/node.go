@@ -1,78 +1,70 @@
-// Package cluster is one member of the metadata cluster: package fsm,
-// replicated by Raft.
+// Package cluster implements one member of the metadata cluster: the state machine of package fsm,
+// replicated with Raft.
 //
-// # The story
+// # Overview
 //
-// [Open] starts a member. The members elect a leader, which alone takes
-// commands ([Node.Apply]) and answers questions whose answers must not be stale
-// ([Node.Read]). Work that only a leader does runs under [Node.Lead], in a
-// context that ends with the leadership. A member keeps in its directory
+// [Open] starts a member. The members elect a leader, which alone accepts commands ([Node.Apply])
+// and serves linearizable reads ([Node.Read]). Leader-only work runs under [Node.Lead], with a
+// context that ends with the leadership. A member's directory contains:
 //
-//	raft.db     the log, the term and the vote (held locked while it is open)
-//	snapshots/  the last two copies of the state that shortened the log
+//	raft.db     the log, the term and the vote (locked while open)
+//	snapshots/  the last two Raft snapshots
 //	fsm.db      the state
 //
-// # Members
+// # Membership
 //
-// Raft's configuration, replicated like everything else, is the one truth about who is a
-// member. It begins as the members of [Config], and then changes by one at a time. [Node.Join]
-// takes in a server that waits for it. The server gets the log, and a vote when it has caught
-// up and the others could go on without it. [Node.Remove] takes a member out, never so that
-// the rest could not go on. A member that was removed hears of it and gives up, and its
-// directory is refused. Each member says itself where it is (whereabouts.go).
+// Raft's replicated configuration is the only authority on membership. It starts as the servers of
+// [Config] and then changes one member at a time. [Node.Join] admits a server that is waiting to
+// join. The server receives the log, and becomes a voter once it has caught up and the others would
+// have a quorum without it. [Node.Remove] removes a member, unless the rest would lose their
+// quorum. A removed member learns of its removal and stops, and its directory cannot be opened
+// again. Each member announces its own address (whereabouts.go).
 //
-// Members greet each other on every connection (greeting.go), with the cluster's id and that
-// of their directory. A member that has lost its directory has forgotten its votes and what it
-// had confirmed. So it is not taken for the member that it was, but has to join like a new
-// one.
+// Every connection starts with a handshake (greeting.go) that carries the IDs of the cluster and of
+// the member's directory. A member that has lost its directory has lost its votes and acknowledged
+// entries, so it is not recognized and must join as a new member.
 //
-// When a majority is lost for good, so is the cluster. Another cluster with the same id can go
-// on from a backup ([Node.Backup]), or from what one member knows: [Found] makes its first
-// member. See fsm.Revive for what it means that chunkservers and gateways know of more.
+// A cluster that permanently loses its quorum is lost. A new cluster with the same ID can resume
+// from a backup ([Node.Backup]) or from one surviving member; [Bootstrap] creates its first member.
+// See [fsm.Revive] for how it deals with chunkservers and gateways that have seen later states.
 //
 // # Invariants
 //
-//   - A command that was answered is in the log of a majority, on disk, and in
-//     every later leader's state before that leader serves anything.
-//   - fsm.db is never ahead of the log and the snapshots: an entry is in the log
-//     durably before it is applied. A directory where it is ahead has lost its
-//     log, and Open refuses it.
-//   - fsm.db may be behind. Entries are applied again from the log, and those
-//     that it holds are skipped (by the index that it keeps in the same
-//     transaction); if the log no longer reaches back so far, it is first
+//   - An acknowledged command is durable in the logs of a quorum, and is in the state of every
+//     later leader before that leader serves requests.
+//   - fsm.db is never ahead of the log and the snapshots, because an entry is durable before it is
+//     applied. Open rejects a directory in which it is ahead: the log has been lost.
+//   - fsm.db may be behind. The log is replayed, skipping the entries up to the index that fsm.db
+//     stores in each transaction. If the log no longer reaches back that far, fsm.db is first
 //     replaced by the newest snapshot.
-//   - fsm.db is used again only if it is, byte for byte, what it was when it was
-//     closed. After a crash, or if it is damaged or missing, it is made anew from
-//     the newest snapshot, which has a checksum, and the log. So nothing waits for
-//     it to be on disk before.
-//   - The log holds nothing that a member has not said it knows (see fsm.Upgrade).
+//   - fsm.db is reused only if it is byte for byte as it was closed. After a crash, or if it is
+//     corrupt or missing, it is rebuilt from the newest snapshot, which has a checksum, and the
+//     log. So no write waits for an fsync of fsm.db.
+//   - The log contains only entries that every member has reported it supports (see [fsm.Upgrade]).
 //   - A snapshot is exactly the state at its index.
-//   - A Read begins no earlier than an entry that was committed after the
-//     question. Asking the others "do I still lead?" is cheaper, but the
-//     library counts an answer to an earlier heartbeat as one to this question:
-//     a leader that was paused meanwhile would take it for a yes.
-//   - A write to disk that failed, or hung, is the last: nothing after it is
-//     confirmed, the member leaves the cluster's network and says so on
-//     [Node.Failed]. Otherwise its heartbeats, which need no disk, would keep
-//     it leader for ever.
-//   - Damage to the log ends the member just so, before the state is made from it or
-//     another member gets it (see mark).
-//   - All members have the same state after the same entry. They compare digests, and one
-//     that differs from most gives up for good (compare.go).
-//   - What was committed is not taken back. If the others have forgotten something of that, a
-//     member that knows it does not follow them: it gives up for good, and keeps its
-//     directory.
+//   - A Read waits for an entry that was committed after the call. Verifying leadership by
+//     heartbeat would be cheaper, but the Raft library accepts replies to earlier heartbeats, so a
+//     leader that was paused could serve a stale read.
+//   - A disk write that fails or hangs is the last. The member acknowledges nothing after it,
+//     disconnects, and reports the error on [Node.Failed]. Otherwise its heartbeats, which need no
+//     disk, would keep it leader indefinitely.
+//   - A corrupt log entry stops the member in the same way, before the entry is applied or
+//     replicated (see mark.go).
+//   - All members have the same state after the same entry. They compare digests, and one that
+//     differs from the majority stops permanently (compare.go).
+//   - A committed entry is never revoked. If the other members have lost one, a member that has it
+//     does not follow them. It stops permanently and preserves its directory.
 //
 // # Limits
 //
-//   - Within the first seconds of a new cluster, before its members have kept
-//     one another's directories, one that loses its own is not recognised.
-//   - A cluster of two is worse off than a cluster of one: both members must run. A cluster
-//     grows from one to three by way of two.
-//   - A member that was away while others joined gives those no vote before it
-//     has caught up, for which the library may take ten seconds. If the leader
-//     dies meanwhile, the cluster may have to wait for it.
-//   - Members trust whoever reaches their Raft address.
+//   - In the first seconds of a new cluster, before the members have recorded each other's
+//     directory IDs, the loss of a directory is not detected.
+//   - Two members are less available than one, because both must run. A cluster passes through that
+//     stage when it grows from one to three.
+//   - A member that was down while others joined does not vote for them until it has caught up,
+//     which can take the Raft library ten seconds. If the leader fails in that time, the election
+//     may have to wait.
+//   - Members trust any peer that can connect to their Raft address.
 package cluster
 
 import (
@@ -89,21 +81,21 @@ import (
 )
 
 var (
-	// ErrNotLeader: this server does not lead, or not any more. Nothing
-	// happened; ask the leader.
+	// ErrNotLeader means that this server is not, or no longer, the leader. The request had no
+	// effect and should be sent to the leader.
 	ErrNotLeader = errors.New("not the leader")
-	// ErrUnknown: the command may have taken effect, or may yet. All commands
-	// may be repeated.
+	// ErrUnknown means that the command may have taken effect, or may still do so. All commands are
+	// idempotent, so the caller can retry.
 	ErrUnknown = errors.New("outcome unknown")
-	// ErrBusy: nothing happened, as the command waits for a gateway that is slow. It
-	// may be repeated.
+	// ErrBusy means that the command timed out waiting for a slow gateway. It had no effect and can
+	// be retried.
 	ErrBusy = errors.New("the gateway that writes the volume does not answer")
 
 	errClosed = fmt.Errorf("%w: server is closing", ErrNotLeader)
 	errLost   = fmt.Errorf("%w any more", ErrNotLeader)
 )
 
-// Node is a running member. Its methods may be called concurrently.
+// Node is a running member. It is safe for concurrent use.
 type Node struct {
 	*files
 	config   Config
@@ -115,32 +107,32 @@ type Node struct {
 	yield    func()             // Yield, once
 	close    func() error       // Close, once
 
-	slots   chan struct{}         // holds an element for each request in flight
-	notify  chan bool             // Raft says that it has begun, or ceased, to lead
-	leaders chan raft.Observation // Raft says whom it takes for the leader
+	slots   chan struct{}         // semaphore of requests in flight
+	notify  chan bool             // Raft reports gaining or losing leadership
+	leaders chan raft.Observation // Raft reports leader changes
 	failed  chan error            // see Failed
 	closing chan struct{}         // closed when Yield or Close begins
 	stopped chan struct{}         // closed when Raft has stopped
 	started chan struct{}         // closed when raft is set
-	running sync.WaitGroup        // watch, doubt, compare, tend and part
+	running sync.WaitGroup        // watch, watchRemoval, compare, maintain and announceFailure
 
-	whereabouts whereabouts
+	addressBook addressBook
 
 	changing sync.Mutex // held while the membership is changed
-	parted   sync.Map   // member's id -> greeting.Ends
+	parted   sync.Map   // member ID -> the greeting.Ends that it last sent
 
 	mu      sync.Mutex
-	term    *term         // nil: not leading
+	term    *term         // nil unless this member is the leader
 	changed chan struct{} // closed, and replaced, when term changes
 }
 
-// maxInFlight is how many requests of its callers a Node hands to Raft at once.
+// maxInFlight is the maximum number of concurrent requests that a Node passes to Raft.
 const maxInFlight = 256
 
-// Self is this member.
+// Self returns this member's ID and addresses.
 func (n *Node) Self() Server { return n.self }
 
-// Leader returns the member that leads, as far as this one knows.
+// Leader returns the leader, if this member knows one.
 func (n *Node) Leader() (Server, bool) {
 	_, id := n.raft.LeaderWithID()
 	s, ok := n.seat(string(id))
@@ -150,14 +142,14 @@ func (n *Node) Leader() (Server, bool) {
 	return n.locate(s), true
 }
 
-// Failed delivers the error for which the member gave up, if it does. The member takes no part
-// in the cluster any more. It should be closed and its process ended.
+// Failed delivers the error that stopped this member. The member no longer participates in the
+// cluster; the caller should close it and exit.
 func (n *Node) Failed() <-chan error { return n.failed }
 
-// Apply carries out a command and returns its value, or the *fsm.Error with
-// which it was refused. Any other error is ErrNotLeader or ErrUnknown, or the
-// context's if that had ended before anything happened. If it ends later, the
-// error is ErrUnknown and the context's.
+// Apply replicates and applies a command. It returns the command's value, or the *fsm.Error that
+// rejected it. Any other error is ErrNotLeader, ErrUnknown, or the context's error if ctx ended
+// before the command was submitted. If ctx ends later, the error wraps both ErrUnknown and the
+// context's error.
 func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
 	future, err := n.submit(ctx, func() raft.Future {
 		known, err := n.state.Admit(c)
@@ -176,9 +168,8 @@ func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
 	return result.Value, result.Err
 }
 
-// Read calls fn with a state that includes everything answered before the call
-// to Read, and returns what fn returns. Its own errors are ErrNotLeader, and
-// the context's if that ended first. They mean that fn was not called.
+// Read calls fn with a state that includes every command acknowledged before the call, and returns
+// fn's error. If it returns ErrNotLeader or the context's error instead, fn was not called.
 func (n *Node) Read(ctx context.Context, fn func(*fsm.State) error) error {
 	if err := n.barrier(ctx); err != nil {
 		return fmt.Errorf("read: %w", err)
@@ -186,18 +177,17 @@ func (n *Node) Read(ctx context.Context, fn func(*fsm.State) error) error {
 	return n.ReadLocal(fn)
 }
 
-// ReadLocal calls fn with the state as far as this member, leader or not, has
-// it. It may be old.
+// ReadLocal calls fn with this member's current state, which may be stale.
 func (n *Node) ReadLocal(fn func(*fsm.State) error) error {
 	err := n.state.View(fn)
 	if errors.Is(err, chunk.ErrDamaged) {
-		n.disk.breaks(advise(err, stateDamaged))
+		n.disk.fail(advise(err, stateDamaged))
 	}
 	return err
 }
 
-// barrier returns when an entry made after the call, and so all before it, are
-// applied here.
+// barrier commits a new entry and waits until it, and therefore every earlier one, is applied
+// locally.
 func (n *Node) barrier(ctx context.Context) error {
 	_, err := n.submit(ctx, func() raft.Future { return n.raft.Barrier(0) })
 	if !errors.Is(err, ErrUnknown) {
@@ -209,19 +199,19 @@ func (n *Node) barrier(ctx context.Context) error {
 	return fmt.Errorf("%w: %v", ErrNotLeader, err) // a barrier changes nothing
 }
 
-// submit hands a request to Raft and waits for its outcome. The future it
-// returns has succeeded.
+// submit passes a request to Raft and waits for its outcome. If the error is nil, the returned
+// future has succeeded.
 func (n *Node) submit(ctx context.Context, request func() raft.Future) (raft.Future, error) {
 	if err := n.acquire(ctx); err != nil {
 		return nil, err
 	}
-	// Raft's futures know no contexts: a goroutine, of which there are as many
-	// as slots, waits for each. Close waits for the slots.
+	// Raft's futures do not take a context, so a goroutine waits for each. The slots bound these
+	// goroutines, and Close waits for the slots.
 	done := make(chan raft.Future, 1)
 	go func() {
 		defer func() { <-n.slots }()
 		future := request()
-		_ = future.Error() // waits; the answer stays readable
+		_ = future.Error() // blocks; the result can be read again
 		done <- future
 	}()
 	select {
@@ -230,14 +220,14 @@ func (n *Node) submit(ctx context.Context, request func() raft.Future) (raft.Fut
 		return future, n.outcome(future)
 	}
 	select {
-	case future := <-done: // both had happened
+	case future := <-done: // prefer the result if both are ready
 		return future, n.outcome(future)
 	default:
 		return nil, fmt.Errorf("%w: %w", ErrUnknown, ctx.Err())
 	}
 }
 
-// acquire takes a slot, or refuses the request before anything happened.
+// acquire takes a request slot. An error means that the request had no effect.
 func (n *Node) acquire(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -252,14 +242,14 @@ func (n *Node) acquire(ctx context.Context) error {
 		return errClosed
 	case n.slots <- struct{}{}:
 	}
-	if err := n.refusing(); err != nil { // by now: drain may not have seen it
+	if err := n.refusing(); err != nil { // check again: drain may have missed this slot
 		<-n.slots
 		return err
 	}
 	return nil
 }
 
-// refusing returns why nothing is taken on any more, or nil.
+// refusing returns the reason why the member accepts no more requests, or nil.
 func (n *Node) refusing() error {
 	select {
 	case <-n.closing:
@@ -271,8 +261,8 @@ func (n *Node) refusing() error {
 	}
 }
 
-// outcome returns the error of a request that Raft has answered. If the state could not go on,
-// a request that Raft takes for done may not be.
+// outcome returns the error of a completed request. If the state machine has failed, a request that
+// Raft reports as successful may not have been applied.
 func (n *Node) outcome(future raft.Future) error {
 	err := future.Error()
 	if err == nil {
@@ -281,22 +271,22 @@ func (n *Node) outcome(future raft.Future) error {
 	return outcome(err)
 }
 
-// outcome translates Raft's answer to a request.
+// outcome maps a Raft error to ErrNotLeader or ErrUnknown.
 func outcome(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return fmt.Errorf("%w: %w", ErrNotLeader, err) // refused before it was in any log
+		return fmt.Errorf("%w: %w", ErrNotLeader, err) // rejected before it reached any log
 	default:
 		return fmt.Errorf("%w: %w", ErrUnknown, err)
 	}
 }
 
-// Yield takes no more requests, lets those in flight finish, and has another
-// member lead if this one does. It still follows, and votes, until Close.
+// Yield stops accepting requests, waits for those in flight, and transfers leadership if this
+// member has it. The member keeps following and voting until Close.
 func (n *Node) Yield() { n.yield() }
 
-// Close leaves the cluster in order: it yields and closes the files. Each step
-// is bounded; a healthy member is closed in well under a second.
+// Close yields, stops the member and closes its files. Every step has a timeout, and a healthy
+// member closes in well under a second.
 func (n *Node) Close() error { return n.close() }

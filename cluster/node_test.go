@@ -94,8 +94,8 @@ func TestLeaderDies(t *testing.T) {
 	c.settled()
 }
 
-// A leader without a majority confirms nothing and answers nothing, and what it
-// had taken on is gone or done, but not both.
+// A leader without a quorum acknowledges no writes and serves no reads. A pending command is either
+// applied or dropped.
 func TestPartitionedLeader(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -128,8 +128,7 @@ func TestPartitionedLeader(t *testing.T) {
 	}
 }
 
-// A leader that didn't run for a while gets answers to what it asked before.
-// None of them may count for a question asked now.
+// A paused leader receives replies to its earlier heartbeats. They must not validate a later read.
 func TestPausedLeader(t *testing.T) {
 	t.Parallel()
 	c := newTrio(t)
@@ -250,8 +249,7 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-// A leader that yields finishes what it was asked, refuses the rest, and goes on
-// as a follower of the next one.
+// A leader that yields completes pending requests, rejects new ones, and follows the next leader.
 func TestYield(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -327,12 +325,12 @@ func TestClose(t *testing.T) {
 		t.Parallel()
 		c := newTrio(t)
 		for i := range c.config {
-			c.config[i].Timeout = 2 * time.Second // before which nobody stands for election unasked
+			c.config[i].Timeout = 2 * time.Second // longer than the test waits, so no election starts by itself
 		}
 		c.startAll()
 		c.stop(c.leader())
 		if !slices.ContainsFunc(c.node, func(n *Node) bool { return n != nil && n.raft.State() != raft.Follower }) {
-			t.Error("the leader has ended, and nobody else was asked to lead")
+			t.Error("the leader closed without transferring leadership")
 		}
 		c.leader()
 	})

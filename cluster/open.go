@@ -13,9 +13,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// Open starts the member that config describes. On an empty directory it is a
-// member of a new cluster, unless it is to join one; all members of a new cluster
-// may begin so, in any order.
+// Open starts the member that config describes. With an empty directory it becomes a member of a
+// new cluster, unless config.Join is set. The members of a new cluster may start in any order.
 func Open(config Config) (n *Node, err error) {
 	defer func() {
 		if err != nil && config.Listener != nil {
@@ -56,7 +55,7 @@ func Open(config Config) (n *Node, err error) {
 		started: make(chan struct{}),
 		changed: make(chan struct{}),
 
-		whereabouts: whereabouts{words: make(map[string]word), rumours: make(map[string]string)},
+		addressBook: addressBook{announced: make(map[string]announcement), reported: make(map[string]string)},
 	}
 	if err := n.start(); err != nil {
 		return nil, fmt.Errorf("start cluster member %s in %s: %w", config.ID, config.Dir, err)
@@ -68,19 +67,18 @@ func Open(config Config) (n *Node, err error) {
 func (n *Node) start() (err error) {
 	conf := n.config.raft(n.notify)
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream:                door{n.stream, n},
+		Stream:                handshakeLayer{n.stream, n},
 		ServerAddressProvider: byID{},
 		Logger:                conf.Logger,
 		MaxPool:               3,
-		// One request at a time to each member: with more in flight, which
-		// gains little, members were seen to stall.
+		// One request at a time per member. Pipelining gains little, and was seen to stall members.
 		MaxRPCsInFlight: 1,
-		// Of a request that a partition swallows; a larger snapshot gets more.
+		// Bounds a request that is lost in a partition. Raft scales it for large snapshots.
 		Timeout: 5 * n.config.Timeout,
 	})
 	disk := raftDisk{n.disk, n.snapshots}
 	begun := make(chan struct{})
-	go func() { // which ends if the disk breaks
+	go func() { // the goroutine exits if the disk fails; see raftDisk
 		defer close(begun)
 		n.raft, err = raft.NewRaft(conf, &machine{state: n.state, disk: n.disk}, disk, disk, n.snapshots, transport)
 	}()
@@ -102,61 +100,61 @@ func (n *Node) start() (err error) {
 	}))
 	close(n.started)
 	n.running.Go(n.watch)
-	n.running.Go(n.doubt)
+	n.running.Go(n.watchRemoval)
 	n.running.Go(n.compare)
-	n.running.Go(func() { n.Lead(context.Background(), n.tend) })
+	n.running.Go(func() { n.Lead(context.Background(), n.maintain) })
 	return nil
 }
 
-// drain lets requests in flight finish, when no more are taken on. A sound leader gives them as
-// long as a disk may take. Any other member gives up soon, as Raft answers some only when it
-// stops. Raft never answers those that are committed by then but not yet applied.
+// drain waits for the requests in flight after new ones have been stopped. A healthy leader waits
+// for up to DiskTimeout. Any other member waits only briefly, because Raft completes some requests
+// only at shutdown, and never completes those that are then committed but not applied.
 func (n *Node) drain() {
 	drained := func() bool { return len(n.slots) == 0 }
 	n.await(n.config.DiskTimeout, func() bool { return drained() || n.raft.State() != raft.Leader || n.disk.err() != nil })
 	n.await(n.config.Timeout, drained)
 }
 
-// await waits until something is done, or a time has passed.
+// await polls done until it returns true or limit has passed.
 func (n *Node) await(limit time.Duration, done func() bool) {
 	for began := time.Now(); !done() && time.Since(began) < limit; {
 		sleep.For(context.Background(), n.config.Timeout/100)
 	}
 }
 
-// leave stops taking part in the cluster, without waiting.
+// leave starts shutting down Raft, without waiting.
 func (n *Node) leave() {
-	// First the network: Raft waits for the requests that it has sent.
+	// Close the network first, because Raft waits for its outstanding RPCs.
 	n.stream.Close()
 	n.shutdown()
 }
 
-// yieldOnce is Yield.
+// yieldOnce implements Yield.
 func (n *Node) yieldOnce() {
 	close(n.closing)
 	n.drain()
 	n.endTerm(errClosed)
 	if n.raft.State() == raft.Leader && len(n.raft.GetConfiguration().Configuration().Servers) > 1 {
-		// If it fails, the others hold an election. Raft never answers if somebody else
-		// leads before it has begun.
+		// If the transfer fails, the others hold an election. Do not wait for the future: it never
+		// completes if another member becomes the leader first.
 		n.raft.LeadershipTransfer()
 		n.await(n.config.Timeout, func() bool { return n.raft.State() != raft.Leader })
 	}
 }
 
-// closeOnce is Close.
+// closeOnce implements Close.
 func (n *Node) closeOnce() error {
 	n.Yield()
 	n.leave()
 	if !within(n.config.DiskTimeout, func() { _ = n.shutdown().Error() }) {
-		return fmt.Errorf("close cluster member %s: a write to disk does not return", n.config.ID)
+		return fmt.Errorf("close cluster member %s: a disk write is hanging", n.config.ID)
 	}
 	close(n.stopped)
 	n.running.Wait()
 	return n.files.Close()
 }
 
-// within reports whether fn returned in time. If not, it is left behind.
+// within runs fn and reports whether it returned within limit. If not, fn is abandoned.
 func within(limit time.Duration, fn func()) bool {
 	done := make(chan struct{})
 	go func() {

@@ -7,68 +7,68 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/meter"
 )
 
-// Presence is how the leader sees a chunkserver.
+// Presence is the leader's view of a chunkserver.
 type Presence struct {
 	Connected bool
-	Unheard   bool          // the leader is new, and has yet to hear of it
-	Away      time.Duration // how long it has been away, unless it is Connected
-	Replaced  time.Duration // until others get its copies, if it stays away
+	Unheard   bool          // the leader is new and has not heard from it yet
+	Away      time.Duration // downtime so far, unless it is Connected
+	Replaced  time.Duration // time until its replicas are rebuilt elsewhere, if it stays down
 
-	// What follows is known if it is Connected.
-	Silent     time.Duration // since its last sign of life
-	Used, Free uint64        // bytes of its disk, as of then
-	Full       bool          // nothing more is written there
-	FreeFiles  uint64        // that can still be made, if Files is not 0
-	Files      uint64        // that its file system can have; 0 if nothing is said of that
-	Boot       string        // id of its machine's kernel; empty if somebody has named the machine
-	Build      string        // version of its program
-	Traffic    meter.Amounts // of clients, since its process began, as of then
-	Damaged    uint64        // blocks that its search has found since then
-	Unmended   uint64        // attempts to put one right that failed
-	Search     *Search       // nil if its version does not tell
-	Crowded    int           // copysets whose copies on it lack more than it has room for
-	Slow       bool          // it has failed to keep up with others, again and again
-	Forgetful  bool          // it lacked what it had acknowledged, since the leader leads
+	// The remaining fields are valid only if it is Connected.
+	Silent     time.Duration // time since its last heartbeat
+	Used, Free uint64        // disk space in bytes, as of that heartbeat
+	Full       bool          // it accepts no more writes
+	FreeFiles  uint64        // free inodes, if Files is not 0
+	Files      uint64        // total inodes of its file system; 0 if not reported
+	Boot       string        // boot ID of its kernel; empty if the operator has named the host
+	Build      string        // program version
+	Traffic    meter.Amounts // client I/O since its process started
+	Damaged    uint64        // corrupt blocks that its scrubs have found since then
+	Unmended   uint64        // failed repair attempts
+	Search     *Search       // nil if its version does not report scrubs
+	Crowded    int           // copysets that it lacks the space to resync
+	Slow       bool          // it has repeatedly fallen behind the other replicas
+	Forgetful  bool          // it has lost acknowledged writes during this leader's term
 
-	// Unreachable are others that are Connected: one of the two can't reach the other one.
+	// Unreachable lists the Connected chunkservers that it cannot reach, or that cannot reach it.
 	Unreachable []chunk.ChunkserverID
 }
 
-// Search tells how a disk is searched for damage.
+// Search is the status of a chunkserver's scrub.
 type Search struct {
-	Suspect bool    // damage was found, and no search of the whole disk has come through clean since
-	Left    uint64  // known damaged blocks that have not been put right
-	Done    float64 // share of the present search; 1 between two
+	Suspect bool    // corruption was found, and no full scrub has been clean since
+	Left    uint64  // known corrupt blocks that are not repaired
+	Done    float64 // completed fraction of the current scrub; 1 between scrubs
 }
 
-// Stranger is a chunkserver that is not taken in, as its copies are from before the
-// cluster was restored, or of another one. Nothing in its directory is touched.
+// Stranger is a chunkserver that is not admitted, because its replicas belong to another cluster or
+// predate a restore of this one. Its directory is left untouched.
 type Stranger struct {
 	Address string
-	Copies  int    // of copysets
-	Cluster string // that its directory is of; empty if of this one
+	Copies  int    // number of copyset replicas
+	Cluster string // cluster that its directory belongs to; empty for this one
 }
 
-// Gateway is how the leader sees a gateway.
+// Gateway is the leader's view of a gateway.
 type Gateway struct {
 	Connected bool
-	Silent    time.Duration            // since its last sign of life
-	Traffic   map[uint64]meter.Amounts // of its attachments, since they began, as of then
-	Host      string                   // address of its machine, if it is Connected, and not the leader's
-	Build     string                   // version of its program; older ones don't tell
+	Silent    time.Duration            // time since its last heartbeat
+	Traffic   map[uint64]meter.Amounts // I/O per attachment since it began, as of that heartbeat
+	Host      string                   // address of its host, if it is Connected from another host than the leader's
+	Build     string                   // program version; empty for older versions
 }
 
-// Verdict tells whether the copies of a copyset are equal.
+// Verdict is the result of comparing the replicas of a copyset.
 type Verdict uint8
 
 const (
-	// Identical: all copies in sync have the same layers.
+	// Identical means that all in-sync replicas have the same layers.
 	Identical Verdict = 1 + iota
-	// Differing: they have the same history but not the same layers.
+	// Differing means that the replicas have the same history but different layers.
 	Differing
-	// Unsettled: they were written all the time, so that no moment was
-	// found at which they have the same history.
+	// Unsettled means that continuous writes prevented a comparison at a common point in the
+	// history.
 	Unsettled
-	// Unheard: a chunkserver with a copy in sync gave no answer.
+	// Unheard means that a chunkserver with an in-sync replica did not reply.
 	Unheard
 )

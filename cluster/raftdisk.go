@@ -7,15 +7,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raftDisk is the guard as Raft sees it. When the guard is broken, no call returns to Raft any
-// more: Raft would panic, or go on with what it believes to be there. Instead the goroutine
-// that has called ends. What it leaves behind, it leaves as when Raft loses its leadership.
+// raftDisk is the guard as Raft sees it. After the guard has failed, calls exit their goroutine
+// instead of returning, because Raft would either panic or continue as if the write had succeeded.
+// The goroutine's deferred cleanup is the same as for a loss of leadership.
 type raftDisk struct {
 	*guard
 	snapshots raft.SnapshotStore
 }
 
-// returns returns err, or ends the goroutine.
+// returns returns err, or exits the goroutine if the guard has failed.
 func (d raftDisk) returns(err error) error {
 	if d.err() != nil {
 		runtime.Goexit()
@@ -26,11 +26,11 @@ func (d raftDisk) returns(err error) error {
 func (d raftDisk) StoreLog(l *raft.Log) error    { return d.returns(d.guard.StoreLog(l)) }
 func (d raftDisk) StoreLogs(l []*raft.Log) error { return d.returns(d.guard.StoreLogs(l)) }
 
-// GetLog also knows the term of the entry that a snapshot is of, for a follower that compares
-// its log with the leader's. Raft looks for that entry in the log alone, where it is missing
-// after a snapshot from the leader. If the next entries came from a leader that died, they
-// could then not be replaced, and the follower would not catch up before there is a newer
-// snapshot. A leader that sends entries must not take this one for an entry of its log.
+// GetLog also supplies the term of a snapshot's last entry to a follower that is matching its log
+// against the leader's. Raft looks for that entry only in the log, where it is missing after the
+// leader has installed a snapshot. If the following entries came from a failed leader, they could
+// not be replaced, and the follower would be stuck until the next snapshot. A leader must not see
+// this synthetic entry, because it would replicate it.
 func (d raftDisk) GetLog(index uint64, l *raft.Log) error {
 	err := d.guard.GetLog(index, l)
 	if err == raft.ErrLogNotFound && calledBy("raft.(*Raft).appendEntries") {
@@ -45,7 +45,7 @@ func (d raftDisk) GetLog(index uint64, l *raft.Log) error {
 	return d.returns(err)
 }
 
-// calledBy reports whether the caller of its caller is a function whose name ends so.
+// calledBy reports whether the name of its caller's caller ends in function.
 func calledBy(function string) bool {
 	pc := make([]uintptr, 1)
 	frame, _ := runtime.CallersFrames(pc[:runtime.Callers(3, pc)]).Next()

@@ -11,23 +11,23 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// machine shows the state to Raft. Raft calls its methods, but not those of
-// the captures that it returns, from one goroutine.
+// machine adapts the state to raft.FSM. Raft calls its methods from one goroutine, but may use the
+// captures that it returns from others.
 type machine struct {
 	state   *fsm.FSM
-	disk    *guard   // is broken when the state's file is
+	disk    *guard   // failed when the state file fails
 	reached uint64   // index of the last entry seen
-	capture *capture // the latest; nil: none
+	capture *capture // the latest, or nil
 }
 
 // Apply implements raft.FSM.
 func (m *machine) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch implements raft.BatchingFSM. The response to a command is an
-// fsm.Result; changes of Raft's membership are none of the state's business.
+// ApplyBatch implements raft.BatchingFSM. The response to a command is an fsm.Result. Configuration
+// changes are ignored.
 //
-// If the state can't go on, the disk is broken before it returns: nobody may rely on
-// the responses then.
+// If the state machine fails, ApplyBatch fails the disk before it returns, and the responses are
+// invalid.
 func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	responses := make([]any, len(logs))
 	if m.disk.err() != nil {
@@ -44,13 +44,13 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	if len(entries) == 0 {
 		return responses
 	}
-	// All members apply the same: a long one must not look like a slow disk to each.
+	// A long command runs on every member, so it must not trip the disk timeout on all of them.
 	if !slices.ContainsFunc(entries, fsm.LogEntry.Long) {
 		defer m.disk.watch("apply commands")()
 	}
 	results := m.state.Apply(entries)
 	if refusal, err := (*fsm.Error)(nil), results[len(results)-1].Err; err != nil && !errors.As(err, &refusal) {
-		m.disk.breaks(fmt.Errorf("apply commands: %w", advise(err, stateDamaged)))
+		m.disk.fail(fmt.Errorf("apply commands: %w", advise(err, stateDamaged)))
 		return responses
 	}
 	for i, l := range logs {
@@ -61,14 +61,14 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	return responses
 }
 
-// Restore implements raft.FSM. The snapshot is one of the leader's.
+// Restore implements raft.FSM. The snapshot comes from the leader.
 func (m *machine) Restore(r io.ReadCloser) error {
-	// The state can't be replaced under an open view, and Raft doesn't come to
-	// persist that one before it has the new state.
+	// An open view blocks replacing the state, and Raft would not persist the pending capture until
+	// the restore is done.
 	if m.capture != nil {
 		m.capture.Release()
 	}
-	last, err := m.answered()
+	last, err := m.lastCommitted()
 	if err == nil {
 		err = m.state.Restore(r, func(theirs *fsm.State) error { return m.accept(theirs, last) })
 	}
@@ -78,7 +78,7 @@ func (m *machine) Restore(r io.ReadCloser) error {
 	case errors.Is(err, errForgotten):
 		return errors.Join(discard(r), m.disk.end(forgotten(last.Index)))
 	case err != nil:
-		m.disk.breaks(err)
+		m.disk.fail(err)
 		return err
 	}
 	m.reached = m.state.Applied()
@@ -87,12 +87,11 @@ func (m *machine) Restore(r io.ReadCloser) error {
 }
 
 var (
-	errOlder     = errors.New("the snapshot is older than the state") // the leader takes another one some time
-	errForgotten = errors.New("the snapshot lacks what had been answered")
+	errOlder     = errors.New("the snapshot is older than the state") // the leader eventually takes a newer one
+	errForgotten = errors.New("the snapshot lacks acknowledged commands")
 )
 
-// accept refuses the state of a snapshot that was made without the last command that had
-// been answered.
+// accept rejects a snapshot that does not include last, the last acknowledged command.
 func (m *machine) accept(theirs *fsm.State, last fsm.LogEntry) error {
 	if theirs.Includes(last) {
 		return nil
@@ -110,9 +109,9 @@ func (m *machine) accept(theirs *fsm.State, last fsm.LogEntry) error {
 	return errForgotten
 }
 
-// answered is the last command that is known to be committed, without its data. It may not
-// have been applied again since a restart.
-func (m *machine) answered() (last fsm.LogEntry, err error) {
+// lastCommitted returns the last command known to be committed, without its data. It may not have
+// been replayed yet after a restart.
+func (m *machine) lastCommitted() (last fsm.LogEntry, err error) {
 	if err := m.state.View(func(s *fsm.State) error { last = s.Last(); return nil }); err != nil {
 		return last, err
 	}
@@ -135,8 +134,8 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 	if err := m.disk.err(); err != nil {
 		return nil, err
 	}
-	// After a restart the log is replayed up to where the state is; meanwhile
-	// Raft would label the state with too low an index.
+	// Until the replay after a restart reaches the state's index, Raft would label the snapshot
+	// with too low an index.
 	if applied := m.state.Applied(); m.reached < applied {
 		return nil, fmt.Errorf("replaying: at entry %d, the state is at %d", m.reached, applied)
 	}
@@ -147,7 +146,7 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 	return c, err
 }
 
-// capture is the state at one moment, not read yet.
+// capture is a consistent copy of the state that is streamed on demand.
 type capture struct {
 	pipe   *io.PipeReader
 	copy   *bufio.Reader
@@ -162,7 +161,7 @@ func newCapture(state *fsm.FSM) (*capture, error) {
 		_, err := state.WriteTo(w)
 		w.CloseWithError(err)
 	}()
-	// Its first byte is there: the view is open, later entries aren't in it.
+	// Once the first byte is available the view is open, and excludes later entries.
 	if _, err := c.copy.Peek(1); err != nil {
 		c.Release()
 		return nil, err

@@ -72,8 +72,7 @@ func TestResponsesMatchEntries(t *testing.T) {
 	}
 }
 
-// To upgrade or revive a large state takes time on every member. Nobody takes that for a
-// slow disk.
+// A slow Upgrade or Revive does not trip the disk timeout.
 func TestLongCommandsAreNoSlowDisk(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t)
@@ -171,7 +170,7 @@ func TestRestoreUnderOpenSnapshot(t *testing.T) {
 	stale.Release()
 }
 
-// An older state of the same history is not worth going back to, but no reason to end.
+// An older snapshot of the same history is rejected without stopping the member.
 func TestOlderSnapshotIsRefused(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t)

@@ -8,23 +8,23 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/meter"
 )
 
-// Status is how a member stands in the cluster.
+// Status is a member's Raft status.
 type Status struct {
 	State    string // leader, follower, candidate or shutdown
 	Term     uint64
 	Last     uint64             // index of the last entry in the log
-	Commit   uint64             // of the last that it knows to be committed
-	Applied  uint64             // of the last that is in the state
-	Silence  time.Duration      // since it has heard of the leader; 0 on the leader, -1 if it never has
-	Requests int                // that wait for Raft
-	Writes   meter.Distribution // to the log and the vote
+	Commit   uint64             // index of the last entry known to be committed
+	Applied  uint64             // index of the last applied entry
+	Silence  time.Duration      // time since the last contact with the leader; 0 on the leader, -1 if there was none
+	Requests int                // requests in flight
+	Writes   meter.Distribution // latency of writes to the log and the vote
 }
 
 var states = map[raft.RaftState]string{
 	raft.Leader: "leader", raft.Follower: "follower", raft.Candidate: "candidate", raft.Shutdown: "shutdown",
 }
 
-// Status tells how the member is doing.
+// Status returns the member's current status.
 func (n *Node) Status() Status {
 	s := Status{
 		State:    states[n.raft.State()],

@@ -6,17 +6,17 @@ import (
 	"sync"
 )
 
-// stream is a member's network. When it is closed, so are all its
-// connections, and whoever waits on one is released.
+// stream tracks a member's listener and connections. Closing it closes them all, which unblocks
+// their users.
 type stream struct {
 	listener net.Listener
-	address  address // by which the others know this member
+	address  address // this member's advertised address
 	dial     func(ctx context.Context, address string) (net.Conn, error)
 	ctx      context.Context
 	cancel   context.CancelFunc
 
 	mu    sync.Mutex
-	conns map[*conn]struct{} // nil: closed
+	conns map[*conn]struct{} // nil after Close
 }
 
 // address is a host:port.
@@ -25,7 +25,7 @@ type address string
 func (address) Network() string  { return "tcp" }
 func (a address) String() string { return string(a) }
 
-// conn is a connection that is known to its stream.
+// conn is a connection that its stream tracks.
 type conn struct {
 	net.Conn
 	stream *stream
@@ -49,7 +49,7 @@ func (s *stream) Accept() (net.Conn, error) {
 // Addr implements net.Listener.
 func (s *stream) Addr() net.Addr { return s.address }
 
-// connect dials. Close ends it, as ctx does.
+// connect dials address. Both ctx and Close cancel it.
 func (s *stream) connect(ctx context.Context, address string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -11,27 +11,26 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// tend looks after new members as long as this one leads.
-func (n *Node) tend(term context.Context) {
+// maintain updates member addresses, directories, votes and the format for the duration of a term.
+func (n *Node) maintain(term context.Context) {
 	if n.format() < fsm.Format { // a new cluster is not ready until its format is raised
-		_ = n.settle(term, n.raft.CommitIndex()) // the loop retries
+		_ = n.updateMembers(term, n.raft.CommitIndex()) // the loop retries
 	}
 	for before := n.raft.CommitIndex(); term.Err() == nil; {
 		sleep.For(term, n.config.Timeout)
 		now := n.raft.CommitIndex()
-		if err := errors.Join(n.relocate(term), n.settle(term, before)); err != nil {
-			n.config.Log.Debug("cluster: will be tried again", "err", err)
+		if err := errors.Join(n.relocate(term), n.updateMembers(term, before)); err != nil {
+			n.config.Log.Debug("cluster: membership maintenance failed, retrying", "err", err)
 		}
 		before = now
 	}
 }
 
-// settle notes the directories of members that nobody has met yet. It raises the
-// state's format. And it gives a vote to those who have caught up: with what was
-// committed a short while before.
-func (n *Node) settle(term context.Context, before uint64) error {
+// updateMembers records the directory IDs of new members and raises the state's format. It then
+// promotes the nonvoters that have applied the entry before, which was committed recently.
+func (n *Node) updateMembers(term context.Context, before uint64) error {
 	known := n.roster().Directories
-	replies := n.ask(term, slices.DeleteFunc(n.seats(), func(s seat) bool {
+	replies := n.poll(term, slices.DeleteFunc(n.seats(), func(s seat) bool {
 		return s.votes() && known[string(s.ID)] != uuid.Nil
 	}), n.config.Timeout, 0)
 	met := make(map[string]uuid.UUID)
@@ -41,7 +40,7 @@ func (n *Node) settle(term context.Context, before uint64) error {
 		}
 	}
 	if len(met) > 0 {
-		if err := n.note(term, met); err != nil {
+		if err := n.recordDirectories(term, met); err != nil {
 			return err
 		}
 	}
@@ -59,9 +58,9 @@ func (n *Node) settle(term context.Context, before uint64) error {
 	return nil
 }
 
-// promote gives a member a vote. The others must be able to go on without it, or its death
-// would stop a cluster that did well without it. A single other member never can, so it is
-// exempt.
+// promote makes a member a voter. The other voters must form a quorum without it, or its failure
+// would stop a cluster that was healthy before. A cluster with a single voter is exempt, because it
+// can never meet that condition.
 func (n *Node) promote(ctx context.Context, id raft.ServerID) error {
 	return n.reconfigure(ctx, func(seats []seat) (change, error) {
 		i := slices.IndexFunc(seats, func(s seat) bool { return s.ID == id && !s.votes() })
@@ -69,23 +68,24 @@ func (n *Node) promote(ctx context.Context, id raft.ServerID) error {
 			return nil, nil
 		}
 		committed := n.raft.CommitIndex()
-		replies := n.ask(ctx, seats, n.config.Timeout, committed)
-		if err := abreast(seats, replies, committed); err != nil {
+		replies := n.poll(ctx, seats, n.config.Timeout, committed)
+		if err := checkCaughtUp(seats, replies, committed); err != nil {
 			return nil, err
 		}
-		voters, running := electorate(seats, replies)
+		voters, running := countVoters(seats, replies)
 		if need := majority(voters + 1); running < need && voters > 1 {
-			return nil, refuse(fsm.BadStatus, "server %s gets no vote yet: of %d that vote %d answer, and with it %d must", id, voters, running, need)
+			return nil, refuse(fsm.BadStatus, "cannot promote server %s yet: there are %d voters, %d respond, and the new quorum is %d", id, voters, running, need)
 		}
-		n.config.Log.Info("cluster: server has caught up and gets a vote", "id", id)
+		n.config.Log.Info("cluster: promoting a server that has caught up", "id", id)
 		return func() raft.Future { return n.raft.AddVoter(id, seats[i].Address, 0, 0) }, nil
 	})
 }
 
-// upgrade raises the state's format to the newest that all members know, if all tell.
+// upgrade raises the state's format to the newest that all members support. It does nothing unless
+// all of them reply.
 func (n *Node) upgrade(ctx context.Context) error {
 	agreed := func(seats []seat) uint64 {
-		replies := n.ask(ctx, seats, n.config.Timeout, 0)
+		replies := n.poll(ctx, seats, n.config.Timeout, 0)
 		format := fsm.Format
 		for _, s := range seats {
 			format = min(format, replies[s.ID].Health.Format)
@@ -95,19 +95,19 @@ func (n *Node) upgrade(ctx context.Context) error {
 	if n.format() == fsm.Format || agreed(n.seats()) <= n.format() {
 		return nil
 	}
-	// No server joins meanwhile that has not been asked.
+	// Ask again under the membership lock, so that no server joins unchecked.
 	return n.reconfigure(ctx, func(seats []seat) (change, error) {
 		format := agreed(seats)
 		if format <= n.format() {
 			return nil, nil
 		}
-		n.config.Log.Info("cluster: all servers run a newer version, which older ones can't join any more", "format", format)
+		n.config.Log.Info("cluster: raising the metadata format; older versions can no longer join", "format", format)
 		return func() raft.Future { return n.raft.Apply(fsm.Encode(fsm.Upgrade{Format: format}), 0) }, nil
 	})
 }
 
-// format is that of the state, as far as this member has it.
+// format returns the format of this member's state.
 func (n *Node) format() (format uint64) {
-	n.look(func(s *fsm.State) { format = s.Format() })
+	n.view(func(s *fsm.State) { format = s.Format() })
 	return format
 }

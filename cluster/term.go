@@ -6,20 +6,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// term is a time during which this member leads.
+// term is one period of this member's leadership.
 type term struct {
-	context.Context // ends with it, with the reason as its cause
+	context.Context // canceled, with the reason as its cause, when the term ends
 	end             context.CancelCauseFunc
 }
 
-// Lead calls fn each time this member has become leader and has applied all
-// that earlier leaders answered. The context of a call ends when the
-// leadership does or the member closes, with a cause that is an ErrNotLeader,
-// or with ctx. The next call is not made before fn has returned. Lead returns
-// when ctx has ended or the member closes, and fn has returned.
+// Lead calls fn each time this member has become the leader and has applied every command that
+// earlier leaders acknowledged. fn's context ends with ctx, or with a cause that wraps ErrNotLeader
+// when leadership is lost or the member closes. Calls never overlap. Lead returns once ctx has
+// ended or the member closes, and fn has returned.
 //
-// Another member may lead already while fn has yet to learn that its term is
-// over: its commands are then refused, or must be refused by what they say.
+// Another member may already be the leader before fn learns that its term is over. Its commands are
+// then rejected by Raft, or must carry a precondition that makes them fail.
 func (n *Node) Lead(ctx context.Context, fn func(term context.Context)) {
 	for {
 		t := n.awaitTerm(ctx)
@@ -46,8 +45,7 @@ func (n *Node) lead(ctx context.Context, t *term, fn func(context.Context)) {
 	}
 }
 
-// awaitTerm returns the present term when there is one, and nil when there
-// will be none.
+// awaitTerm waits until this member is the leader. It returns nil if ctx ends or the member closes.
 func (n *Node) awaitTerm(ctx context.Context) *term {
 	for {
 		n.mu.Lock()
@@ -76,7 +74,7 @@ func (n *Node) beginTerm() {
 	n.setTermLocked(&term{ctx, end})
 }
 
-// endTerm ends the present term, if any.
+// endTerm ends the current term, if any.
 func (n *Node) endTerm(cause error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -92,10 +90,10 @@ func (n *Node) setTermLocked(t *term) {
 	n.changed = make(chan struct{})
 }
 
-// watch acts on what Raft and the disk report, until Raft has stopped.
+// watch handles events from Raft and the disk until Raft has stopped.
 //
-// Raft waits until a change of its leadership is taken from notify. So when it
-// leads anew, the context of its last term has ended.
+// Raft blocks until each leadership change is received from notify, so the previous term's context
+// is always canceled before a new term begins.
 func (n *Node) watch() {
 	broken := n.disk.broken
 	for {
@@ -111,10 +109,10 @@ func (n *Node) watch() {
 		case <-broken:
 			broken = nil
 			if cause := n.disk.err(); cause == ErrExpelled {
-				n.config.Log.Info("cluster: no member any more")
+				n.config.Log.Info("cluster: this server is no longer a member")
 			} else {
-				n.config.Log.Error("cluster: giving up", "error", cause)
-				n.running.Go(func() { n.part(cause) })
+				n.config.Log.Error("cluster: stopping after a fatal error", "error", cause)
+				n.running.Go(func() { n.announceFailure(cause) })
 			}
 			n.endTerm(n.refusing())
 			n.stream.Close()

@@ -106,7 +106,7 @@ func TestLeadSeesAll(t *testing.T) {
 	promptly(t, "Lead", done.Wait)
 }
 
-// A call that goes on after its term holds up the next.
+// A call that outlasts its term delays the next call.
 func TestLeadDoesNotOverlap(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)

@@ -14,106 +14,104 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Raft's configuration tells who is a member, and where each was when that was last noted.
-// Members move, perhaps all at once, when there is no leader to note it. So a member is looked
-// for
+// Raft's configuration holds the last recorded address of each member. Members can move, even all
+// at once, when there is no leader to record it. A member is therefore dialed at:
 //
-//   - where it said last that it is, as it does in every greeting and reply;
-//   - where the flags of this process name it;
-//   - where it was noted;
-//   - where others would look for it;
-//   - at addresses of which it is only known that some member is there (Config.Near).
+//   - the address that it last announced in a handshake;
+//   - the address in this process's flags;
+//   - the recorded address;
+//   - the address at which other members would dial it;
+//   - the addresses of unspecified members (Config.Near).
 //
-// Whoever answers has to prove to be the member that is meant (see check): an address never
-// makes a member. Then those that have moved lead one after the other, and each notes where it
-// is itself (see relocate).
+// An address alone never identifies a member: the peer must pass the handshake (see check). Members
+// that have moved then become the leader in turn, and each records its own address (see relocate).
 
-// whereabouts is what was said about where members are.
-type whereabouts struct {
-	mu      sync.Mutex
-	words   map[string]word   // of members about themselves
-	rumours map[string]string // where others would look for members
+// addressBook holds the addresses learned from handshakes.
+type addressBook struct {
+	mu        sync.Mutex
+	announced map[string]announcement // addresses that members announced for themselves
+	reported  map[string]string       // addresses that members reported for others
 }
 
-// word is where a member says that it is. It holds until the cluster notes another
-// address.
-type word struct{ noted, address string }
+// announcement is the address that a member announced. It is valid while the configuration still
+// has the address noted.
+type announcement struct{ noted, address string }
 
-// hear takes in what a reply says about where members are, even if another member was meant to
-// reply. It does not listen to strangers.
-func (n *Node) hear(r reply) {
+// learnFrom records the addresses in a reply, even one from an unintended member. It ignores other
+// clusters and impostors.
+func (n *Node) learnFrom(r reply) {
 	if foreign(n.Cluster(), r.Cluster) || n.impostor(r.ID, r.Directory) {
 		return
 	}
 	n.learn(r.ID, r.Address)
-	n.whereabouts.mu.Lock()
-	defer n.whereabouts.mu.Unlock()
-	maps.Copy(n.whereabouts.rumours, r.Members)
+	n.addressBook.mu.Lock()
+	defer n.addressBook.mu.Unlock()
+	maps.Copy(n.addressBook.reported, r.Members)
 }
 
-// learn takes in where a member says that it is. Earlier versions say nothing.
+// learn records the address that a member announced. Older versions announce none.
 func (n *Node) learn(id, address string) {
 	s, member := n.seat(id)
 	if !member || address == "" {
 		return
 	}
-	n.whereabouts.mu.Lock()
-	defer n.whereabouts.mu.Unlock()
-	n.whereabouts.words[id] = word{string(s.Address), address}
+	n.addressBook.mu.Lock()
+	defer n.addressBook.mu.Unlock()
+	n.addressBook.announced[id] = announcement{string(s.Address), address}
 }
 
-// said is where a member says that it is, and where others would look for it; empty if
-// that is not known.
-func (w *whereabouts) said(s seat) (own, rumour string) {
+// lookup returns the address that a member announced and the one that others reported for it.
+// Either is empty if unknown.
+func (w *addressBook) lookup(s seat) (own, reported string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if last := w.words[string(s.ID)]; last.noted == string(s.Address) {
+	if last := w.announced[string(s.ID)]; last.noted == string(s.Address) {
 		own = last.address
 	}
-	return own, w.rumours[string(s.ID)]
+	return own, w.reported[string(s.ID)]
 }
 
-// locate tells where a member is reached, as far as this one knows.
+// locate returns the best known addresses of a member.
 func (n *Node) locate(s seat) Server {
 	if string(s.ID) == n.self.ID {
 		return n.self
 	}
-	own, _ := n.whereabouts.said(s)
+	own, _ := n.addressBook.lookup(s)
 	return n.config.Locate(string(s.ID), cmp.Or(own, string(s.Address)))
 }
 
-// places are the Raft addresses at which a member may be, the likeliest first.
-func (n *Node) places(s seat) []string {
-	own, rumour := n.whereabouts.said(s)
+// candidates returns the Raft addresses at which a member may be, most likely first.
+func (n *Node) candidates(s seat) []string {
+	own, reported := n.addressBook.lookup(s)
 	flag, _ := find(n.config.Servers, string(s.ID))
-	var places []string
-	for _, at := range append([]string{own, flag.Raft, string(s.Address), rumour}, n.config.Near...) {
+	var addresses []string
+	for _, at := range append([]string{own, flag.Raft, string(s.Address), reported}, n.config.Near...) {
 		if at == "" {
 			continue
 		}
-		if at = n.config.Locate(string(s.ID), at).Raft; !slices.Contains(places, at) && at != n.self.Raft {
-			places = append(places, at)
+		if at = n.config.Locate(string(s.ID), at).Raft; !slices.Contains(addresses, at) && at != n.self.Raft {
+			addresses = append(addresses, at)
 		}
 	}
-	return places
+	return addresses
 }
 
-// answered is how a call has ended.
-type answered struct {
+// dialResult is the outcome of one connection attempt.
+type dialResult struct {
 	conn net.Conn
 	reply
 	err error
 }
 
-// call connects to a member and greets it: at the first of the places, and if it is not
-// there, or doesn't answer soon, at all others at once. The reply counts even if it is
-// a refusal, which is an error.
-func (n *Node) call(ctx context.Context, id string, places ...string) (net.Conn, reply, error) {
-	if len(places) == 0 {
-		return nil, reply{}, fmt.Errorf("it is not known where server %s is", id)
+// call connects to a member and performs the handshake. It tries the first address, and all others
+// in parallel if that fails or is slow. If the member rejects the connection, call returns both its
+// reply and an error.
+func (n *Node) call(ctx context.Context, id string, addresses ...string) (net.Conn, reply, error) {
+	if len(addresses) == 0 {
+		return nil, reply{}, fmt.Errorf("no address is known for server %s", id)
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	answers := make(chan answered, len(places))
+	answers := make(chan dialResult, len(addresses))
 	var calls sync.WaitGroup
 	defer func() {
 		cancel()
@@ -124,20 +122,20 @@ func (n *Node) call(ctx context.Context, id string, places ...string) (net.Conn,
 			}
 		}
 	}()
-	try := func(places []string) {
-		for _, at := range places {
+	try := func(addresses []string) {
+		for _, at := range addresses {
 			calls.Go(func() {
 				conn, r, err := n.greet(ctx, id, at)
-				answers <- answered{conn, r, err}
+				answers <- dialResult{conn, r, err}
 			})
 		}
 	}
-	try(places[:1])
+	try(addresses[:1])
 	soon := time.NewTimer(n.config.Timeout)
 	defer soon.Stop()
 	var refusal reply
 	var errs []error
-	for others := places[1:]; len(errs) < len(places); others = nil {
+	for others := addresses[1:]; len(errs) < len(addresses); others = nil {
 		select {
 		case a := <-answers:
 			if a.err == nil {
@@ -153,8 +151,8 @@ func (n *Node) call(ctx context.Context, id string, places ...string) (net.Conn,
 	return nil, refusal, errors.Join(errs...)
 }
 
-// whoIsWhere tells where the members are, as far as this one knows.
-func (n *Node) whoIsWhere() map[string]string {
+// memberAddresses returns the best known Raft address of each member.
+func (n *Node) memberAddresses() map[string]string {
 	members := make(map[string]string)
 	for _, s := range n.seats() {
 		members[string(s.ID)] = n.locate(s).Raft
@@ -162,7 +160,7 @@ func (n *Node) whoIsWhere() map[string]string {
 	return members
 }
 
-// byID has Raft ask for connections to members by their ids.
+// byID makes Raft dial members by ID instead of by address.
 type byID struct{}
 
 // ServerAddr implements raft.ServerAddressProvider.
@@ -170,11 +168,11 @@ func (byID) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return raft.ServerAddress(id), nil
 }
 
-// relocate notes where this member is, if it has moved. Otherwise it hands the leadership to a
-// member that has, for that one to note it. The leader does not change the address of a member
-// that it replicates to, as the library reads the address meanwhile. No member gets an address
-// that is still noted as that of another one, so members that have changed places stay as they
-// are.
+// relocate records this member's address if it has moved. Otherwise it transfers leadership to a
+// member that has moved, so that it can record its own. The leader never changes a follower's
+// address, because that would race with the Raft library's replication. An address that is still
+// recorded for another member is not reassigned, so members that have swapped addresses keep their
+// old records.
 func (n *Node) relocate(term context.Context) error {
 	seats := n.seats()
 	moved := slices.DeleteFunc(slices.Clone(seats), func(s seat) bool {
@@ -188,6 +186,6 @@ func (n *Node) relocate(term context.Context) error {
 		return n.Join(term, n.self)
 	}
 	next := string(moved[0].ID)
-	n.config.Log.Info("cluster: a server that has moved is to lead, and to note where it is", "id", next)
+	n.config.Log.Info("cluster: transferring leadership so that a moved server can record its address", "id", next)
 	return n.Transfer(term, next)
 }

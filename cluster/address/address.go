@@ -1,5 +1,5 @@
-// Package address has the addresses of a cluster as users write them, in flags
-// and configurations.
+// Package address parses the addresses in flags and configuration files, and derives related ports
+// from them.
 package address
 
 import (
@@ -11,20 +11,19 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 )
 
-// A metadata server is named by the address at which users reach it. Its other
-// ports follow from that one.
+// A metadata server is identified by its API address. Its other ports are at fixed offsets.
 const (
 	raftOffset    = 10 // for the other servers
 	controlOffset = 20 // for chunkservers and gateways
 )
 
-// HostPort is an address of any kind: HOST:PORT.
+// HostPort is an address of the form HOST:PORT.
 type HostPort struct {
 	Host string
 	Port int
 }
 
-// Loopback is a port that only this machine reaches.
+// Loopback returns the address of a port on 127.0.0.1.
 func Loopback(port int) HostPort { return HostPort{"127.0.0.1", port} }
 
 func (a *HostPort) UnmarshalText(text []byte) error {
@@ -45,43 +44,43 @@ func (a HostPort) String() string { return net.JoinHostPort(a.Host, strconv.Itoa
 // Plus returns the address that is offset ports higher.
 func (a HostPort) Plus(offset int) HostPort { return HostPort{a.Host, a.Port + offset} }
 
-// IsLoopback reports whether only this machine reaches the address.
+// IsLoopback reports whether the host is localhost or a loopback address.
 func (a HostPort) IsLoopback() bool {
 	ip := net.ParseIP(a.Host)
 	return a.Host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
-// Reachable reports whether others can be told the address: it is neither "all of this
-// machine's" nor "any port".
+// Reachable reports whether the address can be advertised to peers: neither its host nor its port
+// is a wildcard.
 func (a HostPort) Reachable() bool {
 	ip := net.ParseIP(a.Host)
 	return a.Host != "" && a.Port != 0 && (ip == nil || !ip.IsUnspecified())
 }
 
-// Server is where users reach a metadata server.
+// Server is the API address of a metadata server.
 type Server struct{ HostPort }
 
-// UnmarshalText takes URLs, too: whether the way there is secured is not up to them.
+// UnmarshalText also accepts a URL. It ignores the scheme, which does not control TLS.
 func (a *Server) UnmarshalText(text []byte) error {
 	address := strings.TrimSuffix(schemes.Replace(string(text)), "/")
 	if err := a.HostPort.UnmarshalText([]byte(address)); err != nil {
 		return err
 	}
 	if !a.Reachable() || a.Port+controlOffset > 65535 {
-		return fmt.Errorf("%q is no server's address: it needs a host, and a port from 1 to %d", text, 65535-controlOffset)
+		return fmt.Errorf("invalid server address %q: it needs a host, and a port from 1 to %d", text, 65535-controlOffset)
 	}
 	return nil
 }
 
 var schemes = strings.NewReplacer("http://", "", "https://", "")
 
-// Raft is where the other servers reach it.
+// Raft returns the address for other servers.
 func (a Server) Raft() HostPort { return a.Plus(raftOffset) }
 
-// Control is where chunkservers and gateways reach it.
+// Control returns the address for chunkservers and gateways.
 func (a Server) Control() HostPort { return a.Plus(controlOffset) }
 
-// Texts returns the addresses of servers as they are written.
+// Texts returns the API addresses of servers as strings.
 func Texts(servers []Server) (texts []string) {
 	for _, s := range servers {
 		texts = append(texts, s.String())
@@ -89,7 +88,7 @@ func Texts(servers []Server) (texts []string) {
 	return texts
 }
 
-// Controls returns the addresses at which chunkservers and gateways reach servers.
+// Controls returns the control addresses of servers as strings.
 func Controls(servers []Server) (texts []string) {
 	for _, s := range servers {
 		texts = append(texts, s.Control().String())
@@ -97,7 +96,7 @@ func Controls(servers []Server) (texts []string) {
 	return texts
 }
 
-// Member is a metadata server by its name and address: ID=HOST:PORT.
+// Member is the ID and API address of a metadata server, written ID=HOST:PORT.
 type Member struct {
 	ID string
 	At Server
@@ -106,23 +105,22 @@ type Member struct {
 func (m *Member) UnmarshalText(text []byte) error {
 	id, at, ok := strings.Cut(string(text), "=")
 	if !ok || id == "" {
-		return fmt.Errorf("%q names no server: write ID=HOST:PORT", text)
+		return fmt.Errorf("invalid server %q: write ID=HOST:PORT", text)
 	}
 	m.ID = id
 	return m.At.UnmarshalText([]byte(at))
 }
 
-// Server has all addresses of the member.
+// Server returns all addresses of the member.
 func (m Member) Server() cluster.Server {
 	return cluster.Server{ID: m.ID, API: m.At.String(), Raft: m.At.Raft().String(), Control: m.At.Control().String()}
 }
 
-// Locate is the inverse of Member.Server: it derives a server's addresses from the one
-// for Raft, which is all that the cluster keeps of them.
+// Locate derives a server's addresses from its Raft address, the only one that the cluster stores.
 func Locate(id, raft string) cluster.Server {
 	var at HostPort
 	if err := at.UnmarshalText([]byte(raft)); err != nil {
-		return cluster.Server{ID: id, Raft: raft} // no user has written it
+		return cluster.Server{ID: id, Raft: raft} // not an address that this package produced
 	}
 	return Member{id, Server{at.Plus(-raftOffset)}}.Server()
 }

@@ -19,14 +19,14 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 )
 
-// skew is how far back a new certificate is dated, for clocks that differ.
+// skew is how far a new certificate is backdated, to tolerate clock skew.
 const skew = time.Hour
 
-// NewAuthority makes an authority in the directory dir, which must not have one.
-// Whoever can read its key can be anybody in the cluster.
+// NewAuthority creates a CA in dir, which must not already contain one. Its key allows
+// impersonating any machine or user of the cluster.
 func NewAuthority(dir string, valid time.Duration) error {
 	if _, err := os.Stat(filepath.Join(dir, authorityKey)); !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s has an authority already: with a new one, none of its certificates would be trusted", dir)
+		return fmt.Errorf("%s already has an authority: replacing it would invalidate all its certificates", dir)
 	}
 	template, err := newTemplate(valid)
 	if err != nil {
@@ -42,17 +42,16 @@ func NewAuthority(dir string, valid time.Duration) error {
 	return write(dir, authorityCert, authorityKey, template, template, key, key)
 }
 
-// Issue has the authority in a directory sign a new certificate, valid at the
-// given hosts (names or addresses), and puts all that its holder needs into the
-// directory out. A certificate that is there is replaced, and running processes
-// take the new one.
+// Issue signs a new certificate for holder with the CA in the directory authority. The certificate
+// is valid for the given host names or IP addresses. Issue writes it, its key and the CA
+// certificate to the directory out, replacing existing files, which running processes then reload.
 func Issue(authority, out string, holder Holder, hosts []string, valid time.Duration) error {
 	signer, err := readPair(authority, authorityCert, authorityKey)
 	if err != nil {
 		return fmt.Errorf("authority: %w", err)
 	}
 	if signer == nil {
-		return fmt.Errorf("%s has no authority: localsnap cert ca makes one", authority)
+		return fmt.Errorf("%s has no authority: create one with localsnap cert ca", authority)
 	}
 	template, err := newTemplate(valid)
 	if err != nil {
@@ -95,13 +94,13 @@ func newTemplate(valid time.Duration) (*x509.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	serial.SetBit(serial, 126, 1) // all are of one length
+	serial.SetBit(serial, 126, 1) // give all serial numbers the same length
 	now := time.Now()
 	return &x509.Certificate{SerialNumber: serial, NotBefore: now.Add(-skew), NotAfter: now.Add(valid)}, nil
 }
 
-// write signs a certificate for key and writes both. The key comes last: where it was broken off there is none, and
-// so it can be begun again.
+// write signs a certificate for key and writes both. The key is written last, so an interrupted
+// attempt leaves no key and can be repeated.
 func write(dir, certFile, keyFile string, template, parent *x509.Certificate, key *ecdsa.PrivateKey, signer any) error {
 	cert, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), signer)
 	if err != nil {
@@ -120,8 +119,7 @@ func write(dir, certFile, keyFile string, template, parent *x509.Certificate, ke
 	return replace(filepath.Join(dir, keyFile), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), 0o600)
 }
 
-// replace writes a file that others see whole or not at all. It has its mode
-// before it has its content.
+// replace atomically and durably writes a file. The mode is set before any content is written.
 func replace(path string, text []byte, mode fs.FileMode) error {
 	tmp := path + ".tmp"
 	if err := os.RemoveAll(tmp); err != nil {

@@ -11,26 +11,26 @@ import (
 )
 
 const (
-	// handshakeTimeout bounds how long a caller may take to prove who it is.
+	// handshakeTimeout bounds the TLS handshake.
 	handshakeTimeout = 5 * time.Second
-	// maxStrangers bounds the callers of a listener that have yet to do so. More
-	// are hung up on, and may call again.
-	maxStrangers = 256
+	// maxHandshakes is the maximum number of unauthenticated connections per listener. Further
+	// connections are closed, and their clients can retry.
+	maxHandshakes = 256
 )
 
-// Listen returns a listener whose connections can be read and written only if the
-// caller has one of the roles.
+// Listen wraps l with TLS. Reads and writes on a connection fail unless the client has one of the
+// roles.
 func (i *Identity) Listen(l net.Listener, roles ...Role) net.Listener {
 	if i == nil {
 		return l
 	}
-	return &listener{l, i.Accept(roles...), make(chan struct{}, maxStrangers)}
+	return &listener{l, i.Accept(roles...), make(chan struct{}, maxHandshakes)}
 }
 
 type listener struct {
 	net.Listener
-	config    *tls.Config
-	strangers chan struct{} // holds an element per caller that has yet to prove who it is
+	config     *tls.Config
+	handshakes chan struct{} // semaphore of unauthenticated connections
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -40,9 +40,9 @@ func (l *listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		select {
-		case l.strangers <- struct{}{}:
+		case l.handshakes <- struct{}{}:
 			secured := newConn(c, l.config, tls.Server)
-			secured.known = sync.OnceFunc(func() { <-l.strangers })
+			secured.known = sync.OnceFunc(func() { <-l.handshakes })
 			return secured, nil
 		default:
 			c.Close()
@@ -50,17 +50,17 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 }
 
-// conn is a secured connection. Its first use is the handshake: done in Accept,
-// it would let one slow caller hold up all others.
+// conn is a TLS connection that performs its handshake on first use. In Accept, one slow client
+// would block all others.
 type conn struct {
 	*tls.Conn
 	stream   *stream
 	greeting sync.Once
 	refused  error
-	known    func() // is called when the peer is no stranger any more, or gone
+	known    func() // called when the handshake has ended or the connection is closed
 }
 
-// newConn secures a connection as one of its ends: tls.Server or tls.Client.
+// newConn wraps c with TLS. end is tls.Server or tls.Client.
 func newConn(c net.Conn, config *tls.Config, end func(net.Conn, *tls.Config) *tls.Conn) *conn {
 	s := &stream{Conn: c, in: bufio.NewReaderSize(c, streamBuffer), out: bufio.NewWriterSize(c, streamBuffer)}
 	return &conn{Conn: end(s, config), stream: s, known: func() {}}
@@ -95,8 +95,8 @@ func (c *conn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Close ends whatever the connection is doing. Only if it is idle does the peer
-// get a word of farewell, for which there might be no room.
+// Close interrupts any operation in progress. It sends a close_notify alert only if no write is in
+// flight, because the alert could block on a full socket buffer.
 func (c *conn) Close() error {
 	defer c.known()
 	if c.stream.busy.Load() > 0 {
@@ -105,19 +105,19 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// NetConn is the connection that is secured.
+// NetConn returns the underlying connection.
 func (c *conn) NetConn() net.Conn { return c.stream.Conn }
 
-// stream is the connection below TLS, which would make a system call, if not two,
-// for each record of 16 KiB. It reads ahead, and gathers what one write makes.
+// stream buffers the connection below TLS, which would otherwise make one or two system calls per
+// 16 KiB record. It reads ahead, and coalesces the records of one write.
 type stream struct {
 	net.Conn
 	in   *bufio.Reader
-	busy atomic.Int32 // writes under way, until they are sent
+	busy atomic.Int32 // writes in flight
 
-	mu     sync.Mutex // held while something is sent
+	mu     sync.Mutex // held while sending
 	out    *bufio.Writer
-	writes int // that are being gathered
+	writes int // writes whose records are being coalesced
 }
 
 const streamBuffer = 128 << 10
@@ -128,13 +128,13 @@ func (s *stream) Write(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n, err := s.out.Write(p)
-	if err == nil && s.writes == 0 { // what TLS says on its own account
+	if err == nil && s.writes == 0 { // a handshake message or alert
 		err = s.out.Flush()
 	}
 	return n, err
 }
 
-// gather keeps what follows until it is sent, or more than there is room for.
+// gather buffers the following records until send is called or the buffer is full.
 func (s *stream) gather() {
 	s.busy.Add(1)
 	s.mu.Lock()

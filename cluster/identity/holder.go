@@ -10,23 +10,23 @@ import (
 	"strings"
 )
 
-// Role is what the holder of a certificate may be taken for.
+// Role is a capacity in which the holder of a certificate may act.
 type Role string
 
 const (
-	// Server, Chunkserver and Gateway are the parts of a cluster.
+	// Server, Chunkserver and Gateway are the processes of a cluster.
 	Server      Role = "server"
 	Chunkserver Role = "chunkserver"
 	Gateway     Role = "gateway"
-	// Balancer stands before the servers: users may take it for one, but nobody else.
+	// Balancer is a load balancer in front of the servers. Only users accept it as a server.
 	Balancer Role = "balancer"
-	// User is whose volumes are; the name of the holder is theirs.
+	// User owns volumes. The holder's name is the user name.
 	User Role = "user"
-	// Admin is a User who may act for all others, and change the cluster.
+	// Admin is a User who may act for any user and administer the cluster.
 	Admin Role = "admin"
 )
 
-// Holder is whom a certificate speaks of. A machine may have several roles.
+// Holder is the subject of a certificate. A machine may have several roles.
 type Holder struct {
 	Name  string
 	Roles []Role
@@ -35,7 +35,7 @@ type Holder struct {
 // organization marks the certificates of this package.
 const organization = "localsnap"
 
-// subject is how a Holder is written in a certificate.
+// subject encodes h as the subject of a certificate.
 func (h Holder) subject() pkix.Name {
 	name := pkix.Name{Organization: []string{organization}, CommonName: h.Name}
 	for _, r := range h.Roles {
@@ -44,7 +44,7 @@ func (h Holder) subject() pkix.Name {
 	return name
 }
 
-// HolderOf returns whom a certificate speaks of.
+// HolderOf decodes the subject of a certificate.
 func HolderOf(cert *x509.Certificate) Holder {
 	h := Holder{Name: cert.Subject.CommonName}
 	for _, r := range cert.Subject.OrganizationalUnit {
@@ -58,7 +58,7 @@ func (h Holder) Is(roles ...Role) bool {
 	return slices.ContainsFunc(roles, func(r Role) bool { return slices.Contains(h.Roles, r) })
 }
 
-// serves reports whether others connect to the holder.
+// serves reports whether the holder accepts connections.
 func (h Holder) serves() bool { return h.Is(Server, Chunkserver, Gateway, Balancer) }
 
 func (h Holder) String() string {
@@ -76,8 +76,7 @@ func join(roles []Role) string {
 	return strings.Join(words, ",")
 }
 
-// PeerOf returns who is at the other end of a connection, if it has shown a
-// certificate.
+// PeerOf returns the holder of the peer's certificate, if it presented one.
 func PeerOf(state tls.ConnectionState) (h Holder, known bool) {
 	if len(state.PeerCertificates) == 0 {
 		return Holder{}, false
@@ -85,14 +84,15 @@ func PeerOf(state tls.ConnectionState) (h Holder, known bool) {
 	return HolderOf(state.PeerCertificates[0]), true
 }
 
-// Expect refuses a connection that is secured, but not with a peer of that role.
+// Expect returns an error for a TLS connection whose peer lacks the role. It accepts plain
+// connections.
 func Expect(conn net.Conn, role Role) error {
 	secured, ok := conn.(interface{ ConnectionState() tls.ConnectionState })
 	if !ok {
 		return nil
 	}
 	if peer, _ := PeerOf(secured.ConnectionState()); !peer.Is(role) {
-		return fmt.Errorf("%v has the certificate of %q, which is no %s", conn.RemoteAddr(), peer, role)
+		return fmt.Errorf("%v has the certificate of %q, which lacks the role %s", conn.RemoteAddr(), peer, role)
 	}
 	return nil
 }

@@ -1,39 +1,37 @@
-// Package identity is how the parts of a cluster know each other: certificates
-// that the cluster's own authority has signed, and TLS 1.3 between their holders.
+// Package identity authenticates the processes and users of a cluster, with mutual TLS 1.3 and
+// certificates from the cluster's own certificate authority (CA).
 //
-// # The story
+// # Overview
 //
-// An authority is a key in a directory ([NewAuthority]). It signs certificates
-// ([Issue]), each of which says whom it speaks of ([Holder]): a machine, the
-// roles that it may play and where it is reached; or a user. A process opens the
-// directory that was made for it ([Open]). From then on everybody whom it calls or
-// accepts must show a certificate of the same authority, with a role that is
-// allowed there.
+// [NewAuthority] creates a CA in a directory, and [Issue] signs certificates with it. A certificate
+// names its [Holder]: either a machine, with its roles and host names, or a user. A process loads
+// its certificate directory with [Open]. Every peer that it dials or accepts must then present a
+// certificate from the same CA, with a role that is allowed on that connection.
 //
-// A directory holds, by the names that clients of NBD look for, too:
+// A certificate directory uses the file names that NBD clients expect:
 //
-//	ca-cert.pem                       the authority; two of them while one replaces the other
-//	server-cert.pem, server-key.pem   of a machine
-//	client-cert.pem, client-key.pem   of a user; those who have tokens go without
-//	revoked                           serial numbers of certificates that are refused, one a line, and comments
-//	                                  behind #; may be missing
+//	ca-cert.pem                       the CA certificate; two during a CA rotation
+//	server-cert.pem, server-key.pem   for a machine
+//	client-cert.pem, client-key.pem   for a user; not needed with a token
+//	revoked                           optional: revoked serial numbers, one per line; # starts
+//	                                  a comment
 //
 // # Invariants
 //
-//   - The files are read for each handshake, so that a renewed or revoked
-//     certificate counts from the next connection on. If the certificates can't
-//     be used, as when they are half replaced, those that were read before hold.
-//   - Nothing keeps a revocation from counting but its own line.
-//   - What is wrong with the files is logged when it is found, and once a day
-//     from then on, and [Identity.Troubles] tells it.
-//   - A key that others than its owner can read is refused.
-//   - A session is never resumed: each connection proves anew who is there.
+//   - The files are reloaded for each handshake, so a renewal or revocation applies to the next
+//     connection. If the certificates are unusable, for example half replaced, the previous ones
+//     stay in effect.
+//   - A malformed line in the revocation list does not affect the other lines.
+//   - A problem with the files is logged when it is found and daily after that, and is reported by
+//     [Identity.Troubles].
+//   - A key that group or others can access is rejected.
+//   - TLS sessions are never resumed, so every connection is authenticated.
 //
 // # Limits
 //
-//   - A connection outlives the certificates that it was made with.
-//   - A role is not bound to a place in the cluster: any chunkserver's certificate
-//     speaks for any chunkserver, as far as its hosts allow.
+//   - A connection stays open after its certificates expire or are revoked.
+//   - A role is not bound to an instance: any chunkserver's certificate is valid for any
+//     chunkserver on the hosts that it names.
 package identity
 
 import (
@@ -65,46 +63,45 @@ const (
 	revokedFile                 = "revoked"
 )
 
-// Identity is who a process is. Its methods may be called concurrently. Those
-// that make connections make plain ones if the Identity is nil: that of a process
-// on a network that is trusted.
+// Identity holds the credentials of a process. It is safe for concurrent use. Listen and Dialer on
+// a nil Identity use plain connections, for a trusted network.
 type Identity struct {
 	dir string
 	log *slog.Logger
 
-	mu       sync.Mutex
-	papers   *papers
-	troubles []trouble
+	mu          sync.Mutex
+	credentials *credentials
+	troubles    []trouble
 }
 
-// papers is what the files of a directory say.
-type papers struct {
-	own     *tls.Certificate // nil: none
+// credentials is the parsed content of a certificate directory.
+type credentials struct {
+	own     *tls.Certificate // nil if there is none
 	trusted *x509.CertPool
 	revoked map[string]bool // by serial number, in hexadecimal
 }
 
-// Open reads the directory that was made for this process. Its certificate may have
-// ended, and be replaced later: see Valid.
+// Open loads the certificate directory of this process. It accepts an expired certificate, which
+// can be replaced later; see Valid.
 func Open(dir string, log *slog.Logger) (*Identity, error) {
-	papers, err := read(dir)
+	credentials, err := read(dir)
 	if err == nil {
 		var unreadable []error
-		if papers.revoked, unreadable = readRevoked(dir); papers.revoked == nil {
+		if credentials.revoked, unreadable = readRevoked(dir); credentials.revoked == nil {
 			err = unreadable[0]
 		}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("certificates in %s: %w", dir, err)
 	}
-	i := &Identity{dir: dir, log: log, papers: papers}
+	i := &Identity{dir: dir, log: log, credentials: credentials}
 	i.current()
 	return i, nil
 }
 
 // read reads the certificates in a directory.
-func read(dir string) (*papers, error) {
-	p := &papers{trusted: x509.NewCertPool()}
+func read(dir string) (*credentials, error) {
+	p := &credentials{trusted: x509.NewCertPool()}
 	text, err := readText(filepath.Join(dir, authorityCert))
 	if err != nil {
 		return nil, err
@@ -119,7 +116,7 @@ func read(dir string) (*papers, error) {
 	return p, err
 }
 
-// Certificates returns all that are in a directory, by the names of their files.
+// Certificates returns all certificates in a directory, by file name.
 func Certificates(dir string) (map[string][]*x509.Certificate, error) {
 	found := make(map[string][]*x509.Certificate)
 	for _, name := range []string{authorityCert, serverCert, clientCert} {
@@ -147,8 +144,8 @@ func Certificates(dir string) (map[string][]*x509.Certificate, error) {
 	return found, nil
 }
 
-// readPair reads a certificate and its key, which must be its owner's alone. It
-// returns nil if there is no key.
+// readPair reads a certificate and its key, which only its owner may access. It returns nil if
+// there is no key.
 func readPair(dir, certFile, keyFile string) (*tls.Certificate, error) {
 	key, err := ReadSecret(filepath.Join(dir, keyFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -183,7 +180,7 @@ func ReadSecret(path string) ([]byte, error) {
 		return nil, err
 	}
 	if info.Mode().Perm()&0o077 != 0 {
-		return nil, fmt.Errorf("%s can be read by others (mode %o): chmod 600 it, and replace what it holds if somebody may have", path, info.Mode().Perm())
+		return nil, fmt.Errorf("%s can be read by others (mode %o): chmod 600 it, and replace the secret if it may have been exposed", path, info.Mode().Perm())
 	}
 	text, err := io.ReadAll(io.LimitReader(f, maxSecret+1)) // a pipe has no size
 	if err != nil {
@@ -210,30 +207,30 @@ func decodeText(text []byte) ([]byte, error) {
 	return text, err
 }
 
-// current returns the papers that hold now.
-func (i *Identity) current() *papers {
+// current reloads the files and returns the credentials in effect.
+func (i *Identity) current() *credentials {
 	fresh, err := read(i.dir)
 	revoked, unreadable := readRevoked(i.dir)
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	var found []trouble
 	if err != nil {
-		found = append(found, fault("the certificates can't be read anew, and those read before hold: %v", err))
-		kept := *i.papers
+		found = append(found, fault("cannot reload the certificates, so the previous ones stay in effect: %v", err))
+		kept := *i.credentials
 		fresh = &kept
 	}
 	if fresh.revoked = revoked; revoked == nil {
-		fresh.revoked = i.papers.revoked
+		fresh.revoked = i.credentials.revoked
 	}
-	i.papers = fresh
+	i.credentials = fresh
 	for _, err := range unreadable {
-		found = append(found, fault("whom this was to refuse is let in: %v", err))
+		found = append(found, fault("a revocation is not in effect: %v", err))
 	}
 	i.note(append(found, fresh.age(time.Now())...))
 	return fresh
 }
 
-// Certificate returns the process' own certificate, valid or not, or nil if it has
+// Certificate returns the process's own certificate, even if it is invalid, or nil if there is
 // none.
 func (i *Identity) Certificate() *x509.Certificate {
 	if own := i.current().own; own != nil {
@@ -242,58 +239,58 @@ func (i *Identity) Certificate() *x509.Certificate {
 	return nil
 }
 
-// Valid returns an error if the process' own certificate is not valid now.
+// Valid returns an error if the process's own certificate is expired or not yet valid.
 func (i *Identity) Valid() error {
 	cert := i.Certificate()
 	if now := time.Now(); cert != nil && (now.After(cert.NotAfter) || now.Before(cert.NotBefore)) {
-		return fmt.Errorf("the certificate in %s is valid from %s to %s: make another with localsnap cert",
+		return fmt.Errorf("the certificate in %s is valid from %s to %s: create a new one with localsnap cert",
 			i.dir, cert.NotBefore.Format(time.DateTime), cert.NotAfter.Format(time.DateTime))
 	}
 	return nil
 }
 
-// Serves returns an error unless the process can show that it has a role at a
-// host, as it must when others connect to it. An empty host is any.
+// Serves returns an error unless the process's certificate allows it to accept connections in the
+// given role at host. An empty host matches any.
 func (i *Identity) Serves(role Role, host string) error {
 	cert := i.Certificate()
 	if cert == nil {
-		return fmt.Errorf("%s has no %s: localsnap cert node makes one", i.dir, serverCert)
+		return fmt.Errorf("%s has no %s: create one with localsnap cert node", i.dir, serverCert)
 	}
 	if holder := HolderOf(cert); !holder.Is(role) {
-		return fmt.Errorf("the certificate in %s is of %q, not of a %s: make one with localsnap cert node --role %[3]s", i.dir, holder, role)
+		return fmt.Errorf("the certificate in %s is for %q, not for a %s: create one with localsnap cert node --role %[3]s", i.dir, holder, role)
 	}
 	if host == "" {
 		return nil
 	}
 	if err := cert.VerifyHostname(host); err != nil {
-		return fmt.Errorf("the certificate in %s: %w: make one with localsnap cert node --host %s", i.dir, err, host)
+		return fmt.Errorf("the certificate in %s: %w: create one with localsnap cert node --host %s", i.dir, err, host)
 	}
 	return nil
 }
 
-// Accept returns how a server secures connections with callers who must have one of
-// the roles.
+// Accept returns a server TLS configuration that requires a client certificate with one of the
+// roles.
 func (i *Identity) Accept(roles ...Role) *tls.Config {
-	return i.serve(func(p *papers) *tls.Config {
+	return i.serve(func(p *credentials) *tls.Config {
 		config := i.config(p, roles)
 		config.ClientAuth, config.ClientCAs = tls.RequireAndVerifyClientCert, p.trusted
 		return config
 	})
 }
 
-// Meet returns how a server secures connections with anybody. Callers may show a
-// certificate, of which nothing is known but that they have its key: Caller judges it.
+// Meet returns a server TLS configuration that accepts any client. A client certificate is
+// optional, and only possession of its key is verified; Caller validates it.
 func (i *Identity) Meet() *tls.Config {
-	return i.serve(func(p *papers) *tls.Config {
+	return i.serve(func(p *credentials) *tls.Config {
 		config := i.config(p, nil)
-		// Told who is trusted, callers would keep back what another authority has signed.
+		// Send no list of CAs, or clients would withhold certificates from other CAs.
 		config.ClientAuth, config.VerifyConnection = tls.RequestClientCert, nil
 		return config
 	})
 }
 
-// serve has a configuration made for each connection, of what holds by then.
-func (i *Identity) serve(configure func(*papers) *tls.Config) *tls.Config {
+// serve returns a configuration that calls configure with fresh credentials for each connection.
+func (i *Identity) serve(configure func(*credentials) *tls.Config) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
@@ -306,9 +303,9 @@ func (i *Identity) serve(configure func(*papers) *tls.Config) *tls.Config {
 	}
 }
 
-// Caller returns who has made a connection to a server that meets anybody, or the
-// zero Holder if the caller has shown no certificate. The error says why a
-// certificate counts for nothing, in words for whoever has shown it.
+// Caller authenticates the client of a connection that was accepted with Meet. It returns the zero
+// Holder if the client presented no certificate. The error explains a rejected certificate, and is
+// meant for that client.
 func (i *Identity) Caller(state tls.ConnectionState, roles ...Role) (Holder, error) {
 	peer, known := PeerOf(state)
 	if !known {
@@ -325,29 +322,29 @@ func (i *Identity) Caller(state tls.ConnectionState, roles ...Role) (Holder, err
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		err = fmt.Errorf("the certificate of %q is valid from %s to %s", peer, cert.NotBefore.Format(time.DateTime), cert.NotAfter.Format(time.DateTime))
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		err = fmt.Errorf("the certificate of %q is of another authority than this cluster's", peer)
+		err = fmt.Errorf("the certificate of %q was not issued by this cluster's authority", peer)
 	case err == nil:
 		err = p.admit(state, roles)
 	}
 	if err != nil {
-		i.log.Warn("a certificate counts for nothing", "err", err)
+		i.log.Warn("rejected a client certificate", "err", err)
 		return Holder{}, err
 	}
 	return peer, nil
 }
 
-// config is what both ends of a connection have in common.
-func (i *Identity) config(p *papers, peers []Role) *tls.Config {
+// config returns the TLS settings that clients and servers share.
+func (i *Identity) config(p *credentials, peers []Role) *tls.Config {
 	config := &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,
-		// Small records at first would help pages to be shown early. Blocks
-		// are of use only when they are complete.
+		// Small initial records help web pages render early, but a block is useful only when it is
+		// complete.
 		DynamicRecordSizingDisabled: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
 			err := p.admit(state, peers)
-			if err != nil { // the peer hears no more than that its certificate is bad
-				i.log.Warn("peer is refused", "err", err)
+			if err != nil { // log the reason, because the peer sees only "bad certificate"
+				i.log.Warn("rejected a peer", "err", err)
 			}
 			return err
 		},
@@ -358,24 +355,24 @@ func (i *Identity) config(p *papers, peers []Role) *tls.Config {
 	return config
 }
 
-// admit decides on a peer whose certificate is the authority's and has not
-// expired.
-func (p *papers) admit(state tls.ConnectionState, roles []Role) error {
+// admit checks the revocation status and roles of a peer whose certificate chain is already
+// verified.
+func (p *credentials) admit(state tls.ConnectionState, roles []Role) error {
 	peer, known := PeerOf(state)
-	if !known { // and none was required
+	if !known { // no certificate was required
 		return nil
 	}
 	if serial := state.PeerCertificates[0].SerialNumber.Text(16); p.revoked[serial] {
 		return fmt.Errorf("certificate %s of %q is revoked", serial, peer)
 	}
 	if !peer.Is(roles...) {
-		return fmt.Errorf("the certificate of %q is none of: %s", peer, join(roles))
+		return fmt.Errorf("the certificate of %q has none of the roles %s", peer, join(roles))
 	}
 	return nil
 }
 
-// Reach returns how a client secures a connection to a host, whose certificate must name it and
-// have one of the roles.
+// Reach returns a client TLS configuration. The server's certificate must name host and have one of
+// the roles.
 func (i *Identity) Reach(host string, roles ...Role) *tls.Config {
 	p := i.current()
 	config := i.config(p, roles)
@@ -383,8 +380,8 @@ func (i *Identity) Reach(host string, roles ...Role) *tls.Config {
 	return config
 }
 
-// Dialer returns a function that connects to peers, who must have one of the
-// roles, at the addresses that their certificates name.
+// Dialer returns a dial function. The peer's certificate must name the dialed host and have one of
+// the roles.
 func (i *Identity) Dialer(roles ...Role) func(ctx context.Context, address string) (net.Conn, error) {
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := local.Dial(ctx, address)

@@ -55,7 +55,7 @@ func open(t *testing.T, dir string) *Identity {
 	return i
 }
 
-// echo serves, as someone, whoever has one of the roles: it says what it heard.
+// echo runs an echo server with the given identity for clients that have one of the roles.
 func echo(t *testing.T, as *Identity, roles ...Role) (address string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -112,9 +112,9 @@ func TestWhoMayCallWhom(t *testing.T) {
 	if err := replace(filepath.Join(stranger.dir, authorityCert), trusted, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	nobody := open(t, issue(t, ca, year, "h", User))
+	anonymous := open(t, issue(t, ca, year, "h", User))
 	for _, file := range []string{clientCert, clientKey} {
-		if err := os.Remove(filepath.Join(nobody.dir, file)); err != nil {
+		if err := os.Remove(filepath.Join(anonymous.dir, file)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -128,7 +128,7 @@ func TestWhoMayCallWhom(t *testing.T) {
 		"an administrator":             {open(t, issue(t, ca, year, "h", Admin)), false},
 		"a certificate that is over":   {over, false},
 		"another authority's":          {stranger, false},
-		"no certificate":               {nobody, false},
+		"no certificate":               {anonymous, false},
 		"no TLS":                       {nil, false},
 	} {
 		if err := try(t, caller.Identity, address, Server); (err == nil) != caller.ok {
@@ -148,8 +148,8 @@ func TestWhoMayCallWhom(t *testing.T) {
 	}
 }
 
-// What is renewed or revoked counts from the next connection on.
-func TestFilesAreReadAnew(t *testing.T) {
+// A renewal or revocation applies to the next connection.
+func TestFilesAreReloaded(t *testing.T) {
 	t.Parallel()
 	ca := authority(t)
 	server := open(t, issue(t, ca, year, "127.0.0.1", Server))
@@ -187,7 +187,7 @@ func TestFilesAreReadAnew(t *testing.T) {
 	check("renewed", true)
 }
 
-// What can't be used is told as long as it is there, and logged once.
+// An unusable file is reported while it exists, and logged once.
 func TestTroubles(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer
@@ -218,8 +218,8 @@ func TestTroubles(t *testing.T) {
 	}
 }
 
-// An authority is replaced without a moment at which somebody is refused, but who
-// has a certificate of the old one in the end: the steps are those of docs/security.md.
+// The CA rotation in docs/security.md never rejects a valid peer, and finally rejects certificates
+// of the old CA.
 func TestAuthorityIsReplaced(t *testing.T) {
 	t.Parallel()
 	before, after := authority(t), authority(t)
@@ -267,7 +267,7 @@ func TestAuthorityIsReplaced(t *testing.T) {
 	check("who has a certificate of the old one", late, false)
 }
 
-// Files that an editor has saved in its own way say what they said.
+// Files with a byte order mark or another editor's encoding are still read.
 func TestEditedFiles(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, authority(t), year, "h", Server)
@@ -294,14 +294,14 @@ func TestEditedFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if i := open(t, dir); i.Certificate() == nil || !i.papers.revoked[serial] {
-			t.Errorf("%s: the certificate is %v, revoked are %v", encoding, i.Certificate(), i.papers.revoked)
+		if i := open(t, dir); i.Certificate() == nil || !i.credentials.revoked[serial] {
+			t.Errorf("%s: the certificate is %v, revoked are %v", encoding, i.Certificate(), i.credentials.revoked)
 		}
 	}
 }
 
-// What was broken off before there is an authority can be begun again.
-func TestAuthorityIsBegunAgain(t *testing.T) {
+// An interrupted NewAuthority can be repeated.
+func TestInterruptedNewAuthority(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.Mkdir(filepath.Join(dir, authorityCert), 0o755); err != nil {
@@ -359,8 +359,8 @@ func TestRefusedDirectories(t *testing.T) {
 	}
 }
 
-// The log tells that a certificate ends soon, and that it has ended, though nobody
-// calls; and it is known until when it was valid.
+// The approach and arrival of a certificate's expiry are logged even without connections, and its
+// expiry time stays available.
 func TestCertificateEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
@@ -393,12 +393,12 @@ func TestCertificateEnds(t *testing.T) {
 	})
 }
 
-// A server that meets anybody tells callers why their certificate counts for nothing.
+// Caller explains why it rejects a certificate.
 func TestCaller(t *testing.T) {
 	t.Parallel()
 	ca := authority(t)
 	server := open(t, issue(t, ca, year, "127.0.0.1", Server))
-	ended, lost, nobody := issue(t, ca, year, "h", User), issue(t, ca, year, "h", User), issue(t, ca, year, "h", User)
+	ended, lost, anonymous := issue(t, ca, year, "h", User), issue(t, ca, year, "h", User), issue(t, ca, year, "h", User)
 	if err := Issue(ca, ended, Holder{"m", []Role{User}}, nil, -time.Minute); err != nil {
 		t.Fatal(err)
 	}
@@ -406,7 +406,7 @@ func TestCaller(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, file := range []string{clientCert, clientKey} {
-		if err := os.Remove(filepath.Join(nobody, file)); err != nil {
+		if err := os.Remove(filepath.Join(anonymous, file)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -420,7 +420,7 @@ func TestCaller(t *testing.T) {
 	}
 	for _, c := range []struct{ dir, name, refusal string }{
 		{issue(t, ca, year, "h", User), "m", ""},
-		{nobody, "", ""},
+		{anonymous, "", ""},
 		{issue(t, ca, year, "h", Gateway), "", "is none of: user"},
 		{ended, "", "is valid from"},
 		{lost, "", "is revoked"},
@@ -429,7 +429,7 @@ func TestCaller(t *testing.T) {
 		here, there := net.Pipe()
 		caller := open(t, c.dir)
 		config := caller.config(caller.current(), []Role{Server})
-		config.ServerName, config.RootCAs = "127.0.0.1", caller.papers.trusted
+		config.ServerName, config.RootCAs = "127.0.0.1", caller.credentials.trusted
 		var greeting sync.WaitGroup
 		greeting.Go(func() {
 			if err := tls.Client(there, config).HandshakeContext(t.Context()); err != nil {
@@ -450,7 +450,7 @@ func TestCaller(t *testing.T) {
 	}
 }
 
-// A caller that says nothing is given up.
+// A client that never starts the handshake times out.
 func TestSilentCaller(t *testing.T) {
 	ca := authority(t)
 	server := open(t, issue(t, ca, year, "h", Server))
@@ -469,7 +469,7 @@ func TestSilentCaller(t *testing.T) {
 	})
 }
 
-// Those who don't say who they are leave room for others.
+// Unauthenticated connections are limited.
 func TestStrangersAreLimited(t *testing.T) {
 	t.Parallel()
 	ca := authority(t)
@@ -497,10 +497,10 @@ func TestStrangersAreLimited(t *testing.T) {
 		t.Cleanup(func() { c.Close() })
 		return c
 	}
-	var strangers []net.Conn
-	for range maxStrangers {
+	var handshakes []net.Conn
+	for range maxHandshakes {
 		call()
-		strangers = append(strangers, accept())
+		handshakes = append(handshakes, accept())
 	}
 	next := make(chan net.Conn)
 	go func() {
@@ -510,7 +510,7 @@ func TestStrangersAreLimited(t *testing.T) {
 	if _, err := call().Read(make([]byte, 1)); err == nil { // returns when it is hung up on
 		t.Error("a stranger too many is answered")
 	}
-	strangers[0].Close()
+	handshakes[0].Close()
 	caller := open(t, issue(t, ca, year, "h", Gateway))
 	ended := make(chan error)
 	go func() { ended <- try(t, caller, inner.Addr().String(), Server) }()
@@ -531,8 +531,7 @@ type one struct {
 
 func (l *one) Accept() (net.Conn, error) { return l.conn, nil }
 
-// What is large is sent and read in few pieces, and a peer that takes nothing
-// does not hold up Close.
+// Large writes take few system calls, and a peer that does not read cannot block Close.
 func TestLargeWrites(t *testing.T) {
 	t.Parallel()
 	ca := authority(t)
@@ -557,7 +556,7 @@ func TestLargeWrites(t *testing.T) {
 	writers.Wait()
 
 	stuck := make(chan error)
-	go func() { // more than the way to the echo and back has room for, where nobody reads
+	go func() { // more than the socket buffers hold, and the echo is never read
 		_, err := c.Write(make([]byte, 64<<20))
 		stuck <- err
 	}()

@@ -14,29 +14,29 @@ import (
 )
 
 const (
-	// soon is how long before the end of a certificate there are warnings.
+	// soon is how long before a certificate's expiry the warnings start.
 	soon = 30 * 24 * time.Hour
-	// remindPeriod is how often the log tells of a trouble that goes on.
+	// remindPeriod is how often a persistent problem is logged.
 	remindPeriod = 24 * time.Hour
-	// watchPeriod is how often a process looks at its files that calls nobody.
+	// watchPeriod is how often the files are checked without a connection attempt.
 	watchPeriod = time.Minute
 )
 
-// trouble is something about the files that somebody has to see to.
+// trouble is a problem with the certificate files that needs an operator.
 type trouble struct {
 	text   string
 	level  slog.Level
-	dated  bool // it comes with time, and not with what is in the files
+	dated  bool // it concerns the validity period, not the content of the files
 	logged time.Time
 }
 
-// fault is a trouble with what is in the files.
+// fault returns a trouble with the content of the files.
 func fault(format string, args ...any) trouble {
 	return trouble{text: fmt.Sprintf(format, args...), level: slog.LevelError}
 }
 
-// note takes in what is wrong now, and logs what was not, or not lately. The caller
-// has the lock.
+// note replaces the list of problems, and logs those that are new or due for a reminder. i.mu must
+// be held.
 func (i *Identity) note(found []trouble) {
 	for n, t := range found {
 		if at := slices.IndexFunc(i.troubles, func(old trouble) bool { return old.text == t.text }); at >= 0 {
@@ -50,8 +50,8 @@ func (i *Identity) note(found []trouble) {
 	i.troubles = found
 }
 
-// Troubles tells what is wrong with what is in the files now. When the certificate
-// ends, it tells itself.
+// Troubles describes the current problems with the content of the files. It omits expiry, which
+// callers can read from the certificate.
 func (i *Identity) Troubles() (texts []string) {
 	i.current()
 	i.mu.Lock()
@@ -64,8 +64,8 @@ func (i *Identity) Troubles() (texts []string) {
 	return texts
 }
 
-// Watch looks at the files now and then until ctx ends, so that the log tells what is
-// wrong with them, and when the certificate ends, though nobody calls.
+// Watch checks the files periodically until ctx ends, so that problems and an approaching expiry
+// are logged even without connections.
 func (i *Identity) Watch(ctx context.Context) error {
 	if i == nil {
 		return nil
@@ -82,21 +82,21 @@ func (i *Identity) Watch(ctx context.Context) error {
 	}
 }
 
-// age tells of a certificate that ends soon, or is not valid.
-func (p *papers) age(now time.Time) []trouble {
+// age reports a certificate that expires soon or is outside its validity period.
+func (p *credentials) age(now time.Time) []trouble {
 	if p.own == nil {
 		return nil
 	}
-	const renew = "localsnap cert makes another, which counts without a restart"
+	const renew = "renew it with localsnap cert; no restart is needed"
 	from, end := p.own.Leaf.NotBefore, p.own.Leaf.NotAfter
 	t := trouble{level: slog.LevelError, dated: true}
 	switch {
 	case now.After(end):
-		t.text = fmt.Sprintf("this one has ended on %s, and nobody talks to its holder any more: %s", end.Format(time.DateTime), renew)
+		t.text = fmt.Sprintf("this process's certificate expired on %s, and peers reject it: %s", end.Format(time.DateTime), renew)
 	case now.Before(from):
-		t.text = fmt.Sprintf("this one is valid from %s on only: is the clock right?", from.Format(time.DateTime))
+		t.text = fmt.Sprintf("this process's certificate is not valid before %s: check the clock", from.Format(time.DateTime))
 	case end.Sub(now) < soon:
-		t.level, t.text = slog.LevelWarn, fmt.Sprintf("this one ends soon, on %s: %s", end.Format(time.DateTime), renew)
+		t.level, t.text = slog.LevelWarn, fmt.Sprintf("this process's certificate expires soon, on %s: %s", end.Format(time.DateTime), renew)
 	default:
 		return nil
 	}
@@ -105,9 +105,8 @@ func (p *papers) age(now time.Time) []trouble {
 
 var serialNumber = regexp.MustCompile(`^[0-9a-f]+$`)
 
-// readRevoked returns the serial numbers of the certificates that are refused. Each line
-// that can't be read is an error, and doesn't keep the others from counting. If the
-// whole file can't be read, there is no map.
+// readRevoked returns the revoked serial numbers. Each malformed line yields an error and does not
+// affect the others. The map is nil if the file cannot be read.
 func readRevoked(dir string) (revoked map[string]bool, unreadable []error) {
 	text, err := readText(filepath.Join(dir, revokedFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -122,7 +121,7 @@ func readRevoked(dir string) (revoked map[string]bool, unreadable []error) {
 		case serialNumber.MatchString(serial):
 			revoked[strings.TrimLeft(serial, "0")] = true
 		default:
-			unreadable = append(unreadable, fmt.Errorf("line %d of the file %s: %.64q is no serial number: localsnap cert show tells them", n+1, revokedFile, line))
+			unreadable = append(unreadable, fmt.Errorf("line %d of the file %s: invalid serial number %.64q: localsnap cert show prints serial numbers", n+1, revokedFile, line))
 		}
 	}
 	return revoked, unreadable

@@ -1,4 +1,4 @@
-// Package keyed has a lock for each of many things, which are known by a key.
+// Package keyed provides a mutex per key.
 package keyed
 
 import (
@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// Locks are locks by key, which a context can give up waiting for. Those that nobody wants
-// take no memory. The zero value is ready to use.
+// Locks is a set of cancelable mutexes, indexed by key. A key uses memory only while it is locked
+// or awaited. The zero value is ready to use.
 type Locks[K comparable] struct {
 	mu    sync.Mutex
 	locks map[K]*lock
@@ -18,8 +18,7 @@ type lock struct {
 	held  chan struct{} // full while locked
 }
 
-// Lock waits until nobody else has the key locked. The error is the cause for which ctx has
-// ended before.
+// Lock blocks until it has locked key. If ctx ends first, it returns the context's cause.
 func (l *Locks[K]) Lock(ctx context.Context, key K) (unlock func(), err error) {
 	l.mu.Lock()
 	if l.locks == nil {

@@ -1,15 +1,14 @@
-// Package local connects the parts of a cluster by the shortest way. Whoever serves
-// others at an address of TCP serves those on the same machine at a Unix socket, too,
-// which spares both ends a fifth of what a small request costs.
+// Package local connects processes on the same machine through Unix sockets instead of TCP, which
+// saves both ends a fifth of the cost of a small request.
 //
-// The socket's name is made of the address, in the kernel's abstract namespace: there
-// is no file, and every network namespace has names of its own, as it has addresses.
-// So nothing has to be configured: who calls tries the name first. Sockets that users
-// and other programs are told of are files, though (path.go).
+// A process that listens on a TCP address also listens on a socket in the abstract namespace that
+// is named after the address. Such a socket has no file and, like a TCP address, belongs to a
+// network namespace. Nothing needs configuring: a dialer tries the socket first. Sockets for users
+// and other programs are files (path.go).
 //
-// Invariant: nobody is taken for the peer who could not have been it by TCP. Any user of
-// the machine may have taken the name, be the address here or elsewhere; so only
-// processes of the caller's own user, and of root, are believed.
+// Invariant: the shortcut never reaches a peer that TCP could not have reached. Any local user can
+// bind an abstract name, even that of a remote address, so a dialer trusts only listeners that run
+// as its own user or as root.
 package local
 
 import (
@@ -21,14 +20,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// socket returns the name of the socket that belongs to an address.
+// socket returns the abstract socket name for a TCP address.
 func socket(address string) string { return "@localsnap/" + address }
 
-// Listen listens for callers on this machine who know an address. They use TCP
-// when nobody does, or when its name is longer than those of sockets can be.
+// Listen listens on the abstract socket for address. It fails if the name is too long for a socket;
+// local dialers then fall back to TCP.
 func Listen(address string) (net.Listener, error) { return net.Listen("unix", socket(address)) }
 
-// Dial connects to an address: by its socket if it is on this machine, else by TCP.
+// Dial connects to address through its abstract socket if a trusted process listens there, and
+// otherwise through TCP.
 func Dial(ctx context.Context, address string) (net.Conn, error) {
 	var d net.Dialer
 	if conn, err := d.DialContext(ctx, "unix", socket(address)); err == nil {
@@ -40,13 +40,13 @@ func Dial(ctx context.Context, address string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", address)
 }
 
-// trusted reports whether the process that listens may be taken for the peer.
+// trusted reports whether the listener runs as root or as this process's user.
 func trusted(conn *net.UnixConn) bool {
 	user, err := UserOf(conn)
 	return err == nil && (user == 0 || int(user) == os.Geteuid())
 }
 
-// UserOf returns the user of the process at the other end of a connection.
+// UserOf returns the user ID of the peer process.
 func UserOf(conn *net.UnixConn) (uint32, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {

@@ -65,7 +65,7 @@ func TestTheSocketComesFirst(t *testing.T) {
 	}
 }
 
-// Another user of the machine who has taken the name gets no callers.
+// Dial does not trust a socket that another user has bound.
 func TestStrangersAreNotBelieved(t *testing.T) {
 	if os.Getuid() != 0 {
 		if os.Getenv("CI") != "" {
@@ -88,7 +88,7 @@ func listenAs(t *testing.T, uid uintptr, address string) net.Listener {
 	var l net.Listener
 	listening := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good: the thread, whose user changes, ends with the goroutine
+		runtime.LockOSThread() // never unlocked: the thread changes its user, so it must exit with the goroutine
 		if _, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, uid, uid, uid); errno != 0 {
 			listening <- errno
 			return

@@ -13,25 +13,25 @@ import (
 // MaxPath is the longest path, in bytes, that a socket can have on Linux.
 const MaxPath = 107
 
-// ListenAt listens on a Unix socket that is its owner's alone. It replaces one
-// that a killed process has left behind.
+// ListenAt listens on a Unix socket with mode 0600. It replaces a stale socket that a killed
+// process left behind.
 func ListenAt(path string) (net.Listener, error) {
 	if len(path) > MaxPath {
 		return nil, fmt.Errorf("socket path %s is longer than %d bytes: choose a shorter one", path, MaxPath)
 	}
 	if conn, err := net.Dial("unix", path); err == nil {
 		conn.Close()
-		return nil, fmt.Errorf("socket %s is in use: stop who listens there, or choose another", path)
+		return nil, fmt.Errorf("socket %s is in use: stop the process that listens on it, or choose another path", path)
 	}
 	return Replace(path)
 }
 
-// Replace listens on a Unix socket that is its owner's alone. The caller knows that
-// nobody listens there any more. What is no socket stays.
+// Replace listens on a Unix socket with mode 0600, removing an existing socket at path but no other
+// kind of file. The caller must know that the old socket is unused.
 func Replace(path string) (net.Listener, error) {
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeSocket {
 		if err := os.Remove(path); err != nil {
-			return nil, fmt.Errorf("replace a left-over socket: %w", err)
+			return nil, fmt.Errorf("remove a stale socket: %w", err)
 		}
 	}
 	config := net.ListenConfig{Control: ownerOnly}

@@ -16,7 +16,7 @@ func TestListenAt(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := ListenAt(path); err == nil || !strings.Contains(err.Error(), "is in use") {
-		t.Errorf("socket that somebody serves: %v", err)
+		t.Errorf("socket in use: %v", err)
 	}
 	l.(*net.UnixListener).SetUnlinkOnClose(false) // as a killed process leaves it
 	l.Close()

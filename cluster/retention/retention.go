@@ -1,8 +1,8 @@
-// Package retention decides which of many snapshots, or backups, stay.
+// Package retention implements retention policies for snapshots and backups.
 //
-// People say "24h,7d,4w": the newest of each of the last 24 hours, 7 days and 4 weeks. What
-// counts are the hours, days and weeks that have any, not age. So a month without power, or a
-// clock that is a year ahead, deletes nothing that would have stayed otherwise.
+// The policy "24h,7d,4w" keeps the newest item of each of the last 24 hours, 7 days and 4 weeks.
+// Only periods that contain an item count, regardless of age, so a month of downtime or a clock
+// that is a year ahead causes no extra deletions.
 package retention
 
 import (
@@ -13,16 +13,17 @@ import (
 	"time"
 )
 
-// Policy says what stays: whatever one of its rules keeps.
+// Policy keeps every item that any of its rules keeps.
 type Policy []Rule
 
-// Rule keeps the newest of each of so many periods, or just so many if Period is 0.
+// Rule keeps the newest item of each of the last Count periods, or the newest Count items if Period
+// is 0.
 type Rule struct {
 	Count  int
 	Period Period
 }
 
-// Period is a unit of the calendar, in UTC.
+// Period is a calendar unit in UTC.
 type Period byte
 
 // The periods of a rule. Weeks begin on Monday.
@@ -75,21 +76,21 @@ func (p Policy) String() string {
 	return strings.Join(words, ",")
 }
 
-// UnmarshalText is Parse for flags.
+// UnmarshalText implements encoding.TextUnmarshaler with Parse.
 func (p *Policy) UnmarshalText(text []byte) (err error) {
 	*p, err = Parse(string(text))
 	return err
 }
 
-// MarshalText is String for JSON. An empty policy has no text.
+// MarshalText implements encoding.TextMarshaler with String. It rejects an empty policy.
 func (p Policy) MarshalText() ([]byte, error) {
 	if len(p) == 0 {
-		return nil, errors.New("a policy that keeps nothing")
+		return nil, errors.New("empty retention policy")
 	}
 	return []byte(p.String()), nil
 }
 
-// Most is how many can stay at most.
+// Most returns the maximum number of items that the policy keeps.
 func (p Policy) Most() (n int) {
 	for _, rule := range p {
 		n += rule.Count
@@ -97,15 +98,15 @@ func (p Policy) Most() (n int) {
 	return max(n, 1)
 }
 
-// Keep tells which of those stay that were made at some times. These are given in the order in
-// which they were made, the newest first, whatever the clocks said. The newest always stays.
+// Keep reports which items to keep, given their creation times. The items must be in creation
+// order, newest first, even if their times are not. The newest is always kept.
 func (p Policy) Keep(made []time.Time) []bool {
 	keep := make([]bool, len(made))
 	if len(made) > 0 {
 		keep[0] = true
 	}
 	for _, rule := range p {
-		had := make(map[int64]bool, min(rule.Count, len(made))) // periods
+		had := make(map[int64]bool, min(rule.Count, len(made))) // periods already covered
 		for i, at := range made {
 			period := rule.Period.of(at)
 			if rule.Period == 0 {
@@ -123,7 +124,7 @@ func (p Policy) Keep(made []time.Time) []bool {
 	return keep
 }
 
-// of numbers the periods of time.
+// of returns the number of the period that contains at.
 func (p Period) of(at time.Time) int64 {
 	at = at.UTC()
 	const day = 24 * 3600
@@ -135,7 +136,7 @@ func (p Period) of(at time.Time) int64 {
 	case Day:
 		return at.Unix() / day
 	case Week:
-		return (at.Unix()/day + 3) / 7 // time began on a Thursday
+		return (at.Unix()/day + 3) / 7 // the Unix epoch was a Thursday
 	case Month:
 		return int64(at.Year())*12 + int64(at.Month())
 	}

@@ -69,8 +69,7 @@ func TestKeep(t *testing.T) {
 	}
 }
 
-// Leaders whose clocks are wrong for a while cost a period or two, and never what is older or
-// newer than that.
+// A leader with a wrong clock costs at most a period or two, and no older or newer snapshots.
 func TestWrongClocks(t *testing.T) {
 	t.Parallel()
 	const hour, day = time.Hour, 24 * time.Hour
