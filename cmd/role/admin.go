@@ -22,23 +22,22 @@ import (
 // AdminSocket is the name of the socket in a role's data directory.
 const AdminSocket = "admin.sock"
 
-// adminTimeout bounds how long requests, whose contexts have ended, are waited for.
+// adminTimeout bounds the wait for canceled requests during shutdown.
 const adminTimeout = time.Second
 
-// admin serves those who may administer a role, at a socket that only root and the
-// role's own user can open. So nobody is asked there who they are. Prometheus, which
-// is another user or on another machine, can have an address of its own, at which
-// there are only metrics.
+// admin serves a role's admin socket. Only root and the role's user can open it, so it needs no
+// authentication. An optional TCP listener serves only metrics, for a Prometheus that runs as
+// another user or on another machine.
 type admin struct {
-	listener net.Listener // nil if there can be none
+	listener net.Listener // nil if the socket path is too long
 	mux      *http.ServeMux
 	metrics  net.Listener // nil unless exposed
 	log      *slog.Logger
 }
 
-// openAdmin listens in the data directory dir, which the caller has claimed.
-// Run must be called, or close. A directory whose path is too long for a socket
-// goes without, which is logged.
+// openAdmin listens in the data directory dir, which the caller has locked. The caller must then
+// call Run or close. If the path is too long for a socket, openAdmin logs a warning and continues
+// without one.
 func openAdmin(dir string, log *slog.Logger) (*admin, error) {
 	a := &admin{mux: http.NewServeMux(), log: log}
 	a.mux.HandleFunc("/debug/pprof/", pprof.Index)
@@ -53,14 +52,13 @@ func openAdmin(dir string, log *slog.Logger) (*admin, error) {
 		return a, nil
 	}
 	var err error
-	if a.listener, err = local.Replace(path); err != nil { // with the directory claimed, nobody listens there
+	if a.listener, err = local.Replace(path); err != nil { // the directory is locked, so an existing socket is stale
 		return nil, fmt.Errorf("admin socket: %w", err)
 	}
 	return a, nil
 }
 
-// AdminClient returns a client of the admin socket in dir. It does not look at the
-// host in a URL.
+// AdminClient returns an HTTP client for the admin socket in dir. It ignores the host in URLs.
 func AdminClient(dir string) *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -70,12 +68,12 @@ func AdminClient(dir string) *http.Client {
 	}}
 }
 
-// tell serves the metrics of a registry.
+// tell serves the metrics of r at /metrics.
 func (a *admin) tell(r *prometheus.Registry) {
 	a.mux.Handle("/metrics", promhttp.HandlerFor(r, promhttp.HandlerOpts{}))
 }
 
-// expose serves metrics at an address, too, unless that is the zero one.
+// expose also serves metrics at a TCP address, unless the address is zero.
 func (a *admin) expose(at address.HostPort, id *identity.Identity) error {
 	if at == (address.HostPort{}) {
 		return nil
@@ -126,7 +124,7 @@ func (a *admin) serve(ctx context.Context, l net.Listener, h http.Handler) error
 	return nil
 }
 
-// close closes one that has not run. One that has is closed already.
+// close closes the listeners. It is harmless after Run.
 func (a *admin) close() {
 	if a != nil {
 		hangUp(a.listener, a.metrics)

@@ -55,8 +55,7 @@ func TestAdminSocket(t *testing.T) {
 	}
 }
 
-// A role closes its files when its admin socket has ended: nobody may still be asking
-// for what is in them.
+// The admin socket waits for its requests, because the role closes its files afterward.
 func TestAdminSocketEndsWithItsRequests(t *testing.T) {
 	a, err := openAdmin(t.TempDir(), slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -81,11 +80,11 @@ func TestAdminSocketEndsWithItsRequests(t *testing.T) {
 		}
 	}()
 	if err := a.Run(ctx); err != nil || !answered.Load() {
-		t.Errorf("ended with %v, and a request under way: %t", err, !answered.Load())
+		t.Errorf("Run returned %v, with a request in flight: %t", err, !answered.Load())
 	}
 }
 
-// What a killed process left is replaced; what is no socket is not removed.
+// A stale socket is replaced, but another kind of file is not.
 func TestAdminSocketIsThereAlready(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, AdminSocket)
@@ -99,13 +98,13 @@ func TestAdminSocketIsThereAlready(t *testing.T) {
 	syscall.Close(fd)
 	serveAdmin(t, dir)()
 
-	if err := os.WriteFile(path, []byte("somebody's"), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte("not a socket"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := openAdmin(dir, slog.New(slog.DiscardHandler)); err == nil {
 		t.Fatal("a file was replaced by the admin socket")
 	}
-	if text, _ := os.ReadFile(path); string(text) != "somebody's" {
+	if text, _ := os.ReadFile(path); string(text) != "not a socket" {
 		t.Fatal("a file was removed for the admin socket")
 	}
 }
@@ -118,8 +117,7 @@ func TestAdminSocketInALongPath(t *testing.T) {
 	serveAdmin(t, dir)()
 }
 
-// At the address for Prometheus there are metrics, and nothing that only an
-// administrator may ask.
+// The metrics port serves metrics and no administrative routes.
 func TestMetricsPort(t *testing.T) {
 	a, err := openAdmin(t.TempDir(), slog.New(slog.DiscardHandler))
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 )
 
-// A small read or write takes no memory on its whole way: from a client of NBD through the gateway
-// to three journals, and back. The leader takes some now and then, so the quietest stretch counts.
+// A small read or write does not allocate between the NBD client and the three journals. The leader
+// allocates occasionally, so the quietest interval counts.
 func TestSmallRequestsCostNoMemory(t *testing.T) { // not parallel: it measures
 	d := new(Dev)
 	users := d.startWith(t, store.Options{SegmentBytes: 16 << 20, ReserveBytes: 64 << 20})

@@ -16,39 +16,39 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Chunkserver keeps copies of the data.
+// Chunkserver stores replicas of volume data.
 type Chunkserver struct {
-	Dir     string           // for the chunks
-	Listen  address.HostPort // where gateways and other chunkservers reach this one
+	Dir     string           // data directory
+	Listen  address.HostPort // address for gateways and other chunkservers
 	Servers []address.Server
-	Host    string           // name of the machine; default the host of Listen
-	Zone    string           // name of what the machine shares with others
-	Metrics address.HostPort // where there are metrics, too; zero: only at the admin socket
+	Host    string           // name of the machine; defaults to the host of Listen
+	Zone    string           // failure domain that the machine shares with others
+	Metrics address.HostPort // optional TCP address for metrics, in addition to the admin socket
 	Store   store.Options
 
-	Identity *identity.Identity // nil: connections are not secured
-	Version  string             // of the program
-	Log      *slog.Logger       // nil: nothing is logged
-	Ready    func()             // is called when the chunkserver takes requests; may be nil
+	Identity *identity.Identity // nil disables TLS
+	Version  string             // program version
+	Log      *slog.Logger       // nil disables logging
+	Ready    func()             // optional; called when the chunkserver accepts requests
 
 	admin  *admin
 	server *chunkserver.Server
 }
 
-// Validate tells what is wrong with the fields.
+// Validate returns an error for the first invalid field.
 func (c *Chunkserver) Validate() error {
 	if c.Dir == "" {
 		return errNoDirectory
 	}
 	if !c.Listen.Reachable() {
-		return fmt.Errorf("a chunkserver can't be at %s: say the host and port at which others reach it", c.Listen)
+		return fmt.Errorf("a chunkserver cannot listen on %s: specify the host and port at which other processes reach it", c.Listen)
 	}
-	for _, place := range []struct{ kind, name string }{{"host", c.Host}, {"zone", c.Zone}} {
-		if place.name == "" {
+	for _, domain := range []struct{ kind, name string }{{"host", c.Host}, {"zone", c.Zone}} {
+		if domain.name == "" {
 			continue
 		}
-		if err := fsm.CheckNewName(place.name); err != nil {
-			return fmt.Errorf("%s: %w", place.kind, err)
+		if err := fsm.CheckNewName(domain.name); err != nil {
+			return fmt.Errorf("%s: %w", domain.kind, err)
 		}
 	}
 	return nil
@@ -63,12 +63,12 @@ func (c *Chunkserver) Run(ctx context.Context) error {
 	return c.serve(ctx)
 }
 
-// forgetJournals gives memory back after stores were opened, which have read whole segments of
-// their journals. The collector would leave them until there is as much again, and a machine that
-// serves its own disk may not have that.
+// forgetJournals returns to the OS the memory that journal replay used. The garbage collector would
+// keep it until the heap has doubled, which a machine that serves its own disk may not be able to
+// afford.
 func forgetJournals() { debug.FreeOSMemory() }
 
-// open opens the store and listens. Then serve must be called, or close.
+// open opens the store and the listeners. The caller must then call serve or close.
 func (c *Chunkserver) open() (err error) {
 	if err := c.Validate(); err != nil {
 		return err

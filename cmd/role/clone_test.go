@@ -9,8 +9,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// A clone of a volume's present content, made beside its writer, is one point
-// in time; nothing that comes while it is copied up leaves anything behind.
+// A clone of a volume that is being written is one point in time, and I/O during its flatten leaks
+// no space.
 func TestCloneBesideWriter(t *testing.T) {
 	t.Parallel()
 	const clones, places = 4, 24

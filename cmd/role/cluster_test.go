@@ -120,9 +120,8 @@ func (e *ensemble) traffic() (end func()) {
 	}
 }
 
-// A cluster grows from one server to three and five, and shrinks to another one.
-// Its users notice nothing, and those who were told only of the first server find
-// the last.
+// A cluster grows from one server to five and shrinks to a different one. No request fails, and
+// clients that knew only the first server find the last.
 func TestClusterGrowsAndShrinks(t *testing.T) {
 	t.Parallel()
 	e := startEnsemble(t, 5)
@@ -153,8 +152,7 @@ func TestClusterGrowsAndShrinks(t *testing.T) {
 	})
 }
 
-// A machine room moves: no server is where the others know it. Flags that name one of
-// them are enough to find all.
+// All servers move to new addresses. Flags that name one of them suffice to find the rest.
 func TestClusterMoves(t *testing.T) {
 	t.Parallel()
 	e := startEnsemble(t, 6)

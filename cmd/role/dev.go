@@ -20,8 +20,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// The shape of a cluster in one process. Its chunkservers' ports follow from
-// the first server's, as the servers' own do.
+// The layout of a dev cluster. All its ports are at fixed offsets from the first server's.
 const (
 	devServers        = 3
 	devChunkservers   = 3
@@ -29,21 +28,21 @@ const (
 	highestAPIPort    = 65535 - chunkserverOffset - (devChunkservers - 1)
 )
 
-// readyPoll is how often a starting cluster is asked whether it is ready.
+// readyPoll is the polling interval for the readiness of a starting cluster.
 const readyPoll = 20 * time.Millisecond
 
-// Dev is a whole cluster on this machine: three servers, three chunkservers and a gateway.
+// Dev is a complete cluster in one process: three servers, three chunkservers and a gateway.
 type Dev struct {
-	Dir     string // for everything that the cluster keeps
-	APIPort int    // of the first server; the ports up to 32 above are used too
+	Dir     string // data directory
+	APIPort int    // port of the first server; the next 32 ports are used too
 	NBDPort int
-	Socket  string        // for NBD, too; default nbd.sock in the directory
-	Store   store.Options // of the chunkservers, but for how many there are
+	Socket  string        // Unix socket for NBD; default nbd.sock in Dir
+	Store   store.Options // options of the chunkservers; Stores is overwritten
 
-	Identity *identity.Identity // of all roles; nil: connections are not secured
-	Version  string             // of the program
-	Log      *slog.Logger       // nil: nothing is logged
-	Ready    func()             // is called when volumes can be made and used; may be nil
+	Identity *identity.Identity // shared by all roles; nil disables TLS
+	Version  string             // program version
+	Log      *slog.Logger       // nil disables logging
+	Ready    func()             // optional; called when volumes can be created and used
 
 	dir          *Directory
 	servers      []*Server
@@ -51,7 +50,7 @@ type Dev struct {
 	gateway      *Gateway
 }
 
-// Validate tells what is wrong with the fields.
+// Validate returns an error for the first invalid field.
 func (d *Dev) Validate() error {
 	if d.Dir == "" {
 		return errNoDirectory
@@ -62,7 +61,7 @@ func (d *Dev) Validate() error {
 	return nil
 }
 
-// Members returns the servers with which the cluster begins.
+// Members returns the initial servers of the cluster.
 func (d *Dev) Members() (all []address.Member) {
 	for i := range devServers {
 		all = append(all, address.Member{ID: fmt.Sprint("s", i+1), At: address.Server{HostPort: address.Loopback(d.APIPort + i)}})
@@ -70,8 +69,8 @@ func (d *Dev) Members() (all []address.Member) {
 	return all
 }
 
-// Present returns the servers without those that have left the cluster. It may be called
-// when the cluster is ready.
+// Present returns the addresses of the servers that have not left the cluster. It may be called
+// once the cluster is ready.
 func (d *Dev) Present() (present []address.Server) {
 	for _, s := range d.present() {
 		self, _ := s.Self()
@@ -84,7 +83,7 @@ func (d *Dev) present() []*Server {
 	return slices.DeleteFunc(slices.Clone(d.servers), func(s *Server) bool { return s.node.Status().State == "shutdown" })
 }
 
-// Run serves until ctx ends or a role fails. A server that leaves the cluster has not failed.
+// Run serves until ctx ends or a role fails. A server's removal from the cluster is not a failure.
 func (d *Dev) Run(ctx context.Context) error {
 	if err := d.open(ctx); err != nil {
 		return err
@@ -93,7 +92,7 @@ func (d *Dev) Run(ctx context.Context) error {
 	return d.serve(ctx)
 }
 
-// open opens all roles. Then serve must be called, or close.
+// open opens all roles. The caller must then call serve or close.
 func (d *Dev) open(ctx context.Context) (err error) {
 	if err := d.Validate(); err != nil {
 		return err
@@ -115,7 +114,7 @@ func (d *Dev) open(ctx context.Context) (err error) {
 			Identity: d.Identity, Version: d.Version, Log: d.Log, locate: d.locate,
 		}
 		err := s.open(ctx)
-		if errors.Is(err, cluster.ErrExpelled) { // this server left before
+		if errors.Is(err, cluster.ErrExpelled) { // removed in an earlier run
 			continue
 		}
 		if err != nil {
@@ -148,7 +147,8 @@ func (d *Dev) open(ctx context.Context) (err error) {
 	return nil
 }
 
-// locate finds a server wherever it was: APIPort moves all.
+// locate returns a server's current addresses, ignoring the recorded one, because APIPort moves all
+// servers.
 func (d *Dev) locate(id, raft string) cluster.Server {
 	members := d.Members()
 	if i := slices.IndexFunc(members, func(m address.Member) bool { return m.ID == id }); i >= 0 {
@@ -160,7 +160,7 @@ func (d *Dev) locate(id, raft string) cluster.Server {
 // serve serves until ctx ends or a role fails, and closes everything.
 func (d *Dev) serve(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
-	// The gateway gives its volumes back, for which it needs the others.
+	// Stop the gateway first, because it needs the other roles to detach its volumes.
 	others, stopOthers := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopOthers()
 	for _, s := range d.servers {
@@ -168,19 +168,19 @@ func (d *Dev) serve(ctx context.Context) error {
 			if err := s.serve(others); !errors.Is(err, cluster.ErrExpelled) {
 				return err
 			}
-			return nil // the others go on without it
+			return nil // the other servers continue
 		})
 	}
-	// Their numbers are to be those of their directories, so each joins after the one before.
+	// Start the chunkservers in order, so that their IDs match their directory names.
 	first := make(chan struct{})
 	close(first)
 	before := (<-chan struct{})(first)
 	for _, c := range d.chunkservers {
-		turn := before
+		previous := before
 		before = c.server.Joined()
 		g.Go(func() error {
 			select {
-			case <-turn:
+			case <-previous:
 			case <-others.Done():
 			}
 			return c.serve(others)
@@ -199,8 +199,7 @@ func (d *Dev) serve(ctx context.Context) error {
 	return errors.Join(g.Wait(), d.dir.Release())
 }
 
-// awaitReady waits until the cluster is ready; it reports false if ctx ended
-// before.
+// awaitReady waits until the cluster is ready. It returns false if ctx ends first.
 func (d *Dev) awaitReady(ctx context.Context) bool {
 	tick := time.NewTicker(readyPoll)
 	defer tick.Stop()
@@ -238,7 +237,7 @@ func (d *Dev) ready(ctx context.Context) bool {
 	return err == nil
 }
 
-// close closes roles that have not served.
+// close closes roles that were opened but never served.
 func (d *Dev) close() error {
 	var errs []error
 	for _, c := range d.chunkservers {

@@ -11,18 +11,18 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 )
 
-// Directory is the data directory of a role, which this process has to itself.
+// Directory is a data directory that this process has locked.
 type Directory struct{ lock *os.File }
 
-// left are what earlier versions left as open to others as they were started.
-var left = []string{"snapshots", "fsm.db", "gateway"}
+// legacyEntries are the entries that older versions created with access for group and others.
+var legacyEntries = []string{"snapshots", "fsm.db", "gateway"}
 
-// LockFile is in each directory that a process has, or had, for itself.
+// LockFile is the name of the lock file in a data directory. It remains after the process exits.
 const LockFile = "process.lock"
 
-// Claim locks a directory, and makes it first if it is missing, for its owner
-// alone. So is what roles keep in one that others may enter. The lock ends with the
-// process, however that ends.
+// Claim locks a data directory, creating it with mode 0700 if necessary. It removes group and other
+// access from entries that older versions created. The lock is released when the process exits,
+// even if it is killed.
 func Claim(path string) (*Directory, error) {
 	if err := durable.MkdirAll(path, 0o700); err != nil {
 		return nil, err
@@ -38,7 +38,7 @@ func Claim(path string) (*Directory, error) {
 		}
 		return nil, fmt.Errorf("lock %s: %w", path, err)
 	}
-	for _, name := range left {
+	for _, name := range legacyEntries {
 		inside := filepath.Join(path, name)
 		info, err := os.Stat(inside)
 		if err == nil {
@@ -51,7 +51,7 @@ func Claim(path string) (*Directory, error) {
 	return &Directory{lock}, nil
 }
 
-// Release gives the directory to whoever claims it next. That of nil is none.
+// Release unlocks the directory. It does nothing if d is nil.
 func (d *Directory) Release() error {
 	if d == nil {
 		return nil

@@ -16,9 +16,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// A volume is written all over its copysets, when a chunkserver fails, then the
-// metadata leader, then another chunkserver for a while: writing goes on as soon
-// as it can, and everything is there, in all copies when the first one is back.
+// Writes to all copysets continue while a chunkserver fails, then the metadata leader, then briefly
+// another chunkserver. No data is lost, and all replicas are complete once the first chunkserver is
+// back.
 func TestWritingGoesOnWithoutAChunkserver(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, nil)
@@ -47,10 +47,9 @@ func TestWritingGoesOnWithoutAChunkserver(t *testing.T) {
 	w.finish()
 }
 
-// All chunkservers end. One comes back with an old copy of its directory; the third was
-// out before, and comes late. I/O goes on as soon as that is there, and the old copy is
-// made anew.
-func TestAnOldCopyHoldsNobodyUp(t *testing.T) {
+// All chunkservers stop. One returns with an old copy of its directory, and the third, which was
+// already out, returns late. I/O resumes as soon as it does, and the old copy is rebuilt.
+func TestStaleDirectoryDoesNotBlockIO(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, nil)
 	w := f.startWriter()
@@ -106,7 +105,7 @@ type writer struct {
 	ctx     context.Context
 	volume  *volume.Volume
 	written atomic.Int64
-	awaited atomic.Int64 // how many writes somebody waits for; further ones take their time
+	awaited atomic.Int64 // writes that the test waits for; further ones are paced
 	longest atomic.Int64 // nanoseconds
 	stopped atomic.Bool
 	done    chan struct{}

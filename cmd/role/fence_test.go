@@ -32,9 +32,8 @@ func startWithVolume(t *testing.T) (ctx context.Context, users *client.Client, c
 	return ctx, users, controls
 }
 
-// A gateway's process is cut off from the metadata servers, but not from the
-// chunkservers, and replaced by another run of the same gateway: the first
-// one's writes change nothing from then on.
+// A gateway is partitioned from the metadata servers but not from the chunkservers, and is replaced
+// by a new process. Its writes then have no effect.
 func TestReplacedGatewayIsFenced(t *testing.T) {
 	t.Parallel()
 	ctx, users, controls := startWithVolume(t)
@@ -78,9 +77,8 @@ func TestReplacedGatewayIsFenced(t *testing.T) {
 	}
 }
 
-// A gateway that reads a snapshot is cut off from the metadata servers, but not from the
-// chunkservers. The snapshot is deleted and its data freed. What is there now is not
-// taken for the snapshot.
+// A gateway that reads a snapshot is partitioned from the metadata servers. After the snapshot is
+// deleted and purged, the gateway does not return other data in its place.
 func TestNothingIsReadOfADeletedSnapshot(t *testing.T) {
 	t.Parallel()
 	ctx, users, controls := startWithVolume(t)
@@ -133,9 +131,8 @@ func TestNothingIsReadOfADeletedSnapshot(t *testing.T) {
 	}
 }
 
-// A client has left while its write was stuck. Its gateway lives on, but another one
-// can attach the volume.
-func TestVolumeWithAStuckWriteIsLetGo(t *testing.T) {
+// A client disconnects while its write is stuck. Another gateway can still attach the volume.
+func TestVolumeWithStuckWriteIsReleased(t *testing.T) {
 	t.Parallel()
 	ctx, _, controls := startWithVolume(t)
 	var stuck atomic.Bool
@@ -160,7 +157,7 @@ func TestVolumeWithAStuckWriteIsLetGo(t *testing.T) {
 		t.Error("written to chunkservers that got nothing")
 	}
 	if err := first.Close(brief); err == nil {
-		t.Error("given back with a write under way")
+		t.Error("detached with a write in flight")
 	}
 	second := connectGateway(t, controls, "second", nil)
 	for {

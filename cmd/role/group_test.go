@@ -28,9 +28,9 @@ func (d distant) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// An application writes a number to its log, and then to its data, through different gateways. The
-// one of the data hears late from the leader. Whenever snapshots of both are taken together, the
-// data is never ahead of the log: also while a leader or a gateway dies half way.
+// An application writes a counter to its log and then to its data, through different gateways, one
+// of which lags behind the leader. In a group snapshot the data is never ahead of the log, even if
+// a leader or gateway fails midway.
 func TestSnapshotsOfOneMoment(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, nil)

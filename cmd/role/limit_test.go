@@ -7,7 +7,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// A limit holds for who has the volume open, soon after it is set, and so does its end.
+// Setting or removing a rate limit soon affects clients that have the volume open.
 func TestLimitsReachWriters(t *testing.T) {
 	t.Parallel()
 	v := startViews(t)

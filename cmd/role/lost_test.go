@@ -27,8 +27,7 @@ func (c deafConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// The leader attaches a volume, but its answer is lost with the connection,
-// and the gateway asks again: nothing stays attached when it is done.
+// The reply to an attach is lost and the gateway retries. No attachment is leaked.
 func TestLostAnswerLeavesNothingAttached(t *testing.T) {
 	t.Parallel()
 	v := startViews(t)

@@ -35,8 +35,7 @@ func scrapeRoles(t *testing.T, d *Dev) (leader, chunkserver, gateway scrape.Metr
 	return leader, ask(AdminClient(filepath.Join(d.Dir, "chunkserver1")), "http://admin"), ask(AdminClient(d.gateway.Dir), "http://admin")
 }
 
-// In a story in which a bit of everything happens, the roles tell exactly what
-// is written down, and the figures are right.
+// After a mixed workload, the roles export exactly the documented metrics, with correct values.
 func TestMetrics(t *testing.T) {
 	t.Parallel()
 	for !metricsAreRight(t) {

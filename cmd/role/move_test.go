@@ -11,9 +11,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// A volume is written all the time, while a fourth chunkserver joins and gets its
-// share, and the second one is drained and removed, with the metadata leader
-// failing half way through both. Everything is there, in three equal copies.
+// Under continuous writes a fourth chunkserver joins and the second is drained and removed, with a
+// leader failover during each. All data ends up in three identical replicas.
 func TestChunkserversJoinAndLeave(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, nil)
@@ -56,9 +55,8 @@ func TestChunkserversJoinAndLeave(t *testing.T) {
 	w.finish()
 }
 
-// A chunkserver stays away, and another one gets its copies while a volume is
-// written and the metadata leader fails. When it is back, on what has become of
-// its disk, it gets its share anew.
+// A chunkserver stays down and its replicas are rebuilt elsewhere, under writes and a leader
+// failover. When it returns, it gets its share again.
 func TestAChunkserverThatStaysAwayIsReplaced(t *testing.T) {
 	t.Parallel()
 	f := startFleetWith(t, Server{ReplaceAfter: 3 * time.Second}, nil)
@@ -84,8 +82,8 @@ func TestAChunkserverThatStaysAwayIsReplaced(t *testing.T) {
 	w.finish()
 }
 
-// A disk dies, and an empty one is mounted in its place, as the manual says: the new
-// chunkserver, at the old one's address, gets its copies, and the old one is forgotten.
+// A failed disk is replaced as the manual describes. The new chunkserver at the old address gets
+// the replicas, and the old one is removed.
 func TestADeadDiskIsReplaced(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, nil)
@@ -111,9 +109,8 @@ func TestADeadDiskIsReplaced(t *testing.T) {
 	w.finish()
 }
 
-// All chunkservers are on one machine. When there are others on two more, each machine
-// gets a copy of everything, while a volume is written and the leader fails. So the loss
-// of the first machine holds nothing up.
+// Chunkservers on two more hosts join a single-host cluster, under writes and a leader failover.
+// Each host gets a replica of everything, so losing the first host does not block I/O.
 func TestCopiesAreKeptOnDifferentMachines(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, nil)
@@ -131,7 +128,7 @@ func TestCopiesAreKeptOnDifferentMachines(t *testing.T) {
 		return b == 64 && c == 64 && f.every(whole)
 	})
 	t.Logf("moved: longest write %v", w.goOn())
-	f.await("everybody's machine to be told", func() bool { // a leader that has just begun has yet to hear of them
+	f.await("every host to be reported", func() bool { // a new leader has not heard of them yet
 		fleet := f.list()
 		first, last := fleet[0], fleet[4]
 		return first.Host == "127.0.0.1" && first.Boot != "" && last.Connected && last.Host == "c" && last.Boot == ""
@@ -146,8 +143,8 @@ func TestCopiesAreKeptOnDifferentMachines(t *testing.T) {
 	w.finish()
 }
 
-// Leaders change so often that none sees a chunkserver away for long enough. Others get
-// its copies all the same, and users are told when.
+// Leaders change so often that none sees a chunkserver's full downtime. Its replicas are still
+// rebuilt, and the API reports when.
 func TestLeadersThatChangeOftenReplaceAChunkserver(t *testing.T) {
 	t.Parallel()
 	const after = 4 * time.Second
@@ -188,9 +185,8 @@ func TestLeadersThatChangeOftenReplaceAChunkserver(t *testing.T) {
 	}
 }
 
-// Two of three chunkservers are lost one after the other, so that writes wait. When
-// the second one stays away, too, a new one gets everything from the last copy, and
-// writes go on.
+// Two of three chunkservers fail in turn, so writes block. When the second stays down too, a new
+// chunkserver is rebuilt from the last replica and writes resume.
 func TestTheLastCopyIsCopied(t *testing.T) {
 	t.Parallel()
 	f := startFleetWith(t, Server{ReplaceAfter: 2 * time.Second}, nil)
@@ -209,8 +205,8 @@ func TestTheLastCopyIsCopied(t *testing.T) {
 	w.finish()
 }
 
-// Copies that many kinds of changes have been made to are found to be identical, also
-// those of a chunkserver that was away.
+// After many kinds of changes, verification finds all replicas identical, including those of a
+// chunkserver that was down.
 func TestCopiesAreIdentical(t *testing.T) {
 	t.Parallel()
 	v := startViews(t)
@@ -270,7 +266,7 @@ func (f *fleet) share(id chunk.ChunkserverID) (members, primaries int) {
 	return members, primaries
 }
 
-// list returns the chunkservers as users are told of them.
+// list returns the chunkservers as the API reports them.
 func (f *fleet) list() []client.Chunkserver {
 	f.t.Helper()
 	reply, err := f.users.ListChunkservers(f.t.Context(), client.ListChunkserversRequest{})

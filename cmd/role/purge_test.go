@@ -62,8 +62,8 @@ func (v *views) taken(what string, data int) {
 	v.t.Logf("%s: %.1f MiB", what, float64(got)/mib)
 }
 
-// Deleting is answered at once, without any chunkserver. Its progress is seen
-// in the API, and the space of what was deleted comes back, no more and no less.
+// A deletion succeeds immediately, without chunkservers. The API shows its progress, and exactly
+// the deleted space is freed.
 func TestSpaceComesBack(t *testing.T) {
 	t.Parallel()
 	v := startViews(t)
@@ -147,8 +147,8 @@ func TestSpaceComesBack(t *testing.T) {
 	v.taken("with nothing left", 0)
 }
 
-// Snapshots come and go while somebody writes. What is left of them is as many files as the
-// views need, and some more; and the copies are equal.
+// Rotating snapshots under writes leaves few more files than the views need, and identical
+// replicas.
 func TestRotationLeavesFewFiles(t *testing.T) {
 	t.Parallel()
 	places := []uint64{0, 4096, 3 * 4096, 300 * 4096, chunk.Size - 4096}
@@ -204,8 +204,7 @@ var (
 	deposeSeed  = flag.Uint64("depose-seed", 0, "seed of when they are; 0 chooses one")
 )
 
-// Leaders are stopped amid flattening and purging, and come back: their
-// successors complete the work, and nothing is left over.
+// Leaders fail during flattens and purges. Their successors complete the jobs and leave no garbage.
 func TestJobsOutliveLeaders(t *testing.T) {
 	t.Parallel()
 	seed := *deposeSeed

@@ -21,9 +21,8 @@ var (
 	storySteps = flag.Int("story-steps", 40, "steps of a random story")
 )
 
-// What users do to volumes in any order, while servers and chunkservers come
-// and go, leaves every view as the model says; and when all is deleted, no
-// space is taken.
+// Under random operations and restarts of servers and chunkservers, every view matches the model.
+// Deleting everything frees all space.
 func TestRandomStories(t *testing.T) {
 	t.Parallel()
 	seed := *storySeed

@@ -88,8 +88,7 @@ func dialExport(t testing.TB, socket, name string) net.Conn {
 	return conn
 }
 
-// exchange makes n requests all over what is requested, with depth of them under way, and takes no
-// memory for any.
+// exchange sends n scattered requests, with depth of them in flight, without allocating.
 func exchange(t testing.TB, conn net.Conn, command uint16, bytes, depth, n int) {
 	t.Helper()
 	be := binary.BigEndian

@@ -26,10 +26,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// All metadata servers are lost, and a backup is restored that knows nothing of
-// what came after it: writes, snapshots, clones, volumes, attachments, and other
-// configurations of all copysets. What was written is there, what is written
-// anew can be read, and nothing is mistaken for something else.
+// All metadata servers are lost, and the restored backup predates writes, snapshots, clones,
+// volumes, attachments and the configurations of all copysets. Old writes survive, new writes are
+// readable, and no ID is reused.
 func TestRestoredBackup(t *testing.T) {
 	t.Parallel()
 	places := scattered(1)
@@ -86,9 +85,8 @@ func TestRestoredBackup(t *testing.T) {
 	}
 }
 
-// The same backup is restored again and again, while clocks are ahead, behind and right.
-// Each time writes go on above all that was written before, and what is new is not mixed
-// up with what was made meanwhile.
+// The same backup is restored repeatedly, with clocks that are ahead, behind and correct. Each
+// time, new writes go on top of all earlier ones, and no ID is reused.
 func TestRestoredAgain(t *testing.T) {
 	t.Parallel()
 	places := scattered(1)
@@ -112,8 +110,8 @@ func TestRestoredAgain(t *testing.T) {
 	}
 }
 
-// A chunkserver is lost with the metadata servers: nothing goes on, as it may
-// have had the latest copies, until somebody says that it will not come back.
+// A chunkserver is lost with the metadata servers. It may have had the newest replicas, so I/O
+// waits until the operator declares it lost.
 func TestRestoredWithoutAChunkserver(t *testing.T) {
 	t.Parallel()
 	places := scattered(1)
@@ -141,7 +139,7 @@ func TestRestoredWithoutAChunkserver(t *testing.T) {
 	v.write("/v", places[3:]...)
 	v.compare()
 
-	// It comes back with copies that may be later ones: nobody may drop them.
+	// It returns with replicas that may be newer, which must not be dropped.
 	kept := v.layers(1)
 	v.startChunkserver(1)
 	v.await("the chunkserver to be noticed", func() bool {
@@ -158,8 +156,8 @@ func TestRestoredWithoutAChunkserver(t *testing.T) {
 	v.compare()
 }
 
-// I/O goes on from the copies of one chunkserver alone, if that is what was decided; the
-// others begin anew.
+// If the operator chooses so, I/O resumes from one chunkserver's replicas, and the others are
+// rebuilt.
 func TestRestoredFromOneChunkserver(t *testing.T) {
 	t.Parallel()
 	places := scattered(1)
@@ -184,7 +182,7 @@ func TestRestoredFromOneChunkserver(t *testing.T) {
 	v.compare()
 }
 
-// Empty chunkservers don't stand for those that have the latest copies.
+// Empty chunkservers do not count toward those that may have the newest replicas.
 func TestRestoredAmongNewcomers(t *testing.T) {
 	t.Parallel()
 	places := scattered(1)
@@ -214,8 +212,7 @@ func TestRestoredAmongNewcomers(t *testing.T) {
 	v.compare()
 }
 
-// The directory of a chunkserver of another cluster is refused, for everybody to see, and is not
-// in the list of chunkservers.
+// A chunkserver from another cluster is visibly rejected, and is not listed as a chunkserver.
 func TestForeignChunkserver(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, nil)
@@ -289,7 +286,7 @@ func (v *views) restoreAt(backup string, clock time.Time) {
 		v.must(os.RemoveAll(v.serverDir(i)), "lose a server")
 	}
 	v.servers, v.members, v.addresses = v.servers[:1], v.members[:1], v.addresses[:1]
-	v.must(cluster.Found(cluster.Config{
+	v.must(cluster.Bootstrap(cluster.Config{
 		ID: v.members[0].ID, Dir: v.serverDir(0), Servers: []cluster.Server{v.members[0].Server()}, Log: slog.New(slog.DiscardHandler),
 	}, backup, fsm.Revive{Time: uint64(clock.UnixMicro())}), "restore")
 	v.startServer(0)

@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// QEMU has a disk whose gateway loses the volume. It goes on, without an error, if nobody
-// could write since; if somebody could, it does not write over that.
+// The gateway of a QEMU disk loses the volume. QEMU resumes without an error if there was no other
+// writer, and otherwise does not overwrite that writer's data.
 func TestQEMUComesBack(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -1,18 +1,16 @@
-// Package role has the roles of a localsnap cluster as structs: [Server],
-// [Chunkserver] and [Gateway], and [Dev], which is a whole cluster in one process.
-// The commands, localsnap dev and tests start them alike:
+// Package role assembles the processes of a localsnap cluster: [Server], [Chunkserver], [Gateway],
+// and [Dev], which runs an entire cluster in one process. Commands and tests start them in the same
+// way:
 //
 //	g := role.Gateway{Dir: dir, Servers: servers, Ready: func() { ... }}
 //	err := g.Run(ctx)
 //
-// Run refuses fields that make no sense, as Validate does alone. It first claims what
-// another process may want too, which are directories and ports, calls Ready when the
-// role takes requests, and serves until its context ends. Whatever a role has opened
-// or started is gone when Run has returned. A role runs once.
+// Run validates the fields, acquires the role's directory and ports, calls Ready when the role
+// accepts requests, and serves until its context ends. It releases everything that it opened or
+// started before it returns. A role can run only once.
 //
-// A role has its directory to itself. There its owner finds a socket for
-// administration: metrics, profiles, and on a metadata server the HTTP API, where
-// nobody is asked who they are.
+// A role has exclusive use of its directory. The directory contains an admin socket that serves
+// metrics, profiles and, on a metadata server, the HTTP API without authentication.
 package role
 
 import (
@@ -20,9 +18,9 @@ import (
 	"log/slog"
 )
 
-var errNoDirectory = errors.New("it is not said in which directory the role keeps its files")
+var errNoDirectory = errors.New("a data directory is required")
 
-// logger is the log that a role is given, and says which role it is.
+// logger returns given, or a discarding logger if it is nil, with an attribute that names the role.
 func logger(given *slog.Logger, role, name string) *slog.Logger {
 	if given == nil {
 		given = slog.New(slog.DiscardHandler)
@@ -30,7 +28,7 @@ func logger(given *slog.Logger, role, name string) *slog.Logger {
 	return given.With(role, name)
 }
 
-// tell calls a function that may be missing.
+// tell calls ready unless it is nil.
 func tell(ready func()) {
 	if ready != nil {
 		ready()

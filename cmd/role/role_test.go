@@ -47,8 +47,8 @@ func TestListenBusy(t *testing.T) {
 	}
 }
 
-// Who calls a chunkserver on the same machine needs no TCP, but has it when the
-// shorter way can't be opened.
+// A local peer reaches a chunkserver through its Unix socket, and through TCP if that cannot be
+// opened.
 func TestListenForPeers(t *testing.T) {
 	t.Parallel()
 	at := address.Loopback(freePorts(t))
@@ -97,7 +97,7 @@ func TestClaim(t *testing.T) {
 	}
 }
 
-// Others read nothing in a directory that they may enter, as one that was made by hand.
+// Other users can read nothing in a data directory, even if they can enter it.
 func TestDirectoriesArePrivate(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -191,8 +191,8 @@ func TestDevLeavesNothing(t *testing.T) {
 	}
 }
 
-// A server leaves, and the process ends before the server has heard that it did. With
-// the others the cluster is ready again, and only their addresses are told.
+// A server is removed, and the process exits before that server learns of it. After a restart the
+// cluster is ready with the other two, and reports only their addresses.
 func TestDevWithoutAServer(t *testing.T) {
 	t.Parallel()
 	dir, port := t.TempDir(), freePorts(t)
@@ -225,7 +225,7 @@ func TestDevWithoutAServer(t *testing.T) {
 	}
 }
 
-// A cluster that has just begun has no id for a moment. Who joins it waits for that.
+// A joining server waits until a new cluster has its ID.
 func TestJoinAClusterWithoutAnID(t *testing.T) {
 	t.Parallel()
 	ids := []uuid.UUID{uuid.Nil, uuid.New()}
@@ -242,7 +242,7 @@ func TestJoinAClusterWithoutAnID(t *testing.T) {
 	}
 }
 
-// A server that is told to stop serves until it has yielded, however short its time to linger is.
+// A stopping server serves until it has yielded, however short its linger time.
 func TestOutlastWaitsForTheFinish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())

@@ -25,22 +25,22 @@ import (
 // Server is a metadata server.
 type Server struct {
 	ID      string
-	Members []address.Member // this server, and the others with which a new cluster begins; later, where they may be
-	Join    []address.Server // where there is a cluster to join, if the directory is empty; nil: a new cluster begins
-	Dir     string           // for what the server keeps
+	Members []address.Member // this server and the other initial members; later only address hints
+	Join    []address.Server // servers of a cluster to join if the directory is empty; nil creates a new cluster
+	Dir     string           // data directory
 
-	Patience     time.Duration  // for a chunkserver that says nothing: see coordinator.Config, also for defaults
-	ReplaceAfter time.Duration  // likewise
-	Undo         *time.Duration // likewise
-	Gather       time.Duration  // likewise
-	Linger       time.Duration  // for how long the server serves on when its context has ended and it has yielded
+	Patience     time.Duration  // chunkserver heartbeat timeout; see coordinator.Config
+	ReplaceAfter time.Duration  // see coordinator.Config
+	Undo         *time.Duration // see coordinator.Config
+	Gather       time.Duration  // see coordinator.Config
+	Linger       time.Duration  // how long to keep serving after the context has ended and leadership is handed over
 
-	Identity *identity.Identity // nil: connections are not secured
-	Version  string             // of the program
-	Log      *slog.Logger       // nil: nothing is logged
-	Ready    func()             // is called when the server takes requests; may be nil
+	Identity *identity.Identity // nil disables TLS
+	Version  string             // program version
+	Log      *slog.Logger       // nil disables logging
+	Ready    func()             // optional; called when the server accepts requests (see finishStartup)
 
-	locate func(id, raft string) cluster.Server // nil: address.Locate
+	locate func(id, raft string) cluster.Server // default address.Locate
 
 	log          *slog.Logger
 	dir          *Directory
@@ -48,11 +48,11 @@ type Server struct {
 	node         *cluster.Node
 	coordinator  *coordinator.Coordinator
 	metadata     *metadata
-	others       *client.Client // reaches the cluster to join; nil: there is none
+	others       *client.Client // client of the cluster to join, or nil
 	api, control net.Listener
 }
 
-// Validate tells what is wrong with the fields.
+// Validate returns an error for the first invalid field.
 func (s *Server) Validate() error {
 	if _, err := s.Self(); err != nil {
 		return err
@@ -63,17 +63,17 @@ func (s *Server) Validate() error {
 	return nil
 }
 
-// Self is this server among the members.
+// Self returns this server's entry in Members.
 func (s *Server) Self() (address.Member, error) {
 	i := slices.IndexFunc(s.Members, func(m address.Member) bool { return m.ID == s.ID })
 	if i < 0 {
-		return address.Member{}, fmt.Errorf("server %s is not among those that are named", s.ID)
+		return address.Member{}, fmt.Errorf("server %s is not in the list of members", s.ID)
 	}
 	return s.Members[i], nil
 }
 
-// Run serves until ctx ends or the server fails. One that has left its cluster ends with
-// cluster.ErrExpelled.
+// Run serves until ctx ends or the server fails. It returns cluster.ErrExpelled if the server was
+// removed from its cluster.
 func (s *Server) Run(ctx context.Context) error {
 	if err := s.open(ctx); err != nil {
 		return err
@@ -81,8 +81,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return s.serve(ctx)
 }
 
-// open starts the member of the cluster and listens at all ports. Then serve must be called,
-// or close.
+// open starts the cluster member and opens all listeners. The caller must then call serve or close.
 func (s *Server) open(ctx context.Context) (err error) {
 	if err := s.Validate(); err != nil {
 		return err
@@ -122,7 +121,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	return nil
 }
 
-// membership tells who belongs to the cluster, or how to find out.
+// membership returns the configuration of the cluster member.
 func (s *Server) membership(ctx context.Context) cluster.Config {
 	config := cluster.Config{ID: s.ID, Dir: s.Dir, Locate: s.locate, Version: s.Version, Log: s.log}
 	if config.Locate == nil {
@@ -178,8 +177,8 @@ func (s *Server) serve(ctx context.Context) error {
 	return errors.Join(g.Wait(), s.close())
 }
 
-// outlast calls finish when ctx ends. It returns a context that ends some time after finish has
-// returned.
+// outlast calls finish when ctx ends, and returns a context that ends the given duration after
+// finish has returned.
 func outlast(ctx context.Context, finish func(), by time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
@@ -190,17 +189,17 @@ func outlast(ctx context.Context, finish func(), by time.Duration) (context.Cont
 }
 
 const (
-	// joinPatience is how long the cluster to join may give no answer before that is said.
-	joinPatience = 10 * time.Second
-	// joinPoll is how often a cluster that has just begun is asked which one it is.
+	// joinTimeout is how long the cluster to join may be silent before a warning is logged.
+	joinTimeout = 10 * time.Second
+	// joinPoll is the polling interval for the ID of a cluster that is still initializing.
 	joinPoll = 20 * time.Millisecond
 )
 
-// findCluster returns the id of the cluster that is to be joined, however long it takes
-// to have a leader. A new one has none for a moment.
+// findCluster returns the ID of the cluster to join. It waits indefinitely for a leader, and for a
+// new cluster to get its ID.
 func findCluster(ctx context.Context, c *client.Client, log *slog.Logger) (uuid.UUID, error) {
 	for {
-		try, cancel := context.WithTimeout(ctx, joinPatience)
+		try, cancel := context.WithTimeout(ctx, joinTimeout)
 		reply, err := c.ListServers(try, client.ListServersRequest{})
 		late := try.Err() != nil
 		cancel()
@@ -208,7 +207,7 @@ func findCluster(ctx context.Context, c *client.Client, log *slog.Logger) (uuid.
 		case ctx.Err() != nil:
 			return uuid.Nil, context.Cause(ctx)
 		case err != nil && late:
-			log.Warn("waiting for the cluster to join: none of its servers that are named leads, or reaches a leader", "err", err)
+			log.Warn("waiting for the cluster to join: none of the given servers can reach a leader", "err", err)
 			continue
 		case err != nil:
 			return uuid.Nil, err
@@ -221,8 +220,8 @@ func findCluster(ctx context.Context, c *client.Client, log *slog.Logger) (uuid.
 	}
 }
 
-// introduce asks the cluster to join to take this server in, unless it has done so. A
-// member that has moved tells it, too: leaders of earlier versions don't find out.
+// introduce asks the cluster to admit this server, unless it is already a member at this address. A
+// member that has moved also asks, because leaders of older versions do not detect moves.
 func (s *Server) introduce(ctx context.Context) error {
 	member, here := s.node.Seated()
 	if s.others == nil || here {
@@ -230,7 +229,7 @@ func (s *Server) introduce(ctx context.Context) error {
 	}
 	id, err := findCluster(ctx, s.others, s.log)
 	if err == nil && id != s.node.Cluster() {
-		err = fmt.Errorf("the directory is that of a server of cluster %s, but the one to join is %s", s.node.Cluster(), id)
+		err = fmt.Errorf("the directory belongs to cluster %s, but the cluster to join is %s", s.node.Cluster(), id)
 	}
 	if err == nil {
 		self := s.node.Self()
@@ -239,8 +238,8 @@ func (s *Server) introduce(ctx context.Context) error {
 	switch {
 	case err == nil || ctx.Err() != nil:
 		return nil
-	case member: // whatever was named
-		s.log.Warn("the cluster to join was of no use to this server, which is a member already", "err", err)
+	case member: // an existing member does not depend on Join
+		s.log.Warn("cannot contact the cluster to join; continuing as an existing member", "err", err)
 		return nil
 	}
 	return fmt.Errorf("join a cluster: %w", err)

@@ -83,9 +83,8 @@ func (l slowLink) Write(p []byte) (int, error) {
 	return l.Conn.Write(p)
 }
 
-// A snapshot beside a writer is one point in time, shows nothing that was written
-// after it was answered, and never changes: not even by what was on a slow way to
-// a chunkserver when it was taken, nor when the leader is lost meanwhile.
+// A snapshot of a volume that is being written is one point in time and excludes writes sent after
+// its acknowledgment. Neither delayed writes nor a leader failover change it.
 func TestSnapshotIsOnePointInTime(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, nil)

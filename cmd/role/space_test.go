@@ -11,8 +11,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// told waits until the API tells of a volume's space as it must, in MiB: what the volume has now,
-// and then its snapshots by name, each as "used, shared, current".
+// told waits until the API reports the expected space of a volume, in MiB: the head's, and each
+// snapshot's by name as "used, shared, current".
 func (v *views) told(what, path string, used, shared uint64, now string, snapshots map[string]string) {
 	v.t.Helper()
 	type told struct {
@@ -40,8 +40,7 @@ func (v *views) told(what, path string, used, shared uint64, now string, snapsho
 	})
 }
 
-// What users are told of space is what lies on the disks, and what comes free is what they were
-// told before.
+// Reported space matches the disks, and a deletion frees what was predicted.
 func TestSpace(t *testing.T) {
 	t.Parallel()
 	v := startViews(t)

@@ -68,8 +68,8 @@ func knock(t *testing.T, id *identity.Identity, at address.HostPort, patience ti
 	return strings.Contains(err.Error(), "tls: bad certificate")
 }
 
-// A whole cluster in which each connection is secured works as any other, and
-// refuses whoever can't show the certificate of a part of it.
+// A cluster with TLS on every connection works normally, and rejects peers without a suitable
+// certificate.
 func TestSecuredCluster(t *testing.T) {
 	t.Parallel()
 	ca := filepath.Join(t.TempDir(), "ca")
@@ -88,13 +88,13 @@ func TestSecuredCluster(t *testing.T) {
 	if err := admin.CreateToken(ctx, client.CreateTokenRequest{Hash: hash, For: "ann"}); err != nil {
 		t.Fatal(err)
 	}
-	nobody, err := identity.Open(ca, slog.New(slog.DiscardHandler)) // has no certificate, but knows the authority's
+	anonymous, err := identity.Open(ca, slog.New(slog.DiscardHandler)) // has no certificate, but knows the authority's
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, server := range addresses { // those that follow pass requests on, and say whose they are
 		withCertificate := userWith(t, issueFor(t, ca, testDay, identity.User), server)
-		withToken := userWith(t, nobody, server)
+		withToken := userWith(t, anonymous, server)
 		withToken.Token = secret
 		for _, ann := range []*client.Client{withCertificate, withToken} {
 			if err := ann.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 1}); err != nil {
@@ -167,7 +167,7 @@ func TestSecuredCluster(t *testing.T) {
 		"a chunkserver":            issueFor(t, ca, testDay, identity.Chunkserver),
 		"a user":                   issueFor(t, ca, testDay, identity.User),
 		"one of another authority": issueFor(t, filepath.Join(t.TempDir(), "ca"), testDay, identity.Gateway),
-		"nobody":                   nil,
+		"anonymous":                nil,
 	} {
 		refusals.Go(func() {
 			if attach(id, time.Second) == nil {
@@ -185,8 +185,8 @@ func TestSecuredCluster(t *testing.T) {
 	refusals.Wait()
 }
 
-// A role whose certificate has ended tells until when that was valid.
-func TestEndedCertificateIsTold(t *testing.T) {
+// A role whose certificate has expired still exports its expiry time.
+func TestExpiredCertificateIsReported(t *testing.T) {
 	t.Parallel()
 	id := issueFor(t, filepath.Join(t.TempDir(), "ca"), -time.Minute, identity.Gateway)
 	told, err := newRegistry("gateway", "", id, func(figures) {}).Gather()

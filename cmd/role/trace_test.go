@@ -34,8 +34,8 @@ func (l *logbook) lines(pattern string) []string {
 	return regexp.MustCompile("(?m)^.*"+pattern+".*$").FindAllString(l.text.String(), -1)
 }
 
-// What is done for a request of a user, by whichever role, is logged with the id
-// of the request, also if another server than the leader was asked.
+// Every role logs its work for a request with the request's ID, even if the request was sent to a
+// follower.
 func TestRequestIsTraced(t *testing.T) {
 	t.Parallel()
 	log := new(logbook)

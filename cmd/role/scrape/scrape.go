@@ -1,4 +1,4 @@
-// Package scrape reads what roles tell of themselves, as Prometheus does.
+// Package scrape fetches and queries the Prometheus metrics of a role.
 package scrape
 
 import (
@@ -14,13 +14,13 @@ import (
 	"github.com/prometheus/common/model"
 )
 
-// Metrics are what a role has told, by name.
+// Metrics holds the metric families of one scrape, by name.
 type Metrics map[string]*dto.MetricFamily
 
-// ErrNotTold: a role answers, but not to this caller.
-var ErrNotTold = errors.New("it does not tell")
+// ErrNotTold means that the role responded, but did not serve its metrics to this caller.
+var ErrNotTold = errors.New("metrics are not available")
 
-// Role asks a role for its metrics.
+// Role fetches the metrics of the role at the base URL.
 func Role(ctx context.Context, c *http.Client, base string) (Metrics, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/metrics", nil)
 	if err != nil {
@@ -49,7 +49,7 @@ func (m Metrics) Sum(name string, labels ...string) (sum float64) {
 	return sum
 }
 
-// Mean is the average of what a histogram has seen; 0 if that is nothing.
+// Mean returns the average sample of a histogram, or 0 if it is empty.
 func (m Metrics) Mean(name string) float64 {
 	seen, sum := 0.0, 0.0
 	for _, metric := range m[name].GetMetric() {
@@ -59,7 +59,7 @@ func (m Metrics) Mean(name string) float64 {
 	return sum / max(seen, 1)
 }
 
-// Labels returns the values of a label of those metrics that are 1.
+// Labels returns the values of a label for the series whose value is 1.
 func (m Metrics) Labels(name, label string) (values []string) {
 	for _, metric := range m[name].GetMetric() {
 		if metric.GetGauge().GetValue() == 1 {
@@ -69,12 +69,12 @@ func (m Metrics) Labels(name, label string) (values []string) {
 	return values
 }
 
-// Ahead tells how far the role's clock is ahead, at least: it was read between the
-// two moments.
+// Ahead returns a lower bound on the role's clock skew, negative if its clock is behind, given that
+// the scrape ran between sent and heard.
 func (m Metrics) Ahead(sent, heard time.Time) time.Duration {
 	clock := time.UnixMicro(int64(m.Sum("localsnap_clock_seconds") * 1e6))
 	switch {
-	case clock.UnixMicro() == 0: // it did not tell
+	case clock.UnixMicro() == 0: // not reported
 		return 0
 	case clock.After(heard):
 		return clock.Sub(heard)
