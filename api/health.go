@@ -8,7 +8,7 @@ import (
 	"github.com/julienschmidt/httprouter"
 )
 
-// healthz answers as long as the process does.
+// healthz succeeds as long as the process is running.
 func (s *service) healthz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
 	fmt.Fprintln(w, "ok")
 }
@@ -19,7 +19,7 @@ func (s *service) healthz(w http.ResponseWriter, _ *http.Request, _ httprouter.P
 func (s *service) readyz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
 	if m, ok := s.metadata.(interface{ Ready() error }); ok {
 		if err := m.Ready(); err != nil {
-			s.tell(w, false, err.Error())
+			s.reportHealth(w, false, err.Error())
 			return
 		}
 	}
@@ -28,20 +28,19 @@ func (s *service) readyz(w http.ResponseWriter, _ *http.Request, _ httprouter.Pa
 		s.led.Store(&now)
 	}
 	led := s.led.Load()
-	s.tell(w, led != nil && time.Since(*led) < s.timeout, "no leader has been known for some time")
+	s.reportHealth(w, led != nil && time.Since(*led) < s.timeout, "no leader has been known for some time")
 }
 
-// leader answers whether this server leads, for load balancers that would spare
-// requests the way over a follower.
+// leader reports whether this server is the leader, for load balancers that avoid the extra hop
+// through a follower.
 func (s *service) leader(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
 	_, self, _ := s.metadata.Leader()
-	s.tell(w, self, "another server leads, or none")
+	s.reportHealth(w, self, "this server is not the leader")
 }
 
-// tell answers a load balancer. A server that is leaving answers "not found". HAProxy
-// (disable-on-404) then sends it no more requests, but lets it finish those that it has. Any
-// other error would break these off.
-func (s *service) tell(w http.ResponseWriter, yes bool, why string) {
+// reportHealth replies to a health check. A server that is shutting down replies 404, on which
+// HAProxy (disable-on-404) drains it. Any other error status would abort its requests in flight.
+func (s *service) reportHealth(w http.ResponseWriter, yes bool, why string) {
 	switch {
 	case s.isStopping(), closed(s.leaving):
 		http.Error(w, "stopping", http.StatusNotFound)

@@ -9,14 +9,14 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// limitFile says how fast the clients of a volume may go.
+// limitFile sets the rate limit of a volume.
 func limitFile(p *params) operation {
 	return just(fsm.LimitVolume{User: p.required("User"), Path: p.required("File"), Limit: chunk.Limit{
 		IOPS: p.number("IOPS", math.MaxUint32, 0), Bandwidth: p.number("Bandwidth", math.MaxInt64, 0), Burst: p.number("Burst", math.MaxUint32, 0),
 	}})
 }
 
-// renderLimit leaves out a limit that there is not.
+// renderLimit returns nil for a volume without a limit.
 func renderLimit(l chunk.Limit) *client.Limit {
 	if l == (chunk.Limit{}) {
 		return nil
@@ -25,8 +25,8 @@ func renderLimit(l chunk.Limit) *client.Limit {
 	return &rendered
 }
 
-// setQuota says how much the volumes of a user may have, and take, in all. One of the two quotas
-// stays as it is if only the other one is named.
+// setQuota sets a user's size quota, used-space quota, or both. If only one is given, the other is
+// unchanged.
 func setQuota(p *params) operation {
 	size, space := fsm.SetQuota{User: p.required("For")}, fsm.LimitSpace{User: p.required("For")}
 	if p.has("Size") {
@@ -60,7 +60,7 @@ func listQuotas(*params) operation {
 	})
 }
 
-// getQuota tells a user what they have and may have.
+// getQuota returns a user's usage and quotas.
 func getQuota(p *params) operation {
 	user := p.required("User")
 	return survey(func(m Metadata, s *fsm.State) (reply, error) {

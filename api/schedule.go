@@ -21,7 +21,7 @@ func removeSchedule(p *params) operation {
 	return just(fsm.RemoveSchedule{User: p.required("User"), Path: p.required("File"), Snapshots: p.flag("Snapshots")})
 }
 
-// getSchedules tells of the schedules of a user's volumes; administrators see all.
+// getSchedules lists the schedules of a user's volumes. Administrators see all.
 func getSchedules(p *params) operation {
 	user, late, page, now := p.required("User"), p.flag("Late"), p.page(), p.now
 	return func(ctx context.Context, m Metadata) (reply, error) {
@@ -38,7 +38,7 @@ func getSchedules(p *params) operation {
 	}
 }
 
-// ownOf returns those of some volumes that belong to a user, or all for root.
+// ownOf returns the volumes among ids that belong to user, or all of them for root.
 func ownOf(s *fsm.State, user string, ids []chunk.VolumeID) (own []fsm.Volume, err error) {
 	for _, id := range ids {
 		v, err := s.VolumeByID(id)
@@ -64,9 +64,9 @@ func renderSchedules(volumes []fsm.Volume, total int, late func(fsm.Volume) bool
 	return &client.SchedulesReply{TotalCount: total, Schedules: schedules}
 }
 
-// troubles say why a scheduled snapshot could not be taken.
+// troubles explains why a scheduled snapshot was missed.
 var troubles = map[fsm.Kind]string{
-	fsm.SnapshotLimit: "it has as many snapshots that the system made as it may have",
-	fsm.BadStatus:     "its content is not whole",
+	fsm.SnapshotLimit: "it has reached the limit of system snapshots",
+	fsm.BadStatus:     "it is still being formatted or restored",
 	fsm.OverQuota:     "its owner is over quota, and too many of its scheduled snapshots are held, cloned or open",
 }

@@ -16,22 +16,22 @@ import (
 const defaultAPIPort = 5555
 
 type devCmd struct {
-	Data      string     `default:"./data" placeholder:"DIR" help:"Directory for everything that the cluster keeps. Default: ${default}."`
-	APIPort   uint16     `default:"${apiPort}" help:"Port of the first server; the ports up to 32 above are used too."`
+	Data      string     `default:"./data" placeholder:"DIR" help:"Data directory of the cluster. Default: ${default}."`
+	APIPort   uint16     `default:"${apiPort}" help:"API port of the first server. The next 32 ports are used too."`
 	NbdPort   uint16     `default:"10809" help:"Port to listen on for NBD."`
 	NbdSocket string     `placeholder:"PATH" help:"Unix socket to listen on for NBD. Default: nbd.sock in the data directory."`
-	LogLevel  slog.Level `default:"warn" help:"Least level that is logged: debug, info, warn or error."`
+	LogLevel  slog.Level `default:"warn" help:"Minimum log level: debug, info, warn or error."`
 }
 
 func (*devCmd) Help() string {
-	return `Three servers, three chunkservers and a gateway, on 127.0.0.1. Ctrl-C stops them; a second one kills them. For example:
+	return `Runs three servers, three chunkservers and a gateway on 127.0.0.1. Ctrl-C stops them, and a second Ctrl-C kills them. For example:
 
   localsnap dev --data /tmp/try --api-port 6000 --nbd-port 10900
 
-The data stays, and so does the cluster: start it again on the same directory.`
+The data persists: to resume the cluster, start it again with the same directory.`
 }
 
-// role is the cluster that the flags describe.
+// role returns the cluster that the flags describe.
 func (c *devCmd) role() *role.Dev {
 	return &role.Dev{Dir: c.Data, APIPort: int(c.APIPort), NBDPort: int(c.NbdPort), Socket: c.NbdSocket, Version: version}
 }
@@ -53,8 +53,8 @@ func (c *devCmd) Run(ctx context.Context) error {
 	return choose(d.Run(ctx), address.Loopback(d.NBDPort), "--nbd-port", "--api-port")
 }
 
-// choose adds to an error that an address is in use by which flag to choose another one:
-// that of the address at, or that of the others.
+// choose appends the name of the flag to change to an address-in-use error: flag if the address is
+// at, and otherwise others.
 func choose(err error, at address.HostPort, flag, others string) error {
 	var busy *role.InUseError
 	if !errors.As(err, &busy) {
@@ -66,7 +66,7 @@ func choose(err error, at address.HostPort, flag, others string) error {
 	return fmt.Errorf("%w %s", err, flag)
 }
 
-// banner says what listens where and what to do next.
+// banner returns the startup message with the addresses and first steps.
 func banner(took time.Duration, servers []address.Server, nbd int, socket string) string {
 	var urls []string
 	for _, s := range servers {
@@ -78,7 +78,7 @@ func banner(took time.Duration, servers []address.Server, nbd int, socket string
   NBD   nbd://127.0.0.1:%d and socket %s
   page  %s, for your browser
 
-Next, in another terminal, a volume of 1 GiB with something in it:
+Next, in another terminal, create a 1 GiB volume and write to it:
 
   curl '%s/SnapshotCloneService?Version=1.5&User=ann&Action=CreateFile&File=/test1&Size=1'
   head -c 64M /dev/urandom | nbdcopy --flush - nbd://127.0.0.1:%d//test1

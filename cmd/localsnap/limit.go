@@ -13,14 +13,15 @@ import (
 
 type volumeLimit struct {
 	Path      string             `arg:""`
-	IOPS      uint64             `name:"iops" placeholder:"N" help:"Most reads and writes per second."`
-	Bandwidth bytesize.Bandwidth `placeholder:"SIZE" help:"Most bytes read and written per second, as in 100M."`
-	Burst     uint64             `placeholder:"SECONDS" help:"For how long a volume that was idle may go ahead of its limit. Default: 1."`
-	None      bool               `help:"Let the volume go as fast as it can."`
+	IOPS      uint64             `name:"iops" placeholder:"N" help:"Maximum reads and writes per second."`
+	Bandwidth bytesize.Bandwidth `placeholder:"SIZE" help:"Maximum bytes read and written per second, as in 100M."`
+	Burst     uint64             `placeholder:"SECONDS" help:"Seconds of unused allowance that an idle volume may save for a burst. Default: 1."`
+	None      bool               `help:"Remove the limit."`
 }
 
 func (*volumeLimit) Help() string {
-	return `Its clients keep to the limit from the next second on, together, also those that have the volume open. Only administrators may set it. For example:
+	return `The limit is shared by all clients of the volume, and takes effect within a second, also for open connections. New clones inherit it.
+Only administrators may set it. For example:
 
   localsnap volume limit /vol --iops 500 --bandwidth 100M --burst 10
   localsnap volume limit /vol --none`
@@ -28,7 +29,7 @@ func (*volumeLimit) Help() string {
 
 func (c *volumeLimit) Validate() error {
 	if some := c.IOPS > 0 || c.Bandwidth > 0; some == c.None {
-		return errors.New("name --iops, --bandwidth or both, or else --none")
+		return errors.New("specify --iops, --bandwidth or both, or --none")
 	}
 	return nil
 }
@@ -41,7 +42,7 @@ func (c *volumeLimit) Run(ctx context.Context, a *access) error {
 	return a.sayVolume(ctx, c.Path, "%s: %s", c.Path, limitText(limit))
 }
 
-// limitText says how fast a volume may go.
+// limitText describes a rate limit.
 func limitText(l client.Limit) string {
 	text := ""
 	if l.IOPS > 0 {
@@ -62,26 +63,27 @@ func limitText(l client.Limit) string {
 type quotaCmd struct {
 	access `embed:""`
 
-	Set    quotaSet    `cmd:"" help:"Say how much the volumes of a user may have in all."`
-	List   quotaList   `cmd:"" help:"List what users have, and may have."`
-	Remove quotaRemove `cmd:"" help:"Let a user have as much as there is."`
+	Set    quotaSet    `cmd:"" help:"Set a user's quota on provisioned size or used space."`
+	List   quotaList   `cmd:"" help:"List usage and quotas."`
+	Remove quotaRemove `cmd:"" help:"Remove a user's quotas."`
 }
 
 type quotaSet struct {
 	Name string        `arg:"" help:"The user."`
-	Size bytesize.GiB  `arg:"" optional:"" help:"What volumes may have in all, written or not: a whole number of GiB, as in 500G or 2T."`
-	Used *bytesize.GiB `placeholder:"SIZE" help:"What volumes and snapshots may take. Data counts once, though it is kept in three copies."`
+	Size bytesize.GiB  `arg:"" optional:"" help:"Maximum total size of the user's volumes, written or not, in whole GiB, as in 500G or 2T."`
+	Used *bytesize.GiB `placeholder:"SIZE" help:"Maximum disk space of the user's volumes and snapshots, counting one of the three replicas."`
 }
 
 func (c *quotaSet) Validate() error {
 	if c.Size == 0 && c.Used == nil {
-		return errors.New("name a size, --used or both")
+		return errors.New("specify a size, --used or both")
 	}
 	return nil
 }
 
 func (*quotaSet) Help() string {
-	return `A user who has that much gets no new volumes, snapshots or clones, and no larger ones. What there is can be written all the same. For example:
+	return `A user over quota cannot create volumes, snapshots or clones, or grow a volume. Existing volumes stay writable, and backups and existing
+schedules continue. For example:
 
   localsnap quota set ann 500G
   localsnap quota set ann --used 200G`
@@ -91,17 +93,17 @@ func (c *quotaSet) Run(ctx context.Context, a *access) error {
 	request, now := client.SetQuotaRequest{For: c.Name, Size: uint64(c.Size)}, client.Quota{User: c.Name, MaxSize: uint64(c.Size) << 30}
 	var says []string
 	if c.Size > 0 {
-		says = append(says, fmt.Sprintf("have volumes of %v in all", c.Size))
+		says = append(says, fmt.Sprintf("a size quota of %v", c.Size))
 	}
 	if c.Used != nil {
 		request.Used = (*uint64)(c.Used)
 		now.MaxUsed = uint64(*c.Used) << 30
-		says = append(says, fmt.Sprintf("take %v", *c.Used))
+		says = append(says, fmt.Sprintf("a quota of %v on used space", *c.Used))
 	}
 	if err := tell(ctx, a, a.api.SetQuota, request); err != nil {
 		return err
 	}
-	return a.say(now, "%s may %s", c.Name, strings.Join(says, ", and "))
+	return a.say(now, "%s has %s", c.Name, strings.Join(says, " and "))
 }
 
 type quotaRemove struct {
@@ -112,13 +114,13 @@ func (c *quotaRemove) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.SetQuota, client.SetQuotaRequest{For: c.Name}); err != nil {
 		return err
 	}
-	return a.say(client.Quota{User: c.Name}, "%s may have as much as there is", c.Name)
+	return a.say(client.Quota{User: c.Name}, "%s has no quota", c.Name)
 }
 
 type quotaList struct{}
 
 func (*quotaList) Help() string {
-	return "Administrators see all users, and others themselves. For example:\n\n  localsnap quota list"
+	return "Administrators see all users; other users see only themselves. For example:\n\n  localsnap quota list"
 }
 
 func (c *quotaList) Run(ctx context.Context, a *access) error {

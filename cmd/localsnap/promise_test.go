@@ -11,9 +11,9 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// Who makes a volume is told if the disks can't hold it, though it is made; and who may
-// not know what disks there are is told nothing.
-func TestWhoPromisesTooMuchIsTold(t *testing.T) {
+// Creating a volume that overprovisions the cluster succeeds with a warning. Users who cannot list
+// the chunkservers get no warning.
+func TestOverprovisioningWarning(t *testing.T) {
 	t.Parallel()
 	for fleet, want := range map[string]string{
 		`{"Code": "0", "Message": "-", "Promised": 107374182400, "Chunkservers": [{"Connected": true, "Free": 3221225472}, {"Connected": true, "Free": 3221225472}, {"Connected": true, "Free": 3221225472}]}`: "all volumes have 100.0 GiB in all, and the disks can hold 3.0 GiB in three copies",
@@ -38,7 +38,7 @@ func TestWhoPromisesTooMuchIsTold(t *testing.T) {
 			t.Error(err)
 		}
 		if out.String() != "made /v, 100 GiB\n" || (errs.Len() > 0) != (want != "") || !strings.HasPrefix(errs.String(), want) {
-			t.Errorf("it is said %q and %q, want %q", &out, &errs, want)
+			t.Errorf("stdout %q, stderr %q, want stderr %q", &out, &errs, want)
 		}
 	}
 }

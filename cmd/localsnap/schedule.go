@@ -15,9 +15,9 @@ import (
 type scheduleCmd struct {
 	access `embed:""`
 
-	Set    scheduleSet    `cmd:"" help:"Have snapshots of a volume taken regularly, in place of the schedule that it has."`
+	Set    scheduleSet    `cmd:"" help:"Set or replace the snapshot schedule of a volume."`
 	List   scheduleList   `cmd:"" help:"List the schedules of your volumes."`
-	Remove scheduleRemove `cmd:"" help:"End the schedule of a volume."`
+	Remove scheduleRemove `cmd:"" help:"Remove the schedule of a volume."`
 }
 
 type scheduleSet struct {
@@ -97,7 +97,7 @@ func quantity(n uint64, unit string) string {
 }
 
 type scheduleList struct {
-	Late bool `help:"Those that lack a snapshot."`
+	Late bool `help:"List only schedules that are overdue or missed a snapshot."`
 	window
 }
 
@@ -131,11 +131,11 @@ func (c *scheduleList) Run(ctx context.Context, a *access) error {
 
 type scheduleRemove struct {
 	Volume    string `arg:""`
-	Snapshots bool   `help:"Delete the snapshots that it took, too, if nobody needs them."`
+	Snapshots bool   `help:"Also delete the schedule's snapshots, except those in use."`
 }
 
 func (*scheduleRemove) Help() string {
-	return "The snapshots that it took stay, unless you say otherwise. For example:\n\n  localsnap schedule remove /db"
+	return "Its snapshots are kept unless you pass --snapshots. For example:\n\n  localsnap schedule remove /db"
 }
 
 func (c *scheduleRemove) Run(ctx context.Context, a *access) error {
@@ -146,7 +146,7 @@ func (c *scheduleRemove) Run(ctx context.Context, a *access) error {
 	return a.sayVolume(ctx, c.Volume, "%s has no schedule", c.Volume)
 }
 
-// scheduleText tells the schedule of a volume in a word.
+// scheduleText formats a schedule for a table cell, as in "1h:24h,7d".
 func scheduleText(s *client.SnapshotSchedule) string {
 	if s == nil {
 		return "-"

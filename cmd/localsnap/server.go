@@ -13,35 +13,35 @@ import (
 )
 
 type serverCmd struct {
-	ID       string           `required:"" help:"Which of the servers this one is."`
-	Server   []address.Member `required:"" placeholder:"ID=HOST:PORT" help:"A server and where users reach it; once for each, the same on all. The other servers use PORT+10, chunkservers and gateways PORT+20."`
-	Join     []address.Server `placeholder:"HOST:PORT" help:"With an empty directory, join the cluster that is reached there instead of making a new one. --server names only this server then."`
-	Data     string           `required:"" placeholder:"DIR" help:"Directory for what this server keeps."`
+	ID       string           `required:"" help:"ID of this server, one of those given with --server."`
+	Server   []address.Member `required:"" placeholder:"ID=HOST:PORT" help:"ID and API address of a server. Repeat for each server, with the same list on all. Raft uses PORT+10; chunkservers and gateways use PORT+20."`
+	Join     []address.Server `placeholder:"HOST:PORT" help:"If the data directory is empty, join the cluster at this address instead of creating one. --server then lists only this server."`
+	Data     string           `required:"" placeholder:"DIR" help:"Data directory of this server."`
 	network  `embed:""`
-	LogLevel slog.Level `default:"info" help:"Least level that is logged: debug, info, warn or error."`
+	LogLevel slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
 
-	Patience time.Duration `default:"2s" help:"How long a chunkserver may say nothing before I/O goes on without it. It is brought up to date when it is back. The same on all servers. Default: ${default}."`
+	Patience time.Duration `default:"2s" aliases:"heartbeat-timeout" help:"Heartbeat timeout after which I/O fails over from a chunkserver, which is resynced when it returns. Also --heartbeat-timeout. Use the same value on all servers. Default: ${default}."`
 
-	Linger time.Duration `default:"1s" help:"How long to go on when told to stop, so that load balancers turn to the other servers first. Default: ${default}."`
+	Linger time.Duration `default:"1s" help:"How long to keep serving after a stop signal, so that load balancers can drain this server. Default: ${default}."`
 
-	UndoTime     time.Duration `default:"24h" help:"How long a snapshot keeps what a volume was before a rollback: 0 for not at all. The same on all servers. Default: ${default}."`
-	ReplaceAfter time.Duration `default:"10m" help:"How long a chunkserver may stay away before others get its copies. The same on all servers. Default: ${default}."`
+	UndoTime     time.Duration `default:"24h" help:"Retention of the undo snapshot taken before a rollback; 0 disables it. Use the same value on all servers. Default: ${default}."`
+	ReplaceAfter time.Duration `default:"10m" help:"How long a chunkserver may be down before its replicas are rebuilt elsewhere. Use the same value on all servers. Default: ${default}."`
 }
 
 func (*serverCmd) Help() string {
-	return `Three servers go on while any two of them live. For example, the first of three on one machine:
+	return `A cluster of three servers tolerates the failure of one. For example, the first of three on one machine:
 
   localsnap server --id s1 --data ./s1 --server s1=127.0.0.1:5555 --server s2=127.0.0.1:5556 --server s3=127.0.0.1:5557
 
-With these a cluster begins. Others join it:
+The listed servers create the cluster, which is ready once all of them have started. Further servers join it:
 
   localsnap server --id s4 --data ./s4 --server s4=127.0.0.1:5558 --join 127.0.0.1:5555
 
-From then on the cluster itself knows its members, and the same flags only start a server again. If servers have other addresses, flags say
-where they are now. To have one leave, see localsnap cluster.`
+After that the cluster stores its own membership, and the same flags just restart a server. If addresses change, pass the new ones with
+--server. To remove a server, see localsnap cluster.`
 }
 
-// role is the server that the flags describe.
+// role returns the server that the flags describe.
 func (c *serverCmd) role() *role.Server {
 	return &role.Server{
 		ID: c.ID, Members: c.Server, Join: c.Join, Dir: c.Data,
@@ -52,7 +52,7 @@ func (c *serverCmd) role() *role.Server {
 func (c *serverCmd) Validate() error {
 	s := c.role()
 	if _, err := s.Self(); err != nil {
-		return fmt.Errorf("--id %s is not among the servers that --server names", c.ID)
+		return fmt.Errorf("--id %s is not among the servers given with --server", c.ID)
 	}
 	if err := s.Validate(); err != nil {
 		return err
@@ -65,7 +65,8 @@ func (c *serverCmd) Validate() error {
 	return c.guard("--join", hostPorts(c.Join)...)
 }
 
-// gather is longer than chunkservers that run wait before they look for a leader again.
+// gather is how long a new cluster waits for more chunkservers before it places replicas. It exceeds
+// the interval at which running chunkservers retry their connection to the leader.
 const gather = 2 * time.Second
 
 func (c *serverCmd) Run(ctx context.Context) (err error) {
