@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
@@ -142,8 +141,12 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 		return !s.votes() || string(s.ID) == n.self.ID || id != "" && string(s.ID) != id
 	})
 	replies := n.poll(ctx, others, 2*n.config.Timeout, 0)
-	if len(replies) == 0 {
-		return refuse(fsm.BadStatus, "no other voter%s responds, so %s cannot transfer leadership", strings.TrimRight(" "+id, " "), n.self.ID)
+	switch {
+	case len(replies) > 0:
+	case id != "":
+		return refuse(fsm.BadStatus, "cannot transfer leadership: server %s is not a responding voter", id)
+	default:
+		return refuse(fsm.BadStatus, "cannot transfer leadership: no voter other than %s responds", n.self.ID)
 	}
 	next := slices.MaxFunc(others, func(a, b seat) int {
 		return cmp.Compare(replies[a.ID].Health.Applied, replies[b.ID].Health.Applied)

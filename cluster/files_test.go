@@ -226,11 +226,11 @@ func TestOpenRefuses(t *testing.T) {
 
 	foreign := c.config[0]
 	foreign.ID = "b"
-	refused("another member's directory", foreign, "is that of server a")
+	refused("another member's directory", foreign, "belongs to server a")
 
 	unnamed := c.config[0]
 	unnamed.ID = ""
-	refused("an invalid configuration", unnamed, "is not among")
+	refused("an invalid configuration", unnamed, "is not in the list")
 
 	if err := os.RemoveAll(filepath.Join(c.config[0].Dir, "snapshots")); err != nil {
 		t.Fatal(err)
@@ -240,8 +240,8 @@ func TestOpenRefuses(t *testing.T) {
 	if err := os.Remove(filepath.Join(c.config[0].Dir, "raft.db")); err != nil {
 		t.Fatal(err)
 	}
-	refused("a lost log", c.config[0], "there is a state but no log")
-	refused("a log that was just made", c.config[0], "there is a state but no log")
+	refused("a lost log", c.config[0], "has a state but no log")
+	refused("a log that was just made", c.config[0], "has a state but no log")
 }
 
 // A member may move: its address is not what makes it a member.
@@ -280,8 +280,8 @@ func TestValidate(t *testing.T) {
 		"valid":          {func(c *Config) {}, ""},
 		"no directory":   {func(c *Config) { c.Dir = "" }, "directory"},
 		"no log":         {func(c *Config) { c.Log = nil }, "log"},
-		"no id":          {func(c *Config) { c.ID = "" }, `"" is not among`},
-		"unknown id":     {func(c *Config) { c.ID = "z" }, `"z" is not among`},
+		"no id":          {func(c *Config) { c.ID = "" }, `"" is not in the list`},
+		"unknown id":     {func(c *Config) { c.ID = "z" }, `"z" is not in the list`},
 		"empty id":       {func(c *Config) { c.Servers[1].ID = "" }, `""`},
 		"id twice":       {func(c *Config) { c.Servers[1].ID = "a" }, "twice"},
 		"address twice":  {func(c *Config) { c.Servers[1].Raft = "h:1" }, "two servers"},

@@ -21,7 +21,7 @@ func TestCommittedEntriesAreKept(t *testing.T) {
 	if err := errors.Join(g.DeleteRange(1, 4), g.DeleteRange(8, 9), g.StoreLogs(entries(8, 8))); err != nil {
 		t.Fatal(err)
 	}
-	if err := g.DeleteRange(6, 8); err == nil || !strings.Contains(err.Error(), "forgotten") {
+	if err := g.DeleteRange(6, 8); err == nil || !strings.Contains(err.Error(), "lost acknowledged changes") {
 		t.Errorf("taking back a committed entry: %v", err)
 	}
 	if last, err := below.LastIndex(); err != nil || last != 8 {
@@ -96,14 +96,14 @@ func TestClusterForgets(t *testing.T) {
 			c.start(2)
 			n := c.node[2]
 			err := <-n.Failed()
-			if !strings.Contains(err.Error(), "forgotten") {
+			if !strings.Contains(err.Error(), "lost acknowledged changes") {
 				t.Errorf("gave up because: %v", err)
 			}
 			if err := n.Close(); err != nil {
 				t.Error(err)
 			}
 			c.node[2] = nil
-			if err := c.refusedToOpen(2); !strings.Contains(err.Error(), "forgotten") {
+			if err := c.refusedToOpen(2); !strings.Contains(err.Error(), "lost acknowledged changes") {
 				t.Error(err)
 			}
 			c.put(3, "goes on")

@@ -38,7 +38,7 @@ func TestFormatIsThatOfTheOldestMember(t *testing.T) {
 	c.config[old].Join = func() (uuid.UUID, error) { return cluster, nil }
 	c.start(old)
 	err := c.ask(func(ctx context.Context, leader *Node) error { return leader.Join(ctx, server("d")) })
-	refused(t, err, "present version")
+	refused(t, err, "current version")
 }
 
 // A rolling upgrade does not keep a member from becoming ready.

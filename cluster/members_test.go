@@ -134,7 +134,7 @@ func TestGrowAndShrink(t *testing.T) {
 		c.put(11+uint64(i), "without "+id)
 	}
 	c.voters("c")
-	refused(t, c.node[2].Remove(t.Context(), "c", false), "the last one")
+	refused(t, c.node[2].Remove(t.Context(), "c", false), "the last voter")
 	refused(t, c.node[2].Remove(t.Context(), "c", true), "not dead")
 	for i := range uint64(11) {
 		c.has(i, fmt.Sprint(i))
@@ -185,7 +185,7 @@ func TestNoVoteWhileAnotherIsDead(t *testing.T) {
 	for err != nil && strings.Contains(err.Error(), "must catch up first") { // the leader goes on to note things
 		err = promote()
 	}
-	refused(t, err, "gets no vote yet: of 3 that vote 2 answer, and with it 3 must")
+	refused(t, err, "there are 3 voters, 2 respond, and the new quorum is 3")
 	c.kill(joiner)
 	c.put(1, "one")
 	c.start(joiner)
@@ -201,13 +201,13 @@ func TestReplaceDeadMember(t *testing.T) {
 	id := c.config[dead].ID
 	refused(t, c.remove(id, true), "not dead")
 	c.kill(dead)
-	refused(t, c.remove(id, false), "does not answer")
+	refused(t, c.remove(id, false), "does not respond")
 	other := c.config[(dead+1)%3].ID
 	if c.node[(dead+1)%3].self.ID == c.config[c.leader()].ID {
 		other = c.config[(dead+2)%3].ID
 	}
-	refused(t, c.remove(other, false), "there are 2 that vote, of which 1 answer: 2 must")
-	refused(t, c.remove(c.config[c.leader()].ID, false), "of which 1 answer: 2 must")
+	refused(t, c.remove(other, false), "there are 2 voters, of which 1 respond")
+	refused(t, c.remove(c.config[c.leader()].ID, false), "lose its quorum of 2")
 	if err := c.remove(id, true); err != nil {
 		t.Fatal(err)
 	}
@@ -254,7 +254,7 @@ func TestLostDirectory(t *testing.T) {
 	c.start(other)
 	c.expelled(lost)
 
-	refused(t, c.remove(c.config[lost].ID, false), "does not answer")
+	refused(t, c.remove(c.config[lost].ID, false), "does not respond")
 	if err := c.remove(c.config[lost].ID, true); err != nil {
 		t.Fatal(err)
 	}
@@ -294,13 +294,13 @@ func TestForeignCluster(t *testing.T) {
 	foreign.identify()
 	c.identify()
 	leader := c.node[c.leader()]
-	refused(t, leader.Join(t.Context(), server("d")), "is of cluster "+foreign.node[0].Cluster().String())
-	refused(t, leader.Join(t.Context(), server("e")), "can't take in server e")
+	refused(t, leader.Join(t.Context(), server("d")), "belongs to cluster "+foreign.node[0].Cluster().String())
+	refused(t, leader.Join(t.Context(), server("e")), "cannot admit server e")
 
 	fresh := newMembers(t, "f", "g")
 	fresh.net = c.net
 	fresh.start(0)
-	refused(t, leader.Join(t.Context(), server("f")), "does not wait to join")
+	refused(t, leader.Join(t.Context(), server("f")), "is not waiting to join")
 }
 
 // movedTo are servers at a port of their own.
@@ -467,7 +467,7 @@ func TestTransfer(t *testing.T) {
 		c.until(next+" to lead", func() bool { return c.config[c.leader()].ID == next })
 	}
 	leader := c.node[c.leader()]
-	refused(t, leader.Transfer(t.Context(), "z"), "no server z")
+	refused(t, leader.Transfer(t.Context(), "z"), "z is not a responding voter")
 }
 
 func TestMembers(t *testing.T) {

@@ -211,6 +211,7 @@ func TestRecoverAfterWritingIsNew(t *testing.T) {
 }
 
 func TestLineagesAreBounded(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	f := open(t)
 	do(t, f, CreateVolume{User: "ann", Path: "/a", Size: gib})

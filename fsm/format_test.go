@@ -15,6 +15,7 @@ import (
 // Each directory in testdata is named after the commit that wrote its logs and the resulting
 // states. This version must derive the same states, because those servers may be in its cluster.
 func TestReleasedLogsGiveTheSameState(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	paths, err := filepath.Glob("testdata/*/*.json.gz")
 	if err != nil || len(paths) == 0 {

@@ -20,6 +20,14 @@ import (
 
 const gib = 1 << 30
 
+// skipIfShort skips a long test that has no concurrency for the race detector to check.
+func skipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("long and sequential")
+	}
+}
+
 // id is the n-th of the UUIDs that tests use.
 func id(n uint64) (u uuid.UUID) {
 	binary.BigEndian.PutUint64(u[8:], n)
@@ -309,7 +317,11 @@ func TestCopiesAndViewsAreConsistent(t *testing.T) {
 func TestEqualLogsGiveEqualStates(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)
-	log := randomLog(t, rand.New(rand.NewPCG(seed, 1)), 1500)
+	entries := 1500
+	if testing.Short() {
+		entries = 200
+	}
+	log := randomLog(t, rand.New(rand.NewPCG(seed, 1)), entries)
 	rng := rand.New(rand.NewPCG(seed, 2))
 
 	single := open(t)

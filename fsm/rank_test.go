@@ -130,6 +130,7 @@ func TestEveryOffsetIsFound(t *testing.T) {
 
 // Paging through a directory returns every entry once, for any page size and any user.
 func TestPagesJoin(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	for _, format := range []uint64{oldestFormat, Format} {
 		testPagesJoin(t, format)

@@ -16,6 +16,7 @@ import (
 // writes and snapshots their frozen content, even after the state's garbage is purged, and new
 // writes must go on top.
 func TestRevive(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	seed := testSeed(t)
 	for i := range uint64(20) {

@@ -12,6 +12,7 @@ import (
 
 // A Trial gives the same results and state as an FSM, and Undo resets it.
 func TestTrial(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	trial, seed := NewTrial(), testSeed(t)
 	all := cmp.Exporter(func(reflect.Type) bool { return true })

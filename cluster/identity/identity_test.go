@@ -373,12 +373,12 @@ func TestCertificateEnds(t *testing.T) {
 		watch.Go(func() { i.Watch(ctx) })
 		time.Sleep(time.Hour - time.Second)
 		synctest.Wait()
-		if text := log.String(); strings.Count(text, "ends soon") != 1 || strings.Contains(text, "has ended") || i.Valid() != nil {
+		if text := log.String(); strings.Count(text, "expires soon") != 1 || strings.Contains(text, "expired on") || i.Valid() != nil {
 			t.Errorf("before the end, %v:\n%s", i.Valid(), text)
 		}
 		time.Sleep(watchPeriod + 2*time.Second)
 		synctest.Wait()
-		if text := log.String(); strings.Count(text, "has ended") != 1 {
+		if text := log.String(); strings.Count(text, "expired on") != 1 {
 			t.Errorf("after the end:\n%s", text)
 		}
 		if i.Valid() == nil || !i.Certificate().NotAfter.Before(time.Now()) || len(i.Troubles()) != 0 {
@@ -387,7 +387,7 @@ func TestCertificateEnds(t *testing.T) {
 		time.Sleep(remindPeriod + watchPeriod)
 		cancel()
 		watch.Wait()
-		if n := strings.Count(log.String(), "has ended"); n != 2 {
+		if n := strings.Count(log.String(), "expired on"); n != 2 {
 			t.Errorf("a day later, it was said %d times", n)
 		}
 	})
@@ -421,10 +421,10 @@ func TestCaller(t *testing.T) {
 	for _, c := range []struct{ dir, name, refusal string }{
 		{issue(t, ca, year, "h", User), "m", ""},
 		{anonymous, "", ""},
-		{issue(t, ca, year, "h", Gateway), "", "is none of: user"},
+		{issue(t, ca, year, "h", Gateway), "", "has none of the roles user"},
 		{ended, "", "is valid from"},
 		{lost, "", "is revoked"},
-		{stranger, "", "is of another authority"},
+		{stranger, "", "was not issued by this cluster"},
 	} {
 		here, there := net.Pipe()
 		caller := open(t, c.dir)

@@ -121,7 +121,7 @@ func readRevoked(dir string) (revoked map[string]bool, unreadable []error) {
 		case serialNumber.MatchString(serial):
 			revoked[strings.TrimLeft(serial, "0")] = true
 		default:
-			unreadable = append(unreadable, fmt.Errorf("line %d of the file %s: invalid serial number %.64q: localsnap cert show prints serial numbers", n+1, revokedFile, line))
+			unreadable = append(unreadable, fmt.Errorf("line %d of the file %s: %.64q is not a valid serial number: localsnap cert show prints serial numbers", n+1, revokedFile, line))
 		}
 	}
 	return revoked, unreadable

@@ -29,6 +29,9 @@ func TestRandomStories(t *testing.T) {
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
+	if testing.Short() {
+		*storySteps = min(*storySteps, 20)
+	}
 	for i := range uint64(*stories) {
 		t.Run(fmt.Sprint(seed+i), func(t *testing.T) {
 			t.Logf("repeat with -stories 1 -story-seed %d -story-steps %d", seed+i, *storySteps)
