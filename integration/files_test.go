@@ -10,8 +10,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// A cluster in one process opens no more files than the process may, however
-// many it has: three chunkservers share them.
+// localsnap dev stays within RLIMIT_NOFILE however many files it stores: its three chunkservers
+// share the limit.
 func TestFewOpenFiles(t *testing.T) {
 	needTools(t)
 	t.Parallel()
@@ -30,7 +30,7 @@ func TestFewOpenFiles(t *testing.T) {
 	if err := c.Client().CreateFile(t.Context(), client.CreateFileRequest{User: "ann", File: "/v", Size: 4}); err != nil {
 		t.Fatal(err)
 	}
-	// A block in each of 256 chunks, which is a file of each chunkserver.
+	// Write one block in each of 256 chunks. Each chunk is a file on every chunkserver.
 	out, err := exec.CommandContext(t.Context(), "fio", "--name=wide", "--ioengine=nbd", "--uri="+c.URI("/v"),
 		"--rw=write:16380k", "--bs=4k", "--iodepth=8", "--size=4g", "--io_size=1m", "--verify=crc32c", "--verify_state_save=0").CombinedOutput()
 	if err != nil {

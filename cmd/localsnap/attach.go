@@ -22,21 +22,21 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 )
 
-// disks is how commands reach the disks of this machine.
+// disks holds the flags of commands that attach disks.
 type disks struct {
-	Gateway   gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Socket of the gateway on this machine, or HOST:PORT. Default: that of the package, or of localsnap dev (env ${env})."`
+	Gateway   gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Socket path or HOST:PORT of the gateway. Default: the socket of the installed package, or else the gateway of localsnap dev (env ${env})."`
 	diskState `embed:""`
 }
 
-// diskState is where the disks of this machine are written down.
+// diskState holds the flag that locates this machine's disk records.
 type diskState struct {
-	State string `env:"LOCALSNAP_DISKS" hidden:"" help:"Where disks are written down."`
+	State string `env:"LOCALSNAP_DISKS" hidden:"" help:"Directory of the disk records."`
 }
 
-// gatewaySocket is where the gateway of an installed package listens, as docs/install.md has it.
+// gatewaySocket is where the gateway of the installed package listens; see docs/install.md.
 const gatewaySocket = "/run/localsnap-gateway/nbd.sock"
 
-// devGateway is where that of localsnap dev does.
+// devGateway is where the gateway of localsnap dev listens.
 const devGateway = "127.0.0.1:10809"
 
 // gatewayAddress is the path of a socket, or HOST:PORT.
@@ -53,7 +53,7 @@ func (g *gatewayAddress) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// address is that of the gateway that was named, or else of the one on this machine.
+// address returns the given address, or else that of this machine's gateway.
 func (g gatewayAddress) address() string {
 	if g != "" {
 		return string(g)
@@ -98,23 +98,23 @@ type attachCmd struct {
 	disks  `embed:""`
 
 	Volume     string        `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
-	Mount      string        `placeholder:"DIR" help:"Mount it there, too. Of a snapshot a copy is mounted, which can be written and is deleted when it is detached."`
-	FS         string        `name:"fs" placeholder:"KIND" help:"If the volume is empty, make this file system on it: ext4, xfs or btrfs."`
-	ReadOnly   bool          `help:"It can only be read, here and meanwhile elsewhere."`
-	Patience   time.Duration `default:"10m" help:"For how long reads and writes wait while the gateway or the cluster is away, before they fail. Default: ${default}."`
+	Mount      string        `placeholder:"DIR" help:"Also mount the file system at DIR. For a snapshot, mount a writable copy that is deleted on detach."`
+	FS         string        `name:"fs" placeholder:"KIND" help:"Create this file system if the volume is empty: ext4, xfs or btrfs."`
+	ReadOnly   bool          `help:"Attach read-only. Other machines can then read the volume, but not write to it."`
+	Patience   time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage of the gateway or the cluster before it fails. Alias: --io-timeout. Default: ${default}."`
 	SectorSize int           `placeholder:"BYTES" help:"Logical sector size, 512 or 4096. Default: 512, unless the partition table on the volume was written for 4096."`
-	TakeOver   bool          `help:"Take the volume away from the machine that has it attached. What that has not written yet is lost."`
-	Fuse       bool          `help:"For machines whose kernel has no module nbd: use nbdfuse and a loop device. Slower, and it fails when one of these programs is killed."`
+	TakeOver   bool          `help:"Take the volume over from the machine that has it attached. That machine's unwritten data is lost."`
+	Fuse       bool          `help:"Use nbdfuse and a loop device instead of the kernel's nbd driver. This is slower, and the disk fails if nbdfuse or qemu-nbd is killed."`
 }
 
 func (*attachCmd) Help() string {
-	return `The volume becomes a disk of this machine, under /dev/disk/by-localsnap. It can be repeated, and then also
-makes the disk and its file system as large as the volume has become. For example, as root:
+	return `The volume becomes a block device under /dev/disk/by-localsnap. Repeating the command is safe, and grows the disk and its
+file system if the volume was extended. For example, as root:
 
   localsnap attach --fs ext4 --mount /srv/db /db
   localsnap attach --mount /mnt/monday /db@monday
 
-A restart of the gateway, or its upgrade, only has the disk wait. docs/disks.md tells how disks come back after a restart of the machine.`
+While the gateway restarts or is upgraded, I/O waits and does not fail. To attach a disk at boot, see docs/disks.md.`
 }
 
 func (c *attachCmd) Validate() error {
@@ -146,12 +146,12 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return a.troubled(err)
 	}
-	if err := c.watched(m, a); err != nil {
+	if err := c.ensureWatcher(m, a); err != nil {
 		return err
 	}
 	if c.Mount != "" {
 		if err := m.Mount(ctx, d.Name, c.Mount); err != nil {
-			if !repeated { // so that it can be repeated otherwise
+			if !repeated { // roll back, so that a retry can use other options
 				err = errors.Join(err, m.Detach(context.WithoutCancel(ctx), d.Name, false))
 			}
 			return a.troubled(err)
@@ -173,7 +173,7 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	return a.say(shownDisk(d), "attached %s as %s (%s)%s", c.Volume, d.Path(), d.Device, where)
 }
 
-// troubled is an error with disks as the user of a command is to see it.
+// troubled adds the command's name to an error of package disk, and a hint at a flag that helps.
 func (a *access) troubled(err error) error {
 	switch {
 	case errors.Is(err, disk.ErrNoDriver), errors.Is(err, disk.ErrOldKernel):
@@ -184,9 +184,9 @@ func (a *access) troubled(err error) error {
 	return commandError{a.command, err}
 }
 
-// watched has somebody watch the disks of this machine: the service of the package, or else
-// a process in the background that lasts as long as there are disks.
-func (c *attachCmd) watched(m *disk.Machine, a *access) error {
+// ensureWatcher starts a process that reconnects disks, unless one is running: the package's
+// service or, failing that, a background process that exits when no disk is left.
+func (c *attachCmd) ensureWatcher(m *disk.Machine, a *access) error {
 	watched, err := m.Watched()
 	if err != nil || watched || c.Fuse {
 		return err
@@ -203,12 +203,12 @@ func (c *attachCmd) watched(m *disk.Machine, a *access) error {
 	watcher.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives the terminal
 	watcher.Dir = "/"
 	if err := watcher.Start(); err != nil {
-		return fmt.Errorf("watch the disk: %w", err)
+		return fmt.Errorf("start localsnap disks: %w", err)
 	}
 	return watcher.Process.Release()
 }
 
-// environ has another process reach the cluster as this one does.
+// environ returns the environment that gives a child process the same access to the cluster.
 func (a *access) environ() []string {
 	return []string{
 		"LOCALSNAP_SERVERS=" + strings.Join(address.Texts(a.Servers), ","), "LOCALSNAP_SOCKET=" + a.Socket,
@@ -220,12 +220,12 @@ type detachCmd struct {
 	access `embed:""`
 	disks  `embed:""`
 
-	Volume string `arg:"" help:"As it was attached."`
-	Force  bool   `help:"Also if it is in use, or can't be written to: what is not written yet is lost."`
+	Volume string `arg:"" help:"The volume or VOLUME@SNAPSHOT, by the path it was attached by or by its current path."`
+	Force  bool   `help:"Detach even if the disk is in use or cannot be flushed. Unwritten data is lost."`
 }
 
 func (*detachCmd) Help() string {
-	return "It unmounts what attach has mounted, and has everything written. For example, as root:\n\n  localsnap detach /db"
+	return "Unmounts what attach mounted, flushes the disk and releases the volume. For example, as root:\n\n  localsnap detach /db"
 }
 
 func (c *detachCmd) Run(ctx context.Context, a *access) error {
@@ -292,11 +292,11 @@ func dash(text string) string {
 	return text
 }
 
-// diskInfo is a disk as commands print it in JSON.
+// diskInfo is the JSON output for a disk.
 type diskInfo struct {
 	Volume   string
 	Path     string // stable, below /dev/disk
-	Device   string // as /dev/nbd0
+	Device   string // such as /dev/nbd0
 	Size     uint64
 	ReadOnly bool
 	Mount    string `json:",omitempty"`
@@ -309,9 +309,9 @@ func shownDisk(d disk.Disk) diskInfo {
 	case d.Device == "":
 		info.State = "not connected: attach or detach it"
 	case d.Ended:
-		info.State = "has ended, as another disk has taken its place: detach it"
+		info.State = "has ended (disconnected, as after a takeover): detach it"
 	case d.Failed:
-		info.State = "has failed, as one of its programs has ended: detach it by force"
+		info.State = "has failed (nbdfuse or qemu-nbd exited): detach it with --force"
 	case !d.Lost.IsZero():
 		info.State = "waits for the gateway since " + d.Lost.Format(time.DateTime)
 	}
@@ -325,15 +325,15 @@ type disksCmd struct {
 	access `embed:""`
 	disks  `embed:""`
 
-	WhileAttached bool `hidden:"" help:"End when no disk is attached any more."`
+	WhileAttached bool `hidden:"" help:"Exit when no disk is attached."`
 }
 
 func (*disksCmd) Help() string {
-	return `Gives disks new connections when the gateway was restarted. It can be killed and upgraded itself: disks then only wait longer for a gateway that
-is away. The service localsnap-disks runs it; without that, attach starts it.`
+	return `Reconnects disks after a gateway restart, and once a day trims file systems that are mounted without discard. It is not on
+the I/O path and can be restarted at any time. The service localsnap-disks runs it; without that service, attach starts it.`
 }
 
-// idlePeriod is how often a watcher that attach has started looks whether it is needed.
+// idlePeriod is how often a watcher started by attach checks whether any disk is left.
 const idlePeriod = 5 * time.Second
 
 func (c *disksCmd) Run(ctx context.Context, a *access) error {
@@ -345,8 +345,8 @@ func (c *disksCmd) Run(ctx context.Context, a *access) error {
 	return m.Watch(ctx)
 }
 
-// whileAttached has disks watched until there are none, or ctx ends. It looks once more when the watcher has ended:
-// who attached a disk just before has seen one, and relies on it.
+// whileAttached runs watch until no disk is left or ctx is done. It checks again after watch has
+// returned, because a concurrent attach may have seen this watcher and not started another.
 func whileAttached(ctx context.Context, disks func() ([]disk.Disk, error), watch func(context.Context) error) error {
 	needed := func() bool {
 		list, err := disks()

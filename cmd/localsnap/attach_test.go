@@ -9,7 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/disk"
 )
 
-// Who attaches a disk while the watcher is about to end, as there was none, takes it for one that goes on: so it does.
+// A disk that is attached while the watcher is exiting keeps it running.
 func TestWatchedWhileAttached(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 type cloneCmd struct {
 	access `embed:""`
 
-	Create  cloneCreate  `cmd:"" help:"Make a volume with the content of a snapshot, or of a volume as it is now."`
+	Create  cloneCreate  `cmd:"" help:"Create a volume from a snapshot, or from the current content of a volume."`
 	List    cloneList    `cmd:"" help:"List the clones that still read from a volume or snapshot."`
 	Flatten cloneFlatten `cmd:"" help:"Make a clone independent of its source, also while it is in use."`
 }
@@ -20,15 +20,15 @@ type cloneCmd struct {
 type cloneCreate struct {
 	Source      source `arg:"" help:"A snapshot, as in /vol@monday, or a volume, as in /vol."`
 	Destination string `arg:"" help:"Path of the new volume."`
-	ReadOnly    bool   `help:"Nobody may write to the clone. Only of a snapshot."`
-	Flatten     bool   `help:"Begin at once to make it independent of its source."`
+	ReadOnly    bool   `help:"Create a read-only clone. The source must be a snapshot."`
+	Flatten     bool   `help:"Start flattening the clone, which makes it independent of its source."`
 	waiting
 	diskState `embed:""`
 }
 
 func (*cloneCreate) Help() string {
-	return `The clone can be used at once, and takes milliseconds however large its source is. It reads from its source what nobody has
-written to it yet, until it is flattened. For example:
+	return `Cloning takes milliseconds at any size, and the clone is usable immediately. Until it is flattened, it reads unmodified blocks
+from its source. When run as root, the command first flushes a source volume that is attached here. For example:
 
   localsnap clone create /vol@monday /copy
   localsnap clone create /vol /twin --flatten --wait`
@@ -37,7 +37,7 @@ written to it yet, until it is flattened. For example:
 func (c *cloneCreate) Validate() error {
 	switch {
 	case c.Wait && !c.Flatten:
-		return errors.New("--wait is for --flatten: a clone can be used at once")
+		return errors.New("--wait is for --flatten: a clone is usable immediately")
 	case c.ReadOnly && c.Source.name == "":
 		return errors.New("--read-only is for clones of a snapshot")
 	}
@@ -46,8 +46,8 @@ func (c *cloneCreate) Validate() error {
 
 func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 	had, err := a.volume(ctx, c.Destination)
-	if err == nil && c.Flatten && had.Status != client.FileDone { // as after a command that was broken off
-		return fmt.Errorf("%s exists already, but is not independent yet; to go on with that: localsnap clone flatten %s --wait", c.Destination, argument(c.Destination))
+	if err == nil && c.Flatten && had.Status != client.FileDone { // an earlier command was interrupted
+		return fmt.Errorf("%s exists already but is not flattened yet: continue with localsnap clone flatten %s --wait", c.Destination, argument(c.Destination))
 	}
 	if err := missing(c.Destination, err); err != nil {
 		return err
@@ -78,8 +78,8 @@ func (c *cloneCreate) clone(ctx context.Context, a *access) (id string, err erro
 	return id, err
 }
 
-// flatten begins to flatten a clone, or finds that that has begun, and waits
-// for its end if it is to.
+// flatten starts flattening a clone, unless that is in progress. With wait it blocks until the
+// clone is independent.
 func (a *access) flatten(ctx context.Context, path string, wait bool) error {
 	if err := tell(ctx, a, a.api.Flatten, client.FlattenRequest{User: a.User, File: path}); err != nil {
 		return advise(err, path)

@@ -9,17 +9,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// flushers are the commands by which data gets to where it is kept.
+// flushers are the commands that are on the write path of a disk.
 var flushers = []string{"dev", "server", "chunkserver", "gateway"}
 
-// becomeFlusher tells the kernel that a role writes what others have in their page caches,
-// as it does when a volume is a disk of its own machine. The kernel then neither has it wait
-// until there are fewer dirty pages, which only it can write, nor has it write some of them
-// to get memory. That takes CAP_SYS_RESOURCE, which is given up again if the process is not
-// root's. Without it nothing happens, and nothing is wrong where there are no such disks.
+// becomeFlusher sets PR_SET_IO_FLUSHER for a role, which prevents a deadlock when the machine
+// serves its own disks. The kernel then neither throttles the role on dirty pages that only the
+// role can write back, nor makes it write back such pages to reclaim memory. The flag requires
+// CAP_SYS_RESOURCE, which a non-root process drops afterwards. Without the capability nothing
+// happens, which is harmless on a machine without disks.
 //
-// A thread that has been told passes it on to those that it starts, so the program is
-// started once more from one.
+// The flag is per thread and inherited, so the program re-executes itself from a thread that has it.
 func becomeFlusher(args []string) {
 	if len(args) < 2 || !slices.Contains(flushers, args[1]) {
 		return
@@ -27,13 +26,13 @@ func becomeFlusher(args []string) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if on, err := unix.PrctlRetInt(unix.PR_GET_IO_FLUSHER, 0, 0, 0, 0); err != nil || on != 0 {
-		return // done already, or impossible
+		return // already set, or not permitted
 	}
 	self, err := os.Executable()
 	if err != nil || unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0) != nil {
 		return
 	}
 	if unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0) == nil {
-		_ = syscall.Exec(self, args, os.Environ()) // else only this thread knows
+		_ = syscall.Exec(self, args, os.Environ()) // on failure only this thread has the flag
 	}
 }

@@ -16,26 +16,26 @@ import (
 type reservationCmd struct {
 	access `embed:""`
 
-	Create   reservationCreate   `cmd:"" help:"Reserve a volume or snapshot for a disk, and print the export that the disk is to use."`
-	List     reservationList     `cmd:"" help:"List what is reserved, for which disks."`
-	Move     reservationMove     `cmd:"" help:"Reserve the same for a disk of this machine, which takes the other one's place when that has ended."`
-	Release  reservationRelease  `cmd:"" help:"Say that nothing runs any more that uses a disk: who waits for that goes on."`
-	TakeOver reservationTakeOver `cmd:"" help:"Have a disk that waits take the other one's place at once. That is shut out for good."`
-	Delete   reservationDelete   `cmd:"" help:"End a reservation. The disk is shut out for good."`
+	Create   reservationCreate   `cmd:"" help:"Reserve a volume or snapshot for a disk and print the disk's NBD export."`
+	List     reservationList     `cmd:"" help:"List reservations and their disks."`
+	Move     reservationMove     `cmd:"" help:"Create a reservation on this machine that waits to replace an existing one."`
+	Release  reservationRelease  `cmd:"" help:"Declare that a disk is no longer in use, so that a disk waiting to replace it can proceed."`
+	TakeOver reservationTakeOver `cmd:"" help:"Activate a waiting reservation now. The disk that it replaces is fenced permanently."`
+	Delete   reservationDelete   `cmd:"" help:"Delete a reservation. Its disk is fenced permanently."`
 }
 
 func (*reservationCmd) Help() string {
-	return `A disk of a machine keeps its volume for itself: until the reservation ends nobody else writes to the volume, rolls it back or
-deletes it, whatever becomes of the disk's connections and gateways. Any client of NBD can use one, by the export that create prints.
-Disks of the kernel have theirs by localsnap attach; this is for virtual machines. For example:
+	return `A reservation gives one disk exclusive use of a volume. While it exists, no other client can write to the volume, roll it back or
+delete it, even if the disk's connection or gateway fails. Any NBD client can use the export that create prints. These commands
+are for virtual machines; localsnap attach manages its own reservations. For example:
 
   localsnap reservation create /vm1 --for "virtual machine vm1"`
 }
 
 type reservationCreate struct {
 	Volume   string `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
-	ReadOnly bool   `help:"It is only read; others may read it, too."`
-	For      string `placeholder:"TEXT" help:"What the disk is for, which others are told."`
+	ReadOnly bool   `help:"Reserve for reading only. Other readers are allowed."`
+	For      string `placeholder:"TEXT" help:"Purpose of the disk, shown in listings and errors."`
 }
 
 func (c *reservationCreate) Run(ctx context.Context, a *access) error {
@@ -45,7 +45,7 @@ func (c *reservationCreate) Run(ctx context.Context, a *access) error {
 	})
 }
 
-// reserve makes a reservation for a disk of this machine, and prints its export.
+// reserve creates a reservation for a disk of this machine and prints its export.
 func (a *access) reserve(ctx context.Context, request client.CreateReservationRequest) (err error) {
 	if request.Machine, err = os.Hostname(); err != nil {
 		return err
@@ -58,7 +58,7 @@ func (a *access) reserve(ctx context.Context, request client.CreateReservationRe
 }
 
 type reservationList struct {
-	Volume string `arg:"" optional:"" help:"Whose reservations. Default: those of all your volumes."`
+	Volume string `arg:"" optional:"" help:"List only the reservations of this volume. Default: all your volumes."`
 	window
 }
 
@@ -82,13 +82,13 @@ func (c *reservationList) Run(ctx context.Context, a *access) error {
 	})
 }
 
-// stateOf says what may be done with a reservation.
+// stateOf returns the STATE column for a reservation.
 func stateOf(r client.Reservation) string {
 	switch {
 	case r.After != "":
 		return "waits for disk:" + r.After
 	case r.Doubtful:
-		return "waits for reservation take-over, as the metadata were restored"
+		return "waits for reservation take-over after a metadata restore"
 	case r.Readonly:
 		return "reads"
 	}
@@ -101,7 +101,7 @@ type export struct{ uuid string }
 func (e *export) UnmarshalText(text []byte) error {
 	id, ok := strings.CutPrefix(string(text), "disk:")
 	if _, err := uuid.Parse(id); err != nil || !ok {
-		return fmt.Errorf("%q is no disk's export, as localsnap reservation list shows them", text)
+		return fmt.Errorf("invalid export %q: want disk:UUID, as shown by localsnap reservation list", text)
 	}
 	e.uuid = id
 	return nil
@@ -113,7 +113,7 @@ func (e export) String() string { return "disk:" + e.uuid }
 func (a *access) reservation(ctx context.Context, of export) (client.Reservation, error) {
 	reply, err := get(ctx, a, a.api.GetReservations, client.ReservationsRequest{User: a.User, UUID: of.uuid})
 	if err == nil && len(reply.Reservations) != 1 {
-		err = fmt.Errorf("the server lists %d reservations of %v", len(reply.Reservations), of)
+		err = fmt.Errorf("the server returned %d reservations for %v, want one", len(reply.Reservations), of)
 	}
 	if err != nil {
 		return client.Reservation{}, err
@@ -122,14 +122,14 @@ func (a *access) reservation(ctx context.Context, of export) (client.Reservation
 }
 
 type reservationMove struct {
-	Export export `arg:"" help:"Of the disk whose place is to be taken."`
-	For    string `placeholder:"TEXT" help:"What the disk is for, which others are told."`
+	Export export `arg:"" help:"Export of the disk to replace."`
+	For    string `placeholder:"TEXT" help:"Purpose of the disk, shown in listings and errors."`
 }
 
 func (*reservationMove) Help() string {
-	return `It prints the export that the second disk is to use. That can be connected at once, and waits with reading and writing until the first one was
-disconnected properly, or until release or take-over says that it has ended. Repeated on this machine, it prints the same. For example, on the machine
-to which a virtual machine moves:
+	return `Prints the export for the new disk. The disk can connect immediately, but its I/O waits until the old disk disconnects cleanly, or
+until release or take-over replaces it. Repeating the command on the same machine prints the same export. For example, on the
+destination of a live migration:
 
   localsnap reservation move disk:6f1ed002-ab5f-4b41-87ab-0a9f6e6b7f3d`
 }
@@ -145,12 +145,12 @@ func (c *reservationMove) Run(ctx context.Context, a *access) error {
 }
 
 type reservationRelease struct {
-	Export export `arg:"" help:"Of the disk."`
+	Export export `arg:"" help:"Export of the disk."`
 }
 
 func (*reservationRelease) Help() string {
-	return `If another disk waits for this one, it takes its place. If this one waits itself, it waits no more, and its reservation is deleted. Else all stays
-as it is, for the next start of what uses the disk. The hook for libvirt says this of virtual machines that have ended.`
+	return `If another disk is waiting for this one, it takes over. If this disk is itself waiting, its reservation is deleted. Otherwise the
+reservation stays, for the next start of the virtual machine. The libvirt hook runs this when a virtual machine stops.`
 }
 
 func (c *reservationRelease) Run(ctx context.Context, a *access) error {
@@ -172,7 +172,7 @@ func (c *reservationRelease) Run(ctx context.Context, a *access) error {
 }
 
 type reservationTakeOver struct {
-	Export export `arg:"" help:"Of the disk that waits."`
+	Export export `arg:"" help:"Export of the waiting disk."`
 }
 
 func (c *reservationTakeOver) Run(ctx context.Context, a *access) error {
@@ -184,7 +184,7 @@ func (c *reservationTakeOver) Run(ctx context.Context, a *access) error {
 }
 
 type reservationDelete struct {
-	Export export `arg:"" help:"Of the disk."`
+	Export export `arg:"" help:"Export of the disk."`
 }
 
 func (c *reservationDelete) Run(ctx context.Context, a *access) error {
