@@ -94,7 +94,7 @@ func (d Disk) removeDevice(ctx context.Context) error {
 		return err
 	}
 	defer f.Close()
-	if err := d.checkUnused(); err != nil { // O_EXCL ignores processes that merely have the device open
+	if err := d.checkUnused(ctx); err != nil { // O_EXCL ignores processes that merely have the device open
 		return err
 	}
 	if !d.ReadOnly {
@@ -112,7 +112,7 @@ func (d Disk) removeDevice(ctx context.Context) error {
 func (d Disk) unmount(ctx context.Context) error {
 	// A container's bind mount would survive the unmount, but the next container would get an
 	// empty directory.
-	if err := d.checkUnused(); err != nil {
+	if err := d.checkUnused(ctx); err != nil {
 		return err
 	}
 	dir, err := d.mountToUndo()
@@ -147,7 +147,7 @@ func unmount(dir string, flags int) error {
 // A device can be busy for a moment without a user to name, for example while udev probes it.
 const (
 	busyTries = 20
-	busyPause = 50 * time.Millisecond
+	busyPause = 100 * time.Millisecond
 )
 
 // whenIdle calls do and retries it briefly while it fails with EBUSY. If the disk has a user or
@@ -157,7 +157,7 @@ func (d Disk) whenIdle(ctx context.Context, do func() error) error {
 		if err := do(); !errors.Is(err, unix.EBUSY) {
 			return err
 		}
-		if err := cmp.Or(d.checkUnused(), sleep.For(ctx, busyPause)); err != nil {
+		if err := cmp.Or(d.checkUnused(ctx), sleep.For(ctx, busyPause)); err != nil {
 			return err
 		}
 	}

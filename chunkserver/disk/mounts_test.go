@@ -160,6 +160,9 @@ func TestUsersOfAMount(t *testing.T) {
 			refused("cover")
 			must(t, unmount(base+"/db", 0))
 
+			starting := exec.Command("sleep", "0.1") // like a container before it changes its root
+			starting.SysProcAttr = private.SysProcAttr
+			background(t, starting)
 			must(t, d.unmount(t.Context()))
 			if left, _, err := d.mounts(); len(left) > 0 || err != nil {
 				t.Errorf("%d mounts are left, error %v", len(left), err)

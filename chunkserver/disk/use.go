@@ -2,6 +2,7 @@ package disk
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,6 +11,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
 // maxUsers limits how many users of a disk an error names.
@@ -22,25 +25,40 @@ func (d Disk) inUse(users ...string) error {
 // checkUnused returns ErrInUse, naming the users, if the disk is mounted in any namespace or
 // another process has the disk or a file on it open. The mount that Mount created does not
 // count, and neither do its copies that an unmount propagates to.
-func (d Disk) checkUnused() error {
+//
+// A container that is starting has a copy of every mount of the machine until it changes its
+// root, so mounts in other namespaces get a moment to disappear.
+func (d Disk) checkUnused(ctx context.Context) error {
+	for try := 1; ; try++ {
+		users, foreign, err := d.users()
+		if err != nil || len(users)+len(foreign) == 0 {
+			return err
+		}
+		if len(users) > 0 || try == busyTries || sleep.For(ctx, busyPause) != nil {
+			return d.inUse(append(foreign, users...)...)
+		}
+	}
+}
+
+// users describes the disk's users. Mounts in other namespaces are returned separately.
+func (d Disk) users() (users, foreign []string, err error) {
 	devices, err := d.stack()
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
 	for _, name := range d.readOnlyDevices() {
 		more, err := stackOn(name)
 		if err != nil {
-			return err
+			return nil, nil, err
 		}
 		devices = append(devices, more...)
 	}
 	spaces, err := namespaces()
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
 	here := spaces[0].mounts
 	own := here.on(devices).recorded(d.Mount)
-	var users []string
 	var mounts mountTable
 	for _, space := range spaces {
 		for _, m := range space.mounts.on(devices) {
@@ -50,7 +68,7 @@ func (d Disk) checkUnused() error {
 			case space.process == "":
 				users = append(users, "a mount at "+m.Mountpoint)
 			default:
-				users = append(users, fmt.Sprintf("a mount at %s in the mount namespace of %s", m.Mountpoint, describe(space.process)))
+				foreign = append(foreign, fmt.Sprintf("a mount at %s in the mount namespace of %s", m.Mountpoint, describe(space.process)))
 			}
 		}
 	}
@@ -60,10 +78,7 @@ func (d Disk) checkUnused() error {
 			users = append(users, describe(process))
 		}
 	}
-	if len(users) > 0 {
-		return d.inUse(users...)
-	}
-	return nil
+	return users, foreign, nil
 }
 
 // processes returns the /proc directories of all processes.
