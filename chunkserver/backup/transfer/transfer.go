@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -124,6 +125,7 @@ func prefix(to *backup.Repository) string { return "backup-" + to.ID()[:8] + "-"
 // snapshot takes a snapshot for a backup and returns its name. While servers are away it tries again, and lets
 // those write meanwhile who write to the volume.
 func (c *Cluster) snapshot(ctx context.Context, volume string, to *backup.Repository) (name string, err error) {
+	cleaned := false
 	for began := time.Now(); ; {
 		// Each try has a name of its own: what the last one has still made may be of a moment when nothing was frozen.
 		name = prefix(to) + time.Now().UTC().Format("20060102-150405.000")
@@ -133,6 +135,14 @@ func (c *Cluster) snapshot(ctx context.Context, volume string, to *backup.Reposi
 			_, err := c.API.CreateSnapshot(brief, client.CreateSnapshotRequest{User: c.User, File: volume, Name: name, MadeBy: client.ByBackup})
 			return err
 		})
+		if client.Refused(err, client.InvalidStatus) && !cleaned {
+			// A user over quota may have only a few backup snapshots, and killed backups leave theirs behind.
+			cleaned = true
+			if err := c.deleteOrphans(ctx, volume, to); err != nil {
+				c.Log.Warn("cannot delete the snapshots of interrupted backups", "volume", volume, "error", err)
+			}
+			continue
+		}
 		if !errors.Is(err, errSilent) || time.Since(began) > c.Patience {
 			return name, err
 		}
@@ -159,18 +169,34 @@ func (c *Cluster) finishSnapshot(ctx context.Context, h hold, s client.Snapshot,
 	if err := h.renew(ctx, baseTime); err != nil {
 		return err
 	}
-	for other, err := range client.All(func(p client.Page) ([]client.Snapshot, error) {
-		reply, err := get(ctx, c, c.API.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: c.User, File: s.File, Made: true, Page: p})
+	return c.deleteSnapshots(ctx, s.File, to, func(other client.Snapshot) bool { return other.SeqNum < s.SeqNum })
+}
+
+// deleteOrphans deletes the snapshots that were taken for a repository but belong to none of its backups.
+func (c *Cluster) deleteOrphans(ctx context.Context, volume string, to *backup.Repository) error {
+	all, err := to.List(ctx)
+	if err != nil {
+		return err
+	}
+	return c.deleteSnapshots(ctx, volume, to, func(s client.Snapshot) bool {
+		return !slices.ContainsFunc(all, func(b backup.Backup) bool { return b.Snapshot == s.UUID })
+	})
+}
+
+// deleteSnapshots deletes the obsolete ones among the snapshots of a volume that were taken for a repository.
+func (c *Cluster) deleteSnapshots(ctx context.Context, volume string, to *backup.Repository, obsolete func(client.Snapshot) bool) error {
+	for s, err := range client.All(func(p client.Page) ([]client.Snapshot, error) {
+		reply, err := get(ctx, c, c.API.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: c.User, File: volume, Made: true, Page: p})
 		return reply.Snapshots, err
 	}) {
 		if err != nil {
 			return err
 		}
-		if other.UUID == s.UUID || other.SeqNum > s.SeqNum || other.Status != client.SnapshotDone || !strings.HasPrefix(other.Name, prefix(to)) {
+		if s.Status != client.SnapshotDone || !strings.HasPrefix(s.Name, prefix(to)) || !obsolete(s) {
 			continue
 		}
-		if err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: other.UUID, Held: true}); err != nil {
-			c.Log.Warn("the snapshot of an earlier backup stays", "snapshot", other.File+"@"+other.Name, "error", err)
+		if err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: s.UUID, Held: true}); err != nil {
+			c.Log.Warn("cannot delete the snapshot of an earlier backup", "snapshot", s.File+"@"+s.Name, "error", err)
 		}
 	}
 	return nil
