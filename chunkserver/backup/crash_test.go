@@ -29,8 +29,8 @@ func keepLast(n int) func([]time.Time) []bool {
 	}
 }
 
-// wantWhole checks that every backup that is listed can be restored.
-func wantWhole(t *testing.T, r *Repository, volumes ...*volume) (count int) {
+// wantIntact checks that every backup that is listed can be restored.
+func wantIntact(t *testing.T, r *Repository, volumes ...*volume) (count int) {
 	t.Helper()
 	all, err := r.List(t.Context())
 	if err != nil {
@@ -91,7 +91,7 @@ func TestKilledAnywhere(t *testing.T) {
 					at.On = nil
 
 					r = open(t, at, nil)
-					if n := wantWhole(t, r, v, other); n < 2 {
+					if n := wantIntact(t, r, v, other); n < 2 {
 						t.Fatalf("killed at %d: %d backups are left", point, n)
 					}
 					v.write(0, 5)
@@ -100,7 +100,7 @@ func TestKilledAnywhere(t *testing.T) {
 						t.Fatalf("killed at %d: prune: %v", point, err)
 					}
 					found, err := r.Verify(t.Context(), new(Work))
-					if err != nil || found.Damaged > 0 || wantWhole(t, r, v, other) != 2 {
+					if err != nil || found.Damaged > 0 || wantIntact(t, r, v, other) != 2 {
 						t.Fatalf("killed at %d: %+v, %v", point, found, err)
 					}
 					time.Sleep(abandoned)
@@ -294,7 +294,7 @@ func TestPlaceFails(t *testing.T) {
 		if _, err := r.Create(t.Context(), b, v.source(b), new(Work)); !errors.Is(err, place.ErrFull) {
 			t.Fatalf("where no space is left: %v", err)
 		}
-		wantWhole(t, r, v)
+		wantIntact(t, r, v)
 		began := time.Now()
 		at.On = func(string, string, func()) error {
 			if since := time.Since(began); since > 10*time.Millisecond && since < time.Minute {
@@ -381,7 +381,7 @@ func TestDamage(t *testing.T) {
 			if found, err := r.Verify(t.Context(), new(Work)); err != nil || found.Damaged > 0 {
 				t.Errorf("after another backup: %+v, %v", found, err)
 			}
-			wantWhole(t, r, v, other)
+			wantIntact(t, r, v, other)
 			for name := range at.Objects() {
 				if strings.HasPrefix(name, damages) {
 					t.Errorf("%s is left", name)
@@ -441,7 +441,7 @@ func TestLostFiles(t *testing.T) {
 			}
 		}
 	}
-	wantWhole(t, r, v)
+	wantIntact(t, r, v)
 
 	// Without the latest backup there is nothing to go on from, as the snapshots of earlier ones are deleted.
 	if err := r.Delete(t.Context(), b); err != nil {

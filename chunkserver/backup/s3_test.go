@@ -101,7 +101,7 @@ func TestRealS3(t *testing.T) {
 	create(t, r, v)
 	v.write(5, 5)
 	create(t, r, v)
-	wantWhole(t, r, v)
+	wantIntact(t, r, v)
 	if _, err := r.Prune(t.Context(), keepLast(1)); err != nil {
 		t.Error(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -156,5 +157,44 @@ func TestPatience(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// Get rejects an oversized file or a FIFO at once, and Patient does not retry it.
+func TestUnreadableFiles(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	huge := filepath.Join(dir, "huge")
+	p, err := place.Open(dir, nil)
+	if err := errors.Join(err, os.WriteFile(huge, nil, 0o600), os.Truncate(huge, 300<<20), syscall.Mkfifo(filepath.Join(dir, "fifo"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		for _, name := range []string{"huge", "fifo"} {
+			_, err := place.Patient(p, time.Second, slog.New(slog.DiscardHandler)).Get(t.Context(), name)
+			if !errors.Is(err, place.ErrUnreadable) || time.Since(start) > 0 {
+				t.Errorf("Get(%s) = %v after %v; want ErrUnreadable without a retry", name, err, time.Since(start))
+			}
+		}
+	})
+}
+
+func TestRootCreatesFoldersForTheOwner(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	const owner = 1234
+	dir := t.TempDir()
+	p, err := place.Open(dir, nil)
+	if err := errors.Join(err, os.Mkdir(filepath.Join(dir, "tmp"), 0o700), os.Chown(filepath.Join(dir, "tmp"), owner, owner)); err != nil {
+		t.Fatal(err)
+	}
+	if err := p.Put(t.Context(), "pins/a", nil); err != nil {
+		t.Fatal(err)
+	}
+	if info, err := os.Stat(filepath.Join(dir, "pins")); err != nil || info.Sys().(*syscall.Stat_t).Uid != owner {
+		t.Errorf("pins/: %+v, %v; want owner %d", info, err, owner)
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -142,5 +144,107 @@ func TestKilledRestore(t *testing.T) {
 	}
 	if left, err := api.GetReservations(t.Context(), client.ReservationsRequest{User: "ann"}); err != nil || left.TotalCount > 0 {
 		t.Errorf("reservations are left: %+v, %v", left.Reservations, err)
+	}
+}
+
+// longName is a backend whose location exceeds the API's limit for the owner of a hold.
+type longName struct{ *placetest.Memory }
+
+func (longName) String() string { return "/mnt/" + strings.Repeat("é", 200) + "\n" }
+
+// rejecting fails the API requests for which it returns true.
+type rejecting struct {
+	http.RoundTripper
+	reject func(*http.Request) bool
+}
+
+func (r rejecting) RoundTrip(request *http.Request) (*http.Response, error) {
+	if r.reject(request) {
+		return fakeServer(func(string) string { return `{"Code": "-9", "Message": "File status invalid."}` }).RoundTrip(request)
+	}
+	return r.RoundTripper.RoundTrip(request)
+}
+
+func TestTransfer(t *testing.T) {
+	t.Parallel()
+	api, gateway := apitest.Cluster(t)
+	reject := func(*http.Request) bool { return false }
+	api.HTTP.Transport = rejecting{api.HTTP.Transport, func(r *http.Request) bool { return reject(r) }}
+	log := slog.New(slog.DiscardHandler)
+	c := &Cluster{API: api, User: "ann", Gateway: nbd.Client{Address: gateway}, Patience: time.Minute, Log: log,
+		Frozen: func(_ context.Context, _ string, take func() error) error { return take() }}
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	at := longName{new(placetest.Memory)}
+	check(backup.Init(t.Context(), at, nil))
+	repo, err := backup.Open(t.Context(), at, nil, time.Minute, log)
+	check(err)
+	volume := "/" + strings.Repeat("卷", 85)
+	check(api.CreateFile(t.Context(), client.CreateFileRequest{User: "ann", File: volume, Size: 1}))
+	backUp := func(value byte) backup.Backup {
+		t.Helper()
+		d := c.open(volume)
+		check(d.do(t.Context(), func(r *nbd.Remote) error { return r.WriteAt(t.Context(), bytes.Repeat([]byte{value}, 4096), 0) }))
+		d.close(true)
+		b, err := c.Backup(t.Context(), volume, "", repo, new(backup.Work))
+		check(err)
+		return b
+	}
+	wantSnapshots := func(want int) {
+		t.Helper()
+		reply, err := api.GetFileSnapshotInfo(t.Context(), client.SnapshotInfoRequest{User: "ann", File: volume, Made: true})
+		live := slices.DeleteFunc(reply.Snapshots, func(s client.Snapshot) bool { return s.Status != client.SnapshotDone })
+		if err != nil || len(live) != want {
+			t.Errorf("snapshots: %+v, %v; want %d", live, err, want)
+		}
+	}
+	first := backUp(1)
+
+	// A failed cleanup does not fail a complete backup.
+	reject = func(r *http.Request) bool { return r.URL.Query().Get("Made") == "true" }
+	backUp(2)
+	reject = func(*http.Request) bool { return false }
+	wantSnapshots(2)
+
+	// At the limit of backup snapshots, the ones that killed backups left behind make way.
+	_, err = c.snapshot(t.Context(), volume, repo)
+	check(err)
+	rejected := false
+	reject = func(r *http.Request) bool {
+		first := !rejected && r.URL.Query().Get("Action") == "CreateSnapshot"
+		rejected = rejected || first
+		return first
+	}
+	_, err = c.snapshot(t.Context(), volume, repo)
+	check(err)
+	wantSnapshots(3)
+
+	// Prune runs during a restore, which then fails. It runs again before the restore is resumed.
+	prune := func() (backup.Pruned, error) {
+		return repo.Prune(t.Context(), func(times []time.Time) []bool { return make([]bool, len(times)) })
+	}
+	reject = func(r *http.Request) bool {
+		if r.URL.Query().Get("Action") != "DeleteReservation" {
+			return false
+		}
+		if done, err := prune(); err != nil || len(done.Pinned) != 1 {
+			t.Errorf("Prune during the restore = %+v, %v; want 1 pinned", done, err)
+		}
+		return true
+	}
+	if err := c.Restore(t.Context(), first, repo, "/copy", new(backup.Work)); !client.Refused(err, client.InvalidStatus) {
+		t.Fatalf("Restore: got %v, want the injected error", err)
+	}
+	reject = func(*http.Request) bool { return false }
+	if done, err := prune(); err != nil || len(done.Pinned) != 1 {
+		t.Errorf("Prune after the interruption = %+v, %v; want 1 pinned", done, err)
+	}
+	check(c.Restore(t.Context(), first, repo, "/copy", new(backup.Work)))
+	if done, err := prune(); err != nil || len(done.Deleted) != 1 {
+		t.Errorf("Prune after the restore = %+v, %v; want 1 deleted", done, err)
 	}
 }

@@ -15,10 +15,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
 )
 
-// answers is a metadata server: it returns the reply to an action.
-type answers func(action string) string
+// fakeServer is a metadata server: it returns the reply to an action.
+type fakeServer func(action string) string
 
-func (a answers) RoundTrip(r *http.Request) (*http.Response, error) {
+func (a fakeServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Header: make(http.Header), Body: io.NopCloser(strings.NewReader(a(r.URL.Query().Get("Action"))))}, nil
 }
 
@@ -38,7 +38,7 @@ func TestFrozenOnlyBriefly(t *testing.T) {
 		const away = 5 * time.Minute
 		began := time.Now()
 		api := client.New("server")
-		api.HTTP.Transport = answers(func(action string) string {
+		api.HTTP.Transport = fakeServer(func(action string) string {
 			switch {
 			case time.Since(began) < away:
 				return `{"Code": "-4", "Message": "Service is stop"}`
