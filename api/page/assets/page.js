@@ -45,6 +45,11 @@ async function refresh() {
 }
 
 dress(document);
+
+// Put the caret after a proposed value such as "/team/", so that typing completes it.
+const focused = document.querySelector("input[autofocus]");
+focused?.setSelectionRange(focused.value.length, focused.value.length);
+
 (async () => {
   for (;;) {
     await new Promise((resolve) => setTimeout(resolve, 2000));
