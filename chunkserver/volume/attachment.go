@@ -10,48 +10,47 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// attachment is the right to use a volume, as the leader gave it, and the stamp that
-// requests carry. The leader may cut: every change that begins from then on has a
-// larger sequence number, and the leader is told when all changes that had begun before have
-// an outcome.
+// attachment is the leader's grant to use a volume, with the stamp that requests carry. After
+// the leader cuts, every new change has a higher sequence number, and the leader is notified
+// once all earlier changes have an outcome.
 //
-// Invariant: a change carries a number that is at least the one at which it was counted in,
-// and it is counted out when it can't be carried out any more. So once a cut has been
-// answered, no change comes below its number.
+// Invariant: a change carries at least the number at which it was registered, and stays
+// registered until it can no longer be applied. So after a cut is acknowledged, no change with
+// a lower number can take effect.
 type attachment struct {
-	id   uint64          // 0: the leader doesn't keep track of it
+	id   uint64          // 0 if the leader does not track it
 	line uint64          // see wire.Opened
-	life context.Context // ends with the attachment; its cause says why
+	life context.Context // ends with the attachment; its cause is the reason
 	kill context.CancelCauseFunc
 
 	mu       sync.Mutex
 	stamp    wire.Stamp
-	underWay map[chunk.Seq]int // changes, by the number at which they began
-	hushed   *hush             // nil while changes are answered
-	changed  chan struct{}     // if somebody waits: closed when something changes
+	inFlight map[chunk.Seq]int // in-flight changes, by the number at which they began
+	hushed   *hush             // nil unless acknowledgments are held back
+	changed  chan struct{}     // closed to wake waiters; nil if there are none
 }
 
 func newAttachment(o wire.Opened) *attachment {
-	a := &attachment{id: o.Attachment, line: o.Line, stamp: o.Stamp, underWay: make(map[chunk.Seq]int)}
+	a := &attachment{id: o.Attachment, line: o.Line, stamp: o.Stamp, inFlight: make(map[chunk.Seq]int)}
 	a.life, a.kill = context.WithCancelCause(context.Background())
 	return a
 }
 
-// end ends the attachment. What is under way may not have an outcome any more.
+// end ends the attachment. In-flight changes may never get an outcome.
 func (a *attachment) end(why error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.endLocked(why)
 }
 
-// endLocked is end while mu is held.
+// endLocked is end for a caller that holds mu.
 func (a *attachment) endLocked(why error) {
 	a.kill(fmt.Errorf("%w: %w", ErrDetached, why))
 	a.notify()
 }
 
-// fenced ends the attachment because its token was refused, unless it has got a newer one since, with which
-// the request can be tried again.
+// fenced ends the attachment because a chunkserver rejected token, unless the attachment has
+// since received a newer token to retry with.
 func (a *attachment) fenced(token chunk.Token, why error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -60,7 +59,7 @@ func (a *attachment) fenced(token chunk.Token, why error) {
 	}
 }
 
-// err tells why the attachment has ended; nil while it lives.
+// err returns why the attachment has ended, or nil if it has not.
 func (a *attachment) err() error {
 	if a.life.Err() == nil {
 		return nil
@@ -68,29 +67,29 @@ func (a *attachment) err() error {
 	return context.Cause(a.life)
 }
 
-// now is the newest stamp.
+// now returns the newest stamp.
 func (a *attachment) now() wire.Stamp {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.stamp
 }
 
-// begin counts a change in. settle must follow, with the same number.
+// begin registers a change. The caller must pass the result to complete.
 func (a *attachment) begin() chunk.Seq {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.underWay[a.stamp.Token.Seq]++
+	a.inFlight[a.stamp.Token.Seq]++
 	return a.stamp.Token.Seq
 }
 
-// hush is a time in which no change is answered. See wire.Hush.
+// hush is a period during which changes are not acknowledged. See wire.Hush.
 type hush struct {
 	round uint64
 	over  chan struct{}
 }
 
-// hush takes in a stamp as advance does, and has changes that are settled from then on wait with
-// their answers.
+// hush advances the stamp, and holds back the acknowledgments of changes that complete from now
+// on, until unhush is called or the timeout expires.
 func (a *attachment) hush(next wire.Stamp, round uint64, most time.Duration) (before chunk.Seq) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -98,12 +97,12 @@ func (a *attachment) hush(next wire.Stamp, round uint64, most time.Duration) (be
 		close(a.hushed.over)
 	}
 	a.hushed = &hush{round, make(chan struct{})}
-	time.AfterFunc(most, func() { a.speak(round) })
+	time.AfterFunc(most, func() { a.unhush(round) })
 	return a.advanceLocked(next)
 }
 
-// speak ends a time in which no change was answered, and reports whether it had lasted until now.
-func (a *attachment) speak(round uint64) bool {
+// unhush ends a hush, and reports whether it was still in effect.
+func (a *attachment) unhush(round uint64) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.hushed == nil || a.hushed.round != round {
@@ -114,19 +113,19 @@ func (a *attachment) speak(round uint64) bool {
 	return true
 }
 
-// settle counts a change out. If it returns a time, the change is not to be answered before that
-// is over.
-func (a *attachment) settle(began chunk.Seq) *hush {
+// complete unregisters a change. If it returns a hush, the change must not be acknowledged
+// before that ends.
+func (a *attachment) complete(began chunk.Seq) *hush {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.underWay[began]--; a.underWay[began] == 0 {
-		delete(a.underWay, began)
+	if a.inFlight[began]--; a.inFlight[began] == 0 {
+		delete(a.inFlight, began)
 		a.notify()
 	}
 	return a.hushed
 }
 
-// wait returns when changes are answered again, or nobody waits for that any more.
+// wait returns when the hush or ctx ends.
 func (h *hush) wait(ctx context.Context) {
 	if h == nil {
 		return
@@ -137,15 +136,15 @@ func (h *hush) wait(ctx context.Context) {
 	}
 }
 
-// advance takes in a stamp that the leader sends, unless its number is smaller
-// than the present one, and returns the number from before.
+// advance installs a stamp from the leader, unless its sequence number is lower than the
+// current one. It returns the previous number.
 func (a *attachment) advance(next wire.Stamp) (before chunk.Seq) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.advanceLocked(next)
 }
 
-// advanceLocked is advance while mu is held.
+// advanceLocked is advance for a caller that holds mu.
 func (a *attachment) advanceLocked(next wire.Stamp) (before chunk.Seq) {
 	before = a.stamp.Token.Seq
 	if next.Token.Seq >= before {
@@ -154,9 +153,9 @@ func (a *attachment) advanceLocked(next wire.Stamp) (before chunk.Seq) {
 	return before
 }
 
-// settled waits until no change is under way that began below a number. It fails
-// if the attachment ends before.
-func (a *attachment) settled(ctx context.Context, below chunk.Seq) error {
+// drain waits for all changes that began below a sequence number. It fails if the attachment
+// ends first.
+func (a *attachment) drain(ctx context.Context, below chunk.Seq) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for a.err() == nil && a.older(below) {
@@ -177,10 +176,9 @@ func (a *attachment) settled(ctx context.Context, below chunk.Seq) error {
 	return a.err()
 }
 
-// older reports whether a change is under way that began below a number. mu must
-// be held.
+// older reports whether an in-flight change began below a sequence number. mu must be held.
 func (a *attachment) older(below chunk.Seq) bool {
-	for began := range a.underWay {
+	for began := range a.inFlight {
 		if began < below {
 			return true
 		}
@@ -188,7 +186,7 @@ func (a *attachment) older(below chunk.Seq) bool {
 	return false
 }
 
-// notify wakes those who wait. mu must be held.
+// notify wakes all waiters. mu must be held.
 func (a *attachment) notify() {
 	if a.changed != nil {
 		close(a.changed)

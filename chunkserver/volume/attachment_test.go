@@ -101,8 +101,8 @@ func TestSnapshotsUnderLoad(t *testing.T) {
 	}
 }
 
-// A cut waits for a write that is stuck; nobody else does. When newer ones have
-// overtaken it, it comes behind the cut.
+// Only the cut waits for a stuck write. If newer writes overtake that write, it lands after the
+// cut.
 func TestOnlyTheCutWaits(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -127,7 +127,7 @@ func TestOnlyTheCutWaits(t *testing.T) {
 	}
 	select {
 	case err := <-cut:
-		t.Fatalf("a cut with an older write under way: %v", err)
+		t.Fatalf("cut with an older write in flight: %v", err)
 	case err := <-written:
 		t.Fatalf("what was stuck is written: %v", err)
 	default:
@@ -151,8 +151,8 @@ func TestOnlyTheCutWaits(t *testing.T) {
 	}
 }
 
-// A leader is lost between the cut and the commit. The writer goes on without
-// one, and the next learns how far it is.
+// The leader fails between the cut and the commit. The writer continues, and the next leader
+// learns its sequence number.
 func TestLeaderIsLostAfterTheCut(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -181,8 +181,8 @@ func TestLeaderIsLostAfterTheCut(t *testing.T) {
 	}
 }
 
-// Changes that are under way when an attachment ends may still be carried out: no cut takes
-// them for settled.
+// Changes in flight when an attachment ends may still be applied, so a cut must not count them
+// as complete.
 func TestCutOfWhatHasEnded(t *testing.T) {
 	t.Parallel()
 	a := newAttachment(wire.Opened{Attachment: 1, Stamp: wire.Stamp{Token: chunk.Token{Attachment: 1, Seq: 1}}})
@@ -190,16 +190,16 @@ func TestCutOfWhatHasEnded(t *testing.T) {
 	a.advance(wire.Stamp{Token: chunk.Token{Attachment: 1, Seq: 2}})
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := a.settled(ctx, 2); !errors.Is(err, context.Canceled) {
-		t.Errorf("a cut with a change under way: %v", err)
+	if err := a.drain(ctx, 2); !errors.Is(err, context.Canceled) {
+		t.Errorf("cut with a change in flight: %v", err)
 	}
-	if err := a.settled(t.Context(), 1); err != nil {
+	if err := a.drain(t.Context(), 1); err != nil {
 		t.Errorf("an older cut: %v", err)
 	}
 	cut := make(chan error)
-	go func() { cut <- a.settled(t.Context(), 2) }()
+	go func() { cut <- a.drain(t.Context(), 2) }()
 	a.end(errors.New("why"))
-	a.settle(began)
+	a.complete(began)
 	if err := <-cut; !errors.Is(err, ErrDetached) {
 		t.Errorf("a cut when the attachment has ended: %v", err)
 	}
@@ -224,8 +224,8 @@ func TestLeaderForgetsTheAttachment(t *testing.T) {
 	}
 }
 
-// A revoked volume is dead at once, also for reads that have been answered
-// meanwhile: a snapshot may be purged when the leader has been told.
+// Revocation is immediate, even for reads whose reply has already arrived, because the leader
+// may then purge the snapshot.
 func TestRevoke(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -253,8 +253,8 @@ func TestRevoke(t *testing.T) {
 	}
 }
 
-// A request of the leader may overtake its answer to an Open. The leader must not take the
-// attachment for given back, which lives from that answer on.
+// A request from the leader may overtake its reply to an Open. The leader must not conclude that
+// the attachment was released.
 func TestRevokeBeforeOpened(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -278,7 +278,7 @@ func TestRevokeBeforeOpened(t *testing.T) {
 	}
 }
 
-// A reader ends when the answer to a sign of life says that its attachment has.
+// A reader is detached when a heartbeat reply reports that its attachment has ended.
 func TestReaderHasEnded(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -319,6 +319,6 @@ func TestLeaderMayNotAskOtherThings(t *testing.T) {
 func TestConfigIsChecked(t *testing.T) {
 	t.Parallel()
 	if _, err := Connect(Config{}); err == nil {
-		t.Error("connected to nowhere as nobody")
+		t.Error("Connect accepted an empty config")
 	}
 }

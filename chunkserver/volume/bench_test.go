@@ -10,7 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// The cluster is in memory, so what is measured is the way there and back.
+// The cluster is in memory, so this measures the round trip.
 func BenchmarkVolume(b *testing.B) {
 	buffer.Spoil(false)
 	for _, depth := range []int{1, 32} {

@@ -11,8 +11,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// change makes the bytes from off to end, cut into pieces by split, equal to src, or to zeros
-// if src is nil. It ends the request that begin has counted in.
+// change writes src, or zeros if src is nil, to the bytes from off to end, in the pieces that
+// split yields. It ends the request that begin registered.
 func (v *Volume) change(ctx context.Context, off, end uint64, split func(l chunk.Layout, off, end uint64) iter.Seq[piece], src []byte) error {
 	if v.readOnly {
 		v.requests.end()
@@ -41,7 +41,7 @@ func (v *Volume) change(ctx context.Context, off, end uint64, split func(l chunk
 	}
 	v.session.run.Go(func() {
 		for _, op := range left.ops {
-			v.clearUp(op)
+			v.resolve(op)
 		}
 		v.leave(claim, began)
 		v.requests.end()
@@ -49,7 +49,7 @@ func (v *Volume) change(ctx context.Context, off, end uint64, split func(l chunk
 	return err
 }
 
-// enter counts a change in that has its blocks locked. leave must follow.
+// enter registers a change whose blocks are locked. The caller must call leave.
 func (v *Volume) enter(off, end uint64) (began chunk.Seq) {
 	if known := v.data.latest.Load(); known != nil {
 		known.change(v.volume.Layout.Span(off, end))
@@ -57,28 +57,28 @@ func (v *Volume) enter(off, end uint64) (began chunk.Seq) {
 	return v.attachment.begin()
 }
 
-// leave ends a change that can't be carried out any more. If it returns a time, the change is not
-// to be answered before that is over.
+// leave unlocks a change that can no longer be applied. If it returns a hush, the change must
+// not be acknowledged before that ends.
 func (v *Volume) leave(claim *claim, began chunk.Seq) *hush {
 	defer v.locks.unlock(claim)
-	return v.attachment.settle(began)
+	return v.attachment.complete(began)
 }
 
-// clearUp repeats an operation of unknown outcome until that is known.
-func (v *Volume) clearUp(op *chunk.Op) {
+// resolve retries an operation until its outcome is known.
+func (v *Volume) resolve(op *chunk.Op) {
 	for {
 		_, err := v.submit(v.ctx, op)
 		switch {
 		case err != nil && v.ctx.Err() != nil:
-			v.attachment.end(errClosed) // before a cut takes it for settled
+			v.attachment.end(errClosed) // before a cut counts the change as complete
 			return
-		case !errors.Is(err, chunk.ErrNoSpace): // that says nothing about what was sent before
+		case !errors.Is(err, chunk.ErrNoSpace): // ErrNoSpace leaves earlier attempts unresolved
 			return
 		}
 	}
 }
 
-// leftovers are operations of unknown outcome that their caller has given up.
+// leftovers are canceled operations whose outcome is unknown.
 type leftovers struct {
 	mu  sync.Mutex
 	ops []*chunk.Op
@@ -91,7 +91,7 @@ func (l *leftovers) add(op *chunk.Op) {
 	l.ops = append(l.ops, op)
 }
 
-// changePiece carries out one piece of a change.
+// changePiece applies one piece of a change.
 func (v *Volume) changePiece(ctx context.Context, p piece, src []byte, left *leftovers) error {
 	op, err := v.operation(ctx, p, src)
 	if err != nil {
@@ -104,8 +104,8 @@ func (v *Volume) changePiece(ctx context.Context, p piece, src []byte, left *lef
 	return err
 }
 
-// operation is what makes a piece equal to its part of src. For a part of a
-// block it reads the rest. The token comes with each try to submit it.
+// operation returns the operation that writes a piece's part of src. For a partial block it
+// reads the rest first. The token is added on each attempt.
 func (v *Volume) operation(ctx context.Context, p piece, src []byte) (*chunk.Op, error) {
 	off, n := p.blocks()
 	op := &chunk.Op{Kind: chunk.OpWrite, Ref: chunk.Ref{Volume: v.volume.ID, Index: p.index}, Off: off, Len: n}
@@ -133,10 +133,10 @@ func (v *Volume) operation(ctx context.Context, p piece, src []byte) (*chunk.Op,
 	return op, nil
 }
 
-// submit hands an operation to its copyset. unknown reports that it has failed and
-// the operation may yet be carried out, now or later.
+// submit sends an operation to its copyset. unknown reports that it failed but may still be
+// applied, now or later.
 func (v *Volume) submit(ctx context.Context, op *chunk.Op) (unknown bool, err error) {
-	e := v.errandTo(wire.KindSubmit, op.Ref.Index, 0, 0, op)
+	e := v.newRequest(wire.KindSubmit, op.Ref.Index, 0, 0, op)
 	_, err = e.run(ctx)
 	return e.unknown, err
 }

@@ -40,10 +40,9 @@ type tester interface {
 	Context() context.Context
 }
 
-// cluster is a cluster in memory behind real connections: metadata servers
-// m1 and m2, chunkservers c1 to c3 (chunkservers 1 to 3), one volume. What the
-// copies of a copyset would agree on is kept once; epochs, primaries, tokens,
-// layers and views count as they do in earnest.
+// cluster is an in-memory cluster behind real connections: metadata servers m1 and m2,
+// chunkservers c1 to c3, and one volume. The data of a copyset's replicas is stored once. Epochs,
+// primaries, tokens, layers and views behave as in production.
 type cluster struct {
 	tb    tester
 	hosts map[string]*host
@@ -69,7 +68,7 @@ type cluster struct {
 	onRead   func(*wire.Read) (refusal error) // decides on reads, if set
 	onOpen   func()                           // is called, without mu, before an attachment is given, if set
 	led      int                              // connections that gateways have made to leaders
-	renewed  func()                           // is told of renewals, if set
+	renewed  func()                           // called on each heartbeat, if set
 	onMap    func() error                     // refuses readings of the map, if set
 	older    bool                             // chunkservers can't tell what differs
 	diffs    int                              // how often they told
@@ -104,7 +103,7 @@ const (
 type host struct {
 	name    string
 	c       *cluster
-	greeted func() // is called before a greeting is answered, if set before anybody connects
+	greeted func() // called before the handshake reply; must be set before the first connection
 
 	mu     sync.Mutex
 	addr   string // "" while it is down
@@ -247,8 +246,7 @@ func (c *cluster) stamp(attachment uint64) wire.Stamp {
 	return wire.Stamp{Token: chunk.Token{Attachment: attachment, Seq: c.seq}, View: []byte(view.Key())}
 }
 
-// cut has the writer go on with a sequence number, and returns the one from
-// before.
+// cut advances the writer's sequence number, and returns the previous one.
 func (c *cluster) cut(ctx context.Context, seq chunk.Seq) (before chunk.Seq, err error) {
 	c.mu.Lock()
 	conn, next := c.gateway, c.stamp(c.last)
@@ -274,8 +272,7 @@ func (c *cluster) snapshot(ctx context.Context) error {
 	}
 }
 
-// freeze commits the snapshot of a cut, unless the writer was there before, or the
-// volume is by now.
+// freeze commits the snapshot of a cut, unless the writer or the volume already had that number.
 func (c *cluster) freeze(before, next chunk.Seq) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -300,7 +297,7 @@ func (c *cluster) content(view *chunk.View) map[blockID]string {
 	return content
 }
 
-// changed lists the snapshots that are not what they were.
+// changed lists the snapshots whose content has changed.
 func (c *cluster) changed() (changed []int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -329,8 +326,7 @@ func (c *cluster) move(id int, primary chunk.ChunkserverID) {
 	c.set[id].Primary = primary
 }
 
-// depose makes others the primary of all that a chunkserver was it of, and tells
-// the gateway.
+// depose moves all primaries off a chunkserver, and notifies the gateway.
 func (c *cluster) depose(chunkserver chunk.ChunkserverID) {
 	c.tb.Helper()
 	for id, set := range c.set {
@@ -346,7 +342,7 @@ func (c *cluster) depose(chunkserver chunk.ChunkserverID) {
 	c.gateway.Tell(wire.KindMapped, body, nil)
 }
 
-// call asks the gateway something, as the leader.
+// call sends a request from the leader to the gateway.
 func (c *cluster) call(ctx context.Context, kind wire.Kind, req any) error {
 	c.mu.Lock()
 	conn := c.gateway
@@ -354,8 +350,8 @@ func (c *cluster) call(ctx context.Context, kind wire.Kind, req any) error {
 	return wire.Ask(ctx, conn, kind, req, nil)
 }
 
-// metadata is the leader's end of a session. It is of an older version: it knows neither
-// wire.KindOwn nor what a path is to name.
+// metadata is the leader's end of a session. It acts as an older version, which supports neither
+// wire.KindOwn nor checking which volume a path refers to.
 type metadata struct{ c *cluster }
 
 func (metadata) Closed(*wire.Conn, error) {}
@@ -534,7 +530,7 @@ func (n chunkserver) diff(r *wire.Request) {
 	}()
 }
 
-// serves tells why the chunkserver doesn't serve a copyset. c.mu must be held.
+// serves returns an error unless the chunkserver serves the copyset. c.mu must be held.
 func (n chunkserver) serves(id chunk.CopysetID, epoch chunk.Epoch) error {
 	switch set := n.c.set[id]; {
 	case set.Epoch != epoch:
@@ -583,7 +579,7 @@ func (n chunkserver) submit(r *wire.Request) {
 	}
 }
 
-// apply carries out an operation. c.mu must be held.
+// apply executes an operation. c.mu must be held.
 func (c *cluster) apply(s *wire.Submit) {
 	c.tokens[s.Copyset] = s.Op.Token
 	c.applied = append(c.applied, s.Op.Token)
@@ -659,7 +655,7 @@ func (c *cluster) block(view *chunk.View, index, at uint32) []byte {
 	return nil
 }
 
-// history is the stamps of the operations that have been carried out.
+// history returns the stamps of the applied operations.
 func (c *cluster) history() []chunk.Token {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -684,7 +680,7 @@ func (c *cluster) eventually(what string, holds func() bool) {
 	}
 }
 
-// pattern is n bytes that tell where they came from.
+// pattern returns n bytes that identify their origin.
 func pattern(seed byte, n int) []byte {
 	p := make([]byte, n)
 	for i := range p {

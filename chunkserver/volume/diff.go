@@ -14,34 +14,34 @@ import (
 )
 
 const (
-	// minAsked is how many bytes somebody must want to know about for all chunkservers to be
-	// asked about the whole volume.
+	// minAsked is the smallest range, in bytes, for which all chunkservers are queried about the
+	// rest of the volume.
 	minAsked = 4 * chunk.Size
-	// maxAsked bounds the chunks of one question.
+	// maxAsked bounds the chunks in one query.
 	maxAsked = 1 << 18
-	// maxExtents bounds the answer to one call of Extents.
+	// maxExtents bounds the result of one call to Extents.
 	maxExtents = 8192
-	// maxAnswers bounds the answers that a session remembers, each of a quarter of a MiB at most.
+	// maxAnswers bounds the answers that a session caches. Each takes at most 256 KiB.
 	maxAnswers = 256
 )
 
-// Diff tells where a volume differs from a snapshot, or from nothing at all: where it has data.
-// It remembers the latest answer of the chunkservers, so that what it costs to go through a
-// volume depends on what there is, and not on the size.
+// Diff reports where a volume differs from a snapshot or, without a base, where it has data.
+// It caches the chunkservers' latest answer, so the cost of scanning a volume depends on its
+// data and not on its size.
 //
-// What makes it right to go by an answer from before:
+// The cached answer is safe to use because:
 //
-//   - Nobody changes a volume that has readers, nor a snapshot. They are asked about only as
-//     long as the leader is known to keep their attachments.
-//   - Of a volume with a writer, that writer is here. Each change notes its chunks before it is
-//     sent, and what is noted is not known any more.
-//   - A writer that was replaced does not know that yet. So whenever the answer is used, one
-//     chunkserver is asked something: all of them refuse a writer before there is another.
+//   - Snapshots and volumes with readers do not change. They are queried only while the leader
+//     is known to hold their attachments.
+//   - A writable volume's only writer is this process. Each change invalidates its chunks in the
+//     cache before it is sent.
+//   - A replaced writer may not know that yet, so each use of the cache also queries one
+//     chunkserver. All chunkservers fence a writer before another one is admitted.
 type Diff struct {
 	of   *Volume
-	base *Volume // nil: from nothing
+	base *Volume // nil to compare with an empty volume
 
-	asking chan struct{} // holds a token while the chunkservers are asked
+	asking chan struct{} // semaphore, held while the chunkservers are queried
 	latest atomic.Pointer[answer]
 }
 
@@ -49,8 +49,8 @@ func newDiff(of, base *Volume) *Diff {
 	return &Diff{of: of, base: base, asking: make(chan struct{}, 1)}
 }
 
-// DiffFrom returns what tells where a read-only volume differs from a base, which is a snapshot
-// of the same lineage. Neither may be closed before the last call.
+// DiffFrom returns the Diff between a read-only volume and base, a snapshot of the same
+// lineage. Both must stay open while the Diff is in use.
 func (v *Volume) DiffFrom(base *Volume) (*Diff, error) {
 	if !v.readOnly || !base.readOnly || v.volume.Root != base.volume.Root {
 		return nil, fmt.Errorf("%w: volume %d can't be compared with %d", chunk.ErrInvalid, v.volume.ID, base.volume.ID)
@@ -58,14 +58,14 @@ func (v *Volume) DiffFrom(base *Volume) (*Diff, error) {
 	return newDiff(v, base), nil
 }
 
-// answer is what the chunkservers have told about the chunks from one on.
+// answer is the chunkservers' reply about the chunks starting at from.
 type answer struct {
 	from    uint32
-	diff    atomic.Pointer[chunk.Diff] // nil until it is there
-	changed []atomic.Uint64            // a bit for each chunk that was changed since they were asked; none of a read-only volume
+	diff    atomic.Pointer[chunk.Diff] // nil until the reply arrives
+	changed []atomic.Uint64            // bitmap of chunks changed since the query; empty if read-only
 }
 
-// change notes that chunks are about to be changed.
+// change invalidates chunks that are about to be changed.
 func (a *answer) change(first, until uint32) {
 	if a == nil {
 		return
@@ -75,7 +75,7 @@ func (a *answer) change(first, until uint32) {
 	}
 }
 
-// unchanged returns the first of some chunks that was changed since, or until.
+// unchanged returns the first changed chunk in [first, until), or until if there is none.
 func (a *answer) unchanged(first, until uint32) uint32 {
 	if len(a.changed) == 0 {
 		return until
@@ -90,7 +90,7 @@ func (a *answer) unchanged(first, until uint32) uint32 {
 	return until
 }
 
-// reach returns up to where the bytes from off to end are known; off if nothing is.
+// reach returns the end of the cached prefix of [off, end), or off if it is empty.
 func (a *answer) reach(l chunk.Layout, off, end uint64) uint64 {
 	if a == nil {
 		return off
@@ -108,7 +108,7 @@ func (a *answer) reach(l chunk.Layout, off, end uint64) uint64 {
 	return max(off, min(end, l.Begin(a.unchanged(first, until))))
 }
 
-// extents describes bytes that are known. It may stop early.
+// extents describes a cached range. It may stop early.
 func (a *answer) extents(l chunk.Layout, off, end uint64) (extents []Extent) {
 	for at, n := range a.diff.Load().Ranges(l, off) {
 		if at >= end || len(extents) >= maxExtents {
@@ -126,7 +126,7 @@ func (a *answer) extents(l chunk.Layout, off, end uint64) (extents []Extent) {
 	return extents
 }
 
-// lacks reports whether a chunk is known to be equal all over.
+// lacks reports whether a whole chunk is known not to differ.
 func (d *Diff) lacks(index uint32) bool {
 	a := d.latest.Load()
 	if a == nil {
@@ -136,8 +136,8 @@ func (d *Diff) lacks(index uint32) bool {
 	return found != nil && found.From <= index && index < found.Next && !found.Has(index) && a.unchanged(index, index+1) > index
 }
 
-// Extents describes the range from off on, in order and without gaps: Data are the bytes that
-// may differ. It may stop early, after at least one extent.
+// Extents describes n bytes at off, in order and without gaps. Data marks the bytes that may
+// differ. It may stop early, after at least one extent.
 func (d *Diff) Extents(ctx context.Context, off, n uint64) ([]Extent, error) {
 	end, err := d.of.begin(off, n)
 	if err != nil {
@@ -173,8 +173,8 @@ func (d *Diff) extents(ctx context.Context, off, end uint64) ([]Extent, error) {
 	return d.look(ctx, off, end)
 }
 
-// ask has the chunkservers tell about as much as they can from off on, unless somebody else
-// has them do so. The answer is nil if there is none.
+// ask queries the chunkservers about as much as possible from off on, unless a concurrent
+// query has covered off. It returns a nil answer on failure.
 func (d *Diff) ask(ctx context.Context, off uint64) (*answer, error) {
 	select {
 	case d.asking <- struct{}{}:
@@ -192,8 +192,8 @@ func (d *Diff) ask(ctx context.Context, off uint64) (*answer, error) {
 	if !v.readOnly {
 		a.changed = make([]atomic.Uint64, (until-first+63)/64)
 	}
-	// From now on each change is noted before it is sent. Those that began earlier have their
-	// blocks locked until they are over.
+	// From now on, each change invalidates its chunks before it is sent. Earlier changes still
+	// hold their block locks.
 	d.latest.Store(a)
 	v.locks.each(func(first, last uint64) {
 		a.change(v.volume.Layout.Span(first*chunk.BlockSize, (last+1)*chunk.BlockSize))
@@ -207,7 +207,7 @@ func (d *Diff) ask(ctx context.Context, off uint64) (*answer, error) {
 	return a, nil
 }
 
-// remember has the session keep the answer that d has got, and forget the oldest one.
+// remember adds d's answer to the session's cache, and evicts the oldest if that is full.
 func (s *Session) remember(d *Diff) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -219,15 +219,15 @@ func (s *Session) remember(d *Diff) {
 	}
 }
 
-// diff asks the chunkservers until they have an answer, as route does. base may be nil.
+// diff queries the chunkservers, retrying like a chunkRequest. base may be nil.
 func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (found chunk.Diff, err error) {
 	pause := backoff{least: 5 * time.Millisecond, most: 100 * time.Millisecond}
-	patience := v.session.patience
+	timeout := v.session.timeout
 	for {
 		if err := v.attachment.err(); err != nil {
 			return found, err
 		}
-		now, m := v.attachment.now(), v.session.atlas.newest.Load()
+		now, m := v.attachment.now(), v.session.mapCache.newest.Load()
 		question := wire.Diff{Root: v.volume.Root, From: from, Until: until}
 		if !v.readOnly {
 			question.Token = now.Token
@@ -238,7 +238,7 @@ func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (fo
 		if err != nil {
 			return found, err
 		}
-		try, cancel := context.WithTimeout(ctx, patience.next())
+		try, cancel := context.WithTimeout(ctx, timeout.next())
 		found, err = question.Ask(try, m.Copysets, func(ctx context.Context, id chunk.ChunkserverID) (*wire.Conn, error) {
 			if m.Peers[id] == "" {
 				return nil, fmt.Errorf("%w: a copyset has no primary", chunk.ErrNotReady)
@@ -258,13 +258,13 @@ func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (fo
 		v.session.missed(err)
 		v.session.awaitMap(ctx, v.attachment, m, 0, pause.next())
 		if ctx.Err() != nil {
-			return found, fmt.Errorf("what volume %d has: %w: %w", v.volume.ID, ctx.Err(), err)
+			return found, fmt.Errorf("query extents of volume %d: %w: %w", v.volume.ID, ctx.Err(), err)
 		}
 	}
 }
 
-// vouch returns when the volume is known to have been this session's at the time of the call. A
-// chunkserver tells that of a writer, the one that has a chunk.
+// vouch verifies that this session held the volume at the time of the call. For a writer, it
+// asks the primary of the given chunk.
 func (v *Volume) vouch(ctx context.Context, index uint32) error {
 	if v.readOnly {
 		return v.confirm(ctx)

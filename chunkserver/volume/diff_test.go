@@ -34,8 +34,8 @@ func walk(t *testing.T, size uint64, extents func(off, n uint64) ([]Extent, erro
 	return all, calls
 }
 
-// Going through a large volume costs what there is in it, and reading what isn't there costs
-// next to nothing. Chunkservers of older versions are asked about one chunk after the other.
+// Scanning a large volume costs in proportion to its data, and reading holes is almost free.
+// Older chunkservers are queried chunk by chunk.
 func TestHolesCostNothing(t *testing.T) {
 	t.Parallel()
 	for _, layout := range []chunk.Layout{{}, {Unit: 64 << 10, Count: 4}} {
@@ -71,8 +71,7 @@ func TestHolesCostNothing(t *testing.T) {
 	}
 }
 
-// Whatever a volume was told, what was written since is read, and is not taken for a hole; also
-// if that happened while the chunkservers were about to answer.
+// Data written after or during a query is never mistaken for a hole.
 func TestWhatWasToldGrowsOld(t *testing.T) {
 	t.Parallel()
 	const size = 64 * chunk.Size
@@ -142,8 +141,8 @@ func TestWhatWasToldGrowsOld(t *testing.T) {
 	}
 }
 
-// A writer that was replaced learns it before it takes what it was told for the truth, and a
-// reader before what it reads can be purged.
+// A replaced writer notices before it trusts cached extents, and a reader before its data can
+// be purged.
 func TestHolesOfLostVolumes(t *testing.T) {
 	t.Parallel()
 	for name, use := range map[string]func(*Volume) error{

@@ -18,7 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// once is a fault that befalls the first operation only.
+// once injects a fault into the first operation only.
 func once(f fault) func(*chunk.Op) (fault, error) {
 	first := true
 	return func(*chunk.Op) (fault, error) {
@@ -57,7 +57,7 @@ func TestUnansweredRequestIsRepeated(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
-	s.patience = backoff{least: 20 * time.Millisecond, most: time.Second}
+	s.timeout = backoff{least: 20 * time.Millisecond, most: time.Second}
 	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
 	if err != nil {
 		t.Fatal(err)
@@ -66,12 +66,12 @@ func TestUnansweredRequestIsRepeated(t *testing.T) {
 	write(t, v, pattern(1, 4096), 0)
 }
 
-// A chunkserver that has stopped answers nothing, but its connection lives.
+// A stalled chunkserver sends no replies, but its connection stays open.
 func TestUnansweredRequestMovesWithThePrimary(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
-	s.patience = backoff{least: time.Hour, most: time.Hour}
+	s.timeout = backoff{least: time.Hour, most: time.Hour}
 	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
 	if err != nil {
 		t.Fatal(err)
@@ -96,7 +96,7 @@ func TestUnansweredRequestMovesWithThePrimary(t *testing.T) {
 	write(t, v, p, 0)
 }
 
-// One that has stopped before there was a connection does not even make one.
+// A chunkserver that stalled before the first connection never completes the handshake.
 func TestUnansweredGreetingMovesWithThePrimary(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -122,7 +122,7 @@ func TestUnansweredGreetingMovesWithThePrimary(t *testing.T) {
 	}
 }
 
-// Each try carries all data, so a copyset that is away for long is asked less often.
+// Each attempt carries all data, so retries back off during a long outage.
 func TestLongOutageIsNotFloodedWithData(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -159,8 +159,7 @@ func TestFollowsThePrimary(t *testing.T) {
 	}
 }
 
-// Chunkservers that were told of a new configuration pass it on, so that nobody needs a
-// metadata leader to find the primary.
+// Chunkservers pass on a new configuration, so finding the primary needs no metadata leader.
 func TestFollowsThePrimaryWithoutALeader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -213,7 +212,7 @@ func TestWaitsForAChunkserverToReturn(t *testing.T) {
 	}
 }
 
-// With the leader gone, I/O goes on, also across lost connections.
+// I/O continues without a leader, even across lost connections.
 func TestWorksWithoutALeader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -231,8 +230,8 @@ func TestWorksWithoutALeader(t *testing.T) {
 	}
 }
 
-// A reader can't be fenced. So it waits when the leader may have given it up: what it
-// has read may have been deleted.
+// A reader cannot be fenced, so it waits once its lease has expired: the data that it read may
+// have been deleted.
 func TestReaderNeedsALeader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -293,7 +292,7 @@ func TestAttachGivesBackWhatItCantUse(t *testing.T) {
 	c.eventually("the attachment is given back", func() bool { return len(c.attached) == 0 })
 }
 
-// A leader that says that it leads no more is left for another.
+// The session leaves a server that reports that it is no longer the leader.
 func TestLeavesALeaderThatLeadsNoMore(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -337,7 +336,7 @@ func TestMapNeverGoesBack(t *testing.T) {
 	newer := wire.Map{Copysets: []chunk.Copyset{{Epoch: 5, Primary: 1}, {ID: 1, Epoch: 2, Primary: 1}}}
 	older := wire.Map{Copysets: []chunk.Copyset{{Epoch: 4, Primary: 2}, {ID: 1, Epoch: 3, Primary: 2}}}
 	answers := []wire.Map{newer, older, {}, {Copysets: make([]chunk.Copyset, 3)}, {Copysets: make([]chunk.Copyset, 4)}}
-	a := atlas{ask: func(context.Context) (wire.Map, error) {
+	a := mapCache{ask: func(context.Context) (wire.Map, error) {
 		m := answers[0]
 		answers = answers[1:]
 		return m, nil
@@ -357,8 +356,8 @@ func TestMapNeverGoesBack(t *testing.T) {
 	}
 }
 
-// A write that its caller gives up while its outcome is unknown keeps its
-// blocks locked and a cut waiting until it has been repeated.
+// A canceled write with an unknown outcome keeps its blocks locked, and a cut waiting, until it
+// has been retried.
 func TestGivenUpWriteIsFinishedInTheBackground(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -424,13 +423,13 @@ func TestGivenUpWriteIsFinishedInTheBackground(t *testing.T) {
 	}
 }
 
-// So does one that fails as a chunkserver is full, when an earlier try may yet be
-// carried out.
+// The same holds for a write that fails with ErrNoSpace while an earlier attempt may still be
+// applied.
 func TestWriteThatFindsNoSpaceIsFinishedInTheBackground(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
-	s.patience, s.full = backoff{least: 20 * time.Millisecond, most: time.Second}, 20*time.Millisecond
+	s.timeout, s.full = backoff{least: 20 * time.Millisecond, most: time.Second}, 20*time.Millisecond
 	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
 	if err != nil {
 		t.Fatal(err)
@@ -465,7 +464,7 @@ func TestWriteThatFindsNoSpaceIsFinishedInTheBackground(t *testing.T) {
 	}
 }
 
-// Whatever is stuck, closing the session gets everything out.
+// Closing the session unblocks every stuck call.
 func TestSessionCloseEndsWhatIsStuck(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
@@ -512,7 +511,7 @@ func TestCloseDoesNotReleaseWhatIsStuck(t *testing.T) {
 	if released {
 		t.Error("released with a write in flight")
 	}
-	// It is up to the leader, which is told, to fence the volume: somebody else may
+	// The leader is notified and must fence the volume, because another client may
 	// want it.
 	c.eventually("the leader hears that it is not held", func() bool { return len(c.orphans) == 1 })
 }
@@ -617,7 +616,7 @@ func runModel(t *rapid.T, layout chunk.Layout, stretches [][][2]uint64) {
 	}
 }
 
-// torment does harm to a cluster until stop is closed, and then none.
+// torment injects faults until stop is closed.
 func (c *cluster) torment(rng *rand.Rand, stop <-chan struct{}) {
 	harm := func() {
 		switch rng.IntN(7) {

@@ -8,14 +8,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// flight makes attempts at something that many want at the same time. There is one
-// attempt at a time, which all who ask meanwhile share, and a pause after each.
+// flight deduplicates concurrent attempts at one task, like singleflight, and enforces a pause
+// between attempts.
 type flight[T any] struct {
 	pause time.Duration // from the end of one attempt to the start of the next
 
 	mu      sync.Mutex
 	current *attempt[T]
-	ended   time.Time // of the latest
+	ended   time.Time // when the latest attempt ended
 }
 
 // attempt is one try. Its result may be read once done is closed.
@@ -25,8 +25,7 @@ type attempt[T any] struct {
 	err   error
 }
 
-// begin joins the attempt under way, or begins one, for which it uses a
-// goroutine of run and ctx.
+// begin joins the attempt in flight, or starts one with ctx in a goroutine that run tracks.
 func (f *flight[T]) begin(ctx context.Context, run *sync.WaitGroup, do func(context.Context) (T, error)) *attempt[T] {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -48,7 +47,7 @@ func (f *flight[T]) begin(ctx context.Context, run *sync.WaitGroup, do func(cont
 	return a
 }
 
-// wait returns the result of the attempt, or an error when ctx ends before.
+// wait returns the attempt's result, or an error if ctx ends first.
 func (a *attempt[T]) wait(ctx context.Context) (T, error) {
 	select {
 	case <-a.done:
@@ -59,13 +58,13 @@ func (a *attempt[T]) wait(ctx context.Context) (T, error) {
 	}
 }
 
-// backoff grows the pause between attempts at something that keeps failing.
+// backoff is an exponentially growing delay between retries.
 type backoff struct {
 	least, most time.Duration
 	last        time.Duration
 }
 
-// next is how long to pause now.
+// next returns the next delay.
 func (b *backoff) next() time.Duration {
 	b.last = min(max(2*b.last, b.least), b.most)
 	return b.last

@@ -12,8 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// Whoever asks while an attempt is under way shares it; the next one begins
-// no earlier than pause after it has ended.
+// Concurrent callers share an attempt, and the next attempt starts at least pause after its end.
 func TestFlight(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -87,7 +86,7 @@ func TestBackoffGrowsToItsMost(t *testing.T) {
 	}
 }
 
-// After close nothing begins, and wait returns when what had begun has ended.
+// After close nothing can begin, and wait returns once all operations have ended.
 func TestTally(t *testing.T) {
 	t.Parallel()
 	var tl tally
@@ -115,14 +114,14 @@ func TestTally(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := tl.wait(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("waited, with one under way: %v", err)
+		t.Errorf("wait with one operation in flight: %v", err)
 	}
 	tl.end()
 	if err := tl.wait(t.Context()); err != nil {
 		t.Error(err)
 	}
 	if n := under.Load(); n != 0 {
-		t.Errorf("%d are under way after the wait", n)
+		t.Errorf("%d operations in flight after wait", n)
 	}
 	wg.Wait()
 

@@ -15,32 +15,31 @@ import (
 )
 
 const (
-	// renewPeriod is the time between two signs of life to the leader.
+	// renewPeriod is the interval between heartbeats to the leader.
 	renewPeriod = time.Second
-	// leaderTimeout bounds how long a server may take to welcome the
-	// session, or the leader to answer a sign of life or a resume. A server
-	// that takes longer is given up for another.
+	// leaderTimeout bounds a server's handshake, and the leader's reply to a heartbeat or a
+	// resume. After that the session tries another server.
 	leaderTimeout = 3 * time.Second
 )
 
-// keepConnected keeps a connection to the leader until the session ends. Each new one
-// first resumes everything that is attached.
+// keepConnected maintains a connection to the leader until the session ends. Each new
+// connection first resumes all attachments.
 func (s *Session) keepConnected() {
 	pause := backoff{least: 20 * time.Millisecond, most: time.Second}
 	for s.ctx.Err() == nil {
 		conn, err := s.findLeader()
 		if err == nil {
-			said := time.Now()
+			renewed := time.Now()
 			if err = s.resume(conn); err == nil {
 				pause = backoff{least: pause.least, most: pause.most}
-				s.setLeader(conn, said)
+				s.setLeader(conn, renewed)
 				err = s.renew(conn)
-				s.setLeader(nil, said)
+				s.setLeader(nil, renewed)
 			}
 			conn.Close()
 		}
 		if s.ctx.Err() == nil {
-			s.log.Log(s.ctx, s.servers.Told(time.Now()), "no connection to the metadata leader, which is looked for", "err", err)
+			s.log.Log(s.ctx, s.servers.Told(time.Now()), "no connection to the metadata leader; retrying", "err", err)
 		}
 		sleep.For(s.ctx, pause.next())
 	}
@@ -57,20 +56,20 @@ func (s *Session) findLeader() (conn *wire.Conn, err error) {
 	return conn, err
 }
 
-// resume continues every attachment on a new connection. An attachment that the leader no
-// longer knows ends, and so does one that only the leader knows.
+// resume continues every attachment on a new connection. Attachments that only one side still
+// knows are ended.
 func (s *Session) resume(conn *wire.Conn) error {
 	ctx, cancel := context.WithTimeout(s.ctx, leaderTimeout)
 	defer cancel()
 	s.unreleased.Store(false)
-	s.limited.as = 0 // a restored cluster may count anew
+	s.limited.as = 0 // a restored cluster may have restarted the count
 	volumes := s.tracked()
 	held := wire.Held{Attachments: []uint64{}, Build: s.build}
 	for _, v := range volumes {
 		held.Attachments = append(held.Attachments, v.attachment.id)
 	}
 	if err := wire.Ask(ctx, conn, wire.KindHeld, held, nil); err != nil {
-		return fmt.Errorf("say what is attached: %w", err)
+		return fmt.Errorf("report attachments: %w", err)
 	}
 	answers := make(chan error, len(volumes))
 	for _, v := range volumes {
@@ -95,8 +94,7 @@ func (s *Session) resume(conn *wire.Conn) error {
 	return nil
 }
 
-// resumed takes in the answer to a resume, before anything else that the
-// leader sends behind it.
+// resumed handles the reply to a resume. It runs before any later message from the leader.
 func (v *Volume) resumed(reply []byte, err error) error {
 	if errors.Is(err, chunk.ErrFenced) || errors.Is(err, wire.ErrNotExist) || errors.Is(err, wire.ErrOccupied) {
 		v.attachment.end(err)
@@ -113,7 +111,7 @@ func (v *Volume) resumed(reply []byte, err error) error {
 	return nil
 }
 
-// renew gives signs of life until the connection or the session ends.
+// renew sends heartbeats until the connection or the session ends.
 func (s *Session) renew(conn *wire.Conn) error {
 	tick := time.NewTicker(renewPeriod)
 	defer tick.Stop()
@@ -134,12 +132,11 @@ func (s *Session) renew(conn *wire.Conn) error {
 	}
 }
 
-// signal gives a sign of life, and ends the readers whose attachments have ended at the
-// leader.
+// signal sends one heartbeat, and detaches readers whose attachments the leader has ended.
 func (s *Session) signal(conn *wire.Conn) error {
 	ctx, cancel := context.WithTimeout(s.ctx, leaderTimeout)
 	defer cancel()
-	said := time.Now()
+	renewed := time.Now()
 	volumes := s.tracked()
 	sign := wire.Renew{Traffic: traffic(volumes), Limited: s.limited.ask(volumes)}
 	readers := slices.DeleteFunc(slices.Clone(volumes), func(v *Volume) bool { return !v.readOnly })
@@ -156,37 +153,36 @@ func (s *Session) signal(conn *wire.Conn) error {
 		}
 	}
 	s.limited.learn(volumes, answer.Limits)
-	s.setLeader(conn, said)
+	s.setLeader(conn, renewed)
 	s.servers.Learn(answer.Heard)
 	return nil
 }
 
-// errUnreleased is why a connection to the leader is given up for another.
-var errUnreleased = errors.New("it has to learn which volumes are not attached any more")
+// errUnreleased makes the session reconnect, which reports its attachments to the leader.
+var errUnreleased = errors.New("reconnecting to report detached volumes")
 
-// setLeader notes the connection to the leader, or nil, and when the latest sign of life was
-// given that the leader has answered.
-func (s *Session) setLeader(conn *wire.Conn, said time.Time) {
+// setLeader records the connection to the leader, which may be nil, and the send time of the
+// latest acknowledged heartbeat.
+func (s *Session) setLeader(conn *wire.Conn, renewed time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.leader = conn
-	if said.After(s.said) {
-		s.said = said
+	if renewed.After(s.renewed) {
+		s.renewed = renewed
 	}
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
 
-// leased reports whether readers may go on without a word of the leader. changed is closed when
-// that may be otherwise.
+// leased reports whether the readers' lease is valid. changed is closed when the lease may have
+// been renewed.
 func (s *Session) leased() (yes bool, changed <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.lease > since(s.said), s.changed
+	return s.lease > since(s.renewed), s.changed
 }
 
-// confirm waits until the leader is known to have had an attachment at the time of the
-// call, or fails.
+// confirm waits until the leader is known to have held the attachment at the time of the call.
 func (s *Session) confirm(ctx context.Context, a *attachment) error {
 	for {
 		leased, changed := s.leased()
@@ -203,15 +199,15 @@ func (s *Session) confirm(ctx context.Context, a *attachment) error {
 	}
 }
 
-// since returns how long ago t was. It goes by the wall clock if that says more, as the
-// monotonic clock stands still while the machine is suspended.
+// since returns the time elapsed since t. It uses the wall clock if that gives more, because
+// the monotonic clock stops while the machine is suspended.
 func since(t time.Time) time.Duration {
 	now := time.Now()
 	return max(now.Sub(t), now.Round(0).Sub(t.Round(0)))
 }
 
-// withLeader calls do with a connection to the leader. It calls do again while the error says
-// that the leader was lost, has changed, or can't do it at present.
+// withLeader calls do with a connection to the leader. It retries while the leader is
+// unreachable, has changed or is temporarily unavailable.
 func (s *Session) withLeader(ctx context.Context, do func(*wire.Conn) error) error {
 	pause := backoff{least: 20 * time.Millisecond, most: time.Second}
 	for {
@@ -232,7 +228,7 @@ func (s *Session) withLeader(ctx context.Context, do func(*wire.Conn) error) err
 	}
 }
 
-// awaitLeader returns the connection to the leader when there is one.
+// awaitLeader waits for a connection to the leader and returns it.
 func (s *Session) awaitLeader(ctx context.Context) (*wire.Conn, error) {
 	for {
 		s.mu.Lock()
@@ -251,16 +247,15 @@ func (s *Session) awaitLeader(ctx context.Context) (*wire.Conn, error) {
 	}
 }
 
-// ask makes a request of the leader, whoever it is, that is harmless to repeat.
+// ask sends an idempotent request to the current leader.
 func (s *Session) ask(ctx context.Context, kind wire.Kind, req, resp any) error {
 	return s.withLeader(ctx, func(conn *wire.Conn) error {
 		return wire.Ask(ctx, conn, kind, req, resp)
 	})
 }
 
-// leaderCalls handles what the leader asks. It changes attachments as the
-// requests are read, so that they and the answers to resumes take effect in
-// the order in which the leader sent them.
+// leaderCalls handles the leader's requests. It updates attachments as it reads each request,
+// so that requests and replies to resumes take effect in the order the leader sent them.
 type leaderCalls struct{ s *Session }
 
 func (l leaderCalls) Closed(*wire.Conn, error) {}
@@ -296,26 +291,26 @@ func (l leaderCalls) Handle(r *wire.Request) {
 			err = l.s.learn(next)
 		}
 		if err != nil {
-			l.s.log.Error("the metadata leader sent a bad map", "err", err)
+			l.s.log.Error("the metadata leader sent an invalid map", "err", err)
 		}
 	default:
 		wire.Deaf{}.Handle(r)
 	}
 }
 
-// errRevoked is why a volume ends when the leader says so.
+// errRevoked is the cause when the leader ends an attachment.
 var errRevoked = errors.New("revoked by the metadata leader")
 
-// find decodes a request and finds the volume that it is about. If there is none, it refuses
-// the request and returns nil. The refusal is for good, unless the request may have overtaken
-// the answer to an Open.
+// find decodes a request and returns its volume. If there is none, it rejects the request and
+// returns nil. The rejection is permanent unless the request may have overtaken the reply to
+// an Open.
 func (l leaderCalls) find(r *wire.Request, req any, attachment *uint64) *Volume {
 	ctx, err := r.Decode(l.s.ctx, req)
 	if err != nil {
 		r.Refuse(err)
 		return nil
 	}
-	l.s.log.DebugContext(ctx, "the metadata leader asks", "what", fmt.Sprintf("%T", req), "attachment", *attachment)
+	l.s.log.DebugContext(ctx, "request from the metadata leader", "what", fmt.Sprintf("%T", req), "attachment", *attachment)
 	for _, v := range l.s.tracked() {
 		if v.attachment.id == *attachment {
 			return v
@@ -325,18 +320,17 @@ func (l leaderCalls) find(r *wire.Request, req any, attachment *uint64) *Volume 
 	if l.s.opening.Load() > 0 {
 		kind = wire.ErrUnavailable
 	}
-	r.Refuse(fmt.Errorf("%w: attachment %d is not of this session", kind, *attachment))
+	r.Refuse(fmt.Errorf("%w: attachment %d does not belong to this session", kind, *attachment))
 	return nil
 }
 
-// settle has changes answered again, and answers when every one has an outcome that began before
-// they were not.
+// settle ends a hush, and replies once every change that began before the hush has an outcome.
 func (leaderCalls) settle(r *wire.Request, a *attachment, req wire.Settle) {
-	lasted := a.speak(req.Round)
+	lasted := a.unhush(req.Round)
 	r.Go(func(ctx context.Context) {
-		err := a.settled(ctx, req.Seq)
+		err := a.drain(ctx, req.Seq)
 		if err == nil && !lasted {
-			err = fmt.Errorf("%w: changes were answered before", wire.ErrChanged)
+			err = fmt.Errorf("%w: writes were acknowledged before the pause ended", wire.ErrChanged)
 		}
 		if err != nil {
 			r.Refuse(err)
@@ -346,13 +340,13 @@ func (leaderCalls) settle(r *wire.Request, a *attachment, req wire.Settle) {
 	})
 }
 
-// cut answers when every change that began below the number of next has an outcome. If the
-// writer had that number already, cut answers at once.
+// cut replies once every change that began below next's sequence number has an outcome. If the
+// writer already had that number, it replies immediately.
 func (leaderCalls) cut(r *wire.Request, a *attachment, next wire.Stamp) {
 	before := a.advance(next)
 	r.Go(func(ctx context.Context) {
 		if before < next.Token.Seq {
-			if err := a.settled(ctx, next.Token.Seq); err != nil {
+			if err := a.drain(ctx, next.Token.Seq); err != nil {
 				r.Refuse(err)
 				return
 			}

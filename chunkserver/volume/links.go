@@ -10,13 +10,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// redialPause is the least time between two attempts to reach a chunkserver.
+// redialPause is the minimum interval between attempts to connect to a chunkserver.
 const redialPause = 20 * time.Millisecond
 
-// links are the session's connections to chunkservers, one to each. A
-// connection that is lost is made again under the same session name: so the
-// chunkserver has handed on, or lost, everything of the old one before the
-// new one carries anything.
+// links are the session's connections, one per chunkserver. A lost connection is redialed under
+// the same session name, so the chunkserver has applied or dropped all requests of the old
+// connection before it reads any from the new one.
 type links struct {
 	dial  wire.Dialer
 	near  map[string]*wire.Server // see Config
@@ -32,17 +31,17 @@ type links struct {
 // link is the connection to one chunkserver.
 type link struct {
 	address string
-	ctx     context.Context // ends when nobody needs it any more
+	ctx     context.Context // ends when the link is no longer needed
 	leave   context.CancelFunc
 	dials   flight[*wire.Conn]
 
 	mu     sync.Mutex
 	conn   *wire.Conn // the latest; nil before the first
-	failed bool       // the latest attempt to connect
+	failed bool       // whether the latest dial failed
 }
 
-// connect returns the living connection to a chunkserver of the cluster, or
-// makes one. Any error wraps wire.ErrUnavailable.
+// connect returns the live connection to a chunkserver, dialing if necessary. Any error wraps
+// wire.ErrUnavailable.
 func (t *links) connect(ctx context.Context, cluster, address string) (*wire.Conn, error) {
 	t.mu.Lock()
 	to := t.byAddress[address]
@@ -57,7 +56,7 @@ func (t *links) connect(ctx context.Context, cluster, address string) (*wire.Con
 		return conn, nil
 	}
 	conn, err := to.dials.begin(to.ctx, t.run, func(ctx context.Context) (*wire.Conn, error) {
-		if conn := to.living(); conn != nil { // made between the look above and the attempt
+		if conn := to.living(); conn != nil { // dialed since the check above
 			return conn, nil
 		}
 		hello := t.hello
@@ -96,8 +95,8 @@ func (t *links) living(address string) *wire.Conn {
 	return to.living()
 }
 
-// retain gives up the connections to all other addresses, also those that are
-// being made: a process that stands still answers no greeting.
+// retain closes the connections to all other addresses. It also cancels dials in progress,
+// because a stalled process never completes the handshake.
 func (t *links) retain(addresses map[string]bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -119,16 +118,15 @@ func (t *link) living() *wire.Conn {
 	return t.conn
 }
 
-// note takes in the outcome of an attempt to connect, and logs it if it is
-// not like the one before.
+// note records the result of a dial, and logs transitions between reachable and unreachable.
 func (t *link) note(conn *wire.Conn, err error, log *slog.Logger) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
 	case err != nil && !t.failed:
-		log.Warn("chunkserver can't be reached; requests for it wait", "address", t.address, "err", err)
+		log.Warn("chunkserver is unreachable; its requests are waiting", "address", t.address, "err", err)
 	case err == nil && t.failed:
-		log.Info("chunkserver is back", "address", t.address)
+		log.Info("chunkserver is reachable again", "address", t.address)
 	}
 	t.failed = err != nil
 	if err == nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// pace is how fast the clients of a volume may go.
+// pace is a volume's rate limiter.
 type pace struct {
 	limit             chunk.Limit
 	operations, bytes *rate.Limiter
@@ -27,7 +27,7 @@ func newPace(l chunk.Limit) *pace {
 	return &pace{l, limiter(l.IOPS), limiter(l.Bandwidth)}
 }
 
-// take takes what a request needs, and returns how long the request has to wait for that.
+// take reserves tokens for a request, and returns how long the request must wait for them.
 func (p *pace) take(bytes uint64) time.Duration {
 	now := time.Now()
 	wait := p.operations.ReserveN(now, 1).DelayFrom(now)
@@ -39,8 +39,8 @@ func (p *pace) take(bytes uint64) time.Duration {
 	return wait
 }
 
-// Pace waits until the volume's limit lets its clients make another request, with so many bytes
-// of data. It fails if ctx or the attachment ends.
+// Pace waits until the volume's rate limit admits a request with the given number of bytes.
+// It fails if ctx or the attachment ends.
 func (v *Volume) Pace(ctx context.Context, bytes uint64) error {
 	p := v.pace.Load()
 	if p == nil {
@@ -63,23 +63,23 @@ func (v *Volume) Pace(ctx context.Context, bytes uint64) error {
 	}
 }
 
-// keep has the clients of a volume keep to a limit from now on.
-func (v *Volume) keep(l chunk.Limit) {
+// setLimit sets the volume's rate limit.
+func (v *Volume) setLimit(l chunk.Limit) {
 	switch p := v.pace.Load(); {
 	case l == (chunk.Limit{}):
 		v.pace.Store(nil)
-	case p == nil || p.limit != l: // else it goes on with what it has left
+	case p == nil || p.limit != l: // an unchanged limit keeps its token buckets
 		v.pace.Store(newPace(l))
 	}
 }
 
-// limited is what a session knows of the limits of its volumes. Only the signs of life use it.
+// limited tracks which rate limits a session has received. Only the heartbeat uses it.
 type limited struct {
 	as   uint64               // see wire.Limits
-	told map[*Volume]struct{} // those whose limit is known as of then
+	told map[*Volume]struct{} // volumes whose limit is known at that version
 }
 
-// ask tells as of when the limits of all volumes are known.
+// ask returns the version at which the limits of all volumes are known, or 0.
 func (l *limited) ask(volumes []*Volume) *uint64 {
 	as := l.as
 	for _, v := range volumes {
@@ -90,14 +90,14 @@ func (l *limited) ask(volumes []*Volume) *uint64 {
 	return &as
 }
 
-// learn has volumes keep to the limits that an answer tells, if it tells any.
+// learn applies the limits in a heartbeat reply, if it has any.
 func (l *limited) learn(volumes []*Volume, answer *wire.Limits) {
 	if answer == nil {
 		return
 	}
 	l.as, l.told = answer.As, make(map[*Volume]struct{}, len(volumes))
 	for _, v := range volumes {
-		v.keep(answer.Of[v.attachment.id])
+		v.setLimit(answer.Of[v.attachment.id])
 		l.told[v] = struct{}{}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// Clients get what their limit says, and ahead of that one burst.
+// Clients get their rate limit plus one initial burst.
 func TestPace(t *testing.T) {
 	for _, test := range []struct {
 		limit    chunk.Limit
@@ -25,13 +25,13 @@ func TestPace(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			v := &Volume{attachment: newAttachment(wire.Opened{})}
-			v.keep(test.limit)
+			v.setLimit(test.limit)
 			began := time.Now()
 			for range test.requests {
 				if err := v.Pace(t.Context(), test.bytes); err != nil {
 					t.Fatal(err)
 				}
-				v.keep(test.limit) // is told now and then, which changes nothing
+				v.setLimit(test.limit) // is told now and then, which changes nothing
 			}
 			if took := time.Since(began).Round(100 * time.Millisecond); took != test.want {
 				t.Errorf("%+v: %d requests took %v, want %v", test.limit, test.requests, took, test.want)
@@ -40,7 +40,7 @@ func TestPace(t *testing.T) {
 	}
 }
 
-// A volume that was opened since the limits were last told makes the gateway ask for all.
+// After a volume is opened, the gateway requests all limits again.
 func TestLimitsAreAskedFor(t *testing.T) {
 	t.Parallel()
 	one, two := &Volume{attachment: newAttachment(wire.Opened{Attachment: 1})}, &Volume{attachment: newAttachment(wire.Opened{Attachment: 2})}

@@ -6,27 +6,25 @@ import (
 	"sync"
 )
 
-// maxClaims bounds the claims on a range lock, held and waiting.
+// maxClaims bounds the claims on a range lock, both held and waiting.
 const maxClaims = 1024
 
-// rangeLock keeps changes that touch the same blocks apart. A claim waits
-// for those earlier claims that overlap it and for nothing else. So the first
-// to come is the first to go and none starves; and as everybody waits only
-// for earlier ones, none waits in a circle. Where nothing overlaps, a claim
-// costs one walk over the claims in force.
+// rangeLock serializes changes to the same blocks. A claim waits only for earlier claims that
+// overlap it, so the lock is fair and cannot deadlock. Without overlap, a claim costs one scan
+// of the active claims.
 type rangeLock struct {
 	slots chan struct{}
 
 	mu     sync.Mutex
 	claims []*claim // in the order of arrival
-	spare  []*claim // that nobody has any more
+	spare  []*claim // free list
 }
 
-// claim is one holder of a range, or one that waits for it. It is used again behind unlock.
+// claim is a held or requested lock on a range. It is reused after unlock.
 type claim struct {
 	first, last uint64        // blocks, both included
 	ahead       int           // earlier claims that overlap; guarded by rangeLock.mu
-	granted     chan struct{} // closed when ahead has come down to 0; nil if it never was more
+	granted     chan struct{} // closed when ahead reaches 0; nil if the claim never waited
 }
 
 func newRangeLock() *rangeLock {
@@ -62,7 +60,7 @@ func (l *rangeLock) lock(ctx context.Context, first, last uint64) (*claim, error
 	}
 }
 
-// try claims the blocks if nobody else has any of them, and returns nil otherwise.
+// try locks the blocks if no other claim overlaps them, and returns nil otherwise.
 func (l *rangeLock) try(first, last uint64) *claim {
 	select {
 	case l.slots <- struct{}{}:
@@ -81,7 +79,7 @@ func (l *rangeLock) try(first, last uint64) *claim {
 	return c
 }
 
-// newClaim returns a claim that is not in force yet. mu must be held.
+// newClaim returns a claim that is not yet in claims. mu must be held.
 func (l *rangeLock) newClaim(first, last uint64) (c *claim) {
 	if n := len(l.spare) - 1; n >= 0 {
 		c, l.spare = l.spare[n], l.spare[:n]
@@ -111,7 +109,7 @@ func (l *rangeLock) each(fn func(first, last uint64)) {
 	}
 }
 
-// unlock gives a claim back, held or not.
+// unlock releases a claim, whether it is held or waiting.
 func (l *rangeLock) unlock(c *claim) {
 	l.mu.Lock()
 	i := slices.Index(l.claims, c)

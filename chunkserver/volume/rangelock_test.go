@@ -59,8 +59,8 @@ func TestRangeLockKeepsOverlappingClaimsApart(t *testing.T) {
 	}
 }
 
-// A claim that is given up while it waits makes room for those behind it, and
-// a stream of small claims does not starve a large one.
+// Canceling a waiting claim unblocks those after it, and a stream of small claims does not
+// starve a large one.
 func TestRangeLockIsFair(t *testing.T) {
 	t.Parallel()
 	l := newRangeLock()

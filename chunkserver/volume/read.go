@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// maxExtentPieces bounds the questions about single chunks that one call of Extents asks.
+// maxExtentPieces bounds the per-chunk queries in one call to Extents.
 const maxExtentPieces = 64
 
 // Extent is a run of bytes that either hold data or read as zeros.
@@ -21,8 +21,7 @@ type Extent struct {
 	Data bool
 }
 
-// Read returns the n bytes that the volume holds from off on. Their memory is of
-// package buffer, and the caller may give it back.
+// Read returns the n bytes at off. The caller may recycle the result with buffer.Give.
 func (v *Volume) Read(ctx context.Context, off, n uint64) ([]byte, error) {
 	end, err := v.begin(off, n)
 	if err != nil {
@@ -59,7 +58,7 @@ func (v *Volume) read(ctx context.Context, p piece, dst []byte) error {
 	return nil
 }
 
-// fetch reads whole blocks of a chunk. Their memory is of package buffer.
+// fetch reads whole blocks of a chunk into memory from package buffer.
 func (v *Volume) fetch(ctx context.Context, index, off, n uint32) ([]byte, error) {
 	if v.data.lacks(index) {
 		zeros := buffer.Take(int(n))
@@ -70,7 +69,7 @@ func (v *Volume) fetch(ctx context.Context, index, off, n uint32) ([]byte, error
 	return v.whole(index, n, blocks, err)
 }
 
-// whole makes sure that an answer has the n bytes of a chunk that it was asked for.
+// whole checks that a reply has the n bytes that were requested.
 func (v *Volume) whole(index, n uint32, blocks []byte, err error) ([]byte, error) {
 	if err == nil && len(blocks) != int(n) {
 		err = fmt.Errorf("chunk %d/%d: asked for %d bytes and got %d", v.volume.ID, index, n, len(blocks))
@@ -81,9 +80,9 @@ func (v *Volume) whole(index, n uint32, blocks []byte, err error) ([]byte, error
 	return blocks, nil
 }
 
-// ask makes a request about blocks of a chunk as the newest view sees them.
+// ask sends a read or extents request for blocks of a chunk, in the newest view.
 func (v *Volume) ask(ctx context.Context, kind wire.Kind, index, off, n uint32) ([]byte, error) {
-	e := v.errandTo(kind, index, off, n, nil)
+	e := v.newRequest(kind, index, off, n, nil)
 	reply, err := e.run(ctx)
 	if err == nil {
 		err = v.confirm(ctx)
@@ -91,9 +90,9 @@ func (v *Volume) ask(ctx context.Context, kind wire.Kind, index, off, n uint32) 
 	return reply, err
 }
 
-// confirm tells whether what was read counts.
+// confirm returns an error unless a completed read is valid.
 func (v *Volume) confirm(ctx context.Context) error {
-	if v.readOnly && v.attachment.id != 0 { // when that has ended, a snapshot may be purged
+	if v.readOnly && v.attachment.id != 0 { // once the attachment ends, a snapshot may be purged
 		return v.session.confirm(ctx, v.attachment)
 	}
 	return v.attachment.err()
@@ -108,14 +107,14 @@ func (v *Volume) vouched() bool {
 	return leased
 }
 
-// Extents tells where the range from off on has data, in order and without gaps. It may stop
+// Extents reports where the n bytes at off hold data, in order and without gaps. It may stop
 // early, after at least one extent.
 func (v *Volume) Extents(ctx context.Context, off, n uint64) ([]Extent, error) {
 	return v.data.Extents(ctx, off, n)
 }
 
-// look asks about each chunk of a range, or of its beginning. Chunkservers of older versions
-// know only this question. They can't compare: what has data on either side may differ.
+// look queries each chunk of a range, or of a prefix of it. Older chunkservers support only
+// this query. It cannot compare, so it reports bytes that hold data on either side.
 func (d *Diff) look(ctx context.Context, off, end uint64) ([]Extent, error) {
 	var (
 		mu     sync.Mutex
@@ -154,7 +153,7 @@ func (d *Diff) look(ctx context.Context, off, end uint64) ([]Extent, error) {
 	return extents, nil
 }
 
-// extentsOf asks about the blocks of a piece.
+// extentsOf queries the extents of a piece's blocks.
 func (v *Volume) extentsOf(ctx context.Context, p piece) ([]wire.Extent, error) {
 	in, n := p.blocks()
 	reply, err := v.ask(ctx, wire.KindExtents, p.index, in, n)
@@ -164,7 +163,7 @@ func (v *Volume) extentsOf(ctx context.Context, p piece) ([]wire.Extent, error) 
 	return wire.ParseExtents(reply, n)
 }
 
-// either returns extents that have data where one of two descriptions of the same bytes has.
+// either returns the union of two extent lists for the same range.
 func either(a, b []wire.Extent) (both []wire.Extent) {
 	for len(a) > 0 && len(b) > 0 {
 		n := min(a[0].Len, b[0].Len)
@@ -179,7 +178,7 @@ func either(a, b []wire.Extent) (both []wire.Extent) {
 	return both
 }
 
-// appendExtents appends the part of a piece's blocks that is in the piece.
+// appendExtents appends the extents of a piece's blocks, clipped to the piece.
 func appendExtents(to []Extent, p piece, blocks []wire.Extent) []Extent {
 	at, _ := p.blocks()
 	for _, e := range blocks {

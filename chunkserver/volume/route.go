@@ -10,55 +10,55 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// errand is a request about a chunk. It is carried to the primary of the chunk's copyset, again
-// and again, until it is answered for good, its context ends, or the attachment does. Each try is
-// made anew, with the newest stamp: one that was overtaken by a change with a larger sequence
-// number is refused like that of a replaced writer.
-type errand struct {
+// chunkRequest is a request about one chunk. It is sent to the primary of the chunk's copyset
+// and retried until it gets a final reply, or its context or the attachment ends. Each attempt
+// uses the newest stamp, because a request that was overtaken by a change with a higher
+// sequence number is fenced like that of a replaced writer.
+type chunkRequest struct {
 	volume *Volume
 	kind   wire.Kind
 	index  uint32    // of the chunk
-	off, n uint32    // what is asked about
-	op     *chunk.Op // of wire.KindSubmit, instead; the token comes with each try
+	off, n uint32    // range of a read or extents request
+	op     *chunk.Op // for wire.KindSubmit; the token is added on each attempt
 
-	// unknown reports, once the errand has failed while the attachment lives, that a request was
-	// sent whose outcome is not known.
+	// unknown is set if the request failed while still attached, and the outcome of an attempt
+	// is not known.
 	unknown bool
 
-	pause, patience backoff
-	full            time.Time // when the primary was first said to be full
+	pause, timeout backoff
+	full           time.Time // when the primary first reported that it is full
 
-	// Of the latest try.
-	sent    bool // to somebody who may carry it out
+	// State of the latest attempt.
+	sent    bool // to a chunkserver that may apply it
 	now     wire.Stamp
 	known   *wire.Map
 	copyset chunk.CopysetID
 	head    []byte
 }
 
-// errandTo returns an errand that has yet to begin.
-func (v *Volume) errandTo(kind wire.Kind, index, off, n uint32, op *chunk.Op) errand {
-	return errand{
+// newRequest returns a request that has not been sent yet.
+func (v *Volume) newRequest(kind wire.Kind, index, off, n uint32, op *chunk.Op) chunkRequest {
+	return chunkRequest{
 		volume: v, kind: kind, index: index, off: off, n: n, op: op,
-		// Nobody tells when a new primary is ready: a pause is what that may cost. But each
-		// try carries all data. So a copyset that is away for long is asked less often: from
-		// a tenth of a second on, pauses grow slowly, up to a second.
-		pause:    backoff{least: 5 * time.Millisecond, most: 100 * time.Millisecond},
-		patience: v.session.patience,
+		// There is no notification when a new primary is ready, so the pause adds to failover
+		// latency. But each attempt carries all data, so during a long outage the pause grows
+		// slowly from 100 ms to 1 s.
+		pause:   backoff{least: 5 * time.Millisecond, most: 100 * time.Millisecond},
+		timeout: v.session.timeout,
 	}
 }
 
-// run carries out the errand.
-func (e *errand) run(ctx context.Context) (reply []byte, err error) {
+// run sends the request and retries as needed.
+func (e *chunkRequest) run(ctx context.Context) (reply []byte, err error) {
 	if err := e.volume.attachment.err(); err != nil {
 		return nil, err
 	}
 	reply, err = e.try(ctx)
-	return e.insist(ctx, reply, err)
+	return e.retry(ctx, reply, err)
 }
 
-// insist goes on behind a try with some outcome.
-func (e *errand) insist(ctx context.Context, reply []byte, err error) ([]byte, error) {
+// retry continues after a first attempt that returned reply and err.
+func (e *chunkRequest) retry(ctx context.Context, reply []byte, err error) ([]byte, error) {
 	for err != nil {
 		if err := e.failed(ctx, err); err != nil {
 			return nil, err
@@ -73,7 +73,7 @@ func (e *errand) insist(ctx context.Context, reply []byte, err error) ([]byte, e
 	return reply, nil
 }
 
-func (e *errand) try(ctx context.Context) ([]byte, error) {
+func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 	s := e.volume.session
 	cluster, address, err := e.address()
 	if err != nil {
@@ -84,12 +84,12 @@ func (e *errand) try(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 	e.sent = true
-	return conn.Try(ctx, e.patience.next(), e.kind, e.head, e.data())
+	return conn.Try(ctx, e.timeout.next(), e.kind, e.head, e.data())
 }
 
-// ready prepares the first try if that needs nobody to wait, and returns the connection for
-// start; else nil.
-func (e *errand) ready() *wire.Conn {
+// ready prepares the first attempt and returns the connection for start. It returns nil if
+// that would block.
+func (e *chunkRequest) ready() *wire.Conn {
 	_, address, err := e.address()
 	if err != nil || e.volume.attachment.err() != nil {
 		return nil
@@ -97,26 +97,26 @@ func (e *errand) ready() *wire.Conn {
 	return e.volume.session.links.living(address)
 }
 
-// start makes the first try at the end of the caller's turn: see package turn. done is told the
-// outcome, and must not wait: if that is an error, insist is to follow elsewhere. By then the
-// errand belongs to done.
-func (e *errand) start(ctx context.Context, conn *wire.Conn, done func(reply []byte, err error)) {
+// start sends the first attempt at the end of the caller's turn (see package turn). done
+// receives the result and then owns the request. It must not block, so after an error it must
+// call retry in another goroutine.
+func (e *chunkRequest) start(ctx context.Context, conn *wire.Conn, done func(reply []byte, err error)) {
 	e.sent = true
-	conn.StartLater(ctx, e.patience.next(), e.kind, e.head, e.data(), done)
+	conn.StartLater(ctx, e.timeout.next(), e.kind, e.head, e.data(), done)
 }
 
-func (e *errand) data() []byte {
+func (e *chunkRequest) data() []byte {
 	if e.op == nil {
 		return nil
 	}
 	return e.op.Data
 }
 
-// address prepares a try, and returns where to send it.
-func (e *errand) address() (cluster, address string, err error) {
+// address prepares an attempt, and returns where to send it.
+func (e *chunkRequest) address() (cluster, address string, err error) {
 	v := e.volume
 	e.sent = false
-	e.now, e.known = v.attachment.now(), v.session.atlas.newest.Load()
+	e.now, e.known = v.attachment.now(), v.session.mapCache.newest.Load()
 	e.copyset = chunk.Locate(v.volume.Root, e.index, len(e.known.Copysets))
 	config := &e.known.Copysets[e.copyset]
 	address = e.known.Peers[config.Primary]
@@ -137,9 +137,9 @@ func (e *errand) address() (cluster, address string, err error) {
 	return e.known.Cluster, address, nil
 }
 
-// failed takes in why a try has failed, and returns when it is time for the next; or the error,
-// if there is to be none.
-func (e *errand) failed(ctx context.Context, err error) error {
+// failed handles a failed attempt. It returns nil when the next attempt is due, or the error if
+// the failure is final.
+func (e *chunkRequest) failed(ctx context.Context, err error) error {
 	v := e.volume
 	e.unknown = e.unknown || e.sent && errors.Is(err, wire.ErrUnavailable)
 	switch {
@@ -164,16 +164,15 @@ func (e *errand) failed(ctx context.Context, err error) error {
 	return nil
 }
 
-// missed notes that a try has failed, and whom the refusal names as the new primary, if it does.
+// missed counts a failed attempt, and updates the map if the rejection names a new primary.
 func (s *Session) missed(refusal error) {
-	if next, ok := wire.SuccessorOf(refusal); ok && s.atlas.correct(next) {
+	if next, ok := wire.SuccessorOf(refusal); ok && s.mapCache.correct(next) {
 		s.leaveOthers()
 	}
 	s.retries.Add(1)
 }
 
-// transient reports whether a refusal by a copyset's primary, or a failure to
-// reach it, calls for another try.
+// transient reports whether a primary's rejection, or a failure to reach it, should be retried.
 func transient(err error) bool {
 	for _, t := range []error{wire.ErrUnavailable, chunk.ErrStaleEpoch, chunk.ErrNotReady, chunk.ErrStopped} {
 		if errors.Is(err, t) {
@@ -183,15 +182,14 @@ func transient(err error) bool {
 	return false
 }
 
-// awaitMap waits, at most for d, until the newest map says something else about a copyset than
-// m does.
+// awaitMap waits at most d for a map in which the copyset's epoch differs from that in m.
 func (s *Session) awaitMap(ctx context.Context, a *attachment, m *wire.Map, id chunk.CopysetID, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
-	s.atlas.reread(s.ctx, &s.run)
+	s.mapCache.reread(s.ctx, &s.run)
 	for {
-		changed := s.atlas.changed()
-		if s.atlas.newest.Load().Copysets[id].Epoch != m.Copysets[id].Epoch {
+		changed := s.mapCache.changed()
+		if s.mapCache.newest.Load().Copysets[id].Epoch != m.Copysets[id].Epoch {
 			return
 		}
 		select {
@@ -206,19 +204,19 @@ func (s *Session) awaitMap(ctx context.Context, a *attachment, m *wire.Map, id c
 	}
 }
 
-// learn takes in a map that has changed.
+// learn installs a map that the leader has pushed.
 func (s *Session) learn(next wire.Map) error {
-	if _, err := s.atlas.take(next); err != nil {
-		return fmt.Errorf("take in the map of copysets: %w", err)
+	if _, err := s.mapCache.take(next); err != nil {
+		return fmt.Errorf("update the map of copysets: %w", err)
 	}
 	s.leaveOthers()
 	return nil
 }
 
-// leaveOthers gives up the connections to chunkservers that are the primary of nothing any
-// more. What such a chunkserver has failed to answer is tried again elsewhere.
+// leaveOthers closes the connections to chunkservers that are no longer primaries. Their
+// pending requests are retried elsewhere.
 func (s *Session) leaveOthers() {
-	m := s.atlas.newest.Load()
+	m := s.mapCache.newest.Load()
 	primaries := make(map[string]bool)
 	for _, c := range m.Copysets {
 		primaries[m.Peers[c.Primary]] = true

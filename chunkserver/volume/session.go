@@ -18,27 +18,26 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// errSessionClosed is why volumes end and calls fail after Close.
+// errSessionClosed ends volumes and fails calls after Close.
 var errSessionClosed = errors.New("the session is closed")
 
-// releaseTimeout bounds the attempt to give back what nobody waits for.
+// releaseTimeout bounds the release of an attachment after Attach has failed.
 const releaseTimeout = 5 * time.Second
 
-// Config says who a session is and where the cluster is found.
+// Config identifies a session and locates the cluster.
 type Config struct {
-	Servers []string    // control addresses of metadata servers, any of them
-	Gateway string      // names the gateway for good
-	Run     string      // names this run of its process; a UUID
-	Build   string      // version of the program, which the leader is told
+	Servers []string    // control addresses of any of the metadata servers
+	Gateway string      // the gateway's permanent ID
+	Run     string      // UUID of this run of the process
+	Build   string      // program version, reported to the leader
 	Dial    wire.Dialer // nil: wire.DialTCP
 	Log     *slog.Logger
 
 	Near map[string]*wire.Server // chunkservers in this process, by address
 }
 
-// Session is one gateway process' standing with a cluster: its connection to
-// the metadata leader, its connections to chunkservers, and the map of what
-// lies where.
+// Session holds a gateway process's connections to the metadata leader and to chunkservers,
+// and its map of copysets.
 type Session struct {
 	servers *wire.Servers
 	dial    wire.Dialer
@@ -46,50 +45,49 @@ type Session struct {
 	build   string // see Config
 	log     *slog.Logger
 
-	atlas    atlas
+	mapCache mapCache
 	links    links
-	patience backoff       // how long to wait for a chunkserver's answer before the request is repeated, perhaps elsewhere
-	full     time.Duration // for how long a full chunkserver is asked again: others may go on without it
-	lease    time.Duration // for how long readers go on without a word of the leader
+	timeout  backoff       // timeout for a chunkserver's reply before a retry, possibly elsewhere
+	full     time.Duration // how long to retry a full chunkserver, whose copyset may drop it
+	lease    time.Duration // how long readers continue without a reply from the leader
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
-	run    sync.WaitGroup // goroutines that outlast the call that began them
-	calls  tally          // of the methods below
+	run    sync.WaitGroup // goroutines that outlive the call that started them
+	calls  tally          // in-flight method calls
 
 	mu      sync.Mutex
-	leader  *wire.Conn    // on which everything attached has been resumed; nil while there is none
-	said    time.Time     // when the last sign of life was given that the leader has answered
-	changed chan struct{} // closed, and made again, when one of these changes
+	leader  *wire.Conn    // has all attachments resumed; nil while disconnected
+	renewed time.Time     // send time of the latest acknowledged heartbeat
+	changed chan struct{} // closed and replaced when either of these changes
 	volumes map[*Volume]struct{}
-	past    meter.Amounts // traffic of volumes that are closed
+	past    meter.Amounts // traffic of closed volumes
 
-	answered []*Diff // that remember what they were told, the latest last
+	answered []*Diff // those with a cached answer, oldest first
 
-	// unreleased is set when an attachment has ended here that the leader may take for held.
-	// The leader learns better when the next connection begins.
+	// unreleased is set when an attachment has ended locally but the leader may still hold it.
+	// The next connection corrects that.
 	unreleased atomic.Bool
 
 	limited limited
 
-	opening atomic.Int32 // requests for an attachment that have no answer yet
+	opening atomic.Int32 // Open requests in flight
 
-	reads, writes meter.Durations // of one in meter.Sampled
+	reads, writes meter.Durations // sampled once per meter.Sampled requests
 	retries       atomic.Uint64
 }
 
-// fullPatience is long enough for the metadata leader to have a copyset go on
-// without a member that is full.
-const fullPatience = 5 * time.Second
+// fullTimeout is long enough for the metadata leader to drop a full member from a copyset.
+const fullTimeout = 5 * time.Second
 
-// readersLease ends before that of the leader, also if its clock runs faster.
+// readersLease expires before the leader's lease does, even if the leader's clock runs faster.
 const readersLease = wire.ReaderLease * 4 / 5
 
-// Connect begins a session. It returns at once and looks for the leader in the background;
-// what needs a leader waits for it. Connect fails only if cfg does not make sense.
+// Connect starts a session. It returns immediately and finds the leader in the background;
+// calls that need the leader wait for it. Connect fails only if cfg is invalid.
 func Connect(cfg Config) (*Session, error) {
 	if len(cfg.Servers) == 0 || cfg.Gateway == "" || cfg.Run == "" || cfg.Log == nil {
-		return nil, errors.New("a session needs servers, the names of the gateway and of its run, and a log")
+		return nil, errors.New("session config requires Servers, Gateway, Run and Log")
 	}
 	s := &Session{
 		servers: wire.NewServers(cfg.Servers),
@@ -104,10 +102,10 @@ func Connect(cfg Config) (*Session, error) {
 		s.dial = wire.DialTCP
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.patience, s.full = backoff{least: 3 * time.Second, most: 30 * time.Second}, fullPatience
+	s.timeout, s.full = backoff{least: 3 * time.Second, most: 30 * time.Second}, fullTimeout
 	s.lease = readersLease
-	s.atlas.readings.pause = mapPause
-	s.atlas.ask = func(ctx context.Context) (m wire.Map, err error) {
+	s.mapCache.readings.pause = mapPause
+	s.mapCache.ask = func(ctx context.Context) (m wire.Map, err error) {
 		err = s.ask(ctx, wire.KindMap, struct{}{}, &m)
 		return m, err
 	}
@@ -116,8 +114,8 @@ func Connect(cfg Config) (*Session, error) {
 	return s, nil
 }
 
-// List returns the paths of a user's volumes, and their snapshots as PATH@NAME. If no user is
-// named, it returns those of all.
+// List returns the paths of a user's volumes, and their snapshots as PATH@NAME. If user is
+// empty, it lists those of all users.
 func (s *Session) List(ctx context.Context, user string) (paths []string, err error) {
 	if !s.calls.begin() {
 		return nil, errSessionClosed
@@ -134,8 +132,8 @@ func (s *Session) List(ctx context.Context, user string) (paths []string, err er
 	return paths, nil
 }
 
-// listOwn lists a user's volumes and snapshots. An older leader can't, but it can tell whose
-// each one is.
+// listOwn lists a user's volumes and snapshots. An older leader cannot filter by user, so the
+// fallback queries each volume's owner.
 func (s *Session) listOwn(ctx context.Context, user string) (own []string, err error) {
 	err = s.ask(ctx, wire.KindOwn, wire.Own{User: user}, &own)
 	if !errors.Is(err, chunk.ErrInvalid) {
@@ -203,15 +201,15 @@ func (s *Session) Attach(ctx context.Context, req wire.Open) (*Volume, error) {
 	if err != nil {
 		return nil, fmt.Errorf("attach %s: %w", name, err)
 	}
-	switch { // an older leader has looked at neither
+	switch { // an older leader checks neither
 	case !req.Names(v.volume):
-		err = fmt.Errorf("%w: it names volume %d by now, not %d", wire.ErrNotExist, v.volume.ID, req.Volume)
+		err = fmt.Errorf("%w: the name now refers to volume %d, not %d", wire.ErrNotExist, v.volume.ID, req.Volume)
 	case req.Line != v.attachment.line:
-		err = fmt.Errorf("%w, for all that the metadata leader knows, which is of an older version", wire.ErrChanged)
+		err = fmt.Errorf("%w, or may have: the metadata leader is too old to verify it", wire.ErrChanged)
 	default:
-		// A map from before the attachment may name a primary that has missed
-		// what the previous writer did.
-		_, err = s.atlas.read(ctx)
+		// A map from before the attachment may name a primary that lacks the previous
+		// writer's changes.
+		_, err = s.mapCache.read(ctx)
 	}
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
@@ -229,7 +227,7 @@ func name(path, snapshot string) string {
 	return path + "@" + snapshot
 }
 
-// open asks for an attachment until it is given or refused.
+// open requests an attachment until the leader grants or rejects it.
 func (s *Session) open(ctx context.Context, req wire.Open) (v *Volume, err error) {
 	body, err := wire.Encode(ctx, req)
 	if err != nil {
@@ -242,8 +240,8 @@ func (s *Session) open(ctx context.Context, req wire.Open) (v *Volume, err error
 	return v, err
 }
 
-// openOn asks for an attachment once. The volume is made as the reply is
-// read: what the leader says next on the connection may be about it.
+// openOn requests an attachment once. It creates the volume while the reply is being read,
+// because the leader's next message may refer to it.
 func (s *Session) openOn(ctx context.Context, conn *wire.Conn, body []byte, readOnly bool) (*Volume, error) {
 	var (
 		mu        sync.Mutex
@@ -284,14 +282,14 @@ func (s *Session) openOn(ctx context.Context, conn *wire.Conn, body []byte, read
 	return v, failure
 }
 
-// giveBack releases an attachment that nobody waits for any more.
+// giveBack releases an attachment whose caller has stopped waiting.
 func giveBack(conn *wire.Conn, o wire.Opened) {
 	if body, err := json.Marshal(wire.Release{Attachment: o.Attachment, Seq: o.Stamp.Token.Seq}); err == nil && o.Attachment != 0 {
 		conn.Start(wire.KindRelease, body, nil, func([]byte, error) {})
 	}
 }
 
-// adopt makes the volume of an attachment.
+// adopt creates and registers the Volume for an attachment.
 func (s *Session) adopt(opened wire.Opened, readOnly bool) *Volume {
 	v := newVolume(s, opened, readOnly)
 	s.mu.Lock()
@@ -311,7 +309,7 @@ func (s *Session) forget(v *Volume) {
 	s.answered = slices.DeleteFunc(s.answered, func(d *Diff) bool { return d.of == v || d.base == v })
 }
 
-// tracked are the open volumes whose attachment the leader keeps track of.
+// tracked returns the open volumes whose attachments the leader tracks.
 func (s *Session) tracked() []*Volume {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -324,12 +322,12 @@ func (s *Session) tracked() []*Volume {
 	return tracked
 }
 
-// Close ends the session and waits until nothing of it runs. Volumes that
-// are still open are detached without being released.
+// Close ends the session and waits for its goroutines. Volumes that are still open are
+// detached without being released.
 func (s *Session) Close() {
 	s.calls.close()
 	s.cancel()
-	s.calls.wait(context.Background()) // nothing is attached any more
+	s.calls.wait(context.Background()) // no Attach can succeed after this
 	s.mu.Lock()
 	volumes := slices.Collect(maps.Keys(s.volumes))
 	s.mu.Unlock()

@@ -8,17 +8,17 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// width bounds the pieces of one request that are under way at once.
+// width bounds the in-flight pieces of one request.
 const width = 8
 
-// piece is a part of a request that lies in one chunk, without a gap.
+// piece is a contiguous part of a request within one chunk.
 type piece struct {
 	index uint32 // of the chunk
-	in, n uint32 // bytes into the chunk and length
-	at    uint64 // bytes into the request
+	in, n uint32 // offset in the chunk and length, in bytes
+	at    uint64 // offset in the request, in bytes
 }
 
-// whole reports whether the piece is made of whole blocks.
+// whole reports whether the piece is block-aligned.
 func (p piece) whole() bool { return p.in%chunk.BlockSize == 0 && p.n%chunk.BlockSize == 0 }
 
 // blocks returns the smallest run of whole blocks that holds the piece.
@@ -28,9 +28,8 @@ func (p piece) blocks() (off, n uint32) {
 	return off, (end+chunk.BlockSize-1)/chunk.BlockSize*chunk.BlockSize - off
 }
 
-// split cuts the bytes from off to end of a volume into pieces, none of which
-// touches more blocks than limit bytes hold. A piece's place in the request
-// counts from start.
+// split divides the bytes from off to end into pieces whose blocks span at most limit bytes.
+// A piece's offset in the request is relative to start.
 func split(l chunk.Layout, start, off, end uint64, limit uint32) iter.Seq[piece] {
 	return func(yield func(piece) bool) {
 		for off < end {
@@ -44,8 +43,8 @@ func split(l chunk.Layout, start, off, end uint64, limit uint32) iter.Seq[piece]
 	}
 }
 
-// single returns the bytes from off to end as one piece of whole blocks, or false if they are
-// none. Nearly all requests can be carried out as one such piece.
+// single returns the bytes from off to end as one block-aligned piece, if possible. This is the
+// fast path for nearly all requests.
 func single(l chunk.Layout, off, end uint64) (piece, bool) {
 	index, in, run := l.Locate(off)
 	p := piece{index: index, in: in, n: uint32(end - off)}
@@ -73,9 +72,8 @@ func splitChange(l chunk.Layout, off, end uint64) iter.Seq[piece] {
 		split(l, off, hi, end, chunk.BlockSize))
 }
 
-// splitZero is splitChange without a limit for whole blocks, and with pieces
-// joined where they touch: stripes are dealt out to chunks in turn, but what
-// a chunk gets of a range lies in it side by side.
+// splitZero is splitChange without a size limit for whole blocks, and with adjacent pieces
+// joined. Stripes go to chunks round-robin, but a chunk's share of a range is contiguous.
 func splitZero(l chunk.Layout, off, end uint64) iter.Seq[piece] {
 	lo, hi := inner(off, end)
 	return concat(
@@ -96,11 +94,10 @@ func concat(seqs ...iter.Seq[piece]) iter.Seq[piece] {
 	}
 }
 
-// join unites the pieces of a chunk that follow each other in it. Their places in the request
-// are lost.
+// join merges pieces that are adjacent within a chunk. Their offsets in the request are lost.
 func join(seq iter.Seq[piece]) iter.Seq[piece] {
 	return func(yield func(piece) bool) {
-		var open []piece // at most one of a chunk
+		var open []piece // at most one per chunk
 		for p := range seq {
 			i := slices.IndexFunc(open, func(o piece) bool { return o.index == p.index })
 			switch {
@@ -129,15 +126,15 @@ func join(seq iter.Seq[piece]) iter.Seq[piece] {
 	}
 }
 
-// each works on pieces, on up to width at once, and waits for all that it has
-// begun. After an error it begins no more; it returns the first.
+// each calls work for the pieces, up to width at a time, and waits for all calls. After an
+// error it starts no more, and returns the first error.
 func each(pieces iter.Seq[piece], work func(piece) error) error {
 	var (
 		wg      sync.WaitGroup
 		mu      sync.Mutex
 		failure error
 		slots   = make(chan struct{}, width-1)
-		latest  piece // not begun yet: the last one is worked on here
+		latest  piece // not started yet; the last piece runs in this goroutine
 		any     bool
 	)
 	note := func(err error) {

@@ -12,14 +12,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// What follows is Read and WriteAt for those who must not wait, as they have more to do. Nearly
-// all requests lie in one chunk, and are answered at the first try: then nobody is woken but those
-// who read from the connections. Whatever else happens to a request is seen to by a goroutine of
-// its own.
+// This file has the asynchronous forms of Read and WriteAt. Nearly all requests fit in one chunk
+// and succeed on the first attempt, and then wake only the goroutines that read the
+// connections. Any other request continues in a goroutine of its own.
 //
-// A start reports false, and has done nothing, if it would have to wait. Else done is told once
-// what the method would return, and must not wait either. The request is sent at the end of the
-// caller's turn: see package turn.
+// A Start method returns false, with no effect, if it would have to block. Otherwise done is
+// called once with the result, and must not block either. The request is sent at the end of the
+// caller's turn (see package turn).
 
 // StartRead starts a Read.
 func (v *Volume) StartRead(ctx context.Context, off, n uint64, done func([]byte, error)) bool {
@@ -27,7 +26,7 @@ func (v *Volume) StartRead(ctx context.Context, off, n uint64, done func([]byte,
 	if s == nil {
 		return false
 	}
-	s.errand = s.to(wire.KindRead, nil)
+	s.chunkRequest = s.to(wire.KindRead, nil)
 	conn := s.ready()
 	if conn == nil || v.data.lacks(s.piece.index) {
 		s.free()
@@ -60,7 +59,7 @@ func (v *Volume) StartWrite(ctx context.Context, p []byte, off uint64, done func
 		Kind: chunk.OpWrite, Ref: chunk.Ref{Volume: v.volume.ID, Index: s.piece.index}, Off: s.piece.in, Len: s.piece.n,
 		Data: p, Sums: chunk.Checksums(s.sums[:0], p),
 	}
-	s.errand = s.to(wire.KindSubmit, &s.write)
+	s.chunkRequest = s.to(wire.KindSubmit, &s.write)
 	conn := s.ready()
 	if conn == nil {
 		v.leave(s.claim, s.seq)
@@ -75,21 +74,21 @@ func (v *Volume) StartWrite(ctx context.Context, p []byte, off uint64, done func
 	return true
 }
 
-// started is a request that was started.
+// started is an asynchronous request in flight.
 type started struct {
-	errand
+	chunkRequest
 	ctx     context.Context
 	off     uint64
-	piece   piece     // all of it
+	piece   piece     // the whole request
 	began   time.Time // zero unless it is sampled
 	replied func([]byte, error)
 
 	read func([]byte, error) // nil unless it is a read
 
-	// Of a write.
+	// For writes only.
 	wrote  func(error)
 	write  chunk.Op
-	sums   [16]uint32 // room for those of write
+	sums   [16]uint32 // backs write.Sums
 	claim  *claim
 	seq    chunk.Seq // at which it began
 	hushed *hush     // see Volume.leave
@@ -97,7 +96,8 @@ type started struct {
 
 var startedPool sync.Pool
 
-// prepare counts in a request that is one piece, and returns nil for others. free must follow.
+// prepare registers a request that is a single piece, and returns nil for any other. The caller
+// must call free.
 func (v *Volume) prepare(ctx context.Context, off, n uint64) *started {
 	end, err := v.begin(off, n)
 	if err != nil {
@@ -117,22 +117,22 @@ func (v *Volume) prepare(ctx context.Context, off, n uint64) *started {
 	return s
 }
 
-// to returns the errand of the request, with the room that the last one had.
-func (s *started) to(kind wire.Kind, op *chunk.Op) errand {
-	e := s.volume.errandTo(kind, s.piece.index, s.piece.in, s.piece.n, op)
+// to returns the chunkRequest to send, reusing the previous one's header buffer.
+func (s *started) to(kind wire.Kind, op *chunk.Op) chunkRequest {
+	e := s.volume.newRequest(kind, s.piece.index, s.piece.in, s.piece.n, op)
 	e.head = s.head
 	return e
 }
 
-// free counts the request out, and gives s to those that come next.
+// free unregisters the request and returns s to the pool.
 func (s *started) free() {
 	v := s.volume
-	*s = started{errand: errand{head: s.head[:0]}, replied: s.replied}
+	*s = started{chunkRequest: chunkRequest{head: s.head[:0]}, replied: s.replied}
 	startedPool.Put(s)
 	v.requests.end()
 }
 
-// take takes in the outcome of the first try.
+// take handles the result of the first attempt.
 func (s *started) take(reply []byte, err error) {
 	v := s.volume
 	switch {
@@ -149,31 +149,31 @@ func (s *started) take(reply []byte, err error) {
 	s.pursue(reply, err)
 }
 
-// pursue sees to a request that could not be answered at once.
+// pursue finishes, in a new goroutine, a request that could not complete immediately.
 func (s *started) pursue(reply []byte, err error) {
 	v := s.volume
 	v.session.run.Go(func() {
 		defer turn.End()
 		if s.read == nil {
-			s.insistOnWrite(err)
+			s.finishWrite(err)
 			return
 		}
-		if reply, err = s.insist(s.ctx, reply, err); err == nil {
+		if reply, err = s.retry(s.ctx, reply, err); err == nil {
 			err = v.confirm(s.ctx)
 		}
 		s.answer(reply, err)
 	})
 }
 
-// insistOnWrite sees to a write that could not be answered at once.
-func (s *started) insistOnWrite(err error) {
+// finishWrite finishes a write that could not complete immediately.
+func (s *started) finishWrite(err error) {
 	v := s.volume
 	if err != nil {
-		if _, err = s.insist(s.ctx, nil, err); err != nil && s.unknown {
+		if _, err = s.retry(s.ctx, nil, err); err != nil && s.unknown {
 			s.write.Data = bytes.Clone(s.write.Data)
-			s.tell(nil, err)
+			s.report(nil, err)
 			turn.End()
-			v.clearUp(&s.write)
+			v.resolve(&s.write)
 			v.leave(s.claim, s.seq)
 			s.free()
 			return
@@ -184,14 +184,14 @@ func (s *started) insistOnWrite(err error) {
 	s.answer(nil, err)
 }
 
-// answer ends the request.
+// answer reports the result and frees the request.
 func (s *started) answer(reply []byte, err error) {
-	s.tell(reply, err)
+	s.report(reply, err)
 	s.free()
 }
 
-// tell tells who has started the request of its outcome.
-func (s *started) tell(reply []byte, err error) {
+// report passes the result to the caller's done function.
+func (s *started) report(reply []byte, err error) {
 	v := s.volume
 	if s.read == nil {
 		if !s.began.IsZero() {

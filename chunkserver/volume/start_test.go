@@ -7,7 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// writeAt is v.WriteAt, or starts one: both are to be the same.
+// writeAt calls WriteAt or StartWrite, which must behave the same.
 func writeAt(ctx context.Context, v *Volume, p []byte, off uint64) error {
 	done := make(chan error, 1)
 	if rand.IntN(2) == 0 || !v.StartWrite(ctx, p, off, func(err error) { done <- err }) {
@@ -17,7 +17,7 @@ func writeAt(ctx context.Context, v *Volume, p []byte, off uint64) error {
 	return <-done
 }
 
-// readAt is v.Read, or starts one.
+// readAt calls Read or StartRead.
 func readAt(ctx context.Context, v *Volume, off, n uint64) ([]byte, error) {
 	type outcome struct {
 		data []byte

@@ -4,19 +4,19 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/meter"
 )
 
-// Stats tells how a session is doing. Its counts begin with Connect.
+// Stats describes a session. Its counters start at Connect.
 type Stats struct {
-	Leader   bool // there is a connection to the metadata leader
-	Volumes  int  // that are open
-	InFlight int  // requests that have no answer yet
+	Leader   bool // whether the session is connected to the metadata leader
+	Volumes  int  // open volumes
+	InFlight int  // requests without a reply yet
 
 	Traffic meter.Amounts
-	Reads   meter.Distribution // of one in meter.Sampled
-	Writes  meter.Distribution // likewise
-	Retries uint64             // times that a request had to wait and be sent again, as a chunkserver did not answer or serve it
+	Reads   meter.Distribution // latency, sampled once per meter.Sampled requests
+	Writes  meter.Distribution // latency, sampled likewise
+	Retries uint64             // requests resent because a chunkserver did not reply or rejected them
 }
 
-// Stats tells how the session is doing.
+// Stats returns the session's current statistics.
 func (s *Session) Stats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -35,8 +35,7 @@ func (s *Session) Stats() Stats {
 	return stats
 }
 
-// traffic returns what the clients of volumes have read and written, by attachment. The leader is told of it
-// with each sign of life.
+// traffic returns the I/O counters of volumes by attachment, for the heartbeat to the leader.
 func traffic(volumes []*Volume) map[uint64]meter.Amounts {
 	traffic := make(map[uint64]meter.Amounts)
 	for _, v := range volumes {

@@ -5,15 +5,15 @@ import (
 	"sync"
 )
 
-// tally counts what is under way, and lets an end wait for it.
+// tally counts in-flight operations, so that a shutdown can wait for them.
 type tally struct {
 	mu     sync.Mutex
 	n      int
 	closed bool
-	empty  chan struct{} // made by close; closed when nothing is under way any more
+	empty  chan struct{} // created by close; closed when n reaches zero
 }
 
-// begin counts one in; false after close. end must follow.
+// begin registers an operation, which must call end. It returns false after close.
 func (t *tally) begin() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -32,14 +32,14 @@ func (t *tally) end() {
 	}
 }
 
-// count is the number of those under way.
+// count returns the number of in-flight operations.
 func (t *tally) count() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.n
 }
 
-// close lets nothing more begin and reports whether it is the first to do so.
+// close rejects further operations, and reports whether this was the first call.
 func (t *tally) close() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -54,7 +54,7 @@ func (t *tally) close() bool {
 	return true
 }
 
-// wait waits, after close, until nothing is under way.
+// wait blocks until no operation is in flight. It must be called after close.
 func (t *tally) wait(ctx context.Context) error {
 	select {
 	case <-t.empty:

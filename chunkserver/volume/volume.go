@@ -1,41 +1,39 @@
-// Package volume presents the volumes of a cluster as bytes, to one gateway process.
+// Package volume gives a gateway process byte-level access to a cluster's volumes.
 //
-// A [Session] is the process' standing with the cluster. A [Volume] is attached through a
-// session and belongs to it until the volume is closed or revoked. A request is cut into
-// pieces, each within one chunk. The pieces go to the primaries of their chunks' copysets, in
-// parallel. Each is tried again, under newer maps and on newer connections, until it has an
-// answer.
+// A [Session] holds the process's connections to the cluster. A [Volume] is attached through a
+// session and belongs to it until the volume is closed or revoked. A request is split into
+// pieces, each within one chunk, which go to the primaries of their copysets in parallel. Each
+// piece is retried, with newer maps and connections, until it gets a reply. A "change" is a
+// write, zero or discard.
 //
-// What makes a repeated write harmless:
+// Retrying a write is idempotent because:
 //
-//   - Changes that touch the same blocks run one after the other, in the order in which they
-//     came. So nothing that was acknowledged lies between a write and its repetition.
-//   - A change whose outcome is unknown is not forgotten when its caller gives up: it keeps
-//     its blocks locked and is repeated, from a copy of its data, until its outcome is known.
-//     A copy of the request that lingers somewhere is then ordered before its repetition, or
-//     dead.
-//   - A connection is replaced under the same session name, and the chunkserver drops the
-//     older one wholly before it welcomes the newer.
+//   - Changes to the same blocks run serially, in arrival order, so no acknowledged write can
+//     fall between a write and its retry.
+//   - A change with an unknown outcome outlives a caller that cancels it. It keeps its blocks
+//     locked and is retried from a copy of its data until the outcome is known. A delayed
+//     duplicate is then either ordered before the retry or dropped.
+//   - A new connection uses the same session name, and the chunkserver tears down the old
+//     connection completely before it accepts the new one.
 //
-// What makes a snapshot one point in time:
+// A snapshot is a single point in time because:
 //
-//   - The leader cuts the writes: it has the volume stamp all later changes with the next
-//     sequence number. When every earlier change has an outcome, the leader commits the
-//     snapshot, which has the changes with smaller numbers. No change ever waits for that.
-//   - A newer change may overtake one that was under way at the cut. The copyset then refuses
-//     the older change, which is stamped anew. It was not acknowledged, so it may be on either
-//     side of the cut.
-//   - Changes of the same blocks run one after the other, so their numbers grow in the order
-//     in which they run.
+//   - The leader cuts the writes: it tells the volume to stamp later changes with the next
+//     sequence number. Once every earlier change has an outcome, the leader commits the
+//     snapshot, which contains the changes with lower numbers. No change waits for this.
+//   - A newer change may overtake one that was in flight at the cut. The copyset then rejects
+//     the older change, which is stamped again. It was not acknowledged, so it may fall on
+//     either side of the cut.
+//   - Changes to the same blocks run serially, so their numbers grow in execution order.
 //
-// What makes a read right even after the volume was lost:
+// Reads are never stale, even after the attachment is lost, because:
 //
-//   - A chunkserver that knows of a later writer refuses the reads of an earlier one.
-//   - No chunkserver refuses a reader. So readers go by a lease: what a reader has read counts
-//     only if the leader is known to have had its attachment then.
+//   - A chunkserver that knows of a later writer rejects the reads of an earlier one.
+//   - Chunkservers do not fence readers, so readers hold a lease. A read is valid only if the
+//     leader is known to have held the reader's attachment at that time.
 //
-// Chunks are read and written in blocks. A change of a part of a block locks the block, reads
-// it, and writes it back whole.
+// Chunks are read and written in blocks. A change to part of a block is a read-modify-write
+// under the block's lock.
 package volume
 
 import (
@@ -51,31 +49,29 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// ErrDetached: the volume has been closed, or the cluster has ended its
-// attachment. Nothing more can be done with it, ever.
+// ErrDetached means that the volume was closed or the cluster ended its attachment. It is
+// permanent.
 var ErrDetached = errors.New("volume is detached")
 
-// Volume is an open volume or snapshot. Its methods may be called
-// concurrently. Offsets and lengths are bytes, of any alignment; a range that
-// reaches beyond Size is refused with chunk.ErrInvalid, and a change of a
-// read-only volume with wire.ErrReadOnly.
+// Volume is an open volume or snapshot. Its methods may be called concurrently. Offsets and
+// lengths are in bytes and need no alignment. A range beyond Size fails with chunk.ErrInvalid,
+// and a change to a read-only volume with wire.ErrReadOnly.
 //
-// Reading and writing outlast the failure of chunkservers and of the metadata
-// leader: a request waits, until its context ends. It fails for good with
-// ErrDetached, chunk.ErrNoSpace or chunk.ErrDamaged, or with another error if a
-// chunkserver failed in another way.
+// I/O survives the failure of chunkservers and of the metadata leader: a request waits until
+// its context ends. It fails permanently with ErrDetached, chunk.ErrNoSpace, chunk.ErrDamaged,
+// or any other error that a chunkserver reports.
 type Volume struct {
 	session    *Session
 	volume     wire.Volume
 	readOnly   bool
 	attachment *attachment
 	locks      *rangeLock
-	data       *Diff // where there is any
-	requests   tally // under way, including changes that their callers have given up
+	data       *Diff // the ranges that hold data
+	requests   tally // in flight, including changes that their callers have canceled
 	traffic    meter.Traffic
 	pace       atomic.Pointer[pace] // nil: there is no limit
 
-	ctx    context.Context // of changes that their callers have given up
+	ctx    context.Context // for changes that their callers have canceled
 	cancel context.CancelFunc
 }
 
@@ -92,20 +88,21 @@ func newVolume(s *Session, opened wire.Opened, readOnly bool) *Volume {
 	return v
 }
 
-// Line is what a client that loses the volume has to name to get it back; see wire.Open.
+// Line returns the ID that a client must present to reopen the volume after losing it. See
+// wire.Open.
 func (v *Volume) Line() uint64 { return cmp.Or(v.attachment.line, v.attachment.id) }
 
-// Life ends when the volume is detached. Its cause, an ErrDetached, says why.
+// Life returns a context that ends when the volume is detached. Its cause wraps ErrDetached.
 func (v *Volume) Life() context.Context { return v.attachment.life }
 
-// Size is the length of the volume in bytes as of its attachment.
+// Size returns the volume's length in bytes at the time it was attached.
 func (v *Volume) Size() uint64 { return v.volume.Size }
 
 // ReadOnly reports whether the volume refuses changes.
 func (v *Volume) ReadOnly() bool { return v.readOnly }
 
-// WriteAt stores p at off. When it returns nil, p is durable on every copy;
-// when it fails, any part of p may have been stored. It does not keep p.
+// WriteAt stores p at off. On success p is durable on every replica; on failure any part of p
+// may have been stored. It does not retain p.
 func (v *Volume) WriteAt(ctx context.Context, p []byte, off uint64) error {
 	if v.traffic.Write(len(p)) {
 		defer v.session.writes.Since(time.Now())
@@ -120,8 +117,7 @@ func (v *Volume) WriteAt(ctx context.Context, p []byte, off uint64) error {
 	return nil
 }
 
-// Zero makes n bytes at off read as zeros and gives up the space of whole
-// blocks.
+// Zero makes n bytes at off read as zeros, and frees the whole blocks among them.
 func (v *Volume) Zero(ctx context.Context, off, n uint64) error {
 	v.traffic.Write(0)
 	end, err := v.begin(off, n)
@@ -134,8 +130,7 @@ func (v *Volume) Zero(ctx context.Context, off, n uint64) error {
 	return nil
 }
 
-// Discard makes the whole blocks within n bytes at off read as zeros and
-// gives up their space.
+// Discard frees the whole blocks within n bytes at off. They then read as zeros.
 func (v *Volume) Discard(ctx context.Context, off, n uint64) error {
 	v.traffic.Write(0)
 	end, err := v.begin(off, n)
@@ -149,17 +144,15 @@ func (v *Volume) Discard(ctx context.Context, off, n uint64) error {
 	return nil
 }
 
-// Sync reports whether the volume is still attached: whatever was written is
-// durable already.
+// Sync only checks that the volume is still attached, because every write is already durable.
 func (v *Volume) Sync(context.Context) error { return v.attachment.err() }
 
-// Close waits for the requests under way and gives the volume back to the
-// cluster. If ctx ends before, the volume is detached all the same, and the
-// cluster will have to fence it before it has another writer.
+// Close waits for in-flight requests and releases the attachment. If ctx ends first, the volume
+// is still detached, but the cluster must fence it before another writer can attach.
 func (v *Volume) Close(ctx context.Context) error { return v.close(ctx, false) }
 
-// Finish is Close for a disk that has said that it is done. Another disk that waits for that
-// can then take its place.
+// Finish is Close for a disk whose client has disconnected cleanly. A disk that waits to replace
+// it can then proceed.
 func (v *Volume) Finish(ctx context.Context) error { return v.close(ctx, true) }
 
 func (v *Volume) close(ctx context.Context, done bool) error {
@@ -176,10 +169,10 @@ func (v *Volume) close(ctx context.Context, done bool) error {
 	return err
 }
 
-// release gives the volume back when no request is under way.
+// release waits for in-flight requests, then releases the attachment at the leader.
 func (v *Volume) release(ctx context.Context, done bool) error {
 	if err := v.requests.wait(ctx); err != nil {
-		return fmt.Errorf("close volume %d with requests under way: %w", v.volume.ID, err)
+		return fmt.Errorf("close volume %d with requests in flight: %w", v.volume.ID, err)
 	}
 	if v.attachment.id == 0 || v.attachment.err() != nil {
 		return nil
@@ -195,7 +188,7 @@ func (v *Volume) release(ctx context.Context, done bool) error {
 
 var errClosed = errors.New("closed")
 
-// begin checks a range and counts a request in. It returns the range's end.
+// begin validates a range, registers an in-flight request and returns the range's end.
 func (v *Volume) begin(off, n uint64) (end uint64, err error) {
 	if off > v.volume.Size || n > v.volume.Size-off {
 		return 0, fmt.Errorf("%w: the volume has %d bytes", chunk.ErrInvalid, v.volume.Size)

@@ -167,8 +167,8 @@ func TestClosedVolume(t *testing.T) {
 	}
 }
 
-// A refusal of a chunkserver that is for good is passed up as what it is, and only being
-// fenced ends the attachment.
+// A permanent error from a chunkserver reaches the caller unchanged. Only fencing ends the
+// attachment.
 func TestRefusalsArePassedUp(t *testing.T) {
 	t.Parallel()
 	for _, refusal := range []error{chunk.ErrNoSpace, chunk.ErrDamaged, chunk.ErrInvalid} {
@@ -194,7 +194,7 @@ func TestRefusalsArePassedUp(t *testing.T) {
 	}
 }
 
-// A full chunkserver is asked again for a while: the copyset may go on without it.
+// A full chunkserver is retried for a while, because the copyset may drop it.
 func TestFullChunkserverIsAskedAgain(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 8*mib, chunk.Layout{})

@@ -12,25 +12,25 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// mapPause is the least time between two readings of the map.
+// mapPause is the minimum interval between two fetches of the map.
 const mapPause = 20 * time.Millisecond
 
-// atlas holds the newest known map of copysets.
+// mapCache caches the newest known map of copysets.
 //
-// Invariant: no copyset's epoch ever goes back. A primary of an earlier epoch
-// may not know what later ones have acknowledged.
-type atlas struct {
+// Invariant: a copyset's epoch never decreases. The primary of an earlier epoch may not have
+// the writes that later ones acknowledged.
+type mapCache struct {
 	ask func(context.Context) (wire.Map, error) // reads the map from the leader
 
 	newest   atomic.Pointer[wire.Map]
 	readings flight[*wire.Map]
 
-	mu       sync.Mutex    // held to replace what follows, and newest
-	replaced chan struct{} // closed when newest is replaced; nil while nobody waits for it
+	mu       sync.Mutex    // guards replaced and stores to newest
+	replaced chan struct{} // closed when newest is replaced; nil while there is no waiter
 }
 
-// read gets the leader's present map.
-func (a *atlas) read(ctx context.Context) (*wire.Map, error) {
+// read fetches the leader's current map.
+func (a *mapCache) read(ctx context.Context) (*wire.Map, error) {
 	next, err := a.ask(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("read the map of copysets: %w", err)
@@ -38,8 +38,8 @@ func (a *atlas) read(ctx context.Context) (*wire.Map, error) {
 	return a.take(next)
 }
 
-// take makes next the newest map, but for copysets of which it knows less.
-func (a *atlas) take(next wire.Map) (*wire.Map, error) {
+// take installs next as the newest map, keeping cached copysets that have a higher epoch.
+func (a *mapCache) take(next wire.Map) (*wire.Map, error) {
 	if n := len(next.Copysets); n == 0 || n&(n-1) != 0 {
 		return nil, fmt.Errorf("%w: the map has %d copysets", wire.ErrUnavailable, n)
 	}
@@ -60,8 +60,8 @@ func (a *atlas) take(next wire.Map) (*wire.Map, error) {
 	return &next, nil
 }
 
-// correct takes in the configuration of one copyset, and reports whether it is new.
-func (a *atlas) correct(config chunk.Copyset) bool {
+// correct updates one copyset's configuration, and reports whether that was newer.
+func (a *mapCache) correct(config chunk.Copyset) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	next := *a.newest.Load()
@@ -75,7 +75,7 @@ func (a *atlas) correct(config chunk.Copyset) bool {
 }
 
 // replace makes next the newest map. mu must be held.
-func (a *atlas) replace(next *wire.Map) {
+func (a *mapCache) replace(next *wire.Map) {
 	a.newest.Store(next)
 	if a.replaced != nil {
 		close(a.replaced)
@@ -84,7 +84,7 @@ func (a *atlas) replace(next *wire.Map) {
 }
 
 // changed returns a channel that is closed when the newest map is replaced.
-func (a *atlas) changed() <-chan struct{} {
+func (a *mapCache) changed() <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.replaced == nil {
@@ -93,7 +93,7 @@ func (a *atlas) changed() <-chan struct{} {
 	return a.replaced
 }
 
-// reread begins to read the map, or joins the reading under way.
-func (a *atlas) reread(ctx context.Context, run *sync.WaitGroup) *attempt[*wire.Map] {
+// reread starts a fetch of the map, or joins the one in flight.
+func (a *mapCache) reread(ctx context.Context, run *sync.WaitGroup) *attempt[*wire.Map] {
 	return a.readings.begin(ctx, run, a.read)
 }
