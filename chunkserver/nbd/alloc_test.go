@@ -1,5 +1,3 @@
-//go:build !race
-
 package nbd
 
 import (
@@ -9,9 +7,10 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/internal/race"
 )
 
-// instant is an export whose requests end as they begin.
+// instant is an export whose requests complete immediately.
 type instant struct{ *shelf }
 
 func (i instant) Open(ctx context.Context, name string) (Device, error) {
@@ -32,6 +31,9 @@ func (instantDevice) StartWrite(_ context.Context, _ []byte, _ int64, done func(
 }
 
 func TestSmallRequestsCostNoMemory(t *testing.T) {
+	if race.Enabled {
+		t.Skip("the race detector empties pools at random")
+	}
 	address, _ := serve(t, &Server{Exports: instant{newShelf(t, map[string]*memory{"m": newMemory(1 << 20)})}})
 	c := open(t, address, "m", false)
 	for _, test := range []struct {

@@ -13,10 +13,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
 
-// BenchmarkRead and BenchmarkWrite move 4 KiB per operation over a unix
-// socket, with a given number of requests in flight. BenchmarkSocket is what
-// they are to be compared with: the bytes of a read, from a peer that doesn't
-// look at them.
+// BenchmarkRead and BenchmarkWrite move 4 KiB per operation over a Unix socket, with a given
+// number of requests in flight. BenchmarkSocket is the baseline: the bytes of a read, from a peer
+// that does not parse them.
 func BenchmarkRead(b *testing.B)  { benchmark(b, cmdRead) }
 func BenchmarkWrite(b *testing.B) { benchmark(b, cmdWrite) }
 

@@ -11,20 +11,20 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// Memory bounds what servers take for requests that have been read and not answered. One half
-// is dealt out: every connection has its seat, which no other can use up. So every connection
-// goes on, whatever others ask for and do not take. The other half is lent: a connection may
-// have as much as an eighth of what the others have left of it.
+// Memory bounds the buffers of in-flight requests. Half of it is divided into seats, a fixed
+// reservation per connection, so that every connection makes progress even if other clients
+// stop reading replies. The other half is shared: a connection may borrow up to an eighth of
+// what the others have left.
 type Memory struct {
-	seats  int64 // connections that there is room for
+	seats  int64 // maximum number of connections
 	taken  atomic.Int64
-	shared int64 // bytes to be lent
+	shared int64 // bytes that connections can borrow
 	lent   atomic.Int64
 }
 
 const (
-	// seat is the memory for data that a connection has for itself. Larger requests
-	// pass through it in parts, if there is no other.
+	// seat is the buffer memory reserved for each connection. If no more can be borrowed, a
+	// larger request passes through it in parts.
 	seat = 64 << 10
 
 	defaultMemory = 512 << 20
@@ -36,34 +36,33 @@ const (
 
 var errFull = errors.New("nbd: server is full")
 
-// NewMemory returns a Memory of so many bytes. It has room for one connection for each 256
-// KiB.
+// NewMemory returns a Memory of the given size. It admits one connection per 256 KiB.
 func NewMemory(bytes int64) *Memory {
 	return &Memory{seats: bytes / 2 / (seat + readAheadSize), shared: bytes / 2}
 }
 
-// common is the memory of servers that are given none.
+// common is shared by all servers whose Memory is nil.
 var common = NewMemory(defaultMemory)
 
-// Connections returns how many connections have opened an export, and how many can. A nil
-// Memory stands for that of servers that are given none.
+// Connections returns the current and the maximum number of connections with an open export.
+// A nil Memory stands for the default one.
 func (m *Memory) Connections() (now, most int64) {
 	m = cmp.Or(m, common)
 	return m.taken.Load(), m.seats
 }
 
-// join gives a connection its seat.
+// join reserves a seat for a connection.
 func (m *Memory) join(maxRequests int) (*budget, error) {
 	if m.taken.Add(1) > m.seats {
 		m.taken.Add(-1)
-		return nil, fmt.Errorf("%w: its memory has room for %d connections; give it more, or connect to another one", errFull, m.seats)
+		return nil, fmt.Errorf("%w: its memory allows %d connections; raise --nbd-memory or use another gateway", errFull, m.seats)
 	}
 	b := &budget{memory: m, maxRequests: maxRequests}
 	b.released.L = &b.mu
 	return b, nil
 }
 
-// lend lends a connection n bytes more than it has borrowed, if that is fair.
+// lend lends n more bytes to a connection, if that stays within its fair share.
 func (m *Memory) lend(borrowed, n int64) bool {
 	if borrowed+n > scarceLoan && buffer.Scarce() {
 		return false
@@ -79,8 +78,8 @@ func (m *Memory) lend(borrowed, n int64) bool {
 	}
 }
 
-// budget bounds what one connection has in flight. Only the connection's reader
-// acquires. It waits for nobody but the connection's own requests.
+// budget bounds one connection's in-flight requests and bytes. Only the connection's reader
+// acquires, and it waits only for the connection's own requests.
 type budget struct {
 	memory      *Memory
 	maxRequests int
@@ -91,15 +90,14 @@ type budget struct {
 	bytes    int64
 }
 
-// acquire waits until a request may be in flight whose data takes so many bytes, which is a
-// power of two or none. It returns how much memory the request has: less than that only if
-// nothing else is in flight.
+// acquire waits until a request with the given buffer size, a power of two or zero, is admitted.
+// It returns the size granted, which is smaller only if nothing else is in flight.
 func (b *budget) acquire(bytes int64) (got int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	ended := false
 	for b.requests > 0 && (b.requests >= b.maxRequests || !b.take(bytes)) {
-		if !ended { // or what it waits for might not have been sent
+		if !ended { // send deferred requests first, or the wait might never end
 			b.mu.Unlock()
 			turn.End()
 			b.mu.Lock()
@@ -117,7 +115,7 @@ func (b *budget) acquire(bytes int64) (got int64) {
 	return bytes
 }
 
-// take adds n bytes to those in flight, if there is room. mu must be held.
+// take adds n in-flight bytes if they fit. mu must be held.
 func (b *budget) take(n int64) bool {
 	if more := borrowed(b.bytes+n) - borrowed(b.bytes); more > 0 && !b.memory.lend(borrowed(b.bytes), more) {
 		return false
@@ -126,7 +124,7 @@ func (b *budget) take(n int64) bool {
 	return true
 }
 
-// release gives back what one acquire took.
+// release undoes one acquire.
 func (b *budget) release(bytes int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -136,8 +134,8 @@ func (b *budget) release(bytes int64) {
 	b.released.Signal()
 }
 
-// leave gives the seat to whoever comes next, when nothing is in flight any more.
+// leave frees the seat. No request may be in flight.
 func (b *budget) leave() { b.memory.taken.Add(-1) }
 
-// borrowed is how much of the bytes in flight has no place on the connection's seat.
+// borrowed returns how many of the in-flight bytes exceed the connection's seat.
 func borrowed(bytes int64) int64 { return max(0, bytes-seat) }

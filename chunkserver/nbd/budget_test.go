@@ -9,21 +9,23 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
 
-// memoryFor is memory for a number of connections, and so many bytes to be lent.
+// memoryFor returns a Memory with the given connection limit and shared bytes.
 func memoryFor(connections, shared int64) *Memory {
 	return &Memory{seats: connections, shared: shared}
 }
 
-// random returns n bytes that are always the same.
+// random returns n deterministic pseudorandom bytes.
 func random(n int) []byte {
 	p := make([]byte, n)
 	rand.NewChaCha8([32]byte{}).Read(p)
 	return p
 }
 
-// TestFull: a connection for which there is no memory is told so, and the log, too.
+// A connection beyond the memory limit is rejected, and that is logged.
 func TestFull(t *testing.T) {
 	t.Parallel()
 	exports := newShelf(t, map[string]*memory{"disk": newMemory(4096)})
@@ -32,7 +34,7 @@ func TestFull(t *testing.T) {
 	first := open(t, address, "disk", false)
 	second := dial(t, address, modern)
 	second.want(optGo, goData("disk"), repErrPolicy)
-	if !strings.Contains(lines(), "room for 1 connections") {
+	if !strings.Contains(lines(), "allows 1 connections") {
 		t.Errorf("the log says:\n%s", lines())
 	}
 	first.conn.Close()
@@ -42,7 +44,7 @@ func TestFull(t *testing.T) {
 	})
 }
 
-// TestPartsMakeTheWhole: what finds no memory at once goes through in parts.
+// A request that does not fit in memory is transferred in parts.
 func TestPartsMakeTheWhole(t *testing.T) {
 	t.Parallel()
 	bothReplies(t, func(t *testing.T, structured bool) {
@@ -87,9 +89,9 @@ func TestPartsMakeTheWhole(t *testing.T) {
 	})
 }
 
-// TestHoardersStarveNobody: connections that ask for much and take nothing have a bounded
-// part of the memory. Others go on, and so do they when they take something.
-func TestHoardersStarveNobody(t *testing.T) {
+// Connections that request much and read no replies hold a bounded share of the memory. Others
+// make progress, and so do they once they read.
+func TestHoardersDoNotStarveOthers(t *testing.T) {
 	t.Parallel()
 	const hoarders, shared, length, asked = 10, 4 << 20, 512 << 10, 8
 	disk := newMemory(length)
@@ -132,4 +134,24 @@ func TestHoardersStarveNobody(t *testing.T) {
 	}
 	other.conn.Close()
 	eventually(t, "all memory is given back", func() bool { return common.lent.Load() == 0 && common.taken.Load() == 0 })
+}
+
+// Not parallel, because scarcity is global to the process.
+func TestScarceMemoryLimitsRequests(t *testing.T) {
+	b, err := NewMemory(defaultMemory).join(defaultMaxInFlight)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const request = 16 << 20
+	for _, tt := range []struct {
+		scarce bool
+		want   int64
+	}{{true, scarceLoan}, {false, request}} {
+		buffer.SetScarce(tt.scarce)
+		got := b.acquire(request)
+		b.release(got)
+		if got != tt.want {
+			t.Errorf("scarce=%v: got %d bytes, want %d", tt.scarce, got, tt.want)
+		}
+	}
 }

@@ -14,20 +14,20 @@ import (
 	"time"
 )
 
-// Client opens exports of a server, ours or any other that knows structured replies.
+// Client opens exports on any NBD server that supports structured replies.
 type Client struct {
 	Address string      // HOST:PORT, or the path of a Unix socket
-	TLS     *tls.Config // nil: the connections are not secured
+	TLS     *tls.Config // nil disables TLS
 }
 
 const (
 	connectTimeout = 5 * time.Second
-	// openTimeout is more than a server takes to open an export, or to say why not.
+	// openTimeout exceeds the time that a server takes to open or reject an export.
 	openTimeout = 40 * time.Second
 )
 
-// Open connects to an export. The error is ErrUnknownExport if there is none, ErrShutdown if no
-// server answers at present, or any other.
+// Open connects to an export. The error wraps ErrUnknownExport if the export does not exist, and
+// ErrShutdown if the server is currently unavailable.
 func (c Client) Open(ctx context.Context, export string) (*Remote, error) {
 	a, err := c.apply(ctx, export, (*application).structure)
 	if err != nil {
@@ -36,15 +36,15 @@ func (c Client) Open(ctx context.Context, export string) (*Remote, error) {
 	return newRemote(a), nil
 }
 
-// Bare is a connection to an export for somebody else who speaks the protocol, such as the kernel.
-// Replies are simple.
+// Bare is a negotiated connection to pass to another NBD implementation, such as the kernel's.
+// It uses simple replies.
 type Bare struct {
 	net.Conn
 	Size  uint64 // of the export, in bytes
-	Flags uint16 // of the export, as the protocol has them
+	Flags uint16 // the export's transmission flags
 }
 
-// Connect is Open for somebody else.
+// Connect is like Open, but leaves the transmission phase to the caller.
 func (c Client) Connect(ctx context.Context, export string) (Bare, error) {
 	a, err := c.apply(ctx, export, nil)
 	if err != nil {
@@ -53,7 +53,7 @@ func (c Client) Connect(ctx context.Context, export string) (Bare, error) {
 	return Bare{a.conn, a.size, a.flags}, nil
 }
 
-// apply connects to an export, and has prepare agree on more before it is opened.
+// apply connects and opens an export. If prepare is set, it negotiates further options first.
 func (c Client) apply(ctx context.Context, export string, prepare func(*application) error) (*application, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
@@ -61,7 +61,7 @@ func (c Client) apply(ctx context.Context, export string, prepare func(*applicat
 	if strings.Contains(c.Address, "/") {
 		network = "unix"
 	}
-	// A machine that is gone says nothing.
+	// Keepalive detects a server whose machine has died.
 	alive := net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}
 	conn, err := (&net.Dialer{Timeout: connectTimeout, KeepAliveConfig: alive}).DialContext(ctx, network, c.Address)
 	if err != nil {
@@ -70,7 +70,7 @@ func (c Client) apply(ctx context.Context, export string, prepare func(*applicat
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(longAgo) })
 	a := &application{conn: conn, in: newReader(conn), export: export}
 	err = a.run(ctx, c.TLS, prepare)
-	if !stop() { // the deadline is set or about to be: the connection is lost
+	if !stop() { // the deadline has been or will be set, so the connection is unusable
 		err = errors.Join(err, context.Cause(ctx))
 	}
 	if err != nil {
@@ -80,19 +80,19 @@ func (c Client) apply(ctx context.Context, export string, prepare func(*applicat
 	return a, nil
 }
 
-// application is the first phase of a connection, seen from the client.
+// application holds the client's side of the negotiation.
 type application struct {
 	conn   net.Conn
-	in     *bufio.Reader // what conn reads
+	in     *bufio.Reader // reads conn
 	export string
 
 	size       uint64
 	flags      uint16
-	allocation *uint32 // id of base:allocation, if the server tells of that
+	allocation *uint32 // ID of base:allocation; nil if the server lacks it
 }
 
-// lost is the error of a connection that has ended. If the server ended it because of our certificate,
-// another connection would end alike.
+// lost classifies the error of a broken connection. A rejected certificate is permanent, so it
+// does not become ErrShutdown.
 func lost(err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "remote error" {
@@ -101,10 +101,10 @@ func lost(err error) error {
 	return silence{err}
 }
 
-// silence is ErrShutdown of a server that doesn't say so itself.
+// silence is an ErrShutdown inferred from a network error.
 type silence struct{ why error }
 
-func (s silence) Error() string { return "no server answers: " + s.why.Error() }
+func (s silence) Error() string { return "server unreachable: " + s.why.Error() }
 
 func (s silence) Unwrap() []error { return []error{ErrShutdown, s.why} }
 
@@ -114,7 +114,7 @@ func (a *application) run(ctx context.Context, config *tls.Config, prepare func(
 		return lost(err)
 	}
 	if binary.BigEndian.Uint64(hello) != magicServer || binary.BigEndian.Uint64(hello[8:]) != magicOption {
-		return errors.New("it doesn't speak NBD")
+		return errors.New("not an NBD server")
 	}
 	if _, err := a.conn.Write(binary.BigEndian.AppendUint32(nil, handshakeFixedNewstyle|handshakeNoZeroes)); err != nil {
 		return lost(err)
@@ -129,7 +129,7 @@ func (a *application) run(ctx context.Context, config *tls.Config, prepare func(
 			return err
 		}
 	}
-	data := binary.BigEndian.AppendUint16(appendString(nil, a.export), 0) // no information besides
+	data := binary.BigEndian.AppendUint16(appendString(nil, a.export), 0) // no information requests
 	return a.option(optGo, data, func(kind uint32, data []byte) {
 		if kind == repInfo && len(data) == 12 && binary.BigEndian.Uint16(data) == infoExport {
 			a.size, a.flags = binary.BigEndian.Uint64(data[2:]), binary.BigEndian.Uint16(data[10:])
@@ -142,13 +142,13 @@ func (a *application) info() Info {
 	return Info{Size: int64(a.size), ReadOnly: a.flags&exportReadOnly != 0, Single: a.flags&exportCanMultiConn == 0}
 }
 
-// secure begins TLS.
+// secure negotiates STARTTLS.
 func (a *application) secure(ctx context.Context, config *tls.Config) error {
 	if err := a.option(optStartTLS, nil, nil); err != nil {
 		return err
 	}
 	if a.in.Buffered() > 0 {
-		return errors.New("the server goes on before TLS has begun")
+		return errors.New("the server sent data before the TLS handshake")
 	}
 	conn := tls.Client(a.conn, config)
 	err := conn.HandshakeContext(ctx)
@@ -156,13 +156,13 @@ func (a *application) secure(ctx context.Context, config *tls.Config) error {
 		return lost(err)
 	}
 	if err != nil {
-		return fmt.Errorf("secure the connection: %w", err)
+		return fmt.Errorf("TLS handshake: %w", err)
 	}
 	a.conn, a.in = conn, newReader(conn)
 	return nil
 }
 
-// structure has replies be structured, and tell where there is data, if the server can.
+// structure negotiates structured replies and, if available, base:allocation.
 func (a *application) structure() error {
 	if err := a.option(optStructuredReply, nil, nil); err != nil {
 		return err
@@ -176,7 +176,7 @@ func (a *application) structure() error {
 	})
 }
 
-// option sends an option, and hands each reply but the last to take.
+// option sends an option, and passes each reply except the last to take.
 func (a *application) option(option uint32, data []byte, take func(kind uint32, data []byte)) error {
 	message := binary.BigEndian.AppendUint64(nil, magicOption)
 	message = binary.BigEndian.AppendUint32(message, option)
@@ -191,7 +191,7 @@ func (a *application) option(option uint32, data []byte, take func(kind uint32, 
 		}
 		kind, length := binary.BigEndian.Uint32(head[12:]), binary.BigEndian.Uint32(head[16:])
 		if magic := binary.BigEndian.Uint64(head); magic != magicReply || length > maxOption {
-			return fmt.Errorf("the server answers with %#x and %d bytes", magic, length)
+			return fmt.Errorf("invalid option reply: magic %#x, length %d", magic, length)
 		}
 		data := make([]byte, length)
 		if _, err := io.ReadFull(a.in, data); err != nil {
@@ -208,7 +208,7 @@ func (a *application) option(option uint32, data []byte, take func(kind uint32, 
 	}
 }
 
-// refusal is the error that a server's reply to an option stands for.
+// refusal converts an error reply to an option into an error.
 func refusal(kind uint32, text string) error {
 	switch kind {
 	case repErrUnknown:
@@ -216,12 +216,12 @@ func refusal(kind uint32, text string) error {
 	case repErrShutdown:
 		return told(ErrShutdown, text)
 	case repErrTLSRequired:
-		return told(errors.New("the server takes secured connections only"), text)
+		return told(errors.New("the server requires TLS"), text)
 	}
-	return told(errors.New("the server refuses that"), text)
+	return told(errors.New("the server rejected the request"), text)
 }
 
-// told adds to an error what a server has said, unless that says the same.
+// told appends the server's message to err, unless it is redundant.
 func told(err error, text string) error {
 	text = strings.ToValidUTF8(text, "?")
 	if text == "" || text == err.Error() {

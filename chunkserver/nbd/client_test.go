@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// patience is how long a test waits for what must happen.
+// patience bounds every wait in these tests.
 const patience = time.Minute
 
 // serve runs the server on a unix socket until the test ends, or stop.
@@ -61,7 +61,7 @@ func serve(tb testing.TB, s *Server) (address string, stop func()) {
 	return address, stop
 }
 
-// client speaks the protocol as raw as a test wants it.
+// client is a low-level NBD client that can also violate the protocol.
 type client struct {
 	tb         testing.TB
 	conn       net.Conn

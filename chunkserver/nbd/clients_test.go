@@ -14,8 +14,7 @@ import (
 	"time"
 )
 
-// program runs a client that nobody here wrote. A machine without it skips the
-// test, unless it is the one whose verdict counts.
+// program runs a third-party NBD client. If that is missing, the test is skipped, except in CI.
 func program(t *testing.T, name string, args ...string) (output string, err error) {
 	t.Helper()
 	path, err := exec.LookPath(name)
@@ -31,7 +30,7 @@ func program(t *testing.T, name string, args ...string) (output string, err erro
 	return string(out), err
 }
 
-// mustRun is program for what must succeed.
+// mustRun is like program, but fails the test on error.
 func mustRun(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	out, err := program(t, name, args...)
@@ -110,7 +109,7 @@ func TestNbdinfo(t *testing.T) {
 	if len(extents) != 3 || extents[1].Offset != 4096 || extents[1].Length != 8192 || extents[1].Type != 0 || extents[2].Type != 3 {
 		t.Errorf("map: %+v", extents)
 	}
-	if out, err := program(t, "nbdinfo", uri(address, "nobody")); err == nil || !strings.Contains(out, "No such file or directory for export") {
+	if out, err := program(t, "nbdinfo", uri(address, "absent")); err == nil || !strings.Contains(out, "No such file or directory for export") {
 		t.Errorf("unknown export: %v, %s", err, out)
 	}
 }
@@ -184,8 +183,7 @@ func boolBytes(bs []bool) []byte {
 	return out
 }
 
-// TestQemuIO writes patterns, zeroes with and without unmap, discards and
-// meets errors of the device.
+// TestQemuIO covers writes, zeroing with and without unmap, discards and device errors.
 func TestQemuIO(t *testing.T) {
 	t.Parallel()
 	disk := newMemory(8 << 20)

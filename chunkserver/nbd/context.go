@@ -8,32 +8,32 @@ import (
 	"slices"
 )
 
-// A metadata context tells something about the blocks of an export. Every export has
-// base:allocation, which a Device tells by its Extents. An Exports may know more.
+// A metadata context reports a property of an export's blocks. Every export has base:allocation,
+// which comes from the Device's Extents. An Exports may add more.
 
 // Describer is an Exports with further metadata contexts.
 type Describer interface {
-	// Contexts returns the names of the contexts of an export that a query stands for. One
-	// that asks for a list may also be the beginning of names, or empty. A name in the answer
-	// to an empty one may stand for several: it is a query for these.
+	// Contexts returns the names of an export's contexts that match a query. If list is set, the
+	// query may also be a prefix, or empty. A name returned for the empty query may itself be a
+	// query that matches several contexts.
 	Contexts(ctx context.Context, export, query string, list bool) ([]string, error)
 
 	// Describe opens a context of a device that Open has returned for the export.
 	Describe(ctx context.Context, d Device, name string) (Context, error)
 }
 
-// Context tells about a device by a metadata context. It is closed before the device.
+// Context is an open metadata context of a device. It is closed before the device.
 type Context interface {
-	// Status describes the range from off on, in order and without gaps. It may stop early,
-	// after at least one Status. It is called as the methods of a Device are.
+	// Status describes n bytes at off, in order and without gaps. It may stop early, after at
+	// least one Status. The rules for calling a Device's methods apply.
 	Status(ctx context.Context, off, n int64) ([]Status, error)
 	Close() error
 }
 
-// Status is a run of bytes that are alike.
+// Status is a run of bytes with the same flags.
 type Status struct {
 	Length int64  // in bytes, at least 1
-	Flags  uint32 // their meaning is the context's
+	Flags  uint32 // defined by the context
 }
 
 // allocation is the context base:allocation of a device.
@@ -59,8 +59,8 @@ func (a allocation) Status(ctx context.Context, off, n int64) ([]Status, error) 
 
 func (allocation) Close() error { return nil }
 
-// selection is the contexts that a client has selected for an export. The place of each is its
-// id, less one.
+// selection is the contexts that a client has selected for an export. A context's ID is its index
+// plus one.
 type selection struct {
 	export string
 	names  []string
@@ -69,12 +69,12 @@ type selection struct {
 // maxContexts bounds the contexts that are selected at a time. Each may need another device.
 const maxContexts = 8
 
-// metaContexts lists or selects contexts. Queries of namespaces that nobody here knows are
-// passed over, as the protocol wants it.
+// metaContexts lists or selects contexts. It ignores unknown namespaces, as the protocol
+// requires.
 func (n *negotiation) metaContexts(ctx context.Context, option uint32, d *decoder) error {
 	list := option == optListMetaContext
 	if !list {
-		n.selected = selection{} // also if this fails
+		n.selected = selection{} // even if this option fails
 	}
 	export := d.string()
 	var queries []string
@@ -101,7 +101,7 @@ func (n *negotiation) metaContexts(ctx context.Context, option uint32, d *decode
 	if describer, ok := n.exports.(Describer); ok {
 		for _, query := range queries {
 			if query == "" && !all {
-				continue // it stands for nothing
+				continue // matches nothing
 			}
 			more, err := describer.Contexts(ctx, export, query, list)
 			if err != nil {
@@ -114,7 +114,7 @@ func (n *negotiation) metaContexts(ctx context.Context, option uint32, d *decode
 		if slices.Contains(names[:i], name) {
 			continue
 		}
-		id := uint32(0) // of no meaning in a list
+		id := uint32(0) // unused in a list
 		if !list {
 			if n.selected.names = append(n.selected.names, name); len(n.selected.names) > maxContexts {
 				n.selected = selection{}
@@ -146,7 +146,7 @@ func (s *session) describe(ctx context.Context, exports Exports, selected select
 	return nil
 }
 
-// close ends the use of the device, and of what describes it.
+// close closes the contexts and the device.
 func (s *session) close(done bool) error {
 	var errs []error
 	for _, c := range s.contexts {
@@ -155,7 +155,7 @@ func (s *session) close(done bool) error {
 	return errors.Join(append(errs, s.device.Close(done))...)
 }
 
-// blockStatus has each context that was selected describe the range.
+// blockStatus queries each selected context for the request's range.
 func (t *transmission) blockStatus(ctx context.Context, r *request) error {
 	limit := maxExtents
 	if r.flags&flagReqOne != 0 {
@@ -180,7 +180,7 @@ func (t *transmission) blockStatus(ctx context.Context, r *request) error {
 	return nil
 }
 
-// merge gathers the descriptors of a reply, neighbours that are alike as one.
+// merge builds the descriptors of a reply, joining adjacent runs with equal flags.
 func merge(runs []Status, length int64, limit int) (merged []Status, err error) {
 	for left := length; left > 0 && len(runs) > 0; runs = runs[1:] {
 		run := runs[0]

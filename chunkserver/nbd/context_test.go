@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// describedShelf is a shelf with a context for each even number, which says so of 100 bytes.
+// describedShelf has a context for each even number, which reports that number for 100 bytes.
 type describedShelf struct {
 	*shelf
 	open atomic.Int64 // contexts
@@ -49,7 +49,7 @@ func (e even) Status(context.Context, int64, int64) ([]Status, error) {
 
 func (e even) Close() error { e.shelf.open.Add(-1); return nil }
 
-// A client is told by each context that it has selected, in the order in which it was answered.
+// BLOCK_STATUS reports every selected context, in the order of selection.
 func TestSeveralContexts(t *testing.T) {
 	t.Parallel()
 	exports := &describedShelf{shelf: twoExports(t)}

@@ -2,19 +2,19 @@ package nbd
 
 import "context"
 
-// Exports is what a server offers. Its methods are called concurrently.
+// Exports is the set of devices that a server offers. Its methods are called concurrently.
 type Exports interface {
-	// List returns the names of the exports that clients may be told of.
+	// List returns the names of the exports that the client may see.
 	List(ctx context.Context) ([]string, error)
 
 	// Stat describes an export without opening it.
 	// The error is ErrUnknownExport if there is none of that name.
 	Stat(ctx context.Context, name string) (Info, error)
 
-	// Open gives a connection its device. ctx ends when Open has returned. Clients open an
-	// export several times and spread their requests, so all devices of one name must see each
-	// other's writes at once. Errors are ErrUnknownExport, ErrBusy, ErrShutdown or any other.
-	// The client learns them as a refusal with the error's text.
+	// Open opens a device for one connection. ctx ends when Open returns. Clients spread their
+	// requests over several connections, so all devices of one name must see each other's writes
+	// immediately. The client receives an error's text, with a reply type that reflects
+	// ErrUnknownExport, ErrBusy or ErrShutdown.
 	Open(ctx context.Context, name string) (Device, error)
 }
 
@@ -22,67 +22,64 @@ type Exports interface {
 type Info struct {
 	Size     int64 // in bytes
 	ReadOnly bool
-	Single   bool // has one connection at a time: clients aren't told to spread requests
+	Single   bool // serves one connection at a time, so multi-conn is not advertised
 }
 
-// Device is an open export. Except for Close its methods are called
-// concurrently, with ranges of at least one byte that lie within Size; they
-// return soon after ctx has ended. An error that wraps one of this package's
-// reaches the client with its meaning, any other as an input/output error.
+// Device is an open export. Except for Close, its methods are called concurrently, with nonempty
+// ranges within Size, and must return soon after ctx ends. An error that wraps one of this
+// package's is sent with the matching error number, and any other as EIO.
 type Device interface {
 	// Info describes the device. It does not change while it is open.
 	Info() Info
 
-	// Life ends when nothing can be done with the device any more. Its cause tells why. The
-	// connection ends with it.
+	// Life returns a context that ends, with a cause, when the device becomes permanently
+	// unusable. The server then closes the connection.
 	Life() context.Context
 
-	// Read returns the n bytes that the device holds from off on, in memory
-	// of package buffer, which is given back when they have been sent.
+	// Read returns the n bytes at off, in memory from package buffer. The server recycles that
+	// after sending it.
 	Read(ctx context.Context, off, n int64) ([]byte, error)
 
-	// WriteAt stores p at off. It neither changes nor keeps p.
+	// WriteAt stores p at off. It must not modify or retain p.
 	WriteAt(ctx context.Context, p []byte, off int64) error
 
-	// Flush makes durable every change that has returned before, through
-	// whichever device of the same export.
+	// Flush makes all completed changes durable, including those made through other devices of
+	// the same export.
 	Flush(ctx context.Context) error
 
-	// Discard says that nobody needs n bytes at off any more. They may read
-	// as anything until they are written again.
+	// Discard trims n bytes at off. Their content is undefined until they are written again.
 	Discard(ctx context.Context, off, n int64) error
 
-	// Zero makes n bytes at off read as zeroes, faster than WriteAt of as
-	// many zeroes. With punch their space may be given up; without it a
-	// later write to them must not fail for lack of space.
+	// Zero makes n bytes at off read as zeroes, faster than writing them. With punch it may free
+	// their space; without, a later write to them must not fail for lack of space.
 	Zero(ctx context.Context, off, n int64, punch bool) error
 
-	// Extents describes the range from off on, in order and without gaps.
+	// Extents describes n bytes at off, in order and without gaps.
 	// It may stop early, after at least one extent.
 	Extents(ctx context.Context, off, n int64) ([]Extent, error)
 
-	// Close ends the use of the device, after every other call has returned. done reports that
-	// the client has said that it is done, instead of being cut off.
+	// Close is called after every other call has returned. done reports that the client
+	// disconnected cleanly, with DISC.
 	Close(done bool) error
 }
 
-// Prompt is a Device that can begin requests without waiting for them. A start reports false, and
-// has done nothing, if it would have to wait. Else done is told once what Read or WriteAt would
-// return, maybe before the start returns. Neither waits for anything. What StartWrite has written
-// needs no Flush. Requests may be put off to the end of the caller's turn: see package turn.
+// Prompt is a Device with asynchronous reads and writes. A Start method returns false, with no
+// effect, if it would have to block. Otherwise it calls done once with the result, possibly before
+// it returns. Neither may block. A completed StartWrite is durable without a Flush. Requests may
+// be deferred to the end of the caller's turn (see package turn).
 type Prompt interface {
 	StartRead(ctx context.Context, off, n int64, done func([]byte, error)) bool
 	StartWrite(ctx context.Context, p []byte, off int64, done func(error)) bool
 }
 
-// Paced is a Device whose clients may go only so fast.
+// Paced is a Device with a rate limit.
 type Paced interface {
-	// Pace waits until the client may make another request, with n bytes of data. Meanwhile
-	// nothing else is read from the connection, and the request takes no memory.
+	// Pace waits until the limit admits a request with n bytes of data. Meanwhile the server
+	// reads nothing from the connection, and the request holds no buffer.
 	Pace(ctx context.Context, n int64) error
 }
 
-// Extent is a run of bytes that are alike.
+// Extent is a run of bytes with the same allocation status.
 type Extent struct {
 	Length int64 // in bytes, at least 1
 	Hole   bool  // takes no space

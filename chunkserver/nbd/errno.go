@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// The errors that an Exports or a Device may return, wrapped or bare, to have
-// a client told more than that something went wrong.
+// Errors that an Exports or a Device can return or wrap to send the client a specific error
+// code.
 var (
 	ErrInvalid       = errors.New("nbd: invalid request")
 	ErrReadOnly      = errors.New("nbd: export is read-only")
@@ -18,16 +18,14 @@ var (
 	ErrForbidden     = errors.New("nbd: export is not for this client")
 )
 
-// verdict is what a client is told of an error: the number in a reply to a
-// request, and the type of a reply to an option.
+// verdict maps an error to the error number for a request and the reply type for an option.
 type verdict struct {
 	err    error
 	errno  uint32
 	option uint32
 }
 
-// verdicts is searched from the top; otherwise speaks for the errors that are
-// not in it.
+// verdicts is searched in order. otherwise applies to errors that match no entry.
 var (
 	verdicts = []verdict{
 		{ErrInvalid, errnoInvalid, repErrInvalid},
@@ -38,13 +36,13 @@ var (
 		{ErrBusy, errnoIO, repErrPolicy},
 		{ErrForbidden, errnoPermission, repErrPolicy},
 		{errFull, errnoIO, repErrPolicy},
-		{context.Canceled, errnoShutdown, repErrShutdown}, // as the end of a connection does
+		{context.Canceled, errnoShutdown, repErrShutdown}, // the connection is ending
 		{context.DeadlineExceeded, errnoIO, repErrShutdown},
 	}
 	otherwise = verdict{nil, errnoIO, repErrUnknown}
 )
 
-func judge(err error) verdict {
+func classify(err error) verdict {
 	for _, v := range verdicts {
 		if errors.Is(err, v.err) {
 			return v
@@ -53,7 +51,7 @@ func judge(err error) verdict {
 	return otherwise
 }
 
-// message is the text of an error as the protocol allows it in a reply.
+// message returns an error's text, truncated to maxMessage and valid as UTF-8.
 func message(err error) string {
 	s := err.Error()
 	return strings.ToValidUTF8(s[:min(len(s), maxMessage)], "")

@@ -32,7 +32,7 @@ func TestVerdicts(t *testing.T) {
 	}
 	for _, test := range tests {
 		for _, err := range []error{test.err, fmt.Errorf("volume: %w", test.err)} {
-			if v := judge(err); v.errno != test.errno || v.option != test.option {
+			if v := classify(err); v.errno != test.errno || v.option != test.option {
 				t.Errorf("%v: errno %d, option reply %#x; want %d, %#x", err, v.errno, v.option, test.errno, test.option)
 			}
 		}

@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// script is a connection whose client has said everything beforehand and
-// takes every reply.
+// script is a connection with prerecorded client input that accepts every reply.
 type script struct {
 	net.Conn // nil: only what is below is called
 	said     *bytes.Reader
@@ -32,8 +31,8 @@ const (
 	fuzzMemory = 16 << 20 // an input may make the server take, over time
 )
 
-// play serves what the client has said and returns what it has heard. The
-// server must come to an end, soon and without taking much memory.
+// play serves the input and returns the server's output. The server must finish promptly and
+// with little memory.
 func play(t *testing.T, said ...[]byte) *bytes.Buffer {
 	s := &Server{
 		Exports: newShelf(t, map[string]*memory{"disk": newMemory(fuzzSize)}),
@@ -64,7 +63,7 @@ func FuzzNegotiate(f *testing.F) {
 	flags := []byte{0, 0, 0, modern}
 	for _, options := range [][][]byte{
 		{optionBytes(optGo, goData("disk", infoName, infoBlockSize))},
-		{optionBytes(optInfo, goData("nobody")), optionBytes(optList, nil), optionBytes(optAbort, nil)},
+		{optionBytes(optInfo, goData("absent")), optionBytes(optList, nil), optionBytes(optAbort, nil)},
 		{optionBytes(optExportName, []byte("disk"))},
 		{optionBytes(optStructuredReply, nil), optionBytes(optSetMetaContext, metaQuery("disk", baseAllocation, "x:")), optionBytes(optGo, goData("disk"))},
 		{optionBytes(optStructuredReply, nil), optionBytes(optListMetaContext, metaQuery("disk"))},
@@ -88,8 +87,7 @@ func FuzzNegotiate(f *testing.F) {
 	})
 }
 
-// FuzzTransmission throws bytes at an open export. With structured replies it
-// takes the answers apart.
+// FuzzTransmission sends arbitrary bytes to an open export, and parses any structured replies.
 func FuzzTransmission(f *testing.F) {
 	write := append(requestHeader(flagFUA, cmdWrite, 1, 100, 5), "hello"...)
 	for _, requests := range [][][]byte{

@@ -77,7 +77,7 @@ func (s *shelf) Open(_ context.Context, name string) (Device, error) {
 	return h, nil
 }
 
-// prompt is a handle that is a Prompt, now and then.
+// prompt is a handle that accepts some requests asynchronously.
 type prompt struct{ *handle }
 
 func (p prompt) StartRead(ctx context.Context, off, n int64, done func([]byte, error)) bool {

@@ -15,24 +15,24 @@ import (
 // session is what a client has negotiated.
 type session struct {
 	conn net.Conn
-	in   *bufio.Reader // what conn reads
+	in   *bufio.Reader // reads conn
 
 	export     string
 	device     Device  // nil until opened
-	budget     *budget // likewise
+	budget     *budget // nil until opened
 	info       Info
 	structured bool      // replies to requests are structured
-	contexts   []Context // what BLOCK_STATUS tells
+	contexts   []Context // reported by BLOCK_STATUS
 }
 
-// negotiation is a connection's first phase: the session in the making.
+// negotiation is a connection's first phase, which builds the session.
 type negotiation struct {
 	session
 	exports Exports
-	join    func() (*budget, error) // makes room for one more connection
-	out     *bufio.Writer           // its first error sticks and shows in Flush
+	join    func() (*budget, error) // reserves memory for the connection
+	out     *bufio.Writer           // Flush returns its first error
 
-	tls       *tls.Config // nil: there is none
+	tls       *tls.Config // nil if TLS is disabled
 	exportsOf func(net.Conn) Exports
 	secured   bool
 
@@ -40,7 +40,7 @@ type negotiation struct {
 	selected selection
 }
 
-// errAborted ends a negotiation in which the client has changed its mind.
+// errAborted means that the client sent ABORT.
 var errAborted = errors.New("client aborted the negotiation")
 
 // run answers options until a device is open.
@@ -82,8 +82,7 @@ func (n *negotiation) greet() error {
 	return nil
 }
 
-// next reads an option and its data. Options with more data than any of them
-// needs are refused here.
+// next reads an option and its data. It rejects options longer than maxOption itself.
 func (n *negotiation) next() (option uint32, data []byte, err error) {
 	for {
 		var header [16]byte
@@ -143,14 +142,14 @@ func (n *negotiation) answer(ctx context.Context, option uint32, data []byte) er
 		return nil
 	}
 	if err != nil {
-		n.reply(option, judge(err).option, []byte(message(err)))
+		n.reply(option, classify(err).option, []byte(message(err)))
 	} else {
 		n.reply(option, repAck, nil)
 	}
 	return nil
 }
 
-// exportName opens an export in the old way, which knows no refusal.
+// exportName handles the legacy EXPORT_NAME option, which has no error reply.
 func (n *negotiation) exportName(ctx context.Context, name string) error {
 	if len(name) > maxString {
 		return fmt.Errorf("export name of %d bytes", len(name))
@@ -181,8 +180,8 @@ func (n *negotiation) list(ctx context.Context, d *decoder) error {
 	return nil
 }
 
-// describe answers INFO and GO, which differ in that GO opens the export.
-// Block sizes are told to all clients, asked for or not, the name only on demand.
+// describe handles INFO and GO; GO also opens the export. It always sends the block sizes, and
+// the name only on request.
 func (n *negotiation) describe(ctx context.Context, option uint32, d *decoder) error {
 	name := d.string()
 	var wanted []uint16
@@ -218,7 +217,7 @@ func (n *negotiation) describe(ctx context.Context, option uint32, d *decoder) e
 	return nil
 }
 
-// open makes the export the session's.
+// open opens an export for the session.
 func (n *negotiation) open(ctx context.Context, name string) error {
 	budget, err := n.join()
 	if err != nil {
@@ -239,7 +238,7 @@ func (n *negotiation) open(ctx context.Context, name string) error {
 	return nil
 }
 
-// transmissionFlags tells what requests may be sent to an export.
+// transmissionFlags returns the flags that advertise an export's supported requests.
 func (n *negotiation) transmissionFlags(info Info) uint16 {
 	flags := exportHasFlags | exportSendFlush
 	if !info.Single {
@@ -280,8 +279,7 @@ func (n *negotiation) number64(v uint64) {
 	n.out.Write(binary.BigEndian.AppendUint64(n.out.AvailableBuffer(), v))
 }
 
-// decoder takes the data of an option apart. After its first error it returns
-// zero values only.
+// decoder parses an option's data. After the first error it returns only zero values.
 type decoder struct {
 	rest []byte
 	err  error
@@ -313,7 +311,7 @@ func (d *decoder) string() string {
 	return string(d.take(int(length)))
 }
 
-// end returns the first error, which may be that there is data left.
+// end returns the first error, or an error if data is left over.
 func (d *decoder) end() error {
 	if d.err == nil && len(d.rest) > 0 {
 		d.err = fmt.Errorf("%w: %d surplus bytes of option data", ErrInvalid, len(d.rest))

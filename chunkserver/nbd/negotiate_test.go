@@ -71,8 +71,8 @@ func TestOptions(t *testing.T) {
 			[]reply{{repInfo, exportInfo(1<<20, writable)}, {repInfo, blockSizes}, {repInfo, "\x00\x01disk"}, ack}},
 		{"INFO with structured replies", negotiateStructured, optInfo, goData("disk"),
 			[]reply{{repInfo, exportInfo(1<<20, writable|exportSendDF)}, {repInfo, blockSizes}, ack}},
-		{"INFO unknown", nil, optInfo, goData("nobody"), []reply{{Kind: repErrUnknown}}},
-		{"GO unknown", nil, optGo, goData("nobody"), []reply{{Kind: repErrUnknown}}},
+		{"INFO unknown", nil, optInfo, goData("absent"), []reply{{Kind: repErrUnknown}}},
+		{"GO unknown", nil, optGo, goData("absent"), []reply{{Kind: repErrUnknown}}},
 		{"GO empty name", nil, optGo, goData(""), []reply{{Kind: repErrUnknown}}},
 		{"GO short", nil, optGo, short(goData("disk", infoName)), []reply{invalid}},
 		{"GO surplus", nil, optGo, surplus(goData("disk")), []reply{invalid}},
@@ -87,7 +87,7 @@ func TestOptions(t *testing.T) {
 		{"LIST_META_CONTEXT base:", negotiateStructured, optListMetaContext, metaQuery("disk", "base:"), []reply{context("\x00\x00\x00\x00"), ack}},
 		{"LIST_META_CONTEXT base:allocation", negotiateStructured, optListMetaContext, metaQuery("disk", "x:y", baseAllocation), []reply{context("\x00\x00\x00\x00"), ack}},
 		{"LIST_META_CONTEXT others", negotiateStructured, optListMetaContext, metaQuery("disk", "qemu:", "base:other", ""), []reply{ack}},
-		{"LIST_META_CONTEXT unknown export", negotiateStructured, optListMetaContext, metaQuery("nobody"), []reply{{Kind: repErrUnknown}}},
+		{"LIST_META_CONTEXT unknown export", negotiateStructured, optListMetaContext, metaQuery("absent"), []reply{{Kind: repErrUnknown}}},
 		{"LIST_META_CONTEXT, simple replies", nil, optListMetaContext, metaQuery("disk"), []reply{invalid}},
 		{"SET_META_CONTEXT", negotiateStructured, optSetMetaContext, metaQuery("disk", baseAllocation), []reply{context("\x00\x00\x00\x01"), ack}},
 		{"SET_META_CONTEXT twice the same", negotiateStructured, optSetMetaContext, metaQuery("disk", baseAllocation, baseAllocation), []reply{context("\x00\x00\x00\x01"), ack}},
@@ -127,7 +127,7 @@ func TestOptions(t *testing.T) {
 
 func negotiateStructured(c *client) { c.want(optStructuredReply, nil, repAck) }
 
-// TestRefusals: what Exports returns becomes the error reply of its meaning.
+// Each error from Exports becomes the matching error reply.
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -184,7 +184,7 @@ func TestExportName(t *testing.T) {
 	}
 }
 
-// TestNegotiationEnds lists what makes the server hang up, without a word.
+// TestNegotiationEnds lists the inputs on which the server disconnects without a reply.
 func TestNegotiationEnds(t *testing.T) {
 	t.Parallel()
 	address, _ := serve(t, &Server{Exports: twoExports(t)})
@@ -201,7 +201,7 @@ func TestNegotiationEnds(t *testing.T) {
 	}{
 		{"unknown flags", 1 << 2, nil},
 		{"garbage", modern, []byte("GET / HTTP/1.1\r\n\r\n")},
-		{"unknown EXPORT_NAME", modern, append(header(optExportName, 6), "nobody"...)},
+		{"unknown EXPORT_NAME", modern, append(header(optExportName, 6), "absent"...)},
 		{"long EXPORT_NAME", modern, append(header(optExportName, uint32(len(name))), name...)},
 		{"enormous EXPORT_NAME", modern, header(optExportName, maxOption+1)},
 		{"data beyond all bounds", modern, header(optInfo, maxDiscard+1)},
@@ -209,7 +209,7 @@ func TestNegotiationEnds(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			c := dial(t, address, test.flags)
-			c.conn.Write(test.data) // may meet a connection that is closed already
+			c.conn.Write(test.data) // may selectExports a connection that is closed already
 			c.wantEnd()
 		})
 	}
@@ -262,7 +262,7 @@ func TestSelectionIsForOneExport(t *testing.T) {
 	}
 }
 
-// TestHandshakeTimeout: a client that says nothing is let go, with its place.
+// A silent client is disconnected, which frees its negotiation slot.
 func TestHandshakeTimeout(t *testing.T) {
 	t.Parallel()
 	ours, theirs := net.Pipe()
@@ -280,15 +280,15 @@ func TestHandshakeTimeout(t *testing.T) {
 	}
 }
 
-// slowExports opens nothing for as long as it may.
+// slowExports blocks in Open until the context ends.
 type slowExports struct{ Exports }
 
 func (slowExports) Open(ctx context.Context, _ string) (Device, error) {
 	<-ctx.Done()
-	return nil, fmt.Errorf("nobody answers: %w", ctx.Err())
+	return nil, fmt.Errorf("no reply: %w", ctx.Err())
 }
 
-// TestWaitingInVain: a client is told why it has not got its export, rather than cut off.
+// If opening an export times out, the client gets an error reply before it is disconnected.
 func TestWaitingInVain(t *testing.T) {
 	t.Parallel()
 	address, _ := serve(t, &Server{Exports: slowExports{twoExports(t)}, handshakeTimeout: 3 * time.Second})
@@ -300,7 +300,7 @@ func TestWaitingInVain(t *testing.T) {
 	}
 	for _, c := range clients {
 		replies := c.optionReplies(optGo)
-		if len(replies) != 1 || replies[0].kind != repErrShutdown || !strings.Contains(string(replies[0].data), "nobody answers") {
+		if len(replies) != 1 || replies[0].kind != repErrShutdown || !strings.Contains(string(replies[0].data), "no reply") {
 			t.Fatalf("the client is told %+v", replies)
 		}
 	}

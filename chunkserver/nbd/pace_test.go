@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// slowed is an Exports whose devices let a request go on for each word that they get.
+// slowed is an Exports whose devices admit one request per value received.
 type slowed struct {
 	*shelf
 	words chan int64 // gets the bytes of each request
@@ -33,7 +33,7 @@ func (d slowedDevice) Pace(ctx context.Context, n int64) error {
 	}
 }
 
-// Clients that have to wait for their limit hold up nobody else, and take no memory.
+// Rate-limited clients delay no other client and hold no buffers.
 func TestPacedClientsWaitAlone(t *testing.T) {
 	t.Parallel()
 	exports := slowed{newShelf(t, map[string]*memory{"slow": newMemory(1 << 20), "fast": newMemory(1 << 20)}), make(chan int64)}

@@ -1,6 +1,6 @@
 package nbd
 
-// The protocol's numbers, by the names and in the order of its description:
+// Protocol constants, named and ordered as in the specification:
 // https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md
 
 // Magic numbers.
@@ -51,7 +51,7 @@ const (
 	repServer         uint32 = 2
 	repInfo           uint32 = 3
 	repMetaContext    uint32 = 4
-	repError          uint32 = 1 << 31 // in all that follow
+	repError          uint32 = 1 << 31 // set in all error types
 	repErrUnsup       uint32 = 1<<31 + 1
 	repErrPolicy      uint32 = 1<<31 + 2
 	repErrInvalid     uint32 = 1<<31 + 3
@@ -94,7 +94,7 @@ const (
 	chunkOffsetData  uint16 = 1
 	chunkOffsetHole  uint16 = 2
 	chunkBlockStatus uint16 = 5
-	chunkErrors      uint16 = 1 << 15 // in all that tell of one
+	chunkErrors      uint16 = 1 << 15 // set in all error types
 	chunkError       uint16 = 1<<15 + 1
 	chunkDone        uint16 = 1 << 0
 )
@@ -129,8 +129,8 @@ const (
 	preferredBlock = 4096
 	maxPayload     = 32 << 20 // of a READ or WRITE; what every client may expect
 
-	maxOption     = 64 << 10       // data of an option that is looked at
-	maxDiscard    = 2 * maxPayload // data that is refused but read over; more ends the connection
-	maxExtents    = 4096           // in a reply to BLOCK_STATUS, which may tell less than was asked
+	maxOption     = 64 << 10       // option data that is parsed
+	maxDiscard    = 2 * maxPayload // rejected data that is skipped; more ends the connection
+	maxExtents    = 4096           // per BLOCK_STATUS reply, which may cover less than requested
 	readAheadSize = 64 << 10       // bytes that one system call may fetch
 )

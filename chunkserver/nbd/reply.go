@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// request is a request from when it is read until its reply has been sent.
+// request holds a request's state from receipt until its reply is sent.
 type request struct {
 	flags   uint16
 	command uint16
@@ -19,19 +19,19 @@ type request struct {
 	offset  uint64
 	length  uint32
 
-	refusal error    // why the device must not see it, or the rest of it
-	room    int64    // memory that it has of the budget: less than its data takes if it goes in parts
+	refusal error    // if set, the request, or the rest of it, does not reach the device
+	room    int64    // bytes acquired from the budget; less than length if sent in parts
 	data    []byte   // of READ and WRITE, from package buffer
-	status  [][]byte // answers to BLOCK_STATUS, one of each context
+	status  [][]byte // BLOCK_STATUS payloads, one per context
 
-	// next reads the part of a READ behind so many bytes, when the last one is out.
+	// next reads the part of a READ that starts at done, after the previous part was sent.
 	next func(done int64) ([]byte, error)
 
 	header  []byte // of the reply, in scratch
 	payload []byte // of the reply: data, status or the text of an error
 	scratch [replySize]byte
 
-	// What a Prompt is given, made once.
+	// State for a Prompt. The callbacks are allocated once per pooled request.
 	started *transmission
 	read    func([]byte, error)
 	wrote   func(error)
@@ -70,7 +70,7 @@ func newRequest(raw []byte) *request {
 // whole reports whether there is memory for all data of a READ or WRITE.
 func (r *request) whole() bool { return r.room >= int64(r.length) }
 
-// free gives the request and its buffer to those that come next.
+// free returns the request and its buffer to their pools.
 func (r *request) free() {
 	if r.data != nil {
 		buffer.Give(r.data)
@@ -79,13 +79,12 @@ func (r *request) free() {
 	requestPool.Put(r)
 }
 
-// encodeReply makes header and payload from the outcome of the request. When
-// structured replies have been negotiated all replies are, of one chunk each; but of one for
-// each metadata context that was selected.
+// encodeReply builds the header and payload from the request's result. If structured replies were
+// negotiated, every reply is one chunk, except that BLOCK_STATUS has one per metadata context.
 func (r *request) encodeReply(structured bool, err error) {
 	var errno uint32
 	if err != nil {
-		errno = judge(err).errno
+		errno = classify(err).errno
 	} else if r.command == cmdRead {
 		r.payload = r.data
 	}
@@ -132,19 +131,19 @@ func (r *request) appendChunk(b []byte, flags, kind uint16, length int) []byte {
 // which a request leaves only when its reply has been sent.
 type replies struct {
 	conn   net.Conn
-	socket *turn.Socket   // nil: writing to the connection may always block
-	sent   func(*request) // told of every reply that is out or dropped
-	spawn  func(func())   // runs what has to wait for the client
+	socket *turn.Socket   // nil if conn does not support nonblocking writes
+	sent   func(*request) // called for every reply that was sent or dropped
+	spawn  func(func())   // runs a function that may block on the client
 	later  turn.Task      // sendAtOnce
 
 	mu      sync.Mutex
 	queue   []*request
-	sending bool  // somebody sends; the fields below are theirs
+	sending bool  // a goroutine is sending, and owns the fields below
 	err     error // the first failure; all later replies are dropped
 
 	batch   []*request
 	vectors net.Buffers
-	rest    net.Buffers // what is left of vectors; nil: all
+	rest    net.Buffers // the unsent part of vectors; nil means all of it
 }
 
 func (q *replies) init(conn net.Conn, sent func(*request), spawn func(func())) {
@@ -152,22 +151,22 @@ func (q *replies) init(conn net.Conn, sent func(*request), spawn func(func())) {
 	q.later.Do = q.sendAtOnce
 }
 
-// put queues a reply. send or later must follow.
+// put queues a reply. The caller must then call send or schedule later.
 func (q *replies) put(r *request) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.queue = append(q.queue, r)
 }
 
-// send sends until the queue is empty, if nobody is sending.
+// send drains the queue, unless another goroutine is already sending.
 func (q *replies) send() {
 	for q.take() {
 		q.finish(q.writeBatch())
 	}
 }
 
-// sendAtOnce is send for those who must not wait: what the client does not take at once is left
-// to another goroutine.
+// sendAtOnce is a nonblocking send. Another goroutine writes whatever the socket does not accept
+// immediately.
 func (q *replies) sendAtOnce() {
 	for q.take() {
 		if left := q.writeAtOnce(); left != nil {
@@ -181,8 +180,8 @@ func (q *replies) sendAtOnce() {
 	}
 }
 
-// take takes what is queued for a batch, which finish must follow. It reports false if there is
-// nothing, or somebody is sending, who will look again.
+// take moves the queue into a batch, which the caller must finish. It returns false if the queue
+// is empty, or if another goroutine is sending and will check the queue again.
 func (q *replies) take() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -194,11 +193,11 @@ func (q *replies) take() bool {
 	return true
 }
 
-// finish lets go of a batch, which is out unless there is an error.
+// finish releases a batch, which was sent unless err is set.
 func (q *replies) finish(err error) {
 	if err != nil && q.err == nil {
 		q.err = err
-		q.conn.Close() // ends the reading, too
+		q.conn.Close() // also stops the reader
 	}
 	for i, r := range q.batch {
 		q.sent(r)
@@ -227,8 +226,8 @@ func (q *replies) writeBatch() error {
 	return q.flush()
 }
 
-// writeAtOnce writes what the client takes of the batch. It returns what does the rest; nil if
-// there is none.
+// writeAtOnce writes as much of the batch as it can without blocking. It returns a function that
+// writes the rest, or nil.
 func (q *replies) writeAtOnce() (left func() error) {
 	if q.err != nil {
 		return nil
@@ -253,7 +252,7 @@ func (q *replies) gather(r *request) {
 	}
 }
 
-// flush sends what has been gathered, or is left of that.
+// flush sends the unsent part of the gathered buffers.
 func (q *replies) flush() error {
 	if q.rest == nil {
 		q.rest = q.vectors
@@ -263,14 +262,14 @@ func (q *replies) flush() error {
 	return err
 }
 
-// drop forgets what has been gathered.
+// drop discards the gathered buffers.
 func (q *replies) drop() {
 	clear(q.vectors)
 	q.vectors, q.rest = q.vectors[:0], nil
 }
 
-// writeRest sends what follows the first part of a READ's data. As its header is out,
-// nothing but the end of the connection can tell of a failure.
+// writeRest sends the remaining parts of a READ. The header is already sent, so a failure can be
+// reported only by closing the connection.
 func (q *replies) writeRest(r *request) error {
 	for done := int64(len(r.data)); done < int64(r.length); done += int64(len(r.data)) {
 		buffer.Give(r.data)

@@ -10,12 +10,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// Where a Server has TLS, a client must begin with STARTTLS. Nothing is listed or opened
-// before that, whatever else the client offers: whoever sits between could talk the two out of
-// TLS that is optional.
+// If a Server has TLS, a client must begin with STARTTLS, and nothing is listed or opened before
+// that. Optional TLS would let a man in the middle downgrade the connection.
 
-// barred refuses an option that comes before STARTTLS. It reports false if there is
-// nothing to refuse.
+// barred rejects an option that comes before a required STARTTLS, and reports whether it did.
 func (n *negotiation) barred(option uint32) (bool, error) {
 	if n.tls == nil || n.secured || option == optStartTLS || option == optAbort {
 		return false, nil
@@ -23,7 +21,7 @@ func (n *negotiation) barred(option uint32) (bool, error) {
 	if option == optExportName { // has no error reply
 		return true, errors.New("client opens an export without TLS")
 	}
-	n.reply(option, repErrTLSRequired, []byte("this server takes nothing before STARTTLS"))
+	n.reply(option, repErrTLSRequired, []byte("this server requires STARTTLS"))
 	return true, nil
 }
 
@@ -37,9 +35,9 @@ func (n *negotiation) startTLS(ctx context.Context, d *decoder) error {
 		n.reply(optStartTLS, repErrInvalid, nil)
 		return nil
 	case n.in.Buffered() > 0:
-		// Whoever sits between could have sent this, for it to be taken for what the client
-		// says later.
-		return errors.New("client goes on before TLS has begun")
+		// A man in the middle could have injected this plaintext, to be processed as if it had
+		// arrived over TLS.
+		return errors.New("client sent data before the TLS handshake")
 	}
 	n.reply(optStartTLS, repAck, nil)
 	if err := n.out.Flush(); err != nil {
@@ -47,16 +45,16 @@ func (n *negotiation) startTLS(ctx context.Context, d *decoder) error {
 	}
 	conn := tls.Server(n.conn, n.tls)
 	if err := conn.HandshakeContext(ctx); err != nil {
-		return fmt.Errorf("secure the connection: %w", err)
+		return fmt.Errorf("TLS handshake: %w", err)
 	}
 	n.secured = true
 	n.conn, n.in, n.out = conn, bufio.NewReaderSize(turn.Reader(conn), readAheadSize), bufio.NewWriter(conn)
-	n.meet()
+	n.selectExports()
 	return nil
 }
 
-// meet finds out what the client may see, when it is known who the client is.
-func (n *negotiation) meet() {
+// selectExports determines the client's exports, once its identity is known.
+func (n *negotiation) selectExports() {
 	if n.exportsOf != nil {
 		n.exports = n.exportsOf(n.conn)
 	}

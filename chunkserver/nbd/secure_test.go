@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 )
 
-// secured serves on TCP, with TLS, users who have a certificate. It returns the
-// directories of one who has and one whose certificate another authority signed.
+// secured serves on TCP and requires client certificates. It returns the directories of a valid
+// certificate and of one from another authority.
 func secured(t *testing.T, exports Exports) (address, ann, stranger string) {
 	t.Helper()
 	const day = 24 * time.Hour
@@ -62,7 +62,7 @@ func secured(t *testing.T, exports Exports) (address, ann, stranger string) {
 	return l.Addr().String(), directories[1], directories[3]
 }
 
-// Before TLS nothing is told, and nothing opened.
+// Nothing is listed or opened before STARTTLS.
 func TestNothingBeforeTLS(t *testing.T) {
 	t.Parallel()
 	address, _, _ := secured(t, twoExports(t))
@@ -82,7 +82,7 @@ func TestNothingBeforeTLS(t *testing.T) {
 	c.option(optExportName, []byte("disk"))
 	c.wantEnd()
 
-	c = begin() // what somebody put behind STARTTLS must not count after it
+	c = begin() // plaintext injected after STARTTLS must not be processed
 	both := append(optionBytes(optStartTLS, nil), optionBytes(optGo, goData("disk"))...)
 	c.write(both)
 	c.wantEnd()
@@ -97,7 +97,7 @@ func TestNothingBeforeTLS(t *testing.T) {
 	}
 }
 
-// Clients that nobody here wrote find all that they need in a user's directory.
+// A user's certificate directory works unchanged with third-party clients.
 func TestClientsWithCertificates(t *testing.T) {
 	t.Parallel()
 	path, content := image(t, 5<<20)

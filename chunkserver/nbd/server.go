@@ -17,36 +17,33 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// Server serves exports. Its fields are set before it is used; the zero value
-// of a limit is its default.
+// Server serves exports. Set its fields before use. A zero limit selects the default.
 type Server struct {
 	Exports Exports
-	Log     *slog.Logger // nil: nothing is logged
+	Log     *slog.Logger // nil disables logging
 
-	// TLS secures all connections. Clients that don't ask for it see nothing.
-	// Nil: none is secured.
+	// TLS, if set, is required on all connections.
 	TLS *tls.Config
-	// ExportsOf returns what the client of a connection may see. The connection is a *tls.Conn
-	// where there is TLS. Nil: all Exports.
+	// ExportsOf returns the exports that a connection's client may use. With TLS, the connection
+	// is a *tls.Conn. If ExportsOf is nil, every client uses Exports.
 	ExportsOf func(net.Conn) Exports
 
-	// Memory bounds what all connections have in flight together, and how many there can
-	// be. Nil: 512 MiB, which all servers without one share.
+	// Memory bounds the number of connections and their total in-flight bytes. Servers where it
+	// is nil share 512 MiB.
 	Memory *Memory
 
-	// DrainTimeout bounds how long requests in flight may go on, and their
-	// replies be taken, once a connection is ending.
+	// DrainTimeout bounds how long an ending connection may take to finish its in-flight
+	// requests and send their replies.
 	DrainTimeout time.Duration
 
-	// What follows differs from its default in tests only.
+	// Only tests set the following fields.
 
-	// maxNegotiating bounds the connections of one Serve that have opened nothing yet;
-	// more wait to be accepted.
+	// maxNegotiating bounds the connections per Serve that are still negotiating. Further ones
+	// wait in the listen queue.
 	maxNegotiating int
-	// maxInFlight bounds the requests of one connection that have been read but not
-	// answered.
+	// maxInFlight bounds a connection's requests that have been read and have no reply yet.
 	maxInFlight int
-	// handshakeTimeout bounds the negotiation, from first to last byte.
+	// handshakeTimeout bounds the whole negotiation.
 	handshakeTimeout time.Duration
 }
 
@@ -57,14 +54,14 @@ const (
 	defaultDrainTimeout     = 10 * time.Second
 )
 
-// maxAcceptPause is the longest pause after failures to accept, which mostly
-// come from a process that is out of file descriptors for a while.
+// maxAcceptPause caps the backoff after a failed accept, which usually means that the process
+// is out of file descriptors.
 const maxAcceptPause = time.Second
 
-// longAgo is a deadline that ends what is under way.
+// longAgo is an expired deadline, which interrupts blocked I/O.
 var longAgo = time.Unix(1, 0)
 
-// withDefaults returns a copy in which nothing is left to be chosen.
+// withDefaults returns a copy of s with all defaults filled in.
 func (s *Server) withDefaults() Server {
 	full := *s
 	full.Log = cmp.Or(s.Log, slog.New(slog.DiscardHandler))
@@ -76,10 +73,9 @@ func (s *Server) withDefaults() Server {
 	return full
 }
 
-// Serve accepts connections of any kind of stream until ctx ends, then closes
-// the listener, lets every connection end as the package comment says, and
-// returns nil when all are gone. It returns an error, in the same way, if the
-// listener is closed by somebody else.
+// Serve accepts stream connections until ctx ends. It then closes the listener, drains every
+// connection as the package comment describes, and returns nil. If the listener is closed
+// externally, it drains in the same way and returns an error.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	limits := s.withDefaults()
 	ctx, cancel := context.WithCancel(ctx)
@@ -108,13 +104,13 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			return fmt.Errorf("nbd: serve %v: %w", l.Addr(), err)
 		}
 		conns.Go(func() {
-			_ = s.serveConn(ctx, conn, func() { <-slots }) // has logged its error
+			_ = s.serveConn(ctx, conn, func() { <-slots }) // logs its own error
 		})
 	}
 }
 
-// accept returns the next connection. It tries again, ever more slowly, until
-// ctx ends or the listener is closed.
+// accept returns the next connection. It retries with backoff until ctx ends or the listener is
+// closed.
 func accept(ctx context.Context, l net.Listener, log *slog.Logger) (net.Conn, error) {
 	for pause := 5 * time.Millisecond; ; pause = min(2*pause, maxAcceptPause) {
 		conn, err := l.Accept()
@@ -128,9 +124,8 @@ func accept(ctx context.Context, l net.Listener, log *slog.Logger) (net.Conn, er
 	}
 }
 
-// serveConn serves one connection and closes it. negotiated is called when the connection has
-// opened an export, or failed to. The error is nil if the client left between two messages or
-// ctx ended. Otherwise it says what broke.
+// serveConn serves one connection and closes it. It calls negotiated when the handshake has
+// succeeded or failed. It returns nil if the client disconnected between messages or ctx ended.
 func (s *Server) serveConn(ctx context.Context, conn net.Conn, negotiated func()) error {
 	limits := s.withDefaults()
 	log := limits.Log.With("client", conn.RemoteAddr())
@@ -138,7 +133,7 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn, negotiated func()
 	chosen, err := handshake(ctx, conn, &limits, log)
 	negotiated()
 	done := false
-	defer func() { chosen.conn.Close() }() // the one that was accepted, or TLS on it
+	defer func() { chosen.conn.Close() }() // conn, or the TLS connection on top of it
 	if chosen.device != nil {
 		log = log.With("export", chosen.export)
 		defer chosen.budget.leave()
@@ -165,9 +160,8 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn, negotiated func()
 	return nil
 }
 
-// handshake negotiates for as long as ctx and the timeout allow. The session
-// holds a device whenever one has been opened, and the connection, also if there
-// is an error.
+// handshake negotiates until ctx or the timeout ends. Even on error, the returned session holds
+// the connection and any device that was opened.
 func handshake(ctx context.Context, conn net.Conn, limits *Server, log *slog.Logger) (session, error) {
 	ctx, cancel := context.WithTimeout(ctx, limits.handshakeTimeout)
 	defer cancel()
@@ -186,13 +180,13 @@ func handshake(ctx context.Context, conn net.Conn, limits *Server, log *slog.Log
 		out: bufio.NewWriter(conn), tls: limits.TLS, exportsOf: limits.ExportsOf,
 	}
 	if n.tls == nil {
-		n.meet()
+		n.selectExports()
 	}
-	// A client that waits for an export in vain is told so while there is time.
+	// Opening the export times out earlier, which leaves time to send the error.
 	exports, cancel := context.WithTimeout(ctx, limits.handshakeTimeout*9/10)
 	defer cancel()
 	err := n.run(exports)
-	if !stop() { // the deadline is set or about to be: the connection is lost
+	if !stop() { // the deadline has been or will be set, so the connection is unusable
 		err = fmt.Errorf("handshake: %w", context.Cause(ctx))
 	}
 	return n.session, err

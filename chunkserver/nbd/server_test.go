@@ -41,7 +41,7 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// gate is a device whose operations of one kind wait to be let through.
+// gate is a device that blocks one kind of operation until the test releases it.
 type gate struct {
 	*memory
 	waiting atomic.Int64
@@ -142,8 +142,7 @@ func TestBackPressure(t *testing.T) {
 	}
 }
 
-// TestDisconnectDrains: however a client leaves, what it sent before is done
-// and answered.
+// However a client disconnects, the requests that it sent before are executed and answered.
 func TestDisconnectDrains(t *testing.T) {
 	t.Parallel()
 	for name, leave := range map[string]func(*client){
@@ -197,9 +196,8 @@ func TestDrainIsBounded(t *testing.T) {
 	}
 }
 
-// TestLostDevice: all connections to a device that is lost end, and what fails by
-// that is not answered. A client that connects again repeats it, but gives its disk up
-// after an error.
+// When a device is lost, its connections close without error replies. A reconnecting client
+// retries such requests, but would treat an error as final.
 func TestLostDevice(t *testing.T) {
 	t.Parallel()
 	bothReplies(t, func(t *testing.T, structured bool) {
@@ -243,7 +241,7 @@ func TestServeEnds(t *testing.T) {
 	go func() { stop(); close(stopped) }()
 	idle.wantEnd()
 	negotiating.wantEnd()
-	eventually(t, "nobody can connect", func() bool {
+	eventually(t, "connections are refused", func() bool {
 		conn, err := net.Dial("unix", address)
 		if err == nil {
 			conn.Close()
@@ -266,8 +264,7 @@ func TestServeEnds(t *testing.T) {
 	}
 }
 
-// TestServeEndsAtTheBounds: neither a full connection nor a client that takes
-// no replies keeps the server from ending.
+// Neither a connection at its limits nor a client that reads no replies blocks a shutdown.
 func TestServeEndsAtTheBounds(t *testing.T) {
 	t.Parallel()
 	t.Run("all in flight", func(t *testing.T) {
@@ -296,7 +293,7 @@ func TestServeEndsAtTheBounds(t *testing.T) {
 	})
 }
 
-// TestFailedSendEndsReading: a client that has closed its ears only is let go.
+// A client that has shut down only its reading side is disconnected.
 func TestFailedSendEndsReading(t *testing.T) {
 	t.Parallel()
 	exports := newShelf(t, map[string]*memory{"disk": newMemory(4096)})
@@ -307,8 +304,7 @@ func TestFailedSendEndsReading(t *testing.T) {
 	eventually(t, "the device is closed", func() bool { return exports.closed.Load() == 1 })
 }
 
-// TestMaxNegotiating: one more than the bound has its turn when another has opened
-// something, or left.
+// A connection beyond maxNegotiating is served once another has opened an export or left.
 func TestMaxNegotiating(t *testing.T) {
 	t.Parallel()
 	exports := newShelf(t, map[string]*memory{"disk": newMemory(4096)})
@@ -343,8 +339,8 @@ func (l *brokenListener) Accept() (net.Conn, error) {
 	return l.Listener.Accept()
 }
 
-// TestAcceptRecovers, over TCP: failures to accept are logged and outlived.
-// When somebody else closes the listener Serve ends with an error.
+// Failures to accept are logged and retried. If the listener is closed externally, Serve returns
+// an error.
 func TestAcceptRecovers(t *testing.T) {
 	t.Parallel()
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
@@ -404,8 +400,7 @@ func TestMultiConn(t *testing.T) {
 	eventually(t, "all devices are closed", func() bool { return exports.closed.Load() == 4*201 })
 }
 
-// TestLengthsTakeNoMemory: announced lengths cost nothing before data comes,
-// except within the bounds of a connection.
+// A length announced by the client allocates nothing beyond the connection's budget.
 func TestLengthsTakeNoMemory(t *testing.T) { // not parallel: it measures
 	address, _ := serve(t, &Server{Exports: twoExports(t), Memory: memoryFor(20, 1<<20)})
 	var before, after runtime.MemStats

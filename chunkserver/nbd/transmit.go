@@ -16,24 +16,24 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// transmission is a connection's second phase. One goroutine reads requests, and starts those that
-// a Prompt does not have to wait for. Each of the others has a goroutine of its own until its reply
-// is queued.
+// transmission is a connection's second phase. One goroutine reads requests and starts those that
+// a Prompt can accept without blocking. Every other request occupies a worker goroutine until
+// its reply is queued.
 type transmission struct {
 	session
-	prompt  Prompt // the device, if it is one
+	prompt  Prompt // the device, if it implements Prompt
 	log     *slog.Logger
 	drain   time.Duration
 	replies replies
 
-	requests context.Context // of all requests; ends when their time is up
-	next     chan *request   // for the workers that have nothing to do
-	workers  sync.WaitGroup  // counts them, and requests that have been read and not answered
-	failures atomic.Int64    // requests that met an input/output error
+	requests context.Context // shared by all requests; ends with the drain timeout
+	next     chan *request   // hands requests to idle workers
+	workers  sync.WaitGroup  // counts workers and in-flight requests
+	failures atomic.Int64    // requests that failed with an I/O error
 }
 
-// errDrained is the cause with which requests are cut off.
-var errDrained = errors.New("connection ended, and the time to drain is over")
+// errDrained is the cause with which requests are aborted.
+var errDrained = errors.New("connection ended and the drain timeout expired")
 
 func newTransmission(chosen session, limits *Server, log *slog.Logger) *transmission {
 	t := &transmission{
@@ -47,8 +47,8 @@ func newTransmission(chosen session, limits *Server, log *slog.Logger) *transmis
 	return t
 }
 
-// run serves requests until the connection ends, however it does, and returns
-// when none is left. The error is nil after DISC.
+// run serves requests until the connection ends, and waits for all of them. It returns nil
+// after DISC.
 func (t *transmission) run(ctx context.Context) error {
 	requests, cutOff := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cutOff(nil)
@@ -107,13 +107,13 @@ func (t *transmission) read(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// mostStarted bounds the data of requests that are started. Larger ones take so long that others
-// should be worked on at the same time.
-const mostStarted = 64 << 10
+// maxAsync is the largest request, in bytes, that the reader starts itself. Larger ones take
+// long enough to be worth running in parallel.
+const maxAsync = 64 << 10
 
-// start has a Prompt begin a request, whose answer follows.
+// start passes a request to the Prompt, and reports whether that accepted it.
 func (t *transmission) start(r *request) bool {
-	if t.prompt == nil || r.refusal != nil || r.length > mostStarted || !r.whole() {
+	if t.prompt == nil || r.refusal != nil || r.length > maxAsync || !r.whole() {
 		return false
 	}
 	r.started = t
@@ -133,8 +133,8 @@ func (t *transmission) answer(r *request, err error) {
 	}
 }
 
-// work serves one request after the other. A goroutine for each would have to
-// make room on its stack each time.
+// work serves requests in a loop. A new goroutine per request would have to grow its stack
+// every time.
 func (t *transmission) work(r *request) {
 	for ok := true; ok; r, ok = <-t.next {
 		t.serve(r)
@@ -175,7 +175,7 @@ func (t *transmission) receive(ctx context.Context) (*request, error) {
 	return r, nil
 }
 
-// pace waits until a request that reads or changes something may be carried out.
+// pace waits until the device's rate limit admits a request that reads or writes.
 func (t *transmission) pace(ctx context.Context, r *request) error {
 	paced, ok := t.device.(Paced)
 	if !ok || r.refusal != nil {
@@ -190,7 +190,7 @@ func (t *transmission) pace(ctx context.Context, r *request) error {
 	return nil
 }
 
-// receiveData reads the data of a WRITE, or reads over it if it is refused.
+// receiveData reads the data of a WRITE, or discards it if the request is rejected.
 func (t *transmission) receiveData(r *request) (err error) {
 	switch {
 	case r.refusal == nil && r.whole():
@@ -206,8 +206,8 @@ func (t *transmission) receiveData(r *request) (err error) {
 	return midMessage(err)
 }
 
-// writeParts carries out a WRITE for whose data there is no memory at once. Meanwhile
-// nothing else is read from the connection, nor is anything else in flight.
+// writeParts executes a WRITE that does not fit in the available memory. Meanwhile no other
+// request is read or in flight.
 func (t *transmission) writeParts(r *request) error {
 	part := buffer.Take(int(r.room))
 	defer buffer.Give(part)
@@ -223,13 +223,13 @@ func (t *transmission) writeParts(r *request) error {
 	return nil
 }
 
-// command says what a request may ask for.
+// command describes the valid requests of one type.
 type command struct {
-	name     string // empty: there is no such command
-	flags    uint16 // besides FUA, which all have
+	name     string // empty for an unknown command
+	flags    uint16 // allowed in addition to FUA
 	writes   bool   // changes the device
 	data     bool   // carries length bytes, in the request or in the reply
-	pastEnd  error  // refusal of a range that isn't within the device
+	pastEnd  error  // returned for a range beyond the device's end
 	unranged bool   // has no range
 }
 
@@ -243,14 +243,14 @@ var commands = [...]command{
 	cmdBlockStatus: {name: "block status", flags: flagReqOne, pastEnd: ErrInvalid},
 }
 
-// check returns why a request is not for the device, nil if it is.
+// check returns the reason to reject a request, or nil if it is valid.
 func (t *transmission) check(r *request) error {
 	var c command
 	if int(r.command) < len(commands) {
 		c = commands[r.command]
 	}
 	if r.command == cmdDisc {
-		return nil // whatever else it says
+		return nil // regardless of its other fields
 	}
 	unknown := r.flags &^ (c.flags | flagFUA)
 	if !t.structured {
@@ -278,27 +278,27 @@ func (t *transmission) check(r *request) error {
 	return nil
 }
 
-// serve works on a request and answers it.
+// serve executes a request and sends its reply.
 func (t *transmission) serve(r *request) {
 	err := r.refusal
 	if err == nil {
 		err = t.execute(r)
 	}
 	if t.conclude(r, err) {
-		runtime.Gosched() // others that are ready get into the same batch
+		runtime.Gosched() // lets other completed requests join the batch
 		t.replies.send()
 	}
 }
 
-// conclude queues the reply to a request that has ended. A request that was cut off gets none: the
-// client repeats it when it has connected again, but would take an error for final.
+// conclude queues the reply to a completed request. An aborted request gets none: the client
+// retries it after reconnecting, but would treat an error as final.
 func (t *transmission) conclude(r *request, err error) (replied bool) {
 	if err != nil && (t.requests.Err() != nil || t.device.Life().Err() != nil) {
 		t.release(r)
 		return false
 	}
-	if err != nil && judge(err).errno == errnoIO && t.failures.Add(1) == 1 {
-		// The first is enough: a broken device would fill the log.
+	if err != nil && classify(err).errno == errnoIO && t.failures.Add(1) == 1 {
+		// Log only the first failure, or a broken device would flood the log.
 		t.log.Warn("nbd: request failed", "command", commands[r.command].name,
 			"offset", r.offset, "length", r.length, "error", err)
 	}
@@ -307,7 +307,7 @@ func (t *transmission) conclude(r *request, err error) (replied bool) {
 	return true
 }
 
-// execute has the device do what the request says.
+// execute runs a request on the device.
 func (t *transmission) execute(r *request) (err error) {
 	ctx, offset, length := t.requests, int64(r.offset), int64(r.length)
 	switch r.command {
@@ -324,7 +324,7 @@ func (t *transmission) execute(r *request) (err error) {
 	case cmdBlockStatus:
 		return t.blockStatus(ctx, r)
 	case cmdWrite:
-		if r.data != nil { // else it has been written in parts
+		if r.data != nil { // otherwise writeParts has written it
 			err = t.device.WriteAt(ctx, r.data, offset)
 		}
 	case cmdTrim:
@@ -338,7 +338,7 @@ func (t *transmission) execute(r *request) (err error) {
 	return err
 }
 
-// release takes back what a request holds, when its reply is out or dropped.
+// release frees a request after its reply was sent or dropped.
 func (t *transmission) release(r *request) {
 	t.budget.release(r.room)
 	r.free()

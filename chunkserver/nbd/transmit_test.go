@@ -27,8 +27,8 @@ func bothReplies(t *testing.T, test func(t *testing.T, structured bool)) {
 	}
 }
 
-// TestRequests sends one request to a device of 1 MiB, then checks that the
-// connection is still in step.
+// TestRequests sends one request to a 1 MiB device, then checks that the connection is still
+// synchronized.
 func TestRequests(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
@@ -145,8 +145,8 @@ func TestRequests(t *testing.T) {
 	})
 }
 
-// TestDeviceErrors: each becomes the errno of its meaning in a reply without
-// data, whatever the command, and the connection goes on.
+// For every command, a device error becomes a reply with the matching errno and no data, and the
+// connection stays open.
 func TestDeviceErrors(t *testing.T) {
 	t.Parallel()
 	bothReplies(t, func(t *testing.T, structured bool) {
@@ -274,7 +274,7 @@ func (d oddDevice) Extents(context.Context, int64, int64) ([]Extent, error) {
 	return d.extents(), nil
 }
 
-// TestWrongRequestsEndTheConnection lists what leaves the sides out of step.
+// TestWrongRequestsEndTheConnection lists the inputs that lose protocol synchronization.
 func TestWrongRequestsEndTheConnection(t *testing.T) {
 	t.Parallel()
 	address, _ := serve(t, &Server{Exports: twoExports(t)})
