@@ -13,13 +13,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// The metadata context localsnap:changed-since:BASE of the export of a snapshot tells what has
-// changed since an earlier one. BASE is the name of a snapshot of the same volume, or the UUID
-// of any that the client may read and that has the same origin. Bit 0 of the flags is set where
-// the two may differ, as in the contexts by which QEMU tells of dirty bitmaps.
+// The metadata context localsnap:changed-since:BASE reports where a snapshot differs from an
+// earlier one. BASE is the name of a snapshot of the same volume, or the UUID of any snapshot of
+// the same lineage that the client may read. Bit 0 of the flags is set where the two may differ,
+// as in QEMU's dirty bitmap contexts.
 //
-// The base is attached as long as the connection lasts: of a snapshot that was deleted,
-// chunkservers can't tell what it had.
+// The base stays attached for the life of the connection, because chunkservers cannot compare
+// with a deleted snapshot.
 const (
 	namespace    = "localsnap:"
 	changedSince = namespace + "changed-since:"
@@ -36,7 +36,7 @@ func baseOf(export, context string) (base name, ok bool) {
 	return name{parseName(export).path, text}, ok && text != ""
 }
 
-// Contexts returns the contexts of an export that a query stands for.
+// Contexts returns an export's contexts that match a query.
 func (e exports) Contexts(ctx context.Context, export, query string, list bool) ([]string, error) {
 	if _, ok := reservationOf(export); ok {
 		return nil, nil
@@ -86,7 +86,7 @@ func (e exports) Describe(ctx context.Context, d nbd.Device, context string) (nb
 	if !ok {
 		return nil, fmt.Errorf("%w: a disk has no %s", nbd.ErrInvalid, context)
 	}
-	named, ok := baseOf(of.claim.name.String(), context)
+	named, ok := baseOf(of.key.name.String(), context)
 	if !ok {
 		return nil, fmt.Errorf("%w: no metadata context %s", nbd.ErrInvalid, context)
 	}
@@ -101,7 +101,7 @@ func (e exports) Describe(ctx context.Context, d nbd.Device, context string) (nb
 	return changes{base, differ}, nil
 }
 
-// changes tells what has changed since a snapshot.
+// changes reports the ranges that have changed since a snapshot.
 type changes struct {
 	base   *Device
 	differ extents

@@ -12,8 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// A snapshot is told about by what has changed since another one, which is attached for that,
-// and given back.
+// A snapshot's changed-since context attaches the base snapshot, and releases it afterwards.
 func TestChangedSince(t *testing.T) {
 	t.Parallel()
 	ctx, f := t.Context(), newFakeVolumes()
@@ -39,7 +38,7 @@ func TestChangedSince(t *testing.T) {
 		}
 	}
 	if _, err := e.Contexts(ctx, "/b@tuesday", "localsnap:changed-since:monday", false); !errors.Is(err, nbd.ErrForbidden) {
-		t.Errorf("a context of somebody else's: %v", err)
+		t.Errorf("context with another user's base: %v", err)
 	}
 	d, err := e.Open(ctx, "a@tuesday")
 	if err != nil {

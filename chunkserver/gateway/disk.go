@@ -16,58 +16,56 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// The client of a disk opens the disk's reservation, by the name "disk:UUID", instead of a
-// volume. The cluster keeps what is reserved for the disk, whatever becomes of gateways and
-// connections (see fsm.Reservation). So the client never gets an error because of them: its
-// connection is closed, and it repeats on the next one what had no answer.
+// A disk's client opens a reservation, by the name "disk:UUID", instead of a volume. The
+// reservation outlives gateways and connections (see fsm.Reservation), so their failure never
+// causes an I/O error. The connection is closed instead, and the client retries its pending
+// requests on the next one.
 //
 // # Invariants
 //
-//   - Of a disk's connections, in all gateways, one at a time is served. The next one is
-//     served when nothing of the one before can be carried out any more. If that was a
-//     connection to this gateway, it has ended with all its requests; if it was to another,
-//     the cluster has shut out its attachment.
-//   - A connection that works is not ended for another one, unless the same client makes the
-//     new one because the volume has grown. Only its end of the connection, or whoever takes the
-//     disk over, can tell whether a silent client is still there.
+//   - Across all gateways, one connection per disk is served at a time. The next one is served
+//     only when no request of the previous one can still take effect: on this gateway, it has
+//     ended with all its requests; on another, the cluster has fenced its attachment.
+//   - A working connection is never ended in favor of a new one, unless the same client
+//     reconnects because the volume has grown. Only a closed socket or an explicit takeover
+//     proves that a silent client is gone.
 
-// diskPrefix begins the names of disks. It begins no path, as paths begin with a slash.
+// diskPrefix starts the names of disks. It cannot clash with a path, which starts with a slash.
 const diskPrefix = "disk:"
 
-// diskPause is the time between two looks at whether it is a disk's turn.
+// diskPause is the polling interval of a connection that waits to be served.
 const diskPause = 100 * time.Millisecond
 
-// Disk is the use, by one connection, of what is reserved for a disk. Its requests wait for
-// its turn. Its methods are those of a volume.Volume.
+// Disk is one connection's handle to a reservation. Its requests wait until the connection is
+// served. Its methods are those of a volume.Volume.
 type Disk struct {
 	gateway     *Gateway
 	reservation string
 	client      Client
 	found       wire.Volume
 	gone        func() bool       // see OpenDisk
-	ifLost      func(error) error // lost, made once
+	ifLost      func(error) error // the method lost, bound once to avoid allocations
 
-	life context.Context // ends with the use; its cause says why
+	life context.Context // ends with the Disk; its cause is the reason
 	end  context.CancelCauseFunc
 
 	attaching chan struct{} // closed when attach has returned
-	ready     chan struct{} // closed when volume is there
+	ready     chan struct{} // closed when volume is set
 	volume    attached
-	over      chan struct{} // closed when nothing of it can be carried out any more
+	over      chan struct{} // closed when no request can take effect any more
 }
 
-var errAnew = errors.New("its client has left this connection, and has another one")
+var errSuperseded = errors.New("the client has replaced this connection with a new one")
 
-// reservationOf returns the reservation that a name stands for.
+// reservationOf returns the reservation ID in a disk's name.
 func reservationOf(called string) (id string, ok bool) {
 	text, ok := strings.CutPrefix(called, diskPrefix)
 	parsed, err := uuid.Parse(text)
 	return parsed.String(), ok && err == nil
 }
 
-// OpenDisk returns a use of a disk, which begins when no earlier one is left. gone reports
-// whether the client has left its end of the connection, though not all that it has sent may
-// have been read.
+// OpenDisk opens a disk. It is served once all earlier connections have ended. gone reports
+// whether the client has closed its end of the connection, even if unread data remains.
 func (g *Gateway) OpenDisk(ctx context.Context, c Client, reservation string, gone func() bool) (*Disk, error) {
 	ctx = trace.With(ctx, uuid.NewString())
 	found, err := g.statDisk(ctx, c, reservation)
@@ -100,13 +98,13 @@ func (g *Gateway) statDisk(ctx context.Context, c Client, reservation string) (w
 	return v, err
 }
 
-// attach gets the volume when the disk's other connections are over.
+// attach waits for the disk's earlier connections to end, then attaches the volume.
 func (d *Disk) attach() error {
 	for ahead := d.ahead(); len(ahead) > 0; ahead = d.ahead() {
 		for _, other := range ahead {
-			grown := other.client == d.client && other.found.Size < d.found.Size // which takes a new connection
+			grown := other.client == d.client && other.found.Size < d.found.Size // growing needs a new connection
 			if other.gone() || grown {
-				other.end(errAnew)
+				other.end(errSuperseded)
 			}
 		}
 		select {
@@ -143,8 +141,8 @@ func (d *Disk) ahead() []*Disk {
 	return slices.Clone(all[:slices.Index(all, d)])
 }
 
-// serve has do work on the volume. If the volume has been lost, serve ends the Disk before it
-// returns the error. So whoever gets the error can learn why from Life.
+// serve waits for the volume and calls do. If the volume was lost, serve ends the Disk before it
+// returns the error, so that the caller finds the cause in Life.
 func (d *Disk) serve(ctx context.Context, do func(attached) error) error {
 	select {
 	case <-d.ready:
@@ -156,7 +154,7 @@ func (d *Disk) serve(ctx context.Context, do func(attached) error) error {
 	return d.lost(do(d.volume))
 }
 
-// serving reports whether it is the disk's turn.
+// serving reports whether this connection is being served.
 func (d *Disk) serving() bool {
 	select {
 	case <-d.ready:
@@ -166,7 +164,7 @@ func (d *Disk) serving() bool {
 	}
 }
 
-// lost ends the Disk if an error says that the volume has been lost, and returns the error.
+// lost ends the Disk if err means that the volume was lost. It returns err.
 func (d *Disk) lost(err error) error {
 	if errors.Is(err, volume.ErrDetached) {
 		d.end(err)
@@ -174,10 +172,10 @@ func (d *Disk) lost(err error) error {
 	return err
 }
 
-// Life ends when the use does.
+// Life returns a context that ends with the Disk.
 func (d *Disk) Life() context.Context { return d.life }
 
-// Size is the length in bytes as of when the connection began.
+// Size returns the length in bytes at the time the connection was opened.
 func (d *Disk) Size() uint64 { return d.found.Size }
 
 // ReadOnly reports whether the disk can only be read.
@@ -192,12 +190,12 @@ func (d *Disk) WriteAt(ctx context.Context, p []byte, off uint64) error {
 	return d.serve(ctx, func(v attached) error { return v.WriteAt(ctx, p, off) })
 }
 
-// StartRead starts a Read, if it is the disk's turn.
+// StartRead starts a Read if this connection is being served.
 func (d *Disk) StartRead(ctx context.Context, off, n uint64, done func([]byte, error)) bool {
 	return d.serving() && startRead(ctx, d.volume, off, n, d.ifLost, done)
 }
 
-// StartWrite starts a WriteAt, if it is the disk's turn.
+// StartWrite starts a WriteAt if this connection is being served.
 func (d *Disk) StartWrite(ctx context.Context, p []byte, off uint64, done func(error)) bool {
 	return d.serving() && startWrite(ctx, d.volume, p, off, d.ifLost, done)
 }
@@ -221,7 +219,8 @@ func (d *Disk) Extents(ctx context.Context, off, n uint64) (extents []volume.Ext
 	return extents, err
 }
 
-// Pace doesn't wait for a disk that is not connected yet: its requests do.
+// Pace applies the volume's rate limit. It returns immediately if the volume is not attached
+// yet, because the request itself waits for that.
 func (d *Disk) Pace(ctx context.Context, bytes uint64) error {
 	select {
 	case <-d.ready:
@@ -231,9 +230,8 @@ func (d *Disk) Pace(ctx context.Context, bytes uint64) error {
 	}
 }
 
-// Close ends the use, after every other call has returned. done reports that the client has
-// said that it needs the disk no more. Another disk that waits to take its place can then do
-// so.
+// Close ends the Disk, after every other call has returned. done reports that the client
+// disconnected cleanly, which lets a disk that waits to replace this one proceed.
 func (d *Disk) Close(done bool) (err error) {
 	d.end(errClosed)
 	<-d.attaching

@@ -14,7 +14,7 @@ import (
 
 const someDisk = "3f0e6f0c-5d0f-4a0e-9f0a-0a1b2c3d4e5f"
 
-// diskWorld has a volume reserved for a disk.
+// diskWorld returns a cluster with one reserved disk.
 func diskWorld() *fakeVolumes {
 	f := newFakeVolumes()
 	f.stat[someDisk] = wire.Volume{ID: 9, User: "ann", Size: 4096}
@@ -41,7 +41,7 @@ func openDisk(t *testing.T, g *Gateway, gone *atomic.Bool) *Disk {
 	return d
 }
 
-// write begins to write to a disk, and returns where the outcome will be.
+// write starts a write to a disk, and returns a channel for its result.
 func write(d *Disk, off uint64) <-chan error {
 	done := make(chan error, 1)
 	go func() { done <- d.WriteAt(context.Background(), nil, off) }()
@@ -49,15 +49,14 @@ func write(d *Disk, off uint64) <-chan error {
 	return done
 }
 
-// pending reports whether something has no outcome after a time in which all that can
-// happen by itself has.
+// pending reports whether there is still no result after an hour of fake time.
 func pending(outcome <-chan error) bool {
 	time.Sleep(time.Hour)
 	return len(outcome) == 0
 }
 
-// A disk's next connection waits for as long as its client has the one before, and then
-// until the requests of that have ended.
+// A disk's next connection waits until the client has closed the previous one and its requests
+// have ended.
 func TestDiskHasOneConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -75,9 +74,9 @@ func TestDiskHasOneConnection(t *testing.T) {
 		}
 		gone.Store(true)
 		if !pending(written) {
-			t.Fatal("a second connection is served while requests of the first are under way")
+			t.Fatal("a second connection is served while requests of the first are in flight")
 		}
-		if cause := context.Cause(first.Life()); !errors.Is(cause, errAnew) {
+		if cause := context.Cause(first.Life()); !errors.Is(cause, errSuperseded) {
 			t.Errorf("the first connection ends as %v", cause)
 		}
 		if err := first.Close(false); err != nil {
@@ -98,7 +97,7 @@ func TestDiskHasOneConnection(t *testing.T) {
 	})
 }
 
-// While another gateway or disk has the volume, requests wait. They end with the connection.
+// Requests wait while another gateway or disk has the volume, and end with the connection.
 func TestDiskWaitsForItsVolume(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -125,8 +124,8 @@ func TestDiskWaitsForItsVolume(t *testing.T) {
 	})
 }
 
-// Whoever is told that the volume was lost can know by Life that this is no error of the
-// disk: the connection ends without an answer.
+// When a request fails because the volume was lost, Life has already ended. The server then
+// closes the connection without an error reply.
 func TestDiskIsLost(t *testing.T) {
 	t.Parallel()
 	f := diskWorld()
@@ -175,8 +174,7 @@ func TestDiskOfAnotherUser(t *testing.T) {
 	}
 }
 
-// The next connection of a disk whose volume has grown has the new size, and the one before
-// ends for it.
+// After a volume has grown, a new connection gets the new size and replaces the old one.
 func TestDiskGrows(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

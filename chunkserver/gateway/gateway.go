@@ -1,16 +1,15 @@
-// Package gateway offers the volumes of a cluster to clients on this machine and beyond. It
-// knows which clients have a volume open, who owns it, and which client has lost one and may
-// come back. NBD is one way to reach it (nbd.go). What is reserved for a disk is used in
-// another way (disk.go).
+// Package gateway serves a cluster's volumes to local and remote clients. It tracks which clients
+// have a volume open, checks ownership, and remembers clients that have lost a volume and may
+// reconnect. nbd.go adapts it to NBD, and disk.go handles reserved disks.
 //
 // # Invariants
 //
-//   - A volume has one attachment here, which all its clients share, whatever name they have
-//     opened it by. Names change hands; what is open is known by its IDs.
-//   - Nobody gets a volume of somebody else. The gateway looks at the owner of what a name
-//     leads to, and then opens only that very volume. A volume never changes its owner.
-//   - A client loses a volume when the cluster ends the attachment. The client may hold data
-//     that it has yet to write, so it gets the volume back only as it left it (return.go).
+//   - All clients of a volume share one attachment, whichever name they opened. Names can be
+//     reassigned, so open volumes are tracked by ID.
+//   - A client never gets another user's volume. The gateway resolves the name, checks the
+//     owner, and then opens exactly that volume. A volume's owner never changes.
+//   - A client loses a volume when the cluster ends the attachment. The client may still have
+//     dirty data, so it can reopen the volume only if that is unchanged (return.go).
 package gateway
 
 import (
@@ -31,14 +30,14 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// closeTimeout bounds how long the last client of a volume waits for it to be given
-// back. If it takes longer the cluster fences the volume.
+// closeTimeout bounds how long a volume's last client waits for the release. After that the
+// cluster has to fence the volume.
 const closeTimeout = time.Second
 
-// errForbidden: the volume belongs to somebody else.
+// errForbidden means that another user owns the volume.
 var errForbidden = errors.New("belongs to another user")
 
-// volumes is where a Gateway has its volumes from; in real life a volume.Session.
+// volumes is the source of a Gateway's volumes: a volume.Session, except in tests.
 type volumes interface {
 	List(ctx context.Context, user string) ([]string, error)
 	Stat(ctx context.Context, path, snapshot string) (wire.Volume, error)
@@ -52,7 +51,7 @@ type extents interface {
 	Extents(ctx context.Context, off, n uint64) ([]volume.Extent, error)
 }
 
-// attached is an open volume, as volume.Volume describes it.
+// attached is an open volume. See volume.Volume.
 type attached interface {
 	use
 	Line() uint64
@@ -60,7 +59,7 @@ type attached interface {
 	Finish(ctx context.Context) error
 }
 
-// session is a volume.Session with the methods of volumes.
+// session adapts a volume.Session to the volumes interface.
 type session struct{ *volume.Session }
 
 func (s session) Attach(ctx context.Context, req wire.Open) (attached, error) {
@@ -71,7 +70,7 @@ func (s session) Attach(ctx context.Context, req wire.Open) (attached, error) {
 	return v, nil
 }
 
-// Diff returns what tells where two of the session's volumes differ.
+// Diff compares two of the session's volumes.
 func (session) Diff(of, base attached) (extents, error) {
 	return of.(*volume.Volume).DiffFrom(base.(*volume.Volume))
 }
@@ -84,29 +83,29 @@ type Gateway struct {
 
 	mu    sync.Mutex
 	open  map[object]*attachment // guarded by mu
-	lost  map[claim]loss         // likewise; see return.go
-	disks map[string][]*Disk     // likewise: connections by reservation, in the order in which they came
+	lost  map[clientKey]loss     // guarded by mu; see return.go
+	disks map[string][]*Disk     // guarded by mu; connections by reservation, in arrival order
 }
 
-// object is what a name has led to.
+// object identifies the volume or snapshot that a name resolved to.
 type object struct {
 	volume   chunk.VolumeID
-	snapshot string // its UUID, or its name where the leader is older and does not tell that; empty for the head
+	snapshot string // UUID, or the name if the leader is too old to send it; empty for the head
 }
 
-// attachment is the one attachment of an object. Its fields are guarded by Gateway.mu,
+// attachment is the shared attachment of an object. Its fields are guarded by Gateway.mu,
 // except that volume does not change while clients have it.
 type attachment struct {
 	volume  attached
-	devices map[*Device]struct{} // those of its clients
-	busy    chan struct{}        // not nil while it is being opened or closed; closed afterwards
+	devices map[*Device]struct{} // one per client
+	busy    chan struct{}        // non-nil during open and close; closed when that ends
 }
 
-// DefaultReconnectTime is more than the reconnect-delay that QEMU is mostly given.
+// DefaultReconnectTime exceeds the reconnect-delay commonly used with QEMU.
 const DefaultReconnectTime = 90 * time.Second
 
-// New returns a gateway to the volumes that a session reaches. A client that has lost a volume
-// may try for reconnectTime to get it back; 0 means DefaultReconnectTime.
+// New returns a gateway to a session's volumes. A client that has lost a volume is remembered for
+// reconnectTime; 0 means DefaultReconnectTime.
 func New(s *volume.Session, reconnectTime time.Duration) *Gateway {
 	return newGateway(session{s}, cmp.Or(reconnectTime, DefaultReconnectTime))
 }
@@ -114,24 +113,23 @@ func New(s *volume.Session, reconnectTime time.Duration) *Gateway {
 func newGateway(v volumes, reconnect time.Duration) *Gateway {
 	return &Gateway{
 		volumes: v, reconnect: reconnect,
-		open: make(map[object]*attachment), lost: make(map[claim]loss), disks: make(map[string][]*Disk),
+		open: make(map[object]*attachment), lost: make(map[clientKey]loss), disks: make(map[string][]*Disk),
 	}
 }
 
-// Client tells who uses volumes.
+// Client identifies a client.
 type Client struct {
-	Name string // by which it is known when it comes back
-	User string // whose volumes it may use; all if that is fsm.Root
+	Name string // recognizes the client when it reconnects
+	User string // whose volumes it may use; fsm.Root may use all
 }
 
 func (c Client) mayUse(v wire.Volume) bool { return c.User == v.User || c.User == fsm.Root }
 
-// name is the name of a volume ("/path") or of a snapshot ("/path@snapshot") in its
-// parts. Without a path it is the UUID of a snapshot.
+// name is a parsed "/path" or "/path@snapshot". If path is empty, snapshot is a UUID.
 type name struct{ path, snapshot string }
 
-// parseName takes a name apart. URIs swallow the first slash of a name, so it may be
-// missing. An @ in the name of a directory means nothing.
+// parseName parses an export name. The leading slash is optional, because NBD URIs drop it. An @
+// in a directory name has no special meaning.
 func parseName(s string) name {
 	if !strings.HasPrefix(s, "/") {
 		s = "/" + s
@@ -150,7 +148,7 @@ func (n name) String() string {
 // List returns the names of the volumes and snapshots that a client may use.
 func (g *Gateway) List(ctx context.Context, c Client) ([]string, error) {
 	switch c.User {
-	case "": // a client without a name owns nothing
+	case "": // an unidentified client owns nothing
 		return nil, nil
 	case fsm.Root:
 		return g.volumes.List(ctx, "")
@@ -171,9 +169,9 @@ func (g *Gateway) stat(ctx context.Context, c Client, n name) (wire.Volume, erro
 	return v, err
 }
 
-// Open attaches a volume or snapshot, or joins the clients that have it open. While it is
-// being opened or closed for another client, Open waits. A client that has lost the volume
-// gets it only as it was left to that client; else the error is wire.ErrChanged.
+// Open attaches a volume or snapshot, or joins its existing attachment. It waits while another
+// client is opening or closing it. A client that has lost the volume gets wire.ErrChanged unless
+// the volume is unchanged.
 func (g *Gateway) Open(ctx context.Context, c Client, called string) (*Device, error) {
 	return g.openName(ctx, c, parseName(called))
 }
@@ -188,10 +186,10 @@ func (g *Gateway) openName(ctx context.Context, c Client, n name) (*Device, erro
 	if n.snapshot != "" && found.UUID == "" {
 		what.snapshot = n.snapshot
 	}
-	d := &Device{gateway: g, what: what, claim: claim{c.Name, n}}
+	d := &Device{gateway: g, what: what, key: clientKey{c.Name, n}}
 	for {
 		g.mu.Lock()
-		lost := g.lossOf(d.claim)
+		lost := g.lossOf(d.key)
 		a, ok := g.open[what]
 		if err := lost.bars(what, a); err != nil {
 			g.mu.Unlock()
@@ -219,8 +217,8 @@ func (g *Gateway) openName(ctx context.Context, c Client, n name) (*Device, erro
 	}
 }
 
-// attach opens what a name has led to, for the first of its clients. The session sees to it
-// that this is still what was asked for.
+// attach attaches a resolved volume for its first client. The session verifies that the name
+// still refers to it.
 func (g *Gateway) attach(ctx context.Context, d *Device, a *attachment, lost *loss, req wire.Open) (*Device, error) {
 	if lost != nil && req.Snapshot == "" {
 		req.Line = lost.line
@@ -241,26 +239,26 @@ func (g *Gateway) attach(ctx context.Context, d *Device, a *attachment, lost *lo
 	return g.join(d, a), nil
 }
 
-// join gives a client its device of an attachment. The client then has back what it had lost.
-// mu must be held.
+// join adds a client's device to an attachment, and forgets any loss of that client. mu must be
+// held.
 func (g *Gateway) join(d *Device, a *attachment) *Device {
 	d.attached, d.attachment = a.volume, a
 	a.devices[d] = struct{}{}
-	delete(g.lost, d.claim)
+	delete(g.lost, d.key)
 	return d
 }
 
-// Device is one client's use of a volume or snapshot. Its methods are those of a
+// Device is one client's handle to a volume or snapshot. Its methods are those of a
 // volume.Volume.
 type Device struct {
 	attached
 	gateway    *Gateway
 	what       object
-	claim      claim
+	key        clientKey
 	attachment *attachment
 }
 
-// Close ends the client's use. The last one gives the volume back.
+// Close closes the handle. The last Close releases the attachment.
 func (d *Device) Close() error {
 	g, a := d.gateway, d.attachment
 	g.mu.Lock()

@@ -27,8 +27,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// fakeVolumes are a cluster's volumes by their paths, of which each has a snapshot of
-// any name. It attaches them and keeps a diary.
+// fakeVolumes is a set of volumes by path, each with a snapshot of any name. It records the calls
+// that it receives.
 type fakeVolumes struct {
 	mu      sync.Mutex
 	stat    map[string]wire.Volume
@@ -76,7 +76,7 @@ func (f *fakeVolumes) StatReserved(ctx context.Context, reservation string) (wir
 	return f.Stat(ctx, reservation, "")
 }
 
-// Diff tells of the differences what of tells of data.
+// Diff reports the data extents of the first volume as the differences.
 func (f *fakeVolumes) Diff(of, base attached) (extents, error) {
 	f.note("diff %s %s", of.(*fakeVolume).name, base.(*fakeVolume).name)
 	return of, nil
@@ -114,7 +114,7 @@ func (f *fakeVolumes) Attach(ctx context.Context, req wire.Open) (attached, erro
 	return f.last, nil
 }
 
-// rename gives the volume of a path another one.
+// rename moves a volume to another path.
 func (f *fakeVolumes) rename(from, to string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -122,7 +122,7 @@ func (f *fakeVolumes) rename(from, to string) {
 	delete(f.stat, from)
 }
 
-// fakeVolume notes what it is asked and answers with err.
+// fakeVolume records its calls and returns err.
 type fakeVolume struct {
 	world    *fakeVolumes
 	name     string
@@ -293,7 +293,7 @@ func TestNamesChangeHands(t *testing.T) {
 	f.expect(t, "attach /a@ false", "attach /a@ false")
 }
 
-// A name that changes hands while a volume is opened by it gives neither of them.
+// If a name is reassigned during Open, the client gets neither volume.
 func TestNameChangesHandsWhileOpening(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -315,7 +315,7 @@ func TestNameChangesHandsWhileOpening(t *testing.T) {
 	})
 }
 
-// Users see and open what is theirs.
+// Users can list and open only their own volumes.
 func TestOwners(t *testing.T) {
 	t.Parallel()
 	f := newFakeVolumes()
@@ -326,7 +326,7 @@ func TestOwners(t *testing.T) {
 		c := Client{User: user}
 		listed, err := g.List(t.Context(), c)
 		if diff := gocmp.Diff(own, listed); err != nil || diff != "" {
-			t.Errorf("%q is told of %v, %v", user, listed, err)
+			t.Errorf("%q lists %v, %v", user, listed, err)
 		}
 		for path := range f.stat {
 			for _, name := range []string{path, path + "@monday"} {

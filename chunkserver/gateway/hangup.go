@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hungUp reports whether the other end of a connection was closed, or sends nothing more,
-// though not all that it has sent may have been read.
+// hungUp reports whether the peer has closed or shut down its end of a connection, even if unread
+// data remains.
 func hungUp(conn net.Conn) bool {
 	if secured, ok := conn.(interface{ NetConn() net.Conn }); ok {
 		conn = secured.NetConn()
@@ -25,5 +25,5 @@ func hungUp(conn net.Conn) bool {
 	failed := raw.Control(func(fd uintptr) {
 		n, err = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
 	})
-	return failed != nil || err == nil && n > 0 // closed at our end, too
+	return failed != nil || err == nil && n > 0 // Control fails if our end is closed
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// ExportsOf returns what an nbd.Server offers to the client of a connection.
+// ExportsOf returns the exports that a connection's client may use.
 func (g *Gateway) ExportsOf(conn net.Conn) nbd.Exports { return exports{g, clientOf(conn), conn} }
 
 // SharedExportsOf is ExportsOf for a Unix socket that other users can open, such as the one
@@ -53,12 +53,12 @@ func (e disksOnly) Open(ctx context.Context, name string) (nbd.Device, error) {
 	return e.all.Open(ctx, name)
 }
 
-// clientOf tells who is at the other end of a connection. A client that has shown a
-// certificate may use the volumes of the user whom the certificate names, or all volumes as an
-// administrator. Where connections are not secured, every client may use all.
+// clientOf identifies a connection's client. A certificate grants access to the volumes of the
+// user that it names, or to all volumes for an administrator. Without TLS, every client has
+// access to all volumes.
 //
-// Clients don't say that they have been here before. A client is known by its certificate, by
-// its user on this machine, or by its address.
+// NBD has no client identity, so a reconnecting client is recognized by its certificate, its
+// local user ID or its IP address.
 func clientOf(conn net.Conn) Client {
 	if secured, ok := conn.(interface{ ConnectionState() tls.ConnectionState }); ok {
 		state := secured.ConnectionState()
@@ -82,7 +82,7 @@ func clientOf(conn net.Conn) Client {
 	return c
 }
 
-// exports is a Gateway as one client sees it over NBD.
+// exports is one NBD client's view of a Gateway.
 type exports struct {
 	gateway *Gateway
 	client  Client
@@ -118,7 +118,7 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	return device{use: d, close: func(bool) error { return d.Close() }}, nil
 }
 
-// use is what Device and Disk have in common with the volume behind them.
+// use is the methods that Device and Disk share with the underlying volume.
 type use interface {
 	Life() context.Context
 	Size() uint64
@@ -133,7 +133,7 @@ type use interface {
 	Pace(ctx context.Context, bytes uint64) error
 }
 
-// device is a Device or Disk in the words of NBD.
+// device adapts a Device or Disk to nbd.Device.
 type device struct {
 	use
 	single bool
@@ -153,7 +153,7 @@ func (d device) WriteAt(ctx context.Context, p []byte, off int64) error {
 	return nbdError(d.use.WriteAt(ctx, p, uint64(off)))
 }
 
-// StartRead and StartWrite make the device a nbd.Prompt: every write is durable.
+// StartRead and StartWrite implement nbd.Prompt, which requires every write to be durable.
 
 func (d device) StartRead(ctx context.Context, off, n int64, done func([]byte, error)) bool {
 	return startRead(ctx, d.use, uint64(off), uint64(n), nbdError, done)
@@ -171,9 +171,9 @@ func (d device) Discard(ctx context.Context, off, n int64) error {
 	return nbdError(d.use.Discard(ctx, uint64(off), uint64(n)))
 }
 
-// Zero gives up the space even without punch, as docs/guarantees.md tells: zeros that were written
-// instead would take long and fill disks, as QEMU asks for that by default, and after the
-// next snapshot a write to them would need space all the same.
+// Zero frees the space even without punch (see docs/guarantees.md). QEMU omits punch by default,
+// so writing zeros would be slow and fill disks. It would also guarantee nothing: after the next
+// snapshot, a write needs new space anyway.
 func (d device) Zero(ctx context.Context, off, n int64, _ bool) error {
 	return nbdError(d.use.Zero(ctx, uint64(off), uint64(n)))
 }
@@ -192,9 +192,8 @@ func (d device) Extents(ctx context.Context, off, n int64) ([]nbd.Extent, error)
 
 func (d device) Close(done bool) error { return nbdError(d.close(done)) }
 
-// meanings says what errors of volumes mean to clients of NBD. It is searched from the top, as
-// the reason why a volume is detached may be another error in it. Any error that is not in it
-// is an input/output error.
+// meanings maps volume errors to NBD errors. It is searched in order, because ErrDetached may
+// wrap another listed error. Any other error becomes EIO.
 var meanings = []struct{ err, meaning error }{
 	{volume.ErrDetached, nbd.ErrShutdown},
 	{chunk.ErrInvalid, nbd.ErrInvalid},
@@ -207,7 +206,7 @@ var meanings = []struct{ err, meaning error }{
 	{errForbidden, nbd.ErrForbidden},
 }
 
-// nbdError gives an error its meaning and keeps its text.
+// nbdError wraps err in the matching NBD error, and keeps its text.
 func nbdError(err error) error {
 	if err == nil {
 		return nil

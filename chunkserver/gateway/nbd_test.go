@@ -85,7 +85,7 @@ func (c securedConn) ConnectionState() tls.ConnectionState {
 	return tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: c.subject, SerialNumber: big.NewInt(31)}}}
 }
 
-// A client that has shown a certificate has the volumes of the user whom that names.
+// A certificate grants access to the volumes of the user that it names.
 func TestExportsOf(t *testing.T) {
 	t.Parallel()
 	g := newGateway(newFakeVolumes(), time.Minute)
@@ -103,7 +103,7 @@ func TestExportsOf(t *testing.T) {
 		e := g.ExportsOf(securedConn{subject: pkix.Name{CommonName: tt.name, OrganizationalUnit: []string{string(tt.role)}}})
 		names, err := e.List(t.Context())
 		if diff := cmp.Diff(tt.want, names); diff != "" || err != nil {
-			t.Errorf("%s %s is told of other exports, error %v:\n%s", tt.role, tt.name, err, diff)
+			t.Errorf("%s %s lists the wrong exports, error %v:\n%s", tt.role, tt.name, err, diff)
 		}
 		for _, name := range all {
 			if _, err := e.Stat(t.Context(), name); slices.Contains(tt.want, name) != (err == nil) || err != nil && !errors.Is(err, nbd.ErrForbidden) {
@@ -113,7 +113,7 @@ func TestExportsOf(t *testing.T) {
 	}
 }
 
-// A client is known by the same name on each of its connections.
+// A client has the same name on all its connections.
 func TestClientsAreKnown(t *testing.T) {
 	t.Parallel()
 	for network, tt := range map[string]struct{ address, want string }{
@@ -171,4 +171,44 @@ func TestNBDError(t *testing.T) {
 	if got := nbdError(nil); got != nil {
 		t.Errorf("nil became %v", got)
 	}
+}
+
+// A client of a shared socket that is not known to be root or the gateway's user gets only disks.
+func TestSharedExports(t *testing.T) {
+	t.Parallel()
+	conn, other := net.Pipe()
+	defer conn.Close()
+	defer other.Close()
+	e := newGateway(diskWorld(), time.Minute).SharedExportsOf(conn)
+	if names, err := e.List(t.Context()); len(names) > 0 || err != nil {
+		t.Errorf("List: got %q, %v; want nothing", names, err)
+	}
+	if _, err := e.Stat(t.Context(), "/a"); !errors.Is(err, nbd.ErrForbidden) {
+		t.Errorf("Stat of a volume: got %v, want ErrForbidden", err)
+	}
+	if _, err := e.Open(t.Context(), "/a"); !errors.Is(err, nbd.ErrForbidden) {
+		t.Errorf("Open of a volume: got %v, want ErrForbidden", err)
+	}
+	d, err := e.Open(t.Context(), "disk:"+someDisk)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := d.Close(false); err != nil {
+		t.Error(err)
+	}
+}
+
+// A trim of a disk must zero partial blocks, which Volume.Discard skips.
+func TestDiskDiscardZeroes(t *testing.T) {
+	t.Parallel()
+	f := diskWorld()
+	d, err := exports{gateway: newGateway(f, time.Minute), client: root}.Open(t.Context(), "disk:"+someDisk)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close(false)
+	if err := d.Discard(t.Context(), 512, 512); err != nil {
+		t.Fatal(err)
+	}
+	f.expect(t, "attach @ false", "zero 512 512")
 }

@@ -7,34 +7,33 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// The cluster ends the attachment of a gateway that stood still or was cut off for too long. A
-// client that then connects again takes the volume for the disk that it had, and writes what
-// it holds in its caches. So the gateway remembers a client that has lost a volume for as long
-// as the client may try to come back; QEMU is told how long by its reconnect-delay. Until then
-// the name that the client used gives it the same volume, as it was left to the client, or
-// none. For other clients, and later, an open is an open.
+// The cluster ends the attachments of a gateway that is stalled or partitioned for too long. A
+// client that reconnects assumes that the volume is unchanged, and writes back its caches. So the
+// gateway remembers such a client for as long as it may reconnect (QEMU's reconnect-delay).
+// During that time, the client's name for the volume opens the same, unchanged volume or fails.
+// Other clients, and later opens, are not affected.
 //
 // # Limits
 //
-//   - A client that is idle notices its loss with its next request. If that request comes
-//     later than the client is expected back, the gateway has forgotten it.
-//   - A gateway that is started anew does not know whom the one before has served.
+//   - An idle client notices the loss only with its next request. If that comes after the
+//     reconnect time, the gateway has forgotten the client.
+//   - A restarted gateway does not know the clients of its previous run.
 
-// claim identifies a client that comes back, and the name that it uses.
-type claim struct {
+// clientKey identifies a reconnecting client and the name that it opens.
+type clientKey struct {
 	client string // see Client.Name
 	name   name
 }
 
-// loss is what a client has lost.
+// loss records the volume that a client has lost.
 type loss struct {
 	what  object
 	line  uint64 // see wire.Open
 	until time.Time
 }
 
-// noteLosses remembers who has lost a volume since the last call. It is called before
-// anything that a client can do when it knows of its loss. mu must be held.
+// noteLosses records the clients that have lost a volume since the last call. It must run before
+// anything that a client can do after noticing the loss. mu must be held.
 func (g *Gateway) noteLosses() {
 	now := time.Now()
 	for c, l := range g.lost {
@@ -47,15 +46,14 @@ func (g *Gateway) noteLosses() {
 			continue
 		}
 		for d := range a.devices {
-			g.lost[d.claim] = loss{what, a.volume.Line(), now.Add(g.reconnect)}
+			g.lost[d.key] = loss{what, a.volume.Line(), now.Add(g.reconnect)}
 		}
 		delete(g.open, what)
 	}
 }
 
-// lossOf returns what a client has lost, and may get back; nil if that is nothing. mu must
-// be held.
-func (g *Gateway) lossOf(c claim) *loss {
+// lossOf returns a client's recorded loss, or nil. mu must be held.
+func (g *Gateway) lossOf(c clientKey) *loss {
 	g.noteLosses()
 	if l, ok := g.lost[c]; ok {
 		return &l
@@ -63,21 +61,21 @@ func (g *Gateway) lossOf(c claim) *loss {
 	return nil
 }
 
-// refuse says why a client does not get back what it has lost.
+// refuse explains why a client cannot reopen a lost volume.
 func (l *loss) refuse(why error) error {
-	return fmt.Errorf("%w; as this client may hold older data, it can open it in %v at the earliest", why, time.Until(l.until).Round(time.Second))
+	return fmt.Errorf("%w; this client may have stale cached data, so it must wait %v to reopen it", why, time.Until(l.until).Round(time.Second))
 }
 
-// bars returns why a client that has lost something must not get what its name leads to
-// now; a is the attachment that others have of that here, nil if there is none.
+// bars returns an error if a client with this loss must not open what its name now resolves to.
+// a is that object's current attachment on this gateway, or nil.
 func (l *loss) bars(what object, a *attachment) error {
 	switch {
 	case l == nil:
 		return nil
 	case l.what != what:
-		return l.refuse(fmt.Errorf("%w: its name has passed to another one", wire.ErrChanged))
+		return l.refuse(fmt.Errorf("%w: its name now refers to another volume", wire.ErrChanged))
 	case a != nil && a.busy == nil && a.volume.Line() != l.line && what.snapshot == "": // snapshots never change
-		return l.refuse(fmt.Errorf("%w: others have opened it", wire.ErrChanged))
+		return l.refuse(fmt.Errorf("%w: another client has opened it", wire.ErrChanged))
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ var (
 	other = Client{Name: "other", User: fsm.Root}
 )
 
-// visit opens /a for a client, who stays.
+// visit opens /a for a client and leaves it open.
 func visit(t *testing.T, g *Gateway, c Client) *Device {
 	t.Helper()
 	d, err := g.Open(t.Context(), c, "/a")
@@ -26,8 +26,8 @@ func visit(t *testing.T, g *Gateway, c Client) *Device {
 	return d
 }
 
-// A client whose volume the cluster has taken away gets it back if nobody else had it
-// since. If somebody had, it does not for as long as it may try; others do.
+// A client that has lost a volume can reopen it unless another client has had it since. In that
+// case it is rejected for the reconnect time, while other clients are not.
 func TestClientsComeBack(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -75,8 +75,8 @@ func TestClientsComeBack(t *testing.T) {
 	}
 }
 
-// All that had a volume open together get it back, in whatever order and however often
-// it is lost, and see what the others write meanwhile. Then an open is an open again.
+// Clients that shared a lost volume can all reopen it, in any order and after repeated losses,
+// and see each other's writes. After that, opens are unrestricted again.
 func TestClientsComeBackTogether(t *testing.T) {
 	t.Parallel()
 	f := newFakeVolumes()
@@ -97,7 +97,7 @@ func TestClientsComeBackTogether(t *testing.T) {
 	mustClose(t, visit(t, g, qemu))
 }
 
-// A snapshot never changes: who has lost it may share it with those who came since.
+// Snapshots never change, so a client that has lost one can share it with later clients.
 func TestReadersOfASnapshotComeBack(t *testing.T) {
 	t.Parallel()
 	f := newFakeVolumes()

@@ -14,18 +14,18 @@ import (
 )
 
 type gatewayCmd struct {
-	Data           string           `required:"" placeholder:"DIR" help:"Directory for the gateway's identity."`
-	Servers        []address.Server `required:"" placeholder:"HOST:PORT" help:"Metadata servers, by the addresses at which users reach them."`
+	Data           string           `required:"" placeholder:"DIR" help:"Directory that holds the gateway's ID."`
+	Servers        []address.Server `required:"" placeholder:"HOST:PORT" help:"API addresses of the metadata servers."`
 	NbdHost        string           `default:"127.0.0.1" help:"Address to listen on for NBD."`
 	NbdPort        uint16           `default:"10809" help:"Port to listen on for NBD."`
 	NbdSocket      string           `placeholder:"PATH" help:"Unix socket to listen on for NBD. Default: nbd.sock in the data directory."`
 	NbdSocketGroup string           `placeholder:"GROUP" help:"Group whose members may open reserved disks at the Unix socket, such as libvirt-qemu. The gateway must be a member."`
-	NbdMemory      int64            `default:"512" placeholder:"MIB" help:"Memory for what NBD clients read and write at a time, in MiB. There can be four connections for each."`
+	NbdMemory      int64            `default:"512" placeholder:"MIB" help:"Buffer memory for in-flight NBD reads and writes, in MiB. Each MiB allows four connections."`
 	network        `embed:""`
 
-	ReconnectTime time.Duration `default:"90s" help:"For how long clients may try to get back a volume that the gateway has lost. Not less than their reconnect-delay. Default: ${default}."`
+	ReconnectTime time.Duration `default:"90s" help:"How long to remember a client whose volume the gateway has lost, so that it can reopen it only unchanged. Use at least the clients' reconnect-delay. Default: ${default}."`
 
-	LogLevel slog.Level `default:"info" help:"Least level that is logged: debug, info, warn or error."`
+	LogLevel slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
 
 	exposed `embed:""`
 }
@@ -36,10 +36,10 @@ func (*gatewayCmd) Help() string {
   localsnap gateway --data ./g1 --servers 127.0.0.1:5555,127.0.0.1:5556,127.0.0.1:5557
   nbdinfo --list nbd://127.0.0.1:10809
 
-A gateway that is started again on its directory takes up the volumes that it had.`
+A gateway that restarts with the same directory reclaims the volumes that it had open.`
 }
 
-// role is the gateway that the flags describe.
+// role returns the gateway that the flags describe.
 func (c *gatewayCmd) role() *role.Gateway {
 	return &role.Gateway{
 		Dir: c.Data, Servers: c.Servers, NBD: address.HostPort{Host: c.NbdHost, Port: int(c.NbdPort)}, Socket: c.NbdSocket, Metrics: c.Metrics,

@@ -25,17 +25,17 @@ import (
 	"github.com/localsnap/localsnap/cluster/local"
 )
 
-// drainTimeout bounds how long requests of clients go on when a gateway stops.
+// drainTimeout bounds how long in-flight requests may continue when a gateway stops.
 const drainTimeout = 500 * time.Millisecond
 
 // Gateway exports the volumes of a cluster over NBD.
 type Gateway struct {
-	Dir     string // for the gateway's identity
+	Dir     string // holds the gateway's ID
 	Servers []address.Server
-	NBD     address.HostPort // where clients connect
-	Socket  string           // likewise; default nbd.sock in the directory
-	Metrics address.HostPort // where there are metrics, too; zero: only at the admin socket
-	Memory  int64            // for what clients read and write at a time, in bytes; 0: the default
+	NBD     address.HostPort // TCP address for clients
+	Socket  string           // Unix socket for clients; default nbd.sock in Dir
+	Metrics address.HostPort // TCP address for metrics; if zero, only the admin socket has them
+	Memory  int64            // buffer memory for in-flight requests, in bytes; 0 for the default
 
 	// SocketGroup is the name or ID of a group whose members may open reserved disks at
 	// Socket. If it is empty, only the socket's owner can connect.
@@ -43,10 +43,10 @@ type Gateway struct {
 
 	ReconnectTime time.Duration // see gateway.New
 
-	Identity *identity.Identity // nil: connections are not secured
-	Version  string             // of the program
-	Log      *slog.Logger       // nil: nothing is logged
-	Ready    func()             // is called when the gateway takes requests; may be nil
+	Identity *identity.Identity // nil disables TLS
+	Version  string             // program version
+	Log      *slog.Logger       // nil disables logging
+	Ready    func()             // called once the gateway accepts requests; may be nil
 
 	near      map[string]*wire.Server // see volume.Config
 	log       *slog.Logger
@@ -56,18 +56,18 @@ type Gateway struct {
 	tcp, unix net.Listener
 }
 
-// Validate tells what is wrong with the fields.
+// Validate checks the fields.
 func (g *Gateway) Validate() error {
 	if g.Dir == "" {
 		return errNoDirectory
 	}
 	if g.Memory < 0 {
-		return errors.New("the memory for NBD clients is negative")
+		return errors.New("NBD buffer memory must not be negative")
 	}
 	return nil
 }
 
-// Run serves until ctx ends, and gives all volumes back.
+// Run serves until ctx ends, then releases all volumes.
 func (g *Gateway) Run(ctx context.Context) error {
 	if err := g.open(); err != nil {
 		return err
@@ -75,8 +75,8 @@ func (g *Gateway) Run(ctx context.Context) error {
 	return g.serve(ctx)
 }
 
-// open listens for clients and begins a session with the cluster. Then serve must be
-// called, or close.
+// open listens for clients and starts a session with the cluster. The caller must then call
+// serve or close.
 func (g *Gateway) open() (err error) {
 	if err := g.Validate(); err != nil {
 		return err
@@ -118,7 +118,7 @@ func (g *Gateway) open() (err error) {
 	return err
 }
 
-// serve serves until ctx ends, gives all volumes back and closes everything.
+// serve serves until ctx ends, then releases all volumes and closes everything.
 func (g *Gateway) serve(ctx context.Context) error {
 	volumes := gateway.New(g.session, g.ReconnectTime)
 	local := nbd.Server{ExportsOf: volumes.ExportsOf, Log: g.log, DrainTimeout: drainTimeout}
@@ -142,7 +142,7 @@ func (g *Gateway) serve(ctx context.Context) error {
 	return errors.Join(group.Wait(), g.close())
 }
 
-// close closes what has been opened.
+// close releases everything that open has acquired.
 func (g *Gateway) close() error {
 	g.admin.close()
 	hangUp(g.tcp, g.unix)
@@ -152,8 +152,7 @@ func (g *Gateway) close() error {
 	return g.dir.Release()
 }
 
-// gatewayID returns the name that the gateway of a directory has for good, and
-// gives it one the first time.
+// gatewayID returns the permanent gateway ID stored in dir, and creates it on first use.
 func gatewayID(dir string) (string, error) {
 	path := filepath.Join(dir, "gateway")
 	text, err := os.ReadFile(path)
@@ -166,7 +165,7 @@ func gatewayID(dir string) (string, error) {
 	}
 	id, err := uuid.ParseBytes(text)
 	if err != nil {
-		return "", fmt.Errorf("%s does not hold a gateway's name: %w", path, err)
+		return "", fmt.Errorf("%s does not contain a gateway ID: %w", path, err)
 	}
 	return id.String(), nil
 }

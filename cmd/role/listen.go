@@ -15,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/local"
 )
 
-// InUseError tells that somebody else listens at an address.
+// InUseError reports that another process listens at an address.
 type InUseError struct{ At address.HostPort }
 
 func (e *InUseError) Error() string {
@@ -31,9 +31,9 @@ func listen(at address.HostPort) (net.Listener, error) {
 	return l, err
 }
 
-// listenForPeers listens for gateways and other chunkservers. Those on this machine
-// have a way of their own, which is opened and closed before the port: so nobody who
-// starts as another one stops finds only the port free.
+// listenForPeers listens for gateways and other chunkservers. Local peers use a Unix socket,
+// which is opened and closed before the TCP port. So a chunkserver that starts while its
+// predecessor stops never finds the port free but the socket taken.
 func listenForPeers(at address.HostPort, id *identity.Identity, log *slog.Logger) (listeners []net.Listener, err error) {
 	near, failed := local.Listen(at.String())
 	if failed == nil {
@@ -47,7 +47,7 @@ func listenForPeers(at address.HostPort, id *identity.Identity, log *slog.Logger
 		return nil, err
 	}
 	if failed != nil {
-		log.Warn("gateways and chunkservers on this machine have to use TCP, which is slower", "err", failed)
+		log.Warn("cannot listen on the local socket; local peers will use TCP, which is slower", "err", failed)
 	}
 	return append(listeners, id.Listen(far, identity.Chunkserver, identity.Gateway)), nil
 }
@@ -73,7 +73,7 @@ func shareSocket(path, group string) error {
 	return os.Chmod(path, 0o660)
 }
 
-// hangUp closes listeners that are there. Those that were served are closed already.
+// hangUp closes all non-nil listeners. Closing one again is harmless.
 func hangUp(listeners ...net.Listener) {
 	for _, l := range listeners {
 		if l != nil {
