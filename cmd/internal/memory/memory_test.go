@@ -1,0 +1,73 @@
+package memory
+
+import (
+	"context"
+	"errors"
+	"os"
+	"regexp"
+	"runtime/debug"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+)
+
+func TestGovernor(t *testing.T) {
+	const normal = 150
+	defer debug.SetGCPercent(debug.SetGCPercent(normal))
+	var g governor
+	for _, step := range []struct {
+		available int64
+		scarce    bool
+		gcPercent int
+	}{
+		{lowWater, false, normal},
+		{lowWater - 1, true, scarceGCPercent},
+		{highWater, true, scarceGCPercent},
+		{highWater + 1, false, normal},
+		{highWater, false, normal},
+	} {
+		g.observe(step.available)
+		if percent := debug.SetGCPercent(step.gcPercent); buffer.Scarce() != step.scarce || percent != step.gcPercent {
+			t.Errorf("%+v: got scarce=%v, GOGC=%d", step, buffer.Scarce(), percent)
+		}
+	}
+}
+
+func TestParseAvailable(t *testing.T) {
+	got, err := parseAvailable([]byte("MemFree:  1 kB\nMemAvailable:     2048 kB\nBuff"))
+	if got != 2<<20 || err != nil {
+		t.Errorf("got %d, %v; want 2 MiB", got, err)
+	}
+	for _, text := range []string{"", "MemFree: 1 kB\n", "MemAvailable: 20"} {
+		if got, err := parseAvailable([]byte(text)); err == nil {
+			t.Errorf("%q: got %d, want an error", text, got)
+		}
+	}
+}
+
+func TestWatchReadsMeminfo(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := Watch(ctx); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestLockProgram(t *testing.T) {
+	err := LockProgram()
+	if errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.EPERM) {
+		t.Skip("needs a higher RLIMIT_MEMLOCK:", err)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	status, err := os.ReadFile("/proc/self/status")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !regexp.MustCompile(`VmLck:\s+[1-9]`).Match(status) {
+		t.Errorf("no memory is locked:\n%s", status)
+	}
+}
