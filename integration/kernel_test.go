@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"flag"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,102 +14,110 @@ import (
 	"time"
 )
 
-var withKernel = flag.Bool("kernel", false, "attach volumes to a real kernel, in a virtual machine; takes minutes")
+var withKernel = flag.Bool("kernel", false, "run the tests that need virtual machines and systemd containers; takes minutes")
 
-// kernelLimit bounds how long the virtual machine may take without KVM.
-const kernelLimit = 45 * time.Minute
+// guestTimeout bounds the wall-clock time of one virtual machine on a busy host without KVM.
+const guestTimeout = 30 * time.Minute
 
-// stillness is how long nothing may be written there until it is taken for locked up.
-const stillness = 5 * time.Minute
+// kernelTrouble matches the kernel's reports of a failing disk or a stuck machine.
+var kernelTrouble = regexp.MustCompile(`I/O error|EXT4-fs error|blocked for more than|Out of memory`)
 
-// makeMachine makes a kernel and its disk of what this machine has, in the directory $DIR:
-// Debian's kernel for clouds, which is not installed, a first process that loads its
-// modules, and a disk with the programs that the checks use.
-const makeMachine = `
-set -euo pipefail
-here=$PWD; cd "$DIR"
-package=$(apt-cache depends linux-image-cloud-amd64 | awk '/Depends: linux-image/{print $2; exit}')
-apt-get -qq download -o APT::Sandbox::User=root "$package"
-dpkg-deb -x "$package"_*.deb kernel
-release=$(ls kernel/lib/modules)
-depmod -b kernel "$release"
-
-mkdir -p first/{bin,dev,modules,root}
-cp "$(command -v busybox)" first/bin
-install "$here/kernel/init" first/init
-for module in virtio_pci virtio_blk nbd; do
-  modprobe -d "$PWD/kernel" -S "$release" --show-depends "$module" | awk '$1 == "insmod" {print $2}'
-done | awk '!seen[$0]++' | { n=100; while read -r file; do n=$((n+1)); cp "$file" "first/modules/$n-${file##*/}"; done; }
-(cd first && find . | cpio -o -H newc --quiet) >initrd
-
-mkdir -p disk/{bin,busybox,data,dev,etc,mnt,proc,root,run,srv,sys,tmp,usr/bin}
-cp "$(command -v busybox)" disk/bin
-for program in blkdiscard blkid fio fsfreeze mkfs.ext4 mount resize2fs setpriv umount; do
-  path=$(PATH=$PATH:/usr/sbin:/sbin command -v "$program")
-  cp -L "$path" disk/usr/bin
-  for library in $(ldd "$path" | grep -o '/[^ ]*'); do
-    mkdir -p "disk${library%/*}"; cp -L "$library" "disk$library"
-  done
-done
-cp "$BINARY" disk/usr/bin/localsnap
-cp "$here"/kernel/{guest,checks,job} disk
-truncate -s 24G image
-PATH=$PATH:/usr/sbin:/sbin mkfs.ext4 -q -F -O ^has_journal -d disk image
-`
-
-// A volume is a disk of a machine with a real kernel, which is none of this machine's. What
-// is done there is in the directory kernel.
+// TestKernel attaches volumes with the nbd driver of a real kernel. Each subtest boots a
+// virtual machine that runs the script of the same name in the directory kernel.
 func TestKernel(t *testing.T) {
 	if !*withKernel {
 		t.Skip("takes minutes: make test-kernel")
 	}
-	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "fio", "apt-get")
+	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs")
+	t.Parallel()
 	dir := t.TempDir()
-	machine := exec.CommandContext(t.Context(), "bash", "-c", makeMachine)
-	machine.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary)
-	if out, err := machine.CombinedOutput(); err != nil {
-		t.Fatalf("make a virtual machine: %v\n%s", err, out)
+	build := exec.CommandContext(t.Context(), "kernel/build")
+	build.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary)
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build the virtual machine: %v\n%s", err, out)
 	}
-	kernels, err := filepath.Glob(filepath.Join(dir, "kernel/boot/vmlinuz-*"))
-	if err != nil || len(kernels) != 1 {
-		t.Fatalf("kernels: %q, %v", kernels, err)
+	// Small journals save the chunkservers from zeroing hundreds of MiB at each boot.
+	for i := range chunkservers {
+		beginSmall(t, filepath.Join(dir, "root", "small", fmt.Sprint("c", i+1)))
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), kernelLimit)
-	defer cancel()
-	qemu := exec.CommandContext(ctx, "qemu-system-x86_64", "-M", "q35", "-cpu", "max", "-smp", "1", "-m", "512",
-		"-icount", "shift=2", // its clock counts instructions, so that nothing there times out because this machine is busy
-		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio",
-		"-kernel", kernels[0], "-initrd", filepath.Join(dir, "initrd"), "-append", "console=ttyS0 quiet panic=-1 mitigations=off",
-		"-drive", "format=raw,if=virtio,cache=unsafe,file="+filepath.Join(dir, "image"))
+	for _, guest := range []struct {
+		job     string
+		options []string
+	}{
+		{"mounts", []string{"-m", "1536"}},
+		// With -icount the guest's clock counts instructions. Emulation is slower, but measured
+		// times do not depend on the host's load.
+		{"pressure", []string{"-m", "512", "-icount", "shift=2"}},
+		{"disks", []string{"-m", "1024", "-icount", "shift=2"}},
+	} {
+		t.Run(guest.job, func(t *testing.T) {
+			t.Parallel()
+			runGuest(t, dir, guest.job, guest.options)
+		})
+	}
+}
+
+// runGuest boots the virtual machine built in dir, and fails unless it completes the job.
+func runGuest(t *testing.T, dir, job string, options []string) {
+	ctx := testContext(t, guestTimeout)
+	image, roleLog := filepath.Join(t.TempDir(), "image"), filepath.Join(t.TempDir(), "roles.log")
+	if _, err := run(ctx, dir, "mkfs.ext4", "-q", "-O", "^has_journal", "-d", "root", image, "24G"); err != nil {
+		t.Fatal(err)
+	}
+	qemu := exec.CommandContext(ctx, "qemu-system-x86_64", "-M", "q35", "-cpu", "max", "-smp", "1",
+		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-serial", "file:"+roleLog,
+		"-kernel", "vmlinuz", "-initrd", "initrd", "-append", "console=ttyS0 quiet panic=-1 mitigations=off job="+job,
+		"-drive", "format=raw,if=virtio,cache=unsafe,file="+image)
+	qemu.Args, qemu.Dir = append(qemu.Args, options...), dir
 	console, err := qemu.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+	qemu.Stderr = qemu.Stdout
 	if err := qemu.Start(); err != nil {
 		t.Fatal(err)
 	}
-	defer qemu.Wait()
-	ended, meant := false, false
-	far, heard := "", time.Time{} // how far the last check was, and when it said so
+	finished, expectErrors := false, false
 	for lines := bufio.NewScanner(console); lines.Scan(); {
 		line := strings.TrimRight(lines.Text(), "\r")
 		t.Log(line)
-		meant = (meant || strings.Contains(line, "errors are right from here on")) && !strings.Contains(line, "errors are wrong again")
-		if strings.Contains(line, " MiB are written with ") {
-			far, heard = line, time.Now()
+		switch {
+		case strings.Contains(line, "== I/O errors are expected"):
+			expectErrors = true
+		case strings.Contains(line, "== I/O errors are unexpected"):
+			expectErrors = false
+		case strings.Contains(line, "== the end"):
+			finished = true
+		case !expectErrors && kernelTrouble.MatchString(line):
+			t.Errorf("the kernel reports: %s", line)
 		}
-		if strings.Contains(line, " FAIL ") || !meant && trouble.MatchString(line) {
-			t.Fail()
+	}
+	if err := qemu.Wait(); err != nil {
+		t.Errorf("QEMU: %v (timeout: %v)", err, context.Cause(ctx))
+	} else if !finished {
+		t.Error("the guest stopped before the end of its script")
+	}
+	if t.Failed() {
+		text, err := os.ReadFile(roleLog)
+		if err != nil {
+			t.Fatal(err)
 		}
-		ended = ended || strings.Contains(line, "== the end")
-	}
-	if !ended && !t.Failed() && ctx.Err() != nil && time.Since(heard) < stillness {
-		t.Skipf("all else has passed, but this machine is too slow to write four times its virtual one's memory within %v: %s", kernelLimit, far)
-	}
-	if !ended {
-		t.Errorf("the virtual machine did not come to its end: %v", context.Cause(ctx))
+		keepLog(t, string(text))
 	}
 }
 
-// trouble is what a kernel says of a disk that fails, and of a machine that is locked up.
-var trouble = regexp.MustCompile(`I/O error|EXT4-fs error|blocked for more than|Out of memory`)
+// keepLog saves the log of a failed test in a file that outlives the test, and prints its end.
+func keepLog(t *testing.T, text string) {
+	t.Helper()
+	lines := strings.Split(text, "\n")
+	t.Logf("end of the roles' log:\n%s", strings.Join(lines[max(0, len(lines)-40):], "\n"))
+	file, err := os.CreateTemp("", "localsnap-"+strings.ReplaceAll(t.Name(), "/", "-")+"-*.log")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	if _, err := file.WriteString(text); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("the complete log is in %s", file.Name())
+}
