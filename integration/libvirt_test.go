@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,10 +17,9 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// A virtual machine moves twice, by QEMU's own live migration and the hook for libvirt. Its
-// guest holds every sector against what it has written before. The second QEMU reads
-// nothing before the first one's disk has ended: when that was killed, which proves
-// nothing, somebody has to say so; when it disconnected in order, it goes on by itself.
+// TestVirtualMachineMoves migrates a guest twice with QEMU and the libvirt hook. The guest
+// verifies every sector that it reads. The destination gets no I/O until the source has ended:
+// a killed source must be released, and one that disconnects cleanly hands over by itself.
 func TestVirtualMachineMoves(t *testing.T) {
 	need(t, "qemu-system-x86_64", "gcc", "nbdcopy", "nbdinfo")
 	t.Parallel()
@@ -34,8 +34,7 @@ func TestVirtualMachineMoves(t *testing.T) {
 	}
 	must(c.Client().CreateFile(ctx, client.CreateFileRequest{User: user, File: "/vm", Size: 1}))
 	guest := filepath.Join(dir, "guest")
-	_, err := run(ctx, dir, "gcc", "-m32", "-nostdlib", "-Wl,--oformat=binary,-Ttext=0x7c00,--build-id=none", "-o", guest, absolute(t, "testdata/guest.S"))
-	must(err)
+	buildGuest(t, guest)
 	must(nbdcopy(ctx, guest, c.URI("/vm"), func(int) {}))
 	r, err := c.Client().CreateReservation(ctx, client.CreateReservationRequest{User: user, File: "/vm", Machine: "m1", Device: "vda"})
 	must(err)
@@ -62,32 +61,70 @@ func TestVirtualMachineMoves(t *testing.T) {
 			}))
 			h.call(ctx, definition, "release", "end")
 		},
-		func() { from.ask("quit", nil) },
+		func() { from.execute("quit", nil) },
 	} {
-		from.works(ctx)
+		awaitGuest(ctx, t, from.serial)
 		moved := h.call(ctx, definition, "migrate", "begin")
+		h.call(ctx, moved, "prepare", "begin")
 		to := startVM(t, c, moved, "-incoming", "unix:"+filepath.Join(dir, fmt.Sprint("migration", i)))
-		from.ask("migrate", map[string]any{"uri": "unix:" + filepath.Join(dir, fmt.Sprint("migration", i))})
-		must(wait(ctx, "the machine to move", func() (bool, error) {
+		from.execute("migrate", map[string]any{"uri": "unix:" + filepath.Join(dir, fmt.Sprint("migration", i))})
+		must(wait(ctx, "the migration", func() (bool, error) {
 			var status struct{ Status string }
-			must(json.Unmarshal(to.ask("query-status", nil), &status))
+			must(json.Unmarshal(to.execute("query-status", nil), &status))
 			return status.Status == "running", nil
 		}))
 		open, err := c.Client().ListAttachments(ctx, client.ListAttachmentsRequest{})
 		must(err)
-		if len(open.Attachments) != 1 || "disk:"+open.Attachments[0].Reservation != from.disk.Source.Name || to.said() != "" {
-			t.Errorf("the second machine has said %q while the first has the disk: %+v", to.said(), open.Attachments)
+		if len(open.Attachments) != 1 || "disk:"+open.Attachments[0].Reservation != from.disk.Source.Name || to.output() != "" {
+			t.Errorf("destination printed %q with attachments %+v; want no output and only the source attached", to.output(), open.Attachments)
 		}
 		end()
-		to.works(ctx)
+		awaitGuest(ctx, t, to.serial)
 		if _, err := run(ctx, dir, "nbdinfo", c.URI(from.disk.Source.Name)); err == nil {
-			t.Error("the first disk can be opened again")
+			t.Error("the source's export can still be opened")
 		}
 		from, definition = to, moved
 	}
 }
 
-// hook is the one in deploy/libvirt, which finds localsnap and the cluster.
+// libvirt does not tell the destination's hook that a migration was offline or refused.
+func TestLibvirtHookAbandonedMigration(t *testing.T) {
+	t.Parallel()
+	ctx := testContext(t, 2*time.Minute)
+	c := start(t, t.TempDir())
+	if err := c.Client().CreateFile(ctx, client.CreateFileRequest{User: user, File: "/vm", Size: 1}); err != nil {
+		t.Fatal(err)
+	}
+	r, err := c.Client().CreateReservation(ctx, client.CreateReservationRequest{User: user, File: "/vm", Machine: "m1", Device: "vda"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := func(when string, n int) {
+		t.Helper()
+		got, err := c.Client().GetReservations(ctx, client.ReservationsRequest{User: user, File: "/vm"})
+		isSource := func(other client.Reservation) bool { return other.UUID == r.UUID }
+		if err != nil || len(got.Reservations) != n || !slices.ContainsFunc(got.Reservations, isSource) {
+			t.Fatalf("%s: got %+v, %v; want %d reservations including the source's", when, got.Reservations, err, n)
+		}
+	}
+	h := newHook(t, c)
+	for _, form := range []string{
+		`<domain><devices><disk type='network'><source protocol='nbd' name='%s'><reconnect delay='1'/></source></disk></devices></domain>`,
+		`<domain xmlns:qemu='q'><qemu:commandline><qemu:arg value='driver=nbd,export=%s'/></qemu:commandline></domain>`,
+	} {
+		source := fmt.Sprintf(form, r.Export())
+		destination := h.call(ctx, source, "migrate", "begin")
+		h.call(ctx, source, "release", "end")
+		want("after an abandoned migration and a shutdown", 1)
+		h.call(ctx, destination, "prepare", "begin")
+		h.call(ctx, destination, "prepare", "begin")
+		want("during a migration", 2)
+		h.call(ctx, destination, "release", "end")
+		want("after a canceled migration", 1)
+	}
+}
+
+// hook runs deploy/libvirt/qemu against a cluster.
 type hook struct {
 	t   *testing.T
 	env []string
@@ -105,29 +142,31 @@ func newHook(t *testing.T, c *Cluster) hook {
 	return hook{t, append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"), "LOCALSNAP_LIBVIRT_CONF="+conf)}
 }
 
-// call calls the hook as libvirt does, and returns what it makes of a definition.
+// call runs the hook as libvirt does, and returns its output.
 func (h hook) call(ctx context.Context, definition string, args ...string) string {
 	h.t.Helper()
 	cmd := exec.CommandContext(ctx, "../deploy/libvirt/qemu", append(append([]string{"vm"}, args...), "-")...)
 	cmd.Env, cmd.Stdin = h.env, strings.NewReader(definition)
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		h.t.Fatalf("hook %v: %v", args, err)
+		h.t.Fatalf("hook %v: %v\n%s", args, err, &stderr)
 	}
 	return string(out)
 }
 
 // vm is a QEMU that runs testdata/guest.S from its disk.
 type vm struct {
-	t      *testing.T
-	disk   diskDefinition
-	serial string
-	kill   func()
-	qmp    net.Conn
-	heard  *json.Decoder
+	t       *testing.T
+	disk    diskDefinition
+	serial  string
+	kill    func()
+	qmp     net.Conn
+	replies *json.Decoder
 }
 
-// diskDefinition is what a machine's definition says of its disk.
+// diskDefinition is the <disk> element of a domain definition.
 type diskDefinition struct {
 	Source struct {
 		Name string `xml:"name,attr"`
@@ -139,7 +178,7 @@ type diskDefinition struct {
 	} `xml:"geometry"`
 }
 
-// startVM starts QEMU as libvirt would by a definition, until the test ends.
+// startVM starts QEMU as libvirt would for a definition. It is killed when the test ends.
 func startVM(t *testing.T, c *Cluster, definition string, args ...string) *vm {
 	t.Helper()
 	var domain struct {
@@ -164,8 +203,8 @@ func startVM(t *testing.T, c *Cluster, definition string, args ...string) *vm {
 		"-blockdev", "driver=nbd,node-name=disk,reconnect-delay=60,server.type=unix,server.path=" + filepath.Join(c.dir, "nbd.sock") + ",export=" + v.disk.Source.Name,
 		"-device", device,
 	}, args...)...)
-	var said strings.Builder
-	cmd.Stderr = &said
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +212,7 @@ func startVM(t *testing.T, c *Cluster, definition string, args ...string) *vm {
 	t.Cleanup(func() {
 		v.kill()
 		if t.Failed() {
-			t.Logf("QEMU of %s: %s", v.disk.Source.Name, said.String())
+			t.Logf("QEMU of %s: %s", v.disk.Source.Name, stderr.String())
 		}
 	})
 	err = wait(testContext(t, time.Minute), "QEMU's monitor", func() (bool, error) {
@@ -184,13 +223,13 @@ func startVM(t *testing.T, c *Cluster, definition string, args ...string) *vm {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { v.qmp.Close() })
-	v.heard = json.NewDecoder(v.qmp)
-	v.ask("qmp_capabilities", nil)
+	v.replies = json.NewDecoder(v.qmp)
+	v.execute("qmp_capabilities", nil)
 	return v
 }
 
-// ask has QEMU's monitor do something.
-func (v *vm) ask(command string, arguments map[string]any) json.RawMessage {
+// execute runs a QMP command.
+func (v *vm) execute(command string, arguments map[string]any) json.RawMessage {
 	v.t.Helper()
 	v.qmp.SetDeadline(time.Now().Add(time.Minute))
 	request := map[string]any{"execute": command}
@@ -200,9 +239,9 @@ func (v *vm) ask(command string, arguments map[string]any) json.RawMessage {
 	if err := json.NewEncoder(v.qmp).Encode(request); err != nil {
 		v.t.Fatalf("%s: %v", command, err)
 	}
-	for { // past greetings and events
+	for { // skip the greeting and events
 		var reply struct{ Return, Error json.RawMessage }
-		if err := v.heard.Decode(&reply); err != nil || reply.Error != nil {
+		if err := v.replies.Decode(&reply); err != nil || reply.Error != nil {
 			v.t.Fatalf("%s: %v, %s", command, err, reply.Error)
 		}
 		if reply.Return != nil {
@@ -211,27 +250,39 @@ func (v *vm) ask(command string, arguments map[string]any) json.RawMessage {
 	}
 }
 
-// said is what the guest has said: a dot for each 16 sectors, or what is wrong.
-func (v *vm) said() string {
-	text, err := os.ReadFile(v.serial)
+func (v *vm) output() string { return guestOutput(v.t, v.serial) }
+
+// buildGuest assembles testdata/guest.S into a boot sector.
+func buildGuest(t *testing.T, path string) {
+	t.Helper()
+	if _, err := run(t.Context(), "", "gcc", "-m32", "-nostdlib", "-Wl,--oformat=binary,-Ttext=0x7c00,--build-id=none", "-o", path, "testdata/guest.S"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// guestOutput returns the guest's serial output: a dot for every 16 sectors, X for wrong data,
+// and E for an I/O error.
+func guestOutput(t *testing.T, serial string) string {
+	t.Helper()
+	text, err := os.ReadFile(serial)
 	if err != nil {
-		v.t.Fatal(err)
+		t.Fatal(err)
 	}
 	return string(text)
 }
 
-// works waits until the guest has read everything that it has written before.
-func (v *vm) works(ctx context.Context) {
-	v.t.Helper()
-	before := len(v.said())
-	err := wait(ctx, "the guest to go on", func() (bool, error) {
-		text := v.said()
+// awaitGuest waits until the guest has verified and rewritten all its 64 sectors once more.
+func awaitGuest(ctx context.Context, t *testing.T, serial string) {
+	t.Helper()
+	before := len(guestOutput(t, serial))
+	err := wait(ctx, "the guest's I/O", func() (bool, error) {
+		text := guestOutput(t, serial)
 		if wrong := strings.Trim(text, "."); wrong != "" {
-			return false, fmt.Errorf("the guest has found a sector that is not what it wrote, or failed: %q", wrong)
+			return false, fmt.Errorf("the guest reports %q (X: wrong data, E: I/O error)", wrong)
 		}
-		return len(text) >= before+2, nil
+		return len(text) >= before+5, nil
 	})
 	if err != nil {
-		v.t.Fatal(err)
+		t.Fatal(err)
 	}
 }
