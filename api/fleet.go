@@ -47,7 +47,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 	for _, s := range strangers {
 		answer.Strangers = append(answer.Strangers, client.Stranger(s))
 	}
-	answer.Promised = s.Promised()
+	answer.Promised = s.Provisioned()
 	seeking, _ := s.Seeking(fsm.DefaultPool)
 	members, primaries := make(map[chunk.ChunkserverID]int), make(map[chunk.ChunkserverID]int)
 	for _, set := range s.Copysets(fsm.DefaultPool) {

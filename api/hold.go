@@ -15,7 +15,7 @@ func holdSnapshot(p *params) operation {
 	c.UUID, c.Path, c.Name = namedSnapshot(p)
 	p.required("Seconds")
 	c.Time = p.number("Seconds", math.MaxUint64/second, 0) * second
-	refusal := fsm.CheckNewPlace(c.Owner)
+	refusal := fsm.CheckNewName(c.Owner)
 	return naming(refusal, func(*fsm.State) error { return refusal }, just(c))
 }
 

@@ -19,9 +19,9 @@ func createReservation(p *params) operation {
 		c.After = p.requiredUUID("After")
 		c.UUID = uuid.MustParse(client.SuccessorUUID(c.After.String(), c.Machine, c.Device))
 	}
-	names := cmp.Or(fsm.CheckNewPlace(c.Machine), fsm.CheckNewPlace(c.Device))
+	names := cmp.Or(fsm.CheckNewName(c.Machine), fsm.CheckNewName(c.Device))
 	if c.Purpose != "" {
-		names = cmp.Or(names, fsm.CheckNewPlace(c.Purpose))
+		names = cmp.Or(names, fsm.CheckNewName(c.Purpose))
 	}
 	// Reservations are newer than the naming rules, so no existing one has a disallowed name.
 	return naming(names, func(*fsm.State) error { return names }, change(c, replyReservation))

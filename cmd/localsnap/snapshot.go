@@ -56,7 +56,7 @@ func (c *snapshotCreate) Run(ctx context.Context, a *access) error {
 			return err
 		}
 	}
-	return a.say(s, "made %v", name)
+	return a.say(s, "created %v", name)
 }
 
 // together snapshots several volumes at one point in time. It freezes those mounted on this machine.
@@ -81,7 +81,7 @@ func (c *snapshotCreate) together(ctx context.Context, a *access) error {
 	if err := take(); err != nil {
 		return advise(err, c.Snapshots[0].file)
 	}
-	return a.say(made.Snapshots, "made %s", strings.Join(request.Snapshot, " "))
+	return a.say(made.Snapshots, "created %s", strings.Join(request.Snapshot, " "))
 }
 
 // snapshot looks up a snapshot by name.
