@@ -1,31 +1,30 @@
-// Package resync decides how a copy of a copyset that has missed something gets
-// what it lacks, and whether there is room for that. It has no goroutine, clock,
-// store or connection: a chunkserver carries out what an [Attempt] asks for and
-// tells what came of it. So the simulation of whole clusters runs these decisions,
-// and not a model of them.
+// Package resync decides how a stale replica obtains the data it is missing, and whether that data
+// fits on its disk. It has no goroutines, clock, store or connections: a chunkserver executes the
+// tasks that an [Attempt] returns and reports their results. The cluster simulator therefore runs
+// this code, not a model of it.
 //
-// Package replica has the protocol beside which all this happens. It knows neither layers
-// nor how full a disk is, and this package neither epochs nor streams: so each can be read,
-// and tried, without the other.
+// Package replica implements the protocol that a resync runs alongside. That package knows nothing
+// of layers or free space, and this one nothing of epochs or streams, so each can be read and
+// tested alone.
 //
-// # An attempt
+// # Attempts
 //
-// A member that is syncing first finds out how much room the chunks take in which it
-// differs from the primary, and claims that. It then has each part that may differ
-// made equal, and compares those chunks again that were purged meanwhile: what a purge
-// does depends on what is there. At last it tells the primary that it has everything.
-// An attempt that fails is over; its chunkserver begins another one a little later.
+// A syncing member first computes how much space the differing chunks need, and reserves it. It
+// then copies every part that may differ. A chunk that was purged in the meantime is compared
+// again, because the effect of a purge depends on the local content. Finally the member tells the
+// primary that it is complete. Any failure ends the attempt, and the chunkserver starts another
+// after a backoff.
 //
-// # Room
+// # Free space
 //
-// A chunkserver that runs full is out of its copysets, and what the others purge since
-// stays on its disk: it would be full for ever. So a copy that is out, and that there is
-// no room for, lets go of what its primary does not have any more. It is brought up to
-// date when what it lacks fits, or the disk would only run full again.
+// A chunkserver whose disk fills up is taken out of its copysets. It then misses trims and purges,
+// and would stay full forever. So an out replica whose resync does not fit sheds the blocks that
+// the primary no longer has. It is resynced only once the missing data fits; otherwise the disk
+// would fill up again.
 //
-// While nobody but the primary has everything, such a copy is kept: it may be the best that is
-// left. It counts what it would let go of as room then, and gets that when it is brought up to
-// date. As writes wait for it, nothing is to be spared beside what it lacks.
+// While the primary is the only in-sync replica, an out replica sheds nothing, because it may be
+// the best surviving one. It counts its stale blocks as free space instead, and frees them during
+// the resync. Writes are blocked until then, so no headroom is required.
 package resync
 
 import (
@@ -37,32 +36,31 @@ import (
 )
 
 const (
-	// maxCopying bounds the parts that an attempt has asked for at a time.
+	// maxCopying is the maximum number of Copy tasks in flight per attempt.
 	maxCopying = 4
-	// shedAtOnce is the number of parts behind which a copy lets go of what it has gathered.
+	// shedAtOnce is the number of stale parts to collect before issuing a Shed.
 	shedAtOnce = 1024
 )
 
-// Task is something that an [Attempt] needs to have done: one of [Survey], [Claim],
-// [Copy], [Shed] and [Finish].
+// Task is work that an [Attempt] needs done: one of [Survey], [Claim], [Copy], [Shed] and [Finish].
 type Task interface{ task() }
 
-// Survey asks for the next chunks behind After that the primary has, or that are Here:
-// none only if there are none. All operations must be seen there that are part of the
-// history by now. Those behind Trusted count as fresh.
+// Survey lists the next chunks after After, on the primary or, if Here is set, in the local store.
+// The result is empty only if there are no more. It must reflect every operation that is in the
+// history so far. Parts changed after Trusted count as fresh.
 type Survey struct {
 	Here    bool
 	After   chunk.Ref
 	Trusted chunk.LSN
 }
 
-// Claim asks for room, as [Room.Claim] grants it.
+// Claim reserves space for a resync. See [Room.Claim].
 type Claim struct {
-	Need    chunk.Room // what the copy lacks
-	Surplus uint64     // bytes that come free when it is brought up to date
+	Need    chunk.Room // space for the missing data
+	Surplus uint64     // bytes that the resync will free
 }
 
-// Copy asks that a part be made equal to the primary's, durably.
+// Copy makes a part durably identical to the primary's.
 type Copy struct{ Part chunk.Part }
 
 // Shed frees blocks that the primary no longer has, if the protocol allows it.
@@ -73,7 +71,7 @@ type Shed struct {
 
 func (s *Shed) len() int { return len(s.Parts) + len(s.Shrunk) }
 
-// Finish asks that the primary be told that everything is here.
+// Finish tells the primary that the replica is complete.
 type Finish struct{}
 
 func (Survey) task() {}
@@ -82,51 +80,50 @@ func (Copy) task()   {}
 func (Shed) task()   {}
 func (Finish) task() {}
 
-// Answer tells what came of a task.
+// Answer is the result of a task.
 type Answer struct {
 	Task   Task
 	Chunks []chunk.Survey // of a Survey
 	Err    error
 }
 
-// Attempt is one attempt to bring a copy up to date, or to make room for that. It is not
-// safe for concurrent use.
+// Attempt is one attempt to resync a replica, or to free space for a resync. It is not safe for
+// concurrent use.
 type Attempt struct {
-	out     bool // the copy is out: it only makes room
+	out     bool // the replica is out and only frees space
 	trusted chunk.LSN
 
 	theirs, ours side
-	tasks        []Task // that the present step asks for
+	tasks        []Task // issued by the current step
 
-	need    chunk.Room // of the chunks that were weighed
-	surplus uint64     // likewise: bytes that come free when the copy is brought up to date
+	need    chunk.Room // by the chunks weighed so far
+	surplus uint64     // bytes that the resync of those chunks will free
 	stale   Shed       // to be freed before the claim
-	taken   uint64     // bytes, by those
-	keeps   bool       // it may not let go of anything
+	taken   uint64     // bytes that shedding stale frees
+	keeps   bool       // the protocol forbids shedding
 
 	comparing bool
-	again     []chunk.Ref        // the chunks left to be compared, ascending, unless all are
-	open      map[chunk.Ref]bool // those of this turn; nil: all
-	redo      map[chunk.Ref]bool // those of them that are to be compared again
-	parts     []chunk.Part       // to be asked for
-	copying   int                // that were asked for
+	again     []chunk.Ref        // chunks left in this pass, ascending; unused in the first pass
+	open      map[chunk.Ref]bool // chunks of this pass; nil means all
+	redo      map[chunk.Ref]bool // chunks to compare in another pass
+	parts     []chunk.Part       // waiting to be copied
+	copying   int                // Copy tasks in flight
 }
 
-// Begin returns an attempt, and what it asks for first. What both sides have of the copy
-// is equal as far as neither has changed it behind trusted. A copy that is out is not
-// brought up to date: it lets go of what is gone, and finds out whether there is room for
-// the rest.
+// Begin returns a new attempt and its first tasks. Parts that neither side has changed after
+// trusted are assumed to be identical. If out is set, the attempt does not resync: it sheds stale
+// blocks and checks whether the missing data would fit.
 func Begin(trusted chunk.LSN, out bool) (*Attempt, []Task) {
 	a := &Attempt{out: out, trusted: trusted}
 	a.weigh()
 	return a, a.take()
 }
 
-// Step takes in what came of a task, and returns what is to be done next, beside the
-// tasks that are under way. The attempt has succeeded when there is neither. It has
-// failed when there is an error: whatever is under way then makes no difference to it.
+// Step processes the result of a task and returns further tasks, which run alongside those in
+// flight. The attempt has succeeded when no task remains. It has failed when Step returns an error;
+// results of tasks still in flight are then irrelevant.
 func (a *Attempt) Step(done Answer) ([]Task, error) {
-	if done.Err != nil && !a.bears(done) {
+	if done.Err != nil && !a.tolerates(done) {
 		return nil, done.Err
 	}
 	switch t := done.Task.(type) {
@@ -156,24 +153,24 @@ func (a *Attempt) Step(done Answer) ([]Task, error) {
 	return a.take(), nil
 }
 
-// bears reports whether an attempt goes on though a task has failed.
-func (a *Attempt) bears(failed Answer) bool {
+// tolerates reports whether the attempt can continue after a failed task.
+func (a *Attempt) tolerates(failed Answer) bool {
 	switch t := failed.Task.(type) {
 	case Shed:
 		a.keeps = errors.Is(failed.Err, chunk.ErrNotReady)
 		return a.keeps
 	case Copy:
 		if errors.Is(failed.Err, chunk.ErrNoSpace) && a.surplus > 0 && a.open == nil {
-			a.redo[t.Part.Ref] = true // what is gone has made room by then
+			a.redo[t.Part.Ref] = true // stale blocks will have been freed by the next pass
 			return true
 		}
-		// What was here when the part was asked for may have been purged.
+		// A purge may have removed local blocks that the copy relied on.
 		return errors.Is(failed.Err, chunk.ErrNotReady) && a.redo[t.Part.Ref]
 	}
 	return false
 }
 
-// Purged notes that a purge of a chunk has become part of the history here.
+// Purged records that a purge of the chunk has entered the local history.
 func (a *Attempt) Purged(ref chunk.Ref) {
 	if a.comparing && (a.open == nil || a.open[ref]) {
 		a.redo[ref] = true
@@ -188,8 +185,8 @@ func (a *Attempt) take() []Task {
 	return tasks
 }
 
-// weigh goes through all chunks to find out how much room the copy takes when it is up to
-// date. It goes on with the answer to what it asks for.
+// weigh walks all chunks to compute the space that the resync needs. It returns when it needs the
+// result of a task, and resumes on the next call.
 func (a *Attempt) weigh() {
 	for a.stale.len() < shedAtOnce {
 		their, our, known := a.next()
@@ -222,14 +219,14 @@ func (a *Attempt) compareAll() {
 	a.open, a.redo = nil, make(map[chunk.Ref]bool)
 }
 
-// compareAgain begins a turn through the chunks that this one has left to it.
+// compareAgain starts another pass over the chunks marked in redo.
 func (a *Attempt) compareAgain() {
 	open := a.redo
 	a.compareAll()
 	a.open, a.again = open, slices.SortedFunc(maps.Keys(open), chunk.Ref.Compare)
 }
 
-// compare has what may differ made equal, a few parts at a time.
+// compare issues Copy tasks for the parts that may differ, at most maxCopying at a time.
 func (a *Attempt) compare() {
 	for a.copying < maxCopying {
 		if len(a.parts) > 0 {

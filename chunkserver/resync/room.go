@@ -8,30 +8,30 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// spareShare: one in so many bytes of the disk is to be left when a copy is up to date, if
-// the disk has run full, or if the copy lacks more than that. Any other has been away for a
-// moment, and comes back also where there is little left.
-const spareShare = 64
+// headroomDivisor sets the headroom, 1/64 of the disk, that must remain after a resync if the disk
+// has run full or the replica is missing more than that. Any other replica was down only briefly,
+// and rejoins even on a nearly full disk.
+const headroomDivisor = 64
 
-// Room tells for which copies a store has room. It may be used by several goroutines.
+// Room tracks a store's free space and the reservations of resyncs. It is safe for concurrent use.
 type Room struct {
 	least int
 
 	mu      sync.Mutex
 	used    uint64
 	left    chunk.Room
-	ranFull bool // there was too little left, and has been little since
+	ranFull bool // the store was full and has not regained its headroom
 	claims  map[chunk.CopysetID]chunk.Room
-	crowded map[chunk.CopysetID]Claim // that were refused
+	crowded map[chunk.CopysetID]Claim // rejected claims
 }
 
-// NewRoom returns the room in a store that counts as full if not even least bytes fit.
-// Nothing is known of it before it is measured.
+// NewRoom returns a Room for a store that counts as full when fewer than least bytes fit. It has no
+// free space until Measured is called.
 func NewRoom(least int) *Room {
 	return &Room{least: least, claims: make(map[chunk.CopysetID]chunk.Room), crowded: make(map[chunk.CopysetID]Claim)}
 }
 
-// Measured takes in how much of the store is used, and what is left for new data.
+// Measured records the store's used bytes and the space left for new data.
 func (r *Room) Measured(used uint64, left chunk.Room) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -44,24 +44,25 @@ func (r *Room) Measured(used uint64, left chunk.Room) {
 	}
 }
 
-// Left returns what was left for new data when it was measured last.
+// Left returns the space left for new data at the last measurement.
 func (r *Room) Left() chunk.Room {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.left
 }
 
-// spare is what is always to be left when a copy is up to date.
+// spare returns the minimum number of bytes that must remain free after a resync.
 func (r *Room) spare() int { return 2 * r.least }
 
-// share is the part of the disk that is to be left where there is much to be done. mu must
-// be held.
-func (r *Room) share() int { return int(max(uint64(r.spare()), (r.used+r.left.Bytes)/spareShare)) }
+// share returns the larger headroom, in bytes (see headroomDivisor). mu must be held.
+func (r *Room) share() int { return int(max(uint64(r.spare()), (r.used+r.left.Bytes)/headroomDivisor)) }
 
-// Claim finds out whether there is room for what a copy lacks, beside what others have
-// claimed, and keeps it for the copy. The error is [chunk.ErrNoSpace] if there isn't:
-// then the copy is crowded. turned tells whether that has changed. If writes wait for the
-// copy, what will come free counts, too, and nothing is spared: it is better off full than away.
+// Claim reserves space for a replica's missing data, on top of other reservations. If it does not
+// fit, Claim returns [chunk.ErrNoSpace] and the copyset is listed by Crowded. turned reports
+// whether that listing changed.
+//
+// awaited means that writes are blocked until this replica is in sync. Space that the resync will
+// free then counts as available and no headroom is required: a full replica is better than none.
 func (r *Room) Claim(id chunk.CopysetID, c Claim, awaited bool) (turned bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -69,15 +70,14 @@ func (r *Room) Claim(id chunk.CopysetID, c Claim, awaited bool) (turned bool, er
 	_, crowded := r.crowded[id]
 	if err := r.holds(c, awaited); err != nil {
 		r.crowded[id] = c
-		return !crowded, fmt.Errorf("copyset %d lacks %d bytes in %d new files here: %w", id, c.Need.Bytes, c.Need.Files, err)
+		return !crowded, fmt.Errorf("resync of copyset %d needs %d bytes and %d new files: %w", id, c.Need.Bytes, c.Need.Files, err)
 	}
 	r.claims[id] = c.Need
 	delete(r.crowded, id)
 	return crowded, nil
 }
 
-// holds returns [chunk.ErrNoSpace] if there is no room for a claim beside the others. mu must be
-// held.
+// holds returns [chunk.ErrNoSpace] if a claim does not fit alongside the others. mu must be held.
 func (r *Room) holds(c Claim, awaited bool) error {
 	left, margin := r.left, r.spare()
 	if share := r.share(); r.ranFull || c.Need.Bytes > uint64(share) {
@@ -92,22 +92,22 @@ func (r *Room) holds(c Claim, awaited bool) error {
 	return left.Without(c.Need).Admit(margin)
 }
 
-// Came notes that n bytes have come of what was claimed for a copy.
+// Came deducts n received bytes from a copyset's reservation.
 func (r *Room) Came(id chunk.CopysetID, n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.claims[id] = r.claims[id].Without(chunk.Room{Bytes: uint64(n)})
 }
 
-// Release gives back what is left of a claim.
+// Release cancels the rest of a copyset's reservation.
 func (r *Room) Release(id chunk.CopysetID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.claims, id)
 }
 
-// Crowded returns the copysets whose copies there is no room for, and those of them that there
-// is some for when writes wait for them.
+// Crowded returns the copysets whose resync does not fit, and the subset that would fit without
+// headroom.
 func (r *Room) Crowded() (crowded, cramped []chunk.CopysetID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -121,9 +121,8 @@ func (r *Room) Crowded() (crowded, cramped []chunk.CopysetID) {
 	return crowded, cramped
 }
 
-// Pressed reports whether a copy is to make room, or to find out again whether there is
-// any. State is that of the member here in the configuration of the copyset; 0 if there is
-// none.
+// Pressed reports whether a replica should free space and check again whether its resync fits.
+// state is the local member's state in the copyset, or 0 if this chunkserver is not a member.
 func (r *Room) Pressed(id chunk.CopysetID, state chunk.MemberState) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -131,7 +130,7 @@ func (r *Room) Pressed(id chunk.CopysetID, state chunk.MemberState) bool {
 	case chunk.Syncing:
 		return false
 	case chunk.Out:
-		delete(r.claims, id) // nobody knows for how long it is out: others may have the room meanwhile
+		delete(r.claims, id) // it may be out for long, so let others use the space
 		_, crowded := r.crowded[id]
 		return crowded || r.left.Admit(r.least) != nil
 	}

@@ -8,11 +8,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// side is what one of the two has, in order, known some chunks at a time.
+// side iterates over the chunks of one replica in order, fetching them in batches.
 type side struct {
 	some  []chunk.Survey
-	after chunk.Ref // behind which the rest lies
-	asked bool      // for more
+	after chunk.Ref // the next batch starts after this chunk
+	asked bool      // a Survey is in flight
 	ended bool
 }
 
@@ -23,7 +23,7 @@ func (a *Attempt) side(here bool) *side {
 	return &a.theirs
 }
 
-// add takes in the next chunks.
+// add stores the next batch.
 func (s *side) add(chunks []chunk.Survey) {
 	s.some, s.asked, s.ended = chunks, false, len(chunks) == 0
 	if !s.ended {
@@ -31,7 +31,7 @@ func (s *side) add(chunks []chunk.Survey) {
 	}
 }
 
-// skipTo leaves out the chunks before ref.
+// skipTo skips the chunks before ref.
 func (s *side) skipTo(ref chunk.Ref) {
 	i, _ := slices.BinarySearchFunc(s.some, ref, func(c chunk.Survey, ref chunk.Ref) int { return c.Ref.Compare(ref) })
 	s.some = s.some[i:]
@@ -44,8 +44,7 @@ func (s *side) skipTo(ref chunk.Ref) {
 	}
 }
 
-// known reports whether the next chunk of a side is known, or that there is none. If not,
-// it is asked for.
+// known reports whether a side's next chunk, or its end, is known. If not, it issues a Survey.
 func (a *Attempt) known(here bool) bool {
 	s := a.side(here)
 	if len(s.some) > 0 || s.ended {
@@ -55,15 +54,15 @@ func (a *Attempt) known(here bool) bool {
 		s.asked = true
 		survey := Survey{Here: here, After: s.after, Trusted: a.trusted}
 		if here && !a.comparing {
-			survey.Trusted = 0 // so that the sizes of all parts are told
+			survey.Trusted = 0 // report the sizes of all parts
 		}
 		a.ask(survey)
 	}
 	return false
 }
 
-// next returns what each side has of the next chunk that any of them has, once that is
-// known. Both have a zero Ref behind the last one.
+// next returns both sides' view of the next chunk that either has. known is false while a Survey is
+// pending. After the last chunk both have a zero Ref.
 func (a *Attempt) next() (their, our chunk.Survey, known bool) {
 	if !a.known(false) || !a.known(true) {
 		return their, our, false
@@ -91,7 +90,7 @@ func (a *Attempt) next() (their, our chunk.Survey, known bool) {
 	return their, our, true
 }
 
-// nextOpen is next for the chunks of this turn.
+// nextOpen is like next, but returns only the chunks of the current pass.
 func (a *Attempt) nextOpen() (their, our chunk.Survey, known bool) {
 	for {
 		if a.open != nil {
@@ -113,8 +112,8 @@ func (a *Attempt) nextOpen() (their, our chunk.Survey, known bool) {
 	}
 }
 
-// differing returns the parts of a chunk that may differ: what either side has
-// changed behind what is trusted, and what only one has, as it was freed since.
+// differing returns the parts of a chunk that may differ: those that either side changed after the
+// trusted LSN, and those that only one side has because the other freed them.
 func differing(their, our chunk.Survey) (parts []chunk.Part) {
 	ours := our.Layers
 	for _, t := range their.Layers {
@@ -128,7 +127,7 @@ func differing(their, our chunk.Survey) (parts []chunk.Part) {
 		}
 		differ := t.Fresh | o.Fresh | (t.Parts ^ o.Parts)
 		if differ == 0 && t.Digest != o.Digest {
-			differ = t.Parts // can't be, unless what is trusted is wrong
+			differ = t.Parts // happens only if the trusted LSN is wrong
 		}
 		parts = appendParts(parts, their.Ref, t.Seq, differ)
 	}
@@ -138,7 +137,7 @@ func differing(their, our chunk.Survey) (parts []chunk.Part) {
 	return parts
 }
 
-// appendParts appends the parts of a layer that a set has.
+// appendParts appends the parts of a layer whose bits are in set.
 func appendParts(parts []chunk.Part, ref chunk.Ref, seq chunk.Seq, set uint64) []chunk.Part {
 	for ; set != 0; set &= set - 1 {
 		parts = append(parts, chunk.Part{Ref: ref, Seq: seq, Part: uint8(bits.TrailingZeros64(set))})
@@ -205,7 +204,7 @@ func (b *balance) resize(part chunk.Part, ours, theirs int) {
 	b.freed += uint64(ours-theirs) * chunk.BlockSize
 }
 
-// sizes are the numbers of blocks with data in each part of a layer; -1 if it isn't told.
+// sizes returns the number of data blocks in each part of a layer, or -1 where the survey omits it.
 func sizes(l *chunk.LayerSurvey) (sizes [chunk.Parts]int) {
 	told := l.Sizes
 	for i := range sizes {
