@@ -2,22 +2,22 @@ package replica
 
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
-// Core is one copyset at one chunkserver. It is not safe for concurrent use.
+// Core is the protocol state of one copyset on one chunkserver. It is not safe for concurrent use.
 type Core struct {
 	self     chunk.ChunkserverID
 	run      chunk.Incarnation
 	promised chunk.Epoch // Invariant: at least config.Epoch
 
-	config   chunk.Copyset     // its Epoch is 0 before the first
-	standing chunk.MemberState // of this run under config; 0 if it isn't named, or promised is larger
+	config   chunk.Copyset     // Epoch is 0 until the first configuration
+	standing chunk.MemberState // of this incarnation; 0 if config omits it or a larger epoch is promised
 	primary  *primary          // nil unless this is the primary of config
-	round    uint64            // of the last probe heard under config
+	round    uint64            // of the last probe received under config
 
 	doubted bool // see Doubt
 
-	// Of a member that is syncing.
-	joined  uint64                         // the round in which it was last put on the stream, or 0
-	arrived map[chunk.VolumeID]chunk.Token // told in round, before it is put there
+	// State of a syncing member.
+	joined  uint64                         // round in which it last joined the stream, or 0
+	arrived map[chunk.VolumeID]chunk.Token // tokens received in this round, before the Reset
 
 	tail      tail        // entries above commit
 	lastEpoch chunk.Epoch // of the entry at the end of the history
@@ -25,15 +25,14 @@ type Core struct {
 	commit    chunk.LSN
 	tokens    map[chunk.VolumeID]chunk.Token // the largest in the history
 
-	settling []waiting // for what is not durable yet; in order
+	settling []waiting // Settle requests waiting for durability, in LSN order
 
-	effects Effects        // of the present Step
-	dropped []chunk.Memory // by the tail; still pinned, as the effects may refer to it
+	effects Effects        // of the current Step
+	dropped []chunk.Memory // dropped from the tail, but pinned while effects may refer to it
 }
 
-// New returns the core of a copyset at the chunkserver self, whose process is
-// run, with what its store has kept. It serves nothing and takes part in
-// nothing before it is configured. It owns s from then on.
+// New returns the core of a copyset on chunkserver self, with process incarnation run and stored
+// state s. The core takes ownership of s. It does nothing until it is configured.
 func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) *Core {
 	c := &Core{
 		self:      self,
@@ -52,20 +51,21 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 	return c
 }
 
-// Doubt tells a new core that its store is not whole. A configuration may name it as in sync all the
-// same: the process has ended just before it heard of that, or the disk has forgotten the end of a
-// resync. Only the others can tell which. So the store is not trusted before they go on with it.
+// Doubt tells a new core that its store has an unfinished resync. A configuration may still list
+// the member as in sync: either the process exited just before receiving it, or the disk lost the
+// end of the resync. Only the other members can distinguish these, so the store is not trusted
+// until they continue the history with it.
 func (c *Core) Doubt() { c.doubted = c.tail.last() > 0 }
 
-// confirm ends the doubt about a member in sync, as the others go on with it.
+// confirm clears the doubt about an in-sync member once the others have accepted its history.
 func (c *Core) confirm() {
 	if c.doubted && c.standing == chunk.InSync {
 		c.doubted, c.effects.Trust = false, true
 	}
 }
 
-// Step takes in an event and returns what is to be done about it. The result
-// is valid until the next Step.
+// Step processes an event and returns the effects to execute. The result is valid until the next
+// Step.
 func (c *Core) Step(e Event) Effects {
 	c.effects.clear()
 	for _, m := range c.dropped {
@@ -107,8 +107,7 @@ func (c *Core) Step(e Event) Effects {
 	return c.effects
 }
 
-// Serving returns the epoch in which this chunkserver serves as the primary
-// of the copyset, or 0 while it doesn't.
+// Serving returns the epoch in which this chunkserver serves as the primary, or 0 if it does not.
 func (c *Core) Serving() chunk.Epoch {
 	if c.primary == nil || !c.primary.active {
 		return 0
@@ -121,8 +120,8 @@ func (c *Core) End() (last chunk.LSN, durable bool) {
 	return c.tail.last(), c.durable == c.tail.last()
 }
 
-// Lag returns by how many entries the primary is ahead of the member that is
-// furthest behind of those that it sends them to; 0 elsewhere.
+// Lag returns how many entries the slowest streaming member is behind the primary. It is 0 on other
+// members.
 func (c *Core) Lag() (lag chunk.LSN) {
 	if c.primary == nil {
 		return 0
@@ -135,7 +134,7 @@ func (c *Core) Lag() (lag chunk.LSN) {
 	return lag
 }
 
-// Awaits reports whether nothing is committed here without another member.
+// Awaits reports whether this is the primary and its commits require the given member.
 func (c *Core) Awaits(id chunk.ChunkserverID) bool {
 	if c.primary == nil {
 		return false
@@ -144,22 +143,22 @@ func (c *Core) Awaits(id chunk.ChunkserverID) bool {
 	return p != nil && p.counts()
 }
 
-// Short reports whether data waits for another member to be in sync.
+// Short reports whether writes are blocked because too few members are in sync.
 func (c *Core) Short() bool { return inSync(&c.config) < minInSync }
 
-// Promised returns the epoch below which the copyset refuses everything here.
+// Promised returns the epoch below which this member rejects everything.
 func (c *Core) Promised() chunk.Epoch { return c.promised }
 
-// Config returns the last configuration taken in, which nobody may change. Its
-// Epoch is 0 before the first.
+// Config returns the current configuration, which the caller must not modify. Its Epoch is 0 before
+// the first one arrives.
 func (c *Core) Config() chunk.Copyset { return c.config }
 
-// Standing returns what this run of the chunkserver is under the last
-// configuration; 0 if that does not name it, or a larger epoch is promised.
+// Standing returns this incarnation's state in the current configuration. It is 0 if the
+// configuration does not name it, or a larger epoch is promised.
 func (c *Core) Standing() chunk.MemberState { return c.standing }
 
-// Pulling tells whether this member is on a stream of the primary as one that
-// is to pull what it has missed: it can do so as long as epoch and round stay.
+// Pulling reports whether this member is on the primary's stream and must pull the data it missed.
+// The stream lasts as long as epoch and round are unchanged.
 func (c *Core) Pulling() (primary chunk.ChunkserverID, epoch chunk.Epoch, round uint64, ok bool) {
 	return c.config.Primary, c.config.Epoch, c.round, c.standing == chunk.Syncing && c.joined == c.round && c.joined != 0
 }
@@ -183,7 +182,7 @@ func (c *Core) configure(config chunk.Copyset) {
 	}
 }
 
-// leave forgets the history, if there is one: the copyset has no member here any more.
+// leave discards the history, if any, after this chunkserver was removed from the copyset.
 func (c *Core) leave() {
 	if c.tail.last() == 0 {
 		return
@@ -193,10 +192,10 @@ func (c *Core) leave() {
 	c.effects.Drop = true
 }
 
-// jump lets the history go on behind last, which is of epoch. All that was before it here is
-// durable when that is.
+// jump continues the history after the entry last of the given epoch. Once the jump is durable, so
+// is everything journaled before it.
 func (c *Core) jump(last chunk.LSN, epoch chunk.Epoch) {
-	c.tail = newTail(last, nil) // what the other has pinned is left to the collector
+	c.tail = newTail(last, nil) // the garbage collector frees the old tail's pinned memory
 	c.lastEpoch, c.durable, c.commit, c.doubted = epoch, last, last, false
 	for i := range c.settling {
 		c.settling[i].lsn = last
@@ -213,7 +212,7 @@ func (c *Core) seal(e Seal) {
 	c.reply(Reply{Ticket: e.Ticket, LastEpoch: c.lastEpoch, Last: c.tail.last()})
 }
 
-// promise ends everything of epochs smaller than epoch.
+// promise rejects all pending and future requests of smaller epochs.
 func (c *Core) promise(epoch chunk.Epoch) {
 	if epoch <= c.promised {
 		return
@@ -258,7 +257,7 @@ func (c *Core) settle(e Settle) {
 	}
 }
 
-// answerSettled answers those who wait for what is durable now.
+// answerSettled replies to the Settle requests whose entries are now durable.
 func (c *Core) answerSettled() {
 	for len(c.settling) > 0 && c.settling[0].lsn <= c.durable {
 		c.reply(Reply{Ticket: c.settling[0].ticket})
@@ -266,7 +265,7 @@ func (c *Core) answerSettled() {
 	}
 }
 
-// reliable reports whether what is here is part of the history under config.
+// reliable reports whether the local history is a prefix of the current primary's.
 func (c *Core) reliable() bool {
 	return c.standing == chunk.InSync || c.standing == chunk.Syncing && c.joined != 0
 }
@@ -276,14 +275,14 @@ func (c *Core) peerUp(id chunk.ChunkserverID) {
 	case c.primary != nil:
 		if p := c.primary.peer(id); p != nil {
 			c.probe(p)
-			c.resume() // there is no stream that it may be behind on
+			c.resume() // the old stream no longer applies backpressure
 		}
 	case c.round != 0 && c.follows(id):
 		c.sendStatus()
 	}
 }
 
-// accept puts an entry at the end of the history.
+// accept appends an entry to the history.
 func (c *Core) accept(s slot) {
 	e := &s.entry
 	c.tail.push(s)
@@ -294,7 +293,7 @@ func (c *Core) accept(s slot) {
 	c.effects.Journal = append(c.effects.Journal, *e)
 }
 
-// commitTo moves the commit point forward, and answers those who waited.
+// commitTo advances the commit point and acknowledges the newly committed operations.
 func (c *Core) commitTo(lsn chunk.LSN) {
 	lsn = min(lsn, c.tail.last())
 	if lsn <= c.commit {
@@ -312,7 +311,7 @@ func (c *Core) commitTo(lsn chunk.LSN) {
 	c.effects.Commit = lsn
 }
 
-// send has a message sent under the present configuration.
+// send queues a message in the current epoch.
 func (c *Core) send(to chunk.ChunkserverID, m Message) {
 	m.Copyset, m.Epoch = c.config.ID, c.config.Epoch
 	c.effects.Send = append(c.effects.Send, Envelope{To: to, Message: m})

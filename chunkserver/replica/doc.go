@@ -1,152 +1,130 @@
-// Package replica is the replication protocol of one copyset at one of its
-// chunkservers: a state machine, [Core], that is told what happened and
-// answers what to do. It has no goroutine, clock, randomness or I/O; a shell
-// around it owns those. So the code that runs in production is the code that
-// the simulator in this package's tests drives through thousands of schedules.
+// Package replica implements the replication protocol for one copyset on one chunkserver. [Core] is
+// a state machine that takes events and returns effects. It has no goroutines, clock, randomness or
+// I/O; a shell around it provides those. The simulator in this package's tests therefore drives the
+// production code through thousands of schedules.
 //
 // # Roles
 //
-// The metadata servers decide by consensus on the configuration of a copyset,
-// a [chunk.Copyset]: its members and its primary, numbered by an epoch. Under
-// one configuration the primary orders all operations: it gives each the next
-// LSN, journals it, and sends it to the other members at the same time. It
-// acknowledges an operation when it is durable at every member that is in
-// sync, itself included: it is then committed. So each in-sync member alone
-// holds everything that was ever acknowledged. A member that is syncing gets the
-// same stream, and is not waited for. All others take no part.
+// The metadata servers agree by consensus on a copyset's configuration, a [chunk.Copyset]: its
+// members and its primary, numbered by an epoch. Within a configuration the primary orders all
+// operations. It assigns each the next LSN, and journals it while sending it to the other members.
+// An operation is committed, and acknowledged, once it is durable on every in-sync member,
+// including the primary. Each in-sync member alone therefore holds every acknowledged write. A
+// syncing member receives the same stream, but commits do not wait for it. Other members do not
+// participate.
 //
-// Data is accepted while two members are in sync, as what only one has could be lost with it.
-// Writers are shut out, and space is freed, also where one is left: nobody would miss that.
+// Writes require two in-sync members, so that no acknowledged data depends on one disk. Fences and
+// purges are accepted with only one, because losing them loses no data.
 //
-// Reads are served by the primary only. A store shows what is applied, which
-// may not be committed and could still vanish with this chunkserver; so a
-// read is executed first and then asked about with [Read], and its answer
-// leaves when everything that it may have seen is committed.
+// Only the primary serves reads. A store shows applied operations, which may be uncommitted and
+// could still be lost with this chunkserver. So the shell reads first and then submits a [Read],
+// whose reply is delayed until everything the read may have seen is committed.
 //
-// A volume has one writer at a time, whose token its operations carry. (The primary's shell
-// may move blocks from layer to layer by writes of its own.) The primary refuses a token below
-// the largest that it has ordered. So once an
-// OpFence of a larger token is committed, every earlier writer is shut out, in
-// all epochs to come: the token is part of the history. So are its reads, which would
-// show, through an old view, what has become of the volume since.
+// A volume has one writer at a time, and each operation carries that writer's token. (The primary's
+// shell also issues writes of its own to move blocks between layers.) The primary rejects tokens
+// below the largest that it has ordered. Tokens are part of the history, so once an OpFence with a
+// larger token is committed, earlier writers are fenced in all later epochs. Their reads are
+// rejected too, because an old view would expose later changes to the volume.
 //
 // # Epochs
 //
-// A new epoch begins when the metadata leader commits the next configuration
-// and tells any member ([Configure]). The leader is not needed after that. Each
-// member that learns of a configuration promises, durably, to refuse smaller
-// epochs, and tells the new primary ([Appoint]), which probes all the others.
+// A new epoch begins when the metadata leader commits a configuration and sends it to any member
+// ([Configure]). The leader is not needed after that. A member that learns of a configuration
+// durably promises to reject smaller epochs and notifies the new primary ([Appoint]), which probes
+// the other members.
 //
-// Any member in sync can be the next primary, as the histories of two such
-// members differ only in length: what only some of them have was never
-// acknowledged. A member that is probed sends the entries that the primary lacks,
-// and then tells where its history ends. The primary sends it what it lacks in
-// turn. Every member keeps the entries above the commit point in memory for this.
-// The primary serves nothing before it has heard from all members in sync, and the
-// whole history is durable at each of them. Nothing is ever undone.
+// Any in-sync member can become the primary. The histories of in-sync members differ only in
+// length, and an entry that only some of them have was never acknowledged. A probed member sends
+// the entries that the primary is missing, then reports where its history ends, and the primary
+// sends it the entries that it is missing. For this, every member keeps the entries above the
+// commit point in memory. The primary serves nothing until all in-sync members have replied and the
+// whole history is durable on each. Entries are never rolled back.
 //
-// A member may contradict itself: it lacks what it has acknowledged, or has what it
-// can't have. It is reported, also if it is the primary itself, and the copyset
+// A member may contradict itself, by missing entries that it acknowledged or having entries that it
+// cannot have. Such a member is reported as a suspect, even if it is the primary, and the copyset
 // waits for a configuration without it.
 //
-// After a disaster nobody knows who is in sync. Then the leader first asks all
-// members how far they got, and has them refuse all earlier epochs ([Seal]).
+// After a metadata restore it is unknown which members are in sync. The leader then asks every
+// member where its history ends and makes it reject all earlier epochs ([Seal]).
 //
-// Nothing of a smaller epoch survives when a member adopts a larger one: clients
-// that wait are sent away, acknowledgements are counted anew, and a primary that
-// stays the primary probes like a new one.
+// No state of an old epoch survives into a new one: pending requests are rejected, acknowledgments
+// are counted from scratch, and a primary that keeps its role probes again.
 //
-// A process that was restarted takes part in nothing until a configuration
-// names its present incarnation. So it never resumes an epoch of which it has
-// forgotten half.
+// A restarted process does not participate until a configuration names its new incarnation, so it
+// never resumes an epoch whose state it has partly lost.
 //
 // # Resync
 //
-// A member that was away may have any content, and a history that went another
-// way; or nothing. A configuration names it as syncing. The primary then leads
-// it from whatever it has to what all have, while operations go on:
+// A member that was down may have any content and a diverged history, or nothing. A configuration
+// marks it as syncing, and the primary resyncs it while operations continue:
 //
-//   - It puts the member on the stream ([Reset], after [Tokens]): the member
-//     gives up its history for one that goes on behind LSN R, the end of the
-//     primary's, and is sent every entry from there on. Entries up to R it never
-//     gets; their effects it pulls.
-//   - The member's shell ([Core.Pulling]) compares what may differ, part by part,
-//     with what the primary has: package resync decides how. Both show what was
-//     ordered before ([Settle]). For each part the primary's shell asks for a
-//     [Hold]: no write to the part is ordered until [Release], which sends a
-//     [Copy] of what differs. It takes its place in the stream, so it contains
-//     the effects of all entries before it, and undoes none behind it.
-//   - Until then the member applies entries to content that may be old. That is
-//     harmless for those that say themselves what a block is to be; flattening
-//     and purging depend on what is there. The primary refuses to flatten as long
-//     as anybody is syncing. If it inherits that from another member in sync, it
-//     puts the member on a new stream behind it.
-//   - Purges can't wait, as space has to be freed however long a resync takes. The
-//     member may free the wrong blocks. So it compares the chunk again, unless it was
-//     equal before; and no range of the chunk is held before the member has executed
-//     the purge, or it would find equal what it is about to lose. Members of earlier
-//     versions don't compare again ([Message].Rechecks): what is said of flattening
-//     is true of purging, too, beside them.
-//   - When the member has everything, the primary is told that it is needed
-//     ([Need]), and commits nothing without it from then on. It orders an entry that
-//     changes nothing, the milestone, by which a member contradicts itself if its disk
-//     forgets what it has pulled. Once that is committed, the member is synced. The
-//     primary reports that ([Core.Report]), and the metadata leader makes it a
-//     member in sync with the next configuration, whenever it likes: as the
-//     leader may have done so already, nothing but a configuration ends the need
-//     for a member that was synced once.
+//   - The primary puts the member on the stream ([Tokens], then [Reset]). The member abandons its
+//     history for one that continues after LSN R, the end of the primary's, and receives every
+//     later entry. It never receives entries up to R; it pulls their effects.
+//   - The member's shell ([Core.Pulling]) compares the parts that may differ with the primary's, as
+//     package resync directs. Both stores first apply all earlier operations ([Settle]). For each
+//     part the primary's shell takes a [Hold], which blocks writes to the part until [Release]
+//     sends a [Copy] of the differences. The copy is ordered in the stream, so it includes the
+//     effects of all earlier entries and undoes no later one.
+//   - Until then the member applies entries to possibly stale content. That is harmless for writes
+//     and zeros, but the effect of a flatten or purge depends on the existing content. The primary
+//     rejects flattens while any member is syncing. If it inherits one from another in-sync member,
+//     it restarts the syncing member's stream after that entry.
+//   - Purges cannot wait, because space must be freed however long a resync takes. The member may
+//     free the wrong blocks, so it compares the chunk again unless it was already identical. No
+//     range of the chunk is held until the member has executed the purge; otherwise blocks that it
+//     is about to lose would compare as equal. Older versions do not compare again
+//     ([Message].Rechecks), so while one is syncing, purges are treated like flattens.
+//   - When the member is complete it tells the primary ([Need]), which from then on commits nothing
+//     without it. The primary orders a no-op, the milestone, so that the member contradicts itself
+//     if its disk loses the pulled data. Once the milestone is committed, the member is synced. The
+//     primary reports this ([Core.Report]), and the metadata leader marks the member in sync in a
+//     later configuration. The leader may already have done so at any moment, so only a new
+//     configuration releases a synced member.
 //
-// Each connection of the primary to the member begins a new round: a member
-// that is not synced is put on the stream anew, compares anew, and is not needed
-// any more. That is cheap, as what is equal is not sent. One that is synced goes
-// on with its history like a member in sync. What belongs to another round comes
-// late, and is dropped.
+// Each new connection from the primary to the member starts a new round. A member that is not yet
+// synced restarts its stream and its comparison, and is no longer needed. This is cheap, because
+// identical blocks are not sent. A synced member continues its history like an in-sync member.
+// Messages of other rounds are dropped.
 //
-// A member that is syncing must not cost the others more than a little. If it is
-// too far behind the stream, operations wait; but if it makes no progress in a
-// few ticks, its stream ends, and it is reported as lagging, for the leader to
-// put it out. So is a member in sync that keeps operations waiting: it stays
-// needed until the leader has done so, and no others are let in to wait for it.
-// If it is the primary's own disk that operations wait for, the primary reports
-// itself: another member takes its place.
+// A syncing member must not slow the copyset much. Operations wait if it falls too far behind, but
+// after a few ticks without progress its stream is ended and it is reported as lagging, so that the
+// leader takes it out. An in-sync member that stalls operations is reported too. It remains needed
+// until the leader acts, and new operations are rejected instead of queued. A primary whose own
+// disk stalls reports itself, and another member takes over.
 //
-// A store knows up to which LSN its content is that of the history: its commit
-// point when it was last in sync. What neither side has changed since is not
-// compared. The store is told when it can be trusted again ([Effects].Trust). A
-// resync that is cut off leaves content of which some is new; so the next one
-// must not trust more than this one did, whatever a configuration says ([Core.Doubt]).
+// A store knows the LSN up to which its content matches the history: its commit point when it was
+// last in sync. Parts that neither side has changed since are not compared. [Effects].Trust tells
+// the store when its content is trustworthy again. An interrupted resync leaves a mix of old and
+// new content, so the next one must not trust more than this one did, whatever the configuration
+// says ([Core.Doubt]).
 //
-// A member that is out still has its copy, whole as of when it was last in sync: if all
-// others are lost, it is what is left. But if its disk is full, it is full of what the others
-// have purged since, and could never be brought up to date. So it may let go of that
-// ([Shed]), while two others are in sync. It leaves its history for that, in place: what is
-// left is what no history says, and good only for being brought up to date. With only one in
-// sync it keeps all until it is brought up to date.
+// An out member keeps its replica, intact as of when it was last in sync, as a last resort if all
+// others are lost. But if its disk is full of data that the others have since trimmed or purged, it
+// could never be resynced. So it may free that data ([Shed]) while two other members are in sync.
+// Doing so abandons its history: the remaining content matches no LSN and is useful only as a base
+// for a resync. With only one member in sync, it keeps everything until it is resynced.
 //
 // # Invariants
 //
 //  1. An in-sync member's history is a prefix of the primary's.
-//  2. What is committed is durable at every in-sync member, and at every one
-//     that was reported as synced: as entries, or as their effects.
-//  3. An epoch and an LSN name one operation; only the epoch's primary makes
-//     it up.
-//  4. Having promised an epoch, a member accepts, acknowledges and serves
-//     nothing under a smaller one, also after a restart.
-//  5. A token that has been ordered is the smallest that its volume accepts.
-//  6. The answer to a read contains all operations that were acknowledged
-//     before it began, and none that can still be lost. A writer that is fenced may
-//     miss some, but sees none of a later one.
-//  7. Members in sync with the same history have the same content, however they
-//     came by it.
-//  8. A member that is syncing is waited for only once it is needed, and never
-//     stands for a second copy.
+//  2. Committed operations are durable, as entries or as their effects, on every in-sync member and
+//     on every member reported as synced.
+//  3. An epoch and an LSN identify one operation, and only that epoch's primary assigns them.
+//  4. After promising an epoch, a member accepts, acknowledges and serves nothing under a smaller
+//     one, even after a restart.
+//  5. Once a token is ordered, its volume accepts no smaller one.
+//  6. A read reflects every operation acknowledged before it began, and none that can still be
+//     lost. A fenced writer may miss some, but sees none from a later writer.
+//  7. In-sync members with the same history have the same content, however they obtained it.
+//  8. Commits wait for a syncing member only once it is needed, and it never counts as a second
+//     replica.
 //
 // # The shell
 //
-// The shell calls [Core.Step] with one [Event] after the other and carries out
-// the [Effects] before the next. Its connections may lose what was sent when
-// they break, may deliver late, and may deliver again what was sent before on
-// an older one; they must not lose one message and deliver a later one without
-// a [PeerUp] at the sender. It tells members apart for certain, and bounds what
-// clients have under way, and thereby the tail.
+// The shell calls [Core.Step] with one [Event] at a time, and executes the [Effects] before the
+// next call. Its connections may lose messages when they break, delay them, or redeliver messages
+// from an older connection. They must not lose one message and deliver a later one without a
+// [PeerUp] at the sender. The shell identifies members reliably, and bounds the client requests in
+// flight, which bounds the tail.
 package replica

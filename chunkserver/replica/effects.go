@@ -2,87 +2,83 @@ package replica
 
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
-// Effects is what the shell does after a [Core.Step], in the order of the
-// fields. Its slices are reused by the next Step: the shell copies what it
-// keeps, and pins the operations' data, which is shared and never changed.
+// Effects lists the work that the shell must do after a [Core.Step], in field order. The next Step
+// reuses its slices, so the shell must copy anything it retains, and pin the operations' data,
+// which is shared and immutable.
 type Effects struct {
-	// Promise, unless 0, is an epoch to promise: to be recorded durably
-	// before any other effect is carried out. The entries handed out
-	// earlier must be durable then, too.
+	// Promise, unless 0, is an epoch to record durably before any other effect is executed. All
+	// entries journaled earlier must be durable by then too.
 	Promise chunk.Epoch
 
-	// Trust says that this member is in sync in the present epoch: the content of the
-	// store is what the history says. It is to be recorded like a promise. So a member that is
-	// found after a disaster knows until when nothing was acknowledged without it: an
-	// entry of an epoch means that all who were in sync in it have recorded that, or
-	// are not whole (see Core.Doubt).
+	// Trust means that this member is in sync in the current epoch, so the store's content matches
+	// the history. It is recorded like a promise.
+	//
+	// After a metadata restore, the record shows through which epoch nothing was acknowledged
+	// without this member. If an epoch has an entry, all its in-sync members have recorded Trust or
+	// are doubted (see Core.Doubt).
 	Trust bool
 
-	// Drop says that the copyset has no member here any more: all of it is to be
-	// forgotten but what was promised, before anything that is handed out later.
-	// Nobody needs to wait for that. No [Durable] of what was handed out before may
-	// follow.
+	// Drop means that this chunkserver is no longer a member. The store must discard the copyset,
+	// except for its promise, before applying any later effect. The shell need not wait for that,
+	// but must not send [Durable] for earlier entries afterward.
 	Drop bool
 
-	// Reset, unless nil, says that the history goes on elsewhere. It, and all
-	// that was handed out earlier, is to be durable before any later effect
-	// is carried out; no [Durable] of what was handed out before may follow.
+	// Reset, unless nil, moves the end of the history. It and all earlier effects must be durable
+	// before any later effect is executed. The shell must not send [Durable] for earlier entries
+	// afterward.
 	Reset *History
 
-	// Journal is to be appended to the history, whose end it continues.
-	// [Durable] reports when it is durable; nobody waits for that before
-	// the effects below, as journaling and sending go on in parallel. It
-	// can't be declined: a shell that fails here stops for good, as others
-	// may have the entries already.
+	// Journal has the entries to append to the history. The shell reports them with [Durable], and
+	// executes the effects below without waiting, so that journaling and sending overlap.
+	// Journaling cannot be declined: a shell that fails here must stop permanently, because other
+	// members may already have the entries.
 	Journal []chunk.Entry
 
-	// Copies are to be stored, in order with what is journaled.
+	// Copies must be stored in order with the journal entries.
 	Copies []chunk.Copy
 
-	// Send is to be sent, in this order for each receiver. What can't be
-	// sent, as there is no connection, is dropped.
+	// Send has the messages to send, in order per recipient. A message is dropped if there is no
+	// connection.
 	Send []Envelope
 
-	// Reply answers requests.
+	// Reply has the replies to requests.
 	Reply []Reply
 
-	// Commit, unless 0, is the new commit point: entries up to it need not
-	// be kept for other members any more.
+	// Commit, unless 0, is the new commit point. Entries up to it need not be retained for other
+	// members.
 	Commit chunk.LSN
 
-	// Suspects are members whose word contradicts what they acknowledged
-	// or what the configuration says of them: their disks can't be what
-	// they were. The copyset waits until they are out of the
-	// configuration; the metadata leader is to be told.
+	// Suspects are members whose history contradicts their acknowledgments or the configuration,
+	// which means that their disks lost or changed data. The copyset is blocked until they are
+	// taken out, so the metadata leader must be notified.
 	Suspects []chunk.ChunkserverID
 }
 
-// History is where a history goes on: behind LSN, which is of LastEpoch, with
-// these tokens and no others.
+// History is the point at which a history continues: after LSN of LastEpoch, with exactly these
+// tokens.
 type History struct {
 	LastEpoch chunk.Epoch
 	LSN       chunk.LSN
 	Tokens    map[chunk.VolumeID]chunk.Token
 }
 
-// Envelope is a message with its receiver.
+// Envelope is a message and its recipient.
 type Envelope struct {
 	To      chunk.ChunkserverID
 	Message Message
 }
 
-// Reply answers the request with a ticket.
+// Reply is the reply to the request with the same ticket.
 type Reply struct {
 	Ticket Ticket
 	Err    error // nil, or a bare chunk.ErrX
 
-	// The end of the history, as [Seal] asked: the last LSN, and the epoch
-	// of the entry there.
+	// In the reply to a [Seal], the epoch and LSN of the last entry.
 	LastEpoch chunk.Epoch
 	Last      chunk.LSN
 }
 
-// clear empties the effects and keeps their room, but nothing in it.
+// clear empties the effects. It keeps the slices' capacity, but no references.
 func (e *Effects) clear() {
 	clear(e.Journal)
 	clear(e.Copies)

@@ -2,46 +2,41 @@ package replica
 
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
-// Ticket names a request that waits for a [Reply]. The shell chooses them; a
-// ticket may be used again once it is answered. Every request is answered once;
-// one that waits for members that don't answer is answered when they do, or
-// when a larger epoch is promised.
+// Ticket identifies a request until its [Reply]. The shell chooses tickets and may reuse them
+// afterward. Every request gets exactly one reply. A request that depends on unresponsive members
+// waits until they respond or a larger epoch is promised.
 type Ticket uint64
 
-// Event is something that happened to a copyset at a chunkserver: one of
-// [Configure], [Seal], [Submit], [Read], [Settle], [Hold], [Release], [Need], [Shed],
-// [Receive], [Durable], [PeerUp] and [Tick].
+// Event is an input to a [Core]: one of [Configure], [Seal], [Submit], [Read], [Settle], [Hold],
+// [Release], [Need], [Shed], [Receive], [Durable], [PeerUp] and [Tick].
 type Event interface{ event() }
 
-// Configure tells of a configuration that the metadata servers committed. One
-// that is not new is ignored. The core keeps Config's members, which nobody
-// may change any more.
+// Configure delivers a configuration that the metadata servers have committed. Old ones are
+// ignored. The core retains Config.Members, which must not be modified afterward.
 type Configure struct {
 	Config chunk.Copyset
 }
 
-// Seal asks the copyset to refuse, for good, everything of epochs smaller
-// than Epoch. The [Reply] tells the end of the history here; it is
-// [chunk.ErrStaleEpoch] if Epoch is promised to a later configuration, or is
-// configured already.
+// Seal makes the member permanently reject all epochs below Epoch. The [Reply] gives the end of the
+// local history. It is [chunk.ErrStaleEpoch] if a later epoch is promised or Epoch is already
+// configured.
 type Seal struct {
 	Ticket Ticket
 	Epoch  chunk.Epoch
 }
 
-// Submit asks the primary to order an operation, which is well-formed and
-// whose data nobody changes any more. The [Reply] comes when it is committed,
-// or with one of
+// Submit asks the primary to order an operation, which must be valid and whose data must not
+// change. The [Reply] comes when it is committed, or has one of these errors:
 //
-//   - [chunk.ErrStaleEpoch]: this is not the primary of Epoch, or no longer;
-//   - [chunk.ErrNotReady]: not yet, or too few members are in sync, or one lags;
-//   - [chunk.ErrFenced]: a larger token of the volume is known.
+//   - [chunk.ErrStaleEpoch]: this member is not, or is no longer, the primary of Epoch.
+//   - [chunk.ErrNotReady]: it is not serving yet, too few members are in sync, or one lags.
+//   - [chunk.ErrFenced]: the volume has a larger token.
 //
-// An operation refused with ErrStaleEpoch may have been ordered, and may be
-// committed under a later epoch; the others were not ordered.
+// After ErrStaleEpoch the operation may have been ordered, and may commit in a later epoch. After
+// the other errors it was not ordered.
 //
-// Own says that the operation is the shell's own, which moves what is there. No writer shuts it
-// out, and it is ordered within the step or refused with ErrNotReady.
+// Own marks an operation by which the shell moves existing blocks. It is never fenced or deferred:
+// it is ordered within the step or rejected with ErrNotReady.
 type Submit struct {
 	Ticket Ticket
 	Epoch  chunk.Epoch
@@ -49,34 +44,32 @@ type Submit struct {
 	Own    bool
 }
 
-// Read asks whether what the shell has just read from the store, of whatever
-// view of the chunk, may be answered. The shell read it after [Core.Serving]
-// was Epoch. The [Reply] comes as soon as all operations that the data may
-// show are committed, or with one of the errors of [Submit]: then the data must be
-// thrown away.
+// Read asks whether data that the shell has just read from the store, through any view of the
+// chunk, may be returned. The shell must have read it after [Core.Serving] returned Epoch. The
+// [Reply] comes once every operation that the data may reflect is committed. If it has one of the
+// errors of [Submit], the data must be discarded.
 type Read struct {
 	Ticket Ticket
 	Epoch  chunk.Epoch
-	Token  chunk.Token // of the volume's writer, if that asks; else zero
+	Token  chunk.Token // set only if the volume's writer is reading
 	Ref    chunk.Ref
 	Off    uint32 // bytes
-	Len    uint32 // bytes; 0 if it was read all over the volume
+	Len    uint32 // bytes; 0 means the whole volume
 }
 
-// Settle asks when all that is part of the history by now is durable here, and visible to
-// readers. The [Reply] comes then, or with an error: [chunk.ErrStaleEpoch] if Epoch is not
-// the present one, or no longer, and [chunk.ErrNotReady] if this is the primary and does not
-// serve: what others let go of goes by what it has. One that was restarted never will.
+// Settle waits until the current history is locally durable and visible to readers. The [Reply] is
+// [chunk.ErrStaleEpoch] if Epoch is not current, or ends first. It is [chunk.ErrNotReady] on a
+// primary that is not serving, because other members free blocks based on the primary's content. A
+// restarted primary never serves its old epoch.
 type Settle struct {
 	Ticket Ticket
 	Epoch  chunk.Epoch
 }
 
-// Hold asks the primary to order nothing that writes to a range of a chunk,
-// for a member that is syncing and pulls it. The [Reply] comes when all that
-// was ordered before is durable here, and visible to readers. It is
-// [chunk.ErrStaleEpoch] as for [Submit], or [chunk.ErrNotReady] if the member
-// is not on the stream of Round. Otherwise [Release] must follow.
+// Hold blocks writes to a range of a chunk while a syncing member pulls it. The [Reply] comes when
+// all earlier operations are locally durable and visible to readers. It is [chunk.ErrStaleEpoch] as
+// for [Submit], or [chunk.ErrNotReady] if the member is not on the stream of Round. After a
+// successful reply, the shell must send [Release].
 type Hold struct {
 	Ticket      Ticket
 	Epoch       chunk.Epoch
@@ -87,16 +80,16 @@ type Hold struct {
 	Len         uint32 // bytes
 }
 
-// Release ends the Hold of Ticket and sends what was read to the member, who
-// thereby gets it after all that it contains and before all that it doesn't.
+// Release ends the Hold with the same Ticket and sends the copy. The member receives it after every
+// entry that it reflects and before every other.
 type Release struct {
 	Ticket Ticket
-	Copy   *chunk.Copy // nil: there is nothing to be sent
+	Copy   *chunk.Copy // nil if there is nothing to send
 }
 
-// Need tells the primary that a member that is syncing has, durably, all that
-// it had to pull on the stream of Round. From now on nothing is committed
-// without it. The [Reply] comes at once, with the errors of [Hold].
+// Need tells the primary that a syncing member has durably pulled everything on the stream of
+// Round. From then on, commits require that member. The [Reply] is immediate, with the errors of
+// [Hold].
 type Need struct {
 	Ticket      Ticket
 	Epoch       chunk.Epoch
@@ -104,10 +97,9 @@ type Need struct {
 	Round       uint64
 }
 
-// Shed has a member that is out let go of parts of its copy, which the primary of Epoch
-// does not have any more. The [Reply] comes at once: it is [chunk.ErrStaleEpoch] if the
-// member is not out in Epoch, and [chunk.ErrNotReady] if the copy may be needed, as too few
-// others are in sync.
+// Shed makes an out member free parts whose data the primary of Epoch no longer has. The [Reply] is
+// immediate. It is [chunk.ErrStaleEpoch] if the member is not out in Epoch, and [chunk.ErrNotReady]
+// if the replica may be needed because too few others are in sync.
 type Shed struct {
 	Ticket Ticket
 	Epoch  chunk.Epoch
@@ -117,26 +109,25 @@ type Shed struct {
 	Keep map[chunk.Part]uint64
 }
 
-// Receive is a message of another member.
+// Receive delivers a message from another member.
 type Receive struct {
 	From    chunk.ChunkserverID
 	Message Message
 }
 
-// Durable says that the entries handed out in [Effects].Journal are durable,
-// and visible to readers, up to LSN.
+// Durable reports that the entries of [Effects].Journal up to LSN are durable and visible to
+// readers.
 type Durable struct {
 	LSN chunk.LSN
 }
 
-// PeerUp says that messages to Chunkserver go over a new connection. Whatever was
-// sent before may be lost.
+// PeerUp reports a new connection to Chunkserver. Messages sent earlier may have been lost.
 type PeerUp struct {
 	Chunkserver chunk.ChunkserverID
 }
 
-// Tick says that a while has passed. The shell sends it a few times a second:
-// members that hear nothing else are told the commit point then.
+// Tick marks the passage of time. The shell sends it a few times per second, and idle members then
+// receive the commit point.
 type Tick struct{}
 
 func (Configure) event() {}

@@ -6,33 +6,30 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// MessageKind tells what a message says. The numbers are part of the wire
-// format.
+// MessageKind is the type of a message. The values are part of the wire format.
 type MessageKind uint8
 
 const (
-	// Probe, from the primary: adopt Config if it is new, send me the entries
-	// that I lack, and tell me where your history ends.
+	// Probe, from the primary, asks a member to adopt Config if it is new, send the entries that
+	// the primary is missing, and report where its history ends.
 	Probe MessageKind = 1
-	// Status answers the Probe of the same Round.
+	// Status is the reply to the Probe of the same Round.
 	Status MessageKind = 2
-	// Append: Entry is next in the history. The primary sends it to the others;
-	// or a member in sync sends it, before its Status, to a primary that lacks it.
+	// Append carries the next entry of the history. The primary sends it to the other members. An
+	// in-sync member also sends it, before its Status, to a primary that is missing it.
 	Append MessageKind = 3
-	// Ack, to the primary: the history is durable here up to LSN.
+	// Ack tells the primary that the sender's history is durable up to LSN.
 	Ack MessageKind = 4
-	// Commit, from the primary: all in-sync members are durable up to LSN.
+	// Commit, from the primary, announces that entries up to LSN are committed.
 	Commit MessageKind = 5
-	// Reset, from the primary to a member that is syncing: as of Round, your
-	// history goes on behind LSN, of LastEpoch, with the tokens told before.
+	// Reset tells a syncing member that, from Round on, its history continues after LSN of
+	// LastEpoch, with the tokens sent earlier.
 	Reset MessageKind = 6
-	// Copy, from the primary to a member that is syncing: a part of a layer
-	// is to be like this now.
+	// Copy gives a syncing member the new content of one part of a layer.
 	Copy MessageKind = 7
-	// Tokens, from the primary to a member that is syncing, before Reset:
-	// the largest tokens of some volumes.
+	// Tokens gives a syncing member the largest tokens of some volumes. It precedes Reset.
 	Tokens MessageKind = 8
-	// Appoint, to the primary of Config, which may not know yet that it is.
+	// Appoint notifies the primary of Config, which may not know of its role yet.
 	Appoint MessageKind = 9
 )
 
@@ -60,26 +57,25 @@ func (k MessageKind) String() string {
 	return fmt.Sprintf("MessageKind(%d)", uint8(k))
 }
 
-// Message is what members of a copyset say to each other. A member ignores
-// messages of any epoch but its own, except that a Probe or Appoint brings it
-// to a larger one.
+// Message is a message between members of a copyset. A member ignores messages of other epochs,
+// except that a Probe or Appoint advances it to a larger one.
 type Message struct {
 	Kind    MessageKind
 	Copyset chunk.CopysetID
-	Epoch   chunk.Epoch // of the configuration under which it was sent
+	Epoch   chunk.Epoch // of the sender's configuration
 
-	Round     uint64                         // Probe, Status: counts the probes of one member in one epoch; Reset, Copy, Tokens: the last one
+	Round     uint64                         // Probe, Status: numbers a member's probes within an epoch; Reset, Copy, Tokens: the last probe's
 	LSN       chunk.LSN                      // Status, Ack: durable up to here; Commit: the commit point; Reset, Copy: the end of the history
 	Last      chunk.LSN                      // Probe, Status: the end of the history, durable or not
 	LastEpoch chunk.Epoch                    // Probe, Status: the epoch of the entry at Last; Reset: of that at LSN
-	Committed chunk.LSN                      // Status: the commit point known there
+	Committed chunk.LSN                      // Status: the sender's commit point
 	Config    *chunk.Copyset                 // Probe, Appoint; its Epoch and ID are the message's
-	Entry     chunk.Entry                    // Append; its Commit is the commit point as of now
+	Entry     chunk.Entry                    // Append; its Commit is the current commit point
 	Copy      *chunk.Copy                    // Copy
 	Tokens    map[chunk.VolumeID]chunk.Token // Tokens; at most maxTokens
 
-	// Rechecks, in Status: the sender, while it is syncing, compares again what a purge
-	// has touched. It is not sent: the shell knows it from the sender's greeting.
+	// Rechecks, in Status, means that the sender compares purged chunks again during a resync. It
+	// is not transmitted: the shell takes it from the sender's handshake.
 	Rechecks bool
 }
 

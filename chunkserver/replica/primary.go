@@ -2,66 +2,64 @@ package replica
 
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
-// minInSync is how many members must be in sync for data to be accepted: what is written to
-// the last copy would be lost with it. A copyset of one member makes no such promise. Writers
-// can be shut out, and space be freed, where one is in sync: else what fills the disks of the
-// others, so that they can't come back, could not be deleted.
+// minInSync is the number of in-sync members required to accept writes, so that one disk failure
+// loses no acknowledged data. A copyset with a single member gives no such guarantee. Fences and
+// purges need only one in-sync member; otherwise the data that fills the other members' disks, and
+// keeps them out, could not be deleted.
 const minInSync = 2
 
-// maxIdle is the number of ticks for which a member may keep operations waiting,
-// without any progress, before it lags. The shell notices sooner that a member
-// does not answer at all.
+// maxIdle is the number of ticks for which a member may stall operations without progress before it
+// is reported as lagging. The shell detects an unresponsive member sooner.
 const maxIdle = 12
 
-// primary is what a primary knows. It begins and ends with one epoch.
+// primary is the state of a primary for one epoch.
 type primary struct {
 	peers    []peer    // the other members that are in sync or syncing
-	start    chunk.LSN // where the history of earlier epochs ends, as far as it is known
-	active   bool      // all of that is here, and durable at all in-sync members
-	unfit    bool      // something that was committed is missing here
+	start    chunk.LSN // known end of the history of earlier epochs
+	active   bool      // entries up to start are durable on all in-sync members
+	unfit    bool      // a committed entry is missing locally
 	writable bool      // enough members are in sync
-	idle     int       // ticks since more became durable here, while it is waited for
-	reads    []waiting // in no order
-	holds    []hold    // in the order in which they were asked for
-	deferred []Submit  // what has to wait before it is ordered, as mustWait says; in order
+	idle     int       // ticks for which entries have waited for the local disk
+	reads    []waiting // unordered
+	holds    []hold    // in arrival order
+	deferred []Submit  // operations delayed by mustWait, in arrival order
 }
 
-// A peer is another member as the primary sees it.
+// A peer is the primary's view of another member.
 type peer struct {
 	id    chunk.ChunkserverID
 	round uint64    // of the last probe
-	floor chunk.LSN // what it had for certain when the last probe was sent
-	acked chunk.LSN // durable there
-	told  chunk.LSN // the commit point that the last message told it
+	floor chunk.LSN // LSN that it was known to have when the last probe was sent
+	acked chunk.LSN // LSN that is durable on the peer
+	told  chunk.LSN // last commit point sent to it
 
-	trusted   bool // what it says of its history agrees with ours
-	suspect   bool // it can't be what the configuration says
-	streaming bool // it has answered the last probe, and is sent each entry since
-	idle      int  // ticks since it made progress, while it is waited for
+	trusted   bool // its reported history is consistent with ours
+	suspect   bool // its history contradicts the configuration
+	streaming bool // it has replied to the last probe and receives every new entry
+	idle      int  // ticks without progress while entries wait for it
 
-	// Of a member that is syncing.
+	// State of a syncing peer.
 	syncing bool
-	joined  chunk.LSN // where it got on the stream, and pulls what lies before; once it is needed, its milestone
-	needed  bool      // it has pulled everything: nothing is committed without it
-	gaveUp  bool      // its stream was ended for want of progress; a new connection begins another
+	joined  chunk.LSN // LSN at which it joined the stream; once needed, its milestone
+	needed  bool      // it has pulled everything, and commits require it
+	gaveUp  bool      // its stream stalled and was ended; a new connection restarts it
 
 	rechecks bool     // see Message
-	purges   []purged // that it was sent, and has not acknowledged
+	purges   []purged // sent to it but not yet acknowledged
 }
 
 // counts reports whether an operation must be durable at the peer to be
 // committed.
 func (p *peer) counts() bool { return !p.syncing || p.needed }
 
-// owes reports whether something is expected of the peer, when the history
-// ends at last.
+// owes reports whether the primary is waiting for the peer, given a history that ends at last.
 func (p *peer) owes(last chunk.LSN) bool {
 	return p.acked < last || !p.trusted || p.syncing && !p.streaming
 }
 
-// stuck reports whether a member that is needed lags. What would have to wait for it
-// is refused then: clients try again and again, and all of that would be kept until
-// the member is back, or out.
+// stuck reports whether a member that commits require is lagging. Requests that would wait for it
+// are then rejected, because clients' retries would pile up in memory until the member recovers or
+// is taken out.
 func (l *primary) stuck() bool {
 	for i := range l.peers {
 		if p := &l.peers[i]; p.counts() && p.idle >= maxIdle {
@@ -71,7 +69,7 @@ func (l *primary) stuck() bool {
 	return false
 }
 
-// waiting is a request that is answered when entries up to lsn are committed, or durable.
+// waiting is a request that completes when the entries up to lsn are committed, or durable.
 type waiting struct {
 	ticket Ticket
 	lsn    chunk.LSN
@@ -111,7 +109,7 @@ func inSync(config *chunk.Copyset) (n int) {
 	return n
 }
 
-// resign sends everybody away who waits for this primary.
+// resign rejects all requests pending on this primary.
 func (c *Core) resign() {
 	for lsn := c.tail.first; lsn < c.tail.next; lsn++ {
 		if s := c.tail.at(lsn); s.asked {
@@ -134,7 +132,7 @@ func (c *Core) resign() {
 	c.primary = nil
 }
 
-// Check returns why a request made under epoch can't be served, or nil.
+// Check returns an error if a request made under epoch cannot be served.
 func (c *Core) Check(epoch chunk.Epoch) error {
 	switch {
 	case epoch < c.promised, epoch == c.config.Epoch && c.primary == nil:
@@ -175,7 +173,7 @@ func (c *Core) submit(e Submit) {
 	c.order(slot{entry: entry, asked: true, ticket: e.Ticket})
 }
 
-// order puts an entry at the end of the history, here and at the others.
+// order appends an entry to the history and sends it to the streaming peers.
 func (c *Core) order(s slot) {
 	c.accept(s)
 	for i := range c.primary.peers {
@@ -186,8 +184,8 @@ func (c *Core) order(s slot) {
 	}
 }
 
-// inherit takes in an entry of an earlier epoch that a member in sync has, and
-// that is missing here.
+// inherit appends an entry of an earlier epoch that an in-sync member has and the primary is
+// missing.
 func (c *Core) inherit(e *chunk.Entry) {
 	if c.primary.active || e.LSN != c.tail.next {
 		return
@@ -197,7 +195,7 @@ func (c *Core) inherit(e *chunk.Entry) {
 	c.primary.start = e.LSN
 }
 
-// fenced reports whether a later writer than that of op has been ordered.
+// fenced reports whether a newer writer's token has been ordered for op's volume.
 func (c *Core) fenced(op *chunk.Op) bool {
 	switch op.Kind {
 	case chunk.OpWrite, chunk.OpZero, chunk.OpFence:
@@ -226,8 +224,7 @@ func (c *Core) read(e Read) {
 	c.reply(Reply{Ticket: e.Ticket})
 }
 
-// probe asks a peer what it has, over a connection that may have lost what
-// was sent before.
+// probe starts a new round and asks a peer for its history. Earlier messages may have been lost.
 func (c *Core) probe(p *peer) {
 	p.round++
 	c.leaveStream(p)
@@ -236,10 +233,10 @@ func (c *Core) probe(p *peer) {
 	c.send(p.id, Message{Kind: Probe, Round: p.round, Last: c.tail.last(), LastEpoch: c.lastEpoch, Config: &config})
 }
 
-// heard takes in what a peer says of its history.
+// heard handles a peer's Status.
 func (c *Core) heard(p *peer, m *Message) {
 	if m.Round != p.round || p.gaveUp {
-		return // it will answer this round, too; or its stream was ended
+		return // a reply to an older probe, or the stream was ended
 	}
 	if !p.streaming {
 		if p.syncing && !p.needed {
@@ -253,7 +250,7 @@ func (c *Core) heard(p *peer, m *Message) {
 			c.effects.Suspects = append(c.effects.Suspects, c.self)
 			return
 		case beyond:
-			c.probe(p) // the entries that it had sent were lost
+			c.probe(p) // the entries it offered were lost
 			return
 		case m.Last < p.floor || !c.extends(m.Last, m.LastEpoch):
 			p.trusted, p.suspect = false, true
@@ -261,8 +258,8 @@ func (c *Core) heard(p *peer, m *Message) {
 			return
 		}
 		p.trusted, p.streaming, p.idle = true, true, 0
-		// A delayed answer may be older than the commit point; what is
-		// committed has been acknowledged since.
+		// A delayed Status may predate the commit point. The peer has acknowledged the committed
+		// entries since.
 		for lsn := max(m.Last+1, c.tail.first); lsn < c.tail.next; lsn++ {
 			c.sendEntry(p, c.tail.at(lsn).entry)
 		}
@@ -270,8 +267,8 @@ func (c *Core) heard(p *peer, m *Message) {
 	c.acked(p, m.LSN)
 }
 
-// extends reports whether our history goes on, or ends, where one ends at
-// last with an entry of epoch. What is committed agrees at all members.
+// extends reports whether a history whose last entry has this LSN and epoch is a prefix of ours.
+// Committed entries agree on all members.
 func (c *Core) extends(last chunk.LSN, epoch chunk.Epoch) bool {
 	switch {
 	case last > c.tail.last():
@@ -291,7 +288,7 @@ func (c *Core) sendEntry(p *peer, e chunk.Entry) {
 
 func (c *Core) acked(p *peer, lsn chunk.LSN) {
 	if p.syncing && !p.streaming {
-		return // of a stream that has ended
+		return // acknowledgment from an ended stream
 	}
 	if lsn > p.acked {
 		p.acked, p.idle = lsn, 0
@@ -303,7 +300,7 @@ func (c *Core) acked(p *peer, lsn chunk.LSN) {
 	c.resume()
 }
 
-// advance commits what is durable at all in-sync members.
+// advance commits the entries that are durable on all required members.
 func (c *Core) advance() {
 	l := c.primary
 	lsn := c.durable
@@ -322,7 +319,7 @@ func (c *Core) advance() {
 	c.answerReads()
 }
 
-// answerReads answers the reads whose entries are committed.
+// answerReads replies to the reads whose entries are committed.
 func (c *Core) answerReads() {
 	reads := c.primary.reads
 	kept := reads[:0]
@@ -336,8 +333,8 @@ func (c *Core) answerReads() {
 	c.primary.reads = kept
 }
 
-// tick tells the commit point to peers that no entry has told, and notices
-// members that keep others waiting, this one included.
+// tick sends the commit point to peers that have not received it with an entry, and detects members
+// that stall operations, including this one.
 func (c *Core) tick() {
 	if c.primary == nil {
 		c.appoint()

@@ -35,9 +35,8 @@ func (c *Core) receiveAsPrimary(from chunk.ChunkserverID, m *Message) {
 	}
 }
 
-// appoint tells the primary that it is one, unless it has probed already. So it is
-// enough that one member hears of a configuration, even if the leader that told it
-// has failed.
+// appoint notifies the primary of its role, unless it has already probed. A configuration therefore
+// takes effect if any one member receives it, even if the leader then fails.
 func (c *Core) appoint() {
 	if c.primary == nil && c.round == 0 && c.follows(c.config.Primary) {
 		config := c.config
@@ -45,7 +44,7 @@ func (c *Core) appoint() {
 	}
 }
 
-// follows reports whether this is a secondary of the primary chunkserver.
+// follows reports whether this member is a secondary and id is its primary.
 func (c *Core) follows(id chunk.ChunkserverID) bool {
 	return (c.standing == chunk.InSync || c.standing == chunk.Syncing) && c.config.Primary == id
 }
@@ -61,8 +60,7 @@ func (c *Core) receiveAsSecondary(m *Message) {
 			c.sendStatus()
 		}
 	case Append:
-		// What was sent again is here already; behind a gap, the primary
-		// is about to probe.
+		// Ignore duplicates. After a gap, the primary is about to probe.
 		if m.Entry.LSN == c.tail.next && c.reliable() {
 			c.accept(slot{entry: m.Entry})
 			c.commitTo(m.Entry.Commit)
@@ -80,16 +78,15 @@ func (c *Core) receiveAsSecondary(m *Message) {
 	}
 }
 
-// receiveSyncing takes in what only a member that is syncing is told, on the
-// stream of this round.
+// receiveSyncing handles the resync messages of the current round.
 func (c *Core) receiveSyncing(m *Message) {
 	switch joined := c.joined == c.round; {
 	case m.Kind == Copy:
-		// Behind another entry it would be late, and undo that.
+		// Applied after a later entry, the copy would undo that entry.
 		if joined && m.LSN == c.tail.last() {
 			c.effects.Copies = append(c.effects.Copies, *m.Copy)
 		}
-	case joined: // it was sent again
+	case joined: // duplicate
 	case m.Kind == Tokens:
 		if c.arrived == nil {
 			c.arrived = make(map[chunk.VolumeID]chunk.Token)
@@ -100,8 +97,8 @@ func (c *Core) receiveSyncing(m *Message) {
 	}
 }
 
-// join leaves the history that is here for the primary's, whose content up to
-// the message's LSN is to be pulled.
+// join abandons the local history for the primary's. Content up to the message's LSN must be
+// pulled.
 func (c *Core) join(m *Message) {
 	c.jump(m.LSN, m.LastEpoch)
 	c.tokens = make(map[chunk.VolumeID]chunk.Token, len(c.arrived))
@@ -111,8 +108,8 @@ func (c *Core) join(m *Message) {
 	c.send(c.config.Primary, Message{Kind: Ack, LSN: c.durable})
 }
 
-// shed lets go of parts of a copy that is out. What is left is not what any history says,
-// so the member leaves its own where it ends: the copy can only be brought up to date.
+// shed frees blocks of an out replica. The remaining content matches no history, so the member
+// resets its own in place, and the replica is usable only after a resync.
 func (c *Core) shed(e Shed) {
 	m := c.config.Member(c.self)
 	switch {
@@ -135,8 +132,8 @@ func (c *Core) shed(e Shed) {
 	c.reply(Reply{Ticket: e.Ticket})
 }
 
-// offer sends the primary the entries behind the end of its history, which its probe
-// tells. If the history here ends in an earlier epoch, it can't be longer.
+// offer sends the primary the entries after the end of its history, as given in its probe. A local
+// history that ends in an earlier epoch cannot be longer.
 func (c *Core) offer(probe *Message) {
 	if c.standing != chunk.InSync || probe.LastEpoch > c.lastEpoch {
 		return
@@ -146,7 +143,7 @@ func (c *Core) offer(probe *Message) {
 	}
 }
 
-// sendStatus answers the last probe.
+// sendStatus replies to the last probe.
 func (c *Core) sendStatus() {
 	m := Message{Kind: Status, Round: c.round, Last: c.tail.last(), LastEpoch: c.lastEpoch, Committed: c.commit}
 	if c.reliable() {

@@ -8,28 +8,27 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// maxBehind is the number of entries by which a member that is syncing may be
-// behind before operations wait for it: it is not waited for otherwise, and
-// what is on its way to it takes memory.
+// maxBehind is the number of entries by which a syncing member may lag before operations wait for
+// it. Commits do not wait for it, so this bounds the memory of entries in flight.
 const maxBehind = 64
 
-// A hold keeps a range as it is while it is read for a peer.
+// A hold blocks changes to a range while it is read for a peer.
 type hold struct {
 	Hold
-	ripe    bool      // what the peer has told of the range is not about to be purged
-	until   chunk.LSN // to be durable before the range is read; set when ripe
+	ripe    bool      // the peer has no pending purge of the chunk
+	until   chunk.LSN // must be durable before the range is read; set when ripe
 	granted bool
 }
 
-// A purged chunk is one that a peer is to purge.
+// purged is a purge that was sent to a peer.
 type purged struct {
 	ref chunk.Ref
 	lsn chunk.LSN
 }
 
-// bears reports whether a peer can be sent an operation now. What flattening and purging
-// do depends on what is there, which on a stream may be anything. A peer that compares
-// the chunk again bears a purge. One that is not on a stream gets on one behind it.
+// bears reports whether op can be sent to the peer now. The effect of a flatten or purge depends on
+// the existing content, which is arbitrary during a resync. A purge is safe if the peer compares
+// the chunk again. A peer that is not streaming will join after op.
 func (p *peer) bears(op *chunk.Op) bool {
 	switch {
 	case !p.syncing, !p.streaming && !p.needed:
@@ -40,7 +39,7 @@ func (p *peer) bears(op *chunk.Op) bool {
 	return op.Kind != chunk.OpFlatten
 }
 
-// bears reports whether all peers can be sent an operation now.
+// bears reports whether op can be sent to all peers now.
 func (l *primary) bears(op *chunk.Op) bool {
 	for i := range l.peers {
 		if !l.peers[i].bears(op) {
@@ -50,7 +49,7 @@ func (l *primary) bears(op *chunk.Op) bool {
 	return true
 }
 
-// noted remembers that a peer is to purge a chunk.
+// noted records a purge sent to a syncing peer.
 func (p *peer) noted(e *chunk.Entry) {
 	if p.syncing && e.Op.Kind == chunk.OpPurge {
 		p.purges = append(p.purges, purged{e.Op.Ref, e.LSN})
@@ -64,9 +63,8 @@ func (p *peer) executed(lsn chunk.LSN) bool {
 	return len(p.purges) < n
 }
 
-// mustWait reports whether an operation can't be ordered yet: a hold keeps what
-// it writes to as it is, or it overlaps with one that waits, or a member that
-// is syncing is to catch up first.
+// mustWait reports whether op must be deferred: it conflicts with a hold or a deferred operation,
+// or a syncing member has to catch up first.
 func (c *Core) mustWait(op *chunk.Op) bool {
 	if c.behind() {
 		return true
@@ -88,15 +86,15 @@ func (c *Core) mustWait(op *chunk.Op) bool {
 	return false
 }
 
-// changes reports whether an operation changes something that may be held: a purge the
-// whole chunk, others their range.
+// changes reports whether op can conflict with a hold. A purge affects the whole chunk, and a write
+// or zero affects its range.
 func changes(op *chunk.Op) bool {
 	return op.Kind == chunk.OpWrite || op.Kind == chunk.OpZero || op.Kind == chunk.OpPurge
 }
 
 func overlap(off1, len1, off2, len2 uint32) bool { return off1 < off2+len2 && off2 < off1+len1 }
 
-// behind reports whether a member that is syncing has too much on its way.
+// behind reports whether a syncing member has too many entries in flight.
 func (c *Core) behind() bool {
 	for i := range c.primary.peers {
 		p := &c.primary.peers[i]
@@ -107,7 +105,7 @@ func (c *Core) behind() bool {
 	return false
 }
 
-// resume submits again what has waited.
+// resume resubmits the deferred operations.
 func (c *Core) resume() {
 	if len(c.primary.deferred) == 0 || c.behind() {
 		return
@@ -120,9 +118,9 @@ func (c *Core) resume() {
 	}
 }
 
-// reset puts a peer that is syncing on the stream: it is sent every entry from
-// now on. What it has missed up to here it pulls; none of it is sent, so that
-// it executes nothing that depends on what it lacks.
+// reset puts a syncing peer on the stream, so that it receives every later entry. It pulls the
+// effects of earlier entries instead of receiving them, and so executes nothing that depends on
+// data it is missing.
 func (c *Core) reset(p *peer) {
 	p.joined, p.acked, p.idle = c.tail.last(), 0, 0
 	p.purges = nil
@@ -138,8 +136,8 @@ func (c *Core) reset(p *peer) {
 	c.send(p.id, Message{Kind: Reset, Round: p.round, LSN: p.joined, LastEpoch: c.lastEpoch})
 }
 
-// restream ends the streams of all peers that don't bear the next operation. They get on
-// others behind it, and pull its effects.
+// restream ends the streams of the peers that cannot execute op. They rejoin after it and pull its
+// effects.
 func (c *Core) restream(op *chunk.Op) {
 	for i := range c.primary.peers {
 		if p := &c.primary.peers[i]; !p.bears(op) {
@@ -148,24 +146,24 @@ func (c *Core) restream(op *chunk.Op) {
 	}
 }
 
-// giveUp ends the stream of a peer that is syncing and does not keep up.
+// giveUp ends the stream of a syncing peer that has stalled.
 func (c *Core) giveUp(p *peer) {
 	c.leaveStream(p)
 	p.streaming, p.gaveUp = false, true
 }
 
-// leaveStream lets go of what depends on a stream that ends.
+// leaveStream clears the state that depends on a peer's stream.
 func (c *Core) leaveStream(p *peer) {
 	p.purges = nil
 	c.answerHolds()
 	c.mayRelease(p)
 }
 
-// mayRelease ends the need for a peer that is syncing, whose stream ends,
-// unless it is synced: as the metadata leader may have been told, only a
-// configuration can release it then. Until then it goes on with the history
-// that it has, like a member in sync. Any other begins anew on its next stream,
-// and so what it has acknowledged is no longer what it has.
+// mayRelease stops requiring a syncing peer whose stream has ended. That peer starts over on its
+// next stream, so its acknowledgments no longer describe its content.
+//
+// A synced peer is the exception. The metadata leader may already know that it is synced, so only a
+// new configuration can release it. Until then it continues its history like an in-sync member.
 func (c *Core) mayRelease(p *peer) {
 	if p.syncing && p.needed && !c.synced(p) {
 		p.needed = false
@@ -173,9 +171,8 @@ func (c *Core) mayRelease(p *peer) {
 	}
 }
 
-// synced reports whether a peer that is syncing has all that is committed, and
-// will have all that ever is. It stays so until the epoch ends: what is needed
-// acknowledges before anything is committed.
+// synced reports whether a syncing peer has every committed entry. That stays true for the rest of
+// the epoch, because nothing is committed without a needed peer.
 func (c *Core) synced(p *peer) bool { return p.needed && c.commit >= p.joined }
 
 func (c *Core) hold(e Hold) {
@@ -187,9 +184,9 @@ func (c *Core) hold(e Hold) {
 	c.answerHolds()
 }
 
-// answerHolds grants the holds for which all is durable that was ordered before. A purge
-// that the peer has yet to execute comes first: what it says that it has would be taken for
-// equal to what is here behind the purge, and then be purged.
+// answerHolds grants each hold once all earlier entries are durable. The peer must first execute
+// any pending purge of the chunk. Otherwise its blocks could compare equal to the primary's and
+// then be purged.
 func (c *Core) answerHolds() {
 	for i := range c.primary.holds {
 		h := &c.primary.holds[i]
@@ -203,7 +200,7 @@ func (c *Core) answerHolds() {
 	}
 }
 
-// onStream returns the peer that is syncing on the stream of a round.
+// onStream returns the syncing peer id if it is streaming in the given epoch and round.
 func (c *Core) onStream(epoch chunk.Epoch, id chunk.ChunkserverID, round uint64) (*peer, error) {
 	if err := c.Check(epoch); err != nil {
 		return nil, err
@@ -221,7 +218,7 @@ func (c *Core) release(e Release) {
 	}
 	i := slices.IndexFunc(c.primary.holds, func(h hold) bool { return h.Ticket == e.Ticket })
 	if i < 0 {
-		return // it ended with its epoch
+		return // the hold ended with its epoch
 	}
 	h := c.primary.holds[i]
 	c.primary.holds = slices.Delete(c.primary.holds, i, i+1)
@@ -231,8 +228,8 @@ func (c *Core) release(e Release) {
 	c.resume()
 }
 
-// milestone changes nothing, as no volume has that id. Copies have no LSNs: without an entry behind
-// them, the history of a member whose disk has forgotten them could end like everybody's.
+// milestone is a no-op: no volume has that ID. Copies have no LSNs, so without an entry after them
+// a member whose disk lost the copies could have the same history as the others.
 var milestone = chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: math.MaxUint64}}
 
 func (c *Core) need(e Need) {
@@ -249,14 +246,14 @@ func (c *Core) need(e Need) {
 	c.advance()
 }
 
-// Report is what the metadata leader should know of the members.
+// Report is a primary's assessment of the members, for the metadata leader.
 type Report struct {
-	Synced   []chunk.ChunkserverID // are syncing, and may be in sync from the next configuration on
-	Lagging  []chunk.ChunkserverID // keep others waiting
-	Suspects []chunk.ChunkserverID // contradict themselves, and can't be what they were
+	Synced   []chunk.ChunkserverID // syncing members that the next configuration may mark in sync
+	Lagging  []chunk.ChunkserverID // members that stall operations
+	Suspects []chunk.ChunkserverID // members that contradict their own acknowledgments
 }
 
-// Report tells what a primary knows; nothing elsewhere.
+// Report returns the primary's report. It is empty on other members.
 func (c *Core) Report() (r Report) {
 	if c.primary == nil {
 		return r

@@ -2,9 +2,8 @@ package replica
 
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
-// A tail is the end of a history, from the commit point on, in a ring. Every
-// member keeps it, as each may become the primary that has to send it on. It pins
-// the entries' data.
+// A tail is a ring buffer of the entries above the commit point. Every member keeps one, because
+// any of them may become the primary and have to resend those entries. It pins their data.
 type tail struct {
 	ring []slot // its length is a power of two
 
@@ -13,10 +12,10 @@ type tail struct {
 	first, next chunk.LSN
 }
 
-// A slot is an entry and the client that waits for it to be committed.
+// A slot is an entry and the request that waits for its commit.
 type slot struct {
 	entry  chunk.Entry
-	asked  bool // by the client with ticket
+	asked  bool // a client is waiting on ticket
 	ticket Ticket
 }
 
@@ -54,7 +53,7 @@ func (t *tail) grow() {
 	}
 }
 
-// drop lets go of the oldest entry, but for the memory that it has pinned, if any.
+// drop removes the oldest entry and returns its pinned memory, if any, for the caller to unpin.
 func (t *tail) drop() (pinned chunk.Memory) {
 	s := t.at(t.first)
 	pinned = s.entry.Op.Memory
@@ -63,9 +62,8 @@ func (t *tail) drop() (pinned chunk.Memory) {
 	return pinned
 }
 
-// changes returns the LSN of the last entry that changes what is read in a
-// range of a chunk, or 0. Without a length that is any chunk of the volume. Purging and
-// flattening change nothing that any view shows.
+// changes returns the LSN of the last entry that modifies a range of a chunk, or 0. If n is 0, the
+// range is the whole volume. Purges and flattens do not count, because no view can observe them.
 func (t *tail) changes(ref chunk.Ref, off, n uint32) chunk.LSN {
 	for lsn := t.next; lsn > t.first; {
 		lsn--
