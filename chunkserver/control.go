@@ -16,23 +16,22 @@ import (
 )
 
 const (
-	// heartbeatPeriod is the time between two signs of life to the leader.
+	// heartbeatPeriod is the interval between heartbeats to the leader.
 	heartbeatPeriod = 500 * time.Millisecond
-	// answerTimeout bounds how long a server may take to answer a greeting or a
-	// heartbeat. If the leader stands still, there is soon another one, which takes
-	// chunkservers for failed that don't come to it within two seconds.
+	// answerTimeout bounds the wait for a reply to a handshake or heartbeat. It is short because a
+	// stalled leader is soon replaced, and the new one treats a chunkserver as failed unless it
+	// connects within two seconds.
 	answerTimeout = time.Second
-	// registerTimeout bounds how long the leader may take to register this
-	// chunkserver, for which it needs other servers.
+	// registerTimeout bounds the wait for registration, which requires a quorum.
 	registerTimeout = 3 * time.Second
 	// duplicateTimeout is how long a new process retries while it is rejected as a duplicate. The
 	// leader stops rejecting it sooner if the other process is dead.
 	duplicateTimeout = 5 * time.Second
 )
 
-// keepRegistered keeps a session with the metadata leader until the server stops.
+// keepRegistered maintains a session with the metadata leader until the server stops.
 func (s *Server) keepRegistered() {
-	wait, told := leastPause, ""
+	wait, lastRejection := minBackoff, ""
 	var duplicateSince time.Time
 	for s.ctx.Err() == nil {
 		registered, err := s.servers.Seek(s.attend)
@@ -50,16 +49,15 @@ func (s *Server) keepRegistered() {
 			s.stop(err)
 			return
 		}
-		// A cluster is often without a leader for a while. But a person has to see to a
-		// chunkserver that is not wanted.
+		// A missing leader is routine, but a rejected chunkserver needs an operator.
 		if why := fmt.Sprint(err); !errors.Is(err, wire.ErrForeign) && !errors.Is(err, wire.ErrDuplicate) {
-			s.log.Log(s.ctx, s.servers.Told(time.Now()), "no session with the metadata leader, which is looked for", "err", err)
-		} else if why != told {
-			s.log.Error("this chunkserver is refused, and keeps trying", "err", err)
-			told = why
+			s.log.Log(s.ctx, s.servers.Told(time.Now()), "no session with the metadata leader, retrying", "err", err)
+		} else if why != lastRejection {
+			s.log.Error("the leader rejected this chunkserver, retrying", "err", err)
+			lastRejection = why
 		}
 		if registered {
-			wait = leastPause
+			wait = minBackoff
 		}
 		wait = pause(s.ctx, wait)
 	}
@@ -106,7 +104,7 @@ func (s *Server) attend(address string) (registered bool, err error) {
 	return true, s.heartbeats(conn)
 }
 
-// past is what the store has of copysets.
+// past summarizes the store's copysets for registration.
 func (s *Server) past() *wire.Past {
 	past := new(wire.Past)
 	add := func(last chunk.LSN, promised chunk.Epoch) {
@@ -116,7 +114,7 @@ func (s *Server) past() *wire.Past {
 		past.Promised = max(past.Promised, promised)
 	}
 	s.mu.Lock()
-	for _, state := range s.found { // until it has joined
+	for _, state := range s.found { // set only before joining
 		add(state.Last, state.Promised)
 	}
 	s.mu.Unlock()
@@ -129,7 +127,7 @@ func (s *Server) past() *wire.Past {
 	return past
 }
 
-// heartbeats gives signs of life until the connection or the server ends.
+// heartbeats sends heartbeats until the connection or the server ends.
 func (s *Server) heartbeats(conn *wire.Conn) error {
 	tick := time.NewTicker(heartbeatPeriod)
 	defer tick.Stop()
@@ -168,8 +166,7 @@ func (s *Server) heartbeat(conn *wire.Conn) error {
 	return s.store.Advance(heard.Format)
 }
 
-// reports is what the primaries here have to tell about the members of their
-// copysets.
+// reports returns the non-empty reports of the local primaries.
 func (s *Server) reports() (reports []wire.Report) {
 	for _, c := range s.all() {
 		c.mu.Lock()
@@ -182,7 +179,7 @@ func (s *Server) reports() (reports []wire.Report) {
 	return reports
 }
 
-// ring has the leader told at once what is new.
+// ring triggers an immediate heartbeat.
 func (s *Server) ring() {
 	select {
 	case s.news <- struct{}{}:
@@ -190,7 +187,7 @@ func (s *Server) ring() {
 	}
 }
 
-// leaderCalls handles what the metadata leader asks.
+// leaderCalls handles requests from the metadata leader.
 type leaderCalls struct{ s *Server }
 
 func (leaderCalls) Closed(*wire.Conn, error) {}
@@ -221,8 +218,8 @@ func (h leaderCalls) Handle(r *wire.Request) {
 	}
 }
 
-// awaitJoin waits until the answer to the registration, which the leader may
-// send right before its first request, has been taken in.
+// awaitJoin waits until the registration reply has been processed. The leader's first request may
+// follow that reply immediately.
 func (s *Server) awaitJoin(ctx context.Context) error {
 	select {
 	case <-s.joined:
@@ -232,9 +229,9 @@ func (s *Server) awaitJoin(ctx context.Context) error {
 	}
 }
 
-// configure returns when every copyset named has taken in its configuration, or
-// one of a later epoch. They do so at the same time, to share the store's syncs. The request is
-// the nth of its kind that has arrived.
+// configure applies configurations, and returns when each copyset has the given epoch or a later
+// one. Copysets are configured concurrently so that they share the store's fsyncs. nth numbers the
+// request in arrival order.
 func (s *Server) configure(ctx context.Context, req wire.Configure, nth uint64) (struct{}, error) {
 	if err := s.awaitJoin(ctx); err != nil {
 		return struct{}{}, err
@@ -249,8 +246,8 @@ func (s *Server) configure(ctx context.Context, req wire.Configure, nth uint64) 
 	return struct{}{}, errors.Join(errs...)
 }
 
-// take takes in a configuration. One without a member here makes no difference if
-// nothing is known of the copyset.
+// take applies one configuration. It ignores an unknown copyset of which this chunkserver is not a
+// member.
 func (s *Server) take(config chunk.Copyset) error {
 	c := s.known(config.ID)
 	if config.Member(s.id) != nil {
@@ -262,8 +259,8 @@ func (s *Server) take(config chunk.Copyset) error {
 	return c.step(replica.Configure{Config: config})
 }
 
-// seal returns the ends of all histories named, or an error if any copyset
-// refuses.
+// seal seals the listed copysets and returns the ends of their histories. It returns an error if
+// any copyset rejects the epoch.
 func (s *Server) seal(ctx context.Context, req wire.Seal) ([]wire.Sealed, error) {
 	if err := s.awaitJoin(ctx); err != nil {
 		return nil, err

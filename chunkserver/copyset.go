@@ -13,43 +13,42 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// tickPeriod is the time between two replica.Ticks.
+// tickPeriod is the interval between replica.Tick events.
 const tickPeriod = 250 * time.Millisecond
 
-// copyset is the shell of one replica.Core: it feeds it events and carries
-// out the effects of each before the next.
+// copyset is the shell of one replica.Core. It feeds the core events, and executes the effects of
+// each before the next.
 //
-// mu is held while the store is waited for: for room in its queue, and for a
-// promise to be durable. The store makes progress without mu, as its
-// callbacks only leave word in durable and settled; so the wait ends.
+// mu is held while waiting for space in the store's queue, or for a promise to become durable. This
+// cannot deadlock: the store's callbacks only update durable and schedule settled, so the store
+// makes progress without mu.
 //
-// What a step has to send goes out at the end of the turn (package turn) of whoever has made
-// it. The methods whose names end in Later leave it to their callers to end that.
+// Outgoing messages are flushed when the calling goroutine calls turn.End. Methods whose names end
+// in Later leave that call to their callers.
 type copyset struct {
 	server *Server
 	id     chunk.CopysetID
 
-	serving atomic.Uint64 // the epoch in which this is the primary, or 0
-	durable atomic.Uint64 // the last LSN that the store has reported, now or when it was opened
-	settled turn.Task     // tells the core of that
-	wake    chan struct{} // holds a token when settled found mu held
+	serving atomic.Uint64 // epoch in which this is the primary, or 0
+	durable atomic.Uint64 // last LSN that the store reported durable, or had when opened
+	settled turn.Task     // passes durable to the core
+	wake    chan struct{} // signaled when settled found mu held
 
-	members atomic.Pointer[[]chunk.Member] // if this chunkserver is one
+	members atomic.Pointer[[]chunk.Member] // nil slice unless this chunkserver is a member
 
 	mu      sync.Mutex
-	epoch   chunk.Epoch // as of which members are
+	epoch   chunk.Epoch // of members
 	core    *replica.Core
 	waiting map[replica.Ticket]func(replica.Reply)
 	last    replica.Ticket
-	halted  error       // why nothing is done any more, as chunk.ErrStopped
-	told    wire.Report // what the leader was rung about
+	halted  error       // why the copyset stopped; wraps chunk.ErrStopped
+	told    wire.Report // last report that triggered a heartbeat
 
-	pull    *pull      // what is under way to bring the copyset up to date, or nil
+	pull    *pull      // resync in progress, or nil
 	merging *mergePlan // the chunk whose layers are being merged, or nil
 
-	// links are the connections to the peers. A copyset changes over to a
-	// new one as it tells its core of it, so that nothing is sent there
-	// before.
+	// links holds the connections to peers. A copyset switches to a new connection in the same step
+	// that sends PeerUp to its core, so nothing is sent on it earlier.
 	links map[chunk.ChunkserverID]*wire.Conn
 }
 
@@ -67,8 +66,7 @@ func newCopyset(s *Server, state chunk.CopysetState) *copyset {
 	return c
 }
 
-// run tells the core of time, and of what the store has made durable, until
-// the server stops.
+// run delivers ticks and durability notifications to the core until the server stops.
 func (c *copyset) run() {
 	tick := time.NewTicker(tickPeriod)
 	defer tick.Stop()
@@ -88,8 +86,8 @@ func (c *copyset) run() {
 	}
 }
 
-// tryMadeDurable is madeDurable for those who must not wait, the store's goroutine above all.
-// If mu is held, maybe by somebody who waits for the store, it leaves that to run.
+// tryMadeDurable is madeDurable for callers that must not block, such as the store's goroutine. If
+// mu is held, possibly by a goroutine waiting for the store, it defers to run.
 func (c *copyset) tryMadeDurable() {
 	if c.mu.TryLock() {
 		defer c.mu.Unlock()
@@ -102,16 +100,16 @@ func (c *copyset) tryMadeDurable() {
 	}
 }
 
-// madeDurable tells the core what the store has reported. Both are looked at under mu, which
-// must be held: a reset may have put the history back in between. The core has nothing to
-// journal then, so the store isn't waited for.
+// madeDurable passes the store's durable LSN to the core. mu must be held, also while the LSN is
+// loaded, because a reset may move the history back. The event journals nothing, so it never waits
+// for the store.
 func (c *copyset) madeDurable() {
 	if c.halted == nil {
-		c.carryOut(c.core.Step(replica.Durable{LSN: chunk.LSN(c.durable.Load())}))
+		c.execute(c.core.Step(replica.Durable{LSN: chunk.LSN(c.durable.Load())}))
 	}
 }
 
-// report has the leader told when there is something new about members.
+// report triggers a heartbeat if the primary's report has changed.
 func (c *copyset) report() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -121,9 +119,8 @@ func (c *copyset) report() {
 	}
 }
 
-// refusal is what a client is told instead of err. One that has missed a change of
-// the configuration learns of it here, so it does not need the metadata leader to
-// find the primary. mu must be held.
+// refusal converts err into the error for a client. A stale-epoch error carries the current
+// configuration, so the client can find the primary without the metadata leader. mu must be held.
 func (c *copyset) refusal(err error) error {
 	if errors.Is(err, chunk.ErrStaleEpoch) {
 		return wire.StaleEpoch(c.core.Config())
@@ -131,7 +128,7 @@ func (c *copyset) refusal(err error) error {
 	return err
 }
 
-// step takes in an event that needs no answer.
+// step processes an event that has no reply.
 func (c *copyset) step(e replica.Event) error {
 	defer turn.End()
 	return c.stepLater(e)
@@ -143,12 +140,12 @@ func (c *copyset) stepLater(e replica.Event) error {
 	if c.halted != nil {
 		return c.halted
 	}
-	c.carryOut(c.core.Step(e))
+	c.execute(c.core.Step(e))
 	return c.halted
 }
 
-// ask takes in the event that request makes of a ticket. answer is called
-// once, under mu, now or later: it must not block.
+// ask processes the event that request builds from a new ticket. answer is called exactly once, now
+// or later, with mu held, and must not block.
 func (c *copyset) ask(request func(replica.Ticket) replica.Event, answer func(replica.Reply)) replica.Ticket {
 	defer turn.End()
 	return c.askLater(request, answer)
@@ -159,23 +156,23 @@ func (c *copyset) askLater(request func(replica.Ticket) replica.Event, answer fu
 	defer c.mu.Unlock()
 	ticket, ok := c.expect(answer)
 	if ok {
-		c.carryOut(c.core.Step(request(ticket)))
+		c.execute(c.core.Step(request(ticket)))
 	}
 	return ticket
 }
 
-// submitLater is askLater for an operation.
+// submitLater is askLater specialized for a Submit.
 func (c *copyset) submitLater(e replica.Submit, answer func(replica.Reply)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ok := false
 	if e.Ticket, ok = c.expect(answer); ok {
-		c.carryOut(c.core.Step(e))
+		c.execute(c.core.Step(e))
 	}
 }
 
-// expect returns the ticket of a request that is to be answered. It reports false if that has been
-// done, as the copyset has ended. mu must be held.
+// expect registers answer and returns its ticket. If the copyset has stopped, it calls answer with
+// the error and returns false. mu must be held.
 func (c *copyset) expect(answer func(replica.Reply)) (t replica.Ticket, ok bool) {
 	c.last++
 	if c.halted != nil {
@@ -186,7 +183,7 @@ func (c *copyset) expect(answer func(replica.Reply)) (t replica.Ticket, ok bool)
 	return c.last, true
 }
 
-// check returns why a request made under epoch can't be served, or nil.
+// check returns an error if a request made under epoch cannot be served.
 func (c *copyset) check(epoch chunk.Epoch) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -196,13 +193,13 @@ func (c *copyset) check(epoch chunk.Epoch) error {
 	return c.refusal(c.core.Check(epoch))
 }
 
-// decide is ask for what is answered within its step.
+// decide is ask for a request that the core replies to within the step.
 func (c *copyset) decide(request func(replica.Ticket) replica.Event) (err error) {
 	c.ask(request, func(r replica.Reply) { err = r.Err })
 	return err
 }
 
-// linked changes over to a new connection to a peer.
+// linked switches to a new connection to a peer.
 func (c *copyset) linked(id chunk.ChunkserverID, conn *wire.Conn) {
 	defer turn.End()
 	c.mu.Lock()
@@ -211,12 +208,11 @@ func (c *copyset) linked(id chunk.ChunkserverID, conn *wire.Conn) {
 		return
 	}
 	c.links[id] = conn
-	c.carryOut(c.core.Step(replica.PeerUp{Chunkserver: id}))
+	c.execute(c.core.Step(replica.PeerUp{Chunkserver: id}))
 }
 
-// carryOut does what the core has answered to an event. mu must be held. What there is to send goes out at the end of the
-// turn.
-func (c *copyset) carryOut(e replica.Effects) {
+// execute executes the core's effects. Messages are flushed by the next turn.End. mu must be held.
+func (c *copyset) execute(e replica.Effects) {
 	c.serving.Store(uint64(c.core.Serving()))
 	if c.core.Config().Epoch != c.epoch {
 		c.configured()
@@ -235,7 +231,7 @@ func (c *copyset) carryOut(e replica.Effects) {
 	}
 	if e.Reset != nil {
 		if err := c.reset(e.Reset); err != nil {
-			c.halt(fmt.Errorf("go on behind %d: %w", e.Reset.LSN, err))
+			c.halt(fmt.Errorf("reset history to LSN %d: %w", e.Reset.LSN, err))
 			return
 		}
 	}
@@ -248,7 +244,7 @@ func (c *copyset) carryOut(e replica.Effects) {
 		c.merging.journaled(e.Journal)
 	}
 	for i := range e.Copies {
-		copied := e.Copies[i] // the effects' room is used again
+		copied := e.Copies[i] // the next Step reuses the slice
 		if err := c.keep(&copied); err != nil {
 			c.halt(fmt.Errorf("copy: %w", err))
 			return
@@ -266,12 +262,12 @@ func (c *copyset) carryOut(e replica.Effects) {
 		c.server.store.Committed(c.id, e.Commit)
 	}
 	for _, id := range e.Suspects {
-		c.server.log.Error("member of copyset contradicts what it acknowledged", "copyset", c.id, "chunkserver", id)
+		c.server.log.Error("replica is inconsistent with its own acknowledgments", "copyset", c.id, "chunkserver", id)
 	}
 	c.follow()
 }
 
-// configured notes who the members are now. mu must be held.
+// configured caches the current members. mu must be held.
 func (c *copyset) configured() {
 	config := c.core.Config()
 	c.epoch = config.Epoch
@@ -281,8 +277,8 @@ func (c *copyset) configured() {
 	c.members.Store(&config.Members)
 }
 
-// promise returns when it is durable which epoch is promised, unless that is 0, and whether
-// the member is in sync in the present one; and with that everything that was journaled before.
+// promise durably records the promised epoch, unless it is 0, and, if inSync is set, that the
+// member is in sync in the current epoch. All earlier journal entries are durable when it returns.
 func (c *copyset) promise(epoch chunk.Epoch, inSync bool) error {
 	store, ctx := c.server.store, c.server.ctx
 	return awaitStore(func(done func(error)) error {
@@ -295,12 +291,12 @@ func (c *copyset) promise(epoch chunk.Epoch, inSync bool) error {
 		if err := store.Trust(ctx, c.id, c.epoch, func(error) {}); err != nil {
 			return err
 		}
-		return store.Promise(ctx, c.id, epoch, done) // done behind the other one
+		return store.Promise(ctx, c.id, epoch, done) // completes after the Trust
 	})
 }
 
-// reset returns when the history goes on behind another end, durably. All that was
-// journaled before has been reported then.
+// reset durably moves the end of the history. All earlier entries have been reported by the time it
+// returns.
 func (c *copyset) reset(r *replica.History) error {
 	err := awaitStore(func(done func(error)) error {
 		return c.server.store.Reset(c.server.ctx, c.id, r.LastEpoch, r.LSN, r.Tokens, done)
@@ -309,24 +305,24 @@ func (c *copyset) reset(r *replica.History) error {
 	return err
 }
 
-// drop has the store forget what is here of the copyset, behind all that it has accepted.
-// That can take seconds, and nobody waits for it. Everything that was journaled has been
-// reported: the promise of the epoch came behind it, and ended the part of this member.
+// drop queues the deletion of the local replica after all accepted work. Deletion can take seconds,
+// so drop does not wait. No durability notification is outstanding: the promise that ended this
+// membership was journaled after every entry.
 func (c *copyset) drop() error {
 	c.durable.Store(0)
-	return c.server.store.Drop(c.server.ctx, c.id, func(error) {}) // a store that fails ends the server
+	return c.server.store.Drop(c.server.ctx, c.id, func(error) {}) // a store failure stops the server
 }
 
-// awaitStore returns when the store has done something.
+// awaitStore starts an asynchronous store operation and waits for its result.
 func awaitStore(do func(done func(error)) error) error {
 	done := make(chan error, 1)
 	if err := do(func(err error) { done <- err }); err != nil {
 		return err
 	}
-	return <-done // the store answers in any case
+	return <-done // the store always calls done
 }
 
-// journal returns when the store has accepted the entries.
+// journal appends entries, and returns once the store has queued them.
 func (c *copyset) journal(entries []chunk.Entry) error {
 	j, _ := journalings.Get().(*journaling)
 	if j == nil {
@@ -337,11 +333,11 @@ func (c *copyset) journal(entries []chunk.Entry) error {
 	return c.server.store.AppendLater(c.server.ctx, entries, j.done)
 }
 
-// journaling is something that the store has accepted and not reported. It is used again.
+// journaling tracks an append until the store reports it. Values are pooled.
 type journaling struct {
 	of   *copyset
 	last chunk.LSN
-	done func(error) // ended, made once
+	done func(error) // the method value ended, allocated once
 }
 
 var journalings sync.Pool
@@ -351,7 +347,7 @@ func (j *journaling) ended(err error) {
 	j.of = nil
 	journalings.Put(j)
 	if err != nil {
-		return // the store has failed, which ends the server
+		return // a store failure stops the server
 	}
 	c.durable.Store(uint64(last))
 	turn.Later(&c.settled)
@@ -363,8 +359,8 @@ func (c *copyset) send(e *replica.Envelope) {
 	}
 }
 
-// halt ends the copyset, whose core is ahead of the store from now on, and
-// with it the server. mu must be held.
+// halt stops the copyset and the server after a store error, because the core is now ahead of the
+// store. mu must be held.
 func (c *copyset) halt(err error) {
 	c.halted = fmt.Errorf("%w: copyset %d: %w", chunk.ErrStopped, c.id, err)
 	c.serving.Store(0)

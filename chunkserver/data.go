@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// clientCalls handles what clients ask on the data plane.
+// clientCalls handles client requests on the data plane.
 type clientCalls struct {
 	s      *Server
 	reader *store.Reader
@@ -26,11 +26,11 @@ func (h clientCalls) Handle(r *wire.Request) {
 	case wire.KindSubmit:
 		h.s.submit(r, chunk.OpWrite, chunk.OpZero)
 	case wire.KindRead:
-		if q := h.s.question(r, chunk.MaxOp); q != nil {
+		if q := h.s.newReadRequest(r, chunk.MaxOp); q != nil {
 			q.start(h.reader)
 		}
 	case wire.KindExtents:
-		if q := h.s.question(r, chunk.Size); q != nil {
+		if q := h.s.newReadRequest(r, chunk.Size); q != nil {
 			q.goAndRead(q.extents)
 		}
 	case wire.KindDiff:
@@ -40,8 +40,8 @@ func (h clientCalls) Handle(r *wire.Request) {
 	}
 }
 
-// addressee returns the copyset that a request is for. It refuses the request, and returns
-// nil, if the request could not be read, or if nothing is known of the copyset.
+// addressee returns the copyset that a request is for. If err is set or the copyset is unknown, it
+// rejects the request and returns nil.
 func (s *Server) addressee(r *wire.Request, id chunk.CopysetID, err error) *copyset {
 	c := s.known(id)
 	if err == nil && c == nil {
@@ -54,13 +54,12 @@ func (s *Server) addressee(r *wire.Request, id chunk.CopysetID, err error) *copy
 	return c
 }
 
-// submit has an operation of one of some kinds ordered before it returns, so
-// that operations keep the order in which they came. It blocks while the store's
-// queue is full.
+// submit passes an operation of one of the given kinds to its copyset. It does so synchronously,
+// which preserves arrival order, and blocks while the store's queue is full.
 func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	req, err := r.Submit()
 	if err == nil && !slices.Contains(kinds, req.Op.Kind) {
-		err = fmt.Errorf("%w: %v is not for the caller to submit", chunk.ErrInvalid, req.Op.Kind)
+		err = fmt.Errorf("%w: the caller may not submit a %v operation", chunk.ErrInvalid, req.Op.Kind)
 	}
 	c := s.addressee(r, req.Copyset, cmp.Or(err, s.flattenings.refuse(&req.Op)))
 	if c == nil {
@@ -68,7 +67,7 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	}
 	if n := growth(&req.Op); n > 0 {
 		if full := cmp.Or(s.admit(n), c.admit()); full != nil {
-			r.Refuse(cmp.Or(c.check(req.Epoch), full)) // a client of the wrong member is told whom to ask
+			r.Refuse(cmp.Or(c.check(req.Epoch), full)) // redirect the client if this is not the primary
 			return
 		}
 	}
@@ -82,14 +81,14 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	c.submitLater(replica.Submit{Epoch: req.Epoch, Op: req.Op}, w.answer)
 }
 
-// submission is an operation that its copyset has yet to answer. It is used again.
+// submission is an operation awaiting its reply. Values are pooled.
 type submission struct {
 	r      *wire.Request
 	c      *copyset
 	began  time.Time
 	bytes  int
-	client bool                // it is a client's
-	answer func(replica.Reply) // answered, made once
+	client bool                // counts as client traffic
+	answer func(replica.Reply) // the method value answered, allocated once
 }
 
 var submissions sync.Pool
@@ -111,7 +110,7 @@ func (w *submission) answered(reply replica.Reply) {
 	submissions.Put(w)
 }
 
-// growth is the number of bytes by which an operation may fill the store.
+// growth returns the maximum number of bytes that op can add to the store.
 func growth(op *chunk.Op) int {
 	if op.Kind == chunk.OpWrite || op.Kind == chunk.OpFlatten {
 		return int(op.Len)

@@ -9,9 +9,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// diff answers which blocks differ between two views in the chunks of some copysets, of all of
-// which this must be the primary. What it tells is at least as new as the question, and none of
-// it can vanish.
+// diff reports which blocks differ between two views, in copysets that all have their primary here.
+// The result is at least as recent as the request and reflects only committed operations.
 func (s *Server) diff(r *wire.Request) {
 	r.Go(func(ctx context.Context) {
 		found, err := s.findDiff(ctx, r.Payload)

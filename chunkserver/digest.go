@@ -10,13 +10,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// digest sums up the copies of all copysets here. One that was written
-// meanwhile, or that journals something, is not settled.
+// digest returns a checksum of each local replica. A replica is not Settled if it was written
+// during the scan or has entries that are not yet durable.
 func (s *Server) digest(ctx context.Context, req wire.Digest) ([]wire.Digested, error) {
 	if err := s.awaitJoin(ctx); err != nil {
 		return nil, err
 	}
-	s.log.DebugContext(ctx, "summing up all copies", "copysets", req.Copysets)
+	s.log.DebugContext(ctx, "computing replica digests", "copysets", req.Copysets)
 	sums := make([]wire.Digested, req.Copysets)
 	for i := range sums {
 		sums[i].Copyset = chunk.CopysetID(i)
@@ -29,7 +29,7 @@ func (s *Server) digest(ctx context.Context, req wire.Digest) ([]wire.Digested, 
 	for _, volume := range volumes {
 		root, ok := req.Roots[volume]
 		if !ok {
-			continue // it is being purged
+			continue // being purged
 		}
 		indices, err := s.store.Chunks([]chunk.VolumeID{volume})
 		if err != nil {
@@ -52,8 +52,7 @@ func (s *Server) digest(ctx context.Context, req wire.Digest) ([]wire.Digested, 
 	return slices.DeleteFunc(sums, func(d wire.Digested) bool { return s.known(d.Copyset) == nil }), nil
 }
 
-// end is where the history of a copyset ends, and whether all of it can be
-// seen in the store.
+// end returns the last LSN of a copyset, and whether all entries are visible in the store.
 func (s *Server) end(id chunk.CopysetID) (lsn chunk.LSN, settled bool) {
 	c := s.known(id)
 	if c == nil {
@@ -64,8 +63,7 @@ func (s *Server) end(id chunk.CopysetID) (lsn chunk.LSN, settled bool) {
 	return c.core.End()
 }
 
-// addLayers adds what a chunk has to the digest of its copyset. The order in
-// which chunks are added makes no difference.
+// addLayers adds a chunk to its copyset's digest. The result is independent of the order of chunks.
 func (s *Server) addLayers(sum *wire.Digested, ref chunk.Ref) error {
 	layers, err := s.store.Digest(ref)
 	if err != nil {

@@ -14,17 +14,17 @@ import (
 )
 
 const (
-	// flattenedAtOnce is how many bytes are given to clones, or a chunk more, before operations
-	// that came since have their turn.
+	// flattenedAtOnce is the batch size of a flatten, in bytes. A batch may exceed it by one chunk.
+	// Client operations interleave between batches.
 	flattenedAtOnce = 4 << 20
-	// flattenTime is after how long the leader is told how far it has come.
+	// flattenTime is how long a flatten request runs before it returns its progress.
 	flattenTime = time.Second
 )
 
-// flattenings counts the requests to flatten a volume that are being worked on. The leader may have
-// given one up and asked again, and the volume may have been deleted since. What the first request
-// wrote after the purge would stay for ever. Requests of an earlier leader are no such danger: its
-// connection, and all work that came with it, ends before the next leader is attended to.
+// flattenings counts the flatten requests in progress per volume. The leader may time out a request
+// and retry, and the volume may then be deleted while the first request still runs. Anything that
+// request wrote after the purge would leak. An earlier leader's requests are harmless: its
+// connection, and all work on it, ends before the next session begins.
 type flattenings struct {
 	mu sync.Mutex
 	of map[chunk.VolumeID]int
@@ -38,7 +38,7 @@ func (f *flattenings) add(id chunk.VolumeID, n int) {
 	}
 }
 
-// refuse refuses for the time being to purge a deleted volume that is being flattened.
+// refuse returns a retryable error for the purge of a deleted volume that is still being flattened.
 func (f *flattenings) refuse(op *chunk.Op) error {
 	if op.Kind != chunk.OpPurge || len(op.Views) > 0 {
 		return nil
@@ -51,7 +51,7 @@ func (f *flattenings) refuse(op *chunk.Op) error {
 	return nil
 }
 
-// answerFlatten begins to flatten before it returns, so that a purge that comes later finds it at work.
+// answerFlatten registers the flatten before it returns, so that a later purge sees it.
 func (s *Server) answerFlatten(r *wire.Request) {
 	var req wire.Flatten
 	if _, err := r.Decode(s.ctx, &req); err != nil {
@@ -65,8 +65,8 @@ func (s *Server) answerFlatten(r *wire.Request) {
 	})
 }
 
-// flatten gives chunks of a clone what they lack: the primary knows what that is. So a chunk
-// that has little takes one operation, and one that has nothing none.
+// flatten gives chunks of a clone the blocks that they still read from the parent. The primary
+// knows which those are, so a sparse chunk takes one operation and an empty chunk none.
 func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flattened, err error) {
 	c := s.known(req.Copyset)
 	if c == nil {
@@ -80,7 +80,7 @@ func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flatt
 		}
 		views = append(views, view)
 	}
-	if err := c.check(req.Epoch); err != nil { // what is here may be old
+	if err := c.check(req.Epoch); err != nil { // the local data may be stale
 		return done, err
 	}
 	var ops []chunk.Op
@@ -108,7 +108,7 @@ func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flatt
 	return done, nil
 }
 
-// growths is the number of bytes by which operations may fill the store.
+// growths returns the maximum number of bytes that ops can add to the store.
 func growths(ops []chunk.Op) (n int) {
 	for i := range ops {
 		n += growth(&ops[i])
@@ -116,8 +116,8 @@ func growths(ops []chunk.Op) (n int) {
 	return n
 }
 
-// order has operations ordered one behind the other, and returns when they are committed.
-// submit, which is called under mu, makes the event of each, or refuses it.
+// order submits ops consecutively and waits until they are committed. submit, called with mu held,
+// builds each operation's event or rejects it.
 func (c *copyset) order(ctx context.Context, ops []chunk.Op, submit func(replica.Ticket, chunk.Op) (replica.Event, error)) error {
 	if n := growths(ops); n > 0 {
 		if err := cmp.Or(c.server.store.Admit(n), c.admit()); err != nil {
@@ -134,7 +134,7 @@ func (c *copyset) order(ctx context.Context, ops []chunk.Op, submit func(replica
 		}
 		c.last++
 		c.waiting[c.last] = func(r replica.Reply) { answers <- r.Err }
-		c.carryOut(c.core.Step(event))
+		c.execute(c.core.Step(event))
 	}
 	c.mu.Unlock()
 	turn.End()

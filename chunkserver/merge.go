@@ -125,7 +125,7 @@ func (c *copyset) executeMerge(ctx context.Context, plan *mergePlan) error {
 	for batch := range slices.Chunk(plan.moves, movesPerBatch) {
 		var ops []chunk.Op
 		for _, m := range batch {
-			err := c.server.mended(ctx, func() error {
+			err := c.server.withRepair(ctx, func() error {
 				moved, err := c.server.store.Moved(plan.purge.Ref, m)
 				if err == nil {
 					ops = append(ops, moved...)

@@ -9,8 +9,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// Bounds of the rate at which members are brought up to date, in bytes per second.
-// It grows while clients don't feel it, and shrinks when they do.
+// Bounds of the resync rate, in bytes per second. The rate rises while client latency is
+// unaffected, and falls otherwise.
 const (
 	leastRate = 8 << 20
 	firstRate = 64 << 20
@@ -18,36 +18,33 @@ const (
 )
 
 const (
-	// slower is how much longer clients' operations may take beside copying
-	// than they did before.
+	// slower is the factor by which copying may increase client latency.
 	slower = 1.5
-	// paceStep is the time between two changes of the rate.
+	// paceStep is the minimum interval between rate changes.
 	paceStep = 50 * time.Millisecond
-	// calmAfter is the time without copying after which an operation is
-	// taken for undisturbed.
+	// calmAfter is how long copying must have paused for latency to count as the baseline.
 	calmAfter = time.Second
-	// sampled is one in how many operations is looked at while nothing is
-	// copied.
+	// sampled is the sampling interval, in operations, while nothing is being copied.
 	sampled = 16
 )
 
-// pace decides how fast members are brought up to date.
+// pace is an adaptive rate limiter for resyncs and other background copying.
 type pace struct {
-	copying atomic.Bool   // something was copied lately
-	skipped atomic.Uint32 // operations, while nothing is copied
+	copying atomic.Bool   // data was copied recently
+	skipped atomic.Uint32 // counts operations for sampling
 
 	mu     sync.Mutex
 	rate   float64
-	free   time.Time // when the next bytes may go
-	copied time.Time // when the last ones went
-	turned time.Time // when rate changed
-	calm   average   // latency of operations while nothing is copied
-	beside average   // and while something is
+	free   time.Time // when the next bytes may be sent
+	copied time.Time // when bytes were last requested
+	turned time.Time // when rate last changed
+	calm   average   // baseline latency
+	beside average   // latency during copying
 }
 
 func newPace() *pace { return &pace{rate: firstRate} }
 
-// wait returns when n more bytes may go, or when ctx ends.
+// wait blocks until n more bytes may be sent, or ctx is canceled.
 func (p *pace) wait(ctx context.Context, n int) error {
 	p.mu.Lock()
 	now := time.Now()
@@ -62,7 +59,7 @@ func (p *pace) wait(ctx context.Context, n int) error {
 	return sleep.For(ctx, start.Sub(now))
 }
 
-// observe takes in how long an operation of a client took.
+// observe records the latency of a client operation.
 func (p *pace) observe(took time.Duration) {
 	if !p.copying.Load() && p.skipped.Add(1)%sampled != 0 {
 		return
@@ -88,10 +85,10 @@ func (p *pace) observe(took time.Duration) {
 	}
 }
 
-// average is a moving average of seconds. The zero value has seen nothing.
+// average is an exponential moving average, in seconds. The zero value has no samples.
 type average float64
 
-// add weighs a new value by a sixteenth.
+// add adds a sample with weight 1/16.
 func (a *average) add(d time.Duration) {
 	s := average(d.Seconds())
 	if *a == 0 {

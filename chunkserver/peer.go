@@ -14,43 +14,42 @@ import (
 )
 
 const (
-	// leastPause and mostPause bound the time between two attempts to reach
-	// a peer or a metadata server.
-	leastPause = 20 * time.Millisecond
-	mostPause  = time.Second
+	// minBackoff and maxBackoff bound the backoff between attempts to reach a peer or a metadata
+	// server.
+	minBackoff = 20 * time.Millisecond
+	maxBackoff = time.Second
 
-	// pingPeriod is the time between two signs of life that are asked of a peer. Those that
-	// are asked seldom are so in one of so many periods, while they answer.
+	// pingPeriod is the interval between pings. A responsive peer that shares no copyset is pinged
+	// only once in seldom periods.
 	pingPeriod = 500 * time.Millisecond
 	seldom     = 20
-	// tooMany is the number of periods without a sign of life after which a peer is
-	// silent. The metadata leader must hear of that before it hears that the peer keeps
-	// copysets waiting (replica.Core.Report), or it would take the one for the other.
-	tooMany = 5
+	// maxMissedPings is the number of missed pings after which a peer is reported as silent. That report
+	// must reach the leader before the peer is reported as lagging (replica.Core.Report), or a
+	// partition would be mistaken for a slow disk.
+	maxMissedPings = 5
 )
 
-// pause waits until it is time for the next attempt, or until ctx ends, and
-// returns how long to wait after that.
+// pause sleeps for now, or until ctx is canceled, and returns the next backoff.
 func pause(ctx context.Context, now time.Duration) (next time.Duration) {
 	sleep.For(ctx, now)
-	return min(2*now, mostPause)
+	return min(2*now, maxBackoff)
 }
 
-// peer is another chunkserver, to which one connection is kept. It only
-// carries what this one says: the other answers on its own.
+// peer is another chunkserver and the outgoing connection to it. The peer sends its own messages on
+// a connection that it opens.
 type peer struct {
 	server *Server
 	id     chunk.ChunkserverID
-	ctx    context.Context // ends with the server, or when the peer has left the cluster
+	ctx    context.Context // canceled when the server stops or the peer leaves the cluster
 	leave  context.CancelFunc
-	moved  chan struct{} // holds a token when address has changed
-	asked  atomic.Bool   // for a sign of life, which has yet to come
-	missed atomic.Int32  // periods since the last one was expected
+	moved  chan struct{} // signaled when address changes
+	asked  atomic.Bool   // a ping is in flight
+	missed atomic.Int32  // ping periods since the last reply
 
 	// Guarded by Server.mu.
 	address string
 	conn    *wire.Conn // the latest; nil before the first
-	full    bool       // it has no room, as of the last sign of life
+	full    bool       // as of the last ping
 }
 
 func newPeer(s *Server, id chunk.ChunkserverID, address string) *peer {
@@ -59,7 +58,7 @@ func newPeer(s *Server, id chunk.ChunkserverID, address string) *peer {
 	return p
 }
 
-// move has the peer looked for at another address. Server.mu must be held.
+// move sets the peer's address and triggers a reconnect. Server.mu must be held.
 func (p *peer) move(address string) {
 	if p.address == address {
 		return
@@ -71,10 +70,10 @@ func (p *peer) move(address string) {
 	}
 }
 
-// run keeps the connection until ctx ends.
+// run maintains the connection until ctx is canceled.
 func (p *peer) run() {
 	s := p.server
-	wait := leastPause
+	wait := minBackoff
 	for p.ctx.Err() == nil {
 		conn, err := p.dial()
 		if err != nil {
@@ -85,24 +84,23 @@ func (p *peer) run() {
 		s.linked(p, conn)
 		p.attend(conn)
 		conn.Close()
-		wait = leastPause
+		wait = minBackoff
 		pause(p.ctx, wait)
 	}
 }
 
-// attend asks the peer for a sign of life, and returns when the connection is lost or not to
-// be used any more.
+// attend pings the peer, and returns when the connection is lost or obsolete.
 func (p *peer) attend(conn *wire.Conn) {
 	p.ask(conn)
 	select {
 	case <-conn.Done():
-		p.server.log.Info("connection to peer is lost", "chunkserver", p.id, "err", conn.Err())
+		p.server.log.Info("lost connection to peer", "chunkserver", p.id, "err", conn.Err())
 	case <-p.moved:
 	case <-p.ctx.Done():
 	}
 }
 
-// ask asks for a sign of life, unless the last one has yet to come.
+// ask sends a ping, unless one is in flight.
 func (p *peer) ask(conn *wire.Conn) {
 	if conn == nil || !p.asked.CompareAndSwap(false, true) {
 		return
@@ -116,10 +114,9 @@ func (p *peer) ask(conn *wire.Conn) {
 	})
 }
 
-// watchPeers asks peers for signs of life, and counts for how long each has given none, until
-// the server stops. A time in which this process stands still does not count. Whoever shares
-// no copyset with this chunkserver is asked seldom, or many chunkservers would do little
-// else: that is enough to know whom copies could be moved to.
+// watchPeers pings peers and counts missed replies until the server stops. Time during which this
+// process is paused does not count. Peers that share no copyset are pinged rarely, which limits the
+// traffic in large clusters and suffices for choosing where replicas can move.
 func (s *Server) watchPeers() {
 	tick := time.NewTicker(pingPeriod)
 	defer tick.Stop()
@@ -130,7 +127,7 @@ func (s *Server) watchPeers() {
 			return
 		}
 		for _, p := range s.due(period) {
-			if p.missed.Add(1) == tooMany {
+			if p.missed.Add(1) == maxMissedPings {
 				s.ring()
 			}
 			p.ask(s.link(p.id))
@@ -138,7 +135,7 @@ func (s *Server) watchPeers() {
 	}
 }
 
-// due returns the peers of which a sign of life is expected in a period.
+// due returns the peers to ping in a period.
 func (s *Server) due(period int) (due []*peer) {
 	shares := make(map[chunk.ChunkserverID]bool)
 	for _, c := range s.all() {
@@ -158,13 +155,12 @@ func (s *Server) due(period int) (due []*peer) {
 	return due
 }
 
-// silent returns the peers that don't answer, for whatever reason: which of them are
-// gone the metadata leader finds out.
+// silent returns the unresponsive peers. The metadata leader determines which of them are down.
 func (s *Server) silent() (silent []chunk.ChunkserverID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, p := range s.peers {
-		if p.missed.Load() >= tooMany {
+		if p.missed.Load() >= maxMissedPings {
 			silent = append(silent, id)
 		}
 	}
@@ -189,11 +185,11 @@ func (p *peer) dial() (*wire.Conn, error) {
 	return wire.Dial(p.ctx, s.cfg.Dial.To(wire.RoleChunkserver), address, hello, wire.Deaf{})
 }
 
-// peerCalls handles what a peer says on a connection that it has opened.
+// peerCalls handles a connection that a peer has opened.
 type peerCalls struct {
 	s      *Server
 	hello  wire.Hello
-	broken bool // something was lost: nothing behind it may be delivered
+	broken bool // a message was lost, so no later one may be delivered
 }
 
 func (*peerCalls) Closed(*wire.Conn, error) {}
@@ -226,7 +222,7 @@ func (p *peerCalls) Handle(r *wire.Request) {
 	}
 }
 
-// receive takes in a message to a copyset.
+// receive delivers a replication message to its copyset.
 func (p *peerCalls) receive(r *wire.Request) {
 	m, err := r.Message()
 	if err == nil {
@@ -235,7 +231,7 @@ func (p *peerCalls) receive(r *wire.Request) {
 	}
 	if err != nil {
 		p.broken = true
-		p.s.log.Warn("connection of peer is given up", "chunkserver", p.hello.Chunkserver, "err", err)
+		p.s.log.Warn("closing connection from peer", "chunkserver", p.hello.Chunkserver, "err", err)
 		p.s.running.Go(r.Conn().Close)
 	}
 }

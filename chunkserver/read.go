@@ -12,26 +12,26 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// A question is a request to read something, until it is answered. It is used again.
-type question struct {
+// A readRequest is a read or extents request in flight. Values are pooled.
+type readRequest struct {
 	wire.Read
 	r      *wire.Request
 	c      *copyset
 	view   *chunk.View
 	ref    chunk.Ref
-	weight int64  // what it takes of Server.reading
-	data   []byte // what was read, and may not be told yet; nil if the epoch was not served
+	weight int64  // acquired from Server.reading
+	data   []byte // result, withheld until committed; nil if the epoch was not served
 
-	// Made once.
+	// Method values, allocated once.
 	started func(filled bool)   // ended
 	give    func(replica.Reply) // answer
 }
 
-var questions sync.Pool
+var readRequests sync.Pool
 
-// question takes in a request for a range of at most limit bytes. It returns nil if it has refused
-// the request.
-func (s *Server) question(r *wire.Request, limit uint32) *question {
+// newReadRequest parses a request for at most limit bytes. On error it rejects the request and
+// returns nil.
+func (s *Server) newReadRequest(r *wire.Request, limit uint32) *readRequest {
 	req, err := wire.ParseRead(r.Payload, limit)
 	c := s.addressee(r, req.Copyset, err)
 	if c == nil {
@@ -42,9 +42,9 @@ func (s *Server) question(r *wire.Request, limit uint32) *question {
 		r.Refuse(err)
 		return nil
 	}
-	q, _ := questions.Get().(*question)
+	q, _ := readRequests.Get().(*readRequest)
 	if q == nil {
-		q = new(question)
+		q = new(readRequest)
 		q.started, q.give = q.ended, q.answer
 	}
 	q.Read, q.r, q.c, q.view = req, r, c, view
@@ -52,13 +52,13 @@ func (s *Server) question(r *wire.Request, limit uint32) *question {
 	return q
 }
 
-// served reports whether the copyset is served in the epoch that is asked for. If it isn't the core
-// knows why, and refuses the same.
-func (q *question) served() bool { return q.c.serving.Load() == uint64(q.Epoch) }
+// served reports whether this is the primary in the requested epoch. If not, the core rejects the
+// request with the exact reason.
+func (q *readRequest) served() bool { return q.c.serving.Load() == uint64(q.Epoch) }
 
-// start has the connection's reader read the blocks, if it can: handing the request to a goroutine
-// would take longer than a small read does.
-func (q *question) start(reader *store.Reader) {
+// start reads on the connection's goroutine if possible. A handoff to another goroutine would take
+// longer than a small read.
+func (q *readRequest) start(reader *store.Reader) {
 	if !q.served() || !q.c.server.reading.TryAcquire(q.weight) {
 		q.goAndRead(q.blocks)
 		return
@@ -67,8 +67,8 @@ func (q *question) start(reader *store.Reader) {
 	reader.Start(q.view, q.ref, q.data, q.Off, q.started)
 }
 
-// ended takes in the end of what start has begun. It leaves to a goroutine what may have to wait.
-func (q *question) ended(filled bool) {
+// ended completes a read begun by start. Work that may block moves to another goroutine.
+func (q *readRequest) ended(filled bool) {
 	switch {
 	case !filled:
 		buffer.Give(q.data)
@@ -82,8 +82,8 @@ func (q *question) ended(filled bool) {
 	}
 }
 
-// goAndRead has a goroutine read what is asked for into data.
-func (q *question) goAndRead(read func() error) {
+// goAndRead calls read, which fills data, in a new goroutine.
+func (q *readRequest) goAndRead(read func() error) {
 	q.r.Go(func(ctx context.Context) {
 		s := q.c.server
 		if err := s.reading.Acquire(ctx, q.weight); err != nil {
@@ -91,7 +91,7 @@ func (q *question) goAndRead(read func() error) {
 			return
 		}
 		if q.served() {
-			if err := s.mended(ctx, read); err != nil {
+			if err := s.withRepair(ctx, read); err != nil {
 				s.reading.Release(q.weight)
 				q.r.Refuse(err)
 				return
@@ -101,12 +101,12 @@ func (q *question) goAndRead(read func() error) {
 	})
 }
 
-func (q *question) blocks() error {
+func (q *readRequest) blocks() error {
 	q.data = buffer.Take(int(q.Len))
 	return q.c.server.store.ReadAt(q.view, q.ref, q.data, q.Off)
 }
 
-func (q *question) extents() error {
+func (q *readRequest) extents() error {
 	found, err := q.c.server.store.Extents(q.view, q.ref, q.Off, q.Len)
 	if err != nil {
 		return err
@@ -119,29 +119,29 @@ func (q *question) extents() error {
 	return nil
 }
 
-// release has the question answered when the core says that what was read will not vanish.
-func (q *question) release() {
+// release replies once the core confirms that the data is committed.
+func (q *readRequest) release() {
 	q.c.mu.Lock()
 	q.releaseLocked()
 }
 
 // releaseLocked is release for a caller that holds the copyset's lock, which it unlocks.
-func (q *question) releaseLocked() {
+func (q *readRequest) releaseLocked() {
 	c := q.c
 	defer c.mu.Unlock()
 	if ticket, ok := c.expect(q.give); ok {
-		c.carryOut(c.core.Step(replica.Read{Ticket: ticket, Epoch: q.Epoch, Token: q.Token, Ref: q.ref, Off: q.Off, Len: q.Len}))
+		c.execute(c.core.Step(replica.Read{Ticket: ticket, Epoch: q.Epoch, Token: q.Token, Ref: q.ref, Off: q.Off, Len: q.Len}))
 	}
 }
 
-// answer answers, and gives back the question's room in reading.
-func (q *question) answer(reply replica.Reply) {
+// answer sends the reply and releases the request's share of Server.reading.
+func (q *readRequest) answer(reply replica.Reply) {
 	s := q.c.server
 	s.reading.Release(q.weight)
 	switch {
 	case reply.Err != nil:
 		q.r.Refuse(q.c.refusal(reply.Err))
-	case q.data == nil: // the epoch has been served only since
+	case q.data == nil: // the epoch was not yet served at the time of the read
 		q.r.Refuse(chunk.ErrNotReady)
 	case q.r.Kind != wire.KindRead:
 		q.r.Reply(nil, q.data)
@@ -149,21 +149,21 @@ func (q *question) answer(reply replica.Reply) {
 		s.clients.Read(len(q.data))
 		q.r.ReplyLater(q.data)
 	}
-	*q = question{started: q.started, give: q.give}
-	questions.Put(q)
+	*q = readRequest{started: q.started, give: q.give}
+	readRequests.Put(q)
 }
 
-// maxViews bounds the views that are remembered.
+// maxViews bounds the view cache.
 const maxViews = 4096
 
-// views remembers the views that were asked for, as reads name the same ones
-// over and over. The zero value is empty.
+// views caches parsed views, because reads use the same few repeatedly. The zero value is an empty
+// cache.
 type views struct {
 	mu    sync.RWMutex
 	known map[string]*chunk.View // by encoding
 }
 
-// parse returns the view that fills b.
+// parse decodes b, which must contain exactly one view.
 func (v *views) parse(b []byte) (*chunk.View, error) {
 	v.mu.RLock()
 	view := v.known[string(b)]
@@ -176,7 +176,7 @@ func (v *views) parse(b []byte) (*chunk.View, error) {
 		return nil, err
 	}
 	if len(rest) > 0 {
-		return nil, fmt.Errorf("%w: %d bytes behind a view", chunk.ErrInvalid, len(rest))
+		return nil, fmt.Errorf("%w: %d trailing bytes after a view", chunk.ErrInvalid, len(rest))
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -15,16 +15,14 @@ import (
 )
 
 const (
-	// maxPulling bounds the copysets that are brought up to date here at the
-	// same time.
+	// maxPulling is the maximum number of concurrent resyncs on this chunkserver.
 	maxPulling = 4
-	// surveyed is the number of chunks that are compared at a time.
+	// surveyed is the number of chunks per survey batch.
 	surveyed = 256
 )
 
-// pull brings a copyset here up to date, as a resync.Attempt decides. What others write
-// meanwhile comes on the same stream as the copies that it gets. It belongs to one stream:
-// when the core is put on another one, another pull begins.
+// pull resyncs a local replica, as a resync.Attempt directs. Concurrent writes arrive on the same
+// stream as the copied parts. A pull belongs to one stream, and a new stream starts a new pull.
 type pull struct {
 	copyset *copyset
 	primary chunk.ChunkserverID
@@ -32,12 +30,12 @@ type pull struct {
 	cancel  context.CancelFunc
 
 	mu     sync.Mutex
-	wanted map[chunk.Part]chan error // told when a copy of the part is stored; each has room for one
-	purged map[chunk.Ref]bool        // chunks, as the attempt is to be told
+	wanted map[chunk.Part]chan error // receives the result of storing each part; capacity 1
+	purged map[chunk.Ref]bool        // chunks purged since the last tellPurged
 }
 
-// follow begins a pull if the core is on a new stream, and ends the one of an
-// older stream. mu must be held.
+// follow starts a pull if the core is on a new stream, and cancels that of an older stream. mu must
+// be held.
 func (c *copyset) follow() {
 	primary, epoch, round, ok := c.core.Pulling()
 	stream := wire.Stream{Copyset: c.id, Epoch: epoch, Round: round}
@@ -60,11 +58,11 @@ func (c *copyset) follow() {
 	})
 }
 
-// run tries until everything is here, or ctx ends. Between two attempts it is the turn of
-// other copysets: what keeps this one may last.
+// run retries until the resync succeeds or ctx is canceled. It yields its slot between attempts, so
+// that one blocked copyset does not starve the others.
 func (p *pull) run(ctx context.Context) {
 	s := p.copyset.server
-	for wait := leastPause; ; wait = pause(ctx, wait) {
+	for wait := minBackoff; ; wait = pause(ctx, wait) {
 		if s.pulling.Acquire(ctx, 1) != nil {
 			return
 		}
@@ -72,17 +70,17 @@ func (p *pull) run(ctx context.Context) {
 		s.pulling.Release(1)
 		switch {
 		case err == nil:
-			s.log.Info("copyset is up to date", "copyset", p.stream.Copyset, "epoch", p.stream.Epoch)
+			s.log.Info("resync complete", "copyset", p.stream.Copyset, "epoch", p.stream.Epoch)
 			return
 		case ctx.Err() != nil:
 			return
 		}
-		s.log.Info("copyset is not up to date yet", "copyset", p.stream.Copyset, "primary", p.primary, "err", err)
+		s.log.Info("resync failed, retrying", "copyset", p.stream.Copyset, "primary", p.primary, "err", err)
 	}
 }
 
-// try makes an attempt to bring the copy up to date, or to make room for that if it is out.
-// When it returns, nothing of the attempt is under way.
+// try makes one attempt to resync the replica or, if out is set, to free space for a resync. No
+// task is running when it returns.
 func (p *pull) try(ctx context.Context, out bool) error {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -90,8 +88,8 @@ func (p *pull) try(ctx context.Context, out bool) error {
 	defer cancel()
 	answers := make(chan resync.Answer)
 	attempt, tasks := resync.Begin(p.copyset.server.store.Trusted(p.stream.Copyset), out)
-	for underWay := 0; ; underWay-- {
-		underWay += len(tasks)
+	for inFlight := 0; ; inFlight-- {
+		inFlight += len(tasks)
 		for _, task := range tasks {
 			running.Go(func() {
 				answer := p.do(ctx, task)
@@ -101,7 +99,7 @@ func (p *pull) try(ctx context.Context, out bool) error {
 				}
 			})
 		}
-		if underWay == 0 {
+		if inFlight == 0 {
 			return nil
 		}
 		select {
@@ -117,7 +115,7 @@ func (p *pull) try(ctx context.Context, out bool) error {
 	}
 }
 
-// do carries out a task of an attempt.
+// do executes one task of an attempt.
 func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 	answer := resync.Answer{Task: task}
 	switch t := task.(type) {
@@ -136,7 +134,7 @@ func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 	return answer
 }
 
-// survey asks the primary, or the store here, for the next chunks.
+// survey fetches the next chunks from the primary or the local store.
 func (p *pull) survey(ctx context.Context, t resync.Survey) (chunks []chunk.Survey, err error) {
 	if !t.Here {
 		req := wire.Survey{Stream: p.stream, After: t.After, Trusted: t.Trusted}
@@ -182,7 +180,7 @@ func (p *pull) shed(ctx context.Context, t resync.Shed) error {
 	})
 }
 
-// journaled notes what is purged by entries that have come on the stream.
+// journaled records the purges among entries received on the stream.
 func (p *pull) journaled(entries []chunk.Entry) {
 	if p == nil {
 		return
@@ -196,7 +194,7 @@ func (p *pull) journaled(entries []chunk.Entry) {
 	}
 }
 
-// tellPurged tells an attempt what has been purged since the last time.
+// tellPurged passes the recorded purges to the attempt.
 func (p *pull) tellPurged(attempt *resync.Attempt) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -206,7 +204,7 @@ func (p *pull) tellPurged(attempt *resync.Attempt) {
 	clear(p.purged)
 }
 
-// askPeer asks another chunkserver on the control plane's terms.
+// askPeer sends a JSON request to another chunkserver.
 func (s *Server) askPeer(ctx context.Context, id chunk.ChunkserverID, kind wire.Kind, req, resp any) error {
 	conn := s.link(id)
 	if conn == nil {
@@ -217,7 +215,7 @@ func (s *Server) askPeer(ctx context.Context, id chunk.ChunkserverID, kind wire.
 	return wire.Ask(ctx, conn, kind, req, resp)
 }
 
-// part has one part made equal to the primary's, and returns when it is.
+// part makes one part identical to the primary's, and waits until that is durable.
 func (p *pull) part(ctx context.Context, part chunk.Part) error {
 	has, err := p.copyset.server.store.Outline(part)
 	if err != nil {
@@ -234,7 +232,7 @@ func (p *pull) part(ctx context.Context, part chunk.Part) error {
 	req := wire.Pull{Stream: p.stream, Part: part, Has: has}
 	reply, err := conn.Call(ctx, wire.KindPull, req.Append(nil), nil)
 	if errors.Is(err, chunk.ErrDamaged) && p.copyset.server.store.Advanced() {
-		// Else one block that is lost would keep the copyset from ever having another copy.
+		// Accept the loss. Otherwise one corrupt block would prevent any new replica.
 		reply, err = conn.Call(ctx, wire.KindRemain, req.Append(nil), nil)
 	}
 	if err != nil {
@@ -250,7 +248,7 @@ func (p *pull) part(ctx context.Context, part chunk.Part) error {
 	case err := <-stored:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("%w: the copy of %v has not come: %w", wire.ErrUnavailable, part, ctx.Err())
+		return fmt.Errorf("%w: timed out waiting for %v from the primary: %w", wire.ErrUnavailable, part, ctx.Err())
 	}
 }
 
@@ -268,7 +266,7 @@ func (p *pull) forget(part chunk.Part) {
 	delete(p.wanted, part)
 }
 
-// stored takes in that a copy of a part is durable, or why it isn't.
+// stored reports the result of storing a copied part.
 func (p *pull) stored(part chunk.Part, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -278,8 +276,8 @@ func (p *pull) stored(part chunk.Part, err error) {
 	}
 }
 
-// keep has the store take in a copy that the primary has sent. One that there
-// is no room for is left out, and its pull fails. mu must be held.
+// keep writes a copied part to the store. If it does not fit, it is skipped and the attempt fails.
+// mu must be held.
 func (c *copyset) keep(copied *chunk.Copy) error {
 	p, s := c.pull, c.server
 	done := func(err error) {

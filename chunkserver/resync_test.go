@@ -331,7 +331,7 @@ func TestDamagedBlocksAreMended(t *testing.T) {
 	}
 	client.mustRead(0, 1, chunk.BlockSize, 2)
 	client.mustRead(0, 1, 2*chunk.BlockSize, 3)
-	if err := cell.hosts[1].server.store.Check(t.Context(), cell.hosts[1].server.mendFound); err != nil {
+	if err := cell.hosts[1].server.store.Check(t.Context(), cell.hosts[1].server.repairFinding); err != nil {
 		t.Fatal(err)
 	}
 	for _, h := range cell.hosts {

@@ -13,22 +13,22 @@ import (
 )
 
 const (
-	// room is how many bytes must fit into a store that is not full.
+	// room is the free space, in bytes, below which a store counts as full.
 	room = 16 << 20
-	// shedPeriod is the least time between two attempts to make room, which take no more
-	// than a tenth of the time.
+	// shedPeriod is the minimum interval between attempts to free space. The attempts use at most a
+	// tenth of the time.
 	shedPeriod = 2 * time.Second
 )
 
-// measure keeps an eye on how much room there is, until the server stops. Requests for it
-// must not wait for the disk.
+// measure polls the free space until the server stops, so that requests need not wait for the disk
+// to learn it.
 func (s *Server) measure() {
 	for sleep.For(s.ctx, pingPeriod) == nil {
 		s.usage()
 	}
 }
 
-// usage tells how full the store is.
+// usage measures the store's usage and records it.
 func (s *Server) usage() (store.Usage, error) {
 	usage, err := s.store.Usage()
 	if err == nil {
@@ -37,11 +37,11 @@ func (s *Server) usage() (store.Usage, error) {
 	return usage, err
 }
 
-// ample is more room than writes can take before it is measured again.
+// ample is more space than writes can consume between two measurements.
 var ample = chunk.Room{Bytes: 4 << 30, Files: 1 << 16}
 
-// admit returns chunk.ErrNoSpace if n more bytes would eat the reserve. Where there was ample
-// room a moment ago the file system isn't asked, which takes longer than to order a write.
+// admit returns chunk.ErrNoSpace if n more bytes would cut into the reserve. It skips the statfs,
+// which takes longer than ordering a write, if the last measurement showed ample space.
 func (s *Server) admit(n int) error {
 	if left := s.room.Left(); left.Bytes >= ample.Bytes && left.Files >= ample.Files {
 		return nil
@@ -49,17 +49,16 @@ func (s *Server) admit(n int) error {
 	return s.store.Admit(n)
 }
 
-// alive is a sign of life for other chunkservers.
+// alive encodes the reply to a peer's ping.
 func (s *Server) alive() []byte {
 	b, err := json.Marshal(wire.Alive{Room: s.room.Left()})
 	if err != nil {
-		panic(fmt.Sprintf("chunkserver: encode a sign of life: %v", err)) // plain values only: can't fail
+		panic(fmt.Sprintf("chunkserver: encode ping reply: %v", err)) // cannot fail for plain values
 	}
 	return b
 }
 
-// hearRoom takes in how much room a peer has, which its sign of life tells. Those of older
-// versions don't.
+// hearRoom records whether a peer is full, from its ping reply. Older versions omit this.
 func (s *Server) hearRoom(p *peer, sign []byte) {
 	var alive wire.Alive
 	full := json.Unmarshal(sign, &alive) == nil && alive.Room.Admit(room) != nil
@@ -71,7 +70,7 @@ func (s *Server) hearRoom(p *peer, sign []byte) {
 	}
 }
 
-// listFull brings the list of full peers up to date. mu must be held.
+// listFull rebuilds the list of full peers. mu must be held.
 func (s *Server) listFull() {
 	var full []chunk.ChunkserverID
 	for id, p := range s.peers {
@@ -82,8 +81,8 @@ func (s *Server) listFull() {
 	s.full.Store(&full)
 }
 
-// admit returns chunk.ErrNoSpace if somebody has no room whom an operation would have to
-// wait for. What is ordered while nobody has heard of that goes to the reserve there.
+// admit returns chunk.ErrNoSpace if a member that commits require is full. Writes ordered before
+// the primary learns this use that member's reserve.
 func (c *copyset) admit() error {
 	full := c.server.full.Load()
 	if full == nil {
@@ -94,14 +93,13 @@ func (c *copyset) admit() error {
 		awaited := c.core.Awaits(id)
 		c.mu.Unlock()
 		if awaited {
-			return fmt.Errorf("%w: chunkserver %d, which has a copy, is full", chunk.ErrNoSpace, id)
+			return fmt.Errorf("%w: the replica on chunkserver %d is out of space", chunk.ErrNoSpace, id)
 		}
 	}
 	return nil
 }
 
-// claim claims room for what a copy lacks, and tells the leader if there is none any more,
-// or again.
+// claim reserves space for a resync, and notifies the leader when the outcome changes.
 func (c *copyset) claim(claim resync.Claim) error {
 	s := c.server
 	if _, err := s.usage(); err != nil {
@@ -113,30 +111,30 @@ func (c *copyset) claim(claim resync.Claim) error {
 	turned, err := s.room.Claim(c.id, claim, short)
 	if turned {
 		if err != nil {
-			s.log.Warn("no room to bring a copy up to date", "copyset", c.id, "err", err)
+			s.log.Warn("not enough space to resync a replica", "copyset", c.id, "err", err)
 		} else {
-			s.log.Info("there is room again to bring a copy up to date", "copyset", c.id)
+			s.log.Info("enough space again to resync a replica", "copyset", c.id)
 		}
 		s.ring()
 	}
 	return err
 }
 
-// makeRoom has copies that are out let go of what is gone, again and again as long as there
-// is no room for them, until the server stops.
-func (s *Server) makeRoom() {
+// freeSpace periodically frees stale blocks of out replicas whose resync does not fit, until the
+// server stops.
+func (s *Server) freeSpace() {
 	for pause := shedPeriod; sleep.For(s.ctx, pause) == nil; {
 		began := time.Now()
 		for _, c := range s.all() {
-			if err := c.makeRoom(); err != nil && s.ctx.Err() == nil {
-				s.log.Debug("will be tried again", "copyset", c.id, "err", err)
+			if err := c.freeSpace(); err != nil && s.ctx.Err() == nil {
+				s.log.Debug("cannot free stale blocks, retrying", "copyset", c.id, "err", err)
 			}
 		}
 		pause = max(shedPeriod, 9*time.Since(began))
 	}
 }
 
-func (c *copyset) makeRoom() error {
+func (c *copyset) freeSpace() error {
 	c.mu.Lock()
 	config := c.core.Config()
 	c.mu.Unlock()

@@ -1,47 +1,42 @@
-// Package chunkserver is the role that keeps chunks: one store, the copysets
-// that have a member there, a listener for the data plane, and a session with
-// the metadata leader.
+// Package chunkserver implements the role that stores chunks. A chunkserver has one store, the
+// copysets of which it is a member, a data-plane listener, and a session with the metadata leader.
 //
-// # Who does what
+// # Structure
 //
-// The rules of replication are in package replica, the keeping of data in
-// package store, the framing in package wire. This package joins them, and decides
-// as little as it can: what decides can be simulated, and this can't.
+// Package replica has the replication protocol, package store the on-disk format, and package wire
+// the framing. This package connects them and makes as few decisions as possible, because decision
+// logic can be simulated and this I/O code cannot.
 //
-//   - A copyset is the shell around one replica.Core. All events of the
-//     copyset pass through it, one after the other (copyset.go).
-//   - A peer is another chunkserver, with the one connection on which this one
-//     sends to it. What it says comes on a connection that it has opened
-//     (peer.go).
-//   - Requests of clients come on connections of theirs (data.go, read.go).
-//   - A member that is being brought up to date compares what it has with the
-//     primary, part by part, and asks for what differs, as package resync decides
-//     (resync.go). The primary answers (supply.go), at a rate that its clients hardly
-//     feel (pace.go).
-//   - A copy that there is no room for lets go of what is gone, and waits until
-//     the rest fits. Nor is anything written that a member has no room for (room.go).
-//   - Layers that no view tells apart any more become one (merge.go).
-//   - A block that is found damaged is fetched from a peer (mend.go).
-//   - The metadata leader is sought out, told that this chunkserver lives, and
-//     obeyed (control.go).
+//   - A copyset is the shell around one replica.Core, and serializes its events (copyset.go).
+//   - A peer is another chunkserver. Each side sends on a connection that it opened (peer.go).
+//   - Clients send requests on their own connections (data.go, read.go).
+//   - A syncing member compares its parts with the primary's and pulls the differences, as package
+//     resync directs (resync.go). The primary supplies them (supply.go) at a rate that limits the
+//     impact on client latency (pace.go).
+//   - A replica whose resync does not fit frees its stale blocks and waits for space. Writes are
+//     rejected while a required member is full (room.go).
+//   - Layers that no view distinguishes any more are merged (merge.go).
+//   - Corrupt blocks are repaired from a peer (repair.go).
+//   - The chunkserver finds the metadata leader, sends it heartbeats and executes its requests
+//     (control.go).
 //
-// # Life
+// # Lifecycle
 //
-// A process is an incarnation: a random number, which configurations name. It
-// registers with the leader, which tells it as which chunkserver the cluster knows
-// its store. From then on, and through all leaders to come, it has its
-// copysets; but they do nothing before the leader has sealed what they were
-// and configured them for this incarnation.
+// Each process has a random incarnation number, which configurations refer to. It registers with
+// the leader, which returns the chunkserver ID of its store. The process then starts its copysets
+// and keeps them across leader changes. They do nothing until the leader configures them for this
+// incarnation.
 //
-// # Locks
+// # Locking
 //
-// Server.mu guards the tables of copysets and peers, and nothing is waited for
-// under it. A copyset's lock is held while the store accepts entries and makes
-// a promise durable. The store's callbacks therefore never wait for it: if it is
-// held, what they report is picked up by a goroutine of the copyset, or of its pull.
+// Server.mu guards the tables of copysets and peers, and is never held while blocking. A copyset's
+// lock is held while the store accepts entries or makes a promise durable. Store callbacks
+// therefore never wait for that lock: if it is held, a goroutine of the copyset or of its resync
+// picks up the result.
 //
-// No goroutine is woken for what can be done at once. The reader of a message steps the
-// protocol, and sends what comes of it at the end of its turn (package turn).
+// Work is done inline where possible, to avoid goroutine wakeups. The goroutine that reads a
+// message steps the protocol, and sends the resulting messages before it next blocks (see package
+// turn).
 package chunkserver
 
 import (
@@ -69,21 +64,21 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// Config says where a chunkserver keeps its data and whom it talks to.
+// Config configures a chunkserver.
 type Config struct {
 	Dir       string         // of the store
 	Servers   []string       // control addresses of the metadata servers
 	Listeners []net.Listener // of the data plane; the Server closes them
-	Address   string         // by which others reach them; default that of the first
-	Host      string         // name of the machine; default the host of Address
-	Zone      string         // name of what the machine shares with others
+	Address   string         // advertised address; defaults to the first listener's
+	Host      string         // machine name; defaults to the host of Address
+	Zone      string         // failure domain that the machine shares with others
 	Dial      wire.Dialer    // default wire.DialTCP
 	Store     store.Options  // its Log defaults to this one
-	Log       *slog.Logger   // default discards
-	Build     string         // version of the program, which the leader is told
+	Log       *slog.Logger   // nil discards logs
+	Build     string         // program version, reported to the leader
 }
 
-// Server is one run of a chunkserver.
+// Server is one incarnation of a chunkserver.
 type Server struct {
 	cfg         Config
 	servers     *wire.Servers
@@ -93,41 +88,41 @@ type Server struct {
 	boot        string // see wire.Register
 	log         *slog.Logger
 	views       views
-	reading     *semaphore.Weighted // bytes of reads that are not answered yet
-	pulling     *semaphore.Weighted // copysets that are brought up to date
-	pace        *pace               // of what is supplied to others
+	reading     *semaphore.Weighted // bytes held by reads in flight
+	pulling     *semaphore.Weighted // concurrent resyncs
+	pace        *pace               // rate limit for data sent to other replicas
 	supplied    atomic.Uint64       // bytes copied to others
 	copied      atomic.Uint64       // bytes copied from others
-	mendings    atomic.Uint64       // damaged blocks that were put right
-	failures    atomic.Uint64       // to do so
-	told        atomic.Uint64       // counts the requests of leaders to configure
+	repairs     atomic.Uint64       // corrupt blocks repaired
+	failures    atomic.Uint64       // failed repairs
+	told        atomic.Uint64       // numbers the Configure requests received
 	clients     meter.Traffic
 	writes      meter.Durations
 	room        *resync.Room
 	flattenings flattenings
-	full        atomic.Pointer[[]chunk.ChunkserverID] // peers without; each write looks at it
-	news        chan struct{}                         // holds a token when the leader is to hear of something at once
+	full        atomic.Pointer[[]chunk.ChunkserverID] // peers without free space; checked by every write
+	news        chan struct{}                         // signals that a heartbeat is due immediately
 
 	ctx     context.Context // of Run
 	stop    context.CancelCauseFunc
 	running sync.WaitGroup
 
-	joined chan struct{} // closed when chunkserver and cluster are known
+	joined chan struct{} // closed once id and cluster are known
 
 	mu       sync.Mutex
 	id       chunk.ChunkserverID  // 0 until joined is closed
-	cluster  string               // empty if the store is new, until joined is closed
-	found    []chunk.CopysetState // when the store was opened; nil once joined
+	cluster  string               // for a new store, empty until joined is closed
+	found    []chunk.CopysetState // state read from the store; nil once joined
 	copysets map[chunk.CopysetID]*copyset
 	peers    map[chunk.ChunkserverID]*peer
-	met      uint64 // the request that has named them (see told)
+	met      uint64 // the Configure request that last updated peers
 }
 
-// maxReading bounds the data that reads hold while it is read and until it is
-// committed, in bytes.
+// maxReading bounds the memory, in bytes, held by reads that are in progress or waiting for a
+// commit.
 const maxReading = 256 << 20
 
-// New opens the store in cfg.Dir. Close closes it.
+// New opens the store in cfg.Dir. The caller must call Close.
 func New(cfg Config) (*Server, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -158,7 +153,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.wire = &wire.Server{Accept: s.accept, Log: s.log}
-	cfg.Store.Damaged, cfg.Store.Hurry = s.mendFound, s.pace.wait
+	cfg.Store.Damaged, cfg.Store.Hurry = s.repairFinding, s.pace.wait
 	st, err := store.Open(cfg.Dir, cfg.Store)
 	if err != nil {
 		return nil, err
@@ -170,8 +165,8 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// bootID is the id of the running kernel, which no other machine has, and containers on
-// one machine share; empty if there is none.
+// bootID returns the kernel's boot ID, or "" if it is unavailable. It is unique to a machine and
+// shared by the containers on it.
 func bootID() string {
 	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	return strings.TrimSpace(string(id))
@@ -183,8 +178,8 @@ func newIncarnation() chunk.Incarnation {
 	return chunk.Incarnation(binary.LittleEndian.Uint64(b[:]) | 1) // never 0
 }
 
-// Run serves until ctx ends, and then returns nil, or until the store fails.
-// When it returns nothing of it runs any more. It may be called once.
+// Run serves until ctx is canceled, and then returns nil, or until a fatal error such as a store
+// failure. All its goroutines have exited when it returns. It may be called only once.
 func (s *Server) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { s.stop(nil) })
 	defer stop()
@@ -196,7 +191,7 @@ func (s *Server) Run(ctx context.Context) error {
 	s.running.Go(s.keepRegistered)
 	s.running.Go(s.watchPeers)
 	s.running.Go(s.measure)
-	s.running.Go(s.makeRoom)
+	s.running.Go(s.freeSpace)
 	s.running.Go(s.mergeLayers)
 	s.running.Go(func() {
 		select {
@@ -217,21 +212,20 @@ func (s *Server) Run(ctx context.Context) error {
 func (s *Server) Close() error {
 	s.stop(nil)
 	for _, l := range s.cfg.Listeners {
-		l.Close() // Run has done so already, if it was called
+		l.Close() // already closed if Run was called
 	}
 	return s.store.Close()
 }
 
-// Wire returns what serves the data plane, for a gateway in this process: see [wire.Conn.Shortcut].
+// Wire returns the data-plane server, for a gateway in the same process. See [wire.Conn.Shortcut].
 func (s *Server) Wire() *wire.Server { return s.wire }
 
-// Joined returns a channel that is closed when the cluster has taken the chunkserver in.
+// Joined returns a channel that is closed once the cluster has admitted the chunkserver.
 func (s *Server) Joined() <-chan struct{} { return s.joined }
 
-// join makes the chunkserver one of a cluster, with the copysets that the
-// store has kept. Later calls only check that nothing has changed: the number
-// does when the cluster goes on from metadata that are older than this process,
-// which ends then, as what it has agreed on with others is void.
+// join binds the chunkserver to a cluster and starts its stored copysets. Later calls only check
+// that the ID is unchanged. It can change if the metadata is restored from a backup older than this
+// process. The process then stops, because its agreements with other members are void.
 func (s *Server) join(id chunk.ChunkserverID, cluster string) error {
 	if err := s.store.Bind(cluster); err != nil {
 		return err
@@ -240,14 +234,14 @@ func (s *Server) join(id chunk.ChunkserverID, cluster string) error {
 	defer s.mu.Unlock()
 	if s.id != 0 {
 		if s.id != id {
-			err := fmt.Errorf("%w: registered as chunkserver %d, was chunkserver %d: start it again", chunk.ErrInvalid, id, s.id)
+			err := fmt.Errorf("%w: the leader assigned chunkserver ID %d, but this process had ID %d: restart it", chunk.ErrInvalid, id, s.id)
 			s.stop(err)
 			return err
 		}
 		return nil
 	}
 	if id == 0 {
-		return fmt.Errorf("%w: registered as nobody", chunk.ErrInvalid)
+		return fmt.Errorf("%w: the leader assigned chunkserver ID 0", chunk.ErrInvalid)
 	}
 	s.id, s.cluster = id, cluster
 	for _, state := range s.found {
@@ -272,15 +266,15 @@ func (s *Server) add(state chunk.CopysetState) *copyset {
 	return c
 }
 
-// known returns a copyset that the chunkserver has heard of, or nil.
+// known returns a running copyset, or nil.
 func (s *Server) known(id chunk.CopysetID) *copyset {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.copysets[id]
 }
 
-// copyset returns a copyset, which begins with an empty history if the
-// chunkserver has not heard of it. The chunkserver must have joined.
+// copyset returns a copyset, and starts it with an empty history if it is new. The chunkserver must
+// have joined.
 func (s *Server) copyset(id chunk.CopysetID) *copyset {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -290,7 +284,7 @@ func (s *Server) copyset(id chunk.CopysetID) *copyset {
 	return s.add(chunk.CopysetState{Copyset: id})
 }
 
-// all returns every copyset that the chunkserver has heard of.
+// all returns all running copysets.
 func (s *Server) all() []*copyset {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -320,7 +314,7 @@ func (s *Server) connected() map[chunk.ChunkserverID]*wire.Conn {
 	return conns
 }
 
-// accept decides on a connection to the data plane.
+// accept admits or rejects a data-plane connection.
 func (s *Server) accept(c *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -333,9 +327,9 @@ func (s *Server) accept(c *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 	return &peerCalls{s: s, hello: hello}, nil
 }
 
-// meet takes in where the other chunkservers are. Those that are not named have
-// left the cluster. Requests that have piled up are worked on in any order, and the leader does not
-// repeat what was confirmed: so the nth never undoes a later one.
+// meet updates the peers' addresses and removes peers that are not listed. nth numbers the request.
+// Queued requests are handled in any order, and the leader does not resend a confirmed one, so an
+// older request must not override a newer one.
 func (s *Server) meet(addresses map[chunk.ChunkserverID]string, nth uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -364,8 +358,8 @@ func (s *Server) meet(addresses map[chunk.ChunkserverID]string, nth uint64) {
 	}
 }
 
-// linked gives a new connection to a peer to all copysets. Each goes over to
-// it at one point of its own order of events.
+// linked hands a new peer connection to all copysets. Each switches to it at a single point in its
+// own event order.
 func (s *Server) linked(p *peer, conn *wire.Conn) {
 	s.mu.Lock()
 	p.conn = conn

@@ -10,15 +10,15 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// spaceTime is about how long an answer to wire.Space may take. The leader asks again for what it
-// lacks, and leaves time in between.
+// spaceTime is the approximate time limit for one wire.Space request. The leader requests the rest
+// after a pause.
 const spaceTime = 500 * time.Millisecond
 
-// space tells what volumes take here. The figures are a moment old at most: they are read from
-// what the store has, whether or not this chunkserver is still the primary.
+// space reports the local space usage of volumes. It reads the store whether or not this
+// chunkserver is still the primary, so the figures may be slightly stale.
 func (s *Server) space(ctx context.Context, req wire.Space) (answer wire.Spaced, err error) {
 	if req.Pool <= 0 || req.Pool&(req.Pool-1) != 0 {
-		return answer, fmt.Errorf("%w: space in %d copysets", chunk.ErrInvalid, req.Pool)
+		return answer, fmt.Errorf("%w: pool size %d is not a power of two", chunk.ErrInvalid, req.Pool)
 	}
 	wanted := make(map[chunk.CopysetID]bool)
 	for _, id := range req.Copysets {

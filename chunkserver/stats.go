@@ -7,25 +7,25 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// Stats is how a chunkserver is doing. What is counted is counted since New.
+// Stats holds a chunkserver's metrics. Counters start at New.
 type Stats struct {
 	Store store.Stats
 
-	Clients meter.Amounts      // what was read and written here, as the primary
-	Writes  meter.Distribution // from being asked to being durable on all copies in sync
+	Clients meter.Amounts      // client I/O served as the primary
+	Writes  meter.Distribution // write latency, until durable on all in-sync replicas
 
-	Primaries int       // copysets that are served here
-	InSync    int       // copysets that have a copy in sync here
-	Syncing   int       // copysets that are being brought up to date here
-	Lag       chunk.LSN // the most entries that a member is behind one of the primaries here
+	Primaries int       // copysets served as the primary
+	InSync    int       // in-sync replicas
+	Syncing   int       // replicas being resynced
+	Lag       chunk.LSN // largest lag, in entries, of a member behind a local primary
 
-	Supplied uint64 // bytes sent to bring others up to date
-	Copied   uint64 // bytes received for being brought up to date
+	Supplied uint64 // bytes sent for resyncs
+	Copied   uint64 // bytes received for resyncs
 
 	Damage wire.Damage
 }
 
-// Stats tells how the chunkserver is doing.
+// Stats returns the chunkserver's metrics.
 func (s *Server) Stats() (Stats, error) {
 	kept, err := s.store.Stats()
 	stats := Stats{
@@ -56,7 +56,7 @@ func (s *Server) Stats() (Stats, error) {
 func (s *Server) damage() wire.Damage {
 	at := s.store.Scrub()
 	return wire.Damage{
-		Found: at.Damaged, Mended: s.mendings.Load(), Unmended: s.failures.Load(),
+		Found: at.Damaged, Mended: s.repairs.Load(), Unmended: s.failures.Load(),
 		Search: &wire.Search{Suspect: at.Suspect, Left: at.Left, Done: at.Done},
 	}
 }

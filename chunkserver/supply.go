@@ -12,14 +12,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// looking is what comparing a block costs, in bytes that are sent.
-const looking = 256
+// compareCost is the cost of comparing one block, in bytes of the resync rate limit.
+const compareCost = 256
 
-// peerTimeout bounds how long a peer may take to answer.
+// peerTimeout bounds the wait for a peer's reply.
 const peerTimeout = 10 * time.Second
 
-// survey tells a member that is to be brought up to date what there is: at
-// least everything that was ordered before the member got on its stream.
+// survey lists chunks for a syncing or out member. It reflects at least every operation ordered
+// before the member joined its stream.
 func (s *Server) survey(ctx context.Context, req wire.Survey) ([]chunk.Survey, error) {
 	c := s.known(req.Copyset)
 	if c == nil {
@@ -53,7 +53,7 @@ func (s *Server) dataBlocks(_ context.Context, req wire.DataBlocks) (bitmaps []u
 	return bitmaps, c.check(req.Epoch)
 }
 
-// settle returns when all that is part of the history by now can be seen in the store.
+// settle waits until the current history is visible in the store.
 func (c *copyset) settle(ctx context.Context, epoch chunk.Epoch) error {
 	settled := make(chan error, 1)
 	c.ask(func(t replica.Ticket) replica.Event {
@@ -67,11 +67,11 @@ func (c *copyset) settle(ctx context.Context, epoch chunk.Epoch) error {
 	}
 }
 
-// comparing tells what of a part somebody lacks who has theirs, as [store.Store.Differ] does.
+// comparing computes the difference between a local part and another replica's, like
+// [store.Store.Differ].
 type comparing func(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, error)
 
-// supply copies a part to a member that has pulled it: nobody changes the part
-// while it is read.
+// supply sends a part to the member that pulls it. Writes to the part are blocked while it is read.
 func (s *Server) supply(r *wire.Request, from chunk.ChunkserverID, compare comparing) {
 	req, err := wire.ParsePull(r.Payload)
 	c := s.addressee(r, req.Copyset, err)
@@ -90,7 +90,7 @@ func (s *Server) supply(r *wire.Request, from chunk.ChunkserverID, compare compa
 
 func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.Pull, compare comparing) (sent int, err error) {
 	s := c.server
-	if err := s.pace.wait(ctx, looking*bits.OnesCount64(req.Has.Data)); err != nil {
+	if err := s.pace.wait(ctx, compareCost*bits.OnesCount64(req.Has.Data)); err != nil {
 		return 0, err
 	}
 	held := make(chan error, 1)
@@ -98,16 +98,16 @@ func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.
 		return replica.Hold{Ticket: t, Epoch: req.Epoch, Chunkserver: to, Round: req.Round, Ref: req.Part.Ref, Off: req.Part.Off(), Len: chunk.PartSize}
 	}, func(r replica.Reply) { held <- r.Err })
 	select {
-	case err := <-held: // when what it waits for is durable, or at the end of the epoch
+	case err := <-held: // when earlier entries are durable, or the epoch ends
 		if err != nil {
 			return 0, err
 		}
-	case <-s.ctx.Done(): // then the copyset hears of neither
+	case <-s.ctx.Done(): // the copyset may never reply
 		return 0, chunk.ErrStopped
 	}
 	release := replica.Release{Ticket: ticket}
 	var differs chunk.Copy
-	err = s.mended(ctx, func() (err error) {
+	err = s.withRepair(ctx, func() (err error) {
 		var differ bool
 		if differs, differ, err = compare(req.Part, req.Has); differ && err == nil {
 			release.Copy = &differs
@@ -124,7 +124,7 @@ func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.
 	return max(1, len(differs.Content)), s.pace.wait(ctx, len(differs.Content))
 }
 
-// pulled takes in that a member has everything that it pulled.
+// pulled handles a member's report that it has pulled everything.
 func (s *Server) pulled(from chunk.ChunkserverID, req wire.Pulled) (none struct{}, err error) {
 	c := s.known(req.Copyset)
 	if c == nil {

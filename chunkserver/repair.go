@@ -12,19 +12,18 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// mending bounds how long a damaged block is looked for at peers.
-const mending = 10 * time.Second
+// repairTimeout bounds the search for an intact copy of a block on the peers.
+const repairTimeout = 10 * time.Second
 
-// block reads a block for a peer whose own copy is damaged.
+// block reads a block for a peer whose own copy is corrupt.
 func (s *Server) block(_ context.Context, req wire.Block) ([]byte, error) {
 	return s.store.Block(req.Part.Ref, req.Part.Seq, int(req.Part.Part)*chunk.PartBlocks+int(req.Block))
 }
 
-// mend puts a damaged block right with the content that a peer has. Which
-// peers hold the chunk, and how far they are, makes no difference: the store
-// takes only what matches the checksum that it has kept. All are asked at once,
-// as one that stands still would use up the time of those behind it.
-func (s *Server) mend(ctx context.Context, d *store.DamageError) error {
+// repair restores a corrupt block from a peer. Any peer will do, whatever its role or LSN, because
+// the store accepts only content that matches its own checksum. All peers are queried in parallel,
+// so that a stalled one cannot use up the timeout.
+func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 	ask := wire.Block{
 		Part:  chunk.Part{Ref: d.Ref, Seq: d.Seq, Part: uint8(d.Block / chunk.PartBlocks)},
 		Block: uint8(d.Block % chunk.PartBlocks),
@@ -38,7 +37,7 @@ func (s *Server) mend(ctx context.Context, d *store.DamageError) error {
 	answers := make(chan answer, len(peers))
 	var asking sync.WaitGroup
 	defer asking.Wait()
-	ctx, cancel := context.WithTimeout(ctx, mending)
+	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
 	defer cancel()
 	for id, conn := range peers {
 		asking.Go(func() {
@@ -54,7 +53,7 @@ func (s *Server) mend(ctx context.Context, d *store.DamageError) error {
 			a.err = s.store.Repair(d.Ref, d.Seq, d.Block, a.content)
 		}
 		if a.err == nil {
-			s.mendings.Add(1)
+			s.repairs.Add(1)
 			return nil
 		}
 		failures = append(failures, fmt.Errorf("from chunkserver %d: %w", a.id, a.err))
@@ -63,27 +62,27 @@ func (s *Server) mend(ctx context.Context, d *store.DamageError) error {
 	return errors.Join(failures...)
 }
 
-// mended calls read until nothing that it finds damaged can be put right.
-func (s *Server) mended(ctx context.Context, read func() error) error {
+// withRepair calls read, and retries after repairing each corrupt block that it reports.
+func (s *Server) withRepair(ctx context.Context, read func() error) error {
 	for {
 		err := read()
 		var damage *store.DamageError
 		if !errors.As(err, &damage) {
 			return err
 		}
-		if err := s.mend(ctx, damage); err != nil {
-			s.log.Error("a damaged block can't be mended", "err", err)
-			return fmt.Errorf("%w, and no peer has it", damage)
+		if err := s.repair(ctx, damage); err != nil {
+			s.log.Error("cannot repair a corrupt block", "err", err)
+			return fmt.Errorf("%w, and no peer has an intact replica", damage)
 		}
 	}
 }
 
-// mendFound puts right what the store has found in its search for damage.
-func (s *Server) mendFound(f store.Finding) {
+// repairFinding repairs a block that the scrubber found corrupt.
+func (s *Server) repairFinding(f store.Finding) {
 	if f.Ref.Volume == 0 || f.Block < 0 {
 		return
 	}
-	if err := s.mend(s.ctx, &store.DamageError{Ref: f.Ref, Seq: f.Seq, Block: f.Block}); err != nil {
-		s.log.Error("a damaged block can't be mended", "err", err)
+	if err := s.repair(s.ctx, &store.DamageError{Ref: f.Ref, Seq: f.Seq, Block: f.Block}); err != nil {
+		s.log.Error("cannot repair a corrupt block", "err", err)
 	}
 }
