@@ -8,97 +8,93 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/replica"
 )
 
-// Register introduces a chunkserver's process to the leader.
+// Register registers a chunkserver process with the leader.
 type Register struct {
 	Store       string // the store's UUID
 	Incarnation chunk.Incarnation
-	Address     string // where its data plane listens
-	Build       string // version of the program, for people
-	Host        string `json:",omitempty"` // the machine: others with the same one fail with it
-	Zone        string `json:",omitempty"` // what the machine shares with others, if anything
-	Boot        string `json:",omitempty"` // id of the machine's running kernel, unless somebody has named Host
+	Address     string // of its data plane
+	Build       string // program version, for display
+	Host        string `json:",omitempty"` // machine; chunkservers on it fail together
+	Zone        string `json:",omitempty"` // optional failure domain that contains the machine
+	Boot        string `json:",omitempty"` // kernel boot ID, unless Host was set explicitly
 
-	// Format is the newest version of a store's directory that the program knows. Older
-	// chunkservers leave it out.
+	// Format is the newest store format that the program supports. Older chunkservers omit it.
 	Format int `json:",omitempty"`
 
-	// Past tells what the store has from before. Older chunkservers leave it out.
+	// Past summarizes the store's existing data. Older chunkservers omit it.
 	Past *Past `json:",omitempty"`
 }
 
-// Past is what a store has from before its chunkserver registered.
+// Past summarizes a store's data at the time of registration.
 type Past struct {
-	Copies   int         // of copysets in which anything was written
+	Copies   int         // replicas with a non-empty history
 	Promised chunk.Epoch // the largest epoch promised to any leader, over all copysets
 }
 
-// Registered tells a chunkserver who it is.
+// Registered is the reply to Register, and gives a chunkserver its identity.
 type Registered struct {
 	Cluster     string
 	Chunkserver chunk.ChunkserverID `json:"Node"`
 }
 
-// Heartbeat says that a chunkserver lives, and how it is.
+// Heartbeat is a chunkserver's periodic status report.
 type Heartbeat struct {
 	Used, Free uint64 // bytes
-	Full       bool   // nothing more is written here
-	FreeFiles  uint64 // files that can still be made, if Files is not 0
-	Files      uint64 // most files that the file system can have; 0 if it doesn't say
+	Full       bool   // no more writes are accepted
+	FreeFiles  uint64 // free inodes; valid if Files is not 0
+	Files      uint64 // total inodes; 0 if the file system does not report them
 	Reports    []Report
-	Silent     []chunk.ChunkserverID // other chunkservers that don't answer
-	// Crowded lists the copysets whose copy here is out or syncing, and lacks more than there
-	// is room for. Older chunkservers don't send it, and older leaders ignore it.
+	Silent     []chunk.ChunkserverID // unresponsive peers
+	// Crowded lists the copysets whose local replica is out or syncing, and whose resync does not
+	// fit. Older chunkservers omit it, and older leaders ignore it.
 	Crowded []chunk.CopysetID `json:",omitempty"`
-	// Cramped lists those of them that there is room for if none is to be spared beside them.
+	// Cramped lists the subset of Crowded that would fit without headroom.
 	Cramped []chunk.CopysetID `json:",omitempty"`
 	Traffic meter.Amounts     // of clients, since the process began
 	Damage  Damage
 }
 
-// Alive is a sign of life among chunkservers.
+// Alive is the reply to a ping between chunkservers.
 type Alive struct {
 	Room chunk.Room // for new data
 }
 
-// Heard answers a sign of life.
+// Heard is the reply to a heartbeat.
 type Heard struct {
-	Servers []string // control addresses of all metadata servers: one of them leads next
+	Servers []string // control addresses of all metadata servers, for failover
 
-	// Format tells chunkservers which version of a store's directory all of them know; 0 if
-	// some have not said any.
+	// Format is the newest store format that all chunkservers support, or 0 if that is unknown.
 	Format int `json:",omitempty"`
 }
 
-// Damage counts the damaged blocks that a chunkserver has found since its process began, and
-// what became of them.
+// Damage counts the corrupt blocks that a chunkserver has found and repaired since it started.
 type Damage struct {
-	Found    uint64  // by the search for them
-	Mended   uint64  // put right from another copy
-	Unmended uint64  // attempts to put one right that failed
+	Found    uint64  // by the scrubber
+	Mended   uint64  // repaired from another replica
+	Unmended uint64  // failed repair attempts
 	Search   *Search // nil from older versions
 }
 
-// Search tells how a disk is searched for damage.
+// Search is the state of a chunkserver's scrubber.
 type Search struct {
-	Suspect bool    // damage was found, and no search of the whole disk has come through clean since
-	Left    uint64  // known damaged blocks that have not been put right
-	Done    float64 // share of the present search; 1 between two
+	Suspect bool    // corruption was found, and no clean full scrub has completed since
+	Left    uint64  // known corrupt blocks not yet repaired
+	Done    float64 // completed fraction of the current scrub; 1 when idle
 }
 
-// Report is what the primary of a copyset tells the leader, for one epoch, about the members,
-// itself included.
+// Report is a primary's assessment of its copyset's members, including itself, for one epoch.
 type Report struct {
 	Copyset chunk.CopysetID
 	Epoch   chunk.Epoch
-	Synced  []chunk.ChunkserverID // have everything, and nothing is acknowledged without them any more
-	Lagging []chunk.ChunkserverID // don't keep up; also the Suspects, as older leaders know only this list
-	// Suspects lists members that contradict what they have acknowledged, and so can't be what
-	// they were. Older primaries list them as Lagging only.
+	Synced  []chunk.ChunkserverID // resync is complete, and commits now require them
+	Lagging []chunk.ChunkserverID // too slow; includes Suspects, for older leaders
+	// Suspects lists members that contradict their own acknowledgments, and so have lost or changed
+	// data. Older primaries list them only as Lagging.
 	Suspects []chunk.ChunkserverID `json:",omitempty"`
 }
 
-// ReportOf returns the report of a copyset's primary. Suspects count as Lagging, too, for
-// leaders that don't know them.
+// ReportOf returns the report of a copyset's primary. Suspects are also listed as Lagging, for
+// older leaders.
 func ReportOf(c *replica.Core) Report {
 	r, config := c.Report(), c.Config()
 	return Report{
@@ -106,20 +102,20 @@ func ReportOf(c *replica.Core) Report {
 	}
 }
 
-// Equal reports whether two reports say the same.
+// Equal reports whether two reports are identical.
 func (r Report) Equal(o Report) bool {
 	return r.Copyset == o.Copyset && r.Epoch == o.Epoch && slices.Equal(r.Synced, o.Synced) &&
 		slices.Equal(r.Lagging, o.Lagging) && slices.Equal(r.Suspects, o.Suspects)
 }
 
-// Configure hands a chunkserver configurations of copysets, and tells where all
-// chunkservers of the cluster are.
+// Configure sends a chunkserver copyset configurations and the addresses of all chunkservers.
 type Configure struct {
 	Copysets []chunk.Copyset
 	Peers    map[chunk.ChunkserverID]string
 }
 
-// Flatten asks the primary of a copyset to give chunks of a clone what they lack.
+// Flatten asks a copyset's primary to give chunks of a clone the blocks that they read from the
+// parent.
 type Flatten struct {
 	Copyset chunk.CopysetID
 	Epoch   chunk.Epoch
@@ -128,31 +124,30 @@ type Flatten struct {
 	Views   [][]byte // see chunk.Op.Views
 }
 
-// Flattened answers when some time has passed, or all is done.
+// Flattened is the reply to Flatten, sent on completion or after a time limit.
 type Flattened struct {
-	Chunks int // that lack nothing any more, from the first on
+	Chunks int // number of leading chunks that are done
 }
 
-// Seal asks a member to refuse, for good, everything of an epoch below the
-// one named, and to tell how far its history reaches.
+// Seal asks a member to permanently reject all epochs below the given ones, and to report where its
+// histories end.
 type Seal struct {
 	Epochs map[chunk.CopysetID]chunk.Epoch
 }
 
-// Sealed is a member's answer for one copyset.
+// Sealed is the reply to Seal for one copyset.
 type Sealed struct {
 	Copyset chunk.CopysetID
 	Epoch   chunk.Epoch // of the last operation
 	LSN     chunk.LSN   // of the last operation
-	Whole   bool        // the content is what the history says
+	Whole   bool        // the content matches the history
 
-	// InSync is the last epoch in which the member is known to have been in sync, if the
-	// copy is Whole. Earlier versions don't tell.
+	// InSync is the last epoch in which the member is known to have been in sync. It is valid if
+	// Whole is set. Older versions omit it.
 	InSync chunk.Epoch `json:",omitempty"`
 }
 
-// Through is the last epoch of which a copy that is Whole is known to have all that was
-// acknowledged.
+// Through returns the last epoch whose acknowledged writes a Whole replica is known to have.
 func (s Sealed) Through() chunk.Epoch { return max(s.Epoch, s.InSync) }
 
 // Chunks asks which chunks hold layers of any of the volumes.
@@ -160,19 +155,19 @@ type Chunks struct {
 	Volumes []chunk.VolumeID
 }
 
-// Digest asks a chunkserver for a checksum of its copy of each copyset. Only layers of the
-// volumes in Roots count.
+// Digest asks a chunkserver for a checksum of each of its replicas. Only layers of the volumes in
+// Roots are included.
 type Digest struct {
 	Copysets int // of the pool
 	Roots    map[chunk.VolumeID]chunk.VolumeID
 }
 
-// Digested describes a copy of a copyset. Two copies with equal histories and equal sums are
-// equal, but for chance.
+// Digested is the checksum of one replica. Replicas with the same history and Sum are identical,
+// barring a hash collision.
 type Digested struct {
 	Copyset chunk.CopysetID
 	LSN     chunk.LSN // of the last operation
-	Settled bool      // all operations are in the sum, and no others
+	Settled bool      // Sum reflects exactly the operations up to LSN
 	Layers  int
 	Sum     [16]byte
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Code is an error as it crosses a connection. Numbers are never reused.
+// Code is the wire representation of an error. Values are never reused.
 type Code uint16
 
 const (
@@ -32,27 +32,27 @@ const (
 	codeDuplicate   Code = 16
 )
 
-// The refusals of the control plane. The refusals of the data plane are in package chunk.
+// Control-plane errors. The data-plane errors are in package chunk.
 var (
-	// ErrNotLeader: ask the metadata server that is named, if one is.
+	// ErrNotLeader means that the server is not the leader. The error may name the leader.
 	ErrNotLeader = errors.New("not the metadata leader")
-	// ErrNotExist: no such volume or snapshot.
+	// ErrNotExist means that the volume or snapshot does not exist.
 	ErrNotExist = errors.New("no such volume or snapshot")
-	// ErrOccupied: another attachment is in the way.
+	// ErrOccupied means that another attachment conflicts with the request.
 	ErrOccupied = errors.New("volume is attached elsewhere")
-	// ErrReadOnly: a writer was asked for and only readers are possible.
+	// ErrReadOnly means that write access was requested to a read-only export.
 	ErrReadOnly = errors.New("read-only")
-	// ErrChanged: the volume is not any more as it was left to the client that has lost it.
+	// ErrChanged means that the volume was modified after the client lost its attachment.
 	ErrChanged = errors.New("changed since its client lost it")
-	// ErrForeign: the peer belongs to another cluster.
+	// ErrForeign means that the peer belongs to another cluster.
 	ErrForeign = errors.New("belongs to another cluster")
 	// ErrDuplicate means that another live process has registered the same store.
 	ErrDuplicate = errors.New("duplicate chunkserver")
-	// ErrUnavailable: it can't be done at present; try again.
+	// ErrUnavailable is a temporary failure. The caller may retry.
 	ErrUnavailable = errors.New("unavailable at present")
 )
 
-// codes is the one table between errors and codes.
+// codes maps between errors and codes.
 var codes = []struct {
 	code Code
 	err  error
@@ -76,7 +76,7 @@ var codes = []struct {
 	{codeUnavailable, context.Canceled},
 }
 
-// codeOf finds the code of an error; one that isn't in the table is internal.
+// codeOf returns the code of an error, or codeInternal if it is not in the table.
 func codeOf(err error) Code {
 	if err == nil {
 		return codeOK
@@ -89,8 +89,8 @@ func codeOf(err error) Code {
 	return codeInternal
 }
 
-// NotLeader refuses a session on a server that does not lead and says who
-// does: the leader's control address, or nothing if that isn't known.
+// NotLeader returns an ErrNotLeader that carries the leader's control address, which is empty if it
+// is unknown.
 func NotLeader(leader string) error { return notLeader(leader) }
 
 type notLeader string
@@ -98,7 +98,7 @@ type notLeader string
 func (e notLeader) Error() string        { return string(e) }
 func (e notLeader) Is(target error) bool { return target == ErrNotLeader }
 
-// leaderOf returns the address that a refusal by NotLeader names, or "".
+// leaderOf returns the address in a peer's NotLeader error, or "".
 func leaderOf(err error) string {
 	var remote *remoteError
 	if errors.Is(err, ErrNotLeader) && errors.As(err, &remote) {
@@ -107,12 +107,11 @@ func leaderOf(err error) string {
 	return ""
 }
 
-// StaleEpoch refuses a request made under an epoch that has ended, and says which
-// configuration has followed.
+// StaleEpoch returns a chunk.ErrStaleEpoch that carries the newer configuration.
 func StaleEpoch(next chunk.Copyset) error {
 	text, err := json.Marshal(next)
 	if err != nil {
-		panic(fmt.Sprintf("wire: encode a configuration: %v", err)) // plain values only: can't fail
+		panic(fmt.Sprintf("wire: encode a configuration: %v", err)) // cannot fail for plain values
 	}
 	return staleEpoch(text)
 }
@@ -122,7 +121,7 @@ type staleEpoch string
 func (e staleEpoch) Error() string        { return string(e) }
 func (e staleEpoch) Is(target error) bool { return target == chunk.ErrStaleEpoch }
 
-// SuccessorOf returns the configuration that a refusal by StaleEpoch names.
+// SuccessorOf returns the configuration in a peer's StaleEpoch error.
 func SuccessorOf(err error) (next chunk.Copyset, ok bool) {
 	var remote *remoteError
 	if errors.Is(err, chunk.ErrStaleEpoch) && errors.As(err, &remote) {
@@ -131,17 +130,17 @@ func SuccessorOf(err error) (next chunk.Copyset, ok bool) {
 	return next, ok
 }
 
-// remoteError is a peer's refusal. errors.Is sees the error that its code
-// stands for; an internal error of the peer is none of them.
+// remoteError is an error returned by a peer. It wraps the error that its code stands for, or
+// nothing if the code is internal or unknown.
 type remoteError struct {
-	Text string // the peer's words
+	Text string // the peer's message
 	is   error
 }
 
 func (e *remoteError) Error() string {
 	switch {
 	case e.is == ErrNotLeader && e.Text == "":
-		return "peer: not the metadata leader, nor does it know one"
+		return "peer: not the metadata leader, and no leader is known"
 	case e.is == ErrNotLeader:
 		return "peer: not the metadata leader, which is at " + e.Text
 	case e.is == chunk.ErrStaleEpoch:
@@ -152,7 +151,7 @@ func (e *remoteError) Error() string {
 
 func (e *remoteError) Unwrap() error { return e.is }
 
-// errorOf is the inverse of codeOf, with the peer's words.
+// errorOf is the inverse of codeOf, and keeps the peer's message.
 func errorOf(code Code, text []byte) error {
 	for _, row := range codes {
 		if row.code == code {

@@ -1,16 +1,15 @@
-// Package wire carries requests between the roles: framed binary messages on
-// TCP, pipelined, answered in any order, with either end asking.
+// Package wire implements the RPC protocol between the roles: framed binary messages over TCP.
+// Requests are pipelined, replies come in any order, and either end may send requests.
 //
-// A connection begins with a [Hello], which tells who is calling and from
-// which session. A session has one connection: when it calls again, the older
-// connection is closed, and everything that was read from it has been handed
-// on, before the newer one is welcomed. A copy of a write that lingers in a
-// dead connection can therefore never be applied after its retry.
+// A connection starts with a [Hello], which identifies the caller and its session. A session has
+// one connection. When it reconnects, the server closes the old connection, and finishes handling
+// everything read from it, before it accepts the new one. A write delayed in a dead connection can
+// therefore never be applied after its retry.
 //
-// On the data plane a client [Conn] submits operations and reads to the
-// primary of a copyset, and primaries stream [replica.Message]s to the other
-// members. On the control plane chunkservers and gateways keep a session with
-// the metadata leader, which calls back on the same connection.
+// On the data plane, clients send operations and reads to a copyset's primary, and primaries stream
+// [replica.Message] values to the other members. On the control plane, chunkservers and gateways
+// maintain a session with the metadata leader, which sends its own requests over the same
+// connection.
 package wire
 
 import (
@@ -27,30 +26,29 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// maxPending bounds the requests of one connection that are being worked on. maxPendingBytes
-// bounds their payloads, and likewise the replies that the peer has not taken yet. Beyond any
-// of these bounds nothing more is read.
+// maxPending bounds the requests in progress on one connection. maxPendingBytes bounds their
+// payloads and, separately, the unsent replies. Reading pauses while any bound is exceeded.
 const (
 	maxPending      = 1024
 	maxPendingBytes = 64 << 20
 )
 
-// Handler works on what arrives at a connection.
+// Handler handles the incoming requests of a connection.
 type Handler interface {
-	// Handle is called for each request and one-way message in the order
-	// of arrival, one at a time: what may block belongs into Request.Go.
+	// Handle is called for each request and one-way message, one at a time in arrival order. Work
+	// that may block belongs in Request.Go.
 	Handle(*Request)
 	// Closed is called once, after the last Handle has returned.
 	Closed(*Conn, error)
 }
 
-// Deaf is a Handler that refuses every request. It serves an end that is asked nothing, and
-// other Handlers pass on to it what they don't know.
+// Deaf is a Handler that rejects every request. It serves connection ends that expect none, and
+// other Handlers delegate unknown kinds to it.
 type Deaf struct{}
 
-// Handle refuses the request.
+// Handle rejects the request with chunk.ErrInvalid.
 func (Deaf) Handle(r *Request) {
-	r.Refuse(fmt.Errorf("%w: request of kind %d is not for here", chunk.ErrInvalid, r.Kind))
+	r.Refuse(fmt.Errorf("%w: unsupported request kind %d", chunk.ErrInvalid, r.Kind))
 }
 
 // Closed does nothing.
@@ -62,34 +60,33 @@ type Conn struct {
 	in      *reader
 	handler Handler
 	out     outbox
-	ctx     context.Context // ends with the connection
+	ctx     context.Context // canceled when the connection ends
 	cancel  context.CancelCauseFunc
 	done    sync.WaitGroup
-	twin    *Conn // the other end, if reads are handed over to it: see Shortcut
+	twin    *Conn // the other end, if it is in this process; see Shortcut
 
-	handling sync.Mutex // held by whoever calls the handler
+	handling sync.Mutex // held while calling the handler
 
 	mu      sync.Mutex
 	calls   map[uint64]call // nil once closed
 	lastID  uint64
-	pending int // requests being worked on
+	pending int // incoming requests in progress
 	bytes   int // of their payloads
 	drained sync.Cond
-	looking bool // at calls that may have to be given up
+	looking bool // a look is scheduled
 }
 
-// call is a request that has no reply yet.
+// call is an outgoing request awaiting its reply.
 type call struct {
 	done func(payload []byte, err error)
 
-	// Of those that are given up: when, and the frame that has their data.
+	// For calls made by StartLater: when they expire, and the frame that references their data.
 	ctx   context.Context
 	until time.Time
 	frame uint64
 }
 
-// newConn makes a connection on nc, of which only in has been used so far. start sets it
-// going.
+// newConn wraps nc, which so far must have been read only through in. The caller must call start.
 func newConn(nc net.Conn, in *reader) *Conn {
 	c := &Conn{nc: nc, in: in, calls: make(map[uint64]call)}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
@@ -109,14 +106,13 @@ func (c *Conn) start(h Handler) {
 	c.done.Go(func() {
 		err := c.read()
 		c.fail(fmt.Errorf("read from %v: %w", c.nc.RemoteAddr(), err))
-		c.handling.Lock() // nothing is handed over from now on
+		c.handling.Lock() // excludes handOver
 		defer c.handling.Unlock()
 		c.handler.Closed(c, context.Cause(c.ctx))
 	})
 }
 
-// Close ends the connection and waits until everything that was begun on it
-// has returned. It must not be called from a Handler.
+// Close ends the connection and waits for all its goroutines. It must not be called from a Handler.
 func (c *Conn) Close() {
 	c.fail(chunk.ErrStopped)
 	c.done.Wait()
@@ -125,7 +121,7 @@ func (c *Conn) Close() {
 // Done is closed when the connection has ended, for whatever reason.
 func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
 
-// Host is the address of the machine at the other end; empty if that is this one.
+// Host returns the peer's IP address, or "" for a connection that is not TCP.
 func (c *Conn) Host() string {
 	if at, ok := c.nc.RemoteAddr().(*net.TCPAddr); ok {
 		return at.IP.String()
@@ -133,10 +129,10 @@ func (c *Conn) Host() string {
 	return ""
 }
 
-// Err tells why the connection has ended; nil while it lives.
+// Err returns the reason why the connection ended, or nil while it is open.
 func (c *Conn) Err() error { return context.Cause(c.ctx) }
 
-// fail ends the connection for a reason, without waiting.
+// fail ends the connection with err, without waiting for its goroutines.
 func (c *Conn) fail(err error) {
 	c.mu.Lock()
 	calls := c.calls
@@ -149,37 +145,36 @@ func (c *Conn) fail(err error) {
 	}
 	c.out.close()
 	c.nc.Close()
-	c.out.await(math.MaxUint64) // then no call's data is referenced any more
+	c.out.await(math.MaxUint64) // until no call's data is referenced
 	for _, call := range calls {
 		call.done(nil, fmt.Errorf("%w: connection lost: %w", ErrUnavailable, err))
 	}
 }
 
-// Start makes a request: done is called once, with the reply's payload or an
-// error, maybe before Start returns, and must not wait. An error that wraps
-// ErrUnavailable leaves open whether the request was carried out. head is
-// copied; data must not change before done is called.
+// Start sends a request. It calls done exactly once, possibly before returning, with the reply's
+// payload or an error. done must not block. After an error that wraps ErrUnavailable, the request
+// may or may not have been executed. head is copied; data must not change until done is called.
 func (c *Conn) Start(kind Kind, head, data []byte, done func(payload []byte, err error)) {
 	c.begin(kind, head, data, call{done: done})
 	c.send()
 }
 
-// send sends the requests that were begun.
+// send flushes the queued requests.
 func (c *Conn) send() {
 	c.out.send()
 	if c.twin != nil {
-		turn.End() // its handler may have put off a read
+		turn.End() // its handler may have deferred a read
 	}
 }
 
-// StartLater is Start for requests that are given up when ctx ends or patience is over, within
-// lookPeriod. They are sent at the end of the caller's turn: see package turn.
+// StartLater is like Start, but the request is flushed by the next turn.End. It fails within
+// lookPeriod after ctx is canceled or the timeout, patience, expires.
 func (c *Conn) StartLater(ctx context.Context, patience time.Duration, kind Kind, head, data []byte, done func(payload []byte, err error)) {
 	c.begin(kind, head, data, call{done: done, ctx: ctx, until: time.Now().Add(patience)})
 	turn.Later(&c.out.later)
 }
 
-// begin makes a request, which send or later must follow.
+// begin queues a request. The caller must flush it, now or through out.later.
 func (c *Conn) begin(kind Kind, head, data []byte, call call) (id, frame uint64) {
 	c.mu.Lock()
 	if c.calls == nil {
@@ -191,7 +186,7 @@ func (c *Conn) begin(kind Kind, head, data []byte, call call) (id, frame uint64)
 	h := header{kind: kind, id: c.lastID}
 	short := c.twin != nil && kind == KindRead
 	if !short {
-		call.frame = c.out.enqueue(h, head, part{data: data}) // a closed outbox comes with fail, which calls done
+		call.frame = c.out.enqueue(h, head, part{data: data}) // if the outbox is closed, fail calls done
 	}
 	c.calls[h.id] = call
 	if call.ctx != nil && !c.looking {
@@ -205,11 +200,11 @@ func (c *Conn) begin(kind Kind, head, data []byte, call call) (id, frame uint64)
 	return h.id, call.frame
 }
 
-// lookPeriod is the time between two looks at calls that may have to be given up. A timer for
-// each would take longer than to send the request.
+// lookPeriod is the interval between scans for expired calls. A timer per call would cost more than
+// sending the request.
 const lookPeriod = 100 * time.Millisecond
 
-// look gives up calls whose time is over, and looks again as long as there are others.
+// look fails expired calls, and reschedules itself while others can still expire.
 func (c *Conn) look() {
 	var over []call
 	now := time.Now()
@@ -234,18 +229,18 @@ func (c *Conn) look() {
 	turn.End()
 }
 
-// silent is the error of a call that was given up.
+// silent returns the error for a call that got no reply in time.
 func (c *Conn) silent(why error) error {
 	return fmt.Errorf("%w: no reply from %v: %w", ErrUnavailable, c.nc.RemoteAddr(), why)
 }
 
-// Call makes a request and waits for its reply or the end of ctx. When it
-// returns, data is no longer referenced.
+// Call sends a request and waits for its reply, or until ctx is canceled. data is no longer
+// referenced when it returns.
 func (c *Conn) Call(ctx context.Context, kind Kind, head, data []byte) ([]byte, error) {
 	return c.Try(ctx, math.MaxInt64, kind, head, data)
 }
 
-// Try is Call, but waits no longer than patience.
+// Try is like Call, with patience as a timeout.
 func (c *Conn) Try(ctx context.Context, patience time.Duration, kind Kind, head, data []byte) ([]byte, error) {
 	w := waiters.Get().(*waiter)
 	w.timer.Reset(patience)
@@ -255,7 +250,7 @@ func (c *Conn) Try(ctx context.Context, patience time.Duration, kind Kind, head,
 	select {
 	case r := <-w.replied:
 		w.timer.Stop()
-		waiters.Put(w) // unlike one that was given up, which done may yet be called of
+		waiters.Put(w) // not after a timeout, when done may still be called
 		return r.payload, r.err
 	case <-ctx.Done():
 		w.timer.Stop()
@@ -272,7 +267,7 @@ func (c *Conn) Try(ctx context.Context, patience time.Duration, kind Kind, head,
 	return nil, c.silent(why)
 }
 
-// waiter is a Call that waits. It is used again when it has been replied to.
+// waiter is the state of a blocked Call. Values are pooled.
 type waiter struct {
 	replied chan reply
 	done    func([]byte, error)
@@ -290,21 +285,21 @@ var waiters = sync.Pool{New: func() any {
 	return w
 }}
 
-// Tell sends a message that has no reply. head is copied; data must never
-// change again. A message that can't be sent is lost with the connection.
+// Tell sends a one-way message. head is copied; data must never change again. The message is lost
+// if the connection fails.
 func (c *Conn) Tell(kind Kind, head, data []byte) {
 	c.out.enqueue(header{kind: kind, flags: flagOneWay}, head, part{data: data})
 	c.out.send()
 }
 
-// TellLater sends a message to another member of a copyset at the end of the caller's turn: see
-// package turn. It is lost with the connection.
+// TellLater queues a replication message, which the next turn.End flushes. The message is lost if
+// the connection fails.
 func (c *Conn) TellLater(m *replica.Message) {
 	c.out.enqueueWith(header{kind: KindReplica, flags: flagOneWay}, func(b []byte) []byte { return appendMessage(b, m) }, messageData(m))
 	turn.Later(&c.out.later)
 }
 
-// read hands on what arrives until the connection ends.
+// read dispatches incoming frames until the connection ends.
 func (c *Conn) read() error {
 	for {
 		h, payload, err := c.in.readFrame()
@@ -332,7 +327,7 @@ func (c *Conn) replied(h header, payload []byte) {
 	delete(c.calls, h.id)
 	c.mu.Unlock()
 	switch {
-	case done == nil: // given up by Call
+	case done == nil: // the call has timed out
 	case h.code == codeOK:
 		done(payload, nil)
 	default:
@@ -340,14 +335,15 @@ func (c *Conn) replied(h header, payload []byte) {
 	}
 }
 
-// admit counts a request in, after waiting for room. False: connection ended.
+// admit waits until a request of n bytes is within the bounds, and counts it. It returns false if
+// the connection has ended.
 func (c *Conn) admit(n int) bool {
 	c.out.drain(maxPendingBytes)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.full(n) {
 		c.mu.Unlock()
-		turn.End() // no peer can answer what it has not been sent
+		turn.End() // flush first: a peer cannot reply to unsent messages
 		c.mu.Lock()
 	}
 	for c.full(n) {
@@ -356,7 +352,7 @@ func (c *Conn) admit(n int) bool {
 	return c.countIn(n)
 }
 
-// admitAtOnce is admit for a caller that must not wait for room.
+// admitAtOnce is like admit, but returns false instead of waiting.
 func (c *Conn) admitAtOnce(n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -368,7 +364,7 @@ func (c *Conn) full(n int) bool {
 	return c.calls != nil && c.pending > 0 && (c.pending >= maxPending || c.bytes+n > maxPendingBytes)
 }
 
-// countIn counts in a request of n bytes, unless the connection has ended. mu must be held.
+// countIn counts a request of n bytes, unless the connection has ended. mu must be held.
 func (c *Conn) countIn(n int) bool {
 	if c.calls == nil {
 		return false

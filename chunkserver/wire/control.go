@@ -11,9 +11,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/trace"
 )
 
-// Encode returns the payload of a request of the control plane: JSON. If ctx
-// belongs to a request of a user, a line with its id comes first. It begins with #,
-// as no JSON does.
+// Encode returns the JSON payload of a control-plane request. If ctx carries a trace ID, the
+// payload starts with a line of "#" and that ID, which no JSON value can begin with.
 func Encode(ctx context.Context, req any) ([]byte, error) {
 	body, err := json.Marshal(req)
 	if id := trace.Request(ctx); id != "" && err == nil {
@@ -22,7 +21,7 @@ func Encode(ctx context.Context, req any) ([]byte, error) {
 	return body, err
 }
 
-// Decode is the inverse of Encode. It returns ctx with the id, if there is one.
+// Decode is the inverse of Encode. It returns ctx with the trace ID, if there is one.
 func (r *Request) Decode(ctx context.Context, req any) (context.Context, error) {
 	body := r.Payload
 	if marked, ok := bytes.CutPrefix(body, []byte("#")); ok {
@@ -35,8 +34,7 @@ func (r *Request) Decode(ctx context.Context, req any) (context.Context, error) 
 	return ctx, nil
 }
 
-// Ask makes a request of the control plane, and decodes the reply into resp unless
-// that is nil.
+// Ask sends a control-plane request and, unless resp is nil, decodes the reply into it.
 func Ask(ctx context.Context, c *Conn, kind Kind, req, resp any) error {
 	body, err := Encode(ctx, req)
 	if err != nil {
@@ -52,7 +50,8 @@ func Ask(ctx context.Context, c *Conn, kind Kind, req, resp any) error {
 	return nil
 }
 
-// Answer has a goroutine of the connection work on a request of the control plane, and replies with what that returns.
+// Answer decodes a control-plane request, runs work in a goroutine of the connection, and replies
+// with the result.
 func Answer[Req, Resp any](r *Request, work func(context.Context, Req) (Resp, error)) {
 	r.Go(func(ctx context.Context) {
 		var req Req
@@ -65,7 +64,7 @@ func Answer[Req, Resp any](r *Request, work func(context.Context, Req) (Resp, er
 	})
 }
 
-// Return replies with what work on a request of the control plane has returned.
+// Return replies to a control-plane request with resp as JSON, or with err.
 func (r *Request) Return(resp any, err error) {
 	if err != nil {
 		r.Refuse(err)

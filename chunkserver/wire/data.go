@@ -20,8 +20,8 @@ type Submit struct {
 
 const (
 	targetLen = 12
-	// maxSubmit is the longest Submit, in bytes: its operation fits into a
-	// replica.Message, too.
+	// maxSubmit is the maximum size of a Submit in bytes, chosen so that its operation also fits in
+	// a replica.Message.
 	maxSubmit = maxPayload - (messageLen + entryLen - targetLen)
 )
 
@@ -39,22 +39,21 @@ func (s *Submit) AppendHead(b []byte) []byte {
 	return s.Op.AppendHeader(appendTarget(b, s.Copyset, s.Epoch))
 }
 
-// Submit decodes a request of KindSubmit. Its data has been compared with its checksums.
+// Submit decodes a KindSubmit request and verifies the data's checksums.
 func (r *Request) Submit() (Submit, error) {
 	s, err := parseSubmit(r.Payload)
 	r.lend(&s.Op)
 	return s, err
 }
 
-// lend has an operation know which memory its data lies in.
+// lend records in op the buffer that backs its data.
 func (r *Request) lend(op *chunk.Op) {
 	if op.Data != nil {
 		op.Memory = r.shared
 	}
 }
 
-// parseSubmit decodes a Submit, whose data aliases b and has been compared
-// with its checksums.
+// parseSubmit decodes a Submit and verifies its checksums. The data aliases b.
 func parseSubmit(b []byte) (s Submit, err error) {
 	if len(b) < targetLen || len(b) > maxSubmit {
 		return s, fmt.Errorf("%w: submit of %d bytes", chunk.ErrInvalid, len(b))
@@ -98,8 +97,7 @@ func (r *Read) Append(b []byte) []byte {
 	return append(b, r.View...)
 }
 
-// ParseRead decodes a Read whose longest range is limit bytes. The view is
-// not looked into and aliases b.
+// ParseRead decodes a Read of at most limit bytes. The view is not parsed, and aliases b.
 func ParseRead(b []byte, limit uint32) (r Read, err error) {
 	if len(b) < readLen {
 		return r, fmt.Errorf("%w: read of %d bytes", chunk.ErrInvalid, len(b))

@@ -12,16 +12,16 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Diff asks the primary of some copysets which blocks of a view's chunks differ from those of
-// another view, the base, or where the view has data if there is no base. The reply is a
-// chunk.Diff, which may stop early. Little-endian:
+// Diff asks the primary of some copysets which blocks differ between a view and a base view.
+// Without a base, it asks which blocks have data. The reply is a chunk.Diff, which may cover only a
+// prefix of the range. The encoding is little-endian:
 //
 //	 0 u32 number of copysets of the pool
 //	 4 u64 root of both views' volumes
 //	12 u64 attachment, u64 sequence number of the token
-//	28 u32 chunk index from which on
-//	32 u32 chunk index before which
-//	36 u32 bytes that the answer may have, about
+//	28 u32 first chunk index
+//	32 u32 end chunk index (exclusive)
+//	36 u32 approximate size limit of the reply, in bytes
 //	40 u16 number of copysets asked for
 //	42 u32 id, u64 epoch of each
 //	   the view, and the base if there is one, as in chunk.ParseView
@@ -85,20 +85,19 @@ func ParseDiff(b []byte) (d Diff, err error) {
 		return d, err
 	}
 	if d.Base, b, err = chunk.ParseView(b); err == nil && len(b) > 0 {
-		err = fmt.Errorf("%w: %d bytes behind the views of a diff", chunk.ErrInvalid, len(b))
+		err = fmt.Errorf("%w: %d trailing bytes after the views of a diff", chunk.ErrInvalid, len(b))
 	}
 	return d, err
 }
 
-// diffRoom is about how much all answers to one question may have, in bytes.
+// diffRoom is the approximate size limit, in bytes, of all replies to one Diff together.
 const diffRoom = 256 << 10
 
-// ErrNoDiff: a chunkserver is of an older version, which can't tell what differs.
-var ErrNoDiff = errors.New("a chunkserver of an older version can't tell what differs")
+// ErrNoDiff means that a chunkserver is too old to support Diff.
+var ErrNoDiff = errors.New("a chunkserver is too old to compute differences: upgrade it")
 
-// Ask puts the question to the primaries of all copysets that have a part in it, at once, and
-// puts their answers together. It fails with ErrNoDiff, or as the first of them does that does
-// not answer: nothing is tried again.
+// Ask sends d in parallel to the primaries of all copysets involved, and merges their replies. It
+// returns ErrNoDiff or the first error, and does not retry.
 func (d Diff) Ask(ctx context.Context, copysets []chunk.Copyset, connect func(context.Context, chunk.ChunkserverID) (*Conn, error)) (chunk.Diff, error) {
 	d.Pool = len(copysets)
 	questions := make(map[chunk.ChunkserverID]*Diff)
@@ -135,7 +134,7 @@ func (d Diff) Ask(ctx context.Context, copysets []chunk.Copyset, connect func(co
 	return chunk.JoinDiffs(answers), nil
 }
 
-// reach returns the copysets in which some of the chunks lie that are asked about.
+// reach returns the copysets that hold chunks of the requested range.
 func (d *Diff) reach() map[chunk.CopysetID]bool {
 	reach := make(map[chunk.CopysetID]bool)
 	for i := d.From; i < d.Until && len(reach) < d.Pool; i++ {
@@ -158,7 +157,7 @@ func (d *Diff) ask(ctx context.Context, primary chunk.ChunkserverID, connect fun
 	}
 	answer, err := chunk.ParseDiff(reply)
 	if err == nil && (answer.From != d.From || answer.Next > d.Until) {
-		err = fmt.Errorf("chunkserver %d was asked about chunks %d to %d, and tells about %d to %d", primary, d.From, d.Until, answer.From, answer.Next)
+		err = fmt.Errorf("chunkserver %d: requested chunks %d to %d, got %d to %d", primary, d.From, d.Until, answer.From, answer.Next)
 	}
 	return answer, err
 }

@@ -20,8 +20,8 @@ import (
 //	8 u64 id: a reply has its request's
 const headerLen = 16
 
-// maxPayload is the longest payload that is accepted, in bytes: room for the
-// largest operation with its checksums and views.
+// maxPayload is the maximum payload size in bytes. It fits the largest operation with its checksums
+// and views.
 const maxPayload = chunk.MaxOp + 3<<20
 
 const (
@@ -44,19 +44,19 @@ func (h header) append(b []byte) []byte {
 	return binary.LittleEndian.AppendUint64(b, h.id)
 }
 
-// reader reads frames. It buffers, so that one system call reads many small
-// frames, or the start of a large one.
+// reader reads frames. It is buffered, so one system call reads many small frames or the start of a
+// large one.
 type reader struct {
 	*bufio.Reader
-	shared *buffer.Shared // what the last payload lies in, unless that is a reply's
+	shared *buffer.Shared // holds the last payload, unless that was a reply
 }
 
 func newReader(r io.Reader) *reader {
 	return &reader{Reader: bufio.NewReaderSize(turn.Reader(r), 64<<10)}
 }
 
-// take returns memory for the payload of a frame. In large ones the data, which comes last, can go to
-// a disk as it lies.
+// take allocates a frame's payload. In a large request the data, which comes last, is aligned for
+// O_DIRECT.
 func (r *reader) take(h header) []byte {
 	n := int(h.length)
 	switch {
@@ -69,8 +69,8 @@ func (r *reader) take(h header) []byte {
 	return make([]byte, n)
 }
 
-// readFrame reads one frame. The payload of a reply is the caller's, and if that answers KindRead, its
-// memory is of package buffer. Any other payload is shared, and the caller has it pinned.
+// readFrame reads one frame. The caller owns a reply's payload, which for KindRead comes from
+// package buffer. Any other payload is shared, and pinned for the caller.
 func (r *reader) readFrame() (header, []byte, error) {
 	r.shared = nil
 	b, err := r.Peek(headerLen)
@@ -91,14 +91,14 @@ func (r *reader) readFrame() (header, []byte, error) {
 		return header{}, nil, err
 	}
 	if h.length > maxPayload {
-		return header{}, nil, fmt.Errorf("frame of kind %d announces %d bytes, more than the %d that are allowed", h.kind, h.length, maxPayload)
+		return header{}, nil, fmt.Errorf("frame of kind %d has %d bytes, more than the limit of %d", h.kind, h.length, maxPayload)
 	}
 	if h.length == 0 {
 		return h, nil, nil
 	}
 	payload := r.take(h)
 	if _, err := io.ReadFull(r, payload); err != nil {
-		return header{}, nil, fmt.Errorf("frame cut short: %w", err)
+		return header{}, nil, fmt.Errorf("truncated frame: %w", err)
 	}
 	return h, payload, nil
 }

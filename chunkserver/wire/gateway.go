@@ -7,34 +7,34 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/meter"
 )
 
-// ReaderLease is how long the leader keeps the attachments of readers whose gateway it does
-// not hear. Nobody can fence readers: the gateway has to stop them before the lease is over,
-// as what they read may be deleted next. The lease is longer than any change of leaders takes.
+// ReaderLease is how long the leader retains the read-only attachments of a silent gateway. Readers
+// cannot be fenced, so the gateway must stop them before the lease expires: their data may be
+// deleted afterward. The lease is longer than any leader failover.
 //
-// The gateway's clocks have to tell it when that time is up. The clocks of a virtual machine
-// that was paused don't, until somebody sets them.
+// The gateway relies on its own clocks for this. In a paused virtual machine they do not advance
+// until they are set.
 const ReaderLease = 10 * time.Second
 
-// Open asks for an attachment to a volume's head, or to a snapshot of it. With KindStat it
-// only asks for a description.
+// Open requests an attachment to a volume's head or to one of its snapshots. With KindStat it
+// requests only a description.
 type Open struct {
 	Path     string // empty if Snapshot is a UUID; older leaders then find nothing
 	Snapshot string // name; empty for the head
 	ReadOnly bool
 
-	// Volume and UUID tell what Path and Snapshot named when the gateway looked. Names change
-	// hands, so the leader refuses an Open whose names lead to something else by now. Older
-	// gateways leave Volume and UUID out, and older leaders ignore them.
+	// Volume and UUID are what Path and Snapshot resolved to when the gateway looked them up. Names
+	// can be reused, so the leader rejects an Open whose names now resolve differently. Older
+	// gateways omit both, and older leaders ignore them.
 	Volume chunk.VolumeID `json:",omitempty"`
 	UUID   string         `json:",omitempty"` // of the snapshot; empty for the head
 
-	// Line is set for a client that has lost the volume. The leader gives it the volume only
-	// as it was left to the client, and refuses with ErrChanged otherwise. Line is the first
-	// of the attachments that the client has had one after the other.
+	// Line is set when a client reattaches after losing the volume. It is the first of the client's
+	// consecutive attachments. The leader returns ErrChanged unless the volume is still as that
+	// client left it.
 	Line uint64 `json:",omitempty"`
 
-	// Reservation is the UUID of a disk's reservation. It tells what is asked for, and how
-	// that is used. Path stays empty, so that older leaders find nothing.
+	// Reservation is the UUID of a disk's reservation, which determines the volume and the access
+	// mode. Path stays empty, so that older leaders find nothing.
 	Reservation string `json:",omitempty"`
 }
 
@@ -47,19 +47,19 @@ func (o Open) Names(v Volume) bool {
 type Volume struct {
 	ID       chunk.VolumeID
 	UUID     string `json:",omitempty"` // of the snapshot; empty for the head, and from older leaders
-	User     string // its owner
+	User     string // owner
 	Root     chunk.VolumeID
 	Size     uint64 // bytes
 	Layout   chunk.Layout
 	ReadOnly bool
 }
 
-// Own asks for the names of one user's exports. KindList asks for those of all users.
+// Own requests the names of one user's exports. KindList requests those of all users.
 type Own struct {
 	User string
 }
 
-// Stamp is what a writer or reader stamps its requests with.
+// Stamp is the token and view that an attachment's requests carry.
 type Stamp struct {
 	Token chunk.Token
 	View  []byte // see chunk.ParseView
@@ -68,93 +68,90 @@ type Stamp struct {
 // Opened is an attachment of a volume to a gateway.
 type Opened struct {
 	Attachment uint64
-	Line       uint64 `json:",omitempty"` // as asked for; 0 from older leaders, who don't look at it
+	Line       uint64 `json:",omitempty"` // echoes Open.Line; 0 from older leaders, which ignore it
 	Volume     Volume
 	Stamp      Stamp `json:"Context"`
 }
 
-// Release gives an attachment back; nothing of it is in flight.
+// Release ends an attachment that has no I/O in flight.
 type Release struct {
 	Attachment uint64
 	Seq        chunk.Seq // of the newest stamp
 
-	// Closed reports that the disk that used the attachment has said that it is done. Older
-	// leaders know no disks.
+	// Closed means that the disk using the attachment shut down cleanly. Older leaders ignore it.
 	Closed bool `json:",omitempty"`
 }
 
-// Held begins a gateway's connection to a leader. It names all attachments that the
-// process has. The leader may know of others: the process never got the answer to
-// its Open, or has closed the volume without a Release. The leader ends them.
+// Held is a gateway's first request on a connection to the leader, and lists all its attachments.
+// The leader ends any others that it has for this process: the reply to their Open was lost, or
+// they were closed without a Release.
 type Held struct {
 	Attachments []uint64
-	Build       string `json:",omitempty"` // version of the program, for people; older gateways don't tell
+	Build       string `json:",omitempty"` // program version, for display; older gateways omit it
 }
 
-// Renew says that a gateway lives, and what its clients do.
+// Renew is a gateway's heartbeat.
 type Renew struct {
 	Traffic map[uint64]meter.Amounts // by attachment, since it began
-	Readers []uint64                 // attachments whose ReaderLease the answer renews
+	Readers []uint64                 // attachments whose ReaderLease the reply renews
 
-	// Limited tells as of when the gateway knows the limits of all its volumes, in the words of
-	// Limits. Older gateways leave it out, and keep none.
+	// Limited is the Limits.As value up to which the gateway knows the limits of all its volumes.
+	// Older gateways omit it and enforce no limits.
 	Limited *uint64 `json:",omitempty"`
 }
 
-// Renewed answers a Renew.
+// Renewed is the reply to a Renew.
 type Renewed struct {
 	Heard
-	Ended []uint64 // those of Readers that exist no more
+	Ended []uint64 // the Readers that no longer exist
 
-	Limits *Limits `json:",omitempty"` // nil if nothing is new since Renew.Limited
+	Limits *Limits `json:",omitempty"` // nil if unchanged since Renew.Limited
 }
 
-// Limits tells how fast the clients of a gateway's volumes may go.
+// Limits holds the rate limits of a gateway's volumes.
 type Limits struct {
-	As uint64                 // counts the changes of all limits
-	Of map[uint64]chunk.Limit // by attachment, of those that have one
+	As uint64                 // version, incremented by every change to any limit
+	Of map[uint64]chunk.Limit // by attachment; unlimited ones are omitted
 }
 
-// Resume continues an attachment on a new connection to a leader. The attachment has not
-// stopped meanwhile.
+// Resume continues an uninterrupted attachment on a new connection to the leader.
 type Resume struct {
 	Attachment uint64
 	Seq        chunk.Seq // of the newest stamp
 }
 
-// Map says where copysets are: Copysets[i] has the id i.
+// Map gives the locations of all copysets. Copysets[i] has ID i.
 type Map struct {
-	Cluster  string // id of the cluster, which chunkservers want to hear in a greeting
+	Cluster  string // cluster ID, which chunkservers require in the Hello
 	Copysets []chunk.Copyset
 	Peers    map[chunk.ChunkserverID]string
 }
 
-// Cut has a writer go on with another stamp, whose sequence number is larger. The writer
-// stamps every change that begins from then on with it, and answers when every older change
-// has an outcome. The answer is the sequence number that the writer had before. If that was as
-// large already, the writer changes nothing and answers at once.
+// Cut switches a writer to a stamp with a larger sequence number. The writer uses it for every new
+// write, and replies with its previous sequence number once all older writes have completed. If the
+// previous number was already as large, it changes nothing and replies immediately.
 type Cut struct {
 	Attachment uint64
 	Stamp      Stamp `json:"Context"`
 }
 
-// Hush has a writer go on as a Cut does, and hold back the answers to all changes, until Settle
-// comes or the time is over. The answer is the sequence number that the writer had before.
+// Hush switches a writer's stamp like Cut, and makes it withhold all write acknowledgments until
+// Settle arrives or the timeout expires. The reply is the writer's previous sequence number.
 type Hush struct {
 	Cut
-	Round uint64 // names this to Settle
-	Most  uint64 // microseconds
+	Round uint64 // matches this request to its Settle
+	Most  uint64 // timeout in microseconds
 }
 
-// Settle has a writer answer changes again, and is answered when every change that began below Seq
-// has an outcome. It is refused with ErrChanged if the time of the Hush was over.
+// Settle lets a writer acknowledge writes again. The reply comes when all writes below Seq have
+// completed. It is ErrChanged if the Hush had timed out.
 type Settle struct {
 	Attachment uint64
 	Seq        chunk.Seq
 	Round      uint64
 }
 
-// Revoke ends an attachment for good.
+// Revoke ends an attachment permanently.
 type Revoke struct {
 	Attachment uint64
 }

@@ -7,42 +7,40 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 )
 
-// Role is the kind of process that calls. Where connections are secured, the caller's
-// certificate must name the same one.
+// Role is the kind of a process. On TLS connections it must match the caller's certificate.
 type Role = identity.Role
 
 const (
-	RoleServer      = identity.Server // is only called
+	RoleServer      = identity.Server // only accepts connections
 	RoleChunkserver = identity.Chunkserver
 	RoleGateway     = identity.Gateway
 )
 
-// Hello opens every connection.
+// Hello is the handshake that opens every connection.
 type Hello struct {
 	Version int
 	Role    Role
-	// Cluster is the cluster that the caller belongs to; empty if it has
-	// not been told yet.
+	// Cluster is the caller's cluster ID, or empty if it does not know it yet.
 	Cluster string
-	// Session names the caller's process run. It has one connection to
-	// each peer: the latest.
+	// Session identifies the caller's process. A new connection of a session replaces the previous
+	// one.
 	Session string
-	// Chunkserver is set by chunkservers that call each other.
+	// Chunkserver is the caller's ID, on connections between chunkservers.
 	Chunkserver chunk.ChunkserverID `json:"Node"`
-	// Callee is whom they mean to call, who may have moved. Older ones don't say.
+	// Callee is the chunkserver that the caller expects at this address. Older versions omit it.
 	Callee chunk.ChunkserverID `json:",omitempty"`
-	// Rechecks is set by them, too, but not by older ones: see replica.Message.
+	// Rechecks is set by chunkservers, except older ones. See replica.Message.
 	Rechecks bool `json:",omitempty"`
 }
 
-// Check returns why the chunkserver self of a cluster refuses the caller, or nil. self is 0 before
-// it has joined. known tells whether a leader has named h.Chunkserver as one of its peers.
+// Check returns an error if chunkserver self of the given cluster must reject the caller. self is 0
+// before it has joined. known reports whether a leader has listed h.Chunkserver as a peer.
 func (h Hello) Check(cluster string, self chunk.ChunkserverID, known bool) error {
 	switch {
 	case self == 0:
 		return fmt.Errorf("%w: chunkserver has not joined its cluster yet", chunk.ErrNotReady)
 	case h.Cluster != cluster:
-		return fmt.Errorf("%w: caller is of cluster %q", ErrForeign, h.Cluster)
+		return fmt.Errorf("%w: caller belongs to cluster %q", ErrForeign, h.Cluster)
 	case h.Role != RoleChunkserver:
 		return nil
 	case h.Callee != 0 && h.Callee != self:

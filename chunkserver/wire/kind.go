@@ -1,7 +1,7 @@
 package wire
 
-// Kind tells what a frame asks. The control plane's bodies are JSON, the data
-// plane's binary.
+// Kind is the type of a request. Control-plane payloads are JSON, and data-plane payloads are
+// binary.
 type Kind uint8
 
 const (
@@ -23,7 +23,7 @@ const (
 	KindPull       Kind = 7  // Pull; the reply is a u32
 	KindPulled     Kind = 8  // Pulled -> empty
 	KindBlock      Kind = 9  // Block; the reply is its content
-	KindRemain     Kind = 12 // like KindPull, where the answer was that blocks are damaged; older chunkservers don't know it
+	KindRemain     Kind = 12 // like KindPull, but accepts corrupt blocks; unknown to older chunkservers
 	KindDataBlocks Kind = 13 // DataBlocks -> []uint64; unknown to older chunkservers
 	KindPing       Kind = 10 // empty -> Alive; empty from older versions
 
@@ -52,7 +52,7 @@ const (
 
 	// From the metadata leader to gateways.
 	KindRevoke Kind = 50 // Revoke -> empty
-	KindMapped Kind = 51 // Map, one-way: how it is from now on
+	KindMapped Kind = 51 // Map, one-way: the new map
 	KindCut    Kind = 52 // Cut -> chunk.Seq, when no older change is in flight
 	KindHush   Kind = 53 // Hush -> chunk.Seq, at once; older gateways don't know it
 	KindSettle Kind = 54 // Settle -> empty, when no older change is in flight

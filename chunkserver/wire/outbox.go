@@ -12,44 +12,43 @@ import (
 )
 
 const (
-	// writeTimeout bounds how long a peer may take over writeSize bytes
-	// before the connection is given up.
+	// writeTimeout is how long a peer may take to accept writeSize bytes before the connection is
+	// closed.
 	writeTimeout = 10 * time.Second
 	writeSize    = 4 << 20
 )
 
-// outbox collects frames and sends them, many with one system call. Whoever has put a frame
-// sends what there is, if nobody is sending: to wake another goroutine for that would take
-// longer than the sending. Only what the socket does not take at once is left to run, which
-// waits for the socket.
+// outbox batches frames, so that one system call sends many. The goroutine that enqueues a frame
+// also writes, unless another is already writing, because waking a goroutine would cost more than
+// the write. Only data that the socket does not accept immediately is left to run, which may block.
 //
-// What the outbox holds is bounded by whoever enqueues: requests by the windows of clients;
-// replies by requests, none of which is read while the outbox holds more than maxPendingBytes.
+// The producers bound the outbox. Requests are bounded by the clients' windows. Replies are bounded
+// because no request is read while the outbox holds more than maxPendingBytes.
 type outbox struct {
-	socket *turn.Socket // nil: writing to the connection may block, so only run does
-	later  turn.Task    // send
+	socket *turn.Socket // nil if writes may block, in which case only run writes
+	later  turn.Task    // calls send
 
 	mu      sync.Mutex
-	changed sync.Cond // something was written, or nothing will be any more
-	work    sync.Cond // run has something to do
+	changed sync.Cond // signaled after a write, and on close
+	work    sync.Cond // wakes run
 	next    batch
-	put     uint64 // frames ever put
-	written uint64 // frames ever written
-	size    int    // bytes put and not yet written
-	sending bool   // somebody writes full, or has left the rest of it to run; or nothing is to be sent yet
-	left    bool   // the latter
-	closed  bool   // nothing more is put or written
-	stopped bool   // run has returned and nothing is referenced any more
+	put     uint64 // frames enqueued in total
+	written uint64 // frames written in total
+	size    int    // bytes enqueued and not yet written
+	sending bool   // full is being written, or start has not been called
+	left    bool   // run must write the rest of full
+	closed  bool   // nothing more is enqueued or written
+	stopped bool   // run has returned and no data is referenced
 
-	// Whoever is sending has these.
+	// Owned by the goroutine that is sending.
 	full    batch
-	last    uint64 // the number of its last frame
+	last    uint64 // number of the last frame in full
 	vectors net.Buffers
-	rest    net.Buffers // what is not written yet of vectors
+	rest    net.Buffers // unwritten remainder of vectors
 	stretch net.Buffers // the part of rest that run is writing
 }
 
-// batch is a run of bytes with larger pieces to be inserted by reference.
+// batch is a byte buffer with large payloads inserted by reference.
 type batch struct {
 	bytes   []byte
 	inserts []insert
@@ -62,14 +61,14 @@ type insert struct {
 	part
 }
 
-// A part is data that a frame refers to until it is written.
+// A part is data that a frame references until it is written.
 type part struct {
 	data    []byte
-	memory  chunk.Memory // that data lies in, which is pinned until then; nil if nobody uses it again
-	recycle bool         // data goes back to package buffer then
+	memory  chunk.Memory // backs data and is pinned meanwhile; nil if never reused
+	recycle bool         // return data to package buffer afterward
 }
 
-// written lets go of a part.
+// written releases the part's memory.
 func (p *part) written() {
 	if p.memory != nil {
 		p.memory.Unpin()
@@ -79,7 +78,7 @@ func (p *part) written() {
 	}
 }
 
-// init prepares an outbox that collects frames, and sends nothing before start.
+// init prepares the outbox. It queues frames but sends nothing until start.
 func (o *outbox) init(nc net.Conn) {
 	o.changed.L, o.work.L = &o.mu, &o.mu
 	o.socket = turn.SocketOf(nc)
@@ -94,14 +93,14 @@ func (o *outbox) start() {
 	o.send()
 }
 
-// enqueue adds a frame, which send or later must follow. head is copied; data is referenced
-// and must not change until the frame is written. It returns the frame's number, or 0 if the
-// outbox is closed.
+// enqueue adds a frame, which the caller must flush through send or later. head is copied; data
+// must not change until the frame is written. It returns the frame's number, or 0 if the outbox is
+// closed.
 func (o *outbox) enqueue(h header, head []byte, data part) uint64 {
 	return o.enqueueWith(h, func(b []byte) []byte { return append(b, head...) }, data)
 }
 
-// enqueueWith is enqueue for a head that appendHead appends.
+// enqueueWith is like enqueue, but appendHead encodes the head in place.
 func (o *outbox) enqueueWith(h header, appendHead func([]byte) []byte, data part) uint64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -124,7 +123,8 @@ func (o *outbox) enqueueWith(h header, appendHead func([]byte) []byte, data part
 	return o.put
 }
 
-// send has sent what was enqueued, or will have, if somebody is sending. It never waits.
+// send writes the queued frames, or leaves them to the goroutine that is already sending. It never
+// blocks.
 func (o *outbox) send() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -144,7 +144,7 @@ func (o *outbox) send() {
 	}
 }
 
-// take begins to send what has gathered. mu must be held.
+// take moves the queued frames to full, to be written. mu must be held.
 func (o *outbox) take() {
 	spare := o.full
 	o.sending, o.full, o.last = true, o.next, o.put
@@ -153,7 +153,7 @@ func (o *outbox) take() {
 	o.rest = o.vectors
 }
 
-// sent takes in that all is written that was taken. mu must be held.
+// sent releases the batch that was just written. mu must be held.
 func (o *outbox) sent() {
 	clear(o.vectors)
 	for i := range o.full.inserts {
@@ -169,7 +169,7 @@ func (o *outbox) sent() {
 	}
 }
 
-// run writes what is left to it, until the outbox is closed or writing fails.
+// run does the blocking writes until the outbox is closed or a write fails.
 func (o *outbox) run(nc net.Conn) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -200,7 +200,7 @@ func (o *outbox) run(nc net.Conn) error {
 	}
 }
 
-// write writes the rest in stretches of about writeSize bytes.
+// write writes rest in steps of about writeSize bytes.
 func (o *outbox) write(nc net.Conn) error {
 	for len(o.rest) > 0 {
 		n, size := 0, 0
@@ -217,7 +217,7 @@ func (o *outbox) write(nc net.Conn) error {
 		}
 		o.rest = o.rest[n:]
 	}
-	return nc.SetWriteDeadline(time.Time{}) // or nobody else could write once it has passed
+	return nc.SetWriteDeadline(time.Time{}) // an expired deadline would fail later non-blocking writes
 }
 
 func (b *batch) vectors(vec net.Buffers) net.Buffers {
@@ -232,7 +232,7 @@ func (b *batch) vectors(vec net.Buffers) net.Buffers {
 	return vec
 }
 
-// await waits until the frame of that number no longer references its data.
+// await waits until the given frame no longer references its data.
 func (o *outbox) await(number uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -241,13 +241,13 @@ func (o *outbox) await(number uint64) {
 	}
 }
 
-// drain waits while more than limit bytes have not been written.
+// drain waits until at most limit bytes are unwritten.
 func (o *outbox) drain(limit int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.size > limit {
 		o.mu.Unlock()
-		turn.End() // some of it may not have been sent yet
+		turn.End() // flush deferred frames
 		o.mu.Lock()
 	}
 	for o.size > limit && !o.closed {
@@ -255,7 +255,7 @@ func (o *outbox) drain(limit int) {
 	}
 }
 
-// close drops what has not been written.
+// close discards the unwritten frames.
 func (o *outbox) close() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -264,7 +264,7 @@ func (o *outbox) close() {
 	o.changed.Broadcast()
 }
 
-// stop is what run does last, when nobody else is sending any more. mu must be held.
+// stop is run's last step, once no other goroutine is sending. mu must be held.
 func (o *outbox) stop() {
 	o.closed, o.stopped = true, true
 	o.changed.Broadcast()

@@ -10,13 +10,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/replica"
 )
 
-// A replica.Message, little-endian:
+// Encoding of a replica.Message, little-endian:
 //
 //	0 u8  kind, then 3 zero bytes
 //	4 u32 copyset
 //	8 u64 epoch
 //
-// and, from 16 on, what its kind has:
+// followed, at offset 16, by the fields of its kind:
 //
 //	Probe   u64 round | u64 last LSN | u64 last epoch | the configuration, as for Appoint
 //	Status  u64 round | u64 LSN | u64 last LSN | u64 last epoch | u64 commit point
@@ -88,7 +88,7 @@ func appendMessage(b []byte, m *replica.Message) []byte {
 	return b
 }
 
-// appendConfig appends what a configuration has besides its ID and epoch.
+// appendConfig appends a configuration without its ID and epoch.
 func appendConfig(b []byte, config *chunk.Copyset) []byte {
 	b = binary.LittleEndian.AppendUint32(b, uint32(config.Primary))
 	for _, m := range config.Members {
@@ -99,8 +99,7 @@ func appendConfig(b []byte, config *chunk.Copyset) []byte {
 	return b
 }
 
-// messageData is the last part of the encoding of m: the data of its entry, or
-// the content of its copy.
+// messageData returns the tail of m's encoding: its entry's data or its copy's content.
 func messageData(m *replica.Message) part {
 	if m.Kind == replica.Copy {
 		return part{data: m.Copy.Content}
@@ -108,18 +107,18 @@ func messageData(m *replica.Message) part {
 	return part{data: m.Entry.Op.Data, memory: m.Entry.Op.Memory}
 }
 
-// Message decodes a request of KindReplica. The data of its entry has been compared with its checksums.
+// Message decodes a KindReplica request and verifies the data's checksums.
 func (r *Request) Message() (replica.Message, error) {
 	m, err := parseMessage(r.Payload)
 	if m.Copy != nil {
-		r.shared.Pin() // for good: the collector takes it
+		r.shared.Pin() // never unpinned: the garbage collector frees it
 	}
 	r.lend(&m.Entry.Op)
 	return m, err
 }
 
-// parseMessage decodes a message. The data of its entry or copy aliases b and
-// has been compared with its checksums.
+// parseMessage decodes a message and verifies its checksums. The data of its entry or copy aliases
+// b.
 func parseMessage(b []byte) (replica.Message, error) {
 	if len(b) < messageLen || b[1]|b[2]|b[3] != 0 {
 		return replica.Message{}, fmt.Errorf("%w: replica message of %d bytes", chunk.ErrInvalid, len(b))

@@ -10,35 +10,36 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// Request is something that the peer asked or told. It, and its payload, are there until Handle has
-// returned, all work of Go is done, and it is answered if it is to be. Then they are used again.
+// Request is an incoming request or one-way message. It and its payload are valid until Handle has
+// returned, all work started by Go has finished, and any required reply has been sent. They are
+// then reused.
 type Request struct {
 	Kind    Kind
 	Payload []byte
 
 	conn   *Conn
-	caller *Conn // that has handed it over; nil if it was sent
+	caller *Conn // set if the request came through Shortcut
 	id     uint64
 	oneWay bool
-	shared *buffer.Shared // what Payload lies in; nil if there is none
-	users  atomic.Int32   // who may still refer to the request
+	shared *buffer.Shared // backs Payload; nil if there is none
+	users  atomic.Int32   // reference count
 }
 
 var requests = sync.Pool{New: func() any { return new(Request) }}
 
-// newRequest returns a request that is admitted. The caller must leave it when it has been handled.
+// newRequest returns an admitted request. The caller must call leave after handling it.
 func (c *Conn) newRequest(h header, payload []byte, shared *buffer.Shared) *Request {
 	r := requests.Get().(*Request)
 	r.Kind, r.Payload, r.shared = h.kind, payload, shared
 	r.conn, r.id, r.oneWay = c, h.id, h.flags&flagOneWay != 0
 	r.users.Store(1)
 	if !r.oneWay {
-		r.users.Add(1) // who answers
+		r.users.Add(1) // dropped by the reply
 	}
 	return r
 }
 
-// leave is what each user of the request does last.
+// leave drops a reference, and recycles the request after the last one.
 func (r *Request) leave() {
 	switch left := r.users.Add(-1); {
 	case left > 0:
@@ -53,26 +54,26 @@ func (r *Request) leave() {
 	requests.Put(r)
 }
 
-// Conn is the connection that the request came on.
+// Conn returns the connection on which the request arrived.
 func (r *Request) Conn() *Conn { return r.conn }
 
-// Reply answers a request, once. A one-way message takes no answer. head is
-// copied, data must never change again.
+// Reply sends the reply, and must be called at most once. It does nothing for a one-way message.
+// head is copied; data must never change again.
 func (r *Request) Reply(head, data []byte) {
 	conn := r.conn
 	r.reply(codeOK, head, part{data: data})
 	conn.out.send()
 }
 
-// ReplyLater is Reply at the end of the caller's turn (see package turn), with data of package
-// buffer or none, and gives it back.
+// ReplyLater is like Reply, but the next turn.End flushes the reply. data must be nil or come from
+// package buffer, to which it is returned.
 func (r *Request) ReplyLater(data []byte) {
 	conn := r.conn
 	r.reply(codeOK, nil, part{data: data, recycle: true})
 	turn.Later(&conn.out.later)
 }
 
-// Refuse answers a request with an error.
+// Refuse replies with an error.
 func (r *Request) Refuse(err error) {
 	text := err.Error()
 	var remote *remoteError
@@ -102,8 +103,8 @@ func (r *Request) reply(code Code, head []byte, data part) {
 	r.leave()
 }
 
-// Go works on the request in a goroutine of its connection, with a context
-// that ends with it. Its turn ends with the work.
+// Go runs work in a goroutine owned by the connection, and then calls turn.End. The context is
+// canceled when the connection ends.
 func (r *Request) Go(work func(ctx context.Context)) {
 	r.users.Add(1)
 	conn := r.conn

@@ -8,18 +8,16 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Stream names the stream on which a member that is brought up to date gets what
-// clients write, and what it pulls. The streams of other rounds and epochs have
-// ended.
+// Stream identifies the stream on which a syncing member receives client writes and pulled parts.
+// Streams of other rounds and epochs have ended.
 type Stream struct {
 	Copyset chunk.CopysetID
 	Epoch   chunk.Epoch
 	Round   uint64
 }
 
-// Survey asks the primary which chunks of a copyset it has behind After, in their order, and
-// what operations behind Trusted have changed in them. The answer names some of the next
-// chunks. It names none if there are no more.
+// Survey asks the primary for a copyset's next chunks after After, in order, and for the parts that
+// changed after Trusted. The reply is empty only if there are no more chunks.
 type Survey struct {
 	Stream
 	After   chunk.Ref
@@ -33,8 +31,7 @@ type DataBlocks struct {
 	Parts []chunk.Part
 }
 
-// Pulled tells the primary that the caller has, durably, everything that it
-// had to pull.
+// Pulled tells the primary that the caller has durably stored everything it had to pull.
 type Pulled struct {
 	Stream
 }
@@ -45,9 +42,8 @@ type Block struct {
 	Block uint8 // within the part
 }
 
-// Pull asks the primary to have a part of a layer copied to the caller. Has tells what the
-// caller has of the part. The reply is a u32: the number of bytes that are on their way, or 0
-// if the part is equal.
+// Pull asks the primary to send a part of a layer. Has describes the caller's version of the part.
+// The reply is a u32: the number of bytes sent on the stream, or 0 if the part is identical.
 //
 //	 0 u32 copyset
 //	 4 u64 epoch

@@ -8,33 +8,32 @@ import (
 	"time"
 )
 
-// Servers finds the metadata leader for a chunkserver or gateway. It knows the control
-// addresses of metadata servers: those that it began with, and those that a leader has named
-// last. Its methods may be called concurrently.
+// Servers finds the metadata leader for a chunkserver or gateway. It knows the configured control
+// addresses and those that a leader last announced. It is safe for concurrent use.
 type Servers struct {
 	first []string
 
 	mu    sync.Mutex
 	named []string
-	found string    // the leader that was found last
-	told  time.Time // when a log last said that there is no leader; zero since one was found
+	found string    // the last leader found
+	told  time.Time // when the missing leader was last logged; zero after finding one
 }
 
-// tellAgain is how often a log says that there is no leader, while there is none.
+// tellAgain is the interval between log messages about a missing leader.
 const tellAgain = time.Minute
 
-// NewServers begins with the addresses of some of the cluster's servers.
+// NewServers returns a Servers seeded with the addresses of some of the cluster's servers.
 func NewServers(addresses []string) *Servers { return &Servers{first: addresses} }
 
-// Learn takes in the servers that the leader has named.
+// Learn records the servers that the leader announced.
 func (s *Servers) Learn(h Heard) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.named = h.Servers
 }
 
-// Told returns the level at which a log is to say that there is no leader. A leader is looked
-// for again and again, which is worth a word only at first, and now and then.
+// Told returns the level at which to log a failed search for the leader: Info the first time and
+// once per minute, and Debug otherwise.
 func (s *Servers) Told(now time.Time) slog.Level {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -45,13 +44,12 @@ func (s *Servers) Told(now time.Time) slog.Level {
 	return slog.LevelInfo
 }
 
-// Seek calls one server after the other until call reports that it has found the leader, and
-// returns the error of that call. If a server refuses but names the leader, Seek calls that
-// one next. If no server is the leader, Seek returns all errors.
+// Seek calls each server in turn until call reports that it found the leader, and returns that
+// call's error. If a server redirects to the leader, Seek tries that address next. If no server is
+// the leader, it returns all errors.
 //
-// The leader that was found last has been lost since. It may stand still: a call to it then
-// takes long, while a new leader waits for those who had sessions with the old one. So Seek
-// calls it last, even if others name it.
+// Seek tries the previous leader last, even if redirected to it. That server may be stalled, and a
+// call to it would use up the time that a new leader allows for reconnecting.
 func (s *Servers) Seek(call func(address string) (found bool, err error)) (found bool, err error) {
 	s.mu.Lock()
 	lost := s.found

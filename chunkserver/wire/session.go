@@ -17,23 +17,22 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 )
 
-// version is that of the protocol; both ends must speak the same.
+// version is the protocol version. Both ends must match.
 const version = 3
 
-// helloTimeout bounds the exchange of greetings.
+// helloTimeout bounds the handshake.
 const helloTimeout = 5 * time.Second
 
-// Dialer opens the network connection below a Conn. Tests cut it.
+// Dialer opens the network connection for a Conn. Tests replace it to inject failures.
 type Dialer func(ctx context.Context, address string) (net.Conn, error)
 
-// DialTCP is the Dialer of networks that are trusted.
+// DialTCP is a Dialer without TLS, for trusted networks.
 func DialTCP(ctx context.Context, address string) (net.Conn, error) {
 	var d net.Dialer
 	return d.DialContext(ctx, "tcp", address)
 }
 
-// To returns a Dialer that is d for peers of one role. Where connections are secured, it
-// refuses others that listen at the address.
+// To returns a Dialer that, on TLS connections, rejects a peer whose certificate is not for role.
 func (d Dialer) To(role Role) Dialer {
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		nc, err := d(ctx, address)
@@ -48,7 +47,7 @@ func (d Dialer) To(role Role) Dialer {
 	}
 }
 
-// Dial connects and introduces the caller. h receives what the peer asks.
+// Dial connects and performs the handshake. h handles the peer's requests.
 func Dial(ctx context.Context, dial Dialer, address string, hello Hello, h Handler) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
@@ -65,10 +64,10 @@ func Dial(ctx context.Context, dial Dialer, address string, hello Hello, h Handl
 	hello.Version = version
 	if err := greet(nc, in, hello); err != nil {
 		nc.Close()
-		return nil, fmt.Errorf("greet %s: %w", address, err)
+		return nil, fmt.Errorf("handshake with %s: %w", address, err)
 	}
 	if !stop() {
-		return nil, fmt.Errorf("%w: greet %s: %w", ErrUnavailable, address, ctx.Err())
+		return nil, fmt.Errorf("%w: handshake with %s: %w", ErrUnavailable, address, ctx.Err())
 	}
 	c := newConn(nc, in)
 	c.start(h)
@@ -89,35 +88,35 @@ func greet(nc net.Conn, in *reader, hello Hello) error {
 	case err != nil:
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	case h.kind != KindHello || h.flags != flagReply:
-		return fmt.Errorf("%w: answered with a frame of kind %d, flags %d", chunk.ErrInvalid, h.kind, h.flags)
+		return fmt.Errorf("%w: unexpected reply frame of kind %d, flags %d", chunk.ErrInvalid, h.kind, h.flags)
 	case h.code != codeOK:
 		return errorOf(h.code, text)
 	}
 	return nil
 }
 
-// Server welcomes connections.
+// Server accepts connections.
 type Server struct {
-	// Accept decides on a greeting: it returns who handles the connection,
-	// or why it is refused. The session's older connection is gone by then.
+	// Accept returns the handler for a new connection, or an error to reject it. The session's
+	// previous connection is closed by then.
 	Accept func(*Conn, Hello) (Handler, error)
 	Log    *slog.Logger
 
 	mu       sync.Mutex
 	sessions map[string]*session
-	conns    map[net.Conn]struct{} // every open one
+	conns    map[net.Conn]struct{} // all open connections
 }
 
-// session is what connections with the same Hello.Session share.
+// session is the state shared by connections with the same Hello.Session.
 type session struct {
 	users int // connections being served; guarded by Server.mu
 
-	mu     sync.Mutex // held while a connection takes over
+	mu     sync.Mutex // held while a connection replaces the previous one
 	latest *Conn
 }
 
-// Serve accepts connections until ctx ends or a listener breaks. Then it closes all listeners,
-// in their order, and all connections. It returns when nothing runs any more.
+// Serve accepts connections until ctx is canceled or a listener fails. It then closes the
+// listeners, in order, and all connections, and waits for their goroutines.
 func (s *Server) Serve(ctx context.Context, listeners ...net.Listener) error {
 	s.mu.Lock()
 	s.sessions = make(map[string]*session)
@@ -145,7 +144,7 @@ func (s *Server) Serve(ctx context.Context, listeners ...net.Listener) error {
 	return err
 }
 
-// accept has connections served until ctx ends or the listener breaks.
+// accept serves connections until ctx is canceled or the listener fails.
 func (s *Server) accept(ctx context.Context, ln net.Listener, running *sync.WaitGroup) error {
 	for {
 		nc, err := ln.Accept()
@@ -153,7 +152,7 @@ func (s *Server) accept(ctx context.Context, ln net.Listener, running *sync.Wait
 		case err == nil:
 		case ctx.Err() != nil:
 			return nil
-		case passing(err):
+		case temporary(err):
 			time.Sleep(acceptPause)
 			continue
 		default:
@@ -166,12 +165,12 @@ func (s *Server) accept(ctx context.Context, ln net.Listener, running *sync.Wait
 	}
 }
 
-// acceptPause is how long to wait when there is no room for a connection.
+// acceptPause is the delay after a temporary accept error.
 const acceptPause = 20 * time.Millisecond
 
-// passing reports whether a failure to accept a connection says nothing about
-// the next: the caller has given up, or the machine is short of something.
-func passing(err error) bool {
+// temporary reports whether an accept error is temporary: the client aborted, or the machine is short
+// of file descriptors or memory.
+func temporary(err error) bool {
 	for _, e := range []error{unix.ECONNABORTED, unix.EMFILE, unix.ENFILE, unix.ENOBUFS, unix.ENOMEM} {
 		if errors.Is(err, e) {
 			return true
@@ -180,7 +179,7 @@ func passing(err error) bool {
 	return false
 }
 
-// serve runs one connection from its greeting to its end.
+// serve runs one connection from handshake to close.
 func (s *Server) serve(nc net.Conn) {
 	defer func() {
 		nc.Close()
@@ -189,7 +188,7 @@ func (s *Server) serve(nc net.Conn) {
 		s.mu.Unlock()
 	}()
 	if err := prepare(nc); err != nil {
-		s.Log.Debug("connection that ended at once", "peer", nc.RemoteAddr().String(), "err", err)
+		s.Log.Debug("connection closed before the handshake", "peer", nc.RemoteAddr().String(), "err", err)
 		return
 	}
 	nc.SetDeadline(time.Now().Add(helloTimeout))
@@ -197,11 +196,11 @@ func (s *Server) serve(nc net.Conn) {
 	c := newConn(nc, in)
 	hello, err := readHello(in)
 	if err != nil {
-		s.Log.Debug("connection without a greeting", "peer", nc.RemoteAddr().String(), "err", err)
+		s.Log.Debug("invalid handshake", "peer", nc.RemoteAddr().String(), "err", err)
 		return
 	}
 	if err := identity.Expect(nc, hello.Role); err != nil {
-		s.Log.Warn("caller is not who it says", "err", err)
+		s.Log.Warn("caller's certificate does not match its role", "err", err)
 		return
 	}
 	sess := s.join(hello.Session)
@@ -240,8 +239,8 @@ func readHello(in *reader) (Hello, error) {
 	if err != nil {
 		return Hello{}, err
 	}
-	if Kind(b[4]) != KindHello || b[2] != 0 || b[3] != 0 { // a greeting is below 64 KiB
-		return Hello{}, fmt.Errorf("%w: not a greeting: % x", chunk.ErrInvalid, b)
+	if Kind(b[4]) != KindHello || b[2] != 0 || b[3] != 0 { // a Hello is smaller than 64 KiB
+		return Hello{}, fmt.Errorf("%w: not a handshake: % x", chunk.ErrInvalid, b)
 	}
 	_, body, err := in.readFrame()
 	if err != nil {
@@ -249,7 +248,7 @@ func readHello(in *reader) (Hello, error) {
 	}
 	var hello Hello
 	if err := json.Unmarshal(body, &hello); err != nil {
-		return Hello{}, fmt.Errorf("%w: greeting: %w", chunk.ErrInvalid, err)
+		return Hello{}, fmt.Errorf("%w: handshake: %w", chunk.ErrInvalid, err)
 	}
 	return hello, nil
 }
@@ -257,10 +256,10 @@ func readHello(in *reader) (Hello, error) {
 // welcome makes c the connection of its session and starts it.
 func (s *Server) welcome(sess *session, c *Conn, hello Hello) error {
 	if hello.Version != version {
-		return fmt.Errorf("%w: protocol version %d, this is %d", chunk.ErrInvalid, hello.Version, version)
+		return fmt.Errorf("%w: caller uses protocol version %d, this process uses %d", chunk.ErrInvalid, hello.Version, version)
 	}
 	if hello.Session == "" {
-		return fmt.Errorf("%w: greeting without a session", chunk.ErrInvalid)
+		return fmt.Errorf("%w: handshake has no session", chunk.ErrInvalid)
 	}
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
@@ -268,7 +267,7 @@ func (s *Server) welcome(sess *session, c *Conn, hello Hello) error {
 		sess.latest.Close()
 		sess.latest = nil
 	}
-	// Ahead of whatever Accept lets others ask on c. It is sent by start.
+	// Queue the reply ahead of any request that Accept causes on c. start sends it.
 	c.out.enqueue(header{kind: KindHello, flags: flagReply}, nil, part{})
 	h, err := s.Accept(c, hello)
 	if err != nil {

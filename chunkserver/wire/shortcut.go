@@ -2,24 +2,25 @@ package wire
 
 import "github.com/localsnap/localsnap/chunkserver/buffer"
 
-// Shortcut has the reads of c pass the socket by, as the server at its other end is in this process.
-// Their callers then call the server's Handler themselves, which must not wait for a read, and get
-// the memory that it has read into. That spares a third of the time of a small read from the cache.
+// Shortcut makes reads on c bypass the socket, for a server s in the same process. The reading
+// goroutine calls the server's Handler directly, which must not block on a read, and receives its
+// buffer without a copy. This saves a third of the latency of a small cached read.
 //
-// All else stays with the socket: who is who, the end of the connection, and operations, whose
-// Handler may have to wait for the disk. session is that of c's greeting. Nobody may use c yet.
+// Everything else still uses the socket: authentication, connection teardown, and operations, whose
+// Handler may wait for the disk. session is the one in c's Hello. Shortcut must be called before c
+// is used.
 func (c *Conn) Shortcut(s *Server, session string) {
 	s.mu.Lock()
 	sess := s.sessions[session]
 	s.mu.Unlock()
-	if sess != nil { // else the connection has ended
+	if sess != nil { // nil if the connection has ended
 		sess.mu.Lock()
 		defer sess.mu.Unlock()
 		c.twin = sess.latest
 	}
 }
 
-// handOver has the twin handle a read, unless that would have to wait. It reports whether it has.
+// handOver passes a read to the twin's handler. It returns false if that would block.
 func (c *Conn) handOver(id uint64, head []byte) bool {
 	t := c.twin
 	if !t.handling.TryLock() {
@@ -38,7 +39,7 @@ func (c *Conn) handOver(id uint64, head []byte) bool {
 	return true
 }
 
-// handBack answers a read that was handed over, with memory of package buffer.
+// handBack completes a read that was handed over. The payload comes from package buffer.
 func (c *Conn) handBack(h header, head []byte, data part) {
 	payload := data.data
 	if !data.recycle {

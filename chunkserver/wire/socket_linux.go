@@ -7,19 +7,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// silence is how long a peer's host may say nothing, neither to what was sent
-// nor to a probe, before the connection is given up. Without it a connection
-// to a host that lost its power lingers for a quarter of an hour, and one
-// across a link that was cut comes back only minutes after the link.
+// silence is how long a peer's host may leave data or keepalive probes unacknowledged before the
+// connection is closed. With the defaults, a connection to a powered-off host lingers for 15
+// minutes, and one across a failed link recovers minutes after the link.
 const silence = 10 * time.Second
 
-// nearBuffer is how much a Unix socket is to hold that its peer has not read. The kernel may
-// allow less. By default a megabyte goes through in so many parts that sender and receiver
-// spend a quarter more time on waking each other.
+// nearBuffer is the send buffer size for Unix sockets; the kernel may grant less. With the default
+// size a megabyte takes so many writes that both ends spend 25% more time on wakeups.
 const nearBuffer = 4 << 20
 
-// prepare bounds the silence of a TCP connection's peer, and has a connection within this
-// machine take large messages at once.
+// prepare sets keepalive and TCP_USER_TIMEOUT on a TCP connection, or the send buffer size on a
+// Unix socket.
 func prepare(nc net.Conn) error {
 	if secured, ok := nc.(interface{ NetConn() net.Conn }); ok {
 		nc = secured.NetConn()

@@ -5,31 +5,31 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/space"
 )
 
-// Space asks which volumes have altered, and what some volumes take in the copysets that are
-// named: in those that the chunkserver keeps for the figures, as all copies are equal.
+// Space asks which volumes have changed, and how much space some volumes use in the listed
+// copysets. All replicas are identical, so the leader queries one chunkserver per copyset.
 type Space struct {
-	Since    uint64 // as an earlier Spaced has it; 0 at first
+	Since    uint64 // Spaced.As of the previous reply, or 0
 	Pool     int    // number of copysets
 	Copysets []chunk.CopysetID
 	Volumes  []SpaceOf `json:",omitempty"`
-	From     uint32    `json:",omitempty"` // chunk of the first of Volumes to begin with
+	From     uint32    `json:",omitempty"` // first chunk to measure in Volumes[0]
 }
 
-// SpaceOf names a volume whose space is asked for.
+// SpaceOf identifies a volume to measure.
 type SpaceOf struct {
 	ID, Root  chunk.VolumeID
 	Turns     []space.Turn `json:",omitempty"`
-	UpTo      chunk.Seq    // up to which Turns is complete
+	UpTo      chunk.Seq    // Turns is complete up to here
 	Relatives bool         `json:",omitempty"` // others may share files with it
 }
 
-// Spaced answers Space.
+// Spaced is the reply to Space.
 type Spaced struct {
 	As      uint64
-	Altered []chunk.VolumeID `json:",omitempty"` // since the answer that Space.Since is of
+	Altered []chunk.VolumeID `json:",omitempty"` // volumes changed since Space.Since
 
-	// Lives has the encoded space.Lives of the first of Space.Volumes. Unless Next is 0 the last
-	// of them is not complete, and goes on with the chunk Next.
+	// Lives has the encoded space.Lives for a prefix of Space.Volumes. If Next is not 0, the last
+	// one is incomplete and continues at chunk Next.
 	Lives [][]byte `json:",omitempty"`
 	Next  uint32   `json:",omitempty"`
 }
