@@ -12,18 +12,17 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Admit decides on a chunkserver that wants to be taken in: it returns what makes it known, or the
-// stranger that it remains. cluster is what its store is of; empty if of none yet.
+// Admit returns the command that registers a chunkserver, or a Stranger if it is rejected. cluster
+// is the ID recorded in its store, and is empty for a new store.
 //
-// Nobody is taken in whose store is of another cluster, whatever it has in common with one of this:
-// nothing of it may be counted, or dropped. Nor is one that is not known, and has copies from before
-// the last revival: it would have to drop them when copysets have gone on from others, though they
-// may reach further.
+// A store of another cluster is always rejected, even if its IDs match ours: its data must be
+// neither counted nor dropped. So is an unknown store with replicas from before the last metadata
+// restore. It would have to drop them, although they may hold writes that the others lack.
 //
-// While copysets look for their copies, all that may have some are awaited: one that has any, or
-// has been of the cluster before and is not known any more. Whoever counted the chunkservers has
-// counted it. One of an older version, which says neither, does not count: it may be an empty
-// newcomer, and copysets would go on without the one that was meant.
+// While copysets are locating their replicas, the leader awaits every chunkserver that may have
+// some: one that reports replicas, or that belonged to this cluster and is no longer known. The
+// operator's count includes both. An older version reports neither and does not count, because an
+// empty newcomer could otherwise stand in for the expected chunkserver.
 func Admit(state *fsm.State, cluster string, store uuid.UUID, said wire.Register) (fsm.RegisterChunkserver, *Stranger) {
 	known := slices.ContainsFunc(state.Chunkservers(), func(cs fsm.Chunkserver) bool { return cs.Store == store })
 	var past wire.Past
@@ -41,40 +40,39 @@ func Admit(state *fsm.State, cluster string, store uuid.UUID, said wire.Register
 	}, nil
 }
 
-// Stranger is a chunkserver that is not taken in.
+// Stranger is a chunkserver that was denied admission.
 type Stranger struct {
 	Address string
-	Copies  int    // of copysets
-	Cluster string // that its directory is of; empty if of this one
+	Copies  int    // number of replicas that it holds
+	Cluster string // ID of its cluster; empty if it is this one
 }
 
-// Refusal is what it is told.
+// Refusal returns the error to send to the chunkserver.
 func (s *Stranger) Refusal() error {
 	if s.Cluster != "" {
-		return fmt.Errorf("%w: its directory is of cluster %s. Nothing in it is touched", wire.ErrForeign, s.Cluster)
+		return fmt.Errorf("%w: the data directory belongs to cluster %s and is left untouched", wire.ErrForeign, s.Cluster)
 	}
-	return fmt.Errorf("%w: that was restored and has gone on without this chunkserver, whose copies may have writes that are lost elsewhere. "+
-		"Nothing in its directory is touched: docs/disaster-recovery.md says how to decide what becomes of it", wire.ErrForeign)
+	return fmt.Errorf("%w: the cluster was restored and resumed without this chunkserver, whose replicas may hold writes that are lost elsewhere. "+
+		"Its directory is left untouched: see docs/disaster-recovery.md", wire.ErrForeign)
 }
 
-// A call is when a stranger wanted to be taken in last.
+// A call is a stranger's latest registration attempt.
 type call struct {
 	Stranger
 	at time.Time
 }
 
-// callAgain is more than a stranger takes to try again.
+// callAgain is longer than a stranger's retry interval.
 const callAgain = 10 * time.Second
 
-// Refuse remembers a stranger for those who have to decide what becomes of it, and reports whether
-// that is news.
+// Refuse records a stranger for the operator, and reports whether it is new or has changed.
 func (f *Fleet) Refuse(now time.Time, s Stranger) (news bool) {
 	news = f.strangers[s.Address].Stranger != s
 	f.strangers[s.Address] = call{s, now}
 	return news
 }
 
-// Strangers returns those that still want to be taken in, in the order of their addresses.
+// Strangers returns the rejected chunkservers that are still retrying, sorted by address.
 func (f *Fleet) Strangers(now time.Time) (strangers []Stranger) {
 	for address, last := range f.strangers {
 		if now.Sub(last.at) > callAgain {

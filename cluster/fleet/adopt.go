@@ -13,13 +13,12 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// After a state was revived (see fsm.Revive) nobody knows who has which copies
-// but the chunkservers themselves. When all are there that may have some, each copyset
-// goes on from the latest of its copies.
+// After a metadata restore (see fsm.Revive), only the chunkservers know where the replicas are.
+// Once all that may hold any are connected, each copyset resumes from its most recent replica.
 
-// Seek refuses to go on while a chunkserver is away that may have copies, or while there
-// are fewer of those than there are to be. If the state is outdone by what chunkservers have
-// promised (see fsm.State.Outdone), it is to go on beyond that first.
+// Seek returns an error while a chunkserver that may hold replicas is down, or fewer than expected
+// have registered. outdone means that chunkservers have promised epochs that the restored metadata
+// could reuse (see fsm.State.Outdone). The caller must then first advance its counters past beyond.
 func (f *Fleet) Seek(state *fsm.State) (outdone bool, beyond chunk.Epoch, err error) {
 	_, awaited := state.Seeking(fsm.DefaultPool)
 	if err := f.complete(state.Chunkservers(), awaited); err != nil || state.Settled() {
@@ -47,16 +46,16 @@ func (f *Fleet) complete(known []fsm.Chunkserver, awaited int) error {
 	}
 	switch {
 	case len(away) > 0:
-		return fmt.Errorf("chunkservers that may have the latest copies are away: %s", strings.Join(away, ", "))
+		return fmt.Errorf("chunkservers that may hold the latest replicas are down: %s", strings.Join(away, ", "))
 	case with < awaited:
-		return fmt.Errorf("%d of %d chunkservers with copies have registered", with, awaited)
+		return fmt.Errorf("%d of %d chunkservers with replicas have registered", with, awaited)
 	}
 	return nil
 }
 
-// Adopt gives copysets that have no members those that have their copies, which have all
-// promised to refuse what was before. The error tells for which ones there are none. If
-// all who are missing were given up as lost, the best copies that are left will do.
+// Adopt builds configurations for orphaned copysets from their sealed replicas. The error lists the
+// copysets without a usable one. If lost is set, the operator has declared all missing chunkservers
+// lost, and the best remaining replicas are accepted.
 func (f *Fleet) Adopt(orphans []chunk.Copyset, found map[chunk.CopysetID]map[chunk.Member]wire.Sealed, lost bool) (next []chunk.Copyset, err error) {
 	var failures []error
 	for _, config := range orphans {
@@ -70,22 +69,23 @@ func (f *Fleet) Adopt(orphans []chunk.Copyset, found map[chunk.CopysetID]map[chu
 	return next, errors.Join(failures...)
 }
 
-// assemble makes a configuration of the copies that were found. One that is whole has
-// everything that was acknowledged in the epochs through which it was in sync, and equal ends
-// are of equal histories. So those that are whole and reach furthest are in sync; the others
-// are brought up to date. What counts is the history, not in which epoch a copy was in sync last:
-// that is also said of one whose disk has forgotten something, and then of the shortest.
+// assemble builds a configuration from the replicas found. A whole replica has every write
+// acknowledged in the epochs through which it was in sync, and histories with equal ends are equal.
+// So the whole replicas with the longest history become in sync, and the others are resynced. The
+// history decides, not the last in-sync epoch: a replica whose disk lost writes can have the latest
+// such epoch and the shortest history.
 //
-// A part that has an entry of a later epoch than any whole copy was in sync in shows that somebody
-// else was, with writes that may have been acknowledged: all who are in sync know of an epoch
-// before it has entries. That is reason to wait, unless all who are missing were given up.
+// If an incomplete replica has an entry from an epoch later than any in which a whole replica was
+// in sync, then some other member was in sync then and may hold acknowledged writes. (All in-sync
+// members record an epoch before it has entries.) The copyset waits for that member unless lost is
+// set.
 func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies int, lost bool) (chunk.Copyset, error) {
 	by := func(a, b chunk.Member) int {
 		return cmp.Or(compareCopies(found[b], found[a]), cmp.Compare(a.Chunkserver, b.Chunkserver))
 	}
 	members := slices.SortedFunc(maps.Keys(found), by)
 	if len(members) == 0 || !found[members[0]].Whole && !lost {
-		return config, fmt.Errorf("no chunkserver that is connected has a whole copy of copyset %d", config.ID)
+		return config, fmt.Errorf("no connected chunkserver has a complete replica of copyset %d", config.ID)
 	}
 	latest, inSync, through := found[members[0]], 0, chunk.Epoch(0)
 	for _, end := range found {
@@ -100,7 +100,7 @@ func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies i
 			m.State = chunk.InSync
 			inSync++
 		case end.Epoch > through && !lost:
-			return config, fmt.Errorf("chunkserver %d has a part of copyset %d that is later than any whole copy", m.Chunkserver, config.ID)
+			return config, fmt.Errorf("chunkserver %d has a partial replica of copyset %d that is newer than any complete one", m.Chunkserver, config.ID)
 		default:
 			m.State = chunk.Syncing
 		}
@@ -112,8 +112,8 @@ func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies i
 	}, nil
 }
 
-// compareCopies orders copies by what they are good for: one that is whole is
-// better than one that is not, and then the one that reaches further.
+// compareCopies orders replicas from worst to best: first by whether they are whole, then by the
+// end of their history.
 func compareCopies(a, b wire.Sealed) int {
 	if a.Whole != b.Whole {
 		return count(a.Whole) - count(b.Whole)

@@ -29,7 +29,7 @@ var decisions = []string{
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
-	"decide.go: if *m = o.mend(config, *m); second == nil || m.State != chunk.Out {": "of four members seldom one contradicts itself: not all runs of 20,000 have that",
+	"decide.go: if *m = o.nextState(config, *m); second == nil || m.State != chunk.Out {": "of four members seldom one contradicts itself: not all runs of 20,000 have that",
 
 	"errand.go: if len(fences) > 0 {": "nobody has a volume before there are copysets",
 	"errand.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // else it didn't have to wait any more": "nobody wants a volume whose errand waits for its turn",

@@ -8,22 +8,21 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// The state's clock is advanced after each tickPeriod, but so often at least while a
-// chunkserver that is away is waited for. A leader that is replaced loses the time since
-// then, however long chunkservers may stay away.
+// The metadata clock is advanced every tickPeriod, and at least ticks times per ReplaceAfter. A
+// leader failover loses only the time since the last tick.
 const (
 	tickPeriod = 10 * time.Second
 	ticks      = 60
 )
 
-// clock is a leader's reading of the state's clock (see fsm.Tick): what that showed
-// when the leader began to count, and how long this process has run since.
+// clock is a leader's reading of the metadata clock (see fsm.Tick): a base value, plus the time
+// that this process has run since.
 type clock struct {
-	shown uint64        // microseconds; 0: the state has none yet
-	ran   time.Duration // as of then
+	shown uint64        // microseconds; 0 if the metadata has no clock yet
+	ran   time.Duration // this process's run time when shown was read
 }
 
-// Clock reads the state's clock, in microseconds; 0 if the state has none yet.
+// Clock returns the metadata clock in microseconds, or 0 if the metadata has none yet.
 func (f *Fleet) Clock(now time.Time) uint64 {
 	if f.clock.shown == 0 {
 		return 0
@@ -31,8 +30,8 @@ func (f *Fleet) Clock(now time.Time) uint64 {
 	return f.clock.shown + uint64((f.Ran(now) - f.clock.ran).Microseconds())
 }
 
-// Tick has the state keep the time, and who is away, for the leaders to come, if that is
-// due.
+// Tick returns the command that persists the clock and the set of down chunkservers for future
+// leaders, and whether it is due.
 func (f *Fleet) Tick(now time.Time) (next fsm.Tick, due bool) {
 	if next.Clock = f.Clock(now); next.Clock == 0 {
 		return next, false
@@ -41,7 +40,7 @@ func (f *Fleet) Tick(now time.Time) (next fsm.Tick, due bool) {
 	seen := f.look(now)
 	for _, id := range slices.Sorted(maps.Keys(f.chunkservers)) {
 		before := f.chunkservers[id].Away != 0
-		away := seen[id].standing == failed || seen[id].standing == absent && before // who may be back any moment is as before
+		away := seen[id].standing == failed || seen[id].standing == absent && before // an absent one keeps its previous status
 		if away {
 			next.Away = append(next.Away, id)
 		}

@@ -10,84 +10,82 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// outlook is what is known of the cluster besides its state: what decisions on
-// copysets are made on. Nothing of it needs to be right for data to be safe.
+// outlook is the input for decisions, apart from the configurations. Errors in it cannot endanger
+// data.
 type outlook struct {
-	copies int // that each copyset is to have
+	copies int // replicas per copyset
 
 	chunkservers map[chunk.ChunkserverID]sighting
 
-	// reports is what primaries have told last about the members of their
-	// copysets.
+	// reports has the latest report of each copyset's primary.
 	reports map[chunk.CopysetID]wire.Report
 
-	// suspects are copies that are not what their chunkservers acknowledged.
+	// suspects are replicas that contradict their own acknowledgments.
 	suspects map[copyID]chunk.Epoch
 
-	// refused are copies for which chunkservers had no room lately.
+	// refused are replicas that recently did not fit.
 	refused map[copyID]bool
 }
 
-// equal reports whether the same would be decided.
+// equal reports whether two outlooks lead to the same decisions.
 func (o *outlook) equal(p *outlook) bool {
 	return o.copies == p.copies && maps.EqualFunc(o.chunkservers, p.chunkservers, sighting.equal) &&
 		maps.EqualFunc(o.reports, p.reports, wire.Report.Equal) && maps.Equal(o.suspects, p.suspects) && maps.Equal(o.refused, p.refused)
 }
 
-// sighting is how a chunkserver was last seen. The zero value is one that is
-// not connected, or silent, but may be back any moment.
+// sighting is the last known status of a chunkserver. The zero value is one that is disconnected or
+// silent, but has not failed yet.
 type sighting struct {
-	standing    standing
-	incarnation chunk.Incarnation     // of the connected process
-	misses      []chunk.ChunkserverID // others that it can't reach
-	severed     []chunk.ChunkserverID // those of them that it has not reached for long
-	full        bool                  // nothing more can be written there
-	crowded     []chunk.CopysetID     // for what its copies of these lack there is no room
-	cramped     []chunk.CopysetID     // but there is some for these of them if none is to be spared
-	resting     bool                  // it could not keep up lately
-	slow        bool                  // it has failed to keep up again and again
-	away        bool                  // failed, and for so long that others shall have its copies
-	draining    bool                  // it is to leave
-	roomy       bool                  // there is room for copies that others have, too
-	host, zone  string                // where it is (see fsm.Chunkserver); empty: not known
+	standing        standing
+	incarnation     chunk.Incarnation     // of the connected process
+	misses          []chunk.ChunkserverID // peers that it cannot reach
+	severed         []chunk.ChunkserverID // those of misses that have been unreachable for long
+	full            bool                  // it accepts no more writes
+	crowded         []chunk.CopysetID     // copysets whose resync does not fit
+	cramped         []chunk.CopysetID     // those of crowded that fit without headroom
+	resting         bool                  // in backoff after lagging
+	slow            bool                  // it has lagged repeatedly
+	away            bool                  // down long enough to be replaced
+	draining        bool                  // an operator is removing its replicas
+	acceptsReplicas bool                  // it has space for optional moves
+	host, zone      string                // failure domains (see fsm.Chunkserver); empty if unknown
 }
 
 func (s sighting) equal(o sighting) bool {
 	return s.standing == o.standing && s.incarnation == o.incarnation &&
 		slices.Equal(s.misses, o.misses) && slices.Equal(s.severed, o.severed) && slices.Equal(s.crowded, o.crowded) && slices.Equal(s.cramped, o.cramped) &&
-		s.full == o.full && s.resting == o.resting && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.roomy == o.roomy &&
+		s.full == o.full && s.resting == o.resting && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.acceptsReplicas == o.acceptsReplicas &&
 		s.host == o.host && s.zone == o.zone
 }
 
-// holds reports whether there is room for a copy that is to be brought up to date.
+// holds reports whether a resync of the copyset fits.
 func (s sighting) holds(id chunk.CopysetID) bool { return !s.full && !slices.Contains(s.crowded, id) }
 
-// squeezes reports whether there is some if none is to be spared, as far as is known. A full disk
-// may have that of what others have purged.
+// squeezes reports whether a resync may fit without headroom. Even a full disk may qualify, once it
+// frees its stale blocks.
 func (s sighting) squeezes(id chunk.CopysetID) bool {
 	return !slices.Contains(s.crowded, id) || slices.Contains(s.cramped, id)
 }
 
-// standing is what can be counted on of a chunkserver.
+// standing is a chunkserver's availability.
 type standing uint8
 
 const (
-	absent  standing = iota // not connected, or silent
-	present                 // connected, and heard of
-	failed                  // silent for too long, or its process is gone
+	absent  standing = iota // disconnected or briefly silent
+	present                 // connected and sending heartbeats
+	failed                  // silent for too long, or its process is dead
 )
 
-// decide works out the next configuration of a copyset, whose epoch plan sets. It is
-// ok if it differs from the present one, has enough members in sync, and a primary
-// that is there.
+// decide computes the next configuration of a copyset, except for the epoch, which plan sets. ok is
+// true if it differs from the current one, has enough in-sync members, and its primary is present.
+// The rules are:
 //
-//   - Members that contradict themselves are out, before anything else.
-//   - Members that have failed are out.
-//   - The primary is one of those that most others reach. They need not reach each other.
-//   - Members in sync that hold it up are out, if enough others are left, or will be.
-//   - A member that was restarted is named with its new incarnation: until then it
-//     takes part in nothing.
-//   - Members that are not in sync are brought up to date.
+//   - Suspects are taken out first.
+//   - Failed members are taken out.
+//   - The primary is a member that reaches the most others. Those need not reach each other.
+//   - In-sync members that stall the primary are taken out, if enough others remain or will.
+//   - A restarted member is listed with its new incarnation. Until then it does not participate.
+//   - Members that are not in sync are resynced.
 func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if next, ok = o.expel(config); ok {
 		return next, true
@@ -95,7 +93,7 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	next = config
 	next.Members = make([]chunk.Member, len(config.Members))
 	for i, m := range config.Members {
-		next.Members[i] = o.mend(config, m)
+		next.Members[i] = o.nextState(config, m)
 	}
 	next.Primary = o.successor(next)
 	parted := o.relieve(&next)
@@ -105,19 +103,19 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 			m.Incarnation = seen.incarnation
 		}
 	}
-	next.Primary = o.successor(next) // another one if it held itself up
+	next.Primary = o.successor(next) // changes if the primary itself was taken out
 	changed := next.Primary != config.Primary || !slices.Equal(next.Members, config.Members)
 	return next, changed && (parted || whole(next) >= least(config)) && o.chunkservers[next.Primary].standing == present
 }
 
-// least is how many members must be in sync in the next configuration, unless the
-// last two are parted (see part).
+// least returns how many members must be in sync in the next configuration, unless the last two are
+// separated (see part).
 func least(config chunk.Copyset) int { return min(fsm.MinInSync, whole(config)) }
 
-// expel has a member in sync be out that contradicts itself, as soon as another one is
-// there that nobody contradicts, which has all that was acknowledged. Before that
-// nothing is served, not even to readers. If only one is left in sync, fsm.Reconfigure
-// wants somebody to be syncing: that may be one that is away, and is out again next.
+// expel takes a suspect in-sync member out, as soon as a consistent one is present, which has every
+// acknowledged write. Until then the copyset serves nothing, not even reads. If only one in-sync
+// member remains, fsm.Reconfigure requires a syncing one. That may be a member that is down, which
+// the next decision takes out again.
 func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	r, members := o.reports[config.ID], InSync(config)
 	contradicted := func(m chunk.Member) bool {
@@ -133,13 +131,13 @@ func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	next = config
 	next.Members = slices.Clone(config.Members)
 	next.Member(members[i].Chunkserver).State = chunk.Out
-	var second *chunk.Member // who is most likely to be
+	var second *chunk.Member // best candidate for the second replica
 	for j := range next.Members {
 		m := &next.Members[j]
 		if config.Members[j].State == chunk.InSync {
 			continue
 		}
-		if *m = o.mend(config, *m); second == nil || m.State != chunk.Out {
+		if *m = o.nextState(config, *m); second == nil || m.State != chunk.Out {
 			second = m
 		}
 	}
@@ -153,9 +151,8 @@ func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	return next, o.chunkservers[next.Primary].standing == present
 }
 
-// spares reports whether a suspect is kept as it is. If the only copy in sync fails, it
-// may be the best that is left: so another one is brought up to date first, if any can
-// be.
+// spares reports whether a suspect's data must be preserved for now. If the only in-sync replica
+// fails, the suspect may be the best one left, so another member is resynced first if possible.
 func (o *outlook) spares(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	suspected := func(id chunk.ChunkserverID) bool {
 		_, found := o.suspects[copyID{config.ID, id}]
@@ -163,12 +160,12 @@ func (o *outlook) spares(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	}
 	return suspected(id) && whole(config) < fsm.MinInSync && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 		seen := o.chunkservers[m.Chunkserver]
-		return m.State != chunk.InSync && !suspected(m.Chunkserver) && seen.standing != failed && seen.holds(config.ID) && !seen.resting && !o.apart(config.Primary, m.Chunkserver)
+		return m.State != chunk.InSync && !suspected(m.Chunkserver) && seen.standing != failed && seen.holds(config.ID) && !seen.resting && !o.partitioned(config.Primary, m.Chunkserver)
 	})
 }
 
-// short reports whether writes wait for another copy, as too few members in sync are there that
-// reach the primary.
+// short reports whether writes are blocked because too few in-sync members are up and reach the
+// primary.
 func (o *outlook) short(config chunk.Copyset) bool {
 	there := 0
 	for _, m := range config.Members {
@@ -177,12 +174,12 @@ func (o *outlook) short(config chunk.Copyset) bool {
 	return there < fsm.MinInSync
 }
 
-// mend returns what a member is next. One that is out, is there and has room is
-// brought up to date, and is in sync when the primary says so.
-func (o *outlook) mend(config chunk.Copyset, m chunk.Member) chunk.Member {
+// nextState returns a member's next state. An out member that is present and has space starts
+// syncing, and becomes in sync when the primary reports it.
+func (o *outlook) nextState(config chunk.Copyset, m chunk.Member) chunk.Member {
 	seen := o.chunkservers[m.Chunkserver]
 	room := seen.holds(config.ID) || m.State == chunk.Syncing && seen.squeezes(config.ID) && o.short(config)
-	there := seen.standing == present && room && !o.apart(config.Primary, m.Chunkserver)
+	there := seen.standing == present && room && !o.partitioned(config.Primary, m.Chunkserver)
 	rests := seen.resting || o.refuses(m.Chunkserver, config.ID) && !o.short(config)
 	switch {
 	case seen.standing == failed:
@@ -199,19 +196,21 @@ func (o *outlook) mend(config chunk.Copyset, m chunk.Member) chunk.Member {
 	return m
 }
 
-// relieve has members in sync be out that are full, that lag, or that the primary
-// can't reach. If the others don't suffice, it would be no use: a primary can't begin before
-// it has heard what they have. But when it has not reached them for as long as one may be
-// away, it goes on alone if there is somebody whom it can bring up to date then. Nothing is
-// acknowledged before that is done.
+// relieve takes out in-sync members that are full, lagging or unreachable from the primary. If too
+// few would remain, it leaves them in: a primary cannot start before all in-sync members have
+// replied, and cannot accept writes alone.
+//
+// The exception is a partition that has lasted for ReplaceAfter. The primary then continues alone
+// if it can resync another member, and relieve returns true. No write is acknowledged until that
+// resync completes.
 func (o *outlook) relieve(config *chunk.Copyset) (parted bool) {
 	hampers := func(m chunk.Member) bool {
-		return o.chunkservers[m.Chunkserver].full || o.lags(*config, m.Chunkserver) || o.apart(config.Primary, m.Chunkserver)
+		return o.chunkservers[m.Chunkserver].full || o.lags(*config, m.Chunkserver) || o.partitioned(config.Primary, m.Chunkserver)
 	}
 	if !o.suffice(slices.DeleteFunc(InSync(*config), hampers)) {
 		hampers = func(m chunk.Member) bool { return o.severed(config.Primary, m.Chunkserver) }
 		parted = slices.ContainsFunc(InSync(*config), hampers) && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
-			return m.State == chunk.Syncing && o.chunkservers[m.Chunkserver].standing == present && !o.apart(config.Primary, m.Chunkserver)
+			return m.State == chunk.Syncing && o.chunkservers[m.Chunkserver].standing == present && !o.partitioned(config.Primary, m.Chunkserver)
 		})
 		if !parted {
 			return false
@@ -225,51 +224,52 @@ func (o *outlook) relieve(config *chunk.Copyset) (parted bool) {
 	return parted
 }
 
-// suffice reports whether some members could go on alone: one of them reaches enough of them.
+// suffice reports whether members could continue alone, because one of them reaches enough of the
+// others.
 func (o *outlook) suffice(members []chunk.Member) bool {
 	return slices.ContainsFunc(members, func(primary chunk.Member) bool {
 		reached := 0
 		for _, m := range members {
-			reached += count(m == primary || !o.apart(primary.Chunkserver, m.Chunkserver))
+			reached += count(m == primary || !o.partitioned(primary.Chunkserver, m.Chunkserver))
 		}
 		return reached >= fsm.MinInSync
 	})
 }
 
-// apart reports whether two chunkservers can't reach each other, though both are there.
-func (o *outlook) apart(a, b chunk.ChunkserverID) bool {
+// partitioned reports whether two chunkservers are both present but cannot reach each other.
+func (o *outlook) partitioned(a, b chunk.ChunkserverID) bool {
 	at, bt := o.chunkservers[a], o.chunkservers[b]
 	return at.standing == present && bt.standing == present && (slices.Contains(at.misses, b) || slices.Contains(bt.misses, a))
 }
 
-// parted tells from whom chunkservers are apart.
+// parted returns, for each chunkserver, those from which it is partitioned.
 func (o *outlook) parted() map[chunk.ChunkserverID][]chunk.ChunkserverID {
 	parted := make(map[chunk.ChunkserverID][]chunk.ChunkserverID)
 	for a, seen := range o.chunkservers {
 		for _, b := range seen.misses {
-			if o.apart(a, b) {
+			if o.partitioned(a, b) {
 				parted[a], parted[b] = append(parted[a], b), append(parted[b], a)
 			}
 		}
 	}
 	for id, others := range parted {
 		slices.Sort(others)
-		parted[id] = slices.Compact(others) // both may miss each other
+		parted[id] = slices.Compact(others) // both sides may report the partition
 	}
 	return parted
 }
 
-// severed reports whether two chunkservers have been apart for long.
+// severed reports whether two chunkservers have been partitioned for longer than ReplaceAfter.
 func (o *outlook) severed(a, b chunk.ChunkserverID) bool {
-	return o.apart(a, b) && (slices.Contains(o.chunkservers[a].severed, b) || slices.Contains(o.chunkservers[b].severed, a))
+	return o.partitioned(a, b) && (slices.Contains(o.chunkservers[a].severed, b) || slices.Contains(o.chunkservers[b].severed, a))
 }
 
-// missing is how many members a chunkserver is apart from. One in sync counts more than all
-// others.
+// missing returns a weighted count of the members from which a chunkserver is partitioned. One
+// in-sync member outweighs all others.
 func (o *outlook) missing(config chunk.Copyset, id chunk.ChunkserverID) (n int) {
 	for _, m := range config.Members {
 		switch {
-		case !o.apart(m.Chunkserver, id):
+		case !o.partitioned(m.Chunkserver, id):
 		case m.State == chunk.InSync:
 			n += len(config.Members)
 		default:
@@ -279,12 +279,10 @@ func (o *outlook) missing(config chunk.Copyset, id chunk.ChunkserverID) (n int) 
 	return n
 }
 
-// successor returns the next primary, or 0 if nobody can be it. Any member in sync
-// will do: it learns from the others what it lacks. So it is one that misses fewest of
-// them: the present one, if it is in sync. Otherwise it is the first member, so that
-// primaries are spread as copysets are. If that can't be, the search begins at a
-// member that depends on the copyset, so that the others share the work of one that
-// fails.
+// successor returns the next primary, or 0 if there is no candidate. Any in-sync member qualifies,
+// because it fetches missing entries from the others, so the best connected one wins. Ties go to
+// the current primary, and then to the first member, which spreads primaries like copysets. The
+// remaining order depends on the copyset ID, so that a failed chunkserver's load is shared.
 func (o *outlook) successor(config chunk.Copyset) (next chunk.ChunkserverID) {
 	var able []chunk.ChunkserverID
 	if p := config.Member(config.Primary); p != nil && p.State == chunk.InSync {
@@ -311,25 +309,24 @@ func (o *outlook) successor(config chunk.Copyset) (next chunk.ChunkserverID) {
 	return next
 }
 
-// lags reports whether a member keeps the primary of the present epoch waiting.
+// lags reports whether the current epoch's primary has reported a member as lagging.
 func (o *outlook) lags(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	r := o.reports[config.ID]
 	return r.Epoch == config.Epoch && slices.Contains(r.Lagging, id)
 }
 
-// synced reports whether a member has everything, and the primary of the present
-// epoch acknowledges nothing without it any more.
+// synced reports whether a member's resync is complete and the current epoch's commits require it.
 func (o *outlook) synced(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	r := o.reports[config.ID]
 	return r.Epoch == config.Epoch && slices.Contains(r.Synced, id)
 }
 
-// InSync returns the members in sync.
+// InSync returns the in-sync members.
 func InSync(config chunk.Copyset) []chunk.Member {
 	return slices.DeleteFunc(slices.Clone(config.Members), func(m chunk.Member) bool { return m.State != chunk.InSync })
 }
 
-// whole is how many members are in sync.
+// whole returns the number of in-sync members.
 func whole(config chunk.Copyset) (n int) {
 	for _, m := range config.Members {
 		n += count(m.State == chunk.InSync)

@@ -1,62 +1,59 @@
-// Package fleet decides on chunkservers and the configurations of copysets: who is taken in, who
-// has copies, who is in sync, and who is the primary. It has no goroutine, lock, clock, connection or
-// randomness. The metadata leader tells it what it hears, and the time, and carries out
-// what it answers. So the code that runs in production is the code that the simulator in
-// this package's tests drives, with the real metadata state and the real protocol.
+// Package fleet makes the metadata leader's decisions about chunkservers and copysets: admission,
+// replica placement, which members are in sync, and which is the primary. It has no goroutines,
+// locks, clock, connections or randomness. The leader passes in messages and the time, and executes
+// the results. The simulator in this package's tests therefore drives the production code, together
+// with the real metadata state and replication protocol.
 //
-// # The story
+// # Overview
 //
-// A leader begins with an empty [Fleet], which learns from the state what earlier
-// leaders have decided ([Fleet.Learn]), and from chunkservers how they are
-// ([Fleet.Register], [Fleet.Heartbeat]). From both follows what the next configurations
-// are ([Fleet.Decide]). They are committed if the state is still what they were made on;
-// chunkservers are told then ([Fleet.Tell]).
+// A new leader starts with an empty [Fleet]. It reads earlier decisions from the metadata
+// ([Fleet.Learn]) and receives status from chunkservers ([Fleet.Register], [Fleet.Heartbeat]). From
+// these, [Fleet.Decide] computes the next configurations. The leader commits them if the metadata
+// has not changed meanwhile, and then sends them to the chunkservers ([Fleet.Tell]).
 //
 // # Invariants
 //
-//   - Nothing that is heard needs to be right, complete or new for data to be safe: a
-//     wrong decision costs time, or a copy that is made again.
-//   - A member in sync is out of the configuration before anything is acknowledged
-//     without it, and in sync only after the primary has said that it has everything.
-//   - What is to be done next follows from the configurations and from what is heard. So
-//     no leader has to remember what an earlier one was about.
-//   - Silence counts only while this process runs, and from its beginning at the earliest.
+//   - Data safety does not depend on reports being correct, complete or recent. A wrong decision
+//     costs time or an unnecessary resync.
+//   - An in-sync member is taken out of the configuration before any write is acknowledged without
+//     it. A member becomes in sync only after the primary reports that its resync is complete.
+//   - The next step depends only on the configurations and current reports, so a leader needs no
+//     memory of its predecessor's plans.
+//   - Silence is counted only while this process runs, and never from before it started.
 //
-// # Who is taken in
+// # Admission
 //
-// Any chunkserver is, but one whose directory is of another cluster, and one that comes too late
-// after a restore (admit.go). Both keep asking, and nothing that they have is touched until a person
-// has decided what becomes of it.
+// Every chunkserver is admitted unless its directory belongs to another cluster, it returns too
+// late after a metadata restore, or it duplicates a live chunkserver (admit.go). The data of a
+// rejected chunkserver stays untouched until an operator decides what to do with it.
 //
-// # Failure of a chunkserver
+// # Chunkserver failure
 //
-// One that has said nothing for two seconds, counted from the beginning of the
-// term at the earliest, or whose port refuses connections, has failed (watch.go).
-// Chunkservers also tell whom they can't reach: one that is cut off from the others may
-// still reach the leader. What follows from all that is a pure function (decide.go).
+// A chunkserver has failed if its port refuses connections, or if it has been silent for two
+// seconds of the current term (watch.go). Chunkservers also report unreachable peers, because one
+// that is partitioned from the others may still reach the leader. A pure function turns all this
+// into configurations (decide.go).
 //
-// A member that is out and seen again is brought up to date by the primary, and
-// in sync when that says so. A copyset waits for the last two in sync, as writing
-// takes two copies. If one of them stays away, or they can't reach each other for as long,
-// one brings somebody else up to date in the other's place; writes wait until that is done. One that could not keep up is left
-// alone first, for longer each time (reports.go); one that has no room for what it lacks,
-// until it says that it has. Where writes wait for another copy, a full disk may get it.
+// When an out member returns, the primary resyncs it and reports when it is in sync. Writes need
+// two replicas, so a copyset waits for its last two in-sync members. If one of them stays down, or
+// they are partitioned for as long, the other resyncs a replacement, and writes are blocked until
+// that completes. A member that lagged is retried with exponential backoff (reports.go). One whose
+// resync does not fit is retried when it reports enough space. If writes are blocked, even a full
+// disk may receive the replica.
 //
-// A member may lack what it has acknowledged: its disk has lied, or its directory is an
-// old copy. Nothing is served with it. It is out as soon as another one in sync is there
-// that nobody contradicts, also if that is alone then; but its copy is kept until there
-// are two again, unless nobody else can be the second.
+// A member may be missing writes that it acknowledged, because its disk lost them or its directory
+// is an old copy. The copyset serves nothing while such a suspect is in sync. It is taken out as
+// soon as a consistent in-sync member is present, even if that is the only one. The suspect's data
+// is retained until two replicas are in sync again, unless no other member can be the second.
 //
 // # Placement
 //
-// Where nothing fails, copies are moved (plan.go): away from chunkservers that
-// stay away, are to leave, or are full; to those that have joined; and the role of
-// the primary likewise. A move is a member more, which is brought up to date, and
-// then one less: there are never fewer copies in sync meanwhile.
+// When nothing is failing, replicas move away from chunkservers that are down for long, draining or
+// full, and toward new ones. Primaries are balanced too (plan.go). A move adds a member, resyncs
+// it, and only then removes one, so it never reduces the number of in-sync replicas.
 //
-// The members of a copyset are on different machines, and in different zones, as far as
-// there are any (spread.go). A move leaves them less in common, or as much and makes
-// shares more equal; where neither can be, nothing is moved.
+// The members of a copyset are spread over as many machines and zones as possible (spread.go). An
+// optional move must improve that spread, or preserve it and improve the balance.
 package fleet
 
 import (
@@ -71,57 +68,57 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Config is what does not change while a leader leads.
+// Config holds the settings that are fixed for a leader's term.
 type Config struct {
-	Copies   int // chunkservers that hold each copyset
-	Copysets int // of a new pool, for good
+	Copies   int // replicas per copyset
+	Copysets int // size of a new pool; cannot change later
 
-	// Patience is how long a chunkserver may say nothing before its copysets go on
-	// without it, if two copies are left.
+	// Patience is how long a chunkserver may be silent before its copysets continue without it,
+	// provided that two replicas remain.
 	Patience time.Duration
 
-	// ReplaceAfter is how long a chunkserver may stay away before others get its copies.
+	// ReplaceAfter is how long a chunkserver may be down before its replicas are rebuilt elsewhere.
 	ReplaceAfter time.Duration
 
-	// Gather is how long after the latest chunkserver others may register on further
-	// machines, before a new pool is placed on less than there are copies.
+	// Gather is how long to wait after the latest registration before placing a new pool on fewer
+	// machines than there are replicas.
 	Gather time.Duration
 }
 
-// Fleet is what a leader knows of the chunkservers and their copysets.
+// Fleet is a leader's view of the chunkservers and copysets.
 type Fleet struct {
 	awake.Process
 	cfg Config
 
-	// What the state says, as last seen. Replaced, never changed.
+	// Cached from the metadata. These values are replaced, never modified.
 	copysets     []chunk.Copyset // of the default pool
 	known        []fsm.Chunkserver
 	chunkservers map[chunk.ChunkserverID]fsm.Chunkserver
 	addresses    map[chunk.ChunkserverID]string
-	moves        int    // counts how often addresses were replaced
-	kept         uint64 // what the state's clock showed
+	moves        int    // version of addresses
+	kept         uint64 // the metadata clock
 	clock        clock
 
 	sessions map[chunk.ChunkserverID]*Session  // of connected chunkservers
-	heard    map[chunk.ChunkserverID]time.Time // when chunkservers last said something
-	gone     map[chunk.ChunkserverID]bool      // those whose process is known to be gone
+	heard    map[chunk.ChunkserverID]time.Time // time of each chunkserver's last message
+	gone     map[chunk.ChunkserverID]bool      // chunkservers whose process is known to be dead
 	format   int                               // see Format
 
-	strangers map[string]call // who was not taken in, by address
+	strangers map[string]call // rejected chunkservers, by address
 
-	refusals map[copyID]refusal // of copies for which there was no room (reports.go)
+	refusals map[copyID]refusal // replicas that did not fit (reports.go)
 
-	last    outlook // that the last decision was made on
-	idle    bool    // nothing was to be done then, and the configurations are still the same
-	waiting int     // copysets, as of then
+	last    outlook // input of the last decision
+	idle    bool    // it changed nothing, and the configurations are the same since
+	waiting int     // blocked copysets, as of that decision
 
-	// What primaries have told, likewise.
-	rests     map[chunk.ChunkserverID]rest // of those that could not keep up
-	suspects  map[copyID]chunk.Epoch       // in which they were found out
-	forgetful map[chunk.ChunkserverID]bool // those that ever had one
+	// Derived from the primaries' reports.
+	rests     map[chunk.ChunkserverID]backoff // backoff of chunkservers that lagged
+	suspects  map[copyID]chunk.Epoch          // epoch in which each suspect was detected
+	forgetful map[chunk.ChunkserverID]bool    // chunkservers that ever had a suspect replica
 }
 
-// New returns what a new leader knows: nothing.
+// New returns an empty Fleet for a new leader.
 func New(cfg Config) *Fleet {
 	return &Fleet{
 		cfg:       cfg,
@@ -129,15 +126,15 @@ func New(cfg Config) *Fleet {
 		heard:     make(map[chunk.ChunkserverID]time.Time),
 		gone:      make(map[chunk.ChunkserverID]bool),
 		strangers: make(map[string]call),
-		rests:     make(map[chunk.ChunkserverID]rest),
+		rests:     make(map[chunk.ChunkserverID]backoff),
 		refusals:  make(map[copyID]refusal),
 		suspects:  make(map[copyID]chunk.Epoch),
 		forgetful: make(map[chunk.ChunkserverID]bool),
 	}
 }
 
-// Learn reads what copysets and chunkservers there are, and reports whether gateways
-// have to know of a change.
+// Learn reads the copysets and chunkservers from the metadata, and reports whether gateways need a
+// new map.
 func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 	copysets, known := state.Copysets(fsm.DefaultPool), state.Chunkservers()
 	if f.kept = state.Clock(); f.Clock(now) < f.kept {
@@ -154,7 +151,7 @@ func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 	return changed
 }
 
-// index has chunkservers be found by their ids, and reports whether addresses have changed.
+// index rebuilds the maps by chunkserver ID, and reports whether any address changed.
 func (f *Fleet) index() (moved bool) {
 	f.chunkservers = make(map[chunk.ChunkserverID]fsm.Chunkserver, len(f.known))
 	addresses := make(map[chunk.ChunkserverID]string, len(f.known))
@@ -169,14 +166,14 @@ func (f *Fleet) index() (moved bool) {
 	return true
 }
 
-// Copysets returns the configurations of the default pool, which nobody may change.
+// Copysets returns the configurations of the default pool. The caller must not modify them.
 func (f *Fleet) Copysets() []chunk.Copyset { return f.copysets }
 
-// Addresses returns where chunkservers are reached, which nobody may change.
+// Addresses returns the chunkservers' addresses. The caller must not modify the map.
 func (f *Fleet) Addresses() map[chunk.ChunkserverID]string { return f.addresses }
 
-// Locate has the state know on which machines the connected chunkservers are. It keeps
-// that once all metadata servers know of it, and refuses it before.
+// Locate returns the commands that update the host and zone of connected chunkservers in the
+// metadata. They are rejected until all metadata servers support them.
 func (f *Fleet) Locate() (moved []fsm.LocateChunkserver) {
 	for id, s := range f.sessions {
 		if cs := f.chunkservers[id]; cs.Host != s.Said.Host || cs.Zone != s.Said.Zone {
@@ -187,8 +184,8 @@ func (f *Fleet) Locate() (moved []fsm.LocateChunkserver) {
 	return moved
 }
 
-// Decide works out the next configurations of the copysets that have members, and how
-// many others have too few copies and can only wait.
+// Decide returns the next configurations of the copysets that have members, and the number of
+// copysets that are blocked for lack of replicas.
 func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	o := f.outlook(now)
 	if f.idle && f.last.equal(&o) {
@@ -204,8 +201,8 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	return next, f.waiting
 }
 
-// Orphans returns the copysets that have no members, as nobody knows yet who has their
-// copies.
+// Orphans returns the copysets that have no members because their replicas have not been located
+// since a metadata restore.
 func (f *Fleet) Orphans() (orphans []chunk.Copyset) {
 	for _, config := range f.copysets {
 		if orphaned(config) {
@@ -217,8 +214,8 @@ func (f *Fleet) Orphans() (orphans []chunk.Copyset) {
 
 func orphaned(c chunk.Copyset) bool { return len(c.Members) == 0 }
 
-// Lacking is the number of copysets that have members, and less than all their copies in
-// sync.
+// Lacking returns the number of degraded copysets: those with members, but fewer in-sync replicas
+// than configured.
 func (f *Fleet) Lacking() (n int) {
 	for _, config := range f.copysets {
 		if !orphaned(config) && whole(config) < f.cfg.Copies {
@@ -228,10 +225,10 @@ func (f *Fleet) Lacking() (n int) {
 	return n
 }
 
-// Tell returns what connected chunkservers are to be told: the configurations that they
-// have not confirmed, all of them, as they drop what they have of copysets that they are
-// no member of; and where others are, when some have joined, moved or left. Each
-// session is told one thing after the other, and has Told called for each.
+// Tell returns the Configure request for each connected chunkserver that needs one. It has the
+// peers' addresses and every configuration that the chunkserver has not confirmed, including those
+// of copysets that it is not in, so that it drops obsolete replicas. A session has one request in
+// flight at a time, and the caller must call Told for each.
 func (f *Fleet) Tell() map[*Session]wire.Configure {
 	tell := make(map[*Session]wire.Configure)
 	for _, s := range f.sessions {
@@ -252,7 +249,7 @@ func (f *Fleet) Tell() map[*Session]wire.Configure {
 	return tell
 }
 
-// Told notes that a chunkserver has confirmed what it was told, or has not.
+// Told records whether a chunkserver confirmed a request returned by Tell.
 func (f *Fleet) Told(s *Session, what wire.Configure, confirmed bool) {
 	moves := s.telling
 	if s.telling = 0; !confirmed {

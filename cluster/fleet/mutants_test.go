@@ -37,7 +37,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "count absence from zero", File: "watch.go",
 		Old: "if since := f.chunkservers[id].Away; since != 0 {", New: "if since := f.chunkservers[id].Away; since != 0 && f == nil {"},
 	{Name: "try again and again who can't keep up", File: "reports.go",
-		Old: "r.length = min(2*r.length, mostRest)", New: "r.length = leastRest"},
+		Old: "r.length = min(2*r.length, maxBackoff)", New: "r.length = minBackoff"},
 	{Name: "take in disks of another cluster", File: "admit.go",
 		Old: "case cluster != \"\" && cluster != state.Settings().Cluster.String():", New: "case false:"},
 	{Name: "say for ever that a disk was damaged", File: "../../api/doctor/chunkservers.go",

@@ -10,7 +10,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// NewPool places a new pool, or tells why that has to wait for more chunkservers.
+// NewPool returns the command that creates the pool, or an error if it must wait for more
+// chunkservers.
 func (f *Fleet) NewPool(now time.Time) (fsm.CreatePool, error) {
 	if err := f.enough(now); err != nil {
 		return fsm.CreatePool{}, err
@@ -18,7 +19,7 @@ func (f *Fleet) NewPool(now time.Time) (fsm.CreatePool, error) {
 	return fsm.CreatePool{Name: fsm.DefaultPool, Copysets: f.place()}, nil
 }
 
-// enough tells why a new pool has to wait for more chunkservers (see Config.Gather).
+// enough returns an error if a new pool must wait for more chunkservers (see Config.Gather).
 func (f *Fleet) enough(now time.Time) error {
 	machines, latest := make(map[string]bool), time.Time{}
 	for _, s := range f.sessions {
@@ -31,17 +32,16 @@ func (f *Fleet) enough(now time.Time) error {
 	case len(f.sessions) < f.cfg.Copies:
 		return fmt.Errorf("%d of %d chunkservers have registered", len(f.sessions), f.cfg.Copies)
 	case len(machines) < f.cfg.Copies && now.Sub(latest) < f.cfg.Gather:
-		return fmt.Errorf("chunkservers on %d machines have registered, and others may soon", len(machines))
+		return fmt.Errorf("chunkservers have registered on only %d machines: waiting for more", len(machines))
 	}
 	return nil
 }
 
-// place spreads a new pool over the chunkservers, all of which are empty: so that
-// nothing has to be moved.
+// place spreads a new pool over the empty chunkservers, so that no replica has to move later.
 func (f *Fleet) place() []chunk.Copyset {
 	o := outlook{copies: f.cfg.Copies, chunkservers: make(map[chunk.ChunkserverID]sighting)}
 	for id, s := range f.sessions {
-		o.chunkservers[id] = sighting{standing: present, incarnation: s.Chunkserver.Incarnation, roomy: true, host: s.Said.Host, zone: s.Said.Zone}
+		o.chunkservers[id] = sighting{standing: present, incarnation: s.Chunkserver.Incarnation, acceptsReplicas: true, host: s.Said.Host, zone: s.Said.Zone}
 	}
 	ids := slices.Sorted(maps.Keys(f.sessions))
 	pool := make([]chunk.Copyset, f.cfg.Copysets)
@@ -59,7 +59,7 @@ func (f *Fleet) place() []chunk.Copyset {
 		moves = len(changes) > 0
 		for _, config := range changes {
 			for i := range config.Members {
-				config.Members[i].State = chunk.InSync // nothing has to be copied
+				config.Members[i].State = chunk.InSync // there is no data to copy
 			}
 			config.Epoch = 1
 			pool[config.ID] = config

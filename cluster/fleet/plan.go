@@ -9,17 +9,17 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// maxJoining bounds how many copysets a chunkserver joins at a time, so that
-// some are moved soon, and its disk has time for those who wait for it.
+// maxJoining bounds how many copysets a chunkserver joins at a time, so that some moves finish
+// early and its disk can still serve clients.
 const maxJoining = 4
 
-// plan returns the next configurations of those copysets of a pool that need one,
-// and how many others have too few copies and can only wait. Failures come first
-// (see decide). Copysets that are at rest are arranged: each is to have all its
-// members, on chunkservers that stay, in equal shares. What is to be done follows
-// from nothing but the present configurations and the outlook, so that any leader
-// goes on where another one stopped; and as every move makes shares more equal,
-// there is an end.
+// plan returns the next configurations of the copysets that need one, and the number that are
+// blocked for lack of replicas. Failures are handled first (see decide). Idle copysets are then
+// rearranged so that each has all its replicas, evenly spread over the chunkservers that are
+// staying.
+//
+// The plan depends only on the configurations and the outlook, so a new leader continues where the
+// last one stopped. Every optional move improves spread or balance, so moves terminate.
 func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waiting int) {
 	var resting, short []chunk.Copyset
 	for _, config := range configs {
@@ -51,7 +51,7 @@ func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waitin
 		}
 	}
 	if len(changes) == 0 && len(resting) == len(configs) {
-		changes = o.turn(configs)
+		changes = o.balancePrimaries(configs)
 	}
 	for i := range changes {
 		changes[i].Epoch++
@@ -59,26 +59,25 @@ func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waitin
 	return changes, waiting
 }
 
-// rests reports whether nothing is going on in a copyset: those in sync are there,
-// and nobody is being brought up to date.
+// rests reports whether a copyset is idle: all in-sync members are present and none is syncing.
 func (o *outlook) rests(config chunk.Copyset) bool {
 	return !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 		return m.State == chunk.Syncing || m.State == chunk.InSync && o.chunkservers[m.Chunkserver].standing != present
 	})
 }
 
-// welcomes reports whether a chunkserver may get copies.
+// welcomes reports whether a chunkserver may receive replicas.
 func (s sighting) welcomes() bool {
 	return s.standing == present && !s.full && !s.draining && !s.resting
 }
 
-// placement is who has how many copies, and is changed as moves are planned.
+// placement tracks the replica counts per chunkserver while moves are planned.
 type placement struct {
 	*outlook
-	share   map[chunk.ChunkserverID]int // copysets that it is a member of, but for those that it is to leave
-	joining map[chunk.ChunkserverID]int // copysets that it is being brought up to date in
+	share   map[chunk.ChunkserverID]int // memberships, excluding those about to be removed
+	joining map[chunk.ChunkserverID]int // resyncs in progress
 	leaving map[chunk.CopysetID][]chunk.ChunkserverID
-	ready   bool // every copyset has all its copies: some may be moved for mere balance
+	ready   bool // no copyset is degraded, so rebalancing is allowed
 }
 
 func (o *outlook) measure(configs []chunk.Copyset) *placement {
@@ -95,8 +94,8 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 		}
 		p.ready = p.ready && whole(config) >= p.copies
 	}
-	// Members leave copysets at rest now, so these come last. They must see the shares on which their
-	// move was planned, or the member that has just come would leave again.
+	// Idle copysets come last, because their members are removed now. They must see the counts on
+	// which their move was planned, or the member that just joined would be removed again.
 	for _, resting := range []bool{false, true} {
 		for _, config := range configs {
 			if len(config.Members) <= p.copies || o.rests(config) != resting {
@@ -111,8 +110,8 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 	return p
 }
 
-// surplus are the members that a copyset does not need, if those that are being
-// brought up to date will be: all that are out, and then those who have most.
+// surplus returns the members that a copyset will not need once its resyncs complete: all out
+// members, and then the most dispensable ones.
 func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID) {
 	var staying []chunk.Member
 	for _, m := range config.Members {
@@ -138,9 +137,9 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 	return surplus
 }
 
-// dispensable tells which members leave first, by the first number that differs: those
-// that are in sync, and on chunkservers that are to leave, or are full, or have much in
-// common with others, or have most copies; and rather others than the primary.
+// dispensable ranks a member for removal; ranks compare lexicographically. It prefers in-sync
+// members, then those that are draining, full, share failure domains with others, or have the most
+// replicas, and finally non-primaries.
 func (p *placement) dispensable(config chunk.Copyset, staying []chunk.Member, m chunk.Member) []int {
 	seen := p.chunkservers[m.Chunkserver]
 	return []int{
@@ -149,10 +148,10 @@ func (p *placement) dispensable(config chunk.Copyset, staying []chunk.Member, m 
 	}
 }
 
-// arrange tells the next step of a copyset at rest: members that it has too many
-// leave; it gets one that it lacks; one that stays away is replaced, or one that had
-// better be elsewhere (see move). A member in sync leaves only when the other one is in
-// sync, and one that is out only when there are two.
+// arrange returns the next step for an idle copyset. In order of priority, it removes surplus
+// members, adds a missing one, replaces an out member that cannot return, or starts a move. An
+// in-sync member is removed only after its replacement is in sync, and an out member only while two
+// are in sync.
 func (p *placement) arrange(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if surplus := p.leaving[config.ID]; len(surplus) > 0 {
 		return p.leave(config, surplus), true
@@ -166,13 +165,13 @@ func (p *placement) arrange(config chunk.Copyset) (next chunk.Copyset, ok bool) 
 		}
 		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || !seen.holds(config.ID) && p.hasRoomFor(config, m.Chunkserver, !seen.full) {
 			if whole(config) < fsm.MinInSync {
-				return p.fill(config) // if the only copy in sync fails, this one may be the best that is left
+				return p.fill(config) // keep m: it is the fallback if the only in-sync replica fails
 			}
 			return p.fill(config, m.Chunkserver)
 		}
 	}
 	if whole(config) != p.copies {
-		return next, false // somebody is expected to be back
+		return next, false // a member is expected to return
 	}
 	move, ok := p.move(config)
 	if !ok {
@@ -182,17 +181,16 @@ func (p *placement) arrange(config chunk.Copyset) (next chunk.Copyset, ok bool) 
 	return p.join(config, move.to), true
 }
 
-// hasRoomFor reports whether somebody has room for the copy that a member has too little for;
-// plenty, unless the member's disk is full. Others might only find the same out, and pass it on again.
+// hasRoomFor reports whether another chunkserver can take a replica that does not fit on member id.
+// If plenty is set, it must have ample space; otherwise the replica might be passed on again.
 func (p *placement) hasRoomFor(config chunk.Copyset, id chunk.ChunkserverID, plenty bool) bool {
 	to, ok := p.newcomer(config, id)
-	return ok && (p.chunkservers[to].roomy || !plenty) && !p.refuses(to, config.ID)
+	return ok && (p.chunkservers[to].acceptsReplicas || !plenty) && !p.refuses(to, config.ID)
 }
 
-// part has a copyset go on without members in sync that stay away, though too few
-// are left, and has somebody else brought up to date. Nothing was acknowledged
-// without any of them, so one copy is as good as two; and nothing will be before
-// there are two again.
+// part takes out in-sync members that have been down for long, although too few remain, and starts
+// a resync of another member. This is safe: every in-sync member has all acknowledged writes, and
+// none is acknowledged until two are in sync again.
 func (p *placement) part(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	for _, m := range InSync(config) {
 		if seen := p.chunkservers[m.Chunkserver]; !seen.away && seen.standing != present {
@@ -222,15 +220,15 @@ func (p *placement) part(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	return next, true
 }
 
-// squeeze has a member that is out be brought up to date though there is little room for it, as
-// writes wait for another copy. Any other that is out is kept: it may be the best that is left.
+// squeeze starts the resync of an out member despite low space, because writes are blocked. Other
+// out members are retained, since one may be the best surviving replica.
 func (p *placement) squeeze(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	next = config
 	next.Members = slices.Clone(config.Members)
 	for i := range next.Members {
 		m := &next.Members[i]
 		seen := p.chunkservers[m.Chunkserver]
-		if m.State == chunk.Out && seen.standing == present && seen.squeezes(config.ID) && !seen.resting && !p.apart(config.Primary, m.Chunkserver) && !p.spares(config, m.Chunkserver) {
+		if m.State == chunk.Out && seen.standing == present && seen.squeezes(config.ID) && !seen.resting && !p.partitioned(config.Primary, m.Chunkserver) && !p.spares(config, m.Chunkserver) {
 			m.State, m.Incarnation = chunk.Syncing, seen.incarnation
 			return next, true
 		}
@@ -238,7 +236,7 @@ func (p *placement) squeeze(config chunk.Copyset) (next chunk.Copyset, ok bool) 
 	return config, false
 }
 
-// fill has somebody join a copyset that lacks a copy, in place of some that are out.
+// fill adds a member to a degraded copyset, replacing the given out members.
 func (p *placement) fill(config chunk.Copyset, instead ...chunk.ChunkserverID) (next chunk.Copyset, ok bool) {
 	newcomer, ok := p.newcomer(config, instead...)
 	if !ok {
@@ -247,7 +245,7 @@ func (p *placement) fill(config chunk.Copyset, instead ...chunk.ChunkserverID) (
 	return p.join(config, newcomer, instead...), true
 }
 
-// join has a chunkserver become a member, in place of some that are out.
+// join adds newcomer to a copyset, replacing the given out members.
 func (p *placement) join(config chunk.Copyset, newcomer chunk.ChunkserverID, instead ...chunk.ChunkserverID) chunk.Copyset {
 	for _, id := range instead {
 		p.share[id]--
@@ -256,14 +254,14 @@ func (p *placement) join(config chunk.Copyset, newcomer chunk.ChunkserverID, ins
 	return config
 }
 
-// admit is a chunkserver as a new member.
+// admit counts a new replica on newcomer and returns it as a syncing member.
 func (p *placement) admit(newcomer chunk.ChunkserverID) chunk.Member {
 	p.share[newcomer]++
 	p.joining[newcomer]++
 	return chunk.Member{Chunkserver: newcomer, Incarnation: p.chunkservers[newcomer].incarnation, State: chunk.Syncing}
 }
 
-// leave has members leave.
+// leave removes the surplus members.
 func (p *placement) leave(config chunk.Copyset, surplus []chunk.ChunkserverID) chunk.Copyset {
 	staying := config
 	staying.Members = slices.Clone(config.Members)
@@ -275,16 +273,16 @@ func (p *placement) leave(config chunk.Copyset, surplus []chunk.ChunkserverID) c
 	return config
 }
 
-// without returns the members that are not among chunkservers.
+// without returns the members whose chunkservers are not in ids.
 func without(members []chunk.Member, ids []chunk.ChunkserverID) []chunk.Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m chunk.Member) bool { return slices.Contains(ids, m.Chunkserver) })
 }
 
-// turn gives copysets another primary, so that the work is shared more equally. It
-// finds a chain of copysets from a chunkserver that is the primary of many to one
-// that is the primary of at least two less: each hands one on to the next. A slow one
-// gets none, as it would soon have to give it away again.
-func (o *outlook) turn(configs []chunk.Copyset) []chunk.Copyset {
+// balancePrimaries evens out the number of primaries per chunkserver. It searches for a chain of
+// copysets from a chunkserver with many primaries to one with at least two fewer, in which each
+// chunkserver hands one primary to the next. A slow chunkserver receives none, because it would
+// soon lose it again.
+func (o *outlook) balancePrimaries(configs []chunk.Copyset) []chunk.Copyset {
 	led := make(map[chunk.ChunkserverID][]chunk.Copyset)
 	for _, config := range configs {
 		led[config.Primary] = append(led[config.Primary], config)
@@ -293,7 +291,7 @@ func (o *outlook) turn(configs []chunk.Copyset) []chunk.Copyset {
 		return cmp.Or(len(led[b])-len(led[a]), cmp.Compare(a, b))
 	})
 	for _, first := range most {
-		reached := map[chunk.ChunkserverID]chunk.Copyset{first: {}} // and the copyset that each would get
+		reached := map[chunk.ChunkserverID]chunk.Copyset{first: {}} // with the copyset that each would take over
 		for queue := []chunk.ChunkserverID{first}; len(queue) > 0; queue = queue[1:] {
 			at := queue[0]
 			if len(led[at]) <= len(led[first])-2 {
@@ -314,7 +312,7 @@ func (o *outlook) turn(configs []chunk.Copyset) []chunk.Copyset {
 	return nil
 }
 
-// chain returns the copysets that are handed on from first to last.
+// chain returns the changed configurations along the path from first to last.
 func chain(reached map[chunk.ChunkserverID]chunk.Copyset, first, last chunk.ChunkserverID) (changes []chunk.Copyset) {
 	for at := last; at != first; {
 		next := reached[at]

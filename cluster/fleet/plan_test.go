@@ -115,7 +115,7 @@ func sharing() ([]chunk.Copyset, *outlook) {
 	pool := place(registered(3))
 	o := &outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting)}
 	for id := range chunk.ChunkserverID(4) {
-		o.chunkservers[id+1] = sighting{standing: present, incarnation: chunk.Incarnation(100 * (id + 1)), roomy: true}
+		o.chunkservers[id+1] = sighting{standing: present, incarnation: chunk.Incarnation(100 * (id + 1)), acceptsReplicas: true}
 	}
 	return pool, o
 }
@@ -284,7 +284,7 @@ func TestPrimariesAreSharedByChains(t *testing.T) {
 	pool := []chunk.Copyset{led(0, 1, 2, 3), led(1, 1, 2, 3), led(2, 2, 3, 4), led(3, 3, 2, 4)}
 	_, o := sharing()
 	for id, n := range o.chunkservers {
-		n.roomy = false // nothing is moved
+		n.acceptsReplicas = false // nothing is moved
 		o.chunkservers[id] = n
 	}
 	changes, _ := o.plan(pool)
@@ -297,11 +297,11 @@ func TestPrimariesAreSharedByChains(t *testing.T) {
 	}
 	pool[1].Members = pool[1].Members[:3]
 	o.chunkservers[4] = sighting{standing: present, incarnation: 400, draining: true}
-	if got := planned(pool, o.turn(pool)); got != "" {
+	if got := planned(pool, o.balancePrimaries(pool)); got != "" {
 		t.Errorf("planned for one that is to leave: %s", got)
 	}
 	o.chunkservers[4] = sighting{standing: present, incarnation: 400, slow: true}
-	if got := planned(pool, o.turn(pool)); got != "" {
+	if got := planned(pool, o.balancePrimaries(pool)); got != "" {
 		t.Errorf("planned for one that is slow: %s", got)
 	}
 }
@@ -361,7 +361,7 @@ func newPark(t *testing.T, rng *rand.Rand, state *fsm.FSM, round int) *park {
 	for i := range byte(3 + rng.IntN(10)) {
 		p.do(fsm.RegisterChunkserver{Store: uuid.NewSHA1(uuid.Nil, []byte{i}), Address: "n"})
 		machine := rng.IntN(machines)
-		n := &sighting{standing: present, incarnation: 1, roomy: true, host: fmt.Sprint("m", machine)}
+		n := &sighting{standing: present, incarnation: 1, acceptsReplicas: true, host: fmt.Sprint("m", machine)}
 		if zones > 0 {
 			n.zone = fmt.Sprint("z", machine%zones)
 		}
@@ -401,7 +401,7 @@ func (p *park) happen() {
 		n.standing, n.away = present, false
 	case 4:
 		n.full = !n.full
-		n.roomy = !n.full
+		n.acceptsReplicas = !n.full
 	case 5:
 		n.draining = !n.draining
 	case 6:
@@ -439,7 +439,7 @@ func (p *park) pass(chance float64) (changes []chunk.Copyset) {
 			before := InSync(p.sets[config.ID])
 			for _, m := range before {
 				if next := config.Member(m.Chunkserver); len(InSync(config)) < min(len(before), copies) && (next == nil || next.State != chunk.InSync) &&
-					p.chunkservers[m.Chunkserver].standing == present && !p.chunkservers[m.Chunkserver].full && !o.apart(config.Primary, m.Chunkserver) && !o.apart(p.sets[config.ID].Primary, m.Chunkserver) {
+					p.chunkservers[m.Chunkserver].standing == present && !p.chunkservers[m.Chunkserver].full && !o.partitioned(config.Primary, m.Chunkserver) && !o.partitioned(p.sets[config.ID].Primary, m.Chunkserver) {
 					p.t.Fatalf("chunkserver %d left too early: %+v after %+v", m.Chunkserver, config, p.sets[config.ID])
 				}
 			}
@@ -474,7 +474,7 @@ func (p *park) settle() {
 	for _, id := range p.rng.Perm(len(p.chunkservers)) {
 		n := p.chunkservers[chunk.ChunkserverID(id+1)]
 		if good < copies {
-			n.full, n.draining, n.roomy = false, false, true
+			n.full, n.draining, n.acceptsReplicas = false, false, true
 		}
 		if !n.full && !n.draining {
 			good++
@@ -552,7 +552,7 @@ func TestCrowded(t *testing.T) {
 	for _, roomy := range []bool{false, true} {
 		o := outlook{copies: copies, chunkservers: seen("ppCp")}
 		n := o.chunkservers[4]
-		n.roomy = roomy
+		n.acceptsReplicas = roomy
 		o.chunkservers[4] = n
 		changes, _ := o.plan([]chunk.Copyset{testConfig("iio")})
 		if moved := len(changes) == 1 && changes[0].Member(3) == nil && changes[0].Member(4).State == chunk.Syncing; moved != roomy || !moved && len(changes) > 0 {
@@ -587,7 +587,7 @@ func TestRefusedCopiesRest(t *testing.T) {
 		changes, _ := f.Decide(now)
 		return len(changes)
 	}
-	for pause := leastRest; pause <= 4*leastRest; pause *= 2 {
+	for pause := minBackoff; pause <= 4*minBackoff; pause *= 2 {
 		if got := moves(); got != 1 {
 			t.Fatalf("%d copies are moved", got)
 		}

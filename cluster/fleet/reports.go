@@ -10,46 +10,45 @@ import (
 )
 
 const (
-	// leastRest is how long a chunkserver that could not keep up is left alone before it
-	// is brought up to date again. Each time that it fails anew that takes twice as long,
-	// up to mostRest, unless it has kept up for as long as calm.
-	leastRest = 5 * time.Second
-	mostRest  = 10 * time.Minute
-	calm      = time.Hour
+	// minBackoff is how long a chunkserver that lagged waits before its next resync. The wait
+	// doubles with each failure, up to maxBackoff, and resets after calm without one.
+	minBackoff = 5 * time.Second
+	maxBackoff = 10 * time.Minute
+	calm       = time.Hour
 )
 
-// A rest is how long a chunkserver that could not keep up, or had no room, is left alone.
-type rest struct {
+// A backoff delays the next resync of a chunkserver that lagged or ran out of space.
+type backoff struct {
 	length time.Duration
 	ends   time.Time
 }
 
-// lagging returns the rest of a chunkserver that can't keep up now.
-func (r rest) lagging(now time.Time) rest {
+// lagging returns the backoff after a failure at now.
+func (r backoff) lagging(now time.Time) backoff {
 	switch {
 	case now.Before(r.ends):
 		return r
 	case now.Sub(r.ends) >= calm:
-		r.length = leastRest
+		r.length = minBackoff
 	default:
-		r.length = min(2*r.length, mostRest)
+		r.length = min(2*r.length, maxBackoff)
 	}
 	r.ends = now.Add(r.length)
 	return r
 }
 
-// slow reports whether a chunkserver has failed to keep up again and again.
-func (r rest) slow(now time.Time) bool { return r.length > leastRest && now.Sub(r.ends) < calm }
+// slow reports whether the chunkserver has lagged repeatedly.
+func (r backoff) slow(now time.Time) bool { return r.length > minBackoff && now.Sub(r.ends) < calm }
 
-// copyID names the copy of a copyset that a chunkserver has.
+// copyID identifies one replica.
 type copyID struct {
 	copyset chunk.CopysetID
 	id      chunk.ChunkserverID
 }
 
-// refuse notes for which copies a chunkserver has no room: those that it names, and if its disk is
-// full all. One that gets another try all the same only fills the disk again. So that comes after a
-// rest from when there is room, which gets longer each time that it has run out.
+// refuse records which replicas do not fit on a chunkserver: those that it lists, or all if its
+// disk is full. An immediate retry would only fill the disk again, so each gets a backoff that
+// starts once there is space and grows with every recurrence.
 func (f *Fleet) refuse(s *Session, before wire.Heartbeat) {
 	now, earlier := f.heard[s.Chunkserver.ID], f.cramps(s, before)
 	for _, id := range f.cramps(s, s.Sign) {
@@ -58,21 +57,20 @@ func (f *Fleet) refuse(s *Session, before wire.Heartbeat) {
 		if r.length > 0 && slices.Contains(earlier, id) {
 			r.ends = now.Add(r.length)
 		} else {
-			r.rest = r.lagging(now)
+			r.backoff = r.lagging(now)
 		}
 		r.free = s.Sign.Free
 		f.refusals[c] = r
 	}
 }
 
-// A refusal is how long a chunkserver that had no room for a copy is not to get it, and how much
-// was free there.
+// A refusal is the backoff of a replica that did not fit, and the bytes that were free at the time.
 type refusal struct {
-	rest
+	backoff
 	free uint64
 }
 
-// cramps returns the copysets for whose copies a chunkserver has said that it has no room.
+// cramps returns the copysets for which a heartbeat reports insufficient space.
 func (f *Fleet) cramps(s *Session, sign wire.Heartbeat) []chunk.CopysetID {
 	cramps := sign.Crowded
 	if sign.Full {
@@ -85,8 +83,8 @@ func (f *Fleet) cramps(s *Session, sign wire.Heartbeat) []chunk.CopysetID {
 	return cramps
 }
 
-// refused returns the copies that chunkservers are not to get for want of room. If one has refused a
-// copyset, others with no more room are not asked for a whole copy of it.
+// refused returns the replicas that must not be placed for lack of space. If a copyset did not fit
+// on one chunkserver, non-members with no more free space are excluded too.
 func (f *Fleet) refused(now time.Time) map[copyID]bool {
 	refused, wanting := make(map[copyID]bool), make(map[chunk.CopysetID]uint64)
 	for c, r := range f.refusals {
@@ -94,7 +92,7 @@ func (f *Fleet) refused(now time.Time) map[copyID]bool {
 		case now.Before(r.ends):
 			refused[c], wanting[c.copyset] = true, max(wanting[c.copyset], r.free)
 		case now.Sub(r.ends) >= calm:
-			delete(f.refusals, c) // the next rest would be as short as the first
+			delete(f.refusals, c) // the backoff has reset
 		}
 	}
 	for copyset, free := range wanting {
@@ -107,14 +105,13 @@ func (f *Fleet) refused(now time.Time) map[copyID]bool {
 	return refused
 }
 
-// outlook is what is known now.
+// outlook collects the current input for decisions.
 func (f *Fleet) outlook(now time.Time) outlook {
-	reports := f.reports(now) // who lags now rests
+	reports := f.reports(now) // first, because it updates the backoffs
 	return outlook{copies: f.cfg.Copies, chunkservers: f.look(now), reports: reports, suspects: maps.Clone(f.suspects), refused: f.refused(now)}
 }
 
-// reports collects what primaries have told about the members of their copysets,
-// and notes who can't keep up, and whose copies are suspect.
+// reports collects the primaries' reports, and records lagging chunkservers and suspect replicas.
 func (f *Fleet) reports(now time.Time) map[chunk.CopysetID]wire.Report {
 	reports := make(map[chunk.CopysetID]wire.Report)
 	for id, s := range f.sessions {
@@ -140,8 +137,8 @@ func (f *Fleet) reports(now time.Time) map[chunk.CopysetID]wire.Report {
 	return reports
 }
 
-// renewed reports whether a copy that was suspected in an epoch is another one by now,
-// or none.
+// renewed reports whether a replica that became suspect in epoch since has been resynced or
+// removed.
 func renewed(config chunk.Copyset, id chunk.ChunkserverID, since chunk.Epoch) bool {
 	m := config.Member(id)
 	return m == nil || m.State == chunk.InSync && config.Epoch > since

@@ -146,20 +146,20 @@ func TestRest(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	r := rest{}.lagging(now)
-	if r.length != leastRest || r.slow(now) {
+	if r.length != minBackoff || r.slow(now) {
 		t.Fatalf("at first: %+v", r)
 	}
 	if again := r.lagging(now.Add(time.Second)); again != r {
 		t.Errorf("while it rests: %+v", again)
 	}
-	for want := 2 * leastRest; r.length < mostRest; want = min(2*want, mostRest) {
+	for want := 2 * minBackoff; r.length < maxBackoff; want = min(2*want, maxBackoff) {
 		now = r.ends.Add(time.Minute)
 		if r = r.lagging(now); r.length != want || r.ends != now.Add(want) || !r.slow(now) {
 			t.Fatalf("rests for %v, want %v", r.length, want)
 		}
 	}
 	now = r.ends.Add(calm)
-	if r.slow(now) || r.lagging(now).length != leastRest {
+	if r.slow(now) || r.lagging(now).length != minBackoff {
 		t.Errorf("is not trusted again")
 	}
 }
@@ -174,7 +174,7 @@ func TestRefused(t *testing.T) {
 	for _, step := range []struct {
 		later        time.Duration
 		refused, all int
-	}{{0, 1, 1}, {leastRest, 0, 1}, {calm, 0, 0}} {
+	}{{0, 1, 1}, {minBackoff, 0, 1}, {calm, 0, 0}} {
 		now = now.Add(step.later)
 		if got := f.refused(now); len(got) != step.refused || len(f.refusals) != step.all {
 			t.Errorf("after %v more: %v, of %v", step.later, got, f.refusals)
@@ -200,7 +200,7 @@ func TestDiskThatFillsAgainAndAgain(t *testing.T) {
 		f.Hear(now, s)
 		f.Heartbeat(s, wire.Heartbeat{Full: full})
 	}
-	for _, rest := range []time.Duration{leastRest, 2 * leastRest, 4 * leastRest} {
+	for _, rest := range []time.Duration{minBackoff, 2 * minBackoff, 4 * minBackoff} {
 		for range 100 {
 			say(true)
 		}

@@ -7,15 +7,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Chunkservers of one machine fail together, and so do machines of one zone. So the
-// members of a copyset are to have little in common: first zones count, then machines.
-// What they have in common is the sum over all pairs of them.
+// Chunkservers on one machine fail together, as do machines in one zone. Placement minimizes a
+// copyset's overlap: the sum of these weights over all pairs of members. Zones outweigh hosts.
 const (
 	commonHost = 1
-	commonZone = 1 << 8 // more than all pairs of members with a common host
+	commonZone = 1 << 8 // exceeds the host weights of all pairs together
 )
 
-// common is what a chunkserver has in common with some members.
+// common returns the overlap between a chunkserver and members.
 func (o *outlook) common(id chunk.ChunkserverID, members []chunk.Member) (sum int) {
 	seen := o.chunkservers[id]
 	for _, m := range members {
@@ -33,9 +32,9 @@ func (o *outlook) common(id chunk.ChunkserverID, members []chunk.Member) (sum in
 	return sum
 }
 
-// located reports whether all chunkservers but lost ones have said on which machine they
-// are, and all or none in which zone. Before that, who seems to be elsewhere may not be:
-// nothing is moved for the sake of it.
+// located reports whether all chunkservers, except those down for long, have reported a host, and
+// either all or none a zone. Until then the overlap may be underestimated, so no replica is moved
+// to reduce it.
 func (o *outlook) located() bool {
 	chunkservers, hosts, zones := 0, 0, 0
 	for _, seen := range o.chunkservers {
@@ -49,7 +48,7 @@ func (o *outlook) located() bool {
 	return hosts == chunkservers && (zones == 0 || zones == chunkservers)
 }
 
-// count is 1 for what is so.
+// count returns 1 for true and 0 for false.
 func count(so bool) int {
 	if so {
 		return 1
@@ -57,18 +56,18 @@ func count(so bool) int {
 	return 0
 }
 
-// newcomer is the chunkserver that is best to join a copyset when some of its members
-// leave: one with room, that has little in common with those who stay, is not busy with
-// joining others, and has few copies. Where a copy is missing, busy ones don't count.
+// newcomer returns the best chunkserver to join a copyset in place of the leaving members. It
+// prefers free space, then low overlap with the remaining members, few resyncs in progress, and few
+// replicas. For a degraded copyset, busy chunkservers are skipped.
 func (p *placement) newcomer(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
 	staying, urgent := without(config.Members, leaving), whole(config) < p.copies
 	var least [6]int
 	for id, seen := range p.chunkservers {
-		if !seen.welcomes() || config.Member(id) != nil || p.apart(config.Primary, id) || urgent && p.busy(id) {
+		if !seen.welcomes() || config.Member(id) != nil || p.partitioned(config.Primary, id) || urgent && p.busy(id) {
 			continue
 		}
-		// The first number that differs decides.
-		rank := [...]int{count(p.refuses(id, config.ID)), count(!seen.roomy), p.common(id, staying), count(p.busy(id)), p.share[id], int(id)}
+		// Ranks compare lexicographically.
+		rank := [...]int{count(p.refuses(id, config.ID)), count(!seen.acceptsReplicas), p.common(id, staying), count(p.busy(id)), p.share[id], int(id)}
 		if !ok || slices.Compare(rank[:], least[:]) < 0 {
 			best, least, ok = id, rank, true
 		}
@@ -76,25 +75,24 @@ func (p *placement) newcomer(config chunk.Copyset, leaving ...chunk.ChunkserverI
 	return best, ok
 }
 
-// refuses reports whether a chunkserver has no room for a copy, as far as is known.
+// refuses reports whether a replica is known not to fit on a chunkserver.
 func (o *outlook) refuses(chunkserver chunk.ChunkserverID, id chunk.CopysetID) bool {
 	return o.refused[copyID{id, chunkserver}]
 }
 
-// busy reports whether a chunkserver joins as many copysets as it may at a time.
+// busy reports whether a chunkserver has reached maxJoining.
 func (p *placement) busy(id chunk.ChunkserverID) bool { return p.joining[id] >= maxJoining }
 
-// A move has a chunkserver take the place of another one in a copyset.
+// A move replaces one member of a copyset with another chunkserver.
 type move struct {
 	from, to chunk.ChunkserverID
-	must     bool // from is to leave, or is full
-	apart    int  // by how much less members will have in common
-	gap      int  // how many copies from has more than to
+	must     bool // from is draining or full
+	spread   int  // reduction in overlap
+	gap      int  // how many more replicas from has than to
 }
 
-// move finds the best one for a copyset that has all its copies. Unless it must be, it
-// leaves members less in common, or as much and makes shares more equal: so there is an
-// end.
+// move finds the best move for a copyset that has all its replicas. An optional move must reduce
+// the overlap, or preserve it and improve the balance, which guarantees termination.
 func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 	for _, m := range config.Members {
 		to, found := p.newcomer(config, m.Chunkserver)
@@ -104,24 +102,24 @@ func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 		others, seen := without(config.Members, []chunk.ChunkserverID{m.Chunkserver}), p.chunkservers[m.Chunkserver]
 		next := move{
 			from: m.Chunkserver, to: to, must: seen.draining || seen.full,
-			apart: p.common(m.Chunkserver, others) - p.common(to, others), gap: p.share[m.Chunkserver] - p.share[to],
+			spread: p.common(m.Chunkserver, others) - p.common(to, others), gap: p.share[m.Chunkserver] - p.share[to],
 		}
-		rank := cmp.Or(count(next.must)-count(best.must), next.apart-best.apart, next.gap-best.gap, count(best.from == config.Primary))
+		rank := cmp.Or(count(next.must)-count(best.must), next.spread-best.spread, next.gap-best.gap, count(best.from == config.Primary))
 		if !ok || rank > 0 {
 			best, ok = next, true
 		}
 	}
 	switch {
 	case p.busy(best.to):
-		return best, false // it is worth the wait
+		return best, false // wait for the best target
 	case p.refuses(best.to, config.ID):
 		return best, false
 	case best.must:
 		return best, true
-	case !p.ready || !p.chunkservers[best.to].roomy:
+	case !p.ready || !p.chunkservers[best.to].acceptsReplicas:
 		return best, false
-	case best.apart > 0:
+	case best.spread > 0:
 		return best, p.located()
 	}
-	return best, best.apart == 0 && best.gap >= 2
+	return best, best.spread == 0 && best.gap >= 2
 }

@@ -10,33 +10,32 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// silence is how long a chunkserver may say nothing, while it is
-// connected, before nothing is asked of it. It gives a sign of life
-// every 500 ms.
+// silence is how long a connected chunkserver may be silent before it no longer counts as present.
+// It sends a heartbeat every 500 ms.
 const silence = 1500 * time.Millisecond
 
-// Session is what a connected chunkserver has said and was told. Only a Fleet changes it.
+// Session is the state of a chunkserver's connection. Only a Fleet modifies it.
 type Session struct {
 	Chunkserver fsm.Chunkserver // zero until registered
-	Said        wire.Register   // when it registered
-	Sign        wire.Heartbeat  // the last one
+	Said        wire.Register   // its registration
+	Sign        wire.Heartbeat  // its last heartbeat
 
-	misses  map[chunk.ChunkserverID]time.Time // others that it can't reach, and since when
+	misses  map[chunk.ChunkserverID]time.Time // peers that it cannot reach, and since when
 	since   time.Time                         // when it registered
 	heard   time.Time                         // when its last message arrived
 	rival   chunk.Incarnation                 // the last process rejected as its duplicate
 	told    map[chunk.CopysetID]chunk.Epoch   // configurations that it has confirmed
-	moves   int                               // of others, likewise (see Fleet)
-	telling int                               // the moves of which it is being told; 0: it isn't told anything
+	moves   int                               // version of the peer addresses that it has confirmed
+	telling int                               // version of the addresses in flight; 0 if no request is
 	closed  bool
 }
 
-// NewSession returns the session of a chunkserver that has yet to register.
+// NewSession returns the session of a chunkserver that has not registered yet.
 func NewSession() *Session { return &Session{told: make(map[chunk.CopysetID]chunk.Epoch)} }
 
-// Register notes that a chunkserver is connected, unless the session has ended by now.
+// Register makes s the chunkserver's current session. It returns false if s has already ended.
 func (f *Fleet) Register(now time.Time, s *Session, cs fsm.Chunkserver, said wire.Register) bool {
-	if f.heard[cs.ID].IsZero() { // or it would have been away since before it came
+	if f.heard[cs.ID].IsZero() { // do not count downtime from before it joined
 		f.heard[cs.ID] = now
 	}
 	if s.closed {
@@ -56,15 +55,16 @@ func (f *Fleet) activate(s *Session) {
 	f.agree()
 }
 
-// Sessions returns those of connected chunkservers, which nobody else may change.
+// Sessions returns the current session of each connected chunkserver. The caller must not modify
+// the map.
 func (f *Fleet) Sessions() map[chunk.ChunkserverID]*Session { return f.sessions }
 
-// Format returns the version of a store's directory that all chunkservers know; 0 if one of them
-// is not connected, or has not said any. One that is replaced, as it stays away, does not count: its
-// successor may need that version to take over a copy with a lost block.
+// Format returns the newest store format that all chunkservers support. It is 0 if one is
+// disconnected or reports no format. A chunkserver that is down long enough to be replaced does not
+// count, because its replacement may need that format to receive a replica with a lost block.
 func (f *Fleet) Format() int { return f.format }
 
-// agree works out the format when somebody has come or gone, or time has passed.
+// agree recomputes the common store format.
 func (f *Fleet) agree() {
 	f.format = 0
 	for id := range f.addresses {
@@ -75,7 +75,7 @@ func (f *Fleet) agree() {
 		}
 	}
 	least := math.MaxInt
-	for _, s := range f.sessions { // the state may not have told of all of them yet
+	for _, s := range f.sessions { // includes chunkservers that Learn has not seen yet
 		least = min(least, s.Said.Format)
 	}
 	if len(f.sessions) > 0 {
@@ -83,14 +83,14 @@ func (f *Fleet) agree() {
 	}
 }
 
-// Hear notes that a chunkserver has said something.
+// Hear records that a message arrived on a session.
 func (f *Fleet) Hear(now time.Time, s *Session) {
 	if s.Chunkserver.ID != 0 {
 		f.heard[s.Chunkserver.ID], s.heard = now, now
 	}
 }
 
-// Heartbeat takes in a sign of life, and reports whether it has something new to decide on.
+// Heartbeat records a heartbeat, and reports whether it may change a decision.
 func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 	news = sign.Full != s.Sign.Full || !slices.Equal(sign.Silent, s.Sign.Silent) || !slices.Equal(sign.Crowded, s.Sign.Crowded) || !slices.Equal(sign.Cramped, s.Sign.Cramped) ||
 		!slices.EqualFunc(sign.Reports, s.Sign.Reports, wire.Report.Equal)
@@ -117,7 +117,7 @@ func (f *Fleet) outlived(s *Session) bool {
 	return current == nil || current != s && f.Silent(s.heard, current.heard) > silence
 }
 
-// miss notes whom a chunkserver can't reach now.
+// miss updates the set of peers that the chunkserver cannot reach.
 func (s *Session) miss(now time.Time) {
 	misses := make(map[chunk.ChunkserverID]time.Time)
 	for _, id := range s.Sign.Silent {
@@ -128,9 +128,8 @@ func (s *Session) miss(now time.Time) {
 	s.misses = misses
 }
 
-// severed returns those that a chunkserver has not reached for so long that it would be
-// taken for lost if it was away, though they are there. As with silence, only the time counts
-// in which this process has run.
+// severed returns the connected peers that a chunkserver has been unable to reach for longer than
+// ReplaceAfter. As with silence, only time during which this process ran counts.
 func (f *Fleet) severed(now time.Time, s *Session) (severed []chunk.ChunkserverID) {
 	for id, since := range s.misses {
 		if o := f.sessions[id]; o != nil && f.Silent(now, since) > f.cfg.ReplaceAfter && f.Silent(now, o.since) > f.cfg.ReplaceAfter {
@@ -141,7 +140,7 @@ func (f *Fleet) severed(now time.Time, s *Session) (severed []chunk.ChunkserverI
 	return severed
 }
 
-// Close notes that a session has ended.
+// Close records that a session has ended.
 func (f *Fleet) Close(s *Session) {
 	s.closed = true
 	if f.sessions[s.Chunkserver.ID] == s {
@@ -150,8 +149,7 @@ func (f *Fleet) Close(s *Session) {
 	}
 }
 
-// Lost returns the addresses of those whose sessions have ended, and whose processes may
-// be gone.
+// Lost returns the addresses of chunkservers whose session has ended and whose process may be dead.
 func (f *Fleet) Lost() map[chunk.ChunkserverID]string {
 	lost := make(map[chunk.ChunkserverID]string)
 	for id, address := range f.addresses {
@@ -162,8 +160,8 @@ func (f *Fleet) Lost() map[chunk.ChunkserverID]string {
 	return lost
 }
 
-// Lose notes that the process of a chunkserver is gone, unless there is another one by
-// now.
+// Lose records that a chunkserver's process is dead. It returns false if the chunkserver has
+// reconnected meanwhile.
 func (f *Fleet) Lose(id chunk.ChunkserverID) bool {
 	if f.sessions[id] != nil {
 		return false
@@ -172,12 +170,12 @@ func (f *Fleet) Lose(id chunk.ChunkserverID) bool {
 	return true
 }
 
-// Failed reports whether a chunkserver's process is gone, or was silent for too long.
+// Failed reports whether a chunkserver's process is dead or has been silent for too long.
 func (f *Fleet) Failed(now time.Time, id chunk.ChunkserverID) bool {
 	return f.gone[id] || f.Silent(now, f.heard[id]) > f.cfg.Patience
 }
 
-// look tells how every known chunkserver is.
+// look returns the status of every known chunkserver.
 func (f *Fleet) look(now time.Time) map[chunk.ChunkserverID]sighting {
 	chunkservers := make(map[chunk.ChunkserverID]sighting, len(f.addresses))
 	for id := range f.addresses {
@@ -190,15 +188,15 @@ func (f *Fleet) look(now time.Time) map[chunk.ChunkserverID]sighting {
 		case session != nil && now.Sub(f.heard[id]) <= silence:
 			seen.standing, seen.incarnation, seen.full = present, session.Chunkserver.Incarnation, session.Sign.Full
 			seen.misses, seen.severed, seen.crowded, seen.cramped = session.Sign.Silent, f.severed(now, session), session.Sign.Crowded, session.Sign.Cramped
-			seen.roomy = session.Sign.Free > (session.Sign.Used+session.Sign.Free)/8
+			seen.acceptsReplicas = session.Sign.Free > (session.Sign.Used+session.Sign.Free)/8
 		}
 		chunkservers[id] = seen
 	}
 	return chunkservers
 }
 
-// absence tells for how long a chunkserver that isn't connected has been away, also under
-// earlier leaders.
+// absence returns how long a disconnected chunkserver has been down, including under earlier
+// leaders.
 func (f *Fleet) absence(now time.Time, id chunk.ChunkserverID) time.Duration {
 	silent := f.Silent(now, f.heard[id])
 	if since := f.chunkservers[id].Away; since != 0 {
@@ -207,30 +205,30 @@ func (f *Fleet) absence(now time.Time, id chunk.ChunkserverID) time.Duration {
 	return silent
 }
 
-// Presence is how a chunkserver is.
+// Presence is the status of a chunkserver.
 type Presence struct {
-	*Session // nil if it isn't connected
+	*Session // nil if disconnected
 
-	Present, Full, Draining bool // as decisions see it
+	Present, Full, Draining bool // as used for decisions
 	Silent                  time.Duration
-	Unheard                 bool          // the leader is new, and has yet to hear of it
-	Away                    time.Duration // how long it has been away, if it isn't connected
-	Replaced                time.Duration // until others get its copies then, if it stays away
-	Slow                    bool          // it has failed to keep up with others, again and again
-	Forgetful               bool          // it lacked what it had acknowledged, since the leader leads
+	Unheard                 bool          // a new leader is still waiting for its first message
+	Away                    time.Duration // downtime, if disconnected
+	Replaced                time.Duration // time left until its replicas are rebuilt elsewhere
+	Slow                    bool          // it has lagged repeatedly
+	Forgetful               bool          // it lost acknowledged writes during this term
 
-	Unreachable []chunk.ChunkserverID // others that are there: one of the two can't reach the other one
+	Unreachable []chunk.ChunkserverID // present chunkservers from which it is partitioned, in either direction
 }
 
-// Presences tells how every known chunkserver is.
+// Presences returns the status of every known chunkserver.
 func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 	presences := make(map[chunk.ChunkserverID]Presence)
 	o := outlook{chunkservers: f.look(now)}
-	apart := o.parted()
+	partitions := o.parted()
 	for id, seen := range o.chunkservers {
 		p := Presence{
 			Session: f.sessions[id], Present: seen.standing == present, Full: seen.full, Draining: seen.draining,
-			Silent: now.Sub(f.heard[id]), Slow: seen.slow, Forgetful: f.forgetful[id], Unreachable: apart[id],
+			Silent: now.Sub(f.heard[id]), Slow: seen.slow, Forgetful: f.forgetful[id], Unreachable: partitions[id],
 		}
 		if p.Session == nil {
 			p.Unheard = f.heard[id].IsZero() && f.chunkservers[id].Away == 0 && seen.standing != failed

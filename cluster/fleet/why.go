@@ -9,11 +9,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// mostReasons bounds what Why tells: one more is seldom of use.
+// mostReasons bounds the number of chunkservers that Why describes.
 const mostReasons = 8
 
-// Why tells what leads from the present configurations of copysets to the next ones, which
-// Decide has just worked out: what has become of which chunkservers.
+// Why explains, for the log, how the configurations just returned by Decide affect each
+// chunkserver.
 func (f *Fleet) Why(next []chunk.Copyset) string { return f.last.why(f.copysets, next) }
 
 func (o *outlook) why(present, next []chunk.Copyset) string {
@@ -34,7 +34,7 @@ func (o *outlook) why(present, next []chunk.Copyset) string {
 	var told []string
 	for _, id := range slices.Sorted(maps.Keys(reasons)) {
 		all := slices.Sorted(maps.Keys(reasons[id]))
-		all = slices.CompactFunc(all, func(a, b string) bool { return strings.HasPrefix(b, a+", as ") }) // what is said of one copyset may do
+		all = slices.CompactFunc(all, func(a, b string) bool { return strings.HasPrefix(b, a+", as ") }) // keep only the shorter of two matching reasons
 		told = append(told, fmt.Sprintf("chunkserver %d %s", id, strings.Join(all, " and ")))
 	}
 	if more := len(told) - mostReasons; more > 0 {
@@ -43,7 +43,7 @@ func (o *outlook) why(present, next []chunk.Copyset) string {
 	return strings.Join(told, "; ")
 }
 
-// members lists who is a member of either configuration.
+// members returns the chunkservers in either configuration.
 func members(a, b chunk.Copyset) (ids []chunk.ChunkserverID) {
 	for _, m := range slices.Concat(a.Members, b.Members) {
 		ids = append(ids, m.Chunkserver)
@@ -52,27 +52,27 @@ func members(a, b chunk.Copyset) (ids []chunk.ChunkserverID) {
 	return slices.Compact(ids)
 }
 
-// change tells why a chunkserver has another part in the next configuration of a copyset; nothing
-// if it has the same one.
+// change describes how a chunkserver's role changes in the next configuration, or returns "" if it
+// does not.
 func (o *outlook) change(before, next chunk.Copyset, id chunk.ChunkserverID) string {
 	was, is := before.Member(id), next.Member(id)
 	switch {
 	case orphaned(before):
-		return "has a copy from before"
+		return "has an existing replica"
 	case was == nil:
-		return "gets a copy"
+		return "gets a replica"
 	case is == nil:
-		return "gives up a copy" + because(o.hindrance(before, next, id))
+		return "drops a replica" + because(o.hindrance(before, next, id))
 	case was.State != is.State && is.State == chunk.Out:
 		return "is out" + because(o.hindrance(before, next, id))
 	case was.State != is.State && is.State == chunk.Syncing:
-		return "is brought up to date"
+		return "is resyncing"
 	case was.State != is.State:
 		return "is in sync"
 	case was.Incarnation != is.Incarnation:
 		return "was restarted"
 	case next.Primary == id && before.Primary != id:
-		return "leads"
+		return "becomes primary"
 	}
 	return ""
 }
@@ -84,26 +84,26 @@ func because(reason string) string {
 	return ", as it " + reason
 }
 
-// hindrance tells what a member of a copyset is not fit for it by, the worst first.
+// hindrance returns the most serious reason why a member is unfit for a copyset.
 func (o *outlook) hindrance(before, next chunk.Copyset, id chunk.ChunkserverID) string {
 	seen := o.chunkservers[id]
 	switch {
 	case seen.away:
-		return "stays away"
+		return "has been down too long"
 	case seen.standing == failed:
 		return "has failed"
 	case o.suspects[copyID{before.ID, id}] != 0:
-		return "lacks what it has acknowledged"
+		return "lost acknowledged writes"
 	case seen.full:
 		return "is full"
 	case !seen.holds(before.ID):
-		return "has no room for what it lacks"
+		return "has no space for a resync"
 	case o.lags(before, id):
-		return "can't keep up"
-	case o.apart(next.Primary, id):
+		return "is lagging"
+	case o.partitioned(next.Primary, id):
 		return fmt.Sprintf("and chunkserver %d can't reach each other", next.Primary)
 	case seen.draining:
-		return "is to leave"
+		return "is draining"
 	}
 	return ""
 }
