@@ -1,25 +1,23 @@
-// Package awake tells for how long others have been silent. A process that stands still hears
-// nobody, so only the time counts in which it has run.
+// Package awake measures how long peers have been silent. A paused process receives nothing, so
+// only time during which this process ran is counted.
 package awake
 
 import "time"
 
-// halt is a time without a sign of life of this process that shows that it
-// stood still, and may have heard nothing because of that.
+// halt is the gap between calls to Stir beyond which this process counts as having been paused.
 const halt = time.Second
 
-// Beat is how often a process that runs has to say so (see Process.Stir).
+// Beat is the interval at which a running process must call Process.Stir.
 const Beat = halt / 4
 
-// Process knows since when this process runs without having stood still, and for how
-// long it has run in all.
+// Process tracks when this process last resumed from a pause, and its total run time.
 type Process struct {
-	Since   time.Time // silence of others is counted from here
-	running time.Time // when that was noted last
+	Since   time.Time // end of the last pause; silence is counted from here
+	running time.Time // last call to Stir
 	ran     time.Duration
 }
 
-// Stir notes that this process runs, and whether it stood still.
+// Stir records that this process is running, and detects a pause since the last call.
 func (p *Process) Stir(now time.Time) {
 	if since := now.Sub(p.running); since > halt {
 		p.Since = now
@@ -29,15 +27,14 @@ func (p *Process) Stir(now time.Time) {
 	p.running = now
 }
 
-// Ran tells for how long this process has run, since the first call of Stir.
+// Ran returns the run time since the first call to Stir, excluding pauses.
 func (p *Process) Ran(now time.Time) time.Duration {
 	p.Stir(now)
 	return p.ran
 }
 
-// Silent tells how long nothing was heard of somebody who was heard of at some
-// time. The time in which this process did not run does not count, nor does what
-// was before it.
+// Silent returns the time since a peer's last message arrived at heard, or since this process's
+// last pause if that is later.
 func (p *Process) Silent(now, heard time.Time) time.Duration {
 	p.Stir(now)
 	return min(now.Sub(heard), now.Sub(p.Since))

@@ -10,49 +10,48 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// atOnce is how many errands a copyset or a gateway has at a time: a gateway that is gone may
-// have had thousands of volumes. Those for which somebody waits don't count.
+// atOnce bounds the tasks in flight per copyset or gateway, because a dead gateway may have had
+// thousands of volumes. Tasks that a client is waiting for are exempt.
 const atOnce = 32
 
-// Step is a step to the end of an attachment.
+// Step is one step in ending an attachment.
 type Step int
 
 const (
-	Revoke Step = iota // its gateway gives it up
-	Fence              // a copyset refuses what its writer has sent
-	Detach             // the state forgets it
+	Revoke Step = iota // its gateway releases it
+	Fence              // a copyset fences its writer
+	Detach             // it is removed from the metadata
 )
 
-// Errand is something that the leader has to see to, so that an attachment ends.
+// Errand is a task that the leader must execute to end an attachment.
 type Errand struct {
 	Step    Step
-	Copyset chunk.CopysetID // that carries out the Op, if this is a Fence
-	Failed  int             // how often it has been tried in vain
+	Copyset chunk.CopysetID // target of Op, if Step is Fence
+	Failed  int             // number of failed attempts
 	ending  *ending
 
 	// Invariant: at most one is true.
 	begun, done bool
 }
 
-// Attachment is the one that is to end.
+// Attachment returns the attachment being ended.
 func (e *Errand) Attachment() fsm.Attachment { return e.ending.attachment }
 
-// Op is the operation that has a copyset refuse the writer.
+// Op returns the operation that fences the writer.
 func (e *Errand) Op() chunk.Op { return e.ending.fence }
 
-// ending is how an attachment ends: by steps that follow each other. The errands of one step go
-// at the same time.
+// ending is the sequence of steps that ends one attachment. The tasks of a step run concurrently.
 type ending struct {
 	attachment fsm.Attachment
 	fence      chunk.Op
-	steps      [][]Errand // the first is the present one
-	wanted     bool       // somebody waits: no errand waits for its turn
+	steps      [][]Errand // remaining steps, the current one first
+	wanted     bool       // a client is waiting, so tasks bypass the queues
 }
 
-// fencing returns how an attachment ends whose gateway need not be asked. copysets is how many
-// there are.
+// fencing returns the steps that end an attachment without involving its gateway. copysets is the
+// pool size.
 //
-// A state that was revived may have forgotten later writers of the volume. So all are shut out.
+// Restored metadata may not know of the volume's later writers, so the fence covers those too.
 func fencing(state *fsm.State, a fsm.Attachment, copysets int) *ending {
 	e := &ending{attachment: a}
 	if !a.ReadOnly {
@@ -73,9 +72,9 @@ func fencing(state *fsm.State, a fsm.Attachment, copysets int) *ending {
 	return e
 }
 
-// reach lists the copysets, of n, that could take the changes of a writer: those that can hold
-// a chunk of its volume, which does not shrink while it is attached. A state that was revived may
-// have forgotten that the volume was larger.
+// reach returns the copysets, out of n, that could accept a writer's operations: those that can
+// hold a chunk of its volume, which cannot shrink while attached. After a metadata restore it
+// returns all, because the volume may have been larger.
 func reach(state *fsm.State, a fsm.Attachment, n int) []chunk.CopysetID {
 	volume, err := state.VolumeByID(a.Volume)
 	reached := make(map[chunk.CopysetID]bool)
@@ -90,16 +89,16 @@ func reach(state *fsm.State, a fsm.Attachment, n int) []chunk.CopysetID {
 	return slices.Sorted(maps.Keys(reached))
 }
 
-// revoked has the gateway be asked first.
+// revoked prepends the step that asks the gateway to release the attachment.
 func (e *ending) revoked() *ending {
 	e.steps = slices.Insert(e.steps, 0, []Errand{{Step: Revoke, ending: e}})
 	return e
 }
 
-// asks reports whether the gateway may still have the attachment.
+// asks reports whether the gateway may still hold the attachment.
 func (e *ending) asks() bool { return e.steps[0][0].Step == Revoke }
 
-// party is who an errand goes to: a copyset, a gateway, or the state.
+// party is the target of a task: a copyset, a gateway or the metadata.
 type party struct {
 	step    Step
 	copyset chunk.CopysetID
@@ -114,13 +113,13 @@ func (e *Errand) party() party {
 	return p
 }
 
-// line are the errands to one party.
+// line is the task queue of one party.
 type line struct {
-	busy    int // errands that are under way
+	busy    int // tasks in flight
 	waiting []*Errand
 }
 
-// end has an attachment end, or goes on with that, and returns what is to be done now.
+// end starts or continues an ending, and returns the tasks to execute now.
 func (l *Lessor) end(e *ending) (errands []*Errand) {
 	l.endings[e.attachment.ID] = e
 	for i := range e.steps[0] {
@@ -129,7 +128,7 @@ func (l *Lessor) end(e *ending) (errands []*Errand) {
 	return errands
 }
 
-// send has an errand done when it is its turn, and returns those whose turn it is.
+// send queues a task, and returns the tasks that can start now.
 func (l *Lessor) send(e *Errand) []*Errand {
 	if e.begun || e.done {
 		return nil
@@ -143,16 +142,16 @@ func (l *Lessor) send(e *Errand) []*Errand {
 		return []*Errand{q.begin(e)}
 	}
 	q.waiting = append(q.waiting, e)
-	return l.turn(e.party())
+	return l.dispatch(e.party())
 }
 
-// turn begins the errands to a party whose turn it is.
-func (l *Lessor) turn(p party) (errands []*Errand) {
+// dispatch starts as many of a party's queued tasks as atOnce allows.
+func (l *Lessor) dispatch(p party) (errands []*Errand) {
 	q := l.lines[p]
 	for q.busy < atOnce && len(q.waiting) > 0 {
 		e := q.waiting[0]
 		q.waiting = q.waiting[1:]
-		if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // else it didn't have to wait any more
+		if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // skip tasks that bypassed the queue or are obsolete
 			errands = append(errands, q.begin(e))
 		}
 	}
@@ -168,27 +167,27 @@ func (q *line) begin(e *Errand) *Errand {
 	return e
 }
 
-// Done takes in what became of an errand, and returns what is to be done next. What has failed
-// is tried again after the next review has begun.
+// Done records the result of a task and returns the tasks to execute next. A failed task is retried
+// at the start of the next review.
 func (l *Lessor) Done(e *Errand, err error) (next []*Errand) {
 	id := e.ending.attachment.ID
 	if e.begun, e.done = false, err == nil; !e.done {
 		e.Failed++
 	}
 	switch {
-	case l.endings[id] != e.ending: // it ends in another way by now
+	case l.endings[id] != e.ending: // superseded by another ending
 	case err == nil:
 		next = l.proceed(e.ending)
 	case e.Step == Revoke:
-		delete(l.endings, id) // the next review sees what has become of the gateway
+		delete(l.endings, id) // the next review checks the gateway again
 	default:
 		l.failed = append(l.failed, e)
 	}
 	l.lines[e.party()].busy--
-	return append(next, l.turn(e.party())...)
+	return append(next, l.dispatch(e.party())...)
 }
 
-// proceed begins the next step when the present one is done.
+// proceed starts the next step if the current one is complete.
 func (l *Lessor) proceed(e *ending) []*Errand {
 	if slices.ContainsFunc(e.steps[0], func(e Errand) bool { return !e.done }) {
 		return nil

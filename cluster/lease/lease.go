@@ -1,33 +1,31 @@
-// Package lease decides who holds volumes: for how long a gateway that is not heard keeps what
-// it has attached, and what has to be done before somebody else may have that. It has no
-// goroutine, lock, clock or connection. The metadata leader tells it what it hears, and the
-// time, and carries out what it answers. So the simulator in package fleet's tests drives the
-// code that runs in production.
+// Package lease decides how long a silent gateway retains its attachments, and what must happen
+// before another may take them over. It has no goroutines, locks, clock or connections. The
+// metadata leader passes in messages and the time, and executes the results. The simulator in
+// package fleet's tests therefore drives the production code.
 //
-// # The story
+// # Overview
 //
-// Attachments are in the state (package fsm), so they outlive gateways and leaders. A new
-// leader begins with an empty [Lessor], and hears of the gateways that run. From both follows
-// which attachments have to end ([Lessor.Review]): those of a gateway that is gone, those that
-// their gateway doesn't know of, and those that a gateway has to give up, as the snapshot is
-// being deleted or another disk has taken the place. Somebody who wants a volume doesn't wait
-// for the next review ([Lessor.Vacate]).
+// Attachments are stored in the metadata (package fsm), so they outlive gateways and leaders. A new
+// leader starts with an empty [Lessor] and learns which gateways are running. [Lessor.Review] then
+// finds the attachments that must end: those whose gateway is dead or does not know of them, and
+// those that are revoked because their snapshot is being deleted or another disk has taken over. A
+// client that wants a volume need not wait for the next review ([Lessor.Vacate]).
 //
-// An attachment ends by errands, one step after the other: its gateway gives it up, if that is
-// there; all copysets that could take its changes refuse its writer; the state forgets it. The
-// leader sees to each [Errand], and says what became of it ([Lessor.Done]).
+// An attachment ends in steps. Its gateway releases it, if it is connected. Every copyset that
+// could accept its writes fences it. Finally it is removed from the metadata. The leader executes
+// each [Errand] and reports the result to [Lessor.Done].
 //
 // # Invariants
 //
-//   - The attachment of a writer ends only when every copyset that could take its changes
-//     refuses them. So what its gateway believes doesn't matter.
-//   - Nobody can refuse a reader. So unless its gateway has given it up, its attachment ends
-//     only when wire.ReaderLease is over. From then on the gateway is not listened to, as it
-//     relies on the answers, until all that it had has ended.
-//   - A fence is for good. So an attachment that has begun to be fenced ends, whoever is heard
-//     again.
-//   - What waits for a copyset or a gateway holds up nothing that doesn't need that one.
-//   - Silence counts only while this process runs, and from its beginning at the earliest.
+//   - A writer's attachment ends only after every copyset that could accept its writes has fenced
+//     it. Safety does not depend on the gateway's state.
+//   - Readers cannot be fenced. Unless its gateway releases it, a reader's attachment ends only
+//     after wire.ReaderLease. The gateway relies on replies to renew that lease, so its requests
+//     are then rejected until all its attachments have ended.
+//   - A fence is permanent. Once fencing has begun the attachment ends, even if the gateway
+//     returns.
+//   - A task that waits for one copyset or gateway does not delay tasks for others.
+//   - Silence is counted only while this process runs, and never from before it started.
 package lease
 
 import (
@@ -43,46 +41,46 @@ import (
 )
 
 const (
-	// Writer is how long a gateway that is not heard keeps what it may write to. Readers have
+	// Writer is how long a silent gateway retains its writable attachments. Readers have
 	// wire.ReaderLease.
 	Writer = 5 * time.Second
 
-	// doubt is how long a gateway may say nothing, on a connection on which it gives a sign of
-	// life each second, before that connection is taken for dead.
+	// doubt is how long a connected gateway may be silent before its connection is presumed dead.
+	// It sends a heartbeat every second.
 	doubt = 2500 * time.Millisecond
 
-	// reviewed is how many attachments one call of Review looks at.
+	// reviewed is the maximum number of attachments examined per call to Review.
 	reviewed = 256
 )
 
-// Gateway is one run of a gateway's process.
+// Gateway identifies one gateway process.
 type Gateway struct {
 	Name string
 	Run  uuid.UUID // the Session of its attachments
 }
 
-// Lessor is what a leader knows of gateways, and of the attachments that are to end.
+// Lessor is a leader's view of the gateways and of the attachments being ended.
 type Lessor struct {
 	awake.Process
-	runs    map[uuid.UUID]*run // every one heard of in this term
-	orphans map[uint64]bool    // attachments that their gateways don't know of
+	runs    map[uuid.UUID]*run // all gateway processes seen in this term
+	orphans map[uint64]bool    // attachments unknown to their gateways
 
-	lost map[uuid.UUID]bool // runs that aren't listened to, until all that they had has ended
-	idle map[uuid.UUID]bool // of those, the ones of which the present review has found nothing
+	lost map[uuid.UUID]bool // processes that are rejected until all their attachments have ended
+	idle map[uuid.UUID]bool // those of lost for which the current review has found no attachment
 
 	endings map[uint64]*ending // by attachment
-	lines   map[party]*line    // without empty ones
-	failed  []*Errand          // to be tried again
+	lines   map[party]*line    // non-empty task queues
+	failed  []*Errand          // to be retried
 }
 
-// run is what is known of one.
+// run is the state of one gateway process.
 type run struct {
 	name      string
 	connected bool
 	heard     time.Time
 }
 
-// New returns what a new leader knows: nothing.
+// New returns an empty Lessor for a new leader.
 func New() *Lessor {
 	return &Lessor{
 		runs: make(map[uuid.UUID]*run), orphans: make(map[uint64]bool), lost: make(map[uuid.UUID]bool),
@@ -90,8 +88,8 @@ func New() *Lessor {
 	}
 }
 
-// Greet notes that a gateway is connected, unless that has to wait until its attachments have
-// ended.
+// Greet records that a gateway has connected. It returns false if the gateway must wait until its
+// attachments have ended.
 func (l *Lessor) Greet(now time.Time, g Gateway) bool {
 	if l.lost[g.Run] {
 		return false
@@ -100,25 +98,25 @@ func (l *Lessor) Greet(now time.Time, g Gateway) bool {
 	return true
 }
 
-// Hear notes that a run that has greeted has said something, and reports whether it may be
-// answered.
+// Hear records a message from a gateway that Greet accepted, and reports whether the leader may
+// reply.
 func (l *Lessor) Hear(now time.Time, id uuid.UUID) bool {
 	l.runs[id].heard = now
 	return !l.lost[id]
 }
 
-// Heard tells when a run that has greeted said something last.
+// Heard returns the time of the last message from a gateway that Greet accepted.
 func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].heard }
 
-// Close notes that a run is not connected any more. It keeps what it has for as long as if it
-// were silent, as the connection may have been closed just because of its silence.
+// Close records that a gateway has disconnected. It retains its attachments as long as a silent
+// one, because its silence may be why the connection was closed.
 func (l *Lessor) Close(id uuid.UUID) { l.runs[id].connected = false }
 
-// Disown notes that the gateway of an attachment does not know of it.
+// Disown records that an attachment's gateway does not know of it.
 func (l *Lessor) Disown(attachment uint64) { l.orphans[attachment] = true }
 
-// Overdue returns the runs whose connections are to be closed, as they have been silent for as
-// long as they keep what they may write to. One that goes on then learns what has ended.
+// Overdue returns the gateways whose connections must be closed because their leases have expired.
+// A gateway that resumes then reconnects and learns which attachments have ended.
 func (l *Lessor) Overdue(now time.Time) (overdue []uuid.UUID) {
 	for id, r := range l.runs {
 		if r.connected && (l.lost[id] || l.Silent(now, r.heard) > Writer) {
@@ -128,20 +126,21 @@ func (l *Lessor) Overdue(now time.Time) (overdue []uuid.UUID) {
 	return overdue
 }
 
-// Holds reports whether the gateway of an attachment is there, and can go on with it.
+// Holds reports whether an attachment's gateway is present and may continue to use it.
 func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.standing(now, a) == held }
 
-// standing is how it is about an attachment and its gateway.
+// standing is the state of an attachment's lease.
 type standing int
 
 const (
 	held     standing = iota
-	doubtful          // its gateway may be gone, or come back
-	over              // nobody has it any more
+	doubtful          // its gateway may be dead, or may return
+	over              // the attachment must end
 )
 
-// standing notes that a gateway is lost if that is why its attachment is over. A writer's
-// gateway is gone at once if another run of it is there instead.
+// standing returns the state of an attachment's lease, and marks the gateway as lost if a reader's
+// lease has expired. An unresponsive writer's lease ends early if another process of the same
+// gateway is connected.
 func (l *Lessor) standing(now time.Time, a fsm.Attachment) standing {
 	r := l.runs[a.Session]
 	if r == nil {
@@ -163,9 +162,9 @@ func (l *Lessor) standing(now time.Time, a fsm.Attachment) standing {
 	return held
 }
 
-// replaced reports whether another run of the gateway that has an attachment is
-// connected. That alone proves nothing: a greeting of an earlier run may come late. A
-// reader, whom nobody can fence, has its lease all the same.
+// replaced reports whether another process of a writer's gateway is connected. That alone is not
+// proof, because an older process's handshake may arrive late. A reader cannot be fenced, so it
+// always keeps its full lease.
 func (l *Lessor) replaced(a fsm.Attachment) bool {
 	if a.ReadOnly {
 		return false
@@ -178,8 +177,8 @@ func (l *Lessor) replaced(a fsm.Attachment) bool {
 	return false
 }
 
-// revoked reports whether a gateway that lives has to give an attachment up: the snapshot is
-// being deleted, or the reservation that it is for has ended.
+// revoked reports whether a live gateway must release an attachment, because its snapshot is being
+// deleted or its reservation has ended.
 func revoked(state *fsm.State, a fsm.Attachment) bool {
 	if state.Ended(a) {
 		return true
@@ -191,9 +190,9 @@ func revoked(state *fsm.State, a fsm.Attachment) bool {
 	return err == nil && snapshot.Status == fsm.SnapshotDeleting
 }
 
-// Review begins to end attachments that have to end, and has tried again what has failed. It
-// looks at some of them, from an id on. The next call goes on where next says, or in a while if
-// that is 0. copysets is how many there are.
+// Review starts ending the attachments that must end, and retries failed tasks. It examines one
+// batch, starting at attachment ID from. The caller continues at next, or starts over later if next
+// is 0. copysets is the pool size.
 func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint64) (errands []*Errand, next uint64) {
 	if from == 0 {
 		l.idle = maps.Clone(l.lost)
@@ -219,7 +218,7 @@ func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint
 			errands = append(errands, l.end(fencing(state, a, copysets).revoked())...)
 		}
 	}
-	for id := range l.idle { // since before the state was read
+	for id := range l.idle { // lost since before the state was read
 		if r := l.runs[id]; r == nil || !r.connected {
 			delete(l.lost, id)
 		}
@@ -227,10 +226,10 @@ func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint
 	return errands, 0
 }
 
-// Vacate has the attachments of a volume's head end that a gateway need not respect: those of
-// itself, and those whose gateway is gone. Of writers these are also those of another run of
-// it, and those for a disk whose reservation has ended. soon reports that the others may end
-// yet, so that it is worth while to wait.
+// Vacate starts ending the attachments of a volume's head that gateway by may override: its own,
+// and those of dead gateways. For writers, that includes other processes of the same gateway and
+// disks whose reservation has ended. soon reports that the remaining attachments may also end, so
+// that waiting is worthwhile.
 func (l *Lessor) Vacate(now time.Time, state *fsm.State, copysets int, id chunk.VolumeID, by Gateway) (errands []*Errand, soon bool) {
 	soon = true
 	for _, a := range state.Holders(id) {
