@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// adopt gives copysets without members those chunkservers that have their copies. First all
-// chunkservers promise to refuse what was before.
+// adopt assigns members to orphaned copysets after a metadata restore. It first seals the replicas
+// on all chunkservers against earlier epochs.
 func (k *keeper) adopt(ctx context.Context, orphans []chunk.Copyset) error {
 	present := make(map[chunk.Member]*wire.Conn)
 	awaited, lost, outdone, beyond := 0, false, false, chunk.Epoch(0)
@@ -34,17 +34,17 @@ func (k *keeper) adopt(ctx context.Context, orphans []chunk.Copyset) error {
 		return err
 	}
 	if outdone {
-		k.log.Info("the cluster was restored before: numbers go on beyond those that chunkservers know")
+		k.log.Info("the cluster was restored before: advancing counters past the chunkservers' epochs")
 		again := fsm.Revive{Time: fsm.Beyond(uint64(beyond), rand.Uint64()), Chunkservers: awaited}
 		if _, err := k.node.Apply(ctx, again); err != nil {
-			return fmt.Errorf("go on beyond the numbers that chunkservers know: %w", err)
+			return fmt.Errorf("advance counters past the chunkservers' epochs: %w", err)
 		}
 		k.ring()
 		return nil
 	}
 	found, err := seal(ctx, present, orphans)
 	if errors.Is(err, chunk.ErrStaleEpoch) {
-		return fmt.Errorf("%w: chunkservers know later numbers than the metadata. If those were restored while the clock was behind, set it and restore them again", err)
+		return fmt.Errorf("%w: chunkservers have newer epochs than the metadata. If the clock was behind during the restore, correct it and restore again", err)
 	}
 	if err != nil {
 		return err
@@ -53,8 +53,8 @@ func (k *keeper) adopt(ctx context.Context, orphans []chunk.Copyset) error {
 	return errors.Join(missing, k.commit(ctx, next))
 }
 
-// seal has chunkservers promise to refuse the present epochs of copysets, and
-// returns how far the history of each copy reaches.
+// seal makes chunkservers reject the current epochs of copysets, and returns where each replica's
+// history ends.
 func seal(ctx context.Context, present map[chunk.Member]*wire.Conn, copysets []chunk.Copyset) (map[chunk.CopysetID]map[chunk.Member]wire.Sealed, error) {
 	request := wire.Seal{Epochs: make(map[chunk.CopysetID]chunk.Epoch)}
 	found := make(map[chunk.CopysetID]map[chunk.Member]wire.Sealed)

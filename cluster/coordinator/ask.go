@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// submit has an operation committed in a copyset, however long it takes.
+// submit commits an operation in a copyset, retrying until ctx is canceled.
 func (cs *chunkservers) submit(ctx context.Context, copyset chunk.CopysetID, op chunk.Op) error {
 	return cs.insist(ctx, copyset, op.Kind, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
 		request := wire.Submit{Copyset: copyset, Epoch: epoch, Op: op}
@@ -26,12 +26,11 @@ func (cs *chunkservers) submit(ctx context.Context, copyset chunk.CopysetID, op 
 	})
 }
 
-// insist asks the primary of a copyset for operations of a kind until it does not refuse for the
-// time being.
+// insist calls ask on a copyset's primary, and retries temporary errors until ctx is canceled.
 func (cs *chunkservers) insist(ctx context.Context, copyset chunk.CopysetID, kind chunk.OpKind, ask func(context.Context, *wire.Conn, chunk.Epoch) error) error {
 	for {
 		err := cs.askPrimary(ctx, copyset, ask)
-		if !passing(err) {
+		if !retryable(err) {
 			return err
 		}
 		if sleep.For(ctx, 50*time.Millisecond) != nil {
@@ -40,8 +39,8 @@ func (cs *chunkservers) insist(ctx context.Context, copyset chunk.CopysetID, kin
 	}
 }
 
-// passing reports whether a copyset may answer otherwise soon.
-func passing(err error) bool {
+// retryable reports whether an error from a copyset is temporary.
+func retryable(err error) bool {
 	return errors.Is(err, chunk.ErrStaleEpoch) || errors.Is(err, chunk.ErrNotReady) ||
 		errors.Is(err, chunk.ErrStopped) || errors.Is(err, wire.ErrUnavailable)
 }
@@ -57,15 +56,15 @@ func (cs *chunkservers) askPrimary(ctx context.Context, copyset chunk.CopysetID,
 	primary := cs.chunkserver(config.Primary)
 	cs.mu.Unlock()
 	if primary == nil {
-		return fmt.Errorf("%w: chunkserver %d, primary of copyset %d, is away", wire.ErrUnavailable, config.Primary, copyset)
+		return fmt.Errorf("%w: chunkserver %d, primary of copyset %d, is disconnected", wire.ErrUnavailable, config.Primary, copyset)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return ask(ctx, primary.conn, config.Epoch)
 }
 
-// chunks lists the chunks that have layers in any of the volumes. It asks so
-// many chunkservers that an in-sync member of every copyset is among them.
+// chunks lists the chunks that have layers in any of the volumes. It fails unless it can query an
+// in-sync member of every copyset.
 func (cs *chunkservers) chunks(ctx context.Context, volumes []chunk.VolumeID) ([]uint32, error) {
 	cs.mu.Lock()
 	copysets := cs.fleet.Copysets()
@@ -105,7 +104,7 @@ func (cs *chunkservers) chunks(ctx context.Context, volumes []chunk.VolumeID) ([
 	return slices.Compact(all), err
 }
 
-// pool is how many copysets there are.
+// pool returns the number of copysets.
 func (cs *chunkservers) pool() int {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -119,8 +118,8 @@ func (cs *chunkservers) locate(v fsm.Volume, index uint32) chunk.CopysetID {
 	return chunk.Locate(v.Root, index, len(cs.fleet.Copysets()))
 }
 
-// parallel calls work for 0 to n-1, at most width at a time, and returns the
-// first error, after which it begins nothing more.
+// parallel calls work for 0 to n-1, at most width at a time. After the first error it starts no
+// more calls and returns that error.
 func parallel(ctx context.Context, n, width int, work func(ctx context.Context, i int) error) error {
 	g, working := errgroup.WithContext(ctx)
 	g.SetLimit(width)

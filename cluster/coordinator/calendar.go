@@ -7,20 +7,19 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// calendar does what is due by the clocks: scheduled snapshots are taken, what was deleted goes for
-// good, garbage is swept.
+// calendar runs time-based tasks: scheduled snapshots, expiry of deleted volumes, and garbage
+// sweeps.
 type calendar struct {
 	*term
-	chunkservers *chunkservers // know what the state's clock shows
+	chunkservers *chunkservers // provides the metadata clock
 	writers      *writers
 }
 
-// sweepPeriod is the least time between two sweeps: a volume whose writer stays
-// may take up to twice its size meanwhile, and each sweep is an operation on
-// every chunk of it.
+// sweepPeriod is the minimum interval between sweeps. It is a trade-off: a volume that stays
+// attached may use up to twice its size meanwhile, and each sweep costs one operation per chunk.
 const sweepPeriod = time.Hour
 
-// sweep has the volumes purged whose writers leave garbage that no command tells of.
+// sweep schedules purges of volumes whose writers create garbage without any metadata command.
 func (c *calendar) sweep(ctx context.Context) error {
 	wall, clock, due := now(), c.chunkservers.clock(), false
 	err := c.node.ReadLocal(func(state *fsm.State) error {
@@ -40,7 +39,7 @@ func (c *calendar) sweep(ctx context.Context) error {
 	return nil
 }
 
-// expireTrash purges volumes that have been in the recycle bin long enough.
+// expireTrash purges volumes whose retention in the recycle bin has expired.
 func (c *calendar) expireTrash(ctx context.Context) error {
 	var retention uint64
 	wall, clock, due := now(), c.chunkservers.clock(), false

@@ -14,16 +14,16 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// callTimeout bounds how long a chunkserver may take to answer.
+// callTimeout bounds the wait for a chunkserver's reply.
 const callTimeout = 5 * time.Second
 
-// chunkservers are those that are connected, and what is known of the others.
+// chunkservers holds the sessions and status of all chunkservers.
 type chunkservers struct {
 	*term
 
 	mu       sync.Mutex
-	fleet    *fleet.Fleet                    // what is known of all chunkservers and copysets
-	sessions map[*fleet.Session]*chunkserver // that have registered
+	fleet    *fleet.Fleet                    // status of chunkservers and copysets
+	sessions map[*fleet.Session]*chunkserver // registered sessions
 }
 
 func newChunkservers(t *term, cfg fleet.Config) *chunkservers {
@@ -34,12 +34,12 @@ func newChunkservers(t *term, cfg fleet.Config) *chunkservers {
 type chunkserver struct {
 	of      *chunkservers
 	conn    *wire.Conn
-	cluster string // that its store is of; empty if of none yet
+	cluster string // cluster ID in its store; empty for a new store
 
 	*fleet.Session // guarded by of.mu
 }
 
-// Handle answers what the chunkserver asks.
+// Handle dispatches the chunkserver's requests.
 func (s *chunkserver) Handle(r *wire.Request) {
 	s.of.hear(s)
 	switch r.Kind {
@@ -80,7 +80,7 @@ func (s *chunkserver) Closed(conn *wire.Conn, err error) {
 	}
 }
 
-// hear notes that a chunkserver has said something.
+// hear records that a message arrived from a chunkserver.
 func (cs *chunkservers) hear(s *chunkserver) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -122,20 +122,20 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	}
 	cs.mu.Unlock()
 	if !open {
-		return wire.Registered{}, fmt.Errorf("%w: the session has ended meanwhile", wire.ErrUnavailable)
+		return wire.Registered{}, fmt.Errorf("%w: the session ended during registration", wire.ErrUnavailable)
 	}
 	cs.log.Info("chunkserver registered", "chunkserver", known.ID, "address", known.Address)
 	cs.ring()
 	return wire.Registered{Cluster: cs.cluster.String(), Chunkserver: known.ID}, nil
 }
 
-// refuse tells a stranger why it is not taken in, and others that it wants to be.
+// refuse records a rejected chunkserver for the operator, and returns the error to send to it.
 func (cs *chunkservers) refuse(s fleet.Stranger) error {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	err := s.Refusal()
 	if cs.fleet.Refuse(time.Now(), s) {
-		cs.log.Error("a chunkserver is not taken in", "address", s.Address, "copysets", s.Copies, "err", err)
+		cs.log.Error("rejected a chunkserver", "address", s.Address, "copysets", s.Copies, "err", err)
 	}
 	return err
 }
@@ -151,7 +151,7 @@ func (cs *chunkservers) checkDuplicate(req wire.Register) error {
 	return err
 }
 
-// chunkserver returns the session of a chunkserver, nil if it isn't connected. mu must be
+// chunkserver returns a chunkserver's current session, or nil if it is disconnected. mu must be
 // held.
 func (cs *chunkservers) chunkserver(id chunk.ChunkserverID) *chunkserver {
 	return cs.sessions[cs.fleet.Sessions()[id]]

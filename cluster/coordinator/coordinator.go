@@ -1,39 +1,33 @@
-// Package coordinator is what only the metadata leader does: it keeps sessions
-// with chunkservers and gateways, carries out what is decided on copysets,
-// hands out attachments, takes snapshots beside writers, and drives the
-// long work that the metadata asks for.
+// Package coordinator implements the work that only the metadata leader does. It maintains sessions
+// with chunkservers and gateways, applies copyset decisions, grants attachments, snapshots volumes
+// that are being written, and runs background jobs.
 //
-// # The story
+// # Overview
 //
-// Everything runs in a term: from the moment this server leads and has applied
-// what earlier leaders answered, until it leads no more. A [leader] keeps only
-// what can be lost: sessions, and when they were last heard of. What must not
-// be lost is in the state (package fsm), so the next leader begins where this
-// one stopped: chunkservers and gateways call it, and it finds the open jobs
-// in the state. The fields of a leader are the parts of its work, each of which
-// is a type in a file of its own.
+// All work belongs to a term, which starts when this server is the leader and has applied all
+// earlier log entries, and ends when it loses leadership. A [leader] holds only soft state, such as
+// sessions and heartbeat times. Durable state is in the metadata (package fsm), so the next leader
+// resumes the work: chunkservers and gateways reconnect to it, and it finds the unfinished jobs in
+// the metadata. Each field of a leader is one component, with a file of its own.
 //
 // # Invariants
 //
-//   - Jobs act on committed facts only, and their operations are harmless to
-//     repeat or to come late. So a leader that has yet to learn that it was
-//     replaced does no harm.
-//   - A snapshot beside a writer is committed when the writer has gone on with the next
-//     sequence number, and all that it had begun before has an outcome. If the snapshot isn't
-//     committed, the writer is ahead of the state by one, until it is cut again, resumes or
-//     ends. The writer never waits. A request that is refused the snapshot, or has it already,
-//     leaves the writer alone.
-//   - No I/O waits for a leader, except where a chunkserver has failed: a configuration is
-//     committed first, and takes effect once any member was told (package replica).
+//   - Jobs act only on committed state, and their operations are idempotent and safe to delay. A
+//     deposed leader that has not noticed yet does no harm.
+//   - A snapshot of a volume with a writer is committed after the writer has switched to the next
+//     sequence number and its earlier writes have completed. If the commit fails, the writer is one
+//     ahead of the metadata until it is cut again, resumes or detaches. The writer never waits. A
+//     request that is rejected, or whose snapshot exists, does not affect the writer.
+//   - I/O waits for the leader only after a chunkserver failure. A configuration is committed
+//     first, and takes effect once any member receives it (package replica).
 //
-// # What is decided elsewhere
+// # Decisions made elsewhere
 //
-// Package fleet works out what follows from what chunkservers say, and from their silence.
-// This package carries it out: it commits the decisions, for all copysets at a time, if the
-// state is still what they were made on, and then tells members and gateways.
+// Package fleet derives copyset configurations from heartbeats and their absence. This package
+// commits them in one batch, if the metadata is unchanged, and then notifies members and gateways.
 //
-// Package lease works out likewise who keeps a volume, and what has to be done before somebody
-// else gets it.
+// Package lease likewise decides which gateway holds a volume, and what must happen before another
+// may take it over.
 package coordinator
 
 import (
@@ -52,39 +46,36 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Config is what a Coordinator works with.
+// Config configures a Coordinator.
 type Config struct {
 	Node *cluster.Node
 	Log  *slog.Logger
 
-	// Patience is how long a chunkserver may say nothing before its copysets
-	// go on without it, if two copies are left: DefaultPatience.
+	// Patience is how long a chunkserver may be silent before its copysets continue without it,
+	// provided that two replicas remain. The default is DefaultPatience.
 	Patience time.Duration
 
-	// ReplaceAfter is how long a chunkserver may stay away, whoever leads, before others
-	// get its copies: DefaultReplaceAfter.
+	// ReplaceAfter is how long a chunkserver may be down, across leader changes, before its
+	// replicas are rebuilt elsewhere. The default is DefaultReplaceAfter.
 	ReplaceAfter time.Duration
 
-	// Undo is how long a snapshot keeps what a volume was before a rollback that doesn't say
-	// so itself: 0 for not at all, nil for a day.
+	// Undo is the default retention of the snapshot that preserves a volume's content before a
+	// rollback. Zero disables that snapshot, and nil means one day.
 	Undo *time.Duration
 
-	// Gather is how long after the latest chunkserver others may register on further
-	// machines, before a new cluster places its copies on less than three. Later they
-	// would have to be moved.
+	// Gather is how long a new cluster waits after the latest registration before placing its
+	// replicas on fewer than three machines. Waiting avoids moving them later.
 	Gather time.Duration
 }
 
-// DefaultReplaceAfter is longer than a machine takes to start anew.
+// DefaultReplaceAfter is longer than a machine takes to reboot.
 const DefaultReplaceAfter = 10 * time.Minute
 
-// DefaultPatience is four times as long as a chunkserver takes between two signs
-// of life.
+// DefaultPatience is four heartbeat intervals.
 const DefaultPatience = 2 * time.Second
 
-// Coordinator is this server's part in leading the cluster. Its methods may be
-// called at any time; while the server does not lead they refuse with
-// cluster.ErrNotLeader.
+// Coordinator runs the leader's work on this server. Its methods may be called at any time. Those
+// that need leadership return cluster.ErrNotLeader without it.
 type Coordinator struct {
 	cluster.Membership
 
@@ -93,18 +84,18 @@ type Coordinator struct {
 	log  *slog.Logger
 
 	mu     sync.Mutex
-	leader *leader // nil while this server does not lead
+	leader *leader // nil unless this server is the leader
 }
 
-// New returns a coordinator, which Run sets going.
+// New returns a Coordinator. The caller must call Run.
 func New(cfg Config) *Coordinator {
 	cfg.Patience = cmp.Or(cfg.Patience, DefaultPatience)
 	cfg.ReplaceAfter = cmp.Or(cfg.ReplaceAfter, DefaultReplaceAfter)
 	return &Coordinator{Membership: cfg.Node, cfg: cfg, node: cfg.Node, log: cfg.Log}
 }
 
-// Run serves chunkservers and gateways on control, and leads whenever this
-// server is the leader, until ctx ends.
+// Run serves chunkservers and gateways on control, and runs a term whenever this server is the
+// leader, until ctx is canceled.
 func (c *Coordinator) Run(ctx context.Context, control net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -124,7 +115,7 @@ func (c *Coordinator) Run(ctx context.Context, control net.Listener) error {
 func (c *Coordinator) lead(ctx context.Context) {
 	l, err := newLeader(ctx, c.cfg)
 	for err != nil {
-		c.log.Warn("can't begin to lead, trying again", "err", err)
+		c.log.Warn("cannot start the leader's term, retrying", "err", err)
 		if sleep.For(ctx, time.Second) != nil {
 			return
 		}
@@ -142,7 +133,7 @@ func (c *Coordinator) setLeader(l *leader) {
 	c.leader = l
 }
 
-// current returns what leads in the present term.
+// current returns the current term's leader, or cluster.ErrNotLeader.
 func (c *Coordinator) current() (*leader, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -152,7 +143,7 @@ func (c *Coordinator) current() (*leader, error) {
 	return c.leader, nil
 }
 
-// accept decides on the greeting of a chunkserver or gateway.
+// accept admits or rejects a connection from a chunkserver or gateway.
 func (c *Coordinator) accept(conn *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 	l, err := c.current()
 	if err != nil {
@@ -162,8 +153,7 @@ func (c *Coordinator) accept(conn *wire.Conn, hello wire.Hello) (wire.Handler, e
 	return l.accept(conn, hello)
 }
 
-// Do carries out one command of a user and returns its value, or the
-// *fsm.Error with which it was refused.
+// Do executes a user's command and returns its result. A rejected command returns an *fsm.Error.
 func (c *Coordinator) Do(ctx context.Context, command fsm.Command) (any, error) {
 	l, err := c.current()
 	if err != nil {
@@ -174,19 +164,19 @@ func (c *Coordinator) Do(ctx context.Context, command fsm.Command) (any, error) 
 	return value, err
 }
 
-// Read calls fn with a state that includes everything answered before.
+// Read calls fn with a state that reflects every command acknowledged so far.
 func (c *Coordinator) Read(ctx context.Context, fn func(*fsm.State) error) error {
 	return c.node.Read(ctx, fn)
 }
 
-// Backup writes a copy of the state that includes everything answered before.
+// Backup writes a copy of the state that reflects every command acknowledged so far.
 func (c *Coordinator) Backup(ctx context.Context, w io.Writer) error { return c.node.Backup(ctx, w) }
 
-// ReadLocal calls fn with the state as far as this server, leader or not, has it.
+// ReadLocal calls fn with this server's state, which may be stale. It does not require leadership.
 func (c *Coordinator) ReadLocal(fn func(*fsm.State) error) error { return c.node.ReadLocal(fn) }
 
-// Leader tells whether this server leads, and else where the leader's users
-// reach it, if that is known. A server that is about to lead is not known yet.
+// Leader returns the leader's API address, if known, and whether this server is the leader. A
+// server whose term has not started yet is reported as unknown.
 func (c *Coordinator) Leader() (apiAddress string, self, known bool) {
 	if _, err := c.current(); err == nil {
 		return c.node.Self().API, true, true

@@ -12,11 +12,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// Diff tells which blocks of the chunks from one on, and before until, a view shows otherwise
-// than base does, and without a base where it has data. It has all that was written by the time
-// of the call. The volumes of both views have the same root. It may stop early; it waits for
-// copysets that can't answer until ctx ends. Both views must still exist when it has returned,
-// or what it says is worth nothing.
+// Diff returns the blocks of chunks [from, until) in which view differs from base, or in which it
+// has data if base is nil. Both views must belong to root. The result reflects all writes before
+// the call, and may cover only a prefix of the range. Diff retries unavailable copysets until ctx
+// is canceled. The result is valid only if both views still exist when it returns.
 func (c *Coordinator) Diff(ctx context.Context, root chunk.VolumeID, view, base *chunk.View, from, until uint32) (chunk.Diff, error) {
 	l, err := c.current()
 	if err != nil {
@@ -30,11 +29,11 @@ func (c *Coordinator) Diff(ctx context.Context, root chunk.VolumeID, view, base 
 		if errors.Is(err, wire.ErrNoDiff) {
 			found, err = l.chunkservers.guessDiff(ctx, question)
 		}
-		if err == nil || !passing(err) {
+		if err == nil || !retryable(err) {
 			return found, err
 		}
 		if sleep.For(ctx, 50*time.Millisecond) != nil {
-			return found, fmt.Errorf("what differs between two views of volume %d: %w", view.Volume(), errors.Join(context.Cause(ctx), err))
+			return found, fmt.Errorf("compare two views of volume %d: %w", view.Volume(), errors.Join(context.Cause(ctx), err))
 		}
 	}
 }
@@ -54,15 +53,15 @@ func (cs *chunkservers) tryDiff(ctx context.Context, question wire.Diff) (chunk.
 		if s := cs.chunkserver(id); s != nil {
 			return s.conn, nil
 		}
-		return nil, fmt.Errorf("%w: chunkserver %d is away", wire.ErrUnavailable, id)
+		return nil, fmt.Errorf("%w: chunkserver %d is disconnected", wire.ErrUnavailable, id)
 	})
 }
 
-// maxGuessed bounds the chunks of one answer of guessDiff.
+// maxGuessed bounds the chunks in one result of guessDiff.
 const maxGuessed = 1 << 13
 
-// guessDiff answers for chunkservers that can only list their chunks: all of a chunk may differ
-// that there is in any of the volumes.
+// guessDiff is the fallback for chunkservers that can only list their chunks. It reports every
+// chunk that exists in any of the volumes as entirely different.
 func (cs *chunkservers) guessDiff(ctx context.Context, question wire.Diff) (chunk.Diff, error) {
 	var volumes []chunk.VolumeID
 	for _, top := range []*chunk.View{question.View, question.Base} {

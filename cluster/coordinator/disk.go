@@ -10,8 +10,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// claim gives this gateway what a disk has reserved. While it is not the disk's turn the
-// gateway asks again and again: only what may succeed goes into the log.
+// claim attaches a disk's reserved volume to this gateway. The gateway polls while the reservation
+// is waiting, so a local check keeps attempts that would fail out of the Raft log.
 func (g *gateway) claim(ctx context.Context, req wire.Open) (any, error) {
 	id, err := parseReservation(req.Reservation)
 	if err != nil {
@@ -27,7 +27,7 @@ func (g *gateway) claim(ctx context.Context, req wire.Open) (any, error) {
 	return g.of.node.Apply(ctx, fsm.Claim{Reservation: id, Gateway: g.Name, Session: g.Run})
 }
 
-// findReserved describes what a disk has reserved.
+// findReserved describes the volume or snapshot of a reservation.
 func findReserved(state *fsm.State, reservation string) (wire.Volume, error) {
 	id, err := parseReservation(reservation)
 	if err != nil {
@@ -49,7 +49,7 @@ func findReserved(state *fsm.State, reservation string) (wire.Volume, error) {
 func parseReservation(text string) (uuid.UUID, error) {
 	id, err := uuid.Parse(text)
 	if err != nil {
-		return id, fmt.Errorf("%w: reservation %q is no UUID", wire.ErrNotExist, text)
+		return id, fmt.Errorf("%w: reservation %q is not a UUID", wire.ErrNotExist, text)
 	}
 	return id, nil
 }

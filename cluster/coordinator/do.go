@@ -11,9 +11,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// do carries out a command. If the command takes a snapshot of a volume that is being written,
-// do has the writer cut first. It adds the time to one that counts on it, and refuses to
-// remove a chunkserver that runs.
+// do executes a command. It cuts the writer before a snapshot of a volume that is being written,
+// adds the metadata clock to commands that need it, and rejects the removal of a running
+// chunkserver.
 func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	ctx, done := l.within(ctx)
 	defer done()
@@ -50,7 +50,7 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		c.Clock = l.chunkservers.clock()
 		return l.node.Apply(ctx, c)
 	case fsm.Reserve:
-		// The attachment in the way may be that of a gateway that is gone.
+		// A conflicting attachment may belong to a dead gateway.
 		return l.gateways.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) { return l.node.Apply(ctx, c) })
 	case fsm.RemoveChunkserver:
 		if err := l.chunkservers.awaitGone(ctx, c.Chunkserver); err != nil {

@@ -16,29 +16,28 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// openTimeout bounds how long Open waits for the attachment of a gateway that
-// is gone to end.
+// openTimeout bounds how long Open waits for a dead gateway's attachment to end.
 const openTimeout = 15 * time.Second
 
-// maxListed bounds the exports that a gateway is told of, and listedAtOnce the files
-// that are looked at for them at a time.
+// maxListed bounds the exports returned to a gateway, and listedAtOnce is the page size for listing
+// directories.
 const (
 	maxListed    = 10_000
 	listedAtOnce = 100
 )
 
-// gateway is one run of a gateway's process.
+// gateway is the session of one gateway process.
 type gateway struct {
 	lease.Gateway
 	of *gateways
 
-	// What follows is guarded by of.mu.
+	// Guarded by of.mu.
 	conn    *wire.Conn               // nil while not connected
-	build   string                   // version of its program; empty if it has not told
-	traffic map[uint64]meter.Amounts // by attachment, as of its last sign of life
+	build   string                   // program version; empty if not reported
+	traffic map[uint64]meter.Amounts // by attachment, as of the last heartbeat
 }
 
-// Handle answers what the gateway asks.
+// Handle dispatches the gateway's requests.
 func (g *gateway) Handle(r *wire.Request) {
 	if !g.hear() {
 		r.Refuse(errLost)
@@ -70,7 +69,7 @@ func (g *gateway) Handle(r *wire.Request) {
 
 func (g *gateway) renew(ctx context.Context, sign wire.Renew) (answer wire.Renewed, err error) {
 	if len(sign.Readers) > 0 {
-		err := g.of.node.Read(ctx, func(state *fsm.State) error { // another leader may have ended some
+		err := g.of.node.Read(ctx, func(state *fsm.State) error { // a newer leader may have ended some
 			for _, id := range sign.Readers {
 				if _, err := state.Grant(id); err != nil {
 					answer.Ended = append(answer.Ended, id)
@@ -94,7 +93,7 @@ func (g *gateway) renew(ctx context.Context, sign wire.Renew) (answer wire.Renew
 	return answer, nil
 }
 
-// limits returns the limits that hold for a gateway, if it doesn't know them.
+// limits returns a gateway's rate limits, or nil if it already has the current ones.
 func (gs *gateways) limits(sign wire.Renew) (limits *wire.Limits, err error) {
 	err = gs.node.ReadLocal(func(state *fsm.State) error {
 		if state.Limited() <= *sign.Limited {
@@ -111,14 +110,14 @@ func (gs *gateways) limits(sign wire.Renew) (limits *wire.Limits, err error) {
 	return limits, err
 }
 
-// hear notes that the gateway has said something, unless that comes too late.
+// hear records a message from the gateway. It returns false if the gateway's lease has expired.
 func (g *gateway) hear() bool {
 	g.of.mu.Lock()
 	defer g.of.mu.Unlock()
 	return g.of.lessor.Hear(time.Now(), g.Run)
 }
 
-// Closed notes that the gateway is not connected.
+// Closed records that the gateway has disconnected.
 func (g *gateway) Closed(conn *wire.Conn, _ error) {
 	g.of.forget(conn)
 	g.of.mu.Lock()
@@ -127,8 +126,8 @@ func (g *gateway) Closed(conn *wire.Conn, _ error) {
 	g.of.lessor.Close(g.Run)
 }
 
-// held gives up the attachments of this run that the gateway does not name. The gateway opens
-// nothing before it has the answer, so they are of a connection that is lost.
+// held ends this process's attachments that the gateway does not list. The gateway opens nothing
+// before the reply, so those stem from a lost connection.
 func (g *gateway) held(_ context.Context, req wire.Held) (struct{}, error) {
 	held, err := g.of.attachments(g.Run)
 	if err != nil {
@@ -150,8 +149,8 @@ func (g *gateway) held(_ context.Context, req wire.Held) (struct{}, error) {
 	return struct{}{}, nil
 }
 
-// open attaches a volume or snapshot. An attachment of it that this gateway holds
-// already is one whose answer the gateway never got, or that it has given up.
+// open attaches a volume or snapshot. If this gateway already has an attachment to it, the gateway
+// never received that one or has abandoned it.
 func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) {
 	ctx, done := g.of.within(ctx)
 	defer done()
@@ -173,7 +172,7 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	return wire.Opened{Attachment: held.Attachment.ID, Line: req.Line, Volume: volume, Stamp: stamp(held)}, nil
 }
 
-// attach gives this gateway what it asks for, if nobody is in the way.
+// attach commits the requested attachment, unless another one conflicts.
 func (g *gateway) attach(ctx context.Context, req wire.Open) (any, error) {
 	if req.Reservation != "" {
 		return g.claim(ctx, req)
@@ -188,21 +187,21 @@ func (g *gateway) attach(ctx context.Context, req wire.Open) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		attach.Path, attach.Snapshot = named.Path, named.Name // open looks at whether it is that one
+		attach.Path, attach.Snapshot = named.Path, named.Name // open verifies the UUID afterward
 	}
 	if req.Line == 0 {
 		return g.of.node.Apply(ctx, attach)
 	}
 	value, err := g.of.node.Apply(ctx, fsm.Reattach{Attach: attach, Line: req.Line})
-	if refused(err, fsm.Unsupported) { // as the state is of an older format
-		err = fmt.Errorf("%w, for all that is known: %w", wire.ErrChanged, err)
+	if refused(err, fsm.Unsupported) { // the metadata format is too old for Reattach
+		err = fmt.Errorf("%w, or this cannot be ruled out: %w", wire.ErrChanged, err)
 	}
 	return value, err
 }
 
-var errRenamed = fmt.Errorf("%w: the name has passed to another one meanwhile", wire.ErrNotExist)
+var errRenamed = fmt.Errorf("%w: the name now refers to a different volume or snapshot", wire.ErrNotExist)
 
-// drop ends an attachment that the gateway was not told of.
+// drop ends an attachment that was never returned to the gateway.
 func (g *gateway) drop(ctx context.Context, held fsm.Grant) error {
 	_, err := g.of.node.Apply(ctx, fsm.Detach{Attachment: held.Attachment.ID, Seq: held.Token.Seq})
 	if err != nil { // the next review ends it
@@ -213,7 +212,7 @@ func (g *gateway) drop(ctx context.Context, held fsm.Grant) error {
 	return refusal(err)
 }
 
-// own refuses an attachment that is not this gateway's.
+// own returns an error unless the attachment belongs to this gateway process.
 func (g *gateway) own(attachment uint64) error {
 	var held fsm.Grant
 	err := g.of.node.ReadLocal(func(state *fsm.State) (err error) {
@@ -261,7 +260,7 @@ func (g *gateway) stat(ctx context.Context, req wire.Open) (found wire.Volume, e
 	return found, refusal(err)
 }
 
-// find describes what a gateway asks for.
+// find describes the volume or snapshot that req names.
 func find(state *fsm.State, req wire.Open) (wire.Volume, error) {
 	if req.Reservation != "" {
 		return findReserved(state, req.Reservation)
@@ -282,7 +281,7 @@ func find(state *fsm.State, req wire.Open) (wire.Volume, error) {
 	return describe(volume, snapshot.UUID, true), err
 }
 
-// byUUID finds a snapshot that a gateway names by its UUID alone.
+// byUUID finds a snapshot that a gateway identifies only by its UUID.
 func byUUID(state *fsm.State, req wire.Open) (fsm.Snapshot, error) {
 	id, err := uuid.Parse(req.Snapshot)
 	if err != nil {
@@ -291,7 +290,7 @@ func byUUID(state *fsm.State, req wire.Open) (fsm.Snapshot, error) {
 	return state.SnapshotByUUID(fsm.Root, id, "")
 }
 
-// list names the volumes of a user, or all, and every snapshot as PATH@NAME.
+// list returns the paths of one user's volumes, or of all, and their snapshots as PATH@NAME.
 func (g *gateway) list(ctx context.Context, of wire.Own) (names []string, err error) {
 	var walk func(state *fsm.State, dir string) error
 	walk = func(state *fsm.State, dir string) error {
@@ -338,12 +337,12 @@ func (g *gateway) copysetMap(ctx context.Context, _ struct{}) (m wire.Map, err e
 		return nil
 	})
 	if err == nil && len(m.Copysets) == 0 {
-		err = fmt.Errorf("%w: the cluster waits for %d chunkservers", wire.ErrUnavailable, copies)
+		err = fmt.Errorf("%w: the cluster is waiting for %d chunkservers", wire.ErrUnavailable, copies)
 	}
 	return m, refusal(err)
 }
 
-// describe is a volume, or a snapshot of it if there is one, as gateways see it.
+// describe converts a volume, or its snapshot if one is given, to the wire type.
 func describe(v fsm.Volume, snapshot uuid.UUID, readOnly bool) wire.Volume {
 	d := wire.Volume{ID: v.ID, User: v.User, Root: v.Root, Size: v.Size, Layout: v.Layout, ReadOnly: v.ReadOnly || readOnly}
 	if snapshot != uuid.Nil {
@@ -352,18 +351,18 @@ func describe(v fsm.Volume, snapshot uuid.UUID, readOnly bool) wire.Volume {
 	return d
 }
 
-// stamp is what an attachment's requests carry.
+// stamp returns the token and view that an attachment's requests carry.
 func stamp(c fsm.Grant) wire.Stamp {
 	return wire.Stamp{Token: c.Token, View: []byte(c.View.Key())}
 }
 
-// refused reports whether err is a refusal of that kind.
+// refused reports whether err is an *fsm.Error of the given kind.
 func refused(err error, kind fsm.Kind) bool {
 	var refusal *fsm.Error
 	return errors.As(err, &refusal) && refusal.Kind == kind
 }
 
-// refusal is an error of the metadata as it goes to chunkservers and gateways.
+// refusal converts a metadata error to its wire equivalent.
 func refusal(err error) error {
 	var refused *fsm.Error
 	switch {

@@ -18,25 +18,25 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// gateways carries out what package lease decides: who may hold what, and how that ends.
+// gateways applies the decisions of package lease.
 type gateways struct {
 	*term
 	chunkservers *chunkservers
 	thrift       thrift
-	under        sync.WaitGroup // errands that are under way
+	under        sync.WaitGroup // tasks in flight
 
 	mu     sync.Mutex
 	lessor *lease.Lessor
-	runs   map[uuid.UUID]*gateway // every one heard of in this term
-	where  []byte                 // copysets are, as a wire.Map; nil if there are none yet
-	over   bool                   // no errand begins any more
+	runs   map[uuid.UUID]*gateway // all gateway processes seen in this term
+	where  []byte                 // encoded wire.Map; nil if there are no copysets yet
+	over   bool                   // the term has ended, so no task may start
 
-	calling sync.Mutex // the roll
-	roll    *roll      // for those who ask now; nil: nobody does
+	calling sync.Mutex // held while a scan runs
+	roll    *roll      // the next scan; nil if no caller is waiting for one
 }
 
-// roll tells which attachments each run of a gateway has. All gateways ask for theirs when another
-// leader has begun. So whoever asks while one roll is called gets the next one, with all others.
+// roll is one scan of all attachments, grouped by gateway process. Every gateway requests its
+// attachments after a leader change, so callers that arrive during a scan share the next one.
 type roll struct {
 	once sync.Once
 	held map[uuid.UUID][]uint64
@@ -47,7 +47,7 @@ func newGateways(t *term, cs *chunkservers) *gateways {
 	return &gateways{term: t, chunkservers: cs, lessor: lease.New(), runs: make(map[uuid.UUID]*gateway)}
 }
 
-// greet takes in a connection of a gateway. Its session is its name and its run.
+// greet admits a gateway's connection. session has the form NAME/RUN.
 func (gs *gateways) greet(conn *wire.Conn, session string) (*gateway, error) {
 	slash := strings.LastIndexByte(session, '/')
 	if slash <= 0 {
@@ -74,7 +74,7 @@ func (gs *gateways) greet(conn *wire.Conn, session string) (*gateway, error) {
 
 var errLost = fmt.Errorf("%w: the attachments of this gateway are being ended", wire.ErrUnavailable)
 
-// learn tells gateways where copysets are.
+// learn stores a new copyset map and sends it to all gateways.
 func (gs *gateways) learn(where []byte) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
@@ -84,21 +84,21 @@ func (gs *gateways) learn(where []byte) {
 	}
 }
 
-// tell tells a gateway, if it is connected, where copysets are. mu must be held.
+// tell sends the copyset map to a gateway, if it is connected. mu must be held.
 func (gs *gateways) tell(g *gateway) {
 	if g.conn != nil && gs.where != nil {
 		g.conn.Tell(wire.KindMapped, gs.where, nil)
 	}
 }
 
-// stir notes that this process runs.
+// stir records that this process is running.
 func (gs *gateways) stir() {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
 	gs.lessor.Stir(time.Now())
 }
 
-// known tells how the gateways are that were heard of, by name.
+// known returns the status of the gateways seen in this term, by name.
 func (gs *gateways) known() map[string]cluster.Gateway {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
@@ -115,7 +115,7 @@ func (gs *gateways) known() map[string]cluster.Gateway {
 	return known
 }
 
-// connected counts the runs that are.
+// connected returns the number of connected gateway processes.
 func (gs *gateways) connected() (n int) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
@@ -127,7 +127,7 @@ func (gs *gateways) connected() (n int) {
 	return n
 }
 
-// attachments lists those of a run, as the state has them at some time during the call.
+// attachments lists a gateway process's attachments, as of some point during the call.
 func (gs *gateways) attachments(run uuid.UUID) ([]uint64, error) {
 	gs.mu.Lock()
 	if gs.roll == nil {
@@ -136,7 +136,7 @@ func (gs *gateways) attachments(run uuid.UUID) ([]uint64, error) {
 	r := gs.roll
 	gs.mu.Unlock()
 	r.once.Do(func() {
-		gs.calling.Lock() // others join meanwhile
+		gs.calling.Lock() // other callers join r meanwhile
 		defer gs.calling.Unlock()
 		gs.mu.Lock()
 		gs.roll = nil
@@ -151,7 +151,7 @@ func (gs *gateways) attachments(run uuid.UUID) ([]uint64, error) {
 	return r.held[run], r.err
 }
 
-// holder returns the connection of the gateway that holds an attachment, nil if there is none.
+// holder returns the connection of the gateway that holds an attachment, or nil.
 func (gs *gateways) holder(a fsm.Attachment) *wire.Conn {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
@@ -161,7 +161,7 @@ func (gs *gateways) holder(a fsm.Attachment) *wire.Conn {
 	return gs.runs[a.Session].conn
 }
 
-// tend hangs up on gateways that are silent, and has attachments end that have to.
+// tend disconnects silent gateways and starts ending expired or revoked attachments.
 func (gs *gateways) tend(ctx context.Context) error {
 	var overdue []*wire.Conn
 	gs.mu.Lock()
@@ -188,25 +188,26 @@ func (gs *gateways) tend(ctx context.Context) error {
 	})
 }
 
-// begin sees to errands, and to what follows from them, until the term ends. mu must be held.
+// begin executes tasks, and their follow-up tasks, in the background until the term ends. mu must
+// be held.
 func (gs *gateways) begin(errands []*lease.Errand) {
 	if gs.over {
 		return
 	}
 	for _, e := range errands {
 		gs.under.Go(func() {
-			err := gs.carryOut(e)
+			err := gs.execute(e)
 			gs.mu.Lock()
 			defer gs.mu.Unlock()
 			gs.begin(gs.lessor.Done(e, err))
 			if err != nil && e.Failed == 1 && gs.ctx.Err() == nil {
-				gs.log.Warn("an attachment can't end yet", "attachment", e.Attachment().ID, "gateway", e.Attachment().Gateway, "err", err)
+				gs.log.Warn("cannot end an attachment, retrying", "attachment", e.Attachment().ID, "gateway", e.Attachment().Gateway, "err", err)
 			}
 		})
 	}
 }
 
-// wait returns when no errand is under way any more, after the term.
+// wait waits for the tasks in flight, after the term has ended.
 func (gs *gateways) wait() {
 	gs.mu.Lock()
 	gs.over = true
@@ -214,7 +215,7 @@ func (gs *gateways) wait() {
 	gs.under.Wait()
 }
 
-func (gs *gateways) carryOut(e *lease.Errand) error {
+func (gs *gateways) execute(e *lease.Errand) error {
 	ctx, cancel := context.WithTimeout(gs.ctx, callTimeout)
 	defer cancel()
 	a := e.Attachment()
@@ -225,13 +226,13 @@ func (gs *gateways) carryOut(e *lease.Errand) error {
 			return fmt.Errorf("%w: gateway %s is not connected", wire.ErrUnavailable, a.Gateway)
 		}
 		err := wire.Ask(ctx, conn, wire.KindRevoke, wire.Revoke{Attachment: a.ID}, nil)
-		if errors.Is(err, wire.ErrNotExist) { // it neither has it nor is about to get it
+		if errors.Is(err, wire.ErrNotExist) { // the gateway does not have it and is not opening it
 			return nil
 		}
 		return err
 	case lease.Fence:
 		err := gs.chunkservers.submit(ctx, e.Copyset, e.Op())
-		if errors.Is(err, chunk.ErrFenced) { // by a later attachment, which another leader has given
+		if errors.Is(err, chunk.ErrFenced) { // by a later attachment from another leader
 			return nil
 		}
 		return err
@@ -243,8 +244,8 @@ func (gs *gateways) carryOut(e *lease.Errand) error {
 	return err
 }
 
-// freeing attempts to get a volume, and again when attachments have ended that were in the way
-// and need not be respected.
+// freeing calls attempt to acquire a volume. If attachments conflict that gateway by may override,
+// it ends them and retries.
 func (gs *gateways) freeing(ctx context.Context, req wire.Open, by lease.Gateway, attempt func() (any, error)) (any, error) {
 	for {
 		value, err := attempt()
@@ -256,17 +257,17 @@ func (gs *gateways) freeing(ctx context.Context, req wire.Open, by lease.Gateway
 			return nil, err
 		case vacateErr != nil:
 			return nil, vacateErr
-		case !waited: // whoever was in the way has just gone
+		case !waited: // the conflicting attachment has just ended
 			return attempt()
 		}
 	}
 }
 
-// errTaken: somebody has a volume who is to be respected, or may have to be.
-var errTaken = errors.New("the volume is taken")
+// errTaken means that the volume has an attachment that is, or may be, in use.
+var errTaken = errors.New("the volume is in use")
 
-// vacate returns when a volume's head has no attachments, and reports whether there were any. Those
-// that a gateway need not respect are ended.
+// vacate waits until a volume's head has no attachments, and reports whether it had any. It ends
+// those that gateway by may override.
 func (gs *gateways) vacate(ctx context.Context, req wire.Open, by lease.Gateway) (waited bool, err error) {
 	const longest = 100 * time.Millisecond
 	copysets := gs.chunkservers.pool()

@@ -15,33 +15,33 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// An application writes its log on one volume, gets its answer, and then writes its data on
-// another one. Snapshots of both must never have the data without the log. So the leader has the
-// writers of all volumes go on with their next sequence numbers while none of them answers a
-// change. Whatever is written after an answer then comes after all of them have gone on, and is
-// in no snapshot. When all have gone on they answer again; only the snapshots wait for the changes
-// from before.
+// Suppose an application writes its log to one volume, waits for the acknowledgment, and then
+// writes its data to another. A group snapshot must never contain the data without the log. So the
+// leader switches all writers to their next sequence numbers while they withhold acknowledgments.
+// Any write that follows an acknowledgment then follows all the switches, and is in none of the
+// snapshots. Once all writers have switched, they acknowledge writes again, and only the snapshots
+// wait for the earlier writes.
 //
-// A writer that holds back its answers for too long gives up. It says so, and everything begins
-// anew after a while in which clients can work.
+// A writer that has to withhold acknowledgments for too long aborts and reports it. The leader
+// retries after a backoff, during which clients can work.
 
 const (
-	// maxSilence is how long answers are held back at most.
+	// maxSilence is the longest time for which acknowledgments are withheld.
 	maxSilence = 100 * time.Millisecond
-	// minRecovery and maxRecovery bound the pause after an attempt that took too long.
+	// minRecovery and maxRecovery bound the backoff after an attempt that timed out.
 	minRecovery = 4 * maxSilence
 	maxRecovery = 2 * time.Second
 )
 
-// errApart: the writers have not gone on together.
-var errApart = errors.New("the writers of the volumes did not go on within one moment")
+// errNotAtomic means that the writers did not all switch within maxSilence.
+var errNotAtomic = errors.New("the volumes' writers could not be paused at the same time")
 
-// together takes snapshots of several volumes at one moment.
+// together snapshots several volumes at one point in time.
 func (ws *writers) together(ctx context.Context, c fsm.CreateSnapshots) (any, error) {
 	c.Members = slices.Clone(c.Members)
 	for pause := minRecovery; ; pause = min(2*pause, maxRecovery) {
 		value, err := ws.tryTogether(ctx, c)
-		if !errors.Is(err, errApart) && !refused(err, fsm.Stale) {
+		if !errors.Is(err, errNotAtomic) && !refused(err, fsm.Stale) {
 			return value, err
 		}
 		if sleep.For(ctx, pause) != nil {
@@ -50,12 +50,12 @@ func (ws *writers) together(ctx context.Context, c fsm.CreateSnapshots) (any, er
 	}
 }
 
-// cutting is a writer that is to go on together with others.
+// cutting is one writer in a group snapshot.
 type cutting struct {
-	fsm.Grant // with the token that is its next
+	fsm.Grant // with its next token
 	member    int
 	conn      *wire.Conn
-	went      bool // on
+	went      bool // it has switched
 }
 
 func (ws *writers) tryTogether(ctx context.Context, c fsm.CreateSnapshots) (any, error) {
@@ -69,7 +69,7 @@ func (ws *writers) tryTogether(ctx context.Context, c fsm.CreateSnapshots) (any,
 	}
 	round := rand.Uint64()
 	brief, cancel := context.WithTimeout(ctx, maxSilence)
-	err = parallel(brief, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].goOn(ctx, round) })
+	err = parallel(brief, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].hush(ctx, round) })
 	cancel()
 	settled := parallel(ctx, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].settle(ctx, round) })
 	if err == nil && settled == nil {
@@ -81,13 +81,13 @@ func (ws *writers) tryTogether(ctx context.Context, c fsm.CreateSnapshots) (any,
 			return value, nil
 		}
 	} else if !refused(err, fsm.Unsupported) {
-		err = fmt.Errorf("%w: %w", errApart, errors.Join(err, settled))
+		err = fmt.Errorf("%w: %w", errNotAtomic, errors.Join(err, settled))
 	}
 	return nil, errors.Join(err, ws.keepUp(ctx, writers))
 }
 
-// enterAll waits until nobody else cuts any of the volumes of a command, and returns their
-// writers. It notes in the command how the volumes were before.
+// enterAll locks the command's volumes against other cuts and returns their writers. It records
+// each volume's prior state in the command.
 func (ws *writers) enterAll(ctx context.Context, c *fsm.CreateSnapshots) (writers []*cutting, leave func(), err error) {
 	var undo []func()
 	leave = func() {
@@ -100,7 +100,7 @@ func (ws *writers) enterAll(ctx context.Context, c *fsm.CreateSnapshots) (writer
 		return ws.node.ReadLocal(func(s *fsm.State) error {
 			volumes, grants, _, err := s.Writers(*c)
 			if err != nil {
-				return nil // the command says it to all who ask
+				return nil // applying the command returns this error
 			}
 			for i, v := range volumes {
 				c.Members[i].Left = v.Left
@@ -138,19 +138,19 @@ func (ws *writers) enterAll(ctx context.Context, c *fsm.CreateSnapshots) (writer
 	}
 	if !slices.EqualFunc(locked, writers, func(a, b *cutting) bool { return a.Volume.ID == b.Volume.ID }) {
 		leave()
-		return nil, nil, errApart
+		return nil, nil, errNotAtomic
 	}
 	for _, w := range writers {
 		if w.conn = ws.gateways.holder(w.Attachment); w.conn == nil {
 			leave()
-			return nil, nil, fmt.Errorf("%w: gateway %s is not connected", errApart, w.Attachment.Gateway)
+			return nil, nil, fmt.Errorf("%w: gateway %s is not connected", errNotAtomic, w.Attachment.Gateway)
 		}
 	}
 	return writers, leave, nil
 }
 
-// goOn has a writer go on with its next number, and hold back its answers.
-func (w *cutting) goOn(ctx context.Context, round uint64) error {
+// hush switches a writer to its next sequence number and makes it withhold acknowledgments.
+func (w *cutting) hush(ctx context.Context, round uint64) error {
 	var before chunk.Seq
 	err := wire.Ask(ctx, w.conn, wire.KindHush, wire.Hush{
 		Cut: wire.Cut{Attachment: w.Attachment.ID, Stamp: stamp(w.Grant)}, Round: round, Most: uint64(maxSilence.Microseconds()),
@@ -158,19 +158,19 @@ func (w *cutting) goOn(ctx context.Context, round uint64) error {
 	switch {
 	case errors.Is(err, chunk.ErrInvalid):
 		return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf(
-			"%s is open at gateway %s, whose older version can't have its snapshot taken together with others: upgrade it first", w.Volume.Path, w.Attachment.Gateway)}
+			"%s is open at gateway %s, which is too old for group snapshots: upgrade it first", w.Volume.Path, w.Attachment.Gateway)}
 	case err != nil:
 		return err
 	}
 	w.went = true
 	if before >= w.Token.Seq {
-		return errors.New("a writer had gone on before, for a snapshot that never came about")
+		return errors.New("a writer had already switched for a snapshot that was never committed")
 	}
 	return nil
 }
 
-// settle has a writer that has gone on answer again. It returns when all changes from before have
-// an outcome, and fails if the writer had answered any since.
+// settle lets a switched writer acknowledge writes again, and waits until its earlier writes have
+// completed. It fails if the writer acknowledged any since the switch.
 func (w *cutting) settle(ctx context.Context, round uint64) error {
 	if !w.went {
 		return nil
@@ -178,7 +178,7 @@ func (w *cutting) settle(ctx context.Context, round uint64) error {
 	return wire.Ask(ctx, w.conn, wire.KindSettle, wire.Settle{Attachment: w.Attachment.ID, Seq: w.Token.Seq, Round: round}, nil)
 }
 
-// keepUp brings the volumes to the numbers of their writers, which have gone on for nothing.
+// keepUp advances the volumes to their writers' sequence numbers after a failed attempt.
 func (ws *writers) keepUp(ctx context.Context, writers []*cutting) error {
 	for _, w := range writers {
 		if !w.went {

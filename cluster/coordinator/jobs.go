@@ -11,50 +11,49 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// maxFailing bounds what is remembered of work that has failed.
+// maxFailing bounds the set of failing volumes.
 const maxFailing = 1000
 
-// jobs is the long work of one kind: on several volumes at once, and again on those for which
-// it has failed.
+// jobs runs one kind of background job on several volumes concurrently, and retries failures.
 type jobs struct {
 	term  *term
 	kind  string
-	width int // how many are worked on at once
+	width int // maximum concurrency
 	list  list
 	work  func(context.Context, chunk.VolumeID) error
 
-	latest  chunk.VolumeID // that work was begun on; the next ones have their turn first
-	thrift  thrift         // with what it takes to list
+	latest  chunk.VolumeID // last volume started; scheduling is round-robin from here
+	thrift  thrift         // limits the time spent in list
 	running sync.WaitGroup
 
 	mu      sync.Mutex
-	busy    map[chunk.VolumeID]struct{} // that are being worked on
-	failing map[chunk.VolumeID]struct{} // for which the last try failed, as was logged; at most maxFailing
+	busy    map[chunk.VolumeID]struct{} // volumes with a running job
+	failing map[chunk.VolumeID]struct{} // volumes whose failure has been logged; at most maxFailing
 }
 
-// list returns those that need work, ascending, from an id on and at most limit.
+// list returns up to limit volumes that need work, in ascending order starting at from.
 type list func(state *fsm.State, from chunk.VolumeID, limit int) []chunk.VolumeID
 
 func newJobs(t *term, kind string, width int, list list, work func(context.Context, chunk.VolumeID) error) *jobs {
 	return &jobs{term: t, kind: kind, width: width, list: list, work: work, busy: make(map[chunk.VolumeID]struct{}), failing: make(map[chunk.VolumeID]struct{})}
 }
 
-// run works until the term ends.
+// run schedules jobs until the term ends.
 func (j *jobs) run() {
 	j.term.loop(time.Second, j.begin)()
 	j.running.Wait()
 }
 
-// begin begins as much work as there is room for. Work that succeeds rings,
-// which fills its place; work that fails is tried again at the next tick.
+// begin starts jobs up to the concurrency limit. A job that succeeds wakes the loop to start the
+// next. One that fails is retried at the next tick.
 func (j *jobs) begin(ctx context.Context) error {
-	if !j.room() {
+	if !j.hasCapacity() {
 		return nil
 	}
 	var next []chunk.VolumeID
 	err := j.thrift.do(ctx, func() error {
 		return j.term.node.ReadLocal(func(state *fsm.State) error {
-			most := 2 * j.width // of which some are being worked on
+			most := 2 * j.width // some of them are already running
 			if next = j.list(state, j.latest+1, most); len(next) < most {
 				before := j.list(state, 0, most)
 				end, _ := slices.BinarySearch(before, j.latest+1)
@@ -67,25 +66,24 @@ func (j *jobs) begin(ctx context.Context) error {
 		return err
 	}
 	for _, id := range next {
-		if !j.claim(id) {
+		if !j.acquire(id) {
 			continue
 		}
 		j.latest = id
 		j.running.Go(func() {
 			err := j.work(ctx, id)
-			switch first := j.yield(id, err); {
+			switch first := j.release(id, err); {
 			case err == nil:
 				j.term.ring()
 			case first && ctx.Err() == nil:
-				j.term.log.Warn("job will be tried again", "job", j.kind, "id", id, "err", err)
+				j.term.log.Warn("job failed, retrying", "job", j.kind, "id", id, "err", err)
 			}
 		})
 	}
 	return nil
 }
 
-// thrift has something done that takes time: a tenth of all time at most, as that must not keep a
-// core busy.
+// thrift limits repeated work to a tenth of the time, so that it cannot occupy a core.
 type thrift struct{ rests time.Time }
 
 func (t *thrift) do(ctx context.Context, work func() error) error {
@@ -97,15 +95,15 @@ func (t *thrift) do(ctx context.Context, work func() error) error {
 	return work()
 }
 
-// room reports whether more can be worked on.
-func (j *jobs) room() bool {
+// hasCapacity reports whether another job can start.
+func (j *jobs) hasCapacity() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return len(j.busy) < j.width
 }
 
-// claim reserves something for work, if there is room and it is free.
-func (j *jobs) claim(id chunk.VolumeID) bool {
+// acquire marks a volume as busy, unless it already is or the concurrency limit is reached.
+func (j *jobs) acquire(id chunk.VolumeID) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if _, busy := j.busy[id]; busy || len(j.busy) >= j.width {
@@ -115,8 +113,8 @@ func (j *jobs) claim(id chunk.VolumeID) bool {
 	return true
 }
 
-// yield undoes claim, and reports whether the work has failed for the first time.
-func (j *jobs) yield(id chunk.VolumeID, err error) (first bool) {
+// release undoes acquire, and reports whether err is the volume's first consecutive failure.
+func (j *jobs) release(id chunk.VolumeID, err error) (first bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	delete(j.busy, id)
@@ -125,7 +123,7 @@ func (j *jobs) yield(id chunk.VolumeID, err error) (first bool) {
 		delete(j.failing, id)
 		return false
 	}
-	if len(j.failing) >= maxFailing { // some may need no work any more
+	if len(j.failing) >= maxFailing { // some entries may be obsolete
 		clear(j.failing)
 	}
 	j.failing[id] = struct{}{}

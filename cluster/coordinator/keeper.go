@@ -14,27 +14,26 @@ import (
 )
 
 const (
-	// copies is how many chunkservers hold each copyset.
+	// copies is the number of replicas per copyset.
 	copies = 3
-	// poolSize is the number of copysets of a pool, for good.
+	// poolSize is the number of copysets in a new pool. A pool's size never changes.
 	poolSize = 64
 )
 
-// keeper keeps copysets as package fleet decides.
+// keeper applies the decisions of package fleet.
 type keeper struct {
 	*chunkservers
-	gateways *gateways      // are told where copysets are
-	errands  sync.WaitGroup // to chunkservers
+	gateways *gateways      // receive the copyset map
+	requests sync.WaitGroup // Configure requests in flight
 
-	// What follows is of the loop that calls keep.
-	waiting  int    // copysets that have too few members
-	lacking  int    // copysets that have not all their copies in sync
-	orphaned string // why copysets have no members, as it was logged last
+	// Owned by the loop that calls keep.
+	waiting  int    // copysets blocked for lack of replicas
+	lacking  int    // degraded copysets
+	orphaned string // last logged reason why copysets have no members
 }
 
-// keep makes the pool when there are chunkservers for it, gives new
-// configurations to copysets whose members have failed or were replaced by
-// other processes, and tells members what they have not confirmed.
+// keep creates the pool once there are enough chunkservers, commits new configurations, and sends
+// chunkservers those that they have not confirmed.
 func (k *keeper) keep(ctx context.Context) error {
 	if err := errors.Join(k.locateChunkservers(ctx), k.learn()); err != nil {
 		return err
@@ -61,12 +60,12 @@ func (k *keeper) keep(ctx context.Context) error {
 	k.tellLacking(lacking)
 	if waiting != k.waiting {
 		k.waiting = waiting
-		k.log.Warn("copysets that wait for a chunkserver, as they have too few copies without it", "copysets", waiting)
+		k.log.Warn("copysets are blocked: too few replicas are available", "copysets", waiting)
 	}
 	return k.commit(ctx, next)
 }
 
-// locateChunkservers has the state know on which machines the connected chunkservers are.
+// locateChunkservers records the hosts and zones of connected chunkservers in the metadata.
 func (k *keeper) locateChunkservers(ctx context.Context) error {
 	k.mu.Lock()
 	moved := k.fleet.Locate()
@@ -106,7 +105,7 @@ func (k *keeper) makePool(ctx context.Context) error {
 		return err
 	}
 	if _, err := k.node.Apply(ctx, pool); err != nil {
-		return fmt.Errorf("make the pool: %w", err)
+		return fmt.Errorf("create the pool: %w", err)
 	}
 	if err := k.learn(); err != nil {
 		return err
@@ -115,8 +114,7 @@ func (k *keeper) makePool(ctx context.Context) error {
 	return nil
 }
 
-// learn reads what copysets and chunkservers there are, and tells gateways when that has
-// changed.
+// learn reads the copysets and chunkservers from the metadata, and notifies gateways of changes.
 func (k *keeper) learn() error {
 	return k.node.ReadLocal(func(state *fsm.State) error {
 		k.mu.Lock()
@@ -128,39 +126,38 @@ func (k *keeper) learn() error {
 	})
 }
 
-// where encodes a wire.Map, which says where copysets are; nil if there are none yet. mu must be
-// held.
+// where returns the encoded wire.Map, or nil if there are no copysets yet. mu must be held.
 func (k *keeper) where() []byte {
 	if len(k.fleet.Copysets()) == 0 {
 		return nil
 	}
 	body, err := json.Marshal(wire.Map{Cluster: k.cluster.String(), Copysets: k.fleet.Copysets(), Peers: k.fleet.Addresses()})
 	if err != nil {
-		panic(fmt.Sprintf("coordinator: encode the map: %v", err)) // plain values only: can't fail
+		panic(fmt.Sprintf("coordinator: encode the map: %v", err)) // cannot fail for plain values
 	}
 	return body
 }
 
-// tellLacking logs when copysets begin to lack copies, and when none does.
+// tellLacking logs when the first copyset becomes degraded and when the last one recovers.
 func (k *keeper) tellLacking(lacking int) {
 	switch {
 	case lacking > 0 && k.lacking == 0:
-		k.log.Warn("copysets lack copies", "copysets", lacking)
+		k.log.Warn("copysets are degraded", "copysets", lacking)
 	case lacking == 0 && k.lacking > 0:
-		k.log.Info("all copysets have all their copies in sync")
+		k.log.Info("all replicas are in sync")
 	}
 	k.lacking = lacking
 }
 
-// tellOrphaned logs why copysets have no members yet, when that changes.
+// tellOrphaned logs why copysets have no members, whenever the reason changes.
 func (k *keeper) tellOrphaned(err error) {
 	if why := err.Error(); why != k.orphaned {
 		k.orphaned = why
-		k.log.Warn("copysets wait for the chunkservers that have their copies", "because", err)
+		k.log.Warn("copysets are waiting for the chunkservers that hold their replicas", "because", err)
 	}
 }
 
-// commit makes configurations the present ones.
+// commit commits new configurations and starts distributing them.
 func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset) error {
 	if len(configs) == 0 {
 		return nil
@@ -171,7 +168,7 @@ func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset) error {
 	if _, err := k.node.Apply(ctx, fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: configs}); err != nil {
 		return fmt.Errorf("configure %d copysets: %w", len(configs), err)
 	}
-	k.log.Info("configured copysets anew", "copysets", len(configs), "because", why)
+	k.log.Info("reconfigured copysets", "copysets", len(configs), "because", why)
 	if err := k.learn(); err != nil {
 		return err
 	}
@@ -179,17 +176,17 @@ func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset) error {
 	return nil
 }
 
-// configure begins to tell chunkservers what they have not confirmed.
+// configure starts sending chunkservers the configurations that they have not confirmed.
 func (k *keeper) configure() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for session, what := range k.fleet.Tell() {
 		s := k.sessions[session]
-		k.errands.Go(func() { s.tell(what) })
+		k.requests.Go(func() { s.tell(what) })
 	}
 }
 
-// tell has a chunkserver take in configurations.
+// tell sends one Configure request and records the result.
 func (s *chunkserver) tell(what wire.Configure) {
 	cs := s.of
 	ctx, cancel := context.WithTimeout(cs.ctx, callTimeout)
@@ -200,13 +197,13 @@ func (s *chunkserver) tell(what wire.Configure) {
 	cs.fleet.Told(s.Session, what, err == nil)
 	cs.mu.Unlock()
 	if err != nil {
-		cs.log.Debug("will be told again", "chunkserver", id, "err", err)
+		cs.log.Debug("cannot configure chunkserver, retrying", "chunkserver", id, "err", err)
 		return
 	}
-	cs.ring() // there may be more to tell
+	cs.ring() // more may be pending
 }
 
-// tick has the state keep the time, and who is away, for the leaders to come.
+// tick persists the clock and the set of down chunkservers for future leaders.
 func (k *keeper) tick(ctx context.Context) error {
 	k.mu.Lock()
 	next, due := k.fleet.Tick(time.Now())
@@ -215,7 +212,7 @@ func (k *keeper) tick(ctx context.Context) error {
 		return nil
 	}
 	if _, err := k.node.Apply(ctx, next); err != nil {
-		return fmt.Errorf("keep the time: %w", err)
+		return fmt.Errorf("advance the metadata clock: %w", err)
 	}
 	return k.learn()
 }

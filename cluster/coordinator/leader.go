@@ -15,25 +15,25 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// leader begins, connects and ends what works in a term. Each part knows only those above it.
+// leader owns the components that run during a term. Each depends only on those listed before it.
 type leader struct {
 	*term
 	undo *time.Duration // see Config
 
-	chunkservers *chunkservers // sessions, and what is asked of them
-	gateways     *gateways     // sessions, and who holds what
-	keeper       *keeper       // of copysets
-	writers      *writers      // that go on for snapshots
-	calendar     *calendar     // what is due
-	upkeep       *upkeep       // of the chunks of volumes
-	spaces       *spaces       // what volumes take
+	chunkservers *chunkservers // chunkserver sessions and requests
+	gateways     *gateways     // gateway sessions and leases
+	keeper       *keeper       // copyset configurations
+	writers      *writers      // snapshots of volumes that are being written
+	calendar     *calendar     // periodic tasks
+	upkeep       *upkeep       // flatten and purge jobs
+	spaces       *spaces       // space usage
 }
 
-// newLeader begins a term. The first of a cluster gives it its identity.
+// newLeader starts a term. A cluster's first term assigns the cluster ID.
 func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	value, err := cfg.Node.Apply(ctx, fsm.InitCluster{Time: now(), Settings: fsm.DefaultSettings(uuid.New())})
 	if err != nil {
-		return nil, fmt.Errorf("identify the cluster: %w", err)
+		return nil, fmt.Errorf("initialize the cluster ID: %w", err)
 	}
 	t := &term{ctx: ctx, node: cfg.Node, log: cfg.Log, cluster: value.(fsm.Settings).Cluster, conns: make(map[*wire.Conn]struct{})}
 	l := &leader{term: t, undo: cfg.Undo}
@@ -46,14 +46,14 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l.calendar = &calendar{term: t, chunkservers: l.chunkservers, writers: l.writers}
 	l.upkeep = newUpkeep(t, l.chunkservers)
 	l.spaces = newSpaces(t, l.chunkservers)
-	// Requests to all copysets must not take "not known yet" for "none".
+	// Load the copysets now, so that requests to all of them do not see an empty pool.
 	if err := l.keeper.learn(); err != nil {
 		return nil, fmt.Errorf("read the copysets: %w", err)
 	}
 	return l, nil
 }
 
-// run works until the term ends and nothing of it runs any more.
+// run runs all components, and returns when the term has ended and they have stopped.
 func (l *leader) run() {
 	var running sync.WaitGroup
 	for _, work := range []func(){
@@ -72,28 +72,28 @@ func (l *leader) run() {
 		running.Go(work)
 	}
 	running.Wait()
-	l.keeper.errands.Wait()
+	l.keeper.requests.Wait()
 	l.gateways.wait()
 }
 
-// stayAwake notes, again and again, that this process runs.
+// stayAwake records that this process is running. See package awake.
 func (l *leader) stayAwake(context.Context) error {
 	l.chunkservers.stir()
 	l.gateways.stir()
 	return nil
 }
 
-// accept begins a session.
+// accept starts a session.
 func (l *leader) accept(conn *wire.Conn, hello wire.Hello) (handler wire.Handler, err error) {
 	switch {
-	case hello.Role == wire.RoleChunkserver: // one of another cluster is refused when it has said where it is
+	case hello.Role == wire.RoleChunkserver: // a foreign one is rejected at registration, when its address is known
 		handler = &chunkserver{of: l.chunkservers, conn: conn, cluster: hello.Cluster, Session: fleet.NewSession()}
 	case hello.Cluster != "" && hello.Cluster != l.cluster.String():
-		err = fmt.Errorf("%w: caller is of cluster %s, this is %s", wire.ErrForeign, hello.Cluster, l.cluster)
+		err = fmt.Errorf("%w: caller belongs to cluster %s, not %s", wire.ErrForeign, hello.Cluster, l.cluster)
 	case hello.Role == wire.RoleGateway:
 		handler, err = l.gateways.greet(conn, hello.Session)
 	default:
-		err = fmt.Errorf("%w: role %q has no session with the metadata leader", chunk.ErrInvalid, hello.Role)
+		err = fmt.Errorf("%w: role %q cannot open a session with the metadata leader", chunk.ErrInvalid, hello.Role)
 	}
 	if err != nil {
 		return nil, err

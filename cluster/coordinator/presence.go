@@ -8,7 +8,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/fleet"
 )
 
-// Presences returns how all chunkservers are.
+// Presences returns the status of all chunkservers.
 func (c *Coordinator) Presences() (map[chunk.ChunkserverID]cluster.Presence, error) {
 	l, err := c.current()
 	if err != nil {
@@ -19,7 +19,7 @@ func (c *Coordinator) Presences() (map[chunk.ChunkserverID]cluster.Presence, err
 	return Presences(l.chunkservers.fleet, time.Now()), nil
 }
 
-// Presences returns how all chunkservers of a fleet are.
+// Presences returns the status of all chunkservers in f.
 func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Presence {
 	presences := make(map[chunk.ChunkserverID]cluster.Presence)
 	for id, seen := range f.Presences(now) {
@@ -39,8 +39,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 	return presences
 }
 
-// Strangers returns the chunkservers that want to be taken in, and are not, in the
-// order of their addresses.
+// Strangers returns the chunkservers that are denied admission, sorted by address.
 func (c *Coordinator) Strangers() ([]cluster.Stranger, error) {
 	l, err := c.current()
 	if err != nil {
@@ -51,7 +50,7 @@ func (c *Coordinator) Strangers() ([]cluster.Stranger, error) {
 	return Strangers(l.chunkservers.fleet, time.Now()), nil
 }
 
-// Strangers returns those of a fleet.
+// Strangers returns the chunkservers that f denies admission, sorted by address.
 func Strangers(f *fleet.Fleet, now time.Time) (strangers []cluster.Stranger) {
 	for _, s := range f.Strangers(now) {
 		strangers = append(strangers, cluster.Stranger(s))
@@ -59,7 +58,7 @@ func Strangers(f *fleet.Fleet, now time.Time) (strangers []cluster.Stranger) {
 	return strangers
 }
 
-// Gateways returns the gateways that were heard of in this term, by name.
+// Gateways returns the gateways seen in this term, by name.
 func (c *Coordinator) Gateways() (map[string]cluster.Gateway, error) {
 	l, err := c.current()
 	if err != nil {

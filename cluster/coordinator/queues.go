@@ -12,29 +12,28 @@ import (
 )
 
 const (
-	// maxWaiting bounds the requests that wait for one gateway: half of what the API
-	// answers at a time.
+	// maxWaiting bounds the requests that wait for one gateway. It is half the API's concurrency
+	// limit.
 	maxWaiting = 256
-	// maxLate bounds the requests that go on waiting for a gateway that has not answered
-	// promptly.
+	// maxLate bounds the requests that keep waiting for a gateway for longer than promptly.
 	maxLate  = 32
 	promptly = time.Second
 )
 
-// queues bound the requests that wait for gateways, so that a slow gateway holds up only what
-// concerns it.
+// queues bounds the requests that wait for each gateway, so that a slow one delays only its own
+// volumes.
 type queues struct {
 	mu sync.Mutex
-	of map[uuid.UUID]*queue // by run of the gateway
+	of map[uuid.UUID]*queue // by gateway process
 }
 
 type queue struct {
 	waiting int // requests
-	late    int // those of them that have waited for long
+	late    int // those that have waited for longer than promptly
 }
 
-// enter lets a request wait for a gateway, until leave is called or the context that enter
-// returns ends. If too many wait, the error is cluster.ErrBusy.
+// enter admits a request to wait for a gateway, until leave is called or the returned context is
+// canceled. It returns cluster.ErrBusy if too many are waiting.
 func (q *queues) enter(ctx context.Context, run uuid.UUID) (_ context.Context, leave func(), err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -79,4 +78,4 @@ func (q *queues) enter(ctx context.Context, run uuid.UUID) (_ context.Context, l
 	}, nil
 }
 
-var errCrowded = fmt.Errorf("%w, and many requests wait for it already", cluster.ErrBusy)
+var errCrowded = fmt.Errorf("%w, and too many requests are already waiting for it", cluster.ErrBusy)

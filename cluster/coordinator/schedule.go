@@ -12,14 +12,14 @@ import (
 )
 
 const (
-	// maxScheduled is how many scheduled snapshots are taken at once: some may have to wait
-	// for a gateway that is slow.
+	// maxScheduled is the maximum number of concurrent scheduled snapshots. Some may be waiting for
+	// a slow gateway.
 	maxScheduled = 16
-	// scheduledTimeout bounds how long one may take before others have their turn.
+	// scheduledTimeout bounds one scheduled snapshot, so that it cannot starve the others.
 	scheduledTimeout = 10 * time.Second
 )
 
-// due lists the volumes whose schedules are to run, from an id on and at most limit.
+// due returns up to limit volumes whose schedules are due, starting at from.
 func (c *calendar) due(state *fsm.State, from chunk.VolumeID, limit int) []chunk.VolumeID {
 	due := state.Due(now(), c.chunkservers.clock())
 	first, _ := slices.BinarySearch(due, from)
@@ -27,7 +27,7 @@ func (c *calendar) due(state *fsm.State, from chunk.VolumeID, limit int) []chunk
 	return due[:min(len(due), limit)]
 }
 
-// runSchedule takes the snapshot of a volume that is due.
+// runSchedule takes a volume's scheduled snapshot.
 func (c *calendar) runSchedule(ctx context.Context, id chunk.VolumeID) error {
 	ctx, cancel := context.WithTimeout(ctx, scheduledTimeout)
 	defer cancel()

@@ -15,42 +15,42 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// The leader knows what volumes take, so that asking for it costs no chunkserver anything. The
-// chunkservers tell which volumes have altered, and are then asked about those. A new leader asks
-// about all. So does one that hears of another primary, or of one that has begun anew, which may
-// have forgotten to tell something.
+// The leader caches the space usage of volumes, so that queries cost the chunkservers nothing.
+// Chunkservers report which volumes have changed, and the leader then measures those. It measures
+// all volumes at the start of a term, and whenever a primary changes or reconnects, because changes
+// may have gone unreported.
 
 const (
-	// spacePeriod is the time between two questions what has altered.
+	// spacePeriod is the interval between polls for changed volumes.
 	spacePeriod = 2 * time.Second
-	// spaceRest is how long nothing is asked after each question about volumes, in times that it took.
+	// spaceRest is the pause after each measurement, as a multiple of its duration.
 	spaceRest = 2
-	// notePeriod is the time between two notes of what users take who have a quota of that.
+	// notePeriod is the interval at which the usage of users with a space quota is recorded.
 	notePeriod = 10 * time.Second
-	// maxMeasured is how many volumes are asked about at once.
+	// maxMeasured is the maximum number of volumes per measurement.
 	maxMeasured = 64
 )
 
-// spaces is what volumes take.
+// spaces caches the space usage of volumes.
 type spaces struct {
 	*term
 	chunkservers *chunkservers
 
 	mu    sync.Mutex
-	heard time.Time                // when the chunkservers told last what has altered
-	whole bool                     // all volumes have been asked about, once
+	heard time.Time                // time of the last poll for changes
+	whole bool                     // every volume has been measured at least once
 	found map[chunk.VolumeID]taken // of volumes that have data
 
-	// What is to be asked about, with the time at which what is found was right; zero if nothing
-	// was found yet. Those that are doubted have their turn behind the others.
+	// Volumes to measure, each with the time at which its cached usage was last correct, or zero if
+	// it has none. Altered volumes take priority over doubted ones.
 	altered, doubted map[chunk.VolumeID]time.Time
 
-	// What follows is of the goroutine that measures.
+	// Owned by the goroutine that runs measure.
 	sources  map[chunk.ChunkserverID]*source
 	families map[chunk.VolumeID]bool // roots that have clones, which may share files with them
 }
 
-// taken is what a volume takes.
+// taken is the space usage of one volume.
 type taken struct {
 	user   string
 	root   chunk.VolumeID
@@ -59,7 +59,7 @@ type taken struct {
 	part   uint64 // blocks; see space.Lives.Blocks
 }
 
-// source is a chunkserver that is asked about some copysets.
+// source is a chunkserver that is queried for some copysets.
 type source struct {
 	conn     *wire.Conn
 	copysets []chunk.CopysetID
@@ -74,8 +74,8 @@ func newSpaces(t *term, cs *chunkservers) *spaces {
 	}
 }
 
-// Space returns the lives of a volume's blocks, and how long ago they were so. It reports false
-// while that is not known.
+// Space returns the lifetimes of a volume's blocks and the age of that result. known is false until
+// the volume has been measured.
 func (c *Coordinator) Space(id chunk.VolumeID) (lives space.Lives, age time.Duration, known bool) {
 	l, err := c.current()
 	if err != nil {
@@ -93,8 +93,9 @@ func (c *Coordinator) Space(id chunk.VolumeID) (lives space.Lives, age time.Dura
 	return s.found[id].lives, time.Since(right), !right.IsZero()
 }
 
-// Taken returns how many bytes the volumes of each user take, counted once, and what several have
-// in one file divided among them. It reports false while that is not known.
+// Taken returns the bytes used by each user's volumes, counting one replica. Blocks in shared files
+// are divided among the volumes that share them. known is false until all volumes have been
+// measured.
 func (c *Coordinator) Taken() (by map[string]uint64, known bool) {
 	l, err := c.current()
 	if err != nil {
@@ -116,7 +117,7 @@ func (s *spaces) byUser() (by map[string]uint64, known bool) {
 	return by, true
 }
 
-// measure keeps spaces up to date until the term ends.
+// measure keeps the cache current until the term ends.
 func (s *spaces) measure() {
 	var noted time.Time
 	for rest := time.Duration(0); sleep.For(s.ctx, rest) == nil; {
@@ -127,15 +128,15 @@ func (s *spaces) measure() {
 		}
 		rest = spacePeriod
 		if err != nil && s.ctx.Err() == nil {
-			s.log.Debug("can't find out what volumes take", "err", err)
+			s.log.Debug("cannot measure space usage", "err", err)
 		} else if more {
 			rest = min(rest, spaceRest*time.Since(began))
 		}
 	}
 }
 
-// noteSpace has the state know what users take who may not take more than so much, if that has
-// changed by a hundredth of it, or has passed it.
+// noteSpace records a user's usage in the metadata if it has changed by more than 1% of the user's
+// space quota, or has crossed the quota.
 func (s *spaces) noteSpace(ctx context.Context) error {
 	by, known := s.byUser()
 	if !known {
@@ -158,8 +159,7 @@ func (s *spaces) noteSpace(ctx context.Context) error {
 	return err
 }
 
-// measureSome finds out what has altered, and what some of that takes. It reports whether there
-// is more.
+// measureSome polls for changes and measures one batch of volumes. It reports whether more remain.
 func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	pool, err := s.findSources()
 	if err != nil {
@@ -197,7 +197,7 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	return len(s.altered)+len(s.doubted) > 0, nil
 }
 
-// findSources looks for the primaries of all copysets, whose number it returns.
+// findSources updates the sources to the current primaries, and returns the number of copysets.
 func (s *spaces) findSources() (pool int, err error) {
 	sources := make(map[chunk.ChunkserverID]*source)
 	cs := s.chunkservers
@@ -207,7 +207,7 @@ func (s *spaces) findSources() (pool int, err error) {
 		primary := cs.chunkserver(c.Primary)
 		if primary == nil {
 			cs.mu.Unlock()
-			return 0, fmt.Errorf("%w: chunkserver %d, primary of copyset %d, is away", wire.ErrUnavailable, c.Primary, c.ID)
+			return 0, fmt.Errorf("%w: chunkserver %d, primary of copyset %d, is disconnected", wire.ErrUnavailable, c.Primary, c.ID)
 		}
 		if sources[c.Primary] == nil {
 			sources[c.Primary] = &source{conn: primary.conn}
@@ -239,20 +239,20 @@ func (s *spaces) findSources() (pool int, err error) {
 			s.families[root] = true
 		}
 	}
-	for id := range s.found { // it may be gone by now
+	for id := range s.found { // it may have been deleted
 		s.doubt(id)
 	}
 	return len(copysets), nil
 }
 
-// doubt has a volume asked about. mu must be held.
+// doubt schedules a volume for measurement. mu must be held.
 func (s *spaces) doubt(id chunk.VolumeID) {
 	if _, doubted := s.doubted[id]; !doubted {
 		s.doubted[id] = s.heard
 	}
 }
 
-// hear asks all sources which volumes have altered.
+// hear polls all sources for changed volumes.
 func (s *spaces) hear(ctx context.Context, pool int) error {
 	began := time.Now()
 	sources := slices.Collect(maps.Values(s.sources))
@@ -280,7 +280,7 @@ func (s *spaces) hear(ctx context.Context, pool int) error {
 	return nil
 }
 
-// ask puts a question to a chunkserver.
+// ask sends one wire.Space request.
 func (s *source) ask(ctx context.Context, q wire.Space) (answer wire.Spaced, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -289,7 +289,7 @@ func (s *source) ask(ctx context.Context, q wire.Space) (answer wire.Spaced, err
 	return answer, err
 }
 
-// lives asks for all that a chunkserver has of some volumes, and tells it bit by bit.
+// lives measures volumes on one chunkserver, and passes each partial result to tell.
 func (s *source) lives(ctx context.Context, pool int, volumes []wire.SpaceOf, tell func(i int, lives space.Lives)) error {
 	for done, from := 0, uint32(0); done < len(volumes); {
 		answer, err := s.ask(ctx, wire.Space{Pool: pool, Volumes: volumes[done:], From: from})
@@ -297,7 +297,7 @@ func (s *source) lives(ctx context.Context, pool int, volumes []wire.SpaceOf, te
 			return err
 		}
 		if n := len(answer.Lives); n == 0 || n > len(volumes)-done {
-			return fmt.Errorf("a chunkserver was asked about %d volumes, and tells about %d", len(volumes)-done, n)
+			return fmt.Errorf("requested the usage of %d volumes, got %d", len(volumes)-done, n)
 		}
 		for i, encoded := range answer.Lives {
 			lives, err := space.Parse(encoded)
@@ -308,14 +308,14 @@ func (s *source) lives(ctx context.Context, pool int, volumes []wire.SpaceOf, te
 		}
 		done += len(answer.Lives)
 		if from = answer.Next; from != 0 {
-			done-- // goes on
+			done-- // the last volume is incomplete
 		}
 	}
 	return nil
 }
 
-// nextMeasured returns the volumes that are asked about next, and the questions. It forgets those
-// that don't exist any more.
+// nextMeasured returns the next volumes to measure and their requests. It removes deleted volumes
+// from the cache.
 func (s *spaces) nextMeasured() (volumes []fsm.Volume, questions []wire.SpaceOf, err error) {
 	s.mu.Lock()
 	s.whole = s.whole || len(s.doubted) == 0
@@ -346,7 +346,7 @@ func (s *spaces) nextMeasured() (volumes []fsm.Volume, questions []wire.SpaceOf,
 				s.families[v.Root] = true
 			}
 			q := wire.SpaceOf{ID: v.ID, Root: v.Root, UpTo: v.Seq, Relatives: s.families[v.Root]}
-			if len(v.Lineage) > 1 { // else it was never rolled back
+			if len(v.Lineage) > 1 { // it was rolled back
 				q.Turns = space.Turns(v.Sharing(state.Sharers(v)))
 			}
 			volumes, questions = append(volumes, v), append(questions, q)
@@ -361,8 +361,8 @@ func (s *spaces) nextMeasured() (volumes []fsm.Volume, questions []wire.SpaceOf,
 	return volumes, questions, err
 }
 
-// keep notes what a volume takes. If it shares more or less with its relatives than before, these
-// do so with it. mu must be held.
+// keep stores a volume's usage. If its shared blocks have changed, its relatives are measured
+// again. mu must be held.
 func (s *spaces) keep(id chunk.VolumeID, now taken) {
 	if before := s.found[id]; before.shared != now.shared {
 		for other, v := range s.found {

@@ -8,35 +8,35 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Stats is how the cluster is doing, as its leader sees it.
+// Stats holds the cluster metrics that the leader knows.
 type Stats struct {
-	Present, Absent int // chunkservers that do, and do not, give signs of life
-	Draining        int // chunkservers that are to leave
-	Full            int // chunkservers on which nothing more is written
-	Gateways        int // that are connected
+	Present, Absent int // chunkservers with and without recent heartbeats
+	Draining        int // chunkservers being drained
+	Full            int // chunkservers that accept no more writes
+	Gateways        int // connected gateways
 
 	Copysets int
-	Lacking  int                       // copysets with less than all their copies in sync
-	Copies   map[chunk.MemberState]int // of all copysets
+	Lacking  int                       // degraded copysets
+	Copies   map[chunk.MemberState]int // replicas by state
 
-	Writers, Readers int // attachments of volumes, and of snapshots or without the right to write
+	Writers, Readers int // writable and read-only attachments
 
-	Late int // volumes that lack a scheduled snapshot
+	Late int // volumes with an overdue scheduled snapshot
 
-	Promised uint64            // bytes that all volumes have in all, written or not; 0 if it is not known
-	Taken    map[string]uint64 // bytes that volumes take, counted once, by user; nil if it is not known
+	Promised uint64            // provisioned bytes of all volumes; 0 if unknown
+	Taken    map[string]uint64 // used bytes by user, counting one replica; nil if unknown
 
 	Flatten, Purge Jobs
 }
 
-// Jobs is the long work of one kind.
+// Jobs counts the background jobs of one kind.
 type Jobs struct {
-	Volumes int   // that it is asked for
-	Left    int64 // chunks of the volumes that are being worked on
-	Done    int64 // chunks in this term
+	Volumes int   // volumes with a pending or running job
+	Left    int64 // chunks remaining in running jobs
+	Done    int64 // chunks completed in this term
 }
 
-// Stats tells how the cluster is doing. Only the leader knows.
+// Stats returns the cluster metrics. It fails unless this server is the leader.
 func (c *Coordinator) Stats() (Stats, error) {
 	l, err := c.current()
 	if err != nil {

@@ -15,23 +15,23 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// term is one leadership of this server: what everything knows that works in it.
+// term is one period of leadership, with the state that all components share.
 type term struct {
-	ctx     context.Context // ends with the leadership
+	ctx     context.Context // canceled when leadership is lost
 	node    *cluster.Node
 	log     *slog.Logger
 	cluster uuid.UUID
 
-	guard sync.Mutex              // of what follows
+	guard sync.Mutex              // guards the fields below
 	conns map[*wire.Conn]struct{} // of all sessions
-	bells []chan struct{}         // of the loops
+	bells []chan struct{}         // wake the loops
 }
 
-// now is the time that goes into commands, in microseconds.
+// now returns the wall-clock time for commands, in Unix microseconds.
 func now() uint64 { return uint64(time.Now().UnixMicro()) }
 
-// loop returns a function that calls work again and again until the term
-// ends: when something has happened, and from time to time.
+// loop returns a function that calls work at the given interval, and after every ring, until the
+// term ends.
 func (t *term) loop(every time.Duration, work func(context.Context) error) func() {
 	bell := make(chan struct{}, 1)
 	t.guard.Lock()
@@ -42,7 +42,7 @@ func (t *term) loop(every time.Duration, work func(context.Context) error) func(
 		defer tick.Stop()
 		for t.ctx.Err() == nil {
 			if err := work(t.ctx); err != nil && t.ctx.Err() == nil {
-				t.log.Debug("will be tried again", "err", err)
+				t.log.Debug("background task failed, retrying", "err", err)
 			}
 			select {
 			case <-t.ctx.Done():
@@ -53,7 +53,7 @@ func (t *term) loop(every time.Duration, work func(context.Context) error) func(
 	}
 }
 
-// ring tells every loop that something has happened.
+// ring wakes all loops.
 func (t *term) ring() {
 	t.guard.Lock()
 	defer t.guard.Unlock()
@@ -65,7 +65,7 @@ func (t *term) ring() {
 	}
 }
 
-// remember notes a connection, which has to be closed with the term, unless that is over.
+// remember registers a connection to be closed with the term. It fails if the term has ended.
 func (t *term) remember(conn *wire.Conn) error {
 	t.guard.Lock()
 	defer t.guard.Unlock()
@@ -93,7 +93,7 @@ func (t *term) closeSessions() {
 	}
 }
 
-// acknowledge answers a sign of life.
+// acknowledge builds the reply to a heartbeat.
 func (t *term) acknowledge() wire.Heard {
 	var heard wire.Heard
 	for _, s := range t.node.Servers() {
@@ -102,21 +102,21 @@ func (t *term) acknowledge() wire.Heard {
 	return heard
 }
 
-// within returns a context that ends with the term, which is then its cause: a
-// cluster.ErrNotLeader, or with ctx.
+// within returns a child of ctx that is also canceled when the term ends, with cluster.ErrNotLeader
+// as its cause.
 func (t *term) within(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(t.ctx, func() { cancel(context.Cause(t.ctx)) })
 	return ctx, func() { stop(); cancel(nil) }
 }
 
-// settled refuses what would hand out numbers while it is not certain which ones are
-// free.
+// settled returns an error while restored metadata does not yet know which IDs are unused. Commands
+// that allocate IDs must check it.
 func (t *term) settled() error {
 	return t.node.ReadLocal(func(s *fsm.State) error {
 		if s.Settled() {
 			return nil
 		}
-		return &fsm.Error{Kind: fsm.BadStatus, Detail: "the cluster was restored, and waits for its chunkservers: localsnap doctor tells for which"}
+		return &fsm.Error{Kind: fsm.BadStatus, Detail: "the cluster was restored and is waiting for its chunkservers: run localsnap doctor to list them"}
 	})
 }

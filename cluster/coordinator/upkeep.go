@@ -16,18 +16,17 @@ import (
 )
 
 const (
-	// maxJobs is how many volumes are flattened at once.
+	// maxJobs is the maximum number of volumes flattened concurrently.
 	maxJobs = 4
-	// maxPurges is how many volumes are purged at once, as most have little to purge.
+	// maxPurges is the maximum number of volumes purged concurrently. Most purges are small.
 	maxPurges = 32
-	// jobWidth is how many operations of one job are under way.
+	// jobWidth is the maximum number of operations in flight per job.
 	jobWidth = 8
-	// progressPeriod is the least time between two reports of one job.
+	// progressPeriod is the minimum interval between a job's progress reports.
 	progressPeriod = 200 * time.Millisecond
 )
 
-// upkeep is the long work on the chunks of volumes: clones are flattened, and what no view sees
-// any more is purged.
+// upkeep runs the background jobs on chunks: it flattens clones and purges unreferenced blocks.
 type upkeep struct {
 	*term
 	chunkservers *chunkservers
@@ -40,16 +39,16 @@ func newUpkeep(t *term, cs *chunkservers) *upkeep {
 	return &upkeep{term: t, chunkservers: cs, purging: semaphore.NewWeighted(maxJobs * jobWidth)}
 }
 
-// workload counts the parts of all jobs of one kind.
+// workload counts the chunks of all jobs of one kind.
 type workload struct{ done, left atomic.Int64 }
 
-// begin begins a job of so many parts, which end must follow.
+// begin starts tracking a job of total chunks. The caller must call end.
 func (w *workload) begin(total int, report func(percent int) error) *progress {
 	w.left.Add(int64(total))
 	return &progress{workload: w, total: total, report: report, last: time.Now()}
 }
 
-// progress reports how far a job has come, as often as is worth a commit.
+// progress reports a job's progress. Reports are rate-limited, because each is a Raft commit.
 type progress struct {
 	workload *workload
 	total    int
@@ -61,7 +60,7 @@ type progress struct {
 	last     time.Time
 }
 
-// step counts n parts of the job as done.
+// step counts n chunks as done.
 func (p *progress) step(n int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -76,14 +75,14 @@ func (p *progress) step(n int) error {
 	return p.report(percent)
 }
 
-// end gives up the parts that have not been done.
+// end removes the unfinished chunks from the workload.
 func (p *progress) end() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.workload.left.Add(int64(p.done - p.total))
 }
 
-// flatten gives a clone what its views read from its ancestors.
+// flatten gives a clone the blocks that its views read from its ancestors.
 func (u *upkeep) flatten(ctx context.Context, id chunk.VolumeID) error {
 	var volume fsm.Volume
 	var views []*chunk.View
@@ -141,7 +140,7 @@ func (u *upkeep) flattenings(volume fsm.Volume, views []*chunk.View, indices []u
 	return requests
 }
 
-// flattenSome has chunks flattened that are in one copyset.
+// flattenSome flattens chunks of one copyset.
 func (u *upkeep) flattenSome(ctx context.Context, req wire.Flatten, views []*chunk.View, work *progress) error {
 	for len(req.Chunks) > 0 {
 		var done wire.Flattened
@@ -149,7 +148,7 @@ func (u *upkeep) flattenSome(ctx context.Context, req wire.Flatten, views []*chu
 			req.Epoch = epoch
 			return wire.Ask(ctx, primary, wire.KindFlatten, req, &done)
 		})
-		if errors.Is(err, chunk.ErrInvalid) { // the primary is of an older version
+		if errors.Is(err, chunk.ErrInvalid) { // the primary is too old for KindFlatten
 			done.Chunks, err = 1, u.flattenChunk(ctx, req.Copyset, chunk.Ref{Volume: req.Volume, Index: req.Chunks[0]}, views)
 		}
 		if err != nil {
@@ -163,7 +162,7 @@ func (u *upkeep) flattenSome(ctx context.Context, req wire.Flatten, views []*chu
 	return nil
 }
 
-// flattenChunk gives a chunk all that it may lack, part by part.
+// flattenChunk flattens a whole chunk, with one operation per chunk.MaxOp bytes.
 func (u *upkeep) flattenChunk(ctx context.Context, copyset chunk.CopysetID, ref chunk.Ref, views []*chunk.View) error {
 	op := chunk.Op{Kind: chunk.OpFlatten, Ref: ref, Len: chunk.MaxOp, Views: views}
 	for ; op.Off < chunk.Size; op.Off += chunk.MaxOp {
@@ -186,7 +185,7 @@ func ancestors(views []*chunk.View) []chunk.VolumeID {
 	return slices.Compact(ids)
 }
 
-// purge frees what no view of a volume sees any more.
+// purge frees the blocks of a volume that no view references.
 func (u *upkeep) purge(ctx context.Context, id chunk.VolumeID) error {
 	var job fsm.Purge
 	err := u.node.ReadLocal(func(state *fsm.State) (err error) {

@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	// verifyTime is how long copies may take to become equal before they are
-	// said to differ: members free space at different moments, and those that
-	// are written are never compared at the same.
+	// verifyTime is how long replicas may take to converge before they are reported as different.
+	// Members apply purges at different moments, and a copyset under writes is rarely at the same
+	// LSN everywhere.
 	verifyTime = 5 * time.Second
-	// verifyPause is the time between two comparisons.
+	// verifyPause is the interval between comparisons.
 	verifyPause = 100 * time.Millisecond
 )
 
-// Verify compares the copies in sync of every copyset of the default pool.
+// Verify compares the in-sync replicas of every copyset in the default pool.
 func (c *Coordinator) Verify(ctx context.Context) (map[chunk.CopysetID]cluster.Verdict, error) {
 	l, err := c.current()
 	if err != nil {
@@ -40,7 +40,7 @@ func (c *Coordinator) Verify(ctx context.Context) (map[chunk.CopysetID]cluster.V
 		}
 		copies := l.chunkservers.digests(ctx, len(configs), roots)
 		if ctx.Err() != nil && len(verdicts) > 0 {
-			return verdicts, nil // this round was cut short
+			return verdicts, nil // this round timed out
 		}
 		again := false
 		for _, config := range configs {
@@ -64,13 +64,13 @@ func (cs *chunkservers) toVerify(ctx context.Context) (configs []chunk.Copyset, 
 	return configs, roots, err
 }
 
-// copyID names the copy of a copyset that a chunkserver has.
+// copyID identifies one replica.
 type copyID struct {
 	id      chunk.ChunkserverID
 	copyset chunk.CopysetID
 }
 
-// digests asks every chunkserver that is connected what its copies come to.
+// digests fetches the replica digests from every connected chunkserver.
 func (cs *chunkservers) digests(ctx context.Context, copysets int, roots map[chunk.VolumeID]chunk.VolumeID) map[copyID]wire.Digested {
 	cs.mu.Lock()
 	sessions := cs.connected()
@@ -82,7 +82,7 @@ func (cs *chunkservers) digests(ctx context.Context, copysets int, roots map[chu
 		asking.Go(func() {
 			var sums []wire.Digested
 			if err := wire.Ask(ctx, s.conn, wire.KindDigest, wire.Digest{Copysets: copysets, Roots: roots}, &sums); err != nil {
-				cs.log.Debug("no digests", "chunkserver", id, "err", err)
+				cs.log.Debug("cannot fetch replica digests", "chunkserver", id, "err", err)
 				return
 			}
 			mu.Lock()
@@ -96,7 +96,7 @@ func (cs *chunkservers) digests(ctx context.Context, copysets int, roots map[chu
 	return copies
 }
 
-// judge compares the copies in sync of one copyset.
+// judge compares the in-sync replicas of one copyset.
 func judge(config chunk.Copyset, copies map[copyID]wire.Digested) cluster.Verdict {
 	verdict := cluster.Identical
 	members := fleet.InSync(config)

@@ -15,13 +15,11 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// probeTimeout bounds how long it is tried to reach a chunkserver that may
-// be gone.
+// probeTimeout bounds the attempt to connect to a chunkserver that may be dead.
 const probeTimeout = time.Second
 
-// probeLost finds out which of the chunkservers whose sessions have ended are
-// gone, for certain, as their port refuses connections: then nobody has to wait
-// until their silence is long enough.
+// probeLost dials the chunkservers whose sessions have ended. A refused connection proves that the
+// process is dead, so failover need not wait for the heartbeat timeout.
 func (cs *chunkservers) probeLost(ctx context.Context) error {
 	cs.mu.Lock()
 	lost := cs.fleet.Lost()
@@ -35,7 +33,7 @@ func (cs *chunkservers) probeLost(ctx context.Context) error {
 	})
 }
 
-// refuses reports whether nobody listens at an address.
+// refuses reports whether connecting to address fails with ECONNREFUSED.
 func refuses(ctx context.Context, address string) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -46,21 +44,20 @@ func refuses(ctx context.Context, address string) bool {
 	return errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// lose notes that the process of a chunkserver is gone, unless there is another
-// one by now.
+// lose records that a chunkserver's process is dead, unless it has reconnected.
 func (cs *chunkservers) lose(id chunk.ChunkserverID) {
 	cs.mu.Lock()
 	gone := cs.fleet.Lose(id)
 	cs.mu.Unlock()
 	if gone {
-		cs.log.Info("chunkserver is gone: nobody listens there", "chunkserver", id)
+		cs.log.Info("chunkserver is down: connection refused", "chunkserver", id)
 		cs.ring()
 	}
 }
 
-// awaitGone returns when a chunkserver has failed. It refuses a chunkserver that is connected,
-// as that would only come back, as a new one. Of others it is not known yet whether they run:
-// they may have had their session with the leader before.
+// awaitGone waits until a chunkserver counts as failed. It returns an error for a connected one,
+// which after removal would just register again under a new ID. A disconnected one may still be
+// running and about to reconnect after a leader change.
 func (cs *chunkservers) awaitGone(ctx context.Context, id chunk.ChunkserverID) error {
 	for {
 		cs.mu.Lock()
@@ -72,19 +69,19 @@ func (cs *chunkservers) awaitGone(ctx context.Context, id chunk.ChunkserverID) e
 		case gone:
 			return nil
 		case sleep.For(ctx, 10*time.Millisecond) != nil:
-			return fmt.Errorf("find out whether chunkserver %d runs: %w", id, context.Cause(ctx))
+			return fmt.Errorf("check whether chunkserver %d is running: %w", id, context.Cause(ctx))
 		}
 	}
 }
 
-// stir notes that this process runs.
+// stir records that this process is running.
 func (cs *chunkservers) stir() {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	cs.fleet.Stir(time.Now())
 }
 
-// clock reads the state's clock, in microseconds; 0 if the state has none yet.
+// clock returns the metadata clock in microseconds, or 0 if the metadata has none yet.
 func (cs *chunkservers) clock() uint64 {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()

@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// writers has those who write to volumes go on with their next sequence numbers, so that snapshots
-// can be taken beside them.
+// writers switches the writers of volumes to their next sequence numbers, so that volumes can be
+// snapshotted while in use.
 type writers struct {
 	*term
 	gateways *gateways
@@ -23,18 +23,17 @@ type writers struct {
 	queues   queues
 }
 
-// volumeOf finds the volume that a command takes a snapshot of.
+// volumeOf finds the volume that a command snapshots.
 type volumeOf func(*fsm.State) (fsm.Volume, error)
 
-// at is the volume that has a path.
+// at finds a volume by its path.
 func at(path string) volumeOf {
 	return func(s *fsm.State) (fsm.Volume, error) { return s.Volume(fsm.Root, path) }
 }
 
-// beside carries out a command that takes a snapshot of a volume, with the token with
-// which the volume's writer has gone on. The writer is told to go on only if nothing else is
-// in the way. So a request that may not take the snapshot, or has it already, leaves the
-// writer as it is.
+// beside executes a command that snapshots a volume, retryable it the writer's new token. It cuts the
+// writer only if that is the sole obstacle, so a request that is rejected, or whose snapshot
+// already exists, does not affect the writer.
 func (w *writers) beside(ctx context.Context, of volumeOf, command func(writer chunk.Token) fsm.Command) (any, error) {
 	for {
 		writer, ok, err := w.inTheWay(of, command)
@@ -56,10 +55,10 @@ func (w *writers) beside(ctx context.Context, of volumeOf, command func(writer c
 	}
 }
 
-// inTheWay returns the writer that alone is in the way of a command.
+// inTheWay returns the volume's writer if it is the only obstacle to a command.
 func (w *writers) inTheWay(of volumeOf, command func(chunk.Token) fsm.Command) (writer fsm.Grant, ok bool, err error) {
 	err = w.node.ReadLocal(func(state *fsm.State) error {
-		if volume, err := of(state); err == nil { // else the command says why not
+		if volume, err := of(state); err == nil { // otherwise the command returns the error
 			writer, ok = state.InTheWay(volume.ID, command(chunk.Token{}))
 		}
 		return nil
@@ -67,9 +66,9 @@ func (w *writers) inTheWay(of volumeOf, command func(chunk.Token) fsm.Command) (
 	return writer, ok, err
 }
 
-// behindCut carries out a command when everything has an outcome that a writer had begun
-// before it went on with the next sequence number. Only the request for the snapshot waits for
-// that. The error is fsm.Stale if something else than the writer is in the way by now.
+// behindCut cuts a writer, waits for its earlier writes to complete, and executes the command. Only
+// the snapshot request waits, not the writer. The error is fsm.Stale if the obstacle has changed
+// meanwhile.
 func (w *writers) behindCut(ctx context.Context, of volumeOf, writer fsm.Grant, command func(chunk.Token) fsm.Command) (any, error) {
 	waiting, leave, err := w.queues.enter(ctx, writer.Attachment.Session)
 	if err != nil {
@@ -82,7 +81,7 @@ func (w *writers) behindCut(ctx context.Context, of volumeOf, writer fsm.Grant, 
 	}
 	defer unlock()
 	for {
-		// It may have been cut meanwhile, for somebody who wanted the same.
+		// A concurrent request for the same snapshot may have cut the writer already.
 		now, ok, err := w.inTheWay(of, command)
 		if err != nil {
 			return nil, err
@@ -94,7 +93,7 @@ func (w *writers) behindCut(ctx context.Context, of volumeOf, writer fsm.Grant, 
 		if err == nil && before < next.Seq {
 			return w.node.Apply(ctx, command(next))
 		}
-		if err == nil { // it went on before, for a snapshot that never came about
+		if err == nil { // it switched earlier, for a snapshot that was never committed
 			if _, err = w.node.Apply(waiting, fsm.Resume{Attachment: now.Attachment.ID, Seq: before}); err == nil {
 				continue
 			}
@@ -105,11 +104,11 @@ func (w *writers) behindCut(ctx context.Context, of volumeOf, writer fsm.Grant, 
 	}
 }
 
-var errMoved = &fsm.Error{Kind: fsm.Stale, Detail: "the volume's writer is another one, or not in the way any more"}
+var errMoved = &fsm.Error{Kind: fsm.Stale, Detail: "the volume's writer has changed or no longer blocks the snapshot"}
 
-// cut has a writer go on with the next sequence number, unless it has done so, and returns its
-// number from before and its next token. The next number must be the one behind a number that
-// the volume has had, so that the writer is never ahead by more.
+// cut switches a writer to the next sequence number, unless it has already switched, and returns
+// its previous number and its new token. The new number follows one that the metadata has recorded,
+// so the writer is never more than one ahead.
 func (w *writers) cut(ctx context.Context, writer fsm.Grant) (before chunk.Seq, next chunk.Token, err error) {
 	conn := w.gateways.holder(writer.Attachment)
 	if conn == nil {

@@ -1,5 +1,5 @@
-// Package mutants shows that a random test can see what it is to guard against: it breaks
-// one rule of the code after the other, and runs the test on the result.
+// Package mutants implements mutation testing for randomized tests. It breaks one rule of the code
+// at a time, and checks that the test fails.
 package mutants
 
 import (
@@ -15,34 +15,34 @@ import (
 	"testing"
 )
 
-var compile = flag.Bool("mutants", false, "compile each mutant of the code and see the random test catch it")
+var compile = flag.Bool("mutants", false, "compile each mutant of the code and check that the randomized test catches it")
 
-// A Mutant is the code with a rule broken.
+// A Mutant is an edit that breaks one rule of the code.
 type Mutant struct {
 	Name     string
-	File     string // from the directory of the test's package
-	Old, New string // what stands there once, and in the mutant
-	More     []Edit // when one rule backs another one up, both must be broken
-	By       string // the test that sees it, if it is not the random one
+	File     string // relative to the test's package directory
+	Old, New string // Old must occur exactly once, and is replaced by New
+	More     []Edit // further edits, for a rule that another one backs up
+	By       string // the test that catches it, if not the Hunt's
 }
 
-// An Edit is another place that a Mutant changes.
+// An Edit is an additional change of a Mutant.
 type Edit struct {
-	File     string // that of the mutant, if it is empty
+	File     string // defaults to the Mutant's
 	Old, New string
 }
 
-// A Hunt is a random test of the package that calls Catch.
+// A Hunt is a randomized test in the package that calls Catch.
 type Hunt struct {
 	Test string   // its name
-	Args []string // have it try enough
+	Args []string // flags that make it run enough iterations
 }
 
-// told matches what a random test prints of a failure: the try, and what was wrong.
+// told matches a randomized test's failure message: the seed and the reason.
 var told = regexp.MustCompile(`(?m)((?:seed|schedule) \d+): (.*)$`)
 
-// Catch has every mutant caught. Each takes a compilation: without the flag -mutants it
-// only makes sure that the rules are where the mutants look for them.
+// Catch checks that the test fails for every mutant. Each takes a compilation, so without the
+// -mutants flag it only checks that the edits still apply.
 func (h Hunt) Catch(t *testing.T, mutants []Mutant) {
 	for _, m := range mutants {
 		t.Run(m.Name, func(t *testing.T) {
@@ -54,7 +54,7 @@ func (h Hunt) Catch(t *testing.T, mutants []Mutant) {
 	}
 }
 
-// sources are the files that the mutant changes, as they are in it.
+// sources returns the mutated content of each file that the mutant changes.
 func (m *Mutant) sources(t *testing.T) map[string]string {
 	sources := make(map[string]string)
 	for _, e := range append([]Edit{{m.File, m.Old, m.New}}, m.More...) {
@@ -101,11 +101,11 @@ func (h Hunt) catch(t *testing.T, m *Mutant, sources map[string]string) {
 	found := told.FindSubmatch(out)
 	switch {
 	case err == nil:
-		t.Errorf("not caught")
+		t.Errorf("the test passed with this mutant")
 	case m.By != "" && bytes.Contains(out, []byte("--- FAIL: "+m.By)):
 		t.Logf("caught by %s", m.By)
 	case found == nil:
-		t.Errorf("failed otherwise: %v\n%s", err, out[max(0, len(out)-2000):])
+		t.Errorf("the test failed for an unrelated reason: %v\n%s", err, out[max(0, len(out)-2000):])
 	default:
 		t.Logf("caught by %s: %s", found[1], found[2])
 	}
