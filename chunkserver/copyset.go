@@ -45,7 +45,7 @@ type copyset struct {
 	told    wire.Report // last report that triggered a heartbeat
 
 	pull    *pull      // resync in progress, or nil
-	merging *mergePlan // the chunk whose layers are being merged, or nil
+	merging *mergePlan // layer merge in progress, or nil
 
 	// links holds the connections to peers. A copyset switches to a new connection in the same step
 	// that sends PeerUp to its core, so nothing is sent on it earlier.

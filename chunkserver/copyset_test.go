@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// A copyset whose store takes nothing any more serves nobody, and keeps nobody waiting: not
+// A copyset whose store takes nothing any more serves no request and blocks none: not
 // those who had asked before either.
 func TestCopysetEndsWithItsStore(t *testing.T) {
 	t.Parallel()

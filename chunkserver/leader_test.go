@@ -149,7 +149,7 @@ func (l *leader) process(id chunk.ChunkserverID, not chunk.Incarnation) *session
 	return s
 }
 
-// config makes a configuration of everybody who is registered, in sync.
+// config returns a configuration with all registered chunkservers in sync.
 func (l *leader) config(id chunk.CopysetID, epoch chunk.Epoch, primary chunk.ChunkserverID) chunk.Copyset {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -160,7 +160,7 @@ func (l *leader) config(id chunk.CopysetID, epoch chunk.Epoch, primary chunk.Chu
 	return c
 }
 
-// configure tells everybody.
+// configure sends configurations to all chunkservers.
 func (l *leader) configure(copysets ...chunk.Copyset) {
 	l.t.Helper()
 	req := wire.Configure{Copysets: copysets, Peers: make(map[chunk.ChunkserverID]string)}

@@ -25,7 +25,7 @@ func TestCopyingGivesWayToClients(t *testing.T) {
 		}
 		copied(time.Millisecond)
 		if n := copied(time.Millisecond); n < mostRate*9/10 || n > mostRate*11/10 {
-			t.Errorf("%d bytes per second while nobody feels it, want about %d", n, mostRate)
+			t.Errorf("%d bytes per second with latency unaffected, want about %d", n, mostRate)
 		}
 		copied(2 * time.Millisecond)
 		if n := copied(2 * time.Millisecond); n < leastRate*9/10 || n > leastRate*12/10 {

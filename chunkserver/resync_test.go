@@ -18,7 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// without returns a configuration of everybody in which one member has a state.
+// without returns a configuration of all chunkservers in which one member has a state.
 func (l *leader) without(id chunk.CopysetID, epoch chunk.Epoch, primary, chunkserver chunk.ChunkserverID, state chunk.MemberState) chunk.Copyset {
 	c := l.config(id, epoch, primary)
 	c.Member(chunkserver).State = state
@@ -36,7 +36,7 @@ func (l *leader) synced(id chunk.CopysetID, epoch chunk.Epoch, primary, chunkser
 }
 
 // A member that was out while others wrote, and that has an operation that
-// nobody else has, is sent what differs, while writes go on.
+// no other member has, is sent what differs, while writes go on.
 func TestReturningMemberIsBroughtUpToDate(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 3)
@@ -97,7 +97,7 @@ func TestNewMemberIsSentEverything(t *testing.T) {
 }
 
 // A block that is damaged in all copies doesn't keep others from being made. It stays lost in those,
-// until somebody comes back who has it.
+// until a member with an intact replica returns.
 func TestMemberIsBroughtUpToDateFromWhatIsLeft(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 3)
@@ -190,7 +190,7 @@ func TestCopysetOfOthersIsDropped(t *testing.T) {
 	same(t, cell.hosts[0], cell.hosts[2])
 }
 
-// Dropping takes long where there is much to be dropped. Nobody waits for that: a chunkserver
+// Dropping takes long where there is much to be dropped. Nothing waits for that: a chunkserver
 // that says nothing meanwhile would be taken for failed.
 func TestDropKeepsNobodyWaiting(t *testing.T) {
 	t.Parallel()
@@ -247,7 +247,7 @@ func TestPullThatIsCutOffIsNotDone(t *testing.T) {
 	}
 }
 
-// Copysets that can't be brought up to date, however often that is tried, don't keep others
+// Copysets that can't be resynced, however often that is tried, don't keep others
 // from it.
 func TestHopelessPullsTakeTurns(t *testing.T) {
 	t.Parallel()
@@ -313,7 +313,7 @@ func (l *leader) eventually(what string, ok func() bool) {
 	}
 }
 
-// A block that is damaged on disk is never returned: it is put right from
+// A block that is damaged on disk is never returned: it is repaired from
 // another member's copy, on reading, and by the search for damage.
 func TestDamagedBlocksAreMended(t *testing.T) {
 	t.Parallel()
@@ -342,8 +342,8 @@ func TestDamagedBlocksAreMended(t *testing.T) {
 	}
 }
 
-// A peer that stands still, and takes requests but answers none, does not keep a
-// block from being mended by another.
+// A peer that is paused, and takes requests but answers none, does not keep a
+// block from being repaired by another.
 func TestDamagedBlocksAreMendedBesideASilentPeer(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 3)
@@ -403,7 +403,7 @@ func purge(index uint32, upTo chunk.Seq) chunk.Op {
 	return chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: volume, Index: index}, Views: []*chunk.View{head()}, UpTo: upTo}
 }
 
-// Space is freed while a member is brought up to date. The member has only a part of what
+// Space is freed while a member is resynced. The member has only a part of what
 // hides the rest then, so it frees something else; but in the end it has the same as the
 // others.
 func TestPurgeBesideAMemberThatIsSyncing(t *testing.T) {

@@ -59,8 +59,8 @@ func (c *client) fill(epoch chunk.Epoch, ref chunk.Ref, n uint32) {
 	}
 }
 
-// A copy that there is no room for lets go of what was purged since it was out, and is
-// brought up to date when the rest fits.
+// A copy whose resync does not fit sheds what was purged since it was out, and is
+// resynced when the rest fits.
 func TestRoomIsMadeForACopyThatIsOut(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 3)

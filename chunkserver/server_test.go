@@ -59,7 +59,7 @@ func same(t *testing.T, a, b *host) {
 }
 
 // What was acknowledged is there when all processes were restarted and configured
-// anew, whoever is the primary then; before, nothing is served.
+// again, whichever member is the primary then; before, nothing is served.
 func TestRestartOfAll(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 3)
@@ -109,7 +109,7 @@ func TestSeal(t *testing.T) {
 	}
 }
 
-// A chunkserver tells of others that don't answer, and of all of them before it
+// A chunkserver reports peers that don't answer, and all of them before it
 // takes one for a member that lags.
 func TestSilentPeersAreReported(t *testing.T) {
 	t.Parallel()
@@ -128,13 +128,13 @@ func TestSilentPeersAreReported(t *testing.T) {
 	})
 	cell.hosts[0].unheard.Store(false)
 	cell.hosts[0].cut() // what was lost would be missing
-	cell.await("everybody to answer again", func() bool { return len(cell.signs[1].Silent) == 0 })
+	cell.await("all peers to reply again", func() bool { return len(cell.signs[1].Silent) == 0 })
 	if err := <-written; err != nil {
 		t.Error(err)
 	}
 }
 
-// Signs of life are asked for in each period of those that share a copyset, and of those that
+// Pings are sent in each period to peers that share a copyset, and to those that
 // owe one; of others seldom.
 func TestFewArePinged(t *testing.T) {
 	t.Parallel()
@@ -167,7 +167,7 @@ func TestFewArePinged(t *testing.T) {
 	}
 }
 
-// Writes that are under way when all connections between the members break
+// Writes that are in flight when all connections between the members break
 // are completed on the next ones.
 func TestWritesOutliveConnections(t *testing.T) {
 	t.Parallel()
@@ -234,7 +234,7 @@ func TestBackPressure(t *testing.T) {
 	}
 }
 
-// The leader fences a writer over its own session. Nobody else can, nor does the
+// The leader fences a writer over its own session. No other caller can, nor does the
 // leader write.
 func TestFence(t *testing.T) {
 	t.Parallel()
@@ -364,7 +364,7 @@ func TestFullChunkserverTellsOfTheNextEpoch(t *testing.T) {
 	}
 }
 
-// The leader hears of damage that nobody can put right, also from the next process.
+// The leader hears of damage that cannot be repaired, also from the next process.
 func TestDamageIsTold(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 2)
@@ -372,7 +372,7 @@ func TestDamageIsTold(t *testing.T) {
 	cell.client(1).mustWrite(0, 1, 0, 1)
 	told := func(suspect bool, left uint64) {
 		t.Helper()
-		cell.await("a sign of life that tells of damage", func() bool {
+		cell.await("a heartbeat that reports corruption", func() bool {
 			search := cell.signs[1].Damage.Search
 			return search != nil && search.Suspect == suspect && search.Left == left
 		})
@@ -426,7 +426,7 @@ func TestGarbageEndsThePeersConnection(t *testing.T) {
 }
 
 // A chunkserver finds the leader through a server that only names it, comes
-// back to it when the session breaks, and gives signs of life.
+// back to it when the session breaks, and sends heartbeats.
 func TestSession(t *testing.T) {
 	t.Parallel()
 	l := newLeader(t)
@@ -446,12 +446,12 @@ func TestSession(t *testing.T) {
 	}
 }
 
-// A leader that stands still is left before the next one takes the chunkserver for
+// A leader that is paused is left before the next one takes the chunkserver for
 // failed, which it does after two seconds.
 func TestSilentLeaderIsLeftSoon(t *testing.T) {
 	t.Parallel()
 	l := newLeader(t)
-	const tries = 10 // of which one is enough, as this machine may stand still, too
+	const tries = 10 // of which one is enough, as this machine may be paused, too
 	beats := make(chan time.Time, tries)
 	silenced := handlerFunc(func(r *wire.Request) {
 		if r.Kind != wire.KindHeartbeat {
@@ -472,7 +472,7 @@ func TestSilentLeaderIsLeftSoon(t *testing.T) {
 		}
 		last = next
 	}
-	t.Errorf("%d leaders that stood still were each left too late", tries)
+	t.Errorf("%d paused leaders were each left too late", tries)
 }
 
 // handlerFunc is a wire.Handler that is a function.
@@ -483,7 +483,7 @@ func (h handlerFunc) Handle(r *wire.Request) { h(r) }
 func (handlerFunc) Closed(*wire.Conn, error) {}
 
 // A chunkserver that the cluster knows by another number than before has to
-// begin anew.
+// start over.
 func TestNewNumberEndsRun(t *testing.T) {
 	t.Parallel()
 	l := newLeader(t)
@@ -494,7 +494,7 @@ func TestNewNumberEndsRun(t *testing.T) {
 	l.chunkservers[first.Store] = 2
 	l.mu.Unlock()
 	h.cut()
-	if err := <-h.ended; err == nil || !strings.Contains(err.Error(), "registered as chunkserver 2, was chunkserver 1") {
+	if err := <-h.ended; err == nil || !strings.Contains(err.Error(), "assigned chunkserver ID 2, but this process had ID 1") {
 		t.Errorf("run: %v", err)
 	}
 	if err := h.server.Close(); err != nil {

@@ -157,7 +157,7 @@ func anyMessage(t *rapid.T, c *Core, epoch chunk.Epoch, op chunk.Op) Message {
 		Tokens:    map[chunk.VolumeID]chunk.Token{op.Ref.Volume: op.Token},
 	}
 	if m.Kind == Reset {
-		m.LSN = min(m.LSN, 1<<62) // nobody gets further
+		m.LSN = min(m.LSN, 1<<62) // no history grows that long
 	}
 	if rapid.IntRange(0, 7).Draw(t, "configured") == 0 {
 		config := anyConfig(t, epoch)

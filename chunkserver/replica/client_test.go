@@ -31,7 +31,7 @@ type request struct {
 // data tells the request's operation, whatever its kind, from all others.
 func (r *request) data() []byte { return binary.LittleEndian.AppendUint64(nil, r.id) }
 
-// A wait is an attempt under way.
+// A wait is an attempt in flight.
 type wait struct {
 	request *request
 	cs      *chunkserver
@@ -92,7 +92,7 @@ func (s *sim) attach(volume chunk.VolumeID) {
 }
 
 // issue has a client begin with an operation or a read of a range that no
-// write of its own is under way for.
+// write of its own is in flight for.
 func (s *sim) issue(c *client) {
 	if s.quiet || c.fenced || !c.attached || len(c.requests) >= 4 {
 		return

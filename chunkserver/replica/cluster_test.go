@@ -18,7 +18,7 @@ type cluster struct {
 	// copied is what copies say, by number: their Data.
 	copied []copied
 
-	// stepped is told of every step of a core, after its effects.
+	// stepped is called for every step of a core, after its effects.
 	stepped func(*chunkserver, Event, Effects)
 }
 
@@ -103,7 +103,7 @@ func (c *cluster) crash(cs *chunkserver, survives int) {
 	for _, peer := range c.chunkservers {
 		if peer != cs {
 			l := c.link(peer.id, cs.id)
-			l.queue, l.late = nil, nil // nobody is there to receive it
+			l.queue, l.late = nil, nil // there is no receiver
 		}
 	}
 }
@@ -149,7 +149,7 @@ func (cs *chunkserver) flush(k int) {
 
 func init() { buffer.Spoil(true) }
 
-// lend has the data of an operation lie in memory that is garbage once nobody has it pinned, as that
+// lend has the data of an operation lie in memory that is garbage once it is unpinned, as that
 // of a connection. The caller has to unpin op.
 func lend(op *chunk.Op) {
 	lent := buffer.Share(len(op.Data))
@@ -157,7 +157,7 @@ func lend(op *chunk.Op) {
 	op.Data, op.Memory = lent.Bytes, lent
 }
 
-// own ends that for whoever keeps op.
+// own ends that for a caller that retains op.
 func own(op *chunk.Op) {
 	if op.Memory != nil {
 		op.Data, op.Memory = bytes.Clone(op.Data), nil

@@ -271,8 +271,8 @@ func TestSecondaryHeedsPrimary(t *testing.T) {
 	}
 }
 
-// TestProbeSpeaksForItself: nobody can probe under another chunkserver's configuration,
-// and nobody has to take an old one.
+// TestProbeSpeaksForItself: no member can probe under another chunkserver's configuration,
+// and an old configuration is ignored.
 func TestProbeSpeaksForItself(t *testing.T) {
 	t.Parallel()
 	config := configuration(chunk.InSync, chunk.InSync, chunk.InSync)
@@ -393,7 +393,7 @@ func TestSettle(t *testing.T) {
 		}
 	}
 
-	// A primary that was restarted may lack something: nobody is to go by what it has.
+	// A primary that was restarted may lack something: no member may rely on its content.
 	restarted := New(1, 2, history(3, 1, 1, 4))
 	restarted.Step(Configure{configuration(chunk.InSync, chunk.InSync, chunk.Out)})
 	if replies := restarted.Step(Settle{1, 5}).Reply; len(replies) != 1 || replies[0].Err != chunk.ErrNotReady {
@@ -435,6 +435,6 @@ func TestEffectsLastUntilTheNextStep(t *testing.T) {
 	}
 	c.Step(Tick{})
 	if string(op.Data) == "data" {
-		t.Error("the data is never let go of")
+		t.Error("the data is never unpinned")
 	}
 }

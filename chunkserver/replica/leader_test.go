@@ -64,7 +64,7 @@ func (s *sim) reconfigure(turn bool) {
 	next.Members = slices.Clone(next.Members)
 	for i, m := range next.Members {
 		if s.rng.IntN(2) == 0 && !s.swapDisk(m) {
-			next.Members[i] = s.mended(&next, m, r)
+			next.Members[i] = s.nextState(&next, m, r)
 		}
 	}
 	s.move(&next)
@@ -109,9 +109,9 @@ func (s *sim) successor(config *chunk.Copyset) chunk.ChunkserverID {
 	}
 }
 
-// mended is what a leader that has heard r makes of a member in the next
+// nextState is what a leader that has heard r makes of a member in the next
 // configuration.
-func (s *sim) mended(next *chunk.Copyset, m chunk.Member, r *report) chunk.Member {
+func (s *sim) nextState(next *chunk.Copyset, m chunk.Member, r *report) chunk.Member {
 	cs := s.chunkserver(m.Chunkserver)
 	fresh := r.epoch == s.config.Epoch
 	synced, lagging := fresh && slices.Contains(r.Synced, cs.id), fresh && slices.Contains(r.Lagging, cs.id)
@@ -222,7 +222,7 @@ func (s *sim) seal(a *adoption, cs *chunkserver) {
 }
 
 // conclude has those members be in sync whose copies are whole and reach furthest.
-// The others are brought up to date. If there is nothing to go on from, it turns out
+// The others are resynced. If there is nothing to go on from, it turns out
 // that there was no disaster: the members stay what they were.
 func (s *sim) conclude(a *adoption) {
 	next := a.base
@@ -290,13 +290,13 @@ func (s *sim) swapDisk(m chunk.Member) bool {
 	return true
 }
 
-// shed may have a chunkserver that is out let go of a part, whatever the primary has.
+// shed may make an out member shed a part, whatever the primary has.
 func (s *sim) shed(cs *chunkserver) {
 	if m := s.config.Member(cs.id); !s.alive(cs) || m == nil || m.State != chunk.Out || s.rng.IntN(4) > 0 {
 		return
 	}
 	s.tickets++
 	e := Shed{Ticket: s.tickets, Epoch: cs.core.config.Epoch, Parts: []chunk.Part{{Part: uint8(s.rng.IntN(simParts))}}}
-	s.logf("chunkserver %d is to let go of part %d", cs.id, e.Parts[0].Part)
+	s.logf("chunkserver %d sheds part %d", cs.id, e.Parts[0].Part)
 	s.ask(cs, e.Ticket, e)
 }

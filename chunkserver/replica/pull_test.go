@@ -17,7 +17,7 @@ type pull struct {
 	purged   map[int]bool // those that were purged since they were looked at
 	todo     []int        // parts to be compared
 	busy     []*asked     // for parts
-	need     *supply      // word that all is here, under way
+	need     *supply      // word that all is here, in flight
 	done     bool         // it has been heard
 }
 
@@ -149,7 +149,7 @@ func (s *sim) send(p *pull, cs, from *chunkserver, a *asked) *supply {
 	return y
 }
 
-// collect lets go of the parts that have come, and asks again for those that
+// collect drops the parts that have come, and asks again for those that
 // seem to be lost.
 func (s *sim) collect(p *pull, cs *chunkserver) {
 	lost := s.rng.IntN(64) == 0

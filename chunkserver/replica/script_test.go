@@ -319,7 +319,7 @@ func (a *args) next() string {
 func (a *args) parse(word string) int {
 	n, err := strconv.Atoi(word)
 	if err != nil {
-		a.fail("%q is no number", word)
+		a.fail("%q is not a number", word)
 	}
 	return n
 }

@@ -64,7 +64,7 @@ func TestBackPressure(t *testing.T) {
 }
 
 // TestForgottenPull: a member whose disk goes back to before it had pulled everything contradicts
-// itself, also if nobody has written since.
+// itself, even without later writes.
 func TestForgottenPull(t *testing.T) {
 	t.Parallel()
 	c := syncingPeer(chunk.CopysetState{Last: 7, Commit: 7, LastEpoch: 4})
@@ -204,8 +204,8 @@ func TestStanding(t *testing.T) {
 	}
 }
 
-// TestShed: only a copy that is out lets go of parts, while two others are in sync and
-// nobody asks how far it got. It is not what its history says then.
+// TestShed: only a copy that is out sheds parts, while two others are in sync and
+// it is not sealed. It is not what its history says then.
 func TestShed(t *testing.T) {
 	t.Parallel()
 	parts := []chunk.Part{{Ref: write(0).Ref, Seq: 1, Part: 2}, {Ref: write(0).Ref, Seq: 2, Part: 3}}

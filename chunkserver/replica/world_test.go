@@ -16,11 +16,11 @@ const simBlocks = 3
 
 const sealTicket Ticket = 1 << 63
 
-// A world is a cluster with its metadata and clients, and with somebody who
+// A world is a cluster with its metadata and clients, and with an observer that
 // sees everything and checks it against the invariants.
 type world struct {
 	*cluster
-	story *strings.Builder // nil if nobody listens
+	story *strings.Builder // nil unless the run is logged
 	quiet bool             // no faults any more, and nothing new is asked for
 
 	config  chunk.Copyset                 // committed by the metadata servers
@@ -238,7 +238,7 @@ func (w *world) checkAuthor(e *chunk.Entry) {
 	}
 }
 
-// checkStanding, invariant 4: nobody acts under an epoch smaller than promised, or one that
+// checkStanding, invariant 4: no member acts under an epoch smaller than promised, or one that
 // doesn't count on the present run of its process.
 func (w *world) checkStanding(cs *chunkserver, epoch chunk.Epoch) {
 	if epoch < cs.disk.promised {
@@ -296,7 +296,7 @@ func (w *world) checkCommit(cs *chunkserver, lsn chunk.LSN) {
 		w.content.execute(e)
 		w.checkHeld(at)
 		w.checkToken(e)
-		if e.Op.Ref != milestone.Ref { // else nobody has asked for it
+		if e.Op.Ref != milestone.Ref { // no client submitted the milestone
 			w.placed[binary.LittleEndian.Uint64(e.Op.Data)] = at
 		}
 	}
@@ -324,7 +324,7 @@ func (w *world) checkEntry(id chunk.ChunkserverID, lsn chunk.LSN) {
 	}
 }
 
-// forgo lets go of what a member has asked for.
+// forgo abandons a member's requests.
 func (w *world) forgo(y *supply) {
 	w.supplies = slices.DeleteFunc(w.supplies, func(o *supply) bool { return o == y })
 }
@@ -385,7 +385,7 @@ func (w *world) answered(cs *chunkserver, r Reply) {
 		return
 	}
 	if w.open[r.Ticket] != cs.core {
-		w.fail("ticket %d is answered, but nobody asks", r.Ticket)
+		w.fail("ticket %d got a reply, but has no pending request", r.Ticket)
 	}
 	delete(w.open, r.Ticket)
 	if i := slices.IndexFunc(w.supplies, func(y *supply) bool { return y.ticket == r.Ticket }); i >= 0 {

@@ -182,7 +182,7 @@ func (s *stand) do(task Task) {
 }
 
 // TestAttempt: whatever a member has missed, and whatever is written and purged while it is
-// brought up to date, in the end it has what the primary has. It has asked for nothing that
+// resynced, in the end it has what the primary has. It has asked for nothing that
 // neither side had changed.
 func TestAttempt(t *testing.T) {
 	t.Parallel()
@@ -298,7 +298,7 @@ func part(index uint32, seq chunk.Seq, n uint8) chunk.Part {
 	return chunk.Part{Ref: chunk.Ref{Volume: 1, Index: index}, Seq: seq, Part: n}
 }
 
-// TestOutCopyMakesRoom: a copy that is out lets go of what is gone, claims room for what it
+// TestOutCopyMakesRoom: a copy that is out sheds stale blocks, claims room for what it
 // lacks, and gets nothing.
 func TestOutCopyMakesRoom(t *testing.T) {
 	t.Parallel()
@@ -319,7 +319,7 @@ func TestOutCopyMakesRoom(t *testing.T) {
 	}
 	asked, err = play(t, 5, true, nil, many, func(*Attempt, Task) error { return nil })
 	if err != nil || len(asked) != 3 || len(asked[0].(Shed).Parts) > shedAtOnce+chunk.Parts || len(asked[0].(Shed).Parts)+len(asked[1].(Shed).Parts) != len(many) {
-		t.Errorf("much is let go of in %d steps, %v", len(asked), err)
+		t.Errorf("a large replica was shed in %d steps, %v", len(asked), err)
 	}
 }
 
@@ -374,7 +374,7 @@ func TestOutReplicaShedsFreedBlocks(t *testing.T) {
 }
 
 // TestOutCopyIsKept: a copy that is out, and may be needed, keeps what is gone, and counts it as
-// room. When it is brought up to date, that makes room for what it lacks.
+// room. When it is resynced, that makes room for what it lacks.
 func TestOutCopyIsKept(t *testing.T) {
 	t.Parallel()
 	theirs, ours := contents{part(1, 1, 0): {1, 6}, part(3, 1, 0): {1, 6}}, contents{part(2, 1, 0): {2, 1}}

@@ -9,7 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
 
-// BenchmarkEcho sends 4 KiB there and back, with so many calls under way.
+// BenchmarkEcho sends 4 KiB there and back, with so many calls in flight.
 func BenchmarkEcho(b *testing.B) {
 	buffer.Spoil(false)
 	for _, depth := range []int{1, 32} {

@@ -240,7 +240,7 @@ func TestGivenUpCallHasLetGoOfItsData(t *testing.T) {
 	}
 }
 
-// A request that is given up lets go of its data first, too, whether its context has ended or its
+// A request that is abandoned releases its data first, too, whether its context has ended or its
 // time is over.
 func TestStartedRequestsAreGivenUp(t *testing.T) {
 	t.Parallel()

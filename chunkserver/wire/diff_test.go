@@ -39,7 +39,7 @@ func TestDiffRoundTrip(t *testing.T) {
 	}
 }
 
-// Whoever can't be reached fails the question; and who isn't the primary of anything that is
+// An unreachable primary fails the request; and a chunkserver that isn't the primary of anything that is
 // asked about is left alone.
 func TestDiffAsksPrimaries(t *testing.T) {
 	t.Parallel()

@@ -63,7 +63,7 @@ func TestFrameTooLong(t *testing.T) {
 	for range 100 {
 		h := header{length: maxPayload + 1, kind: KindRead}
 		_, _, err := newReader(bytes.NewReader(h.append(nil))).readFrame()
-		if err == nil || !strings.Contains(err.Error(), "announces") {
+		if err == nil || !strings.Contains(err.Error(), "more than the limit") {
 			t.Fatal(err)
 		}
 	}

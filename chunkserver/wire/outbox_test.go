@@ -65,7 +65,7 @@ func TestOutboxKeepsFramesWholeAndInOrder(t *testing.T) {
 	}
 }
 
-// lent is memory that is cleared when nobody has it pinned any more.
+// lent is memory that is cleared when it is unpinned.
 type lent struct {
 	data []byte
 	pins atomic.Int32
@@ -79,7 +79,7 @@ func (l *lent) Unpin() {
 	}
 }
 
-// What a slow peer is sent stays as it was when nobody else needs it any more, and no longer than that.
+// What a slow peer is sent stays as it was after its other users release it, and no longer than that.
 func TestMessagesKeepTheirData(t *testing.T) {
 	t.Parallel()
 	g := new(gated)

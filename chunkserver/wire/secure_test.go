@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 )
 
-// Whoever listens or calls has the certificate of what it is taken for, or says
+// Each end has the certificate of what it is taken for, or says
 // that it is.
 func TestRolesAreProven(t *testing.T) {
 	t.Parallel()

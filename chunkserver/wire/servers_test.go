@@ -25,7 +25,7 @@ func TestSeekLeader(t *testing.T) {
 		"named in a circle":          {nil, map[string]error{"a": notLeader("b"), "b": notLeader("a")}, []string{"a", "b"}, false},
 		"named by a leader":          {[]string{"d"}, map[string]error{"d": nil}, []string{"d"}, true},
 		"those it named are gone":    {[]string{"d", "b"}, map[string]error{"d": down, "b": down, "a": nil}, []string{"d", "b", "a"}, true},
-		"nobody":                     {nil, map[string]error{"a": down, "b": down}, []string{"a", "b"}, false},
+		"no server":                  {nil, map[string]error{"a": down, "b": down}, []string{"a", "b"}, false},
 		"the leader says it stopped": {nil, map[string]error{"a": notLeader(""), "b": nil}, []string{"a", "b"}, true},
 	} {
 		s := NewServers([]string{"a", "b"})
@@ -45,7 +45,7 @@ func TestSeekLeader(t *testing.T) {
 	}
 }
 
-// Logs say that there is no leader at first, each time anew, and now and then.
+// Logs say that there is no leader at first, after each new loss, and now and then.
 func TestAMissingLeaderIsToldSeldom(t *testing.T) {
 	t.Parallel()
 	s, now := NewServers([]string{"a"}), time.Now()
@@ -67,7 +67,7 @@ func TestAMissingLeaderIsToldSeldom(t *testing.T) {
 	told(time.Second, slog.LevelDebug)
 }
 
-// A leader that is lost may stand still, and then costs as much time as a call may
+// A leader that is lost may be paused, and then costs as much time as a call may
 // take. So the others are called first, whom they name or not.
 func TestSeekCallsTheLostLeaderLast(t *testing.T) {
 	t.Parallel()
@@ -91,7 +91,7 @@ func TestSeekCallsTheLostLeaderLast(t *testing.T) {
 	}{
 		{"a", down, []string{"a"}},
 		{"c", down, []string{"b", "c"}},
-		{"nobody", down, []string{"a", "b", "c"}},
+		{"no server", down, []string{"a", "b", "c"}},
 		{"c", &remoteError{"c", ErrNotLeader}, []string{"a", "b", "c"}}, // they may not know yet that it is lost
 		{"b", &remoteError{"b", ErrNotLeader}, []string{"a", "b"}},
 	} {

@@ -204,7 +204,7 @@ func TestDialFails(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	near, far := net.Pipe() // nobody answers
+	near, far := net.Pipe() // the far end never replies
 	defer far.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()

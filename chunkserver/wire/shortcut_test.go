@@ -64,7 +64,7 @@ func TestOnlyReadsTakeTheShortcut(t *testing.T) {
 	}
 }
 
-// Nobody waits for a handler that is busy, nor for room among the requests: such reads are sent.
+// No caller waits for a handler that is busy, nor for room among the requests: such reads are sent.
 func TestShortcutKeepsNobodyWaiting(t *testing.T) {
 	t.Parallel()
 	stuck, goOn, held := make(chan struct{}), make(chan struct{}), make(chan *Request, maxPending)
@@ -98,7 +98,7 @@ func TestShortcutKeepsNobodyWaiting(t *testing.T) {
 	sent("beside too many others", func() { (<-held).Reply(nil, nil) })
 }
 
-// A read that was handed over is given up like any other, and its late answer harms nobody.
+// A read that was handed over is given up like any other, and its late answer is harmless.
 func TestShortcutIsGivenUp(t *testing.T) {
 	t.Parallel()
 	held := make(chan *Request, 2)

@@ -35,8 +35,8 @@ func TestDeletionHasItsTime(t *testing.T) {
 	}
 }
 
-// A volume whose writer leaves garbage of which nobody tells is purged all the
-// same, but not again and again, whoever leads.
+// A volume whose writer leaves garbage that no command announces is purged all the
+// same, but not again and again, across leader changes.
 func TestErodingVolumesAreSwept(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)

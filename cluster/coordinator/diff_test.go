@@ -34,6 +34,6 @@ func TestDiffOfOlderChunkservers(t *testing.T) {
 		from = d.Next
 	}
 	if len(told) != chunks-2 || told[chunks-1][7] != ^uint64(0) || pages != 2 {
-		t.Errorf("%d pages tell of %d chunks, want %d", pages, len(told), chunks-2)
+		t.Errorf("%d pages list %d chunks, want %d", pages, len(told), chunks-2)
 	}
 }

@@ -122,7 +122,7 @@ func TestDiskIsShutOut(t *testing.T) {
 	wantRefusal(t, "the first disk comes back", err, wire.ErrNotExist)
 }
 
-// Nobody but the disk gets its volume: not by its path, and not through the disk's own
+// Only the disk gets its volume: not by its path, and not through the disk's own
 // gateway. What a gateway that is gone has left behind is not in the way of a disk.
 func TestDiskHasItsVolumeAlone(t *testing.T) {
 	t.Parallel()

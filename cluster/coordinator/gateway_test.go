@@ -35,7 +35,7 @@ func (r *rig) greetAs(run uuid.UUID) (*wire.Conn, error) {
 	return conn, err
 }
 
-// A reader relies on the answer to its sign of life. So it gets none any more, nor is
+// A reader relies on the answer to its heartbeat. So it gets none any more, nor is
 // it greeted, from when its time is up until its attachments are ended.
 func TestGatewayIsHeardTooLate(t *testing.T) {
 	t.Parallel()
@@ -54,7 +54,7 @@ func TestGatewayIsHeardTooLate(t *testing.T) {
 	sign := wire.Renew{Readers: []uint64{opened.Attachment, 77}}
 	var answer wire.Renewed
 	if err := wire.Ask(t.Context(), conn, wire.KindRenew, sign, &answer); err != nil || !slices.Equal(answer.Ended, []uint64{77}) {
-		t.Errorf("a sign of life is answered with %+v, %v", answer, err)
+		t.Errorf("a heartbeat is answered with %+v, %v", answer, err)
 	}
 	l, err := c.current()
 	if err != nil {
@@ -68,7 +68,7 @@ func TestGatewayIsHeardTooLate(t *testing.T) {
 	}
 	gs.mu.Unlock()
 	if err := wire.Ask(t.Context(), conn, wire.KindRenew, sign, nil); !errors.Is(err, wire.ErrUnavailable) {
-		t.Errorf("a sign of life that comes too late: %v", err)
+		t.Errorf("a heartbeat that comes too late: %v", err)
 	}
 	<-conn.Done()
 	r.await("the gateway to be greeted again", func() bool {
@@ -81,7 +81,7 @@ func TestGatewayIsHeardTooLate(t *testing.T) {
 }
 
 // A name that has passed to another volume since the gateway looked gives nothing, and
-// costs nobody what he has.
+// does not end any attachment.
 func TestOpeningAVolumeThatWasRenamed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -110,7 +110,7 @@ func TestOpeningAVolumeThatWasRenamed(t *testing.T) {
 		t.Errorf("open what /log was: %v", err)
 	}
 	if n := attachments(); n != 0 {
-		t.Errorf("%d attachments are left of nobody", n)
+		t.Errorf("%d attachments are left without a gateway", n)
 	}
 
 	var opened wire.Opened
@@ -146,31 +146,31 @@ func TestOpeningAVolumeThatWasRenamed(t *testing.T) {
 	ask(wire.KindOpen, first, nil)
 }
 
-// Gateways are told of all exports, or of those of one user.
+// Gateways can list all exports, or those of one user.
 func TestListExports(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	c, _ := r.lead()
-	var everybody, anns []string
+	var all, anns []string
 	r.do(c, fsm.CreateDir{User: fsm.Root, Path: "/shared"})
 	for i := range listedAtOnce + 1 { // more of others than are looked at together
 		path := fmt.Sprintf("/a%04d", i)
 		r.do(c, fsm.CreateVolume{User: "bob", Path: path, Size: 1 << 30})
-		everybody = append(everybody, path)
+		all = append(all, path)
 	}
 	for user, path := range map[string]string{"ann": "/v", "bob": "/w"} {
 		r.do(c, fsm.CreateVolume{User: user, Path: path, Size: 1 << 30},
 			fsm.CreateSnapshot{User: user, Path: path, Name: "s", UUID: uuid.New()})
 	}
 	anns = []string{"/v", "/v@s"}
-	everybody = append(everybody, "/v", "/v@s", "/w", "/w@s")
+	all = append(all, "/v", "/v@s", "/w", "/w@s")
 	conn := r.greet()
 	for _, tt := range []struct {
 		kind wire.Kind
 		req  any
 		want []string
 	}{
-		{wire.KindList, struct{}{}, everybody},
+		{wire.KindList, struct{}{}, all},
 		{wire.KindOwn, wire.Own{User: "ann"}, anns},
 		{wire.KindOwn, wire.Own{User: "eve"}, nil},
 	} {
@@ -182,7 +182,7 @@ func TestListExports(t *testing.T) {
 }
 
 // A client that has lost a volume gets it back when nothing that it sent before can be
-// written any more, and only if nobody else had it.
+// written any more, and only if no other client had it.
 func TestAttachingAgain(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)

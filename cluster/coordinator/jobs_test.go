@@ -46,7 +46,7 @@ func (g *gate) holds(id chunk.VolumeID) bool {
 	return g.waiting[id] != nil
 }
 
-// let lets go of everything that has arrived, and of what follows on it.
+// let releases everything that has arrived, and of what follows on it.
 func (g *gate) let(pool *fakePool) {
 	pool.onSubmit(nil)
 	g.mu.Lock()

@@ -146,7 +146,7 @@ type fakePool struct {
 	// version.
 	takes func(wire.Space) wire.Spaced
 
-	// submitted, if it is set, is told of each operation before that is
+	// submitted, if it is set, is called for each operation before that is
 	// carried out. With an error the operation is refused instead.
 	submitted func(context.Context, chunk.Op) error
 }

@@ -16,8 +16,8 @@ func (r *rig) scheduled(path string) (n int) {
 	return n
 }
 
-// Each volume gets the snapshot that is due, once, also while it is written, whoever leads. One
-// whose gateway stands still gets it when that is given up, and nobody else waits for that.
+// Each volume gets the snapshot that is due, once, also while it is written, across leader changes. One
+// whose gateway is paused gets it when that is given up, and other volumes do not wait for that.
 func TestScheduledSnapshotsAreTakenOnce(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)

@@ -22,7 +22,7 @@ type takings struct {
 	as      uint64
 }
 
-// answer tells of each volume in two parts.
+// answer reports each volume in two parts.
 func (k *takings) answer(q wire.Space) (a wire.Spaced) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -49,7 +49,7 @@ func (k *takings) answer(q wire.Space) (a wire.Spaced) {
 	return a
 }
 
-// Each leader asks about all volumes, and then about those that have altered. So nobody is kept
+// Each leader asks about all volumes, and then about those that have altered. So no caller is kept
 // busy by ten thousand of which few are used.
 func TestSpaceIsAskedForWhenItAlters(t *testing.T) {
 	t.Parallel()

@@ -30,7 +30,7 @@ type fakeGateway struct {
 	stands  chan struct{}        // nothing is answered before it is closed
 }
 
-// gateway connects a gateway to the leader, to whom it gives signs of life.
+// gateway connects a gateway to the leader, to which it sends heartbeats.
 func (r *rig) gateway(name string) *fakeGateway {
 	r.t.Helper()
 	g := &fakeGateway{name: name, numbers: make(map[uint64]chunk.Seq), stands: make(chan struct{})}
@@ -144,11 +144,11 @@ func TestOnlyASnapshotCutsTheWriter(t *testing.T) {
 	}{
 		{"a snapshot", func() error { return snapshot(fsm.Root, "s") }, 0, 1},
 		{"the same again", func() error { return snapshot(fsm.Root, "s") }, 0, 0},
-		{"by somebody else", func() error { return snapshot("eve", "t") }, fsm.NotOwner, 0},
+		{"by another user", func() error { return snapshot("eve", "t") }, fsm.NotOwner, 0},
 		{"a clone", func() error { return clone(fsm.Root, "/clone") }, 0, 1},
 		{"the same clone again", func() error { return clone(fsm.Root, "/clone") }, 0, 0},
 		{"to where something is", func() error { return clone(fsm.Root, "/taken") }, fsm.Exists, 0},
-		{"a clone by somebody else", func() error { return clone("eve", "/eve") }, fsm.NotOwner, 0},
+		{"a clone by another user", func() error { return clone("eve", "/eve") }, fsm.NotOwner, 0},
 		{"one snapshot for many", func() error {
 			failures := make(chan error)
 			for range 20 {
@@ -199,7 +199,7 @@ func TestSlowGatewayHoldsUpItsOwn(t *testing.T) {
 	}
 	for range asked - maxLate {
 		if err := <-answers; !errors.Is(err, cluster.ErrBusy) {
-			t.Fatalf("somebody who waits for the gateway is told: %v", err)
+			t.Fatalf("a request that waits for the gateway returned: %v", err)
 		}
 	}
 	r.do(c,
@@ -216,7 +216,7 @@ func TestSlowGatewayHoldsUpItsOwn(t *testing.T) {
 	}
 }
 
-// A gateway of an earlier version can't hold back its answers, which whoever asks is told.
+// A gateway of an earlier version can't hold back its answers, which the error reports.
 func TestSnapshotsTogetherBesideAnOlderGateway(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)

@@ -36,15 +36,15 @@ func TestAssemble(t *testing.T) {
 		"got more than was acknowledged":           {[]wire.Sealed{part(3, 10), full(3, 9)}, []chunk.ChunkserverID{2}, []chunk.ChunkserverID{1}, 2, ""},
 		"more than needed":                         {[]wire.Sealed{part(0, 0), part(0, 0), full(3, 9), full(3, 9), full(2, 9)}, []chunk.ChunkserverID{3, 4}, []chunk.ChunkserverID{5}, 4, ""},
 		"more in sync than needed":                 {[]wire.Sealed{full(3, 9), full(3, 9), full(3, 9), full(3, 9)}, []chunk.ChunkserverID{1, 2, 3, 4}, nil, 2, ""},
-		"all that have it are away":                {[]wire.Sealed{part(0, 0), part(0, 0), part(0, 0)}, nil, nil, 0, "no chunkserver that is connected has a whole copy"},
-		"a later whole one must be away":           {[]wire.Sealed{full(3, 9), part(4, 10)}, nil, nil, 0, "chunkserver 2 has a part of copyset 1 that is later"},
-		"a part of what nobody has acknowledged":   {[]wire.Sealed{through(4, 3, 9), part(4, 10)}, []chunk.ChunkserverID{1}, []chunk.ChunkserverID{2}, 1, ""},
-		"a part of what others have acknowledged":  {[]wire.Sealed{through(4, 3, 9), part(5, 10)}, nil, nil, 0, "chunkserver 2 has a part of copyset 1 that is later"},
+		"all that have it are away":                {[]wire.Sealed{part(0, 0), part(0, 0), part(0, 0)}, nil, nil, 0, "no connected chunkserver has a complete replica"},
+		"a later whole one must be away":           {[]wire.Sealed{full(3, 9), part(4, 10)}, nil, nil, 0, "chunkserver 2 has a partial replica of copyset 1 that is newer"},
+		"a part of unacknowledged writes":          {[]wire.Sealed{through(4, 3, 9), part(4, 10)}, []chunk.ChunkserverID{1}, []chunk.ChunkserverID{2}, 1, ""},
+		"a part of what others have acknowledged":  {[]wire.Sealed{through(4, 3, 9), part(5, 10)}, nil, nil, 0, "chunkserver 2 has a partial replica of copyset 1 that is newer"},
 		"longer, and out before the other one":     {[]wire.Sealed{through(2, 2, 10), through(4, 2, 9)}, []chunk.ChunkserverID{1}, []chunk.ChunkserverID{2}, 1, ""},
 		"an old copy, which was named in sync":     {[]wire.Sealed{through(3, 2, 5), through(2, 2, 9), through(2, 2, 9)}, []chunk.ChunkserverID{2, 3}, []chunk.ChunkserverID{1}, 3, ""},
 		"a part of what the shorter one refutes":   {[]wire.Sealed{through(2, 2, 10), through(4, 2, 9), part(4, 11)}, []chunk.ChunkserverID{1}, []chunk.ChunkserverID{2, 3}, 1, ""},
 		"out before the others, and nothing since": {[]wire.Sealed{through(2, 2, 9), through(4, 2, 8), through(4, 2, 9)}, []chunk.ChunkserverID{1, 3}, []chunk.ChunkserverID{2}, 1, ""},
-		"there are no chunkservers at all":         {nil, nil, nil, 0, "no chunkserver"},
+		"there are no chunkservers at all":         {nil, nil, nil, 0, "no connected chunkserver"},
 	} {
 		found := make(map[chunk.Member]wire.Sealed)
 		for i, end := range c.found {

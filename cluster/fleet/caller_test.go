@@ -18,8 +18,8 @@ type caller struct {
 	request int           // counts what it wants
 	unheard bool          // it was given up to wait for an answer: what was asked may yet be done
 
-	at    *chunkserver // who is being asked, if anybody
-	under *attempt     // what is under way there
+	at    *chunkserver // the chunkserver being asked, or nil
+	under *attempt     // what is in flight there
 	since time.Duration
 }
 
@@ -33,7 +33,7 @@ func (w *world) patrol() {
 	w.chore(5*time.Second, w.patrol)
 }
 
-// learn has callers give up whoever is the primary of nothing any more, as gateways do.
+// learn makes callers abandon chunkservers that are no longer primaries, as gateways do.
 func (w *world) learn(copysets []chunk.Copyset, addresses map[chunk.ChunkserverID]string) {
 	w.known, w.addresses = copysets, addresses
 	for _, c := range w.callers {

@@ -37,10 +37,10 @@ type chunkserver struct {
 	// What follows is of the process.
 	up      bool
 	dark    bool                // its machine does not run either
-	self    chunk.ChunkserverID // as which it has joined, whoever has that number since a restore; else 0
+	self    chunk.ChunkserverID // as which it has joined, even if a restore has reassigned the ID; else 0
 	asked   []func()            // to be done when it has joined
 	run     chunk.Incarnation
-	frozen  time.Duration // until when it stands still
+	frozen  time.Duration // until when it is paused
 	room    *resync.Room
 	cores   []*shell
 	links   []*link // to its peers, in the order of their numbers
@@ -98,11 +98,11 @@ func (cs *chunkserver) format() {
 	}
 }
 
-// thaw is how soon a process goes on at the latest that stands still no longer, also if that was to
+// thaw is how soon a process goes on at the latest that is no longer paused, also if that was to
 // take longer.
 const thaw = 250 * time.Millisecond
 
-// later has the process do something, unless it has died, when it does not stand still.
+// later has the process do something, unless it has died, once it is not paused.
 func (cs *chunkserver) later(d time.Duration, do func()) {
 	w := cs.w
 	w.count++
@@ -277,7 +277,7 @@ func (cs *chunkserver) hangUp() {
 	}
 }
 
-// beat gives the leader a sign of life. One without an answer may end the session.
+// beat sends the leader a heartbeat. One without an answer may end the session.
 func (cs *chunkserver) beat() {
 	s, l, w := cs.session, cs.leader, cs.w
 	if s == nil {

@@ -148,7 +148,7 @@ func (c *client) write(op chunk.Op) {
 	})
 }
 
-// refused makes sure that nobody is refused for long while two members have plenty of room.
+// refused checks that no write is rejected for long while two members have plenty of room.
 func (c *client) refused() {
 	w := c.w
 	config := w.configs()[c.copyset]
@@ -160,7 +160,7 @@ func (c *client) refused() {
 		}
 		return roomy >= fsm.MinInSync && w.configs()[c.copyset].Epoch == config.Epoch && s != nil && !s.admits()
 	}, func() {
-		w.fail(admitted, "for %v nobody could write to copyset %d for want of room, though two members have some: %s", resumed, config.ID, shown(config))
+		w.fail(admitted, "for %v writes to copyset %d failed for lack of space, though two members have some: %s", resumed, config.ID, shown(config))
 	})
 }
 
@@ -184,7 +184,7 @@ func (c *client) read() {
 		}
 		op, found := c.op(chunk.OpWrite), block{}
 		if l := s.disk.source(c.sees(), op.Ref.Index, c.block); l != nil {
-			if l.blocks[c.block].damaged && !s.cs.mend(s.id, l, c.block) {
+			if l.blocks[c.block].damaged && !s.cs.repair(s.id, l, c.block) {
 				c.w.mourn(s.id, l, c.block)
 				answer(chunk.ErrDamaged)
 				return

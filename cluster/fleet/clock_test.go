@@ -9,7 +9,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// A clock that was advanced too seldom would stand still where leaders change more often:
+// A clock that was advanced too seldom would not advance where leaders change more often:
 // no volume would ever leave the recycle bin.
 func TestClockIsAdvancedHoweverLongChunkserversMayStayAway(t *testing.T) {
 	t.Parallel()

@@ -11,7 +11,7 @@ import (
 )
 
 // TestLastCopyAmongFullDisks: one copy is left in sync, and the disks of those who could have
-// another one are full of what it has let go of since. Writes go on all the same, if need be
+// another one are full of what it has freed since. Writes go on all the same, if need be
 // when people have deleted something.
 func TestLastCopyAmongFullDisks(t *testing.T) {
 	t.Parallel()

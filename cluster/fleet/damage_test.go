@@ -11,8 +11,8 @@ import (
 // A scrub is what a chunkserver knows of damage to its disk.
 type scrub struct {
 	suspect         bool // some was met, and no search since has met none
-	found, mended   uint64
-	failed, damaged uint64 // how often a block could not be put right; how many are damaged
+	found, repaired uint64
+	failed, damaged uint64 // how often a block could not be repaired; how many are damaged
 }
 
 // rot has some blocks of a disk become something else than was written.
@@ -63,7 +63,7 @@ func (cs *chunkserver) search() {
 	for copyset, d := range cs.disks {
 		for at := range d.layers {
 			for i := range blocks {
-				if l := &d.layers[at]; l.blocks[i].damaged && !cs.mend(chunk.CopysetID(copyset), l, i) {
+				if l := &d.layers[at]; l.blocks[i].damaged && !cs.repair(chunk.CopysetID(copyset), l, i) {
 					cs.scrub.damaged++
 					w.mourn(chunk.CopysetID(copyset), l, i)
 				}
@@ -75,8 +75,8 @@ func (cs *chunkserver) search() {
 	}
 }
 
-// mend puts a damaged block right, if one of the others that can be asked has it.
-func (cs *chunkserver) mend(copyset chunk.CopysetID, l *layer, i int) bool {
+// repair repairs a corrupt block, if one of the others that can be asked has it.
+func (cs *chunkserver) repair(copyset chunk.CopysetID, l *layer, i int) bool {
 	cs.alarm()
 	cs.scrub.found++
 	for _, link := range cs.links {
@@ -85,8 +85,8 @@ func (cs *chunkserver) mend(copyset chunk.CopysetID, l *layer, i int) bool {
 		}
 		if b := link.to.disks[copyset].at(l.LayerID, i); b.id == l.blocks[i].id && !b.damaged {
 			l.blocks[i].damaged = false
-			cs.scrub.mended++
-			cs.w.tally.Mended++
+			cs.scrub.repaired++
+			cs.w.tally.Repaired++
 			return true
 		}
 	}
@@ -102,14 +102,14 @@ func (cs *chunkserver) alarm() {
 	}
 }
 
-// mourn has people delete a volume if nobody has some of it any more.
+// mourn has people delete a volume if some of its data is lost.
 func (w *world) mourn(copyset chunk.CopysetID, l *layer, i int) {
 	for _, cs := range w.chunkservers {
 		if b := cs.disks[copyset].at(l.LayerID, i); !cs.left && b.id == l.blocks[i].id && !b.damaged {
 			return
 		}
 	}
-	if v := w.volume(l.Ref.Volume); v == nil { // nobody misses that, and it stays as it is
+	if v := w.volume(l.Ref.Volume); v == nil { // the block is unused, and it stays as it is
 		for _, cs := range w.chunkservers {
 			if at, found := cs.disks[copyset].find(l.LayerID); found {
 				cs.disks[copyset].layers[at].blocks[i].damaged = false
@@ -135,7 +135,7 @@ func (s *scrub) said() wire.Damage {
 	if s.found == 0 {
 		return clean
 	}
-	return wire.Damage{Found: s.found, Mended: s.mended, Unmended: s.failed, Search: &wire.Search{Suspect: s.suspect, Left: s.damaged, Done: 1}}
+	return wire.Damage{Found: s.found, Mended: s.repaired, Unmended: s.failed, Search: &wire.Search{Suspect: s.suspect, Left: s.damaged, Done: 1}}
 }
 
 // rotten reports whether something is damaged on the disk, as far as is known or in truth.

@@ -96,7 +96,7 @@ func TestDecide(t *testing.T) {
 		{"the last two restarted", "iio", "nnf", "1 of 1 2"},
 		{"a member is full", "iii", "pFp", "1 of 1 3"},
 		{"the primary is full", "iii", "Fpp", "3 of 2 3"},
-		{"one in sync has no room to be brought up to date", "iii", "pCp", ""},
+		{"one in sync has no space for a resync", "iii", "pCp", ""},
 		{"all are full", "iii", "FFF", ""},
 		{"one of the last two is full", "iio", "pFf", ""},
 	} {
@@ -242,7 +242,7 @@ func (o *outlook) miss(id chunk.ChunkserverID, others ...chunk.ChunkserverID) {
 	o.chunkservers[id] = n
 }
 
-// A primary whose disk is full stays if the other two can't reach each other: without it nobody could
+// A primary whose disk is full stays if the other two can't reach each other: without it no member could
 // even read, or free space.
 func TestFullPrimaryBetweenTwo(t *testing.T) {
 	t.Parallel()
@@ -298,7 +298,7 @@ func TestMend(t *testing.T) {
 		{"one that writes wait for is full", "iso", "pFf", 0, 0, ""},
 		{"two are back", "ioo", "ppp", 0, 0, "2 syncing 1, 3 syncing 1"},
 		{"the primary can't do it", "iio", "app", 0, 0, ""},
-		{"one is being brought up to date", "iis", "ppp", 0, 0, ""},
+		{"one is being resynced", "iis", "ppp", 0, 0, ""},
 		{"one that is syncing failed", "iis", "ppf", 0, 0, "3 out 1"},
 		{"one that is syncing restarted", "iis", "ppn", 0, 0, "3 syncing 2"},
 		{"one that is syncing restarted, of which the primary knows nothing", "iis", "ppn", 3, 0, "3 syncing 2"},
@@ -368,9 +368,9 @@ type walker struct {
 const walkers = copies + 1
 
 // TestRandomFailures has chunkservers fail, stay away and return at random, while
-// operations are written, and a leader decide, who errs about who is alive. Whoever
+// operations are written, and a leader decide, who errs about who is alive. Whichever member
 // is in sync always holds every acknowledged operation; of two histories of members
-// in sync one begins like the other; and with everybody back, operations are
+// in sync one begins like the other; and with all members back, operations are
 // acknowledged again.
 func TestRandomFailures(t *testing.T) {
 	t.Parallel()
@@ -434,12 +434,12 @@ func TestRandomFailures(t *testing.T) {
 			}
 		}
 		if w.acked == before {
-			t.Fatalf("everybody is back, and nothing is acknowledged in %+v", w.config)
+			t.Fatalf("all members are back, and nothing is acknowledged in %+v", w.config)
 		}
 		acks += w.acked
 	}
 	if changes < 2000 || acks < 2000 || joins < 500 || parts < 100 {
-		t.Errorf("%d changes, %d operations, %d members brought up to date, %d times the last two parted: the test tries nothing", changes, acks, joins, parts)
+		t.Errorf("%d changes, %d operations, %d members resynced, %d times the last two parted: the test tries nothing", changes, acks, joins, parts)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/fleet"
 )
 
-// shelve has somebody keep a copy of the directory as it is now.
+// shelve saves a copy of the directory as it is now.
 func (cs *chunkserver) shelve() {
 	cs.shelf = make([]*disk, len(cs.disks))
 	for i, d := range cs.disks {

@@ -16,12 +16,12 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Some worlds have gateways, on which package lease decides. They die, stand still and are cut
+// Some worlds have gateways, on which package lease decides. They die, pause and are cut
 // off, while leaders change and copysets wait.
 const (
-	handed promise = "whoever wants a volume whose gateway is gone has it within handover, if the copysets that could take its writes answer"
+	handed promise = "a client that wants a volume whose gateway is gone has it within handover, if the copysets that could take its writes answer"
 	kept   promise = "a gateway that is heard keeps what it has"
-	leased promise = "nobody reads a snapshot that may be purged"
+	leased promise = "no client reads a snapshot that may be purged"
 )
 
 const (
@@ -50,11 +50,11 @@ type estate struct {
 type gateway struct {
 	lease.Gateway
 	up     bool
-	frozen time.Duration   // until when it stands still
+	frozen time.Duration   // until when it is paused
 	cut    bool            // off from leaders
 	ailed  time.Duration   // when it last could not be heard
 	leader *leader         // to whom it is connected
-	said   time.Duration   // when it gave the last sign of life that was answered
+	said   time.Duration   // when it sent the last heartbeat that was answered
 	holds  map[uint64]bool // attachments that it takes for its own
 }
 
@@ -123,8 +123,8 @@ func (e *estate) start(name string) {
 	e.runs = append(e.runs, &gateway{Gateway: lease.Gateway{Name: name, Run: e.w.uuid()}, up: true, holds: make(map[uint64]bool)})
 }
 
-// run returns one that there was; nil: there was none, as the state has writers since a restore that
-// nobody knows.
+// run returns a gateway process by its ID. It returns nil for the unknown writers that the metadata
+// assumes after a restore.
 func (e *estate) run(id uuid.UUID) *gateway {
 	i := slices.IndexFunc(e.runs, func(g *gateway) bool { return g.Run == id })
 	if i < 0 {
@@ -168,7 +168,7 @@ func (e *estate) trouble() {
 		}
 		until("starts", func() { e.start(g.Name) })
 	case 2:
-		w.logf("gateway %s stands still for %v", g.Name, long)
+		w.logf("gateway %s is paused for %v", g.Name, long)
 		g.frozen = w.now + long
 		until("goes on", func() {})
 	case 3:
@@ -203,7 +203,7 @@ func (e *estate) hangUp(g *gateway) {
 	g.leader = nil
 }
 
-// alarm has gateways be tended, until everybody has what he wants.
+// alarm has gateways be tended, until every client has its volume.
 func (e *estate) alarm() {
 	e.alarmed = e.w.now
 	if !e.tending {
@@ -253,7 +253,7 @@ func (e *estate) tend() {
 	}
 }
 
-// hear has a gateway give a sign of life, or find the leader and go on with what it has.
+// hear makes a gateway send a heartbeat, or find the leader and continue with what it has.
 func (e *estate) hear(g *gateway) {
 	w, now := e.w, e.leader.time()
 	switch {
@@ -344,7 +344,7 @@ func (e *estate) fence(errand *lease.Errand, answer func(error)) {
 	})
 }
 
-// ended makes sure that nobody can use an attachment any more.
+// ended checks that no gateway can use an attachment any more.
 func (e *estate) ended(g *gateway, a fsm.Attachment) {
 	w := e.w
 	w.tally.Handed++
@@ -367,7 +367,7 @@ func (e *estate) ended(g *gateway, a fsm.Attachment) {
 	}
 }
 
-// turn has the tenant want anew what he had, or has yet to get, at any gateway that runs.
+// turn makes the tenant request its volume again, at any gateway that runs.
 func (t *tenant) turn() {
 	up := slices.DeleteFunc(slices.Clone(t.runs), func(g *gateway) bool { return !g.up })
 	if t.gone || len(up) == 0 {

@@ -15,7 +15,7 @@ type home struct {
 type job struct {
 	caller
 	latest chunk.VolumeID // that work was begun on; the next ones have their turn first
-	by     *leader        // who is at it; nil: nobody
+	by     *leader        // the leader running it, or nil
 }
 
 // next returns the volume that has its turn.
@@ -62,7 +62,7 @@ func (l *leader) work() {
 				w.fail(accepted, "volume %d is to be purged: %v", id, err)
 			}
 			j.rest()      // an earlier leader may have been at it
-			if !w.old() { // primaries of earlier versions purge nothing while somebody is syncing
+			if !w.old() { // primaries of earlier versions purge nothing while a member is syncing
 				j.asked = w.now
 			}
 			j.submit(l, purge.Volume.Root, chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: id}, Views: purge.Views, UpTo: purge.UpTo}, func() {

@@ -20,7 +20,7 @@ type leader struct {
 	epoch   time.Time // when the world began, by its clock
 	learned int       // news that the fleet knows
 	calls   map[*fleet.Session]*chunkserver
-	busy    bool // a pass is under way
+	busy    bool // a pass is in flight
 	rung    bool // there is to be another one
 	frozen  time.Duration
 	beats   int
@@ -62,7 +62,7 @@ func (w *world) elect() {
 // the readings of one process tell for how long that has run.
 func (l *leader) time() time.Time { return l.epoch.Add(l.w.now) }
 
-// later has the leader do something, if it still leads, when it does not stand still.
+// later has the leader do something, if it still leads, once it is not paused.
 func (l *leader) later(d time.Duration, do func()) {
 	l.w.after(d, func() {
 		switch {
@@ -92,11 +92,11 @@ func (l *leader) every(d time.Duration, do func()) {
 	l.w.chore(d, again)
 }
 
-// doze has the leader run on for a while in which it hears the same from everybody.
+// doze has the leader run on for a while in which it hears the same from every chunkserver.
 func (l *leader) doze(d time.Duration) {
 	w := l.w
 	now := l.time()
-	for passed := time.Duration(0); passed < d; passed += 4 * awake.Beat { // more would look as if it stood still
+	for passed := time.Duration(0); passed < d; passed += 4 * awake.Beat { // more would look as if it was paused
 		l.fleet.Stir(now.Add(passed))
 	}
 	now = now.Add(d)
@@ -191,7 +191,7 @@ func (l *leader) decide() {
 	})
 }
 
-// checkTurns makes sure that nobody who is slow becomes a primary without need.
+// checkTurns checks that no slow chunkserver becomes a primary without need.
 func (l *leader) checkTurns(next []chunk.Copyset) {
 	for _, config := range next {
 		before := l.fleet.Copysets()[config.ID]
@@ -204,7 +204,7 @@ func (l *leader) checkTurns(next []chunk.Copyset) {
 	}
 }
 
-// checkRests makes sure that nobody is brought up to date without need whose disk was full just now.
+// checkRests checks that a recently full chunkserver is not resynced without need.
 func (l *leader) checkRests(next []chunk.Copyset) {
 	for _, config := range next {
 		before := l.fleet.Copysets()[config.ID]
@@ -218,7 +218,7 @@ func (l *leader) checkRests(next []chunk.Copyset) {
 	}
 }
 
-// hasTwo reports whether the leader sees two members in sync that are there, and reach everybody.
+// hasTwo reports whether the leader sees two members in sync that are there, and reach all others.
 func (l *leader) hasTwo(config chunk.Copyset) bool {
 	seen, there := l.fleet.Presences(l.time()), 0
 	for _, m := range fleet.InSync(config) {
@@ -273,7 +273,7 @@ func (l *leader) commit(next []chunk.Copyset) {
 	}
 }
 
-// checkJoined makes sure that a member that was brought up to date has what the primary has, if
+// checkJoined makes sure that a member that was resynced has what the primary has, if
 // their histories end alike just now.
 func (w *world) checkJoined(config chunk.Copyset, m chunk.Member) {
 	primary, cs := w.byID(config.Primary), w.byID(m.Chunkserver)

@@ -12,7 +12,7 @@ import (
 
 // Chunkservers know each other by number and address alone. Disks change machines, and other
 // clusters have the same numbers: only the greeting tells who has answered.
-const greeted promise = "a chunkserver talks to the peer that it means, and to nobody of another cluster"
+const greeted promise = "a chunkserver talks to the peer that it means, and never to another cluster"
 
 // A link is the connection on which a chunkserver talks to a peer.
 type link struct {
@@ -25,7 +25,7 @@ type link struct {
 	queue   []replica.Message
 	arrive  func()            // delivers that
 	spare   []replica.Message // is empty
-	missed  int               // periods without a sign of life
+	missed  int               // periods without a ping reply
 	full    bool              // the peer has no room, as of then
 }
 
@@ -68,8 +68,8 @@ func (cs *chunkserver) hangUpOn(other *chunkserver) {
 	}
 }
 
-// ping counts the silence of peers, asks them for signs of life, and connects again to
-// those whose connections have broken. Whoever shares no copyset is asked seldom.
+// ping counts the silence of peers, pings them, and connects again to
+// those whose connections have broken. Peers that share no copyset are pinged rarely.
 func (cs *chunkserver) ping() {
 	for _, l := range cs.links {
 		l.dial()
@@ -85,7 +85,7 @@ func (cs *chunkserver) ping() {
 	}
 }
 
-// tooMany is after how many periods without a sign of life a peer is silent.
+// tooMany is after how many periods without a ping reply a peer is silent.
 const tooMany = 5
 
 // silent returns the peers that have not answered lately.

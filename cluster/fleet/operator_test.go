@@ -26,11 +26,11 @@ const (
 )
 
 const (
-	// stale is how old what the leader knows may be. It takes half of that until it tells somebody
+	// stale is how old what the leader knows may be. It takes half of that until it tells a chunkserver
 	// again who has not answered.
 	stale = 10 * time.Second
 	// unled is how much later than was said something may come for each leader that there
-	// was since: nobody counts the time between two, nor that in which one stands still.
+	// was since: no leader counts the time between two, nor that in which one is paused.
 	unled = time.Minute
 	// rounds is how often an operator looks after all trouble.
 	rounds = time.Minute
@@ -59,7 +59,7 @@ func (w *world) examine() []doctor.Finding {
 		for _, id := range c.Unreachable {
 			a, b := w.byID(chunk.ChunkserverID(c.ID)), w.byID(chunk.ChunkserverID(id))
 			if a != nil && b != nil && w.now-w.disturbed > stale && w.sound(a) && w.sound(b) {
-				w.fail(truthful, "chunkservers %d and %d reach everybody, and are said not to reach each other", a.id, b.id)
+				w.fail(truthful, "chunkservers %d and %d reach all others, and are said not to reach each other", a.id, b.id)
 			}
 		}
 		if c.Connected {
@@ -73,7 +73,7 @@ func (w *world) examine() []doctor.Finding {
 	return found
 }
 
-// checkFindings holds all that doctor says against the world, whether anybody follows it or not.
+// checkFindings holds all that doctor says against the world, whether an operator follows it or not.
 func (w *world) checkFindings(e *doctor.Evidence, found []doctor.Finding) {
 	for _, c := range e.Fleet.Chunkservers {
 		if len(c.Unreachable) > 0 && !slices.ContainsFunc(found, func(f doctor.Finding) bool { return strings.Contains(f.What, "reach") }) {
@@ -133,11 +133,11 @@ type operator struct {
 // visit has an operator come in the middle of trouble.
 func (w *world) visit() {
 	wrong := func(f doctor.Finding) bool { return f.Severity == doctor.Problem }
-	// Chunkservers of the first versions don't tell of members that contradict themselves.
+	// Chunkservers of the first versions don't report members that contradict themselves.
 	if w.leader != nil && w.leader.frozen <= w.now && w.now-w.disturbed > resumed && !w.old() && !slices.ContainsFunc(w.examine(), wrong) {
 		for _, c := range w.callers {
 			if c.asked >= 0 && w.now-c.asked > resumed {
-				w.fail(told, "nobody has answered for %v in copyset %d, and doctor finds no problem", w.now-c.asked, c.copyset)
+				w.fail(told, "no reply for %v in copyset %d, and doctor finds no problem", w.now-c.asked, c.copyset)
 			}
 		}
 	}

@@ -54,17 +54,17 @@ func TestPlan(t *testing.T) {
 		{"one that is out failed lately", "iio", "ppfp", ""},
 		{"one that is out stays away", "iio", "ppAp", "-3, +4 syncing"},
 		{"a primary that is out stays away, one may be back", "iio", "apAp", ""},
-		{"one that is out stays away, and nobody is left", "iio", "ppA", ""},
+		{"one that is out stays away, and no replacement is left", "iio", "ppA", ""},
 		{"one that is out stays away, and the others are full", "iio", "ppAF", ""},
 		{"one that is out stays away, and the others rest", "iio", "ppAr", ""},
 		{"one that is out stays away, and the others are to leave", "iio", "ppAD", ""},
 		{"one that is out is full", "iio", "ppFp", "-3, +4 syncing"},
 		{"one of the last two failed lately", "ii", "pfp", ""},
 		{"one of the last two stays away", "ii", "pAp", "2 out, +3 syncing"},
-		{"one of the last two stays away, and nobody is left", "iio", "pAA", ""},
+		{"one of the last two stays away, and no replacement is left", "iio", "pAA", ""},
 		{"one of the last two stays away, and another one can join", "iio", "pAAp", "2 out, +4 syncing"},
 		{"one of the last two stays away, and one that was out is back", "iio", "pApp", "2 out, 3 syncing"},
-		{"one of the last two stays away, and one is being brought up to date", "iis", "pApp", "2 out"},
+		{"one of the last two stays away, and one is being resynced", "iis", "pApp", "2 out"},
 		{"one of the last two stays away, and the other one may be back", "ii", "aAp", ""},
 		{"the last two stay away", "iio", "AApp", ""},
 		{"one is left in sync, one stays away and has everything, too", "ioo", "pAfp", "+4 syncing"},
@@ -78,8 +78,8 @@ func TestPlan(t *testing.T) {
 		{"the primary is to leave", "iii", "Dppp", "+4 syncing"},
 		{"two are to leave", "iii", "DDpp", "+4 syncing"},
 		{"two are full", "iii", "pFFp", "+4 syncing"},
-		{"one is to leave, and nobody comes instead", "iii", "ppD", ""},
-		{"one is to leave, the other is being brought up to date", "iiis", "pDpp", ""},
+		{"one is to leave, and there is no replacement", "iii", "ppD", ""},
+		{"one is to leave, the other is being resynced", "iiis", "pDpp", ""},
 		{"one is to leave, the other is up to date", "iiii", "pDpp", "-2"},
 		{"the primary is to leave, the other is up to date", "iiii", "Dppp", "3 leads, -1"},
 		{"one is to leave, another that is out may be back", "iio", "pDap", ""},
@@ -411,7 +411,7 @@ func (p *park) happen() {
 	}
 }
 
-// pass is one of a leader, after which members have been brought up to date with
+// pass is one of a leader, after which members have been resynced with
 // a chance. It returns what was planned.
 func (p *park) pass(chance float64) (changes []chunk.Copyset) {
 	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting), reports: make(map[chunk.CopysetID]wire.Report)}
@@ -457,7 +457,7 @@ func (p *park) pass(chance float64) (changes []chunk.Copyset) {
 	return changes
 }
 
-// settle ends all trouble but that of chunkservers that are gone for good, to
+// settle ends all trouble but that of chunkservers that are gone permanently, to
 // leave or full, of which at least three others are left, and has the leader work
 // until it has nothing to do.
 func (p *park) settle() {
@@ -469,7 +469,7 @@ func (p *park) settle() {
 			n.away = false
 		}
 	}
-	// Whoever is one of the last two of a copyset must be back before it can go.
+	// One of a copyset's last two members must be back before it can leave.
 	p.rest()
 	for _, id := range p.rng.Perm(len(p.chunkservers)) {
 		n := p.chunkservers[chunk.ChunkserverID(id+1)]

@@ -10,12 +10,12 @@ type promise string
 
 const (
 	durable  promise = "what was answered is read again, in every copy in the end"
-	equal    promise = "a copy that was brought up to date is what the primary's is"
+	equal    promise = "a resynced replica is identical to the primary's"
 	serving  promise = "writes go on within resumed if two members that have everything are there, and when all trouble is over"
-	unhurt   promise = "nobody waits for the disk of a third member that does not keep up"
-	admitted promise = "nobody is refused for want of room at a third member"
-	shared   promise = "nobody is the primary of two copysets more than somebody who could take one over"
-	patient  promise = "nobody gets a copy more while one of three members is expected to be back"
+	unhurt   promise = "no write waits for the disk of a lagging third member"
+	admitted promise = "no write is rejected because a third member is full"
+	shared   promise = "no chunkserver has two more primaries than one that could take one over"
+	patient  promise = "no replica is added while one of three members is expected back"
 	fenced   promise = "what a lost writer has sent changes nothing when there is another one"
 	frozen   promise = "a snapshot stays what it was, for its clones, and for a volume that is rolled back"
 	freed    promise = "what was deleted is free within complete after all trouble"
@@ -25,10 +25,10 @@ const (
 	known    promise = "the leader says how chunkservers are"
 	counted  promise = "a restore waits for no chunkserver but those that were counted"
 	timed    promise = "the state's clock, by which deleted volumes expire, is no faster than time, whatever leaders' clocks show"
-	spared   promise = "nobody who was slow again and again becomes a primary only for the work to be shared"
+	spared   promise = "a chunkserver that lagged repeatedly does not become a primary just for balance"
 	relieved promise = "the last copy in sync frees space, and a member that has room for the second one gets it"
 	shed     promise = "an out replica on a full disk frees the blocks that the primary has freed"
-	purged   promise = "space is freed also while members are brought up to date"
+	purged   promise = "space is freed also while members are resynced"
 	rested   promise = "a copy on a disk that was full a moment ago is left alone, unless writes wait for it"
 	repeated promise = "what a chunkserver has not confirmed, it is told again"
 	accepted promise = "the metadata servers accept what leaders decide"
@@ -38,11 +38,11 @@ const (
 	// resumed is how long writes may wait when all trouble is over, or if two members that
 	// have everything have been there for so long.
 	resumed = 20 * time.Second
-	// sluggish is how long a disk takes that everybody can tell does not keep up.
+	// sluggish is the latency at which a disk clearly lags.
 	sluggish = 5 * time.Second
 	// complete is when all copies have to be there: who has failed to keep up rests before.
 	complete = 15 * time.Minute
-	// forgiven is after how much time nobody rests any more who has failed to keep up.
+	// forgiven is the time after which every backoff has expired.
 	forgiven = 80 * time.Minute
 	// settled is for how long nothing may move then.
 	settled = time.Minute

@@ -17,7 +17,7 @@ import (
 )
 
 // TestSuspects: a copy that contradicts itself is out as soon as another one is there
-// that nobody contradicts, and is made anew last, in steps that the metadata servers
+// that is consistent, and is rebuilt last, in steps that the metadata servers
 // accept.
 func TestSuspects(t *testing.T) {
 	t.Parallel()
@@ -87,7 +87,7 @@ func TestSuspects(t *testing.T) {
 	}
 }
 
-// told is what the primary reports: nobody is brought up to date beside a suspect.
+// told is what the primary reports: no member is resynced beside a suspect.
 func told(config chunk.Copyset, chunkservers map[chunk.ChunkserverID]sighting, suspects []chunk.ChunkserverID) wire.Report {
 	r := wire.Report{Copyset: config.ID, Epoch: config.Epoch}
 	for _, m := range config.Members {
@@ -145,7 +145,7 @@ func TestAwayIsNotSlow(t *testing.T) {
 func TestRest(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
-	r := rest{}.lagging(now)
+	r := backoff{}.lagging(now)
 	if r.length != minBackoff || r.slow(now) {
 		t.Fatalf("at first: %+v", r)
 	}
@@ -183,7 +183,7 @@ func TestRefused(t *testing.T) {
 }
 
 // TestDiskThatFillsAgainAndAgain: a copy comes back soon when a full disk has room again, and
-// later each time that the disk runs full anew; at once if writes wait for it.
+// later each time that the disk fills up again; at once if writes wait for it.
 func TestDiskThatFillsAgainAndAgain(t *testing.T) {
 	t.Parallel()
 	f, s, now := New(Config{Copies: copies, Patience: time.Minute}), NewSession(), time.Now()

@@ -16,7 +16,7 @@ func (t *tenant) reserve() {
 	w, before := t.w, t.disk
 	reserved, err := w.apply(fsm.Reserve{User: fsm.Root, Path: t.volume.Path, Machine: "m", Device: fmt.Sprint(w.count), After: before, UUID: w.uuid()})
 	if err != nil {
-		return // somebody has the volume by its path
+		return // a client has the volume by its path
 	}
 	if t.disk = reserved.(fsm.Reservation).UUID; before != uuid.Nil {
 		w.must(fsm.TakeOver{User: fsm.Root, UUID: t.disk})
@@ -33,7 +33,7 @@ func (t *tenant) request() fsm.Command {
 	return fsm.Attach{Path: t.volume.Path, Snapshot: t.snapshot, ReadOnly: t.snapshot != "", Gateway: g.Name, Session: g.Run}
 }
 
-// revive has the state begin anew after a restore (see fsm.Revive). Its writers are not known then:
+// revive has the state start over after a restore (see fsm.Revive). Its writers are not known then:
 // people end them at once, but for those of tenants.
 func (w *world) revive(c fsm.Revive) {
 	if _, err := w.apply(c); err != nil {

@@ -41,7 +41,7 @@ func TestLateRegistration(t *testing.T) {
 		f.Close(first)
 		f.Heartbeat(second, wire.Heartbeat{})
 		if f.Sessions()[1] != second {
-			t.Errorf("ended before: %v, and the chunkserver that gives signs of life is not connected", endsFirst)
+			t.Errorf("ended before: %v, and the chunkserver that sends heartbeats is not connected", endsFirst)
 		}
 		f.Close(second)
 		f.Heartbeat(second, wire.Heartbeat{}) // it was on its way

@@ -24,7 +24,7 @@ type shell struct {
 	told    wire.Report
 	serves  chunk.Epoch // in which it answers as the primary; else 0
 
-	pull     *pull // what is under way to bring the copy up to date, or nil
+	pull     *pull // what is in flight to bring the copy up to date, or nil
 	shedding *pull // and to make room for that
 }
 
@@ -160,7 +160,7 @@ func (s *shell) copy(c *chunk.Copy) {
 	if content.data {
 		s.cs.room.Came(s.id, chunk.PartSize)
 	}
-	if content.damaged { // nobody who is there has it
+	if content.damaged { // no reachable member has it
 		s.cs.alarm()
 	}
 	s.keep(pending{
@@ -176,7 +176,7 @@ func (s *shell) report() {
 	}
 }
 
-// admits reports whether everybody has room whom a write would have to wait for.
+// admits reports whether every member that a write requires has free space.
 func (s *shell) admits() bool {
 	if s.cs.full() {
 		return false
@@ -189,7 +189,7 @@ func (s *shell) admits() bool {
 	return true
 }
 
-// makeRoom has a copy that is out let go of what is gone, if there is no room for it.
+// makeRoom has a copy that is out shed stale blocks, if there is no room for it.
 func (s *shell) makeRoom() {
 	config := s.core.Config()
 	var state chunk.MemberState
@@ -244,7 +244,7 @@ type pull struct {
 	primary chunk.ChunkserverID
 	epoch   chunk.Epoch
 	round   uint64
-	attempt *resync.Attempt            // nil if none is under way
+	attempt *resync.Attempt            // nil if none is in flight
 	wanted  map[chunk.Part]func(error) // told when a copy is stored, or why it isn't
 }
 
@@ -403,7 +403,7 @@ func (s *shell) supply(p *pull, part chunk.Part, has block, done func(err error,
 			content := s.disk.at(layerOf(part), int(part.Part))
 			if content.damaged {
 				at, _ := s.disk.find(layerOf(part))
-				if l := &s.disk.layers[at]; s.cs.mend(s.id, l, int(part.Part)) {
+				if l := &s.disk.layers[at]; s.cs.repair(s.id, l, int(part.Part)) {
 					content = l.blocks[part.Part]
 				} else if !p.shell.cs.advanced {
 					s.step(release)

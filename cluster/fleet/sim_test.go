@@ -28,7 +28,7 @@ var (
 
 // TestCluster runs whole clusters in virtual time: leaders with the real decisions and the
 // real metadata, and chunkservers with the real protocol. Networks part, disks fill up or
-// forget, processes die and stand still, leaders change, chunkservers are drained. Meanwhile
+// forget, processes die and pause, leaders change, chunkservers are drained. Meanwhile
 // and in the end all promises are to be kept (promises_test.go).
 func TestCluster(t *testing.T) {
 	t.Parallel()
@@ -48,7 +48,7 @@ func TestCluster(t *testing.T) {
 	t.Logf("%d schedules: %+v", *schedules, sum)
 	if n := int(*schedules); n >= 200 && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
-		sum.Damaged < n/10 || sum.Mended < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100) {
+		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100) {
 		t.Errorf("that is too little to mean something")
 	}
 }
@@ -84,7 +84,7 @@ func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
 	return sum, failed
 }
 
-// TestSeedTellsAll: a schedule has the same story each time, and the same end if nobody listens.
+// TestSeedTellsAll: a schedule has the same story each time, and the same end without logging.
 func TestSeedTellsAll(t *testing.T) {
 	t.Parallel()
 	state := fsm.NewTrial()
@@ -222,7 +222,7 @@ func (w *world) watch() {
 	for _, config := range w.configs() {
 		w.checkShed(config)
 		if !slices.ContainsFunc(w.clients, func(c *client) bool { return c.copyset == config.ID }) {
-			continue // nothing is written that anybody could wait for
+			continue // nothing is written that could be blocked
 		}
 		if decided := w.decided[config.ID]; len(decided) > 0 && w.now-decided[len(decided)-1] < resumed {
 			continue
@@ -321,7 +321,7 @@ func (w *world) slow() bool {
 }
 
 // parted makes sure that writes go on though chunkservers can't reach each other, if one that
-// is in sync reaches another one, and nobody is missing.
+// is in sync reaches another one, and no member is down.
 func (w *world) parted() {
 	for _, config := range w.configs() {
 		if len(config.Members) < 3 || slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
@@ -340,19 +340,19 @@ func (w *world) parted() {
 	}
 }
 
-// answers makes sure that nobody waits for longer than a while in a copyset.
+// answers checks that no request waits for longer than a while in a copyset.
 func (w *world) answers(config chunk.Copyset, within time.Duration, though string) {
 	for _, c := range w.callers {
 		if c.copyset == config.ID && c.asked >= 0 && w.now-c.asked >= within {
-			w.fail(serving, "nobody has answered for %v in copyset %d, though %s: %s", w.now-c.asked, c.copyset, though, shown(config))
+			w.fail(serving, "no reply for %v in copyset %d, though %s: %s", w.now-c.asked, c.copyset, though, shown(config))
 		}
 	}
 }
 
-// sound reports whether a chunkserver runs well, and reaches everybody who runs.
+// sound reports whether a chunkserver runs well, and reaches all running processes.
 func (w *world) sound(cs *chunkserver) bool { return cs.slow == 0 && w.reaches(cs) }
 
-// reaches reports whether a chunkserver runs, and reaches everybody who does.
+// reaches reports whether a chunkserver runs, and reaches all running processes.
 func (w *world) reaches(cs *chunkserver) bool {
 	if !cs.up || cs.frozen > w.now {
 		return false
@@ -380,7 +380,7 @@ func (w *world) calm() {
 		return w.callers[i]
 	}
 	within := resumed
-	if w.doubtful != nil { // a copy may be gone for good
+	if w.doubtful != nil { // a copy may be gone permanently
 		within += w.replaceAfter + 2*lull // a leader may make no pass between two
 	}
 	w.run(began+within, func() bool { return waiting() == nil })
@@ -477,7 +477,7 @@ func (w *world) lacks() (broken promise, how string) {
 	return "", ""
 }
 
-// untidy tells what is left to be flattened, freed, put right, removed or deleted, if anything.
+// untidy tells what is left to be flattened, freed, repaired, removed or deleted, if anything.
 func (w *world) untidy() string {
 	if flatten, purge := w.state.State().Jobs(); flatten+purge > 0 {
 		return fmt.Sprintf("%d volumes are to be flattened, and %d to be purged", flatten, purge)

@@ -23,7 +23,7 @@ func TestSlowPrimary(t *testing.T) {
 
 func slowAgainAndAgain(w *world) {
 	w.copysets, w.busy, w.lazy = 16, 16, 2*time.Second // enough for the work to be shared
-	w.tight = false                                    // nobody is chosen for want of room elsewhere
+	w.tight = false                                    // no member is chosen for lack of room elsewhere
 	w.begin()
 	cs := w.byID(w.configs()[0].Primary)
 	led := func() (led []chunk.CopysetID) {

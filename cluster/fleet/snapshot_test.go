@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// A snapshot is what a volume was. Whoever reads it sees nothing else, whatever becomes of the
+// A snapshot is what a volume was. A reader sees nothing else, whatever becomes of the
 // volume.
 type snapshot struct {
 	id    uuid.UUID
@@ -74,7 +74,7 @@ func (w *world) whenLed(do func()) {
 	do()
 }
 
-// uuid returns one that nobody has used.
+// uuid returns an unused UUID.
 func (w *world) uuid() (id uuid.UUID) {
 	w.count++
 	for i := range 8 {
@@ -134,7 +134,7 @@ func (v *volume) freeze(n *snapshot) {
 	v.cutting, v.snapshots = nil, append(v.snapshots, n)
 }
 
-// look has somebody read a snapshot.
+// look reads a snapshot.
 func (v *volume) look(n *snapshot) {
 	c := v.reader
 	if c.asked >= 0 {
@@ -185,7 +185,7 @@ func (v *volume) clone(n *snapshot) {
 	c.begin()
 }
 
-// delete has people delete the volume, and reports whether they can yet: not while somebody needs it.
+// delete has people delete the volume, and reports whether they can yet: not while it is in use.
 func (v *volume) delete() bool {
 	for _, n := range slices.Clone(v.snapshots) {
 		if !v.drop(n) {
@@ -200,7 +200,7 @@ func (v *volume) delete() bool {
 	return err == nil
 }
 
-// end notes that nobody uses a volume any more.
+// end records that a volume is no longer used.
 func (v *volume) end() {
 	w := v.w
 	v.ages++
@@ -212,7 +212,7 @@ func (v *volume) end() {
 			c.rest()
 		}
 	}
-	w.callers = slices.DeleteFunc(slices.Clone(w.callers), mine) // somebody may be going through them
+	w.callers = slices.DeleteFunc(slices.Clone(w.callers), mine) // the slice may be being iterated
 	w.clients = slices.DeleteFunc(slices.Clone(w.clients), func(c *client) bool { return c.volume == v })
 	w.volumes = slices.DeleteFunc(slices.Clone(w.volumes), func(o *volume) bool { return o == v })
 }
@@ -223,7 +223,7 @@ func (w *world) restored(kept int) {
 	for _, v := range w.volumes {
 		if v.changed > kept {
 			v.forgotten = true
-			w.orphaned += blocks * (1 + len(v.snapshots)) // nobody can free what has no volume any more
+			w.orphaned += blocks * (1 + len(v.snapshots)) // blocks without a volume cannot be freed
 		}
 		v.cutting = nil
 		v.reader.rest()

@@ -12,8 +12,8 @@ import (
 // Some disks are of another cluster, and have numbers that exist here, too. Others are from before a
 // restore, and were not waited for.
 const (
-	ours    promise = "nobody is taken in with the disk of another cluster, nor counted"
-	noticed promise = "doctor tells of everybody who is refused, and what to do"
+	ours    promise = "a chunkserver with another cluster's disk is neither admitted nor counted"
+	noticed promise = "doctor reports every rejected chunkserver, and what to do"
 )
 
 // foreign is a directory of another cluster, which may have the same id as one that is here.
@@ -36,7 +36,7 @@ func (w *world) intrude(cs *chunkserver, begin func(end func())) {
 		return
 	}
 	cs.die()
-	cs.dark = true // somebody else listens there
+	cs.dark = true // another process listens there
 	guest := &chunkserver{w: w, index: cs.index, host: cs.host, zone: cs.zone, address: cs.address, old: cs.old, directory: w.foreign(), owner: cs}
 	cs.guest = guest
 	w.logf("the machine of chunkserver %d gets the disk of another cluster", cs.id)

@@ -17,7 +17,7 @@ const kinds = 25
 
 // trouble has things go wrong for some minutes.
 func (w *world) trouble() {
-	// Nobody can be helped whose disk forgets while those stay away for good who know more.
+	// Data is lost if a disk drops writes while the other replicas are permanently down.
 	// So there are schedules of either kind.
 	forgetful := w.rng.IntN(2) == 0
 	longest := 3 * w.replaceAfter
@@ -75,7 +75,7 @@ func (w *world) trouble() {
 	unsure := func(cs *chunkserver) bool { return !cs.left && (cs.session == nil && cs.refused == nil || cs.pleading) }
 	if w.strange && !w.run(w.now+complete, func() bool { return !slices.ContainsFunc(w.chunkservers, unsure) }) {
 		cs := w.chunkservers[slices.IndexFunc(w.chunkservers, unsure)]
-		w.fail(known, "after %v a chunkserver at %s is neither taken in nor refused for good", complete, cs.address)
+		w.fail(known, "after %v a chunkserver at %s is neither taken in nor refused permanently", complete, cs.address)
 	}
 }
 
@@ -125,7 +125,7 @@ func (w *world) happen(begin func(end func())) {
 		}
 	case 4:
 		long := w.between(100*time.Millisecond, 20*time.Second)
-		w.logf("chunkserver %d stands still for %v", cs.id, long)
+		w.logf("chunkserver %d is paused for %v", cs.id, long)
 		w.halt(&cs.frozen, long)
 		begin(func() { cs.frozen = min(cs.frozen, w.now) })
 	case 5:
@@ -134,7 +134,7 @@ func (w *world) happen(begin func(end func())) {
 	case 6:
 		if w.leader != nil {
 			long := w.between(100*time.Millisecond, 5*time.Second)
-			w.logf("the leader stands still for %v", long)
+			w.logf("the leader is paused for %v", long)
 			w.halt(&w.leader.frozen, long)
 			w.disturb()
 		}
@@ -194,7 +194,7 @@ func (w *world) happen(begin func(end func())) {
 	}
 }
 
-// halt has a process stand still for a while. When it goes on is a disturbance, too.
+// halt pauses a process for a while. Resuming counts as a disturbance too.
 func (w *world) halt(frozen *time.Duration, long time.Duration) {
 	*frozen = w.now + long
 	w.thawed = max(w.thawed, *frozen)
@@ -253,7 +253,7 @@ func (w *world) move(cs *chunkserver) {
 	w.after(w.between(time.Millisecond, 5*time.Second), cs.start)
 }
 
-// rename starts a chunkserver anew, with a wrong name of its machine or the right one.
+// rename restarts a chunkserver, with a wrong name of its machine or the right one.
 func (cs *chunkserver) rename(wrongly bool) {
 	cs.w.logf("chunkserver %d calls its machine by another name than the others: %v", cs.id, wrongly)
 	cs.die()
@@ -306,7 +306,7 @@ func (w *world) remove(cs *chunkserver) {
 	leave()
 }
 
-// staying counts the chunkservers that nobody is removing.
+// staying counts the chunkservers that are not being removed.
 func (w *world) staying() (n int) {
 	for _, cs := range w.chunkservers {
 		if cs.id != 0 && !cs.left && !cs.leaving {
@@ -375,7 +375,7 @@ func (w *world) part(cs *chunkserver, begin func(end func())) {
 	w.sever(cs, cut, begin)
 }
 
-// expire has the certificate of a chunkserver end, so that nobody talks to it.
+// expire has the certificate of a chunkserver end, so that all its connections fail.
 func (w *world) expire(cs *chunkserver, begin func(end func())) {
 	w.logf("the certificate of chunkserver %d ends", cs.id)
 	cs.expired = true
@@ -429,7 +429,7 @@ func (w *world) swapDisk() {
 		if m := config.Member(cs.id); m != nil && m.State == chunk.InSync && !slices.ContainsFunc(config.Members, func(o chunk.Member) bool {
 			return o.State == chunk.InSync && o.Chunkserver != cs.id
 		}) {
-			return // nobody else has everything
+			return // no other member is in sync
 		}
 	}
 	w.doubtful = cs

@@ -14,13 +14,13 @@ import (
 
 // A volume has its blocks in one chunk. From time to time its writer is lost: the next one
 // begins when the copyset refuses the last one. Some volumes are rolled back then, or deleted
-// and made anew.
+// and created again.
 type volume struct {
 	w          *world
 	copyset    chunk.CopysetID
 	path       string
 	ref        chunk.Ref
-	cloned     bool        // and not made anew when it is deleted
+	cloned     bool        // and not created again when it is deleted
 	view       *chunk.View // what its writer reads
 	attachment uint64
 	seq        chunk.Seq // at which that writes
@@ -35,7 +35,7 @@ type volume struct {
 	cutting   *snapshot // is being taken; nil: none
 	changed   int       // how many commands there were when the volume last became what it is
 	forgotten bool      // by the metadata, or that has it as it was before
-	spoilt    bool      // nobody has some of it any more
+	spoilt    bool      // some of its data is lost
 }
 
 // newVolume makes a volume in a copyset.
@@ -141,7 +141,7 @@ func (v *volume) age() {
 	})
 }
 
-// lose has the writer be lost, with all that is under way.
+// lose has the writer be lost, with all that is in flight.
 func (v *volume) lose() {
 	w := v.w
 	if v.losing {

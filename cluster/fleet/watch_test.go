@@ -43,7 +43,7 @@ func TestFormatThatAllKnow(t *testing.T) {
 			t.Errorf("%s: %d, want %d", what, got, want)
 		}
 	}
-	expect("nobody is there", 0)
+	expect("none is connected", 0)
 	f.addresses = map[chunk.ChunkserverID]string{1: "a", 2: "b"}
 	register(1, 7)
 	expect("one is away", 0)
@@ -69,7 +69,7 @@ func TestFormatThatAllKnow(t *testing.T) {
 
 // Chunkservers count as severed when they have not reached each other for as long as one may
 // be away. The time before one of them was restarted does not count, nor that in which the
-// leader stood still.
+// leader was paused.
 func TestSevering(t *testing.T) {
 	t.Parallel()
 	f := New(Config{Copies: copies, Patience: 2 * time.Second, ReplaceAfter: time.Minute})
@@ -102,7 +102,7 @@ func TestSevering(t *testing.T) {
 		{"after half the time", func() { run(30 * time.Second) }, false},
 		{"after all of it", func() { run(31 * time.Second) }, true},
 		{"when one was restarted", func() { register(2); run(time.Second) }, false},
-		{"when the leader has stood still", func() { now = now.Add(time.Hour); hear() }, false},
+		{"when the leader was paused", func() { now = now.Add(time.Hour); hear() }, false},
 		{"when it has run for long again", func() { run(62 * time.Second) }, true},
 	} {
 		step.do()

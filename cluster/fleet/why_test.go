@@ -16,12 +16,12 @@ func TestWhy(t *testing.T) {
 		before, seen, want string
 	}{
 		{"iii", "pfp", "chunkserver 2 is out, as it has failed"},
-		{"iii", "fpp", "chunkserver 1 is out, as it has failed; chunkserver 3 leads"},
+		{"iii", "fpp", "chunkserver 1 is out, as it has failed; chunkserver 3 becomes primary"},
 		{"iii", "pFp", "chunkserver 2 is out, as it is full"},
 		{"iii", "ppn", "chunkserver 3 was restarted"},
-		{"iio", "ppp", "chunkserver 3 is brought up to date"},
+		{"iio", "ppp", "chunkserver 3 is resyncing"},
 		{"iis", "ppp", "chunkserver 3 is in sync"},
-		{"iis", "ppC", "chunkserver 3 is out, as it has no room for what it lacks"},
+		{"iis", "ppC", "chunkserver 3 is out, as it has no space for a resync"},
 	} {
 		o := outlook{copies: copies, chunkservers: seen(tc.seen), reports: map[chunk.CopysetID]wire.Report{0: {Epoch: 5, Synced: []chunk.ChunkserverID{3}}}}
 		present := []chunk.Copyset{testConfig(tc.before)}

@@ -18,7 +18,7 @@ import (
 type world struct {
 	schedule
 	rng   *rand.Rand       // of the present trouble, or for all between
-	story *strings.Builder // nil if nobody listens
+	story *strings.Builder // nil unless the run is logged
 	count uint64
 
 	now     time.Duration
@@ -27,7 +27,7 @@ type world struct {
 	slept   time.Duration // the sum of all lulls
 	skipped time.Duration // how much of them was since all chores were done
 	chored  time.Duration // until when, by their time, they are to be done before the next lull
-	thawed  time.Duration // when nobody stands still any more
+	thawed  time.Duration // when the last pause ends
 	stirred time.Duration // when something last happened that may lead on to something else
 
 	cluster         string // as it is called
@@ -95,7 +95,7 @@ type tally struct {
 
 	Duplicates, Reregistered int
 
-	Damaged, Mended, Remained, Lost int // blocks
+	Damaged, Repaired, Remained, Lost int // blocks
 
 	Busiest int // the most configurations that a copyset got in a while (see steady)
 
@@ -132,7 +132,7 @@ func (t *tally) add(o *tally) {
 	t.RolledBack += o.RolledBack
 	t.Deleted += o.Deleted
 	t.Damaged += o.Damaged
-	t.Mended += o.Mended
+	t.Repaired += o.Repaired
 	t.Remained += o.Remained
 	t.Lost += o.Lost
 	t.Handed += o.Handed
@@ -259,7 +259,7 @@ type plan struct {
 	run chunk.Incarnation
 }
 
-// carryOut does what was planned, unless the process has died that is to do it. One that stands still
+// carryOut does what was planned, unless the process has died that is to do it. One that is paused
 // does it when it goes on.
 func (w *world) carryOut(seq uint64, p plan) {
 	switch cs := p.of; {
@@ -344,7 +344,7 @@ func (w *world) carries(from, to int) bool { return w.cuts[way{from, to}] == 0 }
 // talks reports whether two processes can ask each other.
 func (w *world) talks(a, b int) bool { return w.carries(a, b) && w.carries(b, a) }
 
-// byID returns the chunkserver that is a chunkserver, or nil if that is lost for good.
+// byID returns the chunkserver that is a chunkserver, or nil if that is lost permanently.
 func (w *world) byID(id chunk.ChunkserverID) *chunkserver {
 	i := slices.IndexFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.id == id })
 	if i < 0 {

@@ -31,14 +31,14 @@ type leader struct {
 	fences   map[uint64]map[chunk.CopysetID]bool // that were carried out, by attachment
 	order    []string                            // what was done
 	under    []*Errand
-	anew     map[uint64]bool // attachments whose gateway has asked for the same again
+	reopened map[uint64]bool // attachments whose gateway has asked for the same again
 }
 
 func newLeader(t *testing.T) *leader {
 	t.Helper()
 	l := &leader{
 		Lessor: New(), t: t, metadata: fsm.NewTrial(), now: time.Unix(1e9, 0), copysets: 64,
-		waits: make(map[chunk.CopysetID]bool), deaf: make(map[uuid.UUID]bool), fences: make(map[uint64]map[chunk.CopysetID]bool), anew: make(map[uint64]bool),
+		waits: make(map[chunk.CopysetID]bool), deaf: make(map[uuid.UUID]bool), fences: make(map[uint64]map[chunk.CopysetID]bool), reopened: make(map[uint64]bool),
 	}
 	l.apply(fsm.Upgrade{Format: fsm.Format})
 	return l
@@ -76,7 +76,7 @@ func (l *leader) attach(g Gateway, attach fsm.Attach) fsm.Attachment {
 	return l.apply(attach).(fsm.Grant).Attachment
 }
 
-// pass lets time pass, while some gateways give signs of life.
+// pass lets time pass, while some gateways send heartbeats.
 func (l *leader) pass(d time.Duration, alive ...Gateway) {
 	for end := l.now.Add(d); l.now.Before(end); {
 		l.now = l.now.Add(min(awake.Beat, end.Sub(l.now)))
@@ -98,7 +98,7 @@ func (l *leader) review() {
 	l.carryOut()
 }
 
-// carryOut does what is under way, and what follows from it. What would have to wait is still under
+// carryOut does what is in flight, and what follows from it. What would have to wait is still under
 // way then.
 func (l *leader) carryOut() {
 	l.t.Helper()
@@ -178,7 +178,7 @@ func TestSilentGateway(t *testing.T) {
 				if overdue := l.Overdue(l.now); slices.Contains(overdue, g.Run) != (silent == Writer+time.Second) {
 					t.Errorf("after %v those are to be hung up on: %v", silent, overdue)
 				} else if len(overdue) > 0 {
-					l.Close(g.Run) // its time doesn't begin anew
+					l.Close(g.Run) // its time doesn't start over
 				}
 				l.pass(time.Second)
 			}
@@ -186,7 +186,7 @@ func TestSilentGateway(t *testing.T) {
 	}
 }
 
-// Nobody is heard by a leader that stands still, or has just begun.
+// A leader that is paused, or has just started, receives no heartbeats.
 func TestSilenceOfTheLeaderItself(t *testing.T) {
 	t.Parallel()
 	l := newLeader(t)
@@ -200,17 +200,17 @@ func TestSilenceOfTheLeaderItself(t *testing.T) {
 		l.pass(Writer)
 		l.review()
 		if !l.attached(a) || !l.attached(b) {
-			t.Fatal("an attachment has ended because the leader stood still")
+			t.Fatal("an attachment has ended because the leader was paused")
 		}
 	}
 	l.pass(time.Second)
 	l.review()
 	if l.attached(a) || l.attached(b) {
-		t.Error("an attachment goes on without a sign of life")
+		t.Error("an attachment goes on without a heartbeat")
 	}
 }
 
-// A leader that has stood still may hear of an earlier run of a gateway after the
+// A leader that was paused may hear of an earlier run of a gateway after the
 // present one. That does not cost the present one its volumes. The next run, when the
 // present one has ended, gets them at once.
 func TestAnotherRunOfAGateway(t *testing.T) {
@@ -244,11 +244,11 @@ func TestAnotherRunOfAGateway(t *testing.T) {
 	l.gateway("g")
 	l.review()
 	if len(l.metadata.State().Holders(v.ID)) == 0 {
-		t.Error("a reader whom nobody can refuse has no lease")
+		t.Error("a reader that cannot be fenced has no lease")
 	}
 }
 
-// A reader relies on the answer to its sign of life. So its gateway is not listened to from when
+// A reader relies on the answer to its heartbeat. So its gateway is not listened to from when
 // its time is up until all that it had has ended.
 func TestGatewayIsHeardTooLate(t *testing.T) {
 	t.Parallel()
@@ -366,7 +366,7 @@ func TestFenceOfARevivedState(t *testing.T) {
 }
 
 // A gateway had more volumes than are worked on at a time, when it died. Copysets that wait hold
-// up those volumes that can have chunks there, and no others; and nobody waits for his turn who
+// up those volumes that can have chunks there, and no others; and no task is queued for a client that
 // wants a volume.
 func TestWaitingCopysetsHoldUpTheirVolumes(t *testing.T) {
 	t.Parallel()
@@ -388,7 +388,7 @@ func TestWaitingCopysetsHoldUpTheirVolumes(t *testing.T) {
 		}
 	}
 	if len(l.under) != 2*atOnce {
-		t.Errorf("%d errands are under way", len(l.under))
+		t.Errorf("%d errands are in flight", len(l.under))
 	}
 	for id, held := range held {
 		if !held {
@@ -423,7 +423,7 @@ func (l *leader) random(rng *rand.Rand) {
 	l.apply(fsm.Upgrade{Format: fsm.Format})
 	l.Lessor, l.copysets, l.order, l.under = New(), 8, nil, nil
 	clear(l.fences)
-	clear(l.anew)
+	clear(l.reopened)
 	var volumes []fsm.Volume
 	for i := range 6 {
 		volumes = append(volumes, l.volume(fmt.Sprint("/", i), 1+rng.Uint64N(3)*rng.Uint64N(100)))
@@ -436,7 +436,7 @@ func (l *leader) random(rng *rand.Rand) {
 			alive = append(alive, l.gateway(fmt.Sprint("g", i)))
 		case 1:
 			if n := len(alive); n > 0 {
-				if rng.IntN(2) == 0 { // else it stands still
+				if rng.IntN(2) == 0 { // else it is paused
 					l.Close(alive[n-1].Run)
 				}
 				alive = alive[:n-1]
@@ -455,7 +455,7 @@ func (l *leader) random(rng *rand.Rand) {
 			attach := fsm.Attach{Path: volume.Path, ReadOnly: rng.IntN(3) == 0, Gateway: g.Name, Session: g.Run}
 			if _, err := l.metadata.Apply(attach); err != nil {
 				for _, a := range l.metadata.State().Holders(volume.ID) {
-					l.anew[a.ID] = l.anew[a.ID] || a.Session == g.Run
+					l.reopened[a.ID] = l.reopened[a.ID] || a.Session == g.Run
 				}
 				errands, _ := l.Vacate(l.now, l.metadata.State(), l.copysets, volume.ID, g)
 				l.under = append(l.under, errands...)
@@ -464,7 +464,7 @@ func (l *leader) random(rng *rand.Rand) {
 		rng.Shuffle(len(l.under), func(i, j int) { l.under[i], l.under[j] = l.under[j], l.under[i] })
 		for n := rng.IntN(len(l.under) + 1); n > 0; n-- {
 			e, next := l.under[0], []*Errand(nil)
-			if a := e.Attachment(); slices.ContainsFunc(alive, func(g Gateway) bool { return g.Run == a.Session && !l.anew[a.ID] }) {
+			if a := e.Attachment(); slices.ContainsFunc(alive, func(g Gateway) bool { return g.Run == a.Session && !l.reopened[a.ID] }) {
 				l.t.Errorf("%v of attachment %d, whose gateway lives", e.Step, a.ID)
 			}
 			if l.waits[e.Copyset] || rng.IntN(5) == 0 {
