@@ -14,7 +14,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "first seed of the simulator")
-	seeds     = flag.Uint64("seeds", 3000, "number of schedules to simulate")
+	seeds     = flag.Uint64("seeds", 5000, "number of schedules to simulate; at most 50 with -short")
 )
 
 // TestSim runs the protocol through random schedules of delivery, delay,
@@ -25,7 +25,11 @@ var (
 // they are replaced. Afterwards the faults stop, and everything has to come to
 // its end, with all members in sync. The checks are in world_test.go.
 func TestSim(t *testing.T) {
-	r := simulateAll(*firstSeed, *seeds)
+	count := *seeds
+	if testing.Short() {
+		count = min(count, 50)
+	}
+	r := simulateAll(*firstSeed, count)
 	if r.err != nil {
 		var story strings.Builder
 		if *seeds == 1 {
@@ -33,8 +37,8 @@ func TestSim(t *testing.T) {
 		}
 		t.Fatalf("%sseed %d: %v\nits story: go test ./chunkserver/replica -run TestSim -seed %d -seeds 1", &story, r.seed, r.err, r.seed)
 	}
-	t.Logf("%d schedules: %+v", *seeds, r.tally)
-	if n := int(*seeds); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20) {
+	t.Logf("%d schedules: %+v", count, r.tally)
+	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20) {
 		t.Errorf("that is too little to mean something")
 	}
 }

@@ -1,5 +1,3 @@
-//go:build !race
-
 package wire
 
 import (
@@ -8,11 +6,15 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/internal/race"
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
 // A small request and its reply take no memory but their share of what many have together.
 func TestSmallRequestsCostNoMemory(t *testing.T) {
+	if race.Enabled {
+		t.Skip("the race detector empties sync.Pool at random")
+	}
 	client, _ := pair(t, silent(), handle(func(r *Request) { r.ReplyLater(buffer.Take(4096)) }))
 	head, data := make([]byte, 64), make([]byte, 4096)
 	done := make(chan error, 1)
@@ -36,6 +38,9 @@ func TestSmallRequestsCostNoMemory(t *testing.T) {
 
 // What is received for a moment takes no new memory, of whatever size it is.
 func TestPayloadsCostNoMemory(t *testing.T) {
+	if race.Enabled {
+		t.Skip("the race detector empties sync.Pool at random")
+	}
 	for _, size := range []int{1, 4096, 1 << 20} {
 		stream := bytes.Repeat(frame(header{kind: KindReplica}, string(make([]byte, size))), 22)
 		r := newReader(bytes.NewReader(stream))

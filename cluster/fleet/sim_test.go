@@ -22,9 +22,17 @@ import (
 
 var (
 	firstSchedule = flag.Uint64("schedule", 1, "the first schedule of TestCluster")
-	schedules     = flag.Uint64("schedules", 5, "how many schedules TestCluster tries; one alone tells its story")
+	schedules     = flag.Uint64("schedules", 2000, "number of schedules for TestCluster, at most 20 with -short; 1 prints its log")
 	failures      = flag.Int("failures", 1, "after how many failed schedules TestCluster gives up")
 )
+
+// scheduleCount returns the number of schedules to run.
+func scheduleCount() uint64 {
+	if testing.Short() {
+		return min(*schedules, 20)
+	}
+	return *schedules
+}
 
 // TestCluster runs whole clusters in virtual time: leaders with the real decisions and the
 // real metadata, and chunkservers with the real protocol. Networks part, disks fill up or
@@ -45,18 +53,18 @@ func TestCluster(t *testing.T) {
 		schedule{seed: *firstSchedule}.play(fsm.NewTrial(), story)
 		t.Log(story)
 	}
-	t.Logf("%d schedules: %+v", *schedules, sum)
-	if n := int(*schedules); n >= 200 && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
+	t.Logf("%d schedules: %+v", scheduleCount(), sum)
+	if n := int(scheduleCount()); n >= 200 && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
 		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100) {
-		t.Errorf("that is too little to mean something")
+		t.Errorf("the schedules exercised too few events to be meaningful")
 	}
 }
 
 // playAll plays the schedules that the flags name, on all CPUs, and returns why some have failed.
 func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
 	failed = make(map[uint64]error)
-	next, end := *firstSchedule, *firstSchedule+*schedules
+	next, end := *firstSchedule, *firstSchedule+scheduleCount()
 	var mu sync.Mutex
 	var workers sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
@@ -88,7 +96,7 @@ func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
 func TestSeedTellsAll(t *testing.T) {
 	t.Parallel()
 	state := fsm.NewTrial()
-	for seed := range 1 + *schedules/50 {
+	for seed := range 1 + scheduleCount()/50 {
 		var first, second strings.Builder
 		s := schedule{seed: *firstSchedule + seed}
 		told, _ := s.play(state, &first)
