@@ -13,7 +13,7 @@ import (
 const troubles = 12
 
 // kinds is how many lots there are to draw a trouble from.
-const kinds = 25
+const kinds = 24
 
 // trouble has things go wrong for some minutes.
 func (w *world) trouble() {
@@ -53,6 +53,8 @@ func (w *world) trouble() {
 		case w.spared[i]:
 		case forgetful && w.rng.IntN(3) == 0:
 			w.swapDisk()
+		case open < 4 && rand.New(rand.NewPCG(^w.seed, uint64(i))).IntN(kinds) == 0: // its own source leaves the other draws unchanged
+			w.duplicate(w.some(), begin)
 		case open < 4:
 			w.happen(begin)
 		}
@@ -189,8 +191,6 @@ func (w *world) happen(begin func(end func())) {
 		}
 		cs.rename(true)
 		begin(func() { cs.rename(false) })
-	case 24:
-		w.duplicate(cs, begin)
 	}
 }
 
