@@ -59,7 +59,7 @@ func TestRolesAreProven(t *testing.T) {
 		if ok := c.certificate == c.says && c.seeks == RoleChunkserver; ok != (err == nil) {
 			t.Errorf("%+v: %v", c, err)
 		}
-		if c.seeks == RoleServer && (err == nil || !strings.Contains(err.Error(), "is no server")) {
+		if c.seeks == RoleServer && (err == nil || !strings.Contains(err.Error(), "lacks the role server")) {
 			t.Errorf("a chunkserver for a server: %v", err)
 		}
 	}

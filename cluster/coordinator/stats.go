@@ -70,7 +70,7 @@ func (c *Coordinator) Stats() (Stats, error) {
 	}
 	cs.mu.Unlock()
 	err = l.node.ReadLocal(func(state *fsm.State) error {
-		s.Promised = state.Promised()
+		s.Promised = state.Provisioned()
 		s.Late = len(state.Late(now(), l.chunkservers.clock()))
 		s.Flatten.Volumes, s.Purge.Volumes = state.Jobs()
 		s.Writers, s.Readers = state.Attached()

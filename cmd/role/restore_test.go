@@ -240,7 +240,7 @@ func TestForeignChunkserver(t *testing.T) {
 	r := start(nil, func(ctx context.Context) error { return errors.Join(s.Run(ctx), s.Close()) })
 	defer time.AfterFunc(time.Minute, func() { said.Close() }).Stop()
 	line, err := bufio.NewReader(said).ReadString('\n')
-	if err != nil || !strings.Contains(line, "its directory is of cluster") {
+	if err != nil || !strings.Contains(line, "the data directory belongs to cluster") {
 		t.Errorf("logged: %q, %v", line, err)
 	}
 	said.Close()

@@ -80,7 +80,7 @@ func TestRequestIsTraced(t *testing.T) {
 	}{
 		{`level=INFO msg="api: answered" server=s\d code=0 .*Name=s.* request=snapshot-1`, 1},
 		{`msg="the metadata leader asks" gateway=.* request=snapshot-1`, 1},
-		{`msg="summing up all copies" chunkserver=.* request=verify-1`, 3},
+		{`msg="computing replica digests" chunkserver=.* request=verify-1`, 3},
 	} {
 		if got := log.lines(hop.pattern); len(got) < hop.want {
 			t.Errorf("%d lines with %s, want %d:\n%s", len(got), hop.pattern, hop.want, strings.Join(log.lines("request="), "\n"))
