@@ -8,48 +8,48 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// Verb says what is to be done.
+// Verb is the kind of an [Action].
 type Verb string
 
-// All that is ever advised.
+// The verbs that findings use.
 const (
-	Start   Verb = "start"   // roles that do not run
-	Restart Verb = "restart" // roles that do
-	Stop    Verb = "stop"    // roles, for good
-	Remove  Verb = "remove"  // have the cluster forget a role that does not run
-	Drain   Verb = "drain"   // have others get the copies of a chunkserver
+	Start   Verb = "start"   // start stopped roles
+	Restart Verb = "restart" // restart running roles
+	Stop    Verb = "stop"    // stop roles permanently
+	Remove  Verb = "remove"  // remove a stopped role from the cluster
+	Drain   Verb = "drain"   // move a chunkserver's replicas to other chunkservers
 	Add     Verb = "add"     // start another chunkserver
-	Keep    Verb = "keep"    // have it keep them after all
-	Free    Verb = "free"    // room: delete what nobody needs
-	Wait    Verb = "wait"
-	Mend    Verb = "mend" // what only a person can, as Hint says
+	Keep    Verb = "keep"    // cancel a drain
+	Free    Verb = "free"    // delete unneeded snapshots and volumes
+	Wait    Verb = "wait"    // wait for the cluster to recover by itself
+	Mend    Verb = "mend"    // perform the manual step described by Hint
 )
 
-// Case is something that only whoever runs the cluster can know.
+// Case is a condition that only the operator can decide.
 type Case string
 
-// The cases in which some actions are advised.
+// The conditions on which an action can depend.
 const (
-	Lost     Case = "lost"     // the role, with its disk, will not come back
-	Replaced Case = "replaced" // its disk is no longer trusted
+	Lost     Case = "lost"     // the role and its disk are permanently lost
+	Replaced Case = "replaced" // the role's disk is no longer trusted
 )
 
-// Action is one thing to do. Those of a finding are to be done one after the other, but for
-// what is to be done in a Case only.
+// Action is one step of a finding's advice. The steps are performed in order. A step
+// with If set applies only in that case.
 type Action struct {
 	Do   Verb
 	Role string   `json:",omitempty"` // server, chunkserver or gateway
-	IDs  []string `json:",omitempty"` // of those that it is about, as the API names them
-	On   []string `json:",omitempty"` // machines on which it is to be done; none: it does not matter, or this one
+	IDs  []string `json:",omitempty"` // API IDs of the affected roles
+	On   []string `json:",omitempty"` // machines to run it on; empty means this or any machine
 	If   Case     `json:",omitempty"`
-	Or   bool     `json:",omitempty"` // instead of the action before it
+	Or   bool     `json:",omitempty"` // this is an alternative to the previous action
 	Hint string   `json:",omitempty"`
 
-	// GivesUp: data that only this role has is lost then.
+	// GivesUp is set if the action discards data that only this role holds.
 	GivesUp bool `json:",omitempty"`
 }
 
-// String says what is to be done, and what is to be typed for it.
+// String returns the action as an instruction or a shell command.
 func (a Action) String() string {
 	text := a.Hint
 	switch a.Do {
@@ -60,19 +60,20 @@ func (a Action) String() string {
 	case Stop:
 		text = "systemctl disable --now localsnap-" + a.Role
 	case Drain:
-		text = "localsnap chunkserver drain " + a.IDs[0]
+		text = fmt.Sprintf("localsnap chunkserver drain %s", a.IDs[0])
 	case Keep:
-		text = "localsnap chunkserver drain --cancel " + a.IDs[0]
+		text = fmt.Sprintf("localsnap chunkserver drain --cancel %s", a.IDs[0])
 	case Remove:
-		text = "localsnap chunkserver remove " + a.IDs[0]
-		if a.Role == "server" {
-			text = "localsnap cluster remove-dead " + a.IDs[0]
-		}
-		if a.GivesUp {
-			text += " --lost"
+		switch {
+		case a.Role == "server":
+			text = fmt.Sprintf("localsnap cluster remove-dead %s", a.IDs[0])
+		case a.GivesUp:
+			text = fmt.Sprintf("localsnap chunkserver remove %s --lost", a.IDs[0])
+		default:
+			text = fmt.Sprintf("localsnap chunkserver remove %s", a.IDs[0])
 		}
 	case Free:
-		text = "delete snapshots and volumes that nobody needs: localsnap snapshot list --all"
+		text = "delete unneeded snapshots and volumes: localsnap snapshot list --all"
 	}
 	if len(a.On) > 0 {
 		return "on " + strings.Join(a.On, ", ") + ": " + text
@@ -80,7 +81,7 @@ func (a Action) String() string {
 	return text
 }
 
-// inWords writes actions as one says them.
+// inWords joins actions into one line, with conditional actions in parentheses.
 func inWords(actions []Action) string {
 	var b strings.Builder
 	var in Case
@@ -90,7 +91,7 @@ func inWords(actions []Action) string {
 			if in != "" {
 				b.WriteString(")")
 			}
-			fmt.Fprintf(&b, "   (%s: ", map[Case]string{Lost: "if it is lost for good", Replaced: "to replace it"}[a.If])
+			fmt.Fprintf(&b, "   (%s: ", map[Case]string{Lost: "if it is permanently lost", Replaced: "to replace it"}[a.If])
 		case a.Or:
 			b.WriteString("; or ")
 		case i > 0:
@@ -105,30 +106,30 @@ func inWords(actions []Action) string {
 	return b.String()
 }
 
-// free makes room.
+// free returns the action that frees space.
 func free() Action { return Action{Do: Free} }
 
-// hand is what only a person can do.
+// hand returns a manual action.
 func hand(hint string, on ...string) Action { return Action{Do: Mend, Hint: hint, On: on} }
 
 func wait(hint string) Action { return Action{Do: Wait, Hint: hint} }
 
-// add has another chunkserver started.
+// add returns an action that starts another chunkserver.
 func add(hint string) Action { return Action{Do: Add, Role: "chunkserver", Hint: hint} }
 
-// in says in which case something is to be done.
+// in makes a conditional on c.
 func (a Action) in(c Case) Action {
 	a.If = c
 	return a
 }
 
-// or says that something can be done instead of what was said before.
+// or marks a as an alternative to the previous action.
 func (a Action) or() Action {
 	a.Or = true
 	return a
 }
 
-// to is something that is to be done to chunkservers, where they are.
+// to returns an action on chunkservers. Actions other than API calls name their machines.
 func to(do Verb, chunkservers ...client.Chunkserver) Action {
 	a := Action{Do: do, Role: "chunkserver"}
 	for _, c := range chunkservers {
@@ -140,14 +141,14 @@ func to(do Verb, chunkservers ...client.Chunkserver) Action {
 	return a
 }
 
-// handAt is what only a person can do, where a chunkserver runs.
+// handAt returns a manual action on the machine of c.
 func handAt(c client.Chunkserver, hint string) Action {
 	a := to(Mend, c)
 	a.Hint = hint
 	return a
 }
 
-// toServer likewise.
+// toServer returns an action on a metadata server.
 func toServer(do Verb, s client.Server) Action {
 	a := Action{Do: do, Role: "server", IDs: []string{s.ID}}
 	if do != Remove {
@@ -156,7 +157,7 @@ func toServer(do Verb, s client.Server) Action {
 	return a
 }
 
-// machine is the host of an address.
+// machine returns the host part of address.
 func machine(address string) string {
 	if host, _, err := net.SplitHostPort(address); err == nil {
 		return host

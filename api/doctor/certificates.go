@@ -9,24 +9,24 @@ import (
 	"time"
 )
 
-// renewBefore is how long before its end a certificate is to be replaced.
+// renewBefore is how long before expiry a certificate is reported.
 const renewBefore = 30 * 24 * time.Hour
 
-// ended reports whether a role shows a certificate that has ended.
+// ended reports whether the role at address presents an expired certificate.
 func (e *Evidence) ended(address string) bool {
 	end, shown := e.Ends[address]
 	return shown && end.Before(e.Now)
 }
 
 func checkCertificates(e *Evidence, found *findings) {
-	whose := make(map[string][]string) // by what is to be said of them
+	holders := make(map[string][]string) // roles, by expiry text
 	add := func(who string, end time.Time) {
-		says := "ends on " + end.Format(time.DateOnly)
+		expiry := "expires on " + end.Format(time.DateOnly)
 		if end.Before(e.Now) {
-			says = "has ended on " + end.Format(time.DateOnly)
+			expiry = "expired on " + end.Format(time.DateOnly)
 		}
-		if end.Sub(e.Now) < renewBefore && !slices.Contains(whose[says], who) {
-			whose[says] = append(whose[says], who)
+		if end.Sub(e.Now) < renewBefore && !slices.Contains(holders[expiry], who) {
+			holders[expiry] = append(holders[expiry], who)
 		}
 	}
 	check := func(who string, f *Figures) {
@@ -34,9 +34,9 @@ func checkCertificates(e *Evidence, found *findings) {
 			add(who, f.CertificateEnd)
 		}
 		for _, trouble := range f.Troubles {
-			found.add(Problem, fmt.Sprintf("%s has trouble with its certificates: %s", who, trouble),
-				"Somebody may be let in who should not be, or be refused.",
-				hand("put the file right in the directory that its --tls names, which counts without a restart"))
+			found.add(Problem, fmt.Sprintf("%s has a certificate error: %s", who, trouble),
+				"It may accept peers that it should reject, or reject valid ones.",
+				hand("fix the file in its --tls directory; no restart is needed"))
 		}
 	}
 	for i := range e.Asked {
@@ -54,12 +54,12 @@ func checkCertificates(e *Evidence, found *findings) {
 	for _, address := range slices.Sorted(maps.Keys(e.Ends)) {
 		add(cmp.Or(names[address], "server "+address), e.Ends[address])
 	}
-	for _, says := range slices.Sorted(maps.Keys(whose)) {
-		severity, why := Warning, "From then on nobody talks to it any more."
-		if strings.HasPrefix(says, "has") {
-			severity, why = Problem, "So nobody talks to it, though it may well run."
+	for _, expiry := range slices.Sorted(maps.Keys(holders)) {
+		severity, why := Warning, "After that date, peers and clients reject its connections."
+		if strings.HasPrefix(expiry, "expired") {
+			severity, why = Problem, "Peers and clients reject its connections, even if it is running."
 		}
-		found.add(severity, fmt.Sprintf("the certificate of %s %s", strings.Join(whose[says], ", "), says), why,
-			hand("make another and copy it there, which counts without a restart: localsnap cert node --help"))
+		found.add(severity, fmt.Sprintf("the certificate of %s %s", strings.Join(holders[expiry], ", "), expiry), why,
+			hand("issue a new certificate and copy it there; no restart is needed: localsnap cert node --help"))
 	}
 }

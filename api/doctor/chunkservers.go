@@ -9,16 +9,16 @@ import (
 )
 
 const (
-	// copies is how many chunkservers keep each copyset.
-	copies = 3
+	// replicas is the number of replicas of each copyset.
+	replicas = 3
 
-	// maxSilence is how long a chunkserver that is connected may say nothing.
+	// maxSilence is the longest normal gap between a connected chunkserver's heartbeats.
 	maxSilence = 2 * time.Second
 )
 
 func name(c client.Chunkserver) string { return fmt.Sprintf("chunkserver %d (%s)", c.ID, c.Address) }
 
-// takers counts the chunkservers that can have copies, but for one.
+// takers counts the chunkservers, other than but, that can accept replicas.
 func (e *Evidence) takers(but client.Chunkserver) (n int) {
 	for _, c := range e.Fleet.Chunkservers {
 		if c.ID != but.ID && (c.Connected || c.Unheard) && !c.Draining && !c.Full {
@@ -28,52 +28,52 @@ func (e *Evidence) takers(but client.Chunkserver) (n int) {
 	return n
 }
 
-// replace has others get the copies of a chunkserver whose disk is not to be trusted: one after
-// the other, as those who get them must not have to leave, too.
+// replace returns the actions that replace a chunkserver with a suspect disk. Chunkservers
+// are replaced one at a time, so that replicas do not move to one that is also leaving.
 func (e *Evidence) replace(c client.Chunkserver) (do []Action) {
 	if c.Draining {
-		return nil // it is being replaced, and removed when it has no copies any more
+		return nil // already being replaced; its removal is advised once it is empty
 	}
 	for _, o := range e.Fleet.Chunkservers {
 		if o.Draining && o.Copysets > 0 || o.Forgetful && o.ID < c.ID {
 			return []Action{wait(fmt.Sprintf("first replace chunkserver %d", o.ID)).in(Replaced)}
 		}
 	}
-	if e.takers(c) < copies {
+	if e.takers(c) < replicas {
 		do = append(do, add("start another chunkserver").in(Replaced))
 	}
 	return append(do, to(Drain, c).in(Replaced))
 }
 
-// disk has somebody look at the disk of a chunkserver.
+// disk returns the action of checking c's disk, after the steps in more.
 func disk(c client.Chunkserver, more string) Action { return handAt(c, more+"smartctl -a on its disk") }
 
 func checkChunkservers(e *Evidence, found *findings) {
-	if n := len(e.Fleet.Chunkservers); e.Refusal == nil && n < copies {
-		found.add(Problem, fmt.Sprintf("%d chunkservers have ever been seen", n),
-			"All data is kept in three copies, so nothing can be written before there are three.", add("start more: localsnap chunkserver serve --help"))
+	if n := len(e.Fleet.Chunkservers); e.Refusal == nil && n < replicas {
+		found.add(Problem, fmt.Sprintf("only %d chunkservers have registered", n),
+			"All data has three replicas, so writes need at least three chunkservers.", add("start more: localsnap chunkserver serve --help"))
 	}
 	for _, s := range e.Fleet.Strangers {
 		if s.Cluster != "" {
-			found.add(Problem, fmt.Sprintf("a chunkserver (%s) is not taken in: its directory is of cluster %s", s.Address, s.Cluster),
-				"Nothing of that is used here, and nothing in it is touched.",
-				hand("give it its own directory, or an empty one; or if it is to be of that cluster, the --servers of that", machine(s.Address)))
+			found.add(Problem, fmt.Sprintf("a chunkserver (%s) was rejected: its directory belongs to cluster %s", s.Address, s.Cluster),
+				"Its data is neither used nor modified.",
+				hand("restart it with its own directory or an empty one, or with the --servers of that cluster", machine(s.Address)))
 			continue
 		}
-		found.add(Problem, fmt.Sprintf("a chunkserver (%s) is not taken in: its copies of %d copysets are from before the cluster was restored", s.Address, s.Copies),
-			"They may have writes that are lost elsewhere, so nothing in its directory is touched.",
-			hand("decide what becomes of them: docs/disaster-recovery.md, \"A chunkserver comes back too late\"", machine(s.Address)))
+		found.add(Problem, fmt.Sprintf("a chunkserver (%s) was rejected: its replicas of %d copysets predate the cluster restore", s.Address, s.Copies),
+			"They may hold writes that the other replicas have lost, so its directory is not modified.",
+			hand("decide whether to keep them: docs/disaster-recovery.md, \"A chunkserver comes back too late\"", machine(s.Address)))
 	}
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Connected {
 			checkConnected(e, c, found)
-		} else if !e.ended(c.Address) { // else that is why, and said
+		} else if !e.ended(c.Address) { // checkCertificates reports an expired certificate
 			checkAway(e, c, found)
 		}
 	}
 }
 
-// start has chunkservers come back that are away.
+// start returns the actions that bring disconnected chunkservers back.
 func (e *Evidence) start(away ...client.Chunkserver) (do []Action) {
 	runs := make(map[string]bool) // by address
 	for _, s := range e.Fleet.Strangers {
@@ -86,9 +86,9 @@ func (e *Evidence) start(away ...client.Chunkserver) (do []Action) {
 	for _, c := range away {
 		switch {
 		case runs[c.Address]:
-			do = append(do, handAt(c, "give it its own directory back: it runs with another one"))
+			do = append(do, handAt(c, "restart it with its original directory: it is running with a different one"))
 		case e.ended(c.Address):
-			do = append(do, handAt(c, "give it another certificate: localsnap cert node --help"))
+			do = append(do, handAt(c, "renew its certificate: localsnap cert node --help"))
 		default:
 			stopped = append(stopped, c)
 		}
@@ -102,30 +102,30 @@ func (e *Evidence) start(away ...client.Chunkserver) (do []Action) {
 func checkAway(e *Evidence, c client.Chunkserver, found *findings) {
 	switch {
 	case c.Unheard:
-		found.add(Note, "the leader has been elected just now, and has yet to hear of "+name(c), "It is not known to be away.", wait("ask again in a few seconds"))
+		found.add(Note, "the leader was just elected and has no heartbeat yet from "+name(c), "It is not known to be down.", wait("check again in a few seconds"))
 	case c.Awaited:
 		remove := to(Remove, c).in(Lost)
 		remove.GivesUp = true
-		found.add(Problem, name(c)+" is away, and I/O waits for it",
-			"The cluster was restored. This chunkserver may have the latest copies, with writes that were answered: they are lost if it is given up.", append(e.start(c), remove)...)
+		found.add(Problem, name(c)+" is down, and I/O is waiting for it",
+			"The cluster was restored, and this chunkserver may hold the latest replicas. Removing it can lose acknowledged writes.", append(e.start(c), remove)...)
 	case c.Copysets > 0:
-		lost := wait("others get its copies by themselves")
+		lost := wait("its replicas are rebuilt automatically")
 		if c.ReplacedIn > 0 {
 			lost.Hint += fmt.Sprintf(", in %v", (time.Duration(c.ReplacedIn) * time.Microsecond).Round(time.Second))
 		}
-		if e.takers(c) < copies {
-			lost = add("start another chunkserver, which gets its copies")
+		if e.takers(c) < replicas {
+			lost = add("start another chunkserver to take over its replicas")
 		}
-		found.add(Problem, name(c)+" is away", fmt.Sprintf("%d copysets lack a copy: I/O waits where less than two others are there.", c.Copysets), append(e.start(c), lost.in(Lost))...)
-	case e.takers(c) < copies:
-		found.add(Problem, name(c)+" is away, and there are no three others that can have copies", "What others lack can't be kept in three copies.",
+		found.add(Problem, name(c)+" is down", fmt.Sprintf("%d copysets are degraded. I/O blocks on any copyset with fewer than two available replicas.", c.Copysets), append(e.start(c), lost.in(Lost))...)
+	case e.takers(c) < replicas:
+		found.add(Problem, name(c)+" is down, and fewer than three others can accept replicas", "Degraded copysets cannot return to three replicas.",
 			append(e.start(c), add("start another chunkserver").in(Lost))...)
 	default:
-		found.add(Note, name(c)+" is away, and keeps no copies", "It is not missed.", to(Remove, c))
+		found.add(Note, name(c)+" is down and holds no replicas", "The cluster does not need it.", to(Remove, c))
 	}
 }
 
-// Silent reports whether a chunkserver is connected, but has said nothing for too long.
+// Silent reports whether c is connected but its heartbeats are overdue.
 func Silent(c client.Chunkserver) bool {
 	return c.Connected && time.Duration(c.Silent)*time.Microsecond > maxSilence
 }
@@ -133,24 +133,24 @@ func Silent(c client.Chunkserver) bool {
 func checkConnected(e *Evidence, c client.Chunkserver, found *findings) {
 	switch {
 	case Silent(c):
-		found.add(Problem, fmt.Sprintf("%s has said nothing for %.1f s", name(c), float64(c.Silent)/1e6), "What it keeps has to wait, or go on without it.",
-			handAt(c, "look at its disk, its network and its load: journalctl -u localsnap-chunkserver"))
-	case c.Draining && c.Copysets == 0 && !c.Awaited && e.takers(c) >= copies:
-		found.add(Note, name(c)+" has given all its copies to others", "It can go.", to(Stop, c), to(Remove, c))
+		found.add(Problem, fmt.Sprintf("%s has sent no heartbeat for %.1f s", name(c), float64(c.Silent)/1e6), "I/O on its copysets stalls or fails over to the other replicas.",
+			handAt(c, "check its disk, network and load: journalctl -u localsnap-chunkserver"))
+	case c.Draining && c.Copysets == 0 && !c.Awaited && e.takers(c) >= replicas:
+		found.add(Note, name(c)+" is drained", "It can be removed.", to(Stop, c), to(Remove, c))
 	case c.Slow && e.leftOut(c):
-		found.add(Warning, name(c)+" can't keep up with the others", "Copysets go on without its copy, and it is left alone for longer each time.",
+		found.add(Warning, name(c)+" cannot keep up with the other chunkservers", "Its copysets run degraded, and the delay before each resync grows.",
 			append([]Action{disk(c, "iostat -x 1; ")}, e.replace(c)...)...)
 	case c.Slow:
-		found.add(Note, name(c)+" keeps up again, after it has failed to again and again", "Copysets have no primary there before it has done so for an hour.",
+		found.add(Note, name(c)+" is keeping up again after repeatedly falling behind", "It is not chosen as a primary until it has kept up for an hour.",
 			append([]Action{disk(c, "iostat -x 1; ")}, e.replace(c)...)...)
-	case c.Awaited: // it may have copies that nobody else has
-	case c.Draining && e.takers(c) < copies:
-		found.add(Warning, name(c)+" is to leave, and there are no three others that can have copies", "So it keeps those that it has.",
-			add("start another chunkserver, which gets them"), to(Keep, c).or())
+	case c.Awaited: // it may hold the only current replicas
+	case c.Draining && e.takers(c) < replicas:
+		found.add(Warning, name(c)+" is draining, but fewer than three others can accept replicas", "The drain cannot finish.",
+			add("start another chunkserver to take over its replicas"), to(Keep, c).or())
 	}
 }
 
-// leftOut reports whether a copyset goes on without the copy that a chunkserver has.
+// leftOut reports whether any copyset has marked c's replica out.
 func (e *Evidence) leftOut(c client.Chunkserver) bool {
 	return slices.ContainsFunc(e.Pool.Copysets, func(set client.Copyset) bool {
 		return slices.Contains(set.Members, client.CopysetMember{Chunkserver: c.ID, State: client.MemberOut})
@@ -160,35 +160,36 @@ func (e *Evidence) leftOut(c client.Chunkserver) bool {
 func checkDamage(e *Evidence, found *findings) {
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Forgetful {
-			found.add(Problem, name(c)+" has lacked writes that it had acknowledged",
-				"Its disk does not keep what it has synced, or its directory is an old copy. The next loss of power may show the same of another one.",
-				append([]Action{disk(c, "look whether its cache outlasts a loss of power; ")}, e.replace(c)...)...)
+			found.add(Problem, name(c)+" has lost acknowledged writes",
+				"Its disk does not honor fsync, or its directory was restored from an old copy. A power failure may expose the same fault on other chunkservers.",
+				append([]Action{disk(c, "check that its write cache survives power loss; ")}, e.replace(c)...)...)
 		}
-		left, searched := c.Unmended, ""
+		left, scrub := c.Unmended, ""
 		damaged := c.Damaged > 0
-		if s := c.Search; s != nil { // else an older version tells only what it has met since it began
+		if s := c.Search; s != nil { // older versions report only counters since their start
 			left, damaged = s.Left, s.Suspect
-			searched = fmt.Sprintf("; its disk is searched for more (%.0f %%)", 100*s.Done)
+			scrub = fmt.Sprintf("; a scrub is %.0f%% complete", 100*s.Done)
 		}
 		switch {
 		case left > 0 && c.Search == nil:
-			found.add(Problem, fmt.Sprintf("%s could not put damaged blocks right (%d attempts)", name(c), left),
-				"No other copy had them at that time. Reading them fails; wrong data is never returned.", e.mend(c)...)
+			found.add(Problem, fmt.Sprintf("%s could not repair corrupt blocks (%d attempts)", name(c), left),
+				"No other replica had them at the time. Reads of these blocks fail; corrupt data is never returned.", e.repair(c)...)
 		case left > 0:
-			found.add(Problem, fmt.Sprintf("%s has %d damaged blocks that are not put right%s", name(c), left, searched),
-				"No other copy had them when it was tried, which it is again. Reading them fails; wrong data is never returned.", e.mend(c)...)
+			found.add(Problem, fmt.Sprintf("%s has %d unrepaired corrupt blocks%s", name(c), left, scrub),
+				"No other replica had them at the last attempt; the repair is retried. Reads of these blocks fail; corrupt data is never returned.", e.repair(c)...)
 		case damaged && c.Search == nil:
-			found.add(Warning, fmt.Sprintf("%s has found %d damaged blocks, and put them right", name(c), c.Damaged),
-				"A disk that loses data once does so again.", append([]Action{disk(c, "")}, e.replace(c)...)...)
+			found.add(Warning, fmt.Sprintf("%s found and repaired %d corrupt blocks", name(c), c.Damaged),
+				"A disk that has corrupted data is likely to do so again.", append([]Action{disk(c, "")}, e.replace(c)...)...)
 		case damaged:
-			found.add(Warning, fmt.Sprintf("%s had damaged blocks, which are put right%s", name(c), searched),
-				"A disk that loses data once does so again.", append([]Action{disk(c, "")}, e.replace(c)...)...)
+			found.add(Warning, fmt.Sprintf("%s found and repaired corrupt blocks%s", name(c), scrub),
+				"A disk that has corrupted data is likely to do so again.", append([]Action{disk(c, "")}, e.replace(c)...)...)
 		}
 	}
 }
 
-// mend looks for good copies of damaged blocks: those that are away may have them.
-func (e *Evidence) mend(c client.Chunkserver) (do []Action) {
+// repair returns the actions for unrepaired blocks. Chunkservers that are down may hold
+// intact replicas, so it starts them first.
+func (e *Evidence) repair(c client.Chunkserver) (do []Action) {
 	do = e.start(e.away(func(client.Chunkserver) bool { return true })...)
-	return append(do, disk(c, "journalctl -u localsnap-chunkserver | grep mended; "))
+	return append(do, disk(c, "journalctl -u localsnap-chunkserver -g 'corrupt|damage'; "))
 }

@@ -7,19 +7,17 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// away are the chunkservers that don't run, as far as is known, and for which something
-// else holds.
+// away returns the chunkservers that are known to be down and satisfy which.
 func (e *Evidence) away(which func(client.Chunkserver) bool) []client.Chunkserver {
 	return slices.DeleteFunc(slices.Clone(e.Fleet.Chunkservers), func(c client.Chunkserver) bool {
 		return c.Connected || c.Unheard || !which(c)
 	})
 }
 
-// A group is the copysets of which the same is to be said, and what is to be said of the
-// chunkservers that are members.
+// A group counts copysets in the same condition and records the state of their members.
 type group struct {
 	copysets int
-	members  map[uint64]client.MemberState // a worse one counts
+	members  map[uint64]client.MemberState // worst state, by chunkserver
 }
 
 func (g *group) add(set client.Copyset) {
@@ -32,7 +30,7 @@ func (g *group) add(set client.Copyset) {
 	}
 }
 
-// unknown gives up everybody whom copysets wait for and the cluster does not know, or no longer.
+// unknown stops copysets from waiting for chunkservers that are not in the metadata.
 var unknown = Action{Do: Remove, Role: "chunkserver", IDs: []string{"0"}, If: Lost, GivesUp: true}
 
 func checkCopysets(e *Evidence, found *findings) {
@@ -54,36 +52,36 @@ func checkCopysets(e *Evidence, found *findings) {
 			seeking.add(set)
 		case inSync < 2:
 			waiting.add(set)
-		case inSync < copies && there[client.MemberSyncing] > 0:
+		case inSync < replicas && there[client.MemberSyncing] > 0:
 			syncing.add(set)
-		case inSync < copies:
+		case inSync < replicas:
 			lacking.add(set)
 		}
 	}
 	of := func(g group, what string) string {
 		return fmt.Sprintf("%d of %d copysets %s", g.copysets, len(e.Pool.Copysets), what)
 	}
-	if awaited := e.away(func(c client.Chunkserver) bool { return c.Awaited }); seeking.copysets > 0 && len(awaited) == 0 { // else it is said already
-		found.add(Problem, of(seeking, "look for their copies"),
-			"The cluster was restored, and chunkservers are missing that it does not know. They may have the latest copies, with writes that were answered: these are lost if they are given up.",
-			hand("start those that joined after the backup, too; what is missing tells: journalctl -u localsnap-server | grep 'copysets wait'"), unknown)
+	if awaited := e.away(func(c client.Chunkserver) bool { return c.Awaited }); seeking.copysets > 0 && len(awaited) == 0 { // checkAway reports awaited chunkservers
+		found.add(Problem, of(seeking, "have not located their replicas"),
+			"The cluster was restored, and chunkservers unknown to it are missing. They may hold the latest replicas, so continuing without them can lose acknowledged writes.",
+			hand("start the chunkservers that joined after the backup; to see what is missing: journalctl -u localsnap-server -g 'copysets.*wait'"), unknown)
 	}
 	if do, _ := e.complete(waiting); waiting.copysets > 0 {
-		found.add(Problem, of(waiting, "have one copy left in sync, or none"), "Writes to them wait, as one copy is too few to promise anything.",
-			append(do, hand("see who has which copies: localsnap copyset list"))...)
+		found.add(Problem, of(waiting, "have fewer than two replicas in sync"), "Writes to them block, because a write needs two durable replicas.",
+			append(do, hand("check the replica states: localsnap copyset list"))...)
 	}
-	if do, unclear := e.complete(lacking); lacking.copysets > 0 && unclear { // else it is said of the chunkserver
-		found.add(Problem, of(lacking, "lack a copy, and nobody is making it"), "Where one more fails, I/O waits.",
-			append(do, hand("see who has which copies: localsnap copyset list"))...)
+	if do, unclear := e.complete(lacking); lacking.copysets > 0 && unclear { // a known cause has its own finding
+		found.add(Problem, of(lacking, "are degraded, and no resync is running"), "If another replica fails, I/O blocks.",
+			append(do, hand("check the replica states: localsnap copyset list"))...)
 	}
 	if syncing.copysets > 0 {
-		found.add(Warning, of(syncing, "are being brought up to date"), "Until then they survive one failure less.", wait("wait, and restart nothing meanwhile: localsnap top"))
+		found.add(Warning, of(syncing, "are resyncing"), "They tolerate one failure fewer until the resync finishes.", wait("wait, and do not restart chunkservers meanwhile: localsnap top"))
 	}
 }
 
-// complete is what helps copysets that lack copies: members that are away, or without room,
-// come back, or what is wrong with others is found. That is all there is to do if it is unclear why
-// they lack them.
+// complete returns the actions that restore g's missing replicas: start stopped members,
+// free space, or wait for a resync. If none applies, the cause is unclear and the only
+// action is to investigate.
 func (e *Evidence) complete(g group) (do []Action, unclear bool) {
 	do = e.start(e.away(func(c client.Chunkserver) bool { return g.members[c.ID] != 0 })...)
 	var out []client.Chunkserver
@@ -101,12 +99,12 @@ func (e *Evidence) complete(g group) (do []Action, unclear bool) {
 		do = append(do, free())
 	}
 	if syncing {
-		do = append(do, wait("wait until others are up to date: localsnap top"))
+		do = append(do, wait("wait for the resync to finish: localsnap top"))
 	}
 	if len(do) > 0 {
 		return do, false
 	}
 	look := to(Mend, out...)
-	look.Hint = "look at disk and network, and why it is left out: journalctl -u localsnap-chunkserver"
+	look.Hint = "check its disk and network, and why its replica is out: journalctl -u localsnap-chunkserver"
 	return []Action{look}, true
 }

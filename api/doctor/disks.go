@@ -10,8 +10,8 @@ func checkDisks(e *Evidence, found *findings) {
 		}
 	}
 	if n > 0 {
-		found.add(Problem, fmt.Sprintf("reads and writes of %d disks wait since the metadata were restored", n),
-			"Others may have taken their places since what was restored, and nobody but you can know.",
-			hand("say of each disk that still runs that it is the right one, and delete the others: localsnap reservation list; localsnap reservation take-over disk:UUID"))
+		found.add(Problem, fmt.Sprintf("I/O on %d disks is blocked since the metadata was restored", n),
+			"Other disks may have replaced them after the restored metadata was saved. The cluster cannot detect this; only you can confirm it.",
+			hand("confirm each disk that is still in use, and delete the other reservations: localsnap reservation list; localsnap reservation take-over disk:UUID"))
 	}
 }

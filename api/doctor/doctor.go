@@ -1,9 +1,8 @@
-// Package doctor judges how a cluster is: what is wrong, why that matters, and what to do.
+// Package doctor diagnoses a cluster. Each [Finding] states a fault, its impact and the fix.
 //
-// It asks nobody. Whoever has collected the [Evidence] is told what follows from it, so that
-// people read the same at the command line and elsewhere, and a simulator can try whether it
-// is true. The advice of each [Finding] is made of actions that programs can carry out, too:
-// its words are theirs.
+// The package does no I/O. The caller collects the [Evidence], so the command line and
+// the web UI report the same findings, and a simulator can test them. The advice text is
+// generated from machine-readable actions, which the simulator executes.
 package doctor
 
 import (
@@ -13,73 +12,73 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// Evidence is what is known of a cluster. What is not to be had is evidence, too.
+// Evidence is the observed state of a cluster, including the queries that failed.
 type Evidence struct {
 	Now time.Time
 
-	// What the leader has answered, or else why not.
+	// The leader's replies. Refusal is the error if it could not be queried.
 	Refusal error
 	Servers client.ServersReply
 	Fleet   client.ChunkserversReply
 	Pool    client.CopysetsReply
 	Open    client.AttachmentsReply
 	Trash   int                   // volumes in the recycle bin
-	Late    client.SchedulesReply // some of those that lack a snapshot
+	Late    client.SchedulesReply // first page of the overdue schedules
 
-	Asked []Asked              // metadata servers, each of which was asked itself
-	Ends  map[string]time.Time // of the certificates that roles show, by address
-	Roles []Role               // whose directories are on this machine
+	Asked []Asked              // metadata servers, queried directly
+	Ends  map[string]time.Time // certificate expiry times, by address
+	Roles []Role               // roles with a data directory on this machine
 }
 
-// Asked is a metadata server that was asked how it is.
+// Asked is the result of querying one metadata server directly.
 type Asked struct {
 	Address string
-	Err     error         // why it has not told
-	Refused bool          // it answers, but not to this caller
-	Ahead   time.Duration // how far its clock is ahead of this machine's, at least
+	Err     error         // set if the query failed
+	Refused bool          // the server responded but denied access
+	Ahead   time.Duration // lower bound of its clock's offset from the local clock
 	Figures
 }
 
-// Role is a role whose directory is on this machine.
+// Role is the state of a role whose data directory is on this machine.
 type Role struct {
 	Role       string // server, chunkserver or gateway
 	Dir        string
-	Dev        string // directory of the localsnap dev that it is part of; empty if it runs alone
-	Err        error  // why it has not told: fs.ErrPermission if it may not be asked
-	Filesystem int64  // its magic number
+	Dev        string // directory of the enclosing dev cluster, if any
+	Err        error  // set if the query failed; fs.ErrPermission if access was denied
+	Filesystem int64  // statfs magic number
 	Free, Size uint64 // bytes
 	Figures
 }
 
-// Figures are what a role tells of itself. The zero value of each: it tells nothing of that.
+// Figures holds values from a role's metrics. A zero field was not reported.
 type Figures struct {
 	CertificateEnd time.Time
-	Troubles       []string      // with certificates
-	MaxFiles       uint64        // that it may open
-	Sync           time.Duration // that its disk takes to sync the journal, on average
-	Clients        uint64        // that a gateway has
-	MaxClients     uint64        // that a gateway can have
+	Troubles       []string      // errors from loading certificate files
+	MaxFiles       uint64        // limit on open file descriptors
+	Sync           time.Duration // mean latency of a journal fsync
+	Clients        uint64        // a gateway's client connections
+	MaxClients     uint64        // a gateway's connection limit
 }
 
-// Severity says how soon something is to be done.
+// Severity is the urgency of a finding.
 type Severity string
 
-// From the worst to the best.
+// Severities, most urgent first.
 const (
 	Problem Severity = "problem" // something does not work, or will not survive the next failure
-	Warning Severity = "warning" // it will become a problem
-	Note    Severity = "note"    // nothing is wrong
+	Warning Severity = "warning" // something will become a problem
+	Note    Severity = "note"    // informational
 )
 
-// Finding is something that whoever runs the cluster should know.
+// Finding is one diagnosis. What states the fault and Why its impact.
 type Finding struct {
 	Severity  Severity
 	What, Why string
-	Do        string // Actions, in words
+	Do        string // Actions as text
 	Actions   []Action
 }
 
-// Judge tells what is found: problems first.
+// Judge returns the findings for e, most severe first.
 func Judge(e *Evidence) []Finding {
 	found := findings{}
 	for _, check := range []func(*Evidence, *findings){
@@ -95,7 +94,7 @@ func Judge(e *Evidence) []Finding {
 	return found
 }
 
-// findings are those so far.
+// findings accumulates the results of the checks.
 type findings []Finding
 
 func (f *findings) add(severity Severity, what, why string, do ...Action) {

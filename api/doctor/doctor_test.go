@@ -15,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// healthy is a cluster with which nothing is wrong, seen from one of its machines.
+// healthy returns the evidence of a healthy cluster, collected on one of its machines.
 func healthy() *Evidence {
 	e := &Evidence{Now: time.Now(), Asked: []Asked{{Address: "s1", Ahead: 20 * time.Millisecond}, {Address: "s2"}}}
 	e.Servers.MayFail = 1
@@ -59,154 +59,154 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		want  []string // "severity: what", in order
 	}{
 		{"a server is down", func(e *Evidence) { e.Servers.Servers[1], e.Servers.MayFail = client.Server{ID: "s2", Address: "m2"}, 0 },
-			[]string{"problem: server s2 (m2) does not answer the leader"}},
-		{"a server has given up", func(e *Evidence) {
+			[]string{"problem: server s2 (m2) is unreachable from the leader"}},
+		{"a server has exited", func(e *Evidence) {
 			e.Servers.Servers[1] = client.Server{ID: "s2", Address: "m2", Fault: "no space left"}
 		},
-			[]string{"problem: server s2 (m2) has given up"}},
+			[]string{"problem: server s2 (m2) has exited with an error"}},
 		{"servers differ", func(e *Evidence) { e.Servers.Servers[1].Fault = "it has another state than server s1" },
 			[]string{"problem: server s2 (m2): it has another state than server s1"}},
 		{"no leader", func(e *Evidence) {
 			*e = Evidence{Refusal: down, Asked: []Asked{{Address: "m1"}, {Address: "m2", Err: down}}}
-		}, []string{"problem: server m2 does not answer: connection refused", "problem: no server leads"}},
+		}, []string{"problem: server m2 is unreachable: connection refused", "problem: the cluster has no leader"}},
 		{"localsnap dev does not run", func(e *Evidence) {
 			*e = Evidence{Refusal: down, Asked: []Asked{{Address: "127.0.0.1:5555", Err: down}}}
 			for _, role := range []string{"chunkserver", "gateway", "server"} {
 				e.Roles = append(e.Roles, Role{Role: role, Dir: "data/" + role, Dev: "data", Err: down})
 			}
-		}, []string{"problem: localsnap dev does not run, whose data is in data"}},
+		}, []string{"problem: the dev cluster in data is not running"}},
 		{"no right to ask", func(e *Evidence) {
 			*e = Evidence{Refusal: &client.Error{Code: client.InvalidUser, Message: "Invalid user."}}
-		}, []string{"problem: the cluster does not tell you how it is: Invalid user. (-7)"}},
+		}, []string{"problem: the cluster denied the status request: Invalid user. (-7)"}},
 		{"no certificate", func(e *Evidence) {
 			*e = Evidence{Refusal: errors.New("HTTP status 400"), Asked: []Asked{{Address: "m1", Refused: true}}}
-		}, []string{"problem: the cluster does not tell you how it is: HTTP status 400"}},
+		}, []string{"problem: the cluster denied the status request: HTTP status 400"}},
 		{"disks wait after a restore", func(e *Evidence) {
 			e.Open.Reservations = []client.Reservation{{UUID: "1", Doubtful: true}, {UUID: "2", Doubtful: true}, {UUID: "3"}}
-		}, []string{"problem: reads and writes of 2 disks wait since the metadata were restored"}},
+		}, []string{"problem: I/O on 2 disks is blocked since the metadata was restored"}},
 		{"snapshots are late", func(e *Evidence) {
 			e.Late = client.SchedulesReply{TotalCount: 3, Schedules: []client.Schedule{{File: "/a"}, {File: "/b", Trouble: "its content is not whole"}}}
-		}, []string{"warning: scheduled snapshots that were not taken: 3, of /a, /b (its content is not whole), ..."}},
+		}, []string{"warning: 3 scheduled snapshots are overdue: /a, /b (its content is not whole), ..."}},
 		{"a follower lags", func(e *Evidence) {
 			e.Servers.Servers[2].Healthy, e.Servers.Servers[2].Silent, e.Servers.Servers[2].Behind = false, 7e6, 10
 		},
-			[]string{"warning: server s3 (m3) is 10 entries behind, and heard of the leader 7.0 s ago"}},
+			[]string{"warning: server s3 (m3) is 10 entries behind, and last heard from the leader 7.0 s ago"}},
 		{"a clock is wrong", func(e *Evidence) { e.Asked[1].Ahead = -90 * time.Second },
 			[]string{"warning: the clock of server s2 differs from that of this machine by 1m30s"}},
 		{"half an upgrade", func(e *Evidence) {
 			e.Servers.Servers[0].Version, e.Servers.Servers[1].Version, e.Fleet.Chunkservers[2].Version = "1.10", "1.10", "1.10"
 			e.Open.Gateways = append(e.Open.Gateways, client.Gateway{ID: "c9f0f895-fb98-4b91"})
-		}, []string{"warning: an older version than 1.10 still runs: gateway c9f0f895 (too old to tell), server s3, chunkserver 1, chunkserver 2, gateway 8f14e45f on m1 (1.0)"}},
+		}, []string{"warning: versions older than 1.10 are still running: gateway c9f0f895 (unknown version), server s3, chunkserver 1, chunkserver 2, gateway 8f14e45f on m1 (1.0)"}},
 		{"versions without an order", func(e *Evidence) {
 			for i := range 3 {
 				e.Servers.Servers[i].Version, e.Fleet.Chunkservers[i].Version = "e9f4634", "e9f4634"
 			}
 			e.Open.Gateways[0].Version = "c2cdd43"
-		}, []string{"warning: different versions run: gateway 8f14e45f on m1 (c2cdd43), server s1, server s2, server s3, chunkserver 1, chunkserver 2, chunkserver 3 (e9f4634)"}},
-		{"a promise", func(e *Evidence) { e.Fleet.Promised = 5 << 40 },
-			[]string{"note: all volumes have 5.0 TiB in all, and the disks can hold 2.0 TiB in three copies"}},
-		{"a promise with a chunkserver away", func(e *Evidence) { e.Fleet.Promised, e.Fleet.Chunkservers[0].Connected = 5<<40, false },
-			[]string{"problem: chunkserver 1 (c1) is away"}},
+		}, []string{"warning: different versions are running: gateway 8f14e45f on m1 (c2cdd43), server s1, server s2, server s3, chunkserver 1, chunkserver 2, chunkserver 3 (e9f4634)"}},
+		{"overprovisioned", func(e *Evidence) { e.Fleet.Promised = 5 << 40 },
+			[]string{"note: 5.0 TiB is provisioned, but the disks hold only 2.0 TiB with three replicas"}},
+		{"overprovisioned with a chunkserver down", func(e *Evidence) { e.Fleet.Promised, e.Fleet.Chunkservers[0].Connected = 5<<40, false },
+			[]string{"problem: chunkserver 1 (c1) is down"}},
 		{"a certificate ends", func(e *Evidence) {
 			e.Now = time.Unix(1_800_000_000, 0)
 			e.Roles[1].CertificateEnd = time.Unix(1_800_000_000+86400, 0)
-		}, []string{"warning: the certificate of the chunkserver in /var/lib/localsnap/chunkserver ends on 2027-01-16"}},
+		}, []string{"warning: the certificate of the chunkserver in /var/lib/localsnap/chunkserver expires on 2027-01-16"}},
 		{"certificates end, and have ended", func(e *Evidence) {
 			e.Servers.Servers[1] = client.Server{ID: "s2", Address: "m2"}
 			e.Fleet.Chunkservers[0].Connected = false
 			e.Ends = map[string]time.Time{"m1": e.Now.Add(100 * 24 * time.Hour), "m2": time.Unix(1_700_000_000, 0), "c1": time.Unix(1_700_000_000, 0), "c2": time.Unix(1_800_000_000, 0)}
 			e.Now = time.Unix(1_800_000_000-1, 0)
-		}, []string{"problem: the certificate of chunkserver 1 (c1), server m2 has ended on 2023-11-14", "warning: the certificate of chunkserver 2 (c2) ends on 2027-01-15"}},
+		}, []string{"problem: the certificate of chunkserver 1 (c1), server m2 expired on 2023-11-14", "warning: the certificate of chunkserver 2 (c2) expires on 2027-01-15"}},
 		{"all certificates have ended", func(e *Evidence) {
 			*e = Evidence{Now: e.Now, Refusal: down, Asked: []Asked{{Address: "m1", Err: down}}, Ends: map[string]time.Time{"m1": time.Unix(1_700_000_000, 0)}}
-		}, []string{"problem: the certificate of server m1 has ended on 2023-11-14"}},
+		}, []string{"problem: the certificate of server m1 expired on 2023-11-14"}},
 		{"a revocation does not count", func(e *Evidence) {
 			e.Roles[2].Troubles = []string{"line 3"}
-		}, []string{"problem: the gateway in /var/lib/localsnap/gateway has trouble with its certificates: line 3"}},
+		}, []string{"problem: the gateway in /var/lib/localsnap/gateway has a certificate error: line 3"}},
 		{"a new leader", func(e *Evidence) { e.Fleet.Chunkservers[0].Connected, e.Fleet.Chunkservers[0].Unheard = false, true },
-			[]string{"note: the leader has been elected just now, and has yet to hear of chunkserver 1 (c1)"}},
-		{"a chunkserver is away", func(e *Evidence) {
+			[]string{"note: the leader was just elected and has no heartbeat yet from chunkserver 1 (c1)"}},
+		{"a chunkserver is down", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Connected = false
 			for i := range e.Pool.Copysets {
 				e.Pool.Copysets[i].Members[0].State = client.MemberOut
 			}
-		}, []string{"problem: chunkserver 1 (c1) is away"}},
-		{"a copy is left alone", func(e *Evidence) { e.Pool.Copysets[9].Members[0].State = client.MemberOut },
-			[]string{"problem: 1 of 64 copysets lack a copy, and nobody is making it"}},
+		}, []string{"problem: chunkserver 1 (c1) is down"}},
+		{"a replica is out", func(e *Evidence) { e.Pool.Copysets[9].Members[0].State = client.MemberOut },
+			[]string{"problem: 1 of 64 copysets are degraded, and no resync is running"}},
 		{"one copy is left", func(e *Evidence) {
 			e.Pool.Copysets[7].Members[0].State, e.Pool.Copysets[7].Members[1].State = client.MemberOut, client.MemberSyncing
-		}, []string{"problem: 1 of 64 copysets have one copy left in sync, or none"}},
+		}, []string{"problem: 1 of 64 copysets have fewer than two replicas in sync"}},
 		{"one copy is left, as disks are full", func(e *Evidence) {
 			e.Pool.Copysets[7].Members[0].State, e.Pool.Copysets[7].Members[1].State = client.MemberOut, client.MemberOut
 			e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[1].Full = true, true
-		}, []string{"problem: 1 of 64 copysets have one copy left in sync, or none", "problem: chunkserver 1 (c1) is full", "problem: chunkserver 2 (c2) is full"}},
-		{"copies are made", func(e *Evidence) { e.Pool.Copysets[7].Members[1].State = client.MemberSyncing },
-			[]string{"warning: 1 of 64 copysets are being brought up to date"}},
-		{"a chunkserver stands still", func(e *Evidence) { e.Fleet.Chunkservers[1].Silent = 4e6 },
-			[]string{"problem: chunkserver 2 (c2) has said nothing for 4.0 s"}},
+		}, []string{"problem: 1 of 64 copysets have fewer than two replicas in sync", "problem: chunkserver 1 (c1) is full", "problem: chunkserver 2 (c2) is full"}},
+		{"resync", func(e *Evidence) { e.Pool.Copysets[7].Members[1].State = client.MemberSyncing },
+			[]string{"warning: 1 of 64 copysets are resyncing"}},
+		{"a chunkserver stalls", func(e *Evidence) { e.Fleet.Chunkservers[1].Silent = 4e6 },
+			[]string{"problem: chunkserver 2 (c2) has sent no heartbeat for 4.0 s"}},
 		{"one is cut off", func(e *Evidence) {
 			for i, others := range [][]uint64{{3}, {3}, {1, 2}} {
 				e.Fleet.Chunkservers[i].Unreachable = others
 			}
-		}, []string{"problem: chunkserver 3 (c3) and chunkserver 1 (c1), chunkserver 2 (c2) can't reach each other"}},
+		}, []string{"problem: chunkserver 3 (c3) and chunkserver 1 (c1), chunkserver 2 (c2) cannot reach each other"}},
 		{"one has left", func(e *Evidence) {
 			e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c4"})
 		},
-			[]string{"note: chunkserver 4 (c4) is away, and keeps no copies"}},
+			[]string{"note: chunkserver 4 (c4) is down and holds no replicas"}},
 		{"I/O waits for one after a restore", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Connected, e.Fleet.Chunkservers[1].Awaited = false, true
 			e.Pool.Copysets[7].Members = nil
-		}, []string{"problem: chunkserver 2 (c2) is away, and I/O waits for it"}},
+		}, []string{"problem: chunkserver 2 (c2) is down, and I/O is waiting for it"}},
 		{"more are awaited than are known", func(e *Evidence) { e.Pool.Copysets[7].Members = nil },
-			[]string{"problem: 1 of 64 copysets look for their copies"}},
+			[]string{"problem: 1 of 64 copysets have not located their replicas"}},
 		{"one comes back too late", func(e *Evidence) { e.Fleet.Strangers = []client.Stranger{{Address: "c4", Copies: 3}} },
-			[]string{"problem: a chunkserver (c4) is not taken in: its copies of 3 copysets are from before the cluster was restored"}},
+			[]string{"problem: a chunkserver (c4) was rejected: its replicas of 3 copysets predate the cluster restore"}},
 		{"one is of another cluster", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Connected, e.Fleet.Strangers = false, []client.Stranger{{Address: "c2", Copies: 3, Cluster: "8f14e45f"}}
-		}, []string{"problem: a chunkserver (c2) is not taken in: its directory is of cluster 8f14e45f", "problem: chunkserver 2 (c2) is away"}},
+		}, []string{"problem: a chunkserver (c2) was rejected: its directory belongs to cluster 8f14e45f", "problem: chunkserver 2 (c2) is down"}},
 		{"another one runs in its place", func(e *Evidence) {
 			e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c2", Host: "c2", Connected: true, Free: 1 << 40, Version: "1.0"})
 			e.Fleet.Chunkservers[1].Connected = false
-		}, []string{"problem: chunkserver 2 (c2) is away"}},
+		}, []string{"problem: chunkserver 2 (c2) is down"}},
 		{"one is drained", func(e *Evidence) {
 			e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c4", Connected: true, Draining: true, Free: 1})
-		}, []string{"note: chunkserver 4 (c4) has given all its copies to others"}},
+		}, []string{"note: chunkserver 4 (c4) is drained"}},
 		{"one is drained, and needed", func(e *Evidence) { e.Fleet.Chunkservers[2].Draining, e.Fleet.Chunkservers[2].Copysets = true, 0 },
-			[]string{"warning: chunkserver 3 (c3) is to leave, and there are no three others that can have copies", "note: two of three copies share a machine, as there are two"}},
+			[]string{"warning: chunkserver 3 (c3) is draining, but fewer than three others can accept replicas", "note: two of three replicas share a machine, because there are only two"}},
 		{"two chunkservers", func(e *Evidence) { e.Fleet.Chunkservers, e.Pool.Copysets = e.Fleet.Chunkservers[:2], nil },
-			[]string{"problem: 2 chunkservers have ever been seen"}},
+			[]string{"problem: only 2 chunkservers have registered"}},
 		{"space", func(e *Evidence) { e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[1].Free = true, 1<<30 },
-			[]string{"problem: chunkserver 1 (c1) is full", "warning: chunkserver 2 (c2) has room for only 1.0 GiB more"}},
+			[]string{"problem: chunkserver 1 (c1) is full", "warning: chunkserver 2 (c2) has only 1.0 GiB free"}},
 		{"a disk that something else has filled", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[0].Used, e.Fleet.Chunkservers[0].Free = true, 1<<20, 0
-		}, []string{"problem: chunkserver 1 (c1) is full, though it keeps only 1.0 MiB"}},
+		}, []string{"problem: chunkserver 1 (c1) is full, although it stores only 1.0 MiB"}},
 		{"no room to come back", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Crowded, e.Pool.Copysets[9].Members[0].State = 1, client.MemberOut
-		}, []string{"problem: chunkserver 1 (c1) has no room for what it lacks of 1 copysets"}},
+		}, []string{"problem: chunkserver 1 (c1) has too little space to resync 1 copysets"}},
 		{"damage", func(e *Evidence) { e.Fleet.Chunkservers[0].Damaged, e.Fleet.Chunkservers[1].Unmended = 3, 1 },
-			[]string{"problem: chunkserver 2 (c2) could not put damaged blocks right (1 attempts)", "warning: chunkserver 1 (c1) has found 3 damaged blocks, and put them right"}},
-		{"damage, told by this version", func(e *Evidence) {
+			[]string{"problem: chunkserver 2 (c2) could not repair corrupt blocks (1 attempts)", "warning: chunkserver 1 (c1) found and repaired 3 corrupt blocks"}},
+		{"corruption with scrub status", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Damaged, e.Fleet.Chunkservers[0].Unmended, e.Fleet.Chunkservers[0].Search = 3, 3, &client.Search{Done: 1}
 			e.Fleet.Chunkservers[1].Search = &client.Search{Suspect: true, Done: 0.25}
 			e.Fleet.Chunkservers[2].Search = &client.Search{Suspect: true, Left: 88, Done: 0.5}
-		}, []string{"problem: chunkserver 3 (c3) has 88 damaged blocks that are not put right; its disk is searched for more (50 %)",
-			"warning: chunkserver 2 (c2) had damaged blocks, which are put right; its disk is searched for more (25 %)"}},
+		}, []string{"problem: chunkserver 3 (c3) has 88 unrepaired corrupt blocks; a scrub is 50% complete",
+			"warning: chunkserver 2 (c2) found and repaired corrupt blocks; a scrub is 25% complete"}},
 		{"inodes", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[0].Files = true, 65536
 			e.Fleet.Chunkservers[1].FreeFiles, e.Fleet.Chunkservers[1].Files = 5000, 65536
 			e.Fleet.Chunkservers[2].FreeFiles, e.Fleet.Chunkservers[2].Files = 50000, 65536
-		}, []string{"problem: chunkserver 1 (c1) is full: its file system has no inodes left", "warning: chunkserver 2 (c2) has inodes for only 5000 more files"}},
-		{"a disk forgets", func(e *Evidence) { e.Fleet.Chunkservers[1].Forgetful = true },
-			[]string{"problem: chunkserver 2 (c2) has lacked writes that it had acknowledged"}},
-		{"two disks forget", func(e *Evidence) { e.Fleet.Chunkservers[1].Forgetful, e.Fleet.Chunkservers[2].Forgetful = true, true },
-			[]string{"problem: chunkserver 2 (c2) has lacked writes that it had acknowledged", "problem: chunkserver 3 (c3) has lacked writes that it had acknowledged"}},
+		}, []string{"problem: chunkserver 1 (c1) is full: its file system has no inodes left", "warning: chunkserver 2 (c2) has only 5000 free inodes"}},
+		{"a disk loses writes", func(e *Evidence) { e.Fleet.Chunkservers[1].Forgetful = true },
+			[]string{"problem: chunkserver 2 (c2) has lost acknowledged writes"}},
+		{"two disks lose writes", func(e *Evidence) { e.Fleet.Chunkservers[1].Forgetful, e.Fleet.Chunkservers[2].Forgetful = true, true },
+			[]string{"problem: chunkserver 2 (c2) has lost acknowledged writes", "problem: chunkserver 3 (c3) has lost acknowledged writes"}},
 		{"a chunkserver lags", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Slow, e.Pool.Copysets[9].Members[1].State = true, client.MemberOut
 		},
-			[]string{"problem: 1 of 64 copysets lack a copy, and nobody is making it", "warning: chunkserver 2 (c2) can't keep up with the others"}},
+			[]string{"problem: 1 of 64 copysets are degraded, and no resync is running", "warning: chunkserver 2 (c2) cannot keep up with the other chunkservers"}},
 		{"a chunkserver has lagged", func(e *Evidence) { e.Fleet.Chunkservers[1].Slow = true },
-			[]string{"note: chunkserver 2 (c2) keeps up again, after it has failed to again and again"}},
-		{"two machines", func(e *Evidence) { e.Fleet.Chunkservers[2].Host = "c2" }, []string{"note: two of three copies share a machine, as there are two"}},
+			[]string{"note: chunkserver 2 (c2) is keeping up again after repeatedly falling behind"}},
+		{"two machines", func(e *Evidence) { e.Fleet.Chunkservers[2].Host = "c2" }, []string{"note: two of three replicas share a machine, because there are only two"}},
 		{"one machine", func(e *Evidence) { e.locate("127.0.0.1", "127.0.0.1", "127.0.0.1") }, nil},
 		{"machines with one name", func(e *Evidence) {
 			e.locate("m", "m", "m")
@@ -214,39 +214,39 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		}, []string{"note: all chunkservers have the same --host"}},
 		{"a machine with two names", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Boot, e.Fleet.Chunkservers[1].Boot, e.Fleet.Chunkservers[2].Boot = "a", "a", "b"
-		}, []string{"warning: c1, c2 are one machine, and count as 2"}},
-		{"machines that are tried out on one", func(e *Evidence) {
+		}, []string{"warning: c1, c2 are one machine but count as 2"}},
+		{"test setup on one machine", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Boot, e.Fleet.Chunkservers[1].Boot, e.Fleet.Chunkservers[2].Boot = "a", "a", "a"
 		}, nil},
 		{"copies share a machine", func(e *Evidence) {
 			e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c4", Host: "c4", Connected: true, Free: 1, Version: "1.0"})
 			e.Fleet.Chunkservers[1].Host = "c1"
 			e.Pool.Copysets[5].Members[1].Chunkserver = 4
-		}, []string{"warning: 63 of 64 copysets have copies that share a machine, and need not"}},
-		{"not all have told their machine", func(e *Evidence) { e.locate("m", "m", "") }, nil},
+		}, []string{"warning: 63 of 64 copysets have replicas that needlessly share a machine"}},
+		{"a host is unknown", func(e *Evidence) { e.locate("m", "m", "") }, nil},
 		{"two zones", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Zone, e.Fleet.Chunkservers[1].Zone, e.Fleet.Chunkservers[2].Zone = "a", "b", "b"
 		},
-			[]string{"note: two of three copies share a zone, as there are two"}},
+			[]string{"note: two of three replicas share a zone, because there are only two"}},
 		{"one has no zone", func(e *Evidence) { e.Fleet.Chunkservers[0].Zone, e.Fleet.Chunkservers[2].Zone = "a", "b" },
-			[]string{"warning: chunkserver 2 (c2) has no zone, and others have"}},
+			[]string{"warning: chunkserver 2 (c2) has no zone, but others do"}},
 		{"a role is down", func(e *Evidence) { e.Roles[1].Err = fs.ErrNotExist },
-			[]string{"problem: the chunkserver in /var/lib/localsnap/chunkserver does not run"}},
-		{"a role stands still", func(e *Evidence) { e.Roles[1].Err = context.DeadlineExceeded },
-			[]string{"problem: the chunkserver in /var/lib/localsnap/chunkserver does not answer"}},
-		{"somebody else's role", func(e *Evidence) { e.Roles[1].Err = fs.ErrPermission },
-			[]string{"note: the chunkserver in /var/lib/localsnap/chunkserver can't be asked by you"}},
+			[]string{"problem: the chunkserver in /var/lib/localsnap/chunkserver is not running"}},
+		{"a role stalls", func(e *Evidence) { e.Roles[1].Err = context.DeadlineExceeded },
+			[]string{"problem: the chunkserver in /var/lib/localsnap/chunkserver is not responding"}},
+		{"another user's role", func(e *Evidence) { e.Roles[1].Err = fs.ErrPermission },
+			[]string{"note: no permission to query the chunkserver in /var/lib/localsnap/chunkserver"}},
 		{"a poor machine", func(e *Evidence) {
 			e.Roles[0].Free, e.Roles[1].Filesystem = 1<<30, unix.TMPFS_MAGIC
 			e.Roles[1].MaxFiles = 1024
 		}, []string{"warning: the server in /var/lib/localsnap/server has 1.0 GiB left on its disk",
-			"warning: the chunkserver in /var/lib/localsnap/chunkserver keeps its data on tmpfs, which is memory",
+			"warning: the chunkserver in /var/lib/localsnap/chunkserver stores its data on tmpfs (memory)",
 			"warning: the chunkserver in /var/lib/localsnap/chunkserver may open only 1024 files"}},
 		{"a slow disk", func(e *Evidence) { e.Roles[1].Sync = 200 * time.Millisecond },
-			[]string{"warning: the disk of the chunkserver in /var/lib/localsnap/chunkserver takes 200 ms to sync, on average"}},
+			[]string{"warning: the chunkserver in /var/lib/localsnap/chunkserver has a mean fsync latency of 200 ms"}},
 		{"a gateway is full", func(e *Evidence) { e.Roles[2].Clients = 2048 },
-			[]string{"problem: the gateway in /var/lib/localsnap/gateway has 2048 connections of clients, and room for no more"}},
-		{"trash", func(e *Evidence) { e.Trash = 2 }, []string{"note: deleted volumes that are kept in /RecycleBin: 2"}},
+			[]string{"problem: the gateway in /var/lib/localsnap/gateway has reached its limit of 2048 client connections"}},
+		{"trash", func(e *Evidence) { e.Trash = 2 }, []string{"note: deleted volumes in /RecycleBin: 2"}},
 	} {
 		e := healthy()
 		tt.plant(e)
@@ -254,7 +254,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		for _, f := range Judge(e) {
 			got = append(got, string(f.Severity)+": "+f.What)
 			if f.Why == "" || f.Do == "" {
-				t.Errorf("%s: it is not said why %q matters, or what to do", tt.name, f.What)
+				t.Errorf("%s: finding %q has no impact or no advice", tt.name, f.What)
 			}
 			for _, a := range f.Actions {
 				if a.Do == Start && a.Role == "chunkserver" && slices.ContainsFunc(e.Fleet.Chunkservers, func(c client.Chunkserver) bool {
@@ -262,7 +262,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 						slices.ContainsFunc(e.Fleet.Chunkservers, func(o client.Chunkserver) bool { return o.Connected && o.Address == c.Address })
 					return runs && slices.Contains(a.IDs, fmt.Sprint(c.ID))
 				}) {
-					t.Errorf("%s: a chunkserver is to be started that runs: %s", tt.name, f.Do)
+					t.Errorf("%s: advice starts a running chunkserver: %s", tt.name, f.Do)
 				}
 			}
 			t.Logf("%s: %s\n\t%s\n\t-> %s", tt.name, f.What, f.Why, f.Do)
@@ -273,13 +273,13 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 	}
 }
 
-// TestDisksAreReplacedOneByOne: of those that are to leave none takes the copies of another one.
+// Suspect disks are replaced one at a time, so that none receives another's replicas.
 func TestDisksAreReplacedOneByOne(t *testing.T) {
 	t.Parallel()
 	e := healthy()
 	advice := func() (do []string) {
 		for _, f := range Judge(e) {
-			if strings.Contains(f.What, "has lacked writes") {
+			if strings.Contains(f.What, "has lost acknowledged writes") {
 				_, how, _ := strings.Cut(f.Do, "(to replace it: ")
 				do = append(do, strings.TrimSuffix(how, ")"))
 			}
@@ -292,6 +292,6 @@ func TestDisksAreReplacedOneByOne(t *testing.T) {
 	}
 	e.Fleet.Chunkservers[1].Draining = true
 	if got, want := advice(), []string{"", "first replace chunkserver 2"}; !slices.Equal(got, want) {
-		t.Errorf("when that has begun: %q, want %q", got, want)
+		t.Errorf("while the first drains: %q, want %q", got, want)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// checkNetwork looks for chunkservers that can't reach each other, though the leader hears
-// of both. A chunkserver that is cut off from many is named once, with all of them.
+// checkNetwork reports chunkservers that reach the leader but not each other. A
+// chunkserver that is partitioned from several others gets a single finding.
 func checkNetwork(e *Evidence, found *findings) {
 	most := slices.Clone(e.Fleet.Chunkservers)
 	slices.SortStableFunc(most, func(a, b client.Chunkserver) int { return len(b.Unreachable) - len(a.Unreachable) })
@@ -25,18 +25,18 @@ func checkNetwork(e *Evidence, found *findings) {
 			continue
 		}
 		named[c.ID] = true
-		why := "Copies that both have are kept equal only while a third chunkserver reaches both."
-		if n := e.parted(c); n > 0 {
-			why = fmt.Sprintf("I/O of %d copysets waits until they do, or until others have made another copy.", n)
+		why := "Their shared copysets stay in sync only while a third chunkserver can reach both."
+		if n := e.partitioned(c); n > 0 {
+			why = fmt.Sprintf("I/O on %d copysets blocks until the connection returns or a replica is rebuilt elsewhere.", n)
 		}
-		found.add(Problem, fmt.Sprintf("%s and %s can't reach each other", name(c), strings.Join(others, ", ")), why,
-			handAt(c, "look at its network, and at firewalls between it and them: journalctl -u localsnap-chunkserver"))
+		found.add(Problem, fmt.Sprintf("%s and %s cannot reach each other", name(c), strings.Join(others, ", ")), why,
+			handAt(c, "check the network and firewalls between them: journalctl -u localsnap-chunkserver"))
 	}
 }
 
-// parted counts the copysets whose primary waits for a member in sync that it can't reach,
-// where a chunkserver is one of the two.
-func (e *Evidence) parted(c client.Chunkserver) (n int) {
+// partitioned counts the copysets whose primary cannot reach an in-sync member, where
+// c is either of the two.
+func (e *Evidence) partitioned(c client.Chunkserver) (n int) {
 	for _, set := range e.Pool.Copysets {
 		if slices.ContainsFunc(set.Members, func(m client.CopysetMember) bool {
 			return m.State == client.MemberInSync && (set.Primary == c.ID && slices.Contains(c.Unreachable, m.Chunkserver) ||

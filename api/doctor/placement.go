@@ -9,9 +9,9 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// checkPlacement looks whether copies are on different machines, and in different zones.
+// checkPlacement checks that replicas are spread across machines and zones.
 func checkPlacement(e *Evidence, found *findings) {
-	var fleet []client.Chunkserver // what counts for placement
+	var fleet []client.Chunkserver // chunkservers that placement considers
 	for _, c := range e.Fleet.Chunkservers {
 		if !c.Draining && (c.Connected || c.Copysets > 0) {
 			fleet = append(fleet, c)
@@ -20,25 +20,25 @@ func checkPlacement(e *Evidence, found *findings) {
 	host := func(c client.Chunkserver) string { return c.Host }
 	zone := func(c client.Chunkserver) string { return c.Zone }
 	if i := slices.IndexFunc(fleet, func(c client.Chunkserver) bool { return c.Zone == "" }); i >= 0 && len(split(fleet, zone)) > 1 {
-		found.add(Warning, name(fleet[i])+" has no zone, and others have", "No copies are moved to other machines or zones before all have one.",
+		found.add(Warning, name(fleet[i])+" has no zone, but others do", "Replicas are not moved between machines or zones until every chunkserver has a zone.",
 			hand("start it with --zone: localsnap chunkserver serve --help"))
 		return
 	}
 	machines := split(fleet, host)
 	named := slices.ContainsFunc(fleet, func(c client.Chunkserver) bool { return !strings.Contains(c.Address, c.Host) })
-	if len(machines) == 1 && named { // else it is plain to see
-		found.add(Note, "all chunkservers have the same --host", "So their copies are not kept on different machines.",
-			hand("if they are on different ones, start each with a --host of its own: localsnap chunkserver list"))
+	if len(machines) == 1 && named { // not worth a note if the addresses show a single machine
+		found.add(Note, "all chunkservers have the same --host", "Replicas are not spread across machines.",
+			hand("if they run on different machines, give each machine its own --host: localsnap chunkserver list"))
 	}
 	checkHosts(fleet, found)
-	checkApart(e.Pool.Copysets, "machine", machines, found)
-	checkApart(e.Pool.Copysets, "zone", split(fleet, zone), found)
+	checkSpread(e.Pool.Copysets, "machine", machines, found)
+	checkSpread(e.Pool.Copysets, "zone", split(fleet, zone), found)
 }
 
-// checkHosts looks for machines that count as several, as their chunkservers listen at
-// different hosts. Where all run on one machine, somebody tries things out.
+// checkHosts reports machines that count as several because their chunkservers use
+// different host names. A cluster on a single machine is assumed to be a test setup.
 func checkHosts(fleet []client.Chunkserver, found *findings) {
-	machines := make(map[string][]string) // their hosts, by the kernel that they run
+	machines := make(map[string][]string) // host names, by kernel boot ID
 	for _, c := range fleet {
 		if hosts := machines[c.Boot]; c.Boot != "" && !slices.Contains(hosts, c.Host) {
 			machines[c.Boot] = append(hosts, c.Host)
@@ -46,46 +46,46 @@ func checkHosts(fleet []client.Chunkserver, found *findings) {
 	}
 	for _, boot := range slices.Sorted(maps.Keys(machines)) {
 		if hosts := machines[boot]; len(hosts) > 1 && len(machines) > 1 {
-			found.add(Warning, fmt.Sprintf("%s are one machine, and count as %d", strings.Join(hosts, ", "), len(hosts)),
-				"Copies that are to be on different machines may share it.", hand("start its chunkservers with the same --host: localsnap chunkserver serve --help"))
+			found.add(Warning, fmt.Sprintf("%s are one machine but count as %d", strings.Join(hosts, ", "), len(hosts)),
+				"Several replicas of a chunk may be placed on that machine.", hand("start its chunkservers with the same --host: localsnap chunkserver serve --help"))
 		}
 	}
 }
 
-// split tells which chunkservers are at which place.
-func split(fleet []client.Chunkserver, place func(client.Chunkserver) string) map[string][]uint64 {
-	places := make(map[string][]uint64)
+// split groups chunkserver IDs by failure domain.
+func split(fleet []client.Chunkserver, domain func(client.Chunkserver) string) map[string][]uint64 {
+	domains := make(map[string][]uint64)
 	for _, c := range fleet {
-		places[place(c)] = append(places[place(c)], c.ID)
+		domains[domain(c)] = append(domains[domain(c)], c.ID)
 	}
-	return places
+	return domains
 }
 
-// checkApart looks whether all copysets are in as many places as can be, if it is known
-// where everybody is.
-func checkApart(copysets []client.Copyset, kind string, places map[string][]uint64, found *findings) {
-	if _, unknown := places[""]; unknown || len(places) < 2 || len(copysets) == 0 {
+// checkSpread checks that each copyset spans as many failure domains as possible. It
+// reports nothing if any chunkserver's domain is unknown.
+func checkSpread(copysets []client.Copyset, kind string, domains map[string][]uint64, found *findings) {
+	if _, unknown := domains[""]; unknown || len(domains) < 2 || len(copysets) == 0 {
 		return
 	}
-	crowded := 0
+	colocated := 0
 	for _, set := range copysets {
 		members := slices.DeleteFunc(slices.Clone(set.Members), func(m client.CopysetMember) bool { return m.State == client.MemberOut })
 		used := 0
-		for _, ids := range places {
+		for _, ids := range domains {
 			if slices.ContainsFunc(members, func(m client.CopysetMember) bool { return slices.Contains(ids, m.Chunkserver) }) {
 				used++
 			}
 		}
-		if used < min(3, len(members), len(places)) {
-			crowded++
+		if used < min(replicas, len(members), len(domains)) {
+			colocated++
 		}
 	}
 	switch {
-	case crowded > 0:
-		found.add(Warning, fmt.Sprintf("%d of %d copysets have copies that share a %s, and need not", crowded, len(copysets), kind), "Where that fails, I/O may wait.",
-			wait("wait while they are moved: localsnap copyset list --wait"), add(fmt.Sprintf("if some stay, the other %ss lack room: start chunkservers there", kind)))
-	case len(places) == 2:
-		found.add(Note, fmt.Sprintf("two of three copies share a %s, as there are two", kind), "That is the best that can be. Where it is theirs that fails, I/O waits.",
-			add(fmt.Sprintf("start a chunkserver in a third %s, which gets its share", kind)))
+	case colocated > 0:
+		found.add(Warning, fmt.Sprintf("%d of %d copysets have replicas that needlessly share a %s", colocated, len(copysets), kind), fmt.Sprintf("If that %s fails, I/O may block.", kind),
+			wait("wait for the replicas to move: localsnap copyset list --wait"), add(fmt.Sprintf("if some remain, the other %ss are out of space: start chunkservers there", kind)))
+	case len(domains) == 2:
+		found.add(Note, fmt.Sprintf("two of three replicas share a %s, because there are only two", kind), fmt.Sprintf("No better placement exists. If that %s fails, I/O blocks.", kind),
+			add(fmt.Sprintf("start a chunkserver in a third %s; replicas move to it automatically", kind)))
 	}
 }

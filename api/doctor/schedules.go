@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// checkSchedules tells of volumes that lack a scheduled snapshot.
+// checkSchedules reports volumes whose scheduled snapshot is overdue.
 func checkSchedules(e *Evidence, found *findings) {
 	if e.Late.TotalCount == 0 {
 		return
@@ -21,6 +21,6 @@ func checkSchedules(e *Evidence, found *findings) {
 	if e.Late.TotalCount > len(volumes) {
 		volumes = append(volumes, "...")
 	}
-	found.add(Warning, fmt.Sprintf("scheduled snapshots that were not taken: %d, of %s", e.Late.TotalCount, strings.Join(volumes, ", ")),
-		"What such a volume has had since its last snapshot can't be had back.", hand("localsnap schedule list --late"))
+	found.add(Warning, fmt.Sprintf("%d scheduled snapshots are overdue: %s", e.Late.TotalCount, strings.Join(volumes, ", ")),
+		"No snapshot protects the data written to these volumes since their last one.", hand("localsnap schedule list --late"))
 }

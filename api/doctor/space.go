@@ -9,54 +9,54 @@ import (
 )
 
 const (
-	// lowSpace is the share of a disk that is to be free.
+	// lowSpace is the free fraction of a disk below which a warning is given.
 	lowSpace = 0.10
-	// littleData is what a chunkserver keeps free: one that is full with less data has a disk that is
-	// too small, or that something else has filled.
+	// littleData is the free space that a chunkserver reserves, in bytes. If a full chunkserver
+	// stores less than this, its disk is too small or is filled by other data.
 	littleData = 1 << 30
 )
 
 func checkSpace(e *Evidence, found *findings) {
-	const why = "When it is full, writes to its copies go on without it, and in the end fail."
-	do := []Action{free(), add("start another chunkserver, which gets its share").or()}
-	files := append(slices.Clone(do), hand("let it have more inodes, as each layer of a chunk is a file: XFS makes them as they are needed, mkfs.ext4 -i 16384 makes enough").or())
+	const why = "Writes skip the replicas on a full chunkserver, and fail once too few replicas have space."
+	do := []Action{free(), add("start another chunkserver; replicas move to it automatically").or()}
+	files := append(slices.Clone(do), hand("provide more inodes, since each layer of a chunk is a file: use XFS, or mkfs.ext4 -i 16384").or())
 	for _, c := range e.Fleet.Chunkservers {
 		switch {
 		case !c.Connected:
 		case c.Full && c.Files > 0 && c.FreeFiles == 0:
 			found.add(Problem, name(c)+" is full: its file system has no inodes left", why, files...)
 		case c.Full && c.Used < littleData:
-			found.add(Problem, fmt.Sprintf("%s is full, though it keeps only %s", name(c), bytesize.About(c.Used)), why,
-				handAt(c, "see what else fills its disk, and that this has 1.2 GiB at least: df -h"))
+			found.add(Problem, fmt.Sprintf("%s is full, although it stores only %s", name(c), bytesize.About(c.Used)), why,
+				handAt(c, "check what else fills its disk, and that the disk holds at least 1.2 GiB: df -h"))
 		case c.Full:
 			found.add(Problem, name(c)+" is full", why, do...)
 		case c.Crowded > 0:
-			found.add(Problem, fmt.Sprintf("%s has no room for what it lacks of %d copysets", name(c), c.Crowded), "They go on without its copy, until what it lacks fits.", do...)
+			found.add(Problem, fmt.Sprintf("%s has too little space to resync %d copysets", name(c), c.Crowded), "They stay degraded until the missing data fits.", do...)
 		case float64(c.Free) < lowSpace*float64(c.Used+c.Free):
-			found.add(Warning, fmt.Sprintf("%s has room for only %s more", name(c), bytesize.About(c.Free)), why, do...)
+			found.add(Warning, fmt.Sprintf("%s has only %s free", name(c), bytesize.About(c.Free)), why, do...)
 		case float64(c.FreeFiles) < lowSpace*float64(c.Files):
-			found.add(Warning, fmt.Sprintf("%s has inodes for only %d more files", name(c), c.FreeFiles), why, files...)
+			found.add(Warning, fmt.Sprintf("%s has only %d free inodes", name(c), c.FreeFiles), why, files...)
 		}
 	}
 	if text, over := Overpromised(e.Fleet); over {
-		found.add(Note, text, "Volumes take room as they are written. Writes fail when the disks are full.", add("start another chunkserver before that: localsnap chunkserver list"))
+		found.add(Note, text, "Volumes are thin-provisioned. Writes fail when the disks are full.", add("add a chunkserver before they fill up: localsnap chunkserver list"))
 	}
 }
 
-// Overpromised tells, if volumes have more in all than the disks can hold. They are thin:
-// they take room as they are written. So that is allowed, but who makes them should know.
+// Overpromised reports whether the provisioned size of all volumes exceeds the cluster's
+// capacity, and if so describes it. Thin provisioning allows this, but users should know.
 func Overpromised(r client.ChunkserversReply) (text string, over bool) {
-	room, known := roomOf(r.Chunkservers)
-	if !known || r.Promised <= room {
+	usable, known := capacity(r.Chunkservers)
+	if !known || r.Promised <= usable {
 		return "", false
 	}
-	return fmt.Sprintf("all volumes have %s in all, and the disks can hold %s in three copies", bytesize.About(r.Promised), bytesize.About(room)), true
+	return fmt.Sprintf("%s is provisioned, but the disks hold only %s with three replicas", bytesize.About(r.Promised), bytesize.About(usable)), true
 }
 
-// roomOf is how much data chunkservers can hold in three copies, with what they have
-// already, if it is known how large all of them are. Disks that several share count for
-// each.
-func roomOf(fleet []client.Chunkserver) (room uint64, known bool) {
+// capacity returns how many bytes, used and free, fleet can store with three replicas.
+// known is false if a disk's size is unknown or there are fewer than three. A disk
+// shared by several chunkservers is counted once for each.
+func capacity(fleet []client.Chunkserver) (bytes uint64, known bool) {
 	var disks []uint64
 	for _, c := range fleet {
 		switch {
@@ -70,8 +70,8 @@ func roomOf(fleet []client.Chunkserver) (room uint64, known bool) {
 		return 0, false
 	}
 	slices.Sort(disks)
-	// The copies of a chunk are on different chunkservers: where one or two have more
-	// than that needs, the others set the limit.
+	// Each replica of a chunk needs its own chunkserver, so if one or two disks are
+	// much larger than the rest, the smaller disks set the limit.
 	var total uint64
 	for _, size := range disks {
 		total += size

@@ -6,9 +6,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// What fits in three copies depends on the smaller disks, as no two copies of a chunk are
-// on one.
-func TestRoomInThreeCopies(t *testing.T) {
+// Capacity is limited by the smaller disks, because a disk holds at most one replica of a chunk.
+func TestCapacity(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		disks []uint64
@@ -20,14 +19,14 @@ func TestRoomInThreeCopies(t *testing.T) {
 		{[]uint64{10, 10, 10, 10}, 13},
 		{[]uint64{10, 10, 10, 100}, 15},
 		{[]uint64{100, 10, 100, 10}, 20},
-		{[]uint64{10, 0, 10, 10}, 0}, // one has told nothing yet
+		{[]uint64{10, 0, 10, 10}, 0}, // one has not reported its size yet
 	} {
 		var fleet []client.Chunkserver
 		for _, size := range tt.disks {
 			fleet = append(fleet, client.Chunkserver{Connected: true, Used: size / 10, Free: size - size/10})
 		}
 		fleet = append(fleet, client.Chunkserver{Connected: true, Draining: true, Free: 1000}, client.Chunkserver{}) // one leaves, one has left
-		if got, known := roomOf(fleet); got != tt.want || known != (tt.want > 0) {
+		if got, known := capacity(fleet); got != tt.want || known != (tt.want > 0) {
 			t.Errorf("disks of %v hold %d, %v; want %d", tt.disks, got, known, tt.want)
 		}
 	}

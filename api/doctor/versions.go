@@ -10,17 +10,17 @@ import (
 	"strings"
 )
 
-// orderly is how versions begin that can be compared: 1.2, v1.2-30-g1a2b3c4 that is 30
-// commits later, or 0.0.0-20261220113000 with the time of a commit. Earlier builds had
-// only the commit's hash.
+// orderly matches the comparable prefix of a version: 1.2, v1.2-30-g1a2b3c4 (30 commits
+// later) or 0.0.0-20261220113000 (a commit time). Early builds report only a commit hash.
 var orderly = regexp.MustCompile(`^v?\d+([.-]\d+\b)+`)
 
-// compareVersions tells which of two versions is the older one; 0 if nobody can.
+// compareVersions orders two versions by their numeric prefixes. Two versions without
+// one compare as equal.
 func compareVersions(a, b string) int {
 	return slices.CompareFunc(numbers(a), numbers(b), cmp.Compare[uint64])
 }
 
-// numbers are what a version is compared by.
+// numbers returns the numeric components of version.
 func numbers(version string) (all []uint64) {
 	for _, text := range strings.FieldsFunc(orderly.FindString(version), func(r rune) bool { return r < '0' || r > '9' }) {
 		n, err := strconv.ParseUint(text, 10, 64)
@@ -32,9 +32,9 @@ func numbers(version string) (all []uint64) {
 	return all
 }
 
-// checkVersions tells what is left of an upgrade.
+// checkVersions reports an unfinished upgrade.
 func checkVersions(e *Evidence, found *findings) {
-	running := make(map[string][]string) // who, by version
+	running := make(map[string][]string) // roles, by version
 	for _, s := range e.Servers.Servers {
 		if s.Version != "" {
 			running[s.Version] = append(running[s.Version], "server "+s.ID)
@@ -59,16 +59,16 @@ func checkVersions(e *Evidence, found *findings) {
 	newest := versions[len(versions)-1]
 	var older, all []string
 	for _, version := range versions {
-		who := strings.Join(running[version], ", ") + " (" + cmp.Or(version, "too old to tell") + ")"
+		who := strings.Join(running[version], ", ") + " (" + cmp.Or(version, "unknown version") + ")"
 		all = append(all, who)
 		if compareVersions(version, newest) < 0 {
 			older = append(older, who)
 		}
 	}
-	what := fmt.Sprintf("an older version than %s still runs: %s", newest, strings.Join(older, ", "))
+	what := fmt.Sprintf("versions older than %s are still running: %s", newest, strings.Join(older, ", "))
 	if len(older) == 0 {
-		what = "different versions run: " + strings.Join(all, ", ")
+		what = "different versions are running: " + strings.Join(all, ", ")
 	}
-	found.add(Warning, what, "That is meant for the time of an upgrade only. What is new in the metadata counts when all servers have it.",
-		hand("go on with the upgrade there, as docs/install.md says"))
+	found.add(Warning, what, "Mixed versions are supported only during an upgrade. New metadata features are enabled once all servers are upgraded.",
+		hand("finish the upgrade: see docs/upgrade.md"))
 }
