@@ -21,23 +21,23 @@ import (
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
-// access is how the commands that operate volumes reach a cluster, and how
-// they print what it answers.
+// access holds the connection and output flags of commands that call the HTTP API,
+// and the client built from them.
 type access struct {
-	Servers     []address.Server `env:"LOCALSNAP_SERVERS" placeholder:"HOST:PORT" help:"Metadata servers, separated by commas. Default: the one on this machine, or those of localsnap dev (env ${env})."`
-	User        string           `env:"LOCALSNAP_USER" placeholder:"NAME" help:"Who asks. Default: whose your token or certificate is, or your login name (env ${env})."`
+	Servers     []address.Server `env:"LOCALSNAP_SERVERS" placeholder:"HOST:PORT" help:"Metadata servers, comma-separated. Default: the server on this machine, or those of localsnap dev (env ${env})."`
+	User        string           `env:"LOCALSNAP_USER" placeholder:"NAME" help:"User to act as. Default: the owner of the token or certificate, or your login name (env ${env})."`
 	credentials `embed:""`
-	Timeout     time.Duration `default:"30s" help:"How long to look for a server that answers. Default: ${default}."`
-	JSON        bool          `name:"json" help:"Print JSON, with the fields of the HTTP API, instead of tables."`
+	Timeout     time.Duration `default:"30s" help:"Timeout for each API request, including retries on other servers. Default: ${default}."`
+	JSON        bool          `name:"json" help:"Print JSON, with the field names of the HTTP API, instead of tables."`
 
 	api     *client.Client
 	out     io.Writer
 	err     io.Writer
-	command string // as it was typed, without its arguments
-	nobody  error  // why there is nobody to ask, if so
+	command string // command name without arguments, such as "volume list"
+	nobody  error  // set if no server was specified and none runs locally
 }
 
-// AfterApply makes the client that the flags describe. The command's Run gets a.
+// AfterApply builds the client from the flags and binds a for the command's Run method.
 func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	a.out, a.err = k.Stdout, k.Stderr
 	a.command = strings.TrimPrefix(k.Selected().FullPath(), k.Model.Name+" ")
@@ -49,23 +49,23 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 			dev = append(dev, m.At)
 		}
 		if a.Socket, a.Servers, a.nobody = nearest(serverSocket, dev); a.nobody != nil {
-			a.Servers = dev // cluster restore asks nobody
+			a.Servers = dev // not yet an error: cluster restore works offline
 		}
 	}
 	if a.api, name, err = a.client(a.Servers, a.err); err != nil {
 		return err
 	}
-	if a.User == "" && a.TokenFile != "" && a.Socket == "" { // a token counts before a certificate
+	if a.User == "" && a.TokenFile != "" && a.Socket == "" { // a token takes precedence over a certificate
 		who, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{})
 		if errors.Is(err, errUnreachable) || ctx.Err() != nil {
 			return err
 		}
-		a.User = who.User // an older server can't tell; for what else is wrong it refuses the command
+		a.User = who.User // empty if the server predates GetCaller; other errors recur in the command's own request
 	}
 	if a.User = cmp.Or(a.User, name); a.User == "" {
 		u, err := user.Current()
 		if err != nil {
-			return fmt.Errorf("say who you are with --user: %w", err)
+			return fmt.Errorf("cannot determine the user name; specify --user: %w", err)
 		}
 		a.User = u.Username
 	}
@@ -73,11 +73,11 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	return nil
 }
 
-// serverSocket is where the server of an installed package can be administered.
+// serverSocket is the admin socket of a server installed from the package.
 const serverSocket = "/var/lib/localsnap/server/" + role.AdminSocket
 
-// nearest decides whom to ask if the user has not said so: the server on this machine, if
-// its socket may be opened, or else those of localsnap dev, if any of them runs.
+// nearest selects the default servers: the local admin socket if it accepts a
+// connection, or else the servers of localsnap dev unless all refuse connections.
 func nearest(socket string, dev []address.Server) (string, []address.Server, error) {
 	if conn, err := net.Dial("unix", socket); err == nil {
 		conn.Close()
@@ -92,28 +92,29 @@ func nearest(socket string, dev []address.Server) (string, []address.Server, err
 			return "", dev, nil
 		}
 	}
-	return "", nil, fmt.Errorf("%w: none runs on this machine, or only root may ask it; name others with --servers", errUnreachable)
+	return "", nil, fmt.Errorf("%w: none is running on this machine, or its socket requires root; specify --servers", errUnreachable)
 }
 
-// errUnreachable: no server could say whether something is done.
+// errUnreachable means that no server replied. The request may have taken effect.
 var errUnreachable = errors.New("no server could be reached")
 
-// action is how errors of package client begin: users know commands instead.
+// action matches the API action name that prefixes errors from package client.
 var action = regexp.MustCompile(`^[A-Z][A-Za-z]+: `)
 
-// commandError is an error of package client under the name of the user's command.
+// commandError is an error from package client, prefixed with the name of the
+// command instead of the API action.
 type commandError struct {
 	command string
 	error
 }
 
 func (e commandError) Error() string {
-	return e.command + ": " + action.ReplaceAllString(e.error.Error(), "")
+	return e.command + ": " + action.ReplaceAllString(errorText(e.error), "")
 }
 
 func (e commandError) Unwrap() error { return e.error }
 
-// ask makes one request, which has the time that the user allows.
+// ask runs one API request, limited by --timeout.
 func (a *access) ask(ctx context.Context, request func(context.Context) error) error {
 	if a.nobody != nil {
 		return a.nobody
@@ -131,7 +132,7 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	return err
 }
 
-// get is ask for a request with a reply.
+// get calls ask for a request that returns a reply.
 func get[Request, Reply any](ctx context.Context, a *access, do func(context.Context, Request) (Reply, error), request Request) (reply Reply, err error) {
 	err = a.ask(ctx, func(ctx context.Context) error {
 		reply, err = do(ctx, request)
@@ -140,17 +141,17 @@ func get[Request, Reply any](ctx context.Context, a *access, do func(context.Con
 	return reply, err
 }
 
-// tell is ask for a request without one.
+// tell calls ask for a request that returns only an error.
 func tell[Request any](ctx context.Context, a *access, do func(context.Context, Request) error, request Request) error {
 	return a.ask(ctx, func(ctx context.Context) error { return do(ctx, request) })
 }
 
-// missing returns an error unless looking for an object has found none. Commands
-// that make something look first: the API answers a repeated request like the
-// first one, and the user would take an old snapshot for a new one.
+// missing returns nil if err, the result of looking up object, is NotExist.
+// Commands check this before they create an object: create requests are
+// idempotent, so the user could mistake an old snapshot for a new one.
 func missing(object string, err error) error {
 	if err == nil {
-		return fmt.Errorf("%s exists already", object)
+		return fmt.Errorf("%s already exists", object)
 	}
 	if client.Refused(err, client.NotExist) {
 		return nil
@@ -158,16 +159,16 @@ func missing(object string, err error) error {
 	return err
 }
 
-// pageSize is how many elements of a list are asked for at once.
+// pageSize is the number of list entries fetched per request.
 const pageSize = 1000
 
-// window is the part of a list that a user wants to see.
+// window holds the pagination flags of list commands.
 type window struct {
-	Limit  uint64 `placeholder:"N" help:"Most lines to print. Default: all."`
-	Offset uint64 `placeholder:"N" help:"How many to pass over first."`
+	Limit  uint64 `placeholder:"N" help:"Maximum number of entries to print. Default: all."`
+	Offset uint64 `placeholder:"N" help:"Number of entries to skip."`
 }
 
-// collect asks for a list page by page until the window is full.
+// collect fetches pages until the window is full or the list ends.
 func collect[E any](w window, page func(client.Page) ([]E, error)) ([]E, error) {
 	all := []E{}
 	for {
@@ -186,13 +187,12 @@ func collect[E any](w window, page func(client.Page) ([]E, error)) ([]E, error) 
 	}
 }
 
-// show prints a value: as JSON, or as text prints it.
+// show prints value as JSON if --json is set, and calls text otherwise.
 func (a *access) show(value any, text func(io.Writer) error) error {
 	return show(a.out, a.JSON, value, text)
 }
 
-// say prints a line about something that has been done, with value as its
-// JSON.
+// say prints a one-line result, or value if --json is set.
 func (a *access) say(value any, format string, args ...any) error {
 	return a.show(value, func(w io.Writer) error {
 		_, err := fmt.Fprintln(w, plain(fmt.Sprintf(format, args...)))
@@ -200,19 +200,19 @@ func (a *access) say(value any, format string, args ...any) error {
 	})
 }
 
-// The exit codes, which --help lists.
+// Exit codes. Keep them in sync with the description in newParser.
 const (
 	exitFailed      = 1
 	exitUsage       = 2
 	exitUnreachable = 3
-	exitExpelled    = 4 // there is no point in starting it again
+	exitExpelled    = 4 // the server was removed from its cluster and must not be restarted
 )
 
-// errUsage: the command line makes no sense.
-var errUsage = errors.New("--help tells more")
+// errUsage marks an invalid command line. Its text ends the message built by usage.
+var errUsage = errors.New("--help")
 
-// usage says why the line of a command makes no sense.
-func usage(command, why string) error { return fmt.Errorf("%s; %s %w", why, command, errUsage) }
+// usage returns a usage error that points to the help of command.
+func usage(command, why string) error { return fmt.Errorf("%s; see %s %w", why, command, errUsage) }
 
 func exitCode(err error) int {
 	switch {
@@ -228,8 +228,7 @@ func exitCode(err error) int {
 	return exitFailed
 }
 
-// advise adds to a refusal what to do about it. object is what the command
-// was about.
+// advise appends the next step to an API error. object is the command's operand.
 func advise(err error, object string) error {
 	var refused *client.Error
 	if !errors.As(err, &refused) {
@@ -237,15 +236,15 @@ func advise(err error, object string) error {
 	}
 	object = argument(object)
 	advice := map[client.Code]string{
-		client.InvalidUser:        "say whose it is with --user and, if you are asked for that, prove who you are with --tls or --token-file",
+		client.InvalidUser:        "specify the owner with --user and, if the cluster requires authentication, use --tls or --token-file",
 		client.UnderSnapshot:      "delete its snapshots first: localsnap snapshot list " + object,
-		client.Occupied:           "disconnect its NBD client or disk, or wait for its flattening: localsnap task list",
-		client.SnapshotInUse:      "detach its disks, and flatten or delete its clones, first: localsnap clone list " + object,
-		client.SnapshotLimit:      "delete some that are not needed: localsnap snapshot list",
+		client.Occupied:           "disconnect its NBD client or disk, or wait for the flatten to finish: localsnap task list",
+		client.SnapshotInUse:      "first detach its disks, and flatten or delete its clones: localsnap clone list " + object,
+		client.SnapshotLimit:      "delete unneeded snapshots: localsnap snapshot list",
 		client.TaskRunning:        "wait for it: localsnap task wait " + object,
 		client.SnapshotUnfinished: "wait for it: localsnap snapshot show " + object,
 	}[refused.Code]
-	if advice == "" || strings.Contains(refused.Detail, "localsnap ") { // the server has said it
+	if advice == "" || strings.Contains(refused.Detail, "localsnap ") { // Detail already suggests a command
 		return err
 	}
 	return fmt.Errorf("%w; %s", err, advice)

@@ -21,8 +21,8 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 )
 
-// Who does not say which servers are meant asks the one on this machine, or localsnap
-// dev's, and is told at once if there is neither.
+// Without --servers, commands use the local server or localsnap dev, and fail
+// immediately if neither is running.
 func TestNearest(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(t.TempDir(), "s")
@@ -43,10 +43,10 @@ func TestNearest(t *testing.T) {
 		}
 	}
 	if at, servers, err := nearest(socket, dev); at != "" || len(servers) != 2 || err != nil {
-		t.Errorf("one of dev's runs: %q, %v, %v", at, servers, err)
+		t.Errorf("with a dev server running: %q, %v, %v", at, servers, err)
 	}
 	if at, servers, err := nearest(socket, dev[:1]); at != "" || servers != nil || exitCode(err) != exitUnreachable {
-		t.Errorf("nobody runs: %q, %v, %v", at, servers, err)
+		t.Errorf("with no server running: %q, %v, %v", at, servers, err)
 	}
 	l, err := net.Listen("unix", socket)
 	if err != nil {
@@ -58,8 +58,8 @@ func TestNearest(t *testing.T) {
 	}
 }
 
-// Who has a token need not say whose it is. An older server can't tell.
-func TestTheUserIsTheTokens(t *testing.T) {
+// The user defaults to the token's owner, or to the login name if the server predates GetCaller.
+func TestUserFromToken(t *testing.T) {
 	t.Parallel()
 	me, err := user.Current()
 	if err != nil {
@@ -92,7 +92,7 @@ func TestTheUserIsTheTokens(t *testing.T) {
 	}
 }
 
-// Lists are asked for in pages, and no further than is wanted.
+// collect fetches only the pages that the window needs.
 func TestCollect(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -152,8 +152,8 @@ func TestAdvice(t *testing.T) {
 	}
 }
 
-// A bar is drawn over itself on a terminal; elsewhere there is a line now and
-// then, the first and the last in any case.
+// A terminal gets a redrawn bar. Other writers get periodic lines, always
+// including the first and the last.
 func TestProgress(t *testing.T) {
 	t.Parallel()
 	for terminal, want := range map[bool]string{
@@ -172,7 +172,7 @@ func TestProgress(t *testing.T) {
 	}
 }
 
-// Nobody ends a view with Ctrl-C that is thrown away.
+// /dev/null is a character device, but top must not run interactively on it.
 func TestNullIsNoTerminal(t *testing.T) {
 	t.Parallel()
 	null, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
@@ -181,7 +181,7 @@ func TestNullIsNoTerminal(t *testing.T) {
 	}
 	defer null.Close()
 	if isTerminal(null) {
-		t.Error("taken for one")
+		t.Error("isTerminal(/dev/null) = true")
 	}
 }
 
@@ -194,7 +194,7 @@ func TestFollowIsInterruptible(t *testing.T) {
 		cancel()
 		return 40, false, nil
 	})
-	if err == nil || !strings.Contains(err.Error(), "goes on without you; look at it with: localsnap volume show /v") {
+	if err == nil || !strings.Contains(err.Error(), "continues in the background; check it with: localsnap volume show /v") {
 		t.Errorf("interrupted: %v", err)
 	}
 	failure := errors.New("gone")

@@ -10,7 +10,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// growth is a new size, or with a + before it what is added to the present one.
+// growth is a new size or, with a leading +, an increment to the current size.
 type growth struct {
 	size  bytesize.GiB
 	added bool
@@ -28,7 +28,7 @@ type snapshotName struct{ file, name string }
 func (s *snapshotName) UnmarshalText(text []byte) error {
 	file, name := fsm.SplitSnapshot(string(text))
 	if file == "" || name == "" {
-		return fmt.Errorf("%q names no snapshot; snapshots are written as VOLUME@NAME, like /vol@monday", text)
+		return fmt.Errorf("invalid snapshot name %q: use VOLUME@NAME, such as /vol@monday", text)
 	}
 	*s = snapshotName{file, name}
 	return nil
@@ -36,7 +36,7 @@ func (s *snapshotName) UnmarshalText(text []byte) error {
 
 func (s snapshotName) String() string { return s.file + "@" + s.name }
 
-// source is a snapshot, or a volume with its present content.
+// source names a snapshot or, if name is empty, the current content of a volume.
 type source struct{ file, name string }
 
 func (s *source) UnmarshalText(text []byte) error {
@@ -64,7 +64,7 @@ type taskID string
 
 func (t *taskID) UnmarshalText(text []byte) error {
 	if _, err := uuid.ParseBytes(text); err != nil {
-		return fmt.Errorf("%q is no UUID of a task; localsnap task list shows them", text)
+		return fmt.Errorf("invalid task UUID %q; see localsnap task list", text)
 	}
 	*t = taskID(text)
 	return nil

@@ -16,10 +16,10 @@ import (
 )
 
 type certCmd struct {
-	CA   certCA   `cmd:"" name:"ca" help:"Make the authority that signs the certificates of a cluster."`
-	Node certNode `cmd:"" help:"Make the certificate of a machine."`
-	User certUser `cmd:"" help:"Make the certificate of a user or administrator."`
-	Show certShow `cmd:"" help:"Tell whom certificates speak of, and until when."`
+	CA   certCA   `cmd:"" name:"ca" help:"Create the certificate authority (CA) of a cluster."`
+	Node certNode `cmd:"" help:"Issue the certificates of a machine."`
+	User certUser `cmd:"" help:"Issue a certificate for a user or administrator."`
+	Show certShow `cmd:"" help:"Show the subjects and expiry dates of certificates."`
 }
 
 func (*certCmd) Help() string {
@@ -29,13 +29,13 @@ func (*certCmd) Help() string {
   localsnap cert node m1 --ca ca --role server,chunkserver --host 10.0.0.1 --out m1
   localsnap cert user ann --ca ca --out ann
 
-Copy m1 to its machine and start the roles there with --tls m1. The directory ca is needed on no machine of the
-cluster: keep it where nobody else reads it. To renew a certificate make it again: it counts without a restart.`
+Copy m1 to its machine and start the roles there with --tls m1. No cluster machine needs the ca directory;
+store it privately. To renew a certificate, issue it again. Running roles reload it without a restart.`
 }
 
 type certCA struct {
-	Out  string `required:"" placeholder:"DIR" help:"Directory to make for the authority."`
-	Days days   `default:"3650" help:"How long it is valid. Default: ${default}."`
+	Out  string `required:"" placeholder:"DIR" help:"Directory to create for the CA."`
+	Days days   `default:"3650" help:"Validity period in days. Default: ${default}."`
 }
 
 func (c *certCA) Run(k *kong.Context) error {
@@ -45,11 +45,11 @@ func (c *certCA) Run(k *kong.Context) error {
 	return showCertificates(k, c.Out, false)
 }
 
-// issue has the flags that commands for certificates share.
+// issue holds the flags shared by cert node and cert user.
 type issue struct {
-	CA   string `name:"ca" required:"" placeholder:"DIR" help:"Directory of the authority, from localsnap cert ca."`
-	Out  string `required:"" placeholder:"DIR" help:"Directory for the certificate. One that is there is replaced."`
-	Days days   `default:"365" help:"How long it is valid. Default: ${default}."`
+	CA   string `name:"ca" required:"" placeholder:"DIR" help:"CA directory from localsnap cert ca."`
+	Out  string `required:"" placeholder:"DIR" help:"Output directory. An existing certificate is replaced."`
+	Days days   `default:"365" help:"Validity period in days. Default: ${default}."`
 }
 
 func (i issue) make(k *kong.Context, holder identity.Holder, hosts ...string) error {
@@ -63,9 +63,9 @@ func (i issue) make(k *kong.Context, holder identity.Holder, hosts ...string) er
 }
 
 type certNode struct {
-	Name string          `arg:"" help:"What to call the machine."`
-	Host []string        `required:"" placeholder:"HOST" help:"Addresses and names at which others reach it, as in their flags."`
-	Role []identity.Role `required:"" enum:"server,chunkserver,gateway,balancer" placeholder:"ROLE" help:"What may run there: ${enum}."`
+	Name string          `arg:"" help:"Name of the machine."`
+	Host []string        `required:"" placeholder:"HOST" help:"IP addresses and DNS names of the machine, as other processes specify them."`
+	Role []identity.Role `required:"" enum:"server,chunkserver,gateway,balancer" placeholder:"ROLE" help:"Roles that the machine may run: ${enum}."`
 	issue
 }
 
@@ -74,8 +74,8 @@ func (c *certNode) Run(k *kong.Context) error {
 }
 
 type certUser struct {
-	Name  string `arg:"" help:"The User of the volumes."`
-	Admin bool   `help:"May act for all users, and change the cluster."`
+	Name  string `arg:"" help:"User name, as recorded in the user's volumes."`
+	Admin bool   `help:"Grant administrator rights: act as any user and manage the cluster."`
 	issue
 }
 
@@ -88,13 +88,13 @@ func (c *certUser) Run(k *kong.Context) error {
 }
 
 type certShow struct {
-	Dir  string `arg:"" help:"Directory with certificates."`
+	Dir  string `arg:"" help:"Certificate directory."`
 	JSON bool   `name:"json" help:"Print JSON instead of a table."`
 }
 
 func (c *certShow) Run(k *kong.Context) error { return showCertificates(k, c.Dir, c.JSON) }
 
-// certificate is what is printed of one.
+// certificate is one row of the output of cert show.
 type certificate struct {
 	File   string
 	Holder identity.Holder
@@ -123,19 +123,19 @@ func showCertificates(k *kong.Context, dir string, asJSON bool) error {
 			c := all[i]
 			until := c.Until.Format(time.DateOnly)
 			if time.Now().After(c.Until) {
-				until += " (over)"
+				until += " (expired)"
 			}
 			return fmt.Sprintf("%s\t%s\t%s\t%s\t%s", c.File, word(c.Holder.String()), word(strings.Join(c.Hosts, ",")), until, c.Serial)
 		})
 	})
 }
 
-// days is a time in days.
+// days is a validity period in days.
 type days uint16
 
 func (d days) Validate() error {
 	if d == 0 {
-		return errors.New("it must be valid for a day at least")
+		return errors.New("must be at least 1")
 	}
 	return nil
 }

@@ -19,24 +19,24 @@ import (
 )
 
 type chunkserverCmd struct {
-	Serve  chunkserverServe  `cmd:"" default:"withargs" help:"Run one chunkserver, which keeps copies of the data."`
-	List   chunkserverList   `cmd:"" help:"List the chunkservers of a cluster, and how they are."`
-	Drain  chunkserverDrain  `cmd:"" help:"Move all copies of a chunkserver to others."`
-	Remove chunkserverRemove `cmd:"" help:"Forget a chunkserver that keeps no copies and does not run."`
+	Serve  chunkserverServe  `cmd:"" default:"withargs" help:"Run a chunkserver, which stores replicas of volume data."`
+	List   chunkserverList   `cmd:"" help:"List chunkservers with their state and capacity."`
+	Drain  chunkserverDrain  `cmd:"" help:"Move all replicas off a chunkserver."`
+	Remove chunkserverRemove `cmd:"" help:"Remove a stopped chunkserver that holds no replicas."`
 }
 
 func (*chunkserverCmd) Help() string {
-	return "Without a command it runs one, as serve does: see localsnap chunkserver serve --help."
+	return "The default subcommand is serve: see localsnap chunkserver serve --help."
 }
 
 type chunkserverServe struct {
-	Data     string           `required:"" placeholder:"DIR" help:"Directory for the chunks."`
-	Listen   address.HostPort `required:"" placeholder:"HOST:PORT" help:"Where gateways and other chunkservers reach this one."`
-	Servers  []address.Server `required:"" placeholder:"HOST:PORT" help:"Metadata servers, by the addresses at which users reach them."`
-	Host     string           `placeholder:"NAME" help:"Name of this machine. Copies are kept on different ones. Default: the host of --listen."`
-	Zone     string           `placeholder:"NAME" help:"Name of what this machine shares with others, such as a rack or a room. It counts when all chunkservers have one."`
+	Data     string           `required:"" placeholder:"DIR" help:"Data directory."`
+	Listen   address.HostPort `required:"" placeholder:"HOST:PORT" help:"Address at which gateways and other chunkservers reach this chunkserver."`
+	Servers  []address.Server `required:"" placeholder:"HOST:PORT" help:"API addresses of the metadata servers, comma-separated."`
+	Host     string           `placeholder:"NAME" help:"Name of this machine. Replicas are placed on different machines. Default: the host of --listen."`
+	Zone     string           `placeholder:"NAME" help:"Failure domain of this machine, such as a rack. Takes effect once every chunkserver has a zone."`
 	network  `embed:""`
-	LogLevel slog.Level `default:"info" help:"Least level that is logged: debug, info, warn or error."`
+	LogLevel slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
 
 	ScrubRate   bytesize.Bandwidth `default:"16M" placeholder:"SIZE" help:"Bytes per second that the scrubber reads to find corrupt blocks. Default: ${default}."`
 	ScrubPeriod time.Duration      `default:"168h" placeholder:"DURATION" help:"Time from the start of one scrub to the start of the next. Default: ${default}."`
@@ -45,15 +45,15 @@ type chunkserverServe struct {
 }
 
 func (*chunkserverServe) Help() string {
-	return `A cluster needs three chunkservers, as all data is kept in three copies. For example:
+	return `A cluster needs at least three chunkservers, because all data has three replicas. For example:
 
   localsnap chunkserver --data ./c1 --listen 127.0.0.1:5585 --servers 127.0.0.1:5555,127.0.0.1:5556,127.0.0.1:5557
 
-Chunkservers on one machine that listen at different hosts, as containers do, need the same --host, or copies that should be on different
-machines may share this one.`
+Chunkservers that share a machine but listen on different hosts, as containers do, need the same --host.
+Otherwise several replicas of a chunk may be placed on that machine.`
 }
 
-// role is the chunkserver that the flags describe.
+// role returns the chunkserver configured by the flags.
 func (c *chunkserverServe) role() *role.Chunkserver {
 	return &role.Chunkserver{
 		Dir: c.Data, Listen: c.Listen, Servers: c.Servers, Host: c.Host, Zone: c.Zone, Metrics: c.Metrics, Version: version,
@@ -87,8 +87,8 @@ type chunkserverList struct {
 }
 
 func (*chunkserverList) Help() string {
-	return `Copies are kept on different hosts, which are machines. One that is away is replaced after a while: others get its copies, if there are
-any that can. For example:
+	return `HOST is the machine used for replica placement. If a chunkserver stays down (state "away"), its replicas
+are rebuilt on other chunkservers, provided that one can take them. For example:
 
   localsnap chunkserver list`
 }
@@ -116,7 +116,7 @@ func (c *chunkserverList) Run(ctx context.Context, a *access) error {
 	})
 }
 
-// lasting is a time that the API gives in microseconds.
+// lasting converts an API duration in microseconds and rounds it to unit.
 func lasting(microseconds uint64, unit time.Duration) time.Duration {
 	return (time.Duration(microseconds) * time.Microsecond).Round(unit)
 }
@@ -148,13 +148,13 @@ func chunkserverState(s client.Chunkserver) string {
 type chunkserverDrain struct {
 	access `embed:""`
 
-	ID     uint64 `arg:"" help:"The number of the chunkserver in localsnap chunkserver list."`
-	Cancel bool   `help:"Stop moving: the chunkserver stays."`
+	ID     uint64 `arg:"" help:"Chunkserver ID from localsnap chunkserver list."`
+	Cancel bool   `help:"Cancel the drain and keep the chunkserver in service."`
 }
 
 func (*chunkserverDrain) Help() string {
-	return `Every copyset of the chunkserver gets another member first, which is brought up to date; then the chunkserver leaves it. So there must
-be a fourth one. I/O goes on. It is done when localsnap chunkserver list shows 0 copysets. For example:
+	return `Each copyset syncs a new replica before it drops the old one, so draining needs a fourth chunkserver.
+I/O continues. The drain is complete when localsnap chunkserver list shows 0 copysets. For example:
 
   localsnap chunkserver drain 2`
 }
@@ -165,7 +165,7 @@ func (c *chunkserverDrain) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if c.Cancel {
-		return a.say(struct{ ID uint64 }{c.ID}, "chunkserver %d stays", c.ID)
+		return a.say(struct{ ID uint64 }{c.ID}, "canceled the drain of chunkserver %d", c.ID)
 	}
 	reply, err := get(ctx, a, a.api.ListChunkservers, client.ListChunkserversRequest{})
 	if err != nil {
@@ -178,30 +178,30 @@ func (c *chunkserverDrain) Run(ctx context.Context, a *access) error {
 		}
 	}
 	if staying < 3 {
-		return a.say(struct{ ID uint64 }{c.ID}, "chunkserver %d keeps its copies until there are three others, of which there are %d: start another one", c.ID, staying)
+		return a.say(struct{ ID uint64 }{c.ID}, "draining chunkserver %d needs three other chunkservers, and there are %d: start another one", c.ID, staying)
 	}
-	return a.say(struct{ ID uint64 }{c.ID}, "the copies of chunkserver %d are being moved; localsnap chunkserver list shows how many are left", c.ID)
+	return a.say(struct{ ID uint64 }{c.ID}, "draining chunkserver %d; localsnap chunkserver list shows the remaining copysets", c.ID)
 }
 
 type chunkserverRemove struct {
 	access `embed:""`
 
-	ID   uint64 `arg:"" help:"The number of the chunkserver in localsnap chunkserver list."`
-	Lost bool   `help:"After a restore: it will not come back. The latest copies are given up if only it has them."`
+	ID   uint64 `arg:"" help:"Chunkserver ID from localsnap chunkserver list, or 0 with --lost for all unknown chunkservers."`
+	Lost bool   `help:"After a cluster restore, declare the chunkserver permanently lost. Writes that only it holds are lost."`
 }
 
 func (*chunkserverRemove) Help() string {
-	return `A directory whose chunkserver was removed must not be used again. For example:
+	return `Do not reuse the data directory of a removed chunkserver. For example:
 
   localsnap chunkserver remove 2
 
-After localsnap cluster restore copysets wait for every chunkserver that may have their latest copies. Then it is refused, and names them, unless
-you say that the chunkserver is lost for good:
+After localsnap cluster restore, copysets wait for every chunkserver that may hold their latest replicas.
+Removing such a chunkserver fails, and lists those copysets, unless you declare it permanently lost:
 
   localsnap chunkserver remove 2 --lost
 
-If copysets still wait, somebody is missing whom the cluster does not know, such as a chunkserver that joined after the backup. Go on from the
-best copies that are there:
+If copysets still wait, the missing chunkserver is unknown to the cluster, for example because it joined
+after the backup. To continue from the best available replicas:
 
   localsnap chunkserver remove 0 --lost`
 }
@@ -211,7 +211,7 @@ func (c *chunkserverRemove) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if c.ID == 0 {
-		return a.say(struct{ ID uint64 }{c.ID}, "copysets go on from the copies that are there")
+		return a.say(struct{ ID uint64 }{c.ID}, "copysets continue from the available replicas")
 	}
-	return a.say(struct{ ID uint64 }{c.ID}, "chunkserver %d is forgotten", c.ID)
+	return a.say(struct{ ID uint64 }{c.ID}, "removed chunkserver %d", c.ID)
 }

@@ -16,20 +16,20 @@ import (
 type clusterCmd struct {
 	access `embed:""`
 
-	Status     clusterStatus     `cmd:"" help:"Show the metadata servers, how they are, and how many may fail."`
-	Join       clusterJoin       `cmd:"" help:"Take in a server that waits for it."`
-	Leave      clusterLeave      `cmd:"" help:"Have a server leave that runs."`
-	Transfer   clusterTransfer   `cmd:"" help:"Have another server lead."`
-	RemoveDead clusterRemoveDead `cmd:"" help:"Forget a server that is lost for good."`
-	Backup     clusterBackup     `cmd:"" help:"Save what the metadata servers know."`
-	Restore    clusterRestore    `cmd:"" help:"Go on from a backup, or from one server that is left."`
+	Status     clusterStatus     `cmd:"" help:"Show the health and failure tolerance of the metadata servers."`
+	Join       clusterJoin       `cmd:"" help:"Admit a metadata server that is waiting to join."`
+	Leave      clusterLeave      `cmd:"" help:"Remove a running metadata server."`
+	Transfer   clusterTransfer   `cmd:"" help:"Transfer leadership to another server."`
+	RemoveDead clusterRemoveDead `cmd:"" help:"Remove a permanently lost metadata server."`
+	Backup     clusterBackup     `cmd:"" help:"Back up the cluster metadata to a file."`
+	Restore    clusterRestore    `cmd:"" help:"Restore the metadata from a backup or a surviving server."`
 }
 
 type clusterStatus struct{}
 
 func (*clusterStatus) Help() string {
-	return `A server that joins is brought up to date first, and votes then. If one of three that vote is away, it waits until
-that one is back, or removed. For example:
+	return `A joining server catches up with the log before it becomes a voter. If one of three voters is down, the
+new server waits until that voter returns or is removed. For example:
 
   localsnap cluster status`
 }
@@ -73,11 +73,11 @@ func printServers(w io.Writer, servers []client.Server) error {
 type clusterJoin struct {
 	waiting `embed:""`
 
-	Server address.Member `arg:"" placeholder:"ID=HOST:PORT" help:"The server, and where users will reach it."`
+	Server address.Member `arg:"" placeholder:"ID=HOST:PORT" help:"ID and API address of the new server."`
 }
 
 func (*clusterJoin) Help() string {
-	return `A server that is started with --join asks for this by itself; here somebody else does, who may. For example:
+	return `A server started with --join requests admission itself. This command lets an administrator do so on its behalf. For example:
 
   localsnap server --id s4 --data ./s4 --server s4=127.0.0.1:5558 --join 127.0.0.1:5555 &
   localsnap cluster join s4=127.0.0.1:5558 --wait`
@@ -93,12 +93,12 @@ func (c *clusterJoin) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	for _, id := range awaited(reply.Servers) {
-		fmt.Fprintf(a.err, "server %s does not answer: %s will not vote until it does, or is forgotten by localsnap cluster remove-dead %s\n", id, s.ID, id)
+		fmt.Fprintf(a.err, "server %s is unreachable: %s cannot become a voter until it returns or is removed with localsnap cluster remove-dead %s\n", id, s.ID, id)
 	}
 	if !c.Wait {
-		return a.say(struct{ ID string }{s.ID}, "server %s is being brought up to date; localsnap cluster status shows when it votes", s.ID)
+		return a.say(struct{ ID string }{s.ID}, "server %s is catching up; localsnap cluster status shows when it becomes a voter", s.ID)
 	}
-	err = a.follow(ctx, "bringing server "+s.ID+" up to date", "cluster status", func(ctx context.Context) (int, bool, error) {
+	err = a.follow(ctx, "catch-up of server "+s.ID, "cluster status", func(ctx context.Context) (int, bool, error) {
 		reply, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
 		i := slices.IndexFunc(reply.Servers, func(other client.Server) bool { return other.ID == s.ID })
 		if err != nil || i < 0 {
@@ -114,8 +114,8 @@ func (c *clusterJoin) Run(ctx context.Context, a *access) error {
 	return a.say(struct{ ID string }{s.ID}, "server %s has joined", s.ID)
 }
 
-// awaited returns the voters that don't answer, if whoever joins has to wait for them: with
-// one vote more a majority would be more than there are left.
+// awaited returns the unreachable voters if they block the promotion of a joining server,
+// that is, if the reachable voters alone would not be a quorum of the enlarged cluster.
 func awaited(servers []client.Server) (away []string) {
 	voters := 0
 	for _, s := range servers {
@@ -133,8 +133,8 @@ func awaited(servers []client.Server) (away []string) {
 	return nil
 }
 
-// known returns an error unless the cluster has a server with that id. The API takes
-// the removal of any other for a repeated request, and says that it is done.
+// known returns an error unless the cluster has a server with the given ID. RemoveServer
+// is idempotent, so it would report success for a mistyped ID.
 func known(ctx context.Context, a *access, id string) error {
 	reply, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
 	if err != nil {
@@ -151,12 +151,12 @@ func known(ctx context.Context, a *access, id string) error {
 }
 
 type clusterLeave struct {
-	ID string `arg:"" help:"The server that is to leave."`
+	ID string `arg:"" help:"ID of the server to remove."`
 }
 
 func (*clusterLeave) Help() string {
-	return `The leader hands its leadership over first. The process of the server ends by itself, with exit code 4, and its directory is of no use any
-more. It is refused if the others could not go on. For example:
+	return `A leader transfers its leadership first. The server's process exits with code 4, and its data directory cannot
+be reused. The command fails if the remaining servers would have no quorum. For example:
 
   localsnap cluster leave s3`
 }
@@ -168,31 +168,31 @@ func (c *clusterLeave) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.RemoveServer, client.RemoveServerRequest{ID: c.ID}); err != nil {
 		return err
 	}
-	return a.say(struct{ ID string }{c.ID}, "server %s has left, and its process ends", c.ID)
+	return a.say(struct{ ID string }{c.ID}, "server %s has left the cluster and is shutting down", c.ID)
 }
 
 type clusterTransfer struct {
-	To string `placeholder:"ID" help:"The server that is to lead. Default: one that is up to date."`
+	To string `placeholder:"ID" help:"ID of the new leader. Default: any up-to-date voter."`
 }
 
 func (*clusterTransfer) Help() string {
-	return "Requests wait for some milliseconds meanwhile. For example:\n\n  localsnap cluster transfer --to s2"
+	return "Requests pause for a few milliseconds during the transfer. For example:\n\n  localsnap cluster transfer --to s2"
 }
 
 func (c *clusterTransfer) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.TransferLeadership, client.TransferLeadershipRequest{ID: c.To}); err != nil {
 		return err
 	}
-	return a.say(struct{ ID string }{c.To}, "leadership was handed over; localsnap cluster status shows to whom")
+	return a.say(struct{ ID string }{c.To}, "transferred leadership; localsnap cluster status shows the new leader")
 }
 
 type clusterRemoveDead struct {
-	ID string `arg:"" help:"The server that is dead."`
+	ID string `arg:"" help:"ID of the lost server."`
 }
 
 func (*clusterRemoveDead) Help() string {
-	return `For a server that will not come back, or has lost its directory. It is refused if the server answers, or if the others could not go on. Let
-another one take its place, which may have the same name:
+	return `Use this for a server that will not return or has lost its data directory. The command fails if the server
+responds, or if the remaining servers would have no quorum. A replacement may reuse the ID:
 
   localsnap cluster remove-dead s3
   localsnap server --id s3 --data ./new --server s3=127.0.0.1:5557 --join 127.0.0.1:5555`
@@ -205,5 +205,5 @@ func (c *clusterRemoveDead) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.RemoveServer, client.RemoveServerRequest{ID: c.ID, Dead: true}); err != nil {
 		return err
 	}
-	return a.say(struct{ ID string }{c.ID}, "server %s is forgotten", c.ID)
+	return a.say(struct{ ID string }{c.ID}, "removed server %s", c.ID)
 }

@@ -30,7 +30,7 @@ func TestAwaited(t *testing.T) {
 	}
 }
 
-// Whoever starts servers again must see that one has left its cluster.
+// A distinct exit code lets a supervisor avoid restarting a removed server.
 func TestExitCodeOfAServerThatHasLeft(t *testing.T) {
 	t.Parallel()
 	if code := exitCode(fmt.Errorf("server s1: %w", cluster.ErrExpelled)); code != exitExpelled {

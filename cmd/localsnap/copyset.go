@@ -17,17 +17,17 @@ import (
 type copysetCmd struct {
 	access `embed:""`
 
-	List   copysetList   `cmd:"" help:"List who keeps which copies."`
-	Verify copysetVerify `cmd:"" help:"Compare the copies of all data with one another."`
+	List   copysetList   `cmd:"" help:"List copysets and the state of their replicas."`
+	Verify copysetVerify `cmd:"" help:"Check that the replicas of each copyset are identical."`
 }
 
 type copysetList struct {
-	Wait        bool          `short:"w" help:"List them when all copies are in sync, and show the progress meanwhile."`
-	GiveUpAfter time.Duration `default:"5m" placeholder:"TIME" help:"With --wait: give up, with exit code 1, when there has been no progress for this long. Default: ${default}."`
+	Wait        bool          `short:"w" help:"Wait until all replicas are in sync, and show progress."`
+	GiveUpAfter time.Duration `default:"5m" aliases:"progress-timeout" placeholder:"DURATION" help:"With --wait, exit with code 1 after this long without progress. Alias: --progress-timeout. Default: ${default}."`
 }
 
 func (*copysetList) Help() string {
-	return `The primary, marked with *, is the member that is read and written. For example, between the restarts of two chunkservers:
+	return `The primary, marked with *, serves reads and writes. For example, between restarts of two chunkservers:
 
   localsnap copyset list --wait`
 }
@@ -36,7 +36,7 @@ func (c *copysetList) Run(ctx context.Context, a *access) error {
 	if c.Wait {
 		var before syncState
 		changed := time.Now()
-		look := func(ctx context.Context) (percent int, done bool, err error) {
+		poll := func(ctx context.Context) (percent int, done bool, err error) {
 			s, err := a.syncState(ctx)
 			if err != nil {
 				return 0, false, err
@@ -45,11 +45,11 @@ func (c *copysetList) Run(ctx context.Context, a *access) error {
 				before, changed = s, time.Now()
 			}
 			if !s.done() && time.Since(changed) >= c.GiveUpAfter {
-				return 0, false, fmt.Errorf("no progress for %v: %s", c.GiveUpAfter, s.lacks())
+				return 0, false, fmt.Errorf("no progress for %v: %s", c.GiveUpAfter, s.blockers())
 			}
 			return s.percent(), s.done(), nil
 		}
-		if err := a.follow(ctx, "bringing copies up to date", "copyset list", look); err != nil {
+		if err := a.follow(ctx, "replica resync", "copyset list", poll); err != nil {
 			return err
 		}
 	}
@@ -60,12 +60,12 @@ func (c *copysetList) Run(ctx context.Context, a *access) error {
 	return a.show(reply.Copysets, func(w io.Writer) error { return printCopysets(w, reply.Copysets) })
 }
 
-// syncState tells how many of all copies are in sync, and what they wait for.
+// syncState summarizes the resync progress of all replicas.
 type syncState struct {
-	good, members int
-	moving        bool           // copysets have a member more while a copy is moved
-	away          []uint64       // chunkservers that have copies, whose state is an old one
-	behind        map[uint64]int // copies that are not in sync, by chunkserver
+	good, members int            // replicas in sync, and in total
+	moving        bool           // a copyset has a fourth member while a replica moves
+	away          []uint64       // disconnected chunkservers with replicas, whose state may be stale
+	behind        map[uint64]int // number of out-of-sync replicas, by chunkserver
 }
 
 func (a *access) syncState(ctx context.Context) (s syncState, err error) {
@@ -103,37 +103,37 @@ func (s syncState) done() bool {
 	return s.members > 0 && s.good == s.members && len(s.away) == 0 && !s.moving
 }
 
-// lacks names who is missing.
-func (s syncState) lacks() string {
-	var lacks []string
+// blockers describes why s is not done.
+func (s syncState) blockers() string {
+	var reasons []string
 	for _, id := range s.away {
-		lacks = append(lacks, fmt.Sprintf("chunkserver %d is away", id))
+		reasons = append(reasons, fmt.Sprintf("chunkserver %d is down", id))
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.behind)) {
 		if !slices.Contains(s.away, id) {
-			lacks = append(lacks, fmt.Sprintf("%d copies of chunkserver %d are not in sync", s.behind[id], id))
+			reasons = append(reasons, fmt.Sprintf("%d replicas on chunkserver %d are not in sync", s.behind[id], id))
 		}
 	}
 	switch {
 	case s.members == 0:
-		return "there are no copysets yet, as the cluster waits for three chunkservers"
-	case len(lacks) == 0:
-		return "copies are being moved"
+		return "no copysets exist yet: the cluster is waiting for three chunkservers"
+	case len(reasons) == 0:
+		return "replicas are being moved"
 	}
-	return strings.Join(lacks, ", ")
+	return strings.Join(reasons, ", ")
 }
 
 type copysetVerify struct{}
 
 func (*copysetVerify) Help() string {
-	return `Chunkservers sum up what their disks should hold; what the disks do hold, localsnap store verify reads. Copies that are written all the
-time can't be compared. Exit code 1 unless all copies are identical. For example:
+	return `Compares digests of the stored checksums. It does not read data blocks; localsnap store verify does. Replicas
+under continuous writes cannot be compared. The exit code is 1 unless all replicas are identical. For example:
 
   localsnap copyset verify`
 }
 
-// errNotIdentical: not all copies were found to be equal.
-var errNotIdentical = errors.New("not all copies are identical")
+// errNotIdentical means that some replicas differ or could not be compared.
+var errNotIdentical = errors.New("not all replicas are identical")
 
 func (c *copysetVerify) Run(ctx context.Context, a *access) error {
 	reply, err := get(ctx, a, a.api.ListCopysets, client.ListCopysetsRequest{Verify: true})
@@ -154,7 +154,7 @@ func (c *copysetVerify) Run(ctx context.Context, a *access) error {
 		}
 	}
 	err = a.show(reply.Copysets, func(w io.Writer) error {
-		fmt.Fprintf(w, "%d of %d copysets: all copies in sync are identical\n", len(reply.Copysets)-len(failing), len(reply.Copysets))
+		fmt.Fprintf(w, "%d of %d copysets: all in-sync replicas are identical\n", len(reply.Copysets)-len(failing), len(reply.Copysets))
 		if degraded > 0 {
 			fmt.Fprintf(w, "%d copysets have members that are not in sync\n", degraded)
 		}
@@ -181,8 +181,7 @@ func printCopysets(w io.Writer, sets []client.Copyset) error {
 	})
 }
 
-// membersText names the members of a copyset, and how they are unless that is
-// in sync.
+// membersText lists the members of a copyset, with the state of those not in sync.
 func membersText(s client.Copyset) string {
 	var members []string
 	for _, m := range s.Members {

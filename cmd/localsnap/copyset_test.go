@@ -20,8 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
-// What the commands tell of the copies, the chunkservers and the open volumes of a cluster,
-// of which one chunkserver is away for a while.
+// The copyset, chunkserver, top and doctor commands report a chunkserver's outage and recovery.
 func TestClusterIsShown(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -35,7 +34,7 @@ func TestClusterIsShown(t *testing.T) {
 		stop = append(stop, runRole(t, c.Run))
 	}
 	servers := "--servers=" + at.String()
-	for i := range 3 { // one after the other, as they are numbered by when they come
+	for i := range 3 { // sequentially, because IDs are assigned in order of registration
 		start(i)
 		await(ctx, t, "a chunkserver", func() bool {
 			text, _ := localsnap(t, 0, "chunkserver", "list", servers)
@@ -45,7 +44,7 @@ func TestClusterIsShown(t *testing.T) {
 	localsnap(t, 0, "copyset", "list", "--wait", servers)
 
 	text, _ := localsnap(t, 0, "copyset", "verify", servers)
-	if want := "64 of 64 copysets: all copies in sync are identical\n"; text != want {
+	if want := "64 of 64 copysets: all in-sync replicas are identical\n"; text != want {
 		t.Errorf("got %q, want %q", text, want)
 	}
 	text, _ = localsnap(t, 0, "copyset", "verify", servers, "--json")
@@ -90,18 +89,18 @@ func TestClusterIsShown(t *testing.T) {
 		return strings.Count(text, "connected") == 2 && strings.Count(text, "away, replaced in ") == 1
 	})
 	text, complaint := localsnap(t, 1, "doctor", servers, "--data", dir)
-	for _, want := range []string{"PROBLEM  chunkserver ", "is away\n", "-> on 127.0.0.1: systemctl start localsnap-chunkserver"} {
+	for _, want := range []string{"PROBLEM  chunkserver ", "is down\n", "-> on 127.0.0.1: systemctl start localsnap-chunkserver"} {
 		if !strings.Contains(text, want) {
-			t.Errorf("doctor does not say %q but %s%s", want, text, complaint)
+			t.Errorf("doctor output is missing %q: %s%s", want, text, complaint)
 		}
 	}
 	_, complaint = localsnap(t, 1, "copyset", "list", "--wait", "--give-up-after=10ms", servers)
-	if !strings.Contains(complaint, "chunkserver 2 is away") {
-		t.Errorf("who waits for the copies is told %s", complaint)
+	if !strings.Contains(complaint, "chunkserver 2 is down") {
+		t.Errorf("copyset list --wait failed with %s", complaint)
 	}
 	await(ctx, t, "the copysets to go on without it", func() bool {
 		text, _ = localsnap(t, 1, "copyset", "verify", servers)
-		return strings.Contains(text, "64 of 64 copysets: all copies in sync are identical") &&
+		return strings.Contains(text, "64 of 64 copysets: all in-sync replicas are identical") &&
 			strings.Contains(text, "64 copysets have members that are not in sync")
 	})
 	start(1)
@@ -110,7 +109,7 @@ func TestClusterIsShown(t *testing.T) {
 		t.Errorf("not all copies are in sync: %s", text)
 	}
 	text, _ = localsnap(t, 0, "copyset", "verify", servers)
-	if want := "64 of 64 copysets: all copies in sync are identical\n"; text != want {
+	if want := "64 of 64 copysets: all in-sync replicas are identical\n"; text != want {
 		t.Errorf("got %q, want %q", text, want)
 	}
 }

@@ -10,14 +10,14 @@ import (
 )
 
 type snapshotDiff struct {
-	Base  snapshotName `arg:"" help:"The earlier one: VOLUME@NAME."`
-	Other *source      `arg:"" optional:"" help:"A later snapshot, or a volume. Default: the volume of the first one as it is now."`
+	Base  snapshotName `arg:"" help:"Base snapshot, as VOLUME@NAME."`
+	Other *source      `arg:"" optional:"" help:"Later snapshot or volume. Default: the current content of the base snapshot's volume."`
 }
 
 func (*snapshotDiff) Help() string {
-	return `No data is read or compared for that: whatever was written or discarded between the two is told, also if it was
-written as it had been. After a rollback, and between a clone and what it was made of, more may be told than differs,
-and never less. For example:
+	return `Lists every range written or discarded between the two, even if it was rewritten with the same bytes. No data is
+read. After a rollback, and between a clone and its source, the list may include unchanged ranges, but it never
+omits a changed one. For example:
 
   localsnap snapshot diff /vol@monday /vol@tuesday
   localsnap snapshot diff /vol@monday --json`

@@ -24,44 +24,45 @@ import (
 type doctorCmd struct {
 	access `embed:""`
 
-	Data []string `default:"/var/lib/localsnap,./data" placeholder:"DIR" help:"Directories of roles on this machine, or those that they are in. Default: ${default}."`
+	Data []string `default:"/var/lib/localsnap,./data" placeholder:"DIR" help:"Data directories of local roles, or their parent directories. Default: ${default}."`
 }
 
 func (*doctorCmd) Help() string {
-	return `Asks the cluster how it is, and looks at what there is of it on this machine, for which it may have to be root. Says what is wrong, why that
-matters, and what to do. Exit code 1 if something is wrong. For example:
+	return `Checks the cluster and the roles on this machine; the local checks may require root. Each finding states the
+fault, its impact and the fix. The exit code is 1 if there is a problem or warning. For example:
 
   localsnap doctor --servers 10.0.0.1:5555,10.0.0.2:5555,10.0.0.3:5555`
 }
 
-// errUnwell: doctor has found something.
-var errUnwell = errors.New("something is wrong")
+// errUnhealthy means that doctor found a problem or warning.
+var errUnhealthy = errors.New("the cluster needs attention")
 
 func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 	e := a.examine(ctx, c.Data)
 	found := doctor.Judge(e)
-	well := !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
+	healthy := !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
 	err := a.show(found, func(w io.Writer) error {
 		for _, f := range found {
 			fmt.Fprintf(w, "%-8s %s\n         %s\n         -> %s\n\n", strings.ToUpper(string(f.Severity)), plain(f.What), f.Why, plain(f.Do))
 		}
-		_, err := fmt.Fprintf(w, "looked at: %d servers, %d chunkservers, %d copysets; %d roles on this machine\n",
+		_, err := fmt.Fprintf(w, "checked %d servers, %d chunkservers, %d copysets and %d roles on this machine\n",
 			len(e.Servers.Servers), len(e.Fleet.Chunkservers), len(e.Pool.Copysets), len(e.Roles))
-		if well {
+		if healthy {
 			fmt.Fprintln(w, "nothing is wrong")
 		}
 		return err
 	})
-	if err == nil && !well {
-		err = errUnwell
+	if err == nil && !healthy {
+		err = errUnhealthy
 	}
 	return err
 }
 
-// examineTime bounds how long the leader is waited for, and then the others.
+// examineTime is the timeout of each phase of examine.
 const examineTime = 5 * time.Second
 
-// examine collects all that can be known. What is not to be had is evidence too.
+// examine queries the leader, then each server and local role, then the certificates.
+// Failures are recorded in the evidence.
 func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 	asking, done := context.WithTimeoutCause(ctx, examineTime, errors.New("no answer"))
 	e := overview.Ask(asking, a.api)
@@ -88,17 +89,17 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 		for _, c := range e.Fleet.Chunkservers {
 			addresses = append(addresses, c.Address)
 		}
-		asking, done = context.WithTimeout(ctx, examineTime) // whoever was silent has used up what there was
+		asking, done = context.WithTimeout(ctx, examineTime) // an unresponsive role may have used up the previous timeout
 		defer done()
 		e.Ends = certificateEnds(asking, addresses)
 	}
 	return e
 }
 
-// marks are the files by which the directory of a role is known.
+// marks lists the file that identifies each role's data directory.
 var marks = []struct{ file, role string }{{"raft.db", "server"}, {"format", "chunkserver"}, {"gateway", "gateway"}}
 
-// localRoles finds the roles in directories, and one level below, and asks all at the same time.
+// localRoles finds the roles in dirs and their subdirectories, and queries them concurrently.
 func localRoles(ctx context.Context, dirs []string) []doctor.Role {
 	var roles []doctor.Role
 	for _, dir := range dirs {
@@ -119,11 +120,11 @@ func localRoles(ctx context.Context, dirs []string) []doctor.Role {
 	return roles
 }
 
-// examineRole finds out how the role in a directory is.
+// examineRole fills in r from the role's metrics and its file system.
 func examineRole(ctx context.Context, r *doctor.Role) {
-	told, err := scrape.Role(ctx, role.AdminClient(r.Dir), "http://admin")
-	r.Err, r.Figures = err, figures(told)
-	// localsnap dev claims the directory around those of its roles.
+	metrics, err := scrape.Role(ctx, role.AdminClient(r.Dir), "http://admin")
+	r.Err, r.Figures = err, figures(metrics)
+	// localsnap dev locks the parent of its roles' directories.
 	if _, err := os.Stat(filepath.Join(filepath.Dir(r.Dir), role.LockFile)); err == nil {
 		r.Dev = filepath.Dir(r.Dir)
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 )
 
-// A server that takes its time to answer is not taken for one whose clock is wrong.
+// Response latency is not mistaken for clock skew.
 func TestDoctorReadsTheClockOfASlowServer(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -47,7 +47,7 @@ func TestDoctorReadsTheClockOfASlowServer(t *testing.T) {
 	}
 }
 
-// A role that stands still costs no other one its turn: each answers only when all have been asked.
+// Roles are queried concurrently: each fake role replies only after all have been queried.
 func TestRolesAreAskedAtOnce(t *testing.T) {
 	t.Parallel()
 	const roles = 3
@@ -78,7 +78,7 @@ func TestRolesAreAskedAtOnce(t *testing.T) {
 	defer cancel()
 	found := localRoles(ctx, []string{dir})
 	if len(found) != roles {
-		t.Errorf("found are %+v", found)
+		t.Errorf("found roles %+v, want %d", found, roles)
 	}
 	for _, r := range found {
 		if r.Err != nil {
@@ -87,7 +87,7 @@ func TestRolesAreAskedAtOnce(t *testing.T) {
 	}
 }
 
-// What roles tell is what doctor judges by.
+// figures extracts each value from the right metric.
 func TestFigures(t *testing.T) {
 	t.Parallel()
 	role := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -116,6 +116,6 @@ localsnap_journal_sync_duration_seconds_count 10
 		CertificateEnd: time.Unix(1.8e9, 0), Troubles: []string{"line 3"}, MaxFiles: 1024, Sync: 200 * time.Millisecond, Clients: 5, MaxClients: 2048,
 	}
 	if got := figures(told); !reflect.DeepEqual(got, want) {
-		t.Errorf("judged by %+v, want %+v", got, want)
+		t.Errorf("figures = %+v, want %+v", got, want)
 	}
 }

@@ -5,13 +5,14 @@ import (
 	"embed"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
 )
 
 type helpCmd struct {
-	Command []string `arg:"" optional:"" help:"As in localsnap help volume create."`
+	Command []string `arg:"" optional:"" help:"Command to describe, such as volume create."`
 }
 
 func (c *helpCmd) Run(ctx context.Context, k *kong.Context) error {
@@ -23,14 +24,14 @@ type completionCmd struct {
 }
 
 func (*completionCmd) Help() string {
-	return `The Debian package has the shells do this by themselves. Else, in the file that yours reads when it starts:
+	return `The Debian package installs completions. Otherwise, add one of these lines to your shell's startup file:
 
   eval "$(localsnap completion bash)"      # ~/.bashrc
-  eval "$(localsnap completion zsh)"       # ~/.zshrc, behind compinit
+  eval "$(localsnap completion zsh)"       # ~/.zshrc, after compinit
   localsnap completion fish | source       # ~/.config/fish/config.fish`
 }
 
-// completions are what makes each shell ask completeCmd.
+// completions holds one script per shell. Each script calls completeCmd.
 //
 //go:embed completion
 var completions embed.FS
@@ -43,7 +44,7 @@ func (c *completionCmd) Run(k *kong.Context) error {
 	return err
 }
 
-// completeCmd prints how the last word of a command line may go on, for shells.
+// completeCmd prints completions for the last word of a command line.
 type completeCmd struct {
 	Words []string `arg:"" optional:""` // without the program's name
 }
@@ -53,13 +54,13 @@ func (c *completeCmd) Run(k *kong.Context) error {
 	return err
 }
 
-// complete returns a line for each word with which the last one may go on.
+// complete returns one line per completion of the last word.
 func complete(node *kong.Node, words []string) (lines []string) {
 	if len(words) == 0 {
 		words = []string{""}
 	}
 	last := len(words) - 1
-	var open *kong.Flag // waits for its value
+	var open *kong.Flag // flag whose value is the next word
 	for _, word := range words[:last] {
 		switch flag := flagOf(node, word); {
 		case open != nil:
@@ -102,7 +103,7 @@ func complete(node *kong.Node, words []string) (lines []string) {
 	return lines
 }
 
-// childOf returns the command that a word stands for, or the same one if it is an argument.
+// childOf returns the subcommand named word, or node if there is none.
 func childOf(node *kong.Node, word string) *kong.Node {
 	for _, child := range node.Children {
 		if child.Name == word {
@@ -112,8 +113,7 @@ func childOf(node *kong.Node, word string) *kong.Node {
 	return node
 }
 
-// flagsOf returns the flags that may follow a command, and those of what it does if no
-// other word follows.
+// flagsOf returns the flags of a command, or of its default subcommand if it has one.
 func flagsOf(node *kong.Node) (flags []*kong.Flag) {
 	if node.DefaultCmd != nil {
 		node = node.DefaultCmd
@@ -126,7 +126,7 @@ func flagsOf(node *kong.Node) (flags []*kong.Flag) {
 
 func flagOf(node *kong.Node, word string) *kong.Flag {
 	for _, flag := range flagsOf(node) {
-		if word == "--"+flag.Name {
+		if name, ok := strings.CutPrefix(word, "--"); ok && (name == flag.Name || slices.Contains(flag.Aliases, name)) {
 			return flag
 		}
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// keys is a terminal whose keys count at once and don't show. The zero value is none.
+// keys reads key presses from a terminal without line buffering or echo. The zero
+// value reads nothing.
 type keys struct {
 	terminal *os.File
 	before   unix.Termios
@@ -22,7 +23,7 @@ func openKeys(f *os.File) keys {
 		return keys{}
 	}
 	raw := *before
-	raw.Lflag &^= unix.ICANON | unix.ECHO // Ctrl-C stays a signal
+	raw.Lflag &^= unix.ICANON | unix.ECHO // ISIG stays set, so Ctrl-C still sends SIGINT
 	raw.Cc[unix.VMIN], raw.Cc[unix.VTIME] = 0, 0
 	if unix.IoctlSetTermios(int(f.Fd()), unix.TCSETS, &raw) != nil {
 		return keys{}
@@ -30,18 +31,18 @@ func openKeys(f *os.File) keys {
 	return keys{f, *before}
 }
 
-// quit waits for a while, and reports whether q was pressed or ctx has ended.
+// quit waits up to d and reports whether q was pressed or ctx was canceled.
 func (k keys) quit(ctx context.Context, d time.Duration) bool {
-	const look = 50 * time.Millisecond
+	const poll = 50 * time.Millisecond
 	for end := time.Now().Add(d); time.Now().Before(end); {
-		if sleep.For(ctx, look) != nil {
+		if sleep.For(ctx, poll) != nil {
 			return true
 		}
 		var pressed [16]byte
 		if k.terminal == nil {
 			continue
 		}
-		n, _ := unix.Read(int(k.terminal.Fd()), pressed[:]) // doesn't wait
+		n, _ := unix.Read(int(k.terminal.Fd()), pressed[:]) // does not block: VMIN and VTIME are 0
 		for _, key := range pressed[:max(n, 0)] {
 			if key == 'q' || key == 'Q' {
 				return true
@@ -53,6 +54,6 @@ func (k keys) quit(ctx context.Context, d time.Duration) bool {
 
 func (k keys) close() {
 	if k.terminal != nil {
-		_ = unix.IoctlSetTermios(int(k.terminal.Fd()), unix.TCSETS, &k.before) // the terminal is gone, or as it was
+		_ = unix.IoctlSetTermios(int(k.terminal.Fd()), unix.TCSETS, &k.before) // fails only if the terminal is gone
 	}
 }

@@ -1,8 +1,9 @@
-// Command localsnap runs the roles of a localsnap cluster, which are in package
-// role: metadata servers, chunkservers and gateways, each as a process of its own,
-// or all of them in one (dev). And it operates volumes, through a cluster's HTTP
-// API: the commands of one noun are in the file of its name, and what they share in
-// access.go.
+// Command localsnap runs and administers a localsnap cluster.
+//
+// The server, chunkserver and gateway commands each run one role from package
+// role; dev runs all of them in one process. Most other commands are clients of
+// the HTTP API. Each command group is in the file of its name, and access.go
+// holds the client code that they share. docs/commands.md lists all commands.
 package main
 
 import (
@@ -24,8 +25,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/trace"
 )
 
-// version is set by the linker, which can't if it is initialized here by more than a constant.
-// go install leaves it out, and notes its own.
+// version is set by the linker, which requires that it has no computed initializer.
+// Under go install it is empty, and init reads it from the build information.
 var version string
 
 func init() {
@@ -43,17 +44,17 @@ func main() {
 	os.Exit(execute(interruptible(), os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// execute carries out one command line and returns its exit code.
+// execute runs one command line and returns its exit code.
 func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	err := run(ctx, args, stdout, stderr)
 	if err != nil {
-		fmt.Fprintln(stderr, "localsnap:", plain(err.Error()))
+		fmt.Fprintln(stderr, "localsnap:", plain(errorText(err)))
 	}
 	return exitCode(err)
 }
 
-// interruptible returns a context that ends with the first SIGINT or SIGTERM.
-// The second one kills the process.
+// interruptible returns a context that is canceled by the first SIGINT or SIGTERM.
+// A second signal kills the process.
 func interruptible() context.Context {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop)
@@ -61,62 +62,62 @@ func interruptible() context.Context {
 }
 
 type commands struct {
-	Volume      volumeCmd      `cmd:"" help:"Make, list and delete volumes and directories."`
-	Snapshot    snapshotCmd    `cmd:"" help:"Take and delete snapshots, and go back to them."`
-	Schedule    scheduleCmd    `cmd:"" help:"Have snapshots taken regularly, and deleted when they are old."`
-	Clone       cloneCmd       `cmd:"" help:"Make volumes from snapshots, and flatten them."`
-	Backup      backupCmd      `cmd:"" help:"Keep volumes outside the cluster, in a directory or S3, and bring them back."`
-	Task        taskCmd        `cmd:"" help:"Look at clones and rollbacks under way."`
-	Reservation reservationCmd `cmd:"" help:"Reserve volumes for disks of virtual machines, and have these move."`
+	Volume      volumeCmd      `cmd:"" help:"Manage volumes and directories."`
+	Snapshot    snapshotCmd    `cmd:"" help:"Create, delete and roll back to snapshots."`
+	Schedule    scheduleCmd    `cmd:"" help:"Manage snapshot schedules and retention."`
+	Clone       cloneCmd       `cmd:"" help:"Create and flatten clones."`
+	Backup      backupCmd      `cmd:"" help:"Back up volumes to a directory or S3, and restore them."`
+	Task        taskCmd        `cmd:"" help:"Inspect clone and rollback tasks."`
+	Reservation reservationCmd `cmd:"" help:"Reserve volumes for virtual machine disks, and migrate the disks."`
 
-	Cluster clusterCmd `cmd:"" help:"Look at the metadata servers, and have them join, leave and lead."`
-	Copyset copysetCmd `cmd:"" help:"Look at the copies of the data, and compare them."`
-	Top     topCmd     `cmd:"" help:"Watch servers, chunkservers, open volumes and jobs."`
-	Doctor  doctorCmd  `cmd:"" help:"Find out what is wrong with a cluster, and what to do."`
+	Cluster clusterCmd `cmd:"" help:"Manage the metadata servers, and back up or restore the metadata."`
+	Copyset copysetCmd `cmd:"" help:"List and verify replicas."`
+	Top     topCmd     `cmd:"" help:"Monitor servers, chunkservers, open volumes and jobs."`
+	Doctor  doctorCmd  `cmd:"" help:"Diagnose a cluster and suggest fixes."`
 
-	Attach   attachCmd   `cmd:"" help:"Make a volume or snapshot a disk of this machine, and mount it."`
-	Detach   detachCmd   `cmd:"" help:"Unmount and detach it."`
-	Attached attachedCmd `cmd:"" help:"List the disks of this machine."`
+	Attach   attachCmd   `cmd:"" help:"Attach a volume or snapshot as a local block device, and optionally mount it."`
+	Detach   detachCmd   `cmd:"" help:"Unmount and detach a disk."`
+	Attached attachedCmd `cmd:"" help:"List the disks attached to this machine."`
 
-	Dev         devCmd         `cmd:"" help:"Run a whole cluster in this process, on this machine, to try it out."`
-	Server      serverCmd      `cmd:"" help:"Run one metadata server."`
-	Chunkserver chunkserverCmd `cmd:"" help:"Run one chunkserver, which keeps copies of the data, or list, drain and remove them."`
-	Gateway     gatewayCmd     `cmd:"" help:"Run one gateway, which exports volumes over NBD."`
+	Dev         devCmd         `cmd:"" help:"Run a complete cluster in one process, for development."`
+	Server      serverCmd      `cmd:"" help:"Run a metadata server."`
+	Chunkserver chunkserverCmd `cmd:"" help:"Run a chunkserver, or list, drain and remove chunkservers."`
+	Gateway     gatewayCmd     `cmd:"" help:"Run a gateway, which exports volumes over NBD."`
 
-	Disks       disksCmd       `cmd:"" help:"Keep the disks of this machine connected to the gateway."`
-	Docker      dockerCmd      `cmd:"" help:"Give Docker volumes."`
-	CSI         csiCmd         `cmd:"" name:"csi" help:"Give Kubernetes volumes, by the Container Storage Interface."`
-	LibvirtHook libvirtHookCmd `cmd:"" help:"Move the reservations of virtual machines with them. libvirt runs this."`
+	Disks       disksCmd       `cmd:"" help:"Run the service that keeps attached disks connected to the gateway."`
+	Docker      dockerCmd      `cmd:"" help:"Run the Docker volume plugin."`
+	CSI         csiCmd         `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver."`
+	LibvirtHook libvirtHookCmd `cmd:"" help:"Move reservations when a virtual machine migrates. Called by libvirt."`
 
-	Token tokenCmd `cmd:"" help:"Make and revoke the tokens by which users prove who they are."`
-	Quota quotaCmd `cmd:"" help:"Say how much users may have."`
-	Cert  certCmd  `cmd:"" help:"Make the certificates by which the parts of a cluster know each other, and its users."`
-	Store storeCmd `cmd:"" help:"Look into the directory of a stopped chunkserver."`
+	Token tokenCmd `cmd:"" help:"Manage authentication tokens."`
+	Quota quotaCmd `cmd:"" help:"Manage per-user capacity quotas."`
+	Cert  certCmd  `cmd:"" help:"Create TLS certificates for machines and users."`
+	Store storeCmd `cmd:"" help:"Inspect or verify the data directory of a stopped chunkserver."`
 
-	Help       helpCmd       `cmd:"" help:"Say more about a command."`
-	Completion completionCmd `cmd:"" help:"Print what has a shell complete command lines."`
+	Help       helpCmd       `cmd:"" help:"Show help for a command."`
+	Completion completionCmd `cmd:"" help:"Print a shell completion script."`
 	Complete   completeCmd   `cmd:"" hidden:"" passthrough:""`
 
 	Version kong.VersionFlag `help:"Print the version and exit."`
 }
 
-// run carries out one command line until it is done or ctx ends.
+// run runs one command line until it finishes or ctx is canceled.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	for _, arg := range args {
-		if !utf8.ValidString(arg) { // which would silently become another text
+		if !utf8.ValidString(arg) { // encoding it would silently replace the invalid bytes
 			return usage("localsnap", fmt.Sprintf("%+q is not valid UTF-8", arg))
 		}
 	}
-	answered := false
-	parser, err := newParser(new(commands), kong.Writers(stdout, stderr), kong.Exit(func(int) { answered = true }), kong.BindTo(ctx, (*context.Context)(nil)))
+	exited := false
+	parser, err := newParser(new(commands), kong.Writers(stdout, stderr), kong.Exit(func(int) { exited = true }), kong.BindTo(ctx, (*context.Context)(nil)))
 	if err != nil {
 		return err
 	}
 	command, err := parser.Parse(args)
-	if answered { // by --help or --version
+	if exited { // --help or --version
 		return nil
 	}
-	if errors.Is(err, errUnreachable) { // found out while the flags were applied
+	if errors.Is(err, errUnreachable) { // from access.AfterApply; not a usage error
 		return err
 	}
 	if err != nil {
@@ -124,7 +125,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		if errors.As(err, &failed) && failed.Context.Selected() != nil {
 			name = failed.Context.Selected().FullPath()
 		}
-		return usage(name, strings.ReplaceAll(err.Error(), "expected a valid 64 bit uint but got", "a whole number is expected, not"))
+		return usage(name, strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got"))
 	}
 	return command.Run()
 }
@@ -132,8 +133,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 func newParser(c *commands, options ...kong.Option) (*kong.Kong, error) {
 	return kong.New(c, append(options,
 		kong.Name("localsnap"),
-		kong.Description("Replicated block volumes over NBD, with snapshots, clones and flatten.\n\nBegin with: localsnap dev\n\n"+
-			"Exit codes: 0 done, 1 failed or refused, 2 a command line that makes no sense, 3 no server could be reached, 4 this server has left its cluster."),
+		kong.Description("Replicated block volumes over NBD, with snapshots, clones and flatten.\n\nTo start a local cluster, run: localsnap dev\n\n"+
+			"Exit codes: 0 success, 1 failure, 2 usage error, 3 no server reachable, 4 this server was removed from its cluster."),
 		kong.Vars{"version": version, "apiPort": strconv.Itoa(defaultAPIPort)},
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, WrapUpperBound: 100}),
 	)...)

@@ -40,7 +40,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// What is refused is refused before anything is opened.
+// Invalid flags are rejected before the data directory is created.
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ args, want string }{
@@ -67,7 +67,7 @@ func TestRefusals(t *testing.T) {
 			t.Errorf("%s: got %v, want an error that mentions %q", tt.args, err, tt.want)
 		}
 		if _, err := os.Stat(dir); err == nil {
-			t.Errorf("%s: the data directory was made", tt.args)
+			t.Errorf("%s: the data directory was created", tt.args)
 		}
 	}
 }

@@ -21,13 +21,13 @@ import (
 )
 
 type clusterBackup struct {
-	Force bool   `help:"Replace the file if there is one."`
-	File  string `arg:"" help:"Where the copy is to be."`
+	Force bool   `help:"Overwrite the file if it exists."`
+	File  string `arg:"" help:"Output file."`
 }
 
 func (*clusterBackup) Help() string {
-	return `Users notice nothing of it. The file is there when it is complete, on disk, and has been checked. It holds names, snapshots and who may use
-them, not the data of volumes: localsnap backup saves that. For example, once an hour, to another machine's disk:
+	return `The cluster stays online. The file appears only after it is complete, verified and synced. It contains names,
+snapshot records and permissions, but no volume data; use localsnap backup for that. For example, hourly to a remote disk:
 
   localsnap cluster backup /mnt/backup/localsnap-$(date +%H) --force`
 }
@@ -67,14 +67,14 @@ func unpack(to io.Writer, compressed []byte) error {
 	return err
 }
 
-// backedUp is what a backup holds.
+// backedUp summarizes a metadata backup.
 type backedUp struct {
 	Cluster            string
-	Entry              uint64 // of the log, the last that is in it
+	Entry              uint64 // index of the last Raft log entry included
 	Volumes, Snapshots int
 }
 
-// examine checks a backup.
+// examine verifies and summarizes the backup at path.
 func examine(path string) (found backedUp, err error) {
 	state, err := fsm.Open(path)
 	if err != nil {
@@ -85,25 +85,27 @@ func examine(path string) (found backedUp, err error) {
 		_, found.Snapshots, err = s.Snapshots(fsm.SnapshotFilter{}, fsm.Page{})
 		return err
 	}))
-	return found, errors.Join(err, state.Close()) // which syncs it
+	return found, errors.Join(err, state.Close()) // Close syncs the file
 }
 
 type clusterRestore struct {
-	From         string         `arg:"" help:"A backup, or the directory of a stopped server that has survived all others."`
-	Data         string         `required:"" placeholder:"DIR" help:"Directory of the new server, empty or missing."`
-	ID           string         `required:"" help:"Which server it is. A survivor keeps its id."`
-	Server       address.Member `required:"" placeholder:"ID=HOST:PORT" help:"The same server, and where users will reach it."`
-	Chunkservers int            `placeholder:"N" help:"How many chunkservers there are now. Default: as many as the metadata know."`
+	From         string         `arg:"" help:"Metadata backup, or the data directory of a stopped surviving server."`
+	Data         string         `required:"" placeholder:"DIR" help:"Data directory of the new server. It must be empty or not exist."`
+	ID           string         `required:"" help:"ID of the new server. A surviving server keeps its ID."`
+	Server       address.Member `required:"" placeholder:"ID=HOST:PORT" help:"ID and API address of the new server."`
+	Chunkservers int            `placeholder:"N" help:"Current number of chunkservers. Default: the number recorded in the metadata."`
 }
 
 func (*clusterRestore) Help() string {
-	return `For when a majority of the metadata servers is lost for good. It makes the first server of the cluster that goes on, from the latest of
+	return `Use this when a majority of the metadata servers is permanently lost. It creates the first server of the
+restored cluster. Use the more recent of these sources:
 
-  - the directory of a server that has survived: what was answered in the last moments may be missing;
-  - a backup: snapshots, clones and volumes made since are lost, deleted ones are back without their data.
+  - A surviving server's directory. The last acknowledged changes may be missing.
+  - A backup. Snapshots, clones and volumes created since are lost.
+    Those deleted since reappear without their data.
 
-What was written to volumes is not lost. The lost servers must never run again with what is on their disks. docs/disaster-recovery.md tells what
-to do, step by step. For example:
+Data written to volumes is preserved. Never restart the lost servers with their old data directories.
+docs/disaster-recovery.md describes the full procedure. For example:
 
   localsnap cluster restore /mnt/backup/localsnap-07 --data ./new --id s1 --server s1=127.0.0.1:5555
   localsnap server --data ./new --id s1 --server s1=127.0.0.1:5555`
@@ -134,6 +136,6 @@ func (c *clusterRestore) Run(_ context.Context, a *access) error {
 	if err := cluster.Found(config, c.From, revival); err != nil {
 		return err
 	}
-	return a.say(struct{ ID, Data string }{c.ID, c.Data}, `made %s: start server %s with it, and let others join, with empty directories.
-What it does not know is forgotten from now on: the other servers that there were must never run again.`, c.Data, c.ID)
+	return a.say(struct{ ID, Data string }{c.ID, c.Data}, `created %s: start server %s with it, then join other servers with empty directories.
+Later metadata changes are discarded. Never restart the other old servers.`, c.Data, c.ID)
 }

@@ -8,27 +8,25 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 )
 
-// network is how a role talks to others.
+// network holds the transport security flags of a role.
 type network struct {
-	TLS      string `name:"tls" placeholder:"DIR" help:"Certificate of this machine, from localsnap cert. All connections are secured, but those to unix sockets."`
-	Insecure bool   `help:"Allow addresses beyond this machine without --tls. Whoever reaches them may do anything."`
+	TLS      string `name:"tls" placeholder:"DIR" help:"Certificate directory from localsnap cert node. Enables TLS on all connections except Unix sockets."`
+	Insecure bool   `help:"Allow non-loopback addresses without --tls. Any client that can reach them has full access."`
 }
 
-// guard refuses addresses beyond this machine, to listen at or to call, if
-// connections are not secured.
+// guard rejects non-loopback listen and dial addresses unless --tls or --insecure is set.
 func (n network) guard(flag string, addresses ...address.HostPort) error {
 	for _, a := range addresses {
 		if n.TLS == "" && !n.Insecure && !a.IsLoopback() {
-			return fmt.Errorf("%s %s is beyond this machine, and nothing would be authenticated or encrypted: "+
-				"name certificates with --tls (localsnap cert makes them), or say --insecure if the network is trusted", flag, a)
+			return fmt.Errorf("%s %s is not a loopback address, and traffic would be neither authenticated nor encrypted: "+
+				"use --tls (see localsnap cert), or --insecure on a trusted network", flag, a)
 		}
 	}
 	return nil
 }
 
-// identity returns by what this process proves who it is: certificates that are
-// valid for its role, at the host where others reach it (empty: any). It is nil if
-// connections are not secured.
+// identity loads this process's certificates and checks that they cover role and
+// host. An empty host is not checked. The result is nil without --tls.
 func (n network) identity(role identity.Role, host string, log *slog.Logger) (*identity.Identity, error) {
 	if n.TLS == "" {
 		return nil, nil
@@ -43,7 +41,7 @@ func (n network) identity(role identity.Role, host string, log *slog.Logger) (*i
 	return id, nil
 }
 
-// hostPorts are the addresses of servers, without their meaning.
+// hostPorts returns the API addresses of servers.
 func hostPorts(servers []address.Server) (all []address.HostPort) {
 	for _, s := range servers {
 		all = append(all, s.HostPort)
@@ -51,12 +49,12 @@ func hostPorts(servers []address.Server) (all []address.HostPort) {
 	return all
 }
 
-// exposed is the flag of roles that have no other port for metrics.
+// exposed holds the --metrics flag of roles that have no HTTP port.
 type exposed struct {
-	Metrics address.HostPort `placeholder:"HOST:PORT" help:"Serve /metrics there, for Prometheus. Default: only on the admin socket."`
+	Metrics address.HostPort `placeholder:"HOST:PORT" help:"Address for Prometheus metrics at /metrics. Default: the admin socket only."`
 }
 
-// allowed refuses an address that the network does not allow.
+// allowed applies n.guard to the metrics address, if one is set.
 func (e exposed) allowed(n network) error {
 	if e.Metrics == (address.HostPort{}) {
 		return nil

@@ -7,14 +7,14 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// tellManager tells the service manager that has started this process, if one
-// has, that the role takes requests, and, when ctx ends, that it stops.
+// tellManager notifies systemd, if it started this process, that the role is ready,
+// and that it is stopping once ctx is canceled.
 func tellManager(ctx context.Context, log *slog.Logger) {
-	tell := func(state string) {
+	notify := func(state string) {
 		if _, err := daemon.SdNotify(false, state); err != nil {
-			log.Warn("the service manager can't be told", "state", state, "err", err)
+			log.Warn("cannot notify the service manager", "state", state, "err", err)
 		}
 	}
-	tell(daemon.SdNotifyReady)
-	context.AfterFunc(ctx, func() { tell(daemon.SdNotifyStopping) })
+	notify(daemon.SdNotifyReady)
+	context.AfterFunc(ctx, func() { notify(daemon.SdNotifyStopping) })
 }

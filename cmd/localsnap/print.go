@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// show prints a value: as JSON, or as text prints it.
+// show prints value as JSON if asJSON is set, and calls text otherwise.
 func show(w io.Writer, asJSON bool, value any, text func(io.Writer) error) error {
 	if !asJSON {
 		return text(w)
@@ -35,15 +35,16 @@ func show(w io.Writer, asJSON bool, value any, text func(io.Writer) error) error
 	return err
 }
 
-// Names come from others, and what they hold must not move the cursor, turn the line
-// round, or make one look like another. So people never see such characters, but what
-// stands for them: sentences go through plain, and names that stand alone through word. Those in commands, which
-// people copy, go through argument.
+// Names are untrusted. Control and invisible characters in them could move the cursor,
+// reverse the text direction or disguise one name as another, so all output escapes
+// them: use plain for sentences, word for a name on its own, and argument for a name
+// in a suggested command.
 
-// plain is a text that people read. It may have several lines.
+// plain escapes the invisible characters in text, except newlines.
 func plain(text string) string { return escape(text, inShell) }
 
-// word is a name as a shell takes it back, if people can't see what it is.
+// word returns name in the shell's $'...' quoting if it contains invisible characters
+// or leading or trailing space, and unchanged otherwise.
 func word(name string) string {
 	if strings.TrimSpace(name) == name && plain(name) == name && !strings.Contains(name, "\n") {
 		return name
@@ -51,7 +52,7 @@ func word(name string) string {
 	return "$'" + plain(strings.NewReplacer(`\`, `\\`, `'`, `\'`, "\n", `\n`).Replace(name)) + "'"
 }
 
-// argument is a name in a command that people copy.
+// argument quotes name, if necessary, for use in a shell command.
 func argument(name string) string {
 	if seen := word(name); seen != name || !strings.ContainsAny(name, " '\"\\$`!*?[](){}<>|&;#~") {
 		return seen
@@ -59,10 +60,10 @@ func argument(name string) string {
 	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }
 
-// inShell is how a character is written between $' and '.
+// inShell returns the escape sequence for r inside $'...'.
 func inShell(r rune) string { return strings.Trim(strconv.QuoteRuneToASCII(r), "'") }
 
-// escape replaces the characters that people can't see, but for the ends of lines.
+// escape replaces each invisible character r, except newline, with as(r).
 func escape(text string, as func(rune) string) string {
 	var b strings.Builder
 	for _, r := range text {
@@ -75,7 +76,7 @@ func escape(text string, as func(rune) string) string {
 	return b.String()
 }
 
-// timeText writes a time of the API in the user's time zone.
+// timeText formats an API timestamp in the local time zone.
 func timeText(micros uint64) string {
 	return time.UnixMicro(int64(micros)).Format(time.DateTime)
 }
@@ -130,7 +131,7 @@ func snapshotState(s client.Snapshot) string {
 	return "error"
 }
 
-// owners names those who need a snapshot.
+// owners returns the owners of holds as a comma-separated list.
 func owners(holds []client.Hold) string {
 	var names []string
 	for _, h := range holds {

@@ -15,8 +15,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// misleading are names that would move the cursor, turn lines round or look like others,
-// and how people see them.
+// misleading maps names with control or invisible characters to their escaped form.
 var misleading = map[string]string{
 	"/a\u202eb":      `$'/a\u202eb'`,
 	"/a\u200b":       `$'/a\u200b'`,
@@ -27,7 +26,7 @@ var misleading = map[string]string{
 	"/a\u009b31m\tb": `$'/a\u009b31m\tb'`,
 }
 
-// People see what a name is, a shell takes it back, and programs get it as it is.
+// Tables show names in shell quoting, and JSON preserves them exactly.
 func TestMisleadingNames(t *testing.T) {
 	t.Parallel()
 	reply := client.FilesReply{Reply: client.Reply{Message: "Exec success."}}
@@ -43,11 +42,11 @@ func TestMisleadingNames(t *testing.T) {
 
 	table, _ := localsnap(t, 0, "volume", "list", "--servers", address)
 	if strings.ContainsFunc(table, unseen) {
-		t.Errorf("a table has what nobody sees: %+q", table)
+		t.Errorf("the table contains invisible characters: %+q", table)
 	}
 	text, _ := localsnap(t, 0, "volume", "list", "--servers", address, "--json")
 	if strings.ContainsFunc(text, unseen) {
-		t.Errorf("JSON has what nobody sees: %+q", text)
+		t.Errorf("the JSON contains invisible characters: %+q", text)
 	}
 	var listed []client.FileInfo
 	if err := json.Unmarshal([]byte(text), &listed); err != nil || !slices.Equal(listed, reply.FileInfos) {
@@ -63,8 +62,7 @@ func TestMisleadingNames(t *testing.T) {
 	}
 }
 
-// Whoever made a certificate does not command the terminal of who looks at it, and none is
-// made for a name that looks like another.
+// cert show escapes names in certificates, and cert user rejects misleading names.
 func TestMisleadingCertificates(t *testing.T) {
 	t.Parallel()
 	ca, dir := filepath.Join(t.TempDir(), "ca"), t.TempDir()

@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 )
 
-// figures are what a role has told that doctor judges by.
+// figures extracts the values that doctor checks from a role's metrics.
 func figures(m scrape.Metrics) doctor.Figures {
 	f := doctor.Figures{
 		Troubles:   m.Labels("localsnap_certificate_troubles", "trouble"),
@@ -26,10 +26,10 @@ func figures(m scrape.Metrics) doctor.Figures {
 	return f
 }
 
-// askServers asks metadata servers how they are, all at the same time.
+// askServers scrapes the metrics of the metadata servers concurrently.
 func (a *access) askServers(ctx context.Context, addresses []string) []doctor.Asked {
 	if a.Socket != "" {
-		addresses = []string{"localhost"} // there is no way to another
+		addresses = []string{"localhost"} // the socket reaches only the local server
 	}
 	answers := make([]doctor.Asked, len(addresses))
 	var all sync.WaitGroup
@@ -46,8 +46,9 @@ func (a *access) askServers(ctx context.Context, addresses []string) []doctor.As
 	return answers
 }
 
-// certificateEnds looks at the certificates that roles show, and returns when these end, by
-// address. A role that does not answer is left out. Nothing is told to them, nor believed.
+// certificateEnds returns the expiry time of the certificate presented at each address
+// that responds. It skips verification so that expired certificates can be read; no
+// data is exchanged after the handshake.
 func certificateEnds(ctx context.Context, addresses []string) map[string]time.Time {
 	ends := make(map[string]time.Time)
 	var mu sync.Mutex

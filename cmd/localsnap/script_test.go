@@ -20,11 +20,11 @@ import (
 	"github.com/localsnap/localsnap/integration"
 )
 
-// The scripts in testdata run commands as users do, on one cluster, each in a
-// directory of its own name. Beside testscript's own commands they have:
+// TestScripts runs the scripts in testdata against one shared cluster. Each script
+// uses the cluster directory of its own name. The extra script commands are:
 //
 //	localsnap ARG...        succeeds
-//	fails CODE ARG...       localsnap ends with an exit code
+//	fails CODE ARG...       localsnap exits with CODE
 //	remember NAME PATTERN   sets $NAME to what the pattern matches in the output
 func TestScripts(t *testing.T) {
 	ready := make(chan struct{})
@@ -91,10 +91,10 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// smallStore are the options of chunkservers that don't write and read large journals to start.
+// smallStore uses small journal segments so that chunkservers start quickly.
 var smallStore = store.Options{SegmentBytes: 2 << 20}
 
-// runRole runs a role until the test ends, or the function that it returns is called.
+// runRole runs a role until stop is called or the test ends.
 func runRole(t *testing.T, run func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
@@ -119,7 +119,7 @@ func freePorts(t *testing.T) int {
 	return first
 }
 
-// await waits until something is so.
+// await polls so until it returns true, and fails the test if ctx ends first.
 func await(ctx context.Context, t *testing.T, what string, so func() bool) {
 	t.Helper()
 	for !so() {
@@ -130,7 +130,7 @@ func await(ctx context.Context, t *testing.T, what string, so func() bool) {
 	}
 }
 
-// expect carries out a command line that has to end with an exit code.
+// expect runs a command line and checks its exit code.
 func expect(ts *testscript.TestScript, code string, args []string) {
 	if got := execute(context.Background(), args, ts.Stdout(), ts.Stderr()); strconv.Itoa(got) != code {
 		ts.Fatalf("exit code %d, want %s", got, code)

@@ -14,20 +14,21 @@ import (
 )
 
 type volumeSpace struct {
-	Path string `arg:""`
+	Path string `arg:"" help:"Volume path."`
 }
 
 func (*volumeSpace) Help() string {
-	return `FREES is what comes free when just that snapshot is deleted. The rest of what it HAS is also in other snapshots or
-in the volume, which still has what is under CURRENT. Data counts once; the disks keep it in three copies. For example:
+	return `HAS is the data that a snapshot references. FREES is the space freed by deleting only that snapshot; the rest is
+shared with other snapshots or the volume. CURRENT is the part shared with the volume. Sizes are logical: the
+disks store three replicas. For example:
 
   localsnap volume space /vol`
 }
 
-// measuring is how long a new leader is given to find out what a volume takes.
+// measuring is how long to wait for a new leader to collect space usage.
 const measuring = 10 * time.Second
 
-// measured asks what the volume takes, until the leader knows it or has had its time.
+// measured polls the volume's space usage until the leader reports it or measuring elapses.
 func (c *volumeSpace) measured(ctx context.Context, a *access) (client.SpaceReply, error) {
 	for began := time.Now(); ; {
 		reply, err := get(ctx, a, a.api.GetSpace, client.SpaceRequest{User: a.User, File: c.Path})
@@ -46,7 +47,7 @@ func (c *volumeSpace) Run(ctx context.Context, a *access) error {
 		return advise(err, c.Path)
 	}
 	if reply.Space == nil {
-		return errors.New("it is not known yet what volumes take: ask again in a minute, and see that no chunkserver is down or of an older version: localsnap chunkserver list")
+		return errors.New("space usage is not available yet: retry in a minute, and check that no chunkserver is down or outdated: localsnap chunkserver list")
 	}
 	return a.show(reply.VolumeSpace, func(w io.Writer) error {
 		if len(reply.Snapshots) > 0 {
@@ -70,18 +71,18 @@ func printSpace(w io.Writer, path string, list []client.SnapshotSpace) error {
 	})
 }
 
-// spaceText says what a volume takes in all.
+// spaceText summarizes the space usage of a volume.
 func spaceText(path string, s client.VolumeSpace) string {
-	lines := []string{fmt.Sprintf("%s takes %s: %s for what it has now, %s for what only snapshots have",
+	lines := []string{fmt.Sprintf("%s uses %s: %s for current data, %s for snapshots only",
 		path, bytesize.About(s.Space.Used), bytesize.About(s.Now.Used), bytesize.About(s.Space.Used-min(s.Space.Used, s.Now.Used)))}
 	if s.Space.Shared > 0 {
-		lines = append(lines, fmt.Sprintf("%s of that is also in clones, or in what it was cloned from", bytesize.About(s.Space.Shared)))
+		lines = append(lines, fmt.Sprintf("%s of that is shared with its clones or its source", bytesize.About(s.Space.Shared)))
 	}
 	if s.Parent != nil {
-		lines = append(lines, fmt.Sprintf("what it lacks it reads from %s@%s", s.Parent.File, s.Parent.Name))
+		lines = append(lines, fmt.Sprintf("unwritten blocks are read from %s@%s", s.Parent.File, s.Parent.Name))
 	}
 	if age := time.Duration(s.Space.Age) * time.Microsecond; age > time.Minute {
-		lines = append(lines, fmt.Sprintf("this was so %v ago; a chunkserver that is down keeps newer figures from being known", age.Round(time.Minute)))
+		lines = append(lines, fmt.Sprintf("measured %v ago; usage is not updated while a chunkserver is down", age.Round(time.Minute)))
 	}
 	return strings.Join(lines, "\n")
 }

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/text/width"
 )
 
-// table prints rows under a header, in columns as wide as they must be.
+// table prints a header and rows, both tab-separated, in aligned columns.
 func table(w io.Writer, header string, rows int, row func(i int) string) error {
 	lines := [][]string{strings.Split(header, "\t")}
 	for i := range rows {
@@ -38,7 +38,7 @@ func table(w io.Writer, header string, rows int, row func(i int) string) error {
 	return err
 }
 
-// columns is how many columns of a terminal a text takes.
+// columns returns the display width of text in terminal columns.
 func columns(text string) (n int) {
 	for _, r := range text {
 		n += columnsOf(r)
@@ -48,7 +48,7 @@ func columns(text string) (n int) {
 
 func columnsOf(r rune) int {
 	if unicode.In(r, unicode.Mn, unicode.Me) {
-		return 0 // it stands on the one before
+		return 0 // combining mark
 	}
 	switch width.LookupRune(r).Kind() {
 	case width.EastAsianWide, width.EastAsianFullwidth:
@@ -57,7 +57,7 @@ func columnsOf(r rune) int {
 	return 1
 }
 
-// truncate returns as much of a line as fits into some columns.
+// truncate returns the longest prefix of line that is at most fit columns wide.
 func truncate(line string, fit int) string {
 	for i, r := range line {
 		if fit -= columnsOf(r); fit < 0 {

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// Names of any script leave the columns behind them where they are.
-func TestTablesAreStraight(t *testing.T) {
+// Wide and combining characters do not break column alignment.
+func TestTableAlignment(t *testing.T) {
 	t.Parallel()
 	rows := []string{"/data\t1 GiB", "/数据\t2 GiB", "/cafe\u0301\t3 GiB", "/Ｆ\t4 GiB"}
 	var out strings.Builder

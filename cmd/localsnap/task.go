@@ -11,15 +11,15 @@ import (
 type taskCmd struct {
 	access `embed:""`
 
-	List  taskList  `cmd:"" help:"List clones and rollbacks, done and under way."`
-	Show  taskShow  `cmd:"" help:"Show one task."`
-	Wait  taskWait  `cmd:"" help:"Wait until a task is done."`
-	Clean taskClean `cmd:"" help:"Forget a task that is done. Its volume stays."`
+	List  taskList  `cmd:"" help:"List running and finished clone and rollback tasks."`
+	Show  taskShow  `cmd:"" help:"Show a task."`
+	Wait  taskWait  `cmd:"" help:"Wait for a task to finish."`
+	Clean taskClean `cmd:"" help:"Delete the record of a finished task. Its volume is kept."`
 }
 
 type taskList struct {
-	Volume string `arg:"" optional:"" help:"Only those that made or rolled back this volume."`
-	All    bool   `help:"Those of all users."`
+	Volume string `arg:"" optional:"" help:"List only tasks that created or rolled back this volume."`
+	All    bool   `help:"List the tasks of all users."`
 	window
 }
 
@@ -40,19 +40,19 @@ func (c *taskList) Run(ctx context.Context, a *access) error {
 	return a.show(list, func(w io.Writer) error { return printTasks(w, list) })
 }
 
-// task returns the task with a UUID.
+// task returns the task with the given UUID.
 func (a *access) task(ctx context.Context, id string) (client.TaskInfo, error) {
 	reply, err := get(ctx, a, a.api.GetCloneTasks, client.CloneTasksRequest{User: a.User, UUID: id})
 	if err != nil {
 		return client.TaskInfo{}, advise(err, id)
 	}
 	if len(reply.TaskInfos) != 1 {
-		return client.TaskInfo{}, fmt.Errorf("the server lists %d tasks as %s", len(reply.TaskInfos), id)
+		return client.TaskInfo{}, fmt.Errorf("the server returned %d tasks for UUID %s", len(reply.TaskInfos), id)
 	}
 	return reply.TaskInfos[0], nil
 }
 
-// sayTask says what a task has done; its JSON is the task as it is.
+// sayTask prints a one-line result or, with --json, the task's current state.
 func (a *access) sayTask(ctx context.Context, id, format string, args ...any) error {
 	var t client.TaskInfo
 	if a.JSON {
@@ -65,7 +65,7 @@ func (a *access) sayTask(ctx context.Context, id, format string, args ...any) er
 }
 
 type taskShow struct {
-	UUID taskID `arg:""`
+	UUID taskID `arg:"" help:"Task UUID from localsnap task list."`
 }
 
 func (*taskShow) Help() string {
@@ -81,11 +81,11 @@ func (c *taskShow) Run(ctx context.Context, a *access) error {
 }
 
 type taskWait struct {
-	UUID taskID `arg:""`
+	UUID taskID `arg:"" help:"Task UUID from localsnap task list."`
 }
 
 func (*taskWait) Help() string {
-	return "A clone that nobody flattens is never done: that is an error. For example:\n\n  localsnap task wait 0f0f6b0e-2f4c-4a39-9d0b-53aa5a2d7a11"
+	return "Fails for a clone that is not being flattened, because its task would never finish. For example:\n\n  localsnap task wait 0f0f6b0e-2f4c-4a39-9d0b-53aa5a2d7a11"
 }
 
 func (c *taskWait) Run(ctx context.Context, a *access) error {
@@ -98,7 +98,7 @@ func (c *taskWait) Run(ctx context.Context, a *access) error {
 		}
 		switch t.TaskStatus {
 		case client.TaskMetaInstalled:
-			return 0, false, fmt.Errorf("%s is not being flattened; begin with: localsnap clone flatten %s", t.File, argument(t.File))
+			return 0, false, fmt.Errorf("%s is not being flattened; start with: localsnap clone flatten %s", t.File, argument(t.File))
 		case client.TaskError, client.TaskErrorCleaning:
 			return 0, false, fmt.Errorf("task %s has failed", id)
 		}
@@ -111,7 +111,7 @@ func (c *taskWait) Run(ctx context.Context, a *access) error {
 }
 
 type taskClean struct {
-	UUID taskID `arg:""`
+	UUID taskID `arg:"" help:"Task UUID from localsnap task list."`
 }
 
 func (*taskClean) Help() string {
@@ -123,5 +123,5 @@ func (c *taskClean) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.CleanCloneTask, client.CleanCloneTaskRequest{User: a.User, UUID: id}); err != nil {
 		return advise(err, id)
 	}
-	return a.say(struct{ UUID string }{id}, "forgot task %s", id)
+	return a.say(struct{ UUID string }{id}, "deleted task %s", id)
 }

@@ -15,9 +15,9 @@ import (
 
 const testDay = 24 * time.Hour
 
-// A role whose certificate has ended starts all the same, as it may get another one, and
-// shows that. A user with such a one is told.
-func TestEndedCertificate(t *testing.T) {
+// A role starts with an expired certificate, because it can be renewed in place, and
+// presents it to doctor. A client with an expired certificate gets an error.
+func TestExpiredCertificate(t *testing.T) {
 	t.Parallel()
 	ca := filepath.Join(t.TempDir(), "ca")
 	if err := identity.NewAuthority(ca, 2*testDay); err != nil {
@@ -39,7 +39,7 @@ func TestEndedCertificate(t *testing.T) {
 	var greeting sync.WaitGroup
 	greeting.Go(func() {
 		if conn, err := id.Listen(secured, identity.Server).Accept(); err == nil {
-			conn.Read(make([]byte, 1)) // shows the certificate, and hears that the caller has none
+			conn.Read(make([]byte, 1)) // runs the handshake, which fails for lack of a client certificate
 			conn.Close()
 		}
 	})

@@ -13,25 +13,27 @@ import (
 type tokenCmd struct {
 	access `embed:""`
 
-	Create tokenCreate `cmd:"" help:"Make a token for a user, and print it. From the first one on, everybody has to prove who they are."`
-	List   tokenList   `cmd:"" help:"List tokens, by their hashes."`
-	Revoke tokenRevoke `cmd:"" help:"Have a token mean nothing any more."`
+	Create tokenCreate `cmd:"" help:"Create and print a token. The first token makes authentication mandatory."`
+	List   tokenList   `cmd:"" help:"List tokens by hash."`
+	Revoke tokenRevoke `cmd:"" help:"Revoke a token."`
 }
 
 func (*tokenCmd) Help() string {
-	return `A token is a secret by which a client of the HTTP API proves that it is a User, where it has no certificate. From the first token on,
-and for good, every request has to prove that. The first one is best made at the admin socket of a server, where that is never asked:
+	return `A token authenticates an HTTP API client that has no certificate. Creating the first token permanently enables
+authentication for all requests. Create it through a server's admin socket, which never requires credentials:
 
   export LOCALSNAP_SOCKET=/var/lib/localsnap/server/admin.sock
   (umask 077; localsnap token create ann >ann.token)
   curl --cacert ca-cert.pem -H "Authorization: Bearer $(cat ann.token)" 'https://10.0.0.1:5555/SnapshotCloneService?...&User=ann'
 
-Clients that know only passwords give it as that: curl -u "ann:$(cat ann.token)"`
+Clients that support only basic authentication can send the token as the password:
+
+  curl -u "ann:$(cat ann.token)" ...`
 }
 
 type tokenCreate struct {
-	For   string `arg:"" name:"user" help:"Whose token it is."`
-	Admin bool   `help:"May act for all users, and change the cluster."`
+	For   string `arg:"" name:"user" help:"User that the token authenticates."`
+	Admin bool   `help:"Grant administrator rights: act as any user and manage the cluster."`
 }
 
 func (c *tokenCreate) Run(ctx context.Context, a *access) error {
@@ -58,12 +60,12 @@ func (*tokenList) Run(ctx context.Context, a *access) error {
 }
 
 type tokenRevoke struct {
-	Hash string `arg:"" help:"Of the token, or how it begins."`
+	Hash string `arg:"" help:"Hash of the token, or a unique prefix of it."`
 }
 
 func (c *tokenRevoke) Validate() error {
-	if c.Hash == "" { // as a variable is that isn't set: every hash begins so
-		return errors.New("name the hash of a token: localsnap token list shows them")
+	if c.Hash == "" { // probably an unset shell variable; it would match every hash
+		return errors.New("the token hash is empty (localsnap token list shows the hashes)")
 	}
 	return nil
 }
@@ -80,10 +82,10 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 		}
 	}
 	if len(found) != 1 {
-		return fmt.Errorf("%d tokens have a hash that begins with %q; localsnap token list shows them", len(found), c.Hash)
+		return fmt.Errorf("hash prefix %q matches %d tokens; see localsnap token list", c.Hash, len(found))
 	}
 	if err := tell(ctx, a, a.api.RevokeToken, client.RevokeTokenRequest{Hash: found[0].Hash}); err != nil {
 		return err
 	}
-	return a.say(found[0], "a token of %s is revoked", found[0].User)
+	return a.say(found[0], "revoked a token of %s", found[0].User)
 }

@@ -16,18 +16,18 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// topPeriod is the time between two looks: gateways tell of themselves as often.
+// topPeriod is the refresh interval. It matches the gateways' reporting interval.
 const topPeriod = time.Second
 
 type topCmd struct {
 	access `embed:""`
 
-	Once bool `help:"Print one view and exit, as is done where there is no terminal."`
+	Once bool `help:"Print one view and exit. This is the default when stdout is not a terminal."`
 }
 
 func (*topCmd) Help() string {
-	return `The servers and chunkservers of a cluster, the volumes that are open, and what goes on in the background; with operations per second and throughput.
-q or Ctrl-C ends it. For example:
+	return `Shows servers, chunkservers, open volumes and background jobs, with IOPS and throughput.
+Press q or Ctrl-C to quit. For example:
 
   localsnap top
   localsnap top --json`
@@ -43,7 +43,7 @@ func (c *topCmd) Run(ctx context.Context, a *access) error {
 		a.watch(ctx, now, observer)
 		return nil
 	}
-	if sleep.For(ctx, topPeriod+topPeriod/10) != nil { // for rates
+	if sleep.For(ctx, topPeriod+topPeriod/10) != nil { // rates need two samples
 		return nil
 	}
 	if now, err = a.overview(ctx, observer); err != nil {
@@ -52,32 +52,32 @@ func (c *topCmd) Run(ctx context.Context, a *access) error {
 	return a.show(now, func(w io.Writer) error { return printOverview(w, now) })
 }
 
-// watch shows the cluster on a terminal until ctx ends.
+// watch redraws the view until the user quits or ctx is canceled.
 func (a *access) watch(ctx context.Context, now *overview.Cluster, observer *overview.Observer) {
 	keys := openKeys(os.Stdin)
 	defer keys.close()
-	fmt.Fprint(a.out, "\x1b[?1049h\x1b[?25l") // another screen, no cursor
+	fmt.Fprint(a.out, "\x1b[?1049h\x1b[?25l") // switch to the alternate screen and hide the cursor
 	defer fmt.Fprint(a.out, "\x1b[?25h\x1b[?1049l")
-	for old := false; ; {
-		screen(a.out, now, old)
+	for stale := false; ; {
+		screen(a.out, now, stale)
 		if keys.quit(ctx, topPeriod) {
 			return
 		}
-		looking, cancel := context.WithTimeout(ctx, 3*topPeriod)
-		next, err := a.overview(looking, observer)
+		limited, cancel := context.WithTimeout(ctx, 3*topPeriod)
+		next, err := a.overview(limited, observer)
 		cancel()
-		if old = err != nil; !old {
+		if stale = err != nil; !stale {
 			now = next
 		}
 	}
 }
 
-// screen replaces what the terminal shows, as far as there is room. old: there is
-// nothing newer to be had.
-func screen(w io.Writer, now *overview.Cluster, old bool) {
+// screen redraws the terminal, clipping the view to its size. stale adds a warning
+// that the last refresh failed.
+func screen(w io.Writer, now *overview.Cluster, stale bool) {
 	var text strings.Builder
-	if old {
-		fmt.Fprintf(&text, "NO ANSWER since %s. To find out why: localsnap doctor\n\n", now.Time.Format(time.TimeOnly))
+	if stale {
+		fmt.Fprintf(&text, "NO ANSWER since %s. To diagnose, run: localsnap doctor\n\n", now.Time.Format(time.TimeOnly))
 	}
 	printOverview(&text, now)
 	columns, rows := 80, 24
@@ -96,7 +96,7 @@ func screen(w io.Writer, now *overview.Cluster, old bool) {
 	fmt.Fprint(w, "\x1b[H"+strings.Join(lines, "\x1b[K\r\n")+"\x1b[K\x1b[J")
 }
 
-// overview asks the cluster how it is.
+// overview fetches the current state of the cluster.
 func (a *access) overview(ctx context.Context, o *overview.Observer) (now *overview.Cluster, err error) {
 	err = a.ask(ctx, func(ctx context.Context) error {
 		now, _, err = o.Look(ctx, a.api)
@@ -105,17 +105,17 @@ func (a *access) overview(ctx context.Context, o *overview.Observer) (now *overv
 	return now, err
 }
 
-// printOverview writes the view for people.
+// printOverview prints o as tables.
 func printOverview(w io.Writer, o *overview.Cluster) error {
-	copies := "all copies in sync"
+	health := "all replicas in sync"
 	if o.Degraded > 0 {
-		copies = fmt.Sprintf("%d of %d copysets lack copies", o.Degraded, o.Copysets)
+		health = fmt.Sprintf("%d of %d copysets degraded", o.Degraded, o.Copysets)
 	}
 	var all overview.Rate
 	for _, c := range o.Chunkservers {
 		all = all.Plus(c.Rate)
 	}
-	fmt.Fprintf(w, "localsnap %s   %s   %.0f reads/s, %.0f writes/s\n\n", o.Time.Format(time.TimeOnly), copies, all.ReadsPerSecond, all.WritesPerSecond)
+	fmt.Fprintf(w, "localsnap %s   %s   %.0f reads/s, %.0f writes/s\n\n", o.Time.Format(time.TimeOnly), health, all.ReadsPerSecond, all.WritesPerSecond)
 
 	const rateHeader = "READS/S\tWRITES/S\tREAD/S\tWRITTEN/S"
 	err := printServers(w, o.Servers)
@@ -150,7 +150,7 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 	}))
 }
 
-// rateColumns are what rateHeader announces.
+// rateColumns formats r as the columns named in rateHeader.
 func rateColumns(r overview.Rate) string {
 	return fmt.Sprintf("%.0f\t%.0f\t%s\t%s", r.ReadsPerSecond, r.WritesPerSecond, bytesize.About(uint64(r.ReadBytesPerSecond)), bytesize.About(uint64(r.WrittenBytesPerSecond)))
 }

@@ -32,7 +32,7 @@ func TestTopView(t *testing.T) {
 		},
 		Jobs: []overview.Job{{Job: "flatten", Of: "/copy", Percent: 40}, {Job: "delete", Of: "/disk@sunday"}},
 	}
-	const want = `localsnap 03:00:00   2 of 64 copysets lack copies   1234 reads/s, 56 writes/s
+	const want = `localsnap 03:00:00   2 of 64 copysets degraded   1234 reads/s, 56 writes/s
 
 ID  ADDRESS        ROLE    STATE            HEARD LEADER  APPLIED  BEHIND  VERSION
 s1  10.0.0.1:5555  leader  healthy          -             1000     0       1.0
@@ -59,7 +59,7 @@ delete   /disk@sunday  [....................] 0%
 		t.Error(diff)
 	}
 
-	// What there is no room for is left out, in both directions.
+	// The view is clipped to the terminal's width and height.
 	text.Reset()
 	screen(&text, &now, true)
 	lines := strings.Split(text.String(), "\r\n")

@@ -18,24 +18,24 @@ import (
 type volumeCmd struct {
 	access `embed:""`
 
-	Create  volumeCreate  `cmd:"" help:"Make a volume, which reads as zeros."`
-	List    volumeList    `cmd:"" help:"List the volumes and directories of a directory."`
-	Show    volumeShow    `cmd:"" help:"Show one volume or directory."`
-	Space   volumeSpace   `cmd:"" help:"Show what a volume and each of its snapshots take."`
-	Extend  volumeExtend  `cmd:"" help:"Make a volume larger."`
-	Limit   volumeLimit   `cmd:"" help:"Say how fast a volume may be read and written."`
-	Rename  volumeRename  `cmd:"" help:"Give a volume another path."`
-	Delete  volumeDelete  `cmd:"" help:"Delete a volume, which stays in /RecycleBin for a while, or an empty directory."`
-	Restore volumeRestore `cmd:"" help:"Take a deleted volume out of /RecycleBin."`
-	Mkdir   volumeMkdir   `cmd:"" help:"Make a directory."`
+	Create  volumeCreate  `cmd:"" help:"Create a thin-provisioned volume that reads as zeros."`
+	List    volumeList    `cmd:"" help:"List the volumes and subdirectories in a directory."`
+	Show    volumeShow    `cmd:"" help:"Show a volume or directory."`
+	Space   volumeSpace   `cmd:"" help:"Show the space used by a volume and each of its snapshots."`
+	Extend  volumeExtend  `cmd:"" help:"Increase the size of a volume."`
+	Limit   volumeLimit   `cmd:"" help:"Limit the IOPS and bandwidth of a volume."`
+	Rename  volumeRename  `cmd:"" help:"Rename or move a volume."`
+	Delete  volumeDelete  `cmd:"" help:"Move a volume to /RecycleBin, or delete an empty directory."`
+	Restore volumeRestore `cmd:"" help:"Restore a deleted volume from /RecycleBin."`
+	Mkdir   volumeMkdir   `cmd:"" help:"Create a directory."`
 }
 
 type volumeCreate struct {
-	Path        string       `arg:"" help:"Where, as in /vol or /team/vol. Directories must exist."`
-	Size        bytesize.GiB `arg:"" help:"How large: a whole number of GiB, as in 10G or 1T."`
-	StripeUnit  uint64       `placeholder:"BYTES" help:"Stripe over chunks in units of this size; needs --stripe-count."`
-	StripeCount uint64       `placeholder:"N" help:"Over how many chunks to stripe, up to 64."`
-	Poolset     string       `placeholder:"NAME" help:"Where its data is kept. Default: the default poolset."`
+	Path        string       `arg:"" help:"Volume path, such as /vol or /team/vol. The parent directory must exist."`
+	Size        bytesize.GiB `arg:"" help:"Size in whole GiB, such as 10G or 1T."`
+	StripeUnit  uint64       `placeholder:"BYTES" help:"Stripe data across chunks in units of this size. Requires --stripe-count."`
+	StripeCount uint64       `placeholder:"N" help:"Number of chunks per stripe, at most 64."`
+	Poolset     string       `placeholder:"NAME" help:"Poolset that stores the data. Default: the default poolset."`
 }
 
 func (*volumeCreate) Help() string {
@@ -53,18 +53,19 @@ func (c *volumeCreate) Run(ctx context.Context, a *access) error {
 		return unmade(err, c.Path)
 	}
 	a.mindRoom(ctx)
-	return a.sayVolume(ctx, c.Path, "made %s, %v", c.Path, c.Size)
+	return a.sayVolume(ctx, c.Path, "created %s, %v", c.Path, c.Size)
 }
 
-// unmade is why nothing was made at a path. All that can lack then is its directory.
+// unmade adds advice to an error from creating the path at. NotExist can only refer to
+// the parent directory.
 func unmade(err error, at string) error {
 	if client.Refused(err, client.NotExist) {
-		return fmt.Errorf("%w; make it first: localsnap volume mkdir %s", err, argument(path.Dir(at)))
+		return fmt.Errorf("%w; create it first: localsnap volume mkdir %s", err, argument(path.Dir(at)))
 	}
 	return err
 }
 
-// sayVolume says what was done to a volume; its JSON is the volume as it is.
+// sayVolume prints a one-line result or, with --json, the volume's current state.
 func (a *access) sayVolume(ctx context.Context, path, format string, args ...any) error {
 	var info client.FileInfo
 	if a.JSON {
@@ -76,25 +77,25 @@ func (a *access) sayVolume(ctx context.Context, path, format string, args ...any
 	return a.say(info, format, args...)
 }
 
-// volume returns the volume or directory of a path.
+// volume returns the volume or directory at path.
 func (a *access) volume(ctx context.Context, path string) (client.FileInfo, error) {
 	reply, err := get(ctx, a, a.api.ListFile, client.ListFileRequest{User: a.User, File: path})
 	if err != nil {
 		return client.FileInfo{}, advise(err, path)
 	}
 	if len(reply.FileInfos) != 1 {
-		return client.FileInfo{}, fmt.Errorf("the server lists %d files as %s", len(reply.FileInfos), path)
+		return client.FileInfo{}, fmt.Errorf("the server returned %d files for path %s", len(reply.FileInfos), path)
 	}
 	return reply.FileInfos[0], nil
 }
 
 type volumeList struct {
-	Directory string `arg:"" default:"/" help:"Which directory. Default: ${default}. Deleted volumes are in /RecycleBin."`
+	Directory string `arg:"" default:"/" help:"Directory to list. Deleted volumes are in /RecycleBin. Default: ${default}."`
 	window
 }
 
 func (*volumeList) Help() string {
-	return "You see what is yours, and the directories of others that lead to it; root and administrators see everything. For example, for a program:\n\n" +
+	return "Lists your own entries and the directories that lead to them. Administrators and root see all entries. For example, in a script:\n\n" +
 		"  localsnap volume list --json | jq -r '.[].File'"
 }
 
@@ -114,7 +115,7 @@ func (a *access) directory(ctx context.Context, path string, w window) ([]client
 }
 
 type volumeShow struct {
-	Path string `arg:""`
+	Path string `arg:"" help:"Volume or directory path."`
 }
 
 func (*volumeShow) Help() string { return "For example:\n\n  localsnap volume show /vol" }
@@ -134,12 +135,12 @@ func (c *volumeShow) Run(ctx context.Context, a *access) error {
 }
 
 type volumeExtend struct {
-	Path string `arg:""`
-	Size growth `arg:"" help:"The new size, as in 20G, or what is added, as in +10G: a whole number of GiB."`
+	Path string `arg:"" help:"Volume path."`
+	Size growth `arg:"" help:"New size, such as 20G, or an increment, such as +10G, in whole GiB."`
 }
 
 func (*volumeExtend) Help() string {
-	return "Its snapshots keep their size. A client that has it open sees the new size when it connects again. For example:\n\n  localsnap volume extend /vol +10G"
+	return "Existing snapshots keep their size. A connected client sees the new size after it reconnects. For example:\n\n  localsnap volume extend /vol +10G"
 }
 
 func (c *volumeExtend) Run(ctx context.Context, a *access) error {
@@ -156,12 +157,12 @@ func (c *volumeExtend) Run(ctx context.Context, a *access) error {
 		return advise(err, c.Path)
 	}
 	a.mindRoom(ctx)
-	return a.sayVolume(ctx, c.Path, "%s has %v", c.Path, size)
+	return a.sayVolume(ctx, c.Path, "extended %s to %v", c.Path, size)
 }
 
 type volumeRename struct {
-	Path string `arg:""`
-	New  string `arg:"" help:"The new path, which must be free."`
+	Path string `arg:"" help:"Current path."`
+	New  string `arg:"" help:"New path, which must not exist."`
 }
 
 func (*volumeRename) Help() string { return "For example:\n\n  localsnap volume rename /vol /team/vol" }
@@ -171,21 +172,21 @@ func (c *volumeRename) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return advise(err, c.Path)
 	}
-	return a.sayVolume(ctx, c.New, "%s is %s from now on", c.Path, c.New)
+	return a.sayVolume(ctx, c.New, "renamed %s to %s", c.Path, c.New)
 }
 
 type volumeDelete struct {
-	Path  string `arg:"" help:"A volume, an empty directory, or a volume in /RecycleBin, which is then gone for good."`
-	Now   bool   `help:"Don't keep it in /RecycleBin: begin to free its space at once."`
+	Path  string `arg:"" help:"Volume or empty directory. A volume in /RecycleBin is deleted permanently."`
+	Now   bool   `aliases:"permanent" help:"Bypass /RecycleBin: delete the volume permanently and start freeing its space. Alias: --permanent."`
 	Force bool   `help:"Do not ask before destroying its clones in /RecycleBin."`
 }
 
 func (*volumeDelete) Help() string {
-	return "A volume with snapshots can't be deleted, nor one that is in use. For example:\n\n  localsnap volume delete /vol"
+	return "A deleted volume can be restored until its retention period ends. A volume that has snapshots or is in use cannot be deleted. For example:\n\n  localsnap volume delete /vol"
 }
 
 func (c *volumeDelete) Run(ctx context.Context, a *access) error {
-	// The API takes what doesn't exist for deleted. A user may have mistyped it.
+	// DeleteFile is idempotent, so look the path up first to catch a typo.
 	info, err := a.volume(ctx, c.Path)
 	if err != nil {
 		return err
@@ -213,16 +214,16 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 	}
 	type deleted struct {
 		File  string
-		Trash string `json:",omitempty"` // where it can be restored from
+		Trash string `json:",omitempty"` // path in the recycle bin
 	}
 	if kept == "" {
 		return a.say(deleted{File: c.Path}, "deleted %s", c.Path)
 	}
-	return a.say(deleted{c.Path, kept}, "deleted %s; for a while it can be had back: localsnap volume restore %s", c.Path, argument(kept))
+	return a.say(deleted{c.Path, kept}, "deleted %s; to undo: localsnap volume restore %s", c.Path, argument(kept))
 }
 
-// trashed returns where a volume that was deleted is kept, or nothing. Its name there is made
-// of the one that it had and a number, with which its ID begins.
+// trashed returns the recycle bin path of a deleted volume, or "" if it is not there. That
+// path combines the volume's old name with the number at the start of its ID.
 func (a *access) trashed(ctx context.Context, deleted client.FileInfo) (string, error) {
 	if deleted.Type != client.Volume {
 		return "", nil
@@ -243,8 +244,8 @@ func (a *access) trashed(ctx context.Context, deleted client.FileInfo) (string, 
 	return kept, nil
 }
 
-// searchTrash is trashed for older servers, which don't tell IDs. The volume still has the time
-// at which it was made: others may have had the same name in other directories.
+// searchTrash implements trashed for older servers, which do not report IDs. It also matches
+// the creation time, because volumes from different directories can share a name.
 func (a *access) searchTrash(ctx context.Context, deleted client.FileInfo) (string, error) {
 	files, err := a.directory(ctx, fsm.RecycleBin, window{})
 	if err != nil {
@@ -264,16 +265,16 @@ func (a *access) searchTrash(ctx context.Context, deleted client.FileInfo) (stri
 	case 1:
 		return found[0], nil
 	}
-	return "", fmt.Errorf("%s is deleted, but still kept as one of %s: nobody can tell which, as they had the same name and were made at the same moment",
+	return "", fmt.Errorf("%s was moved to one of %s, which have the same name and creation time and cannot be distinguished",
 		deleted.File, strings.Join(found, ", "))
 }
 
 type volumeRestore struct {
-	Path string `arg:"" help:"As localsnap volume list /RecycleBin shows it."`
+	Path string `arg:"" help:"Path from localsnap volume list /RecycleBin."`
 }
 
 func (*volumeRestore) Help() string {
-	return "It returns to where it was. For example:\n\n  localsnap volume list /RecycleBin\n  localsnap volume restore /RecycleBin/vol-17"
+	return "The volume returns to its original path. For example:\n\n  localsnap volume list /RecycleBin\n  localsnap volume restore /RecycleBin/vol-17"
 }
 
 func (c *volumeRestore) Run(ctx context.Context, a *access) error {
@@ -281,11 +282,11 @@ func (c *volumeRestore) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return advise(err, c.Path)
 	}
-	return a.say(struct{ File string }{c.Path}, "%s is where it was", c.Path)
+	return a.say(struct{ File string }{c.Path}, "restored %s to its original path", c.Path)
 }
 
 type volumeMkdir struct {
-	Path string `arg:""`
+	Path string `arg:"" help:"Directory path."`
 }
 
 func (*volumeMkdir) Help() string { return "For example:\n\n  localsnap volume mkdir /team" }
@@ -294,5 +295,5 @@ func (c *volumeMkdir) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.CreateDir, client.CreateDirRequest{User: a.User, File: c.Path}); err != nil {
 		return unmade(err, c.Path)
 	}
-	return a.sayVolume(ctx, c.Path, "made %s", c.Path)
+	return a.sayVolume(ctx, c.Path, "created %s", c.Path)
 }

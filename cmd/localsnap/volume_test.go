@@ -11,8 +11,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// Two volumes of one name were made at the same moment in different directories, and
-// both are deleted. Neither is deleted for good, as it could be the other one.
+// Two deleted volumes have the same name and creation time, and the server reports
+// no IDs. --now must destroy neither, because it could pick the wrong one.
 func TestNoVolumeIsDeletedForAnother(t *testing.T) {
 	t.Parallel()
 	var deleted []string
@@ -32,7 +32,7 @@ func TestNoVolumeIsDeletedForAnother(t *testing.T) {
 	defer a.api.HTTP.CloseIdleConnections()
 	err := (&volumeDelete{Path: "/a/v", Now: true}).Run(t.Context(), &a)
 	if err == nil || !strings.Contains(err.Error(), "one of /RecycleBin/v-7, /RecycleBin/v-8") {
-		t.Errorf("it is said: %v", err)
+		t.Errorf("got error %v, want one that lists both candidates", err)
 	}
 	if !slices.Equal(deleted, []string{"/a/v"}) {
 		t.Errorf("%q were deleted", deleted)

@@ -12,29 +12,27 @@ import (
 )
 
 const (
-	// waitPoll is the pause between two looks at something that goes on in
-	// the background.
+	// waitPoll is the polling interval for background operations.
 	waitPoll = 100 * time.Millisecond
-	// waitLine is the pause between two lines about it where no terminal
-	// could show a bar.
+	// waitLine is the interval between progress lines when stderr is not a terminal.
 	waitLine = 5 * time.Second
 	barWidth = 30
 )
 
-// waiting is the flag of commands that begin something.
+// waiting holds the --wait flag of commands that start a background operation.
 type waiting struct {
-	Wait bool `short:"w" help:"Return when it is finished, and show its progress meanwhile."`
+	Wait bool `short:"w" help:"Wait for the operation to finish, and show progress."`
 }
 
-// follow looks at something that goes on in the background, with its progress
-// on stderr, until it is done. If ctx ends before, the error says that it goes on all
-// the same, and by which command to look again.
-func (a *access) follow(ctx context.Context, what, again string, look func(context.Context) (percent int, done bool, err error)) error {
+// follow polls the background operation named what until it is done, and shows its
+// progress on stderr. If ctx is canceled first, the error explains that the operation
+// continues and that the command again shows its state.
+func (a *access) follow(ctx context.Context, what, again string, poll func(context.Context) (percent int, done bool, err error)) error {
 	bar := progress{w: a.err, what: plain(what), terminal: isTerminal(a.err)}
 	tick := time.NewTicker(waitPoll)
 	defer tick.Stop()
 	for {
-		percent, done, err := look(ctx)
+		percent, done, err := poll(ctx)
 		if err != nil && ctx.Err() == nil {
 			bar.end()
 			return err
@@ -49,18 +47,18 @@ func (a *access) follow(ctx context.Context, what, again string, look func(conte
 		case <-tick.C:
 		case <-ctx.Done():
 			bar.end()
-			return fmt.Errorf("%s goes on without you; look at it with: localsnap %s", what, again)
+			return fmt.Errorf("%s continues in the background; check it with: localsnap %s", what, again)
 		}
 	}
 }
 
-// progress is a bar on a terminal, or a line now and then elsewhere.
+// progress draws a progress bar on a terminal, and prints periodic lines elsewhere.
 type progress struct {
 	w        io.Writer
 	what     string
 	terminal bool
-	note     string // what follows the percentage
-	shown    bool   // the bar stands in the present line
+	note     string // printed after the percentage
+	shown    bool   // the current line holds a bar
 	next     time.Time
 }
 
@@ -80,13 +78,13 @@ func (p *progress) at(percent int, done bool) {
 	}
 }
 
-// bar is a picture of a percentage.
+// bar renders a percentage as a bar of the given width.
 func bar(percent, width int) string {
 	full := width * percent / 100
 	return "[" + strings.Repeat("#", full) + strings.Repeat(".", width-full) + "]"
 }
 
-// end begins a new line for what comes.
+// end terminates the bar's line, if there is one.
 func (p *progress) end() {
 	if p.shown {
 		fmt.Fprintln(p.w)

@@ -1,0 +1,32 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+func TestErrorText(t *testing.T) {
+	t.Parallel()
+	refusal := func(code client.Code, detail string) error {
+		return fmt.Errorf("DeleteFile: %w", &client.Error{Code: code, Message: "Fixed text", Detail: detail})
+	}
+	for want, err := range map[string]error{
+		"volume delete: /v is attached (-23)":       commandError{"volume delete", refusal(client.Occupied, "/v is attached")},
+		"volume delete: the volume is in use (-23)": commandError{"volume delete", refusal(client.Occupied, "")},
+		"DeleteFile: /v is attached (-23); retry":   fmt.Errorf("%w; retry", refusal(client.Occupied, "/v is attached")),
+		"DeleteFile: Fixed text (-99)":              refusal(-99, ""),
+		"disk full":                                 errors.New("disk full"),
+	} {
+		if got := errorText(err); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	for code := client.Internal; code >= client.InvalidArgument; code-- {
+		if refusalTexts[code] == "" {
+			t.Errorf("code %d has no description", code)
+		}
+	}
+}
