@@ -1,0 +1,217 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cmd/role"
+)
+
+// TestDoctorAdviceWorks runs every localsnap command that doctor can advise against a
+// real cluster. It takes the list from doctor's source, so it fails for new advice until
+// that is added here.
+func TestDoctorAdviceWorks(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	dir, port := t.TempDir(), freePorts(t)
+	var members []address.Member
+	var servers []address.Server
+	for i := range 3 {
+		servers = append(servers, address.Server{HostPort: address.Loopback(port + i)})
+		members = append(members, address.Member{ID: fmt.Sprint("s", i+1), At: servers[i]})
+	}
+	o := &operator{t: t, ctx: ctx, untried: advisableCommands(t), noRoles: "--data=" + t.TempDir(),
+		flags: []string{"--user=root", "--servers=" + strings.Join(address.Texts(servers), ",")}}
+	stop := make(map[string]func())
+	for _, m := range members {
+		stop[m.ID] = runRole(t, (&role.Server{ID: m.ID, Members: members, Dir: filepath.Join(dir, m.ID)}).Run)
+	}
+	startChunkserver := func(id int) { // waits for it to register, so that IDs are assigned in order
+		name := fmt.Sprint("c", id)
+		c := role.Chunkserver{Dir: filepath.Join(dir, name), Listen: address.Loopback(port + 30 + id), Servers: servers, Store: smallStore}
+		stop[name] = runRole(t, c.Run)
+		await(ctx, t, name+" to register", func() bool { return strings.Count(o.run("chunkserver", "list"), "connected") == id })
+	}
+	for id := 1; id <= 3; id++ {
+		startChunkserver(id)
+	}
+
+	// Commands that only show something.
+	o.follow("localsnap copyset list --wait")
+	o.run("volume", "create", "/v", "1G")
+	disk := strings.TrimSpace(o.run("reservation", "create", "/v"))
+	for _, command := range []string{
+		"localsnap cert node --help", "localsnap chunkserver serve --help", "localsnap gateway --help",
+		"localsnap chunkserver list", "localsnap copyset list", "localsnap reservation list", "localsnap schedule list --late",
+		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top",
+	} {
+		o.follow(command)
+	}
+	o.run(append(o.cover("localsnap doctor"), o.noRoles)...)
+
+	// A drain that cannot finish is canceled, and one that can ends in a removal.
+	o.follow("localsnap chunkserver drain %s", "1")
+	o.followAdvised("localsnap chunkserver drain --cancel %s", "1")
+	startChunkserver(4)
+	o.follow("localsnap chunkserver drain %s", "4")
+	o.awaitAdvice("localsnap chunkserver remove 4")
+	stop["c4"]()
+	o.follow("localsnap chunkserver remove %s", "4")
+
+	// A metadata server is lost.
+	stop["s3"]()
+	o.followAdvised("localsnap cluster remove-dead %s", "s3")
+
+	// All servers and chunkserver 3 are lost, and the restore expects one chunkserver too many.
+	backup, restored := filepath.Join(dir, "backup"), filepath.Join(dir, "restored")
+	o.run("cluster", "backup", backup)
+	for _, name := range []string{"s1", "s2", "c3"} {
+		stop[name]()
+	}
+	o.run("cluster", "restore", backup, "--data", restored, "--id=s1", "--server=s1="+servers[0].String(), "--chunkservers=4")
+	runRole(t, (&role.Server{ID: "s1", Members: members[:1], Dir: restored}).Run)
+	o.followAdvised("localsnap chunkserver remove %s --lost", "3")
+	o.followAdvised("localsnap chunkserver remove %s --lost", "0")
+	await(ctx, t, "the copysets to adopt the remaining replicas", func() bool {
+		var sets []client.Copyset
+		if err := json.Unmarshal([]byte(o.run("copyset", "list", "--json")), &sets); err != nil {
+			t.Fatal(err)
+		}
+		return len(sets) > 0 && !slices.ContainsFunc(sets, func(s client.Copyset) bool { return len(s.Members) == 0 })
+	})
+	const takeOver = "localsnap reservation take-over disk:UUID"
+	o.awaitAdvice(takeOver)
+	args := o.cover(takeOver)
+	args[len(args)-1] = disk
+	o.run(args...)
+	if o.advises(takeOver) {
+		t.Errorf("doctor still advises %q after it was run", takeOver)
+	}
+
+	// A dev cluster is started.
+	port = freePorts(t)
+	args = append(o.cover("localsnap dev --data %s", filepath.Join(dir, "dev")), fmt.Sprint("--api-port=", port), fmt.Sprint("--nbd-port=", port+40))
+	runRole(t, func(ctx context.Context) error { return run(ctx, args, io.Discard, io.Discard) })
+	o.flags = []string{"--servers=" + address.Loopback(port).String()}
+	o.run("copyset", "list", "--wait")
+
+	for command := range o.untried {
+		t.Errorf("doctor can advise %q, which this test does not run", command)
+	}
+}
+
+// advisableCommands returns the localsnap commands in the string literals of package doctor.
+func advisableCommands(t *testing.T) map[string]bool {
+	paths, err := filepath.Glob("../../api/doctor/*.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	command := regexp.MustCompile(`localsnap( [\w%/:=-]+)+`)
+	commands := make(map[string]bool)
+	for _, path := range paths {
+		if strings.HasSuffix(path, "_test.go") {
+			continue
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for node := range ast.Preorder(file) {
+			if literal, ok := node.(*ast.BasicLit); ok {
+				for _, c := range command.FindAllString(literal.Value, -1) {
+					commands[c] = true
+				}
+			}
+		}
+	}
+	if len(commands) == 0 {
+		t.Fatal("found no commands in package doctor")
+	}
+	return commands
+}
+
+// An operator runs command lines and records which of doctor's commands it has tried.
+type operator struct {
+	t       *testing.T
+	ctx     context.Context
+	flags   []string        // appended to each command, to select the cluster
+	noRoles string          // flag that keeps doctor from examining this machine
+	untried map[string]bool // format strings from advisableCommands
+}
+
+// run retries a command until it succeeds, and returns its output.
+func (o *operator) run(args ...string) string {
+	o.t.Helper()
+	if !slices.Contains(args, "--help") {
+		args = slices.Concat(args, o.flags)
+	}
+	for previous := ""; ; time.Sleep(50 * time.Millisecond) {
+		var stdout, stderr strings.Builder
+		code := execute(o.ctx, args, &stdout, &stderr)
+		if code == 0 {
+			return stdout.String()
+		}
+		output := stdout.String() + stderr.String()
+		if code == exitUsage || o.ctx.Err() != nil {
+			o.t.Fatalf("%q: exit code %d: %s\nprevious attempt: %s", args, code, output, previous)
+		}
+		previous = output
+	}
+}
+
+// cover marks one of doctor's commands as tried and returns its arguments.
+func (o *operator) cover(command string, operands ...string) []string {
+	delete(o.untried, command)
+	args := strings.Fields(command)[1:]
+	for _, operand := range operands {
+		args[slices.Index(args, "%s")] = operand
+	}
+	return args
+}
+
+// follow runs one of doctor's commands.
+func (o *operator) follow(command string, operands ...string) {
+	o.t.Helper()
+	o.run(o.cover(command, operands...)...)
+}
+
+// followAdvised waits until doctor advises a command, runs it, and waits until the advice is gone.
+func (o *operator) followAdvised(command, operand string) {
+	o.t.Helper()
+	line := strings.Replace(command, "%s", operand, 1)
+	o.awaitAdvice(line)
+	o.follow(command, operand)
+	await(o.ctx, o.t, "doctor to stop advising "+line, func() bool { return !o.advises(line) })
+}
+
+func (o *operator) awaitAdvice(line string) {
+	o.t.Helper()
+	await(o.ctx, o.t, "doctor to advise "+line, func() bool { return o.advises(line) })
+}
+
+// advises runs doctor and reports whether its advice contains line.
+func (o *operator) advises(line string) bool {
+	o.t.Helper()
+	var stdout, stderr strings.Builder
+	execute(o.ctx, append([]string{"doctor", "--json", o.noRoles}, o.flags...), &stdout, &stderr) // exits with 1 if it finds a problem
+	var found []doctor.Finding
+	if err := json.Unmarshal([]byte(stdout.String()), &found); err != nil {
+		o.t.Fatalf("doctor: %v: %s", err, &stderr)
+	}
+	return slices.ContainsFunc(found, func(f doctor.Finding) bool { return strings.Contains(f.Do, line) })
+}
