@@ -47,7 +47,7 @@ func TestRefusals(t *testing.T) {
 		{"server --id s --data DIR --server s=10.0.0.1:5555", "--insecure"},
 		{"server --id x --data DIR --server s=127.0.0.1:5555", "--id x"},
 		{"chunkserver --data DIR --listen 10.0.0.1:5585 --servers 127.0.0.1:5555", "--insecure"},
-		{"chunkserver --data DIR --listen 0.0.0.0:5585 --servers 127.0.0.1:5555 --insecure", "at which others reach"},
+		{"chunkserver --data DIR --listen 0.0.0.0:5585 --servers 127.0.0.1:5555 --insecure", "at which other processes reach"},
 		{"chunkserver --data DIR --listen 127.0.0.1:5585 --servers 127.0.0.1:5555 --metrics 0.0.0.0:9100", "--insecure"},
 		{"gateway --data DIR --nbd-host 0.0.0.0 --servers 127.0.0.1:5555", "--insecure"},
 		{"gateway --data DIR --nbd-host example.org --servers 127.0.0.1:5555", "--insecure"},

@@ -133,7 +133,7 @@ func (c *clusterRestore) Run(_ context.Context, a *access) error {
 		defer survivor.Release()
 	}
 	revival := fsm.Revive{Time: uint64(time.Now().UnixMicro()), Chunkservers: c.Chunkservers}
-	if err := cluster.Found(config, c.From, revival); err != nil {
+	if err := cluster.Bootstrap(config, c.From, revival); err != nil {
 		return err
 	}
 	return a.say(struct{ ID, Data string }{c.ID, c.Data}, `created %s: start server %s with it, then join other servers with empty directories.
