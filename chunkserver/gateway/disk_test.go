@@ -136,7 +136,7 @@ func TestDiskIsLost(t *testing.T) {
 	}
 	f.last.err = volume.ErrDetached // before its own life ends, even
 	if err := d.WriteAt(t.Context(), nil, 1); !errors.Is(err, volume.ErrDetached) || d.Life().Err() == nil {
-		t.Errorf("a write to what is lost: %v; the disk lives: %v", err, d.Life().Err() == nil)
+		t.Errorf("write to a lost volume: %v; Life still active: %v", err, d.Life().Err() == nil)
 	}
 	if err := d.Close(false); err != nil {
 		t.Error(err)
@@ -200,7 +200,7 @@ func TestDiskGrows(t *testing.T) {
 			t.Error(err)
 		}
 		if err := <-write(next, 4096); err != nil || next.Size() != 8192 {
-			t.Errorf("write behind the old end of %d bytes: %v", next.Size(), err)
+			t.Errorf("write beyond the old end of %d bytes: %v", next.Size(), err)
 		}
 		if err := next.Close(true); err != nil {
 			t.Error(err)

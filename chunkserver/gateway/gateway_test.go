@@ -204,7 +204,7 @@ func (f *fakeVolumes) expect(t *testing.T, want ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if diff := gocmp.Diff(want, f.diary); diff != "" {
-		t.Errorf("what volumes were asked (-want +got):\n%s", diff)
+		t.Errorf("calls to volumes (-want +got):\n%s", diff)
 	}
 }
 
@@ -288,7 +288,7 @@ func TestNamesChangeHands(t *testing.T) {
 		t.Errorf("/a is volume %d, want the one that has the name now", got)
 	}
 	if got := mustOpen(t, g, "/a.1"); got.attached != old.attached {
-		t.Error("who opens the volume by its new name does not join those who have it open")
+		t.Error("opening the volume by its new name does not share its attachment")
 	}
 	f.expect(t, "attach /a@ false", "attach /a@ false")
 }
@@ -309,7 +309,7 @@ func TestNameChangesHandsWhileOpening(t *testing.T) {
 		f.rename("/b", "/a")
 		close(f.opening)
 		if err := <-opened; !errors.Is(err, wire.ErrNotExist) {
-			t.Errorf("ann opens what has become bob's: %v", err)
+			t.Errorf("ann opens a name that now refers to bob's volume: %v", err)
 		}
 		mustOpen(t, g, "/a")
 	})

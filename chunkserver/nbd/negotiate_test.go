@@ -289,7 +289,7 @@ func (slowExports) Open(ctx context.Context, _ string) (Device, error) {
 }
 
 // If opening an export times out, the client gets an error reply before it is disconnected.
-func TestWaitingInVain(t *testing.T) {
+func TestOpenTimeout(t *testing.T) {
 	t.Parallel()
 	address, _ := serve(t, &Server{Exports: slowExports{twoExports(t)}, handshakeTimeout: 3 * time.Second})
 	var clients []*client
@@ -301,7 +301,7 @@ func TestWaitingInVain(t *testing.T) {
 	for _, c := range clients {
 		replies := c.optionReplies(optGo)
 		if len(replies) != 1 || replies[0].kind != repErrShutdown || !strings.Contains(string(replies[0].data), "no reply") {
-			t.Fatalf("the client is told %+v", replies)
+			t.Fatalf("got replies %+v", replies)
 		}
 	}
 }

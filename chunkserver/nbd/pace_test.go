@@ -48,7 +48,7 @@ func TestPacedClientsWaitAlone(t *testing.T) {
 		}
 	}
 	if n := <-exports.words; n != 1<<20 {
-		t.Errorf("the limit is asked for %d bytes", n)
+		t.Errorf("Pace was called with %d bytes", n)
 	}
 	slow.write(random(1 << 20)[seat:])
 	if a := slow.answer(noData); a.errno != 0 {

@@ -250,7 +250,7 @@ func TestServeEnds(t *testing.T) {
 	})
 	select {
 	case <-stopped:
-		t.Error("Serve has left a write behind")
+		t.Error("Serve returned with a write unfinished")
 	default:
 	}
 	close(g.through)
@@ -322,7 +322,7 @@ func TestMaxNegotiating(t *testing.T) {
 	first.want(optGo, goData("disk"), repInfo, repInfo, repAck)
 	second.SetReadDeadline(time.Now().Add(patience))
 	if _, err := second.Read(make([]byte, 1)); err != nil {
-		t.Errorf("read when there is room again: %v", err)
+		t.Errorf("read after a slot became free: %v", err)
 	}
 }
 

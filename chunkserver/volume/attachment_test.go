@@ -94,7 +94,7 @@ func TestSnapshotsUnderLoad(t *testing.T) {
 		c.checkCounters(t, s)
 	}
 	if changed := c.changed(); changed != nil {
-		t.Errorf("snapshots %v are not what they were when they were taken", changed)
+		t.Errorf("snapshots %v changed after they were taken", changed)
 	}
 	if c.seq != 31 {
 		t.Errorf("after 30 snapshots the volume is at %d", c.seq)
@@ -129,7 +129,7 @@ func TestOnlyTheCutWaits(t *testing.T) {
 	case err := <-cut:
 		t.Fatalf("cut with an older write in flight: %v", err)
 	case err := <-written:
-		t.Fatalf("what was stuck is written: %v", err)
+		t.Fatalf("finish the stuck write: %v", err)
 	default:
 	}
 	c.mu.Lock()
@@ -142,7 +142,7 @@ func TestOnlyTheCutWaits(t *testing.T) {
 		t.Error(err)
 	}
 	if got := read(t, v, 0, 4096); !bytes.Equal(got, pattern(1, 4096)) {
-		t.Error("what was stuck is not what was written")
+		t.Error("the stuck write stored wrong data")
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -183,7 +183,7 @@ func TestLeaderIsLostAfterTheCut(t *testing.T) {
 
 // Changes in flight when an attachment ends may still be applied, so a cut must not count them
 // as complete.
-func TestCutOfWhatHasEnded(t *testing.T) {
+func TestCutOfEndedAttachment(t *testing.T) {
 	t.Parallel()
 	a := newAttachment(wire.Opened{Attachment: 1, Stamp: wire.Stamp{Token: chunk.Token{Attachment: 1, Seq: 1}}})
 	began := a.begin()
@@ -249,7 +249,7 @@ func TestRevoke(t *testing.T) {
 		t.Errorf("sync: %v", err)
 	}
 	if _, err := c.cut(t.Context(), 2); !errors.Is(err, wire.ErrNotExist) {
-		t.Errorf("cut of what is revoked: %v", err)
+		t.Errorf("cut of a revoked attachment: %v", err)
 	}
 }
 
@@ -263,7 +263,7 @@ func TestRevokeBeforeOpened(t *testing.T) {
 	}
 	c.onOpen = func() {
 		if err := revoke(1); !errors.Is(err, wire.ErrUnavailable) {
-			t.Errorf("revoke of what is about to be attached: %v", err)
+			t.Errorf("revoke before the reply to Open: %v", err)
 		}
 	}
 	v := c.attach()

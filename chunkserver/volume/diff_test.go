@@ -59,7 +59,7 @@ func TestHolesCostNothing(t *testing.T) {
 		}
 		c.mu.Lock()
 		if c.diffs != 3 || c.reads > calls+1 { // each but the first makes sure that the volume is still ours
-			t.Errorf("%+v: %d calls have asked all about %d chunks, and %d times about one", layout, calls, c.diffs, c.reads)
+			t.Errorf("%+v: %d calls sent diff queries for %d chunks, and %d per-chunk queries", layout, calls, c.diffs, c.reads)
 		}
 		c.older = true
 		c.mu.Unlock()
@@ -72,7 +72,7 @@ func TestHolesCostNothing(t *testing.T) {
 }
 
 // Data written after or during a query is never mistaken for a hole.
-func TestWhatWasToldGrowsOld(t *testing.T) {
+func TestWritesInvalidateCachedExtents(t *testing.T) {
 	t.Parallel()
 	const size = 64 * chunk.Size
 	c := newCluster(t, size, chunk.Layout{})
@@ -128,7 +128,7 @@ func TestWhatWasToldGrowsOld(t *testing.T) {
 		for _, e := range extents {
 			for off := range stamps {
 				if at <= off && off < at+e.Len && !e.Data {
-					t.Fatalf("seed %d, step %d: %d bytes at %d are said to be a hole, and have %d at %d", seed, step, e.Len, at, stamps[off], off)
+					t.Fatalf("seed %d, step %d: %d bytes at %d are reported as a hole, but hold %d at %d", seed, step, e.Len, at, stamps[off], off)
 				}
 			}
 			at += e.Len

@@ -97,7 +97,7 @@ func TestUnansweredRequestMovesWithThePrimary(t *testing.T) {
 }
 
 // A chunkserver that stalled before the first connection never completes the handshake.
-func TestUnansweredGreetingMovesWithThePrimary(t *testing.T) {
+func TestUnansweredHandshakeMovesWithThePrimary(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	stopped := c.set[chunk.Locate(testVolume, 0, copysets)].Primary
@@ -257,7 +257,7 @@ func TestReaderNeedsALeader(t *testing.T) {
 	}
 }
 
-func TestReadsTheMapAnewWhenItAttaches(t *testing.T) {
+func TestAttachRereadsMap(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
@@ -273,7 +273,7 @@ func TestReadsTheMapAnewWhenItAttaches(t *testing.T) {
 	}
 }
 
-func TestAttachGivesBackWhatItCantUse(t *testing.T) {
+func TestFailedAttachReleases(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	c.onMap = func() error { return wire.ErrUnavailable }
@@ -293,7 +293,7 @@ func TestAttachGivesBackWhatItCantUse(t *testing.T) {
 }
 
 // The session leaves a server that reports that it is no longer the leader.
-func TestLeavesALeaderThatLeadsNoMore(t *testing.T) {
+func TestLeavesFormerLeader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	c.onMap = func() error {
@@ -311,7 +311,7 @@ func TestLeavesALeaderThatLeadsNoMore(t *testing.T) {
 	}
 }
 
-func TestAttachmentThatComesTooLateIsGivenBack(t *testing.T) {
+func TestLateAttachmentIsReleased(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	asked, give := make(chan struct{}), make(chan struct{})
@@ -358,7 +358,7 @@ func TestMapNeverGoesBack(t *testing.T) {
 
 // A canceled write with an unknown outcome keeps its blocks locked, and a cut waiting, until it
 // has been retried.
-func TestGivenUpWriteIsFinishedInTheBackground(t *testing.T) {
+func TestCanceledWriteIsFinishedInTheBackground(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		first   fault // of the write, which is refused from then on
@@ -389,14 +389,14 @@ func TestGivenUpWriteIsFinishedInTheBackground(t *testing.T) {
 		})
 		cancel()
 		if err := <-given; !errors.Is(err, context.Canceled) {
-			t.Fatalf("given-up write: %v", err)
+			t.Fatalf("canceled write: %v", err)
 		}
 		clear(p) // the caller's again
 		second := make(chan error)
 		go func() { second <- writeAt(t.Context(), v, bytes.Repeat([]byte{2}, 4096), 0) }()
 		cut := make(chan error)
 		go func() { cut <- c.snapshot(t.Context()) }()
-		c.eventually("the given-up write is repeated", func() bool { return arrived > test.arrive+3 })
+		c.eventually("the canceled write is repeated", func() bool { return arrived > test.arrive+3 })
 		select {
 		case err := <-second:
 			t.Fatalf("an overlapping write went ahead: %v", err)
@@ -412,7 +412,7 @@ func TestGivenUpWriteIsFinishedInTheBackground(t *testing.T) {
 			t.Fatal(err)
 		}
 		if changed := c.changed(); changed != nil {
-			t.Error("the snapshot is not what it was when it was taken")
+			t.Error("the snapshot changed after it was taken")
 		}
 		if got := read(t, v, 0, 1); got[0] != 2 {
 			t.Errorf("the block holds %d", got[0])
@@ -460,7 +460,7 @@ func TestWriteThatFindsNoSpaceIsFinishedInTheBackground(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := read(t, v, 0, 4096); !bytes.Equal(got, pattern(1, 4096)) {
-		t.Error("the write was given up")
+		t.Error("the write was abandoned")
 	}
 }
 
@@ -609,7 +609,7 @@ func runModel(t *rapid.T, layout chunk.Layout, stretches [][][2]uint64) {
 		fail("the volume is not what was written")
 	}
 	if changed := c.changed(); changed != nil {
-		fail("snapshots %v of %d are not what they were when they were taken", changed, len(c.snapshots))
+		fail("snapshots %v of %d changed after they were taken", changed, len(c.snapshots))
 	}
 	if len(failures) > 0 {
 		t.Fatalf("%s\nthe faults were those of -seed %d", strings.Join(failures, "\n"), nemesis)

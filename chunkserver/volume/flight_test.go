@@ -47,7 +47,7 @@ func TestFlight(t *testing.T) {
 	})
 }
 
-func TestFlightOutlivesWhoeverBeganIt(t *testing.T) {
+func TestFlightOutlivesFirstCaller(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var f flight[string]
@@ -76,7 +76,7 @@ func TestFlightOutlivesWhoeverBeganIt(t *testing.T) {
 	})
 }
 
-func TestBackoffGrowsToItsMost(t *testing.T) {
+func TestBackoffIsCapped(t *testing.T) {
 	t.Parallel()
 	b := backoff{least: 10, most: 45}
 	for i, want := range []time.Duration{10, 20, 40, 45, 45} {

@@ -46,7 +46,7 @@ func TestLimitsAreAskedFor(t *testing.T) {
 	one, two := &Volume{attachment: newAttachment(wire.Opened{Attachment: 1})}, &Volume{attachment: newAttachment(wire.Opened{Attachment: 2})}
 	var l limited
 	if as := *l.ask([]*Volume{one}); as != 0 {
-		t.Errorf("limits are known as of %d before any was told", as)
+		t.Errorf("limits are known as of %d before any were received", as)
 	}
 	l.learn([]*Volume{one}, &wire.Limits{As: 7, Of: map[uint64]chunk.Limit{1: {IOPS: 10}}})
 	if as := *l.ask([]*Volume{one}); as != 7 || one.pace.Load() == nil {

@@ -10,7 +10,7 @@ import (
 
 // No two claims that overlap are ever held at once, every claim is granted in
 // the end, and claims that overlap are granted in the order in which they came.
-func TestRangeLockKeepsOverlappingClaimsApart(t *testing.T) {
+func TestRangeLockExcludesOverlaps(t *testing.T) {
 	t.Parallel()
 	const blocks, workers, rounds = 40, 16, 300
 	l := newRangeLock()

@@ -108,7 +108,7 @@ func TestInner(t *testing.T) {
 	}
 }
 
-func TestEachWorksOnAllButNotOnTooManyAtOnce(t *testing.T) {
+func TestEachBoundsConcurrency(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{0, 1, 2, width, 10 * width} {
 		var now, most, total atomic.Int32

@@ -210,7 +210,7 @@ func TestFullChunkserverIsAskedAgain(t *testing.T) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if refused != 4 {
-		t.Errorf("asked %d times", refused)
+		t.Errorf("got %d attempts", refused)
 	}
 }
 
@@ -260,7 +260,7 @@ func TestListAndStat(t *testing.T) {
 	}
 	// The leader does not look at what the path named when the session asked for it.
 	if _, err := s.Attach(t.Context(), wire.Open{Path: "/v", Volume: vol.ID + 1}); !errors.Is(err, wire.ErrNotExist) {
-		t.Errorf("attaching what has got the name of another one: %v", err)
+		t.Errorf("attach after the name was reassigned: %v", err)
 	}
 	// Nor at whether the volume is as it was left to a client that has lost it.
 	if _, err := s.Attach(t.Context(), wire.Open{Path: "/v", Line: 1}); !errors.Is(err, wire.ErrChanged) {

@@ -19,7 +19,7 @@ import (
 type InUseError struct{ At address.HostPort }
 
 func (e *InUseError) Error() string {
-	return fmt.Sprintf("port %d of %s is in use: stop who listens there, or choose another", e.At.Port, e.At.Host)
+	return fmt.Sprintf("port %d of %s is in use: stop the process that listens on it, or choose another", e.At.Port, e.At.Host)
 }
 
 // listen listens on TCP.
