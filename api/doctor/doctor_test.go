@@ -76,8 +76,8 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 			}
 		}, []string{"problem: the dev cluster in data is not running"}},
 		{"no right to ask", func(e *Evidence) {
-			*e = Evidence{Refusal: &client.Error{Code: client.InvalidUser, Message: "Invalid user."}}
-		}, []string{"problem: the cluster denied the status request: Invalid user. (-7)"}},
+			*e = Evidence{Refusal: &client.Error{Code: client.InvalidUser, Message: "Invalid user.", Detail: "ann is not an administrator"}}
+		}, []string{"problem: the cluster denied the status request: ann is not an administrator (-7)"}},
 		{"no certificate", func(e *Evidence) {
 			*e = Evidence{Refusal: errors.New("HTTP status 400"), Asked: []Asked{{Address: "m1", Refused: true}}}
 		}, []string{"problem: the cluster denied the status request: HTTP status 400"}},

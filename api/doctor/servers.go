@@ -62,7 +62,11 @@ func checkLeader(e *Evidence, found *findings) {
 	var answer *client.Error
 	refused := errors.As(e.Refusal, &answer) && answer.Code != client.Stopped
 	if refused || slices.ContainsFunc(e.Asked, func(s Asked) bool { return s.Refused }) {
-		found.add(Problem, "the cluster denied the status request: "+e.Refusal.Error(), "Only this machine was checked.",
+		reason := e.Refusal.Error()
+		if refused && answer.Detail != "" { // clearer than the API's fixed Message
+			reason = fmt.Sprintf("%s (%d)", answer.Detail, answer.Code)
+		}
+		found.add(Problem, "the cluster denied the status request: "+reason, "Only this machine was checked.",
 			hand("authenticate with --tls or --token-file, or run as root on a server machine with --socket /var/lib/localsnap/server/admin.sock"))
 		return
 	}
