@@ -94,7 +94,7 @@ func TestPodmanVolumes(t *testing.T) {
 		"--runroot="+filepath.Join(e.dir, "run"), "--tmpdir="+filepath.Join(e.dir, "tmp"))
 	e.importImage()
 	run := func(script string) []string {
-		return []string{"run", "--rm", "--network", "none", "--cgroups=disabled", "-v", "db:/data", e.name, "/bin/sh", "-c", script}
+		return []string{"run", "--rm", "--network", "none", "-v", "db:/data", e.name, "/bin/sh", "-c", script}
 	}
 
 	e.fails("10G", "volume", "create", "--driver", e.name, "-o", "size=much", "db")
@@ -150,6 +150,7 @@ func newEngine(t *testing.T, program string) *engine {
 		t.Fatal(err)
 	}
 	t.Cleanup(e.cluster.Kill)
+	t.Cleanup(func() { detachAll(t, e.command) })
 	e.start()
 	t.Cleanup(func() { e.kill(); os.Remove(e.socket()) })
 	return e
@@ -169,6 +170,13 @@ func (e *engine) importImage() {
 	e.t.Cleanup(func() { e.try("image", "rm", "-f", e.name) })
 }
 
+func (e *engine) command(args ...string) *exec.Cmd {
+	cmd := exec.Command(binary, args...)
+	cmd.Env = append(os.Environ(), "LOCALSNAP_DISKS="+filepath.Join(e.dir, "disks"),
+		"LOCALSNAP_USER=docker", "LOCALSNAP_SERVERS="+e.cluster.server(0), "LOCALSNAP_GATEWAY="+filepath.Join(e.cluster.dir, "nbd.sock"))
+	return cmd
+}
+
 func (e *engine) start(flags ...string) {
 	e.t.Helper()
 	log, err := os.OpenFile(filepath.Join(e.dir, "plugin.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -176,10 +184,7 @@ func (e *engine) start(flags ...string) {
 		e.t.Fatal(err)
 	}
 	defer log.Close()
-	e.plugin = exec.Command(binary, "docker", "--fuse", "--user=docker", "--servers="+e.cluster.server(0), "--gateway="+filepath.Join(e.cluster.dir, "nbd.sock"),
-		"--listen="+e.socket(), "--data="+filepath.Join(e.dir, "docker"))
-	e.plugin.Args = append(e.plugin.Args, flags...)
-	e.plugin.Env = append(os.Environ(), "LOCALSNAP_DISKS="+filepath.Join(e.dir, "disks"))
+	e.plugin = e.command(append([]string{"docker", "--fuse", "--listen=" + e.socket(), "--data=" + filepath.Join(e.dir, "docker")}, flags...)...)
 	e.plugin.Stdout, e.plugin.Stderr = log, log
 	if err := e.plugin.Start(); err != nil {
 		e.t.Fatal(err)

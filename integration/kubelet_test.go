@@ -179,13 +179,18 @@ func (k *kubelet) detach() {
 	for _, dir := range pods {
 		_ = unix.Unmount(dir, unix.MNT_DETACH) // most are not mounted
 	}
+	detachAll(k.t, k.command)
+}
+
+// detachAll forcibly detaches the disks that command, which runs localsnap, lists.
+func detachAll(t *testing.T, command func(args ...string) *exec.Cmd) {
 	var left []struct{ Volume string }
-	if out, err := k.command("attached", "--json").Output(); err != nil || json.Unmarshal(out, &left) != nil {
-		k.t.Errorf("attached: %v, %s", err, out)
+	if out, err := command("attached", "--json").Output(); err != nil || json.Unmarshal(out, &left) != nil {
+		t.Errorf("attached: %v, %s", err, out)
 	}
 	for _, disk := range left {
-		if out, err := k.command("detach", "--force", disk.Volume).CombinedOutput(); err != nil {
-			k.t.Errorf("detach %s: %v\n%s", disk.Volume, err, out)
+		if out, err := command("detach", "--force", disk.Volume).CombinedOutput(); err != nil {
+			t.Errorf("detach %s: %v\n%s", disk.Volume, err, out)
 		}
 	}
 }
