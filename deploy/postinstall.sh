@@ -3,13 +3,14 @@ set -e
 if ! getent passwd localsnap >/dev/null; then
   adduser --system --group --no-create-home --home /var/lib/localsnap --quiet localsnap
 fi
-# Roles and disks have directories of their own in it. Whoever came first may have kept it to himself.
+# Roles and disks have their own subdirectories. The first to start may have created the
+# parent with a private mode.
 install -d -m 0755 /var/lib/localsnap
-# For the certificate of the machine: see docs/install.md.
+# Holds the machine's certificate; see docs/install.md.
 install -d -o localsnap -g localsnap -m 0700 /etc/localsnap/tls
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
-  systemctl start localsnap-roles.target # starts nothing, but says in which order this machine stops
+  systemctl start localsnap-roles.target # starts no service; only sets the shutdown order
 fi
-# No role is started: /etc/localsnap says first who is who. None is restarted
-# either: the machines take turns, as that page says.
+# No role is started, because /etc/localsnap must be configured first. None is restarted
+# either: restart one machine at a time, as described in docs/upgrade.md.

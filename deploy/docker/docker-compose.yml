@@ -1,11 +1,11 @@
-# A whole cluster on one machine: three metadata servers, three chunkservers and
-# a gateway, each in a container of its own, on a network of their own.
+# A complete cluster on one machine: three metadata servers, three chunkservers and a gateway,
+# in separate containers on a private network.
 #
 #   make image && docker-compose -f deploy/docker/docker-compose.yml up -d
 #
-# The API is then at 127.0.0.1:5555, NBD at 127.0.0.1:10809. To be tried out
-# quickly, the containers trust their network (--insecure): whoever reaches these
-# ports may do anything. docs/install.md tells how to secure a cluster.
+# The API listens on 127.0.0.1:5555 and NBD on 127.0.0.1:10809. This setup is for evaluation:
+# it has no authentication (--insecure), so any client that reaches these ports has full
+# access. See docs/install.md to secure a cluster.
 
 version: "3.8"
 

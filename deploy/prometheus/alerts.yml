@@ -1,5 +1,5 @@
-# What to wake up for (severity: critical), and what to see to on the next day (warning). What each metric says is in docs/monitoring.md.
-# "localsnap doctor" says more about the state that a cluster is in.
+# Critical alerts should page; warnings can wait until the next day. docs/monitoring.md
+# describes the metrics, and "localsnap doctor" diagnoses a cluster in more detail.
 groups:
   - name: localsnap-nodes
     rules:
@@ -8,57 +8,58 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.job }} on {{ $labels.instance }} does not answer'
-          description: 'There: systemctl start {{ $labels.job }}; journalctl -u {{ $labels.job }}'
+          summary: '{{ $labels.job }} on {{ $labels.instance }} is unreachable'
+          description: 'On that machine, run: systemctl start {{ $labels.job }}; journalctl -u {{ $labels.job }}'
       - alert: LocalsnapNoLeader
         expr: (sum(localsnap_raft_state{state="leader"}) or vector(0)) != 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} servers lead'
-          description: Without a leader no volume can be made, opened or deleted. Start the servers that are down; see whether they reach each other (port + 10).
+          summary: 'The metadata servers have {{ $value }} leaders'
+          description: Volumes cannot be created, opened or deleted without a leader. Start the servers that are down and check the network between them (API port + 10).
       - alert: LocalsnapElections
         expr: changes(localsnap_raft_term[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: The leader changes often
-          description: Look at the network between the servers, and at their disks (localsnap_raft_write_duration_seconds).
+          summary: The metadata leader changes frequently
+          description: Check the network between the servers and their disk latency (localsnap_raft_write_duration_seconds).
       - alert: LocalsnapServerBehind
         expr: localsnap_raft_leader_silence_seconds > 5 or scalar(max(localsnap_raft_commit_index)) - localsnap_raft_applied_index > 5000
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: Server {{ $labels.instance }} can't take over
-          description: It is behind, or does not hear the leader. Look at its disk and its network; restart it.
+          summary: Metadata server {{ $labels.instance }} is not ready for failover
+          description: It lags behind the leader or receives no heartbeats from it. Check its disk and network, then restart it.
       - alert: LocalsnapVersionsDiffer
         expr: count(count by (version) (localsnap_info)) > 1
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} versions run'
-          description: Finish the upgrade. localsnap doctor tells who has which.
+          summary: 'The cluster runs {{ $value }} different versions'
+          description: Finish the upgrade. localsnap doctor shows the version of each process.
       - alert: LocalsnapClockWrong
         expr: abs(localsnap_clock_seconds - timestamp(localsnap_clock_seconds)) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The clock of {{ $labels.instance }} is wrong by {{ $value | humanizeDuration }}
-          description: 'There: timedatectl; systemctl enable --now systemd-timesyncd'
+          summary: The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}
+          description: 'On that machine, run: timedatectl; systemctl enable --now systemd-timesyncd'
       - alert: LocalsnapCertificateEnds
-        # Whose certificate has ended can't be asked any more.
+        # Uses the last scraped value, because a process with an expired certificate cannot be
+        # scraped.
         expr: last_over_time(localsnap_certificate_expiry_timestamp_seconds[7d]) - time() < 14 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}; if that is negative, it has, and nobody talks to its holder
-          description: 'Make another, which counts without a restart: localsnap cert node --help'
+          summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} (if negative, it has expired and peers reject it)
+          description: 'Issue a new certificate; it takes effect without a restart. See: localsnap cert node --help'
       - alert: LocalsnapCertificateTrouble
         expr: localsnap_certificate_troubles > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} has trouble with its certificates: {{ $labels.trouble }}'
-          description: Somebody may be let in whose certificate is revoked. Put the file right in the directory that --tls names.
+          summary: '{{ $labels.instance }} has a certificate problem: {{ $labels.trouble }}'
+          description: Revoked certificates may be accepted. Fix the file in the --tls directory.
 
   - name: localsnap-data
     rules:
@@ -67,48 +68,48 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} chunkservers are away'
-          description: localsnap chunkserver list tells which. What they keep has a copy less; where one more fails, I/O waits.
+          summary: '{{ $value }} chunkservers are down'
+          description: Run localsnap chunkserver list to identify them. Their data has one replica fewer; if another replica fails, I/O blocks.
       - alert: LocalsnapCopiesLacking
         expr: max(localsnap_copysets_degraded) > 0
         for: 30m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} copysets have lacked copies for half an hour'
-          description: localsnap copyset list tells whose. Is anything being copied (localsnap_resync_received_bytes_total), and is there room for it?
+          summary: '{{ $value }} copysets have been degraded for 30 minutes'
+          description: Run localsnap copyset list to identify them. Check that resync is progressing (localsnap_resync_received_bytes_total) and has enough free space.
       - alert: LocalsnapDamageFound
         expr: increase(localsnap_damaged_blocks_total[1d]) > 0
         labels: {severity: warning}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} has found damaged blocks
-          description: They are put right from another copy. Look at the disk (smartctl -a), and replace it (localsnap chunkserver drain).
+          summary: Chunkserver {{ $labels.instance }} has found corrupt blocks
+          description: They are repaired from another replica. Check the disk (smartctl -a) and replace it (localsnap chunkserver drain).
       - alert: LocalsnapDamageStays
         expr: increase(localsnap_repair_failures_total[1h]) > 0
         labels: {severity: critical}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} can't put damaged blocks right
-          description: No other copy could be had. Start all chunkservers, and look at the log of this one.
+          summary: Chunkserver {{ $labels.instance }} cannot repair corrupt blocks
+          description: No intact replica was available. Start all chunkservers and check the log of this one.
       - alert: LocalsnapScrubOverdue
         expr: time() - localsnap_scrub_started_timestamp_seconds > 21 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} began its last search for damage {{ $value | humanizeDuration }} ago
-          description: 'There is one each week. It takes longer, or is interrupted: journalctl -u localsnap-chunkserver | grep "search for damage"'
+          summary: Chunkserver {{ $labels.instance }} started its last scrub {{ $value | humanizeDuration }} ago
+          description: 'Scrubs run weekly. This one is slow or keeps being interrupted: journalctl -u localsnap-chunkserver | grep scrub'
       - alert: LocalsnapJobStuck
         expr: max by (kind) (localsnap_job_volumes) > 0 unless max by (kind) (increase(localsnap_job_chunks_total[30m])) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} volumes wait to be worked on ({{ $labels.kind }})'
-          description: That waits while copies are brought up to date. Else the leader's log says why it is tried again.
+          summary: 'Background jobs ({{ $labels.kind }}) of {{ $value }} volumes make no progress'
+          description: Jobs pause during a resync. If no resync is running, the leader's log shows why they are being retried.
       - alert: LocalsnapSchedulesLate
         expr: localsnap_schedules_late > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} volumes lack a scheduled snapshot'
-          description: localsnap schedule list --late tells which, and why.
+          summary: '{{ $value }} volumes have missed a scheduled snapshot'
+          description: Run localsnap schedule list --late to see the volumes and the cause.
 
   - name: localsnap-space
     rules:
@@ -117,22 +118,22 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} has less than a tenth of its room left
-          description: Delete what nobody needs, or start another chunkserver.
+          summary: Chunkserver {{ $labels.instance }} has less than 10% free space
+          description: Delete unused volumes and snapshots, or add a chunkserver.
       - alert: LocalsnapSpaceEnds
         expr: predict_linear(localsnap_store_free_bytes[6h], 2 * 86400) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: Chunkserver {{ $labels.instance }} will be full within two days
-          description: Delete what nobody needs, or start another chunkserver.
+          description: Delete unused volumes and snapshots, or add a chunkserver.
       - alert: LocalsnapFull
         expr: max(localsnap_chunkservers{state="full"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} chunkservers are full'
-          description: Writes go on without them, and fail in the end. Delete what nobody needs, or start another chunkserver.
+          description: Writes continue on the other replicas and eventually fail. Delete unused volumes and snapshots, or add a chunkserver.
 
   - name: localsnap-service
     rules:
@@ -141,33 +142,33 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value | humanize }} requests to the API fail each second'
-          description: 'On the servers: journalctl -u localsnap-server | grep "api:"'
+          summary: '{{ $value | humanize }} API requests fail per second'
+          description: 'On the metadata servers, run: journalctl -u localsnap-server | grep "api:"'
       - alert: LocalsnapAPISlow
         expr: histogram_quantile(0.99, sum by (le, action) (rate(localsnap_api_request_duration_seconds_bucket[5m]))) > 2.5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.action }} takes {{ $value | humanizeDuration }}'
-          description: Look at the servers' disks (localsnap_raft_write_duration_seconds) and their load.
+          summary: 'The p99 latency of {{ $labels.action }} is {{ $value | humanizeDuration }}'
+          description: Check the load and disk latency of the metadata servers (localsnap_raft_write_duration_seconds).
       - alert: LocalsnapDiskSlow
         expr: histogram_quantile(0.99, rate(localsnap_journal_sync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The disk of chunkserver {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync
-          description: 'Each write waits for it. Who else uses the disk? iostat -x 1'
+          summary: The p99 journal sync latency of chunkserver {{ $labels.instance }} is {{ $value | humanizeDuration }}
+          description: 'Every write waits for this sync. Check for other load on the disk: iostat -x 1'
       - alert: LocalsnapGatewayStuck
         expr: localsnap_gateway_requests_in_flight > 0 and rate(localsnap_gateway_reads_total[1m]) + rate(localsnap_gateway_writes_total[1m]) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Volumes at gateway {{ $labels.instance }} stand still
-          description: 'Requests wait for chunkservers. What is wrong with them? localsnap doctor'
+          summary: I/O is stalled at gateway {{ $labels.instance }}
+          description: 'Requests are waiting for chunkservers. Run: localsnap doctor'
       - alert: LocalsnapGatewayAlone
         expr: localsnap_gateway_leader_connected == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Gateway {{ $labels.instance }} finds no leader
-          description: Volumes that are open work; no other can be opened. Does it reach the servers (port + 20)?
+          summary: Gateway {{ $labels.instance }} cannot reach the metadata leader
+          description: Open volumes keep working, but no others can be opened. Check the network path to the metadata servers (API port + 20).

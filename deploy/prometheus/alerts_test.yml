@@ -1,4 +1,5 @@
-# For "promtool test rules": each alert fires when all is wrong, and none when all is well.
+# Input for "promtool test rules": every alert fires for a failing cluster, and none for a
+# healthy one.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 
@@ -12,7 +13,7 @@ tests:
       - {series: 'localsnap_info{version="1.0"}', values: 1x250}
       - {series: 'localsnap_info{version="1.1"}', values: 1x250}
       - {series: localsnap_clock_seconds, values: 0x250}
-      - {series: localsnap_certificate_expiry_timestamp_seconds, values: 86400x9} # it has ended, and can't be asked
+      - {series: localsnap_certificate_expiry_timestamp_seconds, values: 86400x9} # expired, so no longer scraped
       - {series: 'localsnap_certificate_troubles{trouble="line 3"}', values: 1x250}
       - {series: 'localsnap_chunkservers{state="absent"}', values: 1x250}
       - {series: 'localsnap_chunkservers{state="full"}', values: 1x250}

@@ -1,5 +1,6 @@
-# What Prometheus scrapes of three machines, here 10.0.0.1 to 10.0.0.3. Chunkservers and gateways tell where --metrics says:
-# add --metrics=10.0.0.1:5595 to chunkserver.conf, and --metrics=10.0.0.1:5596 to gateway.conf.
+# Scrape configuration for three machines, 10.0.0.1 to 10.0.0.3. Chunkservers and gateways
+# serve metrics at their --metrics address: add --metrics=10.0.0.1:5595 to chunkserver.conf
+# and --metrics=10.0.0.1:5596 to gateway.conf.
 global:
   scrape_interval: 15s
 
@@ -10,7 +11,7 @@ scrape_configs:
   - job_name: localsnap-server
     static_configs:
       - targets: ['10.0.0.1:5555', '10.0.0.2:5555', '10.0.0.3:5555']
-    # Where the roles have --tls, make a certificate with "localsnap cert user prometheus" and, for each job:
+    # If the cluster uses --tls, create a certificate with "localsnap cert user prometheus" and add to each job:
     # scheme: https
     # tls_config: {ca_file: /etc/prometheus/localsnap/ca-cert.pem, cert_file: /etc/prometheus/localsnap/client-cert.pem, key_file: /etc/prometheus/localsnap/client-key.pem}
 
