@@ -25,8 +25,9 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// startBalancer runs HAProxy with the configuration that is shipped, when the servers are ready. It
-// takes them for that until it has checked, and then cuts off what it has sent to one that is not.
+// startBalancer waits for the servers to be ready and runs HAProxy with the shipped
+// configuration. HAProxy assumes that a server is up until its first health check, and aborts
+// requests in flight to a server that fails it.
 func (r *roles) startBalancer() (address string) {
 	r.t.Helper()
 	for i := range r.servers {
@@ -62,14 +63,13 @@ func (r *roles) startBalancer() (address string) {
 	return address
 }
 
-// balancerSocket is where the balancer is reached as from another machine: by an address
-// that is not the machine's own.
+// balancerSocket returns a Unix socket of the balancer. Requests on it count as remote,
+// because they do not arrive at a loopback address.
 func (r *roles) balancerSocket() string { return filepath.Join(r.dir, "balancer.sock") }
 
-// The metadata leader is killed, again and again, under a stream of requests of
-// all kinds through the load balancer. Each ends well, or with an error that
-// says that it can be repeated; what was acknowledged is there; and the service
-// is back soon.
+// The metadata leader is killed repeatedly under a mixed request load through the load
+// balancer. Every request must succeed or fail with a retryable error, acknowledged changes
+// must survive, and the service must recover quickly.
 func TestLeadersDieBehindABalancer(t *testing.T) {
 	p := startPublic(t)
 	for range *leaderKills {
@@ -81,16 +81,16 @@ func TestLeadersDieBehindABalancer(t *testing.T) {
 	}
 	p.end()
 	const limit = 2 * time.Second
-	if p.longest > 5*limit { // on a machine that does other things meanwhile
+	if p.longest > 5*limit { // allow for a loaded machine
 		t.Errorf("no request was answered for %v", p.longest)
 	}
 	if diff := cmp.Diff(userActions(t), p.asked); diff != "" {
-		t.Errorf("actions (-that there are, +that were asked for): (*life).live is to use all\n%s", diff)
+		t.Errorf("(*life).live must call every action (-defined +called):\n%s", diff)
 	}
 }
 
-// Each metadata server is restarted in turn, as for an upgrade, and no user of
-// the load balancer sees so much as an error that can be repeated.
+// A rolling restart of the metadata servers causes no errors for clients of the load balancer,
+// not even retryable ones.
 func TestServersRestartBehindABalancer(t *testing.T) {
 	p := startPublic(t)
 	for i, s := range p.servers {
@@ -107,14 +107,14 @@ func TestServersRestartBehindABalancer(t *testing.T) {
 	}
 }
 
-// public is a cluster whose metadata is used by many through the load balancer.
+// public is a cluster with concurrent API clients behind the load balancer.
 type public struct {
 	*roles
 	*witness
 	ctx   context.Context
 	stop  context.CancelFunc
 	users sync.WaitGroup
-	lives [4][]*life // of each user
+	lives [4][]*life // indexed by user
 }
 
 func startPublic(t *testing.T) *public {
@@ -131,11 +131,11 @@ func startPublic(t *testing.T) *public {
 	if err := api.CreateFile(p.ctx, client.CreateFileRequest{User: user, File: "/first", Size: 1}); err != nil {
 		t.Fatal(err)
 	}
-	p.await(p.ctx, "the servers to know that all of them can reserve volumes", func() (bool, error) {
+	p.await(p.ctx, "all servers to support reservations", func() (bool, error) {
 		_, err := api.CreateReservation(p.ctx, client.CreateReservationRequest{User: user, File: "/first", Machine: "m", Device: "d"})
 		return err == nil, nil
 	})
-	p.repeated = 0 // while there was no cluster yet
+	p.repeated = 0 // ignore retries during startup
 	running, stop := context.WithCancel(p.ctx)
 	p.stop = stop
 	for i := range p.lives {
@@ -156,14 +156,14 @@ func startPublic(t *testing.T) *public {
 	return p
 }
 
-// goOn waits until some more requests have been answered.
+// goOn waits for more requests to complete.
 func (p *public) goOn() {
 	p.roles.t.Helper()
 	enough := p.count() + 50
 	p.await(p.ctx, "requests to be answered", func() (bool, error) { return p.roles.t.Failed() || p.count() > enough, nil })
 }
 
-// awaitServer waits until a server takes requests.
+// awaitServer waits until server i is ready.
 func (r *roles) awaitServer(i int) {
 	r.t.Helper()
 	r.await(testContext(r.t, time.Minute), "the server to be ready", func() (bool, error) {
@@ -176,19 +176,19 @@ func (r *roles) awaitServer(i int) {
 	})
 }
 
-// end lets everybody finish, and looks on each server for what was acknowledged.
+// end stops the clients and checks that every server has all acknowledged changes.
 func (p *public) end() {
 	t := p.roles.t
 	t.Helper()
 	p.stop()
 	p.users.Wait()
-	t.Logf("%d requests were answered, %d were to be repeated; the longest pause was %v", p.answered, p.repeated, p.longest)
+	t.Logf("%d requests were answered, %d had to be retried; the longest pause was %v", p.answered, p.repeated, p.longest)
 	for i := range p.servers {
 		api := client.New(p.address(i))
 		for _, lives := range p.lives {
 			for _, l := range lives {
 				if l.check(p.ctx, api); l.err != nil {
-					t.Fatalf("what was acknowledged to %s is not there: %v", l.name, l.err)
+					t.Fatalf("changes acknowledged to %s are missing: %v", l.name, l.err)
 				}
 			}
 		}
@@ -196,7 +196,7 @@ func (p *public) end() {
 	}
 }
 
-// userActions are those of the service, but for administrators'.
+// userActions returns the API's actions, except the administrative ones.
 func userActions(t *testing.T) map[string]bool {
 	t.Helper()
 	source, err := os.ReadFile("../api/action.go")
@@ -212,15 +212,15 @@ func userActions(t *testing.T) map[string]bool {
 	return actions
 }
 
-// witness sees every request to the balancer, and how it ends.
+// witness records every request to the balancer and its outcome.
 type witness struct {
 	t *testing.T
 
 	mu       sync.Mutex
-	asked    map[string]bool // actions that were answered
+	asked    map[string]bool // actions that got a reply
 	answered int
-	repeated int           // requests that are to be
-	longest  time.Duration // for which no request was answered
+	repeated int           // requests that failed with a retryable error
+	longest  time.Duration // longest interval without a reply
 }
 
 func (w *witness) count() int {
@@ -246,7 +246,7 @@ func (w *witness) RoundTrip(r *http.Request) (*http.Response, error) {
 	response.Body = io.NopCloser(bytes.NewReader(body))
 	var reply client.Reply
 	if err := json.Unmarshal(body, &reply); err != nil || reply.Message != reply.Code.Message() || reply.RequestID != r.Header.Get("X-Request-Id") {
-		w.t.Errorf("%s: %s is no reply of the API: %s", r.URL.RawQuery, response.Status, body)
+		w.t.Errorf("%s: %s response is not an API reply: %s", r.URL.RawQuery, response.Status, body)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -260,8 +260,7 @@ func (w *witness) RoundTrip(r *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
-// feelPulse asks for the same again and again, to learn for how long the service
-// is away.
+// feelPulse sends one request in a loop to measure the length of outages.
 func (w *witness) feelPulse(ctx context.Context, balancer string) {
 	for last := time.Now(); ctx.Err() == nil; time.Sleep(pollInterval) {
 		r, err := http.NewRequestWithContext(ctx, http.MethodGet,
@@ -278,11 +277,10 @@ func (w *witness) feelPulse(ctx context.Context, balancer string) {
 	}
 }
 
-// A life is what a user does in a directory of its own: every action that there
-// is for users.
+// A life is one client's run through every user action, in its own directory.
 type life struct {
 	name string
-	err  error // the first
+	err  error // first error
 
 	snapshot, clone, old string // UUIDs
 }
@@ -300,7 +298,7 @@ func (l *life) uuid(uuid string, err error) string {
 
 func (l *life) path(name string) string { return "/" + l.name + "/" + name }
 
-// live makes, changes and deletes things.
+// live creates, modifies and deletes volumes and snapshots.
 func (l *life) live(ctx context.Context, api *client.Client) {
 	volume, clone, old, back := l.path("volume"), l.path("clone"), l.path("old"), l.path("back-"+l.name)
 	_, err := api.GetCaller(ctx, client.CallerRequest{})
@@ -319,7 +317,7 @@ func (l *life) live(ctx context.Context, api *client.Client) {
 
 	recovered := l.uuid(api.Recover(ctx, client.RecoverRequest{User: user, File: volume, Name: "kept"}))
 	err = api.CleanCloneTask(ctx, client.CleanCloneTaskRequest{User: user, UUID: recovered})
-	if !client.Refused(err, client.NotExist) { // as it is when it was repeated
+	if !client.Refused(err, client.NotExist) { // expected after a retry
 		l.must(err)
 	}
 	err = api.CancelSnapshot(ctx, client.CancelSnapshotRequest{User: user, File: volume, UUID: l.snapshot})
@@ -339,7 +337,7 @@ func (l *life) live(ctx context.Context, api *client.Client) {
 	}
 }
 
-// save has snapshots taken by themselves and at one moment, held, and compared.
+// save exercises schedules, group snapshots, holds and changed ranges.
 func (l *life) save(ctx context.Context, api *client.Client, volume string) {
 	l.must(api.SetSchedule(ctx, client.SetScheduleRequest{User: user, File: volume, Every: 3600, Keep: "24h"}))
 	l.must(api.RemoveSchedule(ctx, client.RemoveScheduleRequest{User: user, File: volume}))
@@ -349,13 +347,13 @@ func (l *life) save(ctx context.Context, api *client.Client, volume string) {
 	changed, err := api.GetChangedRanges(ctx, client.ChangedRangesRequest{User: user, File: volume, Name: "group", Base: "kept"})
 	l.must(err)
 	if len(changed.Ranges) > 0 {
-		l.must(fmt.Errorf("%s has changed at %v, though nobody has written to it", volume, changed.Ranges))
+		l.must(fmt.Errorf("%s was never written but reports changed ranges %v", volume, changed.Ranges))
 	}
 	l.must(api.ReleaseSnapshot(ctx, client.ReleaseSnapshotRequest{User: user, File: volume, Name: "group", Owner: "test"}))
 	l.must(api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: user, File: volume, Name: "group"}))
 }
 
-// move has a volume be a disk of one machine, and then of another.
+// move reserves a volume for one machine, then hands it over to another.
 func (l *life) move(ctx context.Context, api *client.Client, volume string) {
 	first, err := api.CreateReservation(ctx, client.CreateReservationRequest{User: user, File: volume, Machine: "m1", Device: "d"})
 	l.must(err)
@@ -367,12 +365,12 @@ func (l *life) move(ctx context.Context, api *client.Client, volume string) {
 	reply, err := api.GetReservations(ctx, client.ReservationsRequest{User: user, File: volume})
 	l.must(err)
 	if err == nil && (len(reply.Reservations) != 1 || reply.Reservations[0].UUID != second.UUID) {
-		l.must(fmt.Errorf("%s is reserved for %+v, not for the disk %s that has taken over", volume, reply.Reservations, second.UUID))
+		l.must(fmt.Errorf("%s is reserved for %+v, want the successor %s", volume, reply.Reservations, second.UUID))
 	}
 	l.must(api.DeleteReservation(ctx, client.DeleteReservationRequest{User: user, UUID: second.UUID}))
 }
 
-// check asks in all ways for what must be there.
+// check verifies the expected state through every query action.
 func (l *life) check(ctx context.Context, api *client.Client) {
 	same := func(what string, want, got any) {
 		if diff := cmp.Diff(want, got); diff != "" {
@@ -431,7 +429,7 @@ func (l *life) check(ctx context.Context, api *client.Client) {
 	l.must(fmt.Errorf("%s is not among the clones %v", l.path("old"), children.FileInfos))
 }
 
-// What clients in the field send gets through the balancer as it would without it.
+// The balancer passes on the nonstandard requests that real clients send.
 func TestBalancerPassesOnWhatClientsSend(t *testing.T) {
 	need(t, "haproxy")
 	t.Parallel()
@@ -449,7 +447,7 @@ func TestBalancerPassesOnWhatClientsSend(t *testing.T) {
 		{"tcp", "GET " + ask + "数据", "x", done}, // not encoded, as some clients send it
 		{"tcp", "GET /" + ask + "数据", "x", done},
 		{"unix", "GET " + ask, "api.example.com", done},
-		{"tcp", "GET " + ask, "api.example.com", "a load balancer on this machine has to say that"}, // as a web page could have it do
+		{"tcp", "GET " + ask, "api.example.com", "a load balancer on this machine must rewrite the header"}, // DNS rebinding
 	} {
 		address := map[string]string{"tcp": balancer, "unix": r.balancerSocket()}[request.network]
 		conn, err := net.Dial(request.network, address)
@@ -470,7 +468,7 @@ func TestBalancerPassesOnWhatClientsSend(t *testing.T) {
 	}
 }
 
-// What is no HTTP request the balancer refuses by itself, in the API's words.
+// The balancer itself rejects malformed HTTP requests, in the API's error format.
 func TestBalancerRefusesInTheWordsOfTheAPI(t *testing.T) {
 	t.Parallel()
 	file, err := os.Open("../deploy/haproxy-400.http")
@@ -491,10 +489,10 @@ func TestBalancerRefusesInTheWordsOfTheAPI(t *testing.T) {
 		t.Fatalf("%s: %v", version, errors.Join(err, scanErr))
 	}
 	if major < 3 || major == 3 && minor < 3 {
-		t.Skipf("HAProxy %d.%d has a page of its own for that", major, minor)
+		t.Skipf("HAProxy %d.%d ignores errorfile for malformed requests", major, minor)
 	}
 	balancer := startRoles(t).startBalancer()
-	for _, request := range []string{"GET /a b HTTP/1.1\r\n\r\n", "hello\r\n\r\n", "GET / HTTP/1.1\r\n"} { // the last one has no end
+	for _, request := range []string{"GET /a b HTTP/1.1\r\n\r\n", "hello\r\n\r\n", "GET / HTTP/1.1\r\n"} { // the last one is incomplete
 		conn, err := net.Dial("tcp", balancer)
 		if err != nil {
 			t.Fatal(err)
@@ -507,7 +505,7 @@ func TestBalancerRefusesInTheWordsOfTheAPI(t *testing.T) {
 	}
 }
 
-// checkBadRequest reads a response that has to tell of a request that is none.
+// checkBadRequest checks that the response is the API's error for a malformed request.
 func checkBadRequest(t *testing.T, request string, from io.Reader) {
 	t.Helper()
 	response, err := http.ReadResponse(bufio.NewReader(from), nil)

@@ -10,8 +10,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// The directory of a chunkserver is another cluster's for a while, then what it was some time ago, and
-// then empty. Nothing that was answered is lost, here or there.
+// A chunkserver's directory is replaced by another cluster's, then by an old copy, then by an
+// empty one. Neither cluster may lose an acknowledged write.
 func TestDirectoryIsAnother(t *testing.T) {
 	needLong(t)
 	other := startFleet(t, layout{chunkservers: 3, gateways: 1})
@@ -44,11 +44,11 @@ func TestDirectoryIsAnother(t *testing.T) {
 	theirs.checkAll()
 	other.verify()
 
-	s.survives("a chunkserver is away for a copy of its directory", silenceLimit, func() {
+	s.survives("a chunkserver is down while its directory is copied", silenceLimit, func() {
 		c.kill()
 		must(t, tool("", "cp", "-a", "--sparse=always", c.dir, old))
 	}, c.start)
-	s.survives("a chunkserver has its directory as it was", silenceLimit, func() {
+	s.survives("a chunkserver has an old copy of its directory", silenceLimit, func() {
 		c.kill()
 		must(t, os.RemoveAll(c.dir))
 		must(t, os.Rename(old, c.dir))
@@ -60,14 +60,14 @@ func TestDirectoryIsAnother(t *testing.T) {
 	s.end()
 }
 
-// refuses waits until everybody is told that a chunkserver is not taken in, as its directory is of
-// another cluster, and sees that nobody counts it.
+// refuses waits until the API and doctor report that c was rejected because its directory
+// belongs to another cluster, and checks that c is not counted as a member.
 func (f *fleet) refuses(c *process) {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), patient)
 	defer cancel()
 	var reply client.ChunkserversReply
-	await(f.t, patient, "a stranger to be told of", func() (told bool) {
+	await(f.t, patient, "the foreign chunkserver to be reported", func() (told bool) {
 		var err error
 		reply, err = f.api.ListChunkservers(ctx, client.ListChunkserversRequest{})
 		return err == nil && len(reply.Strangers) > 0
@@ -75,8 +75,8 @@ func (f *fleet) refuses(c *process) {
 	if s := reply.Strangers[0]; s.Cluster == "" || s.Address != c.address+":"+chunkPort || len(reply.Chunkservers) != len(f.chunkservers) {
 		f.t.Errorf("a chunkserver with the directory of another cluster: %+v", reply)
 	}
-	out, _ := run(ctx, "", os.Getenv(binaryVariable), "doctor", "--user="+user, "--servers="+f.servers[0].address+":"+apiPort) // an error if it finds something
-	if !strings.Contains(out, "its directory is of cluster "+reply.Strangers[0].Cluster) {
+	out, _ := run(ctx, "", os.Getenv(binaryVariable), "doctor", "--user="+user, "--servers="+f.servers[0].address+":"+apiPort) // doctor exits nonzero when it has findings
+	if !strings.Contains(out, "its directory belongs to cluster "+reply.Strangers[0].Cluster) {
 		f.t.Errorf("doctor says\n%s", out)
 	}
 }
