@@ -21,8 +21,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// A crowd is users who ask for whatever comes to their minds, at any entrance
-// to the metadata, and whose questions and answers are judged together.
+// A crowd is a set of clients that send random metadata requests to any endpoint. Their
+// combined history is checked for linearizability.
 type crowd struct {
 	t         *testing.T
 	entrances []string // host:port
@@ -32,40 +32,40 @@ type crowd struct {
 	stopped   atomic.Bool
 	asked     atomic.Int64
 	answered  atomic.Int64
-	unknown   atomic.Int64 // requests that failed, of which nobody can say whether they took effect
+	unknown   atomic.Int64 // failed requests that may or may not have taken effect
 
-	opened atomic.Int64 // places
+	opened atomic.Int64 // number of arenas opened
 	mu     sync.Mutex
-	places []*place       // all that there were
-	open   [atOnce]*place // where the crowd is
+	arenas []*arena       // all arenas so far
+	open   [atOnce]*arena // arenas in use
 	failed []error
 }
 
-// A place is a shelf in the metadata, and what has happened there. A crowd
-// moves on after a while: the longer a history, the harder it is to judge.
-type place struct {
+// An arena is one shelf in the metadata and its request history. The crowd moves to a new
+// arena regularly, because long histories are expensive to check.
+type arena struct {
 	path string
 
 	mu         sync.Mutex
-	difficulty int // to judge its history
+	difficulty int // estimated cost of checking the history
 	left       bool
 	history    []porcupine.Operation
-	snapshots  []string // UUIDs that were told
+	snapshots  []string // UUIDs seen in replies
 	tasks      []string
 }
 
 const (
-	atOnce = 3 // places where the crowd is
-	// mostDifficult is when the crowd leaves a place. A request that may or may
-	// not have taken effect, any time later, is as difficult to judge as many.
+	atOnce = 3 // arenas in use at a time
+	// mostDifficult is the difficulty at which the crowd leaves an arena. A request with an
+	// unknown outcome may take effect at any later time, so it counts as many requests.
 	mostDifficult     = 150
 	unknownDifficulty = 20
-	// userPatience is after how long a user gives up on an answer. The service
-	// promises one within ten seconds.
+	// userPatience is the client's request timeout. The service guarantees a reply within ten
+	// seconds.
 	userPatience = time.Second
 )
 
-// gather starts users, each with random numbers of its own.
+// gather starts the clients, each with its own random source.
 func gather(f *fleet, users int, seed uint64, entrances ...string) *crowd {
 	c := &crowd{t: f.t, entrances: entrances, began: time.Now()}
 	c.http.Transport = &http.Transport{
@@ -83,9 +83,9 @@ func gather(f *fleet, users int, seed uint64, entrances ...string) *crowd {
 	return c
 }
 
-// moveOn opens another place instead of one of those that are open.
+// moveOn replaces open arena i with a new one.
 func (c *crowd) moveOn(i int) {
-	p := &place{path: fmt.Sprint("/place", c.opened.Add(1))}
+	p := &arena{path: fmt.Sprint("/arena", c.opened.Add(1))}
 	deadline := time.Now().Add(patient)
 	for n := 0; ; n++ {
 		a, err := c.send(c.entrances[n%len(c.entrances)], "Action=CreateDir&File="+p.path)
@@ -93,7 +93,7 @@ func (c *crowd) moveOn(i int) {
 			break
 		}
 		if time.Now().After(deadline) {
-			c.t.Errorf("nobody makes %s for %v: %v", p.path, patient, err)
+			c.t.Errorf("cannot create %s within %v: %v", p.path, patient, err)
 			c.stopped.Store(true)
 		}
 		if c.stopped.Load() {
@@ -102,11 +102,11 @@ func (c *crowd) moveOn(i int) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.places = append(c.places, p)
+	c.arenas = append(c.arenas, p)
 	c.open[i] = p
 }
 
-// wonder asks one thing after the other.
+// wonder sends random requests sequentially.
 func (c *crowd) wonder(user int, random *rand.Rand) {
 	for !c.stopped.Load() {
 		i := random.IntN(atOnce)
@@ -114,7 +114,7 @@ func (c *crowd) wonder(user int, random *rand.Rand) {
 		p := c.open[i]
 		c.mu.Unlock()
 		if p.difficult() {
-			time.Sleep(5 * time.Millisecond) // somebody opens another one
+			time.Sleep(5 * time.Millisecond) // another client is opening a new arena
 			continue
 		}
 		c.ask(p, user, p.think(random), c.entrances[random.IntN(len(c.entrances))])
@@ -124,14 +124,14 @@ func (c *crowd) wonder(user int, random *rand.Rand) {
 	}
 }
 
-func (p *place) difficult() bool {
+func (p *arena) difficult() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.difficulty >= mostDifficult
 }
 
-// leave reports, once, that it is time to leave a place.
-func (p *place) leave() bool {
+// leave reports whether the arena should be replaced. It returns true only once.
+func (p *arena) leave() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.left || p.difficulty < mostDifficult {
@@ -141,8 +141,8 @@ func (p *place) leave() bool {
 	return true
 }
 
-// think makes up a request. Half of those that can name a thing by its UUID do.
-func (p *place) think(random *rand.Rand) request {
+// think generates a random request. Half of the requests that can use a UUID do so.
+func (p *arena) think(random *rand.Rand) request {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	recall := func(uuids []string) string {
@@ -169,7 +169,7 @@ func (p *place) think(random *rand.Rand) request {
 		return snapshotInfo{at, recall(p.snapshots)}
 	case 10:
 		if uuid := recall(p.snapshots); uuid != "" {
-			return clone{uuid: uuid, to: at, lazy: *previous != "" || random.IntN(2) == 0} // the first release tells lazy clones from others
+			return clone{uuid: uuid, to: at, lazy: *previous != "" || random.IntN(2) == 0} // the first release distinguishes lazy clones from others
 		}
 		return clone{at: at, name: name, to: 1 - at, lazy: true}
 	}
@@ -187,21 +187,21 @@ func onlyReads(r request) bool {
 // asked is a request in a history.
 type asked struct {
 	request
-	fresh string // stands for the UUID of what it makes, until that is told
+	fresh string // placeholder for the UUID of the created object, until a reply reveals it
 }
 
-// errNothingDone: the request had, and will have, no effect.
-var errNothingDone = errors.New("nothing was done")
+// errNothingDone means that the request had no effect and never will.
+var errNothingDone = errors.New("request had no effect")
 
-// ask sends a request and enters into the place's history what became of it.
-func (c *crowd) ask(p *place, user int, r request, entrance string) error {
+// ask sends a request and records its outcome in the arena's history.
+func (c *crowd) ask(p *arena, user int, r request, entrance string) error {
 	fresh := fmt.Sprint(unseen, c.asked.Add(1))
 	o := porcupine.Operation{ClientId: user, Input: asked{r, fresh}, Call: int64(time.Since(c.began)), Metadata: entrance}
 	got, err := c.send(entrance, r.query(p.path))
 	o.Return = int64(time.Since(c.began))
 	if err != nil {
 		c.mu.Lock()
-		c.failed = append(c.failed, fmt.Errorf("%s: %s is asked for %s: %w", time.Now().Format(time.StampMilli), entrance, r.query(p.path), err))
+		c.failed = append(c.failed, fmt.Errorf("%s: request to %s: %s: %w", time.Now().Format(time.StampMilli), entrance, r.query(p.path), err))
 		c.mu.Unlock()
 	}
 	switch {
@@ -233,12 +233,12 @@ func (c *crowd) ask(p *place, user int, r request, entrance string) error {
 	return nil
 }
 
-// send sends a request once. An error other than errNothingDone means that
-// nobody knows what became of it.
+// send sends a request once. After any error other than errNothingDone, the outcome is
+// unknown.
 func (c *crowd) send(entrance, query string) (answer, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), userPatience)
 	defer cancel()
-	// Go's client would send a GET again on its own account.
+	// net/http would retry a GET automatically.
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost,
 		"http://"+entrance+"/SnapshotCloneService?Version=1.5&User="+user+"&"+query, nil)
 	if err != nil {
@@ -264,7 +264,7 @@ func (c *crowd) send(entrance, query string) (answer, error) {
 		Snapshots []client.Snapshot
 	}
 	if err := json.Unmarshal(body, &reply); err != nil {
-		c.t.Errorf("%s answers %s with %s: %s", entrance, query, response.Status, body)
+		c.t.Errorf("unexpected response from %s to %s: %s: %s", entrance, query, response.Status, body)
 		return answer{}, err
 	}
 	if reply.Code == client.Stopped {
@@ -288,27 +288,26 @@ func (c *crowd) send(entrance, query string) (answer, error) {
 
 func base(path string) string { return path[strings.LastIndexByte(path, '/')+1:] }
 
-// goOn waits until some more requests have been answered.
+// goOn waits for the given number of additional replies.
 func (c *crowd) goOn(requests int64) {
 	c.t.Helper()
 	enough := c.answered.Load() + requests
 	await(c.t, patient, "requests to be answered", func() bool { return c.stopped.Load() || c.answered.Load() >= enough })
 }
 
-// stop lets everybody finish.
+// stop stops the clients and waits for them.
 func (c *crowd) stop() {
 	c.stopped.Store(true)
 	c.members.Wait()
 }
 
-// judge looks at every place once more, from every entrance, and checks that
-// all that was ever answered there can have happened in some order, one after
-// the other.
+// judge reads every arena once more through every endpoint, then checks that each history is
+// linearizable.
 func (c *crowd) judge() {
 	c.t.Helper()
 	c.stop()
 	model := shelves.ToModel()
-	for _, p := range c.places {
+	for _, p := range c.arenas {
 		for _, entrance := range c.entrances {
 			for _, r := range []request{listShelf{}, snapshotInfo{at: 0}, snapshotInfo{at: 1}} {
 				await(c.t, patient, entrance+" to answer", func() bool { return c.ask(p, 0, r, entrance) == nil })
@@ -316,15 +315,15 @@ func (c *crowd) judge() {
 		}
 		result := porcupine.CheckOperationsTimeout(model, p.history, patient)
 		if result != porcupine.Ok {
-			c.t.Errorf("%s: %d requests and answers are %s:\n%s", p.path, len(p.history), result, p.tell())
+			c.t.Errorf("%s: linearizability check of %d operations: %s:\n%s", p.path, len(p.history), result, p.tell())
 		}
 	}
-	c.t.Logf("%d requests were answered, %d failed, of %d the outcome is unknown, at %d places",
-		c.answered.Load(), len(c.failed), c.unknown.Load(), len(c.places))
+	c.t.Logf("%d requests were answered, %d failed, %d have an unknown outcome, in %d arenas",
+		c.answered.Load(), len(c.failed), c.unknown.Load(), len(c.arenas))
 }
 
-// tell writes a history down.
-func (p *place) tell() string {
+// tell formats the history.
+func (p *arena) tell() string {
 	var b strings.Builder
 	slices.SortFunc(p.history, func(a, b porcupine.Operation) int { return int(a.Call - b.Call) })
 	for _, o := range p.history {
@@ -338,7 +337,7 @@ func (p *place) tell() string {
 	return b.String()
 }
 
-// shelves is what the history of a place must look like.
+// shelves is the model against which an arena's history is checked.
 var shelves = porcupine.NondeterministicModel{
 	Init: func() []any { return []any{shelf{}} },
 	Step: func(state, input, output any) (next []any) {

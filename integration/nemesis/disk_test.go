@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// smallDisk has room for a chunkserver's journal and the volumes of a story.
+// smallDisk is large enough for a chunkserver's journal and a story's volumes.
 const smallDisk = 4 << 30
 
 // mountSmall mounts a small file system at dir until the test ends.
@@ -30,7 +30,7 @@ func mountSmall(t *testing.T, dir string) {
 // ballast is the file that fills a disk.
 const ballast = "ballast"
 
-// fillDisk leaves no room on the file system that is mounted at dir.
+// fillDisk uses up all free space on the file system mounted at dir.
 func fillDisk(dir string) error {
 	f, err := os.Create(filepath.Join(dir, ballast))
 	if err != nil {

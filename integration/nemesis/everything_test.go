@@ -12,9 +12,8 @@ import (
 	"time"
 )
 
-// Each chunkserver in turn is killed, stopped, cut off from all, from one other and
-// from both others, and out of disk, and leaders are killed, while a snapshot is
-// taken each second.
+// Each chunkserver is killed, paused, partitioned (from all hosts, one peer and both peers)
+// and run out of disk space, and leaders are killed, while a snapshot is taken every second.
 func TestEverythingFails(t *testing.T) {
 	needLong(t)
 	s := begin(t, layout{chunkservers: 3, gateways: 1, small: true}, 8)
@@ -34,7 +33,7 @@ func TestEverythingFails(t *testing.T) {
 			{"cut off from both others", silenceLimit, func() { must(t, c.cutFrom(other.host, third.host)) }, func() { must(t, c.heal()) }},
 			{"out of disk", silenceLimit, func() { must(t, fillDisk(disk)) }, func() {
 				must(t, emptyDisk(disk))
-				if !c.runs() { // it may give up, as long as I/O does not
+				if !c.runs() { // it may exit, as long as I/O continues
 					c.start()
 				}
 			}},
@@ -48,8 +47,8 @@ func TestEverythingFails(t *testing.T) {
 	s.end()
 }
 
-// snapshotEachSecond takes snapshots, and keeps the last few, until the
-// function that it returns is called.
+// snapshotEachSecond takes a snapshot every second and retains the last few, until end is
+// called.
 func (s *story) snapshotEachSecond() (end func()) {
 	const kept = 3
 	stop := make(chan struct{})
@@ -76,8 +75,8 @@ func (s *story) snapshotEachSecond() (end func()) {
 	return end
 }
 
-// Every process is restarted in turn, as for an upgrade, and nobody sees more
-// than a pause: neither who reads and writes volumes nor who asks the API.
+// During a rolling restart of all processes, I/O and API clients see only pauses, never
+// errors.
 func TestRollingRestart(t *testing.T) {
 	needLong(t)
 	restartAll(begin(t, layout{chunkservers: 3, gateways: 1, reconnect: true}, 8), func(*process) {})
@@ -85,8 +84,8 @@ func TestRollingRestart(t *testing.T) {
 
 var previous = flag.String("previous", "", "commit or tag of the version from which TestRollingUpgrade upgrades")
 
-// The same for a cluster whose processes are of the previous version, and come back as
-// the present one: meanwhile both versions work together.
+// TestRollingUpgrade is TestRollingRestart from the previous version to the current one, so
+// the two versions must interoperate.
 func TestRollingUpgrade(t *testing.T) {
 	if *previous == "" {
 		t.Skip("runs with make chaos")
@@ -96,8 +95,8 @@ func TestRollingUpgrade(t *testing.T) {
 	restartAll(s, func(p *process) { p.program = os.Getenv(binaryVariable) })
 }
 
-// restartAll restarts every process in turn, each prepared for that, in the order that
-// the manual names: the server that leads is the last one of them.
+// restartAll calls prepare on each process and restarts it, in the documented order: the
+// leader is the last of the metadata servers.
 func restartAll(s *story, prepare func(*process)) {
 	s.t.Helper()
 	processes := s.processes()
@@ -106,7 +105,7 @@ func restartAll(s *story, prepare func(*process)) {
 	at := slices.Index(processes, leader)
 	processes[at], processes[last] = processes[last], processes[at]
 	users := gather(s.fleet, 4, *seed, s.startBalancer())
-	users.goOn(200) // The balancer breaks off requests at a server whose first check fails, as it may while leaders change.
+	users.goOn(200) // The balancer aborts requests to a server that fails its first check, which can happen during an election.
 	for _, p := range processes {
 		prepare(p)
 		s.survives(p.name+" is restarted", silenceLimit, p.restart, func() {})

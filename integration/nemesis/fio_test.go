@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// A verifier is fio, which writes a part of a volume and then reads it back,
-// again and again.
+// A verifier runs fio in a loop to write part of a volume and read it back.
 type verifier struct {
 	t       *testing.T
 	stopped atomic.Bool
@@ -16,8 +15,7 @@ type verifier struct {
 	done    sync.WaitGroup
 }
 
-// startFio begins to write and verify an export that somebody could open
-// already.
+// startFio starts writing and verifying an export, which must be ready to open.
 func startFio(t *testing.T, socket, export string) *verifier {
 	v := &verifier{t: t}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -38,12 +36,12 @@ func startFio(t *testing.T, socket, export string) *verifier {
 	return v
 }
 
-// stop lets fio end what it began, verification included.
+// stop waits for the current fio run, including its verification.
 func (v *verifier) stop() {
 	v.t.Helper()
 	v.stopped.Store(true)
 	v.done.Wait()
 	if v.rounds.Load() == 0 {
-		v.t.Error("fio has verified nothing")
+		v.t.Error("fio completed no verification round")
 	}
 }

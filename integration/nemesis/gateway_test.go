@@ -6,13 +6,12 @@ import (
 	"testing"
 )
 
-// A gateway dies, or stands still, in the middle of writes, and what it has
-// sent is under way. Another one attaches the volume: everything that was
-// answered is there, and nothing that arrives late changes anything.
+// A gateway is killed or paused with writes in flight, and another gateway attaches the
+// volume. All acknowledged writes must be present, and delayed writes must have no effect.
 func TestLateWritesOfAGatewayAreRefused(t *testing.T) {
 	needLong(t)
 	t.Run("killed", func(t *testing.T) { lateWrites(t, (*process).kill, func(*process) {}) })
-	t.Run("standing still", func(t *testing.T) {
+	t.Run("paused", func(t *testing.T) {
 		lateWrites(t,
 			func(g *process) { g.signal(syscall.SIGSTOP) },
 			func(g *process) { g.signal(syscall.SIGCONT) })
@@ -39,15 +38,15 @@ func lateWrites(t *testing.T, fail, heal func(*process)) {
 		for _, p := range proxies {
 			held += p.heldBack()
 		}
-		return held >= 8*sectorSize // of the 16 that are under way
+		return held >= 8*sectorSize // of the 16 in flight
 	})
 	fail(old)
-	// Its client goes away, too, and will not say what it knows not to be written.
+	// Its client exits too, so it does not resend the unacknowledged writes.
 	first.stopped.Store(true)
 	first.disk.close()
 	first.stop()
 
-	d := f.open(next, stampsVolume) // when the old one's lease has ended
+	d := f.open(next, stampsVolume) // blocks until the old gateway's lease expires
 	second := &writer{t: t, disk: d, ledger: l, volume: first.volume, size: d.size}
 	second.checkAll()
 	second = startWriter(t, d, l, 16)

@@ -7,22 +7,22 @@ import (
 	"testing"
 )
 
-// A ledger knows what was written to a volume's sectors, and what was answered.
-// A sector has one write under way at a time.
+// A ledger records the writes issued to a volume's sectors and their acknowledgments. Each
+// sector has at most one write in flight.
 type ledger struct {
 	mu     sync.Mutex
-	now    uint64           // counts what happened
-	writes []write          // that of op n at n-1
-	known  map[uint64]known // what sectors hold, unless a later write has changed it
+	now    uint64           // logical clock
+	writes []write          // op n is at index n-1
+	known  map[uint64]known // contents of each sector, unless a later write changed it
 }
 
 type write struct {
 	sector             uint64
-	issued, answeredAt uint64 // answeredAt is 0 if there was no answer
+	issued, answeredAt uint64 // answeredAt is 0 if the write was not acknowledged
 }
 
-// known is that a write was the last of its sector at some moment, as it was
-// answered or read then.
+// known records that op was the latest write to its sector at a logical time, because it was
+// acknowledged or read then.
 type known struct{ op, at uint64 }
 
 func newLedger() *ledger { return &ledger{known: make(map[uint64]known)} }
@@ -36,7 +36,7 @@ func (l *ledger) issue(sector uint64) (op uint64) {
 	return uint64(len(l.writes))
 }
 
-// answered says that a write was answered with success.
+// answered records that a write was acknowledged.
 func (l *ledger) answered(op uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -46,7 +46,7 @@ func (l *ledger) answered(op uint64) {
 	l.known[w.sector] = known{op, l.now}
 }
 
-// moment returns one that lies between what happened and what will.
+// moment returns a logical time after all past events and before all future ones.
 func (l *ledger) moment() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -54,12 +54,11 @@ func (l *ledger) moment() uint64 {
 	return l.now
 }
 
-// errLost: a sector has not what it must have.
+// errLost means that a sector does not hold the expected write.
 var errLost = errors.New("lost, or changed by a late write")
 
-// read checks what was found in a sector that nobody is writing: what is known
-// of it, or a write since then, of which there was no answer. From then on that
-// is known.
+// read checks the op found in a sector with no write in flight. It must be the known op or a
+// later unacknowledged one, and becomes the known op.
 func (l *ledger) read(sector, op uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -68,7 +67,7 @@ func (l *ledger) read(sector, op uint64) error {
 		return nil
 	}
 	if op > uint64(len(l.writes)) || op > 0 && l.writes[op-1].sector != sector {
-		return fmt.Errorf("sector %d holds op %d, which nobody wrote there", sector, op)
+		return fmt.Errorf("sector %d holds op %d, which was never written to it", sector, op)
 	}
 	if op == 0 || l.writes[op-1].issued < last.at {
 		return fmt.Errorf("sector %d holds op %d instead of %d: %w", sector, op, last.op, errLost)
@@ -78,12 +77,12 @@ func (l *ledger) read(sector, op uint64) error {
 	return nil
 }
 
-var errNoPoint = errors.New("the snapshot is no point in time")
+var errNoPoint = errors.New("the snapshot is not point-in-time consistent")
 
-// pointInTime checks what a snapshot holds that was asked for at one moment
-// and was there at another. What was answered before is in it, what was
-// issued after is not; and with each write, every one that was answered before
-// that was issued. A later write to its sector stands for a write, too.
+// pointInTime checks a snapshot that was requested at time asked and complete at time there.
+// It must contain every write acknowledged before asked and none issued after there. If it
+// contains a write, it must also contain every write acknowledged before that one was issued.
+// An overwritten write counts as contained.
 func (l *ledger) pointInTime(snapshot map[uint64]uint64, asked, there uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -93,18 +92,18 @@ func (l *ledger) pointInTime(snapshot map[uint64]uint64, asked, there uint64) er
 			continue
 		}
 		if op > uint64(len(l.writes)) || l.writes[op-1].sector != sector {
-			return fmt.Errorf("sector %d holds op %d, which nobody wrote there", sector, op)
+			return fmt.Errorf("sector %d holds op %d, which was never written to it", sector, op)
 		}
 		issued := l.writes[op-1].issued
 		if issued > there {
-			return fmt.Errorf("%w: op %d in sector %d is later", errNoPoint, op, sector)
+			return fmt.Errorf("%w: op %d in sector %d was issued after the snapshot", errNoPoint, op, sector)
 		}
 		last = max(last, issued)
 	}
 	for i, w := range l.writes {
 		op := uint64(i + 1)
 		if w.answeredAt != 0 && w.answeredAt < last && snapshot[w.sector] < op {
-			return fmt.Errorf("%w: it lacks op %d of sector %d, and has op %d and later ones", errNoPoint, op, w.sector, snapshot[w.sector])
+			return fmt.Errorf("%w: op %d is missing from sector %d, which holds op %d, although later writes are present", errNoPoint, op, w.sector, snapshot[w.sector])
 		}
 	}
 	return nil
@@ -132,18 +131,18 @@ func TestLedger(t *testing.T) {
 			t.Errorf("%s: %v", tc.name, err)
 		}
 	}
-	// Of a write without an answer either may be found, but then always the same.
+	// An unacknowledged write may or may not be visible, but reads must then agree.
 	unanswered := l.issue(7)
 	must(t, l.read(7, second))
 	must(t, l.read(7, unanswered))
 	if err := l.read(7, second); !errors.Is(err, errLost) {
-		t.Errorf("the sector goes back: %v", err)
+		t.Errorf("read of an older op = %v, want errLost", err)
 	}
-	// A write that was given up is not to come later than the next.
+	// An abandoned write must not land after the next write.
 	late, next := l.issue(7), l.issue(7)
 	l.answered(next)
 	if err := l.read(7, late); !errors.Is(err, errLost) {
-		t.Errorf("a late write: %v", err)
+		t.Errorf("read of a late write = %v, want errLost", err)
 	}
 }
 
@@ -154,7 +153,7 @@ func TestPointInTime(t *testing.T) {
 	asked := l.moment()
 	b := l.issue(2)
 	l.answered(b)
-	c, d := l.issue(3), l.issue(4) // at the same time
+	c, d := l.issue(3), l.issue(4) // concurrent
 	l.answered(c)
 	there := l.moment()
 	l.answered(d)
@@ -169,10 +168,10 @@ func TestPointInTime(t *testing.T) {
 		{"amid", map[uint64]uint64{1: a, 2: b}, true},
 		{"one of two at the same time", map[uint64]uint64{1: a, 2: b, 4: d}, true},
 		{"the latest", map[uint64]uint64{1: a, 2: b, 3: c, 4: d}, true},
-		{"without what was answered before", map[uint64]uint64{}, false},
+		{"missing an acknowledged write", map[uint64]uint64{}, false},
 		{"with a hole", map[uint64]uint64{1: a, 3: c}, false},
-		{"with what was issued after", map[uint64]uint64{1: e, 2: b, 3: c, 4: d}, false},
-		{"with what nobody wrote", map[uint64]uint64{1: b}, false},
+		{"with a later write", map[uint64]uint64{1: e, 2: b, 3: c, 4: d}, false},
+		{"with another sector's write", map[uint64]uint64{1: b}, false},
 	} {
 		if err := l.pointInTime(tc.snapshot, asked, there); (err == nil) != tc.ok {
 			t.Errorf("%s: %v", tc.name, err)

@@ -10,8 +10,7 @@ import (
 	"github.com/localsnap/localsnap/integration"
 )
 
-// startBalancer runs HAProxy, with the configuration that is shipped, in front
-// of the metadata servers.
+// startBalancer runs HAProxy with the shipped configuration in front of the metadata servers.
 func (f *fleet) startBalancer() (address string) {
 	f.t.Helper()
 	program, err := integration.LookPath("haproxy")
@@ -35,7 +34,7 @@ func (f *fleet) startBalancer() (address string) {
 	return address
 }
 
-// A fault befalls the server that leads; the other two are given, too.
+// A fault is injected into the leader. Its function also receives the two followers.
 type fault struct {
 	what string
 	fail func(leader, a, b *process) error
@@ -46,27 +45,26 @@ var (
 	killed = fault{"is killed",
 		func(leader, _, _ *process) error { leader.kill(); return nil },
 		func(leader *process) error { leader.start(); return nil }}
-	stopped = fault{"stands still",
+	stopped = fault{"is paused",
 		func(leader, _, _ *process) error { leader.signal(syscall.SIGSTOP); return nil },
 		func(leader *process) error { leader.signal(syscall.SIGCONT); return nil }}
 	isolated = fault{"is cut off from the other servers, not from users",
 		func(leader, a, b *process) error { return leader.cutFrom(a.host, b.host) }, (*process).heal}
 )
 
-// partitions are the faults that a network can have, beside isolated.
+// partitions are the network faults other than isolated.
 var partitions = []fault{
 	{"is cut off", func(leader, _, _ *process) error { return leader.cut() }, (*process).heal},
-	{"is deaf to the other servers", func(leader, a, b *process) error { return leader.deafen(a.host, b.host) }, (*process).heal},
-	{"is mute to the other servers", func(leader, a, b *process) error { return leader.mute(a.host, b.host) }, (*process).heal},
+	{"receives nothing from the other servers", func(leader, a, b *process) error { return leader.deafen(a.host, b.host) }, (*process).heal},
+	{"cannot send to the other servers", func(leader, a, b *process) error { return leader.mute(a.host, b.host) }, (*process).heal},
 	{"is cut off from one of the others, which reach each other",
 		func(leader, a, _ *process) error { return leader.cutFrom(a.host) }, (*process).heal},
-	{"is deaf to one of the others", func(leader, a, _ *process) error { return leader.deafen(a.host) }, (*process).heal},
-	{"is mute to one of the others", func(leader, a, _ *process) error { return leader.mute(a.host) }, (*process).heal},
+	{"receives nothing from one of the others", func(leader, a, _ *process) error { return leader.deafen(a.host) }, (*process).heal},
+	{"cannot send to one of the others", func(leader, a, _ *process) error { return leader.mute(a.host) }, (*process).heal},
 }
 
-// Leaders fail in every way while users ask for everything at once, through the
-// leader, the others and a load balancer, and what they are answered is what one
-// server would answer that does one thing after the other.
+// The leader suffers every kind of fault while clients send concurrent requests to the leader,
+// the followers and a load balancer. The history must be linearizable.
 func TestMetadataIsLinearizable(t *testing.T) {
 	t.Logf("-seed=%d", *seed)
 	f := startFleet(t, layout{chunkservers: 3})
@@ -93,7 +91,7 @@ func TestMetadataIsLinearizable(t *testing.T) {
 			must(t, fault.fail(leader, others[0], others[1]))
 			c.goOn(enough)
 			must(t, fault.heal(leader))
-			t.Logf("%s, which led, %s: %d requests were answered in %v", leader.name, fault.what, enough, time.Since(began).Round(time.Millisecond))
+			t.Logf("leader %s %s: %d requests were answered in %v", leader.name, fault.what, enough, time.Since(began).Round(time.Millisecond))
 		}
 	}
 	c.goOn(enough)

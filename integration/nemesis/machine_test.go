@@ -6,8 +6,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// Three of five chunkservers share a machine. No copyset has two copies there, so I/O goes on
-// without it.
+// Three of five chunkservers share a machine. No copyset has two replicas on it, so I/O
+// continues when it fails.
 func TestMachineFails(t *testing.T) {
 	needLong(t)
 	s := begin(t, layout{chunkservers: 5, neighbours: 2, gateways: 1}, 8)
@@ -19,14 +19,14 @@ func TestMachineFails(t *testing.T) {
 			}
 		}
 	}
-	await(t, patient, "copies to be on different machines", s.apart)
+	await(t, patient, "replicas to be on different machines", s.apart)
 	s.survives("three chunkservers of a machine are killed", silenceLimit, all((*process).kill), all((*process).start))
 	s.survives("their machine is cut off", silenceLimit, func() { must(t, machine[0].cut()) }, func() { must(t, machine[0].heal()) })
-	await(t, patient, "copies to be on different machines again", s.apart)
+	await(t, patient, "replicas to be on different machines again", s.apart)
 	s.end()
 }
 
-// apart reports whether each copyset has three members, in sync on three machines.
+// apart reports whether every copyset has three in-sync replicas on three machines.
 func (f *fleet) apart() bool {
 	known, err := f.api.ListChunkservers(f.t.Context(), client.ListChunkserversRequest{})
 	must(f.t, err)

@@ -20,27 +20,27 @@ import (
 	"github.com/localsnap/localsnap/integration"
 )
 
-// A network is a bridge in the namespace of all tests, and hosts on it, each in
-// a namespace. The tests have the address .254 and reach all of them.
+// A network is a bridge in the test process's namespace, with hosts in their own namespaces.
+// The test process has address .254 and can reach every host.
 type network struct {
 	t      *testing.T
-	number uint32 // in the names and addresses of what belongs to it
+	number uint32 // makes names and addresses unique
 	hosts  int
 }
 
-var networks atomic.Uint32 // that there have been
+var networks atomic.Uint32 // number created so far
 
 func (n *network) bridge() string { return fmt.Sprint("bridge", n.number) }
 
-// address is that of a host.
+// address returns the IP address of a host.
 func (n *network) address(host int) string { return fmt.Sprintf("10.99.%d.%d", n.number%256, host) }
 
 // A host is a namespace on the network.
 type host struct {
-	name, address, port string // port: its end of the cable at the bridge
+	name, address, port string // port is the bridge's end of the veth pair
 }
 
-// newNetwork makes a network that is gone when the test ends.
+// newNetwork creates a network that is removed when the test ends.
 func newNetwork(t *testing.T) *network {
 	t.Helper()
 	needNamespaces(t)
@@ -60,7 +60,7 @@ func newNetwork(t *testing.T) *network {
 	return n
 }
 
-// newHost adds a host. Its processes must have ended when the test does.
+// newHost adds a host. Its processes must exit before the test ends.
 func (n *network) newHost(name string) *host {
 	n.t.Helper()
 	n.hosts++
@@ -68,7 +68,7 @@ func (n *network) newHost(name string) *host {
 	h := &host{name: name, address: n.address(n.hosts), port: fmt.Sprintf("port%d-%d", n.number, n.hosts)}
 	must(n.t, ip("netns", "add", name))
 	n.t.Cleanup(func() {
-		// The namespace goes later, by itself; the cable's name is to be free now.
+		// The kernel destroys namespaces asynchronously, so delete the veth to free its name now.
 		if err := errors.Join(ip("link", "del", h.port), ip("netns", "del", name)); err != nil {
 			n.t.Error(err)
 		}
@@ -85,7 +85,7 @@ func (n *network) newHost(name string) *host {
 	return h
 }
 
-// command is a program on the host. Its process is the program's own.
+// command returns a command that runs program on the host, with no wrapper process left.
 func (h *host) command(program string, args ...string) (*exec.Cmd, error) {
 	path, err := integration.LookPath("ip")
 	if err != nil {
@@ -94,8 +94,7 @@ func (h *host) command(program string, args ...string) (*exec.Cmd, error) {
 	return exec.Command(path, append([]string{"netns", "exec", h.name, program}, args...)...), nil
 }
 
-// filter replaces the host's packet filter: rules for what comes in, and for
-// what goes out, of other hosts.
+// filter replaces the host's nftables rules for traffic from and to other hosts.
 func (h *host) filter(in, out string) error {
 	return tool(fmt.Sprintf(`flush ruleset
 table inet cut {
@@ -104,26 +103,25 @@ table inet cut {
 }`, in, out), "ip", "netns", "exec", h.name, "nft", "-f", "-")
 }
 
-// cut drops every packet from and to the host, without a word.
+// cut silently drops every packet from and to the host.
 func (h *host) cut() error { return h.filter("drop", "drop") }
 
-// cutFrom drops every packet between the host and some others; the rest reach
-// all.
+// cutFrom drops every packet between the host and others. The remaining links are unaffected.
 func (h *host) cutFrom(others ...*host) error {
 	return h.filter("ip saddr "+set(others)+" drop", "ip daddr "+set(others)+" drop")
 }
 
-// deafen drops what some others send to the host. They hear it.
+// deafen drops packets from others to the host, in that direction only.
 func (h *host) deafen(others ...*host) error {
 	return h.filter("ip saddr "+set(others)+" drop", "accept")
 }
 
-// mute drops what the host sends to some others. It hears them.
+// mute drops packets from the host to others, in that direction only.
 func (h *host) mute(others ...*host) error {
 	return h.filter("accept", "ip daddr "+set(others)+" drop")
 }
 
-// set names hosts to the packet filter.
+// set formats the hosts' addresses as an nftables set.
 func set(hosts []*host) string {
 	var addresses []string
 	for _, h := range hosts {
@@ -132,12 +130,12 @@ func set(hosts []*host) string {
 	return "{ " + strings.Join(addresses, ", ") + " }"
 }
 
-// heal ends what cut, cutFrom, deafen and mute began.
+// heal undoes cut, cutFrom, deafen and mute.
 func (h *host) heal() error {
 	return ip("netns", "exec", h.name, "nft", "flush", "ruleset")
 }
 
-// received is how many bytes were sent to the host since it is there.
+// received returns the total number of bytes sent to the host.
 func (h *host) received(ctx context.Context) (uint64, error) {
 	out, err := run(ctx, "", "ip", "-j", "-s", "link", "show", h.port)
 	if err != nil {
@@ -147,7 +145,7 @@ func (h *host) received(ctx context.Context) (uint64, error) {
 		Stats struct {
 			Sent struct {
 				Bytes uint64 `json:"bytes"`
-			} `json:"tx"` // by the bridge
+			} `json:"tx"` // transmitted by the bridge
 		} `json:"stats64"`
 	}
 	if err := json.Unmarshal([]byte(out), &links); err != nil || len(links) != 1 {
@@ -156,7 +154,7 @@ func (h *host) received(ctx context.Context) (uint64, error) {
 	return links[0].Stats.Sent.Bytes, nil
 }
 
-// listen listens on the host, in this process.
+// listen opens a listener in the host's namespace, owned by this process.
 func (h *host) listen(address string) (net.Listener, error) {
 	runtime.LockOSThread()
 	ours, err := os.Open("/proc/thread-self/ns/net")
@@ -174,13 +172,13 @@ func (h *host) listen(address string) (net.Listener, error) {
 	}
 	l, err := net.Listen("tcp", address)
 	if err := unix.Setns(int(ours.Fd()), unix.CLONE_NEWNET); err != nil {
-		panic(err) // the thread would do the work of others on the wrong host
+		panic(err) // other goroutines would run on this thread in the wrong namespace
 	}
 	runtime.UnlockOSThread()
 	return l, err
 }
 
-// echo answers on a host with what it is sent, until the test ends.
+// echo runs an echo server on a host until the test ends.
 func echo(t *testing.T, h *host) (address string) {
 	t.Helper()
 	l, err := h.listen(h.address + ":0")
@@ -202,7 +200,7 @@ func echo(t *testing.T, h *host) (address string) {
 	return l.Addr().String()
 }
 
-// reaches reports whether a connection from a host can be made.
+// reaches reports whether h can connect to address.
 func reaches(t *testing.T, h *host, address string) bool {
 	t.Helper()
 	where, port, err := net.SplitHostPort(address)

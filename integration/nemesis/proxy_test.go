@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// A proxy stands between a gateway and one chunkserver, at the chunkserver's
-// address as the gateway sees it. It can hold back what the gateway sends and
-// deliver it later, even when the gateway is long gone.
+// A proxy intercepts a gateway's connections to one chunkserver by taking that chunkserver's
+// address in the gateway's namespace. It can buffer the gateway's traffic and deliver it
+// later, even after the gateway has exited.
 type proxy struct {
 	t        *testing.T
 	target   string
@@ -19,19 +19,19 @@ type proxy struct {
 
 	mu      sync.Mutex
 	ups     []net.Conn
-	held    int           // bytes that are held back now
-	holding bool          // what the gateway sends is held back
-	release chan struct{} // closed when it need no longer be
+	held    int           // bytes currently buffered
+	holding bool          // whether the gateway's traffic is being buffered
+	release chan struct{} // closed to release the buffered traffic
 }
 
-// mostHeld bounds what a connection holds back.
+// mostHeld limits the bytes buffered per connection.
 const mostHeld = 64 << 20
 
-// startProxy stands between until the test ends. The gateway must not have
-// connected to the chunkserver yet.
+// startProxy runs a proxy until the test ends. The gateway must not have connected to the
+// chunkserver yet.
 func startProxy(t *testing.T, gateway, chunkserver *process) *proxy {
 	t.Helper()
-	// The gateway alone is to take it for the chunkserver, not who asks the network.
+	// Do not answer ARP for the borrowed address, so that only the gateway is redirected.
 	must(t, ip("netns", "exec", gateway.name, "sh", "-c", "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore"))
 	must(t, ip("-n", gateway.name, "addr", "add", chunkserver.address+"/32", "dev", "lo"))
 	target := chunkserver.address + ":" + chunkPort
@@ -64,14 +64,14 @@ func (p *proxy) accept() {
 		p.mu.Unlock()
 		p.conns.Go(func() { p.forward(up.(*net.TCPConn), down) })
 		p.conns.Go(func() {
-			io.Copy(down, up) // until the chunkserver ends it, having read all
+			io.Copy(down, up) // until the chunkserver has read everything and closes
 			down.Close()
 		})
 	}
 }
 
-// forward sends to the chunkserver what comes from the gateway. What is held
-// back arrives later, and the end of the connection after it.
+// forward copies the gateway's traffic to the chunkserver. Buffered data is delivered later,
+// followed by the close of the connection.
 func (p *proxy) forward(up *net.TCPConn, down net.Conn) {
 	defer up.CloseWrite()
 	b := make([]byte, 64<<10)
@@ -88,15 +88,14 @@ func (p *proxy) forward(up *net.TCPConn, down net.Conn) {
 	}
 }
 
-// awaitRelease keeps the chunkserver from noticing that a connection has
-// ended while things are held back.
+// awaitRelease hides a closed connection from the chunkserver while traffic is buffered.
 func (p *proxy) awaitRelease(ended error) {
 	if ended != nil && p.holds() {
 		<-p.release
 	}
 }
 
-// deliverLate collects what the gateway sends until that is to be released.
+// deliverLate buffers the gateway's traffic and delivers it on release.
 func (p *proxy) deliverLate(up, down net.Conn, first []byte) {
 	late := append([]byte(nil), first...)
 	p.count(len(first))
@@ -114,7 +113,7 @@ func (p *proxy) deliverLate(up, down net.Conn, first []byte) {
 		}
 	}()
 	<-p.release
-	down.SetReadDeadline(time.Now()) // what it sends from now on is not awaited
+	down.SetReadDeadline(time.Now()) // do not wait for further data
 	<-reading
 	up.Write(late)
 }
@@ -131,21 +130,21 @@ func (p *proxy) count(n int) {
 	p.held += n
 }
 
-// hold holds back what the gateway sends from now on.
+// hold starts buffering the gateway's traffic.
 func (p *proxy) hold() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.holding = true
 }
 
-// heldBack is how many bytes were held back.
+// heldBack returns the number of bytes buffered.
 func (p *proxy) heldBack() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.held
 }
 
-// letGo releases what was held back, once.
+// letGo releases the buffered traffic. It is idempotent.
 func (p *proxy) letGo() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -164,8 +163,8 @@ func (p *proxy) closeAll() {
 	}
 }
 
-// deliver releases what was held back, and waits until the chunkserver has
-// read all of it and ended the connections.
+// deliver releases the buffered traffic and waits until the chunkserver has read it and closed
+// the connections.
 func (p *proxy) deliver() {
 	p.t.Helper()
 	p.listener.Close()
@@ -175,11 +174,11 @@ func (p *proxy) deliver() {
 	select {
 	case <-read:
 	case <-time.After(patient):
-		p.t.Fatal("the chunkserver does not end the old connections")
+		p.t.Fatal("the chunkserver did not close the old connections")
 	}
 }
 
-// What a proxy holds back arrives after its sender is gone, whole.
+// Buffered data arrives intact after its sender has exited.
 func TestProxyDeliversLate(t *testing.T) {
 	n := newNetwork(t)
 	gateway := &process{host: n.newHost("gateway")}

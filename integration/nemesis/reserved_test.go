@@ -21,11 +21,10 @@ func TestDiskOutlivesGateways(t *testing.T) {
 	outliveGateways(startFleet(t, layout{chunkservers: 3, gateways: 2}), 50)
 }
 
-// outliveGateways writes to a disk of a machine that has its volume reserved, while its
-// gateway dies at every step of its work, stands still and is restarted, and while the disk
-// gives up connections on which much is under way, for new ones by either of two gateways.
-// It never sees an error, everything that was answered is there, and no old write lands
-// after a newer one.
+// outliveGateways writes to a disk with a reserved volume while its gateway is killed at every
+// stage, paused and restarted, and while the disk abandons busy connections and reconnects
+// through either of two gateways. The disk must see no error, no acknowledged write may be
+// lost, and no old write may land after a newer one.
 func outliveGateways(f *fleet, rounds int) {
 	f.t.Helper()
 	f.createVolume(reservedVolume)
@@ -41,26 +40,26 @@ func outliveGateways(f *fleet, rounds int) {
 			fault = rng.IntN(5)
 		}
 		switch fault {
-		case 0: // the later in each round, so that every step of the start is met
+		case 0: // later in each round, to hit every stage of startup
 			g.kill()
 			g.start()
 			time.Sleep(time.Duration(i) * 300 * time.Millisecond / time.Duration(rounds))
 			g.kill()
 			g.start()
-		case 1: // what the other gateway has not read yet is not to come later
+		case 1: // requests that the other gateway has not read yet must not land later
 			at.Store(1 - at.Load())
 			d.cut()
 		case 2:
 			g.restart()
-		case 3: // with what it has under way, which is not to come later either
+		case 3: // nor must the requests that it has in flight
 			g.signal(syscall.SIGSTOP)
 			at.Store(1 - at.Load())
 			d.cut()
 			w.goOnFor(100)
 			g.signal(syscall.SIGCONT)
-		case 4: // until it has lost the volume, which the disk is not to be told
+		case 4: // until it loses the volume, which the disk must not notice
 			g.signal(syscall.SIGSTOP)
-			await(f.t, patient, "the gateway to be given up", func() bool {
+			await(f.t, patient, "the gateway to lose its attachment", func() bool {
 				open, err := f.api.ListAttachments(f.t.Context(), client.ListAttachmentsRequest{})
 				return err == nil && len(open.Attachments) == 0
 			})
@@ -75,8 +74,8 @@ func outliveGateways(f *fleet, rounds int) {
 	f.verify()
 }
 
-// reserved opens a volume as a disk that has it reserved, and connects again and again, by
-// the gateway that by returns, until the test ends.
+// reserved reserves a volume and opens it as a disk. Until the test ends, the disk reconnects
+// through the gateway that by returns.
 func (f *fleet) reserved(file string, by func() *process) *disk {
 	f.t.Helper()
 	ctx, cancel := context.WithCancel(f.t.Context())
@@ -90,7 +89,7 @@ func (f *fleet) reserved(file string, by func() *process) *disk {
 				return conn, replies, nil
 			}
 			if errors.Is(err, errRefused) {
-				f.t.Errorf("the disk is refused: %v", err)
+				f.t.Errorf("the disk was rejected: %v", err)
 				return nil, nil, err
 			}
 			time.Sleep(time.Millisecond)

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// oldData is what the volume holds before a chunkserver goes away, in bytes.
+// oldData is the number of bytes in the volume before a chunkserver goes down.
 const oldData = 256 << 20
 
-// writeOld fills the beginning of a volume, of which little is written anew.
+// writeOld fills the start of a volume with data that is mostly not overwritten later.
 func writeOld(t *testing.T, d *disk) {
 	t.Helper()
 	const step = 1 << 20
@@ -22,7 +22,7 @@ func writeOld(t *testing.T, d *disk) {
 	}
 }
 
-// sentTo is how many bytes were sent to a chunkserver, by whomever.
+// sentTo returns the total number of bytes sent to a chunkserver.
 func sentTo(t *testing.T, c *process) uint64 {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patient)
@@ -32,8 +32,7 @@ func sentTo(t *testing.T, c *process) uint64 {
 	return n
 }
 
-// A chunkserver that was away for a minute of writes is sent what it lacks,
-// not everything.
+// A chunkserver that missed a minute of writes gets an incremental resync, not a full one.
 func TestReturningChunkserverIsSentWhatItMissed(t *testing.T) {
 	needLong(t)
 	f := startFleet(t, layout{chunkservers: 3, gateways: 1})
@@ -56,7 +55,7 @@ func TestReturningChunkserverIsSentWhatItMissed(t *testing.T) {
 	sent := sentTo(t, c) - before
 	w.checkAll()
 	f.verify()
-	// All that the writer writes over and over, and what it takes to compare the rest.
+	// The writer's working set, plus the overhead of comparing the remaining data.
 	missed := writerSectors() * sectorSize
 	t.Logf("%d bytes were sent for %d that were missed, of %d", sent, missed, oldData+missed)
 	if sent < missed/2 || sent > 4*missed+oldData/16 {
@@ -64,8 +63,7 @@ func TestReturningChunkserverIsSentWhatItMissed(t *testing.T) {
 	}
 }
 
-// While a chunkserver is sent what it lacks, writers wait less than twice as
-// long as they do otherwise.
+// A resync less than doubles write latency.
 func TestResyncLeavesRoomForWriters(t *testing.T) {
 	needLong(t)
 	f := startFleet(t, layout{chunkservers: 3, gateways: 1})
@@ -81,7 +79,7 @@ func TestResyncLeavesRoomForWriters(t *testing.T) {
 	normal := w.median()
 	c := f.chunkservers[0]
 	c.kill()
-	writeOld(t, f.open(f.gateways[0], oldVolume)) // all of which it lacks
+	writeOld(t, f.open(f.gateways[0], oldVolume)) // the chunkserver misses all of this
 	before := sentTo(t, c)
 	c.start()
 	await(t, patient, "the resync to begin", func() bool { return sentTo(t, c)-before > oldData/64 })
@@ -91,8 +89,8 @@ func TestResyncLeavesRoomForWriters(t *testing.T) {
 	w.stop()
 	w.checkAll()
 	f.verify()
-	t.Logf("half of the operations took at most %v, during the resync %v", normal, during)
+	t.Logf("median latency: %v normally, %v during the resync", normal, during)
 	if during >= 2*normal {
-		t.Errorf("operations take %v during a resync, else %v", during, normal)
+		t.Errorf("median latency is %v during a resync and %v without one", during, normal)
 	}
 }

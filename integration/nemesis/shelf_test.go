@@ -12,9 +12,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// A shelf is a directory with room for two volumes, which have up to two
-// snapshots each and may be cloned into one another: the contract of the
-// metadata once more, as small as it can be. Shelves are compared with ==.
+// A shelf is a minimal model of the metadata: a directory with up to two volumes, which have
+// up to two snapshots each and can be cloned into each other. Shelves are comparable with ==.
 type shelf [2]volume
 
 // The names on every shelf.
@@ -24,9 +23,9 @@ var (
 )
 
 type volume struct {
-	size       uint64 // GiB; 0: there is none
-	origin     string // UUID of the snapshot that it was cloned from, for ever
-	task       string // UUID of its clone task, or of that of a finished clone that was here before
+	size       uint64 // GiB; 0 if the volume does not exist
+	origin     string // UUID of the snapshot it was cloned from; kept after flattening
+	task       string // UUID of its clone task, or of the task of an earlier finished clone with this name
 	parent     string // UUID of the snapshot that it reads through to
 	flattening bool
 	taken      uint64 // snapshots so far
@@ -34,13 +33,12 @@ type volume struct {
 }
 
 type snapshot struct {
-	uuid     string // "": there is none
+	uuid     string // empty if the snapshot does not exist
 	number   uint64
 	deleting bool
 }
 
-// An answer is what a request is answered with, as far as it follows from the
-// shelf.
+// An answer is the part of a reply that the model determines.
 type answer struct {
 	code   client.Code
 	things []thing
@@ -55,11 +53,11 @@ type thing struct {
 
 func refused(c client.Code) answer { return answer{code: c} }
 
-// A request is one of the API to a shelf.
+// A request is an API request on a shelf.
 type request interface {
-	// query is the request's part of a URL for the shelf at a path.
+	// query returns the URL query for the shelf at path.
 	query(path string) string
-	// do carries the request out. What it makes has the UUID fresh.
+	// do applies the request. An object that it creates gets the UUID fresh.
 	do(s shelf, fresh string) (shelf, answer)
 }
 
@@ -72,8 +70,8 @@ type (
 	listFile       struct{ at int }
 	listShelf      struct{}
 	createSnapshot struct{ at, name int }
-	// deleteSnapshot, snapshotInfo, clone and flatten are those of version
-	// 0.0.6 if they have a uuid, which says it all.
+	// deleteSnapshot, snapshotInfo, clone and flatten use API version 0.0.6 if uuid is set, which
+	// then identifies the object.
 	deleteSnapshot struct {
 		at, name int
 		uuid     string
@@ -119,7 +117,7 @@ func (r deleteFile) do(s shelf, _ string) (shelf, answer) {
 		return s, refused(client.UnderSnapshot)
 	case v.flattening:
 		return s, refused(client.Occupied)
-	case v.parent != "": // its task goes with it
+	case v.parent != "": // its task is deleted with it
 		*v = volume{}
 	default:
 		*v = volume{task: v.task}
@@ -254,7 +252,7 @@ func (r clone) do(s shelf, fresh string) (shelf, answer) {
 	}
 	to := &s[r.to]
 	switch {
-	case source != "" && to.origin == source: // repeated
+	case source != "" && to.origin == source: // a retry
 		return s, answer{things: []thing{{uuid: to.task}}}
 	case n == nil:
 		return s, refused(client.NotExist)
@@ -282,7 +280,7 @@ func (r flatten) do(s shelf, _ string) (shelf, answer) {
 			return s, refused(client.NotExist)
 		}
 		v = &s[at]
-		if v.origin == "" { // the clone is gone, which was finished
+		if v.origin == "" { // the finished clone was deleted
 			return s, answer{}
 		}
 	}
@@ -293,8 +291,8 @@ func (r flatten) do(s shelf, _ string) (shelf, answer) {
 	return s, answer{}
 }
 
-// find returns a snapshot and its volume by UUID, or else by name; nil if there
-// is none.
+// find returns a snapshot and its volume, by UUID if one is given and otherwise by name. It
+// returns nil if there is no match.
 func (s *shelf) find(at, name int, uuid string) (*volume, *snapshot) {
 	for i := range s {
 		for j := range s[i].snapshots {
@@ -307,8 +305,8 @@ func (s *shelf) find(at, name int, uuid string) (*volume, *snapshot) {
 	return nil, nil
 }
 
-// later returns all that a shelf can have become by itself: clones have been
-// flattened, and deleted snapshots purged, or not yet.
+// later returns every state that background work can produce from s: each pending flatten and
+// purge may or may not have finished.
 func (s shelf) later() []shelf {
 	all := []shelf{s}
 	also := func(change func(*shelf)) {
@@ -330,11 +328,11 @@ func (s shelf) later() []shelf {
 	return all
 }
 
-// unseen begins what stands for a UUID that nobody has been told yet.
+// unseen is the prefix of placeholders for UUIDs that no reply has revealed yet.
 const unseen = "?"
 
-// learn reports whether an answer is the one that was to be expected of the
-// shelf, and gives what nobody had seen before the UUID that it says.
+// learn reports whether got matches the expected answer, and binds placeholders to the UUIDs
+// in got.
 func (s shelf) learn(want, got answer) (shelf, bool) {
 	if want.code != got.code || len(want.things) != len(got.things) {
 		return s, false
@@ -352,7 +350,7 @@ func (s shelf) learn(want, got answer) (shelf, bool) {
 	return s, true
 }
 
-// named replaces what stands for a UUID.
+// named replaces a placeholder with its UUID.
 func (s shelf) named(unseen, uuid string) shelf {
 	for i := range s {
 		v := &s[i]
@@ -369,7 +367,7 @@ func (s shelf) named(unseen, uuid string) shelf {
 	return s
 }
 
-// The model tells what can have happened from what can't.
+// The model accepts possible histories and rejects impossible ones.
 func TestShelf(t *testing.T) {
 	ok := func(things ...thing) *answer { return &answer{things: things} }
 	no := func(c client.Code) *answer { return &answer{code: c} }
@@ -386,7 +384,7 @@ func TestShelf(t *testing.T) {
 	deleted := step{deleteSnapshot{at: 0, name: 0}, ok()}
 	for what, c := range map[string]struct {
 		can   bool
-		steps []step // one after the other
+		steps []step // sequential
 	}{
 		"what was made is there":        {true, []step{made, {listFile{0}, ok(a)}, {listShelf{}, ok(a)}}},
 		"what was made is lost":         {false, []step{made, {listFile{0}, no(client.NotExist)}}},
@@ -418,7 +416,7 @@ func TestShelf(t *testing.T) {
 			history = append(history, o)
 		}
 		if got := porcupine.CheckOperations(shelves.ToModel(), history); got != c.can {
-			t.Errorf("%s: can be: %t", what, got)
+			t.Errorf("%s: linearizable = %t", what, got)
 		}
 	}
 }

@@ -8,16 +8,15 @@ import (
 )
 
 const (
-	// longPause is how long writing may stand still because of a snapshot, but for
-	// one snapshot in a hundred.
+	// longPause is the write stall that at most one snapshot in a hundred may cause.
 	longPause = 50 * time.Millisecond
-	// pauseWindow is how long pauses are looked for beside a snapshot: longer than
-	// one takes.
+	// pauseWindow is how long stalls are measured around a snapshot. It is longer than a snapshot
+	// takes.
 	pauseWindow = 200 * time.Millisecond
 )
 
-// Snapshots under full write load: nobody waits for them, and each is one point
-// in time of the whole volume.
+// Under full write load, snapshots do not stall writers, and each is a point-in-time image of
+// the whole volume.
 func TestSnapshotsDontHoldWritersUp(t *testing.T) {
 	needLong(t)
 	const snapshots = 100
@@ -38,7 +37,8 @@ func TestSnapshotsDontHoldWritersUp(t *testing.T) {
 			there = w.ledger.moment()
 		})
 		if n > 0 {
-			// What is freed keeps the disks busy while this snapshot is read, not in a window.
+			// Delete now, so that the purge I/O overlaps reading this snapshot and not a measurement
+			// window.
 			f.removeSnapshot(stampsVolume, fmt.Sprint("s", n-1))
 		}
 		ops := f.readSnapshot(w, name)
@@ -52,18 +52,18 @@ func TestSnapshotsDontHoldWritersUp(t *testing.T) {
 	t.Log(beside)
 	t.Log(without)
 	if beside.exceed(without) {
-		t.Errorf("snapshots hold writers up for %v and more", longPause)
+		t.Errorf("snapshots stall writers for %v or more", longPause)
 	}
 }
 
-// stalls is how much writing was held up in some windows of time.
+// stalls records write stalls in a series of time windows.
 type stalls struct {
 	name   string
-	pauses []time.Duration // the longest time of each window in which no write ended
-	ops    []time.Duration // the longest op of each
+	pauses []time.Duration // per window, the longest interval in which no write completed
+	ops    []time.Duration // per window, the highest op latency
 }
 
-// watch adds a window, in which something is done.
+// watch measures one window, during which it calls do.
 func (s *stalls) watch(w *writer, do func()) {
 	w.reset()
 	over := time.After(pauseWindow)
@@ -73,7 +73,7 @@ func (s *stalls) watch(w *writer, do func()) {
 	s.ops = append(s.ops, w.longest())
 }
 
-// long is how many windows had a long pause.
+// long returns the number of windows with a long pause.
 func (s stalls) long() (n int) {
 	for _, pause := range s.pauses {
 		if pause >= longPause {
@@ -83,10 +83,9 @@ func (s stalls) long() (n int) {
 	return n
 }
 
-// exceed reports whether more than one window in a hundred had a long pause that was
-// not the disk's, which has as many without snapshots. On a disk with many, both
-// numbers vary by chance, and their difference by the root of their sum: twice that
-// is allowed.
+// exceed reports whether more than 1% of the windows had a long pause beyond the baseline
+// disk, measured without snapshots. Both counts are random, so it allows two standard
+// deviations of their difference: twice the square root of their sum.
 func (s stalls) exceed(disk stalls) bool {
 	chance := 2 * math.Sqrt(float64(s.long()+disk.long()))
 	return float64(s.long()-disk.long()) > float64(len(s.pauses))/100+chance
@@ -120,7 +119,7 @@ func TestStallsExceed(t *testing.T) {
 	}
 }
 
-// readSnapshot reads which ops a snapshot of the writer's volume holds.
+// readSnapshot returns the op in each sector of a snapshot of the writer's volume.
 func (f *fleet) readSnapshot(w *writer, name string) map[uint64]uint64 {
 	f.t.Helper()
 	d, err := openDisk(socket(f.gateways[0]), stampsVolume+"@"+name)

@@ -11,8 +11,8 @@ import (
 
 const sectorSize = 4096
 
-// A stamp fills a sector, so that a reader knows who wrote it, where and when.
-// Of a sector that was never written, all is zero.
+// A stamp fills a sector and identifies the write that produced it. A sector that was never
+// written is all zeros.
 //
 //	0        8        16       24       32                 4092   4096
 //	| magic  | volume | sector | op     | op, repeated ... | crc  |
@@ -35,10 +35,10 @@ func (s stamp) fill(p []byte) {
 	binary.BigEndian.PutUint32(p[sectorSize-4:], crc32.Checksum(p[:sectorSize-4], castagnoli))
 }
 
-var errTorn = errors.New("no stamp, or not all of one")
+var errTorn = errors.New("stamp is missing or torn")
 
-// readStamp returns the op that wrote a sector, 0 if none did. It is an error
-// if that was no write to this very sector.
+// readStamp returns the op that wrote a sector, or 0 if it is unwritten. It returns an error
+// if the stamp belongs to another sector or volume.
 func readStamp(p []byte, volume, sector uint64) (op uint64, err error) {
 	if bytes.Equal(p, make([]byte, sectorSize)) {
 		return 0, nil
@@ -49,7 +49,7 @@ func readStamp(p []byte, volume, sector uint64) (op uint64, err error) {
 	}
 	s := stamp{binary.BigEndian.Uint64(p[8:]), binary.BigEndian.Uint64(p[16:]), binary.BigEndian.Uint64(p[24:])}
 	if s.volume != volume || s.sector != sector {
-		return 0, fmt.Errorf("sector %d of volume %d holds what was written to %+v", sector, volume, s)
+		return 0, fmt.Errorf("sector %d of volume %d holds the stamp %+v", sector, volume, s)
 	}
 	return s.op, nil
 }
@@ -65,10 +65,10 @@ func TestStamps(t *testing.T) {
 		t.Errorf("an empty sector: op %d, %v", op, err)
 	}
 	if _, err := readStamp(a, 1, 3); err == nil {
-		t.Error("another sector's stamp is taken")
+		t.Error("another sector's stamp was accepted")
 	}
 	if _, err := readStamp(a, 2, 2); err == nil {
-		t.Error("another volume's stamp is taken")
+		t.Error("another volume's stamp was accepted")
 	}
 	for _, at := range []int{512, 2048, 4095} {
 		if _, err := readStamp(append(a[:at:at], b[at:]...), 1, 2); !errors.Is(err, errTorn) {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A story is a fleet that is written to, by a writer and by fio.
+// A story is a fleet under write load from a writer and fio.
 type story struct {
 	*fleet
 	writer *writer
@@ -28,7 +28,7 @@ func begin(t *testing.T, l layout, depth int) *story {
 		stamps, fio = s.reconnector(stamps, stampsVolume), s.reconnector(fio, fioVolume)
 	}
 	s.writer = startWriter(t, s.openAt(stamps, stampsVolume), newLedger(), depth)
-	t.Cleanup(s.writer.stop) // when the disk is closed at the latest
+	t.Cleanup(s.writer.stop) // runs before the disk is closed
 	t.Cleanup(s.writer.disk.close)
 	s.openAt(fio, fioVolume).close() // so that fio need not wait
 	s.fio = startFio(t, fio, fioVolume)
@@ -36,8 +36,8 @@ func begin(t *testing.T, l layout, depth int) *story {
 	return s
 }
 
-// survives has something fail, and checks that writing goes on at once, and
-// still when it has healed and all copies are in sync again.
+// survives injects a fault and checks that writes continue within limit, both during the fault
+// and after it is healed and all replicas are in sync.
 func (s *story) survives(what string, limit time.Duration, fail, heal func()) {
 	s.t.Helper()
 	s.writer.reset()
@@ -47,7 +47,7 @@ func (s *story) survives(what string, limit time.Duration, fail, heal func()) {
 	s.writer.goOn()
 	s.whole(2 * patient)
 	if s.t.Failed() {
-		s.t.Fatalf("%s: not survived", what)
+		s.t.Fatalf("%s: failed", what)
 	}
 	stall := s.writer.longest()
 	s.t.Logf("%s: the longest stall was %v of %v", what, stall.Round(time.Millisecond), limit)
@@ -56,8 +56,7 @@ func (s *story) survives(what string, limit time.Duration, fail, heal func()) {
 	}
 }
 
-// widened is the limit for a machine that may do something else, too; a run
-// with -long has the machine to itself.
+// widened relaxes a limit for a loaded machine. Runs with -long assume an idle one.
 func widened(limit time.Duration) time.Duration {
 	if *long {
 		return limit

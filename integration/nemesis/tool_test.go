@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/integration"
 )
 
-// run runs a tool with input. What it printed is part of the error if it fails.
+// run runs a tool with the given standard input. On failure, the error includes its output.
 func run(ctx context.Context, input, tool string, args ...string) (string, error) {
 	path, err := integration.LookPath(tool)
 	if err != nil {
@@ -26,11 +26,11 @@ func run(ctx context.Context, input, tool string, args ...string) (string, error
 	return string(out), nil
 }
 
-// toolLimit is far more than any change of a network or a mount takes.
+// toolLimit is a generous timeout for network and mount changes.
 const toolLimit = 30 * time.Second
 
-// tool runs one that changes the network or the mounts, also when the test's
-// context has ended.
+// tool runs a command that changes the network or mounts. It also works after the test's
+// context is canceled.
 func tool(input, name string, args ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), toolLimit)
 	defer cancel()
@@ -40,8 +40,7 @@ func tool(input, name string, args ...string) error {
 
 func ip(args ...string) error { return tool("", "ip", args...) }
 
-// await waits until something is so, and fails the test if that takes longer
-// than limit.
+// await polls until so returns true, and fails the test after limit.
 func await(t *testing.T, limit time.Duration, what string, so func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(limit); !so(); time.Sleep(5 * time.Millisecond) {

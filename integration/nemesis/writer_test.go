@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// writerSectors is how many sectors are written over and over, spread over the volume so that
-// all copysets take part. Each fault waits until all of them have been written again.
+// writerSectors returns the size of the working set, which is spread over the volume to
+// involve all copysets. Each fault lasts until the whole set has been rewritten.
 func writerSectors() uint64 {
 	if *long {
 		return 1024
@@ -20,8 +20,8 @@ func writerSectors() uint64 {
 	return 256
 }
 
-// A writer keeps some writes under way on a volume, each to another sector,
-// reads between them what it wrote, and enters it all in its ledger.
+// A writer keeps several writes to distinct sectors in flight, reads back its data between
+// writes, and records everything in its ledger.
 type writer struct {
 	t      *testing.T
 	disk   *disk
@@ -31,19 +31,19 @@ type writer struct {
 
 	stopped atomic.Bool
 	workers sync.WaitGroup
-	ops     atomic.Int64 // that have ended
-	mayFail atomic.Bool  // the gateway is to die
+	ops     atomic.Int64 // completed operations
+	mayFail atomic.Bool  // set when the gateway is about to be killed
 
 	mu    sync.Mutex
-	times []time.Duration // how long each op took since the last reset
-	wrote time.Time       // when the last write ended, or the first began
-	pause time.Duration   // longest time without the end of a write, of those that ended since the last reset
+	times []time.Duration // op latencies since the last reset
+	wrote time.Time       // when the last write completed, or the first one started
+	pause time.Duration   // longest finished interval without a completed write since the last reset
 }
 
-// mostTimes bounds the memory for times: more ops than a story has.
+// mostTimes limits the length of times. It exceeds the number of ops in a story.
 const mostTimes = 4 << 20
 
-// startWriter begins to write. It ends with stop, or with the gateway.
+// startWriter starts a writer, which runs until stop is called or the gateway dies.
 func startWriter(t *testing.T, d *disk, l *ledger, depth int) *writer {
 	w := &writer{t: t, disk: d, ledger: l, volume: 1, size: d.size, wrote: time.Now()}
 	for i := range depth {
@@ -52,7 +52,7 @@ func startWriter(t *testing.T, d *disk, l *ledger, depth int) *writer {
 	return w
 }
 
-// offset is where a sector of the writer lies on the volume.
+// offset returns the volume offset of one of the writer's sectors.
 func (w *writer) offset(sector uint64) uint64 {
 	stride := w.size / writerSectors() / sectorSize
 	return (sector*stride + sector%stride) * sectorSize
@@ -104,7 +104,7 @@ func (w *writer) write(p []byte, sector uint64) error {
 	return nil
 }
 
-// check compares a sector, which nobody is writing, with the ledger.
+// check compares a sector with the ledger. The sector must have no write in flight.
 func (w *writer) check(p []byte, sector uint64) error {
 	op, err := w.stampOf(w.disk, p, sector)
 	if err != nil {
@@ -113,7 +113,7 @@ func (w *writer) check(p []byte, sector uint64) error {
 	return w.ledger.read(sector, op)
 }
 
-// stampOf reads which op a sector of a disk is of: the volume, or a snapshot.
+// stampOf returns the op stamped in a sector of d, which is the volume or a snapshot.
 func (w *writer) stampOf(d *disk, p []byte, sector uint64) (op uint64, err error) {
 	if err := d.readAt(p, w.offset(sector)); err != nil {
 		return 0, fmt.Errorf("read sector %d: %w", sector, err)
@@ -121,7 +121,7 @@ func (w *writer) stampOf(d *disk, p []byte, sector uint64) (op uint64, err error
 	return readStamp(p, w.volume, sector)
 }
 
-// checkAll compares every sector with the ledger. Nobody may be writing.
+// checkAll compares every sector with the ledger. No write may be in flight.
 func (w *writer) checkAll() {
 	w.t.Helper()
 	p := make([]byte, sectorSize)
@@ -158,14 +158,14 @@ func (w *writer) all(d *disk) (map[uint64]uint64, error) {
 	return ops, err
 }
 
-// reset forgets how long ops and pauses took.
+// reset clears the recorded latencies and pauses.
 func (w *writer) reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.times, w.pause = w.times[:0], 0
 }
 
-// longest is how long the longest op took that ended since reset.
+// longest returns the highest op latency since reset.
 func (w *writer) longest() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -175,22 +175,22 @@ func (w *writer) longest() time.Duration {
 	return slices.Max(w.times)
 }
 
-// longestPause is the longest time in which no write ended, of those that ended since
-// reset or go on.
+// longestPause returns the longest interval without a completed write since reset, including
+// the current one.
 func (w *writer) longestPause() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return max(w.pause, time.Since(w.wrote))
 }
 
-// median is how long half of the ops took at most since reset.
+// median returns the median op latency since reset.
 func (w *writer) median() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return percentile(w.times, 50)
 }
 
-// percentile returns the smallest that is not below n percent of them, or 0.
+// percentile returns the nth percentile, or 0 for an empty slice.
 func percentile(of []time.Duration, n int) time.Duration {
 	if len(of) == 0 {
 		return 0
@@ -199,21 +199,21 @@ func percentile(of []time.Duration, n int) time.Duration {
 	return sorted[(len(sorted)*n+99)/100-1]
 }
 
-// goOn waits until twice as many ops as there are sectors have ended: each of
-// those that a fault held up is among them.
+// goOn waits for twice as many ops as there are sectors, which includes every op that a fault
+// delayed.
 func (w *writer) goOn() {
 	w.t.Helper()
 	w.goOnFor(2 * int64(writerSectors()))
 }
 
-// goOnFor waits until some more ops have ended.
+// goOnFor waits for the given number of additional ops.
 func (w *writer) goOnFor(ops int64) {
 	w.t.Helper()
 	enough := w.ops.Load() + ops
-	await(w.t, patient, "writing to go on", func() bool { return w.t.Failed() || w.ops.Load() >= enough })
+	await(w.t, patient, "writes to continue", func() bool { return w.t.Failed() || w.ops.Load() >= enough })
 }
 
-// stop ends the writing, and waits for what is under way.
+// stop stops the writer and waits for in-flight ops.
 func (w *writer) stop() {
 	w.stopped.Store(true)
 	w.workers.Wait()
@@ -230,6 +230,6 @@ func TestPercentile(t *testing.T) {
 		}
 	}
 	if got := percentile(nil, 50); got != 0 {
-		t.Errorf("of nothing: %d", got)
+		t.Errorf("percentile of an empty slice = %d, want 0", got)
 	}
 }
