@@ -1,11 +1,9 @@
-// Package integration tries the whole of localsnap as its users do: it starts
-// the binary, asks the HTTP API through package client, and reads and writes
-// volumes with clients of the NBD protocol that nobody here wrote: nbdcopy,
+// Package integration tests localsnap end to end. It starts the binary, calls the HTTP API
+// through package client, and reads and writes volumes with third-party NBD clients: nbdcopy,
 // qemu-img, qemu-io and fio.
 //
-// A [Cluster] is one running "localsnap dev". A [Story] is a volume's life on
-// it, from the first byte to the last snapshot, told step by step. The demo
-// tells the same story that the tests check.
+// A [Cluster] is one running "localsnap dev". A [Story] takes a volume through its life cycle
+// on a Cluster. The demo and the tests run the same Story.
 package integration
 
 import (
@@ -29,27 +27,27 @@ import (
 
 const (
 	apiServers = 3
-	portBlock  = 50 // ports for one cluster, but for the last, which says that they are taken
+	portBlock  = 50 // ports per cluster; the last one is a lock that reserves the block
 	portBlocks = 400
-	nbdOffset  = 40 // of the NBD port in the block
+	nbdOffset  = 40 // offset of the NBD port in the block
 
 	startLimit = 30 * time.Second
 	stopLimit  = 10 * time.Second
 )
 
-// A Cluster is a running "localsnap dev". Whoever starts one must end it with
-// Stop or Kill, and can then start another on the same directory.
+// A Cluster is a running "localsnap dev". The caller must end it with Stop or Kill, and may
+// then start another on the same directory.
 type Cluster struct {
-	port int    // of the first API server; two more follow
-	log  string // path of the file that takes what the process prints
+	port int    // port of the first API server; the other two use the next ports
+	log  string // path of the file that receives the process's output
 	dir  string
 	cmd  *exec.Cmd
-	done chan struct{} // closed when the process is gone
-	err  error         // how it ended; read after done
+	done chan struct{} // closed when the process has exited
+	err  error         // result of cmd.Wait; valid after done is closed
 }
 
-// Start runs binary with its data in dir and returns when the cluster accepts
-// changes. The process ends with ctx at the latest.
+// Start runs binary with its data in dir and returns once the cluster accepts changes.
+// Canceling ctx kills the process.
 func Start(ctx context.Context, binary, dir string) (*Cluster, error) {
 	port, err := FreePorts()
 	if err != nil {
@@ -64,7 +62,8 @@ func Start(ctx context.Context, binary, dir string) (*Cluster, error) {
 	c.cmd = exec.CommandContext(ctx, binary, "dev", "--data", c.dir,
 		"--api-port", strconv.Itoa(port), "--nbd-port", strconv.Itoa(port+nbdOffset))
 	c.cmd.Stdout, c.cmd.Stderr = log, log
-	// Interrupting the caller's terminal must leave it to the caller to stop the cluster.
+	// Use a separate process group, so that Ctrl-C reaches only the caller, which stops the
+	// cluster.
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := c.cmd.Start(); err != nil {
 		return nil, err
@@ -87,7 +86,7 @@ func (c *Cluster) ready(ctx context.Context) error {
 	return wait(ctx, "the cluster to become ready", func() (bool, error) {
 		select {
 		case <-c.done:
-			return false, fmt.Errorf("the process ended: %v", c.err)
+			return false, fmt.Errorf("the process exited: %v", c.err)
 		default:
 		}
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://127.0.0.1:%d/readyz", c.port), nil)
@@ -103,9 +102,8 @@ func (c *Cluster) ready(ctx context.Context) error {
 	})
 }
 
-// BeginSmall makes the directory of a chunkserver, if it is not there, so that its journal has
-// small segments. A chunkserver that begins by itself writes 128 MiB to begin with, and reads them
-// when it has been killed.
+// BeginSmall creates a chunkserver directory with small journal segments, unless dir exists.
+// By default a new chunkserver preallocates 128 MiB, which it reads back after a crash.
 func BeginSmall(dir string) error {
 	if _, err := os.Stat(dir); err == nil {
 		return nil
@@ -117,7 +115,7 @@ func BeginSmall(dir string) error {
 	return s.Close()
 }
 
-// Client returns a client of all servers.
+// Client returns an API client that uses all servers.
 func (c *Cluster) Client() *client.Client {
 	var servers []string
 	for i := range apiServers {
@@ -126,17 +124,17 @@ func (c *Cluster) Client() *client.Client {
 	return client.New(servers...)
 }
 
-// server is the address of one API server.
+// server returns the address of API server i.
 func (c *Cluster) server(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+i) }
 
-// URI names an export ("/volume" or "/volume@snapshot") to libnbd's programs.
-// The first slash after the address is not part of the name.
+// URI returns the libnbd URI of an export ("/volume" or "/volume@snapshot"). The first slash
+// after the address is not part of the export name.
 func (c *Cluster) URI(export string) string {
 	return fmt.Sprintf("nbd://127.0.0.1:%d/%s", c.port+nbdOffset, export)
 }
 
-// Image names an export to QEMU's programs, which would drop all leading
-// slashes of a URI's path.
+// Image returns the QEMU image specification of an export. A URI would not work, because QEMU
+// strips all leading slashes from its path.
 func (c *Cluster) Image(export string) string {
 	return nbdImage(export, filepath.Join(c.dir, "nbd.sock"))
 }
@@ -145,16 +143,16 @@ func nbdImage(export, socket string) string {
 	return fmt.Sprintf(`json:{"driver":"raw","file":{"driver":"nbd","export":%q,"server":{"type":"unix","path":%q}}}`, export, socket)
 }
 
-// SocketURI names an export as URI does, on the gateway's unix socket.
+// SocketURI is like URI but uses the gateway's Unix socket.
 func (c *Cluster) SocketURI(export string) string {
 	return fmt.Sprintf("nbd+unix:///%s?socket=%s", export, filepath.Join(c.dir, "nbd.sock"))
 }
 
-// Pid is the process that runs the cluster.
+// Pid returns the ID of the cluster's process.
 func (c *Cluster) Pid() int { return c.cmd.Process.Pid }
 
-// Stop interrupts the process and returns how long it took to end. It fails
-// if that was not a clean end.
+// Stop sends SIGINT and returns how long the process took to exit. It returns an error unless
+// the exit was clean.
 func (c *Cluster) Stop() (time.Duration, error) {
 	began := time.Now()
 	if err := c.cmd.Process.Signal(os.Interrupt); err != nil {
@@ -172,18 +170,18 @@ func (c *Cluster) Stop() (time.Duration, error) {
 	return time.Since(began), nil
 }
 
-// Kill ends the process as a power failure would, and waits for that. It may
-// be called again, and after Stop.
+// Kill sends SIGKILL and waits for the process to exit. It is idempotent and may be called
+// after Stop.
 func (c *Cluster) Kill() {
-	c.cmd.Process.Kill() // fails only if the process is gone
+	c.cmd.Process.Kill() // fails only if the process has exited
 	<-c.done
 }
 
-// blocks of ports that this process has been given. Listening at the last port of each keeps
-// it from other processes that look for ports, until this one ends.
+// blocks tracks the port blocks that this process has reserved. A listener on the last port of
+// each block keeps other test processes from using it until this one exits.
 var blocks struct {
 	sync.Mutex
-	last int // that was tried; it begins anywhere
+	last int // most recently tried block; initially random
 	ours map[int]net.Listener
 }
 
@@ -191,9 +189,8 @@ func init() {
 	blocks.last, blocks.ours = rand.IntN(portBlocks), make(map[int]net.Listener)
 }
 
-// FreePorts finds a block of ports that nobody listens on, below those that the system
-// gives to outgoing connections, and returns the first. This process is given no block
-// twice before it has been given all.
+// FreePorts reserves a block of unused ports below the ephemeral range and returns the first
+// port. It cycles through all blocks before it returns one a second time.
 func FreePorts() (int, error) {
 	blocks.Lock()
 	defer blocks.Unlock()
@@ -214,7 +211,7 @@ func FreePorts() (int, error) {
 	return 0, errors.New("no block of free ports found")
 }
 
-// free reports whether nobody listens on a block that is ours.
+// free reports whether all ports of a reserved block are unused.
 func free(first int) bool {
 	for port := first; port < first+portBlock-1; port++ {
 		l, err := net.Listen("tcp", loopback(port))
@@ -228,7 +225,7 @@ func free(first int) bool {
 
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
 
-// Tail returns the last lines of a log, to go into an error.
+// Tail returns the last 4 KiB of a log file, for use in error messages.
 func Tail(path string) string {
 	const most = 4 << 10
 	text, err := os.ReadFile(path)

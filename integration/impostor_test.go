@@ -15,8 +15,8 @@ import (
 	"testing"
 )
 
-// The load balancer, secured as docs/install.md says, gives users' tokens to metadata
-// servers only, and not to whoever else has a certificate of the cluster.
+// With the TLS setup from docs/install.md, the load balancer sends users' tokens only to
+// metadata servers, not to other holders of a cluster certificate.
 func TestBalancerKnowsTheServers(t *testing.T) {
 	need(t, "haproxy")
 	t.Parallel()
@@ -53,19 +53,19 @@ func TestBalancerKnowsTheServers(t *testing.T) {
 			t.Fatal(err)
 		}
 		request.Header.Set("Authorization", "Bearer secret")
-		// A server that is found to be none while it is asked breaks the connection off.
+		// A server that fails verification during a request causes the connection to be aborted.
 		reply, err := http.DefaultClient.Do(request)
 		answered := err == nil && reply.StatusCode == http.StatusOK
 		if err == nil {
 			reply.Body.Close()
 		}
 		if (len(told) > 0) != trusted || answered != trusted {
-			t.Errorf("whoever has the certificate of %s is told %d tokens, and answers: %t, %v", holder, len(told), answered, err)
+			t.Errorf("server with the certificate of %s received %d tokens; replied: %t, %v", holder, len(told), answered, err)
 		}
 	}
 }
 
-// secureBalancer runs HAProxy before one server, whose certificate it checks.
+// secureBalancer runs HAProxy in front of one server and verifies that server's certificate.
 func secureBalancer(t *testing.T, dir, server string) (address string) {
 	t.Helper()
 	text, err := os.ReadFile("../deploy/haproxy.cfg")

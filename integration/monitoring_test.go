@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// metricName finds metrics of ours. What a histogram adds to its name is no part
-// of it.
+// metricName matches localsnap metric names. The submatch is a histogram suffix, which is not
+// part of the name.
 var metricName = regexp.MustCompile(`\blocalsnap_[a-z_]+?(_bucket|_sum|_count)?\b`)
 
 func metricsIn(t *testing.T, path string) (names []string) {
@@ -28,8 +28,8 @@ func metricsIn(t *testing.T, path string) (names []string) {
 	return slices.Compact(names)
 }
 
-// Alerts and dashboard ask for metrics that there are: what is written down is
-// what the roles tell (TestMetrics in package role).
+// The alerts and the dashboard use only documented metrics. TestMetrics in package role checks
+// that the documented metrics are the exported ones.
 func TestAlertsAndDashboardKnowTheMetrics(t *testing.T) {
 	t.Parallel()
 	written := metricsIn(t, "../docs/monitoring.md")
@@ -40,14 +40,14 @@ func TestAlertsAndDashboardKnowTheMetrics(t *testing.T) {
 		}
 		for _, name := range used {
 			if !slices.Contains(written, name) {
-				t.Errorf("%s uses %s, which there is not", path, name)
+				t.Errorf("%s uses %s, which is not in docs/monitoring.md", path, name)
 			}
 		}
 	}
 }
 
-// Prometheus takes its configuration, the alerts fire when they should, and what
-// the dashboard asks can be answered.
+// promtool accepts the configuration and the dashboard's queries, and the alerts fire as
+// expected.
 func TestPrometheusUnderstands(t *testing.T) {
 	need(t, "promtool")
 	t.Parallel()

@@ -19,8 +19,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// roles is a cluster in which each server, each chunkserver and the gateway is
-// a process of its own. The ports are those of a Cluster.
+// roles is a cluster in which every metadata server, chunkserver and gateway is a separate
+// process. It uses the same port layout as Cluster.
 type roles struct {
 	t       *testing.T
 	dir     string
@@ -61,14 +61,14 @@ func (r *roles) startRest() {
 	r.start("gateway", "--data="+filepath.Join(r.dir, "gateway"), "--nbd-port="+strconv.Itoa(r.port+nbdOffset), servers)
 }
 
-// address is that of a port of the block.
+// address returns the address at an offset in the port block.
 func (r *roles) address(offset int) string { return fmt.Sprintf("127.0.0.1:%d", r.port+offset) }
 
 func (r *roles) uri(export string) string { return "nbd://" + r.address(nbdOffset) + "/" + export }
 
 func (r *roles) chunks(i int) string { return filepath.Join(r.dir, fmt.Sprint("chunkserver", i)) }
 
-// start starts a process that is gone when the test ends.
+// start starts a process that is killed when the test ends.
 func (r *roles) start(args ...string) *exec.Cmd {
 	r.t.Helper()
 	cmd := exec.Command(binary, args...)
@@ -88,13 +88,13 @@ func (r *roles) startServer(i int) {
 	r.servers[i] = r.start(args...)
 }
 
-// kill ends a process as a power failure would. It may be called again.
+// kill sends SIGKILL and waits for the process to exit. It is idempotent.
 func kill(cmd *exec.Cmd) {
 	cmd.Process.Kill()
 	cmd.Wait()
 }
 
-// leader returns the server that leads.
+// leader returns the index of the metadata leader.
 func (r *roles) leader(ctx context.Context) (leader int) {
 	r.t.Helper()
 	r.await(ctx, "a leader", func() (bool, error) {
@@ -121,8 +121,8 @@ func (r *roles) await(ctx context.Context, what string, look func() (bool, error
 	}
 }
 
-// taken is how much the layers of all chunkservers take, in bytes: without the
-// journals, which are allocated in advance.
+// taken returns the bytes used by the layers of all chunkservers. It excludes the journals,
+// which are preallocated.
 func (r *roles) taken() (n int64) {
 	r.t.Helper()
 	for i := range chunkservers {
@@ -147,11 +147,11 @@ func (r *roles) taken() (n int64) {
 	return n
 }
 
-var leaderKills = flag.Int("leader-kills", 2, "leaders to kill amid flattening and purging")
+var leaderKills = flag.Int("leader-kills", 2, "number of leaders to kill during flattening and purging")
 
-// The leader is killed while a clone is being flattened and a snapshot and a
-// volume are being deleted, again and again: the next leader completes the
-// work, the clone has what it should, and the space comes back.
+// The leader is killed repeatedly while a clone is being flattened and a snapshot and a volume
+// are being deleted. The next leader must finish the work, the clone must have the right data,
+// and the space must be reclaimed.
 func TestKilledLeader(t *testing.T) {
 	needTools(t)
 	t.Parallel()
@@ -171,7 +171,7 @@ func TestKilledLeader(t *testing.T) {
 	must(os.WriteFile(image, content, 0o644))
 	must(os.Truncate(image, 1<<30))
 	must(api.CreateFile(ctx, client.CreateFileRequest{User: user, File: "/v", Size: 1}))
-	r.await(ctx, "the gateway to take the image", func() (bool, error) {
+	r.await(ctx, "the gateway to accept the image", func() (bool, error) {
 		return nbdcopy(ctx, image, r.uri("/v"), func(int) {}) == nil, nil
 	})
 	_, err := api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: user, File: "/v", Name: "kept"})
@@ -186,13 +186,13 @@ func TestKilledLeader(t *testing.T) {
 		must(api.Flatten(ctx, client.FlattenRequest{User: user, File: clone}))
 		must(api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: user, File: "/v", Name: "scrap"}))
 		leader := r.leader(ctx)
-		time.Sleep(time.Duration(round*37%100) * time.Millisecond) // so that each dies at another step
+		time.Sleep(time.Duration(round*37%100) * time.Millisecond) // kill at a different step in each round
 		kill(r.servers[leader])
 		r.await(ctx, "the clone to be flattened", func() (bool, error) {
 			reply, err := api.ListFile(ctx, client.ListFileRequest{User: user, File: clone})
 			return err == nil && reply.FileInfos[0].Status == client.FileDone, err
 		})
-		r.await(ctx, "the snapshot to go", func() (bool, error) {
+		r.await(ctx, "the snapshot to be deleted", func() (bool, error) {
 			_, err := api.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: user, File: "/v", Name: "scrap"})
 			return client.Refused(err, client.NotExist), nil
 		})
@@ -203,20 +203,20 @@ func TestKilledLeader(t *testing.T) {
 	}
 	must(api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: user, File: "/v", Name: "kept"}))
 	if before := r.taken(); before < size*chunkservers {
-		t.Errorf("%d bytes are taken before the end", before)
+		t.Errorf("only %d bytes in use before the final deletion", before)
 	}
-	r.await(ctx, "the snapshots to go", func() (bool, error) {
+	r.await(ctx, "the snapshots to be deleted", func() (bool, error) {
 		reply, err := api.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: user, File: "/v"})
 		return err == nil && reply.TotalCount == 0, err
 	})
 	r.remove(ctx, api, "/v")
-	r.await(ctx, "the space to come back", func() (bool, error) { return r.taken() == 0, nil })
+	r.await(ctx, "the space to be reclaimed", func() (bool, error) { return r.taken() == 0, nil })
 }
 
-// remove deletes a volume and has it purged.
+// remove deletes and purges a volume.
 func (r *roles) remove(ctx context.Context, api *client.Client, file string) {
 	r.t.Helper()
-	r.await(ctx, "the volume to be let go of", func() (bool, error) {
+	r.await(ctx, "the volume to be detached", func() (bool, error) {
 		err := api.DeleteFile(ctx, client.DeleteFileRequest{User: user, File: file})
 		if client.Refused(err, client.Occupied) {
 			return false, nil

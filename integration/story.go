@@ -15,25 +15,25 @@ import (
 const (
 	user = "ann"
 
-	cleanStop = 2 * time.Second // how long an interrupted cluster may take to end
+	cleanStop = 2 * time.Second // time limit for a clean shutdown
 	changeMax = 250 * time.Millisecond
 )
 
-// A Story is a volume's life: written, snapshotted, overwritten, cloned,
-// flattened, outlived by its clone, and that killed and found whole again.
-// Each step checks what it did and prints how long it took.
+// A Story takes a volume through its life cycle: write, snapshot, overwrite, clone, flatten,
+// delete the parent, kill the cluster, and verify the clone after a restart. Each step checks
+// its result and prints its duration.
 type Story struct {
-	Binary string    // the localsnap to run
-	Dir    string    // takes the data and the images; the caller's to remove
-	Tree   string    // the directory whose files fill the volume's file system, less than 1 GiB
-	Out    io.Writer // is told the story
+	Binary string    // path of the localsnap binary
+	Dir    string    // directory for data and images; the caller removes it
+	Tree   string    // directory copied into the volume's file system; less than 1 GiB
+	Out    io.Writer // receives progress output
 
 	cluster *Cluster
 	api     *client.Client
 }
 
-// Tell tells the story, to the end or to the first thing that is not as it
-// should be. No process that it started is left when it returns.
+// Tell runs the steps in order and stops at the first failure. All processes that it started
+// have exited when it returns.
 func (s *Story) Tell(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -48,16 +48,16 @@ func (s *Story) Tell(ctx context.Context) error {
 	}{
 		{"start a cluster", s.start},
 		{"create /vol, 2 GiB", s.createVolume},
-		{"make an ext4 image of " + s.Tree, s.makeImage},
+		{"create an ext4 image from " + s.Tree, s.makeImage},
 		{"copy the image onto /vol", s.copyImage},
 		{"snapshot /vol@s1", s.snapshot("s1")},
-		{"overwrite 64 MiB of /vol in pieces of 4 KiB, and verify", s.overwrite},
+		{"overwrite 64 MiB of /vol with 4 KiB writes and verify", s.overwrite},
 		{"snapshot /vol@s2", s.snapshot("s2")},
 		{"clone /vol@s1 as /clone1", s.clone("s1", "/clone1")},
 		{"clone /vol@s2 as /clone2", s.clone("s2", "/clone2")},
 		{"compare /vol@s1 with the image", s.same(s.image(), "/vol@s1")},
 		{"compare /clone1 with the image", s.same(s.image(), "/clone1")},
-		{"compare /clone2 with /vol@s2, and that with the image", s.compareSecond},
+		{"compare /clone2 with /vol@s2, and /vol@s2 with the image", s.compareSecond},
 		{"check the file system on /clone1", s.checkFiles},
 		{"write into /clone1", s.writeClone},
 		{"compare /vol@s1 with the image again", s.same(s.image(), "/vol@s1")},
@@ -66,8 +66,8 @@ func (s *Story) Tell(ctx context.Context) error {
 		{"compare /clone1 with the copy", s.same(s.kept(), "/clone1")},
 		{"delete /clone2", s.deleteFile("/clone2")},
 		{"delete /vol@s1 and /vol@s2", s.deleteSnapshots},
-		{"delete /vol, which a client still uses", s.deleteAttached},
-		{"kill -9, and start again", s.crash},
+		{"delete /vol while it is attached", s.deleteAttached},
+		{"kill -9 and restart", s.crash},
 		{"compare /clone1 with the copy again", s.same(s.kept(), "/clone1")},
 		{"snapshot and clone 1 GiB and 1 TiB", s.sizes},
 		{"stop", s.stop},
@@ -95,10 +95,10 @@ func (s *Story) createVolume(ctx context.Context) error {
 	return s.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: "/vol", Size: 2})
 }
 
-// image is the path of the file that /vol is first written from.
+// image returns the path of the file that provides the initial contents of /vol.
 func (s *Story) image() string { return filepath.Join(s.Dir, "image.ext4") }
 
-// kept is the path of a copy of /clone1 in its final state.
+// kept returns the path of the reference copy of /clone1.
 func (s *Story) kept() string { return filepath.Join(s.Dir, "clone1.img") }
 
 func (s *Story) makeImage(ctx context.Context) error {
@@ -131,12 +131,12 @@ func (s *Story) clone(name, destination string) func(context.Context) error {
 	}
 }
 
-// same compares an export with a file, bit by bit.
+// same returns a step that compares an export with a file byte for byte.
 func (s *Story) same(path, export string) func(context.Context) error {
 	return func(ctx context.Context) error { return s.compare(ctx, imageFile(path), s.cluster.Image(export)) }
 }
 
-// imageFile names a file to QEMU's programs.
+// imageFile returns the QEMU image specification of a raw file.
 func imageFile(path string) string {
 	return fmt.Sprintf(`json:{"driver":"raw","file":{"driver":"file","filename":%q}}`, path)
 }
@@ -146,7 +146,8 @@ func (s *Story) compare(ctx context.Context, a, b string) error {
 	return err
 }
 
-// compareSecond also proves that compare can tell a difference.
+// compareSecond compares /clone2 with /vol@s2, and checks that qemu-img detects the difference
+// between /vol@s2 and the image.
 func (s *Story) compareSecond(ctx context.Context) error {
 	if err := s.compare(ctx, s.cluster.Image("/vol@s2"), s.cluster.Image("/clone2")); err != nil {
 		return err
@@ -172,8 +173,8 @@ func (s *Story) writeClone(ctx context.Context) error {
 	return err
 }
 
-// flatten watches /clone1 become independent: unflattened, flattening with
-// growing progress, done.
+// flatten flattens /clone1 and checks its status sequence: unflattened, flattening with
+// nondecreasing progress, done.
 func (s *Story) flatten(ctx context.Context) error {
 	before, err := s.info(ctx, "/clone1")
 	if err != nil {
@@ -219,15 +220,15 @@ func (s *Story) info(ctx context.Context, file string) (client.FileInfo, error) 
 	return reply.FileInfos[0], nil
 }
 
-// keep copies /clone1 to a file, to compare it with later.
+// keep copies /clone1 to a file for later comparison.
 func (s *Story) keep(ctx context.Context) error {
 	return nbdcopy(ctx, s.cluster.URI("/clone1"), s.kept(), s.bar())
 }
 
 func (s *Story) deleteFile(file string) func(context.Context) error {
 	return func(ctx context.Context) error {
-		// A volume stays attached for a moment after its client has gone.
-		return wait(ctx, "the volume to be let go of", func() (bool, error) {
+		// A volume stays attached briefly after its client disconnects.
+		return wait(ctx, "the volume to be detached", func() (bool, error) {
 			err := s.api.DeleteFile(ctx, client.DeleteFileRequest{User: user, File: file})
 			if client.Refused(err, client.Occupied) {
 				return false, nil
@@ -243,7 +244,7 @@ func (s *Story) deleteSnapshots(ctx context.Context) error {
 			return err
 		}
 	}
-	return wait(ctx, "the snapshots to go", func() (bool, error) {
+	return wait(ctx, "the snapshots to be deleted", func() (bool, error) {
 		reply, err := s.api.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: user, File: "/vol"})
 		return err == nil && reply.TotalCount == 0, err
 	})
@@ -261,7 +262,7 @@ func (s *Story) deleteAttached(ctx context.Context) error {
 	if !client.Refused(err, client.Occupied) {
 		return fmt.Errorf("DeleteFile of an attached volume: %v, want code %d", err, client.Occupied)
 	}
-	fmt.Fprintf(s.Out, "    refused: %v\n", err)
+	fmt.Fprintf(s.Out, "    rejected as expected: %v\n", err)
 	return s.deleteFile("/vol")(ctx)
 }
 
@@ -270,9 +271,8 @@ func (s *Story) crash(ctx context.Context) error {
 	return s.start(ctx)
 }
 
-// sizes shows that what a snapshot and a clone cost does not grow with the
-// volume. Each is tried a few times: the best tells the cost, the others also
-// tell what else the machine was doing.
+// sizes checks that snapshot and clone latency do not grow with the volume size. It uses the
+// best of several tries to filter out noise from other load.
 func (s *Story) sizes(ctx context.Context) error {
 	const tries = 3
 	names := [2]string{"/1g", "/1t"}
@@ -303,9 +303,9 @@ func (s *Story) sizes(ctx context.Context) error {
 	for what, name := range []string{"snapshot", "clone"} {
 		small, large := best[0][what], best[1][what]
 		fmt.Fprintf(s.Out, "    %-9s %10s %10s\n", name, brief(small), brief(large))
-		// Below a few milliseconds it is the machine that is measured.
+		// Below a few milliseconds, noise dominates.
 		if large > changeMax || small > changeMax || large > 10*max(small, 5*time.Millisecond) {
-			return fmt.Errorf("%s took %v of 1 GiB and %v of 1 TiB", name, small, large)
+			return fmt.Errorf("%s took %v for 1 GiB and %v for 1 TiB", name, small, large)
 		}
 	}
 	return nil
@@ -319,8 +319,7 @@ func (s *Story) stop(context.Context) error {
 	return err
 }
 
-// bar returns what prints a percentage as a bar, every time that another fifth
-// is done.
+// bar returns a function that prints a progress bar at every 20%.
 func (s *Story) bar() func(percent int) {
 	const width, part = 40, 20
 	next := 0
@@ -334,7 +333,7 @@ func (s *Story) bar() func(percent int) {
 	}
 }
 
-// brief is a duration with as many digits as a reader wants.
+// brief formats d, rounded for display.
 func brief(d time.Duration) string {
 	if d < time.Second {
 		return d.Round(100 * time.Microsecond).String()

@@ -16,11 +16,11 @@ import (
 // tools are the programs that a Story runs.
 var tools = []string{"nbdcopy", "nbdinfo", "qemu-img", "qemu-io", "fio", "mkfs.ext4", "e2fsck"}
 
-// pollInterval is the pause between two looks at something awaited.
+// pollInterval is the minimum delay between two polls in wait.
 const pollInterval = 5 * time.Millisecond
 
-// LookPath finds a tool, also where the administrator's programs are, which
-// an ordinary user's PATH need not name.
+// LookPath is like exec.LookPath but also searches /usr/sbin and /sbin, which an unprivileged
+// user's PATH may omit.
 func LookPath(tool string) (string, error) {
 	path, err := exec.LookPath(tool)
 	for _, dir := range []string{"/usr/sbin", "/sbin"} {
@@ -31,10 +31,10 @@ func LookPath(tool string) (string, error) {
 	return path, err
 }
 
-// builtVersion is what Build's binary says that it is.
+// builtVersion is the version that Build stamps into the binary.
 const builtVersion = "0.0.0-built"
 
-// Build compiles localsnap into the file binary, static, as it is shipped.
+// Build compiles a static localsnap, like the released one, to the path binary.
 func Build(binary string) error {
 	build := exec.Command("go", "build", "-ldflags=-s -w -X main.version="+builtVersion, "-o", binary, "github.com/localsnap/localsnap/cmd/localsnap")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -44,8 +44,8 @@ func Build(binary string) error {
 	return nil
 }
 
-// BuildCommit compiles localsnap as it was at a commit or tag of the repository that
-// the working directory is in. A clone may have to be unshallowed first.
+// BuildCommit compiles localsnap at a commit or tag of the repository that contains the
+// working directory. A shallow clone may need "git fetch --unshallow" first.
 func BuildCommit(commit, binary string) error {
 	dir, err := os.MkdirTemp("", "localsnap-")
 	if err != nil {
@@ -64,8 +64,8 @@ func BuildCommit(commit, binary string) error {
 	return nil
 }
 
-// GoSource is a directory of many real files: Go's source, or what most systems
-// have instead.
+// GoSource returns a directory with many real files: Go's source tree, or /usr/share if that
+// is missing.
 func GoSource(ctx context.Context) string {
 	root, err := exec.CommandContext(ctx, "go", "env", "GOROOT").Output()
 	if src := filepath.Join(strings.TrimSpace(string(root)), "src"); err == nil {
@@ -76,8 +76,8 @@ func GoSource(ctx context.Context) string {
 	return "/usr/share"
 }
 
-// run runs a tool in dir and returns all that it printed, which is also part
-// of the error if it fails.
+// run runs a tool in dir and returns its combined output. On failure, the error includes the
+// output.
 func run(ctx context.Context, dir, tool string, args ...string) (string, error) {
 	path, err := LookPath(tool)
 	if err != nil {
@@ -122,15 +122,14 @@ func nbdcopy(ctx context.Context, from, to string, progress func(percent int)) e
 	return nil
 }
 
-// A session is a client that keeps an export open: qemu-io, waiting for its
-// next command.
+// A session is an idle qemu-io process that keeps an export open.
 type session struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser
 }
 
-// open attaches image (as [Cluster.Image] names it), and proves that by a write of zeroes to
-// its first 4 KiB. End the session with close.
+// open attaches image, as returned by [Cluster.Image], and confirms the attachment by zeroing
+// the first 4 KiB. The caller must close the session.
 func open(ctx context.Context, image string) (*session, error) {
 	cmd := exec.CommandContext(ctx, "qemu-io", image)
 	in, err := cmd.StdinPipe()
@@ -158,14 +157,14 @@ func open(ctx context.Context, image string) (*session, error) {
 	return nil, fmt.Errorf("qemu-io wrote nothing: %w", s.close())
 }
 
-// close lets go of the export and waits for the client to end.
+// close detaches the export and waits for qemu-io to exit.
 func (s *session) close() error {
 	s.in.Close()
 	return s.cmd.Wait()
 }
 
-// wait looks until there is what is awaited, an error, or the end of ctx. A look may start
-// programs: most of the time is left to what is awaited.
+// wait polls look until it returns true or an error, or ctx is done. Because look may start
+// processes, wait sleeps at least twice as long as each call took.
 func wait(ctx context.Context, what string, look func() (bool, error)) error {
 	for {
 		began := time.Now()

@@ -14,11 +14,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// make build names the version, by which doctor tells who still runs an older one.
+// The build stamps a version into the binary, which doctor uses to find outdated processes.
 func TestVersion(t *testing.T) {
 	out, err := exec.Command(binary, "--version").Output()
 	if got := strings.TrimSpace(string(out)); err != nil || got != builtVersion {
-		t.Errorf("it is version %q, %v, want %q", got, err, builtVersion)
+		t.Errorf("version = %q, %v, want %q", got, err, builtVersion)
 	}
 }
 
@@ -61,10 +61,10 @@ func TestWait(t *testing.T) {
 	left := 3
 	soon := func() (bool, error) { left--; return left == 0, nil }
 	if err := wait(t.Context(), "soon", soon); err != nil || left != 0 {
-		t.Errorf("soon: %v with %d looks left", err, left)
+		t.Errorf("soon: %v with %d polls left", err, left)
 	}
 	if err := wait(t.Context(), "an error", func() (bool, error) { return false, broken }); !errors.Is(err, broken) {
-		t.Errorf("an error: %v", err)
+		t.Errorf("wait with a failing poll = %v, want that error", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
@@ -81,15 +81,15 @@ func TestRunSaysWhatWentWrong(t *testing.T) {
 	_, err := run(t.Context(), t.TempDir(), "sh", "-c", "echo out; echo err >&2; exit 3")
 	for _, want := range []string{"exit status 3", "out\n", "err\n"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("error %v lacks %q", err, want)
+			t.Errorf("error %v does not contain %q", err, want)
 		}
 	}
 	if _, err := run(t.Context(), t.TempDir(), "no-such-tool"); err == nil {
-		t.Error("a missing tool ran")
+		t.Error("run of a missing tool succeeded")
 	}
 }
 
-// TestStartFails starts what is no localsnap.
+// TestStartFails starts programs that are not localsnap.
 func TestStartFails(t *testing.T) {
 	t.Parallel()
 	fails := func(ctx context.Context, dir, does, want string) {
@@ -104,12 +104,12 @@ func TestStartFails(t *testing.T) {
 	}
 	fails(t.Context(), t.TempDir(), "echo cannot listen; exit 1", "exit status 1\ncannot listen")
 
-	// Who gives up on one that is never ready reads what it has said.
+	// If the process never becomes ready, the error includes its output.
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
 		defer cancel()
-		wait(ctx, "its words", func() (bool, error) { return strings.Contains(Tail(filepath.Join(dir, "dev.log")), "thinking"), nil })
+		wait(ctx, "the process's output", func() (bool, error) { return strings.Contains(Tail(filepath.Join(dir, "dev.log")), "thinking"), nil })
 	}()
 	fails(ctx, dir, "echo still thinking; exec sleep 60", "still thinking")
 }
@@ -124,6 +124,6 @@ func TestFreePorts(t *testing.T) {
 	}
 	if l, err := net.Listen("tcp", loopback(first+portBlock-1)); err == nil {
 		l.Close()
-		t.Error("another process may be given the same block")
+		t.Error("the block is not locked against other processes")
 	}
 }

@@ -21,7 +21,7 @@ type cluster interface {
 	pids() []int
 }
 
-// dev is a cluster in one process.
+// dev is a single-process cluster.
 type dev struct{ *integration.Cluster }
 
 func startDev(ctx context.Context, binary, dir string) (cluster, error) {
@@ -31,19 +31,19 @@ func startDev(ctx context.Context, binary, dir string) (cluster, error) {
 
 func (d dev) pids() []int { return []int{d.Pid()} }
 
-// apart is a cluster with a process for each role.
-type apart struct {
+// multiProcess is a cluster with one process per role.
+type multiProcess struct {
 	dir       string
 	servers   []string
 	processes []*exec.Cmd
 }
 
-func startApart(ctx context.Context, binary, dir string) (cluster, error) {
+func startMultiProcess(ctx context.Context, binary, dir string) (cluster, error) {
 	port, err := integration.FreePorts()
 	if err != nil {
 		return nil, err
 	}
-	a := &apart{dir: dir}
+	a := &multiProcess{dir: dir}
 	var members []string
 	for i := range copies {
 		a.servers = append(a.servers, fmt.Sprint("127.0.0.1:", port+i))
@@ -71,25 +71,25 @@ func startApart(ctx context.Context, binary, dir string) (cluster, error) {
 		}
 		if ctx.Err() != nil || time.Now().After(deadline) {
 			a.Kill()
-			return nil, fmt.Errorf("the cluster makes no volume: %w\n%s", err, out)
+			return nil, fmt.Errorf("create the first volume: %w\n%s", err, out)
 		}
 	}
 }
 
-func (a *apart) Client() *client.Client { return client.New(a.servers...) }
+func (a *multiProcess) Client() *client.Client { return client.New(a.servers...) }
 
-func (a *apart) SocketURI(export string) string {
+func (a *multiProcess) SocketURI(export string) string {
 	return fmt.Sprintf("nbd+unix:///%s?socket=%s", export, filepath.Join(a.dir, "gateway", "nbd.sock"))
 }
 
-func (a *apart) Kill() {
+func (a *multiProcess) Kill() {
 	for _, cmd := range a.processes {
 		cmd.Process.Kill()
 		cmd.Wait()
 	}
 }
 
-func (a *apart) pids() (pids []int) {
+func (a *multiProcess) pids() (pids []int) {
 	for _, cmd := range a.processes {
 		pids = append(pids, cmd.Process.Pid)
 	}

@@ -12,16 +12,16 @@ import (
 	"time"
 )
 
-// result is what one run of fio measured. Where it wrote to several files at once, that is
-// the average of them.
+// result holds the measurements of one fio run. For a run that writes several files at once,
+// it holds their average.
 type result struct {
 	rate float64       // operations per second
-	p50  time.Duration // of an operation
-	p99  time.Duration // of an operation
-	cpu  time.Duration // of an operation, over fio and all processes of the target
+	p50  time.Duration // median latency
+	p99  time.Duration // 99th percentile latency
+	cpu  time.Duration // CPU time per operation, summed over fio and the target's processes
 }
 
-// beginning is the CPU time that fio takes before it does anything, mostly to see how fast its clock is.
+// beginning is fio's startup CPU time, which is mostly clock calibration.
 var beginning = sync.OnceValues(func() (time.Duration, error) {
 	var took []time.Duration
 	for range 5 {
@@ -34,12 +34,12 @@ var beginning = sync.OnceValues(func() (time.Duration, error) {
 	return percentile(took, 0.5), nil
 })
 
-// spent is the CPU time of a process that has ended.
+// spent returns the CPU time of a process that has exited.
 func spent(cmd *exec.Cmd) time.Duration {
 	return cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
 }
 
-// beside has fio do something until the result is called.
+// beside runs fio in the background until stop is called.
 func beside(ctx context.Context, args []string) (stop func() error) {
 	ctx, cancel := context.WithCancel(ctx)
 	cmd := exec.CommandContext(ctx, "fio", append([]string{"--name=beside", "--thread", "--time_based", "--runtime=3600"}, args...)...)
@@ -51,7 +51,7 @@ func beside(ctx context.Context, args []string) (stop func() error) {
 		defer cancel()
 		select {
 		case err := <-ended:
-			return fmt.Errorf("the job beside it has ended: %v\n%s", err, out.Bytes())
+			return fmt.Errorf("background fio job exited early: %v\n%s", err, out.Bytes())
 		default:
 		}
 		cancel()
@@ -60,7 +60,7 @@ func beside(ctx context.Context, args []string) (stop func() error) {
 	}
 }
 
-// runFio runs one job and asks the target for what it cost.
+// runFio runs one fio job and measures the CPU time that the target used for it.
 func runFio(ctx context.Context, t target, args []string) (result, error) {
 	begins, err := beginning()
 	if err != nil {
@@ -121,7 +121,7 @@ func runFio(ctx context.Context, t target, args []string) (result, error) {
 	return r, nil
 }
 
-// middle is the median of each column.
+// middle returns the median of each field.
 func middle(results []result) result {
 	column := func(of func(result) float64) float64 {
 		var values []float64
@@ -138,10 +138,10 @@ func middle(results []result) result {
 	}
 }
 
-// summary is four columns: the rate, the median, the slowest percent, and the CPU time.
+// summary formats four columns: rate, p50, p99 and CPU time.
 func (r result) summary(j job) string {
 	cpu := "-"
-	if j.beside == nil { // which it would be of, too
+	if j.beside == nil { // otherwise the CPU time would include the background job
 		cpu = r.cpu.Round(100 * time.Nanosecond).String()
 	}
 	return fmt.Sprintf("%.0f %s\t%v\t%v\t%s", r.rate, j.unit(), r.p50.Round(time.Microsecond), r.p99.Round(time.Microsecond), cpu)
@@ -149,7 +149,8 @@ func (r result) summary(j job) string {
 
 func median(values []float64) float64 { return percentile(values, 0.5) }
 
-// percentile is the smallest value that the given part of all does not exceed.
+// percentile returns the smallest value that is at least as large as the given fraction of
+// values.
 func percentile[V cmp.Ordered](values []V, part float64) V {
 	sorted := slices.Sorted(slices.Values(values))
 	return sorted[min(int(part*float64(len(sorted))), len(sorted)-1)]

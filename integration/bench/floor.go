@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// floor is what a disk takes that three copies share: three files, written before, to which
-// fio writes at the same time, each write durable when it is answered. No system with three
-// copies on the disk can be faster.
+// floor measures the raw cost of three replicas on one disk: fio writes synchronously to three
+// preallocated files at once. It is the upper bound for any system that stores three replicas
+// on that disk.
 type floor struct{ files string }
 
 const (
@@ -23,7 +23,7 @@ func newFloor(ctx context.Context, dir, image string) (*floor, error) {
 	for i := range copies {
 		file := fmt.Sprint(f.files, i)
 		if out, err := exec.CommandContext(ctx, "dd", "if="+image, "of="+file, "bs=1M", "count=512", "conv=fsync").CombinedOutput(); err != nil {
-			return nil, fmt.Errorf("make %s: %w\n%s", file, err, out)
+			return nil, fmt.Errorf("create %s: %w\n%s", file, err, out)
 		}
 	}
 	return f, nil
@@ -36,7 +36,7 @@ func (f *floor) open(context.Context, string) ([]string, error) {
 		"--filename_format=" + f.files + "$jobnum", "--size=" + floorSize}, nil
 }
 
-// cpu is nobody's.
+// cpu returns zero, because no server process is involved.
 func (*floor) cpu() (time.Duration, error) { return 0, nil }
 
 func (*floor) stop() {}

@@ -18,15 +18,15 @@ const (
 	bareDisk     = "the disk itself"
 )
 
-// job is something that fio does, on us and on others.
+// job is a fio workload that runs on localsnap and on its peers.
 type job struct {
 	name   string
 	args   []string
-	goals  map[string]float64 // how many times faster than another system we mean to be, by its name
-	tail   float64            // how many times the median the slowest percent may take at most; 0: no goal
-	beside []string           // what fio does at the same time, and is not measured
-	// prepare makes the volume that the job runs on. It is compared with /vol
-	// itself, which has neither snapshots nor a parent, and goal is for that.
+	goals  map[string]float64 // target speed ratio, by peer name
+	tail   float64            // maximum ratio of p99 to p50; 0 means no goal
+	beside []string           // arguments of an unmeasured background fio job
+	// prepare creates the volume that the job runs on. The job is then compared with /vol, which
+	// has no snapshots and no parent, and goal is the target ratio for that comparison.
 	prepare func(context.Context, target) (string, error)
 	goal    float64
 }
@@ -61,8 +61,7 @@ func jobs(span time.Duration, size int) []job {
 	}
 }
 
-// base makes the volume that is snapshotted and cloned, so that /vol stays
-// without snapshots.
+// base creates the volume that is snapshotted and cloned, so that /vol never has snapshots.
 func (l *localsnap) base(ctx context.Context) (string, error) {
 	const base = "/base"
 	if l.hasBase {
@@ -83,7 +82,7 @@ func freshClone(ctx context.Context, t target) (string, error) {
 	}).clone(ctx)
 }
 
-// clone makes one of the base.
+// clone creates a clone of the base volume.
 func (l *localsnap) clone(ctx context.Context) (string, error) {
 	base, name, err := l.snapshot(ctx)
 	if err != nil {
@@ -94,7 +93,7 @@ func (l *localsnap) clone(ctx context.Context) (string, error) {
 	return clone, err
 }
 
-// snapshot takes one of the base under a name of its own.
+// snapshot creates a uniquely named snapshot of the base volume.
 func (l *localsnap) snapshot(ctx context.Context) (volume, name string, err error) {
 	if volume, err = l.base(ctx); err != nil {
 		return "", "", err
@@ -105,11 +104,11 @@ func (l *localsnap) snapshot(ctx context.Context) (volume, name string, err erro
 	return volume, name, err
 }
 
-// command is something other than reading and writing that is to be quick.
+// command is a management operation with a latency goal.
 type command struct {
 	name string
 	goal time.Duration
-	// run does it a number of times, and returns how long each took.
+	// run executes the operation several times and returns each duration.
 	run func(context.Context, *localsnap) ([]time.Duration, error)
 }
 
@@ -134,7 +133,7 @@ func commands() []command {
 
 const hugeGiB = 1024
 
-// onHuge times do on a volume of 1 TiB with a snapshot called first.
+// onHuge times do on a 1 TiB volume that has a snapshot named "first".
 func onHuge(do func(ctx context.Context, l *localsnap, volume, name string) error) func(context.Context, *localsnap) ([]time.Duration, error) {
 	return func(ctx context.Context, l *localsnap) ([]time.Duration, error) {
 		l.hugeVolumes++
@@ -177,7 +176,7 @@ func snapshotUnderLoad(ctx context.Context, l *localsnap) ([]time.Duration, erro
 	for range 100 {
 		select {
 		case err := <-ended:
-			return nil, fmt.Errorf("the writer ended: %w", err)
+			return nil, fmt.Errorf("the writer exited: %w", err)
 		case <-time.After(50 * time.Millisecond):
 		}
 		began := time.Now()

@@ -1,9 +1,11 @@
-// Command bench measures the data path with fio, beside others that do the same work in
-// the same run: qemu-nbd, which serves one plain file; the disk, which takes three copies
-// without anybody in between; Ceph's RBD and Vitastor if they are at hand. Each job runs
-// on localsnap and on the other in turn, and what counts is the ratio of neighbours, since
-// machines drift. It also tells what an operation costs in CPU time of all processes that
-// serve it and of fio: clients of Ceph and Vitastor run within fio, and do what our gateway does.
+// Command bench measures the data path with fio and compares it with peers in the same run:
+// qemu-nbd serving a plain file, three direct writes to the disk, and optionally Ceph RBD and
+// Vitastor. Each job alternates between localsnap and the peer, and bench compares adjacent
+// runs, because machine speed drifts.
+//
+// It also reports CPU time per operation, summed over the server processes and fio. fio is
+// included because the Ceph and Vitastor clients run inside it and do the work of localsnap's
+// gateway.
 package main
 
 import (
@@ -24,15 +26,15 @@ import (
 
 func main() {
 	var b bench
-	binary := flag.String("binary", "bin/localsnap", "the localsnap to run")
+	binary := flag.String("binary", "bin/localsnap", "path of the localsnap binary")
 	only := flag.String("only", "", "run the jobs whose name matches this regular `expression`")
 	peers := flag.String("peers", "", "compare with the peers whose name matches this regular `expression`")
-	flag.IntVar(&b.rounds, "rounds", 3, "how often each pair runs")
-	flag.DurationVar(&b.span, "time", 4*time.Second, "how long each run takes")
+	flag.IntVar(&b.rounds, "rounds", 3, "number of runs per job and peer")
+	flag.DurationVar(&b.span, "time", 4*time.Second, "duration of each run")
 	flag.IntVar(&b.size, "size", 2, "size of the volumes in GiB")
-	flag.BoolVar(&b.apart, "apart", false, "run each role of localsnap as a process of its own, not all in one")
-	flag.StringVar(&b.ceph, "ceph", "", "compare with RBD too: the `file` ceph.conf of a running cluster with a pool rbd")
-	flag.StringVar(&b.vitastor, "vitastor", "", "compare with Vitastor too: the `options` by which fio reaches an image of a running cluster, as large as the volumes, which is overwritten")
+	flag.BoolVar(&b.separate, "apart", false, "run each localsnap role in a separate process")
+	flag.StringVar(&b.ceph, "ceph", "", "also compare with Ceph RBD, using this ceph.conf `file` of a running cluster with a pool named rbd")
+	flag.StringVar(&b.vitastor, "vitastor", "", "also compare with Vitastor, using these fio `options` for an image of --size GiB; the image is overwritten")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -42,14 +44,14 @@ func main() {
 	}
 }
 
-// bench is one invocation.
+// bench holds the options and state of one invocation.
 type bench struct {
-	rounds int
-	span   time.Duration
-	size   int // GiB
-	apart  bool
-	ceph   string // path of ceph.conf, if any
-	table  *tabwriter.Writer
+	rounds   int
+	span     time.Duration
+	size     int // GiB
+	separate bool
+	ceph     string // path of ceph.conf, if any
+	table    *tabwriter.Writer
 
 	vitastor string // fio's options, if any
 }
@@ -73,7 +75,7 @@ func (b *bench) run(ctx context.Context, binary, only, onlyPeers string) error {
 	defer os.RemoveAll(dir)
 
 	fmt.Fprintf(os.Stderr, "filling volumes of %d GiB; load average %s", b.size, load())
-	us, err := startLocalsnap(ctx, binary, dir, b.size, b.apart)
+	us, err := startLocalsnap(ctx, binary, dir, b.size, b.separate)
 	if err != nil {
 		return err
 	}
@@ -131,7 +133,7 @@ func (b *bench) run(ctx context.Context, binary, only, onlyPeers string) error {
 	return nil
 }
 
-// compare runs a job on both in turn and prints a line.
+// compare runs a job alternately on localsnap and peer and prints one row.
 func (b *bench) compare(ctx context.Context, j job, us *localsnap, peer target, goal float64) error {
 	var ours, theirs []result
 	var ratios []float64
@@ -150,7 +152,7 @@ func (b *bench) compare(ctx context.Context, j job, us *localsnap, peer target, 
 	we, they, ratio := middle(ours), middle(theirs), median(ratios)
 	goals := fmt.Sprintf("at least %.2f: %s", goal, verdict(ratio >= goal))
 	if peer.name() == vitastor && j.beside == nil {
-		goals += ", CPU/op no more: " + verdict(we.cpu <= they.cpu)
+		goals += ", CPU/op no higher: " + verdict(we.cpu <= they.cpu)
 	}
 	if j.tail > 0 {
 		goals += fmt.Sprintf(", p99 at most %.0f times p50: %s", j.tail, verdict(float64(we.p99) <= j.tail*float64(we.p50)))
@@ -199,7 +201,7 @@ func verdict(reached bool) string {
 	return "missed"
 }
 
-// load is what the kernel says about how busy the machine is.
+// load returns the system load averages.
 func load() string {
 	text, err := os.ReadFile("/proc/loadavg")
 	if err != nil {

@@ -16,36 +16,36 @@ import (
 // user owns the volumes.
 const user = "bench"
 
-// target is something that fio can write to.
+// target is a storage system that fio can benchmark.
 type target interface {
 	name() string
-	// open makes the volume ready and returns how fio reaches it.
+	// open prepares the volume and returns the fio arguments that select it.
 	open(ctx context.Context, volume string) ([]string, error)
-	// cpu is what all processes that serve it have used so far.
+	// cpu returns the total CPU time of the target's server processes.
 	cpu() (time.Duration, error)
 	stop()
 }
 
-// localsnap is a cluster with the volume /vol, full of data.
+// localsnap is a cluster with a fully written volume, /vol.
 type localsnap struct {
 	cluster cluster
 	api     *client.Client
-	image   string // the file that fills volumes
+	image   string // file that provides the contents of volumes
 	size    int    // GiB
 
 	hasBase                bool
-	snapshots, hugeVolumes int // made so far
+	snapshots, hugeVolumes int // number created so far
 }
 
-func startLocalsnap(ctx context.Context, binary, dir string, size int, apart bool) (*localsnap, error) {
+func startLocalsnap(ctx context.Context, binary, dir string, size int, separate bool) (*localsnap, error) {
 	image := filepath.Join(dir, "image")
 	fill := exec.CommandContext(ctx, "sh", "-c", fmt.Sprintf("head -c %dG /dev/urandom > %s", size, image))
 	if out, err := fill.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("make an image: %w\n%s", err, out)
+		return nil, fmt.Errorf("create the image: %w\n%s", err, out)
 	}
 	start := startDev
-	if apart {
-		start = startApart
+	if separate {
+		start = startMultiProcess
 	}
 	cluster, err := start(ctx, binary, dir)
 	if err != nil {
@@ -59,7 +59,7 @@ func startLocalsnap(ctx context.Context, binary, dir string, size int, apart boo
 	return l, nil
 }
 
-// create makes a volume and fills it with the image.
+// create creates a volume and fills it with the image.
 func (l *localsnap) create(ctx context.Context, volume string) error {
 	if err := l.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: volume, Size: uint64(l.size)}); err != nil {
 		return err
@@ -81,17 +81,16 @@ func (l *localsnap) cpu() (time.Duration, error) { return cpuOf(l.cluster.pids()
 
 func (l *localsnap) stop() { l.cluster.Kill() }
 
-// plain is localsnap once more, as the other system of jobs that begin with a
-// snapshot or a clone.
+// plain is localsnap's /vol, the baseline for jobs that run on a snapshotted or cloned volume.
 type plain struct{ *localsnap }
 
 func (plain) name() string { return "/vol itself" }
 
 func (plain) stop() {}
 
-// qemu serves one plain file by qemu-nbd.
+// qemu serves one plain file with qemu-nbd.
 type qemu struct {
-	image               string // what the file is copied from
+	image               string // source of the file's contents
 	file, socket, cache string
 	cmd                 *exec.Cmd // nil before the first open
 }
@@ -151,7 +150,8 @@ func newRBD(ctx context.Context, conf, image string) (*rbd, error) {
 	return r, r.run(ctx, []string{"import", image, "rbd/" + rbdImage}, uncached(rbdImage))
 }
 
-// uncached has an image answer only what is durable, as with us.
+// uncached returns the rbd arguments that disable an image's cache, so that it acknowledges
+// only durable writes, as localsnap does.
 func uncached(image string) []string {
 	return []string{"config", "image", "set", "rbd/" + image, "rbd_cache", "false"}
 }
@@ -165,7 +165,7 @@ func (r *rbd) run(ctx context.Context, commands ...[]string) error {
 	return nil
 }
 
-// clone makes one of the image, as it is when the first is made.
+// clone creates a clone of the image. All clones share the snapshot taken for the first one.
 func (r *rbd) clone(ctx context.Context) (string, error) {
 	if len(r.clones) == 0 {
 		if err := r.run(ctx, []string{"snap", "create", rbdSnapshot}, []string{"snap", "protect", rbdSnapshot}); err != nil {
@@ -188,7 +188,7 @@ func (r *rbd) open(_ context.Context, volume string) ([]string, error) {
 
 func (r *rbd) cpu() (time.Duration, error) { return cpuOfAll("ceph-osd") }
 
-// cpuOfAll adds up the processes of one name on this machine.
+// cpuOfAll returns the total CPU time of all local processes with the given name.
 func cpuOfAll(name string) (time.Duration, error) {
 	out, err := exec.Command("pidof", name).Output()
 	if err != nil {
@@ -215,11 +215,11 @@ func (r *rbd) stop() {
 	}
 	commands = append(commands, []string{"rm", "rbd/" + rbdImage})
 	if err := r.run(context.Background(), commands...); err != nil {
-		fmt.Fprintln(os.Stderr, "bench: images are left behind:", err)
+		fmt.Fprintln(os.Stderr, "bench: cannot remove the RBD images:", err)
 	}
 }
 
-// cpuOf is the user and system time of processes, from proc(5).
+// cpuOf returns the total user and system time of the processes, from proc(5).
 func cpuOf(pids ...int) (sum time.Duration, err error) {
 	for _, pid := range pids {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))

@@ -1,5 +1,5 @@
-// Command demo tells the story of a volume on a cluster of its own, whose data
-// is in a temporary directory and goes with it.
+// Command demo starts a temporary cluster and takes a volume through its life cycle: write,
+// snapshot, clone, flatten, crash and verify. It removes its data on exit.
 package main
 
 import (
@@ -15,8 +15,8 @@ import (
 )
 
 func main() {
-	binary := flag.String("binary", "bin/localsnap", "the localsnap to run")
-	from := flag.String("tree", "", "the `directory` that fills the volume (default: Go's source)")
+	binary := flag.String("binary", "bin/localsnap", "path of the localsnap binary")
+	from := flag.String("tree", "", "`directory` to copy into the volume (default: Go's source tree)")
 	flag.Parse()
 	if err := tell(*binary, *from); err != nil {
 		fmt.Fprintln(os.Stderr, "demo:", err)

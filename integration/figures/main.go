@@ -1,11 +1,10 @@
-// Command figures runs the benchmarks of packages and prints what they have
-// reached as one table, for people. A benchmark is in the table if it reports
-// a ratio as a metric x-of-<what it is compared with>; goal, the least ratio
-// aimed at, or limit, the most; and low and high, between which most single
-// measurements lie. The others follow as they are.
+// Command figures runs Go benchmarks and summarizes them in one table. A benchmark appears in
+// the table if it reports a ratio as the metric x-of-<baseline>. It may also report goal (the
+// minimum ratio) or limit (the maximum), and low and high (the range of most samples). Other
+// benchmarks are printed unchanged.
 //
-// A ratio of work done in turns stands up to a machine that drifts, but not to
-// one whose cores others use. So it also tells how busy they have been.
+// Ratios of interleaved runs tolerate drifting machine speed but not CPU contention, so
+// figures also reports how much CPU other processes used.
 package main
 
 import (
@@ -29,12 +28,12 @@ func main() {
 	}
 }
 
-// run benchmarks what args, of go test, name.
+// run runs the benchmarks that the go test arguments args select.
 func run(args []string, out io.Writer) error {
 	test := exec.Command("go", append([]string{"test", "-run", "^$", "-bench", ".", "-benchmem"}, args...)...)
 	test.Stderr = os.Stderr
 	var text bytes.Buffer
-	test.Stdout = io.MultiWriter(&text, os.Stderr) // so that one sees it going on
+	test.Stdout = io.MultiWriter(&text, os.Stderr) // show progress
 	before, err := readMachine()
 	if err != nil {
 		return err
@@ -60,8 +59,8 @@ type figure struct {
 	metrics map[string]float64
 }
 
-// parse divides the output of go test into figures and other benchmarks, the
-// latter with headings.
+// parse splits the output of go test into figures and the remaining benchmark lines, which it
+// groups under package headings.
 func parse(text io.Reader) (figures []figure, rest []string) {
 	pkg, heading := "", ""
 	for lines := bufio.NewScanner(text); lines.Scan(); {
@@ -173,9 +172,9 @@ func (f figure) absolute() string {
 	return text
 }
 
-// machine is what the kernel has counted up to a moment.
+// machine is a sample of the kernel's CPU counters.
 type machine struct {
-	busy, total float64 // ticks, of all cores
+	busy, total float64 // clock ticks, summed over all cores
 	load        string  // averages of the last 1, 5 and 15 minutes
 	cores       int
 }
@@ -194,7 +193,7 @@ func readMachine() (machine, error) {
 		fields := strings.Fields(line)
 		switch {
 		case fields[0] == "cpu":
-			for i, field := range fields[1:min(len(fields), 9)] { // guests' time is in the user's already
+			for i, field := range fields[1:min(len(fields), 9)] { // guest time is already included in user time
 				ticks, err := strconv.ParseFloat(field, 64)
 				if err != nil {
 					return machine{}, fmt.Errorf("/proc/stat: %w", err)
@@ -211,12 +210,12 @@ func readMachine() (machine, error) {
 	return m, nil
 }
 
-// quiet is the part of the machine that others may use without a warning.
+// quiet is the fraction of CPU time that other processes may use without a warning.
 const quiet = 0.1
 
-// since tells what else the machine has done while p ran.
+// since describes the other load on the machine while p ran.
 func (m machine) since(before machine, p *os.ProcessState) string {
-	const ticks = 100 // a second, as Linux shows them to programs
+	const ticks = 100 // per second (USER_HZ)
 	own := (p.UserTime() + p.SystemTime()).Seconds() * ticks
 	others := max(0, m.busy-before.busy-own) / max(1, m.total-before.total)
 	text := fmt.Sprintf("%d cores, of which other processes used %.0f%%; load average %s before, %s after.",

@@ -40,7 +40,7 @@ store: read                      -             0.87                           1.
 	}
 }
 
-// What others use of the machine is what neither the benchmarks used nor was idle.
+// Other load is the CPU time that was neither idle nor used by the benchmarks.
 func TestBusyMachine(t *testing.T) {
 	p := exec.Command(os.Args[0], "-test.run=^$")
 	if err := p.Run(); err != nil {

@@ -1,6 +1,6 @@
-# A guest without an operating system. It reads sectors, holds them against what it has
-# written before, and writes them anew, each with the next number. It says by a dot on the
-# serial line that it goes on, and by an X that a sector is not what it wrote.
+# A bare-metal guest. It reads sectors, compares them with what it wrote earlier, and rewrites
+# each with the next sequence number. On the serial line it prints a dot to show progress, and
+# an X if a sector does not match.
 	.code16
 	.globl _start
 _start:
