@@ -430,7 +430,7 @@ func (l *life) check(ctx context.Context, api *client.Client) {
 }
 
 // The balancer passes on the nonstandard requests that real clients send.
-func TestBalancerPassesOnWhatClientsSend(t *testing.T) {
+func TestBalancerPassesNonstandardRequests(t *testing.T) {
 	need(t, "haproxy")
 	t.Parallel()
 	r := startRoles(t)
@@ -469,7 +469,7 @@ func TestBalancerPassesOnWhatClientsSend(t *testing.T) {
 }
 
 // The balancer itself rejects malformed HTTP requests, in the API's error format.
-func TestBalancerRefusesInTheWordsOfTheAPI(t *testing.T) {
+func TestBalancerRejectsMalformedRequests(t *testing.T) {
 	t.Parallel()
 	file, err := os.Open("../deploy/haproxy-400.http")
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 
 // With the TLS setup from docs/install.md, the load balancer sends users' tokens only to
 // metadata servers, not to other holders of a cluster certificate.
-func TestBalancerKnowsTheServers(t *testing.T) {
+func TestBalancerVerifiesServers(t *testing.T) {
 	need(t, "haproxy")
 	t.Parallel()
 	dir := t.TempDir()

@@ -30,7 +30,7 @@ func metricsIn(t *testing.T, path string) (names []string) {
 
 // The alerts and the dashboard use only documented metrics. TestMetrics in package role checks
 // that the documented metrics are the exported ones.
-func TestAlertsAndDashboardKnowTheMetrics(t *testing.T) {
+func TestAlertsAndDashboardUseDocumentedMetrics(t *testing.T) {
 	t.Parallel()
 	written := metricsIn(t, "../docs/monitoring.md")
 	for _, path := range []string{"../deploy/prometheus/alerts.yml", "../deploy/prometheus/alerts_test.yml", "../deploy/grafana/localsnap.json"} {
@@ -48,7 +48,7 @@ func TestAlertsAndDashboardKnowTheMetrics(t *testing.T) {
 
 // promtool accepts the configuration and the dashboard's queries, and the alerts fire as
 // expected.
-func TestPrometheusUnderstands(t *testing.T) {
+func TestPrometheusConfig(t *testing.T) {
 	need(t, "promtool")
 	t.Parallel()
 	text, err := os.ReadFile("../deploy/grafana/localsnap.json")

@@ -74,7 +74,7 @@ func TestWait(t *testing.T) {
 	}
 }
 
-func TestRunSaysWhatWentWrong(t *testing.T) {
+func TestRunErrorIncludesOutput(t *testing.T) {
 	if out, err := run(t.Context(), t.TempDir(), "sh", "-c", "pwd"); err != nil || !strings.HasPrefix(out, "/") {
 		t.Errorf("pwd: %q, %v", out, err)
 	}

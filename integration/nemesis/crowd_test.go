@@ -190,8 +190,9 @@ type asked struct {
 	fresh string // placeholder for the UUID of the created object, until a reply reveals it
 }
 
-// errNothingDone means that the request had no effect and never will.
-var errNothingDone = errors.New("request had no effect")
+// errNothingDone means that the request had no effect and never will. Its text must match the
+// phrase that the server puts in Detail.
+var errNothingDone = errors.New("nothing was done")
 
 // ask sends a request and records its outcome in the arena's history.
 func (c *crowd) ask(p *arena, user int, r request, entrance string) error {

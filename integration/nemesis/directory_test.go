@@ -12,7 +12,7 @@ import (
 
 // A chunkserver's directory is replaced by another cluster's, then by an old copy, then by an
 // empty one. Neither cluster may lose an acknowledged write.
-func TestDirectoryIsAnother(t *testing.T) {
+func TestChunkserverDirectoryReplaced(t *testing.T) {
 	needLong(t)
 	other := startFleet(t, layout{chunkservers: 3, gateways: 1})
 	other.createVolume(stampsVolume)

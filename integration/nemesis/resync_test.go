@@ -33,7 +33,7 @@ func sentTo(t *testing.T, c *process) uint64 {
 }
 
 // A chunkserver that missed a minute of writes gets an incremental resync, not a full one.
-func TestReturningChunkserverIsSentWhatItMissed(t *testing.T) {
+func TestResyncIsIncremental(t *testing.T) {
 	needLong(t)
 	f := startFleet(t, layout{chunkservers: 3, gateways: 1})
 	const oldVolume = "/old"
@@ -64,7 +64,7 @@ func TestReturningChunkserverIsSentWhatItMissed(t *testing.T) {
 }
 
 // A resync less than doubles write latency.
-func TestResyncLeavesRoomForWriters(t *testing.T) {
+func TestResyncWriteLatency(t *testing.T) {
 	needLong(t)
 	f := startFleet(t, layout{chunkservers: 3, gateways: 1})
 	const oldVolume = "/old"

@@ -17,7 +17,7 @@ const (
 
 // Under full write load, snapshots do not stall writers, and each is a point-in-time image of
 // the whole volume.
-func TestSnapshotsDontHoldWritersUp(t *testing.T) {
+func TestSnapshotsDoNotStallWriters(t *testing.T) {
 	needLong(t)
 	const snapshots = 100
 	f := startFleet(t, layout{chunkservers: 3, gateways: 1})
