@@ -36,6 +36,8 @@ type copyset struct {
 
 	members atomic.Pointer[[]chunk.Member] // nil slice unless this chunkserver is a member
 
+	purges purgeGate
+
 	mu      sync.Mutex
 	epoch   chunk.Epoch // of members
 	core    *replica.Core

@@ -65,6 +65,10 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	if c == nil {
 		return
 	}
+	if err := c.purges.admit(&req.Op); err != nil {
+		r.Refuse(err)
+		return
+	}
 	if n := growth(&req.Op); n > 0 {
 		if full := cmp.Or(s.admit(n), c.admit()); full != nil {
 			r.Refuse(cmp.Or(c.check(req.Epoch), full)) // redirect the client if this is not the primary

@@ -28,6 +28,7 @@ func (s *Server) survey(ctx context.Context, req wire.Survey) ([]chunk.Survey, e
 	if err := c.settle(ctx, req.Epoch); err != nil {
 		return nil, err
 	}
+	c.purges.surveyed(req)
 	return s.store.Survey(req.Copyset, req.After, surveyed, req.Trusted)
 }
 
@@ -89,6 +90,7 @@ func (s *Server) supply(r *wire.Request, from chunk.ChunkserverID, compare compa
 }
 
 func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.Pull, compare comparing) (sent int, err error) {
+	defer c.purges.pulling(req.Stream)()
 	s := c.server
 	if err := s.pace.wait(ctx, compareCost*bits.OnesCount64(req.Has.Data)); err != nil {
 		return 0, err
