@@ -204,7 +204,9 @@ func (p *peerCalls) Handle(r *wire.Request) {
 	case wire.KindReplica:
 		p.receive(r)
 	case wire.KindSurvey:
-		wire.Answer(r, p.s.survey)
+		wire.Answer(r, func(ctx context.Context, req wire.Survey) ([]chunk.Survey, error) {
+			return p.s.survey(ctx, p.hello.Chunkserver, req)
+		})
 	case wire.KindDataBlocks:
 		wire.Answer(r, p.s.dataBlocks)
 	case wire.KindPull:

@@ -25,12 +25,19 @@ const (
 //
 // A syncing member compares a chunk again if the chunk was purged during a pass. If purges come
 // more often than a pass takes, the resync never ends. So once a member has had to repeat a pass,
-// the primary defers purges for as long as the member is pulling. Purges are never deferred
-// during the first copy, which can take hours, nor for a member that cannot pull for lack of
-// space. The gate affects only progress: the replicas converge whatever it lets through.
+// the primary defers purges for as long as the member is pulling. The retry of a failed attempt
+// counts as a repeated pass too. Purges are not deferred during the first attempt's copy, which
+// can take hours, nor for a member that cannot pull for lack of space. The gate affects only
+// progress: the replicas converge whatever it lets through.
 type purgeGate struct {
 	mu      sync.Mutex
-	resyncs map[wire.Stream]*resyncProgress
+	resyncs map[resyncID]*resyncProgress
+}
+
+// resyncID identifies a resync. Rounds are counted per member, so two members can share a Stream.
+type resyncID struct {
+	member chunk.ChunkserverID
+	wire.Stream
 }
 
 type resyncProgress struct {
@@ -41,26 +48,26 @@ type resyncProgress struct {
 	seen     time.Time // when the latest request arrived
 }
 
-// progress returns the record of a stream. g.mu must be held.
-func (g *purgeGate) progress(stream wire.Stream) *resyncProgress {
-	p := g.resyncs[stream]
+// progress returns the record of a resync. g.mu must be held.
+func (g *purgeGate) progress(id resyncID) *resyncProgress {
+	p := g.resyncs[id]
 	if p == nil {
-		maps.DeleteFunc(g.resyncs, func(_ wire.Stream, p *resyncProgress) bool { return time.Since(p.seen) > resyncExpiry })
+		maps.DeleteFunc(g.resyncs, func(_ resyncID, p *resyncProgress) bool { return time.Since(p.seen) > resyncExpiry })
 		if g.resyncs == nil {
-			g.resyncs = make(map[wire.Stream]*resyncProgress)
+			g.resyncs = make(map[resyncID]*resyncProgress)
 		}
 		p = new(resyncProgress)
-		g.resyncs[stream] = p
+		g.resyncs[id] = p
 	}
 	p.seen = time.Now()
 	return p
 }
 
 // surveyed records a survey. One that does not advance starts a new pass.
-func (g *purgeGate) surveyed(req wire.Survey) {
+func (g *purgeGate) surveyed(member chunk.ChunkserverID, req wire.Survey) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	p := g.progress(req.Stream)
+	p := g.progress(resyncID{member, req.Stream})
 	if req.After.Compare(p.position) <= 0 {
 		p.passes++
 	}
@@ -68,10 +75,10 @@ func (g *purgeGate) surveyed(req wire.Survey) {
 }
 
 // pulling records a pull, which lasts until the caller calls done.
-func (g *purgeGate) pulling(stream wire.Stream) (done func()) {
+func (g *purgeGate) pulling(member chunk.ChunkserverID, stream wire.Stream) (done func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	p := g.progress(stream)
+	p := g.progress(resyncID{member, stream})
 	p.pulls++
 	return func() {
 		g.mu.Lock()
@@ -89,9 +96,9 @@ func (g *purgeGate) admit(op *chunk.Op) error {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for stream, p := range g.resyncs {
+	for id, p := range g.resyncs {
 		if p.passes > undisturbedPasses && (p.pulls > 0 || time.Since(p.pulled) < pullLinger) {
-			return fmt.Errorf("%w: purges wait for the resync of copyset %d", chunk.ErrNotReady, stream.Copyset)
+			return fmt.Errorf("%w: purges wait for the resync of copyset %d", chunk.ErrNotReady, id.Copyset)
 		}
 	}
 	return nil

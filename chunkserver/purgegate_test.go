@@ -16,8 +16,8 @@ func TestPurgeGate(t *testing.T) {
 		var g purgeGate
 		stream := wire.Stream{Epoch: 1, Round: 1}
 		pass := func() {
-			g.surveyed(wire.Survey{Stream: stream})
-			g.surveyed(wire.Survey{Stream: stream, After: chunk.Ref{Volume: 1, Index: 7}})
+			g.surveyed(2, wire.Survey{Stream: stream})
+			g.surveyed(2, wire.Survey{Stream: stream, After: chunk.Ref{Volume: 1, Index: 7}})
 		}
 		purge := chunk.Op{Kind: chunk.OpPurge, Views: []*chunk.View{head()}}
 		check := func(when string, op chunk.Op, want error) {
@@ -29,12 +29,13 @@ func TestPurgeGate(t *testing.T) {
 
 		pass()
 		pass()
-		done := g.pulling(stream)
+		g.surveyed(3, wire.Survey{Stream: stream}) // another member, in the same round
+		done := g.pulling(2, stream)
 		check("during the first copy", purge, nil)
 		done()
 
 		pass()
-		done = g.pulling(stream)
+		done = g.pulling(2, stream)
 		time.Sleep(2 * pullLinger)
 		check("during a slow pull of a repeated pass", purge, chunk.ErrNotReady)
 		check("for a deleted volume", chunk.Op{Kind: chunk.OpPurge}, nil)
@@ -47,7 +48,7 @@ func TestPurgeGate(t *testing.T) {
 		check("while the member only surveys", purge, nil)
 
 		time.Sleep(2 * resyncExpiry)
-		g.surveyed(wire.Survey{Stream: wire.Stream{Epoch: 2}})
+		g.surveyed(2, wire.Survey{Stream: wire.Stream{Epoch: 2}})
 		if len(g.resyncs) != 1 {
 			t.Errorf("the gate remembers %d resyncs, want 1", len(g.resyncs))
 		}

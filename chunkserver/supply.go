@@ -20,7 +20,7 @@ const peerTimeout = 10 * time.Second
 
 // survey lists chunks for a syncing or out member. It reflects at least every operation ordered
 // before the member joined its stream.
-func (s *Server) survey(ctx context.Context, req wire.Survey) ([]chunk.Survey, error) {
+func (s *Server) survey(ctx context.Context, from chunk.ChunkserverID, req wire.Survey) ([]chunk.Survey, error) {
 	c := s.known(req.Copyset)
 	if c == nil {
 		return nil, chunk.ErrNotReady
@@ -28,7 +28,7 @@ func (s *Server) survey(ctx context.Context, req wire.Survey) ([]chunk.Survey, e
 	if err := c.settle(ctx, req.Epoch); err != nil {
 		return nil, err
 	}
-	c.purges.surveyed(req)
+	c.purges.surveyed(from, req)
 	return s.store.Survey(req.Copyset, req.After, surveyed, req.Trusted)
 }
 
@@ -90,7 +90,7 @@ func (s *Server) supply(r *wire.Request, from chunk.ChunkserverID, compare compa
 }
 
 func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.Pull, compare comparing) (sent int, err error) {
-	defer c.purges.pulling(req.Stream)()
+	defer c.purges.pulling(to, req.Stream)()
 	s := c.server
 	if err := s.pace.wait(ctx, compareCost*bits.OnesCount64(req.Has.Data)); err != nil {
 		return 0, err

@@ -15,6 +15,10 @@
 // primary that it is complete. Any failure ends the attempt, and the chunkserver starts another
 // after a backoff.
 //
+// An attempt ends only after a pass in which none of its chunks was purged. If snapshots are
+// deleted faster than a pass takes, that never happens, so the primary's chunkserver defers purges
+// while a member repeats a pass (purgeGate in package chunkserver).
+//
 // # Free space
 //
 // A chunkserver whose disk fills up is taken out of its copysets. It then misses trims and purges,
