@@ -79,7 +79,7 @@ func TestRequestIsTraced(t *testing.T) {
 		want    int
 	}{
 		{`level=INFO msg="api: answered" server=s\d code=0 .*Name=s.* request=snapshot-1`, 1},
-		{`msg="the metadata leader asks" gateway=.* request=snapshot-1`, 1},
+		{`msg="request from the metadata leader" gateway=.* request=snapshot-1`, 1},
 		{`msg="computing replica digests" chunkserver=.* request=verify-1`, 3},
 	} {
 		if got := log.lines(hop.pattern); len(got) < hop.want {
