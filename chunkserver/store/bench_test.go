@@ -118,7 +118,7 @@ func somewhere(i int) (ref chunk.Ref, block int) {
 	return chunk.Ref{Volume: 1, Index: uint32(h % benchChunks)}, int(h >> 20 % chunk.Blocks)
 }
 
-// offset is where the block lies in a plain file that holds all chunks.
+// offset returns the block's offset in a plain file that holds all chunks.
 func offset(ref chunk.Ref, block int) int64 {
 	return int64(ref.Index)*chunk.Size + int64(block)*chunk.BlockSize
 }
@@ -145,7 +145,7 @@ func writeSync(f vfs.File, data []byte) func(i int) error {
 	}
 }
 
-// writeAt writes one block of the store durably, in the layer that seq says.
+// writeAt durably writes one block to the layer that seq selects.
 func (c *client) writeAt(volume chunk.VolumeID, seq func(i int) chunk.Seq, data []byte) func(i int) error {
 	return func(i int) error {
 		ref, block := somewhere(i)
@@ -450,8 +450,8 @@ func hollow(b *testing.B, dir string, n uint32, layers chunk.Seq) {
 	must(b, s.Close())
 }
 
-// BenchmarkStore measures what must grow neither with the data nor with the
-// snapshots. Here the ratio is to stay below a limit.
+// BenchmarkStore measures costs that must not grow with the data or the number of snapshots.
+// Each ratio must stay below a limit.
 func BenchmarkStore(b *testing.B) {
 	shared := b    // outlives the benchmarks below
 	var dir string // of a store with 1 TiB of layers
@@ -528,8 +528,8 @@ func heap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// BenchmarkLives asks a store what a volume of 1 TiB takes, written wherever there is a chunk, when
-// 1,000 chunks have changed since the last time.
+// BenchmarkLives measures space accounting for a 1 TiB volume with data in every chunk, after
+// 1,000 chunks have changed since the previous query.
 func BenchmarkLives(b *testing.B) {
 	const chunks, changed = 1 << 40 / chunk.Size, 1000
 	s := mustOpen(b, b.TempDir(), full())

@@ -52,8 +52,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// quickDir returns a directory in memory, if there is room: for tests that need files as
-// the kernel has them, but no disk to wait for.
+// quickDir returns a directory in memory if there is enough space. It suits tests that need
+// real files but not disk latency.
 func quickDir(t testing.TB) string {
 	t.Helper()
 	const memory = "/dev/shm"
@@ -205,7 +205,7 @@ func stampOf(p []byte) uint64 {
 	return binary.LittleEndian.Uint64(p) * stampInverse
 }
 
-// await waits for what calls back.
+// await starts an asynchronous operation and waits for its callback.
 func await(begin func(done func(error)) error) error {
 	done := make(chan error, 1)
 	if err := begin(func(err error) { done <- err }); err != nil {

@@ -19,8 +19,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
-// killedStore returns the directory of a store that was killed: some of what
-// it did is in its last checkpoint, some only in the journal.
+// killedStore returns the directory of a crashed store, with some operations in the last
+// checkpoint and some only in the journal.
 func killedStore(t *testing.T) string {
 	t.Helper()
 	running := quickDir(t)
@@ -43,8 +43,8 @@ func killedStore(t *testing.T) string {
 	return dir
 }
 
-// awaitSegment waits until the journal has made its next segment: nothing changes in the
-// directory then by itself.
+// awaitSegment waits until the journal has preallocated its next segment, after which the
+// directory no longer changes in the background.
 func awaitSegment(s *Store, dir string) {
 	for made := false; !made; time.Sleep(time.Millisecond) {
 		_, err := os.Stat(filepath.Join(dir, journal.SegmentName(s.journal.Last()+1)))
@@ -54,7 +54,7 @@ func awaitSegment(s *Store, dir string) {
 
 var cloneOf10 = chunk.NewView(2, chunk.NewLineage().Freeze(1), chunk.NewView(1, chunk.NewLineage().Freeze(2), nil))
 
-// fingerprints tells files apart by name, content, and time of change.
+// fingerprints maps each file name to a fingerprint of its contents and modification time.
 func fingerprints(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	prints := make(map[string]string)

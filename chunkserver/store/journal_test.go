@@ -233,8 +233,9 @@ func TestSegmentCreationIsRetried(t *testing.T) {
 	fill()
 }
 
-// stallCheckpoints opens a store whose checkpoints, one every so many bytes, tell when they
-// sync layers, and wait there until release is called, or the test ends.
+// stallCheckpoints opens a store that checkpoints at the given interval in bytes. Each
+// checkpoint signals syncing when it syncs layers, then blocks until release is called or the
+// test ends.
 func stallCheckpoints(t *testing.T, d *vfstest.Disk, every int64) (c *client, syncing <-chan struct{}, release func()) {
 	t.Helper()
 	begun, proceed := make(chan struct{}, 100), make(chan struct{})

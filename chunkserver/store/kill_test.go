@@ -50,8 +50,8 @@ func TestKilledProcess(t *testing.T) {
 	}
 }
 
-// checkVictim compares the head and some snapshots with what the operations up
-// to last have made of them, and flat clones with their parents.
+// checkVictim compares the head and some snapshots with the expected result of the operations
+// up to last, and flattened clones with their parents.
 func checkVictim(t *testing.T, c *client, last chunk.LSN) {
 	t.Helper()
 	want := make(map[int][]byte)
@@ -98,8 +98,8 @@ var victimOptions = Options{SegmentBytes: 512 << 10, CheckpointBytes: 1 << 20, R
 // victimSnapshot is the number of operations from one snapshot to the next.
 const victimSnapshot = 250
 
-// victimOp is what the victim does at lsn: it writes blocks and, now and then,
-// a whole part, or clears a block. It flattens a clone of each snapshot, and deletes that later.
+// victimOp returns the victim's operation at lsn: usually a block write, sometimes a full part
+// or a discard. The victim also flattens a clone of each snapshot and later deletes it.
 func victimOp(lsn chunk.LSN) chunk.Op {
 	seq := 1 + chunk.Seq(lsn)/victimSnapshot
 	n, step := uint64(lsn/victimSnapshot), uint32(lsn%victimSnapshot)
@@ -157,7 +157,7 @@ func killVictim(t *testing.T, dir string, n int) chunk.LSN {
 		}
 	}
 	if cmd.Wait() == nil {
-		t.Error("the victim ended by itself")
+		t.Error("the victim exited before it was killed")
 	}
 	return acked
 }

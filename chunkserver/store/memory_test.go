@@ -8,8 +8,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// BenchmarkMemory measures how much memory a store takes that knows far more than its cache may
-// hold, as the process sees it: with what the garbage collector has yet to free.
+// BenchmarkMemory measures the process memory, including uncollected garbage, of a store whose
+// metadata far exceeds its cache.
 func BenchmarkMemory(b *testing.B) {
 	const cache, chunks = 24 << 20, 2500
 	for range b.N {
@@ -47,7 +47,7 @@ func BenchmarkMemory(b *testing.B) {
 	}
 }
 
-// inUse is what the heap takes.
+// inUse returns the heap size in bytes.
 func inUse() uint64 {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)

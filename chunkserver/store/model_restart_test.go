@@ -110,7 +110,7 @@ func (r *run) inSomeSlot() (name string, block int64) {
 	return files.SlotFile, pages[r.rng.IntN(len(pages))]
 }
 
-// crowd has others take what the store needs, or give it back.
+// crowd simulates other processes using up or releasing the resources that the store needs.
 func (r *run) crowd() {
 	switch r.rng.IntN(6) {
 	case 0:
@@ -190,7 +190,7 @@ func (r *run) restartAfterLoss() {
 	}
 }
 
-// checkStates compares what recovery says with what was issued.
+// checkStates compares the recovered copyset states with the issued operations.
 func (r *run) checkStates(states []chunk.CopysetState) {
 	for _, state := range states {
 		i := state.Copyset

@@ -69,7 +69,7 @@ type place struct {
 	block int
 }
 
-// content is what a view shows: the stamp of each block, 0 for zeros.
+// content maps each block of a view to its stamp, or 0 for zeros.
 type content map[place]uint64
 
 type modelVolume struct {
@@ -364,8 +364,7 @@ func (r *run) op(op chunk.Op, apply func()) issued {
 	return issued{e, apply}
 }
 
-// issue appends operations, and applies to the model what the store has of
-// them in the end.
+// issue appends operations and applies to the model those that the store retains.
 func (r *run) issue(ops []issued) {
 	var base [modelChunks]chunk.LSN
 	for i := range base {
@@ -461,8 +460,8 @@ func (r *run) flattenOp(v *modelVolume, index uint32, block int) chunk.Op {
 	}
 }
 
-// flattenAll gives a clone all that it reads from its parent, while other things go
-// on, and cuts it off.
+// flattenAll copies up all of a clone's inherited blocks, interleaved with other operations,
+// and detaches it from its parent.
 func (r *run) flattenAll(v *modelVolume) {
 	var ops []issued
 	for index := range uint32(modelChunks) {

@@ -41,8 +41,8 @@ func (r *run) verify() {
 	}
 }
 
-// compareDiff makes sure that whatever differs between two views is said to, and that of one
-// view exactly the blocks with data are.
+// compareDiff checks that the diff of two views covers every difference, and that the diff of
+// one view is exactly its blocks with data.
 func (r *run) compareDiff(view, base *chunk.View, now, then content) {
 	d, err := r.s.Diff(view, base, 0, modelChunks, func(uint32) bool { return true }, 0)
 	if err != nil || d.Next != modelChunks {

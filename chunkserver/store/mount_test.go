@@ -147,8 +147,8 @@ func freeSynced(t *testing.T, dir string) int64 {
 	return int64(space.Free.Bytes)
 }
 
-// mountImage makes a file system in a file, mounts it, and returns a directory
-// in it. It skips the test on a machine that can't, but not in CI.
+// mountImage creates a file system in a file, mounts it and returns a directory in it. If that
+// is not possible, it skips the test, except in CI.
 func mountImage(t *testing.T, mkfs []string) string {
 	t.Helper()
 	unable := t.Skipf

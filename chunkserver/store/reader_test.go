@@ -14,7 +14,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
-// readStarted returns what a Reader reads of n blocks, from first on; nil if it leaves them to ReadAt.
+// readStarted reads n blocks from first through a Reader. It returns nil if the Reader defers
+// to ReadAt.
 func readStarted(s *Store, view *chunk.View, ref chunk.Ref, first, n int) (p []byte) {
 	reader := s.NewReader()
 	defer reader.Close()
@@ -128,6 +129,6 @@ func TestReaderBesideWriters(t *testing.T) {
 	}
 	reads.Wait()
 	if t.Logf("%d of %d reads were filled", filledReads, rounds*each); filledReads == 0 {
-		t.Error("that says nothing")
+		t.Error("no read was filled, so the test exercised nothing")
 	}
 }

@@ -48,7 +48,7 @@ func TestReserve(t *testing.T) {
 		d.Occupy(false)
 		must(t, c.Checkpoint(context.Background()))
 		if now := c.reserve.Room(); now != whole {
-			t.Errorf("%+v in reserve when there is room again", now)
+			t.Errorf("reserve is %+v after space was freed, want it refilled", now)
 		}
 	}
 }

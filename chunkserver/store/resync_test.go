@@ -116,7 +116,7 @@ func (p *pair) open(m *member) {
 	m.Store = s
 }
 
-// visit has m miss what happens at the other one, and come back.
+// visit takes m offline while other applies operations, then brings it back.
 func (p *pair) visit(m, other *member) {
 	p.note("a member is away")
 	must(p.t, m.commit(p.rng.IntN(2) == 0))
@@ -155,7 +155,7 @@ func (p *pair) visit(m, other *member) {
 	p.compare(m, other)
 }
 
-// reaches tells how many blocks an operation may change.
+// reaches returns the maximum number of blocks that op can change.
 func reaches(op chunk.Op) int {
 	if op.Kind == chunk.OpPurge {
 		return len(places) * int(op.UpTo)
@@ -163,8 +163,8 @@ func reaches(op chunk.Op) int {
 	return 1
 }
 
-// commit tells m that all that it has is committed, or only what has been
-// noted in its journal.
+// commit marks all of m's operations as committed, or only those recorded as committed in its
+// journal.
 func (m *member) commit(all bool) error {
 	if all {
 		m.Committed(0, m.lsn)
@@ -172,7 +172,7 @@ func (m *member) commit(all bool) error {
 	return m.Checkpoint(context.Background())
 }
 
-// layers returns what a member has.
+// layers returns digests of a member's layers.
 func (p *pair) layers(m *member) map[string][16]byte {
 	found := make(map[string][16]byte)
 	for _, s := range p.survey(m, 0) {
@@ -194,7 +194,7 @@ func (p *pair) survey(m *member, trusted chunk.LSN) (all []chunk.Survey) {
 	}
 }
 
-// bring makes m what other is, and reports whether that came to its end.
+// bring resyncs m from other and reports whether the resync completed.
 func (p *pair) bring(m, other *member, surely bool) (sent int, whole bool) {
 	if !surely && p.rng.IntN(2) == 0 {
 		m.disk.CutAfter(1 + p.rng.IntN(100))
@@ -262,8 +262,8 @@ func (p *pair) crash(m *member) {
 	p.open(m)
 }
 
-// differing returns the parts that may differ: by what changed last alone,
-// not by the digests that chunkservers look at, too.
+// differing returns the parts that may differ, judging only by their last change. Chunkservers
+// also compare digests.
 func (p *pair) differing(m, other *member) (parts []chunk.Part) {
 	found := make(map[chunk.LayerID][2]chunk.LayerSurvey)
 	for i, of := range []*member{m, other} {
@@ -303,9 +303,9 @@ func (m *member) appendOne(op chunk.Op, lsn chunk.LSN) error {
 	return await(func(done func(error)) error { return appendLent(m.Store, entry, done) })
 }
 
-// someOp returns an operation; only if any is true one that depends on what
-// there is. Volume 3 is a clone of the first two layers of volume 1, volume 4 one of
-// the first layer of volume 3.
+// someOp returns a random operation. It may depend on existing data only if any is true.
+// Volume 3 is a clone of the first two layers of volume 1, and volume 4 of the first layer of
+// volume 3.
 func (p *pair) someOp(any bool) chunk.Op {
 	volume := chunk.VolumeID(1 + p.rng.IntN(4))
 	ref := chunk.Ref{Volume: volume, Index: uint32(p.rng.IntN(2))}

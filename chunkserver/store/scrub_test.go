@@ -15,8 +15,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// scrubbing returns options under which the search is as fast as it can be,
-// and what it has found so far.
+// scrubbing returns options for an unthrottled scrub, and a function that returns its findings
+// so far.
 func scrubbing(d *vfstest.Disk) (opts Options, found func() []Finding) {
 	var mu sync.Mutex
 	var findings []Finding

@@ -36,8 +36,8 @@ var (
 	flatClone   = head(2)
 )
 
-// newFamily makes one of which everything is saved. The snapshot has blocks 0
-// to 9, and the last one in another layer; the clone has a block 1 of its own.
+// newFamily creates a fully checkpointed family. The snapshot has blocks 0 to 9, the last in a
+// separate layer; the clone has overwritten block 1.
 func newFamily(t *testing.T, rng *rand.Rand) *family {
 	f := &family{disk: vfstest.NewDisk(), rng: rng}
 	f.Store = mustOpen(t, "", shortLived(f.disk))
@@ -233,8 +233,8 @@ func TestKilledWhileUnsharing(t *testing.T) {
 	}
 }
 
-// wasted says what takes space in the files of layers that no layer needs, and
-// which files were changed while several layers had them.
+// wasted returns an error for unreferenced space in layer files, and for files that were
+// modified while shared by several layers.
 func wasted(d *vfstest.Disk, s *Store) error {
 	if misused := d.Misuses(); len(misused) > 0 {
 		return fmt.Errorf("files were changed while other layers had them: %q", misused)
@@ -255,8 +255,8 @@ func wasted(d *vfstest.Disk, s *Store) error {
 	return failure
 }
 
-// wastedSlots says of which slots the store does not know whether a part names them, and what
-// takes space there that nothing needs.
+// wastedSlots returns an error for slots that the store has lost track of, and for
+// unreferenced space in slots.
 func wastedSlots(d *vfstest.Disk, s *Store) error {
 	volumes, err := s.Volumes()
 	if err != nil {
@@ -316,7 +316,7 @@ func TestRepairOfSharedFile(t *testing.T) {
 	f.flatten(t)
 	f.disk.Corrupt(fileOf(ref10, 1), 5*chunk.BlockSize)
 	if err := f.ReadAt(flatClone, chunk.Ref{Volume: 2}, make([]byte, chunk.BlockSize), 5*chunk.BlockSize); !errors.Is(err, ErrDamaged) {
-		t.Fatalf("the clone has a file of its own: %v", err)
+		t.Fatalf("read of the clone = %v, want ErrDamaged from the shared file", err)
 	}
 	must(t, f.Repair(ref10, 1, 5, filled(1, 1)))
 	f.shows(t, flatClone, filled(1, 1), filled(1, 3), filled(8, 1))

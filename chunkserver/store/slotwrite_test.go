@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// apart are the options of a store on a disk whose journal has room for large data.
+// withSlots returns options for a store on d that writes large data to slots.
 func withSlots(d *vfstest.Disk) Options {
 	o := onDisk(d)
 	o.SegmentBytes = 1<<20 + 64<<10
@@ -43,8 +43,8 @@ const part = chunk.PartBlocks
 
 func slotPages(d *vfstest.Disk) int { return len(d.Unshared()[files.SlotFile]) }
 
-// leftInSlots purges a chunk, and returns how many blocks take room in slots when all that can be
-// freed is free.
+// leftInSlots purges a chunk and returns the number of blocks still allocated in slots once
+// all reclaimable space is freed.
 func (c *client) leftInSlots(t *testing.T, d *vfstest.Disk, ref chunk.Ref) int {
 	t.Helper()
 	c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: ref, UpTo: chunk.MaxSeq})
@@ -65,7 +65,7 @@ func TestLargeDataIsWrittenOnce(t *testing.T) {
 		t.Errorf("%d bytes went to the journal", n)
 	}
 	if names := d.Names(files.Dir); len(names) > 0 || slotPages(d) != 4*part {
-		t.Errorf("%d blocks are in slots, and files of volumes %v were made", slotPages(d), names)
+		t.Errorf("%d blocks are in slots, and files of volumes %v were created", slotPages(d), names)
 	}
 	for range 2 {
 		if got := c.mustRead(t, head(1), 0, 2*part, 4*part); !bytes.Equal(got, data) {

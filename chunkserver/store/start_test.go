@@ -20,7 +20,8 @@ var startMiB = flag.Int64("start-mib", 16, "journal that TestStart leaves behind
 // startOptions let the journal grow.
 var startOptions = Options{SegmentBytes: 8 << 20, CheckpointBytes: -1, ReserveBytes: 1 << 20}
 
-// journalBytes tells a process how much journal to leave behind.
+// journalBytes is the environment variable that sets how much journal a child process leaves
+// behind.
 const journalBytes = "LOCALSNAP_TEST_JOURNAL_BYTES"
 
 // TestStart opens a store that was killed with a long journal, and a cleanly closed one with as

@@ -100,7 +100,7 @@ func TestSharedFileIsNotChanged(t *testing.T) {
 	expect(t, f, two, 1, 1, 2)
 	expect(t, f, two, 2, 1, 1)
 	if !f.Parted() || f.Parted() {
-		t.Error("it is not told, or twice, that the file has fewer layers")
+		t.Error("Parted must report exactly once that the file lost a layer")
 	}
 	file, err := f.Freeing(one)
 	must(t, err)
@@ -122,7 +122,7 @@ func TestOpenFilesAreBounded(t *testing.T) {
 	}
 }
 
-// watched is a file system that tells what files are asked to write back.
+// watched is a file system that records writeback requests.
 type watched struct {
 	vfs.FS
 	begun *[]int64 // offset and length of each range
@@ -140,7 +140,7 @@ func (w watched) Create(name string) (vfs.File, error) {
 
 func (f watchedFile) WriteBack(off, n int64) { *f.begun = append(*f.begun, off, n) }
 
-// What is large is on its way to the disk before a checkpoint, what is small is not.
+// Large writes start writeback before a checkpoint; small writes do not.
 func TestLargePiecesDontWaitForASync(t *testing.T) {
 	d := vfstest.NewDisk()
 	must(t, d.Mkdir(Dir))

@@ -9,7 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// stalled is a file whose writes wait until it goes on.
+// stalled is a file whose writes block until released.
 type stalled struct {
 	vfs.File
 	begun  atomic.Int32

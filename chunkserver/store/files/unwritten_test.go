@@ -56,7 +56,8 @@ func TestSmallPiecesAreWrittenTogether(t *testing.T) {
 	expect(t, f, layerOf(1), 100, 1, 3)
 }
 
-// Whatever is done to files, they have what was written last, and memory holds no more than it may.
+// After any sequence of operations, reads return the latest data and memory stays within its
+// limit.
 func TestUnwrittenBlocksAreSeen(t *testing.T) {
 	const blocks, most = 24, 16
 	d := vfstest.NewDisk()

@@ -18,8 +18,8 @@ func livesOf(t *testing.T, table *Table, ref chunk.Ref) space.Lives {
 	return lives
 }
 
-// What is kept of lives is as the blocks are, whether these are in memory, saved, or changed
-// since; and the first change after a question is told, however many follow it.
+// Cached block lifetimes match the blocks, whether those are in memory, saved or modified.
+// Only the first change after a query is reported.
 func TestLivesAreKeptUntilSomethingChanges(t *testing.T) {
 	t.Parallel()
 	table := openTable(t, 1) // so columns are dropped as soon as they are saved

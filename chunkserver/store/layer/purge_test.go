@@ -10,9 +10,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// What views reach can be worked out from what the ones before them reach.
-// The lineages are such as snapshots and rollbacks make, also several
-// rollbacks to the same snapshot, and such as no history has.
+// The reach of a view can be derived from that of the preceding views. The lineages include
+// those from snapshots and rollbacks, repeated rollbacks to one snapshot, and impossible ones.
 func TestReachOfExtensions(t *testing.T) {
 	seed := rand.Uint64()
 	rng := rand.New(rand.NewPCG(seed, 0))

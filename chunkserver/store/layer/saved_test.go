@@ -20,7 +20,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// openTable returns a table with a database of its own.
+// openTable returns a table backed by a new database.
 func openTable(t *testing.T, limit int64) *Table {
 	t.Helper()
 	db, err := bolt.Open(filepath.Join(t.TempDir(), "db"), 0o600, &bbolt.Options{NoSync: true})
@@ -82,7 +82,7 @@ func TestChecksumsAreMixedWithTheirPlace(t *testing.T) {
 	}
 }
 
-// What is known of a chunk is the same from memory and from the database.
+// A chunk's metadata is the same in memory and in the database.
 func TestSavedIsWhatWasInMemory(t *testing.T) {
 	table := openTable(t, 1<<20)
 	ref := chunk.Ref{Volume: 7, Index: 3}

@@ -7,8 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// What is in memory stays within the limit, however much is read, and the
-// count of it is right.
+// Memory use stays within the limit under any amount of reading, and is accounted correctly.
 func TestMemoryIsBounded(t *testing.T) {
 	const volumes, limit = 300, 1 << 20
 	table := openTable(t, limit)

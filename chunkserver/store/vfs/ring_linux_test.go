@@ -117,14 +117,14 @@ func TestRingReportsFailures(t *testing.T) {
 		return <-ended
 	}
 	if read(ringBlocks - 1) {
-		t.Error("half of what was filled lies beyond the end")
+		t.Error("a read that extends past the end of the file was reported as filled")
 	}
 	fd := r.queues.fd
 	if r.queues.fd = -1; read(0) {
 		t.Error("the kernel has taken nothing, and the read is filled")
 	}
 	if r.queues.fd = fd; !read(0) {
-		t.Error("the ring does not go on")
+		t.Error("the ring did not recover from the failed submission")
 	}
 }
 
