@@ -16,8 +16,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// TestClientAgainstServer goes through all methods of the client: what they
-// send is what the server takes, and every field of a reply arrives.
+// TestClientAgainstServer calls every client method and checks that the server accepts each
+// request and that every reply field is decoded.
 func TestClientAgainstServer(t *testing.T) {
 	t.Parallel()
 	world := newWorld(t, func(*fsm.Settings) {})

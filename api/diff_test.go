@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// changedRanges asks for what has changed on /v since the snapshot s.
+// changedRanges requests the ranges of /v that changed since snapshot s.
 func changedRanges(t *testing.T, w *world, more string) (reply client.ChangedRangesReply) {
 	t.Helper()
 	r := httptest.NewRequest(http.MethodGet, servicePath+"?Action=GetChangedRanges&Version=1.5&User=ann&File=/v"+more, nil)

@@ -19,7 +19,7 @@ import (
 
 const makeDir = servicePath + "?Action=CreateDir&Version=1.5&User=ann&File=/d"
 
-// listing is a query, for what only commands can't show.
+// listing is a read-only request, for cases that commands do not cover.
 const listing = servicePath + "?Action=ListFile&Version=1.5&User=ann&Dir=/"
 
 // startServer serves a member and counts the requests that reach it.
@@ -55,7 +55,7 @@ func ask(t *testing.T, address, target string) (*http.Response, string) {
 	return response, body(t, response)
 }
 
-// expect makes sure that a reply has a code, and a Detail that says something.
+// expect checks a reply's code and that its Detail contains detail.
 func expect(t *testing.T, reply string, code client.Code, detail string) {
 	t.Helper()
 	if !strings.Contains(reply, fmt.Sprintf(`"Code":"%d"`, code)) || !strings.Contains(reply, detail) {
@@ -155,8 +155,7 @@ func TestNoLeaderInTime(t *testing.T) {
 	expect(t, reply, client.BadRequest, "parameter File")
 }
 
-// When it isn't known whether a command took effect, it isn't tried again, and
-// the reply says so.
+// A command with an unknown outcome is not retried, and the reply reports the uncertainty.
 func TestUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	var tries atomic.Int32

@@ -21,12 +21,12 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the replies as they are into testdata")
 
-// TestGolden plays the scripts in testdata, each in a cluster of its own.
+// TestGolden runs each script in testdata on a new cluster.
 //
-// A script consists of lines. Those with > ask the service, and the reply
-// follows them; a word before the > names the UUID in the reply, or with numbers those of snapshots. Those with !
-// do what happens without a request. In both, {word} stands for a UUID and
-// {x255} for 255 times the letter x.
+// A line with > sends a request and is followed by the expected reply. A word before the >
+// names the UUID in the reply or, with a number appended, the UUIDs of snapshots. A line with
+// ! triggers a background event. In both, {word} expands to a UUID and {x255} to 255 times the
+// letter x.
 func TestGolden(t *testing.T) {
 	t.Parallel()
 	scripts, err := filepath.Glob("testdata/*.txt")
@@ -113,7 +113,7 @@ func (p *play) ask(name, query string) string {
 	return strconv.Itoa(response.StatusCode) + " " + p.collapse(asked, text)
 }
 
-// check makes sure of what scripts don't show.
+// check verifies the properties of a response that scripts do not record.
 func (p *play) check(query string, response *http.Response, text string) {
 	p.t.Helper()
 	for name, want := range map[string]string{
@@ -171,10 +171,10 @@ func (p *play) collapse(asked, text string) string {
 	return lists.Replace(text)
 }
 
-// exampleUUID is what Details show as an example.
+// exampleUUID is the sample UUID in error details.
 const exampleUUID = "26ffe85b-55e8-46c4-8823-0104fcf9b362"
 
-// event does what happens without a request.
+// event simulates a background event.
 func (p *play) event(words []string) {
 	p.t.Helper()
 	number := func(i int) int {

@@ -50,7 +50,7 @@ func TestMatrix(t *testing.T) {
 	m.checkCodes(t)
 }
 
-// matrix is what testdata/codes says.
+// matrix is the parsed contents of testdata/codes.
 type matrix struct {
 	rows   []*matrixRow
 	tested map[string]string // codes that a Go test reaches, to its name
@@ -66,7 +66,7 @@ type matrixRow struct {
 	reached map[string]string // to the first place, script:line
 }
 
-// noAction stands for what is no action in the table.
+// noAction is the table's placeholder for requests without a known action.
 const noAction = "(none)"
 
 func readMatrix(t *testing.T) *matrix {
@@ -87,7 +87,7 @@ func readMatrix(t *testing.T) *matrix {
 				name: name, action: given[0], given: given[1:], codes: strings.Fields(codes), reached: map[string]string{},
 			})
 		default:
-			t.Fatalf("testdata/codes: what is %q?", line)
+			t.Fatalf("testdata/codes: cannot parse %q", line)
 		}
 	}
 	return m
@@ -95,7 +95,7 @@ func readMatrix(t *testing.T) *matrix {
 
 var codeOfReply = regexp.MustCompile(`"Code":"(-?\d+)"`)
 
-// read takes in what a script reaches.
+// read records the cases that a script covers.
 func (m *matrix) read(t *testing.T, path string) {
 	t.Helper()
 	script := lines(t, path)

@@ -10,8 +10,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// membership is that of a cluster that begins with s1, s2 and s3, which is dead. Package
-// cluster decides what must be refused: this refuses only what no cluster could do.
+// membership is a fake cluster membership that starts with s1, s2 and s3, where s3 is down. It
+// rejects only impossible changes; package cluster enforces the real rules.
 type membership struct{ members []cluster.Member }
 
 func newMembership() *membership {

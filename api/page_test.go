@@ -150,7 +150,7 @@ func TestPageAuthentication(t *testing.T) {
 		}
 	}
 	if status, _, _ := b.submit("/do/delete?File=%2Fbob's"); status != http.StatusConflict {
-		t.Errorf("ann deletes what is bob's: %d", status)
+		t.Errorf("ann deletes bob's volume: status %d, want 409", status)
 	}
 	// The API doesn't know the page's cookies.
 	if _, text, _ := b.get(servicePath + "?Action=ListFile&Version=1&User=ann&Dir=/"); !strings.Contains(text, `"Code":"-7"`) {
@@ -195,7 +195,7 @@ func TestPageRejectsCrossSiteRequests(t *testing.T) {
 	w.volume(t, "/vol")
 }
 
-// Each form does what it says, and a refusal keeps what was typed.
+// Each form performs its action, and a rejected form keeps the user's input.
 func TestPageForms(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
@@ -219,7 +219,7 @@ func TestPageForms(t *testing.T) {
 		{"/do/delete?File=%2Fvol", nil, "snapshots"},
 	} {
 		if _, text, at := b.submit(step.path, step.typed...); !strings.Contains(text, step.shows) {
-			t.Errorf("%s leads to %s, which does not say %q: %s", step.path, at, step.shows, text)
+			t.Errorf("%s leads to %s, which does not contain %q: %s", step.path, at, step.shows, text)
 		}
 	}
 	if owner := w.volume(t, "/copy").User; owner != "ann" {
@@ -280,7 +280,7 @@ func TestPageEncodesNBDAddress(t *testing.T) {
 	} {
 		w.must(t, fsm.CreateVolume{User: "ann", Path: file, Size: 1 << 30})
 		if _, text, _ := b.get("/volume?file=" + url.QueryEscape(file)); !strings.Contains(html.UnescapeString(text), "nbdinfo "+want+"<") {
-			t.Errorf("the page of %s lacks %s:\n%s", file, want, text)
+			t.Errorf("the page of %s does not contain %s:\n%s", file, want, text)
 		}
 	}
 }

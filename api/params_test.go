@@ -102,7 +102,7 @@ func TestFirstErrorCounts(t *testing.T) {
 	}
 }
 
-// The server reads what a client escapes as it was.
+// Values that the client escapes reach the server unchanged.
 func TestValuesRoundTrip(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -133,9 +133,8 @@ func percent(s string) string {
 	return out.String()
 }
 
-// FuzzQuery holds the parser against any query: it refuses it as malformed, in
-// words that can be read, or every value that is taken from it is what it
-// promises to be.
+// FuzzQuery checks that the parser either rejects a query as malformed, with a readable
+// message, or returns only valid values.
 func FuzzQuery(f *testing.F) {
 	for name := range actions {
 		f.Add("Action=" + name + "&Version=1.5&User=ann&File=/v&Name=s&Destination=/w&Size=1&Lazy=true&Source=" + exampleUUID + "&UUID=" + exampleUUID)

@@ -73,7 +73,7 @@ func TestReference(t *testing.T) {
 
 	for code := client.OK; code.Message() != ""; code-- {
 		if row := fmt.Sprintf("| %d | `%s` | %d |", code, code.Message(), code.HTTPStatus()); !strings.Contains(text, row) {
-			t.Errorf("the table of codes lacks %s", row)
+			t.Errorf("the table of codes is missing %s", row)
 		}
 	}
 	common := []string{"0", "-5", "-7", "-24"}

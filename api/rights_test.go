@@ -52,8 +52,8 @@ var aboutMany = []string{
 	"GetCaller&", "GetQuota&",
 }
 
-// belongings makes things of a user, of which each has the user's name in its own, and
-// returns what they are called.
+// belongings creates objects for a user, each with the user's name in its name, and returns a
+// replacer for their names.
 func belongings(t *testing.T, w *world, user string) *strings.Replacer {
 	volume, dir, clone, trash := "/"+user+"'s", "/"+user+"'s dir", "/"+user+"'s clone", "/"+user+"'s trash"
 	w.must(t, fsm.CreateVolume{User: user, Path: volume, Size: 1 << 30})
@@ -170,7 +170,7 @@ func TestRights(t *testing.T) {
 							told := strings.Contains(strings.ReplaceAll(reply, `"/RecycleBin","User":"root"`, ""), theirs)
 							everything := speaks && (user == fsm.Root || c.admin)
 							if told && owner != user && !everything {
-								t.Errorf("%q is told by %s as %q what is of %q, by %s: %s", c.name, where, user, owner, about, reply)
+								t.Errorf("caller %q, request %s as user %q: reply leaks an object of %q via %s: %s", c.name, where, user, owner, about, reply)
 							}
 						}
 					}

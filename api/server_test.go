@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// running is a Server at work on a listener of its own.
+// running is a Server that is serving on its own listener.
 type running struct {
 	address string
 	stop    context.CancelFunc
@@ -341,7 +341,7 @@ func TestHeadersAreLimited(t *testing.T) {
 	}
 }
 
-// The server hangs up on clients that take too long over a header, or say nothing.
+// The server disconnects clients that are idle or send their header too slowly.
 func TestSlowClients(t *testing.T) {
 	for said, limit := range map[string]time.Duration{
 		"":                                      headerTimeout,
@@ -374,7 +374,7 @@ func TestSlowClients(t *testing.T) {
 	}
 }
 
-// pipeListener accepts what it is given, until it is closed.
+// pipeListener accepts the connections sent on conns until it is closed.
 type pipeListener struct{ conns chan net.Conn }
 
 func (l *pipeListener) Accept() (net.Conn, error) {

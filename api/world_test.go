@@ -24,7 +24,7 @@ import (
 // epoch is when the tests' clocks start.
 var epoch = time.UnixMicro(1_700_000_000_000_000)
 
-// clock goes on by a second whenever it is looked at.
+// clock is a fake clock that advances one second per reading.
 type clock struct {
 	mu  sync.Mutex
 	now time.Time
@@ -100,8 +100,8 @@ func (w *world) Verify(context.Context) (map[chunk.CopysetID]cluster.Verdict, er
 	return map[chunk.CopysetID]cluster.Verdict{0: cluster.Identical}, nil
 }
 
-// Diff tells that the first block has data, and that all of the third chunk differs between
-// any two views that aren't the same.
+// Diff reports that the first block has data, and that the entire third chunk differs between
+// any two distinct views.
 func (w *world) Diff(_ context.Context, _ chunk.VolumeID, view, base *chunk.View, from, until uint32) (chunk.Diff, error) {
 	if w.diffed != nil {
 		w.diffed()
@@ -120,8 +120,8 @@ func (w *world) Diff(_ context.Context, _ chunk.VolumeID, view, base *chunk.View
 	return d, nil
 }
 
-// Space tells that each volume has ten blocks since its beginning, of which two were written over
-// at the sequence number 2.
+// Space reports ten initial blocks for each volume, two of them overwritten at sequence number
+// 2.
 func (w *world) Space(chunk.VolumeID) (space.Lives, time.Duration, bool) {
 	if !w.measured {
 		return nil, 0, false
@@ -159,8 +159,8 @@ func (w *world) volume(t testing.TB, path string) (v fsm.Volume) {
 	return v
 }
 
-// member is the metadata as one server of several sees it: what is not set
-// belongs to a server that knows no leader.
+// member is a fake of one server's view of the metadata. Unset fields behave like a server
+// without a leader.
 type member struct {
 	cluster.Membership
 
@@ -280,7 +280,7 @@ func (a authority) issue(t testing.TB, role identity.Role, name string) (dir str
 	return dir
 }
 
-// server returns who a server is.
+// server returns a metadata server identity.
 func (a authority) server(t testing.TB) *identity.Identity {
 	t.Helper()
 	id, err := identity.Open(a.issue(t, identity.Server, "s"), slog.New(slog.DiscardHandler))
@@ -307,7 +307,7 @@ func do(h http.Handler, r *http.Request) *http.Response {
 	return recorder.Result()
 }
 
-// body returns what a response says.
+// body returns the response body.
 func body(t testing.TB, r *http.Response) string {
 	t.Helper()
 	defer r.Body.Close()
