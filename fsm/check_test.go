@@ -111,7 +111,7 @@ func TestCheckSeesDamage(t *testing.T) {
 		}
 		f.db.Update(func(tx *bbolt.Tx) error { c.breakIt(&State{tx: tx}); return nil })
 		if err := f.Check(); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: Check says %v, want %q", name, err, c.want)
+			t.Errorf("%s: Check = %v, want %q", name, err, c.want)
 		}
 		f.Close()
 	}

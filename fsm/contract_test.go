@@ -239,7 +239,7 @@ func TestDepthIsBounded(t *testing.T) {
 		t.Errorf("depth %d, root %d", view.Depth(), deepest.Root)
 	}
 	if _, rest, err := chunk.ParseView([]byte(view.Key())); err != nil || len(rest) > 0 {
-		t.Errorf("the view can't be sent: %v", err)
+		t.Errorf("cannot parse the encoded view: %v", err)
 	}
 	more := Clone{User: "ann", Path: deepest.Path, Destination: "/more", Lazy: true, UUID: id(2000), Hidden: id(3000)}
 	refused(t, f, more, Unsupported)
@@ -711,7 +711,7 @@ func TestCopysetsChangeOneEpochAtATime(t *testing.T) {
 	refused(t, f, Reconfigure{Pool: DefaultPool, Copysets: []chunk.Copyset{set(0, 2), moved}}, Stale)
 	again := do(t, f, CreatePool{Name: DefaultPool, Copysets: []chunk.Copyset{set(0, 1)}})
 	if diff := cmp.Diff(want, again); diff != "" {
-		t.Errorf("a pool was made twice:\n%s", diff)
+		t.Errorf("a repeated CreatePool changed the pool:\n%s", diff)
 	}
 	if diff := cmp.Diff([]chunk.Copyset{set(0, 1)}, get("ssd")); diff != "" {
 		t.Error(diff)

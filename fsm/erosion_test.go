@@ -12,8 +12,8 @@ func game(t *testing.T) *player {
 	return newPlayer(t, func(int) int { return 1 }, open(t))
 }
 
-// erosion is what a test asks about a volume: whether it is eroding, whether it
-// is to be purged, and how many blocks its layers hold.
+// erosion summarizes a volume: whether it is eroding, whether a purge is pending, and how many
+// blocks its layers hold.
 type erosion struct {
 	eroding, purge bool
 	blocks         int
@@ -47,7 +47,7 @@ func (p *player) fill(t *testing.T, path string) {
 	}
 }
 
-// purgeOnce does what there is to purge.
+// purgeOnce runs the pending purge.
 func (p *player) purgeOnce(t *testing.T, path string) {
 	t.Helper()
 	work := ask(t, p.f, func(s *State) (Purge, error) { return s.Purge(volume(t, p.f, path).ID) })

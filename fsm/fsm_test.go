@@ -202,7 +202,7 @@ func TestFileCannotGrow(t *testing.T) {
 		batch = append(batch, LogEntry{Index: 2 + i, Data: Encode(CreateDir{User: "ann", Path: fmt.Sprint("/", i)})})
 	}
 	if last := f.Apply(batch)[999]; !errors.Is(last.Err, bbolterrors.ErrMaxSizeReached) || !strings.Contains(last.Err.Error(), f.path) {
-		t.Errorf("without room: %+v", last)
+		t.Errorf("result with a full database = %+v, want ErrMaxSizeReached with the path", last)
 	}
 	f.db.MaxSize = size
 	if diff := cmp.Diff(before, dump(f)); diff != "" || f.Applied() != 1 {

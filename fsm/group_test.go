@@ -84,9 +84,9 @@ func TestGroupIsStaleAfterAnotherWriter(t *testing.T) {
 	}
 	c.Members[0].Left = volume(t, f, "/log").Left
 	if made := do(t, f, c).([]Snapshot); len(made) != 2 || made[1].Path != "/data" {
-		t.Errorf("made %+v", made)
+		t.Errorf("group snapshot = %+v, want two snapshots", made)
 	}
 	if again := do(t, f, c).([]Snapshot); len(again) != 2 || again[0].UUID != id(2) {
-		t.Errorf("a repetition made %+v", again)
+		t.Errorf("retry returned %+v, want the same two snapshots", again)
 	}
 }

@@ -199,7 +199,7 @@ func (m *model) snapshotsOf(v *mVolume) (visible, hidden, made []*mSnapshot) {
 	return visible, hidden, made
 }
 
-// take makes a snapshot of what a volume has now.
+// take snapshots the current contents of a volume.
 func (m *model) take(v *mVolume, n mSnapshot) *mSnapshot {
 	m.made++
 	n.of, n.data, n.size, n.order = v, m.frozen(v), v.size, m.made
@@ -447,7 +447,7 @@ func (m *model) createSnapshot(c CreateSnapshot) (Kind, func(any)) {
 	return firstOf(quota, m.freezable(v, c.Writer, c.MadeBy)), func(any) { m.take(v, mSnapshot{id: c.UUID, name: c.Name, maker: c.MadeBy}) }
 }
 
-// frozen is what a snapshot that is taken now has of a volume.
+// frozen returns the contents that a snapshot taken now would have.
 func (m *model) frozen(v *mVolume) content {
 	if w, _ := m.heads(v); w != nil {
 		w.ahead = false
@@ -489,7 +489,7 @@ func (m *model) kept(n *mSnapshot) bool {
 	return false
 }
 
-// snapshot finds the snapshot that a clone or recover is to be made of.
+// snapshot finds the source snapshot of a clone or recover request.
 func (m *model) snapshot(user string, id uuid.UUID, path, name string) (*mSnapshot, Kind) {
 	n := m.snapshots[id]
 	if id == uuid.Nil {
@@ -555,7 +555,7 @@ func (m *model) clone(c Clone) (Kind, func(any)) {
 	}
 }
 
-// record keeps a task instead of what it supersedes.
+// record stores a task, replacing any that it supersedes.
 func (m *model) record(t *mTask) {
 	for id, old := range m.tasks {
 		if old.destination == t.destination && (old.of != t.of || old.recover == t.recover) {

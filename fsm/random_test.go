@@ -50,7 +50,7 @@ type flattening struct {
 	views []*chunk.View
 }
 
-// failer is what testing.T and rapid.T have in common.
+// failer is the common subset of testing.T and rapid.T.
 type failer interface {
 	Helper()
 	Errorf(format string, args ...any)
@@ -301,7 +301,7 @@ func (p *player) clone() Clone {
 	return c
 }
 
-// step does one thing: a command, or what gateways and the leader do.
+// step performs one random action: a command, or gateway or leader activity.
 func (p *player) step() {
 	switch p.intn(12) {
 	case 0, 1, 2:
@@ -331,7 +331,7 @@ func (p *player) expect(c Command) func(want Kind, effect func(any)) {
 	}
 }
 
-// write lets writers write a block, or go on with the next number.
+// write makes a writer write a block or advance to the next sequence number.
 func (p *player) write() {
 	for _, n := range slices.Sorted(maps.Keys(p.m.attached)) {
 		a := p.m.attached[n]
@@ -415,7 +415,8 @@ func (p *player) purge() {
 	}
 }
 
-// free does to the layers what a purge says. No flattening goes on beside that of a whole volume.
+// free applies a purge to the layers. No flatten runs concurrently with the purge of an entire
+// volume.
 func (p *player) free(work Purge) {
 	if work.Volume.Purging {
 		p.flattens = slices.DeleteFunc(p.flattens, func(f flattening) bool { return f.id == work.Volume.ID })
@@ -465,8 +466,8 @@ func (p *player) sweep() {
 	p.purgeAll()
 }
 
-// purgeAll lets the leader purge until nothing is left to do, and looks for
-// garbage below what writers that are ahead write.
+// purgeAll runs purges until none is left, then checks for garbage below the layers of writers
+// that are ahead.
 func (p *player) purgeAll() {
 	for {
 		var work Purge
@@ -521,7 +522,7 @@ func (p *player) flatten() {
 	}
 }
 
-// copyUp does to the layers what a flattening says.
+// copyUp applies a flatten to the layers.
 func (p *player) copyUp(work flattening) {
 	for b := range blocks {
 		for _, v := range work.views {
@@ -696,7 +697,7 @@ func (p *player) compareSnapshots(s *State) {
 	}
 	_, total, _ := s.Snapshots(SnapshotFilter{}, everything)
 	if total != visible || byUser != visible || byPath != visible || all != visible+made {
-		p.t.Fatalf("%d snapshots, %d by user, %d by volume, want %d; %d with those that the system made, want %d more", total, byUser, byPath, visible, all, made)
+		p.t.Fatalf("%d snapshots, %d by user, %d by volume, want %d; %d including system snapshots, want %d more", total, byUser, byPath, visible, all, made)
 	}
 }
 

@@ -66,7 +66,7 @@ func (r *ranks) check(t *testing.T, step int) {
 	})
 }
 
-// counts is what is counted.
+// counts returns the stored counts.
 func (r *ranks) counts() map[string]string {
 	return maps.Collect(func(yield func(string, string) bool) {
 		r.f.View(func(s *State) error {

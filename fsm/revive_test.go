@@ -148,14 +148,14 @@ func TestRenewal(t *testing.T) {
 					revived[1] = Beyond(uint64(promised), 0)
 				}
 				if s.Outdone(1) || s.Outdone(chunk.Epoch(s.Revived())+1) || !s.Recent(chunk.Epoch(s.Revived())+1) || s.Recent(1) {
-					t.Errorf("clocks %v: what was before, or is the leader's own, is mistaken", clocks)
+					t.Errorf("clocks %v: Outdone or Recent misclassifies an old or current epoch", clocks)
 				}
 				return nil
 			})
 			do(t, f, Revive{Time: revived[i], Chunkservers: 1})
 			v := do(t, f, CreateVolume{User: "ann", Time: 100, Path: "/b", Size: gib}).(Volume)
 			if i == 1 && uint64(v.ID) <= revived[0]+1e9 && uint64(v.ID)+1e9 >= revived[0] {
-				t.Errorf("clocks %v: volume %d may have been made before, after %d", clocks, v.ID, revived[0])
+				t.Errorf("clocks %v: volume %d may reuse an ID issued after the restore at %d", clocks, v.ID, revived[0])
 			}
 		}
 	}
@@ -231,7 +231,7 @@ func (p *player) goOn() {
 	}
 }
 
-// shows makes sure that all heads and snapshots show what they should.
+// shows checks the contents of all heads and snapshots.
 func (p *player) shows(latest map[chunk.VolumeID]content, frozen map[uuid.UUID]content) {
 	p.t.Helper()
 	if err := p.f.Check(); err != nil {

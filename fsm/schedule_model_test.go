@@ -87,7 +87,7 @@ func (m *model) retain(v *mVolume, stays func(i int, made []time.Time) bool) {
 	}
 }
 
-// needed reports whether the system may not delete a snapshot by itself.
+// needed reports whether a snapshot is exempt from automatic deletion.
 func (m *model) needed(n *mSnapshot) bool {
 	return len(m.clones(n, true))+len(m.clones(n, false))+len(n.holds) > 0 || m.kept(n) || m.pinned(n)
 }
@@ -174,7 +174,7 @@ func (p *player) runSchedule(now uint64) {
 		}
 		p.m.retain(v, func(i int, made []time.Time) bool { return policy.Keep(made)[i] })
 	case !saved:
-		p.t.Fatalf("%#v has taken no snapshot, though there is none with the same content", c)
+		p.t.Fatalf("%#v took no snapshot, although no snapshot has the current content", c)
 	}
 	if ok && missed != 0 {
 		p.t.Fatalf("%#v took a snapshot, want a run missed with kind %d", c, missed)

@@ -26,7 +26,8 @@ func newSchedule(t *testing.T, keep string) *schedule {
 	return d
 }
 
-// pass lets time pass, and runs what is due. It returns how many snapshots were taken.
+// pass advances time, runs the schedules that are due and returns the number of snapshots
+// taken.
 func (d *schedule) pass(wall, clock uint64) (taken int) {
 	d.t.Helper()
 	d.wall, d.clock = d.wall+wall, d.clock+clock
@@ -125,7 +126,7 @@ func TestScheduleSparesWhatIsNeeded(t *testing.T) {
 	read := run()
 	reader := do(t, d.f, Attach{Path: "/v", Snapshot: read, ReadOnly: true, Gateway: "g"}).(Grant).Attachment.ID
 	if diff := cmp.Diff([]string{"mine", "backup", held, cloned, trashed, reserved, read, run()}, d.left()); diff != "" {
-		t.Errorf("of what is needed is left (-want +got):\n%s", diff)
+		t.Errorf("retained snapshots (-want +got):\n%s", diff)
 	}
 	do(t, d.f, Tick{Clock: d.clock}, Delete{User: "ann", Path: "/clone"}, ExpireTrash{Clock: 1 << 60}, Unreserve{User: "ann", UUID: id(5)}, Detach{Attachment: reader})
 	if diff := cmp.Diff([]string{"mine", "backup", run()}, d.left()); diff != "" {
@@ -194,7 +195,7 @@ func TestLateSchedulesAreReported(t *testing.T) {
 	late(1) // no leader has run it
 	do(t, d.f, Reserve{User: "ann", Path: "/v", Machine: "m", Device: "d", UUID: id(1)}, MarkVolume{User: "ann", Reservation: id(1), Mark: Restoring})
 	if d.pass(0, 0) != 0 {
-		t.Error("a snapshot was taken of what is not whole")
+		t.Error("a snapshot was taken of a partially restored volume")
 	}
 	late(1)
 	do(t, d.f, MarkVolume{User: "ann", Reservation: id(1)})
@@ -235,10 +236,10 @@ func TestRollbackCanBeUndone(t *testing.T) {
 		t.Fatalf("nothing is kept: %q", d.left())
 	}
 	if redo := roll(undo, nil); redo != "monday" {
-		t.Errorf("to undo it loses what is kept as %q", redo)
+		t.Errorf("undoing the rollback saved the state as %q, want monday", redo)
 	}
 	if again := roll("monday", nil); again != undo {
-		t.Errorf("what is kept as %q is kept once more, as %q", undo, again)
+		t.Errorf("state already saved as %q was saved again as %q", undo, again)
 	}
 	do(t, d.f, Tick{Clock: d.clock + defaultUndo - 1})
 	if left := d.left(); len(left) != 2 {
