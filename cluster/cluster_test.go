@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience is how long a test waits for what must happen.
+// patience is the timeout for conditions that must eventually hold.
 const patience = time.Minute
 
 // trio is a cluster in one process, of three members unless some join or leave.
@@ -188,7 +188,7 @@ func (c *trio) has(key uint64, want string) {
 	})
 }
 
-// settled waits until all that runs has applied what the leader has, and is equal.
+// settled waits until all running members have caught up with the leader and have equal state.
 func (c *trio) settled() {
 	c.t.Helper()
 	var applied uint64
@@ -322,8 +322,8 @@ func (n *network) dialer(from string) func(context.Context, string) (net.Conn, e
 	}
 }
 
-// sever ends what others have opened to a member, and, both ways, what it has
-// opened to them. Nothing new gets through.
+// sever closes a member's incoming connections and, if bothWays is set, its outgoing ones. It
+// also blocks new ones.
 func (n *network) sever(address string, bothWays bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -359,7 +359,7 @@ func (n *network) hold(address string) (release func()) {
 	})
 }
 
-// link is a connection, seen from who dialled it.
+// link is the dialer's end of a connection.
 type link struct {
 	net.Conn
 	net      *network

@@ -244,7 +244,7 @@ func TestOpenRefuses(t *testing.T) {
 	refused("a log that was just made", c.config[0], "has a state but no log")
 }
 
-// A member may move: its address is not what makes it a member.
+// A member's address may change, because it is not part of its identity.
 func TestAddressChanges(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)

@@ -33,7 +33,7 @@ func TestCommittedEntriesAreKept(t *testing.T) {
 	}
 }
 
-// backUp copies the directory of a stopped member, and returns what puts the copy back.
+// backUp copies the directory of a stopped member and returns a function that restores it.
 func backUp(t *testing.T, c Config) (restore func()) {
 	t.Helper()
 	old := t.TempDir()

@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// pooled makes the copysets without which there is nothing to go on from.
+// pooled creates the copysets that a restore requires.
 func (c *trio) pooled() {
 	c.t.Helper()
 	c.put(1, "one")
@@ -124,7 +124,7 @@ func TestLostServersComeBack(t *testing.T) {
 	}
 	c.put(3, "still")
 	if v, err := get(t.Context(), c.node[c.leader()], 2); err != nil || v != "" {
-		t.Errorf("what the lost servers took on is there: %q, %v", v, err)
+		t.Errorf("a write accepted by the expelled servers is visible: %q, %v", v, err)
 	}
 }
 

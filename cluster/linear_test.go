@@ -23,7 +23,7 @@ type access struct {
 	write string // "": a read
 }
 
-// registers is what a history of accesses must look like.
+// registers is the model against which histories are checked.
 var registers = porcupine.Model{
 	Partition: func(history []porcupine.Operation) [][]porcupine.Operation {
 		byKey := make(map[uint64][]porcupine.Operation)
@@ -47,7 +47,7 @@ var registers = porcupine.Model{
 	DescribeOperation: func(input, output any) string { return fmt.Sprint(input, " -> ", output) },
 }
 
-// history records what clients did and got.
+// history records the clients' requests and results.
 type history struct {
 	mu         sync.Mutex
 	start      time.Time

@@ -170,7 +170,7 @@ func TestEarlierVersionGoesOn(t *testing.T) {
 	}
 }
 
-// newLog returns the guard of a new log, and what is below it.
+// newLog returns the guard of a new log and its underlying storage.
 func newLog(t *testing.T) (*guard, disk) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "raft.db")
@@ -234,7 +234,7 @@ func TestNumbersAreChecked(t *testing.T) {
 	}
 }
 
-// An earlier version leaves a gap before what follows a snapshot.
+// An earlier version leaves a gap between a snapshot and the following log entries.
 func TestReviewClosesGap(t *testing.T) {
 	t.Parallel()
 	for snapshot, whole := range map[uint64]bool{99: true, 98: false} {

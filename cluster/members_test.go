@@ -28,7 +28,7 @@ func (c *trio) identify() (id uuid.UUID) {
 	return id
 }
 
-// welcome starts a server that is to join the cluster, and returns its place.
+// welcome starts a server that will join the cluster and returns its index.
 func (c *trio) welcome(id string) int {
 	c.t.Helper()
 	cluster := c.identify()
@@ -77,8 +77,8 @@ func (c *trio) voters(want ...string) {
 	})
 }
 
-// expelled waits until a member has given up because it is none any more, and
-// makes sure that its directory is refused.
+// expelled waits until a removed member has stopped, and checks that its directory is
+// rejected.
 func (c *trio) expelled(i int) {
 	c.t.Helper()
 	n := c.node[i]
@@ -154,7 +154,7 @@ func TestJoinerDies(t *testing.T) {
 	c.settled()
 }
 
-// The next leader completes what the last one began.
+// The next leader completes a join that the previous one started.
 func TestLeaderDiesDuringJoin(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)

@@ -29,11 +29,11 @@ func TestLeaderServes(t *testing.T) {
 	}
 	_, err = leader.Apply(ctx, register(2, ""))
 	if refusal, ok := err.(*fsm.Error); !ok || refusal.Kind != fsm.InvalidArgument {
-		t.Errorf("Apply of what is refused: %#v, want the *fsm.Error itself", err)
+		t.Errorf("Apply of an invalid command: %#v, want the *fsm.Error itself", err)
 	}
 	asked := errors.New("asked")
 	if err := leader.Read(ctx, func(*fsm.State) error { return asked }); err != asked {
-		t.Errorf("Read returns %v, not what its function does", err)
+		t.Errorf("Read = %v, want the callback's error", err)
 	}
 	c.settled()
 }
@@ -124,7 +124,7 @@ func TestPartitionedLeader(t *testing.T) {
 		t.Errorf("after the partition: %q, %v", v, err)
 	}
 	if v, err := get(ctx, c.node[c.leader()], 2); err != nil || v != "" {
-		t.Errorf("what the deposed leader took on: %q, %v", v, err)
+		t.Errorf("the deposed leader's uncommitted write is visible: %q, %v", v, err)
 	}
 }
 

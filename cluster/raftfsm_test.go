@@ -33,7 +33,7 @@ func command(index uint64, c fsm.Command) *raft.Log {
 	return &raft.Log{Index: index, Type: raft.LogCommand, Data: fsm.Encode(c)}
 }
 
-// persisted is what a snapshot writes.
+// persisted returns the serialized snapshot.
 func persisted(t *testing.T, s raft.FSMSnapshot) []byte {
 	t.Helper()
 	defer s.Release()

@@ -54,7 +54,7 @@ func TestStreamClosesAll(t *testing.T) {
 	}
 	for range cap(ended) {
 		if err := <-ended; err == nil {
-			t.Error("something goes on after Close")
+			t.Error("a blocked call succeeded after Close")
 		}
 	}
 	if _, err := s.Accept(); err == nil {
@@ -77,7 +77,7 @@ func TestRaftLog(t *testing.T) {
 	log.Named("x").Error("failed", "peer", "b", "got", hclog.Fmt("%d / %d", 1, 2))
 	for _, want := range []string{"level=DEBUG", `msg="raft: failed"`, "peer=b", `got="1 / 2"`, "severity=error"} {
 		if !strings.Contains(out.String(), want) {
-			t.Errorf("%s lacks %s", out.String(), want)
+			t.Errorf("%s does not contain %s", out.String(), want)
 		}
 	}
 	raftLog(slog.New(slog.NewTextHandler(io.Discard, nil))).Info("not asked for")

@@ -130,7 +130,7 @@ func TestLeadDoesNotOverlap(t *testing.T) {
 	n.endTerm(errLost)
 	n.beginTerm()
 	if err := first.Err(); err == nil {
-		t.Error("the first term goes on")
+		t.Error("the first term's context was not canceled")
 	}
 	for i := range uint64(5) { // all that a second call waits for passes
 		c.put(i, "one")
