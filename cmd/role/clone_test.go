@@ -62,8 +62,8 @@ func TestCloneBesideWriter(t *testing.T) {
 	v.taken("with nothing left", 0)
 }
 
-// meddle tries to cancel and clean what a clone is made with. It reports
-// whether the task has been cleaned, as it can be when it is done.
+// meddle tries to cancel a clone's task and clean it up. It reports whether the task was
+// cleaned, which is possible once it is done.
 func (v *views) meddle(path, task string) (cleaned bool) {
 	v.t.Helper()
 	err := v.users.CancelSnapshot(v.ctx, client.CancelSnapshotRequest{User: "ann", File: "/v", UUID: uuid.NewString()})

@@ -113,7 +113,7 @@ func (e *ensemble) traffic() (end func()) {
 		for i, n := range made {
 			reply, err := e.users.ListFile(e.t.Context(), client.ListFileRequest{User: "ann", Dir: fmt.Sprint("/", i)})
 			if err != nil || reply.TotalCount != n || n == 0 {
-				e.t.Errorf("user %d made %d directories, there are %d, %v", i, n, reply.TotalCount, err)
+				e.t.Errorf("user %d created %d directories, but %d are listed, %v", i, n, reply.TotalCount, err)
 			}
 		}
 		e.t.Logf("directories made: %v", made)

@@ -79,9 +79,9 @@ func TestStaleDirectoryDoesNotBlockIO(t *testing.T) {
 	t.Logf("a copy is old: longest write %v", w.goOn())
 	reply, err := f.users.ListChunkservers(t.Context(), client.ListChunkserversRequest{})
 	if term() != led {
-		t.Log("another leader leads, who can't know who forgot")
+		t.Log("the leader changed, so the Forgetful mark is lost")
 	} else if err != nil || !reply.Chunkservers[1].Forgetful || reply.Chunkservers[0].Forgetful || reply.Chunkservers[2].Forgetful {
-		t.Errorf("not the second one is said to be forgetful: %+v, %v", reply, err)
+		t.Errorf("want only the second chunkserver marked Forgetful: %+v, %v", reply, err)
 	}
 	w.finish()
 }
@@ -165,8 +165,7 @@ func (w *writer) goOn() time.Duration {
 	return time.Duration(w.longest.Load())
 }
 
-// finish ends the writing, and checks that every block is what was written last, in
-// all copies.
+// finish stops the writer and checks that every replica holds the latest write of every block.
 func (w *writer) finish() {
 	w.t.Helper()
 	w.stopped.Store(true)

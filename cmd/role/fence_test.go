@@ -175,7 +175,7 @@ func TestVolumeWithStuckWriteIsReleased(t *testing.T) {
 	}
 }
 
-// swallower is a connection that loses what is written to it while it is stuck.
+// swallower is a connection that drops writes while it is stuck.
 type swallower struct {
 	net.Conn
 	stuck *atomic.Bool

@@ -168,9 +168,8 @@ func (f *fleet) startChunkserver(i int) {
 	f.chunkservers[i] = start(nil, c.serve)
 }
 
-// awaitRegistered waits until the cluster knows a new chunkserver. They are numbered
-// in the order in which they register: who starts the next one only then knows
-// which number it gets.
+// awaitRegistered waits until a new chunkserver has registered. IDs are assigned in
+// registration order, so waiting before starting the next one makes them predictable.
 func (f *fleet) awaitRegistered(id chunk.ChunkserverID) {
 	f.t.Helper()
 	f.await(fmt.Sprint("chunkserver ", id, " to register"), func() (known bool) {
@@ -256,7 +255,7 @@ func (f *fleet) blocks() (n int64) {
 	return n
 }
 
-// ignoreMissing is err unless that says that a file is gone.
+// ignoreMissing returns err, or nil if err means that a file does not exist.
 func ignoreMissing(err error) error {
 	if os.IsNotExist(err) {
 		return nil
@@ -264,7 +263,7 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// end stops everything and checks what is left on the disks.
+// end stops the fleet and checks the data on its disks.
 func (f *fleet) end() {
 	if f.users != nil {
 		f.users.HTTP.CloseIdleConnections()

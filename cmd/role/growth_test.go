@@ -24,9 +24,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// BenchmarkGrowth measures what something costs at one size and at ten times that size. What
-// grows with the work costs ten times as much then, and may cost twelve times; what does not
-// depend on the size may double. One row alone: -bench 'Growth/idle'.
+// BenchmarkGrowth measures costs at one size and at ten times that size. A linear cost may
+// grow twelvefold, and a constant one may double. To run one row: -bench 'Growth/idle'.
 func BenchmarkGrowth(b *testing.B) {
 	const withTheWork, notAtAll = 12, 2
 	for _, c := range []struct {
@@ -235,8 +234,8 @@ func connections(b *testing.B, n int) float64 {
 	return took
 }
 
-// listing is our part of nbdinfo --list: the names, and what each export is. Several clients ask,
-// as each answer waits for disks.
+// listing measures the server side of nbdinfo --list: the names and the details of each
+// export. It uses several clients, because each reply waits for disk I/O.
 func listing(b *testing.B, n int) float64 {
 	g := newGrowth(b)
 	g.createEmpty(n)
@@ -254,8 +253,8 @@ func listing(b *testing.B, n int) float64 {
 	return time.Since(began).Seconds()
 }
 
-// recycling deletes some volumes as localsnap volume delete does, which also says where they
-// are kept.
+// recycling deletes volumes like localsnap volume delete, which also looks up their paths in
+// the recycle bin.
 func recycling(b *testing.B, n int) float64 {
 	const more = 100
 	g := newGrowth(b)
@@ -308,8 +307,8 @@ func idleness(b *testing.B, n int) float64 {
 	return taken
 }
 
-// burnt returns how many cores this process takes: in most seconds, as what has just begun
-// takes more, and a process that has to wait for its turn less.
+// burnt returns the number of cores that this process uses in a typical second. That ignores
+// startup peaks and seconds in which it was starved of CPU.
 func (g *growth) burnt() float64 {
 	spent := func() time.Duration {
 		var u syscall.Rusage

@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 )
 
-// deafConn loses what it receives once it is armed: the connection ends.
+// deafConn, once armed, drops the data it receives and closes the connection.
 type deafConn struct {
 	net.Conn
 	armed *atomic.Bool

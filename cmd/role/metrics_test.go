@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 )
 
-// scrapeRoles returns what one of each role of a cluster tells.
+// scrapeRoles returns the metrics of one instance of each role.
 func scrapeRoles(t *testing.T, d *Dev) (leader, chunkserver, gateway scrape.Metrics) {
 	t.Helper()
 	ask := func(c *http.Client, base string) scrape.Metrics {
@@ -43,7 +43,8 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-// metricsAreRight tells the story on a new cluster. It reports false if that changed its leader.
+// metricsAreRight runs the scenario on a new cluster. It returns false if the leader changed
+// meanwhile.
 func metricsAreRight(t *testing.T) (steady bool) {
 	t.Helper()
 	d := &Dev{Version: "7.8"}
@@ -134,7 +135,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 	}
 	slices.Sort(all)
 	if diff := cmp.Diff(slices.Compact(documented), slices.Compact(all)); diff != "" {
-		t.Errorf("documented (-) and told (+):\n%s", diff)
+		t.Errorf("metrics (-documented +exported):\n%s", diff)
 	}
 	return true
 }

@@ -29,7 +29,7 @@ func (v *views) fill(path string, from, n int, with byte) {
 	}
 }
 
-// holds makes sure that a view has what fill has written.
+// holds checks that a view contains the data that fill wrote.
 func (v *views) holds(path, name string, from, n int, want byte) {
 	v.t.Helper()
 	view, err := v.session.Attach(v.ctx, wire.Open{Path: path, Snapshot: name})
@@ -44,8 +44,8 @@ func (v *views) holds(path, name string, from, n int, want byte) {
 	v.must(view.Close(v.ctx), "detach %s@%s", path, name)
 }
 
-// taken waits until the layers take what so many MiB of user data must, on all
-// chunkservers together, and little more: file systems keep maps of blocks.
+// taken waits until the layers on all chunkservers use the space expected for data MiB of user
+// data, with a small allowance for file system extent maps.
 func (v *views) taken(what string, data int) {
 	v.t.Helper()
 	least := int64(data) * mib * devChunkservers
@@ -98,7 +98,7 @@ func TestSpaceComesBack(t *testing.T) {
 	found, err := v.users.GetFileSnapshotInfo(v.ctx, query)
 	v.must(err, "find what is being deleted")
 	if got := found.Snapshots[0]; got.Status != client.SnapshotDeleting || got.Progress > 99 {
-		t.Errorf("while it can't be purged: %+v", got)
+		t.Errorf("snapshot with a blocked purge = %+v, want deleting below 100%%", got)
 	}
 	for i := range v.chunkservers {
 		v.startChunkserver(i)

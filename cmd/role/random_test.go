@@ -295,8 +295,7 @@ func (s *story) deleteSome() string {
 	return path
 }
 
-// restoreSome restores a volume. A clone is lost if what it was made of has
-// been deleted meanwhile.
+// restoreSome restores a volume. A clone is lost if its source was deleted in the meantime.
 func (s *story) restoreSome() string {
 	if len(s.trash) == 0 {
 		return "none"

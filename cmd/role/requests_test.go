@@ -18,9 +18,9 @@ import (
 // requested is the part of a volume that is read and written, in bytes.
 const requested = 256 << 20
 
-// BenchmarkRequests measures what a request of an NBD client costs all roles together, which run in
-// this process: memory, and time on processors. What is made once counts, too, as do heartbeats and
-// checkpoints: so -benchtime 100000x tells more than the default.
+// BenchmarkRequests measures the memory and CPU time per NBD request, summed over all roles,
+// which run in this process. Setup, heartbeats and checkpoints are included, so -benchtime
+// 100000x is more accurate than the default.
 func BenchmarkRequests(b *testing.B) {
 	buffer.Spoil(false)
 	d := &Dev{}

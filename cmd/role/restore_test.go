@@ -128,7 +128,7 @@ func TestRestoredWithoutAChunkserver(t *testing.T) {
 	})
 	for _, set := range v.copysets() {
 		if len(set.Members) > 0 {
-			t.Fatalf("copyset %d goes on without one of three chunkservers: %+v", set.ID, set)
+			t.Fatalf("copyset %d resumed although one of three chunkservers is down: %+v", set.ID, set)
 		}
 	}
 	if err := v.users.RemoveChunkserver(v.ctx, client.RemoveChunkserverRequest{ID: 2}); !client.Refused(err, client.InvalidStatus) || !strings.Contains(err.Error(), "copysets 0-63") {
@@ -205,7 +205,7 @@ func TestRestoredAmongNewcomers(t *testing.T) {
 		v.awaitRegistered(chunk.ChunkserverID(i + 1))
 	}
 	if sets := v.copysets(); slices.ContainsFunc(sets, func(set chunk.Copyset) bool { return len(set.Members) > 0 }) {
-		t.Fatalf("copysets go on from old copies: %+v", sets)
+		t.Fatalf("copysets resumed from stale replicas: %+v", sets)
 	}
 	v.startChunkserver(1)
 	v.startChunkserver(2)
@@ -278,7 +278,7 @@ func (v *views) restore(backup string) {
 	v.restoreAt(backup, time.Now())
 }
 
-// restoreAt does so on a machine whose clock says something.
+// restoreAt restores a backup on a machine whose clock reads the given time.
 func (v *views) restoreAt(backup string, clock time.Time) {
 	v.t.Helper()
 	for i := range v.servers {

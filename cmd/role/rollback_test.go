@@ -69,8 +69,8 @@ func TestNothingIsTouched(t *testing.T) {
 	}
 }
 
-// A volume goes back to older and newer snapshots, with clones made and
-// flattened in between: every view keeps what it had.
+// A volume is rolled back to older and newer snapshots, with clones created and flattened in
+// between. Every view must keep its contents.
 func TestRollbacks(t *testing.T) {
 	t.Parallel()
 	const gib = 1024

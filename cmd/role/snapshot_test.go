@@ -230,9 +230,9 @@ func (w *counter) finish(t *testing.T) {
 	}
 }
 
-// verifyCounts makes sure that a view is one point in time of what a counter
-// has written: at most one step between neighbours, c, c, ..., c, c-1, ...,
-// c-1, between two rounds. It returns c of the last place.
+// verifyCounts checks that a view is a point-in-time image of a counter's writes: the values
+// must read c, c, ..., c, c-1, ..., c-1, with at most one step. It returns the value at the
+// last position.
 func verifyCounts(ctx context.Context, t *testing.T, s *volume.Session, path, snapshot string, places int, from, to uint64) uint64 {
 	t.Helper()
 	view, err := s.Attach(ctx, wire.Open{Path: path, Snapshot: snapshot})

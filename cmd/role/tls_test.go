@@ -24,7 +24,7 @@ import (
 
 const testDay = 24 * time.Hour
 
-// issueFor has an authority, which is made if there is none, sign for a test.
+// issueFor issues a test identity, creating the certificate authority if necessary.
 func issueFor(t *testing.T, ca string, valid time.Duration, roles ...identity.Role) *identity.Identity {
 	t.Helper()
 	if _, err := identity.Certificates(ca); err != nil {
@@ -52,7 +52,7 @@ func userWith(t *testing.T, id *identity.Identity, addresses ...address.Server) 
 	return users
 }
 
-// knock tells whether a port refuses a certificate before patience is over.
+// knock reports whether a port rejects a certificate within the timeout.
 func knock(t *testing.T, id *identity.Identity, at address.HostPort, patience time.Duration) (refused bool) {
 	t.Helper()
 	conn, err := id.Dialer(identity.Server)(t.Context(), at.String())
@@ -114,7 +114,7 @@ func TestSecuredCluster(t *testing.T) {
 
 	told, err := scrape.Role(ctx, AdminClient(d.gateway.Dir), "http://admin")
 	if ends := told.Sum("localsnap_certificate_expiry_timestamp_seconds"); err != nil || ends < float64(time.Now().Unix()) {
-		t.Errorf("the gateway tells that its certificate ends at %v, %v", ends, err)
+		t.Errorf("the gateway reports certificate expiry %v, %v", ends, err)
 	}
 
 	// attach tries to be a gateway, for which a refusal is no reason to give up.
@@ -198,6 +198,6 @@ func TestExpiredCertificateIsReported(t *testing.T) {
 		m[family.GetName()] = family
 	}
 	if got, end := m.Sum("localsnap_certificate_expiry_timestamp_seconds"), id.Certificate().NotAfter; got != float64(end.Unix()) {
-		t.Errorf("the metric says that it ends at %v, want %v", got, end.Unix())
+		t.Errorf("certificate expiry metric = %v, want %v", got, end.Unix())
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// logbook keeps what is logged.
+// logbook records log output.
 type logbook struct {
 	mu   sync.Mutex
 	text bytes.Buffer

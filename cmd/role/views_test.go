@@ -19,9 +19,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// views is a model of what a cluster's user may see: of each volume and
-// snapshot, what its blocks hold. It carries out what it models on a fleet,
-// and compares.
+// views models the block contents of every volume and snapshot. It applies each operation to
+// both the model and a fleet, and compares them.
 type views struct {
 	*fleet
 	ctx     context.Context
@@ -32,8 +31,7 @@ type views struct {
 	undo    *uint64                  // see client.RecoverRequest
 }
 
-// content is what the blocks of a view hold: the stamps of those that are not
-// zeros.
+// content maps the nonzero blocks of a view to their stamps.
 type content map[uint64]uint64
 
 // modelled is a volume.
@@ -57,7 +55,7 @@ func (f *fleet) views(ctx context.Context, places ...uint64) *views {
 	return &views{fleet: f, ctx: ctx, places: places, volumes: make(map[string]*modelled), took: make(map[string]time.Duration)}
 }
 
-// must fails the test with what the caller was about to do.
+// must fails the test if err is not nil, naming the attempted operation.
 func (v *views) must(err error, format string, args ...any) {
 	v.t.Helper()
 	if err != nil {
@@ -119,7 +117,7 @@ func (v *views) write(path string, places ...uint64) {
 	}
 }
 
-// discard gives up the places within a range.
+// discard discards a range.
 func (v *views) discard(path string, off, n uint64) {
 	v.t.Helper()
 	m := v.attach(path)
@@ -227,9 +225,8 @@ func (v *views) deleteFile(path string) error {
 	})
 }
 
-// whenFree repeats what is refused because the volume is attached: for a
-// moment it still is when the answer that it no longer is, or that it ever
-// was, is lost with the leader.
+// whenFree retries do while it fails because the volume is attached. A volume stays attached
+// briefly if a leader failure loses the reply to an attach or detach.
 func (v *views) whenFree(do func() error) (err error) {
 	v.t.Helper()
 	v.await("the volume to be free", func() bool {
@@ -239,7 +236,7 @@ func (v *views) whenFree(do func() error) (err error) {
 	return err
 }
 
-// purgeTrash purges what lies in the recycle bin.
+// purgeTrash purges the volumes in the recycle bin.
 func (v *views) purgeTrash() {
 	v.t.Helper()
 	trash, err := v.users.ListFile(v.ctx, client.ListFileRequest{User: "ann", Dir: "/RecycleBin", Page: client.Page{Limit: 1000}})
@@ -265,9 +262,9 @@ func (v *views) compare() {
 	}
 }
 
-// compareDiff makes sure that whatever differs between a snapshot, or a volume if name is
-// empty, and another snapshot, which may be that of its parent, is told by the API, page by
-// page; and that without such a base nothing is told but where there is data.
+// compareDiff checks that the paginated API diff covers every difference between a view and a
+// base snapshot, which may belong to its parent. An empty name selects the volume. Without a
+// base, the diff must report only blocks with data.
 func (v *views) compareDiff(path, name, baseOf, base string) {
 	v.t.Helper()
 	now, then := v.volumes[path].head, content(nil)
@@ -290,13 +287,13 @@ func (v *views) compareDiff(path, name, baseOf, base string) {
 	}
 	for at, in := range told {
 		if differs := now[at] != then[at]; differs && !in || in && !differs && base == "" {
-			v.t.Fatalf("%s@%s at %d has the stamp %d, and %d in %s@%s: the API says that it differs: %v", path, name, at, now[at], then[at], baseOf, base, in)
+			v.t.Fatalf("%s@%s at %d has the stamp %d, and %d in %s@%s: reported as changed: %v", path, name, at, now[at], then[at], baseOf, base, in)
 		}
 	}
 }
 
-// compareView reads every place of a view, through what has it open, or else
-// through an attachment of its own.
+// compareView verifies every tracked block of a view, through open if it is not nil and
+// otherwise through a new attachment.
 func (v *views) compareView(path, name string, open *volume.Volume, want content) (err error) {
 	if open == nil {
 		if open, err = v.session.Attach(v.ctx, wire.Open{Path: path, Snapshot: name}); err != nil {
