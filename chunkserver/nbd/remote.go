@@ -16,41 +16,41 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
 
-// Remote is an export of another server, as a Device of this process. All calls share one
-// connection, and are under way at the same time. When the connection has ended, every call
-// fails with ErrShutdown, and whoever needs the export opens it again.
+// Remote is a [Device] backed by an export of another NBD server. Concurrent calls are multiplexed
+// over one connection. Once the connection is lost, every call fails with ErrShutdown, and the
+// caller must open the export again.
 type Remote struct {
 	info       Info
-	allocation *uint32 // id of base:allocation, if the server tells of that
+	allocation *uint32 // ID of the base:allocation context; nil if the server does not support it
 
 	conn net.Conn
 	in   *bufio.Reader // only receive reads from it
 
-	life  context.Context // ends with the connection; its cause says why
-	end   context.CancelCauseFunc
-	gone  chan struct{} // closed when receive has returned
-	slots chan struct{} // bounds the calls under way
-	turn  chan struct{} // its holder sends
+	life    context.Context // canceled, with the reason as its cause, when the connection ends
+	end     context.CancelCauseFunc
+	gone    chan struct{} // closed when receive has returned
+	slots   chan struct{} // semaphore that bounds the calls in flight
+	sending chan struct{} // a mutex for writing to conn that can be awaited in a select
 
 	mu      sync.Mutex
-	last    uint64           // cookie; guarded by mu
-	waiting map[uint64]*call // by cookie; likewise
+	last    uint64           // last cookie issued; guarded by mu
+	waiting map[uint64]*call // calls in flight, by cookie; guarded by mu
 }
 
-// call is a request that has no complete answer yet. Its fields belong to receive until done is
-// closed, except for left.
+// call is a request in flight. Except for abandoned, its fields belong to the receive goroutine until
+// done is closed.
 type call struct {
 	offset  uint64
-	data    []byte // of a READ: in memory of package buffer
-	got     int    // bytes of it
+	data    []byte // destination of a READ, from package buffer
+	got     int    // bytes of data received so far
 	extents []Extent
 	err     error
 
-	done chan struct{}
-	left bool // nobody waits for it any more; guarded by Remote.mu
+	done      chan struct{}
+	abandoned bool // the caller has stopped waiting; guarded by Remote.mu
 }
 
-var errLeft = errors.New("closed by its user")
+var errClientClosed = errors.New("connection closed by the client")
 
 // disconnectTimeout bounds the wait for a server that has stopped reading.
 const disconnectTimeout = 5 * time.Second
@@ -58,7 +58,7 @@ const disconnectTimeout = 5 * time.Second
 func newRemote(a *application) *Remote {
 	r := &Remote{
 		info: a.info(), allocation: a.allocation, conn: a.conn, in: a.in,
-		gone: make(chan struct{}), slots: make(chan struct{}, defaultMaxInFlight), turn: make(chan struct{}, 1),
+		gone: make(chan struct{}), slots: make(chan struct{}, defaultMaxInFlight), sending: make(chan struct{}, 1),
 		waiting: make(map[uint64]*call),
 	}
 	r.life, r.end = context.WithCancelCause(context.Background())
@@ -66,20 +66,20 @@ func newRemote(a *application) *Remote {
 	return r
 }
 
-// Info describes the export as of when it was opened.
+// Info describes the export at the time it was opened.
 func (r *Remote) Info() Info { return r.info }
 
-// Life ends with the connection.
+// Life returns a context that is canceled when the connection ends.
 func (r *Remote) Life() context.Context { return r.life }
 
-// Read returns n bytes, in memory of package buffer that the caller may give back.
+// Read returns n bytes at off, in a buffer that the caller may release with buffer.Give.
 func (r *Remote) Read(ctx context.Context, off, n int64) ([]byte, error) {
 	if n > maxPayload {
 		return nil, fmt.Errorf("%w: read of %d bytes", ErrInvalid, n)
 	}
 	c := &call{offset: uint64(off), data: buffer.Take(int(n))}
-	if err := r.ask(ctx, c, cmdRead, n, nil); err != nil {
-		return nil, err // the memory is left to the collector, or has been given back
+	if err := r.roundTrip(ctx, c, cmdRead, n, nil); err != nil {
+		return nil, err // finish releases the buffer; if the request was never sent, it is garbage collected
 	}
 	return c.data, nil
 }
@@ -89,34 +89,36 @@ func (r *Remote) WriteAt(ctx context.Context, p []byte, off int64) error {
 	if len(p) > maxPayload {
 		return fmt.Errorf("%w: write of %d bytes", ErrInvalid, len(p))
 	}
-	return r.ask(ctx, &call{offset: uint64(off)}, cmdWrite, int64(len(p)), p)
+	return r.roundTrip(ctx, &call{offset: uint64(off)}, cmdWrite, int64(len(p)), p)
 }
 
-// Flush makes durable every change that has returned before.
-func (r *Remote) Flush(ctx context.Context) error { return r.ask(ctx, new(call), cmdFlush, 0, nil) }
+// Flush makes all previously acknowledged writes durable.
+func (r *Remote) Flush(ctx context.Context) error {
+	return r.roundTrip(ctx, new(call), cmdFlush, 0, nil)
+}
 
-// Discard says that nobody needs n bytes at off any more.
+// Discard trims n bytes at off.
 func (r *Remote) Discard(ctx context.Context, off, n int64) error {
-	return r.ask(ctx, &call{offset: uint64(off)}, cmdTrim, n, nil)
+	return r.roundTrip(ctx, &call{offset: uint64(off)}, cmdTrim, n, nil)
 }
 
-// Zero makes n bytes at off read as zeroes. The server may give up their space, also without
-// punch: none of ours keeps it.
+// Zero makes n bytes at off read as zeros. It never sets NBD_CMD_FLAG_NO_HOLE, so the server may
+// deallocate the range whatever the last argument is; localsnap's servers always do.
 func (r *Remote) Zero(ctx context.Context, off, n int64, _ bool) error {
-	return r.ask(ctx, &call{offset: uint64(off)}, cmdWriteZeroes, n, nil)
+	return r.roundTrip(ctx, &call{offset: uint64(off)}, cmdWriteZeroes, n, nil)
 }
 
-// Extents describes the range from off on, or a part of it that begins there.
+// Extents returns the allocation status of [off, off+n), or of a prefix of that range.
 func (r *Remote) Extents(ctx context.Context, off, n int64) ([]Extent, error) {
 	if r.allocation == nil {
 		return []Extent{{Length: n}}, nil
 	}
 	c := &call{offset: uint64(off)}
-	if err := r.ask(ctx, c, cmdBlockStatus, n, nil); err != nil {
+	if err := r.roundTrip(ctx, c, cmdBlockStatus, n, nil); err != nil {
 		return nil, err
 	}
 	if len(c.extents) == 0 || c.extents[0].Length == 0 {
-		return nil, errors.New("the server doesn't tell where there is data")
+		return nil, errors.New("the server sent an empty block status reply")
 	}
 	return c.extents, nil
 }
@@ -130,7 +132,7 @@ func (r *Remote) Close(done bool) error {
 		r.conn.SetWriteDeadline(time.Now().Add(disconnectTimeout))
 		r.conn.Write(request{command: cmdDisc}.encode())
 	}
-	r.end(errLeft)
+	r.end(errClientClosed)
 	// Every request has had its reply, so a failure to close loses nothing. It is routine: receive closes the
 	// connection when the server hangs up, and TLS cannot send close_notify to a peer that is gone.
 	r.conn.Close()
@@ -138,8 +140,8 @@ func (r *Remote) Close(done bool) error {
 	return nil
 }
 
-// ask sends a request and waits for its answer.
-func (r *Remote) ask(ctx context.Context, c *call, command uint16, n int64, data []byte) error {
+// roundTrip sends a request and waits for its reply.
+func (r *Remote) roundTrip(ctx context.Context, c *call, command uint16, n int64, data []byte) error {
 	if n < 0 || n > math.MaxUint32 {
 		return fmt.Errorf("%w: %d bytes", ErrInvalid, n)
 	}
@@ -150,17 +152,17 @@ func (r *Remote) ask(ctx context.Context, c *call, command uint16, n int64, data
 		return ctx.Err()
 	}
 	select {
-	case r.turn <- struct{}{}:
+	case r.sending <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	c.done = make(chan struct{})
 	cookie := r.expect(c)
 	r.send(ctx, request{command: command, cookie: cookie, offset: c.offset, length: uint32(n)}, data)
-	<-r.turn
+	<-r.sending
 	if r.life.Err() != nil {
 		<-r.gone
-		r.finish(cookie, c) // receive may have ended before it could see it
+		r.finish(cookie, c) // receive may have exited before the call was registered
 	}
 	select {
 	case <-c.done:
@@ -173,12 +175,12 @@ func (r *Remote) ask(ctx context.Context, c *call, command uint16, n int64, data
 	case <-c.done:
 		return c.err
 	default:
-		c.left = true
+		c.abandoned = true
 		return ctx.Err()
 	}
 }
 
-// expect has receive know a call by the cookie that it returns.
+// expect registers a call with the receive goroutine and returns its cookie.
 func (r *Remote) expect(c *call) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -187,8 +189,8 @@ func (r *Remote) expect(c *call) uint64 {
 	return r.last
 }
 
-// send writes a request to the connection, which ends if that can't be done whole. The caller has
-// the turn.
+// send writes a request. A failed or canceled write closes the connection, because a partial request
+// corrupts the stream. The caller must hold r.sending.
 func (r *Remote) send(ctx context.Context, q request, data []byte) {
 	stop := context.AfterFunc(ctx, func() { r.lose(ctx.Err()) })
 	defer stop()
@@ -201,7 +203,7 @@ func (r *Remote) send(ctx context.Context, q request, data []byte) {
 	}
 }
 
-// encode returns the fixed part of a request.
+// encode returns the request's header in wire format.
 func (r request) encode() []byte {
 	b := binary.BigEndian.AppendUint32(make([]byte, 0, requestSize), magicRequest)
 	b = binary.BigEndian.AppendUint16(b, r.flags)
@@ -211,17 +213,17 @@ func (r request) encode() []byte {
 	return binary.BigEndian.AppendUint32(b, r.length)
 }
 
-// lose ends the connection.
+// lose closes the connection after a failure.
 func (r *Remote) lose(why error) {
 	r.end(fmt.Errorf("%w: the connection is lost: %w", ErrShutdown, why))
 	r.conn.Close()
 }
 
-// receive takes answers until the connection ends. Then it ends all calls.
+// receive reads replies until the connection ends, and then fails all calls in flight.
 func (r *Remote) receive() {
 	defer close(r.gone)
 	for {
-		if err := r.answer(); err != nil {
+		if err := r.readReply(); err != nil {
 			r.lose(midMessage(err))
 			break
 		}
@@ -234,7 +236,7 @@ func (r *Remote) receive() {
 	}
 }
 
-// finish ends a call of which nothing more comes, once.
+// finish completes a call, unless it is complete already.
 func (r *Remote) finish(cookie uint64, c *call) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -246,17 +248,17 @@ func (r *Remote) finish(cookie uint64, c *call) {
 		c.err = context.Cause(r.life)
 	}
 	if c.err == nil && c.got != len(c.data) {
-		c.err = fmt.Errorf("the server sends %d bytes of %d", c.got, len(c.data))
+		c.err = fmt.Errorf("short read: the server sent %d of %d bytes", c.got, len(c.data))
 	}
-	if c.data != nil && (c.err != nil || c.left) {
+	if c.data != nil && (c.err != nil || c.abandoned) {
 		buffer.Give(c.data)
 		c.data = nil
 	}
 	close(c.done)
 }
 
-// answer receives one reply, or one chunk of a structured one. An error ends the connection.
-func (r *Remote) answer() error {
+// readReply reads a simple reply, or one chunk of a structured reply. Any error is fatal to the connection.
+func (r *Remote) readReply() error {
 	head, err := r.in.Peek(4)
 	if err != nil {
 		return err
@@ -276,7 +278,7 @@ func (r *Remote) answer() error {
 			kind, length = binary.BigEndian.Uint16(head[6:]), binary.BigEndian.Uint32(head[16:])
 		}
 	default:
-		err = fmt.Errorf("a reply begins with %#x", head)
+		err = fmt.Errorf("invalid reply magic %#x", head)
 	}
 	if err != nil {
 		return err
@@ -287,7 +289,7 @@ func (r *Remote) answer() error {
 	c := r.waiting[cookie]
 	r.mu.Unlock()
 	if c == nil {
-		return fmt.Errorf("a reply to no request: %#x", cookie)
+		return fmt.Errorf("reply with unknown cookie %#x", cookie)
 	}
 	if simple {
 		if errno != 0 {
@@ -302,7 +304,7 @@ func (r *Remote) answer() error {
 	return nil
 }
 
-// chunk receives what a chunk of a structured reply consists of.
+// chunk reads the payload of a structured reply chunk into c.
 func (r *Remote) chunk(c *call, kind uint16, length uint32) error {
 	if kind == chunkOffsetData && length > 8 {
 		at, err := r.in.Peek(8)
@@ -317,7 +319,7 @@ func (r *Remote) chunk(c *call, kind uint16, length uint32) error {
 		return err
 	}
 	if length > maxOption {
-		return fmt.Errorf("a chunk of type %d has %d bytes", kind, length)
+		return fmt.Errorf("reply chunk of type %d is too long: %d bytes", kind, length)
 	}
 	body := make([]byte, length)
 	if _, err := io.ReadFull(r.in, body); err != nil {
@@ -344,22 +346,22 @@ func (r *Remote) chunk(c *call, kind uint16, length uint32) error {
 		text = text[:min(len(text), int(binary.BigEndian.Uint16(body[4:])))]
 		c.err = failure(binary.BigEndian.Uint32(body), string(text))
 	default:
-		return fmt.Errorf("a chunk of type %d with %d bytes", kind, length)
+		return fmt.Errorf("invalid reply chunk: type %d, %d bytes", kind, length)
 	}
 	return nil
 }
 
-// part returns the place of n bytes at an offset among the data of a READ.
+// part returns the slice of a READ's buffer for n bytes at an export offset, and counts them as received.
 func (c *call) part(at uint64, n uint32) ([]byte, error) {
 	size := uint64(len(c.data))
 	if at < c.offset || at-c.offset > size || uint64(n) > size-(at-c.offset) {
-		return nil, fmt.Errorf("data at %d that nobody has asked for", at)
+		return nil, fmt.Errorf("reply data at offset %d is outside the requested range", at)
 	}
 	c.got += int(n)
 	return c.data[at-c.offset:][:n], nil
 }
 
-// failure is the error that a number in a reply stands for.
+// failure converts the error number and message of a reply to an error.
 func failure(errno uint32, text string) error {
 	for _, v := range verdicts {
 		if v.errno == errno && errno != errnoIO {

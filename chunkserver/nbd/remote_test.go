@@ -37,8 +37,7 @@ func reach(t *testing.T, c Client, export string) *Remote {
 	return r
 }
 
-// exercise writes and reads all of an export with many requests at once, and returns what it
-// must hold then.
+// exercise writes and reads the entire export with many concurrent requests, and returns the expected content.
 func exercise(t *testing.T, r *Remote, content []byte) []byte {
 	t.Helper()
 	content = bytes.Clone(content)
@@ -71,7 +70,7 @@ func exercise(t *testing.T, r *Remote, content []byte) []byte {
 				return err
 			}
 			if !bytes.Equal(got, mine[1:]) {
-				t.Errorf("at %d something else is read", off)
+				t.Errorf("wrong data at offset %d", off)
 			}
 			buffer.Give(got)
 			return nil
@@ -83,7 +82,7 @@ func exercise(t *testing.T, r *Remote, content []byte) []byte {
 	return content
 }
 
-func TestRemoteOfOurs(t *testing.T) {
+func TestRemoteWithOwnServer(t *testing.T) {
 	t.Parallel()
 	disk := newMemory(4 << 20)
 	exports := newShelf(t, map[string]*memory{"disk": disk, "iso": {info: Info{Size: 4096, ReadOnly: true}, data: make([]byte, 4096), used: make([]bool, 1)}})
@@ -94,7 +93,7 @@ func TestRemoteOfOurs(t *testing.T) {
 		t.Errorf("info %+v", info)
 	}
 	if want := exercise(t, r, disk.content()); !bytes.Equal(disk.content(), want) {
-		t.Error("the device has something else")
+		t.Error("the device has the wrong content")
 	}
 	if err := r.WriteAt(t.Context(), make([]byte, 4096), 4<<20); !errors.Is(err, ErrNoSpace) {
 		t.Errorf("a write past the end: %v", err)
@@ -105,16 +104,16 @@ func TestRemoteOfOurs(t *testing.T) {
 	if err := reach(t, server, "iso").WriteAt(t.Context(), make([]byte, 1), 0); !errors.Is(err, ErrReadOnly) {
 		t.Errorf("a write to what is read-only: %v", err)
 	}
-	if _, err := server.Open(t.Context(), "nobody"); !errors.Is(err, ErrUnknownExport) {
+	if _, err := server.Open(t.Context(), "missing"); !errors.Is(err, ErrUnknownExport) {
 		t.Errorf("an unknown export: %v", err)
 	}
-	if _, err := (Client{Address: filepath.Join(t.TempDir(), "nobody")}).Open(t.Context(), "disk"); !errors.Is(err, ErrShutdown) {
+	if _, err := (Client{Address: filepath.Join(t.TempDir(), "missing")}).Open(t.Context(), "disk"); !errors.Is(err, ErrShutdown) {
 		t.Errorf("no server: %v", err)
 	}
 }
 
-// Somebody else, such as the kernel, goes on with a connection by simple replies, and nothing of them is lost.
-func TestConnectionForOthers(t *testing.T) {
+// A negotiated connection can be handed to another client, such as the kernel, without losing buffered data.
+func TestConnectionHandover(t *testing.T) {
 	t.Parallel()
 	disk := newMemory(1 << 20)
 	address, _ := serve(t, &Server{Exports: newShelf(t, map[string]*memory{"disk": disk})})
@@ -136,8 +135,8 @@ func TestConnectionForOthers(t *testing.T) {
 	}
 }
 
-// A server that nobody here wrote answers in several chunks, with holes.
-func TestRemoteOfQemu(t *testing.T) {
+// qemu-nbd replies in several chunks, with holes.
+func TestRemoteWithQemu(t *testing.T) {
 	t.Parallel()
 	path, content := image(t, 6<<20)
 	if _, err := exec.LookPath("qemu-nbd"); err != nil {
@@ -156,7 +155,7 @@ func TestRemoteOfQemu(t *testing.T) {
 	}
 	want := exercise(t, r, content)
 	if got, err := r.Read(t.Context(), 0, int64(len(want))); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("what was written isn't there: %v", err)
+		t.Errorf("read back wrong data: %v", err)
 	}
 }
 
@@ -176,16 +175,16 @@ func TestRemoteWithCertificates(t *testing.T) {
 	for name, c := range map[string]Client{"another authority's certificate": of(stranger), "no TLS": {Address: address}} {
 		if r, err := c.Open(t.Context(), "disk"); err == nil {
 			r.Close(true)
-			t.Errorf("%s is enough", name)
+			t.Errorf("Open succeeded with %s", name)
 		}
 	}
-	// There is no point in another try then.
+	// The error is permanent, so it must not be ErrShutdown.
 	if _, err := (Client{Address: address, TLS: &tls.Config{InsecureSkipVerify: true}}).Open(t.Context(), "disk"); err == nil || errors.Is(err, ErrShutdown) {
 		t.Errorf("without a certificate: %v", err)
 	}
 }
 
-// A server that stops while an export is being opened is one that does not answer at present.
+// A server that stops during the handshake yields ErrShutdown, so that the client retries.
 func TestServerStopsAtOpening(t *testing.T) {
 	t.Parallel()
 	secured := binary.BigEndian.AppendUint64(nil, magicReply)
@@ -219,8 +218,8 @@ func TestServerStopsAtOpening(t *testing.T) {
 	}
 }
 
-// Whoever waits no longer leaves the others alone, and the end of the connection reaches all.
-func TestRemoteIsLeftAndLost(t *testing.T) {
+// Canceling one call does not affect the others. Losing the connection fails all of them.
+func TestRemoteCancelAndDisconnect(t *testing.T) {
 	t.Parallel()
 	g := newGate(1<<20, "read")
 	address, stop := serve(t, &Server{Exports: newShelf(t, map[string]*memory{"disk": g.memory}), DrainTimeout: 1})
@@ -233,7 +232,7 @@ func TestRemoteIsLeftAndLost(t *testing.T) {
 	eventually(t, "both wait", func() bool { return g.waiting.Load() == 2 })
 	cancel()
 	if err := <-left; !errors.Is(err, context.Canceled) {
-		t.Errorf("left with %v", err)
+		t.Errorf("canceled read: got %v, want context.Canceled", err)
 	}
 	if err := r.WriteAt(t.Context(), []byte("x"), 0); err != nil {
 		t.Errorf("a write beside those reads: %v", err)
@@ -247,13 +246,13 @@ func TestRemoteIsLeftAndLost(t *testing.T) {
 	}
 }
 
-// Whatever a server says instead of an answer ends the connection, and nothing else.
-func TestRemoteOfNonsense(t *testing.T) {
+// An invalid reply closes the connection and has no other effect.
+func TestRemoteInvalidReplies(t *testing.T) {
 	t.Parallel()
 	for name, answer := range map[string]string{
 		"nothing":             "",
 		"no reply":            "GET / HTTP/1.1\r\n\r\n12345678",
-		"somebody else's":     "\x67\x44\x66\x98\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x09",
+		"unknown cookie":      "\x67\x44\x66\x98\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x09",
 		"data out of range":   "\x66\x8e\x33\xef\x00\x01\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x0c\x00\x00\x00\x00\x00\x01\x00\x00abcd",
 		"too much data":       "\x66\x8e\x33\xef\x00\x01\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\xff\xff\xff\xff\x00\x00\x00\x00\x00\x00\x00\x00abcd",
 		"a hole out of range": "\x66\x8e\x33\xef\x00\x01\x00\x02\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x0c\x00\x00\x00\x00\x00\x00\x00\x00\xff\xff\xff\xff",
