@@ -15,21 +15,20 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// device is an export of a gateway that is opened again when its connection is lost. Calls that had no answer
-// are repeated then.
+// device is an NBD export that reconnects when its connection is lost, and retries unanswered requests.
 type device struct {
-	gateway  nbd.Client
-	export   string
-	patience time.Duration
-	log      *slog.Logger
+	gateway nbd.Client
+	export  string
+	timeout time.Duration
+	log     *slog.Logger
 
-	mu   sync.Mutex
-	open *nbd.Remote // nil: to be opened; guarded by mu
-	told bool        // the log says that nobody answers; likewise
+	mu     sync.Mutex
+	open   *nbd.Remote // nil until connected; guarded by mu
+	warned bool        // the current outage has been logged; guarded by mu
 }
 
 func (c *Cluster) open(export string) *device {
-	return &device{gateway: c.Gateway, export: export, patience: c.Patience, log: c.Log}
+	return &device{gateway: c.Gateway, export: export, timeout: c.Patience, log: c.Log}
 }
 
 const (
@@ -37,7 +36,7 @@ const (
 	maxPause = 5 * time.Second
 )
 
-// do has a call made until it has an answer. It gives up when there was none for as long as patience.
+// do runs call on a connection, and retries with backoff for up to d.timeout while the gateway is unreachable.
 func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 	began := time.Now()
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
@@ -48,11 +47,11 @@ func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 		if !errors.Is(err, nbd.ErrShutdown) || ctx.Err() != nil {
 			return err
 		}
-		if time.Since(began)+pause > d.patience {
-			return fmt.Errorf("the gateway has not answered for %v: %w", d.patience, err)
+		if time.Since(began)+pause > d.timeout {
+			return fmt.Errorf("the gateway has been unreachable for %v: %w", d.timeout, err)
 		}
 		if pause > time.Second {
-			d.tell(err)
+			d.warnOnce(err)
 		}
 		if err := sleep.For(ctx, pause); err != nil {
 			return err
@@ -60,17 +59,17 @@ func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 	}
 }
 
-// tell says that nobody answers, once until somebody does.
-func (d *device) tell(err error) {
+// warnOnce logs one warning per outage.
+func (d *device) warnOnce(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !d.told {
-		d.log.Warn("the gateway doesn't answer: trying again", "export", d.export, "error", err)
+	if !d.warned {
+		d.log.Warn("gateway is unreachable; retrying", "export", d.export, "error", err)
 	}
-	d.told = true
+	d.warned = true
 }
 
-// connected returns a connection that lives, as far as is known.
+// connected returns the current connection, or opens a new one if that is known to have failed.
 func (d *device) connected(ctx context.Context) (*nbd.Remote, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -83,12 +82,12 @@ func (d *device) connected(ctx context.Context) (*nbd.Remote, error) {
 		if err != nil {
 			return nil, err
 		}
-		d.open, d.told = r, false
+		d.open, d.warned = r, false
 	}
 	return d.open, nil
 }
 
-// close ends the use, after every call has returned. done says that the export is needed no more.
+// close closes the connection; see [nbd.Remote.Close]. All other calls must have returned.
 func (d *device) close(done bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -97,7 +96,7 @@ func (d *device) close(done bool) {
 	}
 }
 
-// extents returns where an export holds data.
+// extents returns the allocated ranges in [off, off+n).
 func (d *device) extents(ctx context.Context, off, n int64) (ranges []backup.Range, err error) {
 	for end := off + n; off < end; {
 		var found []nbd.Extent
@@ -118,7 +117,7 @@ func (d *device) extents(ctx context.Context, off, n int64) (ranges []backup.Ran
 	return ranges, nil
 }
 
-// join appends a range, to the last one if that ends there.
+// join appends a range, merging it with the last one if they are adjacent.
 func join(to []backup.Range, off, n int64) []backup.Range {
 	if last := len(to) - 1; last >= 0 && to[last].Offset+to[last].Length == off {
 		to[last].Length += n
@@ -127,7 +126,7 @@ func join(to []backup.Range, off, n int64) []backup.Range {
 	return append(to, backup.Range{Offset: off, Length: n})
 }
 
-// snapshot is what is backed up.
+// snapshot implements backup.Source.
 type snapshot struct {
 	*device
 	cluster *Cluster
@@ -140,10 +139,10 @@ func (s *snapshot) Read(ctx context.Context, off, n int64) (data []byte, err err
 	return data, err
 }
 
-// Knows asks about the first block.
+// Knows probes the base snapshot by requesting the changes of the first block.
 func (s *snapshot) Knows(ctx context.Context, since string) (bool, error) {
 	_, err := s.ask(ctx, since, 0, 4096)
-	if errors.As(err, new(*client.Error)) { // the snapshot is gone, or of another family, or the servers can't tell
+	if errors.As(err, new(*client.Error)) { // the snapshot is deleted or unrelated, or the servers are too old
 		return false, nil
 	}
 	return err == nil, err
@@ -158,7 +157,7 @@ func (s *snapshot) ask(ctx context.Context, since string, off, n int64) (client.
 func (s *snapshot) Changed(ctx context.Context, since string, off, n int64) (ranges []backup.Range, err error) {
 	for end := off + n; ; {
 		found, err := s.ask(ctx, since, off, end-off)
-		if since == "" && unknown(err) { // servers or chunkservers are of an earlier version
+		if since == "" && unsupported(err) { // older servers or chunkservers: fall back to NBD block status
 			more, err := s.extents(ctx, off, end-off)
 			return append(ranges, more...), err
 		}
@@ -175,13 +174,13 @@ func (s *snapshot) Changed(ctx context.Context, since string, off, n int64) (ran
 	}
 }
 
-// Origins leaves out volumes of other users, and what is beyond them. Servers of an earlier version can't tell.
+// Origins stops at the first ancestor that belongs to another user. On older servers it returns nothing.
 func (s *snapshot) Origins(ctx context.Context) (ids []string, err error) {
 	found, err := get(ctx, s.cluster, s.cluster.API.GetFamily, client.FamilyRequest{User: s.cluster.User, File: s.volume.File})
-	if unknown(err) {
+	if unsupported(err) {
 		return nil, nil
 	}
-	for _, relative := range found.Family { // the farthest comes first, and clones behind the volume
+	for _, relative := range found.Family { // ordered from the oldest ancestor, through the volume, to its clones
 		if relative.ID == s.volume.ID {
 			break
 		}
@@ -190,7 +189,7 @@ func (s *snapshot) Origins(ctx context.Context) (ids []string, err error) {
 	return ids, err
 }
 
-// target is a volume that gets the content of a backup.
+// target implements backup.Target.
 type target struct{ *device }
 
 func (t *target) WriteAt(ctx context.Context, p []byte, off int64) error {

@@ -19,11 +19,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
-// mortal is a process that is killed by one of its requests: carried out, but never answered.
+// mortal simulates a client that is killed after one of its requests is applied, before the reply arrives.
 type mortal struct {
 	http.RoundTripper
-	left int                // requests until then; 0: it lives
-	kill context.CancelFunc // likewise
+	left int // requests until the kill; 0: never
+	kill context.CancelFunc
 }
 
 func (m *mortal) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -38,8 +38,8 @@ func (m *mortal) RoundTrip(r *http.Request) (*http.Response, error) {
 	return reply, err
 }
 
-// Wherever a restore is killed, nobody takes what it has left for a volume that is whole. Repeated, it brings the data
-// and leaves nothing else behind.
+// A restore killed at any request never leaves a volume that wrongly looks complete. Repeating it
+// restores the data and leaves nothing else behind.
 func TestKilledRestore(t *testing.T) {
 	t.Parallel()
 	api, gateway := apitest.Cluster(t)
@@ -59,7 +59,7 @@ func TestKilledRestore(t *testing.T) {
 	if err := api.CreateFile(t.Context(), client.CreateFileRequest{User: "ann", File: "/db", Size: 1}); err != nil {
 		t.Fatal(err)
 	}
-	// disk returns by what name a volume can be read, which is another one while it is reserved.
+	// disk returns a volume's export name, which is that of its reservation if it has one.
 	disk := func(volume string) string {
 		reserved, err := api.GetReservations(t.Context(), client.ReservationsRequest{User: "ann", File: volume})
 		if err != nil {
@@ -70,7 +70,7 @@ func TestKilledRestore(t *testing.T) {
 		}
 		return volume
 	}
-	// has reports whether an export has the data, after that was written if write says so.
+	// has reports whether an export contains data. If write is set, it writes the data first.
 	data := bytes.Repeat([]byte("data"), 5000)
 	has := func(export string, write bool) bool {
 		t.Helper()
@@ -115,7 +115,7 @@ func TestKilledRestore(t *testing.T) {
 		if err == nil && found.FileInfos[0].Mark == "" {
 			export := disk(volume)
 			if !has(export, false) {
-				t.Errorf("killed by its request %d, a restore leaves what looks like a whole volume", restored)
+				t.Errorf("killed by its request %d, a restore left wrong data in a volume that looks complete", restored)
 			} else if export == volume { // nothing is left to be done
 				continue
 			}
@@ -123,7 +123,7 @@ func TestKilledRestore(t *testing.T) {
 		if err := c.Restore(t.Context(), b, place, volume, new(backup.Work)); err != nil {
 			t.Errorf("killed by its request %d, and repeated: %v", restored, err)
 		} else if !has(volume, false) {
-			t.Errorf("killed by its request %d, and repeated, a restore brings other data", restored)
+			t.Errorf("killed by its request %d, and repeated, a restore wrote wrong data", restored)
 		}
 	}
 	if err := c.Restore(t.Context(), b, place, "/no@volume", new(backup.Work)); !client.Refused(err, client.InvalidArgument) {

@@ -1,9 +1,9 @@
-// Package transfer brings volumes of a cluster to a repository of backups, and back. It reaches the cluster as
-// any user does: by the API, and by a gateway over NBD.
+// Package transfer copies volumes between a cluster and a backup repository. It is an ordinary client
+// of the cluster: it uses the HTTP API, and reads and writes through a gateway over NBD.
 //
-// A backup reads a snapshot, which is held meanwhile. The snapshot of the latest backup stays, so that the next
-// one can ask what has changed since. A restore makes a new volume, which nobody else can use before it is
-// whole.
+// A backup reads from a snapshot, on which it places a hold. The snapshot of the latest backup is retained
+// as the base from which the next backup computes the changed ranges. A restore creates a new volume,
+// which other clients cannot use until it is complete.
 package transfer
 
 import (
@@ -23,47 +23,47 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// Cluster is one as a user of it sees it.
+// Cluster is a user's connection to a cluster.
 type Cluster struct {
 	API      *client.Client
 	User     string
 	Gateway  nbd.Client
-	Patience time.Duration // how long to wait for a gateway or server that is away
+	Patience time.Duration // how long to retry while a gateway or metadata server is unreachable
 	Log      *slog.Logger
 
-	// Frozen calls take, which takes a snapshot of a volume, when all that this machine has written is on the
-	// volume, and nothing more is written. Only backups need it.
+	// Frozen flushes this machine's writes to a volume, blocks further writes, and calls take, which
+	// creates the snapshot. Only Backup uses it.
 	Frozen func(ctx context.Context, volume string, take func() error) error
 }
 
 const (
-	// holdTime is how long the snapshot of a backup is held unless that is renewed, and baseTime how long it
-	// stays for the next one.
+	// holdTime is the duration of the hold while a backup runs; it is renewed. baseTime is the duration
+	// of the hold that retains the snapshot for the next backup.
 	holdTime = 24 * time.Hour
 	baseTime = 90 * 24 * time.Hour
-	// endTime bounds what is to be put in order when a backup was broken off.
-	endTime = 10 * time.Second
-	// frozenTime bounds how long who writes to the volume is held up while no server answers.
+	// cleanupTime bounds the snapshot cleanup after a backup, which runs even if the backup was canceled.
+	cleanupTime = 10 * time.Second
+	// frozenTime bounds how long the volume's writers are blocked while no metadata server responds.
 	frozenTime = 10 * time.Second
 )
 
-// get makes a request, which has the time that servers may be away.
+// get sends an API request with c.Patience as its timeout.
 func get[Request, Reply any](ctx context.Context, c *Cluster, do func(context.Context, Request) (Reply, error), request Request) (Reply, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.Patience, fmt.Errorf("no server has answered for %v", c.Patience))
+	ctx, cancel := context.WithTimeoutCause(ctx, c.Patience, fmt.Errorf("no metadata server responded within %v", c.Patience))
 	defer cancel()
 	return do(ctx, request)
 }
 
-// tell is get for a request without a reply.
+// send is get for a request without a result.
 func send[Request any](ctx context.Context, c *Cluster, do func(context.Context, Request) error, request Request) error {
 	_, err := get(ctx, c, func(ctx context.Context, r Request) (struct{}, error) { return struct{}{}, do(ctx, r) }, request)
 	return err
 }
 
-// errOld: servers of an earlier version can't say which volume one is.
+// errOld means that the servers do not report volume IDs.
 var errOld = errors.New("the metadata servers are older than this program: upgrade them first")
 
-// Backup makes a backup of a snapshot of a volume or, if that has no name, of the volume as it is now.
+// Backup backs up the named snapshot of a volume. If name is empty, it takes a new snapshot.
 func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Repository, w *backup.Work) (made backup.Backup, err error) {
 	v, err := c.volume(ctx, volume)
 	if err != nil {
@@ -114,23 +114,23 @@ func (c *Cluster) volume(ctx context.Context, path string) (client.FileInfo, err
 	case err != nil:
 		return client.FileInfo{}, err
 	case len(found.FileInfos) != 1 || found.FileInfos[0].Type != client.Volume:
-		return client.FileInfo{}, fmt.Errorf("%s is no volume", path)
+		return client.FileInfo{}, fmt.Errorf("%s is not a volume", path)
 	}
 	return found.FileInfos[0], nil
 }
 
-// prefix begins the names of the snapshots that are made for the backups in a repository.
+// prefix returns the name prefix of the snapshots taken for a repository.
 func prefix(to *backup.Repository) string { return "backup-" + to.ID()[:8] + "-" }
 
-// snapshot takes a snapshot for a backup and returns its name. While servers are away it tries again, and lets
-// those write meanwhile who write to the volume.
+// snapshot takes a snapshot for a backup and returns its name. While no server responds it retries, and
+// thaws the volume between attempts.
 func (c *Cluster) snapshot(ctx context.Context, volume string, to *backup.Repository) (name string, err error) {
 	cleaned := false
 	for began := time.Now(); ; {
-		// Each try has a name of its own: what the last one has still made may be of a moment when nothing was frozen.
+		// Each attempt uses a new name: a request that timed out may have been applied after the thaw.
 		name = prefix(to) + time.Now().UTC().Format("20060102-150405.000")
 		err = c.Frozen(ctx, volume, func() error {
-			brief, cancel := context.WithTimeoutCause(ctx, frozenTime, errSilent)
+			brief, cancel := context.WithTimeoutCause(ctx, frozenTime, errFrozenTimeout)
 			defer cancel()
 			_, err := c.API.CreateSnapshot(brief, client.CreateSnapshotRequest{User: c.User, File: volume, Name: name, MadeBy: client.ByBackup})
 			return err
@@ -143,22 +143,21 @@ func (c *Cluster) snapshot(ctx context.Context, volume string, to *backup.Reposi
 			}
 			continue
 		}
-		if !errors.Is(err, errSilent) || time.Since(began) > c.Patience {
+		if !errors.Is(err, errFrozenTimeout) || time.Since(began) > c.Patience {
 			return name, err
 		}
-		if _, err := c.volume(ctx, volume); err != nil { // which waits for a server
+		if _, err := c.volume(ctx, volume); err != nil { // blocks until a server responds
 			return name, err
 		}
 	}
 }
 
-// errSilent: no server has said in time that there is a snapshot.
-var errSilent = errors.New("no server has answered while the volume was frozen")
+var errFrozenTimeout = errors.New("no metadata server responded while the volume was frozen")
 
-// settle decides what becomes of the snapshot of a backup that has ended. One that was made for the backup stays
-// for the next one, if the backup is complete, and takes the place of earlier ones.
+// finishSnapshot cleans up after a backup. A user's snapshot is released. A snapshot taken for the backup
+// (own) is deleted if the backup failed; otherwise it replaces the earlier ones as the next base.
 func (c *Cluster) finishSnapshot(ctx context.Context, h hold, s client.Snapshot, to *backup.Repository, own, complete bool) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
 	defer cancel()
 	switch {
 	case !own:
@@ -224,18 +223,18 @@ func fitName(text string) string {
 	return fmt.Sprintf("%s (%x)", clean, sum[:4])
 }
 
-// hold keeps a snapshot from being deleted.
+// hold protects a snapshot from deletion.
 type hold struct {
 	*Cluster
 	uuid  string
 	owner string
 }
 
-// renew holds the snapshot for some time from now on. Servers of an earlier version can't: there it is on the
-// users not to delete the snapshot.
+// renew holds the snapshot for d from now. It does nothing on older servers, which have no holds; there,
+// users must avoid deleting the snapshot.
 func (h hold) renew(ctx context.Context, d time.Duration) error {
 	err := send(ctx, h.Cluster, h.API.HoldSnapshot, client.HoldSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner, Seconds: uint64(d.Seconds())})
-	if unknown(err) {
+	if unsupported(err) {
 		return nil
 	}
 	return err
@@ -243,14 +242,14 @@ func (h hold) renew(ctx context.Context, d time.Duration) error {
 
 func (h hold) release(ctx context.Context) error {
 	err := send(ctx, h.Cluster, h.API.ReleaseSnapshot, client.ReleaseSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner})
-	if unknown(err) {
+	if unsupported(err) {
 		return nil
 	}
 	return err
 }
 
-// unknown reports whether a server refuses a request that it doesn't know, or not yet.
-func unknown(err error) bool {
+// unsupported reports whether the server does not know the request, or has not enabled it yet.
+func unsupported(err error) bool {
 	return client.Refused(err, client.BadRequest) || client.Refused(err, client.NotSupported)
 }
 
@@ -258,7 +257,7 @@ func unknown(err error) bool {
 func (h hold) keep(ctx context.Context) {
 	for sleep.For(ctx, holdTime/24) == nil {
 		if err := h.renew(ctx, holdTime); err != nil && ctx.Err() == nil {
-			h.Log.Warn("the snapshot is not held any longer", "error", err)
+			h.Log.Warn("cannot renew the hold on the snapshot", "error", err)
 		}
 	}
 }

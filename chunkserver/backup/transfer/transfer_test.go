@@ -15,14 +15,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
 )
 
-// fakeServer is a metadata server: it returns the reply to an action.
+// fakeServer is a metadata server that maps each action to a reply.
 type fakeServer func(action string) string
 
 func (a fakeServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Header: make(http.Header), Body: io.NopCloser(strings.NewReader(a(r.URL.Query().Get("Action"))))}, nil
 }
 
-// Who writes to a volume is not held up for long by a backup, however long no server can take its snapshot.
+// A backup blocks the volume's writers only briefly, however long the servers are unreachable.
 func TestFrozenOnlyBriefly(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
