@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
 )
 
-// bucket returns a place in a bucket that a test serves, for who has an access key.
+// bucket serves m over S3 on loopback, and opens where with the given access key.
 func bucket(t *testing.T, m *placetest.Memory, where, key string) place.Backend {
 	t.Helper()
 	server := httptest.NewServer(m.S3())
@@ -33,7 +33,7 @@ func bucket(t *testing.T, m *placetest.Memory, where, key string) place.Backend 
 	return p
 }
 
-func TestPlaces(t *testing.T) {
+func TestConformance(t *testing.T) {
 	t.Parallel()
 	t.Run("memory", func(t *testing.T) { t.Parallel(); placetest.Run(t, new(placetest.Memory)) })
 	t.Run("directory", func(t *testing.T) {
@@ -45,7 +45,7 @@ func TestPlaces(t *testing.T) {
 		}
 		placetest.Run(t, p)
 		if left, err := os.ReadDir(filepath.Join(dir, "tmp")); err != nil || len(left) > 0 {
-			t.Errorf("drafts are left: %v, %v", left, err)
+			t.Errorf("temporary files remain: %v, %v", left, err)
 		}
 	})
 	t.Run("bucket", func(t *testing.T) {
@@ -56,14 +56,13 @@ func TestPlaces(t *testing.T) {
 	})
 }
 
-// What a process was writing when it was killed doesn't take room for ever.
-func TestDraftsAreRemoved(t *testing.T) {
+func TestStaleTempFilesAreRemoved(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.Mkdir(filepath.Join(dir, "tmp"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	for name, age := range map[string]time.Duration{"killed": 48 * time.Hour, "under-way": time.Minute} {
+	for name, age := range map[string]time.Duration{"killed": 48 * time.Hour, "in-progress": time.Minute} {
 		at := filepath.Join(dir, "tmp", name)
 		if err := errors.Join(os.WriteFile(at, []byte("x"), 0o600), os.Chtimes(at, time.Time{}, time.Now().Add(-age))); err != nil {
 			t.Fatal(err)
@@ -74,12 +73,12 @@ func TestDraftsAreRemoved(t *testing.T) {
 		err = p.Put(t.Context(), "a/1", []byte("one"))
 	}
 	left, listed := os.ReadDir(filepath.Join(dir, "tmp"))
-	if err := errors.Join(err, listed); err != nil || len(left) != 1 || left[0].Name() != "under-way" {
+	if err := errors.Join(err, listed); err != nil || len(left) != 1 || left[0].Name() != "in-progress" {
 		t.Errorf("there are %v, %v", left, err)
 	}
 }
 
-func TestPlacesThatAreNone(t *testing.T) {
+func TestInvalidLocationsAndCredentials(t *testing.T) {
 	t.Parallel()
 	for where, want := range map[string]string{
 		filepath.Join(t.TempDir(), "unmounted"): "mount or create it",
@@ -90,7 +89,7 @@ func TestPlacesThatAreNone(t *testing.T) {
 		}
 	}
 	for name, p := range map[string]place.Backend{
-		"a wrong key": bucket(t, new(placetest.Memory), "s3://bucket/x", "nobody"),
+		"a wrong key": bucket(t, new(placetest.Memory), "s3://bucket/x", "unknown"),
 		"old keys":    bucket(t, new(placetest.Memory), "s3://bucket/x", "expired"),
 		"no bucket":   bucket(t, new(placetest.Memory), "s3://nowhere/x", "key"),
 	} {
@@ -103,12 +102,12 @@ func TestPlacesThatAreNone(t *testing.T) {
 			}
 		}
 		if stat == nil || name == "old keys" && !errors.Is(stat, place.ErrDenied) {
-			t.Errorf("%s: describe an object: %v", name, stat)
+			t.Errorf("%s: Stat: %v", name, stat)
 		}
 	}
 }
 
-// A directory that is unmounted under way gets nothing written below it.
+// If the directory is unmounted while it is open, nothing is written to the mount point.
 func TestDirectoryIsHeld(t *testing.T) {
 	t.Parallel()
 	at := filepath.Join(t.TempDir(), "mount")
@@ -123,12 +122,12 @@ func TestDirectoryIsHeld(t *testing.T) {
 		t.Fatal(err)
 	}
 	if found, err := os.ReadDir(at); err != nil || len(found) > 0 {
-		t.Errorf("%v is written to what lies below, %v", found, err)
+		t.Errorf("%v was written to the mount point, %v", found, err)
 	}
 }
 
-// What passes is tried again; what doesn't, or lasts too long, is told.
-func TestPatience(t *testing.T) {
+// Transient errors are retried until the timeout. Permanent errors are returned at once.
+func TestRetries(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		err  error
@@ -136,8 +135,8 @@ func TestPatience(t *testing.T) {
 		want string
 		took time.Duration // at most
 	}{
-		"away for a minute": {errors.New("no answer"), time.Minute, "", 2 * time.Minute},
-		"away for good":     {errors.New("no answer"), time.Hour, "still fails after 10m0s of retries: no answer", 10 * time.Minute},
+		"down for a minute": {errors.New("no answer"), time.Minute, "", 2 * time.Minute},
+		"down permanently":  {errors.New("no answer"), time.Hour, "still fails after 10m0s of retries: no answer", 10 * time.Minute},
 		"full":              {place.ErrFull, time.Minute, "no space left", 0},
 		"denied":            {place.ErrDenied, time.Minute, "denied", 0},
 	} {

@@ -11,10 +11,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 )
 
-// Memory is a place in memory.
+// Memory is an in-memory backend with fault injection. The zero value is empty and ready to use.
 type Memory struct {
-	// On is called before each operation, and may have it fail. done carries it out, for one that
-	// is to fail only when it has taken effect. Nil: nothing fails.
+	// On, if not nil, is called before each operation, and fails it by returning an error. To simulate
+	// a lost reply, it can first call done, which applies the operation.
 	On func(operation, name string, done func()) error
 
 	mu      sync.Mutex
@@ -28,7 +28,7 @@ type object struct {
 
 func (m *Memory) String() string { return "memory" }
 
-// do carries out an operation, unless that is to fail.
+// do applies an operation, unless On fails it.
 func (m *Memory) do(ctx context.Context, operation, name string, change func()) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -90,7 +90,7 @@ func (m *Memory) Delete(ctx context.Context, name string) error {
 	return m.do(ctx, "delete", name, func() { delete(m.objects, name) })
 }
 
-// Objects returns what there is.
+// Objects returns a copy of all objects, by name.
 func (m *Memory) Objects() map[string][]byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -1,11 +1,10 @@
-// Package placetest judges places: all kinds of them pass the same tests. And it has a place in
-// memory, which passes them, too, fails when a test wants it to, and can be reached by S3.
+// Package placetest provides a conformance test for backup backends, and an in-memory backend that can
+// inject faults and serve the S3 protocol.
 package placetest
 
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -16,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 )
 
-// Run judges a place, which is empty.
+// Run checks that p, which must be empty, meets the contract of [place.Backend].
 func Run(t *testing.T, p place.Backend) {
 	t.Helper()
 	ctx := t.Context()
@@ -56,13 +55,13 @@ func Run(t *testing.T, p place.Backend) {
 	wantList("a")
 	for _, lack := range []string{"nothing", "a/nothing"} {
 		if _, err := p.Get(ctx, lack); !errors.Is(err, place.ErrNotExist) {
-			t.Errorf("get what isn't there: %v", err)
+			t.Errorf("Get of a missing object: got %v, want ErrNotExist", err)
 		}
 		if _, err := p.Stat(ctx, lack); !errors.Is(err, place.ErrNotExist) {
-			t.Errorf("describe what isn't there: %v", err)
+			t.Errorf("Stat of a missing object: got %v, want ErrNotExist", err)
 		}
 		if err := p.Delete(ctx, lack); err != nil {
-			t.Errorf("delete what isn't there: %v", err)
+			t.Errorf("Delete of a missing object: %v", err)
 		}
 	}
 	large := strings.Repeat("0123456789abcdef", 5<<16)
@@ -80,7 +79,7 @@ func Run(t *testing.T, p place.Backend) {
 	}
 	wantList("a/b")
 
-	// Whoever reads while others write sees one of the contents, whole.
+	// Put is atomic: a concurrent reader sees exactly one writer's content.
 	var group errgroup.Group
 	for i := range 4 {
 		content := bytes.Repeat([]byte{byte('0' + i)}, 100_000+i)
@@ -94,7 +93,7 @@ func Run(t *testing.T, p place.Backend) {
 					return err
 				}
 				if !bytes.Equal(got, bytes.Repeat(got[:1], 100_000+int(got[0]-'0'))) {
-					return fmt.Errorf("a mixture is read")
+					return errors.New("read a mixture of concurrent writes")
 				}
 			}
 			return nil

@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 )
 
-// S3 serves the bucket "bucket" to clients with the access key "key", as far as a place needs it. The key "expired" was one. It
-// looks at no signature; the real servers of make test-s3 do.
+// S3 returns a handler that serves m as the bucket "bucket", with the subset of S3 that the backend uses. It
+// accepts the access key "key" and rejects "expired" as expired. It checks no signatures; make test-s3 does.
 func (m *Memory) S3() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		bucket, name, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
@@ -73,7 +73,7 @@ func refuse(w http.ResponseWriter, r *http.Request, status int, code string) {
 	}
 }
 
-// body returns what a PUT carries, which comes in chunks that are signed one by one.
+// body returns the payload of a PUT, decoding the chunked encoding of streaming signatures.
 func body(r *http.Request) (data []byte, err error) {
 	if !strings.HasPrefix(r.Header.Get("X-Amz-Content-Sha256"), "STREAMING-") {
 		return io.ReadAll(r.Body)
@@ -87,7 +87,7 @@ func body(r *http.Request) (data []byte, err error) {
 		if _, err := fmt.Sscanf(line, "%x;", &n); err != nil || n == 0 {
 			return data, err
 		}
-		chunk := make([]byte, n+2) // and the end of a line
+		chunk := make([]byte, n+2) // includes the trailing CRLF
 		if _, err := io.ReadFull(in, chunk); err != nil {
 			return nil, err
 		}
@@ -95,7 +95,7 @@ func body(r *http.Request) (data []byte, err error) {
 	}
 }
 
-// page is so short that every list has several.
+// page is the number of keys per page of a listing. It is small so that tests exercise pagination.
 const page = 2
 
 func (m *Memory) list(w http.ResponseWriter, r *http.Request) error {
