@@ -17,8 +17,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
 )
 
-// Whatever is written, backed up, deleted and pruned, in whatever order: each backup that there is can be
-// restored, and nothing is at the place that none needs.
+// After any sequence of writes, backups, deletions and prunes, every remaining backup restores
+// correctly and the repository holds no unreferenced object.
 func TestHistories(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
@@ -27,7 +27,7 @@ func TestHistories(t *testing.T) {
 		volumes := []*volume{newVolume("db", 2), newVolume("log", 1)}
 		made := make(map[*volume][]Backup)
 		number := func(name string, most int) int { return rapid.IntRange(0, most).Draw(rt, name) }
-		for range number("steps", 25) {
+		for range number("steps", scaled(25, 8)) {
 			v := volumes[number("volume", len(volumes)-1)]
 			begin := []int{0, regionBlocks - 1500, 5000}[number("region", 2)] + number("at", 3000)
 			end := min(begin+number("length", 1300), int(v.size/blockSize))
@@ -101,7 +101,7 @@ func TestHistories(t *testing.T) {
 	})
 }
 
-// Who changes 1 % of a volume, here and there or in one place, has about 1 % read and sent, day after day.
+// Changing 1% of a volume each day, scattered or contiguous, costs about 1% in reads and uploads.
 func TestOnlyChangesAreReadAndSent(t *testing.T) {
 	t.Parallel()
 	const blocks = 8 * pieceBlocks
@@ -122,7 +122,7 @@ func TestOnlyChangesAreReadAndSent(t *testing.T) {
 				t.Fatalf("the first backup reads %d bytes", read)
 			}
 			var most, read, sent float64
-			const days = 40
+			days := scaled(40, 3)
 			for range days {
 				v.read.Store(0)
 				write(v, random)
@@ -133,20 +133,19 @@ func TestOnlyChangesAreReadAndSent(t *testing.T) {
 					t.Fatal("nothing is sent")
 				}
 			}
-			t.Logf("read: %.2f %% a day, at most %.2f %%; sent: %.2f %%", 100*read/days, 100*most, 100*sent/days)
-			if read/days > 0.02 || sent/days > 0.025 {
-				t.Errorf("a day reads %.2f %% and sends %.2f %%", 100*read/days, 100*sent/days)
+			t.Logf("read: %.2f %% a day, at most %.2f %%; sent: %.2f %%", 100*read/float64(days), 100*most, 100*sent/float64(days))
+			if read/float64(days) > 0.02 || sent/float64(days) > 0.025 {
+				t.Errorf("a day reads %.2f %% and sends %.2f %%", 100*read/float64(days), 100*sent/float64(days))
 			}
 			wantRestored(t, r, v, create(t, r, v))
 		})
 	}
 }
 
-// What volumes have in common is stored once.
-func TestCopiesTakeNoRoom(t *testing.T) {
+func TestDeduplication(t *testing.T) {
 	t.Parallel()
 	r, v, clone := open(t, new(placetest.Memory), nil), newVolume("db", 1), newVolume("clone", 1)
-	v.write(0, 10*pieceBlocks)
+	v.write(0, scaled(10, 2)*pieceBlocks)
 	clone.now = v.now
 	first, second := create(t, r, v), create(t, r, clone)
 	if second.Sent > first.Sent/1000 {
@@ -158,8 +157,8 @@ func TestCopiesTakeNoRoom(t *testing.T) {
 	}
 }
 
-// What many backups need takes no more memory than what one of them needs.
-func TestNeedsInCommon(t *testing.T) {
+// Backups that share their pieces take no more memory than one of them.
+func TestPieceSetStaysCompact(t *testing.T) {
 	t.Parallel()
 	pieces := make([]stored, 1000)
 	for i := range pieces {
@@ -174,11 +173,11 @@ func TestNeedsInCommon(t *testing.T) {
 	}
 }
 
-// The first backup of a clone reads only what differs from the latest backup of what it was cloned from.
-func TestClonesGoOnFromTheirOrigins(t *testing.T) {
+// A clone's first backup reads only the blocks that differ from its origin's latest backup.
+func TestCloneIsIncrementalToItsOrigin(t *testing.T) {
 	t.Parallel()
 	r, v := open(t, new(placetest.Memory), nil), newVolume("db", 2)
-	v.write(0, 10*pieceBlocks)
+	v.write(0, scaled(10, 2)*pieceBlocks)
 	v.write(regionBlocks, 100)
 	create(t, r, v)
 	clone := v.clone("clone").clone("of-the-clone")
@@ -198,18 +197,18 @@ func TestClonesGoOnFromTheirOrigins(t *testing.T) {
 	wantRestored(t, r, clone, made)
 }
 
-// A snapshot since which changes are asked for can be deleted meanwhile, as that of the origin of a clone is by the next
-// backup of that one: the backup begins again from what there is then.
-func TestBaseVanishes(t *testing.T) {
+// The base snapshot can be deleted during a backup, as when a clone's origin is backed up again. The
+// backup then restarts from a new base.
+func TestBaseDeletedDuringBackup(t *testing.T) {
 	t.Parallel()
 	r, v := open(t, new(placetest.Memory), nil), newVolume("db", 20)
 	v.write(0, pieceBlocks)
 	first := create(t, r, v)
 	clone := v.clone("clone")
-	for region := range regionsAtOnce + 1 { // one of these is read before the second question is asked
+	for region := range regionsAtOnce + 1 { // one of these is read before the second call to Changed
 		clone.write(region*regionBlocks, 5)
 	}
-	clone.write(inquiry*regionBlocks, 5)
+	clone.write(regionsPerQuery*regionBlocks, 5)
 	clone.onAll = sync.OnceFunc(func() {
 		create(t, r, v)
 		v.mu.Lock()
@@ -219,7 +218,7 @@ func TestBaseVanishes(t *testing.T) {
 	wantRestored(t, r, clone, create(t, r, clone))
 }
 
-// What was found damaged of a volume is not gone on from by its clones either.
+// A clone does not inherit damage from its origin's backup.
 func TestClonesAvoidDamage(t *testing.T) {
 	t.Parallel()
 	at := new(placetest.Memory)
@@ -268,7 +267,7 @@ func TestFind(t *testing.T) {
 	}
 }
 
-// Without the key nothing can be read, nor told from what is stored; with it, all goes on as without one.
+// An encrypted repository works like a plain one, and reveals neither content nor names.
 func TestKeys(t *testing.T) {
 	t.Parallel()
 	newKey := func() *Key {
@@ -296,7 +295,7 @@ func TestKeys(t *testing.T) {
 	names := plain.backend.(*placetest.Memory).Objects()
 	for name, data := range at.Objects() {
 		if _, ok := names[name]; ok && name != marker {
-			t.Errorf("%s is called as without a key", name)
+			t.Errorf("%s has the same name as in a plain repository", name)
 		}
 		if bytes.Contains(data, []byte("secret")) || strings.Contains(name, "secret") || name != marker && !bytes.HasPrefix(data, []byte("age-encryption.org/")) {
 			t.Errorf("%s is not encrypted", name)
@@ -318,15 +317,17 @@ func TestKeys(t *testing.T) {
 		t.Errorf("a key with other ends of lines: %v", err)
 	}
 	if _, err := ParseKey("hunter2"); err == nil {
-		t.Error("a password is a key")
+		t.Error("ParseKey accepted a password")
 	}
 }
 
-// Whoever can write to the place can't have a restore take all memory.
-func TestNoObjectIsLarge(t *testing.T) {
+func TestDecompressionIsBounded(t *testing.T) {
 	t.Parallel()
+	if testing.Short() {
+		t.Skip("compresses 100 MiB in one goroutine")
+	}
 	r := open(t, new(placetest.Memory), nil)
-	if err := r.put(t.Context(), "bomb", make([]byte, 100<<20)); err != nil { // of a few KB
+	if err := r.put(t.Context(), "bomb", make([]byte, 100<<20)); err != nil { // compresses to a few KB
 		t.Fatal(err)
 	}
 	if content, err := r.get(t.Context(), "bomb"); !errors.Is(err, ErrDamaged) {

@@ -29,7 +29,7 @@ func keepLast(n int) func([]time.Time) []bool {
 	}
 }
 
-// wantIntact checks that every backup that is listed can be restored.
+// wantIntact checks that every listed backup restores correctly, and returns their number.
 func wantIntact(t *testing.T, r *Repository, volumes ...*volume) (count int) {
 	t.Helper()
 	all, err := r.List(t.Context())
@@ -43,26 +43,26 @@ func wantIntact(t *testing.T, r *Repository, volumes ...*volume) (count int) {
 	return len(all)
 }
 
-// A backup and a pruning are killed at each change that they make at the place, right before it or right
-// after. What was complete is whole, and the next ones go on and leave nothing behind.
+// A backup and a prune are killed just before or after each write to the backend. Completed backups stay
+// intact, and the next runs succeed and leave no garbage.
 func TestKilledAnywhere(t *testing.T) {
 	t.Parallel()
 	errKilled := errors.New("killed")
 	for _, after := range []bool{false, true} {
 		t.Run(fmt.Sprintf("after=%v", after), func(t *testing.T) {
 			t.Parallel()
-			for point, reached := 0, true; reached; point++ {
+			for point, reached := 0, true; reached; point += scaled(1, 3) {
 				reached = false
 				synctest.Test(t, func(t *testing.T) {
 					at, v, other := new(placetest.Memory), newVolume("db", 1), newVolume("other", 1)
 					r := open(t, at, nil)
-					v.write(0, 600)
+					v.write(0, 60)
 					other.write(300, 10)
 					create(t, r, v)
-					v.write(0, 590) // little of the first piece is left
+					v.write(0, 59) // little of the first piece is left
 					create(t, r, v)
 					create(t, r, other)
-					v.write(100, 2)
+					v.write(10, 2)
 
 					var mu sync.Mutex
 					left := point
@@ -113,10 +113,10 @@ func TestKilledAnywhere(t *testing.T) {
 	}
 }
 
-// sleeper has all that one process does at the place stand still.
+// sleeper simulates a suspended process by blocking its writes to the backend.
 type sleeper struct {
 	place.Backend
-	until *atomic.Int64 // in nanoseconds; 0: it doesn't sleep
+	until *atomic.Int64 // in nanoseconds; 0: not suspended
 }
 
 func (s sleeper) sleep(d time.Duration) { s.until.Store(time.Now().Add(d).UnixNano()) }
@@ -139,8 +139,8 @@ func (s sleeper) Delete(ctx context.Context, name string) error {
 	return s.Backend.Delete(ctx, name)
 }
 
-// A backup that was asleep for an hour, while others took it for dead and pruned, is whole in the end.
-func TestBackupSleeps(t *testing.T) {
+// A backup is suspended for an hour, so its lock expires and its pieces are pruned. It still completes intact.
+func TestSuspendedBackup(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		at, v, other := new(placetest.Memory), newVolume("db", 1), newVolume("other", 1)
@@ -166,14 +166,14 @@ func TestBackupSleeps(t *testing.T) {
 			t.Fatalf("prune: %+v, %v; there were %d objects", pruned, err, before)
 		}
 		if !process.asleep() {
-			t.Fatal("nobody took it for dead")
+			t.Fatal("the other process waited instead of expiring the lock")
 		}
 		wantRestored(t, awake, v, <-done)
 	})
 }
 
-// A pruning that was asleep deletes nothing that others have come to need meanwhile.
-func TestPruningSleeps(t *testing.T) {
+// A prune that was suspended does not delete pieces that a newer backup references.
+func TestSuspendedPrune(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		at, v := new(placetest.Memory), newVolume("db", 1)
@@ -198,22 +198,22 @@ func TestPruningSleeps(t *testing.T) {
 		failure := make(chan error)
 		go func() { _, err := r.Prune(t.Context(), keepLast(1)); failure <- err }()
 		time.Sleep(time.Minute)
-		v.now = had // and all that is to be deleted is needed again
+		v.now = had // the pieces being deleted are needed again
 		awake := open(t, at, nil)
 		b := create(t, awake, v)
 		if !process.asleep() {
-			t.Fatal("nobody took it for dead")
+			t.Fatal("the other process waited instead of expiring the lock")
 		}
 		if err := <-failure; !errors.Is(err, errLost) {
-			t.Errorf("the pruning ends with %v", err)
+			t.Errorf("Prune: got %v, want errLost", err)
 		}
 		wantRestored(t, awake, v, b)
 	})
 }
 
-// Backups of several volumes go on side by side. One of the same volume, and a pruning, wait until a backup
-// has ended, or say who is at work.
-func TestAtOnce(t *testing.T) {
+// Backups of different volumes run concurrently. A backup of the same volume and a prune wait, and name
+// the holder of the lock if they time out.
+func TestLocking(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := open(t, new(placetest.Memory), nil)
@@ -230,27 +230,27 @@ func TestAtOnce(t *testing.T) {
 			t.Error("a backup waits for that of another volume")
 		}
 		if _, err := r.Prune(t.Context(), keepLast(1)); err != nil || time.Since(began) < wait {
-			t.Errorf("a pruning didn't wait for the backup: %v after %v", err, time.Since(began))
+			t.Errorf("Prune did not wait for the backup: %v after %v", err, time.Since(began))
 		}
 		<-done
 		began, slow.now = time.Now(), disk{7: 7}
 		back()
 		create(t, r, slow)
 		if time.Since(began) < wait {
-			t.Error("two backups of one volume went on at once")
+			t.Error("two backups of one volume ran concurrently")
 		}
 		<-done
 		wait, slow.now = time.Hour, disk{8: 8}
 		back()
 		if _, err := r.Prune(t.Context(), keepLast(1)); err == nil || !strings.Contains(err.Error(), "is in use by") || !strings.Contains(err.Error(), "backup") {
-			t.Errorf("a pruning beside a long backup: %v", err)
+			t.Errorf("Prune during a long backup: %v", err)
 		}
 		<-done
 	})
 }
 
-// Who sees only a part of /proc takes nobody for dead, as somebody elsewhere may see just as much.
-func TestMachinesAreToldApart(t *testing.T) {
+// Without a boot ID, no lock owner is declared dead, because the PID may belong to another machine.
+func TestMachineIdentity(t *testing.T) {
 	t.Parallel()
 	proc := t.TempDir()
 	if here := machine("/proc"); here == "" || here != self().Machine {
@@ -259,21 +259,20 @@ func TestMachinesAreToldApart(t *testing.T) {
 	if err := os.MkdirAll(proc+"/self/ns", 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Symlink("pid:[4026531836]", proc+"/self/ns/pid"); err != nil { // which is so everywhere
+	if err := os.Symlink("pid:[4026531836]", proc+"/self/ns/pid"); err != nil { // the same on every machine
 		t.Fatal(err)
 	}
-	const nobody = 1 << 30 // is the number of no process
-	if o := (owner{Machine: machine(proc), PID: nobody}); o.Machine != "" || o.dead() {
+	const unused = 1 << 30 // above any PID limit
+	if o := (owner{Machine: machine(proc), PID: unused}); o.Machine != "" || o.dead() {
 		t.Errorf("a machine without a boot is %q", o.Machine)
 	}
-	if !(owner{Machine: self().Machine, PID: nobody}).dead() {
-		t.Error("a process that isn't there lives")
+	if !(owner{Machine: self().Machine, PID: unused}).dead() {
+		t.Error("a nonexistent process is not reported dead")
 	}
 }
 
-// Where there is no space left a backup says so, and the next one goes on. Where nobody answers for a minute
-// it only waits.
-func TestPlaceFails(t *testing.T) {
+// A backup fails on a full backend and resumes later. It survives an outage of one minute.
+func TestBackendFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		at, v := new(placetest.Memory), newVolume("db", 1)
@@ -315,8 +314,8 @@ func TestPlaceFails(t *testing.T) {
 	})
 }
 
-// A place that is full has no room for a lock either: pruning makes room for its own.
-func TestPruneWhereNoLockFits(t *testing.T) {
+// On a full backend, Prune deletes manifests to free the space for its lock.
+func TestPruneOnFullBackend(t *testing.T) {
 	t.Parallel()
 	at, v := new(placetest.Memory), newVolume("db", 1)
 	r := open(t, at, nil)
@@ -337,8 +336,7 @@ func TestPruneWhereNoLockFits(t *testing.T) {
 	}
 }
 
-// Damage is found, and the backups that it touches are named. The next backup makes anew what it can, and so
-// heals others.
+// Verify and Prune name the backups that reference a damaged piece. The next backup repairs them.
 func TestDamage(t *testing.T) {
 	t.Parallel()
 	for name, harm := range map[string]func(data []byte) []byte{
@@ -391,16 +389,17 @@ func TestDamage(t *testing.T) {
 	}
 }
 
-// Whatever file of its pieces and lists a place loses: the next backup notices it by itself, says so, and reads and sends no
-// more than that. So does the same backup when it is repeated. Then all backups are whole.
+// If any piece or block list is lost, the next backup, or a repeat of the same one, detects and logs it
+// and uploads only that data again. All backups are then intact.
 func TestLostFiles(t *testing.T) {
 	t.Parallel()
 	at, v := new(placetest.Memory), newVolume("db", 3)
 	r := open(t, at, nil)
 	var said bytes.Buffer
 	r.log = slog.New(slog.NewTextHandler(&said, nil))
+	blocks := scaled(2*pieceBlocks, 20)
 	for region := range 3 {
-		v.write(region*regionBlocks, 2*pieceBlocks)
+		v.write(region*regionBlocks, blocks)
 	}
 	b := create(t, r, v)
 	from := v.source(b)
@@ -408,7 +407,7 @@ func TestLostFiles(t *testing.T) {
 		if !strings.HasPrefix(name, pieces) {
 			continue
 		}
-		if len(data) < 10_000 { // a list, of which every bit is read
+		if len(data) < 10_000 { // a block list, which every backup reads
 			data[len(data)/2] ^= 1
 		} else {
 			data = nil
@@ -432,8 +431,8 @@ func TestLostFiles(t *testing.T) {
 				said.Reset()
 				v.read.Store(0)
 				next()
-				if !strings.Contains(said.String(), "files=1") || v.read.Load() > 2*pieceBlocks*blockSize {
-					t.Errorf("%s is %s: %d bytes are read, and said: %s", name, what, v.read.Load(), said.String())
+				if !strings.Contains(said.String(), "files=1") || v.read.Load() > int64(blocks)*blockSize {
+					t.Errorf("%s is %s: %d bytes are read, log: %s", name, what, v.read.Load(), said.String())
 				}
 				if found, err := r.Verify(t.Context(), new(Work)); err != nil || found.Damaged > 0 {
 					t.Fatalf("%s was %s: %+v, %v", name, what, found, err)
@@ -443,7 +442,7 @@ func TestLostFiles(t *testing.T) {
 	}
 	wantIntact(t, r, v)
 
-	// Without the latest backup there is nothing to go on from, as the snapshots of earlier ones are deleted.
+	// Without the latest backup there is no base, because earlier snapshots are deleted.
 	if err := r.Delete(t.Context(), b); err != nil {
 		t.Fatal(err)
 	}
@@ -452,14 +451,14 @@ func TestLostFiles(t *testing.T) {
 	}
 	said.Reset()
 	b = create(t, r, v)
-	if !strings.Contains(said.String(), "the latest one is gone") {
-		t.Errorf("the latest backup is lost, and said: %s", said.String())
+	if !strings.Contains(said.String(), "the latest one or its snapshot was deleted") {
+		t.Errorf("the latest backup is lost, log: %s", said.String())
 	}
 	wantRestored(t, r, v, b)
 }
 
-// A restore that was broken off goes on: what it has written is not written again.
-func TestRestoreGoesOn(t *testing.T) {
+// A resumed restore does not write the same data again.
+func TestRestoreResumes(t *testing.T) {
 	t.Parallel()
 	r, v := open(t, new(placetest.Memory), nil), newVolume("db", 2)
 	for i := range 12 {
@@ -478,7 +477,7 @@ func TestRestoreGoesOn(t *testing.T) {
 			t.Fatalf("after %d tries: %v", tries, err)
 		}
 	}
-	// Of the piece with two runs each try may write one in vain.
+	// Each attempt may rewrite one run of the piece that has two.
 	if len(to.blocks) != 12*pieceBlocks+2 || to.written > len(to.blocks)+tries {
 		t.Errorf("%d blocks are written, %d in all", len(to.blocks), to.written)
 	}

@@ -16,45 +16,45 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
 
-// Source is a snapshot that is backed up. Its methods are called concurrently.
+// Source is the snapshot that a backup reads. Its methods are called concurrently.
 type Source interface {
-	// Read returns n bytes from off on, in memory of package buffer.
+	// Read returns n bytes at off, in a buffer from package buffer that the caller releases.
 	Read(ctx context.Context, off, n int64) ([]byte, error)
-	// Knows reports whether Changed can tell what has changed since another snapshot, given by its UUID.
+	// Knows reports whether Changed accepts the snapshot with this UUID as since.
 	Knows(ctx context.Context, snapshot string) (bool, error)
-	// Changed returns the ranges between off and off+n that may have changed since then; since an empty
-	// text, all that can hold data. They are in order, and what is read counts as zeros beyond the end.
+	// Changed returns, in order, the ranges in [off, off+n) that may differ from the snapshot since.
+	// If since is empty, it returns all ranges that may hold data. A snapshot counts as zeros past its end.
 	Changed(ctx context.Context, since string, off, n int64) ([]Range, error)
-	// Origins returns the IDs of the volumes that this one was cloned from, the closest first.
+	// Origins returns the IDs of the volumes that this one was cloned from, parent first.
 	Origins(ctx context.Context) ([]string, error)
 }
 
-// Range is a part of a volume, in bytes.
+// Range is a byte range of a volume.
 type Range struct{ Offset, Length int64 }
 
 const (
-	// attempts is how often a backup is begun that was cut off for too long.
+	// attempts is how often Create starts a backup that loses its lock or its base snapshot.
 	attempts = 3
-	// inquiry is how much of a volume Changed is asked about at once: what it answers is in memory.
-	inquiry = 16 // regions
-	// regionsAtOnce bounds the memory that lists take.
+	// regionsPerQuery is the number of regions covered by one call to Changed. It bounds the reply's size.
+	regionsPerQuery = 16
+	// regionsAtOnce is the number of regions processed concurrently. It bounds the memory for block lists.
 	regionsAtOnce = 4
-	// readsAtOnce bounds what is read for one piece of scattered blocks.
+	// readsAtOnce bounds the concurrent reads or writes for one piece of scattered blocks.
 	readsAtOnce = 16
 )
 
-// errGone: somebody has deleted the snapshot since which changes were asked for.
-var errGone = errors.New("the snapshot of an earlier backup was deleted meanwhile")
+var errBaseDeleted = errors.New("the snapshot of the previous backup was deleted during this backup")
 
-// Create makes a backup of a snapshot that b describes. If there is one already that is whole, it does nothing. What
-// is broken off is repeated: what was sent is not sent again.
+// Create backs up the snapshot that b describes, and returns the completed backup. It is idempotent:
+// if an intact backup of the snapshot exists, Create returns that. After an interruption, it does not
+// upload again the pieces that have arrived.
 func (r *Repository) Create(ctx context.Context, b Backup, from Source, w *Work) (Backup, error) {
 	for i := 1; ; i++ {
 		made, err := r.create(ctx, b, from, w)
-		if err == nil || !errors.Is(err, errLost) && !errors.Is(err, errGone) || i == attempts {
+		if err == nil || !errors.Is(err, errLost) && !errors.Is(err, errBaseDeleted) || i == attempts {
 			return made, err
 		}
-		r.log.Warn("the backup is begun again", "volume", b.Volume, "reason", err)
+		r.log.Warn("restarting the backup", "volume", b.Volume, "reason", err)
 	}
 }
 
@@ -80,8 +80,8 @@ func (r *Repository) create(ctx context.Context, b Backup, from Source, w *Work)
 		return c.base, nil
 	}
 	if err := c.run(ctx); err != nil {
-		if known, unsure := from.Knows(ctx, c.base.Snapshot); c.base.Snapshot != "" && !known && unsure == nil {
-			err = fmt.Errorf("%w: %w", errGone, err)
+		if known, askErr := from.Knows(ctx, c.base.Snapshot); c.base.Snapshot != "" && !known && askErr == nil {
+			err = fmt.Errorf("%w: %w", errBaseDeleted, err)
 		}
 		return b, err
 	}
@@ -110,8 +110,9 @@ func (c *creation) findDamage(ctx context.Context) (err error) {
 	return nil
 }
 
-// publish makes a backup complete, whose pieces are there. While it is unfinished Prune counts it already. So
-// what it names stays, if the lock still holds by then.
+// publish writes the manifest of a backup whose pieces are stored. It first writes an unfinished copy,
+// which Prune honors, and then confirms that the lock has held. The pieces are therefore safe even if
+// the lock expires before the final write.
 func (r *Repository) publish(ctx context.Context, l *lock, b Backup) error {
 	text, err := formatManifest(b)
 	if err != nil {
@@ -133,8 +134,8 @@ func (r *Repository) publish(ctx context.Context, l *lock, b Backup) error {
 	return nil
 }
 
-// base returns the latest backup since which the source can tell what has changed: one of the volume or, before
-// its first one, of a volume that it was cloned from. There may be none.
+// base returns the backup to which the new one is incremental: the volume's latest usable backup, or else
+// that of its closest clone ancestor. It returns the zero Backup if there is none.
 func (r *Repository) base(ctx context.Context, b Backup, from Source) (Backup, error) {
 	found, err := r.latest(ctx, b.ID, from)
 	if err != nil || found.ID != "" {
@@ -149,7 +150,7 @@ func (r *Repository) base(ctx context.Context, b Backup, from Source) (Backup, e
 	return found, err
 }
 
-// latest is base for the backups of one volume.
+// latest returns the latest backup of a volume whose snapshot the source can compare against.
 func (r *Repository) latest(ctx context.Context, id string, from Source) (Backup, error) {
 	found, err := r.backend.List(ctx, path.Join(backups, r.folder(id)))
 	if err != nil {
@@ -160,7 +161,7 @@ func (r *Repository) latest(ctx context.Context, id string, from Source) (Backup
 	for _, o := range found {
 		earlier, err := r.load(ctx, o.Name)
 		if isDamage(err) {
-			r.log.Warn("a backup can't be gone on from", "error", err)
+			r.log.Warn("skipping an unreadable backup as the base", "error", err)
 			continue
 		}
 		if err != nil {
@@ -171,12 +172,12 @@ func (r *Repository) latest(ctx context.Context, id string, from Source) (Backup
 		}
 	}
 	if len(found) > 0 {
-		r.log.Warn("nobody knows what has changed since the backups that are there: the latest one is gone, or its snapshot", "place", r, "backups", len(found))
+		r.log.Warn("no earlier backup can serve as the base: the latest one or its snapshot was deleted", "repository", r, "backups", len(found))
 	}
 	return Backup{}, nil
 }
 
-// creation is a backup in the making.
+// creation holds the state of one attempt to create a backup.
 type creation struct {
 	r       *Repository
 	from    Source
@@ -190,14 +191,14 @@ type creation struct {
 	repaired map[string]bool // damaged pieces that were uploaded again; guarded by mu
 }
 
-// run makes all lists of the backup, and the pieces that they name.
+// run stores the backup's pieces and block lists.
 func (c *creation) run(ctx context.Context) error {
 	c.made.lists, c.made.Sent = make(map[int]list), 0
 	group, inner := errgroup.WithContext(ctx)
 	group.SetLimit(regionsAtOnce)
 	regions := int((c.made.Size + regionSize - 1) / regionSize)
-	for first := 0; first < regions && inner.Err() == nil; first += inquiry {
-		changed, err := c.changed(inner, c.base.Snapshot, first, min(inquiry, regions-first))
+	for first := 0; first < regions && inner.Err() == nil; first += regionsPerQuery {
+		changed, err := c.changed(inner, c.base.Snapshot, first, min(regionsPerQuery, regions-first))
 		if err != nil {
 			return errors.Join(err, group.Wait())
 		}
@@ -214,7 +215,7 @@ func (c *creation) run(ctx context.Context) error {
 	return errors.Join(group.Wait(), ctx.Err())
 }
 
-// changed returns for each of some regions which blocks may have changed since a snapshot.
+// changed returns, for each of a range of regions, the blocks that may have changed since a snapshot.
 func (c *creation) changed(ctx context.Context, since string, first, regions int) ([][]span, error) {
 	off := int64(first) * regionSize
 	n := min(int64(regions)*regionSize, int64(c.made.Size)-off)
@@ -237,7 +238,7 @@ func (c *creation) changed(ctx context.Context, since string, first, regions int
 	return all, nil
 }
 
-// region makes the list of one region, and its pieces.
+// region stores the new pieces and the block list of one region.
 func (c *creation) region(ctx context.Context, region int, changed []span) error {
 	had := c.base.lists[region]
 	if len(changed) == 0 && len(c.damaged) == 0 {
@@ -250,7 +251,7 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 		old, err = c.r.list(ctx, region, had.name)
 	}
 	if isDamage(err) {
-		c.r.log.Warn("a list is made anew", "volume", c.made.Volume, "GiB", region, "error", err)
+		c.r.log.Warn("rebuilding a damaged block list from the volume", "volume", c.made.Volume, "GiB", region, "error", err)
 		all, err := c.changed(ctx, "", region, 1)
 		if err != nil {
 			return err
@@ -259,8 +260,8 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 	} else if err != nil {
 		return err
 	}
-	harmed := slices.ContainsFunc(old, func(s stored) bool { return c.damaged[s.name] })
-	if len(changed) == 0 && !harmed && len(old) > 0 {
+	hasDamage := slices.ContainsFunc(old, func(s stored) bool { return c.damaged[s.name] })
+	if len(changed) == 0 && !hasDamage && len(old) > 0 {
 		c.done(region, had, 0)
 		return nil
 	}
@@ -307,7 +308,7 @@ func blocksIn(pieces []stored) (n int) {
 	return n
 }
 
-// done notes the list of a region, if it has one, and how many bytes were sent.
+// done records a region's block list, if it has one, and the bytes uploaded for it.
 func (c *creation) done(region int, l list, sent int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -317,7 +318,7 @@ func (c *creation) done(region int, l list, sent int) {
 	c.made.Sent += uint64(sent)
 }
 
-// list returns a list.
+// list reads and parses the block list of a region.
 func (r *Repository) list(ctx context.Context, region int, name string) ([]stored, error) {
 	text, err := r.piece(ctx, name)
 	if err != nil {
@@ -332,7 +333,7 @@ func (r *Repository) list(ctx context.Context, region int, name string) ([]store
 
 var zeros [blockSize]byte
 
-// piece reads blocks and stores those that are not zeros as one piece.
+// piece reads the given blocks and stores the nonzero ones as one piece.
 func (c *creation) piece(ctx context.Context, region int, spans []span) (made stored, sent int, err error) {
 	n := 0
 	for _, s := range spans {
@@ -397,7 +398,7 @@ func (c *creation) store(ctx context.Context, content []byte) (name string, sent
 	return name, len(data), nil
 }
 
-// read fills content with blocks of a region.
+// read fills content with the given blocks of a region. Blocks past the end of the volume are zeros.
 func (c *creation) read(ctx context.Context, region int, spans []span, content []byte) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(readsAtOnce)

@@ -14,40 +14,41 @@ import (
 	"filippo.io/age"
 )
 
-// Key encrypts a repository. It is an identity of age, whose programs can decrypt all objects.
+// Key encrypts a repository. It is an age X25519 identity, so the age tool can decrypt every object.
 type Key struct {
 	identity *age.X25519Identity
-	names    []byte // secret by which pieces are named
+	names    []byte // HMAC key for object names
 }
 
-// NewKey makes a key and returns the text of its file.
+// NewKey generates a key and returns the content of its key file.
 func NewKey() (string, error) {
 	identity, err := age.GenerateX25519Identity()
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("# Without this key nobody can read the backups that it encrypts. Keep a copy elsewhere.\n%s\n", identity), nil
+	return fmt.Sprintf("# localsnap backup key. The backups cannot be restored without it: keep a copy elsewhere.\n%s\n", identity), nil
 }
 
-// ParseKey reads the text of a key's file.
+// ParseKey parses the content of a key file.
 func ParseKey(text string) (*Key, error) {
 	lines := strings.FieldsFunc(text, func(r rune) bool { return r == '\n' || r == '\r' })
-	for i := range lines { // a copy may have been typed, or pasted
+	for i := range lines { // tolerate the whitespace of a retyped or pasted key
 		lines[i] = strings.TrimSpace(lines[i])
 	}
 	found, err := age.ParseIdentities(strings.NewReader(strings.Join(lines, "\n")))
 	if err != nil {
-		return nil, errors.New("it is no key as localsnap backup key or age-keygen makes them")
+		return nil, errors.New("not a key file from localsnap backup key or age-keygen")
 	}
 	identity, ok := found[0].(*age.X25519Identity)
 	if !ok || len(found) > 1 {
-		return nil, errors.New("it must have one key, that begins with AGE-SECRET-KEY-1")
+		return nil, errors.New("the file must contain exactly one key, starting with AGE-SECRET-KEY-1")
 	}
 	names, err := hkdf.Key(sha256.New, []byte(identity.String()), nil, "names of localsnap's backups", sha256.Size)
 	return &Key{identity, names}, err
 }
 
-// name returns how content is called. Without the key, a name tells nothing about the content.
+// name returns the SHA-256 of content in hexadecimal. With a key it returns an HMAC instead, so that names
+// reveal nothing about the content.
 func (k *Key) name(content []byte) string {
 	if k == nil {
 		sum := sha256.Sum256(content)

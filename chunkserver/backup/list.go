@@ -10,26 +10,26 @@ import (
 
 const (
 	blockSize    = 4096
-	pieceBlocks  = 1024      // most blocks of a piece
-	regionBlocks = 256 << 10 // blocks that one list tells of: 1 GiB
+	pieceBlocks  = 1024      // maximum number of blocks in a piece
+	regionBlocks = 256 << 10 // number of blocks covered by one block list: 1 GiB
 	regionSize   = regionBlocks * blockSize
 )
 
-// stored is a piece, as far as a region has it in use.
+// stored is a piece together with the runs of it that a region uses.
 type stored struct {
 	name  string
-	total int // blocks that it has
+	total int // number of blocks in the piece, used or not
 	runs  []run
 }
 
-// run says that blocks of a region are in a piece.
+// run maps consecutive blocks of a region to consecutive blocks of a piece.
 type run struct {
 	at    int // first block in the region
 	count int
 	from  int // first block in the piece
 }
 
-// formatList writes the list of a region, as the package comment says.
+// formatList encodes a region's block list in the format that the package comment describes.
 func formatList(region int, pieces []stored) []byte {
 	var b []byte
 	for _, p := range pieces {
@@ -47,9 +47,9 @@ func formatList(region int, pieces []stored) []byte {
 	return b
 }
 
-var errList = errors.New("a list makes no sense")
+var errList = errors.New("malformed list entry")
 
-// parseList is the inverse of formatList. It trusts nothing.
+// parseList is the inverse of formatList. It validates every field, because the input is untrusted.
 func parseList(region int, text []byte) ([]stored, error) {
 	var pieces []stored
 	for line := range bytes.Lines(text) {

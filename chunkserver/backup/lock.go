@@ -21,44 +21,44 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// Whoever works in a repository puts a lock there first, and then looks for locks that oppose it. So of two
-// that begin at once at least one sees the other. Prune keeps its lock while it waits for backups to end, so
-// that no more of them begin. All others take theirs back, and wait without one.
+// Create and Prune each write a lock object and then list the others. Of two processes that start at
+// the same time, at least one therefore sees the conflict. Prune keeps its lock while it waits for
+// running backups, so that no new ones start. A backup removes its lock while it waits.
 //
-// A lock is renewed all the time. One that was not renewed for lockTime counts no more and is deleted by who
-// finds it, before that one looks at anything else. Its holder finds out by itself, as the times of two
-// renewals are further apart: all these times are given by the place. So whoever was asleep for an hour
-// doesn't go on as if nothing had happened. Only a pruning that falls asleep in the instant in which it sends a
-// request to delete something could do harm, and Prune or Verify would then say so.
+// Locks are leases. One that has not been renewed for lockTime has expired, and the next process deletes
+// it before it reads anything else. The holder detects expiry from the gap between its renewals, measured
+// by the backend's clock, so a process that was suspended for an hour does not continue as if it held the
+// lock. One window remains: Prune could be suspended just as it sends a delete request. A later Prune or
+// Verify would report the missing piece.
 
 const (
 	lockTime = 3 * time.Minute
 	renewal  = lockTime / 6
-	// lockPause is how long somebody who waits looks away.
+	// lockPause is the approximate interval between polls for a conflicting lock.
 	lockPause = 2 * time.Second
-	// releaseTime bounds how long the end of work waits for the place.
+	// releaseTime bounds the deletion of a lock, pin or unfinished manifest.
 	releaseTime = 10 * time.Second
 )
 
-// purpose is what a lock is for: the beginning of its name.
+// purpose is the operation that holds a lock. It is the prefix of the lock's name.
 type purpose string
 
 const pruning purpose = "prune"
 
-// backingUp is the purpose of a process that backs up a volume, given by its folder.
+// backingUp returns the purpose of a backup of the volume with this folder.
 func backingUp(folder string) purpose { return purpose("backup-" + folder) }
 
-// opposes reports whether two can't be at work at once.
-func (p purpose) opposes(other purpose) bool { return p == pruning || other == pruning || p == other }
+// conflicts reports whether two operations exclude each other.
+func (p purpose) conflicts(other purpose) bool { return p == pruning || other == pruning || p == other }
 
-// owner says who has a lock.
+// owner identifies the process that holds a lock or pin. Its fields are JSON keys.
 type owner struct {
-	Who     string // for people
-	Machine string // its boot, and the processes that it sees; empty if that can't be told
+	Who     string // user and host, for messages
+	Machine string // see machine
 	PID     int
 }
 
-// self is this process.
+// self returns the owner that represents this process.
 var self = sync.OnceValue(func() owner {
 	host, _ := os.Hostname()
 	name := fmt.Sprint("user ", os.Getuid())
@@ -68,8 +68,8 @@ var self = sync.OnceValue(func() owner {
 	return owner{Who: name + " on " + host, Machine: machine("/proc"), PID: os.Getpid()}
 })
 
-// machine tells apart all that have processes of their own. Containers and services may not see all of /proc:
-// then it is empty, as the rest is alike on many machines.
+// machine identifies the PID namespace of this process, by the boot ID and the namespace's inode. It returns
+// "" if either is hidden, as in some containers and services: the inode alone is the same on many machines.
 func machine(proc string) string {
 	boot, err := os.ReadFile(proc + "/sys/kernel/random/boot_id")
 	if err != nil {
@@ -82,29 +82,29 @@ func machine(proc string) string {
 	return strings.TrimSpace(string(boot)) + processes
 }
 
-// dead reports whether it is known that the owner's process has ended.
+// dead reports whether the owner's process is known to have exited.
 func (o owner) dead() bool {
 	return o.Machine != "" && o.Machine == self().Machine && o.PID > 0 && errors.Is(syscall.Kill(o.PID, 0), syscall.ESRCH)
 }
 
-// lock is that of this process.
+// lock is a lock held by this process.
 type lock struct {
 	r       *Repository
 	purpose purpose
 	object  string
 
 	mu      sync.Mutex
-	renewed time.Time // by the place; guarded by mu
-	at      time.Time // when that was here; likewise
-	lost    bool      // it may have counted as abandoned; likewise
+	renewed time.Time // last renewal, by the backend's clock; guarded by mu
+	at      time.Time // last renewal, by the local clock; guarded by mu
+	lost    bool      // the lock may have expired at some point; guarded by mu
 
 	stop func() // ends the renewal
 }
 
-// errLost: the lock was not renewed in time, so somebody else may have been at work.
-var errLost = errors.New("was cut off from the place, or asleep, for too long")
+// errLost means that the lock was not renewed in time, so a conflicting operation may have run.
+var errLost = errors.New("the repository lock expired: this process was suspended or disconnected for too long")
 
-// lock waits until nobody is at work who opposes the purpose. The caller must release the lock.
+// lock acquires a lock, waiting up to r.lockTimeout for conflicting ones. The caller must release it.
 func (r *Repository) lock(ctx context.Context, p purpose) (*lock, error) {
 	l := &lock{r: r, purpose: p, object: path.Join(locks, string(p)+"-"+uuid.NewString())}
 	for began := time.Now(); ; {
@@ -113,7 +113,7 @@ func (r *Repository) lock(ctx context.Context, p purpose) (*lock, error) {
 		}
 		others, err := l.others(ctx)
 		if err == nil && len(others) == 0 {
-			l.lost = false // whatever was before, nobody is at work now
+			l.lost = false // an expiry while waiting is irrelevant: there is no conflict now
 			l.keep()
 			return l, nil
 		}
@@ -123,14 +123,14 @@ func (r *Repository) lock(ctx context.Context, p purpose) (*lock, error) {
 		}
 		for err == nil && len(others) > 0 {
 			if time.Since(began) > r.lockTimeout {
-				err = fmt.Errorf("%v is in use by %s, who has begun a %s: try again later", r, others[0].owner.Who, others[0].purpose.word())
+				err = fmt.Errorf("%v is in use by %s, which is running a %s: try again later", r, others[0].owner.Who, others[0].purpose.command())
 				break
 			}
 			if err = sleep.For(ctx, lockPause/2+rand.N(lockPause)); err == nil {
 				others, err = l.others(ctx)
 			}
 			if stays {
-				break // and renew it
+				break // to renew the lock
 			}
 		}
 		if err != nil {
@@ -139,17 +139,17 @@ func (r *Repository) lock(ctx context.Context, p purpose) (*lock, error) {
 	}
 }
 
-// word is the purpose as people know it.
-func (p purpose) word() string { word, _, _ := strings.Cut(string(p), "-"); return word }
+// command returns the name of the command that has this purpose.
+func (p purpose) command() string { name, _, _ := strings.Cut(string(p), "-"); return name }
 
-// other is the lock of somebody else.
+// other is a lock held by another operation.
 type other struct {
 	purpose purpose
 	owner   owner
 }
 
-// others returns the locks that oppose l. It deletes those that are abandoned.
-func (l *lock) others(ctx context.Context) (opposed []other, err error) {
+// others returns the locks that conflict with l. It deletes expired locks and those of dead processes.
+func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 	found, err := l.r.backend.List(ctx, locks)
 	if err != nil {
 		return nil, err
@@ -170,27 +170,27 @@ func (l *lock) others(ctx context.Context) (opposed []other, err error) {
 			return nil, err
 		}
 		if json.Unmarshal(text, &theirs.owner) != nil {
-			theirs.owner = owner{Who: "somebody"}
+			theirs.owner = owner{Who: "an unknown process"}
 		}
 		if now.Sub(o.Time) > lockTime || theirs.owner.dead() {
 			if err := l.r.backend.Delete(ctx, o.Name); err != nil {
 				return nil, err
 			}
-		} else if l.purpose.opposes(theirs.purpose) {
-			opposed = append(opposed, theirs)
+		} else if l.purpose.conflicts(theirs.purpose) {
+			conflicting = append(conflicting, theirs)
 		}
 	}
-	return opposed, nil
+	return conflicting, nil
 }
 
-// now returns the time by the clock of the place.
+// now estimates the current time by the backend's clock.
 func (l *lock) now() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.renewed.Add(time.Since(l.at))
 }
 
-// renew puts the lock, and finds out whether it can have counted as abandoned since the last time.
+// renew rewrites the lock object, and sets l.lost if the lock may have expired since the last renewal.
 func (l *lock) renew(ctx context.Context) error {
 	text, err := json.Marshal(self())
 	if err != nil {
@@ -213,7 +213,7 @@ func (l *lock) renew(ctx context.Context) error {
 	return nil
 }
 
-// keep renews the lock until it is released.
+// keep starts renewing the lock in the background until it is released.
 func (l *lock) keep() {
 	l.stop = every(renewal, func(ctx context.Context) {
 		if err := l.renew(ctx); err != nil && ctx.Err() == nil {
@@ -222,7 +222,7 @@ func (l *lock) keep() {
 	})
 }
 
-// held returns an error unless the lock has held without a break up to now.
+// held renews the lock, and returns errLost unless it has been held continuously.
 func (l *lock) held(ctx context.Context) error {
 	if err := l.renew(ctx); err != nil {
 		return err
@@ -235,8 +235,8 @@ func (l *lock) held(ctx context.Context) error {
 	return nil
 }
 
-// during does what is right only while the lock holds. It asks the place first if the lock is about to count no
-// more, by the clock of the wall, which goes on while a machine sleeps.
+// during calls do with a context that ends before the lock can expire. If the last renewal is not recent,
+// it renews first. It uses the wall clock, because the monotonic clock stops while a machine is suspended.
 func (l *lock) during(ctx context.Context, do func(context.Context) error) error {
 	for range 2 {
 		l.mu.Lock()
@@ -257,11 +257,11 @@ func (l *lock) during(ctx context.Context, do func(context.Context) error) error
 	return errLost
 }
 
-// release takes the lock back, also if ctx has ended.
+// release removes the lock, even if ctx is canceled.
 func (l *lock) release(ctx context.Context) {
 	l.stop()
 	if err := l.remove(ctx); err != nil {
-		l.r.log.Warn("the lock stays for some minutes", "place", l.r, "error", err)
+		l.r.log.Warn("cannot remove the lock; it expires in three minutes", "repository", l.r, "error", err)
 	}
 }
 

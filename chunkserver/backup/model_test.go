@@ -19,8 +19,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
 
-// disk is a volume as a test knows it: by block, what a block is filled with. A block that is not there is a
-// hole; one that is there with 0 holds zeros.
+// disk models a volume as a map from block number to the seed of its content. A missing block is a hole,
+// and seed 0 is an allocated block of zeros.
 type disk map[int]uint32
 
 func fill(block []byte, with uint32) {
@@ -35,10 +35,10 @@ func fill(block []byte, with uint32) {
 	clear(block[1024:])
 }
 
-// volume is what is backed up: a disk with a past.
+// volume is a disk with its snapshots.
 type volume struct {
 	id    string
-	from  *volume // what it was cloned from; nil: nothing
+	from  *volume // its origin, or nil
 	size  int64
 	now   disk
 	mu    sync.Mutex
@@ -52,14 +52,14 @@ func newVolume(id string, gib int64) *volume {
 	return &volume{id: id, size: gib * regionSize, now: make(disk), past: make(map[string]disk)}
 }
 
-// clone returns a new volume that begins as v is now.
+// clone returns a new volume with v's current content.
 func (v *volume) clone(id string) *volume {
 	c := newVolume(id, v.size/regionSize)
 	c.from, c.now, c.last = v, maps.Clone(v.now), v.last+1e6
 	return c
 }
 
-// write fills blocks with something new.
+// write fills blocks with new content.
 func (v *volume) write(at, count int) {
 	for i := range count {
 		v.last++
@@ -67,7 +67,7 @@ func (v *volume) write(at, count int) {
 	}
 }
 
-// snapshot freezes what the volume has, and returns how a backup knows it.
+// snapshot takes a snapshot and returns the description that Create needs.
 func (v *volume) snapshot() Backup {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -79,7 +79,7 @@ func (v *volume) snapshot() Backup {
 	}
 }
 
-// as returns what the volume, or what it was cloned from, was at a snapshot; nil if there is none.
+// as returns the content of a snapshot of v or of an ancestor, or nil if there is none.
 func (v *volume) as(snapshot string) disk {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -147,13 +147,13 @@ func (s source) Changed(_ context.Context, since string, off, n int64) (ranges [
 	return ranges, nil
 }
 
-// target gets what is restored.
+// target implements Target in memory.
 type target struct {
 	size int64
 
 	mu      sync.Mutex
 	blocks  map[int][]byte // guarded by mu
-	fail    int            // how many writes to go until they fail; 0: never
+	fail    int            // writes left until the first failure; 0: never fail
 	written int            // blocks
 }
 
@@ -172,7 +172,7 @@ func (t *target) WriteAt(_ context.Context, p []byte, off int64) error {
 	for i := 0; i < len(p); i += blockSize {
 		at := (int(off) + i) / blockSize
 		if had := t.blocks[at]; had != nil && !bytes.Equal(had, p[i:i+blockSize]) {
-			return fmt.Errorf("block %d is written otherwise than before", at)
+			return fmt.Errorf("block %d was rewritten with different data", at)
 		}
 		t.written++
 		t.blocks[at] = bytes.Clone(p[i : i+blockSize])
@@ -197,7 +197,7 @@ func (t *target) Written(_ context.Context, off, n int64) (ranges []Range, err e
 	return ranges, nil
 }
 
-// wantRestored restores a backup and compares it with what the volume was.
+// wantRestored restores a backup and compares it with its snapshot.
 func wantRestored(t testing.TB, r *Repository, v *volume, b Backup) {
 	t.Helper()
 	to := &target{size: v.size, blocks: make(map[int][]byte)}
@@ -208,7 +208,7 @@ func wantRestored(t testing.TB, r *Repository, v *volume, b Backup) {
 	for at, with := range want {
 		fill(expected, with)
 		if got, ok := to.blocks[at]; with != 0 && !bytes.Equal(got, expected) || with == 0 && ok {
-			t.Fatalf("%v: block %d is not as it was", b, at)
+			t.Fatalf("%v: block %d differs from the snapshot", b, at)
 		}
 	}
 	for at := range to.blocks {
@@ -218,9 +218,17 @@ func wantRestored(t testing.TB, r *Repository, v *volume, b Backup) {
 	}
 }
 
+// scaled returns short under -short, and full otherwise.
+func scaled(full, short int) int {
+	if testing.Short() {
+		return short
+	}
+	return full
+}
+
 const patience = 10 * time.Minute
 
-// open opens the repository at a place, which it makes if need be.
+// open opens the repository on a backend, creating it if necessary.
 func open(t testing.TB, at place.Backend, key *Key) *Repository {
 	t.Helper()
 	if err := Init(t.Context(), at, key); err != nil {
@@ -233,7 +241,7 @@ func open(t testing.TB, at place.Backend, key *Key) *Repository {
 	return r
 }
 
-// create backs up what a volume is now.
+// create backs up a volume's current content.
 func create(t testing.TB, r *Repository, v *volume) Backup {
 	t.Helper()
 	b := v.snapshot()

@@ -5,23 +5,23 @@ import "slices"
 // span is a range of blocks in a region.
 type span struct{ at, count int }
 
-// A list says for each block of a region which piece has it. When blocks have changed, other pieces
-// have them from now on. plan decides which blocks these pieces get. It weighs three things:
+// Changed blocks go into new pieces. plan decides which blocks each new piece gets, and balances
+// three goals:
 //
-//   - What has not changed should not be read and sent again.
-//   - Blocks that lie together should be in one piece, for restores to be fast and for other volumes to
-//     find the same piece.
-//   - Pieces of which most has been written over waste space, as long as anything needs the rest.
+//   - Unchanged blocks should not be read and uploaded again.
+//   - Adjacent blocks should share a piece, so that restores are fast and other volumes can
+//     deduplicate against it.
+//   - A mostly overwritten piece wastes space for as long as the rest of it is referenced.
 //
-// So changed blocks are gathered, up to 4 MiB in a piece, unless less than half of the 4 MiB around them
-// would still lie together: these are read whole. And a piece of which less than half is in use is given
-// up, and the rest of it gathered with what has changed. Either costs no more than what was changed before
-// to make it necessary. So all that is ever read is at most a few times what has changed, and mostly the
-// same.
+// Changed blocks are normally packed, up to 4 MiB per piece. If less than half of the aligned 4 MiB
+// window around them would remain in one piece, the entire window is rewritten instead. A piece that is
+// less than half live is dropped, and its live blocks are packed with the changed ones. Each of these
+// rewrites costs no more than the earlier changes that caused it. The amortized cost is therefore at
+// most a small multiple of the changed data, and usually about equal to it.
 
-// plan returns the pieces that are to be made, each with its blocks in order, and what stays of those in
-// base. changed has the blocks that may differ from base. Pieces that are damaged are made anew, as they
-// were if nothing of them has changed.
+// plan returns the blocks of each new piece, in order, and the parts of base that remain in use.
+// Changed holds the blocks that may differ from base. A damaged piece is rebuilt from its live blocks,
+// which reproduces it exactly if none of them has changed.
 func plan(base []stored, changed []span, damaged func(name string) bool) (pieces [][]span, kept []stored) {
 	p := planner{base: base, live: make([]int, len(base)), holder: make([]int32, regionBlocks), dirty: make([]bool, regionBlocks)}
 	for i, piece := range base {
@@ -34,34 +34,34 @@ func plan(base []stored, changed []span, damaged func(name string) bool) (pieces
 	}
 	for _, c := range changed {
 		for at := c.at; at < c.at+c.count; at++ {
-			p.take(at)
+			p.markDirty(at)
 		}
 	}
 	for i, piece := range base {
 		if damaged(piece.name) {
-			pieces = append(pieces, p.again(i))
+			pieces = append(pieces, p.rebuild(i))
 		}
 	}
-	whole := p.join()
+	whole := p.defragment()
 	for i, piece := range base {
 		if 2*p.live[i] < piece.total {
-			p.giveUp(i)
+			p.drop(i)
 		}
 	}
 	return append(pieces, p.gather(whole)...), p.keep()
 }
 
-// planner is a region while it is planned. A block is dirty if it is to be read, or else in a piece of base,
-// or nowhere.
+// planner tracks the blocks of a region during planning. Each block is either dirty, which means that
+// it will be read from the volume, or held by a piece of base, or a hole.
 type planner struct {
 	base   []stored
-	live   []int   // how many blocks each piece still has
-	holder []int32 // by block: 1 + index of its piece; 0: none
+	live   []int   // by piece: number of blocks still in use
+	holder []int32 // by block: 1 + the index of its piece, or 0
 	dirty  []bool  // by block
 }
 
-// take has a block read.
-func (p *planner) take(at int) {
+// markDirty removes a block from its piece and schedules it to be read.
+func (p *planner) markDirty(at int) {
 	if h := p.holder[at]; h > 0 {
 		p.live[h-1]--
 		p.holder[at] = 0
@@ -69,7 +69,7 @@ func (p *planner) take(at int) {
 	p.dirty[at] = true
 }
 
-// blocksOf returns the blocks that a piece still has, in its order.
+// blocksOf returns the live blocks of a piece, in their order within the piece.
 func (p *planner) blocksOf(piece int) (blocks []int) {
 	runs := slices.SortedFunc(slices.Values(p.base[piece].runs), func(a, b run) int { return a.from - b.from })
 	for _, r := range runs {
@@ -82,8 +82,8 @@ func (p *planner) blocksOf(piece int) (blocks []int) {
 	return blocks
 }
 
-// again has a piece made with the blocks that it still has.
-func (p *planner) again(piece int) []span {
+// rebuild drops a piece, and returns its live blocks as the content of a replacement.
+func (p *planner) rebuild(piece int) []span {
 	blocks := p.blocksOf(piece)
 	for _, at := range blocks {
 		p.holder[at] = 0
@@ -92,15 +92,15 @@ func (p *planner) again(piece int) []span {
 	return spans(blocks)
 }
 
-// giveUp has what is left of a piece read.
-func (p *planner) giveUp(piece int) {
+// drop marks all live blocks of a piece dirty.
+func (p *planner) drop(piece int) {
 	for _, at := range p.blocksOf(piece) {
-		p.take(at)
+		p.markDirty(at)
 	}
 }
 
-// join has all blocks of some 4 MiB read, so that they lie together in one piece. It says of which.
-func (p *planner) join() (whole [regionBlocks / pieceBlocks]bool) {
+// defragment marks all blocks of each fragmented 4 MiB window dirty, and reports which windows those are.
+func (p *planner) defragment() (whole [regionBlocks / pieceBlocks]bool) {
 	counts := make(map[int32]int)
 	for i := range whole {
 		dirty := 0
@@ -125,14 +125,14 @@ func (p *planner) join() (whole [regionBlocks / pieceBlocks]bool) {
 		whole[i] = true
 		for at := i * pieceBlocks; at < (i+1)*pieceBlocks; at++ {
 			if p.holder[at] > 0 {
-				p.take(at)
+				p.markDirty(at)
 			}
 		}
 	}
 	return whole
 }
 
-// gather divides the blocks that are to be read among pieces.
+// gather assigns the dirty blocks to new pieces: one per defragmented window, and the rest packed.
 func (p *planner) gather(whole [regionBlocks / pieceBlocks]bool) (pieces [][]span) {
 	var scattered []int
 	for i := range whole {
@@ -154,7 +154,7 @@ func (p *planner) gather(whole [regionBlocks / pieceBlocks]bool) (pieces [][]spa
 	return pieces
 }
 
-// spans joins blocks that follow each other.
+// spans merges consecutive blocks into spans.
 func spans(blocks []int) (all []span) {
 	for _, at := range blocks {
 		if last := len(all) - 1; last >= 0 && all[last].at+all[last].count == at {
@@ -166,7 +166,7 @@ func spans(blocks []int) (all []span) {
 	return all
 }
 
-// keep returns what is still in use of the pieces in base.
+// keep returns the pieces of base that have live blocks, with only the runs of those blocks.
 func (p *planner) keep() (kept []stored) {
 	for i, piece := range p.base {
 		if p.live[i] == 0 {
@@ -185,7 +185,7 @@ func (p *planner) keep() (kept []stored) {
 	return kept
 }
 
-// add says that a block of the region is in the piece.
+// add maps block at of the region to block from of the piece, extending the last run if possible.
 func (s *stored) add(at, from int) {
 	if last := len(s.runs) - 1; last >= 0 && s.runs[last].at+s.runs[last].count == at && s.runs[last].from+s.runs[last].count == from {
 		s.runs[last].count++

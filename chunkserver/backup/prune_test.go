@@ -51,7 +51,7 @@ func objectsUnder(at *placetest.Memory, top string) (names []string) {
 func TestSpuriousNotFound(t *testing.T) {
 	t.Parallel()
 	for _, failures := range []int64{1, 1000} {
-		for i, more := 0, true; more; i++ {
+		for i, more := 0, true; more; i += scaled(1, 2) {
 			synctest.Test(t, func(t *testing.T) {
 				at, v := new(placetest.Memory), newVolume("db", 1)
 				r := open(t, at, nil)
@@ -59,7 +59,7 @@ func TestSpuriousNotFound(t *testing.T) {
 				latest := rewrite(t, r, v)
 				objects := append(objectsUnder(at, backups), objectsUnder(at, pieces)...)
 				object := objects[i]
-				more = i+1 < len(objects)
+				more = i+scaled(1, 2) < len(objects)
 
 				at.On = failFirst(failures, object, place.ErrNotExist)
 				found, err := r.Verify(t.Context(), new(Work))

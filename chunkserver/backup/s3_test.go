@@ -18,7 +18,7 @@ import (
 
 var versitygw = flag.String("versitygw", "", "program of a real S3 server, which make test-s3 builds")
 
-// server is versitygw over a directory with the bucket "bucket".
+// server runs versitygw on a directory that contains the bucket "bucket".
 type server struct {
 	t       *testing.T
 	dir     string
@@ -51,7 +51,7 @@ func (s *server) kill() {
 	s.process.Wait()
 }
 
-// open returns a folder of the bucket, for who has a secret.
+// open opens a folder of the bucket with the given secret key.
 func (s *server) open(folder, secret string) place.Backend {
 	s.t.Helper()
 	p, err := place.Open("s3://bucket/"+folder, func(name string) string {
@@ -66,7 +66,7 @@ func (s *server) open(folder, secret string) place.Backend {
 	return p
 }
 
-// A real server of S3 is a place like others. A backup goes on when it was away.
+// A real S3 server passes the conformance test, and a backup survives its restart.
 func TestRealS3(t *testing.T) {
 	if *versitygw == "" {
 		t.Skip("make test-s3 runs this")

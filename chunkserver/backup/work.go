@@ -8,34 +8,33 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// Work is something that goes on for long: how fast it may be, and how far it is. Its methods may be called
-// concurrently with that. The zero Work is as fast as it can be.
+// Work limits the rate of a backup, restore or verification and tracks its progress. Progress may be
+// called while the operation runs. The zero Work has no limit.
 type Work struct {
-	Limit uint64 // most bytes of volumes a second; 0: as many as can be
+	Limit uint64 // in bytes per second; 0 means unlimited
 
 	mu    sync.Mutex
 	total uint64
 	done  uint64
 	sent  uint64
-	next  time.Time // when more may be done, if there is a limit
+	next  time.Time // when the rate limit admits the next piece
 }
 
-// Progress returns how many bytes there are to do, how many are done, and how many the place has got
-// for that.
+// Progress returns the bytes to process as far as known, the bytes processed, and the bytes uploaded.
 func (w *Work) Progress() (total, done, sent uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.total, w.done, w.sent
 }
 
-// plan adds to what there is to do.
+// plan adds n bytes to the total.
 func (w *Work) plan(n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.total += uint64(n)
 }
 
-// did says that n bytes are done, of which that much was sent.
+// did records that n bytes were processed, for which sent bytes were uploaded.
 func (w *Work) did(n, sent int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -44,7 +43,7 @@ func (w *Work) did(n, sent int) {
 	w.sent += uint64(sent)
 }
 
-// wait returns when n more bytes may be done.
+// wait blocks until the rate limit admits n more bytes.
 func (w *Work) wait(ctx context.Context, n int) error {
 	if w.Limit == 0 {
 		return ctx.Err()
