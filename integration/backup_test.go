@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// command returns a command line of localsnap, asked by ann of this cluster.
+// command returns a localsnap command that runs against this cluster as user ann.
 func (c *Cluster) command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Env = append(os.Environ(), "LOCALSNAP_SERVERS="+c.server(0), "LOCALSNAP_GATEWAY="+filepath.Join(c.dir, "nbd.sock"),
@@ -21,7 +21,7 @@ func (c *Cluster) command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// must runs a command line that has to succeed, and returns what it prints.
+// must runs a localsnap command that must succeed, and returns its output.
 func (c *Cluster) must(tb testing.TB, args ...string) string {
 	tb.Helper()
 	out, err := c.command(tb.Context(), args...).CombinedOutput()
@@ -31,8 +31,8 @@ func (c *Cluster) must(tb testing.TB, args ...string) string {
 	return string(out)
 }
 
-// killed runs a command line until something is so, and then kills it.
-func (c *Cluster) killed(t *testing.T, so func() bool, args ...string) {
+// killed starts a localsnap command and kills it once ready returns true.
+func (c *Cluster) killed(t *testing.T, ready func() bool, args ...string) {
 	t.Helper()
 	cmd := c.command(t.Context(), args...)
 	if err := cmd.Start(); err != nil {
@@ -40,17 +40,16 @@ func (c *Cluster) killed(t *testing.T, so func() bool, args ...string) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	err := wait(ctx, "the moment to kill", func() (bool, error) { return so(), nil })
+	err := wait(ctx, "the moment to kill", func() (bool, error) { return ready(), nil })
 	if err := errors.Join(err, cmd.Process.Kill()); err != nil {
 		t.Fatal(err)
 	}
 	if err := cmd.Wait(); err == nil {
-		t.Fatal("it was done before")
+		t.Fatal("the command finished before it could be killed")
 	}
 }
 
-// A backup and a restore into another cluster are killed, and go on. Meanwhile nobody can use what is not
-// whole.
+// A backup and a restore into another cluster are killed and then resumed. The incomplete volume cannot be read.
 func TestBackup(t *testing.T) {
 	t.Parallel()
 	needTools(t)
@@ -80,22 +79,22 @@ func TestBackup(t *testing.T) {
 	to.killed(t, written, "backup", "restore", place, "/db", "/copy", "--limit", "8M")
 	if out, err := run(t.Context(), "", "nbdinfo", to.URI("/copy")); err == nil {
 		if _, err := run(t.Context(), "", "qemu-io", to.Image("/copy"), "-c", "read 0 4k"); err == nil {
-			t.Errorf("what is not whole can be read:\n%s", out)
+			t.Errorf("the incomplete volume is readable:\n%s", out)
 		}
 	}
-	// There is a later backup by now, but the same command goes on with the one that it has begun with.
+	// A newer backup exists now, but the repeated command resumes the original one.
 	if out, err := run(t.Context(), "", "qemu-io", from.Image("/db"), "-c", "write -P 1 0 4k"); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	from.must(t, "backup", "create", "/db", place)
 	to.must(t, "backup", "restore", place, "/db", "/copy")
 	if out, err := run(t.Context(), "", "qemu-img", "compare", "-f", "raw", image, to.Image("/copy")); err != nil {
-		t.Errorf("what is restored differs: %s", out)
+		t.Errorf("the restored volume differs: %s", out)
 	}
 }
 
-// BenchmarkBackup compares a backup with what users do otherwise: they have qemu-img read the whole volume. The
-// first one has everything to send; before the second one 1 % of the blocks are written, here and there.
+// BenchmarkBackup compares a backup with qemu-img convert of the entire volume: first a full backup, then an
+// incremental one after scattered writes to 1% of the blocks.
 func BenchmarkBackup(b *testing.B) {
 	c, err := Start(b.Context(), binary, b.TempDir())
 	if err != nil {
@@ -114,21 +113,21 @@ func BenchmarkBackup(b *testing.B) {
 		}
 		return time.Since(began)
 	}
-	// Half of it compresses, as files do.
+	// Half of the data is compressible, like typical files.
 	shell(`for i in $(seq 64); do head -c 4M /dev/urandom; head -c 4M /dev/zero | tr '\0' x; done >image; nbdcopy --flush image "$DISK"`)
 	backup := func() time.Duration {
 		began := time.Now()
 		c.must(b, "backup", "create", "/db", place, "--init")
 		return time.Since(began)
 	}
-	for _, turn := range []struct{ name, before string }{
+	for _, step := range []struct{ name, before string }{
 		{"first", "true"},
 		{"after_1_%_was_written", `for i in $(seq 0 99 130000); do echo "write -P 9 $((i * 4))k 4k"; done | qemu-io "$IMAGE" >/dev/null`},
 	} {
-		b.Run(turn.name, func(b *testing.B) {
+		b.Run(step.name, func(b *testing.B) {
 			var ours, theirs time.Duration
 			for b.Loop() {
-				shell(turn.before)
+				shell(step.before)
 				ours += backup()
 				theirs += shell(`qemu-img convert -O qcow2 -c -W -m 16 "$IMAGE" copy.qcow2 && sync copy.qcow2`)
 			}

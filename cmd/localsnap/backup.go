@@ -26,24 +26,24 @@ import (
 )
 
 type backupCmd struct {
-	Create  backupCreate  `cmd:"" help:"Back up a volume, or a snapshot: only what has changed since the last time is read and sent."`
-	List    backupList    `cmd:"" help:"List the backups at a place."`
-	Restore backupRestore `cmd:"" help:"Make a new volume of a backup, in this or another cluster."`
-	Verify  backupVerify  `cmd:"" help:"Read all backups at a place, and find what is damaged."`
-	Prune   backupPrune   `cmd:"" help:"Delete old backups, and what none needs any more."`
+	Create  backupCreate  `cmd:"" help:"Back up a volume or snapshot. Only changed blocks are read and uploaded."`
+	List    backupList    `cmd:"" help:"List the backups in a repository."`
+	Restore backupRestore `cmd:"" help:"Restore a backup to a new volume, in this or another cluster."`
+	Verify  backupVerify  `cmd:"" help:"Read all backups in a repository and report corrupt or missing data."`
+	Prune   backupPrune   `cmd:"" help:"Apply a retention policy and delete unreferenced data."`
 	Delete  backupDelete  `cmd:"" help:"Delete one backup."`
-	Key     backupKey     `cmd:"" help:"Make a key that encrypts backups."`
+	Key     backupKey     `cmd:"" help:"Generate an encryption key for backups."`
 }
 
 func (*backupCmd) Help() string {
-	return "A place is a directory, such as a mounted disk or share, or s3://BUCKET/FOLDER. What the metadata servers know is saved by localsnap cluster backup."
+	return "Backups are stored in a repository: a directory, such as a mounted disk or share, or s3://BUCKET/FOLDER. To save the cluster's metadata, use localsnap cluster backup."
 }
 
-// repository is how commands reach backups. Those that only do that need no cluster.
+// repository holds the flags of all commands that open a backup repository.
 type repository struct {
-	Key     string             `env:"LOCALSNAP_BACKUP_KEY" placeholder:"FILE" help:"The key, if the backups are encrypted (env ${env})."`
-	Limit   bytesize.Bandwidth `placeholder:"SIZE" help:"Most that is read or written in a second, as in 50M. Default: as much as can be."`
-	Waiting time.Duration      `name:"patience" default:"10m" help:"How long to wait for a place or gateway that is away, and for others who are at work. Default: ${default}."`
+	Key     string             `env:"LOCALSNAP_BACKUP_KEY" placeholder:"FILE" help:"Key file of an encrypted repository (env ${env})."`
+	Limit   bytesize.Bandwidth `placeholder:"SIZE" help:"Maximum throughput per second, such as 50M. Default: unlimited."`
+	Waiting time.Duration      `name:"patience" default:"10m" help:"How long to retry an unreachable repository or gateway, and to wait for a lock. --timeout also sets this. Default: ${default}."`
 }
 
 // applyTimeout makes an explicit --timeout stand for --patience, unless that is given too.
@@ -59,8 +59,8 @@ func (f *repository) applyTimeout(k *kong.Context) {
 	}
 }
 
-// open returns the backups at a place. If there are none and may be some from now on, it makes a repository.
-func (f repository) open(ctx context.Context, where string, make bool, log *slog.Logger) (*backup.Repository, error) {
+// open opens a repository. If create is set, it first creates one if there is none.
+func (f repository) open(ctx context.Context, where string, create bool, log *slog.Logger) (*backup.Repository, error) {
 	var key *backup.Key
 	if f.Key != "" {
 		text, err := identity.ReadSecret(f.Key)
@@ -76,19 +76,19 @@ func (f repository) open(ctx context.Context, where string, make bool, log *slog
 		return nil, err
 	}
 	at = place.Patient(at, f.Waiting, log)
-	if make {
+	if create {
 		if err := backup.Init(ctx, at, key); err != nil {
 			return nil, err
 		}
 	}
 	r, err := backup.Open(ctx, at, key, f.Waiting, log)
 	if errors.Is(err, backup.ErrNone) {
-		return nil, fmt.Errorf("%w. Is it mounted, and spelled right? localsnap backup create --init makes the first one", err)
+		return nil, fmt.Errorf("%w: check the path and that it is mounted, or create one with localsnap backup create --init", err)
 	}
 	return r, err
 }
 
-// work has something done with its progress on stderr, with how fast it is and how long that takes.
+// work runs do, and shows its progress, throughput and remaining time on stderr.
 func (f repository) work(ctx context.Context, stderr io.Writer, what string, do func(*backup.Work) error) error {
 	w := &backup.Work{Limit: uint64(f.Limit)}
 	done := make(chan error, 1)
@@ -117,7 +117,7 @@ func (f repository) work(ctx context.Context, stderr io.Writer, what string, do 
 	}
 }
 
-// printer is how commands that ask no cluster print.
+// printer formats the output of commands that do not contact a cluster.
 type printer struct {
 	JSON bool `name:"json" help:"Print JSON instead of text."`
 
@@ -140,24 +140,24 @@ func (p *printer) log() *slog.Logger { return newLog(p.err, slog.LevelWarn) }
 
 type backupCreate struct {
 	access     `embed:""`
-	Gateway    gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Socket of a gateway, or HOST:PORT. Default: that of the package, or of localsnap dev (env ${env})."`
+	Gateway    gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Gateway socket or HOST:PORT. Default: the socket of the installed gateway, or of localsnap dev (env ${env})."`
 	diskState  `embed:""`
 	repository `embed:""`
 
-	Volume source `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
-	Place  string `arg:"" help:"Where to: a directory, or s3://BUCKET/FOLDER."`
-	Init   bool   `help:"It is the first backup there: without this, a disk that is not mounted would be written below."`
+	Volume source `arg:"" help:"The volume, or VOLUME@SNAPSHOT."`
+	Place  string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
+	Init   bool   `help:"Create the repository if it does not exist. Without this flag, an unmounted backup disk is an error."`
 }
 
 func (*backupCreate) Help() string {
-	return `Each backup is complete: any other can be deleted. Of a volume it takes a snapshot first, which stays until the next backup, to know then what has
-changed. A backup that was broken off is begun again by the next one, which doesn't send again what has been sent. For example:
+	return `Every backup can be restored on its own. A backup of a volume takes a snapshot, which is kept until the next backup to find the changed blocks. After an
+interruption, the next backup reuses the data that was already uploaded. For example:
 
   localsnap backup create /db /mnt/backup --init
   localsnap backup create /db s3://bucket/localsnap --key backup.key
 
-S3 is reached as other programs do it: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and AWS_REGION, ~/.aws/credentials, or the role of the
-machine. docs/backup.md tells how backups are made every night. What the metadata servers know is saved by localsnap cluster backup.`
+S3 uses the standard settings: AWS_ENDPOINT_URL, AWS_REGION, and credentials from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, ~/.aws/credentials, or an IAM
+role. See docs/backup.md for nightly backups. To save the cluster's metadata, use localsnap cluster backup.`
 }
 
 func (c *backupCreate) Run(ctx context.Context, k *kong.Context, a *access) error {
@@ -182,15 +182,15 @@ func (c *backupCreate) Run(ctx context.Context, k *kong.Context, a *access) erro
 	return a.say(shownBackup(made), "backed up %v to %v: %s, of which %s were sent", made, to, bytesize.About(made.Data()), bytesize.About(made.Sent))
 }
 
-// transferError is an error of a transfer as the user is to see it.
+// transferError adds the command's name and advice to an error from a backup or restore.
 func (a *access) transferError(err error) error {
 	if errors.Is(err, place.ErrFull) {
-		err = fmt.Errorf("%w: make room, or have localsnap backup prune do it. What is complete is whole, and the next backup goes on", err)
+		err = fmt.Errorf("%w: free some space or run localsnap backup prune, then repeat the command. Completed backups are intact", err)
 	}
 	return advise(commandError{a.command, err}, "")
 }
 
-// transfers returns the cluster as one from which backups come, and to which they go.
+// transfers returns the cluster connection for a backup or restore.
 func (a *access) transfers(gateway gatewayAddress, f repository) (*transfer.Cluster, error) {
 	if a.nobody != nil {
 		return nil, a.nobody
@@ -207,13 +207,13 @@ func (a *access) transfers(gateway gatewayAddress, f repository) (*transfer.Clus
 	return &transfer.Cluster{API: a.api, User: a.User, Gateway: at, Patience: f.Waiting, Log: log}, nil
 }
 
-// backupInfo is a backup as commands print it in JSON.
+// backupInfo is the JSON output for a backup.
 type backupInfo struct {
 	Backup   string // as VOLUME@TIME
 	Volume   string
 	User     string
 	Size     uint64
-	Data     uint64 // bytes that are not zeros
+	Data     uint64 // bytes in nonzero blocks
 	Sent     uint64
 	Time     time.Time
 	Snapshot string // UUID
@@ -223,14 +223,14 @@ func shownBackup(b backup.Backup) backupInfo {
 	return backupInfo{b.String(), b.Volume, b.User, b.Size, b.Data(), b.Sent, b.Time, b.Snapshot}
 }
 
-// existing is a place that has backups.
+// existing holds the arguments of commands that work on an existing repository without a cluster.
 type existing struct {
 	printer    `embed:""`
 	repository `embed:""`
 
 	Timeout time.Duration `placeholder:"DURATION" help:"Same as --patience."` // create and restore get this flag from access
 
-	Place string `arg:"" help:"The repository: a directory, or s3://BUCKET/FOLDER."`
+	Place string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
 }
 
 func (e *existing) backups(ctx context.Context, k *kong.Context) (*backup.Repository, error) {
@@ -240,7 +240,7 @@ func (e *existing) backups(ctx context.Context, k *kong.Context) (*backup.Reposi
 
 type backupList struct {
 	existing
-	Volume string `arg:"" optional:"" help:"Whose backups. Default: those of all volumes."`
+	Volume string `arg:"" optional:"" help:"List only this volume's backups."`
 }
 
 func (*backupList) Help() string {
@@ -270,23 +270,24 @@ func (c *backupList) Run(ctx context.Context, k *kong.Context) error {
 
 type backupRestore struct {
 	access     `embed:""`
-	Gateway    gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Socket of a gateway, or HOST:PORT. Default: that of the package, or of localsnap dev (env ${env})."`
+	Gateway    gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Gateway socket or HOST:PORT. Default: the socket of the installed gateway, or of localsnap dev (env ${env})."`
 	repository `embed:""`
 
-	Place  string `arg:"" help:"Where the backup is: a directory, or s3://BUCKET/FOLDER."`
-	Backup string `arg:"" help:"VOLUME@TIME as localsnap backup list shows it, or how that begins: the latest that does."`
+	Place  string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
+	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list. VOLUME alone, or a prefix of TIME, selects the latest match."`
 	Volume string `arg:"" help:"Path of the new volume."`
 
 	Partial bool `help:"If the backup is damaged, make the volume usable anyway, with zeros in the missing ranges. The exit code is still 1."`
 }
 
 func (*backupRestore) Help() string {
-	return `Nobody can use the volume before it is whole. Repeated on the same machine, a restore that was broken off goes on. For example:
+	return `The volume cannot be used until it is complete. To resume an interrupted restore, repeat the command on the same machine. The backup is pinned
+meanwhile, so that prune skips it. For example:
 
   localsnap backup restore /mnt/backup /db /db-restored
   localsnap backup restore s3://bucket/localsnap /db@2026-12-20 /db-restored
 
-docs/backup.md shows how to restore without a cluster, by zstd and a few lines of shell.`
+docs/backup.md has a shell script that restores a backup without a cluster.`
 }
 
 func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) error {
@@ -347,8 +348,8 @@ func (c *backupRestore) showMissing(a *access, damage *backup.DamageError) error
 type backupVerify struct{ existing }
 
 func (*backupVerify) Help() string {
-	return `The next backup of a volume makes anew what was found damaged or missing, as far as the volume still has it, and so heals earlier ones. The exit code is 1
-if anything is damaged. For example, once a month:
+	return `The exit code is 1 if anything is damaged. Read access is enough. With write access, the damage is recorded, and the next backup repairs it if the volume
+still has the data. For example, once a month:
 
   localsnap backup verify /mnt/backup --limit 100M`
 }
@@ -392,14 +393,14 @@ func (e *existing) adviseUnreadable(err error) error {
 
 type backupPrune struct {
 	existing
-	Keep keepFlag `required:"" placeholder:"POLICY" help:"What stays of each volume: the last backup of each of so many hours, days, weeks, months and years that have any."`
+	Keep keepFlag `required:"" placeholder:"POLICY" help:"Retention policy per volume, such as 7d,4w,12mo: the newest backup of each of that many UTC hours, days, weeks, months or years that have one."`
 }
 
 func (*backupPrune) Help() string {
-	return `The latest backup of a volume stays in any case. It waits for backups that are under way. For example, to have one of each of the last 7 days, 4 weeks
-and 12 months:
+	return `Prune always keeps each volume's latest backup, and backups that are being restored. It waits for running backups. For example, to keep one backup for each
+of the last 7 days, 4 weeks and 12 months:
 
-  localsnap backup prune /mnt/backup --keep 7d,4w,12m`
+  localsnap backup prune /mnt/backup --keep 7d,4w,12mo`
 }
 
 func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
@@ -410,7 +411,7 @@ func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
 	c.Keep.warn(c.err)
 	done, err := r.Prune(ctx, c.Keep.Keep)
 	if errors.Is(err, place.ErrFull) {
-		err = fmt.Errorf("%w: a few bytes are needed to begin. Keep less, or delete something else there", err)
+		err = fmt.Errorf("%w: prune needs a few bytes for its lock; keep fewer backups, or delete another file there", err)
 	}
 	if err != nil {
 		return c.adviseUnreadable(err)
@@ -424,16 +425,16 @@ func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
 
 type backupDelete struct {
 	existing
-	Backup string `arg:"" help:"VOLUME@TIME as localsnap backup list shows it."`
+	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list."`
 }
 
 func (*backupDelete) Help() string {
-	return "All others stay as they are. The next prune frees what only this one needed. For example:\n\n  localsnap backup delete /mnt/backup /db@2026-12-20T03:00:00Z"
+	return "Other backups are not affected. The next prune frees the space. For example:\n\n  localsnap backup delete /mnt/backup /db@2026-12-20T03:00:00Z"
 }
 
 func (c *backupDelete) Validate() error {
 	if _, at := fsm.SplitSnapshot(c.Backup); at == "" {
-		return fmt.Errorf("%q names no backup: say which by VOLUME@TIME", c.Backup)
+		return fmt.Errorf("%q is not a backup name: use VOLUME@TIME", c.Backup)
 	}
 	return nil
 }
@@ -451,8 +452,8 @@ func (c *backupDelete) Run(ctx context.Context, k *kong.Context) error {
 		return err
 	}
 	b := found[len(found)-1]
-	if !strings.HasPrefix(c.Backup, strings.TrimSuffix(b.String(), "Z")) { // else 2026 would be the latest of that year
-		return usage("localsnap backup delete", fmt.Sprintf("%q is only how names of backups begin: the latest of them is %v", c.Backup, b))
+	if !strings.HasPrefix(c.Backup, strings.TrimSuffix(b.String(), "Z")) { // or /db@2026 would delete that year's latest backup
+		return usage("localsnap backup delete", fmt.Sprintf("%q is only a prefix: give the full name, such as %v", c.Backup, b))
 	}
 	if err := r.Delete(ctx, b); err != nil {
 		return err
@@ -462,12 +463,12 @@ func (c *backupDelete) Run(ctx context.Context, k *kong.Context) error {
 
 type backupKey struct {
 	printer
-	File string `arg:"" help:"Where the key is to be."`
+	File string `arg:"" help:"The key file to create."`
 }
 
 func (*backupKey) Help() string {
-	return `Whoever has the place but not the key can read neither data nor names. Whoever loses the key has lost the backups: keep a copy apart from the cluster, and
-from the place. Programs of age can read what it encrypts. For example:
+	return `The key encrypts both data and names, in the age format. Backups cannot be restored without it: keep a copy outside both the cluster and the repository.
+For example:
 
   localsnap backup key backup.key
   localsnap backup create /db s3://bucket/localsnap --init --key backup.key`
@@ -479,10 +480,10 @@ func (c *backupKey) Run() error {
 		return err
 	}
 	if _, err := os.Lstat(c.File); !errors.Is(err, fs.ErrNotExist) {
-		return cmp.Or(err, fmt.Errorf("%s exists: backups may be encrypted with it", c.File))
+		return cmp.Or(err, fmt.Errorf("%s already exists, and backups may be encrypted with it: choose another file", c.File))
 	}
 	if err := durable.WriteFile(c.File, []byte(text)); err != nil {
 		return err
 	}
-	return c.say(struct{ File string }{c.File}, "made %s: keep a copy elsewhere, as nobody can read the backups without it", c.File)
+	return c.say(struct{ File string }{c.File}, "created %s: keep a copy elsewhere, because the backups cannot be restored without it", c.File)
 }
