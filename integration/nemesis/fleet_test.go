@@ -42,6 +42,7 @@ type layout struct {
 	small                  bool          // each chunkserver has a small disk of its own
 	reconnect              bool          // a story's clients connect again when the gateway is back
 	program                string        // that all run at first; empty: the present localsnap
+	chunkserverFlags       []string      // added to each chunkserver's command line
 	replaceAfter           time.Duration // how long a chunkserver may stay away, if not as long as by default
 }
 
@@ -86,6 +87,7 @@ func startFleet(t *testing.T, l layout) *fleet {
 			must(t, integration.BeginSmall(c.dir))
 		}
 		c.args = []string{"chunkserver", "--insecure", "--data=" + c.dir, "--listen=" + c.address + ":" + port, servers}
+		c.args = append(c.args, l.chunkserverFlags...)
 		c.start()
 		f.chunkservers = append(f.chunkservers, c)
 	}
@@ -118,6 +120,15 @@ func (f *fleet) newProcess(name string) *process {
 
 func (f *fleet) processes() (all []*process) {
 	return append(append(append(all, f.servers...), f.chunkservers...), f.gateways...)
+}
+
+// addresses returns the value of --servers.
+func (f *fleet) addresses() string {
+	var all []string
+	for _, s := range f.servers {
+		all = append(all, s.address+":"+apiPort)
+	}
+	return strings.Join(all, ",")
 }
 
 // leader returns the server that leads.
@@ -220,22 +231,25 @@ func (f *fleet) removeSnapshot(file, name string) {
 // whole waits until all members of all copysets are in sync.
 func (f *fleet) whole(limit time.Duration) {
 	f.t.Helper()
-	await(f.t, limit, "all copies to be in sync", func() bool {
-		ctx, cancel := context.WithTimeout(f.t.Context(), limit)
-		defer cancel()
-		reply, err := f.api.ListCopysets(ctx, client.ListCopysetsRequest{})
-		if err != nil || len(reply.Copysets) == 0 {
-			return false
-		}
-		for _, set := range reply.Copysets {
-			for _, m := range set.Members {
-				if m.State != client.MemberInSync {
-					return false
-				}
+	await(f.t, limit, "all replicas to be in sync", f.inSync)
+}
+
+// inSync reports whether all members of all copysets are in sync.
+func (f *fleet) inSync() bool {
+	ctx, cancel := context.WithTimeout(f.t.Context(), patient)
+	defer cancel()
+	reply, err := f.api.ListCopysets(ctx, client.ListCopysetsRequest{})
+	if err != nil || len(reply.Copysets) == 0 {
+		return false
+	}
+	for _, set := range reply.Copysets {
+		for _, m := range set.Members {
+			if m.State != client.MemberInSync {
+				return false
 			}
 		}
-		return true
-	})
+	}
+	return true
 }
 
 // verify checks, when nobody writes, that all copies are whole and equal, as
@@ -243,17 +257,13 @@ func (f *fleet) whole(limit time.Duration) {
 func (f *fleet) verify() {
 	f.t.Helper()
 	f.whole(patient)
-	var servers []string
-	for _, s := range f.servers {
-		servers = append(servers, s.address+":"+apiPort)
-	}
 	var out string
 	defer func() { f.t.Log(strings.TrimSpace(out)) }() // also of the one that found something for too long
 	await(f.t, patient, "localsnap copyset verify to find all copies equal", func() bool {
 		ctx, cancel := context.WithTimeout(f.t.Context(), patient)
 		defer cancel()
 		var err error
-		out, err = run(ctx, "", os.Getenv(binaryVariable), "copyset", "verify", "--user="+user, "--servers="+strings.Join(servers, ","))
+		out, err = run(ctx, "", os.Getenv(binaryVariable), "copyset", "verify", "--user="+user, "--servers="+f.addresses())
 		if err != nil && strings.Contains(out, "DIFFER") {
 			f.t.Fatal(err)
 		}

@@ -29,6 +29,8 @@ const (
 
 	nbdRead  = 0
 	nbdWrite = 1
+	nbdTrim  = 4
+	nbdZero  = 6
 )
 
 // A disk is an export that is open, over one connection. Calls may overlap.
@@ -45,6 +47,7 @@ type disk struct {
 	cookie  uint64
 	waiting map[uint64]*call
 	broken  error // why no more calls are taken
+	closed  bool  // no further connection may be opened
 }
 
 // call is a request without a reply yet.
@@ -133,22 +136,27 @@ func negotiate(conn net.Conn, replies io.Reader, export string) (size uint64, er
 }
 
 // readAt fills p.
-func (d *disk) readAt(p []byte, off uint64) error { return d.call(nbdRead, p, nil, off) }
+func (d *disk) readAt(p []byte, off uint64) error { return d.call(nbdRead, p, nil, off, len(p)) }
 
 // writeAt writes p. It is durable when that returns.
-func (d *disk) writeAt(p []byte, off uint64) error { return d.call(nbdWrite, nil, p, off) }
+func (d *disk) writeAt(p []byte, off uint64) error { return d.call(nbdWrite, nil, p, off, len(p)) }
+
+// clear makes a range read as zeros, with nbdTrim or nbdZero.
+func (d *disk) clear(command uint16, off uint64, length int) error {
+	return d.call(command, nil, nil, off, length)
+}
 
 // call sends a request and waits for its reply, however long that takes: it
 // ends with the connection at the latest.
-func (d *disk) call(command uint16, into, data []byte, off uint64) error {
+func (d *disk) call(command uint16, into, data []byte, off uint64, length int) error {
 	c := &call{into: into, done: make(chan error, 1)}
-	if err := d.send(c, command, data, off); err != nil {
+	if err := d.send(c, command, data, off, length); err != nil {
 		return err
 	}
 	return <-c.done
 }
 
-func (d *disk) send(c *call, command uint16, data []byte, off uint64) error {
+func (d *disk) send(c *call, command uint16, data []byte, off uint64, length int) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.broken != nil {
@@ -161,7 +169,7 @@ func (d *disk) send(c *call, command uint16, data []byte, off uint64) error {
 	b = binary.BigEndian.AppendUint16(b, command)
 	b = binary.BigEndian.AppendUint64(b, d.cookie)
 	b = binary.BigEndian.AppendUint64(b, off)
-	b = binary.BigEndian.AppendUint32(b, uint32(len(c.into)+len(data)))
+	b = binary.BigEndian.AppendUint32(b, uint32(length))
 	c.request = append(b, data...)
 	d.waiting[d.cookie] = c
 	// What can't be sent breaks the connection, and receive sees to the call.
@@ -180,7 +188,7 @@ func (d *disk) receive(replies io.Reader) {
 			err = d.reply(replies)
 		}
 		d.cut()
-		if d.next != nil {
+		if d.next != nil && !d.isClosed() {
 			replies, err = d.repeat()
 		}
 	}
@@ -201,6 +209,10 @@ func (d *disk) repeat() (io.Reader, error) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.closed {
+		conn.Close()
+		return nil, net.ErrClosed
+	}
 	d.conn = conn
 	for _, cookie := range slices.Sorted(maps.Keys(d.waiting)) {
 		if _, err := conn.Write(d.waiting[cookie].request); err != nil {
@@ -245,8 +257,17 @@ func (d *disk) cut() {
 	d.conn.Close()
 }
 
-// close breaks the connection off, which must be the last, and waits until nobody uses it.
+func (d *disk) isClosed() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.closed
+}
+
+// close disconnects permanently, and waits until all calls have returned.
 func (d *disk) close() {
+	d.mu.Lock()
+	d.closed = true
+	d.mu.Unlock()
 	d.cut()
 	<-d.done
 }

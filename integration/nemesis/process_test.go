@@ -69,12 +69,18 @@ func (p *process) kill() {
 // start it again.
 func (p *process) restart() {
 	p.t.Helper()
+	p.stop()
+	p.start()
+}
+
+// stop sends SIGTERM and checks that the process exits with code 0.
+func (p *process) stop() {
+	p.t.Helper()
 	p.signal(syscall.SIGTERM)
 	await(p.t, toolLimit, p.name+" to end", func() bool { return !p.runs() })
 	if code := p.cmd.ProcessState.ExitCode(); code != 0 {
 		p.t.Errorf("%s ended with %d\n%s", p.name, code, integration.Tail(p.log))
 	}
-	p.start()
 }
 
 // signal sends a signal: SIGSTOP makes the process stand still, with all its
