@@ -15,74 +15,127 @@ import (
 
 const module = "github.com/localsnap/localsnap/"
 
-// imports says which of our packages each may import. An arrow that is not
-// listed is refused; the reason of a wall stands beside it.
+// imports lists the project packages that each package may import. Any other import fails the test.
 var imports = map[string][]string{
-	"chunkserver/chunk":             {},                    // the words: everybody speaks them, they know nobody
-	"chunkserver/space":             {"chunkserver/chunk"}, // counts and views are enough for it
-	"chunkserver/buffer":            {},                    // memory for whoever passes data on
-	"chunkserver/meter":             {},                    // figures as plain values: what they are told with is not the data path's business
-	"chunkserver/sleep":             {},                    // for whoever waits
-	"chunkserver/turn":              {},                    // puts work off, and knows none of it
-	"chunkserver/trace":             {},                    // in everybody's contexts
-	"chunkserver/internal/race":     {},
-	"chunkserver/store":             {"chunkserver/buffer", "chunkserver/turn", "chunkserver/space", "chunkserver/sleep", "chunkserver/chunk", "chunkserver/meter", "chunkserver/bolt", "chunkserver/store/files", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs"},
-	"chunkserver/store/files":       {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/slots", "chunkserver/store/vfs"},                    // blocks and where they lie: what they mean is the layers' business
-	"chunkserver/store/journal":     {"chunkserver/turn", "chunkserver/chunk", "chunkserver/meter", "chunkserver/store/slots", "chunkserver/store/vfs"}, // keeps records: who executes them is told by callbacks
-	"chunkserver/store/layer":       {"chunkserver/space", "chunkserver/chunk", "chunkserver/bolt", "chunkserver/store/slots"},                          // metadata only: never a file of blocks
-	"chunkserver/store/slots":       {"chunkserver/chunk"},                                                                                              // numbers of places: who writes there, and what, is the business of others
-	"chunkserver/store/vfs":         {"chunkserver/turn", "chunkserver/chunk"},                                                                          // names, bytes and room: what they are of is not its business
-	"chunkserver/store/vfs/vfstest": {"chunkserver/chunk", "chunkserver/store/vfs"},
-	"chunkserver/bolt":              {"chunkserver/chunk"}, // whoever keeps a file of bbolt: its damage is theirs to tell
-	"chunkserver/replica":           {"chunkserver/chunk"}, // pure: the simulator runs the very code that serves
-	"chunkserver/resync":            {"chunkserver/chunk"}, // pure, likewise
-	"chunkserver/wire":              {"chunkserver/turn", "chunkserver/space", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/trace", "chunkserver/replica", "cluster/identity"},
-	"chunkserver":                   {"chunkserver/turn", "chunkserver/sleep", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/resync", "chunkserver/store", "chunkserver/replica", "chunkserver/wire"},
-	"chunkserver/volume":            {"chunkserver/turn", "chunkserver/sleep", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/trace", "chunkserver/wire"}, // never the store: data is reached through a primary
-	"chunkserver/nbd":               {"chunkserver/turn", "chunkserver/sleep", "chunkserver/buffer"},                                                                                    // any device can be exported; fuzzed alone
-	"chunkserver/gateway":           {"chunkserver/sleep", "chunkserver/chunk", "chunkserver/trace", "chunkserver/volume", "chunkserver/nbd", "chunkserver/wire", "cluster/identity", "cluster/local", "fsm"},
-	"chunkserver/disk":              {"api/client", "chunkserver/nbd", "chunkserver/sleep", "cluster/durable"},         // privileged: what it needs of the cluster it asks for, as anybody does
-	"fsm":                           {"chunkserver/chunk", "chunkserver/bolt", "cluster/durable", "cluster/retention"}, // knows neither Raft nor clocks, so a log is a slice
-	"cluster":                       {"chunkserver/sleep", "fsm", "chunkserver/chunk", "chunkserver/meter", "chunkserver/bolt", "cluster/durable"},
-	"cluster/identity":              {"cluster/local"}, // who is who: everybody who connects or is connected to asks it
-	"cluster/address":               {"cluster"},       // as users write them
-	"cluster/durable":               {},                // files after a crash
-	"cluster/keyed":                 {},
-	"cluster/retention":             {},                                                                // for whoever keeps some of many, in the state or elsewhere
-	"cluster/local":                 {},                                                                // the way there
-	"cluster/awake":                 {},                                                                // silence of anybody
-	"cluster/lease":                 {"cluster/awake", "fsm", "chunkserver/chunk", "chunkserver/wire"}, // decides on plain values: no session, no clock
-	"cluster/fleet":                 {"cluster/awake", "fsm", "chunkserver/chunk", "chunkserver/wire"}, // likewise
-	"cluster/coordinator":           {"chunkserver/space", "cluster/awake", "cluster/keyed", "cluster/lease", "chunkserver/sleep", "cluster", "cluster/fleet", "fsm", "chunkserver/chunk", "chunkserver/meter", "chunkserver/wire"},
-	"api":                           {"chunkserver/space", "chunkserver/sleep", "api/client", "cluster", "cluster/identity", "fsm", "chunkserver/chunk", "chunkserver/trace"},
-	"api/client":                    {}, // for anybody's programs: carries nothing of ours along
-	"api/apitest":                   {"api/client", "chunkserver/disk", "integration", "cmd/role"},
-	"api/bytesize":                  {},                                                                                                          // as people write and read them
-	"api/csi":                       {"api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/local"},                                    // a client of the cluster, as others are
-	"api/docker":                    {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/durable", "cluster/keyed"}, // likewise
-	"api/page":                      {"api/bytesize", "api/client", "api/doctor", "api/overview", "fsm"},                                         // a client of the API in its own process, of fsm it has the rules for names
-	"api/doctor":                    {"api/bytesize", "api/client"},                                                                              // judges what others have asked for
-	"api/overview":                  {"api/client", "api/doctor"},                                                                                // as anybody may ask
-	"cmd/role": {"chunkserver/sleep", "api", "api/client", "api/page", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "fsm",
-		"chunkserver", "chunkserver/gateway", "chunkserver/chunk", "chunkserver/meter", "chunkserver/nbd", "chunkserver/store", "chunkserver/volume", "chunkserver/wire"}, // puts all together
-	"cmd/role/scrape": {}, // roles are asked over HTTP, whatever version they are
-	"cmd/localsnap": {"api/bytesize", "chunkserver/sleep", "cmd/role", "cmd/role/scrape", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "fsm",
-		"chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/nbd", "chunkserver/chunk", "chunkserver/disk", "chunkserver/meter", "chunkserver/store", "chunkserver/trace"}, // flags, and what is printed: it reaches clusters as any program does, and looks into directories of roles that are down
-
-	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"}, // volumes are ranges of bytes to it: a test keeps them in memory
-	"chunkserver/backup/place":           {"chunkserver/sleep"},                                                   // names and bytes: what they are of is not its business
+	"api":          {"api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm"},
+	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration"},
+	"api/bytesize": {},
+	// For outside programs: pulls in nothing else.
+	"api/client": {},
+	// An ordinary client of the cluster.
+	"api/csi": {"api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/keyed", "cluster/local"},
+	// An ordinary client of the cluster.
+	"api/docker": {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/durable", "cluster/keyed"},
+	// Evaluates data that its caller collected.
+	"api/doctor":   {"api/bytesize", "api/client"},
+	"api/overview": {"api/client", "api/doctor"},
+	// A client of the API; uses fsm only to validate names.
+	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "fsm"},
+	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire"},
+	// Sees volumes as byte ranges, so tests keep them in memory.
+	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"},
+	"chunkserver/backup/place":           {"chunkserver/sleep"},
 	"chunkserver/backup/place/placetest": {"chunkserver/backup/place"},
-	"chunkserver/backup/transfer":        {"api/client", "chunkserver/backup", "chunkserver/nbd", "chunkserver/sleep"}, // reaches the cluster as any user does
-
-	"integration":         {"api/client", "chunkserver/store"}, // drives the binary, as a user does; of stores it has only small ones begin
-	"integration/demo":    {"integration"},
-	"integration/bench":   {"integration", "api/client"},
-	"integration/nemesis": {"integration", "api/client"},
-	"integration/mutants": {}, // knows Go, and nothing of what it breaks
-	"integration/figures": {}, // reads what go test prints
+	// An ordinary client of the cluster.
+	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/nbd", "chunkserver/sleep"},
+	"chunkserver/bolt":            {"chunkserver/chunk"},
+	"chunkserver/buffer":          {},
+	// The vocabulary: every package may import it.
+	"chunkserver/chunk": {},
+	// Privileged, so it uses the cluster only through the API.
+	"chunkserver/disk":          {"api/client", "chunkserver/nbd", "chunkserver/sleep", "cluster/durable"},
+	"chunkserver/gateway":       {"chunkserver/chunk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/trace", "chunkserver/volume", "chunkserver/wire", "cluster/identity", "cluster/local", "fsm"},
+	"chunkserver/internal/race": {},
+	// Plain values: Prometheus stays out of the data path.
+	"chunkserver/meter": {},
+	// Exports any device, and is fuzzed alone.
+	"chunkserver/nbd": {"chunkserver/buffer", "chunkserver/sleep", "chunkserver/turn"},
+	// Pure, so that the simulator runs the production code.
+	"chunkserver/replica": {"chunkserver/chunk"},
+	// Pure, like replica.
+	"chunkserver/resync": {"chunkserver/chunk"},
+	"chunkserver/sleep":  {},
+	"chunkserver/space":  {"chunkserver/chunk"},
+	"chunkserver/store":  {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/store/files", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn"},
+	// Knows where blocks are, not what they mean.
+	"chunkserver/store/files": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/slots", "chunkserver/store/vfs"},
+	// Stores records; callbacks apply them.
+	"chunkserver/store/journal": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn"},
+	// Metadata only: never opens a data file.
+	"chunkserver/store/layer":       {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/space", "chunkserver/store/slots"},
+	"chunkserver/store/slots":       {"chunkserver/chunk"},
+	"chunkserver/store/vfs":         {"chunkserver/chunk", "chunkserver/turn"},
+	"chunkserver/store/vfs/vfstest": {"chunkserver/chunk", "chunkserver/store/vfs"},
+	"chunkserver/trace":             {},
+	"chunkserver/turn":              {},
+	// Never the store: data is reached through a primary.
+	"chunkserver/volume":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/turn", "chunkserver/wire"},
+	"chunkserver/wire":    {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/space", "chunkserver/trace", "chunkserver/turn", "cluster/identity"},
+	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm"},
+	"cluster/address":     {"cluster"},
+	"cluster/awake":       {},
+	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/keyed", "cluster/lease", "fsm"},
+	"cluster/durable":     {},
+	// Pure, like lease.
+	"cluster/fleet":    {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
+	"cluster/identity": {"cluster/durable", "cluster/local"},
+	"cluster/keyed":    {},
+	// Decides on plain values: no sessions and no clock.
+	"cluster/lease":       {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
+	"cluster/local":       {},
+	"cluster/retention":   {},
+	"cmd/internal/memory": {"chunkserver/buffer"},
+	// An ordinary client that also inspects the directories of stopped roles.
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/memory", "cmd/role", "cmd/role/scrape", "fsm"},
+	// Wires the packages together.
+	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "fsm"},
+	// Uses HTTP, so it works with any version.
+	"cmd/role/scrape": {},
+	// No Raft and no clock, so a log is a slice.
+	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention"},
+	// Drives the binary; uses store only to create small journals.
+	"integration":                 {"api/client", "chunkserver/store"},
+	"integration/bench":           {"api/client", "integration"},
+	"integration/demo":            {"integration"},
+	"integration/figures":         {},
+	"integration/internal/mounts": {},
+	"integration/mutants":         {},
+	"integration/nemesis":         {},
 }
 
-// ARCHITECTURE.md says what each package is, and why each module is needed.
+// order lists the top-level folders from the bottom up. A package may not import from a later one.
+var order = []string{"chunkserver", "fsm", "cluster", "api", "cmd", "integration"}
+
+// upward lists the imports that violate order. Released packages cannot move, so these remain.
+// Do not add to the list.
+var upward = map[string][]string{
+	"api/apitest":                 {"cmd/role", "integration"},
+	"chunkserver/backup/transfer": {"api/client"},
+	"chunkserver/disk":            {"api/client", "cluster/durable"},
+	"chunkserver/gateway":         {"cluster/identity", "cluster/local", "fsm"},
+	"chunkserver/wire":            {"cluster/identity"},
+	"fsm":                         {"cluster/durable", "cluster/retention"},
+}
+
+// TestImportOrder checks the table of allowed imports, and TestImports checks the code against it.
+func TestImportOrder(t *testing.T) {
+	level := func(pkg string) int {
+		folder, _, _ := strings.Cut(pkg, "/")
+		i := slices.Index(order, folder)
+		if i < 0 {
+			t.Errorf("package %s is outside the top-level folders %v", pkg, order)
+		}
+		return i
+	}
+	for name, allowed := range imports {
+		up := slices.DeleteFunc(slices.Clone(allowed), func(imported string) bool { return level(imported) <= level(name) })
+		if !slices.Equal(up, upward[name]) {
+			t.Errorf("%s imports %v from higher folders; its exceptions are %v", name, up, upward[name])
+		}
+	}
+}
+
+// ARCHITECTURE.md describes every package and gives a reason for every module.
 func TestPackagesAndModulesAreListed(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../ARCHITECTURE.md")
@@ -135,7 +188,7 @@ func TestImports(t *testing.T) {
 		name := strings.TrimPrefix(pkg.ImportPath, module)
 		allowed, known := imports[name]
 		if !known {
-			t.Errorf("package %s is in no room: list it here with what it may import", name)
+			t.Errorf("package %s is missing from the imports table", name)
 		}
 		for _, imported := range pkg.Imports {
 			if ours, ok := strings.CutPrefix(imported, module); ok && !slices.Contains(allowed, ours) {
