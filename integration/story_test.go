@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -19,6 +20,8 @@ import (
 var binary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
+	selectSuites()
 	dir, err := os.MkdirTemp("", "localsnap-test-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
