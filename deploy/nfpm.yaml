@@ -8,8 +8,8 @@ priority: optional
 maintainer: localsnap maintainers <maintainers@localsnap.invalid>
 description: |
   Replicated block volumes with instant snapshots and clones.
-  Volumes in three copies, over NBD, with snapshots, clones and rollback that
-  take no time at any size.
+  Serves volumes over NBD from three replicas. Snapshots, clones and rollbacks
+  take milliseconds at any size.
 license: Apache-2.0
 depends: [adduser]
 suggests: [haproxy, e2fsprogs, xfsprogs, btrfs-progs]
@@ -35,13 +35,28 @@ contents:
   - {src: deploy/conf/chunkserver.conf, dst: /etc/localsnap/chunkserver.conf, type: config|noreplace}
   - {src: deploy/conf/gateway.conf, dst: /etc/localsnap/gateway.conf, type: config|noreplace}
   - {src: deploy/conf/disks.conf, dst: /etc/localsnap/disks.conf, type: config|noreplace}
-  # In the places that they have in the repository, so that links lead there.
+  - {src: docs/localsnap.1, dst: /usr/share/man/man1/localsnap.1}
+  # The documentation keeps the layout of the repository, so that its links work.
+  - {src: CONTRIBUTING.md, dst: /usr/share/doc/localsnap/CONTRIBUTING.md}
+  - {src: docs, dst: /usr/share/doc/localsnap/docs, type: tree}
   - {src: README.md, dst: /usr/share/doc/localsnap/README.md}
   - {src: ARCHITECTURE.md, dst: /usr/share/doc/localsnap/ARCHITECTURE.md}
   - {src: CHANGELOG.md, dst: /usr/share/doc/localsnap/CHANGELOG.md}
   - {src: LICENSE, dst: /usr/share/doc/localsnap/LICENSE}
   - {src: deploy, dst: /usr/share/doc/localsnap/deploy, type: tree}
   - {src: deploy/copyright, dst: /usr/share/doc/localsnap/copyright}
+  # Version 0.2.0 installed the manual at these paths.
+  - {src: /usr/share/doc/localsnap/docs/install.md, dst: /usr/share/doc/localsnap/deploy/README.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/security.md, dst: /usr/share/doc/localsnap/deploy/SECURITY.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/backup.md, dst: /usr/share/doc/localsnap/deploy/backup.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/disaster-recovery.md, dst: /usr/share/doc/localsnap/deploy/disaster.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/disks.md, dst: /usr/share/doc/localsnap/deploy/disks.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/operations.md, dst: /usr/share/doc/localsnap/deploy/operate.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/guarantees.md, dst: /usr/share/doc/localsnap/deploy/promises.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/web-ui.png, dst: /usr/share/doc/localsnap/deploy/page.png, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/kubernetes.md, dst: /usr/share/doc/localsnap/deploy/kubernetes/README.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/libvirt.md, dst: /usr/share/doc/localsnap/deploy/libvirt/README.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/monitoring.md, dst: /usr/share/doc/localsnap/deploy/prometheus/README.md, type: symlink}
 scripts:
   postinstall: deploy/postinstall.sh
   preremove: deploy/preremove.sh

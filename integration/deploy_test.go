@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// The units are what systemd understands, and are told when a role is ready.
+// systemd accepts the units, and a role notifies it of readiness.
 func TestUnits(t *testing.T) {
 	need(t, "systemd-analyze")
 	t.Parallel()
@@ -31,7 +31,7 @@ func TestUnits(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Where the package will put it, there is nothing yet.
+		// The binary is not installed at its packaged path.
 		text = bytes.ReplaceAll(text, []byte("/usr/bin/localsnap"), []byte(binary))
 		copied := filepath.Join(dir, filepath.Base(unit))
 		if err := os.WriteFile(copied, text, 0o644); err != nil {
@@ -61,13 +61,13 @@ func TestUnits(t *testing.T) {
 		told := make([]byte, 64)
 		n, err := manager.Read(told)
 		if err != nil || string(told[:n]) != want {
-			t.Fatalf("told %q, %v, want %s", told[:n], err, want)
+			t.Fatalf("received %q, %v, want %s", told[:n], err, want)
 		}
 		cmd.Process.Signal(os.Interrupt)
 	}
 }
 
-// Everything that goes into the package is there, and no link of its pages is dead.
+// Every file of the package exists, and its pages have no dead links.
 func TestPackageIsComplete(t *testing.T) {
 	t.Parallel()
 	config, err := os.ReadFile("../deploy/nfpm.yaml")
@@ -77,7 +77,13 @@ func TestPackageIsComplete(t *testing.T) {
 	packaged := make(map[string]string) // where each file and directory comes from
 	for _, entry := range regexp.MustCompile(`src: ([^,]+), dst: ([^,}]+)`).FindAllStringSubmatch(string(config), -1) {
 		if entry[1] == "bin/localsnap" {
-			continue // is yet to be built
+			continue // not built yet
+		}
+		if filepath.IsAbs(entry[1]) { // a symbolic link
+			if packaged[entry[1]] == "" {
+				t.Errorf("%s links to %s, which is not in the package", entry[2], entry[1])
+			}
+			continue
 		}
 		source := filepath.Join("..", entry[1])
 		if err := filepath.WalkDir(source, func(path string, _ fs.DirEntry, err error) error {
@@ -103,7 +109,7 @@ func TestPackageIsComplete(t *testing.T) {
 				to = filepath.Join(filepath.Dir(page), l[1])
 			}
 			if packaged[to] == "" || l[2] != "" && !headings(t, packaged[to])[l[2]] {
-				t.Errorf("%s: %s leads nowhere", page, l[0])
+				t.Errorf("%s: dead link %s", page, l[0])
 			}
 		}
 	}
@@ -112,7 +118,7 @@ func TestPackageIsComplete(t *testing.T) {
 	}
 }
 
-// headings returns those of a page, as links name them.
+// headings returns the anchors of a page.
 func headings(t *testing.T, page string) map[string]bool {
 	t.Helper()
 	text, err := os.ReadFile(page)

@@ -35,13 +35,13 @@ func TestDisaster(t *testing.T) {
 		m.await(ctx, "10.0.0.1", "qemu-img compare -f raw -F raw /mnt/backup/image "+volume)
 	}
 	fill()
-	m.do(ctx, "install.md", "Restart, upgrade")
+	m.do(ctx, "upgrade.md", "Restart")
 	compare()
 	// Who uses the socket of that section notices nothing when the gateway is restarted, nor of what follows.
 	m.on(ctx, "10.0.0.1", `(echo write -P 7 0 1M; systemctl restart localsnap-gateway; echo read -P 7 0 1M) |
 		qemu-io -f raw 'nbd+unix:///?socket=/run/disk.sock'`)
 
-	m.do(ctx, "install.md", "Add or replace a chunkserver")
+	m.do(ctx, "scaling.md", "Add or replace a chunkserver")
 	m.await(ctx, yours, commander+"test $(localsnap chunkserver list | grep -c connected) = 5")
 	fill()
 	m.do(ctx, "disaster-recovery.md", "Back up")
@@ -49,19 +49,19 @@ func TestDisaster(t *testing.T) {
 
 	m.lose("server", "10.0.0.2", "10.0.0.3")
 	m.do(ctx, "disaster-recovery.md", "One server is left")
-	m.do(ctx, "disaster-recovery.md", "Let others join")
+	m.do(ctx, "disaster-recovery.md", "Add the other servers")
 	compare()
 	fill()
 
 	m.lose("server", "10.0.0.1", "10.0.0.2", "10.0.0.3")
 	m.do(ctx, "disaster-recovery.md", "Only a backup is left")
-	m.do(ctx, "disaster-recovery.md", "Let others join")
+	m.do(ctx, "disaster-recovery.md", "Add the other servers")
 	compare()
 	fill()
 	compare()
 	m.await(ctx, yours, commander+"localsnap cluster status | grep 'One more server may fail'")
 
-	m.do(ctx, "install.md", "Add or replace a metadata server")
+	m.do(ctx, "scaling.md", "Add or replace a metadata server")
 	m.await(ctx, yours, commander+"test $(localsnap cluster status | grep -cE 'leader|voter') = 4")
 	m.on(ctx, yours, commander+"localsnap cluster leave s1")
 	m.await(ctx, "10.0.0.1", "test $(systemctl is-active localsnap-server) = inactive")

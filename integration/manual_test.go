@@ -104,7 +104,7 @@ func (m *manual) install(ctx context.Context) {
 		m.on(ctx, yours, "scp bin/localsnap_*.deb root@10.0.0.4:")
 		m.on(ctx, "10.0.0.4", "apt install ./localsnap_*.deb")
 	}
-	for _, heading := range []string{"2. Make certificates", "3. Say who is who", "4. Start", "5. Let users in", "6. One address for the API"} {
+	for _, heading := range []string{"2. Create certificates", "3. Configure the roles", "4. Start", "5. Add users", "6. Add a load balancer"} {
 		m.do(ctx, "install.md", heading)
 	}
 }
