@@ -30,11 +30,11 @@ type access struct {
 	Timeout     time.Duration `default:"30s" help:"Timeout for each API request, including retries on other servers. Default: ${default}."`
 	JSON        bool          `name:"json" help:"Print JSON, with the field names of the HTTP API, instead of tables."`
 
-	api     *client.Client
-	out     io.Writer
-	err     io.Writer
-	command string // command name without arguments, such as "volume list"
-	nobody  error  // set if no server was specified and none runs locally
+	api      *client.Client
+	out      io.Writer
+	err      io.Writer
+	command  string // command name without arguments, such as "volume list"
+	noServer error  // set if no server was specified and none runs locally
 }
 
 // AfterApply builds the client from the flags and binds a for the command's Run method.
@@ -48,7 +48,7 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 		for _, m := range (&role.Dev{APIPort: defaultAPIPort}).Members() {
 			dev = append(dev, m.At)
 		}
-		if a.Socket, a.Servers, a.nobody = nearest(serverSocket, dev); a.nobody != nil {
+		if a.Socket, a.Servers, a.noServer = nearest(serverSocket, dev); a.noServer != nil {
 			a.Servers = dev // not yet an error: cluster restore works offline
 		}
 	}
@@ -116,8 +116,8 @@ func (e commandError) Unwrap() error { return e.error }
 
 // ask runs one API request, limited by --timeout.
 func (a *access) ask(ctx context.Context, request func(context.Context) error) error {
-	if a.nobody != nil {
-		return a.nobody
+	if a.noServer != nil {
+		return a.noServer
 	}
 	limited, cancel := context.WithTimeoutCause(ctx, a.Timeout, fmt.Errorf("no answer within %v", a.Timeout))
 	defer cancel()

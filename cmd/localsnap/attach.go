@@ -131,8 +131,8 @@ func (c *attachCmd) Validate() error {
 }
 
 func (c *attachCmd) Run(ctx context.Context, a *access) error {
-	if a.nobody != nil {
-		return a.nobody
+	if a.noServer != nil {
+		return a.noServer
 	}
 	m := c.machine(a)
 	name, repeated, err := diskName(ctx, m, c.Volume)
@@ -229,8 +229,8 @@ func (*detachCmd) Help() string {
 }
 
 func (c *detachCmd) Run(ctx context.Context, a *access) error {
-	if a.nobody != nil {
-		return a.nobody
+	if a.noServer != nil {
+		return a.noServer
 	}
 	m := c.machine(a)
 	name, _, err := diskName(ctx, m, c.Volume)

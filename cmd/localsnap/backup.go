@@ -192,8 +192,8 @@ func (a *access) transferError(err error) error {
 
 // transfers returns the cluster connection for a backup or restore.
 func (a *access) transfers(gateway gatewayAddress, f repository) (*transfer.Cluster, error) {
-	if a.nobody != nil {
-		return nil, a.nobody
+	if a.noServer != nil {
+		return nil, a.noServer
 	}
 	log := newLog(a.err, slog.LevelWarn)
 	at := nbd.Client{Address: gateway.address()}

@@ -33,8 +33,8 @@ The manifests are in deploy/kubernetes; see docs/kubernetes.md.`
 }
 
 func (c *csiCmd) Run(ctx context.Context, a *access) error {
-	if a.nobody != nil {
-		return a.nobody
+	if a.noServer != nil {
+		return a.noServer
 	}
 	// The node ID must match the machine name in reservations.
 	node, err := os.Hostname()

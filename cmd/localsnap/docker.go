@@ -31,8 +31,8 @@ The plugin can be restarted while containers run. See docs/docker.md for the vol
 }
 
 func (c *dockerCmd) Run(ctx context.Context, a *access) error {
-	if a.nobody != nil {
-		return a.nobody
+	if a.noServer != nil {
+		return a.noServer
 	}
 	for _, dir := range []string{filepath.Dir(c.Listen), c.Data} {
 		if err := durable.MkdirAll(dir, 0o700); err != nil {

@@ -16,7 +16,7 @@ import (
 func TestOverprovisioningWarning(t *testing.T) {
 	t.Parallel()
 	for fleet, want := range map[string]string{
-		`{"Code": "0", "Message": "-", "Promised": 107374182400, "Chunkservers": [{"Connected": true, "Free": 3221225472}, {"Connected": true, "Free": 3221225472}, {"Connected": true, "Free": 3221225472}]}`: "all volumes have 100.0 GiB in all, and the disks can hold 3.0 GiB in three copies",
+		`{"Code": "0", "Message": "-", "Promised": 107374182400, "Chunkservers": [{"Connected": true, "Free": 3221225472}, {"Connected": true, "Free": 3221225472}, {"Connected": true, "Free": 3221225472}]}`: "100.0 GiB is provisioned, but the disks hold only 3.0 GiB with three replicas",
 		`{"Code": "0", "Message": "-", "Chunkservers": []}`: "",
 		`{"Code": "-7", "Message": "Invalid user."}`:        "",
 	} {
@@ -37,7 +37,7 @@ func TestOverprovisioningWarning(t *testing.T) {
 		if err := (&volumeCreate{Path: "/v", Size: 100}).Run(t.Context(), &a); err != nil {
 			t.Error(err)
 		}
-		if out.String() != "made /v, 100 GiB\n" || (errs.Len() > 0) != (want != "") || !strings.HasPrefix(errs.String(), want) {
+		if out.String() != "created /v, 100 GiB\n" || (errs.Len() > 0) != (want != "") || !strings.HasPrefix(errs.String(), want) {
 			t.Errorf("stdout %q, stderr %q, want stderr %q", &out, &errs, want)
 		}
 	}
