@@ -69,7 +69,7 @@ test-containers: deps ## test a cluster of containers, and volumes in Docker and
 	$(MAKE) deps PACKAGES='busybox:busybox-static podman:podman'
 	$(GO) test -v -count=1 -timeout 10m ./integration -containers
 
-test-kernel: deps ## test the kernel's nbd driver and libvirt in virtual machines, and a reboot with a disk; takes minutes
+test-kernel: deps ## test the kernel's nbd driver and libvirt in virtual machines, and a reboot with a disk; takes up to half an hour
 	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod libvirtd:libvirt-daemon-system virsh:libvirt-clients'
 	$(GO) test -v -count=1 -timeout 60m ./integration -kernel
 
@@ -106,7 +106,7 @@ lint-text:
 	@git grep -Ilz '' -- $(TEXT) | xargs -0 $(GO) tool misspell -error -source text -locale US -i neighbours
 
 # COMMAND:PACKAGE for each outside program that the tests run.
-PACKAGES := gcc:gcc nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd pg_ctlcluster:postgresql
+PACKAGES := gcc:gcc nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd age:age pg_ctlcluster:postgresql
 
 deps: ## install the Debian packages that the tests and the demo use
 	@missing=; for p in $(PACKAGES); do \
@@ -138,6 +138,7 @@ chaos: ## run the long random tests: simulators, mutants, the store's model, pro
 	$(GO) test -timeout 0 ./chunkserver/store -histories 42000 -kills 50 -pairs 2000 -stride 1 -start-mib 1024 # over a million steps
 	$(GO) test -timeout 60m ./cmd/role -stories 100 -story-steps 300 -depositions 100
 	$(GO) test -timeout 60m ./cluster -churns 200
+	$(GO) test -timeout 60m ./fsm ./chunkserver/backup -rapid.checks 2000
 	CGO_ENABLED=1 $(GO) test -race -timeout 60m ./chunkserver/volume ./chunkserver/nbd -rapid.checks 5000
 	CGO_ENABLED=1 $(GO) test -race -timeout 60m ./api ./chunkserver ./cluster/coordinator
 	$(GO) test -timeout 60m ./integration -leader-kills 50

@@ -275,7 +275,7 @@ func get(ctx context.Context, n *Node, k uint64) (value string, err error) {
 type network struct {
 	mu    sync.Mutex
 	real  map[string]string        // address of a member -> where it listens
-	cut   map[[2]string]bool       // from, to: can't be dialled
+	cut   map[[2]string]bool       // from, to: can't be dialed
 	held  map[string]chan struct{} // from: what arrives at it waits until this is closed
 	links map[*link]struct{}
 }

@@ -28,7 +28,7 @@ func TestStreamClosesAll(t *testing.T) {
 	if s.Addr().String() != "a:1" || s.Addr().Network() != "tcp" {
 		t.Errorf("Addr = %v", s.Addr())
 	}
-	dialled, err := s.connect(t.Context(), "a:1")
+	dialed, err := s.connect(t.Context(), "a:1")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,7 +45,7 @@ func TestStreamClosesAll(t *testing.T) {
 		t.Errorf("%d connections are known", len(s.conns))
 	}
 	ended := make(chan error, 3)
-	go func() { _, err := dialled.Read(make([]byte, 1)); ended <- err }()
+	go func() { _, err := dialed.Read(make([]byte, 1)); ended <- err }()
 	go func() { _, err := accepted.Read(make([]byte, 1)); ended <- err }()
 	go func() { _, err := s.connect(t.Context(), "nowhere:1"); ended <- err }()
 	<-dialing
@@ -60,7 +60,7 @@ func TestStreamClosesAll(t *testing.T) {
 	if _, err := s.Accept(); err == nil {
 		t.Error("accepts after Close")
 	}
-	if err := errors.Join(dialled.Close(), s.Close()); err != nil && !errors.Is(err, net.ErrClosed) {
+	if err := errors.Join(dialed.Close(), s.Close()); err != nil && !errors.Is(err, net.ErrClosed) {
 		t.Error(err)
 	}
 	late, other := net.Pipe()

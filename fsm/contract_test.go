@@ -680,7 +680,7 @@ func TestChunkserversLeave(t *testing.T) {
 	}
 	do(t, f, DrainChunkserver{Chunkserver: spare.ID})
 	if get(spare.ID).Draining {
-		t.Error("a drain was not cancelled")
+		t.Error("a drain was not canceled")
 	}
 
 	refused(t, f, RemoveChunkserver{Chunkserver: 1}, BadStatus)

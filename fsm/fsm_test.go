@@ -173,7 +173,7 @@ func TestUnknownEntryStopsApply(t *testing.T) {
 		"unknown type":  {byte(len(commands)), 1, '{', '}'},
 		"newer version": newer,
 		"not JSON":      {good[0], good[1], '{'},
-		"unknown field": append(good[:2:2], `{"User":"ann","Path":"/d","Colour":"red"}`...),
+		"unknown field": append(good[:2:2], `{"User":"ann","Path":"/d","Color":"red"}`...),
 		"more behind":   append(bytes.Clone(good), '{', '}'),
 		"wrong type":    append(good[:2:2], `{"User":7}`...),
 	} {

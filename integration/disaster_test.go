@@ -8,10 +8,9 @@ import (
 // commander has the operator's commands find the cluster.
 const commander = "export LOCALSNAP_TLS=$PWD/admin LOCALSNAP_SERVERS=10.0.0.1:5555,10.0.0.2:5555,10.0.0.3:5555\n"
 
-// TestDisaster sets up a cluster as docs/install.md says, restarts its machines one by
-// one, loses two of its three metadata servers, and then all three, does what
-// docs/disaster-recovery.md says, line by line, and replaces a server. What was written is there
-// after each, also what was written after the backup.
+// TestDisaster follows the manual: it installs a cluster, restarts its machines, recovers from
+// the loss of two metadata servers and then of all three, and replaces a server. All data
+// survives each step, including writes made after the backup.
 func TestDisaster(t *testing.T) {
 	needTools(t)
 	need(t, "haproxy", "curl")

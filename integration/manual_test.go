@@ -14,8 +14,7 @@ import (
 	"testing"
 )
 
-// manual is the pages of deploy, which tests follow as an operator would: they run
-// the very commands, each on the machine that its block names.
+// manual runs the command blocks of the pages in docs, each on the machine that it names.
 type manual struct {
 	t *testing.T
 	site
@@ -112,9 +111,8 @@ func (m *manual) install(ctx context.Context) {
 // hosts are the machines that the pages name.
 var hosts = []string{yours, "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.10"}
 
-// pretended is a site of directories and loopback addresses, which needs no rights: what
-// the pages say of a machine's paths holds in its directory. The units are started as
-// systemd would, but as the user who runs the test.
+// pretended simulates machines with directories and loopback addresses, so it needs no root.
+// A machine's paths are mapped into its directory, and units run as the test's user.
 type pretended struct {
 	dir     string
 	network string // takes the place of 10.0.0.

@@ -44,8 +44,7 @@ func needTools(t *testing.T) {
 	need(t, tools...)
 }
 
-// need skips the test on a developer's machine without the tools, and fails it
-// where nobody would notice.
+// need skips the test if a tool is missing. In CI it fails instead.
 func need(t *testing.T, tools ...string) {
 	t.Helper()
 	var missing []string

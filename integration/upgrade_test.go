@@ -14,9 +14,8 @@ import (
 
 var previous = flag.String("previous", "", "commit or tag of the version from which TestUpgrade upgrades")
 
-// A cluster of the previous version is stopped, and started by this one on the
-// same data: everything is there, and work goes on. The way back either does as
-// well, or is refused by words that say why.
+// This version opens the data of a stopped cluster of the previous version, and all of it is
+// intact. A downgrade either works too, or is refused with a reason.
 func TestUpgrade(t *testing.T) {
 	if *previous == "" {
 		t.Skip("runs with make chaos")

@@ -109,7 +109,7 @@ type host struct {
 	addr   string // "" while it is down
 	cancel context.CancelFunc
 	done   chan struct{}
-	conns  []net.Conn // that were dialled
+	conns  []net.Conn // that were dialed
 }
 
 func newCluster(tb tester, size uint64, layout chunk.Layout) *cluster {

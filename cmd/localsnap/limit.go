@@ -12,7 +12,7 @@ import (
 )
 
 type volumeLimit struct {
-	Path      string             `arg:""`
+	Path      string             `arg:"" help:"Volume path."`
 	IOPS      uint64             `name:"iops" placeholder:"N" help:"Maximum reads and writes per second."`
 	Bandwidth bytesize.Bandwidth `placeholder:"SIZE" help:"Maximum bytes read and written per second, as in 100M."`
 	Burst     uint64             `placeholder:"SECONDS" help:"Seconds of unused allowance that an idle volume may save for a burst. Default: 1."`

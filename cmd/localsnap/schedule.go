@@ -21,7 +21,7 @@ type scheduleCmd struct {
 }
 
 type scheduleSet struct {
-	Volume string   `arg:""`
+	Volume string   `arg:"" help:"Volume path."`
 	Every  interval `default:"1h" placeholder:"TIME" help:"Interval between snapshots, in minutes (min or m), hours (h), days (d) or weeks (w), as in 15min. Default: ${default}."`
 	Keep   keepFlag `default:"24h,7d,4w" placeholder:"PERIODS" help:"Retention policy: keep the newest snapshot of each of the last N minutes (min), hours (h), days (d), weeks (w), months (mo) or years (y), in UTC. A plain N keeps the newest N. Default: ${default}."`
 }
@@ -130,7 +130,7 @@ func (c *scheduleList) Run(ctx context.Context, a *access) error {
 }
 
 type scheduleRemove struct {
-	Volume    string `arg:""`
+	Volume    string `arg:"" help:"Volume path."`
 	Snapshots bool   `help:"Also delete the schedule's snapshots, except those in use."`
 }
 

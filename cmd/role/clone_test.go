@@ -25,7 +25,7 @@ func TestCloneBesideWriter(t *testing.T) {
 		task, err := v.users.Clone(v.ctx, client.CloneRequest{User: "ann", Source: "/v", Destination: path(i)})
 		v.must(err, "clone %d", i)
 		tasks[i], taken[i] = task, w.begun.Load()
-		v.volumes[path(i)] = &modelled{}
+		v.volumes[path(i)] = &modeled{}
 		if v.meddle(path(i), task) {
 			tasks[i] = ""
 		}

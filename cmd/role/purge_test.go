@@ -140,7 +140,7 @@ func TestSpaceComesBack(t *testing.T) {
 	v.must(v.users.RestoreFile(v.ctx, client.RestoreFileRequest{User: "ann", File: bin.FileInfos[0].File}), "restore /c")
 	v.holds("/c", "", 0, 1, 4)
 	v.holds("/c", "", 1, n-1, 1)
-	v.volumes["/c"] = &modelled{}
+	v.volumes["/c"] = &modeled{}
 	v.delete("/c")
 	v.delete("/v")
 	v.purgeTrash()

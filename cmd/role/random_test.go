@@ -53,12 +53,12 @@ type story struct {
 // trashed is a deleted volume that can be restored.
 type trashed struct {
 	path   string
-	volume *modelled
+	volume *modeled
 }
 
 func (s *story) tell(steps int) {
 	const size = 1 << 30
-	for i := range uint64(4) { // in neighbouring blocks, and in chunks of different copysets
+	for i := range uint64(4) { // in neighboring blocks, and in chunks of different copysets
 		s.places = append(s.places, i*chunk.BlockSize, i*5*chunk.Size+chunk.Size-chunk.BlockSize, size-(i*7+1)*chunk.BlockSize)
 	}
 	s.createSome()
@@ -191,7 +191,7 @@ func (s *story) cloneSome() string {
 	path, destination := s.volume(), s.name("/c")
 	name := s.snapshotOf(path)
 	request := client.CloneRequest{User: "ann", Destination: destination, Lazy: s.rng.IntN(2) == 0}
-	m := &modelled{snapshots: make(map[string]content), parent: path}
+	m := &modeled{snapshots: make(map[string]content), parent: path}
 	switch {
 	case name == "" || s.rng.IntN(4) == 0: // the present content, also beside a writer
 		request.Source = path

@@ -26,7 +26,7 @@ type views struct {
 	ctx     context.Context
 	places  []uint64 // the blocks that are used, by offset
 	stamp   uint64   // of the latest write
-	volumes map[string]*modelled
+	volumes map[string]*modeled
 	took    map[string]time.Duration // by the latest request of a kind
 	undo    *uint64                  // see client.RecoverRequest
 }
@@ -34,8 +34,8 @@ type views struct {
 // content maps the nonzero blocks of a view to their stamps.
 type content map[uint64]uint64
 
-// modelled is a volume.
-type modelled struct {
+// modeled is a volume.
+type modeled struct {
 	head      content
 	snapshots map[string]content
 	parent    string // PATH@NAME of what a clone may still read from
@@ -52,7 +52,7 @@ func startViews(t *testing.T, places ...uint64) *views {
 }
 
 func (f *fleet) views(ctx context.Context, places ...uint64) *views {
-	return &views{fleet: f, ctx: ctx, places: places, volumes: make(map[string]*modelled), took: make(map[string]time.Duration)}
+	return &views{fleet: f, ctx: ctx, places: places, volumes: make(map[string]*modeled), took: make(map[string]time.Duration)}
 }
 
 // must fails the test if err is not nil, naming the attempted operation.
@@ -83,11 +83,11 @@ func block(stamp uint64) []byte {
 func (v *views) create(path string, gib uint64) {
 	v.t.Helper()
 	v.must(v.users.CreateFile(v.ctx, client.CreateFileRequest{User: "ann", File: path, Size: gib}), "create %s", path)
-	v.volumes[path] = &modelled{head: content{}, snapshots: make(map[string]content)}
+	v.volumes[path] = &modeled{head: content{}, snapshots: make(map[string]content)}
 }
 
 // attach opens a volume for writing.
-func (v *views) attach(path string) *modelled {
+func (v *views) attach(path string) *modeled {
 	v.t.Helper()
 	m := v.volumes[path]
 	if m.writer == nil {
@@ -173,7 +173,7 @@ func (v *views) clone(path, name, destination string) {
 	_, err := v.users.Clone(v.ctx, client.CloneRequest{User: "ann", File: path, Name: name, Destination: destination})
 	v.took["clone"] = time.Since(began)
 	v.must(err, "clone %s@%s", path, name)
-	v.volumes[destination] = &modelled{
+	v.volumes[destination] = &modeled{
 		head:      maps.Clone(v.volumes[path].snapshots[name]),
 		snapshots: make(map[string]content),
 		parent:    path + "@" + name,

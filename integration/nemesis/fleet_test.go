@@ -23,7 +23,7 @@ const (
 	apiPort   = "5555"
 	chunkPort = "5585"
 
-	// patient is more than anything takes that works, on a busy machine.
+	// patient exceeds the duration of any working operation, even on a busy machine.
 	patient = time.Minute
 )
 
@@ -35,7 +35,7 @@ type fleet struct {
 	api                             *client.Client
 }
 
-// A layout says what a fleet is to consist of, beside three servers.
+// A layout describes a fleet. It always has three servers.
 type layout struct {
 	chunkservers, gateways int
 	neighbours             int           // of the chunkservers, so many are on the machine of the first one, beside it
@@ -46,8 +46,8 @@ type layout struct {
 	replaceAfter           time.Duration // how long a chunkserver may stay away, if not as long as by default
 }
 
-// startFleet runs a cluster until the test ends, beside those of other tests but for -long,
-// where limits count.
+// startFleet runs a cluster until the test ends. Tests run in parallel, except with -long,
+// which enforces the stall limits.
 func startFleet(t *testing.T, l layout) *fleet {
 	t.Helper()
 	if !*long {
@@ -100,8 +100,8 @@ func startFleet(t *testing.T, l layout) *fleet {
 	return f
 }
 
-// newProcess makes a host for a process. When the test ends, the process is
-// gone, and if the test has failed it is told what the process said.
+// newProcess creates a host for a process. The process is killed when the test ends, and the
+// end of its log is printed if the test failed.
 func (f *fleet) newProcess(name string) *process {
 	f.t.Helper()
 	p := &process{
@@ -252,8 +252,7 @@ func (f *fleet) inSync() bool {
 	return true
 }
 
-// verify checks, when nobody writes, that all copies are whole and equal, as
-// an administrator does.
+// verify runs copyset verify until all replicas are in sync and identical. No client may be writing.
 func (f *fleet) verify() {
 	f.t.Helper()
 	f.whole(patient)

@@ -127,8 +127,7 @@ func missing() string {
 	return strings.Join(lacks, ", ")
 }
 
-// needNamespaces skips the test on a developer's machine that lacks what it
-// takes, and fails it where nobody would notice.
+// needNamespaces skips the test if the machine lacks root or a tool. In CI it fails instead.
 func needNamespaces(t *testing.T) {
 	t.Helper()
 	lacks := missing()

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// The words of the NBD protocol that a client needs.
+// NBD protocol constants.
 const (
 	nbdMagic       = 0x4e42444d41474943
 	nbdOptionMagic = 0x49484156454f5054
@@ -38,8 +38,8 @@ type disk struct {
 	size uint64
 	done chan struct{} // closed when no reply will come any more
 
-	// next opens another connection when one has ended, on which what had no reply is sent
-	// again, as kernels and QEMU do it. It may be nil.
+	// next reconnects after a connection ends. Requests without a reply are then resent, as the
+	// kernel and QEMU do. It may be nil.
 	next func() (net.Conn, io.Reader, error)
 
 	mu      sync.Mutex // also orders what is sent
@@ -172,7 +172,7 @@ func (d *disk) send(c *call, command uint16, data []byte, off uint64, length int
 	b = binary.BigEndian.AppendUint32(b, uint32(length))
 	c.request = append(b, data...)
 	d.waiting[d.cookie] = c
-	// What can't be sent breaks the connection, and receive sees to the call.
+	// A failed write closes the connection; receive then resends or fails the call.
 	if _, err := d.conn.Write(c.request); err != nil {
 		d.conn.Close()
 	}

@@ -65,8 +65,7 @@ func (p *process) kill() {
 	<-p.dead
 }
 
-// restart is what an administrator would do: end the process in order, and
-// start it again.
+// restart stops the process cleanly and starts it again.
 func (p *process) restart() {
 	p.t.Helper()
 	p.stop()
@@ -83,8 +82,7 @@ func (p *process) stop() {
 	}
 }
 
-// signal sends a signal: SIGSTOP makes the process stand still, with all its
-// connections open, until SIGCONT.
+// signal sends a signal. SIGSTOP pauses the process, with its connections open, until SIGCONT.
 func (p *process) signal(s os.Signal) {
 	p.t.Helper()
 	if err := p.cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
