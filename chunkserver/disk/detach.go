@@ -108,11 +108,13 @@ func (d Disk) removeDevice(ctx context.Context) error {
 	return d.driver().disconnect(d)
 }
 
-// unmount undoes Mount, unless the disk is in use.
+// unmount flushes the file system and undoes Mount, unless the disk is in use.
 func (d Disk) unmount(ctx context.Context) error {
 	// A container's bind mount would survive the unmount, but the next container would get an
 	// empty directory.
-	if err := d.checkUnused(ctx); err != nil {
+	err := d.checkUnused(ctx)
+	d.syncFileSystem() // also if it is in use: the caller's own writes are complete
+	if err != nil {
 		return err
 	}
 	dir, err := d.mountToUndo()
@@ -120,6 +122,20 @@ func (d Disk) unmount(ctx context.Context) error {
 		return err
 	}
 	return d.whenIdle(ctx, func() error { return unmount(dir, 0) })
+}
+
+// syncFileSystem flushes the file system that Mount mounted. Unmounting does not flush it while
+// another mount namespace has a copy of the mount. Errors are ignored so that a failed disk can
+// be unmounted; flushing its device reports the failure.
+func (d Disk) syncFileSystem() {
+	_, own, _ := d.mounts()
+	if own == nil {
+		return
+	}
+	if root, err := (namespace{mounts: mountTable{own}}).open(own); err == nil {
+		_ = unix.Syncfs(int(root.Fd()))
+		root.Close()
+	}
 }
 
 // unmountLazily undoes Mount even if the disk is in use. It leaves the mount alone if another
@@ -161,5 +177,5 @@ func (d Disk) whenIdle(ctx context.Context, do func() error) error {
 			return err
 		}
 	}
-	return d.inUse("the kernel, perhaps for swap, another device or a mount below it")
+	return d.inUse("the kernel, perhaps for swap, another device, a mount below it or a mount in a namespace that /proc does not show")
 }

@@ -9,6 +9,8 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // maxFreeze limits how long a file system stays frozen, even if this process hangs or is stopped.
@@ -18,7 +20,8 @@ const maxFreeze = time.Minute
 // frozen. If the volume is not attached here, or the caller is not root, it only calls do.
 //
 // The file systems are thawed even if this process is killed, and after a minute at the latest.
-// A file system that another program has frozen stays frozen.
+// A file system that another program has frozen stays frozen. One that has no reachable mount
+// is only flushed, with a warning.
 //
 // Frozen finds the disk by its reservation. If m.API is nil it uses the disk's name instead,
 // and misses a volume that was renamed.
@@ -48,12 +51,23 @@ func (m *Machine) Frozen(ctx context.Context, volume string, do func() error) er
 			return fmt.Errorf("flush %s: %w", volume, err)
 		}
 	}
-	roots, err := m.openFileSystems(devices)
+	roots, unreached, err := openFileSystems(devices)
 	if err != nil {
 		return err
 	}
 	for _, root := range roots {
 		defer root.Close()
+	}
+	for _, device := range unreached {
+		held, err := device.syncHolder()
+		if err != nil {
+			return fmt.Errorf("flush %s: %w", volume, err)
+		}
+		if held {
+			m.log().Warn("cannot freeze a device that is in use but has no reachable mount: "+
+				"the result is only crash-consistent, and on btrfs data that was not fsynced may be missing",
+				"volume", volume, "device", device.path())
+		}
 	}
 	return m.whileFrozen(ctx, r, roots, do)
 }
@@ -71,31 +85,53 @@ func (m *Machine) openVolume(ctx context.Context, volume string) (*record, error
 }
 
 // openFileSystems opens one directory of each file system on the devices, in whichever mount
-// namespace it is mounted.
-func (m *Machine) openFileSystems(devices blockDevices) ([]*os.File, error) {
+// namespace it is mounted. It also returns the devices on which it opened none.
+func openFileSystems(devices blockDevices) ([]*os.File, blockDevices, error) {
 	spaces, err := namespaces()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	roots, failures := make(map[uint64]*os.File), make(map[uint64]error) // by superblock
+	roots, unreached := make(map[uint64]*os.File), slices.Clone(devices) // roots by superblock
 	for _, space := range spaces {
 		for _, mount := range space.mounts.on(devices) {
 			id := superblock(mount)
 			if roots[id] != nil {
 				continue
 			}
-			if root, err := space.open(mount); err != nil {
-				failures[id] = err
-			} else {
+			if root, err := space.open(mount); err == nil { // else another mount may be reachable
 				roots[id] = root
-				delete(failures, id)
+				unreached = slices.DeleteFunc(unreached, func(b blockDevice) bool { return blockDevices{b}.back(mount) })
 			}
 		}
 	}
-	for _, err := range failures {
-		m.log().Warn("cannot freeze the file system: data that was not fsynced may be missing", "err", err)
+	return slices.Collect(maps.Values(roots)), unreached, nil
+}
+
+// syncHolder flushes a file system through its device, and reports whether anything holds the
+// device exclusively, as a file system does. No path leads to a file system that is covered,
+// lazily unmounted, or mounted only in a namespace without a visible process.
+func (b blockDevice) syncHolder() (held bool, err error) {
+	if stack, err := stackOn(b.name); len(stack) != 1 { // gone, or held by the devices on top of it
+		return false, err
 	}
-	return slices.Collect(maps.Values(roots)), nil
+	f, err := os.OpenFile(b.path(), os.O_RDONLY|unix.O_EXCL, 0)
+	switch {
+	case err == nil:
+		return false, f.Close()
+	case errors.Is(err, fs.ErrNotExist): // a container's /dev may lack the node
+		return false, nil
+	case !errors.Is(err, unix.EBUSY):
+		return false, err
+	}
+	if f, err = os.Open(b.path()); err != nil {
+		return true, err
+	}
+	defer f.Close()
+	// BLKFLSBUF syncs the device's file system, except btrfs on older kernels.
+	if err := unix.IoctlSetInt(int(f.Fd()), unix.BLKFLSBUF, 0); err != nil {
+		return true, &fs.PathError{Op: "flush", Path: b.path(), Err: err}
+	}
+	return true, f.Sync()
 }
 
 // whileFrozen calls do while the file systems of all roots are frozen.
