@@ -32,6 +32,9 @@ func TestKubelet(t *testing.T) {
 		t.Skip("needs root")
 	}
 	t.Parallel()
+	if !isolate(t) {
+		return
+	}
 	k := newKubelet(t)
 	const gib = 1 << 30
 	use := &csi.VolumeCapability{

@@ -22,6 +22,9 @@ var binary string
 func TestMain(m *testing.M) {
 	flag.Parse()
 	selectSuites()
+	if binary = os.Getenv(isolatedBinary); binary != "" {
+		os.Exit(m.Run())
+	}
 	dir, err := os.MkdirTemp("", "localsnap-test-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -4,8 +4,10 @@ import (
 	"context"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -15,7 +17,21 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+// TestMain runs the tests in a private mount namespace, if it can create one. Otherwise a namespace
+// that another package's test creates would copy their mounts and keep their disks busy.
+func TestMain(m *testing.M) {
+	const isolated = "LOCALSNAP_TEST_ISOLATED"
+	if os.Getenv(isolated) == "" && os.Geteuid() == 0 {
+		cmd := exec.Command(os.Args[0], os.Args[1:]...)
+		cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), isolated+"=1"), os.Stdout, os.Stderr
+		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+		if cmd.Start() == nil {
+			_ = cmd.Wait()
+			os.Exit(cmd.ProcessState.ExitCode())
+		}
+	}
+	goleak.VerifyTestMain(m)
+}
 
 func TestParse(t *testing.T) {
 	t.Parallel()
