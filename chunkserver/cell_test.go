@@ -170,7 +170,7 @@ type client struct {
 func (c *cell) client(id chunk.ChunkserverID) *client {
 	c.t.Helper()
 	hello := wire.Hello{Role: wire.RoleGateway, Cluster: c.cluster, Session: fmt.Sprintf("client of %d", id)}
-	conn, err := wire.Dial(c.t.Context(), wire.DialTCP, c.session(id).Address, hello, wire.Deaf{})
+	conn, err := wire.Dial(c.t.Context(), wire.DialTCP, c.session(id).Address, hello, wire.RejectAll{})
 	if err != nil {
 		c.t.Fatal(err)
 	}

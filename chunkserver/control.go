@@ -18,10 +18,10 @@ import (
 const (
 	// heartbeatPeriod is the interval between heartbeats to the leader.
 	heartbeatPeriod = 500 * time.Millisecond
-	// answerTimeout bounds the wait for a reply to a handshake or heartbeat. It is short because a
+	// replyTimeout bounds the wait for a reply to a handshake or heartbeat. It is short because a
 	// stalled leader is soon replaced, and the new one treats a chunkserver as failed unless it
 	// connects within two seconds.
-	answerTimeout = time.Second
+	replyTimeout = time.Second
 	// registerTimeout bounds the wait for registration, which requires a quorum.
 	registerTimeout = 3 * time.Second
 	// duplicateTimeout is how long a new process retries while it is rejected as a duplicate. The
@@ -34,7 +34,7 @@ func (s *Server) keepRegistered() {
 	wait, lastRejection := minBackoff, ""
 	var duplicateSince time.Time
 	for s.ctx.Err() == nil {
-		registered, err := s.servers.Seek(s.attend)
+		registered, err := s.servers.Seek(s.runSession)
 		if s.ctx.Err() != nil {
 			return
 		}
@@ -70,9 +70,9 @@ func (s *Server) hasJoined() bool {
 	return s.id != 0
 }
 
-// attend registers with a metadata server and heartbeats until the session
+// runSession registers with a metadata server and heartbeats until the session
 // ends.
-func (s *Server) attend(address string) (registered bool, err error) {
+func (s *Server) runSession(address string) (registered bool, err error) {
 	s.mu.Lock()
 	hello := wire.Hello{
 		Role:    wire.RoleChunkserver,
@@ -80,7 +80,7 @@ func (s *Server) attend(address string) (registered bool, err error) {
 		Session: fmt.Sprintf("%s/%x", s.store.ID(), s.incarnation),
 	}
 	s.mu.Unlock()
-	greeting, cancel := context.WithTimeout(s.ctx, answerTimeout)
+	greeting, cancel := context.WithTimeout(s.ctx, replyTimeout)
 	defer cancel()
 	conn, err := wire.Dial(greeting, s.cfg.Dial.To(wire.RoleServer), address, hello, leaderCalls{s})
 	if err != nil {
@@ -91,7 +91,7 @@ func (s *Server) attend(address string) (registered bool, err error) {
 	defer cancel()
 	req := wire.Register{
 		Store: s.store.ID(), Incarnation: s.incarnation, Address: s.cfg.Address, Build: s.cfg.Build,
-		Host: s.cfg.Host, Zone: s.cfg.Zone, Boot: s.boot, Format: store.Newest, Past: s.past(),
+		Host: s.cfg.Host, Zone: s.cfg.Zone, Boot: s.boot, Format: store.Newest, Past: s.summarize(),
 	}
 	var resp wire.Registered
 	if err := wire.Ask(ctx, conn, wire.KindRegister, req, &resp); err != nil {
@@ -104,8 +104,8 @@ func (s *Server) attend(address string) (registered bool, err error) {
 	return true, s.heartbeats(conn)
 }
 
-// past summarizes the store's copysets for registration.
-func (s *Server) past() *wire.Past {
+// summarize summarizes the store's copysets for registration.
+func (s *Server) summarize() *wire.Past {
 	past := new(wire.Past)
 	add := func(last chunk.LSN, promised chunk.Epoch) {
 		if last > 0 {
@@ -137,7 +137,7 @@ func (s *Server) heartbeats(conn *wire.Conn) error {
 		}
 		select {
 		case <-tick.C:
-		case <-s.news:
+		case <-s.heartbeatDue:
 		case <-conn.Done():
 			return conn.Err()
 		case <-s.ctx.Done():
@@ -151,19 +151,19 @@ func (s *Server) heartbeat(conn *wire.Conn) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.ctx, answerTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, replyTimeout)
 	defer cancel()
 	sign := wire.Heartbeat{
-		Used: usage.Used, Free: usage.Room.Bytes, Full: usage.Room.Admit(room) != nil, FreeFiles: usage.Room.Files, Files: usage.Files,
+		Used: usage.Used, Free: usage.Room.Bytes, Full: usage.Room.Admit(minFreeSpace) != nil, FreeFiles: usage.Room.Files, Files: usage.Files,
 		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(),
 	}
 	sign.Crowded, sign.Cramped = s.room.Crowded()
-	var heard wire.Heard
-	if err := wire.Ask(ctx, conn, wire.KindHeartbeat, sign, &heard); err != nil {
+	var ack wire.Heard
+	if err := wire.Ask(ctx, conn, wire.KindHeartbeat, sign, &ack); err != nil {
 		return err
 	}
-	s.servers.Learn(heard)
-	return s.store.Advance(heard.Format)
+	s.servers.Learn(ack)
+	return s.store.Advance(ack.Format)
 }
 
 // reports returns the non-empty reports of the local primaries.
@@ -179,10 +179,10 @@ func (s *Server) reports() (reports []wire.Report) {
 	return reports
 }
 
-// ring triggers an immediate heartbeat.
-func (s *Server) ring() {
+// triggerHeartbeat triggers an immediate heartbeat.
+func (s *Server) triggerHeartbeat() {
 	select {
-	case s.news <- struct{}{}:
+	case s.heartbeatDue <- struct{}{}:
 	default:
 	}
 }
@@ -195,7 +195,7 @@ func (leaderCalls) Closed(*wire.Conn, error) {}
 func (h leaderCalls) Handle(r *wire.Request) {
 	switch r.Kind {
 	case wire.KindConfigure:
-		nth := h.s.told.Add(1)
+		nth := h.s.configureSeq.Add(1)
 		wire.Answer(r, func(ctx context.Context, req wire.Configure) (struct{}, error) { return h.s.configure(ctx, req, nth) })
 	case wire.KindSeal:
 		wire.Answer(r, h.s.seal)
@@ -214,7 +214,7 @@ func (h leaderCalls) Handle(r *wire.Request) {
 	case wire.KindSubmit:
 		h.s.submit(r, chunk.OpFence, chunk.OpPurge, chunk.OpFlatten)
 	default:
-		wire.Deaf{}.Handle(r)
+		wire.RejectAll{}.Handle(r)
 	}
 }
 
@@ -236,19 +236,19 @@ func (s *Server) configure(ctx context.Context, req wire.Configure, nth uint64) 
 	if err := s.awaitJoin(ctx); err != nil {
 		return struct{}{}, err
 	}
-	s.meet(req.Peers, nth)
+	s.updatePeers(req.Peers, nth)
 	errs := make([]error, len(req.Copysets))
 	var all sync.WaitGroup
 	for i, config := range req.Copysets {
-		all.Go(func() { errs[i] = s.take(config) })
+		all.Go(func() { errs[i] = s.applyConfig(config) })
 	}
 	all.Wait()
 	return struct{}{}, errors.Join(errs...)
 }
 
-// take applies one configuration. It ignores an unknown copyset of which this chunkserver is not a
+// applyConfig applies one configuration. It ignores an unknown copyset of which this chunkserver is not a
 // member.
-func (s *Server) take(config chunk.Copyset) error {
+func (s *Server) applyConfig(config chunk.Copyset) error {
 	c := s.known(config.ID)
 	if config.Member(s.id) != nil {
 		c = s.copyset(config.ID)
@@ -271,7 +271,7 @@ func (s *Server) seal(ctx context.Context, req wire.Seal) ([]wire.Sealed, error)
 	var errs []error
 	for id, epoch := range req.Epochs {
 		all.Go(func() {
-			s.copyset(id).ask(func(t replica.Ticket) replica.Event {
+			s.copyset(id).request(func(t replica.Ticket) replica.Event {
 				return replica.Seal{Ticket: t, Epoch: epoch}
 			}, func(r replica.Reply) {
 				mu.Lock()

@@ -29,22 +29,22 @@ type copyset struct {
 	server *Server
 	id     chunk.CopysetID
 
-	serving atomic.Uint64 // epoch in which this is the primary, or 0
-	durable atomic.Uint64 // last LSN that the store reported durable, or had when opened
-	settled turn.Task     // passes durable to the core
-	wake    chan struct{} // signaled when settled found mu held
+	serving     atomic.Uint64 // epoch in which this is the primary, or 0
+	durable     atomic.Uint64 // last LSN that the store reported durable, or had when opened
+	durableTask turn.Task     // passes durable to the core
+	wake        chan struct{} // signaled when settled found mu held
 
 	members atomic.Pointer[[]chunk.Member] // nil slice unless this chunkserver is a member
 
 	purges purgeGate
 
-	mu      sync.Mutex
-	epoch   chunk.Epoch // of members
-	core    *replica.Core
-	waiting map[replica.Ticket]func(replica.Reply)
-	last    replica.Ticket
-	halted  error       // why the copyset stopped; wraps chunk.ErrStopped
-	told    wire.Report // last report that triggered a heartbeat
+	mu         sync.Mutex
+	epoch      chunk.Epoch // of members
+	core       *replica.Core
+	waiting    map[replica.Ticket]func(replica.Reply)
+	last       replica.Ticket
+	halted     error       // why the copyset stopped; wraps chunk.ErrStopped
+	lastReport wire.Report // last report that triggered a heartbeat
 
 	pull    *pull      // resync in progress, or nil
 	merging *mergePlan // layer merge in progress, or nil
@@ -64,7 +64,7 @@ func newCopyset(s *Server, state chunk.CopysetState) *copyset {
 		links:   make(map[chunk.ChunkserverID]*wire.Conn),
 	}
 	c.durable.Store(uint64(state.Last))
-	c.settled.Do = c.tryMadeDurable
+	c.durableTask.Do = c.tryMadeDurable
 	return c
 }
 
@@ -115,9 +115,9 @@ func (c *copyset) madeDurable() {
 func (c *copyset) report() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if report := wire.ReportOf(c.core); !report.Equal(c.told) {
-		c.told = report
-		c.server.ring()
+	if report := wire.ReportOf(c.core); !report.Equal(c.lastReport) {
+		c.lastReport = report
+		c.server.triggerHeartbeat()
 	}
 }
 
@@ -146,14 +146,14 @@ func (c *copyset) stepLater(e replica.Event) error {
 	return c.halted
 }
 
-// ask processes the event that request builds from a new ticket. answer is called exactly once, now
+// request processes the event that request builds from a new ticket. answer is called exactly once, now
 // or later, with mu held, and must not block.
-func (c *copyset) ask(request func(replica.Ticket) replica.Event, answer func(replica.Reply)) replica.Ticket {
+func (c *copyset) request(request func(replica.Ticket) replica.Event, answer func(replica.Reply)) replica.Ticket {
 	defer turn.End()
-	return c.askLater(request, answer)
+	return c.requestLater(request, answer)
 }
 
-func (c *copyset) askLater(request func(replica.Ticket) replica.Event, answer func(replica.Reply)) replica.Ticket {
+func (c *copyset) requestLater(request func(replica.Ticket) replica.Event, answer func(replica.Reply)) replica.Ticket {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ticket, ok := c.expect(answer)
@@ -163,7 +163,7 @@ func (c *copyset) askLater(request func(replica.Ticket) replica.Event, answer fu
 	return ticket
 }
 
-// submitLater is askLater specialized for a Submit.
+// submitLater is requestLater specialized for a Submit.
 func (c *copyset) submitLater(e replica.Submit, answer func(replica.Reply)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -197,7 +197,7 @@ func (c *copyset) check(epoch chunk.Epoch) error {
 
 // decide is ask for a request that the core replies to within the step.
 func (c *copyset) decide(request func(replica.Ticket) replica.Event) (err error) {
-	c.ask(request, func(r replica.Reply) { err = r.Err })
+	c.request(request, func(r replica.Reply) { err = r.Err })
 	return err
 }
 
@@ -247,7 +247,7 @@ func (c *copyset) execute(e replica.Effects) {
 	}
 	for i := range e.Copies {
 		copied := e.Copies[i] // the next Step reuses the slice
-		if err := c.keep(&copied); err != nil {
+		if err := c.writePart(&copied); err != nil {
 			c.halt(fmt.Errorf("copy: %w", err))
 			return
 		}
@@ -352,7 +352,7 @@ func (j *journaling) ended(err error) {
 		return // a store failure stops the server
 	}
 	c.durable.Store(uint64(last))
-	turn.Later(&c.settled)
+	turn.Later(&c.durableTask)
 }
 
 func (c *copyset) send(e *replica.Envelope) {

@@ -34,7 +34,7 @@ func TestCopysetEndsWithItsStore(t *testing.T) {
 	c := s.copyset(0)
 	answers := make(chan error, 3)
 	submit := func() {
-		c.ask(func(t replica.Ticket) replica.Event {
+		c.request(func(t replica.Ticket) replica.Event {
 			return replica.Submit{Ticket: t, Epoch: 1, Op: write(0, 1)}
 		}, func(r replica.Reply) { answers <- r.Err })
 	}

@@ -31,18 +31,18 @@ func (h clientCalls) Handle(r *wire.Request) {
 		}
 	case wire.KindExtents:
 		if q := h.s.newReadRequest(r, chunk.Size); q != nil {
-			q.goAndRead(q.extents)
+			q.readAsync(q.extents)
 		}
 	case wire.KindDiff:
 		h.s.diff(r)
 	default:
-		wire.Deaf{}.Handle(r)
+		wire.RejectAll{}.Handle(r)
 	}
 }
 
-// addressee returns the copyset that a request is for. If err is set or the copyset is unknown, it
+// targetCopyset returns the copyset that a request is for. If err is set or the copyset is unknown, it
 // rejects the request and returns nil.
-func (s *Server) addressee(r *wire.Request, id chunk.CopysetID, err error) *copyset {
+func (s *Server) targetCopyset(r *wire.Request, id chunk.CopysetID, err error) *copyset {
 	c := s.known(id)
 	if err == nil && c == nil {
 		err = chunk.ErrNotReady
@@ -61,7 +61,7 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	if err == nil && !slices.Contains(kinds, req.Op.Kind) {
 		err = fmt.Errorf("%w: the caller may not submit a %v operation", chunk.ErrInvalid, req.Op.Kind)
 	}
-	c := s.addressee(r, req.Copyset, cmp.Or(err, s.flattenings.refuse(&req.Op)))
+	c := s.targetCopyset(r, req.Copyset, cmp.Or(err, s.flattenings.refuse(&req.Op)))
 	if c == nil {
 		return
 	}

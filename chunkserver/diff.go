@@ -50,7 +50,7 @@ func (s *Server) findDiff(ctx context.Context, question []byte) (found chunk.Dif
 	}
 	answers := make(chan error, len(asked))
 	for id, c := range asked {
-		c.ask(func(t replica.Ticket) replica.Event {
+		c.request(func(t replica.Ticket) replica.Event {
 			return replica.Read{Ticket: t, Epoch: req.Epochs[id], Token: req.Token, Ref: chunk.Ref{Volume: req.View.Volume()}}
 		}, func(reply replica.Reply) { answers <- c.refusal(reply.Err) })
 	}

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// flattenedAtOnce is the batch size of a flatten, in bytes. A batch may exceed it by one chunk.
+	// flattenBatchBytes is the batch size of a flatten, in bytes. A batch may exceed it by one chunk.
 	// Client operations interleave between batches.
-	flattenedAtOnce = 4 << 20
+	flattenBatchBytes = 4 << 20
 	// flattenTime is how long a flatten request runs before it returns its progress.
 	flattenTime = time.Second
 )
@@ -92,7 +92,7 @@ func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flatt
 		}
 		ops = append(ops, lacking...)
 		late := time.Since(began) > flattenTime
-		if i < len(req.Chunks)-1 && growths(ops) < flattenedAtOnce && !late {
+		if i < len(req.Chunks)-1 && growths(ops) < flattenBatchBytes && !late {
 			continue
 		}
 		err = c.order(ctx, ops, func(t replica.Ticket, op chunk.Op) (replica.Event, error) {

@@ -109,7 +109,7 @@ func (l *leader) Handle(r *wire.Request) {
 			return wire.Heard{Format: l.format}, nil
 		})
 	default:
-		wire.Deaf{}.Handle(r)
+		wire.RejectAll{}.Handle(r)
 	}
 }
 

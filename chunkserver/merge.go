@@ -107,7 +107,7 @@ func (c *copyset) planMerge(ctx context.Context, purge *chunk.Op) (plan *mergePl
 		return plan, nil
 	}
 	// Operations that were ordered before tracking began must be visible in the store.
-	if err := c.settle(ctx, plan.epoch); err != nil {
+	if err := c.awaitVisible(ctx, plan.epoch); err != nil {
 		return nil, err
 	}
 	plan.moves, err = c.server.store.Moves(purge)

@@ -12,18 +12,18 @@ import (
 // Bounds of the resync rate, in bytes per second. The rate rises while client latency is
 // unaffected, and falls otherwise.
 const (
-	leastRate = 8 << 20
-	firstRate = 64 << 20
-	mostRate  = 512 << 20
+	minRate     = 8 << 20
+	initialRate = 64 << 20
+	maxRate     = 512 << 20
 )
 
 const (
-	// slower is the factor by which copying may increase client latency.
-	slower = 1.5
+	// maxSlowdown is the factor by which copying may increase client latency.
+	maxSlowdown = 1.5
 	// paceStep is the minimum interval between rate changes.
 	paceStep = 50 * time.Millisecond
-	// calmAfter is how long copying must have paused for latency to count as the baseline.
-	calmAfter = time.Second
+	// baselineAfter is how long copying must have paused for latency to count as the baseline.
+	baselineAfter = time.Second
 	// sampled is the sampling interval, in operations, while nothing is being copied.
 	sampled = 16
 )
@@ -33,16 +33,16 @@ type pace struct {
 	copying atomic.Bool   // data was copied recently
 	skipped atomic.Uint32 // counts operations for sampling
 
-	mu     sync.Mutex
-	rate   float64
-	free   time.Time // when the next bytes may be sent
-	copied time.Time // when bytes were last requested
-	turned time.Time // when rate last changed
-	calm   average   // baseline latency
-	beside average   // latency during copying
+	mu       sync.Mutex
+	rate     float64
+	free     time.Time // when the next bytes may be sent
+	copied   time.Time // when bytes were last requested
+	adjusted time.Time // when rate last changed
+	baseline average   // baseline latency
+	loaded   average   // latency during copying
 }
 
-func newPace() *pace { return &pace{rate: firstRate} }
+func newPace() *pace { return &pace{rate: initialRate} }
 
 // wait blocks until n more bytes may be sent, or ctx is canceled.
 func (p *pace) wait(ctx context.Context, n int) error {
@@ -67,21 +67,21 @@ func (p *pace) observe(took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	if now.Sub(p.copied) > calmAfter {
+	if now.Sub(p.copied) > baselineAfter {
 		p.copying.Store(false)
-		p.beside = 0
-		p.calm.add(took)
+		p.loaded = 0
+		p.baseline.add(took)
 		return
 	}
-	p.beside.add(took)
-	if p.calm == 0 || now.Sub(p.turned) < paceStep {
+	p.loaded.add(took)
+	if p.baseline == 0 || now.Sub(p.adjusted) < paceStep {
 		return
 	}
-	p.turned = now
-	if p.beside > slower*p.calm {
-		p.rate = max(leastRate, p.rate*0.7)
+	p.adjusted = now
+	if p.loaded > maxSlowdown*p.baseline {
+		p.rate = max(minRate, p.rate*0.7)
 	} else {
-		p.rate = min(mostRate, p.rate*1.2)
+		p.rate = min(maxRate, p.rate*1.2)
 	}
 }
 

@@ -24,16 +24,16 @@ func TestCopyingGivesWayToClients(t *testing.T) {
 			return n / 10
 		}
 		copied(time.Millisecond)
-		if n := copied(time.Millisecond); n < mostRate*9/10 || n > mostRate*11/10 {
-			t.Errorf("%d bytes per second with latency unaffected, want about %d", n, mostRate)
+		if n := copied(time.Millisecond); n < maxRate*9/10 || n > maxRate*11/10 {
+			t.Errorf("%d bytes per second with latency unaffected, want about %d", n, maxRate)
 		}
 		copied(2 * time.Millisecond)
-		if n := copied(2 * time.Millisecond); n < leastRate*9/10 || n > leastRate*12/10 {
-			t.Errorf("%d bytes per second while clients wait twice as long, want about %d", n, leastRate)
+		if n := copied(2 * time.Millisecond); n < minRate*9/10 || n > minRate*12/10 {
+			t.Errorf("%d bytes per second while clients wait twice as long, want about %d", n, minRate)
 		}
 		copied(time.Millisecond)
-		if n := copied(time.Millisecond); n < mostRate*9/10 {
-			t.Errorf("%d bytes per second when it has become calm again, want about %d", n, mostRate)
+		if n := copied(time.Millisecond); n < maxRate*9/10 {
+			t.Errorf("%d bytes per second when it has become calm again, want about %d", n, maxRate)
 		}
 	})
 }
@@ -41,7 +41,7 @@ func TestCopyingGivesWayToClients(t *testing.T) {
 func TestWaitingForTurnEndsWithContext(t *testing.T) {
 	p := newPace()
 	ctx, cancel := context.WithCancel(context.Background())
-	if err := p.wait(ctx, firstRate*3600); err != nil {
+	if err := p.wait(ctx, initialRate*3600); err != nil {
 		t.Fatal(err)
 	}
 	cancel()

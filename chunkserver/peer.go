@@ -38,13 +38,13 @@ func pause(ctx context.Context, now time.Duration) (next time.Duration) {
 // peer is another chunkserver and the outgoing connection to it. The peer sends its own messages on
 // a connection that it opens.
 type peer struct {
-	server *Server
-	id     chunk.ChunkserverID
-	ctx    context.Context // canceled when the server stops or the peer leaves the cluster
-	leave  context.CancelFunc
-	moved  chan struct{} // signaled when address changes
-	asked  atomic.Bool   // a ping is in flight
-	missed atomic.Int32  // ping periods since the last reply
+	server  *Server
+	id      chunk.ChunkserverID
+	ctx     context.Context // canceled when the server stops or the peer leaves the cluster
+	leave   context.CancelFunc
+	moved   chan struct{} // signaled when address changes
+	pinging atomic.Bool   // a ping is in flight
+	missed  atomic.Int32  // ping periods since the last reply
 
 	// Guarded by Server.mu.
 	address string
@@ -82,16 +82,16 @@ func (p *peer) run() {
 			continue
 		}
 		s.linked(p, conn)
-		p.attend(conn)
+		p.monitor(conn)
 		conn.Close()
 		wait = minBackoff
 		pause(p.ctx, wait)
 	}
 }
 
-// attend pings the peer, and returns when the connection is lost or obsolete.
-func (p *peer) attend(conn *wire.Conn) {
-	p.ask(conn)
+// monitor pings the peer, and returns when the connection is lost or obsolete.
+func (p *peer) monitor(conn *wire.Conn) {
+	p.sendPing(conn)
 	select {
 	case <-conn.Done():
 		p.server.log.Info("lost connection to peer", "chunkserver", p.id, "err", conn.Err())
@@ -100,16 +100,16 @@ func (p *peer) attend(conn *wire.Conn) {
 	}
 }
 
-// ask sends a ping, unless one is in flight.
-func (p *peer) ask(conn *wire.Conn) {
-	if conn == nil || !p.asked.CompareAndSwap(false, true) {
+// sendPing sends a ping, unless one is in flight.
+func (p *peer) sendPing(conn *wire.Conn) {
+	if conn == nil || !p.pinging.CompareAndSwap(false, true) {
 		return
 	}
 	conn.Start(wire.KindPing, nil, nil, func(sign []byte, err error) {
-		p.asked.Store(false)
+		p.pinging.Store(false)
 		if err == nil {
 			p.missed.Store(0)
-			p.server.hearRoom(p, sign)
+			p.server.recordPeerSpace(p, sign)
 		}
 	})
 }
@@ -128,9 +128,9 @@ func (s *Server) watchPeers() {
 		}
 		for _, p := range s.due(period) {
 			if p.missed.Add(1) == maxMissedPings {
-				s.ring()
+				s.triggerHeartbeat()
 			}
-			p.ask(s.link(p.id))
+			p.sendPing(s.link(p.id))
 		}
 	}
 }
@@ -182,7 +182,7 @@ func (p *peer) dial() (*wire.Conn, error) {
 		Rechecks: true,
 	}
 	s.mu.Unlock()
-	return wire.Dial(p.ctx, s.cfg.Dial.To(wire.RoleChunkserver), address, hello, wire.Deaf{})
+	return wire.Dial(p.ctx, s.cfg.Dial.To(wire.RoleChunkserver), address, hello, wire.RejectAll{})
 }
 
 // peerCalls handles a connection that a peer has opened.
@@ -220,7 +220,7 @@ func (p *peerCalls) Handle(r *wire.Request) {
 	case wire.KindBlock:
 		wire.Answer(r, p.s.block)
 	default:
-		wire.Deaf{}.Handle(r)
+		wire.RejectAll{}.Handle(r)
 	}
 }
 

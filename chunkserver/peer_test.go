@@ -31,7 +31,7 @@ func TestLateWordOfPeers(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 2)
 	s := cell.hosts[0].server
-	earlier := s.told.Add(1)
+	earlier := s.configureSeq.Add(1)
 	cell.configure(cell.config(0, 1, 1))
 	cell.client(1).mustWrite(0, 1, 0, 1)
 	if _, err := s.configure(t.Context(), wire.Configure{}, earlier); err != nil || s.link(2) == nil {

@@ -33,7 +33,7 @@ var readRequests sync.Pool
 // returns nil.
 func (s *Server) newReadRequest(r *wire.Request, limit uint32) *readRequest {
 	req, err := wire.ParseRead(r.Payload, limit)
-	c := s.addressee(r, req.Copyset, err)
+	c := s.targetCopyset(r, req.Copyset, err)
 	if c == nil {
 		return nil
 	}
@@ -60,7 +60,7 @@ func (q *readRequest) served() bool { return q.c.serving.Load() == uint64(q.Epoc
 // longer than a small read.
 func (q *readRequest) start(reader *store.Reader) {
 	if !q.served() || !q.c.server.reading.TryAcquire(q.weight) {
-		q.goAndRead(q.blocks)
+		q.readAsync(q.blocks)
 		return
 	}
 	q.data = buffer.Take(int(q.Len))
@@ -74,7 +74,7 @@ func (q *readRequest) ended(filled bool) {
 		buffer.Give(q.data)
 		q.data = nil
 		q.c.server.reading.Release(q.weight)
-		q.goAndRead(q.blocks)
+		q.readAsync(q.blocks)
 	case q.c.mu.TryLock():
 		q.releaseLocked()
 	default:
@@ -82,8 +82,8 @@ func (q *readRequest) ended(filled bool) {
 	}
 }
 
-// goAndRead calls read, which fills data, in a new goroutine.
-func (q *readRequest) goAndRead(read func() error) {
+// readAsync calls read, which fills data, in a new goroutine.
+func (q *readRequest) readAsync(read func() error) {
 	q.r.Go(func(ctx context.Context) {
 		s := q.c.server
 		if err := s.reading.Acquire(ctx, q.weight); err != nil {

@@ -24,7 +24,7 @@ func (s *Server) block(_ context.Context, req wire.Block) ([]byte, error) {
 // the store accepts only content that matches its own checksum. All peers are queried in parallel,
 // so that a stalled one cannot use up the timeout.
 func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
-	ask := wire.Block{
+	req := wire.Block{
 		Part:  chunk.Part{Ref: d.Ref, Seq: d.Seq, Part: uint8(d.Block / chunk.PartBlocks)},
 		Block: uint8(d.Block % chunk.PartBlocks),
 	}
@@ -42,7 +42,7 @@ func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 	for id, conn := range peers {
 		asking.Go(func() {
 			a := answer{id: id}
-			a.err = wire.Ask(ctx, conn, wire.KindBlock, ask, &a.content)
+			a.err = wire.Ask(ctx, conn, wire.KindBlock, req, &a.content)
 			answers <- a
 		})
 	}

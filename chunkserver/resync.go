@@ -31,7 +31,7 @@ type pull struct {
 
 	mu     sync.Mutex
 	wanted map[chunk.Part]chan error // receives the result of storing each part; capacity 1
-	purged map[chunk.Ref]bool        // chunks purged since the last tellPurged
+	purged map[chunk.Ref]bool        // chunks purged since the last forwardPurges
 }
 
 // follow starts a pull if the core is on a new stream, and cancels that of an older stream. mu must
@@ -104,7 +104,7 @@ func (p *pull) try(ctx context.Context, out bool) error {
 		}
 		select {
 		case answer := <-answers:
-			p.tellPurged(attempt)
+			p.forwardPurges(attempt)
 			var err error
 			if tasks, err = attempt.Step(answer); err != nil {
 				return err
@@ -122,14 +122,14 @@ func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 	case resync.Survey:
 		answer.Chunks, answer.Err = p.survey(ctx, t)
 	case resync.Claim:
-		answer.Err = p.copyset.claim(t)
+		answer.Err = p.copyset.reserveSpace(t)
 	case resync.Copy:
 		answer.Err = p.part(ctx, t.Part)
 	case resync.Shed:
 		answer.Err = p.shed(ctx, t)
 	case resync.Finish:
 		p.copyset.server.room.Release(p.stream.Copyset)
-		answer.Err = p.copyset.server.askPeer(ctx, p.primary, wire.KindPulled, wire.Pulled{Stream: p.stream}, nil)
+		answer.Err = p.copyset.server.callPeer(ctx, p.primary, wire.KindPulled, wire.Pulled{Stream: p.stream}, nil)
 	}
 	return answer
 }
@@ -138,12 +138,12 @@ func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 func (p *pull) survey(ctx context.Context, t resync.Survey) (chunks []chunk.Survey, err error) {
 	if !t.Here {
 		req := wire.Survey{Stream: p.stream, After: t.After, Trusted: t.Trusted}
-		if err = p.copyset.server.askPeer(ctx, p.primary, wire.KindSurvey, req, &chunks); err != nil {
+		if err = p.copyset.server.callPeer(ctx, p.primary, wire.KindSurvey, req, &chunks); err != nil {
 			err = fmt.Errorf("survey the primary: %w", err)
 		}
 		return chunks, err
 	}
-	if err := p.copyset.settle(ctx, p.stream.Epoch); err != nil {
+	if err := p.copyset.awaitVisible(ctx, p.stream.Epoch); err != nil {
 		return nil, err
 	}
 	return p.copyset.server.store.Survey(p.stream.Copyset, t.After, surveyed, t.Trusted)
@@ -156,7 +156,7 @@ func (p *pull) shed(ctx context.Context, t resync.Shed) error {
 	shed := replica.Shed{Epoch: p.stream.Epoch, Parts: slices.Clip(t.Parts), Keep: make(map[chunk.Part]uint64)}
 	for parts := range slices.Chunk(t.Shrunk, maxBitmaps) {
 		var live []uint64
-		err := s.askPeer(ctx, p.primary, wire.KindDataBlocks, wire.DataBlocks{Stream: p.stream, Parts: parts}, &live)
+		err := s.callPeer(ctx, p.primary, wire.KindDataBlocks, wire.DataBlocks{Stream: p.stream, Parts: parts}, &live)
 		if errors.Is(err, chunk.ErrInvalid) {
 			break // an older primary: free only whole parts
 		}
@@ -194,8 +194,8 @@ func (p *pull) journaled(entries []chunk.Entry) {
 	}
 }
 
-// tellPurged passes the recorded purges to the attempt.
-func (p *pull) tellPurged(attempt *resync.Attempt) {
+// forwardPurges passes the recorded purges to the attempt.
+func (p *pull) forwardPurges(attempt *resync.Attempt) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for ref := range p.purged {
@@ -204,8 +204,8 @@ func (p *pull) tellPurged(attempt *resync.Attempt) {
 	clear(p.purged)
 }
 
-// askPeer sends a JSON request to another chunkserver.
-func (s *Server) askPeer(ctx context.Context, id chunk.ChunkserverID, kind wire.Kind, req, resp any) error {
+// callPeer sends a JSON request to another chunkserver.
+func (s *Server) callPeer(ctx context.Context, id chunk.ChunkserverID, kind wire.Kind, req, resp any) error {
 	conn := s.link(id)
 	if conn == nil {
 		return fmt.Errorf("%w: no connection to chunkserver %d", wire.ErrUnavailable, id)
@@ -276,9 +276,9 @@ func (p *pull) stored(part chunk.Part, err error) {
 	}
 }
 
-// keep writes a copied part to the store. If it does not fit, it is skipped and the attempt fails.
+// writePart writes a copied part to the store. If it does not fit, it is skipped and the attempt fails.
 // mu must be held.
-func (c *copyset) keep(copied *chunk.Copy) error {
+func (c *copyset) writePart(copied *chunk.Copy) error {
 	p, s := c.pull, c.server
 	done := func(err error) {
 		if p != nil {

@@ -211,7 +211,7 @@ func TestDropKeepsNobodyWaiting(t *testing.T) {
 	without.Members = without.Members[:2]
 	done := make(chan error, 1)
 	go func() {
-		err := s.take(without)
+		err := s.applyConfig(without)
 		s.reports()
 		done <- err
 	}()
@@ -358,7 +358,7 @@ func TestDamagedBlocksAreMendedBesideASilentPeer(t *testing.T) {
 		t.Fatal(err)
 	}
 	address := serve(t, func(*wire.Conn, wire.Hello) (wire.Handler, error) { return silent{}, nil })
-	conn, err := wire.Dial(t.Context(), wire.DialTCP, address, wire.Hello{Session: "x"}, wire.Deaf{})
+	conn, err := wire.Dial(t.Context(), wire.DialTCP, address, wire.Hello{Session: "x"}, wire.RejectAll{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -373,7 +373,7 @@ func TestDamagedBlocksAreMendedBesideASilentPeer(t *testing.T) {
 }
 
 // silent is a handler that answers nothing.
-type silent struct{ wire.Deaf }
+type silent struct{ wire.RejectAll }
 
 func (silent) Handle(*wire.Request) {}
 
@@ -436,7 +436,7 @@ func TestPurgeBesideAMemberThatIsSyncing(t *testing.T) {
 	if copied := member.copied.Load(); copied >= parts*chunk.BlockSize {
 		t.Fatal("all was copied before the purge")
 	}
-	supplyAt(firstRate)
+	supplyAt(initialRate)
 	cell.synced(0, 3, 1, 3)
 	same(t, cell.hosts[0], cell.hosts[2])
 }

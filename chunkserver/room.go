@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// room is the free space, in bytes, below which a store counts as full.
-	room = 16 << 20
+	// minFreeSpace is the free space, in bytes, below which a store counts as full.
+	minFreeSpace = 16 << 20
 	// shedPeriod is the minimum interval between attempts to free space. The attempts use at most a
 	// tenth of the time.
 	shedPeriod = 2 * time.Second
@@ -37,13 +37,13 @@ func (s *Server) usage() (store.Usage, error) {
 	return usage, err
 }
 
-// ample is more space than writes can consume between two measurements.
-var ample = chunk.Room{Bytes: 4 << 30, Files: 1 << 16}
+// ampleSpace is more space than writes can consume between two measurements.
+var ampleSpace = chunk.Room{Bytes: 4 << 30, Files: 1 << 16}
 
 // admit returns chunk.ErrNoSpace if n more bytes would cut into the reserve. It skips the statfs,
 // which takes longer than ordering a write, if the last measurement showed ample space.
 func (s *Server) admit(n int) error {
-	if left := s.room.Left(); left.Bytes >= ample.Bytes && left.Files >= ample.Files {
+	if left := s.room.Left(); left.Bytes >= ampleSpace.Bytes && left.Files >= ampleSpace.Files {
 		return nil
 	}
 	return s.store.Admit(n)
@@ -58,10 +58,10 @@ func (s *Server) alive() []byte {
 	return b
 }
 
-// hearRoom records whether a peer is full, from its ping reply. Older versions omit this.
-func (s *Server) hearRoom(p *peer, sign []byte) {
+// recordPeerSpace records whether a peer is full, from its ping reply. Older versions omit this.
+func (s *Server) recordPeerSpace(p *peer, sign []byte) {
 	var alive wire.Alive
-	full := json.Unmarshal(sign, &alive) == nil && alive.Room.Admit(room) != nil
+	full := json.Unmarshal(sign, &alive) == nil && alive.Room.Admit(minFreeSpace) != nil
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p.full != full {
@@ -99,8 +99,8 @@ func (c *copyset) admit() error {
 	return nil
 }
 
-// claim reserves space for a resync, and notifies the leader when the outcome changes.
-func (c *copyset) claim(claim resync.Claim) error {
+// reserveSpace reserves space for a resync, and notifies the leader when the outcome changes.
+func (c *copyset) reserveSpace(claim resync.Claim) error {
 	s := c.server
 	if _, err := s.usage(); err != nil {
 		return err
@@ -115,7 +115,7 @@ func (c *copyset) claim(claim resync.Claim) error {
 		} else {
 			s.log.Info("enough space again to resync a replica", "copyset", c.id)
 		}
-		s.ring()
+		s.triggerHeartbeat()
 	}
 	return err
 }

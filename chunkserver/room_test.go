@@ -145,7 +145,7 @@ func TestFullReplicaRejoinsAfterDataShrinks(t *testing.T) {
 			if err := full.store.Checkpoint(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			disk.size.Store(2*room + size/2) // a resync fits only if most of the data is freed first
+			disk.size.Store(2*minFreeSpace + size/2) // a resync fits only if most of the data is freed first
 			crowded := func() bool { return slices.Contains(cell.signs[3].Crowded, 0) }
 			cell.configure(cell.without(0, 2, 1, 3, chunk.Syncing))
 			cell.await("the replica to report that it has no space", crowded)
@@ -186,7 +186,7 @@ func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
 	cell.configure(cell.config(0, 1, 1))
 	client := cell.client(1)
 	client.mustWrite(0, 1, 0, 1)
-	disk.size.Store(room / 2)
+	disk.size.Store(minFreeSpace / 2)
 	cell.eventually("the write to be refused", func() bool {
 		err := client.submit(0, 1, write(0, 2))
 		if err != nil && !errors.Is(err, chunk.ErrNoSpace) {

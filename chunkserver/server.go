@@ -80,28 +80,28 @@ type Config struct {
 
 // Server is one incarnation of a chunkserver.
 type Server struct {
-	cfg         Config
-	servers     *wire.Servers
-	wire        *wire.Server // of the data plane
-	store       *store.Store
-	incarnation chunk.Incarnation
-	boot        string // see wire.Register
-	log         *slog.Logger
-	views       views
-	reading     *semaphore.Weighted // bytes held by reads in flight
-	pulling     *semaphore.Weighted // concurrent resyncs
-	pace        *pace               // rate limit for data sent to other replicas
-	supplied    atomic.Uint64       // bytes copied to others
-	copied      atomic.Uint64       // bytes copied from others
-	repairs     atomic.Uint64       // corrupt blocks repaired
-	failures    atomic.Uint64       // failed repairs
-	told        atomic.Uint64       // numbers the Configure requests received
-	clients     meter.Traffic
-	writes      meter.Durations
-	room        *resync.Room
-	flattenings flattenings
-	full        atomic.Pointer[[]chunk.ChunkserverID] // peers without free space; checked by every write
-	news        chan struct{}                         // signals that a heartbeat is due immediately
+	cfg          Config
+	servers      *wire.Servers
+	wire         *wire.Server // of the data plane
+	store        *store.Store
+	incarnation  chunk.Incarnation
+	boot         string // see wire.Register
+	log          *slog.Logger
+	views        views
+	reading      *semaphore.Weighted // bytes held by reads in flight
+	pulling      *semaphore.Weighted // concurrent resyncs
+	pace         *pace               // rate limit for data sent to other replicas
+	supplied     atomic.Uint64       // bytes copied to others
+	copied       atomic.Uint64       // bytes copied from others
+	repairs      atomic.Uint64       // corrupt blocks repaired
+	failures     atomic.Uint64       // failed repairs
+	configureSeq atomic.Uint64       // numbers the Configure requests received
+	clients      meter.Traffic
+	writes       meter.Durations
+	room         *resync.Room
+	flattenings  flattenings
+	full         atomic.Pointer[[]chunk.ChunkserverID] // peers without free space; checked by every write
+	heartbeatDue chan struct{}                         // signals that a heartbeat is due immediately
 
 	ctx     context.Context // of Run
 	stop    context.CancelCauseFunc
@@ -115,7 +115,7 @@ type Server struct {
 	found    []chunk.CopysetState // state read from the store; nil once joined
 	copysets map[chunk.CopysetID]*copyset
 	peers    map[chunk.ChunkserverID]*peer
-	met      uint64 // the Configure request that last updated peers
+	peersSeq uint64 // the Configure request that last updated peers
 }
 
 // maxReading bounds the memory, in bytes, held by reads that are in progress or waiting for a
@@ -137,19 +137,19 @@ func New(cfg Config) (*Server, error) {
 		cfg.Host, boot = host, bootID()
 	}
 	s := &Server{
-		servers:     wire.NewServers(cfg.Servers),
-		incarnation: newIncarnation(),
-		boot:        boot,
-		log:         cfg.Log,
-		reading:     semaphore.NewWeighted(maxReading),
-		pulling:     semaphore.NewWeighted(maxPulling),
-		pace:        newPace(),
-		room:        resync.NewRoom(room),
-		flattenings: flattenings{of: make(map[chunk.VolumeID]int)},
-		news:        make(chan struct{}, 1),
-		joined:      make(chan struct{}),
-		copysets:    make(map[chunk.CopysetID]*copyset),
-		peers:       make(map[chunk.ChunkserverID]*peer),
+		servers:      wire.NewServers(cfg.Servers),
+		incarnation:  newIncarnation(),
+		boot:         boot,
+		log:          cfg.Log,
+		reading:      semaphore.NewWeighted(maxReading),
+		pulling:      semaphore.NewWeighted(maxPulling),
+		pace:         newPace(),
+		room:         resync.NewRoom(minFreeSpace),
+		flattenings:  flattenings{of: make(map[chunk.VolumeID]int)},
+		heartbeatDue: make(chan struct{}, 1),
+		joined:       make(chan struct{}),
+		copysets:     make(map[chunk.CopysetID]*copyset),
+		peers:        make(map[chunk.ChunkserverID]*peer),
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.wire = &wire.Server{Accept: s.accept, Log: s.log}
@@ -327,16 +327,16 @@ func (s *Server) accept(c *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 	return &peerCalls{s: s, hello: hello}, nil
 }
 
-// meet updates the peers' addresses and removes peers that are not listed. nth numbers the request.
+// updatePeers updates the peers' addresses and removes peers that are not listed. nth numbers the request.
 // Queued requests are handled in any order, and the leader does not resend a confirmed one, so an
 // older request must not override a newer one.
-func (s *Server) meet(addresses map[chunk.ChunkserverID]string, nth uint64) {
+func (s *Server) updatePeers(addresses map[chunk.ChunkserverID]string, nth uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if nth < s.met {
+	if nth < s.peersSeq {
 		return
 	}
-	s.met = nth
+	s.peersSeq = nth
 	for id, p := range s.peers {
 		if _, known := addresses[id]; !known {
 			p.leave()

@@ -334,7 +334,7 @@ func TestRefusals(t *testing.T) {
 		"unknown peer":  {wire.Hello{Role: wire.RoleChunkserver, Cluster: cell.cluster, Session: "x", Chunkserver: 9}, chunk.ErrNotReady},
 		"another's":     {wire.Hello{Role: wire.RoleChunkserver, Cluster: cell.cluster, Session: "x", Chunkserver: 2, Callee: 3}, chunk.ErrNotReady},
 	} {
-		if _, err := wire.Dial(t.Context(), wire.DialTCP, cell.session(1).Address, c.hello, wire.Deaf{}); !errors.Is(err, c.want) {
+		if _, err := wire.Dial(t.Context(), wire.DialTCP, cell.session(1).Address, c.hello, wire.RejectAll{}); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
 	}
@@ -412,7 +412,7 @@ func TestGarbageEndsThePeersConnection(t *testing.T) {
 	cell := newCell(t, 2)
 	cell.configure(cell.config(0, 1, 1))
 	hello := wire.Hello{Role: wire.RoleChunkserver, Cluster: cell.cluster, Session: "x", Chunkserver: 2}
-	conn, err := wire.Dial(t.Context(), wire.DialTCP, cell.session(1).Address, hello, wire.Deaf{})
+	conn, err := wire.Dial(t.Context(), wire.DialTCP, cell.session(1).Address, hello, wire.RejectAll{})
 	if err != nil {
 		t.Fatal(err)
 	}

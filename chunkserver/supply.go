@@ -25,7 +25,7 @@ func (s *Server) survey(ctx context.Context, from chunk.ChunkserverID, req wire.
 	if c == nil {
 		return nil, chunk.ErrNotReady
 	}
-	if err := c.settle(ctx, req.Epoch); err != nil {
+	if err := c.awaitVisible(ctx, req.Epoch); err != nil {
 		return nil, err
 	}
 	c.purges.surveyed(from, req)
@@ -35,7 +35,7 @@ func (s *Server) survey(ctx context.Context, from chunk.ChunkserverID, req wire.
 // maxBitmaps is the maximum number of parts in one wire.DataBlocks request.
 const maxBitmaps = 1024
 
-// dataBlocks tells a member that is out which blocks of some parts are still live.
+// dataBlocks reports to an out member which blocks of some parts are still live.
 func (s *Server) dataBlocks(_ context.Context, req wire.DataBlocks) (bitmaps []uint64, err error) {
 	if len(req.Parts) > maxBitmaps {
 		return nil, fmt.Errorf("%w: request for %d parts exceeds the limit of %d", chunk.ErrInvalid, len(req.Parts), maxBitmaps)
@@ -54,10 +54,10 @@ func (s *Server) dataBlocks(_ context.Context, req wire.DataBlocks) (bitmaps []u
 	return bitmaps, c.check(req.Epoch)
 }
 
-// settle waits until the current history is visible in the store.
-func (c *copyset) settle(ctx context.Context, epoch chunk.Epoch) error {
+// awaitVisible waits until the current history is visible in the store.
+func (c *copyset) awaitVisible(ctx context.Context, epoch chunk.Epoch) error {
 	settled := make(chan error, 1)
-	c.ask(func(t replica.Ticket) replica.Event {
+	c.request(func(t replica.Ticket) replica.Event {
 		return replica.Settle{Ticket: t, Epoch: epoch}
 	}, func(r replica.Reply) { settled <- r.Err })
 	select {
@@ -75,7 +75,7 @@ type comparing func(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, erro
 // supply sends a part to the member that pulls it. Writes to the part are blocked while it is read.
 func (s *Server) supply(r *wire.Request, from chunk.ChunkserverID, compare comparing) {
 	req, err := wire.ParsePull(r.Payload)
-	c := s.addressee(r, req.Copyset, err)
+	c := s.targetCopyset(r, req.Copyset, err)
 	if c == nil {
 		return
 	}
@@ -96,7 +96,7 @@ func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.
 		return 0, err
 	}
 	held := make(chan error, 1)
-	ticket := c.ask(func(t replica.Ticket) replica.Event {
+	ticket := c.request(func(t replica.Ticket) replica.Event {
 		return replica.Hold{Ticket: t, Epoch: req.Epoch, Chunkserver: to, Round: req.Round, Ref: req.Part.Ref, Off: req.Part.Off(), Len: chunk.PartSize}
 	}, func(r replica.Reply) { held <- r.Err })
 	select {

@@ -14,9 +14,9 @@ import (
 
 // Join implements Membership.
 func (n *Node) Join(ctx context.Context, s Server) error {
-	return n.reconfigure(ctx, func(seats []seat) (change, error) {
-		to := seat{ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Raft)}
-		r, err := n.inquireAt(ctx, s.ID, s.Raft)
+	return n.reconfigure(ctx, func(seats []raftMember) (change, error) {
+		to := raftMember{ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Raft)}
+		r, err := n.probeAt(ctx, s.ID, s.Raft)
 		if err != nil {
 			return nil, refuse(fsm.BadStatus, "cannot admit %v", err)
 		}
@@ -53,8 +53,8 @@ func (n *Node) Join(ctx context.Context, s Server) error {
 // Remove implements Membership.
 func (n *Node) Remove(ctx context.Context, id string, dead bool) error {
 	handOver := false
-	err := n.reconfigure(ctx, func(seats []seat) (change, error) {
-		i := slices.IndexFunc(seats, func(s seat) bool { return string(s.ID) == id })
+	err := n.reconfigure(ctx, func(seats []raftMember) (change, error) {
+		i := slices.IndexFunc(seats, func(s raftMember) bool { return string(s.ID) == id })
 		if i < 0 {
 			return nil, nil // already removed
 		}
@@ -78,7 +78,7 @@ func (n *Node) Remove(ctx context.Context, id string, dead bool) error {
 
 // checkRemovable returns an error unless member i can be removed: it must be down or up as the
 // caller claims, and the others must have a quorum without it.
-func (n *Node) checkRemovable(ctx context.Context, seats []seat, i int, dead bool) error {
+func (n *Node) checkRemovable(ctx context.Context, seats []raftMember, i int, dead bool) error {
 	id := seats[i].ID
 	committed := n.raft.CommitIndex()
 	replies := n.poll(ctx, seats, 10*n.config.Timeout, committed)
@@ -103,7 +103,7 @@ func (n *Node) checkRemovable(ctx context.Context, seats []seat, i int, dead boo
 }
 
 // countVoters returns the number of voters, and how many of them have replied.
-func countVoters(seats []seat, replies map[raft.ServerID]reply) (voters, running int) {
+func countVoters(seats []raftMember, replies map[raft.ServerID]reply) (voters, running int) {
 	for _, s := range seats {
 		if _, runs := replies[s.ID]; s.votes() {
 			voters++
@@ -120,7 +120,7 @@ func majority(voters int) int { return voters/2 + 1 }
 // checkCaughtUp returns an error if a running voter has not applied entry. Members do not vote for
 // unknown candidates, so if the leader failed while a voter was several membership changes behind,
 // an election might be impossible.
-func checkCaughtUp(seats []seat, replies map[raft.ServerID]reply, entry uint64) error {
+func checkCaughtUp(seats []raftMember, replies map[raft.ServerID]reply, entry uint64) error {
 	for _, s := range seats {
 		if r, runs := replies[s.ID]; runs && s.votes() && r.Health.Applied < entry {
 			return refuse(fsm.BadStatus, "server %s must catch up first: it has %d of %d log entries", s.ID, r.Health.Applied, entry)
@@ -137,7 +137,7 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	if id == n.self.ID {
 		return nil
 	}
-	others := slices.DeleteFunc(n.seats(), func(s seat) bool {
+	others := slices.DeleteFunc(n.raftMembers(), func(s raftMember) bool {
 		return !s.votes() || string(s.ID) == n.self.ID || id != "" && string(s.ID) != id
 	})
 	replies := n.poll(ctx, others, 2*n.config.Timeout, 0)
@@ -148,7 +148,7 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	default:
 		return refuse(fsm.BadStatus, "cannot transfer leadership: no voter other than %s responds", n.self.ID)
 	}
-	next := slices.MaxFunc(others, func(a, b seat) int {
+	next := slices.MaxFunc(others, func(a, b raftMember) int {
 		return cmp.Compare(replies[a.ID].Health.Applied, replies[b.ID].Health.Applied)
 	})
 	_, err := n.submit(ctx, func() raft.Future { return n.raft.LeadershipTransferToServer(next.ID, next.Address) })
@@ -160,14 +160,14 @@ type change func() raft.Future
 
 // reconfigure applies the change that decide returns, if any, or returns decide's error. No other
 // membership change happens between the call of decide and the end of that change.
-func (n *Node) reconfigure(ctx context.Context, decide func([]seat) (change, error)) error {
+func (n *Node) reconfigure(ctx context.Context, decide func([]raftMember) (change, error)) error {
 	if err := n.barrier(ctx); err != nil { // a follower's configuration may be stale
 		return err
 	}
 	future, err := n.submit(ctx, func() raft.Future {
 		n.changing.Lock()
 		defer n.changing.Unlock()
-		begin, err := decide(n.seats())
+		begin, err := decide(n.raftMembers())
 		if begin == nil {
 			return unchanged{err}
 		}
@@ -190,7 +190,7 @@ func (unchanged) Error() error { return nil }
 func (n *Node) recordDirectories(ctx context.Context, met map[string]uuid.UUID) error {
 	known := n.roster().Directories
 	directories := maps.Clone(met)
-	for _, s := range n.seats() {
+	for _, s := range n.raftMembers() {
 		if d, ok := known[string(s.ID)]; ok && met[string(s.ID)] == uuid.Nil {
 			directories[string(s.ID)] = d
 		}

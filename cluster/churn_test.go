@@ -33,14 +33,14 @@ func churn(t *testing.T, r *rand.Rand, steps int) {
 	c.startAll()
 	for step := range steps {
 		c.put(uint64(step), fmt.Sprint(step))
-		seats := c.node[c.leader()].seats()
+		seats := c.node[c.leader()].raftMembers()
 		s := seats[r.IntN(len(seats))]
 		id := string(s.ID)
 		i := c.place(id)
-		running := slices.DeleteFunc(slices.Clone(seats), func(s seat) bool {
+		running := slices.DeleteFunc(slices.Clone(seats), func(s raftMember) bool {
 			return !s.votes() || c.node[c.place(string(s.ID))] == nil
 		})
-		voters := len(slices.DeleteFunc(slices.Clone(seats), func(s seat) bool { return !s.votes() }))
+		voters := len(slices.DeleteFunc(slices.Clone(seats), func(s raftMember) bool { return !s.votes() }))
 		spare := len(running) - (voters/2 + 1) // how many may die
 		switch what := r.IntN(6); {
 		case c.node[i] == nil && what < 3:
@@ -67,7 +67,7 @@ func churn(t *testing.T, r *rand.Rand, steps int) {
 			c.join(id)
 		}
 	}
-	for _, s := range c.node[c.leader()].seats() {
+	for _, s := range c.node[c.leader()].raftMembers() {
 		if i := c.place(string(s.ID)); c.node[i] == nil {
 			c.start(i)
 		}

@@ -47,7 +47,7 @@ func newMembers(t testing.TB, ids ...string) *trio {
 	t.Cleanup(func() {
 		for _, n := range c.node {
 			if t.Failed() && n != nil {
-				t.Logf("%s is at %s, in %s of term %s, and knows the members %v", n.self.ID, n.self.Raft, n.raft.State(), n.raft.Stats()["term"], n.seats())
+				t.Logf("%s is at %s, in %s of term %s, and knows the members %v", n.self.ID, n.self.Raft, n.raft.State(), n.raft.Stats()["term"], n.raftMembers())
 			}
 		}
 		for i := range c.node {
@@ -153,7 +153,7 @@ func (c *trio) leader() (leader int) {
 			if n == nil {
 				continue
 			}
-			_, member := c.node[leader].seat(n.self.ID)
+			_, member := c.node[leader].raftMember(n.self.ID)
 			if s, _ := n.Leader(); member && s.ID != c.config[leader].ID {
 				return false
 			}

@@ -53,7 +53,7 @@ func (n *Node) compare() {
 
 // agreed returns the digest that a majority of the voters reports for an entry, if there is one.
 func (n *Node) agreed(entry uint64) (fsm.Digest, bool) {
-	seats := n.seats()
+	seats := n.raftMembers()
 	replies := n.poll(context.Background(), seats, n.config.Timeout, 0)
 	voters, _ := countVoters(seats, replies)
 	have := make(map[fsm.Digest]int)

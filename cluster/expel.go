@@ -30,7 +30,7 @@ func (n *Node) watchRemoval() {
 				kept = r
 			}
 		}
-		_, member := n.seat(n.self.ID)
+		_, member := n.raftMember(n.self.ID)
 		if member && n.health().Silent < silence*n.config.Timeout || !n.expelled() {
 			continue
 		}
@@ -45,10 +45,10 @@ func (n *Node) expelled() bool {
 	defer cancel()
 	var calls sync.WaitGroup
 	var expelled atomic.Bool
-	for _, s := range n.seats() {
+	for _, s := range n.raftMembers() {
 		if string(s.ID) != n.self.ID {
 			calls.Go(func() {
-				if r, _ := n.inquire(ctx, s); r.Expelled {
+				if r, _ := n.probe(ctx, s); r.Expelled {
 					expelled.Store(true)
 				}
 			})

@@ -147,7 +147,7 @@ func openState(c Config) (*fsm.FSM, error) {
 
 func statePath(c Config) string { return filepath.Join(c.Dir, "fsm.db") }
 
-// Close closes what is open.
+// Close closes the files that are open.
 func (f *files) Close() error {
 	var err error
 	if f.state != nil {

@@ -125,7 +125,7 @@ func (c Config) salvage(path, dir string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	if err := f.alone(c); err != nil {
+	if err := f.checkNoMemberReachable(c); err != nil {
 		return err
 	}
 	saved, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -142,8 +142,8 @@ func (c Config) salvage(path, dir string) (err error) {
 	return errors.Join(f.replay(state), state.Close())
 }
 
-// alone returns an error if any other member in the log is reachable.
-func (f *files) alone(c Config) error {
+// checkNoMemberReachable returns an error if any other member in the log is reachable.
+func (f *files) checkNoMemberReachable(c Config) error {
 	_, transport := raft.NewInmemTransport("")
 	members, err := raft.GetConfiguration(c.raft(nil), &machine{state: f.state, disk: f.disk}, f.disk, f.disk, f.snapshots, transport)
 	if err != nil {

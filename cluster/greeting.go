@@ -92,7 +92,7 @@ func (d handshakeLayer) Dial(id raft.ServerAddress, timeout time.Duration) (net.
 	}
 	ctx, cancel := context.WithTimeout(d.ctx, timeout)
 	defer cancel()
-	s, ok := d.node.seat(string(id))
+	s, ok := d.node.raftMember(string(id))
 	if !ok {
 		return nil, fmt.Errorf("server %s is not a member", id)
 	}
@@ -128,9 +128,9 @@ func (c *caller) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// greet connects to the member id at address and performs the handshake. If the member rejects the
+// dialMember connects to the member id at address and performs the handshake. If the member rejects the
 // connection, greet returns both its reply and an error.
-func (n *Node) greet(ctx context.Context, id, address string) (_ net.Conn, r reply, err error) {
+func (n *Node) dialMember(ctx context.Context, id, address string) (_ net.Conn, r reply, err error) {
 	conn, err := n.stream.connect(ctx, address)
 	if err != nil {
 		return nil, r, fmt.Errorf("server %s: %w", id, err)
@@ -154,7 +154,7 @@ func (n *Node) greet(ctx context.Context, id, address string) (_ net.Conn, r rep
 		conn.Close()
 		return nil, r, fmt.Errorf("server %s at %s: %w", id, address, err)
 	}
-	n.parted.Delete(id)
+	n.lastEnds.Delete(id)
 	return conn, r, nil
 }
 
@@ -171,7 +171,7 @@ func (n *Node) announceFailure(cause error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*n.config.Timeout)
 	defer cancel()
 	var calls sync.WaitGroup
-	for _, s := range n.seats() {
+	for _, s := range n.raftMembers() {
 		if string(s.ID) == n.self.ID {
 			continue
 		}
@@ -204,7 +204,7 @@ func (n *Node) check(meant string, r reply) error {
 		return otherProtocol(r.Protocol)
 	case foreign(mine, r.Cluster):
 		return fmt.Errorf("belongs to cluster %s, not %s", r.Cluster, mine)
-	case n.impostor(meant, r.Directory):
+	case n.directoryMismatch(meant, r.Directory):
 		return errDirectory
 	}
 	return nil
@@ -231,7 +231,7 @@ func (n *Node) answer(conn net.Conn) error {
 	}
 	r := n.reply(ctx, g)
 	if r.Refusal == "" {
-		n.parted.Store(g.ID, g.Ends)
+		n.lastEnds.Store(g.ID, g.Ends)
 	}
 	if err := send(conn, r); err != nil {
 		return err
@@ -244,8 +244,8 @@ func (n *Node) answer(conn net.Conn) error {
 
 // reply returns the response to a greeting.
 func (n *Node) reply(ctx context.Context, g greeting) reply {
-	r := n.introduction()
-	_, member := n.seat(g.ID)
+	r := n.baseReply()
+	_, member := n.raftMember(g.ID)
 	switch {
 	case g.Protocol != protocol:
 		r.Refusal = otherProtocol(g.Protocol).Error()
@@ -256,7 +256,7 @@ func (n *Node) reply(ctx context.Context, g greeting) reply {
 	case g.To != n.self.ID:
 		r.Refusal = fmt.Sprintf("is server %s", n.self.ID)
 		return r
-	case n.impostor(g.ID, g.Directory):
+	case n.directoryMismatch(g.ID, g.Directory):
 		r.Refusal = fmt.Sprintf("server %s %v", g.ID, errDirectory)
 	case !member && g.Revived < r.Revived:
 		// The dialer was given up as lost in a restore. Raft would still accept it as a leader.
@@ -272,8 +272,8 @@ func (n *Node) reply(ctx context.Context, g greeting) reply {
 	return r
 }
 
-// introduction returns the fields of a reply that are the same for every dialer.
-func (n *Node) introduction() reply {
+// baseReply returns the fields of a reply that are the same for every dialer.
+func (n *Node) baseReply() reply {
 	return reply{
 		Protocol: protocol, Cluster: n.Cluster(), Directory: n.directory, Begun: n.raft.LastIndex() > 0, Revived: n.revived(), Health: n.health(),
 		ID: n.self.ID, Address: n.self.Raft, Members: n.memberAddresses(),

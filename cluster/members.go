@@ -40,25 +40,25 @@ type Membership interface {
 	Transfer(ctx context.Context, id string) error
 }
 
-// seat is an entry of Raft's replicated configuration, which is the only authority on membership.
-type seat raft.Server
+// raftMember is an entry of Raft's replicated configuration, which is the only authority on membership.
+type raftMember raft.Server
 
-func (s seat) votes() bool { return s.Suffrage == raft.Voter }
+func (s raftMember) votes() bool { return s.Suffrage == raft.Voter }
 
-// seats returns this member's current Raft configuration.
-func (n *Node) seats() []seat {
-	var seats []seat
+// raftMembers returns this member's current Raft configuration.
+func (n *Node) raftMembers() []raftMember {
+	var seats []raftMember
 	for _, s := range n.raft.GetConfiguration().Configuration().Servers {
-		seats = append(seats, seat(s))
+		seats = append(seats, raftMember(s))
 	}
 	return seats
 }
 
-func (n *Node) seat(id string) (seat, bool) {
-	seats := n.seats()
-	i := slices.IndexFunc(seats, func(s seat) bool { return string(s.ID) == id })
+func (n *Node) raftMember(id string) (raftMember, bool) {
+	seats := n.raftMembers()
+	i := slices.IndexFunc(seats, func(s raftMember) bool { return string(s.ID) == id })
 	if i < 0 {
-		return seat{}, false
+		return raftMember{}, false
 	}
 	return seats[i], true
 }
@@ -66,7 +66,7 @@ func (n *Node) seat(id string) (seat, bool) {
 // Servers returns the members in this member's current configuration.
 func (n *Node) Servers() []Server {
 	var servers []Server
-	for _, s := range n.seats() {
+	for _, s := range n.raftMembers() {
 		servers = append(servers, n.locate(s))
 	}
 	return servers
@@ -101,23 +101,23 @@ func (n *Node) roster() roster {
 	return r
 }
 
-// impostor reports whether the member id is recorded with a different directory ID.
-func (n *Node) impostor(id string, directory uuid.UUID) bool {
+// directoryMismatch reports whether the member id is recorded with a different directory ID.
+func (n *Node) directoryMismatch(id string, directory uuid.UUID) bool {
 	noted, ok := n.roster().Directories[id]
-	_, member := n.seat(id)
+	_, member := n.raftMember(id)
 	return member && ok && noted != directory
 }
 
 // Members implements Membership.
 func (n *Node) Members(ctx context.Context) []Member {
-	seats := n.seats()
+	seats := n.raftMembers()
 	replies := n.poll(ctx, seats, 2*n.config.Timeout, 0)
 	_, leader := n.raft.LeaderWithID()
 	var members []Member
 	for _, s := range seats {
 		m := Member{Server: n.locate(s), Voter: s.votes(), Leader: s.ID == leader}
 		if r, ok := replies[s.ID]; !ok {
-			ends, _ := n.parted.Load(m.ID)
+			ends, _ := n.lastEnds.Load(m.ID)
 			m.Fault, _ = ends.(string)
 		} else {
 			m.Health = &r.Health
@@ -133,7 +133,7 @@ func (n *Node) Members(ctx context.Context) []Member {
 
 // poll queries members until each has applied entry or the timeout expires, and returns the last
 // reply of each.
-func (n *Node) poll(ctx context.Context, seats []seat, timeout time.Duration, entry uint64) map[raft.ServerID]reply {
+func (n *Node) poll(ctx context.Context, seats []raftMember, timeout time.Duration, entry uint64) map[raft.ServerID]reply {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	defer context.AfterFunc(n.stream.ctx, cancel)()
@@ -143,7 +143,7 @@ func (n *Node) poll(ctx context.Context, seats []seat, timeout time.Duration, en
 	for _, s := range seats {
 		calls.Go(func() {
 			for ctx.Err() == nil {
-				r, err := n.inquire(ctx, s)
+				r, err := n.probe(ctx, s)
 				if err == nil {
 					mu.Lock()
 					replies[s.ID] = r
@@ -160,14 +160,14 @@ func (n *Node) poll(ctx context.Context, seats []seat, timeout time.Duration, en
 	return replies
 }
 
-// inquire returns the handshake reply of a member, which may be this one.
-func (n *Node) inquire(ctx context.Context, s seat) (reply, error) {
-	return n.inquireAt(ctx, string(s.ID), n.candidates(s)...)
+// probe returns the handshake reply of a member, which may be this one.
+func (n *Node) probe(ctx context.Context, s raftMember) (reply, error) {
+	return n.probeAt(ctx, string(s.ID), n.candidates(s)...)
 }
 
-func (n *Node) inquireAt(ctx context.Context, id string, addresses ...string) (reply, error) {
+func (n *Node) probeAt(ctx context.Context, id string, addresses ...string) (reply, error) {
 	if id == n.self.ID {
-		return n.introduction(), nil
+		return n.baseReply(), nil
 	}
 	conn, r, err := n.call(ctx, id, addresses...)
 	if err == nil {
@@ -179,6 +179,6 @@ func (n *Node) inquireAt(ctx context.Context, id string, addresses ...string) (r
 // Seated reports whether this server is in its own Raft configuration, and whether it is there with
 // its current address.
 func (n *Node) Seated() (member, here bool) {
-	s, member := n.seat(n.self.ID)
+	s, member := n.raftMember(n.self.ID)
 	return member, member && n.config.Locate(n.self.ID, string(s.Address)).Raft == n.self.Raft
 }

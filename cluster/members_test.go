@@ -65,7 +65,7 @@ func (c *trio) voters(want ...string) {
 	c.t.Helper()
 	c.until(fmt.Sprintf("%q to vote", want), func() bool {
 		var got []string
-		for _, s := range c.node[c.leader()].seats() {
+		for _, s := range c.node[c.leader()].raftMembers() {
 			if s.votes() {
 				got = append(got, string(s.ID))
 			} else {
@@ -244,9 +244,9 @@ func TestLostDirectory(t *testing.T) {
 	}
 	c.start(lost)
 	c.start(leader)
-	for _, to := range c.node[leader].seats() {
+	for _, to := range c.node[leader].raftMembers() {
 		if string(to.ID) == c.config[lost].ID {
-			if _, err := c.node[leader].inquire(t.Context(), to); err == nil || !strings.Contains(err.Error(), errDirectory.Error()) {
+			if _, err := c.node[leader].probe(t.Context(), to); err == nil || !strings.Contains(err.Error(), errDirectory.Error()) {
 				t.Errorf("the emptied member is called: %v", err)
 			}
 		}
@@ -326,7 +326,7 @@ func (c *trio) noted(members ...Server) {
 	c.until("the new addresses to be noted", func() bool {
 		return !slices.ContainsFunc(c.node, func(n *Node) bool {
 			return slices.ContainsFunc(members, func(s Server) bool {
-				at, _ := n.seat(s.ID)
+				at, _ := n.raftMember(s.ID)
 				return string(at.Address) != s.Raft
 			})
 		})

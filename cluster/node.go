@@ -119,7 +119,7 @@ type Node struct {
 	addressBook addressBook
 
 	changing sync.Mutex // held while the membership is changed
-	parted   sync.Map   // member ID -> the greeting.Ends that it last sent
+	lastEnds sync.Map   // member ID -> the greeting.Ends that it last sent
 
 	mu      sync.Mutex
 	term    *term         // nil unless this member is the leader
@@ -135,7 +135,7 @@ func (n *Node) Self() Server { return n.self }
 // Leader returns the leader, if this member knows one.
 func (n *Node) Leader() (Server, bool) {
 	_, id := n.raft.LeaderWithID()
-	s, ok := n.seat(string(id))
+	s, ok := n.raftMember(string(id))
 	if !ok {
 		return Server{}, false
 	}

@@ -59,12 +59,12 @@ func (n *Node) probeFormats(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*n.config.Timeout)
 	defer cancel()
-	seats := n.seats()
+	seats := n.raftMembers()
 	errs := make([]error, len(seats))
 	var calls sync.WaitGroup
 	for i, s := range seats {
 		calls.Go(func() {
-			r, err := n.inquire(ctx, s)
+			r, err := n.probe(ctx, s)
 			if err != nil {
 				errs[i] = fmt.Errorf("server %s does not respond: start it, or remove it from the cluster", s.ID)
 			} else if r.Health.Format < n.config.format {

@@ -30,7 +30,7 @@ func (n *Node) maintain(term context.Context) {
 // promotes the nonvoters that have applied the entry before, which was committed recently.
 func (n *Node) updateMembers(term context.Context, before uint64) error {
 	known := n.roster().Directories
-	replies := n.poll(term, slices.DeleteFunc(n.seats(), func(s seat) bool {
+	replies := n.poll(term, slices.DeleteFunc(n.raftMembers(), func(s raftMember) bool {
 		return s.votes() && known[string(s.ID)] != uuid.Nil
 	}), n.config.Timeout, 0)
 	met := make(map[string]uuid.UUID)
@@ -62,8 +62,8 @@ func (n *Node) updateMembers(term context.Context, before uint64) error {
 // would stop a cluster that was healthy before. A cluster with a single voter is exempt, because it
 // can never meet that condition.
 func (n *Node) promote(ctx context.Context, id raft.ServerID) error {
-	return n.reconfigure(ctx, func(seats []seat) (change, error) {
-		i := slices.IndexFunc(seats, func(s seat) bool { return s.ID == id && !s.votes() })
+	return n.reconfigure(ctx, func(seats []raftMember) (change, error) {
+		i := slices.IndexFunc(seats, func(s raftMember) bool { return s.ID == id && !s.votes() })
 		if i < 0 {
 			return nil, nil
 		}
@@ -84,7 +84,7 @@ func (n *Node) promote(ctx context.Context, id raft.ServerID) error {
 // upgrade raises the state's format to the newest that all members support. It does nothing unless
 // all of them reply.
 func (n *Node) upgrade(ctx context.Context) error {
-	agreed := func(seats []seat) uint64 {
+	agreed := func(seats []raftMember) uint64 {
 		replies := n.poll(ctx, seats, n.config.Timeout, 0)
 		format := fsm.Format
 		for _, s := range seats {
@@ -92,11 +92,11 @@ func (n *Node) upgrade(ctx context.Context) error {
 		}
 		return format
 	}
-	if n.format() == fsm.Format || agreed(n.seats()) <= n.format() {
+	if n.format() == fsm.Format || agreed(n.raftMembers()) <= n.format() {
 		return nil
 	}
 	// Ask again under the membership lock, so that no server joins unchecked.
-	return n.reconfigure(ctx, func(seats []seat) (change, error) {
+	return n.reconfigure(ctx, func(seats []raftMember) (change, error) {
 		format := agreed(seats)
 		if format <= n.format() {
 			return nil, nil

@@ -35,12 +35,12 @@ type addressBook struct {
 
 // announcement is the address that a member announced. It is valid while the configuration still
 // has the address noted.
-type announcement struct{ noted, address string }
+type announcement struct{ recorded, address string }
 
 // learnFrom records the addresses in a reply, even one from an unintended member. It ignores other
 // clusters and impostors.
 func (n *Node) learnFrom(r reply) {
-	if foreign(n.Cluster(), r.Cluster) || n.impostor(r.ID, r.Directory) {
+	if foreign(n.Cluster(), r.Cluster) || n.directoryMismatch(r.ID, r.Directory) {
 		return
 	}
 	n.learn(r.ID, r.Address)
@@ -51,7 +51,7 @@ func (n *Node) learnFrom(r reply) {
 
 // learn records the address that a member announced. Older versions announce none.
 func (n *Node) learn(id, address string) {
-	s, member := n.seat(id)
+	s, member := n.raftMember(id)
 	if !member || address == "" {
 		return
 	}
@@ -62,17 +62,17 @@ func (n *Node) learn(id, address string) {
 
 // lookup returns the address that a member announced and the one that others reported for it.
 // Either is empty if unknown.
-func (w *addressBook) lookup(s seat) (own, reported string) {
+func (w *addressBook) lookup(s raftMember) (own, reported string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if last := w.announced[string(s.ID)]; last.noted == string(s.Address) {
+	if last := w.announced[string(s.ID)]; last.recorded == string(s.Address) {
 		own = last.address
 	}
 	return own, w.reported[string(s.ID)]
 }
 
 // locate returns the best known addresses of a member.
-func (n *Node) locate(s seat) Server {
+func (n *Node) locate(s raftMember) Server {
 	if string(s.ID) == n.self.ID {
 		return n.self
 	}
@@ -81,7 +81,7 @@ func (n *Node) locate(s seat) Server {
 }
 
 // candidates returns the Raft addresses at which a member may be, most likely first.
-func (n *Node) candidates(s seat) []string {
+func (n *Node) candidates(s raftMember) []string {
 	own, reported := n.addressBook.lookup(s)
 	flag, _ := find(n.config.Servers, string(s.ID))
 	var addresses []string
@@ -125,7 +125,7 @@ func (n *Node) call(ctx context.Context, id string, addresses ...string) (net.Co
 	try := func(addresses []string) {
 		for _, at := range addresses {
 			calls.Go(func() {
-				conn, r, err := n.greet(ctx, id, at)
+				conn, r, err := n.dialMember(ctx, id, at)
 				answers <- dialResult{conn, r, err}
 			})
 		}
@@ -154,7 +154,7 @@ func (n *Node) call(ctx context.Context, id string, addresses ...string) (net.Co
 // memberAddresses returns the best known Raft address of each member.
 func (n *Node) memberAddresses() map[string]string {
 	members := make(map[string]string)
-	for _, s := range n.seats() {
+	for _, s := range n.raftMembers() {
 		members[string(s.ID)] = n.locate(s).Raft
 	}
 	return members
@@ -174,15 +174,15 @@ func (byID) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 // recorded for another member is not reassigned, so members that have swapped addresses keep their
 // old records.
 func (n *Node) relocate(term context.Context) error {
-	seats := n.seats()
-	moved := slices.DeleteFunc(slices.Clone(seats), func(s seat) bool {
+	seats := n.raftMembers()
+	moved := slices.DeleteFunc(slices.Clone(seats), func(s raftMember) bool {
 		at := n.locate(s).Raft
-		return !s.votes() || slices.ContainsFunc(seats, func(other seat) bool { return string(other.Address) == at })
+		return !s.votes() || slices.ContainsFunc(seats, func(other raftMember) bool { return string(other.Address) == at })
 	})
 	if len(moved) == 0 {
 		return nil
 	}
-	if slices.ContainsFunc(moved, func(s seat) bool { return string(s.ID) == n.self.ID }) {
+	if slices.ContainsFunc(moved, func(s raftMember) bool { return string(s.ID) == n.self.ID }) {
 		return n.Join(term, n.self)
 	}
 	next := string(moved[0].ID)

@@ -242,7 +242,7 @@ func (s *State) attachableHead(c Attach, line uint64) (chunk.VolumeID, error) {
 	if v.Mark == Restoring {
 		return 0, v.unfinished()
 	}
-	if line != 0 && !v.leftTo(line, c.ReadOnly) {
+	if line != 0 && !v.unchangedSince(line, c.ReadOnly) {
 		return 0, refuse(Stale, "%s has had another writer, a rollback or a resize since the client lost it", c.Path)
 	}
 	s.use(v, c.ReadOnly, false)
@@ -274,9 +274,9 @@ func (s *State) use(v Volume, readOnly, formats bool) {
 	put(s, v)
 }
 
-// leftTo reports whether the head of v is unchanged since the given line of attachments had it. The
+// unchangedSince reports whether the head of v is unchanged since the given line of attachments had it. The
 // attachments of a line are either all readers or all writers.
-func (v Volume) leftTo(line uint64, readers bool) bool {
+func (v Volume) unchangedSince(line uint64, readers bool) bool {
 	return line == v.Left || line == v.Line || readers && line > v.Left
 }
 

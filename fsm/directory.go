@@ -35,7 +35,7 @@ func (d Directory) entries() []indexEntry {
 	}
 	dir, name := split(d.Path)
 	ref := fileRef(isDirectory, d.ID)
-	return []indexEntry{{byName, text(dir), name, ref}, possession(d.User, d.Path, ref)}
+	return []indexEntry{{byName, text(dir), name, ref}, ownerEntry(d.User, d.Path, ref)}
 }
 
 // Kinds of fileRef.

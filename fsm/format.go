@@ -78,7 +78,7 @@ func (c Upgrade) apply(s *State) (any, error) {
 	}
 	s.setMeta(string(keyFormat), max(before, c.Format))
 	if before < 3 && c.Format >= 3 {
-		s.buildPossessions()
+		s.buildOwnerIndex()
 		s.setMeta(metaPromised, s.sumProvisioned())
 		if seeking, _ := s.Seeking(DefaultPool); len(seeking) > 0 {
 			s.awaitChunkservers() // as Revive does in format 3; connected chunkservers do not register again

@@ -13,9 +13,9 @@ import (
 // any other group. The few foreign directories are derived from the same index and merged in.
 // Formats before 3 lack the index, so there every user sees every entry.
 
-// buildPossessions builds the byPossession index. It inserts in key order, because there may be
+// buildOwnerIndex builds the byPossession index. It inserts in key order, because there may be
 // very many entries.
-func (s *State) buildPossessions() {
+func (s *State) buildOwnerIndex() {
 	index := map[string]indexEntry{}
 	collect := func(entries []indexEntry) {
 		for _, e := range entries {
@@ -39,19 +39,19 @@ func (s *State) buildPossessions() {
 	}
 }
 
-// possession returns the byPossession entry of a volume or directory.
-func possession(owner, path, value string) indexEntry {
+// ownerEntry returns the byPossession entry of a volume or directory.
+func ownerEntry(owner, path, value string) indexEntry {
 	dir, name := split(path)
-	return indexEntry{byPossession, possessions(owner, dir), name, value}
+	return indexEntry{byPossession, ownerGroup(owner, dir), name, value}
 }
 
-// possessions returns the group of a user's entries in a directory.
-func possessions(user, dir string) string { return text(user) + text(dir) }
+// ownerGroup returns the group of a user's entries in a directory.
+func ownerGroup(user, dir string) string { return text(user) + text(dir) }
 
 // listVisible returns one page of the entries of dir that user can see, sorted by name, and their
 // total number.
 func (s *State) listVisible(user, dir string, p Page) ([]File, int) {
-	group, dirs := possessions(user, dir), s.foreignDirs(user, dir)
+	group, dirs := ownerGroup(user, dir), s.foreignDirs(user, dir)
 	own := s.count(byPossession, group)
 	// passed is the number of foreign directories that precede the page.
 	passed := sort.Search(len(dirs), func(i int) bool { return s.rank(byPossession, group, dirs[i])+i >= p.Offset })
@@ -90,7 +90,7 @@ func (s *State) foreignDirs(user, dir string) (names []string) {
 		s.scan(byPossession, below, from, func(key, _ []byte) bool {
 			end := strings.IndexAny(string(key), "/\x00")
 			name := string(key[:end])
-			if s.find(byPossession, possessions(user, dir), name) == nil {
+			if s.find(byPossession, ownerGroup(user, dir), name) == nil {
 				names = append(names, name)
 			}
 			next = name + string(key[end]+1)

@@ -65,7 +65,7 @@ func (v Volume) entries() []indexEntry {
 	if !v.Purging {
 		dir, name := split(v.Path)
 		ref := fileRef(isVolume, v.ID)
-		entries = append(entries, indexEntry{byName, text(dir), name, ref}, possession(v.User, v.Path, ref))
+		entries = append(entries, indexEntry{byName, text(dir), name, ref}, ownerEntry(v.User, v.Path, ref))
 	}
 	if v.Parent != uuid.Nil {
 		entries = append(entries, indexEntry{byParent, children(v.Parent, v.Trash == nil), number(v.ID), ""})

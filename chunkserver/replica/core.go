@@ -8,12 +8,12 @@ type Core struct {
 	run      chunk.Incarnation
 	promised chunk.Epoch // Invariant: at least config.Epoch
 
-	config   chunk.Copyset     // Epoch is 0 until the first configuration
-	standing chunk.MemberState // of this incarnation; 0 if config omits it or a larger epoch is promised
-	primary  *primary          // nil unless this is the primary of config
-	round    uint64            // of the last probe received under config
+	config      chunk.Copyset     // Epoch is 0 until the first configuration
+	memberState chunk.MemberState // of this incarnation; 0 if config omits it or a larger epoch is promised
+	primary     *primary          // nil unless this is the primary of config
+	round       uint64            // of the last probe received under config
 
-	doubted bool // see Doubt
+	suspect bool // see Doubt
 
 	// State of a syncing member.
 	joined  uint64                         // round in which it last joined the stream, or 0
@@ -55,12 +55,12 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 // the member as in sync: either the process exited just before receiving it, or the disk lost the
 // end of the resync. Only the other members can distinguish these, so the store is not trusted
 // until they continue the history with it.
-func (c *Core) Doubt() { c.doubted = c.tail.last() > 0 }
+func (c *Core) Doubt() { c.suspect = c.tail.last() > 0 }
 
 // confirm clears the doubt about an in-sync member once the others have accepted its history.
 func (c *Core) confirm() {
-	if c.doubted && c.standing == chunk.InSync {
-		c.doubted, c.effects.Trust = false, true
+	if c.suspect && c.memberState == chunk.InSync {
+		c.suspect, c.effects.Trust = false, true
 	}
 }
 
@@ -155,12 +155,12 @@ func (c *Core) Config() chunk.Copyset { return c.config }
 
 // Standing returns this incarnation's state in the current configuration. It is 0 if the
 // configuration does not name it, or a larger epoch is promised.
-func (c *Core) Standing() chunk.MemberState { return c.standing }
+func (c *Core) Standing() chunk.MemberState { return c.memberState }
 
 // Pulling reports whether this member is on the primary's stream and must pull the data it missed.
 // The stream lasts as long as epoch and round are unchanged.
 func (c *Core) Pulling() (primary chunk.ChunkserverID, epoch chunk.Epoch, round uint64, ok bool) {
-	return c.config.Primary, c.config.Epoch, c.round, c.standing == chunk.Syncing && c.joined == c.round && c.joined != 0
+	return c.config.Primary, c.config.Epoch, c.round, c.memberState == chunk.Syncing && c.joined == c.round && c.joined != 0
 }
 
 func (c *Core) configure(config chunk.Copyset) {
@@ -168,16 +168,16 @@ func (c *Core) configure(config chunk.Copyset) {
 		return
 	}
 	c.promise(config.Epoch)
-	c.config, c.standing, c.round = config, 0, 0
+	c.config, c.memberState, c.round = config, 0, 0
 	c.joined, c.arrived = 0, nil
 	if m := config.Member(c.self); m != nil && m.Incarnation == c.run {
-		c.standing = m.State
+		c.memberState = m.State
 	}
-	c.effects.Trust = c.standing == chunk.InSync && !c.doubted
+	c.effects.Trust = c.memberState == chunk.InSync && !c.suspect
 	if config.Member(c.self) == nil {
 		c.leave()
 	}
-	if config.Primary == c.self && c.standing == chunk.InSync {
+	if config.Primary == c.self && c.memberState == chunk.InSync {
 		c.becomePrimary()
 	}
 }
@@ -196,7 +196,7 @@ func (c *Core) leave() {
 // is everything journaled before it.
 func (c *Core) jump(last chunk.LSN, epoch chunk.Epoch) {
 	c.tail = newTail(last, nil) // the garbage collector frees the old tail's pinned memory
-	c.lastEpoch, c.durable, c.commit, c.doubted = epoch, last, last, false
+	c.lastEpoch, c.durable, c.commit, c.suspect = epoch, last, last, false
 	for i := range c.settling {
 		c.settling[i].lsn = last
 	}
@@ -217,7 +217,7 @@ func (c *Core) promise(epoch chunk.Epoch) {
 	if epoch <= c.promised {
 		return
 	}
-	c.promised, c.standing = epoch, 0
+	c.promised, c.memberState = epoch, 0
 	c.effects.Promise = epoch
 	for _, s := range c.settling {
 		c.refuse(s.ticket, chunk.ErrStaleEpoch)
@@ -267,7 +267,7 @@ func (c *Core) answerSettled() {
 
 // reliable reports whether the local history is a prefix of the current primary's.
 func (c *Core) reliable() bool {
-	return c.standing == chunk.InSync || c.standing == chunk.Syncing && c.joined != 0
+	return c.memberState == chunk.InSync || c.memberState == chunk.Syncing && c.joined != 0
 }
 
 func (c *Core) peerUp(id chunk.ChunkserverID) {
@@ -300,7 +300,7 @@ func (c *Core) commitTo(lsn chunk.LSN) {
 		return
 	}
 	for c.tail.first <= lsn {
-		if s := c.tail.at(c.tail.first); s.asked {
+		if s := c.tail.at(c.tail.first); s.awaited {
 			c.reply(Reply{Ticket: s.ticket})
 		}
 		if pinned := c.tail.drop(); pinned != nil {

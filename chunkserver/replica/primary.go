@@ -14,24 +14,24 @@ const maxIdle = 12
 
 // primary is the state of a primary for one epoch.
 type primary struct {
-	peers    []peer    // the other members that are in sync or syncing
-	start    chunk.LSN // known end of the history of earlier epochs
-	active   bool      // entries up to start are durable on all in-sync members
-	unfit    bool      // a committed entry is missing locally
-	writable bool      // enough members are in sync
-	idle     int       // ticks for which entries have waited for the local disk
-	reads    []waiting // unordered
-	holds    []hold    // in arrival order
-	deferred []Submit  // operations delayed by mustWait, in arrival order
+	peers        []peer    // the other members that are in sync or syncing
+	start        chunk.LSN // known end of the history of earlier epochs
+	active       bool      // entries up to start are durable on all in-sync members
+	missingEntry bool      // a committed entry is missing locally
+	writable     bool      // enough members are in sync
+	idle         int       // ticks for which entries have waited for the local disk
+	reads        []waiting // unordered
+	holds        []hold    // in arrival order
+	deferred     []Submit  // operations delayed by mustWait, in arrival order
 }
 
 // A peer is the primary's view of another member.
 type peer struct {
-	id    chunk.ChunkserverID
-	round uint64    // of the last probe
-	floor chunk.LSN // LSN that it was known to have when the last probe was sent
-	acked chunk.LSN // LSN that is durable on the peer
-	told  chunk.LSN // last commit point sent to it
+	id         chunk.ChunkserverID
+	round      uint64    // of the last probe
+	floor      chunk.LSN // LSN that it was known to have when the last probe was sent
+	acked      chunk.LSN // LSN that is durable on the peer
+	sentCommit chunk.LSN // last commit point sent to it
 
 	trusted   bool // its reported history is consistent with ours
 	suspect   bool // its history contradicts the configuration
@@ -42,7 +42,7 @@ type peer struct {
 	syncing bool
 	joined  chunk.LSN // LSN at which it joined the stream; once needed, its milestone
 	needed  bool      // it has pulled everything, and commits require it
-	gaveUp  bool      // its stream stalled and was ended; a new connection restarts it
+	aborted bool      // its stream stalled and was ended; a new connection restarts it
 
 	rechecks bool     // see Message
 	purges   []purged // sent to it but not yet acknowledged
@@ -52,8 +52,8 @@ type peer struct {
 // committed.
 func (p *peer) counts() bool { return !p.syncing || p.needed }
 
-// owes reports whether the primary is waiting for the peer, given a history that ends at last.
-func (p *peer) owes(last chunk.LSN) bool {
+// awaited reports whether the primary is waiting for the peer, given a history that ends at last.
+func (p *peer) awaited(last chunk.LSN) bool {
 	return p.acked < last || !p.trusted || p.syncing && !p.streaming
 }
 
@@ -112,9 +112,9 @@ func inSync(config *chunk.Copyset) (n int) {
 // resign rejects all requests pending on this primary.
 func (c *Core) resign() {
 	for lsn := c.tail.first; lsn < c.tail.next; lsn++ {
-		if s := c.tail.at(lsn); s.asked {
+		if s := c.tail.at(lsn); s.awaited {
 			c.refuse(s.ticket, chunk.ErrStaleEpoch)
-			s.asked = false
+			s.awaited = false
 		}
 	}
 	for _, r := range c.primary.reads {
@@ -152,7 +152,7 @@ func (c *Core) submit(e Submit) {
 		c.refuse(e.Ticket, chunk.ErrNotReady)
 		return
 	}
-	if !c.primary.bears(&e.Op) {
+	if !c.primary.canSend(&e.Op) {
 		c.refuse(e.Ticket, chunk.ErrNotReady)
 		return
 	}
@@ -170,7 +170,7 @@ func (c *Core) submit(e Submit) {
 		return
 	}
 	entry := chunk.Entry{Copyset: c.config.ID, Epoch: c.config.Epoch, LSN: c.tail.next, Commit: c.commit, Op: e.Op}
-	c.order(slot{entry: entry, asked: true, ticket: e.Ticket})
+	c.order(slot{entry: entry, awaited: true, ticket: e.Ticket})
 }
 
 // order appends an entry to the history and sends it to the streaming peers.
@@ -179,7 +179,7 @@ func (c *Core) order(s slot) {
 	for i := range c.primary.peers {
 		if p := &c.primary.peers[i]; p.streaming {
 			c.sendEntry(p, s.entry)
-			p.noted(&s.entry)
+			p.recordPurge(&s.entry)
 		}
 	}
 }
@@ -228,14 +228,14 @@ func (c *Core) read(e Read) {
 func (c *Core) probe(p *peer) {
 	p.round++
 	c.leaveStream(p)
-	p.floor, p.told, p.streaming, p.gaveUp = max(p.acked, c.commit), 0, false, false
+	p.floor, p.sentCommit, p.streaming, p.aborted = max(p.acked, c.commit), 0, false, false
 	config := c.config
 	c.send(p.id, Message{Kind: Probe, Round: p.round, Last: c.tail.last(), LastEpoch: c.lastEpoch, Config: &config})
 }
 
-// heard handles a peer's Status.
-func (c *Core) heard(p *peer, m *Message) {
-	if m.Round != p.round || p.gaveUp {
+// handleStatus handles a peer's Status.
+func (c *Core) handleStatus(p *peer, m *Message) {
+	if m.Round != p.round || p.aborted {
 		return // a reply to an older probe, or the stream was ended
 	}
 	if !p.streaming {
@@ -246,7 +246,7 @@ func (c *Core) heard(p *peer, m *Message) {
 		}
 		switch beyond := !c.primary.active && m.Last > c.tail.last() && m.LastEpoch >= c.lastEpoch; {
 		case beyond && m.Committed > c.tail.last():
-			c.primary.unfit = true
+			c.primary.missingEntry = true
 			c.effects.Suspects = append(c.effects.Suspects, c.self)
 			return
 		case beyond:
@@ -282,7 +282,7 @@ func (c *Core) extends(last chunk.LSN, epoch chunk.Epoch) bool {
 }
 
 func (c *Core) sendEntry(p *peer, e chunk.Entry) {
-	e.Commit, p.told = c.commit, c.commit
+	e.Commit, p.sentCommit = c.commit, c.commit
 	c.send(p.id, Message{Kind: Append, Entry: e})
 }
 
@@ -348,14 +348,14 @@ func (c *Core) tick() {
 	}
 	for i := range c.primary.peers {
 		p := &c.primary.peers[i]
-		if p.streaming && p.told < c.commit {
+		if p.streaming && p.sentCommit < c.commit {
 			c.send(p.id, Message{Kind: Commit, LSN: c.commit})
-			p.told = c.commit
+			p.sentCommit = c.commit
 		}
-		if !p.owes(c.tail.last()) {
+		if !p.awaited(c.tail.last()) {
 			p.idle = 0
 		} else if p.idle++; p.idle == maxIdle && p.syncing && p.streaming {
-			c.giveUp(p)
+			c.abortStream(p)
 		}
 	}
 	c.resume()

@@ -27,7 +27,7 @@ func (c *Core) receiveAsPrimary(from chunk.ChunkserverID, m *Message) {
 	}
 	switch m.Kind {
 	case Status:
-		c.heard(p, m)
+		c.handleStatus(p, m)
 	case Ack:
 		c.acked(p, m.LSN)
 	case Append:
@@ -46,7 +46,7 @@ func (c *Core) appoint() {
 
 // follows reports whether this member is a secondary and id is its primary.
 func (c *Core) follows(id chunk.ChunkserverID) bool {
-	return (c.standing == chunk.InSync || c.standing == chunk.Syncing) && c.config.Primary == id
+	return (c.memberState == chunk.InSync || c.memberState == chunk.Syncing) && c.config.Primary == id
 }
 
 func (c *Core) receiveAsSecondary(m *Message) {
@@ -72,7 +72,7 @@ func (c *Core) receiveAsSecondary(m *Message) {
 			c.confirm()
 		}
 	case Tokens, Reset, Copy:
-		if c.standing == chunk.Syncing && c.round != 0 && m.Round == c.round {
+		if c.memberState == chunk.Syncing && c.round != 0 && m.Round == c.round {
 			c.receiveSyncing(m)
 		}
 	}
@@ -135,7 +135,7 @@ func (c *Core) shed(e Shed) {
 // offer sends the primary the entries after the end of its history, as given in its probe. A local
 // history that ends in an earlier epoch cannot be longer.
 func (c *Core) offer(probe *Message) {
-	if c.standing != chunk.InSync || probe.LastEpoch > c.lastEpoch {
+	if c.memberState != chunk.InSync || probe.LastEpoch > c.lastEpoch {
 		return
 	}
 	for lsn := max(probe.Last+1, c.tail.first); lsn < c.tail.next; lsn++ {

@@ -15,7 +15,7 @@ const maxBehind = 64
 // A hold blocks changes to a range while it is read for a peer.
 type hold struct {
 	Hold
-	ripe    bool      // the peer has no pending purge of the chunk
+	ready   bool      // the peer has no pending purge of the chunk
 	until   chunk.LSN // must be durable before the range is read; set when ripe
 	granted bool
 }
@@ -26,10 +26,10 @@ type purged struct {
 	lsn chunk.LSN
 }
 
-// bears reports whether op can be sent to the peer now. The effect of a flatten or purge depends on
+// canSend reports whether op can be sent to the peer now. The effect of a flatten or purge depends on
 // the existing content, which is arbitrary during a resync. A purge is safe if the peer compares
 // the chunk again. A peer that is not streaming will join after op.
-func (p *peer) bears(op *chunk.Op) bool {
+func (p *peer) canSend(op *chunk.Op) bool {
 	switch {
 	case !p.syncing, !p.streaming && !p.needed:
 		return true
@@ -39,18 +39,18 @@ func (p *peer) bears(op *chunk.Op) bool {
 	return op.Kind != chunk.OpFlatten
 }
 
-// bears reports whether op can be sent to all peers now.
-func (l *primary) bears(op *chunk.Op) bool {
+// canSend reports whether op can be sent to all peers now.
+func (l *primary) canSend(op *chunk.Op) bool {
 	for i := range l.peers {
-		if !l.peers[i].bears(op) {
+		if !l.peers[i].canSend(op) {
 			return false
 		}
 	}
 	return true
 }
 
-// noted records a purge sent to a syncing peer.
-func (p *peer) noted(e *chunk.Entry) {
+// recordPurge records a purge sent to a syncing peer.
+func (p *peer) recordPurge(e *chunk.Entry) {
 	if p.syncing && e.Op.Kind == chunk.OpPurge {
 		p.purges = append(p.purges, purged{e.Op.Ref, e.LSN})
 	}
@@ -73,7 +73,7 @@ func (c *Core) mustWait(op *chunk.Op) bool {
 		return false
 	}
 	for i := range c.primary.holds {
-		if h := &c.primary.holds[i]; h.ripe && op.Ref == h.Ref && (op.Kind == chunk.OpPurge || overlap(op.Off, op.Len, h.Off, h.Len)) {
+		if h := &c.primary.holds[i]; h.ready && op.Ref == h.Ref && (op.Kind == chunk.OpPurge || overlap(op.Off, op.Len, h.Off, h.Len)) {
 			return true
 		}
 	}
@@ -124,7 +124,7 @@ func (c *Core) resume() {
 func (c *Core) reset(p *peer) {
 	p.joined, p.acked, p.idle = c.tail.last(), 0, 0
 	p.purges = nil
-	p.trusted, p.streaming, p.told = true, true, c.commit
+	p.trusted, p.streaming, p.sentCommit = true, true, c.commit
 	volumes := slices.Sorted(maps.Keys(c.tokens))
 	for some := range slices.Chunk(volumes, maxTokens) {
 		tokens := make(map[chunk.VolumeID]chunk.Token, len(some))
@@ -140,16 +140,16 @@ func (c *Core) reset(p *peer) {
 // effects.
 func (c *Core) restream(op *chunk.Op) {
 	for i := range c.primary.peers {
-		if p := &c.primary.peers[i]; !p.bears(op) {
+		if p := &c.primary.peers[i]; !p.canSend(op) {
 			c.probe(p)
 		}
 	}
 }
 
-// giveUp ends the stream of a syncing peer that has stalled.
-func (c *Core) giveUp(p *peer) {
+// abortStream ends the stream of a syncing peer that has stalled.
+func (c *Core) abortStream(p *peer) {
 	c.leaveStream(p)
-	p.streaming, p.gaveUp = false, true
+	p.streaming, p.aborted = false, true
 }
 
 // leaveStream clears the state that depends on a peer's stream.
@@ -190,10 +190,10 @@ func (c *Core) hold(e Hold) {
 func (c *Core) answerHolds() {
 	for i := range c.primary.holds {
 		h := &c.primary.holds[i]
-		if !h.ripe && !slices.ContainsFunc(c.primary.peer(h.Chunkserver).purges, func(g purged) bool { return g.ref == h.Ref }) {
-			h.ripe, h.until = true, c.tail.last()
+		if !h.ready && !slices.ContainsFunc(c.primary.peer(h.Chunkserver).purges, func(g purged) bool { return g.ref == h.Ref }) {
+			h.ready, h.until = true, c.tail.last()
 		}
-		if h.ripe && !h.granted && h.until <= c.durable {
+		if h.ready && !h.granted && h.until <= c.durable {
 			h.granted = true
 			c.reply(Reply{Ticket: h.Ticket})
 		}
@@ -258,7 +258,7 @@ func (c *Core) Report() (r Report) {
 	if c.primary == nil {
 		return r
 	}
-	if c.primary.unfit {
+	if c.primary.missingEntry {
 		r.Suspects = append(r.Suspects, c.self)
 		return r
 	}

@@ -14,9 +14,9 @@ type tail struct {
 
 // A slot is an entry and the request that waits for its commit.
 type slot struct {
-	entry  chunk.Entry
-	asked  bool // a client is waiting on ticket
-	ticket Ticket
+	entry   chunk.Entry
+	awaited bool // a client is waiting on ticket
+	ticket  Ticket
 }
 
 // newTail returns the tail of a history that ends at last.

@@ -30,7 +30,7 @@ func TestTailModel(t *testing.T) {
 			"push": func(t *rapid.T) {
 				e := chunk.Entry{LSN: chunk.LSN(len(model) + 1), Op: op.Draw(t, "op")}
 				model = append(model, e)
-				got.push(slot{entry: e, asked: true, ticket: Ticket(e.LSN)})
+				got.push(slot{entry: e, awaited: true, ticket: Ticket(e.LSN)})
 			},
 			"drop": func(t *rapid.T) {
 				if committed < len(model) {
@@ -84,7 +84,7 @@ func checkTail(t *rapid.T, got *tail, model []chunk.Entry, committed int) {
 		t.Fatalf("%d slots are used for %d entries", used, len(model)-committed)
 	}
 	for _, e := range model[committed:] {
-		if s := got.at(e.LSN); !same(&s.entry, &e) || s.asked != (s.ticket != 0) {
+		if s := got.at(e.LSN); !same(&s.entry, &e) || s.awaited != (s.ticket != 0) {
 			t.Fatalf("entry %d is %+v", e.LSN, s)
 		}
 	}

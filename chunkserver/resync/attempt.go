@@ -42,8 +42,8 @@ import (
 const (
 	// maxCopying is the maximum number of Copy tasks in flight per attempt.
 	maxCopying = 4
-	// shedAtOnce is the number of stale parts to collect before issuing a Shed.
-	shedAtOnce = 1024
+	// shedBatchSize is the number of stale parts to collect before issuing a Shed.
+	shedBatchSize = 1024
 )
 
 // Task is work that an [Attempt] needs done: one of [Survey], [Claim], [Copy], [Shed] and [Finish].
@@ -119,7 +119,7 @@ type Attempt struct {
 // blocks and checks whether the missing data would fit.
 func Begin(trusted chunk.LSN, out bool) (*Attempt, []Task) {
 	a := &Attempt{out: out, trusted: trusted}
-	a.weigh()
+	a.estimateSpace()
 	return a, a.take()
 }
 
@@ -152,7 +152,7 @@ func (a *Attempt) Step(done Answer) ([]Task, error) {
 	if a.comparing {
 		a.compare()
 	} else {
-		a.weigh()
+		a.estimateSpace()
 	}
 	return a.take(), nil
 }
@@ -181,7 +181,7 @@ func (a *Attempt) Purged(ref chunk.Ref) {
 	}
 }
 
-func (a *Attempt) ask(t Task) { a.tasks = append(a.tasks, t) }
+func (a *Attempt) request(t Task) { a.tasks = append(a.tasks, t) }
 
 func (a *Attempt) take() []Task {
 	tasks := a.tasks
@@ -189,10 +189,10 @@ func (a *Attempt) take() []Task {
 	return tasks
 }
 
-// weigh walks all chunks to compute the space that the resync needs. It returns when it needs the
+// estimateSpace walks all chunks to compute the space that the resync needs. It returns when it needs the
 // result of a task, and resumes on the next call.
-func (a *Attempt) weigh() {
-	for a.stale.len() < shedAtOnce {
+func (a *Attempt) estimateSpace() {
+	for a.stale.len() < shedBatchSize {
 		their, our, known := a.next()
 		if !known {
 			return
@@ -200,8 +200,8 @@ func (a *Attempt) weigh() {
 		if their.Ref == (chunk.Ref{}) {
 			break
 		}
-		b := weigh(their, our)
-		a.need = a.need.With(b.lacks)
+		b := account(their, our)
+		a.need = a.need.With(b.needed)
 		if a.out && !a.keeps {
 			a.stale.Parts = append(a.stale.Parts, b.stale.Parts...)
 			a.stale.Shrunk = append(a.stale.Shrunk, b.stale.Shrunk...)
@@ -211,11 +211,11 @@ func (a *Attempt) weigh() {
 		}
 	}
 	if a.stale.len() > 0 {
-		a.ask(a.stale)
+		a.request(a.stale)
 		a.stale = Shed{}
 		return
 	}
-	a.ask(Claim{a.need, a.surplus})
+	a.request(Claim{a.need, a.surplus})
 }
 
 func (a *Attempt) compareAll() {
@@ -234,7 +234,7 @@ func (a *Attempt) compareAgain() {
 func (a *Attempt) compare() {
 	for a.copying < maxCopying {
 		if len(a.parts) > 0 {
-			a.ask(Copy{a.parts[0]})
+			a.request(Copy{a.parts[0]})
 			a.parts = a.parts[1:]
 			a.copying++
 			continue
@@ -250,7 +250,7 @@ func (a *Attempt) compare() {
 		case len(a.redo) > 0:
 			a.compareAgain()
 		default:
-			a.ask(Finish{})
+			a.request(Finish{})
 			return
 		}
 	}

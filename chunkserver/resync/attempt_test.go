@@ -314,11 +314,11 @@ func TestOutCopyMakesRoom(t *testing.T) {
 	}
 
 	many := make(contents)
-	for i := range uint32(shedAtOnce / 2) {
+	for i := range uint32(shedBatchSize / 2) {
 		many[part(i, 1, 0)], many[part(i, 1, 1)], many[part(i, 1, 2)] = cell{1, 1}, cell{1, 1}, cell{1, 1}
 	}
 	asked, err = play(t, 5, true, nil, many, func(*Attempt, Task) error { return nil })
-	if err != nil || len(asked) != 3 || len(asked[0].(Shed).Parts) > shedAtOnce+chunk.Parts || len(asked[0].(Shed).Parts)+len(asked[1].(Shed).Parts) != len(many) {
+	if err != nil || len(asked) != 3 || len(asked[0].(Shed).Parts) > shedBatchSize+chunk.Parts || len(asked[0].(Shed).Parts)+len(asked[1].(Shed).Parts) != len(many) {
 		t.Errorf("a large replica was shed in %d steps, %v", len(asked), err)
 	}
 }

@@ -42,6 +42,6 @@ func TestMutants(t *testing.T) {
 		{Name: "fill a disk that has run full at once", File: "room.go",
 			Old: "r.ranFull || c.Need.Bytes", New: "c.Need.Bytes", By: "TestMargin"},
 		{Name: "make room only for copies that were refused", File: "room.go",
-			Old: "crowded || r.left.Admit(r.least) != nil", New: "crowded", By: "TestPressed"},
+			Old: "rejected || r.left.Admit(r.minFree) != nil", New: "rejected", By: "TestPressed"},
 	})
 }

@@ -15,20 +15,20 @@ const headroomDivisor = 64
 
 // Room tracks a store's free space and the reservations of resyncs. It is safe for concurrent use.
 type Room struct {
-	least int
+	minFree int
 
-	mu      sync.Mutex
-	used    uint64
-	left    chunk.Room
-	ranFull bool // the store was full and has not regained its headroom
-	claims  map[chunk.CopysetID]chunk.Room
-	crowded map[chunk.CopysetID]Claim // rejected claims
+	mu       sync.Mutex
+	used     uint64
+	left     chunk.Room
+	ranFull  bool // the store was full and has not regained its headroom
+	claims   map[chunk.CopysetID]chunk.Room
+	rejected map[chunk.CopysetID]Claim // rejected claims
 }
 
-// NewRoom returns a Room for a store that counts as full when fewer than least bytes fit. It has no
+// NewRoom returns a Room for a store that counts as full when fewer than minFree bytes fit. It has no
 // free space until Measured is called.
-func NewRoom(least int) *Room {
-	return &Room{least: least, claims: make(map[chunk.CopysetID]chunk.Room), crowded: make(map[chunk.CopysetID]Claim)}
+func NewRoom(minFree int) *Room {
+	return &Room{minFree: minFree, claims: make(map[chunk.CopysetID]chunk.Room), rejected: make(map[chunk.CopysetID]Claim)}
 }
 
 // Measured records the store's used bytes and the space left for new data.
@@ -37,7 +37,7 @@ func (r *Room) Measured(used uint64, left chunk.Room) {
 	defer r.mu.Unlock()
 	r.used, r.left = used, left
 	switch {
-	case left.Admit(r.least) != nil:
+	case left.Admit(r.minFree) != nil:
 		r.ranFull = true
 	case left.Admit(r.share()) == nil:
 		r.ranFull = false
@@ -51,11 +51,13 @@ func (r *Room) Left() chunk.Room {
 	return r.left
 }
 
-// spare returns the minimum number of bytes that must remain free after a resync.
-func (r *Room) spare() int { return 2 * r.least }
+// headroom returns the minimum number of bytes that must remain free after a resync.
+func (r *Room) headroom() int { return 2 * r.minFree }
 
 // share returns the larger headroom, in bytes (see headroomDivisor). mu must be held.
-func (r *Room) share() int { return int(max(uint64(r.spare()), (r.used+r.left.Bytes)/headroomDivisor)) }
+func (r *Room) share() int {
+	return int(max(uint64(r.headroom()), (r.used+r.left.Bytes)/headroomDivisor))
+}
 
 // Claim reserves space for a replica's missing data, on top of other reservations. If it does not
 // fit, Claim returns [chunk.ErrNoSpace] and the copyset is listed by Crowded. turned reports
@@ -67,24 +69,24 @@ func (r *Room) Claim(id chunk.CopysetID, c Claim, awaited bool) (turned bool, er
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.claims, id)
-	_, crowded := r.crowded[id]
+	_, rejected := r.rejected[id]
 	if err := r.holds(c, awaited); err != nil {
-		r.crowded[id] = c
-		return !crowded, fmt.Errorf("resync of copyset %d needs %d bytes and %d new files: %w", id, c.Need.Bytes, c.Need.Files, err)
+		r.rejected[id] = c
+		return !rejected, fmt.Errorf("resync of copyset %d needs %d bytes and %d new files: %w", id, c.Need.Bytes, c.Need.Files, err)
 	}
 	r.claims[id] = c.Need
-	delete(r.crowded, id)
-	return crowded, nil
+	delete(r.rejected, id)
+	return rejected, nil
 }
 
 // holds returns [chunk.ErrNoSpace] if a claim does not fit alongside the others. mu must be held.
 func (r *Room) holds(c Claim, awaited bool) error {
-	left, margin := r.left, r.spare()
+	left, margin := r.left, r.headroom()
 	if share := r.share(); r.ranFull || c.Need.Bytes > uint64(share) {
 		margin = share
 	}
 	if awaited {
-		left, margin = left.With(chunk.Room{Bytes: c.Surplus}), r.least
+		left, margin = left.With(chunk.Room{Bytes: c.Surplus}), r.minFree
 	}
 	for _, claim := range r.claims {
 		left = left.Without(claim)
@@ -108,17 +110,17 @@ func (r *Room) Release(id chunk.CopysetID) {
 
 // Crowded returns the copysets whose resync does not fit, and the subset that would fit without
 // headroom.
-func (r *Room) Crowded() (crowded, cramped []chunk.CopysetID) {
+func (r *Room) Crowded() (rejected, fitWithoutHeadroom []chunk.CopysetID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for id, refused := range r.crowded {
-		if crowded = append(crowded, id); r.holds(refused, true) == nil {
-			cramped = append(cramped, id)
+	for id, refused := range r.rejected {
+		if rejected = append(rejected, id); r.holds(refused, true) == nil {
+			fitWithoutHeadroom = append(fitWithoutHeadroom, id)
 		}
 	}
-	slices.Sort(crowded)
-	slices.Sort(cramped)
-	return crowded, cramped
+	slices.Sort(rejected)
+	slices.Sort(fitWithoutHeadroom)
+	return rejected, fitWithoutHeadroom
 }
 
 // Pressed reports whether a replica should free space and check again whether its resync fits.
@@ -131,10 +133,10 @@ func (r *Room) Pressed(id chunk.CopysetID, state chunk.MemberState) bool {
 		return false
 	case chunk.Out:
 		delete(r.claims, id) // it may be out for long, so let others use the space
-		_, crowded := r.crowded[id]
-		return crowded || r.left.Admit(r.least) != nil
+		_, rejected := r.rejected[id]
+		return rejected || r.left.Admit(r.minFree) != nil
 	}
 	delete(r.claims, id)
-	delete(r.crowded, id)
+	delete(r.rejected, id)
 	return false
 }

@@ -10,10 +10,10 @@ import (
 
 // side iterates over the chunks of one replica in order, fetching them in batches.
 type side struct {
-	some  []chunk.Survey
-	after chunk.Ref // the next batch starts after this chunk
-	asked bool      // a Survey is in flight
-	ended bool
+	some     []chunk.Survey
+	after    chunk.Ref // the next batch starts after this chunk
+	inFlight bool      // a Survey is in flight
+	ended    bool
 }
 
 func (a *Attempt) side(here bool) *side {
@@ -25,7 +25,7 @@ func (a *Attempt) side(here bool) *side {
 
 // add stores the next batch.
 func (s *side) add(chunks []chunk.Survey) {
-	s.some, s.asked, s.ended = chunks, false, len(chunks) == 0
+	s.some, s.inFlight, s.ended = chunks, false, len(chunks) == 0
 	if !s.ended {
 		s.after = chunks[len(chunks)-1].Ref
 	}
@@ -50,13 +50,13 @@ func (a *Attempt) known(here bool) bool {
 	if len(s.some) > 0 || s.ended {
 		return true
 	}
-	if !s.asked {
-		s.asked = true
+	if !s.inFlight {
+		s.inFlight = true
 		survey := Survey{Here: here, After: s.after, Trusted: a.trusted}
 		if here && !a.comparing {
 			survey.Trusted = 0 // report the sizes of all parts
 		}
-		a.ask(survey)
+		a.request(survey)
 	}
 	return false
 }
@@ -147,21 +147,21 @@ func appendParts(parts []chunk.Part, ref chunk.Ref, seq chunk.Seq, set uint64) [
 
 // A balance describes how a resync changes the space that a chunk uses on this replica.
 type balance struct {
-	lacks chunk.Room // to be allocated
-	stale Shed       // the parts that hold blocks which the primary has freed
-	freed uint64     // bytes in those blocks
+	needed chunk.Room // to be allocated
+	stale  Shed       // the parts that hold blocks which the primary has freed
+	freed  uint64     // bytes in those blocks
 }
 
-// weigh compares a local chunk with the primary's. The local survey must include the sizes of
+// account compares a local chunk with the primary's. The local survey must include the sizes of
 // all parts.
-func weigh(their, our chunk.Survey) (b balance) {
+func account(their, our chunk.Survey) (b balance) {
 	has := make(map[chunk.Seq]chunk.LayerSurvey, len(our.Layers))
 	for _, l := range our.Layers {
 		has[l.Seq] = l
 	}
 	for _, t := range their.Layers {
 		o, known := has[t.Seq]
-		lacked := b.lacks.Bytes
+		lacked := b.needed.Bytes
 		theirs, ours := sizes(&t), sizes(&o)
 		for m := t.Fresh | t.Parts&^o.Parts; m != 0; m &= m - 1 {
 			i := bits.TrailingZeros64(m)
@@ -173,8 +173,8 @@ func weigh(their, our chunk.Survey) (b balance) {
 			}
 			b.resize(chunk.Part{Ref: our.Ref, Seq: t.Seq, Part: uint8(i)}, max(0, ours[i]), size)
 		}
-		if !known && b.lacks.Bytes > lacked { // a layer of only zeros has no file
-			b.lacks.Files++
+		if !known && b.needed.Bytes > lacked { // a layer of only zeros has no file
+			b.needed.Files++
 		}
 		o.Parts &^= t.Parts
 		has[t.Seq] = o
@@ -194,7 +194,7 @@ func weigh(their, our chunk.Survey) (b balance) {
 func (b *balance) resize(part chunk.Part, ours, theirs int) {
 	switch {
 	case theirs >= ours:
-		b.lacks.Bytes += uint64(theirs-ours) * chunk.BlockSize
+		b.needed.Bytes += uint64(theirs-ours) * chunk.BlockSize
 		return
 	case theirs == 0:
 		b.stale.Parts = append(b.stale.Parts, part)
@@ -206,10 +206,10 @@ func (b *balance) resize(part chunk.Part, ours, theirs int) {
 
 // sizes returns the number of data blocks in each part of a layer, or -1 where the survey omits it.
 func sizes(l *chunk.LayerSurvey) (sizes [chunk.Parts]int) {
-	told := l.Sizes
+	reported := l.Sizes
 	for i := range sizes {
-		if sizes[i] = -1; l.Fresh&(1<<i) != 0 && len(told) > 0 {
-			sizes[i], told = int(told[0]), told[1:]
+		if sizes[i] = -1; l.Fresh&(1<<i) != 0 && len(reported) > 0 {
+			sizes[i], reported = int(reported[0]), reported[1:]
 		}
 	}
 	return sizes

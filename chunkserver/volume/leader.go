@@ -294,7 +294,7 @@ func (l leaderCalls) Handle(r *wire.Request) {
 			l.s.log.Error("the metadata leader sent an invalid map", "err", err)
 		}
 	default:
-		wire.Deaf{}.Handle(r)
+		wire.RejectAll{}.Handle(r)
 	}
 }
 

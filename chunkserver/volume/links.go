@@ -61,7 +61,7 @@ func (t *links) connect(ctx context.Context, cluster, address string) (*wire.Con
 		}
 		hello := t.hello
 		hello.Cluster = cluster
-		conn, err := wire.Dial(ctx, t.dial.To(wire.RoleChunkserver), address, hello, wire.Deaf{})
+		conn, err := wire.Dial(ctx, t.dial.To(wire.RoleChunkserver), address, hello, wire.RejectAll{})
 		if server := t.near[address]; server != nil && err == nil {
 			conn.Shortcut(server, hello.Session)
 		}

@@ -42,17 +42,22 @@ type Handler interface {
 	Closed(*Conn, error)
 }
 
-// Deaf is a Handler that rejects every request. It serves connection ends that expect none, and
+// RejectAll is a Handler that rejects every request. It serves connection ends that expect none, and
 // other Handlers delegate unknown kinds to it.
-type Deaf struct{}
+type RejectAll struct{}
 
 // Handle rejects the request with chunk.ErrInvalid.
-func (Deaf) Handle(r *Request) {
+func (RejectAll) Handle(r *Request) {
 	r.Refuse(fmt.Errorf("%w: unsupported request kind %d", chunk.ErrInvalid, r.Kind))
 }
 
 // Closed does nothing.
-func (Deaf) Closed(*Conn, error) {}
+func (RejectAll) Closed(*Conn, error) {}
+
+// Deaf is the former name of RejectAll.
+//
+// Deprecated: Use [RejectAll].
+type Deaf = RejectAll
 
 // Conn is one end of a connection. Both ends may make requests.
 type Conn struct {
@@ -67,13 +72,13 @@ type Conn struct {
 
 	handling sync.Mutex // held while calling the handler
 
-	mu      sync.Mutex
-	calls   map[uint64]call // nil once closed
-	lastID  uint64
-	pending int // incoming requests in progress
-	bytes   int // of their payloads
-	drained sync.Cond
-	looking bool // a look is scheduled
+	mu            sync.Mutex
+	calls         map[uint64]call // nil once closed
+	lastID        uint64
+	pending       int // incoming requests in progress
+	bytes         int // of their payloads
+	drained       sync.Cond
+	scanScheduled bool // a look is scheduled
 }
 
 // call is an outgoing request awaiting its reply.
@@ -168,9 +173,9 @@ func (c *Conn) send() {
 }
 
 // StartLater is like Start, but the request is flushed by the next turn.End. It fails within
-// lookPeriod after ctx is canceled or the timeout, patience, expires.
-func (c *Conn) StartLater(ctx context.Context, patience time.Duration, kind Kind, head, data []byte, done func(payload []byte, err error)) {
-	c.begin(kind, head, data, call{done: done, ctx: ctx, until: time.Now().Add(patience)})
+// expiryScanPeriod after ctx is canceled or timeout expires.
+func (c *Conn) StartLater(ctx context.Context, timeout time.Duration, kind Kind, head, data []byte, done func(payload []byte, err error)) {
+	c.begin(kind, head, data, call{done: done, ctx: ctx, until: time.Now().Add(timeout)})
 	turn.Later(&c.out.later)
 }
 
@@ -189,9 +194,9 @@ func (c *Conn) begin(kind Kind, head, data []byte, call call) (id, frame uint64)
 		call.frame = c.out.enqueue(h, head, part{data: data}) // if the outbox is closed, fail calls done
 	}
 	c.calls[h.id] = call
-	if call.ctx != nil && !c.looking {
-		c.looking = true
-		time.AfterFunc(lookPeriod, c.look)
+	if call.ctx != nil && !c.scanScheduled {
+		c.scanScheduled = true
+		time.AfterFunc(expiryScanPeriod, c.expireCalls)
 	}
 	c.mu.Unlock()
 	if short && !c.handOver(h.id, head) {
@@ -200,25 +205,25 @@ func (c *Conn) begin(kind Kind, head, data []byte, call call) (id, frame uint64)
 	return h.id, call.frame
 }
 
-// lookPeriod is the interval between scans for expired calls. A timer per call would cost more than
+// expiryScanPeriod is the interval between scans for expired calls. A timer per call would cost more than
 // sending the request.
-const lookPeriod = 100 * time.Millisecond
+const expiryScanPeriod = 100 * time.Millisecond
 
-// look fails expired calls, and reschedules itself while others can still expire.
-func (c *Conn) look() {
+// expireCalls fails expired calls, and reschedules itself while others can still expire.
+func (c *Conn) expireCalls() {
 	var over []call
 	now := time.Now()
 	c.mu.Lock()
-	c.looking = false
+	c.scanScheduled = false
 	for id, call := range c.calls {
 		switch {
 		case call.ctx == nil:
 		case call.ctx.Err() != nil || now.After(call.until):
 			over = append(over, call)
 			delete(c.calls, id)
-		case !c.looking:
-			c.looking = true
-			time.AfterFunc(lookPeriod, c.look)
+		case !c.scanScheduled:
+			c.scanScheduled = true
+			time.AfterFunc(expiryScanPeriod, c.expireCalls)
 		}
 	}
 	c.mu.Unlock()
@@ -240,10 +245,10 @@ func (c *Conn) Call(ctx context.Context, kind Kind, head, data []byte) ([]byte, 
 	return c.Try(ctx, math.MaxInt64, kind, head, data)
 }
 
-// Try is like Call, with patience as a timeout.
-func (c *Conn) Try(ctx context.Context, patience time.Duration, kind Kind, head, data []byte) ([]byte, error) {
+// Try is like Call, but fails after timeout.
+func (c *Conn) Try(ctx context.Context, timeout time.Duration, kind Kind, head, data []byte) ([]byte, error) {
 	w := waiters.Get().(*waiter)
-	w.timer.Reset(patience)
+	w.timer.Reset(timeout)
 	id, frame := c.begin(kind, head, data, call{done: w.done})
 	c.send()
 	var why error
@@ -352,8 +357,8 @@ func (c *Conn) admit(n int) bool {
 	return c.countIn(n)
 }
 
-// admitAtOnce is like admit, but returns false instead of waiting.
-func (c *Conn) admitAtOnce(n int) bool {
+// tryAdmit is like admit, but returns false instead of waiting.
+func (c *Conn) tryAdmit(n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.full(n) && c.countIn(n)

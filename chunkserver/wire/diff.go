@@ -90,8 +90,8 @@ func ParseDiff(b []byte) (d Diff, err error) {
 	return d, err
 }
 
-// diffRoom is the approximate size limit, in bytes, of all replies to one Diff together.
-const diffRoom = 256 << 10
+// maxDiffBytes is the approximate size limit, in bytes, of all replies to one Diff together.
+const maxDiffBytes = 256 << 10
 
 // ErrNoDiff means that a chunkserver is too old to support Diff.
 var ErrNoDiff = errors.New("a chunkserver is too old to compute differences: upgrade it")
@@ -116,7 +116,7 @@ func (d Diff) Ask(ctx context.Context, copysets []chunk.Copyset, connect func(co
 	answers := []chunk.Diff{{From: d.From, Next: d.Until}}
 	asking, ctx := errgroup.WithContext(ctx)
 	for primary, q := range questions {
-		q.Room = uint32(diffRoom / len(questions))
+		q.Room = uint32(maxDiffBytes / len(questions))
 		asking.Go(func() error {
 			answer, err := q.ask(ctx, primary, connect)
 			if err != nil {

@@ -55,9 +55,9 @@ func newReader(r io.Reader) *reader {
 	return &reader{Reader: bufio.NewReaderSize(turn.Reader(r), 64<<10)}
 }
 
-// take allocates a frame's payload. In a large request the data, which comes last, is aligned for
+// allocPayload allocates a frame's payload. In a large request the data, which comes last, is aligned for
 // O_DIRECT.
-func (r *reader) take(h header) []byte {
+func (r *reader) allocPayload(h header) []byte {
 	n := int(h.length)
 	switch {
 	case h.flags&flagReply == 0:
@@ -96,7 +96,7 @@ func (r *reader) readFrame() (header, []byte, error) {
 	if h.length == 0 {
 		return h, nil, nil
 	}
-	payload := r.take(h)
+	payload := r.allocPayload(h)
 	if _, err := io.ReadFull(r, payload); err != nil {
 		return header{}, nil, fmt.Errorf("truncated frame: %w", err)
 	}

@@ -13,14 +13,14 @@ import (
 type Servers struct {
 	first []string
 
-	mu    sync.Mutex
-	named []string
-	found string    // the last leader found
-	told  time.Time // when the missing leader was last logged; zero after finding one
+	mu         sync.Mutex
+	named      []string
+	found      string    // the last leader found
+	lastLogged time.Time // when the missing leader was last logged; zero after finding one
 }
 
-// tellAgain is the interval between log messages about a missing leader.
-const tellAgain = time.Minute
+// logInterval is the interval between log messages about a missing leader.
+const logInterval = time.Minute
 
 // NewServers returns a Servers seeded with the addresses of some of the cluster's servers.
 func NewServers(addresses []string) *Servers { return &Servers{first: addresses} }
@@ -37,10 +37,10 @@ func (s *Servers) Learn(h Heard) {
 func (s *Servers) Told(now time.Time) slog.Level {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.told.IsZero() && now.Sub(s.told) < tellAgain {
+	if !s.lastLogged.IsZero() && now.Sub(s.lastLogged) < logInterval {
 		return slog.LevelDebug
 	}
-	s.told = now
+	s.lastLogged = now
 	return slog.LevelInfo
 }
 
@@ -70,7 +70,7 @@ func (s *Servers) Seek(call func(address string) (found bool, err error)) (found
 		found, err := call(address)
 		if found {
 			s.mu.Lock()
-			s.found, s.told = address, time.Time{}
+			s.found, s.lastLogged = address, time.Time{}
 			s.mu.Unlock()
 			return true, err
 		}

@@ -62,7 +62,7 @@ func Dial(ctx context.Context, dial Dialer, address string, hello Hello, h Handl
 	stop := context.AfterFunc(ctx, func() { nc.Close() })
 	in := newReader(nc)
 	hello.Version = version
-	if err := greet(nc, in, hello); err != nil {
+	if err := handshake(nc, in, hello); err != nil {
 		nc.Close()
 		return nil, fmt.Errorf("handshake with %s: %w", address, err)
 	}
@@ -74,7 +74,7 @@ func Dial(ctx context.Context, dial Dialer, address string, hello Hello, h Handl
 	return c, nil
 }
 
-func greet(nc net.Conn, in *reader, hello Hello) error {
+func handshake(nc net.Conn, in *reader, hello Hello) error {
 	body, err := json.Marshal(hello)
 	if err != nil {
 		return err

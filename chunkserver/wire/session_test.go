@@ -352,7 +352,7 @@ func TestTCPConnectionsAreWatched(t *testing.T) {
 		raw.Control(func(fd uintptr) {
 			timeout, _ := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT)
 			probes, _ := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_KEEPALIVE)
-			if timeout != int(silence.Milliseconds()) || probes != 1 {
+			if timeout != int(deadPeerTimeout.Milliseconds()) || probes != 1 {
 				t.Errorf("user timeout %d ms, keep-alive %d", timeout, probes)
 			}
 		})

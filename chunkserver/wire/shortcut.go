@@ -27,7 +27,7 @@ func (c *Conn) handOver(id uint64, head []byte) bool {
 		return false
 	}
 	defer t.handling.Unlock()
-	if !t.admitAtOnce(len(head)) {
+	if !t.tryAdmit(len(head)) {
 		return false
 	}
 	shared := buffer.Share(len(head))

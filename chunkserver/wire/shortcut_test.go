@@ -25,7 +25,7 @@ func nearPair(t *testing.T, h Handler) (client, server *Conn) {
 	var serving sync.WaitGroup
 	serving.Go(func() { s.Serve(t.Context(), ln) })
 	t.Cleanup(serving.Wait)
-	if client, err = Dial(t.Context(), DialTCP, ln.Addr().String(), Hello{Role: RoleGateway, Session: "s"}, Deaf{}); err != nil {
+	if client, err = Dial(t.Context(), DialTCP, ln.Addr().String(), Hello{Role: RoleGateway, Session: "s"}, RejectAll{}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(client.Close)

@@ -7,10 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// silence is how long a peer's host may leave data or keepalive probes unacknowledged before the
+// deadPeerTimeout is how long a peer's host may leave data or keepalive probes unacknowledged before the
 // connection is closed. With the defaults, a connection to a powered-off host lingers for 15
 // minutes, and one across a failed link recovers minutes after the link.
-const silence = 10 * time.Second
+const deadPeerTimeout = 10 * time.Second
 
 // nearBuffer is the send buffer size for Unix sockets; the kernel may grant less. With the default
 // size a megabyte takes so many writes that both ends spend 25% more time on wakeups.
@@ -29,7 +29,7 @@ func prepare(nc net.Conn) error {
 	if !ok {
 		return nil
 	}
-	err := tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: silence / 2, Interval: time.Second, Count: int(silence / 2 / time.Second)})
+	err := tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: deadPeerTimeout / 2, Interval: time.Second, Count: int(deadPeerTimeout / 2 / time.Second)})
 	if err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func prepare(nc net.Conn) error {
 	}
 	var failure error
 	err = raw.Control(func(fd uintptr) {
-		failure = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(silence.Milliseconds()))
+		failure = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadPeerTimeout.Milliseconds()))
 	})
 	if err != nil {
 		return err

@@ -39,7 +39,7 @@ func (k *keeper) adopt(ctx context.Context, orphans []chunk.Copyset) error {
 		if _, err := k.node.Apply(ctx, again); err != nil {
 			return fmt.Errorf("advance counters past the chunkservers' epochs: %w", err)
 		}
-		k.ring()
+		k.wake()
 		return nil
 	}
 	found, err := seal(ctx, present, orphans)

@@ -19,17 +19,17 @@ import (
 
 // submit commits an operation in a copyset, retrying until ctx is canceled.
 func (cs *chunkservers) submit(ctx context.Context, copyset chunk.CopysetID, op chunk.Op) error {
-	return cs.insist(ctx, copyset, op.Kind, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
+	return cs.retryOnPrimary(ctx, copyset, op.Kind, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
 		request := wire.Submit{Copyset: copyset, Epoch: epoch, Op: op}
 		_, err := primary.Call(ctx, wire.KindSubmit, request.AppendHead(nil), op.Data)
 		return err
 	})
 }
 
-// insist calls ask on a copyset's primary, and retries temporary errors until ctx is canceled.
-func (cs *chunkservers) insist(ctx context.Context, copyset chunk.CopysetID, kind chunk.OpKind, ask func(context.Context, *wire.Conn, chunk.Epoch) error) error {
+// retryOnPrimary runs call on a copyset's primary, and retries temporary errors until ctx is canceled.
+func (cs *chunkservers) retryOnPrimary(ctx context.Context, copyset chunk.CopysetID, kind chunk.OpKind, call func(context.Context, *wire.Conn, chunk.Epoch) error) error {
 	for {
-		err := cs.askPrimary(ctx, copyset, ask)
+		err := cs.callPrimary(ctx, copyset, call)
 		if !retryable(err) {
 			return err
 		}
@@ -45,7 +45,7 @@ func retryable(err error) bool {
 		errors.Is(err, chunk.ErrStopped) || errors.Is(err, wire.ErrUnavailable)
 }
 
-func (cs *chunkservers) askPrimary(ctx context.Context, copyset chunk.CopysetID, ask func(context.Context, *wire.Conn, chunk.Epoch) error) error {
+func (cs *chunkservers) callPrimary(ctx context.Context, copyset chunk.CopysetID, call func(context.Context, *wire.Conn, chunk.Epoch) error) error {
 	cs.mu.Lock()
 	copysets := cs.fleet.Copysets()
 	if int(copyset) >= len(copysets) {
@@ -60,7 +60,7 @@ func (cs *chunkservers) askPrimary(ctx context.Context, copyset chunk.CopysetID,
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	return ask(ctx, primary.conn, config.Epoch)
+	return call(ctx, primary.conn, config.Epoch)
 }
 
 // chunks lists the chunks that have layers in any of the volumes. It fails unless it can query an

@@ -35,7 +35,7 @@ func (c *calendar) sweep(ctx context.Context) error {
 		return err
 	}
 	c.log.Info("swept", "volumes", volumes)
-	c.ring()
+	c.wake()
 	return nil
 }
 
@@ -53,6 +53,6 @@ func (c *calendar) expireTrash(ctx context.Context) error {
 		return err
 	}
 	_, err = c.node.Apply(ctx, fsm.ExpireTrash{Before: wall - retention, Clock: clock - min(clock, retention)})
-	c.ring()
+	c.wake()
 	return err
 }

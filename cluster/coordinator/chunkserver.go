@@ -41,14 +41,14 @@ type chunkserver struct {
 
 // Handle dispatches the chunkserver's requests.
 func (s *chunkserver) Handle(r *wire.Request) {
-	s.of.hear(s)
+	s.of.recordContact(s)
 	switch r.Kind {
 	case wire.KindRegister:
 		wire.Answer(r, s.register)
 	case wire.KindHeartbeat:
 		wire.Answer(r, s.heartbeat)
 	default:
-		wire.Deaf{}.Handle(r)
+		wire.RejectAll{}.Handle(r)
 	}
 }
 
@@ -58,11 +58,11 @@ func (s *chunkserver) heartbeat(_ context.Context, sign wire.Heartbeat) (wire.He
 	news, format := cs.fleet.Heartbeat(s.Session, sign), cs.fleet.Format()
 	cs.mu.Unlock()
 	if news {
-		cs.ring()
+		cs.wake()
 	}
-	heard := cs.acknowledge()
-	heard.Format = format
-	return heard, nil
+	ack := cs.acknowledge()
+	ack.Format = format
+	return ack, nil
 }
 
 // Closed ends the session.
@@ -76,12 +76,12 @@ func (s *chunkserver) Closed(conn *wire.Conn, err error) {
 	cs.mu.Unlock()
 	if gone.ID != 0 {
 		cs.log.Info("lost chunkserver", "chunkserver", gone.ID, "address", gone.Address, "err", err)
-		cs.ring()
+		cs.wake()
 	}
 }
 
-// hear records that a message arrived from a chunkserver.
-func (cs *chunkservers) hear(s *chunkserver) {
+// recordContact records that a message arrived from a chunkserver.
+func (cs *chunkservers) recordContact(s *chunkserver) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	cs.fleet.Hear(time.Now(), s.Session)
@@ -125,7 +125,7 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 		return wire.Registered{}, fmt.Errorf("%w: the session ended during registration", wire.ErrUnavailable)
 	}
 	cs.log.Info("chunkserver registered", "chunkserver", known.ID, "address", known.Address)
-	cs.ring()
+	cs.wake()
 	return wire.Registered{Cluster: cs.cluster.String(), Chunkserver: known.ID}, nil
 }
 

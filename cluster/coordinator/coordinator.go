@@ -160,7 +160,7 @@ func (c *Coordinator) Do(ctx context.Context, command fsm.Command) (any, error) 
 		return nil, err
 	}
 	value, err := l.do(ctx, command)
-	l.ring()
+	l.wake()
 	return value, err
 }
 

@@ -23,7 +23,7 @@ func newDiskGateways(t *testing.T) diskGateways {
 	c, _ := r.lead()
 	r.makeVolume(c, "/v", 0)
 	d := diskGateways{rig: r, c: c, first: r.greet()}
-	conn, err := wire.Dial(t.Context(), wire.DialTCP, r.control, wire.Hello{Role: wire.RoleGateway, Session: "h/" + uuid.NewString()}, wire.Deaf{})
+	conn, err := wire.Dial(t.Context(), wire.DialTCP, r.control, wire.Hello{Role: wire.RoleGateway, Session: "h/" + uuid.NewString()}, wire.RejectAll{})
 	if err != nil {
 		t.Fatal(err)
 	}

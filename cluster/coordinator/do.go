@@ -20,19 +20,19 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	switch command.(type) {
 	case fsm.RemoveChunkserver, fsm.DrainChunkserver, fsm.CreateToken, fsm.RevokeToken:
 	default:
-		if err := l.settled(); err != nil {
+		if err := l.checkIDsKnown(); err != nil {
 			return nil, err
 		}
 	}
 	switch c := command.(type) {
 	case fsm.CreateSnapshot:
-		return l.writers.beside(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
+		return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
 	case fsm.Clone:
 		if c.Snapshot == uuid.Nil && c.Name == "" {
-			return l.writers.beside(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
+			return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
 		}
 	case fsm.CreateSnapshots:
-		return l.writers.together(ctx, c)
+		return l.writers.snapshotGroup(ctx, c)
 	case fsm.Delete:
 		c.Clock = l.chunkservers.clock()
 		return l.node.Apply(ctx, c)

@@ -19,11 +19,11 @@ import (
 // openTimeout bounds how long Open waits for a dead gateway's attachment to end.
 const openTimeout = 15 * time.Second
 
-// maxListed bounds the exports returned to a gateway, and listedAtOnce is the page size for listing
+// maxListed bounds the exports returned to a gateway, and listBatchSize is the page size for listing
 // directories.
 const (
-	maxListed    = 10_000
-	listedAtOnce = 100
+	maxListed     = 10_000
+	listBatchSize = 100
 )
 
 // gateway is the session of one gateway process.
@@ -39,7 +39,7 @@ type gateway struct {
 
 // Handle dispatches the gateway's requests.
 func (g *gateway) Handle(r *wire.Request) {
-	if !g.hear() {
+	if !g.recordContact() {
 		r.Refuse(errLost)
 		return
 	}
@@ -63,7 +63,7 @@ func (g *gateway) Handle(r *wire.Request) {
 	case wire.KindMap:
 		wire.Answer(r, g.copysetMap)
 	default:
-		wire.Deaf{}.Handle(r)
+		wire.RejectAll{}.Handle(r)
 	}
 }
 
@@ -110,8 +110,8 @@ func (gs *gateways) limits(sign wire.Renew) (limits *wire.Limits, err error) {
 	return limits, err
 }
 
-// hear records a message from the gateway. It returns false if the gateway's lease has expired.
-func (g *gateway) hear() bool {
+// recordContact records a message from the gateway. It returns false if the gateway's lease has expired.
+func (g *gateway) recordContact() bool {
 	g.of.mu.Lock()
 	defer g.of.mu.Unlock()
 	return g.of.lessor.Hear(time.Now(), g.Run)
@@ -145,7 +145,7 @@ func (g *gateway) held(_ context.Context, req wire.Held) (struct{}, error) {
 		}
 	}
 	g.build = req.Build
-	g.of.ring()
+	g.of.wake()
 	return struct{}{}, nil
 }
 
@@ -156,7 +156,7 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	defer done()
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	if err := g.of.settled(); err != nil {
+	if err := g.of.checkIDsKnown(); err != nil {
 		return wire.Opened{}, fmt.Errorf("%w: %w", wire.ErrUnavailable, err)
 	}
 	value, err := g.of.freeing(ctx, req, g.Gateway, func() (any, error) { return g.attach(ctx, req) })
@@ -235,7 +235,7 @@ func (g *gateway) release(ctx context.Context, req wire.Release) (struct{}, erro
 	ctx, done := g.of.within(ctx)
 	defer done()
 	_, err := g.of.node.Apply(ctx, fsm.Detach{Attachment: req.Attachment, Seq: req.Seq, Closed: req.Closed})
-	g.of.ring()
+	g.of.wake()
 	return struct{}{}, refusal(err)
 }
 
@@ -294,8 +294,8 @@ func byUUID(state *fsm.State, req wire.Open) (fsm.Snapshot, error) {
 func (g *gateway) list(ctx context.Context, of wire.Own) (names []string, err error) {
 	var walk func(state *fsm.State, dir string) error
 	walk = func(state *fsm.State, dir string) error {
-		for at := 0; len(names) < maxListed; at += listedAtOnce {
-			files, total, err := state.List(fsm.Root, dir, fsm.Page{Offset: at, Limit: listedAtOnce})
+		for at := 0; len(names) < maxListed; at += listBatchSize {
+			files, total, err := state.List(fsm.Root, dir, fsm.Page{Offset: at, Limit: listBatchSize})
 			if err != nil || at >= total {
 				return err
 			}

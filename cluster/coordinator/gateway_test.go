@@ -28,7 +28,7 @@ func (r *rig) greet() *wire.Conn {
 // greetAs connects to the leader as a run of a gateway.
 func (r *rig) greetAs(run uuid.UUID) (*wire.Conn, error) {
 	hello := wire.Hello{Role: wire.RoleGateway, Session: "g/" + run.String()}
-	conn, err := wire.Dial(r.t.Context(), wire.DialTCP, r.control, hello, wire.Deaf{})
+	conn, err := wire.Dial(r.t.Context(), wire.DialTCP, r.control, hello, wire.RejectAll{})
 	if err == nil {
 		r.t.Cleanup(conn.Close)
 	}
@@ -153,7 +153,7 @@ func TestListExports(t *testing.T) {
 	c, _ := r.lead()
 	var all, anns []string
 	r.do(c, fsm.CreateDir{User: fsm.Root, Path: "/shared"})
-	for i := range listedAtOnce + 1 { // more of others than are looked at together
+	for i := range listBatchSize + 1 { // more of others than are looked at together
 		path := fmt.Sprintf("/a%04d", i)
 		r.do(c, fsm.CreateVolume{User: "bob", Path: path, Size: 1 << 30})
 		all = append(all, path)

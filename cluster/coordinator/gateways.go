@@ -22,22 +22,22 @@ import (
 type gateways struct {
 	*term
 	chunkservers *chunkservers
-	thrift       thrift
-	under        sync.WaitGroup // tasks in flight
+	throttle     throttle
+	inFlight     sync.WaitGroup // tasks in flight
 
-	mu     sync.Mutex
-	lessor *lease.Lessor
-	runs   map[uuid.UUID]*gateway // all gateway processes seen in this term
-	where  []byte                 // encoded wire.Map; nil if there are no copysets yet
-	over   bool                   // the term has ended, so no task may start
+	mu         sync.Mutex
+	lessor     *lease.Lessor
+	runs       map[uuid.UUID]*gateway // all gateway processes seen in this term
+	encodedMap []byte                 // encoded wire.Map; nil if there are no copysets yet
+	ended      bool                   // the term has ended, so no task may start
 
-	calling sync.Mutex // held while a scan runs
-	roll    *roll      // the next scan; nil if no caller is waiting for one
+	scanMu   sync.Mutex      // held while a scan runs
+	nextScan *attachmentScan // the next scan; nil if no caller is waiting for one
 }
 
-// roll is one scan of all attachments, grouped by gateway process. Every gateway requests its
+// attachmentScan is one scan of all attachments, grouped by gateway process. Every gateway requests its
 // attachments after a leader change, so callers that arrive during a scan share the next one.
-type roll struct {
+type attachmentScan struct {
 	once sync.Once
 	held map[uuid.UUID][]uint64
 	err  error
@@ -47,8 +47,8 @@ func newGateways(t *term, cs *chunkservers) *gateways {
 	return &gateways{term: t, chunkservers: cs, lessor: lease.New(), runs: make(map[uuid.UUID]*gateway)}
 }
 
-// greet admits a gateway's connection. session has the form NAME/RUN.
-func (gs *gateways) greet(conn *wire.Conn, session string) (*gateway, error) {
+// admit admits a gateway's connection. session has the form NAME/RUN.
+func (gs *gateways) admit(conn *wire.Conn, session string) (*gateway, error) {
 	slash := strings.LastIndexByte(session, '/')
 	if slash <= 0 {
 		return nil, fmt.Errorf("%w: session %q of a gateway is not NAME/RUN", chunk.ErrInvalid, session)
@@ -57,7 +57,7 @@ func (gs *gateways) greet(conn *wire.Conn, session string) (*gateway, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: session %q of a gateway: %w", chunk.ErrInvalid, session, err)
 	}
-	defer gs.ring()
+	defer gs.wake()
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
 	g := gs.runs[run]
@@ -68,31 +68,31 @@ func (gs *gateways) greet(conn *wire.Conn, session string) (*gateway, error) {
 		return nil, errLost
 	}
 	gs.runs[run], g.conn = g, conn
-	gs.tell(g)
+	gs.sendMap(g)
 	return g, nil
 }
 
 var errLost = fmt.Errorf("%w: the attachments of this gateway are being ended", wire.ErrUnavailable)
 
-// learn stores a new copyset map and sends it to all gateways.
-func (gs *gateways) learn(where []byte) {
+// setMap stores a new copyset map and sends it to all gateways.
+func (gs *gateways) setMap(where []byte) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
-	gs.where = where
+	gs.encodedMap = where
 	for _, g := range gs.runs {
-		gs.tell(g)
+		gs.sendMap(g)
 	}
 }
 
-// tell sends the copyset map to a gateway, if it is connected. mu must be held.
-func (gs *gateways) tell(g *gateway) {
-	if g.conn != nil && gs.where != nil {
-		g.conn.Tell(wire.KindMapped, gs.where, nil)
+// sendMap sends the copyset map to a gateway, if it is connected. mu must be held.
+func (gs *gateways) sendMap(g *gateway) {
+	if g.conn != nil && gs.encodedMap != nil {
+		g.conn.Tell(wire.KindMapped, gs.encodedMap, nil)
 	}
 }
 
-// stir records that this process is running.
-func (gs *gateways) stir() {
+// markRunning records that this process is running.
+func (gs *gateways) markRunning() {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
 	gs.lessor.Stir(time.Now())
@@ -130,16 +130,16 @@ func (gs *gateways) connected() (n int) {
 // attachments lists a gateway process's attachments, as of some point during the call.
 func (gs *gateways) attachments(run uuid.UUID) ([]uint64, error) {
 	gs.mu.Lock()
-	if gs.roll == nil {
-		gs.roll = &roll{held: make(map[uuid.UUID][]uint64)}
+	if gs.nextScan == nil {
+		gs.nextScan = &attachmentScan{held: make(map[uuid.UUID][]uint64)}
 	}
-	r := gs.roll
+	r := gs.nextScan
 	gs.mu.Unlock()
 	r.once.Do(func() {
-		gs.calling.Lock() // other callers join r meanwhile
-		defer gs.calling.Unlock()
+		gs.scanMu.Lock() // other callers join r meanwhile
+		defer gs.scanMu.Unlock()
 		gs.mu.Lock()
-		gs.roll = nil
+		gs.nextScan = nil
 		gs.mu.Unlock()
 		r.err = gs.node.Read(gs.ctx, func(state *fsm.State) error {
 			for a := range state.AttachmentsFrom(0) {
@@ -161,8 +161,8 @@ func (gs *gateways) holder(a fsm.Attachment) *wire.Conn {
 	return gs.runs[a.Session].conn
 }
 
-// tend disconnects silent gateways and starts ending expired or revoked attachments.
-func (gs *gateways) tend(ctx context.Context) error {
+// expire disconnects silent gateways and starts ending expired or revoked attachments.
+func (gs *gateways) expire(ctx context.Context) error {
 	var overdue []*wire.Conn
 	gs.mu.Lock()
 	for _, run := range gs.lessor.Overdue(time.Now()) {
@@ -172,13 +172,13 @@ func (gs *gateways) tend(ctx context.Context) error {
 	for _, conn := range overdue {
 		conn.Close()
 	}
-	return gs.thrift.do(ctx, func() error {
+	return gs.throttle.do(ctx, func() error {
 		copysets := gs.chunkservers.pool()
 		return gs.node.ReadLocal(func(state *fsm.State) error {
 			for from := uint64(0); ; {
 				gs.mu.Lock()
-				errands, next := gs.lessor.Review(time.Now(), state, copysets, from)
-				gs.begin(errands)
+				tasks, next := gs.lessor.Review(time.Now(), state, copysets, from)
+				gs.begin(tasks)
 				gs.mu.Unlock()
 				if from = next; from == 0 {
 					return nil
@@ -190,12 +190,12 @@ func (gs *gateways) tend(ctx context.Context) error {
 
 // begin executes tasks, and their follow-up tasks, in the background until the term ends. mu must
 // be held.
-func (gs *gateways) begin(errands []*lease.Errand) {
-	if gs.over {
+func (gs *gateways) begin(tasks []*lease.Errand) {
+	if gs.ended {
 		return
 	}
-	for _, e := range errands {
-		gs.under.Go(func() {
+	for _, e := range tasks {
+		gs.inFlight.Go(func() {
 			err := gs.execute(e)
 			gs.mu.Lock()
 			defer gs.mu.Unlock()
@@ -210,9 +210,9 @@ func (gs *gateways) begin(errands []*lease.Errand) {
 // wait waits for the tasks in flight, after the term has ended.
 func (gs *gateways) wait() {
 	gs.mu.Lock()
-	gs.over = true
+	gs.ended = true
 	gs.mu.Unlock()
-	gs.under.Wait()
+	gs.inFlight.Wait()
 }
 
 func (gs *gateways) execute(e *lease.Errand) error {
@@ -252,7 +252,7 @@ func (gs *gateways) freeing(ctx context.Context, req wire.Open, by lease.Gateway
 		if !refused(err, fsm.Occupied) {
 			return value, err
 		}
-		switch waited, vacateErr := gs.vacate(ctx, req, by); {
+		switch waited, vacateErr := gs.awaitDetached(ctx, req, by); {
 		case vacateErr == errTaken:
 			return nil, err
 		case vacateErr != nil:
@@ -266,9 +266,9 @@ func (gs *gateways) freeing(ctx context.Context, req wire.Open, by lease.Gateway
 // errTaken means that the volume has an attachment that is, or may be, in use.
 var errTaken = errors.New("the volume is in use")
 
-// vacate waits until a volume's head has no attachments, and reports whether it had any. It ends
+// awaitDetached waits until a volume's head has no attachments, and reports whether it had any. It ends
 // those that gateway by may override.
-func (gs *gateways) vacate(ctx context.Context, req wire.Open, by lease.Gateway) (waited bool, err error) {
+func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.Gateway) (waited bool, err error) {
 	const longest = 100 * time.Millisecond
 	copysets := gs.chunkservers.pool()
 	for pause := time.Millisecond; ; pause = min(2*pause, longest) {
@@ -286,11 +286,11 @@ func (gs *gateways) vacate(ctx context.Context, req wire.Open, by lease.Gateway)
 			}
 			gs.mu.Lock()
 			defer gs.mu.Unlock()
-			var errands []*lease.Errand
-			if errands, soon = gs.lessor.Vacate(time.Now(), state, copysets, wanted.ID, by); len(errands) > 0 {
+			var tasks []*lease.Errand
+			if tasks, soon = gs.lessor.Vacate(time.Now(), state, copysets, wanted.ID, by); len(tasks) > 0 {
 				pause = time.Millisecond
 			}
-			gs.begin(errands)
+			gs.begin(tasks)
 			return nil
 		})
 		switch {

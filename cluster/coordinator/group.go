@@ -36,11 +36,11 @@ const (
 // errNotAtomic means that the writers did not all switch within maxSilence.
 var errNotAtomic = errors.New("the volumes' writers could not be paused at the same time")
 
-// together snapshots several volumes at one point in time.
-func (ws *writers) together(ctx context.Context, c fsm.CreateSnapshots) (any, error) {
+// snapshotGroup snapshots several volumes at one point in time.
+func (ws *writers) snapshotGroup(ctx context.Context, c fsm.CreateSnapshots) (any, error) {
 	c.Members = slices.Clone(c.Members)
 	for pause := minRecovery; ; pause = min(2*pause, maxRecovery) {
-		value, err := ws.tryTogether(ctx, c)
+		value, err := ws.trySnapshotGroup(ctx, c)
 		if !errors.Is(err, errNotAtomic) && !refused(err, fsm.Stale) {
 			return value, err
 		}
@@ -55,10 +55,10 @@ type cutting struct {
 	fsm.Grant // with its next token
 	member    int
 	conn      *wire.Conn
-	went      bool // it has switched
+	switched  bool // it has switched
 }
 
-func (ws *writers) tryTogether(ctx context.Context, c fsm.CreateSnapshots) (any, error) {
+func (ws *writers) trySnapshotGroup(ctx context.Context, c fsm.CreateSnapshots) (any, error) {
 	writers, leave, err := ws.enterAll(ctx, &c)
 	if err != nil {
 		return nil, err
@@ -69,9 +69,9 @@ func (ws *writers) tryTogether(ctx context.Context, c fsm.CreateSnapshots) (any,
 	}
 	round := rand.Uint64()
 	brief, cancel := context.WithTimeout(ctx, maxSilence)
-	err = parallel(brief, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].hush(ctx, round) })
+	err = parallel(brief, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].withholdAcks(ctx, round) })
 	cancel()
-	settled := parallel(ctx, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].settle(ctx, round) })
+	settled := parallel(ctx, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].awaitEarlierWrites(ctx, round) })
 	if err == nil && settled == nil {
 		for _, w := range writers {
 			c.Members[w.member].Writer = w.Token
@@ -83,7 +83,7 @@ func (ws *writers) tryTogether(ctx context.Context, c fsm.CreateSnapshots) (any,
 	} else if !refused(err, fsm.Unsupported) {
 		err = fmt.Errorf("%w: %w", errNotAtomic, errors.Join(err, settled))
 	}
-	return nil, errors.Join(err, ws.keepUp(ctx, writers))
+	return nil, errors.Join(err, ws.advanceSeqs(ctx, writers))
 }
 
 // enterAll locks the command's volumes against other cuts and returns their writers. It records
@@ -149,8 +149,8 @@ func (ws *writers) enterAll(ctx context.Context, c *fsm.CreateSnapshots) (writer
 	return writers, leave, nil
 }
 
-// hush switches a writer to its next sequence number and makes it withhold acknowledgments.
-func (w *cutting) hush(ctx context.Context, round uint64) error {
+// withholdAcks switches a writer to its next sequence number and makes it withhold acknowledgments.
+func (w *cutting) withholdAcks(ctx context.Context, round uint64) error {
 	var before chunk.Seq
 	err := wire.Ask(ctx, w.conn, wire.KindHush, wire.Hush{
 		Cut: wire.Cut{Attachment: w.Attachment.ID, Stamp: stamp(w.Grant)}, Round: round, Most: uint64(maxSilence.Microseconds()),
@@ -162,26 +162,26 @@ func (w *cutting) hush(ctx context.Context, round uint64) error {
 	case err != nil:
 		return err
 	}
-	w.went = true
+	w.switched = true
 	if before >= w.Token.Seq {
 		return errors.New("a writer had already switched for a snapshot that was never committed")
 	}
 	return nil
 }
 
-// settle lets a switched writer acknowledge writes again, and waits until its earlier writes have
+// awaitEarlierWrites lets a switched writer acknowledge writes again, and waits until its earlier writes have
 // completed. It fails if the writer acknowledged any since the switch.
-func (w *cutting) settle(ctx context.Context, round uint64) error {
-	if !w.went {
+func (w *cutting) awaitEarlierWrites(ctx context.Context, round uint64) error {
+	if !w.switched {
 		return nil
 	}
 	return wire.Ask(ctx, w.conn, wire.KindSettle, wire.Settle{Attachment: w.Attachment.ID, Seq: w.Token.Seq, Round: round}, nil)
 }
 
-// keepUp advances the volumes to their writers' sequence numbers after a failed attempt.
-func (ws *writers) keepUp(ctx context.Context, writers []*cutting) error {
+// advanceSeqs advances the volumes to their writers' sequence numbers after a failed attempt.
+func (ws *writers) advanceSeqs(ctx context.Context, writers []*cutting) error {
 	for _, w := range writers {
-		if !w.went {
+		if !w.switched {
 			continue
 		}
 		_, err := ws.node.Apply(ctx, fsm.Resume{Attachment: w.Attachment.ID, Seq: w.Token.Seq})

@@ -22,9 +22,9 @@ type jobs struct {
 	list  list
 	work  func(context.Context, chunk.VolumeID) error
 
-	latest  chunk.VolumeID // last volume started; scheduling is round-robin from here
-	thrift  thrift         // limits the time spent in list
-	running sync.WaitGroup
+	latest   chunk.VolumeID // last volume started; scheduling is round-robin from here
+	throttle throttle       // limits the time spent in list
+	running  sync.WaitGroup
 
 	mu      sync.Mutex
 	busy    map[chunk.VolumeID]struct{} // volumes with a running job
@@ -51,11 +51,11 @@ func (j *jobs) begin(ctx context.Context) error {
 		return nil
 	}
 	var next []chunk.VolumeID
-	err := j.thrift.do(ctx, func() error {
+	err := j.throttle.do(ctx, func() error {
 		return j.term.node.ReadLocal(func(state *fsm.State) error {
-			most := 2 * j.width // some of them are already running
-			if next = j.list(state, j.latest+1, most); len(next) < most {
-				before := j.list(state, 0, most)
+			limit := 2 * j.width // some of them are already running
+			if next = j.list(state, j.latest+1, limit); len(next) < limit {
+				before := j.list(state, 0, limit)
 				end, _ := slices.BinarySearch(before, j.latest+1)
 				next = append(next, before[:end]...)
 			}
@@ -74,7 +74,7 @@ func (j *jobs) begin(ctx context.Context) error {
 			err := j.work(ctx, id)
 			switch first := j.release(id, err); {
 			case err == nil:
-				j.term.ring()
+				j.term.wake()
 			case first && ctx.Err() == nil:
 				j.term.log.Warn("job failed, retrying", "job", j.kind, "id", id, "err", err)
 			}
@@ -83,10 +83,10 @@ func (j *jobs) begin(ctx context.Context) error {
 	return nil
 }
 
-// thrift limits repeated work to a tenth of the time, so that it cannot occupy a core.
-type thrift struct{ rests time.Time }
+// throttle limits repeated work to a tenth of the time, so that it cannot occupy a core.
+type throttle struct{ rests time.Time }
 
-func (t *thrift) do(ctx context.Context, work func() error) error {
+func (t *throttle) do(ctx context.Context, work func() error) error {
 	if err := sleep.For(ctx, time.Until(t.rests)); err != nil {
 		return err
 	}

@@ -26,16 +26,16 @@ type keeper struct {
 	gateways *gateways      // receive the copyset map
 	requests sync.WaitGroup // Configure requests in flight
 
-	// Owned by the loop that calls keep.
+	// Owned by the loop that calls reconcile.
 	waiting  int    // copysets blocked for lack of replicas
-	lacking  int    // degraded copysets
+	degraded int    // degraded copysets
 	orphaned string // last logged reason why copysets have no members
 }
 
-// keep creates the pool once there are enough chunkservers, commits new configurations, and sends
+// reconcile creates the pool once there are enough chunkservers, commits new configurations, and sends
 // chunkservers those that they have not confirmed.
-func (k *keeper) keep(ctx context.Context) error {
-	if err := errors.Join(k.locateChunkservers(ctx), k.learn()); err != nil {
+func (k *keeper) reconcile(ctx context.Context) error {
+	if err := errors.Join(k.locateChunkservers(ctx), k.reload()); err != nil {
 		return err
 	}
 	if err := k.reregister(ctx); err != nil {
@@ -45,11 +45,11 @@ func (k *keeper) keep(ctx context.Context) error {
 	empty, orphans := len(k.fleet.Copysets()) == 0, k.fleet.Orphans()
 	k.mu.Unlock()
 	if empty {
-		return k.makePool(ctx)
+		return k.createPool(ctx)
 	}
 	if len(orphans) > 0 {
 		if err := k.adopt(ctx, orphans); err != nil {
-			k.tellOrphaned(err)
+			k.logOrphaned(err)
 		}
 	}
 	k.configure()
@@ -57,7 +57,7 @@ func (k *keeper) keep(ctx context.Context) error {
 	lacking := k.fleet.Lacking()
 	next, waiting := k.fleet.Decide(time.Now())
 	k.mu.Unlock()
-	k.tellLacking(lacking)
+	k.logDegraded(lacking)
 	if waiting != k.waiting {
 		k.waiting = waiting
 		k.log.Warn("copysets are blocked: too few replicas are available", "copysets", waiting)
@@ -94,10 +94,10 @@ func (k *keeper) reregister(ctx context.Context) error {
 		}
 		k.log.Info("restored the registration of a chunkserver", "address", registration.Address)
 	}
-	return k.learn()
+	return k.reload()
 }
 
-func (k *keeper) makePool(ctx context.Context) error {
+func (k *keeper) createPool(ctx context.Context) error {
 	k.mu.Lock()
 	pool, err := k.fleet.NewPool(time.Now())
 	k.mu.Unlock()
@@ -107,27 +107,27 @@ func (k *keeper) makePool(ctx context.Context) error {
 	if _, err := k.node.Apply(ctx, pool); err != nil {
 		return fmt.Errorf("create the pool: %w", err)
 	}
-	if err := k.learn(); err != nil {
+	if err := k.reload(); err != nil {
 		return err
 	}
 	k.configure()
 	return nil
 }
 
-// learn reads the copysets and chunkservers from the metadata, and notifies gateways of changes.
-func (k *keeper) learn() error {
+// reload reads the copysets and chunkservers from the metadata, and notifies gateways of changes.
+func (k *keeper) reload() error {
 	return k.node.ReadLocal(func(state *fsm.State) error {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		if k.fleet.Learn(time.Now(), state) {
-			k.gateways.learn(k.where())
+			k.gateways.setMap(k.encodeMap())
 		}
 		return nil
 	})
 }
 
-// where returns the encoded wire.Map, or nil if there are no copysets yet. mu must be held.
-func (k *keeper) where() []byte {
+// encodeMap returns the encoded wire.Map, or nil if there are no copysets yet. mu must be held.
+func (k *keeper) encodeMap() []byte {
 	if len(k.fleet.Copysets()) == 0 {
 		return nil
 	}
@@ -138,19 +138,19 @@ func (k *keeper) where() []byte {
 	return body
 }
 
-// tellLacking logs when the first copyset becomes degraded and when the last one recovers.
-func (k *keeper) tellLacking(lacking int) {
+// logDegraded logs when the first copyset becomes degraded and when the last one recovers.
+func (k *keeper) logDegraded(lacking int) {
 	switch {
-	case lacking > 0 && k.lacking == 0:
+	case lacking > 0 && k.degraded == 0:
 		k.log.Warn("copysets are degraded", "copysets", lacking)
-	case lacking == 0 && k.lacking > 0:
+	case lacking == 0 && k.degraded > 0:
 		k.log.Info("all replicas are in sync")
 	}
-	k.lacking = lacking
+	k.degraded = lacking
 }
 
-// tellOrphaned logs why copysets have no members, whenever the reason changes.
-func (k *keeper) tellOrphaned(err error) {
+// logOrphaned logs why copysets have no members, whenever the reason changes.
+func (k *keeper) logOrphaned(err error) {
 	if why := err.Error(); why != k.orphaned {
 		k.orphaned = why
 		k.log.Warn("copysets are waiting for the chunkservers that hold their replicas", "because", err)
@@ -169,7 +169,7 @@ func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset) error {
 		return fmt.Errorf("configure %d copysets: %w", len(configs), err)
 	}
 	k.log.Info("reconfigured copysets", "copysets", len(configs), "because", why)
-	if err := k.learn(); err != nil {
+	if err := k.reload(); err != nil {
 		return err
 	}
 	k.configure()
@@ -182,12 +182,12 @@ func (k *keeper) configure() {
 	defer k.mu.Unlock()
 	for session, what := range k.fleet.Tell() {
 		s := k.sessions[session]
-		k.requests.Go(func() { s.tell(what) })
+		k.requests.Go(func() { s.sendConfigure(what) })
 	}
 }
 
-// tell sends one Configure request and records the result.
-func (s *chunkserver) tell(what wire.Configure) {
+// sendConfigure sends one Configure request and records the result.
+func (s *chunkserver) sendConfigure(what wire.Configure) {
 	cs := s.of
 	ctx, cancel := context.WithTimeout(cs.ctx, callTimeout)
 	defer cancel()
@@ -200,7 +200,7 @@ func (s *chunkserver) tell(what wire.Configure) {
 		cs.log.Debug("cannot configure chunkserver, retrying", "chunkserver", id, "err", err)
 		return
 	}
-	cs.ring() // more may be pending
+	cs.wake() // more may be pending
 }
 
 // tick persists the clock and the set of down chunkservers for future leaders.
@@ -214,5 +214,5 @@ func (k *keeper) tick(ctx context.Context) error {
 	if _, err := k.node.Apply(ctx, next); err != nil {
 		return fmt.Errorf("advance the metadata clock: %w", err)
 	}
-	return k.learn()
+	return k.reload()
 }

@@ -47,7 +47,7 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l.upkeep = newUpkeep(t, l.chunkservers)
 	l.spaces = newSpaces(t, l.chunkservers)
 	// Load the copysets now, so that requests to all of them do not see an empty pool.
-	if err := l.keeper.learn(); err != nil {
+	if err := l.keeper.reload(); err != nil {
 		return nil, fmt.Errorf("read the copysets: %w", err)
 	}
 	return l, nil
@@ -58,10 +58,10 @@ func (l *leader) run() {
 	var running sync.WaitGroup
 	for _, work := range []func(){
 		l.loop(awake.Beat, l.stayAwake),
-		l.loop(500*time.Millisecond, l.keeper.keep),
+		l.loop(500*time.Millisecond, l.keeper.reconcile),
 		l.loop(500*time.Millisecond, l.chunkservers.probeLost),
 		l.loop(time.Second, l.keeper.tick),
-		l.loop(time.Second, l.gateways.tend),
+		l.loop(time.Second, l.gateways.expire),
 		l.loop(time.Second, l.calendar.expireTrash),
 		l.loop(time.Second, l.calendar.sweep),
 		newJobs(l.term, "scheduled snapshot", maxScheduled, l.calendar.due, l.calendar.runSchedule).run,
@@ -78,8 +78,8 @@ func (l *leader) run() {
 
 // stayAwake records that this process is running. See package awake.
 func (l *leader) stayAwake(context.Context) error {
-	l.chunkservers.stir()
-	l.gateways.stir()
+	l.chunkservers.markRunning()
+	l.gateways.markRunning()
 	return nil
 }
 
@@ -91,7 +91,7 @@ func (l *leader) accept(conn *wire.Conn, hello wire.Hello) (handler wire.Handler
 	case hello.Cluster != "" && hello.Cluster != l.cluster.String():
 		err = fmt.Errorf("%w: caller belongs to cluster %s, not %s", wire.ErrForeign, hello.Cluster, l.cluster)
 	case hello.Role == wire.RoleGateway:
-		handler, err = l.gateways.greet(conn, hello.Session)
+		handler, err = l.gateways.admit(conn, hello.Session)
 	default:
 		err = fmt.Errorf("%w: role %q cannot open a session with the metadata leader", chunk.ErrInvalid, hello.Role)
 	}

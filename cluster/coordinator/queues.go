@@ -46,7 +46,7 @@ func (q *queues) enter(ctx context.Context, run uuid.UUID) (_ context.Context, l
 		q.of[run] = of
 	}
 	if of.waiting >= maxWaiting || of.late >= maxLate {
-		return nil, nil, errCrowded
+		return nil, nil, errQueueFull
 	}
 	of.waiting++
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -57,7 +57,7 @@ func (q *queues) enter(ctx context.Context, run uuid.UUID) (_ context.Context, l
 		switch {
 		case left:
 		case of.late >= maxLate:
-			cancel(errCrowded)
+			cancel(errQueueFull)
 		default:
 			late = true
 			of.late++
@@ -78,4 +78,4 @@ func (q *queues) enter(ctx context.Context, run uuid.UUID) (_ context.Context, l
 	}, nil
 }
 
-var errCrowded = fmt.Errorf("%w, and too many requests are already waiting for it", cluster.ErrBusy)
+var errQueueFull = fmt.Errorf("%w, and too many requests are already waiting for it", cluster.ErrBusy)

@@ -290,11 +290,11 @@ func (f fakeChunkserver) Handle(r *wire.Request) {
 		takes := f.takes
 		f.mu.Unlock()
 		if takes == nil {
-			wire.Deaf{}.Handle(r)
+			wire.RejectAll{}.Handle(r)
 			return
 		}
 		wire.Answer(r, func(_ context.Context, q wire.Space) (wire.Spaced, error) { return takes(q), nil })
 	default:
-		wire.Deaf{}.Handle(r)
+		wire.RejectAll{}.Handle(r)
 	}
 }

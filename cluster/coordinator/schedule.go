@@ -31,7 +31,7 @@ func (c *calendar) due(state *fsm.State, from chunk.VolumeID, limit int) []chunk
 func (c *calendar) runSchedule(ctx context.Context, id chunk.VolumeID) error {
 	ctx, cancel := context.WithTimeout(ctx, scheduledTimeout)
 	defer cancel()
-	if err := c.settled(); err != nil {
+	if err := c.checkIDsKnown(); err != nil {
 		return err
 	}
 	volume := func(s *fsm.State) (fsm.Volume, error) { return s.VolumeByID(id) }
@@ -47,7 +47,7 @@ func (c *calendar) runSchedule(ctx context.Context, id chunk.VolumeID) error {
 		return err
 	}
 	run := fsm.RunSchedule{Volume: id, Next: v.Schedule.Next, Time: now(), Clock: c.chunkservers.clock(), UUID: uuid.New()}
-	taken, err := c.writers.beside(ctx, volume, func(writer chunk.Token) fsm.Command { run.Writer = writer; return run })
+	taken, err := c.writers.withCut(ctx, volume, func(writer chunk.Token) fsm.Command { run.Writer = writer; return run })
 	if err == nil && taken != nil {
 		c.log.Debug("took a scheduled snapshot", "volume", v.Path, "snapshot", taken.(fsm.Snapshot).Name)
 	}

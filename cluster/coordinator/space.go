@@ -23,10 +23,10 @@ import (
 const (
 	// spacePeriod is the interval between polls for changed volumes.
 	spacePeriod = 2 * time.Second
-	// spaceRest is the pause after each measurement, as a multiple of its duration.
-	spaceRest = 2
-	// notePeriod is the interval at which the usage of users with a space quota is recorded.
-	notePeriod = 10 * time.Second
+	// spacePauseFactor is the pause after each measurement, as a multiple of its duration.
+	spacePauseFactor = 2
+	// recordPeriod is the interval at which the usage of users with a space quota is recorded.
+	recordPeriod = 10 * time.Second
 	// maxMeasured is the maximum number of volumes per measurement.
 	maxMeasured = 64
 )
@@ -36,14 +36,14 @@ type spaces struct {
 	*term
 	chunkservers *chunkservers
 
-	mu    sync.Mutex
-	heard time.Time                // time of the last poll for changes
-	whole bool                     // every volume has been measured at least once
-	found map[chunk.VolumeID]taken // of volumes that have data
+	mu       sync.Mutex
+	lastPoll time.Time                // time of the last poll for changes
+	complete bool                     // every volume has been measured at least once
+	found    map[chunk.VolumeID]taken // of volumes that have data
 
 	// Volumes to measure, each with the time at which its cached usage was last correct, or zero if
 	// it has none. Altered volumes take priority over doubted ones.
-	altered, doubted map[chunk.VolumeID]time.Time
+	altered, stale map[chunk.VolumeID]time.Time
 
 	// Owned by the goroutine that runs measure.
 	sources  map[chunk.ChunkserverID]*source
@@ -52,11 +52,11 @@ type spaces struct {
 
 // taken is the space usage of one volume.
 type taken struct {
-	user   string
-	root   chunk.VolumeID
-	lives  space.Lives
-	shared uint64 // blocks
-	part   uint64 // blocks; see space.Lives.Blocks
+	user        string
+	root        chunk.VolumeID
+	measureLive space.Lives
+	shared      uint64 // blocks
+	part        uint64 // blocks; see space.Lives.Blocks
 }
 
 // source is a chunkserver that is queried for some copysets.
@@ -69,7 +69,7 @@ type source struct {
 func newSpaces(t *term, cs *chunkservers) *spaces {
 	return &spaces{
 		term: t, chunkservers: cs,
-		found: make(map[chunk.VolumeID]taken), altered: make(map[chunk.VolumeID]time.Time), doubted: make(map[chunk.VolumeID]time.Time),
+		found: make(map[chunk.VolumeID]taken), altered: make(map[chunk.VolumeID]time.Time), stale: make(map[chunk.VolumeID]time.Time),
 		families: make(map[chunk.VolumeID]bool),
 	}
 }
@@ -84,13 +84,13 @@ func (c *Coordinator) Space(id chunk.VolumeID) (lives space.Lives, age time.Dura
 	s := l.spaces
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	right := s.heard
-	for _, of := range []map[chunk.VolumeID]time.Time{s.altered, s.doubted} {
+	right := s.lastPoll
+	for _, of := range []map[chunk.VolumeID]time.Time{s.altered, s.stale} {
 		if at, ok := of[id]; ok && at.Before(right) {
 			right = at
 		}
 	}
-	return s.found[id].lives, time.Since(right), !right.IsZero()
+	return s.found[id].measureLive, time.Since(right), !right.IsZero()
 }
 
 // Taken returns the bytes used by each user's volumes, counting one replica. Blocks in shared files
@@ -107,7 +107,7 @@ func (c *Coordinator) Taken() (by map[string]uint64, known bool) {
 func (s *spaces) byUser() (by map[string]uint64, known bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.whole {
+	if !s.complete {
 		return nil, false
 	}
 	by = make(map[string]uint64)
@@ -123,21 +123,21 @@ func (s *spaces) measure() {
 	for rest := time.Duration(0); sleep.For(s.ctx, rest) == nil; {
 		began := time.Now()
 		more, err := s.measureSome(s.ctx)
-		if err == nil && time.Since(noted) > notePeriod {
-			err, noted = s.noteSpace(s.ctx), began
+		if err == nil && time.Since(noted) > recordPeriod {
+			err, noted = s.recordUsage(s.ctx), began
 		}
 		rest = spacePeriod
 		if err != nil && s.ctx.Err() == nil {
 			s.log.Debug("cannot measure space usage", "err", err)
 		} else if more {
-			rest = min(rest, spaceRest*time.Since(began))
+			rest = min(rest, spacePauseFactor*time.Since(began))
 		}
 	}
 }
 
-// noteSpace records a user's usage in the metadata if it has changed by more than 1% of the user's
+// recordUsage records a user's usage in the metadata if it has changed by more than 1% of the user's
 // space quota, or has crossed the quota.
-func (s *spaces) noteSpace(ctx context.Context) error {
+func (s *spaces) recordUsage(ctx context.Context) error {
 	by, known := s.byUser()
 	if !known {
 		return nil
@@ -145,8 +145,8 @@ func (s *spaces) noteSpace(ctx context.Context) error {
 	var note fsm.NoteSpace
 	err := s.node.ReadLocal(func(state *fsm.State) error {
 		for _, a := range state.Accounts() {
-			now, most := by[a.User], a.SpaceQuota
-			if most > 0 && (max(now, a.Space)-min(now, a.Space) > most/100 || (now >= most) != (a.Space >= most)) {
+			now, quota := by[a.User], a.SpaceQuota
+			if quota > 0 && (max(now, a.Space)-min(now, a.Space) > quota/100 || (now >= quota) != (a.Space >= quota)) {
 				note.Users = append(note.Users, fsm.Taken{User: a.User, Space: now})
 			}
 		}
@@ -165,7 +165,7 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if err := s.hear(ctx, pool); err != nil {
+	if err := s.pollChanges(ctx, pool); err != nil {
 		return false, err
 	}
 	volumes, questions, err := s.nextMeasured()
@@ -179,7 +179,7 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	var adding sync.Mutex
 	sources := slices.Collect(maps.Values(s.sources))
 	err = parallel(ctx, len(sources), len(sources), func(ctx context.Context, i int) error {
-		return sources[i].lives(ctx, pool, questions, func(i int, lives space.Lives) {
+		return sources[i].measureLive(ctx, pool, questions, func(i int, lives space.Lives) {
 			adding.Lock()
 			defer adding.Unlock()
 			all[i].Add(lives, 1)
@@ -192,9 +192,9 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	defer s.mu.Unlock()
 	for i, v := range volumes {
 		_, shared, part := all[i].Blocks()
-		s.keep(v.ID, taken{user: v.User, root: v.Root, lives: all[i], shared: shared, part: part})
+		s.storeUsage(v.ID, taken{user: v.User, root: v.Root, measureLive: all[i], shared: shared, part: part})
 	}
-	return len(s.altered)+len(s.doubted) > 0, nil
+	return len(s.altered)+len(s.stale) > 0, nil
 }
 
 // findSources updates the sources to the current primaries, and returns the number of copysets.
@@ -234,30 +234,30 @@ func (s *spaces) findSources() (pool int, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, root := range roots {
-		s.doubt(id)
+		s.markStale(id)
 		if id != root {
 			s.families[root] = true
 		}
 	}
 	for id := range s.found { // it may have been deleted
-		s.doubt(id)
+		s.markStale(id)
 	}
 	return len(copysets), nil
 }
 
-// doubt schedules a volume for measurement. mu must be held.
-func (s *spaces) doubt(id chunk.VolumeID) {
-	if _, doubted := s.doubted[id]; !doubted {
-		s.doubted[id] = s.heard
+// markStale schedules a volume for measurement. mu must be held.
+func (s *spaces) markStale(id chunk.VolumeID) {
+	if _, doubted := s.stale[id]; !doubted {
+		s.stale[id] = s.lastPoll
 	}
 }
 
-// hear polls all sources for changed volumes.
-func (s *spaces) hear(ctx context.Context, pool int) error {
+// pollChanges polls all sources for changed volumes.
+func (s *spaces) pollChanges(ctx context.Context, pool int) error {
 	began := time.Now()
 	sources := slices.Collect(maps.Values(s.sources))
 	err := parallel(ctx, len(sources), len(sources), func(ctx context.Context, i int) error {
-		answer, err := sources[i].ask(ctx, wire.Space{Pool: pool})
+		answer, err := sources[i].query(ctx, wire.Space{Pool: pool})
 		if err != nil {
 			return err
 		}
@@ -265,7 +265,7 @@ func (s *spaces) hear(ctx context.Context, pool int) error {
 		defer s.mu.Unlock()
 		for _, id := range answer.Altered {
 			if _, known := s.altered[id]; !known {
-				s.altered[id] = s.heard
+				s.altered[id] = s.lastPoll
 			}
 		}
 		sources[i].as = answer.As
@@ -276,12 +276,12 @@ func (s *spaces) hear(ctx context.Context, pool int) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.heard = began
+	s.lastPoll = began
 	return nil
 }
 
-// ask sends one wire.Space request.
-func (s *source) ask(ctx context.Context, q wire.Space) (answer wire.Spaced, err error) {
+// query sends one wire.Space request.
+func (s *source) query(ctx context.Context, q wire.Space) (answer wire.Spaced, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	q.Since, q.Copysets = s.as, s.copysets
@@ -289,10 +289,10 @@ func (s *source) ask(ctx context.Context, q wire.Space) (answer wire.Spaced, err
 	return answer, err
 }
 
-// lives measures volumes on one chunkserver, and passes each partial result to tell.
-func (s *source) lives(ctx context.Context, pool int, volumes []wire.SpaceOf, tell func(i int, lives space.Lives)) error {
+// measureLive measures volumes on one chunkserver, and passes each partial result to yield.
+func (s *source) measureLive(ctx context.Context, pool int, volumes []wire.SpaceOf, yield func(i int, lives space.Lives)) error {
 	for done, from := 0, uint32(0); done < len(volumes); {
-		answer, err := s.ask(ctx, wire.Space{Pool: pool, Volumes: volumes[done:], From: from})
+		answer, err := s.query(ctx, wire.Space{Pool: pool, Volumes: volumes[done:], From: from})
 		if err != nil {
 			return err
 		}
@@ -304,7 +304,7 @@ func (s *source) lives(ctx context.Context, pool int, volumes []wire.SpaceOf, te
 			if err != nil {
 				return err
 			}
-			tell(done+i, lives)
+			yield(done+i, lives)
 		}
 		done += len(answer.Lives)
 		if from = answer.Next; from != 0 {
@@ -318,14 +318,14 @@ func (s *source) lives(ctx context.Context, pool int, volumes []wire.SpaceOf, te
 // from the cache.
 func (s *spaces) nextMeasured() (volumes []fsm.Volume, questions []wire.SpaceOf, err error) {
 	s.mu.Lock()
-	s.whole = s.whole || len(s.doubted) == 0
+	s.complete = s.complete || len(s.stale) == 0
 	var ids []chunk.VolumeID
 	for id := range s.altered {
 		if len(ids) < maxMeasured {
 			ids = append(ids, id)
 		}
 	}
-	for id := range s.doubted {
+	for id := range s.stale {
 		if _, altered := s.altered[id]; !altered && len(ids) < maxMeasured {
 			ids = append(ids, id)
 		}
@@ -356,24 +356,24 @@ func (s *spaces) nextMeasured() (volumes []fsm.Volume, questions []wire.SpaceOf,
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, id := range gone {
-		s.keep(id, taken{root: s.found[id].root})
+		s.storeUsage(id, taken{root: s.found[id].root})
 	}
 	return volumes, questions, err
 }
 
-// keep stores a volume's usage. If its shared blocks have changed, its relatives are measured
+// storeUsage stores a volume's usage. If its shared blocks have changed, its relatives are measured
 // again. mu must be held.
-func (s *spaces) keep(id chunk.VolumeID, now taken) {
+func (s *spaces) storeUsage(id chunk.VolumeID, now taken) {
 	if before := s.found[id]; before.shared != now.shared {
 		for other, v := range s.found {
 			if other != id && v.root == now.root {
-				s.doubt(other)
+				s.markStale(other)
 			}
 		}
 	}
 	delete(s.altered, id)
-	delete(s.doubted, id)
-	if len(now.lives) == 0 {
+	delete(s.stale, id)
+	if len(now.measureLive) == 0 {
 		delete(s.found, id)
 	} else {
 		s.found[id] = now

@@ -22,9 +22,9 @@ type term struct {
 	log     *slog.Logger
 	cluster uuid.UUID
 
-	guard sync.Mutex              // guards the fields below
-	conns map[*wire.Conn]struct{} // of all sessions
-	bells []chan struct{}         // wake the loops
+	guard   sync.Mutex              // guards the fields below
+	conns   map[*wire.Conn]struct{} // of all sessions
+	wakeups []chan struct{}         // wake the loops
 }
 
 // now returns the wall-clock time for commands, in Unix microseconds.
@@ -35,7 +35,7 @@ func now() uint64 { return uint64(time.Now().UnixMicro()) }
 func (t *term) loop(every time.Duration, work func(context.Context) error) func() {
 	bell := make(chan struct{}, 1)
 	t.guard.Lock()
-	t.bells = append(t.bells, bell)
+	t.wakeups = append(t.wakeups, bell)
 	t.guard.Unlock()
 	return func() {
 		tick := time.NewTicker(every)
@@ -53,11 +53,11 @@ func (t *term) loop(every time.Duration, work func(context.Context) error) func(
 	}
 }
 
-// ring wakes all loops.
-func (t *term) ring() {
+// wake wakes all loops.
+func (t *term) wake() {
 	t.guard.Lock()
 	defer t.guard.Unlock()
-	for _, bell := range t.bells {
+	for _, bell := range t.wakeups {
 		select {
 		case bell <- struct{}{}:
 		default:
@@ -95,11 +95,11 @@ func (t *term) closeSessions() {
 
 // acknowledge builds the reply to a heartbeat.
 func (t *term) acknowledge() wire.Heard {
-	var heard wire.Heard
+	var ack wire.Heard
 	for _, s := range t.node.Servers() {
-		heard.Servers = append(heard.Servers, s.Control)
+		ack.Servers = append(ack.Servers, s.Control)
 	}
-	return heard
+	return ack
 }
 
 // within returns a child of ctx that is also canceled when the term ends, with cluster.ErrNotLeader
@@ -110,9 +110,9 @@ func (t *term) within(ctx context.Context) (context.Context, context.CancelFunc)
 	return ctx, func() { stop(); cancel(nil) }
 }
 
-// settled returns an error while restored metadata does not yet know which IDs are unused. Commands
+// checkIDsKnown returns an error while restored metadata does not yet know which IDs are unused. Commands
 // that allocate IDs must check it.
-func (t *term) settled() error {
+func (t *term) checkIDsKnown() error {
 	return t.node.ReadLocal(func(s *fsm.State) error {
 		if s.Settled() {
 			return nil

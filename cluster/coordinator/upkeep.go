@@ -144,7 +144,7 @@ func (u *upkeep) flattenings(volume fsm.Volume, views []*chunk.View, indices []u
 func (u *upkeep) flattenSome(ctx context.Context, req wire.Flatten, views []*chunk.View, work *progress) error {
 	for len(req.Chunks) > 0 {
 		var done wire.Flattened
-		err := u.chunkservers.insist(ctx, req.Copyset, chunk.OpFlatten, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
+		err := u.chunkservers.retryOnPrimary(ctx, req.Copyset, chunk.OpFlatten, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
 			req.Epoch = epoch
 			return wire.Ask(ctx, primary, wire.KindFlatten, req, &done)
 		})

@@ -51,7 +51,7 @@ func (cs *chunkservers) lose(id chunk.ChunkserverID) {
 	cs.mu.Unlock()
 	if gone {
 		cs.log.Info("chunkserver is down: connection refused", "chunkserver", id)
-		cs.ring()
+		cs.wake()
 	}
 }
 
@@ -74,8 +74,8 @@ func (cs *chunkservers) awaitGone(ctx context.Context, id chunk.ChunkserverID) e
 	}
 }
 
-// stir records that this process is running.
-func (cs *chunkservers) stir() {
+// markRunning records that this process is running.
+func (cs *chunkservers) markRunning() {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	cs.fleet.Stir(time.Now())

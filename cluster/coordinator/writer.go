@@ -31,18 +31,18 @@ func at(path string) volumeOf {
 	return func(s *fsm.State) (fsm.Volume, error) { return s.Volume(fsm.Root, path) }
 }
 
-// beside executes a command that snapshots a volume, retryable it the writer's new token. It cuts the
+// withCut executes a command that snapshots a volume, giving it the writer's new token. It cuts the
 // writer only if that is the sole obstacle, so a request that is rejected, or whose snapshot
 // already exists, does not affect the writer.
-func (w *writers) beside(ctx context.Context, of volumeOf, command func(writer chunk.Token) fsm.Command) (any, error) {
+func (w *writers) withCut(ctx context.Context, of volumeOf, command func(writer chunk.Token) fsm.Command) (any, error) {
 	for {
-		writer, ok, err := w.inTheWay(of, command)
+		writer, ok, err := w.blockingWriter(of, command)
 		if err != nil {
 			return nil, err
 		}
 		var value any
 		if ok {
-			value, err = w.behindCut(ctx, of, writer, command)
+			value, err = w.afterCut(ctx, of, writer, command)
 		} else {
 			value, err = w.node.Apply(ctx, command(chunk.Token{}))
 		}
@@ -55,8 +55,8 @@ func (w *writers) beside(ctx context.Context, of volumeOf, command func(writer c
 	}
 }
 
-// inTheWay returns the volume's writer if it is the only obstacle to a command.
-func (w *writers) inTheWay(of volumeOf, command func(chunk.Token) fsm.Command) (writer fsm.Grant, ok bool, err error) {
+// blockingWriter returns the volume's writer if it is the only obstacle to a command.
+func (w *writers) blockingWriter(of volumeOf, command func(chunk.Token) fsm.Command) (writer fsm.Grant, ok bool, err error) {
 	err = w.node.ReadLocal(func(state *fsm.State) error {
 		if volume, err := of(state); err == nil { // otherwise the command returns the error
 			writer, ok = state.InTheWay(volume.ID, command(chunk.Token{}))
@@ -66,10 +66,10 @@ func (w *writers) inTheWay(of volumeOf, command func(chunk.Token) fsm.Command) (
 	return writer, ok, err
 }
 
-// behindCut cuts a writer, waits for its earlier writes to complete, and executes the command. Only
+// afterCut cuts a writer, waits for its earlier writes to complete, and executes the command. Only
 // the snapshot request waits, not the writer. The error is fsm.Stale if the obstacle has changed
 // meanwhile.
-func (w *writers) behindCut(ctx context.Context, of volumeOf, writer fsm.Grant, command func(chunk.Token) fsm.Command) (any, error) {
+func (w *writers) afterCut(ctx context.Context, of volumeOf, writer fsm.Grant, command func(chunk.Token) fsm.Command) (any, error) {
 	waiting, leave, err := w.queues.enter(ctx, writer.Attachment.Session)
 	if err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func (w *writers) behindCut(ctx context.Context, of volumeOf, writer fsm.Grant, 
 	defer unlock()
 	for {
 		// A concurrent request for the same snapshot may have cut the writer already.
-		now, ok, err := w.inTheWay(of, command)
+		now, ok, err := w.blockingWriter(of, command)
 		if err != nil {
 			return nil, err
 		}

@@ -20,7 +20,7 @@ import (
 // fakeGateway has volumes open for writing, and goes on with their next numbers when it
 // is told to.
 type fakeGateway struct {
-	wire.Deaf
+	wire.RejectAll
 	name string
 	conn *wire.Conn
 
@@ -70,7 +70,7 @@ func (g *fakeGateway) Handle(r *wire.Request) {
 	case wire.KindRevoke:
 		wire.Answer(r, func(ctx context.Context, _ wire.Revoke) (struct{}, error) { return struct{}{}, g.wait(ctx) })
 	default:
-		g.Deaf.Handle(r)
+		g.RejectAll.Handle(r)
 	}
 }
 

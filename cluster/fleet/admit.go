@@ -62,8 +62,8 @@ type call struct {
 	at time.Time
 }
 
-// callAgain is longer than a stranger's retry interval.
-const callAgain = 10 * time.Second
+// strangerExpiry is longer than a stranger's retry interval.
+const strangerExpiry = 10 * time.Second
 
 // Refuse records a stranger for the operator, and reports whether it is new or has changed.
 func (f *Fleet) Refuse(now time.Time, s Stranger) (news bool) {
@@ -75,7 +75,7 @@ func (f *Fleet) Refuse(now time.Time, s Stranger) (news bool) {
 // Strangers returns the rejected chunkservers that are still retrying, sorted by address.
 func (f *Fleet) Strangers(now time.Time) (strangers []Stranger) {
 	for address, last := range f.strangers {
-		if now.Sub(last.at) > callAgain {
+		if now.Sub(last.at) > strangerExpiry {
 			delete(f.strangers, address)
 			continue
 		}
@@ -92,7 +92,7 @@ func (f *Fleet) Strangers(now time.Time) (strangers []Stranger) {
 // A chunkserver that has moved is admitted once its old session has ended or fallen silent.
 func (f *Fleet) Duplicate(now time.Time, said wire.Register) (news bool, err error) {
 	for id, s := range f.sessions {
-		if s.Said.Store != said.Store || s.Said.Address == said.Address || f.Silent(now, s.heard) > silence {
+		if s.Said.Store != said.Store || s.Said.Address == said.Address || f.Silent(now, s.lastContact) > silenceTimeout {
 			continue
 		}
 		news, s.rival = s.rival != said.Incarnation, said.Incarnation

@@ -55,7 +55,7 @@ func TestAssemble(t *testing.T) {
 			if err == nil || !strings.Contains(err.Error(), c.why) {
 				t.Errorf("%s: %v, want %q", name, err, c.why)
 			}
-			if got, err := assemble(chunk.Copyset{ID: 1, Epoch: 7}, found, copies, true); len(found) > 0 && (err != nil || whole(got) != 1) {
+			if got, err := assemble(chunk.Copyset{ID: 1, Epoch: 7}, found, copies, true); len(found) > 0 && (err != nil || countInSync(got) != 1) {
 				t.Errorf("%s, and others are lost: %+v, %v", name, got, err)
 			}
 			continue

@@ -34,8 +34,8 @@ var untried = map[string]string{
 	"errand.go: if len(fences) > 0 {": "no volume is attached before there are copysets",
 	"errand.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // skip tasks that bypassed the queue or are obsolete": "no client waits for a volume whose task is queued",
 	"lease.go: if r := l.runs[id]; r == nil || !r.connected {":                                                                                   "a connection is closed long before its gateway is lost, if that does not hang",
-	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].heard }":                                                       notDeciding,
-	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.standing(now, a) == held }":                               notDeciding,
+	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].lastContact }":                                                 notDeciding,
+	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }":                             notDeciding,
 
 	"survey.go: default: // some blocks are still live":   "simulated parts have one block",
 	"room.go: func (r *Room) Left() chunk.Room {":         notDeciding,

@@ -37,7 +37,7 @@ func (f *Fleet) Tick(now time.Time) (next fsm.Tick, due bool) {
 		return next, false
 	}
 	due = next.Clock >= f.kept+uint64(min(tickPeriod, f.cfg.ReplaceAfter/ticks).Microseconds())
-	seen := f.look(now)
+	seen := f.statuses(now)
 	for _, id := range slices.Sorted(maps.Keys(f.chunkservers)) {
 		before := f.chunkservers[id].Away != 0
 		away := seen[id].standing == failed || seen[id].standing == absent && before // an absent one keeps its previous status

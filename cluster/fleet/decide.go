@@ -15,7 +15,7 @@ import (
 type outlook struct {
 	copies int // replicas per copyset
 
-	chunkservers map[chunk.ChunkserverID]sighting
+	chunkservers map[chunk.ChunkserverID]serverStatus
 
 	// reports has the latest report of each copyset's primary.
 	reports map[chunk.CopysetID]wire.Report
@@ -29,42 +29,44 @@ type outlook struct {
 
 // equal reports whether two outlooks lead to the same decisions.
 func (o *outlook) equal(p *outlook) bool {
-	return o.copies == p.copies && maps.EqualFunc(o.chunkservers, p.chunkservers, sighting.equal) &&
+	return o.copies == p.copies && maps.EqualFunc(o.chunkservers, p.chunkservers, serverStatus.equal) &&
 		maps.EqualFunc(o.reports, p.reports, wire.Report.Equal) && maps.Equal(o.suspects, p.suspects) && maps.Equal(o.refused, p.refused)
 }
 
-// sighting is the last known status of a chunkserver. The zero value is one that is disconnected or
+// serverStatus is the last known status of a chunkserver. The zero value is one that is disconnected or
 // silent, but has not failed yet.
-type sighting struct {
-	standing        standing
-	incarnation     chunk.Incarnation     // of the connected process
-	misses          []chunk.ChunkserverID // peers that it cannot reach
-	severed         []chunk.ChunkserverID // those of misses that have been unreachable for long
-	full            bool                  // it accepts no more writes
-	crowded         []chunk.CopysetID     // copysets whose resync does not fit
-	cramped         []chunk.CopysetID     // those of crowded that fit without headroom
-	resting         bool                  // in backoff after lagging
-	slow            bool                  // it has lagged repeatedly
-	away            bool                  // down long enough to be replaced
-	draining        bool                  // an operator is removing its replicas
-	acceptsReplicas bool                  // it has space for optional moves
-	host, zone      string                // failure domains (see fsm.Chunkserver); empty if unknown
+type serverStatus struct {
+	standing            standing
+	incarnation         chunk.Incarnation     // of the connected process
+	unreachable         []chunk.ChunkserverID // peers that it cannot reach
+	severed             []chunk.ChunkserverID // those that have been unreachable for long
+	full                bool                  // it accepts no more writes
+	noResyncSpace       []chunk.CopysetID     // copysets whose resync does not fit
+	fitsWithoutHeadroom []chunk.CopysetID     // those of noResyncSpace that fit without headroom
+	inBackoff           bool                  // in backoff after lagging
+	slow                bool                  // it has lagged repeatedly
+	away                bool                  // down long enough to be replaced
+	draining            bool                  // an operator is removing its replicas
+	acceptsReplicas     bool                  // it has space for optional moves
+	host, zone          string                // failure domains (see fsm.Chunkserver); empty if unknown
 }
 
-func (s sighting) equal(o sighting) bool {
+func (s serverStatus) equal(o serverStatus) bool {
 	return s.standing == o.standing && s.incarnation == o.incarnation &&
-		slices.Equal(s.misses, o.misses) && slices.Equal(s.severed, o.severed) && slices.Equal(s.crowded, o.crowded) && slices.Equal(s.cramped, o.cramped) &&
-		s.full == o.full && s.resting == o.resting && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.acceptsReplicas == o.acceptsReplicas &&
+		slices.Equal(s.unreachable, o.unreachable) && slices.Equal(s.severed, o.severed) && slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
+		s.full == o.full && s.inBackoff == o.inBackoff && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.acceptsReplicas == o.acceptsReplicas &&
 		s.host == o.host && s.zone == o.zone
 }
 
 // holds reports whether a resync of the copyset fits.
-func (s sighting) holds(id chunk.CopysetID) bool { return !s.full && !slices.Contains(s.crowded, id) }
+func (s serverStatus) holds(id chunk.CopysetID) bool {
+	return !s.full && !slices.Contains(s.noResyncSpace, id)
+}
 
-// squeezes reports whether a resync may fit without headroom. Even a full disk may qualify, once it
+// mayFitWithoutHeadroom reports whether a resync may fit without headroom. Even a full disk may qualify, once it
 // frees its stale blocks.
-func (s sighting) squeezes(id chunk.CopysetID) bool {
-	return !slices.Contains(s.crowded, id) || slices.Contains(s.cramped, id)
+func (s serverStatus) mayFitWithoutHeadroom(id chunk.CopysetID) bool {
+	return !slices.Contains(s.noResyncSpace, id) || slices.Contains(s.fitsWithoutHeadroom, id)
 }
 
 // standing is a chunkserver's availability.
@@ -96,7 +98,7 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 		next.Members[i] = o.nextState(config, m)
 	}
 	next.Primary = o.successor(next)
-	parted := o.relieve(&next)
+	parted := o.removeUnhealthy(&next)
 	for i := range next.Members {
 		m := &next.Members[i]
 		if seen := o.chunkservers[m.Chunkserver]; m.State == chunk.InSync && seen.standing == present {
@@ -105,12 +107,12 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	}
 	next.Primary = o.successor(next) // changes if the primary itself was taken out
 	changed := next.Primary != config.Primary || !slices.Equal(next.Members, config.Members)
-	return next, changed && (parted || whole(next) >= least(config)) && o.chunkservers[next.Primary].standing == present
+	return next, changed && (parted || countInSync(next) >= minInSync(config)) && o.chunkservers[next.Primary].standing == present
 }
 
-// least returns how many members must be in sync in the next configuration, unless the last two are
+// minInSync returns how many members must be in sync in the next configuration, unless the last two are
 // separated (see part).
-func least(config chunk.Copyset) int { return min(fsm.MinInSync, whole(config)) }
+func minInSync(config chunk.Copyset) int { return min(fsm.MinInSync, countInSync(config)) }
 
 // expel takes a suspect in-sync member out, as soon as a consistent one is present, which has every
 // acknowledged write. Until then the copyset serves nothing, not even reads. If only one in-sync
@@ -141,7 +143,7 @@ func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 			second = m
 		}
 	}
-	if whole(next) < least(config) {
+	if countInSync(next) < minInSync(config) {
 		if second == nil {
 			return config, false
 		}
@@ -151,22 +153,22 @@ func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	return next, o.chunkservers[next.Primary].standing == present
 }
 
-// spares reports whether a suspect's data must be preserved for now. If the only in-sync replica
+// preservesSuspect reports whether a suspect's data must be preserved for now. If the only in-sync replica
 // fails, the suspect may be the best one left, so another member is resynced first if possible.
-func (o *outlook) spares(config chunk.Copyset, id chunk.ChunkserverID) bool {
+func (o *outlook) preservesSuspect(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	suspected := func(id chunk.ChunkserverID) bool {
 		_, found := o.suspects[copyID{config.ID, id}]
 		return found
 	}
-	return suspected(id) && whole(config) < fsm.MinInSync && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+	return suspected(id) && countInSync(config) < fsm.MinInSync && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 		seen := o.chunkservers[m.Chunkserver]
-		return m.State != chunk.InSync && !suspected(m.Chunkserver) && seen.standing != failed && seen.holds(config.ID) && !seen.resting && !o.partitioned(config.Primary, m.Chunkserver)
+		return m.State != chunk.InSync && !suspected(m.Chunkserver) && seen.standing != failed && seen.holds(config.ID) && !seen.inBackoff && !o.partitioned(config.Primary, m.Chunkserver)
 	})
 }
 
-// short reports whether writes are blocked because too few in-sync members are up and reach the
+// writesBlocked reports whether writes are blocked because too few in-sync members are up and reach the
 // primary.
-func (o *outlook) short(config chunk.Copyset) bool {
+func (o *outlook) writesBlocked(config chunk.Copyset) bool {
 	there := 0
 	for _, m := range config.Members {
 		there += count(m.State == chunk.InSync && o.chunkservers[m.Chunkserver].standing != failed && !o.severed(config.Primary, m.Chunkserver))
@@ -178,36 +180,36 @@ func (o *outlook) short(config chunk.Copyset) bool {
 // syncing, and becomes in sync when the primary reports it.
 func (o *outlook) nextState(config chunk.Copyset, m chunk.Member) chunk.Member {
 	seen := o.chunkservers[m.Chunkserver]
-	room := seen.holds(config.ID) || m.State == chunk.Syncing && seen.squeezes(config.ID) && o.short(config)
-	there := seen.standing == present && room && !o.partitioned(config.Primary, m.Chunkserver)
-	rests := seen.resting || o.refuses(m.Chunkserver, config.ID) && !o.short(config)
+	fits := seen.holds(config.ID) || m.State == chunk.Syncing && seen.mayFitWithoutHeadroom(config.ID) && o.writesBlocked(config)
+	there := seen.standing == present && fits && !o.partitioned(config.Primary, m.Chunkserver)
+	rests := seen.inBackoff || o.refuses(m.Chunkserver, config.ID) && !o.writesBlocked(config)
 	switch {
 	case seen.standing == failed:
 		m.State = chunk.Out
-	case m.State == chunk.Syncing && (!room || o.lags(config, m.Chunkserver)):
+	case m.State == chunk.Syncing && (!fits || o.lags(config, m.Chunkserver)):
 		m.State = chunk.Out
 	case m.State == chunk.Syncing && there && seen.incarnation != m.Incarnation:
 		m.Incarnation = seen.incarnation
 	case m.State == chunk.Syncing && there && o.synced(config, m.Chunkserver):
 		m.State = chunk.InSync
-	case m.State == chunk.Out && there && !rests && !o.spares(config, m.Chunkserver):
+	case m.State == chunk.Out && there && !rests && !o.preservesSuspect(config, m.Chunkserver):
 		m.State, m.Incarnation = chunk.Syncing, seen.incarnation
 	}
 	return m
 }
 
-// relieve takes out in-sync members that are full, lagging or unreachable from the primary. If too
+// removeUnhealthy takes out in-sync members that are full, lagging or unreachable from the primary. If too
 // few would remain, it leaves them in: a primary cannot start before all in-sync members have
 // replied, and cannot accept writes alone.
 //
 // The exception is a partition that has lasted for ReplaceAfter. The primary then continues alone
-// if it can resync another member, and relieve returns true. No write is acknowledged until that
+// if it can resync another member, and removeUnhealthy returns true. No write is acknowledged until that
 // resync completes.
-func (o *outlook) relieve(config *chunk.Copyset) (parted bool) {
+func (o *outlook) removeUnhealthy(config *chunk.Copyset) (parted bool) {
 	hampers := func(m chunk.Member) bool {
 		return o.chunkservers[m.Chunkserver].full || o.lags(*config, m.Chunkserver) || o.partitioned(config.Primary, m.Chunkserver)
 	}
-	if !o.suffice(slices.DeleteFunc(InSync(*config), hampers)) {
+	if !o.canContinue(slices.DeleteFunc(InSync(*config), hampers)) {
 		hampers = func(m chunk.Member) bool { return o.severed(config.Primary, m.Chunkserver) }
 		parted = slices.ContainsFunc(InSync(*config), hampers) && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 			return m.State == chunk.Syncing && o.chunkservers[m.Chunkserver].standing == present && !o.partitioned(config.Primary, m.Chunkserver)
@@ -224,9 +226,9 @@ func (o *outlook) relieve(config *chunk.Copyset) (parted bool) {
 	return parted
 }
 
-// suffice reports whether members could continue alone, because one of them reaches enough of the
+// canContinue reports whether members could continue alone, because one of them reaches enough of the
 // others.
-func (o *outlook) suffice(members []chunk.Member) bool {
+func (o *outlook) canContinue(members []chunk.Member) bool {
 	return slices.ContainsFunc(members, func(primary chunk.Member) bool {
 		reached := 0
 		for _, m := range members {
@@ -239,14 +241,14 @@ func (o *outlook) suffice(members []chunk.Member) bool {
 // partitioned reports whether two chunkservers are both present but cannot reach each other.
 func (o *outlook) partitioned(a, b chunk.ChunkserverID) bool {
 	at, bt := o.chunkservers[a], o.chunkservers[b]
-	return at.standing == present && bt.standing == present && (slices.Contains(at.misses, b) || slices.Contains(bt.misses, a))
+	return at.standing == present && bt.standing == present && (slices.Contains(at.unreachable, b) || slices.Contains(bt.unreachable, a))
 }
 
-// parted returns, for each chunkserver, those from which it is partitioned.
-func (o *outlook) parted() map[chunk.ChunkserverID][]chunk.ChunkserverID {
+// partitions returns, for each chunkserver, those from which it is partitioned.
+func (o *outlook) partitions() map[chunk.ChunkserverID][]chunk.ChunkserverID {
 	parted := make(map[chunk.ChunkserverID][]chunk.ChunkserverID)
 	for a, seen := range o.chunkservers {
-		for _, b := range seen.misses {
+		for _, b := range seen.unreachable {
 			if o.partitioned(a, b) {
 				parted[a], parted[b] = append(parted[a], b), append(parted[b], a)
 			}
@@ -326,8 +328,8 @@ func InSync(config chunk.Copyset) []chunk.Member {
 	return slices.DeleteFunc(slices.Clone(config.Members), func(m chunk.Member) bool { return m.State != chunk.InSync })
 }
 
-// whole returns the number of in-sync members.
-func whole(config chunk.Copyset) (n int) {
+// countInSync returns the number of in-sync members.
+func countInSync(config chunk.Copyset) (n int) {
 	for _, m := range config.Members {
 		n += count(m.State == chunk.InSync)
 	}

@@ -23,25 +23,25 @@ var seedFlag = flag.Uint64("seed", 0, "of the random tests; 0 for a new one each
 // process that configurations of testConfig name, n in a new one, F in the old one
 // but full, C but without room for copyset 0, c but with some if none is to be spared, r but
 // resting, a for absent and f for failed.
-func seen(how string) map[chunk.ChunkserverID]sighting {
-	chunkservers := make(map[chunk.ChunkserverID]sighting)
+func seen(how string) map[chunk.ChunkserverID]serverStatus {
+	chunkservers := make(map[chunk.ChunkserverID]serverStatus)
 	for i, c := range how {
 		id := chunk.ChunkserverID(i + 1)
 		switch c {
 		case 'p':
-			chunkservers[id] = sighting{standing: present, incarnation: 1}
+			chunkservers[id] = serverStatus{standing: present, incarnation: 1}
 		case 'n':
-			chunkservers[id] = sighting{standing: present, incarnation: 2}
+			chunkservers[id] = serverStatus{standing: present, incarnation: 2}
 		case 'f':
-			chunkservers[id] = sighting{standing: failed}
+			chunkservers[id] = serverStatus{standing: failed}
 		case 'F':
-			chunkservers[id] = sighting{standing: present, incarnation: 1, full: true}
+			chunkservers[id] = serverStatus{standing: present, incarnation: 1, full: true}
 		case 'C':
-			chunkservers[id] = sighting{standing: present, incarnation: 1, crowded: []chunk.CopysetID{0}}
+			chunkservers[id] = serverStatus{standing: present, incarnation: 1, noResyncSpace: []chunk.CopysetID{0}}
 		case 'c':
-			chunkservers[id] = sighting{standing: present, incarnation: 1, crowded: []chunk.CopysetID{0}, cramped: []chunk.CopysetID{0}}
+			chunkservers[id] = serverStatus{standing: present, incarnation: 1, noResyncSpace: []chunk.CopysetID{0}, fitsWithoutHeadroom: []chunk.CopysetID{0}}
 		case 'r':
-			chunkservers[id] = sighting{standing: present, incarnation: 1, resting: true}
+			chunkservers[id] = serverStatus{standing: present, incarnation: 1, inBackoff: true}
 		}
 	}
 	return chunkservers
@@ -226,7 +226,7 @@ func TestSevered(t *testing.T) {
 		o.miss(1, 2)
 		if tc.severed {
 			first := o.chunkservers[1]
-			first.severed = first.misses
+			first.severed = first.unreachable
 			o.chunkservers[1] = first
 		}
 		if got := o.decided(testConfig(tc.config)); got != tc.want {
@@ -238,7 +238,7 @@ func TestSevered(t *testing.T) {
 // miss has a chunkserver say that it can't reach others.
 func (o *outlook) miss(id chunk.ChunkserverID, others ...chunk.ChunkserverID) {
 	n := o.chunkservers[id]
-	n.misses = append(slices.Clone(n.misses), others...)
+	n.unreachable = append(slices.Clone(n.unreachable), others...)
 	o.chunkservers[id] = n
 }
 
@@ -251,7 +251,7 @@ func TestFullPrimaryBetweenTwo(t *testing.T) {
 		t.Errorf("the others reach each other: %+v", next)
 	}
 	second := o.chunkservers[2]
-	second.misses = []chunk.ChunkserverID{3}
+	second.unreachable = []chunk.ChunkserverID{3}
 	o.chunkservers[2] = second
 	if next, ok := o.decide(testConfig("iii")); ok {
 		t.Errorf("the others don't reach each other: %+v", next)
@@ -483,16 +483,16 @@ func (w *walk) step() {
 
 // lead is a pass of the leader, to which each call succeeds with a chance.
 func (w *walk) lead(chance float64) {
-	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting), suspects: make(map[copyID]chunk.Epoch)}
+	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus), suspects: make(map[copyID]chunk.Epoch)}
 	for id, n := range w.chunkservers {
 		switch {
 		case n.up && w.rng.Float64() < chance:
-			o.chunkservers[id] = sighting{standing: present, incarnation: n.run, full: w.rng.IntN(8) == 0, resting: w.rng.IntN(4) == 0}
+			o.chunkservers[id] = serverStatus{standing: present, incarnation: n.run, full: w.rng.IntN(8) == 0, inBackoff: w.rng.IntN(4) == 0}
 			if w.rng.Float64() > chance && w.rng.IntN(2) == 0 {
 				o.miss(id, chunk.ChunkserverID(1+w.rng.IntN(walkers)))
 			}
 		case w.rng.IntN(2) == 0:
-			o.chunkservers[id] = sighting{standing: failed, away: w.rng.IntN(2) == 0} // or so it seems
+			o.chunkservers[id] = serverStatus{standing: failed, away: w.rng.IntN(2) == 0} // or so it seems
 		}
 	}
 	report := wire.Report{Epoch: w.config.Epoch}

@@ -99,10 +99,10 @@ type Fleet struct {
 	kept         uint64 // the metadata clock
 	clock        clock
 
-	sessions map[chunk.ChunkserverID]*Session  // of connected chunkservers
-	heard    map[chunk.ChunkserverID]time.Time // time of each chunkserver's last message
-	gone     map[chunk.ChunkserverID]bool      // chunkservers whose process is known to be dead
-	format   int                               // see Format
+	sessions    map[chunk.ChunkserverID]*Session  // of connected chunkservers
+	lastContact map[chunk.ChunkserverID]time.Time // time of each chunkserver's last message
+	gone        map[chunk.ChunkserverID]bool      // chunkservers whose process is known to be dead
+	format      int                               // see Format
 
 	strangers map[string]call // rejected chunkservers, by address
 
@@ -113,23 +113,23 @@ type Fleet struct {
 	waiting int     // blocked copysets, as of that decision
 
 	// Derived from the primaries' reports.
-	rests     map[chunk.ChunkserverID]backoff // backoff of chunkservers that lagged
-	suspects  map[copyID]chunk.Epoch          // epoch in which each suspect was detected
-	forgetful map[chunk.ChunkserverID]bool    // chunkservers that ever had a suspect replica
+	backoffs    map[chunk.ChunkserverID]backoff // backoff of chunkservers that lagged
+	suspects    map[copyID]chunk.Epoch          // epoch in which each suspect was detected
+	everSuspect map[chunk.ChunkserverID]bool    // chunkservers that ever had a suspect replica
 }
 
 // New returns an empty Fleet for a new leader.
 func New(cfg Config) *Fleet {
 	return &Fleet{
-		cfg:       cfg,
-		sessions:  make(map[chunk.ChunkserverID]*Session),
-		heard:     make(map[chunk.ChunkserverID]time.Time),
-		gone:      make(map[chunk.ChunkserverID]bool),
-		strangers: make(map[string]call),
-		rests:     make(map[chunk.ChunkserverID]backoff),
-		refusals:  make(map[copyID]refusal),
-		suspects:  make(map[copyID]chunk.Epoch),
-		forgetful: make(map[chunk.ChunkserverID]bool),
+		cfg:         cfg,
+		sessions:    make(map[chunk.ChunkserverID]*Session),
+		lastContact: make(map[chunk.ChunkserverID]time.Time),
+		gone:        make(map[chunk.ChunkserverID]bool),
+		strangers:   make(map[string]call),
+		backoffs:    make(map[chunk.ChunkserverID]backoff),
+		refusals:    make(map[copyID]refusal),
+		suspects:    make(map[copyID]chunk.Epoch),
+		everSuspect: make(map[chunk.ChunkserverID]bool),
 	}
 }
 
@@ -218,7 +218,7 @@ func orphaned(c chunk.Copyset) bool { return len(c.Members) == 0 }
 // than configured.
 func (f *Fleet) Lacking() (n int) {
 	for _, config := range f.copysets {
-		if !orphaned(config) && whole(config) < f.cfg.Copies {
+		if !orphaned(config) && countInSync(config) < f.cfg.Copies {
 			n++
 		}
 	}
@@ -230,33 +230,33 @@ func (f *Fleet) Lacking() (n int) {
 // of copysets that it is not in, so that it drops obsolete replicas. A session has one request in
 // flight at a time, and the caller must call Told for each.
 func (f *Fleet) Tell() map[*Session]wire.Configure {
-	tell := make(map[*Session]wire.Configure)
+	requests := make(map[*Session]wire.Configure)
 	for _, s := range f.sessions {
-		if s.telling != 0 {
+		if s.sending != 0 {
 			continue
 		}
 		what := wire.Configure{Peers: f.addresses}
 		for _, config := range f.copysets {
-			if s.told[config.ID] < config.Epoch && !orphaned(config) {
+			if s.confirmed[config.ID] < config.Epoch && !orphaned(config) {
 				what.Copysets = append(what.Copysets, config)
 			}
 		}
 		if len(what.Copysets) > 0 || s.moves != f.moves {
-			s.telling = f.moves
-			tell[s] = what
+			s.sending = f.moves
+			requests[s] = what
 		}
 	}
-	return tell
+	return requests
 }
 
 // Told records whether a chunkserver confirmed a request returned by Tell.
 func (f *Fleet) Told(s *Session, what wire.Configure, confirmed bool) {
-	moves := s.telling
-	if s.telling = 0; !confirmed {
+	moves := s.sending
+	if s.sending = 0; !confirmed {
 		return
 	}
 	s.moves = moves
 	for _, config := range what.Copysets {
-		s.told[config.ID] = config.Epoch
+		s.confirmed[config.ID] = config.Epoch
 	}
 }

@@ -13,14 +13,14 @@ import (
 // NewPool returns the command that creates the pool, or an error if it must wait for more
 // chunkservers.
 func (f *Fleet) NewPool(now time.Time) (fsm.CreatePool, error) {
-	if err := f.enough(now); err != nil {
+	if err := f.checkEnoughServers(now); err != nil {
 		return fsm.CreatePool{}, err
 	}
-	return fsm.CreatePool{Name: fsm.DefaultPool, Copysets: f.place()}, nil
+	return fsm.CreatePool{Name: fsm.DefaultPool, Copysets: f.placePool()}, nil
 }
 
-// enough returns an error if a new pool must wait for more chunkservers (see Config.Gather).
-func (f *Fleet) enough(now time.Time) error {
+// checkEnoughServers returns an error if a new pool must wait for more chunkservers (see Config.Gather).
+func (f *Fleet) checkEnoughServers(now time.Time) error {
 	machines, latest := make(map[string]bool), time.Time{}
 	for _, s := range f.sessions {
 		machines[s.Said.Host] = true
@@ -37,11 +37,11 @@ func (f *Fleet) enough(now time.Time) error {
 	return nil
 }
 
-// place spreads a new pool over the empty chunkservers, so that no replica has to move later.
-func (f *Fleet) place() []chunk.Copyset {
-	o := outlook{copies: f.cfg.Copies, chunkservers: make(map[chunk.ChunkserverID]sighting)}
+// placePool spreads a new pool over the empty chunkservers, so that no replica has to move later.
+func (f *Fleet) placePool() []chunk.Copyset {
+	o := outlook{copies: f.cfg.Copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus)}
 	for id, s := range f.sessions {
-		o.chunkservers[id] = sighting{standing: present, incarnation: s.Chunkserver.Incarnation, acceptsReplicas: true, host: s.Said.Host, zone: s.Said.Zone}
+		o.chunkservers[id] = serverStatus{standing: present, incarnation: s.Chunkserver.Incarnation, acceptsReplicas: true, host: s.Said.Host, zone: s.Said.Zone}
 	}
 	ids := slices.Sorted(maps.Keys(f.sessions))
 	pool := make([]chunk.Copyset, f.cfg.Copysets)

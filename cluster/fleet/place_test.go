@@ -19,7 +19,9 @@ func among(sessions map[chunk.ChunkserverID]*Session) *Fleet {
 	return f
 }
 
-func place(sessions map[chunk.ChunkserverID]*Session) []chunk.Copyset { return among(sessions).place() }
+func place(sessions map[chunk.ChunkserverID]*Session) []chunk.Copyset {
+	return among(sessions).placePool()
+}
 
 // registered are the sessions of chunkservers 1 to n, with incarnations of a
 // hundred times their ids.

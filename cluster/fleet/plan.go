@@ -27,9 +27,9 @@ func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waitin
 		switch {
 		case ok:
 			changes = append(changes, next)
-		case whole(next) < least(config):
+		case countInSync(next) < minInSync(config):
 			short = append(short, config)
-		case o.rests(config):
+		case o.isIdle(config):
 			resting = append(resting, config)
 		}
 	}
@@ -42,9 +42,9 @@ func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waitin
 		}
 	}
 	for _, config := range resting {
-		next, ok := p.arrange(config)
-		if !ok && p.short(config) {
-			next, ok = p.squeeze(config)
+		next, ok := p.nextStep(config)
+		if !ok && p.writesBlocked(config) {
+			next, ok = p.forceResync(config)
 		}
 		if ok {
 			changes = append(changes, next)
@@ -59,16 +59,16 @@ func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waitin
 	return changes, waiting
 }
 
-// rests reports whether a copyset is idle: all in-sync members are present and none is syncing.
-func (o *outlook) rests(config chunk.Copyset) bool {
+// isIdle reports whether a copyset is idle: all in-sync members are present and none is syncing.
+func (o *outlook) isIdle(config chunk.Copyset) bool {
 	return !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 		return m.State == chunk.Syncing || m.State == chunk.InSync && o.chunkservers[m.Chunkserver].standing != present
 	})
 }
 
-// welcomes reports whether a chunkserver may receive replicas.
-func (s sighting) welcomes() bool {
-	return s.standing == present && !s.full && !s.draining && !s.resting
+// mayReceive reports whether a chunkserver may receive replicas.
+func (s serverStatus) mayReceive() bool {
+	return s.standing == present && !s.full && !s.draining && !s.inBackoff
 }
 
 // placement tracks the replica counts per chunkserver while moves are planned.
@@ -92,13 +92,13 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 				p.joining[m.Chunkserver]++
 			}
 		}
-		p.ready = p.ready && whole(config) >= p.copies
+		p.ready = p.ready && countInSync(config) >= p.copies
 	}
 	// Idle copysets come last, because their members are removed now. They must see the counts on
 	// which their move was planned, or the member that just joined would be removed again.
 	for _, resting := range []bool{false, true} {
 		for _, config := range configs {
-			if len(config.Members) <= p.copies || o.rests(config) != resting {
+			if len(config.Members) <= p.copies || o.isIdle(config) != resting {
 				continue
 			}
 			p.leaving[config.ID] = p.surplus(config)
@@ -129,7 +129,7 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 	}
 	for len(staying) > p.copies {
 		first := slices.MaxFunc(staying, func(a, b chunk.Member) int {
-			return slices.Compare(p.dispensable(config, staying, a), p.dispensable(config, staying, b))
+			return slices.Compare(p.removalRank(config, staying, a), p.removalRank(config, staying, b))
 		})
 		surplus = append(surplus, first.Chunkserver)
 		staying = without(staying, []chunk.ChunkserverID{first.Chunkserver})
@@ -137,10 +137,10 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 	return surplus
 }
 
-// dispensable ranks a member for removal; ranks compare lexicographically. It prefers in-sync
+// removalRank ranks a member for removal; ranks compare lexicographically. It prefers in-sync
 // members, then those that are draining, full, share failure domains with others, or have the most
 // replicas, and finally non-primaries.
-func (p *placement) dispensable(config chunk.Copyset, staying []chunk.Member, m chunk.Member) []int {
+func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) []int {
 	seen := p.chunkservers[m.Chunkserver]
 	return []int{
 		count(m.State == chunk.InSync), count(seen.draining), count(seen.full),
@@ -148,11 +148,11 @@ func (p *placement) dispensable(config chunk.Copyset, staying []chunk.Member, m 
 	}
 }
 
-// arrange returns the next step for an idle copyset. In order of priority, it removes surplus
+// nextStep returns the next step for an idle copyset. In order of priority, it removes surplus
 // members, adds a missing one, replaces an out member that cannot return, or starts a move. An
 // in-sync member is removed only after its replacement is in sync, and an out member only while two
 // are in sync.
-func (p *placement) arrange(config chunk.Copyset) (next chunk.Copyset, ok bool) {
+func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if surplus := p.leaving[config.ID]; len(surplus) > 0 {
 		return p.leave(config, surplus), true
 	}
@@ -163,14 +163,14 @@ func (p *placement) arrange(config chunk.Copyset) (next chunk.Copyset, ok bool) 
 		if m.State != chunk.Out {
 			continue
 		}
-		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || !seen.holds(config.ID) && p.hasRoomFor(config, m.Chunkserver, !seen.full) {
-			if whole(config) < fsm.MinInSync {
+		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || !seen.holds(config.ID) && p.hasSpaceFor(config, m.Chunkserver, !seen.full) {
+			if countInSync(config) < fsm.MinInSync {
 				return p.fill(config) // keep m: it is the fallback if the only in-sync replica fails
 			}
 			return p.fill(config, m.Chunkserver)
 		}
 	}
-	if whole(config) != p.copies {
+	if countInSync(config) != p.copies {
 		return next, false // a member is expected to return
 	}
 	move, ok := p.move(config)
@@ -181,10 +181,10 @@ func (p *placement) arrange(config chunk.Copyset) (next chunk.Copyset, ok bool) 
 	return p.join(config, move.to), true
 }
 
-// hasRoomFor reports whether another chunkserver can take a replica that does not fit on member id.
+// hasSpaceFor reports whether another chunkserver can take a replica that does not fit on member id.
 // If plenty is set, it must have ample space; otherwise the replica might be passed on again.
-func (p *placement) hasRoomFor(config chunk.Copyset, id chunk.ChunkserverID, plenty bool) bool {
-	to, ok := p.newcomer(config, id)
+func (p *placement) hasSpaceFor(config chunk.Copyset, id chunk.ChunkserverID, plenty bool) bool {
+	to, ok := p.bestCandidate(config, id)
 	return ok && (p.chunkservers[to].acceptsReplicas || !plenty) && !p.refuses(to, config.ID)
 }
 
@@ -212,23 +212,23 @@ func (p *placement) part(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 			out = append(out, m.Chunkserver)
 		}
 	}
-	newcomer, ok := p.newcomer(config, out...)
+	newcomer, ok := p.bestCandidate(config, out...)
 	if !ok {
-		return p.squeeze(next)
+		return p.forceResync(next)
 	}
 	next.Members = append(next.Members, p.admit(newcomer))
 	return next, true
 }
 
-// squeeze starts the resync of an out member despite low space, because writes are blocked. Other
+// forceResync starts the resync of an out member despite low space, because writes are blocked. Other
 // out members are retained, since one may be the best surviving replica.
-func (p *placement) squeeze(config chunk.Copyset) (next chunk.Copyset, ok bool) {
+func (p *placement) forceResync(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	next = config
 	next.Members = slices.Clone(config.Members)
 	for i := range next.Members {
 		m := &next.Members[i]
 		seen := p.chunkservers[m.Chunkserver]
-		if m.State == chunk.Out && seen.standing == present && seen.squeezes(config.ID) && !seen.resting && !p.partitioned(config.Primary, m.Chunkserver) && !p.spares(config, m.Chunkserver) {
+		if m.State == chunk.Out && seen.standing == present && seen.mayFitWithoutHeadroom(config.ID) && !seen.inBackoff && !p.partitioned(config.Primary, m.Chunkserver) && !p.preservesSuspect(config, m.Chunkserver) {
 			m.State, m.Incarnation = chunk.Syncing, seen.incarnation
 			return next, true
 		}
@@ -238,7 +238,7 @@ func (p *placement) squeeze(config chunk.Copyset) (next chunk.Copyset, ok bool) 
 
 // fill adds a member to a degraded copyset, replacing the given out members.
 func (p *placement) fill(config chunk.Copyset, instead ...chunk.ChunkserverID) (next chunk.Copyset, ok bool) {
-	newcomer, ok := p.newcomer(config, instead...)
+	newcomer, ok := p.bestCandidate(config, instead...)
 	if !ok {
 		return next, false
 	}
@@ -287,10 +287,10 @@ func (o *outlook) balancePrimaries(configs []chunk.Copyset) []chunk.Copyset {
 	for _, config := range configs {
 		led[config.Primary] = append(led[config.Primary], config)
 	}
-	most := slices.SortedFunc(maps.Keys(led), func(a, b chunk.ChunkserverID) int {
+	busiest := slices.SortedFunc(maps.Keys(led), func(a, b chunk.ChunkserverID) int {
 		return cmp.Or(len(led[b])-len(led[a]), cmp.Compare(a, b))
 	})
-	for _, first := range most {
+	for _, first := range busiest {
 		reached := map[chunk.ChunkserverID]chunk.Copyset{first: {}} // with the copyset that each would take over
 		for queue := []chunk.ChunkserverID{first}; len(queue) > 0; queue = queue[1:] {
 			at := queue[0]
@@ -300,7 +300,7 @@ func (o *outlook) balancePrimaries(configs []chunk.Copyset) []chunk.Copyset {
 			for _, config := range led[at] {
 				for _, m := range InSync(config) {
 					seen := o.chunkservers[m.Chunkserver]
-					if _, known := reached[m.Chunkserver]; known || !seen.welcomes() || seen.slow || o.missing(config, m.Chunkserver) > 0 {
+					if _, known := reached[m.Chunkserver]; known || !seen.mayReceive() || seen.slow || o.missing(config, m.Chunkserver) > 0 {
 						continue
 					}
 					reached[m.Chunkserver] = config

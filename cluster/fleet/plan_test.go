@@ -95,9 +95,9 @@ func TestPlan(t *testing.T) {
 				id := chunk.ChunkserverID(i + 1)
 				switch c {
 				case away:
-					o.chunkservers[id] = sighting{standing: failed, away: true}
+					o.chunkservers[id] = serverStatus{standing: failed, away: true}
 				case draining:
-					o.chunkservers[id] = sighting{standing: present, incarnation: 1, draining: true}
+					o.chunkservers[id] = serverStatus{standing: present, incarnation: 1, draining: true}
 				}
 			}
 			pool := []chunk.Copyset{testConfig(tc.config)}
@@ -113,9 +113,9 @@ func TestPlan(t *testing.T) {
 // joined.
 func sharing() ([]chunk.Copyset, *outlook) {
 	pool := place(registered(3))
-	o := &outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting)}
+	o := &outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus)}
 	for id := range chunk.ChunkserverID(4) {
-		o.chunkservers[id+1] = sighting{standing: present, incarnation: chunk.Incarnation(100 * (id + 1)), acceptsReplicas: true}
+		o.chunkservers[id+1] = serverStatus{standing: present, incarnation: chunk.Incarnation(100 * (id + 1)), acceptsReplicas: true}
 	}
 	return pool, o
 }
@@ -141,7 +141,7 @@ func TestAFewCopiesAreMovedAtATime(t *testing.T) {
 	}
 	out := &pool[62].Members[1]
 	out.State = chunk.Out
-	o.chunkservers[out.Chunkserver] = sighting{standing: present, incarnation: out.Incarnation, resting: true}
+	o.chunkservers[out.Chunkserver] = serverStatus{standing: present, incarnation: out.Incarnation, inBackoff: true}
 	if n := count(); n != 0 {
 		t.Errorf("%d copies are moved while one is missing", n)
 	}
@@ -151,9 +151,9 @@ func TestAFewCopiesAreMovedAtATime(t *testing.T) {
 // take.
 func TestNewcomerStays(t *testing.T) {
 	t.Parallel()
-	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting)}
+	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus)}
 	for i, host := range []string{"a", "b", "c", "d", "a", "e"} { // 5 takes the place of 1
-		o.chunkservers[chunk.ChunkserverID(i+1)] = sighting{standing: present, host: host}
+		o.chunkservers[chunk.ChunkserverID(i+1)] = serverStatus{standing: present, host: host}
 	}
 	var pool []chunk.Copyset
 	for i, ids := range [][]chunk.ChunkserverID{{2, 3, 4, 1}, {2, 1, 3, 5}, {2, 1, 3, 5}, {4, 1, 6, 5}} {
@@ -261,11 +261,11 @@ func TestWhoCantReachThePrimaryDoesNotJoin(t *testing.T) {
 func TestCopiesAreNotMovedToWhereThereIsLittleRoom(t *testing.T) {
 	t.Parallel()
 	pool, o := sharing()
-	o.chunkservers[4] = sighting{standing: present, incarnation: 400}
+	o.chunkservers[4] = serverStatus{standing: present, incarnation: 400}
 	if changes, _ := o.plan(pool); len(changes) != 0 {
 		t.Errorf("planned: %+v", changes)
 	}
-	o.chunkservers[1] = sighting{standing: present, incarnation: 100, draining: true}
+	o.chunkservers[1] = serverStatus{standing: present, incarnation: 100, draining: true}
 	if changes, _ := o.plan(pool); len(changes) != maxJoining {
 		t.Errorf("planned for one that is to leave: %+v", changes)
 	}
@@ -296,11 +296,11 @@ func TestPrimariesAreSharedByChains(t *testing.T) {
 		t.Errorf("planned while something else goes on: %s", planned(pool, changes))
 	}
 	pool[1].Members = pool[1].Members[:3]
-	o.chunkservers[4] = sighting{standing: present, incarnation: 400, draining: true}
+	o.chunkservers[4] = serverStatus{standing: present, incarnation: 400, draining: true}
 	if got := planned(pool, o.balancePrimaries(pool)); got != "" {
 		t.Errorf("planned for one that is to leave: %s", got)
 	}
-	o.chunkservers[4] = sighting{standing: present, incarnation: 400, slow: true}
+	o.chunkservers[4] = serverStatus{standing: present, incarnation: 400, slow: true}
 	if got := planned(pool, o.balancePrimaries(pool)); got != "" {
 		t.Errorf("planned for one that is slow: %s", got)
 	}
@@ -314,7 +314,7 @@ type park struct {
 	rng          *rand.Rand
 	state        *fsm.FSM
 	pool         string
-	chunkservers map[chunk.ChunkserverID]*sighting
+	chunkservers map[chunk.ChunkserverID]*serverStatus
 	sets         []chunk.Copyset
 	moves        int // members that joined
 	turns        int
@@ -356,12 +356,12 @@ func TestRandomClusters(t *testing.T) {
 }
 
 func newPark(t *testing.T, rng *rand.Rand, state *fsm.FSM, round int) *park {
-	p := &park{t: t, rng: rng, state: state, pool: fmt.Sprint("p", round), chunkservers: make(map[chunk.ChunkserverID]*sighting)}
+	p := &park{t: t, rng: rng, state: state, pool: fmt.Sprint("p", round), chunkservers: make(map[chunk.ChunkserverID]*serverStatus)}
 	machines, zones := 1+rng.IntN(6), rng.IntN(4)
 	for i := range byte(3 + rng.IntN(10)) {
 		p.do(fsm.RegisterChunkserver{Store: uuid.NewSHA1(uuid.Nil, []byte{i}), Address: "n"})
 		machine := rng.IntN(machines)
-		n := &sighting{standing: present, incarnation: 1, acceptsReplicas: true, host: fmt.Sprint("m", machine)}
+		n := &serverStatus{standing: present, incarnation: 1, acceptsReplicas: true, host: fmt.Sprint("m", machine)}
 		if zones > 0 {
 			n.zone = fmt.Sprint("z", machine%zones)
 		}
@@ -405,16 +405,16 @@ func (p *park) happen() {
 	case 5:
 		n.draining = !n.draining
 	case 6:
-		n.misses = []chunk.ChunkserverID{chunk.ChunkserverID(1 + (i+1+p.rng.IntN(all-1))%all)} // not itself
+		n.unreachable = []chunk.ChunkserverID{chunk.ChunkserverID(1 + (i+1+p.rng.IntN(all-1))%all)} // not itself
 	default:
-		n.standing, n.away, n.misses = present, false, nil
+		n.standing, n.away, n.unreachable = present, false, nil
 	}
 }
 
 // pass is one of a leader, after which members have been resynced with
 // a chance. It returns what was planned.
 func (p *park) pass(chance float64) (changes []chunk.Copyset) {
-	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting), reports: make(map[chunk.CopysetID]wire.Report)}
+	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus), reports: make(map[chunk.CopysetID]wire.Report)}
 	for id, n := range p.chunkservers {
 		o.chunkservers[id] = *n
 	}
@@ -463,7 +463,7 @@ func (p *park) pass(chance float64) (changes []chunk.Copyset) {
 func (p *park) settle() {
 	good := 0
 	for _, n := range p.chunkservers {
-		n.misses = nil
+		n.unreachable = nil
 		if n.standing != present || n.full || n.draining {
 			n.standing = present
 			n.away = false
@@ -506,7 +506,7 @@ func (p *park) check() {
 	p.t.Helper()
 	members, primaries := make(map[chunk.ChunkserverID]int), make(map[chunk.ChunkserverID]int)
 	for id, n := range p.chunkservers {
-		if n.welcomes() {
+		if n.mayReceive() {
 			members[id], primaries[id] = 0, 0
 		}
 	}
@@ -515,7 +515,7 @@ func (p *park) check() {
 			p.t.Fatalf("copies are missing, or too many, in %+v of %s", config, p.describe())
 		}
 		for _, m := range config.Members {
-			if !p.chunkservers[m.Chunkserver].welcomes() {
+			if !p.chunkservers[m.Chunkserver].mayReceive() {
 				p.t.Fatalf("chunkserver %d has not been left by %+v, of %s", m.Chunkserver, config, p.describe())
 			}
 			members[m.Chunkserver]++
@@ -567,12 +567,12 @@ func TestRefusedCopiesRest(t *testing.T) {
 	now := time.Now()
 	f := among(registered(4))
 	f.cfg.Patience = time.Hour
-	f.copysets = f.place()[:1]
+	f.copysets = f.placePool()[:1]
 	f.addresses, f.chunkservers = make(map[chunk.ChunkserverID]string), make(map[chunk.ChunkserverID]fsm.Chunkserver)
 	var joins *Session
 	for id, s := range f.sessions {
 		s.Sign.Free = 1
-		f.addresses[id], f.heard[id], f.chunkservers[id] = "", now, fsm.Chunkserver{Draining: true}
+		f.addresses[id], f.lastContact[id], f.chunkservers[id] = "", now, fsm.Chunkserver{Draining: true}
 		if f.copysets[0].Member(id) == nil {
 			joins = s
 			f.chunkservers[id] = fsm.Chunkserver{}
@@ -580,7 +580,7 @@ func TestRefusedCopiesRest(t *testing.T) {
 	}
 	moves := func(crowded ...chunk.CopysetID) int {
 		for id := range f.sessions {
-			f.heard[id] = now
+			f.lastContact[id] = now
 		}
 		f.Heartbeat(joins, wire.Heartbeat{Free: 1, Crowded: crowded})
 		f.Heartbeat(joins, wire.Heartbeat{Free: 1}) // it is no member any more

@@ -50,8 +50,8 @@ type copyID struct {
 // disk is full. An immediate retry would only fill the disk again, so each gets a backoff that
 // starts once there is space and grows with every recurrence.
 func (f *Fleet) refuse(s *Session, before wire.Heartbeat) {
-	now, earlier := f.heard[s.Chunkserver.ID], f.cramps(s, before)
-	for _, id := range f.cramps(s, s.Sign) {
+	now, earlier := f.lastContact[s.Chunkserver.ID], f.lowSpaceCopysets(s, before)
+	for _, id := range f.lowSpaceCopysets(s, s.Sign) {
 		c := copyID{id, s.Chunkserver.ID}
 		r := f.refusals[c]
 		if r.length > 0 && slices.Contains(earlier, id) {
@@ -70,8 +70,8 @@ type refusal struct {
 	free uint64
 }
 
-// cramps returns the copysets for which a heartbeat reports insufficient space.
-func (f *Fleet) cramps(s *Session, sign wire.Heartbeat) []chunk.CopysetID {
+// lowSpaceCopysets returns the copysets for which a heartbeat reports insufficient space.
+func (f *Fleet) lowSpaceCopysets(s *Session, sign wire.Heartbeat) []chunk.CopysetID {
 	cramps := sign.Crowded
 	if sign.Full {
 		for _, config := range f.copysets {
@@ -108,7 +108,7 @@ func (f *Fleet) refused(now time.Time) map[copyID]bool {
 // outlook collects the current input for decisions.
 func (f *Fleet) outlook(now time.Time) outlook {
 	reports := f.reports(now) // first, because it updates the backoffs
-	return outlook{copies: f.cfg.Copies, chunkservers: f.look(now), reports: reports, suspects: maps.Clone(f.suspects), refused: f.refused(now)}
+	return outlook{copies: f.cfg.Copies, chunkservers: f.statuses(now), reports: reports, suspects: maps.Clone(f.suspects), refused: f.refused(now)}
 }
 
 // reports collects the primaries' reports, and records lagging chunkservers and suspect replicas.
@@ -121,14 +121,14 @@ func (f *Fleet) reports(now time.Time) map[chunk.CopysetID]wire.Report {
 			}
 			reports[r.Copyset] = r
 			for _, chunkserver := range r.Suspects {
-				f.forgetful[chunkserver] = true
+				f.everSuspect[chunkserver] = true
 				f.suspects[copyID{r.Copyset, chunkserver}] = r.Epoch
 			}
 			for _, chunkserver := range r.Lagging {
 				_, suspected := f.suspects[copyID{r.Copyset, chunkserver}]
-				there := f.sessions[chunkserver] != nil && now.Sub(f.heard[chunkserver]) <= silence && !slices.Contains(s.Sign.Silent, chunkserver)
+				there := f.sessions[chunkserver] != nil && now.Sub(f.lastContact[chunkserver]) <= silenceTimeout && !slices.Contains(s.Sign.Silent, chunkserver)
 				if there && !suspected {
-					f.rests[chunkserver] = f.rests[chunkserver].lagging(now)
+					f.backoffs[chunkserver] = f.backoffs[chunkserver].lagging(now)
 				}
 			}
 		}

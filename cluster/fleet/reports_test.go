@@ -88,7 +88,7 @@ func TestSuspects(t *testing.T) {
 }
 
 // told is what the primary reports: no member is resynced beside a suspect.
-func told(config chunk.Copyset, chunkservers map[chunk.ChunkserverID]sighting, suspects []chunk.ChunkserverID) wire.Report {
+func told(config chunk.Copyset, chunkservers map[chunk.ChunkserverID]serverStatus, suspects []chunk.ChunkserverID) wire.Report {
 	r := wire.Report{Copyset: config.ID, Epoch: config.Epoch}
 	for _, m := range config.Members {
 		if m.State == chunk.InSync && slices.Contains(suspects, m.Chunkserver) {
@@ -124,7 +124,7 @@ func TestAwayIsNotSlow(t *testing.T) {
 	}{
 		{"there", func(*Fleet, *wire.Heartbeat) {}, true},
 		{"not connected", func(f *Fleet, _ *wire.Heartbeat) { delete(f.sessions, 2) }, false},
-		{"silent", func(f *Fleet, _ *wire.Heartbeat) { f.heard[2] = now.Add(-2 * silence) }, false},
+		{"silent", func(f *Fleet, _ *wire.Heartbeat) { f.lastContact[2] = now.Add(-2 * silenceTimeout) }, false},
 		{"out of the primary's reach", func(_ *Fleet, s *wire.Heartbeat) { s.Silent = []chunk.ChunkserverID{2} }, false},
 		{"a suspect", func(_ *Fleet, s *wire.Heartbeat) { s.Reports[0].Suspects = []chunk.ChunkserverID{2} }, false},
 	} {
@@ -132,10 +132,10 @@ func TestAwayIsNotSlow(t *testing.T) {
 		f := New(Config{Copies: copies})
 		f.copysets = []chunk.Copyset{testConfig("iii")}
 		f.sessions = map[chunk.ChunkserverID]*Session{1: primary, 2: {}}
-		f.heard[2] = now
+		f.lastContact[2] = now
 		tc.plant(f, &primary.Sign)
 		f.reports(now)
-		if got := f.rests[2].ends.After(now); got != tc.want {
+		if got := f.backoffs[2].ends.After(now); got != tc.want {
 			t.Errorf("%s: rests: %v", tc.name, got)
 		}
 	}

@@ -56,14 +56,14 @@ func count(so bool) int {
 	return 0
 }
 
-// newcomer returns the best chunkserver to join a copyset in place of the leaving members. It
+// bestCandidate returns the best chunkserver to join a copyset in place of the leaving members. It
 // prefers free space, then low overlap with the remaining members, few resyncs in progress, and few
 // replicas. For a degraded copyset, busy chunkservers are skipped.
-func (p *placement) newcomer(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
-	staying, urgent := without(config.Members, leaving), whole(config) < p.copies
+func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
+	staying, urgent := without(config.Members, leaving), countInSync(config) < p.copies
 	var least [6]int
 	for id, seen := range p.chunkservers {
-		if !seen.welcomes() || config.Member(id) != nil || p.partitioned(config.Primary, id) || urgent && p.busy(id) {
+		if !seen.mayReceive() || config.Member(id) != nil || p.partitioned(config.Primary, id) || urgent && p.busy(id) {
 			continue
 		}
 		// Ranks compare lexicographically.
@@ -95,7 +95,7 @@ type move struct {
 // the overlap, or preserve it and improve the balance, which guarantees termination.
 func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 	for _, m := range config.Members {
-		to, found := p.newcomer(config, m.Chunkserver)
+		to, found := p.bestCandidate(config, m.Chunkserver)
 		if !found {
 			return best, false
 		}

@@ -14,11 +14,11 @@ import (
 // uneven is a cluster whose first machine has three chunkservers, and two others one
 // each.
 func uneven() (sessions map[chunk.ChunkserverID]*Session, o *outlook) {
-	sessions, o = make(map[chunk.ChunkserverID]*Session), &outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting)}
+	sessions, o = make(map[chunk.ChunkserverID]*Session), &outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus)}
 	for i, host := range []string{"a", "a", "a", "b", "c"} {
 		id, process := chunk.ChunkserverID(i+1), chunk.Incarnation(100*(i+1))
 		sessions[id] = &Session{Chunkserver: fsm.Chunkserver{ID: id, Incarnation: process}, Said: wire.Register{Host: host}}
-		o.chunkservers[id] = sighting{standing: present, incarnation: process, acceptsReplicas: true, host: host}
+		o.chunkservers[id] = serverStatus{standing: present, incarnation: process, acceptsReplicas: true, host: host}
 	}
 	return sessions, o
 }
@@ -60,7 +60,7 @@ func TestNewPoolWaitsForOtherMachines(t *testing.T) {
 	enough := func(gather time.Duration) error {
 		f := among(sessions)
 		f.cfg.Gather = gather
-		return f.enough(now)
+		return f.checkEnoughServers(now)
 	}
 	if err := enough(time.Hour); err != nil {
 		t.Errorf("with three machines: %v", err)
@@ -86,11 +86,11 @@ func TestCopiesThatShareAMachineAreParted(t *testing.T) {
 	pool := place(registered(5))
 	_, o := uneven()
 	last := o.chunkservers[5]
-	o.chunkservers[5] = sighting{standing: present, incarnation: last.incarnation, acceptsReplicas: true} // an older version
+	o.chunkservers[5] = serverStatus{standing: present, incarnation: last.incarnation, acceptsReplicas: true} // an older version
 	if moved, _ := o.rest(pool); moved > 0 {
 		t.Errorf("%d copies were moved before all had told their machines", moved)
 	}
-	lost := sighting{standing: failed, away: true}
+	lost := serverStatus{standing: failed, away: true}
 	o.chunkservers[5], o.chunkservers[6] = last, lost // it will never tell
 	want := 2 * poolSize
 	for _, config := range pool {
@@ -106,7 +106,7 @@ func TestCopiesThatShareAMachineAreParted(t *testing.T) {
 	checkUneven(t, pool)
 
 	// One that has told nothing joins: it gets a share, but nothing that was parted comes together.
-	o.chunkservers[6] = sighting{standing: present, incarnation: 600, acceptsReplicas: true}
+	o.chunkservers[6] = serverStatus{standing: present, incarnation: 600, acceptsReplicas: true}
 	o.rest(pool)
 	for _, config := range pool {
 		m := config.Members
@@ -133,9 +133,9 @@ func TestCopiesStayTogetherWhereOthersLackRoom(t *testing.T) {
 // Zones count before machines, when all chunkservers have one.
 func TestZones(t *testing.T) {
 	t.Parallel()
-	o := &outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting)}
+	o := &outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus)}
 	for i, at := range []string{"ax", "ay", "az", "bu", "cv"} {
-		o.chunkservers[chunk.ChunkserverID(i+1)] = sighting{standing: present, incarnation: chunk.Incarnation(100 * (i + 1)), acceptsReplicas: true, host: at[1:], zone: at[:1]}
+		o.chunkservers[chunk.ChunkserverID(i+1)] = serverStatus{standing: present, incarnation: chunk.Incarnation(100 * (i + 1)), acceptsReplicas: true, host: at[1:], zone: at[:1]}
 	}
 	third := o.chunkservers[3]
 	without := third
@@ -154,7 +154,7 @@ func TestZones(t *testing.T) {
 // that there are, and that shares are as equal as that allows.
 func (p *park) checkSpread(shares map[chunk.ChunkserverID]int) {
 	p.t.Helper()
-	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]sighting)}
+	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus)}
 	for id, n := range p.chunkservers {
 		o.chunkservers[id] = *n
 	}

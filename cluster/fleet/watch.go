@@ -10,9 +10,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// silence is how long a connected chunkserver may be silent before it no longer counts as present.
+// silenceTimeout is how long a connected chunkserver may be silent before it no longer counts as present.
 // It sends a heartbeat every 500 ms.
-const silence = 1500 * time.Millisecond
+const silenceTimeout = 1500 * time.Millisecond
 
 // Session is the state of a chunkserver's connection. Only a Fleet modifies it.
 type Session struct {
@@ -20,29 +20,29 @@ type Session struct {
 	Said        wire.Register   // its registration
 	Sign        wire.Heartbeat  // its last heartbeat
 
-	misses  map[chunk.ChunkserverID]time.Time // peers that it cannot reach, and since when
-	since   time.Time                         // when it registered
-	heard   time.Time                         // when its last message arrived
-	rival   chunk.Incarnation                 // the last process rejected as its duplicate
-	told    map[chunk.CopysetID]chunk.Epoch   // configurations that it has confirmed
-	moves   int                               // version of the peer addresses that it has confirmed
-	telling int                               // version of the addresses in flight; 0 if no request is
-	closed  bool
+	unreachable map[chunk.ChunkserverID]time.Time // peers that it cannot reach, and since when
+	since       time.Time                         // when it registered
+	lastContact time.Time                         // when its last message arrived
+	rival       chunk.Incarnation                 // the last process rejected as its duplicate
+	confirmed   map[chunk.CopysetID]chunk.Epoch   // configurations that it has confirmed
+	moves       int                               // version of the peer addresses that it has confirmed
+	sending     int                               // version of the addresses in flight; 0 if no request is
+	closed      bool
 }
 
 // NewSession returns the session of a chunkserver that has not registered yet.
-func NewSession() *Session { return &Session{told: make(map[chunk.CopysetID]chunk.Epoch)} }
+func NewSession() *Session { return &Session{confirmed: make(map[chunk.CopysetID]chunk.Epoch)} }
 
 // Register makes s the chunkserver's current session. It returns false if s has already ended.
 func (f *Fleet) Register(now time.Time, s *Session, cs fsm.Chunkserver, said wire.Register) bool {
-	if f.heard[cs.ID].IsZero() { // do not count downtime from before it joined
-		f.heard[cs.ID] = now
+	if f.lastContact[cs.ID].IsZero() { // do not count downtime from before it joined
+		f.lastContact[cs.ID] = now
 	}
 	if s.closed {
 		return false
 	}
-	s.Chunkserver, s.Said, s.since, s.heard = cs, said, now, now
-	f.heard[cs.ID] = now
+	s.Chunkserver, s.Said, s.since, s.lastContact = cs, said, now, now
+	f.lastContact[cs.ID] = now
 	delete(f.strangers, said.Address)
 	f.activate(s)
 	return true
@@ -86,7 +86,7 @@ func (f *Fleet) agree() {
 // Hear records that a message arrived on a session.
 func (f *Fleet) Hear(now time.Time, s *Session) {
 	if s.Chunkserver.ID != 0 {
-		f.heard[s.Chunkserver.ID], s.heard = now, now
+		f.lastContact[s.Chunkserver.ID], s.lastContact = now, now
 	}
 }
 
@@ -97,7 +97,7 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 	before := s.Sign
 	s.Sign = sign
 	if !slices.Equal(sign.Silent, before.Silent) {
-		s.miss(f.heard[s.Chunkserver.ID])
+		s.miss(f.lastContact[s.Chunkserver.ID])
 	}
 	if f.outlived(s) {
 		f.activate(s)
@@ -114,24 +114,24 @@ func (f *Fleet) outlived(s *Session) bool {
 		return false
 	}
 	current := f.sessions[s.Chunkserver.ID]
-	return current == nil || current != s && f.Silent(s.heard, current.heard) > silence
+	return current == nil || current != s && f.Silent(s.lastContact, current.lastContact) > silenceTimeout
 }
 
 // miss updates the set of peers that the chunkserver cannot reach.
 func (s *Session) miss(now time.Time) {
 	misses := make(map[chunk.ChunkserverID]time.Time)
 	for _, id := range s.Sign.Silent {
-		if misses[id] = s.misses[id]; misses[id].IsZero() {
+		if misses[id] = s.unreachable[id]; misses[id].IsZero() {
 			misses[id] = now
 		}
 	}
-	s.misses = misses
+	s.unreachable = misses
 }
 
 // severed returns the connected peers that a chunkserver has been unable to reach for longer than
 // ReplaceAfter. As with silence, only time during which this process ran counts.
 func (f *Fleet) severed(now time.Time, s *Session) (severed []chunk.ChunkserverID) {
-	for id, since := range s.misses {
+	for id, since := range s.unreachable {
 		if o := f.sessions[id]; o != nil && f.Silent(now, since) > f.cfg.ReplaceAfter && f.Silent(now, o.since) > f.cfg.ReplaceAfter {
 			severed = append(severed, id)
 		}
@@ -153,7 +153,7 @@ func (f *Fleet) Close(s *Session) {
 func (f *Fleet) Lost() map[chunk.ChunkserverID]string {
 	lost := make(map[chunk.ChunkserverID]string)
 	for id, address := range f.addresses {
-		if f.sessions[id] == nil && !f.gone[id] && !f.heard[id].IsZero() {
+		if f.sessions[id] == nil && !f.gone[id] && !f.lastContact[id].IsZero() {
 			lost[id] = address
 		}
 	}
@@ -172,22 +172,22 @@ func (f *Fleet) Lose(id chunk.ChunkserverID) bool {
 
 // Failed reports whether a chunkserver's process is dead or has been silent for too long.
 func (f *Fleet) Failed(now time.Time, id chunk.ChunkserverID) bool {
-	return f.gone[id] || f.Silent(now, f.heard[id]) > f.cfg.Patience
+	return f.gone[id] || f.Silent(now, f.lastContact[id]) > f.cfg.Patience
 }
 
-// look returns the status of every known chunkserver.
-func (f *Fleet) look(now time.Time) map[chunk.ChunkserverID]sighting {
-	chunkservers := make(map[chunk.ChunkserverID]sighting, len(f.addresses))
+// statuses returns the status of every known chunkserver.
+func (f *Fleet) statuses(now time.Time) map[chunk.ChunkserverID]serverStatus {
+	chunkservers := make(map[chunk.ChunkserverID]serverStatus, len(f.addresses))
 	for id := range f.addresses {
 		session, cs := f.sessions[id], f.chunkservers[id]
-		seen := sighting{resting: now.Before(f.rests[id].ends), slow: f.rests[id].slow(now), draining: cs.Draining, host: cs.Host, zone: cs.Zone}
+		seen := serverStatus{inBackoff: now.Before(f.backoffs[id].ends), slow: f.backoffs[id].slow(now), draining: cs.Draining, host: cs.Host, zone: cs.Zone}
 		switch {
 		case f.Failed(now, id):
 			seen.standing = failed
 			seen.away = f.absence(now, id) > f.cfg.ReplaceAfter
-		case session != nil && now.Sub(f.heard[id]) <= silence:
+		case session != nil && now.Sub(f.lastContact[id]) <= silenceTimeout:
 			seen.standing, seen.incarnation, seen.full = present, session.Chunkserver.Incarnation, session.Sign.Full
-			seen.misses, seen.severed, seen.crowded, seen.cramped = session.Sign.Silent, f.severed(now, session), session.Sign.Crowded, session.Sign.Cramped
+			seen.unreachable, seen.severed, seen.noResyncSpace, seen.fitsWithoutHeadroom = session.Sign.Silent, f.severed(now, session), session.Sign.Crowded, session.Sign.Cramped
 			seen.acceptsReplicas = session.Sign.Free > (session.Sign.Used+session.Sign.Free)/8
 		}
 		chunkservers[id] = seen
@@ -198,7 +198,7 @@ func (f *Fleet) look(now time.Time) map[chunk.ChunkserverID]sighting {
 // absence returns how long a disconnected chunkserver has been down, including under earlier
 // leaders.
 func (f *Fleet) absence(now time.Time, id chunk.ChunkserverID) time.Duration {
-	silent := f.Silent(now, f.heard[id])
+	silent := f.Silent(now, f.lastContact[id])
 	if since := f.chunkservers[id].Away; since != 0 {
 		return max(silent, time.Duration(f.Clock(now)-since)*time.Microsecond)
 	}
@@ -223,15 +223,15 @@ type Presence struct {
 // Presences returns the status of every known chunkserver.
 func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 	presences := make(map[chunk.ChunkserverID]Presence)
-	o := outlook{chunkservers: f.look(now)}
-	partitions := o.parted()
+	o := outlook{chunkservers: f.statuses(now)}
+	partitions := o.partitions()
 	for id, seen := range o.chunkservers {
 		p := Presence{
 			Session: f.sessions[id], Present: seen.standing == present, Full: seen.full, Draining: seen.draining,
-			Silent: now.Sub(f.heard[id]), Slow: seen.slow, Forgetful: f.forgetful[id], Unreachable: partitions[id],
+			Silent: now.Sub(f.lastContact[id]), Slow: seen.slow, Forgetful: f.everSuspect[id], Unreachable: partitions[id],
 		}
 		if p.Session == nil {
-			p.Unheard = f.heard[id].IsZero() && f.chunkservers[id].Away == 0 && seen.standing != failed
+			p.Unheard = f.lastContact[id].IsZero() && f.chunkservers[id].Away == 0 && seen.standing != failed
 			p.Away = f.absence(now, id)
 			p.Replaced = max(0, f.cfg.ReplaceAfter-p.Away)
 		}

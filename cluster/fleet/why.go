@@ -9,8 +9,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// mostReasons bounds the number of chunkservers that Why describes.
-const mostReasons = 8
+// maxReasons bounds the number of chunkservers that Why describes.
+const maxReasons = 8
 
 // Why explains, for the log, how the configurations just returned by Decide affect each
 // chunkserver.
@@ -31,16 +31,16 @@ func (o *outlook) why(present, next []chunk.Copyset) string {
 			reasons[id][reason] = true
 		}
 	}
-	var told []string
+	var lines []string
 	for _, id := range slices.Sorted(maps.Keys(reasons)) {
 		all := slices.Sorted(maps.Keys(reasons[id]))
 		all = slices.CompactFunc(all, func(a, b string) bool { return strings.HasPrefix(b, a+", as ") }) // keep only the shorter of two matching reasons
-		told = append(told, fmt.Sprintf("chunkserver %d %s", id, strings.Join(all, " and ")))
+		lines = append(lines, fmt.Sprintf("chunkserver %d %s", id, strings.Join(all, " and ")))
 	}
-	if more := len(told) - mostReasons; more > 0 {
-		told = append(told[:mostReasons], fmt.Sprintf("%d more", more))
+	if more := len(lines) - maxReasons; more > 0 {
+		lines = append(lines[:maxReasons], fmt.Sprintf("%d more", more))
 	}
-	return strings.Join(told, "; ")
+	return strings.Join(lines, "; ")
 }
 
 // members returns the chunkservers in either configuration.
@@ -62,9 +62,9 @@ func (o *outlook) change(before, next chunk.Copyset, id chunk.ChunkserverID) str
 	case was == nil:
 		return "gets a replica"
 	case is == nil:
-		return "drops a replica" + because(o.hindrance(before, next, id))
+		return "drops a replica" + because(o.unfitReason(before, next, id))
 	case was.State != is.State && is.State == chunk.Out:
-		return "is out" + because(o.hindrance(before, next, id))
+		return "is out" + because(o.unfitReason(before, next, id))
 	case was.State != is.State && is.State == chunk.Syncing:
 		return "is resyncing"
 	case was.State != is.State:
@@ -84,8 +84,8 @@ func because(reason string) string {
 	return ", as it " + reason
 }
 
-// hindrance returns the most serious reason why a member is unfit for a copyset.
-func (o *outlook) hindrance(before, next chunk.Copyset, id chunk.ChunkserverID) string {
+// unfitReason returns the most serious reason why a member is unfit for a copyset.
+func (o *outlook) unfitReason(before, next chunk.Copyset, id chunk.ChunkserverID) string {
 	seen := o.chunkservers[id]
 	switch {
 	case seen.away:

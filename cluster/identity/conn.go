@@ -66,7 +66,7 @@ func newConn(c net.Conn, config *tls.Config, end func(net.Conn, *tls.Config) *tl
 	return &conn{Conn: end(s, config), stream: s, known: func() {}}
 }
 
-func (c *conn) greet(ctx context.Context) error {
+func (c *conn) handshake(ctx context.Context) error {
 	c.greeting.Do(func() {
 		ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 		defer cancel()
@@ -77,14 +77,14 @@ func (c *conn) greet(ctx context.Context) error {
 }
 
 func (c *conn) Read(p []byte) (int, error) {
-	if err := c.greet(context.Background()); err != nil {
+	if err := c.handshake(context.Background()); err != nil {
 		return 0, err
 	}
 	return c.Conn.Read(p)
 }
 
 func (c *conn) Write(p []byte) (int, error) {
-	if err := c.greet(context.Background()); err != nil {
+	if err := c.handshake(context.Background()); err != nil {
 		return 0, err
 	}
 	c.stream.gather()

@@ -71,7 +71,7 @@ type Identity struct {
 
 	mu          sync.Mutex
 	credentials *credentials
-	troubles    []trouble
+	problems    []problem
 }
 
 // credentials is the parsed content of a certificate directory.
@@ -213,7 +213,7 @@ func (i *Identity) current() *credentials {
 	revoked, unreadable := readRevoked(i.dir)
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	var found []trouble
+	var found []problem
 	if err != nil {
 		found = append(found, fault("cannot reload the certificates, so the previous ones stay in effect: %v", err))
 		kept := *i.credentials
@@ -393,7 +393,7 @@ func (i *Identity) Dialer(roles ...Role) func(ctx context.Context, address strin
 			return nil, errors.Join(err, conn.Close())
 		}
 		secured := newConn(conn, i.Reach(host, roles...), tls.Client)
-		if err := secured.greet(ctx); err != nil {
+		if err := secured.handshake(ctx); err != nil {
 			conn.Close()
 			return nil, &net.OpError{Op: "dial", Net: conn.RemoteAddr().Network(), Addr: conn.RemoteAddr(), Err: err}
 		}

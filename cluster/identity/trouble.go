@@ -14,16 +14,16 @@ import (
 )
 
 const (
-	// soon is how long before a certificate's expiry the warnings start.
-	soon = 30 * 24 * time.Hour
+	// expiryWarning is how long before a certificate's expiry the warnings start.
+	expiryWarning = 30 * 24 * time.Hour
 	// remindPeriod is how often a persistent problem is logged.
 	remindPeriod = 24 * time.Hour
 	// watchPeriod is how often the files are checked without a connection attempt.
 	watchPeriod = time.Minute
 )
 
-// trouble is a problem with the certificate files that needs an operator.
-type trouble struct {
+// problem is a problem with the certificate files that needs an operator.
+type problem struct {
 	text   string
 	level  slog.Level
 	dated  bool // it concerns the validity period, not the content of the files
@@ -31,23 +31,23 @@ type trouble struct {
 }
 
 // fault returns a trouble with the content of the files.
-func fault(format string, args ...any) trouble {
-	return trouble{text: fmt.Sprintf(format, args...), level: slog.LevelError}
+func fault(format string, args ...any) problem {
+	return problem{text: fmt.Sprintf(format, args...), level: slog.LevelError}
 }
 
 // note replaces the list of problems, and logs those that are new or due for a reminder. i.mu must
 // be held.
-func (i *Identity) note(found []trouble) {
+func (i *Identity) note(found []problem) {
 	for n, t := range found {
-		if at := slices.IndexFunc(i.troubles, func(old trouble) bool { return old.text == t.text }); at >= 0 {
-			found[n].logged = i.troubles[at].logged
+		if at := slices.IndexFunc(i.problems, func(old problem) bool { return old.text == t.text }); at >= 0 {
+			found[n].logged = i.problems[at].logged
 		}
 		if time.Since(found[n].logged) > remindPeriod {
 			found[n].logged = time.Now()
 			i.log.Log(context.Background(), t.level, "certificates: "+t.text, "dir", i.dir)
 		}
 	}
-	i.troubles = found
+	i.problems = found
 }
 
 // Troubles describes the current problems with the content of the files. It omits expiry, which
@@ -56,7 +56,7 @@ func (i *Identity) Troubles() (texts []string) {
 	i.current()
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	for _, t := range i.troubles {
+	for _, t := range i.problems {
 		if !t.dated {
 			texts = append(texts, t.text)
 		}
@@ -83,24 +83,24 @@ func (i *Identity) Watch(ctx context.Context) error {
 }
 
 // age reports a certificate that expires soon or is outside its validity period.
-func (p *credentials) age(now time.Time) []trouble {
+func (p *credentials) age(now time.Time) []problem {
 	if p.own == nil {
 		return nil
 	}
 	const renew = "renew it with localsnap cert; no restart is needed"
 	from, end := p.own.Leaf.NotBefore, p.own.Leaf.NotAfter
-	t := trouble{level: slog.LevelError, dated: true}
+	t := problem{level: slog.LevelError, dated: true}
 	switch {
 	case now.After(end):
 		t.text = fmt.Sprintf("this process's certificate expired on %s, and peers reject it: %s", end.Format(time.DateTime), renew)
 	case now.Before(from):
 		t.text = fmt.Sprintf("this process's certificate is not valid before %s: check the clock", from.Format(time.DateTime))
-	case end.Sub(now) < soon:
+	case end.Sub(now) < expiryWarning:
 		t.level, t.text = slog.LevelWarn, fmt.Sprintf("this process's certificate expires soon, on %s: %s", end.Format(time.DateTime), renew)
 	default:
 		return nil
 	}
-	return []trouble{t}
+	return []problem{t}
 }
 
 var serialNumber = regexp.MustCompile(`^[0-9a-f]+$`)

@@ -10,9 +10,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// atOnce bounds the tasks in flight per copyset or gateway, because a dead gateway may have had
+// maxInFlight bounds the tasks in flight per copyset or gateway, because a dead gateway may have had
 // thousands of volumes. Tasks that a client is waiting for are exempt.
-const atOnce = 32
+const maxInFlight = 32
 
 // Step is one step in ending an attachment.
 type Step int
@@ -95,37 +95,37 @@ func (e *ending) revoked() *ending {
 	return e
 }
 
-// asks reports whether the gateway may still hold the attachment.
-func (e *ending) asks() bool { return e.steps[0][0].Step == Revoke }
+// mayBeHeld reports whether the gateway may still hold the attachment.
+func (e *ending) mayBeHeld() bool { return e.steps[0][0].Step == Revoke }
 
-// party is the target of a task: a copyset, a gateway or the metadata.
-type party struct {
+// target is the target of a task: a copyset, a gateway or the metadata.
+type target struct {
 	step    Step
 	copyset chunk.CopysetID
 	run     uuid.UUID
 }
 
-func (e *Errand) party() party {
-	p := party{step: e.Step, copyset: e.Copyset}
+func (e *Errand) target() target {
+	p := target{step: e.Step, copyset: e.Copyset}
 	if e.Step == Revoke {
 		p.run = e.ending.attachment.Session
 	}
 	return p
 }
 
-// line is the task queue of one party.
-type line struct {
+// taskQueue is the task queue of one target.
+type taskQueue struct {
 	busy    int // tasks in flight
 	waiting []*Errand
 }
 
 // end starts or continues an ending, and returns the tasks to execute now.
-func (l *Lessor) end(e *ending) (errands []*Errand) {
+func (l *Lessor) end(e *ending) (tasks []*Errand) {
 	l.endings[e.attachment.ID] = e
 	for i := range e.steps[0] {
-		errands = append(errands, l.send(&e.steps[0][i])...)
+		tasks = append(tasks, l.send(&e.steps[0][i])...)
 	}
-	return errands
+	return tasks
 }
 
 // send queues a task, and returns the tasks that can start now.
@@ -133,35 +133,35 @@ func (l *Lessor) send(e *Errand) []*Errand {
 	if e.begun || e.done {
 		return nil
 	}
-	q := l.lines[e.party()]
+	q := l.queues[e.target()]
 	if q == nil {
-		q = new(line)
-		l.lines[e.party()] = q
+		q = new(taskQueue)
+		l.queues[e.target()] = q
 	}
 	if e.ending.wanted {
 		return []*Errand{q.begin(e)}
 	}
 	q.waiting = append(q.waiting, e)
-	return l.dispatch(e.party())
+	return l.dispatch(e.target())
 }
 
-// dispatch starts as many of a party's queued tasks as atOnce allows.
-func (l *Lessor) dispatch(p party) (errands []*Errand) {
-	q := l.lines[p]
-	for q.busy < atOnce && len(q.waiting) > 0 {
+// dispatch starts as many of a target's queued tasks as maxInFlight allows.
+func (l *Lessor) dispatch(p target) (tasks []*Errand) {
+	q := l.queues[p]
+	for q.busy < maxInFlight && len(q.waiting) > 0 {
 		e := q.waiting[0]
 		q.waiting = q.waiting[1:]
 		if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // skip tasks that bypassed the queue or are obsolete
-			errands = append(errands, q.begin(e))
+			tasks = append(tasks, q.begin(e))
 		}
 	}
 	if q.busy == 0 {
-		delete(l.lines, p)
+		delete(l.queues, p)
 	}
-	return errands
+	return tasks
 }
 
-func (q *line) begin(e *Errand) *Errand {
+func (q *taskQueue) begin(e *Errand) *Errand {
 	e.begun = true
 	q.busy++
 	return e
@@ -183,8 +183,8 @@ func (l *Lessor) Done(e *Errand, err error) (next []*Errand) {
 	default:
 		l.failed = append(l.failed, e)
 	}
-	l.lines[e.party()].busy--
-	return append(next, l.dispatch(e.party())...)
+	l.queues[e.target()].busy--
+	return append(next, l.dispatch(e.target())...)
 }
 
 // proceed starts the next step if the current one is complete.

@@ -45,9 +45,9 @@ const (
 	// wire.ReaderLease.
 	Writer = 5 * time.Second
 
-	// doubt is how long a connected gateway may be silent before its connection is presumed dead.
+	// silenceTimeout is how long a connected gateway may be silent before its connection is presumed dead.
 	// It sends a heartbeat every second.
-	doubt = 2500 * time.Millisecond
+	silenceTimeout = 2500 * time.Millisecond
 
 	// reviewed is the maximum number of attachments examined per call to Review.
 	reviewed = 256
@@ -68,23 +68,23 @@ type Lessor struct {
 	lost map[uuid.UUID]bool // processes that are rejected until all their attachments have ended
 	idle map[uuid.UUID]bool // those of lost for which the current review has found no attachment
 
-	endings map[uint64]*ending // by attachment
-	lines   map[party]*line    // non-empty task queues
-	failed  []*Errand          // to be retried
+	endings map[uint64]*ending    // by attachment
+	queues  map[target]*taskQueue // non-empty task queues
+	failed  []*Errand             // to be retried
 }
 
 // run is the state of one gateway process.
 type run struct {
-	name      string
-	connected bool
-	heard     time.Time
+	name        string
+	connected   bool
+	lastContact time.Time
 }
 
 // New returns an empty Lessor for a new leader.
 func New() *Lessor {
 	return &Lessor{
 		runs: make(map[uuid.UUID]*run), orphans: make(map[uint64]bool), lost: make(map[uuid.UUID]bool),
-		endings: make(map[uint64]*ending), lines: make(map[party]*line),
+		endings: make(map[uint64]*ending), queues: make(map[target]*taskQueue),
 	}
 }
 
@@ -94,19 +94,19 @@ func (l *Lessor) Greet(now time.Time, g Gateway) bool {
 	if l.lost[g.Run] {
 		return false
 	}
-	l.runs[g.Run] = &run{name: g.Name, connected: true, heard: now}
+	l.runs[g.Run] = &run{name: g.Name, connected: true, lastContact: now}
 	return true
 }
 
 // Hear records a message from a gateway that Greet accepted, and reports whether the leader may
 // reply.
 func (l *Lessor) Hear(now time.Time, id uuid.UUID) bool {
-	l.runs[id].heard = now
+	l.runs[id].lastContact = now
 	return !l.lost[id]
 }
 
 // Heard returns the time of the last message from a gateway that Greet accepted.
-func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].heard }
+func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].lastContact }
 
 // Close records that a gateway has disconnected. It retains its attachments as long as a silent
 // one, because its silence may be why the connection was closed.
@@ -119,7 +119,7 @@ func (l *Lessor) Disown(attachment uint64) { l.orphans[attachment] = true }
 // A gateway that resumes then reconnects and learns which attachments have ended.
 func (l *Lessor) Overdue(now time.Time) (overdue []uuid.UUID) {
 	for id, r := range l.runs {
-		if r.connected && (l.lost[id] || l.Silent(now, r.heard) > Writer) {
+		if r.connected && (l.lost[id] || l.Silent(now, r.lastContact) > Writer) {
 			overdue = append(overdue, id)
 		}
 	}
@@ -127,33 +127,33 @@ func (l *Lessor) Overdue(now time.Time) (overdue []uuid.UUID) {
 }
 
 // Holds reports whether an attachment's gateway is present and may continue to use it.
-func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.standing(now, a) == held }
+func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }
 
-// standing is the state of an attachment's lease.
-type standing int
+// leaseState is the state of an attachment's lease.
+type leaseState int
 
 const (
-	held     standing = iota
-	doubtful          // its gateway may be dead, or may return
-	over              // the attachment must end
+	held     leaseState = iota
+	doubtful            // its gateway may be dead, or may return
+	over                // the attachment must end
 )
 
-// standing returns the state of an attachment's lease, and marks the gateway as lost if a reader's
+// leaseState returns the state of an attachment's lease, and marks the gateway as lost if a reader's
 // lease has expired. An unresponsive writer's lease ends early if another process of the same
 // gateway is connected.
-func (l *Lessor) standing(now time.Time, a fsm.Attachment) standing {
+func (l *Lessor) leaseState(now time.Time, a fsm.Attachment) leaseState {
 	r := l.runs[a.Session]
 	if r == nil {
 		r = new(run)
 	}
-	silent := l.Silent(now, r.heard)
+	silent := l.Silent(now, r.lastContact)
 	if a.ReadOnly && silent > wire.ReaderLease {
 		l.lost[a.Session] = true
 	}
 	switch e := l.endings[a.ID]; {
-	case l.lost[a.Session], l.orphans[a.ID], !a.ReadOnly && silent > Writer, e != nil && !e.asks():
+	case l.lost[a.Session], l.orphans[a.ID], !a.ReadOnly && silent > Writer, e != nil && !e.mayBeHeld():
 		return over
-	case !r.connected, silent > doubt:
+	case !r.connected, silent > silenceTimeout:
 		if l.replaced(a) {
 			return over
 		}
@@ -193,29 +193,29 @@ func revoked(state *fsm.State, a fsm.Attachment) bool {
 // Review starts ending the attachments that must end, and retries failed tasks. It examines one
 // batch, starting at attachment ID from. The caller continues at next, or starts over later if next
 // is 0. copysets is the pool size.
-func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint64) (errands []*Errand, next uint64) {
+func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint64) (tasks []*Errand, next uint64) {
 	if from == 0 {
 		l.idle = maps.Clone(l.lost)
 		failed := l.failed
 		l.failed = nil
 		for _, e := range failed {
-			errands = append(errands, l.send(e)...)
+			tasks = append(tasks, l.send(e)...)
 		}
 	}
 	looked := 0
 	for a := range state.AttachmentsFrom(from) {
 		if looked++; looked > reviewed {
-			return errands, a.ID
+			return tasks, a.ID
 		}
 		delete(l.idle, a.Session)
 		if l.endings[a.ID] != nil {
 			continue
 		}
-		switch standing := l.standing(now, a); {
+		switch standing := l.leaseState(now, a); {
 		case standing == over:
-			errands = append(errands, l.end(fencing(state, a, copysets))...)
+			tasks = append(tasks, l.end(fencing(state, a, copysets))...)
 		case standing == held && revoked(state, a):
-			errands = append(errands, l.end(fencing(state, a, copysets).revoked())...)
+			tasks = append(tasks, l.end(fencing(state, a, copysets).revoked())...)
 		}
 	}
 	for id := range l.idle { // lost since before the state was read
@@ -223,28 +223,28 @@ func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint
 			delete(l.lost, id)
 		}
 	}
-	return errands, 0
+	return tasks, 0
 }
 
 // Vacate starts ending the attachments of a volume's head that gateway by may override: its own,
 // and those of dead gateways. For writers, that includes other processes of the same gateway and
 // disks whose reservation has ended. soon reports that the remaining attachments may also end, so
 // that waiting is worthwhile.
-func (l *Lessor) Vacate(now time.Time, state *fsm.State, copysets int, id chunk.VolumeID, by Gateway) (errands []*Errand, soon bool) {
+func (l *Lessor) Vacate(now time.Time, state *fsm.State, copysets int, id chunk.VolumeID, by Gateway) (tasks []*Errand, soon bool) {
 	soon = true
 	for _, a := range state.Holders(id) {
-		standing, disposed := l.standing(now, a), state.Ended(a)
+		standing, disposed := l.leaseState(now, a), state.Ended(a)
 		switch {
 		case standing == over, a.Session == by.Run, !a.ReadOnly && (a.Gateway == by.Name || disposed):
 			e := l.endings[a.ID]
-			if e == nil || e.asks() {
+			if e == nil || e.mayBeHeld() {
 				e = fencing(state, a, copysets)
 			}
 			e.wanted = true
-			errands = append(errands, l.end(e)...)
+			tasks = append(tasks, l.end(e)...)
 		case standing == held && !disposed:
 			soon = false
 		}
 	}
-	return errands, soon
+	return tasks, soon
 }

@@ -19,7 +19,7 @@ import (
 
 var seeds = flag.Uint64("seeds", 50, "how many seeds TestRandomFailures tries")
 
-// leader is what package coordinator does around a Lessor: it carries out errands, in no time.
+// leader is what package coordinator does around a Lessor: it executes tasks instantly.
 type leader struct {
 	*Lessor
 	t        *testing.T
@@ -91,9 +91,9 @@ func (l *leader) pass(d time.Duration, alive ...Gateway) {
 func (l *leader) review() {
 	l.t.Helper()
 	for from, begun := uint64(0), false; !begun || from != 0; begun = true {
-		var errands []*Errand
-		errands, from = l.Review(l.now, l.metadata.State(), l.copysets, from)
-		l.under = append(l.under, errands...)
+		var tasks []*Errand
+		tasks, from = l.Review(l.now, l.metadata.State(), l.copysets, from)
+		l.under = append(l.under, tasks...)
 	}
 	l.carryOut()
 }
@@ -169,7 +169,7 @@ func TestSilentGateway(t *testing.T) {
 			l.pass(time.Hour, g)
 			for silent := time.Duration(0); silent <= keeps+time.Second; silent += time.Second {
 				l.review()
-				if holds, want := l.Holds(l.now, a), silent <= doubt; holds != want {
+				if holds, want := l.Holds(l.now, a), silent <= silenceTimeout; holds != want {
 					t.Errorf("after %v it can be asked: %v", silent, holds)
 				}
 				if attached, want := l.attached(a), silent <= keeps; attached != want {
@@ -232,8 +232,8 @@ func TestAnotherRunOfAGateway(t *testing.T) {
 		t.Error("two runs are connected, and one has lost its volume")
 	}
 	l.Close(present.Run)
-	errands, soon := l.Vacate(l.now, l.metadata.State(), l.copysets, v.ID, next)
-	if l.under = errands; !soon {
+	tasks, soon := l.Vacate(l.now, l.metadata.State(), l.copysets, v.ID, next)
+	if l.under = tasks; !soon {
 		t.Error("the next run need not wait")
 	}
 	if l.carryOut(); l.attached(a) {
@@ -337,7 +337,7 @@ func TestAttachmentThatNobodyKnowsOf(t *testing.T) {
 	if l.review(); l.attached(a) {
 		t.Error("it goes on")
 	}
-	if len(l.orphans)+len(l.endings)+len(l.lines)+len(l.failed) > 0 {
+	if len(l.orphans)+len(l.endings)+len(l.queues)+len(l.failed) > 0 {
 		t.Errorf("something is remembered of what has ended: %+v", l.Lessor)
 	}
 }
@@ -375,7 +375,7 @@ func TestWaitingCopysetsHoldUpTheirVolumes(t *testing.T) {
 	dead, next := l.gateway("dead"), l.gateway("next")
 	held := make(map[chunk.VolumeID]bool) // by the copysets that wait
 	var last fsm.Volume
-	for i := range 20 * atOnce {
+	for i := range 20 * maxInFlight {
 		last = l.volume(fmt.Sprint("/", i), 1)
 		a := l.attach(dead, fsm.Attach{Path: last.Path})
 		held[last.ID] = slices.ContainsFunc(reach(l.metadata.State(), a, l.copysets), func(c chunk.CopysetID) bool { return l.waits[c] })
@@ -387,8 +387,8 @@ func TestWaitingCopysetsHoldUpTheirVolumes(t *testing.T) {
 			t.Fatalf("volume %d needs a copyset that waits: %v, and has not ended: %v", id, held, attached)
 		}
 	}
-	if len(l.under) != 2*atOnce {
-		t.Errorf("%d errands are in flight", len(l.under))
+	if len(l.under) != 2*maxInFlight {
+		t.Errorf("%d tasks are in flight", len(l.under))
 	}
 	for id, held := range held {
 		if !held {
@@ -398,7 +398,7 @@ func TestWaitingCopysetsHoldUpTheirVolumes(t *testing.T) {
 		delete(l.waits, 40)
 		var soon bool
 		if l.under, soon = l.Vacate(l.now, l.metadata.State(), l.copysets, id, next); len(l.under) > 2 || !soon {
-			t.Errorf("%d errands, worth while to wait: %v", len(l.under), soon)
+			t.Errorf("%d tasks, worth waiting: %v", len(l.under), soon)
 		}
 		break
 	}
@@ -457,8 +457,8 @@ func (l *leader) random(rng *rand.Rand) {
 				for _, a := range l.metadata.State().Holders(volume.ID) {
 					l.reopened[a.ID] = l.reopened[a.ID] || a.Session == g.Run
 				}
-				errands, _ := l.Vacate(l.now, l.metadata.State(), l.copysets, volume.ID, g)
-				l.under = append(l.under, errands...)
+				tasks, _ := l.Vacate(l.now, l.metadata.State(), l.copysets, volume.ID, g)
+				l.under = append(l.under, tasks...)
 			}
 		}
 		rng.Shuffle(len(l.under), func(i, j int) { l.under[i], l.under[j] = l.under[j], l.under[i] })
@@ -484,7 +484,7 @@ func (l *leader) random(rng *rand.Rand) {
 			l.t.Errorf("attachment %d has not ended", a.ID)
 		}
 	}
-	if len(l.endings)+len(l.lines)+len(l.failed)+len(l.under) > 0 {
+	if len(l.endings)+len(l.queues)+len(l.failed)+len(l.under) > 0 {
 		l.t.Errorf("something is remembered of what has ended: %+v", l.Lessor)
 	}
 }

@@ -68,8 +68,8 @@ func AdminClient(dir string) *http.Client {
 	}}
 }
 
-// tell serves the metrics of r at /metrics.
-func (a *admin) tell(r *prometheus.Registry) {
+// serveMetrics serves the metrics of r at /metrics.
+func (a *admin) serveMetrics(r *prometheus.Registry) {
 	a.mux.Handle("/metrics", promhttp.HandlerFor(r, promhttp.HandlerOpts{}))
 }
 

@@ -99,8 +99,8 @@ func (c *Chunkserver) open() (err error) {
 
 // serve serves until ctx ends or the store fails, and closes everything.
 func (c *Chunkserver) serve(ctx context.Context) error {
-	c.admin.tell(newRegistry("chunkserver", c.Version, c.Identity, chunkserverFigures(c.server)))
-	tell(c.Ready)
+	c.admin.serveMetrics(newRegistry("chunkserver", c.Version, c.Identity, chunkserverFigures(c.server)))
+	notifyReady(c.Ready)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return c.server.Run(ctx) })
 	g.Go(func() error { return c.admin.Run(ctx) })

@@ -192,7 +192,7 @@ func (d *Dev) serve(ctx context.Context) error {
 	})
 	g.Go(func() error {
 		if d.awaitReady(ctx) {
-			tell(d.Ready)
+			notifyReady(d.Ready)
 		}
 		return nil
 	})

@@ -125,8 +125,8 @@ func (g *Gateway) serve(ctx context.Context) error {
 	if g.Memory > 0 {
 		local.Memory = nbd.NewMemory(g.Memory)
 	}
-	g.admin.tell(newRegistry("gateway", g.Version, g.Identity, gatewayFigures(g.session, local.Memory)))
-	tell(g.Ready)
+	g.admin.serveMetrics(newRegistry("gateway", g.Version, g.Identity, gatewayFigures(g.session, local.Memory)))
+	notifyReady(g.Ready)
 	clients := local
 	if g.Identity != nil {
 		clients.TLS = g.Identity.Accept(identity.User, identity.Admin)

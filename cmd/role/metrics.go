@@ -41,8 +41,8 @@ func (f figures) durations(name, help string, seen meter.Distribution) {
 	f <- prometheus.MustNewConstHistogram(prometheus.NewDesc(name, help, nil, nil), seen.Count, seen.Total.Seconds(), seen.AtMost)
 }
 
-// truth converts a boolean to a metric value.
-func truth(yes bool) float64 {
+// boolValue converts a boolean to a metric value.
+func boolValue(yes bool) float64 {
 	if yes {
 		return 1
 	}
@@ -81,7 +81,7 @@ func serverFigures(node *cluster.Node, c *coordinator.Coordinator) collector {
 	return func(f figures) {
 		s := node.Status()
 		for _, state := range []string{"leader", "follower", "candidate", "shutdown"} {
-			f.by("state", state, "localsnap_raft_state", "1 for this server's current Raft state.", truth(s.State == state))
+			f.by("state", state, "localsnap_raft_state", "1 for this server's current Raft state.", boolValue(s.State == state))
 		}
 		f.gauge("localsnap_raft_term", "Current Raft term of this server.", float64(s.Term))
 		f.gauge("localsnap_raft_last_index", "Index of the last entry in this server's log.", float64(s.Last))
@@ -171,10 +171,10 @@ func chunkserverFigures(c *chunkserver.Server) collector {
 func gatewayFigures(g *volume.Session, clients *nbd.Memory) collector {
 	return func(f figures) {
 		s := g.Stats()
-		f.gauge("localsnap_gateway_leader_connected", "1 if the gateway is connected to the metadata leader.", truth(s.Leader))
-		now, most := clients.Connections()
+		f.gauge("localsnap_gateway_leader_connected", "1 if the gateway is connected to the metadata leader.", boolValue(s.Leader))
+		now, limit := clients.Connections()
 		f.gauge("localsnap_gateway_connections", "NBD connections with an open export.", float64(now))
-		f.gauge("localsnap_gateway_max_connections", "Maximum number of NBD connections that --nbd-memory allows.", float64(most))
+		f.gauge("localsnap_gateway_max_connections", "Maximum number of NBD connections that --nbd-memory allows.", float64(limit))
 		f.gauge("localsnap_gateway_volumes", "Open volumes and snapshots.", float64(s.Volumes))
 		f.gauge("localsnap_gateway_requests_in_flight", "Reads and writes in flight.", float64(s.InFlight))
 		f.trafficOf("localsnap_gateway", s.Traffic)

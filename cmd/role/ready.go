@@ -60,7 +60,7 @@ func (m *metadata) Do(ctx context.Context, c fsm.Command) (any, error) {
 // Operators start servers one after the other, so a service manager that waited for the others
 // would time out. The last server to start reaches all members, so it does wait.
 func (s *Server) finishStartup(ctx context.Context) {
-	notify := sync.OnceFunc(func() { tell(s.Ready) })
+	notify := sync.OnceFunc(func() { notifyReady(s.Ready) })
 	s.node.AwaitFormat(ctx, func(reason error) {
 		if last := s.metadata.delayed.Swap(&reason); last == nil || (*last).Error() != reason.Error() {
 			s.log.Info("the new cluster is not initialized yet", "reason", reason)

@@ -28,8 +28,8 @@ func logger(given *slog.Logger, role, name string) *slog.Logger {
 	return given.With(role, name)
 }
 
-// tell calls ready unless it is nil.
-func tell(ready func()) {
+// notifyReady calls ready unless it is nil.
+func notifyReady(ready func()) {
 	if ready != nil {
 		ready()
 	}

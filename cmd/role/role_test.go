@@ -246,7 +246,7 @@ func TestJoinAClusterWithoutAnID(t *testing.T) {
 func TestOutlastWaitsForTheFinish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
-		longer, cancel := outlast(ctx, func() { time.Sleep(time.Minute) }, time.Second)
+		longer, cancel := withGracePeriod(ctx, func() { time.Sleep(time.Minute) }, time.Second)
 		defer cancel()
 		began := time.Now()
 		stop()

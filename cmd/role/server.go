@@ -148,9 +148,9 @@ func (s *Server) membership(ctx context.Context) cluster.Config {
 // serve serves until ctx ends or the member fails, and closes everything.
 func (s *Server) serve(ctx context.Context) error {
 	metrics := newRegistry("server", s.Version, s.Identity, serverFigures(s.node, s.coordinator))
-	s.admin.tell(metrics)
+	s.admin.serveMetrics(metrics)
 	leaving := ctx.Done()
-	ctx, cancel := outlast(ctx, s.node.Yield, s.Linger) // close waits for Yield
+	ctx, cancel := withGracePeriod(ctx, s.node.Yield, s.Linger) // close waits for Yield
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log}
@@ -164,7 +164,7 @@ func (s *Server) serve(ctx context.Context) error {
 		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Metrics: metrics, Page: page.New, Leaving: leaving}
 		return users.Run(ctx, s.api)
 	})
-	g.Go(func() error { return s.introduce(ctx) })
+	g.Go(func() error { return s.requestJoin(ctx) })
 	g.Go(func() error { s.finishStartup(ctx); return nil })
 	g.Go(func() error {
 		select {
@@ -177,9 +177,9 @@ func (s *Server) serve(ctx context.Context) error {
 	return errors.Join(g.Wait(), s.close())
 }
 
-// outlast calls finish when ctx ends, and returns a context that ends the given duration after
+// withGracePeriod calls finish when ctx ends, and returns a context that ends the given duration after
 // finish has returned.
-func outlast(ctx context.Context, finish func(), by time.Duration) (context.Context, context.CancelFunc) {
+func withGracePeriod(ctx context.Context, finish func(), by time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
 		finish()
@@ -220,9 +220,9 @@ func findCluster(ctx context.Context, c *client.Client, log *slog.Logger) (uuid.
 	}
 }
 
-// introduce asks the cluster to admit this server, unless it is already a member at this address. A
+// requestJoin asks the cluster to admit this server, unless it is already a member at this address. A
 // member that has moved also asks, because leaders of older versions do not detect moves.
-func (s *Server) introduce(ctx context.Context) error {
+func (s *Server) requestJoin(ctx context.Context) error {
 	member, here := s.node.Seated()
 	if s.others == nil || here {
 		return nil
