@@ -48,6 +48,9 @@ RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race -ldflags=-w
 # CLUSTERS start the binary, which the race detector does not see. STORES test real file systems.
 CLUSTERS = $(shell $(GO) list ./integration/... ./cmd/localsnap)
 STORES   = $(shell $(GO) list ./chunkserver/store/... ./chunkserver/disk ./api/csi ./api/docker)
+# PURE packages start no goroutines, so the race detector has nothing to find there.
+PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./chunkserver/replica ./chunkserver/resync ./chunkserver/space \
+             ./cluster/address ./cluster/awake ./cluster/fleet ./cluster/lease ./cluster/retention)
 OTHERS   = $(filter-out $(CLUSTERS) $(STORES),$(shell $(GO) list ./...))
 
 # The other packages use tmpfs if it has 4 GiB free, so that their fsyncs do not wait for the data of other tests.
@@ -58,7 +61,7 @@ test-clusters:
 
 test-races test-packages: export GOGC = 400
 test-races:
-	@$(RACE) $(IN_MEMORY) -short -parallel 4 $(OTHERS)
+	@$(RACE) $(IN_MEMORY) -short -parallel 4 $(filter-out $(PURE),$(OTHERS))
 	@$(RACE) -short $(STORES)
 
 test-packages:
@@ -92,10 +95,12 @@ lint: lint-text ## run gofmt, vet, staticcheck, apidiff and the text checks
 	$(GO) tool staticcheck ./...
 	@$(MAKE) --no-print-directory lint-api
 
-# apidiff exits 0 even if it finds incompatible changes, so its output decides.
+# apidiff exits 0 even if it finds incompatible changes, so its output decides. fsm.Format is
+# the newest metadata format, so its value is meant to change.
 lint-api:
-	@changes=$$($(GO) tool apidiff -m -incompatible .ci/0.2.0.api $$($(GO) list -m)) || exit 1; \
-	if [ -n "$$changes" ]; then echo "incompatible with version 0.2.0:"; echo "$$changes"; exit 1; fi
+	@report=$$($(GO) tool apidiff -m -incompatible .ci/0.2.0.api $$($(GO) list -m) 2>&1) || { echo "$$report"; exit 1; }; \
+	if printf %s "$$report" | grep -v -e '^Ignoring internal package' -e '/fsm.Format: value changed'; then \
+	  echo "these changes are incompatible with version 0.2.0"; exit 1; fi
 
 TEXT := ':!.ci/phrases' ':!*.sum' ':!LICENSE'
 

@@ -21,7 +21,13 @@ import (
 //
 // Methods may be called concurrently. An error that wraps none of this package's errors may be
 // transient; see [Patient].
-type Backend interface {
+type Backend = Place
+
+// Place is the interface behind [Backend]. It remains the defined type so that released function
+// signatures do not change.
+//
+// Deprecated: Use Backend.
+type Place interface {
 	// Put creates or replaces an object.
 	Put(ctx context.Context, name string, data []byte) error
 	// Get returns the content of an object.
@@ -35,11 +41,6 @@ type Backend interface {
 	// String returns the location in the form that Open accepts.
 	String() string
 }
-
-// Place is the former name of [Backend].
-//
-// Deprecated: Use Backend.
-type Place = Backend
 
 // Object describes a stored object.
 type Object struct {
