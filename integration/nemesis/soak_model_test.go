@@ -154,13 +154,17 @@ func (h *history) record(extents []extent) uint32 {
 	return batch
 }
 
-// A workload gives the share of large requests, and of trims and zero writes, among all requests.
-type workload struct{ large, clearing float64 }
+// A workload describes the requests to a volume.
+type workload struct {
+	large    float64 // share of large requests
+	clearing float64 // share of trims and zero writes
+	stride   int     // requests start at multiples of this many sectors
+}
 
 // extents returns the disjoint requests of one batch. None includes sector 0.
 func (w workload) extents(rng *rand.Rand) (all []extent) {
 	for range 16 {
-		e := extent{nbdWrite, rng.IntN(soakSectors), 1}
+		e := extent{nbdWrite, rng.IntN(soakSectors/w.stride) * w.stride, 1}
 		if rng.Float64() < w.large {
 			e.count = 1 + rng.IntN(maxExtent)
 			if rng.IntN(2) == 0 {

@@ -33,8 +33,10 @@ const (
 )
 
 var (
-	sparseLoad = workload{large: 0.001, clearing: 0.05} // leaves many small layers
-	mixedLoad  = workload{large: 0.05, clearing: 0.2}
+	// sparseLoad rewrites a few blocks of each part. That leaves many small layers, and purges
+	// often empty a part that a merge has planned to move.
+	sparseLoad = workload{clearing: 0.05, stride: 16}
+	mixedLoad  = workload{large: 0.05, clearing: 0.2, stride: 1}
 )
 
 // A soak is a cluster on which all background jobs run at once.
