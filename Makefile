@@ -145,7 +145,7 @@ chaos: ## run the long random tests: simulators, mutants, the store's model, pro
 	$(GO) test -timeout 60m ./cluster -churns 200
 	$(GO) test -timeout 60m ./fsm ./chunkserver/backup -rapid.checks 2000
 	CGO_ENABLED=1 $(GO) test -race -timeout 60m ./chunkserver/volume ./chunkserver/nbd -rapid.checks 5000
-	CGO_ENABLED=1 $(GO) test -race -timeout 60m ./api ./chunkserver ./cluster/coordinator
+	CGO_ENABLED=1 $(GO) test -race -timeout 60m ./api ./chunkserver ./cluster/coordinator ./cmd/role
 	$(GO) test -timeout 60m ./integration -leader-kills 50
 	$(GO) test -v -timeout 60m ./integration -machines
 	for release in $(PREVIOUS); do $(GO) test -timeout 60m ./integration ./integration/nemesis -previous $$release || exit; done

@@ -12,6 +12,7 @@ import (
 // A clone of a volume that is being written is one point in time, and I/O during its flatten leaks
 // no space.
 func TestCloneBesideWriter(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	const clones, places = 4, 24
 	v := startViews(t)

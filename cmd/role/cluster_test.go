@@ -123,6 +123,7 @@ func (e *ensemble) traffic() (end func()) {
 // A cluster grows from one server to five and shrinks to a different one. No request fails, and
 // clients that knew only the first server find the last.
 func TestClusterGrowsAndShrinks(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	e := startEnsemble(t, 5)
 	e.start(0)
@@ -154,6 +155,7 @@ func TestClusterGrowsAndShrinks(t *testing.T) {
 
 // All servers move to new addresses. Flags that name one of them suffice to find the rest.
 func TestClusterMoves(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	e := startEnsemble(t, 6)
 	e.start(0)

@@ -32,6 +32,7 @@ func (d distant) Read(p []byte) (int, error) {
 // of which lags behind the leader. In a group snapshot the data is never ahead of the log, even if
 // a leader or gateway fails midway.
 func TestSnapshotsOfOneMoment(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	f := startFleet(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -9,6 +9,7 @@ import (
 
 // Setting or removing a rate limit soon affects clients that have the volume open.
 func TestLimitsReachWriters(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	v := startViews(t)
 	v.create("/limited", 1)

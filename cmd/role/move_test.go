@@ -14,6 +14,7 @@ import (
 // Under continuous writes a fourth chunkserver joins and the second is drained and removed, with a
 // leader failover during each. All data ends up in three identical replicas.
 func TestChunkserversJoinAndLeave(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	f := startFleet(t, nil)
 	w := f.startWriter()
@@ -58,6 +59,7 @@ func TestChunkserversJoinAndLeave(t *testing.T) {
 // A chunkserver stays down and its replicas are rebuilt elsewhere, under writes and a leader
 // failover. When it returns, it gets its share again.
 func TestAChunkserverThatStaysAwayIsReplaced(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	f := startFleetWith(t, Server{ReplaceAfter: 3 * time.Second}, nil)
 	w := f.startWriter()
@@ -85,6 +87,7 @@ func TestAChunkserverThatStaysAwayIsReplaced(t *testing.T) {
 // A failed disk is replaced as the manual describes. The new chunkserver at the old address gets
 // the replicas, and the old one is removed.
 func TestADeadDiskIsReplaced(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	f := startFleet(t, nil)
 	w := f.startWriter()
@@ -112,6 +115,7 @@ func TestADeadDiskIsReplaced(t *testing.T) {
 // Chunkservers on two more hosts join a single-host cluster, under writes and a leader failover.
 // Each host gets a replica of everything, so losing the first host does not block I/O.
 func TestCopiesAreKeptOnDifferentMachines(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	f := startFleet(t, nil)
 	w := f.startWriter()
@@ -146,6 +150,7 @@ func TestCopiesAreKeptOnDifferentMachines(t *testing.T) {
 // Leaders change so often that none sees a chunkserver's full downtime. Its replicas are still
 // rebuilt, and the API reports when.
 func TestLeadersThatChangeOftenReplaceAChunkserver(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	const after = 4 * time.Second
 	f := startFleetWith(t, Server{ReplaceAfter: after, Patience: time.Second}, nil)
@@ -188,6 +193,7 @@ func TestLeadersThatChangeOftenReplaceAChunkserver(t *testing.T) {
 // Two of three chunkservers fail in turn, so writes block. When the second stays down too, a new
 // chunkserver is rebuilt from the last replica and writes resume.
 func TestTheLastCopyIsCopied(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	f := startFleetWith(t, Server{ReplaceAfter: 2 * time.Second}, nil)
 	w := f.startWriter()
@@ -208,6 +214,7 @@ func TestTheLastCopyIsCopied(t *testing.T) {
 // After many kinds of changes, verification finds all replicas identical, including those of a
 // chunkserver that was down.
 func TestCopiesAreIdentical(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	v := startViews(t)
 	v.create("/v", 1)

@@ -65,6 +65,7 @@ func (v *views) taken(what string, data int) {
 // A deletion succeeds immediately, without chunkservers. The API shows its progress, and exactly
 // the deleted space is freed.
 func TestSpaceComesBack(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	v := startViews(t)
 	const n = 24
@@ -150,6 +151,7 @@ func TestSpaceComesBack(t *testing.T) {
 // Rotating snapshots under writes leaves few more files than the views need, and identical
 // replicas.
 func TestRotationLeavesFewFiles(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	places := []uint64{0, 4096, 3 * 4096, 300 * 4096, chunk.Size - 4096}
 	v := startViews(t, places...)
@@ -178,6 +180,7 @@ func TestRotationLeavesFewFiles(t *testing.T) {
 
 // A deleted volume is purged when it has been in the recycle bin long enough.
 func TestRetention(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	f := startFleet(t, func(s *fsm.Settings) { s.Retention = uint64(time.Second / time.Microsecond) })
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -206,6 +209,7 @@ var (
 
 // Leaders fail during flattens and purges. Their successors complete the jobs and leave no garbage.
 func TestJobsOutliveLeaders(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	seed := *deposeSeed
 	if seed == 0 {

@@ -17,6 +17,7 @@ import (
 // The gateway of a QEMU disk loses the volume. QEMU resumes without an error if there was no other
 // writer, and otherwise does not overwrite that writer's data.
 func TestQEMUComesBack(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

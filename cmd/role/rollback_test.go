@@ -25,6 +25,7 @@ func scattered(gib uint64) []uint64 {
 // A snapshot, a clone and a rollback touch no chunk: they are done while no
 // chunkserver runs, and 1 TiB takes no longer than 1 GiB.
 func TestNothingIsTouched(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	sizes := []uint64{1, 1024}
 	v := startViews(t, append(scattered(1), scattered(1024)...)...)
@@ -72,6 +73,7 @@ func TestNothingIsTouched(t *testing.T) {
 // A volume is rolled back to older and newer snapshots, with clones created and flattened in
 // between. Every view must keep its contents.
 func TestRollbacks(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	const gib = 1024
 	places := scattered(gib)

@@ -86,6 +86,7 @@ func (l slowLink) Write(p []byte) (int, error) {
 // A snapshot of a volume that is being written is one point in time and excludes writes sent after
 // its acknowledgment. Neither delayed writes nor a leader failover change it.
 func TestSnapshotIsOnePointInTime(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	f := startFleet(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

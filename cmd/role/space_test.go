@@ -42,6 +42,7 @@ func (v *views) told(what, path string, used, shared uint64, now string, snapsho
 
 // Reported space matches the disks, and a deletion frees what was predicted.
 func TestSpace(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	v := startViews(t)
 	v.create("/v", 1)
