@@ -31,7 +31,7 @@ const (
 	portBlocks = 400
 	nbdOffset  = 40 // offset of the NBD port in the block
 
-	startLimit = 30 * time.Second
+	startLimit = 2 * time.Minute // allows for the replay of three journals on a busy machine
 	stopLimit  = 10 * time.Second
 )
 
