@@ -161,7 +161,7 @@ func TestGuardToleratesPause(t *testing.T) {
 func startOnFaultyDisks(t *testing.T) (c *trio, disks []*faulty) {
 	c, disks = newTrio(t), make([]*faulty, 3)
 	for i := range c.config {
-		c.config[i].DiskTimeout = 2 * time.Second
+		c.config[i].DiskTimeout = 5 * time.Second // also bounds the shutdown of healthy members
 		c.config[i].disk = func(d disk) disk {
 			disks[i] = &faulty{disk: d}
 			return disks[i]

@@ -37,6 +37,7 @@ func scrapeRoles(t *testing.T, d *Dev) (leader, chunkserver, gateway scrape.Metr
 
 // After a mixed workload, the roles export exactly the documented metrics, with correct values.
 func TestMetrics(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	for !metricsAreRight(t) {
 		t.Log("the leader has changed, and with it what is counted: once more")
@@ -86,7 +87,8 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		if leader.Sum("localsnap_raft_term") != term {
 			return false
 		}
-		if leader.Sum("localsnap_job_chunks_total", "kind", "flatten") > 0 && leader.Sum("localsnap_taken_bytes", "user", "ann") > 0 {
+		if leader.Sum("localsnap_job_chunks_total", "kind", "flatten") > 0 && leader.Sum("localsnap_taken_bytes", "user", "ann") > 0 &&
+			leader.Sum("localsnap_copysets_degraded") == 0 { // a busy machine can drop a replica briefly
 			break
 		}
 		must(ctx.Err())
