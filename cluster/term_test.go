@@ -68,6 +68,7 @@ func TestLead(t *testing.T) {
 	}
 	leader := c.leader()
 	term := <-duties[leader].terms
+	c.stop(leader) // first, or it could lose its quorum before it is closed
 	for i := range c.node {
 		c.stop(i)
 		duties[i].wait()

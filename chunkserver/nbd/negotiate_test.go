@@ -291,7 +291,7 @@ func (slowExports) Open(ctx context.Context, _ string) (Device, error) {
 // If opening an export times out, the client gets an error reply before it is disconnected.
 func TestOpenTimeout(t *testing.T) {
 	t.Parallel()
-	address, _ := serve(t, &Server{Exports: slowExports{twoExports(t)}, handshakeTimeout: 3 * time.Second})
+	address, _ := serve(t, &Server{Exports: slowExports{twoExports(t)}, handshakeTimeout: 15 * time.Second}) // a tenth is left for the replies
 	var clients []*client
 	for range 50 { // the answer would race with the end
 		c := dial(t, address, modern)
