@@ -1,0 +1,85 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/backup/place"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+type backupPrune struct {
+	existing
+	Keep keepFlag `required:"" placeholder:"POLICY" help:"Retention policy per volume, such as 7d,4w,12mo: the newest backup of each of that many UTC hours, days, weeks, months or years that have one."`
+}
+
+func (*backupPrune) Help() string {
+	return `Prune always keeps each volume's latest backup, and backups that are being restored. It waits for running backups. For example, to keep one backup for each
+of the last 7 days, 4 weeks and 12 months:
+
+  localsnap backup prune /mnt/backup --keep 7d,4w,12mo`
+}
+
+func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
+	r, err := c.backups(ctx, k)
+	if err != nil {
+		return err
+	}
+	c.Keep.warn(c.err)
+	done, err := r.Prune(ctx, c.Keep.Keep)
+	if errors.Is(err, place.ErrFull) {
+		err = fmt.Errorf("%w: prune needs a few bytes for its lock; keep fewer backups, or delete another file there", err)
+	}
+	if err != nil {
+		return c.adviseUnreadable(err)
+	}
+	summary := fmt.Sprintf("deleted %d backups and kept %d, which frees %s", len(done.Deleted), done.Kept, bytesize.About(done.Freed))
+	for _, name := range done.Pinned {
+		summary += fmt.Sprintf("\nkept %s: it is pinned by a running or interrupted restore", name)
+	}
+	return errors.Join(c.say(done, "%s", summary), damagedBackups(done.Touched))
+}
+
+type backupDelete struct {
+	existing
+	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list."`
+}
+
+func (*backupDelete) Help() string {
+	return "Other backups are not affected. The next prune frees the space. For example:\n\n  localsnap backup delete /mnt/backup /db@2026-12-20T03:00:00Z"
+}
+
+func (c *backupDelete) Validate() error {
+	if _, at := fsm.SplitSnapshot(c.Backup); at == "" {
+		return fmt.Errorf("%q is not a backup name: use VOLUME@TIME", c.Backup)
+	}
+	return nil
+}
+
+func (c *backupDelete) Run(ctx context.Context, k *kong.Context) error {
+	r, err := c.backups(ctx, k)
+	if err != nil {
+		return err
+	}
+	found, err := r.Find(ctx, c.Backup)
+	if unreadable, ok := errors.AsType[*backup.ManifestError](err); ok {
+		found, err = []backup.Backup{unreadable.Backup}, nil
+	}
+	if err != nil {
+		return err
+	}
+	b := found[len(found)-1]
+	if !strings.HasPrefix(c.Backup, strings.TrimSuffix(b.String(), "Z")) { // or /db@2026 would delete that year's latest backup
+		return usage("localsnap backup delete", fmt.Sprintf("%q is only a prefix: give the full name, such as %v", c.Backup, b))
+	}
+	if err := r.Delete(ctx, b); err != nil {
+		return err
+	}
+	return c.say(shownBackup(b), "deleted %v", b)
+}
