@@ -103,7 +103,12 @@ func (p *credentials) age(now time.Time) []problem {
 	return []problem{t}
 }
 
-var serialNumber = regexp.MustCompile(`^[0-9a-f]+$`)
+// serialLine matches a lowercase line of the revocation list and captures the serial number, if any.
+// It accepts what localsnap cert show, openssl x509 -serial and openssl x509 -text print. The last
+// prints a small number as "4096 (0x1000)", and a large one on the line after its label.
+var serialLine = regexp.MustCompile(`^(?:serial\s*=|serial number:)?\s*(?:[0-9]+ \(0x([0-9a-f]+)\)|(?:0x)?([0-9a-f]+(?::[0-9a-f]+)*:?))$|^(?:serial number:)?$`)
+
+var lineEnd = regexp.MustCompile(`\r\n?|\n`)
 
 // readRevoked returns the revoked serial numbers. Each malformed line yields an error and does not
 // affect the others. The map is nil if the file cannot be read.
@@ -113,15 +118,13 @@ func readRevoked(dir string) (revoked map[string]bool, unreadable []error) {
 		return nil, []error{err}
 	}
 	revoked = make(map[string]bool)
-	for n, line := range strings.Split(string(text), "\n") {
+	for n, line := range lineEnd.Split(string(text), -1) {
 		line, _, _ = strings.Cut(line, "#")
-		serial := strings.ToLower(strings.ReplaceAll(strings.TrimSpace(line), ":", ""))
-		switch {
-		case serial == "":
-		case serialNumber.MatchString(serial):
-			revoked[strings.TrimLeft(serial, "0")] = true
-		default:
+		found := serialLine.FindStringSubmatch(strings.ToLower(strings.TrimSpace(line)))
+		if found == nil {
 			unreadable = append(unreadable, fmt.Errorf("line %d of the file %s: %.64q is not a valid serial number: localsnap cert show prints serial numbers", n+1, revokedFile, line))
+		} else if serial := strings.ReplaceAll(found[1]+found[2], ":", ""); serial != "" {
+			revoked[strings.TrimLeft(serial, "0")] = true
 		}
 	}
 	return revoked, unreadable

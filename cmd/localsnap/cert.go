@@ -35,7 +35,7 @@ store it privately. To renew a certificate, issue it again. Running roles reload
 
 type certCA struct {
 	Out  string `required:"" placeholder:"DIR" help:"Directory to create for the CA."`
-	Days days   `default:"3650" help:"Validity period in days. Default: ${default}."`
+	Days days   `default:"3650" help:"Validity period, in days or with a unit, such as 12w. Default: ${default}."`
 }
 
 func (c *certCA) Run(k *kong.Context) error {
@@ -49,7 +49,7 @@ func (c *certCA) Run(k *kong.Context) error {
 type issue struct {
 	CA   string `name:"ca" required:"" placeholder:"DIR" help:"CA directory from localsnap cert ca."`
 	Out  string `required:"" placeholder:"DIR" help:"Output directory. An existing certificate is replaced."`
-	Days days   `default:"365" help:"Validity period in days. Default: ${default}."`
+	Days days   `default:"365" help:"Validity period, in days or with a unit, such as 12w. Default: ${default}."`
 }
 
 func (i issue) make(k *kong.Context, holder identity.Holder, hosts ...string) error {

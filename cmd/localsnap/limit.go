@@ -14,8 +14,8 @@ import (
 type volumeLimit struct {
 	Path      string             `arg:"" help:"Volume path."`
 	IOPS      uint64             `name:"iops" placeholder:"N" help:"Maximum reads and writes per second."`
-	Bandwidth bytesize.Bandwidth `placeholder:"SIZE" help:"Maximum bytes read and written per second, as in 100M."`
-	Burst     uint64             `placeholder:"SECONDS" help:"Seconds of unused allowance that an idle volume may save for a burst. Default: 1."`
+	Bandwidth bytesize.Bandwidth `placeholder:"RATE" help:"Maximum rate of reads and writes together, such as 100MB/s. At least 1MB/s."`
+	Burst     seconds            `placeholder:"DURATION" help:"How much unused allowance an idle volume may save for a burst, such as 10s. A plain number is seconds. Default: 1s."`
 	None      bool               `help:"Remove the limit."`
 }
 
@@ -23,7 +23,7 @@ func (*volumeLimit) Help() string {
 	return `The limit is shared by all clients of the volume, and takes effect within a second, also for open connections. New clones inherit it.
 Only administrators may set it. For example:
 
-  localsnap volume limit /vol --iops 500 --bandwidth 100M --burst 10
+  localsnap volume limit /vol --iops 500 --bandwidth 100M --burst 10s
   localsnap volume limit /vol --none`
 }
 
@@ -35,7 +35,7 @@ func (c *volumeLimit) Validate() error {
 }
 
 func (c *volumeLimit) Run(ctx context.Context, a *access) error {
-	limit := client.Limit{IOPS: c.IOPS, Bandwidth: uint64(c.Bandwidth), Burst: c.Burst}
+	limit := client.Limit{IOPS: c.IOPS, Bandwidth: uint64(c.Bandwidth), Burst: uint64(c.Burst)}
 	if err := tell(ctx, a, a.api.LimitFile, client.LimitFileRequest{User: a.User, File: c.Path, Limit: limit}); err != nil {
 		return advise(err, c.Path)
 	}
@@ -70,7 +70,7 @@ type quotaCmd struct {
 
 type quotaSet struct {
 	Name string        `arg:"" help:"The user."`
-	Size bytesize.GiB  `arg:"" optional:"" help:"Maximum total size of the user's volumes, written or not, in whole GiB, as in 500G or 2T."`
+	Size bytesize.GiB  `arg:"" optional:"" help:"Maximum total size of the user's volumes, written or not, as in 500G or 2T."`
 	Used *bytesize.GiB `placeholder:"SIZE" help:"Maximum disk space of the user's volumes and snapshots, counting one of the three replicas."`
 }
 

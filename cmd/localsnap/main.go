@@ -130,10 +130,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return command.Run()
 }
 
-func newParser(c *commands, options ...kong.Option) (*kong.Kong, error) {
+func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err error) {
+	options = append(options, unitMappers(func() io.Writer { return parser.Stderr })...)
 	return kong.New(c, append(options,
 		kong.Name("localsnap"),
-		kong.Description("Replicated block volumes over NBD, with snapshots, clones and flatten.\n\nTo start a local cluster, run: localsnap dev\n\n"+
+		kong.Description("Replicated block volumes over NBD, with snapshots, clones and flatten.\n\nTo start a local cluster, run: localsnap dev\n\n"+unitsHelp+"\n\n"+
 			"Exit codes: 0 success, 1 failure, 2 usage error, 3 no server reachable, 4 this server was removed from its cluster."),
 		kong.Vars{"version": version, "apiPort": strconv.Itoa(defaultAPIPort)},
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, WrapUpperBound: 100}),

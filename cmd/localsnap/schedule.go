@@ -2,11 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"regexp"
-	"strconv"
 	"strings"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/retention"
@@ -22,7 +23,7 @@ type scheduleCmd struct {
 
 type scheduleSet struct {
 	Volume string   `arg:"" help:"Volume path."`
-	Every  interval `default:"1h" placeholder:"TIME" help:"Interval between snapshots, in minutes (min or m), hours (h), days (d) or weeks (w), as in 15min. Default: ${default}."`
+	Every  interval `default:"1h" placeholder:"DURATION" help:"Interval between snapshots, such as 15min, 1h30m or 7d. Default: ${default}."`
 	Keep   keepFlag `default:"24h,7d,4w" placeholder:"PERIODS" help:"Retention policy: keep the newest snapshot of each of the last N minutes (min), hours (h), days (d), weeks (w), months (mo) or years (y), in UTC. A plain N keeps the newest N. Default: ${default}."`
 }
 
@@ -157,25 +158,18 @@ func scheduleText(s *client.SnapshotSchedule) string {
 // interval is the time between two runs of a schedule, in seconds.
 type interval uint64
 
-var (
-	intervals     = regexp.MustCompile(`^([1-9][0-9]{0,5})(min|[mhdw])$`)
-	intervalUnits = []struct {
-		suffix, name string
-		seconds      uint64
-	}{{"w", "week", 7 * 24 * 3600}, {"d", "day", 24 * 3600}, {"h", "hour", 3600}, {"m", "minute", 60}}
-)
+var intervalUnits = []struct {
+	suffix, name string
+	seconds      uint64
+}{{"w", "week", 7 * 24 * 3600}, {"d", "day", 24 * 3600}, {"h", "hour", 3600}, {"m", "minute", 60}}
 
 func (t *interval) UnmarshalText(text []byte) error {
-	if m := intervals.FindSubmatch(text); m != nil {
-		n, err := strconv.ParseUint(string(m[1]), 10, 64)
-		for _, unit := range intervalUnits {
-			if unit.suffix == string(m[2][:1]) {
-				*t = interval(n * unit.seconds)
-			}
-		}
-		return err
+	n, err := parseCount(text, time.Second, "seconds")
+	if err == nil && n == 0 {
+		err = errors.New("the interval must not be 0")
 	}
-	return fmt.Errorf("invalid interval %q: use minutes, hours, days or weeks, as in 15min, 1h, 30d or 1w", text)
+	*t = interval(n)
+	return err
 }
 
 func (t interval) String() string {

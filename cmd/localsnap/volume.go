@@ -32,7 +32,7 @@ type volumeCmd struct {
 
 type volumeCreate struct {
 	Path        string       `arg:"" help:"Volume path, such as /vol or /team/vol. The parent directory must exist."`
-	Size        bytesize.GiB `arg:"" help:"Size in whole GiB, such as 10G or 1T."`
+	Size        bytesize.GiB `arg:"" help:"Size, such as 10G, 2.2G or a byte count. It is rounded up to whole GiB."`
 	StripeUnit  uint64       `placeholder:"BYTES" help:"Stripe data across chunks in units of this size. Requires --stripe-count."`
 	StripeCount uint64       `placeholder:"N" help:"Number of chunks per stripe, at most 64."`
 	Poolset     string       `placeholder:"NAME" help:"Poolset that stores the data. Default: the default poolset."`
@@ -136,7 +136,7 @@ func (c *volumeShow) Run(ctx context.Context, a *access) error {
 
 type volumeExtend struct {
 	Path string `arg:"" help:"Volume path."`
-	Size growth `arg:"" help:"New size, such as 20G, or an increment, such as +10G, in whole GiB."`
+	Size growth `arg:"" help:"New size, such as 20G, or an increment, such as +10G. It is rounded up to whole GiB."`
 }
 
 func (*volumeExtend) Help() string {
