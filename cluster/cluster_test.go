@@ -242,6 +242,17 @@ func promptly(t testing.TB, what string, fn func()) {
 	}
 }
 
+// recv receives from a channel, and ends the test if nothing arrives.
+func recv[T any](t testing.TB, c <-chan T) (value T) {
+	t.Helper()
+	select {
+	case value = <-c:
+	case <-time.After(patience):
+		t.Fatalf("received nothing in %v", patience)
+	}
+	return value
+}
+
 // The state's chunkservers serve as registers: a store's address is a value.
 
 func key(n uint64) (id uuid.UUID) {

@@ -40,7 +40,7 @@ func TestDifferentStateEndsMember(t *testing.T) {
 	}
 	tick()
 	n := c.node[0]
-	if err := <-n.Failed(); !strings.Contains(err.Error(), "differs from that of the majority") {
+	if err := recv(t, n.Failed()); !strings.Contains(err.Error(), "differs from that of the majority") {
 		t.Errorf("gave up because: %v", err)
 	}
 	if err := n.Close(); err != nil {

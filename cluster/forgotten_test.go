@@ -48,6 +48,18 @@ func backUp(t *testing.T, c Config) (restore func()) {
 	}
 }
 
+// setTerm sets the Raft term of a stopped member.
+func setTerm(t *testing.T, c Config, term uint64) {
+	t.Helper()
+	db, err := openLog(filepath.Join(c.Dir, "raft.db"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(db.SetUint64([]byte("CurrentTerm"), term), db.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // One member is restored from an old copy of its directory while another lags, so a quorum agrees
 // on a history without an acknowledged command. The member that has the command does not follow
 // them, even after a restart.
@@ -77,13 +89,9 @@ func TestClusterForgets(t *testing.T) {
 			c.stop(2)
 
 			restore()
-			for range 3 { // elections, so that the terms differ; if they don't, digests will
-				c.start(0)
-				c.start(1)
-				c.leader()
-				c.stop(0)
-				c.stop(1)
-			}
+			// Raft cannot tell two histories apart within one term. Only digests detect that case.
+			setTerm(t, c.config[0], 1000)
+			setTerm(t, c.config[1], 1000)
 			c.start(0)
 			c.start(1)
 			for i := range uint64(20) {
@@ -95,7 +103,7 @@ func TestClusterForgets(t *testing.T) {
 			}
 			c.start(2)
 			n := c.node[2]
-			err := <-n.Failed()
+			err := recv(t, n.Failed())
 			if !strings.Contains(err.Error(), "lost acknowledged changes") {
 				t.Errorf("gave up because: %v", err)
 			}

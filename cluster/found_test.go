@@ -113,7 +113,7 @@ func TestLostServersComeBack(t *testing.T) {
 	c.start(1)
 	for _, i := range []int{0, 2} {
 		n := c.node[i]
-		if err := <-n.Failed(); !errors.Is(err, ErrExpelled) {
+		if err := recv(t, n.Failed()); !errors.Is(err, ErrExpelled) {
 			t.Errorf("%s ends with %v", n.self.ID, err)
 		}
 		c.stop(i)

@@ -190,7 +190,7 @@ func TestLeaderWithBadDisk(t *testing.T) {
 			bad := c.leader()
 			n := c.node[bad]
 			duty := startDuty(t.Context(), t, n)
-			term := <-duty.terms
+			term := recv(t, duty.terms)
 			var hang chan struct{}
 			if test.hang {
 				hang = make(chan struct{})
@@ -203,10 +203,10 @@ func TestLeaderWithBadDisk(t *testing.T) {
 				_, err := n.Apply(ctx, register(1, "two"))
 				applied <- err
 			}()
-			if err := <-n.Failed(); !strings.Contains(err.Error(), test.why) {
+			if err := recv(t, n.Failed()); !strings.Contains(err.Error(), test.why) {
 				t.Errorf("gave up because: %v", err)
 			}
-			<-term.Done()
+			recv(t, term.Done())
 			if cause := context.Cause(term); !strings.Contains(cause.Error(), test.why) {
 				t.Errorf("its term ended with %v", cause)
 			}
@@ -219,7 +219,7 @@ func TestLeaderWithBadDisk(t *testing.T) {
 			if hang != nil {
 				close(hang)
 			}
-			if err := <-applied; !errors.Is(err, ErrUnknown) {
+			if err := recv(t, applied); !errors.Is(err, ErrUnknown) {
 				t.Errorf("Apply: %v", err)
 			}
 			c.stop(bad)
@@ -263,7 +263,7 @@ func TestStateMachineFailure(t *testing.T) {
 	if _, err := get(t.Context(), n, 1); !errors.Is(err, ErrNotLeader) {
 		t.Errorf("Read after it: %v", err)
 	}
-	if err := <-n.Failed(); !strings.Contains(err.Error(), "install the version") {
+	if err := recv(t, n.Failed()); !strings.Contains(err.Error(), "install the version") {
 		t.Errorf("gave up because: %v", err)
 	}
 }
@@ -276,7 +276,7 @@ func TestCloseGivesUpOnDisk(t *testing.T) {
 	hang := make(chan struct{})
 	disks[bad].set(nil, hang)
 	c.put(1, "one")
-	<-n.Failed()
+	recv(t, n.Failed())
 	c.node[bad] = nil
 	promptly(t, "Close", func() {
 		if err := n.Close(); err == nil || !strings.Contains(err.Error(), "is hanging") {

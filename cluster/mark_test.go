@@ -110,7 +110,7 @@ func TestDamagedEntryIsNotSent(t *testing.T) {
 	c.put(1, "truth")
 	flip(t, c.config[bad], "truth")
 	c.start(behind)
-	if err := <-c.node[bad].Failed(); !errors.Is(err, chunk.ErrDamaged) {
+	if err := recv(t, c.node[bad].Failed()); !errors.Is(err, chunk.ErrDamaged) {
 		t.Errorf("gave up because: %v", err)
 	}
 	if err := c.node[bad].Close(); err != nil {

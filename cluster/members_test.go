@@ -83,7 +83,7 @@ func (c *trio) expelled(i int) {
 	c.t.Helper()
 	n := c.node[i]
 	promptly(c.t, "the member that was removed", func() {
-		if err := <-n.Failed(); !errors.Is(err, ErrExpelled) {
+		if err := recv(c.t, n.Failed()); !errors.Is(err, ErrExpelled) {
 			c.t.Errorf("%s fails with %v", n.self.ID, err)
 		}
 	})

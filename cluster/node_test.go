@@ -163,7 +163,7 @@ func TestPausedLeader(t *testing.T) {
 	c.until("the question", func() bool { return len(paused.slots) > 0 })
 	release()
 	c.net.heal()
-	if a := <-answers; a.err == nil && a.value != "after" || a.err != nil && !errors.Is(a.err, ErrNotLeader) {
+	if a := recv(t, answers); a.err == nil && a.value != "after" || a.err != nil && !errors.Is(a.err, ErrNotLeader) {
 		t.Errorf("the paused leader answers %q, %v", a.value, a.err)
 	}
 }
@@ -256,7 +256,7 @@ func TestYield(t *testing.T) {
 	n := c.node[c.leader()]
 	ctx, cancel := context.WithCancel(t.Context())
 	d := startDuty(ctx, t, n)
-	term := <-d.terms // under which a leader does its work
+	term := recv(t, d.terms) // under which a leader does its work
 	var users sync.WaitGroup
 	for user := range uint64(8) {
 		users.Go(func() {
@@ -304,7 +304,7 @@ func TestYieldOnSlowDisk(t *testing.T) {
 	c.startAll()
 	n := c.node[c.leader()]
 	d := startDuty(t.Context(), t, n)
-	term, hang := <-d.terms, make(chan struct{})
+	term, hang := recv(t, d.terms), make(chan struct{})
 	slow.set(nil, hang)
 	var yielding sync.WaitGroup
 	_, err := n.submit(term, func() raft.Future { // the request is in flight by now
@@ -350,7 +350,7 @@ func TestClose(t *testing.T) {
 			applied <- err
 		}()
 		promptly(t, "Close", func() { c.stop(leader) })
-		if err := <-applied; !errors.Is(err, ErrUnknown) && !errors.Is(err, ErrNotLeader) {
+		if err := recv(t, applied); !errors.Is(err, ErrUnknown) && !errors.Is(err, ErrNotLeader) {
 			t.Errorf("Apply while closing: %v", err)
 		}
 		if _, err := n.Apply(t.Context(), register(1, "one")); !errors.Is(err, ErrNotLeader) {

@@ -51,7 +51,7 @@ func TestLead(t *testing.T) {
 	}
 	for range 6 {
 		leader := c.leader()
-		term := <-duties[leader].terms
+		term := recv(t, duties[leader].terms)
 		if c.node[leader].raft.State() == raft.Leader && term.Err() != nil {
 			t.Errorf("%s leads, but its term has ended: %v", c.config[leader].ID, context.Cause(term))
 		}
@@ -61,13 +61,13 @@ func TestLead(t *testing.T) {
 			return c.node[leader].raft.State() != raft.Leader ||
 				c.node[leader].raft.LeadershipTransferToServer(raft.ServerID(s.ID), raft.ServerAddress(s.Raft)).Error() == nil
 		})
-		<-term.Done()
+		recv(t, term.Done())
 		if cause := context.Cause(term); !errors.Is(cause, errLost) || !errors.Is(cause, ErrNotLeader) {
 			t.Errorf("%s lost its leadership, and its term ended with %v", c.config[leader].ID, cause)
 		}
 	}
 	leader := c.leader()
-	term := <-duties[leader].terms
+	term := recv(t, duties[leader].terms)
 	c.stop(leader) // first, or it could lose its quorum before it is closed
 	for i := range c.node {
 		c.stop(i)
@@ -100,7 +100,7 @@ func TestLeadSeesAll(t *testing.T) {
 		})
 	}
 	c.kill(old)
-	if v := <-seen; v != "one" {
+	if v := recv(t, seen); v != "one" {
 		t.Errorf("a leader begins with %q", v)
 	}
 	cancel()
@@ -127,7 +127,7 @@ func TestLeadDoesNotOverlap(t *testing.T) {
 			<-finish
 		})
 	})
-	first := <-calls
+	first := recv(t, calls)
 	n.endTerm(errLost)
 	n.beginTerm()
 	if err := first.Err(); err == nil {
@@ -137,12 +137,12 @@ func TestLeadDoesNotOverlap(t *testing.T) {
 		c.put(i, "one")
 	}
 	finish <- struct{}{}
-	second := <-calls
+	second := recv(t, calls)
 	if second.Err() != nil {
 		t.Errorf("the second term has ended: %v", context.Cause(second))
 	}
 	cancel()
-	<-second.Done()
+	recv(t, second.Done())
 	close(finish)
 	promptly(t, "Lead", done.Wait)
 }
@@ -156,7 +156,7 @@ func TestLeadOncePerTerm(t *testing.T) {
 	term := leader.raft.CurrentTerm()
 	d := startDuty(ctx, t, leader)
 	close(d.quit)
-	<-d.terms
+	recv(t, d.terms)
 	c.put(1, "one")
 	if len(d.terms) > 0 && leader.raft.CurrentTerm() == term {
 		t.Error("Lead called again in one term")
