@@ -38,6 +38,9 @@ func TestNewNamesAreSynced(t *testing.T) {
 		return
 	}
 	if out, err := exec.Command("strace", "-o", os.DevNull, "true").CombinedOutput(); err != nil {
+		if os.Getenv("CI") == "true" {
+			t.Fatalf("strace does not work: %v: %s", err, out)
+		}
 		t.Skipf("this test needs strace: %v: %s", err, out)
 	}
 	dir, err := filepath.EvalSymlinks(t.TempDir())
