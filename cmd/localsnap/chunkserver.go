@@ -33,15 +33,20 @@ type chunkserverServe struct {
 	Data     string           `required:"" placeholder:"DIR" help:"Data directory."`
 	Listen   address.HostPort `required:"" placeholder:"HOST:PORT" help:"Address at which gateways and other chunkservers reach this chunkserver."`
 	Servers  []address.Server `required:"" placeholder:"HOST:PORT" help:"API addresses of the metadata servers, comma-separated."`
-	Host     string           `placeholder:"NAME" help:"Name of this machine. Replicas are placed on different machines. Default: the host of --listen."`
-	Zone     string           `placeholder:"NAME" help:"Failure domain of this machine, such as a rack. Takes effect once every chunkserver has a zone."`
 	network  `embed:""`
 	LogLevel slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
 
+	chunkserverSettings `embed:""`
+	exposed             `embed:""`
+}
+
+// chunkserverSettings holds the flags that localsnap chunkserver and localsnap node share.
+type chunkserverSettings struct {
+	Host string `placeholder:"NAME" help:"Name of this machine. Replicas are placed on different machines. Default: the host of its address."`
+	Zone string `placeholder:"NAME" help:"Failure domain of this machine, such as a rack. Takes effect once every chunkserver has a zone."`
+
 	ScrubRate   bytesize.Bandwidth `default:"16M" placeholder:"SIZE" help:"Bytes per second that the scrubber reads to find corrupt blocks. Default: ${default}."`
 	ScrubPeriod time.Duration      `default:"168h" placeholder:"DURATION" help:"Time from the start of one scrub to the start of the next. Default: ${default}."`
-
-	exposed `embed:""`
 }
 
 func (*chunkserverServe) Help() string {
@@ -55,20 +60,31 @@ Otherwise several replicas of a chunk may be placed on that machine.`
 
 // role returns the chunkserver configured by the flags.
 func (c *chunkserverServe) role() *role.Chunkserver {
+	s := c.chunkserver()
+	s.Dir, s.Listen, s.Servers, s.Metrics = c.Data, c.Listen, c.Servers, c.Metrics
+	return s
+}
+
+// chunkserver returns a chunkserver with these settings.
+func (c *chunkserverSettings) chunkserver() *role.Chunkserver {
 	return &role.Chunkserver{
-		Dir: c.Data, Listen: c.Listen, Servers: c.Servers, Host: c.Host, Zone: c.Zone, Metrics: c.Metrics, Version: version,
+		Host: c.Host, Zone: c.Zone, Version: version,
 		Store: store.Options{Stores: 1, ScrubBytes: int64(c.ScrubRate), ScrubPeriod: c.ScrubPeriod},
 	}
 }
 
-func (c *chunkserverServe) Validate() error {
+func (c *chunkserverSettings) check() error {
 	if c.ScrubRate < 1<<20 || c.ScrubRate > 1<<40 {
 		return fmt.Errorf("--scrub-rate %v is out of range: use 1M to 1T", c.ScrubRate)
 	}
 	if c.ScrubPeriod < time.Second {
 		return fmt.Errorf("--scrub-period %v is too short: use at least 1s", c.ScrubPeriod)
 	}
-	return cmp.Or(c.role().Validate(), c.guard("--listen", c.Listen), c.guard("--servers", hostPorts(c.Servers)...), c.exposed.allowed(c.network))
+	return nil
+}
+
+func (c *chunkserverServe) Validate() error {
+	return cmp.Or(c.check(), c.role().Validate(), c.guard("--listen", c.Listen), c.guard("--servers", hostPorts(c.Servers)...), c.exposed.allowed(c.network))
 }
 
 func (c *chunkserverServe) Run(ctx context.Context) (err error) {

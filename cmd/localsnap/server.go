@@ -20,6 +20,11 @@ type serverCmd struct {
 	network  `embed:""`
 	LogLevel slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
 
+	serverSettings `embed:""`
+}
+
+// serverSettings holds the flags that localsnap server and localsnap node share.
+type serverSettings struct {
 	Patience time.Duration `default:"2s" aliases:"heartbeat-timeout" help:"Heartbeat timeout after which I/O fails over from a chunkserver, which is resynced when it returns. Also --heartbeat-timeout. Use the same value on all servers. Default: ${default}."`
 
 	Linger time.Duration `default:"1s" help:"How long to keep serving after a stop signal, so that load balancers can drain this server. Default: ${default}."`
@@ -43,8 +48,14 @@ After that the cluster stores its own membership, and the same flags just restar
 
 // role returns the server that the flags describe.
 func (c *serverCmd) role() *role.Server {
+	s := c.server()
+	s.ID, s.Members, s.Join, s.Dir = c.ID, c.Server, c.Join, c.Data
+	return s
+}
+
+// server returns a server with these settings.
+func (c *serverSettings) server() *role.Server {
 	return &role.Server{
-		ID: c.ID, Members: c.Server, Join: c.Join, Dir: c.Data,
 		Patience: c.Patience, ReplaceAfter: c.ReplaceAfter, Undo: &c.UndoTime, Gather: gather, Linger: c.Linger, Version: version,
 	}
 }
