@@ -209,6 +209,8 @@ func (h leaderCalls) Handle(r *wire.Request) {
 		wire.Answer(r, h.s.digest)
 	case wire.KindFlatten:
 		h.s.answerFlatten(r)
+	case wire.KindPurge:
+		wire.Answer(r, h.s.purge)
 	case wire.KindSpace:
 		wire.Answer(r, h.s.space)
 	case wire.KindSubmit:

@@ -72,13 +72,9 @@ func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flatt
 	if c == nil {
 		return done, chunk.ErrNotReady
 	}
-	var views []*chunk.View
-	for _, b := range req.Views {
-		view, err := s.views.parse(b)
-		if err != nil {
-			return done, err
-		}
-		views = append(views, view)
+	views, err := s.views.parseAll(req.Views)
+	if err != nil {
+		return done, err
 	}
 	if err := c.check(req.Epoch); err != nil { // the local data may be stale
 		return done, err
@@ -106,6 +102,18 @@ func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flatt
 		}
 	}
 	return done, nil
+}
+
+// parseAll decodes the views of a request.
+func (v *views) parseAll(keys [][]byte) (all []*chunk.View, err error) {
+	for _, key := range keys {
+		view, err := v.parse(key)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, view)
+	}
+	return all, nil
 }
 
 // growths returns the maximum number of bytes that ops can add to the store.

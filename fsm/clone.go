@@ -333,6 +333,10 @@ func (c FlattenDone) apply(s *State) (any, error) {
 	}
 	parent := v.Parent
 	v.Parent, v.Flattening, v.Progress = uuid.Nil, false, 100
+	if s.Format() >= 6 && v.Seq > 1 {
+		// The flatten may have added blocks for a snapshot that was purged meanwhile.
+		s.addGarbage(&v, chunk.Range{From: 0, To: 1})
+	}
 	put(s, v)
 	s.release(parent)
 	return nil, nil

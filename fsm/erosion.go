@@ -34,10 +34,19 @@ func (s *State) erode(id chunk.VolumeID) {
 		return
 	}
 	if v.Eroding {
-		v.Garbage = s.index
+		s.addGarbage(&v, chunk.Range{From: v.ErodedFrom, To: v.Seq})
 	}
 	v.Eroding = eroding
+	s.restartErosion(&v)
 	put(s, v)
+}
+
+// restartErosion records that v.Dirty covers all overwrites so far.
+func (s *State) restartErosion(v *Volume) {
+	v.ErodedFrom = 0
+	if v.Eroding && s.Format() >= 6 {
+		v.ErodedFrom = v.Seq
+	}
 }
 
 // erodible reports whether the head may read older layers that no snapshot preserves as the head
@@ -61,7 +70,8 @@ func (c Sweep) apply(s *State) (any, error) {
 	volumes := s.ids(byErosion, "")
 	for _, id := range volumes {
 		v := s.volume(id)
-		v.Garbage = s.index
+		s.addGarbage(&v, chunk.Range{From: v.ErodedFrom, To: v.Seq})
+		s.restartErosion(&v)
 		put(s, v)
 	}
 	s.setMeta(metaSwept, s.Time(c.Time, max(s.Clock(), c.Clock)))

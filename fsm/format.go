@@ -30,7 +30,8 @@ const (
 	//	   by owner, garbage marks for deleted snapshots (purge.go), State.Lost, rate limits
 	//	   (limit.go) and quotas (quota.go)
 	//	6  quota rules for rollbacks, restores and system snapshots (quota.go), clones that inherit
-	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go)
+	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go); the
+	//	   sequence ranges of garbage (garbage.go)
 	Format uint64 = 6
 )
 

@@ -15,6 +15,7 @@ type Purge struct {
 	Volume    Volume
 	Views     []*chunk.View // all views, without parents, the head frozen at Volume.Seq; empty if the volume is being purged
 	UpTo      chunk.Seq     // highest sequence number for which Views is complete
+	Ranges    []chunk.Range // only chunks that have a layer in one of these can hold garbage
 	Snapshots []uuid.UUID   // snapshots whose deletion the job completes
 }
 
@@ -70,9 +71,7 @@ func (s *State) Jobs() (flatten, purge int) {
 // Formats before 5 scan for such snapshots instead.
 func (s *State) markGarbage(n Snapshot) {
 	if s.Format() >= 5 && s.purgeable(n) {
-		v := s.volume(n.Volume)
-		v.Garbage = s.index
-		put(s, v)
+		s.removeView(n)
 	}
 }
 
@@ -89,7 +88,7 @@ func (s *State) Purge(id chunk.VolumeID) (Purge, error) {
 	if err != nil {
 		return Purge{}, err
 	}
-	p := Purge{Volume: v, Views: []*chunk.View{}, UpTo: chunk.MaxSeq, Snapshots: []uuid.UUID{}}
+	p := Purge{Volume: v, Views: []*chunk.View{}, UpTo: chunk.MaxSeq, Ranges: v.dirtyRanges(), Snapshots: []uuid.UUID{}}
 	if v.Purging {
 		return p, nil
 	}
@@ -136,8 +135,13 @@ func (c PurgeDone) apply(s *State) (any, error) {
 	for _, id := range c.Snapshots {
 		remove(s, Snapshot{UUID: id})
 	}
+	dirty := len(v.Dirty)
+	v.Dirty = slices.DeleteFunc(v.Dirty, func(d DirtyRange) bool { return d.Index <= c.Garbage })
 	switch {
 	case v.Garbage != c.Garbage:
+		if len(v.Dirty) < dirty {
+			put(s, v)
+		}
 	case v.Purging:
 		remove(s, v)
 	case v.Garbage != 0:

@@ -422,6 +422,13 @@ func (p *player) free(work Purge) {
 		p.flattens = slices.DeleteFunc(p.flattens, func(f flattening) bool { return f.id == work.Volume.ID })
 	}
 	for b := range blocks {
+		selected := false // each block stands for a chunk
+		for seq, layer := range p.layers[work.Volume.ID] {
+			selected = selected || layer[b] != 0 && chunk.InRanges(seq, work.Ranges)
+		}
+		if !selected {
+			continue
+		}
 		for seq, layer := range p.layers[work.Volume.ID] {
 			if seq <= work.UpTo && layer[b] != 0 && !p.reached(work.Views, seq, b) {
 				p.put(work.Volume.ID, seq, b, 0)

@@ -57,9 +57,11 @@ func (c Recover) apply(s *State) (any, error) {
 	}
 	undo := s.keepUndo(c, v, n)
 	v = s.volume(v.ID)
+	abandoned := v.Lineage.Freeze(v.Seq)
 	v.Seq++
 	v.Lineage, v.Size = n.Lineage.Rollback(v.Seq), n.Size
-	v.Garbage, v.Recovered, v.Mark = s.index, c.UUID, ""
+	v.Recovered, v.Mark = c.UUID, ""
+	s.addGarbage(&v, difference(abandoned, n.Lineage)...)
 	s.markChanged(&v)
 	if s.Format() >= 5 {
 		v.Saved = n.UUID

@@ -91,6 +91,7 @@ func (c Revive) apply(s *State) (any, error) {
 			v.Trash.Time = s.Time(c.Time, s.Clock())
 		}
 		s.markChanged(&v)
+		s.addDirty(&v, allLayers) // the lost history may have left garbage anywhere
 		put(s, v)
 		if v.Trash == nil && !v.Purging && !v.ReadOnly {
 			s.addUnknownWriter(v.ID)

@@ -410,8 +410,6 @@ func (s *State) release(id uuid.UUID) {
 		return
 	}
 	remove(s, n)
-	v := s.volume(n.Volume)
-	v.Garbage = s.index
-	put(s, v)
-	s.erode(v.ID)
+	s.removeView(n)
+	s.erode(n.Volume)
 }

@@ -154,7 +154,8 @@ func (s *State) startPurge(v Volume) {
 		remove(s, Snapshot{UUID: id})
 	}
 	v.Path, v.Trash, v.Parent, v.Recovered, v.Saved, v.Schedule = "", nil, uuid.Nil, uuid.Nil, uuid.Nil, nil
-	v.Purging, v.Garbage = true, s.index
+	v.Purging = true
+	s.addGarbage(&v, allLayers)
 	put(s, v)
 	s.release(parent)
 }

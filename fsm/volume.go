@@ -46,6 +46,9 @@ type Volume struct {
 	Garbage uint64 // log index of the last command that left unreferenced layers; 0 once they are purged
 	Eroding bool   // whether overwrites create garbage that no command records; see erosion.go
 
+	Dirty      []DirtyRange `json:",omitempty"` // selects the chunks that may hold garbage; see garbage.go
+	ErodedFrom chunk.Seq    `json:",omitempty"` // while Eroding: the oldest layer whose overwrites Dirty may not cover
+
 	// Left is the ID of the last writer's attachment that has ended, and Line is that attachment's
 	// line. If the volume was rolled back or resized, or the state was revived, after that
 	// attachment began, Left is instead a fresh ID from the attachment counter. See Reattach.

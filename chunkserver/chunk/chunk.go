@@ -118,6 +118,9 @@ func (e Epoch) RestoredSince(earlier Epoch) bool { return e >= earlier+Generatio
 // from 1 without gaps; 0 denotes the empty history.
 type LSN uint64
 
+// MaxLSN follows every operation.
+const MaxLSN LSN = math.MaxUint64
+
 // Ref identifies a chunk by its volume and its index in that volume.
 type Ref struct {
 	Volume VolumeID
@@ -129,6 +132,14 @@ func (r Ref) String() string { return fmt.Sprintf("%d/%d", r.Volume, r.Index) }
 // Compare orders chunks by volume, then by index.
 func (r Ref) Compare(o Ref) int {
 	return cmp.Or(cmp.Compare(r.Volume, o.Volume), cmp.Compare(r.Index, o.Index))
+}
+
+// Previous returns the Ref that directly precedes r in the order of Compare. r.Volume must not be 0.
+func (r Ref) Previous() Ref {
+	if r.Index == 0 {
+		return Ref{Volume: r.Volume - 1, Index: math.MaxUint32}
+	}
+	return Ref{Volume: r.Volume, Index: r.Index - 1}
 }
 
 // LayerID identifies a layer: the blocks written to one chunk at one sequence number.

@@ -61,6 +61,10 @@ type Copy struct {
 	// content returns.
 	Lost     uint64
 	LostSums []uint32
+
+	// Shared lists blocks of Data, in neither Sent nor Lost, that the receiver takes from another
+	// of its layers without storing them again. Only [AppendCopies] encodes it.
+	Shared []Share
 }
 
 // copyFixed is the length in bytes of the fixed-size fields of an encoded Copy.
@@ -144,7 +148,7 @@ func (c *Copy) Validate() error {
 	case len(c.Sums) != n, len(c.Content) != n*BlockSize:
 		return fmt.Errorf("%w: copy of %v: %d blocks with %d sums and %d bytes", ErrInvalid, c.Part, n, len(c.Sums), len(c.Content))
 	}
-	return nil
+	return c.validateShares()
 }
 
 // Verify checks Content against Sums.
@@ -170,5 +174,6 @@ type LayerSurvey struct {
 	Parts  uint64 // bitmap of the non-empty parts
 	Fresh  uint64 // subset of Parts changed after the LSN given in the request
 	Sizes  []byte `json:",omitempty"` // number of data blocks in each Fresh part; older versions omit it
+	Shared []byte `json:",omitempty"` // for each of Sizes, how many of the blocks are in a Share; nil if none
 	Digest [16]byte
 }

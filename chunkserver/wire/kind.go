@@ -25,6 +25,8 @@ const (
 	KindBlock      Kind = 9  // Block; the reply is its content
 	KindRemain     Kind = 12 // like KindPull, but accepts corrupt blocks; unknown to older chunkservers
 	KindDataBlocks Kind = 13 // DataBlocks -> []uint64; unknown to older chunkservers
+	KindPullAll    Kind = 14 // PullAll -> PulledAll; unknown to older chunkservers
+	KindChanges    Kind = 15 // Survey -> Changes; unknown to older chunkservers
 	KindPing       Kind = 10 // empty -> Alive; empty from older versions
 
 	// From chunkservers to the metadata leader.
@@ -38,6 +40,7 @@ const (
 	KindDigest    Kind = 27 // Digest -> []Digested
 	KindFlatten   Kind = 28 // Flatten -> Flattened; older chunkservers don't know it
 	KindSpace     Kind = 29 // Space -> Spaced; older chunkservers don't know it
+	KindPurge     Kind = 30 // Purge -> Purged; older chunkservers don't know it
 
 	// From gateways to the metadata leader.
 	KindOpen    Kind = 32 // Open -> Opened

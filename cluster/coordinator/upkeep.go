@@ -32,11 +32,11 @@ type upkeep struct {
 	chunkservers *chunkservers
 
 	flattened, purged workload
-	purging           *semaphore.Weighted // chunks that are being purged
+	purgeRequests     *semaphore.Weighted // in flight, for all volumes
 }
 
 func newUpkeep(t *term, cs *chunkservers) *upkeep {
-	return &upkeep{term: t, chunkservers: cs, purging: semaphore.NewWeighted(maxJobs * jobWidth)}
+	return &upkeep{term: t, chunkservers: cs, purgeRequests: semaphore.NewWeighted(maxJobs * jobWidth)}
 }
 
 // workload counts the chunks of all jobs of one kind.
@@ -62,10 +62,16 @@ type progress struct {
 
 // step counts n chunks as done.
 func (p *progress) step(n int) error {
+	p.workload.done.Add(int64(n))
+	return p.advance(n)
+}
+
+// advance counts n of the job's units as done. A purge learns its chunks only as it proceeds, so
+// its units are copysets.
+func (p *progress) advance(n int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.done += n
-	p.workload.done.Add(int64(n))
 	p.workload.left.Add(int64(-n))
 	percent := p.done * 100 / p.total
 	if percent == p.reported || time.Since(p.last) < progressPeriod {
@@ -123,10 +129,7 @@ const maxFlattened = 64
 
 // flattenings returns the requests to flatten chunks of a volume.
 func (u *upkeep) flattenings(volume fsm.Volume, views []*chunk.View, indices []uint32) (requests []wire.Flatten) {
-	keys := make([][]byte, len(views))
-	for i, v := range views {
-		keys[i] = []byte(v.Key())
-	}
+	keys := viewKeys(views)
 	chunks := make(map[chunk.CopysetID][]uint32)
 	for _, index := range indices {
 		copyset := u.chunkservers.locate(volume, index)
@@ -138,6 +141,15 @@ func (u *upkeep) flattenings(volume fsm.Volume, views []*chunk.View, indices []u
 		}
 	}
 	return requests
+}
+
+// viewKeys encodes views for a request.
+func viewKeys(views []*chunk.View) [][]byte {
+	keys := make([][]byte, len(views))
+	for i, v := range views {
+		keys[i] = []byte(v.Key())
+	}
+	return keys
 }
 
 // flattenSome flattens chunks of one copyset.
@@ -183,47 +195,4 @@ func ancestors(views []*chunk.View) []chunk.VolumeID {
 	}
 	slices.Sort(ids)
 	return slices.Compact(ids)
-}
-
-// purge frees the blocks of a volume that no view references.
-func (u *upkeep) purge(ctx context.Context, id chunk.VolumeID) error {
-	var job fsm.Purge
-	err := u.node.ReadLocal(func(state *fsm.State) (err error) {
-		job, err = state.Purge(id)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	indices, err := u.chunkservers.chunks(ctx, []chunk.VolumeID{id})
-	if err != nil {
-		return err
-	}
-	work := u.purged.begin(len(indices), func(percent int) error {
-		if len(job.Snapshots) == 0 {
-			return nil
-		}
-		_, err := u.node.Apply(ctx, fsm.PurgeProgress{Snapshots: job.Snapshots, Percent: percent})
-		return err
-	})
-	defer work.end()
-	err = parallel(ctx, len(indices), jobWidth, func(ctx context.Context, i int) error {
-		if err := u.purging.Acquire(ctx, 1); err != nil {
-			return err
-		}
-		defer u.purging.Release(1)
-		op := chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: id, Index: indices[i]}, Views: job.Views, UpTo: job.UpTo}
-		if err := u.chunkservers.submit(ctx, u.chunkservers.locate(job.Volume, indices[i]), op); err != nil {
-			return err
-		}
-		return work.step(1)
-	})
-	if err != nil {
-		return err
-	}
-	_, err = u.node.Apply(ctx, job.Done())
-	if err == nil {
-		u.log.Info("purged", "volume", id, "chunks", len(indices), "snapshots", len(job.Snapshots))
-	}
-	return err
 }

@@ -1,0 +1,106 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// purge frees the blocks of a volume that no view references, with one request per copyset.
+func (u *upkeep) purge(ctx context.Context, id chunk.VolumeID) error {
+	var job fsm.Purge
+	var copysets []chunk.Copyset
+	err := u.node.ReadLocal(func(state *fsm.State) (err error) {
+		job, err = state.Purge(id)
+		copysets = state.Copysets(job.Volume.Pool)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	work := u.purged.begin(len(copysets), func(percent int) error {
+		if len(job.Snapshots) == 0 {
+			return nil
+		}
+		_, err := u.node.Apply(ctx, fsm.PurgeProgress{Snapshots: job.Snapshots, Percent: percent})
+		return err
+	})
+	defer work.end()
+	p := &purging{upkeep: u, job: job, views: viewKeys(job.Views)}
+	p.allChunks = sync.OnceValues(func() ([]uint32, error) { return u.chunkservers.chunks(ctx, []chunk.VolumeID{id}) })
+	err = parallel(ctx, len(copysets), jobWidth, func(ctx context.Context, i int) error {
+		if err := p.purgeCopyset(ctx, copysets[i].ID); err != nil {
+			return err
+		}
+		return work.advance(1)
+	})
+	if err != nil {
+		return err
+	}
+	_, err = u.node.Apply(ctx, job.Done())
+	if err == nil {
+		u.log.Info("purged", "volume", id, "chunks", p.chunks.Load(), "snapshots", len(job.Snapshots))
+	}
+	return err
+}
+
+// purging is a purge job in progress.
+type purging struct {
+	*upkeep
+	job       fsm.Purge
+	views     [][]byte
+	allChunks func() ([]uint32, error) // lists the volume's chunks for older primaries
+	chunks    atomic.Int64             // purged so far
+}
+
+// purgeCopyset lets a copyset's primary select and purge the chunks.
+func (p *purging) purgeCopyset(ctx context.Context, copyset chunk.CopysetID) error {
+	req := wire.Purge{Copyset: copyset, Volume: p.job.Volume.ID, Views: p.views, UpTo: p.job.UpTo, Ranges: p.job.Ranges}
+	for {
+		var done wire.Purged
+		err := p.chunkservers.retryOnPrimary(ctx, copyset, chunk.OpPurge, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
+			if err := p.purgeRequests.Acquire(ctx, 1); err != nil {
+				return errors.Join(wire.ErrUnavailable, err)
+			}
+			defer p.purgeRequests.Release(1)
+			req.Epoch, done = epoch, wire.Purged{}
+			return wire.Ask(ctx, primary, wire.KindPurge, req, &done)
+		})
+		if errors.Is(err, chunk.ErrInvalid) { // the primary is too old for KindPurge
+			return p.purgeEachChunk(ctx, copyset)
+		}
+		p.count(done.Chunks)
+		if req.From = done.Next; err != nil || done.Next == 0 {
+			return err
+		}
+	}
+}
+
+// purgeEachChunk purges all of the volume's chunks in a copyset, with one request for each.
+func (p *purging) purgeEachChunk(ctx context.Context, copyset chunk.CopysetID) error {
+	indices, err := p.allChunks()
+	if err != nil {
+		return err
+	}
+	for _, index := range indices {
+		if p.chunkservers.locate(p.job.Volume, index) != copyset {
+			continue
+		}
+		op := chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: p.job.Volume.ID, Index: index}, Views: p.job.Views, UpTo: p.job.UpTo}
+		if err := p.chunkservers.submit(ctx, copyset, op); err != nil {
+			return err
+		}
+		p.count(1)
+	}
+	return nil
+}
+
+func (p *purging) count(chunks int) {
+	p.chunks.Add(int64(chunks))
+	p.purged.done.Add(int64(chunks))
+}
