@@ -130,7 +130,23 @@ func (f format) write(fs vfs.FS) error {
 // hasSlots reports whether the format has a slot file.
 func (f format) hasSlots() bool { return f.version >= slotted }
 
-// Advanced reports whether the directory has the newest format, which older programs reject.
+// Format returns the directory's format version.
+func (s *Store) Format() int {
+	s.formatMu.Lock()
+	defer s.formatMu.Unlock()
+	return int(s.format.version)
+}
+
+// Conversion is the progress of the conversion to a newer format.
+type Conversion struct {
+	Active bool    // a conversion has started and is not complete
+	Done   float64 // completed fraction, from 0 to 1
+}
+
+// Conversion returns the progress of the conversion that [Store.Advance] started.
+func (s *Store) Conversion() Conversion { return Conversion{} }
+
+// Advanced reports whether the directory has format 6 or later, which version 0.1.0 rejects.
 func (s *Store) Advanced() bool { return s.useSlots.Load() }
 
 // Advance upgrades the directory to the given format version, which every program that may open it

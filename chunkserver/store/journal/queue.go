@@ -20,7 +20,7 @@ type item struct {
 	op     chunk.Op    // of an entry
 	head   []byte      // space for the record header, then the payload up to data
 	data   []byte      // the rest of the payload
-	done   func(error) // nil except on the last item of a request
+	done   func(error) // may be nil except on the last item of a request
 	sole   bool        // the only item of its request
 	own    bool        // all items of its request belong to one copyset
 	queued int64       // bytes counted against the queue's limit
@@ -75,6 +75,12 @@ func entryItem(e *chunk.Entry) *item {
 // without returns a copy of the item that references slots instead of holding the data.
 func (it *item) without(in []slots.ID) *item {
 	as := newItem()
+	if it.Copied != nil {
+		as.head = appendSlotCopy(as.head, it.Copied, in[0])
+		as.fill(it.Record, nil, nil)
+		as.Kind, as.Slots = KindSlotCopy, in
+		return as
+	}
 	as.head = it.Op.AppendHeader(as.head)
 	for _, id := range in {
 		as.head = binary.LittleEndian.AppendUint32(as.head, uint32(id))

@@ -53,7 +53,8 @@ type Record struct {
 	Op     *chunk.Op                      // for KindEntry, unless Kept
 	Slots  []slots.ID                     // the slot of each part, if the data is in slots
 	Tokens map[chunk.VolumeID]chunk.Token // for KindReset
-	Copied *chunk.Copy                    // for KindCopy
+	Copied *chunk.Copy                    // for the three kinds of copy
+	Shares []Share                        // for KindSharedCopy
 
 	At Position
 }
@@ -87,6 +88,14 @@ const (
 	KindCopy Kind = 6
 	// KindDrop records that the store no longer holds the copyset.
 	KindDrop Kind = 7
+	// KindSharedCopy holds an [Install], in directory format 7. The payload is the u32 number of
+	// shares; for each the u64 volume, u64 sequence number, u64 blocks and u32 checksums; and the
+	// payload of KindCopy.
+	KindSharedCopy Kind = 8
+	// KindSlotCopy holds a copy of a whole part whose data is durable in a slot, in directory
+	// format 7. The payload is u64 volume, u32 chunk index, u32 part, u64 sequence number, u32
+	// slot, and the u32 checksum of each block.
+	KindSlotCopy Kind = 9
 )
 
 type flags uint8
@@ -189,7 +198,7 @@ func parseSlotWrite(b []byte) (op chunk.Op, inSlots []slots.ID, err error) {
 }
 
 // read decodes the payload into r.
-func (r *Record) read(payload []byte) error {
+func (r *Record) read(payload []byte) (err error) {
 	switch {
 	case r.Kind == KindEntry && !r.Kept():
 		e, inSlots, err := r.entry(payload)
@@ -202,11 +211,17 @@ func (r *Record) read(payload []byte) error {
 		}
 		r.Tokens = tokens
 	case r.Kind == KindCopy:
-		c, err := chunk.ParseCopy(payload)
-		if err != nil {
-			return fmt.Errorf("copy for copyset %d cannot be decoded by this version: %v", r.Copyset, err)
-		}
-		r.Copied = &c
+		r.Copied = new(chunk.Copy)
+		*r.Copied, err = chunk.ParseCopy(payload)
+	case r.Kind == KindSharedCopy:
+		var in Install
+		in, err = parseSharedCopy(payload)
+		r.Copied, r.Shares = &in.Copy, in.Shares
+	case r.Kind == KindSlotCopy:
+		r.Copied, r.Slots, err = parseSlotCopy(payload)
+	}
+	if err != nil {
+		return fmt.Errorf("copy for copyset %d cannot be decoded by this version: %v", r.Copyset, err)
 	}
 	return nil
 }

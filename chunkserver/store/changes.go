@@ -1,0 +1,68 @@
+package store
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/layer"
+)
+
+// ErrChangesUnknown means that the store cannot list all changes after an LSN, because it has no
+// record of deletions that old. The caller must compare all chunks with [Store.Survey].
+var ErrChangesUnknown = errors.New("changes are not recorded that far back")
+
+// Changes is like [Store.Survey], but lists only the chunks that changed after LSN trusted. A chunk
+// that was deleted since then is listed without layers.
+func (s *Store) Changes(copyset chunk.CopysetID, after chunk.Ref, limit int, trusted chunk.LSN) ([]chunk.Survey, error) {
+	if err := s.Err(); err != nil {
+		return nil, err
+	}
+	return nil, ErrChangesUnknown
+}
+
+// SurveyChunks surveys the given chunks. The result is parallel to refs, and has no layers for a
+// chunk that the store does not hold.
+func (s *Store) SurveyChunks(refs []chunk.Ref, trusted chunk.LSN) ([]chunk.Survey, error) {
+	if err := s.Err(); err != nil {
+		return nil, err
+	}
+	chunks := make([]chunk.Survey, len(refs))
+	for i, ref := range refs {
+		layers, err := s.layers.Survey(ref, trusted)
+		if err != nil {
+			return nil, err
+		}
+		chunks[i] = chunk.Survey{Ref: ref, Layers: layers}
+	}
+	return chunks, nil
+}
+
+// Written returns the ascending indices of a volume's chunks in a copyset that have a layer in any
+// of the ranges.
+func (s *Store) Written(copyset chunk.CopysetID, volume chunk.VolumeID, ranges []chunk.Range) (indices []uint32, err error) {
+	if err := s.Err(); err != nil {
+		return nil, err
+	}
+	inRanges := func(l layer.Digest) bool {
+		return slices.ContainsFunc(ranges, func(r chunk.Range) bool { return r.From <= l.Seq && l.Seq <= r.To })
+	}
+	for after := (chunk.Ref{Volume: volume - 1, Index: ^uint32(0)}); ; {
+		refs, err := s.layers.ChunksOf(copyset, after, 256)
+		if err != nil || len(refs) == 0 {
+			return indices, err
+		}
+		for _, after = range refs {
+			if after.Volume != volume {
+				return indices, nil
+			}
+			layers, err := s.layers.Digests(after)
+			if err != nil {
+				return nil, err
+			}
+			if slices.ContainsFunc(layers, inRanges) {
+				indices = append(indices, after.Index)
+			}
+		}
+	}
+}
