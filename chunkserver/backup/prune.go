@@ -64,7 +64,7 @@ type pruner struct {
 	done Pruned
 
 	// Set by deleteManifests.
-	catalog   *catalog
+	manifests *manifests
 	records   damageRecords
 	retained  *survey           // of the backups that the policy retains
 	remaining map[string]Backup // retained and pinned backups, by object name
@@ -80,7 +80,7 @@ func (p *pruner) run(ctx context.Context, l *lock) error {
 	if err := p.deleteManifests(ctx, l.now()); err != nil {
 		return err
 	}
-	p.r.warnMisdated(p.catalog.entries())
+	p.r.warnMisdated(p.manifests.entries())
 	pinned, obsolete, err := p.recheckPins(ctx, l.now())
 	if err != nil {
 		return fmt.Errorf("no space was freed: %w", err)
@@ -109,7 +109,7 @@ func (p *pruner) run(ctx context.Context, l *lock) error {
 
 // readDrafts returns the unfinished backups, after deleting the abandoned ones.
 func (p *pruner) readDrafts(ctx context.Context, now time.Time) (drafts []Backup, err error) {
-	c, err := p.r.readCatalog(ctx, unfinished)
+	c, err := p.r.readManifests(ctx, unfinished)
 	if err != nil {
 		return nil, err
 	}
@@ -131,10 +131,10 @@ func (p *pruner) readDrafts(ctx context.Context, now time.Time) (drafts []Backup
 // deleteManifests applies the retention policy. Now is the backend's time; if it is zero, no pin
 // counts as expired.
 func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error) {
-	if p.catalog, err = p.r.readCatalog(ctx, backups); err != nil {
+	if p.manifests, err = p.r.readManifests(ctx, backups); err != nil {
 		return err
 	}
-	if err := p.catalog.err(); err != nil {
+	if err := p.manifests.err(); err != nil {
 		return fmt.Errorf("nothing was pruned: %w", err)
 	}
 	if err := p.applyPolicy(ctx); err != nil {
@@ -153,7 +153,7 @@ func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error)
 	for _, b := range p.retained.backups {
 		p.remaining[p.r.object(backups, b)] = b
 	}
-	for _, e := range p.catalog.entries() {
+	for _, e := range p.manifests.entries() {
 		if _, retained := p.remaining[e.object.Name]; retained {
 			continue
 		}
@@ -180,7 +180,7 @@ func (p *pruner) applyPolicy(ctx context.Context) (err error) {
 	if err != nil || len(p.retained.damaged) == 0 {
 		return err
 	}
-	all, err := p.r.survey(ctx, p.catalog.backups(), p.records)
+	all, err := p.r.survey(ctx, p.manifests.backups(), p.records)
 	if err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ func (p *pruner) applyPolicy(ctx context.Context) (err error) {
 // selectRetained returns the misdated backups, and those that the policy selects either from all
 // correctly dated backups or from the intact ones among them.
 func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
-	for _, volume := range p.catalog.volumes {
+	for _, volume := range p.manifests.volumes {
 		selected := make(map[*entry]bool)
 		for _, onlyIntact := range []bool{false, true} {
 			var candidates []*entry
@@ -243,7 +243,7 @@ func (p *pruner) recheckPins(ctx context.Context, now time.Time) (pinned []Backu
 // synchronization tool has renamed. Other stray files are ignored.
 func (p *pruner) protectStrays(ctx context.Context, referenced *pieceSet) error {
 	var found []Backup
-	for _, o := range p.catalog.strays {
+	for _, o := range p.manifests.strays {
 		if o.Size == 0 || o.Size > maxStray {
 			continue
 		}

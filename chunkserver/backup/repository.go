@@ -89,7 +89,7 @@ func Init(ctx context.Context, backend place.Backend, key *Key) error {
 	if err != nil {
 		return err
 	}
-	c, err := r.readCatalog(ctx, backups)
+	c, err := r.readManifests(ctx, backups)
 	if err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ type Verified struct {
 // Verify takes no lock and works without write access. With write access, it records the damage, so
 // that the next backup repairs the pieces whose data the volume still has.
 func (r *Repository) Verify(ctx context.Context, w *Work) (Verified, error) {
-	c, err := r.readCatalog(ctx, backups)
+	c, err := r.readManifests(ctx, backups)
 	if err != nil {
 		return Verified{}, err
 	}
@@ -80,7 +80,7 @@ func (r *Repository) Verify(ctx context.Context, w *Work) (Verified, error) {
 
 // unchanged removes the backups from all that have been deleted or rewritten since they were read.
 func (r *Repository) unchanged(ctx context.Context, all []Backup) ([]Backup, error) {
-	c, err := r.readCatalog(ctx, backups)
+	c, err := r.readManifests(ctx, backups)
 	if err != nil {
 		return nil, err
 	}

@@ -17,13 +17,13 @@ import (
 // S3 allows the same skew.
 const clockTolerance = 15 * time.Minute
 
-// catalog holds the manifests under backups/ or unfinished/.
-type catalog struct {
+// manifests holds the contents of backups/ or unfinished/.
+type manifests struct {
 	volumes [][]*entry     // one slice per volume, oldest first
 	strays  []place.Object // files that are not named like a manifest
 }
 
-// entry is one manifest of a catalog.
+// entry is one listed manifest.
 type entry struct {
 	// If err is set, only Time is known, from the object's name. Volume, ID and User are then
 	// copied from another backup in the same folder, if there is one.
@@ -62,24 +62,24 @@ func manifestTime(object string) (t time.Time, ok bool) {
 	return t, err == nil
 }
 
-// readCatalog reads all manifests under top. Unreadable manifests are part of the result; an error
+// readManifests reads all manifests under top. Unreadable manifests are part of the result; an error
 // means that the backend failed.
-func (r *Repository) readCatalog(ctx context.Context, top string) (*catalog, error) {
+func (r *Repository) readManifests(ctx context.Context, top string) (*manifests, error) {
 	found, err := r.backend.List(ctx, top)
 	if err != nil {
 		return nil, err
 	}
 	slices.SortFunc(found, func(a, b place.Object) int { return strings.Compare(a.Name, b.Name) })
-	c := new(catalog)
+	m := new(manifests)
 	var entries []*entry
 	for _, o := range found {
 		if t, ok := manifestTime(o.Name); ok {
 			entries = append(entries, &entry{Backup: Backup{Time: t}, object: o})
 		} else if path.Dir(o.Name) == top && isFolder(path.Base(o.Name)) {
 			// Probably a symbolic link. Listings do not follow it, so it hides backups.
-			c.volumes = append(c.volumes, []*entry{{object: o, err: fmt.Errorf("%s %w: it is not a directory", o.Name, ErrDamaged)}})
+			m.volumes = append(m.volumes, []*entry{{object: o, err: fmt.Errorf("%s %w: it is not a directory", o.Name, ErrDamaged)}})
 		} else {
-			c.strays = append(c.strays, o)
+			m.strays = append(m.strays, o)
 		}
 	}
 	err = inParallel(ctx, entries, func(ctx context.Context, e *entry) error {
@@ -106,9 +106,9 @@ func (r *Repository) readCatalog(ctx context.Context, top string) (*catalog, err
 		}
 		identifyUnreadable(entries[:n])
 		markMisdated(entries[:n], time.Now())
-		c.volumes, entries = append(c.volumes, entries[:n]), entries[n:]
+		m.volumes, entries = append(m.volumes, entries[:n]), entries[n:]
 	}
-	return c, nil
+	return m, nil
 }
 
 // identifyUnreadable names each unreadable backup of a volume after the preceding readable one, or
@@ -144,15 +144,15 @@ func markMisdated(volume []*entry, now time.Time) {
 }
 
 // entries returns all entries, sorted by volume path, volume ID and time.
-func (c *catalog) entries() []*entry {
-	return slices.SortedStableFunc(slices.Values(slices.Concat(c.volumes...)), func(a, b *entry) int {
+func (m *manifests) entries() []*entry {
+	return slices.SortedStableFunc(slices.Values(slices.Concat(m.volumes...)), func(a, b *entry) int {
 		return cmp.Or(cmp.Compare(a.Volume, b.Volume), cmp.Compare(a.ID, b.ID), a.Time.Compare(b.Time))
 	})
 }
 
 // backups returns the readable backups in the order of entries.
-func (c *catalog) backups() (all []Backup) {
-	for _, e := range c.entries() {
+func (m *manifests) backups() (all []Backup) {
+	for _, e := range m.entries() {
 		if e.err == nil {
 			all = append(all, e.Backup)
 		}
@@ -161,9 +161,9 @@ func (c *catalog) backups() (all []Backup) {
 }
 
 // err returns a ManifestError for each unreadable manifest, joined.
-func (c *catalog) err() error {
+func (m *manifests) err() error {
 	var errs []error
-	for _, e := range c.entries() {
+	for _, e := range m.entries() {
 		if e.err != nil {
 			errs = append(errs, &ManifestError{e.Backup, e.err})
 		}
@@ -183,12 +183,12 @@ func (r *Repository) warnMisdated(entries []*entry) {
 // List returns all backups, sorted by volume and time. If some manifests are unreadable, it returns
 // the other backups together with a [ManifestError] for each.
 func (r *Repository) List(ctx context.Context) ([]Backup, error) {
-	c, err := r.readCatalog(ctx, backups)
+	m, err := r.readManifests(ctx, backups)
 	if err != nil {
 		return nil, err
 	}
-	r.warnMisdated(c.entries())
-	return c.backups(), c.err()
+	r.warnMisdated(m.entries())
+	return m.backups(), m.err()
 }
 
 // Find returns the backups that match text, which is VOLUME, or VOLUME@ followed by a prefix of the
@@ -197,12 +197,12 @@ func (r *Repository) List(ctx context.Context) ([]Backup, error) {
 // Find never substitutes an older backup. It returns a [ManifestError] if the latest match is
 // unreadable, and an error if a wrong date leaves open which match is the latest.
 func (r *Repository) Find(ctx context.Context, text string) ([]Backup, error) {
-	c, err := r.readCatalog(ctx, backups)
+	m, err := r.readManifests(ctx, backups)
 	if err != nil {
 		return nil, err
 	}
 	var misdated, matches []*entry
-	for _, e := range c.entries() {
+	for _, e := range m.entries() {
 		switch {
 		case e.Volume == "" || !e.matches(text):
 		case e.misdated:
@@ -214,7 +214,7 @@ func (r *Repository) Find(ctx context.Context, text string) ([]Backup, error) {
 	matches = append(misdated[:len(misdated):len(misdated)], matches...)
 	if len(matches) == 0 {
 		// An unreadable backup may be the one that is wanted, but it is not a match: do not wrap.
-		if err := c.err(); err != nil {
+		if err := m.err(); err != nil {
 			return nil, fmt.Errorf("%v has no backup %s that is readable; %v", r, text, err)
 		}
 		return nil, fmt.Errorf("%v has no backup %s", r, text)
@@ -237,7 +237,7 @@ func (r *Repository) Find(ctx context.Context, text string) ([]Backup, error) {
 		return nil, &ManifestError{latest.Backup, latest.err}
 	}
 	r.warnMisdated(misdated)
-	for _, e := range c.entries() {
+	for _, e := range m.entries() {
 		if e.Volume == "" && e.Time.After(latest.Time) {
 			r.log.Warn("a newer backup is unreadable, and its volume is unknown", "using", latest.Backup, "error", e.err)
 		}
