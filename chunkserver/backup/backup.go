@@ -27,7 +27,14 @@ type Backup struct {
 	Snapshot string    // UUID of the snapshot
 	Sent     uint64    // bytes uploaded for this backup
 
-	lists map[int]list // by region
+	lists  map[int]list // by region
+	avoids string       // digest of damage records whose pieces the backup does not reference
+}
+
+// manifestHeader is the first line of a manifest, in JSON.
+type manifestHeader struct {
+	Backup
+	Avoids string `json:",omitempty"`
 }
 
 // list references the block list of a region.
@@ -55,12 +62,6 @@ const (
 // String returns VOLUME@TIME, the name that [Repository.Find] accepts.
 func (b Backup) String() string { return b.Volume + "@" + b.Time.UTC().Format(displayLayout) + "Z" }
 
-// matches reports whether text is b's volume, optionally followed by @ and a prefix of b's time.
-func (b Backup) matches(text string) bool {
-	rest, ok := strings.CutPrefix(text, b.Volume)
-	return ok && (rest == "" || rest[0] == '@' && strings.HasPrefix(b.Time.UTC().Format(displayLayout+".000000"), strings.TrimSuffix(rest[1:], "Z")))
-}
-
 // folderLength is the number of hexadecimal digits in the name of a volume's folder.
 const folderLength = 16
 
@@ -75,7 +76,7 @@ func (r *Repository) object(top string, b Backup) string {
 }
 
 func formatManifest(b Backup) ([]byte, error) {
-	text, err := json.Marshal(b)
+	text, err := json.Marshal(manifestHeader{b, b.avoids})
 	if err != nil {
 		return nil, err
 	}
@@ -87,11 +88,13 @@ func formatManifest(b Backup) ([]byte, error) {
 }
 
 func parseManifest(text []byte) (b Backup, err error) {
-	header, rest, _ := bytes.Cut(text, []byte{'\n'})
-	if err := json.Unmarshal(header, &b); err != nil {
+	first, rest, _ := bytes.Cut(text, []byte{'\n'})
+	var header manifestHeader
+	if err := json.Unmarshal(first, &header); err != nil {
 		return b, err
 	}
-	b.lists = make(map[int]list)
+	b = header.Backup
+	b.lists, b.avoids = make(map[int]list), header.Avoids
 	for line := range bytes.Lines(rest) {
 		var region int
 		var l list

@@ -95,7 +95,7 @@ func TestHistories(t *testing.T) {
 		}
 		if found, err := r.Verify(t.Context(), new(Work)); err != nil || found.Damaged > 0 || found.Backups != total {
 			rt.Fatalf("verify: %+v, %v; want %d", found, err, total)
-		} else if objects := at.Objects(); len(objects) != 1+total+found.Pieces {
+		} else if objects := at.Objects(); len(objects) != 2+total+found.Pieces {
 			rt.Fatalf("there are %d objects for %d backups and %d pieces", len(objects), total, found.Pieces)
 		}
 	})
@@ -240,33 +240,6 @@ func TestClonesAvoidDamage(t *testing.T) {
 	wantRestored(t, r, clone, create(t, r, clone))
 }
 
-func TestFind(t *testing.T) {
-	t.Parallel()
-	r, v := open(t, new(placetest.Memory), nil), newVolume("db", 1)
-	early, late := create(t, r, v), create(t, r, v)
-	for text, want := range map[string]Backup{
-		"/db": late, "/db@1999-12-20": late, early.String(): early, "/db@1999-12-20T03:01": early, "/d": {}, "/db@2027": {}, "/dbx": {}, "": {},
-	} {
-		var got Backup
-		found, err := r.Find(t.Context(), text)
-		if err == nil {
-			got = found[len(found)-1]
-		}
-		if got.Snapshot != want.Snapshot || (err == nil) != (want.ID != "") {
-			t.Errorf("%q is %v, %v", text, found, err)
-		}
-	}
-	other := newVolume("other", 1)
-	b := other.snapshot()
-	b.Volume = "/db"
-	if _, err := r.Create(t.Context(), b, other.source(b), new(Work)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := r.Find(t.Context(), "/db"); err == nil || !strings.Contains(err.Error(), "two volumes") {
-		t.Errorf("two volumes of one name: %v", err)
-	}
-}
-
 // An encrypted repository works like a plain one, and reveals neither content nor names.
 func TestKeys(t *testing.T) {
 	t.Parallel()
@@ -294,7 +267,7 @@ func TestKeys(t *testing.T) {
 	create(t, plain, v)
 	names := plain.backend.(*placetest.Memory).Objects()
 	for name, data := range at.Objects() {
-		if _, ok := names[name]; ok && name != marker {
+		if _, ok := names[name]; ok && name != marker && name != checked {
 			t.Errorf("%s has the same name as in a plain repository", name)
 		}
 		if bytes.Contains(data, []byte("secret")) || strings.Contains(name, "secret") || name != marker && !bytes.HasPrefix(data, []byte("age-encryption.org/")) {

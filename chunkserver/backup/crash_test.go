@@ -104,7 +104,7 @@ func TestKilledAnywhere(t *testing.T) {
 						t.Fatalf("killed at %d: %+v, %v", point, found, err)
 					}
 					time.Sleep(abandoned)
-					if _, err := r.Prune(t.Context(), keepLast(1)); err != nil || len(at.Objects()) != 1+2+found.Pieces {
+					if _, err := r.Prune(t.Context(), keepLast(1)); err != nil || len(at.Objects()) != 2+2+found.Pieces {
 						t.Fatalf("killed at %d: %d objects are left for %d pieces, %v", point, len(at.Objects()), found.Pieces, err)
 					}
 				})
@@ -389,7 +389,7 @@ func TestDamage(t *testing.T) {
 	}
 }
 
-// If any piece or block list is lost, the next backup, or a repeat of the same one, detects and logs it
+// If any piece or block list is lost, the next backup that lists the pieces, or a repeat of the same one, detects and logs it
 // and uploads only that data again. All backups are then intact.
 func TestLostFiles(t *testing.T) {
 	t.Parallel()
@@ -407,7 +407,7 @@ func TestLostFiles(t *testing.T) {
 		if !strings.HasPrefix(name, pieces) {
 			continue
 		}
-		if len(data) < 10_000 { // a block list, which every backup reads
+		if len(data) < 10_000 { // a block list, which the check reads
 			data[len(data)/2] ^= 1
 		} else {
 			data = nil
@@ -427,6 +427,7 @@ func TestLostFiles(t *testing.T) {
 				if err := harm(); err != nil {
 					t.Fatal(err)
 				}
+				check(t, at.Delete(t.Context(), checked))
 				from = v.source(b)
 				said.Reset()
 				v.read.Store(0)

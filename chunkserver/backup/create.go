@@ -33,7 +33,8 @@ type Source interface {
 type Range struct{ Offset, Length int64 }
 
 const (
-	// attempts is how often Create starts a backup that loses its lock or its base snapshot.
+	// attempts is how often Create starts a backup that loses its lock or its base snapshot, or meets
+	// unrecorded damage.
 	attempts = 3
 	// regionsPerQuery is the number of regions covered by one call to Changed. It bounds the reply's size.
 	regionsPerQuery = 16
@@ -49,29 +50,31 @@ var errBaseDeleted = errors.New("the snapshot of the previous backup was deleted
 // if an intact backup of the snapshot exists, Create returns that. After an interruption, it does not
 // upload again the pieces that have arrived.
 func (r *Repository) Create(ctx context.Context, b Backup, from Source, w *Work) (Backup, error) {
-	for i := 1; ; i++ {
-		made, err := r.create(ctx, b, from, w)
-		if err == nil || !errors.Is(err, errLost) && !errors.Is(err, errBaseDeleted) || i == attempts {
+	for i, check := 1, false; ; i++ {
+		made, err := r.create(ctx, b, from, w, check)
+		restart := errors.Is(err, errLost) || errors.Is(err, errBaseDeleted) || errors.Is(err, errUnrecorded)
+		if !restart || i == attempts {
 			return made, err
 		}
+		check = check || errors.Is(err, errUnrecorded)
 		r.log.Warn("restarting the backup", "volume", b.Volume, "reason", err)
 	}
 }
 
-func (r *Repository) create(ctx context.Context, b Backup, from Source, w *Work) (Backup, error) {
+func (r *Repository) create(ctx context.Context, b Backup, from Source, w *Work, check bool) (Backup, error) {
 	l, err := r.lock(ctx, backingUp(r.folder(b.ID)))
 	if err != nil {
 		return b, err
 	}
 	defer l.release(ctx)
-	c := creation{r: r, from: from, work: w, made: b, repaired: make(map[string]bool)}
+	c := creation{r: r, from: from, work: w, made: b, checks: check, damaged: make(map[string]bool), repaired: make(map[string]bool)}
 	c.base, err = r.load(ctx, r.object(backups, b))
 	exists := err == nil
 	if isDamage(err) {
 		c.base, err = r.base(ctx, b, from)
 	}
 	if err == nil {
-		err = c.findDamage(ctx)
+		err = c.findDamage(ctx, l.now())
 	}
 	if err != nil {
 		return b, err
@@ -85,29 +88,12 @@ func (r *Repository) create(ctx context.Context, b Backup, from Source, w *Work)
 		}
 		return b, err
 	}
+	c.made.avoids = c.records.digest(c.repaired)
 	if err := r.publish(ctx, l, c.made); err != nil {
 		return b, err
 	}
 	r.clearDamageRecords(ctx, c.records, func(piece string) bool { return c.repaired[piece] })
 	return c.made, nil
-}
-
-// findDamage finds the pieces of the base that are missing or known to be corrupt. The new backup
-// reads their blocks from the volume, so it does not inherit the damage. Where the blocks are
-// unchanged, that also repairs the earlier backups.
-func (c *creation) findDamage(ctx context.Context) (err error) {
-	if c.records, err = c.r.readDamageRecords(ctx); err != nil || len(c.base.lists) == 0 {
-		return err
-	}
-	s, err := c.r.survey(ctx, []Backup{c.base}, c.records)
-	if err != nil {
-		return err
-	}
-	if c.damaged = s.damaged; len(c.damaged) > 0 {
-		c.r.log.Warn("the previous backup has missing or corrupt files; uploading their data again. Run localsnap backup verify to see which older backups remain damaged",
-			"repository", c.r, "volume", c.made.Volume, "files", len(c.damaged))
-	}
-	return nil
 }
 
 // publish writes the manifest of a backup whose pieces are stored. It first writes an unfinished copy,
@@ -183,12 +169,13 @@ type creation struct {
 	from    Source
 	work    *Work
 	base    Backup
+	checks  bool            // this attempt lists all pieces (check.go)
 	damaged map[string]bool // pieces of base that are missing or corrupt
 	records damageRecords   // of the entire repository
 
 	mu       sync.Mutex
 	made     Backup          // its lists and Sent are guarded by mu
-	repaired map[string]bool // damaged pieces that were uploaded again; guarded by mu
+	repaired map[string]bool // damaged pieces that were uploaded again or found intact; guarded by mu
 }
 
 // run stores the backup's pieces and block lists.
@@ -249,6 +236,9 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 	var err error
 	if had.name != "" {
 		old, err = c.r.list(ctx, region, had.name)
+	}
+	if isDamage(err) && !c.checks && !c.damaged[had.name] {
+		return fmt.Errorf("%w: %w", errUnrecorded, err)
 	}
 	if isDamage(err) {
 		c.r.log.Warn("rebuilding a damaged block list from the volume", "volume", c.made.Volume, "GiB", region, "error", err)

@@ -2,9 +2,12 @@ package backup
 
 import (
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"maps"
 	"path"
 	"slices"
+	"strings"
 )
 
 // A backup trusts any stored piece of the right size, so it would keep referencing a corrupt one.
@@ -33,10 +36,28 @@ func (r *Repository) readDamageRecords(ctx context.Context) (damageRecords, erro
 	return records, nil
 }
 
+// digest identifies the set of recorded pieces, without the given ones. It is empty for an empty set.
+func (records damageRecords) digest(without map[string]bool) string {
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(records)), func(piece string) bool { return without[piece] })
+	if len(names) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(names, ""))))
+}
+
 // recordDamage records the pieces that damageOf returns for some backups, and returns the names of
 // the affected backups. It only logs a failure: the caller may have no write access, and must still
 // report the damage.
 func (r *Repository) recordDamage(ctx context.Context, all []Backup, damageOf func(Backup) []string) (affected []string) {
+	affected, err := r.writeDamageRecords(ctx, all, damageOf)
+	if err != nil {
+		r.log.Warn("cannot record the damage, so later backups may inherit it; run localsnap backup verify with write access", "error", err)
+	}
+	return affected
+}
+
+// writeDamageRecords implements recordDamage. It returns the affected backups even if it fails.
+func (r *Repository) writeDamageRecords(ctx context.Context, all []Backup, damageOf func(Backup) []string) (affected []string, err error) {
 	missing := make(map[string]bool) // records to write
 	for _, b := range all {
 		damaged, folder := damageOf(b), r.folder(b.ID)
@@ -49,7 +70,7 @@ func (r *Repository) recordDamage(ctx context.Context, all []Backup, damageOf fu
 		}
 	}
 	if len(affected) == 0 {
-		return nil
+		return nil, nil
 	}
 	existing, err := r.backend.List(ctx, damages)
 	if err == nil {
@@ -58,11 +79,8 @@ func (r *Repository) recordDamage(ctx context.Context, all []Backup, damageOf fu
 		}
 		err = inParallel(ctx, slices.Collect(maps.Keys(missing)), func(ctx context.Context, name string) error { return r.backend.Put(ctx, name, nil) })
 	}
-	if err != nil {
-		r.log.Warn("cannot record the damage, so later backups may inherit it; run localsnap backup verify with write access", "error", err)
-	}
 	slices.Sort(affected)
-	return slices.Compact(affected)
+	return slices.Compact(affected), err
 }
 
 // clearDamageRecords deletes the records of the pieces for which obsolete returns true. It only logs

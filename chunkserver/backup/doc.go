@@ -11,6 +11,7 @@
 //	pins/VOLUME-TIME-HOLDER    protects a backup from Prune while it is read (pin.go)
 //	damaged/pieces/3f2a...     marks a piece as corrupt or missing (damage.go)
 //	damaged/VOLUME/3f2a...     the same record, in the form that version 0.2.0 reads
+//	checked                    when all pieces were last listed to find lost ones (check.go)
 //	locks/PURPOSE-UUID         a running backup or prune (lock.go)
 //
 // Files with other names, such as .DS_Store, are never deleted and never cause an error.
@@ -42,6 +43,9 @@
 //     which pieces are referenced, and a damaged backup never displaces an intact one.
 //   - A piece's name determines its content, so concurrent uploads of a piece are harmless, and
 //     uploading a damaged piece again repairs every backup that references it.
-//   - Locks and pins expire by the backend's clock alone. The local clock is used only to detect
-//     backups dated in the future, which can only cause more backups to be kept.
+//   - A backup references no piece that had a damage record when the backup started, unless it has
+//     repaired that piece. Its manifest holds a digest of those records, so the next backup reads the
+//     block lists of unchanged regions only if the records have changed.
+//   - Locks and pins expire by the backend's clock alone. The local clock is used only in a dry run,
+//     and to detect backups dated in the future, which can only cause more backups to be kept.
 package backup

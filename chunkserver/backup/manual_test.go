@@ -10,10 +10,22 @@ import (
 	"testing"
 )
 
+// needProgram skips the test if a program is missing, except in CI.
+func needProgram(t *testing.T, name string) {
+	t.Helper()
+	if _, err := exec.LookPath(name); err != nil {
+		if os.Getenv("CI") == "true" {
+			t.Fatalf("%v: CI must have it", err)
+		}
+		t.Skip(err)
+	}
+}
+
 // manualScript returns the shell script from the section "Without a cluster" of docs/backup.md, as a
 // command that restores a manifest in dir to image.
 func manualScript(t *testing.T, dir, manifest, image string, env ...string) *exec.Cmd {
 	t.Helper()
+	needProgram(t, "zstd")
 	manual, err := os.ReadFile("../../docs/backup.md")
 	check(t, err)
 	script := regexp.MustCompile("(?s)```sh\n(piece\\(\\).*?)```").FindSubmatch(manual)
@@ -36,9 +48,7 @@ func TestRestoreByShell(t *testing.T) {
 			t.Parallel()
 			dir, image, keyFile := t.TempDir(), filepath.Join(t.TempDir(), "image"), ""
 			if key != nil {
-				if _, err := exec.LookPath("age"); err != nil {
-					t.Skip(err)
-				}
+				needProgram(t, "age")
 				keyFile = image + ".key"
 				check(t, os.WriteFile(keyFile, []byte(text), 0o600))
 			}

@@ -28,14 +28,36 @@ const (
 	maxStray = 4 << 20
 )
 
-// Prune applies a retention policy and deletes unreferenced pieces. For each volume, keep receives
-// the times of its backups, newest first, and reports which to retain.
-//
-// Regardless of keep, Prune retains each volume's latest backup, pinned backups, and backups dated in
-// the future. If some backups are damaged, it also retains those that keep selects from the intact
-// ones. It deletes nothing if a manifest, or a block list of a retained backup, is unreadable.
+// PruneOptions selects the backups that [Repository.PruneWith] deletes.
+type PruneOptions struct {
+	// Keep is the retention policy. For each volume, it receives the times of its backups, newest
+	// first, and reports which to retain.
+	Keep func(times []time.Time) []bool
+	// Volume, if set, limits the deletions to backups with this [Backup.Volume].
+	Volume string
+	// DryRun computes the result without a lock and without changing the repository.
+	DryRun bool
+}
+
+// Prune calls [Repository.PruneWith] with a retention policy for all volumes.
 func (r *Repository) Prune(ctx context.Context, keep func(times []time.Time) []bool) (Pruned, error) {
-	p := &pruner{r: r, keep: keep}
+	return r.PruneWith(ctx, PruneOptions{Keep: keep})
+}
+
+// PruneWith applies a retention policy and deletes unreferenced pieces. It lists all pieces once, and
+// records the missing ones for later backups to repair.
+//
+// Regardless of the policy, it retains each volume's latest backup, pinned backups, and backups dated in
+// the future. If some backups are damaged, it also retains those that the policy selects from the intact
+// ones. It deletes nothing if a manifest, or a block list of a retained backup, is unreadable.
+func (r *Repository) PruneWith(ctx context.Context, o PruneOptions) (Pruned, error) {
+	p := &pruner{r: r, PruneOptions: o}
+	if o.DryRun {
+		dry := *r
+		dry.backend, p.r = discardWrites{r.backend}, &dry
+		err := p.run(ctx, noLock{})
+		return p.done, err
+	}
 	l, err := r.lock(ctx, pruning)
 	if errors.Is(err, place.ErrFull) {
 		// Deleting manifests needs no lock, and frees the space for one.
@@ -51,6 +73,26 @@ func (r *Repository) Prune(ctx context.Context, keep func(times []time.Time) []b
 	return p.done, err
 }
 
+// discardWrites is a backend on which Put and Delete have no effect.
+type discardWrites struct{ place.Backend }
+
+func (discardWrites) Put(context.Context, string, []byte) error { return nil }
+
+func (discardWrites) Delete(context.Context, string) error { return nil }
+
+// pruneLock is the part of a lock that a pruner uses.
+type pruneLock interface {
+	now() time.Time
+	during(context.Context, func(context.Context) error) error
+}
+
+// noLock is the lock of a dry run. Reading the backend's clock takes a write, so it uses the local one.
+type noLock struct{}
+
+func (noLock) now() time.Time { return time.Now() }
+
+func (noLock) during(ctx context.Context, do func(context.Context) error) error { return do(ctx) }
+
 // Delete deletes one backup, even a pinned one. The next Prune frees its pieces, unless a restore
 // is still reading them.
 func (r *Repository) Delete(ctx context.Context, b Backup) error {
@@ -59,8 +101,8 @@ func (r *Repository) Delete(ctx context.Context, b Backup) error {
 
 // pruner holds the state of one call to Prune.
 type pruner struct {
+	PruneOptions
 	r    *Repository
-	keep func([]time.Time) []bool
 	done Pruned
 
 	// Set by deleteManifests.
@@ -71,7 +113,7 @@ type pruner struct {
 	pinned    []Backup          // backups that remain only because they are pinned
 }
 
-func (p *pruner) run(ctx context.Context, l *lock) error {
+func (p *pruner) run(ctx context.Context, l pruneLock) error {
 	// A manifest moves from unfinished/ to backups/. Reading them in that order cannot miss it.
 	drafts, err := p.readDrafts(ctx, l.now())
 	if err != nil {
@@ -100,9 +142,7 @@ func (p *pruner) run(ctx context.Context, l *lock) error {
 		return err
 	}
 	p.r.clearDamageRecords(ctx, p.records, func(piece string) bool {
-		_, surveyed := p.retained.referenced.index(piece)
-		_, stored := referenced.index(piece)
-		return !stored || surveyed && !p.retained.damaged[piece]
+		return !referenced.has(piece) || p.retained.intact(piece)
 	})
 	return inParallel(ctx, obsolete, p.r.backend.Delete)
 }
@@ -128,8 +168,8 @@ func (p *pruner) readDrafts(ctx context.Context, now time.Time) (drafts []Backup
 	return drafts, nil
 }
 
-// deleteManifests applies the retention policy. Now is the backend's time; if it is zero, no pin
-// counts as expired.
+// deleteManifests applies the retention policy. Now is the backend's time. Without a lock it is
+// zero, and no pin counts as expired.
 func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error) {
 	if p.manifests, err = p.r.readManifests(ctx, backups); err != nil {
 		return err
@@ -137,10 +177,17 @@ func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error)
 	if err := p.manifests.err(); err != nil {
 		return fmt.Errorf("nothing was pruned: %w", err)
 	}
+	if p.Volume != "" && !slices.ContainsFunc(p.manifests.entries(), p.covers) {
+		return fmt.Errorf("nothing was pruned: %v has no backup of %s", p.r, p.Volume)
+	}
 	if err := p.applyPolicy(ctx); err != nil {
 		return err
 	}
-	p.done.Touched = p.r.recordDamage(ctx, p.retained.backups, p.retained.damageOf)
+	if now.IsZero() {
+		p.done.Touched = p.r.recordDamage(ctx, p.retained.backups, p.retained.damageOf)
+	} else {
+		p.done.Touched = p.r.recordCheck(ctx, p.retained, now)
+	}
 	if err := firstError(p.retained.unreadable); err != nil {
 		return fmt.Errorf("nothing was pruned: cannot read a block list: %w; back up the volume again to repair it, or delete the damaged backups: %v",
 			err, p.done.Touched)
@@ -171,6 +218,9 @@ func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error)
 	return nil
 }
 
+// covers reports whether the options allow deleting a backup.
+func (p *pruner) covers(e *entry) bool { return p.Volume == "" || e.Volume == p.Volume }
+
 // applyPolicy sets p.records and p.retained. It surveys the other backups only if a retained one is damaged.
 func (p *pruner) applyPolicy(ctx context.Context) (err error) {
 	if p.records, err = p.r.readDamageRecords(ctx); err != nil {
@@ -180,16 +230,17 @@ func (p *pruner) applyPolicy(ctx context.Context) (err error) {
 	if err != nil || len(p.retained.damaged) == 0 {
 		return err
 	}
-	all, err := p.r.survey(ctx, p.manifests.backups(), p.records)
+	// The retained set can only grow, so the inventory's garbage includes all that will be unreferenced.
+	all, err := p.r.surveyWith(ctx, p.retained.inventory, p.manifests.backups(), p.records)
 	if err != nil {
 		return err
 	}
-	p.retained, err = p.r.survey(ctx, p.selectRetained(func(b Backup) bool { return len(all.damageOf(b)) == 0 }), p.records)
+	p.retained, err = p.r.surveyWith(ctx, all.inventory, p.selectRetained(func(b Backup) bool { return len(all.damageOf(b)) == 0 }), p.records)
 	return err
 }
 
 // selectRetained returns the misdated backups, and those that the policy selects either from all
-// correctly dated backups or from the intact ones among them.
+// correctly dated backups or from the intact ones among them, and those that the options do not cover.
 func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
 	for _, volume := range p.manifests.volumes {
 		selected := make(map[*entry]bool)
@@ -204,12 +255,12 @@ func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
 			if len(candidates) == 0 {
 				continue
 			}
-			for i, keep := range p.keep(times) {
+			for i, keep := range p.Keep(times) {
 				selected[candidates[i]] = selected[candidates[i]] || keep || i == 0
 			}
 		}
 		for _, e := range volume {
-			if e.misdated || selected[e] {
+			if e.misdated || selected[e] || !p.covers(e) {
 				retained = append(retained, e.Backup)
 			}
 		}
@@ -233,7 +284,7 @@ func (p *pruner) recheckPins(ctx context.Context, now time.Time) (pinned []Backu
 		case pin.err == nil:
 			pinned = append(pinned, pin.backup)
 		case !exists:
-			return nil, nil, fmt.Errorf("cannot read the pin %s of a running restore: %w", pin.object.Name, pin.err)
+			return nil, nil, fmt.Errorf("cannot read the pin %s of a running restore or mount: %w", pin.object.Name, pin.err)
 		}
 	}
 	return pinned, obsolete, nil
@@ -264,14 +315,15 @@ func (p *pruner) protectStrays(ctx context.Context, referenced *pieceSet) error 
 }
 
 // sweep deletes the pieces that are not referenced.
-func (p *pruner) sweep(ctx context.Context, l *lock, referenced *pieceSet) error {
+func (p *pruner) sweep(ctx context.Context, l pruneLock, referenced *pieceSet) error {
 	var freed atomic.Int64
 	defer func() { p.done.Freed = uint64(freed.Load()) }()
-	return p.r.eachPiece(ctx, p.retained.garbage, func(ctx context.Context, piece string, size int64) error {
-		if _, ok := referenced.index(piece); ok {
+	return inParallel(ctx, p.retained.inventory.garbage, func(ctx context.Context, unused listed) error {
+		piece := unused.name()
+		if referenced.has(piece) {
 			return nil
 		}
-		freed.Add(size)
+		freed.Add(unused.size)
 		return l.during(ctx, func(ctx context.Context) error { return p.r.backend.Delete(ctx, pieceObject(piece)) })
 	})
 }

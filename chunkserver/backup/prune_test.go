@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -238,5 +239,47 @@ func TestPinRacesWithPrune(t *testing.T) {
 	}
 	if len(outcomes) != 3 {
 		t.Errorf("outcomes %v; want the pin to come before, during and after the deletion", outcomes)
+	}
+}
+
+// A dry run sends no write, and predicts the result of the real run.
+func TestDryRun(t *testing.T) {
+	t.Parallel()
+	at, v := new(placetest.Memory), newVolume("db", 1)
+	r := open(t, at, nil)
+	pin, err := r.Pin(t.Context(), rewrite(t, r, v), "holder")
+	check(t, err)
+	defer pin.Release(t.Context())
+	rewrite(t, r, v)
+	rewrite(t, r, v)
+	check(t, at.Delete(t.Context(), pieceOf(t, r, rewrite(t, r, v), 0)))
+	at.On = func(operation, name string, _ func()) error {
+		if readOnly(operation, name, nil) != nil && name != pin.object {
+			t.Errorf("a dry run sends %s %s", operation, name)
+		}
+		return nil
+	}
+	predicted, err := r.PruneWith(t.Context(), PruneOptions{Keep: keepLast(1), DryRun: true})
+	check(t, err)
+	at.On = nil
+	done, err := r.Prune(t.Context(), keepLast(1))
+	if err != nil || !reflect.DeepEqual(done, predicted) || len(done.Deleted) != 1 || len(done.Pinned) != 1 || len(done.Touched) != 1 || done.Freed == 0 {
+		t.Errorf("Prune = %+v, %v; the dry run gave %+v", done, err, predicted)
+	}
+}
+
+func TestPruneOneVolume(t *testing.T) {
+	t.Parallel()
+	r, v, other := open(t, new(placetest.Memory), nil), newVolume("db", 1), newVolume("db2", 1)
+	old := rewrite(t, r, v)
+	rewrite(t, r, other) // shares its piece with old
+	rewrite(t, r, v)
+	rewrite(t, r, other)
+	if done, err := r.PruneWith(t.Context(), PruneOptions{Keep: keepLast(1), Volume: "/d"}); err == nil || len(done.Deleted) > 0 {
+		t.Errorf("Prune of an unknown volume = %+v, %v", done, err)
+	}
+	done, err := r.PruneWith(t.Context(), PruneOptions{Keep: keepLast(1), Volume: "/db"})
+	if err != nil || !slices.Equal(done.Deleted, []string{old.String()}) || wantIntact(t, r, v, other) != 3 {
+		t.Errorf("Prune = %+v, %v; want only %v deleted", done, err, old)
 	}
 }

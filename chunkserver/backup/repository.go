@@ -40,6 +40,7 @@ const (
 	pins       = "pins"
 	damages    = "damaged"
 	locks      = "locks"
+	checked    = "checked"
 	marker     = "localsnap-backups"
 )
 

@@ -26,7 +26,7 @@ func pieceKey(piece string) uint64 {
 }
 
 // add inserts pieces. Backups share most of their pieces, so add removes duplicates before it
-// grows the slice. The caller must call compact before index.
+// grows the slice. The caller must call compact before has.
 func (s *pieceSet) add(pieces []stored) {
 	if len(s.keys)+len(pieces) > cap(s.keys) {
 		s.compact()
@@ -42,9 +42,9 @@ func (s *pieceSet) compact() {
 	s.keys = slices.Compact(s.keys)
 }
 
-// index returns the position of a piece in s.keys, and whether the piece is in the set.
-func (s *pieceSet) index(piece string) (int, bool) {
-	return slices.BinarySearch(s.keys, pieceKey(piece))
+func (s *pieceSet) has(piece string) bool {
+	_, ok := slices.BinarySearch(s.keys, pieceKey(piece))
+	return ok
 }
 
 // addReferences adds the block lists and data pieces of some backups to set. It returns the block
@@ -115,22 +115,61 @@ func (r *Repository) eachPiece(ctx context.Context, shards []string, visit func(
 	return nil
 }
 
-// survey compares the pieces that some backups reference with the pieces that are stored.
+// inventory is the result of one listing of all pieces.
+type inventory struct {
+	present pieceSet // pieces that are not empty, as some file systems leave them after a power failure
+	size    int64    // of the referenced pieces
+	garbage []listed // unreferenced pieces
+}
+
+// listed is a piece in a listing. Its name is binary, because there can be millions.
+type listed struct {
+	hash [32]byte
+	size int64
+}
+
+func (l listed) name() string { return hex.EncodeToString(l.hash[:]) }
+
+// takeInventory lists all pieces.
+func (r *Repository) takeInventory(ctx context.Context, referenced *pieceSet) (*inventory, error) {
+	all := new(inventory)
+	var mu sync.Mutex
+	err := inParallel(ctx, shards, func(ctx context.Context, shard string) error {
+		found, err := r.listShard(ctx, shard)
+		mu.Lock()
+		defer mu.Unlock()
+		for _, o := range found {
+			piece := path.Base(o.Name)
+			if o.Size > 0 {
+				all.present.keys = append(all.present.keys, pieceKey(piece))
+			}
+			if referenced.has(piece) {
+				all.size += o.Size
+				continue
+			}
+			l := listed{size: o.Size}
+			hex.Decode(l.hash[:], []byte(piece)) // cannot fail: names have passed isName
+			all.garbage = append(all.garbage, l)
+		}
+		return err
+	})
+	all.present.compact()
+	return all, err
+}
+
+// survey holds the pieces that some backups reference, and the damage among them.
 type survey struct {
 	backups    []Backup
 	referenced pieceSet
-	present    []bool   // parallel to referenced.keys
-	size       int64    // of the referenced pieces that are present
-	garbage    []string // shards that hold unreferenced pieces
+	inventory  *inventory // nil if the pieces were not listed
 
 	unreadable map[string]error    // block lists that are corrupt or missing
 	damaged    map[string]bool     // pieces and block lists that are corrupt or missing
 	byList     map[string][]string // the damaged names, by the block list that references them
 }
 
-// survey reads the block lists of some backups and lists all pieces. Of the data pieces it reads
-// only those that have a damage record, to see whether they are still damaged.
-func (r *Repository) survey(ctx context.Context, all []Backup, records damageRecords) (s *survey, err error) {
+// newSurvey reads the block lists of some backups. The caller completes the survey with assess.
+func (r *Repository) newSurvey(ctx context.Context, all []Backup) (s *survey, err error) {
 	s = &survey{backups: all, damaged: make(map[string]bool)}
 	if s.unreadable, err = r.addReferences(ctx, &s.referenced, all); err != nil {
 		return nil, err
@@ -138,35 +177,52 @@ func (r *Repository) survey(ctx context.Context, all []Backup, records damageRec
 	for list := range s.unreadable {
 		s.damaged[list] = true
 	}
-	s.present = make([]bool, len(s.referenced.keys))
-	var mu sync.Mutex
-	var suspects []string
-	err = inParallel(ctx, shards, func(ctx context.Context, shard string) error {
-		found, err := r.listShard(ctx, shard)
-		mu.Lock()
-		defer mu.Unlock()
-		garbage := false
-		for _, o := range found {
-			piece := path.Base(o.Name)
-			i, referenced := s.referenced.index(piece)
-			garbage = garbage || !referenced
-			if referenced && o.Size > 0 { // some file systems leave an empty file after a power failure
-				s.present[i] = true
-				s.size += o.Size
-				if records[piece] != nil {
-					suspects = append(suspects, piece)
-				}
-			}
-		}
-		if garbage {
-			s.garbage = append(s.garbage, shard)
-		}
-		return err
-	})
+	return s, nil
+}
+
+// survey finds the damage of some backups. It lists all pieces.
+func (r *Repository) survey(ctx context.Context, all []Backup, records damageRecords) (*survey, error) {
+	s, err := r.newSurvey(ctx, all)
 	if err != nil {
 		return nil, err
 	}
-	err = inParallel(ctx, suspects, func(ctx context.Context, piece string) error {
+	if s.inventory, err = r.takeInventory(ctx, &s.referenced); err != nil {
+		return nil, err
+	}
+	return s, r.assess(ctx, s, records)
+}
+
+// surveyWith is like survey, but uses an earlier inventory. If that is nil, it does not find missing
+// pieces unless they have a damage record.
+func (r *Repository) surveyWith(ctx context.Context, known *inventory, all []Backup, records damageRecords) (*survey, error) {
+	s, err := r.newSurvey(ctx, all)
+	if err != nil {
+		return nil, err
+	}
+	s.inventory = known
+	return s, r.assess(ctx, s, records)
+}
+
+// missing reports whether the listing lacks a piece.
+func (s *survey) missing(key uint64) bool {
+	if s.inventory == nil {
+		return false
+	}
+	_, present := slices.BinarySearch(s.inventory.present.keys, key)
+	return !present
+}
+
+// assess completes a survey. Of the data pieces it reads only those that have a damage record, to see
+// whether they are still damaged.
+func (r *Repository) assess(ctx context.Context, s *survey, records damageRecords) error {
+	var suspects []string
+	for piece := range records {
+		if s.referenced.has(piece) && !s.missing(pieceKey(piece)) {
+			suspects = append(suspects, piece)
+		}
+	}
+	var mu sync.Mutex
+	err := inParallel(ctx, suspects, func(ctx context.Context, piece string) error {
 		_, err := r.piece(ctx, piece)
 		if !isDamage(err) {
 			return err
@@ -177,16 +233,19 @@ func (r *Repository) survey(ctx context.Context, all []Backup, records damageRec
 		return nil
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return s, r.locateDamage(ctx, s)
+	return r.locateDamage(ctx, s)
 }
+
+// intact reports whether the survey covers a piece and has found no damage in it.
+func (s *survey) intact(piece string) bool { return s.referenced.has(piece) && !s.damaged[piece] }
 
 // locateDamage adds the missing pieces to s.damaged and computes s.byList. This takes a second pass
 // over the block lists, because s.referenced does not hold complete names.
 func (r *Repository) locateDamage(ctx context.Context, s *survey) error {
 	s.byList = make(map[string][]string)
-	if len(s.damaged) == 0 && !slices.Contains(s.present, false) {
+	if len(s.damaged) == 0 && !slices.ContainsFunc(s.referenced.keys, s.missing) {
 		return nil
 	}
 	return r.eachList(ctx, s.backups, func(list string, pieces []stored, err error) {
@@ -194,7 +253,7 @@ func (r *Repository) locateDamage(ctx context.Context, s *survey) error {
 			s.damaged[list] = true
 		}
 		for _, p := range append(pieces, stored{name: list}) {
-			if i, referenced := s.referenced.index(p.name); s.damaged[p.name] || referenced && !s.present[i] {
+			if s.damaged[p.name] || s.referenced.has(p.name) && s.missing(pieceKey(p.name)) {
 				s.damaged[p.name] = true
 				s.byList[list] = append(s.byList[list], p.name)
 			}

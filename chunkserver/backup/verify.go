@@ -31,11 +31,11 @@ func (r *Repository) Verify(ctx context.Context, w *Work) (Verified, error) {
 	if err != nil {
 		return Verified{}, err
 	}
-	w.plan(int(s.size))
+	w.plan(int(s.inventory.size))
 	var mu sync.Mutex
 	causes := maps.Clone(s.unreadable)
 	err = r.eachPiece(ctx, shards, func(ctx context.Context, piece string, size int64) error {
-		if _, referenced := s.referenced.index(piece); !referenced {
+		if !s.referenced.has(piece) {
 			return nil
 		}
 		if err := w.wait(ctx, int(size)); err != nil {

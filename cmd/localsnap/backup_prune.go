@@ -16,14 +16,18 @@ import (
 
 type backupPrune struct {
 	existing
-	Keep keepFlag `required:"" placeholder:"POLICY" help:"Retention policy per volume, such as 7d,4w,12mo: the newest backup of each of that many UTC hours, days, weeks, months or years that have one."`
+	Volume string `arg:"" optional:"" help:"Delete only backups of this volume."`
+
+	DryRun bool     `help:"List the backups that would be deleted, and change nothing."`
+	Keep   keepFlag `required:"" placeholder:"POLICY" help:"Retention policy per volume, such as 7d,4w,12mo: the newest backup of each of that many UTC hours, days, weeks, months or years that have one."`
 }
 
 func (*backupPrune) Help() string {
-	return `Prune always keeps each volume's latest backup, and backups that are being restored. It waits for running backups. For example, to keep one backup for each
-of the last 7 days, 4 weeks and 12 months:
+	return `Prune always keeps each volume's latest backup, and pinned backups, such as those being restored. It waits for running backups. It also checks
+the whole repository for lost files, which the next backup uploads again. For example, to keep one backup for each of the last 7 days, 4 weeks and 12 months:
 
-  localsnap backup prune /mnt/backup --keep 7d,4w,12mo`
+  localsnap backup prune /mnt/backup --keep 7d,4w,12mo
+  localsnap backup prune /mnt/backup /db --keep 3d --dry-run`
 }
 
 func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
@@ -32,23 +36,35 @@ func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
 		return err
 	}
 	c.Keep.warn(c.err)
-	done, err := r.Prune(ctx, c.Keep.Keep)
+	done, err := r.PruneWith(ctx, backup.PruneOptions{Keep: c.Keep.Keep, Volume: c.Volume, DryRun: c.DryRun})
 	if errors.Is(err, place.ErrFull) {
 		err = fmt.Errorf("%w: prune needs a few bytes for its lock; keep fewer backups, or delete another file there", err)
 	}
 	if err != nil {
 		return c.adviseUnreadable(err)
 	}
-	summary := fmt.Sprintf("deleted %d backups and kept %d, which frees %s", len(done.Deleted), done.Kept, bytesize.About(done.Freed))
-	for _, name := range done.Pinned {
-		summary += fmt.Sprintf("\nkept %s: it is pinned by a running or interrupted restore", name)
+	return errors.Join(c.say(done, "%s", c.summary(done)), damagedBackups(done.Touched))
+}
+
+func (c *backupPrune) summary(done backup.Pruned) string {
+	var lines []string
+	format, kept := "deleted %d backups and kept %d, which frees %s", "kept"
+	if c.DryRun {
+		format, kept = "would delete %d backups and keep %d, which would free %s", "would keep"
+		for _, name := range done.Deleted {
+			lines = append(lines, "would delete "+word(name))
+		}
 	}
-	return errors.Join(c.say(done, "%s", summary), damagedBackups(done.Touched))
+	lines = append(lines, fmt.Sprintf(format, len(done.Deleted), done.Kept, bytesize.About(done.Freed)))
+	for _, name := range done.Pinned {
+		lines = append(lines, fmt.Sprintf("%s %s: it is pinned by a restore, a mount, a standby cluster or a catalog", kept, word(name)))
+	}
+	return strings.Join(lines, "\n")
 }
 
 type backupDelete struct {
 	existing
-	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list."`
+	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest."`
 }
 
 func (*backupDelete) Help() string {
@@ -75,7 +91,7 @@ func (c *backupDelete) Run(ctx context.Context, k *kong.Context) error {
 		return err
 	}
 	b := found[len(found)-1]
-	if !strings.HasPrefix(c.Backup, strings.TrimSuffix(b.String(), "Z")) { // or /db@2026 would delete that year's latest backup
+	if !backup.Identifies(c.Backup, found) { // or /db@2026 would delete that year's latest backup
 		return usage("localsnap backup delete", fmt.Sprintf("%q is only a prefix: give the full name, such as %v", c.Backup, b))
 	}
 	if err := r.Delete(ctx, b); err != nil {

@@ -1,0 +1,106 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// latestName stands for the time of a volume's latest backup.
+const latestName = "latest"
+
+// matches reports whether text selects b; see [Repository.Find].
+func (b Backup) matches(text string, local *time.Location) bool {
+	when, ok := strings.CutPrefix(text, b.Volume+"@")
+	if !ok || when == latestName {
+		return ok || text == b.Volume
+	}
+	const fraction = ".000000"
+	if strings.Contains(when, " ") {
+		return strings.HasPrefix(b.Time.In(local).Format(time.DateTime+fraction), when)
+	}
+	if t, err := time.Parse(time.RFC3339, when); err == nil && !strings.HasSuffix(when, "Z") {
+		when = t.UTC().Format(time.RFC3339Nano)
+	}
+	return strings.HasPrefix(b.Time.UTC().Format(displayLayout+fraction), strings.TrimSuffix(when, "Z"))
+}
+
+// Identifies reports whether text, for which [Repository.Find] returned found, names the last of them
+// unambiguously: as VOLUME@latest, or with a time that is exact to the second.
+func Identifies(text string, found []Backup) bool {
+	b := found[len(found)-1]
+	when, ok := strings.CutPrefix(text, b.Volume+"@")
+	// A local time occurs twice when daylight saving time ends.
+	return ok && (when == latestName || len(when) >= len(displayLayout) && found[0].String() == b.String())
+}
+
+// dropPredecessors removes the backups of an owner's earlier volumes with the same path, as they exist
+// after a volume has been restored under its old name.
+func dropPredecessors(matches []*entry) []*entry {
+	newest := slices.MaxFunc(matches, func(a, b *entry) int { return a.Time.Compare(b.Time) })
+	return slices.DeleteFunc(matches, func(e *entry) bool { return e.ID != newest.ID && e.User == newest.User })
+}
+
+// Find returns the backups that match text, which is VOLUME, VOLUME@latest, or VOLUME@ followed by a
+// time or a prefix of one. A time is in UTC as in [Backup.String], or in RFC 3339 with a zone offset,
+// or local if a space separates it from the date. The result has at least one element, and the latest
+// backup is last.
+//
+// Matches from different volumes that had the same path are an error, except that VOLUME@latest selects
+// among those of one owner the volume that was backed up last.
+//
+// Find never substitutes an older backup. It returns a [ManifestError] if the latest match is
+// unreadable, and an error if a wrong date leaves open which match is the latest.
+func (r *Repository) Find(ctx context.Context, text string) ([]Backup, error) {
+	m, err := r.readManifests(ctx, backups)
+	if err != nil {
+		return nil, err
+	}
+	var misdated, matches []*entry
+	for _, e := range m.entries() {
+		switch {
+		case e.Volume == "" || !e.matches(text, time.Local):
+		case e.misdated:
+			misdated = append(misdated, e)
+		default:
+			matches = append(matches, e)
+		}
+	}
+	if len(matches) > 0 && text == matches[0].Volume+"@"+latestName {
+		matches = dropPredecessors(matches)
+	}
+	matches = append(misdated[:len(misdated):len(misdated)], matches...)
+	if len(matches) == 0 {
+		// An unreadable backup may be the one that is wanted, but it is not a match: do not wrap.
+		if err := m.err(); err != nil {
+			return nil, fmt.Errorf("%v has no backup %s that is readable; %v", r, text, err)
+		}
+		return nil, fmt.Errorf("%v has no backup %s", r, text)
+	}
+	latest := matches[len(matches)-1]
+	var found []Backup
+	for _, e := range matches {
+		switch {
+		case e.ID != latest.ID:
+			return nil, fmt.Errorf("two volumes named %s have backups: %v (owner %s) and %v (owner %s); select one with VOLUME@TIME",
+				latest.Volume, e.Backup, e.User, latest.Backup, latest.User)
+		case e.misdated && !latest.misdated && e.object.Time.After(latest.object.Time):
+			return nil, fmt.Errorf("cannot determine the latest backup: %v is dated in the future, and may or may not be newer than %v; select one with VOLUME@TIME",
+				e.Backup, latest.Backup)
+		case e.err == nil:
+			found = append(found, e.Backup)
+		}
+	}
+	if latest.err != nil {
+		return nil, &ManifestError{latest.Backup, latest.err}
+	}
+	r.warnMisdated(misdated)
+	for _, e := range m.entries() {
+		if e.Volume == "" && e.Time.After(latest.Time) {
+			r.log.Warn("a newer backup is unreadable, and its volume is unknown", "using", latest.Backup, "error", e.err)
+		}
+	}
+	return found, nil
+}

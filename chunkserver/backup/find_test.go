@@ -1,0 +1,77 @@
+package backup
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
+)
+
+func TestFind(t *testing.T) {
+	t.Parallel()
+	r, v := open(t, new(placetest.Memory), nil), newVolume("db", 1)
+	early, late := create(t, r, v), create(t, r, v)
+	for text, want := range map[string]struct {
+		Backup
+		exact bool
+	}{
+		"/db":                           {late, false},
+		"/db@latest":                    {late, true},
+		"/db@1999-12-20":                {late, false},
+		"/db@1999-12-20T03:01":          {early, false},
+		early.String():                  {early, true},
+		"/db@1999-12-20T05:01:00+02:00": {early, true},
+		"/db@" + early.Time.Local().Format(time.DateTime): {early, true},
+		"/db@1999-12-20T03:01:00+02:00":                   {},
+		"/d":                                              {}, "/db@2027": {}, "/dbx": {}, "/d@latest": {}, "/db@late": {}, "": {},
+	} {
+		var got Backup
+		found, err := r.Find(t.Context(), text)
+		if err == nil {
+			got = found[len(found)-1]
+		}
+		if got.Snapshot != want.Snapshot || (err == nil) != (want.ID != "") || err == nil && Identifies(text, found) != want.exact {
+			t.Errorf("Find(%q) = %v, %v; want %v, exact=%v", text, found, err, want.Backup, want.exact)
+		}
+	}
+}
+
+func TestFindLocalTime(t *testing.T) {
+	t.Parallel()
+	b, zone := Backup{Volume: "/db", Time: time.Date(2026, 12, 20, 23, 0, 5, 7000, time.UTC)}, time.FixedZone("", 2*3600)
+	for text, want := range map[string]bool{"/db@2026-12-21 01:00:05": true, "/db@2026-12-21 01": true, "/db@2026-12-20 23:00:05": false, "/db@2026-12-20": true} {
+		if b.matches(text, zone) != want {
+			t.Errorf("matches(%q) = %v", text, !want)
+		}
+	}
+	if repeated := (Backup{Volume: "/db", Time: b.Time.Add(time.Hour)}); Identifies("/db@2026-12-21 01:00:05", []Backup{b, repeated}) {
+		t.Error("a local time that occurs twice identifies a backup")
+	}
+}
+
+// A path has belonged to several volumes. Only @latest chooses among them, and only for one owner.
+func TestFindReusedPath(t *testing.T) {
+	t.Parallel()
+	r := open(t, new(placetest.Memory), nil)
+	backUp := func(id, owner string, after time.Duration) Backup {
+		v := newVolume(id, 1)
+		b := v.snapshot()
+		b.Volume, b.User, b.Time = "/db", owner, b.Time.Add(after)
+		b, err := r.Create(t.Context(), b, v.source(b), new(Work))
+		check(t, err)
+		return b
+	}
+	backUp("z", "ann", 0)
+	newest := backUp("a", "ann", time.Hour)
+	if _, err := r.Find(t.Context(), "/db"); err == nil || !strings.Contains(err.Error(), "two volumes") {
+		t.Errorf("Find(/db): %v", err)
+	}
+	if found, err := r.Find(t.Context(), "/db@latest"); err != nil || len(found) != 1 || found[0].ID != newest.ID {
+		t.Errorf("Find(/db@latest) = %v, %v; want %v", found, err, newest)
+	}
+	backUp("b", "bob", 2*time.Hour)
+	if _, err := r.Find(t.Context(), "/db@latest"); err == nil || !strings.Contains(err.Error(), "two volumes") {
+		t.Errorf("Find(/db@latest) with two owners: %v", err)
+	}
+}
