@@ -70,6 +70,8 @@ var actions = map[string]action{
 	"GetCaller": getCaller,
 	"GetQuota":  getQuota,
 	"GetSpace":  getSpace,
+
+	"GetAttachments": getAttachments,
 }
 
 // administration are the actions reserved for administrators: cluster membership, tokens, quotas

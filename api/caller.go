@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"net"
 	"net/http"
 	"net/url"
@@ -11,6 +12,7 @@ import (
 	"unicode"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -22,6 +24,18 @@ type caller struct {
 	// token is the secret that the caller presented, if any. Only the leader is certain to know
 	// which tokens are valid.
 	token string
+	// credential is the claim of another server that the request came from its admin socket. The
+	// leader verifies it.
+	credential string
+}
+
+// Credentials lets servers without TLS prove their identity to each other. If the [Metadata] of all
+// servers implements it, their admin sockets work also while they are followers.
+type Credentials interface {
+	// Credential returns this server's secret.
+	Credential() string
+	// CheckCredential returns cluster.ErrCredential unless its argument is a member's secret.
+	CheckCredential(ctx context.Context, credential string) error
 }
 
 const (
@@ -32,19 +46,25 @@ const (
 	// name: it trims trailing spaces, and "root " must not become "root". An older server ignores
 	// this header and so rejects the caller.
 	headerEscaped = "Localsnap-Caller-Escaped"
+	// headerCredential marks a request from an admin socket that is forwarded without TLS.
+	headerCredential = "Localsnap-Credential"
 )
 
 // callerOf identifies the caller of r without resolving a token. A token takes precedence over the
 // connection's certificate, which may belong to a load balancer. An invalid certificate is an error.
 func (s *service) callerOf(r *http.Request) (caller, error) {
 	if s.local {
-		return caller{user: fsm.Root, admin: true}, nil
+		c := caller{user: fsm.Root, admin: true}
+		if own, ok := s.metadata.(Credentials); ok && s.identity == nil {
+			c.credential = own.Credential()
+		}
+		return c, nil
 	}
 	if token := tokenOf(r); token != "" {
 		return caller{token: token}, nil
 	}
 	if r.TLS == nil {
-		return caller{}, nil
+		return caller{credential: r.Header.Get(headerCredential)}, nil
 	}
 	peer, err := s.peerOf(r)
 	if err != nil {
@@ -105,6 +125,8 @@ func (c caller) vouch(header http.Header) {
 	case c.token != "":
 		header.Set("Authorization", bearer+c.token)
 	case c.user == "" && !c.admin:
+	case c.credential != "":
+		header.Set(headerCredential, c.credential)
 	case strings.TrimSpace(c.user) != c.user, strings.ContainsFunc(c.user, unicode.IsControl):
 		header.Set(headerEscaped, string(kind)+" "+url.PathEscape(c.user))
 	default:
@@ -179,9 +201,29 @@ func (s *service) resolve(c caller) (_ caller, open bool, err error) {
 	return c, open && err == nil, err
 }
 
+// verify makes the caller an administrator if it has another server's credential.
+func (s *service) verify(ctx context.Context, c caller) (caller, error) {
+	members, ok := s.metadata.(Credentials)
+	if !ok || c.admin || c.credential == "" {
+		return c, nil
+	}
+	switch err := members.CheckCredential(ctx, c.credential); {
+	case errors.Is(err, cluster.ErrCredential):
+		return c, refuse(client.InvalidUser, "the request was forwarded by a server that is not a member of the cluster")
+	case err != nil:
+		s.log.Warn("api: cannot verify a forwarding server", "error", err)
+		return c, refuse(client.Stopped, "the leader cannot reach the server that forwarded the request; nothing was done")
+	}
+	return caller{user: fsm.Root, admin: true}, nil
+}
+
 // authorize rejects a request that the caller may not make, and returns the context in which to
 // execute it. It runs on the leader.
 func (s *service) authorize(ctx context.Context, c caller, r request) (context.Context, error) {
+	c, err := s.verify(ctx, c)
+	if err != nil {
+		return nil, err
+	}
 	c, open, err := s.resolve(c)
 	known := context.WithValue(ctx, callerKey{}, c)
 	switch {
@@ -192,7 +234,7 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 	case c.user == "" && c.token != "":
 		return nil, refuse(client.InvalidUser, "the token is unknown or revoked")
 	case c.user == "":
-		return nil, refuse(client.InvalidUser, "authentication required: use a token (Authorization: Bearer ...), a client certificate or the leader's admin socket")
+		return nil, refuse(client.InvalidUser, "authentication required: use a token (Authorization: Bearer ...), a client certificate or the admin socket of a server (admin.sock in its data directory)")
 	case r.administrative:
 		return nil, refuse(client.InvalidUser, "%s requires an administrator, but you are authenticated as user %s", r.action, c.user)
 	case r.user == "" && r.action == "GetCaller": // its purpose is to find out the user

@@ -86,7 +86,7 @@ func TestClientAgainstServer(t *testing.T) {
 	tasks, err := c.GetCloneTaskList(ctx, client.CloneTaskListRequest{Source: snapshot, Status: &running, Type: &clones, Page: client.Page{Offset: 1}})
 	must(err)
 	same(client.TasksReply{TotalCount: 2, TaskInfos: []client.TaskInfo{{
-		UUID: full, User: ann, File: "/full", Src: snapshot, TaskStatus: client.TaskCloning,
+		UUID: full, User: ann, File: "/full", Src: snapshot, SrcName: "/d/v@s", TaskStatus: client.TaskCloning,
 		Time: micros + 12e6, FileType: client.FromSnapshot, NextStep: client.StepRecoverChunk, Progress: 5,
 	}}}, tasks)
 
@@ -95,7 +95,7 @@ func TestClientAgainstServer(t *testing.T) {
 	tasks, err = c.GetCloneTasks(ctx, client.CloneTasksRequest{User: ann, File: "/d/v"})
 	must(err)
 	same(client.TasksReply{TotalCount: 1, TaskInfos: []client.TaskInfo{{
-		UUID: recovered, User: ann, File: "/d/v", Src: snapshot, TaskType: client.TaskRecover,
+		UUID: recovered, User: ann, File: "/d/v", Src: snapshot, SrcName: "/d/v@s", TaskType: client.TaskRecover,
 		Time: micros + 17e6, IsLazy: true, FileType: client.FromSnapshot, NextStep: client.StepEnd, Progress: 100,
 	}}}, tasks)
 	must(c.CleanCloneTask(ctx, client.CleanCloneTaskRequest{User: ann, UUID: recovered}))

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/google/uuid"
-
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
@@ -84,32 +82,15 @@ func listAttachments(*params) operation {
 		if err != nil {
 			return nil, err
 		}
-		answer := &client.AttachmentsReply{Attachments: []client.Attachment{}}
+		answer := &client.AttachmentsReply{}
 		for _, id := range slices.Sorted(maps.Keys(gateways)) {
 			if g := gateways[id]; g.Connected {
 				answer.Gateways = append(answer.Gateways, client.Gateway{ID: id, Host: g.Host, Version: g.Build})
 			}
 		}
 		err = m.Read(ctx, func(s *fsm.State) error {
-			for _, a := range s.Attachments() {
-				volume, err := s.VolumeByID(a.Volume)
-				if err != nil {
-					return err
-				}
-				gateway := gateways[a.Gateway]
-				open := client.Attachment{
-					ID: a.ID, File: volume.Path, Readonly: a.ReadOnly, Gateway: a.Gateway,
-					Connected: gateway.Connected, Silent: uint64(gateway.Silent / time.Microsecond), Traffic: client.Traffic(gateway.Traffic[a.ID]),
-					Reservation: given(a.Reservation),
-				}
-				if a.Snapshot != uuid.Nil {
-					snapshot, err := s.SnapshotByUUID(fsm.Root, a.Snapshot, "")
-					if err != nil {
-						return err
-					}
-					open.Snapshot = snapshot.Name
-				}
-				answer.Attachments = append(answer.Attachments, open)
+			if answer.Attachments, err = renderAttachments(s, s.Attachments(), gateways); err != nil {
+				return err
 			}
 			reserved, _, err := s.Reservations(fsm.ReservationFilter{}, fsm.Page{Limit: math.MaxInt})
 			for _, r := range reserved {

@@ -28,7 +28,7 @@ var aboutThings = []string{
 	"CancelSnapshot&File={volume}&UUID={snapshot}",
 	"GetChangedRanges&File={volume}&Base=s", "GetChangedRanges&UUID={snapshot}", "GetChangedRanges&File={volume}&Name=s&Base={snapshot}",
 	"GetCloneTasks&UUID={task}", "GetCloneTasks&File={clone}",
-	"Children&File={volume}", "GetFamily&File={volume}", "GetSpace&File={volume}", "GetCloneRefStatus&Source={volume}",
+	"Children&File={volume}", "GetFamily&File={volume}", "GetSpace&File={volume}", "GetAttachments&File={volume}", "GetCloneRefStatus&Source={volume}",
 	"CreateFile&File={dir}/new&Size=1", "CreateDir&File={dir}/newer",
 	"CreateSnapshot&File={volume}&Name=t",
 	"Clone&File={volume}&Name=s&Destination=/another", "Clone&Source={snapshot}&Destination=/another&Lazy=1", "Clone&Source={volume}&Destination=/another&Lazy=1",

@@ -21,7 +21,7 @@
 //   - If a failed request may have taken effect, its reply says so.
 //   - The receiving server authenticates certificates, and the leader authenticates tokens and
 //     authorizes the request (caller.go). Only a peer with a server certificate can act on behalf
-//     of another caller.
+//     of another caller. Without TLS, a member's credential identifies requests from its admin socket.
 package api
 
 import (

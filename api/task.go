@@ -15,7 +15,7 @@ func getCloneTasks(p *params) operation {
 		switch {
 		case id != uuid.Nil:
 			t, err := s.Task(user, id)
-			return renderTasks(pageOf([]fsm.Task{t}, page), 1), err
+			return renderTasks(s, pageOf([]fsm.Task{t}, page), 1), err
 		case file != "":
 			return tasksOf(s, user, file, page)
 		}
@@ -31,7 +31,7 @@ func tasksOf(s *fsm.State, user, file string, page fsm.Page) (reply, error) {
 	}
 	tasks, total, err := s.Tasks(filter, page)
 	if err != nil || total > 0 {
-		return renderTasks(tasks, total), err
+		return renderTasks(s, tasks, total), err
 	}
 	if _, err := s.File(user, file); err != nil {
 		return nil, err
@@ -62,10 +62,10 @@ func renderTaskUUID(t fsm.Task) reply { return &client.UUIDReply{UUID: t.UUID.St
 
 func listTasks(s *fsm.State, f fsm.TaskFilter, p fsm.Page) (reply, error) {
 	tasks, total, err := s.Tasks(f, p)
-	return renderTasks(tasks, total), err
+	return renderTasks(s, tasks, total), err
 }
 
-func renderTasks(tasks []fsm.Task, total int) reply {
+func renderTasks(s *fsm.State, tasks []fsm.Task, total int) reply {
 	infos := make([]client.TaskInfo, len(tasks))
 	for i, t := range tasks {
 		infos[i] = client.TaskInfo{
@@ -87,7 +87,18 @@ func renderTasks(tasks []fsm.Task, total int) reply {
 		}
 		if t.FromSnapshot {
 			infos[i].FileType = client.FromSnapshot
+			infos[i].SrcName = sourceName(s, t)
 		}
 	}
 	return &client.TasksReply{TotalCount: total, TaskInfos: infos}
+}
+
+// sourceName returns the name of a task's snapshot, or "" if the task's user can no longer see it.
+func sourceName(s *fsm.State, t fsm.Task) string {
+	id, _ := parseUUID(t.Source)
+	n, err := s.SnapshotByUUID(t.User, id, "")
+	if err != nil {
+		return ""
+	}
+	return n.Path + "@" + n.Name
 }

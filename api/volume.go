@@ -1,7 +1,6 @@
 package api
 
 import (
-	"fmt"
 	"math"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -51,7 +50,7 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		Mark:        client.Mark(v.Mark),
 		Limit:       renderLimit(v.Limit),
 		Space:       spaceOf(m, v.ID),
-		ID:          fmt.Sprintf("%d-%d", v.ID, v.Time), // v.ID alone repeats in other clusters
+		ID:          fileID(v),
 	}
 	if v.Schedule != nil {
 		info.Schedule = &client.SnapshotSchedule{Every: v.Schedule.Every / second, Keep: v.Schedule.Keep}

@@ -56,6 +56,8 @@ type reply struct {
 	ID      string
 	Address string            // the member's own Raft address
 	Members map[string]string // its best guess of each member's address
+
+	SecretHash string `json:",omitempty"` // see Node.Credential
 }
 
 // Health is a member's self-reported status.
@@ -276,7 +278,7 @@ func (n *Node) reply(ctx context.Context, g greeting) reply {
 func (n *Node) baseReply() reply {
 	return reply{
 		Protocol: protocol, Cluster: n.Cluster(), Directory: n.directory, Begun: n.raft.LastIndex() > 0, Revived: n.revived(), Health: n.health(),
-		ID: n.self.ID, Address: n.self.Raft, Members: n.memberAddresses(),
+		ID: n.self.ID, Address: n.self.Raft, Members: n.memberAddresses(), SecretHash: hashSecret(n.secret),
 	}
 }
 

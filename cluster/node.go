@@ -101,6 +101,7 @@ type Node struct {
 	config   Config
 	self     Server
 	began    time.Time
+	secret   string // see Credential
 	stream   *stream
 	raft     *raft.Raft
 	shutdown func() raft.Future // raft.Shutdown, once

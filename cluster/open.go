@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -44,6 +45,7 @@ func Open(config Config) (n *Node, err error) {
 		config:  config,
 		self:    self,
 		began:   time.Now(),
+		secret:  rand.Text(),
 		files:   files,
 		stream:  newStream(config.Listener, self.Raft, config.Dial),
 		slots:   make(chan struct{}, maxInFlight),

@@ -147,6 +147,7 @@ type Gateway struct {
 type Attachment struct {
 	ID        uint64 // unique and never reused
 	File      string
+	FileID    string `json:",omitempty"` // the volume's FileInfo.ID
 	Snapshot  string `json:",omitempty"` // name of the snapshot; empty for the volume itself
 	Readonly  bool
 	Gateway   string

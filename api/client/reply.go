@@ -128,6 +128,9 @@ type TaskInfo struct {
 	Progress   int        // percent
 
 	Undo string `json:",omitempty"` // name of the snapshot that holds the content from before a rollback
+
+	// SrcName is the current name of the snapshot Src, as PATH@NAME. It is empty once that is deleted.
+	SrcName string `json:",omitempty"`
 }
 
 // TaskType distinguishes clones from rollbacks.

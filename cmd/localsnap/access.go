@@ -40,7 +40,7 @@ type access struct {
 // AfterApply builds the client from the flags and binds a for the command's Run method.
 func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	a.out, a.err = k.Stdout, k.Stderr
-	a.command = strings.TrimPrefix(k.Selected().FullPath(), k.Model.Name+" ")
+	a.command = strings.TrimPrefix(commandPath(k.Selected()), k.Model.Name+" ")
 	var name string
 	var err error
 	if len(a.Servers) == 0 && a.Socket == "" {
@@ -244,6 +244,9 @@ func advise(err error, object string) error {
 		client.TaskRunning:        "wait for it: localsnap task wait " + object,
 		client.SnapshotUnfinished: "wait for it: localsnap snapshot show " + object,
 	}[refused.Code]
+	if strings.HasPrefix(refused.Detail, "authentication required") {
+		advice = "the flags are --token-file, --tls and --socket"
+	}
 	if advice == "" || strings.Contains(refused.Detail, "localsnap ") { // Detail already suggests a command
 		return err
 	}

@@ -38,7 +38,7 @@ func (a *access) confirmPurge(ctx context.Context, file, name string, force bool
 }
 
 // errDeclined reports that the user did not answer a question with yes.
-var errDeclined = errors.New("canceled: nothing was deleted")
+var errDeclined = errors.New("canceled: nothing was changed")
 
 // confirm prints a question and returns errDeclined unless the next line of in is "y" or "yes". If
 // ctx ends first, the goroutine that reads in stays blocked until the command exits.

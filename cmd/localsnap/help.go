@@ -19,6 +19,13 @@ func (c *helpCmd) Run(ctx context.Context, k *kong.Context) error {
 	return run(ctx, append(c.Command, "--help"), k.Stdout, k.Stderr)
 }
 
+type versionCmd struct{}
+
+func (versionCmd) Run(k *kong.Context) error {
+	_, err := fmt.Fprintln(k.Stdout, version)
+	return err
+}
+
 type completionCmd struct {
 	Shell string `arg:"" enum:"bash,zsh,fish" help:"One of ${enum}."`
 }
@@ -58,6 +65,9 @@ func (c *completeCmd) Run(k *kong.Context) error {
 func complete(node *kong.Node, words []string) (lines []string) {
 	if len(words) == 0 {
 		words = []string{""}
+	}
+	if len(words) > 1 {
+		words = expandShortcut(words)
 	}
 	last := len(words) - 1
 	var open *kong.Flag // flag whose value is the next word
@@ -106,7 +116,7 @@ func complete(node *kong.Node, words []string) (lines []string) {
 // childOf returns the subcommand named word, or node if there is none.
 func childOf(node *kong.Node, word string) *kong.Node {
 	for _, child := range node.Children {
-		if child.Name == word {
+		if child.Name == word || slices.Contains(child.Aliases, word) {
 			return child
 		}
 	}

@@ -70,6 +70,7 @@ type commands struct {
 	Task        taskCmd        `cmd:"" help:"Inspect clone and rollback tasks."`
 	Reservation reservationCmd `cmd:"" help:"Reserve volumes for virtual machine disks, and migrate the disks."`
 
+	Status  statusCmd  `cmd:"" help:"Summarize the cluster's health, capacity and activity."`
 	Cluster clusterCmd `cmd:"" help:"Manage the metadata servers, and back up or restore the metadata."`
 	Copyset copysetCmd `cmd:"" help:"List and verify replicas."`
 	Top     topCmd     `cmd:"" help:"Monitor servers, chunkservers, open volumes and jobs."`
@@ -95,6 +96,7 @@ type commands struct {
 	Store storeCmd `cmd:"" help:"Inspect or verify the data directory of a stopped chunkserver."`
 
 	Help       helpCmd       `cmd:"" help:"Show help for a command."`
+	VersionCmd versionCmd    `cmd:"" name:"version" help:"Print the version."`
 	Completion completionCmd `cmd:"" help:"Print a shell completion script."`
 	Complete   completeCmd   `cmd:"" hidden:"" passthrough:""`
 
@@ -113,7 +115,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	command, err := parser.Parse(args)
+	command, err := parser.Parse(expandShortcut(args))
 	if exited { // --help or --version
 		return nil
 	}
@@ -123,7 +125,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		name, failed := parser.Model.Name, new(kong.ParseError)
 		if errors.As(err, &failed) && failed.Context.Selected() != nil {
-			name = failed.Context.Selected().FullPath()
+			name = commandPath(failed.Context.Selected())
 		}
 		return usage(name, strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got"))
 	}
@@ -134,9 +136,10 @@ func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err erro
 	options = append(options, unitMappers(func() io.Writer { return parser.Stderr })...)
 	return kong.New(c, append(options,
 		kong.Name("localsnap"),
-		kong.Description("Replicated block volumes over NBD, with snapshots, clones and flatten.\n\nTo start a local cluster, run: localsnap dev\n\n"+unitsHelp+"\n\n"+
+		kong.Description("Replicated block volumes over NBD, with snapshots, clones and flatten.\n\nTo start a local cluster, run: localsnap dev\n\n"+shortcutsHelp+"\n\n"+unitsHelp+"\n\n"+
 			"Exit codes: 0 success, 1 failure, 2 usage error, 3 no server reachable, 4 this server was removed from its cluster."),
 		kong.Vars{"version": version, "apiPort": strconv.Itoa(defaultAPIPort)},
+		kong.PostBuild(func(k *kong.Kong) error { addAliases(k.Model.Node); return nil }),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, WrapUpperBound: 100}),
 	)...)
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -177,6 +178,6 @@ func taskState(t client.TaskInfo) string {
 func printTasks(w io.Writer, list []client.TaskInfo) error {
 	return table(w, "UUID\tTASK\tVOLUME\tSOURCE\tSTATE\tUSER\tBEGUN", len(list), func(i int) string {
 		t := list[i]
-		return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s", t.UUID, taskType(t.TaskType), t.File, t.Src, taskState(t), t.User, timeText(t.Time))
+		return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s", t.UUID, taskType(t.TaskType), t.File, cmp.Or(t.SrcName, t.Src), taskState(t), t.User, timeText(t.Time))
 	})
 }

@@ -66,10 +66,10 @@ func writeReference(w referenceWriter, root *kong.Node) {
 	var write func(node *kong.Node, level int, inherited []*kong.Flag)
 	write = func(node *kong.Node, level int, inherited []*kong.Flag) {
 		flags := slices.Concat(node.Flags, inherited)
-		w.heading(level, node.FullPath())
+		w.heading(level, commandPath(node))
 		w.paragraph(node.Help)
 		if node.Leaf() {
-			w.verbatim(root.Name + " " + node.Summary())
+			w.verbatim(strings.Replace(root.Name+" "+node.Summary(), node.FullPath(), commandPath(node), 1))
 		}
 		writeProse(w, node.Detail)
 		if !node.Leaf() {
@@ -115,7 +115,7 @@ func writeProse(w referenceWriter, text string) {
 func subcommands(node *kong.Node) (list []definition) {
 	for _, child := range node.Children {
 		if !child.Hidden {
-			list = append(list, definition{child.Name, child.Help})
+			list = append(list, definition{strings.Join(append([]string{child.Name}, child.Aliases...), ", "), child.Help})
 		}
 	}
 	return list

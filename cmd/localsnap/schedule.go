@@ -41,7 +41,7 @@ func (c *scheduleSet) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return advise(err, c.Volume)
 	}
-	return a.sayVolume(ctx, c.Volume, "%s: a snapshot every %s, keeping %s", c.Volume, c.Every.words(), c.Keep.words())
+	return a.sayVolume(ctx, c.Volume, "%s: %s", c.Volume, scheduleWords(&client.SnapshotSchedule{Every: uint64(c.Every), Keep: c.Keep.String()}))
 }
 
 // keepFlag is the value of a --keep flag.
@@ -153,6 +153,18 @@ func scheduleText(s *client.SnapshotSchedule) string {
 		return "-"
 	}
 	return fmt.Sprintf("%v:%s", interval(s.Every), s.Keep)
+}
+
+// scheduleWords describes a schedule in a sentence.
+func scheduleWords(s *client.SnapshotSchedule) string {
+	if s == nil {
+		return "none"
+	}
+	keep := s.Keep
+	if policy, err := retention.Parse(s.Keep); err == nil {
+		keep = keepFlag{Policy: policy}.words()
+	}
+	return fmt.Sprintf("a snapshot every %s, keeping %s", interval(s.Every).words(), keep)
 }
 
 // interval is the time between two runs of a schedule, in seconds.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"strings"
 	"unicode"
@@ -65,4 +66,28 @@ func truncate(line string, fit int) string {
 		}
 	}
 	return line
+}
+
+// form is a list of labeled values, each of one or more lines.
+type form []struct{ label, line string }
+
+func (f *form) add(label string, lines ...string) {
+	for _, line := range lines {
+		*f = append(*f, struct{ label, line string }{label, line})
+		label = ""
+	}
+}
+
+// print prints the labels and values in two columns.
+func (f form) print(w io.Writer) error {
+	widest := 0
+	for _, row := range f {
+		widest = max(widest, len(row.label))
+	}
+	var text strings.Builder
+	for _, row := range f {
+		fmt.Fprintf(&text, "%-*s  %s\n", widest, row.label, strings.ReplaceAll(plain(row.line), "\n", `\n`))
+	}
+	_, err := io.WriteString(w, text.String())
+	return err
 }

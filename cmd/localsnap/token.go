@@ -5,9 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/role"
 )
 
 type tokenCmd struct {
@@ -20,7 +24,7 @@ type tokenCmd struct {
 
 func (*tokenCmd) Help() string {
 	return `A token authenticates an HTTP API client that has no certificate. Creating the first token permanently enables
-authentication for all requests. Create it through a server's admin socket, which never requires credentials:
+authentication for all requests. Create it through the admin socket of any server, which never requires credentials:
 
   export LOCALSNAP_SOCKET=/var/lib/localsnap/server/admin.sock
   (umask 077; localsnap token create ann >ann.token)
@@ -34,14 +38,55 @@ Clients that support only basic authentication can send the token as the passwor
 type tokenCreate struct {
 	For   string `arg:"" name:"user" help:"User that the token authenticates."`
 	Admin bool   `help:"Grant administrator rights: act as any user and manage the cluster."`
+	Force bool   `help:"Do not ask before creating the first token."`
 }
 
 func (c *tokenCreate) Run(ctx context.Context, a *access) error {
+	if err := c.warnFirst(ctx, a); err != nil {
+		return err
+	}
 	secret, hash := client.NewToken()
 	if err := tell(ctx, a, a.api.CreateToken, client.CreateTokenRequest{Hash: hash, For: c.For, Admin: c.Admin}); err != nil {
 		return err
 	}
 	return a.say(map[string]string{"Token": secret, "Hash": hash}, "%s", secret)
+}
+
+// warnFirst explains the effect of a cluster's first token. On a terminal, it asks before locking out
+// a caller who has no credentials and does not get an administrator's token.
+func (c *tokenCreate) warnFirst(ctx context.Context, a *access) error {
+	if a.TLS != "" || a.TokenFile != "" {
+		return nil // authentication is already required
+	}
+	existing, err := get(ctx, a, a.api.ListTokens, client.ListTokensRequest{})
+	if err != nil || len(existing.Tokens) > 0 {
+		return advise(err, c.For)
+	}
+	fmt.Fprintf(a.err, `warning: the first token enables authentication permanently. Every API request then needs a token or certificate,
+including your own and those of attached disks, Docker, CSI and the web UI.
+`)
+	if c.Admin {
+		fmt.Fprintln(a.err, "Save this token in a file with mode 0600, and pass that as --token-file or LOCALSNAP_TOKEN_FILE.")
+	}
+	socket := serverSocket
+	if a.Socket != "" {
+		socket = a.Socket
+	} else if dev := filepath.Join("data", "server1", role.AdminSocket); isSocket(dev) {
+		socket = dev
+	}
+	fmt.Fprintf(a.err, `To get back in as an administrator, use %s in the data directory of any server, such as DATA/server1 of localsnap dev:
+  (umask 077; localsnap token create root --admin --socket %s >root.token)
+  export LOCALSNAP_TOKEN_FILE=$PWD/root.token
+`, role.AdminSocket, argument(socket))
+	if c.Force || c.Admin || a.Socket != "" || !isTerminal(os.Stdin) || !isTerminal(a.err) {
+		return nil
+	}
+	return confirm(ctx, os.Stdin, a.err, "Create the first token?")
+}
+
+func isSocket(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().Type() == fs.ModeSocket
 }
 
 type tokenList struct{}

@@ -107,15 +107,11 @@ func (a *access) overview(ctx context.Context, o *overview.Observer) (now *overv
 
 // printOverview prints o as tables.
 func printOverview(w io.Writer, o *overview.Cluster) error {
-	health := "all replicas in sync"
-	if o.Degraded > 0 {
-		health = fmt.Sprintf("%d of %d copysets degraded", o.Degraded, o.Copysets)
-	}
 	var all overview.Rate
 	for _, c := range o.Chunkservers {
 		all = all.Plus(c.Rate)
 	}
-	fmt.Fprintf(w, "localsnap %s   %s   %.0f reads/s, %.0f writes/s\n\n", o.Time.Format(time.TimeOnly), health, all.ReadsPerSecond, all.WritesPerSecond)
+	fmt.Fprintf(w, "localsnap %s   %s   %.0f reads/s, %.0f writes/s\n\n", o.Time.Format(time.TimeOnly), replicaHealth(o.Degraded, o.Copysets), all.ReadsPerSecond, all.WritesPerSecond)
 
 	const rateHeader = "READS/S\tWRITES/S\tREAD/S\tWRITTEN/S"
 	err := printServers(w, o.Servers)
@@ -153,4 +149,12 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 // rateColumns formats r as the columns named in rateHeader.
 func rateColumns(r overview.Rate) string {
 	return fmt.Sprintf("%.0f\t%.0f\t%s\t%s", r.ReadsPerSecond, r.WritesPerSecond, bytesize.About(uint64(r.ReadBytesPerSecond)), bytesize.About(uint64(r.WrittenBytesPerSecond)))
+}
+
+// replicaHealth summarizes the state of some copysets.
+func replicaHealth(degraded, copysets int) string {
+	if degraded == 0 {
+		return "all replicas in sync"
+	}
+	return fmt.Sprintf("%d of %d copysets degraded", degraded, copysets)
 }

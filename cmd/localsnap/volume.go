@@ -52,7 +52,7 @@ func (c *volumeCreate) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return unmade(err, c.Path)
 	}
-	a.mindRoom(ctx)
+	a.mindRoom(ctx, c.Path, 0)
 	return a.sayVolume(ctx, c.Path, "created %s, %v", c.Path, c.Size)
 }
 
@@ -60,7 +60,7 @@ func (c *volumeCreate) Run(ctx context.Context, a *access) error {
 // the parent directory.
 func unmade(err error, at string) error {
 	if client.Refused(err, client.NotExist) {
-		return fmt.Errorf("%w; create it first: localsnap volume mkdir %s", err, argument(path.Dir(at)))
+		return fmt.Errorf("%w; create it first: localsnap volume mkdir -p %s", err, argument(path.Dir(at)))
 	}
 	return err
 }
@@ -91,16 +91,21 @@ func (a *access) volume(ctx context.Context, path string) (client.FileInfo, erro
 
 type volumeList struct {
 	Directory string `arg:"" default:"/" help:"Directory to list. Deleted volumes are in /RecycleBin. Default: ${default}."`
+	Recursive bool   `short:"r" help:"Also list all subdirectories, except /RecycleBin."`
 	window
 }
 
 func (*volumeList) Help() string {
 	return "Lists your own entries and the directories that lead to them. Administrators and root see all entries. For example, in a script:\n\n" +
-		"  localsnap volume list --json | jq -r '.[].File'"
+		"  localsnap volume list -r --json | jq -r '.[].File'"
 }
 
 func (c *volumeList) Run(ctx context.Context, a *access) error {
-	files, err := a.directory(ctx, c.Directory, c.window)
+	list := a.directory
+	if c.Recursive {
+		list = a.tree
+	}
+	files, err := list(ctx, c.Directory, c.window)
 	if err != nil {
 		return err
 	}
@@ -114,24 +119,23 @@ func (a *access) directory(ctx context.Context, path string, w window) ([]client
 	})
 }
 
-type volumeShow struct {
-	Path string `arg:"" help:"Volume or directory path."`
-}
-
-func (*volumeShow) Help() string { return "For example:\n\n  localsnap volume show /vol" }
-
-func (c *volumeShow) Run(ctx context.Context, a *access) error {
-	info, err := a.volume(ctx, c.Path)
-	if err != nil {
-		return err
-	}
-	return a.show(info, func(w io.Writer) error {
-		err := printVolumes(w, []client.FileInfo{info})
-		if info.Limit != nil {
-			fmt.Fprintln(w, limitText(*info.Limit))
+// tree is like directory, but includes the entries of subdirectories.
+func (a *access) tree(ctx context.Context, path string, w window) ([]client.FileInfo, error) {
+	files, skip := []client.FileInfo{}, w.Offset
+	for f, err := range client.Walk(path, func(dir string, p client.Page) ([]client.FileInfo, error) {
+		reply, err := get(ctx, a, a.api.ListFile, client.ListFileRequest{User: a.User, Dir: dir, Page: p})
+		return reply.FileInfos, err
+	}) {
+		if err != nil {
+			return nil, err
 		}
-		return err
-	})
+		if skip > 0 {
+			skip--
+		} else if files = append(files, f); uint64(len(files)) == w.Limit {
+			break
+		}
+	}
+	return files, nil
 }
 
 type volumeExtend struct {
@@ -144,19 +148,19 @@ func (*volumeExtend) Help() string {
 }
 
 func (c *volumeExtend) Run(ctx context.Context, a *access) error {
+	before, err := a.volume(ctx, c.Path)
+	if err != nil {
+		return err
+	}
 	size := c.Size.size
 	if c.Size.added {
-		info, err := a.volume(ctx, c.Path)
-		if err != nil {
-			return err
-		}
-		size += bytesize.GiB(info.FileLength >> 30)
+		size += bytesize.GiB(before.FileLength >> 30)
 	}
-	err := tell(ctx, a, a.api.Extend, client.ExtendRequest{User: a.User, File: c.Path, Size: uint64(size)})
+	err = tell(ctx, a, a.api.Extend, client.ExtendRequest{User: a.User, File: c.Path, Size: uint64(size)})
 	if err != nil {
 		return advise(err, c.Path)
 	}
-	a.mindRoom(ctx)
+	a.mindRoom(ctx, c.Path, before.FileLength)
 	return a.sayVolume(ctx, c.Path, "extended %s to %v", c.Path, size)
 }
 
@@ -286,14 +290,28 @@ func (c *volumeRestore) Run(ctx context.Context, a *access) error {
 }
 
 type volumeMkdir struct {
-	Path string `arg:"" help:"Directory path."`
+	Path    string `arg:"" help:"Directory path."`
+	Parents bool   `short:"p" help:"Also create missing parent directories."`
 }
 
-func (*volumeMkdir) Help() string { return "For example:\n\n  localsnap volume mkdir /team" }
+func (*volumeMkdir) Help() string { return "For example:\n\n  localsnap volume mkdir -p /team/ci" }
 
 func (c *volumeMkdir) Run(ctx context.Context, a *access) error {
-	if err := tell(ctx, a, a.api.CreateDir, client.CreateDirRequest{User: a.User, File: c.Path}); err != nil {
+	if err := c.create(ctx, a, c.Path); err != nil {
 		return unmade(err, c.Path)
 	}
 	return a.sayVolume(ctx, c.Path, "created %s", c.Path)
+}
+
+// create tries dir before its parents, so that an invalid path creates nothing and existing parents
+// may belong to other users.
+func (c *volumeMkdir) create(ctx context.Context, a *access, dir string) error {
+	request := client.CreateDirRequest{User: a.User, File: dir}
+	err := tell(ctx, a, a.api.CreateDir, request)
+	if parent := path.Dir(dir); c.Parents && parent != dir && client.Refused(err, client.NotExist) {
+		if err = c.create(ctx, a, parent); err == nil {
+			err = tell(ctx, a, a.api.CreateDir, request)
+		}
+	}
+	return err
 }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -19,6 +20,7 @@ const startupHold = 5 * time.Second
 // metadata is the coordinator as the API sees it, with the server's startup state.
 type metadata struct {
 	*coordinator.Coordinator
+	api.Credentials
 	ready   chan struct{}         // closed when startup has finished
 	delayed atomic.Pointer[error] // why startup is delayed; nil if it is not
 }

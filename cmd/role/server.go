@@ -117,7 +117,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	s.coordinator = coordinator.New(coordinator.Config{
 		Node: s.node, Log: s.log, Patience: s.Patience, ReplaceAfter: s.ReplaceAfter, Gather: s.Gather, Undo: s.Undo,
 	})
-	s.metadata = &metadata{Coordinator: s.coordinator, ready: make(chan struct{})}
+	s.metadata = &metadata{Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{})}
 	return nil
 }
 

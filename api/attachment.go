@@ -1,0 +1,59 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// getAttachments reports the attachments of one volume and its snapshots to their owner.
+func getAttachments(p *params) operation {
+	user, file := p.required("User"), p.required("File")
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		gateways, err := m.Gateways()
+		if err != nil {
+			return nil, err
+		}
+		answer := &client.VolumeAttachmentsReply{}
+		return answer, m.Read(ctx, func(s *fsm.State) error {
+			v, err := s.Volume(user, file)
+			if err == nil {
+				answer.Attachments, err = renderAttachments(s, s.AttachmentsOf(v.ID), gateways)
+			}
+			return err
+		})
+	}
+}
+
+func renderAttachments(s *fsm.State, attachments []fsm.Attachment, gateways map[string]cluster.Gateway) ([]client.Attachment, error) {
+	rendered := make([]client.Attachment, len(attachments))
+	for i, a := range attachments {
+		volume, err := s.VolumeByID(a.Volume)
+		if err != nil {
+			return nil, err
+		}
+		gateway := gateways[a.Gateway]
+		rendered[i] = client.Attachment{
+			ID: a.ID, File: volume.Path, FileID: fileID(volume), Readonly: a.ReadOnly, Gateway: a.Gateway,
+			Connected: gateway.Connected, Silent: uint64(gateway.Silent / time.Microsecond), Traffic: client.Traffic(gateway.Traffic[a.ID]),
+			Reservation: given(a.Reservation),
+		}
+		if a.Snapshot != uuid.Nil {
+			snapshot, err := s.SnapshotByUUID(fsm.Root, a.Snapshot, "")
+			if err != nil {
+				return nil, err
+			}
+			rendered[i].Snapshot = snapshot.Name
+		}
+	}
+	return rendered, nil
+}
+
+// fileID returns the ID of a volume in replies. v.ID alone repeats in other clusters.
+func fileID(v fsm.Volume) string { return fmt.Sprintf("%d-%d", v.ID, v.Time) }

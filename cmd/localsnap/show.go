@@ -1,0 +1,175 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+type volumeShow struct {
+	Path string `arg:"" help:"Volume or directory path."`
+}
+
+func (*volumeShow) Help() string {
+	return "Shows a volume's parent, snapshots, schedule, rate limit and attachments. For example:\n\n  localsnap volume show /vol"
+}
+
+// volumeDetails is the output of volume show.
+type volumeDetails struct {
+	client.FileInfo
+	Parent       *client.Snapshot     `json:",omitempty"` // the snapshot that an unflattened clone reads from
+	Snapshots    []client.Snapshot    `json:",omitempty"` // oldest first
+	Attachments  []client.Attachment  `json:",omitempty"`
+	Reservations []client.Reservation `json:",omitempty"`
+
+	attachmentsUnknown bool // the leader predates GetAttachments
+}
+
+func (c *volumeShow) Run(ctx context.Context, a *access) error {
+	info, err := a.volume(ctx, c.Path)
+	if err != nil {
+		return err
+	}
+	d := volumeDetails{FileInfo: info}
+	if info.Type != client.Volume {
+		return a.show(d, func(w io.Writer) error { return printVolumes(w, []client.FileInfo{info}) })
+	}
+	if err := d.fetch(ctx, a); err != nil {
+		return advise(err, c.Path)
+	}
+	return a.show(d, d.print)
+}
+
+// fetch fills in everything but the FileInfo. It omits what an older leader cannot report.
+func (d *volumeDetails) fetch(ctx context.Context, a *access) (err error) {
+	failed := func(err error) bool { return err != nil && !client.Refused(err, client.BadRequest) }
+	if d.Status != client.FileDone {
+		family, err := get(ctx, a, a.api.GetFamily, client.FamilyRequest{User: a.User, File: d.File})
+		if failed(err) {
+			return err
+		}
+		if i := slices.IndexFunc(family.Family, func(r client.Relative) bool { return r.File == d.File }); i >= 0 {
+			d.Parent = family.Family[i].Parent
+		}
+	}
+	d.Snapshots, err = collect(window{}, func(p client.Page) ([]client.Snapshot, error) {
+		reply, err := get(ctx, a, a.api.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: a.User, File: d.File, Made: true, Page: p})
+		return reply.Snapshots, err
+	})
+	if err != nil {
+		return err
+	}
+	d.Reservations, err = collect(window{}, func(p client.Page) ([]client.Reservation, error) {
+		reply, err := get(ctx, a, a.api.GetReservations, client.ReservationsRequest{User: a.User, File: d.File, Page: p})
+		return reply.Reservations, err
+	})
+	if failed(err) {
+		return err
+	}
+	open, err := get(ctx, a, a.api.GetAttachments, client.VolumeAttachmentsRequest{User: a.User, File: d.File})
+	if failed(err) {
+		return err
+	}
+	d.Attachments, d.attachmentsUnknown = open.Attachments, err != nil
+	return nil
+}
+
+// showMost is the number of snapshots, and of attachments, that volume show prints.
+const showMost = 5
+
+func (d *volumeDetails) print(w io.Writer) error {
+	if err := printVolumes(w, []client.FileInfo{d.FileInfo}); err != nil {
+		return err
+	}
+	var f form
+	f.add("parent", d.parentText())
+	f.add("snapshots", d.snapshotLines()...)
+	f.add("schedule", scheduleWords(d.Schedule))
+	limit := "none"
+	if d.Limit != nil {
+		limit = limitText(*d.Limit)
+	}
+	f.add("limit", limit)
+	f.add("attached", d.attachmentLines()...)
+	fmt.Fprintln(w)
+	return f.print(w)
+}
+
+func (d *volumeDetails) parentText() string {
+	switch {
+	case d.Status == client.FileDone:
+		return "none"
+	case d.Parent == nil:
+		return "a volume of another user"
+	case d.Parent.Name == "":
+		return fmt.Sprintf("%s, as of %s", word(d.Parent.File), timeText(d.Parent.Time))
+	}
+	return word(d.Parent.File + "@" + d.Parent.Name)
+}
+
+func (d *volumeDetails) snapshotLines() (lines []string) {
+	for _, s := range slices.Backward(d.Snapshots) {
+		if len(lines) == showMost {
+			return append(lines, fmt.Sprintf("and %d older: localsnap snapshot list %s", len(d.Snapshots)-showMost, argument(d.File)))
+		}
+		line := timeText(s.Time) + "  " + word(s.Name)
+		if state := snapshotState(s); state != "ready" {
+			line += " (" + state + ")"
+		}
+		lines = append(lines, line)
+	}
+	if len(lines) == 0 {
+		return []string{"none"}
+	}
+	return lines
+}
+
+// attachmentLines describes each disk, and each NBD client that is not a disk.
+func (d *volumeDetails) attachmentLines() (lines []string) {
+	describe := func(snapshot string, readonly bool, parts ...string) {
+		mode := "read-write"
+		if snapshot != "" {
+			mode = "snapshot " + word(snapshot)
+		} else if readonly {
+			mode = "read-only"
+		}
+		lines = append(lines, mode+", "+strings.Join(parts, ", "))
+	}
+	connected := make(map[string]bool) // by reservation
+	for _, a := range d.Attachments {
+		connected[a.Reservation] = connected[a.Reservation] || a.Connected
+	}
+	for _, r := range d.Reservations {
+		parts := []string{"disk on " + word(r.Machine)}
+		if r.Purpose != "" {
+			parts = append(parts, "for "+word(r.Purpose))
+		}
+		if !connected[r.UUID] && !d.attachmentsUnknown {
+			parts = append(parts, "not connected")
+		}
+		describe(r.Name, r.Readonly, parts...)
+	}
+	for _, a := range d.Attachments {
+		if a.Reservation != "" {
+			continue
+		}
+		parts := []string{fmt.Sprintf("NBD client of gateway %.8s", a.Gateway)}
+		if !a.Connected {
+			parts = append(parts, "gateway unreachable")
+		}
+		describe(a.Snapshot, a.Readonly, parts...)
+	}
+	switch {
+	case len(lines) > showMost:
+		return append(lines[:showMost], fmt.Sprintf("and %d more; --json lists all", len(lines)-showMost))
+	case len(lines) > 0:
+		return lines
+	case d.attachmentsUnknown:
+		return []string{"no disk; NBD clients are unknown until the servers are upgraded"}
+	}
+	return []string{"no"}
+}

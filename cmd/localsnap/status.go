@@ -1,0 +1,174 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/api/overview"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+)
+
+type statusCmd struct {
+	access `embed:""`
+}
+
+func (*statusCmd) Help() string {
+	return `The summary fits on one screen at any cluster size. Users who are not administrators see their own usage instead.
+The exit code does not depend on the cluster's health: use localsnap doctor for that. For example:
+
+  localsnap status
+  localsnap status --json | jq .Healthy`
+}
+
+// status is the output of the status command. Sizes are in bytes.
+type status struct {
+	Healthy  bool // there is no problem or warning
+	Findings []doctor.Finding
+
+	Leader                              string
+	Servers, HealthyServers             int
+	Chunkservers, ConnectedChunkservers int
+	Gateways                            int
+	Copysets, Degraded                  int
+
+	Used, Free      uint64 // on all disks
+	Promised, Taken uint64 // as in client.ChunkserversReply
+
+	overview.Rate
+	Attachments int
+	Jobs        []overview.Job
+}
+
+func (c *statusCmd) Run(ctx context.Context, a *access) error {
+	var observer overview.Observer
+	var s status
+	look := func(ctx context.Context) error {
+		now, evidence, err := observer.Look(ctx, a.api)
+		if err == nil {
+			s = newStatus(now, evidence)
+		}
+		return err
+	}
+	err := a.ask(ctx, look)
+	if client.Refused(err, client.InvalidUser) {
+		return a.ownStatus(ctx)
+	}
+	if err == nil && s.Attachments > 0 { // rates need two samples
+		if err = sleep.For(ctx, topPeriod+topPeriod/10); err == nil {
+			err = a.ask(ctx, look)
+		}
+	}
+	if errors.Is(err, errUnreachable) && a.noServer == nil {
+		return fmt.Errorf("%w; to diagnose, run: localsnap doctor", err)
+	} else if err != nil {
+		return err
+	}
+	return a.show(s, s.print)
+}
+
+func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
+	s := status{
+		Findings: doctor.Judge(e), Servers: len(now.Servers), Chunkservers: len(now.Chunkservers), Gateways: len(e.Open.Gateways),
+		Copysets: now.Copysets, Degraded: now.Degraded, Promised: e.Fleet.Promised, Taken: e.Fleet.Taken, Attachments: len(now.Attachments), Jobs: now.Jobs,
+	}
+	s.Healthy = !slices.ContainsFunc(s.Findings, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
+	for _, server := range now.Servers {
+		if server.Healthy {
+			s.HealthyServers++
+		}
+		if server.Role == client.ServerLeader {
+			s.Leader = server.ID
+		}
+	}
+	for _, c := range now.Chunkservers {
+		if c.Connected && !doctor.Silent(c.Chunkserver) {
+			s.ConnectedChunkservers++
+		}
+		s.Used, s.Free, s.Rate = s.Used+c.Used, s.Free+c.Free, s.Rate.Plus(c.Rate)
+	}
+	return s
+}
+
+// statusMost is the number of findings, and of pools, that status prints.
+const statusMost = 5
+
+func (s *status) print(w io.Writer) error {
+	var f form
+	f.add("health", s.healthLines()...)
+	f.add("servers", fmt.Sprintf("%d of %d healthy, leader %s", s.HealthyServers, s.Servers, word(s.Leader)))
+	f.add("chunkservers", fmt.Sprintf("%d of %d connected", s.ConnectedChunkservers, s.Chunkservers))
+	f.add("gateways", fmt.Sprint(s.Gateways, " connected"))
+	f.add("replicas", replicaHealth(s.Degraded, s.Copysets))
+	f.add("disks", fmt.Sprintf("%s used, %s free", bytesize.About(s.Used), bytesize.About(s.Free)))
+	volumes := bytesize.About(s.Promised) + " provisioned"
+	if s.Taken > 0 {
+		volumes += ", " + bytesize.About(s.Taken) + " used with snapshots, before replication"
+	}
+	f.add("volumes", volumes)
+	f.add("activity", fmt.Sprintf("%s open", quantity(uint64(s.Attachments), "volume")),
+		fmt.Sprintf("%.0f reads/s, %s/s", s.ReadsPerSecond, bytesize.About(uint64(s.ReadBytesPerSecond))),
+		fmt.Sprintf("%.0f writes/s, %s/s", s.WritesPerSecond, bytesize.About(uint64(s.WrittenBytesPerSecond))))
+	f.add("jobs", s.jobsText())
+	return f.print(w)
+}
+
+func (s *status) healthLines() []string {
+	lines := []string{"healthy"}
+	if !s.Healthy {
+		lines[0] = "needs attention; for the fixes, run: localsnap doctor"
+	}
+	for i, f := range s.Findings {
+		if i == statusMost {
+			return append(lines, fmt.Sprintf("and %d more", len(s.Findings)-i))
+		}
+		lines = append(lines, fmt.Sprintf("%s: %s", f.Severity, f.What))
+	}
+	return lines
+}
+
+func (s *status) jobsText() string {
+	count := make(map[string]uint64)
+	for _, j := range s.Jobs {
+		count[j.Job]++
+	}
+	var parts []string
+	for _, kind := range [][2]string{{"flatten", "flatten"}, {"delete", "snapshot deletion"}} {
+		if n := count[kind[0]]; n > 0 {
+			parts = append(parts, quantity(n, kind[1]))
+		}
+	}
+	if len(parts) == 0 {
+		return "none"
+	}
+	return strings.Join(parts, ", ") + "; for their progress, run: localsnap top"
+}
+
+// ownStatus prints the status for a user who is not an administrator.
+func (a *access) ownStatus(ctx context.Context) error {
+	reply, err := get(ctx, a, a.api.GetQuota, client.QuotaRequest{User: a.User})
+	if err != nil {
+		return advise(err, a.User)
+	}
+	q := reply.Quota
+	of := func(quota uint64) string {
+		if quota == 0 {
+			return ", no quota"
+		}
+		return " of a quota of " + bytesize.Text(quota)
+	}
+	var f form
+	f.add("health", "the cluster responds; only administrators see more")
+	f.add("user", word(q.User))
+	f.add("provisioned", bytesize.Text(q.Size)+of(q.MaxSize))
+	if q.Used != nil {
+		f.add("used", bytesize.About(*q.Used)+of(q.MaxUsed))
+	}
+	return a.show(struct{ Quota client.Quota }{q}, f.print)
+}

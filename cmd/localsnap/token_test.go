@@ -1,0 +1,76 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/cmd/role"
+)
+
+// The first token locks anonymous callers out. The command warns about that, and the way back in that
+// it names works on the leader and on the followers.
+func TestFirstToken(t *testing.T) {
+	t.Parallel()
+	ready := make(chan struct{})
+	d := &role.Dev{Dir: t.TempDir(), APIPort: freePorts(t), Store: smallStore, Ready: func() { close(ready) }}
+	d.NBDPort = d.APIPort + 40
+	runRole(t, d.Run)
+	select {
+	case <-ready:
+	case <-time.After(time.Minute):
+		t.Fatal("the cluster is not ready after a minute")
+	}
+	server := d.Present()[0].String()
+	run := func(code int, args ...string) (stdout, stderr string) {
+		t.Helper()
+		var out, errs strings.Builder
+		if got := execute(t.Context(), append(args, "--servers", server), &out, &errs); got != code {
+			t.Fatalf("%v: exit code %d, want %d: %s", args, got, code, &errs)
+		}
+		return out.String(), errs.String()
+	}
+	token, warning := run(0, "token", "create", "ann")
+	if !strings.Contains(warning, "enables authentication permanently") || !strings.Contains(warning, "token create root --admin --socket ") {
+		t.Errorf("the first token warns: %q", warning)
+	}
+	if _, text := run(1, "token", "create", "bob"); !strings.Contains(text, "admin.sock") {
+		t.Errorf("an anonymous caller is told: %q", text)
+	}
+	for i, member := range d.Members() {
+		socket := filepath.Join(d.Dir, fmt.Sprint("server", i+1), role.AdminSocket)
+		if _, text := run(0, "token", "create", "root", "--admin", "--socket", socket); text != "" {
+			t.Errorf("a later token warns: %q", text)
+		}
+		// A credential that is not the member's own grants nothing.
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+member.At.String()+"/SnapshotCloneService?Version=1.5&Action=ListTokens", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Close = true
+		r.Header.Set("Localsnap-Credential", "wrong "+d.Members()[0].ID)
+		reply, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, _ := io.ReadAll(reply.Body)
+		reply.Body.Close()
+		if reply.StatusCode == http.StatusOK {
+			t.Errorf("server %s accepts a wrong credential: %s", member.ID, text)
+		}
+	}
+
+	file := filepath.Join(t.TempDir(), "token")
+	if err := os.WriteFile(file, []byte(token), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	run(0, "volume", "create", "/v", "2G", "--token-file", file)
+	if text, _ := run(0, "status", "--token-file", file); !strings.Contains(text, "provisioned  2 GiB, no quota") {
+		t.Errorf("a user's status is:\n%s", text)
+	}
+}
