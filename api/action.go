@@ -36,6 +36,8 @@ var actions = map[string]action{
 
 	"CreateFile": createFile,
 	"Extend":     extend,
+	"LabelFile":  labelFile,
+	"LowerLimit": lowerLimit,
 
 	"CreateSnapshot":      createSnapshot,
 	"CreateSnapshots":     createSnapshots,

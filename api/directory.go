@@ -32,7 +32,11 @@ func listFile(p *params) operation {
 }
 
 func deleteFile(p *params) operation {
-	return just(fsm.Delete{User: p.required("User"), Time: p.now, Path: p.required("File")})
+	return just(fsm.Delete{User: p.required("User"), Time: p.now, Path: p.required("File"), Deferred: p.flag("Deferred")})
+}
+
+func labelFile(p *params) operation {
+	return just(fsm.LabelVolume{User: p.required("User"), Path: p.required("File"), Label: p.optional("Label")})
 }
 
 func rename(p *params) operation {

@@ -16,6 +16,13 @@ func limitFile(p *params) operation {
 	}})
 }
 
+// lowerLimit tightens the rate limit of a volume for its owner.
+func lowerLimit(p *params) operation {
+	return just(fsm.LowerLimit{
+		User: p.required("User"), Path: p.required("File"), IOPS: p.number("IOPS", math.MaxUint32, 0), Bandwidth: p.number("Bandwidth", math.MaxInt64, 0),
+	})
+}
+
 // renderLimit returns nil for a volume without a limit.
 func renderLimit(l chunk.Limit) *client.Limit {
 	if l == (chunk.Limit{}) {

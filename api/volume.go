@@ -48,6 +48,8 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		Readonly:    v.ReadOnly,
 		Progress:    v.Progress,
 		Mark:        client.Mark(v.Mark),
+		Label:       v.Label,
+		Deleting:    v.Deleting,
 		Limit:       renderLimit(v.Limit),
 		Space:       spaceOf(m, v.ID),
 		ID:          fileID(v),

@@ -233,8 +233,8 @@ func (s *State) attachableHead(c Attach, line uint64) (chunk.VolumeID, error) {
 	if err != nil {
 		return 0, err
 	}
-	if !c.ReadOnly && v.ReadOnly {
-		return 0, refuse(Unsupported, "%s is read-only", c.Path)
+	if err := v.checkWritable(); err != nil && !c.ReadOnly {
+		return 0, err
 	}
 	if err := cmp.Or(s.checkUnreserved(v, c.ReadOnly), s.checkVacant(v, c.ReadOnly)); err != nil {
 		return 0, err

@@ -63,5 +63,6 @@ func (c Tick) apply(s *State) (any, error) {
 	}
 	s.endHolds()
 	s.endUndo()
+	s.finishDeletes()
 	return nil, nil
 }

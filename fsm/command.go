@@ -72,6 +72,8 @@ var commands = [...]struct {
 	48: {1, CreateSnapshots{}},
 	49: {1, LimitSpace{}},
 	50: {1, NoteSpace{}},
+	51: {1, LabelVolume{}},
+	52: {1, LowerLimit{}},
 }
 
 // types is the inverse of commands.

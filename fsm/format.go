@@ -31,7 +31,8 @@ const (
 	//	   (limit.go) and quotas (quota.go)
 	//	6  quota rules for rollbacks, restores and system snapshots (quota.go), clones that inherit
 	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go); the
-	//	   sequence ranges of garbage (garbage.go)
+	//	   sequence ranges of garbage (garbage.go); labels (label.go); deferred deletion
+	//	   (deferred.go)
 	Format uint64 = 6
 )
 
@@ -56,6 +57,8 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[SetQuota]():          5,
 	reflect.TypeFor[LimitSpace]():        5,
 	reflect.TypeFor[NoteSpace]():         5,
+	reflect.TypeFor[LabelVolume]():       6,
+	reflect.TypeFor[LowerLimit]():        6,
 }
 
 var keyFormat = []byte("format")

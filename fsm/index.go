@@ -44,6 +44,7 @@ const (
 	byParent      index = 'c' // unflattened clones; group: parent snapshot, live or trashed; key: id
 	byFlattening  index = 'f' // clones being flattened; key: id
 	byTrash       index = 'x' // volumes in the recycle bin; key: time, id
+	byDeferred    index = 'X' // volumes whose deletion is deferred; key: id
 	byGarbage     index = 'g' // volumes with garbage; key: id
 	byErosion     index = 'e' // volumes that are eroding; key: id
 	bySeq         index = 's' // snapshots; group: visible, hidden or system, volume; key: sequence number; value: UUID

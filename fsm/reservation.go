@@ -354,8 +354,8 @@ func (s *State) canReserve(c Reserve, v Volume, r Reservation) error {
 		}
 		return nil
 	}
-	if !r.ReadOnly && v.ReadOnly {
-		return refuse(Unsupported, "%s is read-only", c.Path)
+	if err := v.checkWritable(); err != nil && !r.ReadOnly {
+		return err
 	}
 	return cmp.Or(s.checkUnreserved(v, r.ReadOnly), s.checkVacant(v, r.ReadOnly))
 }

@@ -26,9 +26,14 @@ type Delete struct {
 	Time  uint64 // microseconds since the epoch
 	Path  string
 	Clock uint64 `json:",omitempty" since:"3"` // the leader's reading of the cluster clock
+
+	// Deferred makes the command succeed for a volume that has snapshots or unflattened clones. The
+	// volume is then deleted by the first Tick after the last of them is gone.
+	Deferred bool `json:",omitempty" since:"6"`
 }
 
-// RestoreFile moves a volume from /RecycleBin back to its original path. Its value is the Volume.
+// RestoreFile moves a volume from /RecycleBin back to its original path, or cancels a deferred
+// deletion. Its value is the Volume.
 type RestoreFile struct {
 	User string
 	Path string // in /RecycleBin
@@ -68,7 +73,11 @@ func (c Delete) apply(s *State) (any, error) {
 	if f.Directory != nil {
 		return nil, f.Directory.delete(s)
 	}
-	return nil, s.discard(*f.Volume, s.Time(c.Time, max(s.Clock(), c.Clock)))
+	err = s.discard(*f.Volume, s.Time(c.Time, max(s.Clock(), c.Clock)))
+	if e, ok := err.(*Error); ok && e.Kind == UnderSnapshot && c.Deferred {
+		return nil, s.deferDelete(*f.Volume)
+	}
+	return nil, err
 }
 
 // discard moves a volume to /RecycleBin, or starts purging it.
@@ -96,6 +105,7 @@ func (s *State) discard(v Volume, time uint64) error {
 		s.purgeTrashed(id)
 	}
 	v = s.volume(v.ID) // reload: removing hidden snapshots changed its Garbage
+	v.Deleting = false
 	trash := &Trash{Time: time, Path: v.Path, Task: s.takeUnfinished(v)}
 	if s.Settings().Retention == 0 {
 		s.startPurge(v)
@@ -177,6 +187,11 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	v, err := s.Volume(c.User, c.Path)
 	if err != nil {
 		return nil, err
+	}
+	if v.Deleting {
+		v.Deleting = false
+		put(s, v)
+		return v, nil
 	}
 	if v.Trash == nil {
 		return nil, refuse(BadStatus, "%s is not deleted", c.Path)

@@ -39,7 +39,10 @@ type Volume struct {
 
 	Mark Mark `json:",omitempty"` // set while the content is incomplete
 
-	Limit chunk.Limit `json:",omitzero"` // see LimitVolume
+	Limit chunk.Limit `json:",omitzero"`  // see LimitVolume
+	Label string      `json:",omitempty"` // see LabelVolume
+
+	Deleting bool `json:",omitempty"` // deletion is deferred; see deferred.go
 
 	Trash   *Trash // set while the volume is in /RecycleBin
 	Purging bool
@@ -78,6 +81,9 @@ func (v Volume) entries() []indexEntry {
 	}
 	if v.Trash != nil {
 		entries = append(entries, indexEntry{byTrash, "", number(v.Trash.Time) + number(v.ID), ""})
+	}
+	if v.Deleting {
+		entries = append(entries, indexEntry{byDeferred, "", number(v.ID), ""})
 	}
 	if v.Garbage != 0 {
 		entries = append(entries, indexEntry{byGarbage, "", number(v.ID), ""})

@@ -8,6 +8,11 @@ func (c *Client) LimitFile(ctx context.Context, r LimitFileRequest) error {
 	return c.do(ctx, "LimitFile", r, new(Reply))
 }
 
+// LowerLimit tightens a volume's I/O rate limit. Unlike [Client.LimitFile], the owner may call it.
+func (c *Client) LowerLimit(ctx context.Context, r LowerLimitRequest) error {
+	return c.do(ctx, "LowerLimit", r, new(Reply))
+}
+
 // SetQuota sets or removes a user's quotas. Only administrators may call it.
 func (c *Client) SetQuota(ctx context.Context, r SetQuotaRequest) error {
 	return c.do(ctx, "SetQuota", r, new(Reply))
@@ -28,6 +33,15 @@ type LimitFileRequest struct {
 	User string
 	File string
 	Limit
+}
+
+// LowerLimitRequest is the request of [Client.LowerLimit]. The rates are those of [Limit]. A rate
+// that is 0, or higher than the current one, has no effect.
+type LowerLimitRequest struct {
+	User      string
+	File      string
+	IOPS      uint64
+	Bandwidth uint64
 }
 
 // Limit is the I/O rate limit that all clients of a volume share. Zero means unlimited.

@@ -45,6 +45,8 @@ type FileInfo struct {
 
 	Mark     Mark              `json:",omitempty"` // set while the volume's content is incomplete
 	Schedule *SnapshotSchedule `json:",omitempty"`
+	Label    string            `json:",omitempty"` // see Client.LabelFile
+	Deleting bool              `json:",omitempty"` // see DeleteFileRequest.Deferred
 
 	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none
 	Space *Space `json:",omitempty"` // space used by the volume and its snapshots; nil while unknown

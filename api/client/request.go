@@ -27,6 +27,9 @@ type CreateDirRequest struct {
 type DeleteFileRequest struct {
 	User string
 	File string
+	// Deferred accepts a volume that has snapshots or unflattened clones. The volume keeps its path,
+	// rejects writers, and is deleted after the last of them. [Client.RestoreFile] cancels that.
+	Deferred bool
 }
 
 // ListFileRequest selects the volume or directory File, or else the entries of the directory Dir,

@@ -1,0 +1,43 @@
+package fsm
+
+// A deferred deletion (see Delete.Deferred) marks a volume that its snapshots or clones keep alive.
+// The volume keeps its path, so that its snapshots keep their names. It accepts no writers, because
+// their data would be deleted without notice. RestoreFile cancels the deletion.
+
+// deferDelete marks v for deletion once nothing depends on it.
+func (s *State) deferDelete(v Volume) error {
+	if v.Deleting {
+		return nil
+	}
+	if err := s.checkIdle(v); err != nil {
+		return err
+	}
+	v.Deleting = true
+	put(s, v)
+	return nil
+}
+
+// finishDeletes deletes up to maxExpired marked volumes that nothing depends on any more.
+func (s *State) finishDeletes() {
+	left := maxExpired
+	for _, id := range s.ids(byDeferred, "") {
+		// Counting first saves loading the volumes that still have snapshots.
+		if s.count(bySeq, visible(id)) == 0 && s.discard(s.volume(id), s.Clock()) == nil {
+			left--
+		}
+		if left == 0 {
+			return
+		}
+	}
+}
+
+// checkWritable returns an error if v accepts no writers.
+func (v Volume) checkWritable() error {
+	switch {
+	case v.ReadOnly:
+		return refuse(Unsupported, "%s is read-only", v.Path)
+	case v.Deleting:
+		return refuse(BadStatus, "%s is deleted and remains only for its snapshots and clones: restore it, or clone a snapshot", v.Path)
+	}
+	return nil
+}
