@@ -13,13 +13,14 @@ type CopyRequest struct {
 	Destination string
 	Size        uint64 // minimum size in GiB; 0 means the size of the source
 	Lazy        bool   // leave the copy dependent on its source instead of flattening it
+	PoolSet     string // must be empty or the pool of the source
 }
 
 // Copy clones a volume or snapshot, extends the clone to r.Size and, unless r.Lazy is set, starts
 // to flatten it. The new volume is usable immediately. Repeating an interrupted Copy resumes it.
 func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
 	// A volume cannot be extended while it is being flattened, so flattening starts last.
-	if _, err := c.Clone(ctx, CloneRequest{User: r.User, Source: r.Source, Lazy: true, Destination: r.Destination}); err != nil {
+	if _, err := c.Clone(ctx, CloneRequest{User: r.User, Source: r.Source, Lazy: true, Destination: r.Destination, Poolset: r.PoolSet}); err != nil {
 		return FileInfo{}, err
 	}
 	found, err := c.ListFile(ctx, ListFileRequest{User: r.User, File: r.Destination})

@@ -74,8 +74,18 @@ func checkCapabilities(wanted ...*csi.VolumeCapability) error {
 	return nil
 }
 
-// volume returns the volume with the given ID.
+// volume returns the volume with the given ID. A deleted volume that remains for
+// its snapshots is not found.
 func (c controller) volume(ctx context.Context, id string) (client.FileInfo, error) {
+	found, err := c.file(ctx, id)
+	if err == nil && found.Deleting {
+		err = refuse(codes.NotFound, id+" is deleted, and remains only for its snapshots")
+	}
+	return found, err
+}
+
+// file is like volume, but also returns a deleted volume that remains for its snapshots.
+func (c controller) file(ctx context.Context, id string) (client.FileInfo, error) {
 	if !strings.HasPrefix(id, "/") {
 		return client.FileInfo{}, refuse(codes.NotFound, fmt.Sprintf("volume %q not found: a volume ID is an absolute path", id))
 	}
@@ -89,6 +99,8 @@ func (c controller) volume(ctx context.Context, id string) (client.FileInfo, err
 	return found.FileInfos[0], nil
 }
 
+// DeleteVolume deletes a volume. If it has snapshots, the cluster keeps it at its
+// path until the last of them is deleted.
 func (c controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
 	if r.VolumeId == "" {
 		return nil, refuse(codes.InvalidArgument, "volume_id is required")
@@ -96,7 +108,7 @@ func (c controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest
 	if !strings.HasPrefix(r.VolumeId, "/") { // cannot exist, which CSI counts as success
 		return &csi.DeleteVolumeResponse{}, nil
 	}
-	err := c.driver.API.Remove(ctx, client.DeleteFileRequest{User: c.driver.User, File: r.VolumeId})
+	err := c.driver.API.Remove(ctx, client.DeleteFileRequest{User: c.driver.User, File: r.VolumeId, Deferred: true})
 	if err != nil && !client.Refused(err, client.NotExist) {
 		return nil, err
 	}
@@ -208,7 +220,7 @@ func (c controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest) 
 	}
 	reply := &csi.ListVolumesResponse{NextToken: next(page, len(found.FileInfos))}
 	for _, f := range found.FileInfos {
-		if f.Type != client.Directory {
+		if f.Type != client.Directory && !f.Deleting {
 			reply.Entries = append(reply.Entries, &csi.ListVolumesResponse_Entry{Volume: &csi.Volume{VolumeId: f.File, CapacityBytes: int64(f.FileLength)}})
 		}
 	}

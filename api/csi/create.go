@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -26,8 +25,9 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	if err := checkCapabilities(r.VolumeCapabilities...); err != nil {
 		return nil, err
 	}
-	if len(r.Parameters) > 0 {
-		return nil, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameters %q: the driver takes none", slices.Sorted(maps.Keys(r.Parameters))))
+	class, err := parseParameters(r.Parameters)
+	if err != nil {
+		return nil, err
 	}
 	size, err := sizeOf(r.CapacityRange)
 	if err != nil {
@@ -43,9 +43,12 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	if err := d.API.CreateDir(ctx, client.CreateDirRequest{User: d.User, File: d.Dir}); err != nil {
 		return nil, err
 	}
-	existing, err := c.volume(ctx, file) // also validates the path
+	existing, err := c.file(ctx, file) // also validates the path
 	if err != nil && codeOf(err) != codes.NotFound {
 		return nil, err
+	}
+	if existing.Deleting {
+		return nil, refuse(codes.AlreadyExists, file+" is deleted, but keeps its name until its snapshots are deleted too")
 	}
 	// An unflattened clone is left over from an interrupted call and can still be
 	// extended. Any other volume may have been returned already, so it keeps its size.
@@ -56,14 +59,19 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 		size = existing.FileLength / gib
 	}
 	if r.VolumeContentSource == nil {
-		err = c.sizeError(ctx, d.API.CreateFile(ctx, client.CreateFileRequest{User: d.User, File: file, Size: size}), size*gib)
+		err = c.sizeError(ctx, d.API.CreateFile(ctx, client.CreateFileRequest{User: d.User, File: file, Size: size, PoolSet: class.pool}), size*gib)
 	} else {
-		size, err = c.clone(ctx, r, file, size)
+		size, err = c.clone(ctx, r, file, class.pool, size)
+	}
+	if err == nil {
+		err = c.configure(ctx, file, class)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &csi.CreateVolumeResponse{Volume: &csi.Volume{VolumeId: file, CapacityBytes: int64(size * gib), ContentSource: r.VolumeContentSource}}, nil
+	return &csi.CreateVolumeResponse{Volume: &csi.Volume{
+		VolumeId: file, CapacityBytes: int64(size * gib), ContentSource: r.VolumeContentSource, VolumeContext: class.volumeContext(r),
+	}}, nil
 }
 
 // fits reports whether a length in bytes is within a capacity range.
@@ -76,7 +84,7 @@ func fits(length uint64, r *csi.CapacityRange) bool {
 //
 // The orchestrator never deletes a volume whose creation failed. An error is
 // therefore either final and leaves no volume, or has a code that is retried.
-func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file string, size uint64) (uint64, error) {
+func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file, pool string, size uint64) (uint64, error) {
 	d := c.driver
 	source, length, err := c.source(ctx, r.VolumeContentSource)
 	if codeOf(err) == codes.NotFound {
@@ -90,7 +98,7 @@ func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file 
 	}
 	var created client.FileInfo
 	err = d.frozen(ctx, r.VolumeContentSource.GetVolume().GetVolumeId(), func() (err error) {
-		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Size: size})
+		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Size: size, PoolSet: pool})
 		return err
 	})
 	switch {

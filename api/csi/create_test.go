@@ -3,6 +3,7 @@ package csi
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/localsnap/localsnap/api/apitest"
 	"github.com/localsnap/localsnap/api/client"
@@ -86,15 +88,17 @@ func (p provisioner) want(code codes.Code, err error) {
 
 func (p provisioner) waitFlattened(name string) {
 	p.Helper()
+	p.waitFor(name, func(found client.FileInfo, err error) bool { return err == nil && found.Status == client.FileDone })
+}
+
+// waitFor looks up a volume until done accepts the result.
+func (p provisioner) waitFor(name string, done func(client.FileInfo, error) bool) {
+	p.Helper()
 	ctx, cancel := context.WithTimeout(p.Context(), time.Minute)
 	defer cancel()
-	for ; ; time.Sleep(10 * time.Millisecond) {
-		found, err := p.volume(ctx, p.id(name))
-		if err != nil {
-			p.Fatalf("waiting for the flatten of %s: %v", name, err)
-		}
-		if found.Status == client.FileDone {
-			return
+	for ; !done(p.file(ctx, p.id(name))); time.Sleep(50 * time.Millisecond) {
+		if ctx.Err() != nil {
+			p.Fatalf("timed out waiting for %s", name)
 		}
 	}
 }
@@ -142,6 +146,53 @@ func TestCreateVolume(t *testing.T) {
 			p.want(codes.OK, p.create("of-volume", 2, "db"))
 			p.want(codes.NotFound, p.create("of-volume", 2, "other"))
 			p.want(codes.NotFound, p.create("new", 2, "db@s"))
+		},
+		"deleted-with-snapshots": func(p provisioner) {
+			p.want(codes.OK, p.delete("db"))
+			p.want(codes.OK, p.delete("db"))
+			if listed, err := p.ListVolumes(p.Context(), new(csi.ListVolumesRequest)); err != nil || len(listed.Entries) > 0 {
+				p.Errorf("ListVolumes = %v, %v; want no volumes", listed, err)
+			}
+			p.want(codes.NotFound, p.expand("db", 2))
+			p.want(codes.NotFound, p.takeSnapshot("db", "later"))
+			p.want(codes.AlreadyExists, p.create("db", 1, ""))
+			p.want(codes.OK, p.create("restored", 1, "db@s"))
+			p.waitFlattened("restored")
+			p.want(codes.OK, p.delete("db@s"))
+			p.waitFor("db", func(_ client.FileInfo, err error) bool { return client.Refused(err, client.NotExist) })
+		},
+		"group": func(p provisioner) {
+			g := groups{controller: p.controller}
+			create := func(volumes ...string) (*csi.CreateVolumeGroupSnapshotResponse, error) {
+				return g.CreateVolumeGroupSnapshot(p.Context(), &csi.CreateVolumeGroupSnapshotRequest{Name: "g", SourceVolumeIds: volumes})
+			}
+			p.want(codes.OK, errors.Join(p.create("log", 1, ""), p.create("other", 1, "")))
+			first, err := create(p.id("db"), p.id("log"))
+			p.want(codes.OK, err)
+			again, err := create(p.id("db"), p.id("log"))
+			p.want(codes.OK, err)
+			_, err = create(p.id("other"))
+			p.want(codes.AlreadyExists, err)
+
+			const id = "csi-group-g"
+			members := []string{p.id("db@" + id), p.id("log@" + id)}
+			get := &csi.GetVolumeGroupSnapshotRequest{GroupSnapshotId: id, SnapshotIds: members}
+			found, err := g.GetVolumeGroupSnapshot(p.Context(), get)
+			if group := first.GetGroupSnapshot(); !group.GetReadyToUse() || !proto.Equal(first, again) || !proto.Equal(group, found.GetGroupSnapshot()) {
+				p.Errorf("created %v, then %v, and found %v, %v; want one group that is ready", first, again, found, err)
+			}
+			p.want(codes.InvalidArgument, p.delete("db@"+id))
+			p.want(codes.OK, p.create("restored", 1, "log@"+id))
+			p.waitFlattened("restored")
+
+			remove := func(snapshots ...string) error {
+				_, err := g.DeleteVolumeGroupSnapshot(p.Context(), &csi.DeleteVolumeGroupSnapshotRequest{GroupSnapshotId: id, SnapshotIds: snapshots})
+				return err
+			}
+			p.want(codes.InvalidArgument, remove(p.id("db@s")))
+			p.want(codes.OK, errors.Join(remove(members[0]), remove(members...)))
+			_, err = g.GetVolumeGroupSnapshot(p.Context(), get)
+			p.want(codes.NotFound, err)
 		},
 		"existing": func(p provisioner) {
 			p.want(codes.OK, p.create("clone", 1, "db@s"))
@@ -196,5 +247,30 @@ func TestRetryableErrors(t *testing.T) {
 	} {
 		p = newProvisioner(t, scripted(t, client.Unflattened, failures), "k8s")
 		p.want(codes.Unavailable, p.create("clone", 2, "db"))
+	}
+}
+
+func TestParameters(t *testing.T) {
+	t.Parallel()
+	api, _ := apitest.Cluster(t)
+	p := newProvisioner(t, api, "k8s")
+	create := func(parameters map[string]string) error {
+		_, err := p.CreateVolume(t.Context(), &csi.CreateVolumeRequest{Name: "db", Parameters: parameters, VolumeCapabilities: []*csi.VolumeCapability{ext4}})
+		return err
+	}
+	for key, value := range map[string]string{"iops": "9", "bandwidth": "fast", "replicas": "2"} {
+		p.want(codes.InvalidArgument, create(map[string]string{key: value}))
+	}
+	p.want(codes.NotFound, create(map[string]string{"pool": "missing"}))
+	_, err := p.volume(t.Context(), p.id("db"))
+	p.want(codes.NotFound, err)
+
+	p.want(codes.OK, create(map[string]string{
+		"pool": "default", "iops": "500", "bandwidth": "4MB/s",
+		"csi.storage.k8s.io/pvc/namespace": "shop", "csi.storage.k8s.io/pvc/name": "orders", "csi.storage.k8s.io/pv/name": "db",
+	}))
+	got, err := p.volume(t.Context(), p.id("db"))
+	if want := (client.Limit{IOPS: 500, Bandwidth: 4 << 20}); err != nil || got.Label != "shop/orders" || got.Limit == nil || *got.Limit != want {
+		t.Errorf("got the label %q and the limit %+v, %v; want shop/orders and %+v", got.Label, got.Limit, err, want)
 	}
 }

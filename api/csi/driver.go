@@ -1,5 +1,6 @@
 // Package csi is a Container Storage Interface driver for Kubernetes and other
-// orchestrators. One process serves the Identity, Controller and Node services.
+// orchestrators. One process serves the Identity, Controller, GroupController
+// and Node services.
 //
 // A volume ID is the volume's path in the cluster, and a snapshot ID is PATH@NAME.
 // An existing volume can therefore be provisioned statically by its path.
@@ -60,7 +61,9 @@ func (d *Driver) Serve(ctx context.Context, socket, registry string) error {
 	group.Go(func() error {
 		return d.serve(ctx, socket, func(s *grpc.Server) {
 			csi.RegisterIdentityServer(s, identity{driver: d})
-			csi.RegisterControllerServer(s, controller{driver: d, creating: new(keyed.Locks[string])})
+			c := controller{driver: d, creating: new(keyed.Locks[string])}
+			csi.RegisterControllerServer(s, c)
+			csi.RegisterGroupControllerServer(s, groups{controller: c})
 			csi.RegisterNodeServer(s, node{driver: d, changing: new(keyed.Locks[string])})
 		})
 	})
@@ -195,6 +198,7 @@ func (i identity) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*cs
 func (identity) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitiesRequest) (*csi.GetPluginCapabilitiesResponse, error) {
 	return &csi.GetPluginCapabilitiesResponse{Capabilities: []*csi.PluginCapability{
 		{Type: &csi.PluginCapability_Service_{Service: &csi.PluginCapability_Service{Type: csi.PluginCapability_Service_CONTROLLER_SERVICE}}},
+		{Type: &csi.PluginCapability_Service_{Service: &csi.PluginCapability_Service{Type: csi.PluginCapability_Service_GROUP_CONTROLLER_SERVICE}}},
 		{Type: &csi.PluginCapability_VolumeExpansion_{VolumeExpansion: &csi.PluginCapability_VolumeExpansion{Type: csi.PluginCapability_VolumeExpansion_ONLINE}}},
 	}}, nil
 }

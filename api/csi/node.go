@@ -79,17 +79,26 @@ func (n node) NodeStageVolume(ctx context.Context, r *csi.NodeStageVolumeRequest
 		return nil, err
 	}
 	defer unlock()
-	if err := n.stage(ctx, r.VolumeId, r.StagingTargetPath, r.VolumeCapability); err != nil {
+	if err := n.stage(ctx, r); err != nil {
 		return nil, err
 	}
 	return &csi.NodeStageVolumeResponse{}, nil
 }
 
+// A stageRequest is the request of NodeStageVolume or NodePublishVolume.
+type stageRequest interface {
+	GetVolumeId() string
+	GetStagingTargetPath() string
+	GetVolumeCapability() *csi.VolumeCapability
+	GetVolumeContext() map[string]string
+}
+
 // stage attaches a volume and, unless it is used as a block device, mounts it at
-// dir. It replaces a stale disk that is no longer in use.
-func (n node) stage(ctx context.Context, volume, dir string, use *csi.VolumeCapability) error {
+// the staging path. It replaces a stale disk that is no longer in use.
+func (n node) stage(ctx context.Context, r stageRequest) error {
+	volume, dir, use := r.GetVolumeId(), r.GetStagingTargetPath(), r.GetVolumeCapability()
 	d, name, mount := n.driver, disk.NameOf(volume), use.GetMount()
-	wish := disk.Wish{Volume: volume, ReadOnly: readOnly(use), Purpose: purpose, Fuse: d.Fuse}
+	wish := disk.Wish{Volume: volume, ReadOnly: readOnly(use), Purpose: purpose, Fuse: d.Fuse, MkfsOptions: r.GetVolumeContext()[keyMkfs]}
 	if mount != nil && !wish.ReadOnly {
 		wish.FileSystem = cmp.Or(mount.FsType, "ext4")
 		if err := disk.CheckFileSystem(wish.FileSystem); err != nil {
@@ -104,8 +113,9 @@ func (n node) stage(ctx context.Context, volume, dir string, use *csi.VolumeCapa
 	} else if err != nil && !errors.Is(err, disk.ErrNotAttached) {
 		return err
 	}
-	_, err = d.Disks.Attach(ctx, wish)
-	if err == nil && mount != nil {
+	if wish.ReadOnly && mount != nil && r.GetVolumeContext()[keyReplay] == "true" {
+		err = n.mountReplayed(ctx, wish, dir, mount.MountFlags)
+	} else if _, err = d.Disks.Attach(ctx, wish); err == nil && mount != nil {
 		err = d.Disks.Mount(ctx, name, dir, mount.MountFlags...)
 	}
 	if err != nil {
@@ -123,6 +133,38 @@ func (n node) stage(ctx context.Context, volume, dir string, use *csi.VolumeCapa
 		d.Log.Warn("cannot grow the file system; it keeps its size", "volume", volume, "err", err)
 	}
 	return nil
+}
+
+// mountReplayed attaches and mounts a read-only clone. If its source was mounted,
+// the kernel mounts it only after a journal replay, which needs one writable mount.
+// The writable reservation fails while another node has the volume, and the kubelet
+// then retries.
+func (n node) mountReplayed(ctx context.Context, readOnly disk.Wish, dir string, options []string) error {
+	disks, name := n.driver.Disks, disk.NameOf(readOnly.Volume)
+	mount := func(w disk.Wish) error {
+		if _, err := disks.Attach(ctx, w); err != nil {
+			return err
+		}
+		return disks.Mount(ctx, name, dir, options...)
+	}
+	// A writable disk is left over from an interrupted replay.
+	if before, err := disks.Disk(name); err != nil || before.ReadOnly {
+		if err := mount(readOnly); !errors.As(err, new(*exec.ExitError)) {
+			return err
+		}
+		if err := n.detach(ctx, name); err != nil {
+			return err
+		}
+	}
+	writable := readOnly
+	writable.ReadOnly = false
+	if err := mount(writable); err != nil {
+		return fmt.Errorf("replay the journal of %s: %w", readOnly.Volume, err)
+	}
+	if err := n.detach(ctx, name); err != nil {
+		return err
+	}
+	return mount(readOnly)
 }
 
 // detach detaches a disk, if there is one. An unused disk that cannot be flushed
@@ -192,7 +234,7 @@ func (n node) NodePublishVolume(ctx context.Context, r *csi.NodePublishVolumeReq
 	// The kubelet does not stage a volume again while any pod on the node needs it.
 	// If the disk was lost meanwhile, only this call can replace it.
 	if stale(err) || errors.Is(err, disk.ErrNotAttached) {
-		if err = n.stage(ctx, r.VolumeId, r.StagingTargetPath, r.VolumeCapability); err == nil {
+		if err = n.stage(ctx, r); err == nil {
 			staged, err = d.Disks.Disk(name)
 		}
 	}

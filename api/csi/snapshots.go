@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,8 +22,8 @@ func (c controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotReq
 	if r.Name == "" || r.SourceVolumeId == "" {
 		return nil, refuse(codes.InvalidArgument, "name and source_volume_id are required")
 	}
-	if strings.ContainsAny(r.Name, "/@") {
-		return nil, refuse(codes.InvalidArgument, fmt.Sprintf(`invalid snapshot name %q: it must not contain "/" or "@"`, r.Name))
+	if err := checkSnapshotName(r.Name); err != nil {
+		return nil, err
 	}
 	d := c.driver
 	id := r.SourceVolumeId + "@" + r.Name
@@ -49,9 +50,16 @@ func (c controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotReq
 	return &csi.CreateSnapshotResponse{Snapshot: render(found)}, nil
 }
 
+func checkSnapshotName(name string) error {
+	if strings.ContainsAny(name, "/@") || groupOf(name) != "" {
+		return refuse(codes.InvalidArgument, fmt.Sprintf(`invalid snapshot name %q: it must not contain "/" or "@", or start with %q`, name, groupPrefix))
+	}
+	return nil
+}
+
 func render(s client.Snapshot) *csi.Snapshot {
 	return &csi.Snapshot{
-		SnapshotId: s.File + "@" + s.Name, SourceVolumeId: s.File, SizeBytes: int64(s.FileLength),
+		SnapshotId: s.File + "@" + s.Name, SourceVolumeId: s.File, SizeBytes: int64(s.FileLength), GroupSnapshotId: groupOf(s.Name),
 		CreationTime: timestamppb.New(time.UnixMicro(int64(s.Time))), ReadyToUse: s.Status == client.SnapshotDone,
 	}
 }
@@ -73,10 +81,10 @@ func (c controller) snapshot(ctx context.Context, id string) (client.Snapshot, e
 	return found.Snapshots[0], nil
 }
 
-// checkUnique rejects a snapshot name that another of the driver's volumes uses.
+// checkUnique rejects a snapshot name that one of the driver's volumes uses, other than own.
 // CSI requires unique names, whereas localsnap scopes them to a volume. Kubernetes
 // ends its names with a UUID, so only other names need the scan of all snapshots.
-func (c controller) checkUnique(ctx context.Context, name string) error {
+func (c controller) checkUnique(ctx context.Context, name string, own ...string) error {
 	if uuid.Validate(name[max(0, len(name)-len(uuid.Nil.String())):]) == nil {
 		return nil
 	}
@@ -88,7 +96,7 @@ func (c controller) checkUnique(ctx context.Context, name string) error {
 		if err != nil {
 			return err
 		}
-		if s.Name == name && path.Dir(s.File) == d.Dir {
+		if s.Name == name && path.Dir(s.File) == d.Dir && !slices.Contains(own, s.File) {
 			return refuse(codes.AlreadyExists, s.File+" already has a snapshot named "+name)
 		}
 	}
@@ -99,21 +107,29 @@ func (c controller) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotReq
 	if r.SnapshotId == "" {
 		return nil, refuse(codes.InvalidArgument, "snapshot_id is required")
 	}
-	file, name := disk.SplitSnapshot(r.SnapshotId)
-	if name == "" || !strings.HasPrefix(file, "/") { // cannot exist, which CSI counts as success
-		return &csi.DeleteSnapshotResponse{}, nil
+	if _, name := disk.SplitSnapshot(r.SnapshotId); groupOf(name) != "" {
+		return nil, refuse(codes.InvalidArgument, r.SnapshotId+" is part of a group snapshot: delete the group")
+	}
+	return &csi.DeleteSnapshotResponse{}, c.deleteSnapshot(ctx, r.SnapshotId)
+}
+
+// deleteSnapshot deletes a snapshot, if it exists, and waits until it is purged.
+func (c controller) deleteSnapshot(ctx context.Context, id string) error {
+	file, name := disk.SplitSnapshot(id)
+	if name == "" || !strings.HasPrefix(file, "/") {
+		return nil
 	}
 	err := c.driver.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: c.driver.User, File: file, Name: name})
-	for err == nil { // wait for the purge, which would block DeleteVolume
-		if _, err = c.snapshot(ctx, r.SnapshotId); err != nil {
+	for err == nil {
+		if _, err = c.snapshot(ctx, id); err != nil {
 			break
 		}
 		err = sleep.For(ctx, deletionPoll)
 	}
 	if codeOf(err) != codes.NotFound {
-		return nil, err
+		return err
 	}
-	return &csi.DeleteSnapshotResponse{}, nil
+	return nil
 }
 
 func (c controller) ListSnapshots(ctx context.Context, r *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {

@@ -123,7 +123,7 @@ func (m *Machine) reattach(ctx context.Context, r *record, w Wish, found error) 
 	if err := r.disk.link(); err != nil {
 		return err
 	}
-	err = m.format(ctx, r, w.FileSystem, reserved.Mark)
+	err = m.format(ctx, r, w, reserved.Mark)
 	if errors.Is(err, ErrHasData) { // it may be empty, but a check would race with the device's users
 		err = fmt.Errorf("%s is already attached and has no recognized file system: detach it first", r.disk.Volume)
 	}
@@ -161,7 +161,7 @@ func (m *Machine) createDevice(ctx context.Context, r *record, w Wish) error {
 	if err := m.withGateway(ctx, func() error { return r.connect(ctx) }); err != nil {
 		return err
 	}
-	return m.format(ctx, r, w.FileSystem, reserved.Mark)
+	return m.format(ctx, r, w, reserved.Mark)
 }
 
 // rollBack undoes a first attach that failed. It clears the Formatting mark of a volume that

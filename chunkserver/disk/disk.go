@@ -130,6 +130,8 @@ type Wish struct {
 	// Attach fails if the volume holds anything else. If FileSystem is empty, any content is
 	// accepted.
 	FileSystem string
+	// MkfsOptions are further arguments of the mkfs program, separated by spaces.
+	MkfsOptions string
 
 	// SectorSize is the logical sector size, 512 or 4096 bytes. Zero means 512, unless the
 	// volume's partition table or boot sector was written for 4096.

@@ -55,7 +55,8 @@ func CheckFileSystem(kind string) error {
 
 // format creates a file system if the volume is marked Formatting. Otherwise it verifies that
 // the volume has the requested one, if any.
-func (m *Machine) format(ctx context.Context, r *record, kind string, mark client.Mark) error {
+func (m *Machine) format(ctx context.Context, r *record, w Wish, mark client.Mark) error {
+	kind := w.FileSystem
 	if mark != client.Formatting {
 		return r.disk.verifyFileSystem(ctx, kind)
 	}
@@ -68,7 +69,7 @@ func (m *Machine) format(ctx context.Context, r *record, kind string, mark clien
 		}
 	}
 	r.blank = false
-	if err := r.mkfs(ctx, fileSystems[kind]); err != nil {
+	if err := r.mkfs(ctx, fileSystems[kind], strings.Fields(w.MkfsOptions)); err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.timeout())
 		defer cancel()
 		return errors.Join(err, r.erase(ctx))
@@ -84,11 +85,11 @@ func (r *record) erase(ctx context.Context) error {
 }
 
 // mkfs creates a file system on an empty disk and flushes it.
-func (r *record) mkfs(ctx context.Context, how fileSystem) error {
+func (r *record) mkfs(ctx context.Context, how fileSystem, options []string) error {
 	device := []string{r.disk.Device}
-	_, err := run(ctx, r.dir, how.mkfs[0], slices.Concat(how.mkfs[1:], how.zeroed, device)...)
+	_, err := run(ctx, r.dir, how.mkfs[0], slices.Concat(how.mkfs[1:], how.zeroed, options, device)...)
 	if err != nil && how.zeroed != nil {
-		_, err = run(ctx, r.dir, how.mkfs[0], slices.Concat(how.mkfs[1:], device)...)
+		_, err = run(ctx, r.dir, how.mkfs[0], slices.Concat(how.mkfs[1:], options, device)...)
 	}
 	if err != nil {
 		return err

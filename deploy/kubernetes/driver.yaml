@@ -41,7 +41,7 @@ spec:
         - {name: user, mountPath: /etc/localsnap/user}
       - name: provisioner
         image: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
-        args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=60s]
+        args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=60s, --extra-create-metadata]
         securityContext: *unprivileged
         volumeMounts: [{name: socket, mountPath: /csi}]
       - name: attacher

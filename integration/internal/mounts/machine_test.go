@@ -213,7 +213,8 @@ type kubelet struct {
 	*machine
 	csi.ControllerClient
 	csi.NodeClient
-	use *csi.VolumeCapability
+	use     *csi.VolumeCapability
+	context map[string]string // the volume context of every stage and publish call
 }
 
 func newKubelet(m *machine) *kubelet {
@@ -221,7 +222,7 @@ func newKubelet(m *machine) *kubelet {
 	conn, err := grpc.NewClient("unix:"+m.daemon("csi"), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	m.must(err)
 	m.Cleanup(func() { conn.Close() })
-	return &kubelet{m, csi.NewControllerClient(conn), csi.NewNodeClient(conn), &csi.VolumeCapability{
+	return &kubelet{machine: m, ControllerClient: csi.NewControllerClient(conn), NodeClient: csi.NewNodeClient(conn), use: &csi.VolumeCapability{
 		AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{FsType: m.fs}},
 		AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
 	}}
@@ -244,13 +245,16 @@ func (k *kubelet) clone(source, name string) error {
 }
 
 func (k *kubelet) stage(name string) error {
-	_, err := k.NodeStageVolume(k.Context(), &csi.NodeStageVolumeRequest{VolumeId: k.volume(name), StagingTargetPath: k.staging(name), VolumeCapability: k.use})
+	_, err := k.NodeStageVolume(k.Context(), &csi.NodeStageVolumeRequest{
+		VolumeId: k.volume(name), StagingTargetPath: k.staging(name), VolumeCapability: k.use, VolumeContext: k.context,
+	})
 	return err
 }
 
 func (k *kubelet) publish(name, id string, readOnly bool) (string, error) {
 	_, err := k.NodePublishVolume(k.Context(), &csi.NodePublishVolumeRequest{
 		VolumeId: k.volume(name), StagingTargetPath: k.staging(name), TargetPath: k.target(name, id), VolumeCapability: k.use, Readonly: readOnly,
+		VolumeContext: k.context,
 	})
 	return k.target(name, id), err
 }

@@ -215,6 +215,43 @@ func TestReadOnlyMount(t *testing.T) {
 	m.unmount(k, "db", "reader", "writer")
 }
 
+// TestReadOnlyClone checks that a read-only claim can be made from a snapshot of a mounted file
+// system, and has the data that was only in its journal. It also checks the mkfs options.
+func TestReadOnlyClone(t *testing.T) {
+	for _, fs := range []string{"ext4", "xfs", "btrfs"} {
+		t.Run(fs, func(t *testing.T) {
+			m := newMachine(t, fs, "plain")
+			k := newKubelet(m)
+			create := func(r *csi.CreateVolumeRequest) {
+				r.VolumeCapabilities = []*csi.VolumeCapability{k.use}
+				created, err := k.CreateVolume(t.Context(), r)
+				m.must(err)
+				k.context = created.Volume.VolumeContext
+			}
+			const label = "L" // XFS allows 12 characters
+			create(&csi.CreateVolumeRequest{Name: "db", Parameters: map[string]string{"mkfsOptions": "-L " + string(marker(label))}})
+			m.writeSynced(filepath.Join(m.mount(k, "db", "writer"), "file"), pattern("file"))
+			// The driver would freeze the file system, which it cannot do from another node.
+			_, err := api.CreateSnapshot(t.Context(), client.CreateSnapshotRequest{User: user, File: m.volume("db"), Name: "dirty"})
+			m.must(err)
+			m.unmount(k, "db", "writer")
+			if !m.search("db", label)[label] {
+				t.Error("the file system does not have the label from mkfsOptions")
+			}
+
+			k.use.AccessMode.Mode = csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY
+			create(&csi.CreateVolumeRequest{Name: "report", VolumeContentSource: &csi.VolumeContentSource{
+				Type: &csi.VolumeContentSource_Snapshot{Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: m.volume("db@dirty")}},
+			}})
+			m.checkFile(filepath.Join(m.mount(k, "report", "reader"), "file"), pattern("file"))
+			if held := m.reservations("report"); len(held) != 1 || !held[0].Readonly {
+				t.Errorf("reservations: got %+v, want one that is read-only", held)
+			}
+			m.unmount(k, "report", "reader")
+		})
+	}
+}
+
 // TestReadOnlyDevice checks that a block device rejects writes from a read-only
 // target and accepts those of another pod.
 func TestReadOnlyDevice(t *testing.T) {
@@ -258,7 +295,7 @@ func (m *machine) unmount(f frontend, name string, ids ...string) {
 }
 
 // marker identifies the data of a file in a raw volume.
-func marker(name string) []byte { return []byte("<data of " + name + ">") }
+func marker(name string) []byte { return []byte("<data-of-" + name + ">") }
 
 // pattern returns file content that is too large to be stored inline in metadata.
 func pattern(name string) []byte { return bytes.Repeat(marker(name), 16<<10) }

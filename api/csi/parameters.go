@@ -1,0 +1,99 @@
+package csi
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// kubernetesPrefix starts the parameters that the Kubernetes sidecars add.
+const kubernetesPrefix = "csi.storage.k8s.io/"
+
+// Keys of the volume context, which the orchestrator stores and passes to the Node service.
+const (
+	keyMkfs   = "mkfsOptions"
+	keyReplay = "replayJournal" // "true" lets a node write to a read-only claim to replay its journal
+)
+
+// The lowest rate limits that the cluster accepts. The driver checks them itself, because a final
+// error of CreateVolume must leave no volume.
+const (
+	minIOPS      = 10
+	minBandwidth = 1 << 20
+)
+
+// parameters are the settings of a storage class, and the name of the claim.
+type parameters struct {
+	pool      string
+	mkfs      string
+	iops      uint64
+	bandwidth bytesize.Bandwidth
+	claim     string // NAMESPACE/NAME; empty if the orchestrator does not send it
+}
+
+func parseParameters(given map[string]string) (p parameters, err error) {
+	for _, key := range slices.Sorted(maps.Keys(given)) {
+		switch value := given[key]; {
+		case key == "pool":
+			p.pool = value
+		case key == keyMkfs:
+			p.mkfs = value
+		case key == "iops":
+			if p.iops, err = strconv.ParseUint(value, 10, 32); err != nil || p.iops < minIOPS {
+				return p, refuse(codes.InvalidArgument, fmt.Sprintf("parameter iops is %q: use a number of at least %d", value, minIOPS))
+			}
+		case key == "bandwidth":
+			if p.bandwidth.UnmarshalText([]byte(value)) != nil || p.bandwidth < minBandwidth {
+				return p, refuse(codes.InvalidArgument, fmt.Sprintf("parameter bandwidth is %q: use a rate of at least 1MB/s", value))
+			}
+		case !strings.HasPrefix(key, kubernetesPrefix):
+			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, mkfsOptions, iops or bandwidth", key))
+		}
+	}
+	p.claim = path.Join(given[kubernetesPrefix+"pvc/namespace"], given[kubernetesPrefix+"pvc/name"])
+	return p, nil
+}
+
+// volumeContext returns the context of the volume that r creates.
+func (p parameters) volumeContext(r *csi.CreateVolumeRequest) map[string]string {
+	values := make(map[string]string)
+	if p.mkfs != "" {
+		values[keyMkfs] = p.mkfs
+	}
+	if r.VolumeContentSource != nil && slices.ContainsFunc(r.VolumeCapabilities, readOnly) {
+		values[keyReplay] = "true"
+	}
+	return values
+}
+
+// configure sets the rate limit and label of a new volume. Its errors are retried, because the
+// volume exists.
+func (c controller) configure(ctx context.Context, file string, p parameters) error {
+	d := c.driver
+	if p.iops != 0 || p.bandwidth != 0 {
+		err := d.API.LowerLimit(ctx, client.LowerLimitRequest{User: d.User, File: file, IOPS: p.iops, Bandwidth: uint64(p.bandwidth)})
+		if err != nil {
+			return refuse(codes.Unavailable, fmt.Sprintf("set the rate limit of %s: %v", file, err))
+		}
+	}
+	if p.claim == "" {
+		return nil
+	}
+	err := d.API.LabelFile(ctx, client.LabelFileRequest{User: d.User, File: file, Label: p.claim})
+	if rejected(err) { // servers up to version 0.2.0 have no labels
+		d.Log.Warn("cannot label the volume with its claim", "volume", file, "claim", p.claim, "err", err)
+	} else if err != nil {
+		return refuse(codes.Unavailable, fmt.Sprintf("label %s: %v", file, err))
+	}
+	return nil
+}
