@@ -26,6 +26,11 @@ func (p *player) checkPrivacy(c Command, refusal error) {
 	for id, r := range p.m.reserved {
 		owners[id.String()] = r.of.user
 	}
+	if restore, ok := c.(RestoreFile); ok {
+		if v := p.m.volumes[restore.Path]; v != nil && v.user == restore.User {
+			delete(owners, v.trash) // the user knows where the volume was
+		}
+	}
 	command := string(Encode(c))
 	for _, name := range identifiers.FindAllString(refusal.Error(), -1) {
 		supplied := strings.Contains(command, `"`+name+`"`) || strings.Contains(command, `"`+name+`/`)
