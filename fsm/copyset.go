@@ -11,8 +11,7 @@ const (
 	maxMembers  = 16      // per copyset
 )
 
-// MinInSync is the write quorum: the number of members that must be in sync for a copyset to accept
-// writes, if it has that many members.
+// MinInSync is the write minimum of a copyset with three replicas. See [chunk.Copyset.WriteMinimum].
 const MinInSync = 2
 
 // CreatePool creates a pool. The number of copysets must be a power of two, their IDs must count up
@@ -28,9 +27,11 @@ type CreatePool struct {
 //
 // In-sync members hold every acknowledged operation. To preserve that, a member can become in sync
 // only from Syncing, within the same process; a member that is out or new cannot do so in one step.
-// At least one member is always in sync, and their number drops below MinInSync only in a step in
-// which another member is syncing. So when one of the last two goes down, both stay in sync: writes
-// block either way, and since none is acknowledged, either replica alone remains complete.
+// At least one member is always in sync, and their number drops below the write minimum only in a
+// step in which another member is syncing. So when one of the last two of three replicas goes down,
+// both stay in sync: writes block either way, and since none is acknowledged, either replica alone
+// remains complete. The replica count, and with it the write minimum, rises only when that many
+// members are in sync.
 //
 // A copyset without members, as Revive leaves it, may get any members.
 type Reconfigure struct {
@@ -140,6 +141,9 @@ func (s *State) checkMembers(set chunk.Copyset) error {
 			return refuse(InvalidArgument, "copyset %d has a member with the state %v", set.ID, m.State)
 		}
 	}
+	if set.Replicas > 2 {
+		return refuse(InvalidArgument, "copyset %d has the invalid replica count code %d", set.ID, set.Replicas)
+	}
 	if count(set, chunk.InSync) == 0 {
 		return refuse(InvalidArgument, "copyset %d has no member in sync", set.ID)
 	}
@@ -165,7 +169,13 @@ func checkFollows(present, next chunk.Copyset) error {
 			return refuse(InvalidArgument, "chunkserver %d cannot become %v in copyset %d: it was %s", m.Chunkserver, m.State, next.ID, describeMember(before))
 		}
 	}
-	n, least := count(next, chunk.InSync), min(MinInSync, count(present, chunk.InSync))
+	n, least := count(next, chunk.InSync), min(next.WriteMinimum(), count(present, chunk.InSync))
+	if next.ReplicaCount() > max(present.ReplicaCount(), n) {
+		return refuse(InvalidArgument, "the replica count of copyset %d cannot rise to %d while %d members are in sync", next.ID, next.ReplicaCount(), n)
+	}
+	if next.Loss != present.Loss {
+		return refuse(InvalidArgument, "epoch %d of copyset %d changes the accepted loss", next.Epoch, next.ID)
+	}
 	if n < least && count(next, chunk.Syncing) == 0 {
 		return refuse(InvalidArgument, "copyset %d would have %d members in sync and none that is being synced: must be %d", next.ID, n, least)
 	}

@@ -44,7 +44,50 @@ type Copyset struct {
 	Epoch   Epoch
 	Primary ChunkserverID // orders the operations; 0 if there is no primary
 	Members []Member
+
+	// Replicas is the copyset's replica count if that is 1 or 2, and 0 if it is 3. Versions that
+	// know only three replicas therefore read and write the same configurations. Use
+	// [Copyset.ReplicaCount] and [Copyset.SetReplicaCount].
+	Replicas uint8 `json:",omitempty"`
+
+	// Loss is zero unless an operator has accepted the loss of the copyset's current replicas.
+	Loss Loss `json:",omitzero"`
 }
+
+// Loss describes the consequences of continuing a copyset from a stale or empty replica. Both
+// fields only grow.
+type Loss struct {
+	// Attachment fences all writers with a smaller attachment ID. They may have seen data that no
+	// longer exists.
+	Attachment uint64
+
+	// Volume is the largest volume ID at the time when the copyset was recreated empty, or 0. The
+	// chunks that volumes up to this ID had in the copyset can be neither read nor written.
+	Volume VolumeID `json:",omitempty"`
+}
+
+// defaultReplicas is the replica count of a configuration that specifies none.
+const defaultReplicas = 3
+
+// ReplicaCount returns the number of in-sync members that the copyset should have: 1, 2 or 3. It
+// follows the pool's count downward at once, and upward as new replicas become in sync.
+func (c *Copyset) ReplicaCount() int {
+	if c.Replicas == 0 {
+		return defaultReplicas
+	}
+	return int(c.Replicas)
+}
+
+// SetReplicaCount sets the replica count to n, which must be 1, 2 or 3.
+func (c *Copyset) SetReplicaCount(n int) { c.Replicas = uint8(n % defaultReplicas) }
+
+// WriteMinimum returns the number of members that must be in sync for the copyset to accept writes:
+// two of three replicas, and otherwise one.
+func (c *Copyset) WriteMinimum() int { return max(1, c.ReplicaCount()-1) }
+
+// Redundancy returns the number of in-sync members below which the copyset has lost all of its
+// intended redundancy: two, unless it has a single replica by design.
+func (c *Copyset) Redundancy() int { return min(2, c.ReplicaCount()) }
 
 // Member returns the member with the given ID, or nil.
 func (c *Copyset) Member(id ChunkserverID) *Member {

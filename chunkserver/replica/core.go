@@ -143,8 +143,9 @@ func (c *Core) Awaits(id chunk.ChunkserverID) bool {
 	return p != nil && p.counts()
 }
 
-// Short reports whether writes are blocked because too few members are in sync.
-func (c *Core) Short() bool { return inSync(&c.config) < minInSync }
+// Short reports whether only one member is in sync although the copyset should have more replicas.
+// Writes are then either blocked or stored on one disk.
+func (c *Core) Short() bool { return inSync(&c.config) < c.config.Redundancy() }
 
 // Promised returns the epoch below which this member rejects everything.
 func (c *Core) Promised() chunk.Epoch { return c.promised }

@@ -13,8 +13,12 @@
 // syncing member receives the same stream, but commits do not wait for it. Other members do not
 // participate.
 //
-// Writes require two in-sync members, so that no acknowledged data depends on one disk. Fences and
-// purges are accepted with only one, because losing them loses no data.
+// Writes require the configuration's write minimum of in-sync members. With three replicas it is
+// two, so that no acknowledged data depends on one disk. With fewer it is one. That cannot split the
+// copyset: a primary commits without a member only under a configuration in which that member is
+// not in sync, and such a member cannot become the primary. Fences and purges are always accepted
+// with one in-sync member, because losing them loses no data. Flattens need two, unless the copyset
+// has only one replica.
 //
 // Only the primary serves reads. A store shows applied operations, which may be uncommitted and
 // could still be lost with this chunkserver. So the shell reads first and then submits a [Read],
@@ -105,6 +109,15 @@
 // Doing so abandons its history: the remaining content matches no LSN and is useful only as a base
 // for a resync. With only one member in sync, it keeps everything until it is resynced.
 //
+// # Accepted losses
+//
+// If all in-sync members are lost, an operator can continue the copyset from a stale or an empty
+// replica. The history then forks, and the invariants below hold for the new branch. The configuration's
+// [chunk.Loss] fences all earlier writers, and makes the data of an empty replica unreadable instead
+// of zero. The new primary records the loss in the history before it serves, so that it survives a
+// metadata restore. A member from the abandoned branch discards its replica when it is resynced,
+// because its LSNs now denote other operations (loss.go).
+//
 // # Invariants
 //
 //  1. An in-sync member's history is a prefix of the primary's.
@@ -117,8 +130,8 @@
 //  6. A read reflects every operation acknowledged before it began, and none that can still be
 //     lost. A fenced writer may miss some, but sees none from a later writer.
 //  7. In-sync members with the same history have the same content, however they obtained it.
-//  8. Commits wait for a syncing member only once it is needed, and it never counts as a second
-//     replica.
+//  8. Commits wait for a syncing member only once it is needed, and it never counts toward the
+//     write minimum.
 //
 // # The shell
 //

@@ -18,9 +18,10 @@ type Effects struct {
 	// are doubted (see Core.Doubt).
 	Trust bool
 
-	// Drop means that this chunkserver is no longer a member. The store must discard the copyset,
-	// except for its promise, before applying any later effect. The shell need not wait for that,
-	// but must not send [Durable] for earlier entries afterward.
+	// Drop means that this chunkserver is no longer a member, or that its replica is useless as a
+	// base for a resync. The store must discard the copyset, except for its promise, before
+	// applying any later effect. The shell need not wait for that, but must not send [Durable] for
+	// earlier entries afterward.
 	Drop bool
 
 	// Reset, unless nil, moves the end of the history. It and all earlier effects must be durable

@@ -30,7 +30,8 @@ type Seal struct {
 //
 //   - [chunk.ErrStaleEpoch]: this member is not, or is no longer, the primary of Epoch.
 //   - [chunk.ErrNotReady]: it is not serving yet, too few members are in sync, or one lags.
-//   - [chunk.ErrFenced]: the volume has a larger token.
+//   - [chunk.ErrFenced]: the volume has a larger token, or the writer predates a [chunk.Loss].
+//   - [chunk.ErrDamaged]: the volume's data in this copyset is lost.
 //
 // After ErrStaleEpoch the operation may have been ordered, and may commit in a later epoch. After
 // the other errors it was not ordered.
@@ -126,8 +127,8 @@ type PeerUp struct {
 	Chunkserver chunk.ChunkserverID
 }
 
-// Tick marks the passage of time. The shell sends it a few times per second, and idle members then
-// receive the commit point.
+// Tick marks the passage of time. The shell sends it a few times per second unless [Core.Idle].
+// Members that have received no entry since then receive the commit point.
 type Tick struct{}
 
 func (Configure) event() {}

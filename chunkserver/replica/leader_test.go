@@ -67,11 +67,12 @@ func (s *sim) reconfigure(turn bool) {
 			next.Members[i] = s.nextState(&next, m, r)
 		}
 	}
+	s.recount(&next)
 	s.move(&next)
 	if p := next.Member(next.Primary); p == nil || p.State != chunk.InSync || turn {
 		next.Primary = s.successor(&next)
 	}
-	if next.Primary == s.config.Primary && slices.Equal(next.Members, s.config.Members) {
+	if next.Primary == s.config.Primary && next.Replicas == s.config.Replicas && slices.Equal(next.Members, s.config.Members) {
 		return
 	}
 	for _, before := range s.config.Members {
@@ -87,6 +88,14 @@ func (s *sim) reconfigure(turn bool) {
 	s.reconfigured(next)
 }
 
+// recount may change the replica count. It rises only to the number of in-sync members.
+func (s *sim) recount(next *chunk.Copyset) {
+	if n := 1 + s.rng.IntN(3); !s.quiet && s.forgetful == 0 && s.rng.IntN(128) == 0 && n <= max(next.ReplicaCount(), inSync(next)) {
+		s.tally.recounted++
+		next.SetReplicaCount(n)
+	}
+}
+
 // move may have a chunkserver join, or one leave that there are enough without.
 func (s *sim) move(next *chunk.Copyset) {
 	if s.quiet || s.rng.IntN(16) > 0 {
@@ -94,7 +103,8 @@ func (s *sim) move(next *chunk.Copyset) {
 	}
 	if spare := s.spare(next); spare != nil {
 		next.Members = append(next.Members, chunk.Member{Chunkserver: spare.id, Incarnation: spare.run, State: chunk.Syncing})
-	} else if i := s.rng.IntN(len(next.Members)); len(next.Members) > 3 && (next.Members[i].State != chunk.InSync || inSync(next) > 2) {
+	} else if i := s.rng.IntN(len(next.Members)); len(next.Members) > next.ReplicaCount() && (s.forgetful == 0 || len(next.Members) > 3) &&
+		(next.Members[i].State != chunk.InSync || inSync(next) > 2 || inSync(next) > next.WriteMinimum() && s.forgetful == 0) {
 		s.tally.left++
 		next.Members = slices.Delete(next.Members, i, i+1)
 	}
@@ -145,11 +155,11 @@ func (s *sim) nextState(next *chunk.Copyset, m chunk.Member, r *report) chunk.Me
 	return m
 }
 
-// mayDrop reports whether a member in sync can be spared. The last but one is only
-// when it is away, and the last two tell the truth.
+// mayDrop reports whether a member in sync can be spared. The last but one of three replicas is only
+// when it is down. Neither of the last two may have lost writes.
 func (s *sim) mayDrop(next *chunk.Copyset, cs *chunkserver) bool {
 	left := inSync(next)
-	return left > 2 || left == 2 && s.forgetful == 0 && !s.quiet && !s.alive(cs)
+	return left > 2 || left == 2 && s.forgetful == 0 && !s.quiet && (!s.alive(cs) || next.WriteMinimum() == 1)
 }
 
 // An adoption is a leader's attempt to find out who has what, as after a disaster,

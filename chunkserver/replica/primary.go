@@ -2,27 +2,22 @@ package replica
 
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
-// minInSync is the number of in-sync members required to accept writes, so that one disk failure
-// loses no acknowledged data. A copyset with a single member gives no such guarantee. Fences and
-// purges need only one in-sync member; otherwise the data that fills the other members' disks, and
-// keeps them out, could not be deleted.
-const minInSync = 2
-
 // maxIdle is the number of ticks for which a member may stall operations without progress before it
 // is reported as lagging. The shell detects an unresponsive member sooner.
 const maxIdle = 12
 
 // primary is the state of a primary for one epoch.
 type primary struct {
-	peers        []peer    // the other members that are in sync or syncing
-	start        chunk.LSN // known end of the history of earlier epochs
-	active       bool      // entries up to start are durable on all in-sync members
-	missingEntry bool      // a committed entry is missing locally
-	writable     bool      // enough members are in sync
-	idle         int       // ticks for which entries have waited for the local disk
-	reads        []waiting // unordered
-	holds        []hold    // in arrival order
-	deferred     []Submit  // operations delayed by mustWait, in arrival order
+	peers        []peer     // the other members that are in sync or syncing
+	inSync       int        // number of in-sync members, including this one
+	loss         chunk.Loss // see loss.go
+	start        chunk.LSN  // known end of the history of earlier epochs
+	active       bool       // entries up to start are durable on all in-sync members
+	missingEntry bool       // a committed entry is missing locally
+	idle         int        // ticks for which entries have waited for the local disk
+	reads        []waiting  // unordered
+	holds        []hold     // in arrival order
+	deferred     []Submit   // operations delayed by mustWait, in arrival order
 }
 
 // A peer is the primary's view of another member.
@@ -86,14 +81,15 @@ func (l *primary) peer(id chunk.ChunkserverID) *peer {
 
 // becomePrimary begins an epoch as its primary.
 func (c *Core) becomePrimary() {
-	l := &primary{start: c.tail.last()}
+	l := &primary{inSync: inSync(&c.config), loss: c.loss()}
 	for _, m := range c.config.Members {
 		if m.Chunkserver != c.self && m.State != chunk.Out {
 			l.peers = append(l.peers, peer{id: m.Chunkserver, syncing: m.State == chunk.Syncing})
 		}
 	}
-	l.writable = inSync(&c.config) >= minInSync || len(c.config.Members) == 1
 	c.primary = l
+	c.recordLoss()
+	l.start = c.tail.last()
 	for i := range l.peers {
 		c.probe(&l.peers[i])
 	}
@@ -107,6 +103,23 @@ func inSync(config *chunk.Copyset) (n int) {
 		}
 	}
 	return n
+}
+
+// required returns the number of members that must be in sync to order an operation.
+func (c *Core) required(kind chunk.OpKind) int {
+	switch {
+	case kind == chunk.OpFence, kind == chunk.OpPurge:
+		// Otherwise the data that fills the other members' disks, and keeps them out, could not be
+		// deleted.
+		return 1
+	case len(c.config.Members) == 1:
+		return 1 // a metadata restore found no other replica
+	case kind == chunk.OpFlatten:
+		// A stale replica that missed a flatten has none of the clone's old data. It would be
+		// useless as a last resort.
+		return c.config.Redundancy()
+	}
+	return c.config.WriteMinimum()
 }
 
 // resign rejects all requests pending on this primary.
@@ -148,7 +161,7 @@ func (c *Core) submit(e Submit) {
 		c.refuse(e.Ticket, err)
 		return
 	}
-	if e.Op.Kind != chunk.OpFence && e.Op.Kind != chunk.OpPurge && !c.primary.writable || c.primary.stuck() {
+	if c.primary.inSync < c.required(e.Op.Kind) || c.primary.stuck() {
 		c.refuse(e.Ticket, chunk.ErrNotReady)
 		return
 	}
@@ -159,6 +172,12 @@ func (c *Core) submit(e Submit) {
 	if !e.Own && c.fenced(&e.Op) {
 		c.refuse(e.Ticket, chunk.ErrFenced)
 		return
+	}
+	if e.Op.Kind == chunk.OpWrite || e.Op.Kind == chunk.OpZero {
+		if err := c.primary.checkLoss(e.Op.Ref.Volume, e.Op.Token, !e.Own); err != nil {
+			c.refuse(e.Ticket, err)
+			return
+		}
 	}
 	if c.mustWait(&e.Op) {
 		if e.Own {
@@ -211,6 +230,10 @@ func (c *Core) read(e Read) {
 	}
 	if e.Token != (chunk.Token{}) && e.Token.Compare(c.tokens[e.Ref.Volume]) < 0 {
 		c.refuse(e.Ticket, chunk.ErrFenced)
+		return
+	}
+	if err := c.primary.checkLoss(e.Ref.Volume, e.Token, e.Token != chunk.Token{}); err != nil {
+		c.refuse(e.Ticket, err)
 		return
 	}
 	if lsn := c.tail.changes(e.Ref, e.Off, e.Len); lsn != 0 {
@@ -331,6 +354,21 @@ func (c *Core) answerReads() {
 		}
 	}
 	c.primary.reads = kept
+}
+
+// Idle reports whether a [Tick] would do nothing and [Core.Report] is empty. That can change only
+// with another event, so the shell need not send ticks until then.
+func (c *Core) Idle() bool {
+	l := c.primary
+	if l == nil {
+		return !c.awaitsProbe()
+	}
+	for i := range l.peers {
+		if p := &l.peers[i]; p.syncing || p.idle > 0 || p.awaited(c.tail.last()) || p.streaming && p.sentCommit < c.commit {
+			return false
+		}
+	}
+	return !c.suspect && l.idle == 0 && c.durable == c.tail.last()
 }
 
 // tick sends the commit point to peers that have not received it with an entry, and detects members

@@ -38,10 +38,15 @@ func (c *Core) receiveAsPrimary(from chunk.ChunkserverID, m *Message) {
 // appoint notifies the primary of its role, unless it has already probed. A configuration therefore
 // takes effect if any one member receives it, even if the leader then fails.
 func (c *Core) appoint() {
-	if c.primary == nil && c.round == 0 && c.follows(c.config.Primary) {
+	if c.awaitsProbe() {
 		config := c.config
 		c.send(c.config.Primary, Message{Kind: Appoint, Config: &config})
 	}
+}
+
+// awaitsProbe reports whether this is a secondary that the primary has not probed in this epoch.
+func (c *Core) awaitsProbe() bool {
+	return c.primary == nil && c.round == 0 && c.follows(c.config.Primary)
 }
 
 // follows reports whether this member is a secondary and id is its primary.
@@ -100,6 +105,7 @@ func (c *Core) receiveSyncing(m *Message) {
 // join abandons the local history for the primary's. Content up to the message's LSN must be
 // pulled.
 func (c *Core) join(m *Message) {
+	c.effects.Drop = c.forked()
 	c.jump(m.LSN, m.LastEpoch)
 	c.tokens = make(map[chunk.VolumeID]chunk.Token, len(c.arrived))
 	maps.Copy(c.tokens, c.arrived)
@@ -116,7 +122,7 @@ func (c *Core) shed(e Shed) {
 	case e.Epoch != c.config.Epoch, e.Epoch != c.promised, m == nil, m.State != chunk.Out:
 		c.refuse(e.Ticket, chunk.ErrStaleEpoch)
 		return
-	case inSync(&c.config) < minInSync:
+	case inSync(&c.config) < 2: // whatever the write minimum is
 		c.refuse(e.Ticket, chunk.ErrNotReady)
 		return
 	case len(e.Parts) == 0: // the replica stays whole

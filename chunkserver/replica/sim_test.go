@@ -38,7 +38,7 @@ func TestSim(t *testing.T) {
 		t.Fatalf("%sseed %d: %v\nits story: go test ./chunkserver/replica -run TestSim -seed %d -seeds 1", &story, r.seed, r.err, r.seed)
 	}
 	t.Logf("%d schedules: %+v", count, r.tally)
-	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20) {
+	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20 || r.alone < n || r.recounted < n/20) {
 		t.Errorf("that is too little to mean something")
 	}
 }
@@ -103,17 +103,20 @@ const (
 )
 
 // someNodes are the sizes of copysets to try.
-var someChunkservers = []int{1, 2, 3, 3, 3, 3, 3, 3}
+var someChunkservers = []int{1, 2, 2, 3, 3, 3, 3, 3, 3, 3}
 
 // simulate runs the schedule of a seed, and tells its story if there is where.
 func simulate(seed uint64, story *strings.Builder) (w *world, err error) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	members := someChunkservers[rng.IntN(len(someChunkservers))]
 	chunkservers := members
-	if members == 3 && rng.IntN(2) == 0 {
+	if rng.IntN(2) == 0 {
 		chunkservers++ // a spare
 	}
 	s := &sim{world: newWorld(chunkservers, members, story), rng: rng, paused: make(map[chunk.ChunkserverID]bool)}
+	if rng.IntN(4) > 0 { // otherwise three, as after a restore that found fewer replicas
+		s.config.SetReplicaCount(members)
+	}
 	if rng.IntN(4) > 0 {
 		s.rates = rates{rng.IntN(5), rng.IntN(20), rng.IntN(10), rng.IntN(10), rng.IntN(3), rng.IntN(10)}
 		if rng.IntN(3) == 0 {
@@ -186,7 +189,7 @@ func (s *sim) work() {
 		s.syncSome(cs)
 	case k < 21:
 		if s.alive(cs) {
-			s.step(cs, Tick{})
+			s.tick(cs)
 		}
 	case k < 24:
 		s.lead()
@@ -196,6 +199,15 @@ func (s *sim) work() {
 		s.pump(s.someClient())
 	default:
 		s.finishRead()
+	}
+}
+
+// tick sends a tick, and checks that an idle core does not need it.
+func (s *sim) tick(cs *chunkserver) {
+	idle := cs.core.Idle()
+	s.step(cs, Tick{})
+	if e, r := &cs.core.effects, cs.core.Report(); idle && (!cs.core.Idle() || e.Trust || len(e.Send)+len(e.Reply)+len(r.Synced)+len(r.Lagging)+len(r.Suspects) > 0) {
+		s.fail("chunkserver %d is idle, but a tick has the effects %+v and the report %+v", cs.id, *e, r)
 	}
 }
 
@@ -250,9 +262,9 @@ func (s *sim) crashOne() {
 }
 
 // mayForget reports whether a disk becomes what it once was: that of one chunkserver
-// in one of four schedules, while there are two others to tell.
+// at a time, while there are two others to tell.
 func (s *sim) mayForget(cs *chunkserver) bool {
-	if s.forgetful != 0 || cs.disk.joined > 0 || len(s.chunkservers) < 3 || s.rng.IntN(4) > 0 {
+	if s.forgetful != 0 || cs.disk.joined > 0 || len(s.config.Members) < 3 || s.rng.IntN(2) > 0 {
 		return false
 	}
 	for _, m := range s.config.Members {

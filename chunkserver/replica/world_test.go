@@ -54,7 +54,7 @@ type world struct {
 }
 
 // A tally tells whether enough happens.
-type tally struct{ committed, epochs, suspects, joins, copies, waited, replaced, left, adopted int }
+type tally struct{ committed, epochs, suspects, joins, copies, waited, replaced, left, adopted, alone, recounted int }
 
 func (t *tally) add(o *tally) {
 	t.committed += o.committed
@@ -66,6 +66,8 @@ func (t *tally) add(o *tally) {
 	t.replaced += o.replaced
 	t.left += o.left
 	t.adopted += o.adopted
+	t.alone += o.alone
+	t.recounted += o.recounted
 }
 
 type position struct {
@@ -144,7 +146,10 @@ func (w *world) settled() bool {
 }
 
 // check looks at what a core has just done.
-func (w *world) check(cs *chunkserver, _ Event, effects Effects) {
+func (w *world) check(cs *chunkserver, e Event, effects Effects) {
+	if _, shed := e.(Shed); shed && effects.Reset != nil && inSync(&cs.core.config) < 2 {
+		w.fail("chunkserver %d sheds data under %+v", cs.id, cs.core.config)
+	}
 	for i := range effects.Journal {
 		e := &effects.Journal[i]
 		w.checkAuthor(e)
@@ -185,14 +190,18 @@ func (w *world) check(cs *chunkserver, _ Event, effects Effects) {
 	}
 }
 
-// checkCounted, invariant 8: data is ordered only with two members in sync, and
+// checkCounted, invariant 8: data is ordered only with enough members in sync, and
 // committed when all in sync are durable; one that is syncing makes no
 // difference before it is needed.
 func (w *world) checkCounted(cs *chunkserver) {
 	c := cs.core
 	for i := range c.effects.Journal {
 		e := &c.effects.Journal[i]
-		if e.Op.Kind != chunk.OpFence && e.Op.Kind != chunk.OpPurge && inSync(&c.config) < min(minInSync, len(c.config.Members)) {
+		required := map[chunk.OpKind][3]int{chunk.OpWrite: {1, 1, 2}, chunk.OpZero: {1, 1, 2}, chunk.OpFlatten: {1, 2, 2}}[e.Op.Kind]
+		if e.Epoch == c.config.Epoch && inSync(&c.config) == 1 && len(c.config.Members) > 1 && required[0] > 0 {
+			w.tally.alone++
+		}
+		if e.Epoch == c.config.Epoch && inSync(&c.config) < min(required[c.config.ReplicaCount()-1], len(c.config.Members)) {
 			w.fail("chunkserver %d orders %v under %+v", cs.id, shownOp(e.Op), c.config)
 		}
 	}

@@ -26,12 +26,17 @@ import (
 //	Reset   u64 round | u64 LSN | u64 epoch of the entry there
 //	Copy    u64 round | u64 LSN | the copy, as in chunk.ParseCopy
 //	Tokens  u64 round | (u64 volume, u64 attachment, u64 sequence number) of each, ascending
-//	Appoint u32 primary | (u32 chunkserver, u32 state, u64 incarnation) of each member
+//	Appoint u32 primary | (u32 chunkserver, u32 state, u64 incarnation) of each member | extension
+//
+// The extension of a configuration is omitted if it is all zeros, because older versions reject it:
+//
+//	u32 replicas | u64 attachment of the loss | u64 volume of the loss
 const (
 	messageLen = 16
 	probeLen   = 24
 	primaryLen = 4
 	memberLen  = 16
+	extendLen  = 20
 	statusLen  = 40
 	entryLen   = 24
 	lsnLen     = 8
@@ -96,8 +101,16 @@ func appendConfig(b []byte, config *chunk.Copyset) []byte {
 		b = binary.LittleEndian.AppendUint32(b, uint32(m.State))
 		b = binary.LittleEndian.AppendUint64(b, uint64(m.Incarnation))
 	}
+	if extended(config) {
+		b = binary.LittleEndian.AppendUint32(b, uint32(config.Replicas))
+		b = binary.LittleEndian.AppendUint64(b, config.Loss.Attachment)
+		b = binary.LittleEndian.AppendUint64(b, uint64(config.Loss.Volume))
+	}
 	return b
 }
+
+// extended reports whether the encoding of a configuration has an extension.
+func extended(config *chunk.Copyset) bool { return config.Replicas != 0 || config.Loss != chunk.Loss{} }
 
 // messageData returns the tail of m's encoding: its entry's data or its copy's content.
 func messageData(m *replica.Message) part {
@@ -184,11 +197,18 @@ func parseMessage(b []byte) (replica.Message, error) {
 func parseLSN(b []byte) chunk.LSN { return chunk.LSN(binary.LittleEndian.Uint64(b)) }
 
 func parseConfig(m *replica.Message, b []byte) bool {
-	if len(b) < primaryLen || (len(b)-primaryLen)%memberLen != 0 {
+	if len(b) < primaryLen {
 		return false
 	}
 	config := &chunk.Copyset{ID: m.Copyset, Epoch: m.Epoch, Primary: chunk.ChunkserverID(binary.LittleEndian.Uint32(b))}
-	for b = b[primaryLen:]; len(b) > 0; b = b[memberLen:] {
+	if b = b[primaryLen:]; len(b)%memberLen != 0 {
+		members := len(b) - extendLen
+		if members < 0 || members%memberLen != 0 || !parseExtension(config, b[members:]) {
+			return false
+		}
+		b = b[:members]
+	}
+	for ; len(b) > 0; b = b[memberLen:] {
 		state := binary.LittleEndian.Uint32(b[4:])
 		if state < uint32(chunk.InSync) || state > uint32(chunk.Out) {
 			return false
@@ -201,6 +221,13 @@ func parseConfig(m *replica.Message, b []byte) bool {
 	}
 	m.Config = config
 	return true
+}
+
+func parseExtension(config *chunk.Copyset, b []byte) bool {
+	replicas := binary.LittleEndian.Uint32(b)
+	config.Replicas = uint8(replicas)
+	config.Loss = chunk.Loss{Attachment: binary.LittleEndian.Uint64(b[4:]), Volume: chunk.VolumeID(binary.LittleEndian.Uint64(b[12:]))}
+	return replicas <= 2 && extended(config)
 }
 
 func parseCopy(m *replica.Message, b []byte) error {

@@ -24,6 +24,10 @@ func anyMessage(t *rapid.T) replica.Message {
 			m.Round, m.Last, m.LastEpoch = number("round"), chunk.LSN(number("last")), chunk.Epoch(number("last epoch"))
 		}
 		m.Config = &chunk.Copyset{ID: m.Copyset, Epoch: m.Epoch, Primary: chunk.ChunkserverID(rapid.Uint32().Draw(t, "primary"))}
+		m.Config.SetReplicaCount(rapid.IntRange(1, 3).Draw(t, "replicas"))
+		if rapid.Bool().Draw(t, "loss") {
+			m.Config.Loss = chunk.Loss{Attachment: number("attachment"), Volume: chunk.VolumeID(number("volume"))}
+		}
 		for range rapid.IntRange(0, 5).Draw(t, "members") {
 			m.Config.Members = append(m.Config.Members, chunk.Member{
 				Chunkserver: chunk.ChunkserverID(rapid.Uint32().Draw(t, "chunkserver")),

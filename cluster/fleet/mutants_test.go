@@ -110,7 +110,7 @@ var decisionMutants = []mutants.Mutant{
 
 	// What outlasts a leader, a disk that was full, and a restore.
 	{Name: "have the last copy free no space", File: "../../chunkserver/replica/primary.go",
-		Old: "e.Op.Kind != chunk.OpPurge && !c.primary.writable", New: "!c.primary.writable"},
+		Old: "case kind == chunk.OpFence, kind == chunk.OpPurge:", New: "case kind == chunk.OpFence:"},
 	{Name: "spare room that writes wait for", File: "../../chunkserver/resync/room.go",
 		Old: "if awaited {", New: "if false {"},
 	{Name: "leave disks as they are that are full of what is gone", File: "plan.go",
