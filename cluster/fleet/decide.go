@@ -7,7 +7,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/fsm"
 )
 
 // outlook is the input for decisions, apart from the configurations. Errors in it cannot endanger
@@ -25,12 +24,20 @@ type outlook struct {
 
 	// refused are replicas that recently did not fit.
 	refused map[copyID]bool
+
+	// hung are replicas that have made no progress for hungAfter.
+	hung map[copyID]bool
+
+	// precedence ranks the chunkservers, best first, for surviving a partition (see rankSurvivors).
+	// It follows from the other fields and the configurations.
+	precedence map[chunk.ChunkserverID]int
 }
 
 // equal reports whether two outlooks lead to the same decisions.
 func (o *outlook) equal(p *outlook) bool {
 	return o.copies == p.copies && maps.EqualFunc(o.chunkservers, p.chunkservers, serverStatus.equal) &&
-		maps.EqualFunc(o.reports, p.reports, wire.Report.Equal) && maps.Equal(o.suspects, p.suspects) && maps.Equal(o.refused, p.refused)
+		maps.EqualFunc(o.reports, p.reports, wire.Report.Equal) && maps.Equal(o.suspects, p.suspects) && maps.Equal(o.refused, p.refused) &&
+		maps.Equal(o.hung, p.hung)
 }
 
 // serverStatus is the last known status of a chunkserver. The zero value is one that is disconnected or
@@ -82,13 +89,18 @@ const (
 // true if it differs from the current one, has enough in-sync members, and its primary is present.
 // The rules are:
 //
-//   - Suspects are taken out first.
+//   - A lower replica count takes effect first, because it may unblock writes.
+//   - Suspects are taken out next.
 //   - Failed members are taken out.
 //   - The primary is a member that reaches the most others. Those need not reach each other.
 //   - In-sync members that stall the primary are taken out, if enough others remain or will.
 //   - A restarted member is listed with its new incarnation. Until then it does not participate.
 //   - Members that are not in sync are resynced.
+//   - The replica count rises once the new replicas are in sync.
 func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
+	if next, ok = o.lowerCount(config); ok {
+		return next, true
+	}
 	if next, ok = o.expel(config); ok {
 		return next, true
 	}
@@ -106,17 +118,19 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 		}
 	}
 	next.Primary = o.successor(next) // changes if the primary itself was taken out
-	changed := next.Primary != config.Primary || !slices.Equal(next.Members, config.Members)
-	return next, changed && (parted || countInSync(next) >= minInSync(config)) && o.chunkservers[next.Primary].standing == present
+	if next.Primary == config.Primary && slices.Equal(next.Members, config.Members) {
+		return o.raiseCount(config)
+	}
+	return next, (parted || countInSync(next) >= minInSync(config)) && o.chunkservers[next.Primary].standing == present
 }
 
 // minInSync returns how many members must be in sync in the next configuration, unless the last two are
 // separated (see part).
-func minInSync(config chunk.Copyset) int { return min(fsm.MinInSync, countInSync(config)) }
+func minInSync(config chunk.Copyset) int { return min(config.WriteMinimum(), countInSync(config)) }
 
 // expel takes a suspect in-sync member out, as soon as a consistent one is present, which has every
-// acknowledged write. Until then the copyset serves nothing, not even reads. If only one in-sync
-// member remains, fsm.Reconfigure requires a syncing one. That may be a member that is down, which
+// acknowledged write. Until then the copyset serves nothing, not even reads. If too few in-sync
+// members remain, fsm.Reconfigure requires a syncing one. That may be a member that is down, which
 // the next decision takes out again.
 func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	r, members := o.reports[config.ID], InSync(config)
@@ -160,20 +174,21 @@ func (o *outlook) preservesSuspect(config chunk.Copyset, id chunk.ChunkserverID)
 		_, found := o.suspects[copyID{config.ID, id}]
 		return found
 	}
-	return suspected(id) && countInSync(config) < fsm.MinInSync && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+	return suspected(id) && countInSync(config) < redundant && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 		seen := o.chunkservers[m.Chunkserver]
 		return m.State != chunk.InSync && !suspected(m.Chunkserver) && seen.standing != failed && seen.holds(config.ID) && !seen.inBackoff && !o.partitioned(config.Primary, m.Chunkserver)
 	})
 }
 
-// writesBlocked reports whether writes are blocked because too few in-sync members are up and reach the
-// primary.
+// writesBlocked reports whether a copyset that should have several replicas has at most one that is
+// in sync, up and reachable from the primary. Its writes are then blocked or stored on one disk, so
+// a resync takes priority over free space.
 func (o *outlook) writesBlocked(config chunk.Copyset) bool {
 	there := 0
 	for _, m := range config.Members {
 		there += count(m.State == chunk.InSync && o.chunkservers[m.Chunkserver].standing != failed && !o.severed(config.Primary, m.Chunkserver))
 	}
-	return there < fsm.MinInSync
+	return there < config.Redundancy()
 }
 
 // nextState returns a member's next state. An out member that is present and has space starts
@@ -198,18 +213,22 @@ func (o *outlook) nextState(config chunk.Copyset, m chunk.Member) chunk.Member {
 	return m
 }
 
-// removeUnhealthy takes out in-sync members that are full, lagging or unreachable from the primary. If too
-// few would remain, it leaves them in: a primary cannot start before all in-sync members have
-// replied, and cannot accept writes alone.
+// removeUnhealthy takes out in-sync members that are full, lagging or unreachable from the primary. If fewer
+// than two would remain, it leaves them in: a primary cannot start before all in-sync members have
+// replied, and with three replicas it cannot accept writes alone.
 //
-// The exception is a partition that has lasted for ReplaceAfter. The primary then continues alone
-// if it can resync another member, and removeUnhealthy returns true. No write is acknowledged until that
-// resync completes.
+// There are two exceptions. With a write minimum of one, continueAlone decides. Otherwise, after a
+// partition has lasted for ReplaceAfter, the primary continues alone if it can resync another
+// member, and removeUnhealthy returns true. No write is acknowledged until that resync completes.
 func (o *outlook) removeUnhealthy(config *chunk.Copyset) (parted bool) {
 	hampers := func(m chunk.Member) bool {
 		return o.chunkservers[m.Chunkserver].full || o.lags(*config, m.Chunkserver) || o.partitioned(config.Primary, m.Chunkserver)
 	}
 	if !o.canContinue(slices.DeleteFunc(InSync(*config), hampers)) {
+		if config.WriteMinimum() == 1 {
+			o.continueAlone(config)
+			return false
+		}
 		hampers = func(m chunk.Member) bool { return o.severed(config.Primary, m.Chunkserver) }
 		parted = slices.ContainsFunc(InSync(*config), hampers) && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 			return m.State == chunk.Syncing && o.chunkservers[m.Chunkserver].standing == present && !o.partitioned(config.Primary, m.Chunkserver)
@@ -226,15 +245,14 @@ func (o *outlook) removeUnhealthy(config *chunk.Copyset) (parted bool) {
 	return parted
 }
 
-// canContinue reports whether members could continue alone, because one of them reaches enough of the
-// others.
+// canContinue reports whether members could continue alone, because one of them reaches another.
 func (o *outlook) canContinue(members []chunk.Member) bool {
 	return slices.ContainsFunc(members, func(primary chunk.Member) bool {
 		reached := 0
 		for _, m := range members {
 			reached += count(m == primary || !o.partitioned(primary.Chunkserver, m.Chunkserver))
 		}
-		return reached >= fsm.MinInSync
+		return reached >= redundant
 	})
 }
 

@@ -116,6 +116,7 @@ type Fleet struct {
 	backoffs    map[chunk.ChunkserverID]backoff // backoff of chunkservers that lagged
 	suspects    map[copyID]chunk.Epoch          // epoch in which each suspect was detected
 	everSuspect map[chunk.ChunkserverID]bool    // chunkservers that ever had a suspect replica
+	stalls      map[copyID]time.Time            // since when each lagging replica has been reported
 }
 
 // New returns an empty Fleet for a new leader.

@@ -47,6 +47,7 @@ func (f *Fleet) placePool() []chunk.Copyset {
 	pool := make([]chunk.Copyset, f.cfg.Copysets)
 	for i := range pool {
 		config := chunk.Copyset{ID: chunk.CopysetID(i), Epoch: 1}
+		config.SetReplicaCount(f.cfg.Copies)
 		for j := range f.cfg.Copies {
 			id := ids[(i+j)%len(ids)]
 			config.Members = append(config.Members, chunk.Member{Chunkserver: id, Incarnation: o.chunkservers[id].incarnation, State: chunk.InSync})

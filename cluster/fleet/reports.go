@@ -108,7 +108,9 @@ func (f *Fleet) refused(now time.Time) map[copyID]bool {
 // outlook collects the current input for decisions.
 func (f *Fleet) outlook(now time.Time) outlook {
 	reports := f.reports(now) // first, because it updates the backoffs
-	return outlook{copies: f.cfg.Copies, chunkservers: f.statuses(now), reports: reports, suspects: maps.Clone(f.suspects), refused: f.refused(now)}
+	o := outlook{copies: f.cfg.Copies, chunkservers: f.statuses(now), reports: reports, suspects: maps.Clone(f.suspects), refused: f.refused(now)}
+	o.hung, o.precedence = f.hung(now, reports), o.rankSurvivors(f.copysets)
+	return o
 }
 
 // reports collects the primaries' reports, and records lagging chunkservers and suspect replicas.

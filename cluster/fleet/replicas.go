@@ -1,0 +1,131 @@
+package fleet
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+)
+
+// This file has the rules for copysets with one or two replicas, and for changing the count.
+//
+// With two replicas, either member may continue alone, but its writes are then on one disk. So only
+// a fault that would otherwise block all I/O takes the other member out: a failure, a partition, or
+// a disk that hangs. A full or slow member stays in sync.
+
+const (
+	// redundant is the number of in-sync members with which a disk failure loses no data.
+	redundant = 2
+
+	// hungAfter is how long a member must be reported as lagging, which means that it makes no
+	// progress at all, before its disk counts as failed rather than slow. Together with the time
+	// until the report, it is well below the 30 s after which Linux times out a block request.
+	hungAfter = 12 * time.Second
+)
+
+// wanted returns the replica count of a copyset's pool.
+func (o *outlook) wanted(chunk.Copyset) int { return o.copies }
+
+// lowerCount lowers a copyset's replica count, and so its write minimum, to that of its pool. The
+// surplus members leave in later steps.
+func (o *outlook) lowerCount(config chunk.Copyset) (next chunk.Copyset, ok bool) {
+	wanted := o.wanted(config)
+	if wanted >= config.ReplicaCount() {
+		return config, false
+	}
+	config.SetReplicaCount(wanted)
+	return config, true
+}
+
+// raiseCount raises a copyset's replica count toward that of its pool, as far as members are in
+// sync and present. Raising it earlier would raise the write minimum too, and block writes.
+func (o *outlook) raiseCount(config chunk.Copyset) (next chunk.Copyset, ok bool) {
+	reached := min(o.wanted(config), countInSync(config))
+	if reached <= config.ReplicaCount() || !o.isIdle(config) {
+		return config, false
+	}
+	config.SetReplicaCount(reached)
+	return config, true
+}
+
+// continueAlone picks the in-sync member that continues when no two can continue together. It takes
+// out the members that hang or that this one cannot reach.
+func (o *outlook) continueAlone(config *chunk.Copyset) {
+	hangs := func(id chunk.ChunkserverID) bool { return o.hung[copyID{config.ID, id}] }
+	survivor := config.Primary
+	for _, m := range InSync(*config) {
+		id := m.Chunkserver
+		if !hangs(id) && (hangs(survivor) || o.partitioned(survivor, id) && o.precedence[id] < o.precedence[survivor]) {
+			survivor = id
+		}
+	}
+	if hangs(survivor) {
+		return
+	}
+	config.Primary = survivor
+	for i := range config.Members {
+		if m := &config.Members[i]; m.State == chunk.InSync && (hangs(m.Chunkserver) || o.partitioned(survivor, m.Chunkserver)) {
+			m.State = chunk.Out
+		}
+	}
+}
+
+// hung returns the replicas that their primaries have reported as lagging for hungAfter.
+func (f *Fleet) hung(now time.Time, reports map[chunk.CopysetID]wire.Report) map[copyID]bool {
+	hung, stalls := make(map[copyID]bool), make(map[copyID]time.Time)
+	for _, r := range reports {
+		if r.Epoch != f.copysets[r.Copyset].Epoch {
+			continue
+		}
+		for _, id := range r.Lagging {
+			c := copyID{r.Copyset, id}
+			if stalls[c] = cmp.Or(f.stalls[c], now); f.Silent(now, stalls[c]) >= hungAfter {
+				hung[c] = true
+			}
+		}
+	}
+	f.stalls = stalls
+	return hung
+}
+
+// rankSurvivors numbers the chunkservers in the order in which they survive a partition. It returns
+// nil if there is no partition.
+//
+// The order is by machine and the same for all copysets. Otherwise each of two machines would hold
+// the only current replica of half the data, and the loss of either would damage every volume. A
+// machine that is cut off from fewer others comes first, and then one that already has more sole
+// replicas. The first decision thereby fixes the order for later reports and later leaders.
+func (o *outlook) rankSurvivors(configs []chunk.Copyset) map[chunk.ChunkserverID]int {
+	partitions := o.partitions()
+	if len(partitions) == 0 {
+		return nil
+	}
+	cutOff := make(map[string]map[string]bool) // by machine
+	for id, others := range partitions {
+		host := o.chunkservers[id].host
+		if cutOff[host] == nil {
+			cutOff[host] = make(map[string]bool)
+		}
+		for _, other := range others {
+			cutOff[host][o.chunkservers[other].host] = true
+		}
+	}
+	sole := make(map[string]int) // by machine
+	for _, config := range configs {
+		if config.ReplicaCount() > 1 && countInSync(config) == 1 {
+			sole[o.chunkservers[config.Primary].host]++
+		}
+	}
+	order := slices.SortedFunc(maps.Keys(partitions), func(a, b chunk.ChunkserverID) int {
+		at, bt := o.chunkservers[a].host, o.chunkservers[b].host
+		return cmp.Or(len(cutOff[at])-len(cutOff[bt]), sole[bt]-sole[at], cmp.Compare(at, bt), cmp.Compare(a, b))
+	})
+	precedence := make(map[chunk.ChunkserverID]int, len(order))
+	for i, id := range order {
+		precedence[id] = i
+	}
+	return precedence
+}
