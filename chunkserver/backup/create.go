@@ -210,16 +210,10 @@ func (c *creation) changed(ctx context.Context, since string, first, regions int
 	if err != nil {
 		return nil, err
 	}
-	all := make([][]span, regions)
-	for _, r := range ranges {
-		begin := max(r.Offset-off, 0) / blockSize
-		end := (min(r.Offset+r.Length-off, n) + blockSize - 1) / blockSize
-		for begin < end {
-			region := begin / regionBlocks
-			stop := min(end, (region+1)*regionBlocks)
-			all[region] = append(all[region], span{int(begin % regionBlocks), int(stop - begin)})
-			c.work.plan(int(stop-begin) * blockSize)
-			begin = stop
+	all := spansByRegion(ranges, off, n)
+	for _, spans := range all {
+		for _, s := range spans {
+			c.work.plan(s.count * blockSize)
 		}
 	}
 	return all, nil

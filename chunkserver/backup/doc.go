@@ -9,6 +9,8 @@
 //	backups/VOLUME/TIME        a manifest: a line of JSON, then the block list of each GiB with data
 //	unfinished/VOLUME/TIME     a manifest that is about to be published
 //	pins/VOLUME-TIME-HOLDER    protects a backup from Prune while it is read (pin.go)
+//	catalogs/CLUSTER/SCOPE     the volumes, directories and settings of a cluster (catalog.go)
+//	deleted/VOLUME             the volume's cluster has deleted it (deletion.go)
 //	damaged/pieces/3f2a...     marks a piece as corrupt or missing (damage.go)
 //	damaged/VOLUME/3f2a...     the same record, in the form that version 0.2.0 reads
 //	checked                    when all pieces were last listed to find lost ones (check.go)

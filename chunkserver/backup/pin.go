@@ -45,7 +45,16 @@ type Pin struct {
 //
 // If the repository is read-only or full, Pin logs a warning and returns a Pin that protects nothing.
 func (r *Repository) Pin(ctx context.Context, b Backup, holder string) (*Pin, error) {
-	header, err := json.Marshal(pinHeader{self(), int64(pinLifetime.Seconds())})
+	return r.pin(ctx, b, holder, pinLifetime)
+}
+
+func (r *Repository) pinObject(b Backup, holder string) string {
+	return path.Join(pins, r.folder(b.ID)+"-"+b.Time.UTC().Format(objectLayout)+"-"+r.key.name([]byte("pin " + holder))[:folderLength])
+}
+
+// pin implements Pin, for a pin that lasts for lifetime after each renewal.
+func (r *Repository) pin(ctx context.Context, b Backup, holder string, lifetime time.Duration) (*Pin, error) {
+	header, err := json.Marshal(pinHeader{self(), int64(lifetime.Seconds())})
 	if err != nil {
 		return nil, err
 	}
@@ -54,8 +63,7 @@ func (r *Repository) Pin(ctx context.Context, b Backup, holder string) (*Pin, er
 		return nil, err
 	}
 	content := append(append(header, '\n'), manifest...)
-	name := r.folder(b.ID) + "-" + b.Time.UTC().Format(objectLayout) + "-" + r.key.name([]byte("pin " + holder))[:folderLength]
-	p := &Pin{r: r, object: path.Join(pins, name)}
+	p := &Pin{r: r, object: r.pinObject(b, holder)}
 	switch err := r.put(ctx, p.object, content); {
 	case isReadOnly(err):
 		r.log.Warn("cannot pin the backup, so a concurrent prune could delete it; continuing", "backup", b, "error", err)

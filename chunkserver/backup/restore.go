@@ -68,13 +68,21 @@ func (r *Repository) Restore(ctx context.Context, b Backup, to Target, w *Work) 
 			return nil
 		})
 	}
-	if err := errors.Join(group.Wait(), ctx.Err()); err != nil || len(job.damaged) == 0 {
+	if err := errors.Join(group.Wait(), ctx.Err()); err != nil {
 		return err
 	}
-	if err := r.checkExists(ctx, b); err != nil { // without a pin, Prune may have removed the pieces
+	return job.damage(ctx, b)
+}
+
+// damage records the pieces of b that were skipped and returns a DamageError, or nil if there are none.
+func (job *restoration) damage(ctx context.Context, b Backup) error {
+	if len(job.damaged) == 0 {
+		return nil
+	}
+	if err := job.r.checkExists(ctx, b); err != nil { // without a pin, Prune may have removed the pieces
 		return err
 	}
-	r.recordDamage(ctx, []Backup{b}, func(Backup) []string { return slices.Collect(maps.Keys(job.damaged)) })
+	job.r.recordDamage(ctx, []Backup{b}, func(Backup) []string { return slices.Collect(maps.Keys(job.damaged)) })
 	return &DamageError{Backup: b, Missing: mergeRanges(job.missing), Err: firstError(job.damaged)}
 }
 
@@ -104,13 +112,19 @@ func (job *restoration) region(ctx context.Context, region int, l list) error {
 	if err != nil {
 		return err
 	}
+	total := blocksIn(needed)
+	needed = slices.DeleteFunc(needed, func(p stored) bool {
+		return !slices.ContainsFunc(p.runs, func(one run) bool { return !covers(written, region, one) })
+	})
+	job.work.did((total-blocksIn(needed))*blockSize, 0)
+	return job.write(ctx, region, needed)
+}
+
+// write restores the runs of some pieces of a region.
+func (job *restoration) write(ctx context.Context, region int, pieces []stored) error {
 	group, inner := errgroup.WithContext(ctx)
-	for _, p := range needed {
+	for _, p := range pieces {
 		size := blocksIn([]stored{p}) * blockSize
-		if !slices.ContainsFunc(p.runs, func(one run) bool { return !covers(written, region, one) }) {
-			job.work.did(size, 0)
-			continue
-		}
 		select {
 		case job.r.slots <- struct{}{}:
 		case <-inner.Done():
