@@ -72,6 +72,7 @@ var actions = map[string]action{
 	"GetCaller": getCaller,
 	"GetQuota":  getQuota,
 	"GetSpace":  getSpace,
+	"ListPools": listPools,
 
 	"GetAttachments": getAttachments,
 }

@@ -27,6 +27,8 @@ type caller struct {
 	// credential is the claim of another server that the request came from its admin socket. The
 	// leader verifies it.
 	credential string
+	// open is set by authorize if the cluster requires no authentication.
+	open bool
 }
 
 // Credentials lets servers without TLS prove their identity to each other. If the [Metadata] of all
@@ -176,6 +178,12 @@ func sight(ctx context.Context, user string) string {
 	return user
 }
 
+// mayAdminister reports whether the caller may use the administrators' actions.
+func mayAdminister(ctx context.Context) bool {
+	who, _ := ctx.Value(callerKey{}).(caller)
+	return who.admin || who.open
+}
+
 // getCaller returns the caller's identity, which the holder of a token may not know.
 func getCaller(*params) operation {
 	return func(ctx context.Context, _ Metadata) (reply, error) {
@@ -225,6 +233,7 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 		return nil, err
 	}
 	c, open, err := s.resolve(c)
+	c.open = open
 	known := context.WithValue(ctx, callerKey{}, c)
 	switch {
 	case err != nil:
@@ -238,6 +247,8 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 	case r.administrative:
 		return nil, refuse(client.InvalidUser, "%s requires an administrator, but you are authenticated as user %s", r.action, c.user)
 	case r.user == "" && r.action == "GetCaller": // its purpose is to find out the user
+		return known, nil
+	case r.user == "" && r.action == "ListPools": // pools belong to no user
 		return known, nil
 	case r.user == "":
 		return nil, refuse(client.InvalidUser, "only administrators may omit User; you are authenticated as %s", c.user)

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math"
@@ -46,9 +47,12 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 		answer.Strangers = append(answer.Strangers, client.Stranger(s))
 	}
 	answer.Promised = s.Provisioned()
-	seeking, _ := s.Seeking(fsm.DefaultPool)
+	seeking := slices.ContainsFunc(s.AllPools(), func(p fsm.Pool) bool {
+		copysets, _ := s.Seeking(p.Name)
+		return len(copysets) > 0
+	})
 	members, primaries := make(map[chunk.ChunkserverID]int), make(map[chunk.ChunkserverID]int)
-	for _, set := range s.Copysets(fsm.DefaultPool) {
+	for _, set := range s.AllCopysets() {
 		primaries[set.Primary]++
 		for _, member := range set.Members {
 			members[member.Chunkserver]++
@@ -63,9 +67,9 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			}
 		}
 		answer.Chunkservers = append(answer.Chunkservers, client.Chunkserver{
-			ID: uint64(cs.ID), Address: cs.Address, Host: cs.Host, Zone: cs.Zone, Boot: p.Boot, Connected: p.Connected, Unheard: p.Unheard || !seen, Silent: uint64(p.Silent / time.Microsecond),
+			ID: uint64(cs.ID), Address: cs.Address, Host: cs.Host, Zone: cs.Zone, Class: cs.Class, Boot: p.Boot, Connected: p.Connected, Unheard: p.Unheard || !seen, Silent: uint64(p.Silent / time.Microsecond),
 			Away: uint64(p.Away / time.Microsecond), ReplacedIn: uint64(p.Replaced / time.Microsecond),
-			Draining: cs.Draining, Awaited: cs.Awaited && len(seeking) > 0, Copysets: members[cs.ID], Primaries: primaries[cs.ID], Used: p.Used, Free: p.Free,
+			Draining: cs.Draining, Awaited: cs.Awaited && seeking || cs.Unreported, Copysets: members[cs.ID], Primaries: primaries[cs.ID], Used: p.Used, Free: p.Free,
 			Full: p.Full, Version: p.Build, Damaged: p.Damaged, Unmended: p.Unmended,
 			Crowded: p.Crowded, Slow: p.Slow, Forgetful: p.Forgetful,
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable,
@@ -110,7 +114,7 @@ func drainChunkserver(p *params) operation {
 // removeChunkserver unregisters an empty or lost chunkserver. The coordinator checks that it is
 // not connected.
 func removeChunkserver(p *params) operation {
-	return just(fsm.RemoveChunkserver{Chunkserver: p.chunkserver(), Lost: p.flag("Lost")})
+	return just(fsm.RemoveChunkserver{Chunkserver: p.chunkserver(), Lost: p.flag("Lost"), Pool: p.optional("Pool")})
 }
 
 // listCopysets reports the members of each copyset and, with Verify, compares their replicas.
@@ -135,14 +139,21 @@ func listCopysets(p *params) operation {
 // Copysets builds the reply of ListCopysets. verdicts may be nil.
 func Copysets(s *fsm.State, verdicts map[chunk.CopysetID]cluster.Verdict) client.CopysetsReply {
 	answer := client.CopysetsReply{Copysets: []client.Copyset{}}
-	for _, set := range s.Copysets(fsm.DefaultPool) {
-		rendered := client.Copyset{
-			ID: uint64(set.ID), Epoch: uint64(set.Epoch), Primary: uint64(set.Primary), Members: []client.CopysetMember{}, Copies: client.Copies(verdicts[set.ID]),
+	for _, p := range s.AllPools() {
+		for _, set := range s.Copysets(p.Name) {
+			answer.Copysets = append(answer.Copysets, renderCopyset(p, set, verdicts[set.ID]))
 		}
-		for _, m := range set.Members {
-			rendered.Members = append(rendered.Members, client.CopysetMember{Chunkserver: uint64(m.Chunkserver), State: client.MemberState(m.State)})
-		}
-		answer.Copysets = append(answer.Copysets, rendered)
 	}
+	slices.SortFunc(answer.Copysets, func(a, b client.Copyset) int { return cmp.Compare(a.ID, b.ID) })
 	return answer
+}
+
+func renderCopyset(p fsm.Pool, set chunk.Copyset, verdict cluster.Verdict) client.Copyset {
+	rendered := client.Copyset{
+		ID: uint64(set.ID), Pool: p.Name, Epoch: uint64(set.Epoch), Primary: uint64(set.Primary), Members: []client.CopysetMember{}, Copies: client.Copies(verdict),
+	}
+	for _, m := range set.Members {
+		rendered.Members = append(rendered.Members, client.CopysetMember{Chunkserver: uint64(m.Chunkserver), State: client.MemberState(m.State)})
+	}
+	return rendered
 }

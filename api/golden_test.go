@@ -187,13 +187,20 @@ func (p *play) event(words []string) {
 	switch words[0] {
 	case "cluster": // cluster <snapshots per volume> <retention>: start a new cluster
 		p.begin(func(s *fsm.Settings) { s.SnapshotLimit, s.Retention = number(1), uint64(number(2)) })
-	case "pool": // pool <name>
-		cs := p.world.must(p.t, fsm.RegisterChunkserver{Store: uuid.New(), Address: "test"}).(fsm.Chunkserver)
-		p.world.must(p.t, fsm.CreatePool{Name: words[1], Copysets: []chunk.Copyset{{
-			Epoch: 1, Members: []chunk.Member{{Chunkserver: cs.ID, State: chunk.InSync}},
-		}}})
+	case "pool": // pool <name>: one copyset on a new chunkserver; the default pool must come first
+		cs := p.world.must(p.t, fsm.RegisterChunkserver{Store: uuid.New(), Address: "test", Pools: true}).(fsm.Chunkserver)
+		copysets := []chunk.Copyset{{Epoch: 1, Members: []chunk.Member{{Chunkserver: cs.ID, State: chunk.InSync}}}}
+		if words[1] == fsm.DefaultPool {
+			p.world.must(p.t, fsm.CreatePool{Name: words[1], Copysets: copysets})
+			break
+		}
+		p.world.fsm.View(func(s *fsm.State) error {
+			copysets[0].ID, _, _ = s.NextRange()
+			return nil
+		})
+		p.world.must(p.t, fsm.AddPool{Name: words[1], Replicas: 1, Copysets: copysets})
 	case "chunkserver": // chunkserver [host zone]
-		cs := p.world.must(p.t, fsm.RegisterChunkserver{Store: uuid.New(), Address: "test"}).(fsm.Chunkserver)
+		cs := p.world.must(p.t, fsm.RegisterChunkserver{Store: uuid.New(), Address: "test", Pools: true}).(fsm.Chunkserver)
 		if len(words) > 1 {
 			p.world.must(p.t, fsm.LocateChunkserver{Chunkserver: cs.ID, Host: words[1], Zone: words[2]})
 		}

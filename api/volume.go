@@ -54,6 +54,9 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		Space:       spaceOf(m, v.ID),
 		ID:          fileID(v),
 	}
+	if v.Pool != fsm.DefaultPool {
+		info.Poolset = v.Pool
+	}
 	if v.Schedule != nil {
 		info.Schedule = &client.SnapshotSchedule{Every: v.Schedule.Every / second, Keep: v.Schedule.Keep}
 	}

@@ -92,6 +92,7 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	req := wire.Register{
 		Store: s.store.ID(), Incarnation: s.incarnation, Address: s.cfg.Address, Build: s.cfg.Build,
 		Host: s.cfg.Host, Zone: s.cfg.Zone, Boot: s.boot, Format: store.Newest, Past: s.summarize(),
+		Class: s.cfg.Class, Pools: true,
 	}
 	var resp wire.Registered
 	if err := wire.Ask(ctx, conn, wire.KindRegister, req, &resp); err != nil {
@@ -106,8 +107,9 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 
 // summarize summarizes the store's copysets for registration.
 func (s *Server) summarize() *wire.Past {
-	past := new(wire.Past)
-	add := func(last chunk.LSN, promised chunk.Epoch) {
+	past := &wire.Past{Copysets: new([]wire.PastCopyset)}
+	add := func(id chunk.CopysetID, last chunk.LSN, promised chunk.Epoch) {
+		*past.Copysets = append(*past.Copysets, wire.PastCopyset{ID: id, Promised: promised, Empty: last == 0})
 		if last > 0 {
 			past.Copies++
 		}
@@ -115,13 +117,13 @@ func (s *Server) summarize() *wire.Past {
 	}
 	s.mu.Lock()
 	for _, state := range s.found { // set only before joining
-		add(state.Last, state.Promised)
+		add(state.Copyset, state.Last, state.Promised)
 	}
 	s.mu.Unlock()
 	for _, c := range s.all() {
 		c.mu.Lock()
 		last, _ := c.core.End()
-		add(last, c.core.Promised())
+		add(c.id, last, c.core.Promised())
 		c.mu.Unlock()
 	}
 	return past

@@ -43,7 +43,7 @@ func (s *Server) findDiff(ctx context.Context, question []byte) (found chunk.Dif
 		asked[id] = c
 	}
 	found, err = s.store.Diff(req.View, req.Base, req.From, req.Until, func(index uint32) bool {
-		return asked[chunk.Locate(req.Root, index, req.Pool)] != nil
+		return asked[req.Range().Locate(req.Root, index)] != nil
 	}, int(req.Room))
 	if err != nil {
 		return found, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"maps"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -16,11 +17,12 @@ func (s *Server) digest(ctx context.Context, req wire.Digest) ([]wire.Digested, 
 	if err := s.awaitJoin(ctx); err != nil {
 		return nil, err
 	}
-	s.log.DebugContext(ctx, "computing replica digests", "copysets", req.Copysets)
-	sums := make([]wire.Digested, req.Copysets)
-	for i := range sums {
-		sums[i].Copyset = chunk.CopysetID(i)
-		sums[i].LSN, sums[i].Settled = s.end(chunk.CopysetID(i))
+	s.log.DebugContext(ctx, "computing replica digests")
+	sums := make(map[chunk.CopysetID]*wire.Digested)
+	for _, c := range s.all() {
+		sum := &wire.Digested{Copyset: c.id}
+		sum.LSN, sum.Settled = s.end(c.id)
+		sums[c.id] = sum
 	}
 	volumes, err := s.store.Volumes()
 	if err != nil {
@@ -39,17 +41,23 @@ func (s *Server) digest(ctx context.Context, req wire.Digest) ([]wire.Digested, 
 			if err := ctx.Err(); err != nil {
 				return nil, err
 			}
-			sum := &sums[chunk.Locate(root, index, len(sums))]
+			sum := sums[req.Ranges[root].OrFirst(req.Copysets).Locate(root, index)]
+			if sum == nil {
+				continue // the replica arrived during the scan
+			}
 			if err := s.addLayers(sum, chunk.Ref{Volume: volume, Index: index}); err != nil {
 				return nil, err
 			}
 		}
 	}
-	for i := range sums {
-		lsn, settled := s.end(chunk.CopysetID(i))
-		sums[i].Settled = sums[i].Settled && settled && lsn == sums[i].LSN
+	digests := make([]wire.Digested, 0, len(sums))
+	for _, id := range slices.Sorted(maps.Keys(sums)) {
+		sum := *sums[id]
+		lsn, settled := s.end(id)
+		sum.Settled = sum.Settled && settled && lsn == sum.LSN
+		digests = append(digests, sum)
 	}
-	return slices.DeleteFunc(sums, func(d wire.Digested) bool { return s.known(d.Copyset) == nil }), nil
+	return digests, nil
 }
 
 // end returns the last LSN of a copyset, and whether all entries are visible in the store.

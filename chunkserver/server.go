@@ -72,6 +72,7 @@ type Config struct {
 	Address   string         // advertised address; defaults to the first listener's
 	Host      string         // machine name; defaults to the host of Address
 	Zone      string         // failure domain that the machine shares with others
+	Class     string         // kind of disk, which selects the pools that use it; empty for the default
 	Dial      wire.Dialer    // default wire.DialTCP
 	Store     store.Options  // its Log defaults to this one
 	Log       *slog.Logger   // nil discards logs

@@ -32,7 +32,7 @@ func (s *Server) space(ctx context.Context, req wire.Space) (answer wire.Spaced,
 		}
 		whole := store.Whole{ID: v.ID, Turns: v.Turns, UpTo: v.UpTo, Relatives: v.Relatives}
 		lives, next, err := s.store.Lives(whole, from, func(index uint32) bool {
-			return wanted[chunk.Locate(v.Root, index, req.Pool)]
+			return wanted[v.Range.OrFirst(req.Pool).Locate(v.Root, index)]
 		})
 		if err != nil {
 			return answer, err

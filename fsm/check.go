@@ -214,7 +214,7 @@ func (c *checker) ancestry(v Volume) {
 	if n.Status != SnapshotDone {
 		c.fail("volume %d has the parent %s, which is being deleted", v.ID, v.Parent)
 	}
-	if source := c.volume(n.Volume); source.Root != v.Root || source.Layout != v.Layout || source.Pool != v.Pool {
+	if source := c.volume(n.Volume); source.Root != v.Root || source.Layout != v.Layout || source.Pool != v.Pool || source.Range != v.Range {
 		c.fail("volume %d has a different placement than its source, volume %d", v.ID, source.ID)
 	}
 	if depth := c.depth(v); depth > chunk.MaxDepth {
@@ -344,20 +344,44 @@ func (c *checker) tasks() {
 }
 
 func (c *checker) copysets() {
+	var added []chunk.CopysetRange
+	for _, u := range c.Unused() {
+		added = append(added, u.Range)
+	}
 	for _, p := range all[pool](c.State) {
-		if bits.OnesCount(uint(p.Copysets)) != 1 {
-			c.fail("poolset %s has %d copysets", p.Name, p.Copysets)
+		added = append(added, p.Added...)
+		for _, r := range p.ranges() {
+			c.copysetRange(p, r)
 		}
-		for i, set := range c.Copysets(p.Name) {
-			if set.ID != chunk.CopysetID(i) || set.Epoch == 0 {
-				c.fail("poolset %s has copyset %d of epoch %d as number %d", p.Name, set.ID, set.Epoch, i)
-			}
-			if unknown := len(set.Members) == 0 && p.Awaited > 0; unknown {
-				continue
-			}
-			if err := c.checkMembers(set); err != nil {
-				c.fail("poolset %s: %w", p.Name, err)
-			}
+	}
+	slices.SortFunc(added, func(a, b chunk.CopysetRange) int { return int(a.First) - int(b.First) })
+	end := c.FirstRange().End()
+	for _, r := range added {
+		if r.First != end {
+			c.fail("copysets %v follow a range that ends before %d", r, end)
+		}
+		end = r.End()
+	}
+	for _, v := range all[Volume](c.State) {
+		if p, err := c.pool(v.Pool); err != nil || v.Range != (chunk.CopysetRange{}) && !slices.Contains(p.Added, v.Range) {
+			c.fail("volume %d has copysets that poolset %s does not have", v.ID, v.Pool)
+		}
+	}
+}
+
+func (c *checker) copysetRange(p pool, r chunk.CopysetRange) {
+	if bits.OnesCount(uint(r.Count)) != 1 {
+		c.fail("poolset %s has %d copysets in a range", p.Name, r.Count)
+	}
+	for i, set := range c.copysetsIn(p.Name, []chunk.CopysetRange{r}) {
+		if id := r.First + chunk.CopysetID(i); set.ID != id || set.Epoch == 0 {
+			c.fail("poolset %s has copyset %d of epoch %d as number %d", p.Name, set.ID, set.Epoch, id)
+		}
+		if unknown := len(set.Members) == 0 && p.Awaited > 0; unknown {
+			continue
+		}
+		if err := c.checkMembers(set); err != nil {
+			c.fail("poolset %s: %w", p.Name, err)
 		}
 	}
 }

@@ -30,6 +30,13 @@ type Chunkserver struct {
 	// Awaited is set if the chunkserver may hold replicas that copysets have been seeking since the
 	// last revival. See Revive.
 	Awaited bool `json:",omitempty"`
+
+	// Unreported is set from a revival until the chunkserver has registered, and so has reported
+	// the IDs of its copysets.
+	Unreported bool `json:",omitempty"`
+
+	Class string `json:",omitempty"` // empty for the default class
+	Pools bool   `json:",omitempty"` // its version supports pools and ranges
 }
 
 func (cs Chunkserver) table() string { return "nodes" }
@@ -48,6 +55,10 @@ type RegisterChunkserver struct {
 	Incarnation chunk.Incarnation
 	Capacity    uint64
 	Copies      bool `json:",omitempty" since:"3"` // the store has replicas, or does not report whether it has
+
+	Class string          `json:",omitempty" since:"6"`
+	Pools bool            `json:",omitempty" since:"6"` // see Chunkserver
+	End   chunk.CopysetID `json:",omitempty" since:"6"` // exceeds the ID of every copyset in the store
 }
 
 // LocateChunkserver sets the host and zone of a chunkserver. Both are empty if the chunkserver does
@@ -71,6 +82,7 @@ type DrainChunkserver struct {
 type RemoveChunkserver struct {
 	Chunkserver chunk.ChunkserverID `json:"Node"`
 	Lost        bool                `json:",omitempty" since:"3"`
+	Pool        string              `json:",omitempty" since:"6"` // with ID 0, the only pool that gives up; empty for all
 }
 
 // Chunkservers returns all chunkservers, sorted by ID.
@@ -92,7 +104,16 @@ func (c RegisterChunkserver) apply(s *State) (any, error) {
 	if c.Address == "" {
 		return nil, refuse(InvalidArgument, "chunkserver %s has no address", c.Store)
 	}
-	cs := Chunkserver{Store: c.Store, Address: c.Address, Incarnation: c.Incarnation, Capacity: c.Capacity}
+	if err := checkGiven(c.Class, CheckPoolName); err != nil {
+		return nil, err
+	}
+	if c.End > maxCopysets {
+		return nil, refuse(InvalidArgument, "chunkserver %s reports copyset %d, which no cluster can have", c.Store, c.End-1)
+	}
+	if s.UsesPools() && !c.Pools {
+		return nil, refuse(Unsupported, "the cluster uses pools, which the version of the chunkserver at %s does not support: upgrade it", c.Address)
+	}
+	cs := Chunkserver{Store: c.Store, Address: c.Address, Incarnation: c.Incarnation, Capacity: c.Capacity, Class: storedClass(c.Class), Pools: c.Pools}
 	if key := s.find(byStore, "", string(c.Store[:])); key != nil {
 		cs.ID = chunk.ChunkserverID(fromNumber(key))
 		before, _ := s.Chunkserver(cs.ID)
@@ -100,9 +121,10 @@ func (c RegisterChunkserver) apply(s *State) (any, error) {
 	} else {
 		cs.ID = chunk.ChunkserverID(s.next(counterChunkserver))
 	}
-	if seeking, _ := s.Seeking(DefaultPool); c.Copies && len(seeking) > 0 {
+	if c.Copies && len(s.seeking()) > 0 {
 		cs.Awaited = true
 	}
+	s.reserveUnknown(c.End)
 	put(s, cs)
 	return cs, nil
 }
@@ -134,19 +156,9 @@ func (c RemoveChunkserver) apply(s *State) (any, error) {
 	if c.Chunkserver != 0 && uint64(c.Chunkserver) <= s.last(counterChunkserver) && s.bucket(Chunkserver{}.table()).Get(Chunkserver{ID: c.Chunkserver}.key()) == nil {
 		return nil, nil // already removed
 	}
-	seeking, awaited := s.Seeking(DefaultPool)
+	seeking := s.seeking()
 	if c.Chunkserver == 0 && c.Lost && len(seeking) > 0 && s.Format() >= 5 {
-		known := 0
-		for _, cs := range s.Chunkservers() {
-			if cs.Awaited {
-				known++
-			}
-		}
-		for _, p := range all[pool](s) {
-			p.Awaited, p.Lost = max(1, min(awaited, known)), true
-			put(s, p)
-		}
-		return nil, nil
+		return nil, s.giveUp(c.Pool)
 	}
 	cs, err := s.Chunkserver(c.Chunkserver)
 	if err != nil {
@@ -172,6 +184,26 @@ func (c RemoveChunkserver) apply(s *State) (any, error) {
 		}
 	}
 	return nil, nil
+}
+
+// giveUp stops a pool, or all pools if name is empty, from waiting for unknown chunkservers.
+func (s *State) giveUp(name string) error {
+	if err := checkGiven(name, s.checkPool); err != nil {
+		return err
+	}
+	known := 0
+	for _, cs := range s.Chunkservers() {
+		if cs.Awaited {
+			known++
+		}
+	}
+	for _, p := range all[pool](s) {
+		if name == "" || name == p.Name {
+			p.Awaited, p.Lost = max(1, min(p.Awaited, known)), true
+			put(s, p)
+		}
+	}
+	return nil
 }
 
 // Ranges formats sorted copyset IDs as ranges, as in "0-3, 7".

@@ -74,6 +74,11 @@ var commands = [...]struct {
 	50: {1, NoteSpace{}},
 	51: {1, LabelVolume{}},
 	52: {1, LowerLimit{}},
+	53: {1, AddPool{}},
+	54: {1, SetPool{}},
+	55: {1, DeletePool{}},
+	56: {1, AddRange{}},
+	57: {1, DiscardCopysets{}},
 }
 
 // types is the inverse of commands.

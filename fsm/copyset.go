@@ -2,21 +2,24 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 const (
-	maxCopysets = 1 << 16 // per pool
+	maxCopysets = 1 << 16 // IDs in a cluster
 	maxMembers  = 16      // per copyset
 )
 
 // MinInSync is the write minimum of a copyset with three replicas. See [chunk.Copyset.WriteMinimum].
 const MinInSync = 2
 
-// CreatePool creates a pool. The number of copysets must be a power of two, their IDs must count up
-// from 0, and their epochs must be 1. An existing pool is left unchanged. The command's value is
-// the pool's []chunk.Copyset.
+// CreatePool gives the default pool its first range. The number of copysets must be a power of two,
+// their IDs must count up from 0, and their epochs must be 1. A pool that has copysets is left
+// unchanged. The command's value is the pool's []chunk.Copyset.
+//
+// Formats before 6 accept other names too, but no release has used them. See [AddPool].
 type CreatePool struct {
 	Name     string
 	Copysets []chunk.Copyset
@@ -35,23 +38,9 @@ type CreatePool struct {
 //
 // A copyset without members, as Revive leaves it, may get any members.
 type Reconfigure struct {
-	Pool     string
+	Pool     string // since format 6, empty for copysets of any pools
 	Copysets []chunk.Copyset
 }
-
-// pool is the record of a pool.
-type pool struct {
-	Name     string
-	Copysets int
-	Awaited  int  `json:",omitempty"` // see Revive
-	Lost     bool `json:",omitempty"` // see State.Lost
-}
-
-func (p pool) table() string { return "pools" }
-
-func (p pool) key() []byte { return []byte(p.Name) }
-
-func (p pool) entries() []indexEntry { return nil }
 
 // copyset is the record of a pool's copyset.
 type copyset struct {
@@ -65,23 +54,22 @@ func (c copyset) key() []byte { return []byte(text(c.Pool) + number(c.ID)) }
 
 func (c copyset) entries() []indexEntry { return nil }
 
-// Pools lists the names of all pools that have copysets.
-func (s *State) Pools() []string {
-	names := []string{}
-	for _, p := range all[pool](s) {
-		names = append(names, p.Name)
-	}
-	return names
-}
-
 // Copysets returns the copysets of a pool, sorted by ID. The result is empty before the pool is
 // created.
 func (s *State) Copysets(name string) []chunk.Copyset {
-	p, _ := load[pool](s, []byte(name))
-	copysets := make([]chunk.Copyset, p.Copysets)
-	for i := range copysets {
-		c, _ := s.copyset(name, chunk.CopysetID(i))
-		copysets[i] = c.Copyset
+	p, _ := s.pool(name)
+	return s.copysetsIn(name, p.ranges())
+}
+
+// copysetsIn returns the copysets of some ranges of a pool.
+func (s *State) copysetsIn(name string, ranges []chunk.CopysetRange) []chunk.Copyset {
+	copysets := []chunk.Copyset{}
+	for _, r := range ranges {
+		copysets = slices.Grow(copysets, r.Count)
+		for id := r.First; id < r.End(); id++ {
+			c, _ := s.copyset(name, id)
+			copysets = append(copysets, c.Copyset)
+		}
 	}
 	return copysets
 }
@@ -90,17 +78,12 @@ func (s *State) copyset(pool string, id chunk.CopysetID) (copyset, bool) {
 	return load[copyset](s, copyset{Pool: pool, Copyset: chunk.Copyset{ID: id}}.key())
 }
 
-// checkPool returns an error for an unknown pool.
-func (s *State) checkPool(name string) error {
-	if _, ok := load[pool](s, []byte(name)); !ok && name != DefaultPool {
-		return refuse(NotExist, "poolset %q does not exist", name)
-	}
-	return nil
-}
-
 func (c CreatePool) apply(s *State) (any, error) {
 	if err := checkName(c.Name); err != nil {
 		return nil, refuse(InvalidArgument, "poolset %q: %v", c.Name, err)
+	}
+	if c.Name != DefaultPool && s.Format() >= 6 {
+		return nil, refuse(InvalidArgument, "poolset %s cannot have the copysets of the default pool", c.Name)
 	}
 	n := len(c.Copysets)
 	if n == 0 || n > maxCopysets || n&(n-1) != 0 {
@@ -114,10 +97,12 @@ func (c CreatePool) apply(s *State) (any, error) {
 			return nil, err
 		}
 	}
-	if _, ok := load[pool](s, []byte(c.Name)); ok {
+	p, _ := load[pool](s, []byte(c.Name))
+	if p.Copysets > 0 {
 		return s.Copysets(c.Name), nil
 	}
-	put(s, pool{Name: c.Name, Copysets: n})
+	p.Name, p.Copysets = c.Name, n
+	put(s, p)
 	for _, set := range c.Copysets {
 		put(s, copyset{Pool: c.Name, Copyset: set})
 	}
@@ -230,8 +215,9 @@ func (c Reconfigure) apply(s *State) (any, error) {
 			return nil, err
 		}
 	}
+	poolOf := c.poolOf(s)
 	for _, set := range c.Copysets {
-		present, ok := s.copyset(c.Pool, set.ID)
+		present, ok := s.copyset(poolOf(set.ID), set.ID)
 		if !ok {
 			return nil, refuse(NotExist, "copyset %d of poolset %s does not exist", set.ID, c.Pool)
 		}
@@ -240,7 +226,21 @@ func (c Reconfigure) apply(s *State) (any, error) {
 		}
 	}
 	for _, set := range c.Copysets {
-		put(s, copyset{Pool: c.Pool, Copyset: set})
+		put(s, copyset{Pool: poolOf(set.ID), Copyset: set})
 	}
 	return nil, nil
+}
+
+// poolOf returns a function that names the pool in which c looks for a copyset.
+func (c Reconfigure) poolOf(s *State) func(chunk.CopysetID) string {
+	var pools []Pool
+	if c.Pool == "" && s.Format() >= 6 {
+		pools = s.AllPools()
+	}
+	return func(id chunk.CopysetID) string {
+		if i := slices.IndexFunc(pools, func(p Pool) bool { return p.Contains(id) }); i >= 0 {
+			return pools[i].Name
+		}
+		return c.Pool
+	}
 }

@@ -32,7 +32,7 @@ const (
 	//	6  quota rules for rollbacks, restores and system snapshots (quota.go), clones that inherit
 	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go); the
 	//	   sequence ranges of garbage (garbage.go); labels (label.go); deferred deletion
-	//	   (deferred.go)
+	//	   (deferred.go); classes and pools (pool.go), and ranges of copysets (range.go)
 	Format uint64 = 6
 )
 
@@ -59,6 +59,11 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[NoteSpace]():         5,
 	reflect.TypeFor[LabelVolume]():       6,
 	reflect.TypeFor[LowerLimit]():        6,
+	reflect.TypeFor[AddPool]():           6,
+	reflect.TypeFor[SetPool]():           6,
+	reflect.TypeFor[DeletePool]():        6,
+	reflect.TypeFor[AddRange]():          6,
+	reflect.TypeFor[DiscardCopysets]():   6,
 }
 
 var keyFormat = []byte("format")
@@ -112,9 +117,11 @@ func (f *FSM) Admit(c Command) (Command, error) {
 	return admit(c, format)
 }
 
+var errNotUpgraded = refuse(Unsupported, "this operation requires that every metadata server runs the current version: finish the upgrade, and start or remove servers that are down")
+
 func admit(c Command, format uint64) (Command, error) {
 	if newer[reflect.TypeOf(c)] > format {
-		return nil, refuse(Unsupported, "this operation requires that every metadata server runs the current version: finish the upgrade, and start or remove servers that are down")
+		return nil, errNotUpgraded
 	}
 	return withoutNewer(c, format), nil
 }

@@ -28,6 +28,7 @@
 //   - A hidden snapshot has at least one clone.
 //   - [State.Purges] finds all garbage, and no view references that garbage.
 //   - A path has at most one clone task and one recover task.
+//   - Every copyset ID is in one range, and a volume's range belongs to its pool.
 //   - All indexes and counts agree with the records (see index.go and rank.go).
 //
 // # Rules for commands

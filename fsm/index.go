@@ -155,6 +155,7 @@ func put[R record](s *State, r R) {
 		before = old.entries()
 	}
 	s.updateProvisioned(old, r)
+	s.updatePlacementVersion(r)
 	if after := r.entries(); !slices.Equal(before, after) {
 		s.removeEntries(before)
 		s.addEntries(after)
@@ -179,6 +180,7 @@ func remove[R record](s *State, r R) {
 	}
 	s.removeEntries(old.entries())
 	s.updateProvisioned(old, nil)
+	s.updatePlacementVersion(r)
 	must(s.bucket(r.table()).Delete(r.key()))
 }
 
@@ -297,6 +299,7 @@ const (
 	counterAttachment  counter = "attachments"
 	counterChunkserver counter = "nodes"
 	counterToken       counter = "tokens"
+	counterPlacement   counter = "placement" // see PlacementVersion
 )
 
 // last returns the last allocated ID, or 0 if there is none.

@@ -12,6 +12,21 @@ func (s *State) Provisioned() uint64 { return s.meta(metaPromised) }
 // Deprecated: Use [State.Provisioned].
 func (s *State) Promised() uint64 { return s.Provisioned() }
 
+// ProvisionedIn returns the total size of a pool's volumes in bytes. The default pool predates the
+// totals by pool, and has the remainder.
+func (s *State) ProvisionedIn(name string) uint64 {
+	if name != DefaultPool {
+		return s.meta(metaPromisedIn(name))
+	}
+	rest := s.Provisioned()
+	for _, p := range s.AllPools()[1:] {
+		rest -= s.meta(metaPromisedIn(p.Name))
+	}
+	return rest
+}
+
+func metaPromisedIn(pool string) string { return metaPromised + "/" + pool }
+
 // provisioned returns the bytes that a record contributes to the total.
 func provisioned(r record) uint64 {
 	if v, ok := r.(Volume); ok && v.Trash == nil && !v.Purging {
@@ -35,6 +50,9 @@ func (s *State) updateProvisioned(old, now record) {
 		a := s.account(v.User)
 		a.Size += after - before
 		s.putAccount(a)
+		if s.Format() >= 6 && v.Pool != DefaultPool {
+			s.setMeta(metaPromisedIn(v.Pool), s.ProvisionedIn(v.Pool)-before+after)
+		}
 	}
 }
 

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"slices"
+
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
@@ -15,6 +17,9 @@ import (
 //   - The locations of replicas are unknown. Copysets have no members until the leader has queried
 //     all chunkservers, both those in the state and those added since, so no chunkserver is told to
 //     drop a replica.
+//   - Pools and ranges may have been added or changed. No range is added until every chunkserver has
+//     reported its copysets, and no replica is removed for a class or count until an operator
+//     confirms it (see [Unused] and [Pool]).
 //   - Unknown writers may be active, so each volume without a writer gets a placeholder attachment.
 //     It ends like that of a dead gateway, once every copyset has fenced earlier writers. The last
 //     writer is unknown too, so [Reattach] fails for all earlier clients.
@@ -74,7 +79,7 @@ func (c Revive) apply(s *State) (any, error) {
 		return nil, refuse(InvalidArgument, "invalid revival at %d with %d chunkservers", c.Time, c.Chunkservers)
 	}
 	pools := all[pool](s)
-	if len(pools) == 0 {
+	if len(s.Pools()) == 0 {
 		return nil, refuse(BadStatus, "the metadata has no copysets, so there is no data to recover: create a new cluster instead")
 	}
 	if c.Time <= s.Revived() {
@@ -105,13 +110,29 @@ func (c Revive) apply(s *State) (any, error) {
 	s.awaitChunkservers()
 	for _, p := range pools {
 		p.Awaited, p.Lost = c.Chunkservers, false
+		copysets := s.Copysets(p.Name)
+		if s.Format() >= 6 {
+			p.Restored, p.Holders = true, withMembers(p.Holders, copysets)
+		}
 		put(s, p)
-		for _, set := range s.Copysets(p.Name) {
+		for _, set := range copysets {
 			epoch := max(set.Epoch+1, chunk.Epoch(c.Time))
 			put(s, copyset{Pool: p.Name, Copyset: chunk.Copyset{ID: set.ID, Epoch: epoch}})
 		}
 	}
 	return nil, nil
+}
+
+// withMembers returns the sorted union of ids and the members of copysets.
+func withMembers(ids []chunk.ChunkserverID, copysets []chunk.Copyset) []chunk.ChunkserverID {
+	ids = slices.Clone(ids)
+	for _, set := range copysets {
+		for _, m := range set.Members {
+			ids = append(ids, m.Chunkserver)
+		}
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
 }
 
 // unknownGateway is the gateway name of the placeholder attachments that Revive creates.
@@ -143,7 +164,7 @@ func (s *State) awaitChunkservers() {
 		return
 	}
 	for _, cs := range s.Chunkservers() {
-		cs.Awaited = true
+		cs.Awaited, cs.Unreported = true, s.Format() >= 6
 		put(s, cs)
 	}
 }
@@ -153,16 +174,32 @@ func (s *State) awaitChunkservers() {
 func (s *State) Revived() uint64 { return s.meta(metaRevived) }
 
 // Seeking returns the copysets of a pool that have had no members since a revival. They get members
-// only when every awaited chunkserver (see Chunkserver.Awaited) is connected, and there are at
-// least awaited of those.
+// only when at least awaited chunkservers may hold replicas (see Chunkserver.Awaited), and those
+// that the pool depends on are connected.
 func (s *State) Seeking(name string) (copysets []chunk.CopysetID, awaited int) {
-	for _, set := range s.Copysets(name) {
+	p, _ := s.pool(name)
+	if !p.Restored {
+		p.Added = nil // only a format that sets Restored has added ranges
+	}
+	for _, set := range s.copysetsIn(name, p.ranges()) {
 		if len(set.Members) == 0 {
 			copysets = append(copysets, set.ID)
 		}
 	}
-	p, _ := load[pool](s, []byte(name))
 	return copysets, p.Awaited
+}
+
+// seeking returns the copysets of all pools that have had no members since a revival.
+func (s *State) seeking() (copysets []chunk.CopysetID) {
+	if s.Revived() == 0 {
+		return nil
+	}
+	for _, p := range all[pool](s) {
+		of, _ := s.Seeking(p.Name)
+		copysets = append(copysets, of...)
+	}
+	slices.Sort(copysets)
+	return copysets
 }
 
 // Lost reports whether, since the last revival, the operator has given up on all absent
@@ -176,11 +213,16 @@ func (s *State) Lost(name string) bool {
 // Settled reports whether the last revival is known not to reuse numbers: the chunkservers have
 // been queried, and copysets have members again.
 func (s *State) Settled() bool {
-	p, _ := load[pool](s, []byte(DefaultPool))
-	for i := range p.Copysets { // one copyset with members suffices, and it is usually the first
-		if set, _ := s.copyset(DefaultPool, chunk.CopysetID(i)); len(set.Members) > 0 {
-			return true
+	settled := true
+	for _, p := range all[pool](s) {
+		for _, r := range p.ranges() {
+			for id := r.First; id < r.End(); id++ { // one copyset with members suffices, and it is usually the first
+				if set, _ := s.copyset(p.Name, id); len(set.Members) > 0 {
+					return true
+				}
+				settled = false
+			}
 		}
 	}
-	return p.Copysets == 0
+	return settled
 }

@@ -33,6 +33,8 @@ const (
 
 	metaPromised = "promised" // see Promised
 	metaLimited  = "limited"  // see Limited
+
+	metaUsesPools = "pooled" // see UsesPools
 )
 
 // meta returns a global number, or 0 if it was never set.

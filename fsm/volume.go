@@ -24,6 +24,7 @@ type Volume struct {
 	Size     uint64 // bytes
 	Layout   chunk.Layout
 	Pool     string
+	Range    chunk.CopysetRange `json:",omitzero"` // copysets that store it; see State.RangeOf
 	ReadOnly bool
 
 	Root    chunk.VolumeID // determines chunk placement: the volume's own ID, or the Root of its clone source
@@ -234,7 +235,7 @@ func (c CreateVolume) apply(s *State) (any, error) {
 	id := chunk.VolumeID(s.next(counterFile))
 	v := Volume{
 		ID: id, Path: c.Path, User: c.User, Time: c.Time, Size: c.Size, Layout: c.Layout, Pool: c.Pool,
-		Root: id, Seq: 1, Lineage: chunk.NewLineage(), Progress: 100,
+		Range: s.rangeForNew(c.Pool), Root: id, Seq: 1, Lineage: chunk.NewLineage(), Progress: 100,
 	}
 	put(s, v)
 	return v, nil

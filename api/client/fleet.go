@@ -48,6 +48,9 @@ type RemoveChunkserverRequest struct {
 	// then stop waiting for its replicas, which may be the newest. With ID 0 it applies to all
 	// chunkservers that the restored metadata does not list.
 	Lost bool
+
+	// Pool limits Lost with ID 0 to one pool. The others continue to wait.
+	Pool string
 }
 
 // ListCopysetsRequest is the request of [Client.ListCopysets].
@@ -82,6 +85,7 @@ type Chunkserver struct {
 	Address   string
 	Host      string `json:",omitempty"` // machine name, used to spread replicas; empty until known
 	Zone      string `json:",omitempty"` // failure domain of the machine, if configured
+	Class     string `json:",omitempty"` // kind of disk; empty for the default class
 	Boot      string `json:",omitempty"` // boot ID of the machine's kernel, if Connected and Host was not set explicitly
 	Connected bool   // it has a session with the leader
 	Unheard   bool   `json:",omitempty"` // it has not yet reported to a newly elected leader
@@ -167,6 +171,7 @@ type CopysetsReply struct {
 // Copyset is a group of chunkservers that store replicas of the same chunks.
 type Copyset struct {
 	ID      uint64
+	Pool    string `json:",omitempty"` // empty from older servers, which have only the default pool
 	Epoch   uint64 // incremented by each configuration change
 	Primary uint64 // ID of the chunkserver that serves reads and orders writes
 	Members []CopysetMember

@@ -43,6 +43,8 @@ type FileInfo struct {
 	Readonly    bool
 	Progress    int // percent flattened: 0 while Unflattened, 100 when FileDone
 
+	Poolset string `json:",omitempty"` // pool that stores the volume; empty for the default pool
+
 	Mark     Mark              `json:",omitempty"` // set while the volume's content is incomplete
 	Schedule *SnapshotSchedule `json:",omitempty"`
 	Label    string            `json:",omitempty"` // see Client.LabelFile

@@ -2,7 +2,7 @@ package chunk
 
 import "fmt"
 
-// CopysetID identifies one of a pool's N copysets, from 0 to N-1.
+// CopysetID identifies a copyset in the cluster. IDs count up from 0; see [CopysetRange].
 type CopysetID uint32
 
 // MemberState is the replication state of a copyset member.

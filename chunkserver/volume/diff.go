@@ -239,7 +239,7 @@ func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (fo
 			return found, err
 		}
 		try, cancel := context.WithTimeout(ctx, timeout.next())
-		found, err = question.Ask(try, m.Copysets, func(ctx context.Context, id chunk.ChunkserverID) (*wire.Conn, error) {
+		found, err = question.Ask(try, configsOf(m, v.copysets(m)), func(ctx context.Context, id chunk.ChunkserverID) (*wire.Conn, error) {
 			if m.Peers[id] == "" {
 				return nil, fmt.Errorf("%w: a copyset has no primary", chunk.ErrNotReady)
 			}
@@ -256,7 +256,7 @@ func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (fo
 			return found, err
 		}
 		v.session.missed(err)
-		v.session.awaitMap(ctx, v.attachment, m, 0, pause.next())
+		v.session.awaitMap(ctx, v.attachment, m, v.copysets(m).First, pause.next())
 		if ctx.Err() != nil {
 			return found, fmt.Errorf("query extents of volume %d: %w: %w", v.volume.ID, ctx.Err(), err)
 		}

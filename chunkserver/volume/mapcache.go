@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -55,6 +56,7 @@ func (a *mapCache) take(next wire.Map) (*wire.Map, error) {
 				next.Copysets[i] = prev.Copysets[i]
 			}
 		}
+		next.Added = mergeRoutes(prev.Added, next.Added)
 	}
 	a.replace(&next)
 	return &next, nil
@@ -65,11 +67,15 @@ func (a *mapCache) correct(config chunk.Copyset) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	next := *a.newest.Load()
-	if int(config.ID) >= len(next.Copysets) || config.Epoch <= next.Copysets[config.ID].Epoch {
+	switch {
+	case config.Epoch <= routeOf(&next, config.ID).Epoch:
 		return false
+	case int(config.ID) < len(next.Copysets):
+		next.Copysets = slices.Clone(next.Copysets)
+		next.Copysets[config.ID] = config
+	default:
+		next.Added = mergeRoutes(next.Added, []wire.Route{{ID: config.ID, Epoch: config.Epoch, Primary: config.Primary}})
 	}
-	next.Copysets = slices.Clone(next.Copysets)
-	next.Copysets[config.ID] = config
 	a.replace(&next)
 	return true
 }
@@ -96,4 +102,45 @@ func (a *mapCache) changed() <-chan struct{} {
 // reread starts a fetch of the map, or joins the one in flight.
 func (a *mapCache) reread(ctx context.Context, run *sync.WaitGroup) *attempt[*wire.Map] {
 	return a.readings.begin(ctx, run, a.read)
+}
+
+// routeOf returns the epoch and primary of a copyset. Both are 0 if m does not have it.
+func routeOf(m *wire.Map, id chunk.CopysetID) wire.Route {
+	if int(id) < len(m.Copysets) {
+		return wire.Route{ID: id, Epoch: m.Copysets[id].Epoch, Primary: m.Copysets[id].Primary}
+	}
+	i, found := slices.BinarySearchFunc(m.Added, id, func(r wire.Route, id chunk.CopysetID) int { return cmp.Compare(r.ID, id) })
+	if !found {
+		return wire.Route{ID: id}
+	}
+	return m.Added[i]
+}
+
+// configsOf returns the configurations of a range, without their members.
+func configsOf(m *wire.Map, r chunk.CopysetRange) []chunk.Copyset {
+	configs := make([]chunk.Copyset, r.Count)
+	for i := range configs {
+		route := routeOf(m, r.First+chunk.CopysetID(i))
+		configs[i] = chunk.Copyset{ID: route.ID, Epoch: route.Epoch, Primary: route.Primary}
+	}
+	return configs
+}
+
+// mergeRoutes returns the union of two sorted lists, with the newer route of each copyset. A map
+// that arrives late may be missing a whole range.
+func mergeRoutes(a, b []wire.Route) []wire.Route {
+	merged := make([]wire.Route, 0, max(len(a), len(b)))
+	for len(a) > 0 && len(b) > 0 {
+		switch {
+		case a[0].ID < b[0].ID:
+			merged, a = append(merged, a[0]), a[1:]
+		case a[0].ID > b[0].ID:
+			merged, b = append(merged, b[0]), b[1:]
+		case a[0].Epoch > b[0].Epoch:
+			b = b[1:]
+		default:
+			a = a[1:]
+		}
+	}
+	return append(append(merged, a...), b...)
 }

@@ -112,13 +112,18 @@ func (e *chunkRequest) data() []byte {
 	return e.op.Data
 }
 
+// copysets returns the range that stores the volume.
+func (v *Volume) copysets(m *wire.Map) chunk.CopysetRange {
+	return v.volume.Range.OrFirst(len(m.Copysets))
+}
+
 // address prepares an attempt, and returns where to send it.
 func (e *chunkRequest) address() (cluster, address string, err error) {
 	v := e.volume
 	e.sent = false
 	e.now, e.known = v.attachment.now(), v.session.mapCache.newest.Load()
-	e.copyset = chunk.Locate(v.volume.Root, e.index, len(e.known.Copysets))
-	config := &e.known.Copysets[e.copyset]
+	e.copyset = v.copysets(e.known).Locate(v.volume.Root, e.index)
+	config := routeOf(e.known, e.copyset)
 	address = e.known.Peers[config.Primary]
 	if address == "" {
 		return "", "", fmt.Errorf("%w: copyset %d has no primary", chunk.ErrNotReady, e.copyset)
@@ -189,7 +194,7 @@ func (s *Session) awaitMap(ctx context.Context, a *attachment, m *wire.Map, id c
 	s.mapCache.reread(s.ctx, &s.run)
 	for {
 		changed := s.mapCache.changed()
-		if s.mapCache.newest.Load().Copysets[id].Epoch != m.Copysets[id].Epoch {
+		if routeOf(s.mapCache.newest.Load(), id).Epoch != routeOf(m, id).Epoch {
 			return
 		}
 		select {
@@ -220,6 +225,9 @@ func (s *Session) leaveOthers() {
 	primaries := make(map[string]bool)
 	for _, c := range m.Copysets {
 		primaries[m.Peers[c.Primary]] = true
+	}
+	for _, r := range m.Added {
+		primaries[m.Peers[r.Primary]] = true
 	}
 	s.links.retain(primaries)
 }

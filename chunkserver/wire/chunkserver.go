@@ -18,6 +18,9 @@ type Register struct {
 	Zone        string `json:",omitempty"` // optional failure domain that contains the machine
 	Boot        string `json:",omitempty"` // kernel boot ID, unless Host was set explicitly
 
+	Class string `json:",omitempty"` // kind of disk; empty for the default class
+	Pools bool   `json:",omitempty"` // it supports pools and ranges; older chunkservers omit it
+
 	// Format is the newest store format that the program supports. Older chunkservers omit it.
 	Format int `json:",omitempty"`
 
@@ -29,6 +32,25 @@ type Register struct {
 type Past struct {
 	Copies   int         // replicas with a non-empty history
 	Promised chunk.Epoch // the largest epoch promised to any leader, over all copysets
+
+	// Copysets lists the copysets of which the store has any record. It is a pointer so that Past
+	// stays comparable. Older chunkservers omit it.
+	Copysets *[]PastCopyset `json:",omitempty"`
+}
+
+// PastCopyset is a store's record of one copyset at the time of registration.
+type PastCopyset struct {
+	ID       chunk.CopysetID
+	Promised chunk.Epoch
+	Empty    bool `json:",omitempty"` // the store has no history of it
+}
+
+// Recorded returns the copysets that a chunkserver listed when it registered.
+func (r Register) Recorded() []PastCopyset {
+	if r.Past == nil || r.Past.Copysets == nil {
+		return nil
+	}
+	return *r.Past.Copysets
 }
 
 // Registered is the reply to Register, and gives a chunkserver its identity.
@@ -158,8 +180,9 @@ type Chunks struct {
 // Digest asks a chunkserver for a checksum of each of its replicas. Only layers of the volumes in
 // Roots are included.
 type Digest struct {
-	Copysets int // of the pool
+	Copysets int // size of the first range
 	Roots    map[chunk.VolumeID]chunk.VolumeID
+	Ranges   map[chunk.VolumeID]chunk.CopysetRange `json:",omitempty"` // by root; the first range is omitted
 }
 
 // Digested is the checksum of one replica. Replicas with the same history and Sum are identical,

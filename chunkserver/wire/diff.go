@@ -16,17 +16,19 @@ import (
 // Without a base, it asks which blocks have data. The reply is a chunk.Diff, which may cover only a
 // prefix of the range. The encoding is little-endian:
 //
-//	 0 u32 number of copysets of the pool
+//	 0 u32 number of copysets in the volumes' range
 //	 4 u64 root of both views' volumes
 //	12 u64 attachment, u64 sequence number of the token
 //	28 u32 first chunk index
 //	32 u32 end chunk index (exclusive)
 //	36 u32 approximate size limit of the reply, in bytes
 //	40 u16 number of copysets asked for
-//	42 u32 id, u64 epoch of each
+//	42 u32 first ID of the range, only if the number at 0 has the flag offsetRange
+//	   u32 id, u64 epoch of each copyset asked for
 //	   the view, and the base if there is one, as in chunk.ParseView
 type Diff struct {
-	Pool        int
+	First       chunk.CopysetID // of the range
+	Pool        int             // size of the range
 	Root        chunk.VolumeID
 	Token       chunk.Token // of the volume's writer; zero for others
 	From, Until uint32
@@ -35,12 +37,24 @@ type Diff struct {
 	View, Base  *chunk.View
 }
 
-const diffLen = 42
+const (
+	diffLen = 42
+
+	// offsetRange flags a range that does not begin at ID 0. Older chunkservers reject it.
+	offsetRange = 1 << 31
+)
+
+// Range returns the copysets that store the views.
+func (d *Diff) Range() chunk.CopysetRange { return chunk.CopysetRange{First: d.First, Count: d.Pool} }
 
 // Append appends the encoding of d.
 func (d *Diff) Append(b []byte) []byte {
 	le := binary.LittleEndian
-	b = le.AppendUint32(b, uint32(d.Pool))
+	size := uint32(d.Pool)
+	if d.First != 0 {
+		size |= offsetRange
+	}
+	b = le.AppendUint32(b, size)
 	b = le.AppendUint64(b, uint64(d.Root))
 	b = le.AppendUint64(b, d.Token.Attachment)
 	b = le.AppendUint64(b, uint64(d.Token.Seq))
@@ -48,6 +62,9 @@ func (d *Diff) Append(b []byte) []byte {
 	b = le.AppendUint32(b, d.Until)
 	b = le.AppendUint32(b, d.Room)
 	b = le.AppendUint16(b, uint16(len(d.Epochs)))
+	if d.First != 0 {
+		b = le.AppendUint32(b, uint32(d.First))
+	}
 	for id, epoch := range d.Epochs {
 		b = appendTarget(b, id, epoch)
 	}
@@ -65,14 +82,19 @@ func ParseDiff(b []byte) (d Diff, err error) {
 		return d, fmt.Errorf("%w: diff of %d bytes", chunk.ErrInvalid, len(b))
 	}
 	d = Diff{
-		Pool:  int(le.Uint32(b)),
+		Pool:  int(le.Uint32(b) &^ offsetRange),
 		Root:  chunk.VolumeID(le.Uint64(b[4:])),
 		Token: chunk.Token{Attachment: le.Uint64(b[12:]), Seq: chunk.Seq(le.Uint64(b[20:]))},
 		From:  le.Uint32(b[28:]), Until: le.Uint32(b[32:]), Room: le.Uint32(b[36:]),
 		Epochs: make(map[chunk.CopysetID]chunk.Epoch),
 	}
-	n := int(le.Uint16(b[40:]))
-	b = b[diffLen:]
+	n, offset := int(le.Uint16(b[40:])), le.Uint32(b)&offsetRange != 0
+	if b = b[diffLen:]; offset {
+		if len(b) < 4 {
+			return d, fmt.Errorf("%w: diff without the first ID of its range", chunk.ErrInvalid)
+		}
+		d.First, b = chunk.CopysetID(le.Uint32(b)), b[4:]
+	}
 	if d.Pool == 0 || d.Pool&(d.Pool-1) != 0 || len(b) < n*targetLen {
 		return d, fmt.Errorf("%w: diff of %d of %d copysets", chunk.ErrInvalid, n, d.Pool)
 	}
@@ -96,13 +118,13 @@ const maxDiffBytes = 256 << 10
 // ErrNoDiff means that a chunkserver is too old to support Diff.
 var ErrNoDiff = errors.New("a chunkserver is too old to compute differences: upgrade it")
 
-// Ask sends d in parallel to the primaries of all copysets involved, and merges their replies. It
-// returns ErrNoDiff or the first error, and does not retry.
+// Ask sends d in parallel to the primaries of all copysets involved, and merges their replies.
+// copysets is the volumes' range. Ask returns ErrNoDiff or the first error, and does not retry.
 func (d Diff) Ask(ctx context.Context, copysets []chunk.Copyset, connect func(context.Context, chunk.ChunkserverID) (*Conn, error)) (chunk.Diff, error) {
-	d.Pool = len(copysets)
+	d.First, d.Pool = copysets[0].ID, len(copysets)
 	questions := make(map[chunk.ChunkserverID]*Diff)
 	for id := range d.reach() {
-		primary := copysets[id].Primary
+		primary := copysets[id-d.First].Primary
 		q := questions[primary]
 		if q == nil {
 			own := d
@@ -110,7 +132,7 @@ func (d Diff) Ask(ctx context.Context, copysets []chunk.Copyset, connect func(co
 			q = &own
 			questions[primary] = q
 		}
-		q.Epochs[id] = copysets[id].Epoch
+		q.Epochs[id] = copysets[id-d.First].Epoch
 	}
 	var mu sync.Mutex
 	answers := []chunk.Diff{{From: d.From, Next: d.Until}}
@@ -138,7 +160,7 @@ func (d Diff) Ask(ctx context.Context, copysets []chunk.Copyset, connect func(co
 func (d *Diff) reach() map[chunk.CopysetID]bool {
 	reach := make(map[chunk.CopysetID]bool)
 	for i := d.From; i < d.Until && len(reach) < d.Pool; i++ {
-		reach[chunk.Locate(d.Root, i, d.Pool)] = true
+		reach[d.Range().Locate(d.Root, i)] = true
 	}
 	return reach
 }

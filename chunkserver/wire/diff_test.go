@@ -22,7 +22,7 @@ func someDiff() Diff {
 func TestDiffRoundTrip(t *testing.T) {
 	t.Parallel()
 	views := cmp.Comparer(func(a, b *chunk.View) bool { return a == b || a != nil && b != nil && a.Key() == b.Key() })
-	for _, want := range []Diff{someDiff(), {Pool: 1, View: someDiff().View, Epochs: map[chunk.CopysetID]chunk.Epoch{}}} {
+	for _, want := range []Diff{someDiff(), {First: 96, Pool: 2, View: someDiff().View, Epochs: map[chunk.CopysetID]chunk.Epoch{97: 1}}, {Pool: 1, View: someDiff().View, Epochs: map[chunk.CopysetID]chunk.Epoch{}}} {
 		sent := want.Append(nil)
 		got, err := ParseDiff(sent)
 		if diff := cmp.Diff(want, got, views); diff != "" || err != nil {

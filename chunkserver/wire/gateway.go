@@ -36,6 +36,10 @@ type Open struct {
 	// Reservation is the UUID of a disk's reservation, which determines the volume and the access
 	// mode. Path stays empty, so that older leaders find nothing.
 	Reservation string `json:",omitempty"`
+
+	// Ranges is set by gateways that route by Volume.Range. The leader grants others only the
+	// volumes of the first range.
+	Ranges bool `json:",omitempty"`
 }
 
 // Names reports whether v is the volume or snapshot that o asks for.
@@ -49,7 +53,8 @@ type Volume struct {
 	UUID     string `json:",omitempty"` // of the snapshot; empty for the head, and from older leaders
 	User     string // owner
 	Root     chunk.VolumeID
-	Size     uint64 // bytes
+	Range    chunk.CopysetRange `json:",omitzero"` // zero for the first range
+	Size     uint64             // bytes
 	Layout   chunk.Layout
 	ReadOnly bool
 }
@@ -88,6 +93,7 @@ type Release struct {
 type Held struct {
 	Attachments []uint64
 	Build       string `json:",omitempty"` // program version, for display; older gateways omit it
+	Ranges      bool   `json:",omitempty"` // as in Open
 }
 
 // Renew is a gateway's heartbeat.
@@ -120,11 +126,24 @@ type Resume struct {
 	Seq        chunk.Seq // of the newest stamp
 }
 
-// Map gives the locations of all copysets. Copysets[i] has ID i.
+// Map gives the locations of all copysets.
 type Map struct {
-	Cluster  string // cluster ID, which chunkservers require in the Hello
+	Cluster string // cluster ID, which chunkservers require in the Hello
+
+	// Copysets is the first range: Copysets[i] has ID i. Older gateways hash by its length.
 	Copysets []chunk.Copyset
-	Peers    map[chunk.ChunkserverID]string
+
+	// Added holds the copysets of all other ranges, sorted by ID. Older gateways ignore it.
+	Added []Route `json:",omitempty"`
+
+	Peers map[chunk.ChunkserverID]string
+}
+
+// Route is the part of a copyset's configuration that a gateway needs.
+type Route struct {
+	ID      chunk.CopysetID
+	Epoch   chunk.Epoch
+	Primary chunk.ChunkserverID
 }
 
 // Cut switches a writer to a stamp with a larger sequence number. The writer uses it for every new

@@ -9,7 +9,7 @@ import (
 // copysets. All replicas are identical, so the leader queries one chunkserver per copyset.
 type Space struct {
 	Since    uint64 // Spaced.As of the previous reply, or 0
-	Pool     int    // number of copysets
+	Pool     int    // size of the first range
 	Copysets []chunk.CopysetID
 	Volumes  []SpaceOf `json:",omitempty"`
 	From     uint32    `json:",omitempty"` // first chunk to measure in Volumes[0]
@@ -18,9 +18,10 @@ type Space struct {
 // SpaceOf identifies a volume to measure.
 type SpaceOf struct {
 	ID, Root  chunk.VolumeID
-	Turns     []space.Turn `json:",omitempty"`
-	UpTo      chunk.Seq    // Turns is complete up to here
-	Relatives bool         `json:",omitempty"` // others may share files with it
+	Range     chunk.CopysetRange `json:",omitzero"` // zero for the first range
+	Turns     []space.Turn       `json:",omitempty"`
+	UpTo      chunk.Seq          // Turns is complete up to here
+	Relatives bool               `json:",omitempty"` // others may share files with it
 }
 
 // Spaced is the reply to Space.

@@ -1,0 +1,148 @@
+package api
+
+import (
+	"context"
+	"math"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// poolMeter is implemented by a Metadata that measures the space used in each pool.
+type poolMeter interface {
+	// TakenByRange returns the bytes used in each range of copysets, counting one replica.
+	TakenByRange() (by map[chunk.CopysetRange]uint64, known bool)
+}
+
+// listPools reports the settings, capacity and health of all pools.
+func listPools(*params) operation {
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		presences, err := m.Presences()
+		if err != nil {
+			return nil, err
+		}
+		var taken map[chunk.CopysetRange]uint64
+		if meter, ok := m.(poolMeter); ok {
+			taken, _ = meter.TakenByRange()
+		}
+		var answer client.PoolsReply
+		err = m.Read(ctx, func(s *fsm.State) error {
+			answer = Pools(s, presences, taken)
+			return nil
+		})
+		if !mayAdminister(ctx) {
+			answer.Unknown = nil
+			for i, p := range answer.Pools {
+				answer.Pools[i] = client.Pool{Name: p.Name, Class: p.Class, Replicas: p.Replicas, Health: p.Health, Free: p.Free}
+			}
+		}
+		return &answer, err
+	}
+}
+
+// Pools builds the administrators' reply of ListPools from the metadata, the leader's view of each
+// chunkserver, and the bytes used in each range. taken may be nil.
+func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, taken map[chunk.CopysetRange]uint64) client.PoolsReply {
+	disks := make(map[chunk.ChunkserverID]poolDisk)
+	classSizes := make(map[string]int)
+	for _, cs := range s.Chunkservers() {
+		disks[cs.ID] = poolDisk{presences[cs.ID], cs.Class}
+		classSizes[cs.Class]++
+	}
+	var answer client.PoolsReply
+	copysets := s.AllCopysets()
+	for _, p := range s.AllPools() {
+		rendered := client.Pool{
+			Name: p.Name, Class: p.Class, Replicas: p.Replicas, Chunkservers: classSizes[p.Class],
+			Promised: s.ProvisionedIn(p.Name), Free: writable(p.Newest().Of(copysets), disks),
+		}
+		full := false
+		for _, r := range p.Ranges {
+			rendered.Ranges = append(rendered.Ranges, renderRange(r))
+			rendered.Copysets += r.Count
+			rendered.Used += taken[r]
+			for _, set := range r.Of(copysets) {
+				full = countCopyset(&rendered, set, disks) || full
+			}
+		}
+		rendered.Health = healthOf(rendered, full)
+		rendered.Unconfirmed = p.Restored && rendered.Waiting == 0 && p.Unwanted(s)
+		answer.Pools = append(answer.Pools, rendered)
+	}
+	for _, u := range s.Unused() {
+		if u.Epoch == 0 {
+			answer.Unknown = append(answer.Unknown, renderRange(u.Range))
+		}
+	}
+	return answer
+}
+
+// poolDisk is what Pools needs to know about a chunkserver.
+type poolDisk struct {
+	cluster.Presence
+	class string
+}
+
+func renderRange(r chunk.CopysetRange) client.CopysetRange {
+	return client.CopysetRange{First: uint64(r.First), Count: r.Count}
+}
+
+// countCopyset adds a copyset to the counters of its pool, and reports whether a full disk makes it
+// reject writes.
+func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) (full bool) {
+	up, misplaced := 0, false
+	for _, m := range set.Members {
+		d := disks[m.Chunkserver]
+		misplaced = misplaced || d.class != p.Class
+		if m.State == chunk.InSync && (d.Connected || d.Unheard) {
+			up++
+			full = full || d.Full
+		}
+	}
+	switch {
+	case len(set.Members) == 0:
+		p.Waiting++
+	case up < min(fsm.MinInSync, len(set.Members)):
+		p.Unavailable++
+	case up < p.Replicas:
+		p.Degraded++
+	case misplaced || len(set.Members) > p.Replicas:
+		p.Moving++
+	}
+	return full
+}
+
+func healthOf(p client.Pool, full bool) client.PoolHealth {
+	switch {
+	case p.Copysets == 0 || p.Waiting+p.Unavailable > 0:
+		return client.PoolUnavailable
+	case full:
+		return client.PoolFull
+	case p.Degraded > 0:
+		return client.PoolDegraded
+	}
+	return client.PoolHealthy
+}
+
+// writable estimates how many bytes fit into a range before the first of its connected
+// chunkservers is full. Hashing fills all copysets of a range at the same rate.
+func writable(copysets []chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) uint64 {
+	replicas := make(map[chunk.ChunkserverID]uint64)
+	for _, set := range copysets {
+		for _, m := range set.Members {
+			if m.State != chunk.Out && disks[m.Chunkserver].Connected {
+				replicas[m.Chunkserver]++
+			}
+		}
+	}
+	if len(replicas) == 0 {
+		return 0
+	}
+	each := uint64(math.MaxUint64)
+	for id, n := range replicas {
+		each = min(each, disks[id].Free/n)
+	}
+	return each * uint64(len(copysets))
+}
