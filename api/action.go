@@ -91,6 +91,10 @@ var administration = map[string]action{
 	"RevokeToken": revokeToken,
 	"ListTokens":  listTokens,
 
+	"CreateJoinToken": createJoinToken,
+	"ListMachines":    listMachines,
+	"RevokeMachine":   revokeMachine,
+
 	"LimitFile":  limitFile,
 	"SetQuota":   setQuota,
 	"ListQuotas": listQuotas,

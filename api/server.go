@@ -97,6 +97,10 @@ type Server struct {
 	// handler and uses it as a client. Nil disables the web UI.
 	Page func(api http.Handler) http.Handler
 
+	// Enrollment, if not nil, serves the paths below /enroll/, at which machines obtain certificates.
+	// It authenticates its callers itself.
+	Enrollment http.Handler
+
 	// Leaving, if not nil, is closed shortly before Run's context ends. Health checks then direct
 	// load balancers elsewhere, while requests are still served.
 	Leaving <-chan struct{}
@@ -191,6 +195,10 @@ func (s *service) routes() http.Handler {
 		router.Handle(method, "/readyz", s.readyz)
 		router.Handle(method, "/leader", s.leader)
 		router.Handle(method, "/metrics", s.serveMetrics)
+	}
+	if s.enroll != nil {
+		router.Handler(http.MethodGet, "/enroll/*route", s.enroll)
+		router.Handler(http.MethodPost, "/enroll/*route", s.enroll)
 	}
 	if s.page != nil {
 		router.NotFound = s.page(router)

@@ -38,6 +38,7 @@ type service struct {
 	now      func() time.Time
 	timeout  time.Duration
 	page     func(api http.Handler) http.Handler // see Server.Page
+	enroll   http.Handler                        // see Server.Enrollment
 	leaving  <-chan struct{}                     // see Server.Leaving
 	stopping <-chan struct{}                     // closed when shutdown begins; may be nil
 	peers    *http.Client                        // forwards requests to other servers
@@ -60,6 +61,7 @@ func (s *Server) service(stopping <-chan struct{}) *service {
 		now:      now,
 		timeout:  cmp.Or(s.Timeout, defaultTimeout),
 		page:     s.Page,
+		enroll:   s.Enrollment,
 		leaving:  s.Leaving,
 		stopping: stopping,
 		peers:    newPeers(s.Identity),

@@ -70,6 +70,7 @@ func (c *checker) indexes() {
 	enter[pool](c, index)
 	enter[copyset](c, index)
 	enter[Token](c, index)
+	enter[Machine](c, index)
 	enter[Reservation](c, index)
 
 	must(c.bucket(bucketIndex).ForEach(func(k, v []byte) error {

@@ -79,6 +79,10 @@ var commands = [...]struct {
 	55: {1, DeletePool{}},
 	56: {1, AddRange{}},
 	57: {1, DiscardCopysets{}},
+	58: {1, CreateJoinToken{}},
+	59: {1, EnrollMachine{}},
+	60: {1, RecordCertificate{}},
+	61: {1, RevokeMachine{}},
 }
 
 // types is the inverse of commands.

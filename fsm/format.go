@@ -32,7 +32,8 @@ const (
 	//	6  quota rules for rollbacks, restores and system snapshots (quota.go), clones that inherit
 	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go); the
 	//	   sequence ranges of garbage (garbage.go); labels (label.go); deferred deletion
-	//	   (deferred.go); classes and pools (pool.go), and ranges of copysets (range.go)
+	//	   (deferred.go); classes and pools (pool.go), and ranges of copysets (range.go); join tokens and
+	//	   machines (machine.go)
 	Format uint64 = 6
 )
 
@@ -64,6 +65,10 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[DeletePool]():        6,
 	reflect.TypeFor[AddRange]():          6,
 	reflect.TypeFor[DiscardCopysets]():   6,
+	reflect.TypeFor[CreateJoinToken]():   6,
+	reflect.TypeFor[EnrollMachine]():     6,
+	reflect.TypeFor[RecordCertificate](): 6,
+	reflect.TypeFor[RevokeMachine]():     6,
 }
 
 var keyFormat = []byte("format")

@@ -66,6 +66,7 @@ const (
 	byDevice      index = 'D' // reservations; group: machine, device; key: volume, snapshot; value: UUID
 	byStore       index = 'N' // chunkservers; key: UUID of the store; value: id
 	byHash        index = 'T' // tokens; key: hash
+	byRevocation  index = 'M' // revoked machines; key: key ID
 )
 
 const (
@@ -80,6 +81,7 @@ var buckets = []string{
 	bucketMeta, bucketIndex, bucketCounts, bucketTerms,
 	Volume{}.table(), Directory{}.table(), Snapshot{}.table(), Task{}.table(),
 	Attachment{}.table(), Chunkserver{}.table(), pool{}.table(), copyset{}.table(), Token{}.table(), Reservation{}.table(), Account{}.table(),
+	JoinToken{}.table(), Machine{}.table(),
 }
 
 // number encodes n for use in a key.

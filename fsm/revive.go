@@ -26,6 +26,7 @@ import (
 //   - Reserved disks may have been replaced. None can be used until a takeover confirms it (see
 //     [Reservation]).
 //   - A volume in the recycle bin may have been restored, so its retention period restarts.
+//   - A join token may have been used or revoked, so all are deleted.
 //
 // A wall clock may have been wrong, then or now. If chunkservers report larger numbers, the leader
 // revives the state again with a larger Time. No number is allocated before that is known.
@@ -87,6 +88,7 @@ func (c Revive) apply(s *State) (any, error) {
 	}
 	s.setMeta(metaRevived, c.Time)
 	s.forgetTerms()
+	s.dropJoinTokens(func(JoinToken) bool { return true })
 	for _, counter := range []counter{counterFile, counterTask, counterAttachment} {
 		s.setMeta(string(counter), max(s.last(counter), c.Time))
 	}

@@ -18,7 +18,7 @@ const redialPause = 20 * time.Millisecond
 // connection before it reads any from the new one.
 type links struct {
 	dial  wire.Dialer
-	near  map[string]*wire.Server // see Config
+	local func(address string) *wire.Server // see Config
 	hello wire.Hello
 	log   *slog.Logger
 	ctx   context.Context // ends with the session
@@ -62,7 +62,7 @@ func (t *links) connect(ctx context.Context, cluster, address string) (*wire.Con
 		hello := t.hello
 		hello.Cluster = cluster
 		conn, err := wire.Dial(ctx, t.dial.To(wire.RoleChunkserver), address, hello, wire.RejectAll{})
-		if server := t.near[address]; server != nil && err == nil {
+		if server := t.local(address); server != nil && err == nil {
 			conn.Shortcut(server, hello.Session)
 		}
 		to.note(conn, err, t.log)

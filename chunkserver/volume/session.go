@@ -34,6 +34,8 @@ type Config struct {
 	Log     *slog.Logger
 
 	Near map[string]*wire.Server // chunkservers in this process, by address
+	// Local replaces Near for chunkservers that can restart. It returns nil for any other address.
+	Local func(address string) *wire.Server
 }
 
 // Session holds a gateway process's connections to the metadata leader and to chunkservers,
@@ -109,7 +111,10 @@ func Connect(cfg Config) (*Session, error) {
 		err = s.ask(ctx, wire.KindMap, struct{}{}, &m)
 		return m, err
 	}
-	s.links = links{dial: s.dial, near: cfg.Near, hello: s.hello, log: s.log, ctx: s.ctx, run: &s.run, byAddress: make(map[string]*link)}
+	if cfg.Local == nil {
+		cfg.Local = func(address string) *wire.Server { return cfg.Near[address] }
+	}
+	s.links = links{dial: s.dial, local: cfg.Local, hello: s.hello, log: s.log, ctx: s.ctx, run: &s.run, byAddress: make(map[string]*link)}
 	s.run.Go(s.keepConnected)
 	return s, nil
 }

@@ -1,12 +1,10 @@
 package identity
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -33,40 +31,63 @@ func NewAuthority(dir string, valid time.Duration) error {
 		return err
 	}
 	template.Subject = pkix.Name{Organization: []string{organization}, CommonName: "authority " + template.SerialNumber.Text(16)[:8]}
-	template.IsCA, template.BasicConstraintsValid, template.MaxPathLenZero = true, true, true
+	template.IsCA, template.BasicConstraintsValid, template.MaxPathLen = true, true, 1 // allows an Issuer
 	template.KeyUsage = x509.KeyUsageCertSign
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return err
-	}
-	return write(dir, authorityCert, authorityKey, template, template, key, key)
+	return write(dir, authorityCert, authorityKey, template, nil)
 }
 
 // Issue signs a new certificate for holder with the CA in the directory authority. The certificate
 // is valid for the given host names or IP addresses. Issue writes it, its key and the CA
 // certificate to the directory out, replacing existing files, which running processes then reload.
 func Issue(authority, out string, holder Holder, hosts []string, valid time.Duration) error {
-	signer, err := readPair(authority, authorityCert, authorityKey)
+	signer, err := readAuthority(authority)
 	if err != nil {
-		return fmt.Errorf("authority: %w", err)
+		return err
 	}
-	if signer == nil {
-		return fmt.Errorf("%s has no authority: create one with localsnap cert ca", authority)
-	}
-	template, err := newTemplate(valid)
+	template, err := holder.template(hosts, valid)
 	if err != nil {
 		return err
 	}
 	if template.NotAfter.After(signer.Leaf.NotAfter) {
 		return fmt.Errorf("the authority itself expires on %s, before the new certificate would", signer.Leaf.NotAfter.Format(time.DateOnly))
 	}
-	template.Subject = holder.subject()
-	template.KeyUsage = x509.KeyUsageDigitalSignature
-	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	certFile, keyFile := clientCert, clientKey
 	if holder.serves() {
-		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 		certFile, keyFile = serverCert, serverKey
+	}
+	if err := write(out, certFile, keyFile, template, signer); err != nil {
+		return err
+	}
+	trusted, err := readText(filepath.Join(authority, authorityCert))
+	if err != nil {
+		return err
+	}
+	return replace(filepath.Join(out, authorityCert), trusted, 0o644)
+}
+
+// readAuthority reads the certificate and key of the CA in dir.
+func readAuthority(dir string) (*tls.Certificate, error) {
+	signer, err := readPair(dir, authorityCert, authorityKey)
+	if err != nil {
+		return nil, fmt.Errorf("authority: %w", err)
+	}
+	if signer == nil {
+		return nil, fmt.Errorf("%s has no authority: create one with localsnap cert ca", dir)
+	}
+	return signer, nil
+}
+
+// template returns the unsigned certificate of h.
+func (h Holder) template(hosts []string, valid time.Duration) (*x509.Certificate, error) {
+	template, err := newTemplate(valid)
+	if err != nil {
+		return nil, err
+	}
+	template.Subject = h.subject()
+	template.KeyUsage = x509.KeyUsageDigitalSignature
+	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
+	if h.serves() {
+		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {
@@ -75,18 +96,7 @@ func Issue(authority, out string, holder Holder, hosts []string, valid time.Dura
 			template.DNSNames = append(template.DNSNames, host)
 		}
 	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return err
-	}
-	if err := write(out, certFile, keyFile, template, signer.Leaf, key, signer.PrivateKey); err != nil {
-		return err
-	}
-	trusted, err := readText(filepath.Join(authority, authorityCert))
-	if err != nil {
-		return err
-	}
-	return replace(filepath.Join(out, authorityCert), trusted, 0o644)
+	return template, nil
 }
 
 func newTemplate(valid time.Duration) (*x509.Certificate, error) {
@@ -99,24 +109,27 @@ func newTemplate(valid time.Duration) (*x509.Certificate, error) {
 	return &x509.Certificate{SerialNumber: serial, NotBefore: now.Add(-skew), NotAfter: now.Add(valid)}, nil
 }
 
-// write signs a certificate for key and writes both. The key is written last, so an interrupted
-// attempt leaves no key and can be repeated.
-func write(dir, certFile, keyFile string, template, parent *x509.Certificate, key *ecdsa.PrivateKey, signer any) error {
-	cert, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), signer)
+// write creates a key and a certificate for it, which is self-signed if signer is nil. The key is
+// written last, so an interrupted attempt leaves no key and can be repeated.
+func write(dir, certFile, keyFile string, template *x509.Certificate, signer *tls.Certificate) error {
+	key, private, err := newKey()
 	if err != nil {
 		return err
 	}
-	private, err := x509.MarshalPKCS8PrivateKey(key)
+	if signer == nil {
+		signer = &tls.Certificate{Leaf: template, PrivateKey: key}
+	}
+	cert, err := sign(template, signer.Leaf, key.Public(), signer.PrivateKey)
 	if err != nil {
 		return err
 	}
 	if err := durable.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	if err := replace(filepath.Join(dir, certFile), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o644); err != nil {
+	if err := replace(filepath.Join(dir, certFile), cert, 0o644); err != nil {
 		return err
 	}
-	return replace(filepath.Join(dir, keyFile), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), 0o600)
+	return replace(filepath.Join(dir, keyFile), private, 0o600)
 }
 
 // replace atomically and durably writes a file. The mode is set before any content is written.

@@ -8,6 +8,9 @@
 // its certificate directory with [Open]. Every peer that it dials or accepts must then present a
 // certificate from the same CA, with a role that is allowed on that connection.
 //
+// A machine's certificate may instead come from an [Issuer], an intermediate CA that the metadata
+// servers hold. The machine then installs it through an [Enrollment], and renews it by itself.
+//
 // A certificate directory uses the file names that NBD clients expect:
 //
 //	ca-cert.pem                       the CA certificate; two during a CA rotation
@@ -15,6 +18,9 @@
 //	client-cert.pem, client-key.pem   for a user; not needed with a token
 //	revoked                           optional: revoked serial numbers, one per line; # starts
 //	                                  a comment
+//	revoked-keys                      optional: the same for key IDs; see [Identity.RevokeKeys]
+//	issuer.pem                        optional, on a metadata server: the Issuer
+//	pending-key.pem                   during an Enrollment
 //
 // # Invariants
 //
@@ -47,6 +53,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -57,10 +64,11 @@ import (
 )
 
 const (
-	authorityCert, authorityKey = "ca-cert.pem", "ca-key.pem"
-	serverCert, serverKey       = "server-cert.pem", "server-key.pem"
-	clientCert, clientKey       = "client-cert.pem", "client-key.pem"
-	revokedFile                 = "revoked"
+	authorityCert, authorityKey  = "ca-cert.pem", "ca-key.pem"
+	serverCert, serverKey        = "server-cert.pem", "server-key.pem"
+	clientCert, clientKey        = "client-cert.pem", "client-key.pem"
+	revokedFile, revokedKeysFile = "revoked", "revoked-keys"
+	issuerFile, pendingKey       = "issuer.pem", "pending-key.pem"
 )
 
 // Identity holds the credentials of a process. It is safe for concurrent use. Listen and Dialer on
@@ -78,7 +86,7 @@ type Identity struct {
 type credentials struct {
 	own     *tls.Certificate // nil if there is none
 	trusted *x509.CertPool
-	revoked map[string]bool // by serial number, in hexadecimal
+	revoked map[string]bool // by serial number or key ID, in hexadecimal without leading zeros
 }
 
 // Open loads the certificate directory of this process. It accepts an expired certificate, which
@@ -362,8 +370,10 @@ func (p *credentials) admit(state tls.ConnectionState, roles []Role) error {
 	if !known { // no certificate was required
 		return nil
 	}
-	if serial := state.PeerCertificates[0].SerialNumber.Text(16); p.revoked[serial] {
-		return fmt.Errorf("certificate %s of %q is revoked", serial, peer)
+	for _, cert := range state.PeerCertificates { // revoking an issuer revokes its certificates
+		if serial := cert.SerialNumber.Text(16); p.revoked[serial] || p.revoked[strings.TrimLeft(KeyID(cert), "0")] {
+			return fmt.Errorf("certificate %s of %q is revoked", serial, HolderOf(cert))
+		}
 	}
 	if !peer.Is(roles...) {
 		return fmt.Errorf("the certificate of %q has none of the roles %s", peer, join(roles))

@@ -110,21 +110,23 @@ var serialLine = regexp.MustCompile(`^(?:serial\s*=|serial number:)?\s*(?:[0-9]+
 
 var lineEnd = regexp.MustCompile(`\r\n?|\n`)
 
-// readRevoked returns the revoked serial numbers. Each malformed line yields an error and does not
+// readRevoked returns the revoked serial numbers and key IDs. Each malformed line yields an error and does not
 // affect the others. The map is nil if the file cannot be read.
 func readRevoked(dir string) (revoked map[string]bool, unreadable []error) {
-	text, err := readText(filepath.Join(dir, revokedFile))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, []error{err}
-	}
 	revoked = make(map[string]bool)
-	for n, line := range lineEnd.Split(string(text), -1) {
-		line, _, _ = strings.Cut(line, "#")
-		found := serialLine.FindStringSubmatch(strings.ToLower(strings.TrimSpace(line)))
-		if found == nil {
-			unreadable = append(unreadable, fmt.Errorf("line %d of the file %s: %.64q is not a valid serial number: localsnap cert show prints serial numbers", n+1, revokedFile, line))
-		} else if serial := strings.ReplaceAll(found[1]+found[2], ":", ""); serial != "" {
-			revoked[strings.TrimLeft(serial, "0")] = true
+	for _, file := range []string{revokedFile, revokedKeysFile} {
+		text, err := readText(filepath.Join(dir, file))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, []error{err}
+		}
+		for n, line := range lineEnd.Split(string(text), -1) {
+			line, _, _ = strings.Cut(line, "#")
+			found := serialLine.FindStringSubmatch(strings.ToLower(strings.TrimSpace(line)))
+			if found == nil {
+				unreadable = append(unreadable, fmt.Errorf("line %d of the file %s: %.64q is not a valid serial number: localsnap cert show prints serial numbers", n+1, file, line))
+			} else if serial := strings.ReplaceAll(found[1]+found[2], ":", ""); serial != "" {
+				revoked[strings.TrimLeft(serial, "0")] = true
+			}
 		}
 	}
 	return revoked, unreadable

@@ -16,10 +16,11 @@ import (
 )
 
 type certCmd struct {
-	CA   certCA   `cmd:"" name:"ca" help:"Create the certificate authority (CA) of a cluster."`
-	Node certNode `cmd:"" help:"Issue the certificates of a machine."`
-	User certUser `cmd:"" help:"Issue a certificate for a user or administrator."`
-	Show certShow `cmd:"" help:"Show the subjects and expiry dates of certificates."`
+	CA     certCA     `cmd:"" name:"ca" help:"Create the certificate authority (CA) of a cluster."`
+	Issuer certIssuer `cmd:"" help:"Print a new intermediate CA, with which a cluster signs the certificates of its nodes."`
+	Node   certNode   `cmd:"" help:"Issue the certificates of a machine."`
+	User   certUser   `cmd:"" help:"Issue a certificate for a user or administrator."`
+	Show   certShow   `cmd:"" help:"Show the subjects and expiry dates of certificates."`
 }
 
 func (*certCmd) Help() string {
@@ -43,6 +44,24 @@ func (c *certCA) Run(k *kong.Context) error {
 		return err
 	}
 	return showCertificates(k, c.Out, false)
+}
+
+type certIssuer struct {
+	CA   string `name:"ca" required:"" placeholder:"DIR" help:"CA directory from localsnap cert ca."`
+	Days days   `default:"3650" help:"Validity period in days. It ends with the CA's at the latest. Default: ${default}."`
+}
+
+func (*certIssuer) Help() string {
+	return `The output includes a private key. Pipe it to localsnap node init. To replace a cluster's issuer, store it as issuer.pem,
+with mode 600, in the --tls directory of every metadata server. The nodes then renew their certificates.`
+}
+
+func (c *certIssuer) Run(k *kong.Context) error {
+	issuer, err := identity.NewIssuer(c.CA, c.Days.duration())
+	if err == nil {
+		_, err = k.Stdout.Write(issuer.PEM())
+	}
+	return err
 }
 
 // issue holds the flags shared by cert node and cert user.

@@ -84,11 +84,12 @@ var imports = map[string][]string{
 	"cluster/lease":       {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
 	"cluster/local":       {},
 	"cluster/retention":   {},
+	"cmd/internal/enroll": {"chunkserver/sleep", "cluster/address", "cluster/identity", "fsm"},
 	"cmd/internal/memory": {"chunkserver/buffer"},
 	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/memory", "cmd/role", "cmd/role/scrape", "fsm"},
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/enroll", "cmd/internal/memory", "cmd/role", "cmd/role/scrape", "fsm"},
 	// Wires the packages together.
-	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "fsm"},
+	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/enroll", "fsm"},
 	// Uses HTTP, so it works with any version.
 	"cmd/role/scrape": {},
 	// No Raft and no clock, so a log is a slice.

@@ -1,7 +1,7 @@
 // Command localsnap runs and administers a localsnap cluster.
 //
 // The server, chunkserver and gateway commands each run one role from package
-// role; dev runs all of them in one process. Most other commands are clients of
+// role; node and dev run several in one process. Most other commands are clients of
 // the HTTP API. Each command group is in the file of its name, and access.go
 // holds the client code that they share. docs/commands.md lists all commands.
 package main
@@ -81,6 +81,7 @@ type commands struct {
 	Attached attachedCmd `cmd:"" help:"List the disks attached to this machine."`
 
 	Dev         devCmd         `cmd:"" help:"Run a complete cluster in one process, for development."`
+	Node        nodeCmd        `cmd:"" help:"Run the roles of this machine in one process, or add machines to a cluster."`
 	Server      serverCmd      `cmd:"" help:"Run a metadata server."`
 	Chunkserver chunkserverCmd `cmd:"" help:"Run a chunkserver, or list, drain and remove chunkservers."`
 	Gateway     gatewayCmd     `cmd:"" help:"Run a gateway, which exports volumes over NBD."`

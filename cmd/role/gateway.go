@@ -48,7 +48,8 @@ type Gateway struct {
 	Log      *slog.Logger       // nil disables logging
 	Ready    func()             // called once the gateway accepts requests; may be nil
 
-	near      map[string]*wire.Server // see volume.Config
+	near      map[string]*wire.Server           // see volume.Config
+	local     func(address string) *wire.Server // likewise
 	log       *slog.Logger
 	dir       *Directory
 	admin     *admin
@@ -113,7 +114,7 @@ func (g *Gateway) open() (err error) {
 	}
 	g.session, err = volume.Connect(volume.Config{
 		Servers: address.Controls(g.Servers), Gateway: name, Run: uuid.NewString(), Build: g.Version, Log: g.log,
-		Dial: g.Identity.Dialer(identity.Server, identity.Chunkserver), Near: g.near,
+		Dial: g.Identity.Dialer(identity.Server, identity.Chunkserver), Near: g.near, Local: g.local,
 	})
 	return err
 }

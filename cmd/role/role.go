@@ -1,6 +1,6 @@
 // Package role assembles the processes of a localsnap cluster: [Server], [Chunkserver], [Gateway],
-// and [Dev], which runs an entire cluster in one process. Commands and tests start them in the same
-// way:
+// [Node], which runs the roles of one machine, and [Dev], which runs an entire cluster. Commands and
+// tests start them in the same way:
 //
 //	g := role.Gateway{Dir: dir, Servers: servers, Ready: func() { ... }}
 //	err := g.Run(ctx)

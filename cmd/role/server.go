@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/enroll"
 )
 
 // Server is a metadata server.
@@ -40,7 +41,8 @@ type Server struct {
 	Log      *slog.Logger       // nil disables logging
 	Ready    func()             // optional; called when the server accepts requests (see finishStartup)
 
-	locate func(id, raft string) cluster.Server // default address.Locate
+	locate   func(id, raft string) cluster.Server // default address.Locate
+	joinOnly bool                                 // never create a cluster, even without Join
 
 	log          *slog.Logger
 	dir          *Directory
@@ -131,6 +133,9 @@ func (s *Server) membership(ctx context.Context) cluster.Config {
 		config.Servers = append(config.Servers, m.Server())
 	}
 	if len(s.Join) == 0 {
+		if s.joinOnly {
+			config.Join = func() (uuid.UUID, error) { return uuid.Nil, errNoCluster }
+		}
 		return config
 	}
 	for _, at := range s.Join {
@@ -153,7 +158,8 @@ func (s *Server) serve(ctx context.Context) error {
 	ctx, cancel := withGracePeriod(ctx, s.node.Yield, s.Linger) // close waits for Yield
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
-	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log}
+	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Identity: s.Identity, Log: s.log}
+	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Enrollment: enrollment}
 	s.admin.mux.Handle("/", administrators.Administration(ctx))
 	g.Go(func() error { return s.admin.Run(ctx) })
 	g.Go(func() error { return s.Identity.Watch(ctx) })
@@ -161,7 +167,7 @@ func (s *Server) serve(ctx context.Context) error {
 		return s.coordinator.Run(ctx, s.Identity.Listen(s.control, identity.Chunkserver, identity.Gateway))
 	})
 	g.Go(func() error {
-		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Metrics: metrics, Page: page.New, Leaving: leaving}
+		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Metrics: metrics, Page: page.New, Leaving: leaving, Enrollment: enrollment}
 		return users.Run(ctx, s.api)
 	})
 	g.Go(func() error { return s.requestJoin(ctx) })
@@ -175,6 +181,14 @@ func (s *Server) serve(ctx context.Context) error {
 		}
 	})
 	return errors.Join(g.Wait(), s.close())
+}
+
+// apiAddresses returns the API addresses of the cluster's members.
+func (s *Server) apiAddresses() (all []string) {
+	for _, member := range s.node.Servers() {
+		all = append(all, member.API)
+	}
+	return all
 }
 
 // withGracePeriod calls finish when ctx ends, and returns a context that ends the given duration after

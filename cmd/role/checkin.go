@@ -1,0 +1,107 @@
+package role
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/cmd/internal/enroll"
+)
+
+const (
+	// defaultCheckInPeriod is the interval between check-ins, and so the delay of a revocation.
+	defaultCheckInPeriod = 30 * time.Second
+	// checkInReminder is how often a persistent failure to check in is logged.
+	checkInReminder = time.Hour
+	// serversFile, in a Node's directory, lists the metadata servers, one per line. With it, a node
+	// finds its cluster after the servers in its configuration have been replaced.
+	serversFile = "servers"
+)
+
+// checkInPeriodically keeps an enrolled node's certificate, revocation list and server addresses
+// current, until ctx ends. See package enroll.
+func (n *Node) checkInPeriodically(ctx context.Context) {
+	period := cmp.Or(n.checkInPeriod, defaultCheckInPeriod)
+	var logged time.Time
+	// The pause starts short, because the cluster may be starting too, and servers may be joining.
+	for pause := period / 64; sleep.For(ctx, pause) == nil; pause = min(2*pause, period) {
+		if !n.Identity.Enrolled() {
+			continue
+		}
+		reply, err := enroll.CheckIn(ctx, n.Identity, address.Texts(n.servers()))
+		switch {
+		case err == nil:
+			logged = time.Time{}
+			n.saveServers(reply.Servers)
+			if len(reply.Chain) > 0 {
+				n.log.Info("renewed the certificate", "until", n.Identity.Certificate().NotAfter)
+			}
+		case enroll.Rejected(err) && time.Since(logged) > checkInReminder:
+			logged = time.Now()
+			n.log.Error("this machine's certificate will not be renewed; to enroll it again, run localsnap node join --replace with a new token", "err", err)
+		default: // the roles report an unreachable cluster, and the identity an approaching expiry
+			n.log.Debug("cannot check in with the leader", "err", err)
+		}
+	}
+}
+
+// servers returns all known metadata servers, beginning with the node's own.
+func (n *Node) servers() (all []address.Server) {
+	if n.Server != nil {
+		self, _ := n.Server.Self()
+		all = append(all, self.At)
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, s := range slices.Concat(n.learned, n.Servers) {
+		if !slices.Contains(all, s) {
+			all = append(all, s)
+		}
+	}
+	return all
+}
+
+// loadServers reads serversFile. The addresses are hints, so a failure is only logged.
+func (n *Node) loadServers() {
+	text, err := os.ReadFile(filepath.Join(n.Dir, serversFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		n.log.Warn("cannot read the addresses of the metadata servers; using the configured ones", "err", err)
+	}
+	if n.Identity != nil { // without TLS, only the addresses that the operator has allowed are dialed
+		n.learn(strings.Fields(string(text)))
+	}
+}
+
+// saveServers writes serversFile if the addresses have changed.
+func (n *Node) saveServers(addresses []string) {
+	if !n.learn(addresses) {
+		return
+	}
+	if err := durable.WriteFile(filepath.Join(n.Dir, serversFile), []byte(strings.Join(addresses, "\n")+"\n")); err != nil {
+		n.log.Warn("cannot save the addresses of the metadata servers", "err", err)
+	}
+}
+
+// learn replaces the learned servers with the valid ones among addresses.
+func (n *Node) learn(addresses []string) (changed bool) {
+	var servers []address.Server
+	for _, text := range addresses {
+		if s := new(address.Server); s.UnmarshalText([]byte(text)) == nil {
+			servers = append(servers, *s)
+		}
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	changed = !slices.Equal(servers, n.learned)
+	n.learned = servers
+	return changed
+}
