@@ -97,13 +97,16 @@ func TestPlugin(t *testing.T) {
 	if err := api.CreateFile(t.Context(), client.CreateFileRequest{User: "docker", File: "/docker/.new", Size: 1}); err != nil {
 		t.Fatal(err)
 	}
-	succeeds("VolumeDriver.Create", `{"Name":"new","Opts":{"size":"3G"}}`)
+	succeeds("VolumeDriver.Create", `{"Name":"new","Opts":{"size":"2.5G","pool":"default"}}`)
 	if err := p.format(t.Context(), options{size: 1, fs: "xfs"}, p.draft("again")); err != nil {
 		t.Fatal(err)
 	}
 	succeeds("VolumeDriver.Create", `{"Name":"again","Opts":{"size":"1G","fs":"btrfs"}}`)
 	succeeds("VolumeDriver.Create", `{"Name":"copy","Opts":{"from":"/docker/db","size":"4G"}}`)
 	refused("VolumeDriver.Create", `{"Name":"less","Opts":{"from":"/docker/db","size":"1G"}}`, "smaller than the source")
+
+	refused("VolumeDriver.Create", `{"Name":"fast","Opts":{"pool":"nvme"}}`, "nvme")
+	refused("VolumeDriver.Create", `{"Name":"fast","Opts":{"from":"/docker/db","pool":"nvme"}}`, "nvme")
 
 	// A rejected Create leaves no draft, and a repeated Remove succeeds.
 	refused("VolumeDriver.Create", `{"Name":"huge","Opts":{"from":"/docker/db","size":"999T"}}`, "GiB")
@@ -120,7 +123,7 @@ func TestPlugin(t *testing.T) {
 		t.Errorf("List = %q, want again, copy, db and new", names)
 	}
 	for name, size := range map[string]string{"db": "2 GiB", "new": "3 GiB", "copy": "4 GiB"} {
-		if v := succeeds("VolumeDriver.Get", `{"Name":"`+name+`"}`).Volume; v == nil || v.Status["size"] != size {
+		if v := succeeds("VolumeDriver.Get", `{"Name":"`+name+`"}`).Volume; v == nil || v.Status["size"] != size || v.Status["pool"] != "default" {
 			t.Errorf("Get %s = %+v, want size %s", name, v, size)
 		}
 	}

@@ -30,6 +30,7 @@ type options struct {
 	size bytesize.GiB
 	fs   string
 	from string // source of a clone: VOLUME or VOLUME@SNAPSHOT
+	pool string // empty for the default pool, or that of the source
 }
 
 func parse(given map[string]string) (o options, err error) {
@@ -49,8 +50,10 @@ func parse(given map[string]string) (o options, err error) {
 				return o, fmt.Errorf("from=%s: the source must be an absolute path, such as /db or /db@monday", value)
 			}
 			o.from = value
+		case "pool":
+			o.pool = value
 		default:
-			return o, fmt.Errorf("unknown option %q: the options are size=10G, fs=ext4|xfs|btrfs and from=VOLUME[@SNAPSHOT]", key)
+			return o, fmt.Errorf("unknown option %q: the options are size=10G, fs=ext4|xfs|btrfs, pool=NAME and from=VOLUME[@SNAPSHOT]", key)
 		}
 	}
 	if o.from != "" && o.fs != "" {
@@ -118,12 +121,12 @@ func (p *Plugin) flatten(ctx context.Context, file string) error {
 
 // format creates a draft with an empty file system.
 func (p *Plugin) format(ctx context.Context, wanted options, draft string) error {
-	err := p.API.CreateFile(ctx, client.CreateFileRequest{User: p.User, File: draft, Size: uint64(cmp.Or(wanted.size, defaultSize))})
+	err := p.API.CreateFile(ctx, client.CreateFileRequest{User: p.User, File: draft, Size: uint64(cmp.Or(wanted.size, defaultSize)), PoolSet: wanted.pool})
 	var d disk.Disk
 	if err == nil {
 		d, err = p.Disks.Attach(ctx, disk.Wish{Volume: draft, FileSystem: cmp.Or(wanted.fs, defaultFileSystem), Purpose: "docker volume create", Fuse: p.Fuse})
 	}
-	// An interrupted request left a draft with another size or file system.
+	// An interrupted request left a draft with another size, pool or file system.
 	if client.Refused(err, client.Exists) || errors.Is(err, disk.ErrOtherFileSystem) {
 		if err = p.discard(ctx, draft); err == nil {
 			return p.format(ctx, wanted, draft)
@@ -144,7 +147,7 @@ func (p *Plugin) copy(ctx context.Context, wanted options, draft string) error {
 	if has := bytesize.GiB(length >> 30); wanted.size > 0 && has > wanted.size {
 		return fmt.Errorf("size=%v is smaller than the source %s (%v)", wanted.size, wanted.from, has)
 	}
-	request := client.CopyRequest{User: p.User, Source: source, Destination: draft, Size: uint64(wanted.size), Lazy: true}
+	request := client.CopyRequest{User: p.User, Source: source, Destination: draft, Size: uint64(wanted.size), Lazy: true, PoolSet: wanted.pool}
 	clone := func() error {
 		_, err := p.API.Copy(ctx, request)
 		return err
@@ -251,5 +254,5 @@ func (p *Plugin) render(f client.FileInfo) volume {
 
 // status returns the details that "docker volume inspect" prints.
 func status(f client.FileInfo) map[string]any {
-	return map[string]any{"volume": f.File, "size": bytesize.GiB(f.FileLength >> 30).String()}
+	return map[string]any{"volume": f.File, "size": bytesize.GiB(f.FileLength >> 30).String(), "pool": cmp.Or(f.Poolset, "default")}
 }

@@ -21,6 +21,7 @@ type Evidence struct {
 	Servers client.ServersReply
 	Fleet   client.ChunkserversReply
 	Pool    client.CopysetsReply
+	Pools   client.PoolsReply // empty if the leader predates pools
 	Open    client.AttachmentsReply
 	Trash   int                   // volumes in the recycle bin
 	Late    client.SchedulesReply // first page of the overdue schedules
@@ -83,7 +84,8 @@ func Judge(e *Evidence) []Finding {
 	found := findings{}
 	for _, check := range []func(*Evidence, *findings){
 		checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
-		checkChunkservers, checkNetwork, checkCopysets, checkPlacement, checkSpace, checkDamage, checkDisks, checkRoles, checkSchedules, checkTrash,
+		checkChunkservers, checkNetwork, checkCopysets, checkPlacement, checkSpace, checkProvisioning, checkDamage, checkDisks, checkRoles, checkSchedules, checkTrash,
+		checkPools,
 	} {
 		check(e, &found)
 	}

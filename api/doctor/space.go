@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/api/bytesize"
-	"github.com/localsnap/localsnap/api/client"
 )
 
 const (
@@ -38,44 +37,4 @@ func checkSpace(e *Evidence, found *findings) {
 			found.add(Warning, fmt.Sprintf("%s has only %d free inodes", name(c), c.FreeFiles), why, files...)
 		}
 	}
-	if text, over := Overpromised(e.Fleet); over {
-		found.add(Note, text, "Volumes are thin-provisioned. Writes fail when the disks are full.", add("add a chunkserver before they fill up: localsnap chunkserver list"))
-	}
-}
-
-// Overpromised reports whether the provisioned size of all volumes exceeds the cluster's
-// capacity, and if so describes it. Thin provisioning allows this, but users should know.
-func Overpromised(r client.ChunkserversReply) (text string, over bool) {
-	usable, known := capacity(r.Chunkservers)
-	if !known || r.Promised <= usable {
-		return "", false
-	}
-	return fmt.Sprintf("%s is provisioned, but the disks hold only %s with three replicas", bytesize.About(r.Promised), bytesize.About(usable)), true
-}
-
-// capacity returns how many bytes, used and free, fleet can store with three replicas.
-// known is false if a disk's size is unknown or there are fewer than three. A disk
-// shared by several chunkservers is counted once for each.
-func capacity(fleet []client.Chunkserver) (bytes uint64, known bool) {
-	var disks []uint64
-	for _, c := range fleet {
-		switch {
-		case c.Connected && c.Used+c.Free == 0, !c.Connected && c.Copysets > 0:
-			return 0, false
-		case c.Connected && !c.Draining:
-			disks = append(disks, c.Used+c.Free)
-		}
-	}
-	if len(disks) < 3 {
-		return 0, false
-	}
-	slices.Sort(disks)
-	// Each replica of a chunk needs its own chunkserver, so if one or two disks are
-	// much larger than the rest, the smaller disks set the limit.
-	var total uint64
-	for _, size := range disks {
-		total += size
-	}
-	largest, second := disks[len(disks)-1], disks[len(disks)-2]
-	return min(total/3, (total-largest)/2, total-largest-second), true
 }

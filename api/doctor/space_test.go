@@ -26,7 +26,7 @@ func TestCapacity(t *testing.T) {
 			fleet = append(fleet, client.Chunkserver{Connected: true, Used: size / 10, Free: size - size/10})
 		}
 		fleet = append(fleet, client.Chunkserver{Connected: true, Draining: true, Free: 1000}, client.Chunkserver{}) // one leaves, one has left
-		if got, known := capacity(fleet); got != tt.want || known != (tt.want > 0) {
+		if got, known := capacity(fleet, 3); got != tt.want || known != (tt.want > 0) {
 			t.Errorf("disks of %v hold %d, %v; want %d", tt.disks, got, known, tt.want)
 		}
 	}

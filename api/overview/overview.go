@@ -19,7 +19,8 @@ type Cluster struct {
 	Time         time.Time
 	Servers      []client.Server
 	Copysets     int
-	Degraded     int // copysets with a replica that is not in sync
+	Degraded     int           // copysets with too few replicas in sync
+	Pools        []client.Pool `json:",omitempty"`
 	Chunkservers []Chunkserver
 	Attachments  []Attachment // the busiest first
 	Jobs         []Job
@@ -73,7 +74,10 @@ func ask(ctx context.Context, c *client.Client) (e *doctor.Evidence, when heard)
 	if e.Late, err = c.GetSchedules(ctx, client.SchedulesRequest{User: "root", Late: true, Page: client.Page{Limit: 5}}); !client.Refused(err, client.BadRequest) {
 		errs[4] = err // an older leader has no schedules
 	}
-	e.Refusal = errors.Join(errs[:]...)
+	if e.Pools, err = c.ListPools(ctx, client.ListPoolsRequest{}); client.Refused(err, client.BadRequest) {
+		err = nil // an older leader has no pools
+	}
+	e.Refusal = errors.Join(append(errs[:], err)...)
 	return e, when
 }
 
@@ -83,12 +87,7 @@ func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *docto
 	if e.Refusal != nil {
 		return nil, e, e.Refusal
 	}
-	now := &Cluster{Time: e.Now, Servers: e.Servers.Servers, Copysets: len(e.Pool.Copysets)}
-	for _, s := range e.Pool.Copysets {
-		if Lacking(s) {
-			now.Degraded++
-		}
-	}
+	now := &Cluster{Time: e.Now, Servers: e.Servers.Servers, Copysets: len(e.Pool.Copysets), Degraded: degraded(e), Pools: e.Pools.Pools}
 	o.mu.Lock()
 	for _, s := range e.Fleet.Chunkservers {
 		now.Chunkservers = append(now.Chunkservers, Chunkserver{s, o.rate(fmt.Sprint("chunkserver ", s.ID), when.chunkservers, s.Silent, s.Traffic)})
@@ -104,7 +103,23 @@ func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *docto
 	return now, e, err
 }
 
-// Lacking reports whether a copyset is degraded: one of its replicas is not in sync.
+// degraded counts the copysets with too few replicas in sync.
+func degraded(e *doctor.Evidence) (n int) {
+	for _, p := range e.Pools.Pools {
+		n += p.Waiting + p.Unavailable + p.Degraded
+	}
+	if len(e.Pools.Pools) > 0 {
+		return n
+	}
+	for _, s := range e.Pool.Copysets {
+		if Lacking(s) {
+			n++
+		}
+	}
+	return n
+}
+
+// Lacking reports whether one of a copyset's replicas is not in sync.
 func Lacking(s client.Copyset) bool {
 	return slices.ContainsFunc(s.Members, func(m client.CopysetMember) bool { return m.State != client.MemberInSync })
 }

@@ -22,6 +22,7 @@ type cloneCreate struct {
 	Destination string `arg:"" help:"Path of the new volume."`
 	ReadOnly    bool   `help:"Create a read-only clone. The source must be a snapshot."`
 	Flatten     bool   `help:"Start flattening the clone, which makes it independent of its source."`
+	Poolset     string `aliases:"pool" placeholder:"NAME" help:"Fail unless the source is in this pool. A clone is always in the pool of its source. Alias: --pool."`
 	waiting
 	diskState `embed:""`
 }
@@ -69,10 +70,10 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 // is flushed first.
 func (c *cloneCreate) clone(ctx context.Context, a *access) (id string, err error) {
 	if c.Source.name != "" {
-		return get(ctx, a, a.api.Clone, client.CloneRequest{User: a.User, File: c.Source.file, Name: c.Source.name, Readonly: c.ReadOnly, Destination: c.Destination})
+		return get(ctx, a, a.api.Clone, client.CloneRequest{User: a.User, File: c.Source.file, Name: c.Source.name, Readonly: c.ReadOnly, Destination: c.Destination, Poolset: c.Poolset})
 	}
 	err = c.local(a).Frozen(ctx, c.Source.file, func() (err error) {
-		id, err = get(ctx, a, a.api.Clone, client.CloneRequest{User: a.User, Source: c.Source.file, Lazy: !c.Flatten, Destination: c.Destination})
+		id, err = get(ctx, a, a.api.Clone, client.CloneRequest{User: a.User, Source: c.Source.file, Lazy: !c.Flatten, Destination: c.Destination, Poolset: c.Poolset})
 		return err
 	})
 	return id, err

@@ -45,6 +45,10 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 		for _, f := range found {
 			fmt.Fprintf(w, "%-8s %s\n         %s\n         -> %s\n\n", strings.ToUpper(string(f.Severity)), plain(f.What), f.Why, plain(f.Do))
 		}
+		if len(e.Pools.Pools) > 0 {
+			printPoolUsage(w, e.Pools.Pools)
+			fmt.Fprintln(w)
+		}
 		_, err := fmt.Fprintf(w, "checked %d servers, %d chunkservers, %d copysets and %d roles on this machine\n",
 			len(e.Servers.Servers), len(e.Fleet.Chunkservers), len(e.Pool.Copysets), len(e.Roles))
 		if healthy {

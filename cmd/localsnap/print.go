@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -86,6 +87,8 @@ func volumeState(f client.FileInfo) string {
 	switch {
 	case f.Mark != "":
 		return string(f.Mark)
+	case f.Deleting:
+		return "deleting"
 	case f.Status == client.Flattening:
 		return fmt.Sprintf("flattening %d%%", f.Progress)
 	case f.Status == client.Unflattened && f.Readonly:
@@ -98,8 +101,28 @@ func volumeState(f client.FileInfo) string {
 	return "ready"
 }
 
+// poolOf returns the name of a volume's pool.
+func poolOf(f client.FileInfo) string { return cmp.Or(f.Poolset, fsm.DefaultPool) }
+
+// optionalColumns follow the fixed columns of a volume table, each only if some volume needs it.
+var optionalColumns = []struct {
+	header string
+	needed func(client.FileInfo) bool
+	text   func(client.FileInfo) string
+}{
+	{"POOL", func(f client.FileInfo) bool { return poolOf(f) != fsm.DefaultPool }, poolOf},
+	{"LABEL", func(f client.FileInfo) bool { return f.Label != "" }, func(f client.FileInfo) string { return cmp.Or(f.Label, "-") }},
+}
+
 func printVolumes(w io.Writer, files []client.FileInfo) error {
-	return table(w, "PATH\tSIZE\tSTATE\tOWNER\tCREATED\tSCHEDULE\tTAKES", len(files), func(i int) string {
+	header := "PATH\tSIZE\tSTATE\tOWNER\tCREATED\tSCHEDULE\tTAKES"
+	var optional []func(client.FileInfo) string
+	for _, column := range optionalColumns {
+		if slices.ContainsFunc(files, column.needed) {
+			header, optional = header+"\t"+column.header, append(optional, column.text)
+		}
+	}
+	return table(w, header, len(files), func(i int) string {
 		f := files[i]
 		size, state := bytesize.Text(f.FileLength), volumeState(f)
 		if f.Type == client.Directory {
@@ -109,7 +132,15 @@ func printVolumes(w io.Writer, files []client.FileInfo) error {
 		if f.Space != nil {
 			takes = bytesize.About(f.Space.Used)
 		}
-		return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s", f.File, size, state, f.User, timeText(f.Time), scheduleText(f.Schedule), takes)
+		row := fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s", f.File, size, state, f.User, timeText(f.Time), scheduleText(f.Schedule), takes)
+		for _, text := range optional {
+			if f.Type == client.Directory {
+				row += "\t-"
+			} else {
+				row += "\t" + text(f)
+			}
+		}
+		return row
 	})
 }
 

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
@@ -13,7 +14,7 @@ import (
 const nearQuota = 80
 
 // mindRoom warns, after the volume at path has grown from before bytes, if the user is near a quota
-// or if that growth has overprovisioned the cluster. Only administrators can see the latter. Later
+// or if that growth has overprovisioned its disks. Only administrators can see the latter. Later
 // commands do not repeat it; status and doctor report it for as long as it lasts.
 func (a *access) mindRoom(ctx context.Context, path string, before uint64) {
 	if own, err := get(ctx, a, a.api.GetQuota, client.QuotaRequest{User: a.User}); err == nil {
@@ -28,14 +29,20 @@ func (a *access) mindRoom(ctx context.Context, path string, before uint64) {
 	if err != nil {
 		return
 	}
-	text, over := doctor.Overpromised(reply)
-	if !over {
+	pools, _ := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{}) // an older leader has none
+	info, err := a.volume(ctx, path)
+	if err != nil {
 		return
 	}
-	if info, err := a.volume(ctx, path); err == nil {
-		reply.Promised -= min(reply.Promised, info.FileLength-min(before, info.FileLength))
+	pool := new(client.Pool)
+	if i := slices.IndexFunc(pools.Pools, func(p client.Pool) bool { return p.Name == poolOf(info) }); i >= 0 {
+		pool = &pools.Pools[i]
 	}
-	if _, already := doctor.Overpromised(reply); !already {
-		fmt.Fprintf(a.err, "%s: writes fail when the disks are full. From now on, only localsnap status and doctor report this.\n", text)
+	text, over := doctor.Overprovisioned(reply, pools.Pools, pool.Class)
+	added := info.FileLength - min(before, info.FileLength)
+	reply.Promised -= min(reply.Promised, added)
+	pool.Promised -= min(pool.Promised, added)
+	if _, already := doctor.Overprovisioned(reply, pools.Pools, pool.Class); over && !already {
+		fmt.Fprintf(a.err, "%s: writes fail when the disks are full. From now on, only localsnap status and doctor report this.\n", plain(text))
 	}
 }

@@ -86,6 +86,7 @@ func (d *volumeDetails) print(w io.Writer) error {
 		return err
 	}
 	var f form
+	f.add("pool", word(poolOf(d.FileInfo)))
 	f.add("parent", d.parentText())
 	f.add("snapshots", d.snapshotLines()...)
 	f.add("schedule", scheduleWords(d.Schedule))

@@ -20,7 +20,7 @@ type statusCmd struct {
 }
 
 func (*statusCmd) Help() string {
-	return `The summary fits on one screen at any cluster size. Users who are not administrators see their own usage instead.
+	return `The summary fits on one screen at any cluster size. Users who are not administrators see the pools and their own usage.
 The exit code does not depend on the cluster's health: use localsnap doctor for that. For example:
 
   localsnap status
@@ -40,6 +40,7 @@ type status struct {
 
 	Used, Free      uint64 // on all disks
 	Promised, Taken uint64 // as in client.ChunkserversReply
+	Pools           []client.Pool
 
 	overview.Rate
 	Attachments int
@@ -77,6 +78,7 @@ func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 	s := status{
 		Findings: doctor.Judge(e), Servers: len(now.Servers), Chunkservers: len(now.Chunkservers), Gateways: len(e.Open.Gateways),
 		Copysets: now.Copysets, Degraded: now.Degraded, Promised: e.Fleet.Promised, Taken: e.Fleet.Taken, Attachments: len(now.Attachments), Jobs: now.Jobs,
+		Pools: now.Pools,
 	}
 	s.Healthy = !slices.ContainsFunc(s.Findings, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
 	for _, server := range now.Servers {
@@ -97,7 +99,7 @@ func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 }
 
 // statusMost is the number of findings, and of pools, that status prints.
-const statusMost = 5
+const statusMost = 4
 
 func (s *status) print(w io.Writer) error {
 	var f form
@@ -112,11 +114,21 @@ func (s *status) print(w io.Writer) error {
 		volumes += ", " + bytesize.About(s.Taken) + " used with snapshots, before replication"
 	}
 	f.add("volumes", volumes)
-	f.add("activity", fmt.Sprintf("%s open", quantity(uint64(s.Attachments), "volume")),
-		fmt.Sprintf("%.0f reads/s, %s/s", s.ReadsPerSecond, bytesize.About(uint64(s.ReadBytesPerSecond))),
-		fmt.Sprintf("%.0f writes/s, %s/s", s.WritesPerSecond, bytesize.About(uint64(s.WrittenBytesPerSecond))))
+	f.add("activity", quantity(uint64(s.Attachments), "volume")+" open", fmt.Sprintf("%.0f reads/s (%s/s), %.0f writes/s (%s/s)",
+		s.ReadsPerSecond, bytesize.About(uint64(s.ReadBytesPerSecond)), s.WritesPerSecond, bytesize.About(uint64(s.WrittenBytesPerSecond))))
 	f.add("jobs", s.jobsText())
-	return f.print(w)
+	if err := f.print(w); err != nil || len(s.Pools) == 0 {
+		return err
+	}
+	// Unhealthy pools come first, so that they are not cut off.
+	pools := slices.DeleteFunc(slices.Clone(s.Pools), func(p client.Pool) bool { return p.Health == client.PoolHealthy })
+	pools = append(pools, slices.DeleteFunc(slices.Clone(s.Pools), func(p client.Pool) bool { return p.Health != client.PoolHealthy })...)
+	fmt.Fprintln(w)
+	err := printPoolUsage(w, pools[:min(len(pools), statusMost)])
+	if len(pools) > statusMost {
+		fmt.Fprintf(w, "and %d more: localsnap pool list\n", len(pools)-statusMost)
+	}
+	return err
 }
 
 func (s *status) healthLines() []string {
@@ -163,12 +175,23 @@ func (a *access) ownStatus(ctx context.Context) error {
 		}
 		return " of a quota of " + bytesize.Text(quota)
 	}
+	pools, err := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{})
+	if err != nil && !client.Refused(err, client.BadRequest) { // an older leader has no pools
+		return err
+	}
+	var lines []string
+	for _, p := range pools.Pools {
+		lines = append(lines, fmt.Sprintf("%s: %s, %s free", word(p.Name), p.Health, bytesize.About(p.Free)))
+	}
 	var f form
-	f.add("health", "the cluster responds; only administrators see more")
+	f.add("pools", lines...)
 	f.add("user", word(q.User))
 	f.add("provisioned", bytesize.Text(q.Size)+of(q.MaxSize))
 	if q.Used != nil {
 		f.add("used", bytesize.About(*q.Used)+of(q.MaxUsed))
 	}
-	return a.show(struct{ Quota client.Quota }{q}, f.print)
+	return a.show(struct {
+		Pools []client.Pool
+		Quota client.Quota
+	}{pools.Pools, q}, f.print)
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
@@ -26,7 +27,7 @@ type topCmd struct {
 }
 
 func (*topCmd) Help() string {
-	return `Shows servers, chunkservers, open volumes and background jobs, with IOPS and throughput.
+	return `Shows servers, pools, chunkservers, open volumes and background jobs, with IOPS and throughput.
 Press q or Ctrl-C to quit. For example:
 
   localsnap top
@@ -115,6 +116,10 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 
 	const rateHeader = "READS/S\tWRITES/S\tREAD/S\tWRITTEN/S"
 	err := printServers(w, o.Servers)
+	if len(o.Pools) > 0 {
+		fmt.Fprintln(w)
+		err = errors.Join(err, printPoolUsage(w, o.Pools))
+	}
 	fmt.Fprintln(w)
 	err = errors.Join(err, table(w, "CHUNKSERVER\tADDRESS\tSTATE\tUSED\tFREE\t"+rateHeader, len(o.Chunkservers), func(i int) string {
 		c := o.Chunkservers[i]
@@ -144,6 +149,14 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 		j := o.Jobs[i]
 		return fmt.Sprintf("%s\t%s\t%s %d%%", j.Job, j.Of, bar(j.Percent, 20), j.Percent)
 	}))
+}
+
+// printPoolUsage prints the health and capacity of pools. Sizes count one replica.
+func printPoolUsage(w io.Writer, pools []client.Pool) error {
+	return table(w, "POOL\tHEALTH\tREPLICAS\tPROVISIONED\tUSED\tFREE", len(pools), func(i int) string {
+		p := pools[i]
+		return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", p.Name, p.Health, p.Replicas, bytesize.About(p.Promised), bytesize.About(p.Used), bytesize.About(p.Free))
+	})
 }
 
 // rateColumns formats r as the columns named in rateHeader.

@@ -21,6 +21,7 @@ func TestTopView(t *testing.T) {
 			{ID: "s1", Address: "10.0.0.1:5555", Role: client.ServerLeader, Connected: true, Healthy: true, Applied: 1000, Version: "1.0"},
 			{ID: "s2", Address: "10.0.0.2:5555", Role: client.ServerVoter},
 		},
+		Pools: []client.Pool{{Name: "default", Health: client.PoolDegraded, Replicas: 3, Promised: 20 << 30, Used: 4 << 30, Free: 1 << 20}},
 		Chunkservers: []overview.Chunkserver{
 			{Chunkserver: client.Chunkserver{ID: 1, Address: "10.0.0.1:5585", Connected: true, Full: true, Used: 5 << 30, Free: 1 << 20}, Rate: busy},
 			{Chunkserver: client.Chunkserver{ID: 2, Address: "10.0.0.2:5585", Draining: true}},
@@ -37,6 +38,9 @@ func TestTopView(t *testing.T) {
 ID  ADDRESS        ROLE    STATE            HEARD LEADER  APPLIED  BEHIND  VERSION
 s1  10.0.0.1:5555  leader  healthy          -             1000     0       1.0
 s2  10.0.0.2:5555  voter   does not answer  -             -        -       -
+
+POOL     HEALTH    REPLICAS  PROVISIONED  USED     FREE
+default  degraded  3         20.0 GiB     4.0 GiB  1.0 MiB
 
 CHUNKSERVER  ADDRESS        STATE            USED     FREE     READS/S  WRITES/S  READ/S   WRITTEN/S
 1            10.0.0.1:5585  connected, full  5.0 GiB  1.0 MiB  1234     56        4.8 MiB  224.0 KiB

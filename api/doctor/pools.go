@@ -1,0 +1,115 @@
+package doctor
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// checkPools names the pools that the faults of chunkservers and copysets affect. With one pool,
+// that is all volumes, and goes without saying.
+func checkPools(e *Evidence, found *findings) {
+	if len(e.Pools.Pools) < 2 {
+		return
+	}
+	do := wait("resolve the findings about its chunkservers and copysets, then check: localsnap pool list")
+	for _, p := range e.Pools.Pools {
+		switch p.Health {
+		case client.PoolUnavailable:
+			found.add(Problem, fmt.Sprintf("pool %s is unavailable: %d of its %d copysets accept no writes", p.Name, p.Waiting+p.Unavailable, p.Copysets),
+				"I/O on its volumes waits. Pools on other chunkservers are not affected.", do)
+		case client.PoolFull:
+			found.add(Problem, fmt.Sprintf("pool %s is full, with %s used", p.Name, bytesize.About(p.Used)),
+				"Writes to its volumes can fail. Pools on other chunkservers are not affected.", do)
+		case client.PoolDegraded:
+			found.add(Warning, fmt.Sprintf("pool %s is degraded: %d of its %d copysets have fewer than %s in sync", p.Name, p.Degraded, p.Copysets, replicaWords(p.Replicas)),
+				"Its volumes tolerate fewer failures until the replicas are back.", do)
+		}
+	}
+}
+
+// checkProvisioning reports each class of chunkservers that is overprovisioned.
+func checkProvisioning(e *Evidence, found *findings) {
+	classes := []string{""}
+	for _, p := range e.Pools.Pools {
+		classes = append(classes, p.Class)
+	}
+	for _, class := range slices.Compact(slices.Sorted(slices.Values(classes))) {
+		if text, over := Overprovisioned(e.Fleet, e.Pools.Pools, class); over {
+			found.add(Note, text, "Volumes are thin-provisioned. Writes fail when the disks are full.", add("add a chunkserver before they fill up: localsnap chunkserver list"))
+		}
+	}
+}
+
+// Overpromised is [Overprovisioned] for a cluster that has only the default pool, with three replicas.
+func Overpromised(r client.ChunkserversReply) (text string, over bool) {
+	return Overprovisioned(r, nil, "")
+}
+
+// Overprovisioned reports whether the provisioned size of the volumes on one class of chunkservers
+// exceeds its capacity, and if so describes it. Thin provisioning allows this, but users should know.
+// pools is empty if the leader predates them.
+func Overprovisioned(r client.ChunkserversReply, pools []client.Pool, class string) (text string, over bool) {
+	if len(pools) == 0 {
+		pools = []client.Pool{{Replicas: 3, Promised: r.Promised}}
+	}
+	fleet := slices.DeleteFunc(slices.Clone(r.Chunkservers), func(c client.Chunkserver) bool { return c.Class != class })
+	var names []string
+	var needed uint64 // for all replicas
+	for _, p := range pools {
+		if p.Class != class || p.Promised == 0 {
+			continue
+		}
+		if usable, known := capacity(fleet, p.Replicas); known && p.Promised > usable {
+			where := ""
+			if len(pools) > 1 {
+				where = " in pool " + p.Name
+			}
+			return fmt.Sprintf("%s is provisioned%s, but the disks hold only %s with %s", bytesize.About(p.Promised), where, bytesize.About(usable), replicaWords(p.Replicas)), true
+		}
+		names, needed = append(names, p.Name), needed+p.Promised*uint64(p.Replicas)
+	}
+	if raw, known := capacity(fleet, 1); known && needed > raw && len(names) > 1 {
+		return fmt.Sprintf("%s is provisioned in the pools %s, counting all replicas, but their shared disks hold only %s",
+			bytesize.About(needed), strings.Join(names, ", "), bytesize.About(raw)), true
+	}
+	return "", false
+}
+
+func replicaWords(n int) string {
+	if words := []string{"one replica", "two replicas", "three replicas"}; n >= 1 && n <= len(words) {
+		return words[n-1]
+	}
+	return fmt.Sprint(n, " replicas")
+}
+
+// capacity returns how many bytes, used and free, fleet can store with n replicas. known is false if
+// a disk's size is unknown or there are fewer than n. A disk shared by several chunkservers is counted
+// once for each.
+func capacity(fleet []client.Chunkserver, n int) (bytes uint64, known bool) {
+	var disks []uint64
+	var total uint64
+	for _, c := range fleet {
+		switch {
+		case c.Connected && c.Used+c.Free == 0, !c.Connected && c.Copysets > 0:
+			return 0, false
+		case c.Connected && !c.Draining:
+			disks, total = append(disks, c.Used+c.Free), total+c.Used+c.Free
+		}
+	}
+	if len(disks) < n {
+		return 0, false
+	}
+	slices.Sort(disks)
+	// Each replica of a chunk needs its own chunkserver, so if a few disks are much larger than the
+	// rest, the smaller disks set the limit.
+	bytes = total
+	for large := range n {
+		bytes = min(bytes, total/uint64(n-large))
+		total -= disks[len(disks)-1-large]
+	}
+	return bytes, true
+}
