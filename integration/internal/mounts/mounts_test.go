@@ -97,6 +97,10 @@ func TestLostDisk(t *testing.T) {
 			k, isCSI := f.(*kubelet)
 			if isCSI { // the kubelet does not stage again
 				mount = func() (string, error) { return k.publish("db", "new", false) }
+				reply, err := k.NodeGetVolumeHealth(t.Context(), &csi.NodeGetVolumeHealthRequest{VolumeId: m.volume("db")})
+				if got := reply.GetVolumeHealth().GetHealthStatuses(); len(got) != 1 || got[0].Status != csi.VolumeHealthErrorType_INACCESSIBLE {
+					t.Errorf("health of a lost disk: got %v, %v; want INACCESSIBLE", got, err)
+				}
 			}
 			if _, err := mount(); err == nil || isCSI && status.Code(err) != codes.FailedPrecondition {
 				t.Fatalf("mount of a lost disk: got %v, want an error (FailedPrecondition for CSI)", err)
