@@ -165,6 +165,7 @@ func (s *Server) heartbeat(conn *wire.Conn) error {
 		return err
 	}
 	s.servers.Learn(ack)
+	s.pace.setLimits(ack.Limits)
 	return s.store.Advance(ack.Format)
 }
 

@@ -36,8 +36,6 @@ type copyset struct {
 
 	members atomic.Pointer[[]chunk.Member] // nil slice unless this chunkserver is a member
 
-	purges purgeGate
-
 	mu         sync.Mutex
 	epoch      chunk.Epoch // of members
 	core       *replica.Core
@@ -238,16 +236,15 @@ func (c *copyset) execute(e replica.Effects) {
 		}
 	}
 	if len(e.Journal) > 0 {
+		c.pull.journaled(e.Journal) // before the store can show their effects
 		if err := c.journal(e.Journal); err != nil {
 			c.halt(fmt.Errorf("journal: %w", err))
 			return
 		}
-		c.pull.journaled(e.Journal)
 		c.merging.journaled(e.Journal)
 	}
-	for i := range e.Copies {
-		copied := e.Copies[i] // the next Step reuses the slice
-		if err := c.writePart(&copied); err != nil {
+	if len(e.Copies) > 0 {
+		if err := c.install(e.Copies); err != nil {
 			c.halt(fmt.Errorf("copy: %w", err))
 			return
 		}

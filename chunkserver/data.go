@@ -65,10 +65,6 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	if c == nil {
 		return
 	}
-	if err := c.purges.admit(&req.Op); err != nil {
-		r.Refuse(err)
-		return
-	}
 	if n := growth(&req.Op); n > 0 {
 		if full := cmp.Or(s.admit(n), c.admit()); full != nil {
 			r.Refuse(cmp.Or(c.check(req.Epoch), full)) // redirect the client if this is not the primary
@@ -102,10 +98,8 @@ func (w *submission) answered(reply replica.Reply) {
 	if reply.Err != nil {
 		w.r.Refuse(w.c.refusal(reply.Err))
 	} else {
-		took := time.Since(w.began)
-		s.pace.observe(took)
 		if w.client {
-			s.writes.Add(took)
+			s.writes.Since(w.began)
 			s.clients.Write(w.bytes)
 		}
 		w.r.ReplyLater(nil)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
 	"sync"
 	"testing"
@@ -28,7 +29,8 @@ type leader struct {
 	beats        map[chunk.ChunkserverID]int
 	signs        map[chunk.ChunkserverID]wire.Heartbeat // the last ones
 	format       int                                    // that all chunkservers know
-	changed      chan struct{}                          // closed when any of these has changed
+	limits       wire.RebuildLimits
+	changed      chan struct{} // closed when any of these has changed
 }
 
 // session is a registered chunkserver's process.
@@ -106,7 +108,7 @@ func (l *leader) Handle(r *wire.Request) {
 				}
 			}
 			l.stir()
-			return wire.Heard{Format: l.format}, nil
+			return wire.Heard{Format: l.format, Limits: l.limits}, nil
 		})
 	default:
 		wire.RejectAll{}.Handle(r)
@@ -147,6 +149,23 @@ func (l *leader) process(id chunk.ChunkserverID, not chunk.Incarnation) *session
 		return s != nil && s.Incarnation != not
 	})
 	return s
+}
+
+// limit sets the rebuild limits, and waits until all chunkservers have them.
+func (l *leader) limit(limits wire.RebuildLimits) {
+	l.t.Helper()
+	l.mu.Lock()
+	l.limits = limits
+	before := maps.Clone(l.beats)
+	l.mu.Unlock()
+	l.await("two heartbeats of each chunkserver", func() bool {
+		for id := range l.sessions {
+			if l.beats[id] < before[id]+2 {
+				return false
+			}
+		}
+		return true
+	})
 }
 
 // config returns a configuration with all registered chunkservers in sync.

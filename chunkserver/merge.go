@@ -152,6 +152,6 @@ func (c *copyset) orderPlanned(ctx context.Context, plan *mergePlan, ops []chunk
 		if plan.changed {
 			return nil, chunk.ErrNotReady
 		}
-		return replica.Submit{Ticket: t, Epoch: plan.epoch, Op: op, Own: true}, c.purges.admit(&op)
+		return replica.Submit{Ticket: t, Epoch: plan.epoch, Op: op, Own: true}, nil
 	})
 }

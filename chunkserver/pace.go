@@ -3,96 +3,201 @@ package chunkserver
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// Bounds of the resync rate, in bytes per second. The rate rises while client latency is
-// unaffected, and falls otherwise.
-const (
-	minRate     = 8 << 20
-	initialRate = 64 << 20
-	maxRate     = 512 << 20
-)
+// urgency ranks a resync by the risk to its copyset's data.
+type urgency uint8
 
 const (
-	// maxSlowdown is the factor by which copying may increase client latency.
-	maxSlowdown = 1.5
-	// paceStep is the minimum interval between rate changes.
-	paceStep = 50 * time.Millisecond
-	// baselineAfter is how long copying must have paused for latency to count as the baseline.
-	baselineAfter = time.Second
-	// sampled is the sampling interval, in operations, while nothing is being copied.
-	sampled = 16
+	rebalancing urgency = iota // no replica is missing
+	degraded                   // a replica is missing
+	critical                   // only one replica is left
 )
 
-// pace is an adaptive rate limiter for resyncs and other background copying.
+// urgencyOf returns the urgency of a resync in a copyset.
+func urgencyOf(config *chunk.Copyset) urgency {
+	inSync := 0
+	for _, m := range config.Members {
+		if m.State == chunk.InSync {
+			inSync++
+		}
+	}
+	switch {
+	case inSync >= config.ReplicaCount():
+		return rebalancing
+	case inSync > 1:
+		return degraded
+	}
+	return critical
+}
+
+const (
+	// degradedShare and rebalancingShare are the fractions of the measured copy rate that a resync
+	// gets under full client load. A critical resync never yields.
+	degradedShare    = 0.5
+	rebalancingShare = 0.1
+	// rateWindow is the time with pulls in flight over which the copy rate is measured.
+	rateWindow = 500 * time.Millisecond
+	// rateExpiry is the time without pulls after which the measurements are discarded.
+	rateExpiry = time.Minute
+
+	// fullLoad is the average number of client requests in flight that counts as full load. One
+	// client at depth 1 spreads its requests over several primaries.
+	fullLoad = 0.25
+	// readTime is the assumed duration of a client read. Reads are not timed.
+	readTime = 2 * time.Millisecond
+
+	// Rates of other background work, in bytes per second, without clients and under full load.
+	idleBackgroundRate   = 64 << 20
+	loadedBackgroundRate = 8 << 20
+
+	// limitSlices is the number of slices per second in which an operator's limit is applied, so
+	// that a new limit takes effect soon.
+	limitSlices = 20
+)
+
+// pace limits the rate of the resyncs into this chunkserver, and of other background work.
+//
+// Without client load a resync runs as fast as the disks and the network allow. Under load it gets
+// a share of the rate that it reaches while pulls are in flight, so the shares hold on any
+// hardware. The receiver does the pacing because it observes the whole path, and because many
+// primaries may send to it. Each primary reports its own load with every reply.
 type pace struct {
-	copying atomic.Bool   // data was copied recently
-	skipped atomic.Uint32 // counts operations for sampling
+	mu     sync.Mutex
+	limits wire.RebuildLimits
 
-	mu       sync.Mutex
-	rate     float64
-	free     time.Time // when the next bytes may be sent
-	copied   time.Time // when bytes were last requested
-	adjusted time.Time // when rate last changed
-	baseline average   // baseline latency
-	loaded   average   // latency during copying
+	load     float64       // of local clients, from 0 to 1
+	served   time.Duration // total duration of client requests at the last sample
+	sampled  time.Time
+	inFlight int           // pulls
+	changed  time.Time     // when inFlight last changed
+	busy     time.Duration // time with pulls in flight, in the current window
+	bytes    int           // pulled in the current window
+	latest   float64       // bytes per second in the last window; 0 if unknown
+	peak     float64       // maximum of latest
+
+	yielding   [critical]queue // by urgency
+	limited    [critical]queue // by urgency; critical resyncs count as degraded
+	background queue
 }
 
-func newPace() *pace { return &pace{rate: initialRate} }
+// A queue schedules transfers one after another. Its value is the end of the last one.
+type queue struct{ free time.Time }
 
-// wait blocks until n more bytes may be sent, or ctx is canceled.
-func (p *pace) wait(ctx context.Context, n int) error {
-	p.mu.Lock()
+// add schedules n bytes at a rate in bytes per second, and returns the delay until their start.
+func (q *queue) add(n int, rate float64) time.Duration {
 	now := time.Now()
-	p.copied = now
-	p.copying.Store(true)
-	start := p.free
-	if start.Before(now) {
-		start = now
-	}
-	p.free = start.Add(time.Duration(float64(n) / p.rate * float64(time.Second)))
-	p.mu.Unlock()
-	return sleep.For(ctx, start.Sub(now))
+	delay := max(0, q.free.Sub(now))
+	q.free = now.Add(delay + time.Duration(float64(n)/rate*float64(time.Second)))
+	return delay
 }
 
-// observe records the latency of a client operation.
-func (p *pace) observe(took time.Duration) {
-	if !p.copying.Load() && p.skipped.Add(1)%sampled != 0 {
-		return
+// setLimits applies an operator's limits.
+func (p *pace) setLimits(limits wire.RebuildLimits) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.limits = limits
+}
+
+// sample updates the load from the total duration of client writes and the total number of reads.
+// The load rises at once, and halves with each sample.
+func (p *pace) sample(writing time.Duration, reads uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now, served := time.Now(), writing+time.Duration(reads)*readTime
+	if elapsed := now.Sub(p.sampled); !p.sampled.IsZero() && elapsed > 0 {
+		p.load = max(p.load/2, min(1, float64(served-p.served)/float64(elapsed)/fullLoad))
 	}
+	p.served, p.sampled = served, now
+}
+
+// clientLoad returns how busy clients keep this chunkserver, from 0 to 1.
+func (p *pace) clientLoad() float64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.load
+}
+
+// pulling measures a pull, which lasts until the caller calls done with its cost in bytes.
+func (p *pace) pulling() (done func(bytes int)) {
+	p.count(1, 0)
+	return func(bytes int) { p.count(-1, bytes) }
+}
+
+func (p *pace) count(pulls, bytes int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	if now.Sub(p.copied) > baselineAfter {
-		p.copying.Store(false)
-		p.loaded = 0
-		p.baseline.add(took)
-		return
+	if elapsed := now.Sub(p.changed); p.inFlight > 0 {
+		p.busy += elapsed
+	} else if elapsed > rateExpiry {
+		p.busy, p.bytes, p.latest, p.peak = 0, 0, 0, 0
 	}
-	p.loaded.add(took)
-	if p.baseline == 0 || now.Sub(p.adjusted) < paceStep {
-		return
-	}
-	p.adjusted = now
-	if p.loaded > maxSlowdown*p.baseline {
-		p.rate = max(minRate, p.rate*0.7)
-	} else {
-		p.rate = min(maxRate, p.rate*1.2)
+	p.inFlight, p.changed, p.bytes = p.inFlight+pulls, now, p.bytes+bytes
+	if p.busy >= rateWindow && bytes > 0 {
+		p.latest = float64(p.bytes) / p.busy.Seconds()
+		p.busy, p.bytes, p.peak = 0, 0, max(p.peak, p.latest)
 	}
 }
 
-// average is an exponential moving average, in seconds. The zero value has no samples.
-type average float64
-
-// add adds a sample with weight 1/16.
-func (a *average) add(d time.Duration) {
-	s := average(d.Seconds())
-	if *a == 0 {
-		*a = s
+// pulled blocks after a pull of n bytes until the next may start, or ctx is canceled. sourceLoad is
+// the primary's clientLoad.
+func (p *pace) pulled(ctx context.Context, u urgency, n int, sourceLoad float64) error {
+	if err := sleep.For(ctx, p.yield(u, n, sourceLoad)); err != nil {
+		return err
 	}
-	*a += (s - *a) / 16
+	for n > 0 {
+		slice, delay := p.limit(u, n)
+		if err := sleep.For(ctx, delay); err != nil {
+			return err
+		}
+		n -= slice
+	}
+	return nil
+}
+
+// yield returns the delay by which n bytes of a resync give way to clients.
+func (p *pace) yield(u urgency, n int, sourceLoad float64) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	load := max(p.load, min(1, sourceLoad))
+	if u == critical || load == 0 || p.latest == 0 {
+		return 0
+	}
+	// A missing replica is promised a share of the best rate. Rebalancing gets a share of the time.
+	rate := degradedShare * p.peak
+	if u == rebalancing {
+		rate = rebalancingShare * p.latest
+	}
+	return p.yielding[u].add(n, rate/load)
+}
+
+// limit schedules a slice of n bytes under the operator's limit.
+func (p *pace) limit(u urgency, n int) (slice int, delay time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	rate := p.limits.Rebuild
+	if u == rebalancing {
+		rate = p.limits.Rebalance
+	}
+	if rate == 0 {
+		return n, 0
+	}
+	slice = int(min(uint64(n), 1+rate/limitSlices))
+	return slice, p.limited[min(u, degraded)].add(slice, float64(rate))
+}
+
+// wait blocks until n more bytes of other background work may proceed, or ctx is canceled. That is
+// the scrub of a suspect disk, layer merges, and data for members that are too old to pace
+// themselves.
+func (p *pace) wait(ctx context.Context, n int) error {
+	p.mu.Lock()
+	delay := p.background.add(n, idleBackgroundRate-p.load*(idleBackgroundRate-loadedBackgroundRate))
+	p.mu.Unlock()
+	return sleep.For(ctx, delay)
 }

@@ -204,9 +204,13 @@ func (p *peerCalls) Handle(r *wire.Request) {
 	case wire.KindReplica:
 		p.receive(r)
 	case wire.KindSurvey:
-		wire.Answer(r, func(ctx context.Context, req wire.Survey) ([]chunk.Survey, error) {
-			return p.s.survey(ctx, p.hello.Chunkserver, req)
-		})
+		wire.Answer(r, p.s.survey)
+	case wire.KindChanges:
+		wire.Answer(r, p.s.changes)
+	case wire.KindInspect:
+		wire.Answer(r, p.s.inspect)
+	case wire.KindPullAll:
+		p.s.supplyAll(r, p.hello.Chunkserver)
 	case wire.KindDataBlocks:
 		wire.Answer(r, p.s.dataBlocks)
 	case wire.KindPull:

@@ -42,27 +42,24 @@ func (s *Server) purge(ctx context.Context, req wire.Purge) (done wire.Purged, e
 	if err := c.awaitVisible(ctx, req.Epoch); err != nil {
 		return done, err
 	}
-	for began, from := time.Now(), req.From; ; {
-		indices, next, err := s.chunksWithLayers(req.Copyset, req.Volume, req.Ranges, from)
-		if err != nil {
+	indices, err := s.store.Written(req.Copyset, req.Volume, req.Ranges)
+	if err != nil {
+		return done, err
+	}
+	first, _ := slices.BinarySearch(indices, req.From)
+	began := time.Now()
+	for batch := range slices.Chunk(indices[first:], purgesPerBatch) {
+		if time.Since(began) > purgeTime && done.Chunks > 0 {
+			done.Next = batch[0]
+			break
+		}
+		if err := c.orderPurges(ctx, req.Epoch, op, batch); err != nil {
 			return done, err
 		}
-		for batch := range slices.Chunk(indices, purgesPerBatch) {
-			if err := c.orderPurges(ctx, req.Epoch, op, batch); err != nil {
-				return done, err
-			}
-			done.Chunks += len(batch)
-			if time.Since(began) > purgeTime {
-				next = batch[len(batch)-1] + 1
-				break
-			}
-		}
-		if from = next; next == 0 || time.Since(began) > purgeTime {
-			done.Next = next
-			// Check the epoch last: a deposed primary may have dropped its replica meanwhile.
-			return done, c.check(req.Epoch)
-		}
+		done.Chunks += len(batch)
 	}
+	// Check the epoch last: a deposed primary may have dropped its replica before the selection.
+	return done, c.check(req.Epoch)
 }
 
 // orderPurges orders op for each of the chunks, and waits until all are committed.
@@ -73,22 +70,6 @@ func (c *copyset) orderPurges(ctx context.Context, epoch chunk.Epoch, op chunk.O
 		ops[i].Ref.Index = index
 	}
 	return c.order(ctx, ops, func(t replica.Ticket, op chunk.Op) (replica.Event, error) {
-		return replica.Submit{Ticket: t, Epoch: epoch, Op: op}, c.purges.admit(&op)
+		return replica.Submit{Ticket: t, Epoch: epoch, Op: op}, nil
 	})
-}
-
-// chunksWithLayers returns some chunks of a volume, starting at from, that have a layer in any of
-// the ranges. next is the index at which to continue, or 0 at the end.
-func (s *Server) chunksWithLayers(id chunk.CopysetID, volume chunk.VolumeID, ranges []chunk.Range, from uint32) (indices []uint32, next uint32, err error) {
-	chunks, err := s.store.Survey(id, chunk.Ref{Volume: volume, Index: from}.Previous(), surveyed, chunk.MaxLSN)
-	for _, c := range chunks {
-		if c.Ref.Volume != volume {
-			return indices, 0, nil
-		}
-		if slices.ContainsFunc(c.Layers, func(l chunk.LayerSurvey) bool { return chunk.InRanges(l.Seq, ranges) }) {
-			indices = append(indices, c.Ref.Index)
-		}
-		next = c.Ref.Index + 1
-	}
-	return indices, next, err
 }

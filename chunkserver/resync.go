@@ -2,7 +2,6 @@ package chunkserver
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,7 +14,8 @@ import (
 )
 
 const (
-	// maxPulling is the maximum number of concurrent resyncs on this chunkserver.
+	// maxPulling is the maximum number of concurrent resyncs on this chunkserver. It applies
+	// separately to rebalancing, which must not delay the replacement of a missing replica.
 	maxPulling = 4
 	// surveyed is the number of chunks per survey batch.
 	surveyed = 256
@@ -27,11 +27,12 @@ type pull struct {
 	copyset *copyset
 	primary chunk.ChunkserverID
 	stream  wire.Stream
+	urgency urgency
 	cancel  context.CancelFunc
 
 	mu     sync.Mutex
-	wanted map[chunk.Part]chan error // receives the result of storing each part; capacity 1
-	purged map[chunk.Ref]bool        // chunks purged since the last forwardPurges
+	wanted map[chunk.Part]chan stored // by the first part of each expected message; capacity 1
+	purged map[chunk.Ref]bool         // chunks purged since the last forwardPurges
 }
 
 // follow starts a pull if the core is on a new stream, and cancels that of an older stream. mu must
@@ -47,9 +48,10 @@ func (c *copyset) follow() {
 		return
 	}
 	ctx, cancel := context.WithCancel(c.server.ctx)
+	config := c.core.Config()
 	p := &pull{
-		copyset: c, primary: primary, stream: stream, cancel: cancel,
-		wanted: make(map[chunk.Part]chan error), purged: make(map[chunk.Ref]bool),
+		copyset: c, primary: primary, stream: stream, urgency: urgencyOf(&config), cancel: cancel,
+		wanted: make(map[chunk.Part]chan stored), purged: make(map[chunk.Ref]bool),
 	}
 	c.pull = p
 	c.server.running.Go(func() {
@@ -62,12 +64,16 @@ func (c *copyset) follow() {
 // that one blocked copyset does not starve the others.
 func (p *pull) run(ctx context.Context) {
 	s := p.copyset.server
+	slots := s.rebuilding
+	if p.urgency == rebalancing {
+		slots = s.rebalancing
+	}
 	for wait := minBackoff; ; wait = pause(ctx, wait) {
-		if s.pulling.Acquire(ctx, 1) != nil {
+		if slots.Acquire(ctx, 1) != nil {
 			return
 		}
 		err := p.try(ctx, false)
-		s.pulling.Release(1)
+		slots.Release(1)
 		switch {
 		case err == nil:
 			s.log.Info("resync complete", "copyset", p.stream.Copyset, "epoch", p.stream.Epoch)
@@ -87,7 +93,8 @@ func (p *pull) try(ctx context.Context, out bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answers := make(chan resync.Answer)
-	attempt, tasks := resync.Begin(p.copyset.server.store.Trusted(p.stream.Copyset), out)
+	local := p.copyset.server.store
+	attempt, tasks := resync.Start(resync.Options{Trusted: local.Trusted(p.stream.Copyset), Out: out, Sharing: local.Sharing()})
 	for inFlight := 0; ; inFlight-- {
 		inFlight += len(tasks)
 		for _, task := range tasks {
@@ -119,6 +126,12 @@ func (p *pull) try(ctx context.Context, out bool) error {
 func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 	answer := resync.Answer{Task: task}
 	switch t := task.(type) {
+	case resync.Changes:
+		answer.Changed, answer.Err = p.changes(ctx, t)
+	case resync.Inspect:
+		answer.Chunks, answer.Err = p.inspect(ctx, t)
+	case resync.Pull:
+		answer.Err = p.parts(ctx, t)
 	case resync.Survey:
 		answer.Chunks, answer.Err = p.survey(ctx, t)
 	case resync.Claim:
@@ -132,6 +145,38 @@ func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 		answer.Err = p.copyset.server.callPeer(ctx, p.primary, wire.KindPulled, wire.Pulled{Stream: p.stream}, nil)
 	}
 	return answer
+}
+
+// changes fetches the next changed chunks from the primary or the local store.
+func (p *pull) changes(ctx context.Context, t resync.Changes) (_ []chunk.Ref, err error) {
+	s, req := p.copyset.server, wire.Survey{Stream: p.stream, After: t.After, Trusted: t.Trusted}
+	var changed wire.Changed
+	if t.Here {
+		changed, err = s.changes(ctx, req)
+	} else {
+		err = s.callPeer(ctx, p.primary, wire.KindChanges, req, &changed)
+	}
+	if err == nil && changed.Untracked {
+		err = resync.ErrUntracked
+	}
+	return changed.Chunks, err
+}
+
+// inspect surveys the given chunks on the primary or in the local store.
+func (p *pull) inspect(ctx context.Context, t resync.Inspect) (chunks []chunk.Survey, err error) {
+	s := p.copyset.server
+	if t.Here {
+		if err := p.copyset.awaitVisible(ctx, p.stream.Epoch); err != nil {
+			return nil, err
+		}
+		return s.store.SurveyChunks(t.Refs, t.Trusted)
+	}
+	err = s.callPeer(ctx, p.primary, wire.KindInspect, wire.Inspect{Stream: p.stream, Chunks: t.Refs, Trusted: t.Trusted}, &chunks)
+	same := func(c chunk.Survey, ref chunk.Ref) bool { return c.Ref == ref }
+	if n := len(chunks); err == nil && (n == 0 || n > len(t.Refs) || !slices.EqualFunc(chunks, t.Refs[:n], same)) {
+		err = fmt.Errorf("%w: the primary surveyed other chunks than requested", chunk.ErrInvalid)
+	}
+	return chunks, err
 }
 
 // survey fetches the next chunks from the primary or the local store.
@@ -213,83 +258,4 @@ func (s *Server) callPeer(ctx context.Context, id chunk.ChunkserverID, kind wire
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	return wire.Ask(ctx, conn, kind, req, resp)
-}
-
-// part makes one part identical to the primary's, and waits until that is durable.
-func (p *pull) part(ctx context.Context, part chunk.Part) error {
-	has, err := p.copyset.server.store.Outline(part)
-	if err != nil {
-		return err
-	}
-	conn := p.copyset.server.link(p.primary)
-	if conn == nil {
-		return fmt.Errorf("%w: no connection to chunkserver %d", wire.ErrUnavailable, p.primary)
-	}
-	stored := p.want(part)
-	defer p.forget(part)
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
-	defer cancel()
-	req := wire.Pull{Stream: p.stream, Part: part, Has: has}
-	reply, err := conn.Call(ctx, wire.KindPull, req.Append(nil), nil)
-	if errors.Is(err, chunk.ErrDamaged) && p.copyset.server.store.Advanced() {
-		// Accept the loss. Otherwise one corrupt block would prevent any new replica.
-		reply, err = conn.Call(ctx, wire.KindRemain, req.Append(nil), nil)
-	}
-	if err != nil {
-		return err
-	}
-	if len(reply) != 4 {
-		return fmt.Errorf("%w: reply of %d bytes to a pull", chunk.ErrInvalid, len(reply))
-	}
-	if binary.LittleEndian.Uint32(reply) == 0 {
-		return nil
-	}
-	select {
-	case err := <-stored:
-		return err
-	case <-ctx.Done():
-		return fmt.Errorf("%w: timed out waiting for %v from the primary: %w", wire.ErrUnavailable, part, ctx.Err())
-	}
-}
-
-func (p *pull) want(part chunk.Part) <-chan error {
-	stored := make(chan error, 1)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.wanted[part] = stored
-	return stored
-}
-
-func (p *pull) forget(part chunk.Part) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.wanted, part)
-}
-
-// stored reports the result of storing a copied part.
-func (p *pull) stored(part chunk.Part, err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if stored := p.wanted[part]; stored != nil {
-		stored <- err
-		delete(p.wanted, part)
-	}
-}
-
-// writePart writes a copied part to the store. If it does not fit, it is skipped and the attempt fails.
-// mu must be held.
-func (c *copyset) writePart(copied *chunk.Copy) error {
-	p, s := c.pull, c.server
-	done := func(err error) {
-		if p != nil {
-			p.stored(copied.Part, err)
-		}
-	}
-	if err := s.store.Admit(len(copied.Content)); err != nil {
-		done(err)
-		return nil
-	}
-	s.copied.Add(uint64(len(copied.Content)))
-	s.room.Came(c.id, len(copied.Content))
-	return s.store.Copy(s.ctx, c.id, copied, done)
 }

@@ -414,31 +414,29 @@ func TestPurgeBesideAMemberThatIsSyncing(t *testing.T) {
 	const parts = 12
 	layer := func(epoch chunk.Epoch, seq chunk.Seq) {
 		for i := range uint32(parts) {
-			op := write(i*chunk.PartSize, byte(seq))
-			op.Token.Seq = seq
+			op := write(0, byte(seq))
+			op.Ref.Index, op.Token.Seq = i, seq
 			client.retry(func() error { return client.submit(0, epoch, op) })
 		}
 	}
 	layer(1, 1)
 	cell.configure(cell.without(0, 2, 1, 3, chunk.Out))
 	layer(2, 2)
-	supplyAt := func(rate float64) {
-		pace := cell.hosts[0].server.pace
-		pace.mu.Lock()
-		defer pace.mu.Unlock()
-		pace.rate = rate
-	}
-	supplyAt(chunk.BlockSize) // about a part in a second
+	cell.limit(wire.RebuildLimits{Rebuild: 1})
 	cell.configure(cell.without(0, 3, 1, 3, chunk.Syncing))
 	member := cell.hosts[2].server
 	cell.eventually("the first copy", func() bool { return member.copied.Load() > 0 })
-	client.retry(func() error { return cell.submit(1, 3, purge(0, 2)) })
+	for i := range uint32(parts) {
+		client.retry(func() error { return cell.submit(1, 3, purge(i, 2)) })
+	}
 	if copied := member.copied.Load(); copied >= parts*chunk.BlockSize {
 		t.Fatal("all was copied before the purge")
 	}
-	supplyAt(initialRate)
+	cell.limit(wire.RebuildLimits{})
 	cell.synced(0, 3, 1, 3)
-	same(t, cell.hosts[0], cell.hosts[2])
+	for i := range uint32(parts) {
+		sameChunk(t, cell.hosts[0], cell.hosts[2], chunk.Ref{Volume: volume, Index: i})
+	}
 }
 
 // A member ends when it has everything, and has not heard yet that it is in sync. Its store is

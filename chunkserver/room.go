@@ -20,11 +20,12 @@ const (
 	shedPeriod = 2 * time.Second
 )
 
-// measure polls the free space until the server stops, so that requests need not wait for the disk
-// to learn it.
+// measure polls the free space and the client load until the server stops, so that requests need
+// not compute them.
 func (s *Server) measure() {
 	for sleep.For(s.ctx, pingPeriod) == nil {
 		s.usage()
+		s.pace.sample(s.writes.Seen().Total, s.clients.Seen().Reads)
 	}
 }
 

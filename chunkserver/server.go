@@ -11,8 +11,9 @@
 //   - A peer is another chunkserver. Each side sends on a connection that it opened (peer.go).
 //   - Clients send requests on their own connections (data.go, read.go).
 //   - A syncing member compares its parts with the primary's and pulls the differences, as package
-//     resync directs (resync.go). The primary supplies them (supply.go) at a rate that limits the
-//     impact on client latency (pace.go).
+//     resync directs (resync.go, pull.go). The primary supplies them (supply.go). Under client
+//     load, a resync yields according to its urgency (pace.go).
+//   - The primary selects the chunks that a purge must visit (purge.go).
 //   - A replica whose resync does not fit frees its stale blocks and waits for space. Writes are
 //     rejected while a required member is full (room.go).
 //   - Layers that no view distinguishes any more are merged (merge.go).
@@ -90,13 +91,14 @@ type Server struct {
 	log          *slog.Logger
 	views        views
 	reading      *semaphore.Weighted // bytes held by reads in flight
-	pulling      *semaphore.Weighted // concurrent resyncs
-	pace         *pace               // rate limit for data sent to other replicas
-	supplied     atomic.Uint64       // bytes copied to others
-	copied       atomic.Uint64       // bytes copied from others
-	repairs      atomic.Uint64       // corrupt blocks repaired
-	failures     atomic.Uint64       // failed repairs
-	configureSeq atomic.Uint64       // numbers the Configure requests received
+	rebuilding   *semaphore.Weighted // concurrent resyncs of missing replicas
+	rebalancing  *semaphore.Weighted // concurrent other resyncs
+	pace         pace
+	supplied     atomic.Uint64 // bytes copied to others
+	copied       atomic.Uint64 // bytes copied from others
+	repairs      atomic.Uint64 // corrupt blocks repaired
+	failures     atomic.Uint64 // failed repairs
+	configureSeq atomic.Uint64 // numbers the Configure requests received
 	clients      meter.Traffic
 	writes       meter.Durations
 	room         *resync.Room
@@ -143,8 +145,8 @@ func New(cfg Config) (*Server, error) {
 		boot:         boot,
 		log:          cfg.Log,
 		reading:      semaphore.NewWeighted(maxReading),
-		pulling:      semaphore.NewWeighted(maxPulling),
-		pace:         newPace(),
+		rebuilding:   semaphore.NewWeighted(maxPulling),
+		rebalancing:  semaphore.NewWeighted(maxPulling),
 		room:         resync.NewRoom(minFreeSpace),
 		flattenings:  flattenings{of: make(map[chunk.VolumeID]int)},
 		heartbeatDue: make(chan struct{}, 1),

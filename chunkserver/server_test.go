@@ -44,7 +44,11 @@ func TestWritesAreReadBack(t *testing.T) {
 // applied at every member.
 func same(t *testing.T, a, b *host) {
 	t.Helper()
-	ref := chunk.Ref{Volume: volume}
+	sameChunk(t, a, b, chunk.Ref{Volume: volume})
+}
+
+func sameChunk(t *testing.T, a, b *host, ref chunk.Ref) {
+	t.Helper()
 	want, err := a.server.store.Digest(ref)
 	if err != nil {
 		t.Fatal(err)

@@ -3,12 +3,15 @@ package chunkserver
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math/bits"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
+	"github.com/localsnap/localsnap/chunkserver/resync"
+	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -18,18 +21,70 @@ const compareCost = 256
 // peerTimeout bounds the wait for a peer's reply.
 const peerTimeout = 10 * time.Second
 
+// maxSurveyedLayers bounds the layers in a reply, so that it fits in a frame.
+const maxSurveyedLayers = 8192
+
+// maxHoldTime is the time after which a pull returns the parts read so far, because writes to them
+// are blocked meanwhile.
+const maxHoldTime = 100 * time.Millisecond
+
+// visible waits until the store reflects every operation of a stream's history so far.
+func (s *Server) visible(ctx context.Context, stream wire.Stream) error {
+	c := s.known(stream.Copyset)
+	if c == nil {
+		return chunk.ErrNotReady
+	}
+	return c.awaitVisible(ctx, stream.Epoch)
+}
+
+// changes lists the next chunks of the local replica that changed after req.Trusted.
+func (s *Server) changes(ctx context.Context, req wire.Survey) (changed wire.Changed, err error) {
+	if err := s.visible(ctx, req.Stream); err != nil {
+		return changed, err
+	}
+	chunks, err := s.store.Changes(req.Copyset, req.After, surveyed, req.Trusted)
+	if errors.Is(err, store.ErrChangesUnknown) {
+		return wire.Changed{Untracked: true}, nil
+	}
+	for _, c := range chunks {
+		changed.Chunks = append(changed.Chunks, c.Ref)
+	}
+	return changed, err
+}
+
 // survey lists chunks for a syncing or out member. It reflects at least every operation ordered
 // before the member joined its stream.
-func (s *Server) survey(ctx context.Context, from chunk.ChunkserverID, req wire.Survey) ([]chunk.Survey, error) {
-	c := s.known(req.Copyset)
-	if c == nil {
-		return nil, chunk.ErrNotReady
-	}
-	if err := c.awaitVisible(ctx, req.Epoch); err != nil {
+func (s *Server) survey(ctx context.Context, req wire.Survey) ([]chunk.Survey, error) {
+	return s.describe(ctx, req.Stream, func() ([]chunk.Survey, error) {
+		return s.store.Survey(req.Copyset, req.After, surveyed, req.Trusted)
+	})
+}
+
+// inspect is like survey, for the given chunks.
+func (s *Server) inspect(ctx context.Context, req wire.Inspect) ([]chunk.Survey, error) {
+	return s.describe(ctx, req.Stream, func() ([]chunk.Survey, error) {
+		return s.store.SurveyChunks(req.Chunks[:min(len(req.Chunks), surveyed)], req.Trusted)
+	})
+}
+
+// describe returns as many of the surveys that list finds as fit in a reply.
+func (s *Server) describe(ctx context.Context, stream wire.Stream, list func() ([]chunk.Survey, error)) ([]chunk.Survey, error) {
+	if err := s.visible(ctx, stream); err != nil {
 		return nil, err
 	}
-	c.purges.surveyed(from, req)
-	return s.store.Survey(req.Copyset, req.After, surveyed, req.Trusted)
+	chunks, err := list()
+	if err != nil {
+		return nil, err
+	}
+	layers := 0
+	for i, c := range chunks {
+		if layers += len(c.Layers); layers > maxSurveyedLayers && i > 0 {
+			chunks = chunks[:i]
+			break
+		}
+	}
+	// Check the epoch last: a deposed primary may have dropped its replica meanwhile.
+	return chunks, s.known(stream.Copyset).check(stream.Epoch)
 }
 
 // maxBitmaps is the maximum number of parts in one wire.DataBlocks request.
@@ -68,11 +123,115 @@ func (c *copyset) awaitVisible(ctx context.Context, epoch chunk.Epoch) error {
 	}
 }
 
+// hold blocks writes to a range for a syncing member, and waits until earlier ones are visible. If
+// it succeeds, the caller must release the ticket.
+func (c *copyset) hold(to chunk.ChunkserverID, stream wire.Stream, h replica.Hold) (replica.Ticket, error) {
+	held := make(chan error, 1)
+	ticket := c.request(func(t replica.Ticket) replica.Event {
+		h.Ticket, h.Epoch, h.Chunkserver, h.Round = t, stream.Epoch, to, stream.Round
+		return h
+	}, func(r replica.Reply) { held <- r.Err })
+	select {
+	case err := <-held: // when earlier entries are durable, or the epoch ends
+		return ticket, err
+	case <-c.server.ctx.Done(): // the copyset may never reply
+		return 0, chunk.ErrStopped
+	}
+}
+
+// supplyAll sends parts of one chunk to the member that pulls them.
+func (s *Server) supplyAll(r *wire.Request, from chunk.ChunkserverID) {
+	req, err := wire.ParsePullAll(r.Payload)
+	if err != nil {
+		r.Refuse(err)
+		return
+	}
+	c := s.targetCopyset(r, req.Parts[0].Copyset, nil)
+	if c == nil {
+		return
+	}
+	req.Parts = req.Parts[:min(len(req.Parts), resync.MaxPullParts)]
+	r.Go(func(ctx context.Context) { r.Return(c.supplyAll(ctx, from, &req)) })
+}
+
+// supplyAll sends a prefix of the requested parts in one message. It includes parts that are already
+// identical, so that the member records them as changed: the primary's part may have changed and
+// changed back, and a third member may have the content in between.
+func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wire.PullAll) (reply wire.PulledAll, err error) {
+	s, first := c.server, req.Parts[0].Part
+	from, until := first.Off(), uint32(0)
+	for i := range req.Parts {
+		off := req.Parts[i].Part.Off()
+		from, until = min(from, off), max(until, off+chunk.PartSize)
+	}
+	ticket, err := c.hold(to, req.Parts[0].Stream, replica.Hold{Ref: first.Ref, Off: from, Len: until - from, Relatives: req.Share})
+	if err != nil {
+		return reply, err
+	}
+	var copies []chunk.Copy
+	for began := time.Now(); len(copies) < len(req.Parts); {
+		var copied chunk.Copy
+		if copied, err = s.readCopy(ctx, &req.Parts[len(copies)], req); err != nil {
+			copies = nil
+			break
+		}
+		copies, reply.Bytes = append(copies, copied), reply.Bytes+len(copied.Content)
+		if reply.Bytes >= resync.MaxPullBytes || time.Since(began) > maxHoldTime {
+			break
+		}
+	}
+	if stepErr := c.step(replica.ReleaseAll{Ticket: ticket, Copies: copies}); err == nil {
+		err = stepErr
+	}
+	if err != nil {
+		return wire.PulledAll{}, err
+	}
+	s.supplied.Add(uint64(reply.Bytes))
+	reply.Parts, reply.Load = len(copies), s.pace.clientLoad()
+	return reply, nil
+}
+
+// readCopy returns the copy that makes a member's part identical to the local one.
+func (s *Server) readCopy(ctx context.Context, part *wire.Pull, req *wire.PullAll) (c chunk.Copy, err error) {
+	err = s.withRepair(ctx, func() (err error) {
+		c, _, err = s.store.Differ(part.Part, part.Has)
+		return err
+	})
+	if errors.Is(err, chunk.ErrDamaged) && req.Salvage {
+		c, _, err = s.store.Remains(part.Part, part.Has)
+		return c, err
+	}
+	if err != nil || !req.Share {
+		return c, err
+	}
+	shares, err := s.store.Shared(part.Part)
+	for _, share := range shares {
+		c.Shared = append(c.Shared, chunk.Share(share))
+	}
+	omit(&c, c.SharedBlocks())
+	return c, err
+}
+
+// omit removes blocks from the content of c.
+func omit(c *chunk.Copy, blocks uint64) {
+	if c.Sent&blocks == 0 {
+		return
+	}
+	var sums []uint32
+	var content []byte
+	for i, m := 0, c.Sent; m != 0; i, m = i+1, m&(m-1) {
+		if m&-m&blocks == 0 {
+			sums, content = append(sums, c.Sums[i]), append(content, c.Content[i*chunk.BlockSize:][:chunk.BlockSize]...)
+		}
+	}
+	c.Sent, c.Sums, c.Content = c.Sent&^blocks, sums, content
+}
+
 // comparing computes the difference between a local part and another replica's, like
 // [store.Store.Differ].
 type comparing func(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, error)
 
-// supply sends a part to the member that pulls it. Writes to the part are blocked while it is read.
+// supply sends one part to an older member.
 func (s *Server) supply(r *wire.Request, from chunk.ChunkserverID, compare comparing) {
 	req, err := wire.ParsePull(r.Payload)
 	c := s.targetCopyset(r, req.Copyset, err)
@@ -90,22 +249,13 @@ func (s *Server) supply(r *wire.Request, from chunk.ChunkserverID, compare compa
 }
 
 func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.Pull, compare comparing) (sent int, err error) {
-	defer c.purges.pulling(to, req.Stream)()
 	s := c.server
 	if err := s.pace.wait(ctx, compareCost*bits.OnesCount64(req.Has.Data)); err != nil {
 		return 0, err
 	}
-	held := make(chan error, 1)
-	ticket := c.request(func(t replica.Ticket) replica.Event {
-		return replica.Hold{Ticket: t, Epoch: req.Epoch, Chunkserver: to, Round: req.Round, Ref: req.Part.Ref, Off: req.Part.Off(), Len: chunk.PartSize}
-	}, func(r replica.Reply) { held <- r.Err })
-	select {
-	case err := <-held: // when earlier entries are durable, or the epoch ends
-		if err != nil {
-			return 0, err
-		}
-	case <-s.ctx.Done(): // the copyset may never reply
-		return 0, chunk.ErrStopped
+	ticket, err := c.hold(to, req.Stream, replica.Hold{Ref: req.Part.Ref, Off: req.Part.Off(), Len: chunk.PartSize})
+	if err != nil {
+		return 0, err
 	}
 	release := replica.Release{Ticket: ticket}
 	var differs chunk.Copy

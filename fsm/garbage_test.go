@@ -2,12 +2,17 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
+
+func inRanges(seq chunk.Seq, ranges []chunk.Range) bool {
+	return slices.ContainsFunc(ranges, func(r chunk.Range) bool { return r.From <= seq && seq <= r.To })
+}
 
 // Each cause of garbage selects only the layers next to it. The random model test checks that the
 // selection misses nothing.
@@ -76,7 +81,7 @@ func TestPurgeRangesAreBounded(t *testing.T) {
 	}
 	ranges := volume(t, f, "/v").dirtyRanges()
 	for seq := chunk.Seq(2); seq <= n; seq += 2 {
-		if len(ranges) > maxDirty || !chunk.InRanges(seq, ranges) {
+		if len(ranges) > maxDirty || !inRanges(seq, ranges) {
 			t.Fatalf("ranges %v: want at most %d that contain %d", ranges, maxDirty, seq)
 		}
 	}

@@ -424,7 +424,7 @@ func (p *player) free(work Purge) {
 	for b := range blocks {
 		selected := false // each block stands for a chunk
 		for seq, layer := range p.layers[work.Volume.ID] {
-			selected = selected || layer[b] != 0 && chunk.InRanges(seq, work.Ranges)
+			selected = selected || layer[b] != 0 && inRanges(seq, work.Ranges)
 		}
 		if !selected {
 			continue

@@ -118,9 +118,6 @@ func (e Epoch) RestoredSince(earlier Epoch) bool { return e >= earlier+Generatio
 // from 1 without gaps; 0 denotes the empty history.
 type LSN uint64
 
-// MaxLSN follows every operation.
-const MaxLSN LSN = math.MaxUint64
-
 // Ref identifies a chunk by its volume and its index in that volume.
 type Ref struct {
 	Volume VolumeID

@@ -5,16 +5,6 @@ type Range struct {
 	From, To Seq
 }
 
-// InRanges reports whether any of the ranges, which may be in any order, contains seq.
-func InRanges(seq Seq, ranges []Range) bool {
-	for _, r := range ranges {
-		if r.From <= seq && seq <= r.To {
-			return true
-		}
-	}
-	return false
-}
-
 // Lineage is the set of sequence numbers that a view sees. Its ranges ascend, and neither overlap
 // nor touch; the first starts at 0. A Lineage is immutable: methods return a new one.
 type Lineage []Range

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/bits"
+	"slices"
 )
 
 // Share describes blocks of a part that are stored only once, together with the blocks at the same
@@ -45,7 +46,11 @@ const shareFixed = 24
 //	u32 length of the copy | u32 number of shares | the copy, as in ParseCopy
 //	for each share: u64 volume | u64 sequence number | u64 blocks | u32 checksum of each block
 func AppendCopies(b []byte, copies []Copy) []byte {
-	le := binary.LittleEndian
+	le, size := binary.LittleEndian, 0
+	for i := range copies {
+		size += 8 + copies[i].EncodedLen()
+	}
+	b = slices.Grow(b, size)
 	for i := range copies {
 		c := &copies[i]
 		b = le.AppendUint32(b, uint32(c.EncodedLen()))

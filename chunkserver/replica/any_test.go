@@ -106,7 +106,7 @@ func anyEvent(t *rapid.T, c *Core, ticket Ticket) Event {
 	case 9:
 		return Tick{}
 	case 10, 11:
-		return Hold{ticket, epoch, id, round, op.Ref, op.Off, op.Len}
+		return Hold{ticket, epoch, id, round, op.Ref, op.Off, op.Len, rapid.Bool().Draw(t, "relatives")}
 	case 12:
 		return Release{Ticket(rapid.Uint64Range(0, uint64(ticket)).Draw(t, "hold")), &chunk.Copy{}}
 	case 13:

@@ -88,7 +88,9 @@ func (c *Core) Step(e Event) Effects {
 	case Hold:
 		c.hold(e)
 	case Release:
-		c.release(e)
+		c.release(e.Ticket, Message{Kind: Copy, Copy: e.Copy})
+	case ReleaseAll:
+		c.release(e.Ticket, Message{Kind: Copies, Copies: e.Copies})
 	case Need:
 		c.need(e)
 	case Shed:

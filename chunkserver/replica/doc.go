@@ -67,8 +67,8 @@
 //     later entry. It never receives entries up to R; it pulls their effects.
 //   - The member's shell ([Core.Pulling]) compares the parts that may differ with the primary's, as
 //     package resync directs. Both stores first apply all earlier operations ([Settle]). For each
-//     part the primary's shell takes a [Hold], which blocks writes to the part until [Release]
-//     sends a [Copy] of the differences. The copy is ordered in the stream, so it includes the
+//     range the primary's shell takes a [Hold], which blocks writes to the range until [ReleaseAll]
+//     sends a copy of the differences. The copy is ordered in the stream, so it includes the
 //     effects of all earlier entries and undoes no later one.
 //   - Until then the member applies entries to possibly stale content. That is harmless for writes
 //     and zeros, but the effect of a flatten or purge depends on the existing content. The primary

@@ -8,7 +8,7 @@ import "github.com/localsnap/localsnap/chunkserver/chunk"
 type Ticket uint64
 
 // Event is an input to a [Core]: one of [Configure], [Seal], [Submit], [Read], [Settle], [Hold],
-// [Release], [Need], [Shed], [Receive], [Durable], [PeerUp] and [Tick].
+// [Release], [ReleaseAll], [Need], [Shed], [Receive], [Durable], [PeerUp] and [Tick].
 type Event interface{ event() }
 
 // Configure delivers a configuration that the metadata servers have committed. Old ones are
@@ -79,6 +79,15 @@ type Hold struct {
 	Ref         chunk.Ref
 	Off         uint32 // bytes
 	Len         uint32 // bytes
+
+	// Relatives extends the hold to the chunks of all volumes at Ref.Index, with which the copies
+	// may share blocks.
+	Relatives bool
+}
+
+// covers reports whether h applies to a chunk.
+func (h *Hold) covers(ref chunk.Ref) bool {
+	return ref == h.Ref || h.Relatives && ref.Index == h.Ref.Index
 }
 
 // Release ends the Hold with the same Ticket and sends the copy. The member receives it after every
@@ -86,6 +95,13 @@ type Hold struct {
 type Release struct {
 	Ticket Ticket
 	Copy   *chunk.Copy // nil if there is nothing to send
+}
+
+// ReleaseAll is like Release, but sends any number of copies in one message. Older members cannot
+// receive it.
+type ReleaseAll struct {
+	Ticket Ticket
+	Copies []chunk.Copy
 }
 
 // Need tells the primary that a syncing member has durably pulled everything on the stream of
@@ -131,16 +147,17 @@ type PeerUp struct {
 // Members that have received no entry since then receive the commit point.
 type Tick struct{}
 
-func (Configure) event() {}
-func (Seal) event()      {}
-func (Submit) event()    {}
-func (Read) event()      {}
-func (Settle) event()    {}
-func (Hold) event()      {}
-func (Release) event()   {}
-func (Need) event()      {}
-func (Shed) event()      {}
-func (Receive) event()   {}
-func (Durable) event()   {}
-func (PeerUp) event()    {}
-func (Tick) event()      {}
+func (Configure) event()  {}
+func (Seal) event()       {}
+func (Submit) event()     {}
+func (Read) event()       {}
+func (Settle) event()     {}
+func (Hold) event()       {}
+func (Release) event()    {}
+func (ReleaseAll) event() {}
+func (Need) event()       {}
+func (Shed) event()       {}
+func (Receive) event()    {}
+func (Durable) event()    {}
+func (PeerUp) event()     {}
+func (Tick) event()       {}

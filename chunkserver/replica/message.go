@@ -31,6 +31,8 @@ const (
 	Tokens MessageKind = 8
 	// Appoint notifies the primary of Config, which may not know of its role yet.
 	Appoint MessageKind = 9
+	// Copies is like Copy, for several parts. It is sent only to a member that has requested it.
+	Copies MessageKind = 10
 )
 
 func (k MessageKind) String() string {
@@ -49,6 +51,8 @@ func (k MessageKind) String() string {
 		return "reset"
 	case Copy:
 		return "copy"
+	case Copies:
+		return "copies"
 	case Tokens:
 		return "tokens"
 	case Appoint:
@@ -72,6 +76,7 @@ type Message struct {
 	Config    *chunk.Copyset                 // Probe, Appoint; its Epoch and ID are the message's
 	Entry     chunk.Entry                    // Append; its Commit is the current commit point
 	Copy      *chunk.Copy                    // Copy
+	Copies    []chunk.Copy                   // Copies, which also has Round and LSN
 	Tokens    map[chunk.VolumeID]chunk.Token // Tokens; at most maxTokens
 
 	// Rechecks, in Status, means that the sender compares purged chunks again during a resync. It

@@ -213,6 +213,10 @@ func (s *sim) release(y *supply) {
 	}
 	y.part.sent, y.part.equal = true, !y.differs
 	s.logf("chunkserver %d sends %d part %d: %v of %v", y.from.id, y.to, y.copied.part, y.copied.sent, y.copied.blocks)
+	if y.differs && y.ticket%2 == 0 {
+		s.step(y.from, ReleaseAll{Ticket: r.Ticket, Copies: []chunk.Copy{*r.Copy}})
+		return
+	}
 	s.step(y.from, r)
 }
 

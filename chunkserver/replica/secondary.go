@@ -76,7 +76,7 @@ func (c *Core) receiveAsSecondary(m *Message) {
 			c.commitTo(m.LSN)
 			c.confirm()
 		}
-	case Tokens, Reset, Copy:
+	case Tokens, Reset, Copy, Copies:
 		if c.memberState == chunk.Syncing && c.round != 0 && m.Round == c.round {
 			c.receiveSyncing(m)
 		}
@@ -86,10 +86,13 @@ func (c *Core) receiveAsSecondary(m *Message) {
 // receiveSyncing handles the resync messages of the current round.
 func (c *Core) receiveSyncing(m *Message) {
 	switch joined := c.joined == c.round; {
-	case m.Kind == Copy:
+	case m.Kind == Copy, m.Kind == Copies:
 		// Applied after a later entry, the copy would undo that entry.
 		if joined && m.LSN == c.tail.last() {
-			c.effects.Copies = append(c.effects.Copies, *m.Copy)
+			c.effects.Copies = append(c.effects.Copies, m.Copies...)
+			if m.Kind == Copy {
+				c.effects.Copies = append(c.effects.Copies, *m.Copy)
+			}
 		}
 	case joined: // duplicate
 	case m.Kind == Tokens:

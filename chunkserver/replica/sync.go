@@ -73,7 +73,7 @@ func (c *Core) mustWait(op *chunk.Op) bool {
 		return false
 	}
 	for i := range c.primary.holds {
-		if h := &c.primary.holds[i]; h.ready && op.Ref == h.Ref && (op.Kind == chunk.OpPurge || overlap(op.Off, op.Len, h.Off, h.Len)) {
+		if h := &c.primary.holds[i]; h.ready && h.covers(op.Ref) && (op.Kind == chunk.OpPurge || overlap(op.Off, op.Len, h.Off, h.Len)) {
 			return true
 		}
 	}
@@ -212,18 +212,20 @@ func (c *Core) onStream(epoch chunk.Epoch, id chunk.ChunkserverID, round uint64)
 	return p, nil
 }
 
-func (c *Core) release(e Release) {
+// release ends a hold, and sends m if it has any copy.
+func (c *Core) release(ticket Ticket, m Message) {
 	if c.primary == nil {
 		return
 	}
-	i := slices.IndexFunc(c.primary.holds, func(h hold) bool { return h.Ticket == e.Ticket })
+	i := slices.IndexFunc(c.primary.holds, func(h hold) bool { return h.Ticket == ticket })
 	if i < 0 {
 		return // the hold ended with its epoch
 	}
 	h := c.primary.holds[i]
 	c.primary.holds = slices.Delete(c.primary.holds, i, i+1)
-	if p, err := c.onStream(h.Epoch, h.Chunkserver, h.Round); err == nil && e.Copy != nil {
-		c.send(p.id, Message{Kind: Copy, Round: h.Round, LSN: c.tail.last(), Copy: e.Copy})
+	if p, err := c.onStream(h.Epoch, h.Chunkserver, h.Round); err == nil && (m.Copy != nil || len(m.Copies) > 0) {
+		m.Round, m.LSN = h.Round, c.tail.last()
+		c.send(p.id, m)
 	}
 	c.resume()
 }

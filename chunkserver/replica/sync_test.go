@@ -130,6 +130,23 @@ func TestWhatWaitsIsAnswered(t *testing.T) {
 	}
 }
 
+// Copies may refer to the blocks of a chunk's relatives, so those must not change until the copies
+// are sent.
+func TestHoldCoversRelatives(t *testing.T) {
+	t.Parallel()
+	c := syncingPeer(chunk.CopysetState{})
+	op := write(0)
+	clone := chunk.Ref{Volume: op.Ref.Volume + 1, Index: op.Ref.Index}
+	c.Step(Hold{Ticket: 1, Epoch: 5, Chunkserver: 3, Round: 1, Ref: clone, Off: op.Off, Len: op.Len, Relatives: true})
+	if effects := c.Step(Submit{Ticket: 2, Epoch: 5, Op: op}); len(effects.Journal) != 0 {
+		t.Fatal("a write to a relative was ordered during the hold")
+	}
+	effects := c.Step(ReleaseAll{Ticket: 1, Copies: make([]chunk.Copy, 2)})
+	if first := effects.Send[0].Message; len(first.Copies) != 2 || first.LSN != 0 || len(effects.Journal) != 1 {
+		t.Errorf("release = %+v, want both copies and then the write", effects)
+	}
+}
+
 // TestFencedWhileWaiting: a writer that is replaced while its operation waits
 // for a hold is shut out, too.
 func TestFencedWhileWaiting(t *testing.T) {

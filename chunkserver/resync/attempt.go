@@ -1,7 +1,7 @@
 // Package resync decides how a stale replica obtains the data it is missing, and whether that data
 // fits on its disk. It has no goroutines, clock, store or connections: a chunkserver executes the
-// tasks that an [Attempt] returns and reports their results. The cluster simulator therefore runs
-// this code, not a model of it.
+// tasks that an [Attempt] returns and reports their results. The simulators therefore run this
+// code, not a model of it.
 //
 // Package replica implements the protocol that a resync runs alongside. That package knows nothing
 // of layers or free space, and this one nothing of epochs or streams, so each can be read and
@@ -9,15 +9,28 @@
 //
 // # Attempts
 //
-// A syncing member first computes how much space the differing chunks need, and reserves it. It
-// then copies every part that may differ. A chunk that was purged in the meantime is compared
-// again, because the effect of a purge depends on the local content. Finally the member tells the
-// primary that it is complete. Any failure ends the attempt, and the chunkserver starts another
-// after a backoff.
+// An attempt has three phases. Any failure ends it, and the chunkserver starts another after a
+// backoff.
 //
-// An attempt ends only after a pass in which none of its chunks was purged. If snapshots are
-// deleted faster than a pass takes, that never happens, so the primary's chunkserver defers purges
-// while a member repeats a pass (purgeGate in package chunkserver).
+//  1. It lists the chunks that either replica has changed or deleted since they were last known to
+//     be identical. Only those can differ. If a replica cannot list them, all chunks can.
+//  2. It computes how much space these chunks need, and reserves it.
+//  3. It copies every part that may differ, and then tells the primary that it is complete.
+//
+// # Purges
+//
+// The member executes purges during the resync, and may free the wrong blocks while its content is
+// stale. But a purge treats each block position on its own. A column, the parts at one position in
+// all layers of a chunk, therefore stays identical once it is: it is settled. A column settles if
+// no purge of its chunk arrives between the surveys and the end of its copy. Columns that a purge
+// interrupts are compared again in another pass, and settled ones never are. So a resync progresses
+// however often snapshots are deleted, and never delays a purge.
+//
+// # Sharing
+//
+// A flattened clone shares blocks with its relatives at the same chunk index. The primary sends such
+// blocks as references to a volume with a smaller ID. Chunks are copied in ascending order, and one
+// with shared blocks waits until the earlier chunks at its index are settled.
 //
 // # Free space
 //
@@ -33,72 +46,38 @@ package resync
 
 import (
 	"errors"
-	"maps"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-const (
-	// maxCopying is the maximum number of Copy tasks in flight per attempt.
-	maxCopying = 4
-	// shedBatchSize is the number of stale parts to collect before issuing a Shed.
-	shedBatchSize = 1024
-)
+// shedBatchSize is the number of stale parts to collect before issuing a Shed.
+const shedBatchSize = 1024
 
-// Task is work that an [Attempt] needs done: one of [Survey], [Claim], [Copy], [Shed] and [Finish].
-type Task interface{ task() }
-
-// Survey lists the next chunks after After, on the primary or, if Here is set, in the local store.
-// The result is empty only if there are no more. It must reflect every operation that is in the
-// history so far. Parts changed after Trusted count as fresh.
-type Survey struct {
-	Here    bool
-	After   chunk.Ref
+// Options describes the local replica at the start of an attempt.
+type Options struct {
+	// Trusted is the LSN up to which the replica is correct. Parts that neither side has changed
+	// since are assumed to be identical.
 	Trusted chunk.LSN
-}
 
-// Claim reserves space for a resync. See [Room.Claim].
-type Claim struct {
-	Need    chunk.Room // space for the missing data
-	Surplus uint64     // bytes that the resync will free
-}
+	// Out means that the attempt does not resync: it sheds stale blocks and checks whether the
+	// missing data would fit.
+	Out bool
 
-// Copy makes a part durably identical to the primary's.
-type Copy struct{ Part chunk.Part }
-
-// Shed frees blocks that the primary no longer has, if the protocol allows it.
-type Shed struct {
-	Parts  []chunk.Part // have no data on the primary: free them entirely
-	Shrunk []chunk.Part // have fewer data blocks on the primary: keep only those that it has
-}
-
-func (s *Shed) len() int { return len(s.Parts) + len(s.Shrunk) }
-
-// Finish tells the primary that the replica is complete.
-type Finish struct{}
-
-func (Survey) task() {}
-func (Claim) task()  {}
-func (Copy) task()   {}
-func (Shed) task()   {}
-func (Finish) task() {}
-
-// Answer is the result of a task.
-type Answer struct {
-	Task   Task
-	Chunks []chunk.Survey // of a Survey
-	Err    error
+	// Sharing means that the store can share blocks between layers, and needs no file for a layer.
+	Sharing bool
 }
 
 // Attempt is one attempt to resync a replica, or to free space for a resync. It is not safe for
 // concurrent use.
 type Attempt struct {
-	out     bool // the replica is out and only frees space
-	trusted chunk.LSN
+	opts       Options
+	oldPrimary bool   // the primary supports only Survey and Copy
+	tasks      []Task // issued by the current step
 
-	theirs, ours side
-	tasks        []Task // issued by the current step
+	changed []chunk.Ref // the chunks that can differ, ascending once listed is set
+	listed  bool        // changed is complete; otherwise all chunks can differ
+	walk    walk
 
 	need    chunk.Room // by the chunks weighed so far
 	surplus uint64     // bytes that the resync of those chunks will free
@@ -107,18 +86,17 @@ type Attempt struct {
 	keeps   bool       // the protocol forbids shedding
 
 	comparing bool
-	again     []chunk.Ref        // chunks left in this pass, ascending; unused in the first pass
-	open      map[chunk.Ref]bool // chunks of this pass; nil means all
-	redo      map[chunk.Ref]bool // chunks to compare in another pass
-	parts     []chunk.Part       // waiting to be copied
-	copying   int                // Copy tasks in flight
+	comparison
 }
 
-// Begin returns a new attempt and its first tasks. Parts that neither side has changed after
-// trusted are assumed to be identical. If out is set, the attempt does not resync: it sheds stale
-// blocks and checks whether the missing data would fit.
+// Start returns a new attempt and its first tasks.
+func Start(o Options) (*Attempt, []Task) {
+	return &Attempt{opts: o}, []Task{Changes{Trusted: o.Trusted}}
+}
+
+// Begin is like Start, but the attempt issues no [Changes], [Inspect] or [Pull].
 func Begin(trusted chunk.LSN, out bool) (*Attempt, []Task) {
-	a := &Attempt{out: out, trusted: trusted}
+	a := &Attempt{opts: Options{Trusted: trusted, Out: out}, oldPrimary: true}
 	a.estimateSpace()
 	return a, a.take()
 }
@@ -127,58 +105,43 @@ func Begin(trusted chunk.LSN, out bool) (*Attempt, []Task) {
 // flight. The attempt has succeeded when no task remains. It has failed when Step returns an error;
 // results of tasks still in flight are then irrelevant.
 func (a *Attempt) Step(done Answer) ([]Task, error) {
-	if done.Err != nil && !a.tolerates(done) {
-		return nil, done.Err
-	}
+	err := done.Err
 	switch t := done.Task.(type) {
+	case Changes:
+		var more bool
+		if more, err = a.list(t, done); more {
+			return a.take(), nil
+		}
 	case Survey:
-		a.side(t.Here).add(done.Chunks)
+		a.walk.side(t.Here).add(done.Chunks)
+	case Inspect:
+		a.walk.side(t.Here).add(done.Chunks)
 	case Shed:
-		if a.keeps {
-			a.surplus += a.taken
+		if errors.Is(err, chunk.ErrNotReady) {
+			a.keeps, a.surplus, err = true, a.surplus+a.taken, nil
 		}
 		a.taken = 0
+	case Pull:
+		err = a.copied(t, err)
 	case Copy:
-		a.copying--
+		err = a.copied(Pull{Parts: []chunk.Part{t.Part}}, err)
 	case Claim:
-		if a.out {
-			return nil, nil
+		if a.opts.Out {
+			return nil, err
 		}
-		a.comparing = true
-		a.compareAll()
+		a.beginComparison()
 	case Finish:
-		return nil, nil
+		return nil, err
 	}
-	if a.comparing {
+	switch {
+	case err != nil:
+		return nil, err
+	case a.comparing:
 		a.compare()
-	} else {
+	default:
 		a.estimateSpace()
 	}
 	return a.take(), nil
-}
-
-// tolerates reports whether the attempt can continue after a failed task.
-func (a *Attempt) tolerates(failed Answer) bool {
-	switch t := failed.Task.(type) {
-	case Shed:
-		a.keeps = errors.Is(failed.Err, chunk.ErrNotReady)
-		return a.keeps
-	case Copy:
-		if errors.Is(failed.Err, chunk.ErrNoSpace) && a.surplus > 0 && a.open == nil {
-			a.redo[t.Part.Ref] = true // stale blocks will have been freed by the next pass
-			return true
-		}
-		// A purge may have removed local blocks that the copy relied on.
-		return errors.Is(failed.Err, chunk.ErrNotReady) && a.redo[t.Part.Ref]
-	}
-	return false
-}
-
-// Purged records that a purge of the chunk has entered the local history.
-func (a *Attempt) Purged(ref chunk.Ref) {
-	if a.comparing && (a.open == nil || a.open[ref]) {
-		a.redo[ref] = true
-	}
 }
 
 func (a *Attempt) request(t Task) { a.tasks = append(a.tasks, t) }
@@ -189,20 +152,49 @@ func (a *Attempt) take() []Task {
 	return tasks
 }
 
-// estimateSpace walks all chunks to compute the space that the resync needs. It returns when it needs the
-// result of a task, and resumes on the next call.
+// list collects the primary's changed chunks, and then the local ones. It reports whether it has
+// requested more.
+func (a *Attempt) list(t Changes, done Answer) (more bool, err error) {
+	switch {
+	case errors.Is(done.Err, ErrUntracked):
+		return false, nil
+	case errors.Is(done.Err, chunk.ErrInvalid) && !t.Here:
+		a.oldPrimary, a.opts.Sharing = true, false
+		return false, nil
+	case done.Err != nil:
+		return false, done.Err
+	case len(done.Changed) > 0:
+		a.changed = append(a.changed, done.Changed...)
+		t.After = done.Changed[len(done.Changed)-1]
+		a.request(t)
+		return true, nil
+	case !t.Here:
+		a.request(Changes{Here: true, Trusted: t.Trusted})
+		return true, nil
+	}
+	slices.SortFunc(a.changed, chunk.Ref.Compare)
+	a.changed, a.listed = slices.Compact(a.changed), true
+	a.walk = a.firstWalk()
+	return false, nil
+}
+
+// firstWalk returns a walk over the chunks that can differ.
+func (a *Attempt) firstWalk() walk { return walk{limited: a.listed, left: a.changed} }
+
+// estimateSpace computes the space that the resync needs. It returns when it needs the result of a
+// task, and resumes on the next call.
 func (a *Attempt) estimateSpace() {
 	for a.stale.len() < shedBatchSize {
-		their, our, known := a.next()
+		their, our, known := a.nextChunk()
 		if !known {
 			return
 		}
 		if their.Ref == (chunk.Ref{}) {
 			break
 		}
-		b := account(their, our)
+		b := account(their, our, a.opts.Sharing)
 		a.need = a.need.With(b.needed)
-		if a.out && !a.keeps {
+		if a.opts.Out && !a.keeps {
 			a.stale.Parts = append(a.stale.Parts, b.stale.Parts...)
 			a.stale.Shrunk = append(a.stale.Shrunk, b.stale.Shrunk...)
 			a.taken += b.freed
@@ -216,42 +208,4 @@ func (a *Attempt) estimateSpace() {
 		return
 	}
 	a.request(Claim{a.need, a.surplus})
-}
-
-func (a *Attempt) compareAll() {
-	a.theirs, a.ours = side{}, side{}
-	a.open, a.redo = nil, make(map[chunk.Ref]bool)
-}
-
-// compareAgain starts another pass over the chunks marked in redo.
-func (a *Attempt) compareAgain() {
-	open := a.redo
-	a.compareAll()
-	a.open, a.again = open, slices.SortedFunc(maps.Keys(open), chunk.Ref.Compare)
-}
-
-// compare issues Copy tasks for the parts that may differ, at most maxCopying at a time.
-func (a *Attempt) compare() {
-	for a.copying < maxCopying {
-		if len(a.parts) > 0 {
-			a.request(Copy{a.parts[0]})
-			a.parts = a.parts[1:]
-			a.copying++
-			continue
-		}
-		their, our, known := a.nextOpen()
-		switch {
-		case !known:
-			return
-		case their.Ref != (chunk.Ref{}):
-			a.parts = differing(their, our)
-		case a.copying > 0:
-			return
-		case len(a.redo) > 0:
-			a.compareAgain()
-		default:
-			a.request(Finish{})
-			return
-		}
-	}
 }

@@ -3,7 +3,6 @@ package resync
 import (
 	"errors"
 	"flag"
-	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -82,194 +81,6 @@ func comparePart(a, b chunk.Part) int {
 	return int(a.Part) - int(b.Part)
 }
 
-// An item of the stream to the member: a write, a purge of a chunk, or a copy.
-type item struct {
-	part   chunk.Part
-	value  int
-	purge  bool
-	copied func() // told when the copy is stored
-}
-
-func (c contents) execute(it item, lsn chunk.LSN) {
-	switch {
-	case it.purge: // frees what a younger layer hides, so that its effect depends on what is there
-		for _, part := range slices.SortedFunc(maps.Keys(c), comparePart) {
-			above := part
-			above.Seq++
-			if _, hidden := c[above]; hidden && part.Ref == it.part.Ref {
-				delete(c, part)
-			}
-		}
-	case it.value == 0:
-		delete(c, it.part)
-	default:
-		c[it.part] = cell{it.value, lsn}
-	}
-}
-
-// A stand is a primary, a member that has missed something, and the stream between them.
-type stand struct {
-	*rand.Rand
-	attempt       *Attempt
-	theirs, ours  contents
-	stream        []item
-	lsn           chunk.LSN
-	value, copies int
-	tasks         []Task
-	answers       []Answer
-	finished      bool
-}
-
-func (s *stand) somePart() chunk.Part {
-	return chunk.Part{Ref: chunk.Ref{Volume: 1, Index: s.Uint32N(5)}, Seq: chunk.Seq(1 + s.IntN(3)), Part: uint8(s.IntN(3))}
-}
-
-// operation returns what a client or the leader might want.
-func (s *stand) operation() item {
-	s.value++
-	return item{part: s.somePart(), value: s.value, purge: s.IntN(4) == 0}
-}
-
-// order has the primary execute an operation and send it.
-func (s *stand) order(it item) {
-	s.lsn++
-	s.theirs.execute(it, s.lsn)
-	s.stream = append(s.stream, it)
-}
-
-// receive has the member execute the next item.
-func (s *stand) receive() {
-	it := s.stream[0]
-	s.stream = s.stream[1:]
-	if it.purge {
-		s.attempt.Purged(it.part.Ref)
-	}
-	s.ours.execute(it, s.lsn)
-	if it.copied != nil {
-		it.copied()
-	}
-}
-
-// purging reports whether the member is to purge a chunk.
-func (s *stand) purging(ref chunk.Ref) bool {
-	return slices.ContainsFunc(s.stream, func(it item) bool { return it.purge && it.part.Ref == ref })
-}
-
-// do carries out a task, or puts it off.
-func (s *stand) do(task Task) {
-	answer := Answer{Task: task}
-	switch t := task.(type) {
-	case Survey:
-		if from := s.theirs; !t.Here {
-			answer.Chunks = from.survey(t.After, t.Trusted)
-		} else {
-			answer.Chunks = s.ours.survey(t.After, t.Trusted)
-		}
-	case Copy:
-		if s.purging(t.Part.Ref) { // the protocol grants no hold now
-			s.tasks = append(s.tasks, task)
-			return
-		}
-		s.copies++
-		if s.theirs[t.Part].value != s.ours[t.Part].value {
-			s.stream = append(s.stream, item{part: t.Part, value: s.theirs[t.Part].value, copied: func() { s.answers = append(s.answers, answer) }})
-			return
-		}
-	case Finish:
-		s.finished = true
-	}
-	s.answers = append(s.answers, answer)
-}
-
-// TestAttempt: whatever a member has missed, and whatever is written and purged while it is
-// resynced, in the end it has what the primary has. It has asked for nothing that
-// neither side had changed.
-func TestAttempt(t *testing.T) {
-	t.Parallel()
-	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
-		if err := bringUpToDate(seed); err != nil {
-			t.Fatalf("seed %d: %v\nonce more: go test ./chunkserver/resync -run TestAttempt -seed %d -seeds 1", seed, err, seed)
-		}
-	}
-}
-
-func bringUpToDate(seed uint64) error {
-	s := &stand{Rand: rand.New(rand.NewPCG(seed, 0)), theirs: make(contents), ours: make(contents)}
-	for range s.IntN(20) {
-		s.order(s.operation())
-	}
-	trusted := s.lsn
-	s.ours = maps.Clone(s.theirs)
-	if s.IntN(4) == 0 { // it has lost everything
-		trusted, s.ours = 0, make(contents)
-	}
-	for range s.IntN(10) {
-		s.order(s.operation())
-	}
-	for range s.IntN(3) { // what only the member has, as its primary died
-		s.ours.execute(s.operation(), s.lsn+1)
-	}
-	s.stream = nil
-	quiet := s.IntN(4) == 0
-	differ := 0
-	for _, part := range slices.Collect(maps.Keys(union(s.theirs, s.ours))) {
-		if s.theirs[part] != s.ours[part] {
-			differ++
-		}
-	}
-	s.attempt, s.tasks = Begin(trusted, false)
-	for steps := 0; !s.finished || len(s.answers) > 0; steps++ {
-		switch n := s.IntN(8); {
-		case steps > 100_000:
-			return errors.New("there is no end")
-		case n == 0 && !quiet && steps < 200:
-			s.order(s.operation())
-		case n < 3 && len(s.stream) > 0:
-			s.receive()
-		case n < 6 && len(s.tasks) > 0:
-			i := s.IntN(len(s.tasks))
-			task := s.tasks[i]
-			s.tasks = slices.Delete(s.tasks, i, i+1)
-			s.do(task)
-		case len(s.answers) > 0:
-			i := s.IntN(len(s.answers))
-			answer := s.answers[i]
-			s.answers = slices.Delete(s.answers, i, i+1)
-			next, err := s.attempt.Step(answer)
-			if err != nil {
-				return err
-			}
-			s.tasks = append(s.tasks, next...)
-		}
-		if copying := s.attempt.copying; copying > maxCopying {
-			return fmt.Errorf("%d parts are asked for at a time", copying)
-		}
-	}
-	for len(s.stream) > 0 {
-		s.receive()
-	}
-	if quiet && s.copies > differ {
-		return fmt.Errorf("%d parts were asked for, and %d differed", s.copies, differ)
-	}
-	values := func(c contents) map[string]int {
-		values := make(map[string]int)
-		for part, cell := range c {
-			values[part.String()] = cell.value
-		}
-		return values
-	}
-	if diff := cmp.Diff(values(s.theirs), values(s.ours)); diff != "" {
-		return fmt.Errorf("the member differs (-primary +member):\n%s", diff)
-	}
-	return nil
-}
-
-func union(a, b contents) contents {
-	all := maps.Clone(a)
-	maps.Copy(all, b)
-	return all
-}
-
 // play answers an attempt's tasks, one after the other, until there are none left, and
 // returns those that ask for a change.
 func play(t *testing.T, trusted chunk.LSN, out bool, theirs, ours contents, answer func(*Attempt, Task) error) (asked []Task, err error) {
@@ -328,13 +139,17 @@ func TestOutCopyMakesRoom(t *testing.T) {
 func TestOutReplicaShedsFreedBlocks(t *testing.T) {
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+min(*seeds, 1000); seed++ {
-		s := &stand{Rand: rand.New(rand.NewPCG(seed, 0)), ours: make(contents)}
+		s := struct {
+			*rand.Rand
+			theirs, ours contents
+		}{Rand: rand.New(rand.NewPCG(seed, 0)), ours: make(contents)}
+		somePart := func() chunk.Part { return part(s.Uint32N(5), chunk.Seq(1+s.IntN(3)), uint8(s.IntN(3))) }
 		for range s.IntN(30) {
-			s.ours[s.somePart()] = sized(s.IntN(4), 1)
+			s.ours[somePart()] = sized(s.IntN(4), 1)
 		}
 		s.theirs = maps.Clone(s.ours)
 		for range s.IntN(30) {
-			if p := s.somePart(); s.IntN(4) == 0 {
+			if p := somePart(); s.IntN(4) == 0 {
 				delete(s.theirs, p)
 			} else {
 				s.theirs[p] = sized(s.IntN(4), 2)

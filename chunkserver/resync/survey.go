@@ -1,116 +1,10 @@
 package resync
 
 import (
-	"math"
 	"math/bits"
-	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
-
-// side iterates over the chunks of one replica in order, fetching them in batches.
-type side struct {
-	some     []chunk.Survey
-	after    chunk.Ref // the next batch starts after this chunk
-	inFlight bool      // a Survey is in flight
-	ended    bool
-}
-
-func (a *Attempt) side(here bool) *side {
-	if here {
-		return &a.ours
-	}
-	return &a.theirs
-}
-
-// add stores the next batch.
-func (s *side) add(chunks []chunk.Survey) {
-	s.some, s.inFlight, s.ended = chunks, false, len(chunks) == 0
-	if !s.ended {
-		s.after = chunks[len(chunks)-1].Ref
-	}
-}
-
-// skipTo skips the chunks before ref.
-func (s *side) skipTo(ref chunk.Ref) {
-	i, _ := slices.BinarySearchFunc(s.some, ref, func(c chunk.Survey, ref chunk.Ref) int { return c.Ref.Compare(ref) })
-	s.some = s.some[i:]
-	before := chunk.Ref{Volume: ref.Volume, Index: ref.Index - 1}
-	if ref.Index == 0 {
-		before = chunk.Ref{Volume: ref.Volume - 1, Index: math.MaxUint32}
-	}
-	if len(s.some) == 0 && s.after.Compare(before) < 0 {
-		s.after = before
-	}
-}
-
-// known reports whether a side's next chunk, or its end, is known. If not, it issues a Survey.
-func (a *Attempt) known(here bool) bool {
-	s := a.side(here)
-	if len(s.some) > 0 || s.ended {
-		return true
-	}
-	if !s.inFlight {
-		s.inFlight = true
-		survey := Survey{Here: here, After: s.after, Trusted: a.trusted}
-		if here && !a.comparing {
-			survey.Trusted = 0 // report the sizes of all parts
-		}
-		a.request(survey)
-	}
-	return false
-}
-
-// next returns both sides' view of the next chunk that either has. known is false while a Survey is
-// pending. After the last chunk both have a zero Ref.
-func (a *Attempt) next() (their, our chunk.Survey, known bool) {
-	if !a.known(false) || !a.known(true) {
-		return their, our, false
-	}
-	theirs, ours := a.theirs.some, a.ours.some
-	order := 0
-	switch {
-	case len(theirs) == 0 && len(ours) == 0:
-		return their, our, true
-	case len(theirs) == 0:
-		order = 1
-	case len(ours) == 0:
-		order = -1
-	default:
-		order = theirs[0].Ref.Compare(ours[0].Ref)
-	}
-	if order <= 0 {
-		their, our.Ref = theirs[0], theirs[0].Ref
-		a.theirs.some = theirs[1:]
-	}
-	if order >= 0 {
-		our, their.Ref = ours[0], ours[0].Ref
-		a.ours.some = ours[1:]
-	}
-	return their, our, true
-}
-
-// nextOpen is like next, but returns only the chunks of the current pass.
-func (a *Attempt) nextOpen() (their, our chunk.Survey, known bool) {
-	for {
-		if a.open != nil {
-			if len(a.again) == 0 {
-				return their, our, true
-			}
-			a.theirs.skipTo(a.again[0])
-			a.ours.skipTo(a.again[0])
-		}
-		their, our, known = a.next()
-		if !known || a.open == nil || their.Ref == (chunk.Ref{}) {
-			return their, our, known
-		}
-		i, found := slices.BinarySearchFunc(a.again, their.Ref, chunk.Ref.Compare)
-		if a.again = a.again[i:]; found {
-			a.again = a.again[1:]
-			return their, our, true
-		}
-	}
-}
 
 // differing returns the parts of a chunk that may differ: those that either side changed after the
 // trusted LSN, and those that only one side has because the other freed them.
@@ -153,8 +47,8 @@ type balance struct {
 }
 
 // account compares a local chunk with the primary's. The local survey must include the sizes of
-// all parts.
-func account(their, our chunk.Survey) (b balance) {
+// all parts. See [Options] for sharing.
+func account(their, our chunk.Survey, sharing bool) (b balance) {
 	has := make(map[chunk.Seq]chunk.LayerSurvey, len(our.Layers))
 	for _, l := range our.Layers {
 		has[l.Seq] = l
@@ -162,7 +56,7 @@ func account(their, our chunk.Survey) (b balance) {
 	for _, t := range their.Layers {
 		o, known := has[t.Seq]
 		lacked := b.needed.Bytes
-		theirs, ours := sizes(&t), sizes(&o)
+		theirs, shared, ours := byPart(&t, t.Sizes), byPart(&t, t.Shared), byPart(&o, o.Sizes)
 		for m := t.Fresh | t.Parts&^o.Parts; m != 0; m &= m - 1 {
 			i := bits.TrailingZeros64(m)
 			size := theirs[i]
@@ -171,16 +65,20 @@ func account(their, our chunk.Survey) (b balance) {
 			} else if size < 0 {
 				size = chunk.PartBlocks
 			}
-			b.resize(chunk.Part{Ref: our.Ref, Seq: t.Seq, Part: uint8(i)}, max(0, ours[i]), size)
+			had := max(0, ours[i])
+			if sharing {
+				had = max(had, min(shared[i], size)) // shared blocks are counted where they come from
+			}
+			b.resize(chunk.Part{Ref: our.Ref, Seq: t.Seq, Part: uint8(i)}, had, size)
 		}
-		if !known && b.needed.Bytes > lacked { // a layer of only zeros has no file
+		if !known && !sharing && b.needed.Bytes > lacked { // a layer of only zeros has no file
 			b.needed.Files++
 		}
 		o.Parts &^= t.Parts
 		has[t.Seq] = o
 	}
 	for _, l := range our.Layers {
-		only, ours := has[l.Seq].Parts, sizes(&l)
+		only, ours := has[l.Seq].Parts, byPart(&l, l.Sizes)
 		b.stale.Parts = appendParts(b.stale.Parts, our.Ref, l.Seq, only)
 		for m := only; m != 0; m &= m - 1 {
 			b.freed += uint64(max(0, ours[bits.TrailingZeros64(m)])) * chunk.BlockSize
@@ -204,9 +102,9 @@ func (b *balance) resize(part chunk.Part, ours, theirs int) {
 	b.freed += uint64(ours-theirs) * chunk.BlockSize
 }
 
-// sizes returns the number of data blocks in each part of a layer, or -1 where the survey omits it.
-func sizes(l *chunk.LayerSurvey) (sizes [chunk.Parts]int) {
-	reported := l.Sizes
+// byPart spreads the block counts that a survey reports for a layer's fresh parts over all its
+// parts. The result is -1 where the survey has none.
+func byPart(l *chunk.LayerSurvey, reported []byte) (sizes [chunk.Parts]int) {
 	for i := range sizes {
 		if sizes[i] = -1; l.Fresh&(1<<i) != 0 && len(reported) > 0 {
 			sizes[i], reported = int(reported[0]), reported[1:]

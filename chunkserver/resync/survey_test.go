@@ -48,7 +48,7 @@ func TestWeigh(t *testing.T) {
 		{"new layer without sizes", []chunk.LayerSurvey{{Seq: 2, Parts: 1, Fresh: 1}}, chunk.Room{Bytes: chunk.PartSize, Files: 1}, Shed{Parts: parts{first, second}}, 3},
 		{"changed layer without sizes", []chunk.LayerSurvey{{Seq: 1, Parts: 7, Fresh: 7}}, chunk.Room{Bytes: chunk.PartSize}, Shed{}, 0},
 	} {
-		got := account(chunk.Survey{Ref: ours.Ref, Layers: test.theirs}, ours)
+		got := account(chunk.Survey{Ref: ours.Ref, Layers: test.theirs}, ours, false)
 		want := balance{test.lacks, test.stale, test.freed * chunk.BlockSize}
 		if diff := cmp.Diff(want, got, cmp.AllowUnexported(balance{})); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", test.name, diff)

@@ -87,6 +87,8 @@ type Heard struct {
 
 	// Format is the newest store format that all chunkservers support, or 0 if that is unknown.
 	Format int `json:",omitempty"`
+
+	Limits RebuildLimits `json:",omitzero"`
 }
 
 // Damage counts the corrupt blocks that a chunkserver has found and repaired since it started.

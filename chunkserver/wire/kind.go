@@ -26,7 +26,8 @@ const (
 	KindRemain     Kind = 12 // like KindPull, but accepts corrupt blocks; unknown to older chunkservers
 	KindDataBlocks Kind = 13 // DataBlocks -> []uint64; unknown to older chunkservers
 	KindPullAll    Kind = 14 // PullAll -> PulledAll; unknown to older chunkservers
-	KindChanges    Kind = 15 // Survey -> Changes; unknown to older chunkservers
+	KindChanges    Kind = 15 // Survey -> Changed; unknown to older chunkservers
+	KindInspect    Kind = 64 // Inspect -> []chunk.Survey; unknown to older chunkservers
 	KindPing       Kind = 10 // empty -> Alive; empty from older versions
 
 	// From chunkservers to the metadata leader.

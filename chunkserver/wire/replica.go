@@ -25,6 +25,7 @@ import (
 //	Commit  u64 LSN
 //	Reset   u64 round | u64 LSN | u64 epoch of the entry there
 //	Copy    u64 round | u64 LSN | the copy, as in chunk.ParseCopy
+//	Copies  u64 round | u64 LSN | the copies, as in chunk.AppendCopies
 //	Tokens  u64 round | (u64 volume, u64 attachment, u64 sequence number) of each, ascending
 //	Appoint u32 primary | (u32 chunkserver, u32 state, u64 incarnation) of each member | extension
 //
@@ -81,6 +82,9 @@ func appendMessage(b []byte, m *replica.Message) []byte {
 		b = binary.LittleEndian.AppendUint64(b, m.Round)
 		b = binary.LittleEndian.AppendUint64(b, uint64(m.LSN))
 		b = m.Copy.AppendHeader(b)
+	case replica.Copies:
+		b = binary.LittleEndian.AppendUint64(b, m.Round)
+		b = binary.LittleEndian.AppendUint64(b, uint64(m.LSN))
 	case replica.Tokens:
 		b = binary.LittleEndian.AppendUint64(b, m.Round)
 		for _, volume := range slices.Sorted(maps.Keys(m.Tokens)) {
@@ -112,10 +116,13 @@ func appendConfig(b []byte, config *chunk.Copyset) []byte {
 // extended reports whether the encoding of a configuration has an extension.
 func extended(config *chunk.Copyset) bool { return config.Replicas != 0 || config.Loss != chunk.Loss{} }
 
-// messageData returns the tail of m's encoding: its entry's data or its copy's content.
+// messageData returns the tail of m's encoding: its entry's data, its copy's content or its copies.
 func messageData(m *replica.Message) part {
 	if m.Kind == replica.Copy {
 		return part{data: m.Copy.Content}
+	}
+	if m.Kind == replica.Copies {
+		return part{data: chunk.AppendCopies(nil, m.Copies)}
 	}
 	return part{data: m.Entry.Op.Data, memory: m.Entry.Op.Memory}
 }
@@ -123,7 +130,7 @@ func messageData(m *replica.Message) part {
 // Message decodes a KindReplica request and verifies the data's checksums.
 func (r *Request) Message() (replica.Message, error) {
 	m, err := parseMessage(r.Payload)
-	if m.Copy != nil {
+	if m.Copy != nil || m.Copies != nil {
 		r.shared.Pin() // never unpinned: the garbage collector frees it
 	}
 	r.lend(&m.Entry.Op)
@@ -179,6 +186,10 @@ func parseMessage(b []byte) (replica.Message, error) {
 	case replica.Copy:
 		if ok = len(body) >= copyLen; ok {
 			err = parseCopy(&m, body)
+		}
+	case replica.Copies:
+		if ok = len(body) > copyLen; ok {
+			err = parseCopies(&m, body)
 		}
 	case replica.Tokens:
 		ok = parseTokens(&m, body)
@@ -237,6 +248,15 @@ func parseCopy(m *replica.Message, b []byte) error {
 	}
 	m.Round, m.LSN, m.Copy = binary.LittleEndian.Uint64(b), parseLSN(b[8:]), &c
 	return c.Verify()
+}
+
+func parseCopies(m *replica.Message, b []byte) (err error) {
+	m.Round, m.LSN = binary.LittleEndian.Uint64(b), parseLSN(b[8:])
+	m.Copies, err = chunk.ParseCopies(b[copyLen:])
+	for i := 0; err == nil && i < len(m.Copies); i++ {
+		err = m.Copies[i].Verify()
+	}
+	return err
 }
 
 func parseTokens(m *replica.Message, b []byte) bool {

@@ -20,9 +20,9 @@ import (
 var branches = flag.Bool("branches", false, "run TestBranches, with TestCluster's -schedules")
 
 // decisions are the packages, and files, that decide what a simulated cluster does. The protocol
-// (package replica) has a random test of its own.
+// (package replica) and the order of a resync's tasks have random tests of their own.
 var decisions = []string{
-	"cluster/fleet/", "cluster/lease/", "cluster/awake/", "chunkserver/resync/", "chunkserver/wire/hello.go",
+	"cluster/fleet/", "cluster/lease/", "cluster/awake/", "chunkserver/resync/room.go", "chunkserver/resync/survey.go", "chunkserver/wire/hello.go",
 	"api/doctor/chunkservers.go", "api/doctor/copysets.go", "api/doctor/network.go", "api/doctor/placement.go", "api/doctor/space.go",
 }
 
@@ -38,6 +38,7 @@ var untried = map[string]string{
 	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }":                             notDeciding,
 
 	"survey.go: default: // some blocks are still live":   "simulated parts have one block",
+	"survey.go: if sharing {":                             "simulated disks do not share blocks",
 	"room.go: func (r *Room) Left() chunk.Room {":         notDeciding,
 	"survey.go: if differ == 0 && t.Digest != o.Digest {": "what is trusted is never wrong",
 }

@@ -1,0 +1,174 @@
+package chunkserver
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/bits"
+	"slices"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/resync"
+	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+)
+
+// stored is the result of storing one message of copies.
+type stored struct {
+	parts int
+	err   error
+}
+
+// parts makes parts of one chunk identical to the primary's, and waits until that is durable. The
+// primary may need several requests for them.
+func (p *pull) parts(ctx context.Context, t resync.Pull) error {
+	s := p.copyset.server
+	done := s.pace.pulling()
+	cost, sent, load := 0, 0, 0.0
+	req, err := p.outline(t)
+	for i := range req.Parts {
+		cost += compareCost * bits.OnesCount64(req.Parts[i].Has.Data)
+	}
+	for err == nil && len(req.Parts) > 0 {
+		var reply wire.PulledAll
+		if reply, err = p.pullSome(ctx, &req); err == nil {
+			req.Parts, sent, load = req.Parts[reply.Parts:], sent+reply.Bytes, reply.Load
+		}
+	}
+	done(cost + sent)
+	if err != nil || t.Again && sent == 0 {
+		return err
+	}
+	return s.pace.pulled(ctx, p.urgency, cost+sent, load)
+}
+
+// outline returns the request for a task, which describes the local versions of its parts. Writes
+// may change them afterward, but then change the primary's in the same way.
+func (p *pull) outline(t resync.Pull) (wire.PullAll, error) {
+	s := p.copyset.server
+	// Salvage accepts a loss. Otherwise one corrupt block would prevent any new replica.
+	req := wire.PullAll{Share: t.Share, Salvage: s.store.Advanced()}
+	for _, part := range t.Parts {
+		has, err := s.store.Outline(part)
+		if err != nil {
+			return req, err
+		}
+		req.Parts = append(req.Parts, wire.Pull{Stream: p.stream, Part: part, Has: has})
+	}
+	return req, nil
+}
+
+// pullSome sends one request, and waits until the parts that the primary has sent are durable.
+func (p *pull) pullSome(ctx context.Context, req *wire.PullAll) (reply wire.PulledAll, err error) {
+	err = p.exchange(ctx, req.Parts[0].Part, func(ctx context.Context, conn *wire.Conn) (int, error) {
+		b, err := conn.Call(ctx, wire.KindPullAll, req.Append(nil), nil)
+		if err == nil && (json.Unmarshal(b, &reply) != nil || reply.Parts < 1 || reply.Parts > len(req.Parts)) {
+			err = fmt.Errorf("%w: malformed reply to a pull of %d parts", chunk.ErrInvalid, len(req.Parts))
+		}
+		return reply.Parts, err
+	})
+	return reply, err
+}
+
+// part is like parts, for one part and an older primary, which does the pacing.
+func (p *pull) part(ctx context.Context, part chunk.Part) error {
+	all, err := p.outline(resync.Pull{Parts: []chunk.Part{part}})
+	if err != nil {
+		return err
+	}
+	req := all.Parts[0].Append(nil)
+	return p.exchange(ctx, part, func(ctx context.Context, conn *wire.Conn) (int, error) {
+		reply, err := conn.Call(ctx, wire.KindPull, req, nil)
+		if errors.Is(err, chunk.ErrDamaged) && all.Salvage {
+			reply, err = conn.Call(ctx, wire.KindRemain, req, nil)
+		}
+		switch {
+		case err != nil:
+			return 0, err
+		case len(reply) != 4:
+			return 0, fmt.Errorf("%w: reply of %d bytes to a pull", chunk.ErrInvalid, len(reply))
+		}
+		return int(min(1, binary.LittleEndian.Uint32(reply))), nil
+	})
+}
+
+// exchange runs call, which makes the primary send a message of copies that begins with first and
+// returns their number. It then waits until they are stored. The copies arrive on the stream, on
+// another connection than the reply.
+func (p *pull) exchange(ctx context.Context, first chunk.Part, call func(context.Context, *wire.Conn) (int, error)) error {
+	conn := p.copyset.server.link(p.primary)
+	if conn == nil {
+		return fmt.Errorf("%w: no connection to chunkserver %d", wire.ErrUnavailable, p.primary)
+	}
+	result := p.want(first)
+	defer p.forget(first)
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	n, err := call(ctx, conn)
+	if err != nil || n == 0 {
+		return err
+	}
+	select {
+	case r := <-result:
+		if r.parts != n { // a late message for an earlier attempt
+			return fmt.Errorf("%w: received %d parts from %v on, want %d", wire.ErrUnavailable, r.parts, first, n)
+		}
+		return r.err
+	case <-ctx.Done():
+		return fmt.Errorf("%w: timed out waiting for %v from the primary: %w", wire.ErrUnavailable, first, ctx.Err())
+	}
+}
+
+func (p *pull) want(first chunk.Part) <-chan stored {
+	result := make(chan stored, 1)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.wanted[first] = result
+	return result
+}
+
+func (p *pull) forget(first chunk.Part) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.wanted, first)
+}
+
+// stored reports the result of storing the message that begins with first.
+func (p *pull) stored(first chunk.Part, r stored) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if result := p.wanted[first]; result != nil {
+		result <- r
+		delete(p.wanted, first)
+	}
+}
+
+// install writes copies to the store. If they do not fit, those that have content are skipped and
+// the pull fails. mu must be held.
+func (c *copyset) install(copies []chunk.Copy) error {
+	p, s, first, n := c.pull, c.server, copies[0].Part, len(copies)
+	parts, bytes := make([]store.Install, n), 0
+	for i, copied := range copies {
+		parts[i].Copy, bytes = copied, bytes+len(copied.Content)
+		for _, share := range copied.Shared {
+			parts[i].Shares = append(parts[i].Shares, store.Share(share))
+		}
+	}
+	full := s.store.Admit(bytes)
+	if full != nil { // the others can only free space
+		parts, bytes = slices.DeleteFunc(parts, func(part store.Install) bool { return len(part.Content) > 0 }), 0
+	}
+	done := func(err error) { p.stored(first, stored{n, errors.Join(full, err)}) }
+	if len(parts) == 0 {
+		done(nil)
+		return nil
+	}
+	s.copied.Add(uint64(bytes))
+	s.room.Came(c.id, bytes)
+	return s.store.Install(s.ctx, c.id, parts, done)
+}
