@@ -69,6 +69,14 @@ var actions = map[string]action{
 	"GetReservations":   getReservations,
 	"MarkFile":          markFile,
 
+	"RecordBackup":    recordBackup,
+	"ExpectBackup":    expectBackup,
+	"GetDeletions":    getDeletions,
+	"CreateStandby":   createStandby,
+	"BeginUpdate":     beginUpdate,
+	"CommitUpdate":    commitUpdate,
+	"ActivateStandby": activateStandby,
+
 	"GetCaller": getCaller,
 	"GetQuota":  getQuota,
 	"GetSpace":  getSpace,
@@ -98,6 +106,9 @@ var administration = map[string]action{
 	"LimitFile":  limitFile,
 	"SetQuota":   setQuota,
 	"ListQuotas": listQuotas,
+
+	"ChangeOwner":        changeOwner,
+	"ListOverdueBackups": listOverdueBackups,
 
 	"ListServers":        listServers,
 	"JoinServer":         joinServer,

@@ -186,9 +186,11 @@ func mayAdminister(ctx context.Context) bool {
 
 // getCaller returns the caller's identity, which the holder of a token may not know.
 func getCaller(*params) operation {
-	return func(ctx context.Context, _ Metadata) (reply, error) {
+	return func(ctx context.Context, m Metadata) (reply, error) {
 		who, _ := ctx.Value(callerKey{}).(caller)
-		return &client.CallerReply{User: who.user, Admin: who.admin}, nil
+		return query(func(s *fsm.State) (reply, error) {
+			return &client.CallerReply{User: who.user, Admin: who.admin, Cluster: given(s.Settings().Cluster)}, nil
+		})(ctx, m)
 	}
 }
 

@@ -113,7 +113,7 @@ func TestClientAgainstServer(t *testing.T) {
 	}
 	anonymous, err := c.GetCaller(ctx, client.CallerRequest{})
 	must(err)
-	same(client.CallerReply{}, anonymous)
+	same(client.CallerReply{Cluster: exampleUUID}, anonymous)
 }
 
 // TestClientSendsZeros calls every action through the client with all numbers zero and all bools
@@ -127,7 +127,7 @@ func TestClientSendsZeros(t *testing.T) {
 		server.Close()
 	})
 	texts := map[string]string{
-		"UUID": exampleUUID, "After": exampleUUID, "Source": exampleUUID, "Hash": strings.Repeat("a", 64), "RaftAddress": "127.0.0.1:1",
+		"UUID": exampleUUID, "After": exampleUUID, "Parent": exampleUUID, "Source": exampleUUID, "Hash": strings.Repeat("a", 64), "RaftAddress": "127.0.0.1:1",
 	}
 	for _, name := range actionNames() {
 		method := reflect.ValueOf(c).MethodByName(name)

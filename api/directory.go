@@ -13,20 +13,20 @@ func createDir(p *params) operation {
 }
 
 func listFile(p *params) operation {
-	user, file, dir, page := p.required("User"), p.optional("File"), p.optional("Dir"), p.page()
+	user, file, dir, page, now := p.required("User"), p.optional("File"), p.optional("Dir"), p.page(), p.now
 	if file == "" && dir == "" {
 		p.fail("one of the parameters Dir and File is required and must not be empty")
 	}
 	if file != "" {
 		return survey(func(m Metadata, s *fsm.State) (reply, error) {
 			f, err := s.File(user, file)
-			return renderFiles(m, pageOf([]fsm.File{f}, page), 1), err
+			return renderFiles(m, s, now, pageOf([]fsm.File{f}, page), 1), err
 		})
 	}
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		return query(func(s *fsm.State) (reply, error) {
 			files, total, err := s.List(sight(ctx, user), dir, page)
-			return renderFiles(m, files, total), err
+			return renderFiles(m, s, now, files, total), err
 		})(ctx, m)
 	}
 }
@@ -48,10 +48,13 @@ func restoreFile(p *params) operation {
 	return just(fsm.RestoreFile{User: p.required("User"), Path: p.required("File")})
 }
 
-func renderFiles(m Metadata, files []fsm.File, total int) reply {
+func renderFiles(m Metadata, s *fsm.State, now uint64, files []fsm.File, total int) reply {
 	infos := make([]client.FileInfo, len(files))
 	for i, f := range files {
 		infos[i] = renderFile(m, f)
+		if f.Volume != nil {
+			infos[i].Backup = renderBackup(s, *f.Volume, now)
+		}
 	}
 	return &client.FilesReply{TotalCount: total, FileInfos: infos}
 }

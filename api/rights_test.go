@@ -37,7 +37,10 @@ var aboutThings = []string{
 	"Recover&File={volume}&Name=s", "Recover&Source={snapshot}&Destination={volume}&Lazy=1",
 	"Flatten&File={clone}", "Flatten&UUID={task}", "CleanCloneTask&UUID={task}",
 	"CreateReservation&File={disk}&Machine=m&Device=d", "GetReservations&File={disk}", "GetReservations&UUID={reservation}",
+	"BeginUpdate&UUID={reservation}&Cluster=c&Source=s&Size=1", "CommitUpdate&UUID={reservation}&Time=1&Size=1",
 	"TakeOver&UUID={reservation}", "MarkFile&UUID={reservation}", "DeleteReservation&UUID={reservation}",
+	"RecordBackup&UUID={snapshot}", "ExpectBackup&File={volume}&MaxAge=0", "ActivateStandby&File={volume}",
+	"CreateStandby&File={dir}/standby&Size=1&Cluster=c&Source=s&Machine=m&Device=d",
 	"CreateSnapshots&Snapshot.1={volume}@u",
 	"SetSchedule&File={volume}&Every=60&Keep=1", "RemoveSchedule&File={volume}",
 	"HoldSnapshot&File={volume}&Name=s&Owner=o&Seconds=9", "ReleaseSnapshot&UUID={snapshot}&Owner=o",
@@ -49,7 +52,7 @@ var aboutThings = []string{
 var aboutMany = []string{
 	"ListFile&Dir=/&Limit=99", "ListFile&Dir=/RecycleBin&Limit=99", "ListFile&Dir=/common&Limit=99",
 	"GetFileSnapshotInfo&Limit=99", "GetFileSnapshotList&Limit=99", "GetCloneTasks&Limit=99", "GetCloneTaskList&Limit=99", "GetReservations&Limit=99", "GetSchedules&Limit=99", "GetSchedules&Late=1&Limit=99",
-	"GetCaller&", "ListPools&", "GetQuota&",
+	"GetCaller&", "ListPools&", "GetQuota&", "GetDeletions&",
 }
 
 // belongings creates objects for a user, each with the user's name in its name, and returns a

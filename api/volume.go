@@ -53,6 +53,7 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		Limit:       renderLimit(v.Limit),
 		Space:       spaceOf(m, v.ID),
 		ID:          fileID(v),
+		Restored:    renderRestored(v.Restored),
 	}
 	if v.Pool != fsm.DefaultPool {
 		info.Poolset = v.Pool

@@ -72,6 +72,7 @@ func (c *checker) indexes() {
 	enter[Token](c, index)
 	enter[Machine](c, index)
 	enter[Reservation](c, index)
+	enter[Deletion](c, index)
 
 	must(c.bucket(bucketIndex).ForEach(func(k, v []byte) error {
 		e, ok := index[string(k)]

@@ -83,6 +83,13 @@ var commands = [...]struct {
 	59: {1, EnrollMachine{}},
 	60: {1, RecordCertificate{}},
 	61: {1, RevokeMachine{}},
+	62: {1, RecordBackup{}},
+	63: {1, ExpectBackup{}},
+	64: {1, ChangeOwner{}},
+	65: {1, CreateStandby{}},
+	66: {1, BeginUpdate{}},
+	67: {1, CommitUpdate{}},
+	68: {1, ActivateStandby{}},
 }
 
 // types is the inverse of commands.

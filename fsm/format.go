@@ -30,7 +30,8 @@ const (
 	//	   by owner, garbage marks for deleted snapshots (purge.go), State.Lost, rate limits
 	//	   (limit.go) and quotas (quota.go)
 	//	6  quota rules for rollbacks, restores and system snapshots (quota.go), clones that inherit
-	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go); the
+	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go);
+	//	   last backups and deletions (lastbackup.go), standby volumes (standby.go), ChangeOwner; the
 	//	   sequence ranges of garbage (garbage.go); labels (label.go); deferred deletion
 	//	   (deferred.go); classes and pools (pool.go), and ranges of copysets (range.go); join tokens and
 	//	   machines (machine.go)
@@ -58,6 +59,13 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[SetQuota]():          5,
 	reflect.TypeFor[LimitSpace]():        5,
 	reflect.TypeFor[NoteSpace]():         5,
+	reflect.TypeFor[RecordBackup]():      6,
+	reflect.TypeFor[ExpectBackup]():      6,
+	reflect.TypeFor[ChangeOwner]():       6,
+	reflect.TypeFor[CreateStandby]():     6,
+	reflect.TypeFor[BeginUpdate]():       6,
+	reflect.TypeFor[CommitUpdate]():      6,
+	reflect.TypeFor[ActivateStandby]():   6,
 	reflect.TypeFor[LabelVolume]():       6,
 	reflect.TypeFor[LowerLimit]():        6,
 	reflect.TypeFor[AddPool]():           6,
@@ -92,7 +100,7 @@ func (c Upgrade) apply(s *State) (any, error) {
 	}
 	s.setMeta(string(keyFormat), max(before, c.Format))
 	if before < 3 && c.Format >= 3 {
-		s.buildOwnerIndex()
+		s.buildIndex(byPossession)
 		s.setMeta(metaPromised, s.sumProvisioned())
 		if seeking, _ := s.Seeking(DefaultPool); len(seeking) > 0 {
 			s.awaitChunkservers() // as Revive does in format 3; connected chunkservers do not register again
@@ -102,6 +110,9 @@ func (c Upgrade) apply(s *State) (any, error) {
 		s.ownReservations()
 		s.markAllGarbage()
 		s.createAccounts()
+	}
+	if before < 6 && c.Format >= 6 {
+		s.buildIndex(byBackup)
 	}
 	return nil, nil
 }

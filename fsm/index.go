@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 
@@ -65,6 +66,8 @@ const (
 	byReserved    index = 'O' // reservations; group: owner of the volume; key: volume, mode, snapshot, UUID; value: UUID
 	byDevice      index = 'D' // reservations; group: machine, device; key: volume, snapshot; value: UUID
 	byStore       index = 'N' // chunkservers; key: UUID of the store; value: id
+	byBackup      index = 'B' // live volumes; group: with or without a backup; key: due time, id
+	byDeleted     index = 'Y' // deletions; group: owner, or allUsers; key: number
 	byHash        index = 'T' // tokens; key: hash
 	byRevocation  index = 'M' // revoked machines; key: key ID
 )
@@ -82,6 +85,7 @@ var buckets = []string{
 	Volume{}.table(), Directory{}.table(), Snapshot{}.table(), Task{}.table(),
 	Attachment{}.table(), Chunkserver{}.table(), pool{}.table(), copyset{}.table(), Token{}.table(), Reservation{}.table(), Account{}.table(),
 	JoinToken{}.table(), Machine{}.table(),
+	Deletion{}.table(),
 }
 
 // number encodes n for use in a key.
@@ -194,7 +198,41 @@ func indexKey(i index, group, key string) []byte {
 }
 
 // hasIndex reports whether the state's format maintains index i.
-func (s *State) hasIndex(i index) bool { return i != byPossession || s.Format() >= 3 }
+func (s *State) hasIndex(i index) bool {
+	switch i {
+	case byPossession:
+		return s.Format() >= 3
+	case byBackup:
+		return s.Format() >= 6
+	}
+	return true
+}
+
+// buildIndex builds an index of volumes and directories that a new format adds. It inserts in key
+// order, because there may be very many entries.
+func (s *State) buildIndex(i index) {
+	index := map[string]indexEntry{}
+	collect := func(entries []indexEntry) {
+		for _, e := range entries {
+			if e.index == i {
+				index[string(e.fullKey())] = e
+			}
+		}
+	}
+	for _, v := range all[Volume](s) {
+		collect(v.entries())
+	}
+	for _, d := range all[Directory](s) {
+		collect(d.entries())
+	}
+	for _, key := range slices.Sorted(maps.Keys(index)) {
+		must(s.bucket(bucketIndex).Put([]byte(key), []byte(index[key].value)))
+	}
+	counts := countAll(index)
+	for _, span := range slices.Sorted(maps.Keys(counts)) {
+		s.add([]byte(span), counts[span])
+	}
+}
 
 func (s *State) addEntries(entries []indexEntry) {
 	for _, e := range entries {
@@ -301,6 +339,7 @@ const (
 	counterAttachment  counter = "attachments"
 	counterChunkserver counter = "nodes"
 	counterToken       counter = "tokens"
+	counterDeletion    counter = "deletions"
 	counterPlacement   counter = "placement" // see PlacementVersion
 )
 

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -12,32 +11,6 @@ import (
 // deleted volumes. A user's own entries form a group of the index byPossession and are paged like
 // any other group. The few foreign directories are derived from the same index and merged in.
 // Formats before 3 lack the index, so there every user sees every entry.
-
-// buildOwnerIndex builds the byPossession index. It inserts in key order, because there may be
-// very many entries.
-func (s *State) buildOwnerIndex() {
-	index := map[string]indexEntry{}
-	collect := func(entries []indexEntry) {
-		for _, e := range entries {
-			if e.index == byPossession {
-				index[string(e.fullKey())] = e
-			}
-		}
-	}
-	for _, v := range all[Volume](s) {
-		collect(v.entries())
-	}
-	for _, d := range all[Directory](s) {
-		collect(d.entries())
-	}
-	for _, key := range slices.Sorted(maps.Keys(index)) {
-		must(s.bucket(bucketIndex).Put([]byte(key), []byte(index[key].value)))
-	}
-	counts := countAll(index)
-	for _, span := range slices.Sorted(maps.Keys(counts)) {
-		s.add([]byte(span), counts[span])
-	}
-}
 
 // ownerEntry returns the byPossession entry of a volume or directory.
 func ownerEntry(owner, path, value string) indexEntry {

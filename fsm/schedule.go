@@ -83,9 +83,13 @@ func (v Volume) scheduleEntries() []indexEntry {
 	entries := []indexEntry{
 		{bySchedule, allUsers, v.Path, id},
 		{bySchedule, text(v.User), v.Path, id},
-		{byDue, dueByWall, number(v.Schedule.Next) + id, ""},
-		{byDue, dueByClock, number(v.Schedule.Late) + id, ""},
 	}
+	if v.Restored.State == Standby {
+		return entries // never due
+	}
+	entries = append(entries,
+		indexEntry{byDue, dueByWall, number(v.Schedule.Next) + id, ""},
+		indexEntry{byDue, dueByClock, number(v.Schedule.Late) + id, ""})
 	if v.Schedule.Missed != 0 {
 		entries = append(entries, indexEntry{byDue, missed, id, ""})
 	}
@@ -159,7 +163,7 @@ func (c SetSchedule) apply(s *State) (any, error) {
 	if had := v.Schedule; had != nil && had.Every == c.Every && had.Keep == c.Keep {
 		return v, nil
 	}
-	if s.Format() >= 6 && (v.Schedule == nil || policy.Most() > v.Schedule.policy().Most()) {
+	if s.Format() >= 6 && v.quotaApplies(c.User) && (v.Schedule == nil || policy.Most() > v.Schedule.policy().Most()) {
 		if err := s.checkQuota(v.User, 0); err != nil {
 			return nil, err
 		}

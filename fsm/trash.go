@@ -159,6 +159,7 @@ func TrashName(name string, id chunk.VolumeID) string {
 // startPurge marks a volume for purging. It removes the volume's path, schedule and system
 // snapshots, and releases its parent.
 func (s *State) startPurge(v Volume) {
+	s.recordDeletion(v)
 	parent := v.Parent
 	for _, id := range s.uuids(bySeq, made(v.ID)) {
 		remove(s, Snapshot{UUID: id})

@@ -61,6 +61,10 @@ type Volume struct {
 
 	Schedule *Schedule `json:",omitempty"`
 	Saved    uuid.UUID `json:",omitzero"` // a snapshot identical to the head, because there has been no writer since
+
+	BackedUp  uint64   `json:",omitempty"` // time of the snapshot of the last backup; see RecordBackup
+	BackupAge uint64   `json:",omitempty"` // see ExpectBackup; 0 for DefaultBackupAge
+	Restored  Restored `json:",omitzero"`
 }
 
 func (v Volume) table() string { return "volumes" }
@@ -92,7 +96,7 @@ func (v Volume) entries() []indexEntry {
 	if v.Eroding {
 		entries = append(entries, indexEntry{byErosion, "", number(v.ID), ""})
 	}
-	return append(entries, v.scheduleEntries()...)
+	return append(append(entries, v.backupEntries()...), v.scheduleEntries()...)
 }
 
 // VolumeStatus is the status of a volume in the API.

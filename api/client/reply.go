@@ -53,6 +53,9 @@ type FileInfo struct {
 	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none
 	Space *Space `json:",omitempty"` // space used by the volume and its snapshots; nil while unknown
 	ID    string `json:",omitempty"` // identifies the volume across renames; unique across clusters
+
+	Backup   *BackupState `json:",omitempty"` // only from ListFile and ListOverdueBackups; nil while no volume has a backup
+	Restored *Restored    `json:",omitempty"` // set for a volume that was restored from a catalog
 }
 
 // FileType distinguishes volumes from directories.

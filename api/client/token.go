@@ -46,6 +46,8 @@ type CallerReply struct {
 	Reply
 	User  string // empty if the cluster requires no authentication
 	Admin bool
+
+	Cluster string `json:",omitempty"` // UUID of the cluster; empty up to version 0.2.0
 }
 
 // CreateTokenRequest is the request of [Client.CreateToken].

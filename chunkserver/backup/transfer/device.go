@@ -93,6 +93,7 @@ func (d *device) close(done bool) {
 	defer d.mu.Unlock()
 	if d.open != nil {
 		d.open.Close(done)
+		d.open = nil
 	}
 }
 
@@ -135,7 +136,15 @@ type snapshot struct {
 }
 
 func (s *snapshot) Read(ctx context.Context, off, n int64) (data []byte, err error) {
+	if limit := s.cluster.readTimeout; limit > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("a read did not complete within %v: run localsnap doctor", limit))
+		defer cancel()
+	}
 	err = s.do(ctx, func(r *nbd.Remote) (err error) { data, err = r.Read(ctx, off, n); return err })
+	if err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
 	return data, err
 }
 

@@ -4,9 +4,13 @@
 // A backup reads from a snapshot, on which it places a hold. The snapshot of the latest backup is retained
 // as the base from which the next backup computes the changed ranges. A restore creates a new volume,
 // which other clients cannot use until it is complete.
+//
+// [Cluster.BackupAll] also writes a catalog of the volumes and their settings (catalog.go), which
+// [Cluster.RestoreAll] recreates or follows in another cluster (standby.go).
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -34,6 +38,8 @@ type Cluster struct {
 	// Frozen flushes this machine's writes to a volume, blocks further writes, and calls take, which
 	// creates the snapshot. Only Backup uses it.
 	Frozen func(ctx context.Context, volume string, take func() error) error
+
+	readTimeout time.Duration // for each read of a backup; 0 for none
 }
 
 const (
@@ -86,6 +92,11 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 		return made, err
 	}
 	s := reply.Snapshots[0]
+	if !own { // another cluster may have a snapshot of the same name
+		if err := c.checkGatewayOf(ctx, s, to); err != nil {
+			return made, err
+		}
+	}
 	h := hold{c, s.UUID, fitName("backup to " + to.String())}
 	if err := h.renew(ctx, holdTime); err != nil {
 		return made, err
@@ -103,9 +114,19 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	}()
 	from := &snapshot{device: c.open(volume + "@" + name), cluster: c, volume: v, uuid: s.UUID}
 	defer from.close(true)
-	return to.Create(ctx, backup.Backup{
+	made, err = to.Create(ctx, backup.Backup{
 		Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Time: time.UnixMicro(int64(s.Time)), Snapshot: s.UUID,
 	}, from, w)
+	if errors.Is(err, nbd.ErrUnknownExport) {
+		err = cmp.Or(c.checkGatewayOf(ctx, s, to), err)
+	}
+	if err != nil {
+		return made, err
+	}
+	if err := send(ctx, c, c.API.RecordBackup, client.RecordBackupRequest{User: c.User, UUID: s.UUID}); err != nil && !unsupported(err) {
+		c.Log.Warn("the backup is complete, but the cluster could not record it", "backup", made, "error", err)
+	}
+	return made, nil
 }
 
 func (c *Cluster) volume(ctx context.Context, path string) (client.FileInfo, error) {

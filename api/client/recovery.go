@@ -1,0 +1,179 @@
+package client
+
+import "context"
+
+// RecordBackup records that a snapshot was backed up. The time of the snapshot becomes the time of
+// its volume's last backup, unless a later one is recorded.
+func (c *Client) RecordBackup(ctx context.Context, r RecordBackupRequest) error {
+	return c.do(ctx, "RecordBackup", r, new(Reply))
+}
+
+// ExpectBackup sets the age at which a volume's last backup is overdue.
+func (c *Client) ExpectBackup(ctx context.Context, r ExpectBackupRequest) error {
+	return c.do(ctx, "ExpectBackup", r, new(Reply))
+}
+
+// ListOverdueBackups returns a page of the volumes whose backup is overdue. Only administrators may
+// call it.
+func (c *Client) ListOverdueBackups(ctx context.Context, r OverdueBackupsRequest) (OverdueBackupsReply, error) {
+	return get[OverdueBackupsReply](ctx, c, "ListOverdueBackups", r)
+}
+
+// GetDeletions returns a page of the volumes that had a backup and were deleted permanently.
+func (c *Client) GetDeletions(ctx context.Context, r DeletionsRequest) (DeletionsReply, error) {
+	return get[DeletionsReply](ctx, c, "GetDeletions", r)
+}
+
+// ChangeOwner gives a directory, or a volume with its snapshots, to another user. Only
+// administrators may call it.
+func (c *Client) ChangeOwner(ctx context.Context, r ChangeOwnerRequest) error {
+	return c.do(ctx, "ChangeOwner", r, new(Reply))
+}
+
+// CreateStandby creates a standby volume, marks it as Restoring, and reserves it. See [Restored].
+func (c *Client) CreateStandby(ctx context.Context, r CreateStandbyRequest) (Reservation, error) {
+	reply, err := get[ReservationReply](ctx, c, "CreateStandby", r)
+	return reply.Reservation, err
+}
+
+// BeginUpdate makes a reserved volume a standby volume and marks it as Restoring.
+func (c *Client) BeginUpdate(ctx context.Context, r BeginUpdateRequest) error {
+	return c.do(ctx, "BeginUpdate", r, new(Reply))
+}
+
+// CommitUpdate snapshots a standby volume, clears its mark, ends the reservation, and returns the
+// UUID of the snapshot. It fails with [Occupied] until the gateway has closed the volume.
+func (c *Client) CommitUpdate(ctx context.Context, r CommitUpdateRequest) (string, error) {
+	reply, err := get[UUIDReply](ctx, c, "CommitUpdate", r)
+	return reply.UUID, err
+}
+
+// ActivateStandby puts a complete standby volume into service, which starts its schedule.
+func (c *Client) ActivateStandby(ctx context.Context, r ActivateStandbyRequest) error {
+	return c.do(ctx, "ActivateStandby", r, new(Reply))
+}
+
+// BackupState describes the last backup of a volume.
+type BackupState struct {
+	Time    uint64 // of the snapshot that was backed up, in microseconds since the Unix epoch; 0 for none
+	MaxAge  uint64 // seconds after Time, or after the volume's creation, at which it is Overdue; 0 for never
+	Overdue bool
+}
+
+// Restored links a volume to the source volume whose backups it was restored from.
+//
+// A standby volume follows those backups. A client reserves it, calls [Client.BeginUpdate], writes
+// the changes, and calls [Client.CommitUpdate]. A rollback to Snapshot discards an interrupted update.
+type Restored struct {
+	State    RestoreState
+	Cluster  string // UUID of the source's cluster
+	Source   string // the source's FileInfo.ID
+	Snapshot string `json:",omitempty"` // UUID of the snapshot of the last completed update; it may be deleted
+	Time     uint64 `json:",omitempty"` // of the backup in that snapshot, in microseconds since the Unix epoch
+}
+
+// RestoreState is the state of a restored volume.
+type RestoreState string
+
+const (
+	Standby    RestoreState = "standby"     // its schedule does not run
+	Active     RestoreState = "active"      // in service
+	FailedOver RestoreState = "failed-over" // in service, and BeginUpdate requires Overwrite
+)
+
+// RecordBackupRequest is the request of [Client.RecordBackup].
+type RecordBackupRequest struct {
+	User string
+	UUID string // of the snapshot
+}
+
+// ExpectBackupRequest is the request of [Client.ExpectBackup].
+type ExpectBackupRequest struct {
+	User   string
+	File   string
+	MaxAge uint64 // seconds, from a minute to 10 years; 0 if the volume needs no backups
+}
+
+// OverdueBackupsRequest is the request of [Client.ListOverdueBackups].
+type OverdueBackupsRequest struct{ Page }
+
+// OverdueBackupsReply is the reply of [Client.ListOverdueBackups]. It is empty until some volume has
+// a backup.
+type OverdueBackupsReply struct {
+	Reply
+	TotalCount int        // length of the whole list, regardless of Limit and Offset
+	FileInfos  []FileInfo // the volumes without a backup first
+	Missing    int        // number of those
+	Pending    int        // number of newer volumes, whose first backup is not overdue yet
+}
+
+// DeletionsRequest is the request of [Client.GetDeletions]. Root sees the deletions of all users.
+type DeletionsRequest struct {
+	User string
+	From uint64 // DeletionsReply.Next of the previous page
+}
+
+// DeletionsReply is the reply of [Client.GetDeletions].
+type DeletionsReply struct {
+	Reply
+	IDs  []string // FileInfo.ID of each volume, in the order of their deletion
+	Next uint64   `json:",omitempty"` // From of the next page; 0 on the last page
+}
+
+// ChangeOwnerRequest is the request of [Client.ChangeOwner].
+type ChangeOwnerRequest struct {
+	File  string
+	Owner string
+}
+
+// CreateStandbyRequest is the request of [Client.CreateStandby].
+type CreateStandbyRequest struct {
+	User    string
+	File    string
+	Owner   string // must be User, unless that is root
+	Cluster string // see Restored
+	Source  string
+
+	// The volume is a lazy clone of the snapshot with the UUID Parent. Without one it is empty, as
+	// [CreateFileRequest] describes.
+	Parent      string
+	Size        uint64 // GiB
+	StripeUnit  uint64
+	StripeCount uint64
+	Poolset     string
+
+	Machine string // see CreateReservationRequest
+	Device  string
+	Purpose string
+}
+
+// BeginUpdateRequest is the request of [Client.BeginUpdate].
+type BeginUpdateRequest struct {
+	User      string
+	UUID      string // of the reservation
+	Cluster   string // see Restored
+	Source    string
+	Size      uint64 // GiB; a smaller volume grows to it
+	Overwrite bool   // required unless the volume is Standby or Active
+}
+
+// CommitUpdateRequest is the request of [Client.CommitUpdate].
+type CommitUpdateRequest struct {
+	User     string
+	UUID     string // of the reservation
+	Time     uint64 // of the backup, in microseconds since the Unix epoch; the snapshot gets this time
+	Size     uint64 // GiB; a larger volume shrinks to it, and must be zeroed beyond it
+	Readonly bool   // make the volume read-only when it is activated
+
+	// Base means that the content is that of an earlier snapshot, from which clones will be created.
+	// The volume then stays marked. With Name, the snapshot is a user's, and has that name if it is free.
+	Base bool
+	Name string
+}
+
+// ActivateStandbyRequest is the request of [Client.ActivateStandby].
+type ActivateStandbyRequest struct {
+	User     string
+	File     string
+	Failover bool // the new state is FailedOver instead of Active
+}

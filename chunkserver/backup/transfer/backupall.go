@@ -1,0 +1,270 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+)
+
+// BackupAll backs up the volumes below dir that c.User can access, and writes a catalog from which
+// [Cluster.RestoreAll] recreates them with their directories and settings. It also records which
+// volumes the cluster has deleted. A volume that fails does not stop the others, but causes an error.
+func (c *Cluster) BackupAll(ctx context.Context, dir string, to *backup.Repository, w *backup.Work) ([]Result, error) {
+	patient := *c
+	patient.readTimeout = c.Patience // or a volume whose replicas are down would block the others
+	job := &clusterBackup{Cluster: &patient, to: to, work: w, files: make(map[string]client.FileInfo), vanished: make(map[string]bool)}
+	return job.results.end(job.run(ctx, dir))
+}
+
+// clusterBackup holds the state of one call to BackupAll.
+type clusterBackup struct {
+	*Cluster
+	to      *backup.Repository
+	work    *backup.Work
+	results results
+	catalog *catalog
+	files   map[string]client.FileInfo // the volumes of the catalog, by ID
+
+	mu       sync.Mutex
+	vanished map[string]bool // IDs of volumes that were gone before their first backup; guarded by mu
+}
+
+func (job *clusterBackup) run(ctx context.Context, dir string) error {
+	if err := job.describe(ctx, dir); err != nil {
+		return err
+	}
+	previous := job.previous(ctx)
+	if previous == nil { // the first run may take days, and its backups are useful before it ends
+		if err := job.catalog.write(ctx, job.to); err != nil {
+			return err
+		}
+	}
+	if err := job.results.each(ctx, job.catalog, job.backUp); err != nil {
+		return err
+	}
+	job.catalog.Volumes = slices.DeleteFunc(job.catalog.Volumes, func(v volumeEntry) bool { return job.vanished[v.ID] })
+	if err := job.catalog.write(ctx, job.to); err != nil {
+		return err
+	}
+	if previous != nil {
+		job.releaseBases(ctx, previous)
+	}
+	return job.recordDeletions(ctx)
+}
+
+// previous returns the catalog that this run replaces, or nil if there is no readable one.
+func (job *clusterBackup) previous(ctx context.Context) *catalog {
+	all, err := readCatalogs(ctx, job.to, job.catalog.Cluster)
+	if err != nil {
+		job.Log.Warn("cannot read this cluster's catalogs", "error", err)
+	}
+	for _, c := range all {
+		if c.scope() == job.catalog.scope() {
+			return c
+		}
+	}
+	return nil
+}
+
+// describe builds the catalog of dir.
+func (job *clusterBackup) describe(ctx context.Context, dir string) error {
+	who, err := job.identify(ctx)
+	switch {
+	case err != nil:
+		return err
+	case who.cluster == "":
+		return errOld
+	case within(dir, client.RecycleBin):
+		return fmt.Errorf("%s holds deleted volumes, which cannot be backed up", dir)
+	}
+	c := &catalog{Format: catalogFormat, Cluster: who.cluster, Directory: dir, User: job.User, Time: time.Now().UTC()}
+	job.catalog = c
+	files, err := job.walk(ctx, dir)
+	if err != nil {
+		return err
+	}
+	for at := dir; at != "/"; at = path.Dir(at) {
+		found, err := get(ctx, job.Cluster, job.API.ListFile, client.ListFileRequest{User: job.User, File: at})
+		if err != nil && !client.Refused(err, client.InvalidUser) {
+			return err
+		}
+		files = append(found.FileInfos, files...)
+	}
+	for _, f := range files {
+		switch {
+		case f.User != job.User && job.User != root:
+		case f.Type == client.Directory:
+			c.Directories = append(c.Directories, directoryEntry{f.File, f.User})
+		case stateOf(f) == client.Standby:
+			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: "standby volume"}, nil)
+		case f.Deleting:
+			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: "deleted, and kept only for its snapshots and clones"}, nil)
+		default:
+			job.files[f.ID] = f
+			c.Volumes = append(c.Volumes, describeVolume(f))
+		}
+	}
+	if err := job.describeClones(ctx); err != nil {
+		return err
+	}
+	if err := job.describePools(ctx); err != nil || !who.admin {
+		return err
+	}
+	return job.describeQuotas(ctx)
+}
+
+func describeVolume(f client.FileInfo) volumeEntry {
+	v := volumeEntry{
+		Path: f.File, ID: f.ID, Owner: f.User, Pool: cmp.Or(f.Poolset, "default"),
+		StripeUnit: f.StripeUnit, StripeCount: f.StripeCount, ReadOnly: f.Readonly, Label: f.Label,
+	}
+	if s := f.Schedule; s != nil {
+		v.Every, v.Keep = s.Every, s.Keep
+	}
+	if l := f.Limit; l != nil {
+		v.IOPS, v.Bandwidth, v.Burst = l.IOPS, l.Bandwidth, l.Burst
+	}
+	if f.Backup != nil {
+		v.BackupAge = &f.Backup.MaxAge
+	}
+	if f.Restored != nil {
+		v.Source = f.Restored.Source
+	}
+	return v
+}
+
+// describeClones links each unflattened clone to its parent, if that is in the catalog.
+func (job *clusterBackup) describeClones(ctx context.Context) error {
+	byPath := make(map[string]*volumeEntry)
+	for i := range job.catalog.Volumes {
+		byPath[job.catalog.Volumes[i].Path] = &job.catalog.Volumes[i]
+	}
+	for _, v := range byPath {
+		if job.files[v.ID].Status != client.Unflattened {
+			continue
+		}
+		found, err := get(ctx, job.Cluster, job.API.GetFamily, client.FamilyRequest{User: job.User, File: v.Path})
+		if _, rejected := errors.AsType[*client.Error](err); err != nil && !rejected { // a rejection means that the volume is gone
+			return err
+		}
+		i := slices.IndexFunc(found.Family, func(r client.Relative) bool { return r.ID == v.ID })
+		if i < 0 || found.Family[i].Parent == nil || byPath[found.Family[i].Parent.File] == nil {
+			continue
+		}
+		s := found.Family[i].Parent
+		parent := byPath[s.File]
+		if v.Parent = parent.ID; s.Name == "" {
+			continue
+		}
+		v.ParentTime = micros(s.Time)
+		if at, known := slices.BinarySearchFunc(parent.Bases, v.ParentTime, func(b baseEntry, t time.Time) int { return b.Time.Compare(t) }); !known {
+			parent.Bases = slices.Insert(parent.Bases, at, baseEntry{s.Name, v.ParentTime, s.MadeBy != client.ByUser})
+		}
+	}
+	return nil
+}
+
+// describePools adds all pools to a catalog of the entire cluster, and the used ones to another.
+func (job *clusterBackup) describePools(ctx context.Context) error {
+	c := job.catalog
+	found, err := get(ctx, job.Cluster, job.API.ListPools, client.ListPoolsRequest{})
+	for _, p := range found.Pools {
+		if c.covers("/", root) || slices.ContainsFunc(c.Volumes, func(v volumeEntry) bool { return v.Pool == p.Name }) {
+			c.Pools = append(c.Pools, poolEntry{p.Name, p.Class, p.Replicas})
+		}
+	}
+	return err
+}
+
+// describeQuotas adds all quotas to a catalog of the entire cluster, and those of the owners to another.
+func (job *clusterBackup) describeQuotas(ctx context.Context) error {
+	c := job.catalog
+	owners := make(map[string]bool)
+	for _, v := range c.Volumes {
+		owners[v.Owner] = true
+	}
+	found, err := get(ctx, job.Cluster, job.API.ListQuotas, client.ListQuotasRequest{})
+	for _, q := range found.Quotas {
+		if c.Directory == "/" || owners[q.User] {
+			c.Quotas = append(c.Quotas, quotaEntry{q.User, q.MaxSize, q.MaxUsed})
+		}
+	}
+	return err
+}
+
+// backUp backs up a volume, and then the snapshots from which it was cloned. In that order, the latest
+// backup is never an old snapshot.
+func (job *clusterBackup) backUp(ctx context.Context, v volumeEntry) (Result, error) {
+	f := job.files[v.ID]
+	if f.Mark != "" {
+		return job.skip(f, "incomplete: "+string(f.Mark)), nil
+	}
+	made, err := job.Backup(ctx, v.Path, "", job.to, job.work)
+	if err != nil || made.ID != v.ID {
+		if now, again := job.volume(ctx, v.Path); client.Refused(again, client.NotExist) || again == nil && now.ID != v.ID {
+			return job.skip(f, "deleted or renamed meanwhile"), nil
+		}
+	}
+	if err != nil {
+		return Result{}, err
+	}
+	for _, base := range v.Bases {
+		b, err := job.Backup(ctx, v.Path, base.Name, job.to, job.work)
+		if err == nil {
+			err = job.to.Retain(ctx, b, job.catalog.holder())
+		}
+		if err != nil && !client.Refused(err, client.NotExist) && !client.Refused(err, client.InvalidSnapshot) {
+			return Result{}, fmt.Errorf("the volume was backed up, but not its snapshot %s, which has clones: %w", base.Name, err)
+		}
+	}
+	return Result{Outcome: BackedUp, Time: made.Time.UTC()}, nil
+}
+
+// skip returns the result of a volume that cannot be backed up for a harmless reason. The volume stays
+// in the catalog only if it has an earlier backup.
+func (job *clusterBackup) skip(f client.FileInfo, why string) Result {
+	job.mu.Lock()
+	defer job.mu.Unlock()
+	job.vanished[f.ID] = f.Backup == nil || f.Backup.Time == 0
+	return Result{Outcome: Skipped, Note: why}
+}
+
+// holder identifies the pins of the catalog's bases.
+func (c *catalog) holder() string { return "catalog\n" + c.Cluster + "\n" + c.scope() }
+
+// releaseBases removes the pins that only the previous catalog needed.
+func (job *clusterBackup) releaseBases(ctx context.Context, previous *catalog) {
+	needed := make(map[string][]baseEntry)
+	for _, v := range job.catalog.Volumes {
+		needed[v.ID] = v.Bases
+	}
+	for _, v := range previous.Volumes {
+		for _, base := range v.Bases {
+			if !slices.ContainsFunc(needed[v.ID], func(b baseEntry) bool { return b.Time.Equal(base.Time) }) {
+				job.to.Unretain(ctx, backup.Backup{ID: v.ID, Time: base.Time}, previous.holder())
+			}
+		}
+	}
+}
+
+// recordDeletions copies the cluster's records of deleted volumes to the repository.
+func (job *clusterBackup) recordDeletions(ctx context.Context) error {
+	var ids []string
+	for from := uint64(0); ; {
+		found, err := get(ctx, job.Cluster, job.API.GetDeletions, client.DeletionsRequest{User: job.User, From: from})
+		if err != nil {
+			return err
+		}
+		if ids, from = append(ids, found.IDs...), found.Next; from == 0 {
+			return job.to.RecordDeletions(ctx, job.catalog.Cluster, ids)
+		}
+	}
+}

@@ -1,0 +1,216 @@
+package transfer
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/backup"
+)
+
+// catalogFormat is the version of the catalogs that this program writes and reads. New fields that
+// an older program may ignore do not change it.
+const catalogFormat = 1
+
+// catalog describes a directory of a cluster, as one user sees it. It is stored as JSON. It names no
+// backups of volumes, so that pruning cannot outdate it: a restore takes each volume's latest.
+type catalog struct {
+	Format    int
+	Cluster   string // UUID
+	Directory string
+	User      string // root for all users
+	Time      time.Time
+
+	Pools       []poolEntry
+	Quotas      []quotaEntry
+	Directories []directoryEntry // including Directory and its ancestors; parents first
+	Volumes     []volumeEntry
+}
+
+type poolEntry struct {
+	Name     string
+	Class    string
+	Replicas int
+}
+
+type quotaEntry struct {
+	User             string
+	MaxSize, MaxUsed uint64 // bytes; 0 for no limit
+}
+
+type directoryEntry struct{ Path, Owner string }
+
+type volumeEntry struct {
+	Path, ID, Owner, Pool string
+
+	StripeUnit  uint64  `json:",omitempty"`
+	StripeCount uint64  `json:",omitempty"`
+	ReadOnly    bool    `json:",omitempty"`
+	Label       string  `json:",omitempty"`
+	Every       uint64  `json:",omitempty"` // interval of the schedule, in seconds
+	Keep        string  `json:",omitempty"`
+	IOPS        uint64  `json:",omitempty"`
+	Bandwidth   uint64  `json:",omitempty"`
+	Burst       uint64  `json:",omitempty"`
+	BackupAge   *uint64 `json:",omitempty"` // see client.ExpectBackupRequest
+
+	// Source is the ID of the volume from whose backups this one was restored.
+	Source string `json:",omitempty"`
+
+	// Parent is the ID of the volume that an unflattened clone reads from, and ParentTime is the Time
+	// of one of its Bases. That is zero if the volume was cloned directly, without a named snapshot.
+	Parent     string    `json:",omitempty"`
+	ParentTime time.Time `json:",omitzero"`
+
+	// Bases are the snapshots that have clones, oldest first. Each has a backup with a standing pin.
+	Bases []baseEntry `json:",omitempty"`
+}
+
+type baseEntry struct {
+	Name   string
+	Time   time.Time
+	System bool `json:",omitempty"` // not created by a user
+}
+
+// scope identifies the catalog among those of its cluster.
+func (c *catalog) scope() string { return c.User + "\n" + c.Directory }
+
+// covers reports whether the catalog would list an entry with this path and owner.
+func (c *catalog) covers(path, owner string) bool {
+	return within(path, c.Directory) && (c.User == root || c.User == owner)
+}
+
+// within reports whether path is dir or lies below it.
+func within(path, dir string) bool {
+	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
+}
+
+func (c *catalog) write(ctx context.Context, to *backup.Repository) error {
+	content, err := json.Marshal(c)
+	if err == nil {
+		err = to.PutCatalog(ctx, c.Cluster, c.scope(), content)
+	}
+	if err != nil {
+		return fmt.Errorf("write the catalog: %w", err)
+	}
+	return nil
+}
+
+// readCatalogs returns the catalogs of a cluster, or all if cluster is empty, newest first.
+func readCatalogs(ctx context.Context, from *backup.Repository, cluster string) ([]*catalog, error) {
+	contents, err := from.Catalogs(ctx, cluster)
+	if err != nil {
+		return nil, fmt.Errorf("read the catalogs: %w", err)
+	}
+	all := make([]*catalog, len(contents))
+	for i, content := range contents {
+		all[i] = new(catalog)
+		if err := json.Unmarshal(content, all[i]); err != nil {
+			return nil, fmt.Errorf("a catalog in %v %w: %w", from, backup.ErrDamaged, err)
+		}
+		if all[i].Format != catalogFormat {
+			return nil, fmt.Errorf("a catalog in %v has format %d: use a newer version of localsnap", from, all[i].Format)
+		}
+	}
+	slices.SortFunc(all, func(a, b *catalog) int { return b.Time.Compare(a.Time) })
+	return all, nil
+}
+
+// mergeCatalogs combines the catalogs of one cluster, newest first. Where they overlap, the newer one
+// decides what exists.
+func mergeCatalogs(all []*catalog) *catalog {
+	merged := &catalog{Cluster: all[0].Cluster, Time: all[0].Time}
+	seen := make(map[[2]string]bool)
+	first := func(kind, key string) bool {
+		had := seen[[2]string{kind, key}]
+		seen[[2]string{kind, key}] = true
+		return !had
+	}
+	for i, c := range all {
+		outdated := func(path, owner string) bool {
+			return slices.ContainsFunc(all[:i], func(newer *catalog) bool { return newer.covers(path, owner) })
+		}
+		for _, p := range c.Pools {
+			if first("pool", p.Name) {
+				merged.Pools = append(merged.Pools, p)
+			}
+		}
+		for _, q := range c.Quotas {
+			if first("quota", q.User) {
+				merged.Quotas = append(merged.Quotas, q)
+			}
+		}
+		for _, d := range c.Directories {
+			if !outdated(d.Path, d.Owner) && first("path", d.Path) {
+				merged.Directories = append(merged.Directories, d)
+			}
+		}
+		for _, v := range c.Volumes {
+			if !outdated(v.Path, v.Owner) && first("id", v.ID) && first("path", v.Path) {
+				merged.Volumes = append(merged.Volumes, v)
+			}
+		}
+	}
+	slices.SortFunc(merged.Directories, func(a, b directoryEntry) int { return strings.Compare(a.Path, b.Path) })
+	slices.SortFunc(merged.Volumes, func(a, b volumeEntry) int { return strings.Compare(a.Path, b.Path) })
+	return merged
+}
+
+// chooseCatalog returns the merged catalog of a cluster. If cluster is empty, exactly one cluster
+// other than except must have volumes in the repository.
+func chooseCatalog(ctx context.Context, from *backup.Repository, cluster, except string) (*catalog, error) {
+	all, err := readCatalogs(ctx, from, cluster)
+	if errors.Is(err, backup.ErrDamaged) {
+		err = fmt.Errorf("%w; if that catalog is of another cluster, select one with --from. Otherwise remove the file, or restore the volumes one by one", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	byCluster := make(map[string][]*catalog)
+	for _, c := range all {
+		byCluster[c.Cluster] = append(byCluster[c.Cluster], c)
+	}
+	var candidates []*catalog
+	var names []string
+	for _, id := range slices.Sorted(maps.Keys(byCluster)) {
+		if c := mergeCatalogs(byCluster[id]); id != except && (len(c.Volumes) > 0 || cluster != "") {
+			candidates = append(candidates, c)
+			names = append(names, fmt.Sprintf("%s (%d volumes, backed up at %s)", id, len(c.Volumes), c.Time.UTC().Format(time.RFC3339)))
+		}
+	}
+	switch {
+	case len(candidates) == 1:
+		return candidates[0], nil
+	case len(candidates) > 1:
+		return nil, fmt.Errorf("%v has catalogs of several clusters: select one with --from: %s", from, strings.Join(names, ", "))
+	case byCluster[except] != nil:
+		return nil, fmt.Errorf("%v has no catalog to follow except this cluster's own: check --servers", from)
+	case cluster != "":
+		return nil, fmt.Errorf("%v has no catalog of cluster %s", from, cluster)
+	}
+	return nil, fmt.Errorf("%v has no catalog with volumes, which localsnap backup create --all writes: restore the volumes one by one", from)
+}
+
+// generations groups the volumes so that each clone comes in a later group than its parent.
+func (c *catalog) generations() (all [][]volumeEntry) {
+	parents := make(map[string]string)
+	for _, v := range c.Volumes {
+		parents[v.ID] = v.Parent
+	}
+	for _, v := range c.Volumes {
+		depth := 0
+		for id := v.Parent; id != "" && depth < len(c.Volumes); id = parents[id] { // bounded, because the catalog is untrusted
+			depth++
+		}
+		for len(all) <= depth {
+			all = append(all, nil)
+		}
+		all[depth] = append(all[depth], v)
+	}
+	return all
+}

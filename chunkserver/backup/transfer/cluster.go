@@ -1,0 +1,208 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+)
+
+const (
+	// root is the user that may access the objects of all users.
+	root = "root"
+	// volumesAtOnce is the number of volumes that are backed up or restored concurrently.
+	volumesAtOnce = 4
+)
+
+// Result is the outcome for one volume of an operation on many.
+type Result struct {
+	Volume  string
+	Outcome Outcome
+	Time    time.Time `json:",omitzero"`  // of the backup that was made, or that the volume holds
+	Note    string    `json:",omitempty"` // for Failed, the error
+}
+
+// Outcome summarizes what happened to a volume.
+type Outcome string
+
+const (
+	BackedUp  Outcome = "backed up"
+	Restored  Outcome = "restored"
+	Updated   Outcome = "updated"
+	Unchanged Outcome = "unchanged"
+	Activated Outcome = "activated"
+	Skipped   Outcome = "skipped"
+	Failed    Outcome = "failed"
+)
+
+// results collects the outcomes of an operation. It is safe for concurrent use.
+type results struct {
+	mu  sync.Mutex
+	all []Result
+}
+
+// add records r, or a failure of its volume if err is set.
+func (s *results) add(r Result, err error) {
+	if err != nil {
+		r = Result{Volume: r.Volume, Outcome: Failed, Note: err.Error()}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.all = append(s.all, r)
+}
+
+// end returns the results by path, and err together with an error for the volumes that failed.
+func (s *results) end(err error) ([]Result, error) {
+	slices.SortStableFunc(s.all, func(a, b Result) int { return strings.Compare(a.Volume, b.Volume) })
+	if failed := slices.DeleteFunc(slices.Clone(s.all), func(r Result) bool { return r.Outcome != Failed }); len(failed) > 0 {
+		err = errors.Join(err, fmt.Errorf("%d of %d volumes failed; the first is %s: %s", len(failed), len(s.all), failed[0].Volume, failed[0].Note))
+	}
+	return s.all, err
+}
+
+// each calls do for the volumes of a catalog, parents before their clones, and records the results.
+// It continues after a failure, unless that would fail every volume.
+func (s *results) each(ctx context.Context, c *catalog, do func(context.Context, volumeEntry) (Result, error)) error {
+	for _, generation := range c.generations() {
+		group, inner := errgroup.WithContext(ctx)
+		group.SetLimit(volumesAtOnce)
+		for _, v := range generation {
+			group.Go(func() error {
+				if inner.Err() != nil {
+					return nil
+				}
+				r, err := do(inner, v)
+				if err != nil && (inner.Err() != nil || errors.Is(err, ErrWrongGateway)) {
+					return err
+				}
+				r.Volume = cmp.Or(r.Volume, v.Path)
+				s.add(r, err)
+				return nil
+			})
+		}
+		if err := cmp.Or(group.Wait(), ctx.Err()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// identity is what a cluster reports about itself and the caller.
+type identity struct {
+	cluster string // UUID; empty for older servers
+	admin   bool   // the caller acts as root, and may administer the cluster
+}
+
+func (c *Cluster) identify(ctx context.Context) (identity, error) {
+	who, err := get(ctx, c, c.API.GetCaller, client.CallerRequest{})
+	if unsupported(err) {
+		return identity{}, nil
+	}
+	return identity{who.Cluster, c.User == root && (who.Admin || who.User == "")}, err
+}
+
+// walk returns the volumes and directories below dir, except the recycle bin, parents first.
+func (c *Cluster) walk(ctx context.Context, dir string) (all []client.FileInfo, err error) {
+	// One page is consistent. Between two, a deletion would hide another entry.
+	found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, Dir: dir, Page: client.Page{Limit: math.MaxInt32}})
+	if err != nil {
+		return nil, err
+	}
+	for _, f := range found.FileInfos {
+		if f.File == client.RecycleBin {
+			continue
+		}
+		all = append(all, f)
+		if f.Type == client.Directory {
+			below, err := c.walk(ctx, f.File)
+			if err != nil && !client.Refused(err, client.NotExist) {
+				return nil, err
+			}
+			all = append(all, below...)
+		}
+	}
+	return all, nil
+}
+
+// stateOf returns the state of a restored volume, or "" for another.
+func stateOf(f client.FileInfo) client.RestoreState {
+	if f.Restored == nil {
+		return ""
+	}
+	return f.Restored.State
+}
+
+// micros converts a time of the API.
+func micros(t uint64) time.Time { return time.UnixMicro(int64(t)).UTC() }
+
+// whileOccupied repeats do, for up to c.Patience, while a gateway has not yet closed the volume.
+func (c *Cluster) whileOccupied(ctx context.Context, do func() error) error {
+	began := time.Now()
+	for pause := 10 * time.Millisecond; ; pause = min(2*pause, maxPause) {
+		err := do()
+		if !client.Refused(err, client.Occupied) || time.Since(began) > c.Patience {
+			return err
+		}
+		if err := sleep.For(ctx, pause); err != nil {
+			return err
+		}
+	}
+}
+
+// ErrWrongGateway means that the gateway does not serve the cluster of the metadata servers.
+var ErrWrongGateway = errors.New("belongs to another cluster than the metadata servers")
+
+// checkGateway verifies that the gateway knows a reservation. Unlike a path, that cannot exist in
+// another cluster as well.
+func (c *Cluster) checkGateway(ctx context.Context, d *device, r client.Reservation) error {
+	err := d.do(ctx, func(*nbd.Remote) error { return nil })
+	if !errors.Is(err, nbd.ErrUnknownExport) {
+		return err
+	}
+	if _, ended := get(ctx, c, c.API.GetReservations, client.ReservationsRequest{User: c.User, UUID: r.UUID}); ended != nil {
+		return ended
+	}
+	return fmt.Errorf("the gateway at %s %w: name one of theirs with --gateway", c.Gateway.Address, ErrWrongGateway)
+}
+
+// checkGatewayOf is checkGateway with a brief reservation of a snapshot. If the process is killed
+// meanwhile, the next call ends that reservation.
+func (c *Cluster) checkGatewayOf(ctx context.Context, s client.Snapshot, to *backup.Repository) error {
+	machine, err := os.Hostname()
+	if err != nil {
+		return err
+	}
+	r, err := get(ctx, c, c.API.CreateReservation, client.CreateReservationRequest{
+		User: c.User, File: s.File, Name: s.Name, Machine: machine, Device: "backup " + to.ID(), Purpose: "a check of the gateway",
+	})
+	if unsupported(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	d := c.open(r.Export())
+	err = c.checkGateway(ctx, d, r)
+	d.close(true)
+	return errors.Join(err, c.unreserve(ctx, r))
+}
+
+// unreserve ends a reservation, even if ctx is canceled.
+func (c *Cluster) unreserve(ctx context.Context, r client.Reservation) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
+	defer cancel()
+	return send(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID})
+}

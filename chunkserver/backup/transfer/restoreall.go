@@ -1,0 +1,345 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+)
+
+// RestoreAllOptions controls [Cluster.RestoreAll].
+type RestoreAllOptions struct {
+	From      string            // UUID of the cluster whose catalog to restore; optional if there is only one
+	Directory string            // restore only the entries below it; empty for all
+	Pools     map[string]string // maps pools of the catalog to pools of this cluster; the key "" maps all others
+	Follow    bool              // leave the volumes on standby, and pin their backups for the next call
+	Overwrite bool              // snapshot and overwrite volumes that have content of their own
+}
+
+// RestoreAll makes the cluster match a catalog and the latest backups of its volumes. It applies only
+// what is missing, so repeating it resumes an interrupted call or follows newer backups. It never
+// deletes a volume. A volume that fails does not stop the others, but causes an error.
+//
+// Owners, limits, quotas and pools are restored only if c.User is root and may administer the cluster.
+// Any other user gets only their own volumes.
+func (c *Cluster) RestoreAll(ctx context.Context, from *backup.Repository, o RestoreAllOptions, w *backup.Work) ([]Result, error) {
+	o.Directory = cmp.Or(o.Directory, "/")
+	job := &clusterRestore{Cluster: c, RestoreAllOptions: o, from: from, work: w, paths: make(map[string]string)}
+	return job.results.end(job.run(ctx))
+}
+
+// clusterRestore holds the state of one call to RestoreAll.
+type clusterRestore struct {
+	*Cluster
+	RestoreAllOptions
+	identity
+	from    *backup.Repository
+	work    *backup.Work
+	results results
+	machine string
+	catalog *catalog
+
+	mu    sync.Mutex
+	paths map[string]string // of the cluster's volumes, by the ID of the catalog entry that each is for; guarded by mu
+}
+
+func (job *clusterRestore) run(ctx context.Context) (err error) {
+	if job.machine, err = os.Hostname(); err != nil {
+		return err
+	}
+	if job.identity, err = job.identify(ctx); err != nil {
+		return err
+	}
+	if job.cluster == "" {
+		return errOld
+	}
+	except := ""
+	if job.Follow {
+		except = job.cluster
+	}
+	if job.catalog, err = chooseCatalog(ctx, job.from, job.From, except); err != nil {
+		return err
+	}
+	files, err := job.walk(ctx, "/")
+	if err != nil {
+		return err
+	}
+	tree := newTree(files)
+	matches := tree.match(job.catalog) // before entries are dropped, so that their volumes do not count as deleted
+	if err := job.selectEntries(); err != nil {
+		return err
+	}
+	if err := job.restorePools(ctx, matches); err != nil {
+		return err
+	}
+	problems := job.arrange(ctx, tree, matches)
+	// Quotas come first so that a failover finds them. They do not limit what root does to standby volumes.
+	problems = errors.Join(problems, job.restoreQuotas(ctx))
+	return errors.Join(job.results.each(ctx, job.catalog, job.restoreVolume), problems)
+}
+
+// selectEntries reduces the catalog to the directory and the owners that are to be restored.
+func (job *clusterRestore) selectEntries() error {
+	c := job.catalog
+	foreign := func(owner string) bool { return !job.admin && owner != job.User }
+	c.Volumes = slices.DeleteFunc(c.Volumes, func(v volumeEntry) bool { return !within(v.Path, job.Directory) })
+	c.Directories = slices.DeleteFunc(c.Directories, func(d directoryEntry) bool {
+		return foreign(d.Owner) || !within(d.Path, job.Directory) && !within(job.Directory, d.Path)
+	})
+	all := len(c.Volumes)
+	c.Volumes = slices.DeleteFunc(c.Volumes, func(v volumeEntry) bool { return foreign(v.Owner) })
+	if others := all - len(c.Volumes); others > 0 {
+		job.Log.Warn("only an administrator can restore the volumes of other users", "user", job.User, "skipped", others)
+	}
+	if job.Directory == "/" && job.admin {
+		return nil
+	}
+	if len(c.Volumes) == 0 {
+		return fmt.Errorf("the catalog of cluster %s has no volumes in %s that %s may restore", c.Cluster, job.Directory, job.User)
+	}
+	owners := make(map[string]bool)
+	for _, v := range c.Volumes {
+		owners[v.Owner] = job.admin
+	}
+	c.Quotas = slices.DeleteFunc(c.Quotas, func(q quotaEntry) bool { return !owners[q.User] })
+	return nil
+}
+
+// pool returns the pool of this cluster that stands for a pool of the catalog.
+func (job *clusterRestore) pool(name string) string {
+	return cmp.Or(job.Pools[name], job.Pools[""], name)
+}
+
+// restorePools creates the pools that are missing and not mapped. It fails if a new volume would have no pool.
+func (job *clusterRestore) restorePools(ctx context.Context, matches map[string]client.FileInfo) error {
+	found, err := get(ctx, job.Cluster, job.API.ListPools, client.ListPoolsRequest{})
+	if err != nil {
+		return err
+	}
+	exists := func(name string) bool {
+		return slices.ContainsFunc(found.Pools, func(p client.Pool) bool { return p.Name == name })
+	}
+	for source, target := range job.Pools {
+		if source != "" && !slices.ContainsFunc(job.catalog.Pools, func(p poolEntry) bool { return p.Name == source }) {
+			return fmt.Errorf("the catalog has no pool %s to map", source)
+		}
+		if !exists(target) {
+			return fmt.Errorf("this cluster has no pool %s: create it first, or map to another one", target)
+		}
+	}
+	for _, p := range job.catalog.Pools {
+		needed := slices.ContainsFunc(job.catalog.Volumes, func(v volumeEntry) bool { return v.Pool == p.Name && matches[v.ID].File == "" })
+		if exists(job.pool(p.Name)) || !needed && (job.Directory != "/" || !job.admin) {
+			continue
+		}
+		err := send(ctx, job.Cluster, job.API.CreatePool, client.CreatePoolRequest{Name: p.Name, Class: p.Class, Replicas: uint64(p.Replicas)})
+		if err != nil && needed {
+			return fmt.Errorf("cannot create pool %s: %w; to use another pool instead, add --pool %[1]s=default", p.Name, err)
+		}
+		if err != nil {
+			job.Log.Warn("cannot create a pool that no volume needs", "pool", p.Name, "error", err)
+		}
+	}
+	return nil
+}
+
+func (job *clusterRestore) restoreQuotas(ctx context.Context) error {
+	if !job.admin {
+		return nil
+	}
+	found, err := get(ctx, job.Cluster, job.API.ListQuotas, client.ListQuotasRequest{})
+	if err != nil {
+		return err
+	}
+	have := make(map[string]client.Quota)
+	for _, q := range found.Quotas {
+		have[q.User] = q
+	}
+	for _, want := range job.catalog.Quotas {
+		q, used := have[want.User], want.MaxUsed>>30
+		if q.MaxSize != 0 && want.MaxSize == 0 { // only a request without limits removes this one
+			q, err = client.Quota{}, send(ctx, job.Cluster, job.API.SetQuota, client.SetQuotaRequest{For: want.User})
+		}
+		if err == nil && (q.MaxSize != want.MaxSize || q.MaxUsed != want.MaxUsed) {
+			err = send(ctx, job.Cluster, job.API.SetQuota, client.SetQuotaRequest{For: want.User, Size: want.MaxSize >> 30, Used: &used})
+		}
+		if err != nil {
+			return fmt.Errorf("set the quota of %s: %w", want.User, err)
+		}
+	}
+	return nil
+}
+
+// tree tracks the paths of a cluster's volumes and directories while they are rearranged.
+type tree struct {
+	files   map[string]client.FileInfo // by path
+	paths   map[string]string          // of the volumes, by ID
+	matched map[string]bool            // IDs of the volumes that belong to an entry of the catalog
+}
+
+func newTree(files []client.FileInfo) *tree {
+	t := &tree{make(map[string]client.FileInfo), make(map[string]string), make(map[string]bool)}
+	for _, f := range files {
+		t.files[f.File], t.paths[f.ID] = f, f.File
+	}
+	return t
+}
+
+// match returns the volumes that belong to entries of a catalog, by the entry's ID, whatever their paths.
+// A volume belongs to an entry if it is that volume or its source, or was restored from either.
+func (t *tree) match(c *catalog) map[string]client.FileInfo {
+	related := make(map[string]client.FileInfo) // by its own ID, and by that of its source
+	for _, f := range t.files {
+		if f.Restored != nil {
+			related[f.Restored.Source] = f
+		}
+	}
+	for _, f := range t.files {
+		if f.Type == client.Volume {
+			related[f.ID] = f
+		}
+	}
+	matches := make(map[string]client.FileInfo)
+	for _, bySource := range []bool{false, true} {
+		for _, v := range c.Volumes {
+			f, ok := related[v.ID]
+			if bySource {
+				f, ok = related[v.Source]
+			}
+			if ok && !t.matched[f.ID] && matches[v.ID].File == "" {
+				matches[v.ID], t.matched[f.ID] = f, true
+			}
+		}
+	}
+	return matches
+}
+
+// arrange creates the catalog's directories, repeats the source's renames, and sets job.paths. It
+// reports the standby volumes whose source is gone, and returns the errors of the directories.
+func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[string]client.FileInfo) (problems error) {
+	for _, d := range job.catalog.Directories {
+		if err := job.restoreDirectory(ctx, t, d); err != nil && problems == nil {
+			problems = fmt.Errorf("directory %s: %w", d.Path, err)
+		}
+	}
+	ids := make(map[string]string) // of the cluster's volumes, by the ID of their entry
+	for _, v := range job.catalog.Volumes {
+		f, ok := matches[v.ID]
+		if ok && (t.paths[f.ID] == v.Path || !job.movable(t, f)) {
+			ids[v.ID] = f.ID
+			continue
+		}
+		err := job.vacate(ctx, t, v.Path)
+		if ok && err == nil {
+			err = job.rename(ctx, t, t.paths[f.ID], v.Path)
+		}
+		if err != nil {
+			job.Log.Warn("cannot give a volume the path of its source", "path", v.Path, "error", err)
+		}
+		if occupant := t.files[v.Path]; !ok && occupant.Type == client.Volume && occupant.ID != "" && !t.matched[occupant.ID] {
+			f, ok, t.matched[occupant.ID] = occupant, true, true // an unrelated volume, which only Overwrite changes
+		}
+		if ok {
+			ids[v.ID] = f.ID
+		}
+	}
+	for source, id := range ids {
+		job.paths[source] = t.paths[id]
+	}
+	for _, f := range t.files {
+		if !t.matched[f.ID] && job.movable(t, f) && within(f.File, job.Directory) {
+			job.results.add(Result{Volume: f.File, Outcome: Skipped, Time: micros(f.Restored.Time), Note: "not in the catalog; delete it when it is no longer needed"}, nil)
+		}
+	}
+	return problems
+}
+
+// movable reports whether the restore may rename f.
+func (job *clusterRestore) movable(t *tree, f client.FileInfo) bool {
+	standby := stateOf(f) == client.Standby
+	return t.matched[f.ID] && (standby || job.Overwrite) || standby && f.Restored.Cluster == job.catalog.Cluster
+}
+
+// vacate renames the volume at a path, if it is movable, to make room for another entry.
+func (job *clusterRestore) vacate(ctx context.Context, t *tree, at string) error {
+	f, ok := t.files[at]
+	if !ok || !job.movable(t, f) {
+		return nil
+	}
+	const maxPrefix = 200 // bytes, which leaves room for the suffix in a name
+	dir, name := path.Split(at)
+	number, _, _ := strings.Cut(f.ID, "-")
+	return job.rename(ctx, t, at, dir+strings.ToValidUTF8(name[:min(len(name), maxPrefix)], "")+".replaced-"+number)
+}
+
+func (job *clusterRestore) rename(ctx context.Context, t *tree, from, to string) error {
+	if err := send(ctx, job.Cluster, job.API.Rename, client.RenameRequest{User: job.User, File: from, Destination: to}); err != nil {
+		return err
+	}
+	f := t.files[from]
+	delete(t.files, from)
+	f.File = to
+	t.files[to], t.paths[f.ID] = f, to
+	return nil
+}
+
+// restoreDirectory creates a directory. An existing one changes its owner only if that is root, as it is
+// after an interruption.
+func (job *clusterRestore) restoreDirectory(ctx context.Context, t *tree, d directoryEntry) error {
+	if err := job.vacate(ctx, t, d.Path); err != nil {
+		return err
+	}
+	f, ok := t.files[d.Path]
+	if !ok || f.Type != client.Directory {
+		if err := send(ctx, job.Cluster, job.API.CreateDir, client.CreateDirRequest{User: job.User, File: d.Path}); err != nil {
+			return err
+		}
+		f.User = job.User
+	}
+	switch {
+	case f.User == d.Owner:
+	case f.User == root && job.admin:
+		return send(ctx, job.Cluster, job.API.ChangeOwner, client.ChangeOwnerRequest{File: d.Path, Owner: d.Owner})
+	default:
+		job.Log.Warn("a directory has another owner in the catalog; to change it, use localsnap volume chown", "directory", d.Path, "owner", f.User, "catalog", d.Owner)
+	}
+	return nil
+}
+
+// restoreSettings gives a volume the owner and settings of its source.
+func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f client.FileInfo) error {
+	have, user := describeVolume(f), job.User
+	var errs []error
+	if have.Owner != v.Owner {
+		errs = append(errs, send(ctx, job.Cluster, job.API.ChangeOwner, client.ChangeOwnerRequest{File: f.File, Owner: v.Owner}))
+	}
+	if have.Label != v.Label {
+		errs = append(errs, send(ctx, job.Cluster, job.API.LabelFile, client.LabelFileRequest{User: user, File: f.File, Label: v.Label}))
+	}
+	switch {
+	case have.Every == v.Every && have.Keep == v.Keep:
+	case v.Every == 0:
+		errs = append(errs, send(ctx, job.Cluster, job.API.RemoveSchedule, client.RemoveScheduleRequest{User: user, File: f.File}))
+	default:
+		errs = append(errs, send(ctx, job.Cluster, job.API.SetSchedule, client.SetScheduleRequest{User: user, File: f.File, Every: v.Every, Keep: v.Keep}))
+	}
+	switch limit := (client.Limit{IOPS: v.IOPS, Bandwidth: v.Bandwidth, Burst: v.Burst}); {
+	case limit == client.Limit{IOPS: have.IOPS, Bandwidth: have.Bandwidth, Burst: have.Burst}:
+	case job.admin:
+		errs = append(errs, send(ctx, job.Cluster, job.API.LimitFile, client.LimitFileRequest{User: user, File: f.File, Limit: limit}))
+	default:
+		job.Log.Warn("only an administrator can restore a rate limit", "volume", f.File)
+	}
+	if v.BackupAge != nil && (have.BackupAge == nil || *have.BackupAge != *v.BackupAge) {
+		errs = append(errs, send(ctx, job.Cluster, job.API.ExpectBackup, client.ExpectBackupRequest{User: user, File: f.File, MaxAge: *v.BackupAge}))
+	}
+	return errors.Join(errs...)
+}

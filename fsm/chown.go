@@ -1,0 +1,57 @@
+package fsm
+
+import "cmp"
+
+// ChangeOwner gives a directory, or a volume with its snapshots and tasks, to another user. The
+// entries of a directory and the clones of a volume keep their owners. The new owner may end up over
+// quota.
+type ChangeOwner struct {
+	Path  string
+	Owner string
+}
+
+func (c ChangeOwner) apply(s *State) (any, error) {
+	if err := checkUser(c.Owner); err != nil {
+		return nil, err
+	}
+	f, err := s.File(Root, c.Path)
+	if err != nil || f.owner() == c.Owner {
+		return nil, err
+	}
+	if d := f.Directory; d != nil {
+		if d.ID == rootID || d.ID == recycleBinID {
+			return nil, refuse(Unsupported, "directory %s is built in and always belongs to %s", d.Path, Root)
+		}
+		d.User = c.Owner
+		put(s, *d)
+		return nil, nil
+	}
+	v, err := s.liveVolume(Root, c.Path)
+	if err != nil {
+		return nil, err
+	}
+	// The former owner's clients would keep their access, and could not release their reservations.
+	if err := cmp.Or(s.checkIdle(v), s.checkSnapshotsIdle(v, append(s.uuids(bySeq, visible(v.ID)), s.uuids(bySeq, made(v.ID))...))); err != nil {
+		return nil, err
+	}
+	s.setOwner(v, c.Owner)
+	return nil, nil
+}
+
+// setOwner changes the owner of a live volume that has no reservations.
+func (s *State) setOwner(v Volume, owner string) Volume {
+	for _, n := range s.snapshotsOf(v) {
+		n.User = owner
+		put(s, n)
+	}
+	for _, t := range s.tasksAt(v.Path) {
+		if t.Volume == v.ID {
+			t.User = owner
+			put(s, t)
+		}
+	}
+	remove(s, v) // takes its size off the former owner's account
+	v.User = owner
+	put(s, v)
+	return v
+}

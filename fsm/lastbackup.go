@@ -1,0 +1,176 @@
+package fsm
+
+import (
+	"cmp"
+	"math"
+
+	"github.com/google/uuid"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// Clients make the backups of volumes (package backup) and report each one. The state records a
+// volume's last backup, to find the overdue ones, and its deletion, so that a repository can expire
+// its backups. The absence of a volume proves no deletion: a revived state lacks the newer volumes.
+
+const (
+	// DefaultBackupAge is the age at which a backup is overdue, in microseconds. It tolerates a
+	// nightly backup that starts late and takes long.
+	DefaultBackupAge uint64 = 48 * 3600 * 1_000_000
+	// NoBackup is the maximum backup age of a volume that needs no backups.
+	NoBackup uint64 = math.MaxUint64
+
+	// minBackupAge and maxBackupAge bound the other values, in microseconds.
+	minBackupAge = 60 * 1_000_000
+	maxBackupAge = 10 * 366 * 24 * 3600 * 1_000_000
+	// maxDeletions is the number of Deletion records that the state retains.
+	maxDeletions = 100_000
+)
+
+// Groups of the index byBackup.
+const (
+	backedUp      = "b"
+	neverBackedUp = "n"
+)
+
+// RecordBackup records that a snapshot was backed up.
+type RecordBackup struct {
+	User     string
+	Time     uint64
+	Snapshot uuid.UUID
+}
+
+// ExpectBackup sets the age at which the last backup of a volume is overdue.
+type ExpectBackup struct {
+	User   string
+	Path   string
+	MaxAge uint64 // microseconds, or NoBackup
+}
+
+// Deletion records that a volume with a backup was deleted permanently.
+type Deletion struct {
+	Number  uint64 // increases with each deletion
+	Volume  chunk.VolumeID
+	Created uint64 // the volume's Time
+	User    string // its owner
+}
+
+func (d Deletion) table() string { return "deletions" }
+
+func (d Deletion) key() []byte { return []byte(number(d.Number)) }
+
+func (d Deletion) entries() []indexEntry {
+	return []indexEntry{{byDeleted, allUsers, number(d.Number), ""}, {byDeleted, text(d.User), number(d.Number), ""}}
+}
+
+// MaxBackupAge returns the age at which the volume's last backup is overdue, in microseconds, or
+// NoBackup.
+func (v Volume) MaxBackupAge() uint64 { return cmp.Or(v.BackupAge, DefaultBackupAge) }
+
+// BackupDue returns the time after which the volume's next backup is overdue. The first backup has
+// as long from the creation of the volume.
+func (v Volume) BackupDue() uint64 {
+	if v.BackupAge == NoBackup || v.Trash != nil {
+		return math.MaxUint64
+	}
+	return cmp.Or(v.BackedUp, v.Time) + v.MaxBackupAge()
+}
+
+// backupEntries returns the index entries by which overdue backups are found.
+func (v Volume) backupEntries() []indexEntry {
+	group := backedUp
+	switch {
+	case v.Purging || v.Trash != nil || v.BackedUp == 0 && v.BackupAge == NoBackup:
+		return nil
+	case v.BackedUp == 0:
+		group = neverBackedUp
+	}
+	return []indexEntry{{byBackup, group, number(v.BackupDue()) + number(v.ID), ""}}
+}
+
+// BackupsInUse reports whether any volume has a backup.
+func (s *State) BackupsInUse() bool { return s.count(byBackup, backedUp) > 0 }
+
+// BackupGaps lists the volumes that backups do not protect, longest overdue first.
+type BackupGaps struct {
+	Stale   []chunk.VolumeID // the last backup is overdue
+	Missing []chunk.VolumeID // the first backup is overdue
+	Pending int              // number of volumes whose first backup is not overdue yet
+}
+
+// BackupGaps returns the gaps at a time of the wall clock. There are none until backups are in use.
+func (s *State) BackupGaps(now uint64) (gaps BackupGaps) {
+	if !s.BackupsInUse() {
+		return gaps
+	}
+	overdue := func(group string) (ids []chunk.VolumeID) {
+		s.scan(byBackup, group, "", func(key, _ []byte) bool {
+			if fromNumber(key) >= now {
+				return false
+			}
+			ids = append(ids, chunk.VolumeID(fromNumber(key[8:])))
+			return true
+		})
+		return ids
+	}
+	gaps.Stale, gaps.Missing = overdue(backedUp), overdue(neverBackedUp)
+	gaps.Pending = s.count(byBackup, neverBackedUp) - len(gaps.Missing)
+	return gaps
+}
+
+func (c RecordBackup) apply(s *State) (any, error) {
+	n, err := s.SnapshotByUUID(c.User, c.Snapshot, "")
+	if err != nil {
+		return nil, err
+	}
+	// A time in the future came from a wrong clock, and would hide every later gap.
+	if v := s.volume(n.Volume); n.Time > v.BackedUp || v.BackedUp > c.Time {
+		v.BackedUp = n.Time
+		put(s, v)
+	}
+	return nil, nil
+}
+
+func (c ExpectBackup) apply(s *State) (any, error) {
+	if c.MaxAge != NoBackup && (c.MaxAge < minBackupAge || c.MaxAge > maxBackupAge) {
+		return nil, refuse(InvalidArgument, "backup age of %d seconds: must be from a minute to 10 years", c.MaxAge/1_000_000)
+	}
+	v, err := s.liveVolume(c.User, c.Path)
+	if err != nil {
+		return nil, err
+	}
+	v.BackupAge = c.MaxAge
+	put(s, v)
+	return nil, nil
+}
+
+// recordDeletion records that v is being purged, if it has a backup. Dropping the oldest record
+// can only keep backups from expiring.
+func (s *State) recordDeletion(v Volume) {
+	if v.BackedUp == 0 {
+		return
+	}
+	n := s.next(counterDeletion)
+	put(s, Deletion{Number: n, Volume: v.ID, Created: v.Time, User: v.User})
+	if n > maxDeletions {
+		remove(s, Deletion{Number: n - maxDeletions})
+	}
+}
+
+// Deletions returns up to limit deletions of a user's volumes, starting at the number from. Root
+// sees those of all users.
+func (s *State) Deletions(user string, from uint64, limit int) ([]Deletion, error) {
+	if err := checkUser(user); err != nil {
+		return nil, err
+	}
+	group := text(user)
+	if user == Root {
+		group = allUsers
+	}
+	var found []Deletion
+	s.scan(byDeleted, group, number(from), func(key, _ []byte) bool {
+		d, _ := load[Deletion](s, key)
+		found = append(found, d)
+		return len(found) < limit
+	})
+	return found, nil
+}

@@ -1,0 +1,307 @@
+package fsm
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/google/uuid"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// A standby volume follows the backups of a source volume, usually of another cluster. A client
+// applies each backup as an update:
+//
+//	CreateStandby, or Reserve   excludes other writers
+//	BeginUpdate                 marks the volume as Restoring
+//	(writes)
+//	CommitUpdate                takes a snapshot, clears the mark and ends the reservation
+//
+// The volume is therefore either marked or complete, and a rollback to Restored.Snapshot discards an
+// interrupted update. ActivateStandby puts the volume into service. Until then its schedule does not
+// run, and quotas do not limit what Root does to it, because the source may be over quota too.
+
+// Restored links a volume to the source whose backups it was restored from.
+type Restored struct {
+	State   RestoreState
+	Cluster string // ID of the source's cluster
+	Source  string // ID of the source, as the API reports it
+
+	// Snapshot holds the last completed update, and Time is the time of the backup that it applied.
+	// Snapshot is uuid.Nil before the first update, and may refer to a deleted snapshot. Time is 0 if
+	// the backup was of another source.
+	Snapshot uuid.UUID `json:",omitzero"`
+	Time     uint64    `json:",omitempty"`
+
+	ReadOnly bool `json:",omitempty"` // the volume becomes read-only when it is activated
+}
+
+// RestoreState is the state of a restored volume. It is empty for other volumes.
+type RestoreState string
+
+const (
+	Standby    RestoreState = "standby"
+	Active     RestoreState = "active"
+	FailedOver RestoreState = "failed-over" // like Active, but an update needs BeginUpdate.Overwrite
+)
+
+const (
+	// standbyHold is the owner of the hold on the snapshot of a standby volume's last update.
+	standbyHold = "standby"
+	// updateRetention is how long that snapshot outlives the activation, in microseconds.
+	updateRetention = 7 * 24 * 3600 * 1_000_000
+)
+
+// CreateStandby creates a standby volume that is marked as Restoring, and reserves it. Its value is
+// the Reservation.
+type CreateStandby struct {
+	Reserve Reserve // User, Time and Path also apply to the volume
+	Owner   string  // must be the user, unless that is Root
+	Cluster string
+	Source  string
+
+	// The volume is a lazy clone of the snapshot Parent, if that is set, and otherwise empty.
+	Parent uuid.UUID
+	Size   uint64 // bytes
+	Layout chunk.Layout
+	Pool   string
+}
+
+// BeginUpdate makes a reserved volume a standby volume, marks it as Restoring, and grows it to at
+// least Size bytes.
+type BeginUpdate struct {
+	User        string
+	Reservation uuid.UUID
+	Cluster     string
+	Source      string
+	Size        uint64
+	Overwrite   bool // the volume has content of its own, which the client has saved in a snapshot
+}
+
+// CommitUpdate completes an update after the client has disconnected. Its value is the Snapshot.
+type CommitUpdate struct {
+	User        string
+	Reservation uuid.UUID
+	Time        uint64 // of the backup; also becomes the time of the snapshot
+	Size        uint64 // of the backup; the client has zeroed the volume beyond it
+	ReadOnly    bool   // see Restored
+
+	// Base means that the backup is of an earlier snapshot, from which clones will be created. The
+	// volume then stays marked. With a Name, the snapshot is a user snapshot.
+	Base bool
+	Name string
+}
+
+// ActivateStandby puts a complete standby volume into service.
+type ActivateStandby struct {
+	User     string
+	Time     uint64
+	Path     string
+	Failover bool
+}
+
+// quotaApplies reports whether the quota of v's owner limits a command of user.
+func (v Volume) quotaApplies(user string) bool { return user != Root || v.Restored.State != Standby }
+
+func (c CreateStandby) apply(s *State) (any, error) {
+	r := c.Reserve
+	r.Snapshot, r.ReadOnly, r.After, r.Mark = "", false, uuid.Nil, Restoring
+	if err := cmp.Or(r.check(), checkUser(c.Owner), checkName(c.Cluster), checkName(c.Source)); err != nil {
+		return nil, err
+	}
+	if !owns(r.User, c.Owner) {
+		return nil, refuse(NotOwner, "%s cannot create a volume for %s", r.User, c.Owner)
+	}
+	if f, ok := s.lookup(r.Path); ok {
+		if v := f.Volume; v != nil && v.User == c.Owner && v.Restored.Source == c.Source {
+			if had, ok := s.reserved(v.ID, writer); ok && had.Machine == r.Machine && had.Device == r.Device {
+				return had, nil
+			}
+		}
+		return nil, refuse(Exists, "%s already exists", r.Path)
+	}
+	if _, ok := load[Reservation](s, r.UUID[:]); ok {
+		return nil, refuse(Exists, "another reservation has the UUID %s", r.UUID)
+	}
+	var create Command = CreateVolume{User: r.User, Time: r.Time, Path: r.Path, Size: c.Size, Layout: c.Layout, Pool: c.Pool}
+	if c.Parent != uuid.Nil {
+		create = Clone{User: r.User, Time: r.Time, Snapshot: c.Parent, Destination: r.Path, Lazy: true, UUID: uuid.NewSHA1(r.UUID, []byte("task"))}
+	}
+	if _, err := create.apply(s); err != nil {
+		return nil, err
+	}
+	v, err := s.Volume(Root, r.Path)
+	must(err)
+	v.Mark, v.Restored = Restoring, Restored{State: Standby, Cluster: c.Cluster, Source: c.Source}
+	if r.User == Root {
+		v.Limit = chunk.Limit{} // the parent's limit would throttle the restore
+	}
+	s.setOwner(v, c.Owner)
+	reservation, err := r.apply(s)
+	must(err)
+	return reservation, nil
+}
+
+// updater returns the reservation of an update, and its volume.
+func (s *State) updater(user string, id uuid.UUID) (Reservation, Volume, error) {
+	r, err := s.Reservation(user, id)
+	if err != nil {
+		return r, Volume{}, err
+	}
+	if r.ReadOnly || r.After != uuid.Nil {
+		return r, Volume{}, refuse(Unsupported, "disk %s does not have write access", r.UUID)
+	}
+	return r, s.volume(r.Volume), nil
+}
+
+func (c BeginUpdate) apply(s *State) (any, error) {
+	if err := cmp.Or(checkName(c.Cluster), checkName(c.Source), s.checkSize(c.Size)); err != nil {
+		return nil, err
+	}
+	_, v, err := s.updater(c.User, c.Reservation)
+	if err != nil {
+		return nil, err
+	}
+	had := v.Restored
+	switch {
+	case had.State != Standby && had.State != Active && !c.Overwrite:
+		return nil, refuse(BadStatus, "%s is in service, and an update would overwrite it", v.Path)
+	case v.Flattening && c.Size != v.Size:
+		return nil, refuse(BadStatus, "%s is being flattened", v.Path)
+	}
+	v.Mark, v.Restored = Restoring, Restored{State: Standby, Cluster: c.Cluster, Source: c.Source}
+	if c.Size > v.Size && v.quotaApplies(c.User) {
+		if err := s.checkQuota(v.User, c.Size-v.Size); err != nil {
+			return nil, err
+		}
+	}
+	// A volume that was written in service has outgrown its last update: a failover must not return to that.
+	if n, ok := s.lastUpdate(had); ok && (had.State == Standby || !c.Overwrite) {
+		s.holdUpdate(n)
+		v.Restored.Snapshot, v.Restored.ReadOnly = n.UUID, had.ReadOnly
+		if had.Source == c.Source {
+			v.Restored.Time = had.Time
+		}
+	}
+	v.Size, v.Recovered, v.Saved = max(v.Size, c.Size), uuid.Nil, uuid.Nil
+	s.markChanged(&v)
+	put(s, v)
+	return nil, nil
+}
+
+// lastUpdate returns the snapshot of the last completed update, unless it is deleted.
+func (s *State) lastUpdate(r Restored) (Snapshot, bool) {
+	n, ok := load[Snapshot](s, r.Snapshot[:])
+	return n, ok && n.Status == SnapshotDone
+}
+
+// holdUpdate protects the snapshot of an update from deletion.
+func (s *State) holdUpdate(n Snapshot) {
+	n.Holds, n.Until = append(withoutStandbyHold(n), Hold{Owner: standbyHold, Until: s.Clock() + maxHoldTime}), 0
+	put(s, n)
+}
+
+// expireUpdate lets the snapshot of an update expire after some microseconds, once it is unused.
+func (s *State) expireUpdate(n Snapshot, after uint64) {
+	n.Holds, n.Until = withoutStandbyHold(n), s.Clock()+after
+	put(s, n)
+	if after == 0 && s.unused(n) {
+		s.deleteSnapshot(n)
+	}
+}
+
+func withoutStandbyHold(n Snapshot) []Hold {
+	return slices.DeleteFunc(slices.Clone(n.Holds), func(h Hold) bool { return h.Owner == standbyHold })
+}
+
+func (c CommitUpdate) apply(s *State) (any, error) {
+	if err := cmp.Or(checkUser(c.User), checkGiven(c.Name, checkSnapshot), s.checkSize(c.Size)); err != nil {
+		return nil, err
+	}
+	n := Snapshot{UUID: uuid.NewSHA1(c.Reservation, []byte("update")), Time: c.Time, MadeBy: ByBackup}
+	if done, err := s.SnapshotByUUID(c.User, n.UUID, ""); err == nil {
+		return done, nil
+	}
+	r, v, err := s.updater(c.User, c.Reservation)
+	if err != nil {
+		return nil, err
+	}
+	n.Name = s.timestampName(v, c.Time)
+	if c.Base && c.Name != "" {
+		if n.MadeBy = ByUser; s.find(bySnapshot, number(v.ID), c.Name) == nil {
+			n.Name = c.Name
+		}
+	}
+	if err := s.canCommit(c, v, n); err != nil {
+		return nil, err
+	}
+	s.unreserve(r)
+	had := v.Restored
+	if v.Size = c.Size; !c.Base {
+		v.Mark, v.BackedUp = "", c.Time
+		v.Restored.Snapshot, v.Restored.Time, v.Restored.ReadOnly = n.UUID, c.Time, c.ReadOnly
+	}
+	n = s.freeze(v, n)
+	switch {
+	case !c.Base:
+		s.holdUpdate(n)
+		if before, ok := s.lastUpdate(had); ok {
+			s.expireUpdate(before, 0)
+		}
+	case n.MadeBy != ByUser:
+		s.expireUpdate(n, updateRetention)
+	}
+	return s.snapshot(n.UUID), nil
+}
+
+// canCommit returns an error if the state of v, or a quota, forbids the snapshot n of an update.
+func (s *State) canCommit(c CommitUpdate, v Volume, n Snapshot) error {
+	r, _ := s.reserved(v.ID, writer)
+	switch {
+	case v.Restored.State != Standby || v.Mark != Restoring:
+		return refuse(BadStatus, "no update of %s has begun", v.Path)
+	case c.Size > v.Size:
+		return refuse(InvalidArgument, "size of %d bytes: the update of %s began with only %d", c.Size, v.Path, v.Size)
+	case v.Flattening && c.Size != v.Size:
+		return refuse(BadStatus, "%s is being flattened", v.Path)
+	case r.Next != uuid.Nil:
+		return refuse(Reserved, "another disk is waiting: %s", s.reservation(r.Next))
+	}
+	v.Mark = ""
+	if err := cmp.Or(s.checkVacant(v, false), s.canFreeze(v, n.UUID, n.MadeBy)); err != nil || !v.quotaApplies(c.User) {
+		return err
+	}
+	if n.MadeBy == ByUser {
+		return s.checkQuota(v.User, 0)
+	}
+	return s.checkSystemQuota(v, n.MadeBy)
+}
+
+func (c ActivateStandby) apply(s *State) (any, error) {
+	v, err := s.liveVolume(c.User, c.Path)
+	switch {
+	case err != nil:
+		return nil, err
+	case v.Restored.State == "":
+		return nil, refuse(BadStatus, "%s is not a standby volume", v.Path)
+	case v.Restored.State != Standby:
+		return nil, nil
+	case v.Mark == Restoring:
+		return nil, v.unfinished()
+	case v.Restored.ReadOnly:
+		if err := cmp.Or(s.checkUnreserved(v, true), s.checkVacant(v, true)); err != nil {
+			return nil, err
+		}
+		v.ReadOnly = true
+	}
+	if v.Restored.State = Active; c.Failover {
+		v.Restored.State = FailedOver
+	}
+	if v.Schedule != nil {
+		v.Schedule = &Schedule{Every: v.Schedule.Every, Keep: v.Schedule.Keep, Next: c.Time, Late: s.Clock(), Last: v.Schedule.Last}
+	}
+	put(s, v)
+	if n, ok := s.lastUpdate(v.Restored); ok {
+		s.expireUpdate(n, updateRetention)
+	}
+	return nil, nil
+}

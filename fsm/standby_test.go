@@ -1,0 +1,152 @@
+package fsm
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/google/uuid"
+)
+
+func wantRefusal(t *testing.T, f *FSM, want Kind, c Command) {
+	t.Helper()
+	if _, err := apply(t, f, c); kind(t, err) != want {
+		t.Errorf("%+v: %v, want kind %d", c, err, want)
+	}
+}
+
+func TestBackupGaps(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	const day = DefaultBackupAge / 2
+	do(t, f, Upgrade{Format: 5}, CreateVolume{User: "ann", Path: "/a", Size: gib}, CreateVolume{User: "ann", Path: "/b", Size: gib, Time: day},
+		CreateSnapshot{User: "ann", Path: "/a", Name: "old", UUID: id(1), Time: day}, CreateSnapshot{User: "ann", Path: "/a", Name: "new", UUID: id(2), Time: 2 * day},
+		CreateSnapshot{User: "ann", Path: "/a", Name: "future", UUID: id(3), Time: 99 * day}, Upgrade{Format: Format})
+	want := func(now uint64, stale, missing, pending int) {
+		t.Helper()
+		got := ask(t, f, func(s *State) (BackupGaps, error) { return s.BackupGaps(now), nil })
+		if len(got.Stale) != stale || len(got.Missing) != missing || got.Pending != pending {
+			t.Errorf("on day %d: %+v, want %d stale, %d missing and %d pending", now/day, got, stale, missing, pending)
+		}
+	}
+	want(9*day, 0, 0, 0)
+	for _, n := range []uint64{3, 2, 1} {
+		do(t, f, RecordBackup{User: "ann", Time: 2 * day, Snapshot: id(n)})
+	}
+	want(3*day, 0, 0, 1)
+	want(4*day, 0, 1, 0)
+	want(5*day, 1, 1, 0)
+	do(t, f, ExpectBackup{User: "ann", Path: "/a", MaxAge: 8 * day}, ExpectBackup{User: "ann", Path: "/b", MaxAge: NoBackup})
+	want(10*day, 0, 0, 0)
+	want(11*day, 1, 0, 0)
+}
+
+func TestOnlyPurgesAreRecordedAsDeletions(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	do(t, f, Upgrade{Format: Format}, CreateVolume{User: "ann", Path: "/a", Size: gib, Time: 7}, CreateVolume{User: "ann", Path: "/b", Size: gib},
+		CreateSnapshot{User: "ann", Path: "/a", Name: "s", UUID: id(1), Time: 8, MadeBy: ByBackup}, RecordBackup{User: "ann", Time: 9, Snapshot: id(1)})
+	a := volume(t, f, "/a")
+	want := func(user string, want ...Deletion) {
+		t.Helper()
+		got := ask(t, f, func(s *State) ([]Deletion, error) { return s.Deletions(user, 0, 10) })
+		if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
+			t.Errorf("deletions of %s (-want +got):\n%s", user, diff)
+		}
+	}
+	do(t, f, Delete{User: "ann", Path: "/a"}, Delete{User: "ann", Path: "/b"})
+	want(Root)
+	do(t, f, ExpireTrash{Clock: 1 << 60})
+	want(Root, Deletion{1, a.ID, 7, "ann"})
+	want("ann", Deletion{1, a.ID, 7, "ann"})
+	want("bob")
+}
+
+// The check at the end of the test verifies the accounts, the indexes and the owners of snapshots.
+func TestChangeOwner(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	do(t, f, Upgrade{Format: Format}, CreateDir{User: "ann", Path: "/d"}, CreateVolume{User: "ann", Path: "/d/a", Size: gib},
+		Clone{User: "ann", Path: "/d/a", Destination: "/d/c", Lazy: true, UUID: id(1), Hidden: id(2)},
+		CreateSnapshot{User: "ann", Path: "/d/c", Name: "s", UUID: id(3)}, SetSchedule{User: "ann", Path: "/d/c", Every: minEvery, Keep: "1"},
+		Reserve{User: "ann", Path: "/d/c", Snapshot: "s", Machine: "m", Device: "d", UUID: id(4)})
+	wantRefusal(t, f, Reserved, ChangeOwner{Path: "/d/c", Owner: "bob"})
+	do(t, f, Unreserve{User: "ann", UUID: id(4)}, ChangeOwner{Path: "/d/c", Owner: "bob"}, ChangeOwner{Path: "/d/a", Owner: "eve"}, ChangeOwner{Path: "/d", Owner: "bob"})
+	wantRefusal(t, f, NotOwner, DeleteSnapshot{User: "ann", UUID: id(3)})
+	wantRefusal(t, f, NotOwner, Flatten{User: "ann", UUID: id(1)})
+	do(t, f, Flatten{User: "bob", UUID: id(1)}, CreateDir{User: "bob", Path: "/d/e"})
+}
+
+func TestStandby(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	reserve := func(n uint64) Reserve {
+		return Reserve{User: Root, Path: "/a", Machine: "m", Device: "d", Mark: Restoring, UUID: id(n)}
+	}
+	begin := func(n, size uint64) BeginUpdate {
+		return BeginUpdate{User: Root, Reservation: id(n), Cluster: "c", Source: "s", Size: size}
+	}
+	commit := func(n, size uint64) CommitUpdate {
+		return CommitUpdate{User: Root, Reservation: id(n), Time: n * 1e6, Size: size}
+	}
+	wantSnapshots := func(want ...uuid.UUID) {
+		t.Helper()
+		done := SnapshotDone
+		var got []uuid.UUID
+		f.View(func(s *State) error {
+			found, _ := s.snapshots(SnapshotFilter{Path: "/a", Made: true, Status: &done}, Page{Limit: 9})
+			for _, n := range found {
+				got = append(got, n.UUID)
+			}
+			return nil
+		})
+		if !slices.Equal(got, want) {
+			t.Errorf("snapshots %v, want %v", got, want)
+		}
+	}
+	due := func() int {
+		return ask(t, f, func(s *State) (int, error) { return len(s.Due(1<<60, 1<<60)), nil })
+	}
+
+	// The owner is over quota throughout.
+	do(t, f, Upgrade{Format: Format}, SetQuota{User: "ann", Quota: gib}, CreateStandby{Reserve: reserve(1), Owner: "ann", Cluster: "c", Source: "s", Size: 2 * gib})
+	base := do(t, f, CommitUpdate{User: Root, Reservation: id(1), Time: 5, Size: 2 * gib, Base: true, Name: "v1"}).(Snapshot)
+	if base.Name != "v1" || base.MadeBy != ByUser || base.Time != 5 {
+		t.Errorf("base snapshot %+v", base)
+	}
+	wantRefusal(t, f, BadStatus, ActivateStandby{User: Root, Path: "/a"})
+	g := do(t, f, reserve(2), begin(2, 3*gib), Claim{Reservation: id(2), Gateway: "g"}).(Grant)
+	wantRefusal(t, f, Occupied, commit(2, 3*gib))
+	first := do(t, f, Detach{Attachment: g.Attachment.ID}, commit(2, 3*gib)).(Snapshot)
+	do(t, f, SetSchedule{User: Root, Path: "/a", Every: minEvery, Keep: "1"})
+	wantRefusal(t, f, SnapshotInUse, DeleteSnapshot{User: Root, UUID: first.UUID})
+	second := do(t, f, reserve(3), begin(3, gib), commit(3, gib)).(Snapshot)
+	wantSnapshots(base.UUID, second.UUID)
+
+	// Each interrupted update can be discarded, even one that wrote nothing.
+	none := uint64(0)
+	for n := uint64(4); n < 6; n++ {
+		do(t, f, reserve(n), begin(n, 4*gib), Unreserve{User: Root, UUID: id(n)})
+		wantRefusal(t, f, BadStatus, Attach{Path: "/a"})
+		do(t, f, Recover{User: Root, Snapshot: volume(t, f, "/a").Restored.Snapshot, Undo: &none, UUID: id(10 + n)})
+		if v := volume(t, f, "/a"); v.Mark != "" || v.Size != gib || v.Restored.Time != 3e6 {
+			t.Fatalf("after the rollback: %+v", v)
+		}
+	}
+	if due() != 0 {
+		t.Error("the schedule of a standby volume is due")
+	}
+	do(t, f, ActivateStandby{User: Root, Path: "/a", Failover: true}, reserve(6))
+	if due() != 1 {
+		t.Error("the schedule is not due after the failover")
+	}
+	wantRefusal(t, f, BadStatus, begin(6, gib))
+	overwrite := begin(6, gib)
+	overwrite.Overwrite = true
+	if do(t, f, overwrite); volume(t, f, "/a").Restored.Snapshot != uuid.Nil {
+		t.Error("a failover would return to the content from before the volume was in service")
+	}
+	do(t, f, Tick{Clock: 2 * updateRetention})
+	wantSnapshots(base.UUID)
+}
