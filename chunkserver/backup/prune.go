@@ -18,6 +18,7 @@ type Pruned struct {
 	Kept    int      // number of backups that remain
 	Freed   uint64   // size in bytes of the pieces that were deleted
 	Touched []string // remaining backups that reference a missing or corrupt piece
+	Expired []string `json:",omitempty"` // those of Deleted that expired because their volume is deleted
 	Pinned  []string `json:",omitempty"` // backups that remain only because they are pinned
 }
 
@@ -31,10 +32,13 @@ const (
 // PruneOptions selects the backups that [Repository.PruneWith] deletes.
 type PruneOptions struct {
 	// Keep is the retention policy. For each volume, it receives the times of its backups, newest
-	// first, and reports which to retain.
+	// first, and reports which to retain. Nil retains all.
 	Keep func(times []time.Time) []bool
 	// Volume, if set, limits the deletions to backups with this [Backup.Volume].
 	Volume string
+	// ExpireDeleted, if set, deletes all backups of the volumes whose deletion was recorded at least
+	// that long ago; see [Repository.RecordDeletions]. Only a pin overrides this.
+	ExpireDeleted *time.Duration
 	// DryRun computes the result without a lock and without changing the repository.
 	DryRun bool
 }
@@ -107,6 +111,8 @@ type pruner struct {
 
 	// Set by deleteManifests.
 	manifests *manifests
+	deletions map[string]deletion // by folder; read only for ExpireDeleted
+	expired   map[*entry]bool
 	records   damageRecords
 	retained  *survey           // of the backups that the policy retains
 	remaining map[string]Backup // retained and pinned backups, by object name
@@ -144,7 +150,7 @@ func (p *pruner) run(ctx context.Context, l pruneLock) error {
 	p.r.clearDamageRecords(ctx, p.records, func(piece string) bool {
 		return !referenced.has(piece) || p.retained.intact(piece)
 	})
-	return inParallel(ctx, obsolete, p.r.backend.Delete)
+	return inParallel(ctx, append(obsolete, p.spentDeletions()...), p.r.backend.Delete)
 }
 
 // readDrafts returns the unfinished backups, after deleting the abandoned ones.
@@ -177,8 +183,11 @@ func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error)
 	if err := p.manifests.err(); err != nil {
 		return fmt.Errorf("nothing was pruned: %w", err)
 	}
-	if p.Volume != "" && !slices.ContainsFunc(p.manifests.entries(), p.covers) {
+	if p.Volume != "" && len(p.done.Deleted) == 0 && !slices.ContainsFunc(p.manifests.entries(), p.covers) {
 		return fmt.Errorf("nothing was pruned: %v has no backup of %s", p.r, p.Volume)
+	}
+	if err := p.findExpired(ctx, now); err != nil {
+		return err
 	}
 	if err := p.applyPolicy(ctx); err != nil {
 		return err
@@ -213,6 +222,9 @@ func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error)
 			return err
 		}
 		p.done.Deleted = append(p.done.Deleted, e.String())
+		if p.expired[e] {
+			p.done.Expired = append(p.done.Expired, e.String())
+		}
 	}
 	p.done.Kept = len(p.remaining)
 	return nil
@@ -241,6 +253,7 @@ func (p *pruner) applyPolicy(ctx context.Context) (err error) {
 
 // selectRetained returns the misdated backups, and those that the policy selects either from all
 // correctly dated backups or from the intact ones among them, and those that the options do not cover.
+// It omits expired backups.
 func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
 	for _, volume := range p.manifests.volumes {
 		selected := make(map[*entry]bool)
@@ -252,7 +265,7 @@ func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
 					candidates, times = append(candidates, e), append(times, e.Time)
 				}
 			}
-			if len(candidates) == 0 {
+			if len(candidates) == 0 || p.Keep == nil {
 				continue
 			}
 			for i, keep := range p.Keep(times) {
@@ -260,7 +273,7 @@ func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
 			}
 		}
 		for _, e := range volume {
-			if e.misdated || selected[e] || !p.covers(e) {
+			if !p.expired[e] && (p.Keep == nil || e.misdated || selected[e] || !p.covers(e)) {
 				retained = append(retained, e.Backup)
 			}
 		}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/alecthomas/kong"
 
@@ -18,16 +20,39 @@ type backupPrune struct {
 	existing
 	Volume string `arg:"" optional:"" help:"Delete only backups of this volume."`
 
-	DryRun bool     `help:"List the backups that would be deleted, and change nothing."`
-	Keep   keepFlag `required:"" placeholder:"POLICY" help:"Retention policy per volume, such as 7d,4w,12mo: the newest backup of each of that many UTC hours, days, weeks, months or years that have one."`
+	DryRun        bool       `help:"List the backups that would be deleted, and change nothing."`
+	Keep          keepFlag   `placeholder:"POLICY" help:"Retention policy per volume, such as 7d,4w,12mo: the newest backup of each of that many UTC hours, days, weeks, months or years that have one."`
+	ExpireDeleted expiryFlag `placeholder:"DURATION" help:"Also delete all backups of volumes whose deletion was recorded at least this long ago, such as 30d. localsnap backup create --all records deletions."`
+}
+
+// expiryFlag is an optional duration. It rejects a value such as 6m, which --keep reads as months.
+type expiryFlag struct{ after *time.Duration }
+
+func (e *expiryFlag) UnmarshalText(text []byte) error {
+	if count, ok := strings.CutSuffix(string(text), "m"); ok && strings.Trim(count, "0123456789. ") == "" {
+		return fmt.Errorf("%q could mean minutes or months: write %smin, or use days, as in 30d", text, count)
+	}
+	d, err := parseDuration(string(text))
+	if e.after = &d; err == nil && d < 0 {
+		err = fmt.Errorf("invalid duration %q: it must not be negative", text)
+	}
+	return err
 }
 
 func (*backupPrune) Help() string {
-	return `Prune always keeps each volume's latest backup, and pinned backups, such as those being restored. It waits for running backups. It also checks
+	return `Unless it has expired, prune keeps each volume's latest backup. It always keeps pinned backups, such as those being restored. It waits for running backups. It also checks
 the whole repository for lost files, which the next backup uploads again. For example, to keep one backup for each of the last 7 days, 4 weeks and 12 months:
 
   localsnap backup prune /mnt/backup --keep 7d,4w,12mo
-  localsnap backup prune /mnt/backup /db --keep 3d --dry-run`
+  localsnap backup prune /mnt/backup /db --keep 3d --dry-run
+  localsnap backup prune /mnt/backup --keep 7d,4w,12mo --expire-deleted 30d`
+}
+
+func (c *backupPrune) Validate() error {
+	if c.Keep.Policy == nil && c.ExpireDeleted.after == nil {
+		return errors.New("give --keep, --expire-deleted or both")
+	}
+	return nil
 }
 
 func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
@@ -36,7 +61,11 @@ func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
 		return err
 	}
 	c.Keep.warn(c.err)
-	done, err := r.PruneWith(ctx, backup.PruneOptions{Keep: c.Keep.Keep, Volume: c.Volume, DryRun: c.DryRun})
+	options := backup.PruneOptions{Volume: c.Volume, ExpireDeleted: c.ExpireDeleted.after, DryRun: c.DryRun}
+	if c.Keep.Policy != nil {
+		options.Keep = c.Keep.Keep
+	}
+	done, err := r.PruneWith(ctx, options)
 	if errors.Is(err, place.ErrFull) {
 		err = fmt.Errorf("%w: prune needs a few bytes for its lock; keep fewer backups, or delete another file there", err)
 	}
@@ -48,11 +77,16 @@ func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
 
 func (c *backupPrune) summary(done backup.Pruned) string {
 	var lines []string
-	format, kept := "deleted %d backups and kept %d, which frees %s", "kept"
+	format, deleted, kept := "deleted %d backups and kept %d, which frees %s", "deleted", "kept"
 	if c.DryRun {
-		format, kept = "would delete %d backups and keep %d, which would free %s", "would keep"
-		for _, name := range done.Deleted {
-			lines = append(lines, "would delete "+word(name))
+		format, deleted, kept = "would delete %d backups and keep %d, which would free %s", "would delete", "would keep"
+	}
+	expired := slices.Sorted(slices.Values(done.Expired))
+	for _, name := range done.Deleted {
+		if _, ok := slices.BinarySearch(expired, name); ok {
+			lines = append(lines, fmt.Sprintf("%s %s: its volume was deleted", deleted, word(name)))
+		} else if c.DryRun {
+			lines = append(lines, deleted+" "+word(name))
 		}
 	}
 	lines = append(lines, fmt.Sprintf(format, len(done.Deleted), done.Kept, bytesize.About(done.Freed)))
