@@ -183,8 +183,8 @@ func covers(written []Range, region int, one run) bool {
 // piece reads one piece and writes its runs to the target.
 func (job *restoration) piece(ctx context.Context, region int, p stored) error {
 	content, err := job.r.piece(ctx, p.name)
-	if err == nil && len(content) != p.total*blockSize {
-		err = fmt.Errorf("%s %w: it has %d bytes, want %d", pieceObject(p.name), ErrDamaged, len(content), p.total*blockSize)
+	if err == nil {
+		err = p.checkLength(content)
 	}
 	if isDamage(err) {
 		job.skip(region, p, err)
