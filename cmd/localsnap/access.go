@@ -37,10 +37,17 @@ type access struct {
 	noServer error  // set if no server was specified and none runs locally
 }
 
+// offline is a command that, depending on its flags, does not use the API. It then gets no client.
+type offline interface{ needsNoCluster() bool }
+
 // AfterApply builds the client from the flags and binds a for the command's Run method.
 func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	a.out, a.err = k.Stdout, k.Stderr
 	a.command = strings.TrimPrefix(commandPath(k.Selected()), k.Model.Name+" ")
+	if c, ok := k.Selected().Target.Addr().Interface().(offline); ok && c.needsNoCluster() {
+		k.Bind(a)
+		return nil
+	}
 	var name string
 	var err error
 	if len(a.Servers) == 0 && a.Socket == "" {

@@ -27,7 +27,9 @@ import (
 type backupCmd struct {
 	Create  backupCreate  `cmd:"" help:"Back up a volume or snapshot. Only changed blocks are read and uploaded."`
 	List    backupList    `cmd:"" help:"List the backups in a repository."`
-	Restore backupRestore `cmd:"" help:"Restore a backup to a new volume, in this or another cluster."`
+	Restore backupRestore `cmd:"" help:"Restore a backup to a new volume, in this or another cluster, or to an image file."`
+	Mount   backupMount   `cmd:"" help:"Mount a backup read-only, to copy single files from it."`
+	Serve   backupServe   `cmd:"" help:"Serve a backup read-only over NBD."`
 	Verify  backupVerify  `cmd:"" help:"Read all backups in a repository and report corrupt or missing data."`
 	Prune   backupPrune   `cmd:"" help:"Apply a retention policy and delete unreferenced data."`
 	Delete  backupDelete  `cmd:"" help:"Delete one backup."`
@@ -90,30 +92,8 @@ func (f repository) open(ctx context.Context, where string, create bool, log *sl
 // work runs do, and shows its progress, throughput and remaining time on stderr.
 func (f repository) work(ctx context.Context, stderr io.Writer, what string, do func(*backup.Work) error) error {
 	w := &backup.Work{Limit: uint64(f.Limit)}
-	done := make(chan error, 1)
-	go func() { done <- do(w) }()
-	bar, began := progress{w: stderr, what: plain(what), terminal: isTerminal(stderr), next: time.Now().Add(waitLine)}, time.Now()
-	defer bar.end()
-	tick := time.NewTicker(waitPoll)
-	defer tick.Stop()
-	for {
-		select {
-		case err := <-done:
-			return err
-		case <-tick.C:
-			total, did, _ := w.Progress()
-			if total == 0 {
-				continue
-			}
-			seconds := time.Since(began).Seconds()
-			bar.note = fmt.Sprintf(", %s/s", bytesize.About(uint64(float64(did)/seconds)))
-			if did > 0 {
-				left := time.Duration(float64(total-did) / float64(did) * seconds * float64(time.Second))
-				bar.note += fmt.Sprintf(", %v left", left.Round(time.Second))
-			}
-			bar.at(int(100*did/total), false)
-		}
-	}
+	count := func() (total, done uint64) { total, done, _ = w.Progress(); return total, done }
+	return showProgress(stderr, what, count, func() error { return do(w) })
 }
 
 // printer formats the output of commands that do not contact a cluster.
@@ -273,8 +253,10 @@ type backupRestore struct {
 	repository `embed:""`
 
 	Place  string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
-	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list. VOLUME alone, or a prefix of TIME, selects the latest match."`
-	Volume string `arg:"" help:"Path of the new volume."`
+	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or a prefix of TIME, selects the latest match."`
+	Volume string `arg:"" optional:"" help:"Path of the new volume."`
+
+	ToFile string `placeholder:"FILE" help:"Write an image file instead of a volume, without a cluster. It is raw unless its name ends in .qcow2, .vmdk or .vhdx. Use - for standard output."`
 
 	Partial bool `help:"If the backup is damaged, make the volume usable anyway, with zeros in the missing ranges. The exit code is still 1."`
 }
@@ -285,12 +267,21 @@ meanwhile, so that prune skips it. For example:
 
   localsnap backup restore /mnt/backup /db /db-restored
   localsnap backup restore s3://bucket/localsnap /db@2026-12-20 /db-restored
+  localsnap backup restore /mnt/backup /db@latest --to-file db.raw`
+}
 
-docs/backup.md has a shell script that restores a backup without a cluster.`
+func (c *backupRestore) Validate() error {
+	if (c.Volume == "") == (c.ToFile == "") {
+		return errors.New("give either the path of the new volume or --to-file")
+	}
+	return nil
 }
 
 func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) error {
 	c.applyTimeout(k)
+	if c.ToFile != "" {
+		return c.toFile(ctx, a)
+	}
 	cluster, err := a.transfers(c.Gateway, c.repository)
 	if err != nil {
 		return err
@@ -336,7 +327,7 @@ func (c *backupRestore) showMissing(a *access, damage *backup.DamageError) error
 	report := struct {
 		Backup, File string
 		Missing      []backup.Range
-	}{damage.Backup.String(), c.Volume, damage.Missing}
+	}{damage.Backup.String(), cmp.Or(c.ToFile, c.Volume), damage.Missing}
 	return show(a.out, a.JSON, report, func(w io.Writer) error {
 		return table(w, "MISSING OFFSET\tLENGTH", len(report.Missing), func(i int) string {
 			return fmt.Sprintf("%d\t%d", report.Missing[i].Offset, report.Missing[i].Length)

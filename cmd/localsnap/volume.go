@@ -27,6 +27,8 @@ type volumeCmd struct {
 	Rename  volumeRename  `cmd:"" help:"Rename or move a volume."`
 	Delete  volumeDelete  `cmd:"" help:"Move a volume to /RecycleBin, or delete an empty directory."`
 	Restore volumeRestore `cmd:"" help:"Restore a deleted volume from /RecycleBin."`
+	Import  volumeImport  `cmd:"" help:"Create a volume from a raw, qcow2, vmdk or vhdx image."`
+	Export  volumeExport  `cmd:"" help:"Write a volume or snapshot to an image file."`
 	Mkdir   volumeMkdir   `cmd:"" help:"Create a directory."`
 }
 

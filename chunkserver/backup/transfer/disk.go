@@ -1,0 +1,71 @@
+package transfer
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+)
+
+// Disk is the snapshot that [Cluster.Export] reads, or the volume that [Cluster.Import] writes. Except
+// for Grow, its methods are safe for concurrent use. They retry while the gateway is unreachable.
+type Disk struct {
+	cluster *Cluster
+	device  *device
+	volume  string
+	size    int64
+}
+
+// Size returns the size in bytes.
+func (d *Disk) Size() int64 { return d.size }
+
+// ReadAt fills p, which holds at most 32 MiB, with the bytes at off.
+func (d *Disk) ReadAt(ctx context.Context, p []byte, off int64) error {
+	return d.device.do(ctx, func(r *nbd.Remote) error {
+		data, err := r.Read(ctx, off, int64(len(p)))
+		if err == nil {
+			copy(p, data)
+			buffer.Give(data)
+		}
+		return err
+	})
+}
+
+// Allocated returns, in order, the ranges in [off, off+n) that may hold data.
+func (d *Disk) Allocated(ctx context.Context, off, n int64) ([]backup.Range, error) {
+	return d.device.extents(ctx, off, n)
+}
+
+// WriteAt stores p, which holds at most 32 MiB, at off.
+func (d *Disk) WriteAt(ctx context.Context, p []byte, off int64) error {
+	return d.device.do(ctx, func(r *nbd.Remote) error { return r.WriteAt(ctx, p, off) })
+}
+
+func (d *Disk) flush(ctx context.Context) error {
+	return d.device.do(ctx, func(r *nbd.Remote) error { return r.Flush(ctx) })
+}
+
+// gibibytes rounds a size up to the unit of volume sizes. The result is at least 1.
+func gibibytes(size int64) uint64 { return max((uint64(size)+1<<30-1)>>30, 1) }
+
+// Grow extends the volume to size bytes, rounded up to whole GiB.
+func (d *Disk) Grow(ctx context.Context, size int64) error {
+	// The flush also proves that the reservation still holds, so the path is still this volume's.
+	if err := d.flush(ctx); err != nil {
+		return err
+	}
+	c := d.cluster
+	if err := send(ctx, c, c.API.Extend, client.ExtendRequest{User: c.User, File: d.volume, Size: gibibytes(size)}); err != nil {
+		return err
+	}
+	d.device.close(true) // NBD reports the size only in the handshake
+	return d.device.do(ctx, func(r *nbd.Remote) error {
+		if d.size = r.Info().Size; d.size < size {
+			return fmt.Errorf("%s was extended, but the gateway reports only %d bytes", d.volume, d.size)
+		}
+		return nil
+	})
+}

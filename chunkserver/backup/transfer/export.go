@@ -1,0 +1,132 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+)
+
+const (
+	// exportPrefix starts the names of the snapshots that Export takes.
+	exportPrefix = "export-"
+	// exportHold is the duration of an export's hold, which is renewed. A killed export blocks the
+	// deletion of its snapshot for that long.
+	exportHold = 10 * time.Minute
+	// exportAttempts is how many snapshots Export takes if they are deleted before it can hold them.
+	exportAttempts = 3
+)
+
+// Export calls read with the named snapshot of a volume, which it holds meanwhile. If name is empty, it
+// takes a temporary snapshot, and deletes those that killed exports have left.
+func (c *Cluster) Export(ctx context.Context, volume, name string, read func(*Disk) error) error {
+	v, err := c.volume(ctx, volume)
+	if err != nil {
+		return err
+	}
+	if name != "" {
+		return c.exportSnapshot(ctx, volume, name, read)
+	}
+	if v.ID == "" {
+		return errOld
+	}
+	if err := c.deleteUnheldExports(ctx, volume); err != nil {
+		c.Log.Warn("cannot delete the snapshots of interrupted exports", "volume", volume, "error", err)
+	}
+	for attempt := 1; ; attempt++ {
+		// Until it is held, a concurrent export can take the new snapshot for a leftover.
+		if lost, err := c.exportVolume(ctx, volume, read); !lost || attempt == exportAttempts {
+			return err
+		}
+	}
+}
+
+// exportVolume exports a temporary snapshot. It reports whether that was lost before read was called.
+func (c *Cluster) exportVolume(ctx context.Context, volume string, read func(*Disk) error) (lost bool, err error) {
+	name := exportPrefix + time.Now().UTC().Format("20060102-150405-") + uuid.NewString()[:8]
+	defer func() { // also if the request failed, because it may have been applied
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
+		defer cancel()
+		err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, File: volume, Name: name, Held: true})
+		if err != nil && !client.Refused(err, client.NotExist) {
+			c.Log.Warn("cannot delete the temporary snapshot; a later export deletes it", "snapshot", volume+"@"+name, "error", err)
+		}
+	}()
+	err = c.Frozen(ctx, volume, func() error {
+		brief, cancel := context.WithTimeoutCause(ctx, frozenTime, errFrozenTimeout)
+		defer cancel()
+		_, err := c.API.CreateSnapshot(brief, client.CreateSnapshotRequest{User: c.User, File: volume, Name: name, MadeBy: client.ByBackup})
+		return err
+	})
+	if err != nil {
+		return false, err
+	}
+	started := false
+	err = c.exportSnapshot(ctx, volume, name, func(d *Disk) error { started = true; return read(d) })
+	return !started && errors.As(err, new(*client.Error)), err
+}
+
+func (c *Cluster) exportSnapshot(ctx context.Context, volume, name string, read func(*Disk) error) error {
+	reply, err := get(ctx, c, c.API.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: c.User, File: volume, Name: name})
+	if err == nil && len(reply.Snapshots) != 1 {
+		err = fmt.Errorf("%s has no snapshot %s", volume, name)
+	}
+	h := hold{Cluster: c, owner: "export " + uuid.NewString()[:8]}
+	if err == nil {
+		h.uuid = reply.Snapshots[0].UUID
+		err = h.renew(ctx, exportHold)
+	}
+	if err != nil {
+		return err
+	}
+	held, stop := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for sleep.For(held, exportHold/5) == nil {
+			if err := h.renew(held, exportHold); err != nil && held.Err() == nil {
+				c.Log.Warn("cannot renew the hold on the snapshot", "error", err)
+			}
+		}
+	}()
+	d := &Disk{cluster: c, device: c.open(volume + "@" + name), volume: volume, size: int64(reply.Snapshots[0].FileLength)}
+	err = read(d)
+	d.device.close(true)
+	stop()
+	<-done
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
+	defer cancel()
+	if err := h.release(ctx); err != nil {
+		c.Log.Warn("cannot release the hold on the snapshot; it expires in ten minutes", "snapshot", volume+"@"+name, "error", err)
+	}
+	return err
+}
+
+// deleteUnheldExports deletes the temporary snapshots of a volume that no running export holds.
+func (c *Cluster) deleteUnheldExports(ctx context.Context, volume string) error {
+	var leftovers []string
+	for s, err := range client.All(func(p client.Page) ([]client.Snapshot, error) {
+		reply, err := get(ctx, c, c.API.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: c.User, File: volume, Made: true, Page: p})
+		return reply.Snapshots, err
+	}) {
+		if err != nil {
+			return err
+		}
+		if s.MadeBy == client.ByBackup && s.Status == client.SnapshotDone && strings.HasPrefix(s.Name, exportPrefix) {
+			leftovers = append(leftovers, s.UUID)
+		}
+	}
+	for _, id := range leftovers {
+		err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: id})
+		if err != nil && !client.Refused(err, client.SnapshotInUse) {
+			return err
+		}
+	}
+	return nil
+}

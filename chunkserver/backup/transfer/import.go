@@ -1,0 +1,199 @@
+package transfer
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"syscall"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// An import uses the mark of a restore, so the cluster lets only its reservation open the volume. The
+// volume is created under a temporary name and gets its path once it is marked. Clearing the mark is the
+// commit point.
+//
+// Unlike a restore, an import never resumes, because the input may have changed. Each run has a
+// reservation of its own, and deleting that of an earlier run fences it.
+
+// ImportOptions describes the volume that [Cluster.Import] creates.
+type ImportOptions struct {
+	Volume string
+	Size   int64  // in bytes; rounded up to whole GiB
+	Pool   string // empty selects the default
+	Source string // name of the image, shown with the reservation
+}
+
+// importDevice is the format of the Device of an import's reservation: the process ID and a random ID.
+const importDevice = "import %d %s"
+
+// Import creates a volume and calls write to fill it. No other client can open the volume until write
+// has succeeded and the data is durable. After a failure Import deletes the volume. After a kill, the
+// next Import to that path on the same machine does.
+func (c *Cluster) Import(ctx context.Context, o ImportOptions, write func(*Disk) error) error {
+	machine, err := os.Hostname()
+	if err != nil {
+		return err
+	}
+	sum := sha256.Sum256([]byte(machine + "\n" + o.Volume))
+	job := importJob{Cluster: c, machine: machine, temp: path.Join(path.Dir(o.Volume), fmt.Sprintf("import-%x", sum[:16]))}
+	for _, volume := range []string{o.Volume, job.temp} {
+		if err := job.vacate(ctx, volume); err != nil {
+			return err
+		}
+	}
+	request := client.CreateFileRequest{User: c.User, File: job.temp, Size: gibibytes(o.Size), PoolSet: o.Pool}
+	if err := send(ctx, c, c.API.CreateFile, request); err != nil {
+		return err
+	}
+	if err := job.fill(ctx, o, write); err != nil {
+		return job.abort(ctx, err)
+	}
+	err = send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: job.reservation.UUID})
+	if err == nil {
+		err = job.release(ctx, job.reservation)
+	}
+	if err != nil {
+		return fmt.Errorf("%w; the data is written, but %s may still be unusable: repeat the command", err, o.Volume)
+	}
+	return nil
+}
+
+// importJob holds the state of one call to Import.
+type importJob struct {
+	*Cluster
+	machine     string
+	temp        string // path of the volume until it is marked
+	reservation client.Reservation
+}
+
+// fill reserves and marks the new volume, moves it to its path, and writes it.
+func (job *importJob) fill(ctx context.Context, o ImportOptions, write func(*Disk) error) (err error) {
+	c := job.Cluster
+	job.reservation, err = get(ctx, c, c.API.CreateReservation, client.CreateReservationRequest{
+		User: c.User, File: job.temp, Machine: job.machine, Device: fmt.Sprintf(importDevice, os.Getpid(), uuid.NewString()),
+		Purpose: fitName(fmt.Sprintf("the import of %+q", o.Source)), Mark: client.Restoring,
+	})
+	if err != nil {
+		return err
+	}
+	if err := send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: job.reservation.UUID, Mark: client.Restoring}); err != nil {
+		return err
+	}
+	if err := send(ctx, c, c.API.Rename, client.RenameRequest{User: c.User, File: job.temp, Destination: o.Volume}); err != nil {
+		return err
+	}
+	d := &Disk{cluster: c, device: c.open(job.reservation.Export()), volume: o.Volume, size: int64(gibibytes(o.Size) << 30)}
+	defer d.device.close(true)
+	if err := write(d); err != nil {
+		return err
+	}
+	return d.flush(ctx)
+}
+
+// abort deletes the volume after a failure, unless the reservation has been taken from this import.
+func (job *importJob) abort(ctx context.Context, cause error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
+	defer cancel()
+	volume, c := job.temp, job.Cluster
+	var err error
+	if job.reservation.UUID != "" {
+		var found client.ReservationsReply
+		found, err = get(ctx, c, c.API.GetReservations, client.ReservationsRequest{User: c.User, UUID: job.reservation.UUID})
+		if client.Refused(err, client.NotExist) || err == nil && len(found.Reservations) == 0 {
+			return fmt.Errorf("the import was canceled by deleting its reservation: %w", cause)
+		}
+		if err == nil {
+			volume, err = found.Reservations[0].File, job.release(ctx, job.reservation)
+		}
+	}
+	if err == nil {
+		err = job.vacate(ctx, volume)
+	}
+	if err != nil {
+		return fmt.Errorf("%w; an incomplete volume remains, which repeating the command replaces: %v", cause, err)
+	}
+	return cause
+}
+
+func (job *importJob) release(ctx context.Context, r client.Reservation) error {
+	return send(ctx, job.Cluster, job.API.DeleteReservation, client.DeleteReservationRequest{User: job.User, UUID: r.UUID})
+}
+
+// vacate deletes the incomplete volume of an interrupted import. It returns an error if anything else
+// is at the path.
+func (job *importJob) vacate(ctx context.Context, volume string) error {
+	c := job.Cluster
+	lookUp := func() (client.FileInfo, error) {
+		found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, File: volume})
+		if err == nil && (len(found.FileInfos) != 1 || found.FileInfos[0].Type != client.Volume) {
+			err = fmt.Errorf("%s is a directory: give the path of the new volume", volume)
+		}
+		if err != nil {
+			return client.FileInfo{}, err
+		}
+		return found.FileInfos[0], nil
+	}
+	if _, err := lookUp(); client.Refused(err, client.NotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	reserved, err := get(ctx, c, c.API.GetReservations, client.ReservationsRequest{User: c.User, File: volume})
+	if err != nil {
+		return err
+	}
+	exists := fmt.Errorf("%s already exists: import to another path", volume)
+	for _, r := range reserved.Reservations {
+		switch {
+		case job.wasKilled(r):
+			if err := job.release(ctx, r); err != nil {
+				return err
+			}
+			exists = fmt.Errorf("%s already exists: %s was complete when it was interrupted, and the volume is now usable", volume, r.Purpose)
+		case r.Mark == client.Restoring || volume == job.temp:
+			return fmt.Errorf("%s is reserved for %s on %s: wait for it, or cancel it with localsnap reservation delete %s", volume, r.Purpose, r.Machine, r.Export())
+		}
+	}
+	v, err := lookUp() // again, now that no earlier import can clear the mark
+	if err != nil {
+		return err
+	}
+	if v.Mark != client.Restoring && volume != job.temp {
+		return exists
+	}
+	return job.destroy(ctx, v)
+}
+
+// wasKilled reports whether a reservation belongs to an import on this machine whose process has exited.
+func (job *importJob) wasKilled(r client.Reservation) bool {
+	var pid int
+	_, err := fmt.Sscanf(r.Device, importDevice, &pid, new(string))
+	// In a container every run has the same process ID.
+	return err == nil && r.Machine == job.machine && pid > 0 && (pid == os.Getpid() || errors.Is(syscall.Kill(pid, 0), syscall.ESRCH))
+}
+
+// destroy deletes a volume permanently, so that it does not take space in the recycle bin.
+func (job *importJob) destroy(ctx context.Context, v client.FileInfo) error {
+	c := job.Cluster
+	if err := send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: v.File}); err != nil {
+		return err
+	}
+	for f, err := range client.All(func(p client.Page) ([]client.FileInfo, error) {
+		reply, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, Dir: "/RecycleBin", Page: p})
+		return reply.FileInfos, err
+	}) {
+		if err != nil {
+			return err
+		}
+		if f.ID == v.ID && v.ID != "" {
+			return send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: f.File})
+		}
+	}
+	return nil
+}

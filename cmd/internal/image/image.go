@@ -1,0 +1,116 @@
+// Package image copies disk images between files and volumes. It reads and writes raw images itself,
+// and runs qemu-img for the other formats. Zero blocks are never written, so copies are sparse.
+//
+// An image is untrusted input. Its header can name other files, which qemu-img would read on its
+// behalf, so [Open] rejects such an image unless the caller allows it.
+package image
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+)
+
+// Format is an image format, by its name in qemu-img.
+type Format string
+
+// The supported formats.
+const (
+	Raw   Format = "raw"
+	Qcow2 Format = "qcow2"
+	VMDK  Format = "vmdk"
+	VHDX  Format = "vhdx"
+)
+
+// UnmarshalText accepts the name of a supported format.
+func (f *Format) UnmarshalText(text []byte) error {
+	switch *f = Format(text); *f {
+	case Raw, Qcow2, VMDK, VHDX:
+		return nil
+	}
+	return fmt.Errorf("unsupported image format %q: use raw, qcow2, vmdk or vhdx", text)
+}
+
+// FormatOf returns the format that a file's extension names, or Raw.
+func FormatOf(name string) (f Format) {
+	if f.UnmarshalText([]byte(strings.ToLower(strings.TrimPrefix(filepath.Ext(name), ".")))) != nil {
+		return Raw
+	}
+	return f
+}
+
+// Progress counts the bytes of a copy. It may be read while the copy runs.
+type Progress struct{ total, done atomic.Int64 }
+
+// Get returns the bytes to copy, or 0 if that is not known, and the bytes copied.
+func (p *Progress) Get() (total, done uint64) {
+	if total, done = uint64(p.total.Load()), uint64(p.done.Load()); total > 0 {
+		done = min(done, total)
+	}
+	return total, done
+}
+
+const (
+	blockSize = 4096
+	// chunkSize is the size of one read, and chunksAtOnce the number of chunks in flight.
+	chunkSize    = 4 << 20
+	chunksAtOnce = 8
+	// window is the range of one query for allocated ranges. It bounds the size of the reply.
+	window = 1 << 30
+)
+
+// writeFunc stores p at off.
+type writeFunc = func(ctx context.Context, p []byte, off int64) error
+
+var zeros [chunkSize]byte
+
+// writeSparse writes the blocks of p that are not zeros.
+func writeSparse(ctx context.Context, write writeFunc, p []byte, off int64) error {
+	start := 0 // of the pending run of data
+	for i := 0; i < len(p); {
+		n := min(len(p)-i, blockSize-int((off+int64(i))%blockSize))
+		if bytes.Equal(p[i:i+n], zeros[:n]) {
+			if start < i {
+				if err := write(ctx, p[start:i], off+int64(start)); err != nil {
+					return err
+				}
+			}
+			start = i + n
+		}
+		i += n
+	}
+	if start == len(p) {
+		return nil
+	}
+	return write(ctx, p[start:], off+int64(start))
+}
+
+// eachRange calls visit in order for the allocated ranges of a disk.
+func eachRange(ctx context.Context, d nbdserve.Disk, visit func(backup.Range) error) error {
+	for off := int64(0); off < d.Size(); off += window {
+		ranges, err := d.Allocated(ctx, off, min(window, d.Size()-off))
+		if err != nil {
+			return err
+		}
+		for _, r := range ranges {
+			if err := visit(r); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// measure sets the total of p to the allocated bytes of a disk.
+func (p *Progress) measure(ctx context.Context, d nbdserve.Disk) error {
+	var total int64
+	err := eachRange(ctx, d, func(r backup.Range) error { total += r.Length; return nil })
+	p.total.Store(total)
+	return err
+}

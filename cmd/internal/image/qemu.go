@@ -1,0 +1,181 @@
+package image
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+
+	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+)
+
+// qemuImage is an image file that qemu-img reads.
+type qemuImage struct {
+	path     string // absolute, so that qemu-img takes it for neither an option nor a protocol
+	format   Format
+	external bool // qemu-img may open the backing file
+}
+
+// jsonName returns a file name in which qemu-img finds block device options.
+func jsonName(options map[string]any) string {
+	text, _ := json.Marshal(options) // cannot fail: the values are strings and maps
+	return "json:" + string(text)
+}
+
+// name returns the image's name for qemu-img. It excludes a backing file that is not allowed, even if
+// the file has changed since it was inspected.
+func (q *qemuImage) name() string {
+	if q.external {
+		return q.path
+	}
+	return jsonName(map[string]any{"file": map[string]any{"filename": q.path}, "backing": nil})
+}
+
+// Exit codes of qemu-img check that do not affect the data.
+const (
+	checkLeaks       = 3
+	checkUnsupported = 63
+)
+
+// inspect checks the image and returns the size of its disk.
+func (q *qemuImage) inspect(ctx context.Context) (size int64, err error) {
+	var out bytes.Buffer
+	if err := qemuImg(ctx, &out, "info", "--output=json", "-f", string(q.format), q.path); err != nil {
+		return 0, err
+	}
+	var info struct {
+		Size    int64  `json:"virtual-size"`
+		Backing string `json:"backing-filename"`
+		Dirty   bool   `json:"dirty-flag"`
+	}
+	if err := json.Unmarshal(out.Bytes(), &info); err != nil {
+		return 0, fmt.Errorf("qemu-img info: %w", err)
+	}
+	switch {
+	case info.Backing != "" && !q.external:
+		return 0, fmt.Errorf("%s %w: its backing file is %q", q.path, ErrExternal, info.Backing)
+	case info.Size <= 0:
+		return 0, fmt.Errorf("%s is empty", q.path)
+	case info.Dirty: // its reference counts are stale, which check reports as corruption
+		return info.Size, nil
+	}
+	// qemu-img convert reads the missing end of a truncated file as zeros, and succeeds.
+	err = qemuImg(ctx, io.Discard, "check", "-f", string(q.format), q.name())
+	if exit, ok := errors.AsType[*exec.ExitError](err); err == nil || ok && (exit.ExitCode() == checkLeaks || exit.ExitCode() == checkUnsupported) {
+		return info.Size, nil
+	}
+	return 0, fmt.Errorf("%s is incomplete or corrupt: %w", q.path, err)
+}
+
+// dataBytes sums the allocated ranges in the output of qemu-img map, which can be too large to hold.
+func (q *qemuImage) dataBytes(ctx context.Context) (total int64, err error) {
+	r, w := io.Pipe()
+	done := make(chan error, 1)
+	go func() {
+		defer w.Close()
+		done <- qemuImg(ctx, w, "map", "--output=json", "-f", string(q.format), q.name())
+	}()
+	ranges := json.NewDecoder(r)
+	for _, err = ranges.Token(); err == nil && ranges.More(); {
+		var one struct {
+			Length     int64
+			Data, Zero bool
+		}
+		if err = ranges.Decode(&one); one.Data && !one.Zero {
+			total += one.Length
+		}
+	}
+	io.Copy(io.Discard, r) // a pipe's reader cannot fail
+	if failure := <-done; failure != nil {
+		return 0, failure
+	}
+	return total, err
+}
+
+func (q *qemuImage) copyTo(ctx context.Context, to Destination, p *Progress) error {
+	total, err := q.dataBytes(ctx)
+	if err != nil {
+		return err
+	}
+	p.total.Store(total)
+	write := func(ctx context.Context, data []byte, off int64) error {
+		defer p.done.Add(int64(len(data)))
+		return writeSparse(ctx, to.WriteAt, data, off)
+	}
+	return withExport(nbdserve.Export{Disk: to, Write: write}, func(export string) error {
+		return qemuImg(ctx, io.Discard, "convert", "-n", "--target-is-zero", "-W", "-f", string(q.format), "-O", "raw", q.name(), export)
+	})
+}
+
+// convert writes a disk to an image file in a format other than Raw. Path is absolute.
+func convert(ctx context.Context, from nbdserve.Disk, path string, format Format, p *Progress) error {
+	if err := p.measure(ctx, from); err != nil {
+		return err
+	}
+	return withExport(nbdserve.Export{Disk: counted{from, p}}, func(export string) error {
+		return qemuImg(ctx, io.Discard, "convert", "-f", "raw", "-O", string(format), export, path)
+	})
+}
+
+// counted adds the bytes that are read from a disk to a Progress.
+type counted struct {
+	nbdserve.Disk
+	progress *Progress
+}
+
+func (c counted) ReadAt(ctx context.Context, p []byte, off int64) error {
+	defer c.progress.done.Add(int64(len(p)))
+	return c.Disk.ReadAt(ctx, p, off)
+}
+
+// withExport serves a disk while use runs, and passes its name for qemu-img. Going through this process
+// gives qemu-img the TLS and the retries of the connection to the gateway.
+func withExport(e nbdserve.Export, use func(export string) error) error {
+	server, err := e.Start()
+	if err != nil {
+		return err
+	}
+	err = use(jsonName(map[string]any{"file": map[string]any{"driver": "nbd", "server": map[string]any{"type": "unix", "path": server.Socket}}}))
+	if cause := server.Close(); cause != nil {
+		return cause
+	}
+	return err
+}
+
+// findQemuImg returns the path of qemu-img.
+func findQemuImg() (string, error) {
+	path, err := exec.LookPath("qemu-img")
+	if err != nil {
+		return "", errors.New("qcow2, vmdk and vhdx images need qemu-img: install the package qemu-utils or qemu-img")
+	}
+	return path, nil
+}
+
+// maxMessage bounds the error output of qemu-img that is reported. It prints a line per bad cluster.
+const maxMessage = 400
+
+// head is a writer that retains only the first maxMessage bytes.
+type head []byte
+
+func (h *head) Write(p []byte) (int, error) {
+	*h = append(*h, p[:min(len(p), maxMessage-len(*h))]...)
+	return len(p), nil
+}
+
+func qemuImg(ctx context.Context, stdout io.Writer, args ...string) error {
+	path, err := findQemuImg()
+	if err != nil {
+		return err
+	}
+	var message head
+	cmd := exec.CommandContext(ctx, path, args...)
+	cmd.Stdout, cmd.Stderr = stdout, &message
+	if err = cmd.Run(); err == nil || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	first, _, _ := bytes.Cut(bytes.TrimPrefix(message, []byte("qemu-img: ")), []byte("\n"))
+	return fmt.Errorf("qemu-img %s: %w: %s", args[0], err, first)
+}
