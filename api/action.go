@@ -91,6 +91,7 @@ var administration = map[string]action{
 	"ListChunkservers":  listChunkservers,
 	"DrainChunkserver":  drainChunkserver,
 	"RemoveChunkserver": removeChunkserver,
+	"LimitRebuild":      limitRebuild,
 	"ListCopysets":      listCopysets,
 	"ListAttachments":   listAttachments,
 	"GetBackup":         getBackup,

@@ -47,6 +47,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 		answer.Strangers = append(answer.Strangers, client.Stranger(s))
 	}
 	answer.Promised = s.Provisioned()
+	answer.Rebuild, answer.RebuildLimits = renderRebuild(s.AllCopysets(), s.Chunkservers(), presences), client.RebuildLimits(s.RebuildLimits())
 	seeking := slices.ContainsFunc(s.AllPools(), func(p fsm.Pool) bool {
 		copysets, _ := s.Seeking(p.Name)
 		return len(copysets) > 0
@@ -73,6 +74,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			Full: p.Full, Version: p.Build, Damaged: p.Damaged, Unmended: p.Unmended,
 			Crowded: p.Crowded, Slow: p.Slow, Forgetful: p.Forgetful,
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable,
+			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
 			Traffic: client.Traffic(p.Traffic),
 		})
 	}

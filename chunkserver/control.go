@@ -98,7 +98,7 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	if err := wire.Ask(ctx, conn, wire.KindRegister, req, &resp); err != nil {
 		return false, fmt.Errorf("register: %w", err)
 	}
-	if err := s.join(resp.Chunkserver, resp.Cluster); err != nil {
+	if err := s.join(resp.Chunkserver, resp.Cluster, resp.Format); err != nil {
 		return false, fmt.Errorf("join: %w", err)
 	}
 	s.log.Info("registered", "leader", address, "chunkserver", resp.Chunkserver)
@@ -160,13 +160,17 @@ func (s *Server) heartbeat(conn *wire.Conn) error {
 		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(),
 	}
 	sign.Crowded, sign.Cramped = s.room.Crowded()
+	// In this order, a conversion that ends in between is never reported as not started.
+	conversion := s.store.Conversion()
+	sign.Format, sign.Converting, sign.Converted = s.store.Format(), conversion.Active, conversion.Done
+	sign.Rebuild = s.progress.report(s.room.Claimed())
 	var ack wire.Heard
 	if err := wire.Ask(ctx, conn, wire.KindHeartbeat, sign, &ack); err != nil {
 		return err
 	}
 	s.servers.Learn(ack)
 	s.pace.setLimits(ack.Limits)
-	return s.store.Advance(ack.Format)
+	return s.advance(ack.Format, ack.Convert)
 }
 
 // reports returns the non-empty reports of the local primaries.

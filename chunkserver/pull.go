@@ -170,5 +170,6 @@ func (c *copyset) install(copies []chunk.Copy) error {
 	}
 	s.copied.Add(uint64(bytes))
 	s.room.Came(c.id, bytes)
+	s.progress.add(bytes, 0)
 	return s.store.Install(s.ctx, c.id, parts, done)
 }

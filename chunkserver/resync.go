@@ -64,6 +64,7 @@ func (c *copyset) follow() {
 // that one blocked copyset does not starve the others.
 func (p *pull) run(ctx context.Context) {
 	s := p.copyset.server
+	s.awaitSharing(ctx)
 	slots := s.rebuilding
 	if p.urgency == rebalancing {
 		slots = s.rebalancing
@@ -76,6 +77,7 @@ func (p *pull) run(ctx context.Context) {
 		slots.Release(1)
 		switch {
 		case err == nil:
+			s.progress.add(0, 1)
 			s.log.Info("resync complete", "copyset", p.stream.Copyset, "epoch", p.stream.Epoch)
 			return
 		case ctx.Err() != nil:

@@ -94,6 +94,7 @@ type Server struct {
 	rebuilding   *semaphore.Weighted // concurrent resyncs of missing replicas
 	rebalancing  *semaphore.Weighted // concurrent other resyncs
 	pace         pace
+	progress     progress
 	supplied     atomic.Uint64 // bytes copied to others
 	copied       atomic.Uint64 // bytes copied from others
 	repairs      atomic.Uint64 // corrupt blocks repaired
@@ -229,8 +230,11 @@ func (s *Server) Joined() <-chan struct{} { return s.joined }
 // join binds the chunkserver to a cluster and starts its stored copysets. Later calls only check
 // that the ID is unchanged. It can change if the metadata is restored from a backup older than this
 // process. The process then stops, because its agreements with other members are void.
-func (s *Server) join(id chunk.ChunkserverID, cluster string) error {
+func (s *Server) join(id chunk.ChunkserverID, cluster string, format int) error {
 	if err := s.store.Bind(cluster); err != nil {
+		return err
+	}
+	if err := s.advance(format, false); err != nil { // before a new store receives data
 		return err
 	}
 	s.mu.Lock()

@@ -23,6 +23,9 @@ type Stats struct {
 	Copied   uint64 // bytes received for resyncs
 
 	Damage wire.Damage
+
+	Format     int // of the directory
+	Conversion store.Conversion
 }
 
 // Stats returns the chunkserver's metrics.
@@ -35,6 +38,8 @@ func (s *Server) Stats() (Stats, error) {
 		Supplied: s.supplied.Load(),
 		Copied:   s.copied.Load(),
 		Damage:   s.damage(),
+
+		Format: s.store.Format(), Conversion: s.store.Conversion(),
 	}
 	for _, c := range s.all() {
 		c.mu.Lock()

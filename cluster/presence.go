@@ -30,8 +30,22 @@ type Presence struct {
 	Slow       bool          // it has repeatedly fallen behind the other replicas
 	Forgetful  bool          // it has lost acknowledged writes during this leader's term
 
+	Format     int     // of its directory; 0 if its version does not report it
+	Outdated   bool    // all chunkservers support a newer format
+	Converting bool    // its directory is being converted
+	Converted  float64 // completed fraction of that conversion
+	Rebuild    Rebuild
+
 	// Unreachable lists the Connected chunkservers that it cannot reach, or that cannot reach it.
 	Unreachable []chunk.ChunkserverID
+}
+
+// Rebuild is the progress of a chunkserver's current series of resyncs. It is zero if there is none.
+type Rebuild struct {
+	Finished, Running int    // resyncs of known size
+	Received          uint64 // bytes
+	Left              uint64 // bytes that the running resyncs still have to add
+	Rate              uint64 // bytes per second; 0 if unknown
 }
 
 // Search is the status of a chunkserver's scrub.

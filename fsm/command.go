@@ -90,6 +90,7 @@ var commands = [...]struct {
 	66: {1, BeginUpdate{}},
 	67: {1, CommitUpdate{}},
 	68: {1, ActivateStandby{}},
+	69: {1, LimitRebuild{}},
 }
 
 // types is the inverse of commands.

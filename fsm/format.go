@@ -77,6 +77,7 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[EnrollMachine]():     6,
 	reflect.TypeFor[RecordCertificate](): 6,
 	reflect.TypeFor[RevokeMachine]():     6,
+	reflect.TypeFor[LimitRebuild]():      6,
 }
 
 var keyFormat = []byte("format")

@@ -68,6 +68,9 @@ type ChunkserversReply struct {
 	Strangers    []Stranger `json:",omitempty"`
 	Promised     uint64     `json:",omitempty"` // provisioned bytes: the sum of all volume sizes; 0 if unknown
 	Taken        uint64     `json:",omitempty"` // bytes used by all volumes and snapshots, counted as in Space; 0 if unknown
+
+	Rebuild       *Rebuild      `json:",omitempty"` // nil unless a resync is running
+	RebuildLimits RebuildLimits `json:",omitzero"`
 }
 
 // Stranger is a chunkserver that the cluster refuses to register. Either its directory belongs to
@@ -114,6 +117,11 @@ type Chunkserver struct {
 	FreeFiles uint64  `json:",omitempty"` // free inodes, if Files is not 0; each layer of a chunk needs one
 	Files     uint64  `json:",omitempty"` // total inodes; 0 if the file system reports no limit
 	Search    *Search `json:",omitempty"` // scrub state; nil for versions that do not report it
+
+	Format     int     `json:",omitempty"` // of its directory; 0 for versions that do not report it
+	Outdated   bool    `json:",omitempty"` // all chunkservers support a newer format, so it will be converted
+	Converting bool    `json:",omitempty"` // its directory is being converted
+	Converted  float64 `json:",omitempty"` // completed fraction of that conversion
 
 	// Unreachable lists connected chunkservers that this one cannot reach, or that cannot reach it.
 	Unreachable []uint64 `json:",omitempty"`

@@ -98,7 +98,19 @@ func (r *Room) holds(c Claim, awaited bool) error {
 func (r *Room) Came(id chunk.CopysetID, n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.claims[id] = r.claims[id].Without(chunk.Room{Bytes: uint64(n)})
+	if claim, ok := r.claims[id]; ok {
+		r.claims[id] = claim.Without(chunk.Room{Bytes: uint64(n)})
+	}
+}
+
+// Claimed returns the number of reservations, and the bytes left in them.
+func (r *Room) Claimed() (copysets int, bytes uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, claim := range r.claims {
+		bytes += claim.Bytes
+	}
+	return len(r.claims), bytes
 }
 
 // Release cancels the rest of a copyset's reservation.

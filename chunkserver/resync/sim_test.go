@@ -470,8 +470,9 @@ func simulate(seed uint64) error {
 		return fmt.Errorf("the member differs (-primary +member):\n%s", cmp.Diff(want, got))
 	}
 	sharing = sharing && !s.oldPrimary
-	// A member that has wrongly freed a shared part gets a separate copy of it.
-	if want, got := s.theirs.locations(), s.ours.locations(); sharing && got != want && !s.diverged && (trusted == 0 || busy == 0) {
+	// A member that keeps some of its data may get a second copy of a part that it holds under a
+	// larger volume ID.
+	if want, got := s.theirs.locations(), s.ours.locations(); sharing && got != want && !s.diverged && trusted == 0 {
 		return fmt.Errorf("the member stores %d parts, and the primary %d", got, want)
 	}
 	if busy > 0 {

@@ -57,6 +57,7 @@ func (r Register) Recorded() []PastCopyset {
 type Registered struct {
 	Cluster     string
 	Chunkserver chunk.ChunkserverID `json:"Node"`
+	Format      int                 `json:",omitempty"` // as in Heard; older leaders omit it
 }
 
 // Heartbeat is a chunkserver's periodic status report.
@@ -74,6 +75,12 @@ type Heartbeat struct {
 	Cramped []chunk.CopysetID `json:",omitempty"`
 	Traffic meter.Amounts     // of clients, since the process began
 	Damage  Damage
+
+	// Older chunkservers omit the following fields.
+	Format     int     `json:",omitempty"` // of the directory
+	Converting bool    `json:",omitempty"` // the directory is being converted to a newer format
+	Converted  float64 `json:",omitempty"` // completed fraction of that conversion
+	Rebuild    Rebuild `json:",omitzero"`
 }
 
 // Alive is the reply to a ping between chunkservers.
@@ -87,6 +94,9 @@ type Heard struct {
 
 	// Format is the newest store format that all chunkservers support, or 0 if that is unknown.
 	Format int `json:",omitempty"`
+
+	// Convert permits the chunkserver to start converting its data to Format.
+	Convert bool `json:",omitempty"`
 
 	Limits RebuildLimits `json:",omitzero"`
 }

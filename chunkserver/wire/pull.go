@@ -90,3 +90,11 @@ type RebuildLimits struct {
 	Rebuild   uint64 `json:",omitempty"` // for copysets that are missing a replica
 	Rebalance uint64 `json:",omitempty"` // for all others
 }
+
+// Rebuild is the progress of a chunkserver's current series of resyncs. It is zero if there is none.
+type Rebuild struct {
+	Finished, Running int    // resyncs; those that have not computed their size do not count
+	Received          uint64 // bytes
+	Left              uint64 // bytes that the running resyncs still have to add
+	Rate              uint64 // bytes per second; 0 if unknown
+}

@@ -21,9 +21,11 @@ const callTimeout = 5 * time.Second
 type chunkservers struct {
 	*term
 
-	mu       sync.Mutex
-	fleet    *fleet.Fleet                    // status of chunkservers and copysets
-	sessions map[*fleet.Session]*chunkserver // registered sessions
+	mu          sync.Mutex
+	fleet       *fleet.Fleet                    // status of chunkservers and copysets
+	sessions    map[*fleet.Session]*chunkserver // registered sessions
+	conversions conversions
+	limits      wire.RebuildLimits // cached from the metadata
 }
 
 func newChunkservers(t *term, cfg fleet.Config) *chunkservers {
@@ -55,13 +57,15 @@ func (s *chunkserver) Handle(r *wire.Request) {
 func (s *chunkserver) heartbeat(_ context.Context, sign wire.Heartbeat) (wire.Heard, error) {
 	cs := s.of
 	cs.mu.Lock()
-	news, format := cs.fleet.Heartbeat(s.Session, sign), cs.fleet.Format()
+	news := cs.fleet.Heartbeat(s.Session, sign)
+	id, format, limits := s.Chunkserver.ID, cs.fleet.Format(), cs.limits
+	convert := cs.chunkserver(id) == s && cs.conversions.permit(id, format, cs.fleet.Sessions(), cs.fleet.Copysets())
 	cs.mu.Unlock()
 	if news {
 		cs.wake()
 	}
 	ack := cs.acknowledge()
-	ack.Format = format
+	ack.Format, ack.Convert, ack.Limits = format, convert, limits
 	return ack, nil
 }
 
@@ -117,6 +121,7 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	known := value.(fsm.Chunkserver)
 	cs.mu.Lock()
 	open := cs.fleet.Register(time.Now(), s.Session, known, req)
+	format := cs.fleet.Format()
 	if open {
 		cs.sessions[s.Session] = s
 	}
@@ -126,7 +131,7 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	}
 	cs.log.Info("chunkserver registered", "chunkserver", known.ID, "address", known.Address)
 	cs.wake()
-	return wire.Registered{Cluster: cs.cluster.String(), Chunkserver: known.ID}, nil
+	return wire.Registered{Cluster: cs.cluster.String(), Chunkserver: known.ID, Format: format}, nil
 }
 
 // refuse records a rejected chunkserver for the operator, and returns the error to send to it.

@@ -18,7 +18,7 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	ctx, done := l.within(ctx)
 	defer done()
 	switch command.(type) {
-	case fsm.RemoveChunkserver, fsm.DrainChunkserver, fsm.CreateToken, fsm.RevokeToken,
+	case fsm.RemoveChunkserver, fsm.DrainChunkserver, fsm.LimitRebuild, fsm.CreateToken, fsm.RevokeToken,
 		fsm.CreateJoinToken, fsm.EnrollMachine, fsm.RecordCertificate, fsm.RevokeMachine:
 	default:
 		if err := l.checkIDsKnown(); err != nil {

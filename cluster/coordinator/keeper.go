@@ -119,6 +119,7 @@ func (k *keeper) reload() error {
 	return k.node.ReadLocal(func(state *fsm.State) error {
 		k.mu.Lock()
 		defer k.mu.Unlock()
+		k.limits = wire.RebuildLimits(state.RebuildLimits())
 		if k.fleet.Learn(time.Now(), state) {
 			k.gateways.setMap(k.encodeMap())
 		}

@@ -33,6 +33,8 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			Used: sign.Used, Free: sign.Free, Full: sign.Full,
 			FreeFiles: sign.FreeFiles, Files: sign.Files, Traffic: sign.Traffic,
 			Damaged: sign.Damage.Found, Unmended: sign.Damage.Unmended, Search: (*cluster.Search)(sign.Damage.Search),
+			Format: sign.Format, Outdated: sign.Format != 0 && sign.Format < f.Format(), Converting: sign.Converting, Converted: sign.Converted,
+			Rebuild: cluster.Rebuild(sign.Rebuild),
 			Crowded: len(sign.Crowded), Slow: seen.Slow, Forgetful: seen.Forgetful, Unreachable: seen.Unreachable,
 		}
 	}

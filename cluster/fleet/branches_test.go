@@ -37,10 +37,11 @@ var untried = map[string]string{
 	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].lastContact }":                                                 notDeciding,
 	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }":                             notDeciding,
 
-	"survey.go: default: // some blocks are still live":   "simulated parts have one block",
-	"survey.go: if sharing {":                             "simulated disks do not share blocks",
-	"room.go: func (r *Room) Left() chunk.Room {":         notDeciding,
-	"survey.go: if differ == 0 && t.Digest != o.Digest {": "what is trusted is never wrong",
+	"survey.go: default: // some blocks are still live":                "simulated parts have one block",
+	"survey.go: if sharing {":                                          "simulated disks do not share blocks",
+	"room.go: func (r *Room) Claimed() (copysets int, bytes uint64) {": notDeciding,
+	"room.go: func (r *Room) Left() chunk.Room {":                      notDeciding,
+	"survey.go: if differ == 0 && t.Digest != o.Digest {":              "what is trusted is never wrong",
 }
 
 const notDeciding = "it tells others what is known"

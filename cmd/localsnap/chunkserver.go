@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/memory"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
@@ -22,6 +23,7 @@ type chunkserverCmd struct {
 	Serve  chunkserverServe  `cmd:"" default:"withargs" help:"Run a chunkserver, which stores replicas of volume data."`
 	List   chunkserverList   `cmd:"" help:"List chunkservers with their state and capacity."`
 	Drain  chunkserverDrain  `cmd:"" help:"Move all replicas off a chunkserver."`
+	Limit  chunkserverLimit  `cmd:"" help:"Limit the rate of rebuilds and rebalancing."`
 	Remove chunkserverRemove `cmd:"" help:"Remove a stopped chunkserver that holds no replicas."`
 }
 
@@ -45,7 +47,8 @@ type chunkserverSettings struct {
 	Host string `placeholder:"NAME" help:"Name of this machine. Replicas are placed on different machines. Default: the host of its address."`
 	Zone string `placeholder:"NAME" help:"Failure domain of this machine, such as a rack. Takes effect once every chunkserver has a zone."`
 
-	ScrubRate   bytesize.Bandwidth `default:"16M" placeholder:"SIZE" help:"Bytes per second that the scrubber reads to find corrupt blocks. Default: ${default}."`
+	CacheSize   bytesize.Bytes     `placeholder:"SIZE" help:"Memory for the index and buffered writes of each data directory. Default: 1/32 of the machine's memory, within 1/4 of the cgroup's limit."`
+	ScrubRate   bytesize.Bandwidth `placeholder:"RATE" help:"Rate at which the scrubber reads to find corrupt blocks. Default: 16M, or more if a scrub would take over half its period."`
 	ScrubPeriod time.Duration      `default:"168h" placeholder:"DURATION" help:"Time from the start of one scrub to the start of the next. Default: ${default}."`
 }
 
@@ -60,21 +63,25 @@ Otherwise several replicas of a chunk may be placed on that machine.`
 
 // role returns the chunkserver configured by the flags.
 func (c *chunkserverServe) role() *role.Chunkserver {
-	s := c.chunkserver()
+	s := c.chunkserver(1)
 	s.Dir, s.Listen, s.Servers, s.Metrics = c.Data, c.Listen, c.Servers, c.Metrics
 	return s
 }
 
-// chunkserver returns a chunkserver with these settings.
-func (c *chunkserverSettings) chunkserver() *role.Chunkserver {
+// chunkserver returns a chunkserver with these settings, for a process that runs the given number.
+func (c *chunkserverSettings) chunkserver(stores int) *role.Chunkserver {
+	cache := cmp.Or(int64(c.CacheSize), memory.DefaultCache(stores))
 	return &role.Chunkserver{
 		Host: c.Host, Zone: c.Zone, Version: version,
-		Store: store.Options{Stores: 1, ScrubBytes: int64(c.ScrubRate), ScrubPeriod: c.ScrubPeriod},
+		Store: store.Options{Stores: stores, CacheBytes: cache, ScrubBytes: int64(c.ScrubRate), ScrubPeriod: c.ScrubPeriod},
 	}
 }
 
 func (c *chunkserverSettings) check() error {
-	if c.ScrubRate < 1<<20 || c.ScrubRate > 1<<40 {
+	if c.CacheSize != 0 && (c.CacheSize < memory.MinCache || c.CacheSize > 1<<40) {
+		return fmt.Errorf("--cache-size %v is out of range: use %v to 1T", c.CacheSize, bytesize.Bytes(memory.MinCache))
+	}
+	if c.ScrubRate != 0 && (c.ScrubRate < 1<<20 || c.ScrubRate > 1<<40) {
 		return fmt.Errorf("--scrub-rate %v is out of range: use 1M to 1T", c.ScrubRate)
 	}
 	if c.ScrubPeriod < time.Second {
@@ -154,6 +161,11 @@ func chunkserverState(s client.Chunkserver) string {
 	}
 	if s.Draining {
 		state += ", draining"
+	}
+	if s.Converting {
+		state += fmt.Sprintf(", converting %d%%", int(100*s.Converted))
+	} else if s.Outdated {
+		state += ", awaits conversion"
 	}
 	if s.Awaited && !s.Connected {
 		state += ", awaited"

@@ -95,7 +95,7 @@ func (c *nodeServe) role() *role.Node {
 	}
 	if c.has(identity.Chunkserver) {
 		for i, dir := range append([]string{filepath.Join(c.Data, "chunkserver")}, c.Disk...) {
-			s := c.chunkserver()
+			s := c.chunkserver(1 + len(c.Disk))
 			s.Dir, s.Listen, s.Metrics = dir, c.api().Plus(chunkserverOffset+i), c.metrics(i+min(i, 1))
 			n.Chunkservers = append(n.Chunkservers, s)
 		}
