@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -15,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// action is an operation on a volume or snapshot, and its confirmation form.
+// action is an operation and its confirmation form.
 type action struct {
 	Title  string // heading and button label
 	Says   string // explains the effect
@@ -23,7 +22,10 @@ type action struct {
 	Fields []field
 	done   string // confirmation shown afterward
 	purges bool   // it destroys dependent clones in /RecycleBin, so its form lists them
+	home   string // page of the action's object, unless that is a volume
 
+	// prepare, if set, fills in the current values and the choices of a form.
+	prepare func(ctx context.Context, v *visitor, form *actionView) error
 	// do executes a submitted form and returns the URL to redirect to.
 	do func(ctx context.Context, v *visitor, form url.Values) (next string, err error)
 }
@@ -35,7 +37,12 @@ type field struct {
 	now               func() string // computes an initial value that depends on the time
 	Admin             bool          // shown only to administrators
 	Check             bool          // a checkbox
+	Optional          bool          // may be empty
+	Options           []option      // the choices, if it is a list
+	size              bool          // a size, which is rounded up
 }
+
+type option struct{ Value, Label string }
 
 // volumePage returns the URL of a volume's page.
 func volumePage(file string) string { return link("/volume", "file", file) }
@@ -49,23 +56,25 @@ var actions = map[string]action{
 		Title: "Create a volume", Says: "The volume is usable immediately. It is thin-provisioned: it uses space only for data that is written.", done: "Volume created.",
 		Fields: []field{
 			{Name: "File", Label: "Path", Hint: "For example /vol, or /team/vol if the directory /team exists", Value: "/"},
-			{Name: "Size", Label: "Size", Hint: "A whole number of GiB, such as 10G or 1T", Value: "10G"},
+			{Name: "Size", Label: "Size", Hint: "For example 10G or 1.5T. It is rounded up to whole GiB.", Value: "10G", size: true},
+			{Name: "Pool", Label: "Pool"},
 			{Name: "Owner", Label: "Owner", Hint: "The user who will own the volume", Admin: true},
 		},
+		prepare: offerPools,
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-			size, err := sizeOf(form)
+			size, err := sizeOf(form, "Size")
 			if err != nil {
 				return "", err
 			}
 			file := form.Get("File")
-			return volumePage(file), v.api.CreateFile(ctx, client.CreateFileRequest{User: cmp.Or(v.owner(form), v.user()), File: file, Size: size})
+			return volumePage(file), v.api.CreateFile(ctx, client.CreateFileRequest{User: cmp.Or(v.owner(form), v.user()), File: file, Size: size, PoolSet: form.Get("Pool")})
 		},
 	},
 	"extend": {
 		Title: "Extend", Says: "A volume can grow but not shrink. Connected clients see the new size when they reconnect. Snapshots keep their size.", done: "Volume extended.",
-		Fields: []field{{Name: "Size", Label: "New size", Hint: "A whole number of GiB, such as 20G"}},
+		Fields: []field{{Name: "Size", Label: "New size", Hint: "For example 20G. It is rounded up to whole GiB.", size: true}},
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-			size, err := sizeOf(form)
+			size, err := sizeOf(form, "Size")
 			if err != nil {
 				return "", err
 			}
@@ -100,13 +109,11 @@ var actions = map[string]action{
 			if request.Name == "" {
 				request.File, request.Source, request.Lazy = "", form.Get("File"), true
 			}
-			source, err := v.api.ListFile(ctx, client.ListFileRequest{User: v.user(), File: form.Get("File")})
+			source, err := v.volume(ctx, form.Get("File"))
 			if err != nil {
 				return "", err
 			}
-			for _, info := range source.FileInfos {
-				request.User = info.User // the clone belongs to the source's owner
-			}
+			request.User = source.User // the clone belongs to the source's owner
 			if _, err := v.api.Clone(ctx, request); err != nil || form.Get("Flatten") == "" {
 				return volumePage(request.Destination), err
 			}
@@ -147,6 +154,13 @@ var actions = map[string]action{
 			return "/volumes", v.api.RestoreFile(ctx, client.RestoreFileRequest{User: v.user(), File: form.Get("File")})
 		},
 	},
+	"schedule":        scheduleAction,
+	"remove-schedule": removeScheduleAction,
+	"expect-backup":   expectBackupAction,
+	"quota":           quotaAction,
+	"create-pool":     createPoolAction,
+	"change-pool":     changePoolAction,
+	"delete-pool":     deletePoolAction,
 }
 
 func deleteVolume(ctx context.Context, v *visitor, form url.Values) (string, error) {
@@ -195,89 +209,9 @@ func (v *visitor) owner(form url.Values) string {
 	return ""
 }
 
-// sizeOf returns the size in a form, in GiB.
-func sizeOf(form url.Values) (uint64, error) {
+// sizeOf returns the size in a form's field, in GiB.
+func sizeOf(form url.Values, name string) (uint64, error) {
 	var size bytesize.GiB
-	err := size.UnmarshalText([]byte(form.Get("Size")))
+	err := size.UnmarshalText([]byte(form.Get(name)))
 	return uint64(size), err
-}
-
-// actionView is the data of a form.
-type actionView struct {
-	action
-	Action     string // its name
-	File, Name string // the volume and snapshot that it acts on
-	Back       string
-	Refusal    string // why the last submission failed
-
-	Purged     []client.FileInfo // clones in /RecycleBin that the action destroys
-	MorePurged int               // further ones that are not listed
-	Digest     string            // identifies all of them; the form posts it back as confirmation
-}
-
-// ask renders the form of an action.
-func (p *page) ask(w http.ResponseWriter, r *http.Request, v *visitor) {
-	p.form(w, r, v, http.StatusOK, "")
-}
-
-// act executes a submitted form.
-func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
-	name, a, ok := findAction(r)
-	if !ok {
-		http.NotFound(w, r)
-		return
-	}
-	_, digest, err := a.purged(r, v)
-	if err == nil && digest != "" && digest != r.PostFormValue("Purged") {
-		err = errors.New("the list of deleted clones has changed: review it and confirm again")
-	}
-	var next string
-	if err == nil {
-		next, err = a.do(r.Context(), v, r.PostForm)
-	}
-	if err != nil {
-		p.form(w, r, v, http.StatusConflict, reason(err))
-		return
-	}
-	separator := "?"
-	if u, err := url.Parse(next); err == nil && u.RawQuery != "" {
-		separator = "&"
-	}
-	http.Redirect(w, r, fmt.Sprint(next, separator, "done=", name), http.StatusSeeOther)
-}
-
-func (p *page) form(w http.ResponseWriter, r *http.Request, v *visitor, status int, refusal string) {
-	name, a, ok := findAction(r)
-	if !ok {
-		http.NotFound(w, r)
-		return
-	}
-	body := actionView{action: a, Action: name, File: r.FormValue("File"), Name: r.FormValue("Name"), Refusal: refusal, Back: "/volumes"}
-	if body.File != "" && name != "create" {
-		body.Back = volumePage(body.File)
-	}
-	purged, digest, err := a.purged(r, v)
-	if err != nil && refusal == "" {
-		p.fail(w, r, v, err)
-		return
-	}
-	body.Digest = digest
-	body.MorePurged, body.Purged = cut(purged)
-	body.Fields = nil
-	for _, f := range a.Fields {
-		if f.Admin && !v.Admin {
-			continue
-		}
-		if f.now != nil {
-			f.Value = f.now()
-		}
-		if f.Name == "Owner" {
-			f.Value = v.user()
-		}
-		if typed, ok := r.Form[f.Name]; ok {
-			f.Value = typed[0]
-		}
-		body.Fields = append(body.Fields, f)
-	}
-	p.show(w, r, status, "action", view{Title: a.Title, At: "/volumes", Visitor: v, Body: body})
 }

@@ -25,12 +25,16 @@ func (p *page) cluster(w http.ResponseWriter, r *http.Request, v *visitor) {
 		p.fail(w, r, v, err)
 		return
 	}
-	p.show(w, r, http.StatusOK, "cluster", view{Title: "Cluster", At: "/cluster", Visitor: v, Body: newClusterView(now, evidence)})
+	body := newClusterView(now, evidence)
+	body.Graphs = clusterGraphs(now.Time, p.history.recent(now.Time))
+	p.show(w, r, http.StatusOK, "cluster", view{Title: "Cluster", At: "/cluster", Visitor: v, Body: body})
 }
 
 // clusterView is the data of the cluster page.
 type clusterView struct {
 	*overview.Cluster
+	Graphs     []graph
+	PoolTable  poolsView
 	Findings   []doctor.Finding
 	Well       bool // there are no warnings or problems
 	All        overview.Rate
@@ -47,7 +51,7 @@ type clusterView struct {
 const maxRows = 50
 
 func newClusterView(now *overview.Cluster, e *doctor.Evidence) clusterView {
-	view := clusterView{Cluster: now, Findings: doctor.Judge(e), Promised: e.Fleet.Promised, Taken: e.Fleet.Taken}
+	view := clusterView{Cluster: now, Findings: doctor.Judge(e), Promised: e.Fleet.Promised, Taken: e.Fleet.Taken, PoolTable: poolsView{now.Pools, true}}
 	view.Well = !slices.ContainsFunc(view.Findings, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
 	for _, c := range now.Chunkservers {
 		view.All = view.All.Plus(c.Rate)

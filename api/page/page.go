@@ -1,9 +1,10 @@
-// Package page implements the web UI. It shows the cluster's status and offers the common volume
-// operations: create, extend, snapshot, clone, flatten, roll back, delete and restore.
+// Package page implements the web UI. It shows the cluster's status, volumes, schedules, backups,
+// quotas and pools, and offers a form for each common operation on them.
 //
 // The UI is an ordinary API client. Every metadata server serves it and calls the API in-process
 // as the visitor, so the API's access rules apply unchanged. It keeps no sessions, so any server
-// can handle the next request.
+// can handle the next request. Each server samples the cluster for its own graphs, so they survive a
+// change of leader.
 //
 // # Authentication
 //
@@ -19,6 +20,7 @@ package page
 
 import (
 	"bytes"
+	"context"
 	"embed"
 	"errors"
 	"fmt"
@@ -37,15 +39,30 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
+// UI is the web UI of one server, with the samples for its graphs. The zero value is ready to use.
+type UI struct{ history history }
+
+// Record samples the cluster until ctx ends. admin is an API handler that treats every caller as an
+// administrator.
+func (u *UI) Record(ctx context.Context, admin http.Handler) {
+	c := client.New("localhost")
+	c.HTTP.Transport = within{admin, &http.Request{Host: "localhost"}}
+	u.history.record(ctx, c)
+}
+
 // page is the state shared by the UI's handlers.
 type page struct {
 	api      http.Handler
 	observer overview.Observer
+	history  *history
 }
 
-// New returns the handler of the web UI. It sends its API requests to api.
-func New(api http.Handler) http.Handler {
-	p := &page{api: api}
+// New returns the handler of a web UI without graphs. It sends its API requests to api.
+func New(api http.Handler) http.Handler { return new(UI).Handler(api) }
+
+// Handler returns the UI's handler. It sends its API requests to api.
+func (u *UI) Handler(api http.Handler) http.Handler {
+	p := &page{api: api, history: &u.history}
 	mux := http.NewServeMux()
 	mux.Handle("GET /assets/", assets())
 	mux.HandleFunc("GET /login", p.showLogin)
@@ -55,6 +72,10 @@ func New(api http.Handler) http.Handler {
 	mux.HandleFunc("GET /cluster", p.seen(p.cluster))
 	mux.HandleFunc("GET /volumes", p.seen(p.volumes))
 	mux.HandleFunc("GET /volume", p.seen(p.volume))
+	mux.HandleFunc("GET /schedules", p.seen(p.schedules))
+	mux.HandleFunc("GET /backups", p.seen(p.backups))
+	mux.HandleFunc("GET /quotas", p.seen(p.quotas))
+	mux.HandleFunc("GET /pools", p.seen(p.pools))
 	mux.HandleFunc("GET /do/{action}", p.seen(p.ask))
 	mux.HandleFunc("POST /do/{action}", p.seen(p.act))
 	return guarded(mux)
@@ -129,6 +150,14 @@ func link(path string, pairs ...string) string {
 	return path + "?" + values.Encode()
 }
 
+// plural returns n with its noun, as in "1 clone" or "2 clones".
+func plural(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
+}
+
 var templates = parse()
 
 func parse() map[string]*template.Template {
@@ -136,7 +165,12 @@ func parse() map[string]*template.Template {
 		"about":  func(n uint64) string { return bytesize.About(n) },
 		"size":   bytesize.Text,
 		"rate":   func(n float64) string { return fmt.Sprintf("%.0f", n) },
-		"speed":  func(n float64) string { return bytesize.About(uint64(n)) + "/s" },
+		"speed":  speed,
+		"plural": plural,
+		"period": period,
+		"every":  func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
+		"keeps":  keeps,
+		"gauge":  func(value, limit uint64) gauge { return gauge{value, limit} },
 		"when":   func(micros uint64) time.Time { return time.UnixMicro(int64(micros)).UTC() },
 		"shown":  shown,
 		"link":   link,
@@ -145,7 +179,7 @@ func parse() map[string]*template.Template {
 		"silent": doctor.Silent,
 		"last":   func(path string) string { return path[strings.LastIndexByte(path, '/')+1:] },
 	}
-	layout := template.Must(template.New("layout.html").Funcs(functions).ParseFS(files, "templates/layout.html"))
+	layout := template.Must(template.New("layout.html").Funcs(functions).ParseFS(files, "templates/layout.html", "templates/parts/*.html"))
 	names, err := fs.Glob(files, "templates/*.html")
 	if err != nil {
 		panic(err) // the pattern is constant
@@ -173,6 +207,11 @@ type view struct {
 func (p *page) show(w http.ResponseWriter, r *http.Request, status int, name string, v view) {
 	v.Form = formSecret(w, r)
 	v.Done = actions[r.FormValue("done")].done
+	for _, size := range r.Form["rounded"] {
+		if note := bytesize.Rounding(size); note != "" && v.Done != "" {
+			v.Done += " " + note + "."
+		}
+	}
 	var text bytes.Buffer
 	if err := templates[name].ExecuteTemplate(&text, "layout.html", v); err != nil {
 		panic(err) // a template does not match its data
@@ -180,6 +219,18 @@ func (p *page) show(w http.ResponseWriter, r *http.Request, status int, name str
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.WriteHeader(status)
 	w.Write(text.Bytes()) // fails only if the browser has disconnected
+}
+
+// showList renders the page at the path of l, which consists of one listing.
+func (p *page) showList(w http.ResponseWriter, r *http.Request, v *visitor, title string, l *listing, rows any, err error) {
+	if err != nil {
+		p.fail(w, r, v, err)
+		return
+	}
+	p.show(w, r, http.StatusOK, strings.TrimPrefix(l.At, "/"), view{Title: title, At: l.At, Visitor: v, Body: struct {
+		List *listing
+		Rows any
+	}{l, rows}})
 }
 
 // fail renders an error page.

@@ -66,29 +66,6 @@ func (k keepFlag) warn(w io.Writer) {
 	}
 }
 
-var periodNames = map[retention.Period]string{
-	retention.Minute: "minute", retention.Hour: "hour", retention.Day: "day", retention.Week: "week", retention.Month: "month", retention.Year: "year",
-}
-
-// words describes what the policy retains, as in "the newest of each of the last 24 hours and 7 days (UTC)".
-func (k keepFlag) words() string {
-	var parts, periods []string
-	for _, rule := range k.Policy {
-		if rule.Period == 0 {
-			parts = append(parts, fmt.Sprint("the newest ", rule.Count))
-		} else {
-			periods = append(periods, quantity(uint64(rule.Count), periodNames[rule.Period]))
-		}
-	}
-	if last := len(periods) - 1; last > 0 {
-		periods = []string{strings.Join(periods[:last], ", "), periods[last]}
-	}
-	if len(periods) > 0 {
-		parts = append(parts, "the newest of each of the last "+strings.Join(periods, " and ")+" (UTC)")
-	}
-	return strings.Join(parts, " and ")
-}
-
 // quantity returns n with its unit, as in "1 day" or "2 days".
 func quantity(n uint64, unit string) string {
 	if n != 1 {
@@ -162,7 +139,7 @@ func scheduleWords(s *client.SnapshotSchedule) string {
 	}
 	keep := s.Keep
 	if policy, err := retention.Parse(s.Keep); err == nil {
-		keep = keepFlag{Policy: policy}.words()
+		keep = policy.Describe()
 	}
 	return fmt.Sprintf("a snapshot every %s, keeping %s", interval(s.Every).words(), keep)
 }

@@ -160,14 +160,16 @@ func (s *Server) serve(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Identity: s.Identity, Log: s.log}
 	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Enrollment: enrollment}
-	s.admin.mux.Handle("/", administrators.Administration(ctx))
+	administration, ui := administrators.Administration(ctx), new(page.UI)
+	s.admin.mux.Handle("/", administration)
+	g.Go(func() error { ui.Record(ctx, administration); return nil })
 	g.Go(func() error { return s.admin.Run(ctx) })
 	g.Go(func() error { return s.Identity.Watch(ctx) })
 	g.Go(func() error {
 		return s.coordinator.Run(ctx, s.Identity.Listen(s.control, identity.Chunkserver, identity.Gateway))
 	})
 	g.Go(func() error {
-		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Metrics: metrics, Page: page.New, Leaving: leaving, Enrollment: enrollment}
+		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Metrics: metrics, Page: ui.Handler, Leaving: leaving, Enrollment: enrollment}
 		return users.Run(ctx, s.api)
 	})
 	g.Go(func() error { return s.requestJoin(ctx) })

@@ -22,23 +22,54 @@ function copyable(root) {
   }
 }
 
+// Give each cell the title of its column, which narrow windows show beside it.
+function label(root) {
+  for (const table of root.querySelectorAll("table")) {
+    const titles = [...table.tHead.rows[0].cells].map((cell) => cell.textContent.trim());
+    for (const cell of table.querySelectorAll("td")) {
+      if (!cell.textContent.trim()) cell.classList.add("blank");
+      else if (titles[cell.cellIndex]) cell.dataset.label = titles[cell.cellIndex];
+    }
+  }
+}
+
 function dress(root) {
   localize(root);
   copyable(root);
+  label(root);
 }
 
-// Reload the element marked data-live, unless the visitor has selected text or focused it.
+// Replace old with now. Branches of the lineage stay folded or unfolded, and keep the focus.
+function swap(old, now) {
+  const branches = new Map([...now.querySelectorAll("[data-fold]")].map((branch) => [branch.dataset.fold, branch]));
+  for (const branch of old.querySelectorAll("[data-fold]")) {
+    branches.get(branch.dataset.fold)?.toggleAttribute("open", branch.open);
+  }
+  if (now.innerHTML === old.innerHTML) return;
+  const focused = branches.get(document.activeElement.closest("[data-fold]")?.dataset.fold);
+  const scrolled = old.querySelector(".lineage")?.scrollLeft ?? 0;
+  old.replaceWith(now);
+  focused?.querySelector("summary").focus({preventScroll: true});
+  now.querySelector(".lineage")?.scrollTo(scrolled, 0);
+}
+
+// Report whether a reload of root would disturb the visitor.
+function inUse(root) {
+  return !getSelection().isCollapsed || root.contains(document.activeElement) && !document.activeElement.matches("summary");
+}
+
+// Reload the element marked data-live.
 async function refresh() {
   const old = document.querySelector("[data-live]");
-  if (!old || document.hidden || !getSelection().isCollapsed || old.contains(document.activeElement)) return;
+  if (!old || document.hidden || inUse(old)) return;
   let late = true;
   try {
     const reply = await fetch(location.href, {redirect: "error", signal: AbortSignal.timeout(10000)});
     const now = new DOMParser().parseFromString(await reply.text(), "text/html").querySelector("[data-live]");
-    if (reply.ok && now) {
-      late = false;
+    late = !reply.ok;
+    if (reply.ok && now && !inUse(old)) {
       dress(now);
-      if (now.innerHTML !== old.innerHTML) old.replaceWith(now);
+      swap(old, now);
     }
   } catch { /* late stays true */ }
   document.body.classList.toggle("late", late);

@@ -1,0 +1,116 @@
+package page
+
+import (
+	"cmp"
+	"errors"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// actionView is the data of a form.
+type actionView struct {
+	action
+	Action     string // its name
+	File, Name string // its object: a volume and its snapshot or, with only Name, a pool or user
+	Back       string
+	Refusal    string // why the last submission failed
+
+	Purged     []client.FileInfo // clones in /RecycleBin that the action destroys
+	MorePurged int               // further ones that are not listed
+	Digest     string            // identifies all of them; the form posts it back as confirmation
+}
+
+// field returns the field with the given name, which must exist.
+func (v *actionView) field(name string) *field {
+	return &v.Fields[slices.IndexFunc(v.Fields, func(f field) bool { return f.Name == name })]
+}
+
+func (v *actionView) drop(name string) {
+	v.Fields = slices.DeleteFunc(v.Fields, func(f field) bool { return f.Name == name })
+}
+
+// Fixed reports whether a part of the object, File or Name, is given and has no input of its own.
+func (v *actionView) Fixed(name string) bool {
+	given := name == "File" && v.File != "" || name == "Name" && v.Name != ""
+	return given && !slices.ContainsFunc(v.Fields, func(f field) bool { return f.Name == name })
+}
+
+// ask renders the form of an action.
+func (p *page) ask(w http.ResponseWriter, r *http.Request, v *visitor) {
+	p.form(w, r, v, http.StatusOK, "")
+}
+
+// act executes a submitted form.
+func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
+	name, a, ok := findAction(r)
+	if !ok {
+		http.NotFound(w, r)
+		return
+	}
+	_, digest, err := a.purged(r, v)
+	if err == nil && digest != "" && digest != r.PostFormValue("Purged") {
+		err = errors.New("the list of deleted clones has changed: review it and confirm again")
+	}
+	var next string
+	if err == nil {
+		next, err = a.do(r.Context(), v, r.PostForm)
+	}
+	if err != nil {
+		p.form(w, r, v, http.StatusConflict, reason(err))
+		return
+	}
+	result := url.Values{"done": {name}}
+	for _, f := range a.Fields {
+		if size := r.PostFormValue(f.Name); f.size && bytesize.Rounding(size) != "" {
+			result.Add("rounded", size)
+		}
+	}
+	separator := "?"
+	if strings.Contains(next, "?") {
+		separator = "&"
+	}
+	http.Redirect(w, r, next+separator+result.Encode(), http.StatusSeeOther)
+}
+
+// form renders an action's form. After a refusal it retains the visitor's input.
+func (p *page) form(w http.ResponseWriter, r *http.Request, v *visitor, status int, refusal string) {
+	name, a, ok := findAction(r)
+	if !ok {
+		http.NotFound(w, r)
+		return
+	}
+	home := cmp.Or(a.home, "/volumes")
+	body := &actionView{action: a, Action: name, File: r.FormValue("File"), Name: r.FormValue("Name"), Refusal: refusal, Back: home}
+	body.Fields = slices.DeleteFunc(slices.Clone(a.Fields), func(f field) bool { return f.Admin && !v.Admin })
+	if body.Fixed("File") {
+		body.Back = volumePage(body.File)
+	}
+	purged, digest, err := a.purged(r, v)
+	if err == nil && a.prepare != nil {
+		err = a.prepare(r.Context(), v, body)
+	}
+	if err != nil && refusal == "" {
+		p.fail(w, r, v, err)
+		return
+	}
+	body.Digest = digest
+	body.MorePurged, body.Purged = cut(purged)
+	for i := range body.Fields {
+		f := &body.Fields[i]
+		if f.now != nil {
+			f.Value = f.now()
+		}
+		if f.Name == "Owner" {
+			f.Value = v.user()
+		}
+		if typed, ok := r.Form[f.Name]; ok {
+			f.Value = typed[0]
+		}
+	}
+	p.show(w, r, status, "action", view{Title: a.Title, At: home, Visitor: v, Body: body})
+}

@@ -1,0 +1,156 @@
+package page
+
+import (
+	"cmp"
+	"iter"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	// pageRows is the number of rows per page of a listing.
+	pageRows = 50
+
+	// maxScan and scanTime bound the entries that are read for one listing.
+	maxScan  = 100_000
+	scanTime = pageTimeout / 2
+
+	// maxLive is the number of entries up to which a listing is reloaded automatically.
+	maxLive = 2000
+)
+
+// listing is the state of a table that can be searched, sorted and paged. The URL holds all of it:
+// q is the search text, sort a column's key with a leading "-" for descending order, and from the
+// index of the first row.
+type listing struct {
+	At    string   // path of the page
+	Fixed []string // the name and value of the parameter that selects the page's object, if any
+	Query string
+	Sort  string
+
+	from, shown int
+	Total       int  // rows that match Query
+	Scanned     int  // entries that were read
+	Partial     bool // there are more entries than were read
+}
+
+func newListing(r *http.Request, fixed ...string) *listing {
+	from, _ := strconv.ParseUint(r.FormValue("from"), 10, 31)
+	return &listing{At: r.URL.Path, Fixed: fixed, Query: strings.TrimSpace(r.FormValue("q")), Sort: r.FormValue("sort"), from: int(from)}
+}
+
+// columns describes how the rows of a listing are searched and sorted.
+type columns[T any] struct {
+	text   func(T) []string            // the fields that are searched
+	orders map[string]func(a, b T) int // by key; "" is the default, and may be absent
+}
+
+// by returns the ascending order of a key.
+func by[T any, K cmp.Ordered](key func(T) K) func(a, b T) int {
+	return func(a, b T) int { return cmp.Compare(key(a), key(b)) }
+}
+
+// arrange reads all entries and returns the rows that l selects. A row matches if it contains every
+// word of the query, in any case.
+func (c columns[T]) arrange(l *listing, all iter.Seq2[T, error]) (rows []T, err error) {
+	words, deadline := strings.Fields(strings.ToLower(l.Query)), time.Now().Add(scanTime)
+	for row, err := range all {
+		if err != nil {
+			return nil, err
+		}
+		if l.Partial = l.Scanned == maxScan || time.Now().After(deadline); l.Partial {
+			break
+		}
+		l.Scanned++
+		text := strings.ToLower(strings.Join(c.text(row), "\n"))
+		if !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) }) {
+			rows = append(rows, row)
+		}
+	}
+	key, descending := strings.CutPrefix(l.Sort, "-")
+	if order := c.orders[key]; order != nil && descending {
+		slices.SortStableFunc(rows, func(a, b T) int { return order(b, a) })
+	} else if order != nil {
+		slices.SortStableFunc(rows, order)
+	}
+	l.Total = len(rows)
+	rows = rows[min(l.from, len(rows)):min(l.from+pageRows, len(rows))]
+	l.shown = len(rows)
+	return rows, nil
+}
+
+// each adapts a slice for arrange.
+func each[T any](rows []T) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		for _, row := range rows {
+			if !yield(row, nil) {
+				return
+			}
+		}
+	}
+}
+
+// Live reports whether the listing is cheap enough to reload automatically.
+func (l *listing) Live() bool { return l.Scanned <= maxLive }
+
+func (l *listing) link(sort string, from int) string {
+	pairs := append(slices.Clone(l.Fixed), "q", l.Query, "sort", sort)
+	if from > 0 {
+		pairs = append(pairs, "from", strconv.Itoa(from))
+	}
+	return link(l.At, pairs...)
+}
+
+// heading is the header of a column that can be sorted.
+type heading struct {
+	Title, Link string
+	Order       string // value of aria-sort; empty unless the rows are sorted by this column
+	Number      bool
+}
+
+// Text returns the heading of a column that is first sorted in ascending order.
+func (l *listing) Text(key, title string) heading { return l.heading(title, key, "-"+key) }
+
+// Time returns the heading of a column that is first sorted newest first.
+func (l *listing) Time(key, title string) heading { return l.heading(title, "-"+key, key) }
+
+// Number returns the heading of a right-aligned column that is first sorted largest first.
+func (l *listing) Number(key, title string) heading {
+	h := l.Time(key, title)
+	h.Number = true
+	return h
+}
+
+func (l *listing) heading(title, first, second string) heading {
+	h := heading{Title: title, Link: l.link(first, 0)}
+	if l.Sort == first {
+		h.Link = l.link(second, 0)
+	}
+	if l.Sort == first || l.Sort == second {
+		if h.Order = "ascending"; l.Sort[0] == '-' {
+			h.Order = "descending"
+		}
+	}
+	return h
+}
+
+// pager describes the visible part of a list and links to its neighbors.
+type pager struct {
+	First, Last, Total int
+	Previous, Next     string // URLs; empty at either end
+}
+
+// Pager returns the listing's pager.
+func (l *listing) Pager() pager {
+	p := pager{First: l.from + 1, Last: l.from + l.shown, Total: l.Total}
+	if l.from > 0 {
+		p.Previous = l.link(l.Sort, min(l.from, l.Total)-pageRows)
+	}
+	if p.Last < l.Total {
+		p.Next = l.link(l.Sort, p.Last)
+	}
+	return p
+}

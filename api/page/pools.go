@@ -1,0 +1,131 @@
+package page
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// defaultName is the name of the default pool and of the default class.
+const defaultName = "default"
+
+// poolsView is the data of a table of pools.
+type poolsView struct {
+	Pools []client.Pool
+	Admin bool // the pools have all fields, and can be changed
+}
+
+// pools shows the capacity and health of each pool.
+func (p *page) pools(w http.ResponseWriter, r *http.Request, v *visitor) {
+	pools, err := v.pools(r.Context())
+	if err != nil {
+		p.fail(w, r, v, err)
+		return
+	}
+	p.show(w, r, http.StatusOK, "pools", view{Title: "Pools", At: "/pools", Visitor: v, Body: poolsView{pools, v.Admin}})
+}
+
+// pools returns all pools, or none if the leader predates them.
+func (v *visitor) pools(ctx context.Context) ([]client.Pool, error) {
+	reply, err := v.api.ListPools(ctx, client.ListPoolsRequest{})
+	if client.Refused(err, client.BadRequest) {
+		return nil, nil
+	}
+	return reply.Pools, err
+}
+
+// offerPools lets the visitor choose the pool of a new volume, if there is more than one.
+func offerPools(ctx context.Context, v *visitor, form *actionView) error {
+	pools, err := v.pools(ctx)
+	if len(pools) < 2 {
+		form.drop("Pool")
+		return err
+	}
+	f := form.field("Pool")
+	for _, p := range pools {
+		f.Options = append(f.Options, option{p.Name, fmt.Sprintf("%s (%s, %s free)", p.Name, plural(p.Replicas, "replica"), bytesize.About(p.Free))})
+	}
+	return nil
+}
+
+// offerClasses lets the visitor choose among the classes of the chunkservers, and selects current.
+func offerClasses(ctx context.Context, v *visitor, form *actionView, current string) error {
+	reply, err := v.api.ListChunkservers(ctx, client.ListChunkserversRequest{})
+	f := form.field("Class")
+	f.Value = cmp.Or(current, defaultName)
+	classes, sizes := []string{f.Value}, make(map[string]int)
+	for _, c := range reply.Chunkservers {
+		class := cmp.Or(c.Class, defaultName)
+		classes = append(classes, class)
+		sizes[class]++
+	}
+	for _, class := range slices.Compact(slices.Sorted(slices.Values(classes))) {
+		f.Options = append(f.Options, option{class, fmt.Sprintf("%s (%s)", class, plural(sizes[class], "chunkserver"))})
+	}
+	return err
+}
+
+var (
+	classField    = field{Name: "Class", Label: "Class of chunkservers", Hint: "A chunkserver gets its class from localsnap chunkserver --class."}
+	replicasField = field{Name: "Replicas", Label: "Replicas", Value: "3", Options: []option{
+		{"3", "3: every write is on at least two disks"},
+		{"2", "2: writes are on one disk while the other is down"},
+		{"1", "1: one lost disk damages every volume"},
+	}}
+)
+
+func replicasOf(form url.Values) (uint64, error) {
+	n, err := strconv.ParseUint(form.Get("Replicas"), 10, 8)
+	if err != nil || n == 0 {
+		return 0, fmt.Errorf("invalid replica count %.64q: choose one from the list", form.Get("Replicas"))
+	}
+	return n, nil
+}
+
+var createPoolAction = action{
+	Title: "Create a pool", Says: "A pool stores its volumes on the chunkservers of one class. Pools of one class share their disks.", done: "Pool created.", home: "/pools",
+	Fields:  []field{{Name: "Name", Label: "Name", Hint: "For example ssd"}, classField, replicasField},
+	prepare: func(ctx context.Context, v *visitor, form *actionView) error { return offerClasses(ctx, v, form, "") },
+	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
+		replicas, err := replicasOf(form)
+		if err != nil {
+			return "", err
+		}
+		return "/pools", v.api.CreatePool(ctx, client.CreatePoolRequest{Name: form.Get("Name"), Class: form.Get("Class"), Replicas: replicas})
+	},
+}
+
+var changePoolAction = action{
+	Title: "Change the pool", Says: "Replicas are moved, added or removed in the background. The volumes stay usable.", done: "Pool changed.", home: "/pools",
+	Fields: []field{classField, replicasField, {Name: "Confirm", Label: "Allow the removal of replicas, which is required to lower their number", Check: true}},
+	prepare: func(ctx context.Context, v *visitor, form *actionView) error {
+		pools, err := v.pools(ctx)
+		i := slices.IndexFunc(pools, func(p client.Pool) bool { return p.Name == form.Name })
+		if i < 0 {
+			return cmp.Or[error](err, &client.Error{Code: client.NotExist, Detail: fmt.Sprintf("pool %s does not exist", form.Name)})
+		}
+		form.field("Replicas").Value = strconv.Itoa(pools[i].Replicas)
+		return offerClasses(ctx, v, form, pools[i].Class)
+	},
+	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
+		replicas, err := replicasOf(form)
+		if err != nil {
+			return "", err
+		}
+		return "/pools", v.api.SetPool(ctx, client.SetPoolRequest{Name: form.Get("Name"), Class: form.Get("Class"), Replicas: replicas, Confirm: form.Get("Confirm") != ""})
+	},
+}
+
+var deletePoolAction = action{
+	Title: "Delete the pool", Says: "Only a pool without volumes can be deleted. Volumes in /RecycleBin count too.", Danger: true, done: "Pool deleted.", home: "/pools",
+	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
+		return "/pools", v.api.DeletePool(ctx, client.DeletePoolRequest{Name: form.Get("Name")})
+	},
+}

@@ -1,0 +1,138 @@
+package page
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// volumeView is the data of a volume's page.
+type volumeView struct {
+	client.FileInfo
+	Crumbs  []crumb
+	Trash   bool
+	Lineage lineage
+	Taken   client.VolumeSpace
+	Graphs  []graph
+
+	List      *listing
+	Snapshots []snapshotRow
+
+	Reservations []client.Reservation
+	Clients      []client.Attachment // those that serve no reservation
+	MoreAttached int
+}
+
+type snapshotRow struct {
+	client.Snapshot
+	Frees  uint64 // bytes freed by deleting only this snapshot
+	Clones int
+}
+
+var snapshotColumns = columns[snapshotRow]{
+	text: func(s snapshotRow) []string { return []string{s.Name, string(s.MadeBy)} },
+	orders: map[string]func(a, b snapshotRow) int{
+		"name":    by(func(s snapshotRow) string { return s.Name }),
+		"size":    by(func(s snapshotRow) uint64 { return s.FileLength }),
+		"frees":   by(func(s snapshotRow) uint64 { return s.Frees }),
+		"created": by(func(s snapshotRow) uint64 { return s.Time }),
+	},
+}
+
+// maxAttached is the number of disks, and of other NBD clients, that a volume's page lists.
+const maxAttached = 5
+
+// URI returns the volume's NBD URI, with a placeholder for the gateway.
+func (v *volumeView) URI() string {
+	names := strings.Split(v.File, "/")
+	for i, name := range names {
+		names[i] = url.PathEscape(name)
+	}
+	return "nbd://GATEWAY:10809/" + strings.Join(names, "/")
+}
+
+// inTrash reports whether file is the path of a deleted volume.
+func inTrash(file string) bool { return strings.HasPrefix(file, client.RecycleBin+"/") }
+
+// volume shows one volume.
+func (p *page) volume(w http.ResponseWriter, r *http.Request, v *visitor) {
+	file := r.FormValue("file")
+	body := &volumeView{Crumbs: crumbs(path.Dir(file)), Trash: inTrash(file), List: newListing(r, "file", file)}
+	if err := body.fetch(r.Context(), v, file); err != nil {
+		p.fail(w, r, v, err)
+		return
+	}
+	now := time.Now()
+	body.Graphs = volumeGraphs(now, p.history.recent(now), body.ID)
+	p.show(w, r, http.StatusOK, "volume", view{Title: shown(path.Base(file)), At: "/volumes", Visitor: v, Body: body})
+}
+
+// volume returns the volume or directory at a path.
+func (v *visitor) volume(ctx context.Context, file string) (client.FileInfo, error) {
+	reply, err := v.api.ListFile(ctx, client.ListFileRequest{User: v.user(), File: file})
+	if err != nil {
+		return client.FileInfo{}, err
+	}
+	if len(reply.FileInfos) != 1 {
+		return client.FileInfo{}, fmt.Errorf("the server returned %d entries for %s", len(reply.FileInfos), file)
+	}
+	return reply.FileInfos[0], nil
+}
+
+// fetch queries the API. It omits what an older leader cannot report.
+func (view *volumeView) fetch(ctx context.Context, v *visitor, file string) (err error) {
+	failed := func(err error) bool { return err != nil && !client.Refused(err, client.BadRequest) }
+	if view.FileInfo, err = v.volume(ctx, file); err != nil {
+		return err
+	}
+	family, err := v.api.GetFamily(ctx, client.FamilyRequest{User: v.user(), File: file})
+	if err != nil {
+		return err
+	}
+	view.Lineage = newLineage(file, family)
+	space, err := v.api.GetSpace(ctx, client.SpaceRequest{User: v.user(), File: file})
+	if failed(err) {
+		return err
+	}
+	view.Taken = space.VolumeSpace
+	reserved, err := v.api.GetReservations(ctx, client.ReservationsRequest{User: v.user(), File: file, Page: client.Page{Limit: maxAttached}})
+	if failed(err) {
+		return err
+	}
+	open, err := v.api.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: v.user(), File: file})
+	if failed(err) {
+		return err
+	}
+	clients := slices.DeleteFunc(open.Attachments, func(a client.Attachment) bool { return a.Reservation != "" })
+	view.Reservations, view.Clients = reserved.Reservations, clients[:min(len(clients), maxAttached)]
+	view.MoreAttached = reserved.TotalCount + len(clients) - len(view.Reservations) - len(view.Clients)
+	return view.fetchSnapshots(ctx, v)
+}
+
+// fetchSnapshots lists the snapshots, including those that the system created, newest first.
+func (view *volumeView) fetchSnapshots(ctx context.Context, v *visitor) (err error) {
+	spaces := make(map[string]client.SnapshotSpace)
+	for _, s := range view.Taken.Snapshots {
+		spaces[s.UUID] = s
+	}
+	var rows []snapshotRow
+	for s, err := range client.All(func(p client.Page) ([]client.Snapshot, error) {
+		reply, err := v.api.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: v.user(), File: view.File, Made: true, Page: p})
+		return reply.Snapshots, err
+	}) {
+		if err != nil {
+			return err
+		}
+		rows = append(rows, snapshotRow{s, spaces[s.UUID].Free(), spaces[s.UUID].Clones})
+	}
+	slices.Reverse(rows)
+	view.Snapshots, err = snapshotColumns.arrange(view.List, each(rows))
+	return err
+}

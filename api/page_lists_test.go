@@ -1,0 +1,148 @@
+package api
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"html"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/fsm"
+)
+
+var firstCell = regexp.MustCompile(`<tr>\s*<td>(?:<a [^>]*>)?<bdi>([^<]*)</bdi>`)
+
+// rows returns the names in the first column of the tables at path, and the page.
+func (b *browser) rows(path string) (names, text string) {
+	b.t.Helper()
+	status, text, _ := b.get(path)
+	if status != http.StatusOK {
+		b.t.Fatalf("%s: status %d: %s", path, status, text)
+	}
+	for _, m := range firstCell.FindAllStringSubmatch(text, -1) {
+		names += " " + html.UnescapeString(m[1])
+	}
+	return strings.TrimSpace(names), text
+}
+
+func TestPageSearchesAndSorts(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateDir{User: "ann", Path: "/ci"})
+	for i := range 60 {
+		w.must(t, fsm.CreateVolume{User: "ann", Path: fmt.Sprintf("/ci/run%02d", i), Size: uint64(1+i) << 30})
+	}
+	w.must(t, fsm.CreateVolume{User: "bob", Path: "/Run59", Size: 1 << 30})
+	for _, name := range []string{"b1", "a2", "c1"} {
+		w.must(t, fsm.CreateSnapshot{User: "bob", Path: "/Run59", Name: name, UUID: uuid.New()})
+	}
+	b := browse(t, w)
+	for path, want := range map[string]string{
+		"/volumes?q=run59":                  "Run59 ci/run59",
+		"/volumes?q=run59&sort=-size":       "ci/run59 Run59",
+		"/volumes?q=59+BOB":                 "Run59",
+		"/volumes?q=59&dir=/ci":             "run59",
+		"/volumes?q=%3Cb%3E":                "",
+		"/volumes?dir=/ci&from=58":          "run58 run59",
+		"/volumes?q=59&sort=x&from=9999":    "",
+		"/volume?file=/Run59":               "c1 a2 b1",
+		"/volume?file=/Run59&sort=name&q=1": "b1 c1",
+	} {
+		if got, text := b.rows(path); got != want || strings.Contains(text, "<b>") {
+			t.Errorf("%s lists %q, want %q", path, got, want)
+		}
+	}
+	// A heading sorts the whole directory, and the next page continues that order.
+	_, text := b.rows("/volumes?dir=/ci")
+	_, text = b.rows(linkTo(t, text, "Size"))
+	if got, _ := b.rows(linkTo(t, text, "Next")); !strings.HasPrefix(got, "run09 run08") {
+		t.Errorf("the second page by size lists %q", got)
+	}
+	if got, _ := b.rows(linkTo(t, text, "Size")); !strings.HasPrefix(got, "run00 run01") {
+		t.Errorf("the reverse order lists %q", got)
+	}
+}
+
+func TestPageSettingsForms(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	b := browse(t, w)
+	if _, text := b.rows("/backups"); !strings.Contains(text, "No backups") {
+		t.Errorf("without backups, the page is %s", text)
+	}
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/saved", Size: 1 << 30})
+	backUp(t, w, "ann", "/saved")
+	for _, step := range []struct {
+		path  string
+		typed []string // nil: only look
+		shows string
+	}{
+		{"/do/create", []string{"File", "/v", "Size", "2.2G", "Owner", "ann"}, "Volume created. 2.2G is rounded up to 3 GiB."},
+		{"/do/schedule?File=/v", []string{"Every", "5400", "Keep", "all"}, "invalid retention policy"},
+		{"/do/schedule?File=/v", []string{"Every", "5400", "Keep", "7d,6mo"}, "every 90 minutes, keeping the newest of each of the last 7 days and 6 months"},
+		{"/do/schedule?File=/v", nil, `value="5400" selected`},
+		{"/do/schedule?File=/v", nil, `value="7d,6mo"`},
+		{"/schedules", nil, "90 minutes"},
+		{"/do/remove-schedule?File=/v", []string{}, "Set a schedule"},
+		{"/do/expect-backup?File=/v", []string{"MaxAge", "7200"}, "Backup deadline set."},
+		{"/backups", nil, "2 hours"},
+		{"/do/quota", []string{"Name", "ann", "Size", "50G", "Used", "lots"}, "invalid size"},
+		{"/do/quota", []string{"Name", "ann", "Size", "50G", "Used", "20G"}, "</meter> 50 GiB"},
+		{"/do/quota?Name=ann", nil, `name="Used" value="20G"`},
+		{"/do/quota", []string{"Name", "ann", "Size", "", "Used", "30G"}, "4 GiB<td>none"},
+		{"/quotas", nil, "30 GiB"},
+		{"/do/change-pool?Name=none", nil, "pool none does not exist"},
+		{"/do/delete-pool?Name=default", []string{}, `class="refusal"`},
+	} {
+		_, text, _ := b.get(step.path)
+		if step.typed != nil {
+			_, text, _ = b.submit(step.path, step.typed...)
+		}
+		if !strings.Contains(text, step.shows) {
+			t.Errorf("%s with %q does not show %q: %s", step.path, step.typed, step.shows, text)
+		}
+	}
+}
+
+// backUp records a backup of a volume.
+func backUp(t *testing.T, w *world, user, path string) {
+	t.Helper()
+	id := uuid.New()
+	w.must(t, fsm.CreateSnapshot{User: user, Path: path, Name: "backed up", UUID: id, Time: uint64(epoch.UnixMicro())})
+	if _, text, _ := browse(t, w).get(servicePath + "?Version=1.5&Action=RecordBackup&User=" + url.PathEscape(user) + "&UUID=" + id.String()); !strings.Contains(text, `"Code":"0"`) {
+		t.Fatal(text)
+	}
+}
+
+// Lists show a user nothing of other users, and the administrators' forms have no effect.
+func TestPageListsArePrivate(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	for _, user := range []string{"ann", "bob"} {
+		path := "/<i>" + user
+		w.must(t, fsm.CreateVolume{User: user, Path: path, Size: 1 << 30})
+		w.must(t, fsm.SetSchedule{User: user, Path: path, Every: 3600_000_000, Keep: "1"})
+		backUp(t, w, user, path)
+	}
+	w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte("secret")), User: "ann"}})
+	b := browse(t, w)
+	b.submit("/login", "token", "secret")
+	for path, want := range map[string]string{"/volumes?q=i>": "<i>ann", "/schedules": "/<i>ann", "/backups": "/<i>ann", "/quotas": "ann", "/pools": "default"} {
+		if got, text := b.rows(path); got != want || strings.Contains(text, "bob") || strings.Contains(text, "<i>") {
+			t.Errorf("%s lists %q, want %q: %s", path, got, want, text)
+		}
+	}
+	for _, path := range []string{"/do/quota?Name=bob", "/do/schedule?File=/<i>bob", "/do/expect-backup?File=/<i>bob", "/do/create-pool"} {
+		if status, _, _ := b.get(path); status != http.StatusForbidden {
+			t.Errorf("%s: status %d, want 403", path, status)
+		}
+	}
+	if status, _, _ := b.submit("/do/quota", "Name", "ann", "Size", "1T"); status != http.StatusConflict {
+		t.Errorf("a user sets a quota: status %d, want 409", status)
+	}
+}
