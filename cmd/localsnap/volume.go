@@ -37,7 +37,7 @@ type volumeCreate struct {
 	Size        bytesize.GiB `arg:"" help:"Size, such as 10G, 2.2G or a byte count. It is rounded up to whole GiB."`
 	StripeUnit  uint64       `placeholder:"BYTES" help:"Stripe data across chunks in units of this size. Requires --stripe-count."`
 	StripeCount uint64       `placeholder:"N" help:"Number of chunks per stripe, at most 64."`
-	Poolset     string       `placeholder:"NAME" help:"Poolset that stores the data. Default: the default poolset."`
+	Poolset     string       `aliases:"pool" placeholder:"NAME" help:"Pool that stores the data. Alias: --pool. Default: the pool named default."`
 }
 
 func (*volumeCreate) Help() string {
@@ -51,6 +51,11 @@ func (c *volumeCreate) Run(ctx context.Context, a *access) error {
 	}
 	err = tell(ctx, a, a.api.CreateFile, client.CreateFileRequest{User: a.User, File: c.Path, Size: uint64(c.Size),
 		StripeUnit: c.StripeUnit, StripeCount: c.StripeCount, PoolSet: c.Poolset})
+	if c.Poolset != "" && client.Refused(err, client.NotExist) {
+		if _, failed := a.directory(ctx, path.Dir(c.Path), window{Limit: 1}); failed == nil {
+			return advise(err, c.Path) // the pool does not exist
+		}
+	}
 	if err != nil {
 		return unmade(err, c.Path)
 	}
