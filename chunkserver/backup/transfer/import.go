@@ -118,6 +118,9 @@ func (job *importJob) abort(ctx context.Context, cause error) error {
 	if err != nil {
 		return fmt.Errorf("%w; an incomplete volume remains, which repeating the command replaces: %v", cause, err)
 	}
+	if errors.Is(cause, context.Canceled) {
+		return fmt.Errorf("the import was interrupted, and its incomplete volume was deleted: %w", cause)
+	}
 	return cause
 }
 
