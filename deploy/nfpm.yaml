@@ -20,6 +20,10 @@ contents:
   - {src: deploy/systemd/localsnap-chunkserver.service, dst: /lib/systemd/system/localsnap-chunkserver@.service}
   - {src: deploy/systemd/localsnap-backup.service, dst: /lib/systemd/system/localsnap-backup.service}
   - {src: deploy/systemd/localsnap-backup.timer, dst: /lib/systemd/system/localsnap-backup.timer}
+  - {src: deploy/systemd/localsnap-backup-all.service, dst: /lib/systemd/system/localsnap-backup-all.service}
+  - {src: deploy/systemd/localsnap-backup-all.timer, dst: /lib/systemd/system/localsnap-backup-all.timer}
+  - {src: deploy/systemd/localsnap-follow.service, dst: /lib/systemd/system/localsnap-follow.service}
+  - {src: deploy/systemd/localsnap-follow.timer, dst: /lib/systemd/system/localsnap-follow.timer}
   - {src: deploy/systemd/localsnap-volume-backup@.service, dst: /lib/systemd/system/localsnap-volume-backup@.service}
   - {src: deploy/systemd/localsnap-volume-backup@.timer, dst: /lib/systemd/system/localsnap-volume-backup@.timer}
   - {src: deploy/systemd/localsnap-gateway.service, dst: /lib/systemd/system/localsnap-gateway.service}

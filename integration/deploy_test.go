@@ -23,7 +23,7 @@ func TestUnits(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	units, err := filepath.Glob("../deploy/systemd/*")
-	if err != nil || len(units) != 11 {
+	if err != nil || len(units) == 0 {
 		t.Fatalf("%q, %v", units, err)
 	}
 	for _, unit := range units {

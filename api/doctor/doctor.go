@@ -23,8 +23,9 @@ type Evidence struct {
 	Pool    client.CopysetsReply
 	Pools   client.PoolsReply // empty if the leader predates pools
 	Open    client.AttachmentsReply
-	Trash   int                   // volumes in the recycle bin
-	Late    client.SchedulesReply // first page of the overdue schedules
+	Trash   int                        // volumes in the recycle bin
+	Late    client.SchedulesReply      // first page of the overdue schedules
+	Backups client.OverdueBackupsReply // first page
 
 	Asked []Asked              // metadata servers, queried directly
 	Ends  map[string]time.Time // certificate expiry times, by address
@@ -84,7 +85,7 @@ func Judge(e *Evidence) []Finding {
 	found := findings{}
 	for _, check := range []func(*Evidence, *findings){
 		checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
-		checkChunkservers, checkNetwork, checkCopysets, checkPlacement, checkSpace, checkProvisioning, checkDamage, checkDisks, checkRoles, checkSchedules, checkTrash,
+		checkDataLoss, checkChunkservers, checkNetwork, checkCopysets, checkPlacement, checkSpace, checkProvisioning, checkDamage, checkDisks, checkRoles, checkSchedules, checkBackups, checkTrash,
 		checkPools,
 	} {
 		check(e, &found)

@@ -63,7 +63,7 @@ func ask(ctx context.Context, c *client.Client) (e *doctor.Evidence, when heard)
 	if e.Servers, e.Refusal = c.ListServers(ctx, client.ListServersRequest{}); e.Refusal != nil {
 		return e, when
 	}
-	var errs [5]error
+	var errs [6]error
 	e.Fleet, errs[0] = c.ListChunkservers(ctx, client.ListChunkserversRequest{})
 	when.chunkservers = time.Now()
 	e.Pool, errs[1] = c.ListCopysets(ctx, client.ListCopysetsRequest{})
@@ -73,6 +73,9 @@ func ask(ctx context.Context, c *client.Client) (e *doctor.Evidence, when heard)
 	e.Trash, errs[3] = trash.TotalCount, err
 	if e.Late, err = c.GetSchedules(ctx, client.SchedulesRequest{User: "root", Late: true, Page: client.Page{Limit: 5}}); !client.Refused(err, client.BadRequest) {
 		errs[4] = err // an older leader has no schedules
+	}
+	if e.Backups, err = c.ListOverdueBackups(ctx, client.OverdueBackupsRequest{Page: client.Page{Limit: 5}}); !client.Refused(err, client.BadRequest) {
+		errs[5] = err // an older leader does not know about backups
 	}
 	if e.Pools, err = c.ListPools(ctx, client.ListPoolsRequest{}); client.Refused(err, client.BadRequest) {
 		err = nil // an older leader has no pools

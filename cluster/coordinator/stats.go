@@ -23,6 +23,8 @@ type Stats struct {
 
 	Late int // volumes with an overdue scheduled snapshot
 
+	StaleBackups, MissingBackups int // volumes whose next or first backup is overdue
+
 	Promised uint64            // provisioned bytes of all volumes; 0 if unknown
 	Taken    map[string]uint64 // used bytes by user, counting one replica; nil if unknown
 
@@ -72,6 +74,8 @@ func (c *Coordinator) Stats() (Stats, error) {
 	err = l.node.ReadLocal(func(state *fsm.State) error {
 		s.Promised = state.Provisioned()
 		s.Late = len(state.Late(now(), l.chunkservers.clock()))
+		gaps := state.BackupGaps(now())
+		s.StaleBackups, s.MissingBackups = len(gaps.Stale), len(gaps.Missing)
 		s.Flatten.Volumes, s.Purge.Volumes = state.Jobs()
 		s.Writers, s.Readers = state.Attached()
 		return nil

@@ -64,6 +64,13 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	}
 	o.run(append(o.cover("localsnap doctor"), o.noRoles)...)
 
+	// Backups. The volume is empty, so its backup needs no gateway.
+	repository := t.TempDir()
+	o.run(append(o.cover("localsnap backup create --all REPOSITORY")[:3], repository, "--init", "--gateway="+filepath.Join(dir, "none"))...)
+	o.run(append(o.cover("localsnap backup restore --all REPOSITORY")[:3], "--help")...) // TestSiteRecovery runs it
+	o.run(append(o.cover("localsnap backup expect PATH AGE")[:2], "/v", "never")...)
+	o.follow("localsnap volume list -r")
+
 	// A drain that cannot finish is canceled, and one that can ends in a removal.
 	o.follow("localsnap chunkserver drain %s", "1")
 	o.followAdvised("localsnap chunkserver drain --cancel %s", "1")

@@ -8,14 +8,18 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
+	"path"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
@@ -25,15 +29,17 @@ import (
 )
 
 type backupCmd struct {
-	Create  backupCreate  `cmd:"" help:"Back up a volume or snapshot. Only changed blocks are read and uploaded."`
-	List    backupList    `cmd:"" help:"List the backups in a repository."`
-	Restore backupRestore `cmd:"" help:"Restore a backup to a new volume, in this or another cluster, or to an image file."`
-	Mount   backupMount   `cmd:"" help:"Mount a backup read-only, to copy single files from it."`
-	Serve   backupServe   `cmd:"" help:"Serve a backup read-only over NBD."`
-	Verify  backupVerify  `cmd:"" help:"Read all backups in a repository and report corrupt or missing data."`
-	Prune   backupPrune   `cmd:"" help:"Apply a retention policy and delete unreferenced data."`
-	Delete  backupDelete  `cmd:"" help:"Delete one backup."`
-	Key     backupKey     `cmd:"" help:"Generate an encryption key for backups."`
+	Create   backupCreate   `cmd:"" help:"Back up a volume, a snapshot, a directory or all volumes. Only changed blocks are read and uploaded."`
+	List     backupList     `cmd:"" help:"List the backups in a repository."`
+	Restore  backupRestore  `cmd:"" help:"Restore a backup to a new volume or an image file, or restore or follow all volumes of a cluster."`
+	Failover backupFailover `cmd:"" help:"Put the volumes of a standby cluster into service."`
+	Expect   backupExpect   `cmd:"" help:"Set the age at which a volume's last backup is reported as stale."`
+	Mount    backupMount    `cmd:"" help:"Mount a backup read-only, to copy single files from it."`
+	Serve    backupServe    `cmd:"" help:"Serve a backup read-only over NBD."`
+	Verify   backupVerify   `cmd:"" help:"Read all backups in a repository and report corrupt or missing data."`
+	Prune    backupPrune    `cmd:"" help:"Apply a retention policy and delete unreferenced data."`
+	Delete   backupDelete   `cmd:"" help:"Delete one backup."`
+	Key      backupKey      `cmd:"" help:"Generate an encryption key for backups."`
 }
 
 func (*backupCmd) Help() string {
@@ -123,9 +129,12 @@ type backupCreate struct {
 	diskState  `embed:""`
 	repository `embed:""`
 
-	Volume source `arg:"" help:"The volume, or VOLUME@SNAPSHOT."`
-	Place  string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
+	Volume string `arg:"" optional:"" help:"The volume, VOLUME@SNAPSHOT, or a directory of volumes. Omit it with --all."`
+	Place  string `arg:"" optional:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
+	All    bool   `help:"Back up all volumes, with a catalog of their directories, owners and settings."`
 	Init   bool   `help:"Create the repository if it does not exist. Without this flag, an unmounted backup disk is an error."`
+
+	source source // Volume, parsed
 }
 
 func (*backupCreate) Help() string {
@@ -134,25 +143,58 @@ interruption, the next backup reuses the data that was already uploaded. For exa
 
   localsnap backup create /db /mnt/backup --init
   localsnap backup create /db s3://bucket/localsnap --key backup.key
+  localsnap backup create --all /mnt/backup
+
+With --all or a directory, a volume that fails does not stop the others, and the exit code is 1. Administrators back up the volumes of all users.
 
 S3 uses the standard settings: AWS_ENDPOINT_URL, AWS_REGION, and credentials from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, ~/.aws/credentials, or an IAM
-role. See docs/backup.md for nightly backups. To save the cluster's metadata, use localsnap cluster backup.`
+role. See docs/site-recovery.md for nightly backups. To save the cluster's metadata, use localsnap cluster backup.`
+}
+
+func (c *backupCreate) Validate() error {
+	switch {
+	case c.All && (c.Volume == "" || c.Place != ""):
+		return errors.New("with --all, give only the repository")
+	case c.All:
+		return nil
+	case c.Place == "":
+		return errors.New("give a volume or --all, and the repository")
+	}
+	return c.source.UnmarshalText([]byte(c.Volume))
+}
+
+// connect opens the cluster and the repository.
+func (c *backupCreate) connect(ctx context.Context, a *access) (*transfer.Cluster, *backup.Repository, error) {
+	cluster, err := a.transfers(c.Gateway, c.repository)
+	if err != nil {
+		return nil, nil, err
+	}
+	cluster.Frozen = c.local(a).Frozen
+	to, err := c.open(ctx, c.Place, c.Init, cluster.Log)
+	return cluster, to, err
 }
 
 func (c *backupCreate) Run(ctx context.Context, k *kong.Context, a *access) error {
 	c.applyTimeout(k)
-	cluster, err := a.transfers(c.Gateway, c.repository)
-	if err != nil {
+	if c.All {
+		c.Place = c.Volume
+		return c.runAll(ctx, a, "/")
+	}
+	dir := path.Clean(c.Volume)
+	_, err := get(ctx, a.within(c.Waiting), a.api.ListFile, client.ListFileRequest{User: a.User, Dir: dir, Page: client.Page{Limit: 1}})
+	if err == nil {
+		return c.runAll(ctx, a, dir)
+	}
+	if _, rejected := errors.AsType[*client.Error](err); !rejected {
 		return err
 	}
-	cluster.Frozen = c.local(a).Frozen
-	to, err := c.open(ctx, c.Place, c.Init, cluster.Log)
+	cluster, to, err := c.connect(ctx, a)
 	if err != nil {
 		return err
 	}
 	var made backup.Backup
-	err = c.work(ctx, a.err, "backup of "+c.Volume.String(), func(w *backup.Work) (err error) {
-		made, err = cluster.Backup(ctx, c.Volume.file, c.Volume.name, to, w)
+	err = c.work(ctx, a.err, "backup of "+c.Volume, func(w *backup.Work) (err error) {
+		made, err = cluster.Backup(ctx, c.source.file, c.source.name, to, w)
 		return err
 	})
 	if err != nil {
@@ -253,12 +295,19 @@ type backupRestore struct {
 	repository `embed:""`
 
 	Place  string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
-	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or a prefix of TIME, selects the latest match."`
+	Backup string `arg:"" optional:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or a prefix of TIME, selects the latest match. With --all, optionally a directory."`
 	Volume string `arg:"" optional:"" help:"Path of the new volume."`
 
 	ToFile string `placeholder:"FILE" help:"Write an image file instead of a volume, without a cluster. It is raw unless its name ends in .qcow2, .vmdk or .vhdx. Use - for standard output."`
 
 	Partial bool `help:"If the backup is damaged, make the volume usable anyway, with zeros in the missing ranges. The exit code is still 1."`
+
+	Pool []string `aliases:"poolset" placeholder:"NAME" help:"Pool of the new volumes. With --all, OLD=NEW maps one pool, and may be repeated. Default: the default pool; with --all, the original ones."`
+
+	All       bool   `help:"Restore all volumes, directories and settings from the catalog that backup create --all wrote."`
+	From      string `placeholder:"CLUSTER" help:"With --all: the UUID of the cluster to restore, if the repository has several."`
+	Follow    bool   `help:"With --all: keep the volumes on standby, for repeated updates, until backup failover."`
+	Overwrite bool   `help:"With --all: snapshot and overwrite volumes that were written in this cluster."`
 }
 
 func (*backupRestore) Help() string {
@@ -267,12 +316,33 @@ meanwhile, so that prune skips it. For example:
 
   localsnap backup restore /mnt/backup /db /db-restored
   localsnap backup restore s3://bucket/localsnap /db@2026-12-20 /db-restored
-  localsnap backup restore /mnt/backup /db@latest --to-file db.raw`
+  localsnap backup restore /mnt/backup /db@latest --to-file db.raw
+
+An administrator's restore keeps the owner, unless --user names another one. With --all, a repeated command applies only what is missing or has changed, and
+never deletes a volume. See docs/site-recovery.md.
+
+  localsnap backup restore --all /mnt/backup --pool fast=default
+  localsnap backup restore --all --follow /mnt/backup`
 }
 
 func (c *backupRestore) Validate() error {
-	if (c.Volume == "") == (c.ToFile == "") {
+	pools := c.pools()
+	switch {
+	case len(pools) != len(c.Pool) || slices.Contains(slices.Collect(maps.Values(pools)), ""):
+		return errors.New("--pool: give NAME or OLD=NEW, and each pool only once")
+	case c.All && (c.Volume != "" || c.ToFile != "" || c.Partial):
+		return errors.New("--all takes only the repository and optionally a directory, and neither --to-file nor --partial")
+	case c.All && c.Backup != "" && !path.IsAbs(c.Backup):
+		return fmt.Errorf("directory %q is not absolute", c.Backup)
+	case c.All:
+	case c.From != "" || c.Follow || c.Overwrite || len(pools) > 0 && pools[""] == "" || len(pools) > 1:
+		return errors.New("--from, --follow, --overwrite and --pool OLD=NEW require --all")
+	case c.Backup == "":
+		return errors.New("give the backup to restore, or --all")
+	case (c.Volume == "") == (c.ToFile == ""):
 		return errors.New("give either the path of the new volume or --to-file")
+	case c.ToFile != "" && len(pools) > 0:
+		return errors.New("--pool does not apply to --to-file")
 	}
 	return nil
 }
@@ -282,6 +352,9 @@ func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) err
 	if c.ToFile != "" {
 		return c.toFile(ctx, a)
 	}
+	if err := a.actAsRoot(ctx, c.Waiting, c.All); err != nil {
+		return err
+	}
 	cluster, err := a.transfers(c.Gateway, c.repository)
 	if err != nil {
 		return err
@@ -289,6 +362,9 @@ func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) err
 	from, err := c.open(ctx, c.Place, false, cluster.Log)
 	if err != nil {
 		return err
+	}
+	if c.All {
+		return c.runAll(ctx, a, cluster, from)
 	}
 	found, err := from.Find(ctx, c.Backup)
 	if _, unreadable := errors.AsType[*backup.ManifestError](err); unreadable {
@@ -303,11 +379,8 @@ func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) err
 	}
 	var damage *backup.DamageError
 	err = c.work(ctx, a.err, "restore of "+b.String(), func(w *backup.Work) (err error) {
-		if c.Partial {
-			damage, err = cluster.RestorePartial(ctx, b, from, c.Volume, w)
-			return err
-		}
-		return cluster.Restore(ctx, b, from, c.Volume, w)
+		damage, err = cluster.RestoreWith(ctx, b, from, c.Volume, transfer.RestoreOptions{Pool: c.pools()[""], Partial: c.Partial}, w)
+		return err
 	})
 	if damage != nil {
 		return errors.Join(c.showMissing(a, damage), fmt.Errorf("%s was restored partially, and the listed ranges read as zeros: %w", c.Volume, damage))

@@ -87,6 +87,8 @@ func volumeState(f client.FileInfo) string {
 	switch {
 	case f.Mark != "":
 		return string(f.Mark)
+	case f.Restored != nil && f.Restored.State == client.Standby:
+		return "standby"
 	case f.Deleting:
 		return "deleting"
 	case f.Status == client.Flattening:
@@ -111,6 +113,7 @@ var optionalColumns = []struct {
 	text   func(client.FileInfo) string
 }{
 	{"POOL", func(f client.FileInfo) bool { return poolOf(f) != fsm.DefaultPool }, poolOf},
+	{"BACKUP", func(f client.FileInfo) bool { return f.Backup != nil }, backupText},
 	{"LABEL", func(f client.FileInfo) bool { return f.Label != "" }, func(f client.FileInfo) string { return cmp.Or(f.Label, "-") }},
 }
 

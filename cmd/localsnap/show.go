@@ -95,6 +95,7 @@ func (d *volumeDetails) print(w io.Writer) error {
 		limit = limitText(*d.Limit)
 	}
 	f.add("limit", limit)
+	f.add("last backup", backupText(d.FileInfo))
 	f.add("attached", d.attachmentLines()...)
 	fmt.Fprintln(w)
 	return f.print(w)

@@ -25,6 +25,7 @@ type volumeCmd struct {
 	Extend  volumeExtend  `cmd:"" help:"Increase the size of a volume."`
 	Limit   volumeLimit   `cmd:"" help:"Limit the IOPS and bandwidth of a volume."`
 	Rename  volumeRename  `cmd:"" help:"Rename or move a volume."`
+	Chown   volumeChown   `cmd:"" help:"Give a volume or directory to another user."`
 	Delete  volumeDelete  `cmd:"" help:"Move a volume to /RecycleBin, or delete an empty directory."`
 	Restore volumeRestore `cmd:"" help:"Restore a deleted volume from /RecycleBin."`
 	Import  volumeImport  `cmd:"" help:"Create a volume from a raw, qcow2, vmdk or vhdx image."`

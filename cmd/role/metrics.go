@@ -115,6 +115,9 @@ func clusterFigures(f figures, s coordinator.Stats) {
 	f.by("state", "out", members, membersHelp, float64(s.Copies[chunk.Out]))
 
 	f.gauge("localsnap_schedules_late", "Volumes whose scheduled snapshot is overdue or was missed.", float64(s.Late))
+	const overdue, overdueHelp = "localsnap_backups_overdue", "Volumes whose last backup is stale, or whose first is missing. 0 until some volume has a backup."
+	f.by("state", "stale", overdue, overdueHelp, float64(s.StaleBackups))
+	f.by("state", "missing", overdue, overdueHelp, float64(s.MissingBackups))
 	f.gauge("localsnap_promised_bytes", "Total provisioned size of all volumes.", float64(s.Promised))
 	for user, taken := range s.Taken {
 		f.by("user", user, "localsnap_taken_bytes", "Space used by a user's volumes and snapshots, counting one of the three replicas.", float64(taken))

@@ -110,6 +110,13 @@ groups:
         annotations:
           summary: '{{ $value }} volumes have missed a scheduled snapshot'
           description: Run localsnap schedule list --late to see the volumes and the cause.
+      - alert: LocalsnapBackupsOverdue
+        expr: sum(localsnap_backups_overdue) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} volumes have a stale backup, or none'
+          description: Run localsnap doctor to see the volumes. Check the timer with systemctl status localsnap-backup-all.
 
   - name: localsnap-space
     rules:

@@ -22,6 +22,7 @@ tests:
       - {series: localsnap_repair_failures_total, values: 0+1x250}
       - {series: localsnap_scrub_started_timestamp_seconds, values: -9999999x250}
       - {series: localsnap_schedules_late, values: 1x250}
+      - {series: 'localsnap_backups_overdue{state="stale"}', values: 1x250}
       - {series: 'localsnap_job_volumes{kind="flatten"}', values: 1x250}
       - {series: 'localsnap_job_chunks_total{kind="flatten"}', values: 7x250}
       - {series: localsnap_store_free_bytes, values: 2000-1x250}
@@ -59,6 +60,7 @@ tests:
           - {labels: '{alertname="LocalsnapJobStuck"}', value: 1}
           - {labels: '{alertname="LocalsnapNoLeader"}', value: 1}
           - {labels: '{alertname="LocalsnapSchedulesLate"}', value: 1}
+          - {labels: '{alertname="LocalsnapBackupsOverdue"}', value: 1}
           - {labels: '{alertname="LocalsnapScrubOverdue"}', value: 1}
           - {labels: '{alertname="LocalsnapServerBehind"}', value: 1}
           - {labels: '{alertname="LocalsnapSpaceEnds"}', value: 1}
@@ -84,6 +86,7 @@ tests:
       - {series: localsnap_repair_failures_total, values: 7x250}
       - {series: localsnap_scrub_started_timestamp_seconds, values: 0x250}
       - {series: localsnap_schedules_late, values: 0x250}
+      - {series: 'localsnap_backups_overdue{state="stale"}', values: 0x250}
       - {series: 'localsnap_job_volumes{kind="flatten"}', values: 1x250}
       - {series: 'localsnap_job_chunks_total{kind="flatten"}', values: 0+5x250}
       - {series: localsnap_store_free_bytes, values: 1000000x250}

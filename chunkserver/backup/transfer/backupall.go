@@ -1,7 +1,6 @@
 package transfer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,6 +37,9 @@ type clusterBackup struct {
 }
 
 func (job *clusterBackup) run(ctx context.Context, dir string) error {
+	if err := job.checkReplicas(ctx); err != nil {
+		return err
+	}
 	if err := job.describe(ctx, dir); err != nil {
 		return err
 	}
@@ -123,7 +125,7 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 
 func describeVolume(f client.FileInfo) volumeEntry {
 	v := volumeEntry{
-		Path: f.File, ID: f.ID, Owner: f.User, Pool: cmp.Or(f.Poolset, "default"),
+		Path: f.File, ID: f.ID, Owner: f.User, Pool: poolOf(f),
 		StripeUnit: f.StripeUnit, StripeCount: f.StripeCount, ReadOnly: f.Readonly, Label: f.Label,
 	}
 	if s := f.Schedule; s != nil {

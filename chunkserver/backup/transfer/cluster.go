@@ -23,6 +23,8 @@ import (
 const (
 	// root is the user that may access the objects of all users.
 	root = "root"
+	// defaultPool is the pool that every cluster has.
+	defaultPool = "default"
 	// volumesAtOnce is the number of volumes that are backed up or restored concurrently.
 	volumesAtOnce = 4
 )
@@ -114,6 +116,19 @@ func (c *Cluster) identify(ctx context.Context) (identity, error) {
 	return identity{who.Cluster, c.User == root && (who.Admin || who.User == "")}, err
 }
 
+// checkReplicas fails if the cluster was restored from metadata and has found no replica at all. Its
+// volumes then look ready, but all I/O blocks. Only administrators are told.
+func (c *Cluster) checkReplicas(ctx context.Context) error {
+	found, err := get(ctx, c, c.API.ListPools, client.ListPoolsRequest{})
+	if unsupported(err) {
+		return nil
+	}
+	if err != nil || slices.ContainsFunc(found.Pools, func(p client.Pool) bool { return p.Waiting == 0 || p.Waiting < p.Copysets }) {
+		return err
+	}
+	return errors.New("the cluster was restored from its metadata and has found no replicas, so it can neither read nor store data: run localsnap doctor")
+}
+
 // walk returns the volumes and directories below dir, except the recycle bin, parents first.
 func (c *Cluster) walk(ctx context.Context, dir string) (all []client.FileInfo, err error) {
 	// One page is consistent. Between two, a deletion would hide another entry.
@@ -144,6 +159,8 @@ func stateOf(f client.FileInfo) client.RestoreState {
 	}
 	return f.Restored.State
 }
+
+func poolOf(f client.FileInfo) string { return cmp.Or(f.Poolset, defaultPool) }
 
 // micros converts a time of the API.
 func micros(t uint64) time.Time { return time.UnixMicro(int64(t)).UTC() }

@@ -43,25 +43,46 @@ func deviceName(b backup.Backup) string {
 }
 
 // Restore creates a volume from a backup, which it pins meanwhile. The volume cannot be used until it
-// is complete. Repeating an interrupted restore on the same machine resumes it.
+// is complete. Repeating an interrupted restore on the same machine resumes it. The volume belongs to
+// c.User, unless that is root and may administer the cluster: it then gets the owner of the backup.
 //
 // If the backup is damaged, Restore writes the intact data, leaves the volume incomplete, and returns
 // a [backup.DamageError].
 func (c *Cluster) Restore(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work) error {
-	_, err := c.restore(ctx, b, from, volume, w, false)
+	_, err := c.RestoreWith(ctx, b, from, volume, RestoreOptions{}, w)
 	return err
 }
 
 // RestorePartial is like Restore, but completes the volume even if the backup is damaged. It then
 // returns the damage and a nil error. The missing ranges read as zeros.
 func (c *Cluster) RestorePartial(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work) (*backup.DamageError, error) {
-	return c.restore(ctx, b, from, volume, w, true)
+	return c.RestoreWith(ctx, b, from, volume, RestoreOptions{Partial: true}, w)
 }
 
-func (c *Cluster) restore(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work, partial bool) (*backup.DamageError, error) {
+// RestoreOptions controls [Cluster.RestoreWith].
+type RestoreOptions struct {
+	Pool    string // of the new volume; empty for the default
+	Partial bool   // see RestorePartial
+}
+
+// RestoreWith is Restore with options. It returns a DamageError as its first result only for a partial restore.
+func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, o RestoreOptions, w *backup.Work) (*backup.DamageError, error) {
 	machine, err := os.Hostname()
 	if err != nil {
 		return nil, err
+	}
+	if err := c.checkReplicas(ctx); err != nil {
+		return nil, err
+	}
+	spec := volumeSpec{size: b.Size, pool: o.Pool, owner: c.User}
+	if c.User == root {
+		who, err := c.identify(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if who.admin {
+			spec.owner = b.User
+		}
 	}
 	request := client.CreateReservationRequest{
 		User: c.User, File: volume, Machine: machine, Device: deviceName(b), Purpose: fitName("the restore of " + b.String()), Mark: client.Restoring,
@@ -76,9 +97,9 @@ func (c *Cluster) restore(ctx context.Context, b backup.Backup, from *backup.Rep
 		return nil, err
 	}
 	defer pin.Suspend() // after a failure, the backup must remain so that the restore can be resumed
-	r, err := c.reserve(ctx, request, state, b.Size)
+	r, err := c.reserve(ctx, request, state, spec)
 	if err != nil {
-		if _, rejected := errors.AsType[*client.Error](err); rejected && state != resumable {
+		if _, rejected := errors.AsType[*client.Error](err); (rejected || errors.Is(err, ErrWrongGateway)) && state != resumable {
 			pin.Release(ctx) // there is nothing to resume
 		}
 		return nil, err
@@ -86,7 +107,7 @@ func (c *Cluster) restore(ctx context.Context, b backup.Backup, from *backup.Rep
 	to := &target{c.open(r.Export())}
 	err = c.fill(ctx, b, from, to, state == abandoned, w)
 	damage, damaged := errors.AsType[*backup.DamageError](err)
-	if err != nil && !(damaged && partial) {
+	if err != nil && !(damaged && o.Partial) {
 		to.close(false)
 		resume := "repeat the command to resume, or discard it"
 		if errors.Is(err, backup.ErrDeleted) {
@@ -107,16 +128,65 @@ func (c *Cluster) restore(ctx context.Context, b backup.Backup, from *backup.Rep
 	return damage, nil
 }
 
+// volumeSpec describes the volume that a restore creates.
+type volumeSpec struct {
+	size        uint64 // bytes
+	pool, owner string
+}
+
+// create creates a volume as c.User, unless an interrupted restore has already given it to its owner.
+func (c *Cluster) create(ctx context.Context, volume string, spec volumeSpec) error {
+	err := send(ctx, c, c.API.CreateFile, client.CreateFileRequest{User: c.User, File: volume, Size: spec.size >> 30, PoolSet: spec.pool})
+	if client.Refused(err, client.Exists) {
+		if f, again := c.volume(ctx, volume); again == nil && f.User == spec.owner && f.FileLength == spec.size && poolOf(f) == cmp.Or(spec.pool, defaultPool) {
+			return nil
+		}
+	}
+	return err
+}
+
+// giveTo changes the owner of a volume that c.User has created.
+func (c *Cluster) giveTo(ctx context.Context, volume, owner string) error {
+	if owner == c.User {
+		return nil
+	}
+	err := send(ctx, c, c.API.ChangeOwner, client.ChangeOwnerRequest{File: volume, Owner: owner})
+	if unsupported(err) {
+		c.Log.Warn("the metadata servers cannot change owners yet; after their upgrade, use localsnap volume chown", "owner", owner)
+		return nil
+	}
+	return err
+}
+
 // reserve creates the volume if necessary, reserves it, and marks it as being restored.
-func (c *Cluster) reserve(ctx context.Context, request client.CreateReservationRequest, state targetState, size uint64) (r client.Reservation, err error) {
+func (c *Cluster) reserve(ctx context.Context, request client.CreateReservationRequest, state targetState, spec volumeSpec) (r client.Reservation, err error) {
 	volume := request.File
 	if state == absent {
 		request.File = tempName(request)
-		if err := send(ctx, c, c.API.CreateFile, client.CreateFileRequest{User: c.User, File: request.File, Size: size >> 30}); err != nil {
+		if err := c.create(ctx, request.File, spec); err != nil {
+			return r, err
+		}
+	}
+	if state != resumable {
+		if err := c.giveTo(ctx, request.File, spec.owner); err != nil {
 			return r, err
 		}
 	}
 	if r, err = get(ctx, c, c.API.CreateReservation, request); err != nil {
+		return r, err
+	}
+	discard := func() error {
+		return errors.Join(send(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID}),
+			c.whileOccupied(ctx, func() error {
+				return send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: request.File})
+			}))
+	}
+	d := c.open(r.Export())
+	err = c.checkGateway(ctx, d, r)
+	if d.close(true); err != nil && state == absent && ctx.Err() == nil {
+		err = errors.Join(err, discard())
+	}
+	if err != nil {
 		return r, err
 	}
 	err = send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: r.UUID, Mark: client.Restoring})
@@ -130,8 +200,7 @@ func (c *Cluster) reserve(ctx context.Context, request client.CreateReservationR
 	}
 	err = send(ctx, c, c.API.Rename, client.RenameRequest{User: c.User, File: request.File, Destination: volume})
 	if _, rejected := errors.AsType[*client.Error](err); rejected { // the path is invalid, or taken by now
-		return r, errors.Join(err, send(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID}),
-			send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: request.File}))
+		return r, errors.Join(err, discard())
 	}
 	return r, err
 }

@@ -129,7 +129,7 @@ func TestKilledRestore(t *testing.T) {
 	if err := c.Restore(t.Context(), b, place, "/no@volume", new(backup.Work)); !client.Refused(err, client.InvalidArgument) {
 		t.Errorf("a restore to the name of a snapshot: %v", err)
 	}
-	found, err := api.ListFile(t.Context(), client.ListFileRequest{User: "ann", Dir: "/"})
+	found, err := api.ListFile(t.Context(), client.ListFileRequest{User: "ann", Dir: "/", Page: client.Page{Limit: 100}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -61,6 +61,9 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if job.cluster == "" {
 		return errOld
 	}
+	if err := job.checkReplicas(ctx); err != nil {
+		return err
+	}
 	except := ""
 	if job.Follow {
 		except = job.cluster
@@ -151,6 +154,8 @@ func (job *clusterRestore) restorePools(ctx context.Context, matches map[string]
 	return nil
 }
 
+// restoreQuotas sets the catalog's quotas. It replaces existing ones only when following, because they
+// may be newer in a cluster that is in service.
 func (job *clusterRestore) restoreQuotas(ctx context.Context) error {
 	if !job.admin {
 		return nil
@@ -165,6 +170,9 @@ func (job *clusterRestore) restoreQuotas(ctx context.Context) error {
 	}
 	for _, want := range job.catalog.Quotas {
 		q, used := have[want.User], want.MaxUsed>>30
+		if !job.Follow && (q.MaxSize != 0 || q.MaxUsed != 0) {
+			continue
+		}
 		if q.MaxSize != 0 && want.MaxSize == 0 { // only a request without limits removes this one
 			q, err = client.Quota{}, send(ctx, job.Cluster, job.API.SetQuota, client.SetQuotaRequest{For: want.User})
 		}

@@ -1,0 +1,46 @@
+package doctor
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+func TestBackupFindings(t *testing.T) {
+	t.Parallel()
+	var found findings
+	if checkBackups(new(Evidence), &found); len(found) > 0 {
+		t.Errorf("without backups: %+v", found)
+	}
+	checkBackups(&Evidence{Backups: client.OverdueBackupsReply{TotalCount: 3, Missing: 1, Pending: 4, FileInfos: []client.FileInfo{{File: "/a"}, {File: "/b"}}}}, &found)
+	if len(found) != 2 || found[0].Severity != Warning || found[0].What != "2 volumes have a stale backup, and 1 have none: /a, /b, ..." || found[1].Severity != Note {
+		t.Errorf("findings: %+v", found)
+	}
+}
+
+func TestDataLoss(t *testing.T) {
+	t.Parallel()
+	empty := client.Chunkserver{Address: "a:1", Connected: true}
+	for name, c := range map[string]struct {
+		chunkservers []client.Chunkserver
+		members      []client.CopysetMember
+		want         string
+	}{
+		"removed as lost":   {chunkservers: []client.Chunkserver{empty}, want: "is gone: "},
+		"replaced":          {chunkservers: []client.Chunkserver{empty, {Address: "a:1", Awaited: true}}, want: "is gone: "},
+		"one is down":       {chunkservers: []client.Chunkserver{empty, {Address: "b:1", Awaited: true}}, want: "is gone, unless one of the 1 "},
+		"one survived":      {chunkservers: []client.Chunkserver{empty, {Address: "b:1", Awaited: true, Connected: true}}},
+		"one may have":      {chunkservers: []client.Chunkserver{empty, {Address: "b:1", Awaited: true, Unheard: true}}},
+		"none is connected": {chunkservers: []client.Chunkserver{{Address: "b:1", Awaited: true}}},
+		"not restored":      {chunkservers: []client.Chunkserver{empty}, members: []client.CopysetMember{{Chunkserver: 1}}},
+	} {
+		e := new(Evidence)
+		e.Fleet.Chunkservers, e.Pool.Copysets = c.chunkservers, []client.Copyset{{Members: c.members}}
+		var found findings
+		checkDataLoss(e, &found)
+		if len(found) > 0 != (c.want != "") || len(found) > 0 && (!strings.Contains(found[0].What, c.want) || !strings.Contains(found[0].Do, "restore --all")) {
+			t.Errorf("%s: %+v, want %q", name, found, c.want)
+		}
+	}
+}

@@ -1,0 +1,196 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// within returns a copy of a whose requests have another timeout.
+func (a *access) within(timeout time.Duration) *access {
+	other := *a
+	other.Timeout = timeout
+	return &other
+}
+
+// actAsRoot makes a command act as root if the caller is an administrator who does not act for another
+// user. With open set, it also does so in a cluster that requires no authentication.
+func (a *access) actAsRoot(ctx context.Context, patience time.Duration, open bool) error {
+	who, err := get(ctx, a.within(patience), a.api.GetCaller, client.CallerRequest{})
+	switch {
+	case client.Refused(err, client.BadRequest): // an older server
+		return nil
+	case err == nil && (who.Admin && who.User == a.User || who.User == "" && open):
+		a.User = fsm.Root
+	}
+	return err
+}
+
+// runAll backs up a directory.
+func (c *backupCreate) runAll(ctx context.Context, a *access, dir string) error {
+	if err := a.actAsRoot(ctx, c.Waiting, true); err != nil {
+		return err
+	}
+	cluster, to, err := c.connect(ctx, a)
+	if err != nil {
+		return err
+	}
+	var results []transfer.Result
+	var sent uint64
+	err = c.work(ctx, a.err, "backup of "+dir, func(w *backup.Work) (err error) {
+		results, err = cluster.BackupAll(ctx, dir, to, w)
+		_, _, sent = w.Progress()
+		return err
+	})
+	return a.showResults(results, err, "; "+bytesize.About(sent)+" sent to "+to.String())
+}
+
+// runAll restores a catalog.
+func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer.Cluster, from *backup.Repository) error {
+	options := transfer.RestoreAllOptions{From: c.From, Directory: path.Clean("/" + c.Backup), Pools: c.pools(), Follow: c.Follow, Overwrite: c.Overwrite}
+	var results []transfer.Result
+	var done uint64
+	err := c.work(ctx, a.err, "restore from "+from.String(), func(w *backup.Work) (err error) {
+		results, err = cluster.RestoreAll(ctx, from, options, w)
+		_, done, _ = w.Progress()
+		return err
+	})
+	return a.showResults(results, err, "; "+bytesize.About(done)+" of data applied")
+}
+
+// pools returns the --pool flags as a map from old to new names. A plain name has the key "".
+func (c *backupRestore) pools() map[string]string {
+	pools := make(map[string]string)
+	for _, text := range c.Pool {
+		if old, name, mapped := strings.Cut(text, "="); mapped {
+			pools[old] = name
+		} else {
+			pools[""] = text
+		}
+	}
+	return pools
+}
+
+// showResults prints the outcome for each volume, and a summary that ends with totals. It returns err.
+func (a *access) showResults(results []transfer.Result, err error, totals string) error {
+	if err != nil {
+		if err = a.transferError(err); len(results) == 0 {
+			return err
+		}
+	}
+	return errors.Join(err, a.show(append([]transfer.Result{}, results...), func(w io.Writer) error {
+		var outcomes []transfer.Outcome
+		counts := make(map[transfer.Outcome]int)
+		for _, r := range results {
+			if counts[r.Outcome]++; counts[r.Outcome] == 1 {
+				outcomes = append(outcomes, r.Outcome)
+			}
+		}
+		summary := make([]string, len(outcomes))
+		for i, o := range outcomes {
+			summary[i] = fmt.Sprintf("%d %s", counts[o], o)
+		}
+		err := table(w, "VOLUME\tRESULT\tBACKUP\tNOTE", len(results), func(i int) string {
+			r, at := results[i], "-"
+			if !r.Time.IsZero() {
+				at = r.Time.Format(time.RFC3339)
+			}
+			return fmt.Sprintf("%s\t%s\t%s\t%s", r.Volume, r.Outcome, at, cmp.Or(strings.Join(strings.Fields(r.Note), " "), "-"))
+		})
+		fmt.Fprintln(w, plain(cmp.Or(strings.Join(summary, ", "), "no volumes")+totals))
+		return err
+	}))
+}
+
+type backupFailover struct {
+	access `embed:""`
+
+	Directory string `arg:"" default:"/" help:"Fail over only the volumes below this directory. Default: all."`
+}
+
+func (*backupFailover) Help() string {
+	return `Run this against the cluster that follows a repository (backup restore --all --follow). Each standby volume returns to its last completed update, and
+its schedule starts. Later attempts to follow fail unless they have --overwrite. The repository is not needed. For example:
+
+  localsnap backup failover
+
+See docs/site-recovery.md for the way back.`
+}
+
+func (c *backupFailover) Run(ctx context.Context, a *access) error {
+	if err := a.actAsRoot(ctx, a.Timeout, true); err != nil {
+		return err
+	}
+	cluster := &transfer.Cluster{API: a.api, User: a.User, Patience: a.Timeout}
+	results, err := cluster.Failover(ctx, path.Clean(c.Directory))
+	return a.showResults(results, err, "")
+}
+
+type backupExpect struct {
+	access `embed:""`
+
+	Path string    `arg:"" help:"Volume path."`
+	Age  backupAge `arg:"" help:"The age at which its last backup is stale, such as 8d, or never if it needs no backups."`
+}
+
+// backupAge is a duration in seconds, or 0 for never.
+type backupAge seconds
+
+func (b *backupAge) UnmarshalText(text []byte) error {
+	if string(text) == "never" {
+		*b = 0
+		return nil
+	}
+	err := (*seconds)(b).UnmarshalText(text)
+	if err == nil && *b == 0 {
+		err = errors.New("must be at least a minute, or never")
+	}
+	return err
+}
+
+func (*backupExpect) Help() string {
+	return `Once any volume has a backup, volume list, doctor and the metrics report each volume whose last backup is older than two days. This command changes
+that age for one volume. It does not change which volumes are backed up. For example:
+
+  localsnap backup expect /archive 8d
+  localsnap backup expect /scratch never`
+}
+
+func (c *backupExpect) Run(ctx context.Context, a *access) error {
+	if err := tell(ctx, a, a.api.ExpectBackup, client.ExpectBackupRequest{User: a.User, File: c.Path, MaxAge: uint64(c.Age)}); err != nil {
+		return advise(err, c.Path)
+	}
+	if c.Age == 0 {
+		return a.sayVolume(ctx, c.Path, "%s needs no backups", c.Path)
+	}
+	return a.sayVolume(ctx, c.Path, "the backup of %s is stale after %v", c.Path, interval(c.Age))
+}
+
+// backupText describes the last backup of a volume.
+func backupText(f client.FileInfo) string {
+	switch b := f.Backup; {
+	case b == nil:
+		return "-"
+	case b.Time == 0 && b.Overdue:
+		return "missing"
+	case b.Time == 0 && b.MaxAge == 0:
+		return "not needed"
+	case b.Time == 0:
+		return "none yet"
+	case b.Overdue:
+		return timeText(b.Time) + " (stale)"
+	default:
+		return timeText(b.Time)
+	}
+}
