@@ -157,7 +157,7 @@ func (s *Server) heartbeat(conn *wire.Conn) error {
 	defer cancel()
 	sign := wire.Heartbeat{
 		Used: usage.Used, Free: usage.Room.Bytes, Full: usage.Room.Admit(minFreeSpace) != nil, FreeFiles: usage.Room.Files, Files: usage.Files,
-		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(),
+		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(), Disk: s.disk.read(),
 	}
 	sign.Crowded, sign.Cramped = s.room.Crowded()
 	// In this order, a conversion that ends in between is never reported as not started.
@@ -171,19 +171,6 @@ func (s *Server) heartbeat(conn *wire.Conn) error {
 	s.servers.Learn(ack)
 	s.pace.setLimits(ack.Limits)
 	return s.advance(ack.Format, ack.Convert)
-}
-
-// reports returns the non-empty reports of the local primaries.
-func (s *Server) reports() (reports []wire.Report) {
-	for _, c := range s.all() {
-		c.mu.Lock()
-		report := wire.ReportOf(c.core)
-		c.mu.Unlock()
-		if len(report.Synced)+len(report.Lagging) > 0 {
-			reports = append(reports, report)
-		}
-	}
-	return reports
 }
 
 // triggerHeartbeat triggers an immediate heartbeat.

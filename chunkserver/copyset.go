@@ -13,9 +13,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// tickPeriod is the interval between replica.Tick events.
-const tickPeriod = 250 * time.Millisecond
-
 // copyset is the shell of one replica.Core. It feeds the core events, and executes the effects of
 // each before the next.
 //
@@ -36,13 +33,16 @@ type copyset struct {
 
 	members atomic.Pointer[[]chunk.Member] // nil slice unless this chunkserver is a member
 
-	mu         sync.Mutex
-	epoch      chunk.Epoch // of members
-	core       *replica.Core
-	waiting    map[replica.Ticket]func(replica.Reply)
-	last       replica.Ticket
-	halted     error       // why the copyset stopped; wraps chunk.ErrStopped
-	lastReport wire.Report // last report that triggered a heartbeat
+	report atomic.Pointer[wire.Report] // the primary's, as of the last tick; nil if it is empty
+	ticker *time.Ticker
+
+	mu      sync.Mutex
+	epoch   chunk.Epoch // of members
+	core    *replica.Core
+	waiting map[replica.Ticket]func(replica.Reply)
+	last    replica.Ticket
+	halted  error // why the copyset stopped; wraps chunk.ErrStopped
+	ticking bool  // ticker is running
 
 	pull    *pull      // resync in progress, or nil
 	merging *mergePlan // layer merge in progress, or nil
@@ -57,6 +57,7 @@ func newCopyset(s *Server, state chunk.CopysetState) *copyset {
 		server:  s,
 		id:      state.Copyset,
 		wake:    make(chan struct{}, 1),
+		ticker:  stoppedTicker(),
 		core:    replica.New(s.id, s.incarnation, state),
 		waiting: make(map[replica.Ticket]func(replica.Reply)),
 		links:   make(map[chunk.ChunkserverID]*wire.Conn),
@@ -68,8 +69,7 @@ func newCopyset(s *Server, state chunk.CopysetState) *copyset {
 
 // run delivers ticks and durability notifications to the core until the server stops.
 func (c *copyset) run() {
-	tick := time.NewTicker(tickPeriod)
-	defer tick.Stop()
+	defer c.ticker.Stop()
 	for {
 		select {
 		case <-c.wake:
@@ -77,9 +77,8 @@ func (c *copyset) run() {
 			c.madeDurable()
 			c.mu.Unlock()
 			turn.End()
-		case <-tick.C:
-			c.step(replica.Tick{})
-			c.report()
+		case <-c.ticker.C:
+			c.tick()
 		case <-c.server.ctx.Done():
 			return
 		}
@@ -106,16 +105,6 @@ func (c *copyset) tryMadeDurable() {
 func (c *copyset) madeDurable() {
 	if c.halted == nil {
 		c.execute(c.core.Step(replica.Durable{LSN: chunk.LSN(c.durable.Load())}))
-	}
-}
-
-// report triggers a heartbeat if the primary's report has changed.
-func (c *copyset) report() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if report := wire.ReportOf(c.core); !report.Equal(c.lastReport) {
-		c.lastReport = report
-		c.server.triggerHeartbeat()
 	}
 }
 
@@ -264,6 +253,7 @@ func (c *copyset) execute(e replica.Effects) {
 		c.server.log.Error("replica is inconsistent with its own acknowledgments", "copyset", c.id, "chunkserver", id)
 	}
 	c.follow()
+	c.resumeTicks()
 }
 
 // configured caches the current members. mu must be held.
@@ -280,7 +270,7 @@ func (c *copyset) configured() {
 // member is in sync in the current epoch. All earlier journal entries are durable when it returns.
 func (c *copyset) promise(epoch chunk.Epoch, inSync bool) error {
 	store, ctx := c.server.store, c.server.ctx
-	return awaitStore(func(done func(error)) error {
+	return c.awaitStore(func(done func(error)) error {
 		switch {
 		case !inSync:
 			return store.Promise(ctx, c.id, epoch, done)
@@ -297,7 +287,7 @@ func (c *copyset) promise(epoch chunk.Epoch, inSync bool) error {
 // reset durably moves the end of the history. All earlier entries have been reported by the time it
 // returns.
 func (c *copyset) reset(r *replica.History) error {
-	err := awaitStore(func(done func(error)) error {
+	err := c.awaitStore(func(done func(error)) error {
 		return c.server.store.Reset(c.server.ctx, c.id, r.LastEpoch, r.LSN, r.Tokens, done)
 	})
 	c.durable.Store(uint64(r.LSN))
@@ -313,7 +303,9 @@ func (c *copyset) drop() error {
 }
 
 // awaitStore starts an asynchronous store operation and waits for its result.
-func awaitStore(do func(done func(error)) error) error {
+func (c *copyset) awaitStore(do func(done func(error)) error) error {
+	c.server.disk.start(0)
+	defer c.server.disk.done()
 	done := make(chan error, 1)
 	if err := do(func(err error) { done <- err }); err != nil {
 		return err
@@ -329,6 +321,11 @@ func (c *copyset) journal(entries []chunk.Entry) error {
 		j.done = j.ended
 	}
 	j.of, j.last = c, entries[len(entries)-1].LSN
+	bytes := 0
+	for i := range entries {
+		bytes += len(entries[i].Op.Data)
+	}
+	c.server.disk.start(bytes)
 	return c.server.store.AppendLater(c.server.ctx, entries, j.done)
 }
 
@@ -345,6 +342,7 @@ func (j *journaling) ended(err error) {
 	c, last := j.of, j.last
 	j.of = nil
 	journalings.Put(j)
+	c.server.disk.done()
 	if err != nil {
 		return // a store failure stops the server
 	}

@@ -7,7 +7,8 @@
 // the framing. This package connects them and makes as few decisions as possible, because decision
 // logic can be simulated and this I/O code cannot.
 //
-//   - A copyset is the shell around one replica.Core, and serializes its events (copyset.go).
+//   - A copyset is the shell around one replica.Core, and serializes its events (copyset.go). It
+//     has a timer only while it is not idle (tick.go).
 //   - A peer is another chunkserver. Each side sends on a connection that it opened (peer.go).
 //   - Clients send requests on their own connections (data.go, read.go).
 //   - A syncing member compares its parts with the primary's and pulls the differences, as package
@@ -19,7 +20,7 @@
 //   - Layers that no view distinguishes any more are merged (merge.go).
 //   - Corrupt blocks are repaired from a peer (repair.go).
 //   - The chunkserver finds the metadata leader, sends it heartbeats and executes its requests
-//     (control.go).
+//     (control.go). Heartbeats include the speed of the disk (latency.go).
 //
 // # Lifecycle
 //
@@ -102,6 +103,7 @@ type Server struct {
 	configureSeq atomic.Uint64 // numbers the Configure requests received
 	clients      meter.Traffic
 	writes       meter.Durations
+	disk         diskTimer
 	room         *resync.Room
 	flattenings  flattenings
 	full         atomic.Pointer[[]chunk.ChunkserverID] // peers without free space; checked by every write

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"slices"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
@@ -77,10 +78,21 @@ type Heartbeat struct {
 	Damage  Damage
 
 	// Older chunkservers omit the following fields.
-	Format     int     `json:",omitempty"` // of the directory
-	Converting bool    `json:",omitempty"` // the directory is being converted to a newer format
-	Converted  float64 `json:",omitempty"` // completed fraction of that conversion
-	Rebuild    Rebuild `json:",omitzero"`
+	Format     int      `json:",omitempty"` // of the directory
+	Converting bool     `json:",omitempty"` // the directory is being converted to a newer format
+	Converted  float64  `json:",omitempty"` // completed fraction of that conversion
+	Rebuild    Rebuild  `json:",omitzero"`
+	Disk       DiskLoad `json:",omitzero"`
+}
+
+// DiskLoad counts a chunkserver's durable writes since the process began. They are timed in rounds.
+// A round lasts until as many requests have completed as were in flight when it began, which takes
+// about one sync of the journal.
+type DiskLoad struct {
+	Rounds  uint64        // completed rounds
+	Busy    time.Duration // their total duration
+	Bytes   uint64        // data submitted
+	Pending bool          // a round is in progress
 }
 
 // Alive is the reply to a ping between chunkservers.
