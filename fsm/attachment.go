@@ -61,6 +61,8 @@ type Grant struct {
 	Volume     Volume // for an attached snapshot, Size is the snapshot's
 	Token      chunk.Token
 	View       *chunk.View
+
+	PredatesLoss bool // see Content
 }
 
 // Attach attaches a volume or snapshot to a gateway. A volume has one writer or any number of
@@ -116,7 +118,7 @@ func (s *State) grant(a Attachment) Grant {
 		return c
 	}
 	n := s.snapshot(a.Snapshot)
-	c.Volume.Size, c.View = n.Size, s.snapshotView(n)
+	c.Volume.Size, c.View, c.PredatesLoss = n.Size, s.snapshotView(n), n.predatesLoss(v)
 	return c
 }
 

@@ -82,9 +82,9 @@ func TestCheckSeesDamage(t *testing.T) {
 		}, "same type and destination"},
 
 		"pool of three":     {func(s *State) { put(s, pool{Name: DefaultPool, Copysets: 3}) }, "has 3 copysets"},
-		"copyset misplaced": {func(s *State) { put(s, copyset{DefaultPool, chunk.Copyset{ID: 0}}) }, "of epoch 0"},
+		"copyset misplaced": {func(s *State) { put(s, copyset{Pool: DefaultPool, Copyset: chunk.Copyset{ID: 0}}) }, "of epoch 0"},
 		"copyset without members": {func(s *State) {
-			put(s, copyset{DefaultPool, chunk.Copyset{Epoch: 1, Members: []chunk.Member{{Chunkserver: 9, State: chunk.InSync}}}})
+			put(s, copyset{Pool: DefaultPool, Copyset: chunk.Copyset{Epoch: 1, Members: []chunk.Member{{Chunkserver: 9, State: chunk.InSync}}}})
 		}, "chunkserver 9 does not exist"},
 	} {
 		f, err := Open(filepath.Join(t.TempDir(), "state"))

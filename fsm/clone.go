@@ -233,6 +233,9 @@ func (s *State) canClone(c Clone, source Volume, snap *Snapshot) error {
 	if source.Trash != nil {
 		return refuse(BadStatus, "%s is deleted", source.Path)
 	}
+	if err := source.checkReadable(); err != nil {
+		return err
+	}
 	if snap != nil && snap.Status != SnapshotDone {
 		return refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", snap.Name, source.Path)
 	}

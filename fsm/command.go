@@ -91,6 +91,7 @@ var commands = [...]struct {
 	67: {1, CommitUpdate{}},
 	68: {1, ActivateStandby{}},
 	69: {1, LimitRebuild{}},
+	70: {1, AcceptLoss{}},
 }
 
 // types is the inverse of commands.

@@ -10,12 +10,16 @@ type Content struct {
 	Volume   Volume    // for a snapshot, Size is the snapshot's
 	Snapshot uuid.UUID // uuid.Nil for the head
 	View     *chunk.View
+
+	// PredatesLoss is set for a snapshot from before an [AcceptLoss]. Its data may differ from what
+	// clients have read, so it cannot be the base of an incremental copy.
+	PredatesLoss bool
 }
 
 // Same reports whether c and since are the same view of the data, with no intervening snapshot
-// deletion or rollback.
+// deletion, rollback or loss.
 func (c Content) Same(since Content) bool {
-	return c.Snapshot == since.Snapshot && c.View.Key() == since.View.Key()
+	return c.Snapshot == since.Snapshot && c.View.Key() == since.View.Key() && c.Volume.Loss == since.Volume.Loss
 }
 
 // ContentOf returns the content of the snapshot name of the volume at path, or of the volume's head
@@ -32,7 +36,7 @@ func (s *State) ContentOf(user, path, name string) (Content, error) {
 	if err != nil {
 		return Content{}, err
 	}
-	return Content{Volume: v, View: s.headView(v)}, nil
+	return Content{Volume: v, View: s.headView(v)}, v.checkReadable()
 }
 
 // ContentByUUID returns the content of a snapshot. It must belong to user and, if path is not
@@ -51,5 +55,5 @@ func (s *State) contentOf(n Snapshot) (Content, error) {
 	}
 	v := s.volume(n.Volume)
 	v.Size = n.Size
-	return Content{Volume: v, Snapshot: n.UUID, View: s.snapshotView(n)}, nil
+	return Content{Volume: v, Snapshot: n.UUID, View: s.snapshotView(n), PredatesLoss: n.predatesLoss(v)}, v.checkReadable()
 }

@@ -40,12 +40,14 @@ type CreatePool struct {
 type Reconfigure struct {
 	Pool     string // since format 6, empty for copysets of any pools
 	Copysets []chunk.Copyset
+	Time     uint64 `json:",omitempty" since:"6"` // microseconds since the epoch; see Fallback
 }
 
 // copyset is the record of a pool's copyset.
 type copyset struct {
 	Pool string
 	chunk.Copyset
+	Fallback *Fallback `json:",omitempty"`
 }
 
 func (c copyset) table() string { return "copysets" }
@@ -226,7 +228,8 @@ func (c Reconfigure) apply(s *State) (any, error) {
 		}
 	}
 	for _, set := range c.Copysets {
-		put(s, copyset{Pool: poolOf(set.ID), Copyset: set})
+		present, _ := s.copyset(poolOf(set.ID), set.ID)
+		put(s, present.advance(set, c.Time))
 	}
 	return nil, nil
 }

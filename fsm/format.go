@@ -33,7 +33,8 @@ const (
 	//	   a rate limit (limit.go), and the retention units "min" and "mo" (schedule.go);
 	//	   last backups and deletions (lastbackup.go), standby volumes (standby.go), ChangeOwner; the
 	//	   sequence ranges of garbage (garbage.go); labels (label.go); deferred deletion
-	//	   (deferred.go); classes and pools (pool.go), and ranges of copysets (range.go); join tokens and
+	//	   (deferred.go); classes and pools (pool.go), and ranges of copysets (range.go); replica
+	//	   counts below three and accepted losses (loss.go); join tokens and
 	//	   machines (machine.go)
 	Format uint64 = 6
 )
@@ -68,6 +69,7 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[ActivateStandby]():   6,
 	reflect.TypeFor[LabelVolume]():       6,
 	reflect.TypeFor[LowerLimit]():        6,
+	reflect.TypeFor[AcceptLoss]():        6,
 	reflect.TypeFor[AddPool]():           6,
 	reflect.TypeFor[SetPool]():           6,
 	reflect.TypeFor[DeletePool]():        6,
@@ -121,7 +123,8 @@ func (c Upgrade) apply(s *State) (any, error) {
 // Long reports whether the entry's command scans the entire state, and may therefore be slow even
 // on a healthy disk.
 func (e LogEntry) Long() bool {
-	return len(e.Data) > 0 && (e.Data[0] == types[reflect.TypeFor[Upgrade]()] || e.Data[0] == types[reflect.TypeFor[Revive]()])
+	return len(e.Data) > 0 && (e.Data[0] == types[reflect.TypeFor[Upgrade]()] || e.Data[0] == types[reflect.TypeFor[Revive]()] ||
+		e.Data[0] == types[reflect.TypeFor[AcceptLoss]()])
 }
 
 // Admit returns c in a form that every server understands, by clearing the fields that are newer

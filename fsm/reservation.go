@@ -240,9 +240,9 @@ func (r Reservation) String() string {
 	return fmt.Sprintf("disk %s of %s on %s%s, since %s", r.UUID, r.User, r.Machine, purpose, since)
 }
 
-// Ended reports whether an attachment has outlived its reservation.
+// Ended reports whether an attachment has outlived its reservation, or the data that it saw.
 func (s *State) Ended(a Attachment) bool {
-	return a.Reservation != uuid.Nil && s.bucket(Reservation{}.table()).Get(a.Reservation[:]) == nil
+	return a.Reservation != uuid.Nil && s.bucket(Reservation{}.table()).Get(a.Reservation[:]) == nil || s.predatesLoss(a)
 }
 
 // checkUnreserved returns an error if a reservation of v's head conflicts with access in the given

@@ -34,6 +34,7 @@ const (
 	metaPromised = "promised" // see Promised
 	metaLimited  = "limited"  // see Limited
 
+	metaLoss      = "loss"   // the attachment ID that the last AcceptLoss allocated
 	metaUsesPools = "pooled" // see UsesPools
 )
 

@@ -59,6 +59,8 @@ type Volume struct {
 	Left uint64 `json:",omitempty"`
 	Line uint64 `json:",omitempty"`
 
+	Loss VolumeLoss `json:",omitzero"` // see AcceptLoss
+
 	Schedule *Schedule `json:",omitempty"`
 	Saved    uuid.UUID `json:",omitzero"` // a snapshot identical to the head, because there has been no writer since
 
@@ -346,7 +348,7 @@ func (c Extend) apply(s *State) (any, error) {
 	case v.Flattening:
 		return nil, refuse(BadStatus, "%s is being flattened", c.Path)
 	}
-	if err := s.checkQuota(v.User, c.Size-v.Size); err != nil {
+	if err := cmp.Or(s.checkQuota(v.User, c.Size-v.Size), s.checkGrowth(v, c.Size)); err != nil {
 		return nil, err
 	}
 	v.Size, v.Recovered, v.Saved = c.Size, uuid.Nil, uuid.Nil

@@ -1,0 +1,243 @@
+package fsm
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// A copyset with one or two replicas can lose all its in-sync members with one disk. It then waits
+// until they return, or until an operator accepts the loss. Nothing in this file happens
+// automatically.
+
+// clockSkew is how far the clocks of successive leaders are assumed to differ, when the time of a
+// snapshot is compared with that at which a replica became stale.
+const clockSkew = time.Minute
+
+// Fallback describes the best stale replicas of a copyset that has only one in-sync member.
+type Fallback struct {
+	Chunkservers []chunk.ChunkserverID // the members that were the last to be taken out
+	Since        uint64                // when that happened, in microseconds since the epoch
+}
+
+// VolumeLoss records how accepted losses have affected a volume.
+type VolumeLoss struct {
+	Attachment uint64    // attachments with smaller IDs predate the last loss, and must end
+	Seq        chunk.Seq // snapshots with smaller sequence numbers predate it, and may have changed
+	Unreadable bool      `json:",omitempty"` // a recreated copyset held some of its chunks
+}
+
+// AcceptLoss continues copysets whose in-sync members are all permanently lost. They continue from
+// their [Fallback] replicas or, with Recreate, from empty ones. Every volume that can have a chunk
+// in them loses its attachments and reservations, because clients may cache data that is gone. The
+// command's value is a [LossReport].
+type AcceptLoss struct {
+	Lost     []chunk.ChunkserverID
+	Recreate bool
+	Confirm  bool // without it, the command only returns its report
+
+	// Successors is supplied by the leader, which must have checked that each fallback replica is
+	// complete.
+	Successors []Successor
+}
+
+// Successor names the member from which a copyset continues.
+type Successor struct {
+	Copyset     chunk.CopysetID
+	Epoch       chunk.Epoch // the current one; the command is Stale if it has changed
+	Chunkserver chunk.ChunkserverID
+	Incarnation chunk.Incarnation
+}
+
+// LossReport lists what an [AcceptLoss] affects.
+type LossReport struct {
+	Copysets []chunk.CopysetID
+	Since    uint64 // time of the earliest write that may be lost; 0 if the copysets are recreated
+	Volumes  []AffectedVolume
+}
+
+// AffectedVolume is a volume that may lose data, and the names of its snapshots that may too.
+type AffectedVolume struct {
+	Path, User string
+	Snapshots  []string
+}
+
+// Fallbacks returns the Fallback of each copyset that has one.
+func (s *State) Fallbacks() map[chunk.CopysetID]Fallback {
+	fallbacks := make(map[chunk.CopysetID]Fallback)
+	for _, c := range all[copyset](s) {
+		if c.Fallback != nil {
+			fallbacks[c.ID] = *c.Fallback
+		}
+	}
+	return fallbacks
+}
+
+// advance returns the record of the copyset after a reconfiguration at the given time, which is 0
+// before format 6.
+func (c copyset) advance(next chunk.Copyset, time uint64) copyset {
+	var evicted []chunk.ChunkserverID
+	for _, m := range next.Members {
+		if before := c.Member(m.Chunkserver); m.State == chunk.Out && before != nil && before.State == chunk.InSync {
+			evicted = append(evicted, m.Chunkserver)
+		}
+	}
+	switch {
+	case count(next, chunk.InSync) > 1, next.ReplicaCount() == 1:
+		c.Fallback = nil // from now on, stale members can miss flattens
+	case len(evicted) > 0 && time != 0:
+		c.Fallback = &Fallback{Chunkservers: evicted, Since: time}
+	}
+	c.Copyset = next
+	return c
+}
+
+func (c AcceptLoss) apply(s *State) (any, error) {
+	var report LossReport
+	records := make(map[chunk.CopysetID]copyset)
+	for _, to := range c.Successors {
+		record, err := c.check(s, to)
+		if err != nil {
+			return nil, err
+		}
+		records[to.Copyset] = record
+		report.Copysets = append(report.Copysets, to.Copyset)
+		if !c.Recreate {
+			report.Since = min(cmp.Or(report.Since, record.Fallback.Since), record.Fallback.Since)
+		}
+	}
+	if len(records) == 0 || len(records) < len(c.Successors) {
+		return nil, refuse(InvalidArgument, "a loss must name at least one copyset, and each only once")
+	}
+	var affected []Volume
+	for _, v := range all[Volume](s) {
+		size, snapshots := v.Size, []string{}
+		for _, n := range s.snapshotsOf(v) {
+			size = max(size, n.Size)
+			if !n.Hidden && n.Time+uint64(clockSkew.Microseconds()) >= report.Since {
+				snapshots = append(snapshots, n.Name)
+			}
+		}
+		if !v.Purging && s.reaches(v, size, func(id chunk.CopysetID) bool { _, lost := records[id]; return lost }) {
+			affected = append(affected, v)
+			report.Volumes = append(report.Volumes, AffectedVolume{Path: v.Path, User: v.User, Snapshots: snapshots})
+		}
+	}
+	slices.SortFunc(report.Volumes, func(a, b AffectedVolume) int { return cmp.Compare(a.Path, b.Path) })
+	if c.Confirm {
+		c.commit(s, records, affected)
+	}
+	return report, nil
+}
+
+// check returns the record of a copyset, or an error if it must not continue from the successor.
+func (c AcceptLoss) check(s *State, to Successor) (copyset, error) {
+	p, err := s.PoolOf(to.Copyset)
+	if err != nil {
+		return copyset{}, err
+	}
+	if _, err := s.Chunkserver(to.Chunkserver); err != nil {
+		return copyset{}, err
+	}
+	record, _ := s.copyset(p.Name, to.Copyset)
+	if len(record.Members) == 0 {
+		record.SetReplicaCount(p.Replicas)
+	}
+	survives := func(m chunk.Member) bool { return m.State == chunk.InSync && !slices.Contains(c.Lost, m.Chunkserver) }
+	switch {
+	case record.Epoch != to.Epoch:
+		err = refuse(Stale, "copyset %d was reconfigured meanwhile: repeat the command", to.Copyset)
+	case record.WriteMinimum() > 1:
+		err = refuse(Unsupported, "copyset %d has three replicas: see docs/disaster-recovery.md", to.Copyset)
+	case len(record.Members) == 0 && !s.Lost(p.Name):
+		err = refuse(BadStatus, "copyset %d is still locating its replicas after a restore", to.Copyset)
+	case slices.ContainsFunc(record.Members, survives), slices.Contains(c.Lost, to.Chunkserver):
+		err = refuse(BadStatus, "copyset %d has an in-sync replica that is not lost, or a successor that is", to.Copyset)
+	case !c.Recreate && (record.Fallback == nil || record.Member(to.Chunkserver) == nil || !slices.Contains(record.Fallback.Chunkservers, to.Chunkserver)):
+		err = refuse(BadStatus, "chunkserver %d does not have the most recent stale replica of copyset %d", to.Chunkserver, to.Copyset)
+	}
+	return record, err
+}
+
+// commit stores the new configurations and marks the affected volumes.
+func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, affected []Volume) {
+	fence := s.next(counterAttachment)
+	s.setMeta(metaLoss, fence)
+	for _, to := range c.Successors {
+		record := records[to.Copyset]
+		members := []chunk.Member{{Chunkserver: to.Chunkserver, Incarnation: to.Incarnation, State: chunk.InSync}}
+		for _, m := range record.Members {
+			if m.State = chunk.Out; m.Chunkserver != to.Chunkserver {
+				members = append(members, m)
+			}
+		}
+		record.Epoch, record.Primary, record.Members, record.Fallback = to.Epoch+1, to.Chunkserver, members, nil
+		if record.Loss.Attachment = fence; c.Recreate {
+			record.Loss.Volume = chunk.VolumeID(s.last(counterFile))
+		}
+		put(s, record)
+	}
+	for _, v := range affected {
+		v.Loss = VolumeLoss{Attachment: fence, Seq: v.Seq, Unreadable: v.Loss.Unreadable || c.Recreate}
+		v.Recovered, v.Saved = uuid.Nil, uuid.Nil
+		s.markChanged(&v)
+		s.addGarbage(&v, allLayers) // the stale replicas have missed purges
+		put(s, v)
+	}
+	for _, r := range all[Reservation](s) {
+		if s.volume(r.Volume).Loss.Attachment == fence {
+			remove(s, r)
+		}
+	}
+}
+
+// reaches reports whether v, at the given size, has a chunk in a copyset for which match is true.
+func (s *State) reaches(v Volume, size uint64, match func(chunk.CopysetID) bool) bool {
+	r := s.RangeOf(v)
+	seen := make(map[chunk.CopysetID]bool)
+	for i := uint32(0); i < v.Layout.Chunks(size) && len(seen) < r.Count; i++ {
+		if id := r.Locate(v.Root, i); !seen[id] {
+			if seen[id] = true; match(id) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// predatesLoss reports whether an attachment began before a loss that affected its volume.
+func (s *State) predatesLoss(a Attachment) bool {
+	if a.ID > s.meta(metaLoss) {
+		return false
+	}
+	v, _ := load[Volume](s, Volume{ID: a.Volume}.key())
+	return a.ID < v.Loss.Attachment
+}
+
+// predatesLoss reports whether a snapshot of v was taken before a loss that affected v.
+func (n Snapshot) predatesLoss(v Volume) bool { return n.Seq < v.Loss.Seq }
+
+// checkReadable returns an error if some of v's data is lost. A clone or backup of v would have
+// zeros in its place.
+func (v Volume) checkReadable() error {
+	if v.Loss.Unreadable {
+		return refuse(BadStatus, "part of %s was lost with a disk: delete the volume, and restore it from a backup", v.Path)
+	}
+	return nil
+}
+
+// checkGrowth returns an error if v would grow into a recreated copyset, which rejects all volumes
+// that existed at the time.
+func (s *State) checkGrowth(v Volume, size uint64) error {
+	if s.meta(metaLoss) == 0 {
+		return nil
+	}
+	rejects := func(id chunk.CopysetID) bool { c, _ := s.copyset(v.Pool, id); return v.ID <= c.Loss.Volume }
+	if err := v.checkReadable(); err != nil || !s.reaches(v, size, rejects) {
+		return err
+	}
+	return refuse(BadStatus, "%s is intact, but cannot grow into copysets that were recreated after its creation: clone it, and extend the clone", v.Path)
+}
