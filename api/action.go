@@ -92,6 +92,7 @@ var administration = map[string]action{
 	"DrainChunkserver":  drainChunkserver,
 	"RemoveChunkserver": removeChunkserver,
 	"LimitRebuild":      limitRebuild,
+	"AcceptLoss":        acceptLoss,
 	"ListCopysets":      listCopysets,
 	"ListAttachments":   listAttachments,
 	"GetBackup":         getBackup,

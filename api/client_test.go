@@ -145,7 +145,11 @@ func TestClientSendsZeros(t *testing.T) {
 				}
 				value.SetString(text)
 			case reflect.Slice:
-				value.Set(reflect.ValueOf([]string{"/x@s"}))
+				list := []string{"/x@s"}
+				if field.Name == "ID" {
+					list = []string{"1"}
+				}
+				value.Set(reflect.ValueOf(list))
 			}
 		}
 		results := method.Call([]reflect.Value{reflect.ValueOf(t.Context()), request})

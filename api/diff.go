@@ -99,6 +99,10 @@ func (d diff) page(ctx context.Context, m Metadata) (answer reply, err error) {
 func (d diff) fill(ctx context.Context, m Metadata, c compared, page *client.ChangedRangesReply) error {
 	began, layout := time.Now(), c.now.Volume.Layout
 	end := min(c.now.Volume.Size, d.from+d.length)
+	if c.then.PredatesLoss && d.from < end { // the caller's copy of the base may differ anywhere
+		page.Ranges = appendRange(page.Ranges, d.from, end-d.from)
+		return nil
+	}
 	for at := d.from; at < end; {
 		if at > d.from && time.Since(began) > pageTime {
 			page.Next = at

@@ -76,6 +76,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable,
 			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
 			Traffic: client.Traffic(p.Traffic),
+			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()),
 		})
 	}
 	return answer
@@ -140,19 +141,23 @@ func listCopysets(p *params) operation {
 
 // Copysets builds the reply of ListCopysets. verdicts may be nil.
 func Copysets(s *fsm.State, verdicts map[chunk.CopysetID]cluster.Verdict) client.CopysetsReply {
-	answer := client.CopysetsReply{Copysets: []client.Copyset{}}
+	answer, fallbacks := client.CopysetsReply{Copysets: []client.Copyset{}}, s.Fallbacks()
 	for _, p := range s.AllPools() {
 		for _, set := range s.Copysets(p.Name) {
-			answer.Copysets = append(answer.Copysets, renderCopyset(p, set, verdicts[set.ID]))
+			answer.Copysets = append(answer.Copysets, renderCopyset(p, set, fallbacks[set.ID], verdicts[set.ID]))
 		}
 	}
 	slices.SortFunc(answer.Copysets, func(a, b client.Copyset) int { return cmp.Compare(a.ID, b.ID) })
 	return answer
 }
 
-func renderCopyset(p fsm.Pool, set chunk.Copyset, verdict cluster.Verdict) client.Copyset {
+func renderCopyset(p fsm.Pool, set chunk.Copyset, fallback fsm.Fallback, verdict cluster.Verdict) client.Copyset {
 	rendered := client.Copyset{
 		ID: uint64(set.ID), Pool: p.Name, Epoch: uint64(set.Epoch), Primary: uint64(set.Primary), Members: []client.CopysetMember{}, Copies: client.Copies(verdict),
+		Replicas: int(set.Replicas), StaleSince: fallback.Since,
+	}
+	for _, id := range fallback.Chunkservers {
+		rendered.Fallback = append(rendered.Fallback, uint64(id))
 	}
 	for _, m := range set.Members {
 		rendered.Members = append(rendered.Members, client.CopysetMember{Chunkserver: uint64(m.Chunkserver), State: client.MemberState(m.State)})

@@ -204,6 +204,11 @@ func (p *play) event(words []string) {
 		if len(words) > 1 {
 			p.world.must(p.t, fsm.LocateChunkserver{Chunkserver: cs.ID, Host: words[1], Zone: words[2]})
 		}
+	case "degrade": // copyset 0 gets a second replica on chunkserver 2, which then becomes stale
+		for i, state := range []chunk.MemberState{chunk.Syncing, chunk.InSync, chunk.Out} {
+			set := chunk.Copyset{Epoch: chunk.Epoch(2 + i), Primary: 1, Replicas: 2, Members: []chunk.Member{{Chunkserver: 1, State: chunk.InSync}, {Chunkserver: 2, State: state}}}
+			p.world.must(p.t, fsm.Reconfigure{Copysets: []chunk.Copyset{set}, Time: 1})
+		}
 	case "attach": // attach <path> [snapshot]
 		attach := fsm.Attach{Path: words[1], Gateway: "test"}
 		if len(words) > 2 {

@@ -101,7 +101,7 @@ func parametersOf(t *testing.T, action string) []string {
 		take, _ := find(action)
 		take(p)
 		for name := range p.read {
-			read[name] = read[name] || name != "Snapshot" // a bare list name is read only to be rejected
+			read[name] = read[name] || !p.read[name+".1"] // a bare list name is read only to be rejected
 		}
 	}
 	maps.DeleteFunc(read, func(_ string, valid bool) bool { return !valid })

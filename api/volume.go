@@ -48,6 +48,7 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		Readonly:    v.ReadOnly,
 		Progress:    v.Progress,
 		Mark:        client.Mark(v.Mark),
+		DataLost:    v.Loss.Unreadable,
 		Label:       v.Label,
 		Deleting:    v.Deleting,
 		Limit:       renderLimit(v.Limit),

@@ -74,6 +74,15 @@ func newWorld(t testing.TB, change func(*fsm.Settings)) *world {
 func (w *world) Do(_ context.Context, c fsm.Command) (any, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if loss, ok := c.(fsm.AcceptLoss); ok { // the leader picks the member that is not the primary
+		w.fsm.View(func(s *fsm.State) error {
+			for _, set := range s.AllCopysets() {
+				loss.Successors = append(loss.Successors, fsm.Successor{Copyset: set.ID, Epoch: set.Epoch, Chunkserver: 3 - set.Primary})
+			}
+			return nil
+		})
+		c = loss
+	}
 	r := w.fsm.Apply([]fsm.LogEntry{{Index: w.fsm.Applied() + 1, Data: fsm.Encode(c)}})[0]
 	return r.Value, r.Err
 }

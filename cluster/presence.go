@@ -36,6 +36,10 @@ type Presence struct {
 	Converted  float64 // completed fraction of that conversion
 	Rebuild    Rebuild
 
+	// Latency is the time per sync of a disk that was demoted for being slow, and UsualLatency that of
+	// the other disks of its class. Both are 0 for other disks.
+	Latency, UsualLatency time.Duration
+
 	// Unreachable lists the Connected chunkservers that it cannot reach, or that cannot reach it.
 	Unreachable []chunk.ChunkserverID
 }

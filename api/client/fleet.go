@@ -123,6 +123,11 @@ type Chunkserver struct {
 	Converting bool    `json:",omitempty"` // its directory is being converted
 	Converted  float64 `json:",omitempty"` // completed fraction of that conversion
 
+	// Latency is the time per sync of a disk that was demoted for being slow, and UsualLatency that of
+	// the other disks of its class. Both are in microseconds, and 0 for other disks.
+	Latency      uint64 `json:",omitempty"`
+	UsualLatency uint64 `json:",omitempty"`
+
 	// Unreachable lists connected chunkservers that this one cannot reach, or that cannot reach it.
 	Unreachable []uint64 `json:",omitempty"`
 }
@@ -184,6 +189,14 @@ type Copyset struct {
 	Primary uint64 // ID of the chunkserver that serves reads and orders writes
 	Members []CopysetMember
 	Copies  Copies `json:",omitempty"` // set only with ListCopysetsRequest.Verify
+
+	// Replicas is the replica count if that is 1 or 2, and otherwise 0. See [Copyset.ReplicaCount].
+	Replicas int `json:",omitempty"`
+
+	// While only one member is in sync, Fallback lists the members that were the last to become stale,
+	// and StaleSince is when they did, in microseconds since the epoch.
+	Fallback   []uint64 `json:",omitempty"`
+	StaleSince uint64   `json:",omitempty"`
 }
 
 // CopysetMember is one replica of a copyset.

@@ -46,6 +46,7 @@ type FileInfo struct {
 	Poolset string `json:",omitempty"` // pool that stores the volume; empty for the default pool
 
 	Mark     Mark              `json:",omitempty"` // set while the volume's content is incomplete
+	DataLost bool              `json:",omitempty"` // part of the volume was lost with a disk, and returns I/O errors
 	Schedule *SnapshotSchedule `json:",omitempty"`
 	Label    string            `json:",omitempty"` // see Client.LabelFile
 	Deleting bool              `json:",omitempty"` // see DeleteFileRequest.Deferred

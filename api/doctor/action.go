@@ -23,6 +23,9 @@ const (
 	Free    Verb = "free"    // delete unneeded snapshots and volumes
 	Wait    Verb = "wait"    // wait for the cluster to recover by itself
 	Mend    Verb = "mend"    // perform the manual step described by Hint
+
+	AcceptLoss Verb = "accept-loss" // continue from stale replicas
+	Recreate   Verb = "recreate"    // continue from empty replicas
 )
 
 // Case is a condition that only the operator can decide.
@@ -72,6 +75,8 @@ func (a Action) String() string {
 		default:
 			text = fmt.Sprintf("localsnap chunkserver remove %s", a.IDs[0])
 		}
+	case AcceptLoss, Recreate:
+		text = fmt.Sprintf("localsnap copyset %s %s", a.Do, strings.Join(a.IDs, " "))
 	case Free:
 		text = "delete unneeded snapshots and volumes: localsnap snapshot list --all"
 	}

@@ -9,19 +9,16 @@ import (
 )
 
 const (
-	// replicas is the number of replicas of each copyset.
-	replicas = 3
-
 	// maxSilence is the longest normal gap between a connected chunkserver's heartbeats.
 	maxSilence = 2 * time.Second
 )
 
 func name(c client.Chunkserver) string { return fmt.Sprintf("chunkserver %d (%s)", c.ID, c.Address) }
 
-// takers counts the chunkservers, other than but, that can accept replicas.
+// takers counts the other chunkservers of the same class as but that can accept replicas.
 func (e *Evidence) takers(but client.Chunkserver) (n int) {
 	for _, c := range e.Fleet.Chunkservers {
-		if c.ID != but.ID && (c.Connected || c.Unheard) && !c.Draining && !c.Full {
+		if c.ID != but.ID && c.Class == but.Class && (c.Connected || c.Unheard) && !c.Draining && !c.Full {
 			n++
 		}
 	}
@@ -39,7 +36,7 @@ func (e *Evidence) replace(c client.Chunkserver) (do []Action) {
 			return []Action{wait(fmt.Sprintf("first replace chunkserver %d", o.ID)).in(Replaced)}
 		}
 	}
-	if e.takers(c) < replicas {
+	if e.needed(c) {
 		do = append(do, add("start another chunkserver").in(Replaced))
 	}
 	return append(do, to(Drain, c).in(Replaced))
@@ -49,9 +46,9 @@ func (e *Evidence) replace(c client.Chunkserver) (do []Action) {
 func disk(c client.Chunkserver, more string) Action { return handAt(c, more+"smartctl -a on its disk") }
 
 func checkChunkservers(e *Evidence, found *findings) {
-	if n := len(e.Fleet.Chunkservers); e.Refusal == nil && n < replicas {
+	if n, needed := len(e.Fleet.Chunkservers), e.mostReplicas(); e.Refusal == nil && n < needed {
 		found.add(Problem, fmt.Sprintf("only %d chunkservers have registered", n),
-			"All data has three replicas, so writes need at least three chunkservers.", add("start more: localsnap chunkserver serve --help"))
+			fmt.Sprintf("Data is to have %d replicas, and each needs its own chunkserver.", needed), add("start more: localsnap chunkserver serve --help"))
 	}
 	for _, s := range e.Fleet.Strangers {
 		if s.Cluster != "" {
@@ -108,17 +105,18 @@ func checkAway(e *Evidence, c client.Chunkserver, found *findings) {
 		remove.GivesUp = true
 		found.add(Problem, name(c)+" is down, and I/O is waiting for it",
 			"The cluster was restored, and this chunkserver may hold the latest replicas. Removing it can lose acknowledged writes.", append(e.start(c), remove)...)
+	case e.holdsLast(c): // see checkStranded
 	case c.Copysets > 0:
 		lost := wait("its replicas are rebuilt automatically")
 		if c.ReplacedIn > 0 {
 			lost.Hint += fmt.Sprintf(", in %v", (time.Duration(c.ReplacedIn) * time.Microsecond).Round(time.Second))
 		}
-		if e.takers(c) < replicas {
+		if e.needed(c) {
 			lost = add("start another chunkserver to take over its replicas")
 		}
-		found.add(Problem, name(c)+" is down", fmt.Sprintf("%d copysets are degraded. I/O blocks on any copyset with fewer than two available replicas.", c.Copysets), append(e.start(c), lost.in(Lost))...)
-	case e.takers(c) < replicas:
-		found.add(Problem, name(c)+" is down, and fewer than three others can accept replicas", "Degraded copysets cannot return to three replicas.",
+		found.add(Problem, name(c)+" is down", fmt.Sprintf("%d copysets are degraded. I/O blocks on any copyset with too few available replicas.", c.Copysets), append(e.start(c), lost.in(Lost))...)
+	case e.needed(c):
+		found.add(Problem, name(c)+" is down, and too few others can accept replicas", "Degraded copysets cannot return to their replica count.",
 			append(e.start(c), add("start another chunkserver").in(Lost))...)
 	default:
 		found.add(Note, name(c)+" is down and holds no replicas", "The cluster does not need it.", to(Remove, c))
@@ -135,7 +133,7 @@ func checkConnected(e *Evidence, c client.Chunkserver, found *findings) {
 	case Silent(c):
 		found.add(Problem, fmt.Sprintf("%s has sent no heartbeat for %.1f s", name(c), float64(c.Silent)/1e6), "I/O on its copysets stalls or fails over to the other replicas.",
 			handAt(c, "check its disk, network and load: journalctl -u localsnap-chunkserver"))
-	case c.Draining && c.Copysets == 0 && !c.Awaited && e.takers(c) >= replicas:
+	case c.Draining && c.Copysets == 0 && !c.Awaited && !e.needed(c):
 		found.add(Note, name(c)+" is drained", "It can be removed.", to(Stop, c), to(Remove, c))
 	case c.Slow && e.leftOut(c):
 		found.add(Warning, name(c)+" cannot keep up with the other chunkservers", "Its copysets run degraded, and the delay before each resync grows.",
@@ -144,8 +142,8 @@ func checkConnected(e *Evidence, c client.Chunkserver, found *findings) {
 		found.add(Note, name(c)+" is keeping up again after repeatedly falling behind", "It is not chosen as a primary until it has kept up for an hour.",
 			append([]Action{disk(c, "iostat -x 1; ")}, e.replace(c)...)...)
 	case c.Awaited: // it may hold the only current replicas
-	case c.Draining && e.takers(c) < replicas:
-		found.add(Warning, name(c)+" is draining, but fewer than three others can accept replicas", "The drain cannot finish.",
+	case c.Draining && e.needed(c):
+		found.add(Warning, name(c)+" is draining, but too few others can accept replicas", "The drain cannot finish.",
 			add("start another chunkserver to take over its replicas"), to(Keep, c).or())
 	}
 }

@@ -18,15 +18,19 @@ func (e *Evidence) away(which func(client.Chunkserver) bool) []client.Chunkserve
 type group struct {
 	copysets int
 	members  map[uint64]client.MemberState // worst state, by chunkserver
+	current  map[uint64]bool               // the members that are in sync in any of the copysets
+	since    uint64                        // the earliest StaleSince
 }
 
 func (g *group) add(set client.Copyset) {
 	g.copysets++
+	g.since = earliest(g.since, set.StaleSince)
 	if g.members == nil {
-		g.members = make(map[uint64]client.MemberState)
+		g.members, g.current = make(map[uint64]client.MemberState), make(map[uint64]bool)
 	}
 	for _, m := range set.Members {
 		g.members[m.Chunkserver] = max(g.members[m.Chunkserver], m.State)
+		g.current[m.Chunkserver] = g.current[m.Chunkserver] || m.State == client.MemberInSync
 	}
 }
 
@@ -38,7 +42,7 @@ func checkCopysets(e *Evidence, found *findings) {
 	for _, c := range e.Fleet.Chunkservers {
 		chunkservers[c.ID] = c
 	}
-	var seeking, waiting, lacking, syncing group
+	var seeking, waiting, alone, lacking, syncing group
 	for _, set := range e.Pool.Copysets {
 		there := make(map[client.MemberState]int)
 		for _, m := range set.Members {
@@ -46,11 +50,14 @@ func checkCopysets(e *Evidence, found *findings) {
 				there[m.State]++
 			}
 		}
-		inSync := there[client.MemberInSync]
+		inSync, replicas := there[client.MemberInSync], set.ReplicaCount()
 		switch {
 		case len(set.Members) == 0:
 			seeking.add(set)
-		case inSync < 2:
+		case inSync == 0 && replicas < 3: // see checkStranded
+		case inSync == 1 && replicas == 2:
+			alone.add(set)
+		case inSync < 2 && replicas == 3:
 			waiting.add(set)
 		case inSync < replicas && there[client.MemberSyncing] > 0:
 			syncing.add(set)
@@ -69,6 +76,9 @@ func checkCopysets(e *Evidence, found *findings) {
 	if do, _ := e.complete(waiting); waiting.copysets > 0 {
 		found.add(Problem, of(waiting, "have fewer than two replicas in sync"), "Writes to them block, because a write needs two durable replicas.",
 			append(do, hand("check the replica states: localsnap copyset list"))...)
+	}
+	if do, _ := e.complete(alone); alone.copysets > 0 {
+		found.add(Problem, of(alone, "have only one of two replicas in sync"), e.alone(alone), do...)
 	}
 	if do, unclear := e.complete(lacking); lacking.copysets > 0 && unclear { // a known cause has its own finding
 		found.add(Problem, of(lacking, "are degraded, and no resync is running"), "If another replica fails, I/O blocks.",

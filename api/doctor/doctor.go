@@ -85,7 +85,7 @@ func Judge(e *Evidence) []Finding {
 	found := findings{}
 	for _, check := range []func(*Evidence, *findings){
 		checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
-		checkDataLoss, checkChunkservers, checkNetwork, checkCopysets, checkPlacement, checkSpace, checkProvisioning, checkDamage, checkDisks, checkRoles, checkSchedules, checkBackups, checkTrash,
+		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkCopysets, checkSlowDisks, checkPlacement, checkSpace, checkProvisioning, checkDamage, checkDisks, checkRoles, checkSchedules, checkBackups, checkTrash,
 		checkPools,
 	} {
 		check(e, &found)

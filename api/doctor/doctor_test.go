@@ -172,7 +172,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 			e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c4", Connected: true, Draining: true, Free: 1})
 		}, []string{"note: chunkserver 4 (c4) is drained"}},
 		{"one is drained, and needed", func(e *Evidence) { e.Fleet.Chunkservers[2].Draining, e.Fleet.Chunkservers[2].Copysets = true, 0 },
-			[]string{"warning: chunkserver 3 (c3) is draining, but fewer than three others can accept replicas", "note: two of three replicas share a machine, because there are only two"}},
+			[]string{"warning: chunkserver 3 (c3) is draining, but too few others can accept replicas", "note: two of three replicas share a machine, because there are only two"}},
 		{"two chunkservers", func(e *Evidence) { e.Fleet.Chunkservers, e.Pool.Copysets = e.Fleet.Chunkservers[:2], nil },
 			[]string{"problem: only 2 chunkservers have registered"}},
 		{"space", func(e *Evidence) { e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[1].Free = true, 1<<30 },

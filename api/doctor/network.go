@@ -26,6 +26,9 @@ func checkNetwork(e *Evidence, found *findings) {
 		}
 		named[c.ID] = true
 		why := "Their shared copysets stay in sync only while a third chunkserver can reach both."
+		if e.replicas(c) < 3 {
+			why = "Their shared copysets continue on one of them. Gateways that cannot reach that one wait."
+		}
 		if n := e.partitioned(c); n > 0 {
 			why = fmt.Sprintf("I/O on %d copysets blocks until the connection returns or a replica is rebuilt elsewhere.", n)
 		}

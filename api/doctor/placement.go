@@ -76,7 +76,7 @@ func checkSpread(copysets []client.Copyset, kind string, domains map[string][]ui
 				used++
 			}
 		}
-		if used < min(replicas, len(members), len(domains)) {
+		if used < min(set.ReplicaCount(), len(members), len(domains)) {
 			colocated++
 		}
 	}
@@ -84,7 +84,7 @@ func checkSpread(copysets []client.Copyset, kind string, domains map[string][]ui
 	case colocated > 0:
 		found.add(Warning, fmt.Sprintf("%d of %d copysets have replicas that needlessly share a %s", colocated, len(copysets), kind), fmt.Sprintf("If that %s fails, I/O may block.", kind),
 			wait("wait for the replicas to move: localsnap copyset list --wait"), add(fmt.Sprintf("if some remain, the other %ss are out of space: start chunkservers there", kind)))
-	case len(domains) == 2:
+	case len(domains) == 2 && slices.ContainsFunc(copysets, func(set client.Copyset) bool { return set.ReplicaCount() == 3 }):
 		found.add(Note, fmt.Sprintf("two of three replicas share a %s, because there are only two", kind), fmt.Sprintf("No better placement exists. If that %s fails, I/O blocks.", kind),
 			add(fmt.Sprintf("start a chunkserver in a third %s; replicas move to it automatically", kind)))
 	}

@@ -144,6 +144,9 @@ func (d *Diff) Extents(ctx context.Context, off, n uint64) ([]Extent, error) {
 		return nil, fmt.Errorf("extents of %d bytes at %d: %w", n, off, err)
 	}
 	defer d.of.requests.end()
+	if d.base != nil && d.base.volume.PredatesLoss && n > 0 { // the caller's copy of the base may differ anywhere
+		return []Extent{{n, true}}, nil
+	}
 	extents, err := d.extents(ctx, off, end)
 	if err == nil && d.base != nil {
 		err = d.base.vouch(ctx, 0)

@@ -216,6 +216,14 @@ func TestDiffFromSnapshot(t *testing.T) {
 			t.Errorf("of older chunkservers: %v (-want +got):\n%s", older, diff)
 		}
 	}
+	base.volume.PredatesLoss = true
+	d, err := now.DiffFrom(base)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := d.Extents(t.Context(), 0, size); err != nil || !slices.Equal(got, []Extent{{size, true}}) {
+		t.Errorf("from a snapshot that predates a loss: %v, %v", got, err)
+	}
 	if _, err := v.DiffFrom(base); !errors.Is(err, chunk.ErrInvalid) {
 		t.Errorf("of a volume that is written to: %v", err)
 	}

@@ -57,6 +57,10 @@ type Volume struct {
 	Size     uint64             // bytes
 	Layout   chunk.Layout
 	ReadOnly bool
+
+	// PredatesLoss, in Opened, marks a snapshot whose data may have changed when an operator accepted
+	// the loss of replicas.
+	PredatesLoss bool `json:",omitempty"`
 }
 
 // Own requests the names of one user's exports. KindList requests those of all users.

@@ -52,12 +52,15 @@ type Config struct {
 	Log  *slog.Logger
 
 	// Patience is how long a chunkserver may be silent before its copysets continue without it,
-	// provided that two replicas remain. The default is DefaultPatience.
+	// provided that enough replicas remain. The default is DefaultPatience.
 	Patience time.Duration
 
 	// ReplaceAfter is how long a chunkserver may be down, across leader changes, before its
 	// replicas are rebuilt elsewhere. The default is DefaultReplaceAfter.
 	ReplaceAfter time.Duration
+
+	// KeepSlowDisks leaves a disk in service although it is much slower than the others of its class.
+	KeepSlowDisks bool
 
 	// Undo is the default retention of the snapshot that preserves a volume's content before a
 	// rollback. Zero disables that snapshot, and nil means one day.

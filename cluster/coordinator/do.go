@@ -53,6 +53,8 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	case fsm.Reserve:
 		// A conflicting attachment may belong to a dead gateway.
 		return l.gateways.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) { return l.node.Apply(ctx, c) })
+	case fsm.AcceptLoss:
+		return l.keeper.acceptLoss(ctx, c)
 	case fsm.RemoveChunkserver:
 		if err := l.chunkservers.awaitGone(ctx, c.Chunkserver); err != nil {
 			return nil, err

@@ -165,6 +165,7 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	}
 	held := value.(fsm.Grant)
 	volume := describe(held.Volume, held.Attachment.Snapshot, held.Attachment.ReadOnly)
+	volume.PredatesLoss = held.PredatesLoss
 	if !req.Names(volume) {
 		return wire.Opened{}, errors.Join(errRenamed, g.drop(ctx, held))
 	}

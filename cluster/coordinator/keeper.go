@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -164,10 +165,13 @@ func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset) error {
 		return nil
 	}
 	k.mu.Lock()
-	why := k.fleet.Why(configs)
+	why, evictions := k.fleet.Why(configs), k.fleet.Evictions(time.Now(), configs)
 	k.mu.Unlock()
-	if _, err := k.node.Apply(ctx, fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: configs}); err != nil {
+	if _, err := k.node.Apply(ctx, fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: configs, Time: now()}); err != nil {
 		return fmt.Errorf("configure %d copysets: %w", len(configs), err)
+	}
+	for _, e := range evictions {
+		k.log.Warn("evicted replicas", "chunkserver", e.Chunkserver, "because", "it "+e.Reason, "copysets", fsm.Ranges(slices.Sorted(slices.Values(e.Copysets))))
 	}
 	k.log.Info("reconfigured copysets", "copysets", len(configs), "because", why)
 	if err := k.reload(); err != nil {

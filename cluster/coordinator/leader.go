@@ -39,6 +39,7 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l := &leader{term: t, undo: cfg.Undo}
 	l.chunkservers = newChunkservers(t, fleet.Config{
 		Copies: copies, Copysets: poolSize, Patience: cfg.Patience, ReplaceAfter: cfg.ReplaceAfter, Gather: cfg.Gather,
+		KeepSlowDisks: cfg.KeepSlowDisks,
 	})
 	l.gateways = newGateways(t, l.chunkservers)
 	l.keeper = &keeper{chunkservers: l.chunkservers, gateways: l.gateways}

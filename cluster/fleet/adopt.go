@@ -106,10 +106,10 @@ func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies i
 		}
 	}
 	slices.SortStableFunc(members, func(a, b chunk.Member) int { return cmp.Compare(a.State, b.State) })
-	return chunk.Copyset{
-		ID: config.ID, Epoch: config.Epoch + 1, Members: members[:min(len(members), max(copies, inSync))],
-		Primary: members[int(config.ID)%inSync].Chunkserver,
-	}, nil
+	config.Epoch++
+	config.Members, config.Primary = members[:min(len(members), max(copies, inSync))], members[int(config.ID)%inSync].Chunkserver
+	config.SetReplicaCount(copies)
+	return config, nil
 }
 
 // compareCopies orders replicas from worst to best: first by whether they are whole, then by the

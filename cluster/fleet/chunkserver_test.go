@@ -2,6 +2,7 @@ package fleet_test
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -53,6 +54,7 @@ type chunkserver struct {
 	replied time.Duration   // when that answered last
 	news    bool            // the leader is to be told at once
 	beats   int
+	load    wire.DiskLoad
 }
 
 // A directory makes a chunkserver what it is.
@@ -159,7 +161,7 @@ func (cs *chunkserver) start() {
 	cs.up, cs.dark, cs.asked, cs.run, cs.frozen = true, false, nil, cs.w.runs, 0
 	cs.room = resync.NewRoom(chunk.PartSize)
 	cs.cores, cs.session, cs.leader = make([]*shell, cs.w.copysets), nil, nil
-	cs.self, cs.links = 0, nil
+	cs.self, cs.links, cs.load = 0, nil, wire.DiskLoad{}
 	cs.seek(20 * time.Millisecond)
 }
 
@@ -313,6 +315,8 @@ func (cs *chunkserver) sign() wire.Heartbeat {
 		sign.Damage.Search = nil
 	} else {
 		sign.Crowded, sign.Cramped = cs.room.Crowded()
+		sign.Disk = cs.load
+		sign.Disk.Pending = slices.ContainsFunc(cs.cores, func(s *shell) bool { return s != nil && len(s.pending) > 0 })
 		if cs.littered {
 			sign.Files, sign.FreeFiles = uint64(cs.space), uint64(cs.free())
 		}
@@ -372,8 +376,10 @@ func (cs *chunkserver) join(id chunk.ChunkserverID) {
 			if s == nil {
 				continue
 			}
-			s.step(replica.Tick{})
-			s.report()
+			if !s.core.Idle() || len(s.told.Synced)+len(s.told.Lagging) > 0 {
+				s.step(replica.Tick{})
+				s.report()
+			}
 			if cs.beats%8 == 0 {
 				s.makeRoom()
 			}

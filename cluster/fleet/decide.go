@@ -55,14 +55,15 @@ type serverStatus struct {
 	away                bool                  // down long enough to be replaced
 	draining            bool                  // an operator is removing its replicas
 	acceptsReplicas     bool                  // it has space for optional moves
-	host, zone          string                // failure domains (see fsm.Chunkserver); empty if unknown
+	disk                diskStatus
+	host, zone          string // failure domains (see fsm.Chunkserver); empty if unknown
 }
 
 func (s serverStatus) equal(o serverStatus) bool {
 	return s.standing == o.standing && s.incarnation == o.incarnation &&
 		slices.Equal(s.unreachable, o.unreachable) && slices.Equal(s.severed, o.severed) && slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
 		s.full == o.full && s.inBackoff == o.inBackoff && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.acceptsReplicas == o.acceptsReplicas &&
-		s.host == o.host && s.zone == o.zone
+		s.host == o.host && s.zone == o.zone && s.disk == o.disk
 }
 
 // holds reports whether a resync of the copyset fits.
@@ -94,6 +95,7 @@ const (
 //   - Failed members are taken out.
 //   - The primary is a member that reaches the most others. Those need not reach each other.
 //   - In-sync members that stall the primary are taken out, if enough others remain or will.
+//   - A slow disk is no primary, and is taken out if two others remain.
 //   - A restarted member is listed with its new incarnation. Until then it does not participate.
 //   - Members that are not in sync are resynced.
 //   - The replica count rises once the new replicas are in sync.
@@ -111,6 +113,7 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	}
 	next.Primary = o.successor(next)
 	parted := o.removeUnhealthy(&next)
+	o.evictSlow(&next)
 	for i := range next.Members {
 		m := &next.Members[i]
 		if seen := o.chunkservers[m.Chunkserver]; m.State == chunk.InSync && seen.standing == present {
@@ -197,7 +200,7 @@ func (o *outlook) nextState(config chunk.Copyset, m chunk.Member) chunk.Member {
 	seen := o.chunkservers[m.Chunkserver]
 	fits := seen.holds(config.ID) || m.State == chunk.Syncing && seen.mayFitWithoutHeadroom(config.ID) && o.writesBlocked(config)
 	there := seen.standing == present && fits && !o.partitioned(config.Primary, m.Chunkserver)
-	rests := seen.inBackoff || o.refuses(m.Chunkserver, config.ID) && !o.writesBlocked(config)
+	rests := seen.inBackoff || (seen.disk.evicted || o.refuses(m.Chunkserver, config.ID)) && !o.writesBlocked(config)
 	switch {
 	case seen.standing == failed:
 		m.State = chunk.Out
@@ -221,16 +224,16 @@ func (o *outlook) nextState(config chunk.Copyset, m chunk.Member) chunk.Member {
 // partition has lasted for ReplaceAfter, the primary continues alone if it can resync another
 // member, and removeUnhealthy returns true. No write is acknowledged until that resync completes.
 func (o *outlook) removeUnhealthy(config *chunk.Copyset) (parted bool) {
-	hampers := func(m chunk.Member) bool {
-		return o.chunkservers[m.Chunkserver].full || o.lags(*config, m.Chunkserver) || o.partitioned(config.Primary, m.Chunkserver)
-	}
-	if !o.canContinue(slices.DeleteFunc(InSync(*config), hampers)) {
+	staying := slices.DeleteFunc(InSync(*config), func(m chunk.Member) bool {
+		return o.chunkservers[m.Chunkserver].full || o.delays(*config, m.Chunkserver) || o.partitioned(config.Primary, m.Chunkserver)
+	})
+	if !o.canContinue(staying) {
 		if config.WriteMinimum() == 1 {
 			o.continueAlone(config)
 			return false
 		}
-		hampers = func(m chunk.Member) bool { return o.severed(config.Primary, m.Chunkserver) }
-		parted = slices.ContainsFunc(InSync(*config), hampers) && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+		staying = slices.DeleteFunc(InSync(*config), func(m chunk.Member) bool { return o.severed(config.Primary, m.Chunkserver) })
+		parted = len(staying) < countInSync(*config) && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 			return m.State == chunk.Syncing && o.chunkservers[m.Chunkserver].standing == present && !o.partitioned(config.Primary, m.Chunkserver)
 		})
 		if !parted {
@@ -238,7 +241,7 @@ func (o *outlook) removeUnhealthy(config *chunk.Copyset) (parted bool) {
 		}
 	}
 	for i := range config.Members {
-		if m := &config.Members[i]; m.State == chunk.InSync && hampers(*m) {
+		if m := &config.Members[i]; m.State == chunk.InSync && !slices.Contains(staying, *m) {
 			m.State = chunk.Out
 		}
 	}
@@ -300,9 +303,10 @@ func (o *outlook) missing(config chunk.Copyset, id chunk.ChunkserverID) (n int) 
 }
 
 // successor returns the next primary, or 0 if there is no candidate. Any in-sync member qualifies,
-// because it fetches missing entries from the others, so the best connected one wins. Ties go to
-// the current primary, and then to the first member, which spreads primaries like copysets. The
-// remaining order depends on the copyset ID, so that a failed chunkserver's load is shared.
+// because it fetches missing entries from the others, so the best connected one wins. Ties go to a
+// disk that is not demoted, to the current primary, and then to the first member, which spreads
+// primaries like copysets. The remaining order depends on the copyset ID, so that a failed
+// chunkserver's load is shared.
 func (o *outlook) successor(config chunk.Copyset) (next chunk.ChunkserverID) {
 	var able []chunk.ChunkserverID
 	if p := config.Member(config.Primary); p != nil && p.State == chunk.InSync {
@@ -319,7 +323,7 @@ func (o *outlook) successor(config chunk.Copyset) (next chunk.ChunkserverID) {
 	}
 	least := math.MaxInt
 	for _, id := range able {
-		if n := o.missing(config, id); n < least {
+		if n := 2*o.missing(config, id) + count(o.chunkservers[id].disk.demoted); n < least {
 			next, least = id, n
 		}
 		if least == 0 {
@@ -329,10 +333,11 @@ func (o *outlook) successor(config chunk.Copyset) (next chunk.ChunkserverID) {
 	return next
 }
 
-// lags reports whether the current epoch's primary has reported a member as lagging.
+// lags reports whether the current epoch's primary has reported a member as lagging, or the member's
+// own disk has stalled.
 func (o *outlook) lags(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	r := o.reports[config.ID]
-	return r.Epoch == config.Epoch && slices.Contains(r.Lagging, id)
+	return r.Epoch == config.Epoch && slices.Contains(r.Lagging, id) || o.chunkservers[id].disk.stalled
 }
 
 // synced reports whether a member's resync is complete and the current epoch's commits require it.

@@ -38,7 +38,7 @@ func (cs *chunkserver) forget(all bool) {
 // with copies that are equal.
 func (w *world) ravage() bool {
 	spared := w.some()
-	if w.rng.IntN(3) > 0 || w.doubtful != nil || w.recovering > 0 || spared.session == nil || spared.leaving {
+	if w.rng.IntN(3) > 0 || w.sparse || w.doubtful != nil || w.recovering > 0 || spared.session == nil || spared.leaving {
 		return false
 	}
 	hit := make(map[chunk.ChunkserverID]bool)

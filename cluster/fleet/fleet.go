@@ -34,12 +34,16 @@
 // that is partitioned from the others may still reach the leader. A pure function turns all this
 // into configurations (decide.go).
 //
-// When an out member returns, the primary resyncs it and reports when it is in sync. Writes need
-// two replicas, so a copyset waits for its last two in-sync members. If one of them stays down, or
-// they are partitioned for as long, the other resyncs a replacement, and writes are blocked until
-// that completes. A member that lagged is retried with exponential backoff (reports.go). One whose
-// resync does not fit is retried when it reports enough space. If writes are blocked, even a full
-// disk may receive the replica.
+// When an out member returns, the primary resyncs it and reports when it is in sync. Of three
+// replicas, writes need two, so the copyset waits for its last two in-sync members. If one of them
+// stays down, or they are partitioned for as long, the other resyncs a replacement, and writes are
+// blocked until that completes. Of two replicas, either continues alone (replicas.go). An out member
+// never becomes the primary, unless an operator accepts the loss of the writes that it missed
+// (loss.go).
+//
+// A member that lagged is retried with exponential backoff (reports.go), and so is a disk that is
+// much slower than the others (disk.go). One whose resync does not fit is retried when it reports
+// enough space. If only one replica is left, even a full disk may receive the second.
 //
 // A member may be missing writes that it acknowledged, because its disk lost them or its directory
 // is an old copy. The copyset serves nothing while such a suspect is in sync. It is taken out as
@@ -74,7 +78,7 @@ type Config struct {
 	Copysets int // size of a new pool; cannot change later
 
 	// Patience is how long a chunkserver may be silent before its copysets continue without it,
-	// provided that two replicas remain.
+	// provided that enough replicas remain.
 	Patience time.Duration
 
 	// ReplaceAfter is how long a chunkserver may be down before its replicas are rebuilt elsewhere.
@@ -83,6 +87,9 @@ type Config struct {
 	// Gather is how long to wait after the latest registration before placing a new pool on fewer
 	// machines than there are replicas.
 	Gather time.Duration
+
+	// KeepSlowDisks disables the demotion and eviction of disks that are slower than their class.
+	KeepSlowDisks bool
 }
 
 // Fleet is a leader's view of the chunkservers and copysets.
@@ -113,10 +120,11 @@ type Fleet struct {
 	waiting int     // blocked copysets, as of that decision
 
 	// Derived from the primaries' reports.
-	backoffs    map[chunk.ChunkserverID]backoff // backoff of chunkservers that lagged
-	suspects    map[copyID]chunk.Epoch          // epoch in which each suspect was detected
-	everSuspect map[chunk.ChunkserverID]bool    // chunkservers that ever had a suspect replica
-	stalls      map[copyID]time.Time            // since when each lagging replica has been reported
+	backoffs    map[chunk.ChunkserverID]backoff  // backoff of chunkservers that lagged
+	suspects    map[copyID]chunk.Epoch           // epoch in which each suspect was detected
+	everSuspect map[chunk.ChunkserverID]bool     // chunkservers that ever had a suspect replica
+	slowDisks   map[chunk.ChunkserverID]slowDisk // see disk.go
+	stalls      map[copyID]time.Time             // since when each lagging replica has been reported
 }
 
 // New returns an empty Fleet for a new leader.
@@ -130,6 +138,7 @@ func New(cfg Config) *Fleet {
 		backoffs:    make(map[chunk.ChunkserverID]backoff),
 		refusals:    make(map[copyID]refusal),
 		suspects:    make(map[copyID]chunk.Epoch),
+		slowDisks:   make(map[chunk.ChunkserverID]slowDisk),
 		everSuspect: make(map[chunk.ChunkserverID]bool),
 	}
 }

@@ -465,5 +465,5 @@ func (w *world) serves(config chunk.Copyset) bool {
 		}
 	}
 	decided := w.decided[config.ID]
-	return there >= fsm.MinInSync && (len(decided) == 0 || w.now-decided[len(decided)-1] >= resumed)
+	return there >= config.Redundancy() && (len(decided) == 0 || w.now-decided[len(decided)-1] >= resumed)
 }

@@ -40,7 +40,7 @@ type member struct {
 func (w *world) elect() {
 	l := &leader{
 		w: w, learned: -1, calls: make(map[*fleet.Session]*chunkserver), full: make(map[member]time.Duration),
-		fleet: fleet.New(fleet.Config{Copies: 3, Copysets: w.copysets, Patience: 2 * time.Second, ReplaceAfter: w.replaceAfter, Gather: time.Second}),
+		fleet: fleet.New(fleet.Config{Copies: w.replicas, KeepSlowDisks: w.keepSlow, Copysets: w.copysets, Patience: 2 * time.Second, ReplaceAfter: w.replaceAfter, Gather: time.Second}),
 	}
 	l.epoch = epoch.Add(time.Duration(w.rng.IntN(3)-1) * w.between(0, 1e5*time.Hour))
 	w.leader = l
@@ -179,6 +179,7 @@ func (l *leader) decide() {
 	}
 	l.checkTurns(next)
 	l.checkRests(next)
+	l.checkEvictions(next)
 	l.busy = true
 	l.later(l.w.between(time.Millisecond, 30*time.Millisecond), func() {
 		l.busy = false
@@ -264,7 +265,7 @@ func (l *leader) commit(next []chunk.Copyset) {
 		}
 	}
 	current := w.news == l.learned
-	if _, err := w.apply(fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: next}); err != nil {
+	if _, err := w.apply(fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: next, Time: uint64(w.time().UnixMicro())}); err != nil {
 		if current {
 			w.fail(accepted, "the state refuses %+v: %v", next, err)
 		}
@@ -419,6 +420,9 @@ func (l *leader) hear(s *fleet.Session, sign wire.Heartbeat) {
 		if sign.Full && s.Sign.Full && config.Member(s.Chunkserver.ID) != nil {
 			l.full[member{config.ID, s.Chunkserver.ID}] = l.w.now
 		}
+	}
+	if sign.Disk.Pending && sign.Disk == s.Sign.Disk { // it may count as stalled
+		l.w.lagged[s.Chunkserver.ID] = true
 	}
 	if l.fleet.Heartbeat(s, sign) {
 		l.w.stir()

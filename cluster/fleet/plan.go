@@ -68,7 +68,7 @@ func (o *outlook) isIdle(config chunk.Copyset) bool {
 
 // mayReceive reports whether a chunkserver may receive replicas.
 func (s serverStatus) mayReceive() bool {
-	return s.standing == present && !s.full && !s.draining && !s.inBackoff
+	return s.standing == present && !s.full && !s.draining && !s.inBackoff && !s.disk.evicted
 }
 
 // placement tracks the replica counts per chunkserver while moves are planned.
@@ -300,7 +300,7 @@ func (o *outlook) balancePrimaries(configs []chunk.Copyset) []chunk.Copyset {
 			for _, config := range led[at] {
 				for _, m := range InSync(config) {
 					seen := o.chunkservers[m.Chunkserver]
-					if _, known := reached[m.Chunkserver]; known || !seen.mayReceive() || seen.slow || o.missing(config, m.Chunkserver) > 0 {
+					if _, known := reached[m.Chunkserver]; known || !seen.mayReceive() || seen.slow || seen.disk.demoted || o.missing(config, m.Chunkserver) > 0 {
 						continue
 					}
 					reached[m.Chunkserver] = config

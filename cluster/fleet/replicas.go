@@ -54,7 +54,7 @@ func (o *outlook) raiseCount(config chunk.Copyset) (next chunk.Copyset, ok bool)
 // continueAlone picks the in-sync member that continues when no two can continue together. It takes
 // out the members that hang or that this one cannot reach.
 func (o *outlook) continueAlone(config *chunk.Copyset) {
-	hangs := func(id chunk.ChunkserverID) bool { return o.hung[copyID{config.ID, id}] }
+	hangs := func(id chunk.ChunkserverID) bool { return o.hangs(*config, id) }
 	survivor := config.Primary
 	for _, m := range InSync(*config) {
 		id := m.Chunkserver

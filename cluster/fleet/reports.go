@@ -24,12 +24,15 @@ type backoff struct {
 }
 
 // lagging returns the backoff after a failure at now.
-func (r backoff) lagging(now time.Time) backoff {
+func (r backoff) lagging(now time.Time) backoff { return r.extend(now, minBackoff) }
+
+// extend returns the backoff after a failure at now, given the length of a first one.
+func (r backoff) extend(now time.Time, first time.Duration) backoff {
 	switch {
 	case now.Before(r.ends):
 		return r
 	case now.Sub(r.ends) >= calm:
-		r.length = minBackoff
+		r.length = first
 	default:
 		r.length = min(2*r.length, maxBackoff)
 	}
@@ -117,6 +120,9 @@ func (f *Fleet) outlook(now time.Time) outlook {
 func (f *Fleet) reports(now time.Time) map[chunk.CopysetID]wire.Report {
 	reports := make(map[chunk.CopysetID]wire.Report)
 	for id, s := range f.sessions {
+		if s.disk.stalled >= stalledAfter && now.Sub(s.lastContact) <= silenceTimeout {
+			f.backoffs[id] = f.backoffs[id].lagging(now)
+		}
 		for _, r := range s.Sign.Reports {
 			if int(r.Copyset) >= len(f.copysets) || f.copysets[r.Copyset].Primary != id {
 				continue

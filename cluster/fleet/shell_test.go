@@ -17,8 +17,9 @@ type shell struct {
 	id      chunk.CopysetID
 	core    *replica.Core
 	disk    *disk
-	pending []pending // not durable yet
-	spare   []pending // is empty
+	pending []pending     // not durable yet
+	spare   []pending     // is empty
+	began   time.Duration // when the first of pending was submitted
 	waiting map[replica.Ticket]func(replica.Reply)
 	last    replica.Ticket
 	told    wire.Report
@@ -63,10 +64,19 @@ func (s *shell) keep(p pending) {
 		return
 	}
 	w := s.cs.w
-	s.cs.later(w.between(200*time.Microsecond, 3*time.Millisecond)+s.cs.slow, s.sync)
+	s.began = w.now
+	s.cs.later(w.between(200*time.Microsecond, 3*time.Millisecond)+s.cs.slow%hanging, s.sync)
 }
 
 func (s *shell) sync() {
+	if s.cs.slow == hanging && len(s.pending) > 0 {
+		s.cs.later(time.Second, s.sync)
+		return
+	}
+	if len(s.pending) > 0 {
+		s.cs.load.Rounds++
+		s.cs.load.Busy += s.cs.w.now - s.began
+	}
 	s.flush(len(s.pending))
 	s.step(replica.Durable{LSN: s.disk.last})
 }

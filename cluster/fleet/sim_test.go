@@ -56,7 +56,8 @@ func TestCluster(t *testing.T) {
 	t.Logf("%d schedules: %+v", scheduleCount(), sum)
 	if n := int(scheduleCount()); n >= 200 && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
-		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100) {
+		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100 ||
+		sum.Alone < n/10 || sum.Recounted < n/10 || sum.Slowed < n/200) {
 		t.Errorf("the schedules exercised too few events to be meaningful")
 	}
 }
@@ -148,6 +149,7 @@ func (s schedule) shorten(state *fsm.Trial, why error) schedule {
 // ended it.
 func (s schedule) play(state *fsm.Trial, story *strings.Builder) (tally, error) {
 	return s.inWorld(state, story, func(w *world) {
+		w.chooseReplicas()
 		w.begin()
 		w.trouble()
 		w.calm()
@@ -165,7 +167,7 @@ func (s schedule) inWorld(state *fsm.Trial, story *strings.Builder, happen func(
 	w := &world{
 		schedule: s, rng: rng, story: story, state: state,
 		cuts: make(map[way]int), homes: make(map[chunk.VolumeID]home), decided: make(map[chunk.CopysetID][]time.Duration), replaced: make(map[uint64]replacement), lagged: make(map[chunk.ChunkserverID]bool),
-		copysets: []int{1, 1, 1, 2, 2, 2, 4, 8}[rng.IntN(8)], busy: 4, lazy: 2 * time.Minute,
+		copysets: []int{1, 1, 1, 2, 2, 2, 4, 8}[rng.IntN(8)], replicas: 3, busy: 4, lazy: 2 * time.Minute,
 		replaceAfter: time.Duration(2+rng.IntN(9)) * time.Minute, bulk: []time.Duration{5, 50, 2000}[rng.IntN(3)] * time.Millisecond,
 	}
 	w.tight = rng.IntN(4) == 0
@@ -194,11 +196,15 @@ func (w *world) begin() {
 	settings.Retention, settings.MinSize = 0, chunk.Size
 	w.must(fsm.InitCluster{Settings: settings})
 	w.cluster = settings.Cluster.String()
-	if w.aged = w.rng.IntN(4) == 0; !w.aged {
+	if w.aged = w.rng.IntN(4) == 0 && !w.sparse; !w.aged {
 		w.upgradeServers()
 	}
 	w.machines, w.zones = 1+w.rng.IntN(6), w.rng.IntN(4)
-	for i := range 3 + w.rng.IntN(2)*int(w.between(0, 10)) {
+	disks := 3 + w.rng.IntN(2)*int(w.between(0, 10))
+	if w.shape[0] > 0 {
+		w.machines, w.zones, disks = w.shape[0], 0, w.shape[0]*w.shape[1]
+	}
+	for i := range disks {
 		w.newChunkserver(i % w.machines).old = w.aged
 	}
 	w.elect()
@@ -246,6 +252,9 @@ func (w *world) watch() {
 				slow = cs.id
 			}
 		}
+		if config.WriteMinimum() == 1 {
+			w.checkAlone(config)
+		}
 		if there < fsm.MinInSync {
 			w.lastInSync(config)
 			continue
@@ -261,7 +270,7 @@ func (w *world) watch() {
 // lastInSync makes sure that a copyset does what it can with one member in sync.
 func (w *world) lastInSync(config chunk.Copyset) {
 	last := w.byID(config.Primary)
-	if len(config.Members) == 0 || last == nil || !w.sound(last) || w.old() {
+	if len(config.Members) == 0 || config.ReplicaCount() == 1 || last == nil || !w.sound(last) || w.old() {
 		return
 	}
 	for i := range w.purging {
@@ -436,7 +445,7 @@ func (w *world) checkShares() {
 	}
 	for _, config := range w.configs() {
 		for _, m := range config.Members {
-			if led[config.Primary] >= led[m.Chunkserver]+2 && !w.lagged[m.Chunkserver] {
+			if led[config.Primary] >= led[m.Chunkserver]+2 && !w.lagged[m.Chunkserver] && !w.demoted(m.Chunkserver) {
 				w.fail(shared, "chunkserver %d is the primary of %d copysets, and chunkserver %d of %d: %s", config.Primary, led[config.Primary], m.Chunkserver, led[m.Chunkserver], shown(config))
 			}
 		}
@@ -473,12 +482,12 @@ func (w *world) lacks() (broken promise, how string) {
 				on[cs.host], in[cs.zone] = true, true
 			}
 		}
-		switch {
-		case len(config.Members) != 3 || slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return m.State != chunk.InSync || w.byID(m.Chunkserver) == nil }):
+		switch n := w.replicasOf(config); {
+		case len(config.Members) != n || config.ReplicaCount() != n || slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return m.State != chunk.InSync || w.byID(m.Chunkserver) == nil }):
 			return whole, fmt.Sprintf("copyset %d has not all its copies: %s", config.ID, shown(config))
-		case len(on) < min(3, len(hosts)):
+		case len(on) < min(n, len(hosts)):
 			return apart, fmt.Sprintf("copyset %d is on %d of %d machines: %s", config.ID, len(on), len(hosts), shown(config))
-		case len(in) < min(3, len(zones)):
+		case len(in) < min(n, len(zones)):
 			return apart, fmt.Sprintf("copyset %d is in %d of %d zones: %s", config.ID, len(in), len(zones), shown(config))
 		}
 	}

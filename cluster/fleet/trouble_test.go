@@ -19,7 +19,7 @@ const kinds = 24
 func (w *world) trouble() {
 	// Data is lost if a disk drops writes while the other replicas are permanently down.
 	// So there are schedules of either kind.
-	forgetful := w.rng.IntN(2) == 0
+	forgetful := w.rng.IntN(2) == 0 && !w.sparse
 	longest := 3 * w.replaceAfter
 	if forgetful {
 		longest = w.replaceAfter / 4
@@ -55,6 +55,8 @@ func (w *world) trouble() {
 			w.swapDisk()
 		case open < 4 && rand.New(rand.NewPCG(^w.seed, uint64(i))).IntN(kinds) == 0: // its own source leaves the other draws unchanged
 			w.duplicate(w.some(), begin)
+		case w.sparse && rand.New(rand.NewPCG(^w.seed, uint64(i+troubles))).IntN(6) == 0:
+			w.recount()
 		case open < 4:
 			w.happen(begin)
 		}
@@ -152,6 +154,9 @@ func (w *world) happen(begin func(end func())) {
 		begin(func() { w.logf("the disk of chunkserver %d has room again", cs.id); cs.alien = 0 })
 	case 9:
 		cs.slow = w.between(50*time.Millisecond, 10*time.Second)
+		if w.rng.IntN(5) == 0 {
+			cs.slow = hanging
+		}
 		w.logf("the disk of chunkserver %d takes %v", cs.id, cs.slow)
 		begin(func() { w.logf("the disk of chunkserver %d is fast again", cs.id); cs.slow = 0 })
 	case 10, 11:

@@ -27,6 +27,7 @@ type Session struct {
 	confirmed   map[chunk.CopysetID]chunk.Epoch   // configurations that it has confirmed
 	moves       int                               // version of the peer addresses that it has confirmed
 	sending     int                               // version of the addresses in flight; 0 if no request is
+	disk        diskWatch
 	closed      bool
 }
 
@@ -98,6 +99,11 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 	s.Sign = sign
 	if !slices.Equal(sign.Silent, before.Silent) {
 		s.miss(f.lastContact[s.Chunkserver.ID])
+	}
+	if s.Chunkserver.ID != 0 {
+		verdict := f.diskStatus(s.lastContact, s)
+		f.watchDisk(s, before.Disk)
+		news = news || verdict != f.diskStatus(s.lastContact, s)
 	}
 	if f.outlived(s) {
 		f.activate(s)
@@ -187,7 +193,8 @@ func (f *Fleet) statuses(now time.Time) map[chunk.ChunkserverID]serverStatus {
 			seen.away = f.absence(now, id) > f.cfg.ReplaceAfter
 		case session != nil && now.Sub(f.lastContact[id]) <= silenceTimeout:
 			seen.standing, seen.incarnation, seen.full = present, session.Chunkserver.Incarnation, session.Sign.Full
-			seen.unreachable, seen.severed, seen.noResyncSpace, seen.fitsWithoutHeadroom = session.Sign.Silent, f.severed(now, session), session.Sign.Crowded, session.Sign.Cramped
+			seen.unreachable, seen.severed, seen.noResyncSpace, seen.fitsWithoutHeadroom = f.unreachable(now, session), f.severed(now, session), session.Sign.Crowded, session.Sign.Cramped
+			seen.disk = f.diskStatus(now, session)
 			seen.acceptsReplicas = session.Sign.Free > (session.Sign.Used+session.Sign.Free)/8
 		}
 		chunkservers[id] = seen
@@ -217,6 +224,10 @@ type Presence struct {
 	Slow                    bool          // it has lagged repeatedly
 	Forgetful               bool          // it lost acknowledged writes during this term
 
+	// Latency is the time per sync of a disk that is demoted for being slow, and UsualLatency that
+	// of the other disks of its class. Both are 0 for other disks.
+	Latency, UsualLatency time.Duration
+
 	Unreachable []chunk.ChunkserverID // present chunkservers from which it is partitioned, in either direction
 }
 
@@ -229,6 +240,9 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 		p := Presence{
 			Session: f.sessions[id], Present: seen.standing == present, Full: seen.full, Draining: seen.draining,
 			Silent: now.Sub(f.lastContact[id]), Slow: seen.slow, Forgetful: f.everSuspect[id], Unreachable: partitions[id],
+		}
+		if seen.disk.demoted {
+			p.Latency, p.UsualLatency = f.slowDisks[id].latency, f.slowDisks[id].usual
 		}
 		if p.Session == nil {
 			p.Unheard = f.lastContact[id].IsZero() && f.chunkservers[id].Away == 0 && seen.standing != failed

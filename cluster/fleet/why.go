@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
@@ -43,6 +44,51 @@ func (o *outlook) why(present, next []chunk.Copyset) string {
 	return strings.Join(lines, "; ")
 }
 
+// An Eviction records that replicas on a chunkserver are taken out for one reason.
+type Eviction struct {
+	Chunkserver chunk.ChunkserverID
+	Reason      string // the predicate of a sentence about the chunkserver
+	Copysets    []chunk.CopysetID
+}
+
+// Evictions returns all replicas that the configurations just returned by Decide take out, with the
+// evidence. Unlike Why, it omits none.
+func (f *Fleet) Evictions(now time.Time, next []chunk.Copyset) (evictions []Eviction) {
+	for _, config := range next {
+		before := f.copysets[config.ID]
+		for _, m := range config.Members {
+			id := m.Chunkserver
+			if was := before.Member(id); m.State != chunk.Out || was == nil || was.State == chunk.Out {
+				continue
+			}
+			reason := f.last.unfitReason(before, config, id) + f.evidence(now, id)
+			i := slices.IndexFunc(evictions, func(e Eviction) bool { return e.Chunkserver == id && e.Reason == reason })
+			if i < 0 {
+				i, evictions = len(evictions), append(evictions, Eviction{Chunkserver: id, Reason: reason})
+			}
+			evictions[i].Copysets = append(evictions[i].Copysets, config.ID)
+		}
+	}
+	return evictions
+}
+
+// evidence returns the measurements behind a chunkserver's status in the last decision, in
+// parentheses, or "" if there are none.
+func (f *Fleet) evidence(now time.Time, id chunk.ChunkserverID) string {
+	const precision = 10 * time.Microsecond
+	switch seen, s := f.last.chunkservers[id], f.sessions[id]; {
+	case seen.standing == failed && f.gone[id]:
+		return " (its port refuses connections)"
+	case seen.standing == failed:
+		return fmt.Sprintf(" (no heartbeat for %.1f s)", f.Silent(now, f.lastContact[id]).Seconds())
+	case seen.disk.stalled && s != nil:
+		return fmt.Sprintf(" (a write has waited for %.1f s)", s.disk.stalled.Seconds())
+	case seen.disk.evicted:
+		return fmt.Sprintf(" (%v per sync, other disks %v)", f.slowDisks[id].latency.Round(precision), f.slowDisks[id].usual.Round(precision))
+	}
+	return ""
+}
+
 // members returns the chunkservers in either configuration.
 func members(a, b chunk.Copyset) (ids []chunk.ChunkserverID) {
 	for _, m := range slices.Concat(a.Members, b.Members) {
@@ -73,6 +119,10 @@ func (o *outlook) change(before, next chunk.Copyset, id chunk.ChunkserverID) str
 		return "was restarted"
 	case next.Primary == id && before.Primary != id:
 		return "becomes primary"
+	case next.Primary != id && before.Primary == id && o.chunkservers[id].disk.demoted:
+		return "is no longer primary, as it has a slow disk"
+	case next.Primary == id && next.Replicas != before.Replicas:
+		return fmt.Sprintf("leads a copyset whose replica count becomes %d", next.ReplicaCount())
 	}
 	return ""
 }
@@ -98,10 +148,16 @@ func (o *outlook) unfitReason(before, next chunk.Copyset, id chunk.ChunkserverID
 		return "is full"
 	case !seen.holds(before.ID):
 		return "has no space for a resync"
+	case o.hangs(before, id):
+		return "hangs"
+	case seen.disk.stalled:
+		return "has stalled on its disk"
 	case o.lags(before, id):
 		return "is lagging"
 	case o.partitioned(next.Primary, id):
 		return fmt.Sprintf("and chunkserver %d can't reach each other", next.Primary)
+	case seen.disk.evicted:
+		return "has a slow disk"
 	case seen.draining:
 		return "is draining"
 	}

@@ -35,6 +35,10 @@ type world struct {
 
 	replaceAfter time.Duration
 	copysets     int
+	replicas     int           // of the default pool
+	sparse       bool          // the pool may have fewer than three replicas
+	shape        [2]int        // machines, and disks on each; zero for a random cluster
+	keepSlow     bool          // see fleet.Config.KeepSlowDisks
 	busy         int           // copysets that clients use
 	lazy         time.Duration // the most that clients rest while nothing happens
 	plagues      []int         // kinds of trouble that come again and again, so that they meet each other
@@ -95,6 +99,8 @@ type tally struct {
 
 	Duplicates, Reregistered int
 
+	Alone, Slowed, Recounted int // evictions that left one of two replicas, those of slow disks, and changes of the replica count
+
 	Damaged, Repaired, Remained, Lost int // blocks
 
 	Busiest int // the most configurations that a copyset got in a while (see steady)
@@ -138,6 +144,9 @@ func (t *tally) add(o *tally) {
 	t.Handed += o.Handed
 	t.Exchanged += o.Exchanged
 	t.Duplicates += o.Duplicates
+	t.Alone += o.Alone
+	t.Slowed += o.Slowed
+	t.Recounted += o.Recounted
 	t.Reregistered += o.Reregistered
 	t.Busiest = max(t.Busiest, o.Busiest)
 	t.Resumed, t.Complete = max(t.Resumed, o.Resumed), max(t.Complete, o.Complete)
@@ -358,11 +367,11 @@ func (w *world) apply(command fsm.Command) (any, error) {
 	w.log = append(w.log, command)
 	value, err := w.state.Apply(command)
 	switch command.(type) {
-	case fsm.RegisterChunkserver, fsm.LocateChunkserver, fsm.DrainChunkserver, fsm.RemoveChunkserver, fsm.CreatePool, fsm.Reconfigure, fsm.Tick, fsm.Upgrade, fsm.Revive:
+	case fsm.RegisterChunkserver, fsm.LocateChunkserver, fsm.DrainChunkserver, fsm.RemoveChunkserver, fsm.CreatePool, fsm.Reconfigure, fsm.Tick, fsm.Upgrade, fsm.Revive, fsm.AcceptLoss:
 		w.news++
 	}
 	switch c := command.(type) {
-	case fsm.CreatePool, fsm.Revive:
+	case fsm.CreatePool, fsm.Revive, fsm.AcceptLoss:
 		w.present = nil
 	case fsm.Reconfigure:
 		if err == nil && w.present != nil { // it takes long to read them

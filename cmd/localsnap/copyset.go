@@ -19,6 +19,9 @@ type copysetCmd struct {
 
 	List   copysetList   `cmd:"" help:"List copysets and the state of their replicas."`
 	Verify copysetVerify `cmd:"" help:"Check that the replicas of each copyset are identical."`
+
+	AcceptLoss copysetAcceptLoss `cmd:"" help:"Continue from stale replicas after the only current ones were lost."`
+	Recreate   copysetRecreate   `cmd:"" help:"Recreate copysets whose only replicas were lost. Their data is gone."`
 }
 
 type copysetList struct {
@@ -63,7 +66,7 @@ func (c *copysetList) Run(ctx context.Context, a *access) error {
 // syncState summarizes the resync progress of all replicas.
 type syncState struct {
 	good, members int            // replicas in sync, and in total
-	moving        bool           // a copyset has a fourth member while a replica moves
+	moving        bool           // a copyset has an extra member while a replica moves
 	away          []uint64       // disconnected chunkservers with replicas, whose state may be stale
 	behind        map[uint64]int // number of out-of-sync replicas, by chunkserver
 }
@@ -84,7 +87,7 @@ func (a *access) syncState(ctx context.Context) (s syncState, err error) {
 	}
 	s.behind = make(map[uint64]int)
 	for _, set := range reply.Copysets {
-		s.moving = s.moving || len(set.Members) > 3
+		s.moving = s.moving || len(set.Members) > set.ReplicaCount()
 		for _, m := range set.Members {
 			s.members++
 			if m.State == client.MemberInSync {

@@ -31,6 +31,8 @@ type serverSettings struct {
 
 	UndoTime     time.Duration `default:"24h" help:"Retention of the undo snapshot taken before a rollback; 0 disables it. Use the same value on all servers. Default: ${default}."`
 	ReplaceAfter time.Duration `default:"10m" help:"How long a chunkserver may be down before its replicas are rebuilt elsewhere. Use the same value on all servers. Default: ${default}."`
+
+	KeepSlowDisks bool `help:"Leave a disk in service although it is about ten times slower than the others of its class. Use the same value on all servers."`
 }
 
 func (*serverCmd) Help() string {
@@ -57,6 +59,7 @@ func (c *serverCmd) role() *role.Server {
 func (c *serverSettings) server() *role.Server {
 	return &role.Server{
 		Patience: c.Patience, ReplaceAfter: c.ReplaceAfter, Undo: &c.UndoTime, Gather: gather, Linger: c.Linger, Version: version,
+		KeepSlowDisks: c.KeepSlowDisks,
 	}
 }
 

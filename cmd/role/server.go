@@ -30,11 +30,12 @@ type Server struct {
 	Join    []address.Server // servers of a cluster to join if the directory is empty; nil creates a new cluster
 	Dir     string           // data directory
 
-	Patience     time.Duration  // chunkserver heartbeat timeout; see coordinator.Config
-	ReplaceAfter time.Duration  // see coordinator.Config
-	Undo         *time.Duration // see coordinator.Config
-	Gather       time.Duration  // see coordinator.Config
-	Linger       time.Duration  // how long to keep serving after the context has ended and leadership is handed over
+	Patience      time.Duration  // chunkserver heartbeat timeout; see coordinator.Config
+	ReplaceAfter  time.Duration  // see coordinator.Config
+	KeepSlowDisks bool           // see coordinator.Config
+	Undo          *time.Duration // see coordinator.Config
+	Gather        time.Duration  // see coordinator.Config
+	Linger        time.Duration  // how long to keep serving after the context has ended and leadership is handed over
 
 	Identity *identity.Identity // nil disables TLS
 	Version  string             // program version
@@ -118,6 +119,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	}
 	s.coordinator = coordinator.New(coordinator.Config{
 		Node: s.node, Log: s.log, Patience: s.Patience, ReplaceAfter: s.ReplaceAfter, Gather: s.Gather, Undo: s.Undo,
+		KeepSlowDisks: s.KeepSlowDisks,
 	})
 	s.metadata = &metadata{Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{})}
 	return nil

@@ -1,0 +1,215 @@
+package fleet
+
+import (
+	"slices"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+)
+
+// This file judges disks by the wire.DiskLoad in their heartbeats.
+//
+// A stalled disk has kept a write waiting for seconds. It counts as lagging in all its copysets,
+// because its own primaries may be blocked and unable to report that.
+//
+// A slow disk completes its writes, but takes many times longer than the others of its class for
+// the same work. It first loses its primaries, and then leaves the in-sync sets that can spare it.
+// Only one disk of a class is evicted at a time. An evicted disk receives no writes and cannot be
+// measured, so it is resynced after a backoff and judged again.
+
+const (
+	// A disk is busy once a round of writes has lasted for busyAfter, and for busyMemory afterward.
+	// It has stalled after stalledAfter. The leader sees a round up to one heartbeat late.
+	busyAfter    = 400 * time.Millisecond
+	busyMemory   = 10 * time.Second
+	stalledAfter = 2500 * time.Millisecond
+
+	// maxBacklog is how long a busy disk can explain unanswered pings, which queue behind writes.
+	// It is shorter than hungAfter, so that a partition is not taken for two hung disks.
+	maxBacklog = 6 * time.Second
+
+	// A latency sample covers at least samplePeriod and minRounds, and is valid for sampleExpiry.
+	samplePeriod = 5 * time.Second
+	minRounds    = 2
+	sampleExpiry = time.Minute
+
+	// syncBytes is the amount of data that counts as much work as one sync. Without it, the disk
+	// with the longest queue would look slow because its batches are the largest. The true ratio is
+	// within a factor of four of this for both SSDs and hard disks.
+	syncBytes = 512 << 10
+
+	// A sample is slow if its latency is at least minSlowLatency, and slowFactor times the median of
+	// the other disks. The factor leaves a margin for noise, so that ten times is detected.
+	slowFactor     = 8
+	minSlowLatency = 5 * time.Millisecond
+
+	// demoteAfter and evictAfter are the numbers of consecutive slow samples after which a disk loses
+	// its primaries and leaves the in-sync sets.
+	demoteAfter = 3
+	evictAfter  = 6
+
+	// An eviction lasts for minEviction, doubling up to maxBackoff. A disk stays demoted for
+	// demotion after its last slow sample or eviction.
+	minEviction = 2 * time.Minute
+	demotion    = 5 * time.Minute
+)
+
+// diskWatch is the leader's measurement of a connected chunkserver's disk.
+type diskWatch struct {
+	roundSeen time.Time     // when the round in progress was first reported
+	stalled   time.Duration // how long it had lasted at the last heartbeat
+	busyUntil time.Time
+
+	base    wire.DiskLoad // counters at the start of the next sample
+	sampled time.Time     // when the last sample ended
+	latency time.Duration // of that sample, per sync; 0 if there is none
+	strikes int           // consecutive slow samples
+}
+
+// slowDisk is the record of a disk that was found to be slow.
+type slowDisk struct {
+	latency, usual time.Duration // of its last slow sample, and of the other disks then
+	demotedUntil   time.Time
+	eviction       backoff
+}
+
+// diskStatus is the verdict on a disk.
+type diskStatus struct {
+	busy, stalled, hung bool
+	demoted, evicted    bool
+}
+
+// watchDisk records the disk counters of a session's latest heartbeat. before has those of the
+// previous one.
+func (f *Fleet) watchDisk(s *Session, before wire.DiskLoad) {
+	d, load, now := &s.disk, s.Sign.Disk, s.lastContact
+	if !load.Pending || !before.Pending || load.Rounds != before.Rounds {
+		d.roundSeen = now
+	}
+	if d.stalled = f.Silent(now, d.roundSeen); d.stalled >= busyAfter {
+		d.busyUntil = now.Add(busyMemory)
+	}
+	rounds := load.Rounds - d.base.Rounds
+	switch {
+	case d.sampled.IsZero():
+		d.base, d.sampled = load, now
+	case now.Sub(d.sampled) >= samplePeriod && rounds >= minRounds:
+		d.latency = (load.Busy - d.base.Busy) / time.Duration(rounds+(load.Bytes-d.base.Bytes)/syncBytes)
+		d.base, d.sampled = load, now
+		f.judgeDisk(now, s)
+	}
+}
+
+// judgeDisk demotes or evicts a disk if its new sample continues a series of slow ones.
+func (f *Fleet) judgeDisk(now time.Time, s *Session) {
+	d, id := &s.disk, s.Chunkserver.ID
+	usual, slow := f.outlier(now, s)
+	if !slow {
+		d.strikes = 0
+		return
+	}
+	if d.strikes++; d.strikes < demoteAfter {
+		return
+	}
+	record := f.slowDisks[id]
+	record.latency, record.usual, record.demotedUntil = d.latency, usual, now.Add(demotion)
+	if d.strikes >= evictAfter && !f.evicting(now, id) {
+		record.eviction = record.eviction.extend(now, minEviction)
+		d.strikes = demoteAfter
+	}
+	f.slowDisks[id] = record
+}
+
+// outlier reports whether a disk's last sample is slow, and returns the median of the other disks of
+// its class. A disk that takes part in a resync or is being converted is not judged, because its
+// counters omit that work.
+func (f *Fleet) outlier(now time.Time, s *Session) (usual time.Duration, slow bool) {
+	id := s.Chunkserver.ID
+	if f.cfg.KeepSlowDisks || s.Sign.Converting || s.disk.latency < minSlowLatency {
+		return 0, false
+	}
+	var others []time.Duration
+	for other, o := range f.sessions {
+		if other != id && f.sameClass(id, other) && o.disk.latency > 0 && now.Sub(o.disk.sampled) < sampleExpiry {
+			others = append(others, o.disk.latency)
+		}
+	}
+	if len(others) == 0 {
+		return 0, false
+	}
+	slices.Sort(others)
+	usual = others[len(others)/2]
+	return usual, s.disk.latency >= slowFactor*usual && !slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
+		return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+			return m.State == chunk.Syncing && (m.Chunkserver == id || config.Primary == id)
+		})
+	})
+}
+
+// sameClass reports whether two chunkservers have the same class.
+func (f *Fleet) sameClass(a, b chunk.ChunkserverID) bool {
+	return f.chunkservers[a].Class == f.chunkservers[b].Class
+}
+
+// evicting reports whether any disk in the class of chunkserver id is currently evicted.
+func (f *Fleet) evicting(now time.Time, id chunk.ChunkserverID) bool {
+	for other, record := range f.slowDisks {
+		if now.Before(record.eviction.ends) && f.sameClass(id, other) {
+			return true
+		}
+	}
+	return false
+}
+
+// diskStatus returns the verdict on a present chunkserver's disk.
+func (f *Fleet) diskStatus(now time.Time, s *Session) diskStatus {
+	record := f.slowDisks[s.Chunkserver.ID]
+	return diskStatus{
+		busy:    now.Before(s.disk.busyUntil),
+		stalled: s.disk.stalled >= stalledAfter,
+		hung:    s.disk.stalled >= stalledAfter+hungAfter,
+		demoted: now.Before(record.demotedUntil) || now.Before(record.eviction.ends.Add(demotion)),
+		evicted: now.Before(record.eviction.ends),
+	}
+}
+
+// unreachable returns the peers that a chunkserver reports as silent, except those whose disks
+// explain their silence.
+func (f *Fleet) unreachable(now time.Time, s *Session) []chunk.ChunkserverID {
+	return slices.DeleteFunc(slices.Clone(s.Sign.Silent), func(id chunk.ChunkserverID) bool {
+		peer := f.sessions[id]
+		return peer != nil && (peer.disk.stalled >= stalledAfter || now.Before(peer.disk.busyUntil) && now.Sub(s.unreachable[id]) < maxBacklog)
+	})
+}
+
+// hangs reports whether a member has made no progress for so long that its disk counts as failed.
+func (o *outlook) hangs(config chunk.Copyset, id chunk.ChunkserverID) bool {
+	return o.hung[copyID{config.ID, id}] || o.chunkservers[id].disk.hung
+}
+
+// delays reports whether a member lags while the other in-sync members could continue faster
+// without it. If they are all busy too, taking it out would only add a resync to their load.
+func (o *outlook) delays(config chunk.Copyset, id chunk.ChunkserverID) bool {
+	return o.lags(config, id) && (o.hangs(config, id) || slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+		return m.State == chunk.InSync && m.Chunkserver != id && !o.chunkservers[m.Chunkserver].disk.busy
+	}))
+}
+
+// evictSlow takes an evicted disk out of a copyset in which two other members are in sync, present
+// and healthy.
+func (o *outlook) evictSlow(config *chunk.Copyset) {
+	i := slices.IndexFunc(config.Members, func(m chunk.Member) bool {
+		return m.State == chunk.InSync && o.chunkservers[m.Chunkserver].disk.evicted
+	})
+	if i < 0 {
+		return
+	}
+	others := slices.DeleteFunc(InSync(*config), func(m chunk.Member) bool {
+		seen := o.chunkservers[m.Chunkserver]
+		return seen.disk.evicted || seen.standing != present || seen.full || o.lags(*config, m.Chunkserver)
+	})
+	if o.canContinue(others) {
+		config.Members[i].State = chunk.Out
+	}
+}

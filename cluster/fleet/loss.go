@@ -1,0 +1,133 @@
+package fleet
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// An operator can continue copysets whose in-sync members are all lost (see fsm.AcceptLoss). The
+// leader finds these with Stranded, seals their remaining replicas, and passes the results to
+// Successors.
+
+// badStatus returns the error for a command that the cluster's condition rules out.
+func badStatus(format string, args ...any) error {
+	return &fsm.Error{Kind: fsm.BadStatus, Detail: fmt.Sprintf(format, args...)}
+}
+
+// Stranded returns the copysets of one or two replicas that have no in-sync member other than the
+// lost chunkservers. That includes those for which a restore has found no replica. It returns an
+// error if a lost chunkserver may be running.
+func (f *Fleet) Stranded(now time.Time, state *fsm.State, lost []chunk.ChunkserverID) (stranded []chunk.Copyset, err error) {
+	for _, id := range lost {
+		if id == 0 {
+			continue // stands for the chunkservers that restored metadata does not list
+		}
+		if _, err := state.Chunkserver(id); err != nil {
+			return nil, err
+		}
+		if f.sessions[id] != nil || !f.Failed(now, id) {
+			return nil, badStatus("chunkserver %d is running, or was a moment ago: its replicas are not lost", id)
+		}
+	}
+	for _, pool := range state.AllPools() {
+		for _, config := range state.Copysets(pool.Name) {
+			survives := slices.ContainsFunc(InSync(config), func(m chunk.Member) bool { return !slices.Contains(lost, m.Chunkserver) })
+			if orphaned(config) && pool.Replicas < fsm.MaxReplicas && state.Lost(pool.Name) || !orphaned(config) && config.WriteMinimum() == 1 && !survives {
+				stranded = append(stranded, config)
+			}
+		}
+	}
+	if len(stranded) == 0 {
+		return nil, badStatus("no copyset of one or two replicas has its current replicas only on chunkservers %v: run localsnap doctor", lost)
+	}
+	return stranded, nil
+}
+
+// Successors chooses the members from which stranded copysets continue. found has the sealed replicas
+// of their connected members, and of all connected chunkservers if a copyset has no members.
+//
+// A copyset that has a complete stale replica is never recreated. A replica whose resync had begun
+// is not complete: it mixes old and new blocks, and was never a state of any volume.
+func (f *Fleet) Successors(now time.Time, state *fsm.State, c fsm.AcceptLoss, stranded []chunk.Copyset,
+	found map[chunk.CopysetID]map[chunk.Member]wire.Sealed) (successors []fsm.Successor, err error) {
+	fallbacks, seen := state.Fallbacks(), f.statuses(now)
+	replicas := make(map[chunk.ChunkserverID]int)
+	for _, config := range f.copysets {
+		for _, m := range config.Members {
+			replicas[m.Chunkserver]++
+		}
+	}
+	for _, config := range stranded {
+		stale := slices.DeleteFunc(slices.Clone(fallbacks[config.ID].Chunkservers), func(id chunk.ChunkserverID) bool {
+			return slices.Contains(c.Lost, id) || config.Member(id) == nil
+		})
+		if orphaned(config) {
+			stale = slices.Sorted(maps.Keys(f.sessions))
+		}
+		next, complete, err := bestStale(config, stale, found[config.ID])
+		switch {
+		case err != nil:
+			return nil, err
+		case complete && (c.Recreate || orphaned(config)), !c.Recreate && (len(stale) == 0 || orphaned(config)):
+			continue
+		case !complete && !c.Recreate:
+			return nil, badStatus("the stale replica of copyset %d on chunkserver %d was being resynced and mixes old and new data: "+
+				"start the lost chunkserver, or first give up such copysets with localsnap copyset recreate", config.ID, stale[0])
+		case !complete:
+			if next, err = f.emptyMember(state, config, seen, replicas); err != nil {
+				return nil, err
+			}
+			replicas[next.Chunkserver]++
+		}
+		successors = append(successors, fsm.Successor{Copyset: config.ID, Epoch: config.Epoch, Chunkserver: next.Chunkserver, Incarnation: next.Incarnation})
+	}
+	switch {
+	case len(successors) > 0:
+		return successors, nil
+	case c.Recreate:
+		return nil, badStatus("all %d waiting copysets have a complete stale replica: continue from it with localsnap copyset accept-loss", len(stranded))
+	}
+	return nil, badStatus("none of the %d waiting copysets has a stale replica: give up their data with localsnap copyset recreate", len(stranded))
+}
+
+// bestStale returns the most recent complete replica on the given chunkservers, if there is one. It
+// returns an error if any of them has not been sealed.
+func bestStale(config chunk.Copyset, stale []chunk.ChunkserverID, found map[chunk.Member]wire.Sealed) (best chunk.Member, complete bool, err error) {
+	sealed := slices.Collect(maps.Keys(found))
+	for _, id := range stale {
+		i := slices.IndexFunc(sealed, func(m chunk.Member) bool { return m.Chunkserver == id })
+		if i < 0 {
+			return best, false, badStatus("chunkserver %d may have a stale replica of copyset %d, but is down: start it, or name it as lost too", id, config.ID)
+		}
+		if end := found[sealed[i]]; end.Whole && (!complete || compareCopies(end, found[best]) > 0) {
+			best, complete = sealed[i], true
+		}
+	}
+	return best, complete, nil
+}
+
+// emptyMember chooses the chunkserver on which a copyset is recreated: the one of the pool's class
+// that has the fewest replicas.
+func (f *Fleet) emptyMember(state *fsm.State, config chunk.Copyset, seen map[chunk.ChunkserverID]serverStatus, replicas map[chunk.ChunkserverID]int) (chunk.Member, error) {
+	pool, err := state.PoolOf(config.ID)
+	if err != nil {
+		return chunk.Member{}, err
+	}
+	candidates := slices.DeleteFunc(slices.Sorted(maps.Keys(seen)), func(id chunk.ChunkserverID) bool {
+		return seen[id].standing != present || seen[id].draining || f.chunkservers[id].Class != pool.Class
+	})
+	if len(candidates) == 0 {
+		return chunk.Member{}, badStatus("pool %s has no running chunkserver on which to recreate its copysets: start one of class %s", pool.Name, cmp.Or(pool.Class, fsm.DefaultClass))
+	}
+	id := slices.MinFunc(candidates, func(a, b chunk.ChunkserverID) int {
+		return cmp.Or(count(seen[a].full)-count(seen[b].full), replicas[a]-replicas[b])
+	})
+	return chunk.Member{Chunkserver: id, Incarnation: seen[id].incarnation}, nil
+}

@@ -1,0 +1,185 @@
+package fleet_test
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/replica"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+const (
+	deliberate promise = "a stale replica serves only after an operator has accepted the loss, and only if it is complete"
+	unreadable promise = "lost data returns errors, never zeros"
+)
+
+// acceptLoss does what the coordinator does for an operator's command.
+func (w *world) acceptLoss(lost *chunkserver, recreate bool) error {
+	l, c := w.leader, fsm.AcceptLoss{Lost: []chunk.ChunkserverID{lost.id}, Recreate: recreate, Confirm: true}
+	stranded, err := l.fleet.Stranded(l.time(), w.state.State(), c.Lost)
+	if err != nil {
+		return err
+	}
+	found := make(map[chunk.CopysetID]map[chunk.Member]wire.Sealed)
+	for _, config := range stranded {
+		found[config.ID] = make(map[chunk.Member]wire.Sealed)
+	}
+	for _, cs := range w.chunkservers {
+		if cs.session != nil {
+			cs.seal(stranded, func(ends []wire.Sealed, _ error) {
+				for _, end := range ends {
+					found[end.Copyset][chunk.Member{Chunkserver: cs.id, Incarnation: cs.run}] = end
+				}
+			})
+		}
+	}
+	w.run(w.now+time.Second, nil)
+	if c.Successors, err = l.fleet.Successors(l.time(), w.state.State(), c, stranded, found); err != nil {
+		return err
+	}
+	w.must(c)
+	w.disturb()
+	for _, v := range w.volumes {
+		if now, _ := w.state.State().VolumeByID(v.ref.Volume); slices.ContainsFunc(c.Successors, func(to fsm.Successor) bool { return to.Copyset == v.copyset }) {
+			v.abandon(now.Loss.Attachment)
+		}
+	}
+	return nil
+}
+
+// abandon stops a volume's clients. Its next writer gets the given attachment.
+func (v *volume) abandon(attachment uint64) {
+	v.ages++
+	v.attachment = attachment
+	for _, c := range append(v.clients, v.reader) {
+		c.rest()
+	}
+}
+
+// beginWithLosses starts a cluster whose writers are never replaced, and so predate any loss.
+func (w *world) beginWithLosses(replicas, machines int) {
+	w.beginOn(replicas, 4, machines, 1)
+	for _, v := range w.volumes {
+		v.ages++
+	}
+}
+
+// advises reports whether doctor advises a step that gives up the data of a chunkserver.
+func (w *world) advises(verb doctor.Verb, lost *chunkserver, because string) bool {
+	return slices.ContainsFunc(w.examine(), func(f doctor.Finding) bool {
+		return strings.Contains(f.Why, because) && slices.ContainsFunc(f.Actions, func(a doctor.Action) bool {
+			return a.Do == verb && a.If == doctor.Lost && a.GivesUp && slices.Equal(w.named(a), []*chunkserver{lost})
+		})
+	})
+}
+
+// ask returns a copyset's reply to a request.
+func (w *world) ask(v *volume, request func(replica.Ticket, chunk.Epoch) replica.Event) error {
+	err, s := errors.New("no reply"), v.fencing.primary()
+	s.ask(func(t replica.Ticket) replica.Event { return request(t, s.core.Config().Epoch) }, func(r replica.Reply) { err = r.Err })
+	w.run(w.now+time.Second, nil)
+	return err
+}
+
+// TestAcceptLoss: the stale machine returns first, and the other only after its loss was accepted.
+func TestAcceptLoss(t *testing.T) {
+	scenario(t, 4, func(w *world) {
+		w.beginWithLosses(2, 2)
+		current, stale := w.chunkservers[0], w.chunkservers[1]
+		stale.die()
+		w.load(resumed, nil)
+		if w.acceptLoss(current, false) == nil {
+			w.fail(deliberate, "a running chunkserver was declared lost")
+		}
+		current.die()
+		w.run(w.now+resumed, nil)
+		if w.acceptLoss(current, true) == nil {
+			w.fail(deliberate, "copysets were recreated while their stale replicas were down")
+		}
+		stale.start()
+		written := w.tally.Written
+		if w.run(w.now+2*w.replaceAfter, nil); w.tally.Written > written || !w.advises(doctor.AcceptLoss, current, "stale since 2001-09-09") {
+			w.fail(deliberate, "%d writes were acknowledged, and doctor finds %+v", w.tally.Written-written, w.examine())
+		}
+		if w.acceptLoss(current, true) == nil {
+			w.fail(deliberate, "copysets with a complete stale replica were recreated")
+		}
+		late := w.clients[0].op(chunk.OpWrite)
+		late.Token.Attachment = 0 // the simulated writers number their attachments themselves
+		if err := w.acceptLoss(current, false); err != nil {
+			w.fail(deliberate, "the loss is not accepted: %v", err)
+		}
+		w.run(w.now+resumed, nil)
+		if err := w.ask(w.volumes[0], func(t replica.Ticket, e chunk.Epoch) replica.Event {
+			return replica.Submit{Ticket: t, Epoch: e, Op: late}
+		}); !errors.Is(err, chunk.ErrFenced) {
+			w.fail(fenced, "a writer from before the loss gets %v", err)
+		}
+		for _, v := range w.volumes {
+			var shown [blocks]uint64
+			for i, c := range v.clients {
+				shown[i] = c.shownBy(stale.disks[v.copyset]).id
+			}
+			v.attachment = max(v.attachment, 2)
+			v.becomes(shown)
+			v.begin()
+		}
+		w.load(5*time.Second, nil)
+		current.start()
+		w.calm() // compares the replicas
+	})
+}
+
+// TestHalfResynced: the current replica is lost while the stale one is being resynced.
+func TestHalfResynced(t *testing.T) {
+	scenario(t, 2, func(w *world) {
+		w.beginWithLosses(2, 2)
+		current, stale := w.chunkservers[0], w.chunkservers[1]
+		stale.die()
+		w.load(resumed, nil)
+		stale.start()
+		w.run(w.now+resumed, func() bool { return stale.disks[0].whole == 0 })
+		current.die()
+		w.run(w.now+resumed, nil)
+		if err := w.acceptLoss(current, false); err == nil || !strings.Contains(err.Error(), "was being resynced") {
+			w.fail(deliberate, "accepting the loss returns %v", err)
+		}
+		current.start() // the sealed replicas are resynced after all
+		w.calm()
+	})
+}
+
+func TestRecreate(t *testing.T) {
+	scenario(t, 2, func(w *world) {
+		w.beginWithLosses(1, 3)
+		lost := w.byID(w.configs()[0].Primary)
+		lost.die()
+		if w.run(w.now+2*w.replaceAfter, nil); w.configs()[0].Primary != lost.id || !w.advises(doctor.Recreate, lost, "no other replica") {
+			w.fail(deliberate, "copyset 0 is %s, and doctor finds %+v", shown(w.configs()[0]), w.examine())
+		}
+		if w.acceptLoss(lost, false) == nil {
+			w.fail(deliberate, "copysets without a stale replica continue from one")
+		}
+		if err := w.acceptLoss(lost, true); err != nil {
+			w.fail(deliberate, "the copysets are not recreated: %v", err)
+		}
+		w.run(w.now+resumed, nil)
+		v := w.volumes[0]
+		read := func(t replica.Ticket, e chunk.Epoch) replica.Event {
+			return replica.Read{Ticket: t, Epoch: e, Ref: v.ref}
+		}
+		if err := w.ask(v, read); !errors.Is(err, chunk.ErrDamaged) {
+			w.fail(unreadable, "reading a lost chunk returns %v", err)
+		}
+		if v.create(); w.ask(v, read) != nil {
+			w.fail(serving, "a new volume is not readable")
+		}
+		w.must(fsm.RemoveChunkserver{Chunkserver: lost.id})
+	})
+}

@@ -1,0 +1,94 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// lossArgs holds the arguments of the commands that give up data.
+type lossArgs struct {
+	ID      []uint32 `arg:"" help:"IDs of the permanently lost chunkservers, from localsnap chunkserver list."`
+	Confirm bool     `help:"Apply the change, which cannot be undone. Without this flag, only list the affected volumes."`
+}
+
+type copysetAcceptLoss struct {
+	lossArgs `embed:""`
+}
+
+func (*copysetAcceptLoss) Help() string {
+	return `In a pool with two replicas, I/O waits while the only current replica is down. If its disk is permanently lost, this
+command continues from the stale replica, and all writes since that became stale are lost. Power off the lost
+chunkserver first. Clients of the affected volumes are disconnected and must attach them again. For example:
+
+  localsnap copyset accept-loss 1
+  localsnap copyset accept-loss 1 --confirm`
+}
+
+func (c *copysetAcceptLoss) Run(ctx context.Context, a *access) error { return c.accept(ctx, a, false) }
+
+type copysetRecreate struct {
+	lossArgs `embed:""`
+}
+
+func (*copysetRecreate) Help() string {
+	return `In a pool with one or two replicas, copysets that have no complete replica left block all I/O. This command recreates
+them empty on other chunkservers, so that the pool can store new volumes. The lost parts of existing volumes return
+I/O errors, never zeros. Delete those volumes, or copy what remains of them. For example:
+
+  localsnap copyset recreate 4
+  localsnap copyset recreate 4 --confirm`
+}
+
+func (c *copysetRecreate) Run(ctx context.Context, a *access) error { return c.accept(ctx, a, true) }
+
+// errUnconfirmed means that a command only listed what it would do.
+var errUnconfirmed = errors.New("nothing was changed: to give up this data, repeat the command with --confirm")
+
+func (c *lossArgs) accept(ctx context.Context, a *access, recreate bool) error {
+	request := client.AcceptLossRequest{Recreate: recreate, Confirm: c.Confirm}
+	for _, id := range c.ID {
+		request.ID = append(request.ID, fmt.Sprint(id))
+	}
+	reply, err := get(ctx, a, a.api.AcceptLoss, request)
+	if err != nil {
+		return err
+	}
+	loss := struct {
+		Copysets []uint64
+		Since    uint64
+		Volumes  []client.AffectedVolume
+	}{reply.Copysets, reply.Since, reply.Volumes}
+	if err := a.show(loss, func(w io.Writer) error { return printLoss(w, request, reply) }); err != nil || c.Confirm {
+		return err
+	}
+	return errUnconfirmed
+}
+
+func printLoss(w io.Writer, request client.AcceptLossRequest, reply client.LossReply) error {
+	would := "would "
+	if request.Confirm {
+		would = ""
+	}
+	if request.Recreate {
+		fmt.Fprintf(w, "%d copysets %scontinue empty: parts of %d volumes %sreturn I/O errors\n", len(reply.Copysets), would, len(reply.Volumes), would)
+	} else {
+		since := time.UnixMicro(int64(reply.Since)).UTC().Format("2006-01-02 15:04:05 UTC")
+		fmt.Fprintf(w, "%d copysets %scontinue from stale replicas: %d volumes %slose writes made since %s\n", len(reply.Copysets), would, len(reply.Volumes), would, since)
+	}
+	if len(reply.Volumes) == 0 {
+		return nil
+	}
+	return table(w, "VOLUME\tUSER\tAFFECTED SNAPSHOTS", len(reply.Volumes), func(i int) string {
+		v, snapshots := reply.Volumes[i], "-"
+		if len(v.Snapshots) > 0 {
+			snapshots = strings.Join(v.Snapshots, ", ")
+		}
+		return fmt.Sprintf("%s\t%s\t%s", plain(v.File), plain(v.User), plain(snapshots))
+	})
+}
