@@ -85,8 +85,9 @@ func Judge(e *Evidence) []Finding {
 	found := findings{}
 	for _, check := range []func(*Evidence, *findings){
 		checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
-		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkCopysets, checkSlowDisks, checkPlacement, checkSpace, checkProvisioning, checkDamage, checkDisks, checkRoles, checkSchedules, checkBackups, checkTrash,
-		checkPools,
+		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkCopysets, checkRebuild, checkSlowDisks, checkPlacement,
+		checkSpace, checkProvisioning, checkDamage, checkPools, checkConversion,
+		checkDisks, checkRoles, checkSchedules, checkBackups, checkTrash,
 	} {
 		check(e, &found)
 	}

@@ -19,8 +19,9 @@ type Cluster struct {
 	Time         time.Time
 	Servers      []client.Server
 	Copysets     int
-	Degraded     int           // copysets with too few replicas in sync
-	Pools        []client.Pool `json:",omitempty"`
+	Degraded     int             // copysets with too few replicas in sync
+	Pools        []client.Pool   `json:",omitempty"`
+	Rebuild      *client.Rebuild `json:",omitempty"` // nil unless a resync is running
 	Chunkservers []Chunkserver
 	Attachments  []Attachment // the busiest first
 	Jobs         []Job
@@ -90,7 +91,7 @@ func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *docto
 	if e.Refusal != nil {
 		return nil, e, e.Refusal
 	}
-	now := &Cluster{Time: e.Now, Servers: e.Servers.Servers, Copysets: len(e.Pool.Copysets), Degraded: degraded(e), Pools: e.Pools.Pools}
+	now := &Cluster{Time: e.Now, Servers: e.Servers.Servers, Copysets: len(e.Pool.Copysets), Degraded: degraded(e), Pools: e.Pools.Pools, Rebuild: e.Fleet.Rebuild}
 	o.mu.Lock()
 	for _, s := range e.Fleet.Chunkservers {
 		now.Chunkservers = append(now.Chunkservers, Chunkserver{s, o.rate(fmt.Sprint("chunkserver ", s.ID), when.chunkservers, s.Silent, s.Traffic)})

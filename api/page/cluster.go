@@ -33,18 +33,20 @@ func (p *page) cluster(w http.ResponseWriter, r *http.Request, v *visitor) {
 // clusterView is the data of the cluster page.
 type clusterView struct {
 	*overview.Cluster
-	Graphs     []graph
-	PoolTable  poolsView
-	Findings   []doctor.Finding
-	Well       bool // there are no warnings or problems
-	All        overview.Rate
-	Used, Free uint64 // bytes, on all disks
-	Promised   uint64 // provisioned bytes
-	Taken      uint64 // bytes used by volumes and snapshots before replication; 0 if unknown
-	Lacking    []client.Copyset
-	MoreLack   int // degraded copysets that are not shown
-	MoreJobs   int // jobs that are not shown
-	MoreOpen   int // attachments that are not shown
+	Graphs       []graph
+	Progress     *doctor.Progress
+	RebuildLimit uint64 // bytes per second, if one applies to the running rebuild
+	PoolTable    poolsView
+	Findings     []doctor.Finding
+	Well         bool // there are no warnings or problems
+	All          overview.Rate
+	Used, Free   uint64 // bytes, on all disks
+	Promised     uint64 // provisioned bytes
+	Taken        uint64 // bytes used by volumes and snapshots before replication; 0 if unknown
+	Lacking      []client.Copyset
+	MoreLack     int // degraded copysets that are not shown
+	MoreJobs     int // jobs that are not shown
+	MoreOpen     int // attachments that are not shown
 }
 
 // maxRows limits tables that grow with the cluster.
@@ -52,6 +54,12 @@ const maxRows = 50
 
 func newClusterView(now *overview.Cluster, e *doctor.Evidence) clusterView {
 	view := clusterView{Cluster: now, Findings: doctor.Judge(e), Promised: e.Fleet.Promised, Taken: e.Fleet.Taken, PoolTable: poolsView{now.Pools, true}}
+	if view.Progress = doctor.ProgressOf(now.Rebuild); view.Progress != nil { // it has its own card
+		view.Findings = slices.DeleteFunc(view.Findings, func(f doctor.Finding) bool { return f.What == view.Progress.String() })
+		if view.RebuildLimit = e.Fleet.RebuildLimits.Rebalance; now.Rebuild.Missing {
+			view.RebuildLimit = e.Fleet.RebuildLimits.Rebuild
+		}
+	}
 	view.Well = !slices.ContainsFunc(view.Findings, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
 	for _, c := range now.Chunkservers {
 		view.All = view.All.Plus(c.Rate)

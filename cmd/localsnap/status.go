@@ -38,6 +38,8 @@ type status struct {
 	Gateways                            int
 	Copysets, Degraded                  int
 
+	Rebuild *client.Rebuild `json:",omitempty"`
+
 	Used, Free      uint64 // on all disks
 	Promised, Taken uint64 // as in client.ChunkserversReply
 	Pools           []client.Pool
@@ -78,7 +80,7 @@ func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 	s := status{
 		Findings: doctor.Judge(e), Servers: len(now.Servers), Chunkservers: len(now.Chunkservers), Gateways: len(e.Open.Gateways),
 		Copysets: now.Copysets, Degraded: now.Degraded, Promised: e.Fleet.Promised, Taken: e.Fleet.Taken, Attachments: len(now.Attachments), Jobs: now.Jobs,
-		Pools: now.Pools,
+		Pools: now.Pools, Rebuild: now.Rebuild,
 	}
 	s.Healthy = !slices.ContainsFunc(s.Findings, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
 	for _, server := range now.Servers {
@@ -99,7 +101,7 @@ func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 }
 
 // statusMost is the number of findings, and of pools, that status prints.
-const statusMost = 4
+const statusMost = 3
 
 func (s *status) print(w io.Writer) error {
 	var f form
@@ -108,6 +110,9 @@ func (s *status) print(w io.Writer) error {
 	f.add("chunkservers", fmt.Sprintf("%d of %d connected", s.ConnectedChunkservers, s.Chunkservers))
 	f.add("gateways", fmt.Sprint(s.Gateways, " connected"))
 	f.add("replicas", replicaHealth(s.Degraded, s.Copysets))
+	if p := doctor.ProgressOf(s.Rebuild); p != nil {
+		f.add("", fmt.Sprintf("%s: %d%%", p.What, p.Percent), p.Detail)
+	}
 	f.add("disks", fmt.Sprintf("%s used, %s free", bytesize.About(s.Used), bytesize.About(s.Free)))
 	volumes := bytesize.About(s.Promised) + " provisioned"
 	if s.Taken > 0 {
@@ -136,9 +141,13 @@ func (s *status) healthLines() []string {
 	if !s.Healthy {
 		lines[0] = "needs attention; for the fixes, run: localsnap doctor"
 	}
-	for i, f := range s.Findings {
+	findings := s.Findings
+	if p := doctor.ProgressOf(s.Rebuild); p != nil { // it has its own lines
+		findings = slices.DeleteFunc(slices.Clone(findings), func(f doctor.Finding) bool { return f.What == p.String() })
+	}
+	for i, f := range findings {
 		if i == statusMost {
-			return append(lines, fmt.Sprintf("and %d more", len(s.Findings)-i))
+			return append(lines, fmt.Sprintf("and %d more", len(findings)-i))
 		}
 		lines = append(lines, fmt.Sprintf("%s: %s", f.Severity, f.What))
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
@@ -27,7 +28,7 @@ type topCmd struct {
 }
 
 func (*topCmd) Help() string {
-	return `Shows servers, pools, chunkservers, open volumes and background jobs, with IOPS and throughput.
+	return `Shows servers, pools, chunkservers, open volumes, rebuilds and background jobs, with IOPS and throughput.
 Press q or Ctrl-C to quit. For example:
 
   localsnap top
@@ -113,6 +114,10 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 		all = all.Plus(c.Rate)
 	}
 	fmt.Fprintf(w, "localsnap %s   %s   %.0f reads/s, %.0f writes/s\n\n", o.Time.Format(time.TimeOnly), replicaHealth(o.Degraded, o.Copysets), all.ReadsPerSecond, all.WritesPerSecond)
+
+	if p := doctor.ProgressOf(o.Rebuild); p != nil {
+		fmt.Fprintf(w, "%s  %s %d%%\n%s\n\n", p.What, bar(p.Percent, 20), p.Percent, p.Detail)
+	}
 
 	const rateHeader = "READS/S\tWRITES/S\tREAD/S\tWRITTEN/S"
 	err := printServers(w, o.Servers)

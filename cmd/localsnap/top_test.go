@@ -17,6 +17,7 @@ func TestTopView(t *testing.T) {
 	now := overview.Cluster{
 		Time:     time.Date(2026, 12, 17, 3, 0, 0, 0, time.UTC),
 		Copysets: 64, Degraded: 2,
+		Rebuild: &client.Rebuild{Copysets: 2, Missing: true, Done: 1 << 30, Total: 4 << 30, Rate: 10 << 20, Remaining: 307e6},
 		Servers: []client.Server{
 			{ID: "s1", Address: "10.0.0.1:5555", Role: client.ServerLeader, Connected: true, Healthy: true, Applied: 1000, Version: "1.0"},
 			{ID: "s2", Address: "10.0.0.2:5555", Role: client.ServerVoter},
@@ -34,6 +35,9 @@ func TestTopView(t *testing.T) {
 		Jobs: []overview.Job{{Job: "flatten", Of: "/copy", Percent: 40}, {Job: "delete", Of: "/disk@sunday"}},
 	}
 	const want = `localsnap 03:00:00   2 of 64 copysets degraded   1234 reads/s, 56 writes/s
+
+rebuilding 2 copysets  [#####...............] 25%
+1.0 GiB of 4.0 GiB copied at 10.0 MiB/s, about 5 min left
 
 ID  ADDRESS        ROLE    STATE            HEARD LEADER  APPLIED  BEHIND  VERSION
 s1  10.0.0.1:5555  leader  healthy          -             1000     0       1.0
