@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -11,7 +12,7 @@ import (
 )
 
 // TestPageInABrowser drives the web UI in Chromium. It checks that the content security policy
-// allows the UI's scripts and styles, and that pages refresh by themselves.
+// allows the UI's scripts and styles, that pages refresh by themselves, and that they fit a phone.
 func TestPageInABrowser(t *testing.T) {
 	need(t, "chromium")
 	t.Parallel()
@@ -42,6 +43,20 @@ func TestPageInABrowser(t *testing.T) {
 	volume := func(path string) chromedp.Action[chromedp.Void] {
 		return chromedp.Navigate("http://" + c.server(1) + "/volume?file=" + path)
 	}
+	// fits checks that every cell, link and button of a page is visible without scrolling sideways.
+	fits := func(path string) chromedp.Action[chromedp.Void] {
+		return chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
+			if err := chromedp.Do(ctx, chromedp.Navigate("http://"+c.server(0)+path), chromedp.WaitVisible("h1")); err != nil {
+				return err
+			}
+			hidden, err := chromedp.Run(ctx, chromedp.Evaluate[[]string](
+				`[...document.querySelectorAll("td, a, button")].filter((e) => e.getBoundingClientRect().right > 390).map((e) => e.textContent)`))
+			if len(hidden) > 0 {
+				return fmt.Errorf("%s is too wide for %q", path, hidden)
+			}
+			return err
+		})
+	}
 	for _, s := range []step{
 		{"look at the cluster", []chromedp.Action[chromedp.Void]{chromedp.Navigate("http://" + c.server(0)), says("Metadata servers"), says("connected")}},
 		{"create a volume", []chromedp.Action[chromedp.Void]{
@@ -58,11 +73,30 @@ func TestPageInABrowser(t *testing.T) {
 			}),
 			says("tuesday"),
 		}},
+		{"unfold many clones, which a refresh leaves unfolded", []chromedp.Action[chromedp.Void]{
+			chromedp.Func(func(context.Context, *chromedp.Target) (err error) {
+				for i := 0; i < 20 && err == nil; i++ {
+					_, err = c.Client().Clone(t.Context(), client.CloneRequest{User: "root", File: "/db", Name: "tuesday", Destination: fmt.Sprint("/test", i)})
+				}
+				return err
+			}),
+			chromedp.WaitReady(`//details[not(@open)]/summary[contains(., "tuesday") and contains(., "20 clones")]`),
+			chromedp.Focus(`//summary[contains(., "tuesday")]`), chromedp.KeyEvent(" "), says("/test19"),
+			chromedp.Func(func(context.Context, *chromedp.Target) error {
+				_, err := c.Client().CreateSnapshot(t.Context(), client.CreateSnapshotRequest{User: "root", File: "/db", Name: "wednesday"})
+				return err
+			}),
+			says("wednesday"), says("/test19"),
+		}},
 		{"copy a command", []chromedp.Action[chromedp.Void]{chromedp.Click(".copy button"), says("Copied")}},
 		{"flatten the clone", []chromedp.Action[chromedp.Void]{volume("/staging"), press("Flatten"), send, says("Flattening started.")}},
 		{"roll back", []chromedp.Action[chromedp.Void]{volume("/db"), press("Roll back"), send, says("Volume rolled back.")}},
 		{"make it larger", []chromedp.Action[chromedp.Void]{press("Extend"), fill("Size", "20G"), send, says("20 GiB")}},
 		{"delete the clone", []chromedp.Action[chromedp.Void]{volume("/staging"), press("Delete"), send, says("Volume deleted.")}},
+		{"set a schedule", []chromedp.Action[chromedp.Void]{volume("/db"), press("Set a schedule"), send, says("Schedule set.")}},
+		{"use a phone", []chromedp.Action[chromedp.Void]{
+			chromedp.EmulateViewport(390, 844), fits("/cluster"), fits("/volumes"), fits("/volume?file=/db"), fits("/schedules"), fits("/quotas"), fits("/pools"),
+		}},
 	} {
 		step, cancel := context.WithTimeout(ctx, 30*time.Second)
 		if err := chromedp.Do(step, s.do...); err != nil {
