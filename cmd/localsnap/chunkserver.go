@@ -159,6 +159,9 @@ func chunkserverState(s client.Chunkserver) string {
 	if s.Full {
 		state += ", full"
 	}
+	if s.Latency > 0 {
+		state += ", slow"
+	}
 	if s.Draining {
 		state += ", draining"
 	}

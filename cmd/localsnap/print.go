@@ -85,6 +85,8 @@ func timeText(micros uint64) string {
 
 func volumeState(f client.FileInfo) string {
 	switch {
+	case f.DataLost:
+		return "data lost"
 	case f.Mark != "":
 		return string(f.Mark)
 	case f.Restored != nil && f.Restored.State == client.Standby:

@@ -15,7 +15,7 @@ type volumeShow struct {
 }
 
 func (*volumeShow) Help() string {
-	return "Shows a volume's parent, snapshots, schedule, rate limit and attachments. For example:\n\n  localsnap volume show /vol"
+	return "Shows a volume's parent, snapshots, schedule, rate limit, attachments and last backup. For example:\n\n  localsnap volume show /vol"
 }
 
 // volumeDetails is the output of volume show.

@@ -26,7 +26,7 @@ func TestTopView(t *testing.T) {
 		Chunkservers: []overview.Chunkserver{
 			{Chunkserver: client.Chunkserver{ID: 1, Address: "10.0.0.1:5585", Connected: true, Full: true, Used: 5 << 30, Free: 1 << 20}, Rate: busy},
 			{Chunkserver: client.Chunkserver{ID: 2, Address: "10.0.0.2:5585", Draining: true}},
-			{Chunkserver: client.Chunkserver{ID: 3, Address: "10.0.0.3:5585", Connected: true, Silent: 5_000_000}},
+			{Chunkserver: client.Chunkserver{ID: 3, Address: "10.0.0.3:5585", Connected: true, Silent: 5_000_000, Latency: 100_000}},
 		},
 		Attachments: []overview.Attachment{
 			{Attachment: client.Attachment{File: "/disk", Gateway: "0a1b2c3d-and-more", Connected: true}, Rate: busy},
@@ -49,7 +49,7 @@ default  degraded  3         20.0 GiB     4.0 GiB  1.0 MiB
 CHUNKSERVER  ADDRESS        STATE            USED     FREE     READS/S  WRITES/S  READ/S   WRITTEN/S
 1            10.0.0.1:5585  connected, full  5.0 GiB  1.0 MiB  1234     56        4.8 MiB  224.0 KiB
 2            10.0.0.2:5585  away, draining   0.0 B    0.0 B    0        0         0.0 B    0.0 B
-3            10.0.0.3:5585  silent           0.0 B    0.0 B    0        0         0.0 B    0.0 B
+3            10.0.0.3:5585  silent, slow     0.0 B    0.0 B    0        0         0.0 B    0.0 B
 
 OPEN VOLUME   MODE   GATEWAY   READS/S  WRITES/S  READ/S   WRITTEN/S
 /disk         write  0a1b2c3d  1234     56        4.8 MiB  224.0 KiB
