@@ -79,7 +79,7 @@ func TestRequestsFollowTheChange(t *testing.T) {
 // check. The next backup of its volume repairs it without a listing.
 func TestLostPieceIsFound(t *testing.T) {
 	t.Parallel()
-	for _, by := range []string{"prune", "seven days", "corrupt time", "future time", "unrecorded damage"} {
+	for _, by := range []string{"prune", "seven days", "corrupt time", "future time", "unrecorded damage"}[:scaled(5, 2)] {
 		t.Run(by, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {

@@ -18,6 +18,9 @@ func TestExpiry(t *testing.T) {
 		"deleted": 0, "no option": 2, "too recent": 2, "not recorded": 2, "corrupt record": 2, "another volume's record": 2,
 		"newer backup": 3, "older snapshot backed up": 3, "pinned": 1, "another volume pruned": 2, "dry run": 2,
 	} {
+		if testing.Short() && want > 1 {
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
@@ -77,7 +80,7 @@ func TestExpiry(t *testing.T) {
 // next one finishes. Without a policy, it deletes nothing else.
 func TestKilledExpiry(t *testing.T) {
 	t.Parallel()
-	for point, reached := int64(0), true; reached; point++ {
+	for point, reached := int64(0), true; reached; point += int64(scaled(1, 5)) {
 		synctest.Test(t, func(t *testing.T) {
 			at, v, other := new(placetest.Memory), newVolume("db", 1), newVolume("other", 1)
 			r := open(t, at, nil)

@@ -33,7 +33,7 @@ func TestReader(t *testing.T) {
 		fill(want[i*blockSize:][:blockSize], v.now[first+i])
 	}
 	rd := r.NewReader(b, new(Work))
-	for range 200 {
+	for range scaled(200, 20) {
 		from := random.IntN(len(want))
 		got := bytes.Repeat([]byte{0xff}, 1+random.IntN(min(len(want)-from, 100_000)))
 		off := int64(first*blockSize + from)

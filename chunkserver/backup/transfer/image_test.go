@@ -56,6 +56,9 @@ func TestImages(t *testing.T) {
 	}
 
 	t.Run("import killed after each request", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("imports twenty times")
+		}
 		must(t, api.CreateDir(ctx, client.CreateDirRequest{User: "ann", File: "/killed"}))
 		runs := 0
 		for killed := true; killed; {

@@ -108,6 +108,9 @@ func export(t *testing.T, v *volume, name string, format Format) error {
 func TestRoundTrip(t *testing.T) {
 	t.Parallel()
 	for _, format := range []Format{Raw, Qcow2, VMDK, VHDX} {
+		if testing.Short() && format != Qcow2 { // it has the most goroutines
+			continue
+		}
 		t.Run(string(format), func(t *testing.T) {
 			t.Parallel()
 			size := 9<<20 + 777
@@ -173,6 +176,9 @@ func TestStreams(t *testing.T) {
 
 func TestExternalReferences(t *testing.T) {
 	t.Parallel()
+	if testing.Short() {
+		t.Skip("only runs qemu-img")
+	}
 	needQemu(t)
 	for name, create := range map[string]string{
 		"qcow2 backing file": "-f qcow2 -b base.vmdk -F vmdk image",
@@ -200,6 +206,9 @@ func TestExternalReferences(t *testing.T) {
 
 func TestBadInput(t *testing.T) {
 	t.Parallel()
+	if testing.Short() {
+		t.Skip("only runs qemu-img")
+	}
 	needQemu(t)
 	from, _ := sample(t, 9<<20)
 	name := filepath.Join(t.TempDir(), "image")
