@@ -11,10 +11,11 @@ description: |
   Serves volumes over NBD from three replicas. Snapshots, clones and rollbacks
   take milliseconds at any size.
 license: Apache-2.0
-depends: [adduser]
+depends: [adduser, procps]
 suggests: [haproxy, e2fsprogs, xfsprogs, btrfs-progs, qemu-utils, libnbd-bin]
 contents:
   - {src: bin/localsnap, dst: /usr/bin/localsnap, file_info: {mode: 0755}}
+  - {src: deploy/systemd/localsnap-node.service, dst: /lib/systemd/system/localsnap-node.service}
   - {src: deploy/systemd/localsnap-server.service, dst: /lib/systemd/system/localsnap-server.service}
   - {src: deploy/systemd/localsnap-chunkserver.service, dst: /lib/systemd/system/localsnap-chunkserver.service}
   - {src: deploy/systemd/localsnap-chunkserver.service, dst: /lib/systemd/system/localsnap-chunkserver@.service}
@@ -35,6 +36,7 @@ contents:
   - {src: cmd/localsnap/completion/bash, dst: /usr/share/bash-completion/completions/localsnap}
   - {src: cmd/localsnap/completion/zsh, dst: /usr/share/zsh/vendor-completions/_localsnap}
   - {src: cmd/localsnap/completion/fish, dst: /usr/share/fish/vendor_completions.d/localsnap.fish}
+  - {src: deploy/conf/node.conf, dst: /etc/localsnap/node.conf, type: config|noreplace}
   - {src: deploy/conf/server.conf, dst: /etc/localsnap/server.conf, type: config|noreplace}
   - {src: deploy/conf/chunkserver.conf, dst: /etc/localsnap/chunkserver.conf, type: config|noreplace}
   - {src: deploy/conf/gateway.conf, dst: /etc/localsnap/gateway.conf, type: config|noreplace}

@@ -5,9 +5,6 @@ import (
 	"time"
 )
 
-// commander has the operator's commands find the cluster.
-const commander = "export LOCALSNAP_TLS=$PWD/admin LOCALSNAP_SERVERS=10.0.0.1:5555,10.0.0.2:5555,10.0.0.3:5555\n"
-
 // TestDisaster follows the manual: it installs a cluster, restarts its machines, recovers from
 // the loss of two metadata servers and then of all three, and replaces a server. All data
 // survives each step, including writes made after the backup.
@@ -15,13 +12,20 @@ func TestDisaster(t *testing.T) {
 	needTools(t)
 	need(t, "haproxy", "curl")
 	t.Parallel()
-	limit := 3 * time.Minute
+	limit := 5 * time.Minute
 	if *withMachines {
 		limit = 10 * time.Minute
 	}
 	ctx := testContext(t, limit)
 	m := &manual{t, newSite(t)}
 	m.install(ctx)
+	// The nodes check in most often just after they start, so this is the quickest time for it.
+	m.on(ctx, "10.0.0.3", "cp -r /etc/localsnap/tls /mnt/backup/stolen")
+	m.do(ctx, "security.md", "Replace the issuer")
+	m.on(ctx, "10.0.0.3", "(env -u LOCALSNAP_SOCKET localsnap volume list --servers 10.0.0.1:5555 --tls /mnt/backup/stolen 2>&1 || true) | grep 'issuer .* is revoked'")
+	m.do(ctx, "install.md", "3. Add users")
+	m.do(ctx, "load-balancer.md", "Set up HAProxy")
+	m.await(ctx, yours, "curl -fsS --cacert admin/ca-cert.pem https://10.0.0.10:5555/readyz")
 	m.on(ctx, yours, commander+"localsnap volume create /kept 1G")
 	const volume = "'nbd+unix:////kept?socket=/run/localsnap-gateway/nbd.sock'"
 	fill := func() {
@@ -37,7 +41,7 @@ func TestDisaster(t *testing.T) {
 	m.do(ctx, "upgrade.md", "Restart")
 	compare()
 	// Who uses the socket of that section notices nothing when the gateway is restarted, nor of what follows.
-	m.on(ctx, "10.0.0.1", `(echo write -P 7 0 1M; systemctl restart localsnap-gateway; echo read -P 7 0 1M) |
+	m.on(ctx, "10.0.0.1", `(echo write -P 7 0 1M; systemctl restart localsnap-node; echo read -P 7 0 1M) |
 		qemu-io -f raw 'nbd+unix:///?socket=/run/disk.sock'`)
 
 	m.do(ctx, "scaling.md", "Add or replace a chunkserver")
@@ -46,13 +50,18 @@ func TestDisaster(t *testing.T) {
 	m.do(ctx, "disaster-recovery.md", "Back up")
 	fill()
 
-	m.lose("server", "10.0.0.2", "10.0.0.3")
+	m.on(ctx, yours, commander+"localsnap node token early --address 10.0.0.10 >/mnt/backup/token")
+	m.loseServers("10.0.0.2", "10.0.0.3")
+	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node") // waits for a cluster to join
 	m.do(ctx, "disaster-recovery.md", "One server is left")
 	m.do(ctx, "disaster-recovery.md", "Add the other servers")
 	compare()
 	fill()
 
-	m.lose("server", "10.0.0.1", "10.0.0.2", "10.0.0.3")
+	m.on(ctx, "10.0.0.2", "(localsnap node join --config-dir early --no-start </mnt/backup/token 2>&1 || true) | grep 'before a cluster restore'")
+
+	m.loseServers("10.0.0.1", "10.0.0.2", "10.0.0.3")
+	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node")
 	m.do(ctx, "disaster-recovery.md", "Only a backup is left")
 	m.do(ctx, "disaster-recovery.md", "Add the other servers")
 	compare()
@@ -62,14 +71,33 @@ func TestDisaster(t *testing.T) {
 
 	m.do(ctx, "scaling.md", "Add or replace a metadata server")
 	m.await(ctx, yours, commander+"test $(localsnap cluster status | grep -cE 'leader|voter') = 4")
-	m.on(ctx, yours, commander+"localsnap cluster leave s1")
-	m.await(ctx, "10.0.0.1", "test $(systemctl is-active localsnap-server) = inactive")
+	m.on(ctx, yours, commander+"localsnap cluster leave m1")
+	m.await(ctx, "10.0.0.1", "test ! -e /var/lib/localsnap/server/admin.sock") // its other roles continue
 	fill()
 	compare()
 	m.on(ctx, "10.0.0.1", "qemu-io -f raw -c 'read -P 7 0 1M' 'nbd+unix:///?socket=/run/disk.sock'")
 	m.await(ctx, "10.0.0.4", "localsnap cluster status | grep 'One more server may fail'")
+	m.on(ctx, yours, commander+"localsnap node revoke m1 2>&1 | grep 'Replace the issuer'; localsnap node list | grep 'm1 *revoked'")
 	if *withMachines {
 		m.on(ctx, "10.0.0.1", "apt-get purge -y localsnap")
 		m.on(ctx, "10.0.0.1", "test -d /var/lib/localsnap/chunkserver2; ls /etc/localsnap && exit 1; systemctl list-units --all 'localsnap*' | grep running && exit 1; true")
 	}
+}
+
+// TestSeparateRoles follows the manual: it starts a process for each role, and then moves each machine
+// to one process without losing data.
+func TestSeparateRoles(t *testing.T) {
+	needTools(t)
+	t.Parallel()
+	ctx := testContext(t, 5*time.Minute)
+	m := &manual{t, newSite(t)}
+	m.installPackage(ctx)
+	for _, heading := range []string{"Create certificates", "Configure the roles", "Start"} {
+		m.do(ctx, "separate-roles.md", heading)
+	}
+	const volume = " 'nbd+unix:////disk?socket=/run/localsnap-gateway/nbd.sock'"
+	m.on(ctx, "10.0.0.1", "qemu-io -f raw -c 'write -P 7 0 1M'"+volume)
+	m.do(ctx, "separate-roles.md", "Switch to one process")
+	m.await(ctx, "10.0.0.1", "qemu-io -f raw -c 'read -P 7 0 1M'"+volume)
+	m.on(ctx, yours, commander+"test $(localsnap chunkserver list | grep -c '10.0.0..:5585') = 3")
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // manual runs the command blocks of the pages in docs, each on the machine that it names.
@@ -58,6 +59,8 @@ func (m *manual) do(ctx context.Context, page, heading string) {
 			for i := 1; i <= apiServers; i++ {
 				m.on(ctx, fmt.Sprint("10.0.0.", i), fmt.Sprintf("i=%d\n%s", i, b[1]))
 			}
+		case on[1] == yours && page != "install.md": // the shell of the install page is still open
+			m.on(ctx, yours, "test ! -d admin || "+commander+b[1])
 		default:
 			m.on(ctx, on[1], b[1])
 		}
@@ -84,28 +87,36 @@ func (m *manual) await(ctx context.Context, host, script string) {
 	}
 }
 
-// lose kills the role of some machines, and takes its disk away.
-func (m *manual) lose(role string, hosts ...string) {
+// loseServers kills the nodes of some machines, and deletes their metadata.
+func (m *manual) loseServers(hosts ...string) {
 	m.t.Helper()
 	for _, host := range hosts {
-		if err := m.kill(host, role); err != nil {
+		if err := m.kill(host, "node"); err != nil {
 			m.t.Fatal(err)
 		}
-		m.on(m.t.Context(), host, "rm -r /var/lib/localsnap/"+role)
+		m.on(m.t.Context(), host, "rm -r /var/lib/localsnap/server")
 	}
 }
 
-// install sets up the cluster of the install page.
-func (m *manual) install(ctx context.Context) {
+// commander lets the operator's commands find the cluster.
+const commander = "export LOCALSNAP_TLS=$PWD/admin LOCALSNAP_SERVERS=10.0.0.1:5555,10.0.0.2:5555,10.0.0.3:5555\n"
+
+// installPackage installs the package on real machines.
+func (m *manual) installPackage(ctx context.Context) {
 	m.t.Helper()
 	if *withMachines {
 		m.do(ctx, "install.md", "1. Install")
 		m.on(ctx, yours, "scp bin/localsnap_*.deb root@10.0.0.4:")
 		m.on(ctx, "10.0.0.4", "apt install ./localsnap_*.deb")
 	}
-	for _, heading := range []string{"2. Create certificates", "3. Configure the roles", "4. Start", "5. Add users", "6. Add a load balancer"} {
-		m.do(ctx, "install.md", heading)
-	}
+}
+
+// install sets up the cluster of the install page.
+func (m *manual) install(ctx context.Context) {
+	m.t.Helper()
+	m.installPackage(ctx)
+	m.do(ctx, "install.md", "2. Create the cluster")
+	m.await(ctx, yours, commander+"localsnap cluster status | grep 'One more server may fail'")
 }
 
 // hosts are the machines that the pages name.
@@ -138,6 +149,10 @@ func newPretended(t *testing.T) *pretended {
 		if host != yours {
 			beginSmall(t, filepath.Join(p.machine(host), "var/lib/localsnap/chunkserver"))
 		}
+	}
+	// localsnap node init and join run systemctl themselves.
+	if err := os.WriteFile(filepath.Join(p.dir, "systemctl"), []byte("#!/bin/bash"+preamble+`systemctl "$@"`), 0o700); err != nil {
+		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		pids, _ := filepath.Glob(filepath.Join(p.dir, "*", "run", "*.pid"))
@@ -173,6 +188,7 @@ scp() {
 qemu-nbd() { command qemu-nbd "${@//=run\//=$PWD/run/}"; } # goes on in another directory
 systemctl() {
   local do=$1 unit pid; shift
+  case "$do $1" in "enable --now") do=start ;; "disable --now") do=stop ;; esac
   for unit; do
     case $unit in
     --now|*.timer) continue ;;
@@ -183,28 +199,36 @@ systemctl() {
       if [ -n "$pid" ] && kill "$pid" 2>/dev/null; then while test -e "/proc/$pid/exe"; do sleep 0.05; done; fi ;;
     esac
     case $do in
-    start|restart|enable)
+    start|restart)
       start "$unit" & echo $! >"run/$unit.pid"
-      case $unit in *-gateway) # is asked at once, so wait until it listens, as systemd does
-        while kill -0 $! && ! (: >"/dev/tcp/${PWD##*/}/10809") 2>/dev/null; do sleep 0.05; done ;;
-      esac ;;
+      while kill -0 $! && ! ready "$unit"; do sleep 0.05; done ;;
     is-active) if test -e "/proc/$pid/exe"; then echo active; else echo inactive; fi ;;
     esac
   done
+}
+ready() { # stands for the notification that systemd waits for
+  local ports=() port
+  case $1 in
+  *-gateway) ports=(10809) ;;
+  *-node) if grep -q -e '--role=server ' etc/localsnap/node.conf; then ports=(5555); else ports=(10809 5585); fi
+    if test -s var/lib/localsnap/server/raft.db; then ports+=(5555); fi ;;
+  esac
+  for port in "${ports[@]}"; do (: >"/dev/tcp/${PWD##*/}/$port") 2>/dev/null || return; done
 }
 start() {
   exec </dev/null >>log 2>&1
   if [ "$1" = haproxy ]; then
     set -a; . etc/default/haproxy
+    ln -sfn .. etc/haproxy/etc # it resolves relative paths from there
     exec haproxy -db -f etc/haproxy/haproxy.cfg
   fi
   local role=${1#localsnap-}
   role=${role/@/}
   . <(sed 's/=\(.*\)/="\1"/' "etc/localsnap/$role.conf")
-  case $1 in *-gateway) LOCALSNAP_ARGS="--nbd-host=${PWD##*/} $LOCALSNAP_ARGS" ;; esac # all machines share 127.0.0.1
+  case $1 in *-gateway|*-node) LOCALSNAP_ARGS="--nbd-host=${PWD##*/} $LOCALSNAP_ARGS" ;; esac # all machines share 127.0.0.1
   STATE_DIRECTORY=var/lib/localsnap/$role
   mkdir -p "$STATE_DIRECTORY"
-  eval "exec $(sed -n 's|^ExecStart=/usr/bin/||p' "$DEPLOY/systemd/${1%@*}.service")"
+  eval "exec $(sed -n 's|=/var/|=var/|; s|=/run/|=run/|; s|^ExecStart=/usr/bin/||p' "$DEPLOY/systemd/${1%@*}.service")"
 }
 `
 
@@ -215,7 +239,8 @@ func (p *pretended) run(ctx context.Context, host, script string) error {
 	}
 	here := strings.NewReplacer("10.0.0.", p.network, "/etc/", "etc/", "/var/lib/", "var/lib/", "/run/", "run/", "/mnt/", "../mnt/",
 		"/usr/share/doc/localsnap/deploy", deploy)
-	env := []string{"PATH=" + filepath.Dir(binary) + ":" + os.Getenv("PATH"), "DEPLOY=" + deploy}
+	env := []string{"PATH=" + filepath.Dir(binary) + ":" + p.dir + ":" + os.Getenv("PATH"), "DEPLOY=" + deploy,
+		"LOCALSNAP_CONFIG_DIR=etc/localsnap", "LOCALSNAP_DATA_DIR=var/lib/localsnap"}
 	if host != yours { // commands find the server of a real machine by themselves
 		env = append(env, "LOCALSNAP_SOCKET=var/lib/localsnap/server/admin.sock")
 	}
@@ -244,5 +269,13 @@ func end(file string) error {
 	if err != nil {
 		return err
 	}
-	return syscall.Kill(pid, syscall.SIGKILL)
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	return wait(ctx, "the end of "+file, func() (bool, error) {
+		_, err := os.Stat(fmt.Sprintf("/proc/%d/exe", pid))
+		return err != nil, nil
+	})
 }

@@ -369,5 +369,17 @@ func (c *nodeRevoke) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.RevokeMachine, client.RevokeMachineRequest{Name: c.Name}); err != nil {
 		return err
 	}
+	reply, err := get(ctx, a, a.api.ListMachines, client.ListMachinesRequest{})
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(reply.Machines, func(m client.Machine) bool {
+		return m.Name == c.Name && slices.Contains(m.Roles, string(identity.Server))
+	}) {
+		fmt.Fprintf(a.err, `warning: %s had the role server, so it has the issuer's key and can still sign itself any certificate.
+Unless you have erased its disk, remove it (localsnap cluster remove-dead %[1]s), copy a new issuer to the other servers
+(localsnap cert issuer), and revoke the old issuer. See "Replace the issuer" in docs/security.md.
+`, c.Name)
+	}
 	return a.say(struct{ Name string }{c.Name}, "revoked machine %s", c.Name)
 }

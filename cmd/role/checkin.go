@@ -1,7 +1,6 @@
 package role
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -18,8 +17,8 @@ import (
 )
 
 const (
-	// defaultCheckInPeriod is the interval between check-ins, and so the delay of a revocation.
-	defaultCheckInPeriod = 30 * time.Second
+	// checkInPeriod is the interval between check-ins, and so the delay of a revocation.
+	checkInPeriod = 30 * time.Second
 	// checkInReminder is how often a persistent failure to check in is logged.
 	checkInReminder = time.Hour
 	// serversFile, in a Node's directory, lists the metadata servers, one per line. With it, a node
@@ -30,10 +29,9 @@ const (
 // checkInPeriodically keeps an enrolled node's certificate, revocation list and server addresses
 // current, until ctx ends. See package enroll.
 func (n *Node) checkInPeriodically(ctx context.Context) {
-	period := cmp.Or(n.checkInPeriod, defaultCheckInPeriod)
 	var logged time.Time
 	// The pause starts short, because the cluster may be starting too, and servers may be joining.
-	for pause := period / 64; sleep.For(ctx, pause) == nil; pause = min(2*pause, period) {
+	for pause := checkInPeriod / 64; sleep.For(ctx, pause) == nil; pause = min(2*pause, checkInPeriod) {
 		if !n.Identity.Enrolled() {
 			continue
 		}

@@ -3,13 +3,17 @@ package role
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/localsnap/localsnap/api"
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -18,6 +22,9 @@ import (
 // startupWait bounds how long a Node delays Ready for a role that neither starts nor fails, such as
 // a chunkserver on a hanging disk. It is below systemd's default start timeout.
 const startupWait = 30 * time.Second
+
+// joinGrace is the same bound for a server that is waiting for a cluster to join.
+const joinGrace = 2 * time.Second
 
 // Node runs the roles of one machine in one process. Each role uses the same directory and ports as
 // in a process of its own, and the gateway reads from the node's chunkservers by a direct call.
@@ -44,8 +51,6 @@ type Node struct {
 	Identity *identity.Identity // nil disables TLS
 	Log      *slog.Logger       // nil disables logging
 	Ready    func()             // optional; called when each role accepts requests or has failed
-
-	checkInPeriod time.Duration // 0 for the default
 
 	log   *slog.Logger
 	local sync.Map // *wire.Server of each chunkserver, by address
@@ -152,8 +157,28 @@ func (n *Node) runServer(ctx context.Context, ready func()) error {
 	s.Identity, s.Log, s.Ready = n.Identity, n.Log, ready
 	if !n.Bootstrap {
 		s.Join, s.joinOnly = n.servers()[1:], true
+		if err := n.awaitCluster(ctx, &s); err != nil {
+			return err
+		}
 	}
 	return s.Run(ctx)
+}
+
+// awaitCluster delays a server without a Raft log until there is a cluster to join. Its ports stay
+// closed meanwhile: otherwise cluster restore would take it for a surviving member, and clients would
+// wait for it.
+func (n *Node) awaitCluster(ctx context.Context, s *Server) error {
+	if _, err := os.Stat(filepath.Join(s.Dir, "raft.db")); !errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if len(s.Join) == 0 {
+		return errNoCluster
+	}
+	others := client.New(address.Texts(s.Join)...)
+	others.HTTP.Transport = api.Speak(s.ID, s.Identity)
+	defer time.AfterFunc(joinGrace, s.Ready).Stop() // the other roles can serve in the meantime
+	_, err := findCluster(ctx, others, n.log)
+	return err
 }
 
 func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, ready func()) error {

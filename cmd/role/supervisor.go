@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/localsnap/localsnap/cluster"
@@ -43,15 +44,15 @@ func (s *supervisor) supervise(ctx context.Context) error {
 	markStarted := sync.OnceFunc(func() { close(s.started) })
 	mayBeEmpty, pause := isEmpty(s.dir), minRestartPause
 	for first := true; ; first = false {
-		began, served := time.Now(), false
-		err := s.run(ctx, func() { served = true; markStarted() })
+		began, served := time.Now(), new(atomic.Bool)
+		err := s.run(ctx, func() { served.Store(true); markStarted() })
 		switch {
 		case ctx.Err() != nil && errors.Is(err, context.Canceled): // it was still starting
 			return nil
 		case ctx.Err() != nil, s.alone, first && errors.As(err, new(*InUseError)):
 			return err
 		}
-		if served {
+		if served.Load() {
 			mayBeEmpty = false
 			select {
 			case <-s.reload: // requested before this failure

@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.job }} on {{ $labels.instance }} is unreachable'
-          description: 'On that machine, run: systemctl start {{ $labels.job }}; journalctl -u {{ $labels.job }}'
+          description: 'On that machine, run: systemctl reload-or-restart localsnap-node (with separate roles: systemctl start {{ $labels.job }}); journalctl -u "localsnap-*"'
       - alert: LocalsnapNoLeader
         expr: (sum(localsnap_raft_state{state="leader"}) or vector(0)) != 1
         for: 1m
@@ -95,7 +95,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Chunkserver {{ $labels.instance }} started its last scrub {{ $value | humanizeDuration }} ago
-          description: 'Scrubs run weekly. This one is slow or keeps being interrupted: journalctl -u localsnap-chunkserver | grep scrub'
+          description: 'Scrubs run weekly. This one is slow or keeps being interrupted: journalctl -u "localsnap-*" | grep scrub'
       - alert: LocalsnapJobStuck
         expr: max by (kind) (localsnap_job_volumes) > 0 unless max by (kind) (increase(localsnap_job_chunks_total[30m])) > 0
         for: 30m
@@ -150,7 +150,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $value | humanize }} API requests fail per second'
-          description: 'On the metadata servers, run: journalctl -u localsnap-server | grep "api:"'
+          description: 'On the metadata servers, run: journalctl -u "localsnap-*" | grep "api:"'
       - alert: LocalsnapAPISlow
         expr: histogram_quantile(0.99, sum by (le, action) (rate(localsnap_api_request_duration_seconds_bucket[5m]))) > 2.5
         for: 5m

@@ -1,6 +1,6 @@
 # Scrape configuration for three machines, 10.0.0.1 to 10.0.0.3. Chunkservers and gateways
-# serve metrics at their --metrics address: add --metrics=10.0.0.1:5595 to chunkserver.conf
-# and --metrics=10.0.0.1:5596 to gateway.conf.
+# serve metrics at their --metrics address: add --metrics=10.0.0.1:5595 to LOCALSNAP_ARGS in
+# node.conf, which gives the gateway port 5596. With separate roles, set the flag for each.
 global:
   scrape_interval: 15s
 

@@ -28,7 +28,8 @@ const (
 	maxSecret = 256
 )
 
-// Metadata is the part of api.Metadata that enrollment needs.
+// Metadata is the part of api.Metadata that enrollment needs. A server is the leader only once it has
+// applied all entries of earlier terms, so ReadLocal then sees every acknowledged token.
 type Metadata interface {
 	Do(ctx context.Context, c fsm.Command) (any, error)
 	ReadLocal(fn func(*fsm.State) error) error

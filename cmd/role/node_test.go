@@ -1,0 +1,221 @@
+package role
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/cluster/address"
+)
+
+// newNode returns a node with a server, a gateway and the given number of chunkservers.
+func newNode(t *testing.T, id string, disks int) *Node {
+	dir, port := t.TempDir(), freePorts(t)
+	n := &Node{
+		Dir:    filepath.Join(dir, "node"),
+		Server: &Server{ID: id, Dir: filepath.Join(dir, "server"), Members: []address.Member{{ID: id, At: address.Server{HostPort: address.Loopback(port)}}}},
+	}
+	for i := range disks {
+		n.Chunkservers = append(n.Chunkservers, &Chunkserver{
+			Dir: filepath.Join(dir, fmt.Sprint("chunkserver", i)), Listen: address.Loopback(port + chunkserverOffset + i), Store: fleetStore,
+		})
+	}
+	if disks > 0 {
+		n.Gateway = &Gateway{Dir: filepath.Join(dir, "gateway"), NBD: address.Loopback(port + chunkserverOffset + disks)}
+	}
+	return n
+}
+
+// runNode runs n until the test ends.
+func runNode(t *testing.T, n *Node) {
+	t.Helper()
+	var ready atomic.Bool
+	n.Ready = func() { ready.Store(true) }
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		if err := n.Run(ctx); err != nil {
+			t.Errorf("the node ended with %v", err)
+		}
+	}()
+	t.Cleanup(func() {
+		cancel()
+		select {
+		case <-ended:
+		case <-time.After(patience):
+			t.Error("the node does not stop")
+		}
+	})
+	await(t, "the node to be ready", ready.Load)
+}
+
+// A disk that fails under load stops only its own chunkserver: the NBD connection survives. The
+// chunkserver returns when the disk works again, and the gateway then calls it directly again.
+func TestNodeSurvivesFailedDisk(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	n, disk := newNode(t, "m1", 3), vfstest.NewDisk()
+	failing := n.Chunkservers[0]
+	failing.Store.FS = disk
+	// The real directory holds only the admin socket, and must not look like an unmounted disk.
+	if err := errors.Join(os.MkdirAll(filepath.Join(failing.Dir, "data"), 0o700), n.Init(ctx)); err != nil {
+		t.Fatal(err)
+	}
+	runNode(t, n)
+	self := n.Server.Members[0].At
+	witness := newNode(t, "witness", 0)
+	witness.Servers = []address.Server{self}
+	runNode(t, witness)
+
+	users := client.New(self.String())
+	defer users.HTTP.CloseIdleConnections()
+	await(t, "the witness to join", func() bool {
+		reply, err := users.ListServers(ctx, client.ListServersRequest{})
+		return err == nil && len(reply.Servers) == 2
+	})
+	await(t, "a volume", func() bool {
+		return users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 1}) == nil
+	})
+	var remote *nbd.Remote
+	await(t, "the export", func() bool {
+		var err error
+		remote, err = nbd.Client{Address: n.Gateway.NBD.String()}.Open(ctx, "/v")
+		return err == nil
+	})
+	defer remote.Close(true)
+	round := byte(0)
+	use := func() {
+		t.Helper()
+		round++
+		want := bytes.Repeat([]byte{round}, 4096)
+		for off := int64(0); off < 1<<30; off += 1 << 27 {
+			err := remote.WriteAt(ctx, want, off)
+			got, readErr := remote.Read(ctx, off, 4096)
+			if err := errors.Join(err, readErr); err != nil || !bytes.Equal(got, want) {
+				t.Fatalf("round %d at offset %d: wrong data, or %v", round, off, err)
+			}
+		}
+	}
+	running := func() bool {
+		_, ok := n.local.Load(failing.Listen.String())
+		return ok
+	}
+	use()
+	disk.Fail("sync")
+	await(t, "the chunkserver to fail", func() bool { use(); return !running() })
+	use()
+	disk.Fail("")
+	await(t, "the chunkserver to restart", running)
+	use()
+}
+
+// An empty server directory creates a cluster only on request.
+func TestNodeDoesNotCreateASecondCluster(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	if err := newNode(t, "m1", 0).Run(ctx); !errors.Is(err, errNoCluster) {
+		t.Errorf("with an empty directory: %v", err)
+	}
+	n := newNode(t, "m1", 0) // as if it was killed while it began to join
+	if err := errors.Join(os.Mkdir(n.Server.Dir, 0o700), os.WriteFile(filepath.Join(n.Server.Dir, "raft.db"), nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if err := n.Run(ctx); !errors.Is(err, errNoCluster) {
+		t.Errorf("with an empty log: %v", err)
+	}
+}
+
+func TestNodeFailsOnBusyPort(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	n := newNode(t, "m1", 1)
+	n.Bootstrap = true
+	l, err := listen(n.Chunkservers[0].Listen)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if err := n.Run(ctx); !errors.As(err, new(*InUseError)) {
+		t.Errorf("got %v, want a port in use", err)
+	}
+}
+
+// A failed role is retried, except on a directory that has become empty or after its removal from the
+// cluster. A reload overrides both.
+func TestSupervisor(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		data, fail := filepath.Join(dir, "data"), make(chan error)
+		var runs atomic.Int32
+		s := newSupervisor(slog.New(slog.DiscardHandler), "role", dir, func(ctx context.Context, ready func()) error {
+			runs.Add(1)
+			if err := os.WriteFile(data, nil, 0o600); err != nil {
+				t.Error(err)
+			}
+			ready()
+			select {
+			case err := <-fail:
+				return err
+			case <-ctx.Done():
+				return nil
+			}
+		})
+		go s.supervise(t.Context())
+		want := func(n int32, after string) {
+			t.Helper()
+			time.Sleep(time.Hour)
+			if got := runs.Load(); got != n {
+				t.Fatalf("%d runs after %s, want %d", got, after, n)
+			}
+		}
+		fail <- syscall.EIO
+		want(2, "a failure")
+
+		s.reload <- struct{}{} // while it runs, so it has no effect
+		if err := errors.Join(os.Remove(data), os.Mkdir(filepath.Join(dir, "lost+found"), 0o700)); err != nil {
+			t.Fatal(err)
+		}
+		fail <- syscall.EIO
+		want(2, "the disk was replaced")
+		s.reload <- struct{}{}
+		want(3, "a reload")
+
+		fail <- cluster.ErrExpelled
+		want(3, "its removal")
+		s.reload <- struct{}{}
+		want(4, "a reload")
+	})
+}
+
+// The servers that a node has learned survive a restart, and follow its own.
+func TestNodeRemembersServers(t *testing.T) {
+	t.Parallel()
+	id := issueFor(t, filepath.Join(t.TempDir(), "ca"), testDay, "server")
+	n := newNode(t, "m1", 0)
+	n.Dir, n.Identity, n.log = t.TempDir(), id, slog.New(slog.DiscardHandler)
+	own := n.Server.Members[0].At.String()
+	n.saveServers([]string{"127.0.0.2:5555", own, "malformed"})
+	again := &Node{Dir: n.Dir, Server: n.Server, Servers: []address.Server{{HostPort: address.Loopback(1)}}, Identity: id}
+	again.loadServers()
+	if got, want := fmt.Sprint(again.servers()), "["+own+" 127.0.0.2:5555 127.0.0.1:1]"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
