@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -37,6 +38,15 @@ fault, its impact and the fix. The exit code is 1 if there is a problem or warni
 // errUnhealthy means that doctor found a problem or warning.
 var errUnhealthy = errors.New("the cluster needs attention")
 
+// roleUnit matches the unit of a separate role. Advice names those units, because doctor cannot tell
+// how a machine that is down runs its roles.
+var roleUnit = regexp.MustCompile(`\blocalsnap-(server|chunkserver|gateway)\b`)
+
+const nodeAdvice = `On a machine that runs localsnap node, the only unit is localsnap-node. Start it, or its failed roles, with
+systemctl reload-or-restart localsnap-node. To stop one role, remove it from --role or --disk in node.conf.
+
+`
+
 func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 	e := a.examine(ctx, c.Data)
 	found := doctor.Judge(e)
@@ -44,6 +54,9 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 	err := a.show(found, func(w io.Writer) error {
 		for _, f := range found {
 			fmt.Fprintf(w, "%-8s %s\n         %s\n         -> %s\n\n", strings.ToUpper(string(f.Severity)), plain(f.What), f.Why, plain(f.Do))
+		}
+		if slices.ContainsFunc(found, func(f doctor.Finding) bool { return roleUnit.MatchString(f.Do) }) {
+			fmt.Fprint(w, nodeAdvice)
 		}
 		if len(e.Pools.Pools) > 0 {
 			printPoolUsage(w, e.Pools.Pools)
