@@ -66,7 +66,7 @@ func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer
 		_, done, _ = w.Progress()
 		return err
 	})
-	return a.showResults(results, err, "; "+bytesize.About(done)+" of data applied")
+	return a.showResults(results, err, "; "+bytesize.About(done)+" processed")
 }
 
 // pools returns the --pool flags as a map from old to new names. A plain name has the key "".

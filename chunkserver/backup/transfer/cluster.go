@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -50,6 +51,9 @@ const (
 	Failed    Outcome = "failed"
 )
 
+// action matches the name of an API action, such as CreateStandby, in the text of an error.
+var action = regexp.MustCompile(`(^|: )[A-Z][a-z]+([A-Z][a-z]+)+: `)
+
 // results collects the outcomes of an operation. It is safe for concurrent use.
 type results struct {
 	mu  sync.Mutex
@@ -59,7 +63,7 @@ type results struct {
 // add records r, or a failure of its volume if err is set.
 func (s *results) add(r Result, err error) {
 	if err != nil {
-		r = Result{Volume: r.Volume, Outcome: Failed, Note: err.Error()}
+		r = Result{Volume: r.Volume, Outcome: Failed, Note: action.ReplaceAllString(err.Error(), "$1")}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -203,6 +204,9 @@ func TestRecovery(t *testing.T) {
 		{"all", testRestoreAll}, {"follow", testFollow}, {"killed", testKilledUpdate}, {"failures", testFailingVolume}, {"single", testSingleRestore},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
+			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently
+				t.Skip("long")
+			}
 			at := new(placetest.Memory)
 			a.t, b.t = t, t
 			a.must(backup.Init(t.Context(), at, nil), a.API.CreateDir(t.Context(), client.CreateDirRequest{User: "ann", File: "/" + scenario.name}))
@@ -251,13 +255,9 @@ func testRestoreAll(t *testing.T, a, b *site) {
 	a.backUp("/")
 	a.prune()
 	b.backUp("/") // an empty cluster's catalog replaces nothing
-	step := int64(1)
-	if testing.Short() {
-		step = 5
-	}
 	for n := int64(5); b.killedAt(n, func(ctx context.Context) error {
 		return failed(b.RestoreAll(ctx, b.repo, RestoreAllOptions{}, new(backup.Work)))
-	}); n += step {
+	}); n++ {
 	}
 	b.restore(RestoreAllOptions{}, nil)
 	wantSame(a, b, "/")
@@ -279,6 +279,13 @@ func testRestoreAll(t *testing.T, a, b *site) {
 	}
 	if f := a.info("/gold"); f.Backup == nil || f.Backup.Time != b.info("/gold").Backup.Time || stateOf(b.info("/gold")) != client.Active {
 		t.Errorf("source %+v, restored %+v", f, b.info("/gold"))
+	}
+	a.write("/all/direct", 0, 1, 5)
+	a.backUp("/all")
+	b.write("/all/vm", 0, 1, 6)
+	b.restore(RestoreAllOptions{}, map[string]Outcome{"/all/direct": Updated, "/all/vm": Failed})
+	if got := b.read("/all/direct"); !maps.Equal(got, a.read("/all/direct")) {
+		t.Errorf("after a repeated restore: %v", got)
 	}
 	b.backUp("/")
 	if _, err := b.RestoreAll(ctx, b.repo, RestoreAllOptions{}, new(backup.Work)); err == nil || !strings.Contains(err.Error(), "--from") {
@@ -351,9 +358,10 @@ func testFollow(t *testing.T, a, b *site) {
 	}
 	wantSame(a, b, "/follow")
 
-	// Renames are repeated. The standby of a deleted volume makes room, but stays.
+	// Renames and new owners are repeated. The standby of a deleted volume makes room, but stays.
 	old := b.info(log)
-	a.must(a.API.DeleteFile(ctx, client.DeleteFileRequest{User: root, File: log}), a.API.Rename(ctx, client.RenameRequest{User: root, File: db, Destination: log}))
+	a.must(a.API.DeleteFile(ctx, client.DeleteFileRequest{User: root, File: log}), a.API.Rename(ctx, client.RenameRequest{User: root, File: db, Destination: log}),
+		a.API.ChangeOwner(ctx, client.ChangeOwnerRequest{File: log, Owner: "bob"}))
 	a.backUp("/follow")
 	aside := log + ".replaced-" + old.ID[:strings.IndexByte(old.ID, '-')]
 	b.restore(follow, map[string]Outcome{log: Updated, aside: Skipped})
@@ -362,8 +370,26 @@ func testFollow(t *testing.T, a, b *site) {
 	}
 	b.must(b.API.DeleteFile(ctx, client.DeleteFileRequest{User: root, File: aside}))
 
-	// Failover, and the way back.
-	b.must(failed(b.Failover(ctx, "/follow")))
+	// A failover fences an update that is about to complete.
+	applied := b.read(log)
+	a.write(log, 0, 3, 6)
+	a.backUp("/follow")
+	failOver := func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+		if r.URL.Query().Get("Action") == "CommitUpdate" {
+			if _, err := b.Failover(ctx, "/follow"); err != nil {
+				t.Error(err)
+			}
+		}
+		return next.RoundTrip(r)
+	}
+	b.intercept.Store(&failOver)
+	b.restore(follow, map[string]Outcome{log: Failed})
+	b.intercept.Store(nil)
+	if got := b.read(log); !maps.Equal(got, applied) || b.info(log).User != "bob" {
+		t.Errorf("after the failover: %+v with %v, want %v", b.info(log), got, applied)
+	}
+
+	// The way back.
 	b.restore(follow, map[string]Outcome{log: Failed})
 	b.write(log, 80, 1, 8)
 	b.backUp("/follow")
@@ -387,11 +413,8 @@ func testKilledUpdate(t *testing.T, a, b *site) {
 	a.newVolume(db, 1)
 	a.backUp("/killed")
 	b.must(update(t.Context()))
-	before, discarded, step := a.read(db), 0, int64(1)
-	if testing.Short() {
-		step = 3
-	}
-	for n, killed := int64(8), true; killed; n += step {
+	before, discarded := a.read(db), 0
+	for n, killed := int64(8), true; killed; n++ {
 		a.write(db, 2*n, 4, byte(n))
 		a.write(db, 2*n-2, 1, 0)
 		a.backUp("/killed")
@@ -476,6 +499,20 @@ func testSingleRestore(t *testing.T, a, b *site) {
 	}
 	if f := b.info("/single/copy"); f.User != "ann" || f.Mark != "" {
 		t.Errorf("restored by root: %+v", f)
+	}
+}
+
+// A volume whose reads never complete fails, so that it does not occupy a worker of BackupAll forever.
+func TestReadTimeout(t *testing.T) {
+	t.Parallel()
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	c := &Cluster{Gateway: nbd.Client{Address: silent.Addr().String()}, Patience: time.Minute, Log: slog.New(slog.DiscardHandler), readTimeout: time.Millisecond}
+	if _, err := (&snapshot{device: c.open("/v@s"), cluster: c}).Read(t.Context(), 0, 4096); err == nil || !strings.Contains(err.Error(), "did not complete") {
+		t.Errorf("Read: %v", err)
 	}
 }
 

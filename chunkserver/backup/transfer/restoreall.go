@@ -322,13 +322,17 @@ func (job *clusterRestore) restoreDirectory(ctx context.Context, t *tree, d dire
 	return nil
 }
 
+func (job *clusterRestore) restoreOwner(ctx context.Context, v volumeEntry, f client.FileInfo) error {
+	if f.User == v.Owner {
+		return nil
+	}
+	return send(ctx, job.Cluster, job.API.ChangeOwner, client.ChangeOwnerRequest{File: f.File, Owner: v.Owner})
+}
+
 // restoreSettings gives a volume the owner and settings of its source.
 func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f client.FileInfo) error {
 	have, user := describeVolume(f), job.User
-	var errs []error
-	if have.Owner != v.Owner {
-		errs = append(errs, send(ctx, job.Cluster, job.API.ChangeOwner, client.ChangeOwnerRequest{File: f.File, Owner: v.Owner}))
-	}
+	errs := []error{job.restoreOwner(ctx, v, f)}
 	if have.Label != v.Label {
 		errs = append(errs, send(ctx, job.Cluster, job.API.LabelFile, client.LabelFileRequest{User: user, File: f.File, Label: v.Label}))
 	}

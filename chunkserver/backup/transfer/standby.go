@@ -122,8 +122,11 @@ func (r *volumeRestore) restoreData(ctx context.Context) (Outcome, error) {
 	if steps, err = r.resumeFill(ctx, steps); err != nil {
 		return "", err
 	}
-	if r.file.ID != "" && !r.Overwrite { // reject early, without a reservation that could disturb the volume's user
-		if _, err := r.needsSaving(ctx); err != nil {
+	if r.file.ID != "" {
+		if _, err := r.needsSaving(ctx); err != nil { // reject early, without disturbing the volume's user
+			return "", err
+		}
+		if err := r.restoreOwner(ctx, r.entry, r.file); err != nil { // or the former owner could read the new one's data
 			return "", err
 		}
 	}
