@@ -257,7 +257,7 @@ func (q *replies) flush() error {
 	if q.rest == nil {
 		q.rest = q.vectors
 	}
-	_, err := q.rest.WriteTo(q.conn)
+	err := turn.WriteAll(q.conn, &q.rest)
 	q.drop()
 	return err
 }

@@ -43,7 +43,7 @@ func (n *negotiation) startTLS(ctx context.Context, d *decoder) error {
 	if err := n.out.Flush(); err != nil {
 		return err
 	}
-	conn := tls.Server(n.conn, n.tls)
+	conn := turn.NewTLSConn(n.conn, n.tls, tls.Server)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return fmt.Errorf("TLS handshake: %w", err)
 	}
@@ -55,7 +55,12 @@ func (n *negotiation) startTLS(ctx context.Context, d *decoder) error {
 
 // selectExports determines the client's exports, once its identity is known.
 func (n *negotiation) selectExports() {
-	if n.exportsOf != nil {
-		n.exports = n.exportsOf(n.conn)
+	if n.exportsOf == nil {
+		return
 	}
+	conn := n.conn
+	if secured, ok := conn.(*turn.TLSConn); ok {
+		conn = secured.Conn // see Server.ExportsOf
+	}
+	n.exports = n.exportsOf(conn)
 }

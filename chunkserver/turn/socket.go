@@ -14,6 +14,7 @@ import (
 // writer may use a Socket concurrently.
 type Socket struct {
 	conn syscall.RawConn
+	tls  *TLSConn // if set, it does the work instead of conn
 	in   struct {
 		try func(fd uintptr) bool // readFrom, bound once to avoid allocations
 		p   []byte
@@ -27,12 +28,17 @@ type Socket struct {
 	}
 }
 
-// SocketOf returns the Socket of a TCP or Unix connection. For any other type, such as a TLS
-// connection, it returns nil.
+// SocketOf returns the Socket of a TCP or Unix connection, or of a [TLSConn] on one. For any other
+// type it returns nil.
 func SocketOf(conn any) *Socket {
 	var raw syscall.RawConn
 	var err error
 	switch conn := conn.(type) {
+	case encrypted:
+		if conn.tlsConn().transport.socket == nil {
+			return nil
+		}
+		return &Socket{tls: conn.tlsConn()}
 	case *net.UnixConn:
 		raw, err = conn.SyscallConn()
 	case *net.TCPConn:
@@ -58,6 +64,9 @@ func (r reader) Read(p []byte) (int, error) {
 
 // Reader wraps a reader, usually a connection, so that each read first calls [End].
 func Reader(of io.Reader) io.Reader {
+	if _, ok := of.(encrypted); ok { // it calls End itself, and only if it has no buffered record
+		return of
+	}
 	if s := SocketOf(of); s != nil {
 		return reader{s}
 	}
@@ -68,6 +77,9 @@ func Reader(of io.Reader) io.Reader {
 func (s *Socket) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
+	}
+	if s.tls != nil {
+		return s.tls.Read(p)
 	}
 	in := &s.in
 	in.p = p
@@ -99,8 +111,12 @@ func (s *Socket) readFrom(fd uintptr) bool {
 }
 
 // Write writes as much as it can without blocking and returns the rest. It modifies all. It does
-// not report errors: the caller meets them when it writes the rest to the connection.
+// not report errors: the caller meets them when it passes the rest to [WriteAll], as it must
+// unless the rest has no buffers.
 func (s *Socket) Write(all net.Buffers) (rest net.Buffers) {
+	if s.tls != nil {
+		return s.tls.tryWrite(all)
+	}
 	out := &s.out
 	out.rest = all
 	s.conn.Write(out.try)

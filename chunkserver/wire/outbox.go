@@ -212,7 +212,7 @@ func (o *outbox) write(nc net.Conn) error {
 			return err
 		}
 		o.stretch = o.rest[:n]
-		if _, err := o.stretch.WriteTo(nc); err != nil {
+		if err := turn.WriteAll(nc, &o.stretch); err != nil {
 			return err
 		}
 		o.rest = o.rest[n:]

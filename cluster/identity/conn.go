@@ -1,13 +1,13 @@
 package identity
 
 import (
-	"bufio"
 	"context"
 	"crypto/tls"
 	"net"
 	"sync"
-	"sync/atomic"
 	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
 const (
@@ -53,8 +53,7 @@ func (l *listener) Accept() (net.Conn, error) {
 // conn is a TLS connection that performs its handshake on first use. In Accept, one slow client
 // would block all others.
 type conn struct {
-	*tls.Conn
-	stream   *stream
+	*turn.TLSConn
 	greeting sync.Once
 	refused  error
 	known    func() // called when the handshake has ended or the connection is closed
@@ -62,8 +61,7 @@ type conn struct {
 
 // newConn wraps c with TLS. end is tls.Server or tls.Client.
 func newConn(c net.Conn, config *tls.Config, end func(net.Conn, *tls.Config) *tls.Conn) *conn {
-	s := &stream{Conn: c, in: bufio.NewReaderSize(c, streamBuffer), out: bufio.NewWriterSize(c, streamBuffer)}
-	return &conn{Conn: end(s, config), stream: s, known: func() {}}
+	return &conn{TLSConn: turn.NewTLSConn(c, config, end), known: func() {}}
 }
 
 func (c *conn) handshake(ctx context.Context) error {
@@ -87,65 +85,11 @@ func (c *conn) Write(p []byte) (int, error) {
 	if err := c.handshake(context.Background()); err != nil {
 		return 0, err
 	}
-	c.stream.gather()
-	n, err := c.Conn.Write(p)
-	if failed := c.stream.send(); err == nil {
-		err = failed
-	}
-	return n, err
+	return c.TLSConn.Write(p)
 }
 
-// Close interrupts any operation in progress. It sends a close_notify alert only if no write is in
-// flight, because the alert could block on a full socket buffer.
+// Close interrupts any operation in progress.
 func (c *conn) Close() error {
 	defer c.known()
-	if c.stream.busy.Load() > 0 {
-		return c.stream.Close()
-	}
-	return c.Conn.Close()
-}
-
-// NetConn returns the underlying connection.
-func (c *conn) NetConn() net.Conn { return c.stream.Conn }
-
-// stream buffers the connection below TLS, which would otherwise make one or two system calls per
-// 16 KiB record. It reads ahead, and coalesces the records of one write.
-type stream struct {
-	net.Conn
-	in   *bufio.Reader
-	busy atomic.Int32 // writes in flight
-
-	mu     sync.Mutex // held while sending
-	out    *bufio.Writer
-	writes int // writes whose records are being coalesced
-}
-
-const streamBuffer = 128 << 10
-
-func (s *stream) Read(p []byte) (int, error) { return s.in.Read(p) }
-
-func (s *stream) Write(p []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	n, err := s.out.Write(p)
-	if err == nil && s.writes == 0 { // a handshake message or alert
-		err = s.out.Flush()
-	}
-	return n, err
-}
-
-// gather buffers the following records until send is called or the buffer is full.
-func (s *stream) gather() {
-	s.busy.Add(1)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.writes++
-}
-
-func (s *stream) send() error {
-	defer s.busy.Add(-1)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.writes--
-	return s.out.Flush()
+	return c.TLSConn.Close()
 }

@@ -11,7 +11,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -556,12 +555,12 @@ func TestLargeWrites(t *testing.T) {
 	writers.Wait()
 
 	stuck := make(chan error)
-	go func() { // more than the socket buffers hold, and the echo is never read
+	go func() { // more than the socket buffers hold, and the echo is not read
 		_, err := c.Write(make([]byte, 64<<20))
 		stuck <- err
 	}()
-	for c.(*conn).stream.busy.Load() == 0 {
-		runtime.Gosched()
+	if _, err := c.Read(make([]byte, 1)); err != nil { // the write has begun
+		t.Fatal(err)
 	}
 	began := time.Now()
 	c.Close()

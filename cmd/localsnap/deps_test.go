@@ -78,7 +78,7 @@ var imports = map[string][]string{
 	"cluster/durable":     {},
 	// Pure, like lease.
 	"cluster/fleet":    {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
-	"cluster/identity": {"cluster/durable", "cluster/local"},
+	"cluster/identity": {"chunkserver/turn", "cluster/durable", "cluster/local"},
 	"cluster/keyed":    {},
 	// Decides on plain values: no sessions and no clock.
 	"cluster/lease":       {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
