@@ -11,7 +11,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/resync"
-	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -152,16 +151,13 @@ func (p *pull) stored(first chunk.Part, r stored) {
 // the pull fails. mu must be held.
 func (c *copyset) install(copies []chunk.Copy) error {
 	p, s, first, n := c.pull, c.server, copies[0].Part, len(copies)
-	parts, bytes := make([]store.Install, n), 0
-	for i, copied := range copies {
-		parts[i].Copy, bytes = copied, bytes+len(copied.Content)
-		for _, share := range copied.Shared {
-			parts[i].Shares = append(parts[i].Shares, store.Share(share))
-		}
+	parts, bytes := slices.Clone(copies), 0
+	for i := range parts {
+		bytes += len(parts[i].Content)
 	}
 	full := s.store.Admit(bytes)
 	if full != nil { // the others can only free space
-		parts, bytes = slices.DeleteFunc(parts, func(part store.Install) bool { return len(part.Content) > 0 }), 0
+		parts, bytes = slices.DeleteFunc(parts, func(part chunk.Copy) bool { return len(part.Content) > 0 }), 0
 	}
 	done := func(err error) { p.stored(first, stored{n, errors.Join(full, err)}) }
 	if len(parts) == 0 {

@@ -204,10 +204,7 @@ func (s *Server) readCopy(ctx context.Context, part *wire.Pull, req *wire.PullAl
 	if err != nil || !req.Share {
 		return c, err
 	}
-	shares, err := s.store.Shared(part.Part)
-	for _, share := range shares {
-		c.Shared = append(c.Shared, chunk.Share(share))
-	}
+	c.Shared, err = s.store.Shared(part.Part)
 	omit(&c, c.SharedBlocks())
 	return c, err
 }

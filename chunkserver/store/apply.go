@@ -3,7 +3,6 @@ package store
 import (
 	"errors"
 	"fmt"
-	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -64,45 +63,28 @@ func (s *Store) applyDurable(r *journal.Record) error {
 // the record's precondition does not hold and no layer was changed. applying must be held.
 func (s *Store) apply(r *journal.Record) error {
 	var err error
+	e := s.current()
 	switch {
 	case r.Op != nil:
-		if err = s.execute(r, layer.Stamp{Copyset: r.Copyset, LSN: r.LSN}); err != nil {
+		if err = e.execute(r, layer.Stamp{Copyset: r.Copyset, LSN: r.LSN}); err != nil {
 			return fmt.Errorf("%v of chunk %v, entry %d of copyset %d: %w", r.Op.Kind, r.Op.Ref, r.LSN, r.Copyset, err)
 		}
 	case r.Copied != nil:
 		// The copy reflects every operation up to this point.
 		by := layer.Stamp{Copyset: r.Copyset, LSN: s.histories.end(r.Copyset) + 1}
-		if err = s.replace(r.Copied, by); err != nil && !errors.Is(err, ErrNotReady) {
+		if err = e.replace(r, by); err != nil && !errors.Is(err, ErrNotReady) {
 			return fmt.Errorf("copy of %v, of copyset %d: %w", r.Copied.Part, r.Copyset, err)
 		}
 	case r.Kind == journal.KindDrop:
 		if err = s.drop(r.Copyset); err != nil {
 			return fmt.Errorf("drop copyset %d: %w", r.Copyset, err)
 		}
+	case r.Kind == journal.KindTrust && s.Whole(r.Copyset) == 0:
+		e.resynced(r.Copyset, s.histories.end(r.Copyset))
 	}
 	s.histories.record(r)
 	s.applied, s.appliedBatch = r.End(), r.Batch
 	return err
-}
-
-func (s *Store) execute(r *journal.Record, by layer.Stamp) error {
-	op := r.Op
-	switch op.Kind {
-	case chunk.OpWrite:
-		if r.Slots != nil {
-			return s.applySlotWrite(op, r.Slots, by)
-		}
-		return s.write(op, by)
-	case chunk.OpZero:
-		return s.zero(op, by)
-	case chunk.OpPurge:
-		return s.purge(op, by)
-	case chunk.OpFlatten:
-		return s.flatten(op, by)
-	case chunk.OpFence:
-		return nil // a fence only records its token
-	}
-	return fmt.Errorf("%w: operation of unknown kind %d", chunk.ErrInvalid, op.Kind)
 }
 
 // blocks converts a byte range to blocks.
@@ -110,69 +92,19 @@ func blocks(off, n uint32) (first, count int) {
 	return int(off / chunk.BlockSize), int(n / chunk.BlockSize)
 }
 
-// lock locks all chunks with the given index, so that layer files and their metadata change
-// together, and returns the locked mutex. Readers take it only to reread a block whose checksum did
-// not match.
-func (s *Store) lock(index uint32) *sync.Mutex {
-	mu := &s.changing[index%uint32(len(s.changing))]
-	mu.Lock()
-	return mu
-}
-
-// write stores blocks in the layer's file, then updates the metadata. A reader in between sees a
-// checksum mismatch and rereads under the lock.
-func (s *Store) write(op *chunk.Op, by layer.Stamp) error {
-	id := chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}
-	defer s.lock(op.Ref.Index).Unlock()
-	file, err := s.files.Writing(id) // under the lock, or a checkpoint could still delete the file
-	if err != nil {
-		return err
-	}
-	defer s.files.Wrote(file)
-	first, _ := blocks(op.Off, op.Len)
-	if err := file.Write(op.Data, first); err != nil {
-		return err
-	}
-	if err := s.layers.Write(id, by, first, op.Sums); err != nil {
-		return err
-	}
-	for i := first / chunk.PartBlocks; i*chunk.PartBlocks < first+len(op.Sums); i++ {
-		if err := s.evacuate(id, by, i, file); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// zero marks blocks as zero. The layer's previous data is freed after the next checkpoint.
-func (s *Store) zero(op *chunk.Op, by layer.Stamp) error {
-	defer s.lock(op.Ref.Index).Unlock()
-	first, n := blocks(op.Off, op.Len)
-	return s.layers.Zero(chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, by, first, n)
-}
-
-func (s *Store) purge(op *chunk.Op, by layer.Stamp) error {
-	defer s.lock(op.Ref.Index).Unlock()
-	return s.layers.Purge(op, by)
-}
-
 // drop empties all layers of a copyset.
 func (s *Store) drop(copyset chunk.CopysetID) error {
+	e, by := s.current(), layer.Stamp{Copyset: copyset, LSN: s.histories.end(copyset) + 1}
 	for after := (chunk.Ref{}); ; {
-		refs, err := s.layers.ChunksOf(copyset, after, 1024)
+		refs, err := e.ChunksOf(copyset, after, 1024)
 		if err != nil || len(refs) == 0 {
 			return err
 		}
 		for _, ref := range refs {
-			if err := s.clear(ref); err != nil {
+			if err := e.clear(ref, by); err != nil {
 				return err
 			}
 		}
 		after = refs[len(refs)-1]
 	}
-}
-
-func (s *Store) clear(ref chunk.Ref) error {
-	defer s.lock(ref.Index).Unlock()
-	return s.layers.Clear(ref)
 }

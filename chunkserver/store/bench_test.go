@@ -416,12 +416,12 @@ func benchmarkReadSequential(b *testing.B, cold bool) {
 		own: func(turn int) error {
 			ref := chunk.Ref{Volume: 1, Index: uint32(turn % benchChunks)}
 			if cold {
-				file, err := c.files.Reading(layerOf(ref, 1))
+				file, err := c.legacy.files.Reading(layerOf(ref, 1))
 				if err != nil {
 					return err
 				}
 				file.Uncache(0, chunk.Blocks)
-				c.files.Release(file)
+				c.legacy.files.Release(file)
 			}
 			for off := 0; off < chunk.Size; off += len(p) {
 				if err := c.ReadAt(view, ref, p, uint32(off)); err != nil {
@@ -441,7 +441,7 @@ func hollow(b *testing.B, dir string, n uint32, layers chunk.Seq) {
 	sums := make([]uint32, chunk.Blocks)
 	for index := range n {
 		for seq := range layers {
-			must(b, s.layers.Write(layerOf(chunk.Ref{Volume: 1, Index: index}, seq+1), layer.Stamp{}, 0, sums))
+			must(b, s.legacy.layers.Write(layerOf(chunk.Ref{Volume: 1, Index: index}, seq+1), layer.Stamp{}, 0, sums))
 		}
 		if index%1024 == 1023 {
 			must(b, s.checkpoint(false))
@@ -534,7 +534,7 @@ func BenchmarkLives(b *testing.B) {
 	const chunks, changed = 1 << 40 / chunk.Size, 1000
 	s := mustOpen(b, b.TempDir(), full())
 	write := func(index uint32, block int) {
-		must(b, s.layers.Write(layerOf(chunk.Ref{Volume: 1, Index: index}, 1), layer.Stamp{}, block, []uint32{1}))
+		must(b, s.legacy.layers.Write(layerOf(chunk.Ref{Volume: 1, Index: index}, 1), layer.Stamp{}, block, []uint32{1}))
 	}
 	for index := range uint32(chunks) {
 		write(index, 0)
@@ -571,7 +571,7 @@ func BenchmarkDiff(b *testing.B) {
 	const chunks, changed = 1 << 40 / chunk.Size, 1000
 	s := mustOpen(b, b.TempDir(), full())
 	write := func(index uint32, seq chunk.Seq) {
-		must(b, s.layers.Write(layerOf(chunk.Ref{Volume: 1, Index: index}, seq), layer.Stamp{}, int(index%chunk.Blocks), []uint32{1}))
+		must(b, s.legacy.layers.Write(layerOf(chunk.Ref{Volume: 1, Index: index}, seq), layer.Stamp{}, int(index%chunk.Blocks), []uint32{1}))
 	}
 	for index := range uint32(chunks) {
 		write(index, 1)

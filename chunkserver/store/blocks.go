@@ -15,6 +15,13 @@ func (s *Store) DataBlocks(of chunk.Part) (uint64, error) {
 	if of.Part >= chunk.Parts {
 		return 0, fmt.Errorf("%w: part %d is outside the chunk", chunk.ErrInvalid, of.Part)
 	}
-	p, err := s.layers.Part(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part))
+	p, err := s.part(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part))
 	return p.Data, err
+}
+
+// part returns the metadata of part i of a layer.
+func (s *Store) part(id chunk.LayerID, i int) (layer.Part, error) {
+	e := s.use()
+	defer e.release()
+	return e.Part(id, i)
 }

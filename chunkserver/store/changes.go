@@ -2,10 +2,8 @@ package store
 
 import (
 	"errors"
-	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store/layer"
 )
 
 // ErrChangesUnknown means that the store cannot list all changes after an LSN, because it has no
@@ -18,7 +16,18 @@ func (s *Store) Changes(copyset chunk.CopysetID, after chunk.Ref, limit int, tru
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	return nil, ErrChangesUnknown
+	e := s.packed.Load()
+	if e == nil || trusted == 0 {
+		return nil, ErrChangesUnknown
+	}
+	refs, complete, err := e.index.Changed(copyset, trusted, after, limit)
+	if err != nil {
+		return nil, err
+	}
+	if !complete {
+		return nil, ErrChangesUnknown
+	}
+	return s.SurveyChunks(refs, trusted)
 }
 
 // SurveyChunks surveys the given chunks. The result is parallel to refs, and has no layers for a
@@ -27,9 +36,11 @@ func (s *Store) SurveyChunks(refs []chunk.Ref, trusted chunk.LSN) ([]chunk.Surve
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
+	e := s.use()
+	defer e.release()
 	chunks := make([]chunk.Survey, len(refs))
 	for i, ref := range refs {
-		layers, err := s.layers.Survey(ref, trusted)
+		layers, err := e.Survey(ref, trusted)
 		if err != nil {
 			return nil, err
 		}
@@ -44,25 +55,18 @@ func (s *Store) Written(copyset chunk.CopysetID, volume chunk.VolumeID, ranges [
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	inRanges := func(l layer.Digest) bool {
-		return slices.ContainsFunc(ranges, func(r chunk.Range) bool { return r.From <= l.Seq && l.Seq <= r.To })
+	e := s.use()
+	defer e.release()
+	return e.written(copyset, volume, ranges)
+}
+
+// Incomplete returns the copysets in which a corrupt index page has cost the records of some parts.
+// Reads of those parts fail with [ErrDamaged]. Surveys list them as fresh, so a resync of this
+// replica restores them.
+func (s *Store) Incomplete() ([]chunk.CopysetID, error) {
+	e := s.packed.Load()
+	if err := s.Err(); err != nil || e == nil {
+		return nil, err
 	}
-	for after := (chunk.Ref{Volume: volume - 1, Index: ^uint32(0)}); ; {
-		refs, err := s.layers.ChunksOf(copyset, after, 256)
-		if err != nil || len(refs) == 0 {
-			return indices, err
-		}
-		for _, after = range refs {
-			if after.Volume != volume {
-				return indices, nil
-			}
-			layers, err := s.layers.Digests(after)
-			if err != nil {
-				return nil, err
-			}
-			if slices.ContainsFunc(layers, inRanges) {
-				indices = append(indices, after.Index)
-			}
-		}
-	}
+	return e.index.Incomplete()
 }

@@ -16,14 +16,13 @@ import (
 // A checkpoint advances the start of the journal. Crash safety depends on the order of its steps:
 //
 //  1. Capture the in-memory changes as of one journal position.
-//  2. Sync the layer files, and the directories in which files were created.
+//  2. Write and sync the data, and the index pages that describe it.
 //  3. Save the capture in one transaction. This is the commit point.
 //  4. Free the segments before the new start.
-//  5. Free the blocks and slots that were unreferenced at the capture (free.go).
+//  5. Free the blocks and slots that were unreferenced at the capture.
 //
-// A crash before step 3 leaves the old state and a journal that continues from it. Files may then
-// be newer than the database, but replay rewrites those blocks. A crash after step 3 leaves
-// obsolete segments, which the next Open frees, and unreferenced blocks, which the database lists.
+// A crash before step 3 leaves the old state and a journal that continues from it. A crash after
+// step 3 leaves obsolete segments and unreferenced slots, which the next Open frees.
 
 // Checkpoint makes all applied records durable outside the journal, and frees the segments that are
 // no longer needed. The store also takes checkpoints automatically.
@@ -65,29 +64,28 @@ func (s *Store) unlockCheckpoint() {
 // checkpoint lock, unless no other goroutine is running.
 func (s *Store) checkpoint(last bool) error {
 	defer s.checkpoints.Since(time.Now())
-	backlog := s.journal.Backlog()
-	c := s.capture(last)
-	s.light.Store(s.files.Dirty() == 0)
-	if err := s.files.Sync(); err != nil {
+	if err := s.current().checkpoint(last); err != nil {
 		return err
 	}
+	if err := s.saveDamage(); err != nil {
+		return err
+	}
+	s.fillReserve()
+	return nil
+}
+
+// commit saves c, calls saved, and frees the part of the journal that c covers. backlog is the
+// journal's backlog before the capture.
+func (s *Store) commit(c *capture, backlog int64, saved func()) error {
 	if err := s.saving(func() error { return s.meta.save(c) }); err != nil {
 		return err
 	}
-	s.layers.Saved(c.layers)
+	saved()
 	if err := s.journal.Release(c.first); err != nil {
 		return err
 	}
 	s.journal.Checkpointed(backlog)
 	s.log.Debug("checkpoint", "first segment", c.first)
-	s.slots.Saved(c.layers.Left(), c.sent)
-	if c.layers.Parted() {
-		s.freePending.Store(true)
-	}
-	if err := errors.Join(s.free(c.layers.Needless(), c.sent), s.emptySlots(), s.saveDamage()); err != nil {
-		return err
-	}
-	s.fillReserve()
 	return nil
 }
 
@@ -107,29 +105,26 @@ func unwritten(err error) bool {
 	return errors.As(err, &failure) && failure.Op == "write"
 }
 
-// capture collects the changes since the previous checkpoint and, if last is true, the end of the
-// journal. No record is applied meanwhile.
-func (s *Store) capture(last bool) *capture {
-	s.applying.Lock()
-	defer s.applying.Unlock()
+// capture collects the state of the journal and the histories and, if last is true, the end of the
+// journal. If full is true, the result suits a new database. applying must be held.
+func (s *Store) capture(last, full bool) *capture {
 	select {
 	case <-s.due: // this checkpoint satisfies all requests so far
 	default:
 	}
-	c := &capture{applied: s.applied, batch: s.appliedBatch, layers: s.layers.Unsaved(), scrub: s.Scrub()}
-	c.used = c.layers.Used
+	c := &capture{applied: s.applied, batch: s.appliedBatch, scrub: s.Scrub()}
 	// Find the oldest entry before capturing the commit points. More entries may be committed in
 	// between, and the journal must retain all that the database considers uncommitted.
 	c.first = s.histories.oldest(c.applied).Segment
 	if last {
 		c.end = s.journal.End(s.histories.before(math.MaxUint64))
 	}
-	c.copysets, c.sent = s.histories.capture()
+	c.copysets, c.sent = s.histories.capture(full)
 	return c
 }
 
 // capture returns the state to save for each history, and the slots that tail entries reference.
-func (hs *histories) capture() (map[chunk.CopysetID]savedCopyset, map[slots.ID]struct{}) {
+func (hs *histories) capture(full bool) (map[chunk.CopysetID]savedCopyset, map[slots.ID]struct{}) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	saved := make(map[chunk.CopysetID]savedCopyset, len(hs.byID))
@@ -138,9 +133,14 @@ func (hs *histories) capture() (map[chunk.CopysetID]savedCopyset, map[slots.ID]s
 		for volume := range h.changed {
 			tokens[volume] = h.tokens[volume]
 		}
-		clear(h.changed)
+		if full {
+			maps.Copy(tokens, h.tokens)
+		}
 		saved[id] = savedCopyset{h.promised, h.epoch, h.last, h.commit, h.whole, h.trusted, h.replaced, tokens}
-		h.replaced = false
+		if !full { // a conversion may yet fail, and leave the changes to the old database
+			clear(h.changed)
+			h.replaced = false
+		}
 	}
 	return saved, hs.sent()
 }
@@ -151,7 +151,10 @@ func (s *Store) considerCheckpoint() {
 	if s.opts.CheckpointBytes < 0 {
 		return
 	}
-	s.journal.HoldIf(func() bool { return s.journal.Backlog() > s.maxBacklog() })
+	s.journal.HoldIf(func() bool {
+		_, full := s.current().pressure()
+		return full || s.journal.Backlog() > s.maxBacklog()
+	})
 	if len(s.checkpointing) > 0 {
 		return // the running checkpoint may cover the backlog
 	}
@@ -160,9 +163,10 @@ func (s *Store) considerCheckpoint() {
 	}
 }
 
-// overdue reports whether the backlog or the number of dirty files calls for a checkpoint.
+// overdue reports whether the backlog or the unsaved state calls for a checkpoint.
 func (s *Store) overdue() bool {
-	return s.opts.CheckpointBytes >= 0 && (s.journal.Backlog() > s.opts.CheckpointBytes || s.files.Dirty() > s.opts.OpenFiles/2)
+	due, _ := s.current().pressure()
+	return s.opts.CheckpointBytes >= 0 && (due || s.journal.Backlog() > s.opts.CheckpointBytes)
 }
 
 // demandCheckpoint requests a checkpoint without waiting for it.
@@ -190,7 +194,9 @@ func (s *Store) runCheckpoints() {
 			return
 		case <-tick.C:
 			s.fillReserve() // other programs may have freed space
-			if !s.hasNeedless(ticks) {
+			e := s.use()
+			worthwhile := s.opts.CheckpointBytes >= 0 && e.hasNeedless(ticks)
+			if e.release(); !worthwhile {
 				continue
 			}
 		case <-s.due:
@@ -204,18 +210,8 @@ func (s *Store) runCheckpoints() {
 
 // slotFreeTicks is how many FreeEvery ticks unreferenced slots wait for a checkpoint during small
 // writes. Small writes release slots continually, and each checkpoint slows them by syncing their
-// files.
+// data.
 const slotFreeTicks = 12
-
-// hasNeedless reports whether a checkpoint would free space. ticks counts the ticks since the last
-// one.
-func (s *Store) hasNeedless(ticks int) bool {
-	if s.opts.CheckpointBytes < 0 {
-		return false
-	}
-	left := s.layers.Left() > 0 && (s.files.Dirty() == 0 || ticks >= slotFreeTicks)
-	return left || s.layers.HasNeedless() || s.files.HasParted() || s.slots.HasNeedless() || s.freePending.Load()
-}
 
 // restore loads the histories from a checkpoint.
 func (hs *histories) restore(saved map[chunk.CopysetID]savedCopyset) {
@@ -226,3 +222,7 @@ func (hs *histories) restore(saved map[chunk.CopysetID]savedCopyset) {
 		maps.Copy(h.tokens, c.tokens)
 	}
 }
+
+// freeingSlice is how long freeing runs before it yields, so that it progresses even when
+// checkpoints run back to back.
+const freeingSlice = 250 * time.Millisecond

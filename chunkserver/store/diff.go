@@ -17,11 +17,13 @@ func (s *Store) Diff(view, base *chunk.View, from, until uint32, wanted func(ind
 	if err := s.failure(); err != nil {
 		return chunk.Diff{}, stopped(err)
 	}
+	e := s.use()
+	defer e.release()
 	began := time.Now()
 	volumes := slices.Concat(volumesOf(view), volumesOf(base))
 	slices.Sort(volumes)
 	d := chunk.Diff{From: from}
-	for index, err := range s.layers.ChunksWithin(slices.Compact(volumes), from, until) {
+	for index, err := range e.ChunksWithin(slices.Compact(volumes), from, until) {
 		if err != nil {
 			return d, err
 		}
@@ -32,7 +34,7 @@ func (s *Store) Diff(view, base *chunk.View, from, until uint32, wanted func(ind
 			d.Next = index
 			return d, nil
 		}
-		blocks, err := s.layers.Diff(view, base, index)
+		blocks, err := e.Diff(view, base, index)
 		if err != nil {
 			return d, err
 		}

@@ -1,77 +1,80 @@
 // Package store keeps one chunkserver's chunks in one directory. It applies the operations of
 // copysets and serves reads; networking and replication are the caller's concern.
 //
-// It builds on five packages, each of which documents its own invariants:
+// It builds on these packages, each of which documents its own invariants:
 //
 //   - journal: the write-ahead log
-//   - layer: the metadata of layers, and the location of each block of a view
-//   - files: the files that hold the blocks
-//   - slots: the allocator for 256 KiB writes
+//   - internal/index: the layers of each chunk, and the location and checksum of each block. Its
+//     package comment compares the designs that were measured for it.
+//   - internal/blockspace: the files that hold blocks, and their allocator
+//   - internal/writeback: the buffer for small writes
 //   - vfs: the file system interface, and the handling of a full disk
 //
-// This package applies operations in journal order, takes checkpoints, and scrubs.
+// This package applies operations in journal order, takes checkpoints, compacts and scrubs. An
+// engine (engine.go) implements one directory format. This comment describes format 7 (packed*.go).
+// Formats 4 to 6 store each layer in a file. Their engine is frozen (legacy*.go, and packages layer,
+// files and slots), and serves a directory until it is converted (convert.go).
 //
-// Small reads go through the page cache without blocking a thread (reader.go). Whole parts are
-// written to slots, and read from them, with O_DIRECT (slotwrite.go, read.go).
-//
-// A flatten puts the blocks that a clone reads from its parent into the clone's layers 0 and 1.
-// Frozen layers do not change, so layer 0 can be a hard link to the parent's file, and the file
-// system does the reference counting (flatten.go, files/share.go).
-//
-// Deleting snapshots leaves layers that no view distinguishes. The store reports such chunks and
-// plans a merge (merge.go, layer/merge.go). The primary orders the resulting writes and purge like
-// any other operations, so all replicas stay identical.
-//
-// # Durability
+// # Writes
 //
 // The operations of all copysets go to one journal with their data, and one synchronous write
-// acknowledges many of them. Whole parts are the exception: their data is written once, to free
-// slots, before the entry (slotwrite.go). Durable operations are applied to the layers, at first in
-// memory (files/unwritten.go). A checkpoint syncs the layer files, saves their metadata in a
-// database, and advances the start of the journal. Open replays the journal from there. Operations
-// are physical redo records: replay is idempotent, even on files that already have some of their
-// effects.
+// acknowledges many of them. Their index records are prefetched meanwhile. A durable operation is
+// applied in memory. Its blocks are written back in batches, sorted by position and packed into
+// slots (packed_apply.go). No block is overwritten in place.
 //
-// The invariants, and the code that enforces them:
+// Whole parts and the bulk copies of a resync are the exception: their data is written once, to
+// free slots and with O_DIRECT, before their record (slotwrite.go, install.go).
 //
-//   - A slot matches its entry for as long as a replay or a lagging member can need it. Replay
-//     applies only the metadata of such entries.
-//   - Layer files are written only from durable entries, so replay rewrites any block that is
-//     newer than the database.
-//   - Metadata is saved as of one journal position, after all files written up to that position
-//     are synced (checkpoint.go).
-//   - Nothing is punched or deleted until the metadata that stops referencing it is durable,
-//     because a replayed flatten may have to copy it (checkpoint.go, free.go).
+// A checkpoint syncs the data, saves the index, and advances the start of the journal. Open replays
+// the journal from there.
+//
+// A flatten copies only locations, so any block can be shared. Compaction gathers the scattered
+// blocks of a part (packed_compact.go). Replicas agree on the content of their layers, whatever
+// their layout and format.
+//
+// # Invariants
+//
+//   - A location is reused only when no saved index, no replayable record and no entry that may be
+//     sent again refers to it (package blockspace, packed.recover). A read that overlaps a reuse is
+//     repeated (packed_read.go).
+//   - A checkpoint is one transaction with the journal's position, the chunks' directories and the
+//     reference counts. It is written after the data and the index pages are synced.
+//   - A block is free only when no layer refers to it in the saved index. A corrupt record frees
+//     nothing, and the allocator never depends on a file's size.
+//   - A change without a journal record alters only locations (packed.change), so replay yields the
+//     same layers.
 //   - A segment is freed only when a checkpoint covers it and each of its entries is committed or
 //     copied to the end of the journal. Entries that other members may have missed can therefore
 //     always be resent (tail.go).
 //   - State that a killed process left only in the page cache is synced before recovery relies on
-//     it (readFormat, syncMeta, files.Set.Settle, package journal).
-//   - A journaled record can be applied, and a store can open and delete data, even if other
-//     programs have used the disk's last byte and inode (vfs.Reserve, Store.ready).
+//     it (readFormat, meta.sync, package journal).
+//   - Admission counts the buffered blocks and the unsaved index records. A store can open and
+//     delete data even if other programs have used the disk's last byte and inode (vfs.Reserve,
+//     Store.ready). Every hole counts as free space and can take any write.
 //   - After a failed write or fsync nothing is acknowledged, because the kernel may have dropped
 //     the dirty pages (Store.fail).
+//   - A block is returned only if it matches its checksum. Flatten, compaction and conversion keep
+//     checksums instead of recomputing them.
+//   - A lost index record never exposes an older layer. Its part is unreadable until a resync
+//     restores it (Store.Incomplete).
 //   - All blocks are scrubbed periodically, so that corruption is repaired while another replica
 //     is intact (scrub.go, repair.go).
 //   - Data copied by a resync is journaled in order with the operations, and counts as changed by
 //     the latest of them (resync.go).
-//   - A block is returned only if it matches its checksum, which is stored in the metadata and
-//     mixed with the block's address (layer.Place). A flatten copies checksums instead of
-//     recomputing them.
-//   - The metadata, not the size of the slot file, determines which slots are in use
-//     (Store.restoreSlots).
 //
 // # Directory
 //
-//	format                          identity and format version       format.go
-//	lock                            flocked while the store is open
-//	meta.db                         the last checkpoint               meta.go
-//	journal/<number>.seg            journal segments                  journal/segment.go, record.go
-//	journal/<number>.free           spare segments
-//	layers/<volume>/<chunk>.<seq>   blocks                            files/names.go
-//	slots                           whole parts                       files/slots.go
-//	layer.tmp, layer.shared         while a shared file is copied     files/share.go
-//	reserve/<number>                ballast, deleted on ENOSPC        vfs.Reserve
+//	format                  identity and format version       format.go
+//	lock                    flocked while the store is open
+//	journal/<number>.seg    journal segments                  journal/segment.go, record.go
+//	journal/<number>.free   spare segments
+//	slots, slots.<number>   data, up to 16 TiB each           internal/blockspace
+//	index                   index pages                       internal/index
+//	index.db                the last checkpoint               meta.go, internal/index/save.go
+//	reserve/<number>        ballast, deleted on ENOSPC        vfs.Reserve
+//
+// Formats up to 6 have meta.db instead of index and index.db, and a file
+// layers/<volume>/<chunk>.<seq> for each layer. Those files remain until the conversion ends.
 //
 // # Limits
 //
@@ -79,19 +82,18 @@
 //     detect it: the history then ends before the commit point that they know.
 //   - The same holds if the newest segments are all deleted, including the preallocated one. Any
 //     other missing or truncated segment that replay needs is detected.
+//   - Corruption in index.db, which is a few percent of the metadata, stops the store when it must
+//     change an affected chunk.
 //   - A volume's tokens are retained permanently, even after the volume is purged.
-//   - Writes that are not whole parts are written twice, to the journal and to the layer. Writing
-//     them once would take two disk round trips.
-//   - A slot is evacuated when three quarters of it have been overwritten. Until then a part uses
-//     up to 1.75 times its size.
-//   - btrfs never writes in place, so even the preallocated journal needs free space. If other
-//     programs fill such a disk, the store stops until space is freed.
-//   - Layers share only whole files. If a clone inherits a chunk from several layers, the blocks
-//     outside the main layer are copied. Sharing is lost in a resync, and in a copy of the
-//     directory that does not preserve hard links.
-//   - A purge of a chunk is one step, which takes a few milliseconds with a thousand snapshots. So
-//     is dropping a copyset: no other record is applied while its layers are removed from the
-//     metadata.
+//   - Writes that are not whole parts are written twice, to the journal and to a slot. Writing them
+//     once would take two disk round trips.
+//   - btrfs never writes in place, so even the preallocated journal and the holes need free space.
+//     If other programs fill such a disk, the store stops until space is freed.
+//   - Dropping a copyset is one step: no other record is applied while the directories of its
+//     chunks are read.
+//   - The first space query for a volume after Open reads the volume's index records. So does the
+//     first after a rollback and, for a volume with relatives, after blocks were shared or unshared.
+//   - A repair gives the layer its own copy of a shared block.
 //   - Every read verifies checksums, even from the page cache. For a cached 1 MiB read, that takes
 //     longer than the read itself.
 package store

@@ -74,7 +74,7 @@ func TestCheckpointSeesFailedSync(t *testing.T) {
 		c := &client{Store: s}
 		c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
 		d.Fail("sync layers")
-		if err := s.files.Sync(); !errors.Is(err, vfstest.ErrFault) {
+		if err := s.legacy.files.Sync(); !errors.Is(err, vfstest.ErrFault) {
 			t.Fatalf("sync: %v", err)
 		}
 		d.Fail("")

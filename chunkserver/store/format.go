@@ -21,7 +21,7 @@ import (
 //
 //	 0 8   magic "LSSTORE\n"
 //	 8 u32 version of the whole directory: 4 without shared layer files, 5 with them,
-//	       6 with slots as well
+//	       6 with slots as well, 7 with slots only
 //	12 u32 CRC32C of bytes 16 to 63
 //	16 16  store UUID
 //	32 16  cluster UUID, or zeros
@@ -42,6 +42,7 @@ const (
 	formatVersion = 5 // version of a new directory
 	unshared      = 4 // the last version without shared layer files
 	slotted       = 6 // the first version with slots
+	packedFormat  = 7 // the first version without layer files
 	formatLen     = 64
 
 	// Newest is the newest directory format that this program supports.
@@ -73,7 +74,7 @@ func readFormat(fs vfs.FS) (f format, found bool, err error) {
 		if err != nil {
 			return format{}, false, fmt.Errorf("list store: %w", err)
 		}
-		if slices.Contains(names, metaFile) && (len(volumes) > 0 || slices.Contains(names, files.SlotFile)) {
+		if slices.Contains(names, indexFile) || slices.Contains(names, metaFile) && (len(volumes) > 0 || slices.Contains(names, files.SlotFile)) {
 			return format{}, false, missingFile(formatFile)
 		}
 		if foreign != "" {
@@ -106,8 +107,8 @@ func parseFormat(fs vfs.FS) (format, error) {
 		return format{}, fmt.Errorf("%w: file %q is truncated", ErrDamaged, formatFile)
 	case string(b[:8]) != formatMagic:
 		return format{}, fmt.Errorf("not a store: file %q has the wrong magic number", formatFile)
-	case le.Uint32(b[8:]) < unshared || le.Uint32(b[8:]) > Newest:
-		return format{}, fmt.Errorf("store has format version %d, this program supports up to %d", le.Uint32(b[8:]), Newest)
+	case le.Uint32(b[8:]) < unshared || le.Uint32(b[8:]) > packedFormat:
+		return format{}, fmt.Errorf("store has format version %d, this program supports up to %d", le.Uint32(b[8:]), packedFormat)
 	case le.Uint32(b[12:]) != crc32.Checksum(b[16:], castagnoli):
 		return format{}, fmt.Errorf("%w: file %q", ErrDamaged, formatFile)
 	}
@@ -137,21 +138,22 @@ func (s *Store) Format() int {
 	return int(s.format.version)
 }
 
-// Conversion is the progress of the conversion to a newer format.
-type Conversion struct {
-	Active bool    // a conversion has started and is not complete
-	Done   float64 // completed fraction, from 0 to 1
-}
-
-// Conversion returns the progress of the conversion that [Store.Advance] started.
-func (s *Store) Conversion() Conversion { return Conversion{} }
-
 // Advanced reports whether the directory has format 6 or later, which version 0.1.0 rejects.
 func (s *Store) Advanced() bool { return s.useSlots.Load() }
 
 // Advance upgrades the directory to the given format version, which every program that may open it
-// must support. This is irreversible: older programs reject the directory afterward.
+// must support. This is irreversible: older programs reject the directory afterward. The
+// conversion to format 7 runs in the background; see [Store.Conversion].
 func (s *Store) Advance(version int) error {
+	err := s.addSlots(version)
+	if err == nil && min(version, Newest) >= packedFormat {
+		s.wantConversion()
+	}
+	return err
+}
+
+// addSlots upgrades the directory to format 6, if version allows that.
+func (s *Store) addSlots(version int) error {
 	s.formatMu.Lock()
 	defer s.formatMu.Unlock()
 	if s.format.hasSlots() || version < slotted {
@@ -159,12 +161,12 @@ func (s *Store) Advance(version int) error {
 	}
 	f := s.format
 	f.version = slotted
-	err := s.files.MakeSlots()
+	err := s.legacy.files.MakeSlots()
 	if err == nil {
 		err = f.write(s.fs)
 	}
 	if err == nil {
-		_, err = s.files.OpenSlots()
+		_, err = s.legacy.files.OpenSlots()
 	}
 	if errors.Is(err, unix.ENOSPC) {
 		return nil // a later call retries
@@ -173,7 +175,7 @@ func (s *Store) Advance(version int) error {
 		s.fail(err)
 		return stopped(err)
 	}
-	s.format = f
+	s.format.version = f.version
 	s.useSlots.Store(true)
 	s.log.Info("store format upgraded", "version", f.version)
 	return nil

@@ -41,8 +41,8 @@ func TestFormatFile(t *testing.T) {
 		change     func(b []byte)
 	}{
 		{"magic", "wrong magic number", false, func(b []byte) { b[0] = 'X' }},
-		{"newer", "version 7, this program supports up to 6", false, func(b []byte) { b[8] = 7 }},
-		{"older", "version 1, this program supports up to 6", false, func(b []byte) { b[8] = 1 }},
+		{"newer", "version 8, this program supports up to 7", false, func(b []byte) { b[8] = 8 }},
+		{"older", "version 1, this program supports up to 7", false, func(b []byte) { b[8] = 1 }},
 		{"flipped bit", "damaged", true, func(b []byte) { b[20] ^= 1 }},
 		{"another store's journal", "another store", true, func(b []byte) { b[20] ^= 1; reseal(b) }},
 	} {

@@ -75,21 +75,22 @@ func inspect(fs *vfs.Overlay) (*Inspection, error) {
 	if !found {
 		return nil, fmt.Errorf("not a store: it has no file %q", formatFile)
 	}
-	m, err := openMeta(fs, f.store, true)
+	s, err := newStore(Options{FS: fs}.withDefaults(""), &vfs.Reserve{FS: fs}, f, true)
 	if err != nil {
 		return nil, err
 	}
-	s := newStore(Options{FS: fs}.withDefaults(""), &vfs.Reserve{FS: fs}, f, m)
 	i := &Inspection{ID: f.store.String(), Version: int(f.version), store: s}
 	if f.cluster != uuid.Nil {
 		i.Cluster = f.cluster.String()
 	}
-	_, err = s.openSlots()
+	if s.legacy != nil {
+		_, err = s.legacy.openSlots()
+	}
 	if err == nil {
 		err = i.replay()
 	}
 	if err != nil {
-		return nil, errors.Join(err, s.files.Close(), m.close())
+		return nil, errors.Join(err, s.closeEngines())
 	}
 	return i, nil
 }
@@ -108,7 +109,7 @@ func (i *Inspection) replay() error {
 	}
 	i.Damage = err
 	i.Journal = Journal{First: found.First, Last: found.Last, SegmentBytes: s.format.segments, Spares: found.Spares, Pending: found.Pending}
-	i.Used = uint64(s.layers.Used()) * chunk.BlockSize
+	i.Used = s.usage().stored
 	i.Copysets = s.histories.states()
 	return nil
 }
@@ -122,7 +123,7 @@ func (i *Inspection) Layers(fn func(LayerInfo)) error {
 		err = errors.Join(err, unreadable)
 		for _, index := range indices {
 			ref := chunk.Ref{Volume: volume, Index: index}
-			layers, unreadable := i.store.layers.Layers(ref)
+			layers, unreadable := i.store.current().Layers(ref)
 			if unreadable != nil {
 				err = errors.Join(err, fmt.Errorf("chunk %v: %w", ref, unreadable))
 			}
@@ -134,8 +135,8 @@ func (i *Inspection) Layers(fn func(LayerInfo)) error {
 	return err
 }
 
-// Verify checks the database, the journal and every block on disk, and looks for unreferenced
-// files. It passes each problem to report, and periodically passes the number of bytes verified, up
+// Verify checks the database, the journal and every block on disk, and the reference
+// counts or, in formats up to 6, the layer files. It passes each problem to report, and periodically passes the number of bytes verified, up
 // to Used, to progress. It returns an error only if the verification itself fails.
 func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress func(done uint64)) error {
 	damaged := func(err error) { report(Finding{Block: -1, Reason: err.Error()}) }
@@ -150,8 +151,11 @@ func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress 
 			damaged(err)
 		}
 	}
+	if err := i.store.current().audit(damaged); err != nil {
+		damaged(err)
+	}
 	var done uint64
-	err := i.store.check(ctx, report, func(ctx context.Context, blocks int) error {
+	err := i.store.current().check(ctx, report, func(ctx context.Context, blocks int) error {
 		done += uint64(blocks) * chunk.BlockSize
 		progress(done)
 		return ctx.Err()
@@ -167,13 +171,13 @@ func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress 
 func (i *Inspection) verifyDatabase(damaged func(error)) (intact bool, err error) {
 	tx, err := i.store.meta.db.Begin(false)
 	if err != nil {
-		return false, fmt.Errorf("verify %s: %w", metaFile, err)
+		return false, fmt.Errorf("verify %s: %w", i.store.meta.name, err)
 	}
 	defer tx.Rollback()
 	intact = true
 	for err := range tx.Check() {
 		intact = false
-		damaged(fmt.Errorf("%w: %s: %w", ErrDamaged, metaFile, err))
+		damaged(fmt.Errorf("%w: %s: %w", ErrDamaged, i.store.meta.name, err))
 	}
 	return intact, nil
 }
@@ -181,5 +185,5 @@ func (i *Inspection) verifyDatabase(damaged func(error)) (intact bool, err error
 // Close unlocks the directory.
 func (i *Inspection) Close() error {
 	s := i.store
-	return errors.Join(s.files.Close(), s.meta.close(), s.unlock())
+	return errors.Join(s.closeEngines(), s.unlock())
 }

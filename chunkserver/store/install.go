@@ -1,40 +1,157 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"math/bits"
+	"slices"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
-// A Share names blocks of a part that are stored once for this layer and another one.
-type Share = journal.Share
-
-// An Install is a [chunk.Copy] that may take blocks from other layers of the receiver.
-type Install = journal.Install
-
-// Sharing reports whether the store accepts an [Install] with shares. It never reverts to false.
-func (s *Store) Sharing() bool { return false }
+// Sharing reports whether the store accepts copies with shares. It never reverts to false.
+func (s *Store) Sharing() bool { return s.packed.Load() != nil }
 
 // Shared returns the blocks of a part that are shared with layers of volumes with smaller IDs. The
-// shares are disjoint. It reads only metadata.
-func (s *Store) Shared(of chunk.Part) ([]Share, error) { return nil, s.Err() }
+// shares are disjoint. It reads only metadata. Formats before 7 report none.
+func (s *Store) Shared(of chunk.Part) ([]chunk.Share, error) {
+	e := s.packed.Load()
+	if err := s.Err(); err != nil || e == nil {
+		return nil, err
+	}
+	return e.index.Shares(of)
+}
 
 // Install is like [Store.Copy] for several parts, which it applies in order. It calls done once,
 // with the first error. A part fails with [ErrNotReady], and stays unchanged, if a block that it
 // omits is missing or a block that it shares has another checksum. The other parts are applied.
-func (s *Store) Install(ctx context.Context, copyset chunk.CopysetID, parts []Install, done func(error)) error {
-	if len(parts) == 0 {
+//
+// In format 7, content of about a part or more is written once, to slots, like a large write.
+func (s *Store) Install(ctx context.Context, copyset chunk.CopysetID, copies []chunk.Copy, done func(error)) error {
+	if len(copies) == 0 {
 		return fmt.Errorf("%w: no parts to install", chunk.ErrInvalid)
 	}
-	for i := range parts {
-		if err := parts[i].Validate(); err != nil {
+	e, blocks := s.packed.Load(), 0
+	for i := range copies {
+		if err := copies[i].Validate(); err != nil {
 			return err
 		}
-		if len(parts[i].Shares) > 0 && !s.Sharing() {
-			return fmt.Errorf("%w: directory format %d cannot share the blocks of %v", chunk.ErrInvalid, s.Format(), parts[i].Part)
+		if len(copies[i].Shared) > 0 && e == nil {
+			return fmt.Errorf("%w: directory format %d cannot share the blocks of %v", chunk.ErrInvalid, s.Format(), copies[i].Part)
+		}
+		blocks += len(copies[i].Sums)
+	}
+	var (
+		plan    *slotPlan
+		pending *journal.Placement
+	)
+	if e != nil && blocks >= nearlyWhole {
+		if plan = planSlots(copies); plan.claim(e) {
+			pending = new(journal.Placement)
 		}
 	}
-	return s.journal.Install(ctx, copyset, parts, nil, done)
+	if err := s.journal.Install(ctx, copyset, copies, pending, done); err != nil {
+		if pending != nil {
+			e.unclaim(plan.slots)
+		}
+		return err
+	}
+	for i := 0; e != nil && i < len(copies); i++ {
+		e.prefetchParts(copies[i].Ref, 1<<copies[i].Part.Part)
+	}
+	if pending != nil {
+		s.pipeline.Go(func() { s.journal.Installed(pending, plan.write(e, copies)) })
+	}
+	return nil
+}
+
+// nearlyWhole is the number of blocks that deserve a slot of their own.
+const nearlyWhole = chunk.PartBlocks * 3 / 4
+
+// A slotPlan lays out the content of copies in slots. The newest blocks of a nearly whole part are
+// at their own positions in one slot, so a rebuilt replica needs no compaction. The other blocks
+// fill the gaps and further slots.
+type slotPlan struct {
+	used      []uint64 // the blocks of each slot that get content
+	positions [][]int  // for each copy, the position of each sent block: 64 times the slot, plus the block
+	slots     []slots.ID
+}
+
+func planSlots(copies []chunk.Copy) *slotPlan {
+	p := &slotPlan{positions: make([][]int, len(copies))}
+	order, sent := make([]int, len(copies)), make(map[chunk.Part]uint64)
+	inAnyLayer := func(i int) chunk.Part { return chunk.Part{Ref: copies[i].Ref, Part: copies[i].Part.Part} }
+	for i := range copies {
+		order[i] = i
+		sent[inAnyLayer(i)] |= copies[i].Sent
+	}
+	slices.SortStableFunc(order, func(a, b int) int {
+		x, y := &copies[a], &copies[b]
+		return cmp.Or(x.Ref.Compare(y.Ref), cmp.Compare(x.Part.Part, y.Part.Part), cmp.Compare(y.Seq, x.Seq))
+	})
+	var others []*int
+	for n, i := range order {
+		own := bits.OnesCount64(sent[inAnyLayer(i)]) >= nearlyWhole
+		if own && (n == 0 || inAnyLayer(order[n-1]) != inAnyLayer(i)) {
+			p.used = append(p.used, 0)
+		}
+		p.positions[i] = make([]int, 0, len(copies[i].Sums))
+		for j := range index.Each(copies[i].Sent) {
+			slot := len(p.used) - 1
+			if p.positions[i] = append(p.positions[i], slot*chunk.PartBlocks+j); own && p.used[slot]>>j&1 == 0 {
+				p.used[slot] |= 1 << j
+			} else {
+				others = append(others, &p.positions[i][len(p.positions[i])-1])
+			}
+		}
+	}
+	for slot := 0; len(others) > 0; slot++ {
+		if slot == len(p.used) {
+			p.used = append(p.used, 0)
+		}
+		for j := range index.Each(^p.used[slot]) {
+			if len(others) > 0 {
+				*others[0], others = slot*chunk.PartBlocks+j, others[1:]
+				p.used[slot] |= 1 << j
+			}
+		}
+	}
+	return p
+}
+
+func (p *slotPlan) claim(e *packed) bool {
+	p.slots = e.claim(len(p.used))
+	return p.slots != nil
+}
+
+// write durably writes the slots, and returns the addresses of each copy's sent blocks. It returns
+// nil if the content must go to the journal instead.
+func (p *slotPlan) write(e *packed, copies []chunk.Copy) (addrs [][]uint64) {
+	content := buffer.Share(len(p.slots) * chunk.PartSize)
+	defer content.Unpin()
+	addrs = make([][]uint64, len(copies))
+	for i, positions := range p.positions {
+		for n, at := range positions {
+			copy(blockOf(content.Bytes, at), blockOf(copies[i].Content, n))
+			addrs[i] = append(addrs[i], uint64(blockspace.First(p.slots[at/chunk.PartBlocks]))+uint64(at%chunk.PartBlocks))
+		}
+	}
+	for slot, used := range p.used {
+		for j := range index.Each(^used) {
+			clear(blockOf(content.Bytes, slot*chunk.PartBlocks+j))
+		}
+	}
+	if !e.writeSlots(e, p.slots, content.Bytes) {
+		return nil
+	}
+	for slot, used := range p.used {
+		e.data.Release(p.slots[slot], ^used)
+	}
+	return addrs
 }

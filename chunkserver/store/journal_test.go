@@ -375,7 +375,7 @@ func TestCommitBesideCheckpoint(t *testing.T) {
 		s.histories.mu.Unlock()
 		var committing sync.WaitGroup
 		committing.Go(func() { s.Committed(0, 1) })
-		saved := s.capture(false)
+		saved := s.capture(false, false)
 		committing.Wait()
 		if saved.copysets[0].commit == 0 && saved.first > 1 {
 			t.Fatalf("the journal would begin with segment %d, entry 1 is in the first", saved.first)

@@ -41,7 +41,7 @@ func TestKilledProcess(t *testing.T) {
 		checkVictim(t, &client{Store: s}, last)
 		must(t, s.Check(context.Background(), func(f Finding) { t.Error(f) }))
 		if round == kills/2 {
-			must(t, s.Advance(Newest))
+			must(t, s.Advance(slotted))
 		}
 		must(t, s.Close())
 		if t.Failed() {

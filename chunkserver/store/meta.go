@@ -14,14 +14,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
-	"github.com/localsnap/localsnap/chunkserver/store/layer"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// meta is the bbolt database "meta.db", which holds the last checkpoint. The format file gives its
-// version. Keys are big-endian so that they sort, and values are little-endian. Package layer has
-// buckets of its own; the others are:
+// meta is the bbolt database that holds the last checkpoint. The format file gives its version. Keys
+// are big-endian so that they sort, and values are little-endian. The engine has buckets of its
+// own; the others are:
 //
 //	copysets  u32 copyset -> u64 promised epoch, u64 epoch, u64 last, u64 commit,
 //	            u64 last in-sync epoch if whole (older versions write 1), else 0,
@@ -29,7 +28,7 @@ import (
 //	tokens    u32 copyset, u64 volume -> u64 attachment, u64 sequence number
 //	journal   "store" -> UUID of the store
 //	          "state" -> u64 first segment, u64 segment and u64 offset of the
-//	            checkpoint, u64 batch, u64 blocks with data
+//	            checkpoint, u64 batch, u64 blocks with data (0 in format 7)
 //	          "scrub" -> i64 start of the pass in Unix seconds, or 0,
 //	            u64 volume and u32 chunk at which it resumes (volume 0 between passes)
 //	          "end" -> end of the journal after a clean shutdown: u64 segment, u64 offset,
@@ -39,9 +38,15 @@ import (
 type meta struct {
 	db    *bolt.DB
 	store uuid.UUID
+	name  string
 }
 
-const metaFile = "meta.db"
+// The database's name in formats up to 6, and in format 7. A bbolt file never shrinks, so the
+// conversion starts a new one.
+const (
+	metaFile    = "meta.db"
+	indexDBFile = "index.db"
+)
 
 var (
 	bucketCopysets = []byte("copysets")
@@ -58,8 +63,8 @@ var (
 // transactions end.
 const metaMap = 1 << 30
 
-func openMeta(fs vfs.FS, store uuid.UUID, readOnly bool) (*meta, error) {
-	db, err := bolt.Open(metaFile, 0o600, &bbolt.Options{
+func openMeta(fs vfs.FS, name string, store uuid.UUID, readOnly bool) (*meta, error) {
+	db, err := bolt.Open(name, 0o600, &bbolt.Options{
 		ReadOnly:        readOnly,
 		Timeout:         time.Second,
 		FreelistType:    bbolt.FreelistMapType, // the freelist is stored: rebuilding it would slow Open
@@ -71,19 +76,19 @@ func openMeta(fs vfs.FS, store uuid.UUID, readOnly bool) (*meta, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &meta{db, store}, nil
+	return &meta{db, store, name}, nil
 }
 
 func (m *meta) close() error { return m.db.Close() }
 
-// syncMeta makes the database's last transaction durable. After a kill or a failed fsync it may
+// sync makes the database's last transaction durable. After a kill or a failed fsync it may
 // exist only in the page cache, and the next transaction would overwrite pages that the on-disk
 // state still needs. The two meta pages are rewritten first, because the kernel may have marked
 // them clean.
-func syncMeta(fs vfs.FS) error {
-	file, err := fs.Open(metaFile)
+func (m *meta) sync(fs vfs.FS) error {
+	file, err := fs.Open(m.name)
 	if err != nil {
-		return fmt.Errorf("open %s: %w", metaFile, err)
+		return fmt.Errorf("open %s: %w", m.name, err)
 	}
 	defer file.Close()
 	pages := make([]byte, 2*os.Getpagesize())
@@ -95,7 +100,7 @@ func syncMeta(fs vfs.FS) error {
 		err = file.Sync()
 	}
 	if err != nil {
-		return fmt.Errorf("sync %s: %w", metaFile, err)
+		return fmt.Errorf("sync %s: %w", m.name, err)
 	}
 	return nil
 }
@@ -109,9 +114,15 @@ type capture struct {
 	used     int64        // blocks with data
 	scrub    Scrub        // only Began and Next are saved
 	damage   savedDamage
-	layers   *layer.Unsaved
 	copysets map[chunk.CopysetID]savedCopyset
 	sent     map[slots.ID]struct{} // slots that tail entries reference
+
+	saveLayers func(*bbolt.Tx) error // adds the engine's changes
+}
+
+// start returns the position from which the journal is replayed.
+func (c *capture) start() journal.Start {
+	return journal.Start{First: c.first, Saved: c.applied, Batch: c.batch, End: c.end}
 }
 
 // savedCopyset is the saved form of a history.
@@ -132,7 +143,7 @@ func (m *meta) save(c *capture) error {
 				return err
 			}
 		}
-		if err := c.layers.Save(tx); err != nil {
+		if err := c.saveLayers(tx); err != nil {
 			return err
 		}
 		if err := saveCopysets(tx, c.copysets); err != nil {
@@ -154,7 +165,7 @@ func (m *meta) save(c *capture) error {
 			bucket.Put(keyScrub, encodeScrub(c.scrub)))
 	})
 	if err != nil {
-		return fmt.Errorf("save to %s: %w", metaFile, err)
+		return fmt.Errorf("save to %s: %w", m.name, err)
 	}
 	return nil
 }
@@ -206,30 +217,30 @@ func (m *meta) load() (*capture, error) {
 	err := m.db.View(func(tx *bbolt.Tx) error {
 		bucket := tx.Bucket(bucketJournal)
 		if bucket == nil {
-			return fmt.Errorf("%w: %s is empty", ErrDamaged, metaFile)
+			return fmt.Errorf("%w: %s is empty", ErrDamaged, m.name)
 		}
 		if !bytes.Equal(bucket.Get(keyStore), m.store[:]) {
-			return fmt.Errorf("%w: %s belongs to another store", ErrDamaged, metaFile)
+			return fmt.Errorf("%w: %s belongs to another store", ErrDamaged, m.name)
 		}
 		b := bucket.Get(keyState)
 		if len(b) != 40 {
-			return badMeta(bucketJournal)
+			return m.bad(bucketJournal)
 		}
 		c.first, c.batch, c.used = le.Uint64(b), le.Uint64(b[24:]), int64(le.Uint64(b[32:]))
 		c.applied = parsePosition(b[8:])
 		var ok bool
 		if c.scrub, ok = decodeScrub(bucket.Get(keyScrub)); !ok {
-			return badMeta(bucketJournal)
+			return m.bad(bucketJournal)
 		}
 		if c.end, ok = decodeEnd(bucket.Get(keyEnd)); !ok {
-			return badMeta(bucketJournal)
+			return m.bad(bucketJournal)
 		}
 		if b := bucket.Get(keyDamage); len(b) == 8 {
 			c.damage = savedDamage{true, le.Uint64(b)}
 		}
 		err := tx.Bucket(bucketCopysets).ForEach(func(k, v []byte) error {
 			if len(k) != 4 || len(v) != 48 {
-				return badMeta(bucketCopysets)
+				return m.bad(bucketCopysets)
 			}
 			c.copysets[chunk.CopysetID(be.Uint32(k))] = savedCopyset{
 				promised: chunk.Epoch(le.Uint64(v)),
@@ -247,7 +258,7 @@ func (m *meta) load() (*capture, error) {
 		}
 		return tx.Bucket(bucketTokens).ForEach(func(k, v []byte) error {
 			if len(k) != 12 || len(v) != 16 || c.copysets[chunk.CopysetID(be.Uint32(k))].tokens == nil {
-				return badMeta(bucketTokens)
+				return m.bad(bucketTokens)
 			}
 			token := chunk.Token{Attachment: le.Uint64(v), Seq: chunk.Seq(le.Uint64(v[8:]))}
 			c.copysets[chunk.CopysetID(be.Uint32(k))].tokens[chunk.VolumeID(be.Uint64(k[4:]))] = token
@@ -317,7 +328,7 @@ func parsePosition(b []byte) journal.Position {
 func (m *meta) forgetEnd() error {
 	err := m.db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(bucketJournal).Delete(keyEnd) })
 	if err != nil {
-		return fmt.Errorf("save to %s: %w", metaFile, err)
+		return fmt.Errorf("save to %s: %w", m.name, err)
 	}
 	return nil
 }
@@ -331,11 +342,11 @@ func (m *meta) saveDamage(d savedDamage) error {
 		return tx.Bucket(bucketJournal).Put(keyDamage, binary.LittleEndian.AppendUint64(nil, d.left))
 	})
 	if err != nil {
-		return fmt.Errorf("save to %s: %w", metaFile, err)
+		return fmt.Errorf("save to %s: %w", m.name, err)
 	}
 	return nil
 }
 
-func badMeta(bucket []byte) error {
-	return fmt.Errorf("%w: %s, bucket %s", ErrDamaged, metaFile, bucket)
+func (m *meta) bad(bucket []byte) error {
+	return fmt.Errorf("%w: %s, bucket %s", ErrDamaged, m.name, bucket)
 }

@@ -25,6 +25,9 @@ func (r *run) options() Options {
 	if o.CacheBytes == 0 {
 		o.CacheBytes = 1
 	}
+	if r.rng.IntN(3) == 0 {
+		o.CacheBytes = 16 << 20 // write-back batches of several parts
+	}
 	o.OpenFiles = 1 + r.rng.IntN(4)
 	if r.crowded {
 		o.ReserveBytes = 128 << 20 * reserveShare // more than the queued records can need, because the test does not call Admit
@@ -38,7 +41,10 @@ func (r *run) open() {
 		s, err := Open("", r.options())
 		if err == nil {
 			r.s = s
-			return
+			if r.resumed() {
+				return
+			}
+			s.Close()
 		}
 		if !r.disk.Lost() {
 			r.errorf("open: %v", err)
@@ -67,7 +73,7 @@ func (r *run) openTwin() {
 func (r *run) advance() {
 	if !r.s.useSlots.Load() {
 		r.note("slots are used from now on")
-		r.tolerate(r.s.Advance(Newest))
+		r.tolerate(r.s.Advance(slotted))
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -33,7 +34,7 @@ func TestRandomHistories(t *testing.T) {
 	}
 	count := weight(*histCount, min(*histCount, 4))
 	t.Logf("seeds %d to %d", first, first+uint64(count)-1)
-	var shared, parted, moved atomic.Int64
+	var shared, parted, moved, format7 atomic.Int64
 	var group sync.WaitGroup
 	seeds := make(chan uint64)
 	for range 2 {
@@ -44,6 +45,7 @@ func TestRandomHistories(t *testing.T) {
 					shared.Add(int64(r.disk.Count("link layers")))
 					parted.Add(int64(r.disk.Count("rename layer.tmp")))
 					moved.Add(int64(r.moved))
+					format7.Add(int64(r.format7))
 				}
 			}
 		})
@@ -54,6 +56,7 @@ func TestRandomHistories(t *testing.T) {
 	close(seeds)
 	group.Wait()
 	t.Logf("%d files were shared, %d got a copy; %d parts of layers have moved", shared.Load(), parted.Load(), moved.Load())
+	t.Logf("%d of %d steps ran in format 7", format7.Load(), count**histLength)
 	if count >= 600 && (shared.Load() == 0 || parted.Load() == 0 || moved.Load() == 0) {
 		t.Error("no history has shared files, or merged layers")
 	}
@@ -128,16 +131,20 @@ type run struct {
 	stamp     uint64
 	later     []chunk.Op // whose views were listed some time ago
 	log       []string
-	finishing bool // no more loss of power
-	rotting   bool // blocks get damaged, and are repaired with what the twin has
-	crowded   bool // others fill the disk, and take all file descriptors, now and then
-	large     bool // whole parts are written, too, and go to slots from some step on
-	moved     int  // parts of layers
+	beside    func() error // runs concurrently with the next operations
+	finishing bool         // no more loss of power
+	rotting   bool         // blocks get damaged, and are repaired with what the twin has
+	crowded   bool         // others fill the disk, and take all file descriptors, now and then
+	large     bool         // whole parts are written, too, and go to slots from some step on
+	moved     int          // parts of layers
+	converts  int          // one in so many steps starts the conversion to format 7; 0: none does
+	format7   int          // steps in format 7
 
 	last, commit [modelChunks]chunk.LSN
 	entries      [modelChunks]map[chunk.LSN]chunk.Entry
 	tokens       [modelChunks]map[chunk.VolumeID]chunk.Token
 	promised     [modelChunks]chunk.Epoch
+	past         [modelChunks]pastState
 }
 
 func runHistory(t *testing.T, seed uint64, length int) *run {
@@ -156,6 +163,7 @@ func runHistory(t *testing.T, seed uint64, length int) *run {
 		}
 	}()
 	r.rotting, r.crowded, r.large = r.rng.IntN(4) == 0, r.rng.IntN(3) == 0, r.rng.IntN(2) == 0
+	r.converts = []int{0, 1, 1, length/3 + 1}[r.rng.IntN(4)]
 	r.open()
 	r.openTwin()
 	defer func() { r.twin.Close() }()
@@ -200,25 +208,52 @@ func (r *run) copyAgain() {
 		r.tolerate(err)
 		return
 	}
-	part := chunk.Part{Ref: ref, Seq: layers[r.rng.IntN(len(layers))].Seq}
-	c, ok, err := r.s.Differ(part, chunk.Outline{})
-	if r.repaired(err) {
-		return
+	var copies []chunk.Copy
+	for _, l := range layers {
+		if len(copies) > 0 && r.rng.IntN(2) == 0 {
+			continue
+		}
+		part := chunk.Part{Ref: ref, Seq: l.Seq}
+		c, ok, err := r.twin.Differ(part, chunk.Outline{})
+		if err == nil && r.rng.IntN(4) > 0 {
+			c.Shared, err = r.s.Shared(part)
+		}
+		if err != nil {
+			r.tolerate(err)
+			return
+		}
+		if ok {
+			r.note("copy of %v with %d shares", part, len(c.Shared))
+			copies = append(copies, withoutShared(c))
+		}
 	}
-	if err != nil || !ok {
-		r.tolerate(err)
-		return
+	if len(copies) > 0 {
+		r.tolerate(await(func(done func(error)) error {
+			return r.s.Install(context.Background(), chunk.CopysetID(ref.Index), copies, done)
+		}))
 	}
-	r.note("copy of %v", part)
-	done := make(chan error, 1)
-	err = r.s.Copy(context.Background(), chunk.CopysetID(ref.Index), &c, func(err error) { done <- err })
-	if err == nil {
-		err = <-done
+}
+
+// withoutShared removes the content of the blocks that c shares.
+func withoutShared(c chunk.Copy) chunk.Copy {
+	whole, n := c, 0
+	c.Sent, c.Sums, c.Content = c.Sent&^c.SharedBlocks(), nil, nil
+	for j := range index.Each(whole.Sent) {
+		if c.Sent>>j&1 != 0 {
+			c.Sums, c.Content = append(c.Sums, whole.Sums[n]), append(c.Content, blockOf(whole.Content, n)...)
+		}
+		n++
 	}
-	r.tolerate(err)
+	return c
 }
 
 func (r *run) step() {
+	if r.s.Format() >= packedFormat {
+		r.format7++
+		r.maintain()
+	} else if r.converts > 0 && r.rng.IntN(r.converts) == 0 {
+		r.convert()
+	}
 	if r.large && r.rng.IntN(4) == 0 {
 		r.advance()
 	}
@@ -376,7 +411,10 @@ func (r *run) issue(ops []issued) {
 	results := make(chan error, len(ops))
 	failed := error(nil)
 	beside := make(chan error, 1)
-	if r.rng.IntN(3) == 0 {
+	if job := r.beside; job != nil {
+		r.beside = nil
+		go func() { beside <- job() }()
+	} else if r.rng.IntN(3) == 0 {
 		r.note("checkpoint beside")
 		go func() { beside <- r.s.Checkpoint(context.Background()) }()
 	} else {
@@ -494,14 +532,18 @@ func (r *run) merge(v *modelVolume) {
 	}
 	ref := chunk.Ref{Volume: v.id, Index: uint32(r.rng.IntN(modelChunks))}
 	purge := chunk.Op{Kind: chunk.OpPurge, Ref: ref, Views: v.listed(), UpTo: v.seq}
-	moves, err := r.s.Moves(&purge)
+	planner := r.s
+	if r.s.Format() >= packedFormat { // the primary may still have an older format
+		planner = r.twin
+	}
+	moves, err := planner.Moves(&purge)
 	if err != nil {
 		r.tolerate(err)
 		return
 	}
 	var ops []issued
 	for i := 0; i < len(moves); i++ {
-		moved, err := r.s.Moved(ref, moves[i])
+		moved, err := planner.Moved(ref, moves[i])
 		switch {
 		case r.repaired(err):
 			i--

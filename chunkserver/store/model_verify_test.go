@@ -139,7 +139,11 @@ func (r *run) finish() {
 	if usage, err := r.s.Usage(); err != nil || usage.Used != 0 {
 		r.errorf("after everything was deleted: %+v, %v", usage, err)
 	}
-	if ids, err := r.s.layers.Needless(); err != nil || len(ids) > 0 {
+	if r.s.Format() >= packedFormat {
+		if err := r.s.Convert(context.Background()); err != nil {
+			r.errorf("convert: %v", err)
+		}
+	} else if ids, err := r.s.legacy.layers.Needless(); err != nil || len(ids) > 0 {
 		r.errorf("%v have blocks still to be freed, %v", ids, err)
 	}
 	if left := r.disk.Names(files.Dir); len(left) > 0 {
@@ -154,8 +158,10 @@ func (r *run) finish() {
 			r.errorf("checkpoint: %v", err)
 		}
 	}
-	if left := r.disk.Unshared()[files.SlotFile]; len(left) > 0 {
-		r.errorf("%d blocks in slots are left after everything was deleted", len(left))
+	for _, name := range []string{files.SlotFile, indexFile} {
+		if left := r.disk.Unshared()[name]; len(left) > 0 {
+			r.errorf("%d blocks of %s are left after everything was deleted", len(left), name)
+		}
 	}
 	if err := r.s.Close(); err != nil {
 		r.errorf("close: %v", err)
@@ -176,6 +182,7 @@ func (r *run) check() {
 	if err := wasted(r.disk, r.s); err != nil {
 		r.errorf("%v", err)
 	}
+	r.compareQueries()
 	for _, v := range r.volumes {
 		for i := range uint32(modelChunks) {
 			ref := chunk.Ref{Volume: v.id, Index: i}

@@ -1,19 +1,10 @@
 package store
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store/files"
-	"github.com/localsnap/localsnap/chunkserver/store/layer"
-	"github.com/localsnap/localsnap/chunkserver/store/slots"
-	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
-
-// lookupBlocks is the number of blocks located per metadata lookup.
-const lookupBlocks = 32
 
 // ReadAt reads len(p) bytes at off from chunk ref, as view sees it. ref must belong to the view's
 // volume, and the range must be block-aligned and within the chunk. If a block does not match its
@@ -22,23 +13,9 @@ func (s *Store) ReadAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) er
 	if err := s.checkRead(view, ref, off, len(p)); err != nil {
 		return err
 	}
-	first := int(off / chunk.BlockSize)
-	var had parts
-	if err := s.readParts(view, ref.Index, p, first, &had); err != nil {
-		return err
-	}
-	var places [lookupBlocks]layer.Place
-	for len(p) > 0 {
-		n := min(len(p)/chunk.BlockSize, lookupBlocks)
-		if err := s.layers.Locate(view, ref.Index, first, places[:n]); err != nil {
-			return err
-		}
-		if err := s.readLocated(view, ref, p[:n*chunk.BlockSize], first, places[:n], &had); err != nil {
-			return err
-		}
-		first, p = first+n, p[n*chunk.BlockSize:]
-	}
-	return nil
+	e := s.use()
+	defer e.release()
+	return e.readAt(view, ref, p, off)
 }
 
 func (s *Store) checkRead(view *chunk.View, ref chunk.Ref, off uint32, n int) error {
@@ -47,162 +24,6 @@ func (s *Store) checkRead(view *chunk.View, ref chunk.Ref, off uint32, n int) er
 	}
 	if n > chunk.Size || !chunk.InChunk(off, uint32(n), chunk.Size) || view.Volume() != ref.Volume {
 		return fmt.Errorf("%w: %d bytes at %d of chunk %v in a view of volume %d", chunk.ErrInvalid, n, off, ref, view.Volume())
-	}
-	return nil
-}
-
-// parts records the slot from which each part of a chunk was read, or 0.
-type parts [chunk.Parts]slots.ID
-
-// readParts reads those whole parts of p that are mostly stored in one slot, coalescing adjacent
-// slots. It uses O_DIRECT: large reads are rarely repeated, and filling the page cache takes longer
-// than the disk read.
-func (s *Store) readParts(view *chunk.View, index uint32, p []byte, first int, had *parts) error {
-	from, until := (first+chunk.PartBlocks-1)/chunk.PartBlocks, (first+len(p)/chunk.BlockSize)/chunk.PartBlocks
-	if from >= until || !vfs.IsWhole(p) {
-		return nil
-	}
-	var places [chunk.PartBlocks]layer.Place
-	for i := from; i < until; i++ {
-		if err := s.layers.Locate(view, index, i*chunk.PartBlocks, places[:]); err != nil {
-			return err
-		}
-		had[i] = mainSlot(places[:])
-	}
-	for i, n := from, 0; i < until; i += n {
-		n = slots.Neighbours(had[i:until])
-		at := (i*chunk.PartBlocks - first) * chunk.BlockSize
-		if had[i] == 0 {
-			n = 1
-		} else if s.files.ReadPast(had[i], p[at:][:n*chunk.PartSize]) != nil {
-			clear(had[i : i+n]) // fall back to reading run by run, which identifies the bad blocks
-		}
-	}
-	return nil
-}
-
-// mainSlot returns the slot that holds more than half of places, or 0.
-func mainSlot(places []layer.Place) slots.ID {
-	for i, candidate := range places[:(len(places)+1)/2] {
-		n := 0
-		for _, at := range places[i:] {
-			if at.Slot == candidate.Slot {
-				n++
-			}
-		}
-		if 2*n > len(places) {
-			return candidate.Slot
-		}
-	}
-	return 0
-}
-
-// readLocated reads the blocks at places into p, one contiguous run at a time. It skips runs that
-// readParts has already read.
-func (s *Store) readLocated(view *chunk.View, ref chunk.Ref, p []byte, first int, places []layer.Place, had *parts) error {
-	for len(places) > 0 {
-		at, n := places[0], together(places)
-		run := p[:n*chunk.BlockSize]
-		switch {
-		case at.Layer == nil:
-			clear(run)
-		case at.Slot != 0 && at.Slot == had[first/chunk.PartBlocks] && match(run, first, places[:n]):
-		default:
-			if err := s.readRun(view, ref, run, first, *at.Layer, places[:n]); err != nil {
-				return err
-			}
-		}
-		first, p, places = first+n, p[n*chunk.BlockSize:], places[n:]
-	}
-	return nil
-}
-
-// match reports whether the blocks in p, starting at block first, all match their checksums.
-func match(p []byte, first int, places []layer.Place) bool {
-	for i, at := range places {
-		if !at.Matches(blockOf(p, i), first+i) {
-			return false
-		}
-	}
-	return true
-}
-
-// together returns the length of the leading run of places in the same layer and slot.
-func together(places []layer.Place) int {
-	n := 1
-	for n < len(places) && places[n].Layer == places[0].Layer && places[n].Slot == places[0].Slot {
-		n++
-	}
-	return n
-}
-
-func (s *Store) readRun(view *chunk.View, ref chunk.Ref, p []byte, first int, id chunk.LayerID, places []layer.Place) error {
-	ok := make([]bool, 0, lookupBlocks)[:len(places)]
-	if err := s.readBlocks(id, p, first, places, ok); err != nil {
-		return err
-	}
-	for i := range ok {
-		if ok[i] {
-			continue
-		}
-		if err := s.readAgain(view, ref, blockOf(p, i), first+i); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// readBlocks reads blocks of a layer and sets ok for each that matches its checksum. After a read
-// error, none is set.
-func (s *Store) readBlocks(id chunk.LayerID, p []byte, first int, places []layer.Place, ok []bool) error {
-	file, err := s.reading(id, places[0].Slot)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if vfs.WantsDescriptor(err) {
-		return fmt.Errorf("%w: read %v: %w", ErrNotReady, id, err)
-	}
-	if err != nil {
-		return fmt.Errorf("%w: read %v: %w", ErrDamaged, id, err)
-	}
-	defer s.files.Release(file)
-	if file.Read(p, first) != nil {
-		return nil
-	}
-	for i := range places {
-		ok[i] = places[i].Matches(blockOf(p, i), first+i)
-	}
-	return nil
-}
-
-// reading returns the slot file if slot is not 0, and otherwise the layer's file. The caller must
-// release it.
-func (s *Store) reading(id chunk.LayerID, slot slots.ID) (*files.File, error) {
-	if slot != 0 {
-		return s.files.InSlot(slot), nil
-	}
-	return s.files.Reading(id)
-}
-
-// readAgain rereads a mismatched block under the chunk's lock. If it still does not match, it is
-// corrupt.
-func (s *Store) readAgain(view *chunk.View, ref chunk.Ref, p []byte, block int) error {
-	defer s.lock(ref.Index).Unlock()
-	var places [1]layer.Place
-	if err := s.layers.Locate(view, ref.Index, block, places[:]); err != nil {
-		return err
-	}
-	id := places[0].Layer
-	if id == nil {
-		clear(p)
-		return nil
-	}
-	var ok [1]bool
-	if err := s.readBlocks(*id, p, block, places[:], ok[:]); err != nil {
-		return err
-	}
-	if !ok[0] {
-		return s.damagedAt(*id, block)
 	}
 	return nil
 }
@@ -221,20 +42,22 @@ func (s *Store) Extents(view *chunk.View, ref chunk.Ref, off, n uint32) ([]Exten
 	if err := s.checkRead(view, ref, off, int(n)); err != nil {
 		return nil, err
 	}
-	if empty, err := s.layers.Empty(view, ref.Index); empty || err != nil {
-		return []Extent{{off, n, false}}, err
-	}
-	places := make([]layer.Place, n/chunk.BlockSize)
-	if err := s.layers.Locate(view, ref.Index, int(off/chunk.BlockSize), places); err != nil {
+	e := s.use()
+	defer e.release()
+	data, err := e.dataIn(view, ref, off, n)
+	if err != nil {
 		return nil, err
 	}
+	if data == (chunk.BlockSet{}) {
+		return []Extent{{off, n, false}}, nil
+	}
 	var extents []Extent
-	for i, p := range places {
-		data := p.Layer != nil
-		if last := len(extents) - 1; last >= 0 && extents[last].Data == data {
+	for at := off; at < off+n; at += chunk.BlockSize {
+		has := data[at/chunk.PartSize]>>(at/chunk.BlockSize%chunk.PartBlocks)&1 != 0
+		if last := len(extents) - 1; last >= 0 && extents[last].Data == has {
 			extents[last].Len += chunk.BlockSize
 		} else {
-			extents = append(extents, Extent{off + uint32(i)*chunk.BlockSize, chunk.BlockSize, data})
+			extents = append(extents, Extent{at, chunk.BlockSize, has})
 		}
 	}
 	return extents, nil

@@ -46,7 +46,7 @@ func TestReaderFallsBack(t *testing.T) {
 		t.Error("a large range was read at once")
 	}
 	must(t, c.Checkpoint(context.Background()))
-	c.files.Shed()
+	c.legacy.files.Shed()
 	d.Exhaust(1)
 	if read(3) != nil {
 		t.Error("a file was opened, for which there may be no descriptor for long")
@@ -66,7 +66,7 @@ func TestReaderBesideWriters(t *testing.T) {
 	opts := small
 	opts.SegmentBytes, opts.QueueBytes = 2<<20, 4<<20
 	c := &client{Store: mustOpen(t, dir, opts)}
-	must(t, c.Advance(Newest))
+	must(t, c.Advance(slotted))
 	reader, view, rng := c.NewReader(), head(1), seeded(t)
 	defer reader.Close()
 

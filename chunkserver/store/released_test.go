@@ -14,7 +14,7 @@ import (
 var release = flag.String("release", "", "make TestReleasedDirectories write this version's directory to testdata/NAME.tar.gz")
 
 // A directory left by a killed process of each release has the right content, and stays intact in
-// use.
+// use and through the conversion to format 7.
 func TestReleasedDirectories(t *testing.T) {
 	t.Parallel()
 	if *release != "" {
@@ -32,8 +32,11 @@ func TestReleasedDirectories(t *testing.T) {
 			if out, err := exec.Command("tar", "-xzf", archive, "-C", dir).CombinedOutput(); err != nil {
 				t.Fatalf("%v: %s", err, out)
 			}
-			for range 2 {
+			for round := range 3 {
 				c := &client{Store: mustOpen(t, dir, small), copyset: 7}
+				if round == 1 {
+					must(t, c.Convert(t.Context()))
+				}
 				for volume, want := range map[chunk.VolumeID][]byte{
 					1: {1, 1, 1, 2, 1, 0, 1, 3, 1, 1, 0},
 					2: {1, 4, 1, 1, 1, 1, 1, 1, 1, 1, 0}, // a clone of 1 as it was first, flattened

@@ -63,7 +63,7 @@ func openDir(dir string) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &client{Store: s, lsn: lastOf(s, 0).Last}, s.Advance(Newest)
+	return &client{Store: s, lsn: lastOf(s, 0).Last}, s.Advance(slotted)
 }
 
 // populatedDir returns a closed store that has data in slots and in a layer file.
@@ -128,7 +128,7 @@ func TestTruncatedOrMissingFile(t *testing.T) {
 				}
 				m.verify(t, c)
 				for i := range 4 {
-					if p, err := c.layers.Part(layerOf(chunk.Ref{Volume: 3}, 1), i); err != nil || !c.layers.Sole(p.Slot) {
+					if p, err := c.legacy.layers.Part(layerOf(chunk.Ref{Volume: 3}, 1), i); err != nil || !c.legacy.layers.Sole(p.Slot) {
 						t.Errorf("slot %d was allocated twice (error %v)", p.Slot, err)
 					}
 				}
@@ -191,7 +191,7 @@ func TestSlotAllocatedTwiceIsRepaired(t *testing.T) {
 		d, m := vfstest.NewDisk(), make(mirror)
 		c := openWithSlots(t, d)
 		m.write(t, c, 1, part)
-		c.slots.Free([]slots.ID{1})
+		c.legacy.slots.Free([]slots.ID{1})
 		m.write(t, c, 2, part)
 		must(t, c.Checkpoint(t.Context()))
 		if n := m.heal(t, c); n != part {

@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math/bits"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
-	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // A member that has missed operations resyncs in four steps. It abandons its history for the
@@ -66,10 +64,7 @@ func (s *Store) Whole(copyset chunk.CopysetID) chunk.Epoch {
 // and nothing changes. The caller must have verified c, and must not modify it before done is
 // called.
 func (s *Store) Copy(ctx context.Context, copyset chunk.CopysetID, c *chunk.Copy, done func(error)) error {
-	if err := c.Validate(); err != nil {
-		return err
-	}
-	return s.journal.Copy(ctx, copyset, c, done)
+	return s.Install(ctx, copyset, []chunk.Copy{*c}, done)
 }
 
 // Drop deletes the copyset's history and layers, and retains only its promised epoch. The space is
@@ -78,61 +73,22 @@ func (s *Store) Drop(ctx context.Context, copyset chunk.CopysetID, done func(err
 	return s.journal.Drop(ctx, copyset, done)
 }
 
-// replace applies a copy. The blocks that it omits must already be present.
-func (s *Store) replace(c *chunk.Copy, by layer.Stamp) error {
-	id := chunk.LayerID{Ref: c.Ref, Seq: c.Seq}
-	defer s.lock(c.Ref.Index).Unlock()
-	has, err := s.layers.Part(id, int(c.Part.Part))
-	if err != nil {
-		return err
-	}
-	if missing := c.Data &^ c.Sent &^ c.Lost &^ has.Data; missing != 0 {
-		return fmt.Errorf("%w: copy of %v omits blocks %x, which this replica does not have", ErrNotReady, c.Part, missing)
-	}
-	if err := s.writeSent(id, c); err != nil {
-		return err
-	}
-	if err := s.layers.Replace(c, by); err != nil {
-		return err
-	}
-	for m := c.Lost; m != 0; m &= m - 1 { // repair it when a replica that has it returns
-		s.scrubber.markDamaged(id, int(c.Part.Part)*chunk.PartBlocks+bits.TrailingZeros64(m))
-	}
-	return nil
-}
-
-// writeSent writes the blocks included in c to the layer's file. The chunk must be locked.
-func (s *Store) writeSent(id chunk.LayerID, c *chunk.Copy) error {
-	if c.Sent == 0 {
-		return nil
-	}
-	file, err := s.files.Writing(id)
-	if err != nil {
-		return err
-	}
-	defer s.files.Wrote(file)
-	content := c.Content
-	return layer.InPart(int(c.Part.Part), c.Sent).Runs(func(first, n int) error {
-		run := content[:n*chunk.BlockSize]
-		content = content[len(run):]
-		return file.Write(run, first)
-	})
-}
-
 // Survey lists, in order, up to limit chunks of a copyset that follow after. The result is empty
 // only at the end. Parts changed after LSN trusted are marked as fresh.
 func (s *Store) Survey(copyset chunk.CopysetID, after chunk.Ref, limit int, trusted chunk.LSN) ([]chunk.Survey, error) {
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
+	e := s.use()
+	defer e.release()
 	for {
-		refs, err := s.layers.ChunksOf(copyset, after, limit)
+		refs, err := e.ChunksOf(copyset, after, limit)
 		if err != nil || len(refs) == 0 {
 			return nil, err
 		}
 		var chunks []chunk.Survey
 		for _, ref := range refs {
-			layers, err := s.layers.Survey(ref, trusted)
+			layers, err := e.Survey(ref, trusted)
 			if err != nil {
 				return nil, err
 			}
@@ -150,6 +106,9 @@ func (s *Store) Survey(copyset chunk.CopysetID, after chunk.Ref, limit int, trus
 // Outline summarizes a part. Corrupt blocks count as absent.
 func (s *Store) Outline(of chunk.Part) (chunk.Outline, error) {
 	p, content, wrong, err := s.readPart(of)
+	if errors.Is(err, errUnknownPart) { // equal to no part, so that the primary sends its own
+		return chunk.Outline{Data: 1, Hashes: make([]chunk.Hash, 1)}, nil
+	}
 	if err != nil {
 		return chunk.Outline{}, err
 	}
@@ -208,61 +167,6 @@ func difference(of chunk.Part, p layer.Part, content []byte, lost uint64, theirs
 	return c, c.Sent != 0 || c.Data != theirs.Data || c.Zero != theirs.Zero
 }
 
-// readPart reads a part's metadata and content, and returns a bitmap of the blocks that do not
-// match their checksums. content is nil if the part has no data.
-func (s *Store) readPart(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
-	id := chunk.LayerID{Ref: of.Ref, Seq: of.Seq}
-	if p, content, wrong, err = s.tryPart(id, int(of.Part)); err != nil || wrong == 0 {
-		return p, content, wrong, err
-	}
-	// The part may have changed between the metadata lookup and the read.
-	defer s.lock(of.Ref.Index).Unlock()
-	return s.tryPart(id, int(of.Part))
-}
-
-func (s *Store) tryPart(id chunk.LayerID, i int) (p layer.Part, content []byte, wrong uint64, err error) {
-	if err := s.Err(); err != nil {
-		return p, nil, 0, err
-	}
-	if p, err = s.layers.Part(id, i); err != nil || p.Data == 0 {
-		return p, nil, 0, err
-	}
-	content = make([]byte, chunk.PartSize)
-	for _, spot := range p.Spots() {
-		err := s.salvage(id, i, spot, content)
-		if errors.Is(err, fs.ErrNotExist) {
-			wrong |= spot.Blocks
-		} else if err != nil {
-			return p, nil, 0, fmt.Errorf("read %v: %w", id, err)
-		}
-	}
-	for m := p.Data; m != 0; m &= m - 1 {
-		in := bits.TrailingZeros64(m)
-		if chunk.Checksum(blockOf(content, in)) != p.Sums[in] {
-			wrong |= 1 << in
-		}
-	}
-	return p, content, wrong, nil
-}
-
-// salvage reads the blocks of spot into content, the buffer for part i. Unreadable blocks become
-// zeros, and so fail their checksums. A whole slot is read with O_DIRECT.
-func (s *Store) salvage(id chunk.LayerID, i int, spot layer.Spot, content []byte) error {
-	if spot.Slot != 0 && spot.Blocks == ^uint64(0) && vfs.IsWhole(content) && s.files.ReadPast(spot.Slot, content) == nil {
-		return nil
-	}
-	file, err := s.reading(id, spot.Slot)
-	if err != nil {
-		return err
-	}
-	defer s.files.Release(file)
-	return layer.InPart(i, spot.Blocks).Runs(func(first, n int) error {
-		off := (first - i*chunk.PartBlocks) * chunk.BlockSize
-		file.Salvage(content[off:off+n*chunk.BlockSize], first)
-		return nil
-	})
-}
-
 // Block returns the verified content of one block of a layer, to repair another replica.
 func (s *Store) Block(ref chunk.Ref, seq chunk.Seq, block int) ([]byte, error) {
 	if block < 0 || block >= chunk.Blocks {
@@ -280,4 +184,15 @@ func (s *Store) Block(ref chunk.Ref, seq chunk.Seq, block int) ([]byte, error) {
 		return nil, s.damagedAt(chunk.LayerID{Ref: ref, Seq: seq}, block)
 	}
 	return blockOf(content, block%chunk.PartBlocks), nil
+}
+
+// readPart reads a part's metadata and content, and returns a bitmap of the blocks that do not
+// match their checksums. content is nil if the part has no data.
+func (s *Store) readPart(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
+	if err := s.Err(); err != nil {
+		return p, nil, 0, err
+	}
+	e := s.use()
+	defer e.release()
+	return e.readPart(of)
 }

@@ -19,6 +19,7 @@ import (
 // even across restarts (damage.go).
 type scrubber struct {
 	rate    int64         // bytes per second
+	adapts  bool          // the rate grows with the stored data
 	period  time.Duration // between the starts of passes
 	hurry   func(ctx context.Context, bytes int) error
 	damaged func(Finding)
@@ -64,11 +65,7 @@ const (
 
 // runScrub runs scrub passes until the store stops.
 func (s *Store) runScrub() {
-	ctx, cancel := context.WithCancel(context.Background())
-	s.helpers.Go(func() {
-		<-s.stop
-		cancel()
-	})
+	ctx := s.untilClosed()
 	var ended time.Time
 	for {
 		if s.Scrub().Next.Volume == 0 {
@@ -123,6 +120,17 @@ func (s *Store) awaitPass(ctx context.Context, ended time.Time) error {
 	}
 }
 
+// defaultScrubBytes is the lowest automatic scrub rate, in bytes per second.
+const defaultScrubBytes = 16 << 20
+
+// adjust sets an automatic rate at which a pass over the stored bytes pauses for half a period. That
+// leaves the other half for the reads.
+func (s *scrubber) adjust(stored uint64) {
+	if s.adapts {
+		s.rate = max(defaultScrubBytes, int64(2*float64(stored)/s.period.Seconds()))
+	}
+}
+
 // begin starts a pass.
 func (s *scrubber) begin() {
 	s.mu.Lock()
@@ -137,6 +145,7 @@ func (s *Store) scrub(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.scrubber.adjust(s.usage().stored)
 	next := s.Scrub().Next
 	for i, volume := range volumes {
 		if volume < next.Volume {
@@ -153,7 +162,10 @@ func (s *Store) scrub(ctx context.Context) error {
 			}
 			done := (float64(i) + float64(j)/float64(len(indices))) / float64(len(volumes))
 			s.scrubber.note(func(at *Scrub) { at.Next, at.Done = ref, done })
-			if err := s.checkChunk(ctx, ref, s.damage, s.scrubber.pace); err != nil {
+			e := s.use()
+			err := e.checkChunk(ctx, ref, s.damage, s.scrubber.pace)
+			e.release()
+			if err != nil {
 				return err
 			}
 			if err := s.retry(ctx); err != nil {

@@ -103,7 +103,7 @@ func (f *family) purge(t *testing.T, volume chunk.VolumeID) {
 // overwrite gives some of the first blocks of a layer another content, as for a
 // member of the copyset that has missed it.
 func (f *family) overwrite(id chunk.LayerID, some uint64, content byte) error {
-	p, err := f.layers.Part(id, 0)
+	p, err := f.legacy.layers.Part(id, 0)
 	if err != nil {
 		return err
 	}
@@ -239,6 +239,9 @@ func wasted(d *vfstest.Disk, s *Store) error {
 	if misused := d.Misuses(); len(misused) > 0 {
 		return fmt.Errorf("files were changed while other layers had them: %q", misused)
 	}
+	if e := s.packed.Load(); e != nil {
+		return miscounted(e)
+	}
 	failure := wastedSlots(d, s)
 	for name, pages := range d.Unshared() {
 		id, ok := files.ParseName(name)
@@ -246,7 +249,7 @@ func wasted(d *vfstest.Disk, s *Store) error {
 			continue
 		}
 		for _, n := range pages {
-			has, err := s.layers.Part(id, int(n/chunk.PartBlocks))
+			has, err := s.legacy.layers.Part(id, int(n/chunk.PartBlocks))
 			if failure = errors.Join(failure, err); (has.Data&^has.Apart)>>(n%chunk.PartBlocks)&1 == 0 {
 				failure = errors.Join(failure, fmt.Errorf("block %d of %v still takes space", n, id))
 			}
@@ -271,7 +274,7 @@ func wastedSlots(d *vfstest.Disk, s *Store) error {
 		}
 		for _, index := range indices {
 			ref := chunk.Ref{Volume: volume, Index: index}
-			layers, err := s.layers.Layers(ref)
+			layers, err := s.legacy.layers.Layers(ref)
 			if err != nil {
 				return err
 			}
@@ -280,7 +283,7 @@ func wastedSlots(d *vfstest.Disk, s *Store) error {
 					continue
 				}
 				for i := range chunk.Parts {
-					has, err := s.layers.Part(layerOf(ref, l.Seq), i)
+					has, err := s.legacy.layers.Part(layerOf(ref, l.Seq), i)
 					if err != nil {
 						return err
 					}
@@ -292,7 +295,7 @@ func wastedSlots(d *vfstest.Disk, s *Store) error {
 			}
 		}
 	}
-	unnamed, _ := s.layers.Unnamed()
+	unnamed, _ := s.legacy.layers.Unnamed()
 	for id := range slots.ID(4096) {
 		if unnamed(id) != (names[id] == 0) {
 			failure = errors.Join(failure, fmt.Errorf("%d parts reference slot %d, but Unnamed reports %t", names[id], id, unnamed(id)))

@@ -25,7 +25,7 @@ func withSlots(d *vfstest.Disk) Options {
 func openWithSlots(t *testing.T, d *vfstest.Disk) *client {
 	t.Helper()
 	c := &client{Store: mustOpen(t, "", withSlots(d))}
-	must(t, c.Advance(Newest))
+	must(t, c.Advance(slotted))
 	c.lsn = lastOf(c.Store, 0).Last
 	return c
 }
@@ -230,7 +230,7 @@ func TestSlotsAreFreedEarly(t *testing.T) {
 		o := withSlots(d)
 		o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour
 		c := &client{Store: mustOpen(t, "", o)}
-		must(t, c.Advance(Newest))
+		must(t, c.Advance(slotted))
 		must(t, c.Checkpoint(context.Background()))
 		if small {
 			c.must(t, writeOp(ref10, 1, part, filled(1, 1)))
@@ -253,17 +253,17 @@ func TestSlotsWaitBesideSmallWrites(t *testing.T) {
 	o := withSlots(d)
 	o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour
 	c := &client{Store: mustOpen(t, "", o)}
-	must(t, c.Advance(Newest))
+	must(t, c.Advance(slotted))
 	must(t, c.Checkpoint(context.Background()))
 	for range 2 {
 		c.must(t, writeOp(ref10, 1, 0, filled(part, 1)))
 	}
-	if !c.hasNeedless(1) {
+	if !c.legacy.hasNeedless(1) {
 		t.Error("an unreferenced slot does not trigger a checkpoint")
 	}
 	c.must(t, writeOp(ref10, 1, part, filled(1, 1)))
-	if c.hasNeedless(1) || !c.hasNeedless(slotFreeTicks) {
-		t.Errorf("beside small writes: freed at once %t, later %t", c.hasNeedless(1), c.hasNeedless(slotFreeTicks))
+	if c.legacy.hasNeedless(1) || !c.legacy.hasNeedless(slotFreeTicks) {
+		t.Errorf("beside small writes: freed at once %t, later %t", c.legacy.hasNeedless(1), c.legacy.hasNeedless(slotFreeTicks))
 	}
 }
 
@@ -327,7 +327,7 @@ func TestAdvanceSurvivesLossOfPower(t *testing.T) {
 			t.Fatalf("version %d, %d blocks in slots, though others don't know them", c.format.version, slotPages(d))
 		}
 		d.CutAfter(n)
-		err := c.Advance(Newest)
+		err := c.Advance(slotted)
 		c.Close()
 		d.Lose(newRand(uint64(n)))
 		c.Store = mustOpen(t, "", withSlots(d))
@@ -338,7 +338,7 @@ func TestAdvanceSurvivesLossOfPower(t *testing.T) {
 		if got := c.mustRead(t, head(1), 0, 0, part); !bytes.Equal(got, filled(part, 1)) {
 			t.Errorf("power lost at %d: read returned the wrong data", n)
 		}
-		must(t, c.Advance(Newest))
+		must(t, c.Advance(slotted))
 		c.lsn = lastOf(c.Store, 0).Last
 		c.must(t, writeOp(ref10, 1, 0, filled(part, 2)))
 		if slotPages(d) != part {
@@ -356,7 +356,7 @@ func TestFullDiskHasNoSlots(t *testing.T) {
 	o := withSlots(d)
 	o.ReserveBytes = 8 << 20 * reserveShare
 	c := &client{Store: mustOpen(t, "", o)}
-	must(t, c.Advance(Newest))
+	must(t, c.Advance(slotted))
 	c.must(t, writeOp(ref10, 1, part, filled(part, 1)))
 	d.Occupy(true)
 	c.must(t, writeOp(ref10, 1, 0, filled(2*part, 2)))

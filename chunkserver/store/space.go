@@ -8,7 +8,7 @@ import (
 
 // Usage describes a store's used and free capacity.
 type Usage struct {
-	Used  uint64     // bytes of layer data, counting shared blocks in each layer, capped at the file system's used space
+	Used  uint64     // bytes of layer data, capped at the file system's used space; formats up to 6 count shared blocks in each layer
 	Room  chunk.Room // capacity for new data, excluding the reserve and accepted writes
 	Files uint64     // total inodes of the file system; 0 if it does not report them
 }
@@ -31,17 +31,23 @@ func (s *Store) Usage() (Usage, error) {
 	taken := s.load()
 	taken.Bytes += uint64(s.opts.ReserveBytes)
 	taken.Files += min(maxReservedFiles, space.Files/vfs.SharesOfFiles)
-	return Usage{
-		Used:  min(uint64(s.layers.Used())*chunk.BlockSize, space.Taken),
-		Room:  space.Free.With(s.reserve.Room()).Without(taken),
-		Files: space.Files,
-	}, nil
+	free := space.Free.With(s.reserve.Room())
+	if e := s.packed.Load(); e != nil {
+		free = e.capacity(free.Bytes)
+	}
+	return Usage{Used: min(s.usage().used, space.Taken), Room: free.Without(taken), Files: space.Files}, nil
+}
+
+func (s *Store) usage() engineUsage {
+	e := s.use()
+	defer e.release()
+	return e.usage()
 }
 
 // load returns an upper bound on the space that accepted writes have yet to allocate.
 func (s *Store) load() chunk.Room {
 	load := s.journal.Load()
-	load.Bytes += uint64(s.files.Unwritten())
+	load.Bytes += s.usage().unwritten
 	return load
 }
 
@@ -63,16 +69,26 @@ func (s *Store) Admit(n int) error {
 }
 
 // Volumes returns the volumes that have layers in the store, in ascending order.
-func (s *Store) Volumes() ([]chunk.VolumeID, error) { return s.layers.Volumes() }
+func (s *Store) Volumes() ([]chunk.VolumeID, error) {
+	e := s.use()
+	defer e.release()
+	return e.Volumes()
+}
 
 // Chunks returns the indices of the chunks that have a layer in any of the volumes, in ascending
 // order.
-func (s *Store) Chunks(volumes []chunk.VolumeID) ([]uint32, error) { return s.layers.Chunks(volumes) }
+func (s *Store) Chunks(volumes []chunk.VolumeID) ([]uint32, error) {
+	e := s.use()
+	defer e.release()
+	return e.Chunks(volumes)
+}
 
 // Digest returns the digests of the layers of a chunk, in ascending order of Seq.
 func (s *Store) Digest(ref chunk.Ref) ([]layer.Digest, error) {
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	return s.layers.Digests(ref)
+	e := s.use()
+	defer e.release()
+	return e.Digests(ref)
 }

@@ -1,6 +1,9 @@
 package store
 
-import "github.com/localsnap/localsnap/chunkserver/meter"
+import (
+	"github.com/localsnap/localsnap/chunkserver/meter"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+)
 
 // Stats holds a store's metrics. Counters start at Open.
 type Stats struct {
@@ -12,13 +15,22 @@ type Stats struct {
 	Syncs       meter.Distribution // latency of journal writes
 	Checkpoints meter.Distribution
 
+	IndexReads  uint64 // index pages read; 0 in formats up to 6
+	IndexStalls uint64 // lookups for which the journal had to wait
+
 	Scrub Scrub
 }
 
 // Stats returns the store's metrics.
 func (s *Store) Stats() (Stats, error) {
 	usage, err := s.Usage()
+	var records index.Stats
+	if e := s.packed.Load(); e != nil {
+		records = e.index.Stats()
+	}
 	return Stats{
+		IndexReads:  records.PageReads,
+		IndexStalls: records.Stalls,
 		Usage:       usage,
 		Queued:      s.journal.Load().Bytes,
 		Journaled:   s.journal.Written(),

@@ -19,7 +19,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
-	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
@@ -34,14 +33,14 @@ type Options struct {
 	SegmentBytes    int64 // length of a journal segment, fixed when the store is created; default 64 MiB
 	CheckpointBytes int64 // journal bytes between automatic checkpoints; default 512 MiB; negative disables them
 	CacheBytes      int64 // memory for clean metadata, resolved views and buffered writes, including GC overhead; default 256 MiB
-	OpenFiles       int   // layer files kept open; default is half of RLIMIT_NOFILE divided by Stores, at most 8192
+	OpenFiles       int   // layer files kept open, in formats up to 6; default is half of RLIMIT_NOFILE divided by Stores, at most 8192
 	Stores          int   // number of stores that share this process's file descriptors; default 1
-	Apart           int   // layers per chunk, beyond those its views need, that trigger a merge; default 16
+	Apart           int   // layers per chunk, beyond those its views need, that trigger a merge in formats up to 6; default 16
 	ReserveBytes    int64 // free space kept for the journal, checkpoints and deletions; default 1 GiB
 
 	FreeEvery time.Duration // interval of automatic checkpoints while there is space to free; default 5 s
 
-	ScrubBytes  int64         // scrub rate in bytes per second; default 16 MiB; negative disables the scrub
+	ScrubBytes  int64         // scrub rate in bytes per second; default 16 MiB, or more to finish within ScrubPeriod; negative disables the scrub
 	ScrubPeriod time.Duration // interval between the starts of scrub passes; default one week
 	// Hurry paces the scrub of a suspect disk. It blocks until that many more bytes may be read. If
 	// it is nil, ScrubBytes applies.
@@ -66,41 +65,38 @@ func (o Options) withDefaults(dir string) Options {
 	o.Apart = cmp.Or(o.Apart, 16)
 	o.ReserveBytes = cmp.Or(o.ReserveBytes, 1<<30)
 	o.FreeEvery = cmp.Or(o.FreeEvery, 5*time.Second)
-	o.ScrubBytes = cmp.Or(o.ScrubBytes, 16<<20)
 	o.ScrubPeriod = cmp.Or(o.ScrubPeriod, 7*24*time.Hour)
 	return o
 }
 
 // Store is a chunkserver's directory of layers and its journal. It is safe for concurrent use.
 //
-// A store owns four long-lived goroutines: one writes the journal and applies durable records, one
-// preallocates segments, one takes checkpoints, and one scrubs.
+// Its long-lived goroutines write the journal and apply durable records, preallocate segments, take
+// checkpoints, scrub, convert the directory, compact, and prefetch index records.
 type Store struct {
-	opts        Options
-	fs          vfs.FS // the directory, wrapped in vfs.Reserve and vfs.Patient
-	reserve     *vfs.Reserve
-	log         *slog.Logger
-	unlock      func() error // releases the directory
-	meta        *meta
-	layers      *layer.Table
-	files       *files.Set
-	slots       *slots.Space
-	useSlots    atomic.Bool // whole parts are written to slots
-	light       atomic.Bool // the last checkpoint had no layer files to sync
-	freePending atomic.Bool // freeing is incomplete, and the next checkpoint should resume it
-	journal     *journal.Journal
-	scrubber    scrubber
+	opts       Options
+	fs         *vfs.Patient // the directory, wrapped in vfs.Reserve
+	reserve    *vfs.Reserve
+	log        *slog.Logger
+	unlock     func() error // releases the directory
+	meta       *meta        // replaced by a conversion, under the checkpoint lock and damage.saving
+	legacy     *legacy      // nil if the directory had format 7 at Open
+	packed     atomic.Pointer[packed]
+	useSlots   atomic.Bool // whole parts are written to slots
+	conversion conversion
+	journal    *journal.Journal
+	scrubber   scrubber
 
 	histories *histories
 
 	// applying is held while a record is applied and while a checkpoint captures the state. It
-	// guards the two fields below. Lock order: applying, changing, then the locks of layers, files
-	// and histories.
+	// guards the two fields below. It is acquired before the locks of the engine and the
+	// histories.
 	applying     sync.Mutex
 	applied      journal.Position // end of the last applied record
 	appliedBatch uint64
 
-	changing [64]sync.Mutex // striped by chunk index; see lock
+	repairing sync.RWMutex // held by repairs, so that the engine is not replaced; acquired before applying
 
 	checkpoints   meter.Durations
 	checkpointing chan struct{} // holds a token while a checkpoint runs
@@ -117,7 +113,7 @@ type Store struct {
 
 	stop      chan struct{}  // closed to stop the helpers
 	pipeline  sync.WaitGroup // the journal writer and slot writes, which end when the queue is closed and drained
-	helpers   sync.WaitGroup // the checkpointer and the scrubber
+	helpers   sync.WaitGroup // the other goroutines
 	closeOnce sync.Once
 	closeErr  error
 }
@@ -188,13 +184,12 @@ func open(opts Options) (*Store, error) {
 			return nil, err
 		}
 	}
-	m, err := openMeta(fs, f.store, false)
+	s, err := newStore(opts, held, f, false)
 	if err != nil {
 		return nil, err
 	}
-	s := newStore(opts, held, f, m)
 	if err := s.start(); err != nil {
-		return nil, errors.Join(err, s.journal.Close(), s.files.Close(), m.close())
+		return nil, errors.Join(err, s.journal.Close(), s.closeEngines())
 	}
 	return s, nil
 }
@@ -217,51 +212,64 @@ func create(fs vfs.FS, opts Options) (format, error) {
 	if err != nil {
 		return format{}, err
 	}
-	m, err := openMeta(fs, f.store, false)
+	m, err := openMeta(fs, metaFile, f.store, false)
 	if err != nil {
 		return format{}, err
 	}
-	err = m.save(&capture{first: begin.Segment, applied: begin, end: &journal.End{Position: begin}, layers: new(layer.Unsaved)})
+	err = m.save(&capture{first: begin.Segment, applied: begin, end: &journal.End{Position: begin}, saveLayers: new(layer.Unsaved).Save})
 	if err := errors.Join(err, m.close()); err != nil {
 		return format{}, err
 	}
 	return f, f.write(fs)
 }
 
-func newStore(opts Options, held *vfs.Reserve, f format, m *meta) *Store {
-	layerFiles := files.New(held, opts.OpenFiles, opts.CacheBytes/16, opts.Log)
-	fs := layerFiles.FS()
-	return &Store{
-		opts:    opts,
-		fs:      fs,
-		reserve: held,
-		log:     opts.Log,
-		meta:    m,
-		layers:  layer.NewTable(m.db, layer.Limits{Bytes: opts.CacheBytes / 2, Apart: opts.Apart}),
-		files:   layerFiles,
-		slots:   slots.NewSpace(),
-		journal: journal.New(fs, f.store, journal.Options{
-			SegmentBytes: f.segments,
-			QueueBytes:   opts.QueueBytes,
-			Spared:       2 + int(max(0, opts.CheckpointBytes)/f.segments), // the segments that one checkpoint frees, and the next
-			Ahead:        &vfs.Patient{FS: held.FS, Patience: fs.Patience}, // preallocation must not use up the reserve
-		}),
+// newStore opens the database and the engine of a directory.
+func newStore(opts Options, held *vfs.Reserve, f format, readOnly bool) (s *Store, err error) {
+	s = &Store{
+		opts: opts, reserve: held, log: opts.Log, format: f,
+		fs: &vfs.Patient{FS: held, Patience: vfs.Patience{Log: opts.Log, Shed: func() {}}},
 		scrubber: scrubber{
-			rate: opts.ScrubBytes, period: opts.ScrubPeriod, hurry: opts.Hurry, damaged: opts.Damaged,
-			alarm: make(chan struct{}, 1),
+			rate: cmp.Or(opts.ScrubBytes, defaultScrubBytes), adapts: opts.ScrubBytes == 0,
+			period: opts.ScrubPeriod, hurry: opts.Hurry, damaged: opts.Damaged, alarm: make(chan struct{}, 1),
 		},
 		histories:     newHistories(),
+		conversion:    conversion{requests: make(chan chan error), wanted: make(chan struct{}, 1)},
 		checkpointing: make(chan struct{}, 1),
 		due:           make(chan struct{}, 1),
-		format:        f,
 		failed:        make(chan struct{}),
 		stop:          make(chan struct{}),
 	}
+	if f.version >= packedFormat {
+		e, err := openPacked(s, false, readOnly)
+		if err != nil {
+			return nil, err
+		}
+		s.meta = e.db
+		s.packed.Store(e)
+		s.useSlots.Store(true)
+	} else {
+		if s.meta, err = openMeta(s.fs, metaFile, f.store, readOnly); err != nil {
+			return nil, err
+		}
+		layerFiles := files.New(held, opts.OpenFiles, opts.CacheBytes/16, opts.Log)
+		s.fs, s.legacy = layerFiles.FS(), newLegacy(s, layerFiles)
+	}
+	s.journal = s.newJournal()
+	return s, nil
+}
+
+func (s *Store) newJournal() *journal.Journal {
+	return journal.New(s.fs, s.format.store, journal.Options{
+		SegmentBytes: s.format.segments,
+		QueueBytes:   s.opts.QueueBytes,
+		Spared:       2 + int(max(0, s.opts.CheckpointBytes)/s.format.segments), // the segments that one checkpoint frees, and the next
+		Ahead:        &vfs.Patient{FS: s.reserve.FS, Patience: s.fs.Patience},   // preallocation must not use up the reserve
+	})
 }
 
 // start recovers the store and starts its goroutines.
 func (s *Store) start() error {
-	if err := syncMeta(s.fs); err != nil {
+	if err := s.meta.sync(s.fs); err != nil {
 		return err
 	}
 	saved, err := s.meta.load()
@@ -279,6 +287,10 @@ func (s *Store) start() error {
 	s.fillReserve()
 	s.pipeline.Go(s.process)
 	s.helpers.Go(s.runCheckpoints)
+	s.helpers.Go(s.runConversion)
+	if e := s.packed.Load(); e != nil {
+		e.startHelpers()
+	}
 	if s.scrubber.rate > 0 {
 		s.helpers.Go(s.runScrub)
 	}
@@ -304,7 +316,7 @@ func (s *Store) close() error {
 		err = s.checkpoint(true)
 	}
 	s.cause.CompareAndSwap(nil, &errClosed)
-	return errors.Join(err, s.journal.Close(), s.files.Close(), s.meta.close(), s.unlock())
+	return errors.Join(err, s.journal.Close(), s.closeEngines(), s.unlock())
 }
 
 // ID returns the UUID that the store was given at creation.
@@ -339,7 +351,7 @@ func (s *Store) Bind(cluster string) error {
 			s.fail(err)
 			return stopped(err)
 		}
-		s.format = f
+		s.format.cluster = id
 		return nil
 	}
 	return fmt.Errorf("%w: store %v belongs to cluster %v, not to %v", chunk.ErrInvalid, s.format.store, s.format.cluster, id)
@@ -371,15 +383,19 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 			return err
 		}
 	}
-	slotWrites := s.allocateSlots(entries)
+	e := s.current()
+	slotWrites := s.allocateSlots(e, entries)
 	if err := s.journal.Append(ctx, entries, slotWrites, done); err != nil {
-		s.releaseSlots(slotWrites)
+		releaseSlots(e, slotWrites)
 		return err
+	}
+	for i := range entries {
+		e.prefetch(&entries[i].Op)
 	}
 	for i, a := range slotWrites {
 		if a != nil {
 			data := entries[i].Op.Data
-			s.pipeline.Go(func() { s.writeSlots(a, data) }) // the pipeline cannot end before the entry is journaled
+			s.pipeline.Go(func() { s.journal.Placed(a, s.writeSlots(e, a.Slots, data)) }) // the pipeline cannot end before the entry is journaled
 		}
 	}
 	return nil
@@ -433,3 +449,13 @@ func (s *Store) Failed() <-chan struct{} { return s.failed }
 // Err returns nil while the store works. After a failure or Close, it returns the cause wrapped in
 // [ErrStopped].
 func (s *Store) Err() error { return stopped(s.failure()) }
+
+// untilClosed returns a context that Close cancels. Only a helper may call it.
+func (s *Store) untilClosed() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	s.helpers.Go(func() {
+		<-s.stop
+		cancel()
+	})
+	return ctx
+}

@@ -250,7 +250,7 @@ func TestWriteToALayerWhoseFileIsDeleted(t *testing.T) {
 	c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
 	c.must(t, zeroOp(ref10, 1, 0, 1))
 	id := layerOf(ref10, 1)
-	lock := c.lock(ref10.Index)
+	lock := c.legacy.lock(ref10.Index)
 	done := make(chan error, 1)
 	journaled := c.journal.Written()
 	go func() { done <- c.do(writeOp(ref10, 1, 0, filled(1, 2))) }()
@@ -258,7 +258,7 @@ func TestWriteToALayerWhoseFileIsDeleted(t *testing.T) {
 		time.Sleep(time.Millisecond)
 	}
 	time.Sleep(10 * time.Millisecond) // it must not take hold of the file; but if it does, it has by then
-	err := c.files.Remove(id)
+	err := c.legacy.files.Remove(id)
 	lock.Unlock()
 	must(t, err)
 	must(t, <-done)

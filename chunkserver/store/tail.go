@@ -47,7 +47,7 @@ func (s *Store) readTail(state *chunk.CopysetState) error {
 			return err
 		}
 		if in != nil {
-			if e.Op.Data, err = s.files.ReadSlots(in); err == nil {
+			if e.Op.Data, err = s.current().ReadSlots(in); err == nil {
 				err = e.Op.Verify()
 			}
 			if err != nil {

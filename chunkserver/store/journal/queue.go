@@ -75,12 +75,6 @@ func entryItem(e *chunk.Entry) *item {
 // without returns a copy of the item that references slots instead of holding the data.
 func (it *item) without(in []slots.ID) *item {
 	as := newItem()
-	if it.Copied != nil {
-		as.head = appendSlotCopy(as.head, it.Copied, in[0])
-		as.fill(it.Record, nil, nil)
-		as.Kind, as.Slots = KindSlotCopy, in
-		return as
-	}
 	as.head = it.Op.AppendHeader(as.head)
 	for _, id := range in {
 		as.head = binary.LittleEndian.AppendUint32(as.head, uint32(id))

@@ -53,8 +53,8 @@ type Record struct {
 	Op     *chunk.Op                      // for KindEntry, unless Kept
 	Slots  []slots.ID                     // the slot of each part, if the data is in slots
 	Tokens map[chunk.VolumeID]chunk.Token // for KindReset
-	Copied *chunk.Copy                    // for the three kinds of copy
-	Shares []Share                        // for KindSharedCopy
+	Copied *chunk.Copy                    // for KindCopy and KindPackedCopy
+	Placed []uint64                       // the address of each sent block of Copied, if its content is in slots
 
 	At Position
 }
@@ -88,14 +88,10 @@ const (
 	KindCopy Kind = 6
 	// KindDrop records that the store no longer holds the copyset.
 	KindDrop Kind = 7
-	// KindSharedCopy holds an [Install], in directory format 7. The payload is the u32 number of
-	// shares; for each the u64 volume, u64 sequence number, u64 blocks and u32 checksums; and the
-	// payload of KindCopy.
-	KindSharedCopy Kind = 8
-	// KindSlotCopy holds a copy of a whole part whose data is durable in a slot, in directory
-	// format 7. The payload is u64 volume, u32 chunk index, u32 part, u64 sequence number, u32
-	// slot, and the u32 checksum of each block.
-	KindSlotCopy Kind = 9
+	// KindPackedCopy holds a copy that has shares, or whose content is durable in slots, in
+	// directory format 7. The payload is the u64 bitmap of the blocks in slots, the u32 checksum and
+	// u64 address of each, and the rest of the copy as [chunk.ParseCopies] decodes it.
+	KindPackedCopy Kind = 8
 )
 
 type flags uint8
@@ -213,12 +209,8 @@ func (r *Record) read(payload []byte) (err error) {
 	case r.Kind == KindCopy:
 		r.Copied = new(chunk.Copy)
 		*r.Copied, err = chunk.ParseCopy(payload)
-	case r.Kind == KindSharedCopy:
-		var in Install
-		in, err = parseSharedCopy(payload)
-		r.Copied, r.Shares = &in.Copy, in.Shares
-	case r.Kind == KindSlotCopy:
-		r.Copied, r.Slots, err = parseSlotCopy(payload)
+	case r.Kind == KindPackedCopy:
+		r.Copied, r.Placed, err = parsePackedCopy(payload)
 	}
 	if err != nil {
 		return fmt.Errorf("copy for copyset %d cannot be decoded by this version: %v", r.Copyset, err)

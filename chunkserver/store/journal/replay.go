@@ -246,7 +246,7 @@ func readRecord(segment *segment, content []byte, off int64) (found, uint32, boo
 // execute passes a record to take. It decodes the payload only if the checkpoint does not cover the
 // record.
 func (r *replay) execute(rec *found) error {
-	if rec.flags&^knownFlags != 0 || rec.Kind < KindEntry || rec.Kind > KindSlotCopy {
+	if rec.flags&^knownFlags != 0 || rec.Kind < KindEntry || rec.Kind > KindPackedCopy {
 		return fmt.Errorf("unsupported record of kind %d with flags %x; a newer version may have written it", rec.Kind, rec.flags)
 	}
 	if rec.At.Before(r.from) {

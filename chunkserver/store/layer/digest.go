@@ -1,10 +1,10 @@
 package layer
 
 import (
-	"encoding/binary"
 	"math/bits"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	layerdigest "github.com/localsnap/localsnap/chunkserver/store/internal/digest"
 )
 
 // A Digest sums up the content of one layer of a chunk. Two stores with
@@ -46,11 +46,7 @@ func (t *Table) Digests(ref chunk.Ref) (digests []Digest, err error) {
 // kept up as blocks come and go, in any order.
 type digest [2]uint64
 
-func (d digest) encode() (b [16]byte) {
-	binary.LittleEndian.PutUint64(b[:], d[0])
-	binary.LittleEndian.PutUint64(b[8:], d[1])
-	return b
-}
+func (d digest) encode() [16]byte { return layerdigest.Sum(d).Bytes() }
 
 // toggle takes what sums up some blocks into d, or out again.
 func (d *digest) toggle(some digest) {
@@ -63,9 +59,7 @@ func (d *digest) toggle(some digest) {
 func (p *part) digest(i int, some uint64) (d digest) {
 	for m := p.has() & some; m != 0; m &= m - 1 {
 		in := bits.TrailingZeros64(m)
-		x := uint64(i*chunk.PartBlocks+in)<<33 | p.zero>>in&1<<32 | uint64(p.sums[in])
-		d[0] ^= mix64(x)
-		d[1] ^= mix64(^x)
+		(*layerdigest.Sum)(&d).Toggle(i*chunk.PartBlocks+in, p.zero>>in&1 != 0, p.sums[in])
 	}
 	return d
 }
@@ -75,12 +69,4 @@ func (l *layer) summed() digest {
 	fresh := &layer{id: l.id}
 	l.each(fresh.restore)
 	return fresh.sum
-}
-
-// mix64 spreads x over all bits: the finalizer of SplitMix64.
-func mix64(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
 }

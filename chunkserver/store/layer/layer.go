@@ -28,20 +28,14 @@ import (
 	"math/bits"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	layerdigest "github.com/localsnap/localsnap/chunkserver/store/internal/digest"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
 // mix is what the checksum of a block is combined with, by xor, before it is
 // stored, so that the content of another block, layer or chunk, written or read
 // by mistake, does not pass. It is part of the format.
-func mix(id chunk.LayerID, block int) uint32 {
-	var h uint64
-	for _, x := range [...]uint64{uint64(id.Ref.Volume), uint64(id.Ref.Index), uint64(id.Seq), uint64(block)} {
-		h = (h ^ x) * 0x9e3779b97f4a7c15
-		h ^= h >> 29
-	}
-	return uint32(h >> 32)
-}
+func mix(id chunk.LayerID, block int) uint32 { return layerdigest.Mix(id, block) }
 
 // A part says of 64 blocks of a layer which of them hold data, with what
 // checksum, and which are zeros that hide what lies below. The others are

@@ -95,10 +95,11 @@ func (db *database) abandon() {
 type databaseFile struct {
 	vfs.File
 	disk *Disk
+	db   *database
 }
 
 func (f *databaseFile) ReadAt(p []byte, off int64) error {
-	n, err := f.disk.database.file.ReadAt(p, off)
+	n, err := f.db.file.ReadAt(p, off)
 	if err == io.EOF {
 		clear(p[n:])
 		return nil
@@ -107,18 +108,18 @@ func (f *databaseFile) ReadAt(p []byte, off int64) error {
 }
 
 func (f *databaseFile) WriteAt(p []byte, off int64) error {
-	_, err := f.disk.database.file.WriteAt(p, off)
+	_, err := f.db.file.WriteAt(p, off)
 	return err
 }
 
 func (f *databaseFile) Sync() error {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
-	if err := f.disk.fault("sync", f.disk.database.file.Name()); err != nil {
+	if err := f.disk.fault("sync", f.db.file.Name()); err != nil {
 		return err
 	}
-	f.disk.database.abandoned = 0
-	f.disk.database.settle()
+	f.db.abandoned = 0
+	f.db.settle()
 	return nil
 }
 

@@ -29,13 +29,13 @@ const sector = 512
 // Disk is an in-memory vfs.FS that can lose power. A power failure keeps an arbitrary subset of the
 // unsynced sectors, and an arbitrary prefix of each directory's unsynced operations.
 type Disk struct {
-	mu       sync.Mutex
-	dirs     map[string]*directory
-	database *database // nil if there is none
-	locked   bool
-	pages    int64 // allocated
-	capacity int64 // in pages; 0: no limit
-	inodes   int   // maximum number of files and directories; 0: no limit
+	mu        sync.Mutex
+	dirs      map[string]*directory
+	databases map[string]*database
+	locked    bool
+	pages     int64 // allocated
+	capacity  int64 // in pages; 0: no limit
+	inodes    int   // maximum number of files and directories; 0: no limit
 
 	ops      int                   // mutations and syncs so far
 	offAt    int                   // operation at which the power fails; 0: never
@@ -114,7 +114,7 @@ type change struct {
 }
 
 func NewDisk() *Disk {
-	d := &Disk{dirs: make(map[string]*directory), counts: make(map[string]int)}
+	d := &Disk{dirs: make(map[string]*directory), databases: make(map[string]*database), counts: make(map[string]int)}
 	d.dirs["."] = newDirectory()
 	return d
 }
@@ -134,8 +134,8 @@ func (d *Disk) fault(op, name string) error {
 	if d.failing != "" && strings.HasPrefix(op+" "+name, d.failing) {
 		return ErrFault
 	}
-	if d.database != nil {
-		d.database.settle()
+	for _, db := range d.databases {
+		db.settle()
 	}
 	return nil
 }
@@ -181,9 +181,9 @@ func (d *Disk) Lose(rng *rand.Rand) {
 			delete(d.dirs, name)
 		}
 	}
-	if d.database != nil {
+	for _, name := range sortedKeys(d.databases) {
 		var err error
-		if d.database, err = d.database.lose(rng); err != nil {
+		if d.databases[name], err = d.databases[name].lose(rng); err != nil {
 			panic(err)
 		}
 	}
@@ -219,8 +219,8 @@ func (d *Disk) Permit(do func()) {
 func (d *Disk) Killed() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.database != nil {
-		d.database.abandon()
+	for _, db := range d.databases {
+		db.abandon()
 	}
 	d.off, d.offAt, d.locked, d.failing = false, 0, false, ""
 }
@@ -241,7 +241,7 @@ func (d *Disk) Fail(failing string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if op, name, _ := strings.Cut(failing, " "); op == "write" && d.isDatabase(name) {
-		d.database.seal()
+		d.databases[name].seal()
 	} else {
 		d.failing = failing
 	}
@@ -251,7 +251,10 @@ func (d *Disk) Fail(failing string) {
 func (d *Disk) Heal() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.failing, d.database = "", d.database.unsealed()
+	d.failing = ""
+	for name, db := range d.databases {
+		d.databases[name] = db.unsealed()
+	}
 }
 
 func (f *inode) lose(rng *rand.Rand) {

@@ -39,7 +39,7 @@ func (d *Disk) Open(name string) (vfs.File, error) {
 		return nil, ErrFault
 	}
 	if d.isDatabase(name) {
-		return &databaseFile{disk: d}, nil
+		return &databaseFile{disk: d, db: d.databases[name]}, nil
 	}
 	node, err := d.find(name)
 	if err != nil {
@@ -242,8 +242,8 @@ func (d *Disk) Remove(name string) error {
 		return err
 	}
 	if d.isDatabase(name) {
-		d.database = nil
-		return nil
+		defer delete(d.databases, name)
+		return d.databases[name].file.Close()
 	}
 	if dir := d.dirs[name]; dir != nil {
 		if len(dir.names) > 0 {
@@ -350,17 +350,17 @@ func (d *Disk) Database(name string) (*os.File, error) {
 	if err := d.opens(); err != nil {
 		return nil, err
 	}
-	if d.database == nil {
+	if !d.isDatabase(name) {
 		db, err := newDatabase(name, nil)
 		if err != nil {
 			return nil, err
 		}
-		d.database = db
+		d.databases[name] = db
 	}
-	return d.database.open()
+	return d.databases[name].open()
 }
 
-// isDatabase reports whether name is the database. mu must be held.
+// isDatabase reports whether name is a database. mu must be held.
 func (d *Disk) isDatabase(name string) bool {
-	return d.database != nil && d.database.file.Name() == name
+	return d.databases[name] != nil
 }

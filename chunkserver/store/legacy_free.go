@@ -17,13 +17,9 @@ import (
 //   - It holds a chunk's lock for one part at a time.
 //   - It yields to the next checkpoint, which resumes it.
 
-// freeingSlice is how long freeing runs before it yields, so that it progresses even when
-// checkpoints run back to back.
-const freeingSlice = 250 * time.Millisecond
-
 // free releases the blocks and layer files that no durable metadata references. Blocks in a shared
 // file or slot wait until the sharing ends. Slots in sent wait until their entries are committed.
-func (s *Store) free(needless []chunk.LayerID, sent map[slots.ID]struct{}) error {
+func (s *legacy) free(needless []chunk.LayerID, sent map[slots.ID]struct{}) error {
 	again, began := s.freePending.Swap(false), time.Now()
 	if err := s.freeLayers(needless, sent, began); err != nil {
 		return err
@@ -39,7 +35,7 @@ func (s *Store) free(needless []chunk.LayerID, sent map[slots.ID]struct{}) error
 }
 
 // freeLayers frees the unreferenced blocks of the given layers, and records which layers are done.
-func (s *Store) freeLayers(ids []chunk.LayerID, sent map[slots.ID]struct{}, began time.Time) error {
+func (s *legacy) freeLayers(ids []chunk.LayerID, sent map[slots.ID]struct{}, began time.Time) error {
 	var freed []chunk.LayerID
 	for i, id := range ids {
 		if i > 0 && time.Since(began) >= freeingSlice && (len(s.due) > 0 || s.overdue()) {
@@ -65,7 +61,7 @@ func (s *Store) freeLayers(ids []chunk.LayerID, sent map[slots.ID]struct{}, bega
 
 // freeBlocks frees a layer's unreferenced blocks one part at a time, to keep lock hold times short.
 // It reports whether it freed them all.
-func (s *Store) freeBlocks(id chunk.LayerID, sent map[slots.ID]struct{}) (all bool, err error) {
+func (s *legacy) freeBlocks(id chunk.LayerID, sent map[slots.ID]struct{}) (all bool, err error) {
 	f, err := s.layers.Freeable(id)
 	if err != nil {
 		return false, err
@@ -96,7 +92,7 @@ func (s *Store) freeBlocks(id chunk.LayerID, sent map[slots.ID]struct{}) (all bo
 }
 
 // freeFile deletes a layer's file, unless the layer has been written again.
-func (s *Store) freeFile(id chunk.LayerID) (gone bool, err error) {
+func (s *legacy) freeFile(id chunk.LayerID) (gone bool, err error) {
 	defer s.files.Linger(id)() // the slow final close happens after the unlock
 	defer s.lock(id.Ref.Index).Unlock()
 	if holds, err := s.layers.Holds(id); holds || err != nil {
@@ -107,7 +103,7 @@ func (s *Store) freeFile(id chunk.LayerID) (gone bool, err error) {
 
 // freePart punches the needless blocks of part i out of the layer's file, except those in kept and
 // those written again since. It reports false if the file is shared.
-func (s *Store) freePart(id chunk.LayerID, i int, needless, kept uint64) (freed bool, err error) {
+func (s *legacy) freePart(id chunk.LayerID, i int, needless, kept uint64) (freed bool, err error) {
 	defer s.lock(id.Ref.Index).Unlock()
 	p, err := s.layers.Part(id, i)
 	kept |= p.Data &^ p.Apart
@@ -141,7 +137,7 @@ func widened(some, free uint64) uint64 {
 
 // freeInSlot punches the needless blocks of part i out of its slot, if the part still uses that
 // slot. It reports false if the slot is shared or a tail entry needs it.
-func (s *Store) freeInSlot(id chunk.LayerID, i int, in slots.ID, needless uint64, sent map[slots.ID]struct{}) (freed bool, err error) {
+func (s *legacy) freeInSlot(id chunk.LayerID, i int, in slots.ID, needless uint64, sent map[slots.ID]struct{}) (freed bool, err error) {
 	defer s.lock(id.Ref.Index).Unlock()
 	apart, now, err := s.layers.Apart(id, i)
 	if needless &^= apart; now != in || needless == 0 || err != nil {

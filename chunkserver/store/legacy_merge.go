@@ -11,14 +11,27 @@ import (
 
 // Scattered returns the purges since the previous call that left a chunk with more layers than its
 // views need. The copyset's primary can merge layers by moving blocks, and then purge the chunk
-// again.
-func (s *Store) Scattered() []chunk.Entry { return s.layers.Scattered() }
+// again. Format 7 has no file per layer, and never needs that.
+func (s *Store) Scattered() []chunk.Entry {
+	e := s.use()
+	defer e.release()
+	if old, ok := e.(*legacy); ok {
+		return old.layers.Scattered()
+	}
+	return nil
+}
 
 // Moves plans the moves that reduce the layers of a purged chunk. The plan is valid only while no
 // other operation changes the layers below purge.UpTo.
 func (s *Store) Moves(purge *chunk.Op) ([]layer.Move, error) {
-	return s.layers.Moves(purge, func(id chunk.LayerID) bool {
-		shared, err := s.files.Shared(id) // writing to a shared file copies all of it
+	e := s.use()
+	defer e.release()
+	old, ok := e.(*legacy)
+	if !ok {
+		return nil, nil
+	}
+	return old.layers.Moves(purge, func(id chunk.LayerID) bool {
+		shared, err := old.files.Shared(id) // writing to a shared file copies all of it
 		return shared || err != nil
 	})
 }
@@ -36,7 +49,7 @@ func (s *Store) Moved(ref chunk.Ref, m layer.Move) (ops []chunk.Op, err error) {
 		wrong   uint64
 	)
 	if m.Data == 0 {
-		p, err = s.layers.Part(from, m.Part)
+		p, err = s.part(from, m.Part)
 	} else {
 		p, content, wrong, err = s.readPart(chunk.Part{Ref: ref, Seq: m.From, Part: uint8(m.Part)})
 	}

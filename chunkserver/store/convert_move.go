@@ -1,0 +1,240 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/bits"
+	"path"
+	"slices"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+)
+
+// Step 3 of the conversion moves the blocks of one layer file at a time, for all its hard links at
+// once, so shared blocks stay shared. The files are deleted in batches, each after a checkpoint,
+// which bounds the extra space.
+
+const (
+	// A batch of files is deleted when it has this many bytes or names.
+	moveBytes = 256 << 20
+	moveFiles = 4096
+)
+
+// A mover is one pass over the layer files.
+type mover struct {
+	*packed
+	volumes []chunk.VolumeID // that have a directory, ascending
+	total   int64            // blocks to move at the start
+
+	moved map[chunk.LayerID]struct{} // whose files the batch deletes
+	bytes uint64                     // moved in the batch
+	left  error                      // why some file stays
+}
+
+// moveLayerFiles runs step 3.
+func (e *packed) moveLayerFiles(ctx context.Context) error {
+	e.conversion.report(true, importShare)
+	if err := e.remove(metaFile); err != nil {
+		return err
+	}
+	names := files.New(e.fs, 0, 0, e.log)
+	volumes, _, err := names.Volumes()
+	if err != nil {
+		return err
+	}
+	m := &mover{packed: e, volumes: volumes, total: e.index.Stats().Unmoved, moved: make(map[chunk.LayerID]struct{})}
+	for _, volume := range volumes {
+		layers, _, err := names.Layers(volume)
+		if err != nil {
+			return err
+		}
+		for _, id := range layers {
+			if err := cmp.Or(m.move(ctx, id), ctx.Err()); err != nil {
+				return err
+			}
+		}
+	}
+	if err := m.deleteMoved(ctx); err != nil || m.left != nil {
+		return cmp.Or(err, m.left)
+	}
+	for _, volume := range volumes {
+		err = errors.Join(err, e.remove(path.Dir(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: volume}}))))
+	}
+	if err = errors.Join(err, e.remove(files.Dir), e.fs.SyncDir(".")); err == nil {
+		e.log.Info("conversion to format 7 is complete")
+	}
+	return err
+}
+
+// move moves the blocks of a layer's file.
+func (m *mover) move(ctx context.Context, id chunk.LayerID) error {
+	if _, done := m.moved[id]; done {
+		return nil
+	}
+	owners, err := m.owners(id)
+	if err != nil || len(owners) == 0 {
+		return err
+	}
+	var wanted [chunk.Parts]uint64
+	for _, owner := range owners {
+		parts, err := m.index.LayerParts(owner)
+		for i := range index.Each(parts) {
+			entry, unreadable := m.index.Entry(partOf(owner, i))
+			wanted[i], err = wanted[i]|unmoved(&entry), cmp.Or(err, unreadable)
+		}
+		if err != nil {
+			m.left = err
+			return nil
+		}
+	}
+	var bytes uint64
+	for _, blocks := range wanted {
+		bytes += uint64(bits.OnesCount64(blocks)) * chunk.BlockSize
+	}
+	if fits, err := m.makeSpace(ctx, bytes); err != nil || !fits {
+		return err
+	}
+	complete := true
+	for i, blocks := range wanted {
+		if blocks == 0 {
+			continue
+		}
+		content, readable := m.readLayerFile(partOf(id, i), blocks)
+		parts := make([]chunk.Part, len(owners))
+		for n, owner := range owners {
+			parts[n] = partOf(owner, i)
+		}
+		if err := m.change(func() error { return m.adopt(parts, content, readable) }); err != nil {
+			return err
+		}
+		for j := range index.Each(blocks &^ readable) { // a repair moves it
+			complete, m.left = false, m.damagedAt(id, i*chunk.PartBlocks+j)
+		}
+	}
+	m.bytes += bytes
+	for i := 0; complete && i < len(owners); i++ {
+		m.moved[owners[i]] = struct{}{}
+	}
+	m.conversion.report(true, 1-(1-importShare)*float64(m.index.Stats().Unmoved+1)/float64(m.total+1))
+	return nil
+}
+
+// makeSpace deletes the batch if it is full or the disk is, and reports whether bytes more fit. A
+// move frees as much as it takes, so it may use half of the reserve.
+func (m *mover) makeSpace(ctx context.Context, bytes uint64) (bool, error) {
+	for {
+		space, err := m.measure()
+		if err != nil {
+			return false, err
+		}
+		fits := bytes == 0 || space.Free.Bytes >= bytes+m.load().Bytes+uint64(m.opts.ReserveBytes/2)
+		if len(m.moved) == 0 || fits && m.bytes < moveBytes && len(m.moved) < moveFiles {
+			if !fits {
+				m.left = fmt.Errorf("%w to move a layer file of %d bytes", ErrNoSpace, bytes)
+			}
+			return fits, nil
+		}
+		if err := m.deleteMoved(ctx); err != nil {
+			return false, err
+		}
+	}
+}
+
+// owners returns the layers that have the file of id, starting with id. A flatten links layer 0 of
+// a clone, whose ID is larger than that of its source.
+func (m *mover) owners(id chunk.LayerID) ([]chunk.LayerID, error) {
+	links, err := m.fs.Links(files.Name(id))
+	if errors.Is(err, fs.ErrNotExist) { // deleted with another link
+		return nil, nil
+	}
+	owners := []chunk.LayerID{id}
+	later, _ := slices.BinarySearch(m.volumes, id.Ref.Volume+1)
+	for _, volume := range m.volumes[later:] {
+		if err != nil || len(owners) >= links {
+			break
+		}
+		other := chunk.LayerID{Ref: chunk.Ref{Volume: volume, Index: id.Ref.Index}}
+		var same bool
+		if same, err = m.fs.Same(files.Name(id), files.Name(other)); errors.Is(err, fs.ErrNotExist) {
+			err = nil
+		} else if same {
+			owners = append(owners, other)
+		}
+	}
+	return owners, err
+}
+
+// deleteMoved deletes the files of the batch, once the saved index no longer refers to them.
+func (m *mover) deleteMoved(ctx context.Context) error {
+	if len(m.moved) == 0 {
+		return nil
+	}
+	if err := m.Checkpoint(ctx); err != nil {
+		return err
+	}
+	for id := range m.moved {
+		if err := cmp.Or(m.remove(files.Name(id)), ctx.Err()); err != nil {
+			return err
+		}
+	}
+	clear(m.moved)
+	m.bytes = 0
+	return nil
+}
+
+// unmoved returns the blocks of an entry that are in its layer's file.
+func unmoved(entry *index.Entry) (blocks uint64) {
+	for j := range index.Each(entry.Data) {
+		if entry.Locations[j].Unmoved() {
+			blocks |= 1 << j
+		}
+	}
+	return blocks
+}
+
+// readLayerFile reads blocks of a part from its layer's file, and returns those that it could read.
+// They keep their checksums, so a corrupt block stays detectable.
+func (e *packed) readLayerFile(of chunk.Part, blocks uint64) (content []byte, readable uint64) {
+	file, err := e.fs.Open(files.Name(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}))
+	if err != nil {
+		return nil, 0
+	}
+	defer file.Close()
+	low, high := bits.TrailingZeros64(blocks), bits.Len64(blocks)
+	content = make([]byte, high*chunk.BlockSize)
+	if file.ReadAt(content[low*chunk.BlockSize:], int64(of.Off())+int64(low)*chunk.BlockSize) == nil {
+		return content, blocks
+	}
+	for j := range index.Each(blocks) {
+		if file.ReadAt(blockOf(content, j), int64(of.Off())+int64(j)*chunk.BlockSize) == nil {
+			readable |= 1 << j
+		}
+	}
+	return content, readable
+}
+
+// adopt moves blocks of a part from a layer file to the write-back buffer, for all layers that
+// share the file. applying must be held.
+func (e *packed) adopt(owners []chunk.Part, content []byte, blocks uint64) error {
+	var at [chunk.PartBlocks]index.Location
+	for _, of := range owners {
+		err := e.index.Relocate(of, func(entry *index.Entry) error {
+			for j := range index.Each(unmoved(entry) & blocks) {
+				if at[j] == 0 {
+					at[j] = e.buffered(blockOf(content, j))
+				}
+				entry.Locations[j] = at[j]
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,276 @@
+package blockspace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+)
+
+const (
+	// fileSlots is the number of slot IDs per file. The first of them is never used, which keeps a
+	// file below ext4's limit of 16 TiB, and keeps runs of blocks within one file.
+	fileSlots = 1 << 26
+	maxFiles  = 1 << 32 / fileSlots
+
+	// durableBytes bounds the durable writes in flight: one that the disk works on, and the next.
+	// More would share the disk and finish together, which delays the first.
+	durableBytes = 2 * chunk.MaxOp
+	// durableWrites is the number of writes of one slot that fit in durableBytes.
+	durableWrites = durableBytes / chunk.PartSize
+)
+
+// Files holds the content of a space, in files called NAME, NAME.1, NAME.2 and so on. It is safe
+// for concurrent use.
+type Files struct {
+	fs       vfs.FS
+	name     string
+	inFlight *semaphore.Weighted
+
+	opening sync.Mutex
+	open    [maxFiles]atomic.Pointer[file]
+}
+
+type file struct {
+	cached, direct vfs.File
+	idle           chan vfs.File // O_DIRECT handles, because Linux reports a write error once per handle
+	dirty          atomic.Bool   // written through the page cache since the last Sync
+}
+
+func newFiles(fs vfs.FS, name string) *Files {
+	return &Files{fs: fs, name: name, inFlight: semaphore.NewWeighted(durableBytes)}
+}
+
+func (f *Files) fileName(n int) string {
+	if n == 0 {
+		return f.name
+	}
+	return fmt.Sprintf("%s.%d", f.name, n)
+}
+
+// position returns the number of the file that stores a, and the byte offset in it.
+func position(a Addr) (n int, off int64) {
+	const fileBlocks = fileSlots * chunk.PartBlocks
+	return int(a / fileBlocks), (int64(a%fileBlocks) - chunk.PartBlocks) * chunk.BlockSize
+}
+
+// locate returns the file that stores a, and the byte offset in it.
+func (f *Files) locate(a Addr, create bool) (*file, int64, error) {
+	n, off := position(a)
+	if open := f.open[n].Load(); open != nil {
+		return open, off, nil
+	}
+	open, err := f.openFile(n, create)
+	return open, off, err
+}
+
+func (f *Files) openFile(n int, create bool) (*file, error) {
+	f.opening.Lock()
+	defer f.opening.Unlock()
+	if open := f.open[n].Load(); open != nil {
+		return open, nil
+	}
+	cached, err := f.fs.Open(f.fileName(n))
+	if create && errors.Is(err, fs.ErrNotExist) {
+		if cached, err = f.fs.Create(f.fileName(n)); err != nil {
+			return nil, err
+		}
+		if err = f.fs.SyncDir("."); err != nil {
+			cached.Close()
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	direct, err := f.openDirect(n)
+	if err != nil {
+		return nil, errors.Join(err, cached.Close())
+	}
+	open := &file{cached: cached, direct: direct, idle: make(chan vfs.File, durableWrites)}
+	f.open[n].Store(open)
+	return open, nil
+}
+
+func (f *Files) openDirect(n int) (vfs.File, error) {
+	direct, err := f.fs.Open(f.fileName(n))
+	if err == nil {
+		direct.PassCache()
+	}
+	return direct, err
+}
+
+// end opens the existing files, and returns the number of slot IDs that they span. The first file
+// must exist.
+func (f *Files) end() (end uint64, err error) {
+	for n := range maxFiles {
+		open, err := f.openFile(n, false)
+		if n > 0 && errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		if err != nil {
+			return 0, err
+		}
+		size, err := open.cached.Size()
+		if err != nil {
+			return 0, err
+		}
+		end = uint64(n)*fileSlots + 1 + uint64(size+chunk.PartSize-1)/chunk.PartSize
+	}
+	return end, nil
+}
+
+// Read reads consecutive blocks through the page cache.
+func (f *Files) Read(p []byte, a Addr) error {
+	open, off, err := f.locate(a, false)
+	if err != nil {
+		return err
+	}
+	return open.cached.ReadAt(p, off)
+}
+
+// ReadDirect reads consecutive blocks with O_DIRECT. p must satisfy [vfs.IsWhole].
+func (f *Files) ReadDirect(p []byte, a Addr) error {
+	open, off, err := f.locate(a, false)
+	if err != nil {
+		return err
+	}
+	return open.direct.ReadAt(p, off)
+}
+
+// ReadCached is a Read that reports false instead of waiting for the disk.
+func (f *Files) ReadCached(p []byte, a Addr) bool {
+	n, off := position(a)
+	open := f.open[n].Load()
+	return open != nil && open.cached.ReadCached(p, off)
+}
+
+// Uncache drops a block from the page cache, so that the next Read sees the disk.
+func (f *Files) Uncache(a Addr) {
+	n, off := position(a)
+	if open := f.open[n].Load(); open != nil {
+		open.cached.Uncache(off, chunk.BlockSize)
+	}
+}
+
+// Start is a Read on a ring; see [vfs.Ring.Start].
+func (f *Files) Start(ring *vfs.Ring, p []byte, a Addr, done func(filled bool)) {
+	n, off := position(a)
+	if open := f.open[n].Load(); open != nil {
+		ring.Start(open.cached, p, off, done)
+	} else {
+		done(false)
+	}
+}
+
+// Write writes consecutive blocks to the page cache. They are durable after the next Sync.
+func (f *Files) Write(p []byte, a Addr) error {
+	open, off, err := f.locate(a, true)
+	if err != nil {
+		return err
+	}
+	defer open.dirty.Store(true)
+	return open.cached.WriteAt(p, off)
+}
+
+// StartSync starts writing the page cache to the disk, which shortens the next Sync.
+func (f *Files) StartSync() {
+	for n := range f.open {
+		if open := f.open[n].Load(); open != nil && open.dirty.Load() {
+			open.cached.WriteBack(0, 0) // the whole file
+		}
+	}
+}
+
+// Sync makes all completed calls of Write durable. Calls must not overlap.
+func (f *Files) Sync() error {
+	for n := range f.open {
+		if open := f.open[n].Load(); open != nil && open.dirty.Swap(false) {
+			if err := open.cached.Sync(); err != nil {
+				return fmt.Errorf("sync %s: %w", f.fileName(n), err)
+			}
+		}
+	}
+	return nil
+}
+
+// WriteSlots durably writes one part of data to each slot, with O_DIRECT and RWF_DSYNC.
+func (f *Files) WriteSlots(in []slots.ID, data []byte) error {
+	for len(in) > 0 {
+		n := slots.Neighbours(in[:min(len(in), durableWrites)])
+		if err := f.writeDurably(data[:n*chunk.PartSize], First(in[0])); err != nil {
+			return fmt.Errorf("write slot %d: %w", in[0], err)
+		}
+		in, data = in[n:], data[n*chunk.PartSize:]
+	}
+	return nil
+}
+
+func (f *Files) writeDurably(data []byte, a Addr) error {
+	open, off, err := f.locate(a, true)
+	if err != nil {
+		return err
+	}
+	if err := f.inFlight.Acquire(context.Background(), int64(len(data))); err != nil {
+		return err
+	}
+	defer f.inFlight.Release(int64(len(data)))
+	if !vfs.IsWhole(data) {
+		aligned := buffer.Share(len(data))
+		defer aligned.Unpin()
+		copy(aligned.Bytes, data)
+		data = aligned.Bytes
+	}
+	var handle vfs.File
+	select {
+	case handle = <-open.idle:
+	default:
+		n, _ := position(a)
+		if handle, err = f.openDirect(n); err != nil {
+			return err
+		}
+	}
+	defer func() { open.idle <- handle }() // inFlight limits the handles to the channel's capacity
+	return handle.WriteThrough(data, off)
+}
+
+// ReadSlots returns the content of slots.
+func (f *Files) ReadSlots(in []slots.ID) ([]byte, error) {
+	data := make([]byte, len(in)*chunk.PartSize)
+	for i, id := range in {
+		if err := f.Read(data[i*chunk.PartSize:][:chunk.PartSize], First(id)); err != nil {
+			return nil, fmt.Errorf("read slot %d: %w", id, err)
+		}
+	}
+	return data, nil
+}
+
+// punch returns n consecutive slots to the file system.
+func (f *Files) punch(first slots.ID, n int) error {
+	number, off := position(First(first))
+	if open := f.open[number].Load(); open != nil {
+		return open.cached.Punch(off, int64(n)*chunk.PartSize)
+	}
+	return nil
+}
+
+// Close closes the files, which must not be in use.
+func (f *Files) Close() (err error) {
+	for n := range f.open {
+		if open := f.open[n].Load(); open != nil {
+			for range len(open.idle) {
+				err = errors.Join(err, (<-open.idle).Close())
+			}
+			err = errors.Join(err, open.cached.Close(), open.direct.Close())
+		}
+	}
+	return err
+}

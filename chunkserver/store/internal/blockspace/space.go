@@ -1,0 +1,335 @@
+package blockspace
+
+import (
+	"fmt"
+	"log/slog"
+	"math/bits"
+	"sync"
+	"sync/atomic"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/bolt"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
+)
+
+// A Space allocates the blocks of its files. It keeps 40 bytes per 16 MiB in memory, and reads the
+// counts of single blocks from the database. It is safe for concurrent use.
+type Space struct {
+	*Files
+	db                         *bolt.DB
+	log                        *slog.Logger
+	countBucket, summaryBucket kv.Bucket
+	truncated                  bool
+
+	epoch   atomic.Uint64
+	sharing atomic.Uint64
+	tight   atomic.Bool
+
+	mu        sync.Mutex
+	regions   []region
+	saved     int // number of regions that the database has
+	totals    totals
+	holes     int64 // Invariant: the sum of region.unfilled
+	held      map[slots.ID]uint64
+	pinned    map[slots.ID]struct{} // a journal entry that may be sent again refers to these
+	doubts    map[int]struct{}      // doubtful regions that are not yet saved as such
+	next      Addr                  // next block of the slot that small writes are filling, or 0
+	lowFree   int                   // Invariant: no earlier region has a slot to claim
+	lowSpare  int                   // Invariant: no earlier region has a spare slot to claim
+	filling   int                   // the region whose holes are filled next
+	claimed   bool                  // a slot was claimed since the last Trim
+	untrimmed bool                  // there may be spare slots
+}
+
+// A summary is the saved outline of a region. A doubtful region has no free slots and no holes.
+type summary struct {
+	free     uint64 // slots without references
+	holes    uint16
+	doubtful bool
+}
+
+type region struct {
+	summary
+	unfilled uint16 // holes that are not allocated
+	busy     uint64 // slots that are pinned or have held blocks
+	spare    uint64 // slots that may take space in the file system, if they are free
+}
+
+func regionOf(slot slots.ID) (n int, bit uint64) {
+	return int(slot / regionSlots), 1 << (slot % regionSlots)
+}
+
+func slotOf(region, i int) slots.ID { return slots.ID(region*regionSlots + i) }
+
+// available returns the slots of region n that can be claimed. mu must be held.
+func (s *Space) available(n int) uint64 {
+	free := s.regions[n].free &^ s.regions[n].busy
+	if slotOf(n, 0)%fileSlots == 0 {
+		free &^= 1
+	}
+	return free
+}
+
+// extend adds empty regions until region n exists. mu must be held.
+func (s *Space) extend(n int) {
+	for len(s.regions) <= n {
+		s.regions = append(s.regions, region{summary: summary{free: all}})
+	}
+}
+
+// hold keeps blocks from being allocated. mu must be held.
+func (s *Space) hold(slot slots.ID, blocks uint64) {
+	n, bit := regionOf(slot)
+	s.extend(n)
+	s.held[slot] |= blocks
+	s.regions[n].busy |= bit
+}
+
+// unhold undoes hold. mu must be held.
+func (s *Space) unhold(slot slots.ID, blocks uint64) {
+	if left := s.held[slot] &^ blocks; left != 0 {
+		s.held[slot] = left
+		return
+	}
+	delete(s.held, slot)
+	if _, pinned := s.pinned[slot]; !pinned {
+		n, bit := regionOf(slot)
+		s.regions[n].busy &^= bit
+		if s.available(n)&bit != 0 {
+			s.regions[n].spare |= bit
+			s.lowFree, s.lowSpare, s.untrimmed = min(s.lowFree, n), min(s.lowSpare, n), true
+		}
+	}
+}
+
+// Hold keeps blocks of a slot from being allocated until a checkpoint changes their counts. Before
+// a replay, call it for all blocks that journal records refer to.
+func (s *Space) Hold(slot slots.ID, blocks uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hold(slot, blocks)
+}
+
+// Release returns blocks of a claimed slot that will never be referenced.
+func (s *Space) Release(slot slots.ID, blocks uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unhold(slot, blocks)
+}
+
+// SetTight reports whether the file system is short of space. While it is, holes are filled first.
+func (s *Space) SetTight(tight bool) { s.tight.Store(tight) }
+
+// Tight returns the value of the last SetTight.
+func (s *Space) Tight() bool { return s.tight.Load() }
+
+// Claim allocates n whole slots. It returns nil if there are too few, or if the file system is
+// short of space and the data fits in holes.
+func (s *Space) Claim(n int) []slots.ID {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.tight.Load() && s.holes >= int64(n)*chunk.PartBlocks {
+		return nil
+	}
+	claimed := make([]slots.ID, n)
+	for i := range claimed {
+		if claimed[i] = s.claim(); claimed[i] == 0 {
+			for _, slot := range claimed[:i] {
+				s.unhold(slot, all)
+			}
+			return nil
+		}
+	}
+	return claimed
+}
+
+// claim holds and returns the lowest free slot, or 0. It prefers spare slots, which are twice as
+// fast to write. mu must be held.
+func (s *Space) claim() slots.ID {
+	take := func(n int, among uint64) slots.ID {
+		slot := slotOf(n, bits.TrailingZeros64(among))
+		s.hold(slot, all)
+		s.claimed = true
+		return slot
+	}
+	for ; s.lowSpare < len(s.regions); s.lowSpare++ {
+		if spare := s.available(s.lowSpare) & s.regions[s.lowSpare].spare; spare != 0 {
+			return take(s.lowSpare, spare)
+		}
+	}
+	for ; s.lowFree < int(Limit/chunk.PartBlocks/regionSlots); s.lowFree++ {
+		s.extend(s.lowFree)
+		if free := s.available(s.lowFree); free != 0 {
+			return take(s.lowFree, free)
+		}
+	}
+	return 0
+}
+
+// holeShare bounds the waste: holes are filled while there is more than one per holeShare blocks
+// in use. Below that, small writes go to free slots, which is sequential.
+const holeShare = 16
+
+// Allocate appends the addresses of n blocks to list. If adjacent is set, it uses holes only when
+// the file system is short of space. Each block must be passed to [Changes.Add].
+func (s *Space) Allocate(list []Addr, n int, adjacent bool) ([]Addr, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	end := len(list) + n
+	if s.tight.Load() || !adjacent && s.holes > s.totals.blocks/holeShare {
+		list = s.fillHoles(list, end)
+	}
+	for len(list) < end {
+		if s.next == 0 {
+			if s.next = First(s.claim()); s.next == 0 {
+				return nil, fmt.Errorf("%w: %s has no free slot", chunk.ErrNoSpace, s.name)
+			}
+		}
+		list = append(list, s.next)
+		if s.next++; s.next%chunk.PartBlocks == 0 {
+			s.next = 0
+		}
+	}
+	return list, nil
+}
+
+// fillHoles appends holes to list until it has length end or none are left. It visits the regions
+// round-robin, so that holes accumulate between visits. mu must be held.
+func (s *Space) fillHoles(list []Addr, end int) []Addr {
+	for ; s.holes > 0; s.filling = (s.filling + 1) % len(s.regions) {
+		if s.regions[s.filling].unfilled == 0 {
+			continue
+		}
+		c, err := s.read(s.filling, s.regions[s.filling].summary)
+		if err != nil {
+			s.doubt(s.filling, err)
+			continue
+		}
+		r := &s.regions[s.filling]
+		for i := range regionSlots {
+			slot, holes := slotOf(s.filling, i), c.holes(i)
+			if _, pinned := s.pinned[slot]; holes == 0 || pinned {
+				continue
+			}
+			for holes &^= s.held[slot]; holes != 0; holes &= holes - 1 {
+				if len(list) == end {
+					return list
+				}
+				list = append(list, First(slot)+Addr(bits.TrailingZeros64(holes)))
+				s.hold(slot, holes&-holes)
+				s.setUnfilled(r, max(r.unfilled, 1)-1)
+			}
+		}
+		s.setUnfilled(r, 0)
+	}
+	return list
+}
+
+func (s *Space) setUnfilled(r *region, holes uint16) {
+	s.holes += int64(holes) - int64(r.unfilled)
+	r.unfilled = holes
+}
+
+// read returns the saved counts of region n.
+func (s *Space) read(n int, saved summary) (c *counts, err error) {
+	var unreadable error // not returned to the database, which would consider itself corrupt
+	err = s.db.View(func(tx *bbolt.Tx) error {
+		c, unreadable = s.load(tx, n, saved)
+		return nil
+	})
+	if err == nil {
+		err = unreadable
+	}
+	return c, err
+}
+
+// doubt withdraws region n from allocation. mu must be held.
+func (s *Space) doubt(n int, why error) {
+	s.extend(n)
+	r := &s.regions[n]
+	if !r.doubtful {
+		s.log.Error("reference counts are inconsistent; the region will not be reused", "file", s.name, "region", n, "err", why)
+		s.doubts[n] = struct{}{}
+	}
+	r.summary = summary{doubtful: true}
+	s.setUnfilled(r, 0)
+}
+
+// Usage describes a space as of the last checkpoint, in blocks.
+type Usage struct {
+	Used   int64 // blocks with a reference
+	Shared int64 // references beyond the first to each block
+	Holes  int64 // holes that are not yet filled
+}
+
+// Usage returns the usage of the space.
+func (s *Space) Usage() Usage {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return Usage{s.totals.blocks, s.totals.references - s.totals.blocks, s.holes}
+}
+
+// Epoch returns a number that changes before blocks are reused. If it is the same after a read as
+// before the block's address was looked up, the read returned that block.
+func (s *Space) Epoch() uint64 { return s.epoch.Load() }
+
+// Sharing returns a number that changes after a checkpoint has shared or unshared blocks.
+func (s *Space) Sharing() uint64 { return s.sharing.Load() }
+
+// Truncated reports whether the files ended before a referenced slot when they were opened.
+func (s *Space) Truncated() bool { return s.truncated }
+
+// Untrimmed reports whether another checkpoint and Trim may return space to the file system.
+func (s *Space) Untrimmed() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.untrimmed || len(s.pinned) > 0
+}
+
+// Trim returns free slots to the file system while more reports true. If slots were claimed since
+// the last call, it keeps about keep of them as spares. Calls must not overlap.
+func (s *Space) Trim(keep int, more func() bool) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.claimed {
+		keep = 0
+	}
+	s.claimed, s.untrimmed = false, false
+	for n := s.lowSpare; n < len(s.regions); n++ {
+		spare := s.available(n) & s.regions[n].spare
+		for ; spare != 0 && keep > 0; keep-- {
+			spare &= spare - 1
+			s.untrimmed = true
+		}
+		if spare == 0 {
+			continue
+		}
+		s.regions[n].busy |= spare
+		s.mu.Unlock()
+		err := s.punchSlots(n, spare)
+		stop := err != nil || !more()
+		s.mu.Lock()
+		s.regions[n].busy &^= spare
+		s.regions[n].spare &^= spare
+		if s.lowFree = min(s.lowFree, n); stop {
+			s.untrimmed = true
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Space) punchSlots(region int, among uint64) error {
+	for among != 0 {
+		first := bits.TrailingZeros64(among)
+		n := bits.TrailingZeros64(^(among >> first))
+		if err := s.punch(slotOf(region, first), n); err != nil {
+			return err
+		}
+		among &^= (1<<n - 1) << first
+	}
+	return nil
+}

@@ -1,0 +1,514 @@
+package index
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"maps"
+	"math/bits"
+	"slices"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/bolt"
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
+)
+
+// Keys are big-endian and values little-endian. A chunk is u64 volume, u32 index.
+const (
+	bucketChunks     kv.Bucket = "chunks"     // chunk -> its directory
+	bucketRelatives  kv.Bucket = "relatives"  // u32 index, u64 volume -> u32 copyset
+	bucketLayers     kv.Bucket = "written"    // u64 volume, u32 copyset, u64 sequence number, u32 index -> nothing
+	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost
+	bucketTombstones kv.Bucket = "tombstones" // i64 time of deletion, u32 copyset, chunk -> nothing
+	bucketLost       kv.Bucket = "lost"       // u32 copyset, chunk -> nothing
+	bucketScattered  kv.Bucket = "scattered"  // chunk -> u64 parts to compact
+	bucketTable      kv.Bucket = "table"      // "state" -> u64 blocks, u64 unmoved blocks, and each u32 copyset, u64 horizon
+)
+
+var (
+	be, le   = binary.BigEndian, binary.LittleEndian
+	keyState = []byte("state")
+)
+
+func appendChunk(b []byte, ref chunk.Ref) []byte {
+	return be.AppendUint32(be.AppendUint64(b, uint64(ref.Volume)), ref.Index)
+}
+
+func chunkKey(ref chunk.Ref) []byte { return appendChunk(make([]byte, 0, 12), ref) }
+
+func parseChunkKey(key []byte) chunk.Ref {
+	return chunk.Ref{Volume: chunk.VolumeID(be.Uint64(key)), Index: be.Uint32(key[8:])}
+}
+
+func relativeKey(ref chunk.Ref) []byte {
+	return be.AppendUint64(be.AppendUint32(make([]byte, 0, 12), ref.Index), uint64(ref.Volume))
+}
+
+func memberKey(copyset chunk.CopysetID, ref chunk.Ref) []byte {
+	return appendChunk(be.AppendUint32(make([]byte, 0, 16), uint32(copyset)), ref)
+}
+
+func layerKey(copyset chunk.CopysetID, ref chunk.Ref, seq chunk.Seq) []byte {
+	b := be.AppendUint32(be.AppendUint64(make([]byte, 0, 24), uint64(ref.Volume)), uint32(copyset))
+	return be.AppendUint32(be.AppendUint64(b, uint64(seq)), ref.Index)
+}
+
+func (m member) encode() []byte {
+	b := append(le.AppendUint64(le.AppendUint64(make([]byte, 0, 24), uint64(m.lsn)), uint64(m.deleted)), 0)
+	if m.lost {
+		b[16] = 1
+	}
+	return b
+}
+
+func decodeMember(b []byte) member {
+	return member{lsn: chunk.LSN(le.Uint64(b)), deleted: int64(le.Uint64(b[8:])), lost: b[16] != 0}
+}
+
+// New returns an empty Table that caches about cacheBytes. data is the space to which its entries
+// refer, and pages is the space for its records.
+func New(db *bolt.DB, data, pages *blockspace.Space, cacheBytes int64) *Table {
+	return &Table{
+		db: db, data: data, pages: pages, cacheBytes: cacheBytes,
+		chunks: make(map[chunk.Ref]*state), unsaved: make(map[chunk.VolumeID]map[uint32]*state),
+		horizons: make(map[chunk.CopysetID]chunk.LSN),
+		tallies:  make(map[chunk.VolumeID]*tally), altered: make(map[chunk.VolumeID]uint64),
+	}
+}
+
+// Restore loads the counters that the last checkpoint saved. Everything else is read on demand.
+func (t *Table) Restore() error {
+	return t.view(func(tx *bbolt.Tx) error {
+		b, err := bucketTable.Get(tx, keyState)
+		if b == nil {
+			return cmp.Or(err, bucketTable.Damaged(keyState))
+		}
+		t.blocks.Store(int64(le.Uint64(b)))
+		t.unmoved.Store(int64(le.Uint64(b[8:])))
+		for b = b[16:]; len(b) > 0; b = b[12:] {
+			t.horizons[chunk.CopysetID(le.Uint32(b))] = chunk.LSN(le.Uint64(b[4:]))
+		}
+		return nil
+	})
+}
+
+// A Capture holds the changes of a Table up to one moment. To make them durable, call WritePages,
+// Save and Saved in that order. Only one Capture may be in progress. After an error, the Table must
+// not be changed or saved again.
+type Capture struct {
+	// Pinned lists the slots of journal entries that may be sent again.
+	Pinned map[slots.ID]struct{}
+	// Sparse marks the slots that gain references as possibly punched.
+	Sparse bool
+	// Now is the time of the checkpoint.
+	Now time.Time
+
+	chunks          []captured // in ascending order
+	garbage         []version
+	blocks, unmoved int64
+	horizons        map[chunk.CopysetID]chunk.LSN
+	data, pages     blockspace.Update
+}
+
+type captured struct {
+	version
+	of              *state
+	written, purged uint64
+	scattered       uint64
+}
+
+// Capture collects the changes since the last call. It is a writer. No location may be Buffered.
+func (t *Table) Capture() *Capture {
+	references := t.references
+	t.references = blockspace.Changes{}
+	u := &Capture{
+		Now: time.Now(), blocks: t.blocks.Load(), unmoved: t.unmoved.Load(),
+		data: blockspace.Update{Changes: &references}, pages: blockspace.Update{Changes: new(blockspace.Changes)},
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	u.chunks = make([]captured, 0, t.dirtyCount.Load())
+	for _, of := range t.unsaved {
+		for _, c := range of {
+			u.chunks = append(u.chunks, captured{version: c.clone(), of: c, written: c.written, purged: c.purged})
+			c.changed, c.saving, c.dirty, c.written, c.purged = false, true, 0, 0, 0
+		}
+	}
+	for _, c := range t.garbage {
+		u.garbage = append(u.garbage, c.version)
+	}
+	t.garbage, u.horizons = nil, maps.Clone(t.horizons)
+	t.dirtyBytes.Store(0)
+	t.dirtyCount.Store(0)
+	t.freeing.Store(false)
+	return u
+}
+
+// WritePages durably writes the captured records to new pages.
+func (t *Table) WritePages(u *Capture) error {
+	t.foldTallies()
+	for i := range u.garbage {
+		t.release(u, &u.garbage[i])
+	}
+	slices.SortFunc(u.chunks, func(a, b captured) int { return a.ref.Compare(b.ref) })
+	w := pageWriter{table: t, changes: u.pages.Changes, run: buffer.Take(chunk.PartSize)[:0]}
+	defer buffer.Give(w.run)
+	for i := range u.chunks {
+		c := &u.chunks[i]
+		c.scattered = c.findScattered()
+		if err := w.repack(&c.version); err != nil {
+			return err
+		}
+	}
+	if err := w.flush(); err != nil {
+		return err
+	}
+	return t.pages.Sync()
+}
+
+// release frees the blocks and pages of a deleted chunk. A corrupt page frees only itself.
+func (t *Table) release(u *Capture, v *version) {
+	var unmoved int64
+	_, _ = t.readRecords(v, all, func(_ int, r record) {
+		for e := (rawEntry{}); r.next(&e); {
+			e.each(all, func(_ int, at Location, _ uint32) { unmoved += count(at, u.data.Changes.Remove) })
+		}
+	})
+	u.unmoved -= unmoved
+	t.unmoved.Add(-unmoved)
+	for _, p := range v.pages {
+		for _, a := range p.addrs {
+			u.pages.Changes.Remove(a)
+		}
+	}
+}
+
+// A pageWriter writes new pages, and coalesces adjacent ones.
+type pageWriter struct {
+	table   *Table
+	changes *blockspace.Changes
+	run     []byte // not yet written
+	at      blockspace.Addr
+	fresh   []freshPage // in run
+}
+
+type freshPage struct {
+	*page
+	content []byte
+}
+
+// repack moves the edited records of v to new pages. So that a random write does not cost a page,
+// the other records stay where they are, unless their page is a quarter obsolete or half empty.
+func (w *pageWriter) repack(v *version) error {
+	var records [chunk.Parts]record
+	for i := range Each(v.edited) {
+		records[i] = v.records[rank(v.edited, i)]
+	}
+	var kept []pageUse
+	for _, p := range v.pages {
+		p.live &^= v.edited
+		if p.live != 0 {
+			dense := 4*bits.OnesCount64(p.live) >= 3*bits.OnesCount64(p.holds) && 2*p.length >= chunk.BlockSize
+			var content []byte
+			if !dense {
+				content, _ = w.table.content(v.ref, p.page) // a corrupt page stays, for a writer to find
+			}
+			if content == nil {
+				kept = append(kept, p)
+				continue
+			}
+			for i := range Each(p.live) {
+				records[i] = p.record(content, i)
+			}
+		}
+		for _, a := range p.addrs {
+			w.changes.Remove(a)
+		}
+	}
+	left := 0
+	for _, r := range records {
+		if r.len() > 0 {
+			left += r.len() + 2
+		}
+	}
+	for i := 0; left > 0; {
+		share := left / blocksFor(left) // pages of equal length leave room to grow in each
+		p, content := new(page), make([]byte, 0, chunk.BlockSize)
+		for ; i < chunk.Parts && len(content) < share; i++ {
+			r := records[i]
+			if r.len() == 0 {
+				continue
+			}
+			if p.holds != 0 && len(content)+2+r.len() > chunk.BlockSize {
+				break
+			}
+			content = append(append(binary.AppendUvarint(content, uint64(r.len())), r.head...), r.rest...)
+			p.holds, left = p.holds|1<<i, left-r.len()-2
+		}
+		if err := w.write(p, content); err != nil {
+			return err
+		}
+		kept = append(kept, pageUse{p, p.holds})
+	}
+	v.pages = kept
+	return nil
+}
+
+var zeroBlock [chunk.BlockSize]byte
+
+func (w *pageWriter) write(p *page, content []byte) (err error) {
+	p.length, p.sum = len(content), crc32.Checksum(content, castagnoli)
+	if p.addrs, err = w.table.pages.Allocate(nil, blocksFor(p.length), false); err != nil {
+		return err
+	}
+	for i, a := range p.addrs {
+		if len(w.run) == chunk.PartSize || a != w.at+blockspace.Addr(len(w.run)/chunk.BlockSize) {
+			if err := w.flush(); err != nil {
+				return err
+			}
+			w.at = a
+		}
+		block := content[i*chunk.BlockSize : min(len(content), (i+1)*chunk.BlockSize)]
+		w.run = append(append(w.run, block...), zeroBlock[len(block):]...)
+		w.changes.Add(a)
+	}
+	w.table.cachePage(p, content)
+	return nil
+}
+
+func (w *pageWriter) flush() error {
+	if len(w.run) == 0 {
+		return nil
+	}
+	run := w.run
+	w.run = run[:0]
+	return w.table.pages.Write(run, w.at)
+}
+
+// Save adds u to a transaction. If the transaction fails, Save may be called again.
+func (t *Table) Save(tx *bbolt.Tx, u *Capture) error {
+	var batch batch
+	for i := range u.chunks {
+		batch.addChunk(tx, &u.chunks[i], u.Now.Unix())
+	}
+	if err := batch.apply(tx); err != nil {
+		return err
+	}
+	if err := t.expire(tx, u); err != nil {
+		return err
+	}
+	state := le.AppendUint64(le.AppendUint64(nil, uint64(u.blocks)), uint64(u.unmoved))
+	for _, copyset := range slices.Sorted(maps.Keys(u.horizons)) {
+		state = le.AppendUint64(le.AppendUint32(state, uint32(copyset)), uint64(u.horizons[copyset]))
+	}
+	u.data.Pinned, u.data.Sparse = u.Pinned, u.Sparse
+	return errors.Join(bucketTable.Put(tx, keyState, state), t.data.Save(tx, &u.data), t.pages.Save(tx, &u.pages))
+}
+
+// A batch collects updates so that they can be applied in key order. bbolt splits pages only when
+// it commits, and takes quadratic time for unordered inserts.
+type batch map[kv.Bucket][]update
+
+// An update deletes its key if the value is nil.
+type update struct{ key, value []byte }
+
+func (b *batch) set(bucket kv.Bucket, key, value []byte) {
+	if *b == nil {
+		*b = make(batch)
+	}
+	(*b)[bucket] = append((*b)[bucket], update{key, value})
+}
+
+// mark adds or deletes a key without a value.
+func (b *batch) mark(bucket kv.Bucket, key []byte, present bool) {
+	if present {
+		b.set(bucket, key, []byte{})
+	} else {
+		b.set(bucket, key, nil)
+	}
+}
+
+func (b batch) apply(tx *bbolt.Tx) (err error) {
+	for _, bucket := range slices.Sorted(maps.Keys(b)) {
+		slices.SortStableFunc(b[bucket], func(a, b update) int { return bytes.Compare(a.key, b.key) })
+		for _, u := range b[bucket] {
+			if u.value == nil {
+				err = bucket.Delete(tx, u.key)
+			} else {
+				err = bucket.Put(tx, u.key, u.value)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// addChunk adds the updates that save a chunk and its secondary keys.
+func (b *batch) addChunk(tx *bbolt.Tx, c *captured, now int64) {
+	key, exists := chunkKey(c.ref), len(c.layers) > 0
+	var old directory
+	value, unreadable := bucketChunks.Get(tx, key)
+	if value != nil {
+		old, _ = decodeLayers(value)
+	}
+	moved := value != nil && old.copyset != c.copyset
+	if moved {
+		b.set(bucketMembers, memberKey(old.copyset, c.ref), nil)
+	}
+	for _, l := range old.layers {
+		if _, still := c.find(l.seq); !still || moved {
+			b.mark(bucketLayers, layerKey(old.copyset, c.ref, l.seq), false)
+		}
+	}
+	for _, l := range c.layers {
+		if _, had := old.find(l.seq); !had || moved {
+			b.mark(bucketLayers, layerKey(c.copyset, c.ref, l.seq), true)
+		}
+	}
+	m, inCopyset := c.member(now), memberKey(c.copyset, c.ref)
+	b.set(bucketMembers, inCopyset, m.encode())
+	if was := old.member(now); was.lost != m.lost || unreadable != nil {
+		b.mark(bucketLost, inCopyset, m.lost)
+	}
+	if !exists {
+		b.set(bucketChunks, key, nil)
+		b.set(bucketRelatives, relativeKey(c.ref), nil)
+		b.set(bucketScattered, key, nil)
+		b.mark(bucketTombstones, append(be.AppendUint64(nil, uint64(now)), inCopyset...), true)
+		return
+	}
+	b.set(bucketChunks, key, c.encode())
+	if value == nil || moved {
+		b.set(bucketRelatives, relativeKey(c.ref), le.AppendUint32(nil, uint32(c.copyset)))
+	}
+	if scattered := c.scattered; scattered != 0 {
+		if before, _ := bucketScattered.Get(tx, key); before != nil {
+			scattered |= le.Uint64(before)
+		}
+		b.set(bucketScattered, key, le.AppendUint64(nil, scattered))
+	}
+}
+
+const (
+	// tombstoneLife is how long a deleted chunk is remembered. A member that has been down for
+	// longer compares all chunks.
+	tombstoneLife = 7 * 24 * time.Hour
+	// maxExpired is the number of tombstones that one checkpoint removes.
+	maxExpired = 4096
+)
+
+// expire removes old tombstones, and raises the horizons above them.
+func (t *Table) expire(tx *bbolt.Tx, u *Capture) error {
+	var expired [][]byte
+	_ = bucketTombstones.Each(tx, nil, nil, func(key, _ []byte) bool { // a corrupt key only delays the rest
+		old := u.Now.Sub(time.Unix(int64(be.Uint64(key)), 0)) > tombstoneLife
+		if old {
+			expired = append(expired, bytes.Clone(key))
+		}
+		return old && len(expired) < maxExpired
+	})
+	for _, key := range expired {
+		if value, _ := bucketMembers.Get(tx, key[8:]); value != nil && decodeMember(value).deleted == int64(be.Uint64(key)) {
+			copyset, lsn := chunk.CopysetID(be.Uint32(key[8:])), decodeMember(value).lsn
+			u.horizons[copyset] = max(u.horizons[copyset], lsn)
+			t.mu.Lock()
+			t.horizons[copyset] = max(t.horizons[copyset], lsn)
+			t.mu.Unlock()
+			if err := bucketMembers.Delete(tx, key[8:]); err != nil {
+				return err
+			}
+		}
+		if err := bucketTombstones.Delete(tx, key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Saved reports that the transaction with u is durable. The blocks that u freed can now be reused.
+func (t *Table) Saved(u *Capture) {
+	for batch := range slices.Chunk(u.chunks, 256) {
+		t.mu.Lock()
+		t.saves++
+		for i := range batch {
+			c := batch[i].of
+			c.pages, c.saving = batch[i].pages, false
+			c.keepEdited(c.dirty)
+			if of := t.unsaved[c.ref.Volume]; !c.changed && of[c.ref.Index] == c {
+				if delete(of, c.ref.Index); len(of) == 0 {
+					delete(t.unsaved, c.ref.Volume)
+				}
+				t.cacheChunk(c)
+			}
+		}
+		t.unlock()
+	}
+	sharing := t.data.Sharing()
+	t.data.Saved(&u.data)
+	t.pages.Saved(&u.pages)
+	if t.data.Sharing() != sharing {
+		t.alterRelatives()
+	}
+}
+
+// Audit recounts all references, and reports where the saved counts differ. It is a writer, and no
+// Capture may be in progress. If part of the index is unreadable, it compares nothing.
+func (t *Table) Audit(report func(error)) error {
+	var data, pages blockspace.Audit
+	complete := true
+	add := func(v *version) {
+		unreadable, _ := t.readRecords(v, all, func(_ int, r record) {
+			for e := (rawEntry{}); r.next(&e); {
+				e.each(all, func(_ int, at Location, _ uint32) { count(at, data.Add) })
+			}
+		})
+		complete = complete && unreadable == 0
+		for _, p := range v.pages {
+			for _, a := range p.addrs {
+				pages.Add(a)
+			}
+		}
+	}
+	volumes, err := t.Volumes()
+	if err != nil {
+		return err
+	}
+	for _, volume := range volumes {
+		for index, err := range t.chunksWithin([]chunk.VolumeID{volume}, 0, allIndices) {
+			if err != nil {
+				return err
+			}
+			v, err := t.outline(chunk.Ref{Volume: volume, Index: index})
+			complete = complete && err == nil
+			add(&v)
+		}
+	}
+	t.mu.Lock()
+	emptied := slices.Clone(t.garbage)
+	for _, of := range t.unsaved {
+		for _, c := range of {
+			if len(c.layers) == 0 {
+				emptied = append(emptied, c)
+			}
+		}
+	}
+	t.mu.Unlock()
+	for _, c := range emptied {
+		add(&c.version)
+	}
+	if complete {
+		t.data.Compare(&data, &t.references, report)
+		t.pages.Compare(&pages, new(blockspace.Changes), report)
+	}
+	return nil
+}

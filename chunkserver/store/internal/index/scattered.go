@@ -1,0 +1,121 @@
+package index
+
+import (
+	"math/bits"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// Compacting a part rewrites up to 256 KiB, so it must save enough reads to be worth that.
+const (
+	// maxReads is the number of reads beyond which a part is compacted while it is being written.
+	// It bounds the write amplification of compaction to about 2.
+	maxReads = chunk.PartBlocks / 2
+	// settledReads replaces maxReads when a purge has freed the last old version in a part.
+	settledReads = 2
+)
+
+// Reads returns the number of disk reads that the given blocks of a part take. One read covers all
+// blocks that are at their own position in the same slot, if they are the majority.
+func Reads(blocks uint64, at *[chunk.PartBlocks]Location) (reads int) {
+	if main := MainRun(blocks, at); main != 0 {
+		blocks, reads = blocks&^main, 1
+	}
+	for i := range Each(blocks) {
+		if i == 0 || blocks>>(i-1)&1 == 0 || at[i-1]+1 != at[i] {
+			reads++
+		}
+	}
+	return reads
+}
+
+// MainRun returns the blocks whose locations are spaced like their positions in the part, if they
+// are more than half of the given ones.
+func MainRun(blocks uint64, at *[chunk.PartBlocks]Location) (main uint64) {
+	var base Location
+	votes := 0
+	for i := range Each(blocks) { // Boyer-Moore majority vote
+		if votes == 0 {
+			base = at[i] - Location(i)
+		}
+		if at[i]-Location(i) == base {
+			votes++
+		} else {
+			votes--
+		}
+	}
+	for i := range Each(blocks) {
+		if at[i]-Location(i) == base {
+			main |= 1 << i
+		}
+	}
+	if 2*bits.OnesCount64(main) <= bits.OnesCount64(blocks) {
+		return 0
+	}
+	return main
+}
+
+// findScattered returns the changed parts whose newest blocks take too many reads. The index does
+// not know the views, so the newest blocks stand in for the head.
+func (c *captured) findScattered() (scattered uint64) {
+	var at [chunk.PartBlocks]Location
+	for i := range Each((c.written | c.purged) & c.edited) {
+		var data, has, hidden uint64
+		for r, e := c.records[rank(c.edited, i)], (rawEntry{}); r.next(&e); has |= e.has() {
+			e.each(^has, func(j int, l Location, _ uint32) { at[j] = l })
+			data, hidden = data|e.data&^has, hidden|e.data&has
+		}
+		limit := maxReads
+		if c.purged>>i&1 != 0 && hidden == 0 {
+			limit = settledReads
+		}
+		if Reads(data, &at)-gaps(data) > limit {
+			scattered |= 1 << i
+		}
+	}
+	return scattered
+}
+
+// gaps counts the gaps between blocks, each of which may take a read that no compaction can save.
+func gaps(blocks uint64) int { return max(bits.OnesCount64(blocks&^(blocks<<1))-1, 0) }
+
+// Scattered reports whether compacting the given newest blocks of a part can save enough reads.
+func Scattered(blocks uint64, at *[chunk.PartBlocks]Location) bool {
+	return Reads(blocks, at)-gaps(blocks) > settledReads
+}
+
+// A Candidate lists the parts of a chunk that should be compacted.
+type Candidate struct {
+	Ref   chunk.Ref
+	Parts uint64
+}
+
+// Candidates returns up to limit saved candidates for compaction that follow after.
+func (t *Table) Candidates(after chunk.Ref, limit int) (found []Candidate, err error) {
+	err = t.view(func(tx *bbolt.Tx) error {
+		return bucketScattered.Each(tx, nil, chunkKey(after), func(key, value []byte) bool {
+			if ref := parseChunkKey(key); ref != after {
+				found = append(found, Candidate{ref, le.Uint64(value)})
+			}
+			return len(found) < limit
+		})
+	})
+	return found, err
+}
+
+// Dismiss removes candidates in a transaction, except for parts that were added since they were
+// listed.
+func Dismiss(tx *bbolt.Tx, done []Candidate) error {
+	var b batch
+	for _, c := range done {
+		value, _ := bucketScattered.Get(tx, chunkKey(c.Ref))
+		if value != nil && le.Uint64(value)&^c.Parts != 0 {
+			b.set(bucketScattered, chunkKey(c.Ref), le.AppendUint64(nil, le.Uint64(value)&^c.Parts))
+		} else {
+			b.set(bucketScattered, chunkKey(c.Ref), nil)
+		}
+	}
+	return b.apply(tx)
+}

@@ -1,0 +1,159 @@
+package index
+
+import (
+	"cmp"
+	"fmt"
+	"math/bits"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/digest"
+)
+
+// Survey summarizes the layers of a chunk. Parts that changed after trusted are fresh. Parts in
+// lost or unreadable entries are fresh too, and count as full; complete reports that there are
+// none.
+func (t *Table) Survey(ref chunk.Ref, trusted chunk.LSN) (layers []chunk.LayerSurvey, complete bool, err error) {
+	s, err := t.snapshot(ref)
+	if err != nil || len(s.layers) == 0 {
+		return nil, true, err
+	}
+	layers, complete = make([]chunk.LayerSurvey, len(s.layers)), true
+	sums := make([]digest.Sum, len(layers))
+	_, lost := s.directory.parts()
+	for i, r := range s.parts {
+		bit := uint64(1) << i
+		for e := (rawEntry{}); r.next(&e); {
+			n, _ := s.find(e.seq)
+			id, first := chunk.LayerID{Ref: ref, Seq: e.seq}, i*chunk.PartBlocks
+			e.each(all, func(j int, _ Location, sum uint32) { sums[n].Toggle(first+j, false, sum^digest.Mix(id, first+j)) })
+			for j := range Each(e.zero) {
+				sums[n].Toggle(first+j, true, 0)
+			}
+			if l := &layers[n]; e.lsn() > trusted && s.layers[n].lost&bit == 0 {
+				l.Fresh, l.Sizes = l.Fresh|bit, append(l.Sizes, byte(bits.OnesCount64(e.data)))
+			}
+		}
+		if (lost|s.unreadable)&bit == 0 {
+			continue
+		}
+		for n, has := range s.layers {
+			if l := &layers[n]; (has.lost|has.parts&s.unreadable)&bit != 0 {
+				l.Fresh, l.Sizes, complete = l.Fresh|bit, append(l.Sizes, chunk.PartBlocks), false
+			}
+		}
+	}
+	for n, l := range s.layers {
+		layers[n].Seq, layers[n].Parts, layers[n].Digest = l.seq, l.parts, sums[n].Bytes()
+	}
+	return layers, complete, nil
+}
+
+// Walk calls fn for each entry of a chunk, part by part and newest first, as of one moment. fn must
+// not retain the entry. Walk returns the first error of fn. Otherwise, if the chunk has lost or
+// unreadable entries, it returns [chunk.ErrDamaged] at the end.
+func (t *Table) Walk(ref chunk.Ref, fn func(part int, e *Entry) error) error {
+	s, err := t.snapshot(ref)
+	if err != nil {
+		return err
+	}
+	var e Entry
+	for i, r := range s.parts {
+		for raw := (rawEntry{}); r.next(&raw); {
+			raw.decode(&e)
+			if err := fn(i, &e); err != nil {
+				return err
+			}
+		}
+	}
+	if _, lost := s.directory.parts(); lost|s.unreadable != 0 {
+		return fmt.Errorf("%w: the index records of parts %#x of chunk %v are corrupt", chunk.ErrDamaged, lost|s.unreadable, ref)
+	}
+	return nil
+}
+
+// Entries returns the entries of one part in up to limit layers, newest first.
+func (t *Table) Entries(ref chunk.Ref, part, limit int) (entries []Entry, err error) {
+	p, err := t.lookup(ref, part, true)
+	for raw := (rawEntry{}); len(entries) < limit && p.next(&raw); {
+		entries = append(entries, Entry{})
+		raw.decode(&entries[len(entries)-1])
+	}
+	return entries, err
+}
+
+// LayerParts returns the parts that a layer has.
+func (t *Table) LayerParts(id chunk.LayerID) (parts uint64, err error) {
+	c, err := t.lock(id.Ref, true)
+	if err != nil {
+		return 0, err
+	}
+	defer t.unlock()
+	if n, found := c.find(id.Seq); found {
+		parts = c.layers[n].parts
+	}
+	return parts, nil
+}
+
+// Shares returns the blocks of a part whose location a volume with a smaller ID also references.
+func (t *Table) Shares(of chunk.Part) (shares []chunk.Share, err error) {
+	c, err := t.lock(of.Ref, true)
+	if err != nil {
+		return nil, err
+	}
+	inherits, copyset := c.inherits, c.copyset
+	t.unlock()
+	if !inherits || of.Seq > 1 {
+		return nil, nil
+	}
+	own, err := t.Entry(of)
+	if err != nil || own.Data == 0 {
+		return nil, err
+	}
+	volumes, err := t.relatives(copyset, of.Ref)
+	left := own.Data
+	for _, volume := range volumes {
+		ref := chunk.Ref{Volume: volume, Index: of.Ref.Index}
+		p, _ := t.lookup(ref, int(of.Part), true) // an unreadable record only costs space
+		for e := (rawEntry{}); left != 0 && p.next(&e); {
+			s := chunk.Share{From: chunk.LayerID{Ref: ref, Seq: e.seq}}
+			e.each(left, func(j int, at Location, sum uint32) {
+				if _, stored := at.Addr(); at == own.Locations[j] && sum == own.Sums[j] && (stored || at >= Buffered) {
+					s.Blocks, s.Sums = s.Blocks|1<<j, append(s.Sums, sum)
+				}
+			})
+			if s.Blocks != 0 {
+				shares, left = append(shares, s), left&^s.Blocks
+			}
+		}
+		if left == 0 {
+			break
+		}
+	}
+	return shares, err
+}
+
+// relatives returns the volumes before ref's that may have a chunk with its index in the copyset.
+func (t *Table) relatives(copyset chunk.CopysetID, ref chunk.Ref) (volumes []chunk.VolumeID, err error) {
+	t.mu.Lock()
+	for volume, of := range t.unsaved {
+		if c := of[ref.Index]; c != nil && c.copyset == copyset && volume < ref.Volume {
+			volumes = append(volumes, volume)
+		}
+	}
+	t.mu.Unlock()
+	prefix := be.AppendUint32(nil, ref.Index)
+	err = t.view(func(tx *bbolt.Tx) error {
+		return bucketRelatives.Each(tx, prefix, prefix, func(key, value []byte) bool {
+			volume := chunk.VolumeID(be.Uint64(key[4:]))
+			if volume < ref.Volume && chunk.CopysetID(le.Uint32(value)) == copyset {
+				volumes = append(volumes, volume)
+			}
+			return volume < ref.Volume
+		})
+	})
+	slices.SortFunc(volumes, cmp.Compare)
+	return slices.Compact(volumes), err
+}

@@ -1,0 +1,406 @@
+package index
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"sync"
+	"sync/atomic"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/bolt"
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+)
+
+// A Table is the index of one store.
+//
+// The methods that change layers, and Capture, are called writers. The caller must not run two
+// writers at a time. All other methods are safe for concurrent use.
+type Table struct {
+	db          *bolt.DB
+	data, pages *blockspace.Space
+	cacheBytes  int64
+
+	// Only writers use these.
+	references blockspace.Changes // to the data space, since the last Capture
+	buffered   []chunk.Part       // the entries that may have Buffered locations
+	scratch    []Entry
+	before     []Entry
+
+	blocks     atomic.Int64       // with data, in all layers
+	unmoved    atomic.Int64       // of these, in layer files
+	removals   [256]atomic.Uint64 // see removalsAt
+	dirtyBytes atomic.Int64       // memory of the changes since the last Capture
+	dirtyCount atomic.Int64       // chunks changed since the last Capture
+	freeing    atomic.Bool        // a checkpoint would free or share blocks
+	pageReads  atomic.Uint64
+	stalls     atomic.Uint64
+
+	counting sync.Mutex // held while a tally is computed; acquired before mu
+
+	mu         sync.Mutex // never held during I/O
+	chunks     map[chunk.Ref]*state
+	unsaved    map[chunk.VolumeID]map[uint32]*state // Invariant: the chunks that differ from the database
+	garbage    []*state                             // deleted chunks whose blocks are not yet released
+	saves      uint64                               // number of completed saves
+	chunkCache cache[*state]
+	pageCache  cache[*page]
+	horizons   map[chunk.CopysetID]chunk.LSN // see Changed
+	tallies    map[chunk.VolumeID]*tally
+	altered    map[chunk.VolumeID]uint64
+	edits      uint64 // Invariant: at least the largest value in altered
+}
+
+// removalsAt returns a counter that changes before a layer of a chunk with that index loses a part,
+// or loses blocks in a purge.
+func (t *Table) removalsAt(index uint32) *atomic.Uint64 {
+	return &t.removals[index%uint32(len(t.removals))]
+}
+
+// state is a chunk in memory. Table.mu guards it.
+type state struct {
+	version
+	changed         bool   // since the last Capture
+	dirty           uint64 // subset of edited: changed since the last Capture
+	written, purged uint64 // parts to examine for compaction
+	saving          bool   // a Capture has it
+	hasLost         bool   // some layer may have lost a part
+	cached          int64  // size in chunkCache; 0 if it is not listed there
+	used            bool   // since eviction last considered it
+}
+
+// A cache lists the objects to evict, in the order of the CLOCK algorithm.
+type cache[T any] struct {
+	queue []T
+	bytes int64
+}
+
+func (c *cache[T]) pop() (first T) {
+	first, c.queue[0] = c.queue[0], first
+	c.queue = c.queue[1:]
+	return first
+}
+
+// scarceBytes replaces the size of the cache while the machine is short of memory.
+const scarceBytes = 4 << 20
+
+// evict shrinks the caches to their limit. Directories may take half of it, because each serves
+// many pages. mu must be held.
+func (t *Table) evict() {
+	limit := t.cacheBytes
+	if t.chunkCache.bytes+t.pageCache.bytes > scarceBytes && buffer.Scarce() {
+		limit = min(limit, scarceBytes)
+	}
+	for t.chunkCache.bytes > limit/2 {
+		c := t.chunkCache.pop()
+		if c.used && !c.changed && !c.saving {
+			c.used, t.chunkCache.queue = false, append(t.chunkCache.queue, c)
+			continue
+		}
+		t.chunkCache.bytes, c.cached = t.chunkCache.bytes-c.cached, 0
+		if !c.changed && !c.saving && t.chunks[c.ref] == c {
+			delete(t.chunks, c.ref)
+		}
+	}
+	for t.pageCache.bytes > limit-t.chunkCache.bytes {
+		p := t.pageCache.pop()
+		if p.used {
+			p.used, t.pageCache.queue = false, append(t.pageCache.queue, p)
+			continue
+		}
+		t.pageCache.bytes, p.content = t.pageCache.bytes-int64(cap(p.content)), nil
+	}
+}
+
+// cacheChunk makes a saved chunk subject to eviction. mu must be held.
+func (t *Table) cacheChunk(c *state) {
+	if c.cached == 0 {
+		t.chunkCache.queue = append(t.chunkCache.queue, c)
+	}
+	size := c.size()
+	t.chunkCache.bytes, c.cached = t.chunkCache.bytes+size-c.cached, size
+}
+
+func (t *Table) cachePage(p *page, content []byte) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p.content == nil {
+		p.content = content
+		t.pageCache.queue = append(t.pageCache.queue, p)
+		t.pageCache.bytes += int64(cap(content))
+		t.evict()
+	}
+}
+
+// ErrWouldBlock means that a lookup would have to wait for the disk.
+var ErrWouldBlock = errors.New("the index record is not cached")
+
+// errPage is the cause of errors that affect only the records in one page.
+var errPage = fmt.Errorf("%w: index page", chunk.ErrDamaged)
+
+// lock locks mu and returns the state of a chunk, which it loads if wait is set. After an error, mu
+// is not locked. Otherwise the caller must call unlock.
+func (t *Table) lock(ref chunk.Ref, wait bool) (*state, error) {
+	t.mu.Lock()
+	for {
+		if c := t.chunks[ref]; c != nil {
+			c.used = true
+			return c, nil
+		}
+		saves := t.saves
+		t.mu.Unlock()
+		if !wait {
+			return nil, ErrWouldBlock
+		}
+		c, err := t.load(ref)
+		if err != nil {
+			return nil, err
+		}
+		t.mu.Lock()
+		if t.saves == saves && t.chunks[ref] == nil { // otherwise c may be stale
+			t.chunks[ref] = c
+			t.cacheChunk(c)
+		}
+	}
+}
+
+func (t *Table) unlock() {
+	t.evict()
+	t.mu.Unlock()
+}
+
+// view runs fn in a read transaction. A corrupt value does not mark the whole database as corrupt.
+func (t *Table) view(fn func(*bbolt.Tx) error) error {
+	var err error
+	return cmp.Or(t.db.View(func(tx *bbolt.Tx) error {
+		err = fn(tx)
+		return nil
+	}), err)
+}
+
+// load reads a chunk's directory. A chunk exists unless two buckets agree that it does not, so the
+// loss of one key cannot expose the data of a clone's parent.
+func (t *Table) load(ref chunk.Ref) (*state, error) {
+	c := &state{version: version{ref: ref}}
+	err := t.view(func(tx *bbolt.Tx) error {
+		value, err := bucketChunks.Get(tx, chunkKey(ref))
+		if value != nil {
+			c.directory = decodeDirectory(value)
+			return nil
+		}
+		if other, failed := bucketRelatives.Get(tx, relativeKey(ref)); err != nil || failed != nil || other != nil {
+			return fmt.Errorf("chunk %v: %w", ref, bucketChunks.Damaged(chunkKey(ref)))
+		}
+		return nil
+	})
+	_, lost := c.parts()
+	c.hasLost = lost != 0
+	return c, err
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// readPage reads and verifies a page.
+func (t *Table) readPage(ref chunk.Ref, p *page, wait bool) ([]byte, error) {
+	content := make([]byte, len(p.addrs)*chunk.BlockSize)
+	for i, a := range p.addrs {
+		block := content[i*chunk.BlockSize:][:chunk.BlockSize]
+		if !wait {
+			if !t.pages.ReadCached(block, a) {
+				return nil, ErrWouldBlock
+			}
+		} else if err := t.pages.Read(block, a); err != nil {
+			return nil, fmt.Errorf("%w %d of chunk %v: %w", errPage, a, ref, err)
+		}
+	}
+	t.pageReads.Add(1)
+	if content = content[:p.length]; crc32.Checksum(content, castagnoli) != p.sum {
+		return nil, fmt.Errorf("%w %d of chunk %v does not match its checksum", errPage, p.addrs[0], ref)
+	}
+	return content, nil
+}
+
+// A part is the record of a part, and the layers that have lost their entry in it, ascending.
+type part struct {
+	record
+	lost []chunk.Seq
+}
+
+func (d *directory) lostIn(i int) (lost []chunk.Seq) {
+	for _, l := range d.layers {
+		if l.lost>>i&1 != 0 {
+			lost = append(lost, l.seq)
+		}
+	}
+	return lost
+}
+
+// lookup returns the current record of part i of a chunk.
+func (t *Table) lookup(ref chunk.Ref, i int, wait bool) (found part, err error) {
+	for {
+		epoch := t.pages.Epoch()
+		c, err := t.lock(ref, wait)
+		if err != nil {
+			return part{}, err
+		}
+		var (
+			p       *page
+			content []byte
+		)
+		if found.record, p = c.source(i); p != nil {
+			content, p.used = p.content, p.content != nil
+		}
+		if found.lost = nil; c.hasLost {
+			found.lost = c.lostIn(i)
+		}
+		t.unlock()
+		if p == nil {
+			return found, nil
+		}
+		if content == nil {
+			if content, err = t.readPage(ref, p, wait); t.pages.Epoch() != epoch {
+				continue // the page may have been reused
+			} else if err != nil {
+				return part{}, err
+			}
+			t.cachePage(p, content)
+		}
+		found.record = p.record(content, i)
+		return found, nil
+	}
+}
+
+// outline returns a copy of a chunk's current version.
+func (t *Table) outline(ref chunk.Ref) (version, error) {
+	c, err := t.lock(ref, true)
+	if err != nil {
+		return version{}, err
+	}
+	defer t.unlock()
+	return c.clone(), nil
+}
+
+// readRecords calls fn for the records of some parts of v, page by page. It does not fill the cache. It
+// returns the parts whose page is unreadable, and the error for one of them.
+func (t *Table) readRecords(v *version, parts uint64, fn func(part int, r record)) (unreadable uint64, err error) {
+	for i := range Each(parts & v.edited) {
+		fn(i, v.records[rank(v.edited, i)])
+	}
+	for _, p := range v.pages {
+		wanted := p.live & parts &^ v.edited
+		if wanted == 0 {
+			continue
+		}
+		content, failed := t.content(v.ref, p.page)
+		if failed != nil {
+			unreadable, err = unreadable|wanted, failed
+			continue
+		}
+		for i := range Each(wanted) {
+			fn(i, p.record(content, i))
+		}
+	}
+	return unreadable, err
+}
+
+// content returns the content of a page from the cache or the disk.
+func (t *Table) content(ref chunk.Ref, p *page) ([]byte, error) {
+	t.mu.Lock()
+	content := p.content
+	t.mu.Unlock()
+	if content != nil {
+		return content, nil
+	}
+	return t.readPage(ref, p, true)
+}
+
+// A snapshot holds all records of a chunk as of one moment.
+type snapshot struct {
+	version
+	parts      [chunk.Parts]record
+	unreadable uint64 // parts in a corrupt page
+}
+
+// snapshot reads all records of a chunk. It does not fill the page cache.
+func (t *Table) snapshot(ref chunk.Ref) (*snapshot, error) {
+	for {
+		epoch := t.pages.Epoch()
+		v, err := t.outline(ref)
+		if err != nil {
+			return nil, err
+		}
+		s := &snapshot{version: v}
+		s.unreadable, _ = t.readRecords(&v, all, func(i int, r record) { s.parts[i] = r })
+		if s.unreadable == 0 || t.pages.Epoch() == epoch {
+			return s, nil
+		}
+	}
+}
+
+// Prefetch caches the records of some parts of a chunk. It returns [ErrWouldBlock] unless it may
+// wait for the disk or did not have to.
+func (t *Table) Prefetch(ref chunk.Ref, parts uint64, wait bool) error {
+	for i := range Each(parts) {
+		if _, err := t.lookup(ref, i, wait); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Entry returns one part of a layer.
+func (t *Table) Entry(of chunk.Part) (e Entry, err error) {
+	p, err := t.lookup(of.Ref, int(of.Part), true)
+	p.decode(of.Seq, &e)
+	return e, err
+}
+
+// decode sets e to the entry of a layer, which may be empty.
+func (p *part) decode(seq chunk.Seq, e *Entry) {
+	e.Seq, e.LSN, e.Data, e.Zero, e.Lost = seq, 0, 0, 0, false
+	if raw, ok := p.find(seq); ok {
+		raw.decode(e)
+	}
+	for _, lost := range p.lost {
+		e.Lost = e.Lost || lost == seq
+	}
+}
+
+// LostError returns the error for an access to a lost entry.
+func LostError(of chunk.Part) error {
+	return fmt.Errorf("%w: the index record of %v was corrupt, and awaits a resync", chunk.ErrDamaged, of)
+}
+
+// Stats holds the counters of a Table.
+type Stats struct {
+	Blocks  int64 // with data, counted in every layer
+	Unmoved int64 // subset of Blocks in layer files
+
+	DirtyBytes int64 // memory of the changes since the last Capture
+	SaveBytes  int64 // estimate of the disk space needed to save them
+	Freeing    bool  // a checkpoint would free or share blocks
+
+	PageReads uint64 // since Open
+	Stalls    uint64 // lookups for which a writer had to wait
+}
+
+// Stats returns the counters.
+func (t *Table) Stats() Stats {
+	dirty := t.dirtyBytes.Load()
+	return Stats{
+		Blocks: t.blocks.Load(), Unmoved: t.unmoved.Load(),
+		DirtyBytes: dirty, SaveBytes: 2*dirty + t.dirtyCount.Load()*chunk.BlockSize, Freeing: t.freeing.Load(),
+		PageReads: t.pageReads.Load(), Stalls: t.stalls.Load(),
+	}
+}
+
+// CacheBytes returns the memory that the caches take.
+func (t *Table) CacheBytes() int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.chunkCache.bytes + t.pageCache.bytes
+}

@@ -1,0 +1,168 @@
+package index
+
+import (
+	"math/bits"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// A Block is the location and checksum of a block that holds data.
+type Block struct {
+	Volume   chunk.VolumeID // of the layer that has it; 0 if the block is zeros
+	Seq      chunk.Seq
+	Location Location
+	Sum      uint32
+}
+
+// Mask returns the bitmap of n blocks of a part, starting at first.
+func Mask(first, n int) uint64 { return (1<<n - 1) << first }
+
+// Locate fills blocks with the blocks of a view, starting at block first of a chunk. It returns
+// [ErrWouldBlock] unless it may wait for the disk or did not have to.
+func (t *Table) Locate(view *chunk.View, index uint32, first int, blocks []Block, wait bool) error {
+	for len(blocks) > 0 {
+		in := first % chunk.PartBlocks
+		some := blocks[:min(len(blocks), chunk.PartBlocks-in)]
+		removals := t.removalsAt(index).Load()
+		clear(some)
+		err := t.resolve(view, index, first/chunk.PartBlocks, Mask(in, len(some)), wait, func(volume chunk.VolumeID, e rawEntry, shown uint64) {
+			e.each(shown, func(i int, at Location, sum uint32) { some[i-in] = Block{volume, e.seq, at, sum} })
+		})
+		if err != nil {
+			return err
+		}
+		// Between two lookups, a flatten and a purge may have moved blocks from parent to clone.
+		if view.Parent() == nil || t.removalsAt(index).Load() == removals {
+			first, blocks = first+len(some), blocks[len(some):]
+		}
+	}
+	return nil
+}
+
+// resolve calls fn, newest first, for each entry from which a view reads data among the wanted
+// blocks of part i.
+func (t *Table) resolve(view *chunk.View, index uint32, i int, wanted uint64, wait bool, fn func(volume chunk.VolumeID, e rawEntry, shown uint64)) error {
+	for v := view; v != nil && wanted != 0; v = v.Parent() {
+		ref := chunk.Ref{Volume: v.Volume(), Index: index}
+		p, err := t.lookup(ref, i, wait)
+		if err != nil {
+			return err
+		}
+		floor, lost := p.newestLost(v.Lineage())
+		for e := (rawEntry{}); wanted != 0 && p.next(&e) && e.seq >= floor; {
+			if e.has()&wanted == 0 || !v.Lineage().Sees(e.seq) {
+				continue
+			}
+			if shown := e.data & wanted; shown != 0 {
+				fn(ref.Volume, e, shown)
+			}
+			wanted &^= e.has()
+		}
+		if lost && wanted != 0 {
+			return LostError(chunk.Part{Ref: ref, Seq: floor, Part: uint8(i)})
+		}
+	}
+	return nil
+}
+
+// newestLost returns the newest layer in a lineage that has lost its entry. A view cannot tell
+// what that entry hid, so it must not read older ones.
+func (p *part) newestLost(lineage chunk.Lineage) (seq chunk.Seq, ok bool) {
+	for _, lost := range p.lost {
+		if lineage.Sees(lost) {
+			seq, ok = lost, true
+		}
+	}
+	return seq, ok
+}
+
+// visible calls fn for the layers of a chunk that a view sees.
+func (t *Table) visible(view *chunk.View, index uint32, fn func(id chunk.LayerID, parts uint64)) error {
+	for v := view; v != nil; v = v.Parent() {
+		c, err := t.lock(chunk.Ref{Volume: v.Volume(), Index: index}, true)
+		if err != nil {
+			return err
+		}
+		for _, l := range c.layers {
+			if v.Lineage().Sees(l.seq) {
+				fn(chunk.LayerID{Ref: c.ref, Seq: l.seq}, l.parts)
+			}
+		}
+		t.unlock()
+	}
+	return nil
+}
+
+// Diff returns the blocks among some parts of a chunk that view and base read from different
+// layers, if either reads data. With a nil base it returns the blocks that hold data. It reads only
+// the parts of layers that exactly one of the views sees.
+func (t *Table) Diff(view, base *chunk.View, index uint32, parts uint64) (differ chunk.BlockSet, err error) {
+	for {
+		removals := t.removalsAt(index).Load()
+		if differ, err = t.diff(view, base, index, parts); err != nil || t.removalsAt(index).Load() == removals {
+			return differ, err
+		}
+	}
+}
+
+func (t *Table) diff(view, base *chunk.View, index uint32, parts uint64) (differ chunk.BlockSet, err error) {
+	only := make(map[chunk.LayerID]uint64)
+	toggle := func(id chunk.LayerID, parts uint64) {
+		if _, both := only[id]; both {
+			delete(only, id)
+		} else {
+			only[id] = parts
+		}
+	}
+	for _, v := range []*chunk.View{view, base} {
+		if err := t.visible(v, index, toggle); err != nil {
+			return differ, err
+		}
+	}
+	var candidates uint64
+	for _, some := range only {
+		candidates |= some & parts
+	}
+	for i := range Each(candidates) {
+		var (
+			sources [chunk.PartBlocks]Block
+			data    uint64
+		)
+		err := t.resolve(view, index, i, all, true, func(volume chunk.VolumeID, e rawEntry, shown uint64) {
+			for j := range Each(shown) {
+				sources[j].Volume, sources[j].Seq = volume, e.seq
+			}
+			data |= shown
+		})
+		if err != nil {
+			return differ, err
+		}
+		differ[i] = data
+		err = t.resolve(base, index, i, all, true, func(volume chunk.VolumeID, e rawEntry, shown uint64) {
+			differ[i] |= shown
+			for j := range Each(shown & data) {
+				if sources[j].Volume == volume && sources[j].Seq == e.seq {
+					differ[i] &^= 1 << j
+				}
+			}
+		})
+		if err != nil {
+			return differ, err
+		}
+	}
+	return differ, nil
+}
+
+// PartsOf iterates over the parts that a byte range of a chunk touches, with the blocks in each.
+func PartsOf(off, n uint32) func(yield func(part int, blocks uint64) bool) {
+	return func(yield func(int, uint64) bool) {
+		for first, end := int(off/chunk.BlockSize), int((off+n)/chunk.BlockSize); first < end; {
+			in := first % chunk.PartBlocks
+			blocks := Mask(in, min(end-first, chunk.PartBlocks-in))
+			if !yield(first/chunk.PartBlocks, blocks) {
+				return
+			}
+			first += bits.OnesCount64(blocks)
+		}
+	}
+}

@@ -1,0 +1,155 @@
+// Package writeback holds small writes in memory, and writes them to a block space in batches. The
+// journal keeps them durable meanwhile.
+//
+// A block is first added to the open batch, where it has a number but no address. The caller then
+// places the blocks that are still referenced, and starts the write. One batch is written while the
+// next is filled. A block can be read from memory until its write has completed.
+package writeback
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+)
+
+// A Buffer holds the open batch and the batch that is being written. Add, Len, Place, Placed and
+// Start must not run concurrently with each other; the other methods are safe for concurrent use.
+type Buffer struct {
+	files  *blockspace.Files
+	blocks atomic.Int64 // in both batches
+
+	mu      sync.RWMutex
+	first   uint64 // number of open[0]
+	open    []block
+	writing map[blockspace.Addr][]byte
+	done    chan struct{} // closed when the last write has ended
+	err     error         // the first write error
+}
+
+type block struct {
+	content []byte
+	addr    blockspace.Addr // 0 until it is placed
+}
+
+// New returns an empty Buffer.
+func New(files *blockspace.Files) *Buffer {
+	b := &Buffer{files: files, writing: make(map[blockspace.Addr][]byte), done: make(chan struct{})}
+	close(b.done)
+	return b
+}
+
+// Add copies one block to the open batch and returns its number. Numbers are never reused.
+func (b *Buffer) Add(content []byte) uint64 {
+	own := buffer.Take(chunk.BlockSize)
+	copy(own, content)
+	b.blocks.Add(1)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.open = append(b.open, block{content: own})
+	return b.first + uint64(len(b.open)) - 1
+}
+
+// Len returns the number of blocks in the open batch.
+func (b *Buffer) Len() int { return len(b.open) }
+
+// Bytes returns the number of bytes that are not yet written.
+func (b *Buffer) Bytes() int64 { return b.blocks.Load() * chunk.BlockSize }
+
+// Placed returns the address of a block in the open batch, or 0 if it has none yet.
+func (b *Buffer) Placed(number uint64) blockspace.Addr { return b.open[number-b.first].addr }
+
+// Place gives a block of the open batch its address. Call Wait before the first Place of a batch.
+func (b *Buffer) Place(number uint64, addr blockspace.Addr) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	placed := &b.open[number-b.first]
+	placed.addr, b.writing[addr] = addr, placed.content
+}
+
+// Start closes the open batch, discards its unplaced blocks, and writes the others in the
+// background.
+func (b *Buffer) Start() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, unplaced := range b.open {
+		if unplaced.addr == 0 {
+			buffer.Give(unplaced.content)
+			b.blocks.Add(-1)
+		}
+	}
+	b.first += uint64(len(b.open))
+	clear(b.open)
+	b.open = b.open[:0]
+	b.done = make(chan struct{})
+	go b.write(b.done)
+}
+
+// write writes the placed blocks in order of address. After an error they stay in memory.
+func (b *Buffer) write(done chan struct{}) {
+	defer close(done)
+	err := b.writeRuns()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.err = err; err == nil {
+		for _, content := range b.writing {
+			buffer.Give(content)
+		}
+		b.blocks.Add(-int64(len(b.writing)))
+		clear(b.writing)
+	}
+}
+
+// writeRuns needs no lock, because nothing is placed until it has returned.
+func (b *Buffer) writeRuns() error {
+	staging := buffer.Take(chunk.PartSize)
+	defer buffer.Give(staging)
+	for order := slices.Sorted(maps.Keys(b.writing)); len(order) > 0; {
+		first, run := order[0], staging[:0]
+		for len(order) > 0 && order[0] == first+blockspace.Addr(len(run)/chunk.BlockSize) && len(run) < len(staging) {
+			run, order = append(run, b.writing[order[0]]...), order[1:]
+		}
+		if err := b.files.Write(run, first); err != nil {
+			return err
+		}
+	}
+	b.files.StartSync()
+	return nil
+}
+
+// Wait waits for the write of the last closed batch, and returns its error. After an error the
+// Buffer must not be written again.
+func (b *Buffer) Wait() error {
+	b.mu.RLock()
+	done := b.done
+	b.mu.RUnlock()
+	<-done
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	return b.err
+}
+
+// Read copies a block of the open batch to p. It reports false if the batch has been closed.
+func (b *Buffer) Read(p []byte, number uint64) bool {
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	if number < b.first {
+		return false
+	}
+	copy(p, b.open[number-b.first].content)
+	return true
+}
+
+// ReadPlaced copies the block at addr to p, and reports true, if it is not yet in the file.
+func (b *Buffer) ReadPlaced(p []byte, addr blockspace.Addr) bool {
+	if b.blocks.Load() == 0 {
+		return false
+	}
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	return copy(p, b.writing[addr]) > 0
+}

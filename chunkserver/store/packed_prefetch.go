@@ -1,0 +1,67 @@
+package store
+
+import (
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+)
+
+// The index records that an operation needs are read while the journal is written, so that the
+// journal's goroutine finds them in the cache. A prefetch only fills the cache.
+
+const (
+	// prefetchers is the number of concurrent index reads.
+	prefetchers = 16
+	// maxPrefetches bounds the queue. Further operations read their records when they are applied.
+	maxPrefetches = 1024
+)
+
+type prefetch struct {
+	ref   chunk.Ref
+	parts uint64
+	op    *chunk.Op // a purge or flatten, which decides its parts itself
+}
+
+func (e *packed) prefetch(op *chunk.Op) {
+	switch op.Kind {
+	case chunk.OpWrite, chunk.OpZero:
+		var parts uint64
+		for i := range index.PartsOf(op.Off, op.Len) {
+			parts |= 1 << i
+		}
+		e.prefetchParts(op.Ref, parts)
+	case chunk.OpPurge, chunk.OpFlatten:
+		e.queuePrefetch(prefetch{op: &chunk.Op{Kind: op.Kind, Ref: op.Ref, Off: op.Off, Len: op.Len, Views: op.Views, UpTo: op.UpTo}})
+	}
+}
+
+func (e *packed) prefetchParts(ref chunk.Ref, parts uint64) {
+	if e.index.Prefetch(ref, parts, false) != nil {
+		e.queuePrefetch(prefetch{ref: ref, parts: parts})
+	}
+}
+
+func (e *packed) queuePrefetch(p prefetch) {
+	select {
+	case e.prefetches <- p:
+	default:
+	}
+}
+
+// runPrefetches ignores errors, which applying the operation finds again.
+func (e *packed) runPrefetches() {
+	for {
+		select {
+		case <-e.stop:
+			return
+		case p := <-e.prefetches:
+			switch {
+			case p.op == nil:
+				_ = e.index.Prefetch(p.ref, p.parts, true)
+			case p.op.Kind == chunk.OpPurge:
+				_ = e.index.PrefetchPurge(p.op)
+			default:
+				_, _ = e.index.Lacks(p.op, false)
+			}
+		}
+	}
+}

@@ -1,0 +1,318 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"math/bits"
+	"sync"
+	"sync/atomic"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/layer"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+)
+
+// Reads take no lock. A block may be freed and reused between the lookup and the read, so a read is
+// repeated if the data space's epoch has changed meanwhile.
+
+// readWindow is the number of blocks that are located and read together.
+const readWindow = chunk.MaxOp / chunk.BlockSize
+
+// blockMap has a bit for each block of a read.
+type blockMap [readWindow / 64]uint64
+
+func (m *blockMap) add(i int)      { m[i/64] |= 1 << (i % 64) }
+func (m *blockMap) has(i int) bool { return m[i/64]>>(i%64)&1 != 0 }
+
+func (e *packed) readAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) error {
+	var window [readWindow]index.Block
+	for first := int(off / chunk.BlockSize); len(p) > 0; {
+		blocks := window[:min(len(p)/chunk.BlockSize, readWindow-first%chunk.PartBlocks)]
+		epoch := e.data.Epoch()
+		if err := e.index.Locate(view, ref.Index, first, blocks, true); err != nil {
+			return err
+		}
+		wrong, current := e.fill(p, ref.Index, first, blocks)
+		if !current || e.data.Epoch() != epoch {
+			continue
+		}
+		for i, b := range blocks {
+			if wrong.has(i) {
+				return e.damagedAt(chunk.LayerID{Ref: chunk.Ref{Volume: b.Volume, Index: ref.Index}, Seq: b.Seq}, first+i)
+			}
+		}
+		first, p = first+len(blocks), p[len(blocks)*chunk.BlockSize:]
+	}
+	return nil
+}
+
+// recall copies a block that is in the write-back buffer, and reports whether it did. current is
+// false if the block has got an address since it was located.
+func (e *packed) recall(p []byte, at index.Location) (found, current bool) {
+	if at >= index.Buffered {
+		found = e.buffer.Read(p, uint64(at-index.Buffered))
+		return found, found
+	}
+	a, stored := at.Addr()
+	return stored && e.buffer.ReadPlaced(p, a), true
+}
+
+// fill reads blocks of a chunk into p, and returns those that are unreadable or do not match their
+// checksums. If current is false, the caller must locate the blocks again.
+func (e *packed) fill(p []byte, chunkIndex uint32, first int, blocks []index.Block) (wrong blockMap, current bool) {
+	var inMemory, inMain blockMap
+	for i, b := range blocks {
+		if b.Volume == 0 {
+			continue
+		}
+		found, current := e.recall(blockOf(p, i), b.Location)
+		if !current {
+			return wrong, false
+		}
+		if found {
+			inMemory.add(i)
+		}
+	}
+	if len(blocks) > maxAsyncBlocks {
+		inMain = e.readMainRuns(p, first, blocks, &inMemory)
+	}
+	intact := func(i int) bool { return chunk.Checksum(blockOf(p, i)) == blocks[i].Sum }
+	for i, n := 0, 0; i < len(blocks); i += n {
+		b := blocks[i]
+		switch n = 1; {
+		case b.Volume == 0:
+			clear(blockOf(p, i))
+			continue
+		case inMain.has(i) && intact(i):
+			continue
+		case !inMemory.has(i):
+			for i+n < len(blocks) && !inMemory.has(i+n) && !inMain.has(i+n) && follows(blocks[i+n-1], blocks[i+n]) {
+				n++
+			}
+			if e.readRun(p[i*chunk.BlockSize:][:n*chunk.BlockSize], chunkIndex, first+i, b) != nil {
+				for k := i; k < i+n; k++ { // find the unreadable ones
+					if e.readRun(blockOf(p, k), chunkIndex, first+k, blocks[k]) != nil {
+						wrong.add(k)
+					}
+				}
+			}
+		}
+		for k := i; k < i+n; k++ {
+			if !intact(k) {
+				wrong.add(k)
+			}
+		}
+	}
+	return wrong, true
+}
+
+// follows reports whether one read can return a and then b.
+func follows(a, b index.Block) bool {
+	_, stored := a.Location.Addr()
+	return b.Location == a.Location+1 && (stored || a.Volume == b.Volume && a.Seq == b.Seq)
+}
+
+var errNoLocation = errors.New("the block was corrupt when it was copied")
+
+// readRun reads consecutive blocks, of which the first is b.
+func (e *packed) readRun(p []byte, chunkIndex uint32, first int, b index.Block) error {
+	if a, stored := b.Location.Addr(); stored {
+		return e.data.Read(p, a)
+	}
+	if !b.Location.Unmoved() {
+		return errNoLocation
+	}
+	file, err := e.fs.Open(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: b.Volume, Index: chunkIndex}, Seq: b.Seq}))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	return file.ReadAt(p, int64(first)*chunk.BlockSize)
+}
+
+// readMainRuns reads the slot that holds most blocks of each part, including its gaps, and returns
+// the blocks that it got. It coalesces adjacent slots, and reads whole parts with O_DIRECT: large
+// reads are rarely repeated, and filling the page cache takes longer than the disk read.
+func (e *packed) readMainRuns(p []byte, first int, blocks []index.Block, inMemory *blockMap) (got blockMap) {
+	var (
+		from, until int // the pending read, as positions in blocks
+		at          blockspace.Addr
+		pending     blockMap
+	)
+	read := func() {
+		into, read := p[from*chunk.BlockSize:until*chunk.BlockSize], e.data.Read
+		if len(into) >= chunk.PartSize && vfs.IsWhole(into) {
+			read = e.data.ReadDirect
+		}
+		if len(into) > 0 && read(into, at) == nil {
+			for w := range got {
+				got[w] |= pending[w]
+			}
+		}
+		pending = blockMap{}
+	}
+	for i, n := 0, 0; i < len(blocks); i += n {
+		n = min(len(blocks)-i, chunk.PartBlocks-(first+i)%chunk.PartBlocks)
+		var (
+			locations [chunk.PartBlocks]index.Location
+			stored    uint64
+		)
+		for j, b := range blocks[i : i+n] {
+			if inMemory.has(i + j) { // the read would overwrite it
+				stored = 0
+				break
+			}
+			if _, ok := b.Location.Addr(); ok && b.Volume != 0 {
+				locations[j], stored = b.Location, stored|1<<j
+			}
+		}
+		main := index.MainRun(stored, &locations)
+		if bits.OnesCount64(main) <= maxAsyncBlocks {
+			continue
+		}
+		low, high := bits.TrailingZeros64(main), bits.Len64(main)
+		start := blockspace.Addr(locations[low])
+		if n == chunk.PartBlocks && int(start%chunk.PartBlocks) == low && 2*bits.OnesCount64(main) > n {
+			start, low, high = start-blockspace.Addr(low), 0, n
+		}
+		if i+low != until || start != at+blockspace.Addr(until-from) {
+			read()
+			from, at = i+low, start
+		}
+		until = i + high
+		for j := range index.Each(main) {
+			pending.add(i + j)
+		}
+	}
+	read()
+	return got
+}
+
+// errUnknownPart means that the index cannot tell the state of a part.
+var errUnknownPart = errors.New("the state of the part is unknown")
+
+// entry returns a part of a layer, unless its record is lost or unreadable.
+func (e *packed) entry(of chunk.Part) (index.Entry, error) {
+	entry, err := e.index.Entry(of)
+	if err == nil && entry.Lost {
+		err = index.LostError(of)
+	}
+	if errors.Is(err, ErrDamaged) {
+		err = fmt.Errorf("%w: %w", errUnknownPart, err)
+	}
+	return entry, err
+}
+
+func (e *packed) readPart(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
+	for {
+		epoch := e.data.Epoch()
+		entry, err := e.entry(of)
+		if p = describe(&entry); err != nil || p.Data == 0 {
+			return p, nil, 0, err
+		}
+		if content == nil {
+			content = make([]byte, chunk.PartSize)
+		}
+		if wrong, current := e.readEntry(of, &entry, allBlocks, content); current && e.data.Epoch() == epoch {
+			return p, content, wrong, nil
+		}
+	}
+}
+
+// readEntry reads some blocks of an entry into content, the buffer for its part, like fill. The
+// other blocks are undefined afterward.
+func (e *packed) readEntry(of chunk.Part, entry *index.Entry, some uint64, content []byte) (wrong uint64, current bool) {
+	var blocks [chunk.PartBlocks]index.Block
+	some &= entry.Data
+	for j := range index.Each(some) {
+		blocks[j] = index.Block{Volume: of.Ref.Volume, Seq: of.Seq, Location: entry.Locations[j], Sum: entry.Sums[j]}
+	}
+	low, high := bits.TrailingZeros64(some), bits.Len64(some)
+	if 2*bits.OnesCount64(some) > chunk.PartBlocks {
+		low, high = 0, chunk.PartBlocks
+	}
+	bad, current := e.fill(content[low*chunk.BlockSize:], of.Ref.Index, int(of.Part)*chunk.PartBlocks+low, blocks[low:max(low, high)])
+	return bad[0] << low, current
+}
+
+func (e *packed) dataIn(view *chunk.View, ref chunk.Ref, off, n uint32) (chunk.BlockSet, error) {
+	var parts uint64
+	for i := range index.PartsOf(off, n) {
+		parts |= 1 << i
+	}
+	return e.index.Diff(view, nil, ref.Index, parts)
+}
+
+// A packedRead is the pooled state of one startRead.
+type packedRead struct {
+	engine *packed
+	epoch  uint64
+	p      []byte
+	blocks [maxAsyncBlocks]index.Block
+	done   func(filled bool)
+
+	users  atomic.Int32 // startRead itself, plus the disk reads in flight
+	failed atomic.Bool
+	ended  func(filled bool) // end, bound once to avoid allocations
+}
+
+var packedReads sync.Pool
+
+func (e *packed) startRead(ring *vfs.Ring, view *chunk.View, ref chunk.Ref, p []byte, first int, done func(filled bool)) {
+	r, _ := packedReads.Get().(*packedRead)
+	if r == nil {
+		r = new(packedRead)
+		r.ended = r.end
+	}
+	r.engine, r.epoch, r.p, r.done = e, e.data.Epoch(), p, done
+	r.users.Store(1)
+	blocks := r.blocks[:len(p)/chunk.BlockSize]
+	r.end(e.index.Locate(view, ref.Index, first, blocks, false) == nil && r.start(ring, blocks))
+}
+
+// start starts the disk reads. It reports false if the caller must fall back to ReadAt.
+func (r *packedRead) start(ring *vfs.Ring, blocks []index.Block) bool {
+	var filled [maxAsyncBlocks]bool
+	for i, b := range blocks {
+		if filled[i] = b.Volume == 0; filled[i] {
+			clear(blockOf(r.p, i))
+			continue
+		}
+		filled[i], _ = r.engine.recall(blockOf(r.p, i), b.Location)
+		if _, stored := b.Location.Addr(); !filled[i] && !stored {
+			return false
+		}
+	}
+	for i, n := 0, 0; i < len(blocks); i += n {
+		if n = 1; filled[i] {
+			continue
+		}
+		for i+n < len(blocks) && !filled[i+n] && follows(blocks[i+n-1], blocks[i+n]) {
+			n++
+		}
+		r.users.Add(1)
+		r.engine.data.Start(ring, r.p[i*chunk.BlockSize:][:n*chunk.BlockSize], blockspace.Addr(blocks[i].Location), r.ended)
+	}
+	return true
+}
+
+// end drops a reference. The last one verifies the blocks, recycles r and calls done.
+func (r *packedRead) end(filled bool) {
+	if !filled {
+		r.failed.Store(true)
+	}
+	if r.users.Add(-1) > 0 {
+		return
+	}
+	ok := !r.failed.Swap(false) && r.engine.data.Epoch() == r.epoch
+	for i, b := range r.blocks[:len(r.p)/chunk.BlockSize] {
+		ok = ok && (b.Volume == 0 || chunk.Checksum(blockOf(r.p, i)) == b.Sum)
+	}
+	done := r.done
+	r.engine, r.p, r.done = nil, nil, nil
+	packedReads.Put(r)
+	done(ok)
+}
