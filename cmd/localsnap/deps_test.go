@@ -23,7 +23,7 @@ var imports = map[string][]string{
 	// For outside programs: pulls in nothing else.
 	"api/client": {},
 	// An ordinary client of the cluster.
-	"api/csi": {"api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/keyed", "cluster/local"},
+	"api/csi": {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/keyed", "cluster/local"},
 	// An ordinary client of the cluster.
 	"api/docker": {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/durable", "cluster/keyed"},
 	// Evaluates data that its caller collected.
