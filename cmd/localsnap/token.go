@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -68,25 +66,19 @@ including your own and those of attached disks, Docker, CSI and the web UI.
 	if c.Admin {
 		fmt.Fprintln(a.err, "Save this token in a file with mode 0600, and pass that as --token-file or LOCALSNAP_TOKEN_FILE.")
 	}
-	socket := serverSocket
-	if a.Socket != "" {
-		socket = a.Socket
-	} else if dev := filepath.Join("data", "server1", role.AdminSocket); isSocket(dev) {
-		socket = dev
+	socket := a.Socket
+	if socket == "" { // a socket found on this machine could belong to another cluster
+		socket = "SOCKET"
+		fmt.Fprintf(a.err, "Every server has an admin SOCKET that needs no token: %s, or data/server1/%s of localsnap dev.\n", serverSocket, role.AdminSocket)
 	}
-	fmt.Fprintf(a.err, `To get back in as an administrator, use %s in the data directory of any server, such as DATA/server1 of localsnap dev:
+	fmt.Fprintf(a.err, `To get back in as an administrator:
   (umask 077; localsnap token create root --admin --socket %s >root.token)
   export LOCALSNAP_TOKEN_FILE=$PWD/root.token
-`, role.AdminSocket, argument(socket))
+`, argument(socket))
 	if c.Force || c.Admin || a.Socket != "" || !isTerminal(os.Stdin) || !isTerminal(a.err) {
 		return nil
 	}
 	return confirm(ctx, os.Stdin, a.err, "Create the first token?")
-}
-
-func isSocket(path string) bool {
-	info, err := os.Stat(path)
-	return err == nil && info.Mode().Type() == fs.ModeSocket
 }
 
 type tokenList struct{}
