@@ -82,7 +82,7 @@ func loopDisk(t *testing.T, kind string) (m *Machine, d Disk, image string) {
 	defer r.close()
 	r.disk = d
 	must(t, r.write())
-	must(t, r.mkfs(t.Context(), fileSystems[kind]))
+	must(t, r.mkfs(t.Context(), fileSystems[kind], nil))
 	return m, d, image
 }
 
