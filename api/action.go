@@ -85,8 +85,8 @@ var actions = map[string]action{
 	"GetAttachments": getAttachments,
 }
 
-// administration are the actions reserved for administrators: cluster membership, tokens, quotas
-// and rate limits.
+// administration are the actions reserved for administrators: cluster membership, pools, tokens,
+// quotas and rate limits.
 var administration = map[string]action{
 	"ListChunkservers":  listChunkservers,
 	"DrainChunkserver":  drainChunkserver,
@@ -96,6 +96,11 @@ var administration = map[string]action{
 	"ListCopysets":      listCopysets,
 	"ListAttachments":   listAttachments,
 	"GetBackup":         getBackup,
+
+	"CreatePool":      createPool,
+	"SetPool":         setPool,
+	"DeletePool":      deletePool,
+	"DiscardCopysets": discardCopysets,
 
 	"CreateToken": createToken,
 	"RevokeToken": revokeToken,

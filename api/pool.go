@@ -10,6 +10,21 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
+func createPool(p *params) operation {
+	return just(fsm.AddPool{Name: p.required("Name"), Class: p.optional("Class"), Replicas: p.replicas()})
+}
+
+func setPool(p *params) operation {
+	return just(fsm.SetPool{Name: p.required("Name"), Class: p.optional("Class"), Replicas: p.replicas(), Confirm: p.flag("Confirm")})
+}
+
+func deletePool(p *params) operation { return just(fsm.DeletePool{Name: p.required("Name")}) }
+
+func discardCopysets(*params) operation { return just(fsm.DiscardCopysets{}) }
+
+// replicas returns the parameter Replicas, or 0 if it is absent.
+func (p *params) replicas() int { return int(p.number("Replicas", fsm.MaxReplicas, 0)) }
+
 // poolMeter is implemented by a Metadata that measures the space used in each pool.
 type poolMeter interface {
 	// TakenByRange returns the bytes used in each range of copysets, counting one replica.
@@ -68,7 +83,7 @@ func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, tak
 			}
 		}
 		rendered.Health = healthOf(rendered, full)
-		rendered.Unconfirmed = p.Restored && rendered.Waiting == 0 && p.Unwanted(s)
+		rendered.Unconfirmed = p.Restored && rendered.Waiting == 0 && p.Unwanted(copysets, s.Chunkservers())
 		answer.Pools = append(answer.Pools, rendered)
 	}
 	for _, u := range s.Unused() {
@@ -104,7 +119,7 @@ func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.Chunkserver
 	switch {
 	case len(set.Members) == 0:
 		p.Waiting++
-	case up < min(fsm.MinInSync, len(set.Members)):
+	case up < set.WriteMinimum():
 		p.Unavailable++
 	case up < p.Replicas:
 		p.Degraded++

@@ -51,16 +51,18 @@ func (p Pool) Newest() chunk.CopysetRange {
 	return p.Ranges[len(p.Ranges)-1]
 }
 
-// Unwanted reports whether the pool has replicas that its class or count would remove.
-func (p Pool) Unwanted(s *State) bool {
+// Unwanted reports whether the pool has replicas that its class or count would remove. copysets are
+// those of the cluster, indexed by ID.
+func (p Pool) Unwanted(copysets []chunk.Copyset, chunkservers []Chunkserver) bool {
 	classes := make(map[chunk.ChunkserverID]string)
-	for _, cs := range s.Chunkservers() {
+	for _, cs := range chunkservers {
 		classes[cs.ID] = cs.Class
 	}
-	return slices.ContainsFunc(s.Copysets(p.Name), func(set chunk.Copyset) bool {
+	unwanted := func(set chunk.Copyset) bool {
 		return min(len(set.Members), MaxReplicas) > p.Replicas ||
 			slices.ContainsFunc(set.Members, func(m chunk.Member) bool { return classes[m.Chunkserver] != p.Class })
-	})
+	}
+	return slices.ContainsFunc(p.Ranges, func(r chunk.CopysetRange) bool { return slices.ContainsFunc(r.Of(copysets), unwanted) })
 }
 
 // AddPool creates a pool with one range. The leader supplies Copysets, as for [AddRange]. Repeating
@@ -234,8 +236,8 @@ func (s *State) checkClassSize(p Pool) error {
 		}
 	}
 	if n < p.Replicas {
-		return refuse(BadStatus, "pool %s needs %d chunkservers of class %s, and the cluster has %d: start more, or choose another class or fewer replicas",
-			p.Name, p.Replicas, cmp.Or(p.Class, DefaultClass), n)
+		return refuse(BadStatus, "pool %s needs a chunkserver of class %s for each replica, and there are %d of %d: start more, or choose another class or fewer replicas",
+			p.Name, cmp.Or(p.Class, DefaultClass), n, p.Replicas)
 	}
 	return nil
 }
@@ -249,7 +251,7 @@ func (c AddPool) Check(s *State) (p Pool, exists bool, err error) {
 	}
 	if held, err := s.Pool(c.Name); err == nil {
 		if held.Class != p.Class || held.Replicas != p.Replicas {
-			return p, false, refuse(Exists, "pool %s already exists with class %s and %d replicas: change it with localsnap pool set", c.Name, cmp.Or(held.Class, DefaultClass), held.Replicas)
+			return p, false, refuse(Exists, "pool %s already exists with class %s and replica count %d: change it with localsnap pool set", c.Name, cmp.Or(held.Class, DefaultClass), held.Replicas)
 		}
 		return held, true, nil
 	}

@@ -118,8 +118,8 @@ func (c Revive) apply(s *State) (any, error) {
 		}
 		put(s, p)
 		for _, set := range copysets {
-			epoch := max(set.Epoch+1, chunk.Epoch(c.Time))
-			put(s, copyset{Pool: p.Name, Copyset: chunk.Copyset{ID: set.ID, Epoch: epoch}})
+			set.Epoch, set.Primary, set.Members = max(set.Epoch+1, chunk.Epoch(c.Time)), 0, nil
+			put(s, copyset{Pool: p.Name, Copyset: set})
 		}
 	}
 	return nil, nil
@@ -189,6 +189,14 @@ func (s *State) Seeking(name string) (copysets []chunk.CopysetID, awaited int) {
 		}
 	}
 	return copysets, p.Awaited
+}
+
+// Awaited returns the largest number of chunkservers that any pool waits for. See [State.Seeking].
+func (s *State) Awaited() (n int) {
+	for _, p := range all[pool](s) {
+		n = max(n, p.Awaited)
+	}
+	return n
 }
 
 // seeking returns the copysets of all pools that have had no members since a revival.

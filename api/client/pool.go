@@ -1,6 +1,9 @@
 package client
 
-import "context"
+import (
+	"context"
+	"fmt"
+)
 
 // ListPools returns all pools, beginning with the default one. Callers other than administrators
 // receive only each pool's name, class, replica count, free space and health.
@@ -114,4 +117,9 @@ const (
 type CopysetRange struct {
 	First uint64
 	Count int
+}
+
+// String returns the first and last ID, as in "64-127".
+func (r CopysetRange) String() string {
+	return fmt.Sprintf("%d-%d", r.First, r.First+uint64(r.Count)-1)
 }

@@ -16,17 +16,19 @@ import (
 
 // adopt assigns members to orphaned copysets after a metadata restore. It first seals the replicas
 // on all chunkservers against earlier epochs.
-func (k *keeper) adopt(ctx context.Context, orphans []chunk.Copyset) error {
+func (k *keeper) adopt(ctx context.Context) error {
+	var orphans []chunk.Copyset
+	var waiting error // why some pools cannot resume yet
 	present := make(map[chunk.Member]*wire.Conn)
-	awaited, lost, outdone, beyond := 0, false, false, chunk.Epoch(0)
+	awaited, outdone, beyond := 0, false, chunk.Epoch(0)
 	err := k.node.ReadLocal(func(state *fsm.State) (err error) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		for id, s := range k.connected() {
 			present[chunk.Member{Chunkserver: id, Incarnation: s.Chunkserver.Incarnation}] = s.conn
 		}
-		_, awaited = state.Seeking(fsm.DefaultPool)
-		lost = state.Lost(fsm.DefaultPool)
+		awaited = state.Awaited()
+		orphans, waiting = k.fleet.Sealable(state)
 		outdone, beyond, err = k.fleet.Seek(state)
 		return err
 	})
@@ -49,8 +51,14 @@ func (k *keeper) adopt(ctx context.Context, orphans []chunk.Copyset) error {
 	if err != nil {
 		return err
 	}
-	next, missing := k.fleet.Adopt(orphans, found, lost)
-	return errors.Join(missing, k.commit(ctx, next))
+	var next []chunk.Copyset
+	missing := k.node.ReadLocal(func(state *fsm.State) (err error) {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		next, err = k.fleet.Resume(state, orphans, found)
+		return err
+	})
+	return errors.Join(waiting, missing, k.commit(ctx, next))
 }
 
 // seal makes chunkservers reject the current epochs of copysets, and returns where each replica's

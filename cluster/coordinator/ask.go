@@ -17,7 +17,11 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// submit commits an operation in a copyset, retrying until ctx is canceled.
+// jobPatience is how long a purge or flatten waits for a copyset. The job then fails and is retried
+// in its turn, so that it does not keep a worker from the jobs of other pools.
+const jobPatience = 30 * time.Second
+
+// submit commits an operation in a copyset, and retries like retryOnPrimary.
 func (cs *chunkservers) submit(ctx context.Context, copyset chunk.CopysetID, op chunk.Op) error {
 	return cs.retryOnPrimary(ctx, copyset, op.Kind, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
 		request := wire.Submit{Copyset: copyset, Epoch: epoch, Op: op}
@@ -26,11 +30,12 @@ func (cs *chunkservers) submit(ctx context.Context, copyset chunk.CopysetID, op 
 	})
 }
 
-// retryOnPrimary runs call on a copyset's primary, and retries temporary errors until ctx is canceled.
+// retryOnPrimary runs call on a copyset's primary, and retries temporary errors until ctx is
+// canceled. Except for a fence, it gives up after jobPatience.
 func (cs *chunkservers) retryOnPrimary(ctx context.Context, copyset chunk.CopysetID, kind chunk.OpKind, call func(context.Context, *wire.Conn, chunk.Epoch) error) error {
-	for {
+	for began := time.Now(); ; {
 		err := cs.callPrimary(ctx, copyset, call)
-		if !retryable(err) {
+		if !retryable(err) || kind != chunk.OpFence && time.Since(began) > jobPatience {
 			return err
 		}
 		if sleep.For(ctx, 50*time.Millisecond) != nil {
@@ -63,11 +68,32 @@ func (cs *chunkservers) callPrimary(ctx context.Context, copyset chunk.CopysetID
 	return call(ctx, primary.conn, config.Epoch)
 }
 
-// chunks lists the chunks that have layers in any of the volumes. It fails unless it can query an
-// in-sync member of every copyset.
-func (cs *chunkservers) chunks(ctx context.Context, volumes []chunk.VolumeID) ([]uint32, error) {
+// reachable returns an error unless every copyset of a range has a connected in-sync member. Jobs
+// check it before they start, so that a broken pool does not occupy the workers of the others.
+func (cs *chunkservers) reachable(r chunk.CopysetRange) error {
 	cs.mu.Lock()
-	copysets := cs.fleet.Copysets()
+	defer cs.mu.Unlock()
+	return cs.reachableLocked(r)
+}
+
+func (cs *chunkservers) reachableLocked(r chunk.CopysetRange) error {
+	copysets := r.Of(cs.fleet.Copysets())
+	if len(copysets) < r.Count {
+		return fmt.Errorf("%w: copysets %v are not known yet", wire.ErrUnavailable, r)
+	}
+	for _, c := range copysets {
+		if !slices.ContainsFunc(c.Members, func(m chunk.Member) bool { return m.State == chunk.InSync && cs.chunkserver(m.Chunkserver) != nil }) {
+			return fmt.Errorf("%w: no in-sync member of copyset %d is connected", wire.ErrUnavailable, c.ID)
+		}
+	}
+	return nil
+}
+
+// chunks lists the chunks that have layers in any of the volumes, which are stored in range r. It
+// fails unless it can query an in-sync member of every copyset there.
+func (cs *chunkservers) chunks(ctx context.Context, r chunk.CopysetRange, volumes []chunk.VolumeID) ([]uint32, error) {
+	cs.mu.Lock()
+	copysets := r.Of(cs.fleet.Copysets())
 	var asked []*chunkserver
 	for id, s := range cs.connected() {
 		if slices.ContainsFunc(copysets, func(c chunk.Copyset) bool {
@@ -77,18 +103,14 @@ func (cs *chunkservers) chunks(ctx context.Context, volumes []chunk.VolumeID) ([
 			asked = append(asked, s)
 		}
 	}
-	uncovered := slices.IndexFunc(copysets, func(c chunk.Copyset) bool {
-		return !slices.ContainsFunc(c.Members, func(m chunk.Member) bool {
-			return m.State == chunk.InSync && cs.chunkserver(m.Chunkserver) != nil
-		})
-	})
+	err := cs.reachableLocked(r)
 	cs.mu.Unlock()
-	if uncovered >= 0 {
-		return nil, fmt.Errorf("%w: no in-sync member of copyset %d is connected", wire.ErrUnavailable, uncovered)
+	if err != nil {
+		return nil, err
 	}
 	var mu sync.Mutex
 	var all []uint32
-	err := parallel(ctx, len(asked), len(asked), func(ctx context.Context, i int) error {
+	err = parallel(ctx, len(asked), len(asked), func(ctx context.Context, i int) error {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		var found []uint32
@@ -104,18 +126,22 @@ func (cs *chunkservers) chunks(ctx context.Context, volumes []chunk.VolumeID) ([
 	return slices.Compact(all), err
 }
 
-// pool returns the number of copysets.
-func (cs *chunkservers) pool() int {
+// copysetsOf returns state.AllCopysets, without decoding them again if the fleet has the same.
+func (cs *chunkservers) copysetsOf(state *fsm.State) []chunk.Copyset {
 	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	return len(cs.fleet.Copysets())
+	version, copysets := cs.fleet.Version(), cs.fleet.Copysets()
+	cs.mu.Unlock()
+	if version == 0 || version != state.PlacementVersion() {
+		return state.AllCopysets()
+	}
+	return copysets
 }
 
-// locate returns the copyset of a volume's chunk.
-func (cs *chunkservers) locate(v fsm.Volume, index uint32) chunk.CopysetID {
+// firstRange returns the number of copysets in the first range.
+func (cs *chunkservers) firstRange() int {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	return chunk.Locate(v.Root, index, len(cs.fleet.Copysets()))
+	return cs.fleet.FirstRange().Count
 }
 
 // parallel calls work for 0 to n-1, at most width at a time. After the first error it starts no

@@ -91,6 +91,10 @@ func (cs *chunkservers) recordContact(s *chunkserver) {
 	cs.fleet.Hear(time.Now(), s.Session)
 }
 
+// errNoPools rejects an older chunkserver. It is an ErrForeign because that version logs no other
+// rejection as an error.
+var errNoPools = fmt.Errorf("%w, or rather to an older version of this one: the cluster uses pools, so upgrade this chunkserver", wire.ErrForeign)
+
 func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Registered, error) {
 	store, err := uuid.Parse(req.Store)
 	if err != nil {
@@ -102,6 +106,9 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	var registration fsm.RegisterChunkserver
 	var stranger *fleet.Stranger
 	err = cs.node.Read(ctx, func(state *fsm.State) error {
+		if state.UsesPools() && !req.Pools {
+			return errNoPools
+		}
 		registration, stranger = fleet.Admit(state, s.cluster, store, req)
 		return nil
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // Diff returns the blocks of chunks [from, until) in which view differs from base, or in which it
@@ -23,11 +24,21 @@ func (c *Coordinator) Diff(ctx context.Context, root chunk.VolumeID, view, base 
 	}
 	ctx, done := l.within(ctx)
 	defer done()
+	var r chunk.CopysetRange
+	err = l.node.ReadLocal(func(state *fsm.State) error {
+		v, err := state.VolumeByID(view.Volume())
+		r = v.Range
+		return err
+	})
+	if err != nil {
+		return chunk.Diff{}, err
+	}
 	question := wire.Diff{Root: root, View: view, Base: base, From: from, Until: until}
 	for {
-		found, err := l.chunkservers.tryDiff(ctx, question)
+		copysets := r.OrFirst(l.chunkservers.firstRange())
+		found, err := l.chunkservers.tryDiff(ctx, copysets, question)
 		if errors.Is(err, wire.ErrNoDiff) {
-			found, err = l.chunkservers.guessDiff(ctx, question)
+			found, err = l.chunkservers.guessDiff(ctx, copysets, question)
 		}
 		if err == nil || !retryable(err) {
 			return found, err
@@ -38,11 +49,11 @@ func (c *Coordinator) Diff(ctx context.Context, root chunk.VolumeID, view, base 
 	}
 }
 
-func (cs *chunkservers) tryDiff(ctx context.Context, question wire.Diff) (chunk.Diff, error) {
+func (cs *chunkservers) tryDiff(ctx context.Context, r chunk.CopysetRange, question wire.Diff) (chunk.Diff, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	cs.mu.Lock()
-	copysets := slices.Clone(cs.fleet.Copysets())
+	copysets := r.Of(cs.fleet.Copysets())
 	cs.mu.Unlock()
 	if len(copysets) == 0 {
 		return chunk.Diff{}, fmt.Errorf("%w: the copysets are not known yet", wire.ErrUnavailable)
@@ -62,7 +73,7 @@ const maxGuessed = 1 << 13
 
 // guessDiff is the fallback for chunkservers that can only list their chunks. It reports every
 // chunk that exists in any of the volumes as entirely different.
-func (cs *chunkservers) guessDiff(ctx context.Context, question wire.Diff) (chunk.Diff, error) {
+func (cs *chunkservers) guessDiff(ctx context.Context, r chunk.CopysetRange, question wire.Diff) (chunk.Diff, error) {
 	var volumes []chunk.VolumeID
 	for _, top := range []*chunk.View{question.View, question.Base} {
 		for v := top; v != nil; v = v.Parent() {
@@ -70,7 +81,7 @@ func (cs *chunkservers) guessDiff(ctx context.Context, question wire.Diff) (chun
 		}
 	}
 	found := chunk.Diff{From: question.From, Next: question.From}
-	indices, err := cs.chunks(ctx, volumes)
+	indices, err := cs.chunks(ctx, r, volumes)
 	if err != nil {
 		return found, err
 	}

@@ -12,8 +12,8 @@ import (
 )
 
 // do executes a command. It cuts the writer before a snapshot of a volume that is being written,
-// adds the metadata clock to commands that need it, and rejects the removal of a running
-// chunkserver.
+// adds the metadata clock to commands that need it, places new pools, and rejects the removal of a
+// running chunkserver.
 func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	ctx, done := l.within(ctx)
 	defer done()
@@ -55,6 +55,10 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		return l.gateways.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) { return l.node.Apply(ctx, c) })
 	case fsm.AcceptLoss:
 		return l.keeper.acceptLoss(ctx, c)
+	case fsm.AddPool:
+		return nil, l.keeper.addPool(ctx, c)
+	case fsm.SetPool:
+		return nil, l.keeper.setPool(ctx, c)
 	case fsm.RemoveChunkserver:
 		if err := l.chunkservers.awaitGone(ctx, c.Chunkserver); err != nil {
 			return nil, err

@@ -35,6 +35,8 @@ type gateway struct {
 	conn    *wire.Conn               // nil while not connected
 	build   string                   // program version; empty if not reported
 	traffic map[uint64]meter.Amounts // by attachment, as of the last heartbeat
+
+	firstRangeOnly bool // its version does not route by wire.Volume.Range
 }
 
 // Handle dispatches the gateway's requests.
@@ -144,7 +146,7 @@ func (g *gateway) held(_ context.Context, req wire.Held) (struct{}, error) {
 			g.of.lessor.Disown(id)
 		}
 	}
-	g.build = req.Build
+	g.build, g.firstRangeOnly = req.Build, !req.Ranges
 	g.of.wake()
 	return struct{}{}, nil
 }
@@ -159,6 +161,9 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	if err := g.of.checkIDsKnown(); err != nil {
 		return wire.Opened{}, fmt.Errorf("%w: %w", wire.ErrUnavailable, err)
 	}
+	if err := g.checkRoutes(req); err != nil {
+		return wire.Opened{}, err
+	}
 	value, err := g.of.freeing(ctx, req, g.Gateway, func() (any, error) { return g.attach(ctx, req) })
 	if err != nil {
 		return wire.Opened{}, refusal(err)
@@ -166,11 +171,28 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	held := value.(fsm.Grant)
 	volume := describe(held.Volume, held.Attachment.Snapshot, held.Attachment.ReadOnly)
 	volume.PredatesLoss = held.PredatesLoss
-	if !req.Names(volume) {
+	if !req.Names(volume) || !routes(req, volume) {
 		return wire.Opened{}, errors.Join(errRenamed, g.drop(ctx, held))
 	}
 	g.of.log.InfoContext(ctx, "attached", "volume", held.Volume.Path, "snapshot", req.Snapshot, "disk", req.Reservation, "attachment", held.Attachment.ID, "gateway", g.Name)
 	return wire.Opened{Attachment: held.Attachment.ID, Line: req.Line, Volume: volume, Stamp: stamp(held)}, nil
+}
+
+// routes reports whether the gateway that sent req can find the chunks of a volume.
+func routes(req wire.Open, v wire.Volume) bool { return req.Ranges || v.Range == chunk.CopysetRange{} }
+
+// checkRoutes rejects the request of an older gateway for a volume outside the first range.
+func (g *gateway) checkRoutes(req wire.Open) error {
+	if req.Ranges {
+		return nil
+	}
+	return g.of.node.ReadLocal(func(state *fsm.State) error {
+		if v, err := find(state, req); err == nil && !routes(req, v) {
+			g.of.log.Warn("rejected a gateway's request for a volume in copysets that its version does not support: upgrade it", "gateway", g.Name, "volume", v.ID)
+			return fmt.Errorf("%w: the volume is in copysets that this version of the gateway does not support: upgrade the gateway", chunk.ErrInvalid)
+		}
+		return nil
+	})
 }
 
 // attach commits the requested attachment, unless another one conflicts.
@@ -329,23 +351,22 @@ func (g *gateway) list(ctx context.Context, of wire.Own) (names []string, err er
 
 func (g *gateway) copysetMap(ctx context.Context, _ struct{}) (m wire.Map, err error) {
 	err = g.of.node.Read(ctx, func(state *fsm.State) error {
-		m.Cluster = g.of.cluster.String()
-		m.Copysets = state.Copysets(fsm.DefaultPool)
-		m.Peers = make(map[chunk.ChunkserverID]string)
+		peers := make(map[chunk.ChunkserverID]string)
 		for _, cs := range state.Chunkservers() {
-			m.Peers[cs.ID] = cs.Address
+			peers[cs.ID] = cs.Address
 		}
+		m = g.of.newMap(state.FirstRange(), g.of.chunkservers.copysetsOf(state), peers)
 		return nil
 	})
 	if err == nil && len(m.Copysets) == 0 {
-		err = fmt.Errorf("%w: the cluster is waiting for %d chunkservers", wire.ErrUnavailable, copies)
+		err = fmt.Errorf("%w: the cluster is waiting for its first chunkservers", wire.ErrUnavailable)
 	}
 	return m, refusal(err)
 }
 
 // describe converts a volume, or its snapshot if one is given, to the wire type.
 func describe(v fsm.Volume, snapshot uuid.UUID, readOnly bool) wire.Volume {
-	d := wire.Volume{ID: v.ID, User: v.User, Root: v.Root, Size: v.Size, Layout: v.Layout, ReadOnly: v.ReadOnly || readOnly}
+	d := wire.Volume{ID: v.ID, User: v.User, Root: v.Root, Range: v.Range, Size: v.Size, Layout: v.Layout, ReadOnly: v.ReadOnly || readOnly}
 	if snapshot != uuid.Nil {
 		d.UUID = snapshot.String()
 	}

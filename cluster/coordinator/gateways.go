@@ -173,7 +173,7 @@ func (gs *gateways) expire(ctx context.Context) error {
 		conn.Close()
 	}
 	return gs.throttle.do(ctx, func() error {
-		copysets := gs.chunkservers.pool()
+		copysets := gs.chunkservers.firstRange()
 		return gs.node.ReadLocal(func(state *fsm.State) error {
 			for from := uint64(0); ; {
 				gs.mu.Lock()
@@ -270,7 +270,7 @@ var errTaken = errors.New("the volume is in use")
 // those that gateway by may override.
 func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.Gateway) (waited bool, err error) {
 	const longest = 100 * time.Millisecond
-	copysets := gs.chunkservers.pool()
+	copysets := gs.chunkservers.firstRange()
 	for pause := time.Millisecond; ; pause = min(2*pause, longest) {
 		vacant, soon := false, false
 		err := gs.node.ReadLocal(func(state *fsm.State) error {

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// copies is the number of replicas per copyset.
-	copies = 3
-	// poolSize is the number of copysets in a new pool. A pool's size never changes.
+	// copies is the replica count of the default pool, until an operator changes it.
+	copies = fsm.MaxReplicas
+	// poolSize is the number of copysets in the first range, and the minimum for others.
 	poolSize = 64
 )
 
@@ -26,6 +26,9 @@ type keeper struct {
 	*chunkservers
 	gateways *gateways      // receive the copyset map
 	requests sync.WaitGroup // Configure requests in flight
+
+	placing sync.Mutex // held from the draft of a range to its commit, and while a pool changes
+	grown   time.Time  // when grow last ran; owned by its loop
 
 	// Owned by the loop that calls reconcile.
 	waiting  int    // copysets blocked for lack of replicas
@@ -49,7 +52,7 @@ func (k *keeper) reconcile(ctx context.Context) error {
 		return k.createPool(ctx)
 	}
 	if len(orphans) > 0 {
-		if err := k.adopt(ctx, orphans); err != nil {
+		if err := k.adopt(ctx); err != nil {
 			k.logOrphaned(err)
 		}
 	}
@@ -63,7 +66,7 @@ func (k *keeper) reconcile(ctx context.Context) error {
 		k.waiting = waiting
 		k.log.Warn("copysets are blocked: too few replicas are available", "copysets", waiting)
 	}
-	return k.commit(ctx, next)
+	return errors.Join(k.commit(ctx, next), k.confirmPools(ctx))
 }
 
 // locateChunkservers records the hosts and zones of connected chunkservers in the metadata.
@@ -80,8 +83,8 @@ func (k *keeper) locateChunkservers(ctx context.Context) error {
 	return nil
 }
 
-// reregister corrects the metadata of chunkservers that it lists with the address and incarnation
-// of a process other than the connected one.
+// reregister corrects the metadata of chunkservers whose record does not describe the connected
+// process.
 func (k *keeper) reregister(ctx context.Context) error {
 	k.mu.Lock()
 	again := k.fleet.Reregister()
@@ -90,15 +93,21 @@ func (k *keeper) reregister(ctx context.Context) error {
 		return nil
 	}
 	for _, registration := range again {
-		if _, err := k.node.Apply(ctx, registration); err != nil {
+		switch _, err := k.node.Apply(ctx, registration); {
+		case refused(err, fsm.Unsupported): // an older process, which is rejected when it next connects
+		case err != nil:
 			return fmt.Errorf("register the chunkserver at %s again: %w", registration.Address, err)
+		default:
+			k.log.Info("updated the registration of a chunkserver", "address", registration.Address)
 		}
-		k.log.Info("restored the registration of a chunkserver", "address", registration.Address)
 	}
 	return k.reload()
 }
 
+// createPool gives the default pool of a new cluster its copysets.
 func (k *keeper) createPool(ctx context.Context) error {
+	k.placing.Lock()
+	defer k.placing.Unlock()
 	k.mu.Lock()
 	pool, err := k.fleet.NewPool(time.Now())
 	k.mu.Unlock()
@@ -133,11 +142,22 @@ func (k *keeper) encodeMap() []byte {
 	if len(k.fleet.Copysets()) == 0 {
 		return nil
 	}
-	body, err := json.Marshal(wire.Map{Cluster: k.cluster.String(), Copysets: k.fleet.Copysets(), Peers: k.fleet.Addresses()})
+	body, err := json.Marshal(k.newMap(k.fleet.FirstRange(), k.fleet.Copysets(), k.fleet.Addresses()))
 	if err != nil {
 		panic(fmt.Sprintf("coordinator: encode the map: %v", err)) // cannot fail for plain values
 	}
 	return body
+}
+
+// newMap returns the map of copysets for gateways.
+func (t *term) newMap(first chunk.CopysetRange, copysets []chunk.Copyset, peers map[chunk.ChunkserverID]string) wire.Map {
+	m := wire.Map{Cluster: t.cluster.String(), Copysets: first.Of(copysets), Peers: peers}
+	for _, c := range copysets[first.Count:] {
+		if len(c.Members) > 0 {
+			m.Added = append(m.Added, wire.Route{ID: c.ID, Epoch: c.Epoch, Primary: c.Primary})
+		}
+	}
+	return m
 }
 
 // logDegraded logs when the first copyset becomes degraded and when the last one recovers.
@@ -166,8 +186,10 @@ func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset) error {
 	}
 	k.mu.Lock()
 	why, evictions := k.fleet.Why(configs), k.fleet.Evictions(time.Now(), configs)
+	command := k.fleet.Reconfigure(configs)
+	command.Time = now()
 	k.mu.Unlock()
-	if _, err := k.node.Apply(ctx, fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: configs, Time: now()}); err != nil {
+	if _, err := k.node.Apply(ctx, command); err != nil {
 		return fmt.Errorf("configure %d copysets: %w", len(configs), err)
 	}
 	for _, e := range evictions {

@@ -38,7 +38,8 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	t := &term{ctx: ctx, node: cfg.Node, log: cfg.Log, cluster: value.(fsm.Settings).Cluster, conns: make(map[*wire.Conn]struct{})}
 	l := &leader{term: t, undo: cfg.Undo}
 	l.chunkservers = newChunkservers(t, fleet.Config{
-		Copies: copies, Copysets: poolSize, Patience: cfg.Patience, ReplaceAfter: cfg.ReplaceAfter, Gather: cfg.Gather,
+		Copies: copies, Copysets: poolSize, ReplicasPerDisk: replicasPerDisk,
+		Patience: cfg.Patience, ReplaceAfter: cfg.ReplaceAfter, Gather: cfg.Gather,
 		KeepSlowDisks: cfg.KeepSlowDisks,
 	})
 	l.gateways = newGateways(t, l.chunkservers)
@@ -62,6 +63,7 @@ func (l *leader) run() {
 		l.loop(500*time.Millisecond, l.keeper.reconcile),
 		l.loop(500*time.Millisecond, l.chunkservers.probeLost),
 		l.loop(time.Second, l.keeper.tick),
+		l.loop(growPeriod, l.keeper.grow),
 		l.loop(time.Second, l.gateways.expire),
 		l.loop(time.Second, l.calendar.expireTrash),
 		l.loop(time.Second, l.calendar.sweep),

@@ -14,16 +14,19 @@ import (
 // purge frees the blocks of a volume that no view references, with one request per copyset.
 func (u *upkeep) purge(ctx context.Context, id chunk.VolumeID) error {
 	var job fsm.Purge
-	var copysets []chunk.Copyset
+	var copysets chunk.CopysetRange
 	err := u.node.ReadLocal(func(state *fsm.State) (err error) {
 		job, err = state.Purge(id)
-		copysets = state.Copysets(job.Volume.Pool)
+		copysets = state.RangeOf(job.Volume)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	work := u.purged.begin(len(copysets), func(percent int) error {
+	if err := u.chunkservers.reachable(copysets); err != nil {
+		return err
+	}
+	work := u.purged.begin(copysets.Count, func(percent int) error {
 		if len(job.Snapshots) == 0 {
 			return nil
 		}
@@ -31,10 +34,10 @@ func (u *upkeep) purge(ctx context.Context, id chunk.VolumeID) error {
 		return err
 	})
 	defer work.end()
-	p := &purging{upkeep: u, job: job, views: viewKeys(job.Views)}
-	p.allChunks = sync.OnceValues(func() ([]uint32, error) { return u.chunkservers.chunks(ctx, []chunk.VolumeID{id}) })
-	err = parallel(ctx, len(copysets), jobWidth, func(ctx context.Context, i int) error {
-		if err := p.purgeCopyset(ctx, copysets[i].ID); err != nil {
+	p := &purging{upkeep: u, job: job, copysets: copysets, views: viewKeys(job.Views)}
+	p.allChunks = sync.OnceValues(func() ([]uint32, error) { return u.chunkservers.chunks(ctx, copysets, []chunk.VolumeID{id}) })
+	err = parallel(ctx, copysets.Count, jobWidth, func(ctx context.Context, i int) error {
+		if err := p.purgeCopyset(ctx, copysets.First+chunk.CopysetID(i)); err != nil {
 			return err
 		}
 		return work.advance(1)
@@ -53,6 +56,7 @@ func (u *upkeep) purge(ctx context.Context, id chunk.VolumeID) error {
 type purging struct {
 	*upkeep
 	job       fsm.Purge
+	copysets  chunk.CopysetRange
 	views     [][]byte
 	allChunks func() ([]uint32, error) // lists the volume's chunks for older primaries
 	chunks    atomic.Int64             // purged so far
@@ -88,7 +92,7 @@ func (p *purging) purgeEachChunk(ctx context.Context, copyset chunk.CopysetID) e
 		return err
 	}
 	for _, index := range indices {
-		if p.chunkservers.locate(p.job.Volume, index) != copyset {
+		if p.copysets.Locate(p.job.Volume.Root, index) != copyset {
 			continue
 		}
 		op := chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: p.job.Volume.ID, Index: index}, Views: p.job.Views, UpTo: p.job.UpTo}

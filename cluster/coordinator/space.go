@@ -18,7 +18,8 @@ import (
 // The leader caches the space usage of volumes, so that queries cost the chunkservers nothing.
 // Chunkservers report which volumes have changed, and the leader then measures those. It measures
 // all volumes at the start of a term, and whenever a primary changes or reconnects, because changes
-// may have gone unreported.
+// may have gone unreported. Volumes in a range with a disconnected primary keep their last result,
+// and do not delay the others.
 
 const (
 	// spacePeriod is the interval between polls for changed volumes.
@@ -41,11 +42,19 @@ type spaces struct {
 	complete bool                     // every volume has been measured at least once
 	found    map[chunk.VolumeID]taken // of volumes that have data
 
+	// deferred holds the volumes of offline ranges that would be stale or altered, with the same
+	// times. They are measured when their range returns.
+	deferred map[chunk.VolumeID]time.Time
+
 	// Volumes to measure, each with the time at which its cached usage was last correct, or zero if
 	// it has none. Altered volumes take priority over doubted ones.
 	altered, stale map[chunk.VolumeID]time.Time
 
+	// pending holds the ranges with volumes that could not be measured in this term yet.
+	pending map[chunk.CopysetRange]bool
+
 	// Owned by the goroutine that runs measure.
+	online   map[chunk.CopysetRange]bool // ranges that the sources cover
 	sources  map[chunk.ChunkserverID]*source
 	families map[chunk.VolumeID]bool // roots that have clones, which may share files with them
 }
@@ -54,6 +63,7 @@ type spaces struct {
 type taken struct {
 	user        string
 	root        chunk.VolumeID
+	copysets    chunk.CopysetRange
 	measureLive space.Lives
 	shared      uint64 // blocks
 	part        uint64 // blocks; see space.Lives.Blocks
@@ -70,7 +80,7 @@ func newSpaces(t *term, cs *chunkservers) *spaces {
 	return &spaces{
 		term: t, chunkservers: cs,
 		found: make(map[chunk.VolumeID]taken), altered: make(map[chunk.VolumeID]time.Time), stale: make(map[chunk.VolumeID]time.Time),
-		families: make(map[chunk.VolumeID]bool),
+		families: make(map[chunk.VolumeID]bool), deferred: make(map[chunk.VolumeID]time.Time), pending: make(map[chunk.CopysetRange]bool),
 	}
 }
 
@@ -85,7 +95,7 @@ func (c *Coordinator) Space(id chunk.VolumeID) (lives space.Lives, age time.Dura
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	right := s.lastPoll
-	for _, of := range []map[chunk.VolumeID]time.Time{s.altered, s.stale} {
+	for _, of := range []map[chunk.VolumeID]time.Time{s.altered, s.stale, s.deferred} {
 		if at, ok := of[id]; ok && at.Before(right) {
 			right = at
 		}
@@ -117,6 +127,45 @@ func (s *spaces) byUser() (by map[string]uint64, known bool) {
 	return by, true
 }
 
+// TakenByRange returns the bytes used in each range of copysets, counting one replica. It omits a
+// range until all its volumes have been measured. known is false until that is true of all ranges
+// that are available.
+func (c *Coordinator) TakenByRange() (by map[chunk.CopysetRange]uint64, known bool) {
+	l, err := c.current()
+	if err != nil {
+		return nil, false
+	}
+	return l.spaces.byRange()
+}
+
+func (s *spaces) byRange() (by map[chunk.CopysetRange]uint64, known bool) {
+	s.chunkservers.mu.Lock()
+	ranges := s.chunkservers.fleet.Ranges()
+	s.chunkservers.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.complete {
+		return nil, false
+	}
+	by = make(map[chunk.CopysetRange]uint64)
+	for _, r := range ranges {
+		by[r] = 0
+	}
+	for _, v := range s.found {
+		by[v.copysets] += v.part * chunk.BlockSize
+	}
+	maps.DeleteFunc(by, func(r chunk.CopysetRange, _ uint64) bool { return s.pending[r] })
+	return by, true
+}
+
+// weighRanges passes the bytes of each range to the placement of replicas.
+func (s *spaces) weighRanges() {
+	by, _ := s.byRange()
+	s.chunkservers.mu.Lock()
+	defer s.chunkservers.mu.Unlock()
+	s.chunkservers.fleet.Measure(by)
+}
+
 // measure keeps the cache current until the term ends.
 func (s *spaces) measure() {
 	var noted time.Time
@@ -124,6 +173,7 @@ func (s *spaces) measure() {
 		began := time.Now()
 		more, err := s.measureSome(s.ctx)
 		if err == nil && time.Since(noted) > recordPeriod {
+			s.weighRanges()
 			err, noted = s.recordUsage(s.ctx), began
 		}
 		rest = spacePeriod
@@ -168,9 +218,11 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	if err := s.pollChanges(ctx, pool); err != nil {
 		return false, err
 	}
-	volumes, questions, err := s.nextMeasured()
+	volumes, questions, err := s.nextMeasured(pool)
 	if err != nil || len(volumes) == 0 {
-		return false, err
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return len(s.stale) > 0, err
 	}
 	all := make([]space.Lives, len(questions))
 	for i := range all {
@@ -192,35 +244,44 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	defer s.mu.Unlock()
 	for i, v := range volumes {
 		_, shared, part := all[i].Blocks()
-		s.storeUsage(v.ID, taken{user: v.User, root: v.Root, measureLive: all[i], shared: shared, part: part})
+		s.storeUsage(v.ID, taken{user: v.User, root: v.Root, copysets: v.Range.OrFirst(pool), measureLive: all[i], shared: shared, part: part})
 	}
 	return len(s.altered)+len(s.stale) > 0, nil
 }
 
-// findSources updates the sources to the current primaries, and returns the number of copysets.
-func (s *spaces) findSources() (pool int, err error) {
-	sources := make(map[chunk.ChunkserverID]*source)
+// primaries returns the primaries of all ranges in which every primary is connected, those
+// ranges, and the size of the first range.
+func (s *spaces) primaries() (sources map[chunk.ChunkserverID]*source, online map[chunk.CopysetRange]bool, pool int) {
+	sources, online = make(map[chunk.ChunkserverID]*source), make(map[chunk.CopysetRange]bool)
 	cs := s.chunkservers
 	cs.mu.Lock()
-	copysets := cs.fleet.Copysets()
-	for _, c := range copysets {
-		primary := cs.chunkserver(c.Primary)
-		if primary == nil {
-			cs.mu.Unlock()
-			return 0, fmt.Errorf("%w: chunkserver %d, primary of copyset %d, is disconnected", wire.ErrUnavailable, c.Primary, c.ID)
+	defer cs.mu.Unlock()
+	for _, r := range cs.fleet.Ranges() {
+		copysets := r.Of(cs.fleet.Copysets())
+		if slices.ContainsFunc(copysets, func(c chunk.Copyset) bool { return cs.chunkserver(c.Primary) == nil }) {
+			continue
 		}
-		if sources[c.Primary] == nil {
-			sources[c.Primary] = &source{conn: primary.conn}
+		online[r] = true
+		for _, c := range copysets {
+			if sources[c.Primary] == nil {
+				sources[c.Primary] = &source{conn: cs.chunkserver(c.Primary).conn}
+			}
+			sources[c.Primary].copysets = append(sources[c.Primary].copysets, c.ID)
 		}
-		sources[c.Primary].copysets = append(sources[c.Primary].copysets, c.ID)
 	}
-	cs.mu.Unlock()
-	if len(copysets) == 0 {
-		return 0, fmt.Errorf("%w: there are no copysets yet", wire.ErrUnavailable)
+	return sources, online, cs.fleet.FirstRange().Count
+}
+
+// findSources updates the sources to the current primaries, and returns the size of the first range.
+func (s *spaces) findSources() (pool int, err error) {
+	sources, online, pool := s.primaries()
+	if len(sources) == 0 {
+		return 0, fmt.Errorf("%w: no range of copysets has all its primaries connected", wire.ErrUnavailable)
 	}
+	s.online = online
 	same := func(a, b *source) bool { return a.conn == b.conn && slices.Equal(a.copysets, b.copysets) }
 	if maps.EqualFunc(sources, s.sources, same) {
-		return len(copysets), nil
+		return pool, nil
 	}
 	var roots map[chunk.VolumeID]chunk.VolumeID
 	err = s.node.ReadLocal(func(state *fsm.State) error {
@@ -233,6 +294,8 @@ func (s *spaces) findSources() (pool int, err error) {
 	s.sources = sources
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	maps.Copy(s.stale, s.deferred)
+	clear(s.deferred)
 	for id, root := range roots {
 		s.markStale(id)
 		if id != root {
@@ -242,7 +305,7 @@ func (s *spaces) findSources() (pool int, err error) {
 	for id := range s.found { // it may have been deleted
 		s.markStale(id)
 	}
-	return len(copysets), nil
+	return pool, nil
 }
 
 // markStale schedules a volume for measurement. mu must be held.
@@ -316,9 +379,12 @@ func (s *source) measureLive(ctx context.Context, pool int, volumes []wire.Space
 
 // nextMeasured returns the next volumes to measure and their requests. It removes deleted volumes
 // from the cache.
-func (s *spaces) nextMeasured() (volumes []fsm.Volume, questions []wire.SpaceOf, err error) {
+func (s *spaces) nextMeasured(pool int) (volumes []fsm.Volume, questions []wire.SpaceOf, err error) {
 	s.mu.Lock()
-	s.complete = s.complete || len(s.stale) == 0
+	if len(s.stale) == 0 {
+		s.complete = true
+		maps.DeleteFunc(s.pending, func(r chunk.CopysetRange, _ bool) bool { return s.online[r] })
+	}
 	var ids []chunk.VolumeID
 	for id := range s.altered {
 		if len(ids) < maxMeasured {
@@ -332,6 +398,7 @@ func (s *spaces) nextMeasured() (volumes []fsm.Volume, questions []wire.SpaceOf,
 	}
 	s.mu.Unlock()
 	var gone []chunk.VolumeID
+	var offline []fsm.Volume
 	err = s.node.ReadLocal(func(state *fsm.State) error {
 		for _, id := range ids {
 			v, err := state.VolumeByID(id)
@@ -342,10 +409,14 @@ func (s *spaces) nextMeasured() (volumes []fsm.Volume, questions []wire.SpaceOf,
 			if err != nil {
 				return err
 			}
+			if !s.online[v.Range.OrFirst(pool)] {
+				offline = append(offline, v)
+				continue
+			}
 			if v.ID != v.Root {
 				s.families[v.Root] = true
 			}
-			q := wire.SpaceOf{ID: v.ID, Root: v.Root, UpTo: v.Seq, Relatives: s.families[v.Root]}
+			q := wire.SpaceOf{ID: v.ID, Root: v.Root, Range: v.Range, UpTo: v.Seq, Relatives: s.families[v.Root]}
 			if len(v.Lineage) > 1 { // it was rolled back
 				q.Turns = space.Turns(v.Sharing(state.Sharers(v)))
 			}
@@ -358,7 +429,24 @@ func (s *spaces) nextMeasured() (volumes []fsm.Volume, questions []wire.SpaceOf,
 	for _, id := range gone {
 		s.storeUsage(id, taken{root: s.found[id].root})
 	}
+	for _, v := range offline {
+		s.deferVolume(v.ID, v.Range.OrFirst(pool))
+	}
 	return volumes, questions, err
+}
+
+// deferVolume postpones the measurement of a volume in range r until the sources change. mu must be
+// held.
+func (s *spaces) deferVolume(id chunk.VolumeID, r chunk.CopysetRange) {
+	right := s.lastPoll
+	for _, of := range []map[chunk.VolumeID]time.Time{s.altered, s.stale, s.deferred} {
+		if at, ok := of[id]; ok && at.Before(right) {
+			right = at
+		}
+		delete(of, id)
+	}
+	s.deferred[id] = right
+	s.pending[r] = s.pending[r] || right.IsZero()
 }
 
 // storeUsage stores a volume's usage. If its shared blocks have changed, its relatives are measured

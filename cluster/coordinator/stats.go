@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -61,11 +60,9 @@ func (c *Coordinator) Stats() (Stats, error) {
 			s.Full++
 		}
 	}
-	s.Copysets = len(cs.fleet.Copysets())
+	s.Copysets, s.Lacking = len(cs.fleet.Orphans()), len(cs.fleet.Orphans())+cs.fleet.Lacking()
 	for _, set := range cs.fleet.Copysets() {
-		if len(fleet.InSync(set)) < copies {
-			s.Lacking++
-		}
+		s.Copysets += min(1, len(set.Members))
 		for _, m := range set.Members {
 			s.Copies[m.State]++
 		}

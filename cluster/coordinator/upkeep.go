@@ -94,6 +94,7 @@ func (u *upkeep) flatten(ctx context.Context, id chunk.VolumeID) error {
 	var views []*chunk.View
 	err := u.node.ReadLocal(func(state *fsm.State) (err error) {
 		if volume, err = state.VolumeByID(id); err == nil {
+			volume.Range = state.RangeOf(volume)
 			views, err = state.FlattenViews(id)
 		}
 		return err
@@ -101,7 +102,7 @@ func (u *upkeep) flatten(ctx context.Context, id chunk.VolumeID) error {
 	if err != nil {
 		return err
 	}
-	indices, err := u.chunkservers.chunks(ctx, ancestors(views))
+	indices, err := u.chunkservers.chunks(ctx, volume.Range, ancestors(views))
 	if err != nil {
 		return err
 	}
@@ -127,12 +128,12 @@ func (u *upkeep) flatten(ctx context.Context, id chunk.VolumeID) error {
 // maxFlattened bounds the chunks of one request.
 const maxFlattened = 64
 
-// flattenings returns the requests to flatten chunks of a volume.
+// flattenings returns the requests to flatten chunks of a volume, whose Range must not be zero.
 func (u *upkeep) flattenings(volume fsm.Volume, views []*chunk.View, indices []uint32) (requests []wire.Flatten) {
 	keys := viewKeys(views)
 	chunks := make(map[chunk.CopysetID][]uint32)
 	for _, index := range indices {
-		copyset := u.chunkservers.locate(volume, index)
+		copyset := volume.Range.Locate(volume.Root, index)
 		chunks[copyset] = append(chunks[copyset], index)
 	}
 	for copyset, indices := range chunks {

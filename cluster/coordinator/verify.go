@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -22,7 +23,7 @@ const (
 	verifyPause = 100 * time.Millisecond
 )
 
-// Verify compares the in-sync replicas of every copyset in the default pool.
+// Verify compares the in-sync replicas of every copyset.
 func (c *Coordinator) Verify(ctx context.Context) (map[chunk.CopysetID]cluster.Verdict, error) {
 	l, err := c.current()
 	if err != nil {
@@ -34,11 +35,11 @@ func (c *Coordinator) Verify(ctx context.Context) (map[chunk.CopysetID]cluster.V
 	defer cancel()
 	verdicts := make(map[chunk.CopysetID]cluster.Verdict)
 	for {
-		configs, roots, err := l.chunkservers.toVerify(ctx)
+		configs, request, err := l.chunkservers.toVerify(ctx)
 		if err != nil {
 			return nil, err
 		}
-		copies := l.chunkservers.digests(ctx, len(configs), roots)
+		copies := l.chunkservers.digests(ctx, request)
 		if ctx.Err() != nil && len(verdicts) > 0 {
 			return verdicts, nil // this round timed out
 		}
@@ -55,13 +56,14 @@ func (c *Coordinator) Verify(ctx context.Context) (map[chunk.CopysetID]cluster.V
 	}
 }
 
-// toVerify reads the copysets, and the root of each volume.
-func (cs *chunkservers) toVerify(ctx context.Context) (configs []chunk.Copyset, roots map[chunk.VolumeID]chunk.VolumeID, err error) {
+// toVerify returns the copysets that have members, and the request for their digests.
+func (cs *chunkservers) toVerify(ctx context.Context) (configs []chunk.Copyset, request wire.Digest, err error) {
 	err = cs.node.Read(ctx, func(state *fsm.State) error {
-		configs, roots = state.Copysets(fsm.DefaultPool), state.Roots()
+		configs = slices.DeleteFunc(state.AllCopysets(), func(c chunk.Copyset) bool { return len(c.Members) == 0 })
+		request = wire.Digest{Copysets: state.FirstRange().Count, Roots: state.Roots(), Ranges: state.RootRanges()}
 		return nil
 	})
-	return configs, roots, err
+	return configs, request, err
 }
 
 // copyID identifies one replica.
@@ -71,7 +73,7 @@ type copyID struct {
 }
 
 // digests fetches the replica digests from every connected chunkserver.
-func (cs *chunkservers) digests(ctx context.Context, copysets int, roots map[chunk.VolumeID]chunk.VolumeID) map[copyID]wire.Digested {
+func (cs *chunkservers) digests(ctx context.Context, request wire.Digest) map[copyID]wire.Digested {
 	cs.mu.Lock()
 	sessions := cs.connected()
 	cs.mu.Unlock()
@@ -81,7 +83,7 @@ func (cs *chunkservers) digests(ctx context.Context, copysets int, roots map[chu
 	for id, s := range sessions {
 		asking.Go(func() {
 			var sums []wire.Digested
-			if err := wire.Ask(ctx, s.conn, wire.KindDigest, wire.Digest{Copysets: copysets, Roots: roots}, &sums); err != nil {
+			if err := wire.Ask(ctx, s.conn, wire.KindDigest, request, &sums); err != nil {
 				cs.log.Debug("cannot fetch replica digests", "chunkserver", id, "err", err)
 				return
 			}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -32,12 +33,36 @@ func Admit(state *fsm.State, cluster string, store uuid.UUID, said wire.Register
 	switch {
 	case cluster != "" && cluster != state.Settings().Cluster.String():
 		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies, Cluster: cluster}
-	case !known && past.Copies > 0 && state.Revived() > 0 && state.Settled() && !state.Recent(past.Promised):
+	case !known && past.Copies > 0 && state.Revived() > 0 && state.Settled() && !state.Recent(past.Promised) && holdsResumed(state, said):
 		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies}
 	}
-	return fsm.RegisterChunkserver{
-		Store: store, Address: said.Address, Incarnation: said.Incarnation, Copies: past.Copies > 0 || cluster != "" && !known,
-	}, nil
+	r := registration(store, said)
+	r.Copies = past.Copies > 0 || cluster != "" && !known
+	return r, nil
+}
+
+// registration returns the command that records what a chunkserver reported about itself.
+func registration(store uuid.UUID, said wire.Register) fsm.RegisterChunkserver {
+	r := fsm.RegisterChunkserver{Store: store, Address: said.Address, Incarnation: said.Incarnation, Class: said.Class, Pools: said.Pools}
+	for _, c := range said.Recorded() {
+		r.End = max(r.End, c.ID+1)
+	}
+	return r
+}
+
+// holdsResumed reports whether a chunkserver may hold a replica of a copyset that has continued
+// without it since a restore. Otherwise all its replicas are awaited or unknown, and none is dropped.
+func holdsResumed(state *fsm.State, said wire.Register) bool {
+	copysets, spans := state.AllCopysets(), spansOf(state.AllPools())
+	return said.Past.Copysets == nil || slices.ContainsFunc(said.Recorded(), func(c wire.PastCopyset) bool {
+		if c.Empty || int(c.ID) >= len(copysets) {
+			return false
+		}
+		if _, inUse := findSpan(spans, c.ID); inUse {
+			return !orphaned(copysets[c.ID])
+		}
+		return copysets[c.ID].Epoch > chunk.Epoch(state.Revived()) // discarded since the restore
+	})
 }
 
 // Stranger is a chunkserver that was denied admission.
@@ -102,14 +127,19 @@ func (f *Fleet) Duplicate(now time.Time, said wire.Register) (news bool, err err
 	return false, nil
 }
 
-// Reregister returns the registrations that must be applied again because the metadata names
-// another process than the one that is connected. The metadata keeps the registration that was
-// committed last, which may be that of a process that has since exited.
+// Reregister returns the registrations that must be applied again because the metadata does not
+// describe the process that is connected. The metadata keeps the registration that was committed
+// last. That may be from a process that has since exited, from before the metadata could store
+// classes, or from before a revival.
 func (f *Fleet) Reregister() (again []fsm.RegisterChunkserver) {
 	for _, known := range f.known {
 		s := f.sessions[known.ID]
-		if s != nil && s.Chunkserver.Incarnation != known.Incarnation {
-			again = append(again, fsm.RegisterChunkserver{Store: s.Chunkserver.Store, Address: s.Said.Address, Incarnation: s.Said.Incarnation})
+		if s == nil {
+			continue
+		}
+		outdated := known.Unreported || f.format6 && (known.Class != f.class(known.ID) || known.Pools != s.Said.Pools)
+		if outdated || s.Chunkserver.Incarnation != known.Incarnation {
+			again = append(again, registration(s.Chunkserver.Store, s.Said))
 		}
 	}
 	return again

@@ -15,14 +15,21 @@ import (
 
 // After a metadata restore (see fsm.Revive), only the chunkservers know where the replicas are.
 // Once all that may hold any are connected, each copyset resumes from its most recent replica.
+//
+// Each pool waits for the chunkservers of its class, those that held its replicas at the time of the
+// backup, and all that the backup does not know. It may have moved to another class since, so while
+// any other chunkserver is down, a copyset resumes only from replicas that are evidently current.
 
-// Seek returns an error while a chunkserver that may hold replicas is down, or fewer than expected
-// have registered. outdone means that chunkservers have promised epochs that the restored metadata
-// could reuse (see fsm.State.Outdone). The caller must then first advance its counters past beyond.
+// Seek returns an error while every pool waits, because a chunkserver that may hold its replicas is
+// down, or fewer than expected have registered. outdone means that chunkservers have promised
+// epochs that the restored metadata could reuse (see fsm.State.Outdone). The caller must then first
+// advance its counters past beyond.
 func (f *Fleet) Seek(state *fsm.State) (outdone bool, beyond chunk.Epoch, err error) {
-	_, awaited := state.Seeking(fsm.DefaultPool)
-	if err := f.complete(state.Chunkservers(), awaited); err != nil || state.Settled() {
+	if orphans, err := f.Sealable(state); len(orphans) == 0 {
 		return false, 0, err
+	}
+	if state.Settled() {
+		return false, 0, nil
 	}
 	for _, s := range f.sessions {
 		if past := s.Said.Past; past != nil {
@@ -32,7 +39,33 @@ func (f *Fleet) Seek(state *fsm.State) (outdone bool, beyond chunk.Epoch, err er
 	return outdone, beyond, nil
 }
 
-func (f *Fleet) complete(known []fsm.Chunkserver, awaited int) error {
+// Sealable returns the orphans of the pools whose chunkservers are all connected. The error explains
+// why the other pools wait.
+func (f *Fleet) Sealable(state *fsm.State) (orphans []chunk.Copyset, err error) {
+	known, all := state.Chunkservers(), f.Orphans()
+	var waiting []error
+	for _, p := range f.pools {
+		own := inPool(all, p)
+		if len(own) == 0 {
+			continue
+		}
+		_, awaited := state.Seeking(p.Name)
+		if err := f.complete(p, known, awaited); err != nil {
+			waiting = append(waiting, fmt.Errorf("pool %s: %w", p.Name, err))
+			continue
+		}
+		orphans = append(orphans, own...)
+	}
+	return orphans, errors.Join(waiting...)
+}
+
+// inPool returns those of configs that belong to a pool.
+func inPool(configs []chunk.Copyset, p fsm.Pool) []chunk.Copyset {
+	return slices.DeleteFunc(slices.Clone(configs), func(c chunk.Copyset) bool { return !p.Contains(c.ID) })
+}
+
+// complete returns an error unless all chunkservers that a pool waits for are connected.
+func (f *Fleet) complete(p fsm.Pool, known []fsm.Chunkserver, awaited int) error {
 	with := 0
 	var away []string
 	for _, cs := range known {
@@ -40,6 +73,9 @@ func (f *Fleet) complete(known []fsm.Chunkserver, awaited int) error {
 			continue
 		}
 		with++
+		if cs.Class != p.Class && !slices.Contains(p.Holders, cs.ID) {
+			continue
+		}
 		if s := f.sessions[cs.ID]; s == nil || s.Chunkserver.Incarnation != cs.Incarnation {
 			away = append(away, fmt.Sprintf("%d (%s)", cs.ID, cs.Address))
 		}
@@ -53,13 +89,66 @@ func (f *Fleet) complete(known []fsm.Chunkserver, awaited int) error {
 	return nil
 }
 
+// Resume builds configurations for the orphans that Sealable returned, from the replies of the
+// chunkservers that have sealed them. The error lists the copysets that must continue to wait.
+func (f *Fleet) Resume(state *fsm.State, orphans []chunk.Copyset, found map[chunk.CopysetID]map[chunk.Member]wire.Sealed) (next []chunk.Copyset, err error) {
+	known, promised := state.Chunkservers(), make(map[chunk.CopysetID]chunk.Epoch)
+	for _, s := range f.sessions {
+		for _, c := range s.Said.Recorded() {
+			promised[c.ID] = max(promised[c.ID], c.Promised)
+		}
+	}
+	var failures []error
+	for _, p := range f.pools {
+		lost := state.Lost(p.Name)
+		var doubtful []chunk.CopysetID
+		ready := slices.DeleteFunc(inPool(orphans, p), func(c chunk.Copyset) bool {
+			if lost || allReplied(known, found[c.ID]) || evidentlyCurrent(found[c.ID], promised[c.ID], p.Replicas) {
+				return false
+			}
+			doubtful = append(doubtful, c.ID)
+			return true
+		})
+		if len(doubtful) > 0 {
+			failures = append(failures, fmt.Errorf("copysets %s of pool %s may have newer replicas on chunkservers of other classes, which are down", fsm.Ranges(doubtful), p.Name))
+		}
+		adopted, err := f.Adopt(ready, found, lost)
+		next, failures = append(next, adopted...), append(failures, err)
+	}
+	return next, errors.Join(failures...)
+}
+
+// allReplied reports whether every awaited chunkserver has sealed a copyset.
+func allReplied(known []fsm.Chunkserver, found map[chunk.Member]wire.Sealed) bool {
+	return !slices.ContainsFunc(known, func(cs fsm.Chunkserver) bool {
+		_, replied := found[chunk.Member{Chunkserver: cs.ID, Incarnation: cs.Incarnation}]
+		return cs.Awaited && !replied
+	})
+}
+
+// evidentlyCurrent reports whether enough replicas were in sync in the last epoch that any connected
+// chunkserver has seen. If the copyset had moved away, its former members would have seen a later one.
+func evidentlyCurrent(found map[chunk.Member]wire.Sealed, promised chunk.Epoch, replicas int) bool {
+	current := 0
+	for _, end := range found {
+		current += count(end.Whole && end.Through() >= promised)
+	}
+	return current >= min(replicas, redundant)
+}
+
 // Adopt builds configurations for orphaned copysets from their sealed replicas. The error lists the
 // copysets without a usable one. If lost is set, the operator has declared all missing chunkservers
 // lost, and the best remaining replicas are accepted.
+//
+// The pool's replica count may have been raised after the backup, so a copyset keeps all replicas
+// that have data, up to the largest possible count.
 func (f *Fleet) Adopt(orphans []chunk.Copyset, found map[chunk.CopysetID]map[chunk.Member]wire.Sealed, lost bool) (next []chunk.Copyset, err error) {
+	o := outlook{spans: f.spans, copies: f.cfg.Copies}
 	var failures []error
 	for _, config := range orphans {
-		adopted, err := assemble(config, found[config.ID], f.cfg.Copies, lost)
+		s := o.span(config.ID)
+		replicas, withData := f.usable(s, found[config.ID])
+		adopted, err := assemble(config, replicas, max(s.replicas, min(withData, fsm.MaxReplicas)), lost)
 		if err != nil {
 			failures = append(failures, err)
 			continue
@@ -67,6 +156,33 @@ func (f *Fleet) Adopt(orphans []chunk.Copyset, found map[chunk.CopysetID]map[chu
 		next = append(next, adopted)
 	}
 	return next, errors.Join(failures...)
+}
+
+// usable returns the sealed replicas that may become members, and how many of them have data. Every
+// chunkserver replies to a seal, so empty replicas of other classes are left out, unless the copyset
+// itself is empty and has no other complete replica.
+func (f *Fleet) usable(s span, found map[chunk.Member]wire.Sealed) (replicas map[chunk.Member]wire.Sealed, withData int) {
+	wholeInClass := false
+	for m, end := range found {
+		wholeInClass = wholeInClass || end.Whole && f.class(m.Chunkserver) == s.class
+		withData += count(end.LSN > 0)
+	}
+	replicas = maps.Clone(found)
+	maps.DeleteFunc(replicas, func(m chunk.Member, end wire.Sealed) bool {
+		return end.LSN == 0 && f.class(m.Chunkserver) != s.class && (wholeInClass || !end.Whole)
+	})
+	return replicas, withData
+}
+
+// Confirm returns the commands that confirm the settings of restored pools where that removes no
+// replica. The other pools are left to an operator.
+func (f *Fleet) Confirm() (confirmed []fsm.SetPool) {
+	for _, p := range f.pools {
+		if p.Restored && len(inPool(f.Orphans(), p)) == 0 && !p.Unwanted(f.copysets, f.known) {
+			confirmed = append(confirmed, fsm.SetPool{Name: p.Name, Confirm: true})
+		}
+	}
+	return confirmed
 }
 
 // assemble builds a configuration from the replicas found. A whole replica has every write
@@ -79,12 +195,15 @@ func (f *Fleet) Adopt(orphans []chunk.Copyset, found map[chunk.CopysetID]map[chu
 // in sync, then some other member was in sync then and may hold acknowledged writes. (All in-sync
 // members record an epoch before it has entries.) The copyset waits for that member unless lost is
 // set.
+//
+// With fewer than three replicas, the loss of all complete ones is likely enough that even lost does
+// not accept it: the copyset would read as zeros. It waits until an operator recreates it.
 func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies int, lost bool) (chunk.Copyset, error) {
 	by := func(a, b chunk.Member) int {
 		return cmp.Or(compareCopies(found[b], found[a]), cmp.Compare(a.Chunkserver, b.Chunkserver))
 	}
 	members := slices.SortedFunc(maps.Keys(found), by)
-	if len(members) == 0 || !found[members[0]].Whole && !lost {
+	if len(members) == 0 || !found[members[0]].Whole && (!lost || copies < fsm.MaxReplicas) {
 		return config, fmt.Errorf("no connected chunkserver has a complete replica of copyset %d", config.ID)
 	}
 	latest, inSync, through := found[members[0]], 0, chunk.Epoch(0)

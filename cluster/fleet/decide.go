@@ -12,7 +12,8 @@ import (
 // outlook is the input for decisions, apart from the configurations. Errors in it cannot endanger
 // data.
 type outlook struct {
-	copies int // replicas per copyset
+	spans  []span // the ranges of all pools
+	copies int    // replicas per copyset, if there are no spans
 
 	chunkservers map[chunk.ChunkserverID]serverStatus
 
@@ -35,7 +36,7 @@ type outlook struct {
 
 // equal reports whether two outlooks lead to the same decisions.
 func (o *outlook) equal(p *outlook) bool {
-	return o.copies == p.copies && maps.EqualFunc(o.chunkservers, p.chunkservers, serverStatus.equal) &&
+	return o.copies == p.copies && slices.Equal(o.spans, p.spans) && maps.EqualFunc(o.chunkservers, p.chunkservers, serverStatus.equal) &&
 		maps.EqualFunc(o.reports, p.reports, wire.Report.Equal) && maps.Equal(o.suspects, p.suspects) && maps.Equal(o.refused, p.refused) &&
 		maps.Equal(o.hung, p.hung)
 }
@@ -56,6 +57,9 @@ type serverStatus struct {
 	draining            bool                  // an operator is removing its replicas
 	acceptsReplicas     bool                  // it has space for optional moves
 	disk                diskStatus
+	withheld            int     // of its maxJoining resyncs, those that must not be used for balance
+	capacity            float64 // bytes; 0 if no disk of its class has reported any
+	class               string
 	host, zone          string // failure domains (see fsm.Chunkserver); empty if unknown
 }
 
@@ -63,7 +67,7 @@ func (s serverStatus) equal(o serverStatus) bool {
 	return s.standing == o.standing && s.incarnation == o.incarnation &&
 		slices.Equal(s.unreachable, o.unreachable) && slices.Equal(s.severed, o.severed) && slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
 		s.full == o.full && s.inBackoff == o.inBackoff && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.acceptsReplicas == o.acceptsReplicas &&
-		s.host == o.host && s.zone == o.zone && s.disk == o.disk
+		s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone && s.disk == o.disk
 }
 
 // holds reports whether a resync of the copyset fits.

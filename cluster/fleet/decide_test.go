@@ -3,6 +3,7 @@ package fleet
 import (
 	"flag"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
@@ -348,7 +349,7 @@ func TestCopysetsOfAFailedPrimaryAreShared(t *testing.T) {
 				orphans++
 			}
 		}
-		if len(heirs) != 2 || heirs[2] < orphans/3 || heirs[3] < orphans/3 {
+		if len(heirs) < 2 || slices.Max(slices.Collect(maps.Values(heirs))) > orphans*2/3 {
 			t.Errorf("of %d chunkservers, %d copysets of the first went to %v", n, orphans, heirs)
 		}
 	}

@@ -149,7 +149,7 @@ func (f *Fleet) outlier(now time.Time, s *Session) (usual time.Duration, slow bo
 
 // sameClass reports whether two chunkservers have the same class.
 func (f *Fleet) sameClass(a, b chunk.ChunkserverID) bool {
-	return f.chunkservers[a].Class == f.chunkservers[b].Class
+	return f.class(a) == f.class(b)
 }
 
 // evicting reports whether any disk in the class of chunkserver id is currently evicted.

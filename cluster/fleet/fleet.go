@@ -52,12 +52,26 @@
 //
 // # Placement
 //
-// When nothing is failing, replicas move away from chunkservers that are down for long, draining or
-// full, and toward new ones. Primaries are balanced too (plan.go). A move adds a member, resyncs
-// it, and only then removes one, so it never reduces the number of in-sync replicas.
+// A pool's replicas are on the chunkservers of its class (pool.go). When nothing is failing,
+// replicas move away from chunkservers that are down for long, draining, full or of another class,
+// and toward those that are emptier for their size (load.go). Primaries are balanced within each
+// range (plan.go). A move adds a member, resyncs it, and only then removes one, so it never reduces
+// the number of in-sync replicas. Failures in one class do not delay moves in another.
 //
 // The members of a copyset are spread over as many machines and zones as possible (spread.go). An
 // optional move must improve that spread, or preserve it and improve the balance.
+//
+// # Growth and scatter
+//
+// A pool gets a larger range when its newest one has fewer than [Config.ReplicasPerDisk] replicas
+// per disk, which is 30 in production (place.go). Within a range, members are combined at random. A
+// disk thus shares its copysets with dozens of peers, which all contribute to its rebuild.
+//
+// Every distinct set of members is also a way for simultaneous failures to lose data, so the sizes
+// of the ranges bound the scatter. The newest gives an average disk fewer than 60 replicas, and all
+// of a pool's ranges together fewer than 120. Of the 2.3 million ways in which 3 of 240 disks can
+// fail, at most 8,128 then lose data. Larger ranges would raise that share in proportion, and would
+// gain little: with 30 replicas per disk, one more or less changes a disk's fill by 3%.
 package fleet
 
 import (
@@ -74,8 +88,12 @@ import (
 
 // Config holds the settings that are fixed for a leader's term.
 type Config struct {
-	Copies   int // replicas per copyset
-	Copysets int // size of a new pool; cannot change later
+	Copies   int // replica count of the default pool, until an operator changes any pool
+	Copysets int // size of the first range, and the minimum for others
+
+	// ReplicasPerDisk is the number of replicas per disk below which a pool gets a larger range. If
+	// it is 0, pools do not grow.
+	ReplicasPerDisk int
 
 	// Patience is how long a chunkserver may be silent before its copysets continue without it,
 	// provided that enough replicas remain.
@@ -98,7 +116,12 @@ type Fleet struct {
 	cfg Config
 
 	// Cached from the metadata. These values are replaced, never modified.
-	copysets     []chunk.Copyset // of the default pool
+	copysets     []chunk.Copyset // indexed by ID
+	pools        []fsm.Pool
+	spans        []span
+	version      uint64 // of the three above; see fsm.State.PlacementVersion
+	changes      int    // how often copysets has changed
+	format6      bool   // the metadata can store classes
 	known        []fsm.Chunkserver
 	chunkservers map[chunk.ChunkserverID]fsm.Chunkserver
 	addresses    map[chunk.ChunkserverID]string
@@ -114,6 +137,11 @@ type Fleet struct {
 	strangers map[string]call // rejected chunkservers, by address
 
 	refusals map[copyID]refusal // replicas that did not fit (reports.go)
+
+	// The input for balancing (load.go).
+	space    map[chunk.ChunkserverID]diskSpace
+	measured map[chunk.CopysetRange]uint64
+	weights  map[chunk.CopysetID]float64 // in use, by the first ID of each span
 
 	last    outlook // input of the last decision
 	idle    bool    // it changed nothing, and the configurations are the same since
@@ -137,6 +165,8 @@ func New(cfg Config) *Fleet {
 		strangers:   make(map[string]call),
 		backoffs:    make(map[chunk.ChunkserverID]backoff),
 		refusals:    make(map[copyID]refusal),
+		space:       make(map[chunk.ChunkserverID]diskSpace),
+		weights:     make(map[chunk.CopysetID]float64),
 		suspects:    make(map[copyID]chunk.Epoch),
 		slowDisks:   make(map[chunk.ChunkserverID]slowDisk),
 		everSuspect: make(map[chunk.ChunkserverID]bool),
@@ -146,12 +176,11 @@ func New(cfg Config) *Fleet {
 // Learn reads the copysets and chunkservers from the metadata, and reports whether gateways need a
 // new map.
 func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
-	copysets, known := state.Copysets(fsm.DefaultPool), state.Chunkservers()
+	known := state.Chunkservers()
 	if f.kept = state.Clock(); f.Clock(now) < f.kept {
 		f.clock = clock{shown: f.kept, ran: f.Ran(now)}
 	}
-	changed = !slices.EqualFunc(f.copysets, copysets, func(a, b chunk.Copyset) bool { return a.Epoch == b.Epoch })
-	f.copysets = copysets
+	changed, f.format6 = f.learnPools(state), state.Format() >= 6
 	if !slices.Equal(f.known, known) {
 		f.known = known
 		changed = f.index() || changed
@@ -176,7 +205,8 @@ func (f *Fleet) index() (moved bool) {
 	return true
 }
 
-// Copysets returns the configurations of the default pool. The caller must not modify them.
+// Copysets returns the configurations of all copysets, indexed by ID. Those of no pool have no
+// members. The caller must not modify them.
 func (f *Fleet) Copysets() []chunk.Copyset { return f.copysets }
 
 // Addresses returns the chunkservers' addresses. The caller must not modify the map.
@@ -215,7 +245,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 // since a metadata restore.
 func (f *Fleet) Orphans() (orphans []chunk.Copyset) {
 	for _, config := range f.copysets {
-		if orphaned(config) {
+		if orphaned(config) && f.inUse(config.ID) {
 			orphans = append(orphans, config)
 		}
 	}
@@ -227,17 +257,21 @@ func orphaned(c chunk.Copyset) bool { return len(c.Members) == 0 }
 // Lacking returns the number of degraded copysets: those with members, but fewer in-sync replicas
 // than configured.
 func (f *Fleet) Lacking() (n int) {
+	o := outlook{spans: f.spans}
 	for _, config := range f.copysets {
-		if !orphaned(config) && countInSync(config) < f.cfg.Copies {
+		if !orphaned(config) && countInSync(config) < o.wanted(config) {
 			n++
 		}
 	}
 	return n
 }
 
+// maxConfigured bounds the configurations in one Configure request.
+const maxConfigured = 1024
+
 // Tell returns the Configure request for each connected chunkserver that needs one. It has the
-// peers' addresses and every configuration that the chunkserver has not confirmed, including those
-// of copysets that it is not in, so that it drops obsolete replicas. A session has one request in
+// peers' addresses and the configurations that the chunkserver has not confirmed, including those
+// of copysets that it has left, so that it drops obsolete replicas. A session has one request in
 // flight at a time, and the caller must call Told for each.
 func (f *Fleet) Tell() map[*Session]wire.Configure {
 	requests := make(map[*Session]wire.Configure)
@@ -245,18 +279,48 @@ func (f *Fleet) Tell() map[*Session]wire.Configure {
 		if s.sending != 0 {
 			continue
 		}
-		what := wire.Configure{Peers: f.addresses}
-		for _, config := range f.copysets {
-			if s.confirmed[config.ID] < config.Epoch && !orphaned(config) {
-				what.Copysets = append(what.Copysets, config)
-			}
-		}
+		what := wire.Configure{Peers: f.addresses, Copysets: f.unconfirmed(s)}
 		if len(what.Copysets) > 0 || s.moves != f.moves {
 			s.sending = f.moves
 			requests[s] = what
 		}
 	}
 	return requests
+}
+
+// unconfirmed returns the next configurations to send to a chunkserver.
+func (f *Fleet) unconfirmed(s *Session) (configs []chunk.Copyset) {
+	if s.told == f.changes {
+		return nil
+	}
+	for _, config := range f.copysets {
+		if s.stores != nil && config.Member(s.Chunkserver.ID) != nil {
+			s.stores[config.ID] = true
+		}
+		if s.stores != nil && !s.stores[config.ID] || s.confirmed[config.ID] >= config.Epoch || orphaned(config) && f.inUse(config.ID) {
+			continue
+		}
+		if configs = append(configs, config); len(configs) == maxConfigured {
+			break
+		}
+	}
+	if len(configs) == 0 {
+		s.told = f.changes
+	}
+	return configs
+}
+
+// recordedIDs returns the set of copysets that a chunkserver listed when it registered, or nil if
+// its version lists none.
+func recordedIDs(said wire.Register) map[chunk.CopysetID]bool {
+	if said.Past == nil || said.Past.Copysets == nil {
+		return nil
+	}
+	ids := make(map[chunk.CopysetID]bool)
+	for _, c := range said.Recorded() {
+		ids[c.ID] = true
+	}
+	return ids
 }
 
 // Told records whether a chunkserver confirmed a request returned by Tell.

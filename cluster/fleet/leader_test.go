@@ -158,8 +158,12 @@ func (l *leader) pass() {
 		}
 		return
 	}
-	if orphans := l.fleet.Orphans(); len(orphans) > 0 {
-		if l.adopt(orphans); l.busy {
+	for _, confirmed := range l.fleet.Confirm() {
+		l.w.must(confirmed)
+		l.learn()
+	}
+	if len(l.fleet.Orphans()) > 0 {
+		if l.adopt(); l.busy {
 			return
 		}
 	}
@@ -265,7 +269,9 @@ func (l *leader) commit(next []chunk.Copyset) {
 		}
 	}
 	current := w.news == l.learned
-	if _, err := w.apply(fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: next, Time: uint64(w.time().UnixMicro())}); err != nil {
+	command := l.fleet.Reconfigure(next)
+	command.Time = uint64(w.time().UnixMicro())
+	if _, err := w.apply(command); err != nil {
 		if current {
 			w.fail(accepted, "the state refuses %+v: %v", next, err)
 		}

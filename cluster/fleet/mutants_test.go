@@ -14,8 +14,8 @@ func TestMutants(t *testing.T) {
 var decisionMutants = []mutants.Mutant{
 	// Faults that there were.
 	{Name: "place copies without knowing machines", File: "spread.go",
-		Old: "if seen.host != \"\" && seen.host == other.host {", New: "if false && seen.host == other.host {",
-		More: []mutants.Edit{{Old: "if seen.zone != \"\" && seen.zone == other.zone {", New: "if false {"}}},
+		Old: "if s.host != \"\" && s.host == other.host {", New: "if false && s.host == other.host {",
+		More: []mutants.Edit{{Old: "if s.zone != \"\" && s.zone == other.zone {", New: "if false {"}}},
 	{Name: "go on after a restore when so many chunkservers are known, even if they are down", File: "adopt.go",
 		Old: "case len(away) > 0:", New: "case false:"},
 	{Name: "give numbers of an earlier restore again", File: "adopt.go",
@@ -45,7 +45,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "keep trimmed parts on a full disk", File: "../../chunkserver/resync/survey.go",
 		Old: "b.stale.Parts = append(b.stale.Parts, part)", New: "_ = part"},
 	{Name: "keep the address of a duplicate that has exited", File: "admit.go",
-		Old: "if s != nil && s.Chunkserver.Incarnation != known.Incarnation {", New: "if s != nil && false {"},
+		Old: "if outdated || s.Chunkserver.Incarnation != known.Incarnation {", New: "if outdated {"},
 	{Name: "count a chunkserver as dead because its duplicate is", File: "watch.go",
 		Old: "if f.outlived(s) {\n\t\tf.activate(s)", New: "if f.outlived(s) {\n\t\tf.sessions[s.Chunkserver.ID] = s"},
 	{Name: "keep the session of a silent duplicate", File: "watch.go",
@@ -57,7 +57,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "talk to callers of another cluster", File: "../../chunkserver/wire/hello.go", Old: "case h.Cluster != cluster:", New: "case false:"},
 	{Name: "answer in the place of another chunkserver", File: "../../chunkserver/wire/hello.go", Old: "case h.Callee != 0 && h.Callee != self:", New: "case false:"},
 	{Name: "count only chunkservers with copies after a restore", File: "admit.go",
-		Old: "Copies: past.Copies > 0 || cluster != \"\" && !known,", New: "Copies: past.Copies > 0,"},
+		Old: "r.Copies = past.Copies > 0 || cluster != \"\" && !known", New: "r.Copies = past.Copies > 0"},
 	{Name: "forget at once who was not taken in", File: "admit.go", Old: "const strangerExpiry = 10 * time.Second", New: "const strangerExpiry = 0"},
 	{Name: "advise to start what runs with another disk", File: "../../api/doctor/chunkservers.go",
 		Old: "case runs[c.Address]:", New: "case false:"},
@@ -88,7 +88,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "keep members that are not needed", File: "plan.go",
 		Old: "if surplus := p.leaving[config.ID]; len(surplus) > 0 {", New: "if surplus := p.leaving[config.ID]; false {"},
 	{Name: "never replace a member that stays down", File: "plan.go",
-		Old: "seen.away || seen.draining || !seen", New: "seen.full || seen.draining || !seen"},
+		Old: "seen.away || seen.draining || p.", New: "seen.full || seen.draining || p."},
 	{Name: "make a primary of who misses others", File: "plan.go",
 		Old: "|| seen.disk.demoted || o.missing(config, m.Chunkserver) > 0 {", New: "|| seen.disk.demoted {"},
 	{Name: "name who is full as in sync", File: "decide.go",
@@ -98,7 +98,7 @@ var decisionMutants = []mutants.Mutant{
 		Old: "if len(led[at]) <= len(led[first])-2 {", New: "if len(led) < 0 {"},
 	{Name: "decide nothing when a chunkserver has stayed down", File: "decide.go", Old: "s.away == o.away && ", New: ""},
 
-	{Name: "move copies while a member is expected to be back", File: "plan.go", Old: "if countInSync(config) != p.copies {\n\t\treturn next, false", New: "if false {\n\t\treturn next, false"},
+	{Name: "move copies while a member is expected to be back", File: "plan.go", Old: "if countInSync(config) != p.wanted(config) {\n\t\treturn next, false", New: "if false {\n\t\treturn next, false"},
 
 	// What chunkservers are told, and what they compare.
 	{Name: "take what was sent for confirmed", File: "fleet.go", Old: "if s.sending = 0; !confirmed {", New: "if s.sending = 0; false {"},

@@ -15,8 +15,8 @@ const maxJoining = 4
 
 // plan returns the next configurations of the copysets that need one, and the number that are
 // blocked for lack of replicas. Failures are handled first (see decide). Idle copysets are then
-// rearranged so that each has all its replicas, evenly spread over the chunkservers that are
-// staying.
+// rearranged so that each has all its replicas, spread over the chunkservers of its class that are
+// staying, in proportion to their capacity.
 //
 // The plan depends only on the configurations and the outlook, so a new leader continues where the
 // last one stopped. Every optional move improves spread or balance, so moves terminate.
@@ -50,9 +50,7 @@ func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waitin
 			changes = append(changes, next)
 		}
 	}
-	if len(changes) == 0 && len(resting) == len(configs) {
-		changes = o.balancePrimaries(configs)
-	}
+	changes = append(changes, o.sharePrimaries(configs, resting, changes)...)
 	for i := range changes {
 		changes[i].Epoch++
 	}
@@ -71,39 +69,71 @@ func (s serverStatus) mayReceive() bool {
 	return s.standing == present && !s.full && !s.draining && !s.inBackoff && !s.disk.evicted
 }
 
-// placement tracks the replica counts per chunkserver while moves are planned.
+// placement tracks the load of each chunkserver while moves are planned.
 type placement struct {
 	*outlook
-	share   map[chunk.ChunkserverID]int // memberships, excluding those about to be removed
-	joining map[chunk.ChunkserverID]int // resyncs in progress
-	leaving map[chunk.CopysetID][]chunk.ChunkserverID
-	ready   bool // no copyset is degraded, so rebalancing is allowed
+	disks    map[chunk.ChunkserverID]*disk
+	targets  map[string][]*disk // by class, those that may receive replicas
+	leaving  map[chunk.CopysetID][]chunk.ChunkserverID
+	degraded map[string]bool  // classes with a degraded copyset, which are not rebalanced
+	lowest   map[span]float64 // cache of lowestFill
+}
+
+// A disk is a chunkserver in a placement.
+type disk struct {
+	serverStatus
+	id      chunk.ChunkserverID
+	load    float64 // sum of its replicas' weights, excluding those about to be removed
+	joining int     // resyncs in progress
+}
+
+// fillWith returns the load per byte of capacity, if the load were larger by weight.
+func (d *disk) fillWith(weight float64) float64 { return (d.load + weight) / max(1, d.capacity) }
+
+// disk returns a chunkserver. One that is not in the outlook has the zero status.
+func (p *placement) disk(id chunk.ChunkserverID) *disk {
+	if p.disks[id] == nil {
+		p.disks[id] = &disk{serverStatus: p.chunkservers[id], id: id}
+	}
+	return p.disks[id]
+}
+
+// release takes a replica that is about to be removed off its chunkserver's load.
+func (p *placement) release(config chunk.Copyset, id chunk.ChunkserverID) {
+	p.disk(id).load -= p.span(config.ID).weight
 }
 
 func (o *outlook) measure(configs []chunk.Copyset) *placement {
 	p := &placement{
-		outlook: o, share: make(map[chunk.ChunkserverID]int), joining: make(map[chunk.ChunkserverID]int),
-		leaving: make(map[chunk.CopysetID][]chunk.ChunkserverID), ready: true,
+		outlook: o, disks: make(map[chunk.ChunkserverID]*disk, len(o.chunkservers)), targets: make(map[string][]*disk),
+		leaving: make(map[chunk.CopysetID][]chunk.ChunkserverID), degraded: make(map[string]bool), lowest: make(map[span]float64),
+	}
+	for id := range o.chunkservers {
+		if d := p.disk(id); d.mayReceive() {
+			p.targets[d.class] = append(p.targets[d.class], d)
+		}
 	}
 	for _, config := range configs {
+		s := o.span(config.ID)
 		for _, m := range config.Members {
-			p.share[m.Chunkserver]++
-			if m.State == chunk.Syncing {
-				p.joining[m.Chunkserver]++
-			}
+			d := p.disk(m.Chunkserver)
+			d.load += s.weight
+			d.joining += count(m.State == chunk.Syncing)
 		}
-		p.ready = p.ready && countInSync(config) >= p.copies
+		if countInSync(config) < o.wanted(config) {
+			p.degraded[s.class] = true
+		}
 	}
-	// Idle copysets come last, because their members are removed now. They must see the counts on
+	// Idle copysets come last, because their members are removed now. They must see the loads on
 	// which their move was planned, or the member that just joined would be removed again.
 	for _, resting := range []bool{false, true} {
 		for _, config := range configs {
-			if len(config.Members) <= p.copies || o.isIdle(config) != resting {
+			if len(config.Members) <= o.wanted(config) || o.isIdle(config) != resting {
 				continue
 			}
 			p.leaving[config.ID] = p.surplus(config)
 			for _, id := range p.leaving[config.ID] {
-				p.share[id]--
+				p.release(config, id)
 			}
 		}
 	}
@@ -119,7 +149,7 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 			staying = append(staying, m)
 		}
 	}
-	if len(staying) < p.copies {
+	if len(staying) < p.wanted(config) {
 		return nil
 	}
 	for _, m := range config.Members {
@@ -127,7 +157,7 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 			surplus = append(surplus, m.Chunkserver)
 		}
 	}
-	for len(staying) > p.copies {
+	for len(staying) > p.wanted(config) {
 		first := slices.MaxFunc(staying, func(a, b chunk.Member) int {
 			return slices.Compare(p.removalRank(config, staying, a), p.removalRank(config, staying, b))
 		})
@@ -138,13 +168,13 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 }
 
 // removalRank ranks a member for removal; ranks compare lexicographically. It prefers in-sync
-// members, then those that are draining, full, share failure domains with others, or have the most
-// replicas, and finally non-primaries.
-func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) []int {
-	seen := p.chunkservers[m.Chunkserver]
-	return []int{
-		count(m.State == chunk.InSync), count(seen.draining), count(seen.full),
-		p.common(m.Chunkserver, staying), p.share[m.Chunkserver], count(m.Chunkserver != config.Primary),
+// members, then those that are draining, full, of another class, share failure domains with others,
+// or are fullest, and finally non-primaries.
+func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) []float64 {
+	d := p.disk(m.Chunkserver)
+	return []float64{
+		penalty(m.State == chunk.InSync), penalty(d.draining), penalty(d.full), penalty(p.misplaced(config, d.id)),
+		float64(p.common(d.id, staying)), d.fillWith(0), penalty(d.id != config.Primary),
 	}
 }
 
@@ -156,28 +186,28 @@ func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool)
 	if surplus := p.leaving[config.ID]; len(surplus) > 0 {
 		return p.leave(config, surplus), true
 	}
-	if len(config.Members) < p.copies {
+	if len(config.Members) < p.wanted(config) {
 		return p.fill(config)
 	}
 	for _, m := range config.Members {
 		if m.State != chunk.Out {
 			continue
 		}
-		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || !seen.holds(config.ID) && p.hasSpaceFor(config, m.Chunkserver, !seen.full) {
+		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || p.misplaced(config, m.Chunkserver) || !seen.holds(config.ID) && p.hasSpaceFor(config, m.Chunkserver, !seen.full) {
 			if countInSync(config) < fsm.MinInSync {
 				return p.fill(config) // keep m: it is the fallback if the only in-sync replica fails
 			}
 			return p.fill(config, m.Chunkserver)
 		}
 	}
-	if countInSync(config) != p.copies {
+	if countInSync(config) != p.wanted(config) {
 		return next, false // a member is expected to return
 	}
 	move, ok := p.move(config)
 	if !ok {
 		return next, false
 	}
-	p.share[move.from]--
+	p.release(config, move.from)
 	return p.join(config, move.to), true
 }
 
@@ -216,7 +246,7 @@ func (p *placement) part(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if !ok {
 		return p.forceResync(next)
 	}
-	next.Members = append(next.Members, p.admit(newcomer))
+	next.Members = append(next.Members, p.admit(config, newcomer))
 	return next, true
 }
 
@@ -248,17 +278,18 @@ func (p *placement) fill(config chunk.Copyset, instead ...chunk.ChunkserverID) (
 // join adds newcomer to a copyset, replacing the given out members.
 func (p *placement) join(config chunk.Copyset, newcomer chunk.ChunkserverID, instead ...chunk.ChunkserverID) chunk.Copyset {
 	for _, id := range instead {
-		p.share[id]--
+		p.release(config, id)
 	}
-	config.Members = append(without(config.Members, instead), p.admit(newcomer))
+	config.Members = append(without(config.Members, instead), p.admit(config, newcomer))
 	return config
 }
 
 // admit counts a new replica on newcomer and returns it as a syncing member.
-func (p *placement) admit(newcomer chunk.ChunkserverID) chunk.Member {
-	p.share[newcomer]++
-	p.joining[newcomer]++
-	return chunk.Member{Chunkserver: newcomer, Incarnation: p.chunkservers[newcomer].incarnation, State: chunk.Syncing}
+func (p *placement) admit(config chunk.Copyset, newcomer chunk.ChunkserverID) chunk.Member {
+	d := p.disk(newcomer)
+	d.load += p.span(config.ID).weight
+	d.joining++
+	return chunk.Member{Chunkserver: newcomer, Incarnation: d.incarnation, State: chunk.Syncing}
 }
 
 // leave removes the surplus members.
@@ -278,6 +309,52 @@ func without(members []chunk.Member, ids []chunk.ChunkserverID) []chunk.Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m chunk.Member) bool { return slices.Contains(ids, m.Chunkserver) })
 }
 
+// copysetsPerChain limits how many chains of primaries one plan changes in a range: one for so many
+// copysets. Each change interrupts a copyset's I/O briefly.
+const copysetsPerChain = 64
+
+// sharePrimaries balances the primaries of each range in which all copysets are resting and none
+// changes. Ranges are balanced separately, because they carry very different amounts of I/O.
+func (o *outlook) sharePrimaries(configs, resting, changes []chunk.Copyset) (shared []chunk.Copyset) {
+	active := make(map[span]int)
+	for _, config := range slices.Concat(configs, changes) {
+		active[o.span(config.ID)]++
+	}
+	for len(resting) > 0 {
+		s, n := o.span(resting[0].ID), 1
+		for n < len(resting) && o.span(resting[n].ID) == s {
+			n++
+		}
+		if n == active[s] {
+			shared = append(shared, o.applyChains(resting[:n])...)
+		}
+		resting = resting[n:]
+	}
+	return shared
+}
+
+// applyChains returns the configurations that repeated calls of balancePrimaries change.
+func (o *outlook) applyChains(configs []chunk.Copyset) []chunk.Copyset {
+	changes := o.balancePrimaries(configs)
+	if len(changes) == 0 || len(configs) <= copysetsPerChain {
+		return changes
+	}
+	next := slices.Clone(configs)
+	for chains := len(configs) / copysetsPerChain; chains > 0 && len(changes) > 0; chains-- {
+		for _, config := range changes {
+			next[slices.IndexFunc(next, func(c chunk.Copyset) bool { return c.ID == config.ID })] = config
+		}
+		changes = o.balancePrimaries(next)
+	}
+	changes = nil
+	for i, config := range next {
+		if config.Primary != configs[i].Primary {
+			changes = append(changes, config)
+		}
+	}
+	return changes
+}
+
 // balancePrimaries evens out the number of primaries per chunkserver. It searches for a chain of
 // copysets from a chunkserver with many primaries to one with at least two fewer, in which each
 // chunkserver hands one primary to the next. A slow chunkserver receives none, because it would
@@ -290,17 +367,25 @@ func (o *outlook) balancePrimaries(configs []chunk.Copyset) []chunk.Copyset {
 	busiest := slices.SortedFunc(maps.Keys(led), func(a, b chunk.ChunkserverID) int {
 		return cmp.Or(len(led[b])-len(led[a]), cmp.Compare(a, b))
 	})
+	// reached has the copyset that each chunkserver would take over. It is shared by all searches:
+	// one that failed has visited no chunkserver with few enough primaries for the later ones.
+	reached := make(map[chunk.ChunkserverID]chunk.Copyset)
 	for _, first := range busiest {
-		reached := map[chunk.ChunkserverID]chunk.Copyset{first: {}} // with the copyset that each would take over
+		if _, known := reached[first]; known {
+			continue
+		}
+		reached[first] = chunk.Copyset{}
 		for queue := []chunk.ChunkserverID{first}; len(queue) > 0; queue = queue[1:] {
 			at := queue[0]
 			if len(led[at]) <= len(led[first])-2 {
 				return chain(reached, first, at)
 			}
 			for _, config := range led[at] {
-				for _, m := range InSync(config) {
-					seen := o.chunkservers[m.Chunkserver]
-					if _, known := reached[m.Chunkserver]; known || !seen.mayReceive() || seen.slow || seen.disk.demoted || o.missing(config, m.Chunkserver) > 0 {
+				for _, m := range config.Members {
+					if _, known := reached[m.Chunkserver]; known || m.State != chunk.InSync {
+						continue
+					}
+					if seen := o.chunkservers[m.Chunkserver]; !seen.mayReceive() || seen.slow || seen.disk.demoted || o.missing(config, m.Chunkserver) > 0 {
 						continue
 					}
 					reached[m.Chunkserver] = config

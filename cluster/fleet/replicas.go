@@ -26,9 +26,6 @@ const (
 	hungAfter = 12 * time.Second
 )
 
-// wanted returns the replica count of a copyset's pool.
-func (o *outlook) wanted(chunk.Copyset) int { return o.copies }
-
 // lowerCount lowers a copyset's replica count, and so its write minimum, to that of its pool. The
 // surplus members leave in later steps.
 func (o *outlook) lowerCount(config chunk.Copyset) (next chunk.Copyset, ok bool) {

@@ -112,6 +112,7 @@ func (f *Fleet) refused(now time.Time) map[copyID]bool {
 func (f *Fleet) outlook(now time.Time) outlook {
 	reports := f.reports(now) // first, because it updates the backoffs
 	o := outlook{copies: f.cfg.Copies, chunkservers: f.statuses(now), reports: reports, suspects: maps.Clone(f.suspects), refused: f.refused(now)}
+	f.weigh(now, &o)
 	o.hung, o.precedence = f.hung(now, reports), o.rankSurvivors(f.copysets)
 	return o
 }

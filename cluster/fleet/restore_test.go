@@ -72,6 +72,7 @@ func (w *world) recover() {
 	var again func()
 	again = func() {
 		if seeking, _ := w.state.State().Seeking(fsm.DefaultPool); len(seeking) == 0 {
+			w.must(fsm.SetPool{Name: fsm.DefaultPool, Confirm: true})
 			w.recovering--
 			return
 		}
@@ -105,8 +106,9 @@ func (w *world) late() *chunkserver {
 }
 
 // adopt is coordinator's.
-func (l *leader) adopt(orphans []chunk.Copyset) {
+func (l *leader) adopt() {
 	w, state := l.w, l.w.state.State()
+	orphans, _ := l.fleet.Sealable(state)
 	outdone, beyond, err := l.fleet.Seek(state)
 	if err != nil {
 		if l.hasAllCounted() {
@@ -116,10 +118,9 @@ func (l *leader) adopt(orphans []chunk.Copyset) {
 		return
 	}
 	if outdone {
-		_, awaited := state.Seeking(fsm.DefaultPool)
 		w.logf("numbers go on beyond %d", beyond)
 		w.tally.Outdone++
-		w.revive(fsm.Revive{Time: fsm.Beyond(uint64(beyond), w.rng.Uint64()), Chunkservers: awaited})
+		w.revive(fsm.Revive{Time: fsm.Beyond(uint64(beyond), w.rng.Uint64()), Chunkservers: state.Awaited()})
 		l.ring()
 		return
 	}
@@ -136,7 +137,7 @@ func (l *leader) adopt(orphans []chunk.Copyset) {
 		over, l.busy = true, false
 		if err == nil {
 			var next []chunk.Copyset
-			if next, err = l.fleet.Adopt(orphans, found, w.state.State().Lost(fsm.DefaultPool)); len(next) > 0 {
+			if next, err = l.fleet.Resume(w.state.State(), orphans, found); len(next) > 0 {
 				l.commit(next)
 				l.learn()
 				l.tell()

@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -14,31 +15,45 @@ const (
 	commonZone = 1 << 8 // exceeds the host weights of all pairs together
 )
 
-// common returns the overlap between a chunkserver and members.
-func (o *outlook) common(id chunk.ChunkserverID, members []chunk.Member) (sum int) {
-	seen := o.chunkservers[id]
-	for _, m := range members {
-		other := o.chunkservers[m.Chunkserver]
-		if m.Chunkserver == id {
-			continue
-		}
-		if seen.host != "" && seen.host == other.host {
-			sum += commonHost
-		}
-		if seen.zone != "" && seen.zone == other.zone {
-			sum += commonZone
+// overlapWith returns the overlap between two chunkservers.
+func (s *serverStatus) overlapWith(other *serverStatus) (sum int) {
+	if s.host != "" && s.host == other.host {
+		sum += commonHost
+	}
+	if s.zone != "" && s.zone == other.zone {
+		sum += commonZone
+	}
+	return sum
+}
+
+// overlap returns the overlap between a chunkserver and others.
+func (d *disk) overlap(others []*disk) (sum int) {
+	for _, other := range others {
+		if other != d {
+			sum += d.overlapWith(&other.serverStatus)
 		}
 	}
 	return sum
 }
 
-// located reports whether all chunkservers, except those down for long, have reported a host, and
-// either all or none a zone. Until then the overlap may be underestimated, so no replica is moved
-// to reduce it.
-func (o *outlook) located() bool {
+// common returns the overlap between a chunkserver and members.
+func (o *outlook) common(id chunk.ChunkserverID, members []chunk.Member) (sum int) {
+	seen := o.chunkservers[id]
+	for _, m := range members {
+		if other := o.chunkservers[m.Chunkserver]; m.Chunkserver != id {
+			sum += seen.overlapWith(&other)
+		}
+	}
+	return sum
+}
+
+// located reports whether all chunkservers of a class, except those down for long, have reported a
+// host, and either all or none a zone. Until then the overlap may be underestimated, so no replica
+// is moved to reduce it.
+func (o *outlook) located(class string) bool {
 	chunkservers, hosts, zones := 0, 0, 0
 	for _, seen := range o.chunkservers {
-		if seen.away {
+		if seen.away || seen.class != class {
 			continue
 		}
 		chunkservers++
@@ -56,20 +71,30 @@ func count(so bool) int {
 	return 0
 }
 
-// bestCandidate returns the best chunkserver to join a copyset in place of the leaving members. It
-// prefers free space, then low overlap with the remaining members, few resyncs in progress, and few
-// replicas. For a degraded copyset, busy chunkservers are skipped.
+// penalty is count for ranks.
+func penalty(so bool) float64 { return float64(count(so)) }
+
+// bestCandidate returns the best chunkserver of a copyset's class to join it in place of the leaving
+// members. It prefers free space, then low overlap with the remaining members, few resyncs in
+// progress, and a low fill. For a degraded copyset, busy chunkservers are skipped.
 func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
-	staying, urgent := without(config.Members, leaving), countInSync(config) < p.copies
-	var least [6]int
-	for id, seen := range p.chunkservers {
-		if !seen.mayReceive() || config.Member(id) != nil || p.partitioned(config.Primary, id) || urgent && p.busy(id) {
+	s, urgent := p.span(config.ID), countInSync(config) < p.wanted(config)
+	var staying []*disk
+	for _, m := range without(config.Members, leaving) {
+		staying = append(staying, p.disk(m.Chunkserver))
+	}
+	var least [7]float64
+	for _, d := range p.targets[s.class] {
+		if config.Member(d.id) != nil || urgent && d.busy() {
 			continue
 		}
 		// Ranks compare lexicographically.
-		rank := [...]int{count(p.refuses(id, config.ID)), count(!seen.acceptsReplicas), p.common(id, staying), count(p.busy(id)), p.share[id], int(id)}
-		if !ok || slices.Compare(rank[:], least[:]) < 0 {
-			best, least, ok = id, rank, true
+		rank := [...]float64{
+			penalty(p.refuses(d.id, config.ID)), penalty(!d.acceptsReplicas), float64(d.overlap(staying)),
+			penalty(d.busy()) + penalty(!d.hasRoom()), d.fillWith(s.weight), scramble(d.id, uint32(config.ID)), float64(d.id),
+		}
+		if (!ok || slices.Compare(rank[:], least[:]) < 0) && !p.partitioned(config.Primary, d.id) {
+			best, least, ok = d.id, rank, true
 		}
 	}
 	return best, ok
@@ -81,45 +106,85 @@ func (o *outlook) refuses(chunkserver chunk.ChunkserverID, id chunk.CopysetID) b
 }
 
 // busy reports whether a chunkserver has reached maxJoining.
-func (p *placement) busy(id chunk.ChunkserverID) bool { return p.joining[id] >= maxJoining }
+func (d *disk) busy() bool { return d.joining >= maxJoining }
+
+// hasRoom reports whether a chunkserver has the space for one more resync that only serves balance.
+func (d *disk) hasRoom() bool { return d.joining+d.withheld < maxJoining }
 
 // A move replaces one member of a copyset with another chunkserver.
 type move struct {
-	from, to chunk.ChunkserverID
-	must     bool // from is draining or full
-	spread   int  // reduction in overlap
-	gap      int  // how many more replicas from has than to
+	from, to  chunk.ChunkserverID
+	must      bool    // from is draining or full
+	misplaced bool    // from is of another class
+	spread    int     // reduction in overlap
+	relief    float64 // fill of from now, divided by that of to afterward
 }
 
 // move finds the best move for a copyset that has all its replicas. An optional move must reduce
 // the overlap, or preserve it and improve the balance, which guarantees termination.
 func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
+	s := p.span(config.ID)
+	if p.wellPlaced(config) {
+		return best, false
+	}
 	for _, m := range config.Members {
 		to, found := p.bestCandidate(config, m.Chunkserver)
 		if !found {
 			return best, false
 		}
-		others, seen := without(config.Members, []chunk.ChunkserverID{m.Chunkserver}), p.chunkservers[m.Chunkserver]
+		others, from := without(config.Members, []chunk.ChunkserverID{m.Chunkserver}), p.disk(m.Chunkserver)
 		next := move{
-			from: m.Chunkserver, to: to, must: seen.draining || seen.full,
-			spread: p.common(m.Chunkserver, others) - p.common(to, others), gap: p.share[m.Chunkserver] - p.share[to],
+			from: from.id, to: to, must: from.draining || from.full, misplaced: p.misplaced(config, from.id),
+			spread: p.common(from.id, others) - p.common(to, others), relief: from.fillWith(0) / p.disk(to).fillWith(s.weight),
 		}
-		rank := cmp.Or(count(next.must)-count(best.must), next.spread-best.spread, next.gap-best.gap, count(best.from == config.Primary))
+		rank := cmp.Or(count(next.must)-count(best.must), count(next.misplaced)-count(best.misplaced),
+			next.spread-best.spread, cmp.Compare(next.relief, best.relief), count(best.from == config.Primary))
 		if !ok || rank > 0 {
 			best, ok = next, true
 		}
 	}
-	switch {
-	case p.busy(best.to):
+	switch to := p.disk(best.to); {
+	case to.busy():
 		return best, false // wait for the best target
 	case p.refuses(best.to, config.ID):
 		return best, false
 	case best.must:
 		return best, true
-	case !p.ready || !p.chunkservers[best.to].acceptsReplicas:
+	case !to.acceptsReplicas || s.restored:
+		return best, false
+	case best.misplaced:
+		return best, true
+	case p.degraded[s.class]:
 		return best, false
 	case best.spread > 0:
-		return best, p.located()
+		return best, p.located(s.class)
+	default:
+		return best, best.spread == 0 && best.relief > 1+moveMargin && s.measured && to.hasRoom()
 	}
-	return best, best.spread == 0 && best.gap >= 2
+}
+
+// wellPlaced reports whether a copyset certainly needs no move. That is true for almost all of them,
+// and much cheaper to see than the best candidate for each member.
+func (p *placement) wellPlaced(config chunk.Copyset) bool {
+	lowest := p.lowestFill(p.span(config.ID))
+	return !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+		d := p.disk(m.Chunkserver)
+		return d.draining || d.full || p.misplaced(config, d.id) || d.fillWith(0)/lowest > 1+moveMargin || p.common(d.id, config.Members) > 0
+	})
+}
+
+// lowestFill returns the lowest fill that a replica of a span can have on a chunkserver that has
+// room for it, as of the first call. A move that later changes make possible waits for the next plan.
+func (p *placement) lowestFill(s span) float64 {
+	lowest, known := p.lowest[s]
+	if !known {
+		lowest = math.Inf(1)
+		for _, d := range p.targets[s.class] {
+			if d.acceptsReplicas && d.hasRoom() {
+				lowest = min(lowest, d.fillWith(s.weight))
+			}
+		}
+		p.lowest[s] = lowest
+	}
+	return lowest
 }

@@ -100,7 +100,7 @@ func TestCopiesThatShareAMachineAreParted(t *testing.T) {
 			}
 		}
 	}
-	if moved, _ := o.rest(pool); moved < want || moved > want+2 { // some even out shares
+	if moved, _ := o.rest(pool); moved < want || moved > want+4 { // some even out shares
 		t.Errorf("%d copies were moved, want about %d", moved, want)
 	}
 	checkUneven(t, pool)

@@ -25,6 +25,8 @@ type Session struct {
 	lastContact time.Time                         // when its last message arrived
 	rival       chunk.Incarnation                 // the last process rejected as its duplicate
 	confirmed   map[chunk.CopysetID]chunk.Epoch   // configurations that it has confirmed
+	stores      map[chunk.CopysetID]bool          // copysets that it may have a record of; nil if it does not list them
+	told        int                               // Fleet.changes up to which it has confirmed all configurations
 	moves       int                               // version of the peer addresses that it has confirmed
 	sending     int                               // version of the addresses in flight; 0 if no request is
 	disk        diskWatch
@@ -43,6 +45,7 @@ func (f *Fleet) Register(now time.Time, s *Session, cs fsm.Chunkserver, said wir
 		return false
 	}
 	s.Chunkserver, s.Said, s.since, s.lastContact = cs, said, now, now
+	s.stores = recordedIDs(said)
 	f.lastContact[cs.ID] = now
 	delete(f.strangers, said.Address)
 	f.activate(s)
@@ -110,6 +113,7 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 		news = true
 	}
 	f.refuse(s, before)
+	f.watchSpace(s)
 	return news
 }
 
@@ -186,7 +190,7 @@ func (f *Fleet) statuses(now time.Time) map[chunk.ChunkserverID]serverStatus {
 	chunkservers := make(map[chunk.ChunkserverID]serverStatus, len(f.addresses))
 	for id := range f.addresses {
 		session, cs := f.sessions[id], f.chunkservers[id]
-		seen := serverStatus{inBackoff: now.Before(f.backoffs[id].ends), slow: f.backoffs[id].slow(now), draining: cs.Draining, host: cs.Host, zone: cs.Zone}
+		seen := serverStatus{inBackoff: now.Before(f.backoffs[id].ends), slow: f.backoffs[id].slow(now), draining: cs.Draining, class: f.class(id), host: cs.Host, zone: cs.Zone}
 		switch {
 		case f.Failed(now, id):
 			seen.standing = failed
@@ -195,7 +199,7 @@ func (f *Fleet) statuses(now time.Time) map[chunk.ChunkserverID]serverStatus {
 			seen.standing, seen.incarnation, seen.full = present, session.Chunkserver.Incarnation, session.Sign.Full
 			seen.unreachable, seen.severed, seen.noResyncSpace, seen.fitsWithoutHeadroom = f.unreachable(now, session), f.severed(now, session), session.Sign.Crowded, session.Sign.Cramped
 			seen.disk = f.diskStatus(now, session)
-			seen.acceptsReplicas = session.Sign.Free > (session.Sign.Used+session.Sign.Free)/8
+			seen.acceptsReplicas = session.Sign.Free > (session.Sign.Used+session.Sign.Free)/headroomShare
 		}
 		chunkservers[id] = seen
 	}

@@ -367,7 +367,8 @@ func (w *world) apply(command fsm.Command) (any, error) {
 	w.log = append(w.log, command)
 	value, err := w.state.Apply(command)
 	switch command.(type) {
-	case fsm.RegisterChunkserver, fsm.LocateChunkserver, fsm.DrainChunkserver, fsm.RemoveChunkserver, fsm.CreatePool, fsm.Reconfigure, fsm.Tick, fsm.Upgrade, fsm.Revive, fsm.AcceptLoss:
+	case fsm.RegisterChunkserver, fsm.LocateChunkserver, fsm.DrainChunkserver, fsm.RemoveChunkserver, fsm.CreatePool, fsm.Reconfigure, fsm.Tick, fsm.Upgrade, fsm.Revive, fsm.AcceptLoss,
+		fsm.SetPool:
 		w.news++
 	}
 	switch c := command.(type) {

@@ -49,7 +49,7 @@ type ending struct {
 }
 
 // fencing returns the steps that end an attachment without involving its gateway. copysets is the
-// pool size.
+// size of the first range.
 //
 // Restored metadata may not know of the volume's later writers, so the fence covers those too.
 func fencing(state *fsm.State, a fsm.Attachment, copysets int) *ending {
@@ -72,19 +72,20 @@ func fencing(state *fsm.State, a fsm.Attachment, copysets int) *ending {
 	return e
 }
 
-// reach returns the copysets, out of n, that could accept a writer's operations: those that can
+// reach returns the copysets that could accept a writer's operations: those that can
 // hold a chunk of its volume, which cannot shrink while attached. After a metadata restore it
-// returns all, because the volume may have been larger.
+// returns the volume's whole range, because the volume may have been larger. n is the size of the
+// first range.
 func reach(state *fsm.State, a fsm.Attachment, n int) []chunk.CopysetID {
 	volume, err := state.VolumeByID(a.Volume)
-	reached := make(map[chunk.CopysetID]bool)
+	r, reached := volume.Range.OrFirst(n), make(map[chunk.CopysetID]bool)
 	if err != nil || a.ID <= state.Revived() || a.Session == uuid.Nil {
-		for i := range n {
-			reached[chunk.CopysetID(i)] = true
+		for id := r.First; id < r.End(); id++ {
+			reached[id] = true
 		}
 	}
-	for i := uint32(0); i < volume.Layout.Chunks(volume.Size) && len(reached) < n; i++ {
-		reached[chunk.Locate(volume.Root, i, n)] = true
+	for i := uint32(0); i < volume.Layout.Chunks(volume.Size) && len(reached) < r.Count; i++ {
+		reached[r.Locate(volume.Root, i)] = true
 	}
 	return slices.Sorted(maps.Keys(reached))
 }

@@ -192,7 +192,7 @@ func revoked(state *fsm.State, a fsm.Attachment) bool {
 
 // Review starts ending the attachments that must end, and retries failed tasks. It examines one
 // batch, starting at attachment ID from. The caller continues at next, or starts over later if next
-// is 0. copysets is the pool size.
+// is 0. copysets is the size of the first range.
 func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint64) (tasks []*Errand, next uint64) {
 	if from == 0 {
 		l.idle = maps.Clone(l.lost)

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -17,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/memory"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 type chunkserverCmd struct {
@@ -44,8 +46,9 @@ type chunkserverServe struct {
 
 // chunkserverSettings holds the flags that localsnap chunkserver and localsnap node share.
 type chunkserverSettings struct {
-	Host string `placeholder:"NAME" help:"Name of this machine. Replicas are placed on different machines. Default: the host of its address."`
-	Zone string `placeholder:"NAME" help:"Failure domain of this machine, such as a rack. Takes effect once every chunkserver has a zone."`
+	Host  string `placeholder:"NAME" help:"Name of this machine. Replicas are placed on different machines. Default: the host of its address."`
+	Zone  string `placeholder:"NAME" help:"Failure domain of this machine, such as a rack. Takes effect once every chunkserver has a zone."`
+	Class string `placeholder:"NAME" help:"Kind of disk, such as ssd or hdd. Only pools of this class use the chunkserver. Default: the class named default."`
 
 	CacheSize   bytesize.Bytes     `placeholder:"SIZE" help:"Memory for the index and buffered writes of each data directory. Default: 1/32 of the machine's memory, within 1/4 of the cgroup's limit."`
 	ScrubRate   bytesize.Bandwidth `placeholder:"RATE" help:"Rate at which the scrubber reads to find corrupt blocks. Default: 16M, or more if a scrub would take over half its period."`
@@ -53,7 +56,7 @@ type chunkserverSettings struct {
 }
 
 func (*chunkserverServe) Help() string {
-	return `A cluster needs at least three chunkservers, because all data has three replicas. For example:
+	return `A pool needs a chunkserver of its class for each replica, which by default means three. For example:
 
   localsnap chunkserver --data ./c1 --listen 127.0.0.1:5585 --servers 127.0.0.1:5555,127.0.0.1:5556,127.0.0.1:5557
 
@@ -72,7 +75,7 @@ func (c *chunkserverServe) role() *role.Chunkserver {
 func (c *chunkserverSettings) chunkserver(stores int) *role.Chunkserver {
 	cache := cmp.Or(int64(c.CacheSize), memory.DefaultCache(stores))
 	return &role.Chunkserver{
-		Host: c.Host, Zone: c.Zone, Version: version,
+		Host: c.Host, Zone: c.Zone, Class: c.Class, Version: version,
 		Store: store.Options{Stores: stores, CacheBytes: cache, ScrubBytes: int64(c.ScrubRate), ScrubPeriod: c.ScrubPeriod},
 	}
 }
@@ -122,7 +125,7 @@ func (c *chunkserverList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(reply.Chunkservers, func(w io.Writer) error {
-		return table(w, "ID\tADDRESS\tHOST\tSTATE\tSEEN\tCOPYSETS\tPRIMARIES\tUSED\tFREE", len(reply.Chunkservers), func(i int) string {
+		return table(w, "ID\tADDRESS\tHOST\tSTATE\tSEEN\tCOPYSETS\tPRIMARIES\tUSED\tFREE\tCLASS", len(reply.Chunkservers), func(i int) string {
 			s := reply.Chunkservers[i]
 			host, used, free := cmp.Or(s.Host, "-"), "-", "-"
 			if s.Zone != "" {
@@ -133,8 +136,8 @@ func (c *chunkserverList) Run(ctx context.Context, a *access) error {
 				seen, unit = s.Silent, time.Millisecond
 				used, free = bytesize.About(s.Used), bytesize.About(s.Free)
 			}
-			return fmt.Sprintf("%d\t%s\t%s\t%s\t%v ago\t%d\t%d\t%s\t%s",
-				s.ID, s.Address, host, chunkserverState(s), lasting(seen, unit), s.Copysets, s.Primaries, used, free)
+			return fmt.Sprintf("%d\t%s\t%s\t%s\t%v ago\t%d\t%d\t%s\t%s\t%s",
+				s.ID, s.Address, host, chunkserverState(s), lasting(seen, unit), s.Copysets, s.Primaries, used, free, cmp.Or(s.Class, fsm.DefaultClass))
 		})
 	})
 }
@@ -184,7 +187,7 @@ type chunkserverDrain struct {
 }
 
 func (*chunkserverDrain) Help() string {
-	return `Each copyset syncs a new replica before it drops the old one, so draining needs a fourth chunkserver.
+	return `Each copyset syncs a new replica before it drops the old one, so draining needs a spare chunkserver of the same class.
 I/O continues. The drain is complete when localsnap chunkserver list shows 0 copysets. For example:
 
   localsnap chunkserver drain 2`
@@ -202,16 +205,36 @@ func (c *chunkserverDrain) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	staying := 0
-	for _, s := range reply.Chunkservers {
-		if !s.Draining {
+	pools, err := a.pools(ctx)
+	if err != nil {
+		return err
+	}
+	if needed, staying := drainNeeds(c.ID, reply.Chunkservers, pools); staying < needed {
+		return a.say(struct{ ID uint64 }{c.ID}, "draining chunkserver %d needs %d other chunkservers of its class, and there are %d: start another one", c.ID, needed, staying)
+	}
+	return a.say(struct{ ID uint64 }{c.ID}, "draining chunkserver %d; localsnap chunkserver list shows the remaining copysets", c.ID)
+}
+
+// drainNeeds returns how many chunkservers the pools in the class of chunkserver id need, and how
+// many of that class are not draining.
+func drainNeeds(id uint64, chunkservers []client.Chunkserver, pools []client.Pool) (needed, staying int) {
+	var class string
+	for _, s := range chunkservers {
+		if s.ID == id {
+			class = s.Class
+		}
+	}
+	for _, s := range chunkservers {
+		if s.Class == class && !s.Draining {
 			staying++
 		}
 	}
-	if staying < 3 {
-		return a.say(struct{ ID uint64 }{c.ID}, "draining chunkserver %d needs three other chunkservers, and there are %d: start another one", c.ID, staying)
+	for _, p := range pools {
+		if p.Class == class {
+			needed = max(needed, p.Replicas)
+		}
 	}
-	return a.say(struct{ ID uint64 }{c.ID}, "draining chunkserver %d; localsnap chunkserver list shows the remaining copysets", c.ID)
+	return needed, staying
 }
 
 type chunkserverRemove struct {
@@ -219,6 +242,7 @@ type chunkserverRemove struct {
 
 	ID   uint64 `arg:"" help:"Chunkserver ID from localsnap chunkserver list, or 0 with --lost for all unknown chunkservers."`
 	Lost bool   `help:"After a cluster restore, declare the chunkserver permanently lost. Writes that only it holds are lost."`
+	Pool string `placeholder:"NAME" help:"With ID 0 and --lost, let only this pool continue."`
 }
 
 func (*chunkserverRemove) Help() string {
@@ -237,8 +261,15 @@ after the backup. To continue from the best available replicas:
   localsnap chunkserver remove 0 --lost`
 }
 
+func (c *chunkserverRemove) Validate() error {
+	if c.Pool != "" && (c.ID != 0 || !c.Lost) {
+		return errors.New("--pool requires the ID 0 and --lost")
+	}
+	return nil
+}
+
 func (c *chunkserverRemove) Run(ctx context.Context, a *access) error {
-	if err := tell(ctx, a, a.api.RemoveChunkserver, client.RemoveChunkserverRequest{ID: c.ID, Lost: c.Lost}); err != nil {
+	if err := tell(ctx, a, a.api.RemoveChunkserver, client.RemoveChunkserverRequest{ID: c.ID, Lost: c.Lost, Pool: c.Pool}); err != nil {
 		return err
 	}
 	if c.ID == 0 {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 type copysetCmd struct {
@@ -22,6 +24,7 @@ type copysetCmd struct {
 
 	AcceptLoss copysetAcceptLoss `cmd:"" help:"Continue from stale replicas after the only current ones were lost."`
 	Recreate   copysetRecreate   `cmd:"" help:"Recreate copysets whose only replicas were lost. Their data is gone."`
+	Discard    copysetDiscard    `cmd:"" help:"Delete the replicas of copysets that restored metadata does not know."`
 }
 
 type copysetList struct {
@@ -66,7 +69,7 @@ func (c *copysetList) Run(ctx context.Context, a *access) error {
 // syncState summarizes the resync progress of all replicas.
 type syncState struct {
 	good, members int            // replicas in sync, and in total
-	moving        bool           // a copyset has an extra member while a replica moves
+	moving        bool           // a copyset has other replicas than its pool requires
 	away          []uint64       // disconnected chunkservers with replicas, whose state may be stale
 	behind        map[uint64]int // number of out-of-sync replicas, by chunkserver
 }
@@ -80,6 +83,11 @@ func (a *access) syncState(ctx context.Context) (s syncState, err error) {
 	if err != nil {
 		return s, err
 	}
+	pools, err := a.pools(ctx)
+	if err != nil {
+		return s, err
+	}
+	s.moving = slices.ContainsFunc(pools, func(p client.Pool) bool { return unplaced(p) > 0 && !p.Unconfirmed })
 	for _, c := range fleet.Chunkservers {
 		if c.Copysets > 0 && !c.Connected {
 			s.away = append(s.away, c.ID)
@@ -119,7 +127,7 @@ func (s syncState) blockers() string {
 	}
 	switch {
 	case s.members == 0:
-		return "no copysets exist yet: the cluster is waiting for three chunkservers"
+		return "no copysets exist yet: the cluster is waiting for its chunkservers"
 	case len(reasons) == 0:
 		return "replicas are being moved"
 	}
@@ -178,9 +186,9 @@ func (c *copysetVerify) Run(ctx context.Context, a *access) error {
 }
 
 func printCopysets(w io.Writer, sets []client.Copyset) error {
-	return table(w, "COPYSET\tEPOCH\tCHUNKSERVERS\tCOPIES", len(sets), func(i int) string {
+	return table(w, "COPYSET\tEPOCH\tCHUNKSERVERS\tCOPIES\tPOOL", len(sets), func(i int) string {
 		s := sets[i]
-		return fmt.Sprintf("%d\t%d\t%s\t%s", s.ID, s.Epoch, membersText(s), copiesText(s.Copies))
+		return fmt.Sprintf("%d\t%d\t%s\t%s\t%s", s.ID, s.Epoch, membersText(s), copiesText(s.Copies), cmp.Or(s.Pool, fsm.DefaultPool))
 	})
 }
 

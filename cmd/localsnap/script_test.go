@@ -26,7 +26,12 @@ import (
 //	localsnap ARG...        succeeds
 //	fails CODE ARG...       localsnap exits with CODE
 //	remember NAME PATTERN   sets $NAME to what the pattern matches in the output
-func TestScripts(t *testing.T) {
+func TestScripts(t *testing.T) { runScripts(t, "testdata") }
+
+// TestPoolScripts has its own cluster, because pools change the number of copysets.
+func TestPoolScripts(t *testing.T) { runScripts(t, "testdata/pools") }
+
+func runScripts(t *testing.T, dir string) {
 	ready := make(chan struct{})
 	d := &role.Dev{Dir: t.TempDir(), APIPort: freePorts(t), Version: version, Store: smallStore, Ready: func() { close(ready) }}
 	d.NBDPort = d.APIPort + 40
@@ -43,7 +48,7 @@ func TestScripts(t *testing.T) {
 	t.Setenv("LOCALSNAP_USER", "ann")
 	t.Setenv("LOCALSNAP_GATEWAY", d.Socket)
 	t.Setenv("LOCALSNAP_DISKS", t.TempDir())
-	scripts, err := filepath.Glob("testdata/*.txtar")
+	scripts, err := filepath.Glob(dir + "/*.txtar")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -60,7 +65,7 @@ func TestScripts(t *testing.T) {
 		return err == nil && quota.Quota.Used != nil && users.DeleteReservation(ctx, client.DeleteReservationRequest{User: "ann", UUID: uuid.NewString()}) == nil
 	})
 	testscript.Run(t, testscript.Params{
-		Dir:             "testdata",
+		Dir:             dir,
 		ContinueOnError: true,
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("SOCKET", d.Socket)

@@ -23,6 +23,7 @@ type Chunkserver struct {
 	Servers []address.Server
 	Host    string           // name of the machine; defaults to the host of Listen
 	Zone    string           // failure domain that the machine shares with others
+	Class   string           // kind of disk; empty for the default class
 	Metrics address.HostPort // optional TCP address for metrics, in addition to the admin socket
 	Store   store.Options
 
@@ -50,6 +51,9 @@ func (c *Chunkserver) Validate() error {
 		if err := fsm.CheckNewName(domain.name); err != nil {
 			return fmt.Errorf("%s: %w", domain.kind, err)
 		}
+	}
+	if c.Class != "" {
+		return fsm.CheckPoolName(c.Class)
 	}
 	return nil
 }
@@ -84,7 +88,7 @@ func (c *Chunkserver) open() (err error) {
 		return err
 	}
 	c.server, err = chunkserver.New(chunkserver.Config{
-		Dir: c.Dir, Servers: address.Controls(c.Servers), Listeners: listeners, Address: c.Listen.String(), Host: c.Host, Zone: c.Zone,
+		Dir: c.Dir, Servers: address.Controls(c.Servers), Listeners: listeners, Address: c.Listen.String(), Host: c.Host, Zone: c.Zone, Class: c.Class,
 		Dial: c.Identity.Dialer(identity.Server, identity.Chunkserver), Store: c.Store, Log: log, Build: c.Version,
 	})
 	if err != nil {

@@ -1,0 +1,119 @@
+package coordinator
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/localsnap/localsnap/cluster/fleet"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+const (
+	// replicasPerDisk is the number of replicas per disk below which a pool gets a larger range.
+	// Package fleet explains the choice.
+	replicasPerDisk = 30
+
+	// growPeriod is the interval at which pools are checked for growth.
+	growPeriod = 5 * time.Second
+)
+
+// addPool places the copysets of a new pool and commits it.
+func (k *keeper) addPool(ctx context.Context, c fsm.AddPool) error {
+	k.placing.Lock()
+	defer k.placing.Unlock()
+	if err := k.reload(); err != nil {
+		return err
+	}
+	var draft *fleet.Draft
+	err := k.node.Read(ctx, func(state *fsm.State) error {
+		p, exists, err := c.Check(state)
+		if err != nil || exists {
+			return err
+		}
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if draft, err = k.fleet.NextRange(time.Now(), state, p); err != nil {
+			return &fsm.Error{Kind: fsm.BadStatus, Detail: err.Error()}
+		}
+		return nil
+	})
+	if err != nil || draft == nil {
+		return err
+	}
+	c.Copysets = draft.Place()
+	if _, err := k.node.Apply(ctx, c); err != nil {
+		return err
+	}
+	k.log.InfoContext(ctx, "created a pool", "pool", c.Name, "copysets", len(c.Copysets))
+	return k.reload()
+}
+
+// setPool changes a pool. The default pool does not change while an older gateway is connected, so
+// that an upgrade is complete before the cluster relies on it.
+func (k *keeper) setPool(ctx context.Context, c fsm.SetPool) error {
+	if name, found := k.gateways.outdated(); found && c.Name == fsm.DefaultPool && (c.Class != "" || c.Replicas != 0) {
+		return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf("gateway %s runs a version that does not support pools: upgrade it first", name)}
+	}
+	k.placing.Lock()
+	defer k.placing.Unlock()
+	if _, err := k.node.Apply(ctx, c); err != nil {
+		return err
+	}
+	return k.reload()
+}
+
+// grow adds a range to a pool whose disks outnumber its copysets. It waits while an older gateway is
+// connected, which could not open the volumes created afterward.
+func (k *keeper) grow(ctx context.Context) error {
+	if _, found := k.gateways.outdated(); found || time.Since(k.grown) < growPeriod {
+		return nil
+	}
+	k.grown = time.Now()
+	k.placing.Lock()
+	defer k.placing.Unlock()
+	var draft *fleet.Draft
+	err := k.node.ReadLocal(func(state *fsm.State) error {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if k.fleet.Version() == state.PlacementVersion() {
+			draft = k.fleet.Grow(time.Now(), state)
+		}
+		return nil
+	})
+	if err != nil || draft == nil {
+		return err
+	}
+	copysets := draft.Place()
+	if _, err := k.node.Apply(ctx, fsm.AddRange{Pool: draft.Pool, Copysets: copysets}); err != nil {
+		return fmt.Errorf("add copysets to pool %s: %w", draft.Pool, err)
+	}
+	k.log.Info("added copysets for new volumes", "pool", draft.Pool, "first", copysets[0].ID, "copysets", len(copysets))
+	k.wake()
+	return nil
+}
+
+// confirmPools confirms the settings of restored pools where that removes no replica.
+func (k *keeper) confirmPools(ctx context.Context) error {
+	k.mu.Lock()
+	confirmed := k.fleet.Confirm()
+	k.mu.Unlock()
+	for _, c := range confirmed {
+		if _, err := k.node.Apply(ctx, c); err != nil {
+			return fmt.Errorf("confirm the settings of pool %s: %w", c.Name, err)
+		}
+	}
+	return nil
+}
+
+// outdated returns the name of a connected gateway that knows only the first range of copysets.
+func (gs *gateways) outdated() (name string, found bool) {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	for _, g := range gs.runs {
+		if g.conn != nil && g.firstRangeOnly {
+			return g.Name, true
+		}
+	}
+	return "", false
+}

@@ -1,0 +1,130 @@
+package fleet
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// A span is a range of copysets, with the requirements of its pool.
+type span struct {
+	chunk.CopysetRange
+	class    string
+	replicas int
+	restored bool // class and replicas must not remove any replica; see fsm.Pool
+
+	// weight is the load of one replica, in arbitrary units (see weigh). Unless measured is set, it
+	// is a guess that does not justify moving data.
+	weight   float64
+	measured bool
+}
+
+// spansOf returns the ranges of all pools, sorted by ID.
+func spansOf(pools []fsm.Pool) (spans []span) {
+	for _, p := range pools {
+		for _, r := range p.Ranges {
+			spans = append(spans, span{CopysetRange: r, class: p.Class, replicas: p.Replicas, restored: p.Restored})
+		}
+	}
+	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.First, b.First) })
+	return spans
+}
+
+// findSpan returns the span that contains a copyset. ok is false if the ID is unused.
+func findSpan(spans []span, id chunk.CopysetID) (s span, ok bool) {
+	i, _ := slices.BinarySearchFunc(spans, id, func(s span, id chunk.CopysetID) int { return cmp.Compare(s.End()-1, id) })
+	if i == len(spans) || !spans[i].Contains(id) {
+		return s, false
+	}
+	return spans[i], true
+}
+
+// span returns the span of a copyset. An outlook without spans describes a single pool.
+func (o *outlook) span(id chunk.CopysetID) span {
+	if s, ok := findSpan(o.spans, id); ok {
+		return s
+	}
+	return span{replicas: o.copies, weight: 1, measured: true}
+}
+
+// wanted returns the number of replicas that a copyset should have. That is the count of its pool,
+// unless the count was restored and would remove replicas.
+func (o *outlook) wanted(config chunk.Copyset) int {
+	s := o.span(config.ID)
+	if s.restored {
+		return max(s.replicas, config.ReplicaCount())
+	}
+	return s.replicas
+}
+
+// misplaced reports whether a replica must move because its chunkserver is of another class.
+func (o *outlook) misplaced(config chunk.Copyset, id chunk.ChunkserverID) bool {
+	s := o.span(config.ID)
+	return !s.restored && o.chunkservers[id].class != s.class
+}
+
+// learnPools reads the pools and their copysets, and reports whether any copyset has changed.
+func (f *Fleet) learnPools(state *fsm.State) (changed bool) {
+	version := state.PlacementVersion()
+	if version != 0 && version <= f.version { // concurrent readers may deliver states out of order
+		return false
+	}
+	copysets := state.AllCopysets()
+	changed = !slices.EqualFunc(f.copysets, copysets, func(a, b chunk.Copyset) bool { return a.Epoch == b.Epoch })
+	if changed {
+		f.changes++
+	}
+	f.version, f.copysets, f.pools = version, copysets, state.AllPools()
+	if !state.UsesPools() {
+		f.pools[0].Replicas = f.cfg.Copies
+	}
+	f.spans = spansOf(f.pools)
+	return changed
+}
+
+// Reconfigure returns the command that commits configurations of any pools.
+func (f *Fleet) Reconfigure(configs []chunk.Copyset) fsm.Reconfigure {
+	if f.format6 {
+		return fsm.Reconfigure{Copysets: configs}
+	}
+	return fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: configs}
+}
+
+// Version returns the [fsm.State.PlacementVersion] of the copysets that the Fleet has learned.
+func (f *Fleet) Version() uint64 { return f.version }
+
+// Ranges returns the ranges of all pools, sorted by ID.
+func (f *Fleet) Ranges() []chunk.CopysetRange {
+	ranges := make([]chunk.CopysetRange, len(f.spans))
+	for i, s := range f.spans {
+		ranges[i] = s.CopysetRange
+	}
+	return ranges
+}
+
+// FirstRange returns the range that begins with copyset 0. It is empty in a new cluster.
+func (f *Fleet) FirstRange() chunk.CopysetRange {
+	s, _ := findSpan(f.spans, 0)
+	return s.CopysetRange
+}
+
+// inUse reports whether a copyset belongs to a pool.
+func (f *Fleet) inUse(id chunk.CopysetID) bool {
+	_, ok := findSpan(f.spans, id)
+	return ok
+}
+
+// class returns the class of a chunkserver. Its session knows that before the metadata can store
+// it.
+func (f *Fleet) class(id chunk.ChunkserverID) string {
+	s := f.sessions[id]
+	switch {
+	case s == nil:
+		return f.chunkservers[id].Class
+	case s.Said.Class == fsm.DefaultClass:
+		return ""
+	}
+	return s.Said.Class
+}

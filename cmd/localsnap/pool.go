@@ -1,0 +1,275 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+type poolCmd struct {
+	access `embed:""`
+
+	Create poolCreate `cmd:"" help:"Create a pool."`
+	List   poolList   `cmd:"" help:"List pools with their capacity and health."`
+	Set    poolSet    `cmd:"" help:"Change the class or replica count of a pool."`
+	Delete poolDelete `cmd:"" help:"Delete a pool that has no volumes."`
+}
+
+type poolCreate struct {
+	Name     string `arg:"" help:"Name of the pool."`
+	Class    string `placeholder:"NAME" help:"Class of the chunkservers that store it. Default: those without a class."`
+	Replicas uint8  `default:"3" placeholder:"N" help:"Number of replicas: 1, 2 or 3. Default: ${default}."`
+}
+
+func (*poolCreate) Help() string {
+	return `The class needs a running chunkserver for each replica; see localsnap chunkserver serve --class. Pools of one
+class share its chunkservers. With one replica, the loss of any disk damages every volume of the pool. For example:
+
+  localsnap pool create fast --class ssd
+  localsnap volume create /db 10G --poolset fast`
+}
+
+func (c *poolCreate) Validate() error { return checkReplicas(&c.Replicas) }
+
+// checkReplicas validates the value of --replicas, if there is one.
+func checkReplicas(n *uint8) error {
+	if n != nil && (*n < 1 || *n > fsm.MaxReplicas) {
+		return fmt.Errorf("--replicas %d is out of range: use 1 to %d", *n, fsm.MaxReplicas)
+	}
+	return nil
+}
+
+func (c *poolCreate) Run(ctx context.Context, a *access) error {
+	if err := tell(ctx, a, a.api.CreatePool, client.CreatePoolRequest{Name: c.Name, Class: c.Class, Replicas: uint64(c.Replicas)}); err != nil {
+		return err
+	}
+	p, err := a.pool(ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	return a.say(p, "created pool %s: %s", p.Name, poolSettings(p))
+}
+
+// pools returns all pools. Servers that predate pools have the default one, with three replicas.
+func (a *access) pools(ctx context.Context) ([]client.Pool, error) {
+	reply, err := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{})
+	if client.Refused(err, client.BadRequest) {
+		return []client.Pool{{Name: fsm.DefaultPool, Replicas: fsm.MaxReplicas}}, nil
+	}
+	return reply.Pools, err
+}
+
+// pool returns the state of one pool.
+func (a *access) pool(ctx context.Context, name string) (client.Pool, error) {
+	reply, err := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{})
+	if err != nil {
+		return client.Pool{}, err
+	}
+	i := slices.IndexFunc(reply.Pools, func(p client.Pool) bool { return p.Name == name })
+	if i < 0 {
+		return client.Pool{}, &client.Error{Code: client.NotExist, Message: client.NotExist.Message(), Detail: fmt.Sprintf("pool %q does not exist: localsnap pool list shows the pools", name)}
+	}
+	return reply.Pools[i], nil
+}
+
+func poolSettings(p client.Pool) string {
+	replicas := fmt.Sprintf("%d replicas", p.Replicas)
+	if p.Replicas == 1 {
+		replicas = "1 replica"
+	}
+	return replicas + " on class " + cmp.Or(p.Class, fsm.DefaultClass)
+}
+
+type poolList struct{}
+
+func (*poolList) Help() string {
+	return `USED and FREE count one replica. FREE is what new volumes can store before the first chunkserver is full, and
+pools of one class compete for it. Only administrators see all columns. For example:
+
+  localsnap pool list`
+}
+
+func (c *poolList) Run(ctx context.Context, a *access) error {
+	reply, err := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{})
+	if err != nil {
+		return err
+	}
+	return a.show(reply.Pools, func(w io.Writer) error {
+		return table(w, "POOL\tCLASS\tREPLICAS\tCHUNKSERVERS\tCOPYSETS\tUSED\tFREE\tHEALTH", len(reply.Pools), func(i int) string {
+			p, details := reply.Pools[i], "-\t-\t-"
+			if p.Chunkservers+p.Copysets > 0 {
+				details = fmt.Sprintf("%d\t%d\t%s", p.Chunkservers, p.Copysets, bytesize.About(p.Used))
+			}
+			return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", p.Name, cmp.Or(p.Class, fsm.DefaultClass), p.Replicas, details, bytesize.About(p.Free), poolState(p))
+		})
+	})
+}
+
+// poolState returns the health of a pool, and what is in progress there.
+func poolState(p client.Pool) string {
+	state := []string{string(p.Health)}
+	if p.Moving > 0 {
+		state = append(state, fmt.Sprintf("%d copysets to move", p.Moving))
+	}
+	if p.Unconfirmed {
+		state = append(state, "unconfirmed")
+	}
+	return strings.Join(state, ", ")
+}
+
+type poolSet struct {
+	Name     string `arg:"" help:"Name of the pool."`
+	Class    string `placeholder:"NAME" help:"New class, or default for the chunkservers without one."`
+	Replicas *uint8 `placeholder:"N" help:"New number of replicas: 1, 2 or 3."`
+	Confirm  bool   `help:"Permit the removal of replicas: lower the count, or apply the settings that a cluster restore brought back."`
+
+	Wait        bool          `short:"w" help:"Wait until all replicas are in place, and show progress."`
+	GiveUpAfter time.Duration `default:"1h" placeholder:"DURATION" help:"With --wait, exit with code 1 after this long without progress. Default: ${default}."`
+}
+
+func (*poolSet) Help() string {
+	return `Volumes stay in use. Each new replica is in sync before an old one is deleted. For example:
+
+  localsnap pool set archive --class hdd --wait
+  localsnap pool set scratch --replicas 1 --confirm
+
+A new cluster waits for three chunkservers without a class. To start with fewer, or with a class:
+
+  localsnap pool set default --replicas 2`
+}
+
+func (c *poolSet) Validate() error {
+	if c.Class == "" && c.Replicas == nil && !c.Confirm && !c.Wait {
+		return errors.New("nothing to change: specify --class, --replicas or --confirm")
+	}
+	return checkReplicas(c.Replicas)
+}
+
+func (c *poolSet) Run(ctx context.Context, a *access) error {
+	request := client.SetPoolRequest{Name: c.Name, Class: c.Class, Confirm: c.Confirm}
+	p, err := a.pool(ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	if c.Replicas != nil {
+		request.Replicas = uint64(*c.Replicas)
+		if int(*c.Replicas) < p.Replicas && p.Copysets > 0 && !c.Confirm {
+			if err := a.confirmLowering(ctx, p, *c.Replicas); err != nil {
+				return err
+			}
+			request.Confirm = true
+		}
+	}
+	if err := tell(ctx, a, a.api.SetPool, request); err != nil {
+		return err
+	}
+	if c.Wait {
+		if err := c.wait(ctx, a); err != nil {
+			return err
+		}
+	}
+	if p, err = a.pool(ctx, c.Name); err != nil {
+		return err
+	}
+	if left := unplaced(p); left > 0 {
+		return a.say(p, "pool %s has %s; %d copysets are not there yet, see localsnap pool list", p.Name, poolSettings(p), left)
+	}
+	return a.say(p, "pool %s has %s", p.Name, poolSettings(p))
+}
+
+// confirmLowering asks on a terminal whether to delete replicas, and fails elsewhere.
+func (a *access) confirmLowering(ctx context.Context, p client.Pool, replicas uint8) error {
+	effect := fmt.Sprintf("going from %d to %d deletes replicas of every volume in pool %s", p.Replicas, replicas, p.Name)
+	if !isTerminal(os.Stdin) || !isTerminal(a.err) {
+		return fmt.Errorf("%s: add --confirm", effect)
+	}
+	fmt.Fprintln(a.err, "warning:", effect)
+	return confirm(ctx, os.Stdin, a.err, "Continue?")
+}
+
+// unplaced returns the number of a pool's copysets whose replicas do not match its settings.
+func unplaced(p client.Pool) int { return p.Waiting + p.Unavailable + p.Degraded + p.Moving }
+
+// wait returns when all copysets of the pool match its settings.
+func (c *poolSet) wait(ctx context.Context, a *access) error {
+	before, changed := -1, time.Now()
+	return a.follow(ctx, "change of pool "+c.Name, "pool list", func(ctx context.Context) (percent int, done bool, err error) {
+		p, err := a.pool(ctx, c.Name)
+		if err != nil {
+			return 0, false, err
+		}
+		left := unplaced(p)
+		if left != before {
+			before, changed = left, time.Now()
+		}
+		if done = left == 0 && p.Copysets > 0; !done && time.Since(changed) >= c.GiveUpAfter {
+			return 0, false, fmt.Errorf("no progress in pool %s for %v: run localsnap doctor", c.Name, c.GiveUpAfter)
+		}
+		return 100 * (p.Copysets - left) / max(1, p.Copysets), done, nil
+	})
+}
+
+type poolDelete struct {
+	Name string `arg:"" help:"Name of the pool."`
+}
+
+func (*poolDelete) Help() string {
+	return `Delete the pool's volumes first, also from /RecycleBin. The default pool cannot be deleted. For example:
+
+  localsnap pool delete scratch`
+}
+
+func (c *poolDelete) Run(ctx context.Context, a *access) error {
+	if _, err := a.pool(ctx, c.Name); err != nil {
+		return err
+	}
+	if err := tell(ctx, a, a.api.DeletePool, client.DeletePoolRequest{Name: c.Name}); err != nil {
+		return err
+	}
+	return a.say(struct{ Name string }{c.Name}, "deleted pool %s", c.Name)
+}
+
+type copysetDiscard struct {
+	Confirm bool `help:"Delete the replicas. Without this flag, only list the copysets."`
+}
+
+func (*copysetDiscard) Help() string {
+	return `Copysets that were created after a metadata backup are unknown to a cluster restored from it. Their volumes
+cannot be opened, but their replicas are kept in case a newer backup turns up. To free that space:
+
+  localsnap copyset discard --confirm`
+}
+
+func (c *copysetDiscard) Run(ctx context.Context, a *access) error {
+	reply, err := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{})
+	if err != nil {
+		return err
+	}
+	var ranges []string
+	for _, r := range reply.Unknown {
+		ranges = append(ranges, r.String())
+	}
+	if len(ranges) > 0 && !c.Confirm {
+		return fmt.Errorf("copysets %s are unknown, and may hold volumes created after the restored backup: add --confirm to delete their replicas", strings.Join(ranges, ", "))
+	}
+	if c.Confirm {
+		if err := tell(ctx, a, a.api.DiscardCopysets, client.DiscardCopysetsRequest{}); err != nil {
+			return err
+		}
+	}
+	result := struct{ Discarded []client.CopysetRange }{reply.Unknown}
+	if len(ranges) == 0 {
+		return a.say(result, "there are no unknown copysets")
+	}
+	return a.say(result, "discarded copysets %s", strings.Join(ranges, ", "))
+}
