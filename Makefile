@@ -154,7 +154,7 @@ chaos: ## run the long random tests: simulators, mutants, the store's model, pro
 bench: ## run the benchmarks, and print their ratios to plain files in one table
 	$(GO) run ./integration/figures -timeout 30m ./...
 
-bench-io: build deps ## run fio against localsnap, qemu-nbd and the bare disk; CEPH=/path/ceph.conf adds RBD, VITASTOR="fio's options" adds Vitastor
+bench-io: build deps ## as root: run fio against three nodes over TCP, with TLS, and as separate roles; CEPH=/path/ceph.conf adds RBD, VITASTOR="fio's options" adds Vitastor
 	$(GO) run ./integration/bench --binary $(BIN) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)
 
 clean: ## remove build outputs and the data of make run

@@ -19,6 +19,8 @@ type result struct {
 	p50  time.Duration // median latency
 	p99  time.Duration // 99th percentile latency
 	cpu  time.Duration // CPU time per operation, summed over fio and the target's processes
+
+	checkpoints int // completed by one chunkserver during the run
 }
 
 // beginning is fio's startup CPU time, which is mostly clock calibration.
@@ -37,6 +39,11 @@ var beginning = sync.OnceValues(func() (time.Duration, error) {
 // spent returns the CPU time of a process that has exited.
 func spent(cmd *exec.Cmd) time.Duration {
 	return cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+}
+
+// fill writes random data to the first size MiB of the volume that the options select.
+func fill(ctx context.Context, size int, options []string) error {
+	return execute(ctx, "fio", append([]string{"--name=fill", "--thread", "--rw=write", "--bs=1m", "--iodepth=8", fmt.Sprintf("--size=%dm", size)}, options...)...)
 }
 
 // beside runs fio in the background until stop is called.
@@ -60,8 +67,9 @@ func beside(ctx context.Context, args []string) (stop func() error) {
 	}
 }
 
-// runFio runs one fio job and measures the CPU time that the target used for it.
-func runFio(ctx context.Context, t target, args []string) (result, error) {
+// runFio runs fio with one concurrent job per section, and measures the CPU time that the target used
+// for it. The result of several sections is their total.
+func runFio(ctx context.Context, t target, sections ...[]string) (result, error) {
 	begins, err := beginning()
 	if err != nil {
 		return result{}, err
@@ -70,7 +78,13 @@ func runFio(ctx context.Context, t target, args []string) (result, error) {
 	if err != nil {
 		return result{}, err
 	}
-	args = append([]string{"--name=bench", "--output-format=json", "--thread", "--randrepeat=0"}, args...)
+	args := []string{"--output-format=json", "--thread", "--randrepeat=0", "--norandommap"}
+	if len(sections) > 1 {
+		args = append(args, "--group_reporting")
+	}
+	for _, section := range sections {
+		args = slices.Concat(args, []string{"--name=bench"}, section)
+	}
 	cmd := exec.CommandContext(ctx, "fio", args...)
 	var out, diagnosis bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &diagnosis
@@ -135,6 +149,8 @@ func middle(results []result) result {
 		p50:  time.Duration(column(func(r result) float64 { return float64(r.p50) })),
 		p99:  time.Duration(column(func(r result) float64 { return float64(r.p99) })),
 		cpu:  time.Duration(column(func(r result) float64 { return float64(r.cpu) })),
+
+		checkpoints: int(column(func(r result) float64 { return float64(r.checkpoints) })),
 	}
 }
 

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"time"
@@ -13,30 +14,29 @@ import (
 // on that disk.
 type floor struct{ files string }
 
-const (
-	copies    = 3
-	floorSize = "512m"
-)
+const copies = 3
 
 func newFloor(ctx context.Context, dir, image string) (*floor, error) {
 	f := &floor{filepath.Join(dir, "floor")}
 	for i := range copies {
 		file := fmt.Sprint(f.files, i)
-		if out, err := exec.CommandContext(ctx, "dd", "if="+image, "of="+file, "bs=1M", "count=512", "conv=fsync").CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(ctx, "dd", "if="+image, "of="+file, "bs=1M", "conv=fsync").CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("create %s: %w\n%s", file, err, out)
 		}
 	}
 	return f, nil
 }
 
-func (*floor) name() string { return bareDisk }
-
 func (f *floor) open(context.Context, string) ([]string, error) {
 	return []string{"--ioengine=libaio", "--direct=1", "--sync=dsync", "--numjobs=3",
-		"--filename_format=" + f.files + "$jobnum", "--size=" + floorSize}, nil
+		"--filename_format=" + f.files + "$jobnum"}, nil
 }
 
 // cpu returns zero, because no server process is involved.
 func (*floor) cpu() (time.Duration, error) { return 0, nil }
 
-func (*floor) stop() {}
+func (f *floor) stop() {
+	for i := range copies {
+		os.Remove(fmt.Sprint(f.files, i))
+	}
+}

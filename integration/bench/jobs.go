@@ -16,20 +16,27 @@ const (
 	ceph         = "Ceph RBD"
 	vitastor     = "Vitastor"
 	bareDisk     = "the disk itself"
+	plainVolume  = "plain volume" // one without snapshots or parent
 )
+
+// manyVolumes is the number of volumes in a job that uses several at once.
+const manyVolumes = 8
 
 // job is a fio workload that runs on localsnap and on its peers.
 type job struct {
-	name   string
-	args   []string
-	goals  map[string]float64 // target speed ratio, by peer name
-	tail   float64            // maximum ratio of p99 to p50; 0 means no goal
-	beside []string           // arguments of an unmeasured background fio job
-	// prepare creates the volume that the job runs on. The job is then compared with /vol, which
-	// has no snapshots and no parent, and goal is the target ratio for that comparison.
+	name string
+	args []string
+	// goals is the target ratio for nodes, by peer name. The job runs only with those peers, and
+	// between deployments if Vitastor is among them.
+	goals  map[string]float64
+	beside []string // arguments of an unmeasured background fio job
+	many   bool     // run it on manyVolumes volumes at once
+	rotate bool     // create and delete snapshots meanwhile, except on peers other than localsnap
+	// prepare creates the volume that the job runs on, instead of /vol.
 	prepare func(context.Context, target) (string, error)
-	goal    float64
 }
+
+func (j job) writes() bool { return strings.HasSuffix(j.args[0], "write") }
 
 func (j job) unit() string {
 	if strings.Contains(strings.Join(j.args, " "), "--bs=1m") {
@@ -38,37 +45,75 @@ func (j job) unit() string {
 	return "IOPS"
 }
 
+// jobs returns the jobs for volumes of size MiB. The order matters: reads follow the random writes that
+// fragment the volume.
 func jobs(span time.Duration, size int) []job {
-	half := strconv.Itoa(size*512) + "m"
+	half := strconv.Itoa(size/2) + "m"
 	timed := func(rw, bs string, depth int, more ...string) []string {
 		return append([]string{"--rw=" + rw, "--bs=" + bs, "--iodepth=" + strconv.Itoa(depth),
-			"--time_based", "--runtime=" + strconv.FormatFloat(span.Seconds(), 'f', -1, 64)}, more...)
+			"--time_based", fmt.Sprintf("--runtime=%dms", span.Milliseconds())}, more...)
 	}
+	type goals = map[string]float64
 	return []job{
-		{name: "4k random write QD1", args: timed("randwrite", "4k", 1), tail: 4, goals: map[string]float64{writethrough: 0.65, ceph: 5, vitastor: 1, bareDisk: 0.7}},
-		{name: "4k random write QD32", args: timed("randwrite", "4k", 32), tail: 4, goals: map[string]float64{writethrough: 2.8, ceph: 10, vitastor: 1, bareDisk: 0.7}},
-		{name: "4k random read QD1", args: timed("randread", "4k", 1), tail: 4, goals: map[string]float64{writethrough: 0.65, ceph: 3, vitastor: 1}},
-		{name: "4k random read QD32", args: timed("randread", "4k", 32), tail: 4, goals: map[string]float64{writethrough: 0.8, ceph: 3, vitastor: 1}},
-		{name: "1m sequential write QD8", args: timed("write", "1m", 8, "--end_fsync=1"), tail: 4,
-			goals: map[string]float64{writeback: 0.5, ceph: 2, vitastor: 1, bareDisk: 0.7}},
-		{name: "1m sequential read QD8", args: timed("read", "1m", 8), tail: 4, goals: map[string]float64{writeback: 1, ceph: 1.5, vitastor: 1}},
+		{name: "4k random write QD1", args: timed("randwrite", "4k", 1), goals: goals{writethrough: 0.65, ceph: 5, vitastor: 1.1, bareDisk: 0.7}},
+		{name: "4k random write QD32", args: timed("randwrite", "4k", 32), goals: goals{writethrough: 2.8, ceph: 10, vitastor: 1.1, bareDisk: 0.7}},
+		{name: "16k random write QD8", args: timed("randwrite", "16k", 8), goals: goals{vitastor: 1.1, bareDisk: 0.7}},
+		{name: "4k random read QD1", args: timed("randread", "4k", 1), goals: goals{writethrough: 0.65, ceph: 3, vitastor: 1.5}},
+		{name: "4k random read QD32", args: timed("randread", "4k", 32), goals: goals{writethrough: 0.8, ceph: 3, vitastor: 1.5}},
+		{name: "1m sequential read QD8, aged", args: timed("read", "1m", 8), goals: goals{writeback: 1, ceph: 1.5, vitastor: 1.5}},
+		{name: "1m sequential write QD8", args: timed("write", "1m", 8, "--end_fsync=1"), goals: goals{writeback: 0.5, ceph: 2, vitastor: 1.1, bareDisk: 0.7}},
+		{name: "4k random write QD4, eight volumes", args: timed("randwrite", "4k", 4), many: true, goals: goals{vitastor: 1.1}},
+		{name: "4k random write QD32, rotating snapshots", args: timed("randwrite", "4k", 32), prepare: baseVolume, rotate: true, goals: goals{vitastor: 1.1, plainVolume: 0.9}},
 		{name: "4k random write QD1, beside 1m writes QD8", args: timed("randwrite", "4k", 1, "--size="+half, "--ramp_time=1"),
 			beside: []string{"--rw=write", "--bs=1m", "--iodepth=8", "--offset=" + half, "--size=" + half},
-			goals:  map[string]float64{writethrough: 0.65, ceph: 2, vitastor: 1}},
-		{name: "4k first write QD1, fresh clone", args: timed("randwrite", "4k", 1), prepare: freshClone, goal: 0.9, goals: map[string]float64{ceph: 50}},
-		{name: "4k first write QD1, after a snapshot", args: timed("randwrite", "4k", 1), prepare: freshSnapshot, goal: 0.9},
-		{name: "4k random read QD32, fresh clone", args: timed("randread", "4k", 32), prepare: freshClone, goal: 0.9, goals: map[string]float64{ceph: 4}},
+			goals:  goals{writethrough: 0.65, ceph: 2, vitastor: 1.1}},
+		{name: "4k first write QD1, fresh clone", args: timed("randwrite", "4k", 1), prepare: freshClone, goals: goals{plainVolume: 0.9, ceph: 50}},
+		{name: "4k first write QD1, after a snapshot", args: timed("randwrite", "4k", 1), prepare: freshSnapshot, goals: goals{plainVolume: 0.9}},
+		{name: "4k random read QD32, fresh clone", args: timed("randread", "4k", 32), prepare: freshClone, goals: goals{plainVolume: 0.9, ceph: 4}},
 	}
 }
 
 // base creates the volume that is snapshotted and cloned, so that /vol never has snapshots.
 func (l *localsnap) base(ctx context.Context) (string, error) {
-	const base = "/base"
-	if l.hasBase {
-		return base, nil
+	return "/base", l.fill(ctx, "/base", l.size)
+}
+
+func baseVolume(ctx context.Context, t target) (string, error) {
+	if l, ok := t.(*localsnap); ok {
+		return l.base(ctx)
 	}
-	l.hasBase = true
-	return base, l.create(ctx, base)
+	return "/vol", nil
+}
+
+// rotateSnapshots snapshots the base volume twice a second, and retains the last four, until stop is
+// called.
+func (l *localsnap) rotateSnapshots(ctx context.Context) (stop func() error) {
+	const period, retain = 500 * time.Millisecond, 4
+	stopping, ended := make(chan struct{}), make(chan error, 1)
+	rotate := func() error {
+		tick := time.NewTicker(period)
+		defer tick.Stop()
+		for {
+			volume, name, err := l.snapshot(ctx)
+			if l.rotating = append(l.rotating, name); err == nil && len(l.rotating) > retain {
+				err = l.api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: user, File: volume, Name: l.rotating[0]})
+				l.rotating = l.rotating[1:]
+			}
+			if err != nil {
+				return err
+			}
+			select {
+			case <-stopping:
+				return nil
+			case <-tick.C:
+			}
+		}
+	}
+	go func() { ended <- rotate() }()
+	return func() error {
+		close(stopping)
+		return <-ended
+	}
 }
 
 func freshSnapshot(ctx context.Context, t target) (string, error) {
@@ -127,7 +172,7 @@ func commands() []command {
 			_, err := l.api.Recover(ctx, client.RecoverRequest{User: user, File: volume, Name: "first"})
 			return err
 		})},
-		{"flatten of a full clone", 5150 * time.Millisecond, flattenFull}, // half of what RBD needs for 2 GiB
+		{"flatten of a full clone", 5 * time.Second, flattenFull},
 	}
 }
 
@@ -169,7 +214,7 @@ func snapshotUnderLoad(ctx context.Context, l *localsnap) ([]time.Duration, erro
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() {
-		_, err := runFio(ctx, l, append(where, "--rw=randwrite", "--bs=4k", "--iodepth=8", "--size=1g", "--time_based", "--runtime=3600"))
+		_, err := runFio(ctx, l, append(where, "--rw=randwrite", "--bs=4k", "--iodepth=8", fmt.Sprintf("--size=%dm", l.size), "--time_based", "--runtime=3600"))
 		ended <- err
 	}()
 	var took []time.Duration

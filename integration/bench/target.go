@@ -18,7 +18,6 @@ const user = "bench"
 
 // target is a storage system that fio can benchmark.
 type target interface {
-	name() string
 	// open prepares the volume and returns the fio arguments that select it.
 	open(ctx context.Context, volume string) ([]string, error)
 	// cpu returns the total CPU time of the target's server processes.
@@ -26,65 +25,50 @@ type target interface {
 	stop()
 }
 
-// localsnap is a cluster with a fully written volume, /vol.
+// localsnap is a cluster whose volumes are filled on first use.
 type localsnap struct {
-	cluster cluster
-	api     *client.Client
-	image   string // file that provides the contents of volumes
-	size    int    // GiB
+	*cluster
+	size int // MiB
 
-	hasBase                bool
-	snapshots, hugeVolumes int // number created so far
+	filled                 map[string]bool // by volume
+	snapshots, hugeVolumes int             // number created so far
+	rotating               []string        // the snapshots that rotateSnapshots retains
 }
 
-func startLocalsnap(ctx context.Context, binary, dir string, size int, separate bool) (*localsnap, error) {
-	image := filepath.Join(dir, "image")
-	fill := exec.CommandContext(ctx, "sh", "-c", fmt.Sprintf("head -c %dG /dev/urandom > %s", size, image))
-	if out, err := fill.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("create the image: %w\n%s", err, out)
-	}
-	start := startDev
-	if separate {
-		start = startMultiProcess
-	}
-	cluster, err := start(ctx, binary, dir)
+func (b *bench) startLocalsnap(ctx context.Context, d deployment) (*localsnap, error) {
+	c, err := d.start(ctx, b.dir)
 	if err != nil {
 		return nil, err
 	}
-	l := &localsnap{cluster: cluster, api: cluster.Client(), image: image, size: size}
-	if err := l.create(ctx, "/vol"); err != nil {
-		l.stop()
-		return nil, err
-	}
-	return l, nil
+	return &localsnap{cluster: c, size: b.size, filled: make(map[string]bool)}, nil
 }
 
-// create creates a volume and fills it with the image.
-func (l *localsnap) create(ctx context.Context, volume string) error {
-	if err := l.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: volume, Size: uint64(l.size)}); err != nil {
+// fill creates a volume and writes its first size MiB, unless that has been done.
+func (l *localsnap) fill(ctx context.Context, volume string, size int) error {
+	if l.filled[volume] {
+		return nil
+	}
+	l.filled[volume] = true
+	if err := l.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: volume, Size: uint64(size+1023) / 1024}); err != nil {
 		return err
 	}
-	out, err := exec.CommandContext(ctx, "nbdcopy", "--flush", l.image, l.cluster.SocketURI(volume)).CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("fill %s: %w\n%s", volume, err, out)
+	return fill(ctx, size, l.options(volume))
+}
+
+// options returns the fio arguments that select a volume.
+func (l *localsnap) options(volume string) []string {
+	return []string{"--ioengine=nbd", "--uri=" + l.uri(volume)}
+}
+
+func (l *localsnap) open(ctx context.Context, volume string) (options []string, err error) {
+	if volume == "/vol" {
+		err = l.fill(ctx, volume, l.size)
 	}
-	return nil
+	return l.options(volume), err
 }
-
-func (l *localsnap) name() string { return "localsnap" }
-
-func (l *localsnap) open(_ context.Context, volume string) ([]string, error) {
-	return []string{"--ioengine=nbd", "--uri=" + l.cluster.SocketURI(volume)}, nil
-}
-
-func (l *localsnap) cpu() (time.Duration, error) { return cpuOf(l.cluster.pids()...) }
-
-func (l *localsnap) stop() { l.cluster.Kill() }
 
 // plain is localsnap's /vol, the baseline for jobs that run on a snapshotted or cloned volume.
 type plain struct{ *localsnap }
-
-func (plain) name() string { return "/vol itself" }
 
 func (plain) stop() {}
 
@@ -98,8 +82,6 @@ type qemu struct {
 func newQemu(dir, image, cache string) *qemu {
 	return &qemu{image: image, file: filepath.Join(dir, "raw-"+cache), socket: filepath.Join(dir, "qemu-"+cache+".sock"), cache: cache}
 }
-
-func (q *qemu) name() string { return "qemu-nbd " + q.cache }
 
 func (q *qemu) open(ctx context.Context, _ string) ([]string, error) {
 	where := []string{"--ioengine=nbd", "--uri=nbd+unix:///?socket=" + q.socket}
@@ -132,6 +114,7 @@ func (q *qemu) stop() {
 		q.cmd.Process.Kill()
 		q.cmd.Wait()
 	}
+	os.Remove(q.file)
 }
 
 // rbd is an image of a running Ceph cluster, and its clones.
@@ -176,8 +159,6 @@ func (r *rbd) clone(ctx context.Context) (string, error) {
 	r.clones = append(r.clones, name)
 	return name, r.run(ctx, []string{"clone", rbdSnapshot, "rbd/" + name}, uncached(name))
 }
-
-func (r *rbd) name() string { return "Ceph RBD" }
 
 func (r *rbd) open(_ context.Context, volume string) ([]string, error) {
 	if volume == "/vol" {
