@@ -27,6 +27,7 @@ type copyset struct {
 	id     chunk.CopysetID
 
 	serving     atomic.Uint64 // epoch in which this is the primary, or 0
+	following   atomic.Uint64 // epoch in which this is an in-sync secondary, or 0
 	durable     atomic.Uint64 // last LSN that the store reported durable, or had when opened
 	durableTask turn.Task     // passes durable to the core
 	wake        chan struct{} // signaled when settled found mu held
@@ -203,6 +204,7 @@ func (c *copyset) linked(id chunk.ChunkserverID, conn *wire.Conn) {
 // execute executes the core's effects. Messages are flushed by the next turn.End. mu must be held.
 func (c *copyset) execute(e replica.Effects) {
 	c.serving.Store(uint64(c.core.Serving()))
+	c.following.Store(uint64(c.core.Following()))
 	if c.core.Config().Epoch != c.epoch {
 		c.configured()
 	}
@@ -361,6 +363,7 @@ func (c *copyset) send(e *replica.Envelope) {
 func (c *copyset) halt(err error) {
 	c.halted = fmt.Errorf("%w: copyset %d: %w", chunk.ErrStopped, c.id, err)
 	c.serving.Store(0)
+	c.following.Store(0)
 	for _, answer := range c.waiting {
 		answer(replica.Reply{Err: c.halted})
 	}

@@ -52,9 +52,21 @@ func (s *Server) newReadRequest(r *wire.Request, limit uint32) *readRequest {
 	return q
 }
 
-// served reports whether this is the primary in the requested epoch. If not, the core rejects the
-// request with the exact reason.
-func (q *readRequest) served() bool { return q.c.serving.Load() == uint64(q.Epoch) }
+// served reports whether this is the primary in the requested epoch or, for a local read, an in-sync
+// secondary. If not, the core rejects the request with the exact reason.
+func (q *readRequest) served() bool {
+	if q.Local {
+		return q.c.following.Load() == uint64(q.Epoch)
+	}
+	return q.c.serving.Load() == uint64(q.Epoch)
+}
+
+// Follows reports whether this chunkserver is an in-sync secondary of a copyset in the given epoch, so
+// that a gateway in the same process can read from it.
+func (s *Server) Follows(id chunk.CopysetID, epoch chunk.Epoch) bool {
+	c := s.known(id)
+	return c != nil && epoch != 0 && c.following.Load() == uint64(epoch)
+}
 
 // start reads on the connection's goroutine if possible. A handoff to another goroutine would take
 // longer than a small read.
@@ -129,8 +141,15 @@ func (q *readRequest) release() {
 func (q *readRequest) releaseLocked() {
 	c := q.c
 	defer c.mu.Unlock()
-	if ticket, ok := c.expect(q.give); ok {
-		c.execute(c.core.Step(replica.Read{Ticket: ticket, Epoch: q.Epoch, Token: q.Token, Ref: q.ref, Off: q.Off, Len: q.Len}))
+	ticket, ok := c.expect(q.give)
+	if !ok {
+		return
+	}
+	read := replica.Read{Ticket: ticket, Epoch: q.Epoch, Token: q.Token, Ref: q.ref, Off: q.Off, Len: q.Len}
+	if q.Local {
+		c.execute(c.core.Step(replica.LocalRead(read)))
+	} else {
+		c.execute(c.core.Step(read))
 	}
 }
 

@@ -16,6 +16,17 @@ type client struct {
 	fenced   bool // it has been told
 	config   chunk.Copyset
 	requests []*request
+
+	near    chunk.ChunkserverID // on the client's machine; 0 if none
+	view    chunk.LSN           // its view relies on the flattens and purges up to here
+	permit  permit              // of the primary's last reply to a read
+	exposed bool                // that primary was deposed, and had not committed all that the view relies on
+}
+
+// A permit allows local reads in one epoch with one view.
+type permit struct {
+	epoch chunk.Epoch
+	view  chunk.LSN
 }
 
 // A request is what a client wants until it has it.
@@ -24,6 +35,7 @@ type request struct {
 	id     uint64
 	op     chunk.Op // for a read, only where
 	isRead bool
+	remote bool      // a local read has failed
 	floor  chunk.LSN // what was certain about the block when a read began
 	ticket Ticket    // of the last attempt; 0 if there is to be another
 }
@@ -38,6 +50,8 @@ type wait struct {
 	run     chunk.Incarnation
 	epoch   chunk.Epoch
 	value   *chunk.Entry // of a read: who wrote what it found
+	view    chunk.LSN    // of a read
+	local   bool
 }
 
 // reset has a client give up its connections, get the map, and try again.
@@ -85,6 +99,7 @@ func (s *sim) attach(volume chunk.VolumeID) {
 	}
 	s.logf("attachment %d of volume %d", attachment, volume)
 	c := &client{volume: volume, token: chunk.Token{Attachment: attachment, Seq: 1}}
+	c.near = chunk.ChunkserverID(s.rng.IntN(len(s.chunkservers) + 1))
 	r := &request{client: c, id: s.newID()}
 	r.op = chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: volume}, Token: c.token, Data: r.data()}
 	c.requests = append(c.requests, r)
@@ -100,8 +115,14 @@ func (s *sim) issue(c *client) {
 	if len(c.requests) == 0 && s.rng.IntN(8) == 0 {
 		c.token.Seq++ // a snapshot
 	}
+	if s.rng.IntN(8) == 0 { // a new view, which overtakes any new map
+		c.view = chunk.LSN(len(s.committed))
+	}
 	first, n := s.rng.IntN(simBlocks), 1+s.rng.IntN(2)
 	r := &request{client: c, id: s.newID(), isRead: s.rng.IntN(3) == 0}
+	if c.near != 0 && c.token.Attachment%2 == uint64(c.volume)%2 { // it rarely writes, so it stays unaware of new epochs
+		r.isRead = s.rng.IntN(8) > 0
+	}
 	r.op = chunk.Op{
 		Kind:  chunk.OpWrite,
 		Ref:   chunk.Ref{Volume: c.volume, Index: uint32(s.rng.IntN(2))},
@@ -140,6 +161,9 @@ func (s *sim) pump(c *client) {
 		if r.ticket != 0 {
 			continue
 		}
+		if r.isRead && s.beginLocalRead(c, r) {
+			return
+		}
 		if c.config.Primary == 0 || !s.alive(s.chunkserver(c.config.Primary)) {
 			s.reset(c)
 			return
@@ -147,7 +171,7 @@ func (s *sim) pump(c *client) {
 		cs := s.chunkserver(c.config.Primary)
 		s.tickets++
 		r.ticket = s.tickets
-		s.waiting[r.ticket] = &wait{request: r, epoch: c.config.Epoch, cs: cs, run: cs.run}
+		s.waiting[r.ticket] = &wait{request: r, epoch: c.config.Epoch, cs: cs, run: cs.run, view: c.view}
 		if r.isRead {
 			s.beginRead(cs, r)
 			return
@@ -170,6 +194,40 @@ func (s *sim) beginRead(cs *chunkserver, r *request) {
 	s.reads = append(s.reads, r.ticket)
 }
 
+// beginLocalRead is beginRead at the client's own chunkserver. It returns false if the rules of the
+// package comment do not allow that.
+func (s *sim) beginLocalRead(c *client, r *request) bool {
+	if r.remote || c.near == 0 || c.permit != (permit{c.config.Epoch, c.view}) {
+		return false
+	}
+	cs := s.chunkserver(c.near)
+	if !s.alive(cs) || c.config.Epoch == 0 || cs.core.Following() != c.config.Epoch {
+		return false
+	}
+	if !c.exposed && chunk.LSN(len(cs.disk.entries)) < c.view {
+		s.fail("read %d relies on entry %d, which chunkserver %d has not applied", r.id, c.view, cs.id)
+	}
+	s.tickets++
+	r.ticket = s.tickets
+	s.waiting[r.ticket] = &wait{request: r, epoch: c.config.Epoch, cs: cs, run: cs.run, value: cs.read(&r.op), local: true}
+	s.reads = append(s.reads, r.ticket)
+	s.logf("client %d.%d reads %d at its chunkserver %d", c.volume, c.token.Attachment, r.id, cs.id)
+	return true
+}
+
+// readAnswered records a successful read.
+func (w *world) readAnswered(cs *chunkserver, wait *wait) {
+	c := wait.request.client
+	if !wait.local {
+		c.permit, c.exposed = permit{wait.epoch, wait.view}, cs.core.commit < wait.view
+		return
+	}
+	w.tally.local++
+	if m := w.config.Member(cs.id); m == nil || m.State != chunk.InSync {
+		w.tally.dropped++
+	}
+}
+
 func (s *sim) finishRead() {
 	if len(s.reads) == 0 {
 		return
@@ -185,7 +243,12 @@ func (s *sim) finishRead() {
 		return
 	}
 	op := &w.request.op
-	s.ask(w.cs, t, Read{Ticket: t, Epoch: w.epoch, Token: op.Token, Ref: op.Ref, Off: op.Off, Len: op.Len})
+	read := Read{Ticket: t, Epoch: w.epoch, Token: op.Token, Ref: op.Ref, Off: op.Off, Len: op.Len}
+	if w.local {
+		s.ask(w.cs, t, LocalRead(read))
+	} else {
+		s.ask(w.cs, t, read)
+	}
 }
 
 // read returns the entry that a block's content, as the store shows it, is

@@ -83,6 +83,8 @@ func (c *Core) Step(e Event) Effects {
 		c.submit(e)
 	case Read:
 		c.read(e)
+	case LocalRead:
+		c.readLocally(e)
 	case Settle:
 		c.settle(e)
 	case Hold:

@@ -20,7 +20,7 @@
 // with one in-sync member, because losing them loses no data. Flattens need two, unless the copyset
 // has only one replica.
 //
-// Only the primary serves reads. A store shows applied operations, which may be uncommitted and
+// The primary serves reads. A store shows applied operations, which may be uncommitted and
 // could still be lost with this chunkserver. So the shell reads first and then submits a [Read],
 // whose reply is delayed until everything the read may have seen is committed.
 //
@@ -29,6 +29,23 @@
 // below the largest that it has ordered. Tokens are part of the history, so once an OpFence with a
 // larger token is committed, earlier writers are fenced in all later epochs. Their reads are
 // rejected too, because an old view would expose later changes to the volume.
+//
+// # Local reads
+//
+// A client may read from an in-sync secondary on its own machine ([LocalRead]). That member has
+// applied every operation that was committed in its epoch or before. It rejects a read of blocks that
+// have an entry above its commit point, so it shows nothing that can still be lost, and it checks the
+// token like the primary. But it cannot know that it has been dropped, or that its disk has lost
+// entries. The client therefore follows these rules (package volume):
+//
+//   - It reads locally only in the newest epoch that it knows. That covers its own writes, because each
+//     was acknowledged in an epoch that it named.
+//   - It first needs the primary's reply to a read in that epoch. A primary serves only after it has
+//     verified the history of every in-sync member.
+//   - It needs another such reply after its view has changed. The new view may rely on a flatten that
+//     was committed after the secondary was dropped.
+//   - It needs a recent heartbeat from the metadata leader. A replaced writer that is cut off together
+//     with its secondary would otherwise read stale data forever.
 //
 // # Epochs
 //
@@ -132,6 +149,8 @@
 //  7. In-sync members with the same history have the same content, however they obtained it.
 //  8. Commits wait for a syncing member only once it is needed, and it never counts toward the
 //     write minimum.
+//  9. A local read satisfies invariant 6, and reflects every operation that its view relies on and that
+//     the primary had committed when it replied to that view.
 //
 // # The shell
 //

@@ -58,6 +58,10 @@ type Read struct {
 	Len    uint32 // bytes; 0 means the whole volume
 }
 
+// LocalRead is a [Read] at a secondary. The shell must have read the data after [Core.Following]
+// returned Epoch. The [Reply] is immediate. After any error, the client must ask the primary.
+type LocalRead Read
+
 // Settle waits until the current history is locally durable and visible to readers. The [Reply] is
 // [chunk.ErrStaleEpoch] if Epoch is not current, or ends first. It is [chunk.ErrNotReady] on a
 // primary that is not serving, because other members free blocks based on the primary's content. A
@@ -151,6 +155,7 @@ func (Configure) event()  {}
 func (Seal) event()       {}
 func (Submit) event()     {}
 func (Read) event()       {}
+func (LocalRead) event()  {}
 func (Settle) event()     {}
 func (Hold) event()       {}
 func (Release) event()    {}

@@ -91,6 +91,25 @@ var protocolMutants = []mutants.Mutant{
 	{Name: "order operations with one member in sync and one syncing", File: "primary.go",
 		Old: "c.primary.inSync < c.required(", New: "len(c.primary.peers)+1 < c.required("},
 
+	// Local reads.
+	{Name: "local: show uncommitted entries", File: "local.go",
+		Old: "case c.tail.changes(e.Ref, e.Off, e.Len) != 0:", New: "case false:"},
+	{Name: "local: serve a fenced writer", File: "local.go",
+		Old: "e.Token != (chunk.Token{}) && e.Token.Compare(c.tokens[e.Ref.Volume]) < 0", New: "false"},
+	{Name: "local: do not check the epoch after the read", File: "local.go",
+		Old: "e.Epoch == 0 || e.Epoch != c.Following()", New: "false"},
+	{Name: "local: serve while syncing", File: "local.go",
+		Old: "c.memberState != chunk.InSync", New: "c.memberState != chunk.InSync && c.memberState != chunk.Syncing"},
+	{Name: "local: serve after a seal or a restart", File: "local.go",
+		Old: "c.memberState != chunk.InSync", New: "c.config.Member(c.self) == nil || c.config.Member(c.self).State != chunk.InSync"},
+	{Name: "local: keep the permit in a new epoch", File: "client_test.go",
+		Old: "c.permit != (permit{c.config.Epoch, c.view})", New: "c.permit.epoch == 0 || c.permit.view != c.view"},
+	{Name: "local: keep the permit for a new view", File: "client_test.go",
+		Old: "c.permit != (permit{c.config.Epoch, c.view})", New: "c.permit.epoch != c.config.Epoch"},
+	{Name: "local: read in the secondary's older epoch", File: "client_test.go",
+		Old: "cs.core.Following() != c.config.Epoch", New: "cs.core.Following() == 0",
+		More: []mutants.Edit{{Old: "epoch: c.config.Epoch, cs: cs, run: cs.run, value:", New: "epoch: cs.core.Following(), cs: cs, run: cs.run, value:"}}},
+
 	// Replica counts, idle copysets and accepted losses.
 	{Name: "accept writes with one of three replicas", File: "primary.go",
 		Old: "return c.config.WriteMinimum()", New: "return 1"},

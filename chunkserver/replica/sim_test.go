@@ -38,7 +38,7 @@ func TestSim(t *testing.T) {
 		t.Fatalf("%sseed %d: %v\nits story: go test ./chunkserver/replica -run TestSim -seed %d -seeds 1", &story, r.seed, r.err, r.seed)
 	}
 	t.Logf("%d schedules: %+v", count, r.tally)
-	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20 || r.alone < n || r.recounted < n/20) {
+	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20 || r.alone < n || r.recounted < n/20 || r.local < n || r.dropped < n/100) {
 		t.Errorf("that is too little to mean something")
 	}
 }

@@ -54,7 +54,7 @@ type world struct {
 }
 
 // A tally tells whether enough happens.
-type tally struct{ committed, epochs, suspects, joins, copies, waited, replaced, left, adopted, alone, recounted int }
+type tally struct{ committed, epochs, suspects, joins, copies, waited, replaced, left, adopted, alone, recounted, local, dropped int }
 
 func (t *tally) add(o *tally) {
 	t.committed += o.committed
@@ -68,6 +68,8 @@ func (t *tally) add(o *tally) {
 	t.adopted += o.adopted
 	t.alone += o.alone
 	t.recounted += o.recounted
+	t.local += o.local
+	t.dropped += o.dropped
 }
 
 type position struct {
@@ -410,6 +412,9 @@ func (w *world) answered(cs *chunkserver, r Reply) {
 	c := req.client
 	w.logf("client %d.%d: %d is answered: %v", c.volume, c.token.Attachment, req.id, r.Err)
 	switch {
+	case wait.local && r.Err != nil:
+		req.ticket, req.remote = 0, true
+		return
 	case errors.Is(r.Err, chunk.ErrFenced):
 		w.checkFenced(cs, req)
 		c.fenced, c.requests = true, nil
@@ -424,6 +429,7 @@ func (w *world) answered(cs *chunkserver, r Reply) {
 	w.checkStanding(cs, wait.epoch)
 	if req.isRead {
 		w.checkRead(wait)
+		w.readAnswered(cs, wait)
 	} else {
 		w.acknowledged(req)
 	}

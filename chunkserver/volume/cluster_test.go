@@ -603,13 +603,19 @@ func (n chunkserver) read(r *wire.Request) {
 		err = chunk.ErrInvalid
 	}
 	if err == nil {
-		err = n.serves(req.Copyset, req.Epoch)
+		server := n
+		if req.Local && n.id != c.set[req.Copyset].Primary { // every other chunkserver is a secondary
+			server.id = c.set[req.Copyset].Primary
+		}
+		err = server.serves(req.Copyset, req.Epoch)
 	}
 	if err == nil && req.Token != (chunk.Token{}) && req.Token.Compare(c.tokens[req.Copyset]) < 0 {
 		err = chunk.ErrFenced
 	}
 	if err == nil && c.onRead != nil {
-		err = c.onRead(&req)
+		if err = c.onRead(&req); err == errSilent {
+			return
+		}
 	}
 	if err != nil {
 		r.Refuse(err)

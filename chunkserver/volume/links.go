@@ -95,13 +95,13 @@ func (t *links) living(address string) *wire.Conn {
 	return to.living()
 }
 
-// retain closes the connections to all other addresses. It also cancels dials in progress,
-// because a stalled process never completes the handshake.
+// retain closes the connections to all other addresses, except chunkservers in this process. It
+// also cancels dials in progress, because a stalled process never completes the handshake.
 func (t *links) retain(addresses map[string]bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for address, to := range t.byAddress {
-		if !addresses[address] {
+		if !addresses[address] && t.local(address) == nil {
 			to.leave()
 			delete(t.byAddress, address)
 		}

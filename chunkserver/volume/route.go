@@ -24,6 +24,8 @@ type chunkRequest struct {
 	// unknown is set if the request failed while still attached, and the outcome of an attempt
 	// is not known.
 	unknown bool
+	// remote is set once a local attempt has failed; see local.go.
+	remote bool
 
 	pause, timeout backoff
 	full           time.Time // when the primary first reported that it is full
@@ -33,6 +35,8 @@ type chunkRequest struct {
 	now     wire.Stamp
 	known   *wire.Map
 	copyset chunk.CopysetID
+	epoch   chunk.Epoch
+	local   bool // sent to a secondary in this process
 	head    []byte
 }
 
@@ -70,6 +74,7 @@ func (e *chunkRequest) retry(ctx context.Context, reply []byte, err error) ([]by
 		reply, err = e.try(ctx)
 	}
 	e.unknown = false
+	e.succeeded()
 	return reply, nil
 }
 
@@ -79,12 +84,17 @@ func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	if e.local { // the dial counts too
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, s.localTimeout)
+		defer cancel()
+	}
 	conn, err := s.links.connect(ctx, cluster, address)
 	if err != nil {
 		return nil, err
 	}
 	e.sent = true
-	return conn.Try(ctx, e.timeout.next(), e.kind, e.head, e.data())
+	return conn.Try(ctx, e.nextTimeout(), e.kind, e.head, e.data())
 }
 
 // ready prepares the first attempt and returns the connection for start. It returns nil if
@@ -102,7 +112,15 @@ func (e *chunkRequest) ready() *wire.Conn {
 // call retry in another goroutine.
 func (e *chunkRequest) start(ctx context.Context, conn *wire.Conn, done func(reply []byte, err error)) {
 	e.sent = true
-	conn.StartLater(ctx, e.timeout.next(), e.kind, e.head, e.data(), done)
+	conn.StartLater(ctx, e.nextTimeout(), e.kind, e.head, e.data(), done)
+}
+
+// nextTimeout returns the timeout of the attempt that is being sent.
+func (e *chunkRequest) nextTimeout() time.Duration {
+	if e.local {
+		return e.volume.session.localTimeout
+	}
+	return e.timeout.next()
 }
 
 func (e *chunkRequest) data() []byte {
@@ -120,11 +138,11 @@ func (v *Volume) copysets(m *wire.Map) chunk.CopysetRange {
 // address prepares an attempt, and returns where to send it.
 func (e *chunkRequest) address() (cluster, address string, err error) {
 	v := e.volume
-	e.sent = false
+	e.sent, e.local = false, false
 	e.now, e.known = v.attachment.now(), v.session.mapCache.newest.Load()
 	e.copyset = v.copysets(e.known).Locate(v.volume.Root, e.index)
 	config := routeOf(e.known, e.copyset)
-	address = e.known.Peers[config.Primary]
+	e.epoch, address = config.Epoch, e.known.Peers[config.Primary]
 	if address == "" {
 		return "", "", fmt.Errorf("%w: copyset %d has no primary", chunk.ErrNotReady, e.copyset)
 	}
@@ -134,7 +152,10 @@ func (e *chunkRequest) address() (cluster, address string, err error) {
 		e.head = s.AppendHead(e.head[:0])
 		return e.known.Cluster, address, nil
 	}
-	r := wire.Read{Copyset: e.copyset, Epoch: config.Epoch, Index: e.index, Off: e.off, Len: e.n, View: e.now.View}
+	if secondary := e.localAddress(); secondary != "" {
+		address, e.local = secondary, true
+	}
+	r := wire.Read{Copyset: e.copyset, Epoch: config.Epoch, Index: e.index, Off: e.off, Len: e.n, View: e.now.View, Local: e.local}
 	if !v.readOnly {
 		r.Token = e.now.Token
 	}
@@ -148,6 +169,11 @@ func (e *chunkRequest) failed(ctx context.Context, err error) error {
 	v := e.volume
 	e.unknown = e.unknown || e.sent && errors.Is(err, wire.ErrUnavailable)
 	switch {
+	case e.local && ctx.Err() != nil:
+		return fmt.Errorf("chunk %d/%d: %w: %w", v.volume.ID, e.index, ctx.Err(), err)
+	case e.local:
+		e.failedLocally(err)
+		return nil
 	case errors.Is(err, chunk.ErrFenced):
 		v.attachment.fenced(e.now.Token, err)
 		return nil

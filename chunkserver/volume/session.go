@@ -36,6 +36,9 @@ type Config struct {
 	Near map[string]*wire.Server // chunkservers in this process, by address
 	// Local replaces Near for chunkservers that can restart. It returns nil for any other address.
 	Local func(address string) *wire.Server
+	// Secondary returns the address of the chunkserver in this process that is an in-sync secondary
+	// of a copyset in an epoch, or "". It must not block. If it is nil, all reads go to primaries.
+	Secondary func(chunk.CopysetID, chunk.Epoch) (address string)
 }
 
 // Session holds a gateway process's connections to the metadata leader and to chunkservers,
@@ -52,6 +55,12 @@ type Session struct {
 	timeout  backoff       // timeout for a chunkserver's reply before a retry, possibly elsewhere
 	full     time.Duration // how long to retry a full chunkserver, whose copyset may drop it
 	lease    time.Duration // how long readers continue without a reply from the leader
+
+	// For local reads.
+	secondary                func(chunk.CopysetID, chunk.Epoch) string // see Config
+	localLease, localTimeout time.Duration
+	localReads               atomic.Uint64
+	localStall               time.Time // when one last timed out; guarded by mu
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
@@ -106,6 +115,7 @@ func Connect(cfg Config) (*Session, error) {
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.timeout, s.full = backoff{least: 3 * time.Second, most: 30 * time.Second}, fullTimeout
 	s.lease = readersLease
+	s.secondary, s.localLease, s.localTimeout = cfg.Secondary, localLease, localTimeout
 	s.mapCache.readings.pause = mapPause
 	s.mapCache.ask = func(ctx context.Context) (m wire.Map, err error) {
 		err = s.ask(ctx, wire.KindMap, struct{}{}, &m)

@@ -143,6 +143,7 @@ func (s *started) take(reply []byte, err error) {
 			return
 		}
 	case v.vouched():
+		s.succeeded()
 		s.answer(reply, v.attachment.err())
 		return
 	}

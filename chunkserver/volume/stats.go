@@ -14,6 +14,8 @@ type Stats struct {
 	Reads   meter.Distribution // latency, sampled once per meter.Sampled requests
 	Writes  meter.Distribution // latency, sampled likewise
 	Retries uint64             // requests resent because a chunkserver did not reply or rejected them
+
+	LocalReads uint64 // chunk reads that a secondary in this process served
 }
 
 // Stats returns the session's current statistics.
@@ -27,6 +29,8 @@ func (s *Session) Stats() Stats {
 		Reads:   s.reads.Seen(),
 		Writes:  s.writes.Seen(),
 		Retries: s.retries.Load(),
+
+		LocalReads: s.localReads.Load(),
 	}
 	for v := range s.volumes {
 		stats.InFlight += v.requests.count()

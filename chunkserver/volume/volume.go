@@ -32,6 +32,9 @@
 //   - Chunkservers do not fence readers, so readers hold a lease. A read is valid only if the
 //     leader is known to have held the reader's attachment at that time.
 //
+// A read goes to an in-sync secondary instead of the primary if that is in the same process
+// (local.go).
+//
 // Chunks are read and written in blocks. A change to part of a block is a read-modify-write
 // under the block's lock.
 package volume
@@ -66,8 +69,9 @@ type Volume struct {
 	readOnly   bool
 	attachment *attachment
 	locks      *rangeLock
-	data       *Diff // the ranges that hold data
-	requests   tally // in flight, including changes that their callers have canceled
+	permits    permits // for local reads
+	data       *Diff   // the ranges that hold data
+	requests   tally   // in flight, including changes that their callers have canceled
 	traffic    meter.Traffic
 	pace       atomic.Pointer[pace] // nil: there is no limit
 

@@ -82,16 +82,27 @@ type Read struct {
 	Len     uint32
 	Token   chunk.Token // of the volume's writer; zero for a reader
 	View    []byte
+	// Local marks a read from an in-sync secondary; see replica.LocalRead. Only a gateway in the
+	// chunkserver's own process sets it.
+	Local bool
 }
 
-const readLen = targetLen + 28
+const (
+	readLen = targetLen + 28
+	// localRead is the bit of the encoded Len that holds Local. Older versions reject such a length.
+	localRead = 1 << 31
+)
 
 // Append appends the encoding of r.
 func (r *Read) Append(b []byte) []byte {
 	b = appendTarget(b, r.Copyset, r.Epoch)
 	b = binary.LittleEndian.AppendUint32(b, r.Index)
 	b = binary.LittleEndian.AppendUint32(b, r.Off)
-	b = binary.LittleEndian.AppendUint32(b, r.Len)
+	if r.Local {
+		b = binary.LittleEndian.AppendUint32(b, r.Len|localRead)
+	} else {
+		b = binary.LittleEndian.AppendUint32(b, r.Len)
+	}
 	b = binary.LittleEndian.AppendUint64(b, r.Token.Attachment)
 	b = binary.LittleEndian.AppendUint64(b, uint64(r.Token.Seq))
 	return append(b, r.View...)
@@ -106,6 +117,7 @@ func ParseRead(b []byte, limit uint32) (r Read, err error) {
 	r.Index = binary.LittleEndian.Uint32(b[12:])
 	r.Off = binary.LittleEndian.Uint32(b[16:])
 	r.Len = binary.LittleEndian.Uint32(b[20:])
+	r.Len, r.Local = r.Len&^localRead, r.Len&localRead != 0
 	r.Token = chunk.Token{Attachment: binary.LittleEndian.Uint64(b[24:]), Seq: chunk.Seq(binary.LittleEndian.Uint64(b[32:]))}
 	r.View = b[readLen:]
 	if !chunk.InChunk(r.Off, r.Len, limit) {

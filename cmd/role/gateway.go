@@ -48,8 +48,8 @@ type Gateway struct {
 	Log      *slog.Logger       // nil disables logging
 	Ready    func()             // called once the gateway accepts requests; may be nil
 
-	near      map[string]*wire.Server           // see volume.Config
-	local     func(address string) *wire.Server // likewise
+	near      map[string]*wire.Server // see volume.Config
+	node      *Node                   // nil unless the gateway is part of one
 	log       *slog.Logger
 	dir       *Directory
 	admin     *admin
@@ -112,10 +112,14 @@ func (g *Gateway) open() (err error) {
 			return fmt.Errorf("NBD: %w", err)
 		}
 	}
-	g.session, err = volume.Connect(volume.Config{
+	config := volume.Config{
 		Servers: address.Controls(g.Servers), Gateway: name, Run: uuid.NewString(), Build: g.Version, Log: g.log,
-		Dial: g.Identity.Dialer(identity.Server, identity.Chunkserver), Near: g.near, Local: g.local,
-	})
+		Dial: g.Identity.Dialer(identity.Server, identity.Chunkserver), Near: g.near,
+	}
+	if g.node != nil {
+		config.Local, config.Secondary = g.node.localServer, g.node.localSecondary
+	}
+	g.session, err = volume.Connect(config)
 	return err
 }
 

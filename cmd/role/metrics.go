@@ -187,6 +187,7 @@ func gatewayFigures(g *volume.Session, clients *nbd.Memory) collector {
 		f.trafficOf("localsnap_gateway", s.Traffic)
 		f.durations("localsnap_gateway_read_duration_seconds", "Read latency, sampled for one read in 16.", s.Reads)
 		f.durations("localsnap_gateway_write_duration_seconds", "Write latency, sampled for one write in 16.", s.Writes)
+		f.counter("localsnap_gateway_local_reads_total", "Chunk reads that a secondary on the same node served instead of the primary.", s.LocalReads)
 		f.counter("localsnap_gateway_retries_total", "Requests that were retried because a chunkserver did not serve them.", s.Retries)
 	}
 }

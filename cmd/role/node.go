@@ -14,6 +14,8 @@ import (
 
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -53,7 +55,7 @@ type Node struct {
 	Ready    func()             // optional; called when each role accepts requests or has failed
 
 	log   *slog.Logger
-	local sync.Map // *wire.Server of each chunkserver, by address
+	local sync.Map // *chunkserver.Server of each running chunkserver, by address
 
 	mu      sync.Mutex
 	learned []address.Server // metadata servers, as the leader last reported them
@@ -184,7 +186,7 @@ func (n *Node) awaitCluster(ctx context.Context, s *Server) error {
 func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, ready func()) error {
 	c.Identity, c.Log, c.Servers, c.Store.Stores = n.Identity, n.Log, n.servers(), len(n.Chunkservers)
 	c.Ready = func() {
-		n.local.Store(c.Listen.String(), c.server.Wire())
+		n.local.Store(c.Listen.String(), c.server)
 		ready()
 	}
 	defer n.local.Delete(c.Listen.String())
@@ -200,12 +202,26 @@ func (n *Node) runGateway(ctx context.Context, ready func()) error {
 	}
 	g := *n.Gateway
 	g.Identity, g.Log, g.Servers, g.Ready = n.Identity, n.Log, n.servers(), ready
-	g.local = func(address string) *wire.Server {
-		found, _ := n.local.Load(address)
-		server, _ := found.(*wire.Server)
-		return server
-	}
+	g.node = n
 	return g.Run(ctx)
+}
+
+// localServer implements volume.Config.Local.
+func (n *Node) localServer(address string) *wire.Server {
+	if server, ok := n.local.Load(address); ok {
+		return server.(*chunkserver.Server).Wire()
+	}
+	return nil
+}
+
+// localSecondary implements volume.Config.Secondary.
+func (n *Node) localSecondary(id chunk.CopysetID, epoch chunk.Epoch) string {
+	for address, server := range n.local.Range {
+		if server.(*chunkserver.Server).Follows(id, epoch) {
+			return address.(string)
+		}
+	}
+	return ""
 }
 
 // awaitAll waits until all channels are closed or startupWait has passed. It returns false if ctx

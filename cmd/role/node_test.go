@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cmd/role/scrape"
 )
 
 // newNode returns a node with a server, a gateway and the given number of chunkservers.
@@ -88,16 +89,7 @@ func TestNodeSurvivesFailedDisk(t *testing.T) {
 		reply, err := users.ListServers(ctx, client.ListServersRequest{})
 		return err == nil && len(reply.Servers) == 2
 	})
-	await(t, "a volume", func() bool {
-		return users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 1}) == nil
-	})
-	var remote *nbd.Remote
-	await(t, "the export", func() bool {
-		var err error
-		remote, err = nbd.Client{Address: n.Gateway.NBD.String()}.Open(ctx, "/v")
-		return err == nil
-	})
-	defer remote.Close(true)
+	remote := openExport(ctx, t, n)
 	round := byte(0)
 	use := func() {
 		t.Helper()
@@ -122,6 +114,84 @@ func TestNodeSurvivesFailedDisk(t *testing.T) {
 	disk.Fail("")
 	await(t, "the chunkserver to restart", running)
 	use()
+}
+
+// With a replica on its own node, a gateway reads without the network. It sees every write, also while
+// another node restarts and the copysets change their epochs.
+func TestNodeReadsLocally(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	n, others := newNode(t, "m1", 1), newNode(t, "m2", 2)
+	self := n.Server.Members[0].At
+	n.Bootstrap, others.Server, others.Gateway, others.Servers = true, nil, nil, []address.Server{self}
+	disk := vfstest.NewDisk()
+	failing := others.Chunkservers[0]
+	failing.Store.FS = disk
+	if err := os.MkdirAll(filepath.Join(failing.Dir, "data"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	runNode(t, others)
+	runNode(t, n)
+	remote := openExport(ctx, t, n)
+	const chunks, stride = 16, 1 << 26
+	round := byte(0)
+	block := func(i int64) []byte { return bytes.Repeat([]byte{round, byte(i)}, 2048) }
+	verify := func(i int64) {
+		t.Helper()
+		if got, err := remote.Read(ctx, i*stride, 4096); err != nil || !bytes.Equal(got, block(i)) {
+			t.Fatalf("round %d, chunk %d: stale data, or %v", round, i, err)
+		}
+	}
+	overwrite := func() {
+		t.Helper()
+		round++
+		for i := range int64(chunks) {
+			if err := remote.WriteAt(ctx, block(i), i*stride); err != nil {
+				t.Fatal(err)
+			}
+			verify(i)
+		}
+	}
+	metric := func(dir, name string) float64 {
+		m, _ := scrape.Role(ctx, AdminClient(dir), "http://admin")
+		return m.Sum(name)
+	}
+	awaitLocal := func() {
+		t.Helper()
+		await(t, "all reads to be local, and some at a secondary", func() bool {
+			const all, secondary = "localsnap_chunkserver_reads_total", "localsnap_gateway_local_reads_total"
+			own, followed := metric(n.Chunkservers[0].Dir, all), metric(n.Gateway.Dir, secondary)
+			for i := range int64(chunks) {
+				verify(i)
+			}
+			return metric(n.Chunkservers[0].Dir, all) == own+chunks && metric(n.Gateway.Dir, secondary) > followed
+		})
+	}
+	overwrite()
+	awaitLocal()
+	disk.Fail("sync")
+	await(t, "the other chunkserver to fail", func() bool { overwrite(); return others.localServer(failing.Listen.String()) == nil })
+	disk.Fail("")
+	overwrite()
+	awaitLocal()
+}
+
+// openExport creates a volume of 1 GiB and opens it through the node's gateway.
+func openExport(ctx context.Context, t *testing.T, n *Node) (remote *nbd.Remote) {
+	t.Helper()
+	users := client.New(n.Server.Members[0].At.String())
+	defer users.HTTP.CloseIdleConnections()
+	await(t, "a volume", func() bool {
+		return users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 1}) == nil
+	})
+	await(t, "the export", func() bool {
+		var err error
+		remote, err = nbd.Client{Address: n.Gateway.NBD.String()}.Open(ctx, "/v")
+		return err == nil
+	})
+	t.Cleanup(func() { remote.Close(true) })
+	return remote
 }
 
 // An empty server directory creates a cluster only on request.

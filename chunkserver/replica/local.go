@@ -1,0 +1,27 @@
+package replica
+
+import "github.com/localsnap/localsnap/chunkserver/chunk"
+
+// Following returns the epoch in which this chunkserver is an in-sync secondary, or 0 if it is not.
+// The member may have been dropped from a later configuration without knowing it.
+func (c *Core) Following() chunk.Epoch {
+	if c.primary != nil || c.memberState != chunk.InSync {
+		return 0
+	}
+	return c.config.Epoch
+}
+
+// readLocally implements the secondary's part of a local read; see the package comment.
+func (c *Core) readLocally(e LocalRead) {
+	switch {
+	case e.Epoch == 0 || e.Epoch != c.Following():
+		c.refuse(e.Ticket, chunk.ErrStaleEpoch)
+	case e.Token != (chunk.Token{}) && e.Token.Compare(c.tokens[e.Ref.Volume]) < 0:
+		c.refuse(e.Ticket, chunk.ErrFenced)
+	case c.tail.changes(e.Ref, e.Off, e.Len) != 0:
+		// The commit point may not arrive before the next tick, so the primary answers sooner.
+		c.refuse(e.Ticket, chunk.ErrNotReady)
+	default:
+		c.reply(Reply{Ticket: e.Ticket})
+	}
+}

@@ -1,0 +1,111 @@
+package volume
+
+import (
+	"bytes"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+)
+
+// This file sends reads to an in-sync secondary in the gateway's own process, instead of across the
+// network to the primary. The comment of package replica gives the rules and their reasons.
+
+const (
+	// localLease is how long after sending an acknowledged heartbeat the session may read locally. It
+	// covers the interval between heartbeats, and is well below the lease of a writer.
+	localLease = 2 * renewPeriod
+	// localTimeout is how long a local read may take before it is sent to the primary.
+	localTimeout = 500 * time.Millisecond
+	// localPause is how long the session avoids local reads after one has timed out, so that a
+	// stalled disk does not delay every read.
+	localPause = 5 * time.Second
+)
+
+// A permit records that a copyset's primary has replied to a read, in one epoch and with one view.
+type permit struct {
+	epoch   chunk.Epoch
+	view    []byte
+	address string // of the local secondary; "" if there is none in that epoch
+}
+
+// permits holds the latest permit of each copyset for one attachment. The zero value is empty.
+type permits struct {
+	mu sync.RWMutex
+	of map[chunk.CopysetID]permit
+}
+
+// find returns the address in a copyset's permit, if that is for the given epoch and view.
+func (p *permits) find(id chunk.CopysetID, epoch chunk.Epoch, view []byte) (address string, ok bool) {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	held, ok := p.of[id]
+	if !ok || held.epoch != epoch || !bytes.Equal(held.view, view) {
+		return "", false
+	}
+	return held.address, true
+}
+
+func (p *permits) set(id chunk.CopysetID, to permit) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.of == nil {
+		p.of = make(map[chunk.CopysetID]permit)
+	}
+	p.of[id] = to
+}
+
+// mayBeLocal reports whether the request is of a kind that a secondary can serve. An attachment that
+// the leader does not track has no lease, and does not exclude a writer elsewhere.
+func (e *chunkRequest) mayBeLocal() bool {
+	return e.kind == wire.KindRead && e.volume.session.secondary != nil && e.volume.attachment.id != 0
+}
+
+// localAddress returns the secondary to which the next attempt should go, or "" for the primary.
+func (e *chunkRequest) localAddress() string {
+	if e.remote || !e.mayBeLocal() {
+		return ""
+	}
+	address, _ := e.volume.permits.find(e.copyset, e.epoch, e.now.View)
+	if address == "" || !e.volume.session.readsLocally() {
+		return ""
+	}
+	return address
+}
+
+// readsLocally reports whether the session has its lease, and local reads are not paused.
+func (s *Session) readsLocally() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return since(s.renewed) < s.localLease && (s.localStall.IsZero() || time.Since(s.localStall) > localPause)
+}
+
+// succeeded records a successful attempt. A reply from the primary permits local reads.
+func (e *chunkRequest) succeeded() {
+	v := e.volume
+	switch {
+	case e.local:
+		v.session.localReads.Add(1)
+	case e.mayBeLocal():
+		if _, ok := v.permits.find(e.copyset, e.epoch, e.now.View); !ok {
+			v.permits.set(e.copyset, permit{e.epoch, e.now.View, v.session.secondary(e.copyset, e.epoch)})
+		}
+	}
+}
+
+// failedLocally sends the request's further attempts to the primary, which alone decides whether it
+// fails.
+func (e *chunkRequest) failedLocally(err error) {
+	v := e.volume
+	e.remote = true
+	if !errors.Is(err, chunk.ErrNotReady) { // which only means that the blocks were just written
+		v.permits.set(e.copyset, permit{})
+	}
+	if errors.Is(err, wire.ErrUnavailable) {
+		v.session.mu.Lock()
+		defer v.session.mu.Unlock()
+		v.session.localStall = time.Now()
+	}
+}
