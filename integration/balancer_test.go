@@ -314,6 +314,7 @@ func (l *life) live(ctx context.Context, api *client.Client) {
 	l.must(api.Flatten(ctx, client.FlattenRequest{User: user, File: clone}))
 	l.must(api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: user, File: volume, Name: "scrap"}))
 	l.save(ctx, api, volume)
+	l.follow(ctx, api, l.path("standby"))
 
 	recovered := l.uuid(api.Recover(ctx, client.RecoverRequest{User: user, File: volume, Name: "kept"}))
 	err = api.CleanCloneTask(ctx, client.CleanCloneTaskRequest{User: user, UUID: recovered})
@@ -353,6 +354,22 @@ func (l *life) save(ctx context.Context, api *client.Client, volume string) {
 	l.must(api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: user, File: volume, Name: "group"}))
 }
 
+// follow updates and activates a standby volume, and then changes its settings.
+func (l *life) follow(ctx context.Context, api *client.Client, volume string) {
+	const cluster, source = "other", "1-1"
+	disk, err := api.CreateStandby(ctx, client.CreateStandbyRequest{
+		User: user, File: volume, Owner: user, Cluster: cluster, Source: source, Size: 1, Machine: "m", Device: "d",
+	})
+	l.must(err)
+	l.must(api.BeginUpdate(ctx, client.BeginUpdateRequest{User: user, UUID: disk.UUID, Cluster: cluster, Source: source, Size: 3}))
+	update := l.uuid(api.CommitUpdate(ctx, client.CommitUpdateRequest{User: user, UUID: disk.UUID, Time: 1e15, Size: 3}))
+	l.must(api.ActivateStandby(ctx, client.ActivateStandbyRequest{User: user, File: volume}))
+	l.must(api.RecordBackup(ctx, client.RecordBackupRequest{User: user, UUID: update}))
+	l.must(api.ExpectBackup(ctx, client.ExpectBackupRequest{User: user, File: volume, MaxAge: 3600}))
+	l.must(api.LabelFile(ctx, client.LabelFileRequest{User: user, File: volume, Label: l.name}))
+	l.must(api.LowerLimit(ctx, client.LowerLimitRequest{User: user, File: volume, IOPS: 100}))
+}
+
 // move reserves a volume for one machine, then hands it over to another.
 func (l *life) move(ctx context.Context, api *client.Client, volume string) {
 	first, err := api.CreateReservation(ctx, client.CreateReservationRequest{User: user, File: volume, Machine: "m1", Device: "d"})
@@ -383,7 +400,7 @@ func (l *life) check(ctx context.Context, api *client.Client) {
 	for _, f := range files.FileInfos {
 		sizes[f.File] = f.FileLength >> 30
 	}
-	same("files", map[string]uint64{l.path("back-" + l.name): 1, l.path("clone"): 2, l.path("old"): 2, l.path("volume"): 2}, sizes)
+	same("files", map[string]uint64{l.path("back-" + l.name): 1, l.path("clone"): 2, l.path("old"): 2, l.path("standby"): 3, l.path("volume"): 2}, sizes)
 
 	family, err := api.GetFamily(ctx, client.FamilyRequest{User: user, File: l.path("volume")})
 	l.must(err)
@@ -391,6 +408,12 @@ func (l *life) check(ctx context.Context, api *client.Client) {
 		l.must(fmt.Errorf("the family of %s is %+v", l.path("volume"), family.Family))
 	}
 	_, err = api.GetSpace(ctx, client.SpaceRequest{User: user, File: l.path("volume")})
+	l.must(err)
+	_, err = api.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: user, File: l.path("volume")})
+	l.must(err)
+	_, err = api.GetDeletions(ctx, client.DeletionsRequest{User: user})
+	l.must(err)
+	_, err = api.ListPools(ctx, client.ListPoolsRequest{})
 	l.must(err)
 	quota, err := api.GetQuota(ctx, client.QuotaRequest{User: user})
 	l.must(err)
