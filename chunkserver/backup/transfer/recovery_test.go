@@ -202,6 +202,7 @@ func TestRecovery(t *testing.T) {
 		run  func(t *testing.T, a, b *site)
 	}{
 		{"all", testRestoreAll}, {"follow", testFollow}, {"killed", testKilledUpdate}, {"failures", testFailingVolume}, {"single", testSingleRestore},
+		{"pools", testPools},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently
@@ -458,6 +459,36 @@ func testFailingVolume(t *testing.T, a, b *site) {
 		t.Fatalf("BackupAll = %+v, %v", results, err)
 	}
 	b.restore(RestoreAllOptions{Directory: "/failures"}, map[string]Outcome{"/failures/bad": Failed, "/failures/good": Restored})
+}
+
+// A pool is mapped on request, and otherwise created.
+func testPools(t *testing.T, a, b *site) {
+	ctx := t.Context()
+	for _, pool := range []string{"mapped", "scratch"} {
+		a.must(a.API.CreatePool(ctx, client.CreatePoolRequest{Name: pool, Replicas: 1}),
+			a.API.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/pools/" + pool, Size: 1, PoolSet: pool}))
+	}
+	a.write("/pools/scratch", 0, 1, 1)
+	a.backUp("/pools")
+	all, err := readCatalogs(ctx, a.repo, "")
+	a.must(err)
+	all[0].Pools[0].Class = "nvme" // of the pool "mapped"
+	a.must(all[0].write(ctx, a.repo))
+	if results, err := b.RestoreAll(ctx, b.repo, RestoreAllOptions{}, new(backup.Work)); len(results) > 0 || err == nil || !strings.Contains(err.Error(), "--pool mapped=default") {
+		t.Errorf("without chunkservers of the pool's class: %+v, %v", results, err)
+	}
+	b.restore(RestoreAllOptions{Directory: "/pools", Pools: map[string]string{"mapped": "default"}}, map[string]Outcome{"/pools/mapped": Restored, "/pools/scratch": Restored})
+	made, err := a.repo.Latest(ctx, a.info("/pools/mapped").ID)
+	b.must(err, failed(b.RestoreWith(ctx, made, b.repo, "/pools/single", RestoreOptions{Pool: "scratch"}, new(backup.Work))))
+	found, err := b.API.ListPools(ctx, client.ListPoolsRequest{})
+	if err != nil || len(found.Pools) != 2 || found.Pools[1].Name != "scratch" || found.Pools[1].Replicas != 1 {
+		t.Errorf("pools %+v, %v", found.Pools, err)
+	}
+	for volume, want := range map[string]string{"mapped": "default", "scratch": "scratch", "single": "scratch"} {
+		if got := poolOf(b.info("/pools/" + volume)); got != want {
+			t.Errorf("%s is in pool %s, want %s", volume, got, want)
+		}
+	}
 }
 
 func testSingleRestore(t *testing.T, a, b *site) {
