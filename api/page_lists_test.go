@@ -72,10 +72,10 @@ func TestPageSettingsForms(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
 	b := browse(t, w)
-	if _, text := b.rows("/backups"); !strings.Contains(text, "No backups") {
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/saved", Size: 1 << 30})
+	if got, text := b.rows("/backups"); got != "/saved" || !strings.Contains(text, "<td>never<td>") {
 		t.Errorf("without backups, the page is %s", text)
 	}
-	w.must(t, fsm.CreateVolume{User: "ann", Path: "/saved", Size: 1 << 30})
 	backUp(t, w, "ann", "/saved")
 	for _, step := range []struct {
 		path  string
@@ -144,5 +144,27 @@ func TestPageListsArePrivate(t *testing.T) {
 	}
 	if status, _, _ := b.submit("/do/quota", "Name", "ann", "Size", "1T"); status != http.StatusConflict {
 		t.Errorf("a user sets a quota: status %d, want 409", status)
+	}
+}
+
+func TestPagePoolForms(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	p := &play{t: t, world: w, uuids: map[string]string{}}
+	p.event([]string{"pool", "default"})
+	p.event([]string{"pool", "ssd"})
+	b := browse(t, w)
+	if _, text, _ := b.get("/do/create"); !strings.Contains(text, `<option value="ssd"`) {
+		t.Errorf("the form offers no pool: %s", text)
+	}
+	b.submit("/do/create", "File", "/slow", "Size", "1G", "Owner", "ann", "Pool", "default")
+	b.submit("/do/create", "File", "/fast", "Size", "1G", "Owner", "ann", "Pool", "ssd")
+	for path, want := range map[string]string{"/volumes?q=ssd": "fast", "/volumes?sort=pool": "RecycleBin slow fast", "/pools": "default ssd"} {
+		if got, _ := b.rows(path); got != want {
+			t.Errorf("%s lists %q, want %q", path, got, want)
+		}
+	}
+	if status, text, _ := b.submit("/do/delete-pool?Name=ssd"); status != http.StatusConflict {
+		t.Errorf("deleting a pool with a volume: status %d: %s", status, text)
 	}
 }

@@ -149,7 +149,7 @@ var actions = map[string]action{
 		Says: "The volume's data is destroyed. This cannot be undone.",
 	},
 	"restore": {
-		Title: "Restore", Says: "The volume moves back to its original path.", done: "Volume restored.",
+		Title: "Restore", Says: "The deletion is undone, and the volume is usable at its original path.", done: "Volume restored.",
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			return "/volumes", v.api.RestoreFile(ctx, client.RestoreFileRequest{User: v.user(), File: form.Get("File")})
 		},

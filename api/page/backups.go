@@ -25,16 +25,12 @@ var backupColumns = columns[client.FileInfo]{
 	},
 }
 
-// backups lists the last backup of every volume, the overdue ones first. It is empty until backups
-// are in use.
+// backups lists the last backup of every volume, the overdue ones first.
 func (p *page) backups(w http.ResponseWriter, r *http.Request, v *visitor) {
 	l := newListing(r)
 	rows, err := backupColumns.arrange(l, func(yield func(client.FileInfo, error) bool) {
 		for f, err := range client.Walk("/", v.lister(r.Context())) {
-			if err == nil && f.Type != client.Volume {
-				continue
-			}
-			if err == nil && f.Backup == nil || !yield(f, err) {
+			if (err != nil || f.Type == client.Volume) && !yield(f, err) {
 				return
 			}
 		}
@@ -43,12 +39,12 @@ func (p *page) backups(w http.ResponseWriter, r *http.Request, v *visitor) {
 }
 
 var expectBackupAction = action{
-	Title: "Set the backup deadline", done: "Backup deadline set.",
+	Title: "Set the deadline", done: "Backup deadline set.",
 	Says:   "A volume whose last backup is older than this is reported here, by localsnap doctor and in the metrics. This does not start backups.",
 	Fields: []field{{Name: "MaxAge", Label: "A backup is overdue after"}},
 	prepare: func(ctx context.Context, v *visitor, form *actionView) error {
 		info, err := v.volume(ctx, form.File)
-		form.field("MaxAge").offerPeriods(backupOf(info).MaxAge, 0, 2*hour, 12*hour, 2*day, 8*day, 32*day)
+		form.field("MaxAge").offerPeriods(cmp.Or(info.Backup, &client.BackupState{MaxAge: 2 * day}).MaxAge, 0, 2*hour, 12*hour, 2*day, 8*day, 32*day)
 		return err
 	},
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {

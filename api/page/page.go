@@ -169,6 +169,7 @@ func parse() map[string]*template.Template {
 		"plural": plural,
 		"period": period,
 		"every":  func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
+		"pool":   poolOf,
 		"keeps":  keeps,
 		"gauge":  func(value, limit uint64) gauge { return gauge{value, limit} },
 		"when":   func(micros uint64) time.Time { return time.UnixMicro(int64(micros)).UTC() },

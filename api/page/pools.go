@@ -16,6 +16,14 @@ import (
 // defaultName is the name of the default pool and of the default class.
 const defaultName = "default"
 
+// poolOf returns the name of a volume's pool, or "" for a directory.
+func poolOf(f client.FileInfo) string {
+	if f.Type != client.Volume {
+		return ""
+	}
+	return cmp.Or(f.Poolset, defaultName)
+}
+
 // poolsView is the data of a table of pools.
 type poolsView struct {
 	Pools []client.Pool
@@ -74,11 +82,10 @@ func offerClasses(ctx context.Context, v *visitor, form *actionView, current str
 
 var (
 	classField    = field{Name: "Class", Label: "Class of chunkservers", Hint: "A chunkserver gets its class from localsnap chunkserver --class."}
-	replicasField = field{Name: "Replicas", Label: "Replicas", Value: "3", Options: []option{
-		{"3", "3: every write is on at least two disks"},
-		{"2", "2: writes are on one disk while the other is down"},
-		{"1", "1: one lost disk damages every volume"},
-	}}
+	replicasField = field{
+		Name: "Replicas", Label: "Replicas", Value: "3", Options: []option{{"3", "3"}, {"2", "2"}, {"1", "1"}},
+		Hint: "With 3, every write is on at least two disks. With 2, writes are on one disk while the other is down. With 1, a lost disk damages every volume.",
+	}
 )
 
 func replicasOf(form url.Values) (uint64, error) {

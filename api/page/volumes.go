@@ -28,12 +28,12 @@ func crumbs(dir string) []crumb {
 }
 
 var fileColumns = columns[client.FileInfo]{
-	text: func(f client.FileInfo) []string { return []string{f.File, f.User, f.Label, f.Poolset} },
+	text: func(f client.FileInfo) []string { return []string{f.File, f.User, f.Label, poolOf(f)} },
 	orders: map[string]func(a, b client.FileInfo) int{
 		"name":    by(func(f client.FileInfo) string { return f.File }),
 		"size":    by(func(f client.FileInfo) uint64 { return f.FileLength }),
 		"used":    by(func(f client.FileInfo) uint64 { return cmp.Or(f.Space, &client.Space{}).Used }),
-		"pool":    by(func(f client.FileInfo) string { return f.Poolset }),
+		"pool":    by(poolOf),
 		"backup":  by(func(f client.FileInfo) uint64 { return backupOf(f).Time }),
 		"owner":   by(func(f client.FileInfo) string { return f.User }),
 		"created": by(func(f client.FileInfo) uint64 { return f.Time }),
@@ -56,7 +56,7 @@ func (v volumesView) Relative(file string) string { return strings.TrimPrefix(fi
 
 // Pooled reports whether the table needs a column for pools.
 func (v volumesView) Pooled() bool {
-	return slices.ContainsFunc(v.Files, func(f client.FileInfo) bool { return cmp.Or(f.Poolset, defaultName) != defaultName })
+	return slices.ContainsFunc(v.Files, func(f client.FileInfo) bool { return f.Type == client.Volume && poolOf(f) != defaultName })
 }
 
 // BackedUp reports whether the table needs a column for backups.
