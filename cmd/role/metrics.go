@@ -94,6 +94,7 @@ func serverFigures(node *cluster.Node, c *coordinator.Coordinator) collector {
 		f.durations("localsnap_raft_write_duration_seconds", "Latency of durable writes to the Raft log or vote.", s.Writes)
 		if s, err := c.Stats(); err == nil {
 			clusterFigures(f, s)
+			poolFigures(f, c)
 		}
 	}
 }

@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: '{{ $value }} copysets have been degraded for 30 minutes'
           description: Run localsnap copyset list to identify them. Check that resync is progressing (localsnap_resync_received_bytes_total) and has enough free space.
+      - alert: LocalsnapPoolBlocked
+        expr: max by (pool, state) (localsnap_pool_health{state=~"unavailable|full"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Pool {{ $labels.pool }} is {{ $labels.state }}
+          description: Writes to its volumes wait or fail. Run localsnap doctor for the cause.
       - alert: LocalsnapDamageFound
         expr: increase(localsnap_damaged_blocks_total[1d]) > 0
         labels: {severity: warning}

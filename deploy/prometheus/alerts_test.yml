@@ -18,6 +18,7 @@ tests:
       - {series: 'localsnap_chunkservers{state="absent"}', values: 1x250}
       - {series: 'localsnap_chunkservers{state="full"}', values: 1x250}
       - {series: localsnap_copysets_degraded, values: 64x250}
+      - {series: 'localsnap_pool_health{pool="ssd", state="full"}', values: 1x250}
       - {series: localsnap_damaged_blocks_total, values: 0+1x250}
       - {series: localsnap_repair_failures_total, values: 0+1x250}
       - {series: localsnap_scrub_started_timestamp_seconds, values: -9999999x250}
@@ -48,6 +49,7 @@ tests:
           - {labels: '{alertname="LocalsnapCertificateTrouble"}', value: 1}
           - {labels: '{alertname="LocalsnapChunkserverAbsent"}', value: 1}
           - {labels: '{alertname="LocalsnapClockWrong"}', value: 1}
+          - {labels: '{alertname="LocalsnapPoolBlocked"}', value: 1}
           - {labels: '{alertname="LocalsnapCopiesLacking"}', value: 1}
           - {labels: '{alertname="LocalsnapDamageFound"}', value: 1}
           - {labels: '{alertname="LocalsnapDamageStays"}', value: 1}
@@ -82,6 +84,8 @@ tests:
       - {series: 'localsnap_chunkservers{state="absent"}', values: 0x250}
       - {series: 'localsnap_chunkservers{state="full"}', values: 0x250}
       - {series: localsnap_copysets_degraded, values: 0x250}
+      - {series: 'localsnap_pool_health{pool="ssd", state="healthy"}', values: 1x250}
+      - {series: 'localsnap_pool_health{pool="ssd", state="full"}', values: 0x250}
       - {series: localsnap_damaged_blocks_total, values: 7x250}
       - {series: localsnap_repair_failures_total, values: 7x250}
       - {series: localsnap_scrub_started_timestamp_seconds, values: 0x250}
