@@ -12,6 +12,7 @@ import (
 // leader says that all know it.
 func TestDirectoryGetsNewVersion(t *testing.T) {
 	t.Parallel()
+	useOldFormat(t)
 	l := newLeader(t)
 	h := newHost(t, l.address)
 	if said := l.process(1, 0).Format; said != store.Newest {
@@ -24,6 +25,7 @@ func TestDirectoryGetsNewVersion(t *testing.T) {
 			return true
 		})
 		l.await("two more, the second behind the answer to the first", func() bool { return l.beats[1] > before+1 })
+		l.await("the conversion", func() bool { return !h.server.store.Conversion().Active })
 		file, err := os.ReadFile(filepath.Join(h.dir, "format"))
 		if err != nil {
 			t.Fatal(err)

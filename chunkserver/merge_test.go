@@ -59,6 +59,7 @@ func TestMergePlanIsInvalidated(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
+			useOldFormat(t)
 			cell := newCell(t, 3)
 			cell.configure(cell.config(0, 1, 1))
 			client := cell.client(1)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -107,20 +106,13 @@ func TestMemberIsBroughtUpToDateFromWhatIsLeft(t *testing.T) {
 	for i := range uint32(3) {
 		client.mustWrite(0, 1, i*chunk.BlockSize, byte(1+i))
 	}
-	layerOf := func(h *host) string {
-		layers, err := filepath.Glob(filepath.Join(h.dir, "layers/*/*"))
-		if err != nil || len(layers) != 1 {
-			t.Fatalf("layers %q, %v", layers, err)
-		}
-		return layers[0]
-	}
 	damage := func(with byte) func(*store.Options) {
 		return func(*store.Options) {
 			for _, h := range cell.hosts[:2] {
 				if h.server != nil {
 					continue
 				}
-				file, err := os.OpenFile(layerOf(h), os.O_WRONLY, 0)
+				file, err := os.OpenFile(dataFile(h.dir), os.O_WRONLY, 0)
 				if err == nil {
 					_, err = file.WriteAt(bytes.Repeat([]byte{with}, chunk.BlockSize), chunk.BlockSize)
 				}
@@ -377,13 +369,9 @@ type silent struct{ wire.RejectAll }
 
 func (silent) Handle(*wire.Request) {}
 
-// damage flips a byte in the one layer file of a directory.
+// damage flips a byte in the data file of a directory.
 func damage(t *testing.T, dir string, off int64) {
-	files, err := filepath.Glob(filepath.Join(dir, "layers", "*", "*"))
-	if err != nil || len(files) != 1 {
-		t.Fatalf("%d layers, %v", len(files), err)
-	}
-	file, err := os.OpenFile(files[0], os.O_RDWR, 0)
+	file, err := os.OpenFile(dataFile(dir), os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,9 +3,8 @@ package chunkserver
 import (
 	"bytes"
 	"errors"
-	"io/fs"
 	"math/bits"
-	"path/filepath"
+	"os"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -27,14 +26,9 @@ type smallDisk struct {
 func (d *smallDisk) Space() (vfs.Space, error) {
 	space, err := d.FS.Space()
 	taken := int64(0)
-	filepath.WalkDir(filepath.Join(d.dir, "layers"), func(_ string, e fs.DirEntry, err error) error {
-		if err == nil && !e.IsDir() {
-			if info, err := e.Info(); err == nil {
-				taken += info.Sys().(*syscall.Stat_t).Blocks * 512
-			}
-		}
-		return nil // files come and go
-	})
+	if info, err := os.Stat(dataFile(d.dir)); err == nil {
+		taken = info.Sys().(*syscall.Stat_t).Blocks * 512
+	}
 	space.Free.Bytes = uint64(max(0, d.size.Load()-taken))
 	return space, err
 }

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -384,11 +383,7 @@ func TestDamageIsTold(t *testing.T) {
 	told(false, 0)
 	for i, h := range cell.hosts {
 		cell.reopen(chunk.ChunkserverID(i+1), func(*store.Options) {
-			layers, err := filepath.Glob(filepath.Join(h.dir, "layers/*/*"))
-			if err != nil || len(layers) != 1 {
-				t.Fatalf("layers %q, %v", layers, err)
-			}
-			if err := os.WriteFile(layers[0], []byte("damage"), 0); err != nil {
+			if err := os.WriteFile(dataFile(h.dir), []byte("damage"), 0); err != nil {
 				t.Fatal(err)
 			}
 		})

@@ -116,6 +116,8 @@ func (e *packed) resumeConversion() error {
 	if slices.Contains(names, files.Dir) {
 		e.conversion.report(true, importShare)
 		e.conversion.request()
+	} else {
+		e.conversion.report(false, 1)
 	}
 	return err
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
@@ -104,7 +105,11 @@ func (m *mover) move(ctx context.Context, id chunk.LayerID) error {
 		if blocks == 0 {
 			continue
 		}
-		content, readable := m.readLayerFile(partOf(id, i), blocks)
+		content, readable, err := m.readLayerFile(partOf(id, i), blocks)
+		if err != nil {
+			m.left = cmp.Or(m.left, err)
+			return nil
+		}
 		parts := make([]chunk.Part, len(owners))
 		for n, owner := range owners {
 			parts[n] = partOf(owner, i)
@@ -198,24 +203,29 @@ func unmoved(entry *index.Entry) (blocks uint64) {
 }
 
 // readLayerFile reads blocks of a part from its layer's file, and returns those that it could read.
-// They keep their checksums, so a corrupt block stays detectable.
-func (e *packed) readLayerFile(of chunk.Part, blocks uint64) (content []byte, readable uint64) {
+// They keep their checksums, so a corrupt block stays detectable. Only a missing file or a bad
+// sector makes a block unreadable; any other failure is an error.
+func (e *packed) readLayerFile(of chunk.Part, blocks uint64) (content []byte, readable uint64, err error) {
 	file, err := e.fs.Open(files.Name(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}))
-	if err != nil {
-		return nil, 0
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, 0, nil
+	} else if err != nil {
+		return nil, 0, err
 	}
 	defer file.Close()
 	low, high := bits.TrailingZeros64(blocks), bits.Len64(blocks)
 	content = make([]byte, high*chunk.BlockSize)
 	if file.ReadAt(content[low*chunk.BlockSize:], int64(of.Off())+int64(low)*chunk.BlockSize) == nil {
-		return content, blocks
+		return content, blocks, nil
 	}
 	for j := range index.Each(blocks) {
-		if file.ReadAt(blockOf(content, j), int64(of.Off())+int64(j)*chunk.BlockSize) == nil {
+		if err := file.ReadAt(blockOf(content, j), int64(of.Off())+int64(j)*chunk.BlockSize); err == nil {
 			readable |= 1 << j
+		} else if blockspace.Transient(err) {
+			return nil, 0, err
 		}
 	}
-	return content, readable
+	return content, readable, nil
 }
 
 // adopt moves blocks of a part from a layer file to the write-back buffer, for all layers that

@@ -105,7 +105,15 @@ func TestConversionKeepsUnreadableFile(t *testing.T) {
 	if err := r.Convert(t.Context()); !errors.Is(err, ErrDamaged) || r.Format() != packedFormat || r.Scrub().Left == 0 {
 		t.Fatalf("Convert = %v, format %d, scrub %+v", err, r.Format(), r.Scrub())
 	}
-	r.disk.Fail("")
+	r.lsn++ // a flatten that cannot open the file stops the store, and is replayed
+	clone := []*chunk.View{frozen(3, 1, frozen(1, 2, nil))}
+	flatten := chunk.Entry{Epoch: 1, LSN: r.lsn, Op: chunk.Op{Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: 3}, Off: 4 * chunk.BlockSize, Len: chunk.BlockSize, Views: clone}}
+	if err := await(func(done func(error)) error { return appendLent(r.Store, flatten, done) }); !errors.Is(err, ErrStopped) {
+		t.Fatalf("flatten = %v", err)
+	}
+	r.disk.Kill(r.Store)
+	r.Store = mustOpen(t, "", r.opts)
+	r.expect(head(3), 0, 4, stamped(5, 1))
 	r.expect(head(1), 0, 2, distinct(3, 6))
 	must(t, r.Repair(ref10, 1, 1, stamped(2, 1)))
 	r.flatten(2, frozen(1, 2, nil))

@@ -46,7 +46,7 @@ const (
 	formatLen     = 64
 
 	// Newest is the newest directory format that this program supports.
-	Newest = slotted
+	Newest = packedFormat
 )
 
 // readFormat reads the format file. It reports false if the directory holds no store and one may be

@@ -122,7 +122,7 @@ func (r *run) crowd() {
 	case 0:
 		r.s.fillReserve() // as every few seconds
 		r.disk.Occupy(true)
-		r.note("the disk is full")
+		r.note("the disk is full; the reserve has %d files", r.s.reserve.Room().Files)
 	case 1, 2:
 		r.disk.Occupy(false)
 		r.note("the disk has room")

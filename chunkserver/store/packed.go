@@ -42,7 +42,7 @@ type packed struct {
 	busy        atomic.Bool // there were small writes since the last call of hasNeedless
 
 	compacting sync.Mutex
-	compacted  chunk.Ref    // the last candidate; guarded by compacting
+	compacted  [2]chunk.Ref // the last candidate of each index.List; guarded by compacting
 	hurried    atomic.Int32 // calls of Compact in progress, which lift the rate limit
 }
 
@@ -118,9 +118,11 @@ func (e *packed) recover(saved *capture, replay func() error) error {
 	if err != nil {
 		return err
 	}
-	if e.data.Truncated() || e.pages.Truncated() {
-		e.log.Error("data or index file is truncated; scrubbing to find the lost blocks")
-		e.scrubber.damage.suspect = true
+	for name, space := range map[string]*blockspace.Space{files.SlotFile: e.data, indexFile: e.pages} {
+		if space.Truncated() {
+			e.log.Error("slot file is truncated; scrubbing to find the lost blocks", "file", name)
+			e.scrubber.damage.suspect = true
+		}
 	}
 	if _, err := e.measure(); err != nil {
 		return err
@@ -222,14 +224,14 @@ func (e *packed) usage() engineUsage {
 
 // capacity returns the space for data, given the bytes that the file system and the reserve files
 // have. Holes count as long as half of the reserve is left for the index and the journal.
-func (e *packed) capacity(free uint64) chunk.Room {
+func (e *packed) capacity(free uint64) uint64 {
 	tight := free < uint64(e.opts.ReserveBytes)+e.load().Bytes+chunk.MaxOp
 	e.data.SetTight(tight)
 	e.pages.SetTight(tight)
 	if free >= uint64(e.opts.ReserveBytes/2) {
 		free += uint64(e.data.Usage().Holes) * chunk.BlockSize
 	}
-	return chunk.Room{Bytes: free, Files: chunk.Boundless}
+	return free
 }
 
 // measure returns the file system's usage, and tells the allocators whether it is short of space.

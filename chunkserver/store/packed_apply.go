@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math/bits"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
@@ -64,7 +65,7 @@ func (e *packed) write(op *chunk.Op, in []slots.ID, by index.Stamp) error {
 			if in != nil && entry.Data == allBlocks {
 				e.replaced++
 			}
-			for j := range index.Each(blocks) {
+			for j := bits.TrailingZeros64(blocks); j < bits.Len64(blocks); j++ {
 				if in != nil {
 					entry.Set(j, index.Location(blockspace.First(in[n/chunk.PartBlocks]))+index.Location(j), op.Sums[n])
 				} else {
@@ -151,11 +152,14 @@ func (e *packed) shareable(of chunk.Part, blocks uint64, entry *index.Entry) err
 	if err := e.index.Source(of, entry); err != nil || unmoved(entry)&blocks == 0 {
 		return err
 	}
-	content, readable := e.readLayerFile(of, unmoved(entry))
+	content, readable, err := e.readLayerFile(of, unmoved(entry))
+	if err != nil {
+		return err
+	}
 	if err := e.adopt([]chunk.Part{of}, content, readable); err != nil {
 		return err
 	}
-	err := e.index.Source(of, entry)
+	err = e.index.Source(of, entry)
 	for j := range index.Each(unmoved(entry)) {
 		entry.Locations[j] = index.Missing + index.Location(j)
 	}
@@ -295,7 +299,7 @@ func (e *packed) place(entries []index.Entry) (err error) {
 	if addrs, err = e.data.Allocate(addrs, n-len(addrs), e.gathering); err != nil {
 		return err
 	}
-	if addrs, err = e.data.Allocate(addrs, len(older), false); err != nil {
+	if addrs, err = e.data.Allocate(addrs, len(older), e.gathering); err != nil {
 		return err
 	}
 	e.addrs = addrs

@@ -16,12 +16,16 @@ import (
 // Small writes scatter a part over many slots. Compaction gathers its newest blocks in one slot, so
 // that a sequential read takes one request again, and packs its older blocks, so that their slots
 // become free. It changes only locations, so it is local to a replica and needs no journal record.
-// Checkpoints list the candidates (package index, scattered.go).
+// Checkpoints list the candidates (package index, scattered.go). Slightly scattered parts are
+// compacted only while the store is idle and has too many holes.
 
 const (
 	// Rates of compaction, in bytes per second, without and with concurrent writes.
 	idleCompaction = 32 << 20
 	busyCompaction = 1 << 20
+	// wasteShare is the number of blocks in use per hole at which holes are worth compacting. Writes
+	// keep them fewer, but a large deletion may not be followed by any.
+	wasteShare = 12
 	// compactBatch is the number of chunks that are compacted between two updates of the list.
 	compactBatch = 64
 	// maxCompactedEntries bounds the layers of a part whose blocks are moved together.
@@ -37,33 +41,38 @@ func (s *Store) Compact(ctx context.Context) error {
 	}
 	e.hurried.Add(1)
 	defer e.hurried.Add(-1)
-	for more := true; more; {
-		var err error
-		if more, err = e.compactSome(func(int) error { return ctx.Err() }); err != nil {
+	for {
+		more, err := e.compactSome(true, func(int) error { return ctx.Err() })
+		if err != nil || !more {
+			return err
+		}
+		if err := s.Checkpoint(ctx); err != nil {
 			return err
 		}
 	}
-	return s.Checkpoint(ctx)
 }
 
 func (e *packed) runCompaction() {
 	ctx := e.untilClosed()
 	written, since, rate := e.journal.Written(), time.Now(), busyCompaction
-	pace := func(bytes int) error {
-		if e.hurried.Load() > 0 {
-			return ctx.Err()
-		}
-		if elapsed := time.Since(since); elapsed > time.Second {
+	idle := func() bool {
+		if elapsed := time.Since(since); elapsed > min(time.Second, e.opts.FreeEvery) {
 			if rate = idleCompaction; float64(e.journal.Written()-written) > busyCompaction*elapsed.Seconds() {
 				rate = busyCompaction
 			}
 			written, since = e.journal.Written(), time.Now()
 		}
+		return rate == idleCompaction
+	}
+	pace := func(bytes int) error {
+		if idle(); e.hurried.Load() > 0 {
+			return ctx.Err()
+		}
 		return sleep.For(ctx, time.Duration(bytes)*time.Second/time.Duration(rate))
 	}
 	for more := false; more || sleep.For(ctx, e.opts.FreeEvery) == nil; {
 		var err error
-		if more, err = e.compactSome(pace); err != nil && ctx.Err() == nil {
+		if more, err = e.compactSome(idle(), pace); err != nil && ctx.Err() == nil {
 			e.log.Warn("compaction interrupted", "err", err)
 			if e.Err() != nil || sleep.For(ctx, errorPause) != nil {
 				return
@@ -74,14 +83,16 @@ func (e *packed) runCompaction() {
 
 // compactSome compacts the next candidates, and reports whether there were any. It passes the
 // bytes that it moves to pace. It does nothing while the disk is short of space.
-func (e *packed) compactSome(pace func(bytes int) error) (some bool, err error) {
+func (e *packed) compactSome(idle bool, pace func(bytes int) error) (some bool, err error) {
 	e.compacting.Lock()
 	defer e.compacting.Unlock()
-	candidates, err := e.index.Candidates(e.compacted, compactBatch)
-	if err == nil && len(candidates) == 0 && e.compacted != (chunk.Ref{}) {
-		candidates, err = e.index.Candidates(chunk.Ref{}, compactBatch)
+	list := index.Slow
+	candidates, err := e.candidates(list)
+	if usage := e.data.Usage(); err == nil && len(candidates) == 0 && idle && usage.Holes > usage.Used/wasteShare+chunk.PartBlocks {
+		list = index.Loose
+		candidates, err = e.candidates(list)
 	}
-	if e.compacted = (chunk.Ref{}); err != nil || len(candidates) == 0 {
+	if err != nil || len(candidates) == 0 {
 		return false, err
 	}
 	for _, c := range candidates {
@@ -97,11 +108,20 @@ func (e *packed) compactSome(pace func(bytes int) error) (some bool, err error) 
 				return false, err
 			}
 		}
-		e.compacted = c.Ref
+		e.compacted[list] = c.Ref
 	}
-	dismiss := func(tx *bbolt.Tx) error { return index.Dismiss(tx, candidates) }
+	dismiss := func(tx *bbolt.Tx) error { return index.Dismiss(tx, list, candidates) }
 	err = e.failOn(e.saving(func() error { return e.db.db.Update(dismiss) }))
 	return err == nil, err
+}
+
+// candidates returns the next candidates of a list, round-robin.
+func (e *packed) candidates(list index.List) ([]index.Candidate, error) {
+	found, err := e.index.Candidates(list, e.compacted[list], compactBatch)
+	if err != nil || len(found) > 0 {
+		return found, err
+	}
+	return e.index.Candidates(list, chunk.Ref{}, compactBatch)
 }
 
 // compactPart moves the intact, unshared blocks of a part, and returns their number.

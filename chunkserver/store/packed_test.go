@@ -251,6 +251,31 @@ func TestCompaction(t *testing.T) {
 	r.expectSound()
 }
 
+// An idle store returns the holes that overwrites have left, also beside a snapshot.
+func TestIdleStoreReturnsHoles(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(o *Options) { o.CheckpointBytes, o.FreeEvery = 64<<20, 10*time.Millisecond })
+	rng, content := newRand(7), distinct(1, 4*mib)
+	for i := range 4 {
+		r.apply(writeOp(ref10, 1, i*mib, content[i*chunk.MaxOp:][:chunk.MaxOp]))
+	}
+	must(t, r.lockCheckpoint(t.Context())) // no hole is filled meanwhile
+	r.scribble(rng, 1, content, 250)
+	snapshot := slices.Clone(content)
+	r.scribble(rng, 2, content, 50)
+	r.unlockCheckpoint()
+	usage, err := r.Usage()
+	must(t, err)
+	r.save()
+	for deadline := time.Now().Add(time.Minute); r.allocated(files.SlotFile) > int(usage.Used/chunk.BlockSize)*11/10; time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("%d blocks of data take %d", usage.Used/chunk.BlockSize, r.allocated(files.SlotFile))
+		}
+	}
+	r.expect(head(1), 0, 0, content)
+	r.expect(frozen(1, 1, nil), 0, 0, snapshot)
+}
+
 // A write that arrives while compaction reads the part wins.
 func TestCompactionBesideWrite(t *testing.T) {
 	t.Parallel()

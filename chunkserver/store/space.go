@@ -33,7 +33,7 @@ func (s *Store) Usage() (Usage, error) {
 	taken.Files += min(maxReservedFiles, space.Files/vfs.SharesOfFiles)
 	free := space.Free.With(s.reserve.Room())
 	if e := s.packed.Load(); e != nil {
-		free = e.capacity(free.Bytes)
+		free.Bytes = e.capacity(free.Bytes)
 	}
 	return Usage{Used: min(s.usage().used, space.Taken), Room: free.Without(taken), Files: space.Files}, nil
 }
@@ -48,6 +48,9 @@ func (s *Store) usage() engineUsage {
 func (s *Store) load() chunk.Room {
 	load := s.journal.Load()
 	load.Bytes += s.usage().unwritten
+	if s.packed.Load() != nil {
+		load.Files = 0 // no record creates a file
+	}
 	return load
 }
 

@@ -146,9 +146,7 @@ func chunkserverFigures(c *chunkserver.Server) collector {
 			}
 		}
 		f.gauge("localsnap_store_format", "Format version of the data directory.", float64(s.Format))
-		if s.Conversion.Active {
-			f.gauge("localsnap_store_conversion_ratio", "Completed fraction of the directory's conversion to a newer format.", s.Conversion.Done)
-		}
+		f.gauge("localsnap_store_conversion_ratio", "Completed fraction of the directory's conversion to a newer format.", s.Conversion.Done)
 		f.counter("localsnap_journal_written_bytes_total", "Bytes written to the journal.", s.Store.Journaled)
 		f.gauge("localsnap_journal_backlog_bytes", "Journal bytes since the last checkpoint, which a restart must replay.", float64(s.Store.Backlog))
 		f.gauge("localsnap_journal_queued_bytes", "Bytes of operations that are accepted but not yet applied.", float64(s.Store.Queued))

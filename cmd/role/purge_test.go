@@ -148,8 +148,7 @@ func TestSpaceComesBack(t *testing.T) {
 	v.taken("with nothing left", 0)
 }
 
-// Rotating snapshots under writes leaves few more files than the views need, and identical
-// replicas.
+// Rotating snapshots under writes leaves no file per layer, and identical replicas.
 func TestRotationLeavesFewFiles(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -170,10 +169,9 @@ func TestRotationLeavesFewFiles(t *testing.T) {
 		}
 	}
 	v.gone("/v", name(rotations-kept-1))
-	v.await("layers to become one", func() bool {
-		files, err := filepath.Glob(filepath.Join(v.dir, "chunkserver*/layers/*/*"))
-		return err == nil && len(files) <= devChunkservers*(1+kept+fleetStore.Apart)
-	})
+	if files, err := filepath.Glob(filepath.Join(v.dir, "chunkserver*/layers/*/*")); len(files) > 0 || err != nil {
+		t.Errorf("layer files %q, %v", files, err)
+	}
 	v.compare()
 	v.awaitIdentical()
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"io/fs"
 	"log/slog"
 	"net"
 	"os"
@@ -257,15 +256,12 @@ func TestForeignChunkserver(t *testing.T) {
 	f.stop(&r)
 }
 
-// layers counts the files in the directory of a chunkserver that hold data.
+// layers counts the layers in the directory of a stopped chunkserver.
 func (v *views) layers(i int) (n int) {
 	v.t.Helper()
-	v.must(filepath.WalkDir(filepath.Join(v.chunkserverDir(i), "layers"), func(_ string, d fs.DirEntry, err error) error {
-		if err == nil && !d.IsDir() {
-			n++
-		}
-		return err
-	}), "count layers")
+	found, err := store.Inspect(v.chunkserverDir(i))
+	v.must(err, "inspect the directory")
+	v.must(errors.Join(found.Layers(func(store.LayerInfo) { n++ }), found.Close()), "count layers")
 	return n
 }
 

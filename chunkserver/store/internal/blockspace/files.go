@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"golang.org/x/sync/semaphore"
+	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -127,6 +128,10 @@ func (f *Files) end() (end uint64, err error) {
 	}
 	return end, nil
 }
+
+// Transient reports whether a read failed for lack of memory or file descriptors, which implies
+// nothing about the block.
+func Transient(err error) bool { return vfs.WantsDescriptor(err) || errors.Is(err, unix.ENOMEM) }
 
 // Read reads consecutive blocks through the page cache.
 func (f *Files) Read(p []byte, a Addr) error {

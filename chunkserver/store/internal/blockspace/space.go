@@ -171,7 +171,7 @@ func (s *Space) claim() slots.ID {
 
 // holeShare bounds the waste: holes are filled while there is more than one per holeShare blocks
 // in use. Below that, small writes go to free slots, which is sequential.
-const holeShare = 16
+const holeShare = 20
 
 // Allocate appends the addresses of n blocks to list. If adjacent is set, it uses holes only when
 // the file system is short of space. Each block must be passed to [Changes.Add].

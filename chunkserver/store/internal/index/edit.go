@@ -163,7 +163,7 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 		if why == purging || why != relocating && e.empty() {
 			t.removalsAt(ref.Index).Add(1)
 		}
-		e.LSN = max(e.LSN, by.LSN)
+		e.LSN, e.Lost = max(e.LSN, by.LSN), e.Lost && e.Data|e.Zero != all
 	}
 	if !changed {
 		return nil
@@ -173,7 +173,8 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 		t.freeing.Store(true)
 	}
 	t.unmoved.Add(unmoved)
-	t.put(c, i, old.with(entries))
+	t.put(c, i, old.with(entries, &t.arena))
+	t.arenaBytes.Store(t.arena.allocated)
 	if why == relocating {
 		if unmoved < 0 { // layer files scatter a part too
 			c.purged |= 1 << i

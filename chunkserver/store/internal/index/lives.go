@@ -65,8 +65,10 @@ func (y *tally) note(c *state, i int, old record) {
 	}
 	if uint64(c.ref.Index) >= y.next {
 		old = record{} // the first count will skip this part
+	} else if len(old.head) == 0 {
+		old.rest = slices.Clone(old.rest) // lets its page be evicted
 	}
-	y.previous[key] = notedRecord{record{old.head, slices.Clone(old.rest)}, c.copyset}
+	y.previous[key] = notedRecord{old, c.copyset}
 }
 
 // A Query selects the blocks that [Table.Lives] counts.

@@ -1,7 +1,6 @@
 package index
 
 import (
-	"bytes"
 	"encoding/binary"
 	"math/bits"
 
@@ -184,24 +183,21 @@ func (e *Entry) appendTo(b []byte) []byte {
 	}
 	var length [binary.MaxVarintLen16]byte
 	n := binary.PutUvarint(length[:], uint64(len(p)))
-	if b == nil {
-		b = make([]byte, 0, n+len(p))
-	}
 	return append(append(b, length[:n]...), p...)
 }
 
 // with returns r with the given entries, which are sorted newest first. Empty ones are removed.
-func (r record) with(entries []Entry) record {
+func (r record) with(entries []Entry, memory *arena) record {
 	var e rawEntry
 	after := r
 	if more := after.next(&e); len(entries) == 1 && (!more || e.seq <= entries[0].Seq) {
 		rest := after.rest
 		if more && e.seq < entries[0].Seq {
-			rest = append(append(make([]byte, 0, r.len()), r.head...), r.rest...)
+			rest = memory.keep(append(append(memory.spare(r.len()), r.head...), r.rest...))
 		} else if len(r.head) == 0 {
-			rest = bytes.Clone(rest) // it may be part of a page, which must not stay in memory
+			rest = memory.keep(append(memory.spare(len(rest)), rest...)) // it may be part of a page, which must not stay in memory
 		}
-		return record{entries[0].appendTo(nil), rest}
+		return record{memory.keep(entries[0].appendTo(memory.spare(maxEntryLen + 2))), rest}
 	}
 	b := make([]byte, 0, r.len()+16*len(entries))
 	for r.next(&e) {
@@ -217,6 +213,28 @@ func (r record) with(entries []Entry) record {
 		b = entries[i].appendTo(b)
 	}
 	return record{rest: b}
+}
+
+// An arena allocates the memory of edited records in slabs, so that a write does not allocate.
+type arena struct {
+	free      []byte // empty, with the rest of the current slab as its capacity
+	allocated int64  // bytes of all slabs
+}
+
+const slabBytes = 32 << 10
+
+// spare returns an empty slice to which n bytes can be appended. Pass the result to keep.
+func (a *arena) spare(n int) []byte {
+	if cap(a.free) < n {
+		a.free = make([]byte, 0, max(n, slabBytes))
+		a.allocated += int64(cap(a.free))
+	}
+	return a.free
+}
+
+func (a *arena) keep(b []byte) []byte {
+	a.free = b[len(b):]
+	return b[:len(b):len(b)]
 }
 
 func uvarint(b []byte) (uint64, []byte) {

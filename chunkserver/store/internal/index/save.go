@@ -29,7 +29,6 @@ const (
 	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost
 	bucketTombstones kv.Bucket = "tombstones" // i64 time of deletion, u32 copyset, chunk -> nothing
 	bucketLost       kv.Bucket = "lost"       // u32 copyset, chunk -> nothing
-	bucketScattered  kv.Bucket = "scattered"  // chunk -> u64 parts to compact
 	bucketTable      kv.Bucket = "table"      // "state" -> u64 blocks, u64 unmoved blocks, and each u32 copyset, u64 horizon
 )
 
@@ -122,7 +121,7 @@ type captured struct {
 	version
 	of              *state
 	written, purged uint64
-	scattered       uint64
+	scattered       [len(listBuckets)]uint64
 }
 
 // Capture collects the changes since the last call. It is a writer. No location may be Buffered.
@@ -148,6 +147,8 @@ func (t *Table) Capture() *Capture {
 	t.garbage, u.horizons = nil, maps.Clone(t.horizons)
 	t.dirtyBytes.Store(0)
 	t.dirtyCount.Store(0)
+	t.arena.allocated = 0
+	t.arenaBytes.Store(0)
 	t.freeing.Store(false)
 	return u
 }
@@ -383,7 +384,9 @@ func (b *batch) addChunk(tx *bbolt.Tx, c *captured, now int64) {
 	if !exists {
 		b.set(bucketChunks, key, nil)
 		b.set(bucketRelatives, relativeKey(c.ref), nil)
-		b.set(bucketScattered, key, nil)
+		for _, bucket := range listBuckets {
+			b.set(bucket, key, nil)
+		}
 		b.mark(bucketTombstones, append(be.AppendUint64(nil, uint64(now)), inCopyset...), true)
 		return
 	}
@@ -391,11 +394,14 @@ func (b *batch) addChunk(tx *bbolt.Tx, c *captured, now int64) {
 	if value == nil || moved {
 		b.set(bucketRelatives, relativeKey(c.ref), le.AppendUint32(nil, uint32(c.copyset)))
 	}
-	if scattered := c.scattered; scattered != 0 {
-		if before, _ := bucketScattered.Get(tx, key); before != nil {
-			scattered |= le.Uint64(before)
+	for list, parts := range c.scattered {
+		var listed uint64
+		if value, _ := listBuckets[list].Get(tx, key); value != nil {
+			listed = le.Uint64(value)
 		}
-		b.set(bucketScattered, key, le.AppendUint64(nil, scattered))
+		if parts&^listed != 0 {
+			b.set(listBuckets[list], key, le.AppendUint64(nil, parts|listed))
+		}
 	}
 }
 

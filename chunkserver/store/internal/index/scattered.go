@@ -6,6 +6,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 )
 
 // Compacting a part rewrites up to 256 KiB, so it must save enough reads to be worth that.
@@ -16,6 +17,20 @@ const (
 	// settledReads replaces maxReads when a purge has freed the last old version in a part.
 	settledReads = 2
 )
+
+// A List is a saved list of candidates for compaction.
+type List int
+
+const (
+	// Slow lists the parts that take too many reads.
+	Slow List = iota
+	// Loose lists all parts that take more reads than they need. They are worth compacting only to
+	// get rid of holes.
+	Loose
+)
+
+// listBuckets map a chunk to the u64 bitmap of its parts in each list.
+var listBuckets = [...]kv.Bucket{Slow: "slow", Loose: "loose"}
 
 // Reads returns the number of disk reads that the given blocks of a part take. One read covers all
 // blocks that are at their own position in the same slot, if they are the majority.
@@ -57,9 +72,9 @@ func MainRun(blocks uint64, at *[chunk.PartBlocks]Location) (main uint64) {
 	return main
 }
 
-// findScattered returns the changed parts whose newest blocks take too many reads. The index does
-// not know the views, so the newest blocks stand in for the head.
-func (c *captured) findScattered() (scattered uint64) {
+// findScattered returns the changed parts that belong in each list. The index does not know the
+// views, so the newest blocks stand in for the head.
+func (c *captured) findScattered() (lists [len(listBuckets)]uint64) {
 	var at [chunk.PartBlocks]Location
 	for i := range Each((c.written | c.purged) & c.edited) {
 		var data, has, hidden uint64
@@ -71,19 +86,22 @@ func (c *captured) findScattered() (scattered uint64) {
 		if c.purged>>i&1 != 0 && hidden == 0 {
 			limit = settledReads
 		}
-		if Reads(data, &at)-gaps(data) > limit {
-			scattered |= 1 << i
+		reads := Reads(data, &at) - gaps(data)
+		if reads > limit {
+			lists[Slow] |= 1 << i
+		} else if reads > 1 {
+			lists[Loose] |= 1 << i
 		}
 	}
-	return scattered
+	return lists
 }
 
 // gaps counts the gaps between blocks, each of which may take a read that no compaction can save.
 func gaps(blocks uint64) int { return max(bits.OnesCount64(blocks&^(blocks<<1))-1, 0) }
 
-// Scattered reports whether compacting the given newest blocks of a part can save enough reads.
+// Scattered reports whether compacting the given newest blocks of a part can save reads.
 func Scattered(blocks uint64, at *[chunk.PartBlocks]Location) bool {
-	return Reads(blocks, at)-gaps(blocks) > settledReads
+	return Reads(blocks, at)-gaps(blocks) > 1
 }
 
 // A Candidate lists the parts of a chunk that should be compacted.
@@ -92,10 +110,10 @@ type Candidate struct {
 	Parts uint64
 }
 
-// Candidates returns up to limit saved candidates for compaction that follow after.
-func (t *Table) Candidates(after chunk.Ref, limit int) (found []Candidate, err error) {
+// Candidates returns up to limit candidates of a list that follow after.
+func (t *Table) Candidates(list List, after chunk.Ref, limit int) (found []Candidate, err error) {
 	err = t.view(func(tx *bbolt.Tx) error {
-		return bucketScattered.Each(tx, nil, chunkKey(after), func(key, value []byte) bool {
+		return listBuckets[list].Each(tx, nil, chunkKey(after), func(key, value []byte) bool {
 			if ref := parseChunkKey(key); ref != after {
 				found = append(found, Candidate{ref, le.Uint64(value)})
 			}
@@ -107,14 +125,14 @@ func (t *Table) Candidates(after chunk.Ref, limit int) (found []Candidate, err e
 
 // Dismiss removes candidates in a transaction, except for parts that were added since they were
 // listed.
-func Dismiss(tx *bbolt.Tx, done []Candidate) error {
+func Dismiss(tx *bbolt.Tx, list List, done []Candidate) error {
 	var b batch
 	for _, c := range done {
-		value, _ := bucketScattered.Get(tx, chunkKey(c.Ref))
+		value, _ := listBuckets[list].Get(tx, chunkKey(c.Ref))
 		if value != nil && le.Uint64(value)&^c.Parts != 0 {
-			b.set(bucketScattered, chunkKey(c.Ref), le.AppendUint64(nil, le.Uint64(value)&^c.Parts))
+			b.set(listBuckets[list], chunkKey(c.Ref), le.AppendUint64(nil, le.Uint64(value)&^c.Parts))
 		} else {
-			b.set(bucketScattered, chunkKey(c.Ref), nil)
+			b.set(listBuckets[list], chunkKey(c.Ref), nil)
 		}
 	}
 	return b.apply(tx)

@@ -30,11 +30,13 @@ type Table struct {
 	buffered   []chunk.Part       // the entries that may have Buffered locations
 	scratch    []Entry
 	before     []Entry
+	arena      arena
 
 	blocks     atomic.Int64       // with data, in all layers
 	unmoved    atomic.Int64       // of these, in layer files
 	removals   [256]atomic.Uint64 // see removalsAt
 	dirtyBytes atomic.Int64       // memory of the changes since the last Capture
+	arenaBytes atomic.Int64       // allocated since then, including replaced records
 	dirtyCount atomic.Int64       // chunks changed since the last Capture
 	freeing    atomic.Bool        // a checkpoint would free or share blocks
 	pageReads  atomic.Uint64
@@ -213,7 +215,9 @@ func (t *Table) readPage(ref chunk.Ref, p *page, wait bool) ([]byte, error) {
 			if !t.pages.ReadCached(block, a) {
 				return nil, ErrWouldBlock
 			}
-		} else if err := t.pages.Read(block, a); err != nil {
+		} else if err := t.pages.Read(block, a); blockspace.Transient(err) {
+			return nil, fmt.Errorf("read index page %d of chunk %v: %w", a, ref, err)
+		} else if err != nil {
 			return nil, fmt.Errorf("%w %d of chunk %v: %w", errPage, a, ref, err)
 		}
 	}
@@ -393,7 +397,7 @@ func (t *Table) Stats() Stats {
 	dirty := t.dirtyBytes.Load()
 	return Stats{
 		Blocks: t.blocks.Load(), Unmoved: t.unmoved.Load(),
-		DirtyBytes: dirty, SaveBytes: 2*dirty + t.dirtyCount.Load()*chunk.BlockSize, Freeing: t.freeing.Load(),
+		DirtyBytes: max(dirty, t.arenaBytes.Load()), SaveBytes: 2*dirty + t.dirtyCount.Load()*chunk.BlockSize, Freeing: t.freeing.Load(),
 		PageReads: t.pageReads.Load(), Stalls: t.stalls.Load(),
 	}
 }

@@ -26,6 +26,7 @@ type Buffer struct {
 	mu      sync.RWMutex
 	first   uint64 // number of open[0]
 	open    []block
+	memory  [][]byte // pooled buffers that hold the content of open
 	writing map[blockspace.Addr][]byte
 	done    chan struct{} // closed when the last write has ended
 	err     error         // the first write error
@@ -45,7 +46,11 @@ func New(files *blockspace.Files) *Buffer {
 
 // Add copies one block to the open batch and returns its number. Numbers are never reused.
 func (b *Buffer) Add(content []byte) uint64 {
-	own := buffer.Take(chunk.BlockSize)
+	in := len(b.open) % chunk.PartBlocks
+	if in == 0 {
+		b.memory = append(b.memory, buffer.Take(chunk.PartSize))
+	}
+	own := b.memory[len(b.memory)-1][in*chunk.BlockSize:][:chunk.BlockSize]
 	copy(own, content)
 	b.blocks.Add(1)
 	b.mu.Lock()
@@ -76,27 +81,23 @@ func (b *Buffer) Place(number uint64, addr blockspace.Addr) {
 func (b *Buffer) Start() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, unplaced := range b.open {
-		if unplaced.addr == 0 {
-			buffer.Give(unplaced.content)
-			b.blocks.Add(-1)
-		}
-	}
+	b.blocks.Add(int64(len(b.writing) - len(b.open)))
 	b.first += uint64(len(b.open))
 	clear(b.open)
 	b.open = b.open[:0]
 	b.done = make(chan struct{})
-	go b.write(b.done)
+	go b.write(b.done, b.memory)
+	b.memory = nil
 }
 
 // write writes the placed blocks in order of address. After an error they stay in memory.
-func (b *Buffer) write(done chan struct{}) {
+func (b *Buffer) write(done chan struct{}, memory [][]byte) {
 	defer close(done)
 	err := b.writeRuns()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.err = err; err == nil {
-		for _, content := range b.writing {
+		for _, content := range memory {
 			buffer.Give(content)
 		}
 		b.blocks.Add(-int64(len(b.writing)))
