@@ -59,10 +59,15 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		"localsnap cert node --help", "localsnap chunkserver serve --help", "localsnap gateway --help",
 		"localsnap chunkserver list", "localsnap copyset list", "localsnap reservation list", "localsnap schedule list --late",
 		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top",
+		"localsnap pool list", "localsnap chunkserver limit --help",
 	} {
 		o.follow(command)
 	}
 	o.run(append(o.cover("localsnap doctor"), o.noRoles)...)
+
+	for _, do := range []doctor.Verb{doctor.AcceptLoss, doctor.Recreate} { // package nemesis runs them after a loss
+		o.follow("localsnap copyset %s %s", string(do), "--help")
+	}
 
 	// Backups. The volume is empty, so its backup needs no gateway.
 	repository := t.TempDir()
