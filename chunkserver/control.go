@@ -164,6 +164,9 @@ func (s *Server) heartbeat(conn *wire.Conn) error {
 	conversion := s.store.Conversion()
 	sign.Format, sign.Converting, sign.Converted = s.store.Format(), conversion.Active, conversion.Done
 	sign.Rebuild = s.progress.report(s.room.Claimed())
+	if incomplete := s.incomplete.Load(); incomplete != nil {
+		sign.Incomplete = *incomplete
+	}
 	var ack wire.Heard
 	if err := wire.Ask(ctx, conn, wire.KindHeartbeat, sign, &ack); err != nil {
 		return err

@@ -8,12 +8,26 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
 // repairTimeout bounds the search for an intact copy of a block on the peers.
 const repairTimeout = 10 * time.Second
+
+// indexPeriod is the interval between checks for lost index records.
+const indexPeriod = 5 * time.Second
+
+// watchIndex polls for replicas that have lost index records, until the server stops. The heartbeat
+// reports them, and the leader then starts their resync.
+func (s *Server) watchIndex() {
+	for sleep.For(s.ctx, indexPeriod) == nil {
+		if incomplete, err := s.store.Incomplete(); err == nil { // a store failure stops the server
+			s.incomplete.Store(&incomplete)
+		}
+	}
+}
 
 // block reads a block for a peer whose own copy is corrupt.
 func (s *Server) block(_ context.Context, req wire.Block) ([]byte, error) {

@@ -107,6 +107,7 @@ type Server struct {
 	room         *resync.Room
 	flattenings  flattenings
 	full         atomic.Pointer[[]chunk.ChunkserverID] // peers without free space; checked by every write
+	incomplete   atomic.Pointer[[]chunk.CopysetID]     // see wire.Heartbeat
 	heartbeatDue chan struct{}                         // signals that a heartbeat is due immediately
 
 	ctx     context.Context // of Run
@@ -197,6 +198,7 @@ func (s *Server) Run(ctx context.Context) error {
 	s.running.Go(s.keepRegistered)
 	s.running.Go(s.watchPeers)
 	s.running.Go(s.measure)
+	s.running.Go(s.watchIndex)
 	s.running.Go(s.freeSpace)
 	s.running.Go(s.mergeLayers)
 	s.running.Go(func() {

@@ -78,11 +78,13 @@ type Heartbeat struct {
 	Damage  Damage
 
 	// Older chunkservers omit the following fields.
-	Format     int      `json:",omitempty"` // of the directory
-	Converting bool     `json:",omitempty"` // the directory is being converted to a newer format
-	Converted  float64  `json:",omitempty"` // completed fraction of that conversion
-	Rebuild    Rebuild  `json:",omitzero"`
-	Disk       DiskLoad `json:",omitzero"`
+	Format     int     `json:",omitempty"` // of the directory
+	Converting bool    `json:",omitempty"` // the directory is being converted to a newer format
+	Converted  float64 `json:",omitempty"` // completed fraction of that conversion
+	Rebuild    Rebuild `json:",omitzero"`
+	// Incomplete lists the copysets whose local replica has lost index records and needs a resync.
+	Incomplete []chunk.CopysetID `json:",omitempty"`
+	Disk       DiskLoad          `json:",omitzero"`
 }
 
 // DiskLoad counts a chunkserver's durable writes since the process began. They are timed in rounds.

@@ -34,6 +34,8 @@ type keeper struct {
 	waiting  int    // copysets blocked for lack of replicas
 	degraded int    // degraded copysets
 	orphaned string // last logged reason why copysets have no members
+
+	incomplete incompleteReplicas
 }
 
 // reconcile creates the pool once there are enough chunkservers, commits new configurations, and sends
@@ -60,6 +62,12 @@ func (k *keeper) reconcile(ctx context.Context) error {
 	k.mu.Lock()
 	lacking := k.fleet.Lacking()
 	next, waiting := k.fleet.Decide(time.Now())
+	if len(next) == 0 {
+		next = k.incomplete.takeOut(time.Now(), k.fleet.Sessions(), k.fleet.Copysets())
+		for _, config := range next {
+			k.log.Warn("a replica has lost index records to corruption, resyncing it", "copyset", config.ID)
+		}
+	}
 	k.mu.Unlock()
 	k.logDegraded(lacking)
 	if waiting != k.waiting {
