@@ -169,10 +169,11 @@ func (p *pace) yield(u urgency, n int, sourceLoad float64) time.Duration {
 	if u == critical || load == 0 || p.latest == 0 {
 		return 0
 	}
-	// A missing replica is promised a share of the best rate. Rebalancing gets a share of the time.
+	// A missing replica is promised a share of the best rate. Rebalancing gets a share of the time,
+	// and on a slow disk enough to finish a drain.
 	rate := degradedShare * p.peak
 	if u == rebalancing {
-		rate = rebalancingShare * p.latest
+		rate = max(rebalancingShare*p.latest, min(loadedBackgroundRate, degradedShare*p.latest))
 	}
 	return p.yielding[u].add(n, rate/load)
 }

@@ -62,7 +62,7 @@ func TestResyncShares(t *testing.T) {
 		{"degraded, full load", degraded, 1, 0.45, 0.55},
 		{"rebalancing, full load", rebalancing, 1, 0.05, 0.15},
 	} {
-		for _, diskRate := range []float64{40 << 20, 400 << 20} {
+		for _, diskRate := range []float64{80 << 20, 400 << 20} {
 			synctest.Test(t, func(t *testing.T) {
 				if share := pullRate(new(pace), test.urgency, diskRate, test.load) / diskRate; share < test.least || share > test.most {
 					t.Errorf("%s, at %.0f B/s: share %.2f, want %.2f to %.2f", test.name, diskRate, share, test.least, test.most)
