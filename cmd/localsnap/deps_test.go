@@ -109,8 +109,10 @@ var imports = map[string][]string{
 	"integration/demo":            {"integration"},
 	"integration/figures":         {},
 	"integration/internal/mounts": {},
-	"integration/mutants":         {},
-	"integration/nemesis":         {},
+	// Plays the leader and the gateway for real chunkservers.
+	"integration/internal/scale": {"api/bytesize", "chunkserver", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/wire"},
+	"integration/mutants":        {},
+	"integration/nemesis":        {},
 }
 
 // order lists the top-level folders from the bottom up. A package may not import from a later one.

@@ -1,0 +1,113 @@
+// Command scale measures what a chunkserver costs when it is large and old, and compares each figure
+// with its target. It counts CPU time, bytes, disk requests and memory, which do not depend on other
+// load on the machine. Only the rebuild rates are wall-clock figures; they are relative to a plain
+// copy in the same run.
+//
+// Each chunkserver is a child process on a file system wrapper that counts requests (disk.go). This
+// program plays the metadata leader and the gateway (cluster.go). Filling terabytes over a network
+// would take hours, so the children write the initial data straight to their stores (prepare.go).
+//
+// "Aged" means filled sequentially, and then 48 rounds of random 4 KiB writes to 1% of the blocks,
+// with one snapshot per round of which 24 are kept.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store"
+)
+
+// settings holds the flags.
+type settings struct {
+	dir      string
+	sizes    []uint64
+	aged     bytesize.Bytes // at most this much of a size is aged
+	stored   bytesize.Bytes // larger sizes discard their data
+	rate     bytesize.Bytes // data for the rebuild rates
+	cache    bytesize.Bytes
+	timed    bool
+	format   int
+	requests int // per measurement
+}
+
+func main() {
+	becomeNode()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if err := run(ctx, os.Args[1:], os.Stdout, os.Stderr); err != nil {
+		fmt.Fprintln(os.Stderr, "scale:", err)
+		os.Exit(1)
+	}
+}
+
+func parseFlags(args []string) (settings, error) {
+	var s settings
+	flags := flag.NewFlagSet("scale", flag.ContinueOnError)
+	size := func(to *bytesize.Bytes, name string, value bytesize.Bytes, usage string) {
+		*to = value
+		flags.Func(name, fmt.Sprintf("%s (default %v)", usage, value), func(text string) error { return to.UnmarshalText([]byte(text)) })
+	}
+	flags.StringVar(&s.dir, "dir", os.TempDir(), "directory on the disk to measure")
+	sizes := flags.String("sizes", "16G,256G,4T", "data per chunkserver, ascending; empty for the rebuild figures only")
+	size(&s.aged, "aged", 256<<30, "age at most this much of each size")
+	size(&s.stored, "stored", 256<<30, "discard the data of larger sizes below the store, and of sizes that do not fit")
+	size(&s.rate, "rate", 4<<30, "data for measuring rebuild rates")
+	size(&s.cache, "cache", 256<<20, "cache of each store")
+	flags.BoolVar(&s.timed, "timed", true, "measure rebuild rates, which needs an idle machine")
+	flags.IntVar(&s.format, "format", store.Newest, "directory format")
+	flags.IntVar(&s.requests, "requests", 700_000, "random writes per measurement; the default spans five checkpoints")
+	if err := flags.Parse(args); err != nil {
+		return s, err
+	}
+	for text := range strings.FieldsFuncSeq(*sizes, func(r rune) bool { return r == ',' }) {
+		var size bytesize.Bytes
+		if err := size.UnmarshalText([]byte(text)); err != nil {
+			return s, err
+		}
+		s.sizes = append(s.sizes, uint64(size))
+	}
+	for _, size := range append([]uint64{uint64(s.aged), uint64(s.rate)}, s.sizes...) {
+		if size%chunk.Size != 0 {
+			return s, fmt.Errorf("size %v is not a multiple of 16M", bytesize.Bytes(size))
+		}
+	}
+	if s.requests < 100 {
+		return s, errors.New("-requests must be at least 100")
+	}
+	return s, nil
+}
+
+// run prints the tables to out, and its progress to log.
+func run(ctx context.Context, args []string, out, log io.Writer) error {
+	s, err := parseFlags(args)
+	if err != nil {
+		return err
+	}
+	var sized, other table
+	for _, size := range s.sizes {
+		for _, measure := range []func(*cluster, *column) error{measureFresh, measureAged} {
+			err := withCluster(ctx, &s, size, log, func(c *cluster) error { return measure(c, sized.column(c.title())) })
+			if err != nil {
+				return fmt.Errorf("%v: %w", bytesize.Bytes(size), err)
+			}
+		}
+	}
+	sized.print(out)
+	rebuilds := other.column("rebuilds")
+	err = withCluster(ctx, &s, min(uint64(s.rate), 128<<20), log, func(c *cluster) error { return measureSharing(c, rebuilds) })
+	if err == nil && s.timed {
+		err = withCluster(ctx, &s, uint64(s.rate), log, func(c *cluster) error { return measureRates(c, rebuilds) })
+	}
+	other.print(out)
+	return err
+}

@@ -1,0 +1,110 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"text/tabwriter"
+)
+
+// A target judges a figure. first is the same figure in the first column that has it.
+type target struct {
+	text string
+	met  func(value, first float64) bool // nil if the figure has no target
+}
+
+var noTarget = target{text: "-"}
+
+func atMost(limit float64) target {
+	return target{fmt.Sprintf("at most %g", limit), func(value, _ float64) bool { return value <= limit }}
+}
+
+func atLeast(goal float64) target {
+	return target{fmt.Sprintf("at least %.2g", goal), func(value, _ float64) bool { return value >= goal }}
+}
+
+// flat is the target of a figure that must not grow with the stored data.
+func flat(factor float64) target {
+	return target{fmt.Sprintf("at most %g times the first", factor), func(value, first float64) bool { return value <= factor*first }}
+}
+
+// A table has a row for each figure and a column for each size.
+type table struct {
+	rows    []row
+	columns []*column
+}
+
+type row struct {
+	name   string
+	target target
+}
+
+type column struct {
+	table  *table
+	title  string
+	values map[string]float64
+}
+
+// column returns the column with a title, and adds it if it is new.
+func (t *table) column(title string) *column {
+	if i := slices.IndexFunc(t.columns, func(c *column) bool { return c.title == title }); i >= 0 {
+		return t.columns[i]
+	}
+	t.columns = append(t.columns, &column{t, title, make(map[string]float64)})
+	return t.columns[len(t.columns)-1]
+}
+
+// set records a figure.
+func (c *column) set(name string, value float64, want target) {
+	if !slices.ContainsFunc(c.table.rows, func(r row) bool { return r.name == name }) {
+		c.table.rows = append(c.table.rows, row{name, want})
+	}
+	c.values[name] = value
+}
+
+func (t *table) print(out io.Writer) {
+	if len(t.rows) == 0 {
+		return
+	}
+	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	fmt.Fprint(w, "\nper chunkserver\ttarget")
+	for _, c := range t.columns {
+		fmt.Fprint(w, "\t", c.title)
+	}
+	for _, r := range t.rows {
+		fmt.Fprint(w, "\n", r.name, "\t", r.target.text)
+		first := math.NaN()
+		for _, c := range t.columns {
+			value, measured := c.values[r.name]
+			if !measured {
+				fmt.Fprint(w, "\tnot measured")
+				continue
+			}
+			if math.IsNaN(first) {
+				first = value
+			}
+			fmt.Fprint(w, "\t", number(value), r.target.verdict(value, first))
+		}
+	}
+	fmt.Fprintln(w)
+	w.Flush()
+}
+
+func (t target) verdict(value, first float64) string {
+	switch {
+	case t.met == nil:
+		return ""
+	case t.met(value, first):
+		return " met"
+	}
+	return " MISSED"
+}
+
+// number formats a value with at least three significant digits and no exponent.
+func number(value float64) string {
+	if value >= 100 {
+		return fmt.Sprintf("%.0f", value)
+	}
+	return fmt.Sprintf("%.3g", value)
+}
