@@ -21,7 +21,6 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -64,16 +63,12 @@ type session struct {
 }
 
 // withCluster calls use with a cluster for size bytes, and then removes its processes and files.
-func withCluster(ctx context.Context, s *settings, size uint64, log io.Writer, use func(*cluster) error) error {
+func withCluster(ctx context.Context, s *settings, size uint64, discard bool, log io.Writer, use func(*cluster) error) error {
 	dir, err := os.MkdirTemp(s.dir, "scale-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	space, err := vfs.Dir(dir).Space()
-	if err != nil {
-		return err
-	}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
@@ -84,7 +79,7 @@ func withCluster(ctx context.Context, s *settings, size uint64, log io.Writer, u
 	defer cancel()
 	c := &cluster{
 		settings: s, ctx: ctx, log: log, dir: dir, size: size, id: uuid.NewString(), address: listener.Addr().String(), epoch: 1,
-		discard: size > uint64(s.stored) || 4*size > space.Free.Bytes,
+		discard: discard,
 		nodes:   make(map[chunk.ChunkserverID]*node), sessions: make(map[chunk.ChunkserverID]*session),
 	}
 	c.workload = newWorkload(c.discard, 2)

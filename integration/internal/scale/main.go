@@ -25,6 +25,7 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // settings holds the flags.
@@ -87,6 +88,24 @@ func parseFlags(args []string) (settings, error) {
 	return s, nil
 }
 
+// discards reports whether the data of a size must be discarded. Two replicas and their snapshots
+// have to fit.
+func (s *settings) discards(size uint64) (bool, error) {
+	space, err := vfs.Dir(s.dir).Space()
+	return size > uint64(s.stored) || 4*size > space.Free.Bytes, err
+}
+
+// measure adds the column of one size to a table.
+func (s *settings) measure(ctx context.Context, size uint64, discard bool, to *table, log io.Writer) error {
+	for _, measure := range []func(*cluster, *column) error{measureFresh, measureAged} {
+		err := withCluster(ctx, s, size, discard, log, func(c *cluster) error { return measure(c, to.column(c.title(), discard)) })
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // run prints the tables to out, and its progress to log.
 func run(ctx context.Context, args []string, out, log io.Writer) error {
 	s, err := parseFlags(args)
@@ -94,19 +113,25 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 		return err
 	}
 	var sized, other table
+	baseline := false // the first size has been measured without data
 	for _, size := range s.sizes {
-		for _, measure := range []func(*cluster, *column) error{measureFresh, measureAged} {
-			err := withCluster(ctx, &s, size, log, func(c *cluster) error { return measure(c, sized.column(c.title())) })
-			if err != nil {
-				return fmt.Errorf("%v: %w", bytesize.Bytes(size), err)
-			}
+		discard, err := s.discards(size)
+		if discard && !baseline && size != s.sizes[0] { // discarding saves CPU time, so compare like with like
+			err = s.measure(ctx, s.sizes[0], true, &sized, log)
+		}
+		if baseline = baseline || discard; err == nil {
+			err = s.measure(ctx, size, discard, &sized, log)
+		}
+		if err != nil {
+			sized.print(out)
+			return fmt.Errorf("%v: %w", bytesize.Bytes(size), err)
 		}
 	}
 	sized.print(out)
-	rebuilds := other.column("rebuilds")
-	err = withCluster(ctx, &s, min(uint64(s.rate), 128<<20), log, func(c *cluster) error { return measureSharing(c, rebuilds) })
+	rebuilds := other.column("rebuilds", false)
+	err = withCluster(ctx, &s, min(uint64(s.rate), 128<<20), false, log, func(c *cluster) error { return measureSharing(c, rebuilds) })
 	if err == nil && s.timed {
-		err = withCluster(ctx, &s, uint64(s.rate), log, func(c *cluster) error { return measureRates(c, rebuilds) })
+		err = withCluster(ctx, &s, uint64(s.rate), false, log, func(c *cluster) error { return measureRates(c, rebuilds) })
 	}
 	other.print(out)
 	return err

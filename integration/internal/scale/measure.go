@@ -55,8 +55,7 @@ func (c *cluster) cost(what string, warmUp, work func() error) (counts, error) {
 
 // measureFresh measures a sequentially filled store.
 func measureFresh(c *cluster, out *column) error {
-	c.progress("fill")
-	if _, err := c.prepare(job{Fill: c.size}, primary, secondary); err != nil {
+	if err := c.fill(); err != nil {
 		return err
 	}
 	f, err := footprintOf(c.dirOf(primary))

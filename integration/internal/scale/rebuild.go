@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"time"
 
@@ -16,11 +15,8 @@ import (
 // idleShare is the fraction of a plain copy's rate at which an idle cluster must rebuild.
 const idleShare = 0.7
 
-// fillWithData fills the two chunkservers for a measurement that needs real data.
-func (c *cluster) fillWithData() error {
-	if c.discard {
-		return fmt.Errorf("%s cannot store four times the data of -rate: choose another -dir, a smaller -rate or a larger -stored", c.settings.dir)
-	}
+// fill fills the two chunkservers.
+func (c *cluster) fill() error {
 	c.progress("fill")
 	_, err := c.prepare(job{Fill: c.size}, primary, secondary)
 	return err
@@ -28,7 +24,7 @@ func (c *cluster) fillWithData() error {
 
 // measureSharing rebuilds a volume with three flattened clones.
 func measureSharing(c *cluster, out *column) error {
-	if err := c.fillWithData(); err != nil {
+	if err := c.fill(); err != nil {
 		return err
 	}
 	_, err := c.cost("flatten", nil, func() error {
@@ -49,7 +45,7 @@ func measureSharing(c *cluster, out *column) error {
 
 // measureRates compares the rates of rebuilds with that of a plain copy on the same disk.
 func measureRates(c *cluster, out *column) error {
-	if err := c.fillWithData(); err != nil {
+	if err := c.fill(); err != nil {
 		return err
 	}
 	plain, err := c.plainCopy()

@@ -3,12 +3,12 @@ package main
 import (
 	"fmt"
 	"io"
-	"math"
 	"slices"
 	"text/tabwriter"
 )
 
-// A target judges a figure. first is the same figure in the first column that has it.
+// A target judges a figure. first is the same figure at the first size, with the data likewise stored
+// or discarded.
 type target struct {
 	text string
 	met  func(value, first float64) bool // nil if the figure has no target
@@ -41,17 +41,18 @@ type row struct {
 }
 
 type column struct {
-	table  *table
-	title  string
-	values map[string]float64
+	table   *table
+	title   string
+	discard bool
+	values  map[string]float64
 }
 
 // column returns the column with a title, and adds it if it is new.
-func (t *table) column(title string) *column {
+func (t *table) column(title string, discard bool) *column {
 	if i := slices.IndexFunc(t.columns, func(c *column) bool { return c.title == title }); i >= 0 {
 		return t.columns[i]
 	}
-	t.columns = append(t.columns, &column{t, title, make(map[string]float64)})
+	t.columns = append(t.columns, &column{t, title, discard, make(map[string]float64)})
 	return t.columns[len(t.columns)-1]
 }
 
@@ -74,17 +75,17 @@ func (t *table) print(out io.Writer) {
 	}
 	for _, r := range t.rows {
 		fmt.Fprint(w, "\n", r.name, "\t", r.target.text)
-		first := math.NaN()
+		first := make(map[bool]float64)
 		for _, c := range t.columns {
 			value, measured := c.values[r.name]
 			if !measured {
 				fmt.Fprint(w, "\tnot measured")
 				continue
 			}
-			if math.IsNaN(first) {
-				first = value
+			if _, known := first[c.discard]; !known {
+				first[c.discard] = value
 			}
-			fmt.Fprint(w, "\t", number(value), r.target.verdict(value, first))
+			fmt.Fprint(w, "\t", number(value), r.target.verdict(value, first[c.discard]))
 		}
 	}
 	fmt.Fprintln(w)
