@@ -10,7 +10,7 @@ export CGO_ENABLED ?= 0
 # -trimpath lets all clones share the build cache.
 export GOFLAGS := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath)
 
-.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-clusters test-races test-packages lint lint-api lint-text deps fuzz chaos bench bench-io clean
+.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-clusters test-races test-packages lint lint-api lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -151,8 +151,11 @@ chaos: ## run the long random tests: simulators, mutants, the store's model, pro
 	for release in $(PREVIOUS); do $(GO) test -timeout 60m ./integration ./integration/nemesis -previous $$release || exit; done
 	$(GO) test -v -timeout 3h ./integration/nemesis -long -soak 1h # -v prints the stalls
 
-bench: ## run the benchmarks, and print their ratios to plain files in one table
+bench: bench-scale ## run bench-scale and the packages' benchmarks, and print their ratios to plain files in one table
 	$(GO) run ./integration/figures -timeout 30m ./...
+
+bench-scale: ## measure a chunkserver at 16 GiB, 256 GiB and 4 TiB, fresh and aged, and rebuild rates; takes hours, or less with SCALEFLAGS="-sizes 1G,16G"
+	$(GO) run ./integration/internal/scale $(SCALEFLAGS)
 
 bench-io: build deps ## as root: run fio against three nodes over TCP, with TLS, and as separate roles; CEPH=/path/ceph.conf adds RBD, VITASTOR="fio's options" adds Vitastor
 	$(GO) run ./integration/bench --binary $(BIN) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)
