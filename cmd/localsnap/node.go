@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/localsnap/localsnap/cluster/address"
@@ -41,6 +42,19 @@ const (
 	maxDisks          = 64
 )
 
+// nodeDisk is the data directory of a chunkserver, and its class if that is not the node's.
+type nodeDisk struct{ dir, class string }
+
+func (d *nodeDisk) UnmarshalText(text []byte) error {
+	dir, option, more := strings.Cut(string(text), ",")
+	class, isClass := strings.CutPrefix(option, "class=")
+	if dir == "" || more && (!isClass || class == "") {
+		return fmt.Errorf("invalid disk %q: write DIR or DIR,class=NAME", text)
+	}
+	*d = nodeDisk{dir, class}
+	return nil
+}
+
 type nodeServe struct {
 	Data      string           `required:"" placeholder:"DIR" help:"Parent of the data directories: server, chunkserver, gateway and node."`
 	Address   string           `required:"" placeholder:"HOST" help:"IP address or DNS name at which other machines reach this one."`
@@ -49,7 +63,7 @@ type nodeServe struct {
 	ID        string           `help:"ID of this machine's metadata server."`
 	Servers   []address.Server `placeholder:"HOST:PORT" help:"API addresses of metadata servers. A server with an empty directory joins them."`
 	Bootstrap bool             `help:"Create a new cluster if the server's directory is empty. Use it only for the first start of the first node; node init needs no such flag."`
-	Disk      []string         `sep:"none" placeholder:"DIR" help:"Data directory of one more chunkserver, which gets the next port. Repeat for each additional disk."`
+	Disk      []nodeDisk       `sep:"none" placeholder:"DIR[,class=NAME]" help:"Data directory of one more chunkserver, which gets the next port. Repeat for each additional disk. The class defaults to --class."`
 	Metrics   address.HostPort `placeholder:"HOST:PORT" help:"Address for the first chunkserver's Prometheus metrics. The gateway uses PORT+1, and additional chunkservers the ports from PORT+2."`
 	network   `embed:""`
 	LogLevel  slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
@@ -94,9 +108,10 @@ func (c *nodeServe) role() *role.Node {
 		n.Server = s
 	}
 	if c.has(identity.Chunkserver) {
-		for i, dir := range append([]string{filepath.Join(c.Data, "chunkserver")}, c.Disk...) {
+		for i, disk := range append([]nodeDisk{{dir: filepath.Join(c.Data, "chunkserver")}}, c.Disk...) {
 			s := c.chunkserver(1 + len(c.Disk))
-			s.Dir, s.Listen, s.Metrics = dir, c.api().Plus(chunkserverOffset+i), c.metrics(i+min(i, 1))
+			s.Dir, s.Listen, s.Metrics = disk.dir, c.api().Plus(chunkserverOffset+i), c.metrics(i+min(i, 1))
+			s.Class = cmp.Or(disk.class, s.Class)
 			n.Chunkservers = append(n.Chunkservers, s)
 		}
 	}

@@ -1,0 +1,68 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// parseNode parses the flags that node init would store.
+func parseNode(roles, flags string) (*nodeServe, error) {
+	setup := nodeSetup{ConfigDir: "/conf", DataDir: "/data", Flags: strings.Fields(flags)}
+	return setup.parse(fsm.Profile{Name: "m1", Roles: strings.Split(roles, ","), Addresses: []string{"127.0.0.1"}}, nil)
+}
+
+func TestNodeLayout(t *testing.T) {
+	t.Parallel()
+	c, err := parseNode("server,chunkserver,gateway", "--class=ssd --disk=/a --disk=/b,class=hdd --metrics=127.0.0.1:5595")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := c.role()
+	got := []string{fmt.Sprintln(n.Server.Dir, n.Server.Members[0].At), fmt.Sprintln(n.Gateway.Dir, n.Gateway.Metrics.Port)}
+	for _, s := range n.Chunkservers {
+		got = append(got, fmt.Sprintln(s.Dir, s.Listen.Port, s.Metrics.Port, s.Class))
+	}
+	want := []string{"/data/server 127.0.0.1:5555\n", "/data/gateway 5596\n", "/data/chunkserver 5585 5595 ssd\n", "/a 5586 5597 ssd\n", "/b 5587 5598 hdd\n"}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestNodeRejectsFlags(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ roles, flags, want string }{
+		{"server", "--disk=/a", "requires the role chunkserver"},
+		{"gateway", "", "needs the addresses of the servers"},
+		{"server,chunkserver", "--disk=/data/chunkserver/", "already the directory"},
+		{"server,chunkserver", "--disk=/a,hdd", "DIR,class=NAME"},
+		{"server,chunkserver", "--port=65530", "--port be from"},
+		{"server", "--zone=$HOME", "cannot be stored"},
+		{"server", "--unknown", "unknown flag"},
+	} {
+		if _, err := parseNode(c.roles, c.flags); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s with %q: got %v, want %q", c.roles, c.flags, err, c.want)
+		}
+	}
+}
+
+// Joining again retains the operator's flags and comments.
+func TestWriteNodeConfig(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "node.conf")
+	if err := os.WriteFile(path, []byte("# comment\nLOCALSNAP_ARGS=--zone=a\nLOCALSNAP_NODE=--id=old"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := writeNodeConfig(path, []string{"--id=new", "--role=server"}, nil); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(path); err != nil || string(got) != "# comment\nLOCALSNAP_ARGS=--zone=a\nLOCALSNAP_NODE=--id=new --role=server\n" {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
