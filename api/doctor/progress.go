@@ -67,7 +67,7 @@ func checkRebuild(e *Evidence, found *findings) {
 	if r == nil {
 		return
 	}
-	why, do := "No replica is missing, so these moves yield to client I/O.", []Action{wait("wait, and watch the progress: localsnap top")}
+	why, do := "These copysets have lost no replica, so the copying yields to client I/O.", []Action{wait("wait, and watch the progress: localsnap top")}
 	if r.Missing {
 		why = "The rebuild shares the disks with client I/O, so the remaining time depends on the load."
 	}

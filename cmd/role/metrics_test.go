@@ -132,6 +132,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 	documented := ownMetric.FindAllString(string(text), -1)
 	slices.Sort(documented)
 	all := []string{"localsnap_certificate_expiry_timestamp_seconds", "localsnap_certificate_troubles"} // see TestSecuredCluster
+	all = append(all, "localsnap_store_conversion_ratio")                                               // exported only during a conversion
 	for _, role := range []scrape.Metrics{leader, chunkserver, gateway} {
 		for name := range role {
 			if ownMetric.MatchString(name) {
