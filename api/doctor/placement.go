@@ -9,31 +9,39 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// checkPlacement checks that replicas are spread across machines and zones.
+// checkPlacement checks that replicas are spread across the machines and zones of their class.
 func checkPlacement(e *Evidence, found *findings) {
 	var fleet []client.Chunkserver // chunkservers that placement considers
+	classes := make(map[uint64]string)
 	for _, c := range e.Fleet.Chunkservers {
-		if !c.Draining && (c.Connected || c.Copysets > 0) {
+		if classes[c.ID] = c.Class; !c.Draining && (c.Connected || c.Copysets > 0) {
 			fleet = append(fleet, c)
 		}
 	}
-	host := func(c client.Chunkserver) string { return c.Host }
-	zone := func(c client.Chunkserver) string { return c.Zone }
-	if i := slices.IndexFunc(fleet, func(c client.Chunkserver) bool { return c.Zone == "" }); i >= 0 && len(split(fleet, zone)) > 1 {
+	if i := slices.IndexFunc(fleet, func(c client.Chunkserver) bool { return c.Zone == "" }); i >= 0 && len(split(fleet, zoneOf)) > 1 {
 		found.add(Warning, name(fleet[i])+" has no zone, but others do", "Replicas are not moved between machines or zones until every chunkserver has a zone.",
 			hand("start it with --zone: localsnap chunkserver serve --help"))
 		return
 	}
-	machines := split(fleet, host)
 	named := slices.ContainsFunc(fleet, func(c client.Chunkserver) bool { return !strings.Contains(c.Address, c.Host) })
-	if len(machines) == 1 && named { // not worth a note if the addresses show a single machine
+	if len(split(fleet, hostOf)) == 1 && named { // not worth a note if the addresses show a single machine
 		found.add(Note, "all chunkservers have the same --host", "Replicas are not spread across machines.",
 			hand("if they run on different machines, give each machine its own --host: localsnap chunkserver list"))
 	}
 	checkHosts(fleet, found)
-	checkSpread(e.Pool.Copysets, "machine", machines, found)
-	checkSpread(e.Pool.Copysets, "zone", split(fleet, zone), found)
+	for _, class := range slices.Compact(slices.Sorted(maps.Values(classes))) {
+		disks := slices.DeleteFunc(slices.Clone(fleet), func(c client.Chunkserver) bool { return c.Class != class })
+		copysets := slices.DeleteFunc(slices.Clone(e.Pool.Copysets), func(set client.Copyset) bool {
+			return slices.ContainsFunc(set.Members, func(m client.CopysetMember) bool { return classes[m.Chunkserver] != class })
+		})
+		checkSpread(copysets, "machine", split(disks, hostOf), found)
+		checkSpread(copysets, "zone", split(disks, zoneOf), found)
+	}
 }
+
+func hostOf(c client.Chunkserver) string { return c.Host }
+
+func zoneOf(c client.Chunkserver) string { return c.Zone }
 
 // checkHosts reports machines that count as several because their chunkservers use
 // different host names. A cluster on a single machine is assumed to be a test setup.

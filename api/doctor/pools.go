@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -28,6 +29,36 @@ func checkPools(e *Evidence, found *findings) {
 			found.add(Warning, fmt.Sprintf("pool %s is degraded: %d of its %d copysets have fewer than %s in sync", p.Name, p.Degraded, p.Copysets, replicaWords(p.Replicas)),
 				"Its volumes tolerate fewer failures until the replicas are back.", do)
 		}
+	}
+}
+
+// checkPoolSettings reports pools and classes that need an operator's decision.
+func checkPoolSettings(e *Evidence, found *findings) {
+	disks := make(map[string]int) // by class
+	for _, c := range e.Fleet.Chunkservers {
+		disks[c.Class]++
+	}
+	for _, p := range e.Pools.Pools {
+		class := cmp.Or(p.Class, "default")
+		switch {
+		case p.Unconfirmed:
+			found.add(Warning, fmt.Sprintf("pool %s has replicas that its restored settings would remove", p.Name),
+				fmt.Sprintf("The backup specifies %s on class %s, which may have been changed since. The pool is not rebalanced until you decide.", replicaWords(p.Replicas), class),
+				hand(fmt.Sprintf("set the right --class and --replicas, or apply these: localsnap pool set %s --confirm", p.Name)))
+		case disks[p.Class] < p.Replicas && len(e.Fleet.Chunkservers) >= e.mostReplicas(): // else see checkChunkservers
+			found.add(Problem, fmt.Sprintf("pool %s needs %s, but class %s has %d chunkservers", p.Name, replicaWords(p.Replicas), class, disks[p.Class]),
+				"Each replica needs its own chunkserver of that class.",
+				add(fmt.Sprintf("start more with --class %s, or change the pool: localsnap pool set --help", class)))
+		}
+	}
+	if len(e.Pools.Unknown) > 0 {
+		var ranges []string
+		for _, r := range e.Pools.Unknown {
+			ranges = append(ranges, r.String())
+		}
+		found.add(Warning, fmt.Sprintf("copysets %s are unknown to the restored metadata", strings.Join(ranges, ", ")),
+			"They were created after the backup. Their volumes cannot be opened, and their replicas use space.",
+			hand("restore a newer metadata backup if there is one, or else delete them: localsnap copyset discard --confirm"))
 	}
 }
 

@@ -21,6 +21,10 @@ func TestPoolFindings(t *testing.T) {
 			[]string{"note: 2.0 TiB is provisioned in pool ssd, but the disks hold only 1.0 TiB with two replicas"}},
 		"pools fit alone but not together": {func(standard, scratch, _ *client.Pool) { standard.Promised, scratch.Promised = tib, 4*tib },
 			[]string{"note: 7.0 TiB is provisioned in the pools default, scratch, counting all replicas, but their shared disks hold only 6.0 TiB"}},
+		"unconfirmed": {func(_, scratch, _ *client.Pool) { scratch.Unconfirmed = true },
+			[]string{"warning: pool scratch has replicas that its restored settings would remove"}},
+		"class too small": {func(_, _, ssd *client.Pool) { ssd.Replicas = 3 },
+			[]string{"problem: pool ssd needs three replicas, but class ssd has 2 chunkservers"}},
 		"health": {func(standard, scratch, ssd *client.Pool) {
 			standard.Health, standard.Degraded = client.PoolDegraded, 5
 			scratch.Health, scratch.Unavailable = client.PoolUnavailable, 7

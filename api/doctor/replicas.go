@@ -10,10 +10,15 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// replicas returns the largest replica count among the copysets stored on c's class.
+// replicas returns the largest replica count among the pools and copysets stored on c's class.
 func (e *Evidence) replicas(c client.Chunkserver) (n int) {
 	if len(e.Pool.Copysets) == 0 {
 		return e.mostReplicas()
+	}
+	for _, p := range e.Pools.Pools { // its copysets may not have reached its count yet
+		if p.Class == c.Class {
+			n = max(n, p.Replicas)
+		}
 	}
 	classes := make(map[uint64]string)
 	for _, o := range e.Fleet.Chunkservers {

@@ -103,7 +103,7 @@ func (f *Fleet) Resume(state *fsm.State, orphans []chunk.Copyset, found map[chun
 		lost := state.Lost(p.Name)
 		var doubtful []chunk.CopysetID
 		ready := slices.DeleteFunc(inPool(orphans, p), func(c chunk.Copyset) bool {
-			if lost || allReplied(known, found[c.ID]) || evidentlyCurrent(found[c.ID], promised[c.ID], p.Replicas) {
+			if lost || allReplied(known, found[c.ID]) || f.evidentlyCurrent(p, found[c.ID], promised[c.ID]) {
 				return false
 			}
 			doubtful = append(doubtful, c.ID)
@@ -126,14 +126,18 @@ func allReplied(known []fsm.Chunkserver, found map[chunk.Member]wire.Sealed) boo
 	})
 }
 
-// evidentlyCurrent reports whether enough replicas were in sync in the last epoch that any connected
-// chunkserver has seen. If the copyset had moved away, its former members would have seen a later one.
-func evidentlyCurrent(found map[chunk.Member]wire.Sealed, promised chunk.Epoch, replicas int) bool {
+// evidentlyCurrent reports whether a copyset has not left the class of its pool: no other class has
+// its data, and enough replicas were in sync in the last epoch that any connected chunkserver has
+// seen. If it had moved away, its former members would have seen a later one.
+func (f *Fleet) evidentlyCurrent(p fsm.Pool, found map[chunk.Member]wire.Sealed, promised chunk.Epoch) bool {
 	current := 0
-	for _, end := range found {
+	for m, end := range found {
+		if end.LSN > 0 && f.class(m.Chunkserver) != p.Class {
+			return false
+		}
 		current += count(end.Whole && end.Through() >= promised)
 	}
-	return current >= min(replicas, redundant)
+	return current >= min(p.Replicas, redundant)
 }
 
 // Adopt builds configurations for orphaned copysets from their sealed replicas. The error lists the

@@ -51,7 +51,7 @@ func (c *caller) rest() {
 
 // primary returns the copyset at its primary, if that can be asked.
 func (c *caller) primary() *shell {
-	if len(c.w.known) == 0 {
+	if int(c.copyset) >= len(c.w.known) {
 		return nil
 	}
 	cs := c.w.listener(c.w.addresses[c.w.known[c.copyset].Primary])

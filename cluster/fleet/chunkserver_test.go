@@ -22,6 +22,7 @@ type chunkserver struct {
 	index         int
 	host          string
 	zone          string
+	class         string
 	misnamed      bool   // it calls its machine by another name
 	expired       bool   // its certificate has ended
 	moves         int    // how often its address has changed
@@ -78,6 +79,9 @@ func (w *world) newChunkserver(machine int) *chunkserver {
 	if w.tight {
 		cs.space = blocks*w.copysets*3/4 + 3 + blocks // one volume has a snapshot
 	}
+	if w.pooled {
+		cs.space *= 3
+	}
 	if w.zones > 0 {
 		cs.zone = fmt.Sprint("z", machine%w.zones)
 	}
@@ -93,7 +97,7 @@ func (cs *chunkserver) format() {
 	for i := range cs.store {
 		cs.store[i] = byte(cs.w.rng.Uint32())
 	}
-	cs.disks = make([]*disk, cs.w.copysets)
+	cs.disks = make([]*disk, cs.w.ids())
 	for i := range cs.disks {
 		d := newDisk(0)
 		cs.disks[i] = &d
@@ -145,7 +149,11 @@ func (cs *chunkserver) introduce() wire.Register {
 	if said.Boot = cs.host; cs.misnamed {
 		said.Host += "b"
 	}
-	for _, d := range cs.disks {
+	said.Class, said.Pools, said.Past.Copysets = cs.class, true, new([]wire.PastCopyset)
+	for id, d := range cs.disks {
+		if d.promised > 0 {
+			*said.Past.Copysets = append(*said.Past.Copysets, wire.PastCopyset{ID: chunk.CopysetID(id), Promised: d.promised, Empty: d.last == 0})
+		}
 		said.Past.Copies += min(1, int(d.last))
 		said.Past.Promised = max(said.Past.Promised, d.promised)
 	}
@@ -160,7 +168,7 @@ func (cs *chunkserver) start() {
 	cs.w.runs++
 	cs.up, cs.dark, cs.asked, cs.run, cs.frozen = true, false, nil, cs.w.runs, 0
 	cs.room = resync.NewRoom(chunk.PartSize)
-	cs.cores, cs.session, cs.leader = make([]*shell, cs.w.copysets), nil, nil
+	cs.cores, cs.session, cs.leader = make([]*shell, cs.w.ids()), nil, nil
 	cs.self, cs.links, cs.load = 0, nil, wire.DiskLoad{}
 	cs.seek(20 * time.Millisecond)
 }

@@ -80,7 +80,7 @@ func (w *world) settle() {
 	}
 	for i := range 2 {
 		v := w.must(fsm.CreateVolume{User: fsm.Root, Path: fmt.Sprint("/t", i), Size: uint64(1+i) * chunk.Size}).(fsm.Volume)
-		w.homes[v.Root] = home{copyset: chunk.Locate(v.Root, 0, w.copysets)}
+		w.homes[v.Root] = home{copyset: v.Range.OrFirst(w.copysets).Locate(v.Root, 0)}
 		t := &tenant{estate: e, volume: v}
 		if e.tenants = append(e.tenants, t); w.rng.IntN(2) == 0 {
 			t.reserve()
@@ -426,7 +426,7 @@ func (t *tenant) chunks() uint32 { return t.volume.Layout.Chunks(t.volume.Size) 
 
 // write has a request arrive at the primary of a chunk, if there is one. It changes nothing.
 func (t *tenant) write(attachment uint64, index uint32, answer func(error)) {
-	c := caller{w: t.w, copyset: chunk.Locate(t.volume.Root, index, t.w.copysets)}
+	c := caller{w: t.w, copyset: t.volume.Range.OrFirst(t.w.copysets).Locate(t.volume.Root, index)}
 	if s := c.primary(); s != nil {
 		s.ask(func(ticket replica.Ticket) replica.Event {
 			return replica.Submit{Ticket: ticket, Epoch: s.core.Config().Epoch, Op: chunk.Op{
@@ -443,11 +443,12 @@ func (t *tenant) wait() {
 	if w.now-max(t.since, w.disturbed, t.at.ailed) < handover || w.doubtful != nil {
 		return
 	}
-	configs := w.configs() // after a restore, who had the volume may have written anywhere
+	copysets := t.volume.Range.OrFirst(w.copysets)
+	configs := copysets.Of(w.configs()) // after a restore, who had the volume may have written anywhere
 	if w.tally.Restored == 0 {
 		configs = nil
 		for i := range t.chunks() {
-			configs = append(configs, w.configs()[chunk.Locate(t.volume.Root, i, w.copysets)])
+			configs = append(configs, w.configs()[copysets.Locate(t.volume.Root, i)])
 		}
 	}
 	if slices.ContainsFunc(configs, func(config chunk.Copyset) bool { return !w.serves(config) }) {

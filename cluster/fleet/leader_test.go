@@ -15,19 +15,20 @@ import (
 
 // A leader is what package coordinator does around a fleet.Fleet.
 type leader struct {
-	w       *world
-	fleet   *fleet.Fleet
-	epoch   time.Time // when the world began, by its clock
-	learned int       // news that the fleet knows
-	calls   map[*fleet.Session]*chunkserver
-	busy    bool // a pass is in flight
-	rung    bool // there is to be another one
-	frozen  time.Duration
-	beats   int
-	owed    []*fleet.Session         // have not confirmed what they were told last
-	full    map[member]time.Duration // when it last heard that their disks stay full
-	lacking int                      // copysets without all their copies, as it was told last
-	puzzle  string                   // why copysets have no members, as it was told last
+	w         *world
+	fleet     *fleet.Fleet
+	epoch     time.Time // when the world began, by its clock
+	learned   int       // news that the fleet knows
+	decidedOn int       // news as of its last decision
+	calls     map[*fleet.Session]*chunkserver
+	busy      bool // a pass is in flight
+	rung      bool // there is to be another one
+	frozen    time.Duration
+	beats     int
+	owed      []*fleet.Session         // have not confirmed what they were told last
+	full      map[member]time.Duration // when it last heard that their disks stay full
+	lacking   int                      // copysets without all their copies, as it was told last
+	puzzle    string                   // why copysets have no members, as it was told last
 }
 
 // A member is a chunkserver in a copyset.
@@ -40,7 +41,7 @@ type member struct {
 func (w *world) elect() {
 	l := &leader{
 		w: w, learned: -1, calls: make(map[*fleet.Session]*chunkserver), full: make(map[member]time.Duration),
-		fleet: fleet.New(fleet.Config{Copies: w.replicas, KeepSlowDisks: w.keepSlow, Copysets: w.copysets, Patience: 2 * time.Second, ReplaceAfter: w.replaceAfter, Gather: time.Second}),
+		fleet: fleet.New(fleet.Config{Copies: w.replicas, KeepSlowDisks: w.keepSlow, Copysets: w.copysets, ReplicasPerDisk: count(w.pooled), Patience: 2 * time.Second, ReplaceAfter: w.replaceAfter, Gather: time.Second}),
 	}
 	l.epoch = epoch.Add(time.Duration(w.rng.IntN(3)-1) * w.between(0, 1e5*time.Hour))
 	w.leader = l
@@ -54,6 +55,9 @@ func (w *world) elect() {
 			l.pass()
 			l.tick()
 			l.work()
+		}
+		if w.pooled && l.beats%10 == 0 {
+			l.grow()
 		}
 	})
 }
@@ -158,8 +162,8 @@ func (l *leader) pass() {
 		}
 		return
 	}
-	for _, confirmed := range l.fleet.Confirm() {
-		l.w.must(confirmed)
+	for _, command := range l.fleet.Confirm() {
+		l.w.must(command)
 		l.learn()
 	}
 	if len(l.fleet.Orphans()) > 0 {
@@ -181,6 +185,7 @@ func (l *leader) decide() {
 	if len(next) == 0 {
 		return
 	}
+	l.decidedOn = l.learned
 	l.checkTurns(next)
 	l.checkRests(next)
 	l.checkEvictions(next)
@@ -200,7 +205,7 @@ func (l *leader) decide() {
 func (l *leader) checkTurns(next []chunk.Copyset) {
 	for _, config := range next {
 		before := l.fleet.Copysets()[config.ID]
-		if !l.w.lagged[config.Primary] || !slices.Equal(before.Members, config.Members) {
+		if !l.w.lagged[config.Primary] || config.Primary == before.Primary || l.w.demoted(before.Primary) || !slices.Equal(before.Members, config.Members) {
 			continue
 		}
 		if seen := l.fleet.Presences(l.time()); seen[config.Primary].Slow && len(seen[before.Primary].Unreachable) == 0 {
@@ -244,6 +249,9 @@ func (l *leader) commit(next []chunk.Copyset) {
 		before := present[config.ID]
 		w.logf("copyset %d: %s after %s", config.ID, shown(config), shown(before))
 		w.tally.Epochs++
+		if w.news == l.learned && l.decidedOn == w.news {
+			w.checkPlacement(before, config)
+		}
 		w.decided[config.ID] = append(w.decided[config.ID], w.now)
 		if n := len(w.decided[config.ID]); n > most && w.now-w.decided[config.ID][n-most] < 10*time.Second {
 			w.fail(calm, "copyset %d got %d configurations in %v", config.ID, most, w.now-w.decided[config.ID][n-most])
@@ -337,6 +345,7 @@ func (l *leader) tell() {
 }
 
 func (l *leader) configure(cs *chunkserver, s *fleet.Session, what wire.Configure) {
+	l.w.checkUnknown(cs, what.Copysets)
 	done := false
 	answer := func(confirmed bool) {
 		if !done {

@@ -122,6 +122,23 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "take unacknowledged writes for a sign of others", File: "../../chunkserver/wire/chunkserver.go",
 		Old: "return max(s.Epoch, s.InSync)", New: "return s.Epoch", By: "TestAssemble"},
 
+	// Pools, classes and ranges.
+	{Name: "pick candidates from the default class", File: "spread.go", Old: "for _, d := range p.targets[s.class] {\n\t\tif config", New: "for _, d := range p.targets[\"\"] {\n\t\tif config"},
+	{Name: "leave replicas in their old class", File: "pool.go", Old: "return !s.restored && o.chunkservers[id].class != s.class", New: "return s.restored && id == 0"},
+	{Name: "move replicas to a restored class unconfirmed", File: "adopt.go", By: "TestRestoredClassMovesNothing",
+		Old: " && !p.Unwanted(f.copysets, f.known) {", New: " {"},
+	{Name: "apply a restored replica count unconfirmed", File: "pool.go", Old: "return max(s.replicas, config.ReplicaCount())", New: "return s.replicas"},
+	{Name: "reuse copyset IDs after a restore", File: "admit.go", Old: "r.End = max(r.End, c.ID+1)", New: "_ = c"},
+	{Name: "drop unknown copysets unconfirmed", File: "../../fsm/range.go",
+		Old: "Count: int(end - first)}}", New: "Count: int(end - first)}, Epoch: chunk.Epoch(s.Revived() + 1)}"},
+	{Name: "never drop retired copysets", File: "fleet.go", Old: "orphaned(config) && f.inUse(config.ID) {\n\t\t\tcontinue", New: "orphaned(config) {\n\t\t\tcontinue"},
+	{Name: "let every pool wait for every class", File: "adopt.go", By: "TestRestoredPoolResumesWithoutOtherClass",
+		Old: "if cs.Class != p.Class && !slices.Contains(p.Holders, cs.ID) {", New: "if p.Name == \"\" {"},
+	{Name: "resume from a class that the pool has left", File: "adopt.go", By: "TestRestoredPoolDoesNotResumeFromStaleClass",
+		Old: "return current >= min(p.Replicas, redundant)", New: "return current >= 0"},
+	{Name: "ignore capacities", File: "plan.go", By: "TestGrowth", Old: "(d.load + weight) / max(1, d.capacity)", New: "d.load + weight"},
+	{Name: "refill a disk that ran full", File: "load.go", By: "TestDiskThatRanFullIsNotRefilledAtOnce", Old: "d.ranOut = s.lastContact", New: "_ = d"},
+
 	// Who keeps volumes.
 	{Name: "end an attachment when one copyset refuses its writer", File: "../lease/errand.go",
 		Old: "func(e Errand) bool { return !e.done }", New: "func(e Errand) bool { return false }"},

@@ -50,6 +50,9 @@ func (w *world) examine() []doctor.Finding {
 	state := w.state.State()
 	known := api.Chunkservers(state, coordinator.Presences(l.fleet, l.time()), coordinator.Strangers(l.fleet, l.time()))
 	e := doctor.Evidence{Now: w.time(), Fleet: known, Pool: api.Copysets(state, nil), Ends: make(map[string]time.Time)}
+	if w.pooled {
+		e.Pools = api.Pools(state, coordinator.Presences(l.fleet, l.time()), nil)
+	}
 	for _, cs := range w.chunkservers {
 		if cs.expired && cs.up {
 			e.Ends[cs.address] = epoch
@@ -259,7 +262,11 @@ func (o *operator) do(a doctor.Action) {
 	case doctor.Add:
 		if len(w.chunkservers) < maxChunkservers {
 			w.machines++
-			w.newChunkserver(w.machines).start()
+			if w.newChunkserver(w.machines).start(); w.pooled {
+				cs := w.newChunkserver(w.machines)
+				cs.class = otherClass
+				cs.start()
+			}
 		}
 	case doctor.Stop:
 		delete(o.done, deed(doctor.Action{Do: doctor.Add})) // the next disk that is replaced takes another one

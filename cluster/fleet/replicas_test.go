@@ -3,6 +3,7 @@ package fleet_test
 import (
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -36,7 +37,12 @@ func (w *world) recount() {
 }
 
 // replicasOf returns the replica count of a copyset's pool.
-func (w *world) replicasOf(chunk.Copyset) int { return w.replicas }
+func (w *world) replicasOf(config chunk.Copyset) int {
+	if p, _ := w.poolOf(config.ID); w.pooled {
+		return p.Replicas
+	}
+	return w.replicas
+}
 
 // checkEvictions checks the replicas that the next configurations take out.
 func (l *leader) checkEvictions(next []chunk.Copyset) {
@@ -93,6 +99,9 @@ func scenario(t *testing.T, seeds uint64, happen func(*world)) {
 	state := fsm.NewTrial()
 	for seed := range seeds {
 		if _, err := (schedule{seed: seed}).inWorld(state, nil, happen); err != nil {
+			story := new(strings.Builder)
+			schedule{seed: seed}.inWorld(state, story, happen)
+			t.Log(story)
 			t.Errorf("schedule %d: %v", seed, err)
 		}
 	}

@@ -26,6 +26,12 @@ func (w *world) restore() {
 	if !w.ravage() {
 		late = w.late()
 	}
+	w.restoreTo(kept, late, 1)
+}
+
+// restoreTo continues the cluster from the commands kept, without the chunkserver late. The operator
+// miscounts the chunkservers in so many of four cases.
+func (w *world) restoreTo(kept []fsm.Command, late *chunkserver, miscounts int) {
 	w.bereft = w.bereft || w.doubtful != nil || late != nil
 	w.state.Undo()
 	w.log = nil
@@ -43,7 +49,7 @@ func (w *world) restore() {
 		}
 	}
 	chunkservers := len(w.state.State().Chunkservers()) + len(w.counted)
-	if w.rng.IntN(4) == 0 {
+	if w.rng.IntN(4) < miscounts {
 		w.logf("an operator counts a chunkserver too many")
 		chunkservers, w.counted = chunkservers+1, nil
 	}
@@ -62,6 +68,9 @@ func (w *world) restore() {
 	w.tally.Restored++
 	w.strange = true
 	w.disturb()
+	if w.pooled {
+		w.forgetCopysets()
+	}
 	w.restored(len(kept))
 }
 
@@ -71,8 +80,8 @@ func (w *world) recover() {
 	o := operator{w: w, done: make(map[string][]time.Duration)}
 	var again func()
 	again = func() {
-		if seeking, _ := w.state.State().Seeking(fsm.DefaultPool); len(seeking) == 0 {
-			w.must(fsm.SetPool{Name: fsm.DefaultPool, Confirm: true})
+		if !w.seeking() {
+			w.confirmRestore()
 			w.recovering--
 			return
 		}
@@ -89,7 +98,7 @@ func (w *world) late() *chunkserver {
 	if w.doubtful != nil || w.rng.IntN(2) == 0 {
 		return nil
 	}
-	for _, config := range w.configs() {
+	for _, config := range w.inUse() {
 		m := config.Member(cs.id)
 		if m != nil && m.State == chunk.InSync && !slices.ContainsFunc(config.Members, func(o chunk.Member) bool {
 			other := w.byID(o.Chunkserver)
@@ -125,6 +134,7 @@ func (l *leader) adopt() {
 		return
 	}
 	l.busy = true
+	allThere := l.hasAllCounted()
 	found := make(map[chunk.CopysetID]map[chunk.Member]wire.Sealed)
 	for _, config := range orphans {
 		found[config.ID] = make(map[chunk.Member]wire.Sealed)
@@ -136,13 +146,15 @@ func (l *leader) adopt() {
 		}
 		over, l.busy = true, false
 		if err == nil {
+			l.learn()
 			var next []chunk.Copyset
 			if next, err = l.fleet.Resume(w.state.State(), orphans, found); len(next) > 0 {
+				l.decidedOn = l.learned
 				l.commit(next)
 				l.learn()
 				l.tell()
 			}
-			if err != nil && !w.bereft {
+			if err != nil && !w.bereft && (!w.pooled || allThere) {
 				w.fail(counted, "members in sync are there, and copysets wait: %v", err)
 			}
 		}

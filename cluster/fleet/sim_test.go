@@ -57,7 +57,7 @@ func TestCluster(t *testing.T) {
 	if n := int(scheduleCount()); n >= 200 && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
 		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100 ||
-		sum.Alone < n/10 || sum.Recounted < n/10 || sum.Slowed < n/200) {
+		sum.Grown < n/40 || sum.Repooled < n/10 || sum.Unknown < n/400 || sum.Alone < n/10 || sum.Recounted < n/20 || sum.Slowed < n/200) {
 		t.Errorf("the schedules exercised too few events to be meaningful")
 	}
 }
@@ -150,6 +150,7 @@ func (s schedule) shorten(state *fsm.Trial, why error) schedule {
 func (s schedule) play(state *fsm.Trial, story *strings.Builder) (tally, error) {
 	return s.inWorld(state, story, func(w *world) {
 		w.chooseReplicas()
+		w.choosePools()
 		w.begin()
 		w.trouble()
 		w.calm()
@@ -216,6 +217,9 @@ func (w *world) begin() {
 	}
 	for i := range w.busy {
 		w.newVolume(chunk.CopysetID(i))
+	}
+	if w.pooled {
+		w.beginPools(1 + w.rng.IntN(3))
 	}
 	w.patrol()
 	w.people()
@@ -435,15 +439,22 @@ func (w *world) calm() {
 	}
 	w.checkCopies()
 	w.checkShares()
+	w.checkRetired()
 }
 
 // checkShares: the work of primaries is shared, but with those who have not kept up.
 func (w *world) checkShares() {
+	for _, r := range w.leader.fleet.Ranges() {
+		w.checkSharesOf(r.Of(w.configs()))
+	}
+}
+
+func (w *world) checkSharesOf(configs []chunk.Copyset) {
 	led := make(map[chunk.ChunkserverID]int)
-	for _, config := range w.configs() {
+	for _, config := range configs {
 		led[config.Primary]++
 	}
-	for _, config := range w.configs() {
+	for _, config := range configs {
 		for _, m := range config.Members {
 			if led[config.Primary] >= led[m.Chunkserver]+2 && !w.lagged[m.Chunkserver] && !w.demoted(m.Chunkserver) {
 				w.fail(shared, "chunkserver %d is the primary of %d copysets, and chunkserver %d of %d: %s", config.Primary, led[config.Primary], m.Chunkserver, led[m.Chunkserver], shown(config))
@@ -469,13 +480,14 @@ func (w *world) good() bool {
 
 // lacks tells what copysets lack, if anything.
 func (w *world) lacks() (broken promise, how string) {
-	hosts, zones := make(map[string]bool), make(map[string]bool)
-	for _, cs := range w.chunkservers {
-		if !cs.leaving {
-			hosts[cs.host], zones[cs.zone] = true, true
+	for _, config := range w.inUse() {
+		p, _ := w.poolOf(config.ID)
+		hosts, zones := make(map[string]bool), make(map[string]bool)
+		for _, cs := range w.chunkservers {
+			if !cs.leaving && cs.class == p.Class {
+				hosts[cs.host], zones[cs.zone] = true, true
+			}
 		}
-	}
-	for _, config := range w.configs() {
 		on, in := make(map[string]bool), make(map[string]bool)
 		for _, m := range config.Members {
 			if cs := w.byID(m.Chunkserver); cs != nil && m.State == chunk.InSync {
@@ -485,6 +497,8 @@ func (w *world) lacks() (broken promise, how string) {
 		switch n := w.replicasOf(config); {
 		case len(config.Members) != n || config.ReplicaCount() != n || slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return m.State != chunk.InSync || w.byID(m.Chunkserver) == nil }):
 			return whole, fmt.Sprintf("copyset %d has not all its copies: %s", config.ID, shown(config))
+		case slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return w.byID(m.Chunkserver).class != p.Class }):
+			return classed, fmt.Sprintf("copyset %d is not on class %q: %s", config.ID, p.Class, shown(config))
 		case len(on) < min(n, len(hosts)):
 			return apart, fmt.Sprintf("copyset %d is on %d of %d machines: %s", config.ID, len(on), len(hosts), shown(config))
 		case len(in) < min(n, len(zones)):
@@ -514,7 +528,7 @@ func (w *world) untidy() string {
 // checkCopies: every copy has what was answered, as it was, and nothing of what was deleted.
 func (w *world) checkCopies() {
 	volumes := w.state.State().Roots()
-	for _, config := range w.configs() {
+	for _, config := range w.inUse() {
 		first := w.byID(config.Members[0].Chunkserver).disks[config.ID]
 		for _, m := range config.Members {
 			d := w.byID(m.Chunkserver).disks[config.ID]

@@ -38,7 +38,9 @@ func (w *world) people() {
 		if w.frugal || w.plain || w.still {
 			return
 		}
-		w.people()
+		if w.people(); len(w.volumes) == 0 {
+			return
+		}
 		v, most, kinds := w.volumes[w.rng.IntN(len(w.volumes))], maxSnapshots, 4
 		if w.tight {
 			v, most, kinds = w.volumes[0], 1, 3

@@ -45,7 +45,7 @@ func (w *world) intrude(cs *chunkserver, begin func(end func())) {
 	if w.rng.IntN(3) == 0 {
 		w.logf("it serves that cluster, with the same number")
 		start = func() {
-			guest.up, guest.self, guest.links, guest.cores = !guest.left, cs.self, slices.Clone(cs.links), make([]*shell, w.copysets)
+			guest.up, guest.self, guest.links, guest.cores = !guest.left, cs.self, slices.Clone(cs.links), make([]*shell, w.ids())
 		}
 	}
 	w.after(w.between(time.Millisecond, 5*time.Second), start)

@@ -55,7 +55,9 @@ func (w *world) trouble() {
 			w.swapDisk()
 		case open < 4 && rand.New(rand.NewPCG(^w.seed, uint64(i))).IntN(kinds) == 0: // its own source leaves the other draws unchanged
 			w.duplicate(w.some(), begin)
-		case w.sparse && rand.New(rand.NewPCG(^w.seed, uint64(i+troubles))).IntN(6) == 0:
+		case w.pooled && rand.New(rand.NewPCG(^w.seed, uint64(i+2*troubles))).IntN(3) == 0:
+			w.changePools()
+		case w.sparse && !w.pooled && rand.New(rand.NewPCG(^w.seed, uint64(i+troubles))).IntN(6) == 0:
 			w.recount()
 		case open < 4:
 			w.happen(begin)
@@ -76,6 +78,7 @@ func (w *world) trouble() {
 		cs.start()
 		w.drain(cs.id, false)
 	}
+	w.restock()
 	unsure := func(cs *chunkserver) bool { return !cs.left && (cs.session == nil && cs.refused == nil || cs.pleading) }
 	if w.strange && !w.run(w.now+complete, func() bool { return !slices.ContainsFunc(w.chunkservers, unsure) }) {
 		cs := w.chunkservers[slices.IndexFunc(w.chunkservers, unsure)]
@@ -268,7 +271,7 @@ func (cs *chunkserver) rename(wrongly bool) {
 
 // exchange has two machines get each other's disks, with all that makes a chunkserver what it is.
 func (w *world) exchange(a, b *chunkserver) {
-	if a == b || a.leaving || b.leaving || a == w.doubtful || b == w.doubtful || a.old != b.old {
+	if a == b || a.class != b.class || a.leaving || b.leaving || a == w.doubtful || b == w.doubtful || a.old != b.old {
 		return
 	}
 	w.logf("chunkservers %d and %d get each other's disks", a.id, b.id)
@@ -284,19 +287,19 @@ func (w *world) exchange(a, b *chunkserver) {
 // remove has an operator take a chunkserver out of the cluster when it is left by all
 // copies, if enough others remain.
 func (w *world) remove(cs *chunkserver) {
-	if w.staying() <= 4 || cs.id == 0 || cs.leaving {
+	if w.staying(cs.class) <= 4 || cs.id == 0 || cs.leaving {
 		return
 	}
 	cs.leaving = true
 	var leave func()
 	leave = func() {
-		if w.staying() < 3 { // another operator has removed others
+		if w.staying(cs.class) < 3 { // another operator has removed others
 			cs.leaving = false
 			w.drain(cs.id, false)
 			return
 		}
 		w.drain(cs.id, true) // what was restored may not know it
-		if slices.ContainsFunc(w.configs(), func(c chunk.Copyset) bool { return len(c.Members) == 0 || c.Member(cs.id) != nil }) {
+		if slices.ContainsFunc(w.inUse(), func(c chunk.Copyset) bool { return len(c.Members) == 0 || c.Member(cs.id) != nil }) {
 			w.after(10*time.Second, leave)
 			return
 		}
@@ -311,10 +314,10 @@ func (w *world) remove(cs *chunkserver) {
 	leave()
 }
 
-// staying counts the chunkservers that are not being removed.
-func (w *world) staying() (n int) {
+// staying counts the chunkservers of a class that are not being removed.
+func (w *world) staying(class string) (n int) {
 	for _, cs := range w.chunkservers {
-		if cs.id != 0 && !cs.left && !cs.leaving {
+		if cs.id != 0 && !cs.left && !cs.leaving && cs.class == class {
 			n++
 		}
 	}

@@ -3,6 +3,7 @@ package fleet_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -68,9 +69,12 @@ func (w *world) addVolume(copyset chunk.CopysetID) *volume {
 func (v *volume) create() {
 	w := v.w
 	w.count++
-	made := w.must(fsm.CreateVolume{User: fsm.Root, Path: fmt.Sprint("/", w.count), Size: 10 << 30}).(fsm.Volume)
+	pool, _ := w.poolOf(v.copyset)
+	made := w.must(fsm.CreateVolume{User: fsm.Root, Path: fmt.Sprint("/", w.count), Size: 10 << 30, Pool: pool.Name}).(fsm.Volume)
+	copysets := w.state.State().RangeOf(made)
+	v.relocate(copysets)
 	v.path, v.ref = made.Path, chunk.Ref{Volume: made.ID}
-	for chunk.Locate(made.Root, v.ref.Index, w.copysets) != v.copyset {
+	for copysets.Locate(made.Root, v.ref.Index) != v.copyset {
 		v.ref.Index++
 	}
 	w.homes[made.Root] = home{v.copyset, v.ref.Index}
@@ -171,6 +175,9 @@ func (v *volume) lose() {
 // succeed decides what becomes of the volume when it has no writer.
 func (v *volume) succeed() {
 	w := v.w
+	if !slices.Contains(w.volumes, v) {
+		return // its copyset was forgotten
+	}
 	v.losing = false
 	switch dice := w.rng.IntN(6); {
 	case w.plain && !w.frugal:

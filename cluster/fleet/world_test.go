@@ -42,6 +42,7 @@ type world struct {
 	busy         int           // copysets that clients use
 	lazy         time.Duration // the most that clients rest while nothing happens
 	plagues      []int         // kinds of trouble that come again and again, so that they meet each other
+	pooled       bool          // there are two classes and several pools
 	aged         bool          // the cluster has begun with an earlier version
 	tight        bool          // disks can't hold all that clients may write
 	frugal       bool          // clients write nothing that takes room
@@ -52,6 +53,9 @@ type world struct {
 	log     []fsm.Command
 	news    int             // commands that leaders have to know of
 	present []chunk.Copyset // nil if they have to be read again
+
+	pools   []fsm.Pool      // nil if they have to be read again
+	unknown []storedReplica // of copysets that restored metadata does not know
 
 	// What clients know.
 	known     []chunk.Copyset
@@ -99,6 +103,8 @@ type tally struct {
 
 	Duplicates, Reregistered int
 
+	Grown, Repooled, Unknown int
+
 	Alone, Slowed, Recounted int // evictions that left one of two replicas, those of slow disks, and changes of the replica count
 
 	Damaged, Repaired, Remained, Lost int // blocks
@@ -144,6 +150,9 @@ func (t *tally) add(o *tally) {
 	t.Handed += o.Handed
 	t.Exchanged += o.Exchanged
 	t.Duplicates += o.Duplicates
+	t.Grown += o.Grown
+	t.Repooled += o.Repooled
+	t.Unknown += o.Unknown
 	t.Alone += o.Alone
 	t.Slowed += o.Slowed
 	t.Recounted += o.Recounted
@@ -368,12 +377,18 @@ func (w *world) apply(command fsm.Command) (any, error) {
 	value, err := w.state.Apply(command)
 	switch command.(type) {
 	case fsm.RegisterChunkserver, fsm.LocateChunkserver, fsm.DrainChunkserver, fsm.RemoveChunkserver, fsm.CreatePool, fsm.Reconfigure, fsm.Tick, fsm.Upgrade, fsm.Revive, fsm.AcceptLoss,
-		fsm.SetPool:
+		fsm.AddPool, fsm.SetPool, fsm.DeletePool, fsm.AddRange, fsm.DiscardCopysets:
 		w.news++
 	}
 	switch c := command.(type) {
+	case fsm.AddPool, fsm.SetPool, fsm.DeletePool, fsm.AddRange, fsm.DiscardCopysets:
+		w.present, w.pools = nil, nil
+	case fsm.RegisterChunkserver:
+		if int(c.End) > len(w.present) {
+			w.present = nil
+		}
 	case fsm.CreatePool, fsm.Revive, fsm.AcceptLoss:
-		w.present = nil
+		w.present, w.pools = nil, nil
 	case fsm.Reconfigure:
 		if err == nil && w.present != nil { // it takes long to read them
 			w.present = slices.Clone(w.present)
@@ -397,7 +412,7 @@ func (w *world) must(command fsm.Command) any {
 // configs returns the present configurations.
 func (w *world) configs() []chunk.Copyset {
 	if w.present == nil {
-		w.present = w.state.State().Copysets(fsm.DefaultPool)
+		w.present = w.state.State().AllCopysets()
 	}
 	return w.present
 }

@@ -38,6 +38,7 @@ type fleet struct {
 	servers      []*running
 	chunkservers []*running
 	hosts        map[int]string // of chunkservers that are not on the first machine
+	classes      map[int]string // of chunkservers that have one
 	session      *volume.Session
 	users        *client.Client
 	restored     bool // volumes may have been lost whose data is still there
@@ -161,7 +162,7 @@ func (f *fleet) startServer(i int) {
 
 func (f *fleet) startChunkserver(i int) {
 	f.t.Helper()
-	c := &Chunkserver{Dir: f.chunkserverDir(i), Listen: f.first.Plus(i), Servers: f.addresses, Host: f.hosts[i], Store: fleetStore}
+	c := &Chunkserver{Dir: f.chunkserverDir(i), Listen: f.first.Plus(i), Servers: f.addresses, Host: f.hosts[i], Class: f.classes[i], Store: fleetStore}
 	if err := c.open(); err != nil {
 		f.t.Fatal(err)
 	}
