@@ -16,7 +16,7 @@ func checkPools(e *Evidence, found *findings) {
 	if len(e.Pools.Pools) < 2 {
 		return
 	}
-	do := wait("resolve the findings about its chunkservers and copysets, then check: localsnap pool list")
+	do := wait("resolve any findings about its chunkservers, and wait for its resyncs: localsnap top")
 	for _, p := range e.Pools.Pools {
 		switch p.Health {
 		case client.PoolUnavailable:
@@ -27,7 +27,7 @@ func checkPools(e *Evidence, found *findings) {
 				"Writes to its volumes can fail. Pools on other chunkservers are not affected.", do)
 		case client.PoolDegraded:
 			found.add(Warning, fmt.Sprintf("pool %s is degraded: %d of its %d copysets have fewer than %s in sync", p.Name, p.Degraded, p.Copysets, replicaWords(p.Replicas)),
-				"Its volumes tolerate fewer failures until the replicas are back.", do)
+				"Its volumes tolerate fewer failures until all replicas are in sync.", do)
 		}
 	}
 }
