@@ -37,18 +37,13 @@ func churn(t *testing.T, r *rand.Rand, steps int) {
 		s := seats[r.IntN(len(seats))]
 		id := string(s.ID)
 		i := c.place(id)
-		running := slices.DeleteFunc(slices.Clone(seats), func(s raftMember) bool {
-			return !s.votes() || c.node[c.place(string(s.ID))] == nil
-		})
-		voters := len(slices.DeleteFunc(slices.Clone(seats), func(s raftMember) bool { return !s.votes() }))
-		spare := len(running) - (voters/2 + 1) // how many may die
 		switch what := r.IntN(6); {
 		case c.node[i] == nil && what < 3:
 			t.Logf("%s is back", id)
 			c.start(i)
 		case c.node[i] == nil:
 			t.Logf("%s is removed, dead: %v", id, c.remove(id, true))
-		case what == 0 && (spare > 0 || !s.votes()):
+		case what == 0 && c.survives(seats, id):
 			c.settled() // see Limits
 			t.Logf("%s dies", id)
 			c.kill(i)
@@ -76,6 +71,20 @@ func churn(t *testing.T, r *rand.Rand, steps int) {
 		c.has(uint64(step), fmt.Sprint(step))
 	}
 	c.settled()
+}
+
+// survives reports whether a quorum remains if the victim dies. A dead nonvoter counts against the
+// quorum, because the leader may already have decided to promote it.
+func (c *trio) survives(seats []raftMember, victim string) bool {
+	alive, dead := 0, 0
+	for _, s := range seats {
+		if id := string(s.ID); id == victim || c.node[c.place(id)] == nil {
+			dead++
+		} else if s.votes() {
+			alive++
+		}
+	}
+	return alive > dead
 }
 
 // place returns where a member is.

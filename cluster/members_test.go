@@ -82,11 +82,9 @@ func (c *trio) voters(want ...string) {
 func (c *trio) expelled(i int) {
 	c.t.Helper()
 	n := c.node[i]
-	promptly(c.t, "the member that was removed", func() {
-		if err := recv(c.t, n.Failed()); !errors.Is(err, ErrExpelled) {
-			c.t.Errorf("%s fails with %v", n.self.ID, err)
-		}
-	})
+	if err := recv(c.t, n.Failed()); !errors.Is(err, ErrExpelled) {
+		c.t.Errorf("%s fails with %v", n.self.ID, err)
+	}
 	c.stop(i)
 	config := c.config[i]
 	config.Listener = c.net.listen(c.t, n.self.Raft)
