@@ -168,6 +168,8 @@ func (s *Server) silent() (silent []chunk.ChunkserverID) {
 	return silent
 }
 
+// dial connects to the peer. The session names the peer too: a replaced chunkserver may have the
+// address of its successor, and attempts to reach it must not end the connection to the successor.
 func (p *peer) dial() (*wire.Conn, error) {
 	s := p.server
 	s.mu.Lock()
@@ -175,7 +177,7 @@ func (p *peer) dial() (*wire.Conn, error) {
 	hello := wire.Hello{
 		Role:        wire.RoleChunkserver,
 		Cluster:     s.cluster,
-		Session:     fmt.Sprintf("chunkserver %d/%x", s.id, s.incarnation),
+		Session:     fmt.Sprintf("chunkserver %d/%x to %d", s.id, s.incarnation, p.id),
 		Chunkserver: s.id,
 		Callee:      p.id,
 
