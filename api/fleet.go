@@ -47,7 +47,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 		answer.Strangers = append(answer.Strangers, client.Stranger(s))
 	}
 	answer.Promised = s.Provisioned()
-	answer.Rebuild, answer.RebuildLimits = renderRebuild(s.AllCopysets(), s.Chunkservers(), presences), client.RebuildLimits(s.RebuildLimits())
+	answer.Rebuild, answer.RebuildLimits = renderRebuild(plannedCopysets(s), s.Chunkservers(), presences), client.RebuildLimits(s.RebuildLimits())
 	seeking := slices.ContainsFunc(s.AllPools(), func(p fsm.Pool) bool {
 		copysets, _ := s.Seeking(p.Name)
 		return len(copysets) > 0

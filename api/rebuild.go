@@ -14,6 +14,18 @@ func limitRebuild(p *params) operation {
 	return just(fsm.LimitRebuild{Rebuild: p.number("Rebuild", math.MaxInt64, 0), Rebalance: p.number("Rebalance", math.MaxInt64, 0)})
 }
 
+// plannedCopysets returns all copysets with the replica counts of their pools, which they adopt one
+// by one when a count is raised.
+func plannedCopysets(s *fsm.State) (all []chunk.Copyset) {
+	for _, p := range s.AllPools() {
+		for _, set := range s.Copysets(p.Name) {
+			set.SetReplicaCount(max(set.ReplicaCount(), p.Replicas))
+			all = append(all, set)
+		}
+	}
+	return all
+}
+
 // renderRebuild estimates the progress of all resyncs. It returns nil if none is running.
 // Chunkservers know the size of only the resyncs that have started, so the others count as average.
 func renderRebuild(copysets []chunk.Copyset, chunkservers []fsm.Chunkserver, presences map[chunk.ChunkserverID]cluster.Presence) *client.Rebuild {

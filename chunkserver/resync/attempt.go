@@ -159,7 +159,7 @@ func (a *Attempt) list(t Changes, done Answer) (more bool, err error) {
 	case errors.Is(done.Err, ErrUntracked):
 		return false, nil
 	case errors.Is(done.Err, chunk.ErrInvalid) && !t.Here:
-		a.oldPrimary, a.opts.Sharing = true, false
+		a.oldPrimary = true
 		return false, nil
 	case done.Err != nil:
 		return false, done.Err

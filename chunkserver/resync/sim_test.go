@@ -296,7 +296,11 @@ func (s *sim) do(task Task) error {
 	inspect := func(here bool, refs []chunk.Ref, trusted chunk.LSN) {
 		for _, ref := range refs {
 			s.surveyed[ref] = true
-			answer.Chunks = append(answer.Chunks, s.store(here).inspect(ref, trusted))
+			survey := s.store(here).inspect(ref, trusted)
+			for i := 0; s.oldPrimary && i < len(survey.Layers); i++ {
+				survey.Layers[i].Shared = nil
+			}
+			answer.Chunks = append(answer.Chunks, survey)
 		}
 	}
 	switch t := task.(type) {

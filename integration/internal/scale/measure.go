@@ -117,7 +117,10 @@ func (c *cluster) randomReads(out *column, state string, span uint64) error {
 }
 
 func (c *cluster) randomWrites(out *column, state string, span uint64) error {
-	cost, err := c.cost("random writes", nil, func() error { return c.writeRandomly(c.ctx, c.requests, 32, span) })
+	write := func(n int) func() error {
+		return func() error { return c.writeRandomly(c.ctx, n, 32, span) }
+	}
+	cost, err := c.cost("random writes", write(c.requests/4), write(c.requests)) // the warm-up allocates the journal
 	n := float64(c.requests)
 	out.set(state+": CPU per random 4 KiB write, µs", cost.CPU/n*1e6, flat(1.5))
 	out.set(state+": KiB written per random 4 KiB write", cost.Written/n/kib, atMost(12))
