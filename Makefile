@@ -95,11 +95,11 @@ lint: lint-text ## run gofmt, vet, staticcheck, apidiff and the text checks
 	$(GO) tool staticcheck ./...
 	@$(MAKE) --no-print-directory lint-api
 
-# apidiff exits 0 even if it finds incompatible changes, so its output decides. fsm.Format is
-# the newest metadata format, so its value is meant to change.
+# apidiff exits 0 even if it finds incompatible changes, so its output decides. fsm.Format and
+# store.Newest are the newest formats, so their values are meant to change.
 lint-api:
 	@report=$$($(GO) tool apidiff -m -incompatible .ci/0.2.0.api $$($(GO) list -m) 2>&1) || { echo "$$report"; exit 1; }; \
-	if printf %s "$$report" | grep -v -e '^Ignoring internal package' -e '/fsm.Format: value changed'; then \
+	if printf %s "$$report" | grep -v -e '^Ignoring internal package' -e '/fsm.Format: value changed' -e '/store.Newest: value changed'; then \
 	  echo "these changes are incompatible with version 0.2.0"; exit 1; fi
 
 TEXT := ':!.ci/phrases' ':!*.sum' ':!LICENSE'

@@ -198,12 +198,6 @@ type pageWriter struct {
 	changes *blockspace.Changes
 	run     []byte // not yet written
 	at      blockspace.Addr
-	fresh   []freshPage // in run
-}
-
-type freshPage struct {
-	*page
-	content []byte
 }
 
 // repack moves the edited records of v to new pages. So that a random write does not cost a page,
