@@ -41,9 +41,10 @@ type packed struct {
 	smallWrites atomic.Bool // since the last checkpoint
 	busy        atomic.Bool // there were small writes since the last call of hasNeedless
 
-	compacting sync.Mutex
-	compacted  [2]chunk.Ref // the last candidate of each index.List; guarded by compacting
-	hurried    atomic.Int32 // calls of Compact in progress, which lift the rate limit
+	compacting   sync.Mutex
+	compacted    [2]chunk.Ref // the last candidate of each index.List; guarded by compacting
+	lastingHoles int64        // see wasteful; guarded by compacting
+	hurried      atomic.Int32 // calls of Compact in progress, which lift the rate limit
 }
 
 const (

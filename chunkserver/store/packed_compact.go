@@ -88,9 +88,9 @@ func (e *packed) compactSome(idle bool, pace func(bytes int) error) (some bool, 
 	defer e.compacting.Unlock()
 	list := index.Slow
 	candidates, err := e.candidates(list)
-	if usage := e.data.Usage(); err == nil && len(candidates) == 0 && idle && usage.Holes > usage.Used/wasteShare+chunk.PartBlocks {
+	if err == nil && len(candidates) == 0 && idle {
 		list = index.Loose
-		candidates, err = e.candidates(list)
+		candidates, err = e.wasteful()
 	}
 	if err != nil || len(candidates) == 0 {
 		return false, err
@@ -113,6 +113,23 @@ func (e *packed) compactSome(idle bool, pace func(bytes int) error) (some bool, 
 	dismiss := func(tx *bbolt.Tx) error { return index.Dismiss(tx, list, candidates) }
 	err = e.failOn(e.saving(func() error { return e.db.db.Update(dismiss) }))
 	return err == nil, err
+}
+
+// wasteful returns the next slightly scattered parts if there are too many holes. Compaction cannot
+// remove all holes, such as those of trims. It ignores as many as were left when it last ran out of
+// candidates, or else each later write would cost a whole part.
+func (e *packed) wasteful() ([]index.Candidate, error) {
+	usage := e.data.Usage()
+	limit := usage.Used / wasteShare
+	e.lastingHoles = min(e.lastingHoles, usage.Holes)
+	if usage.Holes <= max(limit, e.lastingHoles+limit/2)+chunk.PartBlocks {
+		return nil, nil
+	}
+	found, err := e.candidates(index.Loose)
+	if err == nil && len(found) == 0 {
+		e.lastingHoles = usage.Holes
+	}
+	return found, err
 }
 
 // candidates returns the next candidates of a list, round-robin.

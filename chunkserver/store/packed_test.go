@@ -276,6 +276,22 @@ func TestIdleStoreReturnsHoles(t *testing.T) {
 	r.expect(frozen(1, 1, nil), 0, 0, snapshot)
 }
 
+// Holes that compaction cannot remove do not make it rewrite a part for each small write.
+func TestTrimmedHolesCauseNoCompaction(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.apply(writeOp(ref10, 1, 0, distinct(1, mib)))
+	for part := range 4 {
+		r.apply(zeroOp(ref10, 1, part*chunk.PartBlocks, 40))
+	}
+	must(t, r.Compact(t.Context()))
+	r.apply(writeOp(ref10, 1, 50, stamped(7, 1)))
+	must(t, r.Compact(t.Context()))
+	if n := r.reads.Load(); n > 0 {
+		t.Errorf("compaction took %d reads", n)
+	}
+}
+
 // A write that arrives while compaction reads the part wins.
 func TestCompactionBesideWrite(t *testing.T) {
 	t.Parallel()
