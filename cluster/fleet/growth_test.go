@@ -392,6 +392,25 @@ func TestPoolGrowsOnlyWhenItsDisksAreSettled(t *testing.T) {
 	}
 }
 
+// A chunkserver joins and leaves a copyset while an earlier request to it is in flight.
+func TestBriefMemberIsToldToLeave(t *testing.T) {
+	t.Parallel()
+	s := twoClasses(t)
+	brief := s.sessions[3]
+	brief.stores = map[chunk.CopysetID]bool{}
+	inFlight := s.fleet.Tell()[brief]
+	config := s.fleet.Copysets()[0]
+	members := config.Members
+	for _, config.Members = range [][]chunk.Member{append(slices.Clone(members), chunk.Member{Chunkserver: 4, State: chunk.Syncing}), members} {
+		config.Epoch++
+		s.apply(s.fleet.Reconfigure([]chunk.Copyset{config}))
+	}
+	s.fleet.Told(brief, inFlight, true)
+	if got := s.fleet.Tell()[brief].Copysets; len(got) != 1 || got[0].Epoch != config.Epoch {
+		t.Errorf("configurations sent: %+v", got)
+	}
+}
+
 func TestOnlyMembersAreConfigured(t *testing.T) {
 	t.Parallel()
 	s := twoClasses(t)

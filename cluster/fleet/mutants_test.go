@@ -136,6 +136,7 @@ var decisionMutants = []mutants.Mutant{
 		Old: "if cs.Class != p.Class && !slices.Contains(p.Holders, cs.ID) {", New: "if p.Name == \"\" {"},
 	{Name: "resume from a class that the pool has left", File: "adopt.go", By: "TestRestoredPoolDoesNotResumeFromStaleClass",
 		Old: "return current >= min(p.Replicas, redundant)", New: "return current >= 0"},
+	{Name: "never tell a brief member that it has left", File: "pool.go", By: "TestBriefMemberIsToldToLeave", Old: "\t\tf.recordMembers(copysets)\n", New: ""},
 	{Name: "ignore capacities", File: "plan.go", By: "TestGrowth", Old: "(d.load + weight) / max(1, d.capacity)", New: "d.load + weight"},
 	{Name: "refill a disk that ran full", File: "load.go", By: "TestDiskThatRanFullIsNotRefilledAtOnce", Old: "d.ranOut = s.lastContact", New: "_ = d"},
 

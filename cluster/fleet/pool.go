@@ -75,6 +75,7 @@ func (f *Fleet) learnPools(state *fsm.State) (changed bool) {
 	changed = !slices.EqualFunc(f.copysets, copysets, func(a, b chunk.Copyset) bool { return a.Epoch == b.Epoch })
 	if changed {
 		f.changes++
+		f.recordMembers(copysets)
 	}
 	f.version, f.copysets, f.pools = version, copysets, state.AllPools()
 	if !state.UsesPools() {
@@ -82,6 +83,22 @@ func (f *Fleet) learnPools(state *fsm.State) (changed bool) {
 	}
 	f.spans = spansOf(f.pools)
 	return changed
+}
+
+// recordMembers notes that the members of changed copysets may have a record of them from now on. A
+// member also receives configurations from its primary, so it must be told when it leaves, even if
+// it was never told that it had joined.
+func (f *Fleet) recordMembers(copysets []chunk.Copyset) {
+	for _, config := range copysets {
+		if int(config.ID) < len(f.copysets) && f.copysets[config.ID].Epoch == config.Epoch {
+			continue
+		}
+		for _, m := range config.Members {
+			if s := f.sessions[m.Chunkserver]; s != nil && s.stores != nil {
+				s.stores[config.ID] = true
+			}
+		}
+	}
 }
 
 // Reconfigure returns the command that commits configurations of any pools.
