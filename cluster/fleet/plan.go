@@ -168,12 +168,12 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 }
 
 // removalRank ranks a member for removal; ranks compare lexicographically. It prefers in-sync
-// members, then those that are draining, full, of another class, share failure domains with others,
+// members, then those that are partitioned, draining, full, of another class, share failure domains with others,
 // or are fullest, and finally non-primaries.
 func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) []float64 {
 	d := p.disk(m.Chunkserver)
 	return []float64{
-		penalty(m.State == chunk.InSync), penalty(d.draining), penalty(d.full), penalty(p.misplaced(config, d.id)),
+		penalty(m.State == chunk.InSync), penalty(p.splits(config, d.id)), penalty(d.draining), penalty(d.full), penalty(p.misplaced(config, d.id)),
 		float64(p.common(d.id, staying)), d.fillWith(0), penalty(d.id != config.Primary),
 	}
 }
@@ -192,6 +192,9 @@ func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool)
 	for _, m := range config.Members {
 		if m.State != chunk.Out {
 			continue
+		}
+		if config.WriteMinimum() == 1 && p.severed(config.Primary, m.Chunkserver) {
+			return p.fill(config) // writes would stay on one disk for as long as the partition lasts
 		}
 		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || p.misplaced(config, m.Chunkserver) || !seen.holds(config.ID) && p.hasSpaceFor(config, m.Chunkserver, !seen.full) {
 			if countInSync(config) < fsm.MinInSync {

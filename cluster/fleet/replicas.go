@@ -70,6 +70,19 @@ func (o *outlook) continueAlone(config *chunk.Copyset) {
 	}
 }
 
+// canJoin reports whether a new member would reach the members that it needs.
+func (o *outlook) canJoin(config chunk.Copyset, id chunk.ChunkserverID) bool {
+	return !o.partitioned(config.Primary, id) && !o.splits(config, id)
+}
+
+// splits reports whether a chunkserver is partitioned from an in-sync member of a copyset with a write
+// minimum of one. If a move left only those two, one would be taken out.
+func (o *outlook) splits(config chunk.Copyset, id chunk.ChunkserverID) bool {
+	return config.WriteMinimum() == 1 && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+		return m.State == chunk.InSync && o.partitioned(m.Chunkserver, id)
+	})
+}
+
 // hung returns the replicas that their primaries have reported as lagging for hungAfter.
 func (f *Fleet) hung(now time.Time, reports map[chunk.CopysetID]wire.Report) map[copyID]bool {
 	hung, stalls := make(map[copyID]bool), make(map[copyID]time.Time)

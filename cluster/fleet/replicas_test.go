@@ -171,3 +171,40 @@ func TestCutKeepsSoleReplicas(t *testing.T) {
 		}
 	})
 }
+
+// TestLastingCut: a copyset of two replicas does not stay on one disk while a third machine is there.
+func TestLastingCut(t *testing.T) {
+	scenario(t, 1, func(w *world) {
+		w.beginOn(2, 1, 3, 1)
+		members := w.configs()[0].Members
+		w.cuts[way{w.byID(members[0].Chunkserver).index, w.byID(members[1].Chunkserver).index}]++
+		w.disturb()
+		w.run(w.now+w.replaceAfter+2*time.Minute, nil)
+		epochs := w.tally.Epochs
+		if w.run(w.now+2*w.replaceAfter, nil); !w.good() || w.tally.Epochs > epochs {
+			w.fail(whole, "the copyset is %s, after %d more configurations", shown(w.configs()[0]), w.tally.Epochs-epochs)
+		}
+	})
+}
+
+// TestFailoverIsBatched counts the log entries for the failure of a disk with about 200 copysets.
+func TestFailoverIsBatched(t *testing.T) {
+	scenario(t, 1, func(w *world) {
+		w.copysets, w.shape, w.sparse, w.tight = 256, [2]int{4, 1}, true, false
+		w.begin()
+		w.run(w.now+5*time.Minute, nil) // until the replicas are balanced
+		cs, logged := w.chunkservers[0], len(w.log)
+		_, before, _ := w.roles(cs)
+		cs.die()
+		w.run(w.now+resumed, nil)
+		entries := 0
+		for _, c := range w.log[logged:] {
+			_, ok := c.(fsm.Reconfigure)
+			entries += count(ok)
+		}
+		t.Logf("the failover of %d copysets took %d log entries", before, entries)
+		if _, _, out := w.roles(cs); before < 190 || out != before || entries > 3 {
+			t.Errorf("%d of %d replicas are out after %d log entries", out, before, entries)
+		}
+	})
+}

@@ -93,7 +93,7 @@ func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.Chunkse
 			penalty(p.refuses(d.id, config.ID)), penalty(!d.acceptsReplicas), float64(d.overlap(staying)),
 			penalty(d.busy()) + penalty(!d.hasRoom()), d.fillWith(s.weight), scramble(d.id, uint32(config.ID)), float64(d.id),
 		}
-		if (!ok || slices.Compare(rank[:], least[:]) < 0) && !p.partitioned(config.Primary, d.id) {
+		if (!ok || slices.Compare(rank[:], least[:]) < 0) && p.canJoin(config, d.id) {
 			best, least, ok = d.id, rank, true
 		}
 	}

@@ -1,0 +1,89 @@
+package fleet
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// The simulator's disks have no bandwidth, and its pings never queue behind writes. These tests cover
+// the rules for both.
+
+// beating is a Fleet with three chunkservers that send heartbeats.
+type beating struct {
+	*Fleet
+	now time.Time
+}
+
+func newBeating() *beating {
+	b := &beating{New(Config{Copies: 3, Patience: 2 * time.Second, ReplaceAfter: time.Hour}), time.Unix(1e9, 0)}
+	b.addresses = map[chunk.ChunkserverID]string{1: "a", 2: "b", 3: "c"}
+	for id := range b.addresses {
+		b.Register(b.now, NewSession(), fsm.Chunkserver{ID: id}, wire.Register{})
+	}
+	return b
+}
+
+// run sends heartbeats for a while. next derives each from the previous one.
+func (b *beating) run(d time.Duration, next func(chunk.ChunkserverID, *wire.Heartbeat)) {
+	for end := b.now.Add(d); b.now.Before(end); {
+		b.now = b.now.Add(500 * time.Millisecond)
+		for id := range chunk.ChunkserverID(3) {
+			s := b.sessions[id+1]
+			sign := s.Sign
+			next(id+1, &sign)
+			b.Hear(b.now, s)
+			b.Heartbeat(s, sign)
+		}
+	}
+}
+
+// Under saturating load, the whole queue forms at the disk that is slightly slower than the others.
+func TestBottleneckIsNotSlow(t *testing.T) {
+	t.Parallel()
+	for bytes, wantSlow := range map[uint64]bool{64 << 20: false, 64 << 10: true} {
+		b := newBeating()
+		b.run(time.Minute, func(id chunk.ChunkserverID, sign *wire.Heartbeat) {
+			rounds, busy := uint64(64), 400*time.Millisecond
+			if id == 1 {
+				rounds, busy = 2, 500*time.Millisecond
+			}
+			sign.Disk.Rounds += rounds
+			sign.Disk.Busy += busy
+			sign.Disk.Bytes += bytes
+		})
+		if slow := b.statuses(b.now)[1].disk.demoted; slow != wantSlow {
+			t.Errorf("with %d bytes per heartbeat, the disk is demoted: %v", bytes, slow)
+		}
+	}
+}
+
+// A chunkserver whose store is backlogged does not answer pings. That is no partition at first, and
+// never while its disk has stalled.
+func TestBacklogIsNoPartition(t *testing.T) {
+	t.Parallel()
+	for _, stalled := range []bool{false, true} {
+		b, beats := newBeating(), uint64(0)
+		load := func(id chunk.ChunkserverID, sign *wire.Heartbeat) {
+			if id != 1 {
+				sign.Silent = []chunk.ChunkserverID{1}
+				return
+			}
+			if beats++; !stalled {
+				sign.Disk.Rounds = beats / 3
+			}
+			sign.Disk.Pending = true
+		}
+		partitioned := func() bool { return slices.Contains(b.Presences(b.now)[1].Unreachable, 2) }
+		if b.run(maxBacklog/2, load); partitioned() {
+			t.Errorf("stalled: %v; a short backlog counts as a partition", stalled)
+		}
+		if b.run(maxBacklog, load); partitioned() == stalled {
+			t.Errorf("stalled: %v; a long silence counts as a partition: %v", stalled, partitioned())
+		}
+	}
+}

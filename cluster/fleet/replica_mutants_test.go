@@ -1,0 +1,56 @@
+package fleet_test
+
+import (
+	"testing"
+
+	"github.com/localsnap/localsnap/integration/mutants"
+)
+
+// TestReplicaMutants is TestMutants for replica counts, accepted losses and slow disks.
+func TestReplicaMutants(t *testing.T) {
+	mutants.Hunt{Test: "TestCluster", Args: []string{"-schedules", "10000"}}.Catch(t, replicaMutants)
+}
+
+var replicaMutants = []mutants.Mutant{
+	// Replica counts.
+	{Name: "wait for the failed one of two replicas", File: "decide.go",
+		Old: "min(config.WriteMinimum(), countInSync(config))", New: "min(config.Redundancy(), countInSync(config))"},
+	{Name: "raise the write minimum before the replicas are in sync", File: "replicas.go",
+		Old: "reached := min(o.wanted(config), countInSync(config))", New: "reached := o.wanted(config)"},
+	{Name: "never lower the write minimum", File: "replicas.go",
+		Old: "if wanted >= config.ReplicaCount() {", New: "if wanted > 0 {"},
+	{Name: "leave one of two replicas because the other is slow", File: "replicas.go",
+		Old: "return o.hangs(*config, id) }", New: "return o.lags(*config, id) }"},
+	{Name: "wait for a hung one of two replicas", File: "disk.go",
+		Old: "return o.hung[copyID{config.ID, id}] || o.chunkservers[id].disk.hung", New: "return false"},
+	{Name: "let each primary survive a cut", File: "replicas.go",
+		Old: "o.precedence[id] < o.precedence[survivor]", New: "false", By: "TestCutBetweenTwoMachines"},
+	{Name: "choose the surviving machine by name only", File: "replicas.go",
+		Old: "sole[bt]-sole[at], ", New: "", By: "TestCutKeepsSoleReplicas"},
+
+	// Accepted losses.
+	{Name: "continue from a half-resynced replica", File: "loss.go",
+		Old: "end.Whole && (!complete", New: "(!complete", By: "TestHalfResynced"},
+	{Name: "recreate a copyset that has a stale replica", File: "loss.go",
+		Old: "case complete && (c.Recreate || orphaned(config)),", New: "case complete && orphaned(config),", By: "TestAcceptLoss"},
+	{Name: "resync the abandoned history in place", File: "../../chunkserver/replica/secondary.go",
+		Old: "c.effects.Drop = c.forked()\n", New: "", By: "TestAcceptLoss"},
+	{Name: "serve zeros from a recreated copyset", File: "../../fsm/loss.go",
+		Old: "record.Loss.Attachment = fence; c.Recreate {", New: "record.Loss.Attachment = fence; false {", By: "TestRecreate"},
+
+	// Slow disks.
+	{Name: "keep a slow disk as a primary", File: "decide.go",
+		Old: " + count(o.chunkservers[id].disk.demoted)", New: "", By: "TestSlowDiskOfTwo"},
+	{Name: "evict a slow disk although one replica remains", File: "disk.go",
+		Old: "if o.canContinue(others) {", New: "if len(others) > 0 {", By: "TestSlowDiskOfTwo"},
+	{Name: "evict several slow disks at once", File: "disk.go",
+		Old: " && !f.evicting(now, id) {", New: " {", By: "TestTwoSlowDisks"},
+	{Name: "resync a slow disk at once", File: "decide.go",
+		Old: "(seen.disk.evicted || o.refuses(", New: "(o.refuses(", By: "TestSlowDisk"},
+	{Name: "evict a disk when all are slow", File: "disk.go",
+		Old: "s.disk.latency >= slowFactor*usual && ", New: "", By: "TestSlowDiskTolerated"},
+	{Name: "evict a stalled disk when all are busy", File: "disk.go",
+		Old: " && !o.chunkservers[m.Chunkserver].disk.busy", New: "", By: "TestSlowDiskTolerated"},
+	{Name: "evict a slow disk without a reason", File: "why.go",
+		Old: "case seen.disk.evicted:\n\t\treturn \"has a slow disk\"", New: "", By: "TestSlowDisk"},
+}
