@@ -149,6 +149,7 @@ chaos: ## run the long random tests: simulators, mutants, the store's model, pro
 	$(GO) test -timeout 60m ./integration -leader-kills 50
 	$(GO) test -v -timeout 60m ./integration -machines
 	for release in $(PREVIOUS); do $(GO) test -timeout 60m ./integration ./integration/nemesis -previous $$release || exit; done
+	$(GO) test -v -timeout 60m ./integration/nemesis -run TestScale -scale # -v prints the figures
 	$(GO) test -v -timeout 3h ./integration/nemesis -long -soak 1h # -v prints the stalls
 
 bench: bench-scale ## run bench-scale and the packages' benchmarks, and print their ratios to plain files in one table

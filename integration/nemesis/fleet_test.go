@@ -20,8 +20,9 @@ import (
 const (
 	user = "ann"
 
-	apiPort   = "5555"
-	chunkPort = "5585"
+	apiPort     = "5555"
+	controlPort = "5575"
+	chunkPort   = "5585"
 
 	// patient exceeds the duration of any working operation, even on a busy machine.
 	patient = time.Minute
