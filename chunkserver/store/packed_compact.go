@@ -43,10 +43,10 @@ func (s *Store) Compact(ctx context.Context) error {
 	defer e.hurried.Add(-1)
 	for {
 		more, err := e.compactSome(true, func(int) error { return ctx.Err() })
-		if err != nil || !more {
+		if err != nil {
 			return err
 		}
-		if err := s.Checkpoint(ctx); err != nil {
+		if err := s.Checkpoint(ctx); err != nil || !more { // the last one returns the spare slots
 			return err
 		}
 	}

@@ -276,6 +276,31 @@ func TestIdleStoreReturnsHoles(t *testing.T) {
 	r.expect(frozen(1, 1, nil), 0, 0, snapshot)
 }
 
+// After two days of rotating snapshots, a compacted store takes little more than its data.
+func TestAgedStoreIsDense(t *testing.T) {
+	t.Parallel()
+	const size, rounds, kept = 8 * mib, 48, 24
+	r, rng, content := newRig(t), newRand(8), distinct(1, size)
+	for i := range size / mib {
+		r.apply(writeOp(ref10, 1, i*mib, content[i*chunk.MaxOp:][:chunk.MaxOp]))
+	}
+	for seq := chunk.Seq(2); seq <= rounds+1; seq++ {
+		r.scribble(rng, seq, content, size/100)
+		purge := chunk.Op{Kind: chunk.OpPurge, Ref: ref10, UpTo: seq}
+		for snapshot := max(seq, kept) - kept + 1; snapshot <= seq; snapshot++ {
+			purge.Views = append(purge.Views, frozen(1, snapshot, nil))
+		}
+		r.apply(purge)
+	}
+	must(t, r.Compact(t.Context()))
+	usage, err := r.Usage()
+	ratio := float64(r.allocated(files.SlotFile)+r.allocated(indexFile)) * chunk.BlockSize / float64(usage.Used)
+	if t.Logf("%.3f bytes per byte", ratio); ratio > 1.1 || err != nil {
+		t.Errorf("%.3f bytes per byte of data: %v", ratio, err)
+	}
+	r.expect(head(1), 0, 0, content)
+}
+
 // Holes that compaction cannot remove do not make it rewrite a part for each small write.
 func TestTrimmedHolesCauseNoCompaction(t *testing.T) {
 	t.Parallel()

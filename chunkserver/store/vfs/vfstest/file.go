@@ -64,6 +64,10 @@ func (f *diskFile) WriteAt(p []byte, off int64) error {
 	if err == ErrPowerLoss && d.ops > d.offAt {
 		return err // only the operation in progress may have a partial effect
 	}
+	// Even a partial write may depend on the last transaction, such as one that freed its block.
+	for _, db := range d.databases {
+		db.settle()
+	}
 	f.changed()
 	data := bytes.Clone(p)
 	if d.bad.among(f.name, off, int64(len(data))) {
