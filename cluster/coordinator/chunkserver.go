@@ -60,6 +60,7 @@ func (s *chunkserver) heartbeat(_ context.Context, sign wire.Heartbeat) (wire.He
 	news := cs.fleet.Heartbeat(s.Session, sign)
 	id, format, limits := s.Chunkserver.ID, cs.fleet.Format(), cs.limits
 	convert := cs.chunkserver(id) == s && cs.conversions.permit(id, format, cs.fleet.Sessions(), cs.fleet.Copysets())
+	format = usableFormat(s.Session, format, cs.fleet.Sessions())
 	cs.mu.Unlock()
 	if news {
 		cs.wake()
@@ -128,7 +129,7 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	known := value.(fsm.Chunkserver)
 	cs.mu.Lock()
 	open := cs.fleet.Register(time.Now(), s.Session, known, req)
-	format := cs.fleet.Format()
+	format := usableFormat(s.Session, cs.fleet.Format(), cs.fleet.Sessions())
 	if open {
 		cs.sessions[s.Session] = s
 	}

@@ -42,6 +42,17 @@ func (c *conversions) permit(id chunk.ChunkserverID, format int, sessions map[ch
 	return true
 }
 
+// usableFormat returns the newest format that a chunkserver may give its directory. common is the
+// newest that all support, which is unknown while one is down. That is just when a new disk joins,
+// and it needs the format of the others to keep the sharing of clones. A directory in a format
+// proves that all chunkservers supported it.
+func usableFormat(s *fleet.Session, common int, sessions map[chunk.ChunkserverID]*fleet.Session) int {
+	for _, other := range sessions {
+		common = max(common, min(other.Sign.Format, s.Said.Format))
+	}
+	return common
+}
+
 // redundant reports whether all copysets of a chunkserver have all their replicas in sync.
 func redundant(id chunk.ChunkserverID, copysets []chunk.Copyset) bool {
 	member := false

@@ -53,3 +53,15 @@ func TestOneConversionAtATime(t *testing.T) {
 	copysets[0].Members = members
 	heartbeat("when all is well again", 3, old, true)
 }
+
+// A disk that replaces a dead one gets the format of the others, although the dead one's is unknown.
+func TestReplacementGetsTheClusterFormat(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ others, supported, want int }{{7, 7, 7}, {6, 7, 6}, {7, 6, 6}, {0, 7, 0}} {
+		other, replacement := fleet.NewSession(), fleet.NewSession()
+		other.Sign.Format, replacement.Said.Format = test.others, test.supported
+		if got := usableFormat(replacement, 0, map[chunk.ChunkserverID]*fleet.Session{1: other, 4: replacement}); got != test.want {
+			t.Errorf("others have format %d, it supports %d: usable format = %d, want %d", test.others, test.supported, got, test.want)
+		}
+	}
+}
