@@ -38,7 +38,7 @@ func TestMutants(t *testing.T) {
 		{Name: "ignore a purge during a copy", File: "compare.go",
 			Old: "j.purged = true\n\t\ta.interrupt(j)", New: "j.purged = true"},
 		{Name: "settle columns that were copied after a purge", File: "compare.go",
-			Old: "if !j.interrupted {", New: "if true {"},
+			Old: "if !j.interrupted {", New: "if true {", By: "TestInterruptedColumnsStayUnsettled"},
 		{Name: "never settle a column", File: "compare.go",
 			Old: "j.settled |= 1 << column", New: "_ = column", By: "TestProgressUnderConstantPurges"},
 		{Name: "share with a chunk that is still being copied", File: "compare.go",

@@ -586,3 +586,21 @@ func TestFailedSharingFallsBack(t *testing.T) {
 		t.Errorf("pulls (-want +got):\n%s", diff)
 	}
 }
+
+// A copy that was in flight during a purge settles nothing, even if the next purge finds it done.
+func TestInterruptedColumnsStayUnsettled(t *testing.T) {
+	t.Parallel()
+	theirs := contents{part(1, 1, 0): {1, 6}, part(1, 1, 1): {1, 6}}
+	copies := 0
+	_, err := play(t, 5, false, theirs, nil, func(a *Attempt, task Task) error {
+		if c, ok := task.(Copy); ok {
+			if copies++; copies <= len(theirs) {
+				a.Purged(c.Part.Ref)
+			}
+		}
+		return nil
+	})
+	if err != nil || copies != 2*len(theirs) {
+		t.Errorf("%d copies, want each of %d parts twice (%v)", copies, len(theirs), err)
+	}
+}
