@@ -224,6 +224,11 @@ func (w *world) forgetCopysets() {
 		v.cutting, v.snapshots, v.losing = nil, nil, true
 		v.end()
 	}
+	for _, c := range w.callers { // jobs of the previous leader
+		if _, known := w.poolOf(c.copyset); !known {
+			c.rest()
+		}
+	}
 	w.whenLed(func() {
 		if len(w.volumes) == 0 {
 			w.newVolume(0)

@@ -167,7 +167,9 @@ func (l *leader) adopt() {
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
 		s := sessions[id]
 		cs, member := l.calls[s], chunk.Member{Chunkserver: id, Incarnation: s.Chunkserver.Incarnation}
-		waiting++
+		if waiting++; cs == nil {
+			continue // a duplicate, which never replies
+		}
 		l.ask(cs, func(reply func(func())) {
 			cs.seal(orphans, func(ends []wire.Sealed, err error) {
 				reply(func() {

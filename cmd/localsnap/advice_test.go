@@ -59,7 +59,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		"localsnap cert node --help", "localsnap chunkserver serve --help", "localsnap gateway --help",
 		"localsnap chunkserver list", "localsnap copyset list", "localsnap reservation list", "localsnap schedule list --late",
 		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top",
-		"localsnap pool list", "localsnap chunkserver limit --help",
+		"localsnap pool list", "localsnap pool set --help", "localsnap chunkserver limit --help",
 	} {
 		o.follow(command)
 	}
@@ -106,6 +106,8 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		}
 		return len(sets) > 0 && !slices.ContainsFunc(sets, func(s client.Copyset) bool { return len(s.Members) == 0 })
 	})
+	o.follow("localsnap pool set %s --confirm", "default")
+	o.follow("localsnap copyset discard --confirm")
 	const takeOver = "localsnap reservation take-over disk:UUID"
 	o.awaitAdvice(takeOver)
 	args := o.cover(takeOver)
