@@ -153,6 +153,7 @@ type Fleet struct {
 	everSuspect map[chunk.ChunkserverID]bool     // chunkservers that ever had a suspect replica
 	slowDisks   map[chunk.ChunkserverID]slowDisk // see disk.go
 	stalls      map[copyID]time.Time             // since when each lagging replica has been reported
+	stallsSeen  time.Time                        // when stalls was last updated
 }
 
 // New returns an empty Fleet for a new leader.

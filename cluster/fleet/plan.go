@@ -193,7 +193,7 @@ func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool)
 		if m.State != chunk.Out {
 			continue
 		}
-		if config.WriteMinimum() == 1 && p.severed(config.Primary, m.Chunkserver) {
+		if config.WriteMinimum() == 1 && countInSync(config) == 1 && p.severed(config.Primary, m.Chunkserver) {
 			return p.fill(config) // writes would stay on one disk for as long as the partition lasts
 		}
 		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || p.misplaced(config, m.Chunkserver) || !seen.holds(config.ID) && p.hasSpaceFor(config, m.Chunkserver, !seen.full) {

@@ -83,8 +83,13 @@ func (o *outlook) splits(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	})
 }
 
-// hung returns the replicas that their primaries have reported as lagging for hungAfter.
+// hung returns the replicas that their primaries have reported as lagging for hungAfter, without
+// interruption.
 func (f *Fleet) hung(now time.Time, reports map[chunk.CopysetID]wire.Report) map[copyID]bool {
+	if now.Sub(f.stallsSeen) >= stalledAfter {
+		f.stalls = nil // a replica may have made progress and lagged again since
+	}
+	f.stallsSeen = now
 	hung, stalls := make(map[copyID]bool), make(map[copyID]time.Time)
 	for _, r := range reports {
 		if r.Epoch != f.copysets[r.Copyset].Epoch {
