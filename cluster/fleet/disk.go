@@ -92,8 +92,8 @@ func (f *Fleet) watchDisk(s *Session, before wire.DiskLoad) {
 	}
 	rounds := load.Rounds - d.base.Rounds
 	switch {
-	case d.sampled.IsZero():
-		d.base, d.sampled = load, now
+	case d.sampled.IsZero(), now.Sub(d.sampled) > sampleExpiry: // the counters may include old rounds
+		d.base, d.sampled, d.latency, d.strikes = load, now, 0, 0
 	case now.Sub(d.sampled) >= samplePeriod && rounds >= minRounds:
 		d.latency = (load.Busy - d.base.Busy) / time.Duration(rounds+(load.Bytes-d.base.Bytes)/syncBytes)
 		d.base, d.sampled = load, now
