@@ -131,7 +131,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "reuse copyset IDs after a restore", File: "admit.go", Old: "r.End = max(r.End, c.ID+1)", New: "_ = c"},
 	{Name: "drop unknown copysets unconfirmed", File: "../../fsm/range.go",
 		Old: "Count: int(end - first)}}", New: "Count: int(end - first)}, Epoch: chunk.Epoch(s.Revived() + 1)}"},
-	{Name: "never drop retired copysets", File: "fleet.go", Old: "orphaned(config) && f.inUse(config.ID) {\n\t\t\tcontinue", New: "orphaned(config) {\n\t\t\tcontinue"},
+	{Name: "never drop retired copysets", File: "fleet.go", By: "TestOnlyMembersAreConfigured", Old: "orphaned(config) && f.inUse(config.ID) {\n\t\t\tcontinue", New: "orphaned(config) {\n\t\t\tcontinue"},
 	{Name: "let every pool wait for every class", File: "adopt.go", By: "TestRestoredPoolResumesWithoutOtherClass",
 		Old: "if cs.Class != p.Class && !slices.Contains(p.Holders, cs.ID) {", New: "if p.Name == \"\" {"},
 	{Name: "resume from a class that the pool has left", File: "adopt.go", By: "TestRestoredPoolDoesNotResumeFromStaleClass",
