@@ -82,6 +82,12 @@ func greet(tb testing.TB, network, address string, flags uint32) *client {
 	if err != nil {
 		tb.Fatal(err)
 	}
+	return greetOn(tb, conn, flags)
+}
+
+// greetOn starts the handshake on an open connection.
+func greetOn(tb testing.TB, conn net.Conn, flags uint32) *client {
+	tb.Helper()
 	tb.Cleanup(func() { conn.Close() })
 	conn.SetDeadline(time.Now().Add(patience))
 	c := &client{tb: tb, conn: conn, in: bufio.NewReaderSize(conn, 256<<10)}

@@ -8,6 +8,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -291,17 +292,20 @@ func (slowExports) Open(ctx context.Context, _ string) (Device, error) {
 // If opening an export times out, the client gets an error reply before it is disconnected.
 func TestOpenTimeout(t *testing.T) {
 	t.Parallel()
-	address, _ := serve(t, &Server{Exports: slowExports{twoExports(t)}, handshakeTimeout: 15 * time.Second}) // a tenth is left for the replies
-	var clients []*client
-	for range 50 { // the answer would race with the end
-		c := dial(t, address, modern)
-		c.option(optGo, goData("disk"))
-		clients = append(clients, c)
-	}
-	for _, c := range clients {
-		replies := c.optionReplies(optGo)
-		if len(replies) != 1 || replies[0].kind != repErrShutdown || !strings.Contains(string(replies[0].data), "no reply") {
-			t.Fatalf("got replies %+v", replies)
-		}
+	limits := (&Server{Exports: slowExports{twoExports(t)}, handshakeTimeout: time.Second}).withDefaults()
+	for range 50 { // with equal timeouts, the reply would only sometimes lose the race
+		synctest.Test(t, func(t *testing.T) {
+			near, far := net.Pipe()
+			go func() {
+				defer far.Close()
+				handshake(t.Context(), far, &limits, limits.Log)
+			}()
+			c := greetOn(t, near, modern)
+			c.option(optGo, goData("disk"))
+			replies := c.optionReplies(optGo)
+			if len(replies) != 1 || replies[0].kind != repErrShutdown || !strings.Contains(string(replies[0].data), "no reply") {
+				t.Fatalf("got replies %+v", replies)
+			}
+		})
 	}
 }
