@@ -41,6 +41,9 @@ const (
 	// gets under full client load. A critical resync never yields.
 	degradedShare    = 0.5
 	rebalancingShare = 0.1
+	// minResyncRate, in bytes per second, bounds the delays after a stall has distorted the measured
+	// rate. Without it, the resync would be too slow to measure a better one.
+	minResyncRate = 2 << 20
 	// rateWindow is the time with pulls in flight over which the copy rate is measured.
 	rateWindow = 500 * time.Millisecond
 	// rateExpiry is the time without pulls after which the measurements are discarded.
@@ -175,7 +178,7 @@ func (p *pace) yield(u urgency, n int, sourceLoad float64) time.Duration {
 	if u == rebalancing {
 		rate = max(rebalancingShare*p.latest, min(loadedBackgroundRate, degradedShare*p.latest))
 	}
-	return p.yielding[u].add(n, rate/load)
+	return p.yielding[u].add(n, max(rate, minResyncRate)/load)
 }
 
 // limit schedules a slice of n bytes under the operator's limit.

@@ -123,3 +123,19 @@ func TestUrgency(t *testing.T) {
 		}
 	}
 }
+
+// A stall during the first measurement does not slow the rest of the resync to a crawl.
+func TestResyncAfterStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p pace
+		done := p.pulling()
+		time.Sleep(5 * time.Second)
+		done(4096)
+		for _, u := range []urgency{degraded, rebalancing} {
+			p.yield(u, 1<<20, 1)
+			if delay := p.yield(u, 1<<20, 1); delay > time.Second {
+				t.Errorf("urgency %d: the next pull waits %v after 1 MiB", u, delay)
+			}
+		}
+	})
+}
