@@ -135,7 +135,8 @@ func (d osFS) Lock(name string) (func() error, error) {
 		}
 		return nil, fmt.Errorf("lock %s: %w", f.Name(), err)
 	}
-	return f.Close, nil
+	// Unlock explicitly, because a child process shares the lock between its fork and exec.
+	return func() error { return errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_UN), f.Close()) }, nil
 }
 
 // Space reports no inode limit on file systems that have none, such as btrfs. On XFS, the inode

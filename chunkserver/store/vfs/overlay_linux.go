@@ -111,7 +111,7 @@ func (o *Overlay) Lock(name string) (func() error, error) {
 		}
 		return nil, fmt.Errorf("lock %s: %w", f.Name(), err)
 	}
-	return f.Close, nil
+	return func() error { return errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_UN), f.Close()) }, nil
 }
 
 // overlayFile is a file on disk with in-memory writes on top.
