@@ -129,9 +129,11 @@ func (f *Files) end() (end uint64, err error) {
 	return end, nil
 }
 
-// Transient reports whether a read failed for lack of memory or file descriptors, which implies
-// nothing about the block.
-func Transient(err error) bool { return vfs.WantsDescriptor(err) || errors.Is(err, unix.ENOMEM) }
+// Transient reports whether a read failed for lack of memory or file descriptors, or because the
+// device is gone. That implies nothing about the block.
+func Transient(err error) bool {
+	return vfs.WantsDescriptor(err) || errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.ENODEV)
+}
 
 // Read reads consecutive blocks through the page cache.
 func (f *Files) Read(p []byte, a Addr) error {

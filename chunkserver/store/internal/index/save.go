@@ -157,7 +157,9 @@ func (t *Table) Capture() *Capture {
 func (t *Table) WritePages(u *Capture) error {
 	t.foldTallies()
 	for i := range u.garbage {
-		t.release(u, &u.garbage[i])
+		if err := t.release(u, &u.garbage[i]); err != nil {
+			return err
+		}
 	}
 	slices.SortFunc(u.chunks, func(a, b captured) int { return a.ref.Compare(b.ref) })
 	w := pageWriter{table: t, changes: u.pages.Changes, run: buffer.Take(chunk.PartSize)[:0]}
@@ -176,13 +178,16 @@ func (t *Table) WritePages(u *Capture) error {
 }
 
 // release frees the blocks and pages of a deleted chunk. A corrupt page frees only itself.
-func (t *Table) release(u *Capture, v *version) {
+func (t *Table) release(u *Capture, v *version) error {
 	var unmoved int64
-	_, _ = t.readRecords(v, all, func(_ int, r record) {
+	_, err := t.readRecords(v, all, func(_ int, r record) {
 		for e := (rawEntry{}); r.next(&e); {
 			e.each(all, func(_ int, at Location, _ uint32) { unmoved += count(at, u.data.Changes.Remove) })
 		}
 	})
+	if blockspace.Transient(err) {
+		return err
+	}
 	u.unmoved -= unmoved
 	t.unmoved.Add(-unmoved)
 	for _, p := range v.pages {
@@ -190,6 +195,7 @@ func (t *Table) release(u *Capture, v *version) {
 			u.pages.Changes.Remove(a)
 		}
 	}
+	return nil
 }
 
 // A pageWriter writes new pages, and coalesces adjacent ones.

@@ -4,6 +4,7 @@ package vfstest
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"math/rand/v2"
@@ -19,7 +20,7 @@ import (
 
 var (
 	// ErrPowerLoss is returned by every operation while the power is off.
-	ErrPowerLoss = errors.New("the power is off")
+	ErrPowerLoss = fmt.Errorf("the power is off: %w", unix.ENODEV)
 	// ErrFault is returned by the operations that [Disk.Fail] selects.
 	ErrFault = errors.New("injected fault")
 )
