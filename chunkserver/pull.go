@@ -159,7 +159,16 @@ func (c *copyset) install(copies []chunk.Copy) error {
 	if full != nil { // the others can only free space
 		parts, bytes = slices.DeleteFunc(parts, func(part chunk.Copy) bool { return len(part.Content) > 0 }), 0
 	}
-	done := func(err error) { p.stored(first, stored{n, errors.Join(full, err)}) }
+	memory := copies[0].Memory // they arrived in one message
+	if memory != nil {
+		memory.Pin()
+	}
+	done := func(err error) {
+		if memory != nil && err == nil { // a failed store may still be reading it
+			memory.Unpin()
+		}
+		p.stored(first, stored{n, errors.Join(full, err)})
+	}
 	if len(parts) == 0 {
 		done(nil)
 		return nil

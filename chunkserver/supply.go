@@ -8,6 +8,7 @@ import (
 	"math/bits"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/resync"
@@ -183,6 +184,11 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 	if stepErr := c.step(replica.ReleaseAll{Ticket: ticket, Copies: copies}); err == nil {
 		err = stepErr
 	}
+	for i := range copies { // the step has encoded them
+		if content := copies[i].Content; content != nil {
+			buffer.Give(content)
+		}
+	}
 	if err != nil {
 		return wire.PulledAll{}, err
 	}
@@ -209,13 +215,12 @@ func (s *Server) readCopy(ctx context.Context, part *wire.Pull, req *wire.PullAl
 	return c, err
 }
 
-// omit removes blocks from the content of c.
+// omit removes blocks from the content of c, in place.
 func omit(c *chunk.Copy, blocks uint64) {
 	if c.Sent&blocks == 0 {
 		return
 	}
-	var sums []uint32
-	var content []byte
+	sums, content := c.Sums[:0], c.Content[:0]
 	for i, m := 0, c.Sent; m != 0; i, m = i+1, m&(m-1) {
 		if m&-m&blocks == 0 {
 			sums, content = append(sums, c.Sums[i]), append(content, c.Content[i*chunk.BlockSize:][:chunk.BlockSize]...)

@@ -65,6 +65,10 @@ type Copy struct {
 	// Shared lists blocks of Data, in neither Sent nor Lost, that the receiver takes from another
 	// of its layers without storing them again. Only [AppendCopies] encodes it.
 	Shared []Share
+
+	// Memory, if not nil, is the pooled buffer that backs Content. A callee that retains the copy
+	// after it returns must pin it.
+	Memory Memory
 }
 
 // copyFixed is the length in bytes of the fixed-size fields of an encoded Copy.

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"math/bits"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
@@ -230,7 +231,8 @@ func (s *legacy) tryPart(id chunk.LayerID, i int) (p layer.Part, content []byte,
 	if p, err = s.layers.Part(id, i); err != nil || p.Data == 0 {
 		return p, nil, 0, err
 	}
-	content = make([]byte, chunk.PartSize)
+	content = buffer.Take(chunk.PartSize)
+	clear(content)
 	for _, spot := range p.Spots() {
 		err := s.salvage(id, i, spot, content)
 		if errors.Is(err, fs.ErrNotExist) {

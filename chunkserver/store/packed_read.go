@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
@@ -214,7 +215,7 @@ func (e *packed) readPart(of chunk.Part) (p layer.Part, content []byte, wrong ui
 			return p, nil, 0, err
 		}
 		if content == nil {
-			content = make([]byte, chunk.PartSize)
+			content = buffer.Take(chunk.PartSize)
 		}
 		if wrong, current := e.readEntry(of, &entry, allBlocks, content); current && e.data.Epoch() == epoch {
 			return p, content, wrong, nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/bits"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
 )
@@ -119,12 +120,15 @@ func (s *Store) Outline(of chunk.Part) (chunk.Outline, error) {
 	for m := o.Data; m != 0; m &= m - 1 {
 		o.Hashes = append(o.Hashes, chunk.HashBlock(blockOf(content, bits.TrailingZeros64(m))))
 	}
+	if content != nil {
+		buffer.Give(content)
+	}
 	return o, nil
 }
 
 // Differ returns the Copy that makes a replica with outline theirs equal to this one, and whether
 // they differ. The part must not change meanwhile. Differ returns a [DamageError] if a block is
-// corrupt.
+// corrupt. The Copy's Content is nil or comes from package buffer, to which the caller may return it.
 func (s *Store) Differ(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, error) {
 	p, content, wrong, err := s.readPart(of)
 	if err == nil && wrong != 0 {
@@ -148,6 +152,7 @@ func (s *Store) Remains(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, 
 	return c, differs, nil
 }
 
+// difference takes over content, which comes from readPart.
 func difference(of chunk.Part, p layer.Part, content []byte, lost uint64, theirs chunk.Outline) (c chunk.Copy, differs bool) {
 	c = chunk.Copy{Part: of, Data: p.Data, Zero: p.Zero, Lost: lost}
 	for m := p.Data; m != 0; m &= m - 1 {
@@ -162,9 +167,24 @@ func difference(of chunk.Part, p layer.Part, content []byte, lost uint64, theirs
 		}
 		c.Sent |= bit
 		c.Sums = append(c.Sums, p.Sums[in])
-		c.Content = append(c.Content, block...)
 	}
+	c.Content = gather(content, c.Sent)
 	return c, c.Sent != 0 || c.Data != theirs.Data || c.Zero != theirs.Zero
+}
+
+// gather returns some blocks of a part without gaps, and takes over the part's pooled content.
+func gather(content []byte, blocks uint64) (some []byte) {
+	if blocks == allBlocks || content == nil {
+		return content
+	}
+	defer buffer.Give(content)
+	if blocks != 0 {
+		some = buffer.Take(bits.OnesCount64(blocks) * chunk.BlockSize)[:0]
+	}
+	for ; blocks != 0; blocks &= blocks - 1 {
+		some = append(some, blockOf(content, bits.TrailingZeros64(blocks))...)
+	}
+	return some
 }
 
 // Block returns the verified content of one block of a layer, to repair another replica.
@@ -187,7 +207,8 @@ func (s *Store) Block(ref chunk.Ref, seq chunk.Seq, block int) ([]byte, error) {
 }
 
 // readPart reads a part's metadata and content, and returns a bitmap of the blocks that do not
-// match their checksums. content is nil if the part has no data.
+// match their checksums. content is nil if the part has no data, and otherwise comes from package
+// buffer.
 func (s *Store) readPart(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
 	if err := s.Err(); err != nil {
 		return p, nil, 0, err

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 )
@@ -117,12 +118,20 @@ func appendConfig(b []byte, config *chunk.Copyset) []byte {
 func extended(config *chunk.Copyset) bool { return config.Replicas != 0 || config.Loss != chunk.Loss{} }
 
 // messageData returns the tail of m's encoding: its entry's data, its copy's content or its copies.
+// Only the last are copied.
 func messageData(m *replica.Message) part {
 	if m.Kind == replica.Copy {
 		return part{data: m.Copy.Content}
 	}
 	if m.Kind == replica.Copies {
-		return part{data: chunk.AppendCopies(nil, m.Copies)}
+		size := 0
+		for i := range m.Copies {
+			size += len(m.Copies[i].Content)
+		}
+		// The headers are small, except with many shares. Then the buffer is outgrown and not reused.
+		pooled := buffer.Take(size + len(m.Copies)*1024)
+		data := chunk.AppendCopies(pooled[:0], m.Copies)
+		return part{data: data, recycle: cap(data) == cap(pooled)}
 	}
 	return part{data: m.Entry.Op.Data, memory: m.Entry.Op.Memory}
 }
@@ -130,8 +139,11 @@ func messageData(m *replica.Message) part {
 // Message decodes a KindReplica request and verifies the data's checksums.
 func (r *Request) Message() (replica.Message, error) {
 	m, err := parseMessage(r.Payload)
-	if m.Copy != nil || m.Copies != nil {
-		r.shared.Pin() // never unpinned: the garbage collector frees it
+	if m.Copy != nil {
+		m.Copy.Memory = r.shared
+	}
+	for i := range m.Copies {
+		m.Copies[i].Memory = r.shared
 	}
 	r.lend(&m.Entry.Op)
 	return m, err
