@@ -198,7 +198,7 @@ func (c controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contro
 		return nil, err
 	}
 	for _, held := range reserved.Reservations {
-		if held.Name == "" && held.Purpose == purpose { // skip disks from "localsnap attach"
+		if held.Name == "" && held.Purpose == Purpose { // skip disks from "localsnap attach"
 			if err := d.API.DeleteReservation(ctx, client.DeleteReservationRequest{User: d.User, UUID: held.UUID}); err != nil {
 				return nil, err
 			}

@@ -18,9 +18,9 @@ import (
 	"github.com/localsnap/localsnap/cluster/keyed"
 )
 
-// purpose marks the driver's reservations. ControllerUnpublishVolume matches the
+// Purpose marks the driver's reservations. Fencing a node matches the
 // stored value, so it must not change.
-const purpose = "a pod"
+const Purpose = "a pod"
 
 // node implements the CSI Node service.
 type node struct {
@@ -99,7 +99,7 @@ type stageRequest interface {
 func (n node) stage(ctx context.Context, r stageRequest) error {
 	volume, dir, use := r.GetVolumeId(), r.GetStagingTargetPath(), r.GetVolumeCapability()
 	d, name, mount := n.driver, disk.NameOf(volume), use.GetMount()
-	wish := disk.Wish{Volume: volume, ReadOnly: readOnly(use), Purpose: purpose, Fuse: d.Fuse, MkfsOptions: r.GetVolumeContext()[keyMkfs]}
+	wish := disk.Wish{Volume: volume, ReadOnly: readOnly(use), Purpose: Purpose, Fuse: d.Fuse, MkfsOptions: r.GetVolumeContext()[keyMkfs]}
 	if mount != nil && !wish.ReadOnly {
 		wish.FileSystem = cmp.Or(mount.FsType, "ext4")
 		if err := disk.CheckFileSystem(wish.FileSystem); err != nil {

@@ -12,6 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/csi"
+	"github.com/localsnap/localsnap/cmd/internal/evict"
+	"github.com/localsnap/localsnap/cmd/internal/kube"
 )
 
 type csiCmd struct {
@@ -20,9 +22,10 @@ type csiCmd struct {
 
 	Listen    string `default:"/csi/csi.sock" placeholder:"PATH" help:"Unix socket for the CSI services. Default: ${default}."`
 	Registry  string `placeholder:"DIR" help:"The kubelet's plugin registration directory, such as /var/lib/kubelet/plugins_registry. Without it, a separate registrar must register the driver."`
-	Root      string `placeholder:"DIR" help:"Mount point of the node's root directory in the driver's container. The driver changes its root to it, so it runs the node's programs and absolute paths refer to the node."`
+	Root      string `xor:"place" placeholder:"DIR" help:"Mount point of the node's root directory in the driver's container. The driver changes its root to it, so it runs the node's programs and absolute paths refer to the node."`
 	Directory string `default:"/kubernetes" help:"Cluster directory for new volumes. Default: ${default}."`
 	Fuse      bool   `env:"LOCALSNAP_FUSE" help:"Use nbdfuse and loop devices instead of the nbd kernel module; see localsnap attach --help (env ${env})."`
+	Evict     bool   `xor:"place" help:"Fence dead Kubernetes nodes and delete their pods, so that the pods start elsewhere. For the controller's pods, whose service account it uses; see docs/kubernetes-failover.md."`
 }
 
 func (*csiCmd) Help() string {
@@ -56,6 +59,14 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 		Node: node, Disks: machine, Mounts: csi.System{}, Fuse: c.Fuse,
 	}
 	group, ctx := errgroup.WithContext(ctx)
+	if c.Evict {
+		kubernetes, err := kube.InCluster()
+		if err != nil {
+			return fmt.Errorf("--evict: %w", err)
+		}
+		evictor := evict.Evictor{Kube: kubernetes, API: a.api, User: a.User, Dir: c.Directory, Log: log}
+		group.Go(func() error { evictor.Run(ctx); return nil })
+	}
 	group.Go(func() error { return driver.Serve(ctx, c.Listen, c.Registry) })
 	if c.Root != "" && !c.Fuse { // outside a container, localsnap-disks.service does this
 		if out, err := exec.CommandContext(ctx, "modprobe", "nbd").CombinedOutput(); err != nil {
