@@ -91,8 +91,8 @@
 //     If other programs fill such a disk, the store stops until space is freed.
 //   - Dropping a copyset is one step: no other record is applied while the directories of its
 //     chunks are read.
-//   - The first space query for a volume after Open reads the volume's index records. So does the
-//     first after a rollback and, for a volume with relatives, after blocks were shared or unshared.
+//   - Space counts include a deleted chunk until the next checkpoint, and the blocks of a corrupt
+//     record until the volume has no chunk left in the copyset.
 //   - A repair gives the layer its own copy of a shared block.
 //   - Every read verifies checksums, even from the page cache. For a cached 1 MiB read, that takes
 //     longer than the read itself.

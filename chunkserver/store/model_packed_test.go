@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/space"
 )
 
 // aim makes the power fail, one time in three, within the next n disk operations.
@@ -122,19 +121,7 @@ func (r *run) compareQueries() {
 			}
 			return spans, err
 		})
-		same("Lives", func(s *Store) (any, error) {
-			total := make(space.Lives)
-			for from := uint32(0); ; {
-				lives, next, err := s.Lives(Whole{ID: v.id, UpTo: v.seq, Relatives: s == r.s && v.id%2 == 0}, from, func(i uint32) bool { return i > 0 || v.id%3 > 0 })
-				for life, n := range lives {
-					life.Owners = 0
-					total[life] += n
-				}
-				if from = next; from == 0 || err != nil {
-					return total, err
-				}
-			}
-		})
+		r.compareLives(v)
 	}
 	r.compareChanges(chunk.CopysetID(r.rng.IntN(modelChunks)))
 }

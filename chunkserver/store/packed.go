@@ -187,13 +187,18 @@ func (e *packed) checkpoint(last bool) error {
 	})
 }
 
+// update runs a transaction other than a checkpoint. A failure stops the store.
+func (e *packed) update(fn func(*bbolt.Tx) error) error {
+	return e.failOn(e.saving(func() error { return e.db.db.Update(fn) }))
+}
+
 // trim returns free slots to the file system while more reports true.
 func (e *packed) trim(more func() bool) error {
 	space, err := e.measure()
 	if err != nil {
 		return err
 	}
-	return errors.Join(e.data.Trim(sparesFor(space), more), e.pages.Trim(sparesFor(space), more))
+	return errors.Join(e.data.Trim(sparesFor(space), more), e.pages.Trim(0, more))
 }
 
 func (e *packed) pressure() (due, full bool) {

@@ -110,8 +110,7 @@ func (e *packed) compactSome(idle bool, pace func(bytes int) error) (some bool, 
 		}
 		e.compacted[list] = c.Ref
 	}
-	dismiss := func(tx *bbolt.Tx) error { return index.Dismiss(tx, list, candidates) }
-	err = e.failOn(e.saving(func() error { return e.db.db.Update(dismiss) }))
+	err = e.update(func(tx *bbolt.Tx) error { return index.Dismiss(tx, list, candidates) })
 	return err == nil, err
 }
 

@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"iter"
 	"math"
@@ -31,8 +32,39 @@ func (e *packed) written(copyset chunk.CopysetID, volume chunk.VolumeID, ranges 
 	return e.index.Written(copyset, volume, ranges)
 }
 
+const (
+	// refineTime is the time that a space query spends on corrections if it already has a result.
+	refineTime = 50 * time.Millisecond
+	// recountTimeout bounds the wait of a space query for a checkpoint.
+	recountTimeout = time.Minute
+)
+
+// lives returns all counts at once. Until it has them, it returns none and a next other than 0.
 func (e *packed) lives(of Whole, _ uint32, wanted func(index uint32) bool) (space.Lives, uint32, error) {
-	return e.index.Lives(index.Query{Volume: of.ID, Turns: of.Turns, Relatives: of.Relatives, Wanted: wanted}, time.Now().Add(livesTime))
+	q := index.Query{Volume: of.ID, Turns: of.Turns, Wanted: wanted}
+	lives, stale := e.index.Lives(q)
+	if lives == nil || stale && len(e.checkpointing) == 0 {
+		ctx, cancel := context.WithTimeout(context.Background(), recountTimeout)
+		defer cancel()
+		if err := e.lockCheckpoint(ctx); err != nil {
+			return nil, 0, err
+		}
+		defer e.unlockCheckpoint()
+		limit := refineTime
+		if lives == nil {
+			limit = livesTime
+		}
+		if err := e.Err(); err != nil {
+			return nil, 0, err
+		}
+		if err := e.index.Recount(q, time.Now().Add(limit), e.update); err != nil {
+			return nil, 0, err
+		}
+		if lives, _ = e.index.Lives(q); lives == nil {
+			return space.Lives{}, 1, nil
+		}
+	}
+	return lives, 0, nil
 }
 
 // describe returns the logical content of an entry.

@@ -14,7 +14,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/space"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -577,36 +576,6 @@ func TestChanges(t *testing.T) {
 	r.reopen()
 	if _, err := r.Changes(0, chunk.Ref{}, 10, 4); !errors.Is(err, ErrChangesUnknown) {
 		t.Errorf("Changes from before the resync = %v", err)
-	}
-}
-
-// After the first query, counting a volume reads no records of unchanged chunks.
-func TestSpaceIsCountedIncrementally(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, func(o *Options) { o.CacheBytes = 1 })
-	for i := range uint32(50) {
-		r.apply(writeOp(chunk.Ref{Volume: 1, Index: i}, 1, 0, stamped(1, 2)))
-	}
-	r.save()
-	count := func(wanted func(uint32) bool) (lives space.Lives, reads uint64) {
-		reads = r.packed.Load().index.Stats().PageReads
-		for from := uint32(0); lives == nil || from != 0; {
-			var err error
-			lives, from, err = r.Lives(Whole{ID: 1, UpTo: 2}, from, wanted)
-			must(t, err)
-		}
-		return lives, r.packed.Load().index.Stats().PageReads - reads
-	}
-	everything := func(uint32) bool { return true }
-	count(everything)
-	r.apply(writeOp(ref10, 2, 0, stamped(2, 1)))
-	r.save()
-	want := space.Lives{{From: 1}: 99, {From: 1, Until: "\x00\x00\x00\x00\x00\x00\x00\x02"}: 1, {From: 2}: 1}
-	if lives, reads := count(everything); !cmp.Equal(lives, want) || reads > 0 {
-		t.Errorf("lives %v after %d page reads", lives, reads)
-	}
-	if lives, _ := count(func(uint32) bool { return false }); len(lives) > 0 {
-		t.Errorf("lives %v of an unwanted copyset", lives)
 	}
 }
 

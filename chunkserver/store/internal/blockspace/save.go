@@ -133,11 +133,12 @@ type Update struct {
 	Pinned map[slots.ID]struct{}
 	// Sparse marks the slots that gain references as possibly punched.
 	Sparse bool
+	// Sharing is set by Save if the count of a shared block changes.
+	Sharing bool
 
 	regions map[int]updated
 	saved   int
 	totals  totals
-	sharing bool
 }
 
 type updated struct {
@@ -200,6 +201,7 @@ func (s *Space) saveRegion(tx *bbolt.Tx, u *Update, n int, added, removed []exte
 	}
 	_, before := c.summarize()
 	for _, e := range added {
+		u.Sharing = u.Sharing || c.used(int(e.slot%regionSlots))&e.blocks != 0
 		c.add(int(e.slot%regionSlots), e.blocks)
 		if u.Sparse {
 			c.sparse |= 1 << (e.slot % regionSlots)
@@ -209,6 +211,7 @@ func (s *Space) saveRegion(tx *bbolt.Tx, u *Update, n int, added, removed []exte
 		if !c.remove(int(e.slot%regionSlots), e.blocks) {
 			s.Doubt(First(e.slot), fmt.Errorf("slot %d lost a reference that was not counted", e.slot))
 		}
+		u.Sharing = u.Sharing || c.used(int(e.slot%regionSlots))&e.blocks != 0
 	}
 	var now updated
 	for i := range regionSlots {
@@ -223,7 +226,6 @@ func (s *Space) saveRegion(tx *bbolt.Tx, u *Update, n int, added, removed []exte
 	u.regions[n] = now
 	u.totals.blocks += after.blocks - before.blocks
 	u.totals.references += after.references - before.references
-	u.sharing = u.sharing || after.references-after.blocks != before.references-before.blocks
 	return s.countBucket.Put(tx, key(n), c.encode())
 }
 
@@ -307,8 +309,5 @@ func (s *Space) Saved(u *Update) {
 			}
 			s.setUnfilled(r, uint16(unfilled))
 		}
-	}
-	if u.sharing {
-		s.sharing.Add(1)
 	}
 }

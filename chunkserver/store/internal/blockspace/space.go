@@ -24,9 +24,8 @@ type Space struct {
 	countBucket, summaryBucket kv.Bucket
 	truncated                  bool
 
-	epoch   atomic.Uint64
-	sharing atomic.Uint64
-	tight   atomic.Bool
+	epoch atomic.Uint64
+	tight atomic.Bool
 
 	mu        sync.Mutex
 	regions   []region
@@ -275,9 +274,6 @@ func (s *Space) Usage() Usage {
 // Epoch returns a number that changes before blocks are reused. If it is the same after a read as
 // before the block's address was looked up, the read returned that block.
 func (s *Space) Epoch() uint64 { return s.epoch.Load() }
-
-// Sharing returns a number that changes after a checkpoint has shared or unshared blocks.
-func (s *Space) Sharing() uint64 { return s.sharing.Load() }
 
 // Truncated reports whether the files ended before a referenced slot when they were opened.
 func (s *Space) Truncated() bool { return s.truncated }

@@ -99,8 +99,6 @@ func (t *Table) lose(ref chunk.Ref, i int) error {
 			}
 			c.hasLost = true
 			t.freeing.Store(true)
-			t.alter(ref.Volume)
-			delete(t.tallies, ref.Volume)
 		}
 	}
 	return nil
@@ -138,10 +136,12 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 	}
 	defer t.unlock()
 	var blocks, unmoved int64
+	var positions uint64 // at which a block has appeared or gone
 	changed, removals := why != relocating, t.references.Removals()
 	for n := range entries {
 		was, e := &t.before[n], &entries[n]
 		blocks += int64(bits.OnesCount64(e.Data) - bits.OnesCount64(was.Data))
+		positions |= (was.Data ^ e.Data) | (was.Zero ^ e.Zero)
 		buffered := false
 		for j := range Each(was.Data | e.Data) {
 			had, has := was.Data>>j&1 != 0, e.Data>>j&1 != 0
@@ -171,9 +171,12 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 	if removed := t.references.Removals() - removals; removed > 0 || unmoved < 0 {
 		t.dirtyBytes.Add(int64(removed) * 16)
 		t.freeing.Store(true)
+		c.released = true
 	}
 	t.unmoved.Add(unmoved)
-	t.put(c, i, old.with(entries, &t.arena))
+	c.linked = c.linked || why == inheriting || unmoved < 0
+	now := old.with(entries, &t.arena)
+	t.put(c, i, now)
 	t.arenaBytes.Store(t.arena.allocated)
 	if why == relocating {
 		if unmoved < 0 { // layer files scatter a part too
@@ -197,8 +200,14 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 		c.written |= 1 << i
 		c.inherits = c.inherits || why == inheriting
 	}
-	t.alter(ref.Volume)
-	t.tallies[ref.Volume].note(c, i, old)
+	if positions != 0 {
+		d := t.counts.of(&c.version)
+		cells := len(d.blocks)
+		d.count(old, positions, -1)
+		d.count(now, positions, 1)
+		t.dirtyBytes.Add(int64(len(d.blocks)-cells) * deltaCellBytes)
+		t.alter(ref.Volume)
+	}
 	return nil
 }
 
@@ -265,11 +274,9 @@ func (t *Table) Delete(ref chunk.Ref, by Stamp) error {
 	t.dirtyBytes.Add(int64(len(c.pages)) * chunk.BlockSize) // bounds the reads of the next checkpoint
 	t.blocks.Add(-c.blocks)
 	t.freeing.Store(true)
-	empty := &state{version: version{ref: ref, directory: directory{copyset: by.Copyset, lsn: max(c.lsn, by.LSN)}}}
+	empty := &state{version: version{ref: ref, directory: directory{copyset: by.Copyset, lsn: max(c.lsn, by.LSN)}}, released: true}
 	t.chunks[ref] = empty
 	t.touch(empty)
-	t.alter(ref.Volume)
-	delete(t.tallies, ref.Volume)
 	return nil
 }
 

@@ -231,33 +231,3 @@ func (t *Table) Incomplete() (copysets []chunk.CopysetID, err error) {
 	slices.Sort(copysets)
 	return slices.Compact(copysets), err
 }
-
-// Written returns the ascending indices of a volume's chunks in a copyset that have a layer in any
-// of the ranges.
-func (t *Table) Written(copyset chunk.CopysetID, volume chunk.VolumeID, ranges []chunk.Range) (indices []uint32, err error) {
-	unsaved := t.unsavedIn(volume, func(c *state) bool {
-		return c.copyset == copyset && slices.ContainsFunc(ranges, func(r chunk.Range) bool {
-			n, _ := c.find(r.From)
-			return n < len(c.layers) && c.layers[n].seq <= r.To
-		})
-	})
-	found := maps.Clone(unsaved)
-	err = t.view(func(tx *bbolt.Tx) error {
-		for _, r := range ranges {
-			start := layerKey(copyset, chunk.Ref{Volume: volume}, r.From)
-			err := bucketLayers.Each(tx, start[:12], start, func(key, _ []byte) bool {
-				index, within := be.Uint32(key[20:]), chunk.Seq(be.Uint64(key[12:])) <= r.To
-				if _, known := unsaved[index]; within && !known {
-					found[index] = true
-				}
-				return within
-			})
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	maps.DeleteFunc(found, func(_ uint32, written bool) bool { return !written })
-	return slices.Sorted(maps.Keys(found)), err
-}

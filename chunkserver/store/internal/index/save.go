@@ -25,7 +25,6 @@ import (
 const (
 	bucketChunks     kv.Bucket = "chunks"     // chunk -> its directory
 	bucketRelatives  kv.Bucket = "relatives"  // u32 index, u64 volume -> u32 copyset
-	bucketLayers     kv.Bucket = "written"    // u64 volume, u32 copyset, u64 sequence number, u32 index -> nothing
 	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost
 	bucketTombstones kv.Bucket = "tombstones" // i64 time of deletion, u32 copyset, chunk -> nothing
 	bucketLost       kv.Bucket = "lost"       // u32 copyset, chunk -> nothing
@@ -55,11 +54,6 @@ func memberKey(copyset chunk.CopysetID, ref chunk.Ref) []byte {
 	return appendChunk(be.AppendUint32(make([]byte, 0, 16), uint32(copyset)), ref)
 }
 
-func layerKey(copyset chunk.CopysetID, ref chunk.Ref, seq chunk.Seq) []byte {
-	b := be.AppendUint32(be.AppendUint64(make([]byte, 0, 24), uint64(ref.Volume)), uint32(copyset))
-	return be.AppendUint32(be.AppendUint64(b, uint64(seq)), ref.Index)
-}
-
 func (m member) encode() []byte {
 	b := append(le.AppendUint64(le.AppendUint64(make([]byte, 0, 24), uint64(m.lsn)), uint64(m.deleted)), 0)
 	if m.lost {
@@ -79,13 +73,14 @@ func New(db *bolt.DB, data, pages *blockspace.Space, cacheBytes int64) *Table {
 		db: db, data: data, pages: pages, cacheBytes: cacheBytes,
 		chunks: make(map[chunk.Ref]*state), unsaved: make(map[chunk.VolumeID]map[uint32]*state),
 		horizons: make(map[chunk.CopysetID]chunk.LSN),
-		tallies:  make(map[chunk.VolumeID]*tally), altered: make(map[chunk.VolumeID]uint64),
+		sums:     make(map[chunk.VolumeID]*sum), counts: make(deltas), altered: make(map[chunk.VolumeID]uint64),
 	}
 }
 
 // Restore loads the counters that the last checkpoint saved. Everything else is read on demand.
 func (t *Table) Restore() error {
-	return t.view(func(tx *bbolt.Tx) error {
+	err := t.view(func(tx *bbolt.Tx) error {
+		t.deriving = tx.Bucket(bucketUngrouped) != nil
 		b, err := bucketTable.Get(tx, keyState)
 		if b == nil {
 			return cmp.Or(err, bucketTable.Damaged(keyState))
@@ -97,6 +92,38 @@ func (t *Table) Restore() error {
 		}
 		return nil
 	})
+	if err != nil || !t.deriving {
+		return err
+	}
+	return t.derive()
+}
+
+// bucketUngrouped precedes bucketLayers. An index that has it has no counts either.
+var bucketUngrouped = []byte("written")
+
+// derive makes the next checkpoint save the layers and counts of all chunks.
+func (t *Table) derive() error {
+	volumes, err := t.Volumes()
+	for _, volume := range volumes {
+		for index, err := range t.chunksWithin([]chunk.VolumeID{volume}, 0, allIndices) {
+			if err != nil {
+				return err
+			}
+			c, err := t.lock(chunk.Ref{Volume: volume, Index: index}, true)
+			if err != nil {
+				return err
+			}
+			c.linked = c.inherits
+			t.touch(c)
+			t.unlock()
+			d := t.counts.of(&c.version)
+			if _, err := t.readRecords(&c.version, all, func(_ int, r record) { d.count(r, all, 1) }); blockspace.Transient(err) {
+				return err
+			}
+		}
+	}
+	t.freeing.Store(true)
+	return err
 }
 
 // A Capture holds the changes of a Table up to one moment. To make them durable, call WritePages,
@@ -115,13 +142,18 @@ type Capture struct {
 	blocks, unmoved int64
 	horizons        map[chunk.CopysetID]chunk.LSN
 	data, pages     blockspace.Update
+	counts          deltas // Table.mu guards it
+	derived         bool   // see derive
+
+	stale, emptied map[shard]bool // set by Save
 }
 
 type captured struct {
 	version
-	of              *state
-	written, purged uint64
-	scattered       [len(listBuckets)]uint64
+	of               *state
+	written, purged  uint64
+	linked, released bool
+	scattered        [len(listBuckets)]uint64
 }
 
 // Capture collects the changes since the last call. It is a writer. No location may be Buffered.
@@ -137,13 +169,16 @@ func (t *Table) Capture() *Capture {
 	u.chunks = make([]captured, 0, t.dirtyCount.Load())
 	for _, of := range t.unsaved {
 		for _, c := range of {
-			u.chunks = append(u.chunks, captured{version: c.clone(), of: c, written: c.written, purged: c.purged})
+			u.chunks = append(u.chunks, captured{version: c.clone(), of: c, written: c.written, purged: c.purged, linked: c.linked, released: c.released})
 			c.changed, c.saving, c.dirty, c.written, c.purged = false, true, 0, 0, 0
+			c.linked, c.released = false, false
 		}
 	}
 	for _, c := range t.garbage {
 		u.garbage = append(u.garbage, c.version)
 	}
+	u.counts, t.savingCounts, t.counts = t.counts, t.counts, make(deltas)
+	u.derived, t.deriving = t.deriving, false
 	t.garbage, u.horizons = nil, maps.Clone(t.horizons)
 	t.dirtyBytes.Store(0)
 	t.dirtyCount.Store(0)
@@ -155,7 +190,6 @@ func (t *Table) Capture() *Capture {
 
 // WritePages durably writes the captured records to new pages.
 func (t *Table) WritePages(u *Capture) error {
-	t.foldTallies()
 	for i := range u.garbage {
 		if err := t.release(u, &u.garbage[i]); err != nil {
 			return err
@@ -180,7 +214,9 @@ func (t *Table) WritePages(u *Capture) error {
 // release frees the blocks and pages of a deleted chunk. A corrupt page frees only itself.
 func (t *Table) release(u *Capture, v *version) error {
 	var unmoved int64
+	gone := delta{blocks: make(map[lifetime]int64)}
 	_, err := t.readRecords(v, all, func(_ int, r record) {
+		gone.count(r, all, -1)
 		for e := (rawEntry{}); r.next(&e); {
 			e.each(all, func(_ int, at Location, _ uint32) { unmoved += count(at, u.data.Changes.Remove) })
 		}
@@ -194,6 +230,12 @@ func (t *Table) release(u *Capture, v *version) error {
 		for _, a := range p.addrs {
 			u.pages.Changes.Remove(a)
 		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	d := u.counts.of(v)
+	for l, n := range gone.blocks {
+		d.blocks[l] += n
 	}
 	return nil
 }
@@ -297,8 +339,15 @@ func (w *pageWriter) flush() error {
 // Save adds u to a transaction. If the transaction fails, Save may be called again.
 func (t *Table) Save(tx *bbolt.Tx, u *Capture) error {
 	var batch batch
+	layers := make(layerChanges)
 	for i := range u.chunks {
-		batch.addChunk(tx, &u.chunks[i], u.Now.Unix())
+		batch.addChunk(tx, u, &u.chunks[i], layers)
+	}
+	batch.addLayers(tx, layers)
+	if u.derived {
+		if err := tx.DeleteBucket(bucketUngrouped); err != nil {
+			return err
+		}
 	}
 	if err := batch.apply(tx); err != nil {
 		return err
@@ -311,7 +360,7 @@ func (t *Table) Save(tx *bbolt.Tx, u *Capture) error {
 		state = le.AppendUint64(le.AppendUint32(state, uint32(copyset)), uint64(u.horizons[copyset]))
 	}
 	u.data.Pinned, u.data.Sparse = u.Pinned, u.Sparse
-	return errors.Join(bucketTable.Put(tx, keyState, state), t.data.Save(tx, &u.data), t.pages.Save(tx, &u.pages))
+	return errors.Join(bucketTable.Put(tx, keyState, state), t.data.Save(tx, &u.data), t.pages.Save(tx, &u.pages), u.markStale(tx), u.saveCounts(tx))
 }
 
 // A batch collects updates so that they can be applied in key order. bbolt splits pages only when
@@ -355,8 +404,8 @@ func (b batch) apply(tx *bbolt.Tx) (err error) {
 }
 
 // addChunk adds the updates that save a chunk and its secondary keys.
-func (b *batch) addChunk(tx *bbolt.Tx, c *captured, now int64) {
-	key, exists := chunkKey(c.ref), len(c.layers) > 0
+func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChanges) {
+	key, exists, now := chunkKey(c.ref), len(c.layers) > 0, u.Now.Unix()
 	var old directory
 	value, unreadable := bucketChunks.Get(tx, key)
 	if value != nil {
@@ -368,12 +417,12 @@ func (b *batch) addChunk(tx *bbolt.Tx, c *captured, now int64) {
 	}
 	for _, l := range old.layers {
 		if _, still := c.find(l.seq); !still || moved {
-			b.mark(bucketLayers, layerKey(old.copyset, c.ref, l.seq), false)
+			layers.set(shard{c.ref.Volume, old.copyset}, l.seq, c.ref.Index, false)
 		}
 	}
 	for _, l := range c.layers {
-		if _, had := old.find(l.seq); !had || moved {
-			b.mark(bucketLayers, layerKey(c.copyset, c.ref, l.seq), true)
+		if _, had := old.find(l.seq); !had || moved || u.derived {
+			layers.set(c.shard(), l.seq, c.ref.Index, true)
 		}
 	}
 	m, inCopyset := c.member(now), memberKey(c.copyset, c.ref)
@@ -459,12 +508,9 @@ func (t *Table) Saved(u *Capture) {
 		}
 		t.unlock()
 	}
-	sharing := t.data.Sharing()
 	t.data.Saved(&u.data)
 	t.pages.Saved(&u.pages)
-	if t.data.Sharing() != sharing {
-		t.alterRelatives()
-	}
+	t.savedCounts(u)
 }
 
 // Audit recounts all references, and reports where the saved counts differ. It is a writer, and no

@@ -31,6 +31,7 @@ type Table struct {
 	scratch    []Entry
 	before     []Entry
 	arena      arena
+	deriving   bool // see derive
 
 	blocks     atomic.Int64       // with data, in all layers
 	unmoved    atomic.Int64       // of these, in layer files
@@ -42,19 +43,22 @@ type Table struct {
 	pageReads  atomic.Uint64
 	stalls     atomic.Uint64
 
-	counting sync.Mutex // held while a tally is computed; acquired before mu
+	counting sync.Mutex // acquired before mu
+	sums     map[chunk.VolumeID]*sum
+	summed   int // Invariant: the total size of sums
 
-	mu         sync.Mutex // never held during I/O
-	chunks     map[chunk.Ref]*state
-	unsaved    map[chunk.VolumeID]map[uint32]*state // Invariant: the chunks that differ from the database
-	garbage    []*state                             // deleted chunks whose blocks are not yet released
-	saves      uint64                               // number of completed saves
-	chunkCache cache[*state]
-	pageCache  cache[*page]
-	horizons   map[chunk.CopysetID]chunk.LSN // see Changed
-	tallies    map[chunk.VolumeID]*tally
-	altered    map[chunk.VolumeID]uint64
-	edits      uint64 // Invariant: at least the largest value in altered
+	mu           sync.Mutex // never held during I/O
+	chunks       map[chunk.Ref]*state
+	unsaved      map[chunk.VolumeID]map[uint32]*state // Invariant: the chunks that differ from the database
+	garbage      []*state                             // deleted chunks whose blocks are not yet released
+	saves        uint64                               // number of completed saves
+	chunkCache   cache[*state]
+	pageCache    cache[*page]
+	horizons     map[chunk.CopysetID]chunk.LSN // see Changed
+	counts       deltas                        // since the last Capture
+	savingCounts deltas                        // of the Capture in progress
+	altered      map[chunk.VolumeID]uint64
+	edits        uint64 // Invariant: at least the largest value in altered
 }
 
 // removalsAt returns a counter that changes before a layer of a chunk with that index loses a part,
@@ -66,13 +70,14 @@ func (t *Table) removalsAt(index uint32) *atomic.Uint64 {
 // state is a chunk in memory. Table.mu guards it.
 type state struct {
 	version
-	changed         bool   // since the last Capture
-	dirty           uint64 // subset of edited: changed since the last Capture
-	written, purged uint64 // parts to examine for compaction
-	saving          bool   // a Capture has it
-	hasLost         bool   // some layer may have lost a part
-	cached          int64  // size in chunkCache; 0 if it is not listed there
-	used            bool   // since eviction last considered it
+	changed          bool   // since the last Capture
+	dirty            uint64 // subset of edited: changed since the last Capture
+	written, purged  uint64 // parts to examine for compaction
+	linked, released bool   // since the last Capture, it may have begun or ceased to share blocks
+	saving           bool   // a Capture has it
+	hasLost          bool   // some layer may have lost a part
+	cached           int64  // size in chunkCache; 0 if it is not listed there
+	used             bool   // since eviction last considered it
 }
 
 // A cache lists the objects to evict, in the order of the CLOCK algorithm.

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"iter"
 
 	"go.etcd.io/bbolt"
 
@@ -66,6 +67,24 @@ func (b Bucket) Each(tx *bbolt.Tx, prefix, from []byte, fn func(key, value []byt
 		}
 	}
 	return nil
+}
+
+// Keys is like Each for keys alone. It verifies nothing, so a key may be corrupt.
+func (b Bucket) Keys(tx *bbolt.Tx, prefix, from []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		if bucket := tx.Bucket([]byte(b)); bucket != nil {
+			cursor := bucket.Cursor()
+			for key, _ := cursor.Seek(from); key != nil && bytes.HasPrefix(key, prefix) && yield(key); {
+				key, _ = cursor.Next()
+			}
+		}
+	}
+}
+
+// Has reports whether a key exists, even if its value is corrupt.
+func (b Bucket) Has(tx *bbolt.Tx, key []byte) bool {
+	bucket := tx.Bucket([]byte(b))
+	return bucket != nil && bucket.Get(key) != nil
 }
 
 func (b Bucket) verify(key, stored []byte) ([]byte, error) {

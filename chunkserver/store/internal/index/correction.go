@@ -1,0 +1,219 @@
+package index
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/space"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+)
+
+// The counts of a writer (tally.go) are wrong for a chunk that shares blocks, or that has layers on
+// a branch which a rollback has left. Such a chunk has a saved correction, which its shard's counts
+// include. A correction moves blocks between lifetimes, and never changes their total.
+//
+// A checkpoint only marks corrections as stale. Queries recompute them, because only a query knows
+// the rollbacks, and because flattening one clone changes the corrections of all its relatives.
+const (
+	bucketCorrections kv.Bucket = "corrections" // shard, u32 index -> see [space.Lives.Encode]
+	bucketStale       kv.Bucket = "stale"       // shard, u32 index -> nothing
+	bucketTurns       kv.Bucket = "turns"       // u64 volume -> u64 At and u64 After of each turn
+)
+
+func correctionKey(s shard, index uint32) []byte { return be.AppendUint32(s.key(), index) }
+
+// savedTurns returns the turns for which a volume's corrections are computed.
+func savedTurns(tx *bbolt.Tx, volume chunk.VolumeID) (turns []space.Turn) {
+	for b, _ := bucketTurns.Get(tx, volumeKey(volume)); len(b) > 0; b = b[16:] {
+		turns = append(turns, space.Turn{At: chunk.Seq(le.Uint64(b)), After: chunk.Seq(le.Uint64(b[8:]))})
+	}
+	return turns
+}
+
+// skipped returns the sequence numbers that turns skip. Turns do not affect a chunk without a layer
+// among them.
+func skipped(turns []space.Turn) (ranges []chunk.Range) {
+	for _, turn := range turns {
+		if turn.After+1 < turn.At {
+			ranges = append(ranges, chunk.Range{From: turn.After + 1, To: turn.At - 1})
+		}
+	}
+	return ranges
+}
+
+// setTurns replaces a volume's saved turns, and marks the corrections that may depend on them.
+func setTurns(tx *bbolt.Tx, volume chunk.VolumeID, turns []space.Turn) error {
+	var (
+		b     batch
+		value []byte
+	)
+	ranges := skipped(append(savedTurns(tx, volume), turns...))
+	for copyset := range shardsOf(tx, volume) {
+		s := shard{volume, copyset}
+		eachWritten(tx, s, ranges, func(index uint32) { b.mark(bucketStale, correctionKey(s, index), true) })
+	}
+	for _, turn := range turns {
+		value = le.AppendUint64(le.AppendUint64(value, uint64(turn.At)), uint64(turn.After))
+	}
+	b.set(bucketTurns, volumeKey(volume), value)
+	return b.apply(tx)
+}
+
+// markStale marks the corrections that the captured changes may have outdated. The chunks and the
+// reference counts must be saved in tx already.
+func (u *Capture) markStale(tx *bbolt.Tx) error {
+	var (
+		b        batch
+		branches []chunk.Range
+		columns  = make(map[[2]uint32]bool) // copyset and index of the chunks whose sharing may have changed
+	)
+	u.stale = make(map[shard]bool)
+	mark := func(s shard, index uint32) {
+		if u.stale[s] = true; !bucketStale.Has(tx, correctionKey(s, index)) {
+			b.mark(bucketStale, correctionKey(s, index), true)
+		}
+	}
+	for i := range u.chunks {
+		c := &u.chunks[i]
+		if i == 0 || c.ref.Volume != u.chunks[i-1].ref.Volume {
+			branches = skipped(savedTurns(tx, c.ref.Volume))
+		}
+		key := correctionKey(c.shard(), c.ref.Index)
+		corrected := bucketCorrections.Has(tx, key)
+		if corrected || c.hasLayerIn(branches) {
+			mark(c.shard(), c.ref.Index)
+		}
+		if (u.data.Sharing || u.derived) && (c.linked || c.released && (corrected || bucketStale.Has(tx, key))) {
+			columns[[2]uint32{uint32(c.copyset), c.ref.Index}] = true
+		}
+	}
+	for column := range columns {
+		prefix := be.AppendUint32(nil, column[1])
+		_ = bucketRelatives.Each(tx, prefix, prefix, func(key, value []byte) bool { // a corrupt key only leaves figures stale
+			if le.Uint32(value) == column[0] {
+				mark(shard{chunk.VolumeID(be.Uint64(key[4:])), chunk.CopysetID(column[0])}, column[1])
+			}
+			return true
+		})
+	}
+	return b.apply(tx)
+}
+
+// correction computes a chunk's correction from its current records.
+func (t *Table) correction(ref chunk.Ref, turns []space.Turn, owners *blockspace.Counter) (space.Lives, error) {
+	s, err := t.snapshot(ref)
+	if errors.Is(err, chunk.ErrDamaged) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	// Each number of owners has its own layers, in which the other blocks only hide older ones.
+	own := make([]space.Layer, len(s.layers))
+	byOwners := map[uint32][]space.Layer{0: own}
+	counted := delta{blocks: make(map[lifetime]int64)}
+	for i, r := range s.parts {
+		counted.count(r, all, 1)
+		for e := (rawEntry{}); r.next(&e); {
+			n, _ := s.find(e.seq)
+			own[n].Data[i], own[n].Zero[i] = e.data, e.zero
+			e.each(all, func(j int, at Location, _ uint32) {
+				a, stored := at.Addr()
+				if !stored {
+					return
+				}
+				if count := uint32(owners.Count(a)); count > 1 {
+					if byOwners[count] == nil {
+						byOwners[count] = make([]space.Layer, len(own))
+					}
+					byOwners[count][n].Data[i] |= 1 << j
+					own[n].Data[i], own[n].Zero[i] = own[n].Data[i]&^(1<<j), own[n].Zero[i]|1<<j
+				}
+			})
+		}
+	}
+	lives := make(space.Lives)
+	counted.addTo(lives, -1)
+	for count, layers := range byOwners {
+		for n := range layers {
+			layers[n].Seq = s.layers[n].seq
+			for i := range chunk.Parts {
+				layers[n].Zero[i] = (own[n].Data[i] | own[n].Zero[i]) &^ layers[n].Data[i]
+			}
+		}
+		for life, blocks := range space.Of(layers, turns) {
+			life.Owners = count
+			addLife(lives, life, blocks)
+		}
+	}
+	return lives, nil
+}
+
+// A recount holds recomputed corrections that are not saved yet.
+type recount struct {
+	batch
+	changes map[shard]space.Lives
+}
+
+// staleBatch is the number of stale chunks that one transaction lists.
+const staleBatch = 256
+
+// recountShard recomputes the stale corrections of a shard from chunk from on. It reports whether
+// it has reached the end before the deadline. If not, next is the chunk at which to continue.
+func (t *Table) recountShard(r *recount, s shard, turns []space.Turn, from uint32, deadline time.Time) (next uint32, done bool, err error) {
+	owners := t.data.Counter()
+	for {
+		var keys, saved [][]byte
+		err := t.view(func(tx *bbolt.Tx) error {
+			for key := range bucketStale.Keys(tx, s.key(), correctionKey(s, from)) {
+				value, _ := bucketCorrections.Get(tx, key)
+				if keys, saved = append(keys, bytes.Clone(key)), append(saved, bytes.Clone(value)); len(keys) == staleBatch {
+					break
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return from, false, err
+		}
+		for i, key := range keys {
+			if len(key) != shardKeyLen+4 {
+				continue
+			}
+			if from = be.Uint32(key[shardKeyLen:]); len(r.batch) > 0 && time.Now().After(deadline) {
+				return from, false, nil
+			}
+			now, err := t.correction(chunk.Ref{Volume: s.volume, Index: from}, turns, owners)
+			if err != nil {
+				return from, false, err
+			}
+			r.mark(bucketStale, key, false)
+			if value := now.Encode(); !slices.Equal(value, saved[i]) {
+				if r.changes[s] == nil {
+					r.changes[s] = make(space.Lives)
+				}
+				was, _ := space.Parse(saved[i]) // it has a checksum
+				addLives(r.changes[s], now, 1)
+				addLives(r.changes[s], was, -1)
+				r.set(bucketCorrections, key, value)
+			}
+		}
+		if from++; len(keys) < staleBatch || from == 0 {
+			return 0, true, nil
+		}
+	}
+}
+
+// save saves r. If the transaction fails, it may be called again.
+func (r *recount) save(tx *bbolt.Tx) error {
+	var counts batch
+	for s, change := range r.changes {
+		counts.addCounts(tx, s, change)
+	}
+	return errors.Join(r.apply(tx), counts.apply(tx))
+}

@@ -1,0 +1,205 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/space"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+)
+
+func everyChunk(uint32) bool { return true }
+
+// livesOf returns the complete result of Lives.
+func livesOf(s *Store, of Whole, wanted func(uint32) bool) (space.Lives, error) {
+	total := make(space.Lives)
+	for from := uint32(0); ; {
+		lives, next, err := s.Lives(of, from, wanted)
+		total.Add(lives, 1)
+		if from = next; from == 0 || err != nil {
+			return total, err
+		}
+	}
+}
+
+// ownersOf counts the wanted blocks of a volume by the number of references to their locations.
+func ownersOf(e *packed, volume chunk.VolumeID, wanted func(uint32) bool) (map[uint32]uint64, error) {
+	volumes, err := e.Volumes()
+	references, own := make(map[index.Location]uint32), []index.Location(nil)
+	for _, id := range volumes {
+		for i := range uint32(modelChunks) {
+			err = errors.Join(err, e.index.Walk(chunk.Ref{Volume: id, Index: i}, func(_ int, entry *index.Entry) error {
+				for j := range index.Each(entry.Data) {
+					if _, stored := entry.Locations[j].Addr(); stored {
+						references[entry.Locations[j]]++
+					}
+					if id == volume && wanted(i) {
+						own = append(own, entry.Locations[j])
+					}
+				}
+				return nil
+			}))
+		}
+	}
+	blocks := make(map[uint32]uint64)
+	for _, at := range own {
+		blocks[max(1, references[at])]++
+	}
+	return blocks, err
+}
+
+// compareLives compares a volume's space counters with the twin's, and their owners with a recount.
+// Format 7 has exact totals unless a checkpoint would free blocks, and exact lifetimes after one.
+func (r *run) compareLives(v *modelVolume) {
+	var lineages []chunk.Lineage
+	for _, view := range v.listed() {
+		lineages = append(lineages, view.Lineage())
+	}
+	of, skip := Whole{ID: v.id, UpTo: v.seq, Turns: space.Turns(lineages)}, r.rng.IntN(3) == 0
+	wanted := func(i uint32) bool { return i > 0 || !skip }
+	e, exact := r.s.packed.Load(), r.rng.IntN(4) == 0
+	if e != nil && exact {
+		if r.s.Checkpoint(context.Background()) != nil {
+			return // the next step finds the failure
+		}
+	} else if e != nil {
+		if e.index.Stats().Freeing || r.s.lockCheckpoint(context.Background()) != nil {
+			return
+		}
+		r.s.unlockCheckpoint()
+	}
+	got, err := livesOf(r.s, of, wanted)
+	for e != nil && exact && err == nil {
+		if _, stale := e.index.Lives(index.Query{Volume: v.id, Turns: of.Turns, Wanted: wanted}); !stale {
+			break
+		}
+		_, err = livesOf(r.s, of, wanted)
+	}
+	if err == nil {
+		got, err = livesOf(r.s, of, wanted)
+	}
+	want, failed := livesOf(r.twin, of, wanted)
+	if e != nil && exact && e.index.Stats().Unmoved == 0 {
+		recount, unreadable := ownersOf(e, v.id, wanted)
+		owners := make(map[uint32]uint64)
+		for life, n := range got {
+			owners[max(1, life.Owners)] += n
+		}
+		if diff := cmp.Diff(recount, owners); diff != "" && unreadable == nil && e.index.Stats().DirtyBytes == 0 && !r.disk.Lost() {
+			r.errorf("owners of volume %d: %v\n%s", v.id, err, diff)
+		}
+	}
+	simplify := func(lives space.Lives) space.Lives {
+		simple := make(space.Lives)
+		for life, n := range lives {
+			if life.Owners = 0; !exact && len(of.Turns) > 0 {
+				life = space.Life{}
+			}
+			simple[life] += n
+		}
+		return simple
+	}
+	if diff := cmp.Diff(simplify(want), simplify(got), cmpopts.EquateEmpty()); !r.disk.Lost() && (diff != "" || err != nil || failed != nil) {
+		r.errorf("lives of volume %d differ from the twin's: %v, %v\n%s", v.id, err, failed, diff)
+	}
+}
+
+// A space query reads the records only of chunks whose sharing or branches have changed.
+func TestSpaceQueriesFollowChanges(t *testing.T) {
+	t.Parallel()
+	const chunks = 50
+	r := newRig(t, func(o *Options) { o.CacheBytes = 1 })
+	for i := range uint32(chunks) {
+		r.apply(writeOp(chunk.Ref{Volume: 1, Index: i}, 1, 0, stamped(1, 2)))
+	}
+	expect := func(of Whole, maxReads uint64, want space.Lives) {
+		t.Helper()
+		reads := r.packed.Load().index.Stats().PageReads
+		lives, err := livesOf(r.Store, of, everyChunk)
+		if reads = r.packed.Load().index.Stats().PageReads - reads; !cmp.Equal(lives, want) || reads > maxReads || err != nil {
+			t.Errorf("lives %v after %d page reads, want %v after %d: %v", lives, reads, want, maxReads, err)
+		}
+	}
+	until := func(seqs ...byte) (s string) {
+		for _, seq := range seqs {
+			s += "\x00\x00\x00\x00\x00\x00\x00" + string(seq)
+		}
+		return s
+	}
+	r.reopen()
+	parent := Whole{ID: 1}
+	expect(parent, 0, space.Lives{{From: 1}: 100})
+	if lives, err := livesOf(r.Store, parent, func(uint32) bool { return false }); len(lives) > 0 || err != nil {
+		t.Errorf("lives %v of an unwanted copyset: %v", lives, err)
+	}
+
+	r.apply(writeOp(ref10, 2, 0, stamped(2, 1)))
+	expect(parent, 0, space.Lives{{From: 1}: 99, {From: 1, Until: until(2)}: 1, {From: 2}: 1})
+
+	r.apply(writeOp(ref10, 3, 0, stamped(3, 1))) // after a rollback to 1
+	r.reopen()
+	parent.Turns = []space.Turn{{At: 3, After: 1}}
+	expect(parent, 1, space.Lives{{From: 1}: 99, {From: 1, Until: until(2, 3)}: 1, {From: 2}: 1, {From: 3}: 1})
+
+	r.flatten(2, frozen(1, 1, nil))
+	r.reopen()
+	shared := space.Lives{{From: 1}: 98, {From: 1, Owners: 2}: 1, {From: 1, Until: until(2, 3), Owners: 2}: 1, {From: 2}: 1, {From: 3}: 1}
+	expect(parent, 1, shared)
+	expect(Whole{ID: 2}, 1, space.Lives{{Owners: 2}: 2})
+	r.reopen()
+	expect(parent, 0, shared)
+
+	r.apply(writeOp(chunk.Ref{Volume: 2}, 2, 0, stamped(4, 1)))
+	expect(Whole{ID: 2}, 0, space.Lives{{Owners: 2}: 1, {Until: until(2)}: 1, {From: 2}: 1}) // the total is right before a checkpoint
+
+	_, since := r.Altered(0)
+	r.apply(deletion(chunk.Ref{Volume: 2}))
+	r.save()
+	if altered, _ := r.Altered(since); !slices.Equal(altered, []chunk.VolumeID{1, 2}) {
+		t.Errorf("altered volumes %v after the deletion of a relative", altered)
+	}
+	expect(parent, 1, space.Lives{{From: 1}: 99, {From: 1, Until: until(2, 3)}: 1, {From: 2}: 1, {From: 3}: 1})
+
+	for i := range uint32(chunks) {
+		r.apply(deletion(chunk.Ref{Volume: 1, Index: i}))
+	}
+	r.save()
+	must(t, r.packed.Load().db.db.View(func(tx *bbolt.Tx) error {
+		for _, name := range []string{"lives", "corrections", "stale", "turns", "layers"} {
+			if key, _ := tx.Bucket([]byte(name)).Cursor().First(); key != nil {
+				t.Errorf("bucket %s has key %x after everything was deleted", name, key)
+			}
+		}
+		return nil
+	}))
+}
+
+// An index from before the saved counts gets them at its first checkpoint.
+func TestCountsAreDerived(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.apply(writeOp(ref10, 1, 0, stamped(1, 2)))
+	r.flatten(2, frozen(1, 1, nil))
+	r.save()
+	must(t, r.packed.Load().update(func(tx *bbolt.Tx) error {
+		_, err := tx.CreateBucket([]byte("written"))
+		return errors.Join(err, tx.DeleteBucket([]byte("lives")), tx.DeleteBucket([]byte("layers")), tx.DeleteBucket([]byte("stale")))
+	}))
+	r.reopen()
+	for range 2 {
+		r.reopen()
+		if lives, err := livesOf(r.Store, Whole{ID: 1}, everyChunk); !cmp.Equal(lives, space.Lives{{From: 1, Owners: 2}: 2}) || err != nil {
+			t.Errorf("lives %v: %v", lives, err)
+		}
+		if indices, err := r.Written(0, 1, []chunk.Range{{From: 1, To: 1}}); len(indices) != 1 || err != nil {
+			t.Errorf("written %v: %v", indices, err)
+		}
+	}
+}
