@@ -20,7 +20,8 @@
 // The operations of all copysets go to one journal with their data, and one synchronous write
 // acknowledges many of them. Their index records are prefetched meanwhile. A durable operation is
 // applied in memory. Its blocks are written back in batches, sorted by position and packed into
-// slots (packed_apply.go). No block is overwritten in place.
+// slots (packed_apply.go). A block that replaces an unshared one of the same layer is written in
+// place instead.
 //
 // Whole parts and the bulk copies of a resync are the exception: their data is written once, to
 // free slots and with O_DIRECT, before their record (slotwrite.go, install.go).
@@ -37,6 +38,8 @@
 //   - A location is reused only when no saved index, no replayable record and no entry that may be
 //     sent again refers to it (package blockspace, packed.recover). A read that overlaps a reuse is
 //     repeated (packed_read.go).
+//   - A block is overwritten in place only by a journaled write, which replay repeats, and only if
+//     no other layer and no journal entry refers to it.
 //   - A checkpoint is one transaction with the journal's position, the chunks' directories and the
 //     reference counts. It is written after the data and the index pages are synced.
 //   - A block is free only when no layer refers to it in the saved index. A corrupt record frees

@@ -32,10 +32,15 @@ type packed struct {
 	batch       int // blocks that are written back together
 	prefetches  chan prefetch
 
+	// While stable is held for reading, no block is overwritten in place. Writers never wait for it.
+	stable sync.RWMutex
+
 	// applying guards these.
-	gathering bool // the open batch has blocks that compaction wants adjacent
-	replaced  int  // slots that whole-part writes have replaced since the last checkpoint
-	addrs     []blockspace.Addr
+	gathering  bool // the open batch has blocks that compaction wants adjacent
+	replaced   int  // slots that whole-part writes have replaced since the last checkpoint
+	slotWrites int  // slots written since then
+	displaced  int  // blocks that small writes have replaced out of place since then
+	addrs      []blockspace.Addr
 
 	urgent      atomic.Bool // a deletion, flatten or compaction awaits a checkpoint to free space
 	smallWrites atomic.Bool // since the last checkpoint
@@ -155,7 +160,7 @@ func (e *packed) checkpoint(last bool) error {
 		return err
 	}
 	c, changes := e.capture(last, false), e.index.Capture()
-	e.replaced = 0
+	e.replaced, e.slotWrites, e.displaced = 0, 0, 0
 	e.urgent.Store(false)
 	e.smallWrites.Store(false)
 	e.applying.Unlock()

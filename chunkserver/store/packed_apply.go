@@ -57,18 +57,40 @@ func (e *packed) buffered(content []byte) index.Location {
 	return index.Buffered + index.Location(e.buffer.Add(content))
 }
 
+// A slot cannot be overwritten in place until a checkpoint has saved it. One is due when this many
+// slots were written, and small writes have replaced this many blocks out of place.
+const (
+	maxUnsavedSlots = 256 << 20 / chunk.PartSize
+	maxDisplaced    = 1024
+)
+
 // write applies a write. If in is not nil, the data is already in those slots.
+//
+// A small write replaces a block of its own layer in place if it can, so that random writes do not
+// scatter a volume. After a crash the block may be torn, or differ from its saved checksum, but
+// replay writes it again.
 func (e *packed) write(op *chunk.Op, in []slots.ID, by index.Stamp) error {
 	id, n := chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, 0
+	inPlace := in == nil && e.stable.TryLock()
+	if inPlace {
+		defer e.stable.Unlock()
+	}
 	for i, blocks := range index.PartsOf(op.Off, op.Len) {
 		err := e.index.Edit(partOf(id, i), by, func(entry *index.Entry) error {
 			if in != nil && entry.Data == allBlocks {
 				e.replaced++
 			}
 			for j := bits.TrailingZeros64(blocks); j < bits.Len64(blocks); j++ {
-				if in != nil {
+				switch at, replaces := entry.Locations[j], entry.Data>>j&1 != 0; {
+				case in != nil:
 					entry.Set(j, index.Location(blockspace.First(in[n/chunk.PartBlocks]))+index.Location(j), op.Sums[n])
-				} else {
+				case replaces && inPlace && e.index.Overwritable(at):
+					e.buffer.Overwrite(blockspace.Addr(at), blockOf(op.Data, n))
+					entry.Set(j, at, op.Sums[n])
+				default:
+					if replaces {
+						e.displaced++
+					}
 					entry.Set(j, e.buffered(blockOf(op.Data, n)), op.Sums[n])
 				}
 				n++
@@ -82,7 +104,9 @@ func (e *packed) write(op *chunk.Op, in []slots.ID, by index.Stamp) error {
 	if in == nil {
 		e.smallWrites.Store(true)
 		e.busy.Store(true)
-	} else if e.replaced >= maxUnreferencedSlots && !e.smallWrites.Load() {
+	}
+	e.slotWrites += len(in)
+	if e.replaced >= maxUnreferencedSlots && !e.smallWrites.Load() || e.slotWrites >= maxUnsavedSlots && e.displaced >= maxDisplaced {
 		e.demandCheckpoint()
 	}
 	return nil

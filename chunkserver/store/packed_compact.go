@@ -41,15 +41,16 @@ func (s *Store) Compact(ctx context.Context) error {
 	}
 	e.hurried.Add(1)
 	defer e.hurried.Add(-1)
-	for {
-		more, err := e.compactSome(true, func(int) error { return ctx.Err() })
+	for more := true; more; {
+		var err error
+		if more, err = e.compactSome(true, func(int) error { return ctx.Err() }); err == nil {
+			err = s.Checkpoint(ctx)
+		}
 		if err != nil {
 			return err
 		}
-		if err := s.Checkpoint(ctx); err != nil || !more { // the last one returns the spare slots
-			return err
-		}
 	}
+	return s.Checkpoint(ctx) // one without new slots returns the spare ones
 }
 
 func (e *packed) runCompaction() {
@@ -142,6 +143,8 @@ func (e *packed) candidates(list index.List) ([]index.Candidate, error) {
 
 // compactPart moves the intact, unshared blocks of a part, and returns their number.
 func (e *packed) compactPart(ref chunk.Ref, i int) (moved int, err error) {
+	e.stable.RLock() // an unchanged location then means unchanged content
+	defer e.stable.RUnlock()
 	epoch := e.data.Epoch()
 	entries, err := e.index.Entries(ref, i, maxCompactedEntries)
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 )
 
 // Reads take no lock. A block may be freed and reused between the lookup and the read, so a read is
-// repeated if the data space's epoch has changed meanwhile.
+// repeated if the data space's epoch has changed meanwhile. A block may also be overwritten, so a
+// read that finds a wrong checksum is repeated with packed.stable held.
 
 // readWindow is the number of blocks that are located and read together.
 const readWindow = chunk.MaxOp / chunk.BlockSize
@@ -30,6 +31,7 @@ func (m *blockMap) has(i int) bool { return m[i/64]>>(i%64)&1 != 0 }
 
 func (e *packed) readAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) error {
 	var window [readWindow]index.Block
+	stable := false
 	for first := int(off / chunk.BlockSize); len(p) > 0; {
 		blocks := window[:min(len(p)/chunk.BlockSize, readWindow-first%chunk.PartBlocks)]
 		epoch := e.data.Epoch()
@@ -38,6 +40,12 @@ func (e *packed) readAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) e
 		}
 		wrong, current := e.fill(p, ref.Index, first, blocks)
 		if !current || e.data.Epoch() != epoch {
+			continue
+		}
+		if wrong != (blockMap{}) && !stable {
+			stable = true
+			e.stable.RLock()
+			defer e.stable.RUnlock()
 			continue
 		}
 		for i, b := range blocks {
@@ -79,6 +87,7 @@ func (e *packed) fill(p []byte, chunkIndex uint32, first int, blocks []index.Blo
 	}
 	if len(blocks) > maxAsyncBlocks {
 		inMain = e.readMainRuns(p, first, blocks, &inMemory)
+		e.readCachedRuns(p, blocks, &inMemory, &inMain)
 	}
 	intact := func(i int) bool { return chunk.Checksum(blockOf(p, i)) == blocks[i].Sum }
 	for i, n := 0, 0; i < len(blocks); i += n {
@@ -192,6 +201,30 @@ func (e *packed) readMainRuns(p []byte, first int, blocks []index.Block, inMemor
 	return got
 }
 
+// readCachedRuns adds to got the other stored blocks that are in the page cache. It starts reading
+// the rest, so that the disk works on all of them at once.
+func (e *packed) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *blockMap) {
+	for i, n := 0, 0; i < len(blocks); i += n {
+		a, stored := blocks[i].Location.Addr()
+		if n = 1; !stored || blocks[i].Volume == 0 || inMemory.has(i) || got.has(i) {
+			continue
+		}
+		for i+n < len(blocks) && !inMemory.has(i+n) && !got.has(i+n) && follows(blocks[i+n-1], blocks[i+n]) {
+			n++
+		}
+		if n == len(blocks) {
+			return
+		}
+		if !e.data.ReadCached(p[i*chunk.BlockSize:][:n*chunk.BlockSize], a) {
+			e.data.Prefetch(a, n)
+			continue
+		}
+		for k := i; k < i+n; k++ {
+			got.add(k)
+		}
+	}
+}
+
 // errUnknownPart means that the index cannot tell the state of a part.
 var errUnknownPart = errors.New("the state of the part is unknown")
 
@@ -208,7 +241,7 @@ func (e *packed) entry(of chunk.Part) (index.Entry, error) {
 }
 
 func (e *packed) readPart(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
-	for {
+	for stable := false; ; {
 		epoch := e.data.Epoch()
 		entry, err := e.entry(of)
 		if p = describe(&entry); err != nil || p.Data == 0 {
@@ -217,8 +250,14 @@ func (e *packed) readPart(of chunk.Part) (p layer.Part, content []byte, wrong ui
 		if content == nil {
 			content = buffer.Take(chunk.PartSize)
 		}
-		if wrong, current := e.readEntry(of, &entry, allBlocks, content); current && e.data.Epoch() == epoch {
+		switch wrong, current := e.readEntry(of, &entry, allBlocks, content); {
+		case !current || e.data.Epoch() != epoch:
+		case wrong == 0 || stable:
 			return p, content, wrong, nil
+		default:
+			stable = true
+			e.stable.RLock()
+			defer e.stable.RUnlock()
 		}
 	}
 }

@@ -49,6 +49,9 @@ func (fs rigFS) Open(name string) (vfs.File, error) {
 	return file, err
 }
 
+// ReadCached declines, so that all reads go through ReadAt.
+func (f rigFile) ReadCached([]byte, int64) bool { return false }
+
 func (f rigFile) ReadAt(p []byte, off int64) error {
 	if hook := f.rig.beforeRead.Swap(nil); hook != nil {
 		(*hook)()

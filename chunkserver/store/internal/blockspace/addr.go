@@ -12,6 +12,8 @@
 //   - A block is allocated or punched only if its saved count is 0 and it is not held. A block is
 //     held from its allocation until a checkpoint has counted it, while the checkpoint that frees
 //     it is not yet durable, and while a journal entry that may be sent again refers to its slot.
+//   - A referenced block is overwritten only if it has one reference and no journal entry refers to
+//     it ([Space.Overwritable]).
 //   - [Space.Epoch] changes before a block can be reused, so a reader can detect that race.
 //   - A region whose counts are corrupt or contradict a reference is doubtful. None of its blocks
 //     is allocated or punched again.

@@ -117,7 +117,8 @@ func (s *Space) Compare(a *Audit, pending *Changes, report func(error)) {
 		}
 		found := a.regions[n]
 		found.sparse = saved.sparse
-		if want, _ := saved.summarize(); want != sum || added.regions[n] != nil || !slices.Equal(found.encode(), saved.encode()) {
+		want, _ := saved.summarize()
+		if want.exclusive = want.exclusive && sum.exclusive; want != sum || added.regions[n] != nil || !slices.Equal(found.encode(), saved.encode()) {
 			report(fmt.Errorf("%w: the reference counts of slots %d to %d of %s do not match the index", chunk.ErrDamaged, slotOf(n, 0), slotOf(n, regionSlots-1), s.name))
 		}
 	}

@@ -83,6 +83,7 @@ func (c *counts) summarize() (s summary, t totals) {
 			t.references += int64(bits.OnesCount64(c.planes[k][slot])) << k
 		}
 	}
+	s.exclusive = t.references == t.blocks
 	return s, t
 }
 

@@ -160,6 +160,16 @@ func (f *Files) ReadCached(p []byte, a Addr) bool {
 	return open != nil && open.cached.ReadCached(p, off)
 }
 
+// Prefetch starts reading n consecutive blocks into the page cache.
+func (f *Files) Prefetch(a Addr, n int) {
+	number, off := position(a)
+	if open := f.open[number].Load(); open != nil {
+		if fd, ok := open.cached.Descriptor(); ok {
+			_ = unix.Fadvise(int(fd), off, int64(n)*chunk.BlockSize, unix.FADV_WILLNEED) // only advice
+		}
+	}
+}
+
 // Uncache drops a block from the page cache, so that the next Read sees the disk.
 func (f *Files) Uncache(a Addr) {
 	n, off := position(a)

@@ -23,11 +23,14 @@ import (
 // A space called NAME has two buckets. Keys are big-endian and values little-endian:
 //
 //	NAME.counts   u32 region -> see counts.encode; absent if the region never had a reference
-//	NAME.summary  u32 region / 256 -> for each region: u64 free slots, u16 holes, u8 doubtful
+//	NAME.summary  u32 region / 256 -> for each region: u64 free slots, u16 holes, u8 flags
 //	              "state" -> u64 regions, u64 blocks, u64 references, u32 each pinned slot
 const (
 	groupRegions = 256
 	summaryLen   = 11
+
+	flagDoubtful  = 1
+	flagExclusive = 2
 )
 
 var keyState = []byte("state")
@@ -96,7 +99,8 @@ func (s *Space) restore(tx *bbolt.Tx) error {
 				continue
 			}
 			r := &s.regions[n]
-			r.summary, group = summary{le.Uint64(group), le.Uint16(group[8:]), group[10] != 0}, group[summaryLen:]
+			r.summary = summary{le.Uint64(group), le.Uint16(group[8:]), group[10]&flagDoubtful != 0, group[10]&flagExclusive != 0}
+			group = group[summaryLen:]
 			s.setUnfilled(r, r.holes)
 		}
 	}
@@ -246,13 +250,16 @@ func (s *Space) saveSummaries(tx *bbolt.Tx, u *Update) error {
 	for g := range groups {
 		b := make([]byte, 0, groupRegions*summaryLen+4)
 		for n := g * groupRegions; n < min((g+1)*groupRegions, u.saved); n++ {
-			sum, doubtful := s.regions[n].summary, byte(0)
+			sum, flags := s.regions[n].summary, byte(0)
 			if now, changed := u.regions[n]; sum.doubtful {
-				doubtful = 1
+				flags = flagDoubtful
 			} else if changed {
 				sum = now.summary
 			}
-			b = append(le.AppendUint16(le.AppendUint64(b, sum.free), sum.holes), doubtful)
+			if sum.exclusive {
+				flags = flagExclusive
+			}
+			b = append(le.AppendUint16(le.AppendUint64(b, sum.free), sum.holes), flags)
 		}
 		groups[g] = b
 	}

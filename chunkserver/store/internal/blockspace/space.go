@@ -45,9 +45,10 @@ type Space struct {
 
 // A summary is the saved outline of a region. A doubtful region has no free slots and no holes.
 type summary struct {
-	free     uint64 // slots without references
-	holes    uint16
-	doubtful bool
+	free      uint64 // slots without references
+	holes     uint16
+	doubtful  bool
+	exclusive bool // no block has several references
 }
 
 type region struct {
@@ -117,6 +118,22 @@ func (s *Space) Release(slot slots.ID, blocks uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unhold(slot, blocks)
+}
+
+// Overwritable reports whether a referenced block had no other reference at the last checkpoint,
+// and no journal entry refers to it.
+func (s *Space) Overwritable(a Addr) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n, bit := regionOf(a.Slot())
+	if n >= len(s.regions) || !s.regions[n].exclusive || s.regions[n].free&bit != 0 {
+		return false
+	}
+	if s.regions[n].busy&bit == 0 {
+		return true
+	}
+	_, pinned := s.pinned[a.Slot()]
+	return !pinned && s.held[a.Slot()]&a.bit() == 0
 }
 
 // SetTight reports whether the file system is short of space. While it is, holes are filled first.

@@ -56,6 +56,12 @@ func (t *Table) edit(of chunk.Part, by Stamp, why cause, fn func(*Entry) error) 
 	return t.commit(of.Ref, int(of.Part), p.record, entries, by, why)
 }
 
+// Overwritable reports whether a writer may replace the content of a location that an entry has.
+func (t *Table) Overwritable(at Location) bool {
+	a, stored := at.Addr()
+	return stored && !t.linking.Load() && !t.savingLinks.Load() && t.data.Overwritable(a)
+}
+
 // Source is like [Table.Entry] for a writer: it marks the entries of a corrupt page as lost.
 func (t *Table) Source(of chunk.Part, e *Entry) error {
 	p, err := t.editable(of.Ref, int(of.Part))
@@ -174,7 +180,10 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 		c.released = true
 	}
 	t.unmoved.Add(unmoved)
-	c.linked = c.linked || why == inheriting || unmoved < 0
+	if why == inheriting || unmoved < 0 {
+		c.linked = true
+		t.linking.Store(true)
+	}
 	now := old.with(entries, &t.arena)
 	t.put(c, i, now)
 	t.arenaBytes.Store(t.arena.allocated)

@@ -185,6 +185,7 @@ func (t *Table) Capture() *Capture {
 	t.arena.allocated = 0
 	t.arenaBytes.Store(0)
 	t.freeing.Store(false)
+	t.savingLinks.Store(t.linking.Swap(false))
 	return u
 }
 
@@ -510,6 +511,7 @@ func (t *Table) Saved(u *Capture) {
 	}
 	t.data.Saved(&u.data)
 	t.pages.Saved(&u.pages)
+	t.savingLinks.Store(false) // the space now knows which blocks are shared
 	t.savedCounts(u)
 }
 

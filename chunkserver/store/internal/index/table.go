@@ -33,15 +33,16 @@ type Table struct {
 	arena      arena
 	deriving   bool // see derive
 
-	blocks     atomic.Int64       // with data, in all layers
-	unmoved    atomic.Int64       // of these, in layer files
-	removals   [256]atomic.Uint64 // see removalsAt
-	dirtyBytes atomic.Int64       // memory of the changes since the last Capture
-	arenaBytes atomic.Int64       // allocated since then, including replaced records
-	dirtyCount atomic.Int64       // chunks changed since the last Capture
-	freeing    atomic.Bool        // a checkpoint would free or share blocks
-	pageReads  atomic.Uint64
-	stalls     atomic.Uint64
+	blocks               atomic.Int64       // with data, in all layers
+	unmoved              atomic.Int64       // of these, in layer files
+	removals             [256]atomic.Uint64 // see removalsAt
+	dirtyBytes           atomic.Int64       // memory of the changes since the last Capture
+	arenaBytes           atomic.Int64       // allocated since then, including replaced records
+	dirtyCount           atomic.Int64       // chunks changed since the last Capture
+	linking, savingLinks atomic.Bool        // blocks may have been shared since the last Capture, or in it
+	freeing              atomic.Bool        // a checkpoint would free or share blocks
+	pageReads            atomic.Uint64
+	stalls               atomic.Uint64
 
 	counting sync.Mutex // acquired before mu
 	sums     map[chunk.VolumeID]*sum

@@ -3,7 +3,8 @@
 //
 // A block is first added to the open batch, where it has a number but no address. The caller then
 // places the blocks that are still referenced, and starts the write. One batch is written while the
-// next is filled. A block can be read from memory until its write has completed.
+// next is filled. A block that replaces another in place has its address from the start. A block can
+// be read from memory until its write has completed.
 package writeback
 
 import (
@@ -17,19 +18,21 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 )
 
-// A Buffer holds the open batch and the batch that is being written. Add, Len, Place, Placed and
-// Start must not run concurrently with each other; the other methods are safe for concurrent use.
+// A Buffer holds the open batch and the batch that is being written. Add, Overwrite, Len, Place,
+// Placed and Start must not run concurrently with each other; the other methods are safe for
+// concurrent use.
 type Buffer struct {
 	files  *blockspace.Files
 	blocks atomic.Int64 // in both batches
 
-	mu      sync.RWMutex
-	first   uint64 // number of open[0]
-	open    []block
-	memory  [][]byte // pooled buffers that hold the content of open
-	writing map[blockspace.Addr][]byte
-	done    chan struct{} // closed when the last write has ended
-	err     error         // the first write error
+	mu         sync.RWMutex
+	first      uint64 // number of open[0]
+	open       []block
+	memory     [][]byte                   // pooled buffers that hold the content of open
+	overwrites map[blockspace.Addr][]byte // the blocks of open that Overwrite added
+	writing    map[blockspace.Addr][]byte
+	done       chan struct{} // closed when the last write has ended
+	err        error         // the first write error
 }
 
 type block struct {
@@ -39,7 +42,10 @@ type block struct {
 
 // New returns an empty Buffer.
 func New(files *blockspace.Files) *Buffer {
-	b := &Buffer{files: files, writing: make(map[blockspace.Addr][]byte), done: make(chan struct{})}
+	b := &Buffer{
+		files: files, overwrites: make(map[blockspace.Addr][]byte), writing: make(map[blockspace.Addr][]byte),
+		done: make(chan struct{}),
+	}
 	close(b.done)
 	return b
 }
@@ -57,6 +63,14 @@ func (b *Buffer) Add(content []byte) uint64 {
 	defer b.mu.Unlock()
 	b.open = append(b.open, block{content: own})
 	return b.first + uint64(len(b.open)) - 1
+}
+
+// Overwrite copies the new content of the block at addr to the open batch.
+func (b *Buffer) Overwrite(addr blockspace.Addr, content []byte) {
+	number := b.Add(content)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.overwrites[addr] = b.open[number-b.first].content
 }
 
 // Len returns the number of blocks in the open batch.
@@ -81,6 +95,8 @@ func (b *Buffer) Place(number uint64, addr blockspace.Addr) {
 func (b *Buffer) Start() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	maps.Copy(b.writing, b.overwrites)
+	clear(b.overwrites)
 	b.blocks.Add(int64(len(b.writing) - len(b.open)))
 	b.first += uint64(len(b.open))
 	clear(b.open)
@@ -152,5 +168,5 @@ func (b *Buffer) ReadPlaced(p []byte, addr blockspace.Addr) bool {
 	}
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	return copy(p, b.writing[addr]) > 0
+	return copy(p, b.overwrites[addr]) > 0 || copy(p, b.writing[addr]) > 0
 }
