@@ -111,11 +111,11 @@ func (c *cluster) purge(seq chunk.Seq) (chunks int, err error) {
 	return chunks, nil
 }
 
-// flatten creates a flattened clone of the volume's first snapshot.
-func (c *cluster) flatten(clone chunk.VolumeID) error {
+// flatten creates a clone of the volume's first snapshot, and flattens its first size bytes.
+func (c *cluster) flatten(clone chunk.VolumeID, size uint64) error {
 	first := chunk.NewLineage().Freeze(1)
 	view := chunk.NewView(clone, first, chunk.NewView(volume, first, nil))
-	for index := range uint32(c.size / chunk.Size) {
+	for index := range uint32(size / chunk.Size) {
 		req := wire.Flatten{Copyset: copysetOf(index), Epoch: c.epoch, Volume: clone, Chunks: []uint32{index}, Views: [][]byte{[]byte(view.Key())}}
 		if err := c.askPrimary(wire.KindFlatten, req, nil); err != nil {
 			return err

@@ -1,7 +1,7 @@
 // Command scale measures what a chunkserver costs when it is large and old, and compares each figure
-// with its target. It counts CPU time, bytes, disk requests and memory, which do not depend on other
-// load on the machine. Only the rebuild rates are wall-clock figures; they are relative to a plain
-// copy in the same run.
+// with its target. It counts CPU time, bytes, disk requests and memory, which depend little on other
+// load on the machine. Only the time to stop and the rebuild rates are wall-clock figures. The rates
+// are relative to a plain copy in the same run.
 //
 // Each chunkserver is a child process on a file system wrapper that counts requests (disk.go). This
 // program plays the metadata leader and the gateway (cluster.go). Filling terabytes over a network

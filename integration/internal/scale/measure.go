@@ -4,8 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
 const (
@@ -16,6 +18,8 @@ const (
 	fixedMemory = 256 * mib
 	// maxRebuilt bounds the data of the rebuild at each size, which covers whole copysets.
 	maxRebuilt = 4 * gib
+	// maxFlattened bounds the data of the flatten at each size.
+	maxFlattened = 176 * gib
 
 	freshMetadata = "fresh: metadata on disk, GiB per TiB"
 )
@@ -70,6 +74,7 @@ func measureFresh(c *cluster, out *column) error {
 		func() error { return c.randomWrites(out, "fresh", c.size) },
 		func() error { return c.diskUse(out, "overwritten") },
 		func() error { return c.deleteSnapshot(out) },
+		func() error { return c.stopAfterFlatten(out) },
 	)
 }
 
@@ -77,7 +82,7 @@ func measureFresh(c *cluster, out *column) error {
 func measureAged(c *cluster, out *column) error {
 	c.progress("fill and age")
 	span := min(c.size, uint64(c.aged))
-	if _, err := c.prepare(job{Fill: c.size, Aged: span}, primary, secondary); err != nil {
+	if err := c.prepareBoth(job{Fill: c.size, Aged: span}); err != nil {
 		return err
 	}
 	c.seq, c.oldest = rounds+1, rounds+1-kept
@@ -89,6 +94,7 @@ func measureAged(c *cluster, out *column) error {
 	out.set("aged: metadata on disk, GiB per TiB", (f.metadata-notAged)/float64(span)*kib, atMost(4))
 	out.set("aged: files in all", float64(f.files), atMost(16))
 	return inOrder(
+		func() error { return c.spaceReport(out) },
 		func() error { return c.agedRounds(out, span) },
 		func() error { return c.randomReads(out, "aged", span) },
 		func() error { return c.diskUse(out, "aged") },
@@ -166,6 +172,36 @@ func (c *cluster) deleteSnapshot(out *column) error {
 	cost, err := c.cost("snapshot deletion", nil, func() (err error) { visited, err = c.purge(c.seq); return err })
 	out.set("deleting a snapshot next to 4 written chunks: chunks purged", float64(visited), atMost(written))
 	out.set("deleting that snapshot: CPU, ms", cost.CPU*1e3, flat(2))
+	return err
+}
+
+// stopAfterFlatten measures how long the chunkservers take to stop right after a large flatten.
+func (c *cluster) stopAfterFlatten(out *column) error {
+	var flattened time.Time
+	_, err := c.cost("flatten", nil, func() error {
+		defer func() { flattened = time.Now() }()
+		return c.flatten(volume+1, min(c.size, maxFlattened))
+	})
+	out.set("stopping both chunkservers after a flatten of up to 176 GiB, s", time.Since(flattened).Seconds(), atMost(10))
+	return err
+}
+
+// spaceReport measures the first space report after a restart.
+func (c *cluster) spaceReport(out *column) error {
+	req := wire.Space{Pool: copysets, Volumes: []wire.SpaceOf{{ID: volume, Root: volume, UpTo: c.seq}}}
+	for id := range chunk.CopysetID(copysets) {
+		req.Copysets = append(req.Copysets, id)
+	}
+	cost, err := c.cost("space report", nil, func() error {
+		for {
+			var answer wire.Spaced
+			if err := c.askPrimary(wire.KindSpace, req, &answer); err != nil || answer.Next == 0 {
+				return err
+			}
+			req.From = answer.Next
+		}
+	})
+	out.set("aged: CPU for the first space report after a restart, ms", cost.CPU*1e3, flat(2))
 	return err
 }
 

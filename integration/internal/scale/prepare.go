@@ -3,7 +3,9 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
+	"os/exec"
 	"sync"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -159,21 +161,48 @@ func (l *loader) age(span uint64) error {
 				return err
 			}
 		}
-		if l.seq++; l.seq-l.oldest <= kept {
-			continue
-		}
-		l.pending.Wait()
-		op, ranges := l.deleteUpTo(l.oldest + 1)
-		for id := range chunk.CopysetID(copysets) {
-			indices, err := l.store.Written(id, volume, ranges)
-			for i := 0; err == nil && i < len(indices); i++ {
-				op.Ref.Index = indices[i]
-				err = l.append(op)
-			}
-			if err != nil {
+		if l.seq++; l.seq-l.oldest > kept {
+			if err := l.deleteOldest(); err != nil {
 				return err
 			}
 		}
+		l.pending.Wait()
+		if err := l.store.Checkpoint(context.Background()); err != nil { // an hour has at least one
+			return err
+		}
 	}
 	return nil
+}
+
+// deleteOldest deletes the oldest snapshot.
+func (l *loader) deleteOldest() error {
+	l.pending.Wait()
+	op, ranges := l.deleteUpTo(l.oldest + 1)
+	for id := range chunk.CopysetID(copysets) {
+		indices, err := l.store.Written(id, volume, ranges)
+		for i := 0; err == nil && i < len(indices); i++ {
+			op.Ref.Index = indices[i]
+			err = l.append(op)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepareBoth prepares the primary and the secondary. Without data, copying the directory is faster
+// than repeating the job.
+func (c *cluster) prepareBoth(j job) error {
+	if !c.discard {
+		_, err := c.prepare(j, primary, secondary)
+		return err
+	}
+	if _, err := c.prepare(j, primary); err != nil {
+		return err
+	}
+	if out, err := exec.CommandContext(c.ctx, "cp", "-a", c.dirOf(primary), c.dirOf(secondary)).CombinedOutput(); err != nil {
+		return fmt.Errorf("copy the primary's directory: %w: %s", err, out)
+	}
+	return exec.CommandContext(c.ctx, "sync", "--file-system", c.dir).Run()
 }

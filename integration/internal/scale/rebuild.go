@@ -18,8 +18,7 @@ const idleShare = 0.7
 // fill fills the two chunkservers.
 func (c *cluster) fill() error {
 	c.progress("fill")
-	_, err := c.prepare(job{Fill: c.size}, primary, secondary)
-	return err
+	return c.prepareBoth(job{Fill: c.size})
 }
 
 // measureSharing rebuilds a volume with three flattened clones.
@@ -30,7 +29,7 @@ func measureSharing(c *cluster, out *column) error {
 	_, err := c.cost("flatten", nil, func() error {
 		err := c.writeRandomly(c.ctx, writesPerRound(c.size), 32, c.size)
 		for clone := volume + 1; clone <= volume+3 && err == nil; clone++ {
-			err = c.flatten(clone)
+			err = c.flatten(clone, c.size)
 		}
 		return err
 	})
