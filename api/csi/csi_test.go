@@ -107,6 +107,26 @@ func TestCodes(t *testing.T) {
 	}
 }
 
+// The sidecars exit if Probe fails, so an outage must not be an error.
+func TestProbe(t *testing.T) {
+	t.Parallel()
+	probe := func(ctx context.Context, code client.Code) (*csi.ProbeResponse, error) {
+		d := &Driver{API: scripted(t, 0, map[string]client.Code{"GetCaller": code}), Log: slog.New(slog.DiscardHandler)}
+		return identity{driver: d}.Probe(ctx, new(csi.ProbeRequest))
+	}
+	if reply, err := probe(t.Context(), client.OK); err != nil || !reply.Ready.GetValue() {
+		t.Errorf("Probe = %v, %v; want ready", reply, err)
+	}
+	if _, err := probe(t.Context(), client.InvalidUser); codeOf(err) != codes.FailedPrecondition {
+		t.Errorf("Probe with rejected credentials: %v, want FailedPrecondition", err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if reply, err := probe(ctx, client.Stopped); err != nil || reply.Ready == nil || reply.Ready.Value {
+		t.Errorf("Probe without a leader = %v, %v; want not ready", reply, err)
+	}
+}
+
 // A call that hangs does not block shutdown.
 func TestStopCutsOffHangingCalls(t *testing.T) {
 	t.Parallel()

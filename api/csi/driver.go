@@ -29,6 +29,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
@@ -203,10 +204,20 @@ func (identity) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitie
 	}}, nil
 }
 
-// Probe succeeds if the cluster is reachable and accepts the driver's credentials.
+// probeTimeout is shorter than the timeout of the sidecars' probes.
+const probeTimeout = 5 * time.Second
+
+// Probe fails if the cluster rejects the driver's credentials. While the cluster is unavailable it
+// reports that the driver is not ready, because an error would make the sidecars exit.
 func (i identity) Probe(ctx context.Context, _ *csi.ProbeRequest) (*csi.ProbeResponse, error) {
-	if _, err := i.driver.API.GetCaller(ctx, client.CallerRequest{}); err != nil {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	_, err := i.driver.API.GetCaller(ctx, client.CallerRequest{})
+	if err != nil && ctx.Err() == nil {
 		return nil, refuse(codes.FailedPrecondition, err.Error())
 	}
-	return &csi.ProbeResponse{}, nil
+	if err != nil {
+		i.driver.Log.Warn("not ready: the cluster is unavailable", "err", err)
+	}
+	return &csi.ProbeResponse{Ready: wrapperspb.Bool(err == nil)}, nil
 }
