@@ -273,4 +273,12 @@ func TestParameters(t *testing.T) {
 	if want := (client.Limit{IOPS: 500, Bandwidth: 4 << 20}); err != nil || got.Label != "shop/orders" || got.Limit == nil || *got.Limit != want {
 		t.Errorf("got the label %q and the limit %+v, %v; want shop/orders and %+v", got.Label, got.Limit, err, want)
 	}
+
+	// The driver's minimums are those of the cluster.
+	lower := func(iops, bandwidth uint64) error {
+		return api.LowerLimit(t.Context(), client.LowerLimitRequest{User: p.user, File: p.id("db"), IOPS: iops, Bandwidth: bandwidth})
+	}
+	p.want(codes.InvalidArgument, lower(minIOPS-1, 0))
+	p.want(codes.InvalidArgument, lower(0, minBandwidth-1))
+	p.want(codes.OK, lower(minIOPS, minBandwidth))
 }

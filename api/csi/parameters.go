@@ -57,7 +57,7 @@ func parseParameters(given map[string]string) (p parameters, err error) {
 				return p, refuse(codes.InvalidArgument, fmt.Sprintf("parameter bandwidth is %q: use a rate of at least 1MB/s", value))
 			}
 		case !strings.HasPrefix(key, kubernetesPrefix):
-			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, mkfsOptions, iops or bandwidth", key))
+			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, mkfsOptions, iops, bandwidth or %sfstype", key, kubernetesPrefix))
 		}
 	}
 	p.claim = path.Join(given[kubernetesPrefix+"pvc/namespace"], given[kubernetesPrefix+"pvc/name"])
