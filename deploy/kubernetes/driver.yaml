@@ -21,6 +21,10 @@ spec:
     spec:
       serviceAccountName: controller
       priorityClassName: system-cluster-critical
+      # Replace these pods quickly, in case both were on the node that died.
+      tolerations:
+      - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
+      - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -30,7 +34,7 @@ spec:
       - name: driver
         image: localhost/localsnap
         imagePullPolicy: IfNotPresent
-        args: [csi, --tls=/etc/localsnap/user]
+        args: [csi, --tls=/etc/localsnap/user, --evict] # see docs/kubernetes-failover.md
         envFrom: [configMapRef: {name: localsnap}]
         securityContext: &unprivileged
           allowPrivilegeEscalation: false
@@ -46,7 +50,7 @@ spec:
         volumeMounts: [{name: socket, mountPath: /csi}]
       - name: attacher
         image: registry.k8s.io/sig-storage/csi-attacher:v4.13.1
-        args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=60s]
+        args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=60s, --retry-interval-max=10s]
         securityContext: *unprivileged
         volumeMounts: [{name: socket, mountPath: /csi}]
       - name: resizer
@@ -137,12 +141,32 @@ rules:
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update]}
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, update, patch]}
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch]}
+- {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotclasses], verbs: [get, list, watch]}
+- {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents], verbs: [get, list, watch, update, patch]}
+- {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents/status], verbs: [update, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: localsnap-controller}
 subjects: [{kind: ServiceAccount, name: controller, namespace: localsnap}]
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: localsnap-controller}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: localsnap-failover} # for --evict
+rules:
+- {apiGroups: [""], resources: [nodes], verbs: [get, list]}
+- {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
+- {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+- {apiGroups: [""], resources: [persistentvolumeclaims, persistentvolumes], verbs: [get]}
+- {apiGroups: [""], resources: [events], verbs: [create]}
+- {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, delete]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: localsnap-failover}
+subjects: [{kind: ServiceAccount, name: controller, namespace: localsnap}]
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: localsnap-failover}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

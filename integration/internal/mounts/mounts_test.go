@@ -120,6 +120,40 @@ func TestLostDisk(t *testing.T) {
 	}
 }
 
+// TestEvictedNodeReturns checks that a node removes the disk of an evicted pod without writing to
+// the volume or disturbing its new node, and can use the volume again later.
+func TestEvictedNodeReturns(t *testing.T) {
+	for _, fs := range []string{"ext4", "xfs"} {
+		t.Run(fs, func(t *testing.T) {
+			m := newMachine(t, fs, "plain")
+			k := newKubelet(m)
+			m.must(k.create("db"))
+			dir := m.mount(k, "db", "old")
+			m.writeSynced(filepath.Join(dir, "file"), pattern("file"))
+			stale, err := os.OpenFile(filepath.Join(dir, "file"), os.O_WRONLY, 0)
+			m.must(err)
+			defer stale.Close()
+
+			m.must(api.DeleteReservation(t.Context(), client.DeleteReservationRequest{User: user, UUID: m.reservations("db")[0].UUID}))
+			var successor client.Reservation
+			m.must(eventually(func() (err error) { // once the old attachment has ended
+				successor, err = api.CreateReservation(t.Context(), client.CreateReservationRequest{User: user, File: m.volume("db"), Machine: "other", Device: "disk"})
+				return err
+			}))
+			_, _ = stale.Write(pattern("stale")) // reaches at most the page cache
+			stale.Close()
+
+			m.must(k.unmount("db", "old"))
+			if held := m.reservations("db"); len(held) != 1 || held[0].UUID != successor.UUID {
+				t.Fatalf("reservations: got %+v, want only that of the new node", held)
+			}
+			m.must(api.DeleteReservation(t.Context(), client.DeleteReservationRequest{User: user, UUID: successor.UUID}))
+			m.checkFile(filepath.Join(m.mount(k, "db", "new"), "file"), pattern("file"))
+			m.unmount(k, "db", "new")
+		})
+	}
+}
+
 // TestFailedDisk checks that a volume is released after the nbdfuse process of its disk has died.
 func TestFailedDisk(t *testing.T) {
 	if *withNBD {
