@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/csi"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster/lease"
 )
 
 // TestEvictor runs the tests that can share a cluster. In them, a reservation that no gateway has
@@ -438,10 +439,15 @@ func TestPartition(t *testing.T) {
 	old := first.mustAttach(reservation)
 	w.run("n1", "db", "data")
 
-	first.cut(true)
-	w.setReady(false, "n1")
 	acknowledged := bytes.Repeat([]byte("1"), 4096)
 	w.must(old.WriteAt(ctx, acknowledged, 0))
+
+	cutAt := time.Now()
+	first.cut(true)
+	w.setReady(false, "n1")
+	if err := old.WriteAt(ctx, acknowledged, 0); err != nil && time.Since(cutAt) < lease.Writer/2 {
+		t.Fatalf("the cut alone stops writes, so this test cannot show fencing: %v", err)
+	}
 	w.must(api.TransferLeadership(ctx, client.TransferLeadershipRequest{}))
 
 	// The new leader knows no gateway. The world checks that nothing is revoked before the lease ends.
