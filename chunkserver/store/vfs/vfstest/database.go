@@ -2,10 +2,10 @@ package vfstest
 
 import (
 	"encoding/binary"
-	"errors"
 	"io"
 	"math/rand/v2"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -18,21 +18,27 @@ import (
 // therefore leaves either any subset of the pages, or all of them and the meta page.
 //
 // The Disk cannot see when a commit ends. It treats the last transaction as in progress until the
-// store's next disk operation, since nothing can depend on it before that.
+// store's next disk operation, since nothing can depend on it before that. When the power fails,
+// the file is sealed, so that a store that has yet to notice cannot commit.
 type database struct {
 	file      *os.File
 	settled   []byte // content as of the disk's last operation
 	abandoned uint64 // ID of a transaction left unsynced by a killed process
+	sealed    bool
+	scratch   [chunk.BlockSize + txidOffset + 8]byte
 }
 
-func newDatabase(name string, content []byte) (*database, error) {
+// memoryFile returns a memfd with the given content.
+func memoryFile(name string, content []byte) *os.File {
 	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
-		return nil, err
+		panic(err)
 	}
-	db := &database{file: os.NewFile(uintptr(fd), name)}
-	_, err = db.file.Write(content)
-	return db, err
+	file := os.NewFile(uintptr(fd), name)
+	if _, err := file.Write(content); err != nil {
+		panic(err)
+	}
+	return file
 }
 
 // open returns a second handle of the file, which bbolt may close.
@@ -61,26 +67,31 @@ func newest(content []byte, off int) uint64 {
 
 func transaction(content []byte) uint64 { return newest(content, txidOffset) }
 
-// metas returns the meta pages, or fewer bytes if they are not written yet.
+// metas returns the start of the file up to the second transaction ID, or fewer bytes if that is not
+// written yet. The result is valid until the next call.
 func (db *database) metas() []byte {
-	b := make([]byte, 2*chunk.BlockSize)
+	n, _ := db.file.ReadAt(db.scratch[:], 0)
+	return db.scratch[:n]
+}
+
+// content returns the pages in use. It reuses the memory of b.
+func (db *database) content(b []byte) []byte {
+	size := int(max(2, newest(db.metas(), pagesOffset))) * chunk.BlockSize
+	b = slices.Grow(b[:0], size)[:size]
 	n, _ := db.file.ReadAt(b, 0)
 	return b[:n]
 }
 
-// content returns the pages in use.
-func (db *database) content() []byte {
-	metas := db.metas()
-	content := make([]byte, max(uint64(len(metas)), newest(metas, pagesOffset)*chunk.BlockSize))
-	n, _ := db.file.ReadAt(content, 0)
-	return content[:n]
+// committed reports whether a transaction has ended since the disk's last operation.
+func (db *database) committed() bool {
+	last := transaction(db.metas())
+	return last != transaction(db.settled) && last != db.abandoned
 }
 
 // settle makes the committed transactions durable.
 func (db *database) settle() {
-	last := transaction(db.metas())
-	if db.settled == nil || last != transaction(db.settled) && last != db.abandoned {
-		db.settled = db.content()
+	if db.settled == nil || db.committed() {
+		db.settled = db.content(db.settled)
 	}
 }
 
@@ -130,31 +141,35 @@ func (db *database) seal() {
 	if _, err := unix.FcntlInt(db.file.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_FUTURE_WRITE); err != nil {
 		panic(err)
 	}
+	db.sealed = true
 }
 
-// unsealed returns a writable copy.
-func (db *database) unsealed() *database {
-	free, err := newDatabase(db.file.Name(), db.content())
-	if err := errors.Join(err, db.file.Close()); err != nil {
-		panic(err)
+// unseal undoes seal for the handles that are opened afterward.
+func (db *database) unseal() {
+	if db.sealed {
+		db.replace(db.content(nil))
 	}
-	return free
 }
 
-// lose returns the database as a power failure would leave it.
-func (db *database) lose(rng *rand.Rand) (*database, error) {
-	content := db.content()
+func (db *database) replace(content []byte) {
+	db.file.Close()
+	db.file, db.sealed = memoryFile(db.file.Name(), content), false
+}
+
+// lose leaves the database as a power failure would, and reports whether it tore a transaction.
+func (db *database) lose(rng *rand.Rand) (torn bool) {
+	content := db.content(nil)
 	// With several transactions, all but the last were durable before it began, and their pages are
 	// unknown.
-	if transaction(content) == transaction(db.settled)+1 && rng.IntN(2) == 0 {
-		old := make([]byte, len(content)) // the file grew before the transaction
-		copy(old, db.settled)
+	if torn = transaction(content) == transaction(db.settled)+1 && rng.IntN(2) == 0; torn {
+		old := append(db.settled, make([]byte, max(0, len(content)-len(db.settled)))...) // the file grew before the transaction
 		for off := 0; off < len(content); off += sector {
 			if off < 2*chunk.BlockSize || rng.IntN(2) == 0 {
 				copy(content[off:off+sector], old[off:])
 			}
 		}
 	}
-	lost, err := newDatabase(db.file.Name(), content)
-	return lost, errors.Join(err, db.file.Close())
+	db.replace(content)
+	db.settled, db.abandoned = content, 0
+	return torn
 }

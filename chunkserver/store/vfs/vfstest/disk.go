@@ -4,7 +4,6 @@ package vfstest
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"math/rand/v2"
@@ -20,8 +19,8 @@ import (
 
 var (
 	// ErrPowerLoss is returned by every operation while the power is off.
-	ErrPowerLoss = fmt.Errorf("the power is off: %w", unix.ENODEV)
-	// ErrFault is returned by the operations that [Disk.Fail] selects.
+	ErrPowerLoss = errors.New("the power is off")
+	// ErrFault is returned by the operations that [Disk.Fail], [Disk.Aim] and [Disk.FailReads] select.
 	ErrFault = errors.New("injected fault")
 )
 
@@ -38,8 +37,10 @@ type Disk struct {
 	capacity  int64 // in pages; 0: no limit
 	inodes    int   // maximum number of files and directories; 0: no limit
 
-	ops      int                   // mutations and syncs so far
-	offAt    int                   // operation at which the power fails; 0: never
+	aim      aim                   // the next fault
+	struck   string                // see Struck
+	outage   outage                // see FailReads
+	faults   map[string]int        // see Faults
 	off      bool                  // the power has failed
 	misused  []string              // files that were modified while hard-linked
 	unlinked bool                  // hard links are unsupported
@@ -50,6 +51,8 @@ type Disk struct {
 
 	scarce   int  // number of upcoming opens that fail for lack of a file descriptor
 	occupied bool // other programs have taken all free space
+
+	memory memory
 }
 
 // Occupy simulates other programs that take, or release, all free pages and inodes.
@@ -76,6 +79,7 @@ func (d *Disk) opens() error {
 		return ErrPowerLoss
 	case d.scarce > 0:
 		d.scarce--
+		d.faults["no file descriptor"]++
 		return []error{unix.EMFILE, unix.ENFILE}[d.scarce%2]
 	}
 	return nil
@@ -112,33 +116,44 @@ type change struct {
 	off  int64
 	n    int64
 	data []byte
+	fate fate
+}
+
+// fate is what a sync or a power failure does to a change.
+type fate uint8
+
+const (
+	cached  fate = iota // in the page cache
+	direct              // in the disk's cache
+	durable             // written with RWF_DSYNC
+	dropped             // its writeback failed, and the kernel has marked the pages clean
+)
+
+// persist applies c to the durable state of f.
+func (f *inode) persist(c change) {
+	if c.fate != dropped {
+		c.apply(f.durable, &f.synced)
+		return
+	}
+	for n := c.off / chunk.BlockSize; n*chunk.BlockSize < c.off+c.n; n++ {
+		if f.durable[n] == nil {
+			f.durable[n] = (*[chunk.BlockSize]byte)(zeros[:])
+		}
+	}
+	f.synced = max(f.synced, c.off+c.n)
 }
 
 func NewDisk() *Disk {
-	d := &Disk{dirs: make(map[string]*directory), databases: make(map[string]*database), counts: make(map[string]int)}
+	d := &Disk{
+		dirs: make(map[string]*directory), databases: make(map[string]*database),
+		counts: make(map[string]int), faults: make(map[string]int),
+	}
 	d.dirs["."] = newDirectory()
 	return d
 }
 
 func newDirectory() *directory {
 	return &directory{names: make(map[string]*inode), durable: make(map[string]*inode)}
-}
-
-// fault counts an operation and returns its injected error, if any. mu must be held.
-func (d *Disk) fault(op, name string) error {
-	d.ops++
-	d.counts[op+" "+top(name)]++
-	if d.off || d.offAt > 0 && d.ops >= d.offAt {
-		d.off = true
-		return ErrPowerLoss
-	}
-	if d.failing != "" && strings.HasPrefix(op+" "+name, d.failing) {
-		return ErrFault
-	}
-	for _, db := range d.databases {
-		db.settle()
-	}
-	return nil
 }
 
 func top(name string) string {
@@ -183,16 +198,15 @@ func (d *Disk) Lose(rng *rand.Rand) {
 		}
 	}
 	for _, name := range sortedKeys(d.databases) {
-		var err error
-		if d.databases[name], err = d.databases[name].lose(rng); err != nil {
-			panic(err)
+		if d.databases[name].lose(rng) {
+			d.faults["torn transaction"]++
 		}
 	}
 	d.pages = 0
 	for node := range seen {
 		d.pages += int64(len(node.pages)) + node.blank
 	}
-	d.off, d.offAt, d.locked, d.failing = false, 0, false, ""
+	d.restart("power loss")
 	if d.occupied { // including the space that the failure freed
 		d.capacity, d.inodes = d.pages, d.files()
 	}
@@ -222,8 +236,15 @@ func (d *Disk) Killed() {
 	defer d.mu.Unlock()
 	for _, db := range d.databases {
 		db.abandon()
+		db.unseal()
 	}
-	d.off, d.offAt, d.locked, d.failing = false, 0, false, ""
+	d.restart("kill")
+}
+
+// restart ends the faults of one process. mu must be held.
+func (d *Disk) restart(after string) {
+	d.off, d.aim, d.struck, d.outage, d.locked, d.failing = false, aim{}, "", outage{}, false, ""
+	d.faults[after]++
 }
 
 // Crash simulates a power failure or, one time in four, a kill. It returns a description of which.
@@ -253,8 +274,8 @@ func (d *Disk) Heal() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.failing = ""
-	for name, db := range d.databases {
-		d.databases[name] = db.unsealed()
+	for _, db := range d.databases {
+		db.unseal()
 	}
 }
 
@@ -262,15 +283,13 @@ func (f *inode) lose(rng *rand.Rand) {
 	mode := rng.IntN(4)
 	for _, c := range f.pending {
 		switch {
+		case c.fate == durable || c.fate == dropped:
+			f.persist(c)
 		case mode == 0 || mode == 1 && rng.IntN(2) == 0:
-			continue
+			f.disk.faults["lost write"]++
 		case mode == 2 && c.data != nil:
-			for off := int64(0); off < c.n; off += sector {
-				if rng.IntN(2) == 0 {
-					end := min(off+sector, c.n)
-					change{c.off + off, end - off, c.data[off:end]}.apply(f.durable, &f.synced)
-				}
-			}
+			f.disk.faults["torn write"]++
+			c.tear(rng, f.durable, &f.synced)
 		default:
 			c.apply(f.durable, &f.synced)
 		}
@@ -278,6 +297,31 @@ func (f *inode) lose(rng *rand.Rand) {
 	f.pending = nil
 	f.size = f.synced
 	f.pages = maps.Clone(f.durable)
+}
+
+// tear applies a random subset of the sectors of c.
+func (c change) tear(rng *rand.Rand, pages map[int64]*[chunk.BlockSize]byte, size *int64) {
+	var copied *[chunk.BlockSize]byte
+	for off, end := c.off, int64(0); off < c.off+c.n; off = end {
+		if end = min(off-off%sector+sector, c.off+c.n); rng.IntN(2) == 0 {
+			continue
+		}
+		if n := off / chunk.BlockSize; copied == nil || pages[n] != copied {
+			copied = copyOf(pages[n])
+			pages[n] = copied
+		}
+		copy(copied[off%chunk.BlockSize:], c.data[off-c.off:end-c.off])
+		*size = max(*size, end)
+	}
+}
+
+// copyOf returns a copy of a page, which is nil in a hole.
+func copyOf(page *[chunk.BlockSize]byte) *[chunk.BlockSize]byte {
+	copied := new([chunk.BlockSize]byte)
+	if page != nil {
+		*copied = *page
+	}
+	return copied
 }
 
 // apply applies c by replacing pages. It never modifies one, because the durable state, the current
@@ -297,12 +341,8 @@ func (c change) apply(pages map[int64]*[chunk.BlockSize]byte, size *int64) {
 			pages[n] = (*[chunk.BlockSize]byte)(piece)
 			continue
 		}
-		page := new([chunk.BlockSize]byte)
-		if before := pages[n]; before != nil {
-			*page = *before
-		}
-		copy(page[in:], piece)
-		pages[n] = page
+		pages[n] = copyOf(pages[n])
+		copy(pages[n][in:], piece)
 	}
 	*size = max(*size, c.off+c.n)
 }
@@ -369,7 +409,7 @@ func (d *Disk) Poke(name string, off int64, data []byte) {
 	if err != nil {
 		panic(err)
 	}
-	c := change{off, int64(len(data)), slices.Clone(data)}
+	c := change{off: off, n: int64(len(data)), data: slices.Clone(data)}
 	c.apply(node.pages, &node.size)
 	c.apply(node.durable, &node.synced)
 }
@@ -381,20 +421,10 @@ func (d *Disk) Lost() bool {
 	return d.off
 }
 
-// CutAfter makes the power fail after n more operations, or never if n is 0.
-func (d *Disk) CutAfter(n int) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.offAt = 0
-	if n > 0 {
-		d.offAt = d.ops + n
-	}
-}
-
 // Kill closes s with the effect of kill -9.
 func (d *Disk) Kill(s io.Closer) {
 	d.mu.Lock()
-	d.off = true
+	d.powerOff()
 	d.mu.Unlock()
 	s.Close()
 	d.Killed()

@@ -274,6 +274,43 @@ func TestDiskLosesWhatWasNotSynced(t *testing.T) {
 	}
 }
 
+// After a failed fsync the data is still readable, but no later fsync makes it durable. A durable
+// write does not sync the rest of its file.
+func TestDiskDropsDirtyPages(t *testing.T) {
+	d := NewDisk()
+	file := mustCreate(t, d, "a")
+	must(t, d.SyncDir("."))
+	must(t, file.WriteAt(filled(1, 1), 0))
+	must(t, file.WriteThrough(filled(1, 2), chunk.BlockSize))
+	d.Aim(IOError, "sync a", 1)
+	if err := file.Sync(); !errors.Is(err, ErrFault) || d.Struck() != "sync a" {
+		t.Errorf("Sync = %v, at %q", err, d.Struck())
+	}
+	must(t, file.Sync())
+	before := mustReadFile(t, file, 0, 2*chunk.BlockSize)
+	d.Lose(rand.New(rand.NewPCG(1, 0)))
+	if after := mustReadFile(t, file, 0, 2*chunk.BlockSize); before[0] != 1 || after[0] != 0 || after[chunk.BlockSize] != 2 {
+		t.Errorf("%d before the power failure; %d and %d after it", before[0], after[0], after[chunk.BlockSize])
+	}
+}
+
+// The database cannot be written between a power failure and the restart.
+func TestDatabaseStopsWithThePower(t *testing.T) {
+	d := NewDisk()
+	for range 2 {
+		file, err := d.Database("db")
+		must(t, err)
+		_, err = file.WriteAt([]byte{1}, 0)
+		must(t, err)
+		d.CutAfter(1)
+		_ = d.SyncDir(".")
+		if _, err := file.WriteAt([]byte{2}, 0); err == nil {
+			t.Error("a write succeeded without power")
+		}
+		d.Kill(file)
+	}
+}
+
 func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {

@@ -1,7 +1,6 @@
 package vfstest
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -28,8 +27,8 @@ func (f *diskFile) ReadAt(p []byte, off int64) error {
 	if d.off {
 		return ErrPowerLoss
 	}
-	if d.failing == "read "+f.name || d.bad.among(f.name, off, int64(len(p))) {
-		return ErrFault
+	if err := d.readFault(f.name, off, len(p)); err != nil {
+		return err
 	}
 	f.node.read(p, off)
 	return nil
@@ -54,26 +53,28 @@ func (f *inode) read(p []byte, off int64) {
 }
 
 func (f *diskFile) WriteAt(p []byte, off int64) error {
+	_, err := f.write(p, off, cached)
+	return err
+}
+
+// write returns the disk's copy of p.
+func (f *diskFile) write(p []byte, off int64, fate fate) (data []byte, err error) {
 	d := f.node.disk
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	err := d.fault("write", f.name)
-	if err != nil && !errors.Is(err, ErrPowerLoss) {
-		return err
+	wasOff := d.off
+	if err = d.faultOf("write", f.name, fate == direct); err != nil && (wasOff || !d.off || d.struck == Commit) {
+		return nil, err // only the operation in progress when the power fails may have a partial effect
 	}
-	if err == ErrPowerLoss && d.ops > d.offAt {
-		return err // only the operation in progress may have a partial effect
-	}
-	// Even a partial write may depend on the last transaction, such as one that freed its block.
-	for _, db := range d.databases {
-		db.settle()
+	if d.off { // even a partial write may depend on the last transaction, such as one that freed its block
+		d.settle()
 	}
 	f.changed()
-	data := bytes.Clone(p)
+	data = d.memory.clone(p)
 	if d.bad.among(f.name, off, int64(len(data))) {
 		d.bad = sectors{}
 	}
-	return errors.Join(err, f.node.write(off, data))
+	return data, errors.Join(err, f.node.write(change{off, int64(len(data)), data, fate}))
 }
 
 func (f *diskFile) PassCache() { f.past = true }
@@ -94,10 +95,16 @@ func (f *diskFile) WriteThrough(p []byte, off int64) error {
 	if err := f.pass(p, off); err != nil {
 		return err
 	}
-	if err := f.WriteAt(p, off); err != nil {
+	if _, err := f.write(p, off, direct); err != nil {
 		return err
 	}
-	return f.Sync()
+	return f.sync(true, func() {
+		for i, c := range f.node.pending {
+			if c.fate == direct && c.off == off { // the file's other changes stay as they are
+				f.node.pending[i].fate = durable
+			}
+		}
+	})
 }
 
 // changed records a misuse if f is hard-linked. The disk's mu must be held.
@@ -107,12 +114,12 @@ func (f *diskFile) changed() {
 	}
 }
 
-func (f *inode) write(off int64, data []byte) error {
+func (f *inode) write(c change) error {
 	before := len(f.pages)
-	if f.disk.capacity > 0 && f.disk.pages+f.lacks(off, len(data)) > f.disk.capacity {
+	if f.disk.capacity > 0 && f.disk.pages+f.lacks(c.off, len(c.data)) > f.disk.capacity {
+		f.disk.faults["no space"]++
 		return &fs.PathError{Op: "write", Path: "disk", Err: unix.ENOSPC}
 	}
-	c := change{off, int64(len(data)), data}
 	c.apply(f.pages, &f.size)
 	f.pending = append(f.pending, c)
 	f.disk.pages += int64(len(f.pages) - before)
@@ -187,7 +194,19 @@ func (f *diskFile) Punch(off, n int64) error {
 	return nil
 }
 
-func (f *diskFile) Sync() error {
+func (f *diskFile) Sync() error { return f.sync(false, f.node.flush) }
+
+// flush makes all changes durable. The disk's mu must be held.
+func (f *inode) flush() {
+	for _, c := range f.pending {
+		f.persist(c)
+	}
+	f.pending = nil
+}
+
+// sync runs persist unless the operation fails. As on Linux, a failed fsync drops the dirty pages:
+// they stay readable, but no later sync writes them.
+func (f *diskFile) sync(isDirect bool, persist func()) error {
 	d := f.node.disk
 	d.mu.Lock()
 	before := d.before
@@ -197,14 +216,17 @@ func (f *diskFile) Sync() error {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err := d.fault("sync", f.name); err != nil {
-		return err
+	err := d.faultOf("sync", f.name, isDirect)
+	if err == nil {
+		persist()
+	} else if !d.off && !isDirect {
+		for i, c := range f.node.pending {
+			if c.fate == cached && c.data != nil {
+				f.node.pending[i].fate = dropped
+			}
+		}
 	}
-	for _, c := range f.node.pending {
-		c.apply(f.node.durable, &f.node.synced)
-	}
-	f.node.pending = nil
-	return nil
+	return err
 }
 
 func (f *diskFile) WriteBack(off, n int64) {}

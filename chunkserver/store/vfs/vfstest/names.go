@@ -76,9 +76,8 @@ func (l *diskLog) Begin(off int64, p []byte) error {
 	if l.given != nil {
 		return errors.New("Begin while a write is in flight")
 	}
-	l.given, l.data = p, bytes.Clone(p)
-	err := l.WriteAt(l.data, off)
-	if err == nil {
+	data, err := l.write(p, off, direct)
+	if l.given, l.data = p, data; err == nil {
 		l.begun <- struct{}{}
 	}
 	return err
@@ -94,7 +93,7 @@ func (l *diskLog) Await() (ended bool, err error) {
 		return true, errors.New("buffer modified during the write")
 	}
 	l.given = nil
-	return true, l.Sync()
+	return true, l.sync(true, l.node.flush)
 }
 
 func (l *diskLog) Rouse() {
@@ -126,8 +125,10 @@ func (d *Disk) Create(name string) (vfs.File, error) {
 	}
 	if old, _ := d.find(name); old != nil && d.links(old) > 1 {
 		panic(name + " is truncated while hard-linked")
-	} else if old == nil && d.full() != nil {
-		return nil, &fs.PathError{Op: "create", Path: name, Err: d.full()}
+	} else if old == nil {
+		if err := d.full(); err != nil {
+			return nil, &fs.PathError{Op: "create", Path: name, Err: err}
+		}
 	}
 	node := &inode{disk: d, pages: make(map[int64]*[chunk.BlockSize]byte), durable: make(map[int64]*[chunk.BlockSize]byte)}
 	d.enter(name, node, false)
@@ -339,6 +340,7 @@ func (d *Disk) files() int {
 // full returns an error if no inode is free. mu must be held.
 func (d *Disk) full() error {
 	if d.inodes > 0 && d.files() >= d.inodes {
+		d.faults["no inode"]++
 		return unix.ENOSPC
 	}
 	return nil
@@ -351,11 +353,7 @@ func (d *Disk) Database(name string) (*os.File, error) {
 		return nil, err
 	}
 	if !d.isDatabase(name) {
-		db, err := newDatabase(name, nil)
-		if err != nil {
-			return nil, err
-		}
-		d.databases[name] = db
+		d.databases[name] = &database{file: memoryFile(name, nil)}
 	}
 	return d.databases[name].open()
 }
