@@ -97,6 +97,20 @@ func TestLostBatches(t *testing.T) {
 	}
 }
 
+// A segment can be created again after a failure that followed the rename of its spare file.
+func TestSegmentIsRetriedAfterRename(t *testing.T) {
+	d, store := vfstest.NewDisk(), uuid.New()
+	must(t, d.Mkdir(Dir))
+	_, err := d.Create(Dir + "/spare.free")
+	must(t, err)
+	d.Aim(vfstest.IOError, "syncdir", 1)
+	for _, want := range []error{vfstest.ErrFault, nil} {
+		if _, err := makeSegment(d, store, 2, minSegment, Dir+"/spare.free", atOnce); !errors.Is(err, want) {
+			t.Errorf("error %v, want %v", err, want)
+		}
+	}
+}
+
 // Spare files always have distinct names.
 func TestSpareSegmentsHaveUniqueNames(t *testing.T) {
 	d := vfstest.NewDisk()

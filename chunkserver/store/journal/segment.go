@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"os"
 	"strconv"
 	"strings"
 
@@ -72,6 +73,9 @@ func makeSegment(fs vfs.FS, store uuid.UUID, number uint64, length int64, recycl
 		name = strings.TrimSuffix(SegmentName(number), segmentSuffix) + freeSuffix
 	}
 	file, err := openSegmentFile(fs, name, length, recycle == "", rest)
+	if recycle != "" && errors.Is(err, os.ErrNotExist) { // an earlier attempt failed after the rename
+		file, err = openSegmentFile(fs, name, length, true, rest)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("create journal segment: %w", err)
 	}
