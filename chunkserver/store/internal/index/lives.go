@@ -124,7 +124,8 @@ func (t *Table) Recount(q Query, deadline time.Time, update func(func(*bbolt.Tx)
 	}
 	r := recount{changes: make(map[shard]space.Lives)}
 	stale, next := s.stale, s.next
-	for done := true; done && len(stale) > 0; {
+	// A shard that is listed again must wait until its first recount is saved.
+	for done := true; done && len(stale) > 0 && !slices.Contains(s.stale[:len(s.stale)-len(stale)], stale[0]); {
 		if next, done, err = t.recountShard(&r, shard{q.Volume, stale[0]}, q.Turns, next, deadline); err != nil {
 			return err
 		} else if done {
