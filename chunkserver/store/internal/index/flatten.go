@@ -43,6 +43,7 @@ type inherited struct {
 //
 // Blocks from the layer that supplies most of the chunk go to layer 0, and the others to layer 1.
 // Only formats before 7 need that distinction, but replicas in all formats must have equal layers.
+// If lost entries of the parent prevent that choice, all its blocks are Unknown.
 func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 	get := t.editable
 	if !writer {
@@ -50,6 +51,7 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 	}
 	parents := make(map[string]*[chunk.Parts]inherited)
 	var main chunk.LayerID
+	guessed := false
 	for _, v := range op.Views {
 		if v.Parent() == nil || parents[v.Parent().Key()] != nil {
 			continue
@@ -59,6 +61,7 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 			if parts[i], err = inherit(v.Parent(), op.Ref.Index, i, get); err != nil {
 				return nil, err
 			}
+			guessed = guessed || parts[i].unknown != 0
 		}
 		if parents[v.Parent().Key()] = parts; main == (chunk.LayerID{}) {
 			main = mainSource(parts)
@@ -89,7 +92,9 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 			lack.Zeros |= parent.hidden & missing
 			lack.Unknown |= parent.unknown & missing
 			for _, s := range parent.sources {
-				if s.Blocks &= missing; s.Blocks != 0 {
+				if s.Blocks &= missing; guessed {
+					lack.Unknown |= s.Blocks
+				} else if s.Blocks != 0 {
 					if s.From != main {
 						s.To = 1
 					}
