@@ -219,9 +219,10 @@ func (e *packed) readLayerFile(of chunk.Part, blocks uint64) (content []byte, re
 		return content, blocks, nil
 	}
 	for j := range index.Each(blocks) {
-		if err := file.ReadAt(blockOf(content, j), int64(of.Off())+int64(j)*chunk.BlockSize); err == nil {
+		read := func() error { return file.ReadAt(blockOf(content, j), int64(of.Off())+int64(j)*chunk.BlockSize) }
+		if err := blockspace.Diagnose(read, e.probe); err == nil {
 			readable |= 1 << j
-		} else if blockspace.Transient(err) {
+		} else if !errors.Is(err, blockspace.ErrBadSector) {
 			return nil, 0, err
 		}
 	}

@@ -85,9 +85,20 @@ func openPacked(s *Store, create, readOnly bool) (_ *packed, err error) {
 	if e.data, err = blockspace.Open(s.fs, files.SlotFile, e.db.db, create, s.log); err != nil {
 		return nil, errors.Join(err, e.pages.Close(), e.db.close())
 	}
-	e.index = index.New(e.db.db, e.data, e.pages, s.opts.CacheBytes/2) // the garbage collector needs the rest
+	e.index = index.New(e.db.db, e.data, e.pages, e.probe, s.opts.CacheBytes/2) // the garbage collector needs the rest
 	e.buffer = writeback.New(e.data.Files)
 	return e, nil
+}
+
+// probe reads from the disk, to show whether it is reachable.
+func (e *packed) probe() error {
+	file, err := e.fs.Open(formatFile)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	file.Uncache(0, 0) // the whole file
+	return file.ReadAt(make([]byte, formatLen), 0)
 }
 
 // startHelpers starts the goroutines that end when the store closes.

@@ -129,10 +129,21 @@ func (f *Files) end() (end uint64, err error) {
 	return end, nil
 }
 
-// Transient reports whether a read failed for lack of memory or file descriptors, or because the
-// device is gone. That implies nothing about the block.
-func Transient(err error) bool {
-	return vfs.WantsDescriptor(err) || errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.ENODEV)
+// ErrBadSector marks a read error that is specific to the blocks that were read.
+var ErrBadSector = errors.New("bad sector")
+
+// Diagnose calls read. Linux reports a bad sector and an unreachable device with the same error, so
+// after a failure it calls probe, which must read something else from the device, and then read
+// again. Only if the probe succeeds between two failures is the error an [ErrBadSector].
+func Diagnose(read, probe func() error) error {
+	err := read()
+	if err == nil || probe() != nil {
+		return err
+	}
+	if err = read(); err == nil || vfs.WantsDescriptor(err) || errors.Is(err, unix.ENOMEM) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrBadSector, err)
 }
 
 // Read reads consecutive blocks through the page cache.

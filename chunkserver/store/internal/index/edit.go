@@ -69,7 +69,7 @@ func (t *Table) Source(of chunk.Part, e *Entry) error {
 	return err
 }
 
-// editable returns the record of a part. If its page is corrupt or twice unreadable, all entries in
+// editable returns the record of a part. If its page is corrupt or on a bad sector, all entries in
 // that page become lost, and the store continues.
 func (t *Table) editable(ref chunk.Ref, i int) (part, error) {
 	p, err := t.lookup(ref, i, false)
@@ -77,10 +77,8 @@ func (t *Table) editable(ref chunk.Ref, i int) (part, error) {
 		return p, nil
 	}
 	t.stalls.Add(1)
-	for range 2 {
-		if p, err = t.lookup(ref, i, true); !errors.Is(err, errPage) {
-			return p, err
-		}
+	if p, err = t.lookup(ref, i, true); !errors.Is(err, errPage) {
+		return p, err
 	}
 	if err := t.lose(ref, i); err != nil {
 		return part{}, err

@@ -33,7 +33,7 @@ func newTable(t *testing.T) *Table {
 	must(t, err)
 	pages, err := blockspace.Open(disk, "pages", db, true, log)
 	must(t, err)
-	return New(db, data, pages, 0)
+	return New(db, data, pages, func() error { return nil }, 0)
 }
 
 // save takes a checkpoint at a given time, and calls between while it is in progress.

@@ -67,10 +67,10 @@ func decodeMember(b []byte) member {
 }
 
 // New returns an empty Table that caches about cacheBytes. data is the space to which its entries
-// refer, and pages is the space for its records.
-func New(db *bolt.DB, data, pages *blockspace.Space, cacheBytes int64) *Table {
+// refer, and pages is the space for its records. For probe, see [blockspace.Diagnose].
+func New(db *bolt.DB, data, pages *blockspace.Space, probe func() error, cacheBytes int64) *Table {
 	return &Table{
-		db: db, data: data, pages: pages, cacheBytes: cacheBytes,
+		db: db, data: data, pages: pages, probe: probe, cacheBytes: cacheBytes,
 		chunks: make(map[chunk.Ref]*state), unsaved: make(map[chunk.VolumeID]map[uint32]*state),
 		horizons: make(map[chunk.CopysetID]chunk.LSN),
 		sums:     make(map[chunk.VolumeID]*sum), counts: make(deltas), altered: make(map[chunk.VolumeID]uint64),
@@ -117,7 +117,7 @@ func (t *Table) derive() error {
 			t.touch(c)
 			t.unlock()
 			d := t.counts.of(&c.version)
-			if _, err := t.readRecords(&c.version, all, func(_ int, r record) { d.count(r, all, 1) }); blockspace.Transient(err) {
+			if _, err := t.readRecords(&c.version, all, func(_ int, r record) { d.count(r, all, 1) }); err != nil && !errors.Is(err, errPage) {
 				return err
 			}
 		}
@@ -222,7 +222,7 @@ func (t *Table) release(u *Capture, v *version) error {
 			e.each(all, func(_ int, at Location, _ uint32) { unmoved += count(at, u.data.Changes.Remove) })
 		}
 	})
-	if blockspace.Transient(err) {
+	if err != nil && !errors.Is(err, errPage) {
 		return err
 	}
 	u.unmoved -= unmoved

@@ -23,6 +23,7 @@ import (
 type Table struct {
 	db          *bolt.DB
 	data, pages *blockspace.Space
+	probe       func() error
 	cacheBytes  int64
 
 	// Only writers use these.
@@ -221,10 +222,10 @@ func (t *Table) readPage(ref chunk.Ref, p *page, wait bool) ([]byte, error) {
 			if !t.pages.ReadCached(block, a) {
 				return nil, ErrWouldBlock
 			}
-		} else if err := t.pages.Read(block, a); blockspace.Transient(err) {
-			return nil, fmt.Errorf("read index page %d of chunk %v: %w", a, ref, err)
-		} else if err != nil {
+		} else if err := blockspace.Diagnose(func() error { return t.pages.Read(block, a) }, t.probe); errors.Is(err, blockspace.ErrBadSector) {
 			return nil, fmt.Errorf("%w %d of chunk %v: %w", errPage, a, ref, err)
+		} else if err != nil {
+			return nil, fmt.Errorf("read index page %d of chunk %v: %w", a, ref, err)
 		}
 	}
 	t.pageReads.Add(1)
@@ -295,7 +296,8 @@ func (t *Table) outline(ref chunk.Ref) (version, error) {
 }
 
 // readRecords calls fn for the records of some parts of v, page by page. It does not fill the cache. It
-// returns the parts whose page is unreadable, and the error for one of them.
+// returns the parts whose page is unreadable, and the error for one of them. An error that is not
+// the page's fault ends the call.
 func (t *Table) readRecords(v *version, parts uint64, fn func(part int, r record)) (unreadable uint64, err error) {
 	for i := range Each(parts & v.edited) {
 		fn(i, v.records[rank(v.edited, i)])
@@ -306,9 +308,11 @@ func (t *Table) readRecords(v *version, parts uint64, fn func(part int, r record
 			continue
 		}
 		content, failed := t.content(v.ref, p.page)
-		if failed != nil {
+		if errors.Is(failed, errPage) {
 			unreadable, err = unreadable|wanted, failed
 			continue
+		} else if failed != nil {
+			return unreadable | wanted, failed
 		}
 		for i := range Each(wanted) {
 			fn(i, p.record(content, i))
@@ -344,7 +348,10 @@ func (t *Table) snapshot(ref chunk.Ref) (*snapshot, error) {
 			return nil, err
 		}
 		s := &snapshot{version: v}
-		s.unreadable, _ = t.readRecords(&v, all, func(i int, r record) { s.parts[i] = r })
+		s.unreadable, err = t.readRecords(&v, all, func(i int, r record) { s.parts[i] = r })
+		if err != nil && !errors.Is(err, errPage) {
+			return nil, err
+		}
 		if s.unreadable == 0 || t.pages.Epoch() == epoch {
 			return s, nil
 		}
