@@ -193,11 +193,24 @@ const (
 
 // stamped returns n blocks in which every sector identifies the stamp.
 func stamped(stamp uint64, n int) []byte {
-	p := make([]byte, n*chunk.BlockSize)
-	for i := 0; i < len(p); i += 8 {
-		binary.LittleEndian.PutUint64(p[i:], stamp*stampFactor+uint64(i%chunk.BlockSize))
+	p := bytes.Repeat(unstamped, n)
+	setStamp(p, stamp)
+	return p
+}
+
+// unstamped is a block in which all words differ.
+var unstamped = func() (p []byte) {
+	for i := range uint64(chunk.BlockSize / 8) {
+		p = binary.LittleEndian.AppendUint64(p, i*stampInverse)
 	}
 	return p
+}()
+
+// setStamp changes the stamp of blocks that stamped has made.
+func setStamp(p []byte, stamp uint64) {
+	for i := 0; i < len(p); i += 512 {
+		binary.LittleEndian.PutUint64(p[i:], stamp*stampFactor+uint64(i%chunk.BlockSize))
+	}
 }
 
 // stampOf returns the stamp of a block that stamped has made.

@@ -58,6 +58,9 @@ func ownersOf(e *packed, volume chunk.VolumeID, wanted func(uint32) bool) (map[u
 // compareLives compares a volume's space counters with the twin's, and their owners with a recount.
 // Format 7 has exact totals unless a checkpoint would free blocks, and exact lifetimes after one.
 func (r *run) compareLives(v *modelVolume) {
+	if r.leaky { // the counts keep the blocks of lost records
+		return
+	}
 	var lineages []chunk.Lineage
 	for _, view := range v.listed() {
 		lineages = append(lineages, view.Lineage())
@@ -92,7 +95,7 @@ func (r *run) compareLives(v *modelVolume) {
 		for life, n := range got {
 			owners[max(1, life.Owners)] += n
 		}
-		if diff := cmp.Diff(recount, owners); diff != "" && unreadable == nil && e.index.Stats().DirtyBytes == 0 && !r.disk.Lost() {
+		if diff := cmp.Diff(recount, owners); diff != "" && unreadable == nil && e.index.Stats().DirtyBytes == 0 && !r.excuses(err) {
 			r.errorf("owners of volume %d: %v\n%s", v.id, err, diff)
 		}
 	}
@@ -106,7 +109,7 @@ func (r *run) compareLives(v *modelVolume) {
 		}
 		return simple
 	}
-	if diff := cmp.Diff(simplify(want), simplify(got), cmpopts.EquateEmpty()); !r.disk.Lost() && (diff != "" || err != nil || failed != nil) {
+	if diff := cmp.Diff(simplify(want), simplify(got), cmpopts.EquateEmpty()); !r.excuses(err) && (diff != "" || err != nil || failed != nil) {
 		r.errorf("lives of volume %d differ from the twin's: %v, %v\n%s", v.id, err, failed, diff)
 	}
 }
@@ -179,6 +182,25 @@ func TestSpaceQueriesFollowChanges(t *testing.T) {
 		}
 		return nil
 	}))
+}
+
+// A chunk whose correction two checkpoints mark as stale is corrected once.
+func TestCorrectionIsAppliedOnce(t *testing.T) {
+	t.Parallel()
+	r, of := newRig(t), Whole{ID: 1, Turns: []space.Turn{{At: 3, After: 1}}}
+	r.apply(writeOp(ref10, 2, 0, stamped(1, 2)))
+	r.save()
+	_, err := livesOf(r.Store, of, everyChunk)
+	must(t, err)
+	for block := range 2 {
+		r.apply(writeOp(ref10, 3, block, stamped(2, 1)))
+		r.save()
+	}
+	for range 2 {
+		if lives, err := livesOf(r.Store, of, everyChunk); !cmp.Equal(lives, space.Lives{{From: 2}: 2, {From: 3}: 2}) || err != nil {
+			t.Errorf("lives %v: %v", lives, err)
+		}
+	}
 }
 
 // An index from before the saved counts gets them at its first checkpoint.

@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"errors"
+	"reflect"
 	"slices"
 
 	"github.com/google/go-cmp/cmp"
@@ -10,16 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
-
-// aim makes the power fail, one time in three, within the next n disk operations.
-func (r *run) aim(n int) {
-	if !r.finishing && r.rng.IntN(3) == 0 {
-		n = 1 + r.rng.IntN(n)
-		r.disk.CutAfter(n)
-		r.note("the power goes in %d operations", n)
-	}
-}
 
 // postponed accepts the errors after which a conversion is retried later.
 func (r *run) postponed(err error) error {
@@ -27,7 +21,7 @@ func (r *run) postponed(err error) error {
 	if r.crowded && errors.Is(err, ErrNoSpace) || r.rotting && errors.As(err, &damage) {
 		return nil
 	}
-	if r.crowded && r.s.Err() == nil && !r.disk.Lost() && errors.Is(err, unix.ENOSPC) {
+	if r.crowded && r.s.Err() == nil && !r.disk.Lost() && errors.Is(err, unix.ENOSPC) || r.lostRecord(err) {
 		return nil
 	}
 	return err
@@ -36,8 +30,25 @@ func (r *run) postponed(err error) error {
 // convert converts the store to format 7, at times concurrently with other operations.
 func (r *run) convert() {
 	r.note("convert")
-	r.aim(60)
-	r.maybeBeside(func() error { return r.postponed(r.s.Convert(context.Background())) })
+	switch r.rng.IntN(8) {
+	case 0, 1:
+		r.aim("", 40)
+	case 2:
+		r.aim(vfstest.Commit, 4)
+	case 3: // step 3
+		r.aim([]string{"write slots", "sync slots", "remove"}[r.rng.IntN(3)], 4)
+	case 4:
+		r.failReads(files.Dir)
+	}
+	r.maybeBeside(r.converting)
+}
+
+func (r *run) converting() error {
+	err := r.during("conversion, import", func() error { return r.s.Convert(context.Background()) })
+	if r.phase.name == "conversion, import" && r.s.Format() >= packedFormat {
+		r.phase.name = "conversion, move"
+	}
+	return r.postponed(err)
 }
 
 func (r *run) maybeBeside(job func() error) {
@@ -49,42 +60,79 @@ func (r *run) maybeBeside(job func() error) {
 	r.burst()
 }
 
-// resumed waits for the conversion that Open has resumed, and reports false if the power failed.
-func (r *run) resumed() bool {
-	if !r.s.Conversion().Active {
-		return true
-	}
-	err := r.postponed(r.s.Convert(context.Background()))
-	if err != nil && !r.disk.Lost() {
-		r.errorf("resumed conversion: %v", err)
-	}
-	return err == nil || !r.disk.Lost()
-}
-
-// maintain runs the background work of format 7, with power failures aimed at it.
+// maintain runs the background work of format 7, with faults aimed at it.
 func (r *run) maintain() {
-	switch r.rng.IntN(12) {
-	case 0:
-		r.note("compact")
-		r.aim(20)
-		r.maybeBeside(func() error {
-			e := r.s.packed.Load()
-			volumes, err := r.s.Volumes()
-			for _, volume := range volumes { // the model's parts are too small to become candidates
-				for i := range 2 * modelChunks {
-					_, failed := e.compactPart(chunk.Ref{Volume: volume, Index: uint32(i / 2)}, i%2)
-					err = errors.Join(err, failed)
-				}
-			}
-			return errors.Join(err, r.s.Compact(context.Background()))
-		})
-	case 1:
-		r.aim(8) // write-back, then the checkpoint
+	switch r.rng.IntN(32) {
+	case 0, 1:
+		r.compact()
+	case 2:
+		r.aim("write slots", 4)
 		r.burst()
 		r.checkpoint()
-	case 2:
+	case 3, 4:
+		r.burst()
+		r.aim(checkpointOps[r.rng.IntN(len(checkpointOps))], 1)
+		r.checkpoint()
+	case 5:
+		r.burst()
+		r.aim(vfstest.Commit, 1)
+		r.checkpoint()
+	case 6, 7:
 		r.compareQueries()
+	case 8:
+		r.failReads([]string{indexFile, indexFile, files.SlotFile}[r.rng.IntN(3)])
+	case 9:
+		if r.maxParts > 0 && r.rng.IntN(16) == 0 {
+			r.fill()
+		}
+	case 10, 11, 12:
+		if r.forgetful {
+			r.loseRecords()
+		}
+	case 13, 14, 15, 16, 17:
+		r.resync()
 	}
+}
+
+// fill writes so many parts that the records of a chunk take several pages.
+func (r *run) fill() {
+	v, index := r.volumes[r.rng.IntN(len(r.volumes))], uint32(r.rng.IntN(modelChunks))
+	for part := 10; part < 26; part++ {
+		r.issue([]issued{r.write(v, index, part*chunk.PartBlocks, chunk.PartBlocks)})
+		r.data.used = 0
+	}
+	r.counts["chunks filled"]++
+}
+
+// compact scatters a part, and compacts all parts that have several of the model's blocks.
+func (r *run) compact() {
+	r.note("compact")
+	v, index := r.volumes[r.rng.IntN(len(r.volumes))], uint32(r.rng.IntN(modelChunks))
+	r.issue([]issued{r.write(v, index, 1+r.rng.IntN(2)*63, 1), r.write(v, index, 62, 1)})
+	r.checkpoint()
+	aim := func() {}
+	if r.rng.IntN(2) == 0 {
+		aim = r.plan("", 8)
+	}
+	moved := 0
+	r.maybeBeside(func() error {
+		e := r.s.packed.Load()
+		volumes, err := r.s.Volumes()
+		for _, volume := range volumes { // few of the model's parts become candidates
+			for i := range 2 * modelChunks {
+				n, failed := e.compactPart(chunk.Ref{Volume: volume, Index: uint32(i / 2)}, i%2)
+				moved, err = moved+n, errors.Join(err, failed)
+			}
+		}
+		if moved == 0 || err != nil {
+			return errors.Join(err, r.s.Compact(context.Background()))
+		}
+		return r.during("compaction", func() error {
+			aim()
+			return r.s.Compact(context.Background())
+		})
+	})
+	r.counts["compactions that moved blocks"] += min(moved, 1)
 }
 
 // miscounted compares the reference counts with the index.
@@ -100,10 +148,16 @@ func miscounted(e *packed) (failure error) {
 
 // compareQueries compares the secondary indexes and the space counters with those of the twin.
 func (r *run) compareQueries() {
+	if r.incomplete {
+		return
+	}
 	same := func(what string, query func(*Store) (any, error)) {
 		got, err := query(r.s)
 		want, failed := query(r.twin)
-		if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); !r.disk.Lost() && (diff != "" || err != nil || failed != nil) {
+		if r.excuses(err) || err == nil && failed == nil && reflect.DeepEqual(want, got) {
+			return
+		}
+		if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" || err != nil || failed != nil {
 			r.errorf("%s differs from the twin's: %v, %v\n%s", what, err, failed, diff)
 		}
 	}
@@ -141,7 +195,7 @@ func (r *run) compareChanges(copyset chunk.CopysetID) {
 	then := r.past[copyset]
 	r.past[copyset] = now
 	changes, err := r.s.Changes(copyset, chunk.Ref{}, 1000, then.lsn)
-	if errors.Is(err, ErrChangesUnknown) || r.disk.Lost() {
+	if errors.Is(err, ErrChangesUnknown) || r.excuses(err) {
 		return
 	}
 	for ref, digests := range now.digests {

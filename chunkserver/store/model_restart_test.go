@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
-
-	"github.com/google/go-cmp/cmp"
+	"strings"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
@@ -18,8 +18,11 @@ func (r *run) options() Options {
 	o := small
 	o.FS = r.disk
 	o.SegmentBytes = 32 << 10 << r.rng.IntN(3)
-	if r.large {
-		o.SegmentBytes = 640 << 10
+	if r.maxParts > 0 {
+		o.SegmentBytes = int64(r.maxParts)*chunk.PartSize + 64<<10
+	}
+	if r.s != nil && r.s.Format() >= packedFormat && r.rng.IntN(4) == 0 {
+		o.CheckpointBytes = 16 << 10 << r.rng.IntN(5) // checkpoints in the background
 	}
 	o.CacheBytes = int64(r.rng.IntN(2)) << 20 // with 0 nothing stays that needn't
 	if o.CacheBytes == 0 {
@@ -35,37 +38,50 @@ func (r *run) options() Options {
 	return o
 }
 
-// open opens the store, through as many losses of power as there are.
+// open opens the store, through as many faults as there are, and waits for a conversion that it
+// resumes.
 func (r *run) open() {
 	for {
-		s, err := Open("", r.options())
+		var s *Store
+		err := r.during("recovery", func() (err error) {
+			s, err = Open("", r.options())
+			return err
+		})
 		if err == nil {
-			r.s = s
-			if r.resumed() {
+			if r.s = s; s.Conversion().Active {
+				err = r.converting()
+			}
+			if err == nil {
 				return
 			}
 			s.Close()
 		}
-		if !r.disk.Lost() {
+		if !r.excuses(err) {
 			r.errorf("open: %v", err)
-			r.t.FailNow()
+			panic(abort{})
 		}
-		r.note("%s during recovery", r.disk.Crash(r.rng))
-		if !r.finishing && r.rng.IntN(2) == 0 {
-			r.disk.CutAfter(1 + r.rng.IntN(10))
+		r.crash()
+		if r.rng.IntN(2) == 0 {
+			r.aim("", 10)
 		}
 	}
 }
 
-func (r *run) openTwin() {
+// abort is the panic that ends a history whose store cannot be opened.
+type abort struct{}
+
+func (r *run) openTwin() (closeTwin func()) {
 	d := vfstest.NewDisk()
 	d.RefuseLinks(true)
 	o := onDisk(d)
 	o.SegmentBytes = 640 << 10
 	var err error
 	if r.twin, err = Open("", o); err != nil {
-		r.errorf("open the twin: %v", err)
-		r.t.FailNow()
+		panic(err)
+	}
+	return func() {
+		d.Kill(r.twin)
+		d.Discard()
 	}
 }
 
@@ -87,10 +103,20 @@ func (r *run) rot() {
 		return
 	}
 	r.note("block %d of %s is damaged", block, name)
+	r.damage(name, block)
+}
+
+// damage flips bits in a block of a file, or makes it unreadable.
+func (r *run) damage(name string, block int64) {
+	kind := "bad sector in "
 	if r.rng.IntN(2) == 0 {
-		r.disk.Corrupt(name, block*chunk.BlockSize)
+		kind = "flipped bits in "
+		r.disk.Corrupt(name, block*chunk.BlockSize+r.rng.Int64N(8))
 	} else {
 		r.disk.Spoil(name, block)
+	}
+	if top, _, _ := strings.Cut(name, "/"); r.s.Format() >= packedFormat {
+		r.counts["fault in format 7: "+kind+top]++
 	}
 }
 
@@ -136,7 +162,7 @@ func (r *run) crowd() {
 // repaired reports whether err is a DamageError, and repairs the block if so.
 func (r *run) repaired(err error) bool {
 	var damage *DamageError
-	if !r.rotting || !errors.As(err, &damage) || r.disk.Lost() {
+	if !r.rotting || !errors.As(err, &damage) || r.disk.Lost() || r.outage && r.disk.Struck() != "" {
 		return false
 	}
 	r.note("repair of %v", damage)
@@ -146,16 +172,20 @@ func (r *run) repaired(err error) bool {
 		return false
 	}
 	r.disk.Permit(func() { err = r.s.Repair(damage.Ref, damage.Seq, damage.Block, content) })
+	r.counts["blocks repaired"]++
+	if err != nil && r.incomplete && r.s.Err() == nil { // the repair has found the block's record lost
+		return true
+	}
 	r.tolerate(err)
 	return true
 }
 
-// tolerate accepts that something failed because the power went.
+// tolerate accepts that something failed because of an injected fault.
 func (r *run) tolerate(err error) {
-	if err == nil {
+	if err == nil || r.lostRecord(err) {
 		return
 	}
-	if !r.disk.Lost() {
+	if !r.excuses(err) {
 		r.errorf("%v", err)
 		return
 	}
@@ -186,9 +216,11 @@ func (r *run) recover() {
 
 func (r *run) restartAfterLoss() {
 	r.s.Close()
-	r.note("%s", r.disk.Crash(r.rng))
-	if !r.finishing && r.rng.IntN(4) == 0 {
-		r.disk.CutAfter(1 + r.rng.IntN(10))
+	r.crash()
+	if k := r.rng.IntN(16); k < 4 {
+		r.aim("", 10)
+	} else if k == 4 {
+		r.failReads(indexFile)
 	}
 	r.open()
 	if r.rng.IntN(2) == 0 {
@@ -212,13 +244,13 @@ func (r *run) checkStates(states []chunk.CopysetState) {
 		}
 		for _, e := range state.Tail {
 			want := r.entries[i][e.LSN]
-			if !bytes.Equal(e.Op.AppendHeader(nil), want.Op.AppendHeader(nil)) || !bytes.Equal(e.Op.Data, want.Op.Data) ||
+			if !bytes.Equal(e.Op.AppendHeader(nil), want.Op.AppendHeader(nil)) || !slices.Equal(chunk.Checksums(nil, e.Op.Data), want.Op.Sums) ||
 				e.Epoch != want.Epoch || e.Commit != want.Commit {
 				r.errorf("copyset %d: entry %d differs in the tail", i, e.LSN)
 			}
 		}
-		if diff := cmp.Diff(r.tokens[i], state.Tokens); diff != "" {
-			r.errorf("copyset %d: tokens: %s", i, diff)
+		if !maps.Equal(r.tokens[i], state.Tokens) {
+			r.errorf("copyset %d: tokens %v, want %v", i, state.Tokens, r.tokens[i])
 		}
 	}
 }
@@ -229,7 +261,15 @@ func (r *run) checkpoint() {
 		r.tolerate(err)
 		return
 	}
-	if err := wasted(r.disk, r.s); err != nil {
+	r.audit()
+}
+
+// audit checks that the store takes no space without a reference, and counts all references.
+func (r *run) audit() {
+	if r.leaky {
+		return
+	}
+	if err := wasted(r.disk, r.s); err != nil && !r.excuses(err) {
 		r.errorf("%v", err)
 	}
 }

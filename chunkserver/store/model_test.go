@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -24,8 +23,9 @@ var (
 )
 
 // TestRandomHistories compares a store with a model that keeps every view as an array of blocks. It
-// covers all operations, checkpoints, clean restarts, and power failures at any point, including
-// during recovery. It also compares the layers with those of a second store.
+// covers all operations, checkpoints, compaction, conversion and clean restarts, with the faults of
+// model_faults_test.go at any point, including during recovery. It also compares the layers with
+// those of a second store. With -v it prints how often each fault has struck, and where.
 func TestRandomHistories(t *testing.T) {
 	t.Parallel()
 	first := *histSeed
@@ -34,18 +34,18 @@ func TestRandomHistories(t *testing.T) {
 	}
 	count := weight(*histCount, min(*histCount, 4))
 	t.Logf("seeds %d to %d", first, first+uint64(count)-1)
-	var shared, parted, moved, format7 atomic.Int64
-	var group sync.WaitGroup
+	var (
+		group  sync.WaitGroup
+		totals [4]counts // some histories sleep while they wait for a file descriptor
+	)
 	seeds := make(chan uint64)
-	for range 2 {
+	for i := range totals {
+		totals[i] = make(counts)
 		group.Go(func() {
+			var data stampedBlocks
 			for seed := range seeds {
 				if !t.Failed() {
-					r := runHistory(t, seed, *histLength)
-					shared.Add(int64(r.disk.Count("link layers")))
-					parted.Add(int64(r.disk.Count("rename layer.tmp")))
-					moved.Add(int64(r.moved))
-					format7.Add(int64(r.format7))
+					runHistory(t, seed, *histLength, totals[i], &data)
 				}
 			}
 		})
@@ -55,15 +55,38 @@ func TestRandomHistories(t *testing.T) {
 	}
 	close(seeds)
 	group.Wait()
-	t.Logf("%d files were shared, %d got a copy; %d parts of layers have moved", shared.Load(), parted.Load(), moved.Load())
-	t.Logf("%d of %d steps ran in format 7", format7.Load(), count**histLength)
-	if count >= 600 && (shared.Load() == 0 || parted.Load() == 0 || moved.Load() == 0) {
-		t.Error("no history has shared files, or merged layers")
+	for _, other := range totals[1:] {
+		totals[0].add("", other)
+	}
+	t.Log(totals[0])
+	for _, what := range required {
+		if count**histLength >= 25000 && totals[0][what] == 0 && !t.Failed() {
+			t.Errorf("no history has covered %q", what)
+		}
 	}
 }
 
+// stampedBlocks provides the data of one step's writes, in memory that the next step reuses.
+type stampedBlocks struct {
+	memory []byte
+	used   int
+}
+
+// take returns n blocks with the stamps from first on.
+func (s *stampedBlocks) take(first uint64, n int) []byte {
+	if s.used+n*chunk.BlockSize > len(s.memory) {
+		s.memory, s.used = stamped(0, 2*len(s.memory)/chunk.BlockSize+n), 0
+	}
+	p := s.memory[s.used:][:n*chunk.BlockSize]
+	s.used += len(p)
+	for i := range n {
+		setStamp(blockOf(p, i), first+uint64(i))
+	}
+	return p
+}
+
 // The model's geometry: a few blocks at the edges of parts and of the chunk.
-var places = []int{0, 1, 2, 62, 63, 64, 65, 127, 128, 4094, 4095}
+var places = []int{0, 1, 2, 62, 63, 64, 65, 127, 128, 1500, 4094, 4095}
 
 const modelChunks = 2
 
@@ -128,45 +151,57 @@ type run struct {
 
 	volumes   []*modelVolume
 	nextID    chunk.VolumeID
-	stamp     uint64
+	stamp     uint64 // of the last block written
+	data      *stampedBlocks
+	expected  []byte     // one block, for comparisons
 	later     []chunk.Op // whose views were listed some time ago
 	log       []string
+	failed    bool
+	counts    counts
 	beside    func() error // runs concurrently with the next operations
-	finishing bool         // no more loss of power
+	finishing bool         // no more faults
 	rotting   bool         // blocks get damaged, and are repaired with what the twin has
+	forgetful bool         // index records get damaged, and are restored from the twin
 	crowded   bool         // others fill the disk, and take all file descriptors, now and then
-	large     bool         // whole parts are written, too, and go to slots from some step on
-	moved     int          // parts of layers
+	lagging   bool         // entries stay uncommitted for long
+	maxParts  int          // most whole parts in one write; they go to slots from some step on
 	converts  int          // one in so many steps starts the conversion to format 7; 0: none does
-	format7   int          // steps in format 7
+
+	phase      phase
+	outage     bool // reads may fail until the next crash
+	incomplete bool // index records may be lost
+	leaky      bool // some were, so their blocks are never freed
 
 	last, commit [modelChunks]chunk.LSN
 	entries      [modelChunks]map[chunk.LSN]chunk.Entry
 	tokens       [modelChunks]map[chunk.VolumeID]chunk.Token
 	promised     [modelChunks]chunk.Epoch
 	past         [modelChunks]pastState
+	trusted      map[chunk.CopysetID]chunk.LSN // of the resyncs that have begun
 }
 
-func runHistory(t *testing.T, seed uint64, length int) *run {
-	r := &run{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), disk: vfstest.NewDisk()}
+func runHistory(t *testing.T, seed uint64, length int, counts counts, data *stampedBlocks) {
+	r := &run{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), disk: vfstest.NewDisk(), counts: counts, data: data, expected: stamped(0, 1)}
+	r.trusted = make(map[chunk.CopysetID]chunk.LSN)
 	for i := range modelChunks {
 		r.entries[i] = make(map[chunk.LSN]chunk.Entry)
 		r.tokens[i] = make(map[chunk.VolumeID]chunk.Token)
 	}
 	defer func() {
-		if t.Failed() {
-			return
+		p := recover()
+		if r.failed || p != nil {
+			t.Logf("seed %d:\n%s", seed, strings.Join(r.log, "\n"))
 		}
-		if p := recover(); p != nil {
-			t.Errorf("seed %d: %v", seed, p)
+		if p != nil && p != (abort{}) {
 			panic(p)
 		}
 	}()
-	r.rotting, r.crowded, r.large = r.rng.IntN(4) == 0, r.rng.IntN(3) == 0, r.rng.IntN(2) == 0
-	r.converts = []int{0, 1, 1, length/3 + 1}[r.rng.IntN(4)]
+	r.rotting, r.forgetful, r.crowded = r.rng.IntN(4) == 0, r.rng.IntN(6) == 0, r.rng.IntN(3) == 0
+	r.lagging = r.rng.IntN(6) == 0
+	r.maxParts = []int{0, 0, 0, 1, 1, 2}[r.rng.IntN(6)]
+	r.converts = []int{0, 1, 1, 1, 1, 4, 8, 16}[r.rng.IntN(8)]
 	r.open()
-	r.openTwin()
-	defer func() { r.twin.Close() }()
+	defer r.openTwin()()
 	r.create()
 	for range length {
 		if t.Failed() {
@@ -178,13 +213,16 @@ func runHistory(t *testing.T, seed uint64, length int) *run {
 		r.finish()
 	}
 	if t.Failed() {
-		t.Logf("seed %d:\n%s", seed, strings.Join(r.log, "\n"))
+		r.s.Close()
 	}
-	return r
+	r.counts["files shared in format 6"] += r.disk.Count("link layers")
+	r.counts["files unshared in format 6"] += r.disk.Count("rename layer.tmp")
+	r.disk.Discard()
 }
 
 func (r *run) errorf(format string, args ...any) {
 	r.t.Errorf("seed %d: %s", r.seed, fmt.Sprintf(format, args...))
+	r.failed = true
 }
 
 func (r *run) note(format string, args ...any) {
@@ -248,13 +286,16 @@ func withoutShared(c chunk.Copy) chunk.Copy {
 }
 
 func (r *run) step() {
-	if r.s.Format() >= packedFormat {
-		r.format7++
+	r.data.used = 0
+	r.counts["steps"]++
+	if r.disk.Faults(); r.s.Format() >= packedFormat {
+		defer func() { r.counts.add("fault in format 7: ", r.disk.Faults()) }()
+		r.counts["steps in format 7"]++
 		r.maintain()
 	} else if r.converts > 0 && r.rng.IntN(r.converts) == 0 {
 		r.convert()
 	}
-	if r.large && r.rng.IntN(4) == 0 {
+	if r.maxParts > 0 && r.rng.IntN(4) == 0 {
 		r.advance()
 	}
 	if r.rotting && r.rng.IntN(4) == 0 {
@@ -262,6 +303,9 @@ func (r *run) step() {
 	}
 	if r.crowded {
 		r.crowd()
+	}
+	if i := r.rng.IntN(modelChunks); !r.lagging {
+		r.committed(i, r.last[i]-min(r.last[i], chunk.LSN(r.rng.IntN(4))))
 	}
 	v := r.volumes[r.rng.IntN(len(r.volumes))]
 	switch k := r.rng.IntN(21); {
@@ -297,18 +341,12 @@ func (r *run) step() {
 	case k < 17:
 		r.restart()
 	case k < 18:
-		n := 1 + r.rng.IntN(30)
-		r.disk.CutAfter(n)
-		r.note("the power goes in %d operations", n)
+		r.aim("", 30)
 	case k < 19 && r.rng.IntN(2) == 0:
 		r.copyAgain()
 	case k < 19:
 		i := r.rng.IntN(modelChunks)
-		if lsn := chunk.LSN(r.rng.Uint64N(uint64(r.last[i]) + 1)); lsn > r.commit[i] {
-			r.commit[i] = lsn
-			r.s.Committed(chunk.CopysetID(i), lsn)
-			r.note("copyset %d committed to %d", i, lsn)
-		}
+		r.committed(i, chunk.LSN(r.rng.Uint64N(uint64(r.last[i])+1)))
 	case k < 20:
 		r.promise(r.rng.IntN(modelChunks))
 	default:
@@ -316,6 +354,15 @@ func (r *run) step() {
 	}
 	if r.rng.IntN(4) == 0 {
 		r.verify()
+	}
+}
+
+// committed advances the commit point of a copyset, which releases the slots of its entries.
+func (r *run) committed(i int, lsn chunk.LSN) {
+	if lsn > r.commit[i] {
+		r.commit[i] = lsn
+		r.s.Committed(chunk.CopysetID(i), lsn)
+		r.note("copyset %d committed to %d", i, lsn)
 	}
 }
 
@@ -339,7 +386,7 @@ func (r *run) someOp() issued {
 	if v.parent != nil && r.rng.IntN(5) == 0 {
 		return r.op(r.flattenOp(v, index, places[r.rng.IntN(len(places))]), func() {})
 	}
-	if r.large && r.rng.IntN(3) == 0 {
+	if r.maxParts > 0 && r.rng.IntN(3) == 0 {
 		return r.largeWrite(v, index)
 	}
 	first := r.rng.IntN(len(places))
@@ -347,45 +394,42 @@ func (r *run) someOp() issued {
 	for first+n < len(places) && places[first+n] == places[first]+n && r.rng.IntN(2) == 0 {
 		n++
 	}
-	ref := chunk.Ref{Volume: v.id, Index: index}
-	token := chunk.Token{Attachment: 1, Seq: v.seq}
-	if r.rng.IntN(4) == 0 {
-		op := zeroOp(ref, v.seq, places[first], n)
-		return r.op(op, func() { v.set(index, places[first], n, 0) })
+	switch k := r.rng.IntN(64); {
+	case k == 0:
+		return r.zero(v, index, places[first], 1+r.rng.IntN(chunk.Blocks-places[first]))
+	case k < 16:
+		return r.zero(v, index, places[first], n)
 	}
-	r.stamp++
-	stamp := r.stamp
-	op := writeOp(ref, v.seq, places[first], stamped(stamp, n))
-	op.Token = token
-	return r.op(op, func() { v.set(index, places[first], n, stamp) })
+	return r.write(v, index, places[first], n)
 }
 
-// largeWrite overwrites a whole part, or two.
-func (r *run) largeWrite(v *modelVolume, index uint32) issued {
-	part, n := []int{0, 1, chunk.Parts - 1}[r.rng.IntN(3)], 1
-	if part == 0 && r.rng.IntN(3) == 0 {
-		n = 2
-	}
-	r.stamp++
-	stamp := r.stamp
-	first, count := part*chunk.PartBlocks, n*chunk.PartBlocks
-	return r.op(writeOp(chunk.Ref{Volume: v.id, Index: index}, v.seq, first, stamped(stamp, count)), func() {
+// write writes n blocks, each with a stamp of its own.
+func (r *run) write(v *modelVolume, index uint32, first, n int) issued {
+	stamp := r.stamp + 1
+	r.stamp += uint64(n)
+	return r.op(writeOp(chunk.Ref{Volume: v.id, Index: index}, v.seq, first, r.data.take(stamp, n)), func() {
 		for _, block := range places {
-			if first <= block && block < first+count {
-				v.set(index, block, 1, stamp)
+			if first <= block && block < first+n {
+				v.head[place{index, block}] = stamp + uint64(block-first)
 			}
 		}
 	})
 }
 
-func (v *modelVolume) set(index uint32, block, n int, stamp uint64) {
-	for b := block; b < block+n; b++ {
-		if stamp == 0 {
-			delete(v.head, place{index, b})
-		} else {
-			v.head[place{index, b}] = stamp
-		}
+// largeWrite overwrites a whole part, or two.
+func (r *run) largeWrite(v *modelVolume, index uint32) issued {
+	part, n := []int{0, 1, chunk.Parts - 1}[r.rng.IntN(3)], 1
+	if part == 0 {
+		n = r.maxParts
 	}
+	return r.write(v, index, part*chunk.PartBlocks, n*chunk.PartBlocks)
+}
+
+// zero zeroes n blocks.
+func (r *run) zero(v *modelVolume, index uint32, first, n int) issued {
+	return r.op(zeroOp(chunk.Ref{Volume: v.id, Index: index}, v.seq, first, n), func() {
+		maps.DeleteFunc(v.head, func(at place, _ uint64) bool { return at.index == index && first <= at.block && at.block < first+n })
+	})
 }
 
 // op makes an operation the next of its copyset.
@@ -395,7 +439,9 @@ func (r *run) op(op chunk.Op, apply func()) issued {
 	r.note("%d/%d: %v %v seq %d off %d len %d, %d views, up to %d", i, r.last[i], op.Kind, op.Ref, op.Token.Seq,
 		op.Off/chunk.BlockSize, op.Len/chunk.BlockSize, len(op.Views), op.UpTo)
 	e := chunk.Entry{Copyset: chunk.CopysetID(i), Epoch: 1, LSN: r.last[i], Commit: r.commit[i], Op: op}
-	r.entries[i][e.LSN] = e
+	header := e
+	header.Op.Data = nil // its memory is reused
+	r.entries[i][e.LSN] = header
 	return issued{e, apply}
 }
 
@@ -448,7 +494,7 @@ func (r *run) issue(ops []issued) {
 		r.tolerate(saved)
 		return
 	}
-	if !r.disk.Lost() {
+	if !r.excuses(failed) {
 		r.errorf("append: %v", failed)
 		return
 	}
@@ -553,7 +599,7 @@ func (r *run) merge(v *modelVolume) {
 			return
 		}
 		r.note("%+v of %v", moves[i], ref)
-		r.moved++
+		r.counts["parts of layers merged"]++
 		for _, op := range moved {
 			ops = append(ops, r.op(op, func() {}))
 		}

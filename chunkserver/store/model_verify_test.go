@@ -46,7 +46,7 @@ func (r *run) verify() {
 func (r *run) compareDiff(view, base *chunk.View, now, then content) {
 	d, err := r.s.Diff(view, base, 0, modelChunks, func(uint32) bool { return true }, 0)
 	if err != nil || d.Next != modelChunks {
-		if !r.disk.Lost() {
+		if !r.excuses(err) && !r.lostRecord(err) {
 			r.errorf("diff of volume %d, %v: up to chunk %d, %v", view.Volume(), view.Lineage(), d.Next, err)
 		}
 		return
@@ -79,6 +79,8 @@ func (r *run) compare(view *chunk.View, want content) {
 	}
 }
 
+var zeroBlock = make([]byte, chunk.BlockSize)
+
 // compareRange reads n blocks, from first on, in both ways. It reports false if nothing can be read.
 func (r *run) compareRange(view *chunk.View, want content, index uint32, first, n int) bool {
 	ref, off := chunk.Ref{Volume: view.Volume(), Index: index}, uint32(first*chunk.BlockSize)
@@ -89,23 +91,31 @@ func (r *run) compareRange(view *chunk.View, want content, index uint32, first, 
 		err = r.s.ReadAt(view, ref, p, off)
 	}
 	switch {
-	case err != nil && r.disk.Lost():
+	case r.lostRecord(err):
+		r.counts["reads of lost records"]++
+		return true
+	case r.excuses(err):
 		r.recover()
 		return false
 	case err != nil:
 		r.errorf("read %d of chunk %d of volume %d, %v: %v", first, index, view.Volume(), view.Lineage(), err)
 		return false
 	}
-	if got := readStarted(r.s, view, ref, first, n); got != nil && !bytes.Equal(got, p) {
-		r.errorf("read %d of chunk %d of volume %d, %v: Reader returned different data", first, index, view.Volume(), view.Lineage())
+	if n <= maxAsyncBlocks {
+		got := buffer.Take(len(p))
+		defer buffer.Give(got)
+		if startRead(r.s, view, ref, got, first) && !bytes.Equal(got, p) {
+			r.errorf("read %d of chunk %d of volume %d, %v: Reader returned different data", first, index, view.Volume(), view.Lineage())
+		}
 	}
 	for _, b := range places {
 		if b < first || b >= first+n {
 			continue
 		}
-		stamp, expected := want[place{index, b}], make([]byte, chunk.BlockSize)
+		stamp, expected := want[place{index, b}], zeroBlock
 		if stamp != 0 {
-			expected = stamped(stamp, 1)
+			expected = r.expected
+			setStamp(expected, stamp)
 		}
 		if !bytes.Equal(blockOf(p, b-first), expected) {
 			r.errorf("block %d of chunk %d of volume %d, %v: not stamp %d", b, index, view.Volume(), view.Lineage(), stamp)
@@ -118,7 +128,12 @@ func (r *run) compareRange(view *chunk.View, want content, index uint32, first, 
 func (r *run) finish() {
 	r.finishing = true
 	r.disk.CutAfter(0)
+	r.disk.FailReads("", 0)
 	r.disk.Occupy(false)
+	if r.disk.Struck() != "" {
+		r.recover()
+	}
+	r.resync()
 	r.check()
 	for len(r.volumes) > 0 && !r.t.Failed() {
 		for _, v := range slices.Clone(r.volumes) {
@@ -136,7 +151,7 @@ func (r *run) finish() {
 		r.issue(ops)
 	}
 	r.check()
-	if usage, err := r.s.Usage(); err != nil || usage.Used != 0 {
+	if usage, err := r.s.Usage(); err != nil || usage.Used != 0 && !r.leaky {
 		r.errorf("after everything was deleted: %+v, %v", usage, err)
 	}
 	if r.s.Format() >= packedFormat {
@@ -159,7 +174,7 @@ func (r *run) finish() {
 		}
 	}
 	for _, name := range []string{files.SlotFile, indexFile} {
-		if left := r.disk.Unshared()[name]; len(left) > 0 {
+		if left := r.disk.Unshared()[name]; len(left) > 0 && !r.leaky {
 			r.errorf("%d blocks of %s are left after everything was deleted", len(left), name)
 		}
 	}
@@ -179,17 +194,20 @@ func (r *run) check() {
 		r.tolerate(err)
 		return
 	}
-	if err := wasted(r.disk, r.s); err != nil {
-		r.errorf("%v", err)
-	}
+	r.audit()
 	r.compareQueries()
+	r.compareDigests()
+}
+
+// compareDigests checks that the store has the same layers as the twin.
+func (r *run) compareDigests() {
 	for _, v := range r.volumes {
 		for i := range uint32(modelChunks) {
 			ref := chunk.Ref{Volume: v.id, Index: i}
 			own, err1 := r.s.Digest(ref)
 			others, err2 := r.twin.Digest(ref)
-			if diff := cmp.Diff(own, others); diff != "" || err1 != nil || err2 != nil {
-				r.errorf("digests of %v, and at the twin: %v, %v\n%s", ref, err1, err2, diff)
+			if !r.excuses(err1) && (!slices.Equal(own, others) || err1 != nil || err2 != nil) {
+				r.errorf("digests of %v, and at the twin: %v, %v\n%s", ref, err1, err2, cmp.Diff(own, others))
 			}
 		}
 	}

@@ -17,14 +17,17 @@ import (
 // readStarted reads n blocks from first through a Reader. It returns nil if the Reader defers
 // to ReadAt.
 func readStarted(s *Store, view *chunk.View, ref chunk.Ref, first, n int) (p []byte) {
+	if p = make([]byte, n*chunk.BlockSize); startRead(s, view, ref, p, first) {
+		return p
+	}
+	return nil
+}
+
+// startRead reads with a Reader, and reports whether it has filled p.
+func startRead(s *Store, view *chunk.View, ref chunk.Ref, p []byte, first int) (filled bool) {
 	reader := s.NewReader()
 	defer reader.Close()
-	p = make([]byte, n*chunk.BlockSize)
-	reader.Start(view, ref, p, uint32(first*chunk.BlockSize), func(filled bool) {
-		if !filled {
-			p = nil
-		}
-	})
+	reader.Start(view, ref, p, uint32(first*chunk.BlockSize), func(ok bool) { filled = ok })
 	return
 }
 

@@ -93,6 +93,9 @@ func (p *pair) run() {
 		p.members[i] = &member{disk: vfstest.NewDisk()}
 		p.members[i].disk.RefuseLinks(p.rng.IntN(3) == 0) // one may have to copy what the other can share
 		p.open(p.members[i])
+		if p.rng.IntN(4) > 0 {
+			must(p.t, p.members[i].Convert(context.Background()))
+		}
 		defer func() { p.members[i].Close() }()
 		must(p.t, await(func(done func(error)) error { return p.members[i].Trust(context.Background(), 0, 1, done) }))
 	}
@@ -372,9 +375,7 @@ func (p *pair) compare(m, other *member) {
 	must(p.t, m.Check(context.Background(), func(f Finding) { p.t.Errorf("%v", f) }))
 	var used [2]uint64
 	for i, of := range []*member{m, other} {
-		usage, err := of.Usage()
-		must(p.t, err)
-		used[i] = usage.Used
+		used[i] = of.usage().stored
 	}
 	if used[0] != used[1] {
 		p.t.Errorf("%d bytes used, %d by the other", used[0], used[1])
