@@ -46,6 +46,10 @@ const (
 	minResyncRate = 2 << 20
 	// rateWindow is the time with pulls in flight over which the copy rate is measured.
 	rateWindow = 500 * time.Millisecond
+	// A paced resync has few pulls in flight, and so cannot measure the best rate. The rebuild of a
+	// missing replica therefore runs unpaced for probeTime in each probePeriod.
+	probeTime   = 2 * rateWindow
+	probePeriod = 30 * time.Second
 	// rateExpiry is the time without pulls after which the measurements are discarded.
 	rateExpiry = time.Minute
 
@@ -83,6 +87,7 @@ type pace struct {
 	bytes    int           // pulled in the current window
 	latest   float64       // bytes per second in the last window; 0 if unknown
 	peak     float64       // maximum of latest
+	probed   time.Time     // when the last probe began
 
 	yielding   [critical]queue // by urgency
 	limited    [critical]queue // by urgency; critical resyncs count as degraded
@@ -141,6 +146,9 @@ func (p *pace) count(pulls, bytes int) {
 	} else if elapsed > rateExpiry {
 		p.busy, p.bytes, p.latest, p.peak = 0, 0, 0, 0
 	}
+	if now.Sub(p.probed) >= probePeriod {
+		p.probed = now
+	}
 	p.inFlight, p.changed, p.bytes = p.inFlight+pulls, now, p.bytes+bytes
 	if p.busy >= rateWindow && bytes > 0 {
 		p.latest = float64(p.bytes) / p.busy.Seconds()
@@ -170,6 +178,9 @@ func (p *pace) yield(u urgency, n int, sourceLoad float64) time.Duration {
 	defer p.mu.Unlock()
 	load := max(p.load, min(1, sourceLoad))
 	if u == critical || load == 0 || p.latest == 0 {
+		return 0
+	}
+	if u == degraded && time.Since(p.probed) < probeTime {
 		return 0
 	}
 	// A missing replica is promised a share of the best rate. Rebalancing gets a share of the time,

@@ -15,6 +15,11 @@ import (
 // pullRate returns the bytes per second that concurrent pulls reach, in virtual time, on a disk
 // that copies diskRate.
 func pullRate(p *pace, u urgency, diskRate, sourceLoad float64) float64 {
+	return distantPullRate(p, u, diskRate, sourceLoad, 0)
+}
+
+// distantPullRate is like pullRate, but adds a latency to each pull, during which the disk is free.
+func distantPullRate(p *pace, u urgency, diskRate, sourceLoad float64, latency time.Duration) float64 {
 	const size, period = 2 << 20, time.Minute
 	ctx, cancel := context.WithTimeout(context.Background(), period)
 	defer cancel()
@@ -28,7 +33,7 @@ func pullRate(p *pace, u urgency, diskRate, sourceLoad float64) float64 {
 				done := p.pulling()
 				mu.Lock()
 				disk.add(size, diskRate)
-				took := time.Until(disk.free)
+				took := time.Until(disk.free) + latency
 				mu.Unlock()
 				sleep.For(context.Background(), took)
 				done(size)
@@ -131,11 +136,26 @@ func TestResyncAfterStall(t *testing.T) {
 		done := p.pulling()
 		time.Sleep(5 * time.Second)
 		done(4096)
+		time.Sleep(probeTime)
 		for _, u := range []urgency{degraded, rebalancing} {
 			p.yield(u, 1<<20, 1)
 			if delay := p.yield(u, 1<<20, 1); delay > time.Second {
 				t.Errorf("urgency %d: the next pull waits %v after 1 MiB", u, delay)
 			}
+		}
+	})
+}
+
+// A rebuild that begins with a poor rate, as on cold caches, still reaches its share of the disks.
+func TestRebuildAfterSlowStart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const diskRate, latency = 400 << 20, 10 * time.Millisecond
+		p := new(pace)
+		distantPullRate(p, degraded, diskRate/20, 1, latency)
+		distantPullRate(p, degraded, diskRate, 1, latency)
+		if share := distantPullRate(p, degraded, diskRate, 1, latency) / diskRate; share < 0.45 || share > 0.55 {
+			t.Errorf("share %.2f, want 0.45 to 0.55", share)
 		}
 	})
 }
