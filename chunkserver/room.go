@@ -15,8 +15,8 @@ import (
 const (
 	// minFreeSpace is the free space, in bytes, below which a store counts as full.
 	minFreeSpace = 16 << 20
-	// shedPeriod is the minimum interval between attempts to free space. The attempts use at most a
-	// tenth of the time.
+	// shedPeriod is the minimum interval between attempts to free space. Attempts that remain
+	// expensive use at most a tenth of the time.
 	shedPeriod = 2 * time.Second
 )
 
@@ -124,6 +124,7 @@ func (c *copyset) reserveSpace(claim resync.Claim) error {
 // freeSpace periodically frees stale blocks of out replicas whose resync does not fit, until the
 // server stops.
 func (s *Server) freeSpace() {
+	var backoff shedBackoff
 	for pause := shedPeriod; sleep.For(s.ctx, pause) == nil; {
 		began := time.Now()
 		for _, c := range s.all() {
@@ -131,8 +132,19 @@ func (s *Server) freeSpace() {
 				s.log.Debug("cannot free stale blocks, retrying", "copyset", c.id, "err", err)
 			}
 		}
-		pause = max(shedPeriod, 9*time.Since(began))
+		pause = backoff.after(time.Since(began))
 	}
+}
+
+// A shedBackoff spaces the attempts to free space.
+type shedBackoff struct{ last time.Duration }
+
+// after returns the pause after an attempt. It takes two long attempts in a row to lengthen the
+// pause. A single one has met a stall, or has freed much, which only the next attempt can report.
+func (b *shedBackoff) after(took time.Duration) time.Duration {
+	pause := max(shedPeriod, 9*min(b.last, took))
+	b.last = took
+	return pause
 }
 
 func (c *copyset) freeSpace() error {

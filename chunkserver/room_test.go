@@ -201,3 +201,16 @@ func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
 	cell.eventually("word that there is room again", func() bool { return client.submit(0, 4, write(0, 4)) == nil })
 	same(t, cell.hosts[0], cell.hosts[1])
 }
+
+// One stalled attempt to free space does not delay the next, which reports that the resync fits.
+func TestShedBackoff(t *testing.T) {
+	t.Parallel()
+	var b shedBackoff
+	for i, step := range []struct{ took, want time.Duration }{
+		{peerTimeout, shedPeriod}, {0, shedPeriod}, {time.Minute, shedPeriod}, {time.Minute, 9 * time.Minute}, {0, shedPeriod},
+	} {
+		if got := b.after(step.took); got != step.want {
+			t.Errorf("attempt %d took %v: pause %v, want %v", i, step.took, got, step.want)
+		}
+	}
+}
