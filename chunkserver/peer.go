@@ -19,10 +19,11 @@ const (
 	minBackoff = 20 * time.Millisecond
 	maxBackoff = time.Second
 
-	// pingPeriod is the interval between pings. A responsive peer that shares no copyset is pinged
-	// only once in seldom periods.
-	pingPeriod = 500 * time.Millisecond
-	seldom     = 20
+	// pingPeriod is the interval between pings. A responsive peer is pinged only once in seldom
+	// periods if it shares no copyset, and once in idlePeriods while all local copysets are idle.
+	pingPeriod  = 500 * time.Millisecond
+	seldom      = 20
+	idlePeriods = 4
 	// maxMissedPings is the number of missed pings after which a peer is reported as silent. That report
 	// must reach the leader before the peer is reported as lagging (replica.Core.Report), or a
 	// partition would be mistaken for a slow disk.
@@ -135,13 +136,17 @@ func (s *Server) watchPeers() {
 	}
 }
 
-// due returns the peers to ping in a period.
+// due returns the peers to ping in a period. Pings are most of the work of an idle chunkserver. The
+// first write restores their full rate, so it waits no longer for a partition to be detected than if
+// that had only just begun.
 func (s *Server) due(period int) (due []*peer) {
 	shares := make(map[chunk.ChunkserverID]bool)
-	for _, c := range s.all() {
-		if members := c.members.Load(); members != nil {
-			for _, m := range *members {
-				shares[m.Chunkserver] = true
+	if s.active.Swap(false) || period%idlePeriods == 0 {
+		for _, c := range s.all() {
+			if members := c.members.Load(); members != nil {
+				for _, m := range *members {
+					shares[m.Chunkserver] = true
+				}
 			}
 		}
 	}

@@ -38,3 +38,26 @@ func TestLateWordOfPeers(t *testing.T) {
 		t.Errorf("the peer is forgotten: %v", err)
 	}
 }
+
+// A chunkserver pings the members of its copysets in every period, except while all are idle.
+func TestIdleChunkserverPingsRarely(t *testing.T) {
+	t.Parallel()
+	s := &Server{id: 1, peers: map[chunk.ChunkserverID]*peer{2: {id: 2}}}
+	c := newCopyset(s, chunk.CopysetState{})
+	c.members.Store(&[]chunk.Member{{Chunkserver: 1}, {Chunkserver: 2}})
+	s.copysets = map[chunk.CopysetID]*copyset{0: c}
+	pings := func(before func()) (n int) {
+		for period := range idlePeriods {
+			before()
+			n += len(s.due(period))
+		}
+		return n
+	}
+	if busy, idle := pings(c.tick), pings(func() {}); busy != idlePeriods || idle != 1 {
+		t.Errorf("%d pings while busy and %d while idle, want %d and 1", busy, idle, idlePeriods)
+	}
+	s.peers[2].missed.Store(1)
+	if n := pings(func() {}); n != idlePeriods {
+		t.Errorf("%d pings to a peer that has missed one, want %d", n, idlePeriods)
+	}
+}

@@ -22,6 +22,7 @@ func stoppedTicker() *time.Ticker {
 func (c *copyset) resumeTicks() {
 	if !c.ticking && !c.core.Idle() {
 		c.ticking = true
+		c.server.active.Store(true)
 		c.ticker.Reset(tickPeriod)
 	}
 }
@@ -35,6 +36,7 @@ func (c *copyset) tick() {
 	if c.halted != nil {
 		return
 	}
+	c.server.active.Store(true)
 	c.execute(c.core.Step(replica.Tick{}))
 	var report *wire.Report
 	if r := wire.ReportOf(c.core); len(r.Synced)+len(r.Lagging) > 0 {
