@@ -69,11 +69,14 @@ func (c *cluster) send(ctx context.Context, n, depth int, next func(i int) reque
 
 // writeRandomly writes n random blocks in the first span bytes.
 func (c *cluster) writeRandomly(ctx context.Context, n, depth int, span uint64) error {
-	return c.send(ctx, n, depth, func(int) request {
-		op := c.write(c.anyBlock(span), chunk.BlockSize)
-		submit := wire.Submit{Copyset: copysetOf(op.Ref.Index), Epoch: c.epoch, Op: op}
-		return request{wire.KindSubmit, submit.AppendHead(nil), op.Data}
-	})
+	return c.send(ctx, n, depth, func(int) request { return c.randomWrite(span) })
+}
+
+// randomWrite returns the write of a random block in the first span bytes.
+func (c *cluster) randomWrite(span uint64) request {
+	op := c.write(c.anyBlock(span), chunk.BlockSize)
+	submit := wire.Submit{Copyset: copysetOf(op.Ref.Index), Epoch: c.epoch, Op: op}
+	return request{wire.KindSubmit, submit.AppendHead(nil), op.Data}
 }
 
 // read reads size bytes of the head at each of n offsets.

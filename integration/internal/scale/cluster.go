@@ -267,13 +267,15 @@ func (c *cluster) configure(replicas, joined int, states ...chunk.MemberState) e
 
 // awaitResync waits until the primary reports a member as synced in n copysets.
 func (c *cluster) awaitResync(n int) error {
-	return c.await("the resync", func() bool {
-		synced := 0
-		for _, r := range c.sessions[primary].reports {
-			if r.Epoch == c.epoch {
-				synced += len(r.Synced)
-			}
+	return c.await("the resync", func() bool { return c.synced() == n })
+}
+
+// synced returns the number of members that the primary reports as synced. mu must be held.
+func (c *cluster) synced() (n int) {
+	for _, r := range c.sessions[primary].reports {
+		if r.Epoch == c.epoch {
+			n += len(r.Synced)
 		}
-		return synced == n
-	})
+	}
+	return n
 }

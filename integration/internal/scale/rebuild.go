@@ -3,7 +3,9 @@ package main
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"math"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -12,8 +14,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// idleShare is the fraction of a plain copy's rate at which an idle cluster must rebuild.
-const idleShare = 0.7
+const (
+	// idleShare is the fraction of a plain copy's rate at which an idle cluster must rebuild.
+	idleShare = 0.7
+	// unpaced is the time for which a paced rebuild first measures the disks. It would flatter a
+	// short run, so it does not count.
+	unpaced = time.Second
+)
 
 // fill fills the two chunkservers.
 func (c *cluster) fill() error {
@@ -47,58 +54,108 @@ func measureRates(c *cluster, out *column) error {
 	if err := c.fill(); err != nil {
 		return err
 	}
-	plain, err := c.plainCopy()
-	if err != nil {
-		return err
+	const in = chunk.InSync
+	tests := []rateTest{
+		{"idle", 3, in, 0, false, atLeast(idleShare)},
+		{"a replica missing, writes at depth 1", 3, in, 1, true, atLeast(idleShare / 3)},
+		{"a replica missing, writes at depth 32", 3, in, 32, true, atLeast(idleShare / 3)},
+		{"rebalancing, writes at depth 32", 2, in, 32, true, atMost(0.2)},
+		{"one replica left, writes at depth 32", 2, chunk.Out, 32, false, atLeast(idleShare / 2)}, // last, because the secondary misses writes
 	}
-	out.set("plain copy, MiB/s", plain/mib, noTarget)
-	const in, syncing = chunk.InSync, chunk.Syncing
-	for _, test := range []struct {
-		name      string
-		replicas  int
-		secondary chunk.MemberState
-		depth     int // of the client's writes
-		want      target
-	}{
-		{"idle", 3, in, 0, atLeast(idleShare)},
-		{"a replica missing, writes at depth 1", 3, in, 1, atLeast(idleShare / 3)},
-		{"a replica missing, writes at depth 32", 3, in, 32, atLeast(idleShare / 3)},
-		{"rebalancing, writes at depth 32", 2, in, 32, atMost(0.2)},
-		{"one replica left, writes at depth 32", 2, chunk.Out, 32, atLeast(idleShare / 2)}, // last, because the secondary misses writes
-	} {
-		var rate float64
-		_, err := c.cost("rebuild rate: "+test.name, c.startNewcomer, func() (err error) {
-			rate, err = c.rebuildRate(test.depth, func() error { return c.configure(test.replicas, copysets, in, test.secondary, syncing) })
+	rates := make([]rates, len(tests))
+	var copies []float64
+	for i, test := range tests {
+		plain, err := c.plainCopy()
+		if err != nil {
+			return err
+		}
+		copies = append(copies, plain)
+		_, err = c.cost("rebuild rate: "+test.name, c.startNewcomer, func() (err error) {
+			rates[i], err = c.rebuildRate(test)
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		out.set(test.name+": times the plain copy", rate/plain, test.want)
+	}
+	slices.Sort(copies)
+	plain := copies[len(copies)/2]
+	out.set("plain copy, MiB/s: median", plain/mib, noTarget)
+	out.set("plain copy, MiB/s: slowest", copies[0]/mib, noTarget)
+	out.set("plain copy, MiB/s: fastest", copies[len(copies)-1]/mib, noTarget)
+	for i, test := range tests {
+		out.set(test.name+": times the plain copy", rates[i].rebuild/plain, test.want)
+		if test.depth > 0 {
+			out.set(test.name+": writes, times those before", rates[i].during/rates[i].before, noTarget)
+		}
 	}
 	return nil
 }
 
-// rebuildRate returns the bytes per second of the resync that begin starts, beside a writer.
-func (c *cluster) rebuildRate(depth int, begin func() error) (float64, error) {
-	// Let the primary see the load first. The writer cannot run across a change of epoch.
-	warm, cancel := context.WithTimeout(c.ctx, min(time.Second, time.Duration(c.size/mib)*time.Millisecond))
-	defer cancel()
-	if err := c.writeRandomly(warm, math.MaxInt, depth, c.size); err != nil {
-		return 0, err
+// A rateTest is a situation in which the newcomer receives all copysets.
+type rateTest struct {
+	name      string
+	replicas  int
+	secondary chunk.MemberState
+	depth     int // of the client's writes
+	paced     bool
+	want      target
+}
+
+// rates are the results of a rateTest.
+type rates struct {
+	rebuild        float64 // bytes per second
+	before, during float64 // client writes per second
+}
+
+// rebuildRate measures a resync beside a writer, until it is complete or has run for 3 s per GiB.
+func (c *cluster) rebuildRate(test rateTest) (r rates, err error) {
+	// The primary must see the load first. The writer cannot run across a change of epoch.
+	if r.before, err = c.writeRate(c.ctx, test.depth, time.Second); err != nil {
+		return r, err
 	}
 	began := time.Now()
-	if err := begin(); err != nil {
-		return 0, err
+	if err := c.configure(test.replicas, copysets, chunk.InSync, test.secondary, chunk.Syncing); err != nil {
+		return r, err
 	}
+	var skipped counts
+	if test.paced {
+		if _, err := c.writeRate(c.ctx, test.depth, unpaced); err != nil {
+			return r, err
+		}
+		if skipped, err = c.nodes[newcomer].counts(); err != nil {
+			return r, err
+		}
+		if began = time.Now(); skipped.Received > 0.75*float64(c.size) {
+			return r, errors.New("the rebuild was nearly complete before its pacing began: raise -rate")
+		}
+	}
+	limit := time.Duration(float64(c.size) / gib * float64(3*time.Second))
 	ctx, stop := context.WithCancel(c.ctx)
 	defer stop()
 	var writer errgroup.Group
-	writer.Go(func() error { return c.writeRandomly(ctx, math.MaxInt, depth, c.size) })
-	err := c.awaitResync(copysets)
-	took := time.Since(began)
+	writer.Go(func() (err error) {
+		r.during, err = c.writeRate(ctx, test.depth, limit)
+		return err
+	})
+	err = c.await("the resync", func() bool { return time.Since(began) > limit || c.synced() == copysets })
+	total, countErr := c.nodes[newcomer].counts()
+	r.rebuild = (total.Received - skipped.Received) / time.Since(began).Seconds()
 	stop()
-	return float64(c.size) / took.Seconds(), errors.Join(err, writer.Wait())
+	err = errors.Join(err, countErr, writer.Wait())
+	return r, err
+}
+
+// writeRate writes random blocks for a period or until ctx ends, and returns their number per second.
+func (c *cluster) writeRate(ctx context.Context, depth int, period time.Duration) (float64, error) {
+	ctx, cancel := context.WithTimeout(ctx, period)
+	defer cancel()
+	began, sent := time.Now(), 0
+	err := c.send(ctx, math.MaxInt, depth, func(int) request {
+		sent++
+		return c.randomWrite(c.size)
+	})
+	return float64(sent) / time.Since(began).Seconds(), err
 }
 
 // plainCopy returns the bytes per second at which a file is copied durably, with direct I/O and
@@ -106,11 +163,13 @@ func (c *cluster) rebuildRate(depth int, begin func() error) (float64, error) {
 func (c *cluster) plainCopy() (float64, error) {
 	c.progress("plain copy")
 	dir := vfs.Dir(c.dir)
-	from, err := dir.Create("original")
+	from, err := dir.Open("original")
+	if errors.Is(err, fs.ErrNotExist) {
+		from, err = c.createOriginal()
+	}
 	if err != nil {
 		return 0, err
 	}
-	defer dir.Remove("original")
 	defer from.Close()
 	to, err := dir.Create("copy")
 	if err != nil {
@@ -120,12 +179,6 @@ func (c *cluster) plainCopy() (float64, error) {
 	defer to.Close()
 	from.PassCache()
 	to.PassCache()
-	if err := c.eachMiB(func(_ []byte, off int64) error { return from.WriteAt(c.data, off) }); err != nil {
-		return 0, err
-	}
-	if err := from.Sync(); err != nil {
-		return 0, err
-	}
 	began := time.Now()
 	err = c.eachMiB(func(p []byte, off int64) error {
 		if err := from.ReadAt(p, off); err != nil {
@@ -135,6 +188,19 @@ func (c *cluster) plainCopy() (float64, error) {
 	})
 	err = errors.Join(err, to.Sync())
 	return float64(c.size) / time.Since(began).Seconds(), err
+}
+
+// createOriginal creates the source of the plain copies.
+func (c *cluster) createOriginal() (vfs.File, error) {
+	f, err := vfs.Dir(c.dir).Create("original")
+	if err != nil {
+		return nil, err
+	}
+	f.PassCache()
+	if err := errors.Join(c.eachMiB(func(_ []byte, off int64) error { return f.WriteAt(c.data, off) }), f.Sync()); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
 }
 
 // eachMiB calls do for each MiB of the cluster's size, with a buffer, eight at a time.
