@@ -191,7 +191,7 @@ func (e *packed) checkpoint(last bool) error {
 		return err
 	}
 	began := time.Now()
-	return e.trim(func() bool {
+	more := func() bool {
 		select {
 		case <-e.stop:
 		default:
@@ -200,7 +200,13 @@ func (e *packed) checkpoint(last bool) error {
 			}
 		}
 		return time.Since(began) < freeingSlice
-	})
+	}
+	if err := e.trim(more); err != nil || !changes.Empty() || !e.pages.Porous() {
+		return err
+	}
+	// A large checkpoint leaves as many holes in the index as it wrote pages. The next would fill
+	// them, but the store is idle.
+	return e.pages.PunchHoles(more)
 }
 
 // update runs a transaction other than a checkpoint. A failure stops the store.
@@ -227,12 +233,13 @@ func (e *packed) pressure() (due, full bool) {
 }
 
 func (e *packed) hasNeedless(ticks int) bool {
-	if busy := e.busy.Swap(false); e.urgent.Load() {
+	busy := e.busy.Swap(false)
+	if e.urgent.Load() {
 		return true
 	} else if busy && ticks < slotFreeTicks && !e.data.Tight() {
 		return false
 	}
-	return e.index.Stats().Freeing || e.data.Untrimmed() || e.pages.Untrimmed()
+	return e.index.Stats().Freeing || e.data.Untrimmed() || e.pages.Untrimmed() || !busy && e.pages.Porous()
 }
 
 func (e *packed) usage() engineUsage {

@@ -719,3 +719,27 @@ func TestReadsBesideBackgroundWork(t *testing.T) {
 		t.Error("the disk has become suspect")
 	}
 }
+
+// An idle store returns the holes that rewritten records have left in the index file.
+func TestIdleStoreReturnsIndexHoles(t *testing.T) {
+	t.Parallel()
+	const chunks = 256 // with one page each
+	r := newRig(t)
+	write := func(seq chunk.Seq, step uint32) {
+		for i := uint32(0); i < chunks; i += step {
+			r.apply(writeOp(chunk.Ref{Volume: 1, Index: i}, seq, 0, stamped(uint64(seq), 1)))
+		}
+		r.save()
+	}
+	write(1, 1)
+	for seq := chunk.Seq(2); seq <= 3; seq++ { // the second round fills punched holes
+		write(seq, 2)
+		busy := r.allocated(indexFile)
+		r.save()
+		if idle := r.allocated(indexFile); idle != chunks || busy <= idle && seq == 2 {
+			t.Errorf("the index takes %d blocks, and %d once idle", busy, idle)
+		}
+	}
+	r.reopen()
+	r.expectSound()
+}

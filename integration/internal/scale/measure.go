@@ -91,7 +91,7 @@ func measureAged(c *cluster, out *column) error {
 		return err
 	}
 	notAged := out.values[freshMetadata] / kib * float64(c.size-span)
-	out.set("aged: metadata on disk, GiB per TiB", (f.metadata-notAged)/float64(span)*kib, atMost(4))
+	out.set("aged: metadata on disk once idle, GiB per TiB", (f.metadata-notAged)/float64(span)*kib, atMost(4))
 	out.set("aged: files in all", float64(f.files), atMost(16))
 	return inOrder(
 		func() error { return c.spaceReport(out) },

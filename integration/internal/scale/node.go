@@ -71,7 +71,7 @@ func startNode(ctx context.Context, j job) (*node, error) {
 		return nil, err
 	}
 	n := &node{cmd: exec.CommandContext(ctx, self)}
-	n.cmd.Env, n.cmd.Stderr = append(os.Environ(), nodeVariable+"="+string(encoded)), os.Stderr
+	n.cmd.Env, n.cmd.Stderr = append(os.Environ(), "GOGC=100", nodeVariable+"="+string(encoded)), os.Stderr
 	if n.in, err = n.cmd.StdinPipe(); err != nil {
 		return nil, err
 	}

@@ -171,7 +171,7 @@ func (l *loader) age(span uint64) error {
 			return err
 		}
 	}
-	return nil
+	return l.store.Checkpoint(context.Background()) // as a store does once it is idle
 }
 
 // deleteOldest deletes the oldest snapshot.

@@ -15,6 +15,7 @@
 //   - A referenced block is overwritten only if it has one reference and no journal entry refers to
 //     it ([Space.Overwritable]).
 //   - [Space.Epoch] changes before a block can be reused, so a reader can detect that race.
+//   - Holes are punched only on request ([Space.PunchHoles]), because that fragments the file.
 //   - A region whose counts are corrupt or contradict a reference is doubtful. None of its blocks
 //     is allocated or punched again.
 package blockspace

@@ -65,6 +65,16 @@ func (c *counts) holes(slot int) uint64 {
 	return 0
 }
 
+// allHoles returns the holes of region n.
+func (c *counts) allHoles(n int) (all []extent) {
+	for i := range regionSlots {
+		if holes := c.holes(i); holes != 0 {
+			all = append(all, extent{slotOf(n, i), holes})
+		}
+	}
+	return all
+}
+
 // totals sums up counts.
 type totals struct {
 	blocks, references int64

@@ -281,11 +281,11 @@ func (f *Files) ReadSlots(in []slots.ID) ([]byte, error) {
 	return data, nil
 }
 
-// punch returns n consecutive slots to the file system.
-func (f *Files) punch(first slots.ID, n int) error {
-	number, off := position(First(first))
+// punch returns n consecutive blocks to the file system.
+func (f *Files) punch(a Addr, n int) error {
+	number, off := position(a)
 	if open := f.open[number].Load(); open != nil {
-		return open.cached.Punch(off, int64(n)*chunk.PartSize)
+		return open.cached.Punch(off, int64(n)*chunk.BlockSize)
 	}
 	return nil
 }

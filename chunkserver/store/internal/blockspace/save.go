@@ -217,14 +217,12 @@ func (s *Space) saveRegion(tx *bbolt.Tx, u *Update, n int, added, removed []exte
 		}
 		u.Sharing = u.Sharing || c.used(int(e.slot%regionSlots))&e.blocks != 0
 	}
-	var now updated
 	for i := range regionSlots {
 		if used := c.used(i); used == 0 || used == all {
 			c.sparse &^= 1 << i
-		} else if holes := c.holes(i); holes != 0 {
-			now.holes = append(now.holes, extent{slotOf(n, i), holes})
 		}
 	}
+	now := updated{holes: c.allHoles(n)}
 	var after totals
 	now.summary, after = c.summarize()
 	u.regions[n] = now
@@ -283,10 +281,10 @@ func (s *Space) Saved(u *Update) {
 	s.epoch.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.saved, s.totals = u.saved, u.totals
+	s.saved, s.totals, s.fillable = u.saved, u.totals, nil
 	for n, now := range u.regions {
 		if r := &s.regions[n]; !r.doubtful {
-			r.summary = now.summary
+			r.summary, r.punched = now.summary, false
 		}
 	}
 	for _, list := range [][]extent{u.Changes.added, u.Changes.removed} {

@@ -39,6 +39,7 @@ type Space struct {
 	lowFree   int                   // Invariant: no earlier region has a slot to claim
 	lowSpare  int                   // Invariant: no earlier region has a spare slot to claim
 	filling   int                   // the region whose holes are filled next
+	fillable  []extent              // its saved holes that are yet to be visited, or nil if they are not loaded
 	claimed   bool                  // a slot was claimed since the last Trim
 	untrimmed bool                  // there may be spare slots
 }
@@ -54,6 +55,7 @@ type summary struct {
 type region struct {
 	summary
 	unfilled uint16 // holes that are not allocated
+	punched  bool   // its holes take no space in the file system
 	busy     uint64 // slots that are pinned or have held blocks
 	spare    uint64 // slots that may take space in the file system, if they are free
 }
@@ -216,21 +218,25 @@ func (s *Space) Allocate(list []Addr, n int, adjacent bool) ([]Addr, error) {
 // round-robin, so that holes accumulate between visits. mu must be held.
 func (s *Space) fillHoles(list []Addr, end int) []Addr {
 	for ; s.holes > 0; s.filling = (s.filling + 1) % len(s.regions) {
-		if s.regions[s.filling].unfilled == 0 {
-			continue
-		}
-		c, err := s.read(s.filling, s.regions[s.filling].summary)
-		if err != nil {
-			s.doubt(s.filling, err)
-			continue
-		}
 		r := &s.regions[s.filling]
-		for i := range regionSlots {
-			slot, holes := slotOf(s.filling, i), c.holes(i)
-			if _, pinned := s.pinned[slot]; holes == 0 || pinned {
+		if r.unfilled == 0 {
+			s.fillable = nil
+			continue
+		}
+		if s.fillable == nil {
+			c, err := s.read(s.filling, r.summary)
+			if err != nil {
+				s.doubt(s.filling, err)
 				continue
 			}
-			for holes &^= s.held[slot]; holes != 0; holes &= holes - 1 {
+			s.fillable = c.allHoles(s.filling)
+		}
+		for ; len(s.fillable) > 0; s.fillable = s.fillable[1:] {
+			slot := s.fillable[0].slot
+			if _, pinned := s.pinned[slot]; pinned {
+				continue
+			}
+			for holes := s.fillable[0].blocks &^ s.held[slot]; holes != 0; holes &= holes - 1 {
 				if len(list) == end {
 					return list
 				}
@@ -240,6 +246,7 @@ func (s *Space) fillHoles(list []Addr, end int) []Addr {
 			}
 		}
 		s.setUnfilled(r, 0)
+		s.fillable = nil
 	}
 	return list
 }
@@ -294,55 +301,3 @@ func (s *Space) Epoch() uint64 { return s.epoch.Load() }
 
 // Truncated reports whether the files ended before a referenced slot when they were opened.
 func (s *Space) Truncated() bool { return s.truncated }
-
-// Untrimmed reports whether another checkpoint and Trim may return space to the file system.
-func (s *Space) Untrimmed() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.untrimmed || len(s.pinned) > 0
-}
-
-// Trim returns free slots to the file system while more reports true. If slots were claimed since
-// the last call, it keeps about keep of them as spares. Calls must not overlap.
-func (s *Space) Trim(keep int, more func() bool) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.claimed {
-		keep = 0
-	}
-	s.claimed, s.untrimmed = false, false
-	for n := s.lowSpare; n < len(s.regions); n++ {
-		spare := s.available(n) & s.regions[n].spare
-		for ; spare != 0 && keep > 0; keep-- {
-			spare &= spare - 1
-			s.untrimmed = true
-		}
-		if spare == 0 {
-			continue
-		}
-		s.regions[n].busy |= spare
-		s.mu.Unlock()
-		err := s.punchSlots(n, spare)
-		stop := err != nil || !more()
-		s.mu.Lock()
-		s.regions[n].busy &^= spare
-		s.regions[n].spare &^= spare
-		if s.lowFree = min(s.lowFree, n); stop {
-			s.untrimmed = true
-			return err
-		}
-	}
-	return nil
-}
-
-func (s *Space) punchSlots(region int, among uint64) error {
-	for among != 0 {
-		first := bits.TrailingZeros64(among)
-		n := bits.TrailingZeros64(^(among >> first))
-		if err := s.punch(slotOf(region, first), n); err != nil {
-			return err
-		}
-		among &^= (1<<n - 1) << first
-	}
-	return nil
-}

@@ -189,6 +189,9 @@ func (t *Table) Capture() *Capture {
 	return u
 }
 
+// Empty reports whether no chunk has changed.
+func (u *Capture) Empty() bool { return len(u.chunks) == 0 }
+
 // WritePages durably writes the captured records to new pages.
 func (t *Table) WritePages(u *Capture) error {
 	for i := range u.garbage {
