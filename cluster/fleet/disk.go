@@ -40,9 +40,12 @@ const (
 	syncBytes = 512 << 10
 
 	// A sample is slow if its latency is at least minSlowLatency, and slowFactor times the median of
-	// the other disks. The factor leaves a margin for noise, so that ten times is detected.
-	slowFactor     = 8
-	minSlowLatency = 5 * time.Millisecond
+	// the other disks. The factor leaves a margin for noise, so that ten times is detected. Once a
+	// series of slow samples has demoted a disk, stillSlowFactor continues it. Otherwise a brief load
+	// on the other disks would restart the series, and could put off the eviction indefinitely.
+	slowFactor      = 8
+	stillSlowFactor = 4
+	minSlowLatency  = 5 * time.Millisecond
 
 	// demoteAfter and evictAfter are the numbers of consecutive slow samples after which a disk loses
 	// its primaries and leaves the in-sync sets.
@@ -140,7 +143,11 @@ func (f *Fleet) outlier(now time.Time, s *Session) (usual time.Duration, slow bo
 	}
 	slices.Sort(others)
 	usual = others[len(others)/2]
-	return usual, s.disk.latency >= slowFactor*usual && !slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
+	limit := slowFactor * usual
+	if s.disk.strikes >= demoteAfter {
+		limit = stillSlowFactor * usual
+	}
+	return usual, s.disk.latency >= limit && !slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
 		return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 			return m.State == chunk.Syncing && (m.Chunkserver == id || config.Primary == id)
 		})

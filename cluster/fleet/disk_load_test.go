@@ -62,6 +62,32 @@ func TestBottleneckIsNotSlow(t *testing.T) {
 	}
 }
 
+// A disk that is ten times slower is evicted although the latency of the others varies. One that is
+// five times slower is not even demoted.
+func TestSlowDiskAmongNoisyOnes(t *testing.T) {
+	t.Parallel()
+	for latency, want := range map[time.Duration]bool{100 * time.Millisecond: true, 50 * time.Millisecond: false} {
+		b := newBeating()
+		others := func(usual time.Duration) func(chunk.ChunkserverID, *wire.Heartbeat) {
+			return func(id chunk.ChunkserverID, sign *wire.Heartbeat) {
+				sign.Disk.Rounds++
+				if id == 1 {
+					sign.Disk.Busy += latency
+				} else {
+					sign.Disk.Busy += usual
+				}
+			}
+		}
+		for range 2 {
+			b.run(20*time.Second, others(10*time.Millisecond))
+			b.run(10*time.Second, others(15*time.Millisecond))
+		}
+		if got := b.statuses(b.now)[1].disk; got.evicted != want || got.demoted != want {
+			t.Errorf("at %v per sync: %+v", latency, got)
+		}
+	}
+}
+
 // A chunkserver whose store is backlogged does not answer pings. That is no partition at first, and
 // never while its disk has stalled.
 func TestBacklogIsNoPartition(t *testing.T) {
