@@ -77,10 +77,14 @@ func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, tak
 		for _, r := range p.Ranges {
 			rendered.Ranges = append(rendered.Ranges, renderRange(r))
 			rendered.Copysets += r.Count
-			rendered.Used += taken[r]
+			used, measured := taken[r]
+			rendered.Used, rendered.Unmeasured = rendered.Used+used, rendered.Unmeasured || !measured
 			for _, set := range r.Of(copysets) {
 				full = countCopyset(&rendered, set, disks) || full
 			}
+		}
+		if rendered.Unmeasured {
+			rendered.Used = 0
 		}
 		rendered.Health = healthOf(rendered, full)
 		rendered.Unconfirmed = p.Restored && rendered.Waiting == 0 && p.Unwanted(copysets, s.Chunkservers())

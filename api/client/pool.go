@@ -86,7 +86,8 @@ type Pool struct {
 
 	// The remaining fields are set only for administrators.
 
-	Used         uint64         `json:",omitempty"` // bytes of volumes and snapshots, counting one replica; 0 if unknown
+	Used         uint64         `json:",omitempty"` // bytes of volumes and snapshots, counting one replica; 0 if Unmeasured
+	Unmeasured   bool           `json:",omitempty"` // the leader does not know Used yet
 	Promised     uint64         `json:",omitempty"` // provisioned bytes: the sum of its volumes' sizes
 	Chunkservers int            `json:",omitempty"` // chunkservers of the class
 	Ranges       []CopysetRange `json:",omitempty"` // oldest first; new volumes use the last

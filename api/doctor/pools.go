@@ -23,8 +23,11 @@ func checkPools(e *Evidence, found *findings) {
 			found.add(Problem, fmt.Sprintf("pool %s is unavailable: %d of its %d copysets accept no writes", p.Name, p.Waiting+p.Unavailable, p.Copysets),
 				"I/O on its volumes waits. Pools on other chunkservers are not affected.", do)
 		case client.PoolFull:
-			found.add(Problem, fmt.Sprintf("pool %s is full, with %s used", p.Name, bytesize.About(p.Used)),
-				"Writes to its volumes can fail. Pools on other chunkservers are not affected.", do)
+			what := fmt.Sprintf("pool %s is full", p.Name)
+			if !p.Unmeasured {
+				what += fmt.Sprintf(", with %s used", bytesize.About(p.Used))
+			}
+			found.add(Problem, what, "Writes to its volumes can fail. Pools on other chunkservers are not affected.", do)
 		case client.PoolDegraded:
 			found.add(Warning, fmt.Sprintf("pool %s is degraded: %d of its %d copysets have fewer than %s in sync", p.Name, p.Degraded, p.Copysets, replicaWords(p.Replicas)),
 				"Its volumes tolerate fewer failures until all replicas are in sync.", do)

@@ -108,11 +108,19 @@ func (c *poolList) Run(ctx context.Context, a *access) error {
 		return table(w, "POOL\tCLASS\tREPLICAS\tCHUNKSERVERS\tCOPYSETS\tUSED\tFREE\tHEALTH", len(reply.Pools), func(i int) string {
 			p, details := reply.Pools[i], "-\t-\t-"
 			if p.Chunkservers+p.Copysets > 0 {
-				details = fmt.Sprintf("%d\t%d\t%s", p.Chunkservers, p.Copysets, bytesize.About(p.Used))
+				details = fmt.Sprintf("%d\t%d\t%s", p.Chunkservers, p.Copysets, poolUsed(p))
 			}
 			return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", p.Name, cmp.Or(p.Class, fsm.DefaultClass), p.Replicas, details, bytesize.About(p.Free), poolState(p))
 		})
 	})
+}
+
+// poolUsed returns the space used in a pool, or "-" if that is unknown.
+func poolUsed(p client.Pool) string {
+	if p.Unmeasured {
+		return "-"
+	}
+	return bytesize.About(p.Used)
 }
 
 // poolState returns the health of a pool, and what is in progress there.

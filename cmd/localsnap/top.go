@@ -160,7 +160,7 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 func printPoolUsage(w io.Writer, pools []client.Pool) error {
 	return table(w, "POOL\tHEALTH\tREPLICAS\tPROVISIONED\tUSED\tFREE", len(pools), func(i int) string {
 		p := pools[i]
-		return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", p.Name, p.Health, p.Replicas, bytesize.About(p.Promised), bytesize.About(p.Used), bytesize.About(p.Free))
+		return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", p.Name, p.Health, p.Replicas, bytesize.About(p.Promised), poolUsed(p), bytesize.About(p.Free))
 	})
 }
 

@@ -15,7 +15,7 @@ func poolFigures(f figures, c *coordinator.Coordinator) {
 	if err != nil {
 		return
 	}
-	taken, known := c.TakenByRange()
+	taken, _ := c.TakenByRange()
 	var pools []client.Pool
 	if c.ReadLocal(func(s *fsm.State) error { pools = api.Pools(s, presences, taken).Pools; return nil }) != nil {
 		return
@@ -24,7 +24,7 @@ func poolFigures(f figures, c *coordinator.Coordinator) {
 		f.by("pool", p.Name, "localsnap_pool_replicas", "Configured number of replicas of a pool.", float64(p.Replicas))
 		f.by("pool", p.Name, "localsnap_pool_provisioned_bytes", "Total size of a pool's volumes.", float64(p.Promised))
 		f.by("pool", p.Name, "localsnap_pool_free_bytes", "Bytes that can be written to new volumes of a pool before its first chunkserver is full.", float64(p.Free))
-		if known {
+		if !p.Unmeasured {
 			f.by("pool", p.Name, "localsnap_pool_used_bytes", "Space used by a pool's volumes and snapshots, counting one replica.", float64(p.Used))
 		}
 		for _, health := range []client.PoolHealth{client.PoolHealthy, client.PoolDegraded, client.PoolFull, client.PoolUnavailable} {
