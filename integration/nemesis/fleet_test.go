@@ -48,10 +48,10 @@ type layout struct {
 }
 
 // startFleet runs a cluster until the test ends. Tests run in parallel, except with -long,
-// which enforces the stall limits.
+// which enforces the stall limits, and with -scale.
 func startFleet(t *testing.T, l layout) *fleet {
 	t.Helper()
-	if !*long {
+	if !*long && !*scale {
 		t.Parallel()
 	}
 	f := &fleet{network: newNetwork(t), dir: t.TempDir(), program: cmp.Or(l.program, os.Getenv(binaryVariable))}

@@ -34,6 +34,10 @@ var tools = []string{"ip", "nft", "fio", "mkfs.ext4", "mount", "umount", "haprox
 // TestMain runs the tests as the first process of namespaces of their own:
 // the kernel removes processes, networks and mounts with them.
 func TestMain(m *testing.M) {
+	if encoded := os.Getenv(delayedVariable); encoded != "" {
+		fmt.Fprintln(os.Stderr, runDelayed(encoded))
+		os.Exit(1)
+	}
 	flag.Parse()
 	if os.Getenv(binaryVariable) != "" {
 		if err := settle(); err != nil {

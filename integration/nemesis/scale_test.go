@@ -23,7 +23,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-var scale = flag.Bool("scale", false, "run TestScale, which measures 30 chunkservers and needs an idle machine")
+var scale = flag.Bool("scale", false, "run TestScale and TestSlowDisk, which are measurements and need an idle machine")
+
+func needScale(t *testing.T) {
+	t.Helper()
+	if !*scale {
+		t.Skip("without -scale")
+	}
+}
 
 const (
 	// scaleVolume is the size, in GiB, of a volume that has chunks in all copysets of its range.
@@ -33,26 +40,26 @@ const (
 )
 
 // TestScale compares 30 chunkservers with 64 copysets and with over 1,024: idle CPU time, and the
-// time until all copysets of a failed chunkserver serve again.
+// time until all copysets of a failed chunkserver serve again. Half of the added copysets come
+// from the automatic growth of the default pool.
 func TestScale(t *testing.T) {
-	if !*scale {
-		t.Skip("without -scale")
-	}
+	needScale(t)
 	f := startFleet(t, layout{chunkservers: 30, gateways: 1})
-	f.holdGrowth()
-	few := f.measure("default")
-	for _, pool := range []string{"a", "b"} {
-		must(t, f.api.CreatePool(t.Context(), client.CreatePoolRequest{Name: pool}))
-	}
-	many := f.measure("a", "b")
+	release := f.holdGrowth()
+	probes := make(map[chunk.CopysetID]func() error)
+	few := f.measure(probes, "default")
+	release()
+	await(t, patient, "the default pool to grow", func() bool { return len(f.copysets()) > few.copysets })
+	must(t, f.api.CreatePool(t.Context(), client.CreatePoolRequest{Name: "second"}))
+	many := f.measure(probes, "default", "second")
 	t.Logf("\n%-34s %10d %10d", "copysets", few.copysets, many.copysets)
 	t.Logf("\n%-34s %9.2f%% %9.2f%%", "idle CPU, mean chunkserver", few.meanCPU, many.meanCPU)
 	t.Logf("\n%-34s %9.2f%% %9.2f%%", "idle CPU, busiest chunkserver", few.maxCPU, many.maxCPU)
 	t.Logf("\n%-34s %9.2f%% %9.2f%%", "idle CPU, leader", few.leaderCPU, many.leaderCPU)
 	t.Logf("\n%-34s %10v %10v", "failover after a crash", few.crash, many.crash)
 	t.Logf("\n%-34s %10v %10v", "failover after a stall", few.stall, many.stall)
-	if few.copysets != 64 || many.copysets < 1024 {
-		t.Errorf("the cluster had %d and %d copysets", few.copysets, many.copysets)
+	if few.copysets != 64 || many.copysets < 1024 || len(probes) != many.copysets {
+		t.Errorf("the cluster had %d and %d copysets, of which %d were written", few.copysets, many.copysets, len(probes))
 	}
 	if many.maxCPU >= 1 {
 		t.Errorf("an idle chunkserver uses %.2f%% of a core", many.maxCPU)
@@ -69,10 +76,11 @@ type figures struct {
 	crash, stall               time.Duration // medians of the failover times
 }
 
-// holdGrowth keeps the default pool at 64 copysets. The leader adds no range while a gateway that
-// knows only the first one is connected, so the test poses as one.
-func (f *fleet) holdGrowth() {
-	ctx, done := f.t.Context(), make(chan struct{})
+// holdGrowth keeps the default pool at 64 copysets until release is called. The leader adds no
+// range while a gateway that knows only the first one is connected, so the test poses as one.
+func (f *fleet) holdGrowth() (release func()) {
+	ctx, release := context.WithCancel(f.t.Context())
+	done := make(chan struct{})
 	f.t.Cleanup(func() { <-done })
 	go func() {
 		defer close(done)
@@ -88,6 +96,27 @@ func (f *fleet) holdGrowth() {
 			conn.Close()
 		}
 	}()
+	return release
+}
+
+// copysets returns the copysets of all pools.
+func (f *fleet) copysets() []client.Copyset {
+	f.t.Helper()
+	reply, err := f.api.ListCopysets(f.t.Context(), client.ListCopysetsRequest{})
+	must(f.t, err)
+	return reply.Copysets
+}
+
+func sameEpochs(a, b []client.Copyset) bool {
+	return slices.EqualFunc(a, b, func(a, b client.Copyset) bool { return a.Epoch == b.Epoch })
+}
+
+// idOf returns the ID of a chunkserver.
+func (f *fleet) idOf(c *process) uint64 {
+	f.t.Helper()
+	known, err := f.api.ListChunkservers(f.t.Context(), client.ListChunkserversRequest{})
+	must(f.t, err)
+	return known.Chunkservers[slices.IndexFunc(known.Chunkservers, func(k client.Chunkserver) bool { return k.Address == c.address+":"+chunkPort })].ID
 }
 
 // calm waits until all replicas are in sync and no configuration has changed for three seconds. It
@@ -97,17 +126,16 @@ func (f *fleet) calm() (copysets []client.Copyset) {
 	await(f.t, 10*patient, "the configurations to settle", func() bool {
 		time.Sleep(3 * time.Second)
 		reply, err := f.api.ListCopysets(f.t.Context(), client.ListCopysetsRequest{})
-		same := slices.EqualFunc(copysets, reply.Copysets, func(a, b client.Copyset) bool { return a.Epoch == b.Epoch })
+		same := sameEpochs(copysets, reply.Copysets)
 		copysets = reply.Copysets
 		return err == nil && same && f.inSync()
 	})
 	return copysets
 }
 
-// measure creates a volume in each pool, and measures the cluster.
-func (f *fleet) measure(pools ...string) (m figures) {
+// measure adds the probes of a new volume in each pool, and measures the cluster.
+func (f *fleet) measure(probes map[chunk.CopysetID]func() error, pools ...string) (m figures) {
 	m.copysets = len(f.calm())
-	probes := make(map[chunk.CopysetID]func() error)
 	for _, pool := range pools {
 		f.addProbes(probes, pool)
 	}
@@ -131,6 +159,7 @@ func (f *fleet) measure(pools ...string) (m figures) {
 		crashes = append(crashes, f.failover(c, probes, c.kill, c.start))
 		stalls = append(stalls, f.failover(c, probes, func() { c.signal(syscall.SIGSTOP) }, func() { c.signal(syscall.SIGCONT) }))
 	}
+	f.t.Logf("%d copysets: failover after crashes %v, after stalls %v", m.copysets, crashes, stalls)
 	m.crash, m.stall = percentile(crashes, 50).Round(time.Millisecond), percentile(stalls, 50).Round(time.Millisecond)
 	return m
 }
@@ -140,7 +169,7 @@ func (f *fleet) measure(pools ...string) (m figures) {
 func (f *fleet) addProbes(probes map[chunk.CopysetID]func() error, pool string) {
 	ctx, cancel := context.WithTimeout(f.t.Context(), patient)
 	defer cancel()
-	file := "/" + pool
+	file := fmt.Sprint("/", pool, len(probes))
 	must(f.t, f.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: file, Size: scaleVolume, PoolSet: pool}))
 	listed, err := f.api.ListFile(ctx, client.ListFileRequest{User: user, File: file})
 	must(f.t, err)
@@ -163,10 +192,7 @@ func (f *fleet) addProbes(probes map[chunk.CopysetID]func() error, pool string) 
 // failover returns the time from a chunkserver's failure until each of its copysets has acknowledged
 // a write.
 func (f *fleet) failover(c *process, probes map[chunk.CopysetID]func() error, fail, heal func()) time.Duration {
-	known, err := f.api.ListChunkservers(f.t.Context(), client.ListChunkserversRequest{})
-	must(f.t, err)
-	id := known.Chunkservers[slices.IndexFunc(known.Chunkservers, func(k client.Chunkserver) bool { return k.Address == c.address+":"+chunkPort })].ID
-	copysets := f.calm()
+	copysets, id := f.calm(), f.idOf(c)
 	var writes errgroup.Group
 	began := time.Now()
 	fail()
