@@ -50,10 +50,11 @@ func (db *database) open() (*os.File, error) {
 	return os.NewFile(uintptr(fd), db.file.Name()), nil
 }
 
-// Offsets of the page count and the transaction ID in bbolt's two meta pages.
+// Offsets of the freelist's page, the page count and the transaction ID in bbolt's two meta pages.
 const (
-	pagesOffset = 56
-	txidOffset  = 64
+	freelistOffset = 48
+	pagesOffset    = 56
+	txidOffset     = 64
 )
 
 // newest returns the larger of the two meta pages' values at off.
@@ -66,6 +67,19 @@ func newest(content []byte, off int) uint64 {
 }
 
 func transaction(content []byte) uint64 { return newest(content, txidOffset) }
+
+// used returns a function that reports whether the last transaction in content needs a page.
+func used(content []byte) func(page uint64) bool {
+	le, free := binary.LittleEndian, make(map[uint64]bool)
+	if len(content) > 2*chunk.BlockSize {
+		meta := content[transaction(content)%2*chunk.BlockSize:]
+		list := content[le.Uint64(meta[freelistOffset:])*chunk.BlockSize:]
+		for i := range int(le.Uint16(list[10:])) {
+			free[le.Uint64(list[16+8*i:])] = true
+		}
+	}
+	return func(page uint64) bool { return page < uint64(len(content)/chunk.BlockSize) && !free[page] }
+}
 
 // metas returns the start of the file up to the second transaction ID, or fewer bytes if that is not
 // written yet. The result is valid until the next call.
@@ -162,9 +176,10 @@ func (db *database) lose(rng *rand.Rand) (torn bool) {
 	// With several transactions, all but the last were durable before it began, and their pages are
 	// unknown.
 	if torn = transaction(content) == transaction(db.settled)+1 && rng.IntN(2) == 0; torn {
+		inUse := used(db.settled)                                                        // a later transaction may have begun to overwrite them
 		old := append(db.settled, make([]byte, max(0, len(content)-len(db.settled)))...) // the file grew before the transaction
 		for off := 0; off < len(content); off += sector {
-			if off < 2*chunk.BlockSize || rng.IntN(2) == 0 {
+			if off < 2*chunk.BlockSize || inUse(uint64(off/chunk.BlockSize)) || rng.IntN(2) == 0 {
 				copy(content[off:off+sector], old[off:])
 			}
 		}
