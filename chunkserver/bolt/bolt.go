@@ -41,12 +41,12 @@ func Open(path string, mode os.FileMode, options *bbolt.Options) (*DB, error) {
 
 // View calls fn in a read-only transaction.
 func (db *DB) View(fn func(*bbolt.Tx) error) error {
-	return db.try(func() error { return db.DB.View(fn) })
+	return db.try(func() error { return db.DB.View(guarded(fn)) })
 }
 
 // Update calls fn in a read-write transaction, and commits if fn returns nil.
 func (db *DB) Update(fn func(*bbolt.Tx) error) error {
-	return db.try(func() error { return db.DB.Update(fn) })
+	return db.try(func() error { return db.DB.Update(guarded(fn)) })
 }
 
 func (db *DB) try(fn func() error) error {

@@ -1,0 +1,267 @@
+package bolt
+
+import (
+	"bytes"
+	"fmt"
+	"hash/fnv"
+	"sort"
+	"sync"
+	"unsafe"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// A Guard checks the pages of a transaction before bbolt reads them. It suits files that are too
+// large for [Check]. On an unchecked corrupt page, bbolt may skip keys, return older values, recurse
+// until the stack overflows, or allocate all memory.
+//
+// A Guard detects corrupt page headers, elements, page numbers and key order. It does not detect a
+// corrupt value or a corrupt key that remains in order. It supports only top-level buckets.
+type Guard struct {
+	file     []byte // mapped
+	pageSize int
+	root     uint64
+	free     []byte          // ascending u64 page numbers; nil if unknown
+	checked  map[uint64]bool // whether the page lists buckets
+	last     leafRange       // of the last call of Path
+}
+
+// A leafRange holds the keys in [from, to) of a bucket. A nil bound is open.
+type leafRange struct {
+	bucket    string
+	from, to  []byte
+	neighbors bool // the adjacent pages are checked too
+}
+
+// guards maps each open *bbolt.Tx to its Guard, if it has one.
+var guards sync.Map
+
+// GuardOf returns the Guard of a transaction that [DB.View] or [DB.Update] has begun. If a Guard
+// finds corruption, it ends the transaction with [chunk.ErrDamaged].
+func GuardOf(tx *bbolt.Tx) *Guard {
+	if g, ok := guards.Load(tx); ok {
+		return g.(*Guard)
+	}
+	info := tx.DB().Info()
+	g := &Guard{
+		file:     unsafe.Slice(*(**byte)(unsafe.Pointer(&info.Data)), tx.Size()),
+		pageSize: info.PageSize, root: uint64(tx.Cursor().Bucket().RootPage()), checked: make(map[uint64]bool),
+	}
+	g.findFreelist(tx)
+	guards.Store(tx, g)
+	return g
+}
+
+// guarded makes fn release the Guard of its transaction.
+func guarded(fn func(*bbolt.Tx) error) func(*bbolt.Tx) error {
+	return func(tx *bbolt.Tx) error {
+		defer guards.Delete(tx)
+		return fn(tx)
+	}
+}
+
+func require(ok bool, id uint64, fault string) {
+	if !ok {
+		panic(fmt.Errorf("%w: page %d %s", chunk.ErrDamaged, id, fault))
+	}
+}
+
+func (g *Guard) pages() uint64 { return uint64(len(g.file) / g.pageSize) }
+
+// page returns a page with its overflow pages.
+func (g *Guard) page(id uint64) page {
+	require(id >= 2 && id < g.pages(), id, "is out of range")
+	p := g.file[id*uint64(g.pageSize):]
+	more := uint64(le.Uint32(p[12:]))
+	require(le.Uint64(p) == id && more < g.pages()-id, id, "has an invalid header")
+	return p[:(1+more)*uint64(g.pageSize)]
+}
+
+// findFreelist sets g.free, unless later commits have replaced the meta page of tx. A meta page has
+// the number of the freelist's page at offset 48.
+func (g *Guard) findFreelist(tx *bbolt.Tx) {
+	const freelist, longCount = 0x10, 0xffff
+	committed := tx.ID()
+	if tx.Writable() {
+		committed--
+	}
+	meta, sum := [80]byte(g.file[committed%2*g.pageSize:]), fnv.New64a()
+	sum.Write(meta[header:72])
+	id := le.Uint64(meta[48:])
+	if le.Uint64(meta[72:]) != sum.Sum64() || le.Uint64(meta[64:]) != uint64(committed) || id == ^uint64(0) {
+		return
+	}
+	p := g.page(id)
+	count, ids := uint64(p.count()), p[header:]
+	if count == longCount {
+		count, ids = le.Uint64(ids), ids[8:]
+	}
+	// The page was sized before it was itself taken from the list.
+	require(p.kind() == freelist && count <= uint64(len(ids)/8) && len(ids)-int(8*count) <= g.pageSize+len(p)/64, id, "is not a freelist")
+	g.free = ids[:8*count]
+	for i, last := 0, uint64(1); tx.Writable() && i < len(g.free); i += 8 {
+		next := le.Uint64(g.free[i:])
+		require(last < next && next < g.pages() && (next < id || next >= id+uint64(len(p)/g.pageSize)), id, "lists an invalid free page")
+		last = next
+	}
+}
+
+// anyFree reports whether the freelist has one of n pages.
+func (g *Guard) anyFree(first uint64, n int) bool {
+	i := sort.Search(len(g.free)/8, func(i int) bool { return le.Uint64(g.free[8*i:]) >= first })
+	return 8*i < len(g.free) && le.Uint64(g.free[8*i:]) < first+uint64(n)
+}
+
+// Path checks the pages that lead to a key of a bucket. If neighbors is set, it also checks those
+// that a cursor reaches by one step from there, and those with which a deletion merges them.
+func (g *Guard) Path(bucket string, key []byte, neighbors bool) {
+	if l := &g.last; l.bucket == bucket && (l.neighbors || !neighbors) &&
+		bytes.Compare(key, l.from) >= 0 && (l.to == nil || bytes.Compare(key, l.to) < 0) {
+		return
+	}
+	g.last = leafRange{bucket: bucket, neighbors: neighbors}
+	leaf, _, _ := g.descend(g.root, []byte(bucket), false, true, false)
+	i := leaf.search([]byte(bucket))
+	if i == leaf.count() || string(leaf.key(i)) != bucket {
+		return
+	}
+	root := le.Uint64(leaf.value(i))
+	if root == 0 {
+		return // it was checked with the page that holds it
+	}
+	_, from, to := g.descend(root, key, false, false, neighbors)
+	if neighbors && from != nil {
+		g.descend(root, from, true, false, false)
+	}
+	if neighbors && to != nil {
+		g.descend(root, to, false, false, false)
+	}
+	g.last.from, g.last.to = from, to
+}
+
+// Buckets checks the pages that list the buckets, and returns their names.
+func (g *Guard) Buckets() (names []string) {
+	for key := []byte{}; key != nil; {
+		var leaf page
+		leaf, _, key = g.descend(g.root, key, false, true, false)
+		for i := range leaf.count() {
+			names = append(names, string(leaf.key(i)))
+		}
+	}
+	return names
+}
+
+// maxDepth exceeds the depth of any tree, since a branch has at least two children.
+const maxDepth = 64
+
+// descend returns the leaf for key, or for the keys just before it, and the bounds of that leaf. top
+// is set for the tree that lists the buckets.
+func (g *Guard) descend(id uint64, key []byte, before, top, siblings bool) (p page, from, to []byte) {
+	p = g.node(id, nil, nil, top)
+	for depth := 0; p.kind() == branch; depth++ {
+		require(depth < maxDepth, id, "is the root of a cycle")
+		i := p.search(key)
+		if before || i == p.count() || !bytes.Equal(p.key(i), key) {
+			i = max(0, i-1)
+		}
+		end := func(i int) []byte {
+			if i+1 < p.count() {
+				return p.key(i + 1)
+			}
+			return to
+		}
+		for _, sibling := range [...]int{i - 1, i + 1} {
+			if siblings && sibling >= 0 && sibling < p.count() {
+				g.node(p.child(sibling), p.key(sibling), end(sibling), top)
+			}
+		}
+		if to = end(i); i > 0 {
+			from = p.key(i)
+		}
+		p = g.node(p.child(i), p.key(i), to, top)
+	}
+	return p, from, to
+}
+
+// node returns a checked branch or leaf. Unless they are nil, its first key must be first, and its
+// last key must precede to.
+func (g *Guard) node(id uint64, first, to []byte, top bool) page {
+	p := g.page(id)
+	if wasTop, checked := g.checked[id]; !checked || wasTop != top {
+		require(!g.anyFree(id, len(p)/g.pageSize), id, "is both free and in use")
+		require(len(p)-p.check(id, top) <= g.pageSize, id, "has too many overflow pages")
+		require(p.count() > 0 || top && id == g.root && p.kind() == leaf && le.Uint64(p[header:]) == 0, id, "is empty")
+		g.checked[id] = top
+	}
+	require(first == nil || bytes.Equal(p.key(0), first), id, "does not match its parent")
+	require(to == nil || bytes.Compare(p.key(p.count()-1), to) < 0, id, "overlaps its neighbor")
+	return p
+}
+
+// A page is a branch or a leaf; see [Check] for its layout.
+type page []byte
+
+func (p page) kind() uint16         { return le.Uint16(p[8:]) }
+func (p page) count() int           { return int(le.Uint16(p[10:])) }
+func (p page) element(i int) []byte { return p[header*(1+i):] }
+func (p page) child(i int) uint64   { return le.Uint64(p.element(i)[8:]) }
+
+// bounds returns the offsets of an element's key, of its value and of its end.
+func (p page) bounds(i int) (key, value, end int) {
+	fields := p.element(i)
+	if p.kind() == leaf {
+		fields, end = fields[4:], int(le.Uint32(fields[12:]))
+	}
+	key = header*(1+i) + int(le.Uint32(fields))
+	value = key + int(le.Uint32(fields[4:]))
+	return key, value, value + end
+}
+
+func (p page) key(i int) []byte {
+	key, value, _ := p.bounds(i)
+	return p[key:value]
+}
+
+func (p page) value(i int) []byte {
+	_, value, end := p.bounds(i)
+	return p[value:end]
+}
+
+// search returns the position of the first key that is not less than key.
+func (p page) search(key []byte) int {
+	return sort.Search(p.count(), func(i int) bool { return bytes.Compare(p.key(i), key) >= 0 })
+}
+
+// check verifies that the keys ascend and that the elements fill the page without gaps, as bbolt
+// writes them. It returns the length in use.
+func (p page) check(id uint64, buckets bool) (used int) {
+	used = header * (1 + p.count())
+	require((p.kind() == branch || p.kind() == leaf) && used <= len(p), id, "has an invalid type or element count")
+	var previous []byte
+	for i := range p.count() {
+		key, value, end := p.bounds(i)
+		require(key == used && end <= len(p), id, "has a misplaced element")
+		require(bytes.Compare(previous, p[key:value]) < 0, id, "has keys out of order")
+		if previous, used = p[key:value], end; p.kind() == branch {
+			continue
+		}
+		flags := le.Uint32(p.element(i))
+		require(buckets && flags == bucket || !buckets && flags == 0, id, "has an element of the wrong type")
+		if buckets {
+			checkBucket(id, p[value:end])
+		}
+	}
+	return used
+}
+
+// checkBucket verifies the value of a bucket in page id, including its root if that is inline.
+func checkBucket(id uint64, value []byte) {
+	require(len(value) >= header, id, "has a truncated bucket")
+	if inline := page(value[header:]); le.Uint64(value) == 0 {
+		require(len(inline) >= header && inline.kind() == leaf && le.Uint64(inline) == 0 && inline.check(id, false) == len(inline), id, "has an invalid inline bucket")
+	} else {
+		require(len(inline) == 0, id, "has an invalid bucket")
+	}
+}
