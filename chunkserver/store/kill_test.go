@@ -40,8 +40,11 @@ func TestKilledProcess(t *testing.T) {
 		}
 		checkVictim(t, &client{Store: s}, last)
 		must(t, s.Check(context.Background(), func(f Finding) { t.Error(f) }))
-		if round == kills/2 {
+		if round == kills/8 {
 			must(t, s.Advance(slotted))
+		}
+		if round == kills/4 {
+			must(t, s.Convert(t.Context()))
 		}
 		must(t, s.Close())
 		if t.Failed() {
