@@ -85,8 +85,11 @@
 //     detect it: the history then ends before the commit point that they know.
 //   - The same holds if the newest segments are all deleted, including the preallocated one. Any
 //     other missing or truncated segment that replay needs is detected.
-//   - Corruption in index.db, which is a few percent of the metadata, stops the store when it must
-//     change an affected chunk.
+//   - A corrupt chunk directory in index.db costs a resync of that chunk. The store stops if it must
+//     change a bbolt page whose structure is corrupt or unreadable, and does not open if the state of
+//     the journal, of a copyset or of an allocator is corrupt. index.db is a few percent of the
+//     metadata.
+//   - The blocks of a lost index record are never freed, not even after its resync.
 //   - A volume's tokens are retained permanently, even after the volume is purged.
 //   - Writes that are not whole parts are written twice, to the journal and to a slot. Writing them
 //     once would take two disk round trips.

@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/space"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 )
 
 func everyChunk(uint32) bool { return true }
@@ -176,7 +177,7 @@ func TestSpaceQueriesFollowChanges(t *testing.T) {
 	r.save()
 	must(t, r.packed.Load().db.db.View(func(tx *bbolt.Tx) error {
 		for _, name := range []string{"lives", "corrections", "stale", "turns", "layers"} {
-			if key, _ := tx.Bucket([]byte(name)).Cursor().First(); key != nil {
+			for key := range kv.Bucket(name).Keys(tx, nil, nil) {
 				t.Errorf("bucket %s has key %x after everything was deleted", name, key)
 			}
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -39,6 +40,43 @@ type meta struct {
 	db    *bolt.DB
 	store uuid.UUID
 	name  string
+	plain bool // values have no checksums, as in meta.db and the first versions of index.db
+}
+
+// A bucket is a [kv.Bucket] or a plainBucket.
+type bucket interface {
+	Put(tx *bbolt.Tx, key, value []byte) error
+	Delete(tx *bbolt.Tx, key []byte) error
+	Get(tx *bbolt.Tx, key []byte) ([]byte, error)
+	Each(tx *bbolt.Tx, prefix, from []byte, fn func(key, value []byte) bool) error
+}
+
+func (m *meta) bucket(name string) bucket {
+	if m.plain {
+		return plainBucket(name)
+	}
+	return kv.Bucket(name)
+}
+
+// A plainBucket must exist before it is used.
+type plainBucket string
+
+func (b plainBucket) Put(tx *bbolt.Tx, key, value []byte) error {
+	return tx.Bucket([]byte(b)).Put(key, value)
+}
+
+func (b plainBucket) Delete(tx *bbolt.Tx, key []byte) error { return tx.Bucket([]byte(b)).Delete(key) }
+
+func (b plainBucket) Get(tx *bbolt.Tx, key []byte) ([]byte, error) {
+	return tx.Bucket([]byte(b)).Get(key), nil
+}
+
+func (b plainBucket) Each(tx *bbolt.Tx, prefix, from []byte, fn func(key, value []byte) bool) error {
+	cursor := tx.Bucket([]byte(b)).Cursor()
+	for key, value := cursor.Seek(from); key != nil && bytes.HasPrefix(key, prefix) && fn(key, value); {
+		key, value = cursor.Next()
+	}
+	return nil
 }
 
 // The database's name in formats up to 6, and in format 7. A bbolt file never shrinks, so the
@@ -48,15 +86,18 @@ const (
 	indexDBFile = "index.db"
 )
 
+const (
+	bucketCopysets = "copysets"
+	bucketTokens   = "tokens"
+	bucketJournal  = "journal"
+)
+
 var (
-	bucketCopysets = []byte("copysets")
-	bucketTokens   = []byte("tokens")
-	bucketJournal  = []byte("journal")
-	keyStore       = []byte("store")
-	keyState       = []byte("state")
-	keyScrub       = []byte("scrub")
-	keyDamage      = []byte("damage")
-	keyEnd         = []byte("end")
+	keyStore  = []byte("store")
+	keyState  = []byte("state")
+	keyScrub  = []byte("scrub")
+	keyDamage = []byte("damage")
+	keyEnd    = []byte("end")
 )
 
 // metaMap is the initial size of the database's mapping. Remapping blocks until all read
@@ -76,7 +117,21 @@ func openMeta(fs vfs.FS, name string, store uuid.UUID, readOnly bool) (*meta, er
 	if err != nil {
 		return nil, err
 	}
-	return &meta{db, store, name}, nil
+	m := &meta{db: db, store: store, name: name, plain: name == metaFile}
+	if m.plain {
+		return m, nil
+	}
+	err = db.View(func(tx *bbolt.Tx) error {
+		err := kv.Verify(tx)
+		if b := tx.Bucket([]byte(bucketJournal)); b != nil {
+			m.plain = b.Sequence() == 0
+		}
+		return err
+	})
+	if err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return m, nil
 }
 
 func (m *meta) close() error { return m.db.Close() }
@@ -138,31 +193,34 @@ type savedCopyset struct {
 // save writes c to the database in one transaction.
 func (m *meta) save(c *capture) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
-		for _, name := range [][]byte{bucketCopysets, bucketTokens, bucketJournal} {
-			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
+		for _, name := range []string{bucketCopysets, bucketTokens, bucketJournal} {
+			if !m.plain {
+				break
+			}
+			if _, err := tx.CreateBucketIfNotExists([]byte(name)); err != nil {
 				return err
 			}
 		}
 		if err := c.saveLayers(tx); err != nil {
 			return err
 		}
-		if err := saveCopysets(tx, c.copysets); err != nil {
+		if err := m.saveCopysets(tx, c.copysets); err != nil {
 			return err
 		}
 		var b []byte
 		for _, x := range []uint64{c.first, c.applied.Segment, uint64(c.applied.Off), c.batch, uint64(c.used)} {
 			b = binary.LittleEndian.AppendUint64(b, x)
 		}
-		bucket := tx.Bucket(bucketJournal)
+		bucket := m.bucket(bucketJournal)
 		if c.end != nil {
-			if err := bucket.Put(keyEnd, encodeEnd(c.end)); err != nil {
+			if err := bucket.Put(tx, keyEnd, encodeEnd(c.end)); err != nil {
 				return err
 			}
 		}
 		return errors.Join(
-			bucket.Put(keyStore, m.store[:]),
-			bucket.Put(keyState, b),
-			bucket.Put(keyScrub, encodeScrub(c.scrub)))
+			bucket.Put(tx, keyStore, m.store[:]),
+			bucket.Put(tx, keyState, b),
+			bucket.Put(tx, keyScrub, encodeScrub(c.scrub)))
 	})
 	if err != nil {
 		return fmt.Errorf("save to %s: %w", m.name, err)
@@ -170,7 +228,7 @@ func (m *meta) save(c *capture) error {
 	return nil
 }
 
-func saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopyset) error {
+func (m *meta) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopyset) error {
 	le := binary.LittleEndian
 	for id, c := range copysets {
 		key := binary.BigEndian.AppendUint32(nil, uint32(id))
@@ -180,11 +238,11 @@ func saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopyset) error
 		b = le.AppendUint64(b, uint64(c.commit))
 		b = le.AppendUint64(b, uint64(c.whole))
 		b = le.AppendUint64(b, uint64(c.trusted))
-		if err := tx.Bucket(bucketCopysets).Put(key, b); err != nil {
+		if err := m.bucket(bucketCopysets).Put(tx, key, b); err != nil {
 			return err
 		}
 		if c.replaced {
-			if err := deletePrefix(tx.Bucket(bucketTokens), key[:4]); err != nil {
+			if err := deletePrefix(tx, m.bucket(bucketTokens), key[:4]); err != nil {
 				return err
 			}
 		}
@@ -192,7 +250,7 @@ func saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopyset) error
 			b := le.AppendUint64(nil, token.Attachment)
 			b = le.AppendUint64(b, uint64(token.Seq))
 			key := binary.BigEndian.AppendUint64(key[:4:4], uint64(volume))
-			if err := tx.Bucket(bucketTokens).Put(key, b); err != nil {
+			if err := m.bucket(bucketTokens).Put(tx, key, b); err != nil {
 				return err
 			}
 		}
@@ -200,14 +258,16 @@ func saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopyset) error
 	return nil
 }
 
-func deletePrefix(bucket *bbolt.Bucket, prefix []byte) error {
-	cursor := bucket.Cursor()
-	for k, _ := cursor.Seek(prefix); bytes.HasPrefix(k, prefix); k, _ = cursor.Seek(prefix) {
-		if err := bucket.Delete(k); err != nil {
-			return err
-		}
+func deletePrefix(tx *bbolt.Tx, b bucket, prefix []byte) error {
+	var keys [][]byte
+	err := b.Each(tx, prefix, prefix, func(key, _ []byte) bool {
+		keys = append(keys, bytes.Clone(key))
+		return true
+	})
+	for _, key := range keys {
+		err = errors.Join(err, b.Delete(tx, key))
 	}
-	return nil
+	return err
 }
 
 // load returns the last checkpoint, without the layers.
@@ -215,32 +275,39 @@ func (m *meta) load() (*capture, error) {
 	c := &capture{copysets: make(map[chunk.CopysetID]savedCopyset)}
 	le, be := binary.LittleEndian, binary.BigEndian
 	err := m.db.View(func(tx *bbolt.Tx) error {
-		bucket := tx.Bucket(bucketJournal)
-		if bucket == nil {
+		if tx.Bucket([]byte(bucketJournal)) == nil {
 			return fmt.Errorf("%w: %s is empty", ErrDamaged, m.name)
 		}
-		if !bytes.Equal(bucket.Get(keyStore), m.store[:]) {
+		values := make(map[string][]byte)
+		err := m.each(tx, bucketJournal, func(k, v []byte) bool {
+			values[string(k)] = v
+			return true
+		})
+		if err != nil {
+			return err
+		}
+		if !bytes.Equal(values[string(keyStore)], m.store[:]) {
 			return fmt.Errorf("%w: %s belongs to another store", ErrDamaged, m.name)
 		}
-		b := bucket.Get(keyState)
+		b := values[string(keyState)]
 		if len(b) != 40 {
 			return m.bad(bucketJournal)
 		}
 		c.first, c.batch, c.used = le.Uint64(b), le.Uint64(b[24:]), int64(le.Uint64(b[32:]))
 		c.applied = parsePosition(b[8:])
 		var ok bool
-		if c.scrub, ok = decodeScrub(bucket.Get(keyScrub)); !ok {
+		if c.scrub, ok = decodeScrub(values[string(keyScrub)]); !ok {
 			return m.bad(bucketJournal)
 		}
-		if c.end, ok = decodeEnd(bucket.Get(keyEnd)); !ok {
+		if c.end, ok = decodeEnd(values[string(keyEnd)]); !ok {
 			return m.bad(bucketJournal)
 		}
-		if b := bucket.Get(keyDamage); len(b) == 8 {
+		if b := values[string(keyDamage)]; len(b) == 8 {
 			c.damage = savedDamage{true, le.Uint64(b)}
 		}
-		err := tx.Bucket(bucketCopysets).ForEach(func(k, v []byte) error {
+		err = m.each(tx, bucketCopysets, func(k, v []byte) bool {
 			if len(k) != 4 || len(v) != 48 {
-				return m.bad(bucketCopysets)
+				return false
 			}
 			c.copysets[chunk.CopysetID(be.Uint32(k))] = savedCopyset{
 				promised: chunk.Epoch(le.Uint64(v)),
@@ -251,21 +318,36 @@ func (m *meta) load() (*capture, error) {
 				trusted:  chunk.LSN(le.Uint64(v[40:])),
 				tokens:   make(map[chunk.VolumeID]chunk.Token),
 			}
-			return nil
+			return true
 		})
 		if err != nil {
 			return err
 		}
-		return tx.Bucket(bucketTokens).ForEach(func(k, v []byte) error {
+		return m.each(tx, bucketTokens, func(k, v []byte) bool {
 			if len(k) != 12 || len(v) != 16 || c.copysets[chunk.CopysetID(be.Uint32(k))].tokens == nil {
-				return m.bad(bucketTokens)
+				return false
 			}
 			token := chunk.Token{Attachment: le.Uint64(v), Seq: chunk.Seq(le.Uint64(v[8:]))}
 			c.copysets[chunk.CopysetID(be.Uint32(k))].tokens[chunk.VolumeID(be.Uint64(k[4:]))] = token
-			return nil
+			return true
 		})
 	})
 	return c, err
+}
+
+// each calls valid for all keys of a bucket. It returns an error if one is corrupt or not valid.
+func (m *meta) each(tx *bbolt.Tx, name string, valid func(key, value []byte) bool) error {
+	ok := !m.plain || tx.Bucket([]byte(name)) != nil
+	if ok {
+		err := m.bucket(name).Each(tx, nil, nil, func(key, value []byte) bool {
+			ok = valid(key, value)
+			return ok
+		})
+		if err != nil || ok {
+			return err
+		}
+	}
+	return m.bad(name)
 }
 
 func encodeScrub(s Scrub) []byte {
@@ -326,7 +408,7 @@ func parsePosition(b []byte) journal.Position {
 // forgetEnd deletes the saved end before the journal is written again, so that the next Open
 // replays it.
 func (m *meta) forgetEnd() error {
-	err := m.db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(bucketJournal).Delete(keyEnd) })
+	err := m.db.Update(func(tx *bbolt.Tx) error { return m.bucket(bucketJournal).Delete(tx, keyEnd) })
 	if err != nil {
 		return fmt.Errorf("save to %s: %w", m.name, err)
 	}
@@ -337,9 +419,9 @@ func (m *meta) forgetEnd() error {
 func (m *meta) saveDamage(d savedDamage) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
 		if !d.suspect {
-			return tx.Bucket(bucketJournal).Delete(keyDamage)
+			return m.bucket(bucketJournal).Delete(tx, keyDamage)
 		}
-		return tx.Bucket(bucketJournal).Put(keyDamage, binary.LittleEndian.AppendUint64(nil, d.left))
+		return m.bucket(bucketJournal).Put(tx, keyDamage, binary.LittleEndian.AppendUint64(nil, d.left))
 	})
 	if err != nil {
 		return fmt.Errorf("save to %s: %w", m.name, err)
@@ -347,6 +429,6 @@ func (m *meta) saveDamage(d savedDamage) error {
 	return nil
 }
 
-func (m *meta) bad(bucket []byte) error {
+func (m *meta) bad(bucket string) error {
 	return fmt.Errorf("%w: %s, bucket %s", ErrDamaged, m.name, bucket)
 }

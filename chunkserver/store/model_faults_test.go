@@ -8,10 +8,12 @@ import (
 	"slices"
 	"strings"
 
+	"go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -46,6 +48,7 @@ var required = []string{
 	"fault in format 7: no space", "fault in format 7: no file descriptor",
 	"fault in format 7: flipped bits in slots", "fault in format 7: bad sector in slots",
 	"fault in format 7: flipped bits in index", "fault in format 7: bad sector in index",
+	"fault in format 7: flipped bits in index.db",
 }
 
 // aim plans a crash or an I/O error at one of the next n operations that match ops; see Disk.Aim.
@@ -135,6 +138,10 @@ var checkpointOps = []string{"sync slots", "write index", "sync index", vfstest.
 // loseRecords damages the index. Until the next resync, reads may fail but never return other data.
 func (r *run) loseRecords() {
 	r.checkpoint()
+	if r.rng.IntN(3) == 0 {
+		r.loseValue()
+		return
+	}
 	pages := r.disk.Unshared()[indexFile]
 	if len(pages) == 0 {
 		return
@@ -146,6 +153,30 @@ func (r *run) loseRecords() {
 	r.damage(indexFile, page)
 	if r.rng.IntN(2) == 0 {
 		r.restart() // empties the cache
+	}
+}
+
+// loseValue flips a bit in a value of index.db. TestFlippedBitInDatabase covers keys and pages. It
+// damages only one of the buckets that replace each other, and spares those that Open needs.
+func (r *run) loseValue() {
+	names := []string{r.fragile, r.fragile, "slots.counts", "index.counts", "lives", "slow", "loose", "corrections", "turns"}
+	name, nth, bit := names[r.rng.IntN(len(names))], r.rng.Int(), r.rng.Int()
+	r.incomplete, r.leaky = true, true
+	err := r.s.meta.db.Update(func(tx *bbolt.Tx) error {
+		keys := slices.Collect(kv.Bucket(name).Keys(tx, nil, nil))
+		if len(keys) == 0 {
+			return nil
+		}
+		bucket, key := tx.Bucket([]byte(name)), keys[nth%len(keys)]
+		value := slices.Clone(bucket.Get(key))
+		value[bit/8%len(value)] ^= 1 << (bit % 8)
+		r.note("key %x in bucket %s is damaged", key, name)
+		r.counts["fault in format 7: flipped bits in index.db"]++
+		return bucket.Put(key, value)
+	})
+	r.tolerate(err)
+	if r.rng.IntN(2) == 0 {
+		r.restart()
 	}
 }
 

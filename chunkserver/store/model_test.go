@@ -163,6 +163,7 @@ type run struct {
 	rotting   bool         // blocks get damaged, and are repaired with what the twin has
 	forgetful bool         // index records get damaged, and are restored from the twin
 	crowded   bool         // others fill the disk, and take all file descriptors, now and then
+	fragile   string       // the bucket with chunks, or one of its secondary keys, that may get damaged
 	lagging   bool         // entries stay uncommitted for long
 	maxParts  int          // most whole parts in one write; they go to slots from some step on
 	converts  int          // one in so many steps starts the conversion to format 7; 0: none does
@@ -197,6 +198,7 @@ func runHistory(t *testing.T, seed uint64, length int, counts counts, data *stam
 		}
 	}()
 	r.rotting, r.forgetful, r.crowded = r.rng.IntN(4) == 0, r.rng.IntN(6) == 0, r.rng.IntN(3) == 0
+	r.fragile = []string{"chunks", "chunks", "chunks", "members", "relatives", "layers"}[r.rng.IntN(6)]
 	r.lagging = r.rng.IntN(6) == 0
 	r.maxParts = []int{0, 0, 0, 1, 1, 2}[r.rng.IntN(6)]
 	r.converts = []int{0, 1, 1, 1, 1, 4, 8, 16}[r.rng.IntN(8)]
@@ -204,17 +206,12 @@ func runHistory(t *testing.T, seed uint64, length int, counts counts, data *stam
 	defer r.openTwin()()
 	r.create()
 	for range length {
-		if t.Failed() {
-			break
+		if r.step(); r.failed {
+			r.s.Close()
+			return
 		}
-		r.step()
 	}
-	if !t.Failed() {
-		r.finish()
-	}
-	if t.Failed() {
-		r.s.Close()
-	}
+	r.finish()
 	r.counts["files shared in format 6"] += r.disk.Count("link layers")
 	r.counts["files unshared in format 6"] += r.disk.Count("rename layer.tmp")
 	r.disk.Discard()

@@ -135,7 +135,7 @@ func (r *run) finish() {
 	}
 	r.resync()
 	r.check()
-	for len(r.volumes) > 0 && !r.t.Failed() {
+	for len(r.volumes) > 0 {
 		for _, v := range slices.Clone(r.volumes) {
 			for i := len(v.snaps) - 1; i >= 0; i-- {
 				r.deleteSnapshot(v, i)

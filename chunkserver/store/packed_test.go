@@ -526,6 +526,12 @@ func TestLostDirectoryIsDetected(t *testing.T) {
 	if !errors.Is(err, ErrDamaged) {
 		t.Errorf("read = %v", err)
 	}
+	r.apply(writeOp(clone, 2, 1, stamped(3, 1))) // does not stop the store
+	r.reopen()
+	r.expect(head(2), 0, 1, stamped(3, 1))
+	if copysets, err := r.Incomplete(); len(copysets) != 1 || err != nil {
+		t.Errorf("incomplete copysets %v: %v", copysets, err)
+	}
 	r.apply(deletion(clone))
 	r.expect(head(1), 0, 0, stamped(1, 1))
 }

@@ -56,7 +56,7 @@ var imports = map[string][]string{
 	"chunkserver/resync": {"chunkserver/chunk"},
 	"chunkserver/sleep":  {},
 	"chunkserver/space":  {"chunkserver/chunk"},
-	"chunkserver/store":  {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/store/files", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/index", "chunkserver/store/internal/writeback", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn"},
+	"chunkserver/store":  {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/store/files", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/index", "chunkserver/store/internal/kv", "chunkserver/store/internal/writeback", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn"},
 	// Knows where blocks are, not what they mean.
 	"chunkserver/store/files": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/slots", "chunkserver/store/vfs"},
 	// Stores records; callbacks apply them.
@@ -66,7 +66,7 @@ var imports = map[string][]string{
 	"chunkserver/store/internal/blockspace": {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/internal/kv", "chunkserver/store/slots", "chunkserver/store/vfs"},
 	"chunkserver/store/internal/digest":     {"chunkserver/chunk"},
 	"chunkserver/store/internal/index":      {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/space", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/digest", "chunkserver/store/internal/kv", "chunkserver/store/slots"},
-	"chunkserver/store/internal/kv":         {"chunkserver/chunk"},
+	"chunkserver/store/internal/kv":         {"chunkserver/bolt", "chunkserver/chunk"},
 	"chunkserver/store/internal/writeback":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/internal/blockspace"},
 	"chunkserver/store/slots":               {"chunkserver/chunk"},
 	"chunkserver/store/vfs":                 {"chunkserver/chunk", "chunkserver/turn"},

@@ -263,19 +263,16 @@ func (t *Table) Discard(a blockspace.Addr) {
 }
 
 // Delete removes all layers of a chunk without reading its records. The next checkpoint reads them
-// and frees their blocks. If the chunk's directory is corrupt, its blocks are never freed.
+// and frees their blocks.
 func (t *Table) Delete(ref chunk.Ref, by Stamp) error {
 	c, err := t.lock(ref, true)
-	if errors.Is(err, chunk.ErrDamaged) {
-		t.mu.Lock()
-		c = &state{version: version{ref: ref}}
-	} else if err != nil {
+	if err != nil {
 		return err
-	} else if len(c.layers) == 0 {
-		t.unlock()
-		return nil
 	}
 	defer t.unlock()
+	if len(c.layers) == 0 {
+		return nil
+	}
 	t.removalsAt(ref.Index).Add(1)
 	t.garbage = append(t.garbage, c)
 	t.dirtyBytes.Add(int64(len(c.pages)) * chunk.BlockSize) // bounds the reads of the next checkpoint

@@ -414,6 +414,8 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 	value, unreadable := bucketChunks.Get(tx, key)
 	if value != nil {
 		old, _ = decodeLayers(value)
+	} else if unreadable != nil || bucketRelatives.Has(tx, relativeKey(c.ref)) {
+		old, _ = recoverDirectory(tx, c.ref)
 	}
 	moved := value != nil && old.copyset != c.copyset
 	if moved {
@@ -431,7 +433,7 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 	}
 	m, inCopyset := c.member(now), memberKey(c.copyset, c.ref)
 	b.set(bucketMembers, inCopyset, m.encode())
-	if was := old.member(now); was.lost != m.lost || unreadable != nil {
+	if was := old.member(now); was.lost != m.lost || value == nil && m.lost {
 		b.mark(bucketLost, inCopyset, m.lost)
 	}
 	if !exists {
@@ -469,7 +471,7 @@ const (
 // expire removes old tombstones, and raises the horizons above them.
 func (t *Table) expire(tx *bbolt.Tx, u *Capture) error {
 	var expired [][]byte
-	_ = bucketTombstones.Each(tx, nil, nil, func(key, _ []byte) bool { // a corrupt key only delays the rest
+	_ = bucketTombstones.Each(tx, nil, nil, func(key, _ []byte) bool { // a corrupt tombstone stays
 		old := u.Now.Sub(time.Unix(int64(be.Uint64(key)), 0)) > tombstoneLife
 		if old {
 			expired = append(expired, bytes.Clone(key))

@@ -113,12 +113,13 @@ type Candidate struct {
 // Candidates returns up to limit candidates of a list that follow after.
 func (t *Table) Candidates(list List, after chunk.Ref, limit int) (found []Candidate, err error) {
 	err = t.view(func(tx *bbolt.Tx) error {
-		return listBuckets[list].Each(tx, nil, chunkKey(after), func(key, value []byte) bool {
+		_ = listBuckets[list].Each(tx, nil, chunkKey(after), func(key, value []byte) bool { // compaction is optional
 			if ref := parseChunkKey(key); ref != after {
 				found = append(found, Candidate{ref, le.Uint64(value)})
 			}
 			return len(found) < limit
 		})
+		return nil
 	})
 	return found, err
 }

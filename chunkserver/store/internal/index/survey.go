@@ -146,13 +146,14 @@ func (t *Table) relatives(copyset chunk.CopysetID, ref chunk.Ref) (volumes []chu
 	t.mu.Unlock()
 	prefix := be.AppendUint32(nil, ref.Index)
 	err = t.view(func(tx *bbolt.Tx) error {
-		return bucketRelatives.Each(tx, prefix, prefix, func(key, value []byte) bool {
+		_ = bucketRelatives.Each(tx, prefix, prefix, func(key, value []byte) bool { // a corrupt key only costs space
 			volume := chunk.VolumeID(be.Uint64(key[4:]))
 			if volume < ref.Volume && chunk.CopysetID(le.Uint32(value)) == copyset {
 				volumes = append(volumes, volume)
 			}
 			return volume < ref.Volume
 		})
+		return nil
 	})
 	slices.SortFunc(volumes, cmp.Compare)
 	return slices.Compact(volumes), err

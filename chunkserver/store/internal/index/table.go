@@ -165,14 +165,17 @@ func (t *Table) lock(ref chunk.Ref, wait bool) (*state, error) {
 		if !wait {
 			return nil, ErrWouldBlock
 		}
-		c, err := t.load(ref)
+		c, recovered, err := t.load(ref)
 		if err != nil {
 			return nil, err
 		}
 		t.mu.Lock()
 		if t.saves == saves && t.chunks[ref] == nil { // otherwise c may be stale
 			t.chunks[ref] = c
-			t.cacheChunk(c)
+			if t.cacheChunk(c); recovered {
+				t.touch(c)
+				t.freeing.Store(true)
+			}
 		}
 	}
 }
@@ -193,22 +196,41 @@ func (t *Table) view(fn func(*bbolt.Tx) error) error {
 
 // load reads a chunk's directory. A chunk exists unless two buckets agree that it does not, so the
 // loss of one key cannot expose the data of a clone's parent.
-func (t *Table) load(ref chunk.Ref) (*state, error) {
-	c := &state{version: version{ref: ref}}
-	err := t.view(func(tx *bbolt.Tx) error {
+func (t *Table) load(ref chunk.Ref) (c *state, recovered bool, err error) {
+	c = &state{version: version{ref: ref}}
+	err = t.view(func(tx *bbolt.Tx) error {
 		value, err := bucketChunks.Get(tx, chunkKey(ref))
 		if value != nil {
 			c.directory = decodeDirectory(value)
-			return nil
+		} else if err != nil || bucketRelatives.Has(tx, relativeKey(ref)) {
+			c.directory, err = recoverDirectory(tx, ref)
+			recovered = len(c.layers) > 0
 		}
-		if other, failed := bucketRelatives.Get(tx, relativeKey(ref)); err != nil || failed != nil || other != nil {
-			return fmt.Errorf("chunk %v: %w", ref, bucketChunks.Damaged(chunkKey(ref)))
-		}
-		return nil
+		return err
 	})
 	_, lost := c.parts()
 	c.hasLost = lost != 0
-	return c, err
+	return c, recovered, err
+}
+
+// recoverDirectory replaces a corrupt or missing directory. The secondary keys list its layers, of
+// which all parts count as lost. There are none if a flipped bit has changed another key into this
+// chunk's. The old pages and their blocks are never freed.
+func recoverDirectory(tx *bbolt.Tx, ref chunk.Ref) (d directory, err error) {
+	err = eachLayer(tx, ref, func(copyset chunk.CopysetID, seq chunk.Seq) {
+		d.copyset, d.layers = copyset, append(d.layers, layerParts{seq, all, all})
+	})
+	if err == nil && len(d.layers) > 0 {
+		var value []byte
+		if value, err = bucketMembers.Get(tx, memberKey(d.copyset, ref)); value != nil {
+			d.lsn, d.inherits = decodeMember(value).lsn, true
+			return d, nil
+		}
+	}
+	if err != nil || len(d.layers) > 0 {
+		return directory{}, fmt.Errorf("chunk %v: %w", ref, errors.Join(bucketChunks.Damaged(chunkKey(ref)), err))
+	}
+	return d, nil
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -121,6 +121,19 @@ func eachWritten(tx *bbolt.Tx, s shard, ranges []chunk.Range, fn func(index uint
 	}
 }
 
+// eachLayer calls fn for the saved layers of a chunk, in ascending order. It reads all keys of the
+// chunk's volume.
+func eachLayer(tx *bbolt.Tx, ref chunk.Ref, fn func(chunk.CopysetID, chunk.Seq)) error {
+	return bucketLayers.Each(tx, volumeKey(ref.Volume), volumeKey(ref.Volume), func(key, value []byte) bool {
+		for ; len(value) > 0; value = value[2:] {
+			if be.Uint32(key[shardKeyLen+8:])+uint32(le.Uint16(value)) == ref.Index {
+				fn(chunk.CopysetID(be.Uint32(key[8:])), chunk.Seq(be.Uint64(key[shardKeyLen:])))
+			}
+		}
+		return true
+	})
+}
+
 // hasLayerIn reports whether a layer's sequence number is in any of the ranges.
 func (d *directory) hasLayerIn(ranges []chunk.Range) bool {
 	return slices.ContainsFunc(ranges, func(r chunk.Range) bool {
