@@ -148,14 +148,7 @@ func (s *State) Attachments() []Attachment { return slices.Collect(s.Attachments
 
 // AttachmentsFrom iterates over the attachments in ID order, starting at id.
 func (s *State) AttachmentsFrom(id uint64) iter.Seq[Attachment] {
-	return func(yield func(Attachment) bool) {
-		c := s.bucket(Attachment{}.table()).cursor()
-		for k, data := c.Seek([]byte(number(id))); k != nil; k, data = c.Next() {
-			if !yield(read[Attachment](s, data)) {
-				return
-			}
-		}
-	}
+	return recordsFrom[Attachment](s, []byte(number(id)))
 }
 
 // Attached returns the numbers of writable and read-only attachments.

@@ -49,15 +49,17 @@ func (s *State) startClock() {
 func (c Tick) apply(s *State) (any, error) {
 	s.compare = c.Clock/comparePeriod > s.Clock()/comparePeriod
 	s.setMeta(metaClock, max(s.Clock(), c.Clock))
-	for _, cs := range s.Chunkservers() {
-		away := slices.Contains(c.Away, cs.ID)
-		switch {
-		case away && cs.Away == 0:
+	var changed []Chunkserver
+	for cs := range recordsFrom[Chunkserver](s, nil) {
+		if away := slices.Contains(c.Away, cs.ID); away != (cs.Away != 0) {
+			changed = append(changed, cs)
+		}
+	}
+	for _, cs := range changed {
+		if cs.Away == 0 {
 			cs.Away = s.Clock()
-		case !away && cs.Away != 0:
+		} else {
 			cs.Away = 0
-		default:
-			continue
 		}
 		put(s, cs)
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"iter"
 	"maps"
 	"math"
 	"slices"
@@ -90,7 +91,9 @@ var buckets = []string{
 
 // number encodes n for use in a key.
 func number[N ~uint64 | ~uint32](n N) string {
-	return string(binary.BigEndian.AppendUint64(nil, uint64(n)))
+	var b [8]byte
+	binary.BigEndian.PutUint64(b[:], uint64(n))
+	return string(b[:])
 }
 
 // fromNumber is the inverse of number.
@@ -101,9 +104,9 @@ func text(s string) string { return s + "\x00" }
 
 func (s *State) bucket(name string) table {
 	if s.trial != nil {
-		return s.trial.tables[name]
+		return table{memory: s.trial.table(name)}
 	}
-	return bucket{s.tx.Bucket([]byte(name))}
+	return table{bucket: s.tx.Bucket([]byte(name))}
 }
 
 // must panics on an error that only corruption or a bug can cause. bolt.Try converts the panic into
@@ -115,67 +118,82 @@ func must(err error) {
 }
 
 // load returns the record under a key.
-func load[R record](s *State, key []byte) (r R, ok bool) {
-	data := s.bucket(r.table()).Get(key)
-	if data == nil {
-		return r, false
+func load[R record](s *State, key []byte) (r R, ok bool) { return lookUp[R](s.bucket(r.table()), key) }
+
+// lookUp decodes the JSON value under a key.
+func lookUp[T any](t table, key []byte) (value T, ok bool) {
+	if t.memory != nil {
+		if e := t.memory.get(key); e != nil {
+			return decodeEntry[T](e), true
+		}
+	} else if data := t.Get(key); data != nil {
+		return parse[T](data), true
 	}
-	return read[R](s, data), true
+	return value, false
 }
 
-// read decodes a record. A Trial caches decoded records, because simulations read the same ones
-// repeatedly.
-func read[R record](s *State, data []byte) R {
-	if s.trial == nil {
-		return parse[R](data)
-	}
-	if r, ok := s.trial.known[&data[0]].(R); ok {
-		return r
-	}
-	r := parse[R](data)
-	s.trial.cache(data, r)
-	return r
+func parse[T any](data []byte) (value T) {
+	must(json.Unmarshal(data, &value))
+	return value
 }
 
-func parse[R record](data []byte) (r R) {
-	must(json.Unmarshal(data, &r))
-	return r
+func marshal(value any) []byte {
+	data, err := json.Marshal(value)
+	must(err)
+	return data
+}
+
+// recordsFrom iterates over the records of a type in the order of their keys, starting at a key.
+func recordsFrom[R record](s *State, first []byte) iter.Seq[R] {
+	return func(yield func(R) bool) {
+		var r R
+		t := s.bucket(r.table())
+		if m := t.memory; m != nil {
+			i, _ := m.find(first)
+			for i < len(m.entries) && yield(decodeEntry[R](m.entries[i])) {
+				i++
+			}
+			return
+		}
+		c := t.cursor()
+		key, data := c.Seek(first)
+		for key != nil && yield(parse[R](data)) {
+			key, data = c.Next()
+		}
+	}
 }
 
 // all returns all records of a type, in the order of their keys.
 func all[R record](s *State) []R {
-	records := make([]R, 0, 8)
 	var r R
-	must(s.bucket(r.table()).ForEach(func(_, data []byte) error {
-		records = append(records, read[R](s, data))
-		return nil
-	}))
+	records := []R{}
+	if s.trial != nil {
+		records = make([]R, 0, len(s.trial.table(r.table()).entries))
+	}
+	for r := range recordsFrom[R](s, nil) {
+		records = append(records, r)
+	}
 	return records
 }
 
 // put inserts or replaces a record and updates the indexes and totals.
 func put[R record](s *State, r R) {
 	var before []indexEntry
-	old, ok := load[R](s, r.key())
+	t, key := s.bucket(r.table()), r.key()
+	old, ok := lookUp[R](t, key)
 	if ok {
 		before = old.entries()
 	}
 	s.updateProvisioned(old, r)
 	s.updatePlacementVersion(r)
-	if after := r.entries(); !slices.Equal(before, after) {
-		s.removeEntries(before)
-		s.addEntries(after)
-	}
-	data, err := json.Marshal(r)
-	must(err)
-	must(s.bucket(r.table()).Put(r.key(), data))
-	if s.trial != nil {
-		switch any(r).(type) {
-		case Snapshot, Task, Reservation: // not cached, because they have fields that are not stored
-		default:
-			s.trial.cache(data, r)
+	s.replaceEntries(before, r.entries())
+	if t.memory != nil {
+		if decoded := cacheable(r); decoded != nil {
+			t.memory.put(key, nil, decoded)
+			return
 		}
 	}
+	must(t.Put(key, marshal(r)))
 }
 
 // remove deletes the record that has the key of r.
@@ -184,7 +202,7 @@ func remove[R record](s *State, r R) {
 	if !ok {
 		return
 	}
-	s.removeEntries(old.entries())
+	s.replaceEntries(old.entries(), nil)
 	s.updateProvisioned(old, nil)
 	s.updatePlacementVersion(r)
 	must(s.bucket(r.table()).Delete(r.key()))
@@ -194,7 +212,8 @@ func remove[R record](s *State, r R) {
 func (e indexEntry) fullKey() []byte { return indexKey(e.index, e.group, e.key) }
 
 func indexKey(i index, group, key string) []byte {
-	return slices.Concat([]byte{byte(i)}, []byte(group), []byte(key))
+	full := append(make([]byte, 0, 1+len(group)+len(key)), byte(i))
+	return append(append(full, group...), key...)
 }
 
 // hasIndex reports whether the state's format maintains index i.
@@ -234,23 +253,19 @@ func (s *State) buildIndex(i index) {
 	}
 }
 
-func (s *State) addEntries(entries []indexEntry) {
-	for _, e := range entries {
-		if !s.hasIndex(e.index) {
-			continue
+// replaceEntries updates the index for a record that had the entries before.
+func (s *State) replaceEntries(before, after []indexEntry) {
+	for _, e := range before {
+		if !slices.Contains(after, e) && s.hasIndex(e.index) {
+			must(s.bucket(bucketIndex).Delete(e.fullKey()))
+			s.countOut(e)
 		}
-		must(s.bucket(bucketIndex).Put(e.fullKey(), []byte(e.value)))
-		s.countIn(e)
 	}
-}
-
-func (s *State) removeEntries(entries []indexEntry) {
-	for _, e := range entries {
-		if !s.hasIndex(e.index) {
-			continue
+	for _, e := range after {
+		if !slices.Contains(before, e) && s.hasIndex(e.index) {
+			must(s.bucket(bucketIndex).Put(e.fullKey(), []byte(e.value)))
+			s.countIn(e)
 		}
-		must(s.bucket(bucketIndex).Delete(e.fullKey()))
-		s.countOut(e)
 	}
 }
 
@@ -263,9 +278,10 @@ func (s *State) find(i index, group, key string) []byte {
 // group may also be a prefix of several groups; keys then include the rest of the group. fn must
 // not modify the state.
 func (s *State) scan(i index, group, from string, fn func(key, value []byte) bool) {
-	prefix := indexKey(i, group, "")
+	first := indexKey(i, group, from)
+	prefix := first[:len(first)-len(from)]
 	c := s.bucket(bucketIndex).cursor()
-	for k, v := c.Seek(append(prefix, from...)); bytes.HasPrefix(k, prefix); k, v = c.Next() {
+	for k, v := c.Seek(first); bytes.HasPrefix(k, prefix); k, v = c.Next() {
 		if !fn(k[len(prefix):], v) {
 			return
 		}

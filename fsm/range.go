@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"encoding/json"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -46,17 +45,13 @@ type Unused struct {
 var keyUnused = []byte("unused")
 
 // Unused returns the ranges that belong to no pool.
-func (s *State) Unused() (unused []Unused) {
-	if data := s.bucket(bucketMeta).Get(keyUnused); data != nil {
-		must(json.Unmarshal(data, &unused))
-	}
-	return unused
+func (s *State) Unused() []Unused {
+	unused, _ := lookUp[[]Unused](s.bucket(bucketMeta), keyUnused)
+	return slices.Clone(unused) // a Trial caches it
 }
 
 func (s *State) setUnused(unused []Unused) {
-	data, err := json.Marshal(unused)
-	must(err)
-	must(s.bucket(bucketMeta).Put(keyUnused, data))
+	must(s.bucket(bucketMeta).Put(keyUnused, marshal(unused)))
 	s.next(counterPlacement)
 }
 
@@ -83,7 +78,7 @@ func (s *State) AllCopysets() []chunk.Copyset {
 			copysets[id] = chunk.Copyset{ID: id, Epoch: u.Epoch}
 		}
 	}
-	for _, set := range all[copyset](s) {
+	for set := range recordsFrom[copyset](s, nil) {
 		copysets[set.ID] = set.Copyset
 	}
 	return copysets

@@ -51,7 +51,8 @@ func (e indexEntry) lowest() int {
 
 // span returns the key, in the counts bucket, of the span of a level that starts at first.
 func span(level int, i index, group, first string) []byte {
-	return slices.Concat([]byte{byte(level), byte(i)}, []byte(group), []byte(first))
+	key := append(make([]byte, 0, 2+len(group)+len(first)), byte(level), byte(i))
+	return append(append(key, group...), first...)
 }
 
 // count returns the number of entries in a group.
@@ -130,12 +131,13 @@ func countAll(index map[string]indexEntry) map[string]int {
 
 // enclosingSpan returns the span of a level that contains e, ignoring a span that starts at e.
 func (s *State) enclosingSpan(level int, e indexEntry) []byte {
-	whole := span(level, e.index, e.group, "")
+	own := span(level, e.index, e.group, e.key)
+	whole := own[:len(own)-len(e.key)]
 	if level == wholeGroup {
 		return whole
 	}
 	c := s.bucket(bucketCounts).cursor()
-	if k, _ := c.Seek(span(level, e.index, e.group, e.key)); k == nil {
+	if k, _ := c.Seek(own); k == nil {
 		return whole // the bucket has no top-level spans, which sort last, so it is empty
 	}
 	if before, _ := c.Prev(); bytes.HasPrefix(before, whole) {

@@ -223,6 +223,9 @@ func (s *State) Lost(name string) bool {
 // Settled reports whether the last revival is known not to reuse numbers: the chunkservers have
 // been queried, and copysets have members again.
 func (s *State) Settled() bool {
+	if s.Revived() == 0 {
+		return true
+	}
 	settled := true
 	for _, p := range all[pool](s) {
 		for _, r := range p.ranges() {

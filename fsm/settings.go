@@ -1,10 +1,6 @@
 package fsm
 
-import (
-	"encoding/json"
-
-	"github.com/google/uuid"
-)
+import "github.com/google/uuid"
 
 // Settings is the cluster-wide configuration.
 type Settings struct {
@@ -32,13 +28,10 @@ var keySettings = []byte("settings")
 
 // Settings returns the settings in effect.
 func (s *State) Settings() Settings {
-	data := s.bucket(bucketMeta).Get(keySettings)
-	if data == nil {
-		return DefaultSettings(uuid.Nil)
+	if settings, ok := lookUp[Settings](s.bucket(bucketMeta), keySettings); ok {
+		return settings
 	}
-	var settings Settings
-	must(json.Unmarshal(data, &settings))
-	return settings
+	return DefaultSettings(uuid.Nil)
 }
 
 func (c InitCluster) apply(s *State) (any, error) {
@@ -53,9 +46,7 @@ func (c InitCluster) apply(s *State) (any, error) {
 	if held := s.Settings(); held.Cluster != uuid.Nil {
 		return held, nil
 	}
-	data, err := json.Marshal(c.Settings)
-	must(err)
-	must(s.bucket(bucketMeta).Put(keySettings, data))
+	must(s.bucket(bucketMeta).Put(keySettings, marshal(c.Settings)))
 	s.makeDirectories(c.Time)
 	return c.Settings, nil
 }

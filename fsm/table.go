@@ -2,98 +2,185 @@ package fsm
 
 import (
 	"bytes"
+	"encoding/binary"
 	"slices"
 
 	"go.etcd.io/bbolt"
 )
 
 // A table is an ordered key-value map: a bbolt bucket, or its in-memory replacement in a Trial.
-// Returned slices must not be modified, and are valid only as long as the State.
-type table interface {
-	Get(key []byte) (value []byte)
-	Put(key, value []byte) error
-	Delete(key []byte) error
-	ForEach(fn func(key, value []byte) error) error
-	cursor() cursor
+// Returned slices must not be modified, and are valid only as long as the State. It is not an
+// interface, so that keys and cursors can stay on the stack.
+type table struct {
+	bucket *bbolt.Bucket
+	memory *memory // used instead of bucket if not nil
 }
 
-// A cursor iterates over a table. It returns a nil key past either end.
-type cursor interface {
-	First() (key, value []byte)
-	Seek(from []byte) (key, value []byte)
-	Next() (key, value []byte)
-	Prev() (key, value []byte)
-}
-
-// A bucket is a table in the bbolt file.
-type bucket struct{ *bbolt.Bucket }
-
-func (b bucket) cursor() cursor { return b.Cursor() }
-
-// A memory is an in-memory table for a Trial. The zero value is empty.
-type memory struct{ entries []entry }
-
-type entry struct{ key, value []byte }
-
-// find returns the position of key, or the position at which it would be inserted.
-func (m *memory) find(key []byte) (i int, found bool) {
-	return slices.BinarySearchFunc(m.entries, key, func(e entry, key []byte) int { return bytes.Compare(e.key, key) })
-}
-
-func (m *memory) Get(key []byte) []byte {
-	if i, found := m.find(key); found {
-		return m.entries[i].value
+func (t table) Get(key []byte) (value []byte) {
+	if t.memory == nil {
+		return t.bucket.Get(key)
+	}
+	if e := t.memory.get(key); e != nil {
+		return e.encoded()
 	}
 	return nil
 }
 
-func (m *memory) Put(key, value []byte) error {
-	i, found := m.find(key)
-	if !found {
-		m.entries = slices.Insert(m.entries, i, entry{key: key})
+func (t table) Put(key, value []byte) error {
+	if t.memory == nil {
+		return t.bucket.Put(key, value)
 	}
-	m.entries[i].value = value
+	t.memory.put(key, value, nil)
 	return nil
 }
 
-func (m *memory) Delete(key []byte) error {
-	if i, found := m.find(key); found {
-		m.entries = slices.Delete(m.entries, i, i+1)
+func (t table) Delete(key []byte) error {
+	if t.memory == nil {
+		return t.bucket.Delete(key)
+	}
+	if i, found := t.memory.find(key); found {
+		t.memory.entries = slices.Delete(t.memory.entries, i, i+1)
 	}
 	return nil
 }
 
-func (m *memory) ForEach(fn func(key, value []byte) error) error {
-	for _, e := range m.entries {
-		if err := fn(e.key, e.value); err != nil {
+func (t table) ForEach(fn func(key, value []byte) error) error {
+	c := t.cursor()
+	for key, value := c.First(); key != nil; key, value = c.Next() {
+		if err := fn(key, value); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (m *memory) cursor() cursor { return &memoryCursor{m, 0} }
-
-// A memoryCursor is a cursor over a memory, positioned at entry i.
-type memoryCursor struct {
-	*memory
-	i int
+func (t table) cursor() *cursor {
+	c := &cursor{memory: t.memory}
+	if t.memory == nil {
+		c.bolt = t.bucket.Cursor()
+	}
+	return c
 }
 
-func (w *memoryCursor) at(i int) (key, value []byte) {
-	if w.i = i; i < 0 || i >= len(w.entries) {
+// A cursor iterates over a table. It returns a nil key past either end.
+type cursor struct {
+	bolt   *bbolt.Cursor
+	memory *memory // used instead of bolt if not nil
+	i      int     // position in memory
+}
+
+func (c *cursor) First() (key, value []byte) {
+	if c.memory == nil {
+		return c.bolt.First()
+	}
+	return c.at(0)
+}
+
+func (c *cursor) Seek(from []byte) (key, value []byte) {
+	if c.memory == nil {
+		return c.bolt.Seek(from)
+	}
+	i, _ := c.memory.find(from)
+	return c.at(i)
+}
+
+func (c *cursor) Next() (key, value []byte) {
+	if c.memory == nil {
+		return c.bolt.Next()
+	}
+	return c.at(c.i + 1)
+}
+
+func (c *cursor) Prev() (key, value []byte) {
+	if c.memory == nil {
+		return c.bolt.Prev()
+	}
+	return c.at(c.i - 1)
+}
+
+func (c *cursor) at(i int) (key, value []byte) {
+	if c.i = i; i < 0 || i >= len(c.memory.entries) {
 		return nil, nil
 	}
-	return w.entries[i].key, w.entries[i].value
+	e := c.memory.entries[i]
+	return e.key, e.encoded()
 }
 
-func (w *memoryCursor) First() (key, value []byte) { return w.at(0) }
+// A memory is an in-memory table for a Trial. The zero value is empty.
+type memory struct{ entries []*entry }
 
-func (w *memoryCursor) Seek(from []byte) (key, value []byte) {
-	i, _ := w.find(from)
-	return w.at(i)
+// An entry has a value in encoded or decoded form, or in both. Simulations read the same records
+// repeatedly and almost never need their JSON, so each form is computed when it is first needed.
+type entry struct {
+	head       uint64 // see headOf
+	key, value []byte
+	decoded    any
 }
 
-func (w *memoryCursor) Next() (key, value []byte) { return w.at(w.i + 1) }
+// headOf returns the first 8 bytes of a key, which decide most comparisons.
+func headOf(key []byte) uint64 {
+	if len(key) >= 8 {
+		return binary.BigEndian.Uint64(key)
+	}
+	var head uint64
+	for i, b := range key {
+		head |= uint64(b) << (56 - 8*i)
+	}
+	return head
+}
 
-func (w *memoryCursor) Prev() (key, value []byte) { return w.at(w.i - 1) }
+func (e *entry) encoded() []byte {
+	if e.value == nil && e.decoded != nil {
+		e.value = marshal(e.decoded)
+	}
+	return e.value
+}
+
+// decodeEntry returns the value of an entry.
+func decodeEntry[T any](e *entry) T {
+	if t, ok := e.decoded.(*T); ok {
+		return *t
+	}
+	t := parse[T](e.value)
+	e.decoded = cacheable(t)
+	return t
+}
+
+// find returns the position of key, or the position at which it would be inserted.
+func (m *memory) find(key []byte) (i int, found bool) {
+	head := headOf(key)
+	for end := len(m.entries); i < end; {
+		middle := int(uint(i+end) >> 1)
+		e, order := m.entries[middle], 1
+		if e.head < head {
+			order = -1
+		} else if e.head == head {
+			order = bytes.Compare(e.key, key)
+		}
+		switch {
+		case order == 0:
+			return middle, true
+		case order < 0:
+			i = middle + 1
+		default:
+			end = middle
+		}
+	}
+	return i, false
+}
+
+func (m *memory) get(key []byte) *entry {
+	if i, found := m.find(key); found {
+		return m.entries[i]
+	}
+	return nil
+}
+
+// put stores a value in one of its forms. The other must be nil.
+func (m *memory) put(key, value []byte, decoded any) {
+	i, found := m.find(key)
+	if !found {
+		m.entries = slices.Insert(m.entries, i, &entry{head: headOf(key), key: key})
+	}
+	m.entries[i].value, m.entries[i].decoded = value, decoded
+}

@@ -3,25 +3,39 @@ package fsm
 // A Trial is an in-memory state for simulations, initially that of a new cluster. It is not safe
 // for concurrent use.
 type Trial struct {
-	tables  map[string]*memory
-	known   map[*byte]any // decoded records, by the address of their encoding
-	applied uint64
+	tables              map[string]*memory
+	meta, index, counts *memory // the most used of tables
+	view                State
+	applied             uint64
 }
 
 // NewTrial returns a Trial with the initial state.
 func NewTrial() *Trial {
-	t := &Trial{tables: make(map[string]*memory), known: make(map[*byte]any)}
+	t := &Trial{tables: make(map[string]*memory)}
 	for _, name := range buckets {
 		t.tables[name] = new(memory)
 	}
+	t.meta, t.index, t.counts = t.tables[bucketMeta], t.tables[bucketIndex], t.tables[bucketCounts]
+	t.view.trial = t
 	t.State().bootstrap()
 	return t
 }
 
+func (t *Trial) table(name string) *memory {
+	switch name {
+	case bucketMeta:
+		return t.meta
+	case bucketIndex:
+		return t.index
+	case bucketCounts:
+		return t.counts
+	}
+	return t.tables[name]
+}
+
 // Apply executes a command like [FSM.Admit] followed by [FSM.Apply].
 func (t *Trial) Apply(c Command) (any, error) {
-	s := t.State()
-	s.index = t.applied + 1
+	s := &State{trial: t, index: t.applied + 1}
 	if format := s.Format(); format < Format {
 		var err error
 		if c, err = admit(c, format); err != nil {
@@ -33,7 +47,7 @@ func (t *Trial) Apply(c Command) (any, error) {
 }
 
 // State returns the current state, which is valid until the next command.
-func (t *Trial) State() *State { return &State{trial: t} }
+func (t *Trial) State() *State { return &t.view }
 
 // Undo resets the trial to the initial state.
 func (t *Trial) Undo() {
@@ -41,14 +55,24 @@ func (t *Trial) Undo() {
 		clear(l.entries)
 		l.entries = l.entries[:0]
 	}
-	clear(t.known)
 	t.applied = 0
 	t.State().bootstrap()
 }
 
-// cache stores a decoded record, unless it points to data that commands modify in place.
-func (t *Trial) cache(data []byte, r record) {
-	if v, ok := r.(Volume); !ok || v.Trash == nil {
-		t.known[&data[0]] = r
+// cacheable returns a pointer to a value as decoding its JSON would produce it, or nil if the value
+// refers to data that commands modify in place.
+func cacheable[T any](value T) any {
+	switch r := any(&value).(type) {
+	case *Volume:
+		if r.Trash != nil {
+			return nil
+		}
+	case *Snapshot:
+		r.Path = ""
+	case *Task:
+		r.Status, r.Progress = 0, 0
+	case *Reservation:
+		r.Path, r.Name, r.Mark = "", "", Reservation{}.Mark
 	}
+	return &value
 }

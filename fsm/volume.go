@@ -74,7 +74,7 @@ func (v Volume) table() string { return "volumes" }
 func (v Volume) key() []byte { return []byte(number(v.ID)) }
 
 func (v Volume) entries() []indexEntry {
-	var entries []indexEntry
+	entries := make([]indexEntry, 0, 4)
 	if !v.Purging {
 		dir, name := split(v.Path)
 		ref := fileRef(isVolume, v.ID)
