@@ -5,13 +5,14 @@ package mutants
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"flag"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -35,21 +36,41 @@ type Edit struct {
 // A Hunt is a randomized test in the package that calls Catch.
 type Hunt struct {
 	Test string   // its name
-	Args []string // flags that make it run enough iterations
+	Args []string // flags of the test binary that make it run enough iterations
 }
 
 // told matches a randomized test's failure message: the seed and the reason.
 var told = regexp.MustCompile(`(?m)((?:seed|schedule) \d+): (.*)$`)
 
-// Catch checks that the test fails for every mutant. Each takes a compilation, so without the
+// Catch checks that the test fails for every mutant. That takes compilations, so without the
 // -mutants flag it only checks that the edits still apply.
 func (h Hunt) Catch(t *testing.T, mutants []Mutant) {
-	for _, m := range mutants {
+	var all []branch
+	shared := sync.OnceValues(func() (string, error) {
+		sources, err := withBranches(all)
+		if err != nil {
+			return "", err
+		}
+		return build(t.Context(), t.TempDir(), sources)
+	})
+	for n, m := range mutants {
 		t.Run(m.Name, func(t *testing.T) {
-			t.Parallel()
-			if sources := m.sources(t); *compile {
-				h.catch(t, &m, sources)
+			sources := m.sources(t)
+			if !*compile {
+				return
 			}
+			own, shares := branches(n, sources)
+			all = append(all, own...)
+			t.Parallel() // waits until all mutants have added their branches
+			compiled := shared
+			if !shares {
+				compiled = func() (string, error) { return build(t.Context(), t.TempDir(), sources) }
+			}
+			binary, err := compiled()
+			if err != nil {
+				t.Fatal(err)
+			}
+			h.catch(t, &m, binary, n)
 		})
 	}
 }
@@ -58,7 +79,7 @@ func (h Hunt) Catch(t *testing.T, mutants []Mutant) {
 func (m *Mutant) sources(t *testing.T) map[string]string {
 	sources := make(map[string]string)
 	for _, e := range append([]Edit{{m.File, m.Old, m.New}}, m.More...) {
-		file := cmp.Or(e.File, m.File)
+		file := filepath.Clean(cmp.Or(e.File, m.File))
 		text, changed := sources[file]
 		if !changed {
 			source, err := os.ReadFile(file)
@@ -75,29 +96,11 @@ func (m *Mutant) sources(t *testing.T) map[string]string {
 	return sources
 }
 
-func (h Hunt) catch(t *testing.T, m *Mutant, sources map[string]string) {
-	dir, replaced := t.TempDir(), make(map[string]string)
-	for file, text := range sources {
-		original, err := filepath.Abs(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		replaced[original] = filepath.Join(dir, strings.ReplaceAll(file, string(filepath.Separator), "+"))
-		if err := os.WriteFile(replaced[original], []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	overlay, err := json.Marshal(map[string]any{"Replace": replaced})
-	if err != nil {
-		t.Fatal(err)
-	}
-	overlayFile := filepath.Join(dir, "overlay.json")
-	if err := os.WriteFile(overlayFile, overlay, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	test := cmp.Or(m.By, h.Test)
-	args := append([]string{"test", "-overlay", overlayFile, "-vet=off", "-timeout", "0", "-run", "^" + test + "$", "."}, h.Args...)
-	out, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
+// catch runs the test against mutant number n.
+func (h Hunt) catch(t *testing.T, m *Mutant, binary string, n int) {
+	test := exec.CommandContext(t.Context(), binary, append([]string{"-test.run", "^" + cmp.Or(m.By, h.Test) + "$"}, h.Args...)...)
+	test.Env = append(os.Environ(), fmt.Sprint(activeVariable, "=", n))
+	out, err := test.CombinedOutput()
 	found := told.FindSubmatch(out)
 	switch {
 	case err == nil:
