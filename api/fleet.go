@@ -42,12 +42,13 @@ func listChunkservers(*params) operation {
 // Chunkservers builds the reply of ListChunkservers from the metadata, the leader's view of each
 // chunkserver and the rejected registrations.
 func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, strangers []cluster.Stranger) client.ChunkserversReply {
-	answer := client.ChunkserversReply{Chunkservers: []client.Chunkserver{}}
+	known := s.Chunkservers()
+	answer := client.ChunkserversReply{Chunkservers: make([]client.Chunkserver, 0, len(known))}
 	for _, s := range strangers {
 		answer.Strangers = append(answer.Strangers, client.Stranger(s))
 	}
 	answer.Promised = s.Provisioned()
-	answer.Rebuild, answer.RebuildLimits = renderRebuild(plannedCopysets(s), s.Chunkservers(), presences), client.RebuildLimits(s.RebuildLimits())
+	answer.Rebuild, answer.RebuildLimits = renderRebuild(plannedCopysets(s), known, presences), client.RebuildLimits(s.RebuildLimits())
 	seeking := slices.ContainsFunc(s.AllPools(), func(p fsm.Pool) bool {
 		copysets, _ := s.Seeking(p.Name)
 		return len(copysets) > 0
@@ -59,7 +60,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			members[member.Chunkserver]++
 		}
 	}
-	for _, cs := range s.Chunkservers() {
+	for _, cs := range known {
 		p, seen := presences[cs.ID]
 		var unreachable []uint64
 		for _, id := range p.Unreachable {

@@ -2,16 +2,18 @@ package doctor
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
 )
 
 // away returns the chunkservers that are known to be down and satisfy which.
-func (e *Evidence) away(which func(client.Chunkserver) bool) []client.Chunkserver {
-	return slices.DeleteFunc(slices.Clone(e.Fleet.Chunkservers), func(c client.Chunkserver) bool {
-		return c.Connected || c.Unheard || !which(c)
-	})
+func (e *Evidence) away(which func(client.Chunkserver) bool) (away []client.Chunkserver) {
+	for i := range e.Fleet.Chunkservers {
+		if c := &e.Fleet.Chunkservers[i]; !c.Connected && !c.Unheard && which(*c) {
+			away = append(away, *c)
+		}
+	}
+	return away
 }
 
 // A group counts copysets in the same condition and records the state of their members.
@@ -38,15 +40,15 @@ func (g *group) add(set client.Copyset) {
 var unknown = Action{Do: Remove, Role: "chunkserver", IDs: []string{"0"}, If: Lost, GivesUp: true}
 
 func checkCopysets(e *Evidence, found *findings) {
-	chunkservers := make(map[uint64]client.Chunkserver)
+	up := make(map[uint64]bool)
 	for _, c := range e.Fleet.Chunkservers {
-		chunkservers[c.ID] = c
+		up[c.ID] = c.Connected || c.Unheard
 	}
 	var seeking, waiting, alone, lacking, syncing group
 	for _, set := range e.Pool.Copysets {
 		there := make(map[client.MemberState]int)
 		for _, m := range set.Members {
-			if c := chunkservers[m.Chunkserver]; c.Connected || c.Unheard {
+			if up[m.Chunkserver] {
 				there[m.State]++
 			}
 		}
@@ -93,6 +95,9 @@ func checkCopysets(e *Evidence, found *findings) {
 // free space, or wait for a resync. If none applies, the cause is unclear and the only
 // action is to investigate.
 func (e *Evidence) complete(g group) (do []Action, unclear bool) {
+	if g.copysets == 0 {
+		return nil, false
+	}
 	do = e.start(e.away(func(c client.Chunkserver) bool { return g.members[c.ID] != 0 })...)
 	var out []client.Chunkserver
 	full, syncing := false, false

@@ -11,7 +11,12 @@ import (
 // checkNetwork reports chunkservers that reach the leader but not each other. A
 // chunkserver that is partitioned from several others gets a single finding.
 func checkNetwork(e *Evidence, found *findings) {
-	most := slices.Clone(e.Fleet.Chunkservers)
+	var most []client.Chunkserver
+	for _, c := range e.Fleet.Chunkservers {
+		if len(c.Unreachable) > 0 {
+			most = append(most, c)
+		}
+	}
 	slices.SortStableFunc(most, func(a, b client.Chunkserver) int { return len(b.Unreachable) - len(a.Unreachable) })
 	named := make(map[uint64]bool)
 	for _, c := range most {

@@ -11,7 +11,7 @@ import (
 
 // checkPlacement checks that replicas are spread across the machines and zones of their class.
 func checkPlacement(e *Evidence, found *findings) {
-	var fleet []client.Chunkserver // chunkservers that placement considers
+	fleet := make([]client.Chunkserver, 0, len(e.Fleet.Chunkservers)) // chunkservers that placement considers
 	classes := make(map[uint64]string)
 	for _, c := range e.Fleet.Chunkservers {
 		if classes[c.ID] = c.Class; !c.Draining && (c.Connected || c.Copysets > 0) {

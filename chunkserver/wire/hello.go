@@ -33,12 +33,14 @@ type Hello struct {
 	Rechecks bool `json:",omitempty"`
 }
 
+var errNotJoined = fmt.Errorf("%w: chunkserver has not joined its cluster yet", chunk.ErrNotReady)
+
 // Check returns an error if chunkserver self of the given cluster must reject the caller. self is 0
 // before it has joined. known reports whether a leader has listed h.Chunkserver as a peer.
 func (h Hello) Check(cluster string, self chunk.ChunkserverID, known bool) error {
 	switch {
 	case self == 0:
-		return fmt.Errorf("%w: chunkserver has not joined its cluster yet", chunk.ErrNotReady)
+		return errNotJoined
 	case h.Cluster != cluster:
 		return fmt.Errorf("%w: caller belongs to cluster %q", ErrForeign, h.Cluster)
 	case h.Role != RoleChunkserver:

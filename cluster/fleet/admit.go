@@ -132,12 +132,13 @@ func (f *Fleet) Duplicate(now time.Time, said wire.Register) (news bool, err err
 // last. That may be from a process that has since exited, from before the metadata could store
 // classes, or from before a revival.
 func (f *Fleet) Reregister() (again []fsm.RegisterChunkserver) {
-	for _, known := range f.known {
+	for i := range f.known {
+		known := &f.known[i]
 		s := f.sessions[known.ID]
 		if s == nil {
 			continue
 		}
-		outdated := known.Unreported || f.format6 && (known.Class != f.class(known.ID) || known.Pools != s.Said.Pools)
+		outdated := known.Unreported || f.format6 && (known.Class != s.class() || known.Pools != s.Said.Pools)
 		if outdated || s.Chunkserver.Incarnation != known.Incarnation {
 			again = append(again, registration(s.Chunkserver.Store, s.Said))
 		}

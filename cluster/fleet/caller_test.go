@@ -66,14 +66,14 @@ type attempt struct {
 	caller  *caller
 	request int
 	pause   time.Duration // until the next one, if that has to be
-	ask     func(s *shell, answer func(error))
+	ask     func(*shell, *attempt)
 	done    func(error)
 	over    bool
 }
 
 // try has something asked of the primary, and again if there is no answer or a refusal
 // that will pass.
-func (c *caller) try(pause time.Duration, ask func(s *shell, answer func(error)), done func(error)) {
+func (c *caller) try(pause time.Duration, ask func(*shell, *attempt), done func(error)) {
 	a := &attempt{caller: c, request: c.request, pause: pause, ask: ask, done: done}
 	s := c.primary()
 	if s == nil {
@@ -81,7 +81,13 @@ func (c *caller) try(pause time.Duration, ask func(s *shell, answer func(error))
 		return
 	}
 	c.under, c.at, c.since = a, s.cs, c.w.now // the connection ends with the process
-	ask(s, a.answer)
+	ask(s, a)
+}
+
+// submit passes an operation to the primary s.
+func (a *attempt) submit(s *shell, op *chunk.Op) {
+	ticket := s.ticket(func(r replica.Reply) { a.answer(r.Err) })
+	s.step(replica.Submit{Ticket: ticket, Epoch: s.core.Config().Epoch, Op: *op})
 }
 
 func (a *attempt) answer(err error) {
@@ -116,11 +122,7 @@ func (a *attempt) again() {
 
 // submit has an operation committed that takes no room, however long that takes.
 func (c *caller) submit(op chunk.Op, done func()) {
-	c.try(20*time.Millisecond, func(s *shell, answer func(error)) {
-		s.ask(func(t replica.Ticket) replica.Event {
-			return replica.Submit{Ticket: t, Epoch: s.core.Config().Epoch, Op: op}
-		}, func(r replica.Reply) { answer(r.Err) })
-	}, func(err error) {
+	c.try(20*time.Millisecond, func(s *shell, a *attempt) { a.submit(s, &op) }, func(err error) {
 		if err != nil {
 			c.w.fail(serving, "%v in copyset %d is answered with %v", op.Kind, c.copyset, err)
 		}

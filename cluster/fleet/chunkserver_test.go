@@ -2,7 +2,6 @@ package fleet_test
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -98,9 +97,9 @@ func (cs *chunkserver) format() {
 		cs.store[i] = byte(cs.w.rng.Uint32())
 	}
 	cs.disks = make([]*disk, cs.w.ids())
+	empty := make([]disk, len(cs.disks))
 	for i := range cs.disks {
-		d := newDisk(0)
-		cs.disks[i] = &d
+		cs.disks[i] = &empty[i]
 	}
 }
 
@@ -295,13 +294,14 @@ func (cs *chunkserver) beat() {
 	}
 	cs.news = false
 	if w.carries(cs.index, theLeader) {
-		switch {
+		var sign wire.Heartbeat
+		switch cs.sign(&sign); {
 		case w.rng.IntN(20) == 0:
-			l.hearLater(w.delay(), s, cs.sign())
+			l.hearLater(w.delay(), s, sign)
 		case w.leader == l && l.frozen <= w.now:
-			l.hear(s, cs.sign())
+			l.hear(cs, s, &sign)
 		default:
-			l.hearLater(0, s, cs.sign())
+			l.hearLater(0, s, sign)
 		}
 		if w.leader == l && l.frozen <= w.now && w.carries(theLeader, cs.index) {
 			cs.replied = w.now
@@ -317,30 +317,31 @@ func (cs *chunkserver) beat() {
 // blockBytes is as how much a block counts for people.
 const blockBytes = 256 << 20
 
-func (cs *chunkserver) sign() wire.Heartbeat {
-	sign := wire.Heartbeat{Used: uint64(cs.used()) * blockBytes, Free: uint64(cs.free()) * blockBytes, Full: cs.full(), Silent: cs.silent(), Damage: cs.scrub.said()}
+// sign fills in an empty heartbeat.
+func (cs *chunkserver) sign(sign *wire.Heartbeat) {
+	free := cs.free()
+	sign.Used, sign.Free, sign.Full, sign.Silent, sign.Damage = uint64(cs.used())*blockBytes, uint64(free)*blockBytes, free == 0, cs.silent(), cs.scrub.said()
 	if cs.old {
 		sign.Damage.Search = nil
 	} else {
 		sign.Crowded, sign.Cramped = cs.room.Crowded()
-		sign.Disk = cs.load
-		sign.Disk.Pending = slices.ContainsFunc(cs.cores, func(s *shell) bool { return s != nil && len(s.pending) > 0 })
-		if cs.littered {
-			sign.Files, sign.FreeFiles = uint64(cs.space), uint64(cs.free())
+		if sign.Disk = cs.load; cs.littered {
+			sign.Files, sign.FreeFiles = uint64(cs.space), uint64(free)
 		}
 	}
-	for _, s := range cs.cores {
+	for _, s := range cs.cores[:cs.w.reached] {
 		if s == nil {
 			continue
 		}
-		if r := s.told; len(r.Synced)+len(r.Lagging) > 0 {
+		sign.Disk.Pending = sign.Disk.Pending || len(s.pending) > 0 && !cs.old
+		if len(s.told.Synced)+len(s.told.Lagging) > 0 {
+			r := s.told
 			if cs.old {
 				r.Suspects = nil
 			}
 			sign.Reports = append(sign.Reports, r)
 		}
 	}
-	return sign
 }
 
 // free is how many blocks still fit on the disk.
@@ -351,7 +352,7 @@ func (cs *chunkserver) spare() int { return cs.space + cs.w.orphaned - cs.alien 
 
 // used is how many are there.
 func (cs *chunkserver) used() (n int) {
-	for _, d := range cs.disks {
+	for _, d := range cs.disks[:cs.w.reached] {
 		n += d.data
 	}
 	return n
@@ -380,7 +381,7 @@ func (cs *chunkserver) join(id chunk.ChunkserverID) {
 	cs.asked = nil
 	cs.every(250*time.Millisecond, func() {
 		cs.beats++
-		for _, s := range cs.cores {
+		for _, s := range cs.cores[:cs.w.reached] {
 			if s == nil {
 				continue
 			}
@@ -415,13 +416,12 @@ func (cs *chunkserver) whenJoined(do func()) {
 func (cs *chunkserver) core(id chunk.CopysetID) *shell {
 	if cs.cores[id] == nil {
 		d := cs.disks[id]
-		cs.cores[id] = &shell{
-			cs: cs, id: id, disk: d, waiting: make(map[replica.Ticket]func(replica.Reply)),
-			core: replica.New(cs.self, cs.run, d.state(id)),
-		}
+		s := &shell{cs: cs, id: id, disk: d, core: replica.New(cs.self, cs.run, d.state(id))}
+		s.onSync, s.onReply = s.sync, s.answer
 		if d.whole == 0 {
-			cs.cores[id].core.Doubt()
+			s.core.Doubt()
 		}
+		cs.cores[id], cs.w.reached = s, max(cs.w.reached, int(id)+1)
 	}
 	return cs.cores[id]
 }

@@ -27,6 +27,16 @@ type client struct {
 	settled bool          // what is there is known
 	strays  bool          // a write was refused, and may yet be carried out
 	held    time.Duration // when it last began to wait for longer than sluggish
+
+	writing     chunk.Op // its latest write
+	write, read func()   // see prepare
+}
+
+// prepare binds the methods that each request needs, which would otherwise be allocated each time.
+func (c *client) prepare() {
+	sendWrite, wrote, sendRead, pause := c.sendWrite, c.wrote, c.sendRead, func(error) { c.pause() }
+	c.write = func() { c.try(20*time.Millisecond, sendWrite, wrote) }
+	c.read = func() { c.try(20*time.Millisecond, sendRead, pause) }
 }
 
 // blockOf is what a block has behind an operation.
@@ -56,7 +66,8 @@ func (c *client) work() {
 	if w.frugal || w.rng.IntN(4) == 0 {
 		kind = chunk.OpZero
 	}
-	c.write(c.op(kind))
+	c.writing = c.op(kind)
+	c.write()
 }
 
 // pause ends what the client wanted.
@@ -122,30 +133,28 @@ func (c *client) holdup() time.Duration {
 	return c.held
 }
 
-func (c *client) write(op chunk.Op) {
-	c.try(20*time.Millisecond, func(s *shell, answer func(error)) {
-		if op.Kind == chunk.OpWrite && !s.admits() {
-			answer(chunk.ErrNoSpace)
-			return
-		}
-		s.ask(func(t replica.Ticket) replica.Event {
-			return replica.Submit{Ticket: t, Epoch: s.core.Config().Epoch, Op: op}
-		}, func(r replica.Reply) { answer(r.Err) })
-	}, func(err error) {
-		switch {
-		case errors.Is(err, chunk.ErrNoSpace):
-			c.w.tally.Full++
-			c.w.stir() // the leader is to hear of that disk
-			c.refused()
-			c.settled, c.strays = false, c.strays || c.unheard
-		case err != nil:
-			c.w.fail(serving, "a write to copyset %d is answered with %v", c.copyset, err)
-		default:
-			c.w.tally.Written++
-			c.certain, c.strays = c.written, false
-		}
-		c.pause()
-	})
+func (c *client) sendWrite(s *shell, a *attempt) {
+	if c.writing.Kind == chunk.OpWrite && !s.admits() {
+		a.answer(chunk.ErrNoSpace)
+		return
+	}
+	a.submit(s, &c.writing)
+}
+
+func (c *client) wrote(err error) {
+	switch {
+	case err == nil:
+		c.w.tally.Written++
+		c.certain, c.strays = c.written, false
+	case errors.Is(err, chunk.ErrNoSpace):
+		c.w.tally.Full++
+		c.w.stir() // the leader is to hear of that disk
+		c.refused()
+		c.settled, c.strays = false, c.strays || c.unheard
+	default:
+		c.w.fail(serving, "a write to copyset %d is answered with %v", c.copyset, err)
+	}
+	c.pause()
 }
 
 // refused checks that no write is rejected for long while two members have plenty of room.
@@ -175,31 +184,26 @@ func (c *client) sees() *chunk.View {
 // shownBy is what a disk would show the client.
 func (c *client) shownBy(d *disk) block { return d.read(c.sees(), c.volume.ref.Index, c.block) }
 
-func (c *client) read() {
-	c.try(20*time.Millisecond, func(s *shell, answer func(error)) {
-		epoch, certain := s.core.Serving(), c.certain
-		if epoch == 0 {
-			answer(chunk.ErrNotReady)
-			return
+func (c *client) sendRead(s *shell, a *attempt) {
+	epoch, certain := s.core.Serving(), c.certain
+	if epoch == 0 {
+		a.answer(chunk.ErrNotReady)
+		return
+	}
+	l := s.disk.source(c.sees(), c.volume.ref.Index, c.block)
+	if l != nil && l.blocks[c.block].damaged && !s.cs.repair(s.id, l, c.block) {
+		c.w.mourn(s.id, l, c.block)
+		a.answer(chunk.ErrDamaged)
+		return
+	}
+	found := c.shownBy(s.disk)
+	ticket := s.ticket(func(r replica.Reply) {
+		if r.Err == nil {
+			c.check(s, found, certain)
 		}
-		op, found := c.op(chunk.OpWrite), block{}
-		if l := s.disk.source(c.sees(), op.Ref.Index, c.block); l != nil {
-			if l.blocks[c.block].damaged && !s.cs.repair(s.id, l, c.block) {
-				c.w.mourn(s.id, l, c.block)
-				answer(chunk.ErrDamaged)
-				return
-			}
-			found = l.blocks[c.block]
-		}
-		s.ask(func(t replica.Ticket) replica.Event {
-			return replica.Read{Ticket: t, Epoch: epoch, Ref: op.Ref, Off: op.Off, Len: op.Len}
-		}, func(r replica.Reply) {
-			if r.Err == nil {
-				c.check(s, found, certain)
-			}
-			answer(r.Err)
-		})
-	}, func(error) { c.pause() })
+		a.answer(r.Err)
+	})
+	s.step(replica.Read{Ticket: ticket, Epoch: epoch, Ref: c.volume.ref, Off: uint32(c.block) * chunk.PartSize, Len: chunk.BlockSize})
 }
 
 // check: a read shows what was answered before, or something later.

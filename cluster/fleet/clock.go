@@ -1,8 +1,6 @@
 package fleet
 
 import (
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/fsm"
@@ -37,10 +35,10 @@ func (f *Fleet) Tick(now time.Time) (next fsm.Tick, due bool) {
 		return next, false
 	}
 	due = next.Clock >= f.kept+uint64(min(tickPeriod, f.cfg.ReplaceAfter/ticks).Microseconds())
-	seen := f.statuses(now)
-	for _, id := range slices.Sorted(maps.Keys(f.chunkservers)) {
-		before := f.chunkservers[id].Away != 0
-		away := seen[id].standing == failed || seen[id].standing == absent && before // an absent one keeps its previous status
+	for i := range f.known {
+		id, before := f.known[i].ID, f.known[i].Away != 0
+		standing := f.standing(now, id)
+		away := standing == failed || standing == absent && before // an absent one keeps its previous status
 		if away {
 			next.Away = append(next.Away, id)
 		}

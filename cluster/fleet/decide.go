@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"maps"
 	"math"
 	"slices"
 
@@ -32,13 +31,8 @@ type outlook struct {
 	// precedence ranks the chunkservers, best first, for surviving a partition (see rankSurvivors).
 	// It follows from the other fields and the configurations.
 	precedence map[chunk.ChunkserverID]int
-}
 
-// equal reports whether two outlooks lead to the same decisions.
-func (o *outlook) equal(p *outlook) bool {
-	return o.copies == p.copies && slices.Equal(o.spans, p.spans) && maps.EqualFunc(o.chunkservers, p.chunkservers, serverStatus.equal) &&
-		maps.EqualFunc(o.reports, p.reports, wire.Report.Equal) && maps.Equal(o.suspects, p.suspects) && maps.Equal(o.refused, p.refused) &&
-		maps.Equal(o.hung, p.hung)
+	scratch placement // reused by each plan
 }
 
 // serverStatus is the last known status of a chunkserver. The zero value is one that is disconnected or
@@ -63,7 +57,7 @@ type serverStatus struct {
 	host, zone          string // failure domains (see fsm.Chunkserver); empty if unknown
 }
 
-func (s serverStatus) equal(o serverStatus) bool {
+func (s *serverStatus) equal(o *serverStatus) bool {
 	return s.standing == o.standing && s.incarnation == o.incarnation &&
 		slices.Equal(s.unreachable, o.unreachable) && slices.Equal(s.severed, o.severed) && slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
 		s.full == o.full && s.inBackoff == o.inBackoff && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.acceptsReplicas == o.acceptsReplicas &&
@@ -110,6 +104,9 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if next, ok = o.expel(config); ok {
 		return next, true
 	}
+	if o.untroubled(config) {
+		return o.raiseCount(config)
+	}
 	next = config
 	next.Members = make([]chunk.Member, len(config.Members))
 	for i, m := range config.Members {
@@ -131,6 +128,18 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	return next, (parted || countInSync(next) >= minInSync(config)) && o.chunkservers[next.Primary].standing == present
 }
 
+// untroubled reports whether all members are in sync and no fault is known. That is true for almost
+// all copysets, and much cheaper to see than to apply each rule.
+func (o *outlook) untroubled(config chunk.Copyset) bool {
+	for _, m := range config.Members {
+		seen := o.chunkservers[m.Chunkserver]
+		if m.State != chunk.InSync || seen.standing != present || seen.incarnation != m.Incarnation || seen.full || len(seen.unreachable) > 0 || seen.disk != (diskStatus{}) {
+			return false
+		}
+	}
+	return config.Primary != 0 && len(o.reports[config.ID].Lagging) == 0
+}
+
 // minInSync returns how many members must be in sync in the next configuration, unless the last two are
 // separated (see part).
 func minInSync(config chunk.Copyset) int { return min(config.WriteMinimum(), countInSync(config)) }
@@ -140,7 +149,11 @@ func minInSync(config chunk.Copyset) int { return min(config.WriteMinimum(), cou
 // members remain, fsm.Reconfigure requires a syncing one. That may be a member that is down, which
 // the next decision takes out again.
 func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
-	r, members := o.reports[config.ID], InSync(config)
+	r := o.reports[config.ID]
+	if len(r.Suspects) == 0 {
+		return config, false
+	}
+	members := InSync(config)
 	contradicted := func(m chunk.Member) bool {
 		return r.Epoch == config.Epoch && slices.Contains(r.Suspects, m.Chunkserver)
 	}
@@ -265,17 +278,17 @@ func (o *outlook) canContinue(members []chunk.Member) bool {
 
 // partitioned reports whether two chunkservers are both present but cannot reach each other.
 func (o *outlook) partitioned(a, b chunk.ChunkserverID) bool {
-	at, bt := o.chunkservers[a], o.chunkservers[b]
-	return at.standing == present && bt.standing == present && (slices.Contains(at.unreachable, b) || slices.Contains(bt.unreachable, a))
+	return (slices.Contains(o.chunkservers[a].unreachable, b) || slices.Contains(o.chunkservers[b].unreachable, a)) &&
+		o.chunkservers[a].standing == present && o.chunkservers[b].standing == present
 }
 
 // partitions returns, for each chunkserver, those from which it is partitioned.
-func (o *outlook) partitions() map[chunk.ChunkserverID][]chunk.ChunkserverID {
-	parted := make(map[chunk.ChunkserverID][]chunk.ChunkserverID)
+func (o *outlook) partitions() (parted map[chunk.ChunkserverID][]chunk.ChunkserverID) {
 	for a, seen := range o.chunkservers {
 		for _, b := range seen.unreachable {
 			if o.partitioned(a, b) {
-				parted[a], parted[b] = append(parted[a], b), append(parted[b], a)
+				set(&parted, a, append(parted[a], b))
+				set(&parted, b, append(parted[b], a))
 			}
 		}
 	}
@@ -312,7 +325,7 @@ func (o *outlook) missing(config chunk.Copyset, id chunk.ChunkserverID) (n int) 
 // primaries like copysets. The remaining order depends on the copyset ID, so that a failed
 // chunkserver's load is shared.
 func (o *outlook) successor(config chunk.Copyset) (next chunk.ChunkserverID) {
-	var able []chunk.ChunkserverID
+	able := make([]chunk.ChunkserverID, 0, 8)
 	if p := config.Member(config.Primary); p != nil && p.State == chunk.InSync {
 		able = append(able, p.Chunkserver)
 	}

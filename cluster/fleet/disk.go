@@ -171,14 +171,12 @@ func (f *Fleet) evicting(now time.Time, id chunk.ChunkserverID) bool {
 
 // diskStatus returns the verdict on a present chunkserver's disk.
 func (f *Fleet) diskStatus(now time.Time, s *Session) diskStatus {
-	record := f.slowDisks[s.Chunkserver.ID]
-	return diskStatus{
-		busy:    now.Before(s.disk.busyUntil),
-		stalled: s.disk.stalled >= stalledAfter,
-		hung:    s.disk.stalled >= stalledAfter+hungAfter,
-		demoted: now.Before(record.demotedUntil) || now.Before(record.eviction.ends.Add(demotion)),
-		evicted: now.Before(record.eviction.ends),
+	d := diskStatus{busy: now.Before(s.disk.busyUntil), stalled: s.disk.stalled >= stalledAfter, hung: s.disk.stalled >= stalledAfter+hungAfter}
+	if record, slow := f.slowDisks[s.Chunkserver.ID]; slow {
+		d.demoted = now.Before(record.demotedUntil) || now.Before(record.eviction.ends.Add(demotion))
+		d.evicted = now.Before(record.eviction.ends)
 	}
+	return d
 }
 
 // unreachable returns the peers that a chunkserver reports as silent, except those whose disks

@@ -43,10 +43,6 @@ type disk struct {
 	trusted chunk.LSN   // if they aren't: up to where they were
 }
 
-func newDisk(promised chunk.Epoch) disk {
-	return disk{promised: promised, tokens: make(map[chunk.VolumeID]chunk.Token)}
-}
-
 func (d *disk) clone() *disk {
 	c := *d
 	c.tail, c.tokens, c.layers = slices.Clone(d.tail), maps.Clone(d.tokens), slices.Clone(d.layers)
@@ -63,6 +59,9 @@ func (d *disk) execute(e *chunk.Entry) {
 	d.last, d.lastEpoch = e.LSN, e.Epoch
 	d.tail = append(d.tail, *e)
 	if e.Op.Token.Compare(d.tokens[e.Op.Ref.Volume]) > 0 {
+		if d.tokens == nil {
+			d.tokens = make(map[chunk.VolumeID]chunk.Token)
+		}
 		d.tokens[e.Op.Ref.Volume] = e.Op.Token
 	}
 	switch e.Op.Kind {

@@ -123,7 +123,7 @@ type Fleet struct {
 	changes      int    // how often copysets has changed
 	format6      bool   // the metadata can store classes
 	known        []fsm.Chunkserver
-	chunkservers map[chunk.ChunkserverID]fsm.Chunkserver
+	chunkservers map[chunk.ChunkserverID]*fsm.Chunkserver // elements of known
 	addresses    map[chunk.ChunkserverID]string
 	moves        int    // version of addresses
 	kept         uint64 // the metadata clock
@@ -142,6 +142,7 @@ type Fleet struct {
 	space    map[chunk.ChunkserverID]diskSpace
 	measured map[chunk.CopysetRange]uint64
 	weights  map[chunk.CopysetID]float64 // in use, by the first ID of each span
+	totals   classSpaces                 // buffer of classes
 
 	last    outlook // input of the last decision
 	idle    bool    // it changed nothing, and the configurations are the same since
@@ -171,7 +172,16 @@ func New(cfg Config) *Fleet {
 		suspects:    make(map[copyID]chunk.Epoch),
 		slowDisks:   make(map[chunk.ChunkserverID]slowDisk),
 		everSuspect: make(map[chunk.ChunkserverID]bool),
+		last:        outlook{copies: cfg.Copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus)},
 	}
+}
+
+// set adds an entry to a map that may be nil. Most of the maps that a pass builds stay empty.
+func set[K comparable, V any](m *map[K]V, key K, value V) {
+	if *m == nil {
+		*m = make(map[K]V)
+	}
+	(*m)[key] = value
 }
 
 // Learn reads the copysets and chunkservers from the metadata, and reports whether gateways need a
@@ -193,10 +203,10 @@ func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 
 // index rebuilds the maps by chunkserver ID, and reports whether any address changed.
 func (f *Fleet) index() (moved bool) {
-	f.chunkservers = make(map[chunk.ChunkserverID]fsm.Chunkserver, len(f.known))
+	f.chunkservers = make(map[chunk.ChunkserverID]*fsm.Chunkserver, len(f.known))
 	addresses := make(map[chunk.ChunkserverID]string, len(f.known))
-	for _, cs := range f.known {
-		addresses[cs.ID], f.chunkservers[cs.ID] = cs.Address, cs
+	for i, cs := range f.known {
+		addresses[cs.ID], f.chunkservers[cs.ID] = cs.Address, &f.known[i]
 	}
 	if maps.Equal(f.addresses, addresses) {
 		return false
@@ -204,6 +214,17 @@ func (f *Fleet) index() (moved bool) {
 	f.addresses = addresses
 	f.moves++
 	return true
+}
+
+// unknownServer stands for a chunkserver that Learn has not seen.
+var unknownServer fsm.Chunkserver
+
+// metadata returns the record of a chunkserver. The caller must not modify it.
+func (f *Fleet) metadata(id chunk.ChunkserverID) *fsm.Chunkserver {
+	if cs := f.chunkservers[id]; cs != nil {
+		return cs
+	}
+	return &unknownServer
 }
 
 // Copysets returns the configurations of all copysets, indexed by ID. Those of no pool have no
@@ -217,7 +238,7 @@ func (f *Fleet) Addresses() map[chunk.ChunkserverID]string { return f.addresses 
 // metadata. They are rejected until all metadata servers support them.
 func (f *Fleet) Locate() (moved []fsm.LocateChunkserver) {
 	for id, s := range f.sessions {
-		if cs := f.chunkservers[id]; cs.Host != s.Said.Host || cs.Zone != s.Said.Zone {
+		if cs := f.metadata(id); cs.Host != s.Said.Host || cs.Zone != s.Said.Zone {
 			moved = append(moved, fsm.LocateChunkserver{Chunkserver: id, Host: s.Said.Host, Zone: s.Said.Zone})
 		}
 	}
@@ -228,15 +249,14 @@ func (f *Fleet) Locate() (moved []fsm.LocateChunkserver) {
 // Decide returns the next configurations of the copysets that have members, and the number of
 // copysets that are blocked for lack of replicas.
 func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
-	o := f.outlook(now)
-	if f.idle && f.last.equal(&o) {
+	if changed := f.observe(now); f.idle && !changed {
 		return nil, f.waiting
 	}
 	configs := f.copysets
 	if slices.ContainsFunc(configs, orphaned) {
 		configs = slices.DeleteFunc(slices.Clone(configs), orphaned)
 	}
-	f.last = o
+	f.last.precedence = f.last.rankSurvivors(f.copysets)
 	next, f.waiting = f.last.plan(configs)
 	f.idle = len(next) == 0
 	return next, f.waiting
@@ -274,8 +294,7 @@ const maxConfigured = 1024
 // peers' addresses and the configurations that the chunkserver has not confirmed, including those
 // of copysets that it has left, so that it drops obsolete replicas. A session has one request in
 // flight at a time, and the caller must call Told for each.
-func (f *Fleet) Tell() map[*Session]wire.Configure {
-	requests := make(map[*Session]wire.Configure)
+func (f *Fleet) Tell() (requests map[*Session]wire.Configure) {
 	for _, s := range f.sessions {
 		if s.sending != 0 {
 			continue
@@ -283,7 +302,7 @@ func (f *Fleet) Tell() map[*Session]wire.Configure {
 		what := wire.Configure{Peers: f.addresses, Copysets: f.unconfirmed(s)}
 		if len(what.Copysets) > 0 || s.moves != f.moves {
 			s.sending = f.moves
-			requests[s] = what
+			set(&requests, s, what)
 		}
 	}
 	return requests
@@ -294,14 +313,15 @@ func (f *Fleet) unconfirmed(s *Session) (configs []chunk.Copyset) {
 	if s.told == f.changes {
 		return nil
 	}
-	for _, config := range f.copysets {
-		if s.stores != nil && config.Member(s.Chunkserver.ID) != nil {
+	for i := range f.copysets {
+		config := &f.copysets[i]
+		if s.stores != nil && !s.stores[config.ID] && config.Member(s.Chunkserver.ID) != nil {
 			s.stores[config.ID] = true
 		}
-		if s.stores != nil && !s.stores[config.ID] || s.confirmed[config.ID] >= config.Epoch || orphaned(config) && f.inUse(config.ID) {
+		if s.stores != nil && !s.stores[config.ID] || s.confirmed[config.ID] >= config.Epoch || orphaned(*config) && f.inUse(config.ID) {
 			continue
 		}
-		if configs = append(configs, config); len(configs) == maxConfigured {
+		if configs = append(configs, *config); len(configs) == maxConfigured {
 			break
 		}
 	}

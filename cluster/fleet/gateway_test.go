@@ -222,6 +222,7 @@ func (e *estate) led() bool {
 		e.leader, e.lessor = l, lease.New()
 		clear(e.ending)
 	}
+	l.time() // updates the process
 	e.lessor.Process = l.fleet.Process
 	return true
 }
@@ -331,12 +332,8 @@ func (e *estate) see(errands []*lease.Errand) {
 
 // fence has a copyset refuse a writer.
 func (e *estate) fence(errand *lease.Errand, answer func(error)) {
-	c, l := caller{w: e.w, copyset: errand.Copyset}, e.leader
-	c.try(20*time.Millisecond, func(s *shell, answer func(error)) {
-		s.ask(func(t replica.Ticket) replica.Event {
-			return replica.Submit{Ticket: t, Epoch: s.core.Config().Epoch, Op: errand.Op()}
-		}, func(r replica.Reply) { answer(r.Err) })
-	}, func(err error) {
+	c, l, op := caller{w: e.w, copyset: errand.Copyset}, e.leader, errand.Op()
+	c.try(20*time.Millisecond, func(s *shell, a *attempt) { a.submit(s, &op) }, func(err error) {
 		if errors.Is(err, chunk.ErrFenced) { // by a later one
 			err = nil
 		}
@@ -428,12 +425,11 @@ func (t *tenant) chunks() uint32 { return t.volume.Layout.Chunks(t.volume.Size) 
 func (t *tenant) write(attachment uint64, index uint32, answer func(error)) {
 	c := caller{w: t.w, copyset: t.volume.Range.OrFirst(t.w.copysets).Locate(t.volume.Root, index)}
 	if s := c.primary(); s != nil {
-		s.ask(func(ticket replica.Ticket) replica.Event {
-			return replica.Submit{Ticket: ticket, Epoch: s.core.Config().Epoch, Op: chunk.Op{
-				Kind: chunk.OpZero, Ref: chunk.Ref{Volume: t.volume.ID, Index: index}, Token: chunk.Token{Attachment: attachment, Seq: 1},
-				Len: chunk.BlockSize, Data: make([]byte, 8),
-			}}
-		}, func(r replica.Reply) { answer(r.Err) })
+		ticket := s.ticket(func(r replica.Reply) { answer(r.Err) })
+		s.step(replica.Submit{Ticket: ticket, Epoch: s.core.Config().Epoch, Op: chunk.Op{
+			Kind: chunk.OpZero, Ref: chunk.Ref{Volume: t.volume.ID, Index: index}, Token: chunk.Token{Attachment: attachment, Seq: 1},
+			Len: chunk.BlockSize, Data: make([]byte, 8),
+		}})
 	}
 }
 

@@ -1,7 +1,9 @@
 package fleet_test
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -24,6 +26,7 @@ type leader struct {
 	busy      bool // a pass is in flight
 	rung      bool // there is to be another one
 	frozen    time.Duration
+	dozed     nap
 	beats     int
 	owed      []*fleet.Session         // have not confirmed what they were told last
 	full      map[member]time.Duration // when it last heard that their disks stay full
@@ -64,7 +67,12 @@ func (w *world) elect() {
 
 // time is what the leader's clock shows. That it may be set within a term makes no difference:
 // the readings of one process tell for how long that has run.
-func (l *leader) time() time.Time { return l.epoch.Add(l.w.now) }
+func (l *leader) time() time.Time {
+	if l.dozed.to != 0 {
+		l.wake()
+	}
+	return l.epoch.Add(l.w.now)
+}
 
 // later has the leader do something, if it still leads, once it is not paused.
 func (l *leader) later(d time.Duration, do func()) {
@@ -99,24 +107,56 @@ func (l *leader) every(d time.Duration, do func()) {
 // doze has the leader run on for a while in which it hears the same from every chunkserver.
 func (l *leader) doze(d time.Duration) {
 	w := l.w
-	now := l.time()
-	for passed := time.Duration(0); passed < d; passed += 4 * awake.Beat { // more would look as if it was paused
-		l.fleet.Stir(now.Add(passed))
+	if l.dozed.to == 0 {
+		l.dozed.from = w.now
 	}
-	now = now.Add(d)
-	l.fleet.Stir(now)
+	l.dozed.to = w.now + d
 	for _, cs := range w.chunkservers {
 		if cs.session != nil && cs.leader == l && w.now-cs.heard < time.Second {
 			cs.heard = w.now + d
-			l.fleet.Hear(now, cs.session)
+			l.dozed.hear(cs.index, cs.session, cs.heard)
 		}
 		if cs.guest != nil {
 			cs = cs.guest
 		}
 		if cs.refused != nil && cs.up && w.talks(cs.index, theLeader) {
-			l.fleet.Refuse(l.time().Add(d), *cs.refused)
+			l.fleet.Refuse(l.epoch.Add(w.now+d), *cs.refused)
 		}
 	}
+}
+
+// A nap is a series of lulls that the fleet has yet to hear of. Each request of a client ends a
+// lull, and the fleet is not involved in that.
+type nap struct {
+	from, to time.Duration // to is 0 if there is none
+	heard    []contact     // by the index of the chunkserver
+}
+
+type contact struct {
+	session *fleet.Session
+	at      time.Duration
+}
+
+func (n *nap) hear(index int, s *fleet.Session, at time.Duration) {
+	for len(n.heard) <= index {
+		n.heard = append(n.heard, contact{})
+	}
+	n.heard[index] = contact{s, at}
+}
+
+// wake passes the last nap on to the fleet.
+func (l *leader) wake() {
+	n := &l.dozed
+	for at := n.from; at < n.to; at += 4 * awake.Beat { // more would look as if it was paused
+		l.fleet.Stir(l.epoch.Add(at))
+	}
+	l.fleet.Stir(l.epoch.Add(n.to))
+	for _, c := range n.heard {
+		if c.session != nil {
+			l.fleet.Hear(l.epoch.Add(c.at), c.session)
+		}
+	}
+	n.to, n.heard = 0, n.heard[:0]
 }
 
 // ring has the leader see soon to what has happened. What comes within the time of a pass is seen
@@ -247,7 +287,9 @@ func (l *leader) commit(next []chunk.Copyset) {
 	}
 	for _, config := range next {
 		before := present[config.ID]
-		w.logf("copyset %d: %s after %s", config.ID, shown(config), shown(before))
+		if w.story != nil {
+			w.logf("copyset %d: %s after %s", config.ID, shown(config), shown(before))
+		}
 		w.tally.Epochs++
 		if w.news == l.learned && l.decidedOn == w.news {
 			w.checkPlacement(before, config)
@@ -335,14 +377,19 @@ func (l *leader) tell() {
 		}
 	}
 	l.owed = nil
-	for _, cs := range w.chunkservers { // in order
-		for s := range tell {
-			if l.calls[s] == cs {
-				l.configure(cs, s, tell[s])
-			}
+	sessions := slices.AppendSeq(make([]*fleet.Session, 0, maxChunkservers), maps.Keys(tell))
+	slices.SortFunc(sessions, func(a, b *fleet.Session) int { // in a reproducible order
+		return cmp.Or(l.index(a)-l.index(b), cmp.Compare(a.Chunkserver.ID, b.Chunkserver.ID))
+	})
+	for _, s := range sessions {
+		if l.index(s) >= 0 {
+			l.configure(l.calls[s], s, tell[s])
 		}
 	}
 }
+
+// index returns the position of a session's chunkserver, or -1 for a duplicate.
+func (l *leader) index(s *fleet.Session) int { return slices.Index(l.w.chunkservers, l.calls[s]) }
 
 func (l *leader) configure(cs *chunkserver, s *fleet.Session, what wire.Configure) {
 	l.w.checkUnknown(cs, what.Copysets)
@@ -370,6 +417,9 @@ func (l *leader) configure(cs *chunkserver, s *fleet.Session, what wire.Configur
 // probe finds out which processes are gone.
 func (l *leader) probe() {
 	lost := l.fleet.Lost()
+	if len(lost) == 0 {
+		return
+	}
 	for _, cs := range l.w.chunkservers {
 		if _, ok := lost[cs.id]; ok && !cs.up && !cs.dark && l.w.talks(cs.index, theLeader) {
 			id := cs.id
@@ -425,21 +475,23 @@ func (l *leader) register(cs *chunkserver, s *fleet.Session) *fleet.Stranger {
 }
 
 func (l *leader) hearLater(d time.Duration, s *fleet.Session, sign wire.Heartbeat) {
-	l.later(d, func() { l.hear(s, sign) })
+	l.later(d, func() { l.hear(l.calls[s], s, &sign) })
 }
 
-func (l *leader) hear(s *fleet.Session, sign wire.Heartbeat) {
-	l.calls[s].heard = l.w.now
+func (l *leader) hear(cs *chunkserver, s *fleet.Session, sign *wire.Heartbeat) {
+	cs.heard = l.w.now
 	l.fleet.Hear(l.time(), s)
-	for _, config := range l.fleet.Copysets() {
-		if sign.Full && s.Sign.Full && config.Member(s.Chunkserver.ID) != nil {
-			l.full[member{config.ID, s.Chunkserver.ID}] = l.w.now
+	if sign.Full && s.Sign.Full {
+		for _, config := range l.fleet.Copysets() {
+			if config.Member(s.Chunkserver.ID) != nil {
+				l.full[member{config.ID, s.Chunkserver.ID}] = l.w.now
+			}
 		}
 	}
 	if sign.Disk.Pending && sign.Disk == s.Sign.Disk { // it may count as stalled
 		l.w.lagged[s.Chunkserver.ID] = true
 	}
-	if l.fleet.Heartbeat(s, sign) {
+	if l.fleet.Heartbeat(s, *sign) {
 		l.w.stir()
 		l.ring()
 	}

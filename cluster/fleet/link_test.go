@@ -23,10 +23,9 @@ type link struct {
 	to      *chunkserver        // who has answered there; nil: there is no connection
 	run     chunk.Incarnation   // of that
 	queue   []replica.Message
-	arrive  func()            // delivers that
-	spare   []replica.Message // is empty
-	missed  int               // periods without a ping reply
-	full    bool              // the peer has no room, as of then
+	arrive  func() // delivers that
+	missed  int    // periods without a ping reply
+	full    bool   // the peer has no room, as of then
 }
 
 // meet takes in where the others are. Those that are not named have left the cluster.
@@ -71,9 +70,12 @@ func (cs *chunkserver) hangUpOn(other *chunkserver) {
 // ping counts the silence of peers, pings them, and connects again to
 // those whose connections have broken. Peers that share no copyset are pinged rarely.
 func (cs *chunkserver) ping() {
+	sharing := cs.sharing()
 	for _, l := range cs.links {
-		l.dial()
-		if l.missed == 0 && (cs.beats/2+int(l.id))%20 > 0 && !cs.shares(l.id) {
+		if !l.live() {
+			l.dial()
+		}
+		if l.missed == 0 && (cs.beats/2+int(l.id))%20 > 0 && sharing&(1<<l.id) == 0 {
 			continue
 		}
 		if l.missed++; l.missed == tooMany {
@@ -98,15 +100,21 @@ func (cs *chunkserver) silent() (silent []chunk.ChunkserverID) {
 	return silent
 }
 
-// shares reports whether there is a copyset of which both are members.
-func (cs *chunkserver) shares(other chunk.ChunkserverID) bool {
-	return slices.ContainsFunc(cs.cores, func(s *shell) bool {
+// sharing returns the members of the chunkserver's copysets, as bits.
+func (cs *chunkserver) sharing() (ids uint64) {
+	for _, s := range cs.cores[:cs.w.reached] {
 		if s == nil {
-			return false
+			continue
 		}
-		config := s.core.Config()
-		return config.Member(cs.self) != nil && config.Member(other) != nil
-	})
+		var members uint64
+		for _, m := range s.core.Config().Members {
+			members |= 1 << m.Chunkserver
+		}
+		if members&(1<<cs.self) != 0 {
+			ids |= members
+		}
+	}
+	return ids
 }
 
 // listener returns the process that takes connections at an address now, or nil.
@@ -169,9 +177,11 @@ func (l *link) dial() {
 }
 
 // send has a message arrive, behind all that were sent before.
-func (l *link) send(m replica.Message) {
-	m.Rechecks = !l.from.old
-	if l.queue = append(l.queue, m); len(l.queue) == 1 {
+func (l *link) send(m *replica.Message) {
+	if m.Rechecks = !l.from.old; l.queue == nil {
+		l.queue = l.from.w.queue()
+	}
+	if l.queue = append(l.queue, *m); len(l.queue) == 1 {
 		l.from.w.after(l.from.w.delay(), l.arrive)
 	}
 }
@@ -186,12 +196,11 @@ func (l *link) deliver() {
 		return
 	}
 	some := l.queue
-	l.queue, l.spare = l.spare[:0], nil
-	for _, m := range some {
-		l.to.core(m.Copyset).step(replica.Receive{From: l.as, Message: m})
+	l.queue = nil
+	for i := range some {
+		l.to.core(some[i].Copyset).step(replica.Receive{From: l.as, Message: some[i]})
 	}
-	clear(some)
-	if l.spare = some; len(l.queue) > 0 { // was sent meanwhile
+	if w.queues = append(w.queues, some[:0]); len(l.queue) > 0 { // was sent meanwhile
 		w.after(w.delay(), l.arrive)
 	}
 }

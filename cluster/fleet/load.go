@@ -2,7 +2,6 @@ package fleet
 
 import (
 	"math"
-	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -48,16 +47,20 @@ type diskSpace struct {
 
 // watchSpace updates a chunkserver's space from its latest heartbeat.
 func (f *Fleet) watchSpace(s *Session) {
-	d := f.space[s.Chunkserver.ID]
+	before := f.space[s.Chunkserver.ID]
+	d := before
 	d.capacity = settle(d.capacity, float64(s.Sign.Used+s.Sign.Free), capacityTolerance)
 	if s.Sign.Full || len(s.Sign.Crowded) > 0 {
 		d.ranOut = s.lastContact
 	}
-	f.space[s.Chunkserver.ID] = d
+	if d != before {
+		f.space[s.Chunkserver.ID] = d
+	}
 }
 
 // A classSpace sums up one class.
 type classSpace struct {
+	name       string
 	disks      int     // connected chunkservers that have reported their space
 	used, free float64 // bytes on those
 	capacity   float64 // sum of their diskSpace.capacity
@@ -66,64 +69,76 @@ type classSpace struct {
 	unmeasured bool // the bytes of some span are unknown
 }
 
-// classes returns the totals of each class.
-func (f *Fleet) classes() map[string]classSpace {
-	classes := make(map[string]classSpace)
-	for _, cs := range f.known { // in order, so that the sums are reproducible
-		if s := f.sessions[cs.ID]; s != nil && s.Sign.Used+s.Sign.Free > 0 {
-			c := classes[f.class(cs.ID)]
+// classSpaces has the totals of some classes. There are few, so it is searched linearly.
+type classSpaces []classSpace
+
+// of returns the totals of a class, which are zero at first. They are valid until the next call.
+func (classes *classSpaces) of(name string) *classSpace {
+	for i := range *classes {
+		if c := &(*classes)[i]; c.name == name {
+			return c
+		}
+	}
+	*classes = append(*classes, classSpace{name: name})
+	return &(*classes)[len(*classes)-1]
+}
+
+// classes returns the totals of each class. They are valid until the next call.
+func (f *Fleet) classes() *classSpaces {
+	f.totals = f.totals[:0]
+	for i := range f.known { // in order, so that the sums are reproducible
+		id := f.known[i].ID
+		if s := f.sessions[id]; s != nil && s.Sign.Used+s.Sign.Free > 0 {
+			c := f.totals.of(s.class())
 			c.disks++
 			c.used += float64(s.Sign.Used)
 			c.free += float64(s.Sign.Free)
-			c.capacity += f.space[cs.ID].capacity
-			classes[f.class(cs.ID)] = c
+			c.capacity += f.space[id].capacity
 		}
 	}
 	for _, s := range f.spans {
 		_, measured := f.measured[s.CopysetRange]
-		c := classes[s.class]
+		c := f.totals.of(s.class)
 		c.spans++
 		c.replicas += s.Count * s.replicas
 		c.unmeasured = c.unmeasured || !measured
-		classes[s.class] = c
 	}
-	return classes
+	return &f.totals
 }
 
-// weigh adds the spans with their weights, and the chunkservers' capacities, to an outlook.
+// weigh appends the spans, with their weights, to spans.
 //
 // Hashing gives all copysets of a range about the same amount of data. A replica weighs that
 // amount, plus an equal share of its class's free space. An empty cluster is therefore balanced by
 // counts, and a full one by bytes.
-func (f *Fleet) weigh(now time.Time, o *outlook) {
-	classes := f.classes()
-	o.spans = slices.Clone(f.spans)
-	for i := range o.spans {
-		s, c := &o.spans[i], classes[o.spans[i].class]
+func (f *Fleet) weigh(spans []span, classes *classSpaces) []span {
+	for _, s := range f.spans {
+		c := classes.of(s.class)
 		s.weight, s.measured = 1, c.spans == 1 || !c.unmeasured
-		if len(o.spans) > 1 {
+		if len(f.spans) > 1 {
 			free := max(c.free, (c.used+c.free)/16, 1) // no range may weigh nothing
 			weight := float64(f.measured[s.CopysetRange])/float64(s.Count) + free/float64(c.replicas)
 			s.weight = settle(f.weights[s.First], weight, weightTolerance)
 			f.weights[s.First] = s.weight
 		}
+		spans = append(spans, s)
 	}
-	for id, seen := range o.chunkservers {
-		c := classes[seen.class]
-		if seen.capacity = f.space[id].capacity; seen.capacity == 0 && c.disks > 0 {
-			seen.capacity = c.capacity / float64(c.disks)
-		}
-		seen.withheld = f.withheld(now, id, c)
-		o.chunkservers[id] = seen
+	return spans
+}
+
+// capacityIn returns the bytes of a disk, or the average of its class if it has not reported any.
+func (d diskSpace) capacityIn(c *classSpace) float64 {
+	if d.capacity == 0 && c.disks > 0 {
+		return c.capacity / float64(c.disks)
 	}
+	return d.capacity
 }
 
 // withheld returns how many of maxJoining concurrent resyncs a chunkserver has no space for, if its
-// headroom is to remain free.
-func (f *Fleet) withheld(now time.Time, id chunk.ChunkserverID, c classSpace) int {
-	s, ranOut := f.sessions[id], f.space[id].ranOut
+// headroom is to remain free. s is nil if it is disconnected.
+func (d diskSpace) withheld(now time.Time, s *Session, c *classSpace) int {
 	switch {
-	case !ranOut.IsZero() && now.Sub(ranOut) < refillAfter:
+	case !d.ranOut.IsZero() && now.Sub(d.ranOut) < refillAfter:
 		return maxJoining
 	case s == nil || c.used == 0 || c.replicas == 0:
 		return 0

@@ -121,7 +121,7 @@ func (f *Fleet) emptyMember(state *fsm.State, config chunk.Copyset, seen map[chu
 		return chunk.Member{}, err
 	}
 	candidates := slices.DeleteFunc(slices.Sorted(maps.Keys(seen)), func(id chunk.ChunkserverID) bool {
-		return seen[id].standing != present || seen[id].draining || f.chunkservers[id].Class != pool.Class
+		return seen[id].standing != present || seen[id].draining || f.metadata(id).Class != pool.Class
 	})
 	if len(candidates) == 0 {
 		return chunk.Member{}, badStatus("pool %s has no running chunkserver on which to recreate its copysets: start one of class %s", pool.Name, cmp.Or(pool.Class, fsm.DefaultClass))

@@ -82,7 +82,7 @@ func (w *world) advises(verb doctor.Verb, lost *chunkserver, because string) boo
 // ask returns a copyset's reply to a request.
 func (w *world) ask(v *volume, request func(replica.Ticket, chunk.Epoch) replica.Event) error {
 	err, s := errors.New("no reply"), v.fencing.primary()
-	s.ask(func(t replica.Ticket) replica.Event { return request(t, s.core.Config().Epoch) }, func(r replica.Reply) { err = r.Err })
+	s.step(request(s.ticket(func(r replica.Reply) { err = r.Err }), s.core.Config().Epoch))
 	w.run(w.now+time.Second, nil)
 	return err
 }

@@ -83,14 +83,14 @@ type Draft struct {
 // The caller must set its range and epoch.
 func (f *Fleet) draft(p fsm.Pool, eligible func(chunk.ChunkserverID) bool) *Draft {
 	d := &Draft{Pool: p.Name, span: span{class: p.Class, replicas: p.Replicas, weight: 1, measured: true}, disks: make(map[chunk.ChunkserverID]serverStatus)}
-	c := f.classes()[p.Class]
+	c := f.classes().of(p.Class)
 	for id, s := range f.sessions {
 		if f.class(id) != p.Class || !eligible(id) {
 			continue
 		}
 		d.disks[id] = serverStatus{
 			standing: present, incarnation: s.Chunkserver.Incarnation, class: p.Class, host: s.Said.Host, zone: s.Said.Zone,
-			capacity:        cmp.Or(f.space[id].capacity, c.capacity/float64(max(1, c.disks))),
+			capacity:        f.space[id].capacityIn(c),
 			acceptsReplicas: s.Sign.Free >= (s.Sign.Used+s.Sign.Free)/headroomShare,
 		}
 	}
@@ -129,7 +129,8 @@ func (f *Fleet) Grow(now time.Time, state *fsm.State) *Draft {
 		return nil
 	}
 	disks, unsettled := make(map[string]int), make(map[string]bool)
-	for _, seen := range f.statuses(now) {
+	for id := range f.addresses {
+		seen := f.status(now, id)
 		disks[seen.class] += count(seen.standing == present && !seen.draining)
 		unsettled[seen.class] = unsettled[seen.class] || seen.standing != present && !seen.away
 	}

@@ -21,7 +21,8 @@ const maxJoining = 4
 // The plan depends only on the configurations and the outlook, so a new leader continues where the
 // last one stopped. Every optional move improves spread or balance, so moves terminate.
 func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waiting int) {
-	var resting, short []chunk.Copyset
+	var short []chunk.Copyset
+	resting := make([]chunk.Copyset, 0, len(configs))
 	for _, config := range configs {
 		next, ok := o.decide(config)
 		switch {
@@ -75,8 +76,9 @@ type placement struct {
 	disks    map[chunk.ChunkserverID]*disk
 	targets  map[string][]*disk // by class, those that may receive replicas
 	leaving  map[chunk.CopysetID][]chunk.ChunkserverID
-	degraded map[string]bool  // classes with a degraded copyset, which are not rebalanced
-	lowest   map[span]float64 // cache of lowestFill
+	degraded map[string]bool             // classes with a degraded copyset, which are not rebalanced
+	lowest   map[chunk.CopysetID]float64 // cache of lowestFill, by the first ID of each span
+	all      []disk                      // backs disks
 }
 
 // A disk is a chunkserver in a placement.
@@ -92,10 +94,34 @@ func (d *disk) fillWith(weight float64) float64 { return (d.load + weight) / max
 
 // disk returns a chunkserver. One that is not in the outlook has the zero status.
 func (p *placement) disk(id chunk.ChunkserverID) *disk {
-	if p.disks[id] == nil {
-		p.disks[id] = &disk{serverStatus: p.chunkservers[id], id: id}
+	d := p.disks[id]
+	if d == nil {
+		d = &disk{id: id}
+		p.disks[id] = d
 	}
-	return p.disks[id]
+	return d
+}
+
+// reset starts a plan in which no chunkserver has any load. It reuses the memory of the last one.
+func (p *placement) reset(o *outlook) {
+	if p.outlook = o; p.disks == nil {
+		p.disks, p.targets = make(map[chunk.ChunkserverID]*disk), make(map[string][]*disk)
+	}
+	clear(p.disks)
+	clear(p.leaving)
+	clear(p.degraded)
+	clear(p.lowest)
+	for class, targets := range p.targets {
+		p.targets[class] = targets[:0]
+	}
+	p.all = slices.Grow(p.all[:0], len(o.chunkservers))
+	for id, seen := range o.chunkservers {
+		p.all = append(p.all, disk{serverStatus: seen, id: id})
+		d := &p.all[len(p.all)-1]
+		if p.disks[id] = d; d.mayReceive() {
+			p.targets[d.class] = append(p.targets[d.class], d)
+		}
+	}
 }
 
 // release takes a replica that is about to be removed off its chunkserver's load.
@@ -103,16 +129,10 @@ func (p *placement) release(config chunk.Copyset, id chunk.ChunkserverID) {
 	p.disk(id).load -= p.span(config.ID).weight
 }
 
+// measure returns the loads under configs. The result is valid until the next call.
 func (o *outlook) measure(configs []chunk.Copyset) *placement {
-	p := &placement{
-		outlook: o, disks: make(map[chunk.ChunkserverID]*disk, len(o.chunkservers)), targets: make(map[string][]*disk),
-		leaving: make(map[chunk.CopysetID][]chunk.ChunkserverID), degraded: make(map[string]bool), lowest: make(map[span]float64),
-	}
-	for id := range o.chunkservers {
-		if d := p.disk(id); d.mayReceive() {
-			p.targets[d.class] = append(p.targets[d.class], d)
-		}
-	}
+	p := &o.scratch
+	p.reset(o)
 	for _, config := range configs {
 		s := o.span(config.ID)
 		for _, m := range config.Members {
@@ -121,7 +141,7 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 			d.joining += count(m.State == chunk.Syncing)
 		}
 		if countInSync(config) < o.wanted(config) {
-			p.degraded[s.class] = true
+			set(&p.degraded, s.class, true)
 		}
 	}
 	// Idle copysets come last, because their members are removed now. They must see the loads on
@@ -131,7 +151,7 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 			if len(config.Members) <= o.wanted(config) || o.isIdle(config) != resting {
 				continue
 			}
-			p.leaving[config.ID] = p.surplus(config)
+			set(&p.leaving, config.ID, p.surplus(config))
 			for _, id := range p.leaving[config.ID] {
 				p.release(config, id)
 			}
@@ -143,7 +163,7 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 // surplus returns the members that a copyset will not need once its resyncs complete: all out
 // members, and then the most dispensable ones.
 func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID) {
-	var staying []chunk.Member
+	staying := make([]chunk.Member, 0, 4)
 	for _, m := range config.Members {
 		if m.State != chunk.Out {
 			staying = append(staying, m)
@@ -159,7 +179,8 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 	}
 	for len(staying) > p.wanted(config) {
 		first := slices.MaxFunc(staying, func(a, b chunk.Member) int {
-			return slices.Compare(p.removalRank(config, staying, a), p.removalRank(config, staying, b))
+			x, y := p.removalRank(config, staying, a), p.removalRank(config, staying, b)
+			return slices.Compare(x[:], y[:])
 		})
 		surplus = append(surplus, first.Chunkserver)
 		staying = without(staying, []chunk.ChunkserverID{first.Chunkserver})
@@ -170,11 +191,11 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 // removalRank ranks a member for removal; ranks compare lexicographically. It prefers in-sync
 // members, then those that are partitioned, draining, full, of another class, share failure domains with others,
 // or are fullest, and finally non-primaries.
-func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) []float64 {
+func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) [8]float64 {
 	d := p.disk(m.Chunkserver)
-	return []float64{
+	return [...]float64{
 		penalty(m.State == chunk.InSync), penalty(p.splits(config, d.id)), penalty(d.draining), penalty(d.full), penalty(p.misplaced(config, d.id)),
-		float64(p.common(d.id, staying)), d.fillWith(0), penalty(d.id != config.Primary),
+		float64(p.common(d, staying)), d.fillWith(0), penalty(d.id != config.Primary),
 	}
 }
 
@@ -319,21 +340,35 @@ const copysetsPerChain = 64
 // sharePrimaries balances the primaries of each range in which all copysets are resting and none
 // changes. Ranges are balanced separately, because they carry very different amounts of I/O.
 func (o *outlook) sharePrimaries(configs, resting, changes []chunk.Copyset) (shared []chunk.Copyset) {
-	active := make(map[span]int)
-	for _, config := range slices.Concat(configs, changes) {
-		active[o.span(config.ID)]++
+	active := make(map[chunk.CopysetID]int) // by the first ID of each span
+	for _, some := range [][]chunk.Copyset{configs, changes} {
+		for _, config := range some {
+			active[o.span(config.ID).First]++
+		}
 	}
 	for len(resting) > 0 {
-		s, n := o.span(resting[0].ID), 1
-		for n < len(resting) && o.span(resting[n].ID) == s {
+		first, n := o.span(resting[0].ID).First, 1
+		for n < len(resting) && o.span(resting[n].ID).First == first {
 			n++
 		}
-		if n == active[s] {
+		if n == active[first] && unevenlyLed(resting[:n]) {
 			shared = append(shared, o.applyChains(resting[:n])...)
 		}
 		resting = resting[n:]
 	}
 	return shared
+}
+
+// unevenlyLed reports whether any member has at least two primaries more than another.
+func unevenlyLed(configs []chunk.Copyset) bool {
+	led, most := make(map[chunk.ChunkserverID]int), 0
+	for _, config := range configs {
+		led[config.Primary]++
+		most = max(most, led[config.Primary])
+	}
+	return slices.ContainsFunc(configs, func(config chunk.Copyset) bool {
+		return slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return led[m.Chunkserver] <= most-2 })
+	})
 }
 
 // applyChains returns the configurations that repeated calls of balancePrimaries change.

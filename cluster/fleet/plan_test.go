@@ -568,14 +568,14 @@ func TestRefusedCopiesRest(t *testing.T) {
 	f := among(registered(4))
 	f.cfg.Patience = time.Hour
 	f.copysets = f.placePool()[:1]
-	f.addresses, f.chunkservers = make(map[chunk.ChunkserverID]string), make(map[chunk.ChunkserverID]fsm.Chunkserver)
+	f.addresses, f.chunkservers = make(map[chunk.ChunkserverID]string), make(map[chunk.ChunkserverID]*fsm.Chunkserver)
 	var joins *Session
 	for id, s := range f.sessions {
 		s.Sign.Free = 1
-		f.addresses[id], f.lastContact[id], f.chunkservers[id] = "", now, fsm.Chunkserver{Draining: true}
+		f.addresses[id], f.lastContact[id], f.chunkservers[id] = "", now, &fsm.Chunkserver{Draining: true}
 		if f.copysets[0].Member(id) == nil {
 			joins = s
-			f.chunkservers[id] = fsm.Chunkserver{}
+			f.chunkservers[id] = &fsm.Chunkserver{}
 		}
 	}
 	moves := func(crowded ...chunk.CopysetID) int {

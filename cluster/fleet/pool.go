@@ -34,11 +34,17 @@ func spansOf(pools []fsm.Pool) (spans []span) {
 
 // findSpan returns the span that contains a copyset. ok is false if the ID is unused.
 func findSpan(spans []span, id chunk.CopysetID) (s span, ok bool) {
-	i, _ := slices.BinarySearchFunc(spans, id, func(s span, id chunk.CopysetID) int { return cmp.Compare(s.End()-1, id) })
-	if i == len(spans) || !spans[i].Contains(id) {
+	for len(spans) > 1 {
+		if half := len(spans) / 2; id < spans[half].First {
+			spans = spans[:half]
+		} else {
+			spans = spans[half:]
+		}
+	}
+	if len(spans) == 0 || !spans[0].Contains(id) {
 		return s, false
 	}
-	return spans[i], true
+	return spans[0], true
 }
 
 // span returns the span of a copyset. An outlook without spans describes a single pool.
@@ -136,11 +142,15 @@ func (f *Fleet) inUse(id chunk.CopysetID) bool {
 // class returns the class of a chunkserver. Its session knows that before the metadata can store
 // it.
 func (f *Fleet) class(id chunk.ChunkserverID) string {
-	s := f.sessions[id]
-	switch {
-	case s == nil:
-		return f.chunkservers[id].Class
-	case s.Said.Class == fsm.DefaultClass:
+	if s := f.sessions[id]; s != nil {
+		return s.class()
+	}
+	return f.metadata(id).Class
+}
+
+// class returns the class that a chunkserver reported, as the metadata stores it.
+func (s *Session) class() string {
+	if s.Said.Class == fsm.DefaultClass {
 		return ""
 	}
 	return s.Said.Class

@@ -85,20 +85,20 @@ func (o *outlook) splits(config chunk.Copyset, id chunk.ChunkserverID) bool {
 
 // hung returns the replicas that their primaries have reported as lagging for hungAfter, without
 // interruption.
-func (f *Fleet) hung(now time.Time, reports map[chunk.CopysetID]wire.Report) map[copyID]bool {
+func (f *Fleet) hung(now time.Time, reports map[chunk.CopysetID]wire.Report) (hung map[copyID]bool) {
 	if now.Sub(f.stallsSeen) >= stalledAfter {
 		f.stalls = nil // a replica may have made progress and lagged again since
 	}
 	f.stallsSeen = now
-	hung, stalls := make(map[copyID]bool), make(map[copyID]time.Time)
+	var stalls map[copyID]time.Time
 	for _, r := range reports {
 		if r.Epoch != f.copysets[r.Copyset].Epoch {
 			continue
 		}
 		for _, id := range r.Lagging {
 			c := copyID{r.Copyset, id}
-			if stalls[c] = cmp.Or(f.stalls[c], now); f.Silent(now, stalls[c]) >= hungAfter {
-				hung[c] = true
+			if set(&stalls, c, cmp.Or(f.stalls[c], now)); f.Silent(now, stalls[c]) >= hungAfter {
+				set(&hung, c, true)
 			}
 		}
 	}

@@ -52,9 +52,13 @@ type copyID struct {
 // refuse records which replicas do not fit on a chunkserver: those that it lists, or all if its
 // disk is full. An immediate retry would only fill the disk again, so each gets a backoff that
 // starts once there is space and grows with every recurrence.
-func (f *Fleet) refuse(s *Session, before wire.Heartbeat) {
+func (f *Fleet) refuse(s *Session, before *wire.Heartbeat) {
+	low := f.lowSpaceCopysets(s, &s.Sign)
+	if len(low) == 0 {
+		return
+	}
 	now, earlier := f.lastContact[s.Chunkserver.ID], f.lowSpaceCopysets(s, before)
-	for _, id := range f.lowSpaceCopysets(s, s.Sign) {
+	for _, id := range low {
 		c := copyID{id, s.Chunkserver.ID}
 		r := f.refusals[c]
 		if r.length > 0 && slices.Contains(earlier, id) {
@@ -74,7 +78,7 @@ type refusal struct {
 }
 
 // lowSpaceCopysets returns the copysets for which a heartbeat reports insufficient space.
-func (f *Fleet) lowSpaceCopysets(s *Session, sign wire.Heartbeat) []chunk.CopysetID {
+func (f *Fleet) lowSpaceCopysets(s *Session, sign *wire.Heartbeat) []chunk.CopysetID {
 	cramps := sign.Crowded
 	if sign.Full {
 		for _, config := range f.copysets {
@@ -88,12 +92,13 @@ func (f *Fleet) lowSpaceCopysets(s *Session, sign wire.Heartbeat) []chunk.Copyse
 
 // refused returns the replicas that must not be placed for lack of space. If a copyset did not fit
 // on one chunkserver, non-members with no more free space are excluded too.
-func (f *Fleet) refused(now time.Time) map[copyID]bool {
-	refused, wanting := make(map[copyID]bool), make(map[chunk.CopysetID]uint64)
+func (f *Fleet) refused(now time.Time) (refused map[copyID]bool) {
+	var wanting map[chunk.CopysetID]uint64
 	for c, r := range f.refusals {
 		switch {
 		case now.Before(r.ends):
-			refused[c], wanting[c.copyset] = true, max(wanting[c.copyset], r.free)
+			set(&refused, c, true)
+			set(&wanting, c.copyset, max(wanting[c.copyset], r.free))
 		case now.Sub(r.ends) >= calm:
 			delete(f.refusals, c) // the backoff has reset
 		}
@@ -108,18 +113,37 @@ func (f *Fleet) refused(now time.Time) map[copyID]bool {
 	return refused
 }
 
-// outlook collects the current input for decisions.
-func (f *Fleet) outlook(now time.Time) outlook {
+// observe updates the input for decisions, and reports whether it has changed.
+func (f *Fleet) observe(now time.Time) (changed bool) {
+	o, classes := &f.last, f.classes()
 	reports := f.reports(now) // first, because it updates the backoffs
-	o := outlook{copies: f.cfg.Copies, chunkservers: f.statuses(now), reports: reports, suspects: maps.Clone(f.suspects), refused: f.refused(now)}
-	f.weigh(now, &o)
-	o.hung, o.precedence = f.hung(now, reports), o.rankSurvivors(f.copysets)
-	return o
+	refused, hung := f.refused(now), f.hung(now, reports)
+	changed = !maps.EqualFunc(o.reports, reports, wire.Report.Equal) || !maps.Equal(o.refused, refused) || !maps.Equal(o.hung, hung)
+	o.reports, o.refused, o.hung = reports, refused, hung
+	if !maps.Equal(o.suspects, f.suspects) {
+		o.suspects, changed = maps.Clone(f.suspects), true
+	}
+	var buffer [8]span
+	if spans := f.weigh(buffer[:0], classes); !slices.Equal(o.spans, spans) {
+		o.spans, changed = append(o.spans[:0], spans...), true
+	}
+	for id := range f.addresses {
+		seen, space := f.status(now, id), f.space[id]
+		c := classes.of(seen.class)
+		seen.capacity, seen.withheld = space.capacityIn(c), space.withheld(now, f.sessions[id], c)
+		if before, known := o.chunkservers[id]; !known || !before.equal(&seen) {
+			o.chunkservers[id], changed = seen, true
+		}
+	}
+	if len(o.chunkservers) > len(f.addresses) {
+		maps.DeleteFunc(o.chunkservers, func(id chunk.ChunkserverID, _ serverStatus) bool { return f.chunkservers[id] == nil })
+		return true
+	}
+	return changed
 }
 
 // reports collects the primaries' reports, and records lagging chunkservers and suspect replicas.
-func (f *Fleet) reports(now time.Time) map[chunk.CopysetID]wire.Report {
-	reports := make(map[chunk.CopysetID]wire.Report)
+func (f *Fleet) reports(now time.Time) (reports map[chunk.CopysetID]wire.Report) {
 	for id, s := range f.sessions {
 		if s.disk.stalled >= stalledAfter && now.Sub(s.lastContact) <= silenceTimeout {
 			f.backoffs[id] = f.backoffs[id].lagging(now)
@@ -128,7 +152,7 @@ func (f *Fleet) reports(now time.Time) map[chunk.CopysetID]wire.Report {
 			if int(r.Copyset) >= len(f.copysets) || f.copysets[r.Copyset].Primary != id {
 				continue
 			}
-			reports[r.Copyset] = r
+			set(&reports, r.Copyset, r)
 			for _, chunkserver := range r.Suspects {
 				f.everSuspect[chunkserver] = true
 				f.suspects[copyID{r.Copyset, chunkserver}] = r.Epoch

@@ -233,14 +233,13 @@ func (cs *chunkserver) seal(orphans []chunk.Copyset, done func([]wire.Sealed, er
 	var errs []error
 	for _, config := range orphans {
 		s := cs.core(config.ID)
-		s.ask(func(t replica.Ticket) replica.Event {
-			return replica.Seal{Ticket: t, Epoch: config.Epoch + 1}
-		}, func(r replica.Reply) {
+		ticket := s.ticket(func(r replica.Reply) {
 			errs = append(errs, r.Err)
 			ends = append(ends, wire.Sealed{Copyset: config.ID, Epoch: r.LastEpoch, LSN: r.Last, Whole: s.disk.whole != 0, InSync: s.disk.whole})
 			if len(ends) == len(orphans) {
 				done(ends, errors.Join(errs...))
 			}
 		})
+		s.step(replica.Seal{Ticket: ticket, Epoch: config.Epoch + 1})
 	}
 }

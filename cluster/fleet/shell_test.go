@@ -20,13 +20,22 @@ type shell struct {
 	pending []pending     // not durable yet
 	spare   []pending     // is empty
 	began   time.Duration // when the first of pending was submitted
-	waiting map[replica.Ticket]func(replica.Reply)
+	waiting []request
+	replied []request // whose answers are due, in order
 	last    replica.Ticket
 	told    wire.Report
 	serves  chunk.Epoch // in which it answers as the primary; else 0
 
 	pull     *pull // what is in flight to bring the copy up to date, or nil
 	shedding *pull // and to make room for that
+
+	onSync, onReply func() // the methods sync and answer, which would be allocated for each use
+}
+
+// A request is one that a core has received.
+type request struct {
+	reply  replica.Reply
+	answer func(replica.Reply)
 }
 
 // pending is something that was handed to the store.
@@ -53,7 +62,6 @@ func (s *shell) flush(n int) {
 			p.done()
 		}
 	}
-	clear(some)
 	s.spare = some
 }
 
@@ -65,7 +73,7 @@ func (s *shell) keep(p pending) {
 	}
 	w := s.cs.w
 	s.began = w.now
-	s.cs.later(w.between(200*time.Microsecond, 3*time.Millisecond)+s.cs.slow%hanging, s.sync)
+	s.cs.later(w.between(200*time.Microsecond, 3*time.Millisecond)+s.cs.slow%hanging, s.onSync)
 }
 
 func (s *shell) sync() {
@@ -81,19 +89,27 @@ func (s *shell) sync() {
 	s.step(replica.Durable{LSN: s.disk.last})
 }
 
-func (s *shell) ask(request func(replica.Ticket) replica.Event, answer func(replica.Reply)) replica.Ticket {
+// ticket returns the ticket for a request whose reply is passed to answer.
+func (s *shell) ticket(answer func(replica.Reply)) replica.Ticket {
 	s.last++
-	ticket := s.last
-	s.waiting[ticket] = answer
-	s.step(request(ticket))
-	return ticket
+	s.waiting = append(s.waiting, request{replica.Reply{Ticket: s.last}, answer})
+	return s.last
+}
+
+// answer delivers the oldest reply.
+func (s *shell) answer() {
+	r := s.replied[0]
+	s.replied = s.replied[:copy(s.replied, s.replied[1:])]
+	r.answer(r.reply)
 }
 
 func (s *shell) step(e replica.Event) {
 	effects := s.core.Step(e)
 	d, w := s.disk, s.cs.w
-	if asked, ok := e.(replica.Submit); ok && asked.Op.Kind == chunk.OpPurge && len(effects.Reply) > 0 {
-		s.checkPurge(effects.Reply[0].Err)
+	if len(effects.Reply) > 0 {
+		if asked, ok := e.(replica.Submit); ok && asked.Op.Kind == chunk.OpPurge {
+			s.checkPurge(effects.Reply[0].Err)
+		}
 	}
 	if effects.Promise != 0 {
 		s.flush(len(s.pending))
@@ -110,7 +126,7 @@ func (s *shell) step(e replica.Event) {
 		}
 	}
 	if effects.Drop {
-		s.keep(pending{apply: func() { *d = newDisk(d.promised) }})
+		s.keep(pending{apply: func() { *d = disk{promised: d.promised} }})
 	}
 	if effects.Reset != nil {
 		s.flush(len(s.pending))
@@ -129,9 +145,9 @@ func (s *shell) step(e replica.Event) {
 	for _, c := range effects.Copies {
 		s.copy(&c)
 	}
-	for _, sent := range effects.Send {
-		if l := s.cs.link(sent.To); l.live() {
-			l.send(sent.Message)
+	for i := range effects.Send {
+		if l := s.cs.link(effects.Send[i].To); l.live() {
+			l.send(&effects.Send[i].Message)
 		}
 	}
 	if effects.Commit != 0 {
@@ -141,12 +157,14 @@ func (s *shell) step(e replica.Event) {
 		s.serves = serves
 		w.stir() // clients who ask again are answered
 	}
-	replies := slices.Clone(effects.Reply)
+	for _, r := range effects.Reply {
+		i := slices.IndexFunc(s.waiting, func(asked request) bool { return asked.reply.Ticket == r.Ticket })
+		s.replied = append(s.replied, request{r, s.waiting[i].answer})
+		s.waiting = s.waiting[:i+copy(s.waiting[i:], s.waiting[i+1:])]
+	}
 	s.follow()
-	for _, r := range replies {
-		answer := s.waiting[r.Ticket]
-		delete(s.waiting, r.Ticket)
-		s.cs.later(0, func() { answer(r) })
+	for range effects.Reply {
+		s.cs.later(0, s.onReply)
 	}
 }
 
@@ -314,18 +332,19 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 	switch t := task.(type) {
 	case resync.Survey:
 		var found []chunk.Survey
-		settle := func(ticket replica.Ticket) replica.Event { return replica.Settle{Ticket: ticket, Epoch: p.epoch} }
 		if t.Here {
-			s.ask(settle, func(r replica.Reply) { answer(s.disk.survey(t), r.Err) })
+			ticket := s.ticket(func(r replica.Reply) { answer(s.disk.survey(t), r.Err) })
+			s.step(replica.Settle{Ticket: ticket, Epoch: p.epoch})
 			return
 		}
 		s.consult(p.primary, func(o *shell, reply func(error)) {
-			o.ask(settle, func(r replica.Reply) {
+			ticket := o.ticket(func(r replica.Reply) {
 				if found = o.disk.survey(t); o.cs.old {
 					untold(found)
 				}
 				reply(r.Err)
 			})
+			o.step(replica.Settle{Ticket: ticket, Epoch: p.epoch})
 		}, func(err error) { answer(found, err) })
 	case resync.Claim:
 		turned, err := s.cs.measured().Claim(s.id, t, s.core.Short())
@@ -335,17 +354,15 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 		}
 		result(err)
 	case resync.Shed:
-		s.ask(func(ticket replica.Ticket) replica.Event {
-			return replica.Shed{Ticket: ticket, Epoch: p.epoch, Parts: t.Parts}
-		}, func(r replica.Reply) { result(r.Err) })
+		ticket := s.ticket(func(r replica.Reply) { result(r.Err) })
+		s.step(replica.Shed{Ticket: ticket, Epoch: p.epoch, Parts: t.Parts})
 	case resync.Copy:
 		p.get(t.Part, result)
 	case resync.Finish:
 		room.Release(s.id)
 		s.consult(p.primary, func(o *shell, reply func(error)) {
-			o.ask(func(ticket replica.Ticket) replica.Event {
-				return replica.Need{Ticket: ticket, Epoch: p.epoch, Chunkserver: p.self, Round: p.round}
-			}, func(r replica.Reply) { reply(r.Err) })
+			ticket := o.ticket(func(r replica.Reply) { reply(r.Err) })
+			o.step(replica.Need{Ticket: ticket, Epoch: p.epoch, Chunkserver: p.self, Round: p.round})
 		}, result)
 	}
 }
@@ -396,20 +413,14 @@ func (p *pull) stored(part chunk.Part, err error) {
 
 // supply sends a part to a member that does not have the same there.
 func (s *shell) supply(p *pull, part chunk.Part, has block, done func(err error, differs bool)) {
-	var ticket replica.Ticket
-	ticket = s.ask(func(t replica.Ticket) replica.Event {
-		return replica.Hold{
-			Ticket: t, Epoch: p.epoch, Chunkserver: p.self, Round: p.round,
-			Ref: part.Ref, Off: part.Off(), Len: chunk.PartSize,
-		}
-	}, func(r replica.Reply) {
+	ticket := s.ticket(func(r replica.Reply) {
 		if r.Err != nil {
 			done(r.Err, false)
 			return
 		}
 		w := s.cs.w
 		s.cs.later(w.between(time.Millisecond, w.bulk), func() {
-			release := replica.Release{Ticket: ticket}
+			release := replica.Release{Ticket: r.Ticket}
 			content := s.disk.at(layerOf(part), int(part.Part))
 			if content.damaged {
 				at, _ := s.disk.find(layerOf(part))
@@ -432,6 +443,7 @@ func (s *shell) supply(p *pull, part chunk.Part, has block, done func(err error,
 			done(nil, differs)
 		})
 	})
+	s.step(replica.Hold{Ticket: ticket, Epoch: p.epoch, Chunkserver: p.self, Round: p.round, Ref: part.Ref, Off: part.Off(), Len: chunk.PartSize})
 }
 
 func layerOf(p chunk.Part) chunk.LayerID { return chunk.LayerID{Ref: p.Ref, Seq: p.Seq} }

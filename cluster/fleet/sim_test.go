@@ -166,7 +166,7 @@ func (s schedule) inWorld(state *fsm.Trial, story *strings.Builder, happen func(
 	state.Undo()
 	rng := rand.New(rand.NewPCG(s.seed, s.noise<<32))
 	w := &world{
-		schedule: s, rng: rng, story: story, state: state,
+		schedule: s, buffers: spareBuffers.Get().(*buffers), rng: rng, story: story, state: state,
 		cuts: make(map[way]int), homes: make(map[chunk.VolumeID]home), decided: make(map[chunk.CopysetID][]time.Duration), replaced: make(map[uint64]replacement), lagged: make(map[chunk.ChunkserverID]bool),
 		copysets: []int{1, 1, 1, 2, 2, 2, 4, 8}[rng.IntN(8)], replicas: 3, busy: 4, lazy: 2 * time.Minute,
 		replaceAfter: time.Duration(2+rng.IntN(9)) * time.Minute, bulk: []time.Duration{5, 50, 2000}[rng.IntN(3)] * time.Millisecond,
@@ -174,6 +174,7 @@ func (s schedule) inWorld(state *fsm.Trial, story *strings.Builder, happen func(
 	w.tight = rng.IntN(4) == 0
 	defer func() {
 		sum = w.tally
+		w.release()
 		if v := recover(); v != nil {
 			found, ok := v.(violation)
 			if !ok {
@@ -267,7 +268,7 @@ func (w *world) watch() {
 			// Two others are left, and are written to.
 			w.fail(unhurt, "copyset %d waits for the disk of chunkserver %d, though %d other members in sync are there: %s", config.ID, slow, there, shown(config))
 		}
-		w.answers(config, resumed, fmt.Sprintf("%d members in sync are there", there))
+		w.answers(config, resumed, "two members in sync are there")
 	}
 }
 
@@ -354,7 +355,7 @@ func (w *world) parted() {
 		for _, a := range fleet.InSync(config) {
 			for _, b := range config.Members {
 				if a.Chunkserver != b.Chunkserver && w.talks(w.byID(a.Chunkserver).index, w.byID(b.Chunkserver).index) {
-					w.answers(config, w.replaceAfter+2*time.Minute, fmt.Sprintf("chunkservers %d and %d reach each other", a.Chunkserver, b.Chunkserver))
+					w.answers(config, w.replaceAfter+2*time.Minute, "a member in sync reaches another member")
 				}
 			}
 		}

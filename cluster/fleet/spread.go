@@ -37,11 +37,10 @@ func (d *disk) overlap(others []*disk) (sum int) {
 }
 
 // common returns the overlap between a chunkserver and members.
-func (o *outlook) common(id chunk.ChunkserverID, members []chunk.Member) (sum int) {
-	seen := o.chunkservers[id]
+func (p *placement) common(d *disk, members []chunk.Member) (sum int) {
 	for _, m := range members {
-		if other := o.chunkservers[m.Chunkserver]; m.Chunkserver != id {
-			sum += seen.overlapWith(&other)
+		if m.Chunkserver != d.id {
+			sum += d.overlapWith(&p.disk(m.Chunkserver).serverStatus)
 		}
 	}
 	return sum
@@ -79,9 +78,11 @@ func penalty(so bool) float64 { return float64(count(so)) }
 // progress, and a low fill. For a degraded copyset, busy chunkservers are skipped.
 func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
 	s, urgent := p.span(config.ID), countInSync(config) < p.wanted(config)
-	var staying []*disk
-	for _, m := range without(config.Members, leaving) {
-		staying = append(staying, p.disk(m.Chunkserver))
+	staying := make([]*disk, 0, 4)
+	for _, m := range config.Members {
+		if !slices.Contains(leaving, m.Chunkserver) {
+			staying = append(staying, p.disk(m.Chunkserver))
+		}
 	}
 	var least [7]float64
 	for _, d := range p.targets[s.class] {
@@ -132,10 +133,11 @@ func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 		if !found {
 			return best, false
 		}
-		others, from := without(config.Members, []chunk.ChunkserverID{m.Chunkserver}), p.disk(m.Chunkserver)
+		from, target := p.disk(m.Chunkserver), p.disk(to)
+		overlap := p.common(target, config.Members) - target.overlapWith(&from.serverStatus) // after the move
 		next := move{
 			from: from.id, to: to, must: from.draining || from.full, misplaced: p.misplaced(config, from.id),
-			spread: p.common(from.id, others) - p.common(to, others), relief: from.fillWith(0) / p.disk(to).fillWith(s.weight),
+			spread: p.common(from, config.Members) - overlap, relief: from.fillWith(0) / target.fillWith(s.weight),
 		}
 		rank := cmp.Or(count(next.must)-count(best.must), count(next.misplaced)-count(best.misplaced),
 			next.spread-best.spread, cmp.Compare(next.relief, best.relief), count(best.from == config.Primary))
@@ -169,14 +171,14 @@ func (p *placement) wellPlaced(config chunk.Copyset) bool {
 	lowest := p.lowestFill(p.span(config.ID))
 	return !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 		d := p.disk(m.Chunkserver)
-		return d.draining || d.full || p.misplaced(config, d.id) || d.fillWith(0)/lowest > 1+moveMargin || p.common(d.id, config.Members) > 0
+		return d.draining || d.full || p.misplaced(config, d.id) || d.fillWith(0)/lowest > 1+moveMargin || p.common(d, config.Members) > 0
 	})
 }
 
 // lowestFill returns the lowest fill that a replica of a span can have on a chunkserver that has
 // room for it, as of the first call. A move that later changes make possible waits for the next plan.
 func (p *placement) lowestFill(s span) float64 {
-	lowest, known := p.lowest[s]
+	lowest, known := p.lowest[s.First]
 	if !known {
 		lowest = math.Inf(1)
 		for _, d := range p.targets[s.class] {
@@ -184,7 +186,7 @@ func (p *placement) lowestFill(s span) float64 {
 				lowest = min(lowest, d.fillWith(s.weight))
 			}
 		}
-		p.lowest[s] = lowest
+		set(&p.lowest, s.First, lowest)
 	}
 	return lowest
 }

@@ -206,3 +206,14 @@ func (o *outlook) relief(sets []chunk.Copyset, shares map[chunk.ChunkserverID]in
 func (o *outlook) together(a, b, c chunk.ChunkserverID) int {
 	return o.common(a, []chunk.Member{{Chunkserver: b}, {Chunkserver: c}}) + o.common(b, []chunk.Member{{Chunkserver: c}})
 }
+
+// common returns the overlap between a chunkserver and members.
+func (o *outlook) common(id chunk.ChunkserverID, members []chunk.Member) (sum int) {
+	seen := o.chunkservers[id]
+	for _, m := range members {
+		if other := o.chunkservers[m.Chunkserver]; m.Chunkserver != id {
+			sum += seen.overlapWith(&other)
+		}
+	}
+	return sum
+}

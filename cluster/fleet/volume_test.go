@@ -51,6 +51,7 @@ func (w *world) addVolume(copyset chunk.CopysetID) *volume {
 	v := &volume{w: w, copyset: copyset, attachment: 1}
 	add := func(c *client) *client {
 		c.caller, c.volume = caller{w: w, copyset: copyset, asked: -1}, v
+		c.prepare()
 		w.callers = append(w.callers, &c.caller)
 		return c
 	}
@@ -200,9 +201,7 @@ func (v *volume) tryLate(op chunk.Op) {
 	if s == nil {
 		return
 	}
-	s.ask(func(t replica.Ticket) replica.Event {
-		return replica.Submit{Ticket: t, Epoch: s.core.Config().Epoch, Op: op}
-	}, func(r replica.Reply) {
+	ticket := s.ticket(func(r replica.Reply) {
 		if r.Err == nil {
 			v.w.fail(fenced, "copyset %d takes write %d of attachment %d, when it is at %d", v.copyset, blockOf(&op).id, op.Token.Attachment, v.attachment)
 		}
@@ -210,4 +209,5 @@ func (v *volume) tryLate(op chunk.Op) {
 			v.w.tally.Late++
 		}
 	})
+	s.step(replica.Submit{Ticket: ticket, Epoch: s.core.Config().Epoch, Op: op})
 }

@@ -72,7 +72,7 @@ func (f *Fleet) Format() int { return f.format }
 func (f *Fleet) agree() {
 	f.format = 0
 	for id := range f.addresses {
-		since := f.chunkservers[id].Away
+		since := f.metadata(id).Away
 		replaced := since != 0 && time.Duration(f.kept-since)*time.Microsecond > f.cfg.ReplaceAfter
 		if f.sessions[id] == nil && !replaced {
 			return
@@ -112,7 +112,7 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 		f.activate(s)
 		news = true
 	}
-	f.refuse(s, before)
+	f.refuse(s, &before)
 	f.watchSpace(s)
 	return news
 }
@@ -160,11 +160,10 @@ func (f *Fleet) Close(s *Session) {
 }
 
 // Lost returns the addresses of chunkservers whose session has ended and whose process may be dead.
-func (f *Fleet) Lost() map[chunk.ChunkserverID]string {
-	lost := make(map[chunk.ChunkserverID]string)
+func (f *Fleet) Lost() (lost map[chunk.ChunkserverID]string) {
 	for id, address := range f.addresses {
 		if f.sessions[id] == nil && !f.gone[id] && !f.lastContact[id].IsZero() {
-			lost[id] = address
+			set(&lost, id, address)
 		}
 	}
 	return lost
@@ -189,28 +188,49 @@ func (f *Fleet) Failed(now time.Time, id chunk.ChunkserverID) bool {
 func (f *Fleet) statuses(now time.Time) map[chunk.ChunkserverID]serverStatus {
 	chunkservers := make(map[chunk.ChunkserverID]serverStatus, len(f.addresses))
 	for id := range f.addresses {
-		session, cs := f.sessions[id], f.chunkservers[id]
-		seen := serverStatus{inBackoff: now.Before(f.backoffs[id].ends), slow: f.backoffs[id].slow(now), draining: cs.Draining, class: f.class(id), host: cs.Host, zone: cs.Zone}
-		switch {
-		case f.Failed(now, id):
-			seen.standing = failed
-			seen.away = f.absence(now, id) > f.cfg.ReplaceAfter
-		case session != nil && now.Sub(f.lastContact[id]) <= silenceTimeout:
-			seen.standing, seen.incarnation, seen.full = present, session.Chunkserver.Incarnation, session.Sign.Full
-			seen.unreachable, seen.severed, seen.noResyncSpace, seen.fitsWithoutHeadroom = f.unreachable(now, session), f.severed(now, session), session.Sign.Crowded, session.Sign.Cramped
-			seen.disk = f.diskStatus(now, session)
-			seen.acceptsReplicas = session.Sign.Free > (session.Sign.Used+session.Sign.Free)/headroomShare
-		}
-		chunkservers[id] = seen
+		chunkservers[id] = f.status(now, id)
 	}
 	return chunkservers
+}
+
+// status returns the status of a chunkserver, except for the figures by which replicas are balanced.
+func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus) {
+	cs := f.metadata(id)
+	seen.standing, seen.draining, seen.class, seen.host, seen.zone = f.standing(now, id), cs.Draining, f.class(id), cs.Host, cs.Zone
+	if b, lagged := f.backoffs[id]; lagged {
+		seen.inBackoff, seen.slow = now.Before(b.ends), b.slow(now)
+	}
+	switch seen.standing {
+	case failed:
+		seen.away = f.absence(now, id) > f.cfg.ReplaceAfter
+	case present:
+		s := f.sessions[id]
+		seen.incarnation, seen.full, seen.noResyncSpace, seen.fitsWithoutHeadroom = s.Chunkserver.Incarnation, s.Sign.Full, s.Sign.Crowded, s.Sign.Cramped
+		if len(s.Sign.Silent) > 0 {
+			seen.unreachable, seen.severed = f.unreachable(now, s), f.severed(now, s)
+		}
+		seen.disk = f.diskStatus(now, s)
+		seen.acceptsReplicas = s.Sign.Free > (s.Sign.Used+s.Sign.Free)/headroomShare
+	}
+	return seen
+}
+
+// standing returns a chunkserver's availability.
+func (f *Fleet) standing(now time.Time, id chunk.ChunkserverID) standing {
+	switch {
+	case f.Failed(now, id):
+		return failed
+	case f.sessions[id] != nil && now.Sub(f.lastContact[id]) <= silenceTimeout:
+		return present
+	}
+	return absent
 }
 
 // absence returns how long a disconnected chunkserver has been down, including under earlier
 // leaders.
 func (f *Fleet) absence(now time.Time, id chunk.ChunkserverID) time.Duration {
 	silent := f.Silent(now, f.lastContact[id])
-	if since := f.chunkservers[id].Away; since != 0 {
+	if since := f.metadata(id).Away; since != 0 {
 		return max(silent, time.Duration(f.Clock(now)-since)*time.Microsecond)
 	}
 	return silent
@@ -237,7 +257,7 @@ type Presence struct {
 
 // Presences returns the status of every known chunkserver.
 func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
-	presences := make(map[chunk.ChunkserverID]Presence)
+	presences := make(map[chunk.ChunkserverID]Presence, len(f.addresses))
 	o := outlook{chunkservers: f.statuses(now)}
 	partitions := o.partitions()
 	for id, seen := range o.chunkservers {
@@ -249,7 +269,7 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 			p.Latency, p.UsualLatency = f.slowDisks[id].latency, f.slowDisks[id].usual
 		}
 		if p.Session == nil {
-			p.Unheard = f.lastContact[id].IsZero() && f.chunkservers[id].Away == 0 && seen.standing != failed
+			p.Unheard = f.lastContact[id].IsZero() && f.metadata(id).Away == 0 && seen.standing != failed
 			p.Away = f.absence(now, id)
 			p.Replaced = max(0, f.cfg.ReplaceAfter-p.Away)
 		}

@@ -58,7 +58,7 @@ func TestFormatThatAllKnow(t *testing.T) {
 	expect("it was upgraded", 6)
 	f.Close(second)
 	expect("one has gone", 0)
-	f.cfg.ReplaceAfter, f.chunkservers = time.Minute, map[chunk.ChunkserverID]fsm.Chunkserver{2: {Away: 1}}
+	f.cfg.ReplaceAfter, f.chunkservers = time.Minute, map[chunk.ChunkserverID]*fsm.Chunkserver{2: {Away: 1}}
 	f.kept = 59e6
 	f.agree()
 	expect("it may be back", 0)

@@ -5,11 +5,13 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -17,13 +19,12 @@ import (
 // in an order that follows from its seed.
 type world struct {
 	schedule
+	*buffers
 	rng   *rand.Rand       // of the present trouble, or for all between
 	story *strings.Builder // nil unless the run is logged
 	count uint64
 
 	now     time.Duration
-	plans   plans
-	chores  plans         // by a time that does not pass in lulls
 	slept   time.Duration // the sum of all lulls
 	skipped time.Duration // how much of them was since all chores were done
 	chored  time.Duration // until when, by their time, they are to be done before the next lull
@@ -35,6 +36,7 @@ type world struct {
 
 	replaceAfter time.Duration
 	copysets     int
+	reached      int           // no chunkserver has used a copyset with this ID or a higher one
 	replicas     int           // of the default pool
 	sparse       bool          // the pool may have fewer than three replicas
 	shape        [2]int        // machines, and disks on each; zero for a random cluster
@@ -93,6 +95,30 @@ type world struct {
 	suspected []chunk.ChunkserverID        // as told last
 	replaced  map[uint64]replacement       // by chunkservers that are away
 	tally     tally
+}
+
+// buffers has the memory that worlds pass on to each other.
+type buffers struct {
+	plans  plans
+	chores plans               // by a time that does not pass in lulls
+	queues [][]replica.Message // empty ones, for links
+}
+
+var spareBuffers = sync.Pool{New: func() any { return new(buffers) }}
+
+func (b *buffers) queue() (queue []replica.Message) {
+	if n := len(b.queues); n > 0 {
+		queue, b.queues = b.queues[n-1], b.queues[:n-1]
+	}
+	return queue
+}
+
+func (b *buffers) release() {
+	for _, p := range []*plans{&b.plans, &b.chores} {
+		clear(p.made)
+		p.order, p.made, p.free = p.order[:0], p.made[:0], p.free[:0]
+	}
+	spareBuffers.Put(b)
 }
 
 // A tally tells whether enough happens.
@@ -167,8 +193,11 @@ func (w *world) logf(format string, args ...any) {
 	}
 }
 
-// epoch is when each world begins.
-var epoch = time.Unix(1e9, 0)
+// epoch is when each world begins. Like the result of time.Now, it has a monotonic reading.
+var epoch = func() time.Time {
+	now := time.Now()
+	return now.Add(time.Unix(1e9, 0).Sub(now))
+}()
 
 // time is what clocks show.
 func (w *world) time() time.Time { return epoch.Add(w.now) }
@@ -357,7 +386,7 @@ type way struct{ from, to int }
 const theLeader = -1
 
 // carries reports whether a message gets from one process to another now.
-func (w *world) carries(from, to int) bool { return w.cuts[way{from, to}] == 0 }
+func (w *world) carries(from, to int) bool { return len(w.cuts) == 0 || w.cuts[way{from, to}] == 0 }
 
 // talks reports whether two processes can ask each other.
 func (w *world) talks(a, b int) bool { return w.carries(a, b) && w.carries(b, a) }
