@@ -280,7 +280,7 @@ func (s *Server) seal(ctx context.Context, req wire.Seal) ([]wire.Sealed, error)
 					return
 				}
 				inSync := s.store.Whole(id)
-				sealed = append(sealed, wire.Sealed{Copyset: id, Epoch: r.LastEpoch, LSN: r.Last, Whole: inSync != 0, InSync: inSync})
+				sealed = append(sealed, wire.Sealed{Copyset: id, Epoch: r.LastEpoch, LSN: r.Last, Whole: inSync != 0, InSync: inSync, Loss: r.Loss})
 			})
 		})
 	}

@@ -89,6 +89,22 @@ func TestRestartOfAll(t *testing.T) {
 	client.mustRead(0, 2, 0, 77)
 }
 
+// A restore learns from a seal that a copyset was recreated, and that a former member has no replica.
+func TestSealAfterLossAndLeaving(t *testing.T) {
+	t.Parallel()
+	cell := newCell(t, 2)
+	recreated, left := cell.config(0, 1, 1), cell.config(1, 2, 2)
+	recreated.Members, recreated.Loss = recreated.Members[:1], chunk.Loss{Attachment: 7, Volume: 3}
+	left.Members = left.Members[1:]
+	cell.configure(recreated, cell.config(1, 1, 2))
+	cell.configure(left)
+	sealed, err := cell.seal(1, map[chunk.CopysetID]chunk.Epoch{0: 9, 1: 9})
+	want := []wire.Sealed{{Copyset: 0, Epoch: 1, LSN: 1, Whole: true, InSync: 1, Loss: recreated.Loss}, {Copyset: 1}}
+	if err != nil || !slices.Equal(sealed, want) {
+		t.Errorf("seal: %v, %v, want %v", sealed, err, want)
+	}
+}
+
 // A seal shuts the primary up, and one that comes too late is refused.
 func TestSeal(t *testing.T) {
 	t.Parallel()

@@ -233,7 +233,7 @@ func (s *State) canClone(c Clone, source Volume, snap *Snapshot) error {
 	if source.Trash != nil {
 		return refuse(BadStatus, "%s is deleted", source.Path)
 	}
-	if err := source.checkReadable(); err != nil {
+	if err := cmp.Or(source.checkReadable(), s.checkLocated(source)); err != nil {
 		return err
 	}
 	if snap != nil && snap.Status != SnapshotDone {

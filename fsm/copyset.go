@@ -36,7 +36,8 @@ type CreatePool struct {
 // remains complete. The replica count, and with it the write minimum, rises only when that many
 // members are in sync.
 //
-// A copyset without members, as Revive leaves it, may get any members.
+// A copyset without members, as Revive leaves it, may get any members, and a loss that was
+// accepted after the backup. Its volumes are then marked as by [AcceptLoss].
 type Reconfigure struct {
 	Pool     string // since format 6, empty for copysets of any pools
 	Copysets []chunk.Copyset
@@ -227,9 +228,16 @@ func (c Reconfigure) apply(s *State) (any, error) {
 			return nil, err
 		}
 	}
+	losses := make(map[chunk.CopysetID]chunk.Loss)
 	for _, set := range c.Copysets {
 		present, _ := s.copyset(poolOf(set.ID), set.ID)
+		if set.Loss != present.Loss {
+			losses[set.ID] = set.Loss
+		}
 		put(s, present.advance(set, c.Time))
+	}
+	if len(losses) > 0 && s.Format() >= 6 {
+		s.recoverLosses(losses)
 	}
 	return nil, nil
 }

@@ -114,14 +114,13 @@ func (c AcceptLoss) apply(s *State) (any, error) {
 	}
 	var affected []Volume
 	for _, v := range all[Volume](s) {
-		size, snapshots := v.Size, []string{}
+		snapshots := []string{}
 		for _, n := range s.snapshotsOf(v) {
-			size = max(size, n.Size)
 			if !n.Hidden && n.Time+uint64(clockSkew.Microseconds()) >= report.Since {
 				snapshots = append(snapshots, n.Name)
 			}
 		}
-		if !v.Purging && s.reaches(v, size, func(id chunk.CopysetID) bool { _, lost := records[id]; return lost }) {
+		if !v.Purging && s.reaches(v, s.largestSize(v), func(id chunk.CopysetID) bool { _, lost := records[id]; return lost }) {
 			affected = append(affected, v)
 			report.Volumes = append(report.Volumes, AffectedVolume{Path: v.Path, User: v.User, Snapshots: snapshots})
 		}
@@ -181,17 +180,52 @@ func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, affect
 		put(s, record)
 	}
 	for _, v := range affected {
-		v.Loss = VolumeLoss{Attachment: fence, Seq: v.Seq, Unreadable: v.Loss.Unreadable || c.Recreate}
-		v.Recovered, v.Saved = uuid.Nil, uuid.Nil
-		s.markChanged(&v)
-		s.addGarbage(&v, allLayers) // the stale replicas have missed purges
-		put(s, v)
+		s.markLoss(v, fence, c.Recreate)
 	}
+	s.endReservations(fence)
+}
+
+// recoverLosses marks the volumes that are affected by losses which chunkservers have reported after
+// a restore of older metadata.
+func (s *State) recoverLosses(losses map[chunk.CopysetID]chunk.Loss) {
+	fence := s.next(counterAttachment)
+	s.setMeta(metaLoss, fence)
+	for _, v := range all[Volume](s) {
+		if v.Purging || uint64(v.ID) > s.Revived() {
+			continue
+		}
+		if size := s.largestSize(v); s.reaches(v, size, func(id chunk.CopysetID) bool { _, lost := losses[id]; return lost }) {
+			s.markLoss(v, fence, s.reaches(v, size, func(id chunk.CopysetID) bool { return v.ID <= losses[id].Volume }))
+		}
+	}
+	s.endReservations(fence)
+}
+
+// markLoss records that v has lost data, and ends its attachments with IDs below fence.
+func (s *State) markLoss(v Volume, fence uint64, unreadable bool) {
+	v.Loss = VolumeLoss{Attachment: fence, Seq: v.Seq, Unreadable: v.Loss.Unreadable || unreadable}
+	v.Recovered, v.Saved = uuid.Nil, uuid.Nil
+	s.markChanged(&v)
+	s.addGarbage(&v, allLayers) // the stale replicas have missed purges
+	put(s, v)
+}
+
+// endReservations removes the reservations of the volumes that were marked with fence.
+func (s *State) endReservations(fence uint64) {
 	for _, r := range all[Reservation](s) {
 		if s.volume(r.Volume).Loss.Attachment == fence {
 			remove(s, r)
 		}
 	}
+}
+
+// largestSize returns the size of v or of its largest snapshot.
+func (s *State) largestSize(v Volume) uint64 {
+	size := v.Size
+	for _, n := range s.snapshotsOf(v) {
+		size = max(size, n.Size)
+	}
+	return size
 }
 
 // reaches reports whether v, at the given size, has a chunk in a copyset for which match is true.
@@ -225,6 +259,18 @@ func (n Snapshot) predatesLoss(v Volume) bool { return n.Seq < v.Loss.Seq }
 func (v Volume) checkReadable() error {
 	if v.Loss.Unreadable {
 		return refuse(BadStatus, "part of %s was lost with a disk: delete the volume, and restore it from a backup", v.Path)
+	}
+	return nil
+}
+
+// checkLocated returns an error while copysets of v have not located their replicas after a restore.
+// Until then, it is unknown whether they were recreated after the backup.
+func (s *State) checkLocated(v Volume) error {
+	if p, _ := s.pool(v.Pool); !p.Restored {
+		return nil
+	}
+	if seeking, _ := s.Seeking(v.Pool); slices.ContainsFunc(seeking, s.RangeOf(v).Contains) {
+		return refuse(BadStatus, "the cluster was restored, and copysets of %s are waiting for their chunkservers: run localsnap doctor to list them", v.Path)
 	}
 	return nil
 }

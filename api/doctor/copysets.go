@@ -45,6 +45,7 @@ func checkCopysets(e *Evidence, found *findings) {
 		up[c.ID] = c.Connected || c.Unheard
 	}
 	var seeking, waiting, alone, lacking, syncing group
+	sparse := false // a copyset in seeking has fewer than three replicas
 	for _, set := range e.Pool.Copysets {
 		there := make(map[client.MemberState]int)
 		for _, m := range set.Members {
@@ -56,6 +57,7 @@ func checkCopysets(e *Evidence, found *findings) {
 		switch {
 		case len(set.Members) == 0:
 			seeking.add(set)
+			sparse = sparse || replicas < 3
 		case inSync == 0 && replicas < 3: // see checkStranded
 		case inSync == 1 && replicas == 2:
 			alone.add(set)
@@ -71,9 +73,12 @@ func checkCopysets(e *Evidence, found *findings) {
 		return fmt.Sprintf("%d of %d copysets %s", g.copysets, len(e.Pool.Copysets), what)
 	}
 	if awaited := e.away(func(c client.Chunkserver) bool { return c.Awaited }); seeking.copysets > 0 && len(awaited) == 0 { // checkAway reports awaited chunkservers
+		do := []Action{hand("start the chunkservers that joined after the backup; to see what is missing: journalctl -u localsnap-server -g 'copysets.*wait'"), unknown}
+		if sparse { // they wait even then if no complete replica is left
+			do = append(do, Action{Do: Recreate, Role: "chunkserver", IDs: []string{"0"}, If: Lost, GivesUp: true})
+		}
 		found.add(Problem, of(seeking, "have not located their replicas"),
-			"The cluster was restored, and chunkservers unknown to it are missing. They may hold the latest replicas, so continuing without them can lose acknowledged writes.",
-			hand("start the chunkservers that joined after the backup; to see what is missing: journalctl -u localsnap-server -g 'copysets.*wait'"), unknown)
+			"The cluster was restored, and chunkservers unknown to it are missing. They may hold the latest replicas, so continuing without them can lose acknowledged writes.", do...)
 	}
 	if do, _ := e.complete(waiting); waiting.copysets > 0 {
 		found.add(Problem, of(waiting, "have fewer than two replicas in sync"), "Writes to them block, because a write needs two durable replicas.",

@@ -14,6 +14,7 @@ type Core struct {
 	round       uint64            // of the last probe received under config
 
 	suspect bool // see Doubt
+	trusted bool // the store may have a record of Effects.Trust
 
 	// State of a syncing member.
 	joined  uint64                         // round in which it last joined the stream, or 0
@@ -38,6 +39,7 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 		self:      self,
 		run:       run,
 		promised:  s.Promised,
+		trusted:   s.Promised != 0,
 		config:    chunk.Copyset{ID: s.Copyset},
 		tail:      newTail(s.Last, s.Tail),
 		lastEpoch: s.LastEpoch,
@@ -55,7 +57,7 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 // the member as in sync: either the process exited just before receiving it, or the disk lost the
 // end of the resync. Only the other members can distinguish these, so the store is not trusted
 // until they continue the history with it.
-func (c *Core) Doubt() { c.suspect = c.tail.last() > 0 }
+func (c *Core) Doubt() { c.suspect, c.trusted = c.tail.last() > 0, false }
 
 // confirm clears the doubt about an in-sync member once the others have accepted its history.
 func (c *Core) confirm() {
@@ -108,6 +110,7 @@ func (c *Core) Step(e Event) Effects {
 	default:
 		panic("replica: unknown event")
 	}
+	c.trusted = c.trusted || c.effects.Trust
 	return c.effects
 }
 
@@ -187,11 +190,13 @@ func (c *Core) configure(config chunk.Copyset) {
 	}
 }
 
-// leave discards the history, if any, after this chunkserver was removed from the copyset.
+// leave discards the replica, if any, after this chunkserver was removed from the copyset. Even an
+// empty one must go, or a metadata restore could resume from it, and serve zeros.
 func (c *Core) leave() {
-	if c.tail.last() == 0 {
+	if c.tail.last() == 0 && !c.trusted {
 		return
 	}
+	c.trusted = false
 	c.jump(0, 0)
 	c.tokens = make(map[chunk.VolumeID]chunk.Token)
 	c.effects.Drop = true
@@ -214,7 +219,7 @@ func (c *Core) seal(e Seal) {
 		return
 	}
 	c.promise(e.Epoch)
-	c.reply(Reply{Ticket: e.Ticket, LastEpoch: c.lastEpoch, Last: c.tail.last()})
+	c.reply(Reply{Ticket: e.Ticket, LastEpoch: c.lastEpoch, Last: c.tail.last(), Loss: c.loss()})
 }
 
 // promise rejects all pending and future requests of smaller epochs.

@@ -74,9 +74,10 @@ type Reply struct {
 	Ticket Ticket
 	Err    error // nil, or a bare chunk.ErrX
 
-	// In the reply to a [Seal], the epoch and LSN of the last entry.
+	// In the reply to a [Seal], the epoch and LSN of the last entry, and the accepted loss.
 	LastEpoch chunk.Epoch
 	Last      chunk.LSN
+	Loss      chunk.Loss
 }
 
 // clear empties the effects. It keeps the slices' capacity, but no references.

@@ -193,6 +193,9 @@ type Sealed struct {
 	// InSync is the last epoch in which the member is known to have been in sync. It is valid if
 	// Whole is set. Older versions omit it.
 	InSync chunk.Epoch `json:",omitempty"`
+
+	// Loss is the loss that an operator has accepted, which restored metadata may predate.
+	Loss chunk.Loss `json:",omitzero"`
 }
 
 // Through returns the last epoch whose acknowledged writes a Whole replica is known to have.

@@ -17,7 +17,7 @@ import (
 // adopt assigns members to orphaned copysets after a metadata restore. It first seals the replicas
 // on all chunkservers against earlier epochs.
 func (k *keeper) adopt(ctx context.Context) error {
-	var orphans []chunk.Copyset
+	var orphans, unstarted []chunk.Copyset
 	var waiting error // why some pools cannot resume yet
 	present := make(map[chunk.Member]*wire.Conn)
 	awaited, outdone, beyond := 0, false, chunk.Epoch(0)
@@ -29,6 +29,7 @@ func (k *keeper) adopt(ctx context.Context) error {
 		}
 		awaited = state.Awaited()
 		orphans, waiting = k.fleet.Sealable(state)
+		unstarted = k.fleet.Unstarted(state)
 		outdone, beyond, err = k.fleet.Seek(state)
 		return err
 	})
@@ -42,6 +43,13 @@ func (k *keeper) adopt(ctx context.Context) error {
 			return fmt.Errorf("advance counters past the chunkservers' epochs: %w", err)
 		}
 		k.wake()
+		return nil
+	}
+	if len(unstarted) > 0 {
+		if err := k.commit(ctx, unstarted); err != nil {
+			return err
+		}
+		k.wake() // for the other orphans
 		return nil
 	}
 	found, err := seal(ctx, present, orphans)

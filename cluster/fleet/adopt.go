@@ -59,6 +59,39 @@ func (f *Fleet) Sealable(state *fsm.State) (orphans []chunk.Copyset, err error) 
 	return orphans, errors.Join(waiting...)
 }
 
+// Unstarted returns new configurations for the orphans that no chunkserver has ever received, because
+// the metadata was lost just after their range was added. They have no replicas to locate.
+//
+// That is certain only if all chunkservers that held the pool's replicas at the time of the backup
+// are connected. Sealing leaves a record, so the caller must commit the result before it seals.
+func (f *Fleet) Unstarted(state *fsm.State) (next []chunk.Copyset) {
+	orphans, _ := f.Sealable(state)
+	recorded := make(map[chunk.CopysetID]bool)
+	for _, s := range f.sessions {
+		if s.stores == nil {
+			return nil // an older version, which does not list its copysets
+		}
+		for _, c := range s.Said.Recorded() {
+			recorded[c.ID] = true
+		}
+	}
+	for _, p := range f.pools {
+		own := slices.DeleteFunc(inPool(orphans, p), func(c chunk.Copyset) bool { return recorded[c.ID] || c.Loss != chunk.Loss{} })
+		if len(own) == 0 || !p.Restored || slices.ContainsFunc(p.Holders, func(id chunk.ChunkserverID) bool { return f.sessions[id] == nil }) {
+			continue
+		}
+		d := f.draft(p, func(chunk.ChunkserverID) bool { return true })
+		if d.span.Count, d.span.replicas = len(own), min(p.Replicas, len(d.disks)); d.span.replicas == 0 {
+			continue
+		}
+		for i, config := range d.Place() {
+			config.ID, config.Epoch = own[i].ID, own[i].Epoch+1
+			next = append(next, config)
+		}
+	}
+	return next
+}
+
 // inPool returns those of configs that belong to a pool.
 func inPool(configs []chunk.Copyset, p fsm.Pool) []chunk.Copyset {
 	return slices.DeleteFunc(slices.Clone(configs), func(c chunk.Copyset) bool { return !p.Contains(c.ID) })
@@ -232,6 +265,7 @@ func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies i
 	config.Epoch++
 	config.Members, config.Primary = members[:min(len(members), max(copies, inSync))], members[int(config.ID)%inSync].Chunkserver
 	config.SetReplicaCount(copies)
+	config.Loss = chunk.Loss{Attachment: max(config.Loss.Attachment, latest.Loss.Attachment), Volume: max(config.Loss.Volume, latest.Loss.Volume)}
 	return config, nil
 }
 

@@ -313,6 +313,7 @@ func (f *Fleet) unconfirmed(s *Session) (configs []chunk.Copyset) {
 	if s.told == f.changes {
 		return nil
 	}
+	deferred := false
 	for i := range f.copysets {
 		config := &f.copysets[i]
 		if s.stores != nil && !s.stores[config.ID] && config.Member(s.Chunkserver.ID) != nil {
@@ -321,14 +322,26 @@ func (f *Fleet) unconfirmed(s *Session) (configs []chunk.Copyset) {
 		if s.stores != nil && !s.stores[config.ID] || s.confirmed[config.ID] >= config.Epoch || orphaned(*config) && f.inUse(config.ID) {
 			continue
 		}
+		if !orphaned(*config) && config.Member(s.Chunkserver.ID) == nil && !f.inForce(config) {
+			deferred = true
+			continue
+		}
 		if configs = append(configs, *config); len(configs) == maxConfigured {
 			break
 		}
 	}
-	if len(configs) == 0 {
+	if len(configs) == 0 && !deferred {
 		s.told = f.changes
 	}
 	return configs
+}
+
+// inForce reports whether the primary has confirmed a configuration, and so has recorded that it is
+// in sync. Until then former members keep their replicas, or a metadata restore might find none that
+// is known to be complete.
+func (f *Fleet) inForce(config *chunk.Copyset) bool {
+	s := f.sessions[config.Primary]
+	return s != nil && s.confirmed[config.ID] >= config.Epoch
 }
 
 // recordedIDs returns the set of copysets that a chunkserver listed when it registered, or nil if

@@ -398,15 +398,51 @@ func TestBriefMemberIsToldToLeave(t *testing.T) {
 	s := twoClasses(t)
 	brief := s.sessions[3]
 	brief.stores = map[chunk.CopysetID]bool{}
-	inFlight := s.fleet.Tell()[brief]
+	inFlight := s.fleet.Tell()
 	config := s.fleet.Copysets()[0]
 	members := config.Members
 	for _, config.Members = range [][]chunk.Member{append(slices.Clone(members), chunk.Member{Chunkserver: 4, State: chunk.Syncing}), members} {
 		config.Epoch++
 		s.apply(s.fleet.Reconfigure([]chunk.Copyset{config}))
 	}
-	s.fleet.Told(brief, inFlight, true)
-	if got := s.fleet.Tell()[brief].Copysets; len(got) != 1 || got[0].Epoch != config.Epoch {
+	for session, what := range inFlight {
+		s.fleet.Told(session, what, true)
+	}
+	if got := s.tellAll()[brief]; len(got) != 1 || got[0].Epoch != config.Epoch {
+		t.Errorf("configurations sent: %+v", got)
+	}
+}
+
+// tellAll confirms requests until there are no more, and returns the configurations that were sent.
+func (s *site) tellAll() map[*Session][]chunk.Copyset {
+	sent := make(map[*Session][]chunk.Copyset)
+	for requests := s.fleet.Tell(); len(requests) > 0; requests = s.fleet.Tell() {
+		for session, what := range requests {
+			sent[session] = append(sent[session], what.Copysets...)
+			s.fleet.Told(session, what, true)
+		}
+	}
+	return sent
+}
+
+// If a member dropped its replica before the primary has recorded that it is in sync, a metadata
+// restore might find no complete one.
+func TestMemberLeavesAfterPrimaryHasConfirmed(t *testing.T) {
+	t.Parallel()
+	s := twoClasses(t)
+	s.tellAll()
+	config := s.fleet.Copysets()[0]
+	leaver, primary := s.fleet.sessions[config.Members[2].Chunkserver], s.fleet.sessions[config.Primary]
+	config.Epoch, config.Members = config.Epoch+1, config.Members[:2]
+	s.apply(s.fleet.Reconfigure([]chunk.Copyset{config}))
+	for _, confirmed := range []bool{false, true} {
+		requests := s.fleet.Tell()
+		if got := requests[leaver].Copysets; len(got) > 0 {
+			t.Fatalf("sent before the primary confirmed it: %+v", got)
+		}
+		s.fleet.Told(primary, requests[primary], confirmed)
+	}
+	if got := s.fleet.Tell()[leaver].Copysets; len(got) != 1 {
 		t.Errorf("configurations sent: %+v", got)
 	}
 }
@@ -417,12 +453,9 @@ func TestOnlyMembersAreConfigured(t *testing.T) {
 	s.sessions[0].stores = map[chunk.CopysetID]bool{poolSize: true} // it once had a replica of the other pool
 	s.sessions[1].stores = map[chunk.CopysetID]bool{}
 	told := func() (counts []int) {
-		requests := s.fleet.Tell()
+		sent := s.tellAll()
 		for _, session := range s.sessions[:3] {
-			counts = append(counts, len(requests[session].Copysets))
-		}
-		for session, what := range requests {
-			s.fleet.Told(session, what, true)
+			counts = append(counts, len(sent[session]))
 		}
 		return counts
 	}

@@ -28,10 +28,10 @@ type leader struct {
 	frozen    time.Duration
 	dozed     nap
 	beats     int
-	owed      []*fleet.Session         // have not confirmed what they were told last
-	full      map[member]time.Duration // when it last heard that their disks stay full
-	lacking   int                      // copysets without all their copies, as it was told last
-	puzzle    string                   // why copysets have no members, as it was told last
+	owed      map[*fleet.Session][]chunk.Copyset // their last requests, which they have not confirmed
+	full      map[member]time.Duration           // when it last heard that their disks stay full
+	lacking   int                                // copysets without all their copies, as it was told last
+	puzzle    string                             // why copysets have no members, as it was told last
 }
 
 // A member is a chunkserver in a copyset.
@@ -44,6 +44,7 @@ type member struct {
 func (w *world) elect() {
 	l := &leader{
 		w: w, learned: -1, calls: make(map[*fleet.Session]*chunkserver), full: make(map[member]time.Duration),
+		owed:  make(map[*fleet.Session][]chunk.Copyset),
 		fleet: fleet.New(fleet.Config{Copies: w.replicas, KeepSlowDisks: w.keepSlow, Copysets: w.copysets, ReplicasPerDisk: count(w.pooled), Patience: 2 * time.Second, ReplaceAfter: w.replaceAfter, Gather: time.Second}),
 	}
 	l.epoch = epoch.Add(time.Duration(w.rng.IntN(3)-1) * w.between(0, 1e5*time.Hour))
@@ -371,12 +372,13 @@ func (config shown) String() string {
 func (l *leader) tell() {
 	w := l.w
 	tell := l.fleet.Tell()
-	for _, s := range l.owed {
-		if _, again := tell[s]; !again && l.fleet.Sessions()[s.Chunkserver.ID] == s {
+	for s, configs := range l.owed {
+		member := func(c chunk.Copyset) bool { return l.fleet.Copysets()[c.ID].Member(s.Chunkserver.ID) != nil } // others wait for the primary
+		if _, again := tell[s]; !again && l.fleet.Sessions()[s.Chunkserver.ID] == s && (len(configs) == 0 || slices.ContainsFunc(configs, member)) {
 			w.fail(repeated, "chunkserver %d is not told again", s.Chunkserver.ID)
 		}
 	}
-	l.owed = nil
+	clear(l.owed)
 	sessions := slices.AppendSeq(make([]*fleet.Session, 0, maxChunkservers), maps.Keys(tell))
 	slices.SortFunc(sessions, func(a, b *fleet.Session) int { // in a reproducible order
 		return cmp.Or(l.index(a)-l.index(b), cmp.Compare(a.Chunkserver.ID, b.Chunkserver.ID))
@@ -400,7 +402,7 @@ func (l *leader) configure(cs *chunkserver, s *fleet.Session, what wire.Configur
 			l.fleet.Told(s, what, confirmed)
 			if confirmed {
 				l.ring()
-			} else if l.owed = append(l.owed, s); cs.session == s && l.w.sound(cs) {
+			} else if l.owed[s] = what.Copysets; cs.session == s && l.w.sound(cs) {
 				l.w.stir() // no lull is to put off the pass that tells it again
 			}
 		}

@@ -26,19 +26,7 @@ func (w *world) acceptLoss(lost *chunkserver, recreate bool) error {
 	if err != nil {
 		return err
 	}
-	found := make(map[chunk.CopysetID]map[chunk.Member]wire.Sealed)
-	for _, config := range stranded {
-		found[config.ID] = make(map[chunk.Member]wire.Sealed)
-	}
-	for _, cs := range w.chunkservers {
-		if cs.session != nil {
-			cs.seal(stranded, func(ends []wire.Sealed, _ error) {
-				for _, end := range ends {
-					found[end.Copyset][chunk.Member{Chunkserver: cs.id, Incarnation: cs.run}] = end
-				}
-			})
-		}
-	}
+	found := w.sealAll(stranded)
 	w.run(w.now+time.Second, nil)
 	if c.Successors, err = l.fleet.Successors(l.time(), w.state.State(), c, stranded, found); err != nil {
 		return err
@@ -51,6 +39,45 @@ func (w *world) acceptLoss(lost *chunkserver, recreate bool) error {
 		}
 	}
 	return nil
+}
+
+// recreateOrphans gives up the copysets for which a restore has found no complete replica.
+func (w *world) recreateOrphans() {
+	l, c := w.leader, fsm.AcceptLoss{Lost: []chunk.ChunkserverID{0}, Recreate: true, Confirm: true}
+	stranded, err := l.fleet.Stranded(l.time(), w.state.State(), c.Lost)
+	if err != nil {
+		return
+	}
+	found := w.sealAll(stranded)
+	l.later(time.Second, func() {
+		l.learn()
+		if c.Successors, err = l.fleet.Successors(l.time(), w.state.State(), c, stranded, found); err == nil {
+			_, err = w.apply(c)
+		}
+		w.logf("copysets without replicas are recreated: %v, %v", c.Successors, err)
+		w.disturb()
+	})
+}
+
+// sealAll seals copysets on the connected chunkservers. The result fills as they reply.
+func (w *world) sealAll(copysets []chunk.Copyset) map[chunk.CopysetID]map[chunk.Member]wire.Sealed {
+	found := make(map[chunk.CopysetID]map[chunk.Member]wire.Sealed)
+	for _, config := range copysets {
+		found[config.ID] = make(map[chunk.Member]wire.Sealed)
+	}
+	for _, cs := range w.chunkservers {
+		if cs.session != nil && cs.joined() {
+			cs.seal(copysets, func(ends []wire.Sealed, err error) {
+				if err != nil {
+					return
+				}
+				for _, end := range ends {
+					found[end.Copyset][chunk.Member{Chunkserver: cs.id, Incarnation: cs.run}] = end
+				}
+			})
+		}
+	}
+	return found
 }
 
 // abandon stops a volume's clients. Its next writer gets the given attachment.
@@ -181,5 +208,63 @@ func TestRecreate(t *testing.T) {
 			w.fail(serving, "a new volume is not readable")
 		}
 		w.must(fsm.RemoveChunkserver{Chunkserver: lost.id})
+	})
+}
+
+// The restored metadata learns of the loss from the chunkservers. A clone has a new ID, which the
+// recreated copyset accepts, so it would read zeros.
+func TestRestoreOlderThanRecreate(t *testing.T) {
+	scenario(t, 2, func(w *world) {
+		w.beginWithLosses(1, 3)
+		w.still = true
+		v, backup, lost := w.volumes[0], len(w.log), w.byID(w.configs()[0].Primary)
+		lost.die()
+		lost.left = true
+		w.run(w.now+resumed, nil)
+		if err := w.acceptLoss(lost, true); err != nil {
+			w.fail(deliberate, "the copysets are not recreated: %v", err)
+		}
+		w.run(w.now+resumed, nil)
+		for _, v := range w.volumes {
+			v.losing = true // no writer follows
+		}
+		clone := func() {
+			if _, err := w.apply(fsm.Clone{User: fsm.Root, Path: v.path, Destination: "/clone", UUID: w.uuid()}); err == nil {
+				w.fail(unreadable, "a damaged volume was cloned")
+			}
+		}
+		w.depose(time.Second)
+		w.restoreTo(w.log[:backup], nil, 0)
+		clone() // before the chunkservers have reported
+		w.run(w.now+resumed, nil)
+		if now, _ := w.state.State().VolumeByID(v.ref.Volume); w.seeking() || !now.Loss.Unreadable {
+			w.fail(unreadable, "the copysets are %v, and the volume has %+v", w.configs(), now.Loss)
+		}
+		clone()
+	})
+}
+
+// A copyset moves while it is empty, and is lost with its new disk. Its former member must not pass
+// for an empty replica: any data written since would read as zeros.
+func TestRestoreIgnoresFormerMember(t *testing.T) {
+	scenario(t, 2, func(w *world) {
+		w.beginTwoPools()
+		w.addPool("spare", otherClass, 1)
+		w.disturb()
+		w.run(w.now+resumed, nil)
+		id := len(w.configs()) - 1
+		w.drain(w.configs()[id].Primary, true)
+		w.disturb()
+		w.run(w.now+resumed, nil)
+		lost := w.byID(w.configs()[id].Primary)
+		lost.left, w.bereft = true, true
+		w.restoreWithout(len(w.log), []*chunkserver{lost})
+		if config := w.configs()[id]; len(config.Members) > 0 {
+			w.fail(unreadable, "copyset %d resumes as %s", id, shown(config))
+		}
+		w.run(w.now+helped, func() bool { return w.recovering == 0 })
+		if config := w.configs()[id]; len(config.Members) == 0 || config.Loss.Volume == 0 {
+			w.fail(helpful, "the operator has followed doctor, and copyset %d is %+v", id, config)
+		}
 	})
 }

@@ -137,6 +137,11 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "resume from a class that the pool has left", File: "adopt.go", By: "TestRestoredPoolDoesNotResumeFromStaleClass",
 		Old: "return current >= min(p.Replicas, redundant)", New: "return current >= 0"},
 	{Name: "never tell a brief member that it has left", File: "pool.go", By: "TestBriefMemberIsToldToLeave", Old: "\t\tf.recordMembers(copysets)\n", New: ""},
+	{Name: "wait for the replicas of copysets that never started", File: "adopt.go", By: "TestRestoreBeforeFirstConfiguration",
+		Old: "if len(own) == 0 || !p.Restored ||", New: "if len(own) >= 0 || !p.Restored ||"},
+	{Name: "start a copyset empty that chunkservers know", File: "adopt.go", Old: "recorded[c.ID] = true", New: "_ = c"},
+	{Name: "drop a replica before the primary knows", File: "fleet.go", By: "TestMemberLeavesAfterPrimaryHasConfirmed",
+		Old: "return s != nil && s.confirmed[config.ID] >= config.Epoch", New: "return s != nil"},
 	{Name: "ignore capacities", File: "plan.go", By: "TestGrowth", Old: "(d.load + weight) / max(1, d.capacity)", New: "d.load + weight"},
 	{Name: "refill a disk that ran full", File: "load.go", By: "TestDiskThatRanFullIsNotRefilledAtOnce", Old: "d.ranOut = s.lastContact", New: "_ = d"},
 

@@ -212,7 +212,7 @@ func deed(a doctor.Action) string { return fmt.Sprint(a.Do, a.IDs) }
 // due reports whether something is to be done now. It takes its time to help, and mustn't
 // be advised again and again.
 func (o *operator) due(a doctor.Action) bool {
-	if a.Do == doctor.Mend {
+	if a.Do == doctor.Mend || a.Do == doctor.Recreate { // the latter is refused while chunkservers join
 		return true
 	}
 	what := deed(a)
@@ -280,6 +280,10 @@ func (o *operator) do(a doctor.Action) {
 		}
 	case doctor.Remove:
 		o.remove(a, named)
+	case doctor.Recreate:
+		if slices.Equal(a.IDs, []string{"0"}) {
+			w.recreateOrphans()
+		}
 	}
 	w.disturb()
 }

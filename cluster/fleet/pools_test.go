@@ -369,3 +369,15 @@ func TestRestoredClassMovesNothing(t *testing.T) {
 		w.finish()
 	})
 }
+
+// The metadata is lost before any chunkserver has heard of a new pool.
+func TestRestoreBeforeFirstConfiguration(t *testing.T) {
+	scenario(t, 3, func(w *world) {
+		w.beginTwoPools()
+		w.addPool("spare", otherClass, 1+int(w.seed))
+		if w.restoreWithout(len(w.log), nil); w.seeking() {
+			w.fail(counted, "the copysets are %v", w.configs())
+		}
+		w.finish()
+	})
+}

@@ -37,6 +37,12 @@ var replicaMutants = []mutants.Mutant{
 		Old: "c.effects.Drop = c.forked()\n", New: "", By: "TestAcceptLoss"},
 	{Name: "serve zeros from a recreated copyset", File: "../../fsm/loss.go",
 		Old: "record.Loss.Attachment = fence; c.Recreate {", New: "record.Loss.Attachment = fence; false {", By: "TestRecreate"},
+	{Name: "forget a loss in a restore", File: "adopt.go",
+		Old: "max(config.Loss.Volume, latest.Loss.Volume)", New: "config.Loss.Volume", By: "TestRestoreOlderThanRecreate"},
+	{Name: "clone a volume before its losses are known", File: "../../fsm/clone.go",
+		Old: ", s.checkLocated(source))", New: ")", By: "TestRestoreOlderThanRecreate"},
+	{Name: "keep an empty replica after leaving", File: "../../chunkserver/replica/core.go",
+		Old: " && !c.trusted {", New: " {", By: "TestRestoreIgnoresFormerMember"},
 
 	// Slow disks.
 	{Name: "keep a slow disk as a primary", File: "decide.go",

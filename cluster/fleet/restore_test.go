@@ -133,6 +133,18 @@ func (l *leader) adopt() {
 		l.ring()
 		return
 	}
+	if next := l.fleet.Unstarted(state); len(next) > 0 {
+		for _, config := range next {
+			if slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.cluster == w.cluster && cs.disks[config.ID].commit > 0 }) && !w.bereft {
+				w.fail(durable, "copyset %d has data, and starts empty", config.ID)
+			}
+		}
+		l.decidedOn = l.learned
+		l.commit(next)
+		l.learn()
+		l.ring()
+		return
+	}
 	l.busy = true
 	allThere := l.hasAllCounted()
 	found := make(map[chunk.CopysetID]map[chunk.Member]wire.Sealed)
@@ -235,7 +247,7 @@ func (cs *chunkserver) seal(orphans []chunk.Copyset, done func([]wire.Sealed, er
 		s := cs.core(config.ID)
 		ticket := s.ticket(func(r replica.Reply) {
 			errs = append(errs, r.Err)
-			ends = append(ends, wire.Sealed{Copyset: config.ID, Epoch: r.LastEpoch, LSN: r.Last, Whole: s.disk.whole != 0, InSync: s.disk.whole})
+			ends = append(ends, wire.Sealed{Copyset: config.ID, Epoch: r.LastEpoch, LSN: r.Last, Whole: s.disk.whole != 0, InSync: s.disk.whole, Loss: r.Loss})
 			if len(ends) == len(orphans) {
 				done(ends, errors.Join(errs...))
 			}

@@ -175,7 +175,7 @@ func (v *volume) rollBack(n *snapshot) {
 // clone makes a volume that goes on from a snapshot.
 func (v *volume) clone(n *snapshot) {
 	w := v.w
-	if !slices.Contains(v.snapshots, n) || v.spoilt {
+	if !slices.Contains(v.snapshots, n) || v.spoilt || w.seeking() {
 		return
 	}
 	task := w.must(fsm.Clone{User: fsm.Root, Snapshot: n.id, Destination: fmt.Sprint(v.path, ".", w.count), UUID: w.uuid(), Lazy: w.rng.IntN(3) == 0}).(fsm.Task)

@@ -101,6 +101,7 @@ func (v *volume) begin() {
 		v.w.fail(accepted, "volume %d is to be attached: %v", v.ref.Volume, err)
 	}
 	v.seq, v.view = now.Seq, chunk.NewView(now.ID, now.Lineage, below(state, now))
+	v.attachment = max(v.attachment, v.w.configs()[v.copyset].Loss.Attachment)
 	if v.cutting != nil {
 		v.seq++
 	}
