@@ -9,6 +9,10 @@ import (
 
 const unique promise = "a process on a copy of the directory does not displace a live chunkserver"
 
+// keepalive is how long the connection of a silent duplicate stays open. It is several times the
+// timeout in package wire, so that recovery cannot depend on that.
+const keepalive = 45 * time.Second
+
 // duplicate briefly runs a second process on a copy of a chunkserver's directory, at another
 // address. It only registers and sends heartbeats. Half of the time the original is paused, so
 // that the duplicate is admitted.
@@ -54,6 +58,7 @@ func (w *world) duplicate(cs *chunkserver, begin func(end func())) {
 				l.fleet.Lose(id) // its port refuses connections
 				l.ring()
 			}
+			l.later(keepalive, func() { l.fleet.Close(s); l.ring() })
 		})
 	})
 }

@@ -94,7 +94,7 @@ const tooMany = 5
 func (cs *chunkserver) silent() (silent []chunk.ChunkserverID) {
 	for _, l := range cs.links {
 		if l.missed >= tooMany {
-			silent = append(silent, l.id)
+			silent = append(slices.Grow(silent, len(cs.links)-len(silent)), l.id)
 		}
 	}
 	return silent

@@ -313,7 +313,9 @@ func (o *operator) remove(a doctor.Action, named []*chunkserver) {
 func (w *world) lastCopy(of *chunkserver) string {
 	has := func(cs *chunkserver, c *client) bool {
 		found := c.shownBy(cs.disks[c.copyset])
-		return found.id >= c.certain && !found.damaged
+		config := w.configs()[c.copyset]
+		leftover := len(config.Members) > 0 && config.Member(of.id) == nil // it is dropped even if the members' are corrupt
+		return found.id >= c.certain && (!found.damaged || leftover)
 	}
 	for _, c := range w.clients {
 		if c.certain > 0 && has(of, c) && !slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs != of && !cs.left && has(cs, c) }) {
@@ -326,6 +328,10 @@ func (w *world) lastCopy(of *chunkserver) string {
 // attend has an operator do what there is to do when all trouble is over, until nothing is
 // wrong and nothing left to be done.
 func (w *world) attend() {
+	if w.tally.Restored > 0 {
+		w.unknown = nil
+		w.must(fsm.DiscardCopysets{}) // a chunkserver that came late may have reported more
+	}
 	w.run(w.now+lull+round, nil) // until the leader has heard that all is well
 	for _, f := range w.examine() {
 		if f.Severity != doctor.Note && !slices.ContainsFunc(f.Actions, func(a doctor.Action) bool { return a.If == doctor.Replaced }) {

@@ -20,9 +20,11 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
+const defaultSchedules = 2000
+
 var (
 	firstSchedule = flag.Uint64("schedule", 1, "the first schedule of TestCluster")
-	schedules     = flag.Uint64("schedules", 2000, "number of schedules for TestCluster, at most 20 with -short; 1 prints its log")
+	schedules     = flag.Uint64("schedules", defaultSchedules, "number of schedules for TestCluster, at most 20 with -short; 1 prints its log")
 	failures      = flag.Int("failures", 1, "after how many failed schedules TestCluster gives up")
 )
 
@@ -55,7 +57,7 @@ func TestCluster(t *testing.T) {
 	}
 	t.Logf("%d schedules: %+v", scheduleCount(), sum)
 	// The rarest events occur a few times in the default run. Another short run may miss them by chance.
-	if n := int(scheduleCount()); (n >= 20000 || n == 2000 && *firstSchedule == 1) && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
+	if n := int(scheduleCount()); (n >= 20000 || n == defaultSchedules && *firstSchedule == 1) && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
 		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100 ||
 		sum.Grown < n/40 || sum.Repooled < n/10 || sum.Unknown < n/400 || sum.Alone < n/10 || sum.Recounted < n/20 || sum.Slowed < n/200) {
@@ -69,6 +71,10 @@ func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
 	next, end := *firstSchedule, *firstSchedule+scheduleCount()
 	var mu sync.Mutex
 	var workers sync.WaitGroup
+	long := scheduleCount() > defaultSchedules
+	if long { // between two schedules, a collection has little to mark and costs no write barriers
+		defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	}
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
 			state := fsm.NewTrial()
@@ -78,6 +84,9 @@ func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
 				next++
 				mu.Unlock()
 				tally, err := mine.play(state, nil)
+				if long && mine.seed%10 == 0 {
+					runtime.GC()
+				}
 				mu.Lock()
 				if sum.add(&tally); err != nil {
 					failed[mine.seed] = err

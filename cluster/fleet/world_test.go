@@ -284,6 +284,9 @@ func (w *world) doze(until time.Duration) bool {
 		slices.ContainsFunc(w.callers, func(c *caller) bool { return c.asked >= 0 && w.now-c.asked < resumed }) {
 		return false
 	}
+	if w.now-w.disturbed < resumed && slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.slow == hanging }) {
+		return false // a leader must watch a disk for some time before it counts as hung
+	}
 	d := min(until-w.now, lull-w.skipped)
 	if d <= 0 {
 		return false
