@@ -13,11 +13,13 @@ func (c *Core) Following() chunk.Epoch {
 
 // readLocally implements the secondary's part of a local read; see the package comment.
 func (c *Core) readLocally(e LocalRead) {
-	switch {
+	switch lost := checkLoss(c.loss(), e.Ref.Volume, e.Token, e.Token != chunk.Token{}); {
 	case e.Epoch == 0 || e.Epoch != c.Following():
 		c.refuse(e.Ticket, chunk.ErrStaleEpoch)
 	case e.Token != (chunk.Token{}) && e.Token.Compare(c.tokens[e.Ref.Volume]) < 0:
 		c.refuse(e.Ticket, chunk.ErrFenced)
+	case lost != nil:
+		c.refuse(e.Ticket, lost)
 	case c.tail.changes(e.Ref, e.Off, e.Len) != 0:
 		// The commit point may not arrive before the next tick, so the primary answers sooner.
 		c.refuse(e.Ticket, chunk.ErrNotReady)

@@ -37,12 +37,12 @@ func (c *Core) recordLoss() {
 
 // checkLoss returns an error if an accepted loss rules out a read or write of a volume. token is
 // valid if the request comes from the volume's writer.
-func (l *primary) checkLoss(volume chunk.VolumeID, token chunk.Token, writer bool) error {
+func checkLoss(loss chunk.Loss, volume chunk.VolumeID, token chunk.Token, writer bool) error {
 	switch {
-	case l.loss == chunk.Loss{}:
-	case writer && token.Attachment < l.loss.Attachment:
+	case loss == chunk.Loss{}:
+	case writer && token.Attachment < loss.Attachment:
 		return chunk.ErrFenced
-	case volume <= l.loss.Volume:
+	case volume <= loss.Volume:
 		return chunk.ErrDamaged
 	}
 	return nil

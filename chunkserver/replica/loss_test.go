@@ -104,3 +104,22 @@ func TestLoss(t *testing.T) {
 		}
 	}
 }
+
+// A secondary of a recreated copyset has no blocks of the damaged volumes, and would serve zeros.
+func TestLocalReadAfterLoss(t *testing.T) {
+	t.Parallel()
+	config := configuration(chunk.InSync, chunk.InSync)
+	tokens := map[chunk.VolumeID]chunk.Token{lossVolume: lossToken(chunk.Loss{Attachment: 10, Volume: 4})}
+	c := New(2, config.Members[1].Incarnation, chunk.CopysetState{LastEpoch: 1, Last: 1, Commit: 1, Tokens: tokens})
+	c.Step(Configure{config})
+	for _, test := range []struct {
+		volume     chunk.VolumeID
+		attachment uint64
+		want       error
+	}{{5, 9, chunk.ErrFenced}, {4, 10, chunk.ErrDamaged}, {4, 0, chunk.ErrDamaged}, {5, 0, nil}, {5, 10, nil}} {
+		reply := c.Step(LocalRead{Epoch: config.Epoch, Ref: chunk.Ref{Volume: test.volume}, Token: chunk.Token{Attachment: test.attachment}}).Reply
+		if len(reply) != 1 || !errors.Is(reply[0].Err, test.want) {
+			t.Errorf("read %+v: got %+v", test, reply)
+		}
+	}
+}

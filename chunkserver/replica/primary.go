@@ -174,7 +174,7 @@ func (c *Core) submit(e Submit) {
 		return
 	}
 	if e.Op.Kind == chunk.OpWrite || e.Op.Kind == chunk.OpZero {
-		if err := c.primary.checkLoss(e.Op.Ref.Volume, e.Op.Token, !e.Own); err != nil {
+		if err := checkLoss(c.primary.loss, e.Op.Ref.Volume, e.Op.Token, !e.Own); err != nil {
 			c.refuse(e.Ticket, err)
 			return
 		}
@@ -232,7 +232,7 @@ func (c *Core) read(e Read) {
 		c.refuse(e.Ticket, chunk.ErrFenced)
 		return
 	}
-	if err := c.primary.checkLoss(e.Ref.Volume, e.Token, e.Token != chunk.Token{}); err != nil {
+	if err := checkLoss(c.primary.loss, e.Ref.Volume, e.Token, e.Token != chunk.Token{}); err != nil {
 		c.refuse(e.Ticket, err)
 		return
 	}
