@@ -137,7 +137,7 @@ PREVIOUS ?= e9f4634 27a315d
 chaos: ## run the long random tests: simulators, mutants, the store's model, process and network faults, upgrades, a one-hour soak
 	$(GO) test -timeout 60m ./chunkserver/replica ./chunkserver/resync -seeds 1000000
 	$(GO) test -timeout 60m ./cluster/lease -seeds 100000
-	$(GO) test -timeout 0 ./cluster/fleet -schedules 1000000
+	GOGC=800 $(GO) test -timeout 0 ./cluster/fleet -schedules 1000000
 	$(GO) test -timeout 60m ./cluster/fleet -branches -schedules 20000
 	$(GO) test -v -timeout 60m ./chunkserver/replica ./chunkserver/resync ./cluster/fleet -mutants # -v prints the seeds
 	$(GO) test -timeout 0 ./chunkserver/store -histories 42000 -kills 50 -pairs 2000 -stride 1 -start-mib 1024 # over a million steps

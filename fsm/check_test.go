@@ -137,5 +137,5 @@ func tooDeep(s *State) {
 // loseDeletion hides a deleted snapshot from Purges.
 func loseDeletion(s *State) {
 	n := s.snapshot(id(3))
-	s.removeEntries([]indexEntry{{byDeletion, number(n.Volume), number(n.Seq), string(n.UUID[:])}})
+	s.replaceEntries([]indexEntry{{byDeletion, number(n.Volume), number(n.Seq), string(n.UUID[:])}}, nil)
 }

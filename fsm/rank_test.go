@@ -31,10 +31,10 @@ func (r *ranks) change(t *testing.T, entries map[indexEntry]bool) {
 				r.groups[e.group] = map[string]bool{}
 			}
 			if there {
-				s.addEntries([]indexEntry{e})
+				s.replaceEntries(nil, []indexEntry{e})
 				r.groups[e.group][e.key] = true
 			} else {
-				s.removeEntries([]indexEntry{e})
+				s.replaceEntries([]indexEntry{e}, nil)
 				delete(r.groups[e.group], e.key)
 			}
 		}

@@ -71,10 +71,6 @@ func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
 	next, end := *firstSchedule, *firstSchedule+scheduleCount()
 	var mu sync.Mutex
 	var workers sync.WaitGroup
-	long := scheduleCount() > defaultSchedules
-	if long { // between two schedules, a collection has little to mark and costs no write barriers
-		defer debug.SetGCPercent(debug.SetGCPercent(-1))
-	}
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
 			state := fsm.NewTrial()
@@ -84,9 +80,6 @@ func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
 				next++
 				mu.Unlock()
 				tally, err := mine.play(state, nil)
-				if long && mine.seed%10 == 0 {
-					runtime.GC()
-				}
 				mu.Lock()
 				if sum.add(&tally); err != nil {
 					failed[mine.seed] = err
