@@ -14,48 +14,62 @@ func limitRebuild(p *params) operation {
 	return just(fsm.LimitRebuild{Rebuild: p.number("Rebuild", math.MaxInt64, 0), Rebalance: p.number("Rebalance", math.MaxInt64, 0)})
 }
 
-// plannedCopysets returns all copysets with the replica counts of their pools, which they adopt one
-// by one when a count is raised.
-func plannedCopysets(s *fsm.State) (all []chunk.Copyset) {
+// A plannedCopyset is a copyset with the settings of its pool, which the copysets adopt one by one.
+type plannedCopyset struct {
+	chunk.Copyset
+	class    string
+	restored bool // its replicas may stay in another class
+}
+
+// plannedCopysets returns the copysets of all pools.
+func plannedCopysets(s *fsm.State) (all []plannedCopyset) {
 	for _, p := range s.AllPools() {
 		for _, set := range s.Copysets(p.Name) {
 			set.SetReplicaCount(max(set.ReplicaCount(), p.Replicas))
-			all = append(all, set)
+			all = append(all, plannedCopyset{set, p.Class, p.Restored})
 		}
 	}
 	return all
 }
 
-// renderRebuild estimates the progress of all resyncs. It returns nil if none is running.
-// Chunkservers know the size of only the resyncs that have started, so the others count as average.
-func renderRebuild(copysets []chunk.Copyset, chunkservers []fsm.Chunkserver, presences map[chunk.ChunkserverID]cluster.Presence) *client.Rebuild {
-	draining := make(map[chunk.ChunkserverID]bool)
+// renderRebuild estimates the progress of all resyncs. It returns nil if none is running. The leader
+// starts only a few at a time, and chunkservers know the size of only those, so the others count as
+// average.
+func renderRebuild(copysets []plannedCopyset, chunkservers []fsm.Chunkserver, presences map[chunk.ChunkserverID]cluster.Presence) *client.Rebuild {
+	known := make(map[chunk.ChunkserverID]fsm.Chunkserver)
 	for _, cs := range chunkservers {
-		draining[cs.ID] = cs.Draining
+		known[cs.ID] = cs
 	}
 	var r client.Rebuild
 	running, replicas := false, 0
+	filling := make(map[chunk.ChunkserverID]bool) // receive replicas only for balance
 	for _, set := range copysets {
-		inSync, staying, syncing := 0, 0, 0
+		var syncing []chunk.ChunkserverID
+		inSync, staying := 0, 0
 		for _, m := range set.Members {
-			switch m.State {
+			switch cs := known[m.Chunkserver]; m.State {
 			case chunk.Syncing:
-				syncing++
+				syncing = append(syncing, m.Chunkserver)
 			case chunk.InSync:
-				if inSync++; !draining[m.Chunkserver] {
+				if inSync++; !cs.Draining && (cs.Class == set.class || set.restored) {
 					staying++
 				}
 			}
 		}
-		if wanted := max(syncing, set.ReplicaCount()-staying); wanted > 0 && inSync > 0 {
-			running, replicas = running || syncing > 0, replicas+wanted
+		if wanted := max(len(syncing), set.ReplicaCount()-staying); wanted > 0 && inSync > 0 {
+			running, replicas = running || len(syncing) > 0, replicas+wanted
 			r.Copysets++
 			r.Missing = r.Missing || inSync < set.ReplicaCount()
+		}
+		if len(syncing) > 0 && staying >= set.ReplicaCount() {
+			filling[syncing[0]] = true
 		}
 	}
 	if !running {
 		return nil
 	}
+	moves := movesToFill(filling, copysets, chunkservers, presences)
+	r.Copysets, replicas = min(r.Copysets+moves, len(copysets)), replicas+moves
 	sized := 0
 	for _, p := range presences {
 		r.Done, r.Total, r.Rate = r.Done+p.Rebuild.Received, r.Total+p.Rebuild.Received+p.Rebuild.Left, r.Rate+p.Rebuild.Rate
@@ -68,4 +82,31 @@ func renderRebuild(copysets []chunk.Copyset, chunkservers []fsm.Chunkserver, pre
 		r.Remaining = uint64(min(float64(r.Total-r.Done)/float64(r.Rate)*1e6, 1<<52))
 	}
 	return &r
+}
+
+// movesToFill estimates how many more replicas some chunkservers will receive until each has the
+// share of its class that its capacity warrants. It ignores the host and zone rules.
+func movesToFill(filling map[chunk.ChunkserverID]bool, copysets []plannedCopyset, chunkservers []fsm.Chunkserver, presences map[chunk.ChunkserverID]cluster.Presence) (moves int) {
+	held, sets, replicas := make(map[chunk.ChunkserverID]int), make(map[string]int), make(map[string]int)
+	for _, set := range copysets {
+		sets[set.class]++
+		replicas[set.class] += set.ReplicaCount()
+		for _, m := range set.Members {
+			held[m.Chunkserver]++
+		}
+	}
+	size := func(id chunk.ChunkserverID) float64 { return float64(presences[id].Used + presences[id].Free) }
+	capacity := make(map[string]float64)
+	for _, cs := range chunkservers {
+		if !cs.Draining {
+			capacity[cs.Class] += size(cs.ID)
+		}
+	}
+	for _, cs := range chunkservers {
+		if filling[cs.ID] && capacity[cs.Class] > 0 {
+			share := int(float64(replicas[cs.Class]) * size(cs.ID) / capacity[cs.Class])
+			moves += max(0, min(share, sets[cs.Class])-held[cs.ID])
+		}
+	}
+	return moves
 }
