@@ -76,10 +76,10 @@ func printLoss(w io.Writer, request client.AcceptLossRequest, reply client.LossR
 		would = ""
 	}
 	if request.Recreate {
-		fmt.Fprintf(w, "%d copysets %scontinue empty: parts of %d volumes %sreturn I/O errors\n", len(reply.Copysets), would, len(reply.Volumes), would)
+		fmt.Fprintf(w, "%d copysets %scontinue empty. Parts of the affected volumes %sreturn I/O errors.\n", len(reply.Copysets), would, would)
 	} else {
 		since := time.UnixMicro(int64(reply.Since)).UTC().Format("2006-01-02 15:04:05 UTC")
-		fmt.Fprintf(w, "%d copysets %scontinue from stale replicas: %d volumes %slose writes made since %s\n", len(reply.Copysets), would, len(reply.Volumes), would, since)
+		fmt.Fprintf(w, "%d copysets %scontinue from stale replicas. The affected volumes %slose writes made since %s.\n", len(reply.Copysets), would, would, since)
 	}
 	if len(reply.Volumes) == 0 {
 		return nil
