@@ -82,7 +82,8 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	s.mu.Unlock()
 	greeting, cancel := context.WithTimeout(s.ctx, replyTimeout)
 	defer cancel()
-	conn, err := wire.Dial(greeting, s.cfg.Dial.To(wire.RoleServer), address, hello, leaderCalls{s})
+	calls := leaderCalls{s, make(chan struct{})}
+	conn, err := wire.Dial(greeting, s.cfg.Dial.To(wire.RoleServer), address, hello, calls)
 	if err != nil {
 		return false, err
 	}
@@ -101,6 +102,7 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	if err := s.join(resp.Chunkserver, resp.Cluster, resp.Format); err != nil {
 		return false, fmt.Errorf("join: %w", err)
 	}
+	close(calls.registered)
 	s.log.Info("registered", "leader", address, "chunkserver", resp.Chunkserver)
 	return true, s.heartbeats(conn)
 }
@@ -185,7 +187,22 @@ func (s *Server) triggerHeartbeat() {
 }
 
 // leaderCalls handles requests from the metadata leader.
-type leaderCalls struct{ s *Server }
+type leaderCalls struct {
+	s          *Server
+	registered chan struct{} // closed once this leader has confirmed the chunkserver's ID
+}
+
+// awaitRegistration waits until the reply to this connection's registration has been processed.
+// Restored metadata may give the chunkserver another ID. Under its old one, it would not find itself
+// in configurations, and would drop its replicas.
+func (h leaderCalls) awaitRegistration(ctx context.Context) error {
+	select {
+	case <-h.registered:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
 
 func (leaderCalls) Closed(*wire.Conn, error) {}
 
@@ -193,7 +210,12 @@ func (h leaderCalls) Handle(r *wire.Request) {
 	switch r.Kind {
 	case wire.KindConfigure:
 		nth := h.s.configureSeq.Add(1)
-		wire.Answer(r, func(ctx context.Context, req wire.Configure) (struct{}, error) { return h.s.configure(ctx, req, nth) })
+		wire.Answer(r, func(ctx context.Context, req wire.Configure) (struct{}, error) {
+			if err := h.awaitRegistration(ctx); err != nil {
+				return struct{}{}, err
+			}
+			return h.s.configure(ctx, req, nth)
+		})
 	case wire.KindSeal:
 		wire.Answer(r, h.s.seal)
 	case wire.KindChunks:
@@ -232,9 +254,6 @@ func (s *Server) awaitJoin(ctx context.Context) error {
 // one. Copysets are configured concurrently so that they share the store's fsyncs. nth numbers the
 // request in arrival order.
 func (s *Server) configure(ctx context.Context, req wire.Configure, nth uint64) (struct{}, error) {
-	if err := s.awaitJoin(ctx); err != nil {
-		return struct{}{}, err
-	}
 	s.updatePeers(req.Peers, nth)
 	errs := make([]error, len(req.Copysets))
 	var all sync.WaitGroup

@@ -30,7 +30,8 @@ type leader struct {
 	signs        map[chunk.ChunkserverID]wire.Heartbeat // the last ones
 	format       int                                    // that all chunkservers know
 	limits       wire.RebuildLimits
-	changed      chan struct{} // closed when any of these has changed
+	early        func(*wire.Conn) // unless nil, is called before the reply to a registration
+	changed      chan struct{}    // closed when any of these has changed
 }
 
 // session is a registered chunkserver's process.
@@ -92,6 +93,9 @@ func (l *leader) Handle(r *wire.Request) {
 			if id == 0 {
 				id = chunk.ChunkserverID(len(l.chunkservers) + 1)
 				l.chunkservers[req.Store] = id
+			}
+			if l.early != nil {
+				l.early(r.Conn())
 			}
 			l.sessions[id] = &session{r.Conn(), req}
 			l.stir()

@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -518,6 +519,34 @@ func TestNewNumberEndsRun(t *testing.T) {
 	h.start()
 	if second := l.process(2, 0); second.Store != first.Store {
 		t.Errorf("store %s registers, not %s", second.Store, first.Store)
+	}
+}
+
+// A configuration that uses the new ID overtakes the reply that assigns it.
+func TestNewIDDoesNotDropReplicas(t *testing.T) {
+	t.Parallel()
+	cell := newCell(t, 1)
+	cell.configure(cell.config(0, 1, 1))
+	cell.client(1).mustWrite(0, 1, 0, 1)
+	h, first := cell.hosts[0], cell.process(1, 0)
+	cell.mu.Lock()
+	cell.chunkservers[first.Store] = 2
+	cell.early = func(conn *wire.Conn) {
+		cell.early = nil
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		config := chunk.Copyset{Epoch: 2, Primary: 2, Members: []chunk.Member{{Chunkserver: 2, Incarnation: first.Incarnation, State: chunk.InSync}}}
+		wire.Ask(ctx, conn, wire.KindConfigure, wire.Configure{Copysets: []chunk.Copyset{config}}, nil)
+	}
+	cell.mu.Unlock()
+	h.cut()
+	<-h.ended
+	if err := h.server.Close(); err != nil {
+		t.Error(err)
+	}
+	h.start()
+	if second := cell.process(2, first.Incarnation); second.Past.Copies != 1 {
+		t.Errorf("the store has %d replicas", second.Past.Copies)
 	}
 }
 
