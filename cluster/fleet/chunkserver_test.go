@@ -39,7 +39,6 @@ type chunkserver struct {
 	up      bool
 	dark    bool                // its machine does not run either
 	self    chunk.ChunkserverID // as which it has joined, even if a restore has reassigned the ID; else 0
-	asked   []func()            // to be done when it has joined
 	run     chunk.Incarnation
 	frozen  time.Duration // until when it is paused
 	room    *resync.Room
@@ -165,7 +164,7 @@ func (cs *chunkserver) start() {
 	}
 	cs.w.disturb()
 	cs.w.runs++
-	cs.up, cs.dark, cs.asked, cs.run, cs.frozen = true, false, nil, cs.w.runs, 0
+	cs.up, cs.dark, cs.run, cs.frozen = true, false, cs.w.runs, 0
 	cs.room = resync.NewRoom(chunk.PartSize)
 	cs.cores, cs.session, cs.leader = make([]*shell, cs.w.ids()), nil, nil
 	cs.self, cs.links, cs.load = 0, nil, wire.DiskLoad{}
@@ -212,7 +211,7 @@ func (cs *chunkserver) seek(pause time.Duration) {
 		return
 	}
 	s, run, over := fleet.NewSession(), cs.run, false
-	l.calls[s] = cs
+	l.calls[s], l.early[s] = cs, nil
 	cs.calling = func() { // gives up
 		over, cs.calling = true, nil
 		l.close(s)
@@ -246,6 +245,10 @@ func (cs *chunkserver) seek(pause time.Duration) {
 				}
 				cs.session, cs.leader, cs.refused, cs.heard, cs.replied = s, l, nil, w.now, w.now
 				cs.join(s.Chunkserver.ID)
+				for _, do := range l.early[s] {
+					cs.later(0, do)
+				}
+				delete(l.early, s)
 			})
 		})
 	}
@@ -375,10 +378,6 @@ func (cs *chunkserver) join(id chunk.ChunkserverID) {
 			cs.core(chunk.CopysetID(i))
 		}
 	}
-	for _, do := range cs.asked {
-		cs.later(0, do)
-	}
-	cs.asked = nil
 	cs.every(250*time.Millisecond, func() {
 		cs.beats++
 		for _, s := range cs.cores[:cs.w.reached] {
@@ -403,15 +402,6 @@ func (cs *chunkserver) join(id chunk.ChunkserverID) {
 }
 
 func (cs *chunkserver) joined() bool { return cs.self != 0 }
-
-// whenJoined has something happen when the chunkserver knows who it is.
-func (cs *chunkserver) whenJoined(do func()) {
-	if cs.joined() {
-		cs.later(0, do)
-	} else {
-		cs.asked = append(cs.asked, do)
-	}
-}
 
 func (cs *chunkserver) core(id chunk.CopysetID) *shell {
 	if cs.cores[id] == nil {

@@ -198,7 +198,7 @@ func (c *client) sendRead(s *shell, a *attempt) {
 	}
 	found := c.shownBy(s.disk)
 	ticket := s.ticket(func(r replica.Reply) {
-		if r.Err == nil {
+		if r.Err == nil && (c.request == a.request || found.id < certain) { // a lost writer's read tells its successor nothing
 			c.check(s, found, certain)
 		}
 		a.answer(r.Err)

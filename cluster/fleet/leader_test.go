@@ -23,8 +23,9 @@ type leader struct {
 	learned   int       // news that the fleet knows
 	decidedOn int       // news as of its last decision
 	calls     map[*fleet.Session]*chunkserver
-	busy      bool // a pass is in flight
-	rung      bool // there is to be another one
+	early     map[*fleet.Session][]func() // requests that wait until the chunkserver has the reply to its registration
+	busy      bool                        // a pass is in flight
+	rung      bool                        // there is to be another one
 	frozen    time.Duration
 	dozed     nap
 	beats     int
@@ -44,7 +45,7 @@ type member struct {
 func (w *world) elect() {
 	l := &leader{
 		w: w, learned: -1, calls: make(map[*fleet.Session]*chunkserver), full: make(map[member]time.Duration),
-		owed:  make(map[*fleet.Session][]chunk.Copyset),
+		early: make(map[*fleet.Session][]func()), owed: make(map[*fleet.Session][]chunk.Copyset),
 		fleet: fleet.New(fleet.Config{Copies: w.replicas, KeepSlowDisks: w.keepSlow, Copysets: w.copysets, ReplicasPerDisk: count(w.pooled), Patience: 2 * time.Second, ReplaceAfter: w.replaceAfter, Gather: time.Second}),
 	}
 	l.epoch = epoch.Add(time.Duration(w.rng.IntN(3)-1) * w.between(0, 1e5*time.Hour))
@@ -410,7 +411,7 @@ func (l *leader) configure(cs *chunkserver, s *fleet.Session, what wire.Configur
 	l.later(5*time.Second, func() { answer(false) })
 	l.w.count++
 	nth := l.w.count
-	l.ask(cs, func(reply func(func())) {
+	l.ask(s, func(reply func(func())) {
 		cs.configure(what, nth)
 		reply(func() { answer(true) })
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -182,7 +183,7 @@ func (l *leader) adopt() {
 		if waiting++; cs == nil {
 			continue // a duplicate, which never replies
 		}
-		l.ask(cs, func(reply func(func())) {
+		l.ask(s, func(reply func(func())) {
 			cs.seal(orphans, func(ends []wire.Sealed, err error) {
 				reply(func() {
 					if err != nil {
@@ -223,19 +224,24 @@ func (l *leader) puzzled(err error) {
 }
 
 // ask has a chunkserver do something, which it replies to once.
-func (l *leader) ask(cs *chunkserver, do func(reply func(func()))) {
-	w, run := l.w, cs.run
-	w.after(w.delay(), func() {
-		if cs.run != run || !w.carries(theLeader, cs.index) {
-			return
-		}
-		cs.whenJoined(func() {
-			do(func(answer func()) {
-				if w.carries(cs.index, theLeader) {
-					l.later(w.delay(), answer)
-				}
-			})
+func (l *leader) ask(s *fleet.Session, do func(reply func(func()))) {
+	w, cs := l.w, l.calls[s]
+	run := cs.run
+	handle := func() {
+		do(func(answer func()) {
+			if w.carries(cs.index, theLeader) {
+				l.later(w.delay(), answer)
+			}
 		})
+	}
+	w.after(w.delay(), func() {
+		switch waiting, early := l.early[s]; {
+		case cs.run != run || !w.carries(theLeader, cs.index):
+		case early:
+			l.early[s] = append(waiting, handle)
+		default:
+			cs.later(0, handle)
+		}
 	})
 }
 
