@@ -154,7 +154,7 @@ func TestSilentPeersAreReported(t *testing.T) {
 	}
 }
 
-// Pings are sent in each period to peers that share a copyset, and to those that
+// A busy chunkserver sends pings in each period to peers that share a copyset, and to those that
 // owe one; of others seldom.
 func TestFewArePinged(t *testing.T) {
 	t.Parallel()
@@ -168,6 +168,7 @@ func TestFewArePinged(t *testing.T) {
 	s.peers[101].missed.Store(1)
 	asked := make(map[chunk.ChunkserverID]int)
 	for period := range seldom {
+		s.active.Store(true)
 		due := s.due(period)
 		if len(due) > 10 {
 			t.Errorf("%d are asked at a time", len(due))
