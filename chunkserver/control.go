@@ -107,26 +107,24 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	return true, s.heartbeats(conn)
 }
 
-// summarize summarizes the store's copysets for registration.
+// summarize summarizes the store's copysets for registration. Like reports, it takes no copyset's
+// lock.
 func (s *Server) summarize() *wire.Past {
 	past := &wire.Past{Copysets: new([]wire.PastCopyset)}
-	add := func(id chunk.CopysetID, last chunk.LSN, promised chunk.Epoch) {
-		*past.Copysets = append(*past.Copysets, wire.PastCopyset{ID: id, Promised: promised, Empty: last == 0})
-		if last > 0 {
+	add := func(c wire.PastCopyset) {
+		*past.Copysets = append(*past.Copysets, c)
+		if !c.Empty {
 			past.Copies++
 		}
-		past.Promised = max(past.Promised, promised)
+		past.Promised = max(past.Promised, c.Promised)
 	}
 	s.mu.Lock()
 	for _, state := range s.found { // set only before joining
-		add(state.Copyset, state.Last, state.Promised)
+		add(wire.PastCopyset{ID: state.Copyset, Promised: state.Promised, Empty: state.Last == 0})
 	}
 	s.mu.Unlock()
 	for _, c := range s.all() {
-		c.mu.Lock()
-		last, _ := c.core.End()
-		add(c.id, last, c.core.Promised())
-		c.mu.Unlock()
+		add(*c.past.Load())
 	}
 	return past
 }
@@ -175,7 +173,7 @@ func (s *Server) heartbeat(conn *wire.Conn) error {
 	}
 	s.servers.Learn(ack)
 	s.pace.setLimits(ack.Limits)
-	return s.advance(ack.Format, ack.Convert)
+	return s.advanceSoon(ack.Format, ack.Convert)
 }
 
 // triggerHeartbeat triggers an immediate heartbeat.

@@ -18,6 +18,21 @@ func (s *Server) advance(format int, permitted bool) error {
 	return s.store.Advance(format)
 }
 
+// advanceSoon is like advance, but does not wait for the disk, because the leader would take a pause
+// in the heartbeats for a failure. A directory that is not yet ready for a conversion drops the permit.
+func (s *Server) advanceSoon(format int, permitted bool) error {
+	if s.store.Format() >= min(format, lastInPlace) {
+		return s.advance(format, permitted)
+	}
+	if s.advancing.CompareAndSwap(false, true) {
+		s.running.Go(func() {
+			defer s.advancing.Store(false)
+			s.advance(format, false) // a store failure stops the server
+		})
+	}
+	return nil
+}
+
 // empty reports whether the store holds no data.
 func (s *Server) empty() bool {
 	usage, err := s.store.Usage()

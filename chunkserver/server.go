@@ -101,6 +101,7 @@ type Server struct {
 	repairs      atomic.Uint64 // corrupt blocks repaired
 	failures     atomic.Uint64 // failed repairs
 	configureSeq atomic.Uint64 // numbers the Configure requests received
+	advancing    atomic.Bool   // advanceSoon has a goroutine running
 	active       atomic.Bool   // a copyset was not idle since the last round of pings
 	clients      meter.Traffic
 	writes       meter.Durations

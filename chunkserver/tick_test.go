@@ -50,4 +50,7 @@ func TestHeartbeatsContinueUnderBackpressure(t *testing.T) {
 		})
 		return nil
 	})
+	if past := c.server.summarize(); past.Copies != 1 || past.Promised != 1 { // as for a new leader
+		t.Errorf("summary = %+v, want one replica in epoch 1", past)
+	}
 }

@@ -424,5 +424,6 @@ func (s *legacy) switchTo(ctx context.Context, e *packed) error {
 	}
 	s.format.version, s.meta = packedFormat, e.db
 	s.packed.Store(e)
+	s.version.Store(packedFormat)
 	return nil
 }

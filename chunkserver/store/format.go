@@ -132,18 +132,15 @@ func (f format) write(fs vfs.FS) error {
 func (f format) hasSlots() bool { return f.version >= slotted }
 
 // Format returns the directory's format version.
-func (s *Store) Format() int {
-	s.formatMu.Lock()
-	defer s.formatMu.Unlock()
-	return int(s.format.version)
-}
+func (s *Store) Format() int { return int(s.version.Load()) }
 
 // Advanced reports whether the directory has format 6 or later, which version 0.1.0 rejects.
 func (s *Store) Advanced() bool { return s.useSlots.Load() }
 
 // Advance upgrades the directory to the given format version, which every program that may open it
 // must support. This is irreversible: older programs reject the directory afterward. The
-// conversion to format 7 runs in the background; see [Store.Conversion].
+// conversion to format 7 runs in the background; see [Store.Conversion]. From format 6 on, Advance
+// does not wait for the disk.
 func (s *Store) Advance(version int) error {
 	err := s.addSlots(version)
 	if err == nil && min(version, Newest) >= packedFormat {
@@ -154,6 +151,9 @@ func (s *Store) Advance(version int) error {
 
 // addSlots upgrades the directory to format 6, if version allows that.
 func (s *Store) addSlots(version int) error {
+	if s.Format() >= slotted {
+		return nil
+	}
 	s.formatMu.Lock()
 	defer s.formatMu.Unlock()
 	if s.format.hasSlots() || version < slotted {
@@ -177,6 +177,7 @@ func (s *Store) addSlots(version int) error {
 	}
 	s.format.version = f.version
 	s.useSlots.Store(true)
+	s.version.Store(slotted)
 	s.log.Info("store format upgraded", "version", f.version)
 	return nil
 }

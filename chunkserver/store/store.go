@@ -104,6 +104,7 @@ type Store struct {
 
 	formatMu sync.Mutex
 	format   format
+	version  atomic.Int32 // of format, for readers that must not wait while its file is replaced
 
 	foundMu sync.Mutex
 	found   []chunk.CopysetState // state at Open, for Copysets
@@ -239,6 +240,7 @@ func newStore(opts Options, held *vfs.Reserve, f format, readOnly bool) (s *Stor
 		failed:        make(chan struct{}),
 		stop:          make(chan struct{}),
 	}
+	s.version.Store(int32(f.version))
 	if f.version >= packedFormat {
 		e, err := openPacked(s, false, readOnly)
 		if err != nil {
