@@ -64,6 +64,7 @@ func writeRelease(t *testing.T, name string) {
 	opts := small
 	opts.SegmentBytes = 64 << 10
 	c := &client{Store: mustOpen(t, running, opts), copyset: 7}
+	must(t, c.Convert(t.Context()))
 	c.must(t, writeOp(ref10, 1, 0, filled(10, 1)))
 	must(t, c.Checkpoint(context.Background()))
 	snapshot := chunk.NewView(1, chunk.NewLineage().Freeze(1), nil)
