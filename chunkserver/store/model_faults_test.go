@@ -38,6 +38,7 @@ func (c counts) String() string {
 var required = []string{
 	"files shared in format 6", "files unshared in format 6", "parts of layers merged",
 	"blocks repaired", "chunks filled", "compactions that moved blocks", "reads of lost records", "parts resynced",
+	"changes beside a paused read", "changes beside a paused scrub", "changes beside a paused compaction",
 	"crash in write-back", "crash in checkpoint", "crash in compaction", "crash in recovery",
 	"crash in conversion, import", "crash in conversion, move",
 	"I/O error in write-back", "I/O error in checkpoint", "I/O error in compaction", "I/O error in recovery",

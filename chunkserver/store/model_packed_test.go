@@ -91,6 +91,8 @@ func (r *run) maintain() {
 		}
 	case 13, 14, 15, 16, 17:
 		r.resync()
+	case 18, 19:
+		r.race()
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 
 func (r *run) options() Options {
 	o := small
-	o.FS = r.disk
+	o.FS = pausingFS{r.disk, &r.pause}
 	o.SegmentBytes = 32 << 10 << r.rng.IntN(3)
 	if r.maxParts > 0 {
 		o.SegmentBytes = int64(r.maxParts)*chunk.PartSize + 64<<10
@@ -215,6 +215,9 @@ func (r *run) recover() {
 }
 
 func (r *run) restartAfterLoss() {
+	if r.resume != nil {
+		r.resume()
+	}
 	r.s.Close()
 	r.crash()
 	if k := r.rng.IntN(16); k < 4 {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -168,6 +169,8 @@ type run struct {
 	maxParts  int          // most whole parts in one write; they go to slots from some step on
 	converts  int          // one in so many steps starts the conversion to format 7; 0: none does
 
+	pause      atomic.Pointer[pause]
+	resume     func() // ends the last pause, and waits for its reader; nil before the first
 	phase      phase
 	outage     bool // reads may fail until the next crash
 	incomplete bool // index records may be lost

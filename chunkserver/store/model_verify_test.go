@@ -81,6 +81,15 @@ func (r *run) compare(view *chunk.View, want content) {
 
 var zeroBlock = make([]byte, chunk.BlockSize)
 
+// block returns the content of a block, which is valid until the next call.
+func (r *run) block(stamp uint64) []byte {
+	if stamp == 0 {
+		return zeroBlock
+	}
+	setStamp(r.expected, stamp)
+	return r.expected
+}
+
 // compareRange reads n blocks, from first on, in both ways. It reports false if nothing can be read.
 func (r *run) compareRange(view *chunk.View, want content, index uint32, first, n int) bool {
 	ref, off := chunk.Ref{Volume: view.Volume(), Index: index}, uint32(first*chunk.BlockSize)
@@ -112,12 +121,7 @@ func (r *run) compareRange(view *chunk.View, want content, index uint32, first, 
 		if b < first || b >= first+n {
 			continue
 		}
-		stamp, expected := want[place{index, b}], zeroBlock
-		if stamp != 0 {
-			expected = r.expected
-			setStamp(expected, stamp)
-		}
-		if !bytes.Equal(blockOf(p, b-first), expected) {
+		if stamp := want[place{index, b}]; !bytes.Equal(blockOf(p, b-first), r.block(stamp)) {
 			r.errorf("block %d of chunk %d of volume %d, %v: not stamp %d", b, index, view.Volume(), view.Lineage(), stamp)
 		}
 	}
