@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"errors"
+	"math/bits"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -155,6 +156,7 @@ func (e *packed) compactPart(ref chunk.Ref, i int) (moved int, err error) {
 		movable     = make([]uint64, len(entries))
 		newest      [chunk.PartBlocks]index.Location
 		has, gather uint64
+		blocks      int
 	)
 	for n := range entries {
 		entry := &entries[n]
@@ -166,13 +168,14 @@ func (e *packed) compactPart(ref chunk.Ref, i int) (moved int, err error) {
 			}
 		}
 		has |= entry.Data | entry.Zero
+		blocks += bits.OnesCount64(movable[n])
 	}
 	if !index.Scattered(gather, &newest) {
 		return 0, nil
 	}
 	scratch := buffer.Share(chunk.PartSize)
 	defer scratch.Unpin()
-	var content []byte
+	content := make([]byte, 0, blocks*chunk.BlockSize)
 	for n := range entries {
 		wrong, _ := e.readEntry(chunk.Part{Ref: ref, Seq: entries[n].Seq, Part: uint8(i)}, &entries[n], movable[n], scratch.Bytes)
 		movable[n] &^= wrong

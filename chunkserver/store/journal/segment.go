@@ -113,6 +113,9 @@ func openForWriting(fs vfs.FS, store uuid.UUID, number uint64) (*segment, error)
 	return &segment{number: number, seed: segmentSeed(store, number), log: log}, nil
 }
 
+// zeros fills new segments. It is never modified.
+var zeros [256 << 10]byte
+
 // openSegmentFile returns a fully written file of length bytes.
 func openSegmentFile(fs vfs.FS, name string, length int64, create bool, rest func(made int64) error) (vfs.File, error) {
 	if !create {
@@ -133,7 +136,6 @@ func openSegmentFile(fs vfs.FS, name string, length int64, create bool, rest fun
 	if err != nil {
 		return nil, err
 	}
-	zeros := make([]byte, min(length, 256<<10))
 	for off := int64(0); off < length; {
 		p := zeros[:min(int64(len(zeros)), length-off)]
 		err := file.WriteAt(p, off)
