@@ -110,6 +110,9 @@ func (r *run) compareLives(v *modelVolume) {
 		}
 		return simple
 	}
+	if r.excuses(r.s.Err()) { // a failed checkpoint has not subtracted the deleted chunks
+		return
+	}
 	if diff := cmp.Diff(simplify(want), simplify(got), cmpopts.EquateEmpty()); !r.excuses(err) && (diff != "" || err != nil || failed != nil) {
 		r.errorf("lives of volume %d differ from the twin's: %v, %v\n%s", v.id, err, failed, diff)
 	}

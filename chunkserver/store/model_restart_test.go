@@ -19,7 +19,7 @@ func (r *run) options() Options {
 	o.FS = pausingFS{r.disk, &r.pause}
 	o.SegmentBytes = 32 << 10 << r.rng.IntN(3)
 	if r.maxParts > 0 {
-		o.SegmentBytes = int64(r.maxParts)*chunk.PartSize + 64<<10
+		o.SegmentBytes = int64(r.maxParts)*chunk.PartSize + 32<<10
 	}
 	if r.s != nil && r.s.Format() >= packedFormat && r.rng.IntN(4) == 0 {
 		o.CheckpointBytes = 16 << 10 << r.rng.IntN(5) // checkpoints in the background

@@ -202,9 +202,9 @@ func runHistory(t *testing.T, seed uint64, length int, counts counts, data *stam
 	}()
 	r.rotting, r.forgetful, r.crowded = r.rng.IntN(4) == 0, r.rng.IntN(6) == 0, r.rng.IntN(3) == 0
 	r.fragile = []string{"chunks", "chunks", "chunks", "members", "relatives", "layers"}[r.rng.IntN(6)]
-	r.lagging = r.rng.IntN(6) == 0
-	r.maxParts = []int{0, 0, 0, 1, 1, 2}[r.rng.IntN(6)]
-	r.converts = []int{0, 1, 1, 1, 1, 4, 8, 16}[r.rng.IntN(8)]
+	r.lagging = r.rng.IntN(8) == 0
+	r.maxParts = []int{0, 0, 0, 0, 1, 1, 1, 2}[r.rng.IntN(8)]
+	r.converts = []int{0, 1, 1, 1, 1, 1, 1, 1, 1, 2, 4, 4, 4, 8, 8, 16}[r.rng.IntN(16)]
 	r.open()
 	defer r.openTwin()()
 	r.create()
@@ -275,7 +275,7 @@ func (r *run) copyAgain() {
 // withoutShared removes the content of the blocks that c shares.
 func withoutShared(c chunk.Copy) chunk.Copy {
 	whole, n := c, 0
-	c.Sent, c.Sums, c.Content = c.Sent&^c.SharedBlocks(), nil, nil
+	c.Sent, c.Sums, c.Content = c.Sent&^c.SharedBlocks(), nil, make([]byte, 0, len(c.Content))
 	for j := range index.Each(whole.Sent) {
 		if c.Sent>>j&1 != 0 {
 			c.Sums, c.Content = append(c.Sums, whole.Sums[n]), append(c.Content, blockOf(whole.Content, n)...)

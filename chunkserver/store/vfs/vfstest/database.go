@@ -98,8 +98,11 @@ func (db *database) content(b []byte) []byte {
 
 // committed reports whether a transaction has ended since the disk's last operation.
 func (db *database) committed() bool {
-	last := transaction(db.metas())
-	return last != transaction(db.settled) && last != db.abandoned
+	next, id := transaction(db.settled)+1, db.scratch[:8]
+	if n, _ := unix.Pread(int(db.file.Fd()), id, int64(next%2*chunk.BlockSize+txidOffset)); n < len(id) || binary.LittleEndian.Uint64(id) < next {
+		return false // the common case, which every operation of the disk checks
+	}
+	return transaction(db.metas()) != db.abandoned
 }
 
 // settle makes the committed transactions durable.
