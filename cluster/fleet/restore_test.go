@@ -226,7 +226,6 @@ func (l *leader) puzzled(err error) {
 // ask has a chunkserver do something, which it replies to once.
 func (l *leader) ask(s *fleet.Session, do func(reply func(func()))) {
 	w, cs := l.w, l.calls[s]
-	run := cs.run
 	handle := func() {
 		do(func(answer func()) {
 			if w.carries(cs.index, theLeader) {
@@ -236,7 +235,7 @@ func (l *leader) ask(s *fleet.Session, do func(reply func(func()))) {
 	}
 	w.after(w.delay(), func() {
 		switch waiting, early := l.early[s]; {
-		case cs.run != run || !w.carries(theLeader, cs.index):
+		case cs.run != s.Said.Incarnation || !w.carries(theLeader, cs.index):
 		case early:
 			l.early[s] = append(waiting, handle)
 		default:
