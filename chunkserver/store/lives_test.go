@@ -89,6 +89,7 @@ func (r *run) compareLives(v *modelVolume) {
 	if err == nil {
 		got, err = livesOf(r.s, of, wanted)
 	}
+	of.UpTo = 0 // or the twin would cache its result, although later rollbacks may remove turns
 	want, failed := livesOf(r.twin, of, wanted)
 	if e != nil && exact && e.index.Stats().Unmoved == 0 {
 		recount, unreadable := ownersOf(e, v.id, wanted)
