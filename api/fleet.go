@@ -77,7 +77,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable,
 			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
 			Traffic: client.Traffic(p.Traffic),
-			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()),
+			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()), Hung: uint64(p.Hung.Microseconds()),
 		})
 	}
 	return answer

@@ -128,6 +128,9 @@ type Chunkserver struct {
 	Latency      uint64 `json:",omitempty"`
 	UsualLatency uint64 `json:",omitempty"`
 
+	// Hung is how many microseconds a write has waited for a disk that counts as failed, or 0.
+	Hung uint64 `json:",omitempty"`
+
 	// Unreachable lists connected chunkservers that this one cannot reach, or that cannot reach it.
 	Unreachable []uint64 `json:",omitempty"`
 }

@@ -1,9 +1,12 @@
 package fleet_test
 
 import (
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -135,6 +138,22 @@ func TestSlowDiskOfTwo(t *testing.T) {
 		}
 		if _, _, out := w.roles(cs); out > 0 {
 			w.fail(paired, "chunkserver %d is out of %d copysets", cs.id, out)
+		}
+	})
+}
+
+// The last two of three replicas stay in sync even if one hangs, so an operator must be told.
+func TestDoctorFindsHungDisk(t *testing.T) {
+	scenario(t, 1, func(w *world) {
+		w.beginOn(3, 1, 3, 1)
+		w.chunkservers[0].die()
+		w.load(resumed, nil)
+		w.chunkservers[1].slow = hanging
+		w.load(2*resumed, nil)
+		if !slices.ContainsFunc(w.examine(), func(f doctor.Finding) bool {
+			return f.Severity == doctor.Problem && strings.Contains(f.What, "has not completed a write")
+		}) {
+			w.fail(told, "doctor finds %+v", w.examine())
 		}
 	})
 }
