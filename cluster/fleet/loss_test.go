@@ -2,6 +2,7 @@ package fleet_test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -228,32 +229,32 @@ func TestRestoreOlderThanRecreate(t *testing.T) {
 		for _, v := range w.volumes {
 			v.losing = true // no writer follows
 		}
-		clone := func() {
-			if _, err := w.apply(fsm.Clone{User: fsm.Root, Path: v.path, Destination: "/clone", UUID: w.uuid()}); err == nil {
-				w.fail(unreadable, "a damaged volume was cloned")
+		clone := func(because string) {
+			if _, err := w.apply(fsm.Clone{User: fsm.Root, Path: v.path, Destination: "/clone", UUID: w.uuid(), Hidden: w.uuid()}); !strings.Contains(fmt.Sprint(err), because) {
+				w.fail(unreadable, "cloning a damaged volume returns %v", err)
 			}
 		}
 		w.depose(time.Second)
 		w.restoreTo(w.log[:backup], nil, 0)
-		clone() // before the chunkservers have reported
+		clone("waiting for their chunkservers")
 		w.run(w.now+resumed, nil)
 		if now, _ := w.state.State().VolumeByID(v.ref.Volume); w.seeking() || !now.Loss.Unreadable {
 			w.fail(unreadable, "the copysets are %v, and the volume has %+v", w.configs(), now.Loss)
 		}
-		clone()
+		clone("was lost with a disk")
 	})
 }
 
-// A copyset moves while it is empty, and is lost with its new disk. Its former member must not pass
-// for an empty replica: any data written since would read as zeros.
+// An empty copyset goes from two replicas to one, which is then lost. The former member must not
+// pass for an empty replica: any data written since would read as zeros.
 func TestRestoreIgnoresFormerMember(t *testing.T) {
 	scenario(t, 2, func(w *world) {
 		w.beginTwoPools()
-		w.addPool("spare", otherClass, 1)
+		w.addPool("spare", otherClass, 2)
 		w.disturb()
 		w.run(w.now+resumed, nil)
 		id := len(w.configs()) - 1
-		w.drain(w.configs()[id].Primary, true)
+		w.must(fsm.SetPool{Name: "spare", Replicas: 1, Confirm: true})
 		w.disturb()
 		w.run(w.now+resumed, nil)
 		lost := w.byID(w.configs()[id].Primary)

@@ -33,7 +33,8 @@ func (w *world) restore() {
 // restoreTo continues the cluster from the commands kept, without the chunkserver late. The operator
 // miscounts the chunkservers in so many of four cases.
 func (w *world) restoreTo(kept []fsm.Command, late *chunkserver, miscounts int) {
-	w.bereft = w.bereft || w.doubtful != nil || late != nil
+	deleted := slices.ContainsFunc(w.log[len(kept):], func(c fsm.Command) bool { _, ok := c.(fsm.DeletePool); return ok }) // its replicas are gone
+	w.bereft = w.bereft || w.doubtful != nil || late != nil || deleted
 	w.state.Undo()
 	w.log = nil
 	for _, c := range kept {
