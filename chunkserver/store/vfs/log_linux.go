@@ -86,7 +86,7 @@ func (r *aioRing) take(e *ioEvent) bool {
 
 // iocb and ioEvent mirror linux/aio_abi.h.
 type iocb struct {
-	_       uint64 // user data, returned in the event
+	index   uint64 // user data, returned in the event
 	_       uint32
 	how     uint32 // RWF_*
 	opcode  uint16
@@ -101,7 +101,8 @@ type iocb struct {
 }
 
 type ioEvent struct {
-	_      [2]uint64
+	index  uint64
+	_      uint64
 	result int64 // bytes, or -errno
 	_      int64
 }

@@ -126,6 +126,9 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 			sized.print(out)
 			return fmt.Errorf("%v: %w", bytesize.Bytes(size), err)
 		}
+		if size != s.sizes[len(s.sizes)-1] {
+			sized.print(log) // the next size takes longer
+		}
 	}
 	sized.print(out)
 	rebuilds := other.column("rebuilds", false)

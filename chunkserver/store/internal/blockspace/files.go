@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -44,7 +46,7 @@ type Files struct {
 type file struct {
 	cached, direct vfs.File
 	idle           chan vfs.File // O_DIRECT handles, because Linux reports a write error once per handle
-	dirty          atomic.Bool   // written through the page cache since the last Sync
+	dirty          atomic.Bool   // written since the last Sync
 }
 
 func newFiles(fs vfs.FS, name string) *Files {
@@ -209,16 +211,60 @@ func (f *Files) Write(p []byte, a Addr) error {
 	return open.cached.WriteAt(p, off)
 }
 
-// StartSync starts writing the page cache to the disk, which shortens the next Sync.
-func (f *Files) StartSync() {
-	for n := range f.open {
-		if open := f.open[n].Load(); open != nil && open.dirty.Load() {
-			open.cached.WriteBack(0, 0) // the whole file
+// WriteBlocks writes single blocks, which must satisfy [vfs.IsWhole]. They are durable after the
+// next Sync. It uses O_DIRECT if it can. That takes a third of the CPU time, and no dirty folio can
+// overlap a slot that WriteSlots is writing.
+func (f *Files) WriteBlocks(blocks map[Addr][]byte) error {
+	order := slices.Sorted(maps.Keys(blocks))
+	content := make([][]byte, len(order))
+	for i, a := range order {
+		content[i] = blocks[a]
+	}
+	for len(order) > 0 {
+		open, _, err := f.locate(order[0], true)
+		if err != nil {
+			return err
+		}
+		var runs []vfs.Write
+		for file, _ := position(order[0]); len(order) > 0; {
+			number, off := position(order[0])
+			if number != file {
+				break
+			}
+			n := 1
+			for n < min(len(order), chunk.PartBlocks) && order[n] == order[0]+Addr(n) {
+				n++
+			}
+			runs, order, content = append(runs, vfs.Write{Off: off, Buffers: content[:n]}), order[n:], content[n:]
+		}
+		if err := open.write(runs); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
-// Sync makes all completed calls of Write durable. Calls must not overlap.
+func (f *file) write(runs []vfs.Write) error {
+	defer f.dirty.Store(true)
+	if runs = vfs.WriteBatch(f.direct, runs); len(runs) == 0 {
+		return nil
+	}
+	staging := buffer.Take(chunk.PartSize)
+	defer buffer.Give(staging)
+	for _, run := range runs {
+		joined := staging[:0]
+		for _, block := range run.Buffers {
+			joined = append(joined, block...)
+		}
+		if err := f.cached.WriteAt(joined, run.Off); err != nil {
+			return err
+		}
+	}
+	f.cached.WriteBack(0, 0) // starts writing the whole file, which shortens the next Sync
+	return nil
+}
+
+// Sync makes all completed calls of Write and WriteBlocks durable. Calls must not overlap.
 func (f *Files) Sync() error {
 	for n := range f.open {
 		if open := f.open[n].Load(); open != nil && open.dirty.Swap(false) {

@@ -9,7 +9,6 @@ package writeback
 
 import (
 	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -109,7 +108,7 @@ func (b *Buffer) Start() {
 // write writes the placed blocks in order of address. After an error they stay in memory.
 func (b *Buffer) write(done chan struct{}, memory [][]byte) {
 	defer close(done)
-	err := b.writeRuns()
+	err := b.files.WriteBlocks(b.writing) // needs no lock, because nothing is placed meanwhile
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.err = err; err == nil {
@@ -119,23 +118,6 @@ func (b *Buffer) write(done chan struct{}, memory [][]byte) {
 		b.blocks.Add(-int64(len(b.writing)))
 		clear(b.writing)
 	}
-}
-
-// writeRuns needs no lock, because nothing is placed until it has returned.
-func (b *Buffer) writeRuns() error {
-	staging := buffer.Take(chunk.PartSize)
-	defer buffer.Give(staging)
-	for order := slices.Sorted(maps.Keys(b.writing)); len(order) > 0; {
-		first, run := order[0], staging[:0]
-		for len(order) > 0 && order[0] == first+blockspace.Addr(len(run)/chunk.BlockSize) && len(run) < len(staging) {
-			run, order = append(run, b.writing[order[0]]...), order[1:]
-		}
-		if err := b.files.Write(run, first); err != nil {
-			return err
-		}
-	}
-	b.files.StartSync()
-	return nil
 }
 
 // Wait waits for the write of the last closed batch, and returns its error. After an error the
