@@ -13,7 +13,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -39,6 +38,7 @@ type settings struct {
 	timed    bool
 	format   int
 	requests int // per measurement
+	rounds   int // of aging
 }
 
 func main() {
@@ -67,6 +67,7 @@ func parseFlags(args []string) (settings, error) {
 	flags.BoolVar(&s.timed, "timed", true, "measure rebuild rates, which needs an idle machine")
 	flags.IntVar(&s.format, "format", store.Newest, "directory format")
 	flags.IntVar(&s.requests, "requests", 700_000, "random writes per measurement; the default spans five checkpoints")
+	flags.IntVar(&s.rounds, "rounds", 48, "rounds of aging; 8760 is a year of hourly snapshots")
 	if err := flags.Parse(args); err != nil {
 		return s, err
 	}
@@ -82,8 +83,8 @@ func parseFlags(args []string) (settings, error) {
 			return s, fmt.Errorf("size %v is not a multiple of 16M", bytesize.Bytes(size))
 		}
 	}
-	if s.requests < 100 {
-		return s, errors.New("-requests must be at least 100")
+	if s.requests < 100 || s.rounds < kept {
+		return s, fmt.Errorf("-requests must be at least 100, and -rounds at least %d", kept)
 	}
 	return s, nil
 }

@@ -78,14 +78,14 @@ func measureFresh(c *cluster, out *column) error {
 	)
 }
 
-// measureAged measures a store after two days of hourly snapshots.
+// measureAged measures a store after hourly snapshots.
 func measureAged(c *cluster, out *column) error {
 	c.progress("fill and age")
 	span := min(c.size, uint64(c.aged))
-	if err := c.prepareBoth(job{Fill: c.size, Aged: span}); err != nil {
+	if err := c.prepareBoth(job{Fill: c.size, Aged: span, Rounds: c.rounds}); err != nil {
 		return err
 	}
-	c.seq, c.oldest = rounds+1, rounds+1-kept
+	c.seq, c.oldest = chunk.Seq(c.rounds+1), chunk.Seq(c.rounds+1-kept)
 	f, err := footprintOf(c.dirOf(primary))
 	if err != nil {
 		return err

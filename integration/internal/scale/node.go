@@ -33,6 +33,7 @@ type job struct {
 	Leader     string // if set, run a chunkserver; otherwise prepare the store
 	Name       string // the chunkserver's host name
 	Fill, Aged uint64 // bytes
+	Rounds     int    // of aging
 	Compact    bool
 }
 

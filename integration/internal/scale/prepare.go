@@ -20,8 +20,7 @@ const (
 	// packedFormat is the first directory format that is reached by a conversion.
 	packedFormat = 7
 
-	rounds = 48 // of aging
-	kept   = 24 // snapshots
+	kept = 24 // snapshots
 )
 
 // A workload generates the operations on the volume, and tracks its snapshots. It is deterministic,
@@ -104,7 +103,7 @@ func (j *job) prepare(options store.Options) (stats store.Stats, err error) {
 		err = l.fill(j.Fill)
 	}
 	if j.Aged > 0 && err == nil {
-		err = l.age(j.Aged)
+		err = l.age(j.Aged, j.Rounds)
 	}
 	if j.Compact && err == nil {
 		err = st.Compact(context.Background())
@@ -153,7 +152,7 @@ func (l *loader) fill(size uint64) error {
 }
 
 // age ages the first span bytes of the volume.
-func (l *loader) age(span uint64) error {
+func (l *loader) age(span uint64, rounds int) error {
 	defer l.pending.Wait()
 	for range rounds {
 		for range writesPerRound(span) {
