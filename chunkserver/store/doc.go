@@ -87,8 +87,8 @@
 //     other missing or truncated segment that replay needs is detected.
 //   - A corrupt chunk directory in index.db costs a resync of that chunk. The store stops if it must
 //     change a bbolt page whose structure is corrupt or unreadable, and does not open if the state of
-//     the journal, of a copyset or of an allocator is corrupt. index.db is a few percent of the
-//     metadata.
+//     the journal, of a copyset or of an allocator is corrupt. index.db is at most a fifth of
+//     the metadata.
 //   - The blocks of a lost index record are never freed, not even after its resync.
 //   - A volume's tokens are retained permanently, even after the volume is purged.
 //   - Writes that are not whole parts are written twice, to the journal and to a slot. Writing them
@@ -99,6 +99,8 @@
 //     chunks are read.
 //   - Space counts include a deleted chunk until the next checkpoint, and the blocks of a corrupt
 //     record until the volume has no chunk left in the copyset.
+//   - Layers are never merged. With rotating snapshots, a part's record grows until each block has an
+//     entry of its own.
 //   - A repair gives the layer its own copy of a shared block.
 //   - Every read verifies checksums, even from the page cache. For a cached 1 MiB read, that takes
 //     longer than the read itself.

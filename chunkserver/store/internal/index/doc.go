@@ -10,7 +10,8 @@
 // them can read. A location is freed when its last entry is gone (package blockspace).
 //
 // Secondary keys list the chunks of a copyset with their last LSN, deleted ones as tombstones, and
-// the chunks that have a layer with a given sequence number (save.go, list.go).
+// the chunks that have a layer with a given sequence number (list.go, written.go). Saved counts answer
+// space queries (tally.go, correction.go, lives.go).
 //
 // Invariants:
 //
