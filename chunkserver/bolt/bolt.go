@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"go.etcd.io/bbolt"
@@ -22,6 +23,11 @@ type DB struct {
 	*bbolt.DB
 	path    string
 	damaged atomic.Bool
+
+	updating    sync.Mutex // held during Update; acquired before beginning
+	writeLocked bool
+	beginning   sync.Mutex // held while a transaction begins
+	locked      bool
 }
 
 // Open is like bbolt.Open. If the file has no stored freelist, call [Check] first.
@@ -40,13 +46,49 @@ func Open(path string, mode os.FileMode, options *bbolt.Options) (*DB, error) {
 }
 
 // View calls fn in a read-only transaction.
-func (db *DB) View(fn func(*bbolt.Tx) error) error {
-	return db.try(func() error { return db.DB.View(guarded(fn)) })
+func (db *DB) View(fn func(*bbolt.Tx) error) error { return db.transact(db.DB.View, fn) }
+
+// Update calls fn in a read-write transaction, and commits if fn returns nil. After a panic in one
+// transaction it fails, because bbolt may have kept its write lock.
+func (db *DB) Update(fn func(*bbolt.Tx) error) error {
+	db.updating.Lock()
+	defer db.updating.Unlock()
+	if db.writeLocked {
+		return damage(db.path, "an earlier transaction has failed")
+	}
+	db.writeLocked = true
+	return db.transact(func(fn func(*bbolt.Tx) error) error {
+		err := db.DB.Update(fn)
+		db.writeLocked = false
+		return err
+	}, fn)
 }
 
-// Update calls fn in a read-write transaction, and commits if fn returns nil.
-func (db *DB) Update(fn func(*bbolt.Tx) error) error {
-	return db.try(func() error { return db.DB.Update(guarded(fn)) })
+// transact passes fn to run. If bbolt panics while it begins a transaction, it keeps a lock that all
+// others need, so they fail instead.
+func (db *DB) transact(run func(func(*bbolt.Tx) error) error, fn func(*bbolt.Tx) error) error {
+	db.beginning.Lock()
+	if db.locked {
+		db.beginning.Unlock()
+		return damage(db.path, "the meta pages are unreadable")
+	}
+	waiting := true
+	begun := func(panicked bool) {
+		if waiting {
+			waiting, db.locked = false, panicked
+			db.beginning.Unlock()
+		}
+	}
+	defer begun(true)
+	return db.try(func() error {
+		err := run(func(tx *bbolt.Tx) error {
+			begun(false)
+			defer guards.Delete(tx)
+			return fn(tx)
+		})
+		begun(false)
+		return err
+	})
 }
 
 func (db *DB) try(fn func() error) error {

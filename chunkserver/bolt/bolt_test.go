@@ -124,7 +124,7 @@ func TestTry(t *testing.T) {
 	Try("file", func() error { return []error{}[len(t.Name())] })
 }
 
-// Truncation under a reader is an error too, and Close returns although bbolt still holds its
+// Truncation under a reader is an error too, and later calls return although bbolt still holds its
 // locks.
 func TestFault(t *testing.T) {
 	t.Parallel()
@@ -139,8 +139,10 @@ func TestFault(t *testing.T) {
 	if err := os.Truncate(path, 0); err != nil {
 		t.Fatal(err)
 	}
-	if err := db.View(func(*bbolt.Tx) error { return nil }); !errors.Is(err, chunk.ErrDamaged) {
-		t.Errorf("reading a truncated file: %v", err)
+	for _, transact := range []func(func(*bbolt.Tx) error) error{db.View, db.View, db.Update} {
+		if err := transact(func(*bbolt.Tx) error { return nil }); !errors.Is(err, chunk.ErrDamaged) {
+			t.Errorf("using a truncated file: %v", err)
+		}
 	}
 	if err := db.Close(); err != nil {
 		t.Error(err)

@@ -54,14 +54,6 @@ func GuardOf(tx *bbolt.Tx) *Guard {
 	return g
 }
 
-// guarded makes fn release the Guard of its transaction.
-func guarded(fn func(*bbolt.Tx) error) func(*bbolt.Tx) error {
-	return func(tx *bbolt.Tx) error {
-		defer guards.Delete(tx)
-		return fn(tx)
-	}
-}
-
 func require(ok bool, id uint64, fault string) {
 	if !ok {
 		panic(fmt.Errorf("%w: page %d %s", chunk.ErrDamaged, id, fault))

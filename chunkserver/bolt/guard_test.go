@@ -84,3 +84,19 @@ func TestGuardFindsCorruption(t *testing.T) {
 		}
 	}
 }
+
+// bbolt keeps its write lock if a rollback cannot read the freelist. The next Update must not wait.
+func TestUpdateAfterFailedRollback(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "file")
+	db := openStored(t, path)
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
+	must(t, err)
+	_, err = file.WriteAt(make([]byte, header), 2*int64(os.Getpagesize())) // the freelist of a new file
+	must(t, errors.Join(err, file.Close()))
+	for range 2 {
+		if err := db.Update(guardAll); !errors.Is(err, chunk.ErrDamaged) {
+			t.Errorf("Update = %v", err)
+		}
+	}
+}
