@@ -164,6 +164,10 @@ func TestFlippedBitInDatabase(t *testing.T) {
 		bit, size := p.someBit(rng), 8*os.Getpagesize()
 		where := fmt.Sprintf("bit %d of byte %d of page %d, of type %d", bit%8, bit%size/8, bit/size, p.database()[(bit-bit%size)/8+8])
 		p.restore(t, bit)
+		if i, err := Inspect(p.dir); err == nil { // it must not end the process either
+			_ = errors.Join(i.Verify(t.Context(), func(Finding) {}, func(uint64) {}), i.Close())
+		}
+		p.restore(t, bit) // a corrupt database stays locked
 		costs["flipped bits have cost "+p.exercise(t, func(format string, args ...any) {
 			t.Errorf("%s: %s", where, fmt.Sprintf(format, args...))
 		})]++

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
@@ -30,6 +32,7 @@ type Inspection struct {
 	Damage error
 
 	store *Store
+	dir   string
 }
 
 // Journal summarizes a store's journal.
@@ -63,7 +66,7 @@ func Inspect(dir string) (*Inspection, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("inspect store %s: %w", dir, err), unlock())
 	}
-	i.store.unlock = unlock
+	i.store.unlock, i.dir = unlock, dir
 	return i, nil
 }
 
@@ -169,6 +172,13 @@ func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress 
 
 // verifyDatabase reports whether the database's page structure is consistent.
 func (i *Inspection) verifyDatabase(damaged func(error)) (intact bool, err error) {
+	// bbolt's own check trusts page numbers and lengths.
+	if err := bolt.Check(filepath.Join(i.dir, i.store.meta.name)); errors.Is(err, ErrDamaged) {
+		damaged(err)
+		return false, nil
+	} else if err != nil {
+		return false, fmt.Errorf("verify %s: %w", i.store.meta.name, err)
+	}
 	tx, err := i.store.meta.db.Begin(false)
 	if err != nil {
 		return false, fmt.Errorf("verify %s: %w", i.store.meta.name, err)
