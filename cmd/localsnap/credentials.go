@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
@@ -63,7 +64,14 @@ func (c credentials) client(servers []address.Server, stderr io.Writer) (api *cl
 	return api, name, nil
 }
 
+// dialTimeout limits the wait for a connection before the next server is tried, as in package client.
+const dialTimeout = 2 * time.Second
+
 // setDialer makes api open its connections with dial.
 func setDialer(api *client.Client, dial func(ctx context.Context, address string) (net.Conn, error)) {
-	api.HTTP.Transport = &http.Transport{DialContext: func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) }}
+	api.HTTP.Transport = &http.Transport{DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		defer cancel()
+		return dial(ctx, address)
+	}}
 }
