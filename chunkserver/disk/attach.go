@@ -161,6 +161,11 @@ func (m *Machine) createDevice(ctx context.Context, r *record, w Wish) error {
 	if err := m.withGateway(ctx, func() error { return r.connect(ctx) }); err != nil {
 		return err
 	}
+	if m.Container && r.disk.Fuse {
+		if err := (fuse{}).leaveCgroup(r.disk, "/sys/fs/cgroup"); err != nil {
+			m.log().Warn("the disk will fail when this container stops", "volume", r.disk.Volume, "err", err)
+		}
+	}
 	return m.format(ctx, r, w, reserved.Mark)
 }
 

@@ -91,6 +91,11 @@ type Machine struct {
 
 	// Dir holds the disk records and must survive a reboot. Empty means DefaultDir.
 	Dir string
+
+	// Container means that this process runs in a privileged container that has the host's PID
+	// namespace and /sys. The programs that serve a Fuse disk then move to the root cgroup, because
+	// the runtime kills all processes in the container's cgroup when it stops.
+	Container bool
 }
 
 func (m *Machine) timeout() time.Duration { return cmp.Or(m.Timeout, DefaultTimeout) }

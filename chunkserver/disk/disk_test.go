@@ -384,6 +384,30 @@ func awaitEnd(t *testing.T, d Disk) {
 	}
 }
 
+func TestFuseHelpersLeaveTheCgroup(t *testing.T) {
+	needFuse(t)
+	t.Parallel()
+	gateway, _ := serveUntil(t, exports{-1})
+	d := Disk{Name: "fuse", ID: uuid.NewString(), Reservation: uuid.NewString(), Patience: time.Hour, Fuse: true, Gateway: gateway}
+	t.Cleanup(func() { fuse{}.disconnect(d) })
+	if _, err := (fuse{}).connect(t.Context(), d); err != nil {
+		t.Fatal(err)
+	}
+	for _, root := range []string{"cgroup.procs", "memory/cgroup.procs"} { // versions 2 and 1
+		dir := t.TempDir()
+		if (fuse{}).leaveCgroup(d, dir) == nil {
+			t.Error("no error without a hierarchy")
+		}
+		procs := filepath.Join(dir, root)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(procs), 0o700), os.WriteFile(procs, nil, 0o600), fuse{}.leaveCgroup(d, dir)); err != nil {
+			t.Fatal(err)
+		}
+		if pid, _ := os.ReadFile(procs); !slices.Contains(helpers, programName("/proc/"+string(pid))) {
+			t.Errorf("%s received %q, which is not a helper", root, pid)
+		}
+	}
+}
+
 // disconnect kills the helpers, even while the gateway is down and a read is blocked.
 func TestFuseEndsItsPrograms(t *testing.T) {
 	needFuse(t)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -196,6 +197,26 @@ func (f fuse) kill(d Disk, names ...string) error {
 
 // helpers are the programs that serve a Fuse disk.
 var helpers = []string{"nbdfuse", "qemu-nbd"}
+
+// leaveCgroup moves the helpers of a disk to the root of the cgroup hierarchies that are mounted at or
+// below dir.
+func (f fuse) leaveCgroup(d Disk, dir string) error {
+	roots := []string{dir + "/cgroup.procs"}
+	if _, err := os.Stat(roots[0]); err != nil { // cgroup v1
+		roots, _ = filepath.Glob(dir + "/*/cgroup.procs")
+	}
+	if len(roots) == 0 {
+		return fmt.Errorf("no cgroup hierarchy is mounted in %s", dir)
+	}
+	programs, err := f.programs(d, helpers...)
+	for _, p := range programs {
+		for _, root := range roots {
+			err = errors.Join(err, os.WriteFile(root, []byte(strconv.Itoa(p.Pid)), 0))
+		}
+		p.Release()
+	}
+	return err
+}
 
 // running reports whether both helpers of a disk are running.
 func (f fuse) running(d Disk) bool {

@@ -64,6 +64,24 @@ func (m *Machine) Watch(ctx context.Context) error {
 	})
 }
 
+// WatchFuse disconnects Fuse disks that have lost their reservation, until ctx is done. It checks once per
+// period. Without it, their I/O waits for Disk.Patience, and their users cannot even be killed.
+func (m *Machine) WatchFuse(ctx context.Context, period time.Duration) {
+	for sleep.For(ctx, period) == nil {
+		disks, err := m.records()
+		if err != nil {
+			m.log().Warn("cannot read the records of the disks", "err", err)
+		}
+		for _, d := range disks {
+			if d.Fuse && d.Reservation != "" && len(fuse{}.devices(d)) > 0 {
+				if err := m.failIfReplaced(ctx, d, nil); err != nil && !errors.Is(err, ErrNotAttached) {
+					m.log().Error("disk disconnected permanently", "disk", d.Name, "err", err)
+				}
+			}
+		}
+	}
+}
+
 // Watched reports whether a process on this machine is running Watch.
 func (m *Machine) Watched() (bool, error) {
 	lock, err := m.openWatchLock()
