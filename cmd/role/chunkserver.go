@@ -27,6 +27,8 @@ type Chunkserver struct {
 	Metrics address.HostPort // optional TCP address for metrics, in addition to the admin socket
 	Store   store.Options
 
+	AllAddresses bool // listen on all of the machine's addresses, not only on that of Listen
+
 	Identity *identity.Identity // nil disables TLS
 	Version  string             // program version
 	Log      *slog.Logger       // nil disables logging
@@ -83,7 +85,7 @@ func (c *Chunkserver) open() (err error) {
 			err = errors.Join(fmt.Errorf("chunkserver %s: %w", c.Dir, err), c.close())
 		}
 	}()
-	listeners, err := listenForPeers(c.Listen, c.Identity, log)
+	listeners, err := listenForPeers(c.Listen, c.AllAddresses, c.Identity, log)
 	if err != nil {
 		return err
 	}

@@ -31,15 +31,23 @@ func listen(at address.HostPort) (net.Listener, error) {
 	return l, err
 }
 
+// bindAddress returns the address to listen on in order to be reached at the given one.
+func bindAddress(at address.HostPort, allAddresses bool) address.HostPort {
+	if allAddresses {
+		at.Host = "::" // includes IPv4, also without IPv6 support
+	}
+	return at
+}
+
 // listenForPeers listens for gateways and other chunkservers. Local peers use a Unix socket,
 // which is opened and closed before the TCP port. So a chunkserver that starts while its
 // predecessor stops never finds the port free but the socket taken.
-func listenForPeers(at address.HostPort, id *identity.Identity, log *slog.Logger) (listeners []net.Listener, err error) {
+func listenForPeers(at address.HostPort, allAddresses bool, id *identity.Identity, log *slog.Logger) (listeners []net.Listener, err error) {
 	near, failed := local.Listen(at.String())
 	if failed == nil {
 		listeners = append(listeners, id.Listen(near, identity.Chunkserver, identity.Gateway))
 	}
-	far, err := listen(at)
+	far, err := listen(bindAddress(at, allAddresses))
 	if err != nil {
 		if failed == nil {
 			near.Close()

@@ -30,6 +30,8 @@ type Server struct {
 	Join    []address.Server // servers of a cluster to join if the directory is empty; nil creates a new cluster
 	Dir     string           // data directory
 
+	AllAddresses bool // listen on all of the machine's addresses, not only on that in Members
+
 	Patience      time.Duration  // chunkserver heartbeat timeout; see coordinator.Config
 	ReplaceAfter  time.Duration  // see coordinator.Config
 	KeepSlowDisks bool           // see coordinator.Config
@@ -102,13 +104,13 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 	self, _ := s.Self()
-	if s.api, err = listen(self.At.HostPort); err != nil {
+	if s.api, err = listen(bindAddress(self.At.HostPort, s.AllAddresses)); err != nil {
 		return err
 	}
-	if s.control, err = listen(self.At.Control()); err != nil {
+	if s.control, err = listen(bindAddress(self.At.Control(), s.AllAddresses)); err != nil {
 		return err
 	}
-	raft, err := listen(self.At.Raft())
+	raft, err := listen(bindAddress(self.At.Raft(), s.AllAddresses))
 	if err != nil {
 		return err
 	}
