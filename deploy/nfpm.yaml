@@ -60,7 +60,7 @@ contents:
   - {src: /usr/share/doc/localsnap/docs/operations.md, dst: /usr/share/doc/localsnap/deploy/operate.md, type: symlink}
   - {src: /usr/share/doc/localsnap/docs/guarantees.md, dst: /usr/share/doc/localsnap/deploy/promises.md, type: symlink}
   - {src: /usr/share/doc/localsnap/docs/web-ui.png, dst: /usr/share/doc/localsnap/deploy/page.png, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/kubernetes.md, dst: /usr/share/doc/localsnap/deploy/kubernetes/README.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/kubernetes-external.md, dst: /usr/share/doc/localsnap/deploy/kubernetes/README.md, type: symlink}
   - {src: /usr/share/doc/localsnap/docs/libvirt.md, dst: /usr/share/doc/localsnap/deploy/libvirt/README.md, type: symlink}
   - {src: /usr/share/doc/localsnap/docs/monitoring.md, dst: /usr/share/doc/localsnap/deploy/prometheus/README.md, type: symlink}
 scripts:

@@ -35,7 +35,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		servers = append(servers, address.Server{HostPort: address.Loopback(port + i)})
 		members = append(members, address.Member{ID: fmt.Sprint("s", i+1), At: servers[i]})
 	}
-	o := &operator{t: t, ctx: ctx, untried: advisableCommands(t), noRoles: "--data=" + t.TempDir(),
+	o := &administrator{t: t, ctx: ctx, untried: advisableCommands(t), noRoles: "--data=" + t.TempDir(),
 		flags: []string{"--user=root", "--servers=" + strings.Join(address.Texts(servers), ",")}}
 	stop := make(map[string]func())
 	for _, m := range members {
@@ -159,8 +159,8 @@ func advisableCommands(t *testing.T) map[string]bool {
 	return commands
 }
 
-// An operator runs command lines and records which of doctor's commands it has tried.
-type operator struct {
+// An administrator runs command lines and records which of doctor's commands it has tried.
+type administrator struct {
 	t       *testing.T
 	ctx     context.Context
 	flags   []string        // appended to each command, to select the cluster
@@ -169,7 +169,7 @@ type operator struct {
 }
 
 // run retries a command until it succeeds, and returns its output.
-func (o *operator) run(args ...string) string {
+func (o *administrator) run(args ...string) string {
 	o.t.Helper()
 	if !slices.Contains(args, "--help") {
 		args = slices.Concat(args, o.flags)
@@ -189,7 +189,7 @@ func (o *operator) run(args ...string) string {
 }
 
 // cover marks one of doctor's commands as tried and returns its arguments.
-func (o *operator) cover(command string, operands ...string) []string {
+func (o *administrator) cover(command string, operands ...string) []string {
 	delete(o.untried, command)
 	args := strings.Fields(command)[1:]
 	for _, operand := range operands {
@@ -199,13 +199,13 @@ func (o *operator) cover(command string, operands ...string) []string {
 }
 
 // follow runs one of doctor's commands.
-func (o *operator) follow(command string, operands ...string) {
+func (o *administrator) follow(command string, operands ...string) {
 	o.t.Helper()
 	o.run(o.cover(command, operands...)...)
 }
 
 // followAdvised waits until doctor advises a command, runs it, and waits until the advice is gone.
-func (o *operator) followAdvised(command, operand string) {
+func (o *administrator) followAdvised(command, operand string) {
 	o.t.Helper()
 	line := strings.Replace(command, "%s", operand, 1)
 	o.awaitAdvice(line)
@@ -213,13 +213,13 @@ func (o *operator) followAdvised(command, operand string) {
 	await(o.ctx, o.t, "doctor to stop advising "+line, func() bool { return !o.advises(line) })
 }
 
-func (o *operator) awaitAdvice(line string) {
+func (o *administrator) awaitAdvice(line string) {
 	o.t.Helper()
 	await(o.ctx, o.t, "doctor to advise "+line, func() bool { return o.advises(line) })
 }
 
 // advises runs doctor and reports whether its advice contains line.
-func (o *operator) advises(line string) bool {
+func (o *administrator) advises(line string) bool {
 	o.t.Helper()
 	var stdout, stderr strings.Builder
 	execute(o.ctx, append([]string{"doctor", "--json", o.noRoles}, o.flags...), &stdout, &stderr) // exits with 1 if it finds a problem

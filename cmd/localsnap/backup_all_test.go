@@ -26,7 +26,7 @@ func TestRestoreWithoutReplicas(t *testing.T) {
 	dir, port := t.TempDir(), freePorts(t)
 	servers := []address.Server{{HostPort: address.Loopback(port)}}
 	members := []address.Member{{ID: "s1", At: servers[0]}}
-	o := &operator{t: t, ctx: ctx, noRoles: "--data=" + t.TempDir(), flags: []string{"--user=root", "--servers=" + servers[0].String()}}
+	o := &administrator{t: t, ctx: ctx, noRoles: "--data=" + t.TempDir(), flags: []string{"--user=root", "--servers=" + servers[0].String()}}
 	start := func(name string, chunkservers int) (stop []func()) {
 		stop = append(stop, runRole(t, (&role.Server{ID: "s1", Members: members, Dir: filepath.Join(dir, name)}).Run))
 		for i := range chunkservers {

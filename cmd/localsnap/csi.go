@@ -4,9 +4,11 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -32,7 +34,7 @@ func (*csiCmd) Help() string {
 	return `One process serves both the CSI Controller and Node services. On a node it must share the host name, network namespace
 and PID namespace of the host. With --root it also reconnects the node's disks, as localsnap disks does on other machines.
 
-The manifests are in deploy/kubernetes; see docs/kubernetes.md.`
+The Helm chart in deploy/helm and the manifests in deploy/kubernetes run it; see docs/kubernetes.md.`
 }
 
 func (c *csiCmd) Run(ctx context.Context, a *access) error {
@@ -46,7 +48,7 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 	}
 	log := newLog(a.err, slog.LevelInfo)
 	if c.Root != "" {
-		if err := enter(c.Root); err != nil {
+		if err := enter(ctx, c.Root); err != nil {
 			return fmt.Errorf("--root: %w", err)
 		}
 	}
@@ -54,6 +56,7 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	machine := c.machine(a)
+	machine.Container = c.Root != ""
 	driver := csi.Driver{
 		API: a.api, User: a.User, Dir: c.Directory, Version: version, Log: log,
 		Node: node, Disks: machine, Mounts: csi.System{}, Fuse: c.Fuse,
@@ -74,9 +77,21 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 		}
 		group.Go(func() error { return machine.Watch(ctx) })
 	}
+	if c.Root != "" && c.Fuse {
+		group.Go(func() error { machine.WatchFuse(ctx, fenceCheck); return nil })
+	}
 	return group.Wait()
 }
 
+// fenceCheck is how often a node checks that its --fuse disks still have their reservations.
+const fenceCheck = 10 * time.Second
+
 // enter changes the root directory to that of the node. The working directory
 // stays in the container, so relative paths still find its files, such as certificates.
-func enter(root string) error { return unix.Chroot(root) }
+//
+// The node's resolv.conf does not know the names of Services. The resolver retains that of the pod if it
+// has read it before, and if it has the option no-reload, which the chart sets.
+func enter(ctx context.Context, root string) error {
+	_, _ = net.DefaultResolver.LookupHost(ctx, "localhost") // only to load the configuration
+	return unix.Chroot(root)
+}

@@ -86,19 +86,20 @@ var imports = map[string][]string{
 	"cluster/identity": {"chunkserver/turn", "cluster/durable", "cluster/local"},
 	"cluster/keyed":    {},
 	// Decides on plain values: no sessions and no clock.
-	"cluster/lease":       {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
-	"cluster/local":       {},
-	"cluster/retention":   {},
-	"cmd/internal/enroll": {"chunkserver/sleep", "cluster/address", "cluster/identity", "fsm"},
-	"cmd/internal/evict":  {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/kube"},
-	"cmd/internal/kube":   {},
-	"cmd/internal/memory": {"chunkserver/buffer"},
+	"cluster/lease":         {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
+	"cluster/local":         {},
+	"cluster/retention":     {},
+	"cmd/internal/enroll":   {"chunkserver/sleep", "cluster/address", "cluster/identity", "fsm"},
+	"cmd/internal/evict":    {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/kube"},
+	"cmd/internal/kube":     {},
+	"cmd/internal/operator": {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/kube"},
+	"cmd/internal/memory":   {"chunkserver/buffer"},
 	// These three see a disk only as bytes, so they serve backups and volumes alike.
 	"cmd/internal/diskmount": {"chunkserver/backup", "cmd/internal/nbdserve"},
 	"cmd/internal/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/nbdserve"},
 	"cmd/internal/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/role", "cmd/role/scrape", "fsm"},
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/internal/operator", "cmd/role", "cmd/role/scrape", "fsm"},
 	// Wires the packages together.
 	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/enroll", "fsm"},
 	// Uses HTTP, so it works with any version.

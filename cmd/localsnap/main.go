@@ -90,6 +90,8 @@ type commands struct {
 	Disks       disksCmd       `cmd:"" help:"Run the service that keeps attached disks connected to the gateway."`
 	Docker      dockerCmd      `cmd:"" help:"Run the Docker volume plugin."`
 	CSI         csiCmd         `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver."`
+	Operator    operatorCmd    `cmd:"" help:"Run the Kubernetes operator of the Helm chart."`
+	Probe       probeCmd       `cmd:"" hidden:"" help:"Succeed if a Unix socket accepts connections."`
 	LibvirtHook libvirtHookCmd `cmd:"" help:"Move reservations when a virtual machine migrates. Called by libvirt."`
 
 	Token tokenCmd `cmd:"" help:"Manage authentication tokens."`

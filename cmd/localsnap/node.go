@@ -20,6 +20,7 @@ import (
 
 type nodeCmd struct {
 	Serve  nodeServe  `cmd:"" default:"withargs" help:"Run this machine's server, chunkservers and gateway in one process."`
+	Pod    nodePod    `cmd:"" hidden:"" help:"Like serve, in a storage pod of the Helm chart."`
 	Init   nodeInit   `cmd:"" help:"Create a cluster with this machine as its first node."`
 	Token  nodeToken  `cmd:"" help:"Create and print a join token for another machine."`
 	Join   nodeJoin   `cmd:"" help:"Add this machine to a cluster with a join token."`
@@ -149,7 +150,15 @@ func (c *nodeServe) Validate() error {
 		c.guard("--servers", hostPorts(c.Servers)...), c.guard("--nbd-host", c.gateway().NBD), exposed{c.Metrics}.allowed(c.network))
 }
 
-func (c *nodeServe) Run(ctx context.Context) (err error) {
+func (c *nodeServe) Run(ctx context.Context) error {
+	return c.run(ctx, func(n *role.Node) error {
+		n.Ready = func() { tellManager(ctx, n.Log) }
+		return n.Run(ctx)
+	})
+}
+
+// run prepares the process and the node, and calls serve.
+func (c *nodeServe) run(ctx context.Context, serve func(*role.Node) error) (err error) {
 	reload := make(chan os.Signal, 1)
 	signal.Notify(reload, syscall.SIGHUP)
 	defer signal.Stop(reload)
@@ -161,6 +170,5 @@ func (c *nodeServe) Run(ctx context.Context) (err error) {
 		}
 	}
 	defer guardMemory(ctx, n.Log)()
-	n.Ready = func() { tellManager(ctx, n.Log) }
-	return choose(n.Run(ctx), c.gateway().NBD, "--nbd-port", "--port or --metrics")
+	return choose(serve(n), c.gateway().NBD, "--nbd-port", "--port or --metrics")
 }

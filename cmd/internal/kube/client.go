@@ -130,6 +130,7 @@ type request struct {
 	query  url.Values
 	accept string // media type of the reply; empty means plainJSON
 	body   any    // sent as JSON, or as a JSON merge patch with PATCH; may be nil
+	patch  string // media type of another kind of patch
 }
 
 // do sends r and decodes the response into reply, unless that is nil.
@@ -194,7 +195,7 @@ func (c *Client) encode(ctx context.Context, r request) (*http.Request, error) {
 	out.Header.Set("User-Agent", "localsnap")
 	out.Header.Set("Accept", cmp.Or(r.accept, plainJSON))
 	if r.method == http.MethodPatch {
-		out.Header.Set("Content-Type", "application/merge-patch+json")
+		out.Header.Set("Content-Type", cmp.Or(r.patch, "application/merge-patch+json"))
 	} else if r.body != nil {
 		out.Header.Set("Content-Type", plainJSON)
 	}

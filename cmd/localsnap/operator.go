@@ -1,0 +1,102 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/operator"
+	"github.com/localsnap/localsnap/cmd/role"
+)
+
+// This file holds the commands that only the pods of the Helm chart run.
+
+type operatorCmd struct {
+	Namespace string            `required:"" help:"Namespace of the chart."`
+	Template  string            `required:"" placeholder:"NAME" help:"PodTemplate of the storage pods."`
+	Dir       string            `required:"" placeholder:"DIR" help:"Private directory. Its subdirectory admin gets an administrator's certificate."`
+	Node      []string          `placeholder:"NAME" help:"Nodes that may store data. Default: all."`
+	Selector  map[string]string `placeholder:"LABEL=VALUE" help:"Label that a node needs to store data. Repeat for each label."`
+	Server    []string          `placeholder:"NAME" help:"One or three nodes for the metadata servers. Default: chosen among the storage nodes."`
+	LogLevel  slog.Level        `default:"info" help:"Minimum log level: debug, info, warn or error."`
+}
+
+func (*operatorCmd) Help() string {
+	return `Issues the certificates, starts a storage pod on each chosen node, and restarts those pods one at a time after an upgrade.
+The Helm chart in deploy/helm runs it; see docs/kubernetes.md.`
+}
+
+func (c *operatorCmd) choice() operator.Choice {
+	return operator.Choice{Nodes: c.Node, Selector: c.Selector, Servers: c.Server}
+}
+
+func (c *operatorCmd) Validate() error { return c.choice().Validate() }
+
+func (c *operatorCmd) Run(ctx context.Context) error {
+	kubernetes, err := kube.InCluster()
+	if err != nil {
+		return err
+	}
+	probes, err := net.Listen("tcp", ":"+operator.ProbePort)
+	if err != nil {
+		return err
+	}
+	o := operator.Operator{Kube: kubernetes, Namespace: c.Namespace, Template: c.Template, Choice: c.choice(), Dir: c.Dir, Log: newLog(os.Stderr, c.LogLevel)}
+	return o.Run(ctx, probes)
+}
+
+// nodePod is node serve in a storage pod. It listens on all addresses, because DNS may not have the
+// pod's address yet, and because kubectl port-forward connects to the loopback address.
+type nodePod struct {
+	Serve nodeServe `embed:""`
+}
+
+func (c *nodePod) Validate() error {
+	if c.Serve.TLS == "" || c.Serve.Bootstrap {
+		return errors.New("a storage pod requires --tls, and cannot use --bootstrap")
+	}
+	return c.Serve.Validate()
+}
+
+func (c *nodePod) Run(ctx context.Context) error {
+	return c.Serve.run(ctx, func(n *role.Node) error {
+		gate := operator.Gate{Dirs: []string{filepath.Join(c.Serve.Data, "server"), filepath.Join(c.Serve.Data, "chunkserver")}, Identity: n.Identity, Log: n.Log}
+		if n.Server != nil {
+			n.Server.AllAddresses = true
+		}
+		for _, s := range n.Chunkservers {
+			s.AllAddresses, gate.Dirs = true, append(gate.Dirs, s.Dir)
+		}
+		l, err := net.Listen("tcp", ":"+operator.ProbePort)
+		if err != nil {
+			return err
+		}
+		return gate.Run(ctx, l, func(ctx context.Context, create bool, ready func()) error {
+			if create {
+				if err := n.Init(ctx); err != nil {
+					return err
+				}
+			}
+			n.Ready = ready
+			return n.Run(ctx)
+		})
+	})
+}
+
+// probeCmd is the kubelet's probe of a container that listens only on a Unix socket.
+type probeCmd struct {
+	Socket string `arg:"" help:"Path of the socket."`
+}
+
+func (c *probeCmd) Run() error {
+	conn, err := net.DialTimeout("unix", c.Socket, time.Second)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
