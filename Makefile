@@ -22,8 +22,11 @@ LDFLAGS := -s -w -X main.version=$(VERSION) -X runtime.godebugDefault=madvdontne
 build: ## build the static binary bin/localsnap
 	$(GO) build -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/localsnap
 
-image: build ## build the container image localsnap
-	docker build -t localsnap -f deploy/docker/Dockerfile bin
+ARCH ?= $(shell $(GO) env GOARCH)
+
+image: ## build the container image localsnap, for ARCH=amd64 or arm64
+	GOARCH=$(ARCH) $(GO) build -ldflags '$(LDFLAGS)' -o bin/$(ARCH)/localsnap ./cmd/localsnap
+	docker build --platform linux/$(ARCH) -t localsnap -f deploy/docker/Dockerfile bin/$(ARCH)
 
 NFPM := github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.45.2
 
@@ -76,8 +79,8 @@ test-kernel: deps ## test the kernel's nbd driver and libvirt in virtual machine
 	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod libvirtd:libvirt-daemon-system virsh:libvirt-clients'
 	$(GO) test -v -count=1 -timeout 60m ./integration -kernel
 
-test-kubernetes: ## test the CSI driver with a real Kubernetes; needs Docker, and the first build can take an hour
-	$(MAKE) deps PACKAGES='nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs busybox:busybox-static etcd:etcd-server openssl:openssl ip:iproute2 /usr/lib/cni/ptp:containernetworking-plugins'
+test-kubernetes: ## test the Helm chart and the CSI driver with a real Kubernetes; needs Docker, and takes half an hour
+	$(MAKE) deps PACKAGES='nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 /usr/lib/cni/ptp:containernetworking-plugins'
 	$(GO) test -v -count=1 -timeout 3h ./integration -kubernetes
 
 # A real S3 server. It takes minutes to build, so it is cached outside the checkout.

@@ -15,18 +15,18 @@ import (
 	"time"
 )
 
-var withKubernetes = flag.Bool("kubernetes", false, "test deploy/kubernetes with a real Kubernetes; the first run builds it, which can take an hour")
+var withKubernetes = flag.Bool("kubernetes", false, "test the Helm chart and deploy/kubernetes with a real Kubernetes; the first run builds it")
 
 // kubernetesLimit bounds the test, without the build.
-const kubernetesLimit = 15 * time.Minute
+const kubernetesLimit = time.Hour
 
-// TestKubernetes runs a single-node Kubernetes in its own namespaces. The setup
-// is in kubernetes/node and the checks are in kubernetes/job.
+// TestKubernetes runs a Kubernetes with up to four kubelets in its own namespaces. The setup
+// is in kubernetes/cluster and the checks are in kubernetes/job.
 func TestKubernetes(t *testing.T) {
 	if !*withKubernetes {
 		t.Skip("runs with make test-kubernetes")
 	}
-	need(t, "docker", "etcd", "containerd", "ctr", "runc", "busybox", "openssl", "unshare", "ip", "nbdfuse", "qemu-nbd", "mkfs.xfs")
+	need(t, "docker", "etcd", "containerd", "ctr", "runc", "busybox", "openssl", "unshare", "ip", "nbdfuse", "qemu-nbd", "mkfs.xfs", "dnsmasq", "curl", "pgrep")
 	if os.Getuid() != 0 {
 		t.Fatal("-kubernetes needs root")
 	}
@@ -34,17 +34,16 @@ func TestKubernetes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	module := func(name string) (dir string) { // downloads a module and returns its directory
-		t.Helper()
-		name = "github.com/kubernetes-csi/external-snapshotter/" + name
-		_, err := run(t.Context(), "kubernetes", "go", "mod", "download", name)
-		if err == nil {
-			dir, err = run(t.Context(), "kubernetes", "go", "list", "-m", "-f", "{{.Dir}}", name)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		return strings.TrimSpace(dir)
+	if compareWithHelm(t, filepath.Join(programs, "helm")); t.Failed() {
+		return
+	}
+	const snapshotAPI = "github.com/kubernetes-csi/external-snapshotter/client/v8"
+	if _, err := run(t.Context(), "kubernetes", "go", "mod", "download", snapshotAPI); err != nil {
+		t.Fatal(err)
+	}
+	module, err := run(t.Context(), "kubernetes", "go", "list", "-m", "-f", "{{.Dir}}", snapshotAPI)
+	if err != nil {
+		t.Fatal(err)
 	}
 	dir := t.TempDir()
 	name, image := fmt.Sprint("localsnap-test-", os.Getpid()), filepath.Join(dir, "image")
@@ -59,16 +58,16 @@ func TestKubernetes(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), kubernetesLimit)
 	defer cancel()
-	node := exec.CommandContext(ctx, "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "node")
-	node.Dir = "kubernetes"
-	node.Env = append(os.Environ(), "DIR="+filepath.Join(dir, "node"), "PROGRAMS="+programs, "IMAGE="+image,
-		"SNAPSHOTS="+module("v8")+"/deploy/kubernetes/snapshot-controller", "RESOURCES="+module("client/v8")+"/config/crd", "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"))
-	said, err := node.StdoutPipe()
+	cluster := exec.CommandContext(ctx, "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "cluster")
+	cluster.Dir = "kubernetes"
+	cluster.Env = append(os.Environ(), "DIR="+filepath.Join(dir, "cluster"), "PROGRAMS="+programs, "IMAGE="+image,
+		"RESOURCES="+strings.TrimSpace(module)+"/config/crd", "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"))
+	said, err := cluster.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	node.Stderr = node.Stdout
-	if err := node.Start(); err != nil {
+	cluster.Stderr = cluster.Stdout
+	if err := cluster.Start(); err != nil {
 		t.Fatal(err)
 	}
 	ended := false
@@ -79,20 +78,20 @@ func TestKubernetes(t *testing.T) {
 		}
 		ended = ended || strings.HasSuffix(lines.Text(), "== the end")
 	}
-	if err := node.Wait(); err != nil || !ended {
-		t.Errorf("the node script did not finish: %v, %v", err, context.Cause(ctx))
+	if err := cluster.Wait(); err != nil || !ended {
+		t.Errorf("the cluster script did not finish: %v, %v", err, context.Cause(ctx))
 	}
-	// Remove the cgroups of containers that were killed with the node.
+	// Remove the cgroups of containers that were killed with their nodes.
 	exec.Command("find", "/sys/fs/cgroup", "-depth", "-type", "d", "-path", "*/k8s.io*", "-exec", "rmdir", "{}", "+").Run()
 	if t.Failed() {
-		logs, _ := filepath.Glob(filepath.Join(dir, "node", "*.log"))
+		logs, _ := filepath.Glob(filepath.Join(dir, "cluster", "*.log"))
 		for _, log := range logs {
 			t.Logf("%s:\n%s", filepath.Base(log), Tail(log))
 		}
 	}
 }
 
-// buildKubernetes returns the directory of the Kubernetes binaries, which it builds once and caches.
+// buildKubernetes returns the directory of the Kubernetes and Helm binaries, which it builds once and caches.
 func buildKubernetes(t *testing.T) (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -109,8 +108,10 @@ func buildKubernetes(t *testing.T) (string, error) {
 	}
 	t.Log("building Kubernetes into", programs)
 	const release = "k8s.io/component-base/version.git"
-	build := exec.Command("go", "build", "-ldflags", "-s -w -X "+release+"Version=v1.37.2 -X "+release+"Major=1 -X "+release+"Minor=37", "-o", programs+".new/", "tool")
-	build.Dir, build.Env = "kubernetes", append(os.Environ(), "CGO_ENABLED=0")
+	// Inlining and debug information would only lengthen the build. The standard library keeps its cached form.
+	build := exec.Command("go", "build", "-gcflags=all=-l -dwarf=false", "-gcflags=std=",
+		"-ldflags", "-s -w -X "+release+"Version=v1.37.2 -X "+release+"Major=1 -X "+release+"Minor=37", "-o", programs+".new/", "tool")
+	build.Dir, build.Env = "kubernetes", append(os.Environ(), "CGO_ENABLED=0", "GOGC=800")
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build Kubernetes: %w\n%s", err, out)
 	}
