@@ -36,7 +36,7 @@ const (
 	// scaleVolume is the size, in GiB, of a volume that has chunks in all copysets of its range.
 	scaleVolume = 256
 	// idleSample is how long idle CPU time is measured.
-	idleSample = 15 * time.Second
+	idleSample = 10 * time.Second
 )
 
 // TestScale compares 30 chunkservers with 64 copysets and with over 1,024: idle CPU time, and the
@@ -57,6 +57,7 @@ func TestScale(t *testing.T) {
 	t.Logf("\n%-34s %9.2f%% %9.2f%%", "idle CPU, busiest chunkserver", few.maxCPU, many.maxCPU)
 	t.Logf("\n%-34s %9.2f%% %9.2f%%", "idle CPU, leader", few.leaderCPU, many.leaderCPU)
 	t.Logf("\n%-34s %10v %10v", "failover after a crash", few.crash, many.crash)
+	t.Logf("\n%-34s %10v %10v", "  CPU of all processes meanwhile", few.crashCPU, many.crashCPU)
 	t.Logf("\n%-34s %10v %10v", "failover after a stall", few.stall, many.stall)
 	if few.copysets != 64 || many.copysets < 1024 || len(probes) != many.copysets {
 		t.Errorf("the cluster had %d and %d copysets, of which %d were written", few.copysets, many.copysets, len(probes))
@@ -74,6 +75,7 @@ type figures struct {
 	copysets                   int
 	meanCPU, maxCPU, leaderCPU float64       // percent of one core
 	crash, stall               time.Duration // medians of the failover times
+	crashCPU                   time.Duration // median CPU time of all processes during a failover after a crash
 }
 
 // holdGrowth keeps the default pool at 64 copysets until release is called. The leader adds no
@@ -119,16 +121,18 @@ func (f *fleet) idOf(c *process) uint64 {
 	return known.Chunkservers[slices.IndexFunc(known.Chunkservers, func(k client.Chunkserver) bool { return k.Address == c.address+":"+chunkPort })].ID
 }
 
-// calm waits until all replicas are in sync and no configuration has changed for three seconds. It
+// calm waits until all replicas are in sync and no configuration has changed for two seconds. It
 // returns the copysets.
 func (f *fleet) calm() (copysets []client.Copyset) {
 	f.t.Helper()
 	await(f.t, 10*patient, "the configurations to settle", func() bool {
-		time.Sleep(3 * time.Second)
+		if copysets != nil {
+			time.Sleep(2 * time.Second)
+		}
 		reply, err := f.api.ListCopysets(f.t.Context(), client.ListCopysetsRequest{})
 		same := sameEpochs(copysets, reply.Copysets)
 		copysets = reply.Copysets
-		return err == nil && same && f.inSync()
+		return err == nil && same && copysets != nil && f.inSync()
 	})
 	return copysets
 }
@@ -154,12 +158,14 @@ func (f *fleet) measure(probes map[chunk.CopysetID]func() error, pools ...string
 	}
 	m.leaderCPU = percent(leader)
 
-	var crashes, stalls []time.Duration
+	var crashes, stalls, costs []time.Duration
 	for _, c := range f.chunkservers[:3] {
-		crashes = append(crashes, f.failover(c, probes, c.kill, c.start))
-		stalls = append(stalls, f.failover(c, probes, func() { c.signal(syscall.SIGSTOP) }, func() { c.signal(syscall.SIGCONT) }))
+		crash, cpu := f.failover(c, probes, c.kill, c.start)
+		stall, _ := f.failover(c, probes, func() { c.signal(syscall.SIGSTOP) }, func() { c.signal(syscall.SIGCONT) })
+		crashes, stalls, costs = append(crashes, crash), append(stalls, stall), append(costs, cpu)
 	}
-	f.t.Logf("%d copysets: failover after crashes %v, after stalls %v", m.copysets, crashes, stalls)
+	f.t.Logf("%d copysets: failover after crashes %v with CPU %v, after stalls %v", m.copysets, crashes, costs, stalls)
+	m.crashCPU = percentile(costs, 50).Round(time.Millisecond)
 	m.crash, m.stall = percentile(crashes, 50).Round(time.Millisecond), percentile(stalls, 50).Round(time.Millisecond)
 	return m
 }
@@ -190,11 +196,19 @@ func (f *fleet) addProbes(probes map[chunk.CopysetID]func() error, pool string) 
 }
 
 // failover returns the time from a chunkserver's failure until each of its copysets has acknowledged
-// a write.
-func (f *fleet) failover(c *process, probes map[chunk.CopysetID]func() error, fail, heal func()) time.Duration {
+// a write, and the CPU time of the other processes meanwhile.
+func (f *fleet) failover(c *process, probes map[chunk.CopysetID]func() error, fail, heal func()) (took, cpu time.Duration) {
 	copysets, id := f.calm(), f.idOf(c)
+	othersCPU := func() (sum time.Duration) {
+		for _, p := range f.processes() {
+			if p != c {
+				sum += p.cpuTime()
+			}
+		}
+		return sum
+	}
 	var writes errgroup.Group
-	began := time.Now()
+	before, began := othersCPU(), time.Now()
 	fail()
 	for _, set := range copysets {
 		if probe := probes[chunk.CopysetID(set.ID)]; probe != nil && slices.ContainsFunc(set.Members, func(m client.CopysetMember) bool { return m.Chunkserver == id }) {
@@ -202,9 +216,9 @@ func (f *fleet) failover(c *process, probes map[chunk.CopysetID]func() error, fa
 		}
 	}
 	must(f.t, writes.Wait())
-	took := time.Since(began)
+	took, cpu = time.Since(began), othersCPU()-before
 	heal()
-	return took
+	return took, cpu
 }
 
 // cpuTime returns the time for which the process's current threads have run.
