@@ -46,7 +46,7 @@ func (k *keeper) adopt(ctx context.Context) error {
 		return nil
 	}
 	if len(unstarted) > 0 {
-		if err := k.commit(ctx, unstarted); err != nil {
+		if err := k.commit(ctx, unstarted, ""); err != nil {
 			return err
 		}
 		k.wake() // for the other orphans
@@ -66,7 +66,7 @@ func (k *keeper) adopt(ctx context.Context) error {
 		next, err = k.fleet.Resume(state, orphans, found)
 		return err
 	})
-	return errors.Join(waiting, missing, k.commit(ctx, next))
+	return errors.Join(waiting, missing, k.commit(ctx, next, ""))
 }
 
 // seal makes chunkservers reject the current epochs of copysets, and returns where each replica's

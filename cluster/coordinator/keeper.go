@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -62,11 +63,9 @@ func (k *keeper) reconcile(ctx context.Context) error {
 	k.mu.Lock()
 	lacking := k.fleet.Lacking()
 	next, waiting := k.fleet.Decide(time.Now())
+	reason := ""
 	if len(next) == 0 {
-		next = k.incomplete.takeOut(time.Now(), k.fleet.Sessions(), k.fleet.Copysets())
-		for _, config := range next {
-			k.log.Warn("a replica has lost index records to corruption, resyncing it", "copyset", config.ID)
-		}
+		next, reason = k.incomplete.takeOut(time.Now(), k.fleet.Sessions(), k.fleet.Copysets()), "has lost index records to corruption"
 	}
 	k.mu.Unlock()
 	k.logDegraded(lacking)
@@ -74,7 +73,7 @@ func (k *keeper) reconcile(ctx context.Context) error {
 		k.waiting = waiting
 		k.log.Warn("copysets are blocked: too few replicas are available", "copysets", waiting)
 	}
-	return errors.Join(k.commit(ctx, next), k.confirmPools(ctx))
+	return errors.Join(k.commit(ctx, next, reason), k.confirmPools(ctx))
 }
 
 // locateChunkservers records the hosts and zones of connected chunkservers in the metadata.
@@ -187,8 +186,9 @@ func (k *keeper) logOrphaned(err error) {
 	}
 }
 
-// commit commits new configurations and starts distributing them.
-func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset) error {
+// commit commits new configurations and starts distributing them. reason explains their evictions,
+// and is empty if package fleet has decided them.
+func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset, reason string) error {
 	if len(configs) == 0 {
 		return nil
 	}
@@ -201,7 +201,7 @@ func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset) error {
 		return fmt.Errorf("configure %d copysets: %w", len(configs), err)
 	}
 	for _, e := range evictions {
-		k.log.Warn("evicted replicas", "chunkserver", e.Chunkserver, "because", "it "+e.Reason, "copysets", fsm.Ranges(slices.Sorted(slices.Values(e.Copysets))))
+		k.log.Warn("evicted replicas", "chunkserver", e.Chunkserver, "because", "it "+cmp.Or(reason, e.Reason), "copysets", fsm.Ranges(slices.Sorted(slices.Values(e.Copysets))))
 	}
 	k.log.Info("reconfigured copysets", "copysets", len(configs), "because", why)
 	if err := k.reload(); err != nil {
