@@ -152,14 +152,14 @@ chaos: ## run the long random tests: simulators, mutants, the store's model, pro
 	$(GO) test -timeout 60m ./integration -leader-kills 50
 	$(GO) test -v -timeout 60m ./integration -machines
 	for release in $(PREVIOUS); do $(GO) test -timeout 60m ./integration ./integration/nemesis -previous $$release || exit; done
-	$(GO) test -v -timeout 60m ./integration/nemesis -run TestScale -scale # -v prints the figures
+	$(GO) test -v -timeout 60m ./integration/nemesis -run 'TestScale|TestSlowDisk' -scale # -v prints the figures
 	$(GO) test -v -timeout 3h ./integration/nemesis -long -soak 1h # -v prints the stalls
 
 bench: bench-scale ## run bench-scale and the packages' benchmarks, and print their ratios to plain files in one table
 	$(GO) run ./integration/figures -timeout 30m ./...
 
 bench-scale: ## measure a chunkserver at 16 GiB, 256 GiB and 4 TiB, fresh and aged, and rebuild rates; takes hours, or less with SCALEFLAGS="-sizes 1G,16G"
-	$(GO) run ./integration/internal/scale $(SCALEFLAGS)
+	GODEBUG=madvdontneed=0 $(GO) run ./integration/internal/scale $(SCALEFLAGS)
 
 bench-io: build deps ## as root: run fio against three nodes over TCP, with TLS, and as separate roles; CEPH=/path/ceph.conf adds RBD, VITASTOR="fio's options" adds Vitastor
 	$(GO) run ./integration/bench --binary $(BIN) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)

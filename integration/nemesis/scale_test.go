@@ -68,6 +68,11 @@ func TestScale(t *testing.T) {
 	if many.stall > few.stall*3/2 {
 		t.Errorf("failover takes %v instead of %v", many.stall, few.stall)
 	}
+	// A crash is detected at once. The rest is CPU time for each copyset, on cores that all processes
+	// share here, so its ratio depends on the machine.
+	if many.crash > killLimit {
+		t.Errorf("failover after a crash takes %v", many.crash)
+	}
 }
 
 // figures are the measurements of one cluster size.
