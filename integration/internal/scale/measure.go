@@ -82,7 +82,7 @@ func measureFresh(c *cluster, out *column) error {
 func measureAged(c *cluster, out *column) error {
 	c.progress("fill and age")
 	span := min(c.size, uint64(c.aged))
-	if err := c.prepareBoth(job{Fill: c.size, Aged: span, Rounds: c.rounds}); err != nil {
+	if err := c.prepareBoth(job{Fill: c.size, Aged: span, Rounds: c.rounds, Compact: true}); err != nil {
 		return err
 	}
 	c.seq, c.oldest = chunk.Seq(c.rounds+1), chunk.Seq(c.rounds+1-kept)

@@ -170,7 +170,7 @@ func (l *loader) age(span uint64, rounds int) error {
 			return err
 		}
 	}
-	return l.store.Checkpoint(context.Background()) // as a store does once it is idle
+	return nil
 }
 
 // deleteOldest deletes the oldest snapshot.
