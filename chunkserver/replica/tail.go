@@ -5,7 +5,7 @@ import "github.com/localsnap/localsnap/chunkserver/chunk"
 // A tail is a ring buffer of the entries above the commit point. Every member keeps one, because
 // any of them may become the primary and have to resend those entries. It pins their data.
 type tail struct {
-	ring []slot // its length is a power of two, or 0 until the first entry
+	ring []slot // its length is a power of two
 
 	// Invariant: the ring holds the entries first to next-1 and is zero
 	// elsewhere, so that the data of dropped entries can be collected.
@@ -21,7 +21,7 @@ type slot struct {
 
 // newTail returns the tail of a history that ends at last.
 func newTail(last chunk.LSN, entries []chunk.Entry) tail {
-	var t tail
+	t := tail{ring: make([]slot, 4)}
 	t.first = last + 1 - chunk.LSN(len(entries))
 	t.next = t.first
 	for _, e := range entries {
@@ -47,7 +47,7 @@ func (t *tail) push(s slot) {
 
 func (t *tail) grow() {
 	old := *t
-	t.ring = make([]slot, max(2, 2*len(old.ring)))
+	t.ring = make([]slot, 2*len(old.ring))
 	for lsn := t.first; lsn < t.next; lsn++ {
 		*t.at(lsn) = *old.at(lsn)
 	}
