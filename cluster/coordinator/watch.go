@@ -61,7 +61,10 @@ func (cs *chunkservers) lose(id chunk.ChunkserverID) {
 func (cs *chunkservers) awaitGone(ctx context.Context, id chunk.ChunkserverID) error {
 	for {
 		cs.mu.Lock()
-		connected, gone := cs.chunkserver(id) != nil, cs.fleet.Failed(time.Now(), id)
+		connected, gone := false, cs.fleet.Failed(time.Now(), id)
+		for s := range cs.sessions { // one that a duplicate has superseded resumes with its next heartbeat
+			connected = connected || s.Chunkserver.ID == id
+		}
 		cs.mu.Unlock()
 		switch {
 		case connected:

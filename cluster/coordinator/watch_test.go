@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -40,6 +41,23 @@ func TestOnlyStoppedChunkserversAreRemoved(t *testing.T) {
 	}
 	leading.chunkservers.lose(remove.Chunkserver)
 	r.do(c, remove)
+}
+
+// A duplicate has superseded the session of a chunkserver, and has exited. The original would resume
+// its session after the removal, and never register again.
+func TestSupersededChunkserverIsNotRemoved(t *testing.T) {
+	t.Parallel()
+	cs := newChunkservers(nil, fleet.Config{})
+	original, duplicate := fleet.NewSession(), fleet.NewSession()
+	for _, s := range []*fleet.Session{original, duplicate} {
+		cs.fleet.Register(time.Now(), s, fsm.Chunkserver{ID: 1}, wire.Register{})
+	}
+	cs.sessions[original] = &chunkserver{Session: original}
+	cs.fleet.Close(duplicate)
+	cs.fleet.Lose(1)
+	if err := cs.awaitGone(t.Context(), 1); err == nil {
+		t.Error("the chunkserver counts as gone")
+	}
 }
 
 // The leader rejects the duplicate of a live chunkserver, and restores the address of one whose
