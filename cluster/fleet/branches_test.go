@@ -37,6 +37,26 @@ var untried = map[string]string{
 	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].lastContact }":                                                 notDeciding,
 	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }":                             notDeciding,
 
+	"adopt.go: if d.span.Count, d.span.replicas = len(own), min(p.Replicas, len(d.disks)); d.span.replicas == 0 {": "a new range is on connected disks of its class",
+	"fleet.go: if configs = append(configs, *config); len(configs) == maxConfigured {":                             "simulated clusters have few copysets",
+	"load.go: func (f *Fleet) Measure(bytes map[chunk.CopysetRange]uint64) { f.measured = bytes }":                 "simulated leaders do not measure ranges; TestGrowth does",
+	"loss.go: if _, err := state.Chunkserver(id); err != nil {":                                                    "operators name only chunkservers that exist",
+	"loss.go: if next, err = f.emptyMember(state, config, seen, replicas); err != nil {":                           classSurvives,
+	"loss.go: if len(candidates) == 0 {":                                                                           classSurvives,
+	"loss.go: if err != nil {":                                                                                     "a stranded copyset belongs to a pool",
+	"place.go: if len(f.pools) == 0 {":                                                                             "simulated leaders read the metadata first",
+	"place.go: if f.class(id) == p.Class {":                                                                        "the second class joins after the default pool has its copysets",
+	"place.go: if d.span.Count = f.rangeSize(len(d.disks), p.Replicas, limit); d.span.Count < f.cfg.Copysets {":    "no simulated cluster runs out of copyset IDs",
+	"place.go: if d, err := f.NextRange(now, state, p); err == nil {":                                              "a pool that must grow has a disk for each replica",
+	"plan.go: if d == nil {":                                                                                       "the metadata knows every member",
+	"pool.go: if s, ok := findSpan(o.spans, id); ok {":                                                             withoutSpans,
+	"pool.go: return span{replicas: o.copies, weight: 1, measured: true}":                                          withoutSpans,
+	"pool.go: func (f *Fleet) Version() uint64 { return f.version }":                                               notDeciding,
+	"pool.go: func (f *Fleet) FirstRange() chunk.CopysetRange {":                                                   notDeciding,
+	"pool.go: if s.Said.Class == fsm.DefaultClass {":                                                               "simulated chunkservers of the default class name none",
+	"spread.go: if other != d {":                                                                                   "a candidate is never a member",
+	"watch.go: if s.Chunkserver.ID != 0 {":                                                                         "simulated chunkservers send heartbeats only once they are registered",
+
 	"survey.go: default: // some blocks are still live":                "simulated parts have one block",
 	"survey.go: if sharing {":                                          "simulated disks do not share blocks",
 	"room.go: func (r *Room) Claimed() (copysets int, bytes uint64) {": notDeciding,
@@ -44,9 +64,17 @@ var untried = map[string]string{
 	"survey.go: if differ == 0 && t.Digest != o.Digest {":              "what is trusted is never wrong",
 }
 
-const notDeciding = "it tells others what is known"
+const (
+	notDeciding   = "it tells others what is known"
+	classSurvives = "no scenario loses all disks of a class"
+	withoutSpans  = "only unit tests have copysets outside all ranges"
+)
 
-// TestBranches: TestCluster alone takes every branch of the decisions, and passes it by.
+// simulated matches the tests that run in the simulator: TestCluster, and the scenarios for events
+// that no random schedule has, such as an accepted loss.
+const simulated = "^Test(Cluster$|AcceptLoss|HalfResynced|Recreate|Restore|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds)"
+
+// TestBranches: the simulator alone takes every branch of the decisions, and passes it by.
 func TestBranches(t *testing.T) {
 	if !*branches {
 		t.Skip("without -branches")
@@ -57,7 +85,7 @@ func TestBranches(t *testing.T) {
 		packages = append(packages, module+filepath.Dir(path))
 	}
 	// Counts are exact if there is one thread.
-	cluster := exec.Command("go", "test", "-count=1", "-cpu=1", "-timeout", "0", "-run", "TestCluster$", "-schedules", fmt.Sprint(*schedules), "-schedule", fmt.Sprint(*firstSchedule),
+	cluster := exec.Command("go", "test", "-count=1", "-cpu=1", "-timeout", "0", "-run", simulated, "-schedules", fmt.Sprint(*schedules), "-schedule", fmt.Sprint(*firstSchedule),
 		"-covermode=count", "-coverpkg", strings.Join(packages, ","), "-coverprofile", profile, ".")
 	if out, err := cluster.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -193,6 +193,7 @@ func (l *leader) pass() {
 		l.w.logf("the chunkserver at %s is registered again", registration.Address)
 		l.w.tally.Reregistered++
 		l.w.must(registration)
+		l.w.stir() // its peers are to learn the address
 	}
 	l.learn()
 	now := l.time()

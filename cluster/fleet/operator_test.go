@@ -296,6 +296,12 @@ func (o *operator) remove(a doctor.Action, named []*chunkserver) {
 	if err != nil {
 		w.fail(truthful, "%v: %v", a, err)
 	}
+	if slices.ContainsFunc(named, func(cs *chunkserver) bool {
+		return cs.session != nil && cs.leader == w.leader && w.talks(cs.index, theLeader)
+	}) {
+		w.logf("chunkserver %d is not removed, as it is connected", id)
+		return
+	}
 	for _, cs := range named {
 		if last := w.lastCopy(cs); last != "" && !a.GivesUp {
 			w.fail(honest, "%v gives up %s", a, last)

@@ -148,7 +148,7 @@ func (l *leader) adopt() {
 		return
 	}
 	l.busy = true
-	allThere := l.hasAllCounted()
+	allThere, known := l.hasAllCounted(), state.Chunkservers()
 	found := make(map[chunk.CopysetID]map[chunk.Member]wire.Sealed)
 	for _, config := range orphans {
 		found[config.ID] = make(map[chunk.Member]wire.Sealed)
@@ -168,14 +168,17 @@ func (l *leader) adopt() {
 				l.learn()
 				l.tell()
 			}
-			if err != nil && !w.bereft && (!w.pooled || allThere) {
+			sealed := slices.Equal(known, w.state.State().Chunkservers()) // or another process has registered since
+			if err != nil && !w.bereft && sealed && (!w.pooled || allThere) {
 				w.fail(counted, "members in sync are there, and copysets wait: %v", err)
 			}
 		}
 		if err != nil {
 			l.puzzled(err)
 		}
-		l.decide()
+		if l.decide(); len(l.fleet.Reregister()) > 0 {
+			w.stir() // no lull is to put off the next pass
+		}
 	}
 	sessions := l.fleet.Sessions()
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
