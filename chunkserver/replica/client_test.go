@@ -130,7 +130,11 @@ func (s *sim) issue(c *client) {
 		Off:   uint32(first * chunk.BlockSize),
 		Len:   uint32(n * chunk.BlockSize),
 	}
-	switch s.rng.IntN(16) {
+	kinds := 16
+	if s.purging {
+		kinds = 4
+	}
+	switch s.rng.IntN(kinds) {
 	case 0:
 		r.op.Kind = chunk.OpZero
 	case 1:

@@ -15,6 +15,9 @@ type cluster struct {
 	chunkservers []*chunkserver
 	links        map[[2]chunk.ChunkserverID]*link
 
+	// noSpace, unless nil, reports whether a store rejects the next copy.
+	noSpace func() bool
+
 	// copied is what copies say, by number: their Data.
 	copied []copied
 
@@ -203,7 +206,9 @@ func (c *cluster) step(cs *chunkserver, e Event) {
 	for _, sent := range effects.Copies {
 		copied := &copied{part: int(sent.Part.Part), sent: [partBlocks]bool{true, true}} // nothing is left
 		if _, shed := e.(Shed); !shed {
-			copied = &c.copied[sent.Data]
+			if copied = &c.copied[sent.Data]; c.noSpace != nil && c.noSpace() {
+				continue
+			}
 		}
 		cs.pending = append(cs.pending, pending{copied: copied})
 	}

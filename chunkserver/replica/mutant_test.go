@@ -156,7 +156,7 @@ var protocolMutants = []mutants.Mutant{
 	{Name: "write to what is being copied", File: "sync.go",
 		Old: "h.ready && h.covers(op.Ref) && (op.Kind == chunk.OpPurge ||", New: "h.ready && h.covers(op.Ref) && op.Kind == chunk.OpPurge && (false ||"},
 	{Name: "purge what is being copied", File: "sync.go",
-		Old: "h.ready && h.covers(op.Ref) && (op.Kind == chunk.OpPurge ||", New: "h.ready && h.covers(op.Ref) && op.Kind != chunk.OpPurge && (false ||"},
+		Old: "h.ready && h.covers(op.Ref) && (op.Kind == chunk.OpPurge ||", New: "h.ready && h.covers(op.Ref) && op.Kind != chunk.OpPurge && (false ||", By: "TestHoldDelaysPurge"},
 	{Name: "copy before all is durable that was ordered", File: "sync.go",
 		Old: "!h.granted && h.until <= c.durable", New: "!h.granted"},
 	{Name: "give up what waits for a hold", File: "sync.go",
@@ -196,7 +196,7 @@ var protocolMutants = []mutants.Mutant{
 		Old: "|| p.round != round", New: ""},
 
 	{Name: "shed parts and call the rest whole", File: "secondary.go",
-		Old: "c.effects.Reset = &History{LastEpoch: c.lastEpoch, LSN: last,", New: "_ = &History{LastEpoch: c.lastEpoch, LSN: last,"},
+		Old: "c.effects.Reset = &History{LastEpoch: c.lastEpoch, LSN: last,", New: "_ = &History{LastEpoch: c.lastEpoch, LSN: last,", By: "TestShed"},
 	{Name: "shed parts after a seal", File: "secondary.go",
 		Old: "e.Epoch != c.config.Epoch, e.Epoch != c.promised,", New: "e.Epoch != c.config.Epoch,", By: "TestShed"},
 	{Name: "shed parts of a copy that is not out", File: "secondary.go",

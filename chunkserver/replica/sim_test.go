@@ -86,6 +86,7 @@ type sim struct {
 	paused    map[chunk.ChunkserverID]bool
 	slow      chunk.ChunkserverID // gets and stores little; 0 if none
 	cut       *link               // carries nothing for a while; nil if none
+	purging   bool                // most operations are purges and flattens
 	adoptions []*adoption
 	reports   [2]report // that leaders have heard
 }
@@ -126,6 +127,10 @@ func simulate(seed uint64, story *strings.Builder) (w *world, err error) {
 	if rng.IntN(4) == 0 {
 		s.chunkservers[rng.IntN(chunkservers)].old = true
 	}
+	if rng.IntN(8) == 0 {
+		s.noSpace = func() bool { return !s.quiet && rng.IntN(4) == 0 }
+	}
+	s.purging = rng.IntN(4) == 0
 	defer func() {
 		if v := recover(); v != nil {
 			found, ok := v.(violation)

@@ -147,6 +147,21 @@ func TestHoldCoversRelatives(t *testing.T) {
 	}
 }
 
+// A purge has no range, and may change any part of its chunk.
+func TestHoldDelaysPurge(t *testing.T) {
+	t.Parallel()
+	c := syncingPeer(chunk.CopysetState{})
+	c.primary.peer(3).rechecks = true
+	op := write(0)
+	c.Step(Hold{Ticket: 1, Epoch: 5, Chunkserver: 3, Round: 1, Ref: op.Ref, Off: op.Off, Len: op.Len})
+	if effects := c.Step(Submit{Ticket: 2, Epoch: 5, Op: chunk.Op{Kind: chunk.OpPurge, Ref: op.Ref}}); len(effects.Journal)+len(effects.Reply) != 0 {
+		t.Fatalf("during the hold: %+v", effects)
+	}
+	if effects := c.Step(Release{Ticket: 1}); len(effects.Journal) != 1 {
+		t.Errorf("after the hold: %+v", effects)
+	}
+}
+
 // TestFencedWhileWaiting: a writer that is replaced while its operation waits
 // for a hold is shut out, too.
 func TestFencedWhileWaiting(t *testing.T) {
