@@ -143,7 +143,8 @@ chaos: ## run the long random tests: simulators, mutants, the store's model, pro
 	GOGC=800 $(GO) test -timeout 0 ./cluster/fleet -schedules 1000000
 	$(GO) test -timeout 60m ./cluster/fleet -branches -schedules 20000
 	$(GO) test -v -timeout 60m ./chunkserver/replica ./chunkserver/resync ./cluster/fleet -mutants # -v prints the seeds
-	$(GO) test -timeout 0 ./chunkserver/store -histories 42000 -kills 50 -pairs 2000 -stride 1 -start-mib 1024 # over a million steps
+	$(GO) test -v -timeout 0 ./chunkserver/store -run TestRandomHistories -histories 25000 -length 50 # over a million steps in format 7; -v prints the faults
+	$(GO) test -timeout 60m ./chunkserver/store -skip TestRandomHistories -kills 50 -pairs 2000 -flips 5000 -stride 1 -start-mib 1024
 	$(GO) test -timeout 60m ./cmd/role -stories 100 -story-steps 300 -depositions 100
 	$(GO) test -timeout 60m ./cluster -churns 200
 	$(GO) test -timeout 60m ./fsm ./chunkserver/backup -rapid.checks 2000
