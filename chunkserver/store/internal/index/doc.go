@@ -19,7 +19,9 @@
 //   - A directory holds the checksum of each of its pages, so a lost or misdirected write of a page
 //     is detected like a flipped bit. Values in bbolt have checksums too (package kv).
 //   - The entries of a corrupt page become lost. A view cannot read through a lost entry, surveys
-//     report it as fresh, and its blocks are never freed.
+//     report it as fresh, and its blocks are never freed. A corrupt directory makes all entries of
+//     its chunk lost (recoverDirectory).
+//   - A read error costs a page only if the device is otherwise readable ([blockspace.Diagnose]).
 //   - Reference counts change in the transaction that saves the references.
 //
 // # Choice of design
