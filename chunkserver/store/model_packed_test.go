@@ -37,8 +37,12 @@ func (r *run) convert() {
 		r.aim(vfstest.Commit, 4)
 	case 3: // step 3
 		r.aim([]string{"write slots", "sync slots", "remove"}[r.rng.IntN(3)], 4)
-	case 4:
+	case 4: // not beside a flatten: format 6 copies unreadable blocks as corrupt ones, for a repair
 		r.failReads(files.Dir)
+		if r.tolerate(r.converting()); r.s.Format() < packedFormat {
+			r.disk.FailReads("", 0)
+		}
+		return
 	}
 	r.maybeBeside(r.converting)
 }

@@ -222,7 +222,7 @@ func (r *run) restartAfterLoss() {
 	r.crash()
 	if k := r.rng.IntN(16); k < 4 {
 		r.aim("", 10)
-	} else if k == 4 {
+	} else if k == 4 && r.s.Format() >= packedFormat {
 		r.failReads(indexFile)
 	}
 	r.open()
