@@ -90,6 +90,19 @@ func TestCheckpointSeesFailedSync(t *testing.T) {
 	}
 }
 
+// Blocks that a failed sync has left in memory stay readable until the store stops.
+func TestFailedSyncKeepsBufferedBlocks(t *testing.T) {
+	t.Parallel()
+	r := newLegacyRig(t)
+	r.apply(writeOp(ref10, 1, 0, stamped(1, 1)))
+	r.disk.Fail("write layers")
+	if err := r.legacy.files.Sync(); !errors.Is(err, vfstest.ErrFault) {
+		t.Fatalf("sync: %v", err)
+	}
+	r.legacy.files.Shed() // as when file descriptors run out
+	r.expect(head(1), 0, 0, stamped(1, 1))
+}
+
 // A process is killed during a checkpoint, and the power fails after the next Open. That Open must
 // not have relied on data that was only in the page cache.
 func TestKilledInCheckpoint(t *testing.T) {

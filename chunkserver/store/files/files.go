@@ -292,8 +292,10 @@ func (f *Set) syncDirty() error {
 			for file := range work {
 				if err := cmp.Or(file.writeOut(), file.file.Sync()); err != nil {
 					failure = fmt.Errorf("sync %v: %w", file.id, err)
+					f.Wrote(file) // closing it would drop its buffered blocks
+				} else {
+					f.Release(file)
 				}
-				f.Release(file)
 			}
 			errs <- failure
 		}()
