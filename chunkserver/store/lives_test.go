@@ -208,6 +208,37 @@ func TestCorrectionIsAppliedOnce(t *testing.T) {
 	}
 }
 
+// A block loses an owner when a clone overwrites it, also right after another block of its slot was
+// released, and also if the clone is counted before the next checkpoint.
+func TestOwnersFollowOverwrites(t *testing.T) {
+	t.Parallel()
+	for _, early := range []bool{false, true} {
+		r, clone, other := newRig(t), chunk.Ref{Volume: 2}, chunk.Ref{Volume: 3}
+		r.apply(writeOp(ref10, 1, 0, stamped(1, 1)))
+		r.apply(writeOp(other, 1, 0, stamped(2, 1)))
+		r.flatten(2, frozen(1, 1, nil))
+		r.save()
+		count := func(volume chunk.VolumeID) space.Lives {
+			lives, err := livesOf(r.Store, Whole{ID: volume}, everyChunk)
+			must(t, err)
+			return lives
+		}
+		count(1)
+		if !early {
+			r.apply(zeroOp(other, 1, 0, 1))
+		}
+		r.apply(zeroOp(clone, 1, 0, 1))
+		r.apply(chunk.Op{Kind: chunk.OpPurge, Ref: clone, Views: []*chunk.View{frozen(2, 1, nil)}, UpTo: 1})
+		if early {
+			count(2)
+		}
+		r.save()
+		if lives := count(1); !cmp.Equal(lives, space.Lives{{From: 1}: 1}) {
+			t.Errorf("counted early %t: lives %v", early, lives)
+		}
+	}
+}
+
 // An index from before the saved counts gets them at its first checkpoint.
 func TestCountsAreDerived(t *testing.T) {
 	t.Parallel()

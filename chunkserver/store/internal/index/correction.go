@@ -113,6 +113,12 @@ func (t *Table) correction(ref chunk.Ref, turns []space.Turn, owners *blockspace
 	} else if err != nil {
 		return nil, err
 	}
+	// An unsaved release is not in the result, so markStale could not tell that the block was shared.
+	t.mu.Lock()
+	if c := t.chunks[ref]; c != nil && c.released {
+		c.linked = true
+	}
+	t.mu.Unlock()
 	// Each number of owners has its own layers, in which the other blocks only hide older ones.
 	own := make([]space.Layer, len(s.layers))
 	byOwners := map[uint32][]space.Layer{0: own}

@@ -141,7 +141,7 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 	defer t.unlock()
 	var blocks, unmoved int64
 	var positions uint64 // at which a block has appeared or gone
-	changed, removals := why != relocating, t.references.Removals()
+	changed, released, removals := why != relocating, false, t.references.Removals()
 	for n := range entries {
 		was, e := &t.before[n], &entries[n]
 		blocks += int64(bits.OnesCount64(e.Data) - bits.OnesCount64(was.Data))
@@ -155,6 +155,7 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 			changed = true
 			if had {
 				unmoved -= count(was.Locations[j], t.references.Remove)
+				released = released || was.Locations[j] < Missing
 			}
 			if has {
 				unmoved += count(e.Locations[j], t.references.Add)
@@ -172,8 +173,8 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 	if !changed {
 		return nil
 	}
-	if removed := t.references.Removals() - removals; removed > 0 || unmoved < 0 {
-		t.dirtyBytes.Add(int64(removed) * 16)
+	if released || unmoved < 0 {
+		t.dirtyBytes.Add(int64(t.references.Removals()-removals) * 16)
 		t.freeing.Store(true)
 		c.released = true
 	}
