@@ -213,7 +213,7 @@ func TestCorrectionIsAppliedOnce(t *testing.T) {
 func TestOwnersFollowOverwrites(t *testing.T) {
 	t.Parallel()
 	for _, early := range []bool{false, true} {
-		r, clone, other := newRig(t), chunk.Ref{Volume: 2}, chunk.Ref{Volume: 3}
+		r, clone, other := newRig(t), chunk.Ref{Volume: 2}, chunk.Ref{Volume: 3, Index: 1}
 		r.apply(writeOp(ref10, 1, 0, stamped(1, 1)))
 		r.apply(writeOp(other, 1, 0, stamped(2, 1)))
 		r.flatten(2, frozen(1, 1, nil))
