@@ -72,23 +72,29 @@ func TestNothingIsCommittedAfterPowerLoss(t *testing.T) {
 	r.expectComplete()
 }
 
-// Which layer of a clone receives a block depends on the whole chunk of the parent. A replica that
-// has lost some of those records must not guess: a resync would not find the difference.
+// Which blocks a flatten gives a clone, and in which layer, depends on the whole chunk of the parent.
+// A replica that has lost some of those records must not guess: a resync would not find the
+// difference.
 func TestFlattenOfParentWithLostRecords(t *testing.T) {
 	t.Parallel()
-	r, peer, clone := newRig(t), newRig(t), chunk.Ref{Volume: 2}
-	both := func(op chunk.Op) { r.apply(op); peer.apply(op) }
-	both(writeOp(ref10, 1, 0, stamped(1, 3)))
-	r.reopen()
-	r.disk.Corrupt(indexFile, 0)
-	both(writeOp(ref10, 2, 0, stamped(2, 1)))
-	both(writeOp(ref10, 2, mib, stamped(3, 1)))
-	both(chunk.Op{Kind: chunk.OpFlatten, Ref: clone, Off: chunk.MaxOp, Len: chunk.BlockSize, Views: []*chunk.View{frozen(2, 1, frozen(1, 2, nil))}})
-	changes, err := r.Changes(0, chunk.Ref{}, 10, r.lsn)
-	must(t, err)
-	ours, _ := r.Digest(clone)
-	theirs, _ := peer.Digest(clone)
-	if !slices.Equal(ours, theirs) && !slices.ContainsFunc(changes, func(c chunk.Survey) bool { return c.Ref == clone }) {
-		t.Errorf("the clone has layers %v, the peer's %v, and a resync would skip it", ours, theirs)
+	for name, last := range map[string]chunk.Op{
+		"another main layer":       writeOp(ref10, 2, mib, stamped(3, 1)),
+		"zeros that may hide data": zeroOp(ref10, 2, 0, chunk.PartBlocks),
+	} {
+		r, peer, clone := newRig(t), newRig(t), chunk.Ref{Volume: 2}
+		both := func(op chunk.Op) { r.apply(op); peer.apply(op) }
+		both(writeOp(ref10, 1, 1, stamped(1, 3)))
+		r.reopen()
+		r.disk.Corrupt(indexFile, 0)
+		both(writeOp(ref10, 2, 1, stamped(2, 1)))
+		both(last)
+		both(chunk.Op{Kind: chunk.OpFlatten, Ref: clone, Off: last.Off, Len: chunk.BlockSize, Views: []*chunk.View{frozen(2, 1, frozen(1, 2, nil))}})
+		changes, err := r.Changes(0, chunk.Ref{}, 10, r.lsn)
+		must(t, err)
+		ours, _ := r.Digest(clone)
+		theirs, _ := peer.Digest(clone)
+		if !slices.Equal(ours, theirs) && !slices.ContainsFunc(changes, func(c chunk.Survey) bool { return c.Ref == clone }) {
+			t.Errorf("%s: the clone has layers %v, the peer's %v, and a resync would skip it", name, ours, theirs)
+		}
 	}
 }

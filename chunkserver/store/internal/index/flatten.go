@@ -131,7 +131,7 @@ func inherit(view *chunk.View, index uint32, i int, get func(chunk.Ref, int) (pa
 			left &^= e.has()
 		}
 		if lost {
-			in.hidden, in.unknown = zero, left
+			in.unknown = left | zero&^in.hidden // those zeros may or may not hide data
 			break
 		}
 	}
