@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/google/uuid"
@@ -123,10 +124,21 @@ func (c RegisterChunkserver) apply(s *State) (any, error) {
 	}
 	if c.Copies && len(s.seeking()) > 0 {
 		cs.Awaited = true
+		s.awaitAgain(cs.Store)
 	}
 	s.reserveUnknown(c.End)
 	put(s, cs)
 	return cs, nil
+}
+
+// awaitAgain adds a chunkserver that was removed as lost to the number that pools wait for.
+func (s *State) awaitAgain(store uuid.UUID) {
+	for _, p := range all[pool](s) {
+		if i := slices.Index(p.Removed, store); i >= 0 {
+			p.Awaited, p.Removed = p.Awaited+1, slices.Delete(slices.Clone(p.Removed), i, i+1)
+			put(s, p)
+		}
+	}
 }
 
 func (c LocateChunkserver) apply(s *State) (any, error) {
@@ -180,6 +192,9 @@ func (c RemoveChunkserver) apply(s *State) (any, error) {
 	for _, p := range all[pool](s) {
 		if p.Awaited > 1 && (cs.Awaited || s.Format() < 3) {
 			p.Awaited--
+			if p.Restored {
+				p.Removed = append(slices.Clip(p.Removed), cs.Store)
+			}
 			put(s, p)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -104,6 +105,10 @@ type pool struct {
 	Added    []chunk.CopysetRange  `json:",omitempty"` // the other ranges
 	Restored bool                  `json:",omitempty"`
 	Holders  []chunk.ChunkserverID `json:",omitempty"`
+
+	// Removed has the stores that were subtracted from Awaited. One that returns is added again, or
+	// it would count in place of a missing chunkserver, which may have the only current replicas.
+	Removed []uuid.UUID `json:",omitempty"`
 }
 
 func (p pool) table() string { return "pools" }
@@ -289,7 +294,7 @@ func (c SetPool) apply(s *State) (any, error) {
 		s.setMeta(metaUsesPools, 1)
 	}
 	if c.Confirm {
-		p.Restored, p.Holders = false, nil
+		p.Restored, p.Holders, p.Removed = false, nil, nil
 	}
 	put(s, p)
 	return nil, nil

@@ -111,7 +111,7 @@ func (c Revive) apply(s *State) (any, error) {
 	}
 	s.awaitChunkservers()
 	for _, p := range pools {
-		p.Awaited, p.Lost = c.Chunkservers, false
+		p.Awaited, p.Lost, p.Removed = c.Chunkservers, false, nil
 		copysets := s.Copysets(p.Name)
 		if s.Format() >= 6 {
 			p.Restored, p.Holders = true, withMembers(p.Holders, copysets)

@@ -142,6 +142,8 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "start a copyset empty that chunkservers know", File: "adopt.go", Old: "recorded[c.ID] = true", New: "_ = c"},
 	{Name: "drop a replica before the primary knows", File: "fleet.go", By: "TestMemberLeavesAfterPrimaryHasConfirmed",
 		Old: "return s != nil && s.confirmed[config.ID] >= config.Epoch", New: "return s != nil"},
+	{Name: "count a lost chunkserver that returns in place of a missing one", File: "../../fsm/chunkserver.go", By: "TestRestoreDoesNotCountReturnedChunkserver",
+		Old: "s.awaitAgain(cs.Store)", New: ""},
 	{Name: "ignore capacities", File: "plan.go", By: "TestGrowth", Old: "(d.load + weight) / max(1, d.capacity)", New: "d.load + weight"},
 	{Name: "refill a disk that ran full", File: "load.go", By: "TestDiskThatRanFullIsNotRefilledAtOnce", Old: "d.ranOut = s.lastContact", New: "_ = d"},
 

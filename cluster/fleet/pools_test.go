@@ -381,3 +381,23 @@ func TestRestoreBeforeFirstConfiguration(t *testing.T) {
 		w.finish()
 	})
 }
+
+// A chunkserver that was removed as lost returns, while one that the backup does not know is still
+// missing. That one may have the only current replicas.
+func TestRestoreDoesNotCountReturnedChunkserver(t *testing.T) {
+	scenario(t, 2, func(w *world) {
+		w.beginOn(2, 1, 3, 1)
+		backup, returning, missing := len(w.log), w.chunkservers[0], w.newChunkserver(w.machines)
+		missing.start()
+		w.run(w.now+resumed, nil)
+		missing.die()
+		returning.die()
+		w.depose(time.Second)
+		w.restoreTo(w.log[:backup], returning, 0)
+		returning.start()
+		if w.run(w.now+resumed, nil); !w.seeking() {
+			w.fail(durable, "copyset 0 resumes as %s", shown(w.configs()[0]))
+		}
+		w.finish()
+	})
+}
