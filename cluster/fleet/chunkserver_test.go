@@ -2,6 +2,7 @@ package fleet_test
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -160,6 +161,13 @@ func (cs *chunkserver) introduce() wire.Register {
 
 func (cs *chunkserver) start() {
 	if cs.up || cs.left || cs.guest != nil {
+		return
+	}
+	missing := func(o *chunkserver) bool {
+		return o != cs && !o.left && o.refused == nil && (o.session == nil || o.leader != cs.w.leader)
+	}
+	if cs == cs.w.uncounted && cs.w.sparse && cs.w.seeking() && slices.ContainsFunc(cs.w.chunkservers, missing) {
+		cs.w.after(rounds, cs.start) // as the manual requires: it could pass for the holder of a sole replica
 		return
 	}
 	cs.w.disturb()

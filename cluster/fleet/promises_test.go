@@ -42,6 +42,8 @@ const (
 	sluggish = 5 * time.Second
 	// complete is when all copies have to be there: who has failed to keep up rests before.
 	complete = 15 * time.Minute
+	// longestBackoff is how long a chunkserver that has lagged again and again waits for its resync.
+	longestBackoff = 10 * time.Minute
 	// forgiven is the time after which every backoff has expired.
 	forgiven = 80 * time.Minute
 	// settled is for how long nothing may move then.

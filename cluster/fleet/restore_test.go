@@ -44,7 +44,10 @@ func (w *world) restoreTo(kept []fsm.Command, late *chunkserver, miscounts int) 
 	if w.rng.IntN(3) == 0 {
 		clock = 1 // it is wrong
 	}
-	w.counted = []uuid.UUID{}
+	w.counted, w.uncounted = []uuid.UUID{}, nil
+	if late != nil && !slices.ContainsFunc(w.state.State().Chunkservers(), func(o fsm.Chunkserver) bool { return o.Store == late.store }) {
+		w.uncounted = late
+	}
 	for _, cs := range w.chunkservers {
 		if cs.cluster == w.cluster && !cs.left && cs != late && !slices.ContainsFunc(w.state.State().Chunkservers(), func(o fsm.Chunkserver) bool { return o.Store == cs.store }) {
 			w.counted = append(w.counted, cs.store)

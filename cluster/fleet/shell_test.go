@@ -65,6 +65,15 @@ func (s *shell) flush(n int) {
 	s.spare = some
 }
 
+// flushAll completes a round of writes.
+func (s *shell) flushAll() {
+	if len(s.pending) > 0 && s.cs.slow != hanging {
+		s.cs.load.Rounds++
+		s.cs.load.Busy += s.cs.w.now - s.began
+	}
+	s.flush(len(s.pending))
+}
+
 // keep hands something to the store, which takes its time.
 func (s *shell) keep(p pending) {
 	s.pending = append(s.pending, p)
@@ -81,11 +90,7 @@ func (s *shell) sync() {
 		s.cs.later(time.Second, s.sync)
 		return
 	}
-	if len(s.pending) > 0 {
-		s.cs.load.Rounds++
-		s.cs.load.Busy += s.cs.w.now - s.began
-	}
-	s.flush(len(s.pending))
+	s.flushAll()
 	s.step(replica.Durable{LSN: s.disk.last})
 }
 
@@ -112,14 +117,14 @@ func (s *shell) step(e replica.Event) {
 		}
 	}
 	if effects.Promise != 0 {
-		s.flush(len(s.pending))
+		s.flushAll()
 		if effects.Promise.RestoredSince(d.promised) {
 			d.trusted = 0
 		}
 		d.promised = effects.Promise
 	}
 	if effects.Trust {
-		if s.flush(len(s.pending)); s.cs.old {
+		if s.flushAll(); s.cs.old {
 			d.whole = max(d.whole, 1)
 		} else {
 			d.whole = s.core.Config().Epoch
@@ -129,7 +134,7 @@ func (s *shell) step(e replica.Event) {
 		s.keep(pending{apply: func() { *d = disk{promised: d.promised} }})
 	}
 	if effects.Reset != nil {
-		s.flush(len(s.pending))
+		s.flushAll()
 		d.trusted, d.whole = d.trustedTo(), 0
 		d.last, d.lastEpoch, d.commit, d.tail = effects.Reset.LSN, effects.Reset.LastEpoch, effects.Reset.LSN, nil
 		d.tokens = make(map[chunk.VolumeID]chunk.Token)

@@ -408,6 +408,9 @@ func (w *world) calm() {
 	if w.doubtful != nil { // a copy may be gone permanently
 		within += w.replaceAfter + 2*lull // a leader may make no pass between two
 	}
+	if slices.ContainsFunc(w.inUse(), w.awaitsBackoff) {
+		within += longestBackoff
+	}
 	w.run(began+within, func() bool { return waiting() == nil })
 	if c := waiting(); c != nil {
 		w.fail(serving, "copyset %d does not answer %v after all trouble: %s", c.copyset, within, shown(w.configs()[c.copyset]))
@@ -444,6 +447,13 @@ func (w *world) calm() {
 	w.checkCopies()
 	w.checkShares()
 	w.checkRetired()
+}
+
+// awaitsBackoff reports whether a copyset has too few members in sync, and all others have lagged.
+func (w *world) awaitsBackoff(config chunk.Copyset) bool {
+	return len(fleet.InSync(config)) < config.WriteMinimum() && !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+		return m.State != chunk.InSync && !w.lagged[m.Chunkserver]
+	})
 }
 
 // checkShares: the work of primaries is shared, but with those who have not kept up.
