@@ -458,23 +458,31 @@ func (w *world) awaitsBackoff(config chunk.Copyset) bool {
 
 // checkShares: the work of primaries is shared, but with those who have not kept up.
 func (w *world) checkShares() {
-	for _, r := range w.leader.fleet.Ranges() {
-		w.checkSharesOf(r.Of(w.configs()))
+	if w.unshared() == "" {
+		return
+	}
+	w.run(w.now+2*lull, nil) // a demotion may have expired during the last lull
+	if how := w.unshared(); how != "" {
+		w.fail(shared, "%s", how)
 	}
 }
 
-func (w *world) checkSharesOf(configs []chunk.Copyset) {
-	led := make(map[chunk.ChunkserverID]int)
-	for _, config := range configs {
-		led[config.Primary]++
-	}
-	for _, config := range configs {
-		for _, m := range config.Members {
-			if led[config.Primary] >= led[m.Chunkserver]+2 && !w.lagged[m.Chunkserver] && !w.demoted(m.Chunkserver) {
-				w.fail(shared, "chunkserver %d is the primary of %d copysets, and chunkserver %d of %d: %s", config.Primary, led[config.Primary], m.Chunkserver, led[m.Chunkserver], shown(config))
+// unshared describes a primary that another member should take over, if there is one.
+func (w *world) unshared() string {
+	for _, r := range w.leader.fleet.Ranges() {
+		configs, led := r.Of(w.configs()), make(map[chunk.ChunkserverID]int)
+		for _, config := range configs {
+			led[config.Primary]++
+		}
+		for _, config := range configs {
+			for _, m := range config.Members {
+				if led[config.Primary] >= led[m.Chunkserver]+2 && !w.lagged[m.Chunkserver] && !w.demoted(m.Chunkserver) {
+					return fmt.Sprintf("chunkserver %d is the primary of %d copysets, and chunkserver %d of %d: %s", config.Primary, led[config.Primary], m.Chunkserver, led[m.Chunkserver], shown(config))
+				}
 			}
 		}
 	}
+	return ""
 }
 
 // linger has time pass until leaders have forgotten what was wrong with chunkservers. Nothing is
