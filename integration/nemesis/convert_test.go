@@ -192,9 +192,9 @@ func (f *fleet) rebuildKeepsSharing() {
 		all = f.listed()
 		return slices.ContainsFunc(all, func(c client.Chunkserver) bool { return c.ID == old.ID && c.Copysets == 0 }) && f.inSync()
 	})
-	used := f.listed()[len(all)-1].Used
-	f.t.Logf("the rebuilt chunkserver uses %d bytes, and the old one used %d", used, old.Used)
-	if used > old.Used+agedBytes/2 {
-		f.t.Error("the rebuild has lost the sharing of the flattened clones")
-	}
+	// Shared blocks count once for each clone until the next checkpoint.
+	await(f.t, patient, fmt.Sprintf("the rebuilt chunkserver to use about %d bytes, like the old one", old.Used), func() bool {
+		now := f.listed()
+		return len(now) == len(all) && now[len(now)-1].Used <= old.Used+agedBytes/2
+	})
 }
