@@ -64,8 +64,12 @@ func (c credentials) client(servers []address.Server, stderr io.Writer) (api *cl
 	return api, name, nil
 }
 
-// dialTimeout limits the wait for a connection before the next server is tried, as in package client.
-const dialTimeout = 2 * time.Second
+const (
+	// dialTimeout limits the wait for a connection before the next server is tried, as in package client.
+	dialTimeout = 2 * time.Second
+	// idleTimeout closes unused connections. A request on one whose server has died would wait for 15 s.
+	idleTimeout = 30 * time.Second
+)
 
 // setDialer makes api open its connections with dial.
 func setDialer(api *client.Client, dial func(ctx context.Context, address string) (net.Conn, error)) {
@@ -73,5 +77,5 @@ func setDialer(api *client.Client, dial func(ctx context.Context, address string
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
 		return dial(ctx, address)
-	}}
+	}, IdleConnTimeout: idleTimeout}
 }

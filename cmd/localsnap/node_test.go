@@ -35,6 +35,19 @@ func TestNodeLayout(t *testing.T) {
 	}
 }
 
+func TestNodePodFlags(t *testing.T) {
+	t.Parallel()
+	for flags, valid := range map[string]bool{"--tls=/tls --disk=/a": true, "--tls=/tls --bootstrap": false, "--insecure": false} {
+		parser, err := newParser(new(commands))
+		if err == nil {
+			_, err = parser.Parse(strings.Fields("node pod --data=/data --id=witness --address=witness --role=server --zone= " + flags))
+		}
+		if (err == nil) != valid {
+			t.Errorf("%s: %v", flags, err)
+		}
+	}
+}
+
 func TestNodeRejectsFlags(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ roles, flags, want string }{

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/kube"
 	"github.com/localsnap/localsnap/cmd/internal/operator"
 	"github.com/localsnap/localsnap/cmd/role"
@@ -59,6 +60,9 @@ type nodePod struct {
 func (c *nodePod) Validate() error {
 	if c.Serve.TLS == "" || c.Serve.Bootstrap {
 		return errors.New("a storage pod requires --tls, and cannot use --bootstrap")
+	}
+	if !c.Serve.has(identity.Chunkserver) { // a witness gets the same flags as the storage nodes
+		c.Serve.Disk = nil
 	}
 	return c.Serve.Validate()
 }

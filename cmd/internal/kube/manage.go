@@ -36,12 +36,12 @@ func (c *Client) Apply(ctx context.Context, path string, object any) error {
 	return c.do(ctx, request{method: http.MethodPatch, path: path, query: query, body: object, patch: "application/apply-patch+yaml"}, nil)
 }
 
-// SetPodCondition adds or replaces a condition of a pod. It succeeds if the pod is gone, and never
+// SetPodConditions adds or replaces conditions of a pod. It succeeds if the pod is gone, and never
 // changes a successor with the same name.
-func (c *Client) SetPodCondition(ctx context.Context, namespace, name, uid string, condition any) error {
+func (c *Client) SetPodConditions(ctx context.Context, namespace, name, uid string, conditions any) error {
 	err := c.do(ctx, request{
 		method: http.MethodPatch, path: namespaced(namespace, "pods/"+name+"/status"), patch: "application/strategic-merge-patch+json",
-		body: map[string]any{"metadata": map[string]any{"uid": uid}, "status": map[string]any{"conditions": []any{condition}}},
+		body: map[string]any{"metadata": map[string]any{"uid": uid}, "status": map[string]any{"conditions": conditions}},
 	}, nil)
 	if NotFound(err) || hasStatus(err, http.StatusUnprocessableEntity) && strings.Contains(err.Error(), "metadata.uid") {
 		return nil

@@ -151,12 +151,14 @@ const inSync = "localsnap.csi/in-sync"
 func (o *Operator) markPods(ctx context.Context, pods map[string]pod, troubles map[string]string) error {
 	var errs []error
 	for node, p := range pods {
-		want := condition{Type: inSync, Status: "True", Message: troubles[node]}
-		if want.Message != "" {
-			want.Status = "False"
+		want := []condition{{Type: inSync, Status: "True"}}
+		if why := troubles[node]; why != "" {
+			// The budget reads only Ready. The kubelet derives that from the gate, but its node may be dead,
+			// which Kubernetes takes a minute to notice.
+			want = []condition{{inSync, "False", why}, {"Ready", "False", why}}
 		}
-		if !slices.Contains(p.Status.Conditions, want) {
-			errs = append(errs, o.Kube.SetPodCondition(ctx, o.Namespace, p.Metadata.Name, p.Metadata.UID, want))
+		if !slices.Contains(p.Status.Conditions, want[0]) {
+			errs = append(errs, o.Kube.SetPodConditions(ctx, o.Namespace, p.Metadata.Name, p.Metadata.UID, want))
 		}
 	}
 	return errors.Join(errs...)

@@ -41,13 +41,13 @@ type world struct {
 	serial  int
 	view    *view             // nil if the cluster does not reply
 	gates   map[string]string // listen address by host
-	inSync  map[string]string // status of the readiness gate by pod
+	unready map[string]bool   // by pod: whether the last patch set both the gate and Ready to False
 	events  []string
 }
 
 func newWorld(t *testing.T, nodes string) *world {
 	t.Parallel()
-	w := &world{T: t, now: time.Now(), dirs: t.TempDir(), objects: make(map[string][]byte), gates: make(map[string]string), inSync: make(map[string]string)}
+	w := &world{T: t, now: time.Now(), dirs: t.TempDir(), objects: make(map[string][]byte), gates: make(map[string]string), unready: make(map[string]bool)}
 	server, cluster := httptest.NewTLSServer(http.HandlerFunc(w.serveKubernetes)), httptest.NewServer(http.HandlerFunc(w.serveCluster))
 	t.Cleanup(server.Close)
 	t.Cleanup(cluster.Close)
@@ -132,7 +132,8 @@ func (w *world) serveKubernetes(out http.ResponseWriter, r *http.Request) {
 	case path.Base(key) == "status":
 		var p pod
 		_ = json.Unmarshal(body, &p)
-		w.inSync[path.Base(parent)] = p.Status.Conditions[0].Status
+		c := p.Status.Conditions
+		w.unready[path.Base(parent)] = len(c) == 2 && c[0].Status == "False" && c[1].Type == "Ready" && c[1].Status == "False"
 	case path.Base(key) == "eviction":
 		w.events = append(w.events, "evict "+parent)
 		delete(w.objects, parent)
@@ -316,9 +317,9 @@ func TestUpgrade(t *testing.T) {
 		w.setView(v)
 		w.start(node)
 		w.round("node " + node + ": 1 replicas are not in sync")
-		for pod, status := range w.inSync {
-			if (status == "False") != (pod == setName(node)+"-0") || w.o.settled.Load() {
-				t.Fatalf("while %s resyncs, the gates are %v, and the operator is ready: %v", node, w.inSync, w.o.settled.Load())
+		for pod, unready := range w.unready {
+			if unready != (pod == setName(node)+"-0") || w.o.settled.Load() {
+				t.Fatalf("while %s resyncs, the unready pods are %v, and the operator is ready: %v", node, w.unready, w.o.settled.Load())
 			}
 		}
 		w.setView(nil)
