@@ -304,7 +304,8 @@ func (r *run) step() {
 	if r.crowded {
 		r.crowd()
 	}
-	if i := r.rng.IntN(modelChunks); !r.lagging {
+	// Checkpoints copy long tails, which on a full disk would exhaust any reserve.
+	if i := r.rng.IntN(modelChunks); !r.lagging || r.crowded && r.last[i] > r.commit[i]+32 {
 		r.committed(i, r.last[i]-min(r.last[i], chunk.LSN(r.rng.IntN(4))))
 	}
 	v := r.volumes[r.rng.IntN(len(r.volumes))]
