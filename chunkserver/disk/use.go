@@ -74,7 +74,8 @@ func (d Disk) users() (users, foreign []string, err error) {
 	}
 	self := "/proc/" + strconv.Itoa(os.Getpid())
 	for _, process := range processes() {
-		if len(users) < maxUsers && process != self && hasOpen(process, devices, mounts) {
+		// A losetup that has lost the race for a free loop device keeps it open until it retries.
+		if len(users) < maxUsers && process != self && hasOpen(process, devices, mounts) && !(d.Fuse && programName(process) == "losetup") {
 			users = append(users, describe(process))
 		}
 	}
