@@ -139,7 +139,11 @@ func TestDiskHasItsVolumeAlone(t *testing.T) {
 	}
 	d.first.Close()
 	d.first = d.greet() // its next run
-	disk := d.reserve("1", uuid.Nil)
+	disk := uuid.New()
+	d.await("the leader to notice that the first run is gone", func() bool {
+		_, err := d.c.Do(t.Context(), fsm.Reserve{User: fsm.Root, Path: "/v", Machine: "m", Device: "1", UUID: disk})
+		return err == nil
+	})
 	wantRefusal(t, "by its path, before the disk has it", byPath(d.next, false), wire.ErrOccupied)
 	if _, err := d.open(d.first, disk); err != nil {
 		t.Fatal(err)
