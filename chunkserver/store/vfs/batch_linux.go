@@ -1,7 +1,6 @@
 package vfs
 
 import (
-	"sync"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -28,32 +27,17 @@ type batchContext struct {
 	vectors  []unix.Iovec
 }
 
-// spareBatches pools idle contexts, because io_destroy takes many milliseconds.
-var spareBatches struct {
-	sync.Mutex
-	all []*batchContext
-}
+var spareBatches contextPool[batchContext]
 
-func takeBatchContext() (*batchContext, bool) {
-	s := &spareBatches
-	s.Lock()
-	defer s.Unlock()
-	if last := len(s.all) - 1; last >= 0 {
-		c := s.all[last]
-		s.all = s.all[:last]
-		return c, true
-	}
+func newBatchContext() (*batchContext, error) {
 	c := new(batchContext)
 	_, _, errno := unix.Syscall(unix.SYS_IO_SETUP, batchDepth, uintptr(unsafe.Pointer(&c.id)), 0)
-	return c, errno == 0
+	return c, asError(errno)
 }
 
 func (c *batchContext) giveBack() {
 	clear(c.vectors[:cap(c.vectors)])
-	s := &spareBatches
-	s.Lock()
-	defer s.Unlock()
-	s.all = append(s.all, c)
+	spareBatches.put(c)
 }
 
 // WriteBatch writes to a file with O_DIRECT and Linux AIO, many writes at a time. They must not
@@ -66,8 +50,8 @@ func WriteBatch(direct File, writes []Write) (left []Write) {
 	if !ok {
 		return writes
 	}
-	c, ok := takeBatchContext()
-	if !ok {
+	c, err := spareBatches.take(newBatchContext)
+	if err != nil {
 		return writes
 	}
 	defer c.giveBack()

@@ -36,11 +36,13 @@ func TestWriteBatch(t *testing.T) {
 			batch[i].Buffers = append(batch[i].Buffers, block)
 		}
 	}
+	c, err := spareBatches.take(newBatchContext)
+	if err != nil {
+		t.Skip("AIO is unavailable:", err)
+	}
+	c.giveBack()
 	batch[failing].Off = -chunk.BlockSize
 	left := WriteBatch(direct, batch)
-	if len(left) == writes {
-		t.Skip("AIO is unavailable")
-	}
 	if len(left) == 0 || left[0].Off >= 0 {
 		t.Fatalf("%d writes are left, without the invalid one first", len(left))
 	}

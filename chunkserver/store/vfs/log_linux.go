@@ -112,31 +112,38 @@ const (
 	flagEventfd  = 1 // IOCB_FLAG_RESFD
 )
 
-// spareWrites pools idle contexts, because io_destroy takes many milliseconds.
-var spareWrites struct {
-	sync.Mutex
-	all []*asyncWrites
+// A contextPool holds idle AIO contexts, because io_destroy takes many milliseconds.
+type contextPool[T any] struct {
+	mu   sync.Mutex
+	idle []*T
 }
 
-func takeAsyncWrites() (*asyncWrites, error) {
-	s := &spareWrites
-	s.Lock()
-	defer s.Unlock()
-	if last := len(s.all) - 1; last >= 0 {
-		w := s.all[last]
-		s.all = s.all[:last]
-		return w, nil
+// take returns an idle context, or else a new one from create.
+func (p *contextPool[T]) take(create func() (*T, error)) (*T, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if last := len(p.idle) - 1; last >= 0 {
+		c := p.idle[last]
+		p.idle = p.idle[:last]
+		return c, nil
 	}
-	return newAsyncWrites()
+	return create()
 }
+
+func (p *contextPool[T]) put(c *T) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.idle = append(p.idle, c)
+}
+
+var spareWrites contextPool[asyncWrites]
+
+func takeAsyncWrites() (*asyncWrites, error) { return spareWrites.take(newAsyncWrites) }
 
 func (w *asyncWrites) giveBack() {
 	w.data = nil
 	w.roused.Store(false)
-	s := &spareWrites
-	s.Lock()
-	defer s.Unlock()
-	s.all = append(s.all, w)
+	spareWrites.put(w)
 }
 
 func newAsyncWrites() (*asyncWrites, error) {
