@@ -86,7 +86,7 @@ type world struct {
 	disturbed time.Duration                       // when trouble last began or ended
 	doubtful  *chunkserver                        // whose disk may lack what it has acknowledged; nil if none
 
-	recovering int          // what people see to: that copysets find their copies after a restore, and chunkservers their cluster
+	recovering int          // operator tasks in progress: locating replicas after a restore, and readmitting chunkservers
 	counted    []uuid.UUID  // stores that an operator has counted beside those of the last backup; nil: he has miscounted
 	uncounted  *chunkserver // is in neither the last backup nor that count; nil if none
 	bereft     bool         // a restore has lacked copies that may have been in sync

@@ -79,7 +79,7 @@ func (v *view) connectedHosts() int {
 }
 
 // troubles returns, by node, why the cluster cannot rely on that node. The key "" stands for the whole
-// cluster. A replica that is only being moved is no trouble.
+// cluster. A replica that is only being moved does not count.
 func (v *view) troubles(pods map[string]pod) map[string]string {
 	found, byID := make(map[string]string), make(map[uint64]client.Chunkserver)
 	for _, c := range v.chunkservers {
