@@ -3,6 +3,7 @@ package store
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io/fs"
 	"math"
 	"sync"
@@ -164,6 +165,9 @@ func (e *packed) WriteSlots(in []slots.ID, data []byte) error { return e.data.Wr
 func (e *packed) ReadSlots(in []slots.ID) ([]byte, error)     { return e.data.ReadSlots(in) }
 
 func (e *packed) checkpoint(last bool) error {
+	if err := e.buffer.Wait(); err != nil { // or writeBack would wait with applying held
+		return fmt.Errorf("write back: %w", err)
+	}
 	backlog := e.journal.Backlog()
 	e.applying.Lock()
 	if err := e.writeBack(); err != nil {

@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"slices"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -14,15 +15,16 @@ type Write struct {
 
 // batchDepth is the number of writes that WriteBatch has in flight. More would delay the journal,
 // which shares the disk's queue.
-const batchDepth = 32
+const batchDepth = 64
 
 const opcodePwritev = 8 // IOCB_CMD_PWRITEV
 
 // A batchContext is an AIO context for batchDepth writes.
 type batchContext struct {
-	id       uintptr
+	ring     *aioRing
 	requests [batchDepth]iocb
 	list     [batchDepth]*iocb
+	lengths  [batchDepth]int64
 	events   [batchDepth]ioEvent
 	vectors  []unix.Iovec
 }
@@ -31,8 +33,9 @@ var spareBatches contextPool[batchContext]
 
 func newBatchContext() (*batchContext, error) {
 	c := new(batchContext)
-	_, _, errno := unix.Syscall(unix.SYS_IO_SETUP, batchDepth, uintptr(unsafe.Pointer(&c.id)), 0)
-	return c, asError(errno)
+	var err error
+	c.ring, err = newAIORing(batchDepth)
+	return c, err
 }
 
 func (c *batchContext) giveBack() {
@@ -43,9 +46,12 @@ func (c *batchContext) giveBack() {
 // WriteBatch writes to a file with O_DIRECT and Linux AIO, many writes at a time. They must not
 // overlap, and their buffers must satisfy [IsWhole]. They are durable after the next Sync.
 //
+// A small batch is submitted without blocking, and pause is called while the disk writes it. If that
+// outlasts the writes, no thread has to wait for them.
+//
 // WriteBatch returns the writes that did not succeed, which are all if AIO is unavailable. The caller
 // repeats them with WriteAt, which reports the error.
-func WriteBatch(direct File, writes []Write) (left []Write) {
+func WriteBatch(direct File, writes []Write, pause func()) (left []Write) {
 	fd, ok := direct.Descriptor()
 	if !ok {
 		return writes
@@ -55,51 +61,70 @@ func WriteBatch(direct File, writes []Write) (left []Write) {
 		return writes
 	}
 	defer c.giveBack()
-	for len(writes) > 0 {
-		n := min(len(writes), batchDepth)
-		written := c.write(fd, writes[:n])
-		for i, w := range writes[:n] {
-			if !written[i] {
-				left = append(left, w)
+	for some := range slices.Chunk(writes, batchDepth) {
+		if len(writes) <= batchDepth && c.prepare(fd, some, unix.RWF_NOWAIT) <= maxRawBytes {
+			inFlight, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, c.ring.id(), uintptr(len(some)), uintptr(unsafe.Pointer(&c.list)))
+			if errno == 0 {
+				pause()
+				some = c.await(some, int(inFlight)) // those that allocate space fail with EAGAIN
 			}
 		}
-		writes = writes[n:]
+		if len(some) == 0 {
+			continue
+		}
+		c.prepare(fd, some, 0)
+		if inFlight, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, c.ring.id(), uintptr(len(some)), uintptr(unsafe.Pointer(&c.list))); errno == 0 {
+			some = c.await(some, int(inFlight))
+		}
+		left = append(left, some...)
 	}
 	return left
 }
 
-// write submits up to batchDepth writes, waits for them, and reports which succeeded.
-func (c *batchContext) write(fd uintptr, writes []Write) (written [batchDepth]bool) {
-	var lengths [batchDepth]int64
+// prepare fills in the requests for up to batchDepth writes, and returns their total length.
+func (c *batchContext) prepare(fd uintptr, writes []Write, how uint32) (bytes int64) {
 	c.vectors = c.vectors[:0]
 	for i, w := range writes {
+		c.lengths[i] = 0
 		for _, p := range w.Buffers {
 			v := unix.Iovec{Base: unsafe.SliceData(p)}
 			v.SetLen(len(p))
-			c.vectors, lengths[i] = append(c.vectors, v), lengths[i]+int64(len(p))
+			c.vectors, c.lengths[i] = append(c.vectors, v), c.lengths[i]+int64(len(p))
 		}
+		bytes += c.lengths[i]
 	}
 	vectors := c.vectors
 	for i, w := range writes {
 		c.requests[i] = iocb{
-			index: uint64(i), opcode: opcodePwritev, fd: uint32(fd), offset: w.Off,
+			index: uint64(i), how: how, opcode: opcodePwritev, fd: uint32(fd), offset: w.Off,
 			buffer: uint64(uintptr(unsafe.Pointer(&vectors[0]))), length: uint64(len(w.Buffers)),
 		}
 		c.list[i], vectors = &c.requests[i], vectors[len(w.Buffers):]
 	}
-	inFlight, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, c.id, uintptr(len(writes)), uintptr(unsafe.Pointer(&c.list)))
-	if errno != 0 {
-		return written
+	return bytes
+}
+
+// await waits for the first inFlight of the prepared writes, and returns all that are not written.
+func (c *batchContext) await(writes []Write, inFlight int) (left []Write) {
+	ended := 0
+	for ended < inFlight && c.ring.take(&c.events[ended]) {
+		ended++
 	}
-	for inFlight > 0 {
-		n, _, errno := unix.Syscall6(unix.SYS_IO_GETEVENTS, c.id, inFlight, inFlight, uintptr(unsafe.Pointer(&c.events)), 0, 0)
-		if errno != 0 {
-			continue // EINTR; the other errors concern the arguments, and the kernel still uses the buffers
+	for ended < inFlight {
+		rest := uintptr(inFlight - ended)
+		n, _, errno := unix.Syscall6(unix.SYS_IO_GETEVENTS, c.ring.id(), rest, rest, uintptr(unsafe.Pointer(&c.events[ended])), 0, 0)
+		if errno == 0 { // or EINTR; the other errors concern the arguments, and the kernel still uses the buffers
+			ended += int(n)
 		}
-		for _, e := range c.events[:n] {
-			written[e.index] = e.result == lengths[e.index]
-		}
-		inFlight -= n
 	}
-	return written
+	var written [batchDepth]bool
+	for _, e := range c.events[:ended] {
+		written[e.index] = e.result == c.lengths[e.index]
+	}
+	for i, w := range writes {
+		if !written[i] {
+			left = append(left, w)
+		}
+	}
+	return left
 }

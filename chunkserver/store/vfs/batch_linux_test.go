@@ -10,7 +10,13 @@ import (
 // WriteBatch replaces cached content, and returns exactly the writes that fail.
 func TestWriteBatch(t *testing.T) {
 	t.Parallel()
-	const writes, failing, stride = 2*batchDepth + 5, batchDepth + 3, 3 * chunk.BlockSize
+	t.Run("large", func(t *testing.T) { testWriteBatch(t, 2*batchDepth+5, batchDepth+3) })
+	// The kernel rejects the nonblocking attempt, because the range is cached.
+	t.Run("small", func(t *testing.T) { testWriteBatch(t, 9, 8) })
+}
+
+func testWriteBatch(t *testing.T, writes, failing int) {
+	const stride = 3 * chunk.BlockSize
 	dir := Dir(t.TempDir())
 	cached, err := dir.Create("file")
 	if err != nil {
@@ -42,7 +48,7 @@ func TestWriteBatch(t *testing.T) {
 	}
 	c.giveBack()
 	batch[failing].Off = -chunk.BlockSize
-	left := WriteBatch(direct, batch)
+	left := WriteBatch(direct, batch, func() {})
 	if len(left) == 0 || left[0].Off >= 0 {
 		t.Fatalf("%d writes are left, without the invalid one first", len(left))
 	}
@@ -59,5 +65,15 @@ func TestWriteBatch(t *testing.T) {
 	got := make([]byte, len(want))
 	if err := cached.ReadAt(got, 0); err != nil || !bytes.Equal(got, want) || len(left) > batchDepth {
 		t.Errorf("the file differs, with %d writes left: %v", len(left), err)
+	}
+
+	if err := cached.Sync(); err != nil {
+		t.Fatal(err)
+	}
+	cached.Uncache(0, 0) // now the kernel accepts a nonblocking overwrite
+	batch[0].Buffers[0][2], want[2] = 7, 7
+	left = WriteBatch(direct, batch[:2], func() {})
+	if err := cached.ReadAt(got, 0); err != nil || !bytes.Equal(got, want) || len(left) > 0 {
+		t.Errorf("the file differs after an overwrite, with %d writes left: %v", len(left), err)
 	}
 }

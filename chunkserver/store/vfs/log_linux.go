@@ -73,6 +73,21 @@ type aioRing struct {
 
 const aioRingMagic = 0xa10a10a1
 
+// newAIORing creates an AIO context for depth requests.
+func newAIORing(depth uintptr) (r *aioRing, err error) {
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, depth, uintptr(unsafe.Pointer(&r)), 0); errno != 0 {
+		return nil, fmt.Errorf("io_setup: %w", errno)
+	}
+	if r.magic != aioRingMagic || r.unknown != 0 {
+		unix.Syscall(unix.SYS_IO_DESTROY, r.id(), 0, 0)
+		return nil, fmt.Errorf("AIO ring layout: %w", errors.ErrUnsupported)
+	}
+	return r, nil
+}
+
+// id returns the context's handle for system calls.
+func (r *aioRing) id() uintptr { return uintptr(unsafe.Pointer(r)) }
+
 // take dequeues the next event, if any, without a system call.
 func (r *aioRing) take(e *ioEvent) bool {
 	head := r.head.Load()
@@ -157,14 +172,9 @@ func newAsyncWrites() (*asyncWrites, error) {
 		w.eventfd.Close()
 		return nil, err
 	}
-	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&w.context)), 0); errno != 0 {
+	if w.context, err = newAIORing(1); err != nil {
 		w.eventfd.Close()
-		return nil, fmt.Errorf("io_setup: %w", errno)
-	}
-	if w.context.magic != aioRingMagic || w.context.unknown != 0 {
-		unix.Syscall(unix.SYS_IO_DESTROY, uintptr(unsafe.Pointer(w.context)), 0, 0)
-		w.eventfd.Close()
-		return nil, fmt.Errorf("AIO ring layout: %w", errors.ErrUnsupported)
+		return nil, err
 	}
 	w.request = iocb{opcode: opcodePwrite, flags: flagEventfd, eventfd: uint32(fd)}
 	w.list[0] = &w.request
@@ -173,7 +183,7 @@ func newAsyncWrites() (*asyncWrites, error) {
 
 // maxRawBytes is the largest write submitted with RawSyscall. An ordinary system call would wake
 // the runtime's monitor thread each time.
-const maxRawBytes = 64 << 10
+const maxRawBytes = 256 << 10
 
 func (w *asyncWrites) begin(fd uintptr, off int64, p []byte) error {
 	w.mu.Lock()
@@ -183,7 +193,7 @@ func (w *asyncWrites) begin(fd uintptr, off int64, p []byte) error {
 		return w.submitBlocking()
 	}
 	w.request.how = unix.RWF_NOWAIT
-	_, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(w.context)), 1, uintptr(unsafe.Pointer(&w.list)))
+	_, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, w.context.id(), 1, uintptr(unsafe.Pointer(&w.list)))
 	if errno == unix.EOPNOTSUPP { // the file system does not support RWF_NOWAIT
 		w.deferSubmit()
 		return nil
@@ -201,7 +211,7 @@ func (w *asyncWrites) prepare(fd uintptr, off int64, p []byte) {
 // submitBlocking submits the request without RWF_NOWAIT. mu must be held.
 func (w *asyncWrites) submitBlocking() error {
 	w.request.how = 0
-	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(w.context)), 1, uintptr(unsafe.Pointer(&w.list)))
+	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, w.context.id(), 1, uintptr(unsafe.Pointer(&w.list)))
 	return asError(errno)
 }
 

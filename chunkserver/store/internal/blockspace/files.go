@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -211,15 +209,10 @@ func (f *Files) Write(p []byte, a Addr) error {
 	return open.cached.WriteAt(p, off)
 }
 
-// WriteBlocks writes single blocks, which must satisfy [vfs.IsWhole]. They are durable after the
-// next Sync. It uses O_DIRECT if it can. That takes a third of the CPU time, and no dirty folio can
-// overlap a slot that WriteSlots is writing.
-func (f *Files) WriteBlocks(blocks map[Addr][]byte) error {
-	order := slices.Sorted(maps.Keys(blocks))
-	content := make([][]byte, len(order))
-	for i, a := range order {
-		content[i] = blocks[a]
-	}
+// WriteBlocks writes single blocks, which must satisfy [vfs.IsWhole], to ascending addresses. They are
+// durable after the next Sync. It uses O_DIRECT if it can. That takes a third of the CPU time, and no
+// dirty folio can overlap a slot that WriteSlots is writing. For pause, see [vfs.WriteBatch].
+func (f *Files) WriteBlocks(order []Addr, content [][]byte, pause func()) error {
 	for len(order) > 0 {
 		open, _, err := f.locate(order[0], true)
 		if err != nil {
@@ -237,16 +230,16 @@ func (f *Files) WriteBlocks(blocks map[Addr][]byte) error {
 			}
 			runs, order, content = append(runs, vfs.Write{Off: off, Buffers: content[:n]}), order[n:], content[n:]
 		}
-		if err := open.write(runs); err != nil {
+		if err := open.write(runs, pause); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (f *file) write(runs []vfs.Write) error {
+func (f *file) write(runs []vfs.Write, pause func()) error {
 	defer f.dirty.Store(true)
-	if runs = vfs.WriteBatch(f.direct, runs); len(runs) == 0 {
+	if runs = vfs.WriteBatch(f.direct, runs, pause); len(runs) == 0 {
 		return nil
 	}
 	staging := buffer.Take(chunk.PartSize)

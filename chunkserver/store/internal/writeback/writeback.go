@@ -3,14 +3,16 @@
 //
 // A block is first added to the open batch, where it has a number but no address. The caller then
 // places the blocks that are still referenced, and starts the write. One batch is written while the
-// next is filled. A block that replaces another in place has its address from the start. A block can
-// be read from memory until its write has completed.
+// next is filled, and at about the same pace. A block that replaces another in place has its address
+// from the start. A block can be read from memory until its write has completed.
 package writeback
 
 import (
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -30,6 +32,7 @@ type Buffer struct {
 	memory     [][]byte                   // pooled buffers that hold the content of open
 	overwrites map[blockspace.Addr][]byte // the blocks of open that Overwrite added
 	writing    map[blockspace.Addr][]byte
+	hurry      chan struct{} // holds a token if the current write is awaited
 	done       chan struct{} // closed when the last write has ended
 	err        error         // the first write error
 }
@@ -100,15 +103,15 @@ func (b *Buffer) Start() {
 	b.first += uint64(len(b.open))
 	clear(b.open)
 	b.open = b.open[:0]
-	b.done = make(chan struct{})
-	go b.write(b.done, b.memory)
+	b.done, b.hurry = make(chan struct{}), make(chan struct{}, 1)
+	go b.write(b.done, b.hurry, b.memory)
 	b.memory = nil
 }
 
 // write writes the placed blocks in order of address. After an error they stay in memory.
-func (b *Buffer) write(done chan struct{}, memory [][]byte) {
+func (b *Buffer) write(done, hurry chan struct{}, memory [][]byte) {
 	defer close(done)
-	err := b.files.WriteBlocks(b.writing) // needs no lock, because nothing is placed meanwhile
+	err := b.writePaced(hurry)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.err = err; err == nil {
@@ -120,12 +123,67 @@ func (b *Buffer) write(done chan struct{}, memory [][]byte) {
 	}
 }
 
-// Wait waits for the write of the last closed batch, and returns its error. After an error the
+// stepPeriod is the interval between the steps of a paced write.
+const stepPeriod = 2 * time.Millisecond
+
+// writePaced writes the closed batch a quarter faster than the open one fills, and at least one block
+// per step, until hurry has a token. The journal shares the disk, so a burst would delay every write
+// that arrives meanwhile.
+func (b *Buffer) writePaced(hurry chan struct{}) error {
+	order := slices.Sorted(maps.Keys(b.writing)) // needs no lock, because nothing is placed meanwhile
+	content := make([][]byte, len(order))
+	for i, a := range order {
+		content[i] = b.writing[a]
+	}
+	var paused, hurried bool
+	step := time.NewTimer(stepPeriod)
+	defer step.Stop()
+	pause := func() { // until the end of the step
+		if !paused && !hurried {
+			select {
+			case <-step.C:
+			case <-hurry:
+				hurried = true
+			}
+		}
+		paused = true
+	}
+	for written := 0; written < len(order); {
+		pause()
+		end := len(order)
+		if !hurried {
+			end = min(end, max(written+1, b.opened()*5/4))
+		}
+		for end < len(order) && order[end] == order[end-1]+1 && order[end]%chunk.PartBlocks != 0 {
+			end++ // adjacent blocks take one request
+		}
+		paused = false
+		step.Reset(stepPeriod)
+		if err := b.files.WriteBlocks(order[written:end], content[written:end], pause); err != nil {
+			return err
+		}
+		written = end
+	}
+	return nil
+}
+
+// opened is Len for the goroutine that writes.
+func (b *Buffer) opened() int {
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	return len(b.open)
+}
+
+// Wait ends the pacing of the last closed batch, waits for its write, and returns its error. After an error the
 // Buffer must not be written again.
 func (b *Buffer) Wait() error {
 	b.mu.RLock()
-	done := b.done
+	done, hurry := b.done, b.hurry
 	b.mu.RUnlock()
+	select {
+	case hurry <- struct{}{}:
+	default:
+	}
 	<-done
 	b.mu.RLock()
 	defer b.mu.RUnlock()

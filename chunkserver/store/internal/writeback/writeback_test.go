@@ -1,0 +1,59 @@
+package writeback
+
+import (
+	"bytes"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+)
+
+// A batch is written at the pace of new blocks, slowly if there are none, and at once if it is awaited.
+// Its blocks remain readable meanwhile.
+func TestPacing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		space, err := blockspace.Open(vfstest.NewDisk(), "data", nil, true, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		const blocks = 200
+		b, got := New(space.Files), make([]byte, chunk.BlockSize)
+		addr := func(i int) blockspace.Addr { return blockspace.Addr(chunk.PartBlocks + 2*i) }
+		content := func(i int) []byte { return bytes.Repeat([]byte{byte(i + 1)}, chunk.BlockSize) }
+		expect := func(when string, want int) {
+			t.Helper()
+			synctest.Wait()
+			written := 0
+			for i := range blocks {
+				if space.Read(got, addr(i)) == nil && bytes.Equal(got, content(i)) {
+					written++
+				} else if !b.ReadPlaced(got, addr(i)) || !bytes.Equal(got, content(i)) {
+					t.Errorf("%s: block %d is neither written nor buffered", when, i)
+				}
+			}
+			if written != want {
+				t.Errorf("%s: %d blocks are written, want %d", when, written, want)
+			}
+		}
+		for i := range blocks {
+			b.Overwrite(addr(i), content(i))
+		}
+		b.Start()
+		time.Sleep(3 * stepPeriod)
+		expect("idle", 3)
+		for range 80 {
+			b.Add(got)
+		}
+		time.Sleep(stepPeriod)
+		expect("after 80 new blocks", 100)
+		began := time.Now()
+		if err := b.Wait(); err != nil || time.Since(began) > 0 {
+			t.Errorf("Wait took %v: %v", time.Since(began), err)
+		}
+		expect("awaited", blocks)
+	})
+}
