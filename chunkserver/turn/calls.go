@@ -10,7 +10,7 @@ import (
 
 // maxRawBytes is the largest transfer done with RawSyscall. The garbage collector cannot stop the
 // world until a raw system call returns.
-const maxRawBytes = 64 << 10
+const maxRawBytes = 256 << 10
 
 func read(fd int, p []byte) (int, error) {
 	if len(p) > maxRawBytes {

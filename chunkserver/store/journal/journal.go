@@ -262,7 +262,7 @@ func (j *Journal) ended(since time.Time, durable bool) []*item {
 }
 
 // maxInline is the largest batch, in bytes, that an appending goroutine submits itself.
-const maxInline = 64 << 10
+const maxInline = 256 << 10
 
 // beginNext submits the queued records if the journal is idle. It leaves slow submissions to Run.
 func (j *Journal) beginNext() {
