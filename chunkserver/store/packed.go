@@ -59,6 +59,9 @@ const (
 	maxBatchBytes = 8 << 20
 	// maxDirtyBytes is the memory of unsaved index records at which a checkpoint is due.
 	maxDirtyBytes = 96 << 20
+	// maxTxBytes is the same for the database pages that the checkpoint rewrites. Random writes reach it
+	// only with terabytes of data.
+	maxTxBytes = 48 << 20
 )
 
 // openPacked opens the files of format 7. If create is set, it starts an empty index.
@@ -229,7 +232,7 @@ func (e *packed) trim(more func() bool) error {
 
 func (e *packed) pressure() (due, full bool) {
 	stats := e.index.Stats()
-	load := float64(stats.DirtyBytes) / maxDirtyBytes
+	load := max(float64(stats.DirtyBytes)/maxDirtyBytes, float64(stats.TxBytes)/maxTxBytes)
 	if e.data.Tight() { // the reserve files alone must suffice for the checkpoint
 		load = max(load, float64(stats.SaveBytes)/float64(max(e.opts.ReserveBytes/reserveShare/4, 1<<20)))
 	}

@@ -80,9 +80,17 @@ type file struct {
 	size    atomic.Int64 // a lower bound, if discard is set
 }
 
-// ReadCached and Descriptor decline, so that all reads go through ReadAt.
-func (f *file) ReadCached([]byte, int64) bool { return false }
-func (f *file) Descriptor() (uintptr, bool)   { return 0, false }
+// Descriptor declines, so that every read is counted.
+func (f *file) Descriptor() (uintptr, bool) { return 0, false }
+
+// ReadCached declines for data, which is far larger than the page cache.
+func (f *file) ReadCached(p []byte, off int64) bool {
+	if holdsData(f.name) || !f.File.ReadCached(p, off) {
+		return false
+	}
+	f.disk.reads.Add(1)
+	return true
+}
 
 func (f *file) ReadAt(p []byte, off int64) error {
 	f.disk.reads.Add(1)

@@ -1,6 +1,7 @@
 package index
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"math/bits"
@@ -40,8 +41,8 @@ type page struct {
 	addrs  []blockspace.Addr
 
 	// Table.mu guards the rest.
-	content []byte // nil unless it is cached
-	used    bool   // since eviction last considered it
+	cached recordSet // empty unless the page is listed in pageCache
+	used   bool      // since eviction last considered it
 }
 
 // A pageUse is a page with the parts for which it holds the current record.
@@ -50,16 +51,49 @@ type pageUse struct {
 	live uint64
 }
 
-// record returns the record of a part from the content of p.
-func (p *page) record(content []byte, part int) record {
-	for skip := rank(p.holds, part); ; skip-- {
-		n, b := uvarint(content)
+// A recordSet holds some or all records of a page, in the page's encoding. It is immutable.
+type recordSet struct {
+	parts   uint64
+	encoded []byte
+}
+
+func (s recordSet) covers(parts uint64) bool { return parts&^s.parts == 0 }
+
+// record returns the record of one of s.parts.
+func (s recordSet) record(part int) record {
+	for skip, rest := rank(s.parts, part), s.encoded; ; skip-- {
+		n, b := uvarint(rest)
 		if skip == 0 {
 			return record{rest: b[:n:n]}
 		}
-		content = b[n:]
+		rest = b[n:]
 	}
 }
+
+// extract returns a copy of some of s.parts. It overwrites s.
+func (s recordSet) extract(parts uint64) recordSet {
+	kept, rest := s.encoded[:0], s.encoded
+	for i := range Each(s.parts) {
+		n, b := uvarint(rest)
+		if parts>>i&1 != 0 {
+			kept = append(kept, rest[:len(rest)-len(b[n:])]...)
+		}
+		rest = b[n:]
+	}
+	return recordSet{parts, bytes.Clone(kept)}
+}
+
+// size estimates the memory that caching s retains, in bytes. That may include its page, after the
+// directory has been evicted.
+func (s recordSet) size() int64 {
+	if s.parts == 0 {
+		return 0
+	}
+	return int64(cap(s.encoded)) + pageBytes
+}
+
+// pageBytes estimates the memory of a page without its records.
+const pageBytes = 128
 
 func (d *directory) find(seq chunk.Seq) (int, bool) {
 	if n := len(d.layers) - 1; n >= 0 && d.layers[n].seq == seq {
@@ -96,7 +130,7 @@ func (d *directory) parts() (parts, lost uint64) {
 }
 
 // size estimates the memory that d takes, in bytes.
-func (d *directory) size() int64 { return int64(320 + 24*cap(d.layers) + 128*len(d.pages)) }
+func (d *directory) size() int64 { return int64(320 + 24*cap(d.layers) + pageBytes*len(d.pages)) }
 
 func (d *directory) encode() []byte {
 	b := make([]byte, 0, 24+12*len(d.layers)+32*len(d.pages))
@@ -163,7 +197,7 @@ func decodeDirectory(b []byte) directory {
 	return d
 }
 
-func blocksFor(bytes int) int { return (bytes + chunk.BlockSize - 1) / chunk.BlockSize }
+func blocksFor(length int) int { return (length + chunk.BlockSize - 1) / chunk.BlockSize }
 
 // A version is the complete state of a chunk: its directory, and the records that its pages do not
 // have yet.
@@ -210,16 +244,11 @@ func (v *version) put(part int, r record) int {
 // recordOverhead estimates the memory that an edited record takes besides its encoding, in bytes.
 const recordOverhead = 96
 
-// keepEdited forgets the other edited records, and returns how many bytes they took.
-func (v *version) keepEdited(parts uint64) (bytes int) {
+// keepEdited forgets the other edited records.
+func (v *version) keepEdited(parts uint64) {
 	kept := make([]record, 0, bits.OnesCount64(parts))
-	for part := range Each(v.edited) {
-		if r := v.records[rank(v.edited, part)]; parts>>part&1 != 0 {
-			kept = append(kept, r)
-		} else {
-			bytes += r.len() + recordOverhead
-		}
+	for part := range Each(v.edited & parts) {
+		kept = append(kept, v.records[rank(v.edited, part)])
 	}
 	v.edited, v.records = parts, kept
-	return bytes
 }

@@ -50,7 +50,14 @@ func save(t *testing.T, table *Table, now time.Time, between func()) {
 // Entries of any shape survive edits, repacking and deletions that overlap checkpoints. One part has
 // enough layers for a page of several blocks.
 func TestEntriesAgainstModel(t *testing.T) {
+	for _, cacheBytes := range []int64{0, 24 << 10} { // the second holds some pages, and single records of others
+		testEntries(t, cacheBytes)
+	}
+}
+
+func testEntries(t *testing.T, cacheBytes int64) {
 	table, rng, ref := newTable(t), rand.New(rand.NewPCG(1, 2)), chunk.Ref{Volume: 1}
+	table.cacheBytes = cacheBytes
 	model, next := make(map[chunk.Part]Entry), Location(chunk.PartBlocks)
 	edit := func() {
 		if rng.IntN(1000) == 0 {
@@ -90,23 +97,62 @@ func TestEntriesAgainstModel(t *testing.T) {
 		save(t, table, time.Now(), func() { edit(); edit() })
 	}
 	must(t, table.Audit(func(err error) { t.Error(err) }))
-	if bytes := table.CacheBytes(); bytes > 0 {
+	if bytes := table.CacheBytes(); bytes > cacheBytes {
 		t.Errorf("%d bytes are cached", bytes)
+	}
+}
+
+// fill writes and saves the first n chunks of volume 1.
+func fill(t *testing.T, table *Table, n uint32) {
+	for index := range n {
+		for i := range uint8(chunk.Parts) {
+			must(t, table.Edit(chunk.Part{Ref: chunk.Ref{Volume: 1, Index: index}, Seq: 1, Part: i}, Stamp{LSN: 1 << 30}, func(e *Entry) error {
+				for j := range chunk.PartBlocks {
+					e.Set(j, Location(int(index)*chunk.Blocks+int(i+1)*chunk.PartBlocks+j), ^uint32(0))
+				}
+				return nil
+			}))
+		}
+	}
+	save(t, table, time.Now(), func() {})
+}
+
+// A full cache takes one record of a page at its first miss, and all of them at its second.
+func TestPageAdmission(t *testing.T) {
+	table := newTable(t)
+	table.cacheBytes = 64 << 10
+	fill(t, table, 8)
+	for n, step := range []struct{ part, reads uint64 }{{0, 1}, {0, 1}, {1, 2}, {2, 2}, {0, 2}} {
+		e, err := table.Entry(chunk.Part{Ref: chunk.Ref{Volume: 1}, Seq: 1, Part: uint8(step.part)})
+		must(t, err)
+		if reads := table.Stats().PageReads; reads != step.reads || e.Locations[0] != Location(step.part+1)*chunk.PartBlocks {
+			t.Errorf("step %d: %d reads, want %d; location %d", n, reads, step.reads, e.Locations[0])
+		}
+	}
+}
+
+// The estimate of a checkpoint's memory counts database pages for each changed chunk, up to the size of
+// the database.
+func TestTxBytes(t *testing.T) {
+	table := newTable(t)
+	const chunks = 200
+	fill(t, table, chunks)
+	save(t, table, time.Now(), func() {})
+	for index := range uint32(chunks) {
+		must(t, table.Edit(chunk.Part{Ref: chunk.Ref{Volume: 1, Index: index}, Seq: 2}, Stamp{}, func(e *Entry) error {
+			e.SetZero(1)
+			return nil
+		}))
+		if bytes := table.Stats().TxBytes; index == 1 && bytes != 16<<10 || bytes > 256<<10 {
+			t.Fatalf("%d bytes for %d chunks", bytes, index+1)
+		}
 	}
 }
 
 // A fresh chunk takes five pages, and a lookup reads one of them.
 func TestSizeOfFreshChunk(t *testing.T) {
-	table, ref := newTable(t), chunk.Ref{Volume: 1}
-	for i := range uint8(chunk.Parts) {
-		must(t, table.Edit(chunk.Part{Ref: ref, Seq: 1, Part: i}, Stamp{LSN: 1 << 30}, func(e *Entry) error {
-			for j := range chunk.PartBlocks {
-				e.Set(j, Location(int(i+1)*chunk.PartBlocks+j), ^uint32(0))
-			}
-			return nil
-		}))
-	}
-	save(t, table, time.Now(), func() {})
+	table := newTable(t)
+	fill(t, table, 1)
 	var block [1]Block
 	must(t, table.Locate(chunk.NewView(1, chunk.NewLineage(), nil), 0, 1000, block[:], true))
 	if pages, reads := table.pages.Usage().Used, table.Stats().PageReads; pages != 5 || reads != 1 || block[0].Location != 1064 {

@@ -80,6 +80,7 @@ func New(db *bolt.DB, data, pages *blockspace.Space, probe func() error, cacheBy
 // Restore loads the counters that the last checkpoint saved. Everything else is read on demand.
 func (t *Table) Restore() error {
 	err := t.view(func(tx *bbolt.Tx) error {
+		t.measure(tx)
 		t.deriving = tx.Bucket(bucketUngrouped) != nil
 		b, err := bucketTable.Get(tx, keyState)
 		if b == nil {
@@ -97,6 +98,9 @@ func (t *Table) Restore() error {
 	}
 	return t.derive()
 }
+
+// measure records the size of the database.
+func (t *Table) measure(tx *bbolt.Tx) { t.dbBytes.Store(tx.Size() - int64(tx.DB().Stats().FreeAlloc)) }
 
 // bucketUngrouped precedes bucketLayers. An index that has it has no counts either.
 var bucketUngrouped = []byte("written")
@@ -250,6 +254,7 @@ type pageWriter struct {
 	changes *blockspace.Changes
 	run     []byte // not yet written
 	at      blockspace.Addr
+	content []byte // scratch space
 }
 
 // repack moves the edited records of v to new pages. So that a random write does not cost a page,
@@ -264,16 +269,16 @@ func (w *pageWriter) repack(v *version) error {
 		p.live &^= v.edited
 		if p.live != 0 {
 			dense := 4*bits.OnesCount64(p.live) >= 3*bits.OnesCount64(p.holds) && 2*p.length >= chunk.BlockSize
-			var content []byte
+			var live recordSet
 			if !dense {
-				content, _ = w.table.content(v.ref, p.page) // a corrupt page stays, for a writer to find
+				live, _ = w.table.recordsIn(v.ref, p.page, p.live) // a corrupt page stays, for a writer to find
 			}
-			if content == nil {
+			if live.parts == 0 {
 				kept = append(kept, p)
 				continue
 			}
 			for i := range Each(p.live) {
-				records[i] = p.record(content, i)
+				records[i] = live.record(i)
 			}
 		}
 		for _, a := range p.addrs {
@@ -288,7 +293,7 @@ func (w *pageWriter) repack(v *version) error {
 	}
 	for i := 0; left > 0; {
 		share := left / blocksFor(left) // pages of equal length leave room to grow in each
-		p, content := new(page), make([]byte, 0, chunk.BlockSize)
+		p, content := new(page), w.content[:0]
 		for ; i < chunk.Parts && len(content) < share; i++ {
 			r := records[i]
 			if r.len() == 0 {
@@ -300,6 +305,7 @@ func (w *pageWriter) repack(v *version) error {
 			content = append(append(binary.AppendUvarint(content, uint64(r.len())), r.head...), r.rest...)
 			p.holds, left = p.holds|1<<i, left-r.len()-2
 		}
+		w.content = content
 		if err := w.write(p, content); err != nil {
 			return err
 		}
@@ -327,7 +333,7 @@ func (w *pageWriter) write(p *page, content []byte) (err error) {
 		w.run = append(append(w.run, block...), zeroBlock[len(block):]...)
 		w.changes.Add(a)
 	}
-	w.table.cachePage(p, content)
+	w.table.cachePage(p, recordSet{p.holds, bytes.Clone(content)})
 	return nil
 }
 
@@ -342,6 +348,7 @@ func (w *pageWriter) flush() error {
 
 // Save adds u to a transaction. If the transaction fails, Save may be called again.
 func (t *Table) Save(tx *bbolt.Tx, u *Capture) error {
+	t.measure(tx)
 	var batch batch
 	layers := make(layerChanges)
 	for i := range u.chunks {

@@ -40,6 +40,7 @@ type Table struct {
 	dirtyBytes           atomic.Int64       // memory of the changes since the last Capture
 	arenaBytes           atomic.Int64       // allocated since then, including replaced records
 	dirtyCount           atomic.Int64       // chunks changed since the last Capture
+	dbBytes              atomic.Int64       // pages in use in the database
 	linking, savingLinks atomic.Bool        // blocks may have been shared since the last Capture, or in it
 	freeing              atomic.Bool        // a checkpoint would free or share blocks
 	pageReads            atomic.Uint64
@@ -121,7 +122,7 @@ func (t *Table) evict() {
 			p.used, t.pageCache.queue = false, append(t.pageCache.queue, p)
 			continue
 		}
-		t.pageCache.bytes, p.content = t.pageCache.bytes-int64(cap(p.content)), nil
+		t.pageCache.bytes, p.cached = t.pageCache.bytes-p.cached.size(), recordSet{}
 	}
 }
 
@@ -134,15 +135,28 @@ func (t *Table) cacheChunk(c *state) {
 	t.chunkCache.bytes, c.cached = t.chunkCache.bytes+size-c.cached, size
 }
 
-func (t *Table) cachePage(p *page, content []byte) {
+// cachePage caches records of a page, unless that would displace others of it.
+func (t *Table) cachePage(p *page, s recordSet) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if p.content == nil {
-		p.content = content
-		t.pageCache.queue = append(t.pageCache.queue, p)
-		t.pageCache.bytes += int64(cap(content))
-		t.evict()
+	if !s.covers(p.cached.parts) {
+		return
 	}
+	if p.cached.parts == 0 {
+		t.pageCache.queue = append(t.pageCache.queue, p)
+	}
+	t.pageCache.bytes, p.cached = t.pageCache.bytes+s.size()-p.cached.size(), s
+	t.evict()
+}
+
+// worthCaching returns the parts to cache when a lookup has to read a page. If the cache is full, a
+// page gets all its records only at its second miss. Random requests rarely return to a page, and
+// would allocate and evict a whole one each. mu must be held.
+func (t *Table) worthCaching(p *page, part int) uint64 {
+	if p.cached.parts == 0 && t.chunkCache.bytes+t.pageCache.bytes > t.cacheBytes-t.cacheBytes/8 {
+		return 1 << part
+	}
+	return p.holds
 }
 
 // ErrWouldBlock means that a lookup would have to wait for the disk.
@@ -235,26 +249,27 @@ func recoverDirectory(tx *bbolt.Tx, ref chunk.Ref) (d directory, err error) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// readPage reads and verifies a page.
-func (t *Table) readPage(ref chunk.Ref, p *page, wait bool) ([]byte, error) {
-	content := make([]byte, len(p.addrs)*chunk.BlockSize)
+// readPage reads and verifies a page, and returns the records of some of its parts.
+func (t *Table) readPage(ref chunk.Ref, p *page, parts uint64, wait bool) (recordSet, error) {
+	content := buffer.Take(len(p.addrs) * chunk.BlockSize)
+	defer buffer.Give(content)
 	for i, a := range p.addrs {
 		block := content[i*chunk.BlockSize:][:chunk.BlockSize]
 		if !wait {
 			if !t.pages.ReadCached(block, a) {
-				return nil, ErrWouldBlock
+				return recordSet{}, ErrWouldBlock
 			}
 		} else if err := blockspace.Diagnose(func() error { return t.pages.Read(block, a) }, t.probe); errors.Is(err, blockspace.ErrBadSector) {
-			return nil, fmt.Errorf("%w %d of chunk %v: %w", errPage, a, ref, err)
+			return recordSet{}, fmt.Errorf("%w %d of chunk %v: %w", errPage, a, ref, err)
 		} else if err != nil {
-			return nil, fmt.Errorf("read index page %d of chunk %v: %w", a, ref, err)
+			return recordSet{}, fmt.Errorf("read index page %d of chunk %v: %w", a, ref, err)
 		}
 	}
 	t.pageReads.Add(1)
 	if content = content[:p.length]; crc32.Checksum(content, castagnoli) != p.sum {
-		return nil, fmt.Errorf("%w %d of chunk %v does not match its checksum", errPage, p.addrs[0], ref)
+		return recordSet{}, fmt.Errorf("%w %d of chunk %v does not match its checksum", errPage, p.addrs[0], ref)
 	}
-	return content, nil
+	return recordSet{p.holds, content}.extract(parts), nil
 }
 
 // A part is the record of a part, and the layers that have lost their entry in it, ascending.
@@ -282,10 +297,15 @@ func (t *Table) lookup(ref chunk.Ref, i int, wait bool) (found part, err error) 
 		}
 		var (
 			p       *page
-			content []byte
+			records recordSet
+			missing uint64 // the parts to read
 		)
 		if found.record, p = c.source(i); p != nil {
-			content, p.used = p.content, p.content != nil
+			if records = p.cached; records.covers(1 << i) {
+				p.used = true
+			} else {
+				missing = t.worthCaching(p, i)
+			}
 		}
 		if found.lost = nil; c.hasLost {
 			found.lost = c.lostIn(i)
@@ -294,15 +314,15 @@ func (t *Table) lookup(ref chunk.Ref, i int, wait bool) (found part, err error) 
 		if p == nil {
 			return found, nil
 		}
-		if content == nil {
-			if content, err = t.readPage(ref, p, wait); t.pages.Epoch() != epoch {
+		if missing != 0 {
+			if records, err = t.readPage(ref, p, missing, wait); t.pages.Epoch() != epoch {
 				continue // the page may have been reused
 			} else if err != nil {
 				return part{}, err
 			}
-			t.cachePage(p, content)
+			t.cachePage(p, records)
 		}
-		found.record = p.record(content, i)
+		found.record = records.record(i)
 		return found, nil
 	}
 }
@@ -329,7 +349,7 @@ func (t *Table) readRecords(v *version, parts uint64, fn func(part int, r record
 		if wanted == 0 {
 			continue
 		}
-		content, failed := t.content(v.ref, p.page)
+		records, failed := t.recordsIn(v.ref, p.page, wanted)
 		if errors.Is(failed, errPage) {
 			unreadable, err = unreadable|wanted, failed
 			continue
@@ -337,21 +357,21 @@ func (t *Table) readRecords(v *version, parts uint64, fn func(part int, r record
 			return unreadable | wanted, failed
 		}
 		for i := range Each(wanted) {
-			fn(i, p.record(content, i))
+			fn(i, records.record(i))
 		}
 	}
 	return unreadable, err
 }
 
-// content returns the content of a page from the cache or the disk.
-func (t *Table) content(ref chunk.Ref, p *page) ([]byte, error) {
+// recordsIn returns at least the given parts of a page, from the cache or the disk.
+func (t *Table) recordsIn(ref chunk.Ref, p *page, parts uint64) (recordSet, error) {
 	t.mu.Lock()
-	content := p.content
+	cached := p.cached
 	t.mu.Unlock()
-	if content != nil {
-		return content, nil
+	if cached.covers(parts) {
+		return cached, nil
 	}
-	return t.readPage(ref, p, true)
+	return t.readPage(ref, p, parts, true)
 }
 
 // A snapshot holds all records of a chunk as of one moment.
@@ -420,6 +440,7 @@ type Stats struct {
 	Unmoved int64 // subset of Blocks in layer files
 
 	DirtyBytes int64 // memory of the changes since the last Capture
+	TxBytes    int64 // estimate of the database pages that saving them rewrites, which bbolt holds in memory
 	SaveBytes  int64 // estimate of the disk space needed to save them
 	Freeing    bool  // a checkpoint would free or share blocks
 
@@ -427,12 +448,17 @@ type Stats struct {
 	Stalls    uint64 // lookups for which a writer had to wait
 }
 
+// leavesPerChunk is the number of database pages that saving any change of a chunk rewrites: those of
+// its directory and its membership.
+const leavesPerChunk = 2
+
 // Stats returns the counters.
 func (t *Table) Stats() Stats {
 	dirty := t.dirtyBytes.Load()
 	return Stats{
 		Blocks: t.blocks.Load(), Unmoved: t.unmoved.Load(),
 		DirtyBytes: max(dirty, t.arenaBytes.Load()), SaveBytes: 2*dirty + t.dirtyCount.Load()*chunk.BlockSize, Freeing: t.freeing.Load(),
+		TxBytes:   min(t.dirtyCount.Load()*leavesPerChunk*chunk.BlockSize, t.dbBytes.Load()),
 		PageReads: t.pageReads.Load(), Stalls: t.stalls.Load(),
 	}
 }
