@@ -53,9 +53,10 @@ func jobs(span time.Duration, size int) []job {
 		return append([]string{"--rw=" + rw, "--bs=" + bs, "--iodepth=" + strconv.Itoa(depth),
 			"--time_based", fmt.Sprintf("--runtime=%dms", span.Milliseconds())}, more...)
 	}
+	long := fmt.Sprintf("--runtime=%dms", 4*span.Milliseconds()) // for a job that fills the journal slowly, to reach a checkpoint
 	type goals = map[string]float64
 	return []job{
-		{name: "4k random write QD1", args: timed("randwrite", "4k", 1), goals: goals{writethrough: 0.65, ceph: 5, vitastor: 1.1, bareDisk: 0.7}},
+		{name: "4k random write QD1", args: timed("randwrite", "4k", 1, long), goals: goals{writethrough: 0.65, ceph: 5, vitastor: 1.1, bareDisk: 0.7}},
 		{name: "4k random write QD32", args: timed("randwrite", "4k", 32), goals: goals{writethrough: 2.8, ceph: 10, vitastor: 1.1, bareDisk: 0.7}},
 		{name: "16k random write QD8", args: timed("randwrite", "16k", 8), goals: goals{vitastor: 1.1, bareDisk: 0.7}},
 		{name: "4k random read QD1", args: timed("randread", "4k", 1), goals: goals{writethrough: 0.65, ceph: 3, vitastor: 1.5}},

@@ -52,8 +52,16 @@ func (l *localsnap) fill(ctx context.Context, volume string, size int) error {
 	if err := l.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: volume, Size: uint64(size+1023) / 1024}); err != nil {
 		return err
 	}
-	return fill(ctx, size, l.options(volume))
+	if err := fill(ctx, size, l.options(volume)); err != nil || len(l.filled) > 1 {
+		return err
+	}
+	// Large writes bypass the journal. A new store zeroes each of its segments before the first use,
+	// which would be measured as a cost of small writes.
+	return fill(ctx, size, append(l.options(volume), "--bs=64k", "--iodepth=32", "--io_size="+journalCycle))
 }
+
+// journalCycle is the amount of small writes after which a store reuses its journal segments.
+const journalCycle = "768m"
 
 // options returns the fio arguments that select a volume.
 func (l *localsnap) options(volume string) []string {
