@@ -47,6 +47,8 @@ type packed struct {
 	smallWrites atomic.Bool // since the last checkpoint
 	busy        atomic.Bool // there were small writes since the last call of hasNeedless
 
+	spares atomic.Int32 // free slots that may stay allocated, as of the last trim
+
 	compacting   sync.Mutex
 	compacted    [2]chunk.Ref // the last candidate of each index.List; guarded by compacting
 	lastingHoles int64        // see wasteful; guarded by compacting
@@ -227,7 +229,9 @@ func (e *packed) trim(more func() bool) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(e.data.Trim(sparesFor(space), more), e.pages.Trim(0, more))
+	spares := sparesFor(space)
+	e.spares.Store(int32(spares))
+	return errors.Join(e.data.Trim(spares, more), e.pages.Trim(0, more))
 }
 
 func (e *packed) pressure() (due, full bool) {

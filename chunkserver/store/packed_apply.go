@@ -106,7 +106,8 @@ func (e *packed) write(op *chunk.Op, in []slots.ID, by index.Stamp) error {
 		e.busy.Store(true)
 	}
 	e.slotWrites += len(in)
-	if e.replaced >= maxUnreferencedSlots && !e.smallWrites.Load() || e.slotWrites >= maxUnsavedSlots && e.displaced >= maxDisplaced {
+	maxReplaced := max(maxUnreferencedSlots, int(e.spares.Load())/4) // fewer checkpoints if space allows
+	if e.replaced >= maxReplaced && !e.smallWrites.Load() || e.slotWrites >= maxUnsavedSlots && e.displaced >= maxDisplaced {
 		e.demandCheckpoint()
 	}
 	return nil
