@@ -333,6 +333,9 @@ func (e *estate) see(errands []*lease.Errand) {
 // fence has a copyset refuse a writer.
 func (e *estate) fence(errand *lease.Errand, answer func(error)) {
 	c, l, op := caller{w: e.w, copyset: errand.Copyset}, e.leader, errand.Op()
+	if slices.ContainsFunc(e.w.chunkservers, func(cs *chunkserver) bool { return cs.slow == hanging }) {
+		e.w.stir() // a lull would put off the heartbeats that report the disk
+	}
 	c.try(20*time.Millisecond, func(s *shell, a *attempt) { a.submit(s, &op) }, func(err error) {
 		if errors.Is(err, chunk.ErrFenced) { // by a later one
 			err = nil

@@ -53,17 +53,18 @@ func jobs(span time.Duration, size int) []job {
 		return append([]string{"--rw=" + rw, "--bs=" + bs, "--iodepth=" + strconv.Itoa(depth),
 			"--time_based", fmt.Sprintf("--runtime=%dms", span.Milliseconds())}, more...)
 	}
-	long := fmt.Sprintf("--runtime=%dms", 4*span.Milliseconds()) // for a job that fills the journal slowly, to reach a checkpoint
+	// Small writes fill the journal slowly, so they run longer to reach a checkpoint.
+	times := func(n int64) string { return fmt.Sprintf("--runtime=%dms", n*span.Milliseconds()) }
 	type goals = map[string]float64
 	return []job{
-		{name: "4k random write QD1", args: timed("randwrite", "4k", 1, long), goals: goals{writethrough: 0.65, ceph: 5, vitastor: 1.1, bareDisk: 0.7}},
-		{name: "4k random write QD32", args: timed("randwrite", "4k", 32), goals: goals{writethrough: 2.8, ceph: 10, vitastor: 1.1, bareDisk: 0.7}},
+		{name: "4k random write QD1", args: timed("randwrite", "4k", 1, times(4)), goals: goals{writethrough: 0.65, ceph: 5, vitastor: 1.1, bareDisk: 0.7}},
+		{name: "4k random write QD32", args: timed("randwrite", "4k", 32, times(2)), goals: goals{writethrough: 2.8, ceph: 10, vitastor: 1.1, bareDisk: 0.7}},
 		{name: "16k random write QD8", args: timed("randwrite", "16k", 8), goals: goals{vitastor: 1.1, bareDisk: 0.7}},
 		{name: "4k random read QD1", args: timed("randread", "4k", 1), goals: goals{writethrough: 0.65, ceph: 3, vitastor: 1.5}},
 		{name: "4k random read QD32", args: timed("randread", "4k", 32), goals: goals{writethrough: 0.8, ceph: 3, vitastor: 1.5}},
 		{name: "1m sequential read QD8, aged", args: timed("read", "1m", 8), goals: goals{writeback: 1, ceph: 1.5, vitastor: 1.5}},
 		{name: "1m sequential write QD8", args: timed("write", "1m", 8, "--end_fsync=1"), goals: goals{writeback: 0.5, ceph: 2, vitastor: 1.1, bareDisk: 0.7}},
-		{name: "4k random write QD4, eight volumes", args: timed("randwrite", "4k", 4), many: true, goals: goals{vitastor: 1.1}},
+		{name: "4k random write QD4, eight volumes", args: timed("randwrite", "4k", 4, times(2)), many: true, goals: goals{vitastor: 1.1}},
 		{name: "4k random write QD32, rotating snapshots", args: timed("randwrite", "4k", 32), prepare: baseVolume, rotate: true, goals: goals{vitastor: 1.1, plainVolume: 0.9}},
 		{name: "4k random write QD1, beside 1m writes QD8", args: timed("randwrite", "4k", 1, "--size="+half, "--ramp_time=1"),
 			beside: []string{"--rw=write", "--bs=1m", "--iodepth=8", "--offset=" + half, "--size=" + half},

@@ -34,7 +34,7 @@ func main() {
 	flag.TextVar(&b.only, "only", regexp.MustCompile(""), "run the jobs whose name matches this regular `expression`")
 	flag.TextVar(&b.pairs, "pairs", regexp.MustCompile(""), "run the pairings whose name, such as \"nodes with TLS / nodes\", matches this regular `expression`")
 	flag.IntVar(&b.rounds, "rounds", 3, "number of runs per job and system")
-	flag.DurationVar(&b.span, "time", 10*time.Second, "duration of each run; writes at depth 1 run four times as long")
+	flag.DurationVar(&b.span, "time", 10*time.Second, "duration of each run; some 4 KiB writes run up to four times as long")
 	gib := flag.Float64("size", 6, "filled size of the volumes in GiB")
 	flag.StringVar(&b.ceph, "ceph", "", "also compare with Ceph RBD, using this ceph.conf `file` of a running cluster with a pool named rbd")
 	flag.StringVar(&b.vitastor, "vitastor", "", "also compare with Vitastor, using these fio `options` for an image of --size GiB; the image is overwritten")
