@@ -237,13 +237,20 @@ func (o *outlook) nextState(config chunk.Copyset, m chunk.Member) chunk.Member {
 // than two would remain, it leaves them in: a primary cannot start before all in-sync members have
 // replied, and with three replicas it cannot accept writes alone.
 //
-// There are two exceptions. With a write minimum of one, continueAlone decides. Otherwise, after a
+// If a member hangs, full ones count among those that remain.
+//
+// There are two more exceptions. With a write minimum of one, continueAlone decides. Otherwise, after a
 // partition has lasted for ReplaceAfter, the primary continues alone if it can resync another
 // member, and removeUnhealthy returns true. No write is acknowledged until that resync completes.
 func (o *outlook) removeUnhealthy(config *chunk.Copyset) (parted bool) {
 	staying := slices.DeleteFunc(InSync(*config), func(m chunk.Member) bool {
 		return o.chunkservers[m.Chunkserver].full || o.delays(*config, m.Chunkserver) || o.partitioned(config.Primary, m.Chunkserver)
 	})
+	hangs := func(m chunk.Member) bool { return o.hangs(*config, m.Chunkserver) }
+	if !o.canContinue(staying) && slices.ContainsFunc(InSync(*config), hangs) {
+		// A full member still serves reads and deletions, but a hung one blocks them.
+		staying = slices.DeleteFunc(InSync(*config), func(m chunk.Member) bool { return hangs(m) || o.partitioned(config.Primary, m.Chunkserver) })
+	}
 	if !o.canContinue(staying) {
 		if config.WriteMinimum() == 1 {
 			o.continueAlone(config)

@@ -23,7 +23,7 @@ var seedFlag = flag.Uint64("seed", 0, "of the random tests; 0 for a new one each
 // seen is what is known of chunkservers 1 to len(how): p for present in the
 // process that configurations of testConfig name, n in a new one, F in the old one
 // but full, C but without room for copyset 0, c but with some if none is to be spared, r but
-// resting, a for absent and f for failed.
+// resting, H but with a hung disk, a for absent and f for failed.
 func seen(how string) map[chunk.ChunkserverID]serverStatus {
 	chunkservers := make(map[chunk.ChunkserverID]serverStatus)
 	for i, c := range how {
@@ -41,6 +41,8 @@ func seen(how string) map[chunk.ChunkserverID]serverStatus {
 			chunkservers[id] = serverStatus{standing: present, incarnation: 1, noResyncSpace: []chunk.CopysetID{0}}
 		case 'c':
 			chunkservers[id] = serverStatus{standing: present, incarnation: 1, noResyncSpace: []chunk.CopysetID{0}, fitsWithoutHeadroom: []chunk.CopysetID{0}}
+		case 'H':
+			chunkservers[id] = serverStatus{standing: present, incarnation: 1, disk: diskStatus{busy: true, stalled: true, hung: true}}
 		case 'r':
 			chunkservers[id] = serverStatus{standing: present, incarnation: 1, inBackoff: true}
 		}
@@ -99,6 +101,9 @@ func TestDecide(t *testing.T) {
 		{"the primary is full", "iii", "Fpp", "3 of 2 3"},
 		{"one in sync has no space for a resync", "iii", "pCp", ""},
 		{"all are full", "iii", "FFF", ""},
+		{"the primary hangs, and a member is full", "iii", "HFp", "3 of 2 3"},
+		{"a member hangs, and the others are full", "iii", "FFH", "1 of 1 2"},
+		{"two hang, and the third is full", "iii", "FHH", ""},
 		{"one of the last two is full", "iio", "pFf", ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
