@@ -321,7 +321,7 @@ func (l *leader) commit(next []chunk.Copyset) {
 			}
 		}
 	}
-	current := w.news == l.learned
+	current := w.news == l.learned && l.decidedOn >= 0
 	command := l.fleet.Reconfigure(next)
 	command.Time = uint64(w.time().UnixMicro())
 	if _, err := w.apply(command); err != nil {

@@ -302,6 +302,10 @@ func (o *operator) remove(a doctor.Action, named []*chunkserver) {
 		w.logf("chunkserver %d is not removed, as it is connected", id)
 		return
 	}
+	if !a.GivesUp && slices.ContainsFunc(named, func(cs *chunkserver) bool { return !cs.up && !cs.leaving && w.staying(cs.class) <= 3 }) {
+		w.logf("chunkserver %d is not removed, as its machine is needed", id)
+		return
+	}
 	for _, cs := range named {
 		if last := w.lastCopy(cs); last != "" && !a.GivesUp {
 			w.fail(honest, "%v gives up %s", a, last)

@@ -164,14 +164,16 @@ func (l *leader) adopt() {
 		over, l.busy = true, false
 		if err == nil {
 			l.learn()
+			sealed := slices.Equal(known, w.state.State().Chunkservers()) // or one has registered or was removed since
 			var next []chunk.Copyset
 			if next, err = l.fleet.Resume(w.state.State(), orphans, found); len(next) > 0 {
-				l.decidedOn = l.learned
+				if l.decidedOn = l.learned; !sealed {
+					l.decidedOn = -1 // the state may refuse it, and the next pass seals again
+				}
 				l.commit(next)
 				l.learn()
 				l.tell()
 			}
-			sealed := slices.Equal(known, w.state.State().Chunkservers()) // or another process has registered since
 			if err != nil && !w.bereft && sealed && (!w.pooled || allThere) {
 				w.fail(counted, "members in sync are there, and copysets wait: %v", err)
 			}
