@@ -749,3 +749,30 @@ func TestIdleStoreReturnsIndexHoles(t *testing.T) {
 	r.reopen()
 	r.expectSound()
 }
+
+// Whole-part overwrites request a checkpoint to free the replaced slots: early if the disk has little
+// free space, and later if it has much.
+func TestReplacedSlotsRequestCheckpoint(t *testing.T) {
+	t.Parallel()
+	for _, plenty := range []bool{false, true} {
+		r := newRig(t, func(o *Options) { o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour })
+		if !plenty {
+			r.disk.Leave(512 << 20)
+		}
+		r.save()
+		must(t, r.lockCheckpoint(t.Context())) // so that no checkpoint satisfies the request
+		r.demandCheckpoint()
+		for len(r.due) > 0 { // until the checkpoint goroutine waits for the lock
+			time.Sleep(time.Millisecond)
+		}
+		data := filled(chunk.PartBlocks, 1)
+		for range maxUnreferencedSlots + 1 {
+			r.apply(writeOp(ref10, 1, 0, data))
+		}
+		if requested := len(r.due) > 0; requested == plenty {
+			t.Errorf("with plenty of space: %t; checkpoint requested: %t", plenty, requested)
+		}
+		r.unlockCheckpoint()
+		must(t, r.Close())
+	}
+}
