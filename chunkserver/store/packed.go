@@ -61,8 +61,7 @@ const (
 	maxBatchBytes = 8 << 20
 	// maxDirtyBytes is the memory of unsaved index records at which a checkpoint is due.
 	maxDirtyBytes = 96 << 20
-	// maxTxBytes is the same for the database pages that the checkpoint rewrites. Random writes reach it
-	// only with terabytes of data.
+	// maxTxBytes is the same for the database pages that the checkpoint rewrites.
 	maxTxBytes = 48 << 20
 )
 

@@ -174,8 +174,8 @@ func (b *Buffer) opened() int {
 	return len(b.open)
 }
 
-// Wait ends the pacing of the last closed batch, waits for its write, and returns its error. After an error the
-// Buffer must not be written again.
+// Wait ends the pacing of the last closed batch, waits for its write, and returns its error.
+// After an error the Buffer must not be written again.
 func (b *Buffer) Wait() error {
 	b.mu.RLock()
 	done, hurry := b.done, b.hurry
