@@ -290,8 +290,8 @@ func (slowExports) Open(ctx context.Context, _ string) (Device, error) {
 }
 
 // If opening an export times out, the client gets an error reply before it is disconnected.
+// The test is not parallel, because its bubble would run the deferred tasks of other tests.
 func TestOpenTimeout(t *testing.T) {
-	t.Parallel()
 	limits := (&Server{Exports: slowExports{twoExports(t)}, handshakeTimeout: time.Second}).withDefaults()
 	for range 50 { // with equal timeouts, the reply would only sometimes lose the race
 		synctest.Test(t, func(t *testing.T) {

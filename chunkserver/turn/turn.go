@@ -5,6 +5,9 @@
 //
 // A goroutine that defers a task must call [End] before it blocks on anything that may depend on
 // that task.
+//
+// End runs the tasks of the whole process. A test that reaches End in a synctest bubble must
+// therefore not run in parallel with other tests.
 package turn
 
 import "sync/atomic"
