@@ -44,6 +44,7 @@ func TestDisaster(t *testing.T) {
 	m.on(ctx, "10.0.0.1", `(echo write -P 7 0 1M; systemctl restart localsnap-node; echo read -P 7 0 1M) |
 		qemu-io -f raw 'nbd+unix:///?socket=/run/disk.sock'`)
 
+	m.on(ctx, "10.0.0.1", "mkdir /var/lib/localsnap/chunkserver2") // stands for the mounted disk
 	m.do(ctx, "scaling.md", "Add or replace a chunkserver")
 	m.await(ctx, yours, commander+"test $(localsnap chunkserver list | grep -c connected) = 5")
 	fill()
