@@ -40,7 +40,7 @@ type Presence struct {
 	// the other disks of its class. Both are 0 for other disks.
 	Latency, UsualLatency time.Duration
 
-	// Hung is how long a write has waited for a disk that counts as failed, or 0.
+	// Hung is how long its disk has stalled one write or each of several, from about 15 s on.
 	Hung time.Duration
 
 	// Unreachable lists the Connected chunkservers that it cannot reach, or that cannot reach it.

@@ -128,7 +128,7 @@ type Chunkserver struct {
 	Latency      uint64 `json:",omitempty"`
 	UsualLatency uint64 `json:",omitempty"`
 
-	// Hung is how many microseconds a write has waited for a disk that counts as failed, or 0.
+	// Hung is for how many microseconds its disk has stalled one write or each of several, from about 15 s on.
 	Hung uint64 `json:",omitempty"`
 
 	// Unreachable lists connected chunkservers that this one cannot reach, or that cannot reach it.

@@ -134,7 +134,7 @@ func checkConnected(e *Evidence, c client.Chunkserver, found *findings) {
 		found.add(Problem, fmt.Sprintf("%s has sent no heartbeat for %.1f s", name(c), float64(c.Silent)/1e6), "I/O on its copysets stalls or fails over to the other replicas.",
 			handAt(c, "check its disk, network and load: journalctl -u localsnap-chunkserver"))
 	case c.Hung > 0:
-		found.add(Problem, fmt.Sprintf("the disk of %s has not completed a write for %.0f s", name(c), float64(c.Hung)/1e6), "Writes wait on the copysets that cannot continue without it.",
+		found.add(Problem, fmt.Sprintf("the disk of %s has stalled writes for %.0f s", name(c), float64(c.Hung)/1e6), "Writes wait on the copysets that cannot continue without it.",
 			disk(c, "dmesg; "))
 	case c.Draining && c.Copysets == 0 && !c.Awaited && !e.needed(c):
 		found.add(Note, name(c)+" is drained", "It can be removed.", to(Stop, c), to(Remove, c))

@@ -62,6 +62,7 @@ const (
 type diskWatch struct {
 	roundSeen time.Time     // when the round in progress was first reported
 	stalled   time.Duration // how long it had lasted at the last heartbeat
+	earlier   time.Duration // how long the consecutive stalled rounds before it lasted
 	busyUntil time.Time
 
 	base    wire.DiskLoad // counters at the start of the next sample
@@ -89,6 +90,11 @@ func (f *Fleet) watchDisk(s *Session, before wire.DiskLoad) {
 	d, load, now := &s.disk, s.Sign.Disk, s.lastContact
 	if !load.Pending || !before.Pending || load.Rounds != before.Rounds {
 		d.roundSeen = now
+		if d.stalled >= stalledAfter && load.Rounds-before.Rounds == 1 {
+			d.earlier += d.stalled
+		} else if load.Rounds != before.Rounds || now.After(d.busyUntil) {
+			d.earlier = 0
+		}
 	}
 	if d.stalled = f.Silent(now, d.roundSeen); d.stalled >= busyAfter {
 		d.busyUntil = now.Add(busyMemory)
@@ -177,6 +183,15 @@ func (f *Fleet) diskStatus(now time.Time, s *Session) diskStatus {
 		d.evicted = now.Before(record.eviction.ends)
 	}
 	return d
+}
+
+// lastingStall returns how long a disk has kept writes waiting, in one round or in consecutive stalled
+// ones. It returns 0 unless a single round of that length would count as hung.
+func (s *Session) lastingStall() time.Duration {
+	if d := s.disk.earlier + s.disk.stalled; s.Sign.Disk.Pending && d >= stalledAfter+hungAfter {
+		return d
+	}
+	return 0
 }
 
 // unreachable returns the peers that a chunkserver reports as silent, except those whose disks

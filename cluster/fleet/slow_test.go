@@ -142,20 +142,31 @@ func TestSlowDiskOfTwo(t *testing.T) {
 	})
 }
 
-// The last two of three replicas stay in sync even if one hangs, so an operator must be told.
+// The last two of three replicas stay in sync even if one hangs or takes seconds for each write, so
+// doctor must report that disk until it recovers.
 func TestDoctorFindsHungDisk(t *testing.T) {
-	scenario(t, 1, func(w *world) {
-		w.beginOn(3, 1, 3, 1)
-		w.chunkservers[0].die()
-		w.load(resumed, nil)
-		w.chunkservers[1].slow = hanging
-		w.load(2*resumed, nil)
-		if !slices.ContainsFunc(w.examine(), func(f doctor.Finding) bool {
-			return f.Severity == doctor.Problem && strings.Contains(f.What, "has not completed a write")
-		}) {
-			w.fail(told, "doctor finds %+v", w.examine())
-		}
-	})
+	for _, latency := range []time.Duration{hanging, 8 * time.Second} {
+		t.Run(latency.String(), func(t *testing.T) {
+			scenario(t, 1, func(w *world) {
+				reported := func() bool {
+					return slices.ContainsFunc(w.examine(), func(f doctor.Finding) bool {
+						return f.Severity == doctor.Problem && strings.Contains(f.What, "has stalled writes")
+					})
+				}
+				w.beginOn(3, 1, 3, 1)
+				w.chunkservers[0].die()
+				w.load(resumed, nil)
+				w.chunkservers[1].slow = latency
+				if !w.load(2*resumed, reported) {
+					w.fail(told, "doctor finds %+v", w.examine())
+				}
+				w.chunkservers[1].slow = baseline
+				if w.load(resumed, nil); latency != hanging && w.load(resumed, reported) {
+					w.fail(truthful, "after the disk has recovered, doctor finds %+v", w.examine())
+				}
+			})
+		})
+	}
 }
 
 func TestTwoSlowDisks(t *testing.T) {

@@ -252,7 +252,7 @@ type Presence struct {
 	// of the other disks of its class. Both are 0 for other disks.
 	Latency, UsualLatency time.Duration
 
-	// Hung is how long a write has waited for a disk that counts as failed, or 0.
+	// Hung is how long its disk has stalled one write or each of several, from about 15 s on.
 	Hung time.Duration
 
 	Unreachable []chunk.ChunkserverID // present chunkservers from which it is partitioned, in either direction
@@ -271,8 +271,8 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 		if seen.disk.demoted {
 			p.Latency, p.UsualLatency = f.slowDisks[id].latency, f.slowDisks[id].usual
 		}
-		if seen.disk.hung {
-			p.Hung = p.disk.stalled
+		if p.Present {
+			p.Hung = p.lastingStall()
 		}
 		if p.Session == nil {
 			p.Unheard = f.lastContact[id].IsZero() && f.metadata(id).Away == 0 && seen.standing != failed
