@@ -114,7 +114,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "spare room that writes wait for", File: "../../chunkserver/resync/room.go",
 		Old: "if awaited {", New: "if false {"},
 	{Name: "leave disks as they are that are full of what is gone", File: "plan.go",
-		Old: "if !ok && p.writesBlocked(config) {", New: "if false {"},
+		Old: "if !ok && p.writesBlocked(config) {", New: "if false {", By: "TestLastCopyAmongFullDisks"},
 	{Name: "try again and again who runs full", File: "decide.go",
 		Old: "(seen.disk.evicted || o.refuses(m.Chunkserver, config.ID))", New: "seen.disk.evicted"},
 	{Name: "wait for better copies than there will be", File: "adopt.go",
