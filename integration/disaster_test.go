@@ -51,7 +51,7 @@ func TestDisaster(t *testing.T) {
 	m.do(ctx, "disaster-recovery.md", "Back up")
 	fill()
 
-	m.on(ctx, yours, commander+"localsnap node token early --address 10.0.0.10 >/mnt/backup/token")
+	m.on(ctx, yours, commander+"localsnap node token early --address 10.0.0.10 | ssh root@10.0.0.2 'cat >/mnt/backup/token'")
 	m.loseServers("10.0.0.2", "10.0.0.3")
 	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node") // waits for a cluster to join
 	m.do(ctx, "disaster-recovery.md", "One server is left")
