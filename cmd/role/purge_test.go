@@ -226,7 +226,7 @@ func TestJobsOutliveLeaders(t *testing.T) {
 	for i := range *depositions {
 		clone := fmt.Sprint("/c", i)
 		v.snapshot("/v", "scrap")
-		v.fill("/v", i, 2, 2)
+		v.fill("/v", i%(n-1), 2, 2)
 		v.clone("/v", "kept", clone)
 		v.fill(clone, n, 1, 3)
 		v.detach(clone)
@@ -250,7 +250,7 @@ func TestJobsOutliveLeaders(t *testing.T) {
 		v.holds("/v", "kept", 0, n, 1)
 	}
 	last := fmt.Sprint("/c", *depositions-1)
-	v.taken("with the volume, its snapshot, and the last clone, which has the same data", n+*depositions+1+1)
+	v.taken("with the volume, its snapshot, and the last clone, which has the same data", n+min(*depositions+1, n)+1)
 	v.delete(last)
 	v.deleteSnapshot("/v", "kept")
 	v.gone("/v", "kept")
