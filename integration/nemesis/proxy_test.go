@@ -3,6 +3,7 @@ package nemesis
 import (
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -18,7 +19,8 @@ type proxy struct {
 	conns    sync.WaitGroup
 
 	mu      sync.Mutex
-	ups     []net.Conn
+	ups     []net.Conn    // to the chunkserver
+	downs   []net.Conn    // from the gateway
 	held    int           // bytes currently buffered
 	holding bool          // whether the gateway's traffic is being buffered
 	release chan struct{} // closed to release the buffered traffic
@@ -60,7 +62,7 @@ func (p *proxy) accept() {
 			continue
 		}
 		p.mu.Lock()
-		p.ups = append(p.ups, down, up)
+		p.ups, p.downs = append(p.ups, up), append(p.downs, down)
 		p.mu.Unlock()
 		p.conns.Go(func() { p.forward(up.(*net.TCPConn), down) })
 		p.conns.Go(func() {
@@ -158,7 +160,7 @@ func (p *proxy) letGo() {
 func (p *proxy) closeAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, c := range p.ups {
+	for _, c := range slices.Concat(p.ups, p.downs) {
 		c.Close()
 	}
 }
@@ -169,6 +171,11 @@ func (p *proxy) deliver() {
 	p.t.Helper()
 	p.listener.Close()
 	p.letGo()
+	p.mu.Lock()
+	for _, down := range p.downs {
+		down.SetReadDeadline(time.Now()) // a paused gateway does not close an idle connection
+	}
+	p.mu.Unlock()
 	read := make(chan struct{})
 	go func() { p.conns.Wait(); close(read) }()
 	select {
