@@ -63,10 +63,12 @@ func TestResyncIsIncremental(t *testing.T) {
 	}
 }
 
-// A resync less than doubles write latency.
+// With an operator's limit, a resync less than doubles write latency. Without one, it would end
+// within its first second, in which it does not yield to clients.
 func TestResyncWriteLatency(t *testing.T) {
 	needLong(t)
 	f := startFleet(t, layout{chunkservers: 3, gateways: 1})
+	f.cli("chunkserver limit --rebuild 16M")
 	const oldVolume = "/old"
 	f.createVolume(oldVolume)
 	f.createVolume(stampsVolume)
