@@ -41,7 +41,8 @@ func (w *world) duplicate(cs *chunkserver, begin func(end func())) {
 		if l.fleet.Sessions()[id] != original {
 			return // the original has disconnected, so this would be an ordinary restart
 		}
-		if w.now-cs.heard < time.Second && cs.session == original {
+		// A paused original may still be heard, through a delayed heartbeat of an earlier session.
+		if w.now-cs.heard < time.Second && cs.session == original && cs.frozen <= w.now {
 			w.fail(unique, "a copy of chunkserver %d is admitted %v after its last heartbeat", id, w.now-cs.heard)
 		}
 		registration, _ := fleet.Admit(w.state.State(), cluster, store, said)
