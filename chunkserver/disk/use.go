@@ -27,16 +27,20 @@ func (d Disk) inUse(users ...string) error {
 // count, and neither do its copies that an unmount propagates to.
 //
 // A container that is starting has a copy of every mount of the machine until it changes its
-// root, so mounts in other namespaces get a moment to disappear.
+// root, so mounts in other namespaces get a moment to disappear. Programs such as udev and mount
+// open devices briefly to probe them, so any other user must be seen twice in a row.
 func (d Disk) checkUnused(ctx context.Context) error {
+	var previous []string
 	for try := 1; ; try++ {
 		users, foreign, err := d.users()
 		if err != nil || len(users)+len(foreign) == 0 {
 			return err
 		}
-		if len(users) > 0 || try == busyTries || sleep.For(ctx, busyPause) != nil {
+		lasting := slices.ContainsFunc(users, func(user string) bool { return slices.Contains(previous, user) })
+		if lasting || try == busyTries || sleep.For(ctx, busyPause) != nil {
 			return d.inUse(append(foreign, users...)...)
 		}
+		previous = users
 	}
 }
 
