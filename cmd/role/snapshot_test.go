@@ -80,7 +80,9 @@ type slowLink struct {
 func (l slowLink) Write(p []byte) (int, error) {
 	l.held.RLock()
 	defer l.held.RUnlock()
-	return l.Conn.Write(p)
+	// The race detector records the read only after the system call. The reply may have arrived by
+	// then, and the caller may be reusing p.
+	return l.Conn.Write(bytes.Clone(p))
 }
 
 // A snapshot of a volume that is being written is one point in time and excludes writes sent after
