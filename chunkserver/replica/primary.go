@@ -368,7 +368,7 @@ func (c *Core) Idle() bool {
 			return false
 		}
 	}
-	return !c.suspect && l.idle == 0 && c.durable == c.tail.last()
+	return !c.suspect && !l.missingEntry && l.idle == 0 && c.durable == c.tail.last()
 }
 
 // tick sends the commit point to peers that have not received it with an entry, and detects members
