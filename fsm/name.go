@@ -3,7 +3,8 @@ package fsm
 import (
 	"cmp"
 	"strings"
-	"unicode"
+
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // The API, the command line and the gateway apply the checks in this file to new names. Commands do
@@ -12,9 +13,7 @@ import (
 
 // Visible reports whether r is visible when printed. Invisible characters can make a name look like
 // another one, or disguise the rest of a line.
-func Visible(r rune) bool {
-	return unicode.IsPrint(r) && !unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
-}
+func Visible(r rune) bool { return quote.Visible(r) }
 
 // CheckNewPath validates the path of a new volume or directory. Only the last element is checked
 // for invisible characters, because the parent directories already exist.

@@ -278,9 +278,9 @@ func (c *attachedCmd) Run() error {
 		shown[i] = shownDisk(d)
 	}
 	return show(c.out, c.JSON, shown, func(w io.Writer) error {
-		return table(w, "VOLUME\tDEVICE\tSIZE\tMOUNTED AT\tSTATE", len(shown), func(i int) string {
+		return table(w, "VOLUME\tDEVICE\tSIZE\tMOUNTED AT\tSTATE", len(shown), func(i int) row {
 			d := shown[i]
-			return fmt.Sprintf("%s\t%s\t%s\t%s\t%s", d.Volume, dash(d.Device), bytesize.Text(d.Size), dash(d.Mount), d.State)
+			return row{d.Volume, dash(d.Device), bytesize.Text(d.Size), dash(d.Mount), d.State}
 		})
 	})
 }

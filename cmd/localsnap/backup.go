@@ -281,9 +281,9 @@ func (c *backupList) Run(ctx context.Context, k *kong.Context) error {
 		}
 	}
 	err = show(c.out, c.JSON, list, func(w io.Writer) error {
-		return table(w, "BACKUP\tSIZE\tDATA\tSENT\tOWNER", len(list), func(i int) string {
+		return table(w, "BACKUP\tSIZE\tDATA\tSENT\tOWNER", len(list), func(i int) row {
 			b := list[i]
-			return fmt.Sprintf("%s\t%s\t%s\t%s\t%s", b.Backup, bytesize.Text(b.Size), bytesize.About(b.Data), bytesize.About(b.Sent), b.User)
+			return row{b.Backup, bytesize.Text(b.Size), bytesize.About(b.Data), bytesize.About(b.Sent), b.User}
 		})
 	})
 	return errors.Join(err, c.adviseUnreadable(damaged))
@@ -402,8 +402,8 @@ func (c *backupRestore) showMissing(a *access, damage *backup.DamageError) error
 		Missing      []backup.Range
 	}{damage.Backup.String(), cmp.Or(c.ToFile, c.Volume), damage.Missing}
 	return show(a.out, a.JSON, report, func(w io.Writer) error {
-		return table(w, "MISSING OFFSET\tLENGTH", len(report.Missing), func(i int) string {
-			return fmt.Sprintf("%d\t%d", report.Missing[i].Offset, report.Missing[i].Length)
+		return table(w, "MISSING OFFSET\tLENGTH", len(report.Missing), func(i int) row {
+			return row{report.Missing[i].Offset, report.Missing[i].Length}
 		})
 	})
 }

@@ -101,12 +101,12 @@ func (a *access) showResults(results []transfer.Result, err error, totals string
 		for i, o := range outcomes {
 			summary[i] = fmt.Sprintf("%d %s", counts[o], o)
 		}
-		err := table(w, "VOLUME\tRESULT\tBACKUP\tNOTE", len(results), func(i int) string {
+		err := table(w, "VOLUME\tRESULT\tBACKUP\tNOTE", len(results), func(i int) row {
 			r, at := results[i], "-"
 			if !r.Time.IsZero() {
 				at = r.Time.Format(time.RFC3339)
 			}
-			return fmt.Sprintf("%s\t%s\t%s\t%s", r.Volume, r.Outcome, at, cmp.Or(strings.Join(strings.Fields(r.Note), " "), "-"))
+			return row{r.Volume, r.Outcome, at, cmp.Or(strings.Join(strings.Fields(r.Note), " "), "-")}
 		})
 		fmt.Fprintln(w, plain(cmp.Or(strings.Join(summary, ", "), "no volumes")+totals))
 		return err

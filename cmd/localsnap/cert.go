@@ -138,13 +138,13 @@ func showCertificates(k *kong.Context, dir string, asJSON bool) error {
 		}
 	}
 	return show(k.Stdout, asJSON, all, func(w io.Writer) error {
-		return table(w, "FILE\tOF\tHOSTS\tUNTIL\tSERIAL NUMBER", len(all), func(i int) string {
+		return table(w, "FILE\tOF\tHOSTS\tUNTIL\tSERIAL NUMBER", len(all), func(i int) row {
 			c := all[i]
 			until := c.Until.Format(time.DateOnly)
 			if time.Now().After(c.Until) {
 				until += " (expired)"
 			}
-			return fmt.Sprintf("%s\t%s\t%s\t%s\t%s", c.File, word(c.Holder.String()), word(strings.Join(c.Hosts, ",")), until, c.Serial)
+			return row{c.File, c.Holder.String(), strings.Join(c.Hosts, ","), until, c.Serial}
 		})
 	})
 }

@@ -125,7 +125,7 @@ func (c *chunkserverList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(reply.Chunkservers, func(w io.Writer) error {
-		return table(w, "ID\tADDRESS\tHOST\tSTATE\tSEEN\tCOPYSETS\tPRIMARIES\tUSED\tFREE\tCLASS", len(reply.Chunkservers), func(i int) string {
+		return table(w, "ID\tADDRESS\tHOST\tSTATE\tSEEN\tCOPYSETS\tPRIMARIES\tUSED\tFREE\tCLASS", len(reply.Chunkservers), func(i int) row {
 			s := reply.Chunkservers[i]
 			host, used, free := cmp.Or(s.Host, "-"), "-", "-"
 			if s.Zone != "" {
@@ -136,8 +136,7 @@ func (c *chunkserverList) Run(ctx context.Context, a *access) error {
 				seen, unit = s.Silent, time.Millisecond
 				used, free = bytesize.About(s.Used), bytesize.About(s.Free)
 			}
-			return fmt.Sprintf("%d\t%s\t%s\t%s\t%v ago\t%d\t%d\t%s\t%s\t%s",
-				s.ID, s.Address, host, chunkserverState(s), lasting(seen, unit), s.Copysets, s.Primaries, used, free, cmp.Or(s.Class, fsm.DefaultClass))
+			return row{s.ID, s.Address, host, chunkserverState(s), fmt.Sprint(lasting(seen, unit), " ago"), s.Copysets, s.Primaries, used, free, cmp.Or(s.Class, fsm.DefaultClass)}
 		})
 	})
 }

@@ -54,10 +54,10 @@ func (c *clusterStatus) Run(ctx context.Context, a *access) error {
 }
 
 func printServers(w io.Writer, servers []client.Server) error {
-	return table(w, "ID\tADDRESS\tROLE\tSTATE\tHEARD LEADER\tAPPLIED\tBEHIND\tVERSION", len(servers), func(i int) string {
+	return table(w, "ID\tADDRESS\tROLE\tSTATE\tHEARD LEADER\tAPPLIED\tBEHIND\tVERSION", len(servers), func(i int) row {
 		s := servers[i]
 		if !s.Connected {
-			return fmt.Sprintf("%s\t%s\t%s\tdoes not answer\t-\t-\t-\t-", s.ID, s.Address, s.Role)
+			return row{s.ID, s.Address, s.Role, "does not answer", "-", "-", "-", "-"}
 		}
 		state, heard := "healthy", "-"
 		if !s.Healthy {
@@ -66,7 +66,7 @@ func printServers(w io.Writer, servers []client.Server) error {
 		if s.Role != client.ServerLeader {
 			heard = (time.Duration(s.Silent) * time.Microsecond).Round(time.Millisecond).String() + " ago"
 		}
-		return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%d\t%d\t%s", s.ID, s.Address, s.Role, state, heard, s.Applied, s.Behind, s.Version)
+		return row{s.ID, s.Address, s.Role, state, heard, s.Applied, s.Behind, s.Version}
 	})
 }
 

@@ -186,9 +186,9 @@ func (c *copysetVerify) Run(ctx context.Context, a *access) error {
 }
 
 func printCopysets(w io.Writer, sets []client.Copyset) error {
-	return table(w, "COPYSET\tEPOCH\tCHUNKSERVERS\tCOPIES\tPOOL", len(sets), func(i int) string {
+	return table(w, "COPYSET\tEPOCH\tCHUNKSERVERS\tCOPIES\tPOOL", len(sets), func(i int) row {
 		s := sets[i]
-		return fmt.Sprintf("%d\t%d\t%s\t%s\t%s", s.ID, s.Epoch, membersText(s), copiesText(s.Copies), cmp.Or(s.Pool, fsm.DefaultPool))
+		return row{s.ID, s.Epoch, membersText(s), copiesText(s.Copies), cmp.Or(s.Pool, fsm.DefaultPool)}
 	})
 }
 

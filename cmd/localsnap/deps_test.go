@@ -116,10 +116,14 @@ var imports = map[string][]string{
 	"integration/internal/scale": {"api/bytesize", "chunkserver", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/wire"},
 	"integration/mutants":        {},
 	"integration/nemesis":        {},
+	"internal/quote":             {},
 }
 
+// everywhere is the package that needs no entry in the lists above, because any package may suggest a command.
+const everywhere = "internal/quote"
+
 // order lists the top-level folders from the bottom up. A package may not import from a later one.
-var order = []string{"chunkserver", "fsm", "cluster", "api", "cmd", "integration"}
+var order = []string{"internal", "chunkserver", "fsm", "cluster", "api", "cmd", "integration"}
 
 // upward lists the imports that violate order. Released packages cannot move, so these remain.
 // Do not add to the list.
@@ -206,7 +210,7 @@ func TestImports(t *testing.T) {
 			t.Errorf("package %s is missing from the imports table", name)
 		}
 		for _, imported := range pkg.Imports {
-			if ours, ok := strings.CutPrefix(imported, module); ok && !slices.Contains(allowed, ours) {
+			if ours, ok := strings.CutPrefix(imported, module); ok && ours != everywhere && !slices.Contains(allowed, ours) {
 				t.Errorf("%s must not import %s", name, ours)
 			}
 		}

@@ -55,7 +55,7 @@ func (c *snapshotDiff) Run(ctx context.Context, a *access) error {
 }
 
 func printRanges(w io.Writer, list []client.Range) error {
-	return table(w, "OFFSET\tLENGTH", len(list), func(i int) string {
-		return fmt.Sprintf("%d\t%d", list[i].Offset, list[i].Length)
+	return table(w, "OFFSET\tLENGTH", len(list), func(i int) row {
+		return row{list[i].Offset, list[i].Length}
 	})
 }

@@ -347,9 +347,9 @@ func (*nodeList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(reply.Machines, func(w io.Writer) error {
-		return table(w, "NAME\tSTATE\tROLES\tADDRESSES\tUNTIL", len(reply.Machines), func(i int) string {
+		return table(w, "NAME\tSTATE\tROLES\tADDRESSES\tUNTIL", len(reply.Machines), func(i int) row {
 			m := reply.Machines[i]
-			return fmt.Sprintf("%s\t%s\t%s\t%s\t%s", m.Name, m.State, strings.Join(m.Roles, ","), strings.Join(m.Addresses, ","), timeText(m.Expires))
+			return row{m.Name, m.State, strings.Join(m.Roles, ","), strings.Join(m.Addresses, ","), timeText(m.Expires)}
 		})
 	})
 }

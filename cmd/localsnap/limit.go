@@ -134,7 +134,7 @@ func (c *quotaList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(reply.Quotas, func(w io.Writer) error {
-		return table(w, "USER\tHAS\tMAY HAVE\tTAKES\tMAY TAKE", len(reply.Quotas), func(i int) string {
+		return table(w, "USER\tHAS\tMAY HAVE\tTAKES\tMAY TAKE", len(reply.Quotas), func(i int) row {
 			q := reply.Quotas[i]
 			most := "-"
 			if q.MaxSize > 0 {
@@ -148,7 +148,7 @@ func (c *quotaList) Run(ctx context.Context, a *access) error {
 			if q.Used != nil {
 				takes = bytesize.About(*q.Used)
 			}
-			return fmt.Sprintf("%s\t%s\t%s\t%s\t%s", q.User, bytesize.Text(q.Size), most, takes, mostTaken)
+			return row{q.User, bytesize.Text(q.Size), most, takes, mostTaken}
 		})
 	})
 }

@@ -84,11 +84,11 @@ func printLoss(w io.Writer, request client.AcceptLossRequest, reply client.LossR
 	if len(reply.Volumes) == 0 {
 		return nil
 	}
-	return table(w, "VOLUME\tUSER\tAFFECTED SNAPSHOTS", len(reply.Volumes), func(i int) string {
+	return table(w, "VOLUME\tUSER\tAFFECTED SNAPSHOTS", len(reply.Volumes), func(i int) row {
 		v, snapshots := reply.Volumes[i], "-"
 		if len(v.Snapshots) > 0 {
 			snapshots = strings.Join(v.Snapshots, ", ")
 		}
-		return fmt.Sprintf("%s\t%s\t%s", plain(v.File), plain(v.User), plain(snapshots))
+		return row{v.File, v.User, snapshots}
 	})
 }

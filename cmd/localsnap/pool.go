@@ -105,12 +105,12 @@ func (c *poolList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(reply.Pools, func(w io.Writer) error {
-		return table(w, "POOL\tCLASS\tREPLICAS\tCHUNKSERVERS\tCOPYSETS\tUSED\tFREE\tHEALTH", len(reply.Pools), func(i int) string {
-			p, details := reply.Pools[i], "-\t-\t-"
+		return table(w, "POOL\tCLASS\tREPLICAS\tCHUNKSERVERS\tCOPYSETS\tUSED\tFREE\tHEALTH", len(reply.Pools), func(i int) row {
+			p, details := reply.Pools[i], row{"-", "-", "-"}
 			if p.Chunkservers+p.Copysets > 0 {
-				details = fmt.Sprintf("%d\t%d\t%s", p.Chunkservers, p.Copysets, poolUsed(p))
+				details = row{p.Chunkservers, p.Copysets, poolUsed(p)}
 			}
-			return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", p.Name, cmp.Or(p.Class, fsm.DefaultClass), p.Replicas, details, bytesize.About(p.Free), poolState(p))
+			return slices.Concat(row{p.Name, cmp.Or(p.Class, fsm.DefaultClass), p.Replicas}, details, row{bytesize.About(p.Free), poolState(p)})
 		})
 	})
 }

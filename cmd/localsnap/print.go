@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 	"unicode/utf16"
@@ -14,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // show prints value as JSON if asJSON is set, and calls text otherwise.
@@ -28,7 +28,7 @@ func show(w io.Writer, asJSON bool, value any, text func(io.Writer) error) error
 	if err := encoder.Encode(value); err != nil {
 		return err
 	}
-	_, err := io.WriteString(w, escape(b.String(), func(r rune) (escaped string) {
+	_, err := io.WriteString(w, quote.Escape(b.String(), func(r rune) (escaped string) {
 		for _, unit := range utf16.Encode([]rune{r}) {
 			escaped += fmt.Sprintf(`\u%04x`, unit)
 		}
@@ -37,46 +37,12 @@ func show(w io.Writer, asJSON bool, value any, text func(io.Writer) error) error
 	return err
 }
 
-// Names are untrusted. Control and invisible characters in them could move the cursor,
-// reverse the text direction or disguise one name as another, so all output escapes
-// them: use plain for sentences, word for a name on its own, and argument for a name
-// in a suggested command.
+// Names are untrusted, so all output escapes them: use plain for sentences, word for a name on its own,
+// and argument for a name in a suggested command.
 
-// plain escapes the invisible characters in text, except newlines.
-func plain(text string) string { return escape(text, inShell) }
-
-// word returns name in the shell's $'...' quoting if it contains invisible characters
-// or leading or trailing space, and unchanged otherwise.
-func word(name string) string {
-	if strings.TrimSpace(name) == name && plain(name) == name && !strings.Contains(name, "\n") {
-		return name
-	}
-	return "$'" + plain(strings.NewReplacer(`\`, `\\`, `'`, `\'`, "\n", `\n`).Replace(name)) + "'"
-}
-
-// argument quotes name, if necessary, for use in a shell command.
-func argument(name string) string {
-	if seen := word(name); seen != name || !strings.ContainsAny(name, " '\"\\$`!*?[](){}<>|&;#~") {
-		return seen
-	}
-	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
-}
-
-// inShell returns the escape sequence for r inside $'...'.
-func inShell(r rune) string { return strings.Trim(strconv.QuoteRuneToASCII(r), "'") }
-
-// escape replaces each invisible character r, except newline, with as(r).
-func escape(text string, as func(rune) string) string {
-	var b strings.Builder
-	for _, r := range text {
-		if r == '\n' || fsm.Visible(r) {
-			b.WriteRune(r)
-		} else {
-			b.WriteString(as(r))
-		}
-	}
-	return b.String()
-}
+func plain(text string) string    { return quote.Text(text) }
+func word(name string) string     { return quote.Word(name) }
+func argument(name string) string { return quote.Argument(name) }
 
 // timeText formats an API timestamp in the local time zone.
 func timeText(micros uint64) string {
@@ -127,7 +93,7 @@ func printVolumes(w io.Writer, files []client.FileInfo) error {
 			header, optional = header+"\t"+column.header, append(optional, column.text)
 		}
 	}
-	return table(w, header, len(files), func(i int) string {
+	return table(w, header, len(files), func(i int) row {
 		f := files[i]
 		size, state := bytesize.Text(f.FileLength), volumeState(f)
 		if f.Type == client.Directory {
@@ -137,15 +103,15 @@ func printVolumes(w io.Writer, files []client.FileInfo) error {
 		if f.Space != nil {
 			takes = bytesize.About(f.Space.Used)
 		}
-		row := fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s", f.File, size, state, f.User, timeText(f.Time), scheduleText(f.Schedule), takes)
+		cells := row{f.File, size, state, f.User, timeText(f.Time), scheduleText(f.Schedule), takes}
 		for _, text := range optional {
 			if f.Type == client.Directory {
-				row += "\t-"
+				cells = append(cells, "-")
 			} else {
-				row += "\t" + text(f)
+				cells = append(cells, text(f))
 			}
 		}
-		return row
+		return cells
 	})
 }
 
@@ -178,13 +144,13 @@ func owners(holds []client.Hold) string {
 }
 
 func printSnapshots(w io.Writer, list []client.Snapshot) error {
-	return table(w, "SNAPSHOT\tSIZE\tSTATE\tOWNER\tCREATED\tUUID\tMADE BY", len(list), func(i int) string {
+	return table(w, "SNAPSHOT\tSIZE\tSTATE\tOWNER\tCREATED\tUUID\tMADE BY", len(list), func(i int) row {
 		s := list[i]
 		maker := s.MadeBy
 		if maker == client.ByUser {
 			maker = "user"
 		}
-		return fmt.Sprintf("%s@%s\t%s\t%s\t%s\t%s\t%s\t%s", s.File, s.Name, bytesize.Text(s.FileLength), snapshotState(s), s.User, timeText(s.Time), s.UUID, maker)
+		return row{s.File + "@" + s.Name, bytesize.Text(s.FileLength), snapshotState(s), s.User, timeText(s.Time), s.UUID, maker}
 	})
 }
 
@@ -212,8 +178,8 @@ func taskState(t client.TaskInfo) string {
 }
 
 func printTasks(w io.Writer, list []client.TaskInfo) error {
-	return table(w, "UUID\tTASK\tVOLUME\tSOURCE\tSTATE\tUSER\tBEGUN", len(list), func(i int) string {
+	return table(w, "UUID\tTASK\tVOLUME\tSOURCE\tSTATE\tUSER\tBEGUN", len(list), func(i int) row {
 		t := list[i]
-		return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s", t.UUID, taskType(t.TaskType), t.File, cmp.Or(t.SrcName, t.Src), taskState(t), t.User, timeText(t.Time))
+		return row{t.UUID, taskType(t.TaskType), t.File, cmp.Or(t.SrcName, t.Src), taskState(t), t.User, timeText(t.Time)}
 	})
 }

@@ -71,13 +71,13 @@ func (c *reservationList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(list, func(w io.Writer) error {
-		return table(w, "EXPORT\tVOLUME\tMACHINE\tFOR\tSINCE\tSTATE", len(list), func(i int) string {
+		return table(w, "EXPORT\tVOLUME\tMACHINE\tFOR\tSINCE\tSTATE", len(list), func(i int) row {
 			r := list[i]
 			volume := r.File
 			if r.Name != "" {
 				volume += "@" + r.Name
 			}
-			return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s", r.Export(), volume, r.Machine, r.Purpose, timeText(r.Time), stateOf(r))
+			return row{r.Export(), volume, r.Machine, r.Purpose, timeText(r.Time), stateOf(r)}
 		})
 	})
 }

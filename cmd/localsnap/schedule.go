@@ -90,7 +90,7 @@ func (c *scheduleList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(list, func(w io.Writer) error {
-		return table(w, "VOLUME\tEVERY\tKEEP\tLAST RUN\tNEXT RUN\tSTATE", len(list), func(i int) string {
+		return table(w, "VOLUME\tEVERY\tKEEP\tLAST RUN\tNEXT RUN\tSTATE", len(list), func(i int) row {
 			s := list[i]
 			last, state := "-", "on time"
 			if s.Last > 0 {
@@ -102,7 +102,7 @@ func (c *scheduleList) Run(ctx context.Context, a *access) error {
 			if s.Trouble != "" {
 				state += ": " + s.Trouble
 			}
-			return fmt.Sprintf("%s\t%v\t%s\t%s\t%s\t%s", s.File, interval(s.Every), s.Keep, last, timeText(s.Next), state)
+			return row{s.File, interval(s.Every), s.Keep, last, timeText(s.Next), state}
 		})
 	})
 }

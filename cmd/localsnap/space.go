@@ -61,13 +61,13 @@ func (c *volumeSpace) Run(ctx context.Context, a *access) error {
 }
 
 func printSpace(w io.Writer, path string, list []client.SnapshotSpace) error {
-	return table(w, "SNAPSHOT\tHAS\tFREES\tCURRENT\tCLONES\tCREATED", len(list), func(i int) string {
+	return table(w, "SNAPSHOT\tHAS\tFREES\tCURRENT\tCLONES\tCREATED", len(list), func(i int) row {
 		s := list[i]
 		name := path + "@" + s.Name
 		if s.Name == "" {
 			name = "(for a clone)"
 		}
-		return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%s", name, bytesize.About(s.Used), bytesize.About(s.Free()), bytesize.About(s.Current), s.Clones, timeText(s.Time))
+		return row{name, bytesize.About(s.Used), bytesize.About(s.Free()), bytesize.About(s.Current), s.Clones, timeText(s.Time)}
 	})
 }
 

@@ -138,26 +138,26 @@ func (r *storeReport) print(w io.Writer) error {
 	fmt.Fprintf(w, "store %s of %s, version %d, with %s of data\n", r.Store, cluster, r.Version, mebibytes(r.Data))
 	fmt.Fprintf(w, "journal segments %d to %d of %s each, %d spare; %d records since the last checkpoint, replayed in memory\n\n",
 		j.First, j.Last, mebibytes(uint64(j.SegmentBytes)), j.Spares, j.Pending)
-	err := table(w, "VOLUME\tCHUNKS\tLAYERS\tDATA\tZEROS", len(r.Volumes), func(i int) string {
+	err := table(w, "VOLUME\tCHUNKS\tLAYERS\tDATA\tZEROS", len(r.Volumes), func(i int) row {
 		v := r.Volumes[i]
-		return fmt.Sprintf("%d\t%d\t%d\t%s\t%s", v.Volume, v.Chunks, v.Layers, mebibytes(v.Data), mebibytes(v.Zeros))
+		return row{v.Volume, v.Chunks, v.Layers, mebibytes(v.Data), mebibytes(v.Zeros)}
 	})
 	if err != nil {
 		return err
 	}
 	fmt.Fprintln(w)
-	err = table(w, "COPYSET\tEPOCH\tLAST\tCOMMITTED\tPROMISED EPOCH", len(r.Copysets), func(i int) string {
+	err = table(w, "COPYSET\tEPOCH\tLAST\tCOMMITTED\tPROMISED EPOCH", len(r.Copysets), func(i int) row {
 		c := r.Copysets[i]
-		return fmt.Sprintf("%d\t%d\t%d\t%d\t%d", c.Copyset, c.Epoch, c.Last, c.Commit, c.Promised)
+		return row{c.Copyset, c.Epoch, c.Last, c.Commit, c.Promised}
 	})
 	if err != nil {
 		return err
 	}
 	if len(r.Layers) > 0 {
 		fmt.Fprintln(w)
-		err = table(w, "VOLUME\tCHUNK\tSEQUENCE NUMBER\tDATA\tZEROS", len(r.Layers), func(i int) string {
+		err = table(w, "VOLUME\tCHUNK\tSEQUENCE NUMBER\tDATA\tZEROS", len(r.Layers), func(i int) row {
 			l := r.Layers[i]
-			return fmt.Sprintf("%d\t%d\t%d\t%s\t%s", l.Volume, l.Chunk, l.Seq, mebibytes(l.Data), mebibytes(l.Zeros))
+			return row{l.Volume, l.Chunk, l.Seq, mebibytes(l.Data), mebibytes(l.Zeros)}
 		})
 	}
 	for _, d := range r.Damage {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"fmt"
 	"io"
 	"strings"
@@ -9,34 +10,42 @@ import (
 	"golang.org/x/text/width"
 )
 
-// table prints a header and rows, both tab-separated, in aligned columns.
-func table(w io.Writer, header string, rows int, row func(i int) string) error {
+// row holds the cells of one line of a table. A cell is printed as by fmt.Sprint, and may hold any text.
+type row []any
+
+// maxAligned is the width of the widest cell that widens its column. A wider cell shifts only its own
+// row, so that one long name does not pad every line.
+const maxAligned = 160
+
+// table prints a tab-separated header and the rows that cells returns, in aligned columns.
+func table(w io.Writer, header string, rows int, cells func(i int) row) error {
 	lines := [][]string{strings.Split(header, "\t")}
 	for i := range rows {
-		cells := strings.Split(row(i), "\t")
-		for n, cell := range cells {
-			cells[n] = word(cell)
+		var line []string
+		for _, cell := range cells(i) {
+			line = append(line, word(fmt.Sprint(cell)))
 		}
-		lines = append(lines, cells)
+		lines = append(lines, line)
 	}
 	widths := make([]int, len(lines[0]))
-	for _, cells := range lines {
-		for i, cell := range cells {
-			widths[i] = max(widths[i], columns(cell))
+	for _, line := range lines {
+		for i, cell := range line {
+			if n := columns(cell); n <= maxAligned {
+				widths[i] = max(widths[i], n)
+			}
 		}
 	}
-	var text strings.Builder
-	for _, cells := range lines {
-		for i, cell := range cells {
+	text := bufio.NewWriter(w)
+	for _, line := range lines {
+		for i, cell := range line {
 			text.WriteString(cell)
-			if i < len(cells)-1 {
-				text.WriteString(strings.Repeat(" ", widths[i]-columns(cell)+2))
+			if i < len(line)-1 {
+				text.WriteString(strings.Repeat(" ", max(widths[i]-columns(cell), 0)+2))
 			}
 		}
 		text.WriteByte('\n')
 	}
-	_, err := io.WriteString(w, text.String())
-	return err
+	return text.Flush()
 }
 
 // columns returns the display width of text in terminal columns.
@@ -81,12 +90,12 @@ func (f *form) add(label string, lines ...string) {
 // print prints the labels and values in two columns.
 func (f form) print(w io.Writer) error {
 	widest := 0
-	for _, row := range f {
-		widest = max(widest, len(row.label))
+	for _, field := range f {
+		widest = max(widest, len(field.label))
 	}
 	var text strings.Builder
-	for _, row := range f {
-		fmt.Fprintf(&text, "%-*s  %s\n", widest, row.label, strings.ReplaceAll(plain(row.line), "\n", `\n`))
+	for _, field := range f {
+		fmt.Fprintf(&text, "%-*s  %s\n", widest, field.label, strings.ReplaceAll(plain(field.line), "\n", `\n`))
 	}
 	_, err := io.WriteString(w, text.String())
 	return err

@@ -89,9 +89,9 @@ func (*tokenList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(reply.Tokens, func(w io.Writer) error {
-		return table(w, "HASH\tUSER\tADMIN\tCREATED", len(reply.Tokens), func(i int) string {
+		return table(w, "HASH\tUSER\tADMIN\tCREATED", len(reply.Tokens), func(i int) row {
 			t := reply.Tokens[i]
-			return fmt.Sprintf("%.16s\t%s\t%t\t%s", t.Hash, t.User, t.Admin, timeText(t.Time))
+			return row{fmt.Sprintf("%.16s", t.Hash), t.User, t.Admin, timeText(t.Time)}
 		})
 	})
 }

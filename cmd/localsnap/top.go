@@ -126,12 +126,12 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 		err = errors.Join(err, printPoolUsage(w, o.Pools))
 	}
 	fmt.Fprintln(w)
-	err = errors.Join(err, table(w, "CHUNKSERVER\tADDRESS\tSTATE\tUSED\tFREE\t"+rateHeader, len(o.Chunkservers), func(i int) string {
+	err = errors.Join(err, table(w, "CHUNKSERVER\tADDRESS\tSTATE\tUSED\tFREE\t"+rateHeader, len(o.Chunkservers), func(i int) row {
 		c := o.Chunkservers[i]
-		return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s", c.ID, c.Address, chunkserverState(c.Chunkserver), bytesize.About(c.Used), bytesize.About(c.Free), rateColumns(c.Rate))
+		return append(row{c.ID, c.Address, chunkserverState(c.Chunkserver), bytesize.About(c.Used), bytesize.About(c.Free)}, rateColumns(c.Rate)...)
 	}))
 	fmt.Fprintln(w)
-	err = errors.Join(err, table(w, "OPEN VOLUME\tMODE\tGATEWAY\t"+rateHeader, len(o.Attachments), func(i int) string {
+	err = errors.Join(err, table(w, "OPEN VOLUME\tMODE\tGATEWAY\t"+rateHeader, len(o.Attachments), func(i int) row {
 		a := o.Attachments[i]
 		name, mode := a.File, "write"
 		if a.Snapshot != "" {
@@ -144,29 +144,32 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 		if !a.Connected {
 			gateway += " (gone)"
 		}
-		return fmt.Sprintf("%s\t%s\t%s\t%s", name, mode, gateway, rateColumns(a.Rate))
+		return append(row{name, mode, gateway}, rateColumns(a.Rate)...)
 	}))
 	if len(o.Jobs) == 0 {
 		return err
 	}
 	fmt.Fprintln(w)
-	return errors.Join(err, table(w, "JOB\tOF\tPROGRESS", len(o.Jobs), func(i int) string {
+	return errors.Join(err, table(w, "JOB\tOF\tPROGRESS", len(o.Jobs), func(i int) row {
 		j := o.Jobs[i]
-		return fmt.Sprintf("%s\t%s\t%s %d%%", j.Job, j.Of, bar(j.Percent, 20), j.Percent)
+		return row{j.Job, j.Of, fmt.Sprintf("%s %d%%", bar(j.Percent, 20), j.Percent)}
 	}))
 }
 
 // printPoolUsage prints the health and capacity of pools. Sizes count one replica.
 func printPoolUsage(w io.Writer, pools []client.Pool) error {
-	return table(w, "POOL\tHEALTH\tREPLICAS\tPROVISIONED\tUSED\tFREE", len(pools), func(i int) string {
+	return table(w, "POOL\tHEALTH\tREPLICAS\tPROVISIONED\tUSED\tFREE", len(pools), func(i int) row {
 		p := pools[i]
-		return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", p.Name, p.Health, p.Replicas, bytesize.About(p.Promised), poolUsed(p), bytesize.About(p.Free))
+		return row{p.Name, p.Health, p.Replicas, bytesize.About(p.Promised), poolUsed(p), bytesize.About(p.Free)}
 	})
 }
 
 // rateColumns formats r as the columns named in rateHeader.
-func rateColumns(r overview.Rate) string {
-	return fmt.Sprintf("%.0f\t%.0f\t%s\t%s", r.ReadsPerSecond, r.WritesPerSecond, bytesize.About(uint64(r.ReadBytesPerSecond)), bytesize.About(uint64(r.WrittenBytesPerSecond)))
+func rateColumns(r overview.Rate) row {
+	return row{
+		fmt.Sprintf("%.0f", r.ReadsPerSecond), fmt.Sprintf("%.0f", r.WritesPerSecond),
+		bytesize.About(uint64(r.ReadBytesPerSecond)), bytesize.About(uint64(r.WrittenBytesPerSecond)),
+	}
 }
 
 // replicaHealth summarizes the state of some copysets.
