@@ -36,7 +36,8 @@ const (
 	//	   (deferred.go); classes and pools (pool.go), and ranges of copysets (range.go); replica
 	//	   counts below three and accepted losses (loss.go); join tokens and
 	//	   machines (machine.go)
-	Format uint64 = 6
+	//	7  the positions of replicas (position.go)
+	Format uint64 = 7
 )
 
 // newer maps each command that is not in the oldest format to the format that introduced it.
