@@ -27,6 +27,13 @@ type Backup struct {
 	Snapshot string    // UUID of the snapshot
 	Sent     uint64    // bytes uploaded for this backup
 
+	// Cluster is the UUID of the volume's cluster. If the volume is a standby volume that was put into
+	// service, Source is the ID of the volume that it followed, and SourceTime is the Time of the last
+	// backup that it applied. Earlier versions did not record these fields.
+	Cluster    string    `json:",omitempty"`
+	Source     string    `json:",omitempty"`
+	SourceTime time.Time `json:",omitzero"`
+
 	lists  map[int]list // by region
 	avoids string       // digest of damage records whose pieces the backup does not reference
 }
@@ -87,15 +94,27 @@ func formatManifest(b Backup) ([]byte, error) {
 	return append(text, '\n'), nil
 }
 
+// maxVolume exceeds the size of any volume, and keeps offsets from overflowing.
+const maxVolume = 1 << 60
+
 func parseManifest(text []byte) (b Backup, err error) {
 	first, rest, _ := bytes.Cut(text, []byte{'\n'})
+	if len(first) > maxHeader {
+		return b, fmt.Errorf("its first line has %d bytes", len(first))
+	}
 	var header manifestHeader
 	if err := json.Unmarshal(first, &header); err != nil {
 		return b, err
 	}
+	if header.Size > maxVolume {
+		return b, fmt.Errorf("its volume has %d bytes", header.Size)
+	}
 	b = header.Backup
 	b.lists, b.avoids = make(map[int]list), header.Avoids
 	for line := range bytes.Lines(rest) {
+		if len(line) > maxLine {
+			return b, fmt.Errorf("%w: %.100q", errList, line[:maxLine])
+		}
 		var region int
 		var l list
 		_, err := fmt.Sscanf(string(line), "%d %s %d\n", &region, &l.name, &l.blocks)

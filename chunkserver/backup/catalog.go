@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -19,8 +21,13 @@ import (
 // Version 0.2.0 never looks into this folder.
 const catalogs = "catalogs"
 
+// maxCatalogs bounds the total content of the catalogs that are read at once, in bytes.
+const maxCatalogs = 4 * maxContent
+
 // ErrNoBackup means that the repository does not have the requested backup.
 var ErrNoBackup = errors.New("no backup found")
+
+var errMisdated = errors.New("is dated in the future")
 
 // PutCatalog atomically replaces the catalog of a cluster, given by its UUID, for one scope.
 func (r *Repository) PutCatalog(ctx context.Context, cluster, scope string, content []byte) error {
@@ -40,6 +47,7 @@ func (r *Repository) Catalogs(ctx context.Context, cluster string) (contents [][
 	if err != nil {
 		return nil, err
 	}
+	total := 0
 	for _, o := range found {
 		parts := strings.Split(o.Name, "/")
 		if len(parts) != 3 || uuid.Validate(parts[1]) != nil || !isFolder(parts[2]) || cluster != "" && parts[1] != cluster {
@@ -51,6 +59,10 @@ func (r *Repository) Catalogs(ctx context.Context, cluster string) (contents [][
 		}
 		if err != nil {
 			return nil, err
+		}
+		total += len(content)
+		if total > maxCatalogs {
+			return nil, fmt.Errorf("together they exceed %d MiB: select one cluster with --from, or remove outdated files from %s/", maxCatalogs>>20, catalogs)
 		}
 		contents = append(contents, content)
 	}
@@ -64,6 +76,11 @@ func (r *Repository) Latest(ctx context.Context, id string) (Backup, error) {
 	if err != nil {
 		return Backup{}, err
 	}
+	return r.latestOf(ctx, found)
+}
+
+// latestOf implements Latest for the objects in a volume's folder.
+func (r *Repository) latestOf(ctx context.Context, found []place.Object) (Backup, error) {
 	var all []*entry
 	for _, o := range found {
 		if t, ok := manifestTime(o.Name); ok {
@@ -83,10 +100,59 @@ func (r *Repository) Latest(ctx context.Context, id string) (Backup, error) {
 	}
 	for _, e := range all {
 		if e.misdated && !latest.misdated && e.object.Time.After(latest.object.Time) {
-			return Backup{}, fmt.Errorf("cannot determine the latest backup: %s is dated in the future; check the clocks, or remove it with localsnap backup delete", e.object.Name)
+			return Backup{}, fmt.Errorf("cannot determine the latest backup: %s %w; check the clocks, or remove it with localsnap backup delete", e.object.Name, errMisdated)
 		}
 	}
 	return r.load(ctx, latest.object.Name)
+}
+
+// LatestOfOthers returns, newest first, the latest backup of each volume that is neither among the given
+// IDs nor recorded as deleted. It also returns an error for each such volume whose latest backup cannot be
+// determined or read. Of that error's Backup, only Time is set.
+func (r *Repository) LatestOfOthers(ctx context.Context, ids []string) (latest []Backup, unreadable []*ManifestError, err error) {
+	found, err := r.backend.List(ctx, backups)
+	if err != nil {
+		return nil, nil, err
+	}
+	deletions, err := r.readDeletions(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	objects, newest := make(map[string][]place.Object), make(map[string]time.Time) // by folder
+	for _, o := range found {
+		t, ok := manifestTime(o.Name)
+		if !ok {
+			continue
+		}
+		folder := folderOf(o.Name)
+		objects[folder] = append(objects[folder], o)
+		if t.After(newest[folder]) {
+			newest[folder] = t
+		}
+	}
+	for _, id := range ids {
+		delete(objects, r.folder(id))
+	}
+	var mu sync.Mutex
+	err = inParallel(ctx, slices.Collect(maps.Keys(objects)), func(ctx context.Context, folder string) error {
+		if !newest[folder].After(deletions[folder].latest) {
+			return nil
+		}
+		b, err := r.latestOf(ctx, objects[folder])
+		mu.Lock()
+		defer mu.Unlock()
+		switch {
+		case err == nil:
+			latest = append(latest, b)
+		case errors.Is(err, ErrDamaged) || errors.Is(err, place.ErrDenied) || errors.Is(err, errMisdated):
+			unreadable = append(unreadable, &ManifestError{Backup{Time: newest[folder]}, err})
+		case !errors.Is(err, place.ErrNotExist):
+			return err
+		}
+		return nil
+	})
+	slices.SortFunc(latest, func(a, b Backup) int { return b.Time.Compare(a.Time) })
+	return latest, unreadable, err
 }
 
 // At returns the backup that the volume with an ID has for an exact time, or [ErrNoBackup].

@@ -19,12 +19,20 @@ func (b Backup) matches(text string, local *time.Location) bool {
 	}
 	const fraction = ".000000"
 	if strings.Contains(when, " ") {
-		return strings.HasPrefix(b.Time.In(local).Format(time.DateTime+fraction), when)
+		return hasFields(b.Time.In(local).Format(time.DateTime+fraction), when)
 	}
 	if t, err := time.Parse(time.RFC3339, when); err == nil && !strings.HasSuffix(when, "Z") {
 		when = t.UTC().Format(time.RFC3339Nano)
 	}
-	return strings.HasPrefix(b.Time.UTC().Format(displayLayout+fraction), strings.TrimSuffix(when, "Z"))
+	return hasFields(b.Time.UTC().Format(displayLayout+fraction), strings.TrimSuffix(when, "Z"))
+}
+
+// hasFields reports whether a formatted time starts with prefix, which must not end within a number other
+// than the fraction of a second: 2026-12-2 does not select the 26th.
+func hasFields(formatted, prefix string) bool {
+	rest, ok := strings.CutPrefix(formatted, prefix)
+	isDigit := func(c byte) bool { return '0' <= c && c <= '9' }
+	return ok && (prefix == "" || strings.Contains(prefix, ".") || !isDigit(prefix[len(prefix)-1]) || !isDigit(rest[0]))
 }
 
 // Identifies reports whether text, for which [Repository.Find] returned found, names the last of them
@@ -37,19 +45,41 @@ func Identifies(text string, found []Backup) bool {
 }
 
 // dropPredecessors removes the backups of an owner's earlier volumes with the same path, as they exist
-// after a volume has been restored under its old name.
-func dropPredecessors(matches []*entry) []*entry {
+// after a volume has been restored under its old name. It fails if the newest backup is of a volume that
+// another one has replaced, as when a lost site returns after a failover and its timer runs.
+func (r *Repository) dropPredecessors(matches []*entry) ([]*entry, error) {
 	newest := slices.MaxFunc(matches, func(a, b *entry) int { return a.Time.Compare(b.Time) })
-	return slices.DeleteFunc(matches, func(e *entry) bool { return e.ID != newest.ID && e.User == newest.User })
+	isOther := func(e *entry) bool { return e.ID != newest.ID && e.User == newest.User }
+	// The volume has been in service since its oldest backup, or since it last took over.
+	since := matches[slices.IndexFunc(matches, func(e *entry) bool { return e.ID == newest.ID })].Time
+	if newest.SourceTime.After(since) {
+		since = newest.SourceTime
+	}
+	var concurrent *entry
+	for _, e := range slices.Backward(matches) {
+		switch {
+		case !isOther(e):
+		case e.Source == newest.ID && e.SourceTime.After(newest.SourceTime):
+			return nil, fmt.Errorf("the newest backup, %v, is of a volume that was replaced in a failover or restore, and the latest one of its replacement is %v; "+
+				"select one with VOLUME@TIME, and stop the backups of the site that is out of service", newest.Backup, e.Backup)
+		case concurrent == nil && e.Time.After(since):
+			concurrent = e
+		}
+	}
+	if concurrent != nil {
+		r.log.Warn("two volumes with this path were backed up in the same period, as by two sites; to use the other one, name it as VOLUME@TIME",
+			"using", newest.Backup, "other", concurrent.Backup)
+	}
+	return slices.DeleteFunc(matches, isOther), nil
 }
 
 // Find returns the backups that match text, which is VOLUME, VOLUME@latest, or VOLUME@ followed by a
-// time or a prefix of one. A time is in UTC as in [Backup.String], or in RFC 3339 with a zone offset,
+// time or its leading fields. A time is in UTC as in [Backup.String], or in RFC 3339 with a zone offset,
 // or local if a space separates it from the date. The result has at least one element, and the latest
 // backup is last.
 //
 // Matches from different volumes that had the same path are an error, except that VOLUME@latest selects
-// among those of one owner the volume that was backed up last.
+// among those of one owner the volume that was backed up last, unless another one has replaced that.
 //
 // Find never substitutes an older backup. It returns a [ManifestError] if the latest match is
 // unreadable, and an error if a wrong date leaves open which match is the latest.
@@ -69,7 +99,10 @@ func (r *Repository) Find(ctx context.Context, text string) ([]Backup, error) {
 		}
 	}
 	if len(matches) > 0 && text == matches[0].Volume+"@"+latestName {
-		matches = dropPredecessors(matches)
+		matches, err = r.dropPredecessors(matches)
+		if err != nil {
+			return nil, err
+		}
 	}
 	matches = append(misdated[:len(misdated):len(misdated)], matches...)
 	if len(matches) == 0 {

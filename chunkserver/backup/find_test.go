@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -24,7 +25,8 @@ func TestFind(t *testing.T) {
 		"/db@1999-12-20T05:01:00+02:00": {early, true},
 		"/db@" + early.Time.Local().Format(time.DateTime): {early, true},
 		"/db@1999-12-20T03:01:00+02:00":                   {},
-		"/d":                                              {}, "/db@2027": {}, "/dbx": {}, "/d@latest": {}, "/db@late": {}, "": {},
+		"/d":                                              {}, "/db@2027": {}, "/dbx": {}, "/d@latest": {}, "/db@late": {},
+		"/db@1999-12-2": {}, "/db@1999-1": {}, "/db@199": {}, "/db@1999-12-20T0": {}, "/db@1999-12-20T03:0": {}, "": {},
 	} {
 		var got Backup
 		found, err := r.Find(t.Context(), text)
@@ -40,7 +42,7 @@ func TestFind(t *testing.T) {
 func TestFindLocalTime(t *testing.T) {
 	t.Parallel()
 	b, zone := Backup{Volume: "/db", Time: time.Date(2026, 12, 20, 23, 0, 5, 7000, time.UTC)}, time.FixedZone("", 2*3600)
-	for text, want := range map[string]bool{"/db@2026-12-21 01:00:05": true, "/db@2026-12-21 01": true, "/db@2026-12-20 23:00:05": false, "/db@2026-12-20": true} {
+	for text, want := range map[string]bool{"/db@2026-12-21 01:00:05": true, "/db@2026-12-21 01": true, "/db@2026-12-20 23:00:05": false, "/db@2026-12-20": true, "/db@2026-12-21 0": false} {
 		if b.matches(text, zone) != want {
 			t.Errorf("matches(%q) = %v", text, !want)
 		}
@@ -73,5 +75,52 @@ func TestFindReusedPath(t *testing.T) {
 	backUp("b", "bob", 2*time.Hour)
 	if _, err := r.Find(t.Context(), "/db@latest"); err == nil || !strings.Contains(err.Error(), "two volumes") {
 		t.Errorf("Find(/db@latest) with two owners: %v", err)
+	}
+}
+
+// After a failover, @latest does not select the data of the site that is out of service without a word.
+func TestFindLatestOfTwoSites(t *testing.T) {
+	t.Parallel()
+	// Each backup is "VOLUME", or "VOLUME<N" if the volume took over from backup N. They are an hour apart.
+	for history, want := range map[string]string{
+		"a b<0":             "quiet",
+		"a b<0 a":           "error",
+		"a b<0 a b<0":       "warning",
+		"a b<0 a<1":         "quiet", // the way back
+		"a b<0 a<1 b<0":     "error",
+		"a b<0 c<1 a":       "error",
+		"a b<0 a<1 b<2 b<2": "quiet",
+		"a b a":             "warning", // backups of an earlier version
+	} {
+		var log strings.Builder
+		r := open(t, new(placetest.Memory), nil)
+		r.log = slog.New(slog.NewTextHandler(&log, nil))
+		var made []Backup
+		for i, text := range strings.Fields(history) {
+			id, from, tookOver := strings.Cut(text, "<")
+			v := newVolume(id, 1)
+			b := v.snapshot()
+			b.Volume, b.Time = "/db", b.Time.Add(time.Duration(i)*time.Hour)
+			if tookOver {
+				source := made[from[0]-'0']
+				b.Source, b.SourceTime = source.ID, source.Time
+			}
+			b, err := r.Create(t.Context(), b, v.source(b), new(Work))
+			check(t, err)
+			made = append(made, b)
+		}
+		got := "quiet"
+		found, err := r.Find(t.Context(), "/db@latest")
+		switch {
+		case err != nil:
+			got = "error"
+		case !found[len(found)-1].Time.Equal(made[len(made)-1].Time):
+			got = "an older backup"
+		case log.Len() > 0:
+			got = "warning"
+		}
+		if got != want {
+			t.Errorf("after %s: %s (%v), want %s", history, got, err, want)
+		}
 	}
 }

@@ -13,6 +13,7 @@ const (
 	pieceBlocks  = 1024      // maximum number of blocks in a piece
 	regionBlocks = 256 << 10 // number of blocks covered by one block list: 1 GiB
 	regionSize   = regionBlocks * blockSize
+	maxLine      = 128 // bytes in a line of a block list or manifest, other than the header
 )
 
 // stored is a piece together with the runs of it that a region uses.
@@ -52,7 +53,11 @@ var errList = errors.New("malformed list entry")
 // parseList is the inverse of formatList. It validates every field, because the input is untrusted.
 func parseList(region int, text []byte) ([]stored, error) {
 	var pieces []stored
+	var blocks int64
 	for line := range bytes.Lines(text) {
+		if len(line) > maxLine {
+			return nil, fmt.Errorf("%w: %.100q", errList, line[:maxLine])
+		}
 		fields := strings.Fields(string(line))
 		if len(fields) != 3 && len(fields) != 5 || len(fields) == 3 && len(pieces) == 0 {
 			return nil, fmt.Errorf("%w: %.100q", errList, line)
@@ -75,6 +80,10 @@ func parseList(region int, text []byte) ([]stored, error) {
 		at, count, from := numbers[0]-int64(region)*regionBlocks, numbers[1], numbers[2]
 		if at < 0 || at >= regionBlocks || count < 1 || count > regionBlocks-at || from > int64(p.total) || count > int64(p.total)-from {
 			return nil, fmt.Errorf("%w: %.100q", errList, line)
+		}
+		blocks += count
+		if blocks > regionBlocks { // which also bounds the number of runs
+			return nil, fmt.Errorf("%w: the runs overlap", errList)
 		}
 		p.runs = append(p.runs, run{int(at), int(count), int(from)})
 	}

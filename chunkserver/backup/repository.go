@@ -50,8 +50,6 @@ const (
 	format = "localsnap backups, format 1\n"
 	// maxPieces is the number of pieces processed concurrently. It is enough to hide the latency of S3.
 	maxPieces = 16
-	// maxContent bounds the decompressed size of an object. The largest block list is about 25 MB.
-	maxContent = 64 << 20
 	// confirmAttempts is how often getConfirmed requests an object that is listed but not found,
 	// and confirmPause is the time between the attempts.
 	confirmAttempts = 3
@@ -151,7 +149,7 @@ func newRepository(backend place.Backend, key *Key, log *slog.Logger) (*Reposito
 	if err != nil {
 		return nil, err
 	}
-	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(maxContent))
+	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(maxContent), zstd.WithDecodeAllCapLimit(true))
 	if err != nil {
 		return nil, err
 	}
@@ -179,7 +177,7 @@ func (r *Repository) get(ctx context.Context, name string) ([]byte, error) {
 		data, err = r.key.decrypt(data)
 	}
 	if err == nil {
-		data, err = r.decoder.DecodeAll(data, nil)
+		data, err = r.decompress(data, contentLimit(name, len(data)))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s %w: %w", name, ErrDamaged, err)
