@@ -121,7 +121,9 @@ func (s *State) depth(v Volume) int {
 	return depth
 }
 
-func (c Clone) apply(s *State) (any, error) {
+func (c Clone) apply(s *State) (any, error) { return c.create(s, s.checkQuota) }
+
+func (c Clone) create(s *State, checkQuota quotaCheck) (any, error) {
 	if err := c.check(); err != nil {
 		return nil, err
 	}
@@ -146,7 +148,7 @@ func (c Clone) apply(s *State) (any, error) {
 	if err := dir.admits(c.User); err != nil {
 		return nil, err
 	}
-	if err := s.canClone(c, source, snap); err != nil {
+	if err := s.canClone(c, source, snap, checkQuota); err != nil {
 		return nil, err
 	}
 	if snap == nil {
@@ -229,7 +231,7 @@ func (s *State) source(c Clone) (Volume, *Snapshot, error) {
 
 // canClone returns an error if the state of the source or destination, or a quota, forbids the
 // clone. snap is nil if a hidden snapshot is needed.
-func (s *State) canClone(c Clone, source Volume, snap *Snapshot) error {
+func (s *State) canClone(c Clone, source Volume, snap *Snapshot, checkQuota quotaCheck) error {
 	if source.Trash != nil {
 		return refuse(BadStatus, "%s is deleted", source.Path)
 	}
@@ -255,7 +257,7 @@ func (s *State) canClone(c Clone, source Volume, snap *Snapshot) error {
 	if snap != nil {
 		size = snap.Size
 	}
-	if err := s.checkQuota(c.User, size); err != nil {
+	if err := checkQuota(c.User, size); err != nil {
 		return err
 	}
 	if snap == nil {

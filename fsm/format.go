@@ -36,7 +36,8 @@ const (
 	//	   (deferred.go); classes and pools (pool.go), and ranges of copysets (range.go); replica
 	//	   counts below three and accepted losses (loss.go); join tokens and
 	//	   machines (machine.go)
-	//	7  the positions of replicas (position.go)
+	//	7  the positions of replicas (position.go);
+	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	Format uint64 = 7
 )
 

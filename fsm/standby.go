@@ -99,6 +99,9 @@ type ActivateStandby struct {
 	Failover bool
 }
 
+// quotaCheck is [State.checkQuota], or a substitute for a volume that is exempt.
+type quotaCheck func(user string, more uint64) error
+
 // quotaApplies reports whether the quota of v's owner limits a command of user.
 func (v Volume) quotaApplies(user string) bool { return user != Root || v.Restored.State != Standby }
 
@@ -122,11 +125,15 @@ func (c CreateStandby) apply(s *State) (any, error) {
 	if _, ok := load[Reservation](s, r.UUID[:]); ok {
 		return nil, refuse(Exists, "another reservation has the UUID %s", r.UUID)
 	}
-	var create Command = CreateVolume{User: r.User, Time: r.Time, Path: r.Path, Size: c.Size, Layout: c.Layout, Pool: c.Pool}
-	if c.Parent != uuid.Nil {
-		create = Clone{User: r.User, Time: r.Time, Snapshot: c.Parent, Destination: r.Path, Lazy: true, UUID: uuid.NewSHA1(r.UUID, []byte("task"))}
+	checkQuota := s.checkQuota
+	if r.User == Root && s.Format() >= 7 { // earlier formats applied the quota of Root, whatever the owner
+		checkQuota = func(string, uint64) error { return nil }
 	}
-	if _, err := create.apply(s); err != nil {
+	create := CreateVolume{User: r.User, Time: r.Time, Path: r.Path, Size: c.Size, Layout: c.Layout, Pool: c.Pool}.create
+	if c.Parent != uuid.Nil {
+		create = Clone{User: r.User, Time: r.Time, Snapshot: c.Parent, Destination: r.Path, Lazy: true, UUID: uuid.NewSHA1(r.UUID, []byte("task"))}.create
+	}
+	if _, err := create(s, checkQuota); err != nil {
 		return nil, err
 	}
 	v, err := s.Volume(Root, r.Path)

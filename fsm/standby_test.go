@@ -150,3 +150,17 @@ func TestStandby(t *testing.T) {
 	do(t, f, Tick{Clock: 2 * updateRetention})
 	wantSnapshots(base.UUID)
 }
+
+// The quota of Root does not limit the standby volumes that it creates. That of another user does.
+func TestStandbyIgnoresQuotaOfRoot(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	standby := func(user, path string, n uint64, parent uuid.UUID) CreateStandby {
+		return CreateStandby{Reserve: Reserve{User: user, Path: path, Machine: "m", Device: "d", UUID: id(n)}, Owner: "ann", Cluster: "c", Source: path, Size: 2 * gib, Parent: parent}
+	}
+	do(t, f, Upgrade{Format: 6}, CreateVolume{User: "ann", Path: "/a", Size: 2 * gib}, CreateSnapshot{User: "ann", Path: "/a", Name: "s", UUID: id(1)},
+		SetQuota{User: Root, Quota: gib}, SetQuota{User: "ann", Quota: gib})
+	wantRefusal(t, f, OverQuota, standby(Root, "/empty", 2, uuid.Nil))
+	do(t, f, Upgrade{Format: 7}, standby(Root, "/empty", 2, uuid.Nil), standby(Root, "/clone", 3, id(1)))
+	wantRefusal(t, f, OverQuota, standby("ann", "/own", 4, uuid.Nil))
+}

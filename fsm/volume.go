@@ -217,7 +217,9 @@ func (s *State) views(v Volume, parent *chunk.View) []*chunk.View {
 	return views
 }
 
-func (c CreateVolume) apply(s *State) (any, error) {
+func (c CreateVolume) apply(s *State) (any, error) { return c.create(s, s.checkQuota) }
+
+func (c CreateVolume) create(s *State, checkQuota quotaCheck) (any, error) {
 	c.Pool = cmp.Or(c.Pool, DefaultPool)
 	if err := cmp.Or(checkUser(c.User), checkNew(c.Path), s.checkSize(c.Size), c.checkLayout()); err != nil {
 		return nil, err
@@ -235,7 +237,7 @@ func (c CreateVolume) apply(s *State) (any, error) {
 		}
 		return nil, refuse(Exists, "%s already exists", c.Path)
 	}
-	if err := s.checkQuota(c.User, c.Size); err != nil {
+	if err := checkQuota(c.User, c.Size); err != nil {
 		return nil, err
 	}
 	id := chunk.VolumeID(s.next(counterFile))
