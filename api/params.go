@@ -15,8 +15,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// maxQuery is the maximum length of a query string, in bytes.
-const maxQuery = 8 << 10
+// maxQuery is the maximum length of a query string, in bytes. It holds two paths of 4096 bytes and
+// several names with every byte percent-encoded, so that a client can name whatever another has stored.
+const maxQuery = 32 << 10
 
 // defaultLimit is the page size of a list when Limit is absent.
 const defaultLimit = 10

@@ -122,7 +122,7 @@ const (
 
 	headerTimeout  = 5 * time.Second
 	idleTimeout    = 2 * time.Minute
-	maxHeaderBytes = 16 << 10
+	maxHeaderBytes = maxQuery + 16<<10
 	// maxBody limits the body of a request. The service ignores it, but some clients send one.
 	maxBody = 64 << 10
 	// slack is the time allowed beyond a request's deadline to write the reply or discard a body.

@@ -296,9 +296,12 @@ func (c *Client) try(ctx context.Context, server, query, id string, reply headed
 		return &retryable{err}
 	}
 	defer response.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(response.Body, maxReply))
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxReply+1))
 	if err != nil {
 		return &retryable{fmt.Errorf("read reply from %s: %w", server, err)}
+	}
+	if len(body) > maxReply {
+		return fmt.Errorf("the reply from %s exceeds %d MiB: request fewer entries", server, maxReply>>20)
 	}
 	return parse(server, response.StatusCode, body, reply)
 }

@@ -3,6 +3,7 @@ package client
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -53,6 +54,37 @@ func TestWalk(t *testing.T) {
 	for f := range Walk("/a", list) {
 		if f.File == "/a/b/v" {
 			break // the runtime panics if the iterator continues
+		}
+	}
+}
+
+// Entries that another user creates and deletes between the pages hide no others.
+func TestWalkWhileChanging(t *testing.T) {
+	t.Parallel()
+	for _, change := range []int{-2500, -1000, -1, 1, 1500} {
+		named := func(prefix string, n int) (files []FileInfo) {
+			for i := range n {
+				files = append(files, FileInfo{File: fmt.Sprintf("%s%04d", prefix, i)})
+			}
+			return files
+		}
+		stable, requests := named("/z", 1500), 0
+		var got []FileInfo
+		for f, err := range Walk("/", func(_ string, p Page) ([]FileInfo, error) {
+			requests++
+			transient := 2500
+			if requests > 3 {
+				transient += change
+			}
+			all := append(named("/a", transient), stable...)
+			return all[min(int(p.Offset), len(all)):min(int(p.Offset+p.Limit), len(all))], nil
+		}) {
+			if err != nil || strings.HasPrefix(f.File, "/z") {
+				got = append(got, f)
+			}
+		}
+		if !slices.Equal(got, stable) {
+			t.Errorf("after %+d entries, the walk returns %d of %d others", change, len(got), len(stable))
 		}
 	}
 }

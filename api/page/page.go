@@ -28,7 +28,6 @@ import (
 	"io/fs"
 	"net/http"
 	"net/url"
-	"regexp"
 	"strings"
 	"time"
 
@@ -37,6 +36,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // UI is the web UI of one server, with the samples for its graphs. The zero value is ready to use.
@@ -122,18 +122,12 @@ func shown(name string) string {
 	}, name)
 }
 
-// plainWord matches words that need no shell quoting.
-var plainWord = regexp.MustCompile(`^[A-Za-z0-9@%+=:,./_-]+$`)
-
 // quoted quotes name for a shell. It returns "" if name contains invisible characters.
 func quoted(name string) string {
-	switch {
-	case plainWord.MatchString(name):
-		return name
-	case shown(name) != name:
+	if shown(name) != name {
 		return ""
 	}
-	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+	return quote.Argument(name)
 }
 
 // link returns a URL with the given name and value pairs as its query. It omits empty values.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // reserve reserves the volume for a disk that has no device.
@@ -150,7 +151,7 @@ func (m *Machine) reservationFor(ctx context.Context, d Disk, volume string) (cl
 }
 
 func (d Disk) replaced() error {
-	return fmt.Errorf("%s: %w and unwritten data is lost: run localsnap detach %s", d.Volume, ErrReplaced, d.Volume)
+	return fmt.Errorf("%s: %w and unwritten data is lost: run localsnap detach %s", d.Volume, ErrReplaced, quote.Argument(d.Volume))
 }
 
 // mark sets or clears the mark of the disk's volume.

@@ -151,7 +151,7 @@ func (n *negotiation) answer(ctx context.Context, option uint32, data []byte) er
 
 // exportName handles the legacy EXPORT_NAME option, which has no error reply.
 func (n *negotiation) exportName(ctx context.Context, name string) error {
-	if len(name) > maxString {
+	if len(name) > maxName {
 		return fmt.Errorf("export name of %d bytes", len(name))
 	}
 	if err := n.open(ctx, name); err != nil {
@@ -174,6 +174,9 @@ func (n *negotiation) list(ctx context.Context, d *decoder) error {
 		return err
 	}
 	for _, name := range names {
+		if len(name) > maxString { // other clients would reject the entire list
+			continue
+		}
 		length := binary.BigEndian.AppendUint32(nil, uint32(len(name)))
 		n.reply(optList, repServer, append(length, name...))
 	}
@@ -290,7 +293,7 @@ func (d *decoder) take(n int) []byte {
 		d.err = fmt.Errorf("%w: option data ends early", ErrInvalid)
 	}
 	if d.err != nil {
-		return make([]byte, n) // at most maxString
+		return make([]byte, n) // at most maxName
 	}
 	taken := d.rest[:n]
 	d.rest = d.rest[n:]
@@ -302,7 +305,7 @@ func (d *decoder) uint32() uint32 { return binary.BigEndian.Uint32(d.take(4)) }
 
 func (d *decoder) string() string {
 	length := d.uint32()
-	if d.err == nil && length > maxString {
+	if d.err == nil && length > maxName {
 		d.err = fmt.Errorf("%w: string of %d bytes", ErrInvalid, length)
 	}
 	if d.err != nil {

@@ -80,8 +80,8 @@ func TestOptions(t *testing.T) {
 		{"GO without data", nil, optGo, nil, []reply{invalid}},
 		{"GO name beyond the data", nil, optGo, []byte("\x00\x00\x00\xffdisk\x00\x00"), []reply{invalid}},
 		{"GO name of 4 GiB", nil, optGo, []byte("\xff\xff\xff\xffdisk\x00\x00"), []reply{invalid}},
-		{"GO longest name", nil, optGo, goData(strings.Repeat("n", maxString)), []reply{{Kind: repErrUnknown}}},
-		{"GO name too long", nil, optGo, goData(strings.Repeat("n", maxString+1)), []reply{invalid}},
+		{"GO longest name", nil, optGo, goData(strings.Repeat("n", maxName)), []reply{{Kind: repErrUnknown}}},
+		{"GO name too long", nil, optGo, goData(strings.Repeat("n", maxName+1)), []reply{invalid}},
 		{"GO more infos than there are", nil, optGo, append(counted("disk"), 0xff, 0xff, 0, 1), []reply{invalid}},
 
 		{"LIST_META_CONTEXT", negotiateStructured, optListMetaContext, metaQuery("disk"), []reply{context("\x00\x00\x00\x00"), ack}},
@@ -194,7 +194,7 @@ func TestNegotiationEnds(t *testing.T) {
 		b = binary.BigEndian.AppendUint32(b, option)
 		return binary.BigEndian.AppendUint32(b, length)
 	}
-	name := strings.Repeat("n", maxString+1)
+	name := strings.Repeat("n", maxName+1)
 	for _, test := range []struct {
 		name  string
 		flags uint32

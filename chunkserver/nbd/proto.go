@@ -122,8 +122,9 @@ const (
 	requestSize = 28
 	replySize   = 20 + 8 // the longest: a structured header and the offset of data
 
-	maxString  = 4096 // of the protocol's strings
-	maxMessage = 512  // of the texts of errors that we send
+	maxString  = 4096            // of the protocol's strings
+	maxName    = maxString + 256 // of an export: the longest path, followed by @ and the longest snapshot name
+	maxMessage = 512             // of the texts of errors that we send
 
 	minBlock       = 1
 	preferredBlock = 4096
