@@ -16,6 +16,8 @@ import (
 
 var withKernel = flag.Bool("kernel", false, "run the tests that need virtual machines and systemd containers; takes minutes")
 
+var kernelKills = flag.Int("kills", 3, "how often TestKernel/reconnect kills the gateway and the watcher")
+
 // guestTimeout bounds the wall-clock time of one virtual machine on a busy host without KVM.
 const guestTimeout = 30 * time.Minute
 
@@ -45,6 +47,7 @@ func TestKernel(t *testing.T) {
 		options []string
 	}{
 		{"mounts", []string{"-m", "1536"}},
+		{"reconnect", []string{"-m", "1024"}},
 		// With -icount the guest's clock counts instructions. Emulation is slower, but measured
 		// times do not depend on the host's load.
 		{"pressure", []string{"-m", "512", "-icount", "shift=2"}},
@@ -64,9 +67,10 @@ func runGuest(t *testing.T, dir, job string, options []string) {
 	if _, err := run(ctx, dir, "mkfs.ext4", "-q", "-O", "^has_journal", "-d", "root", image, "24G"); err != nil {
 		t.Fatal(err)
 	}
+	arguments := fmt.Sprintf("console=ttyS0 quiet panic=-1 mitigations=off job=%s kills=%d", job, *kernelKills)
 	qemu := exec.CommandContext(ctx, "qemu-system-x86_64", "-M", "q35", "-cpu", "max", "-smp", "1",
 		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-serial", "file:"+roleLog,
-		"-kernel", "vmlinuz", "-initrd", "initrd", "-append", "console=ttyS0 quiet panic=-1 mitigations=off job="+job,
+		"-kernel", "vmlinuz", "-initrd", "initrd", "-append", arguments,
 		"-drive", "format=raw,if=virtio,cache=unsafe,file="+image)
 	qemu.Args, qemu.Dir = append(qemu.Args, options...), dir
 	console, err := qemu.StdoutPipe()
