@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path"
 
@@ -46,7 +45,7 @@ func (m *Machine) Attach(ctx context.Context, w Wish) (Disk, error) {
 	fresh := r.disk.Reservation == ""
 	err = r.find()
 	// An ended device that a fresh disk finds belongs to a predecessor that was detached by force.
-	if !errors.Is(err, fs.ErrNotExist) && !(fresh && errors.Is(err, errEnded)) {
+	if !errors.Is(err, errNoDevice) && !(fresh && errors.Is(err, errEnded)) {
 		err = m.reattach(ctx, r, w, err)
 		return r.disk, err
 	}

@@ -4,13 +4,17 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io/fs"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -57,5 +61,27 @@ func TestFailedAttachIsRolledBack(t *testing.T) {
 	}
 	if left, err := os.ReadDir(m.Dir); len(left) > 0 || err != nil {
 		t.Errorf("%d records are left, error %v", len(left), err)
+	}
+}
+
+// A missing socket or certificate of the API must not be taken for a missing device.
+func TestDetachWithoutTheClusterChangesNothing(t *testing.T) {
+	t.Parallel()
+	m, d, _ := loopDisk(t, "ext4")
+	d = mountAt(t, m, d, t.TempDir())
+	r, err := m.open(t.Context(), d.Name, false)
+	must(t, err)
+	defer r.close()
+	r.disk.Reservation = uuid.NewString()
+	m.API, m.Timeout = client.New("localhost"), 100*time.Millisecond
+	missing := filepath.Join(t.TempDir(), "admin.sock")
+	m.API.HTTP.Transport = &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", missing)
+	}}
+	if err := m.detach(t.Context(), r, false); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("detach: %v, want the error of the socket", err)
+	}
+	if autoclear := mustRun(t, "losetup", "--noheadings", "--output", "AUTOCLEAR", d.Device); strings.TrimSpace(autoclear) != "0" {
+		t.Error("detach has disconnected the mounted device")
 	}
 }

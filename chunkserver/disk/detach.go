@@ -51,7 +51,7 @@ func (m *Machine) detach(ctx context.Context, r *record, force bool) error {
 	}
 	d := r.disk
 	switch {
-	case errors.Is(err, fs.ErrNotExist): // a killed attach or detach may have left helper processes
+	case errors.Is(err, errNoDevice): // a killed attach or detach may have left helper processes
 		err = d.driver().disconnect(d)
 	case err != nil && !errors.Is(err, errEnded):
 	case force:

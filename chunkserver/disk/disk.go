@@ -73,6 +73,9 @@ var (
 	// nbdfuse or qemu-nbd exited.
 	ErrFailed = errors.New("the disk has failed")
 
+	// errNoDevice means that a disk has no device. Test for it, not for fs.ErrNotExist, which also
+	// matches a missing socket or certificate.
+	errNoDevice = fmt.Errorf("%w", fs.ErrNotExist)
 	// errEnded means that the device is disconnected but still mounted or open.
 	errEnded = errors.New("was disconnected while in use: detach it")
 )
@@ -190,7 +193,7 @@ func (d Disk) driver() driver {
 type driver interface {
 	// check returns an error if this machine does not meet the driver's requirements.
 	check() error
-	// find returns the device of a disk. The error is fs.ErrNotExist if there is none, and
+	// find returns the device of a disk. The error is errNoDevice if there is none, and
 	// errEnded, along with the device, if it is disconnected but still open.
 	find(d Disk) (device string, err error)
 	// connect creates the device.
@@ -226,7 +229,7 @@ func (m *Machine) Disk(name string) (Disk, error) {
 		return Disk{}, err
 	}
 	d.Device, err = d.driver().find(d)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, errNoDevice) {
 		d.Mount = ""
 		return d, nil
 	}

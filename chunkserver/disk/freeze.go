@@ -35,7 +35,7 @@ func (m *Machine) Frozen(ctx context.Context, volume string, do func() error) er
 	}
 	defer r.close()
 	err = r.find()
-	if r.disk.ReadOnly || errors.Is(err, fs.ErrNotExist) || errors.Is(err, errEnded) {
+	if r.disk.ReadOnly || errors.Is(err, errNoDevice) || errors.Is(err, errEnded) {
 		return do()
 	}
 	if err != nil {

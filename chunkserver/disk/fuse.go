@@ -56,7 +56,7 @@ func (f fuse) find(d Disk) (string, error) {
 	if name := d.linkedDevice(); loopDevices()[name] == "/volume" {
 		return "/dev/" + name, errEnded
 	}
-	return "", fmt.Errorf("loop device of %s: %w", d.Name, fs.ErrNotExist)
+	return "", fmt.Errorf("loop device of %s: %w", d.Name, errNoDevice)
 }
 
 // devices returns the loop devices of a disk. An interrupted connect can leave more than one.

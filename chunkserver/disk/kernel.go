@@ -123,7 +123,7 @@ func (kernel) disconnect(d Disk) error {
 	if errors.Is(err, errEnded) {
 		return nil
 	}
-	if errors.Is(err, fs.ErrNotExist) { // also where there is no driver
+	if errors.Is(err, errNoDevice) { // also where there is no driver
 		return checkUnidentified(d)
 	}
 	if err != nil {
@@ -280,8 +280,8 @@ func (c *control) disconnect(index int, d Disk) error {
 // still open. Older drivers reject changes to such a device, which an empty RECONFIGURE detects.
 // Newer ones accept them, so disconnect has set its size to 0.
 func ended(index int, name string) (bool, error) {
-	size, err := os.ReadFile(fmt.Sprintf("%s/nbd%d/size", sysfs, index))
-	if err != nil || strings.TrimSpace(string(size)) == "0" {
+	size, err := readSysfs(index, "size")
+	if err != nil || size == "0" {
 		return true, err
 	}
 	c, err := openControl()
@@ -334,52 +334,18 @@ func attribute(m genetlink.Message, kind uint16) (int, bool) {
 	return 0, false
 }
 
-// listen subscribes to the driver's notifications of dead connections.
-func (c *control) listen() error {
-	for _, g := range c.family.Groups {
-		if err := c.conn.JoinGroup(g.ID); err != nil {
-			return fmt.Errorf("listen to the nbd driver: %w", err)
-		}
-	}
-	return nil
-}
-
-// deaths calls died with the index of each device that loses its connection, until ctx is done.
-func (c *control) deaths(ctx context.Context, died func(index int)) error {
-	stop := context.AfterFunc(ctx, func() { c.conn.SetReadDeadline(time.Unix(1, 0)) })
-	defer stop()
-	for {
-		messages, _, err := c.conn.Receive()
-		if ctx.Err() != nil {
-			return nil
-		}
-		if err != nil {
-			return fmt.Errorf("listen to the nbd driver: %w", err)
-		}
-		for _, m := range messages {
-			if index, ok := attribute(m, attrIndex); ok && m.Header.Command == nbdLinkDead {
-				died(index)
-			}
-		}
-	}
-}
-
 // sysfs has a directory for each block device.
 const sysfs = "/sys/block"
 
-// findDevice returns the index of the named disk's device. The error is fs.ErrNotExist if there
+// findDevice returns the index of the named disk's device. The error is errNoDevice if there
 // is none, and errEnded if there is only a disconnected one.
 func findDevice(name string) (int, error) {
-	found, err := filepath.Glob(sysfs + "/nbd*/backend")
+	indexes, err := identifiedDevices()
 	if err != nil {
 		return 0, err
 	}
 	left := -1
-	for _, path := range found {
-		index, err := strconv.Atoi(strings.TrimPrefix(filepath.Base(filepath.Dir(path)), "nbd"))
-		if err != nil {
-			return 0, err
-		}
+	for _, index := range indexes {
 		if nameOfDevice(index) != name {
 			continue
 		}
@@ -395,17 +361,32 @@ func findDevice(name string) (int, error) {
 	if left >= 0 {
 		return left, errEnded
 	}
-	return 0, fmt.Errorf("nbd device of %s: %w", name, fs.ErrNotExist)
+	return 0, fmt.Errorf("nbd device of %s: %w", name, errNoDevice)
+}
+
+// identifiedDevices returns the indexes of the devices that have a backend identifier.
+func identifiedDevices() (indexes []int, err error) {
+	found, err := filepath.Glob(sysfs + "/nbd*/backend")
+	if err != nil {
+		return nil, err
+	}
+	for _, path := range found {
+		index, err := strconv.Atoi(strings.TrimPrefix(filepath.Base(filepath.Dir(path)), "nbd"))
+		if err != nil {
+			return nil, err
+		}
+		indexes = append(indexes, index)
+	}
+	return indexes, nil
 }
 
 // nameOfDevice returns the name of the disk that a device belongs to, or "".
 func nameOfDevice(index int) string {
-	backend, err := os.ReadFile(fmt.Sprintf("%s/nbd%d/backend", sysfs, index))
+	backend, err := readSysfs(index, "backend")
 	if err != nil { // not connected
 		return ""
 	}
-	name, _ := strings.CutPrefix(strings.TrimSuffix(string(backend), "\n"), backendPrefix)
-	return name
+	return strings.TrimPrefix(backend, backendPrefix)
 }
 
 // setResend makes the kernel resend requests that were lost with their connection.
@@ -416,6 +397,11 @@ func setResend(index int) error {
 // announce sends udev a change event. The kernel's own event precedes the backend attribute,
 // which the udev rule needs to name the device.
 func announce(index int) error { return writeSysfs(index, "uevent", "change") }
+
+func readSysfs(index int, file string) (string, error) {
+	text, err := os.ReadFile(fmt.Sprintf("%s/nbd%d/%s", sysfs, index, file))
+	return strings.TrimSuffix(string(text), "\n"), err
+}
 
 func writeSysfs(index int, file, value string) error {
 	return os.WriteFile(fmt.Sprintf("%s/nbd%d/%s", sysfs, index, file), []byte(value), 0)

@@ -166,8 +166,8 @@ func (r *record) connect(ctx context.Context) (err error) {
 const lostFile = "lost"
 
 // setLost records whether a disk waits for a connection. It is best effort and only for display.
-func (m *Machine) setLost(d Disk, lost bool) {
-	path := filepath.Join(m.dirOf(d.Name), lostFile)
+func (m *Machine) setLost(name string, lost bool) {
+	path := filepath.Join(m.dirOf(name), lostFile)
 	if lost {
 		_ = os.WriteFile(path, nil, 0o600)
 	} else {

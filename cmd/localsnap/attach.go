@@ -9,12 +9,14 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/alecthomas/kong"
+	"github.com/coreos/go-systemd/v22/daemon"
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/disk"
@@ -184,7 +186,7 @@ func (a *access) troubled(err error) error {
 	return commandError{a.command, err}
 }
 
-// ensureWatcher starts a process that reconnects disks, unless one is running: the package's
+// ensureWatcher starts a process that reconnects disks, unless one is working: the package's
 // service or, failing that, a background process that exits when no disk is left.
 func (c *attachCmd) ensureWatcher(m *disk.Machine, a *access) error {
 	watched, err := m.Watched()
@@ -255,23 +257,29 @@ type attachedCmd struct {
 	disks `embed:""`
 	JSON  bool `name:"json" help:"Print JSON instead of a table."`
 
-	out io.Writer
+	out, err io.Writer
 }
 
 func (c *attachedCmd) AfterApply(k *kong.Context) error {
-	c.out = k.Stdout
+	c.out, c.err = k.Stdout, k.Stderr
 	return nil
 }
 
 func (*attachedCmd) Help() string { return "For example, as root:\n\n  localsnap attached" }
 
 func (c *attachedCmd) Run() error {
-	list, err := (&disk.Machine{Dir: c.State}).Disks()
+	m := &disk.Machine{Dir: c.State}
+	list, err := m.Disks()
 	if errors.Is(err, os.ErrPermission) {
 		return disk.ErrNoRights
 	}
 	if err != nil {
 		return err
+	}
+	if slices.ContainsFunc(list, func(d disk.Disk) bool { return d.Device != "" && !d.Fuse }) {
+		if watched, err := m.Watched(); err == nil && !watched {
+			fmt.Fprintln(c.err, "warning: localsnap disks is stuck or not running, so disks do not reconnect: repeat localsnap attach, or run systemctl restart localsnap-disks")
+		}
 	}
 	shown := make([]diskInfo, len(list))
 	for i, d := range list {
@@ -342,7 +350,25 @@ func (c *disksCmd) Run(ctx context.Context, a *access) error {
 	if c.WhileAttached {
 		return whileAttached(ctx, m.Disks, m.Watch)
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	var feeding sync.WaitGroup
+	defer feeding.Wait()
+	defer cancel()
+	feeding.Go(func() { feedWatchdog(ctx, m.Watched) })
 	return m.Watch(ctx)
+}
+
+// feedWatchdog keeps systemd from restarting this process for as long as the disks are watched.
+func feedWatchdog(ctx context.Context, watched func() (bool, error)) {
+	timeout, err := daemon.SdWatchdogEnabled(false)
+	if err != nil || timeout == 0 {
+		return
+	}
+	for sleep.For(ctx, timeout/4) == nil {
+		if ok, _ := watched(); ok {
+			_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog) // systemd reports a missing one
+		}
+	}
 }
 
 // whileAttached runs watch until no disk is left or ctx is done. It checks again after watch has

@@ -2,9 +2,13 @@ package main
 
 import (
 	"context"
+	"net"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/coreos/go-systemd/v22/daemon"
 
 	"github.com/localsnap/localsnap/chunkserver/disk"
 )
@@ -29,4 +33,35 @@ func TestWatchedWhileAttached(t *testing.T) {
 			t.Errorf("disks were watched %d times, %v", watches, err)
 		}
 	})
+}
+
+func TestWatchdogIsFedOnlyWhileDisksAreWatched(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "notify")
+	manager, err := net.ListenPacket("unixgram", path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer manager.Close()
+	t.Setenv("NOTIFY_SOCKET", path)
+	t.Setenv("WATCHDOG_USEC", "4000")
+	ctx, cancel := context.WithCancel(t.Context())
+	answers := []bool{false, true, false}
+	feedWatchdog(ctx, func() (watched bool, err error) {
+		if len(answers) == 0 {
+			cancel()
+			return false, nil
+		}
+		watched, answers = answers[0], answers[1:]
+		return watched, nil
+	})
+	if _, err := daemon.SdNotify(false, "end"); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{daemon.SdNotifyWatchdog, "end"} {
+		got := make([]byte, 64)
+		n, _, err := manager.ReadFrom(got)
+		if err != nil || string(got[:n]) != want {
+			t.Fatalf("the service manager received %q, %v; want %q", got[:n], err, want)
+		}
+	}
 }
