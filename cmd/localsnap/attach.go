@@ -141,6 +141,11 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return a.troubled(err)
 	}
+	if repeated { // the disk may be waiting for a watcher, and Attach reads it
+		if err := c.ensureWatcher(m, a); err != nil {
+			return err
+		}
+	}
 	d, err := m.Attach(ctx, disk.Wish{
 		Volume: c.Volume, Name: name, ReadOnly: c.ReadOnly, Patience: c.Patience, Purpose: c.Mount, FileSystem: c.FS,
 		Copy: c.Mount != "", TakeOver: c.TakeOver, Fuse: c.Fuse, SectorSize: c.SectorSize,
@@ -148,8 +153,10 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return a.troubled(err)
 	}
-	if err := c.ensureWatcher(m, a); err != nil {
-		return err
+	if !repeated {
+		if err := c.ensureWatcher(m, a); err != nil {
+			return err
+		}
 	}
 	if c.Mount != "" {
 		if err := m.Mount(ctx, d.Name, c.Mount); err != nil {
