@@ -41,6 +41,9 @@ func openFiles(c Config) (_ *files, err error) {
 	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, err
 	}
+	if err := checkRestoreComplete(c.Dir); err != nil {
+		return nil, err
+	}
 	path := filepath.Join(c.Dir, "raft.db")
 	db, err := openLog(path)
 	if errors.Is(err, bbolterrors.ErrTimeout) {

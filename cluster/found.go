@@ -5,44 +5,114 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/fsm"
 )
 
+// restoreDir is where Bootstrap builds a member's files. It is inside the member's directory, which
+// may be a mount point.
+const restoreDir = "restore.tmp"
+
 // Bootstrap creates the directory of a single-member cluster that resumes from a backup, or from
 // the directory of a stopped member that is the only survivor. That state may be outdated; see
 // [fsm.Revive]. Bootstrap corrects revival.Time if it is too low, and raises revival.Chunkservers
-// to the number in the state. The new directory must be empty or missing, and is created
-// atomically.
+// to the number in the state.
+//
+// The new directory must be empty or missing. Moving raft.db into it is the commit point. Until then
+// no member starts there, and Bootstrap can be repeated.
 func Bootstrap(c Config, from string, revival fsm.Revive) (err error) {
 	if err := c.Validate(); err != nil {
 		return err
 	}
 	c = c.withDefaults()
 	dir := filepath.Clean(c.Dir)
-	tmp := dir + ".tmp"
-	if entries, err := os.ReadDir(dir); len(entries) > 0 || err != nil && !errors.Is(err, os.ErrNotExist) {
-		return errors.Join(err, fmt.Errorf("%s is not empty", dir))
+	if _, missing := os.Lstat(dir); errors.Is(missing, fs.ErrNotExist) {
+		defer func() {
+			if err != nil {
+				_ = os.Remove(dir) // only if it is empty
+			}
+		}()
 	}
-	if err := os.RemoveAll(tmp); err != nil {
+	lock, err := claimEmpty(dir)
+	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(tmp)) }()
-	if err := durable.MkdirAll(tmp, 0o700); err != nil {
+	defer lock.Close()
+	c.Dir = filepath.Join(dir, restoreDir)
+	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
 		return err
 	}
-	c.Dir = tmp
 	if err := begin(c, from, revival); err != nil {
-		return fmt.Errorf("restore a cluster from %s: %w", from, err)
+		return errors.Join(fmt.Errorf("restore a cluster from %s: %w", from, err), os.RemoveAll(c.Dir))
 	}
-	return durable.Replace(tmp, dir)
+	for _, name := range []string{"snapshots", "raft.db", "fsm.db"} { // a member rebuilds a missing fsm.db
+		if err := durable.Replace(filepath.Join(c.Dir, name), filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	return os.RemoveAll(c.Dir)
+}
+
+// claimEmpty creates and locks dir, and removes the files of an interrupted Bootstrap. It fails if
+// dir has other content.
+func claimEmpty(dir string) (_ *os.File, err error) {
+	if err := durable.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	lock, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			lock.Close()
+		}
+	}()
+	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return nil, fmt.Errorf("lock %s, which another restore may be using: %w", dir, err)
+	}
+	names, err := lock.Readdirnames(0)
+	if err != nil {
+		return nil, err
+	}
+	var leftovers []string
+	if slices.Contains(names, restoreDir) {
+		leftovers = []string{"snapshots", restoreDir} // in the order of removal
+	}
+	for _, name := range names {
+		// A server that refuses to start leaves its lock file.
+		if name != "lost+found" && name != "process.lock" && !slices.Contains(leftovers, name) {
+			return nil, fmt.Errorf("%s is not empty: move its content, such as %q, elsewhere, or choose another directory", dir, name)
+		}
+	}
+	for _, name := range leftovers {
+		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
+			return nil, err
+		}
+	}
+	return lock, nil
+}
+
+// checkRestoreComplete returns an error if a Bootstrap in dir has not reached its commit point.
+func checkRestoreComplete(dir string) error {
+	if _, err := os.Stat(filepath.Join(dir, restoreDir)); err != nil {
+		return nil
+	}
+	_, err := os.Stat(filepath.Join(dir, "raft.db"))
+	if errors.Is(err, fs.ErrNotExist) {
+		return errors.New("a restore into this directory has not finished: repeat localsnap cluster restore, or empty the directory")
+	}
+	return err
 }
 
 // Found is the former name of Bootstrap.

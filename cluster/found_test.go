@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -190,5 +191,49 @@ func TestFoundRefuses(t *testing.T) {
 	}
 	if entries, _ := os.ReadDir(filepath.Dir(c.Dir)); len(entries) > 0 {
 		t.Errorf("something was left behind: %v", entries)
+	}
+}
+
+// A restore works in place, so also on a mount point, and can be killed after each step.
+func TestRestoreIntoExistingDirectory(t *testing.T) {
+	t.Parallel()
+	c := startTrio(t)
+	c.pooled()
+	c.put(0, "saved")
+	var saved bytes.Buffer
+	backup := filepath.Join(t.TempDir(), "server.tmp")
+	if err := errors.Join(c.node[c.leader()].Backup(t.Context(), &saved), os.WriteFile(backup, saved.Bytes(), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for i := range c.node {
+		c.stop(i)
+	}
+	alone := c.config[1]
+	alone.Dir, alone.Servers = strings.TrimSuffix(backup, ".tmp"), alone.Servers[1:2]
+	c.config[1] = alone
+	steps := []string{"snapshots", "raft.db", "fsm.db"}
+	for done := range len(steps) + 1 {
+		tmp := filepath.Join(alone.Dir, restoreDir)
+		err := errors.Join(os.RemoveAll(alone.Dir), os.MkdirAll(filepath.Join(alone.Dir, "lost+found"), 0o700), Bootstrap(alone, backup, revival), os.Mkdir(tmp, 0o700))
+		for _, name := range steps[done:] {
+			err = errors.Join(err, os.Rename(filepath.Join(alone.Dir, name), filepath.Join(tmp, name)))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		committed := done >= 2
+		if !committed {
+			if _, err := openFiles(alone.withDefaults()); err == nil || !strings.Contains(err.Error(), "has not finished") {
+				t.Fatalf("start after %d steps: %v", done, err)
+			}
+		}
+		if err := Bootstrap(alone, backup, revival); (err != nil) != committed {
+			t.Fatalf("restore again after %d steps: %v", done, err)
+		}
+		c.start(1)
+		if v, err := get(t.Context(), c.node[c.leader()], 0); err != nil || v != "saved" {
+			t.Errorf("after %d steps: %q, %v", done, v, err)
+		}
+		c.stop(1)
 	}
 }

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"time"
@@ -18,10 +20,11 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 type clusterBackup struct {
-	Force bool   `help:"Overwrite the file if it exists."`
+	Force bool   `help:"Overwrite the file if it exists. A backup of another cluster, or from before a restore, is retained as FILE.CLUSTER-ID."`
 	File  string `arg:"" help:"Output file."`
 }
 
@@ -36,35 +39,82 @@ func (c *clusterBackup) Run(ctx context.Context, a *access) error {
 	if _, err := os.Lstat(c.File); err == nil && !c.Force {
 		return fmt.Errorf("%s exists: choose another name, or replace it with --force", c.File)
 	}
+	if info, err := os.Stat(c.File); err == nil && !info.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file: specify the name of the backup", c.File)
+	}
 	reply, err := get(ctx, a, a.api.GetBackup, client.GetBackupRequest{})
 	if err != nil {
 		return err
 	}
-	tmp, err := os.CreateTemp(filepath.Dir(c.File), filepath.Base(c.File)+".*.tmp")
+	content, err := gzip.NewReader(bytes.NewReader(reply.File))
 	if err != nil {
-		return err
+		return fmt.Errorf("read the backup: %w", err)
 	}
-	defer os.Remove(tmp.Name())
-	if err := errors.Join(unpack(tmp, reply.File), tmp.Close()); err != nil {
+	tmp, err := writeBeside(c.File, content)
+	if err != nil {
 		return fmt.Errorf("write the backup: %w", err)
 	}
-	found, err := examine(tmp.Name())
+	defer os.Remove(tmp)
+	found, err := examine(tmp)
 	if err != nil {
 		return fmt.Errorf("check the backup: %w", err)
 	}
-	if err := durable.Replace(tmp.Name(), c.File); err != nil {
+	retained, err := retainForeign(c.File, found.origin)
+	if err != nil {
+		return fmt.Errorf("%s may be another cluster's only backup, so it was not replaced; move it elsewhere: %w", c.File, err)
+	}
+	if retained != "" {
+		fmt.Fprintf(a.err, "warning: the previous backup is of another cluster, or from before a restore; it is now in %s\n", quote.Word(retained))
+	}
+	if err := durable.Replace(tmp, c.File); err != nil {
 		return err
 	}
 	return a.say(found, "saved cluster %s, as of log entry %d, in %s; volumes: %d, snapshots: %d", found.Cluster, found.Entry, c.File, found.Volumes, found.Snapshots)
 }
 
-func unpack(to io.Writer, compressed []byte) error {
-	r, err := gzip.NewReader(bytes.NewReader(compressed))
+// writeBeside writes and syncs a temporary file in the directory of path, and returns its name.
+func writeBeside(path string, content io.Reader) (string, error) {
+	tmp, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.tmp")
 	if err != nil {
-		return err
+		return "", err
 	}
-	_, err = io.Copy(to, r)
-	return err
+	_, err = io.Copy(tmp, content)
+	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
+		return "", errors.Join(err, os.Remove(tmp.Name()))
+	}
+	return tmp.Name(), nil
+}
+
+// retainForeign copies the file at path if it is a backup with another origin, and returns the name of
+// the copy. It does not rename the file, because another machine may replace that at any time.
+func retainForeign(path, origin string) (string, error) {
+	f, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	scratch, err := writeBeside(path, f) // examine modifies its file
+	if err != nil {
+		return "", err
+	}
+	previous, err := examine(scratch)
+	_ = os.Remove(scratch)
+	switch {
+	case errors.Is(err, fsm.ErrUnsealed), previous.origin == origin: // a restore rejects an unsealed file
+		return "", nil
+	case err != nil:
+		return "", err
+	}
+	tmp, err := writeBeside(path, io.NewSectionReader(f, 0, math.MaxInt64))
+	if err != nil {
+		return "", err
+	}
+	defer os.Remove(tmp)
+	retained := path + "." + previous.origin
+	return retained, durable.Replace(tmp, retained)
 }
 
 // backedUp summarizes a metadata backup.
@@ -72,6 +122,8 @@ type backedUp struct {
 	Cluster            string
 	Entry              uint64 // index of the last Raft log entry included
 	Volumes, Snapshots int
+
+	origin string // the cluster and its last restore; a later backup of the same origin supersedes this one
 }
 
 // examine verifies and summarizes the backup at path.
@@ -82,6 +134,10 @@ func examine(path string) (found backedUp, err error) {
 	}
 	err = errors.Join(state.Check(), state.View(func(s *fsm.State) error {
 		found = backedUp{Cluster: s.Settings().Cluster.String(), Entry: state.Applied(), Volumes: len(s.Roots())}
+		found.origin = found.Cluster
+		if s.Revived() != 0 {
+			found.origin += fmt.Sprint("-", s.Revived())
+		}
 		_, found.Snapshots, err = s.Snapshots(fsm.SnapshotFilter{}, fsm.Page{})
 		return err
 	}))
@@ -90,7 +146,7 @@ func examine(path string) (found backedUp, err error) {
 
 type clusterRestore struct {
 	From         string         `arg:"" help:"Metadata backup, or the data directory of a stopped surviving server."`
-	Data         string         `required:"" placeholder:"DIR" help:"Data directory of the new server. It must be empty or not exist."`
+	Data         string         `required:"" placeholder:"DIR" help:"Data directory of the new server. It must be empty or not exist, and may be a mount point."`
 	ID           string         `required:"" help:"ID of the new server. A surviving server keeps its ID."`
 	Server       address.Member `required:"" placeholder:"ID=HOST:PORT" help:"ID and API address of the new server."`
 	Chunkservers int            `placeholder:"N" help:"Current number of chunkservers. Default: the number recorded in the metadata."`
@@ -126,6 +182,9 @@ func (c *clusterRestore) Run(_ context.Context, a *access) error {
 	if info, err := os.Stat(c.From); err != nil {
 		return err
 	} else if info.IsDir() {
+		if _, err := os.Stat(filepath.Join(c.From, "raft.db")); err != nil { // Claim would create a file in any directory
+			return fmt.Errorf("%s is not the data directory of a metadata server: %w", c.From, err)
+		}
 		survivor, err := role.Claim(c.From)
 		if err != nil {
 			return err
