@@ -26,6 +26,11 @@ func NewAuthority(dir string, valid time.Duration) error {
 	if _, err := os.Stat(filepath.Join(dir, authorityKey)); !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s already has an authority: replacing it would invalidate all its certificates", dir)
 	}
+	for _, key := range []string{serverKey, clientKey} {
+		if _, err := os.Stat(filepath.Join(dir, key)); err == nil {
+			return fmt.Errorf("%s has the certificates of a machine or user, which would lose their authority: choose another directory", dir)
+		}
+	}
 	template, err := newTemplate(valid)
 	if err != nil {
 		return err
@@ -50,6 +55,9 @@ func Issue(authority, out string, holder Holder, hosts []string, valid time.Dura
 	}
 	if template.NotAfter.After(signer.Leaf.NotAfter) {
 		return fmt.Errorf("the authority itself expires on %s, before the new certificate would", signer.Leaf.NotAfter.Format(time.DateOnly))
+	}
+	if other, err := readPair(out, authorityCert, authorityKey); err != nil || other != nil && !other.Leaf.Equal(signer.Leaf) {
+		return errors.Join(fmt.Errorf("%s has another authority, whose certificate would be replaced: choose another directory", out), err)
 	}
 	certFile, keyFile := clientCert, clientKey
 	if holder.serves() {
