@@ -16,6 +16,9 @@ import (
 func (n *Node) Join(ctx context.Context, s Server) error {
 	return n.reconfigure(ctx, func(seats []raftMember) (change, error) {
 		to := raftMember{ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Raft)}
+		if s.ID == n.self.ID && s.Raft != n.self.Raft { // probeAt would not contact that address
+			return nil, refuse(fsm.Exists, "server %s is the leader, at %s: give the server at %s another ID", s.ID, n.self.Raft, s.Raft)
+		}
 		r, err := n.probeAt(ctx, s.ID, s.Raft)
 		if err != nil {
 			return nil, refuse(fsm.BadStatus, "cannot admit %v", err)
