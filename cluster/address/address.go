@@ -50,6 +50,15 @@ func (a HostPort) IsLoopback() bool {
 	return a.Host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
+// CheckResolved returns an error if the host is a machine's name, but a listener for it has a
+// loopback address. Debian and Ubuntu list the machine's own name as 127.0.1.1.
+func (a HostPort) CheckResolved(listener net.Addr) error {
+	if tcp, ok := listener.(*net.TCPAddr); ok && tcp.IP.IsLoopback() && !a.IsLoopback() {
+		return fmt.Errorf("on this machine, %s resolves to the loopback address %s: correct /etc/hosts, or use the machine's IP address", a.Host, tcp.IP)
+	}
+	return nil
+}
+
 // Reachable reports whether the address can be advertised to peers: neither its host nor its port
 // is a wildcard.
 func (a HostPort) Reachable() bool {

@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -153,6 +154,16 @@ func (i *Identity) Enrolled() bool {
 	}
 	own := i.Certificate()
 	return own != nil && strings.HasPrefix(own.Issuer.CommonName, issuerPrefix)
+}
+
+// Revoked reports whether the process's own revocation lists contain its key, its certificate or the
+// issuer of that.
+func (i *Identity) Revoked() bool {
+	p := i.current()
+	return p.own != nil && slices.ContainsFunc(p.own.Certificate, func(der []byte) bool {
+		cert, err := x509.ParseCertificate(der)
+		return err == nil && p.isRevoked(cert)
+	})
 }
 
 // Authorities returns the trusted root CA certificates, in PEM.

@@ -371,14 +371,18 @@ func (p *credentials) admit(state tls.ConnectionState, roles []Role) error {
 		return nil
 	}
 	for _, cert := range state.PeerCertificates { // revoking an issuer revokes its certificates
-		if serial := cert.SerialNumber.Text(16); p.revoked[serial] || p.revoked[strings.TrimLeft(KeyID(cert), "0")] {
-			return fmt.Errorf("certificate %s of %q is revoked", serial, HolderOf(cert))
+		if p.isRevoked(cert) {
+			return fmt.Errorf("certificate %x of %q is revoked", cert.SerialNumber, HolderOf(cert))
 		}
 	}
 	if !peer.Is(roles...) {
 		return fmt.Errorf("the certificate of %q has none of the roles %s", peer, join(roles))
 	}
 	return nil
+}
+
+func (p *credentials) isRevoked(cert *x509.Certificate) bool {
+	return p.revoked[cert.SerialNumber.Text(16)] || p.revoked[strings.TrimLeft(KeyID(cert), "0")]
 }
 
 // Reach returns a client TLS configuration. The server's certificate must name host and have one of

@@ -89,7 +89,7 @@ var imports = map[string][]string{
 	"cluster/lease":         {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
 	"cluster/local":         {},
 	"cluster/retention":     {},
-	"cmd/internal/enroll":   {"chunkserver/sleep", "cluster/address", "cluster/identity", "fsm"},
+	"cmd/internal/enroll":   {"chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm"},
 	"cmd/internal/evict":    {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/kube"},
 	"cmd/internal/kube":     {},
 	"cmd/internal/operator": {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/kube"},

@@ -7,9 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
-	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -22,108 +20,9 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/enroll"
+	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
 )
-
-// nodeUnit is the systemd unit that runs localsnap node.
-const nodeUnit = "localsnap-node"
-
-// nodeSetup holds the flags that node init and node join share.
-type nodeSetup struct {
-	ConfigDir string   `env:"LOCALSNAP_CONFIG_DIR" default:"/etc/localsnap" placeholder:"DIR" help:"Directory for node.conf and the certificate directory tls. Default: ${default} (env ${env})."`
-	DataDir   string   `env:"LOCALSNAP_DATA_DIR" default:"/var/lib/localsnap" placeholder:"DIR" help:"The node's --data directory. Default: ${default} (env ${env})."`
-	NoStart   bool     `help:"Do not enable and start localsnap-node.service."`
-	Flags     []string `arg:"" optional:"" name:"node-flags" help:"After --, flags of localsnap node serve to store in node.conf."`
-}
-
-func (s *nodeSetup) tlsDir() string { return filepath.Join(s.ConfigDir, "tls") }
-
-// ownFlags returns the flags of node serve that follow from a machine's certificate.
-func (s *nodeSetup) ownFlags(profile fsm.Profile, servers []string) ([]string, error) {
-	dir, err := filepath.Abs(s.tlsDir())
-	flags := []string{"--id=" + profile.Name, "--address=" + profile.Addresses[0], "--role=" + strings.Join(profile.Roles, ","), "--tls=" + dir}
-	if len(servers) > 0 {
-		flags = append(flags, "--servers="+strings.Join(servers, ","))
-	}
-	return flags, err
-}
-
-// parse returns the node that node.conf will describe, or an error if node serve would reject it.
-func (s *nodeSetup) parse(profile fsm.Profile, servers []string) (*nodeServe, error) {
-	own, err := s.ownFlags(profile, servers)
-	if err != nil {
-		return nil, err
-	}
-	flags := slices.Concat(own, s.Flags)
-	for _, flag := range flags {
-		if strings.ContainsFunc(flag, func(r rune) bool { return !fsm.Visible(r) || strings.ContainsRune(" \"'\\$`", r) }) {
-			return nil, fmt.Errorf("%q cannot be stored in node.conf: it contains a space, quote, backslash or dollar sign", flag)
-		}
-	}
-	var c commands
-	parser, err := newParser(&c, kong.Writers(io.Discard, io.Discard), kong.Exit(func(int) {}))
-	if err == nil {
-		_, err = parser.Parse(append([]string{"node", "serve", "--data=" + s.DataDir}, flags...))
-	}
-	if err != nil {
-		return nil, usage("localsnap node serve", errorText(err))
-	}
-	return &c.Node.Serve, nil
-}
-
-// finish writes node.conf, installs the certificate and starts the node. Installing the certificate is
-// the commit point: until then, the command can be repeated.
-func (s *nodeSetup) finish(ctx context.Context, out io.Writer, e *identity.Enrollment, reply enroll.Reply) error {
-	own, err := s.ownFlags(reply.Profile, reply.Servers)
-	if err != nil {
-		return err
-	}
-	if err := writeNodeConfig(filepath.Join(s.ConfigDir, "node.conf"), own, s.Flags); err != nil {
-		return err
-	}
-	if err := e.Commit(reply.Chain, reply.Authorities, reply.Issuer); err != nil {
-		return err
-	}
-	what := fmt.Sprintf("node %s (%s) at %s", reply.Name, strings.Join(reply.Roles, ", "), reply.Addresses[0])
-	if s.NoStart {
-		_, err := fmt.Fprintf(out, "configured %s; start it with: systemctl enable --now %s\n", what, nodeUnit)
-		return err
-	}
-	for _, verb := range []string{"enable", "restart"} {
-		if text, err := exec.CommandContext(ctx, "systemctl", verb, nodeUnit).CombinedOutput(); err != nil {
-			return fmt.Errorf("configured %s, but systemctl %s %s failed: %w: %s", what, verb, nodeUnit, err, strings.TrimSpace(string(text)))
-		}
-	}
-	_, err = fmt.Fprintf(out, "started %s\n", what)
-	return err
-}
-
-// writeNodeConfig sets the variables of the unit's environment file, and retains its other lines. It
-// leaves the operator's flags unchanged if there are no new ones.
-func writeNodeConfig(path string, own, operators []string) error {
-	text, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	lines := slices.Collect(strings.Lines(strings.TrimRight(string(text), "\n") + "\n"))
-	set := func(name string, flags []string) {
-		line := name + "=" + strings.Join(flags, " ") + "\n"
-		found := false
-		for i := range lines {
-			if strings.HasPrefix(lines[i], name+"=") {
-				if found = true; len(flags) > 0 {
-					lines[i] = line
-				}
-			}
-		}
-		if !found {
-			lines = append(lines, line)
-		}
-	}
-	set("LOCALSNAP_NODE", own)
-	set("LOCALSNAP_ARGS", operators)
-	return durable.WriteFile(path, []byte(strings.TrimLeft(strings.Join(lines, ""), "\n")))
-}
 
 // readInput reads a secret of at most 64 KiB from the standard input. On a terminal it prompts first.
 func readInput(ctx context.Context, stderr io.Writer, what string) ([]byte, error) {
@@ -183,6 +82,12 @@ func (c *nodeInit) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+	switch elsewhere, err := c.check(io.Discard, profile, nil); {
+	case err != nil:
+		return err
+	case elsewhere: // creating the metadata needs the address, also with --no-start
+		return fmt.Errorf("this machine cannot listen on %s: check --address", serve.Address)
+	}
 	text, err := readInput(ctx, k.Stderr, "the output of localsnap cert issuer")
 	if err != nil {
 		return err
@@ -208,21 +113,24 @@ func (c *nodeInit) Run(ctx context.Context, k *kong.Context) error {
 	n := serve.role()
 	n.Log = newLog(k.Stderr, slog.LevelError)
 	if err := n.Init(ctx); err != nil {
-		return err
+		return errors.Join(err, e.Abort())
 	}
-	return c.finish(ctx, k.Stdout, e, reply)
+	return c.finish(ctx, k.Stdout, e, reply, initTimeout)
 }
+
+// initTimeout is how long node init waits for the roles that it has started.
+const initTimeout = time.Minute
 
 type nodeJoin struct {
 	Token     string        `help:"The join token. Default: read it from the standard input, where other users cannot see it."`
 	Replace   bool          `help:"Replace this machine's certificate, for example after it has expired. The data is retained."`
-	Timeout   time.Duration `default:"1m" help:"How long to wait for the cluster's leader. Default: ${default}."`
+	Timeout   time.Duration `default:"1m" help:"How long to wait for the cluster's leader, and then for the node's roles. Default: ${default}."`
 	nodeSetup `embed:""`
 }
 
 func (*nodeJoin) Help() string {
 	return `Creates a key, exchanges the token for a certificate, writes node.conf and starts localsnap-node.service. The token
-determines the machine's name, addresses and roles. An interrupted join can be repeated with the same token. For example:
+determines the machine's name, addresses and roles. An interrupted or rejected join can be repeated with the same token. For example:
 
   localsnap node token m2 --address 10.0.0.2 | ssh root@10.0.0.2 localsnap node join -- --zone=rack2`
 }
@@ -239,8 +147,8 @@ func (c *nodeJoin) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
-	// Check the flags before the token is used, with a stand-in for the machine that it names.
-	if _, err := c.parse(fsm.Profile{Name: "node", Roles: fsm.MachineRoles(), Addresses: []string{"localhost"}}, token.Servers); err != nil {
+	applicant, err := c.inspect(ctx, k.Stderr, token)
+	if err != nil {
 		return err
 	}
 	e, err := identity.BeginEnrollment(c.tlsDir(), c.Replace)
@@ -252,7 +160,7 @@ func (c *nodeJoin) Run(ctx context.Context, k *kong.Context) error {
 	}
 	limited, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	reply, err := enroll.Join(limited, token, e)
+	reply, err := enroll.Join(limited, token, e, applicant)
 	switch {
 	case enroll.Rejected(err):
 		return errors.Join(err, e.Abort())
@@ -262,22 +170,30 @@ func (c *nodeJoin) Run(ctx context.Context, k *kong.Context) error {
 	if err := reply.Check(); err != nil {
 		return err
 	}
-	if _, err := c.parse(reply.Profile, reply.Servers); err != nil {
-		return err
+	if token.Profile == nil {
+		if _, err := c.check(k.Stderr, reply.Profile, reply.Servers); err != nil {
+			return err
+		}
 	}
-	if err := checkLocal(reply.Addresses[0]); err != nil && !c.NoStart {
-		return err
-	}
-	return c.finish(ctx, k.Stdout, e, reply)
+	return c.finish(ctx, k.Stdout, e, reply, c.Timeout)
 }
 
-// checkLocal returns an error unless this machine can listen on host.
-func checkLocal(host string) error {
-	l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
-	if err != nil {
-		return fmt.Errorf("the token is for %s, where this machine cannot listen: %w", host, err)
+// inspect checks this machine before the token is used, and describes it for the leader's checks.
+func (c *nodeJoin) inspect(ctx context.Context, stderr io.Writer, token enroll.Token) (a enroll.Applicant, err error) {
+	if token.Profile == nil { // of an older version; check the flags with a stand-in for the machine
+		_, err = c.parse(fsm.Profile{Name: "node", Roles: fsm.MachineRoles(), Addresses: []string{"localhost"}}, token.Servers)
+	} else {
+		a.Elsewhere, err = c.check(stderr, *token.Profile, token.Servers)
 	}
-	return l.Close()
+	if err != nil {
+		return a, err
+	}
+	a.Name = c.currentName()
+	// A server of an older version does not reply. If its directory is unusable, finish reports that.
+	if owner, err := role.ServerOwner(ctx, filepath.Join(c.DataDir, "server")); err == nil {
+		a.Server = &owner
+	}
+	return a, nil
 }
 
 // maxTokenLife is the longest lifetime of a join token that the API accepts.
@@ -291,8 +207,9 @@ type nodeToken struct {
 
 func (*nodeToken) Help() string {
 	return `One machine can use the token, once, with localsnap node join. It contains a secret, the fingerprint of the CA and the
-addresses of the servers. A token for the role server grants full control of the cluster. If the name is already in use,
-the machine that joins replaces the earlier one, whose certificate is revoked.`
+addresses of the servers. A token for the role server grants full control of the cluster. If the name is in use, only the
+machine with that name's certificate or address can join, and its earlier certificate is revoked. For any other
+machine, first run localsnap node revoke.`
 }
 
 func (c *nodeToken) Validate() error {
@@ -303,14 +220,15 @@ func (c *nodeToken) Validate() error {
 }
 
 func (c *nodeToken) Run(ctx context.Context, a *access) error {
-	if err := c.profile().Check(); err != nil {
+	profile := c.profile()
+	if err := profile.Check(); err != nil {
 		return usage("localsnap node token", err.Error())
 	}
 	members, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
 	if err != nil {
 		return err
 	}
-	var token enroll.Token
+	token := enroll.Token{Profile: &profile}
 	for _, s := range members.Servers {
 		token.Servers = append(token.Servers, s.Address)
 	}
@@ -366,15 +284,22 @@ If a server was stolen, also replace the issuer: see docs/security.md.`
 }
 
 func (c *nodeRevoke) Run(ctx context.Context, a *access) error {
-	if err := tell(ctx, a, a.api.RevokeMachine, client.RevokeMachineRequest{Name: c.Name}); err != nil {
-		return err
-	}
 	reply, err := get(ctx, a, a.api.ListMachines, client.ListMachinesRequest{})
 	if err != nil {
 		return err
 	}
+	members, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
+	if err != nil {
+		return err
+	}
+	if revokingCostsQuorum(c.Name, reply.Machines, members.Servers) {
+		return fmt.Errorf("the metadata servers would have no quorum without %s: first run localsnap cluster leave %[1]s, or add or start other servers", c.Name)
+	}
+	if err := tell(ctx, a, a.api.RevokeMachine, client.RevokeMachineRequest{Name: c.Name}); err != nil {
+		return err
+	}
 	if slices.ContainsFunc(reply.Machines, func(m client.Machine) bool {
-		return m.Name == c.Name && slices.Contains(m.Roles, string(identity.Server))
+		return m.Name == c.Name && m.State != client.MachineInvited && slices.Contains(m.Roles, string(identity.Server))
 	}) {
 		fmt.Fprintf(a.err, `warning: %s had the role server, so it has the issuer's key and can still sign itself any certificate.
 Unless you have erased its disk, remove it (localsnap cluster remove-dead %[1]s), copy a new issuer to the other servers
@@ -382,4 +307,27 @@ Unless you have erased its disk, remove it (localsnap cluster remove-dead %[1]s)
 `, c.Name)
 	}
 	return a.say(struct{ Name string }{c.Name}, "revoked machine %s", c.Name)
+}
+
+// revokingCostsQuorum reports whether the named machine is a working voter that the others depend on.
+// A server that is already revoked does not count, although it works until its connections close.
+func revokingCostsQuorum(name string, machines []client.Machine, servers []client.Server) bool {
+	has := func(id string, state client.MachineState) bool {
+		return slices.ContainsFunc(machines, func(m client.Machine) bool { return m.Name == id && m.State == state })
+	}
+	voters, remaining, affected := 0, 0, false
+	for _, s := range servers {
+		if s.Role == client.ServerJoining {
+			continue
+		}
+		voters++
+		switch {
+		case !s.Connected, has(s.ID, client.MachineRevoked) && !has(s.ID, client.MachineEnrolled):
+		case s.ID == name:
+			affected = has(name, client.MachineEnrolled)
+		default:
+			remaining++
+		}
+	}
+	return affected && remaining <= voters/2
 }

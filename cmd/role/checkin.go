@@ -35,6 +35,7 @@ func (n *Node) checkInPeriodically(ctx context.Context) {
 		if !n.Identity.Enrolled() {
 			continue
 		}
+		n.renewExpired()
 		reply, err := enroll.CheckIn(ctx, n.Identity, address.Texts(n.servers()))
 		switch {
 		case err == nil:
@@ -49,6 +50,16 @@ func (n *Node) checkInPeriodically(ctx context.Context) {
 		default: // the roles report an unreachable cluster, and the identity an approaching expiry
 			n.log.Debug("cannot check in with the leader", "err", err)
 		}
+	}
+}
+
+// renewExpired lets a node that has the issuer replace its own expired certificate.
+func (n *Node) renewExpired() {
+	switch renewed, err := enroll.RenewExpired(n.Identity); {
+	case err != nil:
+		n.log.Error("cannot renew the expired certificate; see \"Join tokens and renewal\" in docs/security.md", "err", err)
+	case renewed:
+		n.log.Warn("the certificate had expired; signed a temporary one with the issuer", "until", n.Identity.Certificate().NotAfter)
 	}
 }
 

@@ -31,6 +31,13 @@ func listen(at address.HostPort) (net.Listener, error) {
 	return l, err
 }
 
+// warnOfLoopback logs if other machines cannot reach a listener for at, because of how its name resolves.
+func warnOfLoopback(log *slog.Logger, at address.HostPort, l net.Listener) {
+	if err := at.CheckResolved(l.Addr()); err != nil {
+		log.Warn("other machines cannot reach this role", "err", err)
+	}
+}
+
 // bindAddress returns the address to listen on in order to be reached at the given one.
 func bindAddress(at address.HostPort, allAddresses bool) address.HostPort {
 	if allAddresses {
@@ -54,6 +61,7 @@ func listenForPeers(at address.HostPort, allAddresses bool, id *identity.Identit
 		}
 		return nil, err
 	}
+	warnOfLoopback(log, at, far)
 	if failed != nil {
 		log.Warn("cannot listen on the local socket; local peers will use TCP, which is slower", "err", failed)
 	}

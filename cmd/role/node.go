@@ -56,6 +56,7 @@ type Node struct {
 
 	log   *slog.Logger
 	local sync.Map // *chunkserver.Server of each running chunkserver, by address
+	roles roleStates
 
 	mu      sync.Mutex
 	learned []address.Server // metadata servers, as the leader last reported them
@@ -112,13 +113,20 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, dir.Release()) }()
+	admin, err := openAdmin(n.Dir, n.log)
+	if err != nil {
+		return err
+	}
+	admin.mux.Handle(pathRoles, serveJSON(n.roles.all))
 	n.loadServers()
+	n.renewExpired()
 
 	g, ctx := errgroup.WithContext(ctx)
 	// Stop the gateway first, because it needs the other roles to detach its volumes.
 	others, stopOthers := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopOthers()
 	roles := n.supervisors()
+	g.Go(func() error { return admin.Run(ctx) })
 	var started []<-chan struct{}
 	for _, r := range roles {
 		r.alone = len(roles) == 1 && n.Gateway == nil
@@ -144,19 +152,20 @@ func (n *Node) Run(ctx context.Context) (err error) {
 // supervisors returns one supervisor for the server and one for each chunkserver.
 func (n *Node) supervisors() (all []*supervisor) {
 	if n.Server != nil {
-		all = append(all, newSupervisor(n.log, "server", n.Server.Dir, n.runServer))
+		all = append(all, newSupervisor(n.log, "server", n.Server.Dir, n.roles.track(n.Server.Dir, n.runServer)))
 	}
 	for _, c := range n.Chunkservers {
-		all = append(all, newSupervisor(n.log, "chunkserver", c.Dir, func(ctx context.Context, ready func()) error {
-			return n.runChunkserver(ctx, *c, ready)
-		}))
+		run := n.roles.track(c.Dir, func(ctx context.Context, ready, joined func()) error {
+			return n.runChunkserver(ctx, *c, ready, joined)
+		})
+		all = append(all, newSupervisor(n.log, "chunkserver", c.Dir, run))
 	}
 	return all
 }
 
-func (n *Node) runServer(ctx context.Context, ready func()) error {
+func (n *Node) runServer(ctx context.Context, ready, joined func()) error {
 	s := *n.Server
-	s.Identity, s.Log, s.Ready = n.Identity, n.Log, ready
+	s.Identity, s.Log, s.Ready, s.joined = n.Identity, n.Log, ready, joined
 	if !n.Bootstrap {
 		s.Join, s.joinOnly = n.servers()[1:], true
 		if err := n.awaitCluster(ctx, &s); err != nil {
@@ -183,11 +192,22 @@ func (n *Node) awaitCluster(ctx context.Context, s *Server) error {
 	return err
 }
 
-func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, ready func()) error {
+func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, ready, joined func()) error {
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	c.Identity, c.Log, c.Servers, c.Store.Stores = n.Identity, n.Log, n.servers(), len(n.Chunkservers)
 	c.Ready = func() {
 		n.local.Store(c.Listen.String(), c.server)
 		ready()
+		waiting.Go(func() {
+			select {
+			case <-c.server.Joined():
+				joined()
+			case <-ctx.Done():
+			}
+		})
 	}
 	defer n.local.Delete(c.Listen.String())
 	return c.Run(ctx)

@@ -46,6 +46,7 @@ type Server struct {
 
 	locate   func(id, raft string) cluster.Server // default address.Locate
 	joinOnly bool                                 // never create a cluster, even without Join
+	joined   func()                               // optional; called when the server is a member
 
 	log          *slog.Logger
 	dir          *Directory
@@ -107,6 +108,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if s.api, err = listen(bindAddress(self.At.HostPort, s.AllAddresses)); err != nil {
 		return err
 	}
+	warnOfLoopback(s.log, self.At.HostPort, s.api)
 	if s.control, err = listen(bindAddress(self.At.Control(), s.AllAddresses)); err != nil {
 		return err
 	}
@@ -162,10 +164,11 @@ func (s *Server) serve(ctx context.Context) error {
 	ctx, cancel := withGracePeriod(ctx, s.node.Yield, s.Linger) // close waits for Yield
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
-	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Identity: s.Identity, Log: s.log}
+	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Members: s.node, Identity: s.Identity, Log: s.log}
 	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Enrollment: enrollment}
 	administration, ui := administrators.Administration(ctx), new(page.UI)
 	s.admin.mux.Handle("/", administration)
+	s.admin.mux.Handle(pathOwner, serveJSON(s.node.Owner))
 	g.Go(func() error { ui.Record(ctx, administration); return nil })
 	g.Go(func() error { return s.admin.Run(ctx) })
 	g.Go(func() error { return s.Identity.Watch(ctx) })
@@ -176,7 +179,13 @@ func (s *Server) serve(ctx context.Context) error {
 		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Metrics: metrics, Page: ui.Handler, Leaving: leaving, Enrollment: enrollment}
 		return users.Run(ctx, s.api)
 	})
-	g.Go(func() error { return s.requestJoin(ctx) })
+	g.Go(func() error {
+		err := s.requestJoin(ctx)
+		if err == nil {
+			notifyReady(s.joined)
+		}
+		return err
+	})
 	g.Go(func() error { s.finishStartup(ctx); return nil })
 	g.Go(func() error {
 		select {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"slices"
@@ -26,6 +27,8 @@ const (
 	joinPause = 250 * time.Millisecond
 	// maxReply is the size limit of a reply, in bytes. It fits the keys of all machines.
 	maxReply = 4 << 20
+	// temporaryValidity is below renewWithin, so that the leader replaces such a certificate at once.
+	temporaryValidity = 7 * 24 * time.Hour
 )
 
 // Rejected reports whether err is a failure that a retry does not change.
@@ -34,7 +37,9 @@ func Rejected(err error) bool { return errors.As(err, new(rejection)) }
 // Fingerprint returns the fingerprint of the cluster's CA for a new Token. c must authenticate the
 // servers, like the HTTP client of an api/client.Client.
 func Fingerprint(ctx context.Context, c *http.Client, servers []string) (string, error) {
-	reply, err := askAny(servers, func(server string) (Reply, error) { return call(ctx, c, http.MethodGet, server, pathAuthorities, "") })
+	reply, err := askAny(servers, func(server string) (Reply, error) {
+		return call(ctx, c, http.MethodGet, server, pathAuthorities, "", nil)
+	})
 	return fingerprint(reply.Authorities), err
 }
 
@@ -45,10 +50,10 @@ func First(issuer *identity.Issuer, e *identity.Enrollment, profile fsm.Profile)
 }
 
 // Join exchanges a token for a certificate. It retries until a server replies or ctx ends.
-func Join(ctx context.Context, t Token, e *identity.Enrollment) (Reply, error) {
+func Join(ctx context.Context, t Token, e *identity.Enrollment, a Applicant) (Reply, error) {
 	var last error
 	for {
-		reply, err := askAny(t.Servers, func(server string) (Reply, error) { return joinAt(ctx, server, t, e) })
+		reply, err := askAny(t.Servers, func(server string) (Reply, error) { return joinAt(ctx, server, t, e, a) })
 		if err == nil || Rejected(err) {
 			return reply, err
 		}
@@ -61,10 +66,10 @@ func Join(ctx context.Context, t Token, e *identity.Enrollment) (Reply, error) {
 	}
 }
 
-func joinAt(ctx context.Context, server string, t Token, e *identity.Enrollment) (Reply, error) {
+func joinAt(ctx context.Context, server string, t Token, e *identity.Enrollment, a Applicant) (Reply, error) {
 	// The first connection is not authenticated. It carries only the CA, which the token pins.
 	anyPeer := tlsClient(&tls.Config{InsecureSkipVerify: true})
-	reply, err := call(ctx, anyPeer, http.MethodGet, server, pathAuthorities, "")
+	reply, err := call(ctx, anyPeer, http.MethodGet, server, pathAuthorities, "", nil)
 	if err != nil {
 		return reply, err
 	}
@@ -82,14 +87,18 @@ func joinAt(ctx context.Context, server string, t Token, e *identity.Enrollment)
 		},
 	}
 	config.RootCAs.AppendCertsFromPEM(reply.Authorities)
-	return call(ctx, tlsClient(config), http.MethodPost, server, pathJoin, t.Secret)
+	applicant, err := json.Marshal(a)
+	if err != nil {
+		return reply, err
+	}
+	return call(ctx, tlsClient(config), http.MethodPost, server, pathJoin, t.Secret, http.Header{applicantHeader: {string(applicant)}})
 }
 
 // CheckIn contacts the leader once, and stores the revoked keys and any new certificate that it
 // returns.
 func CheckIn(ctx context.Context, id *identity.Identity, servers []string) (Reply, error) {
 	c := httpClient(id.Dialer(identity.Server))
-	reply, err := askAny(servers, func(server string) (Reply, error) { return call(ctx, c, http.MethodPost, server, pathCheckIn, "") })
+	reply, err := askAny(servers, func(server string) (Reply, error) { return call(ctx, c, http.MethodPost, server, pathCheckIn, "", nil) })
 	if err != nil {
 		return reply, err
 	}
@@ -101,6 +110,32 @@ func CheckIn(ctx context.Context, id *identity.Identity, servers []string) (Repl
 		return reply, reject("update the certificate directory: %w", err)
 	}
 	return reply, nil
+}
+
+// RenewExpired signs a temporary certificate for a metadata server whose own is not valid. After all
+// servers were off for months, they could otherwise neither elect a leader nor admit a join. The key
+// stays the same, so a revocation still applies. The next CheckIn gets a regular certificate.
+func RenewExpired(id *identity.Identity) (renewed bool, err error) {
+	if !id.Enrolled() || id.Valid() == nil || !identity.HolderOf(id.Certificate()).Is(identity.Server) {
+		return false, nil
+	}
+	if id.Revoked() {
+		return false, errors.New("it is revoked")
+	}
+	issuer, err := id.Issuer()
+	if err != nil {
+		return false, err
+	}
+	own, until := id.Certificate(), time.Now().Add(temporaryValidity)
+	if until.After(issuer.Certificate.NotAfter) {
+		until = issuer.Certificate.NotAfter
+	}
+	chain, err := issuer.Sign(identity.HolderOf(own), profileOf(own).Addresses, own.PublicKey, until)
+	if err != nil {
+		return false, err
+	}
+	err = id.Renew(chain)
+	return err == nil, err
 }
 
 // redirect is the failure of a server that knows another one to be the leader.
@@ -131,13 +166,14 @@ func askAny(servers []string, ask func(server string) (Reply, error)) (Reply, er
 }
 
 // call sends one request. The scheme is http because the dialer of c provides TLS.
-func call(ctx context.Context, c *http.Client, method, server, path, body string) (reply Reply, err error) {
+func call(ctx context.Context, c *http.Client, method, server, path, body string, header http.Header) (reply Reply, err error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+requestTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, method, "http://"+server+path, strings.NewReader(body))
 	if err != nil {
 		return reply, err
 	}
+	maps.Copy(request.Header, header)
 	response, err := c.Do(request)
 	if errors.As(err, new(*tls.CertificateVerificationError)) {
 		return reply, rejection{err}

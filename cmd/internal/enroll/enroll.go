@@ -8,7 +8,8 @@
 // The routes are on the API port of every server:
 //
 //	GET  /enroll/ca        the root CA certificates; needs no authentication
-//	POST /enroll/join      the body is the token's secret, and the client certificate is self-signed
+//	POST /enroll/join      the body is the token's secret, and the client certificate is self-signed;
+//	                       the header Localsnap-Applicant is an optional [Applicant] in JSON
 //	POST /enroll/check-in  the client certificate is the machine's
 //
 // Only the leader executes a POST. It is never forwarded, because the TLS handshake is the proof that
@@ -22,6 +23,7 @@
 //   - The issuer's key leaves a server only in the reply to a join with the server role.
 //   - Only a recorded key is renewed. So neither a certificate from localsnap cert node, nor one that
 //     was signed with a stolen issuer, can be exchanged for a new one.
+//   - A join that is rejected has neither used its token nor revoked a machine (applicant.go).
 package enroll
 
 import (
@@ -66,6 +68,10 @@ type Token struct {
 	Secret      string
 	Fingerprint string   // of the root CA certificates
 	Servers     []string // API addresses
+
+	// Profile lets the machine check itself before it uses the token. The cluster ignores it, and
+	// older tokens lack it.
+	Profile *fsm.Profile `json:",omitempty"`
 }
 
 // tokenPrefix marks version 1 of the text form. The rest is JSON in unpadded URL-safe base64.
@@ -84,6 +90,9 @@ func ParseToken(text string) (t Token, err error) {
 	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), tokenPrefix)
 	data, err := base64.RawURLEncoding.DecodeString(encoded)
 	if !ok || err != nil || json.Unmarshal(data, &t) != nil || t.Secret == "" || t.Fingerprint == "" || len(t.Servers) == 0 {
+		return Token{}, errMalformed
+	}
+	if t.Profile != nil && t.Profile.Check() != nil {
 		return Token{}, errMalformed
 	}
 	for _, server := range t.Servers {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -69,6 +70,20 @@ func (m *metadata) ReadLocal(fn func(*fsm.State) error) error { return m.state.V
 
 func (m *metadata) Leader() (string, bool, bool) { return m.leader, m.leader == "", true }
 
+// members holds the IDs of the metadata servers of the cluster clusterID.
+type members []string
+
+var clusterID = uuid.UUID{1}
+
+func (members) Cluster() uuid.UUID { return clusterID }
+
+func (m members) Servers() (servers []cluster.Server) {
+	for _, id := range m {
+		servers = append(servers, cluster.Server{ID: id})
+	}
+	return servers
+}
+
 // machine is a certificate directory.
 type machine struct {
 	dir string
@@ -82,23 +97,26 @@ func open(t *testing.T, dir string) machine {
 	return machine{dir, id}
 }
 
-// cluster is a CA and the first server.
-type cluster struct {
+// testCluster is a CA and the first server.
+type testCluster struct {
 	t       *testing.T
 	ca      string
 	first   machine
 	meta    *metadata
 	address string
-	ahead   atomic.Int64 // offset of the servers' clock
-	joins   atomic.Int64 // requests that carried a secret
+	members members
+	// applicant is what joining machines report of themselves.
+	applicant Applicant
+	ahead     atomic.Int64 // offset of the servers' clock
+	joins     atomic.Int64 // requests that carried a secret
 }
 
 func profile(name string, roles ...string) fsm.Profile {
 	return fsm.Profile{Name: name, Roles: roles, Addresses: []string{"127.0.0.1"}}
 }
 
-func newCluster(t *testing.T) *cluster {
-	c := &cluster{t: t, ca: t.TempDir(), meta: newMetadata(t)}
+func newCluster(t *testing.T) *testCluster {
+	c := &testCluster{t: t, ca: t.TempDir(), meta: newMetadata(t)}
 	check(t, identity.NewAuthority(c.ca, 1000*day))
 	issuer, err := identity.NewIssuer(c.ca, 2000*day)
 	check(t, err)
@@ -114,11 +132,11 @@ func newCluster(t *testing.T) *cluster {
 }
 
 // serve runs a Server until the test ends, and returns its address.
-func (c *cluster) serve(m machine, meta *metadata) string {
+func (c *testCluster) serve(m machine, meta *metadata) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	check(c.t, err)
 	s := &Server{
-		Metadata: meta, Identity: m.Identity, Log: discard, Servers: func() []string { return []string{l.Addr().String()} },
+		Metadata: meta, Members: &c.members, Identity: m.Identity, Log: discard, Servers: func() []string { return []string{l.Addr().String()} },
 		now: func() time.Time { return time.Now().Add(time.Duration(c.ahead.Load())) },
 	}
 	server := &http.Server{ErrorLog: slog.NewLogLogger(discard.Handler(), slog.LevelWarn), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -132,7 +150,7 @@ func (c *cluster) serve(m machine, meta *metadata) string {
 	return l.Addr().String()
 }
 
-func (c *cluster) token(p fsm.Profile) Token {
+func (c *testCluster) token(p fsm.Profile) Token {
 	t := Token{Secret: uuid.NewString(), Servers: []string{c.address}}
 	var err error
 	t.Fingerprint, err = Fingerprint(c.t.Context(), httpClient(c.first.Dialer(identity.Server)), t.Servers)
@@ -143,16 +161,16 @@ func (c *cluster) token(p fsm.Profile) Token {
 }
 
 // exchange uses a token without installing the certificate.
-func (c *cluster) exchange(t Token, dir string) (*identity.Enrollment, Reply, error) {
+func (c *testCluster) exchange(t Token, dir string) (*identity.Enrollment, Reply, error) {
 	e, err := identity.BeginEnrollment(dir, true)
 	check(c.t, err)
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
-	reply, err := Join(ctx, t, e)
+	reply, err := Join(ctx, t, e, c.applicant)
 	return e, reply, err
 }
 
-func (c *cluster) join(t Token, dir string) machine {
+func (c *testCluster) join(t Token, dir string) machine {
 	c.t.Helper()
 	e, reply, err := c.exchange(t, dir)
 	check(c.t, err)
@@ -161,13 +179,13 @@ func (c *cluster) join(t Token, dir string) machine {
 }
 
 // checkIn reports whether the machine's certificate was renewed.
-func (c *cluster) checkIn(m machine) (renewed bool, err error) {
+func (c *testCluster) checkIn(m machine) (renewed bool, err error) {
 	before := m.Certificate()
 	_, err = CheckIn(c.t.Context(), m.Identity, []string{c.address})
 	return !m.Certificate().Equal(before), err
 }
 
-func (c *cluster) wantRenewed(m machine, want bool) {
+func (c *testCluster) wantRenewed(m machine, want bool) {
 	c.t.Helper()
 	if renewed, err := c.checkIn(m); renewed != want || err != nil {
 		c.t.Errorf("renewed: %t, %v; want %t", renewed, err, want)
@@ -304,6 +322,87 @@ func TestRevocation(t *testing.T) {
 	c.address = c.serve(c.first, restored)
 	c.wantRenewed(c.first, false)
 	refused(`of "gateway m2" is revoked`)
+}
+
+// A join replaces only the machine that makes it, and a rejected one changes nothing.
+func TestApplicantIsChecked(t *testing.T) {
+	t.Parallel()
+	moved := profile("m2", "server")
+	moved.Addresses = []string{"127.0.0.3"}
+	own := &cluster.Owner{ID: "m2", Cluster: clusterID, Admitted: true}
+	for name, tt := range map[string]struct {
+		token     fsm.Profile
+		applicant Applicant
+		want      string // in the rejection
+	}{
+		"renewed":              {profile("m2", "server"), Applicant{Name: "m2", Server: own}, ""},
+		"moved":                {moved, Applicant{Name: "m2", Elsewhere: true, Server: own}, ""},
+		"certificate lost":     {profile("m2", "server"), Applicant{Server: own}, ""},
+		"older version":        {profile("m2", "server"), Applicant{}, ""},
+		"waiting to join":      {profile("m3", "server"), Applicant{Server: &cluster.Owner{ID: "m3", Cluster: clusterID}}, ""},
+		"unused old directory": {profile("m3", "gateway"), Applicant{Server: &cluster.Owner{ID: "m1", Cluster: uuid.UUID{2}}}, ""},
+		"name typed twice":     {moved, Applicant{Name: "m3"}, "belongs to the machine at 127.0.0.1"},
+		"wrong machine":        {profile("m2", "server"), Applicant{Elsewhere: true}, "belongs to the machine at"},
+		"role forgotten":       {profile("m2", "gateway"), Applicant{Name: "m2"}, "lacks the role server"},
+		"renamed":              {profile("m3", "gateway"), Applicant{Name: "m2", Server: own}, "is the metadata server m2"},
+		"reinstalled":          {profile("m2", "server"), Applicant{Server: &cluster.Owner{}}, "remove-dead m2"},
+		"init instead of join": {profile("m3", "server"), Applicant{Server: &cluster.Owner{ID: "m3", Cluster: uuid.UUID{2}}}, "another cluster"},
+		"another's directory":  {profile("m3", "server"), Applicant{Server: &cluster.Owner{ID: "m4"}}, `belongs to server "m4"`},
+		"removed":              {profile("m3", "server"), Applicant{Server: &cluster.Owner{ID: "m3", Admitted: true}}, "no longer a member"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t)
+			m2 := c.join(c.token(profile("m2", "server")), t.TempDir())
+			c.members, c.applicant = members{"m1", "m2"}, tt.applicant
+			token := c.token(tt.token)
+			applied := c.meta.state.Applied()
+			_, _, err := c.exchange(token, t.TempDir())
+			if tt.want == "" {
+				check(t, err)
+				return
+			}
+			wantRejected(t, err, tt.want)
+			if c.meta.state.Applied() != applied {
+				t.Error("the rejected join has changed the metadata")
+			}
+			c.wantRenewed(m2, false)
+		})
+	}
+}
+
+// expire gives a machine a certificate for the same key that has expired.
+func (c *testCluster) expire(m machine) {
+	issuer, err := c.first.Issuer()
+	check(c.t, err)
+	own := m.Certificate()
+	chain, err := issuer.Sign(identity.HolderOf(own), profileOf(own).Addresses, own.PublicKey, time.Now().Add(-time.Minute))
+	check(c.t, err)
+	check(c.t, os.WriteFile(filepath.Join(m.dir, "server-cert.pem"), chain, 0o644))
+}
+
+func TestClusterReturnsWithExpiredCertificates(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	server := c.join(c.token(profile("m2", "server", "gateway")), t.TempDir())
+	revoked := c.join(c.token(profile("m3", "server")), t.TempDir())
+	check(t, revoked.RevokeKeys([]string{identity.KeyID(revoked.Certificate())}))
+	gateway := c.join(c.token(profile("m4", "gateway")), t.TempDir())
+	for m, want := range map[machine]bool{c.first: true, server: true, revoked: false, gateway: false} {
+		if renewed, err := RenewExpired(m.Identity); renewed || err != nil {
+			t.Errorf("%s: a valid certificate was renewed: %t, %v", m.Certificate().Subject, renewed, err)
+		}
+		c.expire(m)
+		if renewed, err := RenewExpired(m.Identity); renewed != want || (m.Valid() == nil) != want {
+			t.Errorf("%s: renewed: %t, %v; want %t", m.Certificate().Subject, renewed, err, want)
+		}
+	}
+	c.wantRenewed(c.first, true)
+	c.wantRenewed(server, true)
+	check(t, server.Serves(identity.Gateway, "127.0.0.1"))
+	_, err := c.checkIn(gateway)
+	wantRejected(t, err, "is valid from")
+	c.wantRenewed(c.join(c.token(profile("m4", "gateway")), gateway.dir), false)
 }
 
 func TestParseToken(t *testing.T) {

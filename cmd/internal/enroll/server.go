@@ -1,6 +1,7 @@
 package enroll
 
 import (
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/sha256"
@@ -12,6 +13,7 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -40,10 +42,13 @@ type Metadata interface {
 type Server struct {
 	Metadata Metadata
 	Servers  func() []string // API addresses of the metadata servers
+	Members  Members
 	Identity *identity.Identity
 	Log      *slog.Logger
 
 	now func() time.Time // nil means time.Now
+
+	joining sync.Mutex // makes the checks of a join and its command one step
 }
 
 // rejection is a failure that a retry does not change.
@@ -130,11 +135,16 @@ func (s *Server) join(r *http.Request, now time.Time) (reply Reply, err error) {
 	}); err != nil {
 		return reply, err
 	}
+	s.joining.Lock()
+	defer s.joining.Unlock()
 	issuer, err := s.Identity.Issuer()
 	if err != nil {
 		return reply, rejection{err}
 	}
 	if err := s.recordSelf(r.Context(), issuer, now); err != nil {
+		return reply, err
+	}
+	if err := s.checkApplicant(r, enroll); err != nil {
 		return reply, err
 	}
 	if reply.Authorities, err = s.Identity.Authorities(); err != nil {
@@ -151,6 +161,27 @@ func (s *Server) join(r *http.Request, now time.Time) (reply Reply, err error) {
 	reply.Servers = s.Servers()
 	s.Log.Info("enrollment: a machine has joined", "name", reply.Name, "roles", reply.Roles, "peer", r.RemoteAddr)
 	return reply, nil
+}
+
+// checkApplicant applies the checks of an Applicant, unless the request repeats an interrupted join.
+func (s *Server) checkApplicant(r *http.Request, c fsm.EnrollMachine) error {
+	var a Applicant
+	if text := r.Header.Get(applicantHeader); text != "" {
+		if err := json.Unmarshal([]byte(text), &a); err != nil {
+			return reject("invalid header %s: %w", applicantHeader, err)
+		}
+	}
+	var token fsm.JoinToken
+	var machines []fsm.Machine
+	if err := s.Metadata.ReadLocal(func(state *fsm.State) (err error) {
+		machines = state.Machines()
+		token, err = state.JoinToken(c.Hash, c.Key, c.Time)
+		return err
+	}); err != nil || token.Key == c.Key {
+		return err
+	}
+	others := slices.DeleteFunc(machines, func(m fsm.Machine) bool { return m.Key == c.Key })
+	return cmp.Or(a.checkSuccessor(token.Profile, others, c.Time), a.checkServer(token.Profile, s.Members))
 }
 
 func (s *Server) checkIn(r *http.Request, now time.Time) (reply Reply, err error) {
