@@ -68,13 +68,17 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 				unreachable = append(unreachable, uint64(id))
 			}
 		}
+		var behind []uint64
+		for _, id := range p.Behind {
+			behind = append(behind, uint64(id))
+		}
 		answer.Chunkservers = append(answer.Chunkservers, client.Chunkserver{
 			ID: uint64(cs.ID), Address: cs.Address, Host: cs.Host, Zone: cs.Zone, Class: cs.Class, Boot: p.Boot, Connected: p.Connected, Unheard: p.Unheard || !seen, Silent: uint64(p.Silent / time.Microsecond),
 			Away: uint64(p.Away / time.Microsecond), ReplacedIn: uint64(p.Replaced / time.Microsecond),
 			Draining: cs.Draining, Awaited: cs.Awaited && seeking || cs.Unreported, Copysets: members[cs.ID], Primaries: primaries[cs.ID], Used: p.Used, Free: p.Free,
 			Full: p.Full, Version: p.Build, Damaged: p.Damaged, Unmended: p.Unmended,
 			Crowded: p.Crowded, Slow: p.Slow, Forgetful: p.Forgetful,
-			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable,
+			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable, Behind: behind,
 			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
 			Traffic: client.Traffic(p.Traffic),
 			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()), Hung: uint64(p.Hung.Microseconds()),
@@ -131,13 +135,30 @@ func listCopysets(p *params) operation {
 				return nil, err
 			}
 		}
+		presences, err := m.Presences()
+		if err != nil {
+			return nil, err
+		}
 		var answer client.CopysetsReply
 		err = m.Read(ctx, func(s *fsm.State) error {
 			answer = Copysets(s, verdicts)
 			return nil
 		})
+		for _, set := range answer.Copysets {
+			for i, member := range set.Members {
+				if isBehind(presences[chunk.ChunkserverID(member.Chunkserver)], chunk.CopysetID(set.ID)) {
+					set.Members[i].State = client.MemberOut
+				}
+			}
+		}
 		return &answer, err
 	}
+}
+
+// isBehind reports whether a chunkserver has only an older copy of its replica of a copyset.
+func isBehind(p cluster.Presence, id chunk.CopysetID) bool {
+	_, found := slices.BinarySearch(p.Behind, id)
+	return found
 }
 
 // Copysets builds the reply of ListCopysets. verdicts may be nil.

@@ -115,7 +115,7 @@ func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.Chunkserver
 	for _, m := range set.Members {
 		d := disks[m.Chunkserver]
 		misplaced = misplaced || d.class != p.Class
-		if m.State == chunk.InSync && (d.Connected || d.Unheard) {
+		if m.State == chunk.InSync && (d.Connected || d.Unheard) && !isBehind(d.Presence, set.ID) {
 			up++
 			full = full || d.Full
 		}

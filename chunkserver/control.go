@@ -39,6 +39,9 @@ func (s *Server) keepRegistered() {
 			return
 		}
 		switch {
+		case errors.Is(err, wire.ErrRolledBack): // the configurations name this process as in sync, but not its successor
+			s.stop(err)
+			return
 		case !errors.Is(err, wire.ErrDuplicate):
 			duplicateSince = time.Time{}
 		case duplicateSince.IsZero():
@@ -46,7 +49,7 @@ func (s *Server) keepRegistered() {
 		case time.Since(duplicateSince) > duplicateTimeout && !s.hasJoined():
 			// If it kept retrying, this stale copy would take over at the next restart of the
 			// original or leader failover. A process that has joined is the displaced original.
-			s.stop(err)
+			s.stop(s.markDuplicate(err))
 			return
 		}
 		// A missing leader is routine, but a rejected chunkserver needs an operator.
@@ -107,34 +110,13 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	return true, s.heartbeats(conn)
 }
 
-// summarize summarizes the store's copysets for registration. Like reports, it takes no copyset's
-// lock.
-func (s *Server) summarize() *wire.Past {
-	past := &wire.Past{Copysets: new([]wire.PastCopyset)}
-	add := func(c wire.PastCopyset) {
-		*past.Copysets = append(*past.Copysets, c)
-		if !c.Empty {
-			past.Copies++
-		}
-		past.Promised = max(past.Promised, c.Promised)
-	}
-	s.mu.Lock()
-	for _, state := range s.found { // set only before joining
-		add(wire.PastCopyset{ID: state.Copyset, Promised: state.Promised, Empty: state.Last == 0})
-	}
-	s.mu.Unlock()
-	for _, c := range s.all() {
-		add(*c.past.Load())
-	}
-	return past
-}
-
 // heartbeats sends heartbeats until the connection or the server ends.
 func (s *Server) heartbeats(conn *wire.Conn) error {
 	tick := time.NewTicker(heartbeatPeriod)
 	defer tick.Stop()
+	sent := make(map[chunk.CopysetID]wire.Position)
 	for {
-		if err := s.heartbeat(conn); err != nil {
+		if err := s.heartbeat(conn, s.positions(sent)); err != nil {
 			return fmt.Errorf("heartbeat: %w", err)
 		}
 		select {
@@ -148,7 +130,7 @@ func (s *Server) heartbeats(conn *wire.Conn) error {
 	}
 }
 
-func (s *Server) heartbeat(conn *wire.Conn) error {
+func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 	usage, err := s.usage()
 	if err != nil {
 		return err
@@ -157,7 +139,7 @@ func (s *Server) heartbeat(conn *wire.Conn) error {
 	defer cancel()
 	sign := wire.Heartbeat{
 		Used: usage.Used, Free: usage.Room.Bytes, Full: usage.Room.Admit(minFreeSpace) != nil, FreeFiles: usage.Room.Files, Files: usage.Files,
-		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(), Disk: s.disk.read(),
+		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(), Disk: s.disk.read(), Positions: positions,
 	}
 	sign.Crowded, sign.Cramped = s.room.Crowded()
 	// In this order, a conversion that ends in between is never reported as not started.

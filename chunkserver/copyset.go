@@ -32,8 +32,8 @@ type copyset struct {
 	durableTask turn.Task     // passes durable to the core
 	wake        chan struct{} // signaled when settled found mu held
 
-	members atomic.Pointer[[]chunk.Member]   // nil slice unless this chunkserver is a member
-	past    atomic.Pointer[wire.PastCopyset] // for registration
+	members  atomic.Pointer[[]chunk.Member] // nil slice unless this chunkserver is a member
+	standing standing                       // for the leader
 
 	report atomic.Pointer[wire.Report] // the primary's, as of the last tick; nil if it is empty
 	ticker *time.Ticker
@@ -65,7 +65,7 @@ func newCopyset(s *Server, state chunk.CopysetState) *copyset {
 		links:   make(map[chunk.ChunkserverID]*wire.Conn),
 	}
 	c.durable.Store(uint64(state.Last))
-	c.recordPast()
+	c.standing.update(c.core)
 	c.durableTask.Do = c.tryMadeDurable
 	return c
 }
@@ -207,7 +207,7 @@ func (c *copyset) linked(id chunk.ChunkserverID, conn *wire.Conn) {
 func (c *copyset) execute(e replica.Effects) {
 	c.serving.Store(uint64(c.core.Serving()))
 	c.following.Store(uint64(c.core.Following()))
-	c.recordPast()
+	c.standing.update(c.core)
 	if c.core.Config().Epoch != c.epoch {
 		c.configured()
 	}
@@ -259,15 +259,6 @@ func (c *copyset) execute(e replica.Effects) {
 	}
 	c.follow()
 	c.resumeTicks()
-}
-
-// recordPast updates past from the core. mu must be held.
-func (c *copyset) recordPast() {
-	last, _ := c.core.End()
-	now := wire.PastCopyset{ID: c.id, Promised: c.core.Promised(), Empty: last == 0}
-	if before := c.past.Load(); before == nil || *before != now {
-		c.past.Store(new(now))
-	}
 }
 
 // configured caches the current members. mu must be held.

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"os"
+	"path/filepath"
 	"sync"
 	"testing"
 	"time"
@@ -226,10 +228,37 @@ func (l *leader) session(id chunk.ChunkserverID) *session {
 	return l.sessions[id]
 }
 
-// A new process that the leader keeps rejecting as a duplicate exits with that error.
+// A new process that the leader keeps rejecting as a duplicate exits with that error. Its directory
+// stays unused, so that it cannot take over when the original restarts.
 func TestDuplicateExits(t *testing.T) {
 	t.Parallel()
 	address := serve(t, func(*wire.Conn, wire.Hello) (wire.Handler, error) { return nil, wire.ErrDuplicate })
+	config := Config{Dir: t.TempDir(), Servers: []string{address}, Listeners: []net.Listener{listen(t)}, Store: small()}
+	s, err := New(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := errors.Join(s.Run(ctx), s.Close()); !errors.Is(err, wire.ErrDuplicate) {
+		t.Errorf("Run = %v, want %v", err, wire.ErrDuplicate)
+	}
+	if _, err := New(config); !errors.Is(err, wire.ErrDuplicate) {
+		t.Fatalf("the next process gets %v, want %v", err, wire.ErrDuplicate)
+	}
+	if err := os.Remove(filepath.Join(config.Dir, duplicateFile)); err != nil {
+		t.Fatal(err)
+	}
+	if s, err = New(config); err != nil {
+		t.Fatalf("without the mark: %v", err)
+	}
+	s.Close()
+}
+
+// A process that was rolled back with its memory stops, so that a new one replaces it.
+func TestRolledBackExits(t *testing.T) {
+	t.Parallel()
+	address := serve(t, func(*wire.Conn, wire.Hello) (wire.Handler, error) { return nil, wire.ErrRolledBack })
 	s, err := New(Config{Dir: t.TempDir(), Servers: []string{address}, Listeners: []net.Listener{listen(t)}, Store: small()})
 	if err != nil {
 		t.Fatal(err)
@@ -237,7 +266,7 @@ func TestDuplicateExits(t *testing.T) {
 	defer s.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := s.Run(ctx); !errors.Is(err, wire.ErrDuplicate) {
-		t.Errorf("Run = %v, want %v", err, wire.ErrDuplicate)
+	if err := s.Run(ctx); !errors.Is(err, wire.ErrRolledBack) {
+		t.Errorf("Run = %v, want %v", err, wire.ErrRolledBack)
 	}
 }

@@ -20,7 +20,8 @@
 //   - Layers that no view distinguishes any more are merged (merge.go).
 //   - Corrupt blocks are repaired from a peer (repair.go).
 //   - The chunkserver finds the metadata leader, sends it heartbeats and executes its requests
-//     (control.go). Heartbeats include the speed of the disk (latency.go).
+//     (control.go). Heartbeats include the speed of the disk (latency.go), and how far each replica
+//     is durable (position.go). A directory that was rejected as a copy stays unused (duplicate.go).
 //
 // # Lifecycle
 //
@@ -163,6 +164,9 @@ func New(cfg Config) (*Server, error) {
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.wire = &wire.Server{Accept: s.accept, Log: s.log}
 	cfg.Store.Damaged, cfg.Store.Hurry = s.repairFinding, s.pace.wait
+	if err := checkNotDuplicate(cfg.Dir); err != nil {
+		return nil, err
+	}
 	st, err := store.Open(cfg.Dir, cfg.Store)
 	if err != nil {
 		return nil, err

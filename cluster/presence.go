@@ -45,6 +45,10 @@ type Presence struct {
 
 	// Unreachable lists the Connected chunkservers that it cannot reach, or that cannot reach it.
 	Unreachable []chunk.ChunkserverID
+
+	// Behind lists the copysets, in order, in which the metadata has it in sync although its directory
+	// is an older copy. It serves none of them.
+	Behind []chunk.CopysetID
 }
 
 // Rebuild is the progress of a chunkserver's current series of resyncs. It is zero if there is none.
@@ -63,11 +67,13 @@ type Search struct {
 }
 
 // Stranger is a chunkserver that is not admitted, because its replicas belong to another cluster or
-// predate a restore of this one. Its directory is left untouched.
+// to another state of this one. Its directory is left untouched.
 type Stranger struct {
 	Address string
 	Copies  int    // number of copyset replicas
 	Cluster string // cluster that its directory belongs to; empty for this one
+	Newer   bool   // its directory is newer than the metadata
+	CopyOf  uint64 // ID of the chunkserver of whose directory it has an older copy, or 0
 }
 
 // Gateway is the leader's view of a gateway.

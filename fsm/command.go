@@ -92,6 +92,8 @@ var commands = [...]struct {
 	68: {1, ActivateStandby{}},
 	69: {1, LimitRebuild{}},
 	70: {1, AcceptLoss{}},
+	71: {1, RecordPositions{}},
+	72: {1, RejectChunkserver{}},
 }
 
 // types is the inverse of commands.

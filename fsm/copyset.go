@@ -235,6 +235,7 @@ func (c Reconfigure) apply(s *State) (any, error) {
 			losses[set.ID] = set.Loss
 		}
 		put(s, present.advance(set, c.Time))
+		s.prunePositions(set)
 	}
 	if len(losses) > 0 && s.Format() >= 6 {
 		s.recoverLosses(losses)

@@ -86,7 +86,7 @@ var buckets = []string{
 	Volume{}.table(), Directory{}.table(), Snapshot{}.table(), Task{}.table(),
 	Attachment{}.table(), Chunkserver{}.table(), pool{}.table(), copyset{}.table(), Token{}.table(), Reservation{}.table(), Account{}.table(),
 	JoinToken{}.table(), Machine{}.table(),
-	Deletion{}.table(),
+	Deletion{}.table(), positions{}.table(),
 }
 
 // number encodes n for use in a key.

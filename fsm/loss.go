@@ -9,9 +9,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// A copyset with one or two replicas can lose all its in-sync members with one disk. It then waits
-// until they return, or until an operator accepts the loss. Nothing in this file happens
-// automatically.
+// A copyset with one or two replicas can lose all its in-sync members with one disk, and any copyset
+// can when machines are rolled back. It then waits until they return, or until an operator accepts
+// the loss. Nothing in this file happens automatically.
 
 // clockSkew is how far the clocks of successive leaders are assumed to differ, when the time of a
 // snapshot is compared with that at which a replica became stale.
@@ -42,6 +42,11 @@ type AcceptLoss struct {
 	// Successors is supplied by the leader, which must have checked that each fallback replica is
 	// complete.
 	Successors []Successor
+
+	// RolledBack is supplied by the leader too. It lists the copysets in which a chunkserver of Lost
+	// runs on an older copy of its directory. They may have any number of replicas, and continue from
+	// any member.
+	RolledBack []chunk.CopysetID `json:",omitempty" since:"7"`
 }
 
 // Successor names the member from which a copyset continues.
@@ -55,7 +60,7 @@ type Successor struct {
 // LossReport lists what an [AcceptLoss] affects.
 type LossReport struct {
 	Copysets []chunk.CopysetID
-	Since    uint64 // time of the earliest write that may be lost; 0 if the copysets are recreated
+	Since    uint64 // time of the earliest write that may be lost; 0 if the copysets are recreated or rolled back
 	Volumes  []AffectedVolume
 }
 
@@ -98,14 +103,18 @@ func (c copyset) advance(next chunk.Copyset, time uint64) copyset {
 func (c AcceptLoss) apply(s *State) (any, error) {
 	var report LossReport
 	records := make(map[chunk.CopysetID]copyset)
+	rolledBack := make(map[chunk.CopysetID]bool)
+	for _, id := range c.RolledBack {
+		rolledBack[id] = true
+	}
 	for _, to := range c.Successors {
-		record, err := c.check(s, to)
+		record, err := c.check(s, to, rolledBack[to.Copyset])
 		if err != nil {
 			return nil, err
 		}
 		records[to.Copyset] = record
 		report.Copysets = append(report.Copysets, to.Copyset)
-		if !c.Recreate {
+		if !c.Recreate && len(rolledBack) == 0 { // the age of a copy is unknown
 			report.Since = min(cmp.Or(report.Since, record.Fallback.Since), record.Fallback.Since)
 		}
 	}
@@ -127,13 +136,13 @@ func (c AcceptLoss) apply(s *State) (any, error) {
 	}
 	slices.SortFunc(report.Volumes, func(a, b AffectedVolume) int { return cmp.Compare(a.Path, b.Path) })
 	if c.Confirm {
-		c.commit(s, records, affected)
+		c.commit(s, records, rolledBack, affected)
 	}
 	return report, nil
 }
 
 // check returns the record of a copyset, or an error if it must not continue from the successor.
-func (c AcceptLoss) check(s *State, to Successor) (copyset, error) {
+func (c AcceptLoss) check(s *State, to Successor, rolledBack bool) (copyset, error) {
 	p, err := s.PoolOf(to.Copyset)
 	if err != nil {
 		return copyset{}, err
@@ -149,6 +158,10 @@ func (c AcceptLoss) check(s *State, to Successor) (copyset, error) {
 	switch {
 	case record.Epoch != to.Epoch:
 		err = refuse(Stale, "copyset %d was reconfigured meanwhile: repeat the command", to.Copyset)
+	case rolledBack:
+		if slices.ContainsFunc(record.Members, survives) || !c.Recreate && record.Member(to.Chunkserver) == nil {
+			err = refuse(BadStatus, "copyset %d has an in-sync replica that is not lost, or a successor that is no member", to.Copyset)
+		}
 	case record.WriteMinimum() > 1:
 		err = refuse(Unsupported, "copyset %d has three replicas: see docs/disaster-recovery.md", to.Copyset)
 	case len(record.Members) == 0 && !s.Lost(p.Name):
@@ -162,7 +175,7 @@ func (c AcceptLoss) check(s *State, to Successor) (copyset, error) {
 }
 
 // commit stores the new configurations and marks the affected volumes.
-func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, affected []Volume) {
+func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, rolledBack map[chunk.CopysetID]bool, affected []Volume) {
 	fence := s.next(counterAttachment)
 	s.setMeta(metaLoss, fence)
 	for _, to := range c.Successors {
@@ -174,10 +187,14 @@ func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, affect
 			}
 		}
 		record.Epoch, record.Primary, record.Members, record.Fallback = to.Epoch+1, to.Chunkserver, members, nil
+		if rolledBack[to.Copyset] {
+			record.Epoch++ // so that no delayed position of the successor's lost history applies
+		}
 		if record.Loss.Attachment = fence; c.Recreate {
 			record.Loss.Volume = chunk.VolumeID(s.last(counterFile))
 		}
 		put(s, record)
+		s.forgetPositions(to.Copyset)
 	}
 	for _, v := range affected {
 		s.markLoss(v, fence, c.Recreate)

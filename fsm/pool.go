@@ -329,6 +329,7 @@ func (c DeletePool) apply(s *State) (any, error) {
 	for _, set := range s.Copysets(c.Name) {
 		last = max(last, set.Epoch)
 		remove(s, copyset{Pool: c.Name, Copyset: set})
+		s.forgetPositions(set.ID)
 	}
 	unused := s.Unused()
 	for _, r := range p.ranges() {

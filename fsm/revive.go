@@ -88,6 +88,7 @@ func (c Revive) apply(s *State) (any, error) {
 	}
 	s.setMeta(metaRevived, c.Time)
 	s.forgetTerms()
+	must(s.bucket(bucketMeta).Delete(keyRejected))
 	s.dropJoinTokens(func(JoinToken) bool { return true })
 	for _, counter := range []counter{counterFile, counterTask, counterAttachment} {
 		s.setMeta(string(counter), max(s.last(counter), c.Time))
@@ -120,6 +121,7 @@ func (c Revive) apply(s *State) (any, error) {
 		for _, set := range copysets {
 			set.Epoch, set.Primary, set.Members = max(set.Epoch+1, chunk.Epoch(c.Time)), 0, nil
 			put(s, copyset{Pool: p.Name, Copyset: set})
+			s.forgetPositions(set.ID)
 		}
 	}
 	return nil, nil

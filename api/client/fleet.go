@@ -80,6 +80,8 @@ type Stranger struct {
 	Address string
 	Copies  int    // number of replicas that it holds
 	Cluster string `json:",omitempty"` // cluster that its directory belongs to; empty for this one
+	Newer   bool   `json:",omitempty"` // its directory is newer than the metadata
+	CopyOf  uint64 `json:",omitempty"` // ID of the chunkserver of whose directory it has an older copy
 }
 
 // Chunkserver is the state of a server that stores replicas, as the leader sees it.
@@ -133,6 +135,10 @@ type Chunkserver struct {
 
 	// Unreachable lists connected chunkservers that this one cannot reach, or that cannot reach it.
 	Unreachable []uint64 `json:",omitempty"`
+
+	// Behind lists the copysets in which it had a current replica, but now runs on an older copy of its
+	// directory. It serves none of them.
+	Behind []uint64 `json:",omitempty"`
 }
 
 // Search is the state of a chunkserver's scrubber, which reads the disk to detect corruption.

@@ -6,7 +6,8 @@ import (
 )
 
 // AcceptLoss continues the copysets of one or two replicas whose current replicas are all on
-// permanently lost chunkservers. Acknowledged writes are lost. Only administrators may call it.
+// permanently lost chunkservers, and those of any size whose chunkservers run on older copies of their
+// directories. Acknowledged writes are lost. Only administrators may call it.
 func (c *Client) AcceptLoss(ctx context.Context, r AcceptLossRequest) (LossReply, error) {
 	return get[LossReply](ctx, c, "AcceptLoss", r)
 }
@@ -27,7 +28,7 @@ type AcceptLossRequest struct {
 type LossReply struct {
 	Reply
 	Copysets []uint64
-	Since    uint64 `json:",omitempty"` // time of the earliest write that may be lost, in microseconds; 0 with Recreate
+	Since    uint64 `json:",omitempty"` // time of the earliest write that may be lost, in microseconds; 0 with Recreate or after a rollback
 	Volumes  []AffectedVolume
 }
 

@@ -51,15 +51,7 @@ func checkChunkservers(e *Evidence, found *findings) {
 			fmt.Sprintf("Data is to have %d replicas, and each needs its own chunkserver.", needed), add("start more: localsnap chunkserver serve --help"))
 	}
 	for _, s := range e.Fleet.Strangers {
-		if s.Cluster != "" {
-			found.add(Problem, fmt.Sprintf("a chunkserver (%s) was rejected: its directory belongs to cluster %s", s.Address, s.Cluster),
-				"Its data is neither used nor modified.",
-				hand("restart it with its own directory or an empty one, or with the --servers of that cluster", machine(s.Address)))
-			continue
-		}
-		found.add(Problem, fmt.Sprintf("a chunkserver (%s) was rejected: its replicas of %d copysets predate the cluster restore", s.Address, s.Copies),
-			"They may hold writes that the other replicas have lost, so its directory is not modified.",
-			hand("decide whether to keep them: docs/disaster-recovery.md, \"A chunkserver comes back too late\"", machine(s.Address)))
+		checkStranger(s, found)
 	}
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Connected {
@@ -70,11 +62,35 @@ func checkChunkservers(e *Evidence, found *findings) {
 	}
 }
 
+// checkStranger reports why a chunkserver was rejected.
+func checkStranger(s client.Stranger, found *findings) {
+	rejected, on := fmt.Sprintf("a chunkserver (%s) was rejected: ", s.Address), machine(s.Address)
+	switch {
+	case s.Cluster != "":
+		found.add(Problem, rejected+"its directory belongs to cluster "+s.Cluster, "Its data is neither used nor modified.",
+			hand("restart it with its own directory or an empty one, or with the --servers of that cluster", on))
+	case s.Newer:
+		found.add(Problem, rejected+"its directory is newer than the metadata",
+			"The metadata servers run on older copies of their directories. Its replicas may hold writes that the others lack, so they are not modified.",
+			hand("to continue with its data, restore the metadata from a server's directory: localsnap cluster restore --help"),
+			hand("to give up its data, restart it with an empty directory", on).or())
+	case s.CopyOf != 0:
+		found.add(Problem, rejected+fmt.Sprintf("its directory is an older copy of that of chunkserver %d", s.CopyOf),
+			"It is admitted only if that chunkserver stays down until its replicas are due to be rebuilt.",
+			hand("stop it, or restart it with an empty directory", on), wait("if the original is permanently lost, wait").or())
+	default:
+		found.add(Problem, rejected+fmt.Sprintf("its replicas of %d copysets predate the cluster restore", s.Copies),
+			"They may hold writes that the other replicas have lost, so its directory is not modified.",
+			hand("decide whether to keep them: docs/disaster-recovery.md, \"A chunkserver comes back too late\"", on))
+	}
+}
+
 // start returns the actions that bring disconnected chunkservers back.
 func (e *Evidence) start(away ...client.Chunkserver) (do []Action) {
-	runs := make(map[string]bool) // by address
+	runs := make(map[string]bool)     // by address
+	rejected := make(map[string]bool) // with its own directory
 	for _, s := range e.Fleet.Strangers {
-		runs[s.Address] = true
+		runs[s.Address], rejected[s.Address] = true, s.Newer
 	}
 	for _, c := range e.Fleet.Chunkservers {
 		runs[c.Address] = runs[c.Address] || c.Connected
@@ -82,6 +98,8 @@ func (e *Evidence) start(away ...client.Chunkserver) (do []Action) {
 	var stopped []client.Chunkserver
 	for _, c := range away {
 		switch {
+		case rejected[c.Address]:
+			do = append(do, wait("resolve the finding about its rejection"))
 		case runs[c.Address]:
 			do = append(do, handAt(c, "restart it with its original directory: it is running with a different one"))
 		case e.ended(c.Address):

@@ -45,6 +45,7 @@ func checkCopysets(e *Evidence, found *findings) {
 		up[c.ID] = c.Connected || c.Unheard
 	}
 	var seeking, waiting, alone, lacking, syncing group
+	rolledBack := e.rolledBack()
 	sparse := false // a copyset in seeking has fewer than three replicas
 	for _, set := range e.Pool.Copysets {
 		there := make(map[client.MemberState]int)
@@ -58,6 +59,7 @@ func checkCopysets(e *Evidence, found *findings) {
 		case len(set.Members) == 0:
 			seeking.add(set)
 			sparse = sparse || replicas < 3
+		case rolledBack[set.ID]: // see checkRolledBack
 		case inSync == 0 && replicas < 3: // see checkStranded
 		case inSync == 1 && replicas == 2:
 			alone.add(set)

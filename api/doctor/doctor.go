@@ -85,7 +85,7 @@ func Judge(e *Evidence) []Finding {
 	found := findings{}
 	for _, check := range []func(*Evidence, *findings){
 		checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
-		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkCopysets, checkRebuild, checkSlowDisks, checkPlacement,
+		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkRolledBack, checkCopysets, checkRebuild, checkSlowDisks, checkPlacement,
 		checkSpace, checkProvisioning, checkDamage, checkPools, checkPoolSettings, checkConversion,
 		checkDisks, checkRoles, checkSchedules, checkBackups, checkTrash,
 	} {

@@ -73,9 +73,10 @@ func checkStranded(e *Evidence, found *findings) {
 		return !slices.ContainsFunc(down, func(c client.Chunkserver) bool { return c.ID == id })
 	}
 	var stale, gone group
+	rolledBack := e.rolledBack()
 	for _, set := range e.Pool.Copysets {
 		switch {
-		case set.ReplicaCount() == 3, len(set.Members) == 0, slices.ContainsFunc(inSync(set), isUp):
+		case set.ReplicaCount() == 3, len(set.Members) == 0, rolledBack[set.ID], slices.ContainsFunc(inSync(set), isUp):
 		case len(set.Fallback) > 0:
 			stale.add(set)
 		default:

@@ -26,6 +26,9 @@ type Core struct {
 	commit    chunk.LSN
 	tokens    map[chunk.VolumeID]chunk.Token // the largest in the history
 
+	durableEpoch chunk.Epoch // of the entry at durable, or an earlier one
+	attachment   uint64      // see Attachment
+
 	settling []waiting // Settle requests waiting for durability, in LSN order
 
 	effects Effects        // of the current Step
@@ -46,6 +49,9 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 		durable:   s.Last,
 		commit:    s.Commit,
 		tokens:    s.Tokens,
+
+		durableEpoch: s.LastEpoch,
+		attachment:   s.Attachment(),
 	}
 	if c.tokens == nil {
 		c.tokens = make(map[chunk.VolumeID]chunk.Token)
@@ -207,6 +213,7 @@ func (c *Core) leave() {
 func (c *Core) jump(last chunk.LSN, epoch chunk.Epoch) {
 	c.tail = newTail(last, nil) // the garbage collector frees the old tail's pinned memory
 	c.lastEpoch, c.durable, c.commit, c.suspect = epoch, last, last, false
+	c.durableEpoch = epoch
 	for i := range c.settling {
 		c.settling[i].lsn = last
 	}
@@ -242,7 +249,7 @@ func (c *Core) madeDurable(lsn chunk.LSN) {
 	if lsn <= c.durable {
 		return
 	}
-	c.durable = lsn
+	c.advanceDurable(lsn)
 	c.answerSettled()
 	if c.primary != nil {
 		c.primary.idle = 0
@@ -299,6 +306,7 @@ func (c *Core) accept(s slot) {
 	c.lastEpoch = e.Epoch
 	if e.Op.Token.Compare(c.tokens[e.Op.Ref.Volume]) > 0 {
 		c.tokens[e.Op.Ref.Volume] = e.Op.Token
+		c.attachment = max(c.attachment, e.Op.Token.Attachment)
 	}
 	c.effects.Journal = append(c.effects.Journal, *e)
 }

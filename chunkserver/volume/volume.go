@@ -26,9 +26,13 @@
 //     either side of the cut.
 //   - Changes to the same blocks run serially, so their numbers grow in execution order.
 //
-// Reads are never stale, even after the attachment is lost, because:
+// After the attachment is lost, a read never returns a later writer's data, because:
 //
-//   - A chunkserver that knows of a later writer rejects the reads of an earlier one.
+//   - A chunkserver that knows of a later writer rejects the reads of an earlier one. A primary
+//     that is cut off together with the gateway knows of none, and still returns the writer's own
+//     last data, which may be stale. It commits no write, and the volume is detached when the
+//     gateway reaches the leader. Writers hold no lease, so that their I/O does not depend on the
+//     metadata servers.
 //   - Chunkservers do not fence readers, so readers hold a lease. A read is valid only if the
 //     leader is known to have held the reader's attachment at that time.
 //

@@ -37,6 +37,10 @@ type Past struct {
 	// Copysets lists the copysets of which the store has any record. It is a pointer so that Past
 	// stays comparable. Older chunkservers omit it.
 	Copysets *[]PastCopyset `json:",omitempty"`
+
+	// Older chunkservers omit the following fields.
+	Ends       bool   `json:",omitempty"` // each of Copysets has its End
+	Attachment uint64 `json:",omitempty"` // the largest attachment ID in any token
 }
 
 // PastCopyset is a store's record of one copyset at the time of registration.
@@ -44,6 +48,8 @@ type PastCopyset struct {
 	ID       chunk.CopysetID
 	Promised chunk.Epoch
 	Empty    bool `json:",omitempty"` // the store has no history of it
+
+	End chunk.Position `json:",omitzero"` // durable end of the history
 }
 
 // Recorded returns the copysets that a chunkserver listed when it registered.
@@ -85,6 +91,8 @@ type Heartbeat struct {
 	// Incomplete lists the copysets whose local replica has lost index records and needs a resync.
 	Incomplete []chunk.CopysetID `json:",omitempty"`
 	Disk       DiskLoad          `json:",omitzero"`
+	// Positions lists the in-sync replicas that have changed since the session's last heartbeat.
+	Positions []Position `json:",omitempty"`
 }
 
 // DiskLoad counts a chunkserver's durable writes since the process began. They are timed in rounds.

@@ -30,6 +30,7 @@ const (
 	codeUnavailable Code = 14
 	codeChanged     Code = 15
 	codeDuplicate   Code = 16
+	codeRolledBack  Code = 17
 )
 
 // Control-plane errors. The data-plane errors are in package chunk.
@@ -48,6 +49,9 @@ var (
 	ErrForeign = errors.New("belongs to another cluster")
 	// ErrDuplicate means that another live process has registered the same store.
 	ErrDuplicate = errors.New("duplicate chunkserver")
+	// ErrRolledBack means that a process has less data than it has reported, so its machine was
+	// rolled back together with its memory.
+	ErrRolledBack = errors.New("the chunkserver was rolled back")
 	// ErrUnavailable is a temporary failure. The caller may retry.
 	ErrUnavailable = errors.New("unavailable at present")
 )
@@ -71,6 +75,7 @@ var codes = []struct {
 	{codeForeign, ErrForeign},
 	{codeChanged, ErrChanged},
 	{codeDuplicate, ErrDuplicate},
+	{codeRolledBack, ErrRolledBack},
 	{codeUnavailable, ErrUnavailable},
 	{codeUnavailable, context.DeadlineExceeded},
 	{codeUnavailable, context.Canceled},

@@ -116,8 +116,11 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	if err != nil {
 		return wire.Registered{}, refusal(err)
 	}
+	if stranger == nil {
+		stranger = cs.olderCopy(req)
+	}
 	if stranger != nil {
-		return wire.Registered{}, cs.refuse(*stranger)
+		return wire.Registered{}, cs.refuse(ctx, store, *stranger)
 	}
 	if err := cs.checkDuplicate(req); err != nil {
 		return wire.Registered{}, err
@@ -143,7 +146,12 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 }
 
 // refuse records a rejected chunkserver for the operator, and returns the error to send to it.
-func (cs *chunkservers) refuse(s fleet.Stranger) error {
+func (cs *chunkservers) refuse(ctx context.Context, store uuid.UUID, s fleet.Stranger) error {
+	if s.Newer {
+		if err := cs.reject(ctx, fsm.RejectChunkserver{Store: store, Address: s.Address}); err != nil {
+			return refusal(err)
+		}
+	}
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	err := s.Refusal()
@@ -153,7 +161,28 @@ func (cs *chunkservers) refuse(s fleet.Stranger) error {
 	return err
 }
 
-// checkDuplicate rejects a process whose store is in use by a live chunkserver.
+// reject makes the rejection of a chunkserver permanent, if the format of the metadata permits.
+func (cs *chunkservers) reject(ctx context.Context, c fsm.RejectChunkserver) error {
+	needed := false
+	err := cs.node.ReadLocal(func(state *fsm.State) error {
+		needed = state.Format() >= 7 && !state.Rejected(c)
+		return nil
+	})
+	if err == nil && needed {
+		_, err = cs.node.Apply(ctx, c)
+	}
+	return err
+}
+
+// olderCopy returns a Stranger if a process runs on an older copy of another chunkserver's directory.
+func (cs *chunkservers) olderCopy(req wire.Register) *fleet.Stranger {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.fleet.OlderCopy(time.Now(), req)
+}
+
+// checkDuplicate rejects a process whose store is in use by a live chunkserver, or that was rolled
+// back.
 func (cs *chunkservers) checkDuplicate(req wire.Register) error {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()

@@ -251,3 +251,20 @@ func (k *keeper) tick(ctx context.Context) error {
 	}
 	return k.reload()
 }
+
+// recordPositions persists how far the replicas are durable, for future leaders.
+func (k *keeper) recordPositions(ctx context.Context) error {
+	k.mu.Lock()
+	command, due := k.fleet.Record(time.Now())
+	k.mu.Unlock()
+	if !due {
+		return nil
+	}
+	if _, err := k.node.Apply(ctx, command); err != nil {
+		return fmt.Errorf("record the positions of %d replicas: %w", len(command.Positions), err)
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.fleet.Recorded(command)
+	return nil
+}

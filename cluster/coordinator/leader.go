@@ -63,6 +63,7 @@ func (l *leader) run() {
 		l.loop(500*time.Millisecond, l.keeper.reconcile),
 		l.loop(500*time.Millisecond, l.chunkservers.probeLost),
 		l.loop(time.Second, l.keeper.tick),
+		l.loop(fleet.RecordPeriod, l.keeper.recordPositions),
 		l.loop(growPeriod, l.keeper.grow),
 		l.loop(time.Second, l.gateways.expire),
 		l.loop(time.Second, l.calendar.expireTrash),

@@ -39,6 +39,7 @@ func (k *keeper) acceptLoss(ctx context.Context, c fsm.AcceptLoss) (any, error) 
 	err = k.node.ReadLocal(func(state *fsm.State) (err error) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
+		c.RolledBack = k.fleet.RolledBack(stranded)
 		c.Successors, err = k.fleet.Successors(time.Now(), state, c, stranded, found)
 		return err
 	})

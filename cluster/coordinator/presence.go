@@ -36,7 +36,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			Format: sign.Format, Outdated: sign.Format != 0 && sign.Format < f.Format(), Converting: sign.Converting, Converted: sign.Converted,
 			Rebuild: cluster.Rebuild(sign.Rebuild),
 			Crowded: len(sign.Crowded), Slow: seen.Slow, Forgetful: seen.Forgetful, Unreachable: seen.Unreachable,
-			Latency: seen.Latency, UsualLatency: seen.UsualLatency, Hung: seen.Hung,
+			Latency: seen.Latency, UsualLatency: seen.UsualLatency, Hung: seen.Hung, Behind: seen.Behind,
 		}
 	}
 	return presences

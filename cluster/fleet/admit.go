@@ -20,6 +20,10 @@ import (
 // neither counted nor dropped. So is an unknown store with replicas from before the last metadata
 // restore. It would have to drop them, although they may hold writes that the others lack.
 //
+// A store is also rejected if it has seen epochs or attachments that the metadata does not know,
+// because the metadata servers were rolled back. They would assign those numbers again. The caller
+// must then apply fsm.RejectChunkserver.
+//
 // While copysets are locating their replicas, the leader awaits every chunkserver that may have
 // some: one that reports replicas, or that belonged to this cluster and is no longer known. The
 // operator's count includes both. An older version reports neither and does not count, because an
@@ -35,10 +39,22 @@ func Admit(state *fsm.State, cluster string, store uuid.UUID, said wire.Register
 		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies, Cluster: cluster}
 	case !known && past.Copies > 0 && state.Revived() > 0 && state.Settled() && !state.Recent(past.Promised) && holdsResumed(state, said):
 		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies}
+	case cluster != "" && (state.Rejected(fsm.RejectChunkserver{Store: store, Address: said.Address}) || state.Predates(past.Attachment, epochsSeen(said))):
+		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies, Newer: true}
 	}
 	r := registration(store, said)
 	r.Copies = past.Copies > 0 || cluster != "" && !known
 	return r, nil
+}
+
+// epochsSeen returns, for each copyset of a chunkserver, an epoch that the metadata must have reached.
+// A seal promises the epoch after the current one.
+func epochsSeen(said wire.Register) map[chunk.CopysetID]chunk.Epoch {
+	epochs := make(map[chunk.CopysetID]chunk.Epoch)
+	for _, c := range said.Recorded() {
+		epochs[c.ID] = max(max(c.Promised, 1)-1, c.End.Epoch)
+	}
+	return epochs
 }
 
 // registration returns the command that records what a chunkserver reported about itself.
@@ -70,12 +86,19 @@ type Stranger struct {
 	Address string
 	Copies  int    // number of replicas that it holds
 	Cluster string // ID of its cluster; empty if it is this one
+	Newer   bool   // its directory is newer than the metadata
+	CopyOf  uint64 // ID of the chunkserver of whose directory it has an older copy, or 0
 }
 
 // Refusal returns the error to send to the chunkserver.
 func (s *Stranger) Refusal() error {
-	if s.Cluster != "" {
+	switch {
+	case s.Cluster != "":
 		return fmt.Errorf("%w: the data directory belongs to cluster %s and is left untouched", wire.ErrForeign, s.Cluster)
+	case s.Newer:
+		return fmt.Errorf("%w, or to a later state of this one: the data directory is newer than the metadata and is left untouched: run localsnap doctor", wire.ErrForeign)
+	case s.CopyOf != 0:
+		return fmt.Errorf("%w, or to an earlier state of this one: the data directory is an older copy of that of chunkserver %d and is left untouched: run localsnap doctor", wire.ErrForeign, s.CopyOf)
 	}
 	return fmt.Errorf("%w: the cluster was restored and resumed without this chunkserver, whose replicas may hold writes that are lost elsewhere. "+
 		"Its directory is left untouched: see docs/disaster-recovery.md", wire.ErrForeign)
@@ -114,18 +137,58 @@ func (f *Fleet) Strangers(now time.Time) (strangers []Stranger) {
 // same store, which means that one of the two runs on a copy of the directory. The registered
 // process keeps its identity. news is false if the same process was also the last one rejected.
 //
-// A chunkserver that has moved is admitted once its old session has ended or fallen silent.
+// A chunkserver that has moved is admitted once its old session has ended or fallen silent. So is the
+// original of a registered process that runs on an older copy, at once.
+//
+// The error is [wire.ErrRolledBack] if the process itself has reported more than it has now.
 func (f *Fleet) Duplicate(now time.Time, said wire.Register) (news bool, err error) {
+	ends := endsOf(said)
 	for id, s := range f.sessions {
 		if s.Said.Store != said.Store || s.Said.Address == said.Address || f.Silent(now, s.lastContact) > silenceTimeout {
 			continue
 		}
+		if f.outdated(id, s.ends, anyMember) && !f.outdated(id, ends, anyMember) {
+			continue
+		}
 		news, s.rival = s.rival != said.Incarnation, said.Incarnation
-		return news, fmt.Errorf("%w: chunkserver %d is running at %s with a copy of this data directory: "+
-			"stop one of the two, or use an empty directory to add a chunkserver", wire.ErrDuplicate, id, s.Said.Address)
+		return news, fmt.Errorf("%w: chunkserver %d is running at %s with a copy of this data directory", wire.ErrDuplicate, id, s.Said.Address)
+	}
+	named := func(m chunk.Member) bool { return m.State == chunk.InSync && m.Incarnation == said.Incarnation }
+	if f.outdated(f.byStore(said.Store).ID, ends, named) {
+		return true, fmt.Errorf("%w: this process has lost writes that it has reported: restart it", wire.ErrRolledBack)
 	}
 	return false, nil
 }
+
+// OlderCopy returns a Stranger if a chunkserver registers at a new address with less than it has
+// reported. The original may only be restarting, so the copy waits until that is down for long.
+func (f *Fleet) OlderCopy(now time.Time, said wire.Register) *Stranger {
+	cs := f.byStore(said.Store)
+	if cs.Address == said.Address || f.standing(now, cs.ID) == present || f.status(now, cs.ID).away || !f.outdated(cs.ID, endsOf(said), anyMember) {
+		return nil
+	}
+	return &Stranger{Address: said.Address, Copies: said.Past.Copies, CopyOf: uint64(cs.ID)}
+}
+
+// byStore returns the record of the chunkserver with a store. Its ID is 0 if there is none.
+func (f *Fleet) byStore(store string) *fsm.Chunkserver {
+	id, _ := uuid.Parse(store) // no chunkserver has uuid.Nil
+	if i := slices.IndexFunc(f.known, func(cs fsm.Chunkserver) bool { return cs.Store == id }); i >= 0 {
+		return &f.known[i]
+	}
+	return &unknownServer
+}
+
+// outdated reports whether a directory whose histories have the given ends lacks a position that its
+// chunkserver has reported. Only the copysets whose member satisfies which count.
+func (f *Fleet) outdated(id chunk.ChunkserverID, ends map[chunk.CopysetID]chunk.Position, which func(chunk.Member) bool) bool {
+	return ends != nil && slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
+		m := config.Member(id)
+		return m != nil && which(*m) && ends[config.ID].Behind(f.positions.of(copyID{config.ID, id}))
+	})
+}
+
+func anyMember(chunk.Member) bool { return true }
 
 // Reregister returns the registrations that must be applied again because the metadata does not
 // describe the process that is connected. The metadata keeps the registration that was committed

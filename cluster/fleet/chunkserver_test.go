@@ -149,9 +149,11 @@ func (cs *chunkserver) introduce() wire.Register {
 		said.Host += "b"
 	}
 	said.Class, said.Pools, said.Past.Copysets = cs.class, true, new([]wire.PastCopyset)
+	said.Past.Ends = true
 	for id, d := range cs.disks {
 		if d.promised > 0 {
-			*said.Past.Copysets = append(*said.Past.Copysets, wire.PastCopyset{ID: chunk.CopysetID(id), Promised: d.promised, Empty: d.last == 0})
+			end := chunk.Position{Epoch: d.lastEpoch, LSN: d.last}
+			*said.Past.Copysets = append(*said.Past.Copysets, wire.PastCopyset{ID: chunk.CopysetID(id), Promised: d.promised, Empty: d.last == 0, End: end})
 		}
 		said.Past.Copies += min(1, int(d.last))
 		said.Past.Promised = max(said.Past.Promised, d.promised)
@@ -252,6 +254,11 @@ func (cs *chunkserver) seek(pause time.Duration) {
 					return
 				}
 				cs.session, cs.leader, cs.refused, cs.heard, cs.replied = s, l, nil, w.now, w.now
+				for _, s := range cs.cores {
+					if s != nil {
+						s.sent = wire.Position{}
+					}
+				}
 				cs.join(s.Chunkserver.ID)
 				for _, do := range l.early[s] {
 					cs.later(0, do)
@@ -336,6 +343,7 @@ func (cs *chunkserver) sign(sign *wire.Heartbeat) {
 		sign.Damage.Search = nil
 	} else {
 		sign.Crowded, sign.Cramped = cs.room.Crowded()
+		sign.Positions = cs.positions()
 		if sign.Disk = cs.load; cs.littered {
 			sign.Files, sign.FreeFiles = uint64(cs.space), uint64(free)
 		}

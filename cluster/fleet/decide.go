@@ -22,6 +22,10 @@ type outlook struct {
 	// suspects are replicas that contradict their own acknowledgments.
 	suspects map[copyID]chunk.Epoch
 
+	// behind are in-sync replicas whose directory is an older copy. They change only with the
+	// configurations and the incarnations.
+	behind map[copyID]bool
+
 	// refused are replicas that recently did not fit.
 	refused map[copyID]bool
 
@@ -89,7 +93,8 @@ const (
 // The rules are:
 //
 //   - A lower replica count takes effect first, because it may unblock writes.
-//   - Suspects are taken out next.
+//   - Suspects are taken out next, including replicas that are behind. Nothing else happens while one
+//     of the latter is in sync.
 //   - Failed members are taken out.
 //   - The primary is a member that reaches the most others. Those need not reach each other.
 //   - In-sync members that stall the primary are taken out, if enough others remain or will.
@@ -103,6 +108,9 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	}
 	if next, ok = o.expel(config); ok {
 		return next, true
+	}
+	if o.hasBehind(config) {
+		return config, false
 	}
 	if o.untroubled(config) {
 		return o.raiseCount(config)
@@ -150,12 +158,12 @@ func minInSync(config chunk.Copyset) int { return min(config.WriteMinimum(), cou
 // the next decision takes out again.
 func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	r := o.reports[config.ID]
-	if len(r.Suspects) == 0 {
+	if len(r.Suspects) == 0 && !o.hasBehind(config) {
 		return config, false
 	}
 	members := InSync(config)
 	contradicted := func(m chunk.Member) bool {
-		return r.Epoch == config.Epoch && slices.Contains(r.Suspects, m.Chunkserver)
+		return r.Epoch == config.Epoch && slices.Contains(r.Suspects, m.Chunkserver) || o.isBehind(config, m)
 	}
 	reliable := func(m chunk.Member) bool {
 		return !contradicted(m) && o.chunkservers[m.Chunkserver].standing == present

@@ -9,12 +9,7 @@ import (
 )
 
 // shelve saves a copy of the directory as it is now.
-func (cs *chunkserver) shelve() {
-	cs.shelf = make([]*disk, len(cs.disks))
-	for i, d := range cs.disks {
-		cs.shelf[i] = d.clone()
-	}
-}
+func (cs *chunkserver) shelve() { cs.shelf = cs.copyOfDisks() }
 
 // forget makes the directory of a chunkserver an empty one, or what it was when it was shelved.
 func (cs *chunkserver) forget(all bool) {

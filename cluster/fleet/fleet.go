@@ -24,8 +24,9 @@
 // # Admission
 //
 // Every chunkserver is admitted unless its directory belongs to another cluster, it returns too
-// late after a metadata restore, or it duplicates a live chunkserver (admit.go). The data of a
-// rejected chunkserver stays untouched until an operator decides what to do with it.
+// late after a metadata restore, it is newer than the metadata, or it is a copy of another
+// chunkserver (admit.go). The data of a rejected chunkserver stays untouched until an operator decides
+// what to do with it.
 //
 // # Chunkserver failure
 //
@@ -49,6 +50,11 @@
 // is an old copy. The copyset serves nothing while such a suspect is in sync. It is taken out as
 // soon as a consistent in-sync member is present, even if that is the only one. The suspect's data
 // is retained until two replicas are in sync again, unless no other member can be the second.
+//
+// The members cannot notice that if all of them are old copies, or if there is only one. So the leader
+// also compares each new process with the positions that its chunkserver has reported (position.go).
+// A replica that is behind is a suspect. If no current member is present, the copyset waits unchanged
+// until one returns or an operator accepts the loss.
 //
 // # Placement
 //
@@ -136,6 +142,8 @@ type Fleet struct {
 
 	strangers map[string]call // rejected chunkservers, by address
 
+	positions positions
+
 	refusals map[copyID]refusal // replicas that did not fit (reports.go)
 
 	// The input for balancing (load.go).
@@ -191,7 +199,7 @@ func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 	if f.kept = state.Clock(); f.Clock(now) < f.kept {
 		f.clock = clock{shown: f.kept, ran: f.Ran(now)}
 	}
-	changed, f.format6 = f.learnPools(state), state.Format() >= 6
+	changed, f.format6, f.positions.supported = f.learnPools(state), state.Format() >= 6, state.Format() >= 7
 	if !slices.Equal(f.known, known) {
 		f.known = known
 		changed = f.index() || changed
@@ -257,7 +265,9 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 		configs = slices.DeleteFunc(slices.Clone(configs), orphaned)
 	}
 	f.last.precedence = f.last.rankSurvivors(f.copysets)
+	f.last.behind = f.allBehind()
 	next, f.waiting = f.last.plan(configs)
+	f.suspectExpelled(next)
 	f.idle = len(next) == 0
 	return next, f.waiting
 }

@@ -59,6 +59,7 @@ func (w *world) elect() {
 		if l.beats++; l.beats%2 == 0 { // what happens rings
 			l.pass()
 			l.tick()
+			l.record()
 			l.work()
 		}
 		if w.pooled && l.beats%10 == 0 {
@@ -297,6 +298,7 @@ func (l *leader) commit(next []chunk.Copyset) {
 		if w.news == l.learned && l.decidedOn == w.news {
 			w.checkPlacement(before, config)
 		}
+		w.checkCurrent(before, config)
 		w.decided[config.ID] = append(w.decided[config.ID], w.now)
 		if n := len(w.decided[config.ID]); n > most && w.now-w.decided[config.ID][n-most] < 10*time.Second {
 			w.fail(calm, "copyset %d got %d configurations in %v", config.ID, most, w.now-w.decided[config.ID][n-most])
@@ -450,7 +452,14 @@ func (l *leader) register(cs *chunkserver, s *fleet.Session) *fleet.Stranger {
 	l.fleet.Hear(l.time(), s)
 	said := cs.introduce()
 	registration, stranger := fleet.Admit(l.w.state.State(), cs.cluster, cs.store, said)
+	l.learn()
+	if stranger == nil {
+		stranger = l.fleet.OlderCopy(l.time(), said)
+	}
 	if stranger != nil {
+		if stranger.Newer {
+			l.w.fail(truthful, "the chunkserver at %s is said to be newer than the metadata", cs.address)
+		}
 		l.fleet.Refuse(l.time(), *stranger)
 		return stranger
 	}

@@ -22,9 +22,14 @@ func badStatus(format string, args ...any) error {
 }
 
 // Stranded returns the copysets of one or two replicas that have no in-sync member other than the
-// lost chunkservers. That includes those for which a restore has found no replica. It returns an
-// error if a lost chunkserver may be running.
+// lost chunkservers. That includes those for which a restore has found no replica. A chunkserver
+// that runs on an older copy of its directory counts as lost where it is behind, and there the number
+// of replicas is irrelevant. Stranded returns an error if any other lost chunkserver may be running.
 func (f *Fleet) Stranded(now time.Time, state *fsm.State, lost []chunk.ChunkserverID) (stranded []chunk.Copyset, err error) {
+	rolledBack := make(map[chunk.ChunkserverID]bool)
+	for c := range f.allBehind() {
+		rolledBack[c.id] = true
+	}
 	for _, id := range lost {
 		if id == 0 {
 			continue // stands for the chunkservers that restored metadata does not list
@@ -32,22 +37,39 @@ func (f *Fleet) Stranded(now time.Time, state *fsm.State, lost []chunk.Chunkserv
 		if _, err := state.Chunkserver(id); err != nil {
 			return nil, err
 		}
-		if f.sessions[id] != nil || !f.Failed(now, id) {
+		if !rolledBack[id] && (f.sessions[id] != nil || !f.Failed(now, id)) {
 			return nil, badStatus("chunkserver %d is running, or was a moment ago: its replicas are not lost", id)
 		}
 	}
 	for _, pool := range state.AllPools() {
 		for _, config := range state.Copysets(pool.Name) {
-			survives := slices.ContainsFunc(InSync(config), func(m chunk.Member) bool { return !slices.Contains(lost, m.Chunkserver) })
-			if orphaned(config) && pool.Replicas < fsm.MaxReplicas && state.Lost(pool.Name) || !orphaned(config) && config.WriteMinimum() == 1 && !survives {
+			survives := slices.ContainsFunc(InSync(config), func(m chunk.Member) bool {
+				return !slices.Contains(lost, m.Chunkserver) || rolledBack[m.Chunkserver] && !f.behind(config.ID, m)
+			})
+			if orphaned(config) && pool.Replicas < fsm.MaxReplicas && state.Lost(pool.Name) || !orphaned(config) && (config.WriteMinimum() == 1 || f.rolledBack(config)) && !survives {
 				stranded = append(stranded, config)
 			}
 		}
 	}
 	if len(stranded) == 0 {
-		return nil, badStatus("no copyset of one or two replicas has its current replicas only on chunkservers %v: run localsnap doctor", lost)
+		return nil, badStatus("no copyset that has one or two replicas, or was rolled back, has its current replicas only on chunkservers %v: run localsnap doctor", lost)
 	}
 	return stranded, nil
+}
+
+// rolledBack reports whether a member of a copyset is behind.
+func (f *Fleet) rolledBack(config chunk.Copyset) bool {
+	return slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return f.behind(config.ID, m) })
+}
+
+// RolledBack returns fsm.AcceptLoss.RolledBack for stranded copysets.
+func (f *Fleet) RolledBack(stranded []chunk.Copyset) (ids []chunk.CopysetID) {
+	for _, config := range stranded {
+		if f.rolledBack(config) {
+			ids = append(ids, config.ID)
+		}
+	}
+	return ids
 }
 
 // Successors chooses the members from which stranded copysets continue. found has the sealed replicas
@@ -70,6 +92,9 @@ func (f *Fleet) Successors(now time.Time, state *fsm.State, c fsm.AcceptLoss, st
 		})
 		if orphaned(config) {
 			stale = slices.Sorted(maps.Keys(f.sessions))
+		}
+		if f.rolledBack(config) { // a member that is out may be newer than the copies
+			stale = slices.DeleteFunc(members(config, config), func(id chunk.ChunkserverID) bool { return slices.Contains(c.Lost, id) && f.sessions[id] == nil })
 		}
 		next, complete, err := bestStale(config, stale, found[config.ID])
 		switch {

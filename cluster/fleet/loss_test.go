@@ -22,13 +22,21 @@ const (
 
 // acceptLoss does what the coordinator does for an operator's command.
 func (w *world) acceptLoss(lost *chunkserver, recreate bool) error {
-	l, c := w.leader, fsm.AcceptLoss{Lost: []chunk.ChunkserverID{lost.id}, Recreate: recreate, Confirm: true}
+	return w.acceptLossOf([]*chunkserver{lost}, recreate)
+}
+
+func (w *world) acceptLossOf(lost []*chunkserver, recreate bool) error {
+	l, c := w.leader, fsm.AcceptLoss{Recreate: recreate, Confirm: true}
+	for _, cs := range lost {
+		c.Lost = append(c.Lost, cs.id)
+	}
 	stranded, err := l.fleet.Stranded(l.time(), w.state.State(), c.Lost)
 	if err != nil {
 		return err
 	}
 	found := w.sealAll(stranded)
 	w.run(w.now+time.Second, nil)
+	c.RolledBack = l.fleet.RolledBack(stranded)
 	if c.Successors, err = l.fleet.Successors(l.time(), w.state.State(), c, stranded, found); err != nil {
 		return err
 	}

@@ -28,6 +28,8 @@ func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waitin
 		switch {
 		case ok:
 			changes = append(changes, next)
+		case o.held(config):
+			waiting++
 		case countInSync(next) < minInSync(config):
 			short = append(short, config)
 		case o.isIdle(config):

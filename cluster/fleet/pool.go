@@ -82,6 +82,7 @@ func (f *Fleet) learnPools(state *fsm.State) (changed bool) {
 	if changed {
 		f.changes++
 		f.recordMembers(copysets)
+		f.positions.learn(state, f.copysets, copysets)
 	}
 	f.version, f.copysets, f.pools = version, copysets, state.AllPools()
 	if !state.UsesPools() {

@@ -24,7 +24,8 @@ type shell struct {
 	replied []request // whose answers are due, in order
 	last    replica.Ticket
 	told    wire.Report
-	serves  chunk.Epoch // in which it answers as the primary; else 0
+	sent    wire.Position // the last one in this session
+	serves  chunk.Epoch   // in which it answers as the primary; else 0
 
 	pull     *pull // what is in flight to bring the copy up to date, or nil
 	shedding *pull // and to make room for that

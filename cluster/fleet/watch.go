@@ -20,15 +20,16 @@ type Session struct {
 	Said        wire.Register   // its registration
 	Sign        wire.Heartbeat  // its last heartbeat
 
-	unreachable map[chunk.ChunkserverID]time.Time // peers that it cannot reach, and since when
-	since       time.Time                         // when it registered
-	lastContact time.Time                         // when its last message arrived
-	rival       chunk.Incarnation                 // the last process rejected as its duplicate
-	confirmed   map[chunk.CopysetID]chunk.Epoch   // configurations that it has confirmed
-	stores      map[chunk.CopysetID]bool          // copysets that it may have a record of; nil if it does not list them
-	told        int                               // Fleet.changes up to which it has confirmed all configurations
-	moves       int                               // version of the peer addresses that it has confirmed
-	sending     int                               // version of the addresses in flight; 0 if no request is
+	unreachable map[chunk.ChunkserverID]time.Time  // peers that it cannot reach, and since when
+	since       time.Time                          // when it registered
+	lastContact time.Time                          // when its last message arrived
+	rival       chunk.Incarnation                  // the last process rejected as its duplicate
+	confirmed   map[chunk.CopysetID]chunk.Epoch    // configurations that it has confirmed
+	stores      map[chunk.CopysetID]bool           // copysets that it may have a record of; nil if it does not list them
+	ends        map[chunk.CopysetID]chunk.Position // where its histories end; nil if it does not report that
+	told        int                                // Fleet.changes up to which it has confirmed all configurations
+	moves       int                                // version of the peer addresses that it has confirmed
+	sending     int                                // version of the addresses in flight; 0 if no request is
 	disk        diskWatch
 	closed      bool
 }
@@ -45,7 +46,7 @@ func (f *Fleet) Register(now time.Time, s *Session, cs fsm.Chunkserver, said wir
 		return false
 	}
 	s.Chunkserver, s.Said, s.since, s.lastContact = cs, said, now, now
-	s.stores = recordedIDs(said)
+	s.stores, s.ends = recordedIDs(said), endsOf(said)
 	f.lastContact[cs.ID] = now
 	delete(f.strangers, said.Address)
 	f.activate(s)
@@ -112,6 +113,7 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 		f.activate(s)
 		news = true
 	}
+	f.hearPositions(s, sign.Positions)
 	f.refuse(s, &before)
 	f.watchSpace(s)
 	return news
@@ -256,6 +258,9 @@ type Presence struct {
 	Hung time.Duration
 
 	Unreachable []chunk.ChunkserverID // present chunkservers from which it is partitioned, in either direction
+
+	// Behind lists the copysets in which it is listed as in sync, but has less than it once reported.
+	Behind []chunk.CopysetID
 }
 
 // Presences returns the status of every known chunkserver.
@@ -263,11 +268,16 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 	presences := make(map[chunk.ChunkserverID]Presence, len(f.addresses))
 	o := outlook{chunkservers: f.statuses(now)}
 	partitions := o.partitions()
+	behind := make(map[chunk.ChunkserverID][]chunk.CopysetID)
+	for c := range f.allBehind() {
+		behind[c.id] = append(behind[c.id], c.copyset)
+	}
 	for id, seen := range o.chunkservers {
 		p := Presence{
 			Session: f.sessions[id], Present: seen.standing == present, Full: seen.full, Draining: seen.draining,
-			Silent: now.Sub(f.lastContact[id]), Slow: seen.slow, Forgetful: f.everSuspect[id], Unreachable: partitions[id],
+			Silent: now.Sub(f.lastContact[id]), Slow: seen.slow, Forgetful: f.everSuspect[id], Unreachable: partitions[id], Behind: behind[id],
 		}
+		slices.Sort(p.Behind)
 		if seen.disk.demoted {
 			p.Latency, p.UsualLatency = f.slowDisks[id].latency, f.slowDisks[id].usual
 		}

@@ -59,7 +59,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		"localsnap cert node --help", "localsnap chunkserver serve --help", "localsnap gateway --help",
 		"localsnap chunkserver list", "localsnap copyset list", "localsnap reservation list", "localsnap schedule list --late",
 		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top",
-		"localsnap pool list", "localsnap pool set --help", "localsnap chunkserver limit --help",
+		"localsnap pool list", "localsnap pool set --help", "localsnap chunkserver limit --help", "localsnap cluster restore --help",
 	} {
 		o.follow(command)
 	}

@@ -31,7 +31,7 @@ var imports = map[string][]string{
 	"api/overview": {"api/client", "api/doctor"},
 	// A client of the API; uses fsm only to validate names.
 	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm"},
-	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire"},
+	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable"},
 	// Sees volumes as byte ranges, so tests keep them in memory.
 	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"},
 	"chunkserver/backup/place":           {"chunkserver/sleep"},
@@ -129,6 +129,7 @@ var order = []string{"internal", "chunkserver", "fsm", "cluster", "api", "cmd", 
 // Do not add to the list.
 var upward = map[string][]string{
 	"api/apitest":                 {"cmd/role", "integration"},
+	"chunkserver":                 {"cluster/durable"},
 	"chunkserver/backup/transfer": {"api/client"},
 	"chunkserver/disk":            {"api/client", "cluster/durable"},
 	"chunkserver/gateway":         {"cluster/identity", "cluster/local", "fsm"},

@@ -13,7 +13,7 @@ import (
 
 // lossArgs holds the arguments of the commands that give up data.
 type lossArgs struct {
-	ID      []uint32 `arg:"" help:"IDs of the permanently lost chunkservers, from localsnap chunkserver list."`
+	ID      []uint32 `arg:"" help:"IDs of the chunkservers that are permanently lost or were rolled back, from localsnap chunkserver list."`
 	Confirm bool     `help:"Apply the change, which cannot be undone. Without this flag, only list the affected volumes."`
 }
 
@@ -24,7 +24,9 @@ type copysetAcceptLoss struct {
 func (*copysetAcceptLoss) Help() string {
 	return `In a pool with two replicas, I/O waits while the only current replica is down. If its disk is permanently lost, this
 command continues from the stale replica, and all writes since that became stale are lost. Power off the lost
-chunkserver first. Clients of the affected volumes are disconnected and must attach them again. For example:
+chunkserver first. In any pool, I/O also waits if the chunkservers with the current replicas run on older copies of their
+directories. The command then continues from the newest replica, and the writes since that copy are lost. Clients of the
+affected volumes are disconnected and must attach them again. For example:
 
   localsnap copyset accept-loss 1
   localsnap copyset accept-loss 1 --confirm`
@@ -75,9 +77,12 @@ func printLoss(w io.Writer, request client.AcceptLossRequest, reply client.LossR
 	if request.Confirm {
 		would = ""
 	}
-	if request.Recreate {
+	switch {
+	case request.Recreate:
 		fmt.Fprintf(w, "%d copysets %scontinue empty. Parts of the affected volumes %sreturn I/O errors.\n", len(reply.Copysets), would, would)
-	} else {
+	case reply.Since == 0:
+		fmt.Fprintf(w, "%d copysets %scontinue from older copies. The affected volumes %slose writes made since those were taken.\n", len(reply.Copysets), would, would)
+	default:
 		since := time.UnixMicro(int64(reply.Since)).UTC().Format("2006-01-02 15:04:05 UTC")
 		fmt.Fprintf(w, "%d copysets %scontinue from stale replicas. The affected volumes %slose writes made since %s.\n", len(reply.Copysets), would, would, since)
 	}

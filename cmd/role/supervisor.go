@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 )
 
@@ -63,7 +64,7 @@ func (s *supervisor) supervise(ctx context.Context) error {
 			pause = minRestartPause
 		}
 		var retry <-chan time.Time
-		if errors.Is(err, cluster.ErrExpelled) {
+		if errors.Is(err, cluster.ErrExpelled) || errors.Is(err, wire.ErrDuplicate) {
 			s.log.Warn("a role has stopped permanently; the node's other roles continue", "err", err)
 		} else {
 			s.log.Error("a role has failed; the node's other roles continue", "err", err, "retry", pause)

@@ -1,0 +1,78 @@
+package chunkserver
+
+import (
+	"sync"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/replica"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+)
+
+// A chunkserver reports how far each replica is durable, when it registers and in its heartbeats.
+// The leader records that, and so recognizes an older copy of the directory.
+
+// standing is the part of a core's state that the leader is told. It has its own lock, because the
+// copyset's lock is held while the disk hangs.
+type standing struct {
+	mu         sync.Mutex
+	position   wire.Position
+	promised   chunk.Epoch
+	empty      bool
+	attachment uint64
+}
+
+// update copies the state of a core. The copyset's lock must be held.
+func (s *standing) update(core *replica.Core) {
+	last, _ := core.End()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.position, s.promised, s.empty, s.attachment = wire.PositionOf(core), core.Promised(), last == 0, core.Attachment()
+}
+
+// past returns the replica's record for a registration, and its largest attachment ID.
+func (s *standing) past() (wire.PastCopyset, uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return wire.PastCopyset{ID: s.position.Copyset, Promised: s.promised, Empty: s.empty, End: s.position.End}, s.attachment
+}
+
+func (s *standing) current() wire.Position {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.position
+}
+
+// summarize summarizes the store's copysets for registration. Like reports, it takes no copyset's
+// lock.
+func (s *Server) summarize() *wire.Past {
+	past := &wire.Past{Copysets: new([]wire.PastCopyset), Ends: true}
+	add := func(c wire.PastCopyset, attachment uint64) {
+		*past.Copysets = append(*past.Copysets, c)
+		if !c.Empty {
+			past.Copies++
+		}
+		past.Promised, past.Attachment = max(past.Promised, c.Promised), max(past.Attachment, attachment)
+	}
+	s.mu.Lock()
+	for _, state := range s.found { // set only before joining
+		end := chunk.Position{Epoch: state.LastEpoch, LSN: state.Last}
+		add(wire.PastCopyset{ID: state.Copyset, Promised: state.Promised, Empty: state.Last == 0, End: end}, state.Attachment())
+	}
+	s.mu.Unlock()
+	for _, c := range s.all() {
+		add(c.standing.past())
+	}
+	return past
+}
+
+// positions returns the positions of the in-sync replicas that differ from those in sent, and adds
+// them to it.
+func (s *Server) positions(sent map[chunk.CopysetID]wire.Position) (changed []wire.Position) {
+	for _, c := range s.all() {
+		if p := c.standing.current(); p.Epoch != 0 && p.End.LSN != 0 && p != sent[c.id] {
+			sent[c.id] = p
+			changed = append(changed, p)
+		}
+	}
+	return changed
+}

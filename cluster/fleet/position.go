@@ -1,0 +1,180 @@
+package fleet
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// In-sync replicas report how far they are durable, and the leader records that in the metadata. A
+// replica is behind if a new process finds less than that in its directory, which must then be an
+// older copy. The leader never names that process as in sync, so it serves nothing.
+
+const (
+	// RecordPeriod is the interval at which reported positions are committed.
+	RecordPeriod = time.Second
+
+	// maxRecorded bounds the positions in one command.
+	maxRecorded = 1024
+)
+
+// positions has the latest durable position that each replica has reported to any leader.
+type positions struct {
+	supported bool // by the format of the metadata
+	latest    map[chunk.CopysetID][]fsm.ReplicaPosition
+	pending   map[copyID]pendingPosition // reported, but not committed yet
+	reports   uint64                     // numbers them
+	recorded  time.Time                  // when Record last returned a command
+}
+
+type pendingPosition struct {
+	fsm.ReplicaPosition
+	since uint64 // number of the replica's first report that is not committed
+}
+
+// of returns the position of a replica, or the zero Position if it has reported none.
+func (p *positions) of(c copyID) chunk.Position {
+	for _, known := range p.latest[c.copyset] {
+		if known.Chunkserver == c.id {
+			return known.End
+		}
+	}
+	return chunk.Position{}
+}
+
+// raise stores a position that is later than the known one.
+func (p *positions) raise(to fsm.ReplicaPosition) {
+	others := slices.DeleteFunc(p.latest[to.Copyset], func(o fsm.ReplicaPosition) bool { return o.Chunkserver == to.Chunkserver })
+	set(&p.latest, to.Copyset, append(others, to))
+}
+
+// learn reads the positions of the copysets whose configuration differs from that in before.
+func (p *positions) learn(state *fsm.State, before, copysets []chunk.Copyset) {
+	for _, config := range copysets {
+		if int(config.ID) >= len(before) || before[config.ID].Epoch != config.Epoch {
+			set(&p.latest, config.ID, slices.Clone(state.Positions(config.ID)))
+		}
+	}
+	for c, report := range p.pending {
+		if int(c.copyset) < len(copysets) && report.Applies(copysets[c.copyset]) {
+			p.raise(report.ReplicaPosition)
+		} else {
+			delete(p.pending, c)
+		}
+	}
+}
+
+// hearPositions handles the positions in a heartbeat.
+func (f *Fleet) hearPositions(s *Session, reported []wire.Position) {
+	p := &f.positions
+	for _, r := range reported {
+		if s.ends != nil {
+			s.ends[r.Copyset] = s.ends[r.Copyset].Later(r.End)
+		}
+		c, report := copyID{r.Copyset, s.Chunkserver.ID}, fsm.ReplicaPosition{Copyset: r.Copyset, Chunkserver: s.Chunkserver.ID, Epoch: r.Epoch, End: r.End}
+		if !p.supported || int(r.Copyset) >= len(f.copysets) || !report.Applies(f.copysets[r.Copyset]) || p.of(c).Later(r.End) == p.of(c) {
+			continue
+		}
+		p.reports++
+		p.raise(report)
+		set(&p.pending, c, pendingPosition{report, cmp.Or(p.pending[c].since, p.reports)})
+	}
+}
+
+// Record returns the command that commits reported positions for future leaders, and whether it is
+// due. Those that have waited longest come first. The caller must call Recorded if it succeeds.
+func (f *Fleet) Record(now time.Time) (c fsm.RecordPositions, due bool) {
+	p := &f.positions
+	if len(p.pending) == 0 || now.Sub(p.recorded) < RecordPeriod*9/10 { // the caller's ticks may be early
+		return c, false
+	}
+	p.recorded = now
+	reports := slices.SortedFunc(maps.Values(p.pending), func(a, b pendingPosition) int { return cmp.Compare(a.since, b.since) })
+	for _, report := range reports[:min(len(reports), maxRecorded)] {
+		c.Positions = append(c.Positions, report.ReplicaPosition)
+	}
+	return c, true
+}
+
+// Recorded records that a command returned by Record is committed.
+func (f *Fleet) Recorded(c fsm.RecordPositions) {
+	p := &f.positions
+	for _, done := range c.Positions {
+		id := copyID{done.Copyset, done.Chunkserver}
+		if report := p.pending[id]; report.since == 0 || report.ReplicaPosition == done {
+			delete(p.pending, id)
+		} else { // the replica has reported again, and goes to the end of the queue
+			p.reports++
+			p.pending[id] = pendingPosition{report.ReplicaPosition, p.reports}
+		}
+	}
+}
+
+// endsOf returns where the histories of a registering chunkserver end, or nil if its version does not
+// report that.
+func endsOf(said wire.Register) map[chunk.CopysetID]chunk.Position {
+	if said.Past == nil || !said.Past.Ends {
+		return nil
+	}
+	ends := make(map[chunk.CopysetID]chunk.Position)
+	for _, c := range said.Recorded() {
+		ends[c.ID] = c.End
+	}
+	return ends
+}
+
+// behind reports whether an in-sync member is connected with a process that the configuration does
+// not name yet, and that has less than the member once reported.
+func (f *Fleet) behind(copyset chunk.CopysetID, m chunk.Member) bool {
+	s := f.sessions[m.Chunkserver]
+	return m.State == chunk.InSync && s != nil && s.Chunkserver.Incarnation != m.Incarnation && s.ends != nil &&
+		s.ends[copyset].Behind(f.positions.of(copyID{copyset, m.Chunkserver}))
+}
+
+// allBehind returns the replicas that are behind. The caller must not modify the map.
+func (f *Fleet) allBehind() (behind map[copyID]bool) {
+	for _, config := range f.copysets {
+		for _, m := range config.Members {
+			if f.behind(config.ID, m) {
+				set(&behind, copyID{config.ID, m.Chunkserver}, true)
+			}
+		}
+	}
+	return behind
+}
+
+// isBehind reports whether a member was behind when the outlook was taken.
+func (o *outlook) isBehind(config chunk.Copyset, m chunk.Member) bool {
+	return o.behind[copyID{config.ID, m.Chunkserver}]
+}
+
+// hasBehind reports whether any member of a copyset is behind.
+func (o *outlook) hasBehind(config chunk.Copyset) bool {
+	return len(o.behind) > 0 && slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return o.isBehind(config, m) })
+}
+
+// held reports whether a copyset has a member that is behind, and no current one that is present.
+// Any of its replicas may then be the best one left, so none is resynced or removed.
+func (o *outlook) held(config chunk.Copyset) bool {
+	return o.hasBehind(config) && !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+		return m.State == chunk.InSync && !o.isBehind(config, m) && o.chunkservers[m.Chunkserver].standing == present
+	})
+}
+
+// suspectExpelled makes suspects of the replicas that next takes out for being behind. Their disks
+// may have lost writes, and their data may still be needed.
+func (f *Fleet) suspectExpelled(next []chunk.Copyset) {
+	for _, config := range next {
+		for _, m := range config.Members {
+			if m.State == chunk.Out && f.last.isBehind(config, m) {
+				f.everSuspect[m.Chunkserver] = true
+				f.suspects[copyID{config.ID, m.Chunkserver}] = config.Epoch
+			}
+		}
+	}
+}
