@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -20,7 +18,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cluster/local"
 )
@@ -155,22 +152,4 @@ func (g *Gateway) close() error {
 		g.session.Close()
 	}
 	return g.dir.Release()
-}
-
-// gatewayID returns the permanent gateway ID stored in dir, and creates it on first use.
-func gatewayID(dir string) (string, error) {
-	path := filepath.Join(dir, "gateway")
-	text, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		id := uuid.NewString()
-		return id, durable.WriteFile(path, []byte(id))
-	}
-	if err != nil {
-		return "", err
-	}
-	id, err := uuid.ParseBytes(text)
-	if err != nil {
-		return "", fmt.Errorf("%s does not contain a gateway ID: %w", path, err)
-	}
-	return id.String(), nil
 }

@@ -141,6 +141,21 @@ func TestGatewayID(t *testing.T) {
 	if other, _ := gatewayID(t.TempDir()); other == first {
 		t.Error("two gateways of one name")
 	}
+	copied := t.TempDir()
+	if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	if id, err := gatewayID(copied); id == first || err != nil {
+		t.Errorf("a copy of the directory has the ID %s, error %v; the original has %s", id, err, first)
+	}
+	origin, err := originOf(dir)
+	_, sameInode, _ := strings.Cut(origin, " ")
+	if err := errors.Join(err, os.WriteFile(filepath.Join(dir, originFile), []byte("another-boot "+sameInode), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if id, err := gatewayID(dir); id == first || err != nil {
+		t.Errorf("a clone of the machine has the ID %s, error %v; the original has %s", id, err, first)
+	}
 	if err := os.WriteFile(filepath.Join(dir, "gateway"), []byte("torn"), 0o644); err != nil {
 		t.Fatal(err)
 	}

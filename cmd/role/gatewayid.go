@@ -1,0 +1,66 @@
+package role
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/cluster/durable"
+)
+
+// A gateway takes over the volumes of an earlier process with its ID at once, instead of waiting for
+// their leases to end. That is safe only if the lock on the directory shows that the earlier process
+// has exited: in the same directory, under the same kernel. Anywhere else the directory may be a copy
+// whose original still runs, so the gateway gets a new ID. After a reboot, the leases have ended anyway.
+
+// The files in a gateway's directory.
+const (
+	gatewayFile = "gateway" // the ID
+	originFile  = "origin"  // where that is valid
+)
+
+// gatewayID returns the gateway ID stored in dir, which must be locked. It creates a new one unless the
+// stored one was created in this directory since the machine booted.
+func gatewayID(dir string) (string, error) {
+	path := filepath.Join(dir, gatewayFile)
+	text, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", err
+	}
+	id, invalid := uuid.ParseBytes(text)
+	if err == nil && invalid != nil {
+		return "", fmt.Errorf("%s does not contain a gateway ID: %w", path, invalid)
+	}
+	here, err := originOf(dir)
+	if err != nil {
+		return "", err
+	}
+	stored, _ := os.ReadFile(filepath.Join(dir, originFile)) // a new ID is always safe
+	if invalid == nil && string(stored) == here {
+		return id.String(), nil
+	}
+	id = uuid.New()
+	if err := durable.WriteFile(path, []byte(id.String())); err != nil { // first, so that a copied ID never gets this origin
+		return "", err
+	}
+	return id.String(), durable.WriteFile(filepath.Join(dir, originFile), []byte(here))
+}
+
+// originOf returns a text that differs for each directory and each boot of each machine.
+func originOf(dir string) (string, error) {
+	var stat syscall.Stat_t
+	if err := syscall.Stat(dir, &stat); err != nil {
+		return "", &fs.PathError{Op: "stat", Path: dir, Err: err}
+	}
+	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil { // /proc is hidden, so every start may be on another machine
+		boot = []byte(uuid.NewString())
+	}
+	return fmt.Sprintf("%s %d %d\n", strings.TrimSpace(string(boot)), stat.Dev, stat.Ino), nil
+}
