@@ -21,9 +21,9 @@ import (
 //
 //	u16 length | JSON
 //
-// The handshake rejects servers of another cluster that have taken over a member's address, and
-// members that have lost their directory and with it their votes. The reply also reports the
-// member's health, so a health check is a handshake followed by a close.
+// The handshake rejects servers of another cluster that have taken over a member's address, members
+// that have lost their directory and with it their votes, and copies of running members. The reply
+// also reports the member's health, so a health check is a handshake followed by a close.
 
 // protocol is the version of the protocol between members. Members with different versions reject
 // each other.
@@ -58,6 +58,7 @@ type reply struct {
 	Members map[string]string // its best guess of each member's address
 
 	SecretHash string `json:",omitempty"` // see Node.Credential
+	Copy       bool   `json:",omitempty"` // the dialer is rejected as the copy of a running member
 }
 
 // Health is a member's self-reported status.
@@ -147,6 +148,9 @@ func (n *Node) dialMember(ctx context.Context, id, address string) (_ net.Conn, 
 	}
 	if err == nil && r.Expelled && r.Revived > n.revived() {
 		n.retire()
+	}
+	if err == nil && r.Copy {
+		err = n.disk.end(errors.New(r.Refusal))
 	}
 	if err == nil {
 		n.learnFrom(r)
@@ -265,6 +269,10 @@ func (n *Node) reply(ctx context.Context, g greeting) reply {
 		r.Refusal, r.Expelled = "the cluster was restored without server "+g.ID, true
 		return r
 	case member:
+		if err := n.checkOriginal(ctx, g); err != nil {
+			r.Refusal, r.Copy = err.Error(), true
+			return r
+		}
 		n.learn(g.ID, g.Address)
 		return r
 	}
