@@ -53,6 +53,9 @@ func (m *Machine) Attach(ctx context.Context, w Wish) (Disk, error) {
 		if err := r.disk.driver().check(); err != nil {
 			return r.disk, err
 		}
+		if err := m.checkNotElsewhere(ctx, r); err != nil {
+			return r.disk, err
+		}
 		// Without a device nothing is cached, so a lost reservation can be replaced.
 		if _, err := m.reservationFor(ctx, r.disk, w.Volume); err != nil && !errors.Is(err, ErrReplaced) {
 			return r.disk, err

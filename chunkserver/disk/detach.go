@@ -52,7 +52,12 @@ func (m *Machine) detach(ctx context.Context, r *record, force bool) error {
 	d := r.disk
 	switch {
 	case errors.Is(err, errNoDevice): // a killed attach or detach may have left helper processes
-		err = d.driver().disconnect(d)
+		if err = d.driver().disconnect(d); err == nil {
+			err = m.checkNotElsewhere(ctx, r)
+		}
+		if force && errors.Is(err, errElsewhere) {
+			return r.remove()
+		}
 	case err != nil && !errors.Is(err, errEnded):
 	case force:
 		err = errors.Join(d.unmountLazily(), d.removeReadOnlyDevices(), d.driver().disconnect(d))

@@ -134,7 +134,7 @@ func (r *record) close() { r.dir.Close() }
 
 // write stores the record atomically and fsyncs it.
 func (r *record) write() error {
-	text, err := json.MarshalIndent(r.disk, "", "  ")
+	text, err := json.MarshalIndent(storedDisk{r.disk, originOf(r.dir.Name())}, "", "  ")
 	if err != nil {
 		return err
 	}
@@ -184,15 +184,29 @@ func (m *Machine) read(name string) (Disk, error) {
 	return d, err
 }
 
-func readRecord(dir string) (d Disk, err error) {
+func readStored(dir string) (stored storedDisk, err error) {
 	path := filepath.Join(dir, recordFile)
 	text, err := os.ReadFile(path)
 	if err != nil {
+		return stored, err
+	}
+	if err := json.Unmarshal(text, &stored); err != nil {
+		return stored, fmt.Errorf("%s: %w", path, err)
+	}
+	return stored, nil
+}
+
+// readRecord returns the disk that is recorded in dir. The error is fs.ErrNotExist if there is none,
+// or if the record is a copy of another machine's.
+func readRecord(dir string) (d Disk, err error) {
+	stored, err := readStored(dir)
+	if err != nil {
 		return d, err
 	}
-	if err := json.Unmarshal(text, &d); err != nil {
-		return d, fmt.Errorf("%s: %w", path, err)
+	if stored.copied(dir) {
+		return d, fs.ErrNotExist
 	}
+	d = stored.Disk
 	if lost, err := os.Stat(filepath.Join(dir, lostFile)); err == nil {
 		d.Lost = lost.ModTime()
 	}
