@@ -50,8 +50,13 @@ func (*backupCmd) Help() string {
 type repository struct {
 	Key     string             `env:"LOCALSNAP_BACKUP_KEY" placeholder:"FILE" help:"Key file of an encrypted repository (env ${env})."`
 	Limit   bytesize.Bandwidth `placeholder:"SIZE" help:"Maximum throughput per second, such as 50M. Default: unlimited."`
-	Waiting time.Duration      `name:"patience" default:"10m" help:"How long to retry an unreachable repository or gateway, and to wait for a lock. --timeout also sets this. Default: ${default}."`
+	Waiting time.Duration      `name:"patience" default:"10m" help:"How long to retry an unreachable repository or gateway, and to wait for a lock. --timeout also sets this. Default: ${default}, but 10s for a gateway that has not responded yet."`
+
+	explicit bool // Waiting is not the default
 }
+
+// firstPatience is how long a command waits by default for the gateway's first response.
+const firstPatience = 10 * time.Second
 
 // applyTimeout makes an explicit --timeout stand for --patience, unless that is given too.
 func (f *repository) applyTimeout(k *kong.Context) {
@@ -64,6 +69,7 @@ func (f *repository) applyTimeout(k *kong.Context) {
 	if timeout, ok := given["timeout"].(time.Duration); ok && given["patience"] == nil {
 		f.Waiting = timeout
 	}
+	f.explicit = given["timeout"] != nil || given["patience"] != nil
 }
 
 // open opens a repository. If create is set, it first creates one if there is none.
@@ -225,7 +231,11 @@ func (a *access) transfers(gateway gatewayAddress, f repository) (*transfer.Clus
 		}
 		at.TLS = id.Reach(host, identity.Gateway)
 	}
-	return &transfer.Cluster{API: a.api, User: a.User, Gateway: at, Patience: f.Waiting, Log: log}, nil
+	cluster := &transfer.Cluster{API: a.api, User: a.User, Gateway: at, Patience: f.Waiting, Log: log}
+	if !f.explicit {
+		cluster.FirstPatience = firstPatience
+	}
+	return cluster, nil
 }
 
 // backupInfo is the JSON output for a backup.
@@ -295,10 +305,10 @@ type backupRestore struct {
 	repository `embed:""`
 
 	Place  string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
-	Backup string `arg:"" optional:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or a prefix of TIME, selects the latest match. With --all, optionally a directory."`
+	Backup string `arg:"" optional:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or the leading fields of TIME, selects the latest match. With --all, optionally a directory."`
 	Volume string `arg:"" optional:"" help:"Path of the new volume."`
 
-	ToFile string `placeholder:"FILE" help:"Write an image file instead of a volume, without a cluster. It is raw unless its name ends in .qcow2, .vmdk or .vhdx. Use - for standard output."`
+	ToFile string `placeholder:"FILE" help:"Write an image file instead of a volume, without a cluster. It is raw unless its name ends in .qcow2, .vmdk, .vhd or .vhdx. Use - for standard output."`
 
 	Partial bool `help:"If the backup is damaged, make the volume usable anyway, with zeros in the missing ranges. The exit code is still 1."`
 

@@ -106,7 +106,7 @@ func (a *access) showResults(results []transfer.Result, err error, totals string
 			if !r.Time.IsZero() {
 				at = r.Time.Format(time.RFC3339)
 			}
-			return row{r.Volume, r.Outcome, at, cmp.Or(strings.Join(strings.Fields(r.Note), " "), "-")}
+			return row{r.Volume, r.Outcome, at, cmp.Or(strings.ReplaceAll(r.Note, "\n", "; "), "-")}
 		})
 		fmt.Fprintln(w, plain(cmp.Or(strings.Join(summary, ", "), "no volumes")+totals))
 		return err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -45,7 +46,8 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 	}
 	previous := job.previous(ctx)
 	if previous == nil { // the first run may take days, and its backups are useful before it ends
-		if err := job.catalog.write(ctx, job.to); err != nil {
+		fitted, _ := job.catalog.fit(maxEntries)
+		if err := fitted.write(ctx, job.to); err != nil {
 			return err
 		}
 	}
@@ -53,13 +55,19 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 		return err
 	}
 	job.catalog.Volumes = slices.DeleteFunc(job.catalog.Volumes, func(v volumeEntry) bool { return job.vanished[v.ID] })
-	if err := job.catalog.write(ctx, job.to); err != nil {
+	fitted, omitted := job.catalog.fit(maxEntries)
+	if err := fitted.write(ctx, job.to); err != nil {
 		return err
 	}
 	if previous != nil {
 		job.releaseBases(ctx, previous)
 	}
-	return job.recordDeletions(ctx)
+	err := job.recordDeletions(ctx)
+	if len(omitted) > 0 {
+		err = errors.Join(err, fmt.Errorf("the volumes were backed up, but not the settings and directories of %s, which exceed the catalog's limit of %d MiB: "+
+			"delete some, or back up the directories separately", strings.Join(omitted, ", "), maxEntries>>20))
+	}
+	return err
 }
 
 // previous returns the catalog that this run replaces, or nil if there is no readable one.
@@ -89,7 +97,11 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 	}
 	c := &catalog{Format: catalogFormat, Cluster: who.cluster, Directory: dir, User: job.User, Time: time.Now().UTC()}
 	job.catalog = c
-	files, err := job.walk(ctx, dir)
+	unlisted := make(map[string]bool)
+	files, err := job.walk(ctx, dir, func(dir string, err error) {
+		unlisted[dir] = true
+		job.results.unlisted(dir, err)
+	})
 	if err != nil {
 		return err
 	}
@@ -104,7 +116,10 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 		switch {
 		case f.User != job.User && job.User != root:
 		case f.Type == client.Directory:
-			c.Directories = append(c.Directories, directoryEntry{f.File, f.User})
+			c.Directories = append(c.Directories, directoryEntry{Path: f.File, Owner: f.User})
+			if unlisted[f.File] && !slices.Contains(c.Partial, f.User) {
+				c.Partial = append(c.Partial, f.User)
+			}
 		case stateOf(f) == client.Standby:
 			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: "standby volume"}, nil)
 		case f.Deleting:

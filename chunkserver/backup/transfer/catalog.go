@@ -1,11 +1,14 @@
 package transfer
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -26,10 +29,43 @@ type catalog struct {
 	User      string // root for all users
 	Time      time.Time
 
-	Pools       []poolEntry
-	Quotas      []quotaEntry
-	Directories []directoryEntry // including Directory and its ancestors; parents first
-	Volumes     []volumeEntry
+	Pools       entries[poolEntry]
+	Quotas      entries[quotaEntry]
+	Directories entries[directoryEntry] // including Directory and its ancestors; parents first
+	Volumes     entries[volumeEntry]
+
+	// Partial holds the owners whose entries may be missing, because they were too many or could not be listed.
+	Partial entries[string] `json:",omitempty"`
+
+	parts []*catalog // from which this one was merged
+}
+
+// entries is a list in a catalog. It rejects JSON such as [{},{},...], whose elements would take far more
+// memory than their text.
+type entries[E any] []E
+
+// maxGrowth bounds the size of an entry in memory, relative to its text. No valid entry reaches it.
+const maxGrowth = 8
+
+func (list *entries[E]) UnmarshalJSON(text []byte) error {
+	d := json.NewDecoder(bytes.NewReader(text))
+	if start, err := d.Token(); start != json.Delim('[') {
+		if start != nil {
+			return fmt.Errorf("%.20q is not a list", text)
+		}
+		return err
+	}
+	for size := int64(reflect.TypeFor[E]().Size()); d.More(); {
+		var e E
+		if err := d.Decode(&e); err != nil {
+			return err
+		}
+		*list = append(*list, e)
+		if int64(len(*list))*size > maxGrowth*d.InputOffset() {
+			return fmt.Errorf("entry %d of a list is incomplete", len(*list))
+		}
+	}
+	return nil
 }
 
 type poolEntry struct {
@@ -43,7 +79,11 @@ type quotaEntry struct {
 	MaxSize, MaxUsed uint64 // bytes; 0 for no limit
 }
 
-type directoryEntry struct{ Path, Owner string }
+type directoryEntry struct {
+	Path, Owner string
+
+	implied bool // by the path of a volume; Owner is that of the volume
+}
 
 type volumeEntry struct {
 	Path, ID, Owner, Pool string
@@ -68,7 +108,9 @@ type volumeEntry struct {
 	ParentTime time.Time `json:",omitzero"`
 
 	// Bases are the snapshots that have clones, oldest first. Each has a backup with a standing pin.
-	Bases []baseEntry `json:",omitempty"`
+	Bases entries[baseEntry] `json:",omitempty"`
+
+	implied bool // by a backup; the settings are unknown
 }
 
 type baseEntry struct {
@@ -82,7 +124,7 @@ func (c *catalog) scope() string { return c.User + "\n" + c.Directory }
 
 // covers reports whether the catalog would list an entry with this path and owner.
 func (c *catalog) covers(path, owner string) bool {
-	return within(path, c.Directory) && (c.User == root || c.User == owner)
+	return within(path, c.Directory) && (c.User == root || c.User == owner) && !slices.Contains(c.Partial, owner)
 }
 
 // within reports whether path is dir or lies below it.
@@ -90,8 +132,50 @@ func within(path, dir string) bool {
 	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }
 
+// encode returns the JSON of a catalog or an entry, without the escapes for HTML that take six bytes each.
+func encode(value any) ([]byte, error) {
+	var text bytes.Buffer
+	e := json.NewEncoder(&text)
+	e.SetEscapeHTML(false)
+	err := e.Encode(value)
+	return text.Bytes(), err
+}
+
+// maxEntries is the size in bytes to which fit reduces the volumes and directories. It leaves 4 MiB of the
+// repository's limit for the rest of a catalog.
+const maxEntries = 60 << 20
+
+// fit returns a catalog whose volumes and directories take at most limit bytes, and the owners whose
+// entries it omits for that, largest first. No quota limits directories, so one user could otherwise
+// keep the catalog of all users from being written.
+func (c *catalog) fit(limit int) (fitted *catalog, omitted []string) {
+	sizes, total := make(map[string]int), 0
+	count := func(owner string, entry any) {
+		text, _ := encode(entry) // write reports an error
+		sizes[owner] += len(text)
+		total += len(text)
+	}
+	for _, d := range c.Directories {
+		count(d.Owner, d)
+	}
+	for _, v := range c.Volumes {
+		count(v.Owner, v)
+	}
+	omits := make(map[string]bool)
+	for _, owner := range slices.SortedFunc(maps.Keys(sizes), func(a, b string) int { return cmp.Or(sizes[b]-sizes[a], strings.Compare(a, b)) }) {
+		if total > limit {
+			omitted, omits[owner], total = append(omitted, owner), true, total-sizes[owner]
+		}
+	}
+	fitted = new(*c)
+	fitted.Directories = slices.DeleteFunc(slices.Clone(c.Directories), func(d directoryEntry) bool { return omits[d.Owner] })
+	fitted.Volumes = slices.DeleteFunc(slices.Clone(c.Volumes), func(v volumeEntry) bool { return omits[v.Owner] })
+	fitted.Partial = slices.Concat(c.Partial, omitted)
+	return fitted, omitted
+}
+
 func (c *catalog) write(ctx context.Context, to *backup.Repository) error {
-	content, err := json.Marshal(c)
+	content, err := encode(c)
 	if err == nil {
 		err = to.PutCatalog(ctx, c.Cluster, c.scope(), content)
 	}
@@ -124,7 +208,7 @@ func readCatalogs(ctx context.Context, from *backup.Repository, cluster string) 
 // mergeCatalogs combines the catalogs of one cluster, newest first. Where they overlap, the newer one
 // decides what exists.
 func mergeCatalogs(all []*catalog) *catalog {
-	merged := &catalog{Cluster: all[0].Cluster, Time: all[0].Time}
+	merged := &catalog{Cluster: all[0].Cluster, Time: all[0].Time, parts: all}
 	seen := make(map[[2]string]bool)
 	first := func(kind, key string) bool {
 		had := seen[[2]string{kind, key}]
@@ -135,6 +219,7 @@ func mergeCatalogs(all []*catalog) *catalog {
 		outdated := func(path, owner string) bool {
 			return slices.ContainsFunc(all[:i], func(newer *catalog) bool { return newer.covers(path, owner) })
 		}
+		merged.Partial = append(merged.Partial, c.Partial...)
 		for _, p := range c.Pools {
 			if first("pool", p.Name) {
 				merged.Pools = append(merged.Pools, p)
@@ -162,7 +247,7 @@ func mergeCatalogs(all []*catalog) *catalog {
 }
 
 // chooseCatalog returns the merged catalog of a cluster. If cluster is empty, exactly one cluster
-// other than except must have volumes in the repository.
+// other than except must have volumes in its catalogs.
 func chooseCatalog(ctx context.Context, from *backup.Repository, cluster, except string) (*catalog, error) {
 	all, err := readCatalogs(ctx, from, cluster)
 	if errors.Is(err, backup.ErrDamaged) {
@@ -178,7 +263,7 @@ func chooseCatalog(ctx context.Context, from *backup.Repository, cluster, except
 	var candidates []*catalog
 	var names []string
 	for _, id := range slices.Sorted(maps.Keys(byCluster)) {
-		if c := mergeCatalogs(byCluster[id]); id != except && (len(c.Volumes) > 0 || cluster != "") {
+		if c := mergeCatalogs(byCluster[id]); id != except && (len(c.Volumes)+len(c.Partial) > 0 || cluster != "") {
 			candidates = append(candidates, c)
 			names = append(names, fmt.Sprintf("%s (%d volumes, backed up at %s)", id, len(c.Volumes), c.Time.UTC().Format(time.RFC3339)))
 		}
@@ -196,6 +281,9 @@ func chooseCatalog(ctx context.Context, from *backup.Repository, cluster, except
 	return nil, fmt.Errorf("%v has no catalog with volumes, which localsnap backup create --all writes: restore the volumes one by one", from)
 }
 
+// maxDepth is the length of the longest chain of clones.
+const maxDepth = 64
+
 // generations groups the volumes so that each clone comes in a later group than its parent.
 func (c *catalog) generations() (all [][]volumeEntry) {
 	parents := make(map[string]string)
@@ -204,7 +292,7 @@ func (c *catalog) generations() (all [][]volumeEntry) {
 	}
 	for _, v := range c.Volumes {
 		depth := 0
-		for id := v.Parent; id != "" && depth < len(c.Volumes); id = parents[id] { // bounded, because the catalog is untrusted
+		for id := v.Parent; id != "" && depth < maxDepth; id = parents[id] { // bounded, because the catalog is untrusted
 			depth++
 		}
 		for len(all) <= depth {

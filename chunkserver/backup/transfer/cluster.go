@@ -5,8 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"os"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -70,6 +70,11 @@ func (s *results) add(r Result, err error) {
 	s.all = append(s.all, r)
 }
 
+// unlisted records the failure to list a directory.
+func (s *results) unlisted(dir string, err error) {
+	s.add(Result{Volume: dir}, fmt.Errorf("cannot list this directory: %w", err))
+}
+
 // end returns the results by path, and err together with an error for the volumes that failed.
 func (s *results) end(err error) ([]Result, error) {
 	slices.SortStableFunc(s.all, func(a, b Result) int { return strings.Compare(a.Volume, b.Volume) })
@@ -91,7 +96,7 @@ func (s *results) each(ctx context.Context, c *catalog, do func(context.Context,
 					return nil
 				}
 				r, err := do(inner, v)
-				if err != nil && (inner.Err() != nil || errors.Is(err, ErrWrongGateway)) {
+				if err != nil && (inner.Err() != nil || errors.Is(err, ErrWrongGateway) || errors.Is(err, errNoGateway)) {
 					return err
 				}
 				r.Volume = cmp.Or(r.Volume, v.Path)
@@ -133,24 +138,22 @@ func (c *Cluster) checkReplicas(ctx context.Context) error {
 	return errors.New("the cluster was restored from its metadata and has found no replicas, so it can neither read nor store data: run localsnap doctor")
 }
 
-// walk returns the volumes and directories below dir, except the recycle bin, parents first.
-func (c *Cluster) walk(ctx context.Context, dir string) (all []client.FileInfo, err error) {
-	// One page is consistent. Between two, a deletion would hide another entry.
-	found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, Dir: dir, Page: client.Page{Limit: math.MaxInt32}})
-	if err != nil {
-		return nil, err
-	}
-	for _, f := range found.FileInfos {
-		if f.File == client.RecycleBin {
-			continue
+// walk returns the volumes and directories below dir, except the recycle bin, parents first. If the
+// server rejects the listing of a subdirectory, walk reports that to unlisted and continues.
+func (c *Cluster) walk(ctx context.Context, dir string, unlisted func(dir string, err error)) (all []client.FileInfo, err error) {
+	for f, err := range client.Walk(dir, func(at string, p client.Page) ([]client.FileInfo, error) {
+		found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, Dir: at, Page: p})
+		if _, rejected := errors.AsType[*client.Error](err); rejected && at != dir && !client.Refused(err, client.NotExist) && !client.Refused(err, client.Stopped) {
+			unlisted(at, err)
+			return nil, &client.Error{Code: client.NotExist} // which makes Walk skip it
 		}
-		all = append(all, f)
-		if f.Type == client.Directory {
-			below, err := c.walk(ctx, f.File)
-			if err != nil && !client.Refused(err, client.NotExist) {
-				return nil, err
-			}
-			all = append(all, below...)
+		return found.FileInfos, err
+	}) {
+		if err != nil {
+			return nil, err
+		}
+		if f.File != client.RecycleBin {
+			all = append(all, f)
 		}
 	}
 	return all, nil
@@ -166,8 +169,24 @@ func stateOf(f client.FileInfo) client.RestoreState {
 
 func poolOf(f client.FileInfo) string { return cmp.Or(f.Poolset, defaultPool) }
 
-// micros converts a time of the API.
-func micros(t uint64) time.Time { return time.UnixMicro(int64(t)).UTC() }
+// lastTime is the latest time that JSON can represent.
+var lastTime = time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
+
+// micros converts a time of the API. A user can give the snapshot of an update any time, so it is capped.
+func micros(t uint64) time.Time {
+	return time.UnixMicro(int64(min(t, uint64(lastTime.UnixMicro())))).UTC()
+}
+
+// maxPath is the API's limit for a path, in bytes.
+const maxPath = 4096
+
+// beside returns the path of name in the directory of volume or, if that is too long, in the root directory.
+func beside(volume, name string) string {
+	if p := path.Join(path.Dir(volume), name); len(p) <= maxPath {
+		return p
+	}
+	return "/" + name
+}
 
 // whileOccupied repeats do, for up to c.Patience, while a gateway has not yet closed the volume.
 func (c *Cluster) whileOccupied(ctx context.Context, do func() error) error {

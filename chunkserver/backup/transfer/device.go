@@ -1,13 +1,18 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
+	"io"
+	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
@@ -17,26 +22,22 @@ import (
 
 // device is an NBD export that reconnects when its connection is lost, and retries unanswered requests.
 type device struct {
-	gateway nbd.Client
+	cluster *Cluster
 	export  string
-	timeout time.Duration
-	log     *slog.Logger
 
 	mu     sync.Mutex
 	open   *nbd.Remote // nil until connected; guarded by mu
 	warned bool        // the current outage has been logged; guarded by mu
 }
 
-func (c *Cluster) open(export string) *device {
-	return &device{gateway: c.Gateway, export: export, timeout: c.Patience, log: c.Log}
-}
+func (c *Cluster) open(export string) *device { return &device{cluster: c, export: export} }
 
 const (
 	minPause = 100 * time.Millisecond
 	maxPause = 5 * time.Second
 )
 
-// do runs call on a connection, and retries with backoff for up to d.timeout while the gateway is unreachable.
+// do runs call on a connection, and retries with backoff for up to the cluster's Patience while the gateway is unreachable.
 func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 	began := time.Now()
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
@@ -47,8 +48,8 @@ func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 		if !errors.Is(err, nbd.ErrShutdown) || ctx.Err() != nil {
 			return err
 		}
-		if time.Since(began)+pause > d.timeout {
-			return fmt.Errorf("the gateway has been unreachable for %v: %w", d.timeout, err)
+		if err := d.cluster.checkOutage(time.Since(began)+pause, err); err != nil {
+			return err
 		}
 		if pause > time.Second {
 			d.warnOnce(err)
@@ -59,12 +60,42 @@ func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 	}
 }
 
+// errNoGateway means that the gateway has not responded since the operation began.
+var errNoGateway = errors.New("start the gateway, or name another one with --gateway")
+
+// checkOutage returns an error if an outage of the gateway, with the given cause, lasts too long.
+func (c *Cluster) checkOutage(lasts time.Duration, cause error) error {
+	first := min(cmp.Or(c.FirstPatience, c.Patience), c.Patience)
+	switch {
+	case lasts > first && atomic.LoadUint32(&c.reached) == 0:
+		return fmt.Errorf("no gateway has responded at %s for %v (%w): %w", c.Gateway.Address, first, cause, errNoGateway)
+	case lasts > c.Patience:
+		return fmt.Errorf("the gateway has been unreachable for %v: %w", c.Patience, cause)
+	}
+	return nil
+}
+
+// reachGateway waits until the gateway responds, so that an operation without one fails before it has
+// changed anything.
+func (c *Cluster) reachGateway(ctx context.Context) error {
+	if atomic.LoadUint32(&c.reached) != 0 {
+		return nil
+	}
+	d := c.open(client.Reservation{UUID: uuid.NewString()}.Export())
+	defer d.close(true)
+	err := d.do(ctx, func(*nbd.Remote) error { return nil })
+	if errors.Is(err, nbd.ErrUnknownExport) {
+		return nil
+	}
+	return err
+}
+
 // warnOnce logs one warning per outage.
 func (d *device) warnOnce(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.warned {
-		d.log.Warn("gateway is unreachable; retrying", "export", d.export, "error", err)
+		d.cluster.Log.Warn("gateway is unreachable; retrying", "export", d.export, "error", err)
 	}
 	d.warned = true
 }
@@ -78,7 +109,10 @@ func (d *device) connected(ctx context.Context) (*nbd.Remote, error) {
 		d.open = nil
 	}
 	if d.open == nil {
-		r, err := d.gateway.Open(ctx, d.export)
+		r, err := d.cluster.Gateway.Open(ctx, d.export)
+		if silent := errors.As(err, new(net.Error)) || errors.Is(err, io.EOF); !silent {
+			atomic.StoreUint32(&d.cluster.reached, 1)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -102,7 +136,7 @@ func (d *device) extents(ctx context.Context, off, n int64) (ranges []backup.Ran
 	for end := off + n; off < end; {
 		var found []nbd.Extent
 		err := d.do(ctx, func(r *nbd.Remote) (err error) {
-			found, err = r.Extents(ctx, off, end-off)
+			found, err = r.Extents(ctx, off, min(end-off, 1<<30)) // an NBD request has a length of 32 bits
 			return err
 		})
 		if err != nil {

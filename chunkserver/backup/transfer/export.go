@@ -30,6 +30,9 @@ func (c *Cluster) Export(ctx context.Context, volume, name string, read func(*Di
 	if err != nil {
 		return err
 	}
+	if err := c.reachGateway(ctx); err != nil {
+		return err
+	}
 	if name != "" {
 		return c.exportSnapshot(ctx, volume, name, read)
 	}

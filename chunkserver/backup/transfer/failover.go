@@ -12,11 +12,11 @@ import (
 // that were interrupted back to the last completed one. It needs neither the repository nor a gateway.
 // A volume that fails does not stop the others, but causes an error.
 func (c *Cluster) Failover(ctx context.Context, dir string) ([]Result, error) {
-	files, err := c.walk(ctx, dir)
+	var all results
+	files, err := c.walk(ctx, dir, all.unlisted)
 	if err != nil {
 		return nil, err
 	}
-	var all results
 	for _, f := range files {
 		switch stateOf(f) {
 		case client.Standby:

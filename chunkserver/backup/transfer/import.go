@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path"
 	"syscall"
 
 	"github.com/google/uuid"
@@ -40,8 +39,11 @@ func (c *Cluster) Import(ctx context.Context, o ImportOptions, write func(*Disk)
 	if err != nil {
 		return err
 	}
+	if err := c.reachGateway(ctx); err != nil {
+		return err
+	}
 	sum := sha256.Sum256([]byte(machine + "\n" + o.Volume))
-	job := importJob{Cluster: c, machine: machine, temp: path.Join(path.Dir(o.Volume), fmt.Sprintf("import-%x", sum[:16]))}
+	job := importJob{Cluster: c, machine: machine, temp: beside(o.Volume, fmt.Sprintf("import-%x", sum[:16]))}
 	for _, volume := range []string{o.Volume, job.temp} {
 		if err := job.vacate(ctx, volume); err != nil {
 			return err
@@ -90,6 +92,9 @@ func (job *importJob) fill(ctx context.Context, o ImportOptions, write func(*Dis
 	}
 	d := &Disk{cluster: c, device: c.open(job.reservation.Export()), volume: o.Volume, size: int64(gibibytes(o.Size) << 30)}
 	defer d.device.close(true)
+	if err := c.checkGateway(ctx, d.device, job.reservation); err != nil {
+		return err
+	}
 	if err := write(d); err != nil {
 		return err
 	}
@@ -184,7 +189,10 @@ func (job *importJob) wasKilled(r client.Reservation) bool {
 // destroy deletes a volume permanently, so that it does not take space in the recycle bin.
 func (job *importJob) destroy(ctx context.Context, v client.FileInfo) error {
 	c := job.Cluster
-	if err := send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: v.File}); err != nil {
+	err := c.whileOccupied(ctx, func() error {
+		return send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: v.File})
+	})
+	if err != nil {
 		return err
 	}
 	for f, err := range client.All(func(p client.Page) ([]client.FileInfo, error) {

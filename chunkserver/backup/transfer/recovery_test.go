@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -126,18 +127,32 @@ func (s *site) backUp(dir string) {
 	s.must(failed(s.BackupAll(s.t.Context(), dir, s.repo, new(backup.Work))))
 }
 
+// outcomes returns the outcomes other than Unchanged, by volume.
+func outcomes(results []Result) map[string]Outcome {
+	all := make(map[string]Outcome)
+	for _, r := range results {
+		if r.Outcome != Unchanged {
+			all[r.Volume] = r.Outcome
+		}
+	}
+	return all
+}
+
+// reject makes the server appear to reject the requests that match.
+func (s *site) reject(matches func(query url.Values) bool) {
+	intercept := func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+		return rejecting{next, func(r *http.Request) bool { return matches(r.URL.Query()) }}.RoundTrip(r)
+	}
+	s.intercept.Store(&intercept)
+}
+
 // restore calls RestoreAll, and checks the outcomes. A volume that want does not mention must be unchanged.
 // It returns the results as text, and the bytes applied.
 func (s *site) restore(o RestoreAllOptions, want map[string]Outcome) (string, uint64) {
 	s.t.Helper()
 	w := new(backup.Work)
 	results, err := s.RestoreAll(s.t.Context(), s.repo, o, w)
-	got := make(map[string]Outcome)
-	for _, r := range results {
-		if r.Outcome != Unchanged {
-			got[r.Volume] = r.Outcome
-		}
-	}
+	got := outcomes(results)
 	if !maps.Equal(got, want) || (err != nil) != slices.Contains(slices.Collect(maps.Values(want)), Failed) {
 		s.t.Fatalf("RestoreAll(%+v) = %+v, %v; want %v", o, results, err, want)
 	}
@@ -174,10 +189,10 @@ func (s *site) killedAt(n int64, do func(context.Context) error) (killed bool) {
 }
 
 // wantSame compares the directories, volumes and settings below dir in two clusters.
-func wantSame(a, b *site, dir string) {
+func wantSame(a, b *site, dir string, options ...cmp.Option) {
 	a.t.Helper()
 	describe := func(s *site) (all []any) {
-		files, err := s.walk(s.t.Context(), dir)
+		files, err := s.walk(s.t.Context(), dir, nil)
 		s.must(err)
 		for _, f := range files {
 			v := describeVolume(f)
@@ -188,7 +203,7 @@ func wantSame(a, b *site, dir string) {
 		}
 		return all
 	}
-	if diff := cmp.Diff(describe(a), describe(b)); diff != "" {
+	if diff := cmp.Diff(describe(a), describe(b), cmp.AllowUnexported(volumeEntry{}), cmp.Options(options)); diff != "" {
 		a.t.Fatalf("%s differs (-source +restored):\n%s", dir, diff)
 	}
 }
@@ -202,7 +217,8 @@ func TestRecovery(t *testing.T) {
 		run  func(t *testing.T, a, b *site)
 	}{
 		{"all", testRestoreAll}, {"follow", testFollow}, {"killed", testKilledUpdate}, {"failures", testFailingVolume}, {"single", testSingleRestore},
-		{"pools", testPools},
+		{"pools", testPools}, {"sites", testFailoverAndBack}, {"uncataloged", testUncataloged}, {"unlisted", testUnlisted},
+		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently
@@ -447,12 +463,9 @@ func testFailingVolume(t *testing.T, a, b *site) {
 	for _, name := range []string{"bad", "good"} {
 		a.newVolume("/failures/"+name, 1)
 	}
-	reject := func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
-		return rejecting{next, func(r *http.Request) bool {
-			return r.URL.Query().Get("Action") == "CreateSnapshot" && r.URL.Query().Get("File") == "/failures/bad"
-		}}.RoundTrip(r)
-	}
-	a.intercept.Store(&reject)
+	a.reject(func(query url.Values) bool {
+		return query.Get("Action") == "CreateSnapshot" && query.Get("File") == "/failures/bad"
+	})
 	results, err := a.BackupAll(ctx, "/failures", a.repo, new(backup.Work))
 	a.intercept.Store(nil)
 	if err == nil || len(results) != 2 || results[0].Outcome != Failed || results[1].Outcome != BackedUp {
@@ -517,7 +530,7 @@ func testSingleRestore(t *testing.T, a, b *site) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if files, err := b.walk(ctx, "/single"); err != nil || len(files) != 1 || !maps.Equal(b.read(db), blocks{0: 2}) {
+	if files, err := b.walk(ctx, "/single", nil); err != nil || len(files) != 1 || !maps.Equal(b.read(db), blocks{0: 2}) {
 		t.Errorf("after the attempts: %+v, %v", files, err)
 	}
 
@@ -549,19 +562,19 @@ func TestReadTimeout(t *testing.T) {
 
 func TestMergeCatalogs(t *testing.T) {
 	t.Parallel()
-	volumes := func(all ...string) (entries []volumeEntry) {
+	volumes := func(all ...string) (list entries[volumeEntry]) {
 		for _, text := range all {
 			f := strings.Fields(text)
-			entries = append(entries, volumeEntry{Path: f[0], ID: f[1], Owner: f[2]})
+			list = append(list, volumeEntry{Path: f[0], ID: f[1], Owner: f[2]})
 		}
-		return entries
+		return list
 	}
 	merged := mergeCatalogs([]*catalog{
 		{Directory: "/", User: "bob", Volumes: volumes("/taken 5 bob")},
 		{Directory: "/team", User: root, Volumes: volumes("/team/moved 1 ann")},
 		{Directory: "/", User: root, Volumes: volumes("/moved 1 ann", "/team/deleted 2 ann", "/teams 3 ann", "/taken 4 ann", "/deleted 6 bob")},
 	})
-	if diff := cmp.Diff(volumes("/taken 5 bob", "/team/moved 1 ann", "/teams 3 ann"), merged.Volumes); diff != "" {
+	if diff := cmp.Diff(volumes("/taken 5 bob", "/team/moved 1 ann", "/teams 3 ann"), merged.Volumes, cmp.AllowUnexported(volumeEntry{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

@@ -7,12 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path"
 	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // Choose selects the backup to restore to volume. It returns the candidate that an interrupted
@@ -34,7 +34,16 @@ func (c *Cluster) Choose(ctx context.Context, candidates []backup.Backup, volume
 			return candidates[i], nil
 		}
 	}
+	c.warnIfReplaced(ctx, latest)
 	return latest, nil
+}
+
+// warnIfReplaced warns if b has data that a site wrote or saved after this cluster took over from it.
+func (c *Cluster) warnIfReplaced(ctx context.Context, b backup.Backup) {
+	f, err := c.volume(ctx, b.Volume)
+	if err == nil && stateOf(f) == client.FailedOver && f.Restored.Source == b.ID && b.Time.After(micros(f.Restored.Time)) {
+		c.Log.Warn("this backup is of the site from which this cluster took over, and lacks what was written here", "backup", b)
+	}
 }
 
 // deviceName returns the Device of the reservation that a restore of b holds.
@@ -91,6 +100,9 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 	if err != nil {
 		return nil, err
 	}
+	if err := c.reachGateway(ctx); err != nil {
+		return nil, err
+	}
 	// The gateway's address distinguishes restores to the same path in different clusters.
 	pin, err := from.Pin(ctx, b, machine+"\n"+c.Gateway.Address+"\n"+volume)
 	if err != nil {
@@ -114,7 +126,7 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 			pin.Release(ctx)
 			resume = "discard it"
 		}
-		return nil, fmt.Errorf("%w; %s is incomplete: %s with localsnap reservation delete %s && localsnap volume delete %s", err, volume, resume, r.Export(), volume)
+		return nil, fmt.Errorf("%w; %s is incomplete: %s with localsnap reservation delete %s && localsnap volume delete %s", err, volume, resume, r.Export(), quote.Argument(volume))
 	}
 	err = send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: r.UUID})
 	to.close(err == nil)
@@ -134,9 +146,17 @@ type volumeSpec struct {
 	pool, owner string
 }
 
-// create creates a volume as c.User, unless an interrupted restore has already given it to its owner.
+// create creates a volume as c.User or, if the quota of c.User forbids that, as its owner. An interrupted
+// restore may already have given it to its owner.
 func (c *Cluster) create(ctx context.Context, volume string, spec volumeSpec) error {
-	err := send(ctx, c, c.API.CreateFile, client.CreateFileRequest{User: c.User, File: volume, Size: spec.size >> 30, PoolSet: spec.pool})
+	request := client.CreateFileRequest{User: c.User, File: volume, Size: spec.size >> 30, PoolSet: spec.pool}
+	err := send(ctx, c, c.API.CreateFile, request)
+	if client.Refused(err, client.InvalidStatus) && spec.owner != c.User {
+		request.User = spec.owner
+		if send(ctx, c, c.API.CreateFile, request) == nil {
+			return nil
+		}
+	}
 	if client.Refused(err, client.Exists) {
 		if f, again := c.volume(ctx, volume); again == nil && f.User == spec.owner && f.FileLength == spec.size && poolOf(f) == cmp.Or(spec.pool, defaultPool) {
 			return nil
@@ -210,7 +230,7 @@ func (c *Cluster) reserve(ctx context.Context, request client.CreateReservationR
 // reuses the volume.
 func tempName(r client.CreateReservationRequest) string {
 	sum := sha256.Sum256([]byte(r.Machine + "\n" + r.Device + "\n" + r.File))
-	return path.Join(path.Dir(r.File), fmt.Sprintf("restore-%x", sum[:16]))
+	return beside(r.File, fmt.Sprintf("restore-%x", sum[:16]))
 }
 
 // targetState describes what a restore finds at its target path.

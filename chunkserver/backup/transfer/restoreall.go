@@ -26,7 +26,8 @@ type RestoreAllOptions struct {
 
 // RestoreAll makes the cluster match a catalog and the latest backups of its volumes. It applies only
 // what is missing, so repeating it resumes an interrupted call or follows newer backups. It never
-// deletes a volume. A volume that fails does not stop the others, but causes an error.
+// deletes a volume. It also restores, with default settings, the volumes that have a backup but are
+// missing from the catalog. A volume that fails does not stop the others, but causes an error.
 //
 // Owners, limits, quotas and pools are restored only if c.User is root and may administer the cluster.
 // Any other user gets only their own volumes.
@@ -46,6 +47,7 @@ type clusterRestore struct {
 	results results
 	machine string
 	catalog *catalog
+	serving map[string]bool // owners with a volume that is in service here, and so does not follow
 
 	mu    sync.Mutex
 	paths map[string]string // of the cluster's volumes, by the ID of the catalog entry that each is for; guarded by mu
@@ -71,7 +73,11 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if job.catalog, err = chooseCatalog(ctx, job.from, job.From, except); err != nil {
 		return err
 	}
-	files, err := job.walk(ctx, "/")
+	unreadable, err := job.addUncataloged(ctx)
+	if err != nil {
+		return err
+	}
+	files, err := job.walk(ctx, "/", job.results.unlisted)
 	if err != nil {
 		return err
 	}
@@ -80,25 +86,67 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if err := job.selectEntries(); err != nil {
 		return err
 	}
+	if err := job.findServing(matches); err != nil {
+		return err
+	}
+	if err := job.reachGateway(ctx); err != nil {
+		return err
+	}
 	if err := job.restorePools(ctx, matches); err != nil {
 		return err
 	}
-	problems := job.arrange(ctx, tree, matches)
+	misplaced := job.arrange(ctx, tree, matches)
 	// Quotas come first so that a failover finds them. They do not limit what root does to standby volumes.
-	problems = errors.Join(problems, job.restoreQuotas(ctx))
-	return errors.Join(job.results.each(ctx, job.catalog, job.restoreVolume), problems)
+	quotas := job.restoreQuotas(ctx)
+	return errors.Join(job.results.each(ctx, job.catalog, job.restoreVolume), unreadable, misplaced, quotas)
+}
+
+// foreign reports whether the caller may not restore the entries of an owner.
+func (job *clusterRestore) foreign(owner string) bool { return !job.admin && owner != job.User }
+
+// findServing sets job.serving. It fails if the cluster is in service and follows nothing, as after a
+// failover: following would bring back the quotas, directories and deleted volumes of the other site.
+func (job *clusterRestore) findServing(matches map[string]client.FileInfo) error {
+	job.serving = make(map[string]bool)
+	if !job.Follow || job.Overwrite {
+		return nil
+	}
+	var serving []string
+	follows := false
+	for _, v := range job.catalog.Volumes {
+		f, ok := matches[v.ID]
+		switch state := stateOf(f); {
+		case !ok || f.Readonly:
+		case state == "" || state == client.FailedOver:
+			serving, job.serving[f.User] = append(serving, f.File), true
+		case f.Restored.Snapshot != "":
+			follows = true
+		}
+	}
+	if follows || len(serving) == 0 {
+		return nil
+	}
+	for _, volume := range serving {
+		job.results.add(Result{Volume: volume}, errors.New("it is in service: to snapshot and overwrite it, add --overwrite"))
+	}
+	return errors.New("this cluster is in service, so nothing was changed")
+}
+
+// mirrors reports whether the catalog replaces the existing settings of an owner's directories and
+// read-only volumes, which have no standby state of their own.
+func (job *clusterRestore) mirrors(owner string) bool {
+	return job.Overwrite || job.Follow && !job.serving[owner]
 }
 
 // selectEntries reduces the catalog to the directory and the owners that are to be restored.
 func (job *clusterRestore) selectEntries() error {
 	c := job.catalog
-	foreign := func(owner string) bool { return !job.admin && owner != job.User }
 	c.Volumes = slices.DeleteFunc(c.Volumes, func(v volumeEntry) bool { return !within(v.Path, job.Directory) })
 	c.Directories = slices.DeleteFunc(c.Directories, func(d directoryEntry) bool {
-		return foreign(d.Owner) || !within(d.Path, job.Directory) && !within(job.Directory, d.Path)
+		return job.foreign(d.Owner) || !within(d.Path, job.Directory) && !within(job.Directory, d.Path)
 	})
 	all := len(c.Volumes)
-	c.Volumes = slices.DeleteFunc(c.Volumes, func(v volumeEntry) bool { return foreign(v.Owner) })
+	c.Volumes = slices.DeleteFunc(c.Volumes, func(v volumeEntry) bool { return job.foreign(v.Owner) })
 	if others := all - len(c.Volumes); others > 0 {
 		job.Log.Warn("only an administrator can restore the volumes of other users", "user", job.User, "skipped", others)
 	}
@@ -170,7 +218,7 @@ func (job *clusterRestore) restoreQuotas(ctx context.Context) error {
 	}
 	for _, want := range job.catalog.Quotas {
 		q, used := have[want.User], want.MaxUsed>>30
-		if !job.Follow && (q.MaxSize != 0 || q.MaxUsed != 0) {
+		if job.serving[want.User] || !job.Follow && (q.MaxSize != 0 || q.MaxUsed != 0) {
 			continue
 		}
 		if q.MaxSize != 0 && want.MaxSize == 0 { // only a request without limits removes this one
@@ -231,7 +279,7 @@ func (t *tree) match(c *catalog) map[string]client.FileInfo {
 }
 
 // arrange creates the catalog's directories, repeats the source's renames, and sets job.paths. It
-// reports the standby volumes whose source is gone, and returns the errors of the directories.
+// reports the volumes whose source is gone, and returns the first error of a directory or rename.
 func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[string]client.FileInfo) (problems error) {
 	for _, d := range job.catalog.Directories {
 		if err := job.restoreDirectory(ctx, t, d); err != nil && problems == nil {
@@ -245,12 +293,16 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 			ids[v.ID] = f.ID
 			continue
 		}
-		err := job.vacate(ctx, t, v.Path)
+		var err error
+		// On the way back, the path may belong to a volume that the other site has deleted.
+		if occupant := t.files[v.Path]; job.movable(t, occupant) || ok && job.replaced(t, occupant) && occupant.User == v.Owner {
+			err = job.moveAside(ctx, t, occupant)
+		}
 		if ok && err == nil {
 			err = job.rename(ctx, t, t.paths[f.ID], v.Path)
 		}
-		if err != nil {
-			job.Log.Warn("cannot give a volume the path of its source", "path", v.Path, "error", err)
+		if err != nil && problems == nil {
+			problems = fmt.Errorf("cannot give %s to the volume that has this path in the catalog: %w", v.Path, err)
 		}
 		if occupant := t.files[v.Path]; !ok && occupant.Type == client.Volume && occupant.ID != "" && !t.matched[occupant.ID] {
 			f, ok, t.matched[occupant.ID] = occupant, true, true // an unrelated volume, which only Overwrite changes
@@ -263,8 +315,12 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 		job.paths[source] = t.paths[id]
 	}
 	for _, f := range t.files {
-		if !t.matched[f.ID] && job.movable(t, f) && within(f.File, job.Directory) {
-			job.results.add(Result{Volume: f.File, Outcome: Skipped, Time: micros(f.Restored.Time), Note: "not in the catalog; delete it when it is no longer needed"}, nil)
+		if !t.matched[f.ID] && (job.movable(t, f) || job.replaced(t, f)) && within(f.File, job.Directory) {
+			r := Result{Volume: f.File, Outcome: Skipped, Note: "not in the catalog; delete it when it is no longer needed"}
+			if stateOf(f) == client.Standby {
+				r.Time = micros(f.Restored.Time)
+			}
+			job.results.add(r, nil)
 		}
 	}
 	return problems
@@ -273,19 +329,20 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 // movable reports whether the restore may rename f.
 func (job *clusterRestore) movable(t *tree, f client.FileInfo) bool {
 	standby := stateOf(f) == client.Standby
-	return t.matched[f.ID] && (standby || job.Overwrite) || standby && f.Restored.Cluster == job.catalog.Cluster
+	return t.matched[f.ID] && (standby || job.Overwrite || f.Readonly && job.mirrors(f.User)) || standby && f.Restored.Cluster == job.catalog.Cluster
 }
 
-// vacate renames the volume at a path, if it is movable, to make room for another entry.
-func (job *clusterRestore) vacate(ctx context.Context, t *tree, at string) error {
-	f, ok := t.files[at]
-	if !ok || !job.movable(t, f) {
-		return nil
-	}
+// replaced reports whether f is a volume that the catalog lacks, in a cluster that is being made a standby.
+func (job *clusterRestore) replaced(t *tree, f client.FileInfo) bool {
+	return job.Follow && job.Overwrite && f.ID != "" && !t.matched[f.ID]
+}
+
+// moveAside renames a volume to make room for another entry.
+func (job *clusterRestore) moveAside(ctx context.Context, t *tree, f client.FileInfo) error {
 	const maxPrefix = 200 // bytes, which leaves room for the suffix in a name
-	dir, name := path.Split(at)
+	name := path.Base(f.File)
 	number, _, _ := strings.Cut(f.ID, "-")
-	return job.rename(ctx, t, at, dir+strings.ToValidUTF8(name[:min(len(name), maxPrefix)], "")+".replaced-"+number)
+	return job.rename(ctx, t, f.File, beside(f.File, strings.ToValidUTF8(name[:min(len(name), maxPrefix)], "")+".replaced-"+number))
 }
 
 func (job *clusterRestore) rename(ctx context.Context, t *tree, from, to string) error {
@@ -300,12 +357,17 @@ func (job *clusterRestore) rename(ctx context.Context, t *tree, from, to string)
 }
 
 // restoreDirectory creates a directory. An existing one changes its owner only if that is root, as it is
-// after an interruption.
+// after an interruption, or if the catalog replaces its settings.
 func (job *clusterRestore) restoreDirectory(ctx context.Context, t *tree, d directoryEntry) error {
-	if err := job.vacate(ctx, t, d.Path); err != nil {
-		return err
+	if f := t.files[d.Path]; job.movable(t, f) || job.replaced(t, f) && f.User == d.Owner {
+		if err := job.moveAside(ctx, t, f); err != nil {
+			return err
+		}
 	}
 	f, ok := t.files[d.Path]
+	if ok && f.Type == client.Directory && d.implied {
+		return nil
+	}
 	if !ok || f.Type != client.Directory {
 		if err := send(ctx, job.Cluster, job.API.CreateDir, client.CreateDirRequest{User: job.User, File: d.Path}); err != nil {
 			return err
@@ -314,7 +376,7 @@ func (job *clusterRestore) restoreDirectory(ctx context.Context, t *tree, d dire
 	}
 	switch {
 	case f.User == d.Owner:
-	case f.User == root && job.admin:
+	case job.admin && (f.User == root || job.mirrors(f.User) && job.mirrors(d.Owner)):
 		return send(ctx, job.Cluster, job.API.ChangeOwner, client.ChangeOwnerRequest{File: d.Path, Owner: d.Owner})
 	default:
 		job.Log.Warn("a directory has another owner in the catalog; to change it, use localsnap volume chown", "directory", d.Path, "owner", f.User, "catalog", d.Owner)
@@ -331,6 +393,9 @@ func (job *clusterRestore) restoreOwner(ctx context.Context, v volumeEntry, f cl
 
 // restoreSettings gives a volume the owner and settings of its source.
 func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f client.FileInfo) error {
+	if v.implied {
+		return job.restoreOwner(ctx, v, f)
+	}
 	have, user := describeVolume(f), job.User
 	errs := []error{job.restoreOwner(ctx, v, f)}
 	if have.Label != v.Label {

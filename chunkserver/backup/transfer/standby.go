@@ -80,7 +80,10 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 	case inService && r.current() && !r.Overwrite && !r.Follow:
 		return Unchanged, nil
 	case before.Readonly && (before.ID == r.entry.Source || before.Restored != nil && before.Restored.Source == r.entry.ID):
-		return Unchanged, nil // neither volume can have changed
+		if !r.mirrors(before.User) {
+			return Unchanged, nil
+		}
+		return Unchanged, r.restoreSettings(ctx, r.entry, before) // the content of neither volume can have changed
 	}
 	if outcome, err = r.restoreData(ctx); err != nil {
 		return "", err
@@ -337,6 +340,9 @@ func (r *volumeRestore) create(ctx context.Context, s step) (client.Reservation,
 	parent, err := r.parent(ctx, min(s.backup.Size, r.latest.Size))
 	if err != nil {
 		return client.Reservation{}, err
+	}
+	if v.implied {
+		r.notes = append(r.notes, "not in the catalog, so it has default settings")
 	}
 	if parent.snapshot != "" {
 		request.Parent, request.Device = parent.snapshot, s.device(updateDevice)

@@ -19,12 +19,12 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // Cluster is a user's connection to a cluster.
@@ -35,11 +35,16 @@ type Cluster struct {
 	Patience time.Duration // how long to retry while a gateway or metadata server is unreachable
 	Log      *slog.Logger
 
+	// FirstPatience, if it is not 0, replaces Patience for the gateway until that has responded once.
+	// A wrong address then fails quickly.
+	FirstPatience time.Duration
+
 	// Frozen flushes this machine's writes to a volume, blocks further writes, and calls take, which
 	// creates the snapshot. Only Backup uses it.
 	Frozen func(ctx context.Context, volume string, take func() error) error
 
 	readTimeout time.Duration // for each read of a backup; 0 for none
+	reached     uint32        // 1 once the gateway has responded; accessed atomically, and copied with the Cluster
 }
 
 const (
@@ -78,6 +83,10 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	if v.ID == "" {
 		return made, errOld
 	}
+	who, err := c.identify(ctx)
+	if err != nil {
+		return made, err
+	}
 	own := name == ""
 	if own {
 		if name, err = c.snapshot(ctx, volume, to); err != nil {
@@ -98,7 +107,10 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 		}
 	}
 	h := hold{c, s.UUID, fitName("backup to " + to.String())}
-	if err := h.renew(ctx, holdTime); err != nil {
+	err = h.renew(ctx, holdTime)
+	if client.Refused(err, client.InvalidStatus) { // it has the maximum number of holds
+		c.Log.Warn("cannot hold the snapshot; the backup fails if it is deleted meanwhile", "error", err)
+	} else if err != nil {
 		return made, err
 	}
 	held, stop := context.WithCancel(ctx)
@@ -114,9 +126,11 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	}()
 	from := &snapshot{device: c.open(volume + "@" + name), cluster: c, volume: v, uuid: s.UUID}
 	defer from.close(true)
-	made, err = to.Create(ctx, backup.Backup{
-		Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Time: time.UnixMicro(int64(s.Time)), Snapshot: s.UUID,
-	}, from, w)
+	b := backup.Backup{Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: who.cluster}
+	if had := v.Restored; had != nil && had.State != client.Standby {
+		b.Source, b.SourceTime = had.Source, micros(had.Time)
+	}
+	made, err = to.Create(ctx, b, from, w)
 	if errors.Is(err, nbd.ErrUnknownExport) {
 		err = cmp.Or(c.checkGatewayOf(ctx, s, to), err)
 	}
@@ -229,11 +243,11 @@ const maxName = 255
 // is cleaned, shortened in the middle, and given a hash that keeps distinct texts distinct.
 func fitName(text string) string {
 	clean := strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
+		if !quote.Visible(r) {
 			return '?'
 		}
 		return r // invalid UTF-8 becomes U+FFFD
-	}, text)
+	}, strings.TrimSpace(text))
 	if clean == text && len(text) <= maxName {
 		return text
 	}

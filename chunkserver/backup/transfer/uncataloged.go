@@ -1,0 +1,93 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/internal/quote"
+)
+
+// A volume can have backups without being in a catalog: it was backed up on its own, the run that backed
+// it up was killed, or the catalog is partial. RestoreAll restores such a volume from what its manifest
+// records, or else names it.
+
+// addUncataloged adds those volumes to the catalog, and reports the ones that it cannot add. Unreadable is
+// set if a backup that is newer than the catalog cannot be read.
+func (job *clusterRestore) addUncataloged(ctx context.Context) (unreadable, err error) {
+	c := job.catalog
+	var ids []string
+	listed := make(map[string]bool) // IDs and paths
+	for _, v := range c.Volumes {
+		ids = append(ids, v.ID)
+		listed[v.ID], listed[v.Path] = true, true
+	}
+	others, damaged, err := job.from.LatestOfOthers(ctx, ids)
+	if err != nil {
+		return nil, fmt.Errorf("look for volumes that are not in the catalog: %w", err)
+	}
+	for _, e := range damaged {
+		if e.Backup.Time.After(c.Time) {
+			unreadable = errors.Join(unreadable, fmt.Errorf("a volume that is newer than the catalog may be missing: %w", e))
+		}
+	}
+	added := make(map[string]bool) // paths
+	for _, b := range others {
+		if c.outlived(b) || !within(b.Volume, job.Directory) || job.foreign(b.User) {
+			continue
+		}
+		switch {
+		case b.Cluster == "":
+			job.leaveOut(b, Skipped, "it is not in the catalog, and its backup does not record its cluster")
+		case b.Cluster != c.Cluster:
+			if listed[b.Source] && b.Cluster != job.cluster && b.Time.After(c.Time) {
+				job.leaveOut(b, Skipped, "cluster "+b.Cluster+" took this volume over, and has a backup that is newer than the catalog")
+			}
+		case listed[b.Volume]:
+			job.leaveOut(b, Failed, "it is not in the catalog, which has another volume at this path")
+		case added[b.Volume]:
+			job.leaveOut(b, Skipped, "a volume with a newer backup has this path")
+		default:
+			added[b.Volume] = true
+			c.Volumes = append(c.Volumes, volumeEntry{Path: b.Volume, ID: b.ID, Owner: b.User, Pool: defaultPool, Source: b.Source, implied: true})
+		}
+	}
+	c.addParents()
+	return unreadable, nil
+}
+
+// outlived reports whether the volume of b, which is not in the catalog, was gone when one of its parts was written.
+func (c *catalog) outlived(b backup.Backup) bool {
+	return slices.ContainsFunc(c.parts, func(part *catalog) bool { return part.covers(b.Volume, b.User) && part.Time.After(b.Time) })
+}
+
+// leaveOut reports a backup that is not restored.
+func (job *clusterRestore) leaveOut(b backup.Backup, outcome Outcome, why string) {
+	note := fmt.Sprintf("%s; to restore it: localsnap backup restore %s %s NEW", why, quote.Argument(job.from.String()), quote.Argument(b.String()))
+	job.results.add(Result{Volume: b.Volume, Outcome: outcome, Time: b.Time.UTC(), Note: note}, nil)
+}
+
+// addParents adds the directories that lead to the catalog's entries, where they are missing.
+func (c *catalog) addParents() {
+	known := make(map[string]bool)
+	for _, d := range c.Directories {
+		known[d.Path] = true
+	}
+	add := func(below, owner string) {
+		for dir := path.Dir(below); len(dir) > 1 && len(dir) < maxPath && !known[dir]; dir = path.Dir(dir) {
+			known[dir] = true
+			c.Directories = append(c.Directories, directoryEntry{Path: dir, Owner: owner, implied: true})
+		}
+	}
+	for _, d := range c.Directories {
+		add(d.Path, d.Owner)
+	}
+	for _, v := range c.Volumes {
+		add(v.Path, v.Owner)
+	}
+	slices.SortFunc(c.Directories, func(a, b directoryEntry) int { return strings.Compare(a.Path, b.Path) })
+}
