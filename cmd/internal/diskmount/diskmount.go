@@ -28,7 +28,7 @@ import (
 type Options struct {
 	Dir       string       // the mount point; created if it is missing
 	Partition int          // number of the partition; 0 selects the only file system on the disk
-	Log       *slog.Logger // receives read errors
+	Log       *slog.Logger // receives read errors and warnings
 	Mounted   func() error // called once the files are accessible
 }
 
@@ -75,7 +75,7 @@ func Run(ctx context.Context, disk nbdserve.Disk, o Options) error {
 	}
 	device, err := uint64(0), server.Unlink()
 	if err == nil {
-		device, err = mount(ctx, helper.file, dir, o.Partition)
+		device, err = mount(ctx, helper.file, dir, o)
 	}
 	helper.closeFile()
 	if err == nil {
@@ -122,8 +122,8 @@ func mountPoint(dir string) (string, error) {
 
 // mount mounts a file system of the image in file. If it returns a device number other than 0, the
 // file system is mounted, even after an error.
-func mount(ctx context.Context, file int, dir string, number int) (device uint64, err error) {
-	p, err := choosePartition(ctx, file, number)
+func mount(ctx context.Context, file int, dir string, o Options) (device uint64, err error) {
+	p, err := choosePartition(ctx, file, o.Partition, o.Log)
 	if err != nil {
 		return 0, err
 	}

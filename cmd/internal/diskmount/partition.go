@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"slices"
@@ -18,17 +19,27 @@ type partition struct {
 	offset, size uint64 // in bytes; size 0 extends to the end
 	sectorSize   uint32
 	kind         string // type of its file system; empty if there is none
+	container    string // type of the LVM, LUKS or RAID data that it holds instead, if any
 }
+
+func (p partition) unknown() bool { return p.kind == "" && p.container == "" }
 
 // ErrNoFileSystem means that a disk or partition has nothing that can be mounted directly.
 var ErrNoFileSystem = errors.New("no file system found")
 
-// choosePartition returns the partition with this number or, for 0, the only one with a file system.
-func choosePartition(ctx context.Context, file, number int) (partition, error) {
-	all, err := fileSystems(ctx, file)
+// choosePartition returns the partition with this number or, for 0, the only one with a file system. It
+// warns of the partitions whose files it cannot reach.
+func choosePartition(ctx context.Context, file, number int, log *slog.Logger) (partition, error) {
+	all, err := partitions(ctx, file)
 	if err != nil {
 		return partition{}, err
 	}
+	for _, p := range all {
+		if p.container != "" {
+			log.Warn("the files in LVM, LUKS or RAID are not mounted; to reach them, use localsnap backup serve", "partition", p.number, "type", p.container)
+		}
+	}
+	all = slices.DeleteFunc(all, func(p partition) bool { return p.kind == "" })
 	var names []string
 	for _, p := range all {
 		if p.number == number || number == 0 && len(all) == 1 {
@@ -45,11 +56,12 @@ func choosePartition(ctx context.Context, file, number int) (partition, error) {
 	return partition{}, fmt.Errorf("the partitions with a file system are %s: select one with --partition", strings.Join(names, ", "))
 }
 
-// fileSystems returns the whole disk if it has a file system, and otherwise the partitions that have one.
-func fileSystems(ctx context.Context, file int) ([]partition, error) {
+// partitions returns the whole disk if it has a file system or container, and otherwise the partitions that have one.
+func partitions(ctx context.Context, file int) ([]partition, error) {
 	for _, sectorSize := range []uint32{512, 4096} { // a partition table does not record its sector size
 		all, err := probeDisk(ctx, file, sectorSize)
-		if all = slices.DeleteFunc(all, func(p partition) bool { return p.kind == "" }); len(all) > 0 || err != nil {
+		all = slices.DeleteFunc(all, partition.unknown)
+		if len(all) > 0 || err != nil {
 			return all, err
 		}
 	}
@@ -81,20 +93,32 @@ func probeDisk(ctx context.Context, file int, sectorSize uint32) (all []partitio
 		}
 		all = append(all, p)
 	}
+	if len(all) == 0 { // RAID metadata at the end of the last partition is also at the end of the disk
+		return []partition{whole}, nil
+	}
 	return all, nil
 }
 
 // blkidNotFound is the exit code of blkid if there is no signature.
 const blkidNotFound = 2
 
-// probe sets p.kind. Device is the whole disk.
+// probe sets p.kind or p.container. Device is the whole disk.
 func (p *partition) probe(ctx context.Context, device string) (err error) {
-	p.kind, err = run(ctx, "blkid", "--probe", "--usages=filesystem", "--output=value", "--match-tag=TYPE",
-		fmt.Sprint("--offset=", p.offset), fmt.Sprint("--size=", p.size), device)
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == blkidNotFound {
-		return nil
+	p.kind, err = p.signature(ctx, device, "filesystem")
+	if err == nil && p.kind == "" {
+		p.container, err = p.signature(ctx, device, "raid,crypto") // blkid counts LVM as RAID
 	}
 	return err
+}
+
+// signature returns the type of the partition's content, if it has one of blkid's usages.
+func (p *partition) signature(ctx context.Context, device, usages string) (string, error) {
+	found, err := run(ctx, "blkid", "--probe", "--usages="+usages, "--output=value", "--match-tag=TYPE",
+		fmt.Sprint("--offset=", p.offset), fmt.Sprint("--size=", p.size), device)
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == blkidNotFound {
+		return "", nil
+	}
+	return found, err
 }
 
 const (
