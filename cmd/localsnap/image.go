@@ -36,20 +36,21 @@ func (f imageTransfer) cluster(ctx context.Context, a *access, path string) (*tr
 type volumeImport struct {
 	imageTransfer `embed:""`
 
-	File string `arg:"" help:"Image file or block device, or - for a raw image on standard input."`
+	File string `arg:"" help:"Image file or block device, or - for standard input. It may be compressed, or an OVA or tar archive of one disk."`
 	Path string `arg:"" help:"Path of the new volume. The parent directory must exist."`
 
-	Format        image.Format `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk or vhdx. Default: detected from the content."`
+	Format        image.Format `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, the file is not unpacked. Default: detected from the content."`
 	AllowExternal bool         `help:"Follow the image's references to backing files and external data files. Use this only for an image that you trust."`
 	Pool          string       `aliases:"poolset" placeholder:"NAME" help:"Pool that stores the data. Default: the default pool."`
 }
 
 func (*volumeImport) Help() string {
 	return `The volume has the size of the image, rounded up to whole GiB, and zeros take no space. It cannot be opened until it is complete. Formats other than raw need
-qemu-img. For example:
+qemu-img. If such an image is compressed or comes from a pipe, it is first stored in $TMPDIR, or /var/tmp. For example:
 
-  localsnap volume import debian.qcow2 /golden
-  xz -dc disk.raw.xz | localsnap volume import - /disk`
+  localsnap volume import debian.qcow2.xz /golden
+  localsnap volume import appliance.ova /appliance
+  ssh old cat /dev/sdb | localsnap volume import - /disk`
 }
 
 func (c *volumeImport) Run(ctx context.Context, a *access) error {
@@ -96,7 +97,7 @@ type volumeExport struct {
 	Volume source `arg:"" help:"The volume, or VOLUME@SNAPSHOT."`
 	File   string `arg:"" help:"Image file to create, or - for a raw image on standard output."`
 
-	Format image.Format `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk or vhdx. Default: the file's extension, or else raw."`
+	Format image.Format `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. Default: the file's extension, or else raw."`
 }
 
 func (*volumeExport) Help() string {

@@ -28,7 +28,7 @@ type volumeCmd struct {
 	Chown   volumeChown   `cmd:"" help:"Give a volume or directory to another user."`
 	Delete  volumeDelete  `cmd:"" help:"Move a volume to /RecycleBin, or delete an empty directory."`
 	Restore volumeRestore `cmd:"" help:"Restore a deleted volume from /RecycleBin."`
-	Import  volumeImport  `cmd:"" help:"Create a volume from a raw, qcow2, vmdk or vhdx image."`
+	Import  volumeImport  `cmd:"" help:"Create a volume from a raw, qcow2, vmdk, vhd, vhdx or OVA image."`
 	Export  volumeExport  `cmd:"" help:"Write a volume or snapshot to an image file."`
 	Mkdir   volumeMkdir   `cmd:"" help:"Create a directory."`
 }

@@ -1,6 +1,8 @@
 // Package image copies disk images between files and volumes. It reads and writes raw images itself,
 // and runs qemu-img for the other formats. Zero blocks are never written, so copies are sparse.
 //
+// An import also unpacks compressed files and tar archives, such as OVA (unpack.go).
+//
 // An image is untrusted input. Its header can name other files, which qemu-img would read on its
 // behalf, so [Open] rejects such an image unless the caller allows it.
 package image
@@ -17,7 +19,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
 )
 
-// Format is an image format, by its name in qemu-img.
+// Format is an image format, by its usual extension.
 type Format string
 
 // The supported formats.
@@ -25,16 +27,25 @@ const (
 	Raw   Format = "raw"
 	Qcow2 Format = "qcow2"
 	VMDK  Format = "vmdk"
+	VHD   Format = "vhd"
 	VHDX  Format = "vhdx"
 )
 
 // UnmarshalText accepts the name of a supported format.
 func (f *Format) UnmarshalText(text []byte) error {
 	switch *f = Format(text); *f {
-	case Raw, Qcow2, VMDK, VHDX:
+	case Raw, Qcow2, VMDK, VHD, VHDX:
 		return nil
 	}
-	return fmt.Errorf("unsupported image format %q: use raw, qcow2, vmdk or vhdx", text)
+	return fmt.Errorf("unsupported image format %q: use raw, qcow2, vmdk, vhd or vhdx", text)
+}
+
+// driver returns the format's name in qemu-img.
+func (f Format) driver() string {
+	if f == VHD {
+		return "vpc"
+	}
+	return string(f)
 }
 
 // FormatOf returns the format that a file's extension names, or Raw.

@@ -107,7 +107,7 @@ func export(t *testing.T, v *volume, name string, format Format) error {
 
 func TestRoundTrip(t *testing.T) {
 	t.Parallel()
-	for _, format := range []Format{Raw, Qcow2, VMDK, VHDX} {
+	for _, format := range []Format{Raw, Qcow2, VMDK, VHD, VHDX} {
 		if testing.Short() && format != Qcow2 { // it has the most goroutines
 			continue
 		}
@@ -216,7 +216,7 @@ func TestBadInput(t *testing.T) {
 	qcow2, err := os.ReadFile(name)
 	check(t, err)
 	for want, content := range map[string]string{
-		"is empty": "", "xz -d": "\xfd7zXZ\x00...", "qemu-img info": "QFI\xfb", "is incomplete or corrupt": string(qcow2[:len(qcow2)-128<<10]),
+		"is empty": "", "lz4 -d": "\x04\x22\x4d\x18...", "qemu-img info": "QFI\xfb", "is incomplete or corrupt": string(qcow2[:len(qcow2)-128<<10]),
 	} {
 		check(t, os.WriteFile(name, []byte(content), 0o600))
 		if _, err := Open(t.Context(), name, "", false); err == nil || !strings.Contains(err.Error(), want) {

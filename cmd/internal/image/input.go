@@ -1,9 +1,9 @@
 package image
 
 import (
+	"bufio"
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -14,14 +14,18 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
 )
 
-// Input is an image that has been checked and can be copied once.
+// Input is an image that can be copied once.
 type Input struct {
-	// Size is the size of the disk in bytes. For a stream it is 0 until CopyTo has returned.
+	// Size is the size of the disk in bytes. For a stream or a packed file it is 0 until CopyTo has returned.
 	Size int64
 
+	name   string // for messages
 	file   *os.File
-	stream io.Reader  // set if the file is not seekable
-	qemu   *qemuImage // set if the format is not Raw
+	format Format
+	header []byte             // of the unpacked image
+	stream io.Reader          // set if the file is packed or not seekable
+	qemu   *qemuImage         // set if the file is not a stream, and its format is not Raw
+	stop   context.CancelFunc // ends the unpackers
 }
 
 // Destination is a disk that reads as zeros and receives an image.
@@ -36,19 +40,22 @@ type Destination interface {
 // ErrExternal means that an image refers to a backing file or an external data file.
 var ErrExternal = errors.New("refers to another file")
 
-// headerSize is the number of bytes from which a format is recognized.
-const headerSize = 512
+// useRaw ends the errors for which the detection of the format may be to blame.
+const useRaw = "; to copy it unchanged, use --format raw"
 
 // Open opens the image in a file, block device or pipe. The name "-" means standard input. If format
-// is empty, it is detected from the content. Unless allowExternal is set, Open returns ErrExternal for
-// an image that is not self-contained.
+// is empty, it is detected from the content. Unless it is Raw, a packed file is unpacked. Unless
+// allowExternal is set, Open returns ErrExternal for an image that is not self-contained.
+//
+// Open checks an image file. A stream is checked by CopyTo.
 func Open(ctx context.Context, name string, format Format, allowExternal bool) (_ *Input, err error) {
-	in := &Input{file: os.Stdin}
+	in := &Input{name: name, file: os.Stdin, format: format}
 	if name == "-" {
-		name = "standard input"
+		in.name = "standard input"
 	} else if in.file, err = os.Open(name); err != nil {
 		return nil, err
 	}
+	ctx, in.stop = context.WithCancel(ctx)
 	defer func() {
 		if err != nil {
 			in.Close()
@@ -58,113 +65,141 @@ func Open(ctx context.Context, name string, format Format, allowExternal bool) (
 	if err != nil {
 		return nil, err
 	}
-	header, err := readChunk(ctx, io.LimitReader(in.file, headerSize))
-	if err != io.EOF {
-		return nil, err
-	}
-	if len(header) == 0 {
-		return nil, fmt.Errorf("%s is empty", name)
-	}
-	if format == "" {
-		if format, err = detect(header); err != nil {
-			return nil, fmt.Errorf("%s %w; to copy it unchanged, use --format raw", name, err)
-		}
-	}
-	seekable := in.file != os.Stdin && (info.Mode().IsRegular() || info.Mode().Type() == fs.ModeDevice)
-	switch {
-	case format == Raw && seekable:
-		in.Size, err = in.file.Seek(0, io.SeekEnd)
-		return in, err
-	case format == Raw:
-		in.stream = io.MultiReader(bytes.NewReader(header), in.file)
-		return in, nil
-	case !seekable:
-		return nil, fmt.Errorf("%s is a %s image, which cannot be read as a stream: give the path of a file", name, format)
-	}
-	if what := opensOtherFiles(format, header); what != "" && !allowExternal {
-		return nil, fmt.Errorf("%s %w: %s", name, ErrExternal, what)
-	}
-	path, err := filepath.Abs(name)
+	inner, packed, err := in.unpack(ctx)
 	if err != nil {
 		return nil, err
 	}
-	in.qemu = &qemuImage{path: path, format: format, external: allowExternal}
-	if in.Size, err = in.qemu.inspect(ctx); err != nil {
-		return nil, err
+	mayHaveFooter := format != Raw && in.format == Raw
+	needsFooter := format == VHD || FormatOf(inner) == VHD
+	if seekable := in.file != os.Stdin && (info.Mode().IsRegular() || info.Mode().Type() == fs.ModeDevice); packed || !seekable {
+		if mayHaveFooter {
+			in.stream = &withoutFooter{name: in.name, from: bufio.NewReaderSize(in.stream, chunkSize), required: needsFooter}
+		}
+		return in, nil
 	}
-	return in, nil
+	in.stream = nil
+	if in.format != Raw {
+		return in, in.inspect(ctx, name, allowExternal)
+	}
+	if in.Size, err = in.file.Seek(0, io.SeekEnd); err != nil || !mayHaveFooter {
+		return in, err
+	}
+	return in, in.cutFooter(needsFooter)
+}
+
+// unpack removes the layers of compression and archives, and sets in.stream, in.header and in.format.
+// It returns the name of the image within them. The format of a fixed VHD is Raw.
+func (in *Input) unpack(ctx context.Context) (inner string, packed bool, err error) {
+	in.stream, inner = in.file, in.name
+	for layer := range maxLayers + 1 {
+		in.header, err = readChunk(ctx, io.LimitReader(in.stream, headerSize))
+		if err != io.EOF {
+			return "", false, err
+		}
+		if len(in.header) == 0 {
+			return "", false, fmt.Errorf("%s is empty", in.name)
+		}
+		in.stream = io.MultiReader(bytes.NewReader(in.header), in.stream)
+		if in.format == Raw {
+			return inner, false, nil
+		}
+		found, err := detect(inner, in.header)
+		if err != nil && in.format == "" {
+			if layer > 0 {
+				return "", false, fmt.Errorf("the content of %s %w", in.name, err)
+			}
+			return "", false, fmt.Errorf("%s %w%s", in.name, err, useRaw)
+		}
+		if found.unpack == nil {
+			if in.format == "" || in.format == VHD && found.format == Raw {
+				in.format = found.format
+			}
+			return inner, layer > 0, nil
+		}
+		content, name, err := found.unpack(ctx, inner, in.stream)
+		if err != nil {
+			return "", false, unpackError(in.name, err)
+		}
+		in.stream, inner = &unpacked{name: in.name, content: content}, name
+	}
+	return "", false, fmt.Errorf("%s is packed more than %d times: unpack it", in.name, maxLayers)
+}
+
+// cutFooter excludes the footer of a fixed VHD from in.Size.
+func (in *Input) cutFooter(required bool) error {
+	tail := make([]byte, min(in.Size, footerSize))
+	if _, err := in.file.ReadAt(tail, in.Size-int64(len(tail))); err != nil {
+		return err
+	}
+	n, err := footerLength(in.name, tail, in.Size, required)
+	in.Size -= n
+	return err
+}
+
+// inspect checks the image in a file whose format is not Raw, and sets in.qemu and in.Size.
+func (in *Input) inspect(ctx context.Context, file string, allowExternal bool) error {
+	if in.format == VHD && isDifferencing(in.header) {
+		return fmt.Errorf("%s is a differencing VHD: merge it with its parent first", in.name)
+	}
+	if what := opensOtherFiles(in.format, in.header); what != "" && !allowExternal {
+		return fmt.Errorf("%s %w: %s", in.name, ErrExternal, what)
+	}
+	path, err := filepath.Abs(file)
+	if err != nil {
+		return err
+	}
+	in.qemu = &qemuImage{title: in.name, path: path, driver: in.format.driver(), external: allowExternal}
+	in.Size, err = in.qemu.inspect(ctx)
+	return err
 }
 
 // Close closes the file, unless it is standard input.
 func (in *Input) Close() {
+	in.stop()
 	if in.file != os.Stdin {
 		in.file.Close()
 	}
 }
 
-// CopyTo copies the image to a disk of at least in.Size bytes.
+// CopyTo copies the image to a disk of at least in.Size bytes, which it grows if that was not known.
 func (in *Input) CopyTo(ctx context.Context, to Destination, p *Progress) (err error) {
 	switch {
 	case in.qemu != nil:
 		return in.qemu.copyTo(ctx, to, p)
-	case in.stream != nil:
-		in.Size, err = copyStream(ctx, in.stream, to, p)
+	case in.stream == nil:
+		return copySparse(ctx, rawFile{in.file, in.Size}, to.WriteAt, p)
+	case in.format != Raw:
+		return in.copySpooled(ctx, to, p)
+	}
+	in.Size, err = copyStream(ctx, in.stream, to, p)
+	return err
+}
+
+// copySpooled copies a stream whose format is not Raw, by way of a temporary file.
+func (in *Input) copySpooled(ctx context.Context, to Destination, p *Progress) error {
+	if _, err := findQemuImg(); err != nil {
 		return err
 	}
-	return copySparse(ctx, rawFile{in.file, in.Size}, to.WriteAt, p)
-}
-
-// signatures identify files by their first bytes. Those without a format would be useless as raw images.
-var signatures = []struct {
-	offset  int
-	magic   string
-	format  Format
-	problem string
-}{
-	{0, "QFI\xfb", Qcow2, ""},
-	{0, "KDMV", VMDK, ""},
-	{0, "COWD", VMDK, ""},
-	{0, "# Disk DescriptorFile", VMDK, ""},
-	{0, "vhdxfile", VHDX, ""},
-	{0, "conectix", "", "is a VHD image: convert it with qemu-img convert -O qcow2"},
-	{0, "QED\x00", "", "is a QED image: convert it with qemu-img convert -O qcow2"},
-	{64, "\x7f\x10\xda\xbe", "", "is a VDI image: convert it with qemu-img convert -O qcow2"},
-	{0, "\x1f\x8b\x08", "", "is compressed: decompress it with gzip -d"},
-	{0, "\xfd7zXZ\x00", "", "is compressed: decompress it with xz -d"},
-	{0, "\x28\xb5\x2f\xfd", "", "is compressed: decompress it with zstd -d"},
-	{4, "1AY&SY", "", "is compressed: decompress it with bzip2 -d"},
-	{0, "PK\x03\x04", "", "is a zip archive: extract the image from it"},
-	{257, "ustar", "", "is a tar or OVA archive: extract the image from it"},
-}
-
-func detect(header []byte) (Format, error) {
-	for _, s := range signatures {
-		if bytes.HasPrefix(header[min(s.offset, len(header)):], []byte(s.magic)) {
-			if s.format == "" {
-				return "", errors.New(s.problem)
-			}
-			return s.format, nil
+	file, err := newSpool()
+	if err != nil {
+		return err
+	}
+	defer file.file.Close()
+	if _, err := copyStream(ctx, in.stream, file, p); err != nil {
+		return err
+	}
+	err = in.inspect(ctx, file.path(), false)
+	if errors.Is(err, ErrExternal) {
+		return fmt.Errorf("%w; store it unpacked beside that file, and use --allow-external", err)
+	}
+	if err != nil {
+		return err
+	}
+	if in.Size > to.Size() {
+		if err := to.Grow(ctx, in.Size); err != nil {
+			return err
 		}
 	}
-	return Raw, nil
-}
-
-// opensOtherFiles describes the references that qemu-img follows even to inspect an image. It returns
-// "" if there are none. Backing files are not among them.
-func opensOtherFiles(format Format, start []byte) string {
-	var header [headerSize]byte
-	copy(header[:], start)
-	switch magic := string(header[:4]); format {
-	case Qcow2:
-		const externalData = 1 << 2 // an incompatible feature of version 3
-		if binary.BigEndian.Uint32(header[4:]) >= 3 && binary.BigEndian.Uint64(header[72:])&externalData != 0 {
-			return "it has an external data file"
-		}
-	case VMDK:
-		// A sparse extent with a capacity of 0 only wraps a descriptor.
-		if magic != "COWD" && (magic != "KDMV" || binary.LittleEndian.Uint64(header[12:]) == 0) {
-			return "it is a descriptor of extent files"
-		}
-	}
-	return ""
+	p.done.Store(0)
+	return in.qemu.copyTo(ctx, to, p)
 }

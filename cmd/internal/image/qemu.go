@@ -2,6 +2,7 @@ package image
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -14,9 +15,10 @@ import (
 
 // qemuImage is an image file that qemu-img reads.
 type qemuImage struct {
+	title    string // for messages
 	path     string // absolute, so that qemu-img takes it for neither an option nor a protocol
-	format   Format
-	external bool // qemu-img may open the backing file
+	driver   string // the name of its format in qemu-img
+	external bool   // qemu-img may open the backing file
 }
 
 // jsonName returns a file name in which qemu-img finds block device options.
@@ -28,75 +30,50 @@ func jsonName(options map[string]any) string {
 // name returns the image's name for qemu-img. It excludes a backing file that is not allowed, even if
 // the file has changed since it was inspected.
 func (q *qemuImage) name() string {
-	if q.external {
+	if q.external && q.driver != VHD.driver() {
 		return q.path
 	}
-	return jsonName(map[string]any{"file": map[string]any{"filename": q.path}, "backing": nil})
+	options := map[string]any{"file": map[string]any{"filename": q.path}, "backing": nil}
+	if q.driver == VHD.driver() {
+		options["force_size_calc"] = "current_size" // the disk's geometry may end before its data
+	}
+	return jsonName(options)
 }
 
-// Exit codes of qemu-img check that do not affect the data.
-const (
-	checkLeaks       = 3
-	checkUnsupported = 63
-)
-
-// inspect checks the image and returns the size of its disk.
-func (q *qemuImage) inspect(ctx context.Context) (size int64, err error) {
-	var out bytes.Buffer
-	if err := qemuImg(ctx, &out, "info", "--output=json", "-f", string(q.format), q.path); err != nil {
-		return 0, err
-	}
-	var info struct {
-		Size    int64  `json:"virtual-size"`
-		Backing string `json:"backing-filename"`
-		Dirty   bool   `json:"dirty-flag"`
-	}
-	if err := json.Unmarshal(out.Bytes(), &info); err != nil {
-		return 0, fmt.Errorf("qemu-img info: %w", err)
-	}
-	switch {
-	case info.Backing != "" && !q.external:
-		return 0, fmt.Errorf("%s %w: its backing file is %q", q.path, ErrExternal, info.Backing)
-	case info.Size <= 0:
-		return 0, fmt.Errorf("%s is empty", q.path)
-	case info.Dirty: // its reference counts are stale, which check reports as corruption
-		return info.Size, nil
-	}
-	// qemu-img convert reads the missing end of a truncated file as zeros, and succeeds.
-	err = qemuImg(ctx, io.Discard, "check", "-f", string(q.format), q.name())
-	if exit, ok := errors.AsType[*exec.ExitError](err); err == nil || ok && (exit.ExitCode() == checkLeaks || exit.ExitCode() == checkUnsupported) {
-		return info.Size, nil
-	}
-	return 0, fmt.Errorf("%s is incomplete or corrupt: %w", q.path, err)
+// mapping is a range of a disk in the output of qemu-img map.
+type mapping struct {
+	Start, Length int64
+	Data, Zero    bool
+	Offset        *int64 // in the file; nil if the data is compressed
 }
 
-// dataBytes sums the allocated ranges in the output of qemu-img map, which can be too large to hold.
-func (q *qemuImage) dataBytes(ctx context.Context) (total int64, err error) {
+// eachMapping calls visit for the output of qemu-img map, which can be too large to hold.
+func (q *qemuImage) eachMapping(ctx context.Context, visit func(mapping) error) (err error) {
 	r, w := io.Pipe()
 	done := make(chan error, 1)
 	go func() {
 		defer w.Close()
-		done <- qemuImg(ctx, w, "map", "--output=json", "-f", string(q.format), q.name())
+		done <- qemuImg(ctx, w, "map", "--output=json", "-f", q.driver, q.name())
 	}()
 	ranges := json.NewDecoder(r)
 	for _, err = ranges.Token(); err == nil && ranges.More(); {
-		var one struct {
-			Length     int64
-			Data, Zero bool
-		}
-		if err = ranges.Decode(&one); one.Data && !one.Zero {
-			total += one.Length
+		var m mapping
+		if err = ranges.Decode(&m); err == nil {
+			err = visit(m)
 		}
 	}
 	io.Copy(io.Discard, r) // a pipe's reader cannot fail
-	if failure := <-done; failure != nil {
-		return 0, failure
-	}
-	return total, err
+	return cmp.Or(<-done, err)
 }
 
 func (q *qemuImage) copyTo(ctx context.Context, to Destination, p *Progress) error {
-	total, err := q.dataBytes(ctx)
+	var total int64
+	err := q.eachMapping(ctx, func(m mapping) error {
+		if m.Data && !m.Zero {
+			total += m.Length
+		}
+		return nil
+	})
 	if err != nil {
 		return err
 	}
@@ -106,7 +83,7 @@ func (q *qemuImage) copyTo(ctx context.Context, to Destination, p *Progress) err
 		return writeSparse(ctx, to.WriteAt, data, off)
 	}
 	return withExport(nbdserve.Export{Disk: to, Write: write}, func(export string) error {
-		return qemuImg(ctx, io.Discard, "convert", "-n", "--target-is-zero", "-W", "-f", string(q.format), "-O", "raw", q.name(), export)
+		return qemuImg(ctx, io.Discard, "convert", "-n", "--target-is-zero", "-W", "-f", q.driver, "-O", "raw", q.name(), export)
 	})
 }
 
@@ -115,8 +92,12 @@ func convert(ctx context.Context, from nbdserve.Disk, path string, format Format
 	if err := p.measure(ctx, from); err != nil {
 		return err
 	}
+	args := []string{"convert", "-f", "raw", "-O", format.driver()}
+	if format == VHD {
+		args = append(args, "-o", "force_size=on") // or the size is rounded to a disk geometry
+	}
 	return withExport(nbdserve.Export{Disk: counted{from, p}}, func(export string) error {
-		return qemuImg(ctx, io.Discard, "convert", "-f", "raw", "-O", string(format), export, path)
+		return qemuImg(ctx, io.Discard, append(args, export, path)...)
 	})
 }
 
@@ -149,7 +130,7 @@ func withExport(e nbdserve.Export, use func(export string) error) error {
 func findQemuImg() (string, error) {
 	path, err := exec.LookPath("qemu-img")
 	if err != nil {
-		return "", errors.New("qcow2, vmdk and vhdx images need qemu-img: install the package qemu-utils or qemu-img")
+		return "", errors.New("qcow2, vmdk, vhd and vhdx images need qemu-img: install the package qemu-utils or qemu-img")
 	}
 	return path, nil
 }

@@ -1,0 +1,172 @@
+package image
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+)
+
+// qemu-img convert reads the missing end of a truncated file as zeros, and succeeds. qemu-img check finds
+// only some of these files. Every file of an image is therefore compared with what its tables refer to.
+
+// layer is the output of qemu-img info for an image or one of its backing files.
+type layer struct {
+	Format   string
+	Size     int64  `json:"virtual-size"`
+	Backing  string `json:"backing-filename"`
+	Path     string `json:"full-backing-filename"` // of the backing file
+	Dirty    bool   `json:"dirty-flag"`
+	Specific struct {
+		Data struct {
+			DataFile string `json:"data-file"`
+			Extents  []extent
+		}
+	} `json:"format-specific"`
+}
+
+// extent is a file that holds the data of consecutive bytes of a disk.
+type extent struct {
+	Filename string
+	Size     int64 `json:"virtual-size"`
+}
+
+// inspect checks the image and its backing files, and returns the size of its disk.
+func (q *qemuImage) inspect(ctx context.Context) (size int64, err error) {
+	var chain []layer
+	if q.external {
+		err = q.info(ctx, &chain, "--backing-chain")
+	} else {
+		chain = make([]layer, 1)
+		err = q.info(ctx, &chain[0])
+	}
+	switch {
+	case err != nil:
+		return 0, fmt.Errorf("cannot open %s: %w", q.title, err)
+	case len(chain) == 0 || chain[0].Size <= 0:
+		return 0, fmt.Errorf("%s is empty", q.title)
+	case chain[0].Backing != "" && !q.external:
+		return 0, fmt.Errorf("%s %w: its backing file is %q", q.title, ErrExternal, chain[0].Backing)
+	}
+	alone := qemuImage{title: q.title, path: q.path}
+	for _, l := range chain {
+		alone.driver = l.Format
+		if err := alone.check(ctx, l); err != nil {
+			return 0, fmt.Errorf("%s is incomplete or corrupt: %w", alone.title, err)
+		}
+		alone.title, alone.path = "the backing file "+l.Path, l.Path
+	}
+	return chain[0].Size, nil
+}
+
+// info decodes the output of qemu-img info.
+func (q *qemuImage) info(ctx context.Context, into any, flags ...string) error {
+	name := q.path
+	if q.driver == VHD.driver() {
+		name = q.name()
+	}
+	var out bytes.Buffer
+	if err := qemuImg(ctx, &out, append([]string{"info", "--output=json", "-f", q.driver, name}, flags...)...); err != nil {
+		return err
+	}
+	return json.Unmarshal(out.Bytes(), into)
+}
+
+// Exit codes of qemu-img check that do not affect the data.
+const (
+	checkLeaks       = 3
+	checkUnsupported = 63
+)
+
+// check checks one layer, without its backing file.
+func (q *qemuImage) check(ctx context.Context, l layer) error {
+	if q.driver == Raw.driver() { // it records no size, and may be smaller than the layer above it
+		return nil
+	}
+	if !l.Dirty { // or its reference counts are stale, which counts as corruption
+		err := qemuImg(ctx, io.Discard, "check", "-f", q.driver, q.name())
+		if exit, ok := errors.AsType[*exec.ExitError](err); err != nil && !(ok && (exit.ExitCode() == checkLeaks || exit.ExitCode() == checkUnsupported)) {
+			return err
+		}
+	}
+	if q.driver == Qcow2.driver() {
+		if err := checkTables(q.path); err != nil {
+			return err
+		}
+	}
+	extents := l.Specific.Data.Extents
+	if len(extents) == 0 {
+		extents = []extent{{cmp.Or(l.Specific.Data.DataFile, q.path), l.Size}}
+	}
+	return q.checkData(ctx, extents)
+}
+
+// checkData verifies that the extents contain all data that is mapped to them.
+func (q *qemuImage) checkData(ctx context.Context, extents []extent) error {
+	var end, size int64 // of the current extent: on the disk, and of its file
+	return q.eachMapping(ctx, func(m mapping) (err error) {
+		for m.Start >= end && len(extents) > 0 {
+			if size, err = fileSize(extents[0].Filename); err != nil {
+				return err
+			}
+			end, extents = end+extents[0].Size, extents[1:]
+		}
+		if m.Data && m.Offset != nil && *m.Offset+m.Length > size {
+			return fmt.Errorf("the data at offset %d of the disk lies past the end of its file, which has %d bytes", m.Start, size)
+		}
+		return nil
+	})
+}
+
+// fileSize returns the size of a file or block device.
+func fileSize(path string) (int64, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	return f.Seek(0, io.SeekEnd)
+}
+
+// checkTables verifies that a qcow2 file, which qemu-img has opened, contains its L1 and L2 tables. The
+// ranges of a missing table would count as unallocated.
+func checkTables(path string) error {
+	size, err := fileSize(path)
+	if err != nil {
+		return err
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	var header struct {
+		_           [20]byte
+		ClusterBits uint32
+		_           [12]byte
+		L1Entries   uint32
+		L1Offset    int64
+	}
+	if err := binary.Read(f, binary.BigEndian, &header); err != nil {
+		return err
+	}
+	l1 := bufio.NewReader(io.NewSectionReader(f, header.L1Offset, 8*int64(header.L1Entries)))
+	for range header.L1Entries {
+		var entry [8]byte
+		if _, err := io.ReadFull(l1, entry[:]); err != nil {
+			return fmt.Errorf("read its L1 table: %w", err)
+		}
+		const offsetMask = 1<<56 - 1<<9
+		if l2 := int64(binary.BigEndian.Uint64(entry[:]) & offsetMask); l2 != 0 && l2+1<<header.ClusterBits > size {
+			return fmt.Errorf("the table at offset %d lies past the end of the file, which has %d bytes", l2, size)
+		}
+	}
+	return nil
+}
