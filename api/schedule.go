@@ -10,8 +10,15 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
+// maxKeep is the maximum length of a retention policy in bytes. It allows for 1,024 rules, and lets a
+// restore send the policy percent-encoded together with the longest path.
+const maxKeep = 6 << 10
+
 func setSchedule(p *params) operation {
 	c := fsm.SetSchedule{User: p.required("User"), Time: p.now, Path: p.required("File"), Keep: p.required("Keep")}
+	if len(c.Keep) > maxKeep {
+		p.fail("parameter Keep has %d bytes; the limit is %d", len(c.Keep), maxKeep)
+	}
 	p.required("Every")
 	c.Every = p.number("Every", math.MaxUint64/second, 0) * second
 	return just(c)

@@ -27,12 +27,12 @@ func (b Backup) matches(text string, local *time.Location) bool {
 	return hasFields(b.Time.UTC().Format(displayLayout+fraction), strings.TrimSuffix(when, "Z"))
 }
 
-// hasFields reports whether a formatted time starts with prefix, which must not end within a number other
-// than the fraction of a second: 2026-12-2 does not select the 26th.
+// hasFields reports whether a formatted time starts with prefix, which must not end within a two-digit
+// field: 2026-12-2 does not select the 26th.
 func hasFields(formatted, prefix string) bool {
-	rest, ok := strings.CutPrefix(formatted, prefix)
-	isDigit := func(c byte) bool { return '0' <= c && c <= '9' }
-	return ok && (prefix == "" || strings.Contains(prefix, ".") || !isDigit(prefix[len(prefix)-1]) || !isDigit(rest[0]))
+	const separators = "-T :"
+	halfField := len(prefix) >= 2 && strings.Contains(separators, prefix[len(prefix)-2:len(prefix)-1])
+	return strings.HasPrefix(formatted, prefix) && !halfField
 }
 
 // Identifies reports whether text, for which [Repository.Find] returned found, names the last of them

@@ -31,7 +31,8 @@ func TestScripts(t *testing.T) { runScripts(t, "testdata") }
 // TestPoolScripts has its own cluster, because pools change the number of copysets.
 func TestPoolScripts(t *testing.T) { runScripts(t, "testdata/pools") }
 
-func runScripts(t *testing.T, dir string) {
+// startDev runs a cluster until the test ends.
+func startDev(t *testing.T) *role.Dev {
 	ready := make(chan struct{})
 	d := &role.Dev{Dir: t.TempDir(), APIPort: freePorts(t), Version: version, Store: smallStore, Ready: func() { close(ready) }}
 	d.NBDPort = d.APIPort + 40
@@ -41,6 +42,11 @@ func runScripts(t *testing.T, dir string) {
 	case <-time.After(time.Minute):
 		t.Fatal("the cluster is not ready after a minute")
 	}
+	return d
+}
+
+func runScripts(t *testing.T, dir string) {
+	d := startDev(t)
 	server := d.Present()[0].String()
 	users := client.New(server)
 	defer users.HTTP.CloseIdleConnections()

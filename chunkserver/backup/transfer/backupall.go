@@ -51,7 +51,7 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 			return err
 		}
 	}
-	if err := job.results.each(ctx, job.catalog, job.backUp); err != nil {
+	if err := job.results.each(ctx, throttledLast(job.catalog.generations()), job.backUp); err != nil {
 		return err
 	}
 	job.catalog.Volumes = slices.DeleteFunc(job.catalog.Volumes, func(v volumeEntry) bool { return job.vanished[v.ID] })
@@ -68,6 +68,28 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 			"delete some, or back up the directories separately", strings.Join(omitted, ", "), maxEntries>>20))
 	}
 	return err
+}
+
+// A volume counts as throttled below these rate limits, per second.
+const (
+	throttledIOPS      = 100
+	throttledBandwidth = 16 << 20
+)
+
+// throttledLast moves the throttled volumes to groups of their own, at the end. Any owner can lower a
+// rate limit, which also applies to backups, and such volumes would occupy all workers for hours.
+func throttledLast(groups [][]volumeEntry) [][]volumeEntry {
+	first, last := make([][]volumeEntry, len(groups)), make([][]volumeEntry, len(groups))
+	for i, volumes := range groups {
+		for _, v := range volumes {
+			if v.IOPS > 0 && v.IOPS < throttledIOPS || v.Bandwidth > 0 && v.Bandwidth < throttledBandwidth {
+				last[i] = append(last[i], v)
+			} else {
+				first[i] = append(first[i], v)
+			}
+		}
+	}
+	return append(first, last...)
 }
 
 // previous returns the catalog that this run replaces, or nil if there is no readable one.
@@ -178,7 +200,8 @@ func (job *clusterBackup) describeClones(ctx context.Context) error {
 		}
 		s := found.Family[i].Parent
 		parent := byPath[s.File]
-		if v.Parent = parent.ID; s.Name == "" {
+		v.Parent = parent.ID
+		if s.Name == "" || micros(s.Time).After(time.Now()) { // a backup from the future would hide the volume's latest
 			continue
 		}
 		v.ParentTime = micros(s.Time)

@@ -84,13 +84,13 @@ func (s *results) end(err error) ([]Result, error) {
 	return s.all, err
 }
 
-// each calls do for the volumes of a catalog, parents before their clones, and records the results.
+// each calls do for the volumes of one group after another, and records the results.
 // It continues after a failure, unless that would fail every volume.
-func (s *results) each(ctx context.Context, c *catalog, do func(context.Context, volumeEntry) (Result, error)) error {
-	for _, generation := range c.generations() {
+func (s *results) each(ctx context.Context, groups [][]volumeEntry, do func(context.Context, volumeEntry) (Result, error)) error {
+	for _, volumes := range groups {
 		group, inner := errgroup.WithContext(ctx)
 		group.SetLimit(volumesAtOnce)
-		for _, v := range generation {
+		for _, v := range volumes {
 			group.Go(func() error {
 				if inner.Err() != nil {
 					return nil

@@ -83,7 +83,7 @@ func (c *Cluster) exportSnapshot(ctx context.Context, volume, name string, read 
 	h := hold{Cluster: c, owner: "export " + uuid.NewString()[:8]}
 	if err == nil {
 		h.uuid = reply.Snapshots[0].UUID
-		err = h.renew(ctx, exportHold)
+		err = h.begin(ctx, exportHold)
 	}
 	if err != nil {
 		return err

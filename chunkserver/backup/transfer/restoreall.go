@@ -98,7 +98,7 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	misplaced := job.arrange(ctx, tree, matches)
 	// Quotas come first so that a failover finds them. They do not limit what root does to standby volumes.
 	quotas := job.restoreQuotas(ctx)
-	return errors.Join(job.results.each(ctx, job.catalog, job.restoreVolume), unreadable, misplaced, quotas)
+	return errors.Join(job.results.each(ctx, job.catalog.generations(), job.restoreVolume), unreadable, misplaced, quotas)
 }
 
 // foreign reports whether the caller may not restore the entries of an owner.

@@ -107,10 +107,7 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 		}
 	}
 	h := hold{c, s.UUID, fitName("backup to " + to.String())}
-	err = h.renew(ctx, holdTime)
-	if client.Refused(err, client.InvalidStatus) { // it has the maximum number of holds
-		c.Log.Warn("cannot hold the snapshot; the backup fails if it is deleted meanwhile", "error", err)
-	} else if err != nil {
+	if err := h.begin(ctx, holdTime); err != nil {
 		return made, err
 	}
 	held, stop := context.WithCancel(ctx)
@@ -263,6 +260,16 @@ type hold struct {
 	*Cluster
 	uuid  string
 	owner string
+}
+
+// begin is the first renew. A snapshot that has the maximum number of holds is read without another.
+func (h hold) begin(ctx context.Context, d time.Duration) error {
+	err := h.renew(ctx, d)
+	if client.Refused(err, client.InvalidStatus) {
+		h.Log.Warn("cannot hold the snapshot; do not delete it before this command ends", "error", err)
+		return nil
+	}
+	return err
 }
 
 // renew holds the snapshot for d from now. It does nothing on older servers, which have no holds; there,
