@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // Verb is the kind of an [Action].
@@ -63,17 +64,17 @@ func (a Action) String() string {
 	case Stop:
 		text = "systemctl disable --now localsnap-" + a.Role
 	case Drain:
-		text = fmt.Sprintf("localsnap chunkserver drain %s", a.IDs[0])
+		text = fmt.Sprintf("localsnap chunkserver drain %s", quote.Argument(a.IDs[0]))
 	case Keep:
-		text = fmt.Sprintf("localsnap chunkserver drain --cancel %s", a.IDs[0])
+		text = fmt.Sprintf("localsnap chunkserver drain --cancel %s", quote.Argument(a.IDs[0]))
 	case Remove:
 		switch {
 		case a.Role == "server":
-			text = fmt.Sprintf("localsnap cluster remove-dead %s", a.IDs[0])
+			text = fmt.Sprintf("localsnap cluster remove-dead %s", quote.Argument(a.IDs[0]))
 		case a.GivesUp:
-			text = fmt.Sprintf("localsnap chunkserver remove %s --lost", a.IDs[0])
+			text = fmt.Sprintf("localsnap chunkserver remove %s --lost", quote.Argument(a.IDs[0]))
 		default:
-			text = fmt.Sprintf("localsnap chunkserver remove %s", a.IDs[0])
+			text = fmt.Sprintf("localsnap chunkserver remove %s", quote.Argument(a.IDs[0]))
 		}
 	case AcceptLoss, Recreate:
 		text = fmt.Sprintf("localsnap copyset %s %s", a.Do, strings.Join(a.IDs, " "))

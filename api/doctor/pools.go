@@ -8,6 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // checkPools names the pools that the faults of chunkservers and copysets affect. With one pool,
@@ -47,7 +48,7 @@ func checkPoolSettings(e *Evidence, found *findings) {
 		case p.Unconfirmed:
 			found.add(Warning, fmt.Sprintf("pool %s has replicas that its restored settings would remove", p.Name),
 				fmt.Sprintf("The backup specifies %s on class %s, which may have been changed since. The pool is not rebalanced until you decide.", replicaWords(p.Replicas), class),
-				hand(fmt.Sprintf("set the right --class and --replicas, or apply these: localsnap pool set %s --confirm", p.Name)))
+				hand(fmt.Sprintf("set the right --class and --replicas, or apply these: localsnap pool set %s --confirm", quote.Argument(p.Name))))
 		case disks[p.Class] < p.Replicas && len(e.Fleet.Chunkservers) >= e.mostReplicas(): // else see checkChunkservers
 			found.add(Problem, fmt.Sprintf("pool %s needs %s, but class %s has %d chunkservers", p.Name, replicaWords(p.Replicas), class, disks[p.Class]),
 				"Each replica needs its own chunkserver of that class.",

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/internal/quote"
 	"golang.org/x/sys/unix"
 )
 
@@ -39,7 +40,7 @@ func checkRoles(e *Evidence, found *findings) {
 			found.add(Note, "no permission to query "+r.name(), "Its file limit, disk and version were not checked.", hand("sudo localsnap doctor"))
 		case r.Err != nil && r.Dev != "":
 			if i == 0 || e.Roles[i-1].Dev != r.Dev { // one finding for all of its roles
-				found.add(Problem, "the dev cluster in "+r.Dev+" "+state, "Its volumes are unavailable.", hand(fmt.Sprintf("localsnap dev --data %s", r.Dev)))
+				found.add(Problem, "the dev cluster in "+r.Dev+" "+state, "Its volumes are unavailable.", hand(fmt.Sprintf("localsnap dev --data %s", quote.Argument(r.Dev))))
 			}
 		case r.Err != nil:
 			found.add(Problem, r.name()+" "+state, "Its data directory is on this machine, so it probably should be.", Action{Do: do, Role: r.Role})

@@ -61,6 +61,7 @@ import (
 	"golang.org/x/text/transform"
 
 	"github.com/localsnap/localsnap/cluster/local"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 const (
@@ -271,7 +272,7 @@ func (i *Identity) Serves(role Role, host string) error {
 		return nil
 	}
 	if err := cert.VerifyHostname(host); err != nil {
-		return fmt.Errorf("the certificate in %s: %w: create one with localsnap cert node --host %s", i.dir, err, host)
+		return fmt.Errorf("the certificate in %s: %w: create one with localsnap cert node --host %s", i.dir, err, quote.Argument(host))
 	}
 	return nil
 }

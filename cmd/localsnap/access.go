@@ -241,15 +241,14 @@ func advise(err error, object string) error {
 	if !errors.As(err, &refused) {
 		return err
 	}
-	object = argument(object)
 	advice := map[client.Code]string{
 		client.InvalidUser:        "specify the owner with --user and, if the cluster requires authentication, use --tls or --token-file",
-		client.UnderSnapshot:      "delete its snapshots first: localsnap snapshot list " + object,
+		client.UnderSnapshot:      "delete its snapshots first: localsnap snapshot list " + argument(object),
 		client.Occupied:           "disconnect its NBD client or disk, or wait for the flatten to finish: localsnap task list",
-		client.SnapshotInUse:      "first detach its disks, and flatten or delete its clones: localsnap clone list " + object,
+		client.SnapshotInUse:      "first detach its disks, and flatten or delete its clones: localsnap clone list " + argument(object),
 		client.SnapshotLimit:      "delete unneeded snapshots: localsnap snapshot list",
-		client.TaskRunning:        "wait for it: localsnap task wait " + object,
-		client.SnapshotUnfinished: "wait for it: localsnap snapshot show " + object,
+		client.TaskRunning:        "wait for it: localsnap task wait " + argument(object),
+		client.SnapshotUnfinished: "wait for it: localsnap snapshot show " + argument(object),
 	}[refused.Code]
 	if strings.HasPrefix(refused.Detail, "authentication required") {
 		advice = "the flags are --token-file, --tls and --socket"

@@ -88,7 +88,7 @@ func (a *access) flatten(ctx context.Context, path string, wait bool) error {
 	if !wait {
 		return nil
 	}
-	return a.follow(ctx, "flattening of "+path, "volume show "+path, func(ctx context.Context) (int, bool, error) {
+	return a.follow(ctx, "flattening of "+path, "volume show "+argument(path), func(ctx context.Context) (int, bool, error) {
 		info, err := a.volume(ctx, path)
 		return info.Progress, err == nil && info.Status == client.FileDone, err
 	})

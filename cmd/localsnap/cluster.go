@@ -93,7 +93,7 @@ func (c *clusterJoin) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	for _, id := range awaited(reply.Servers) {
-		fmt.Fprintf(a.err, "server %s is unreachable: %s cannot become a voter until it returns or is removed with localsnap cluster remove-dead %s\n", id, s.ID, id)
+		fmt.Fprintf(a.err, "server %s is unreachable: %s cannot become a voter until it returns or is removed with localsnap cluster remove-dead %s\n", id, s.ID, argument(id))
 	}
 	if !c.Wait {
 		return a.say(struct{ ID string }{s.ID}, "server %s is catching up; localsnap cluster status shows when it becomes a voter", s.ID)

@@ -293,7 +293,7 @@ func (c *nodeRevoke) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if revokingCostsQuorum(c.Name, reply.Machines, members.Servers) {
-		return fmt.Errorf("the metadata servers would have no quorum without %s: first run localsnap cluster leave %[1]s, or add or start other servers", c.Name)
+		return fmt.Errorf("the metadata servers would have no quorum without %s: first run localsnap cluster leave %[1]s, or add or start other servers", argument(c.Name))
 	}
 	if err := tell(ctx, a, a.api.RevokeMachine, client.RevokeMachineRequest{Name: c.Name}); err != nil {
 		return err
@@ -304,7 +304,7 @@ func (c *nodeRevoke) Run(ctx context.Context, a *access) error {
 		fmt.Fprintf(a.err, `warning: %s had the role server, so it has the issuer's key and can still sign itself any certificate.
 Unless you have erased its disk, remove it (localsnap cluster remove-dead %[1]s), copy a new issuer to the other servers
 (localsnap cert issuer), and revoke the old issuer. See "Replace the issuer" in docs/security.md.
-`, c.Name)
+`, argument(c.Name))
 	}
 	return a.say(struct{ Name string }{c.Name}, "revoked machine %s", c.Name)
 }

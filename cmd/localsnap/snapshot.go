@@ -197,7 +197,7 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 		return advise(err, c.Snapshot.String())
 	}
 	if c.Wait {
-		err := a.follow(ctx, fmt.Sprintf("deletion of %v", c.Snapshot), "snapshot list "+c.Snapshot.file, func(ctx context.Context) (int, bool, error) {
+		err := a.follow(ctx, fmt.Sprintf("deletion of %v", c.Snapshot), "snapshot list "+argument(c.Snapshot.file), func(ctx context.Context) (int, bool, error) {
 			s, err := a.snapshot(ctx, c.Snapshot)
 			if client.Refused(err, client.NotExist) {
 				return 100, true, nil

@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // applicantHeader carries an Applicant. Older servers ignore it.
@@ -37,7 +38,7 @@ func (a Applicant) checkSuccessor(p fsm.Profile, machines []fsm.Machine, now uin
 		}
 		if a.Name != m.Name && (a.Elsewhere || !slices.Contains(m.Addresses, p.Addresses[0])) {
 			return reject("the name %s belongs to the machine at %s: create a token with another name or, if that machine is gone, "+
-				"run localsnap node revoke %[1]s and create a new token", m.Name, strings.Join(m.Addresses, ", "))
+				"run localsnap node revoke %[1]s and create a new token", quote.Argument(m.Name), strings.Join(m.Addresses, ", "))
 		}
 	}
 	return nil
@@ -62,14 +63,14 @@ func (a Applicant) checkServer(p fsm.Profile, members Members) error {
 	switch {
 	case !foreign && owner.ID != p.Name && isMember(owner.ID):
 		return reject("this machine is the metadata server %s, but the token is for %s: create a token for %[1]s, "+
-			"or first run localsnap cluster leave %[1]s", owner.ID, p.Name)
+			"or first run localsnap cluster leave %[1]s", quote.Argument(owner.ID), p.Name)
 	case !serves:
 		return nil
 	case foreign:
 		return reject("this machine's server directory belongs to another cluster, %s: if that is no longer needed, %s", owner.Cluster, empty)
 	case owner.ID == "" && isMember(p.Name):
 		return reject("the cluster has a metadata server %s, but this machine's server directory is empty: "+
-			"mount its disk or, if that is lost, run localsnap cluster remove-dead %[1]s; then repeat the join", p.Name)
+			"mount its disk or, if that is lost, run localsnap cluster remove-dead %[1]s; then repeat the join", quote.Argument(p.Name))
 	case owner.ID != "" && owner.ID != p.Name:
 		return reject("this machine's server directory belongs to server %.80q, not to %s: %s", owner.ID, p.Name, empty)
 	case owner.Admitted && !isMember(p.Name):
