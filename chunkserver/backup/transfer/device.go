@@ -48,7 +48,7 @@ func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 		if !errors.Is(err, nbd.ErrShutdown) || ctx.Err() != nil {
 			return err
 		}
-		if err := d.cluster.checkOutage(time.Since(began)+pause, err); err != nil {
+		if err := d.cluster.checkOutage(time.Since(began), err); err != nil {
 			return err
 		}
 		if pause > time.Second {

@@ -3,12 +3,16 @@ package image
 import (
 	"bytes"
 	"cmp"
+	"context"
+	"errors"
 	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // workshop is a directory with a disk of random data in disk.raw, in which tests create images.
@@ -118,4 +122,51 @@ func TestRejectedContainers(t *testing.T) {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)
 		}
 	}
+}
+
+// An import that stops half way through a stream has no file that a kill could leave behind, and ends
+// although its input does not.
+func TestInterruptedStream(t *testing.T) {
+	w, temp := newWorkshop(t), t.TempDir()
+	w.run(t, "to qcow2 image; xz -0 image; mkfifo pipe")
+	packed, err := os.ReadFile(filepath.Join(w.dir, "image.xz"))
+	check(t, err)
+	pipe, err := os.OpenFile(filepath.Join(w.dir, "pipe"), os.O_RDWR, 0)
+	check(t, err)
+	defer pipe.Close()
+	to := newVolume(t, blockSize)
+	t.Setenv("TMPDIR", temp)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	done := make(chan error, 1)
+	go func() {
+		in, err := Open(ctx, pipe.Name(), "", false)
+		if err == nil {
+			err = in.CopyTo(ctx, to, new(Progress))
+			in.Close()
+		}
+		done <- err
+	}()
+	_, err = pipe.Write(packed[:len(packed)-100])
+	check(t, err)
+	for !hasOpened(temp) {
+		select {
+		case err := <-done:
+			t.Fatalf("the import ended early: %v", err)
+		case <-time.After(time.Millisecond):
+		}
+	}
+	cancel()
+	if err := <-done; !errors.Is(err, context.Canceled) || to.written.Load() > 0 {
+		t.Errorf("the import returned %v after writing %d bytes", err, to.written.Load())
+	}
+}
+
+// hasOpened reports whether this process has a file open that was in dir and has been removed.
+func hasOpened(dir string) bool {
+	files, _ := filepath.Glob("/proc/self/fd/*")
+	return slices.ContainsFunc(files, func(fd string) bool {
+		target, _ := os.Readlink(fd)
+		return strings.HasPrefix(target, dir) && strings.HasSuffix(target, " (deleted)")
+	})
 }
