@@ -15,7 +15,8 @@ import (
 func backupOf(f client.FileInfo) client.BackupState { return *cmp.Or(f.Backup, &client.BackupState{}) }
 
 var backupColumns = columns[client.FileInfo]{
-	text: fileColumns.text,
+	text:   fileColumns.text,
+	hidden: func(f client.FileInfo) bool { return f.Type != client.Volume },
 	orders: map[string]func(a, b client.FileInfo) int{
 		"": func(a, b client.FileInfo) int {
 			x, y := backupOf(a), backupOf(b)
@@ -28,13 +29,7 @@ var backupColumns = columns[client.FileInfo]{
 // backups lists the last backup of every volume, the overdue ones first.
 func (p *page) backups(w http.ResponseWriter, r *http.Request, v *visitor) {
 	l := newListing(r)
-	rows, err := backupColumns.arrange(l, func(yield func(client.FileInfo, error) bool) {
-		for f, err := range client.Walk("/", v.lister(r.Context())) {
-			if (err != nil || f.Type == client.Volume) && !yield(f, err) {
-				return
-			}
-		}
-	})
+	rows, err := backupColumns.arrange(l, client.Walk("/", v.lister(r.Context())))
 	p.showList(w, r, v, "Backups", l, rows, err)
 }
 

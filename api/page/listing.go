@@ -46,6 +46,7 @@ func newListing(r *http.Request, fixed ...string) *listing {
 type columns[T any] struct {
 	text   func(T) []string            // the fields that are searched
 	orders map[string]func(a, b T) int // by key; "" is the default, and may be absent
+	hidden func(T) bool                // entries that are never rows, but count toward the bounds of a scan; may be nil
 }
 
 // by returns the ascending order of a key.
@@ -65,6 +66,9 @@ func (c columns[T]) arrange(l *listing, all iter.Seq2[T, error]) (rows []T, err 
 			break
 		}
 		l.Scanned++
+		if c.hidden != nil && c.hidden(row) {
+			continue
+		}
 		text := strings.ToLower(strings.Join(c.text(row), "\n"))
 		if !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) }) {
 			rows = append(rows, row)

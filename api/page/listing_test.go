@@ -2,7 +2,10 @@ package page
 
 import (
 	"net/http/httptest"
+	"slices"
 	"testing"
+
+	"github.com/localsnap/localsnap/api/client"
 )
 
 // A list that is too long to read says so, and is not reloaded.
@@ -15,5 +18,15 @@ func TestListingIsBounded(t *testing.T) {
 	})
 	if err != nil || len(rows) != pageRows || !l.Partial || l.Scanned > maxScan || l.Live() {
 		t.Errorf("%d rows, %v, listing %+v", len(rows), err, l)
+	}
+}
+
+// Any number of directories ends the scan for backups early, instead of making the page time out.
+func TestDirectoriesBoundTheScan(t *testing.T) {
+	t.Parallel()
+	l := new(listing)
+	rows, err := backupColumns.arrange(l, each(slices.Repeat([]client.FileInfo{{Type: client.Directory}}, maxScan+1)))
+	if err != nil || len(rows) > 0 || !l.Partial {
+		t.Errorf("%d rows, %v; the listing is %+v", len(rows), err, l)
 	}
 }

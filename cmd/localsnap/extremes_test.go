@@ -237,7 +237,7 @@ func (u *extremeUser) storeAll() {
 	u.many(16, 16, func(i int) error {
 		return api.HoldSnapshot(ctx, client.HoldSnapshotRequest{User: u.name, File: u.volume, Name: numbered(0), Owner: numbered(i), Seconds: 10 * 365 * 24 * 3600})
 	})
-	u.many(2, 1024, func(i int) error {
+	u.many(2, 1023, func(i int) error { // the backup of a snapshot needs one
 		return errorOf(api.CreateReservation(ctx, client.CreateReservationRequest{
 			User: u.name, File: u.volume, Name: numbered(0), Machine: stem, Device: numbered(i), Purpose: numbered(i),
 		}))
