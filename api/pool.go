@@ -88,6 +88,7 @@ func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, tak
 		}
 		rendered.Health = healthOf(rendered, full)
 		rendered.Unconfirmed = p.Restored && rendered.Waiting == 0 && p.Unwanted(copysets, s.Chunkservers())
+		rendered.Narrowed = rendered.Moving > 0 && !p.Restored && s.Narrowed(p)
 		answer.Pools = append(answer.Pools, rendered)
 	}
 	for _, u := range s.Unused() {

@@ -37,6 +37,10 @@ type Pool struct {
 	// Holders are the chunkservers that had replicas according to the restored metadata. It is
 	// empty unless Restored is set.
 	Holders []chunk.ChunkserverID
+
+	// Machines is 0 unless an operator has accepted that Class spans fewer machines or zones than the
+	// replicas did. It is then the number of its machines at that time.
+	Machines int
 }
 
 // Contains reports whether a copyset belongs to the pool.
@@ -83,7 +87,7 @@ type SetPool struct {
 	Replicas int    // 0 for no change
 
 	// Confirm permits the removal of replicas. It is required to lower the count, and it clears
-	// Pool.Restored.
+	// Pool.Restored. With Class, it also permits fewer machines or zones (see Pool.Machines).
 	Confirm bool
 }
 
@@ -105,6 +109,7 @@ type pool struct {
 	Added    []chunk.CopysetRange  `json:",omitempty"` // the other ranges
 	Restored bool                  `json:",omitempty"`
 	Holders  []chunk.ChunkserverID `json:",omitempty"`
+	Machines int                   `json:",omitempty"`
 
 	// Removed has the stores that were subtracted from Awaited. One that returns is added again, or
 	// it would count in place of a missing chunkserver, which may have the only current replicas.
@@ -127,7 +132,7 @@ func (p pool) ranges() []chunk.CopysetRange {
 func (p pool) describe() Pool {
 	return Pool{
 		Name: p.Name, Class: p.Class, Replicas: cmp.Or(p.Replicas, MaxReplicas), Ranges: p.ranges(),
-		Restored: p.Restored, Holders: p.Holders,
+		Restored: p.Restored, Holders: p.Holders, Machines: p.Machines,
 	}
 }
 
@@ -287,10 +292,17 @@ func (c SetPool) apply(s *State) (any, error) {
 	}
 	before := p.describe()
 	p.Class, p.Replicas = storedClass(cmp.Or(c.Class, p.Class)), cmp.Or(c.Replicas, p.Replicas)
-	if after := p.describe(); after.Class != before.Class || after.Replicas != before.Replicas {
+	after := p.describe()
+	changed := after.Class != before.Class || after.Replicas != before.Replicas
+	if changed {
 		if err := cmp.Or(s.checkUpgraded(), c.checkChange(s, before, after)); err != nil {
 			return nil, err
 		}
+	}
+	if p.Machines, err = c.acceptedMachines(s, before, after); err != nil {
+		return nil, err
+	}
+	if changed {
 		s.setMeta(metaUsesPools, 1)
 	}
 	if c.Confirm {

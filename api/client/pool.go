@@ -102,6 +102,10 @@ type Pool struct {
 	// Unconfirmed means that a metadata restore brought back a class or replica count that would
 	// remove replicas. They are kept until SetPool is called with Confirm.
 	Unconfirmed bool `json:",omitempty"`
+
+	// Narrowed means that replicas stay in another class, because Class spans fewer machines or zones
+	// than they do. They move once SetPool is called with Class and Confirm.
+	Narrowed bool `json:",omitempty"`
 }
 
 // PoolHealth summarizes the state of a pool.

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -36,6 +37,29 @@ func checkPlacement(e *Evidence, found *findings) {
 		})
 		checkSpread(copysets, "machine", split(disks, hostOf), found)
 		checkSpread(copysets, "zone", split(disks, zoneOf), found)
+	}
+}
+
+// checkNarrowClasses reports the pools whose class spans too few machines or zones.
+func checkNarrowClasses(e *Evidence, found *findings) {
+	staying := slices.DeleteFunc(slices.Clone(e.Fleet.Chunkservers), func(c client.Chunkserver) bool { return c.Draining })
+	for _, p := range e.Pools.Pools {
+		disks := slices.DeleteFunc(slices.Clone(staying), func(c client.Chunkserver) bool { return c.Class != p.Class })
+		machines, class := split(disks, hostOf), cmp.Or(p.Class, "default")
+		if _, unknown := machines[""]; unknown || len(disks) < p.Replicas { // see checkPoolSettings
+			continue
+		}
+		more := add(fmt.Sprintf("start chunkservers with --class %s on more machines", class))
+		switch {
+		case p.Unconfirmed:
+		case p.Narrowed:
+			found.add(Warning, fmt.Sprintf("pool %s has replicas outside class %s, which spans fewer machines or zones", p.Name, class),
+				"They stay where they are, because one failure would otherwise take more replicas.",
+				more, hand("choose another class: localsnap pool set --help").or(), hand(fmt.Sprintf("accept that: localsnap pool set %s --class %s --confirm", p.Name, class)).or())
+		case len(machines) == 1 && p.Moving == 0 && p.Replicas > 1 && len(split(staying, hostOf)) > 1:
+			found.add(Warning, fmt.Sprintf("pool %s has all its replicas on one machine, because class %s has no other", p.Name, class),
+				"If that machine fails, its volumes are unavailable or lost.", more)
+		}
 	}
 }
 

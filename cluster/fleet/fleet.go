@@ -65,7 +65,8 @@
 // the number of in-sync replicas. Failures in one class do not delay moves in another.
 //
 // The members of a copyset are spread over as many machines and zones as possible (spread.go). An
-// optional move must improve that spread, or preserve it and improve the balance.
+// optional move must improve that spread, or preserve it and improve the balance. A move to the pool's
+// class must preserve it too, unless an operator has accepted fewer machines.
 //
 // # Growth and scatter
 //

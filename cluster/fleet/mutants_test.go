@@ -53,6 +53,22 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "admit the duplicate of a live chunkserver", File: "admit.go",
 		Old: "if s.Said.Store != said.Store ||", New: "if true ||"},
 
+	// Copies and rollbacks.
+	{Name: "count an older copy as in sync", File: "position.go", By: "TestRollbackOfAll",
+		Old: "return m.State == chunk.InSync && s != nil &&", New: "return false && s != nil &&"},
+	{Name: "keep positions only in the leader's memory", File: "position.go", By: "TestRollbackOfAll",
+		Old: "if len(p.pending) == 0 ||", New: "if true ||"},
+	{Name: "admit an older copy while its original restarts", File: "admit.go", By: "TestRollbackAtOtherAddress",
+		Old: "if cs.Address == said.Address ||", New: "if true ||"},
+	{Name: "keep the original out for its older copy", File: "admit.go", By: "TestRollbackAtOtherAddress",
+		Old: "if f.outdated(id, s.ends, anyMember) &&", New: "if false &&"},
+	{Name: "admit chunkservers that are newer than the metadata", File: "admit.go", By: "TestRollbackOfMetadata",
+		Old: "case cluster != \"\" && (state.Rejected(", New: "case false && (state.Rejected("},
+	{Name: "move replicas to their class at any cost", File: "spread.go", By: "TestSpreadSurvivesChangeOfClass",
+		Old: "(m.spread >= 0 || p.narrowingAccepted(config, machines))", New: "true"},
+	{Name: "trade machines for zones", File: "spread.go", By: "TestSpreadSurvivesChangeOfZone",
+		Old: "if machines < p.machines(config.Members) {", New: "if false {"},
+
 	// Who is taken in.
 	{Name: "talk to callers of another cluster", File: "../../chunkserver/wire/hello.go", Old: "case h.Cluster != cluster:", New: "case false:"},
 	{Name: "answer in the place of another chunkserver", File: "../../chunkserver/wire/hello.go", Old: "case h.Callee != 0 && h.Callee != self:", New: "case false:"},

@@ -346,7 +346,8 @@ func (w *world) attend() {
 	}
 	w.run(w.now+lull+round, nil) // until the leader has heard that all is well
 	for _, f := range w.examine() {
-		if f.Severity != doctor.Note && !slices.ContainsFunc(f.Actions, func(a doctor.Action) bool { return a.If == doctor.Replaced }) {
+		narrow := strings.Contains(f.What, "replicas on one machine") // the operator adds machines below
+		if f.Severity != doctor.Note && !narrow && !slices.ContainsFunc(f.Actions, func(a doctor.Action) bool { return a.If == doctor.Replaced }) {
 			w.fail(quiet, "all is well, and doctor finds a %s: %s", f.Severity, f.What)
 		}
 	}

@@ -191,13 +191,15 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 }
 
 // removalRank ranks a member for removal; ranks compare lexicographically. It prefers in-sync
-// members, then those that are partitioned, draining, full, of another class, share failure domains with others,
-// or are fullest, and finally non-primaries.
-func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) [8]float64 {
-	d := p.disk(m.Chunkserver)
+// members, then those that are partitioned, draining, full, share failure domains with others, are of
+// another class, or are fullest, and finally non-primaries. The class comes before the failure
+// domains as far as an operator has accepted that.
+func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) [10]float64 {
+	d, misplaced := p.disk(m.Chunkserver), p.misplaced(config, m.Chunkserver)
+	accepted := misplaced && p.narrowingAccepted(config, p.machines(staying, d.id))
 	return [...]float64{
-		penalty(m.State == chunk.InSync), penalty(p.splits(config, d.id)), penalty(d.draining), penalty(d.full), penalty(p.misplaced(config, d.id)),
-		float64(p.common(d, staying)), d.fillWith(0), penalty(d.id != config.Primary),
+		penalty(m.State == chunk.InSync), penalty(p.splits(config, d.id)), penalty(d.draining), penalty(d.full), penalty(accepted),
+		penalty(p.machines(staying, d.id) == p.machines(staying)), float64(p.common(d, staying)), penalty(misplaced), d.fillWith(0), penalty(d.id != config.Primary),
 	}
 }
 
@@ -219,7 +221,7 @@ func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool)
 		if config.WriteMinimum() == 1 && countInSync(config) == 1 && p.severed(config.Primary, m.Chunkserver) {
 			return p.fill(config) // writes would stay on one disk for as long as the partition lasts
 		}
-		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || p.misplaced(config, m.Chunkserver) || !seen.holds(config.ID) && p.hasSpaceFor(config, m.Chunkserver, !seen.full) {
+		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || p.mayChangeClass(config, m.Chunkserver) || !seen.holds(config.ID) && p.hasSpaceFor(config, m.Chunkserver, !seen.full) {
 			if countInSync(config) < fsm.MinInSync {
 				return p.fill(config) // keep m: it is the fallback if the only in-sync replica fails
 			}

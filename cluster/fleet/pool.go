@@ -14,6 +14,7 @@ type span struct {
 	class    string
 	replicas int
 	restored bool // class and replicas must not remove any replica; see fsm.Pool
+	machines int  // see fsm.Pool
 
 	// weight is the load of one replica, in arbitrary units (see weigh). Unless measured is set, it
 	// is a guess that does not justify moving data.
@@ -25,7 +26,7 @@ type span struct {
 func spansOf(pools []fsm.Pool) (spans []span) {
 	for _, p := range pools {
 		for _, r := range p.Ranges {
-			spans = append(spans, span{CopysetRange: r, class: p.Class, replicas: p.Replicas, restored: p.Restored})
+			spans = append(spans, span{CopysetRange: r, class: p.Class, replicas: p.Replicas, restored: p.Restored, machines: p.Machines})
 		}
 	}
 	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.First, b.First) })

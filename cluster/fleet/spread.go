@@ -46,6 +46,51 @@ func (p *placement) common(d *disk, members []chunk.Member) (sum int) {
 	return sum
 }
 
+// machines returns the number of machines that members span, without those in except. A chunkserver
+// without a host counts as a machine of its own.
+func (p *placement) machines(members []chunk.Member, except ...chunk.ChunkserverID) (n int) {
+	hosts := make([]string, 0, 8)
+	for _, m := range members {
+		if host := p.disk(m.Chunkserver).host; !slices.Contains(except, m.Chunkserver) && (host == "" || !slices.Contains(hosts, host)) {
+			hosts = append(hosts, host)
+		}
+	}
+	return len(hosts)
+}
+
+// narrowingAccepted reports whether an operator has accepted that a copyset's class leaves it on so
+// few machines.
+func (p *placement) narrowingAccepted(config chunk.Copyset, machines int) bool {
+	accepted := p.span(config.ID).machines
+	return accepted > 0 && machines >= min(accepted, p.wanted(config), p.machines(config.Members))
+}
+
+// replacing returns the move that replaces the member from with the chunkserver to.
+func (p *placement) replacing(config chunk.Copyset, from, to *disk) move {
+	var buffer [8]chunk.Member
+	machines := p.machines(append(append(buffer[:0], config.Members...), chunk.Member{Chunkserver: to.id}), from.id)
+	overlap := p.common(to, config.Members) - to.overlapWith(&from.serverStatus) // after the move
+	m := move{
+		from: from.id, to: to.id, must: from.draining || from.full,
+		spread: p.common(from, config.Members) - overlap, relief: from.fillWith(0) / to.fillWith(p.span(config.ID).weight),
+	}
+	if machines < p.machines(config.Members) {
+		m.spread = min(m.spread, -commonHost) // even if the disks of a machine claim different zones
+	}
+	m.misplaced = p.misplaced(config, from.id) && (m.spread >= 0 || p.narrowingAccepted(config, machines))
+	return m
+}
+
+// mayChangeClass reports whether a member is of another class, and a chunkserver of the right one can
+// replace it.
+func (p *placement) mayChangeClass(config chunk.Copyset, id chunk.ChunkserverID) bool {
+	if !p.misplaced(config, id) {
+		return false
+	}
+	to, ok := p.bestCandidate(config, id)
+	return ok && p.replacing(config, p.disk(id), p.disk(to)).misplaced
+}
+
 // located reports whether all chunkservers of a class, except those down for long, have reported a
 // host, and either all or none a zone. Until then the overlap may be underestimated, so no replica
 // is moved to reduce it.
@@ -116,7 +161,7 @@ func (d *disk) hasRoom() bool { return d.joining+d.withheld < maxJoining }
 type move struct {
 	from, to  chunk.ChunkserverID
 	must      bool    // from is draining or full
-	misplaced bool    // from is of another class
+	misplaced bool    // from is of another class, and the move leaves enough machines and zones
 	spread    int     // reduction in overlap
 	relief    float64 // fill of from now, divided by that of to afterward
 }
@@ -133,12 +178,7 @@ func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 		if !found {
 			return best, false
 		}
-		from, target := p.disk(m.Chunkserver), p.disk(to)
-		overlap := p.common(target, config.Members) - target.overlapWith(&from.serverStatus) // after the move
-		next := move{
-			from: from.id, to: to, must: from.draining || from.full, misplaced: p.misplaced(config, from.id),
-			spread: p.common(from, config.Members) - overlap, relief: from.fillWith(0) / target.fillWith(s.weight),
-		}
+		next := p.replacing(config, p.disk(m.Chunkserver), p.disk(to))
 		rank := cmp.Or(count(next.must)-count(best.must), count(next.misplaced)-count(best.misplaced),
 			next.spread-best.spread, cmp.Compare(next.relief, best.relief), count(best.from == config.Primary))
 		if !ok || rank > 0 {

@@ -79,6 +79,9 @@ func (w *world) trouble() {
 		w.drain(cs.id, false)
 	}
 	w.restock()
+	if w.pooled {
+		w.after(resumed, w.acceptNarrowClasses) // once the chunkservers have registered
+	}
 	unsure := func(cs *chunkserver) bool { return !cs.left && (cs.session == nil && cs.refused == nil || cs.pleading) }
 	if w.strange && !w.run(w.now+complete, func() bool { return !slices.ContainsFunc(w.chunkservers, unsure) }) {
 		cs := w.chunkservers[slices.IndexFunc(w.chunkservers, unsure)]

@@ -107,6 +107,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		return len(sets) > 0 && !slices.ContainsFunc(sets, func(s client.Copyset) bool { return len(s.Members) == 0 })
 	})
 	o.follow("localsnap pool set %s --confirm", "default")
+	o.follow("localsnap pool set %s --class %s --confirm", "default", "default")
 	o.follow("localsnap copyset discard --confirm")
 	const takeOver = "localsnap reservation take-over disk:UUID"
 	o.awaitAdvice(takeOver)

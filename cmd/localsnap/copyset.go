@@ -87,7 +87,7 @@ func (a *access) syncState(ctx context.Context) (s syncState, err error) {
 	if err != nil {
 		return s, err
 	}
-	s.moving = slices.ContainsFunc(pools, func(p client.Pool) bool { return unplaced(p) > 0 && !p.Unconfirmed })
+	s.moving = slices.ContainsFunc(pools, func(p client.Pool) bool { return unplaced(p) > 0 && !p.Unconfirmed && !p.Narrowed })
 	for _, c := range fleet.Chunkservers {
 		if c.Copysets > 0 && !c.Connected {
 			s.away = append(s.away, c.ID)

@@ -129,6 +129,9 @@ func poolState(p client.Pool) string {
 	if p.Moving > 0 {
 		state = append(state, fmt.Sprintf("%d copysets to move", p.Moving))
 	}
+	if p.Narrowed {
+		state = append(state, "class too narrow")
+	}
 	if p.Unconfirmed {
 		state = append(state, "unconfirmed")
 	}
@@ -139,7 +142,7 @@ type poolSet struct {
 	Name     string `arg:"" help:"Name of the pool."`
 	Class    string `placeholder:"NAME" help:"New class, or default for the chunkservers without one."`
 	Replicas *uint8 `placeholder:"N" help:"New number of replicas: 1, 2 or 3."`
-	Confirm  bool   `help:"Permit the removal of replicas: lower the count, or apply the settings that a cluster restore brought back."`
+	Confirm  bool   `help:"Permit the removal of replicas: lower the count, move to a class on fewer machines or zones, or apply the settings that a cluster restore brought back."`
 
 	Wait        bool          `short:"w" help:"Wait until all replicas are in place, and show progress."`
 	GiveUpAfter time.Duration `default:"1h" placeholder:"DURATION" help:"With --wait, exit with code 1 after this long without progress. Default: ${default}."`
@@ -215,6 +218,9 @@ func (c *poolSet) wait(ctx context.Context, a *access) error {
 		p, err := a.pool(ctx, c.Name)
 		if err != nil {
 			return 0, false, err
+		}
+		if p.Narrowed {
+			return 0, false, fmt.Errorf("replicas of pool %s do not move, because its class spans too few machines or zones: run localsnap doctor", c.Name)
 		}
 		left := unplaced(p)
 		if left != before {
