@@ -84,7 +84,7 @@ func (db *DB) transact(run func(func(*bbolt.Tx) error) error, fn func(*bbolt.Tx)
 		err := run(func(tx *bbolt.Tx) error {
 			begun(false)
 			defer guards.Delete(tx)
-			return fn(tx)
+			return Try(db.path, func() error { return fn(tx) }) // bbolt then releases its locks normally
 		})
 		begun(false)
 		return err
@@ -102,13 +102,22 @@ func (db *DB) try(fn func() error) error {
 // Damaged reports whether a transaction has found corruption.
 func (db *DB) Damaged() bool { return db.damaged.Load() }
 
-// Close closes the database. A corrupt database stays open until the process exits, because bbolt
-// may never release its locks after a panic.
+// Close closes the database. After a panic in which bbolt may have kept a lock, the file stays open
+// until the process exits.
 func (db *DB) Close() error {
-	if db.Damaged() {
+	if db.Damaged() && db.stuck() {
 		return nil
 	}
 	return db.DB.Close()
+}
+
+// stuck reports whether bbolt may have kept a lock.
+func (db *DB) stuck() bool {
+	db.updating.Lock()
+	defer db.updating.Unlock()
+	db.beginning.Lock()
+	defer db.beginning.Unlock()
+	return db.writeLocked || db.locked
 }
 
 // Try calls fn, which uses the bbolt file at path. It converts memory faults and panics inside
