@@ -59,14 +59,3 @@ func (s *Store) Written(copyset chunk.CopysetID, volume chunk.VolumeID, ranges [
 	defer e.release()
 	return e.written(copyset, volume, ranges)
 }
-
-// Incomplete returns the copysets in which a corrupt index page has cost the records of some parts.
-// Reads of those parts fail with [ErrDamaged]. Surveys list them as fresh, so a resync of this
-// replica restores them.
-func (s *Store) Incomplete() ([]chunk.CopysetID, error) {
-	e := s.packed.Load()
-	if err := s.Err(); err != nil || e == nil {
-		return nil, err
-	}
-	return e.index.Incomplete()
-}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
 // A checkpoint advances the start of the journal. Crash safety depends on the order of its steps:
@@ -80,6 +79,9 @@ func (s *Store) commit(c *capture, backlog int64, saved func()) error {
 	if err := s.saving(func() error { return s.meta.save(c) }); err != nil {
 		return err
 	}
+	if err := s.saving(s.meta.confirm); err != nil {
+		return err
+	}
 	saved()
 	if err := s.journal.Release(c.first); err != nil {
 		return err
@@ -119,12 +121,12 @@ func (s *Store) capture(last, full bool) *capture {
 	if last {
 		c.end = s.journal.End(s.histories.before(math.MaxUint64))
 	}
-	c.copysets, c.sent = s.histories.capture(full)
+	s.histories.capture(c, full)
 	return c
 }
 
-// capture returns the state to save for each history, and the slots that tail entries reference.
-func (hs *histories) capture(full bool) (map[chunk.CopysetID]savedCopyset, map[slots.ID]struct{}) {
+// capture adds the state of each history to c, and the slots that tail entries reference.
+func (hs *histories) capture(c *capture, full bool) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	saved := make(map[chunk.CopysetID]savedCopyset, len(hs.byID))
@@ -137,12 +139,13 @@ func (hs *histories) capture(full bool) (map[chunk.CopysetID]savedCopyset, map[s
 			maps.Copy(tokens, h.tokens)
 		}
 		saved[id] = savedCopyset{h.promised, h.epoch, h.last, h.commit, h.whole, h.trusted, h.replaced, tokens}
+		c.count += 1 + len(h.tokens)
 		if !full { // a conversion may yet fail, and leave the changes to the old database
 			clear(h.changed)
 			h.replaced = false
 		}
 	}
-	return saved, hs.sent()
+	c.copysets, c.sent = saved, hs.sent()
 }
 
 // considerCheckpoint requests a checkpoint if one is due, and blocks appends while the backlog
@@ -196,7 +199,8 @@ func (s *Store) runCheckpoints() {
 			s.fillReserve() // other programs may have freed space
 			e := s.use()
 			worthwhile := s.opts.CheckpointBytes >= 0 && e.hasNeedless(ticks)
-			if e.release(); !worthwhile {
+			e.release()
+			if !worthwhile {
 				continue
 			}
 		case <-s.due:

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // A directory is converted from format 6 to 7 while it serves, in three steps:
@@ -242,13 +243,13 @@ func (s *legacy) discardConversion() error {
 	if err != nil || !slices.Contains(names, indexFile) && !slices.Contains(names, indexDBFile) {
 		return err
 	}
-	return s.remove(indexDBFile, indexFile)
+	return removeAll(s.fs, indexDBFile, indexFile)
 }
 
-// remove removes those of the files that exist.
-func (s *Store) remove(names ...string) error {
+// removeAll removes those of the files that exist.
+func removeAll(dir vfs.FS, names ...string) error {
 	for _, name := range names {
-		if err := s.fs.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := dir.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
@@ -264,12 +265,12 @@ func (s *legacy) handOver(ctx context.Context) (err error) {
 	if err := s.Admit(int(s.usage().stored/indexShare) + chunk.PartSize); err != nil {
 		return fmt.Errorf("new index: %w", err)
 	}
-	if err := s.remove(indexDBFile, indexFile); err != nil {
+	if err := removeAll(s.fs, indexDBFile, indexFile); err != nil {
 		return err
 	}
 	e, err := openPacked(s.Store, true, false)
 	if err != nil {
-		return errors.Join(err, s.remove(indexDBFile, indexFile))
+		return errors.Join(err, removeAll(s.fs, indexDBFile, indexFile))
 	}
 	defer func() {
 		if s.takeTouched(false); s.retired() {
@@ -277,7 +278,7 @@ func (s *legacy) handOver(ctx context.Context) (err error) {
 		}
 		s.claims.paused.Store(false)
 		if err = errors.Join(err, e.close()); s.failure() == nil { // otherwise the format may be 7
-			err = errors.Join(err, s.remove(indexDBFile, indexFile))
+			err = errors.Join(err, removeAll(s.fs, indexDBFile, indexFile))
 		}
 	}()
 	s.log.Info("converting to format 7", "bytes", s.usage().stored)
@@ -385,6 +386,9 @@ func (e *packed) saveImport(c *capture) error {
 	} else {
 		changes.Pinned, c.saveLayers = c.sent, save
 		err = e.db.save(c)
+		if err == nil {
+			err = e.db.confirm()
+		}
 	}
 	if err == nil {
 		e.index.Saved(changes)
@@ -423,6 +427,7 @@ func (s *legacy) switchTo(ctx context.Context, e *packed) error {
 		return err
 	}
 	s.format.version, s.meta = packedFormat, e.db
+	e.stopOnCorruption()
 	s.packed.Store(e)
 	s.version.Store(packedFormat)
 	return nil

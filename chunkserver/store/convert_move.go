@@ -40,7 +40,7 @@ type mover struct {
 // moveLayerFiles runs step 3.
 func (e *packed) moveLayerFiles(ctx context.Context) error {
 	e.conversion.report(true, importShare)
-	if err := e.remove(metaFile); err != nil {
+	if err := removeAll(e.fs, metaFile); err != nil {
 		return err
 	}
 	names := files.New(e.fs, 0, 0, e.log)
@@ -64,9 +64,9 @@ func (e *packed) moveLayerFiles(ctx context.Context) error {
 		return cmp.Or(err, m.left)
 	}
 	for _, volume := range volumes {
-		err = errors.Join(err, e.remove(path.Dir(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: volume}}))))
+		err = errors.Join(err, removeAll(e.fs, path.Dir(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: volume}}))))
 	}
-	if err = errors.Join(err, e.remove(files.Dir), e.fs.SyncDir(".")); err == nil {
+	if err = errors.Join(err, removeAll(e.fs, files.Dir), e.fs.SyncDir(".")); err == nil {
 		e.log.Info("conversion to format 7 is complete")
 	}
 	return err
@@ -183,7 +183,7 @@ func (m *mover) deleteMoved(ctx context.Context) error {
 		return err
 	}
 	for id := range m.moved {
-		if err := cmp.Or(m.remove(files.Name(id)), ctx.Err()); err != nil {
+		if err := cmp.Or(removeAll(m.fs, files.Name(id)), ctx.Err()); err != nil {
 			return err
 		}
 	}

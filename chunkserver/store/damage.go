@@ -99,7 +99,7 @@ func (s *scrubber) due() (blocks []damagedBlock) {
 		return nil
 	}
 	for block := range d.blocks {
-		if block.block >= 0 {
+		if block.layer.Ref.Volume != 0 {
 			blocks = append(blocks, block)
 		}
 	}

@@ -58,8 +58,10 @@
 //     the dirty pages (Store.fail).
 //   - A block is returned only if it matches its checksum. Flatten, compaction and conversion keep
 //     checksums instead of recomputing them.
-//   - A lost index record never exposes an older layer. Its part is unreadable until a resync
-//     restores it (Store.Incomplete).
+//   - A lost index record never exposes an older layer. Its part is unreadable until a copy from
+//     another replica restores it (lost.go).
+//   - Corruption in index.db stops the store before any call uses it, and the next Open rebuilds
+//     the file (rebuild.go). No transaction that matters is the file's last (meta.commit).
 //   - All blocks are scrubbed periodically, so that corruption is repaired while another replica
 //     is intact (scrub.go, repair.go).
 //   - Data copied by a resync is journaled in order with the operations, and counts as changed by
@@ -74,6 +76,7 @@
 //	slots, slots.<number>   data, up to 16 TiB each           internal/blockspace
 //	index                   index pages                       internal/index
 //	index.db                the last checkpoint               meta.go, internal/index/save.go
+//	rebuild                 present while index.db is corrupt rebuild.go
 //	reserve/<number>        ballast, deleted on ENOSPC        vfs.Reserve
 //
 // Formats up to 6 have meta.db instead of index and index.db, and a file
@@ -85,11 +88,9 @@
 //     detect it: the history then ends before the commit point that they know.
 //   - The same holds if the newest segments are all deleted, including the preallocated one. Any
 //     other missing or truncated segment that replay needs is detected.
-//   - A corrupt chunk directory in index.db costs a resync of that chunk. The store stops if it must
-//     change a bbolt page whose structure is corrupt or unreadable, and does not open if the state of
-//     the journal, of a copyset or of an allocator is corrupt. index.db is at most a fifth of
-//     the metadata.
-//   - The blocks of a lost index record are never freed, not even after its resync.
+//   - A rebuild of index.db reads the whole index. It fails if both copies of a copyset's state are
+//     corrupt (mirror.go), or both lists of chunks. That takes two corrupt pages, unless the store
+//     has so few chunks that one page holds both.
 //   - A volume's tokens are retained permanently, even after the volume is purged.
 //   - Writes that are not whole parts are written twice, to the journal and to a slot. Writing them
 //     once would take two disk round trips.
@@ -97,11 +98,12 @@
 //     If other programs fill such a disk, the store stops until space is freed.
 //   - Dropping a copyset is one step: no other record is applied while the directories of its
 //     chunks are read.
-//   - Space counts include a deleted chunk until the next checkpoint, and the blocks of a corrupt
-//     record until the volume has no chunk left in the copyset.
+//   - Space counts include a deleted chunk until the next checkpoint, and the blocks of a lost
+//     record until Store.Reclaim.
 //   - Layers are never merged. With rotating snapshots, a part's record grows until each block has an
 //     entry of its own.
-//   - A repair gives the layer its own copy of a shared block.
+//   - A repair gives the layer its own copy of a shared block. So does the restored record of a
+//     volume whose clones share its blocks.
 //   - Every read verifies checksums, even from the page cache. For a cached 1 MiB read, that takes
 //     longer than the read itself.
 package store

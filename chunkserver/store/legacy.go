@@ -35,7 +35,7 @@ type legacy struct {
 }
 
 func newLegacy(s *Store, layerFiles *files.Set) *legacy {
-	layers := layer.NewTable(s.meta.db, layer.Limits{Bytes: s.opts.CacheBytes / 2, Apart: s.opts.Apart})
+	layers := layer.NewTable(s.meta.db.DB, layer.Limits{Bytes: s.opts.CacheBytes / 2, Apart: s.opts.Apart})
 	return &legacy{Store: s, layers: layers, files: layerFiles, slots: slots.NewSpace(), db: s.meta}
 }
 

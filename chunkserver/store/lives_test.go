@@ -181,7 +181,7 @@ func TestSpaceQueriesFollowChanges(t *testing.T) {
 	r.save()
 	must(t, r.packed.Load().db.db.View(func(tx *bbolt.Tx) error {
 		for _, name := range []string{"lives", "corrections", "stale", "turns", "layers"} {
-			for key := range kv.Bucket(name).Keys(tx, nil, nil) {
+			for key := range kv.Bucket(name).All(tx, nil, nil) {
 				t.Errorf("bucket %s has key %x after everything was deleted", name, key)
 			}
 		}
@@ -235,29 +235,6 @@ func TestOwnersFollowOverwrites(t *testing.T) {
 		r.save()
 		if lives := count(1); !cmp.Equal(lives, space.Lives{{From: 1}: 1}) {
 			t.Errorf("counted early %t: lives %v", early, lives)
-		}
-	}
-}
-
-// An index from before the saved counts gets them at its first checkpoint.
-func TestCountsAreDerived(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	r.apply(writeOp(ref10, 1, 0, stamped(1, 2)))
-	r.flatten(2, frozen(1, 1, nil))
-	r.save()
-	must(t, r.packed.Load().update(func(tx *bbolt.Tx) error {
-		_, err := tx.CreateBucket([]byte("written"))
-		return errors.Join(err, tx.DeleteBucket([]byte("lives")), tx.DeleteBucket([]byte("layers")), tx.DeleteBucket([]byte("stale")))
-	}))
-	r.reopen()
-	for range 2 {
-		r.reopen()
-		if lives, err := livesOf(r.Store, Whole{ID: 1}, everyChunk); !cmp.Equal(lives, space.Lives{{From: 1, Owners: 2}: 2}) || err != nil {
-			t.Errorf("lives %v: %v", lives, err)
-		}
-		if indices, err := r.Written(0, 1, []chunk.Range{{From: 1, To: 1}}); len(indices) != 1 || err != nil {
-			t.Errorf("written %v: %v", indices, err)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"time"
 
@@ -36,26 +37,27 @@ import (
 //	            u64 batch, u32 header checksum of the last record; u64 segment and u64 offset of
 //	            each tail record
 //	          "damage" -> u64 unrepaired blocks; absent unless the disk is suspect
+//	          "count" -> u64 number of copysets and tokens
+//	mirror    a copy of those three (mirror.go)
 type meta struct {
-	db    *bolt.DB
+	db    *kv.DB
 	store uuid.UUID
 	name  string
-	plain bool // values have no checksums, as in meta.db and the first versions of index.db
+	plain bool // values have no checksums, as in meta.db
 }
 
-// A bucket is a [kv.Bucket] or a plainBucket.
+// A bucket is a mirroredBucket or a plainBucket.
 type bucket interface {
 	Put(tx *bbolt.Tx, key, value []byte) error
-	Delete(tx *bbolt.Tx, key []byte) error
-	Get(tx *bbolt.Tx, key []byte) ([]byte, error)
-	Each(tx *bbolt.Tx, prefix, from []byte, fn func(key, value []byte) bool) error
+	DeletePrefix(tx *bbolt.Tx, prefix []byte) error
+	All(tx *bbolt.Tx, prefix, from []byte) iter.Seq2[[]byte, []byte]
 }
 
 func (m *meta) bucket(name string) bucket {
 	if m.plain {
 		return plainBucket(name)
 	}
-	return kv.Bucket(name)
+	return mirroredBucket(name)
 }
 
 // A plainBucket must exist before it is used.
@@ -65,18 +67,24 @@ func (b plainBucket) Put(tx *bbolt.Tx, key, value []byte) error {
 	return tx.Bucket([]byte(b)).Put(key, value)
 }
 
-func (b plainBucket) Delete(tx *bbolt.Tx, key []byte) error { return tx.Bucket([]byte(b)).Delete(key) }
-
-func (b plainBucket) Get(tx *bbolt.Tx, key []byte) ([]byte, error) {
-	return tx.Bucket([]byte(b)).Get(key), nil
+func (b plainBucket) DeletePrefix(tx *bbolt.Tx, prefix []byte) (err error) {
+	var keys [][]byte
+	for key := range b.All(tx, prefix, prefix) {
+		keys = append(keys, bytes.Clone(key))
+	}
+	for _, key := range keys {
+		err = errors.Join(err, tx.Bucket([]byte(b)).Delete(key))
+	}
+	return err
 }
 
-func (b plainBucket) Each(tx *bbolt.Tx, prefix, from []byte, fn func(key, value []byte) bool) error {
-	cursor := tx.Bucket([]byte(b)).Cursor()
-	for key, value := cursor.Seek(from); key != nil && bytes.HasPrefix(key, prefix) && fn(key, value); {
-		key, value = cursor.Next()
+func (b plainBucket) All(tx *bbolt.Tx, prefix, from []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, value []byte) bool) {
+		cursor := tx.Bucket([]byte(b)).Cursor()
+		for key, value := cursor.Seek(from); key != nil && bytes.HasPrefix(key, prefix) && yield(key, value); {
+			key, value = cursor.Next()
+		}
 	}
-	return nil
 }
 
 // The database's name in formats up to 6, and in format 7. A bbolt file never shrinks, so the
@@ -98,6 +106,7 @@ var (
 	keyScrub  = []byte("scrub")
 	keyDamage = []byte("damage")
 	keyEnd    = []byte("end")
+	keyCount  = []byte("count")
 )
 
 // metaMap is the initial size of the database's mapping. Remapping blocks until all read
@@ -117,21 +126,24 @@ func openMeta(fs vfs.FS, name string, store uuid.UUID, readOnly bool) (*meta, er
 	if err != nil {
 		return nil, err
 	}
-	m := &meta{db: db, store: store, name: name, plain: name == metaFile}
-	if m.plain {
-		return m, nil
-	}
-	err = db.View(func(tx *bbolt.Tx) error {
-		err := kv.Verify(tx)
-		if b := tx.Bucket([]byte(bucketJournal)); b != nil {
-			m.plain = b.Sequence() == 0
-		}
+	return &meta{db: &kv.DB{DB: db}, store: store, name: name, plain: name == metaFile}, nil
+}
+
+// commit runs a transaction that must never be undone. If its meta page is corrupt later, bbolt
+// silently uses the previous one, so an empty transaction follows.
+func (m *meta) commit(fn func(*bbolt.Tx) error) error {
+	if err := m.db.Update(fn); err != nil {
 		return err
-	})
-	if err != nil {
-		return nil, errors.Join(err, db.Close())
 	}
-	return m, nil
+	return m.confirm()
+}
+
+// confirm runs the empty transaction of commit.
+func (m *meta) confirm() error {
+	if m.plain {
+		return nil
+	}
+	return m.db.Update(func(*bbolt.Tx) error { return nil })
 }
 
 func (m *meta) close() error { return m.db.Close() }
@@ -170,6 +182,7 @@ type capture struct {
 	scrub    Scrub        // only Began and Next are saved
 	damage   savedDamage
 	copysets map[chunk.CopysetID]savedCopyset
+	count    int                   // copysets and tokens, including unchanged ones
 	sent     map[slots.ID]struct{} // slots that tail entries reference
 
 	saveLayers func(*bbolt.Tx) error // adds the engine's changes
@@ -178,6 +191,15 @@ type capture struct {
 // start returns the position from which the journal is replayed.
 func (c *capture) start() journal.Start {
 	return journal.Start{First: c.first, Saved: c.applied, Batch: c.batch, End: c.end}
+}
+
+// ends returns the last LSN of each copyset.
+func (c *capture) ends() map[chunk.CopysetID]chunk.LSN {
+	ends := make(map[chunk.CopysetID]chunk.LSN)
+	for id, copyset := range c.copysets {
+		ends[id] = copyset.last
+	}
+	return ends
 }
 
 // savedCopyset is the saved form of a history.
@@ -190,7 +212,7 @@ type savedCopyset struct {
 	tokens          map[chunk.VolumeID]chunk.Token // only the changed ones
 }
 
-// save writes c to the database in one transaction.
+// save writes c to the database in one transaction. Call confirm afterward.
 func (m *meta) save(c *capture) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
 		for _, name := range []string{bucketCopysets, bucketTokens, bucketJournal} {
@@ -220,6 +242,7 @@ func (m *meta) save(c *capture) error {
 		return errors.Join(
 			bucket.Put(tx, keyStore, m.store[:]),
 			bucket.Put(tx, keyState, b),
+			bucket.Put(tx, keyCount, encodeCount(c.count)),
 			bucket.Put(tx, keyScrub, encodeScrub(c.scrub)))
 	})
 	if err != nil {
@@ -242,7 +265,7 @@ func (m *meta) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopy
 			return err
 		}
 		if c.replaced {
-			if err := deletePrefix(tx, m.bucket(bucketTokens), key[:4]); err != nil {
+			if err := m.bucket(bucketTokens).DeletePrefix(tx, key[:4]); err != nil {
 				return err
 			}
 		}
@@ -258,22 +281,11 @@ func (m *meta) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopy
 	return nil
 }
 
-func deletePrefix(tx *bbolt.Tx, b bucket, prefix []byte) error {
-	var keys [][]byte
-	err := b.Each(tx, prefix, prefix, func(key, _ []byte) bool {
-		keys = append(keys, bytes.Clone(key))
-		return true
-	})
-	for _, key := range keys {
-		err = errors.Join(err, b.Delete(tx, key))
-	}
-	return err
-}
-
 // load returns the last checkpoint, without the layers.
 func (m *meta) load() (*capture, error) {
 	c := &capture{copysets: make(map[chunk.CopysetID]savedCopyset)}
 	le, be := binary.LittleEndian, binary.BigEndian
+	foreign := false
 	err := m.db.View(func(tx *bbolt.Tx) error {
 		if tx.Bucket([]byte(bucketJournal)) == nil {
 			return fmt.Errorf("%w: %s is empty", ErrDamaged, m.name)
@@ -286,9 +298,7 @@ func (m *meta) load() (*capture, error) {
 		if err != nil {
 			return err
 		}
-		if !bytes.Equal(values[string(keyStore)], m.store[:]) {
-			return fmt.Errorf("%w: %s belongs to another store", ErrDamaged, m.name)
-		}
+		foreign = !bytes.Equal(values[string(keyStore)], m.store[:])
 		b := values[string(keyState)]
 		if len(b) != 40 {
 			return m.bad(bucketJournal)
@@ -332,22 +342,23 @@ func (m *meta) load() (*capture, error) {
 			return true
 		})
 	})
+	if foreign {
+		err = fmt.Errorf("%w: %s belongs to another store", ErrDamaged, m.name)
+	}
 	return c, err
 }
 
-// each calls valid for all keys of a bucket. It returns an error if one is corrupt or not valid.
+// each calls valid for all keys of a bucket. It returns an error if one is not valid.
 func (m *meta) each(tx *bbolt.Tx, name string, valid func(key, value []byte) bool) error {
-	ok := !m.plain || tx.Bucket([]byte(name)) != nil
-	if ok {
-		err := m.bucket(name).Each(tx, nil, nil, func(key, value []byte) bool {
-			ok = valid(key, value)
-			return ok
-		})
-		if err != nil || ok {
-			return err
+	if m.plain && tx.Bucket([]byte(name)) == nil {
+		return m.bad(name)
+	}
+	for key, value := range m.bucket(name).All(tx, nil, nil) {
+		if !valid(key, value) {
+			return m.bad(name)
 		}
 	}
-	return m.bad(name)
+	return nil
 }
 
 func encodeScrub(s Scrub) []byte {
@@ -408,7 +419,7 @@ func parsePosition(b []byte) journal.Position {
 // forgetEnd deletes the saved end before the journal is written again, so that the next Open
 // replays it.
 func (m *meta) forgetEnd() error {
-	err := m.db.Update(func(tx *bbolt.Tx) error { return m.bucket(bucketJournal).Delete(tx, keyEnd) })
+	err := m.commit(func(tx *bbolt.Tx) error { return m.bucket(bucketJournal).DeletePrefix(tx, keyEnd) })
 	if err != nil {
 		return fmt.Errorf("save to %s: %w", m.name, err)
 	}
@@ -419,7 +430,7 @@ func (m *meta) forgetEnd() error {
 func (m *meta) saveDamage(d savedDamage) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
 		if !d.suspect {
-			return m.bucket(bucketJournal).Delete(tx, keyDamage)
+			return m.bucket(bucketJournal).DeletePrefix(tx, keyDamage)
 		}
 		return m.bucket(bucketJournal).Put(tx, keyDamage, binary.LittleEndian.AppendUint64(nil, d.left))
 	})

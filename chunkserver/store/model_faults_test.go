@@ -11,9 +11,9 @@ import (
 	"go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
-	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -157,27 +157,39 @@ func (r *run) loseRecords() {
 	}
 }
 
-// loseValue flips a bit in a value of index.db. TestFlippedBitInDatabase covers keys and pages. It
-// damages only one of the buckets that replace each other, and spares those that Open needs.
+// loseValue flips a bit in a value of index.db, and opens the store again, at times through faults.
+// TestFlippedBit covers keys and pages.
 func (r *run) loseValue() {
-	names := []string{r.fragile, r.fragile, "slots.counts", "index.counts", "lives", "slow", "loose", "corrections", "turns"}
-	name, nth, bit := names[r.rng.IntN(len(names))], r.rng.Int(), r.rng.Int()
+	nth, which, bit := r.rng.Int(), r.rng.Int(), r.rng.Int()
 	r.incomplete, r.leaky = true, true
 	err := r.s.meta.db.Update(func(tx *bbolt.Tx) error {
-		keys := slices.Collect(kv.Bucket(name).Keys(tx, nil, nil))
-		if len(keys) == 0 {
+		names := append(bolt.GuardOf(tx).Buckets(), "chunks", "chunks", "chunks", "chunks")
+		name := names[which%len(names)]
+		bucket := tx.Bucket([]byte(name))
+		if bucket == nil {
 			return nil
 		}
-		bucket, key := tx.Bucket([]byte(name)), keys[nth%len(keys)]
+		var keys [][]byte
+		for key := range plainBucket(name).All(tx, nil, nil) {
+			keys = append(keys, key)
+		}
+		key := keys[nth%len(keys)]
 		value := slices.Clone(bucket.Get(key))
 		value[bit/8%len(value)] ^= 1 << (bit % 8)
 		r.note("key %x in bucket %s is damaged", key, name)
 		r.counts["fault in format 7: flipped bits in index.db"]++
 		return bucket.Put(key, value)
 	})
-	r.tolerate(err)
-	if r.rng.IntN(2) == 0 {
-		r.restart()
+	if err == nil {
+		err = r.s.meta.db.Check(func() error { return nil })
+	}
+	if errors.Is(err, ErrReopen) || errors.Is(r.s.Err(), ErrReopen) {
+		r.s.Close()
+		r.disk.Killed()
+		must(r.t, requestRebuild(r.s.fs)) // Close may have met a planned fault
+		r.recover()
+	} else {
+		r.tolerate(err)
 	}
 }
 
@@ -210,7 +222,7 @@ func (r *run) resync() {
 		}
 	}
 	if err == nil {
-		err = r.s.Checkpoint(context.Background())
+		err = errors.Join(r.s.Checkpoint(context.Background()), r.s.Reclaim(context.Background()))
 	}
 	if r.excuses(err) {
 		r.recover()
@@ -219,7 +231,7 @@ func (r *run) resync() {
 	if r.disk.Struck() != "" { // the scrub may have missed a page
 		return
 	}
-	r.incomplete = false
+	r.incomplete, r.leaky = false, false
 	clear(r.trusted)
 	if left, failed := r.s.Incomplete(); len(left) > 0 || err != nil || failed != nil && !r.excuses(failed) {
 		r.errorf("copysets %v are incomplete after a resync: %v, %v", left, err, failed)

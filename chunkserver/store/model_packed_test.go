@@ -171,9 +171,7 @@ func (r *run) compareQueries() {
 	for _, v := range r.volumes {
 		from := chunk.Seq(r.rng.IntN(int(v.seq) + 1))
 		copyset, ranges := chunk.CopysetID(r.rng.IntN(modelChunks)), []chunk.Range{{From: from, To: from + chunk.Seq(r.rng.IntN(3))}}
-		if !r.leaky || r.fragile != "layers" { // otherwise it may list too many
-			same("Written", func(s *Store) (any, error) { return s.Written(copyset, v.id, ranges) })
-		}
+		same("Written", func(s *Store) (any, error) { return s.Written(copyset, v.id, ranges) })
 		same("Chunks", func(s *Store) (any, error) { return s.Chunks([]chunk.VolumeID{v.id}) })
 		same("Lacking", func(s *Store) (any, error) {
 			ops, err := s.Lacking(chunk.Ref{Volume: v.id, Index: uint32(copyset)}, v.listed())

@@ -164,7 +164,6 @@ type run struct {
 	rotting   bool         // blocks get damaged, and are repaired with what the twin has
 	forgetful bool         // index records get damaged, and are restored from the twin
 	crowded   bool         // others fill the disk, and take all file descriptors, now and then
-	fragile   string       // the bucket with chunks, or one of its secondary keys, that may get damaged
 	lagging   bool         // entries stay uncommitted for long
 	maxParts  int          // most whole parts in one write; they go to slots from some step on
 	converts  int          // one in so many steps starts the conversion to format 7; 0: none does
@@ -174,7 +173,7 @@ type run struct {
 	phase      phase
 	outage     bool // reads may fail until the next crash
 	incomplete bool // index records may be lost
-	leaky      bool // some were, so their blocks are never freed
+	leaky      bool // some were, and their blocks are not yet freed
 
 	last, commit [modelChunks]chunk.LSN
 	entries      [modelChunks]map[chunk.LSN]chunk.Entry
@@ -201,7 +200,6 @@ func runHistory(t *testing.T, seed uint64, length int, counts counts, data *stam
 		}
 	}()
 	r.rotting, r.forgetful, r.crowded = r.rng.IntN(4) == 0, r.rng.IntN(6) == 0, r.rng.IntN(3) == 0
-	r.fragile = []string{"chunks", "chunks", "chunks", "members", "relatives", "layers"}[r.rng.IntN(6)]
 	r.lagging = r.rng.IntN(8) == 0
 	r.maxParts = []int{0, 0, 0, 0, 1, 1, 1, 2}[r.rng.IntN(8)]
 	r.converts = []int{0, 1, 1, 1, 1, 1, 1, 1, 1, 2, 4, 4, 4, 8, 8, 16}[r.rng.IntN(16)]

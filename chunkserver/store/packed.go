@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -47,7 +46,11 @@ type packed struct {
 	smallWrites atomic.Bool // since the last checkpoint
 	busy        atomic.Bool // there were small writes since the last call of hasNeedless
 
+	compactedBlocks atomic.Uint64 // since Open
+
 	spares atomic.Int32 // free slots that may stay allocated, as of the last trim
+
+	reclaiming sync.Mutex // held by Reclaim
 
 	compacting   sync.Mutex
 	compacted    [2]chunk.Ref // the last candidate of each index.List; guarded by compacting
@@ -75,14 +78,18 @@ func openPacked(s *Store, create, readOnly bool) (_ *packed, err error) {
 		e.batch = math.MaxInt
 	}
 	if !create {
-		if file, err := s.fs.Open(indexDBFile); errors.Is(err, fs.ErrNotExist) {
-			return nil, missingFile(indexDBFile)
-		} else if err == nil {
-			file.Close()
+		if err := requireFile(s.fs, indexDBFile); err != nil {
+			return nil, err
 		}
 	}
-	if e.db, err = openMeta(s.fs, indexDBFile, s.format.store, readOnly); err != nil {
+	e.db, err = openMeta(s.fs, indexDBFile, s.format.store, readOnly)
+	if errors.Is(err, ErrDamaged) && !readOnly {
+		return nil, needsRebuild(err)
+	} else if err != nil {
 		return nil, err
+	}
+	if !readOnly {
+		e.db.db.Corrupt = needsRebuild
 	}
 	if e.pages, err = blockspace.Open(s.fs, indexFile, e.db.db, create, s.log); err != nil {
 		return nil, errors.Join(err, e.db.close())
@@ -91,13 +98,16 @@ func openPacked(s *Store, create, readOnly bool) (_ *packed, err error) {
 		return nil, errors.Join(err, e.pages.Close(), e.db.close())
 	}
 	e.index = index.New(e.db.db, e.data, e.pages, e.probe, s.opts.CacheBytes/2) // the garbage collector needs the rest
+	e.index.Corrupt = func(ref chunk.Ref) { s.record(corruptPage(ref)) }
 	e.buffer = writeback.New(e.data.Files)
 	return e, nil
 }
 
-// probe reads from the disk, to show whether it is reachable.
-func (e *packed) probe() error {
-	file, err := e.fs.Open(formatFile)
+func (e *packed) probe() error { return probeDisk(e.fs) }
+
+// probeDisk reads from the disk, to show whether it is reachable.
+func probeDisk(dir vfs.FS) error {
+	file, err := dir.Open(formatFile)
 	if err != nil {
 		return err
 	}
@@ -108,6 +118,7 @@ func (e *packed) probe() error {
 
 // startHelpers starts the goroutines that end when the store closes.
 func (e *packed) startHelpers() {
+	e.helpers.Go(e.runSalvage)
 	for range prefetchers {
 		e.helpers.Go(e.runPrefetches)
 	}
@@ -280,4 +291,9 @@ func (e *packed) measure() (vfs.Space, error) {
 		e.capacity(space.Free.With(e.reserve.Room()).Bytes)
 	}
 	return space, err
+}
+
+// stopOnCorruption makes corruption in the database stop the store. It must precede concurrent use.
+func (e *packed) stopOnCorruption() {
+	e.db.db.Corrupt = func(err error) error { return e.failOn(needsRebuild(err)) }
 }

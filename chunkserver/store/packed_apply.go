@@ -233,8 +233,8 @@ func (e *packed) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 		if missing := c.Data &^ c.Sent &^ c.Lost &^ shared.Data &^ entry.Data; missing != 0 {
 			return fmt.Errorf("%w: copy of %v omits blocks %x, which this replica does not have", ErrNotReady, c.Part, missing)
 		}
-		sent, lost := 0, c.LostSums
-		for j := range index.Each(c.Data) {
+		sent, unknown := 0, unknownBlocks(c)
+		for j := range index.Each(c.Data &^ unknown) {
 			switch bit := uint64(1) << j; {
 			case c.Sent&bit != 0 && placed != nil:
 				entry.Set(j, index.Location(placed[sent]), c.Sums[sent])
@@ -245,15 +245,23 @@ func (e *packed) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 			case shared.Data&bit != 0:
 				entry.Set(j, shared.Locations[j], shared.Sums[j])
 			case c.Lost&bit != 0:
-				if entry.Data&bit == 0 || entry.Sums[j] != lost[0] {
-					entry.Set(j, index.Missing+index.Location(j), lost[0])
+				sum := c.LostSums[bits.OnesCount64(c.Lost&(bit-1))]
+				if entry.Data&bit == 0 || entry.Sums[j] != sum {
+					entry.Set(j, index.Missing+index.Location(j), sum)
 				}
-				lost = lost[1:]
 				// Repair it when a replica that has it returns.
 				e.scrubber.markDamaged(chunk.LayerID{Ref: c.Ref, Seq: c.Seq}, int(c.Part.Part)*chunk.PartBlocks+j)
 			}
 		}
-		entry.Data, entry.Zero, entry.Lost = c.Data, c.Zero, false
+		if e.Whole(by.Copyset) == 0 { // the replica is stale
+			entry.Data, entry.Zero, entry.Lost = 0, 0, true
+		}
+		entry.Data = c.Data&^unknown | entry.Data&unknown
+		entry.Zero = c.Zero | entry.Zero&unknown
+		entry.Lost = entry.Lost && unknown != 0
+		if entry.Lost {
+			e.scrubber.markDamaged(chunk.LayerID{Ref: c.Ref}, -1)
+		}
 		return nil
 	})
 }

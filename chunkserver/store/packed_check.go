@@ -3,7 +3,6 @@ package store
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 
@@ -28,6 +27,9 @@ type storedBlock struct {
 }
 
 func (e *packed) check(ctx context.Context, report func(Finding), pace func(context.Context, int) error) error {
+	if err := e.db.db.Check(ctx.Err); err != nil {
+		return err
+	}
 	volumes, err := e.index.Volumes()
 	if err != nil {
 		return err
@@ -67,18 +69,20 @@ func (e *packed) checkChunk(ctx context.Context, ref chunk.Ref, report func(Find
 		}
 		return err
 	})
-	if unreadable != nil && !errors.Is(unreadable, ErrDamaged) {
+	if unreadable != nil && !isLost(unreadable) {
 		return unreadable
 	}
 	if err := e.checkBlocks(ctx, ref, batch, report, pace); err != nil || unreadable == nil {
 		return err
 	}
-	report(Finding{Ref: ref, Block: -1, Reason: unreadable.Error()})
-	err := e.change(func() error { return e.freeing(func() error { return e.index.Salvage(ref) }) })
-	if errors.Is(err, ErrDamaged) { // the chunk's directory
-		return nil
+	if err := e.salvage(ref); err != nil {
+		return err
 	}
-	return err
+	if lost, err := e.index.Lost(ref); err != nil || len(lost.Parts) == 0 {
+		return err
+	}
+	report(Finding{Ref: ref, Block: -1, Reason: unreadable.Error()})
+	return nil
 }
 
 // checkBlocks verifies blocks in order of address, with direct reads of up to 1 MiB. A block that
@@ -110,7 +114,7 @@ func (e *packed) checkBlocks(ctx context.Context, ref chunk.Ref, batch []storedB
 	}
 	for _, of := range slices.SortedFunc(maps.Keys(doubts), func(a, b chunk.Part) int { return cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.Part, b.Part)) }) {
 		_, _, wrong, err := e.readPart(of)
-		if err != nil && !errors.Is(err, errUnknownPart) {
+		if err != nil && !isLost(err) {
 			return err
 		}
 		for j := range index.Each(wrong & doubts[of]) {

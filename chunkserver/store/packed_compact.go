@@ -2,7 +2,6 @@ package store
 
 import (
 	"context"
-	"errors"
 	"math/bits"
 	"time"
 
@@ -59,7 +58,8 @@ func (e *packed) runCompaction() {
 	written, since, rate := e.journal.Written(), time.Now(), busyCompaction
 	idle := func() bool {
 		if elapsed := time.Since(since); elapsed > min(time.Second, e.opts.FreeEvery) {
-			if rate = idleCompaction; float64(e.journal.Written()-written) > busyCompaction*elapsed.Seconds() {
+			rate = idleCompaction
+			if float64(e.journal.Written()-written) > busyCompaction*elapsed.Seconds() {
 				rate = busyCompaction
 			}
 			written, since = e.journal.Written(), time.Now()
@@ -67,7 +67,8 @@ func (e *packed) runCompaction() {
 		return rate == idleCompaction
 	}
 	pace := func(bytes int) error {
-		if idle(); e.hurried.Load() > 0 {
+		idle()
+		if e.hurried.Load() > 0 {
 			return ctx.Err()
 		}
 		return sleep.For(ctx, time.Duration(bytes)*time.Second/time.Duration(rate))
@@ -103,7 +104,7 @@ func (e *packed) compactSome(idle bool, pace func(bytes int) error) (some bool, 
 		}
 		for i := range index.Each(c.Parts) {
 			moved, err := e.compactPart(c.Ref, i)
-			if err == nil || errors.Is(err, ErrDamaged) { // the scrub reports a corrupt record
+			if err == nil || isLost(err) { // runSalvage reports it
 				err = pace(moved * chunk.BlockSize)
 			}
 			if err != nil {
@@ -162,7 +163,8 @@ func (e *packed) compactPart(ref chunk.Ref, i int) (moved int, err error) {
 		entry := &entries[n]
 		for j := range index.Each(entry.Data) {
 			if a, stored := entry.Locations[j].Addr(); stored && counter.Count(a) <= 1 {
-				if movable[n] |= 1 << j; has>>j&1 == 0 {
+				movable[n] |= 1 << j
+				if has>>j&1 == 0 {
 					newest[j], gather = entry.Locations[j], gather|1<<j
 				}
 			}
@@ -185,7 +187,8 @@ func (e *packed) compactPart(ref chunk.Ref, i int) (moved int, err error) {
 	}
 	stale := false
 	err = e.change(func() error {
-		if stale = e.data.Epoch() != epoch; stale { // an equal location may hold another block by now
+		stale = e.data.Epoch() != epoch
+		if stale { // an equal location may hold another block by now
 			return nil
 		}
 		e.gathering = true
@@ -210,5 +213,6 @@ func (e *packed) compactPart(ref chunk.Ref, i int) (moved int, err error) {
 	if stale {
 		return e.compactPart(ref, i)
 	}
+	e.compactedBlocks.Add(uint64(moved))
 	return moved, err
 }

@@ -108,9 +108,9 @@ func (e *packed) Survey(ref chunk.Ref, trusted chunk.LSN) ([]chunk.LayerSurvey, 
 }
 
 func (e *packed) Digests(ref chunk.Ref) (digests []layer.Digest, err error) {
-	layers, complete, err := e.index.Survey(ref, math.MaxUint64)
-	if !complete {
-		return nil, fmt.Errorf("%w: some index records of chunk %v are corrupt", ErrDamaged, ref)
+	layers, unknown, err := e.index.Survey(ref, math.MaxUint64)
+	if unknown != 0 {
+		return nil, &LostError{Ref: ref, Parts: unknown}
 	}
 	for _, l := range layers {
 		digests = append(digests, layer.Digest{Seq: l.Seq, Digest: l.Digest})
@@ -128,9 +128,21 @@ func (e *packed) Lacks(op *chunk.Op) (lacking layer.Lack, err error) {
 	lacks, err := e.index.Lacks(op, false)
 	for _, lack := range lacks {
 		if lack.Unknown != 0 {
-			return layer.Lack{}, fmt.Errorf("%w: part %d of chunk %v depends on a corrupt index record", ErrDamaged, lack.Part, op.Ref)
+			return layer.Lack{}, e.lostSource(op)
 		}
 		lacking.Zeros[lack.Part] = lack.Blocks()
 	}
 	return lacking, err
+}
+
+// lostSource returns the LostError of a chunk on which a flatten depends.
+func (e *packed) lostSource(op *chunk.Op) error {
+	for _, view := range op.Views {
+		for _, volume := range volumesOf(view) {
+			if _, err := e.Digests(chunk.Ref{Volume: volume, Index: op.Ref.Index}); err != nil {
+				return err
+			}
+		}
+	}
+	return fmt.Errorf("%w: a source of chunk %v was repaired during the call", ErrNotReady, op.Ref)
 }

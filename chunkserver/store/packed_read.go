@@ -2,7 +2,6 @@ package store
 
 import (
 	"errors"
-	"fmt"
 	"math/bits"
 	"sync"
 	"sync/atomic"
@@ -92,7 +91,8 @@ func (e *packed) fill(p []byte, chunkIndex uint32, first int, blocks []index.Blo
 	intact := func(i int) bool { return chunk.Checksum(blockOf(p, i)) == blocks[i].Sum }
 	for i, n := 0, 0; i < len(blocks); i += n {
 		b := blocks[i]
-		switch n = 1; {
+		n = 1
+		switch {
 		case b.Volume == 0:
 			clear(blockOf(p, i))
 			continue
@@ -206,7 +206,8 @@ func (e *packed) readMainRuns(p []byte, first int, blocks []index.Block, inMemor
 func (e *packed) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *blockMap) {
 	for i, n := 0, 0; i < len(blocks); i += n {
 		a, stored := blocks[i].Location.Addr()
-		if n = 1; !stored || blocks[i].Volume == 0 || inMemory.has(i) || got.has(i) {
+		n = 1
+		if !stored || blocks[i].Volume == 0 || inMemory.has(i) || got.has(i) {
 			continue
 		}
 		for i+n < len(blocks) && !inMemory.has(i+n) && !got.has(i+n) && follows(blocks[i+n-1], blocks[i+n]) {
@@ -225,26 +226,49 @@ func (e *packed) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *b
 	}
 }
 
-// errUnknownPart means that the index cannot tell the state of a part.
-var errUnknownPart = errors.New("the state of the part is unknown")
-
-// entry returns a part of a layer, unless its record is lost or unreadable.
+// entry returns a part of a layer, or a LostError.
 func (e *packed) entry(of chunk.Part) (index.Entry, error) {
 	entry, err := e.index.Entry(of)
 	if err == nil && entry.Lost {
-		err = index.LostError(of)
-	}
-	if errors.Is(err, ErrDamaged) {
-		err = fmt.Errorf("%w: %w", errUnknownPart, err)
+		err = &LostError{Ref: of.Ref, Parts: 1 << of.Part}
 	}
 	return entry, err
 }
 
 func (e *packed) readPart(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
+	return e.readFrom(of, e.entry)
+}
+
+// readRemains is readPart for a lost record. It returns the blocks that were written since the loss,
+// and all others as wrong, with unknownSum.
+func (e *packed) readRemains(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
+	if err := e.salvage(of.Ref); err != nil {
+		return p, nil, 0, err
+	}
+	lost := false
+	p, content, wrong, err = e.readFrom(of, func(of chunk.Part) (index.Entry, error) {
+		entry, err := e.index.Entry(of)
+		lost = entry.Lost
+		return entry, err
+	})
+	if !lost {
+		return p, content, wrong, err
+	}
+	unknown := ^(p.Data | p.Zero)
+	for j := range index.Each(unknown) {
+		p.Sums[j] = unknownSum
+	}
+	p.Data |= unknown
+	return p, content, wrong | unknown, err
+}
+
+// readFrom reads the entry that lookup returns.
+func (e *packed) readFrom(of chunk.Part, lookup func(chunk.Part) (index.Entry, error)) (p layer.Part, content []byte, wrong uint64, err error) {
 	for stable := false; ; {
 		epoch := e.data.Epoch()
-		entry, err := e.entry(of)
-		if p = describe(&entry); err != nil || p.Data == 0 {
+		entry, err := lookup(of)
+		p = describe(&entry)
+		if err != nil || p.Data == 0 {
 			return p, nil, 0, err
 		}
 		if content == nil {
@@ -317,7 +341,8 @@ func (e *packed) startRead(ring *vfs.Ring, view *chunk.View, ref chunk.Ref, p []
 func (r *packedRead) start(ring *vfs.Ring, blocks []index.Block) bool {
 	var filled [maxAsyncBlocks]bool
 	for i, b := range blocks {
-		if filled[i] = b.Volume == 0; filled[i] {
+		filled[i] = b.Volume == 0
+		if filled[i] {
 			clear(blockOf(r.p, i))
 			continue
 		}
@@ -327,7 +352,8 @@ func (r *packedRead) start(ring *vfs.Ring, blocks []index.Block) bool {
 		}
 	}
 	for i, n := 0, 0; i < len(blocks); i += n {
-		if n = 1; filled[i] {
+		n = 1
+		if filled[i] {
 			continue
 		}
 		for i+n < len(blocks) && !filled[i+n] && follows(blocks[i+n-1], blocks[i+n]) {

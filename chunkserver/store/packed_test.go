@@ -509,6 +509,11 @@ func TestCorruptIndexPage(t *testing.T) {
 			if used := r.packed.Load().data.Usage().Used; used != 9 {
 				t.Errorf("%d blocks are counted, want 7 and the 2 of the lost record", used)
 			}
+			must(t, r.Reclaim(t.Context()))
+			if used := r.packed.Load().data.Usage().Used; used != 7 {
+				t.Errorf("%d blocks are counted after Reclaim, want 7", used)
+			}
+			r.expectSound()
 		})
 	}
 }
@@ -522,9 +527,12 @@ func TestLostDirectoryIsDetected(t *testing.T) {
 	r.save()
 	dropKey(t, r.Store, "chunks", []byte{0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0})
 	r.reopen()
-	err := r.ReadAt(chunk.NewView(2, chunk.NewLineage(), frozen(1, 1, nil)), clone, make([]byte, chunk.BlockSize), 0)
-	if !errors.Is(err, ErrDamaged) {
-		t.Errorf("read = %v", err)
+	for _, want := range []error{ErrReopen, ErrDamaged} {
+		err := r.ReadAt(chunk.NewView(2, chunk.NewLineage(), frozen(1, 1, nil)), clone, make([]byte, chunk.BlockSize), 0)
+		if !errors.Is(err, want) {
+			t.Errorf("read = %v, want %v", err, want)
+		}
+		r.reopen()
 	}
 	r.apply(writeOp(clone, 2, 1, stamped(3, 1))) // does not stop the store
 	r.reopen()

@@ -2,7 +2,6 @@ package store
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/bits"
 
@@ -107,7 +106,7 @@ func (s *Store) Survey(copyset chunk.CopysetID, after chunk.Ref, limit int, trus
 // Outline summarizes a part. Corrupt blocks count as absent.
 func (s *Store) Outline(of chunk.Part) (chunk.Outline, error) {
 	p, content, wrong, err := s.readPart(of)
-	if errors.Is(err, errUnknownPart) { // equal to no part, so that the primary sends its own
+	if isLost(err) { // equal to no part, so that the primary sends its own
 		return chunk.Outline{Data: 1, Hashes: make([]chunk.Hash, 1)}, nil
 	}
 	if err != nil {
@@ -141,10 +140,13 @@ func (s *Store) Differ(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, e
 	return c, differs, nil
 }
 
-// Remains is like Differ, for a part whose corrupt blocks no replica can repair. It marks them as
-// lost in the Copy.
+// Remains is like Differ, for a part whose corrupt blocks or lost record no replica can repair. It
+// marks the blocks as lost in the Copy, with checksum 0 if that is unknown too.
 func (s *Store) Remains(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, error) {
 	p, content, wrong, err := s.readPart(of)
+	if isLost(err) {
+		p, content, wrong, err = s.packed.Load().readRemains(of)
+	}
 	if err != nil {
 		return chunk.Copy{}, false, err
 	}
@@ -157,12 +159,12 @@ func difference(of chunk.Part, p layer.Part, content []byte, lost uint64, theirs
 	c = chunk.Copy{Part: of, Data: p.Data, Zero: p.Zero, Lost: lost}
 	for m := p.Data; m != 0; m &= m - 1 {
 		in := bits.TrailingZeros64(m)
-		bit, block := uint64(1)<<in, blockOf(content, in)
+		bit := uint64(1) << in
 		if lost&bit != 0 {
 			c.LostSums = append(c.LostSums, p.Sums[in])
 			continue
 		}
-		if theirs.Data&bit != 0 && theirs.Hashes[bits.OnesCount64(theirs.Data&(bit-1))] == chunk.HashBlock(block) {
+		if theirs.Data&bit != 0 && theirs.Hashes[bits.OnesCount64(theirs.Data&(bit-1))] == chunk.HashBlock(blockOf(content, in)) {
 			continue
 		}
 		c.Sent |= bit

@@ -141,6 +141,11 @@ func (s *scrubber) begin() {
 
 // scrub runs the current pass to its end. Volumes created meanwhile wait for the next pass.
 func (s *Store) scrub(ctx context.Context) error {
+	if e := s.packed.Load(); e != nil {
+		if err := e.db.db.Check(ctx.Err); err != nil {
+			return err
+		}
+	}
 	volumes, err := s.Volumes()
 	if err != nil {
 		return err
@@ -178,12 +183,17 @@ func (s *Store) scrub(ctx context.Context) error {
 	return s.saveDamage()
 }
 
-// damage logs, records and reports a finding of the scrub.
+// damage records and reports a finding of the scrub.
 func (s *Store) damage(f Finding) {
+	s.record(f)
+	s.notify(f)
+}
+
+// record logs and counts a finding, and makes the disk suspect.
+func (s *Store) record(f Finding) {
 	s.log.Error("damage found", "where", f)
 	s.scrubber.note(func(at *Scrub) { at.Damaged++ })
 	s.scrubber.markDamaged(chunk.LayerID{Ref: f.Ref, Seq: f.Seq}, f.Block)
-	s.notify(f)
 }
 
 // notify passes a finding to Options.Damaged, which attempts a repair.
@@ -196,6 +206,10 @@ func (s *Store) notify(f Finding) {
 // retry attempts the outstanding repairs again, if their backoff has expired.
 func (s *Store) retry(ctx context.Context) error {
 	for _, b := range s.scrubber.due() {
+		if b.block < 0 {
+			_, _ = s.Lost(b.layer.Ref) // forgets the chunk if a copy has restored it
+			continue
+		}
 		_, err := s.Block(b.layer.Ref, b.layer.Seq, b.block)
 		var damage *DamageError
 		switch {

@@ -185,6 +185,22 @@ func open(opts Options) (*Store, error) {
 			return nil, err
 		}
 	}
+	s, err := openFiles(opts, fs, held, f)
+	if !errors.Is(err, ErrReopen) {
+		return s, err
+	}
+	opts.Log.Error("cannot use the database", "err", err)
+	if err := requestRebuild(fs); err != nil {
+		return nil, err
+	}
+	return openFiles(opts, fs, held, f)
+}
+
+// openFiles opens and starts the store in an existing directory.
+func openFiles(opts Options, fs *vfs.Patient, held *vfs.Reserve, f format) (*Store, error) {
+	if err := rebuildIfRequested(fs, held, f, opts.Log); err != nil {
+		return nil, err
+	}
 	s, err := newStore(opts, held, f, false)
 	if err != nil {
 		return nil, err
@@ -278,6 +294,11 @@ func (s *Store) start() error {
 	if err != nil {
 		return err
 	}
+	if !s.meta.plain {
+		if err := s.saving(s.meta.updateMirror); err != nil {
+			return err
+		}
+	}
 	s.scrubber.state = saved.scrub
 	s.scrubber.damage.restore(saved.damage)
 	if err := s.recover(saved); err != nil {
@@ -287,6 +308,9 @@ func (s *Store) start() error {
 		s.scrubber.state.Next = chunk.Ref{} // restart the pass
 	}
 	s.fillReserve()
+	if e := s.packed.Load(); e != nil {
+		e.stopOnCorruption()
+	}
 	s.pipeline.Go(s.process)
 	s.helpers.Go(s.runCheckpoints)
 	s.helpers.Go(s.runConversion)
@@ -316,6 +340,9 @@ func (s *Store) close() error {
 	var err error
 	if s.failure() == nil {
 		err = s.checkpoint(true)
+	}
+	if errors.Is(s.failure(), ErrReopen) {
+		err = errors.Join(err, requestRebuild(s.fs))
 	}
 	s.cause.CompareAndSwap(nil, &errClosed)
 	return errors.Join(err, s.journal.Close(), s.closeEngines(), s.unlock())
@@ -444,8 +471,8 @@ func stopped(err error) error {
 	return fmt.Errorf("%w: %w", ErrStopped, err)
 }
 
-// Failed returns a channel that is closed when a write or fsync has failed. After that, only
-// acknowledged data can be relied on.
+// Failed returns a channel that is closed when a write or fsync has failed, or with [ErrReopen]. After
+// that, only acknowledged data can be relied on.
 func (s *Store) Failed() <-chan struct{} { return s.failed }
 
 // Err returns nil while the store works. After a failure or Close, it returns the cause wrapped in

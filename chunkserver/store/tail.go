@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/journal"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
 // Copysets returns the state of every known copyset as of Open, in order of ID. The caller owns the
@@ -73,4 +75,29 @@ const maxKept = 4
 func (s *Store) keepTails() error {
 	last := s.journal.Last()
 	return s.journal.Keep(s.histories.before(last - min(maxKept, last)))
+}
+
+// savedTailSlots returns the slots of the entries that were uncommitted at a checkpoint. It reads the
+// whole journal, and fails if that is corrupt.
+func savedTailSlots(j *journal.Journal, saved *capture) (map[slots.ID]struct{}, error) {
+	hs := newHistories()
+	hs.restore(saved.copysets)
+	_, err := j.Replay(saved.start(), func(r *journal.Record, executed bool) error {
+		if executed {
+			hs.retained(r)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	hs.trim()
+	for _, h := range hs.byID {
+		for i := range h.tail {
+			if _, h.tail[i].slots, err = j.Entry(h.tail[i].at); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return hs.sent(), nil
 }

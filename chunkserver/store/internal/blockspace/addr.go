@@ -16,8 +16,8 @@
 //     it ([Space.Overwritable]).
 //   - [Space.Epoch] changes before a block can be reused, so a reader can detect that race.
 //   - Holes are punched only on request ([Space.PunchHoles]), because that fragments the file.
-//   - A region whose counts are corrupt or contradict a reference is doubtful. None of its blocks
-//     is allocated or punched again.
+//   - A region whose counts contradict a reference is doubtful. None of its blocks is allocated or
+//     punched again.
 package blockspace
 
 import (

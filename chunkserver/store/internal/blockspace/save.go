@@ -13,7 +13,6 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
@@ -39,7 +38,7 @@ func key(n int) []byte { return binary.BigEndian.AppendUint32(nil, uint32(n)) }
 
 // Open opens the space whose first file is called name. If create is set, db must not have the
 // space yet, and the file is created unless it exists.
-func Open(dir vfs.FS, name string, db *bolt.DB, create bool, log *slog.Logger) (*Space, error) {
+func Open(dir vfs.FS, name string, db *kv.DB, create bool, log *slog.Logger) (*Space, error) {
 	s := &Space{
 		Files: newFiles(dir, name), db: db, log: log,
 		countBucket: kv.Bucket(name + ".counts"), summaryBucket: kv.Bucket(name + ".summary"),
@@ -85,18 +84,17 @@ func (s *Space) Measure() error {
 
 func (s *Space) restore(tx *bbolt.Tx) error {
 	le := binary.LittleEndian
-	state, err := s.summaryBucket.Get(tx, keyState)
+	state := s.summaryBucket.Get(tx, keyState)
 	if state == nil {
-		return cmp.Or(err, s.summaryBucket.Damaged(keyState))
+		s.summaryBucket.Abort(keyState)
 	}
 	s.saved, s.totals = int(le.Uint64(state)), totals{int64(le.Uint64(state[8:])), int64(le.Uint64(state[16:]))}
 	s.extend(s.saved - 1)
 	for first := 0; first < s.saved; first += groupRegions {
-		group, err := s.summaryBucket.Get(tx, key(first/groupRegions))
+		group := s.summaryBucket.Get(tx, key(first/groupRegions))
 		for n := first; n < min(first+groupRegions, s.saved); n++ {
 			if len(group) < summaryLen {
-				s.doubt(n, cmp.Or(err, s.summaryBucket.Damaged(key(first/groupRegions))))
-				continue
+				s.summaryBucket.Abort(key(first / groupRegions))
 			}
 			r := &s.regions[n]
 			r.summary = summary{le.Uint64(group), le.Uint16(group[8:]), group[10]&flagDoubtful != 0, group[10]&flagExclusive != 0}
@@ -119,15 +117,14 @@ func (s *Space) pin(slot slots.ID) {
 }
 
 // load returns the counts of region n, which has the given summary.
-func (s *Space) load(tx *bbolt.Tx, n int, saved summary) (*counts, error) {
-	value, err := s.countBucket.Get(tx, key(n))
-	switch {
-	case value != nil:
-		return decodeCounts(value), nil
-	case err == nil && saved.free == all:
-		return new(counts), nil
+func (s *Space) load(tx *bbolt.Tx, n int, saved summary) *counts {
+	if value := s.countBucket.Get(tx, key(n)); value != nil {
+		return decodeCounts(value)
 	}
-	return nil, cmp.Or(err, s.countBucket.Damaged(key(n)))
+	if saved.free != all && !saved.doubtful {
+		s.countBucket.Abort(key(n))
+	}
+	return new(counts)
 }
 
 // An Update changes the reference counts in a checkpoint. Only one may be in progress.
@@ -198,11 +195,7 @@ func (s *Space) saveRegion(tx *bbolt.Tx, u *Update, n int, added, removed []exte
 	}
 	old := s.regions[n].summary
 	s.mu.Unlock()
-	c, doubt := s.load(tx, n, old)
-	if doubt != nil {
-		s.Doubt(First(slotOf(n, 0)), doubt)
-		return nil
-	}
+	c := s.load(tx, n, old)
 	_, before := c.summarize()
 	for _, e := range added {
 		u.Sharing = u.Sharing || c.used(int(e.slot%regionSlots))&e.blocks != 0
@@ -282,6 +275,9 @@ func (s *Space) Saved(u *Update) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.saved, s.totals, s.fillable = u.saved, u.totals, nil
+	if s.marking != nil {
+		s.marking.addAll(u.Changes.added)
+	}
 	for n, now := range u.regions {
 		if r := &s.regions[n]; !r.doubtful {
 			r.summary, r.punched = now.summary, false

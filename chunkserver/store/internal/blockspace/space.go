@@ -9,7 +9,6 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
@@ -19,7 +18,7 @@ import (
 // counts of single blocks from the database. It is safe for concurrent use.
 type Space struct {
 	*Files
-	db                         *bolt.DB
+	db                         *kv.DB
 	log                        *slog.Logger
 	countBucket, summaryBucket kv.Bucket
 	truncated                  bool
@@ -41,6 +40,7 @@ type Space struct {
 	filling   int                   // the region whose holes are filled next
 	fillable  []extent              // its saved holes that are yet to be visited, or nil if they are not loaded
 	claimed   bool                  // a slot was claimed since the last Trim
+	marking   *Audit                // see Mark
 	untrimmed bool                  // there may be spare slots
 }
 
@@ -258,14 +258,10 @@ func (s *Space) setUnfilled(r *region, holes uint16) {
 
 // read returns the saved counts of region n.
 func (s *Space) read(n int, saved summary) (c *counts, err error) {
-	var unreadable error // not returned to the database, which would consider itself corrupt
 	err = s.db.View(func(tx *bbolt.Tx) error {
-		c, unreadable = s.load(tx, n, saved)
+		c = s.load(tx, n, saved)
 		return nil
 	})
-	if err == nil {
-		err = unreadable
-	}
 	return c, err
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
@@ -31,8 +32,9 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{t: t, disk: vfstest.NewDisk()}
-	db, err := bolt.Open("db", 0o600, &bbolt.Options{OpenFile: func(name string, _ int, _ os.FileMode) (*os.File, error) { return f.disk.Database(name) }})
+	file, err := bolt.Open("db", 0o600, &bbolt.Options{OpenFile: func(name string, _ int, _ os.FileMode) (*os.File, error) { return f.disk.Database(name) }})
 	must(t, err)
+	db := &kv.DB{DB: file}
 	t.Cleanup(func() { db.Close() })
 	f.Space, err = Open(f.disk, "data", db, true, slog.New(slog.DiscardHandler))
 	must(t, err)

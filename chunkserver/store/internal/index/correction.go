@@ -30,7 +30,7 @@ func correctionKey(s shard, index uint32) []byte { return be.AppendUint32(s.key(
 
 // savedTurns returns the turns for which a volume's corrections are computed.
 func savedTurns(tx *bbolt.Tx, volume chunk.VolumeID) (turns []space.Turn) {
-	for b, _ := bucketTurns.Get(tx, volumeKey(volume)); len(b) > 0; b = b[16:] {
+	for b := bucketTurns.Get(tx, volumeKey(volume)); len(b) > 0; b = b[16:] {
 		turns = append(turns, space.Turn{At: chunk.Seq(le.Uint64(b)), After: chunk.Seq(le.Uint64(b[8:]))})
 	}
 	return turns
@@ -75,7 +75,8 @@ func (u *Capture) markStale(tx *bbolt.Tx) error {
 	)
 	u.stale = make(map[shard]bool)
 	mark := func(s shard, index uint32) {
-		if u.stale[s] = true; !bucketStale.Has(tx, correctionKey(s, index)) {
+		u.stale[s] = true
+		if !bucketStale.Has(tx, correctionKey(s, index)) {
 			b.mark(bucketStale, correctionKey(s, index), true)
 		}
 	}
@@ -89,18 +90,20 @@ func (u *Capture) markStale(tx *bbolt.Tx) error {
 		if corrected || c.hasLayerIn(branches) {
 			mark(c.shard(), c.ref.Index)
 		}
-		if (u.data.Sharing || u.derived) && (c.linked || c.released && (corrected || bucketStale.Has(tx, key))) {
+		if u.data.Sharing && (c.linked || c.released && (corrected || bucketStale.Has(tx, key))) {
 			columns[[2]uint32{uint32(c.copyset), c.ref.Index}] = true
 		}
 	}
+	if u.swept && u.data.Sharing {
+		markCorrections(tx, mark)
+	}
 	for column := range columns {
 		prefix := be.AppendUint32(nil, column[1])
-		_ = bucketRelatives.Each(tx, prefix, prefix, func(key, value []byte) bool { // a corrupt key only leaves figures stale
+		for key, value := range bucketRelatives.All(tx, prefix, prefix) {
 			if le.Uint32(value) == column[0] {
 				mark(shard{chunk.VolumeID(be.Uint64(key[4:])), chunk.CopysetID(column[0])}, column[1])
 			}
-			return true
-		})
+		}
 	}
 	return b.apply(tx)
 }
@@ -108,9 +111,7 @@ func (u *Capture) markStale(tx *bbolt.Tx) error {
 // correction computes a chunk's correction from its current records.
 func (t *Table) correction(ref chunk.Ref, turns []space.Turn, owners *blockspace.Counter) (space.Lives, error) {
 	s, err := t.snapshot(ref)
-	if errors.Is(err, chunk.ErrDamaged) {
-		return nil, nil
-	} else if err != nil {
+	if err != nil {
 		return nil, err
 	}
 	// An unsaved release is not in the result, so markStale could not tell that the block was shared.
@@ -175,10 +176,11 @@ func (t *Table) recountShard(r *recount, s shard, turns []space.Turn, from uint3
 	owners := t.data.Counter()
 	for {
 		var keys, saved [][]byte
-		err := t.view(func(tx *bbolt.Tx) error {
-			for key := range bucketStale.Keys(tx, s.key(), correctionKey(s, from)) {
-				value, _ := bucketCorrections.Get(tx, key)
-				if keys, saved = append(keys, bytes.Clone(key)), append(saved, bytes.Clone(value)); len(keys) == staleBatch {
+		err := t.db.View(func(tx *bbolt.Tx) error {
+			for key := range bucketStale.All(tx, s.key(), correctionKey(s, from)) {
+				keys = append(keys, bytes.Clone(key))
+				saved = append(saved, bytes.Clone(bucketCorrections.Get(tx, key)))
+				if len(keys) == staleBatch {
 					break
 				}
 			}
@@ -188,10 +190,8 @@ func (t *Table) recountShard(r *recount, s shard, turns []space.Turn, from uint3
 			return from, false, err
 		}
 		for i, key := range keys {
-			if len(key) != shardKeyLen+4 {
-				continue
-			}
-			if from = be.Uint32(key[shardKeyLen:]); len(r.batch) > 0 && time.Now().After(deadline) {
+			from = be.Uint32(key[shardKeyLen:])
+			if len(r.batch) > 0 && time.Now().After(deadline) {
 				return from, false, nil
 			}
 			now, err := t.correction(chunk.Ref{Volume: s.volume, Index: from}, turns, owners)
@@ -209,7 +209,8 @@ func (t *Table) recountShard(r *recount, s shard, turns []space.Turn, from uint3
 				r.set(bucketCorrections, key, value)
 			}
 		}
-		if from++; len(keys) < staleBatch || from == 0 {
+		from++
+		if len(keys) < staleBatch || from == 0 {
 			return 0, true, nil
 		}
 	}

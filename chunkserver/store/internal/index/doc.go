@@ -18,9 +18,9 @@
 //   - A changed chunk stays in memory until a checkpoint has saved it.
 //   - A directory holds the checksum of each of its pages, so a lost or misdirected write of a page
 //     is detected like a flipped bit. Values in bbolt have checksums too (package kv).
-//   - The entries of a corrupt page become lost. A view cannot read through a lost entry, surveys
-//     report it as fresh, and its blocks are never freed. A corrupt directory makes all entries of
-//     its chunk lost (recoverDirectory).
+//   - The entries of a corrupt page become lost (lost.go). A view cannot read through a lost entry,
+//     and surveys report it as fresh. Its blocks stay allocated until a [Reclaim].
+//   - Corruption in bbolt fails the call that finds it. The database is then rebuilt (rebuild.go).
 //   - A read error costs a page only if the device is otherwise readable ([blockspace.Diagnose]).
 //   - Reference counts change in the transaction that saves the references.
 //

@@ -2,7 +2,6 @@ package index
 
 import (
 	"cmp"
-	"errors"
 	"math/bits"
 	"slices"
 
@@ -77,45 +76,14 @@ func (t *Table) editable(ref chunk.Ref, i int) (part, error) {
 		return p, nil
 	}
 	t.stalls.Add(1)
-	if p, err = t.lookup(ref, i, true); !errors.Is(err, errPage) {
+	p, err = t.lookup(ref, i, true)
+	if !isLost(err) {
 		return p, err
 	}
-	if err := t.lose(ref, i); err != nil {
+	if err := t.Salvage(ref); err != nil {
 		return part{}, err
 	}
 	return t.lookup(ref, i, true)
-}
-
-// lose gives up the page that holds a part. The blocks of its entries are never freed.
-func (t *Table) lose(ref chunk.Ref, i int) error {
-	c, err := t.lock(ref, true)
-	if err != nil {
-		return err
-	}
-	defer t.unlock()
-	for _, p := range c.pages {
-		if lost := p.live &^ c.edited; lost>>i&1 != 0 {
-			for j := range c.layers {
-				c.layers[j].lost |= c.layers[j].parts & lost
-			}
-			for j := range Each(lost) {
-				t.put(c, j, record{})
-			}
-			c.hasLost = true
-			t.freeing.Store(true)
-		}
-	}
-	return nil
-}
-
-// Salvage marks the entries in the corrupt pages of a chunk as lost.
-func (t *Table) Salvage(ref chunk.Ref) error {
-	for i := range chunk.Parts {
-		if _, err := t.editable(ref, i); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // open decodes the entries of some layers, newest first, for commit.
@@ -132,91 +100,145 @@ func (t *Table) open(p *part, seqs ...chunk.Seq) []Entry {
 	return t.scratch
 }
 
-// commit stores the entries that open returned for record old, and counts their references.
+// commit stores the entries that open returned for record old.
 func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Stamp, why cause) error {
 	c, err := t.lock(ref, true)
 	if err != nil {
 		return err
 	}
 	defer t.unlock()
-	var blocks, unmoved int64
-	var positions uint64 // at which a block has appeared or gone
-	changed, released, removals := why != relocating, false, t.references.Removals()
-	for n := range entries {
-		was, e := &t.before[n], &entries[n]
-		blocks += int64(bits.OnesCount64(e.Data) - bits.OnesCount64(was.Data))
-		positions |= (was.Data ^ e.Data) | (was.Zero ^ e.Zero)
-		buffered := false
-		for j := range Each(was.Data | e.Data) {
-			had, has := was.Data>>j&1 != 0, e.Data>>j&1 != 0
-			if had && has && was.Locations[j] == e.Locations[j] {
-				continue
-			}
-			changed = true
-			if had {
-				unmoved -= count(was.Locations[j], t.references.Remove)
-				released = released || was.Locations[j] < Missing
-			}
-			if has {
-				unmoved += count(e.Locations[j], t.references.Add)
-				buffered = buffered || e.Locations[j] >= Buffered
-			}
-		}
-		if buffered {
-			t.buffered = append(t.buffered, chunk.Part{Ref: ref, Seq: e.Seq, Part: uint8(i)})
-		}
-		if why == purging || why != relocating && e.empty() {
-			t.removalsAt(ref.Index).Add(1)
-		}
-		e.LSN, e.Lost = max(e.LSN, by.LSN), e.Lost && e.Data|e.Zero != all
-	}
-	if !changed {
+	e := t.countReferences(entries)
+	t.listBuffered(ref, i, entries)
+	if why == relocating && !e.moved {
 		return nil
 	}
-	if released || unmoved < 0 {
-		t.dirtyBytes.Add(int64(t.references.Removals()-removals) * 16)
-		t.freeing.Store(true)
-		c.released = true
-	}
-	t.unmoved.Add(unmoved)
-	if why == inheriting || unmoved < 0 {
-		c.linked = true
-		t.linking.Store(true)
-	}
+	t.stampEntries(ref, entries, by, why)
+	t.markSharing(c, e, why)
 	now := old.with(entries, &t.arena)
 	t.put(c, i, now)
 	t.arenaBytes.Store(t.arena.allocated)
-	if why == relocating {
-		if unmoved < 0 { // layer files scatter a part too
-			c.purged |= 1 << i
-		}
-		return nil
+	c.markForCompaction(i, e, why)
+	if why != relocating {
+		t.updateDirectory(c, i, entries, e.blocks, by, why)
+		t.countLifetimes(c, old, now, e.positions)
 	}
+	return nil
+}
+
+// An effect summarizes the difference between the entries of a commit and their earlier state.
+type effect struct {
+	blocks    int64  // change in the number of blocks with data
+	unmoved   int64  // the same for those in layer files
+	positions uint64 // at which a block has appeared or gone
+	moved     bool   // some location is new or gone
+	released  bool   // an address has lost a reference
+}
+
+// countReferences records the references that entries add and remove.
+func (t *Table) countReferences(entries []Entry) (e effect) {
+	removals := t.references.Removals()
+	for n := range entries {
+		was, now := &t.before[n], &entries[n]
+		e.blocks += int64(bits.OnesCount64(now.Data) - bits.OnesCount64(was.Data))
+		e.positions |= (was.Data ^ now.Data) | (was.Zero ^ now.Zero)
+		for j := range Each(was.Data | now.Data) {
+			had, has := was.Data>>j&1 != 0, now.Data>>j&1 != 0
+			if had && has && was.Locations[j] == now.Locations[j] {
+				continue
+			}
+			e.moved = true
+			if had {
+				e.unmoved -= count(was.Locations[j], t.references.Remove)
+				e.released = e.released || was.Locations[j] < Missing
+			}
+			if has {
+				e.unmoved += count(now.Locations[j], t.references.Add)
+			}
+		}
+	}
+	t.dirtyBytes.Add(int64(t.references.Removals()-removals) * removalBytes)
+	t.unmoved.Add(e.unmoved)
+	return e
+}
+
+// removalBytes is the memory that blockspace.Changes takes for one removal.
+const removalBytes = 16
+
+// listBuffered lists the entries that have gained a Buffered location, for Settle.
+func (t *Table) listBuffered(ref chunk.Ref, i int, entries []Entry) {
+	for n := range entries {
+		was, now := &t.before[n], &entries[n]
+		for j := range Each(now.Data) {
+			if at := now.Locations[j]; at >= Buffered && (was.Data>>j&1 == 0 || was.Locations[j] != at) {
+				t.buffered = append(t.buffered, chunk.Part{Ref: ref, Seq: now.Seq, Part: uint8(i)})
+				break
+			}
+		}
+	}
+}
+
+// stampEntries sets the LSN of entries, and announces removals to concurrent lookups. An entry with
+// all its blocks is no longer lost.
+func (t *Table) stampEntries(ref chunk.Ref, entries []Entry, by Stamp, why cause) {
+	for n := range entries {
+		e := &entries[n]
+		if why == purging || why != relocating && e.empty() {
+			t.removalsAt(ref.Index).Add(1)
+		}
+		e.LSN = max(e.LSN, by.LSN)
+		e.Lost = e.Lost && e.Data|e.Zero != all
+	}
+}
+
+// markSharing records that c may have begun or ceased to share blocks. Blocks that leave a layer
+// file may have been shared through hard links.
+func (t *Table) markSharing(c *state, e effect, why cause) {
+	if e.released || e.unmoved < 0 {
+		c.released = true
+		t.freeing.Store(true)
+	}
+	if why == inheriting || e.unmoved < 0 {
+		c.linked = true
+		t.linking.Store(true)
+	}
+}
+
+// markForCompaction makes the next checkpoint examine part i.
+func (c *state) markForCompaction(i int, e effect, why cause) {
+	switch {
+	case why == purging, why == relocating && e.unmoved < 0: // layer files scatter a part too
+		c.purged |= 1 << i
+	case why != relocating:
+		c.written |= 1 << i
+	}
+}
+
+// updateDirectory records the entries of part i in the directory of c, which gains blocks.
+func (t *Table) updateDirectory(c *state, i int, entries []Entry, blocks int64, by Stamp, why cause) {
 	c.copyset, c.lsn = by.Copyset, max(c.lsn, by.LSN)
 	for n := range entries {
 		c.setPart(i, &entries[n])
 		c.hasLost = c.hasLost || entries[n].Lost
 	}
 	if len(c.layers) == 0 {
-		blocks, c.inherits = -c.blocks, false // includes the blocks of lost entries
+		blocks, c.inherits = -c.blocks, false // 0.3.0 also counted the blocks of lost entries
 	}
+	c.inherits = c.inherits || why == inheriting
 	c.blocks += blocks
 	t.blocks.Add(blocks)
-	if why == purging {
-		c.purged |= 1 << i
-	} else {
-		c.written |= 1 << i
-		c.inherits = c.inherits || why == inheriting
+}
+
+// countLifetimes updates the space counts of c for a record that has changed at some positions.
+func (t *Table) countLifetimes(c *state, old, now record, positions uint64) {
+	if positions == 0 {
+		return
 	}
-	if positions != 0 {
-		d := t.counts.of(&c.version)
-		cells := len(d.blocks)
-		d.count(old, positions, -1)
-		d.count(now, positions, 1)
-		t.dirtyBytes.Add(int64(len(d.blocks)-cells) * deltaCellBytes)
-		t.alter(ref.Volume)
-	}
-	return nil
+	d := t.counts.of(&c.version)
+	cells := len(d.blocks)
+	d.count(old, positions, -1)
+	d.count(now, positions, 1)
+	t.dirtyBytes.Add(int64(len(d.blocks)-cells) * deltaCellBytes)
+	t.alter(c.ref.Volume)
 }
 
 // count passes a location in the data space to fn. It returns 1 for a location in a layer file.

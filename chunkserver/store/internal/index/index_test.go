@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -26,8 +27,9 @@ func must(t *testing.T, err error) {
 // newTable returns a Table that caches nothing.
 func newTable(t *testing.T) *Table {
 	disk, log := vfstest.NewDisk(), slog.New(slog.DiscardHandler)
-	db, err := bolt.Open("db", 0o600, &bbolt.Options{OpenFile: func(name string, _ int, _ os.FileMode) (*os.File, error) { return disk.Database(name) }})
+	file, err := bolt.Open("db", 0o600, &bbolt.Options{OpenFile: func(name string, _ int, _ os.FileMode) (*os.File, error) { return disk.Database(name) }})
 	must(t, err)
+	db := &kv.DB{DB: file}
 	t.Cleanup(func() { db.Close() })
 	data, err := blockspace.Open(disk, "data", db, true, log)
 	must(t, err)

@@ -34,11 +34,8 @@ func (t *Table) chunksFrom(volume chunk.VolumeID, from uint32, until uint64, lim
 	unsaved := t.unsavedIn(volume, func(c *state) bool { return len(c.layers) > 0 })
 	start := chunkKey(chunk.Ref{Volume: volume, Index: from})
 	next = until
-	err = t.view(func(tx *bbolt.Tx) error {
-		for key := range bucketChunks.Keys(tx, start[:8], start) { // a corrupt directory does not end the list
-			if len(key) != len(start) {
-				continue
-			}
+	err = t.db.View(func(tx *bbolt.Tx) error {
+		for key := range bucketChunks.All(tx, start[:8], start) {
 			index := be.Uint32(key[8:])
 			if uint64(index) >= until || len(indices) == limit {
 				next = min(until, uint64(index))
@@ -108,15 +105,13 @@ func (t *Table) Volumes() (volumes []chunk.VolumeID, err error) {
 	t.mu.Lock()
 	candidates := slices.Collect(maps.Keys(t.unsaved))
 	t.mu.Unlock()
-	err = t.view(func(tx *bbolt.Tx) error {
+	err = t.db.View(func(tx *bbolt.Tx) error {
 		for next, found := chunk.VolumeID(0), true; found; next++ {
 			found = false
-			for key := range bucketChunks.Keys(tx, nil, volumeKey(next)) {
-				if len(key) >= 8 {
-					next = chunk.VolumeID(be.Uint64(key))
-					candidates, found = append(candidates, next), next < math.MaxUint64
-					break
-				}
+			for key := range bucketChunks.All(tx, nil, volumeKey(next)) {
+				next = chunk.VolumeID(be.Uint64(key))
+				candidates, found = append(candidates, next), next < math.MaxUint64
+				break
 			}
 		}
 		return nil
@@ -152,9 +147,8 @@ func (d *directory) member(now int64) member {
 	return member{d.lsn, lost != 0, now}
 }
 
-// members returns, in order, up to limit chunks of a copyset that follow after and satisfy is. If
-// the list is not intact, it includes all existing chunks, which it finds in bucketRelatives.
-func (t *Table) members(copyset chunk.CopysetID, after chunk.Ref, limit int, is func(member) bool) (refs []chunk.Ref, intact bool, err error) {
+// members returns, in order, up to limit chunks of a copyset that follow after and satisfy is.
+func (t *Table) members(copyset chunk.CopysetID, after chunk.Ref, limit int, is func(member) bool) (refs []chunk.Ref, err error) {
 	unsaved := make(map[chunk.Ref]bool)
 	t.mu.Lock()
 	for volume, of := range t.unsaved {
@@ -165,50 +159,47 @@ func (t *Table) members(copyset chunk.CopysetID, after chunk.Ref, limit int, is 
 			if c.copyset != copyset || c.ref.Compare(after) <= 0 {
 				continue
 			}
-			if unsaved[c.ref] = true; is(c.member(1)) {
+			unsaved[c.ref] = true
+			if is(c.member(1)) {
 				refs = append(refs, c.ref)
 			}
 		}
 	}
 	t.mu.Unlock()
 	start, end := memberKey(copyset, after), len(refs)+min(limit, math.MaxInt32)
-	err = t.view(func(tx *bbolt.Tx) error {
-		corrupt := bucketMembers.Each(tx, start[:4], start, func(key, value []byte) bool {
+	err = t.db.View(func(tx *bbolt.Tx) error {
+		for key, value := range bucketMembers.All(tx, start[:4], start) {
 			if ref := parseChunkKey(key[4:]); ref != after && !unsaved[ref] && is(decodeMember(value)) {
 				refs = append(refs, ref)
 			}
-			return len(refs) < end
-		})
-		if intact = corrupt == nil; intact {
-			return nil
-		}
-		return bucketRelatives.Each(tx, nil, nil, func(key, value []byte) bool {
-			ref := chunk.Ref{Volume: chunk.VolumeID(be.Uint64(key[4:])), Index: be.Uint32(key)}
-			if chunk.CopysetID(le.Uint32(value)) == copyset && ref.Compare(after) > 0 && !unsaved[ref] {
-				refs = append(refs, ref)
+			if len(refs) >= end {
+				break
 			}
-			return true
-		})
+		}
+		return nil
 	})
 	slices.SortFunc(refs, chunk.Ref.Compare)
-	refs = slices.Compact(refs)
-	return refs[:min(len(refs), limit)], intact, err
+	return refs[:min(len(refs), limit)], err
 }
 
 // ChunksOf returns, in order, up to limit chunks of a copyset that follow after.
 func (t *Table) ChunksOf(copyset chunk.CopysetID, after chunk.Ref, limit int) ([]chunk.Ref, error) {
-	refs, _, err := t.members(copyset, after, limit, func(m member) bool { return m.deleted == 0 })
-	return refs, err
+	return t.members(copyset, after, limit, func(m member) bool { return m.deleted == 0 })
+}
+
+// LostIn is like ChunksOf for the chunks with lost entries.
+func (t *Table) LostIn(copyset chunk.CopysetID, after chunk.Ref, limit int) ([]chunk.Ref, error) {
+	return t.members(copyset, after, limit, func(m member) bool { return m.lost })
 }
 
 // Changed is like ChunksOf for the chunks that changed after since, including deleted ones, and
-// those with lost entries. It reads 40 bytes per chunk of the copyset. complete is false if the list
-// is corrupt, or if since is before the copyset's horizon, up to which deletions are not recorded.
+// those with lost entries. It reads 40 bytes per chunk of the copyset. complete is false if since
+// is before the copyset's horizon, up to which deletions are not recorded.
 func (t *Table) Changed(copyset chunk.CopysetID, since chunk.LSN, after chunk.Ref, limit int) (refs []chunk.Ref, complete bool, err error) {
-	refs, intact, err := t.members(copyset, after, limit, func(m member) bool { return m.lsn > since || m.lost })
+	refs, err = t.members(copyset, after, limit, func(m member) bool { return m.lsn > since || m.lost })
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return refs, intact && since >= t.horizons[copyset], err
+	return refs, since >= t.horizons[copyset], err
 }
 
 // SetHorizon records that the copyset's deletions up to lsn are not recorded. It is a writer.
@@ -227,19 +218,19 @@ func (t *Table) Incomplete() (copysets []chunk.CopysetID, err error) {
 			if !c.hasLost && len(c.layers) > 0 {
 				continue
 			}
-			if unsaved[c.ref] = true; c.member(1).lost {
+			unsaved[c.ref] = true
+			if c.member(1).lost {
 				copysets = append(copysets, c.copyset)
 			}
 		}
 	}
 	t.mu.Unlock()
-	err = t.view(func(tx *bbolt.Tx) error {
-		_ = bucketLost.Each(tx, nil, nil, func(key, _ []byte) bool { // a corrupt key must not delay the other repairs
+	err = t.db.View(func(tx *bbolt.Tx) error {
+		for key := range bucketLost.All(tx, nil, nil) {
 			if !unsaved[parseChunkKey(key[4:])] {
 				copysets = append(copysets, chunk.CopysetID(be.Uint32(key)))
 			}
-			return true
-		})
+		}
 		return nil
 	})
 	slices.Sort(copysets)

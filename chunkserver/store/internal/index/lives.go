@@ -152,7 +152,7 @@ func (t *Table) Recount(q Query, deadline time.Time, update func(func(*bbolt.Tx)
 func (t *Table) loadSum(q Query, update func(func(*bbolt.Tx) error) error) (*sum, error) {
 	s := &sum{turns: slices.Clone(q.Turns), shards: make(map[chunk.CopysetID]sample), lives: make(space.Lives)}
 	turned := false
-	err := t.view(func(tx *bbolt.Tx) error {
+	err := t.db.View(func(tx *bbolt.Tx) error {
 		turned = hasLayers(tx, volumeKey(q.Volume)) && !slices.Equal(savedTurns(tx, q.Volume), q.Turns)
 		return nil
 	})
@@ -162,16 +162,16 @@ func (t *Table) loadSum(q Query, update func(func(*bbolt.Tx) error) error) (*sum
 	if err != nil {
 		return nil, err
 	}
-	return s, t.view(func(tx *bbolt.Tx) error {
+	return s, t.db.View(func(tx *bbolt.Tx) error {
 		for copyset, index := range shardsOf(tx, q.Volume) {
-			if s.shards[copyset] = (sample{index, q.Wanted(index)}); !s.shards[copyset].wanted {
+			s.shards[copyset] = sample{index, q.Wanted(index)}
+			if !s.shards[copyset].wanted {
 				continue
 			}
 			of := shard{q.Volume, copyset}
 			readCounts(tx, of, s.lives)
-			for range bucketStale.Keys(tx, of.key(), of.key()) {
+			if bucketStale.HasPrefix(tx, of.key()) {
 				s.stale, s.unsettled = append(s.stale, copyset), s.unsettled+1
-				break
 			}
 		}
 		return nil

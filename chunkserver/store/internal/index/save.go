@@ -2,7 +2,6 @@ package index
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
@@ -13,7 +12,6 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
@@ -28,7 +26,7 @@ const (
 	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost
 	bucketTombstones kv.Bucket = "tombstones" // i64 time of deletion, u32 copyset, chunk -> nothing
 	bucketLost       kv.Bucket = "lost"       // u32 copyset, chunk -> nothing
-	bucketTable      kv.Bucket = "table"      // "state" -> u64 blocks, u64 unmoved blocks, and each u32 copyset, u64 horizon
+	bucketTable      kv.Bucket = "table"      // "state" -> u64 blocks, u64 unmoved blocks, and each u32 copyset, u64 horizon; "leaks" -> u8 see leaks
 )
 
 var (
@@ -68,10 +66,11 @@ func decodeMember(b []byte) member {
 
 // New returns an empty Table that caches about cacheBytes. data is the space to which its entries
 // refer, and pages is the space for its records. For probe, see [blockspace.Diagnose].
-func New(db *bolt.DB, data, pages *blockspace.Space, probe func() error, cacheBytes int64) *Table {
+func New(db *kv.DB, data, pages *blockspace.Space, probe func() error, cacheBytes int64) *Table {
 	return &Table{
-		db: db, data: data, pages: pages, probe: probe, cacheBytes: cacheBytes,
-		chunks: make(map[chunk.Ref]*state), unsaved: make(map[chunk.VolumeID]map[uint32]*state),
+		db: db, data: data, pages: pages, probe: probe, cacheBytes: cacheBytes, suspects: make(chan chunk.Ref, maxSuspects),
+		Corrupt: func(chunk.Ref) {},
+		chunks:  make(map[chunk.Ref]*state), unsaved: make(map[chunk.VolumeID]map[uint32]*state),
 		horizons: make(map[chunk.CopysetID]chunk.LSN),
 		sums:     make(map[chunk.VolumeID]*sum), counts: make(deltas), altered: make(map[chunk.VolumeID]uint64),
 	}
@@ -79,12 +78,12 @@ func New(db *bolt.DB, data, pages *blockspace.Space, probe func() error, cacheBy
 
 // Restore loads the counters that the last checkpoint saved. Everything else is read on demand.
 func (t *Table) Restore() error {
-	err := t.view(func(tx *bbolt.Tx) error {
+	return t.db.View(func(tx *bbolt.Tx) error {
 		t.measure(tx)
-		t.deriving = tx.Bucket(bucketUngrouped) != nil
-		b, err := bucketTable.Get(tx, keyState)
+		t.leaks.restore(tx)
+		b := bucketTable.Get(tx, keyState)
 		if b == nil {
-			return cmp.Or(err, bucketTable.Damaged(keyState))
+			bucketTable.Abort(keyState)
 		}
 		t.blocks.Store(int64(le.Uint64(b)))
 		t.unmoved.Store(int64(le.Uint64(b[8:])))
@@ -93,42 +92,10 @@ func (t *Table) Restore() error {
 		}
 		return nil
 	})
-	if err != nil || !t.deriving {
-		return err
-	}
-	return t.derive()
 }
 
 // measure records the size of the database.
 func (t *Table) measure(tx *bbolt.Tx) { t.dbBytes.Store(tx.Size() - int64(tx.DB().Stats().FreeAlloc)) }
-
-// bucketUngrouped precedes bucketLayers. An index that has it has no counts either.
-var bucketUngrouped = []byte("written")
-
-// derive makes the next checkpoint save the layers and counts of all chunks.
-func (t *Table) derive() error {
-	volumes, err := t.Volumes()
-	for _, volume := range volumes {
-		for index, err := range t.chunksWithin([]chunk.VolumeID{volume}, 0, allIndices) {
-			if err != nil {
-				return err
-			}
-			c, err := t.lock(chunk.Ref{Volume: volume, Index: index}, true)
-			if err != nil {
-				return err
-			}
-			c.linked = c.inherits
-			t.touch(c)
-			t.unlock()
-			d := t.counts.of(&c.version)
-			if _, err := t.readRecords(&c.version, all, func(_ int, r record) { d.count(r, all, 1) }); err != nil && !errors.Is(err, errPage) {
-				return err
-			}
-		}
-	}
-	t.freeing.Store(true)
-	return err
-}
 
 // A Capture holds the changes of a Table up to one moment. To make them durable, call WritePages,
 // Save and Saved in that order. Only one Capture may be in progress. After an error, the Table must
@@ -147,7 +114,8 @@ type Capture struct {
 	horizons        map[chunk.CopysetID]chunk.LSN
 	data, pages     blockspace.Update
 	counts          deltas // Table.mu guards it
-	derived         bool   // see derive
+	losses          uint64 // see leaks
+	leaking, swept  bool
 
 	stale, emptied map[shard]bool // set by Save
 }
@@ -182,7 +150,8 @@ func (t *Table) Capture() *Capture {
 		u.garbage = append(u.garbage, c.version)
 	}
 	u.counts, t.savingCounts, t.counts = t.counts, t.counts, make(deltas)
-	u.derived, t.deriving = t.deriving, false
+	u.losses, u.leaking = t.leaks.found.Load(), t.leaks.exist()
+	u.swept, t.leaks.swept = t.leaks.swept, false
 	t.garbage, u.horizons = nil, maps.Clone(t.horizons)
 	t.dirtyBytes.Store(0)
 	t.dirtyCount.Store(0)
@@ -219,18 +188,20 @@ func (t *Table) WritePages(u *Capture) error {
 	return t.pages.Sync()
 }
 
-// release frees the blocks and pages of a deleted chunk. A corrupt page frees only itself.
+// release frees the blocks and pages of a deleted chunk. A corrupt page leaks its blocks.
 func (t *Table) release(u *Capture, v *version) error {
 	var unmoved int64
 	gone := delta{blocks: make(map[lifetime]int64)}
-	_, err := t.readRecords(v, all, func(_ int, r record) {
+	unreadable, err := t.readRecords(v, all, func(_ int, r record) {
 		gone.count(r, all, -1)
-		for e := (rawEntry{}); r.next(&e); {
-			e.each(all, func(_ int, at Location, _ uint32) { unmoved += count(at, u.data.Changes.Remove) })
-		}
+		unmoved += r.addresses(u.data.Changes.Remove)
 	})
-	if err != nil && !errors.Is(err, errPage) {
+	if err != nil && !isLost(err) {
 		return err
+	}
+	if unreadable != 0 {
+		t.leaks.add()
+		u.leaking = true
 	}
 	u.unmoved -= unmoved
 	t.unmoved.Add(-unmoved)
@@ -355,11 +326,6 @@ func (t *Table) Save(tx *bbolt.Tx, u *Capture) error {
 		batch.addChunk(tx, u, &u.chunks[i], layers)
 	}
 	batch.addLayers(tx, layers)
-	if u.derived {
-		if err := tx.DeleteBucket(bucketUngrouped); err != nil {
-			return err
-		}
-	}
 	if err := batch.apply(tx); err != nil {
 		return err
 	}
@@ -371,7 +337,7 @@ func (t *Table) Save(tx *bbolt.Tx, u *Capture) error {
 		state = le.AppendUint64(le.AppendUint32(state, uint32(copyset)), uint64(u.horizons[copyset]))
 	}
 	u.data.Pinned, u.data.Sparse = u.Pinned, u.Sparse
-	return errors.Join(bucketTable.Put(tx, keyState, state), t.data.Save(tx, &u.data), t.pages.Save(tx, &u.pages), u.markStale(tx), u.saveCounts(tx))
+	return errors.Join(bucketTable.Put(tx, keyState, state), saveLeaks(tx, u.leaking), t.data.Save(tx, &u.data), t.pages.Save(tx, &u.pages), u.markStale(tx), u.saveCounts(tx))
 }
 
 // A batch collects updates so that they can be applied in key order. bbolt splits pages only when
@@ -418,11 +384,9 @@ func (b batch) apply(tx *bbolt.Tx) (err error) {
 func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChanges) {
 	key, exists, now := chunkKey(c.ref), len(c.layers) > 0, u.Now.Unix()
 	var old directory
-	value, unreadable := bucketChunks.Get(tx, key)
+	value := savedDirectory(tx, c.ref)
 	if value != nil {
 		old, _ = decodeLayers(value)
-	} else if unreadable != nil || bucketRelatives.Has(tx, relativeKey(c.ref)) {
-		old, _ = recoverDirectory(tx, c.ref)
 	}
 	moved := value != nil && old.copyset != c.copyset
 	if moved {
@@ -434,13 +398,13 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 		}
 	}
 	for _, l := range c.layers {
-		if _, had := old.find(l.seq); !had || moved || u.derived {
+		if _, had := old.find(l.seq); !had || moved {
 			layers.set(c.shard(), l.seq, c.ref.Index, true)
 		}
 	}
 	m, inCopyset := c.member(now), memberKey(c.copyset, c.ref)
 	b.set(bucketMembers, inCopyset, m.encode())
-	if was := old.member(now); was.lost != m.lost || value == nil && m.lost {
+	if was := old.member(now); was.lost != m.lost {
 		b.mark(bucketLost, inCopyset, m.lost)
 	}
 	if !exists {
@@ -458,7 +422,7 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 	}
 	for list, parts := range c.scattered {
 		var listed uint64
-		if value, _ := listBuckets[list].Get(tx, key); value != nil {
+		if value := listBuckets[list].Get(tx, key); value != nil {
 			listed = le.Uint64(value)
 		}
 		if parts&^listed != 0 {
@@ -478,15 +442,14 @@ const (
 // expire removes old tombstones, and raises the horizons above them.
 func (t *Table) expire(tx *bbolt.Tx, u *Capture) error {
 	var expired [][]byte
-	_ = bucketTombstones.Each(tx, nil, nil, func(key, _ []byte) bool { // a corrupt tombstone stays
-		old := u.Now.Sub(time.Unix(int64(be.Uint64(key)), 0)) > tombstoneLife
-		if old {
-			expired = append(expired, bytes.Clone(key))
+	for key := range bucketTombstones.All(tx, nil, nil) {
+		if len(expired) == maxExpired || u.Now.Sub(time.Unix(int64(be.Uint64(key)), 0)) <= tombstoneLife {
+			break
 		}
-		return old && len(expired) < maxExpired
-	})
+		expired = append(expired, bytes.Clone(key))
+	}
 	for _, key := range expired {
-		if value, _ := bucketMembers.Get(tx, key[8:]); value != nil && decodeMember(value).deleted == int64(be.Uint64(key)) {
+		if value := bucketMembers.Get(tx, key[8:]); value != nil && decodeMember(value).deleted == int64(be.Uint64(key)) {
 			copyset, lsn := chunk.CopysetID(be.Uint32(key[8:])), decodeMember(value).lsn
 			u.horizons[copyset] = max(u.horizons[copyset], lsn)
 			t.mu.Lock()
@@ -513,7 +476,8 @@ func (t *Table) Saved(u *Capture) {
 			c.pages, c.saving = batch[i].pages, false
 			c.keepEdited(c.dirty)
 			if of := t.unsaved[c.ref.Volume]; !c.changed && of[c.ref.Index] == c {
-				if delete(of, c.ref.Index); len(of) == 0 {
+				delete(of, c.ref.Index)
+				if len(of) == 0 {
 					delete(t.unsaved, c.ref.Volume)
 				}
 				t.cacheChunk(c)
@@ -524,57 +488,6 @@ func (t *Table) Saved(u *Capture) {
 	t.data.Saved(&u.data)
 	t.pages.Saved(&u.pages)
 	t.savingLinks.Store(false) // the space now knows which blocks are shared
+	t.leaks.saved.Store(u.losses)
 	t.savedCounts(u)
-}
-
-// Audit recounts all references, and reports where the saved counts differ. It is a writer, and no
-// Capture may be in progress. If part of the index is unreadable, it compares nothing.
-func (t *Table) Audit(report func(error)) error {
-	var data, pages blockspace.Audit
-	complete := true
-	add := func(v *version) {
-		unreadable, _ := t.readRecords(v, all, func(_ int, r record) {
-			for e := (rawEntry{}); r.next(&e); {
-				e.each(all, func(_ int, at Location, _ uint32) { count(at, data.Add) })
-			}
-		})
-		complete = complete && unreadable == 0
-		for _, p := range v.pages {
-			for _, a := range p.addrs {
-				pages.Add(a)
-			}
-		}
-	}
-	volumes, err := t.Volumes()
-	if err != nil {
-		return err
-	}
-	for _, volume := range volumes {
-		for index, err := range t.chunksWithin([]chunk.VolumeID{volume}, 0, allIndices) {
-			if err != nil {
-				return err
-			}
-			v, err := t.outline(chunk.Ref{Volume: volume, Index: index})
-			complete = complete && err == nil
-			add(&v)
-		}
-	}
-	t.mu.Lock()
-	emptied := slices.Clone(t.garbage)
-	for _, of := range t.unsaved {
-		for _, c := range of {
-			if len(c.layers) == 0 {
-				emptied = append(emptied, c)
-			}
-		}
-	}
-	t.mu.Unlock()
-	for _, c := range emptied {
-		add(&c.version)
-	}
-	if complete {
-		t.data.Compare(&data, &t.references, report)
-		t.pages.Compare(&pages, new(blockspace.Changes), report)
-	}
-	return nil
 }

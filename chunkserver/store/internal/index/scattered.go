@@ -112,13 +112,15 @@ type Candidate struct {
 
 // Candidates returns up to limit candidates of a list that follow after.
 func (t *Table) Candidates(list List, after chunk.Ref, limit int) (found []Candidate, err error) {
-	err = t.view(func(tx *bbolt.Tx) error {
-		_ = listBuckets[list].Each(tx, nil, chunkKey(after), func(key, value []byte) bool { // compaction is optional
+	err = t.db.View(func(tx *bbolt.Tx) error {
+		for key, value := range listBuckets[list].All(tx, nil, chunkKey(after)) {
 			if ref := parseChunkKey(key); ref != after {
 				found = append(found, Candidate{ref, le.Uint64(value)})
 			}
-			return len(found) < limit
-		})
+			if len(found) >= limit {
+				break
+			}
+		}
 		return nil
 	})
 	return found, err
@@ -129,7 +131,7 @@ func (t *Table) Candidates(list List, after chunk.Ref, limit int) (found []Candi
 func Dismiss(tx *bbolt.Tx, list List, done []Candidate) error {
 	var b batch
 	for _, c := range done {
-		value, _ := listBuckets[list].Get(tx, chunkKey(c.Ref))
+		value := listBuckets[list].Get(tx, chunkKey(c.Ref))
 		if value != nil && le.Uint64(value)&^c.Parts != 0 {
 			b.set(listBuckets[list], chunkKey(c.Ref), le.AppendUint64(nil, le.Uint64(value)&^c.Parts))
 		} else {

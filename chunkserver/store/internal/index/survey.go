@@ -2,7 +2,6 @@ package index
 
 import (
 	"cmp"
-	"fmt"
 	"math/bits"
 	"slices"
 
@@ -13,14 +12,13 @@ import (
 )
 
 // Survey summarizes the layers of a chunk. Parts that changed after trusted are fresh. Parts in
-// lost or unreadable entries are fresh too, and count as full; complete reports that there are
-// none.
-func (t *Table) Survey(ref chunk.Ref, trusted chunk.LSN) (layers []chunk.LayerSurvey, complete bool, err error) {
+// lost or unreadable entries are fresh too, and count as full; unknown is their bitmap.
+func (t *Table) Survey(ref chunk.Ref, trusted chunk.LSN) (layers []chunk.LayerSurvey, unknown uint64, err error) {
 	s, err := t.snapshot(ref)
 	if err != nil || len(s.layers) == 0 {
-		return nil, true, err
+		return nil, 0, err
 	}
-	layers, complete = make([]chunk.LayerSurvey, len(s.layers)), true
+	layers = make([]chunk.LayerSurvey, len(s.layers))
 	sums := make([]digest.Sum, len(layers))
 	_, lost := s.directory.parts()
 	for i, r := range s.parts {
@@ -41,19 +39,19 @@ func (t *Table) Survey(ref chunk.Ref, trusted chunk.LSN) (layers []chunk.LayerSu
 		}
 		for n, has := range s.layers {
 			if l := &layers[n]; (has.lost|has.parts&s.unreadable)&bit != 0 {
-				l.Fresh, l.Sizes, complete = l.Fresh|bit, append(l.Sizes, chunk.PartBlocks), false
+				l.Fresh, l.Sizes = l.Fresh|bit, append(l.Sizes, chunk.PartBlocks)
 			}
 		}
 	}
 	for n, l := range s.layers {
 		layers[n].Seq, layers[n].Parts, layers[n].Digest = l.seq, l.parts, sums[n].Bytes()
 	}
-	return layers, complete, nil
+	return layers, lost | s.unreadable, nil
 }
 
 // Walk calls fn for each entry of a chunk, part by part and newest first, as of one moment. fn must
 // not retain the entry. Walk returns the first error of fn. Otherwise, if the chunk has lost or
-// unreadable entries, it returns [chunk.ErrDamaged] at the end.
+// unreadable entries, it returns a [LostError] at the end.
 func (t *Table) Walk(ref chunk.Ref, fn func(part int, e *Entry) error) error {
 	s, err := t.snapshot(ref)
 	if err != nil {
@@ -69,7 +67,7 @@ func (t *Table) Walk(ref chunk.Ref, fn func(part int, e *Entry) error) error {
 		}
 	}
 	if _, lost := s.directory.parts(); lost|s.unreadable != 0 {
-		return fmt.Errorf("%w: the index records of parts %#x of chunk %v are corrupt", chunk.ErrDamaged, lost|s.unreadable, ref)
+		return &LostError{Ref: ref, Parts: lost | s.unreadable}
 	}
 	return nil
 }
@@ -145,14 +143,16 @@ func (t *Table) relatives(copyset chunk.CopysetID, ref chunk.Ref) (volumes []chu
 	}
 	t.mu.Unlock()
 	prefix := be.AppendUint32(nil, ref.Index)
-	err = t.view(func(tx *bbolt.Tx) error {
-		_ = bucketRelatives.Each(tx, prefix, prefix, func(key, value []byte) bool { // a corrupt key only costs space
+	err = t.db.View(func(tx *bbolt.Tx) error {
+		for key, value := range bucketRelatives.All(tx, prefix, prefix) {
 			volume := chunk.VolumeID(be.Uint64(key[4:]))
-			if volume < ref.Volume && chunk.CopysetID(le.Uint32(value)) == copyset {
+			if volume >= ref.Volume {
+				break
+			}
+			if chunk.CopysetID(le.Uint32(value)) == copyset {
 				volumes = append(volumes, volume)
 			}
-			return volume < ref.Volume
-		})
+		}
 		return nil
 	})
 	slices.SortFunc(volumes, cmp.Compare)

@@ -1,7 +1,6 @@
 package index
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -10,10 +9,10 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 )
 
 // A Table is the index of one store.
@@ -21,9 +20,14 @@ import (
 // The methods that change layers, and Capture, are called writers. The caller must not run two
 // writers at a time. All other methods are safe for concurrent use.
 type Table struct {
-	db          *bolt.DB
+	// Corrupt is called when a writer has given up a page of a chunk. It must not use the Table. Set it
+	// before the first use.
+	Corrupt func(chunk.Ref)
+
+	db          *kv.DB
 	data, pages *blockspace.Space
 	probe       func() error
+	suspects    chan chunk.Ref // see Suspects
 	cacheBytes  int64
 
 	// Only writers use these.
@@ -32,7 +36,6 @@ type Table struct {
 	scratch    []Entry
 	before     []Entry
 	arena      arena
-	deriving   bool // see derive
 
 	blocks               atomic.Int64       // with data, in all layers
 	unmoved              atomic.Int64       // of these, in layer files
@@ -43,6 +46,7 @@ type Table struct {
 	dbBytes              atomic.Int64       // pages in use in the database
 	linking, savingLinks atomic.Bool        // blocks may have been shared since the last Capture, or in it
 	freeing              atomic.Bool        // a checkpoint would free or share blocks
+	leaks                leaks
 	pageReads            atomic.Uint64
 	stalls               atomic.Uint64
 
@@ -162,8 +166,30 @@ func (t *Table) worthCaching(p *page, part int) uint64 {
 // ErrWouldBlock means that a lookup would have to wait for the disk.
 var ErrWouldBlock = errors.New("the index record is not cached")
 
-// errPage is the cause of errors that affect only the records in one page.
-var errPage = fmt.Errorf("%w: index page", chunk.ErrDamaged)
+// A LostError means that some records of a chunk are corrupt, or were. Another replica can restore
+// them.
+type LostError struct {
+	Ref   chunk.Ref
+	Parts uint64 // bitmap of those that the caller needed
+	Cause error  // nil if the records are already marked as lost
+}
+
+func (e *LostError) Error() string {
+	text := fmt.Sprintf("%v: index records of parts %#x of chunk %v", chunk.ErrDamaged, e.Parts, e.Ref)
+	if e.Cause != nil {
+		text += ": " + e.Cause.Error()
+	}
+	return text
+}
+
+// Unwrap returns [chunk.ErrDamaged].
+func (e *LostError) Unwrap() error { return chunk.ErrDamaged }
+
+// isLost reports whether err affects only some records of one chunk.
+func isLost(err error) bool {
+	_, lost := errors.AsType[*LostError](err)
+	return lost
+}
 
 // lock locks mu and returns the state of a chunk, which it loads if wait is set. After an error, mu
 // is not locked. Otherwise the caller must call unlock.
@@ -179,17 +205,14 @@ func (t *Table) lock(ref chunk.Ref, wait bool) (*state, error) {
 		if !wait {
 			return nil, ErrWouldBlock
 		}
-		c, recovered, err := t.load(ref)
+		c, err := t.load(ref)
 		if err != nil {
 			return nil, err
 		}
 		t.mu.Lock()
 		if t.saves == saves && t.chunks[ref] == nil { // otherwise c may be stale
 			t.chunks[ref] = c
-			if t.cacheChunk(c); recovered {
-				t.touch(c)
-				t.freeing.Store(true)
-			}
+			t.cacheChunk(c)
 		}
 	}
 }
@@ -199,52 +222,28 @@ func (t *Table) unlock() {
 	t.mu.Unlock()
 }
 
-// view runs fn in a read transaction. A corrupt value does not mark the whole database as corrupt.
-func (t *Table) view(fn func(*bbolt.Tx) error) error {
-	var err error
-	return cmp.Or(t.db.View(func(tx *bbolt.Tx) error {
-		err = fn(tx)
-		return nil
-	}), err)
-}
-
-// load reads a chunk's directory. A chunk exists unless two buckets agree that it does not, so the
-// loss of one key cannot expose the data of a clone's parent.
-func (t *Table) load(ref chunk.Ref) (c *state, recovered bool, err error) {
-	c = &state{version: version{ref: ref}}
-	err = t.view(func(tx *bbolt.Tx) error {
-		value, err := bucketChunks.Get(tx, chunkKey(ref))
-		if value != nil {
+// load reads a chunk's directory.
+func (t *Table) load(ref chunk.Ref) (*state, error) {
+	c := &state{version: version{ref: ref}}
+	err := t.db.View(func(tx *bbolt.Tx) error {
+		if value := savedDirectory(tx, ref); value != nil {
 			c.directory = decodeDirectory(value)
-		} else if err != nil || bucketRelatives.Has(tx, relativeKey(ref)) {
-			c.directory, err = recoverDirectory(tx, ref)
-			recovered = len(c.layers) > 0
 		}
-		return err
+		return nil
 	})
 	_, lost := c.parts()
 	c.hasLost = lost != 0
-	return c, recovered, err
+	return c, err
 }
 
-// recoverDirectory replaces a corrupt or missing directory. The secondary keys list its layers, of
-// which all parts count as lost. There are none if a flipped bit has changed another key into this
-// chunk's. The old pages and their blocks are never freed.
-func recoverDirectory(tx *bbolt.Tx, ref chunk.Ref) (d directory, err error) {
-	err = eachLayer(tx, ref, func(copyset chunk.CopysetID, seq chunk.Seq) {
-		d.copyset, d.layers = copyset, append(d.layers, layerParts{seq, all, all})
-	})
-	if err == nil && len(d.layers) > 0 {
-		var value []byte
-		if value, err = bucketMembers.Get(tx, memberKey(d.copyset, ref)); value != nil {
-			d.lsn, d.inherits = decodeMember(value).lsn, true
-			return d, nil
-		}
+// savedDirectory returns the encoded directory of a chunk, or nil. A chunk exists unless two buckets
+// agree that it does not, so a lost write cannot expose the data of a clone's parent.
+func savedDirectory(tx *bbolt.Tx, ref chunk.Ref) []byte {
+	value := bucketChunks.Get(tx, chunkKey(ref))
+	if value == nil && bucketRelatives.Has(tx, relativeKey(ref)) {
+		bucketChunks.Abort(chunkKey(ref))
 	}
-	if err != nil || len(d.layers) > 0 {
-		return directory{}, fmt.Errorf("chunk %v: %w", ref, errors.Join(bucketChunks.Damaged(chunkKey(ref)), err))
-	}
-	return d, nil
+	return value
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -260,14 +259,14 @@ func (t *Table) readPage(ref chunk.Ref, p *page, parts uint64, wait bool) (recor
 				return recordSet{}, ErrWouldBlock
 			}
 		} else if err := blockspace.Diagnose(func() error { return t.pages.Read(block, a) }, t.probe); errors.Is(err, blockspace.ErrBadSector) {
-			return recordSet{}, fmt.Errorf("%w %d of chunk %v: %w", errPage, a, ref, err)
+			return recordSet{}, &LostError{ref, parts, fmt.Errorf("page %d: %w", a, err)}
 		} else if err != nil {
 			return recordSet{}, fmt.Errorf("read index page %d of chunk %v: %w", a, ref, err)
 		}
 	}
 	t.pageReads.Add(1)
 	if content = content[:p.length]; crc32.Checksum(content, castagnoli) != p.sum {
-		return recordSet{}, fmt.Errorf("%w %d of chunk %v does not match its checksum", errPage, p.addrs[0], ref)
+		return recordSet{}, &LostError{ref, parts, fmt.Errorf("page %d does not match its checksum", p.addrs[0])}
 	}
 	return recordSet{p.holds, content}.extract(parts), nil
 }
@@ -315,10 +314,12 @@ func (t *Table) lookup(ref chunk.Ref, i int, wait bool) (found part, err error) 
 			return found, nil
 		}
 		if missing != 0 {
-			if records, err = t.readPage(ref, p, missing, wait); t.pages.Epoch() != epoch {
+			records, err = t.readPage(ref, p, missing, wait)
+			if t.pages.Epoch() != epoch {
 				continue // the page may have been reused
-			} else if err != nil {
-				return part{}, err
+			}
+			if err != nil {
+				return part{}, t.suspect(ref, err)
 			}
 			t.cachePage(p, records)
 		}
@@ -350,7 +351,7 @@ func (t *Table) readRecords(v *version, parts uint64, fn func(part int, r record
 			continue
 		}
 		records, failed := t.recordsIn(v.ref, p.page, wanted)
-		if errors.Is(failed, errPage) {
+		if isLost(failed) {
 			unreadable, err = unreadable|wanted, failed
 			continue
 		} else if failed != nil {
@@ -371,7 +372,8 @@ func (t *Table) recordsIn(ref chunk.Ref, p *page, parts uint64) (recordSet, erro
 	if cached.covers(parts) {
 		return cached, nil
 	}
-	return t.readPage(ref, p, parts, true)
+	records, err := t.readPage(ref, p, parts, true)
+	return records, t.suspect(ref, err)
 }
 
 // A snapshot holds all records of a chunk as of one moment.
@@ -391,7 +393,7 @@ func (t *Table) snapshot(ref chunk.Ref) (*snapshot, error) {
 		}
 		s := &snapshot{version: v}
 		s.unreadable, err = t.readRecords(&v, all, func(i int, r record) { s.parts[i] = r })
-		if err != nil && !errors.Is(err, errPage) {
+		if err != nil && !isLost(err) {
 			return nil, err
 		}
 		if s.unreadable == 0 || t.pages.Epoch() == epoch {
@@ -427,11 +429,6 @@ func (p *part) decode(seq chunk.Seq, e *Entry) {
 	for _, lost := range p.lost {
 		e.Lost = e.Lost || lost == seq
 	}
-}
-
-// LostError returns the error for an access to a lost entry.
-func LostError(of chunk.Part) error {
-	return fmt.Errorf("%w: the index record of %v was corrupt, and awaits a resync", chunk.ErrDamaged, of)
 }
 
 // Stats holds the counters of a Table.

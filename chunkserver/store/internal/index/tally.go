@@ -1,7 +1,6 @@
 package index
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -38,6 +37,10 @@ func volumeKey(volume chunk.VolumeID) []byte {
 }
 
 func (s shard) key() []byte { return be.AppendUint32(volumeKey(s.volume), uint32(s.copyset)) }
+
+func parseShard(key []byte) shard {
+	return shard{chunk.VolumeID(be.Uint64(key)), chunk.CopysetID(be.Uint32(key[8:]))}
+}
 
 func (v *version) shard() shard { return shard{v.ref.Volume, v.copyset} }
 
@@ -128,7 +131,7 @@ func decodeRow(lives space.Lives, key, value []byte) {
 }
 
 // addCounts adds the updates that add a change to the saved counts of a shard. Call it at most once
-// per shard and batch. A corrupt row starts again from zero.
+// per shard and batch.
 func (b *batch) addCounts(tx *bbolt.Tx, s shard, change space.Lives) {
 	rows := make(map[space.Life]space.Lives)
 	for life, n := range change {
@@ -140,9 +143,8 @@ func (b *batch) addCounts(tx *bbolt.Tx, s shard, change space.Lives) {
 	}
 	for id, row := range rows {
 		key := append(be.AppendUint32(s.key(), id.Owners), id.Until...)
-		value, _ := bucketLives.Get(tx, key)
-		decodeRow(row, key, value)
-		value = nil
+		decodeRow(row, key, bucketLives.Get(tx, key))
+		var value []byte
 		for _, life := range slices.SortedFunc(maps.Keys(row), func(a, b space.Life) int { return cmp.Compare(a.From, b.From) }) {
 			value = binary.AppendVarint(binary.AppendUvarint(value, uint64(life.From)), int64(row[life]))
 		}
@@ -150,12 +152,10 @@ func (b *batch) addCounts(tx *bbolt.Tx, s shard, change space.Lives) {
 	}
 }
 
-// readCounts adds the saved counts of a shard to lives. It skips corrupt rows.
+// readCounts adds the saved counts of a shard to lives.
 func readCounts(tx *bbolt.Tx, s shard, lives space.Lives) {
-	for key := range bucketLives.Keys(tx, s.key(), s.key()) {
-		if value, _ := bucketLives.Get(tx, key); value != nil {
-			decodeRow(lives, key, value)
-		}
+	for key, value := range bucketLives.All(tx, s.key(), s.key()) {
+		decodeRow(lives, key, value)
 	}
 }
 
@@ -179,13 +179,7 @@ func (u *Capture) saveCounts(tx *bbolt.Tx) error {
 		}
 		u.emptied[s] = true
 		for _, bucket := range []kv.Bucket{bucketLives, bucketCorrections, bucketStale} {
-			var keys [][]byte
-			for key := range bucket.Keys(tx, s.key(), s.key()) {
-				keys = append(keys, bytes.Clone(key))
-			}
-			for _, key := range keys {
-				err = errors.Join(err, bucket.Delete(tx, key))
-			}
+			err = errors.Join(err, bucket.DeletePrefix(tx, s.key()))
 		}
 		if !hasLayers(tx, volumeKey(s.volume)) {
 			err = errors.Join(err, bucketTurns.Delete(tx, volumeKey(s.volume)))

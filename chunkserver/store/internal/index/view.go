@@ -59,7 +59,7 @@ func (t *Table) resolve(view *chunk.View, index uint32, i int, wanted uint64, wa
 			wanted &^= e.has()
 		}
 		if lost && wanted != 0 {
-			return LostError(chunk.Part{Ref: ref, Seq: floor, Part: uint8(i)})
+			return &LostError{Ref: ref, Parts: 1 << i}
 		}
 	}
 	return nil

@@ -30,6 +30,19 @@ func (g layerGroup) key() []byte {
 	return be.AppendUint32(be.AppendUint64(g.shard.key(), uint64(g.seq)), g.first)
 }
 
+func parseLayerGroup(key []byte) layerGroup {
+	return layerGroup{parseShard(key), chunk.Seq(be.Uint64(key[shardKeyLen:])), be.Uint32(key[shardKeyLen+8:])}
+}
+
+// chunks iterates over the indices in the value of g.
+func (g layerGroup) chunks(value []byte) iter.Seq[uint32] {
+	return func(yield func(uint32) bool) {
+		for len(value) > 0 && yield(g.first+uint32(le.Uint16(value))) {
+			value = value[2:]
+		}
+	}
+}
+
 // layerChanges collects the chunks that have gained or lost a layer.
 type layerChanges map[layerGroup]map[uint16]bool
 
@@ -41,17 +54,12 @@ func (c layerChanges) set(s shard, seq chunk.Seq, index uint32, present bool) {
 	c[g][uint16(index%groupChunks)] = present
 }
 
-// addLayers adds the updates for changes. A corrupt group stays corrupt, because the chunks that it
-// listed are unknown.
+// addLayers adds the updates for changes.
 func (b *batch) addLayers(tx *bbolt.Tx, changes layerChanges) {
 	for g, changed := range changes {
 		key := g.key()
-		old, err := bucketLayers.Get(tx, key)
-		if err != nil {
-			continue
-		}
 		var offsets []uint16
-		for ; len(old) > 0; old = old[2:] {
+		for old := bucketLayers.Get(tx, key); len(old) > 0; old = old[2:] {
 			if _, replaced := changed[le.Uint16(old)]; !replaced {
 				offsets = append(offsets, le.Uint16(old))
 			}
@@ -71,12 +79,7 @@ func (b *batch) addLayers(tx *bbolt.Tx, changes layerChanges) {
 }
 
 // hasLayers reports whether the volume or shard with that key has a saved chunk.
-func hasLayers(tx *bbolt.Tx, key []byte) bool {
-	for range bucketLayers.Keys(tx, key, key) {
-		return true
-	}
-	return false
-}
+func hasLayers(tx *bbolt.Tx, key []byte) bool { return bucketLayers.HasPrefix(tx, key) }
 
 // shardsOf iterates over the copysets in which a volume has saved chunks, each with the index of
 // one of them.
@@ -84,54 +87,30 @@ func shardsOf(tx *bbolt.Tx, volume chunk.VolumeID) iter.Seq2[chunk.CopysetID, ui
 	return func(yield func(chunk.CopysetID, uint32) bool) {
 		for s, found := (shard{volume: volume}), true; found; s.copyset++ {
 			found = false
-			for key := range bucketLayers.Keys(tx, volumeKey(volume), s.key()) {
-				if value, _ := bucketLayers.Get(tx, key); value != nil {
-					s.copyset = chunk.CopysetID(be.Uint32(key[8:]))
-					found = yield(s.copyset, be.Uint32(key[shardKeyLen+8:])+uint32(le.Uint16(value))) && s.copyset < math.MaxUint32
-					break
-				}
+			for key, value := range bucketLayers.All(tx, volumeKey(volume), s.key()) {
+				g := parseLayerGroup(key)
+				s.copyset = g.copyset
+				found = yield(s.copyset, g.first+uint32(le.Uint16(value))) && s.copyset < math.MaxUint32
+				break
 			}
 		}
 	}
 }
 
 // eachWritten calls fn, possibly several times, for each saved chunk of a shard that has a layer in
-// any of the ranges. If a key is corrupt, it calls fn for all chunks of the shard.
+// any of the ranges.
 func eachWritten(tx *bbolt.Tx, s shard, ranges []chunk.Range, fn func(index uint32)) {
 	for _, r := range ranges {
-		err := bucketLayers.Each(tx, s.key(), layerGroup{shard: s, seq: r.From}.key(), func(key, value []byte) bool {
-			if chunk.Seq(be.Uint64(key[shardKeyLen:])) > r.To {
-				return false
+		for key, value := range bucketLayers.All(tx, s.key(), layerGroup{shard: s, seq: r.From}.key()) {
+			g := parseLayerGroup(key)
+			if g.seq > r.To {
+				break
 			}
-			for ; len(value) > 0; value = value[2:] {
-				fn(be.Uint32(key[shardKeyLen+8:]) + uint32(le.Uint16(value)))
-			}
-			return true
-		})
-		if err == nil {
-			continue
-		}
-		start := memberKey(s.copyset, chunk.Ref{Volume: s.volume})
-		for key := range bucketMembers.Keys(tx, start[:12], start) {
-			if len(key) == len(start) {
-				fn(parseChunkKey(key[4:]).Index)
+			for index := range g.chunks(value) {
+				fn(index)
 			}
 		}
-		return
 	}
-}
-
-// eachLayer calls fn for the saved layers of a chunk, in ascending order. It reads all keys of the
-// chunk's volume.
-func eachLayer(tx *bbolt.Tx, ref chunk.Ref, fn func(chunk.CopysetID, chunk.Seq)) error {
-	return bucketLayers.Each(tx, volumeKey(ref.Volume), volumeKey(ref.Volume), func(key, value []byte) bool {
-		for ; len(value) > 0; value = value[2:] {
-			if be.Uint32(key[shardKeyLen+8:])+uint32(le.Uint16(value)) == ref.Index {
-				fn(chunk.CopysetID(be.Uint32(key[8:])), chunk.Seq(be.Uint64(key[shardKeyLen:])))
-			}
-		}
-		return true
-	})
 }
 
 // hasLayerIn reports whether a layer's sequence number is in any of the ranges.
@@ -143,11 +122,11 @@ func (d *directory) hasLayerIn(ranges []chunk.Range) bool {
 }
 
 // Written returns the ascending indices of a volume's chunks in a copyset that have a layer in any
-// of the ranges. It may return more if the index is corrupt.
+// of the ranges.
 func (t *Table) Written(copyset chunk.CopysetID, volume chunk.VolumeID, ranges []chunk.Range) (indices []uint32, err error) {
 	unsaved := t.unsavedIn(volume, func(c *state) bool { return c.copyset == copyset && c.hasLayerIn(ranges) })
 	found := maps.Clone(unsaved)
-	err = t.view(func(tx *bbolt.Tx) error {
+	err = t.db.View(func(tx *bbolt.Tx) error {
 		eachWritten(tx, shard{volume, copyset}, ranges, func(index uint32) {
 			if _, known := unsaved[index]; !known {
 				found[index] = true

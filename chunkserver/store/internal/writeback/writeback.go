@@ -16,6 +16,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 )
 
@@ -25,6 +26,9 @@ import (
 type Buffer struct {
 	files  *blockspace.Files
 	blocks atomic.Int64 // in both batches
+
+	written atomic.Uint64 // blocks
+	batches meter.Durations
 
 	mu         sync.RWMutex
 	first      uint64 // number of open[0]
@@ -81,6 +85,11 @@ func (b *Buffer) Len() int { return len(b.open) }
 // Bytes returns the number of bytes that are not yet written.
 func (b *Buffer) Bytes() int64 { return b.blocks.Load() * chunk.BlockSize }
 
+// Written returns the number of bytes written so far, and the durations of their batches.
+func (b *Buffer) Written() (bytes uint64, batches meter.Distribution) {
+	return b.written.Load() * chunk.BlockSize, b.batches.Seen()
+}
+
 // Placed returns the address of a block in the open batch, or 0 if it has none yet.
 func (b *Buffer) Placed(number uint64) blockspace.Addr { return b.open[number-b.first].addr }
 
@@ -111,10 +120,13 @@ func (b *Buffer) Start() {
 // write writes the placed blocks in order of address. After an error they stay in memory.
 func (b *Buffer) write(done, hurry chan struct{}, memory [][]byte) {
 	defer close(done)
+	defer b.batches.Since(time.Now())
 	err := b.writePaced(hurry)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.err = err; err == nil {
+	b.err = err
+	if err == nil {
+		b.written.Add(uint64(len(b.writing)))
 		for _, content := range memory {
 			buffer.Give(content)
 		}

@@ -208,6 +208,14 @@ func (d *Disk) Rename(oldname, newname string) error {
 	if err := d.fault("rename", oldname); err != nil {
 		return err
 	}
+	if d.isDatabase(oldname) { // the names of databases are always durable
+		if d.isDatabase(newname) {
+			defer d.databases[newname].file.Close()
+		}
+		d.databases[newname] = d.databases[oldname]
+		delete(d.databases, oldname)
+		return nil
+	}
 	node, err := d.find(oldname)
 	if err != nil {
 		return err

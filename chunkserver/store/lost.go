@@ -1,0 +1,181 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"math/bits"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+)
+
+// A corrupt index page costs the records of about a dozen parts. The store keeps running, and a call
+// that needs such a record returns a LostError. The caller restores the parts with [Store.Install].
+
+// LostError is an [ErrDamaged] that names a chunk with corrupt index records.
+type LostError = index.LostError
+
+func isLost(err error) bool {
+	_, lost := errors.AsType[*LostError](err)
+	return lost
+}
+
+// Lost describes the parts of a chunk whose index records are lost.
+type Lost = index.Lost
+
+// Incomplete returns the copysets that have lost records. Surveys list those parts as fresh, so a
+// resync of this replica restores them.
+func (s *Store) Incomplete() ([]chunk.CopysetID, error) {
+	e := s.packed.Load()
+	if err := s.Err(); err != nil || e == nil {
+		return nil, err
+	}
+	return e.index.Incomplete()
+}
+
+// IncompleteChunks returns, in order, up to limit chunks of a copyset that follow after and have lost
+// records.
+func (s *Store) IncompleteChunks(copyset chunk.CopysetID, after chunk.Ref, limit int) ([]chunk.Ref, error) {
+	e := s.packed.Load()
+	if err := s.Err(); err != nil || e == nil {
+		return nil, err
+	}
+	return e.index.LostIn(copyset, after, limit)
+}
+
+// Lost checks the index pages of a chunk, and returns its lost records.
+func (s *Store) Lost(ref chunk.Ref) (Lost, error) {
+	e := s.packed.Load()
+	if err := s.Err(); err != nil || e == nil {
+		return Lost{}, err
+	}
+	err := e.index.Walk(ref, func(int, *index.Entry) error { return nil })
+	if isLost(err) {
+		err = e.salvage(ref)
+	}
+	if err != nil {
+		return Lost{}, err
+	}
+	lost, err := e.index.Lost(ref)
+	if err == nil && len(lost.Parts) == 0 {
+		s.scrubber.markRepaired(chunk.LayerID{Ref: ref}, -1)
+	}
+	return lost, err
+}
+
+// salvage gives up the corrupt index pages of a chunk.
+func (e *packed) salvage(ref chunk.Ref) error {
+	return e.change(func() error {
+		return e.freeing(func() error { return e.index.Salvage(ref) })
+	})
+}
+
+// runSalvage salvages the chunks in which a read has found a corrupt page.
+func (e *packed) runSalvage() {
+	for {
+		select {
+		case <-e.stop:
+			return
+		case ref := <-e.index.Suspects():
+			if lost, err := e.Lost(ref); err == nil && len(lost.Parts) > 0 { // the scrub retries after an error
+				e.notify(corruptPage(ref))
+			}
+		}
+	}
+}
+
+func corruptPage(ref chunk.Ref) Finding {
+	return Finding{Ref: ref, Block: -1, Reason: "an index page is corrupt"}
+}
+
+// unknownSum is the checksum of a lost block in a [chunk.Copy] whose state the sender does not know.
+// A whole replica keeps its own state of the block, and the record of any other becomes lost. Older
+// versions store the block as corrupt instead.
+const unknownSum = 0
+
+// unknownBlocks returns the blocks of c that have unknownSum.
+func unknownBlocks(c *chunk.Copy) (unknown uint64) {
+	for j := range index.Each(c.Lost) {
+		if c.LostSums[bits.OnesCount64(c.Lost&(1<<j-1))] == unknownSum {
+			unknown |= 1 << j
+		}
+	}
+	return unknown
+}
+
+// Reclaim frees the blocks of lost records, which no call can find any more. It reads the whole
+// index, unless there are none. The store remains in use meanwhile.
+func (s *Store) Reclaim(ctx context.Context) error {
+	e := s.packed.Load()
+	if e == nil || !e.index.Leaking() {
+		return s.Err()
+	}
+	e.reclaiming.Lock()
+	defer e.reclaiming.Unlock()
+	for e.index.Leaking() {
+		if err := s.Checkpoint(ctx); err != nil {
+			return err
+		}
+		if err := e.reclaim(ctx); err != nil {
+			return err
+		}
+	}
+	s.log.Info("freed the blocks of lost index records")
+	return s.Checkpoint(ctx)
+}
+
+// reclaim makes one attempt. If it finds more corrupt pages, it salvages them and frees nothing.
+func (e *packed) reclaim(ctx context.Context) error {
+	var r *index.Reclaim
+	err := e.betweenCheckpoints(ctx, func() error {
+		r = e.index.BeginReclaim(e.update)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	complete := true
+	for done := false; !done; {
+		var corrupt []chunk.Ref
+		err := e.betweenCheckpoints(ctx, func() (err error) {
+			corrupt, done, err = r.Mark()
+			return err
+		})
+		for _, ref := range corrupt {
+			complete, err = false, errors.Join(err, e.salvage(ref))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for done := !complete; !done; {
+		err := e.betweenCheckpoints(ctx, func() (err error) {
+			done, err = r.Sweep()
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		err = e.change(func() error {
+			r.Free()
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// betweenCheckpoints calls fn while no checkpoint is in progress.
+func (s *Store) betweenCheckpoints(ctx context.Context, fn func() error) error {
+	if err := s.lockCheckpoint(ctx); err != nil {
+		return err
+	}
+	defer s.unlockCheckpoint()
+	if err := errors.Join(ctx.Err(), s.Err()); err != nil {
+		return err
+	}
+	return fn()
+}
