@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/turn"
@@ -38,6 +40,10 @@ type copyset struct {
 	report atomic.Pointer[wire.Report] // the primary's, as of the last tick; nil if it is empty
 	ticker *time.Ticker
 
+	restoring     *semaphore.Weighted // held while index records are restored
+	restoredBytes atomic.Uint64
+	oldPeers      atomic.Bool // a member was too old to supply index records
+
 	mu      sync.Mutex
 	epoch   chunk.Epoch // of members
 	core    *replica.Core
@@ -46,7 +52,8 @@ type copyset struct {
 	halted  error // why the copyset stopped; wraps chunk.ErrStopped
 	ticking bool  // ticker is running
 
-	pull    *pull      // resync in progress, or nil
+	pull    *pull // resync in progress, or nil
+	watches map[*watch]struct{}
 	merging *mergePlan // layer merge in progress, or nil
 
 	// links holds the connections to peers. A copyset switches to a new connection in the same step
@@ -56,13 +63,15 @@ type copyset struct {
 
 func newCopyset(s *Server, state chunk.CopysetState) *copyset {
 	c := &copyset{
-		server:  s,
-		id:      state.Copyset,
-		wake:    make(chan struct{}, 1),
-		ticker:  stoppedTicker(),
-		core:    replica.New(s.id, s.incarnation, state),
-		waiting: make(map[replica.Ticket]func(replica.Reply)),
-		links:   make(map[chunk.ChunkserverID]*wire.Conn),
+		server:    s,
+		id:        state.Copyset,
+		wake:      make(chan struct{}, 1),
+		ticker:    stoppedTicker(),
+		core:      replica.New(s.id, s.incarnation, state),
+		restoring: semaphore.NewWeighted(1),
+		watches:   make(map[*watch]struct{}),
+		waiting:   make(map[replica.Ticket]func(replica.Reply)),
+		links:     make(map[chunk.ChunkserverID]*wire.Conn),
 	}
 	c.durable.Store(uint64(state.Last))
 	c.standing.update(c.core)
@@ -236,6 +245,9 @@ func (c *copyset) execute(e replica.Effects) {
 			return
 		}
 		c.merging.journaled(e.Journal)
+		for w := range c.watches {
+			w.journaled(e.Journal)
+		}
 	}
 	if len(e.Copies) > 0 {
 		if err := c.install(e.Copies); err != nil {

@@ -42,9 +42,11 @@ func (s *Server) findDiff(ctx context.Context, question []byte) (found chunk.Dif
 		}
 		asked[id] = c
 	}
-	found, err = s.store.Diff(req.View, req.Base, req.From, req.Until, func(index uint32) bool {
-		return asked[req.Range().Locate(req.Root, index)] != nil
-	}, int(req.Room))
+	wanted := func(index uint32) bool { return asked[req.Range().Locate(req.Root, index)] != nil }
+	err = s.withRepair(ctx, func() (err error) {
+		found, err = s.store.Diff(req.View, req.Base, req.From, req.Until, wanted, int(req.Room))
+		return err
+	})
 	if err != nil {
 		return found, err
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // digest returns a checksum of each local replica. A replica is not Settled if it was written
-// during the scan or has entries that are not yet durable.
+// during the scan, has entries that are not yet durable, or has lost index records.
 func (s *Server) digest(ctx context.Context, req wire.Digest) ([]wire.Digested, error) {
 	if err := s.awaitJoin(ctx); err != nil {
 		return nil, err
@@ -45,7 +45,11 @@ func (s *Server) digest(ctx context.Context, req wire.Digest) ([]wire.Digested, 
 			if sum == nil {
 				continue // the replica arrived during the scan
 			}
-			if err := s.addLayers(sum, chunk.Ref{Volume: volume, Index: index}); err != nil {
+			ref := chunk.Ref{Volume: volume, Index: index}
+			err := s.addLayers(sum, ref)
+			if _, lost := lostRecord(err); lost && s.withRepair(ctx, func() error { return s.addLayers(sum, ref) }) != nil {
+				sum.Settled = false
+			} else if err != nil && !lost {
 				return nil, err
 			}
 		}

@@ -33,7 +33,8 @@ type flattenings struct {
 func (f *flattenings) add(id chunk.VolumeID, n int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.of[id] += n; f.of[id] == 0 {
+	f.of[id] += n
+	if f.of[id] == 0 {
 		delete(f.of, id)
 	}
 }
@@ -82,7 +83,11 @@ func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flatt
 	var ops []chunk.Op
 	began := time.Now()
 	for i, index := range req.Chunks {
-		lacking, err := s.store.Lacking(chunk.Ref{Volume: req.Volume, Index: index}, views)
+		var lacking []chunk.Op
+		err := s.withRepair(ctx, func() (err error) {
+			lacking, err = s.store.Lacking(chunk.Ref{Volume: req.Volume, Index: index}, views)
+			return err
+		})
 		if err != nil {
 			return done, err
 		}
@@ -97,7 +102,8 @@ func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flatt
 		if err != nil {
 			return done, err
 		}
-		if done.Chunks, ops = i+1, nil; late {
+		done.Chunks, ops = i+1, nil
+		if late {
 			break
 		}
 	}

@@ -228,6 +228,10 @@ func (p *peerCalls) Handle(r *wire.Request) {
 		wire.Answer(r, func(_ context.Context, req wire.Pulled) (struct{}, error) {
 			return p.s.pulled(p.hello.Chunkserver, req)
 		})
+	case wire.KindPeekLayers:
+		wire.Answer(r, p.s.peekLayers)
+	case wire.KindPeekParts:
+		p.s.peekParts(r)
 	case wire.KindBlock:
 		wire.Answer(r, p.s.block)
 	default:

@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,26 +9,12 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
 // repairTimeout bounds the search for an intact copy of a block on the peers.
 const repairTimeout = 10 * time.Second
-
-// indexPeriod is the interval between checks for lost index records.
-const indexPeriod = 5 * time.Second
-
-// watchIndex polls for replicas that have lost index records, until the server stops. The heartbeat
-// reports them, and the leader then starts their resync.
-func (s *Server) watchIndex() {
-	for sleep.For(s.ctx, indexPeriod) == nil {
-		if incomplete, err := s.store.Incomplete(); err == nil { // a store failure stops the server
-			s.incomplete.Store(&incomplete)
-		}
-	}
-}
 
 // block reads a block for a peer whose own copy is corrupt.
 func (s *Server) block(_ context.Context, req wire.Block) ([]byte, error) {
@@ -36,7 +23,8 @@ func (s *Server) block(_ context.Context, req wire.Block) ([]byte, error) {
 
 // repair restores a corrupt block from a peer. Any peer will do, whatever its role or LSN, because
 // the store accepts only content that matches its own checksum. All peers are queried in parallel,
-// so that a stalled one cannot use up the timeout.
+// so that a stalled one cannot use up the timeout. The error is [chunk.ErrDamaged] only if all in-sync
+// members have replied.
 func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 	req := wire.Block{
 		Part:  chunk.Part{Ref: d.Ref, Seq: d.Seq, Part: uint8(d.Block / chunk.PartBlocks)},
@@ -60,7 +48,8 @@ func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 			answers <- a
 		})
 	}
-	failures := []error{d}
+	var failures []error
+	unanswered := s.inSyncPeers(d.Ref)
 	for range peers {
 		a := <-answers
 		if a.err == nil {
@@ -70,33 +59,89 @@ func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 			s.repairs.Add(1)
 			return nil
 		}
+		if errors.Is(a.err, chunk.ErrDamaged) || errors.Is(a.err, chunk.ErrInvalid) {
+			delete(unanswered, a.id)
+		}
 		failures = append(failures, fmt.Errorf("from chunkserver %d: %w", a.id, a.err))
 	}
 	s.failures.Add(1)
-	return errors.Join(failures...)
+	s.log.Error("cannot repair a corrupt block", "err", errors.Join(d, errors.Join(failures...)))
+	if len(unanswered) > 0 {
+		return fmt.Errorf("%w: %v, and an in-sync replica has not replied", chunk.ErrNotReady, d)
+	}
+	return fmt.Errorf("%w, and no peer has an intact replica", d)
 }
 
-// withRepair calls read, and retries after repairing each corrupt block that it reports.
+// copysetOf returns the copyset of a chunk that the store holds, or nil.
+func (s *Server) copysetOf(ref chunk.Ref) *copyset {
+	lost, err := s.store.Lost(ref)
+	if err != nil || !s.store.Sharing() {
+		return nil
+	}
+	return s.known(lost.Copyset)
+}
+
+// inSyncPeers returns the other in-sync members of a chunk's copyset.
+func (s *Server) inSyncPeers(ref chunk.Ref) map[chunk.ChunkserverID]bool {
+	peers := make(map[chunk.ChunkserverID]bool)
+	if c := s.copysetOf(ref); c != nil {
+		for _, id := range c.inSyncPeers() {
+			peers[id] = true
+		}
+	}
+	return peers
+}
+
+// inSyncPeers returns the other in-sync members.
+func (c *copyset) inSyncPeers() (ids []chunk.ChunkserverID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, m := range c.core.Config().Members {
+		if m.State == chunk.InSync && m.Chunkserver != c.server.id {
+			ids = append(ids, m.Chunkserver)
+		}
+	}
+	return ids
+}
+
+// withRepair calls read, and retries after repairing each corrupt block and restoring each lost index
+// record that it reports.
 func (s *Server) withRepair(ctx context.Context, read func() error) error {
+	// A failed repair counts only if read meets the same damage again. A write may have replaced the
+	// block meanwhile, and a chunk that is restored in part may have what read needs.
+	outcomes := make(map[store.DamageError]error)
 	for {
 		err := read()
-		var damage *store.DamageError
-		if !errors.As(err, &damage) {
+		damage, isBlock := errors.AsType[*store.DamageError](err)
+		if lost, ok := lostRecord(err); ok {
+			damage = &store.DamageError{Ref: lost.Ref, Block: -1}
+		} else if !isBlock {
 			return err
 		}
-		if err := s.repair(ctx, damage); err != nil {
-			s.log.Error("cannot repair a corrupt block", "err", err)
-			return fmt.Errorf("%w, and no peer has an intact replica", damage)
+		if outcome := outcomes[*damage]; outcome != nil {
+			return outcome
 		}
+		if isBlock {
+			err = s.repair(ctx, damage)
+		} else if c := s.copysetOf(damage.Ref); c != nil {
+			err = c.restore(ctx, damage.Ref)
+		}
+		outcomes[*damage] = cmp.Or(err, errDamagedAgain)
 	}
 }
 
-// repairFinding repairs a block that the scrubber found corrupt.
+var errDamagedAgain = fmt.Errorf("%w: the same place is corrupt again after its repair", chunk.ErrNotReady)
+
+// repairFinding repairs what the store has found corrupt in the background.
 func (s *Server) repairFinding(f store.Finding) {
-	if f.Ref.Volume == 0 || f.Block < 0 {
-		return
-	}
-	if err := s.repair(s.ctx, &store.DamageError{Ref: f.Ref, Seq: f.Seq, Block: f.Block}); err != nil {
-		s.log.Error("cannot repair a corrupt block", "err", err)
+	switch {
+	case f.Ref.Volume == 0:
+	case f.Block >= 0:
+		_ = s.repair(s.ctx, &store.DamageError{Ref: f.Ref, Seq: f.Seq, Block: f.Block}) // the store retries
+	default:
+		select {
+		case s.recordsLost <- struct{}{}:
+		default:
+		}
 	}
 }

@@ -215,7 +215,9 @@ func (p *pull) shed(ctx context.Context, t resync.Shed) error {
 		}
 		for i, part := range parts {
 			ours, err := s.store.DataBlocks(part)
-			if err != nil {
+			if _, lost := lostRecord(err); lost {
+				continue // Reclaim frees its blocks
+			} else if err != nil {
 				return err
 			}
 			shed.Parts, shed.Keep[part] = append(shed.Parts, part), ours&live[i]

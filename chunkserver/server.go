@@ -18,7 +18,9 @@
 //   - A replica whose resync does not fit frees its stale blocks and waits for space. Writes are
 //     rejected while a required member is full (room.go).
 //   - Layers that no view distinguishes any more are merged (merge.go).
-//   - Corrupt blocks are repaired from a peer (repair.go).
+//   - Corrupt blocks are repaired from a peer (repair.go). Lost index records are restored from a
+//     member, when a request needs them (restore.go) or in the background (incomplete.go).
+//   - With each scrub, the members compare the digests of their chunks (compare.go).
 //   - The chunkserver finds the metadata leader, sends it heartbeats and executes its requests
 //     (control.go). Heartbeats include the speed of the disk (latency.go), and how far each replica
 //     is durable (position.go). A directory that was rejected as a copy stays unused (duplicate.go).
@@ -101,6 +103,9 @@ type Server struct {
 	copied       atomic.Uint64 // bytes copied from others
 	repairs      atomic.Uint64 // corrupt blocks repaired
 	failures     atomic.Uint64 // failed repairs
+	restored     atomic.Uint64 // chunks whose index records were restored
+	compared     atomic.Pointer[verdict]
+	recordsLost  chan struct{} // signals that the store has lost index records
 	configureSeq atomic.Uint64 // numbers the Configure requests received
 	advancing    atomic.Bool   // advanceSoon has a goroutine running
 	active       atomic.Bool   // a copyset was not idle since the last round of pings
@@ -156,12 +161,14 @@ func New(cfg Config) (*Server, error) {
 		rebalancing:  semaphore.NewWeighted(maxPulling),
 		room:         resync.NewRoom(minFreeSpace),
 		flattenings:  flattenings{of: make(map[chunk.VolumeID]int)},
+		recordsLost:  make(chan struct{}, 1),
 		heartbeatDue: make(chan struct{}, 1),
 		joined:       make(chan struct{}),
 		copysets:     make(map[chunk.CopysetID]*copyset),
 		peers:        make(map[chunk.ChunkserverID]*peer),
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
+	s.compared.Store(new(verdict))
 	s.wire = &wire.Server{Accept: s.accept, Log: s.log}
 	cfg.Store.Damaged, cfg.Store.Hurry = s.repairFinding, s.pace.wait
 	if err := checkNotDuplicate(cfg.Dir); err != nil {
@@ -204,7 +211,9 @@ func (s *Server) Run(ctx context.Context) error {
 	s.running.Go(s.keepRegistered)
 	s.running.Go(s.watchPeers)
 	s.running.Go(s.measure)
-	s.running.Go(s.watchIndex)
+	s.running.Go(s.restoreRecords)
+	s.running.Go(s.reclaimSpace)
+	s.running.Go(s.compareReplicas)
 	s.running.Go(s.freeSpace)
 	s.running.Go(s.mergeLayers)
 	s.running.Go(func() {

@@ -22,7 +22,8 @@ type Stats struct {
 	Supplied uint64 // bytes sent for resyncs
 	Copied   uint64 // bytes received for resyncs
 
-	Damage wire.Damage
+	Damage   wire.Damage
+	Restored uint64 // chunks whose lost index records another replica has supplied
 
 	Format     int // of the directory
 	Conversion store.Conversion
@@ -38,6 +39,7 @@ func (s *Server) Stats() (Stats, error) {
 		Supplied: s.supplied.Load(),
 		Copied:   s.copied.Load(),
 		Damage:   s.damage(),
+		Restored: s.restored.Load(),
 
 		Format: s.store.Format(), Conversion: s.store.Conversion(),
 	}
@@ -59,9 +61,12 @@ func (s *Server) Stats() (Stats, error) {
 }
 
 func (s *Server) damage() wire.Damage {
-	at := s.store.Scrub()
+	at, last := s.store.Scrub(), s.compared.Load()
 	return wire.Damage{
 		Found: at.Damaged, Mended: s.repairs.Load(), Unmended: s.failures.Load(),
-		Search: &wire.Search{Suspect: at.Suspect, Left: at.Left, Done: at.Done},
+		Search: &wire.Search{
+			Suspect: at.Suspect, Left: at.Left, Done: at.Done,
+			Compared: last.chunks, Differing: last.differing, Changing: last.changing,
+		},
 	}
 }

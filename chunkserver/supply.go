@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"math/bits"
 	"time"
 
@@ -77,22 +78,27 @@ func (s *Server) describe(ctx context.Context, stream wire.Stream, list func() (
 	if err != nil {
 		return nil, err
 	}
+	// Check the epoch last: a deposed primary may have dropped its replica meanwhile.
+	return fitFrame(chunks), s.known(stream.Copyset).check(stream.Epoch)
+}
+
+// fitFrame returns the first surveys that fit in a reply, and at least one.
+func fitFrame(chunks []chunk.Survey) []chunk.Survey {
 	layers := 0
 	for i, c := range chunks {
-		if layers += len(c.Layers); layers > maxSurveyedLayers && i > 0 {
-			chunks = chunks[:i]
-			break
+		layers += len(c.Layers)
+		if layers > maxSurveyedLayers && i > 0 {
+			return chunks[:i]
 		}
 	}
-	// Check the epoch last: a deposed primary may have dropped its replica meanwhile.
-	return chunks, s.known(stream.Copyset).check(stream.Epoch)
+	return chunks
 }
 
 // maxBitmaps is the maximum number of parts in one wire.DataBlocks request.
 const maxBitmaps = 1024
 
 // dataBlocks reports to an out member which blocks of some parts are still live.
-func (s *Server) dataBlocks(_ context.Context, req wire.DataBlocks) (bitmaps []uint64, err error) {
+func (s *Server) dataBlocks(ctx context.Context, req wire.DataBlocks) (bitmaps []uint64, err error) {
 	if len(req.Parts) > maxBitmaps {
 		return nil, fmt.Errorf("%w: request for %d parts exceeds the limit of %d", chunk.ErrInvalid, len(req.Parts), maxBitmaps)
 	}
@@ -102,7 +108,13 @@ func (s *Server) dataBlocks(_ context.Context, req wire.DataBlocks) (bitmaps []u
 	}
 	bitmaps = make([]uint64, len(req.Parts))
 	for i, part := range req.Parts {
-		if bitmaps[i], err = s.store.DataBlocks(part); err != nil {
+		err := s.withRepair(ctx, func() (err error) {
+			bitmaps[i], err = s.store.DataBlocks(part)
+			return err
+		})
+		if errors.Is(err, chunk.ErrDamaged) {
+			bitmaps[i] = math.MaxUint64 // the member may have the only intact blocks
+		} else if err != nil {
 			return nil, err
 		}
 	}
@@ -164,6 +176,12 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 	for i := range req.Parts {
 		off := req.Parts[i].Part.Off()
 		from, until = min(from, off), max(until, off+chunk.PartSize)
+	}
+	if len(c.inSyncPeers()) == 0 {
+		// The member may have records that are lost here. It cannot vouch for them after the first copy.
+		if err := c.restore(ctx, first.Ref); err != nil && !errors.Is(err, chunk.ErrDamaged) {
+			return reply, err
+		}
 	}
 	ticket, err := c.hold(to, req.Parts[0].Stream, replica.Hold{Ref: first.Ref, Off: from, Len: until - from, Relatives: req.Share})
 	if err != nil {

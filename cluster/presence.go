@@ -64,6 +64,11 @@ type Search struct {
 	Suspect bool    // corruption was found, and no full scrub has been clean since
 	Left    uint64  // known corrupt blocks that are not repaired
 	Done    float64 // completed fraction of the current scrub; 1 between scrubs
+
+	// The last comparison of each of its replicas with others.
+	Compared  uint64 `json:",omitempty"` // chunks
+	Differing uint64 `json:",omitempty"` // subset of Compared
+	Changing  uint64 `json:",omitempty"` // chunks not compared, because they changed during every attempt
 }
 
 // Stranger is a chunkserver that is not admitted, because its replicas belong to another cluster or

@@ -146,6 +146,11 @@ type Search struct {
 	Suspect bool    // corruption was found, and no full scrub has passed cleanly since
 	Left    uint64  // known corrupt blocks that are not yet repaired
 	Done    float64 // completed fraction of the current scrub; 1 between scrubs
+
+	// The last comparison of each of its replicas with others.
+	Compared  uint64 `json:",omitempty"` // chunks
+	Differing uint64 `json:",omitempty"` // subset of Compared
+	Changing  uint64 `json:",omitempty"` // chunks not compared, because they changed during every attempt
 }
 
 // Traffic holds cumulative counters of client I/O. Subtract two samples to compute a rate.

@@ -88,7 +88,8 @@ type Heartbeat struct {
 	Converting bool    `json:",omitempty"` // the directory is being converted to a newer format
 	Converted  float64 `json:",omitempty"` // completed fraction of that conversion
 	Rebuild    Rebuild `json:",omitzero"`
-	// Incomplete lists the copysets whose local replica has lost index records and needs a resync.
+	// Incomplete lists the copysets whose local replica has lost index records and needs a resync, because
+	// it or another member is too old for [PeekParts].
 	Incomplete []chunk.CopysetID `json:",omitempty"`
 	Disk       DiskLoad          `json:",omitzero"`
 	// Positions lists the in-sync replicas that have changed since the session's last heartbeat.
@@ -136,6 +137,11 @@ type Search struct {
 	Suspect bool    // corruption was found, and no clean full scrub has completed since
 	Left    uint64  // known corrupt blocks not yet repaired
 	Done    float64 // completed fraction of the current scrub; 1 when idle
+
+	// The last comparison of each of its replicas with others.
+	Compared  uint64 `json:",omitempty"` // chunks
+	Differing uint64 `json:",omitempty"` // subset of Compared
+	Changing  uint64 `json:",omitempty"` // chunks not compared, because they changed during every attempt
 }
 
 // Report is a primary's assessment of its copyset's members, including itself, for one epoch.

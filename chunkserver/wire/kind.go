@@ -28,6 +28,8 @@ const (
 	KindPullAll    Kind = 14 // PullAll -> PulledAll; unknown to older chunkservers
 	KindChanges    Kind = 15 // Survey -> Changed; unknown to older chunkservers
 	KindInspect    Kind = 64 // Inspect -> []chunk.Survey; unknown to older chunkservers
+	KindPeekLayers Kind = 65 // PeekLayers -> PeekedLayers; unknown to older chunkservers
+	KindPeekParts  Kind = 66 // PeekParts; the reply is a PeekedParts; unknown to older chunkservers
 	KindPing       Kind = 10 // empty -> Alive; empty from older versions
 
 	// From chunkservers to the metadata leader.

@@ -12,8 +12,8 @@ import (
 // report that asked for the first may be outdated, or the disk may keep losing records.
 const incompletePause = time.Minute
 
-// incompleteReplicas gets replicas resynced that have lost index records to corruption. It takes
-// such a replica out, and the fleet resyncs it like any other.
+// incompleteReplicas gets replicas resynced that have lost index records to corruption, in
+// copysets with a member of version 0.3.0. Later versions restore records among themselves.
 type incompleteReplicas struct {
 	takenOut map[chunk.CopysetID]time.Time
 }
