@@ -2,18 +2,21 @@ package role
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/pprof"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cluster/local"
@@ -29,15 +32,16 @@ const adminTimeout = time.Second
 // authentication. An optional TCP listener serves only metrics, for a Prometheus that runs as
 // another user or on another machine.
 type admin struct {
-	listener net.Listener // nil if the socket path is too long
+	listener net.Listener // nil if the socket path is too long, or the file system is full
+	pending  string       // path of the socket if the file system was full
 	mux      *http.ServeMux
 	metrics  net.Listener // nil unless exposed
 	log      *slog.Logger
 }
 
 // openAdmin listens in the data directory dir, which the caller has locked. The caller must then
-// call Run or close. If the path is too long for a socket, openAdmin logs a warning and continues
-// without one.
+// call Run or close. If the path is too long for a socket or the file system is full, openAdmin logs a
+// warning and continues without one.
 func openAdmin(dir string, log *slog.Logger) (*admin, error) {
 	a := &admin{mux: http.NewServeMux(), log: log}
 	a.mux.HandleFunc("/debug/pprof/", pprof.Index)
@@ -52,10 +56,27 @@ func openAdmin(dir string, log *slog.Logger) (*admin, error) {
 		return a, nil
 	}
 	var err error
-	if a.listener, err = local.Replace(path); err != nil { // the directory is locked, so an existing socket is stale
+	a.listener, err = local.Replace(path) // the directory is locked, so an existing socket is stale
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		log.Warn("no admin socket until the file system has free space", "path", path)
+		a.pending = path
+	} else if err != nil {
 		return nil, fmt.Errorf("admin socket: %w", err)
 	}
 	return a, nil
+}
+
+// socketRetry is the interval between attempts to create the socket on a full file system.
+const socketRetry = 5 * time.Second
+
+// serveLater serves the socket once the file system has space for it.
+func (a *admin) serveLater(ctx context.Context) error {
+	for sleep.For(ctx, socketRetry) == nil {
+		if l, err := local.Replace(a.pending); err == nil {
+			return a.serve(ctx, l, a.mux)
+		}
+	}
+	return nil
 }
 
 // AdminClient returns an HTTP client for the admin socket in dir. It ignores the host in URLs.
@@ -90,6 +111,9 @@ func (a *admin) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	if a.listener != nil {
 		g.Go(func() error { return a.serve(ctx, a.listener, a.mux) })
+	}
+	if a.pending != "" {
+		g.Go(func() error { return a.serveLater(ctx) })
 	}
 	if a.metrics != nil {
 		only := http.NewServeMux()

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/chunkserver"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -69,6 +70,15 @@ func (c *Chunkserver) Run(ctx context.Context) error {
 	return c.serve(ctx)
 }
 
+// runOnce is Run for a caller that restarts the chunkserver itself.
+func (c *Chunkserver) runOnce(ctx context.Context) error {
+	if err := c.open(); err != nil {
+		return err
+	}
+	forgetJournals()
+	return c.serveOnce(ctx)
+}
+
 // forgetJournals returns to the OS the memory that journal replay used. The garbage collector would
 // keep it until the heap has doubled, which a machine that serves its own disk may not be able to
 // afford.
@@ -103,8 +113,22 @@ func (c *Chunkserver) open() (err error) {
 	return c.admin.expose(c.Metrics, c.Identity)
 }
 
-// serve serves until ctx ends or the store fails, and closes everything.
+// serve is like serveOnce, but opens the store again if that rebuilds its corrupt database.
 func (c *Chunkserver) serve(ctx context.Context) error {
+	for {
+		err := c.serveOnce(ctx)
+		if !errors.Is(err, store.ErrReopen) || sleep.For(ctx, minRestartPause) != nil {
+			return err
+		}
+		c.admin, c.server = nil, nil
+		if err := c.open(); err != nil {
+			return err
+		}
+	}
+}
+
+// serveOnce serves until ctx ends or the store fails, and closes everything.
+func (c *Chunkserver) serveOnce(ctx context.Context) error {
 	c.admin.serveMetrics(newRegistry("chunkserver", c.Version, c.Identity, chunkserverFigures(c.server)))
 	notifyReady(c.Ready)
 	g, ctx := errgroup.WithContext(ctx)

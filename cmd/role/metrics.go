@@ -153,6 +153,12 @@ func chunkserverFigures(c *chunkserver.Server) collector {
 		f.durations("localsnap_journal_sync_duration_seconds", "Latency of journal syncs.", s.Store.Syncs)
 		f.durations("localsnap_checkpoint_duration_seconds", "Duration of checkpoints.", s.Store.Checkpoints)
 
+		f.gauge("localsnap_writeback_buffered_bytes", "Bytes of small writes that are journaled but not yet written back.", float64(s.Store.Buffered))
+		f.counter("localsnap_writeback_written_bytes_total", "Bytes written back, including those of compaction.", s.Store.WrittenBack)
+		f.durations("localsnap_writeback_duration_seconds", "Duration of write-back batches, which are paced to the rate of new writes.", s.Store.WriteBacks)
+		f.counter("localsnap_compaction_moved_bytes_total", "Bytes that compaction has moved.", s.Store.Compacted)
+		f.gauge("localsnap_store_hole_bytes", "Free bytes within partly used slots. Writes fill them, and compaction returns them to the file system.", float64(s.Store.Holes))
+
 		f.trafficOf("localsnap_chunkserver", s.Clients)
 		f.durations("localsnap_chunkserver_write_duration_seconds", "Latency of a write, from its arrival until all in-sync replicas have it.", s.Writes)
 		f.gauge("localsnap_replication_lag_entries", "Largest lag of a replica behind a primary on this chunkserver, in operations.", float64(s.Lag))
@@ -171,6 +177,12 @@ func chunkserverFigures(c *chunkserver.Server) collector {
 		f.counter("localsnap_damaged_blocks_total", "Corrupt blocks found by scrubs.", s.Damage.Found)
 		f.counter("localsnap_repaired_blocks_total", "Corrupt blocks repaired from another replica.", s.Damage.Mended)
 		f.counter("localsnap_repair_failures_total", "Failed attempts to repair a corrupt block.", s.Damage.Unmended)
+		f.counter("localsnap_restored_chunks_total", "Chunks whose lost index records were restored from another replica.", s.Restored)
+		const compared, comparedHelp = "localsnap_compared_chunks", "Chunks by the result of their last comparison with other replicas: identical, differing, or changing during every attempt."
+		last := s.Damage.Search
+		f.by("result", "identical", compared, comparedHelp, float64(last.Compared-last.Differing))
+		f.by("result", "differing", compared, comparedHelp, float64(last.Differing))
+		f.by("result", "changing", compared, comparedHelp, float64(last.Changing))
 	}
 }
 

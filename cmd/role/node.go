@@ -210,7 +210,7 @@ func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, ready, joined 
 		})
 	}
 	defer n.local.Delete(c.Listen.String())
-	return c.Run(ctx)
+	return c.runOnce(ctx)
 }
 
 // runGateway runs the gateway or, if there is none, waits until ctx ends.
