@@ -176,6 +176,18 @@ func (e *Evidence) leftOut(c client.Chunkserver) bool {
 	})
 }
 
+// checkComparisons reports replicas whose digests differ.
+func checkComparisons(e *Evidence, found *findings) {
+	for _, c := range e.Fleet.Chunkservers {
+		if c.Search != nil && c.Search.Differing > 0 {
+			found.add(Problem, fmt.Sprintf("%d chunks on %s differ from another replica", c.Search.Differing, name(c)),
+				"Both replicas match their own checksums, so one has missed or altered a write. Reads may return either version.",
+				handAt(c, "find the chunkserver that differs from both others: journalctl -u 'localsnap-*' -g 'replicas differ'"),
+				hand("test the memory of its machine, and replace it: localsnap chunkserver drain ID"))
+		}
+	}
+}
+
 func checkDamage(e *Evidence, found *findings) {
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Forgetful {
@@ -194,7 +206,7 @@ func checkDamage(e *Evidence, found *findings) {
 			found.add(Problem, fmt.Sprintf("%s could not repair corrupt blocks (%d attempts)", name(c), left),
 				"No other replica had them at the time. Reads of these blocks fail; corrupt data is never returned.", e.repair(c)...)
 		case left > 0:
-			found.add(Problem, fmt.Sprintf("%s has %d unrepaired corrupt blocks%s", name(c), left, scrub),
+			found.add(Problem, fmt.Sprintf("%s has %d unrepaired corrupt blocks or index pages%s", name(c), left, scrub),
 				"No other replica had them at the last attempt; the repair is retried. Reads of these blocks fail; corrupt data is never returned.", e.repair(c)...)
 		case damaged && c.Search == nil:
 			found.add(Warning, fmt.Sprintf("%s found and repaired %d corrupt blocks", name(c), c.Damaged),

@@ -86,7 +86,7 @@ func Judge(e *Evidence) []Finding {
 	for _, check := range []func(*Evidence, *findings){
 		checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
 		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkRolledBack, checkCopysets, checkRebuild, checkSlowDisks, checkPlacement,
-		checkSpace, checkProvisioning, checkDamage, checkPools, checkPoolSettings, checkNarrowClasses, checkConversion,
+		checkSpace, checkProvisioning, checkDamage, checkComparisons, checkPools, checkPoolSettings, checkNarrowClasses, checkConversion,
 		checkDisks, checkRoles, checkSchedules, checkBackups, checkTrash,
 	} {
 		check(e, &found)

@@ -189,8 +189,12 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 			e.Fleet.Chunkservers[0].Damaged, e.Fleet.Chunkservers[0].Unmended, e.Fleet.Chunkservers[0].Search = 3, 3, &client.Search{Done: 1}
 			e.Fleet.Chunkservers[1].Search = &client.Search{Suspect: true, Done: 0.25}
 			e.Fleet.Chunkservers[2].Search = &client.Search{Suspect: true, Left: 88, Done: 0.5}
-		}, []string{"problem: chunkserver 3 (c3) has 88 unrepaired corrupt blocks; a scrub is 50% complete",
+		}, []string{"problem: chunkserver 3 (c3) has 88 unrepaired corrupt blocks or index pages; a scrub is 50% complete",
 			"warning: chunkserver 2 (c2) found and repaired corrupt blocks; a scrub is 25% complete"}},
+		{"replicas differ", func(e *Evidence) {
+			e.Fleet.Chunkservers[1].Search = &client.Search{Compared: 9, Differing: 2, Changing: 1}
+		},
+			[]string{"problem: 2 chunks on chunkserver 2 (c2) differ from another replica"}},
 		{"inodes", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[0].Files = true, 65536
 			e.Fleet.Chunkservers[1].FreeFiles, e.Fleet.Chunkservers[1].Files = 5000, 65536

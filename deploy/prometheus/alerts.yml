@@ -96,6 +96,12 @@ groups:
         annotations:
           summary: Chunkserver {{ $labels.instance }} cannot repair corrupt blocks
           description: No intact replica was available. Start all chunkservers and check the log of this one.
+      - alert: LocalsnapReplicasDiffer
+        expr: localsnap_compared_chunks{result="differing"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Chunkserver {{ $labels.instance }} has chunks that differ from another replica
+          description: Reads may return either version. Run localsnap doctor.
       - alert: LocalsnapScrubOverdue
         expr: time() - localsnap_scrub_started_timestamp_seconds > 21 * 86400
         for: 1h

@@ -21,6 +21,7 @@ tests:
       - {series: 'localsnap_pool_health{pool="ssd", state="full"}', values: 1x250}
       - {series: localsnap_damaged_blocks_total, values: 0+1x250}
       - {series: localsnap_repair_failures_total, values: 0+1x250}
+      - {series: 'localsnap_compared_chunks{result="differing"}', values: 1x250}
       - {series: localsnap_scrub_started_timestamp_seconds, values: -9999999x250}
       - {series: localsnap_schedules_late, values: 1x250}
       - {series: 'localsnap_backups_overdue{state="stale"}', values: 1x250}
@@ -63,6 +64,7 @@ tests:
           - {labels: '{alertname="LocalsnapNoLeader"}', value: 1}
           - {labels: '{alertname="LocalsnapSchedulesLate"}', value: 1}
           - {labels: '{alertname="LocalsnapBackupsOverdue"}', value: 1}
+          - {labels: '{alertname="LocalsnapReplicasDiffer"}', value: 1}
           - {labels: '{alertname="LocalsnapScrubOverdue"}', value: 1}
           - {labels: '{alertname="LocalsnapServerBehind"}', value: 1}
           - {labels: '{alertname="LocalsnapSpaceEnds"}', value: 1}
