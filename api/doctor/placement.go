@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // checkPlacement checks that replicas are spread across the machines and zones of their class.
@@ -55,7 +56,7 @@ func checkNarrowClasses(e *Evidence, found *findings) {
 		case p.Narrowed:
 			found.add(Warning, fmt.Sprintf("pool %s has replicas outside class %s, which spans fewer machines or zones", p.Name, class),
 				"They stay where they are, because one failure would otherwise take more replicas.",
-				more, hand("choose another class: localsnap pool set --help").or(), hand(fmt.Sprintf("accept that: localsnap pool set %s --class %s --confirm", p.Name, class)).or())
+				more, hand("choose another class: localsnap pool set --help").or(), hand(fmt.Sprintf("accept that: localsnap pool set %s --class %s --confirm", quote.Argument(p.Name), quote.Argument(class))).or())
 		case len(machines) == 1 && p.Moving == 0 && p.Replicas > 1 && len(split(staying, hostOf)) > 1:
 			found.add(Warning, fmt.Sprintf("pool %s has all its replicas on one machine, because class %s has no other", p.Name, class),
 				"If that machine fails, its volumes are unavailable or lost.", more)
