@@ -48,6 +48,7 @@ var untried = map[string]string{
 	"place.go: if f.class(id) == p.Class {":                                                                        "the second class joins after the default pool has its copysets",
 	"place.go: if d.span.Count = f.rangeSize(len(d.disks), p.Replicas, limit); d.span.Count < f.cfg.Copysets {":    "no simulated cluster runs out of copyset IDs",
 	"place.go: if d, err := f.NextRange(now, state, p); err == nil {":                                              "a pool that must grow has a disk for each replica",
+	"position.go: if s.ends != nil {":                                                                              "a chunkserver that reports positions has also reported its ends",
 	"plan.go: if d == nil {":                                                                                       "the metadata knows every member",
 	"pool.go: if s, ok := findSpan(o.spans, id); ok {":                                                             withoutSpans,
 	"pool.go: return span{replicas: o.copies, weight: 1, measured: true}":                                          withoutSpans,

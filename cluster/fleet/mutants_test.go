@@ -58,6 +58,8 @@ var decisionMutants = []mutants.Mutant{
 		Old: "return m.State == chunk.InSync && s != nil &&", New: "return false && s != nil &&"},
 	{Name: "keep positions only in the leader's memory", File: "position.go", By: "TestRollbackOfAll",
 		Old: "if len(p.pending) == 0 ||", New: "if true ||"},
+	{Name: "rearrange a copyset that has no current replica", File: "plan.go", By: "TestRollbackKeepsSurplusReplica",
+		Old: "case o.held(config):", New: "case false:"},
 	{Name: "admit an older copy while its original restarts", File: "admit.go", By: "TestRollbackAtOtherAddress",
 		Old: "if cs.Address == said.Address ||", New: "if true ||"},
 	{Name: "keep the original out for its older copy", File: "admit.go", By: "TestRollbackAtOtherAddress",

@@ -2,7 +2,9 @@ package fleet_test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -201,6 +203,27 @@ func TestRollbackBehindStaleReplica(t *testing.T) {
 	})
 }
 
+// While the current replica is rolled back, the stale one is neither resynced nor removed as surplus.
+func TestRollbackKeepsSurplusReplica(t *testing.T) {
+	scenario(t, 1, func(w *world) {
+		w.beginWithLosses(2, 2)
+		sole, stale := w.chunkservers[0], w.chunkservers[1]
+		stale.die()
+		w.load(resumed, nil)
+		w.shelveAndWrite(sole)
+		w.rollBack(sole)
+		sole.start()
+		stale.start()
+		w.run(w.now+resumed, nil)
+		w.must(fsm.SetPool{Name: fsm.DefaultPool, Replicas: 1, Confirm: true})
+		w.disturb()
+		w.checkWaits()
+		if config := w.configs()[0]; len(config.Members) < 2 || config.Member(stale.id).State != chunk.Out {
+			w.fail(preserved, "copyset 0 is %s", shown(config))
+		}
+	})
+}
+
 // olderCopy returns the registration of a process at another address, on a chunkserver's directory as
 // it is now.
 func (w *world) olderCopy(cs *chunkserver) wire.Register {
@@ -276,6 +299,8 @@ func TestRollbackOfMetadata(t *testing.T) {
 		for _, c := range log {
 			old.Apply(c)
 		}
+		w.chunkservers[0].die()
+		w.run(w.now+resumed, nil)
 		for _, cs := range w.chunkservers {
 			_, stranger := fleet.Admit(old.State(), cs.cluster, cs.store, cs.introduce())
 			if stranger == nil || !stranger.Newer || !errors.Is(stranger.Refusal(), wire.ErrForeign) {
@@ -283,7 +308,7 @@ func TestRollbackOfMetadata(t *testing.T) {
 			}
 			w.leader.fleet.Refuse(w.leader.time(), *stranger)
 		}
-		if found := w.examine(); len(found) < len(w.chunkservers) {
+		if found := w.examine(); len(found) < len(w.chunkservers) || strings.Contains(fmt.Sprint(found), "original directory") {
 			w.fail(noticed, "doctor finds %+v", found)
 		}
 	})
