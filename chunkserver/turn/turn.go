@@ -7,7 +7,7 @@
 // that task.
 //
 // End runs the tasks of the whole process. A test that reaches End in a synctest bubble must
-// therefore not run in parallel with other tests.
+// therefore call [Isolate], or not run in parallel with other tests.
 package turn
 
 import "sync/atomic"
@@ -20,18 +20,21 @@ type Task struct {
 	next *Task       // in the list
 }
 
-// list is the process-wide stack of deferred tasks. The first goroutine to end its turn runs them
-// all.
-var list atomic.Pointer[Task]
+// A list is a stack of deferred tasks. The first goroutine to end its turn runs them all.
+type list = atomic.Pointer[Task]
+
+// shared is the list of the process.
+var shared list
 
 // Later schedules t to run at the next End, which any goroutine may call.
 func Later(t *Task) {
 	if t.due.Swap(true) {
 		return
 	}
+	tasks := current()
 	for {
-		t.next = list.Load()
-		if list.CompareAndSwap(t.next, t) {
+		t.next = tasks.Load()
+		if tasks.CompareAndSwap(t.next, t) {
 			return
 		}
 	}
@@ -39,8 +42,9 @@ func Later(t *Task) {
 
 // End runs all deferred tasks, including any that they defer.
 func End() {
-	for list.Load() != nil {
-		for t := list.Swap(nil); t != nil; {
+	tasks := current()
+	for tasks.Load() != nil {
+		for t := tasks.Swap(nil); t != nil; {
 			next := t.next
 			t.next = nil
 			t.due.Store(false) // from here on, Later schedules it again

@@ -79,6 +79,8 @@ type Conn struct {
 	bytes         int // of their payloads
 	drained       sync.Cond
 	scanScheduled bool // a look is scheduled
+
+	waiters sync.Pool // per connection, because a channel cannot pass between synctest bubbles
 }
 
 // call is an outgoing request awaiting its reply.
@@ -247,7 +249,7 @@ func (c *Conn) Call(ctx context.Context, kind Kind, head, data []byte) ([]byte, 
 
 // Try is like Call, but fails after timeout.
 func (c *Conn) Try(ctx context.Context, timeout time.Duration, kind Kind, head, data []byte) ([]byte, error) {
-	w := waiters.Get().(*waiter)
+	w := c.newWaiter()
 	w.timer.Reset(timeout)
 	id, frame := c.begin(kind, head, data, call{done: w.done})
 	c.send()
@@ -255,7 +257,7 @@ func (c *Conn) Try(ctx context.Context, timeout time.Duration, kind Kind, head, 
 	select {
 	case r := <-w.replied:
 		w.timer.Stop()
-		waiters.Put(w) // not after a timeout, when done may still be called
+		c.waiters.Put(w) // not after a timeout, when done may still be called
 		return r.payload, r.err
 	case <-ctx.Done():
 		w.timer.Stop()
@@ -284,11 +286,15 @@ type reply struct {
 	err     error
 }
 
-var waiters = sync.Pool{New: func() any {
+// newWaiter returns an idle waiter.
+func (c *Conn) newWaiter() *waiter {
+	if w, ok := c.waiters.Get().(*waiter); ok {
+		return w
+	}
 	w := &waiter{replied: make(chan reply, 1), timer: time.NewTimer(math.MaxInt64)}
 	w.done = func(p []byte, err error) { w.replied <- reply{p, err} }
 	return w
-}}
+}
 
 // Tell sends a one-way message. head is copied; data must never change again. The message is lost
 // if the connection fails.
