@@ -9,6 +9,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
+
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -168,8 +169,8 @@ func (n *Node) reconfigure(ctx context.Context, decide func([]raftMember) (chang
 		return err
 	}
 	future, err := n.submit(ctx, func() raft.Future {
-		n.changing.Lock()
-		defer n.changing.Unlock()
+		n.changing <- struct{}{}
+		defer func() { <-n.changing }()
 		begin, err := decide(n.raftMembers())
 		if begin == nil {
 			return unchanged{err}

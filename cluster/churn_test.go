@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -21,7 +22,9 @@ func TestChurn(t *testing.T) {
 		if seed == 0 {
 			seed = uint64(time.Now().UnixNano())
 		}
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { churn(t, rand.New(rand.NewPCG(seed, 0)), 12) })
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { churn(t, rand.New(rand.NewPCG(seed, 0)), 12) })
+		})
 	}
 }
 

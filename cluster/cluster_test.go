@@ -10,15 +10,24 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
-	"github.com/localsnap/localsnap/fsm"
 	"go.uber.org/goleak"
+
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// virtual runs a test in virtual time, in parallel with others.
+func virtual(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	synctest.Test(t, test)
+}
 
 // patience is the timeout for conditions that must eventually hold.
 const patience = time.Minute
@@ -99,7 +108,7 @@ func (c *trio) startAll() {
 func (c *trio) start(i int) {
 	c.t.Helper()
 	self, _ := find(c.config[i].Servers, c.config[i].ID)
-	c.config[i].Listener = c.net.listen(c.t, self.Raft)
+	c.config[i].Listener = c.net.listen(self.Raft)
 	n, err := Open(c.config[i])
 	if err != nil {
 		c.t.Fatalf("start %s: %v", c.config[i].ID, err)
@@ -300,12 +309,8 @@ func newNetwork() *network {
 	}
 }
 
-func (n *network) listen(t testing.TB, address string) net.Listener {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+func (n *network) listen(address string) net.Listener {
+	l := memnet.Listen()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.real[address] = l.Addr().String()
@@ -317,7 +322,7 @@ func (n *network) dialer(from string) func(context.Context, string) (net.Conn, e
 		n.mu.Lock()
 		real := n.real[to]
 		n.mu.Unlock()
-		c, err := new(net.Dialer).DialContext(ctx, "tcp", real)
+		c, err := memnet.Dial(ctx, real)
 		if err != nil {
 			return nil, err
 		}

@@ -12,58 +12,59 @@ import (
 
 // A member whose state has diverged detects it and stops.
 func TestDifferentStateEndsMember(t *testing.T) {
-	t.Parallel()
-	c := startTrio(t)
-	c.put(1, "one")
-	c.until("the upgrade", func() bool { return c.node[c.leader()].format() == fsm.Format })
-	c.settled()
-	c.leader() // whose look makes an entry that is no command
-	c.stop(0)
-	state, err := fsm.Open(statePath(c.config[0]))
-	if err != nil {
-		t.Fatal(err)
-	}
-	state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(register(1, "another"))}})
-	if err := state.Close(); err != nil {
-		t.Fatal(err)
-	}
-	c.start(0)
-	clock := uint64(0)
-	tick := func() {
-		clock += uint64((10 * time.Minute).Microseconds())
-		c.until("a tick", func() bool {
-			return c.ask(func(ctx context.Context, leader *Node) error {
-				_, err := leader.Apply(ctx, fsm.Tick{Clock: clock})
-				return err
-			}) == nil
-		})
-	}
-	tick()
-	n := c.node[0]
-	if err := recv(t, n.Failed()); !strings.Contains(err.Error(), "differs from that of the majority") {
-		t.Errorf("gave up because: %v", err)
-	}
-	if err := n.Close(); err != nil {
-		t.Error(err)
-	}
-	c.node[0] = nil
-	for _, other := range c.node[1:] {
-		c.until("the others to know why", func() bool {
-			return strings.Contains(other.Members(t.Context())[0].Fault, "differs from that of the majority")
-		})
-	}
-	if err := c.refusedToOpen(0); !strings.Contains(err.Error(), "differs from that of the majority") {
-		t.Error(err)
-	}
-
-	// The others go on, also after another comparison.
-	tick()
-	c.has(1, "one")
-	c.settled()
-	for _, n := range c.node[1:] {
-		c.until("both to be agreed", func() bool { _, ok := n.agreed(n.state.Taken().Index); return ok })
-		if err := n.disk.err(); err != nil {
-			t.Error(errors.New("a member like the others gave up: " + err.Error()))
+	virtual(t, func(t *testing.T) {
+		c := startTrio(t)
+		c.put(1, "one")
+		c.until("the upgrade", func() bool { return c.node[c.leader()].format() == fsm.Format })
+		c.settled()
+		c.leader() // whose look makes an entry that is no command
+		c.stop(0)
+		state, err := fsm.Open(statePath(c.config[0]))
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
+		state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(register(1, "another"))}})
+		if err := state.Close(); err != nil {
+			t.Fatal(err)
+		}
+		c.start(0)
+		clock := uint64(0)
+		tick := func() {
+			clock += uint64((10 * time.Minute).Microseconds())
+			c.until("a tick", func() bool {
+				return c.ask(func(ctx context.Context, leader *Node) error {
+					_, err := leader.Apply(ctx, fsm.Tick{Clock: clock})
+					return err
+				}) == nil
+			})
+		}
+		tick()
+		n := c.node[0]
+		if err := recv(t, n.Failed()); !strings.Contains(err.Error(), "differs from that of the majority") {
+			t.Errorf("gave up because: %v", err)
+		}
+		if err := n.Close(); err != nil {
+			t.Error(err)
+		}
+		c.node[0] = nil
+		for _, other := range c.node[1:] {
+			c.until("the others to know why", func() bool {
+				return strings.Contains(other.Members(t.Context())[0].Fault, "differs from that of the majority")
+			})
+		}
+		if err := c.refusedToOpen(0); !strings.Contains(err.Error(), "differs from that of the majority") {
+			t.Error(err)
+		}
+
+		// The others go on, also after another comparison.
+		tick()
+		c.has(1, "one")
+		c.settled()
+		for _, n := range c.node[1:] {
+			c.until("both to be agreed", func() bool { _, ok := n.agreed(n.state.Taken().Index); return ok })
+			if err := n.disk.err(); err != nil {
+				t.Error(errors.New("a member like the others gave up: " + err.Error()))
+			}
+		}
+	})
 }

@@ -54,36 +54,37 @@ func TestRestartAll(t *testing.T) {
 		"snapshot, state is older":  {true, func(t *testing.T, dir string) { os.Rename(filepath.Join(dir, "old"), filepath.Join(dir, "fsm.db")) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			c := newTrio(t)
-			for i := range c.config {
-				c.config[i].SnapshotAfter = 4 // of the log, as many entries stay
-			}
-			c.startAll()
-			c.put(0, "0")
-			for i, n := range c.node {
-				copyState(t, n, filepath.Join(c.config[i].Dir, "old"))
-			}
-			for i := range uint64(20) {
-				c.put(i, fmt.Sprint(i))
-			}
-			c.settled()
-			if test.snapshot {
-				c.snapshots()
-				c.put(20, "20")
-			}
-			for i := range c.node {
-				c.stop(i)
-				if test.spoil != nil {
-					test.spoil(t, c.config[i].Dir)
+			virtual(t, func(t *testing.T) {
+				c := newTrio(t)
+				for i := range c.config {
+					c.config[i].SnapshotAfter = 4 // of the log, as many entries stay
 				}
-			}
-			c.startAll()
-			for i := range uint64(20) {
-				c.has(i, fmt.Sprint(i))
-			}
-			c.put(21, "21")
-			c.settled()
+				c.startAll()
+				c.put(0, "0")
+				for i, n := range c.node {
+					copyState(t, n, filepath.Join(c.config[i].Dir, "old"))
+				}
+				for i := range uint64(20) {
+					c.put(i, fmt.Sprint(i))
+				}
+				c.settled()
+				if test.snapshot {
+					c.snapshots()
+					c.put(20, "20")
+				}
+				for i := range c.node {
+					c.stop(i)
+					if test.spoil != nil {
+						test.spoil(t, c.config[i].Dir)
+					}
+				}
+				c.startAll()
+				for i := range uint64(20) {
+					c.has(i, fmt.Sprint(i))
+				}
+				c.put(21, "21")
+				c.settled()
+			})
 		})
 	}
 }
@@ -123,38 +124,39 @@ func TestCatchUpBySnapshot(t *testing.T) {
 	t.Parallel()
 	for name, fresh := range map[string]bool{"behind": false, "new": true} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			c := newTrio(t)
-			for i := range c.config {
-				c.config[i].SnapshotAfter = 4
-			}
-			c.start(0)
-			c.start(1)
-			if !fresh {
-				c.start(2)
-				c.put(0, "0")
-				c.settled()
-				if c.leader() == 2 {
-					c.stop(2)
-				} else {
-					c.kill(2)
+			virtual(t, func(t *testing.T) {
+				c := newTrio(t)
+				for i := range c.config {
+					c.config[i].SnapshotAfter = 4
 				}
-			}
-			for i := range uint64(20) {
-				c.put(i, fmt.Sprint(i))
-			}
-			c.settled()
-			c.snapshots()
-			c.start(2)
-			c.settled()
-			if list, err := c.node[2].snapshots.List(); err != nil || len(list) == 0 {
-				t.Errorf("the member caught up without a snapshot: %v, %v", list, err)
-			}
-			c.put(21, "21")
-			c.settled()
-			c.stop(2)
-			c.start(2)
-			c.settled()
+				c.start(0)
+				c.start(1)
+				if !fresh {
+					c.start(2)
+					c.put(0, "0")
+					c.settled()
+					if c.leader() == 2 {
+						c.stop(2)
+					} else {
+						c.kill(2)
+					}
+				}
+				for i := range uint64(20) {
+					c.put(i, fmt.Sprint(i))
+				}
+				c.settled()
+				c.snapshots()
+				c.start(2)
+				c.settled()
+				if list, err := c.node[2].snapshots.List(); err != nil || len(list) == 0 {
+					t.Errorf("the member caught up without a snapshot: %v, %v", list, err)
+				}
+				c.put(21, "21")
+				c.settled()
+				c.stop(2)
+				c.start(2)
+				c.settled()
+			})
 		})
 	}
 }
@@ -162,110 +164,113 @@ func TestCatchUpBySnapshot(t *testing.T) {
 // A follower that received a snapshot and then entries from a failed leader replaces them with the
 // next leader's.
 func TestEntriesBehindSnapshotAreReplaced(t *testing.T) {
-	t.Parallel()
-	c := newTrio(t)
-	for i := range c.config {
-		c.config[i].SnapshotAfter = 4
-	}
-	c.start(0)
-	c.start(1)
-	for i := range uint64(20) {
-		c.put(i, fmt.Sprint(i))
-	}
-	c.settled()
-	c.snapshots()
-	c.start(2)
-	c.settled()
-	list, err := c.node[2].snapshots.List()
-	if err != nil || len(list) == 0 {
-		t.Fatal("no snapshot: ", err)
-	}
-	c.stop(2)
-	db, err := raftboltdb.NewBoltStore(filepath.Join(c.config[2].Dir, "raft.db"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	last, err := db.LastIndex()
-	dead := &raft.Log{Index: list[0].Index + 1, Term: list[0].Term - 1, Type: raft.LogNoop}
-	if err := errors.Join(err, db.DeleteRange(0, last), db.StoreLog(dead), db.Close(), os.Remove(statePath(c.config[2]))); err != nil {
-		t.Fatal(err)
-	}
-	c.put(1, "later")
-	c.start(2)
-	c.settled()
+	virtual(t, func(t *testing.T) {
+		c := newTrio(t)
+		for i := range c.config {
+			c.config[i].SnapshotAfter = 4
+		}
+		c.start(0)
+		c.start(1)
+		for i := range uint64(20) {
+			c.put(i, fmt.Sprint(i))
+		}
+		c.settled()
+		c.snapshots()
+		c.start(2)
+		c.settled()
+		list, err := c.node[2].snapshots.List()
+		if err != nil || len(list) == 0 {
+			t.Fatal("no snapshot: ", err)
+		}
+		c.stop(2)
+		db, err := raftboltdb.NewBoltStore(filepath.Join(c.config[2].Dir, "raft.db"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		last, err := db.LastIndex()
+		dead := &raft.Log{Index: list[0].Index + 1, Term: list[0].Term - 1, Type: raft.LogNoop}
+		if err := errors.Join(err, db.DeleteRange(0, last), db.StoreLog(dead), db.Close(), os.Remove(statePath(c.config[2]))); err != nil {
+			t.Fatal(err)
+		}
+		c.put(1, "later")
+		c.start(2)
+		c.settled()
+	})
 }
 
 func TestOpenRefuses(t *testing.T) {
-	t.Parallel()
-	c := newTrio(t)
-	c.config[0].SnapshotAfter = 1
-	c.config[1].SnapshotAfter = 1
-	c.config[2].SnapshotAfter = 1
-	c.startAll()
-	c.put(1, "one")
-	c.put(1, "two")
-	c.settled()
-	c.snapshots()
+	virtual(t, func(t *testing.T) {
+		c := newTrio(t)
+		c.config[0].SnapshotAfter = 1
+		c.config[1].SnapshotAfter = 1
+		c.config[2].SnapshotAfter = 1
+		c.startAll()
+		c.put(1, "one")
+		c.put(1, "two")
+		c.settled()
+		c.snapshots()
 
-	refused := func(name string, config Config, why string) {
-		t.Helper()
-		config.Listener = c.net.listen(t, config.Servers[0].Raft)
-		n, err := Open(config)
-		if err == nil {
-			n.Close()
-			t.Errorf("%s: opened", name)
-		} else if !strings.Contains(err.Error(), why) {
-			t.Errorf("%s: %v, want %q", name, err, why)
+		refused := func(name string, config Config, why string) {
+			t.Helper()
+			config.Listener = c.net.listen(config.Servers[0].Raft)
+			n, err := Open(config)
+			if err == nil {
+				n.Close()
+				t.Errorf("%s: opened", name)
+			} else if !strings.Contains(err.Error(), why) {
+				t.Errorf("%s: %v, want %q", name, err, why)
+			}
+			if _, err := config.Listener.Accept(); err == nil {
+				t.Errorf("%s: the listener is open", name)
+			}
 		}
-		if _, err := config.Listener.Accept(); err == nil {
-			t.Errorf("%s: the listener is open", name)
+		refused("running", c.config[0], "another process")
+		c.stop(0)
+
+		foreign := c.config[0]
+		foreign.ID = "b"
+		refused("another member's directory", foreign, "belongs to server a")
+
+		unnamed := c.config[0]
+		unnamed.ID = ""
+		refused("an invalid configuration", unnamed, "is not in the list")
+
+		if err := os.RemoveAll(filepath.Join(c.config[0].Dir, "snapshots")); err != nil {
+			t.Fatal(err)
 		}
-	}
-	refused("running", c.config[0], "another process")
-	c.stop(0)
+		refused("lost snapshots", c.config[0], "the newest snapshot is of entry 0")
 
-	foreign := c.config[0]
-	foreign.ID = "b"
-	refused("another member's directory", foreign, "belongs to server a")
-
-	unnamed := c.config[0]
-	unnamed.ID = ""
-	refused("an invalid configuration", unnamed, "is not in the list")
-
-	if err := os.RemoveAll(filepath.Join(c.config[0].Dir, "snapshots")); err != nil {
-		t.Fatal(err)
-	}
-	refused("lost snapshots", c.config[0], "the newest snapshot is of entry 0")
-
-	if err := os.Remove(filepath.Join(c.config[0].Dir, "raft.db")); err != nil {
-		t.Fatal(err)
-	}
-	refused("a lost log", c.config[0], "has a state but no log")
-	refused("a log that was just made", c.config[0], "has a state but no log")
+		if err := os.Remove(filepath.Join(c.config[0].Dir, "raft.db")); err != nil {
+			t.Fatal(err)
+		}
+		refused("a lost log", c.config[0], "has a state but no log")
+		refused("a log that was just made", c.config[0], "has a state but no log")
+	})
 }
 
 // A member's address may change, because it is not part of its identity.
 func TestAddressChanges(t *testing.T) {
-	t.Parallel()
-	c := startTrio(t)
-	c.put(1, "one")
-	servers := append([]Server(nil), c.config[0].Servers...)
-	for i := range c.node {
-		c.stop(i)
-	}
-	for i := range servers {
-		servers[i].Raft = servers[i].ID + ":9"
-	}
-	for i := range c.config {
-		c.config[i].Servers = servers
-		c.config[i].Locate = nil
-		c.config[i].Dial = c.net.dialer(servers[i].Raft)
-	}
-	clear(c.net.real)
-	c.startAll()
-	c.has(1, "one")
-	c.put(1, "two")
-	c.settled()
+	virtual(t, func(t *testing.T) {
+		c := startTrio(t)
+		c.put(1, "one")
+		servers := append([]Server(nil), c.config[0].Servers...)
+		for i := range c.node {
+			c.stop(i)
+		}
+		for i := range servers {
+			servers[i].Raft = servers[i].ID + ":9"
+		}
+		for i := range c.config {
+			c.config[i].Servers = servers
+			c.config[i].Locate = nil
+			c.config[i].Dial = c.net.dialer(servers[i].Raft)
+		}
+		clear(c.net.real)
+		c.startAll()
+		c.has(1, "one")
+		c.put(1, "two")
+		c.settled()
+	})
 }
 
 func TestValidate(t *testing.T) {

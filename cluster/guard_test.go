@@ -69,47 +69,49 @@ var writes = map[string]func(disk) error{
 }
 
 func TestGuardStaysBroken(t *testing.T) {
-	t.Parallel()
-	f := &faulty{disk: nowhere{}}
-	g := newGuard(f, "raft.db", time.Hour)
-	for name, write := range writes {
-		if err := write(g); err != nil {
-			t.Errorf("%s: %v", name, err)
+	virtual(t, func(t *testing.T) {
+		f := &faulty{disk: nowhere{}}
+		g := newGuard(f, "raft.db", time.Hour)
+		for name, write := range writes {
+			if err := write(g); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
 		}
-	}
-	if g.err() != nil {
-		t.Error(g.err())
-	}
-	f.set(errDisk, nil)
-	if err := writes["StoreLogs"](g); !errors.Is(err, errDisk) {
-		t.Errorf("a failed write: %v", err)
-	}
-	f.set(nil, nil)
-	g.disk = nil // is not asked again
-	for name, write := range writes {
-		if err := write(g); !errors.Is(err, errDisk) {
-			t.Errorf("%s after a failed write: %v", name, err)
+		if g.err() != nil {
+			t.Error(g.err())
 		}
-	}
-	<-g.broken
+		f.set(errDisk, nil)
+		if err := writes["StoreLogs"](g); !errors.Is(err, errDisk) {
+			t.Errorf("a failed write: %v", err)
+		}
+		f.set(nil, nil)
+		g.disk = nil // is not asked again
+		for name, write := range writes {
+			if err := write(g); !errors.Is(err, errDisk) {
+				t.Errorf("%s after a failed write: %v", name, err)
+			}
+		}
+		<-g.broken
+	})
 }
 
 func TestGuardBoundsWrites(t *testing.T) {
-	t.Parallel()
-	f := &faulty{disk: nowhere{}}
-	g := newGuard(f, "raft.db", time.Millisecond)
-	hang := make(chan struct{})
-	f.set(nil, hang)
-	written := make(chan error)
-	go func() { written <- writes["StoreLogs"](g) }()
-	<-g.broken
-	close(hang)
-	if err := <-written; err == nil || err != g.err() {
-		t.Errorf("a write that took too long: %v", err)
-	}
-	if err := g.err(); !strings.Contains(err.Error(), "write the log: the disk takes longer than 1ms") {
-		t.Error(err)
-	}
+	virtual(t, func(t *testing.T) {
+		f := &faulty{disk: nowhere{}}
+		g := newGuard(f, "raft.db", time.Millisecond)
+		hang := make(chan struct{})
+		f.set(nil, hang)
+		written := make(chan error)
+		go func() { written <- writes["StoreLogs"](g) }()
+		<-g.broken
+		close(hang)
+		if err := <-written; err == nil || err != g.err() {
+			t.Errorf("a write that took too long: %v", err)
+		}
+		if err := g.err(); !strings.Contains(err.Error(), "write the log: the disk takes longer than 1ms") {
+			t.Error(err)
+		}
+	})
 }
 
 // A pause of the process is not mistaken for a slow disk.
@@ -184,133 +186,138 @@ func TestLeaderWithBadDisk(t *testing.T) {
 		"hangs": {nil, true, "the disk takes longer than"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			c, disks := startOnFaultyDisks(t)
-			c.put(1, "one")
-			bad := c.leader()
-			n := c.node[bad]
-			duty := startDuty(t.Context(), t, n)
-			term := recv(t, duty.terms)
-			var hang chan struct{}
-			if test.hang {
-				hang = make(chan struct{})
-			}
-			disks[bad].set(test.err, hang)
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
-			defer cancel()
-			applied := make(chan error)
-			go func() {
-				_, err := n.Apply(ctx, register(1, "two"))
-				applied <- err
-			}()
-			if err := recv(t, n.Failed()); !strings.Contains(err.Error(), test.why) {
-				t.Errorf("gave up because: %v", err)
-			}
-			recv(t, term.Done())
-			if cause := context.Cause(term); !strings.Contains(cause.Error(), test.why) {
-				t.Errorf("its term ended with %v", cause)
-			}
-			if _, err := n.Apply(ctx, register(1, "three")); !errors.Is(err, ErrNotLeader) {
-				t.Errorf("Apply after it: %v", err)
-			}
-			c.node[bad] = nil
-			c.put(2, "after")
-			c.node[bad] = n
-			if hang != nil {
-				close(hang)
-			}
-			if err := recv(t, applied); !errors.Is(err, ErrUnknown) {
-				t.Errorf("Apply: %v", err)
-			}
-			c.stop(bad)
-			duty.wait()
-			c.settled()
+			virtual(t, func(t *testing.T) {
+				c, disks := startOnFaultyDisks(t)
+				c.put(1, "one")
+				bad := c.leader()
+				n := c.node[bad]
+				duty := startDuty(t.Context(), t, n)
+				term := recv(t, duty.terms)
+				var hang chan struct{}
+				if test.hang {
+					hang = make(chan struct{})
+				}
+				disks[bad].set(test.err, hang)
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				defer cancel()
+				applied := make(chan error)
+				go func() {
+					_, err := n.Apply(ctx, register(1, "two"))
+					applied <- err
+				}()
+				if err := recv(t, n.Failed()); !strings.Contains(err.Error(), test.why) {
+					t.Errorf("gave up because: %v", err)
+				}
+				recv(t, term.Done())
+				if cause := context.Cause(term); !strings.Contains(cause.Error(), test.why) {
+					t.Errorf("its term ended with %v", cause)
+				}
+				if _, err := n.Apply(ctx, register(1, "three")); !errors.Is(err, ErrNotLeader) {
+					t.Errorf("Apply after it: %v", err)
+				}
+				c.node[bad] = nil
+				c.put(2, "after")
+				c.node[bad] = n
+				if hang != nil {
+					close(hang)
+				}
+				if err := recv(t, applied); !errors.Is(err, ErrUnknown) {
+					t.Errorf("Apply: %v", err)
+				}
+				c.stop(bad)
+				duty.wait()
+				c.settled()
+			})
 		})
 	}
 }
 
 // A failure to write the term stops the member without a panic.
 func TestTermCantBeWritten(t *testing.T) {
-	t.Parallel()
-	c, disks := startOnFaultyDisks(t)
-	leader := c.leader()
-	c.put(1, "one")
-	for i := range c.node {
-		disks[i].set(errDisk, nil)
-	}
-	c.node[leader].leave()
-	var err error
-	select { // the first one that stands for election
-	case err = <-c.node[(leader+1)%3].Failed():
-	case err = <-c.node[(leader+2)%3].Failed():
-	}
-	if !errors.Is(err, errDisk) {
-		t.Errorf("gave up because: %v", err)
-	}
+	virtual(t, func(t *testing.T) {
+		c, disks := startOnFaultyDisks(t)
+		leader := c.leader()
+		c.put(1, "one")
+		for i := range c.node {
+			disks[i].set(errDisk, nil)
+		}
+		c.node[leader].leave()
+		var err error
+		select { // the first one that stands for election
+		case err = <-c.node[(leader+1)%3].Failed():
+		case err = <-c.node[(leader+2)%3].Failed():
+		}
+		if !errors.Is(err, errDisk) {
+			t.Errorf("gave up because: %v", err)
+		}
+	})
 }
 
 // A command that the state cannot decode or store stops the member without a panic, and is not
 // acknowledged.
 func TestStateMachineFailure(t *testing.T) {
-	t.Parallel()
-	c := startTrio(t)
-	c.put(1, "one")
-	n := c.node[c.leader()]
-	unknown := []byte{200, 1, '{', '}'}
-	if _, err := n.submit(t.Context(), func() raft.Future { return n.raft.Apply(unknown, 0) }); !errors.Is(err, ErrUnknown) {
-		t.Errorf("Apply: %v", err)
-	}
-	if _, err := get(t.Context(), n, 1); !errors.Is(err, ErrNotLeader) {
-		t.Errorf("Read after it: %v", err)
-	}
-	if err := recv(t, n.Failed()); !strings.Contains(err.Error(), "install the version") {
-		t.Errorf("gave up because: %v", err)
-	}
+	virtual(t, func(t *testing.T) {
+		c := startTrio(t)
+		c.put(1, "one")
+		n := c.node[c.leader()]
+		unknown := []byte{200, 1, '{', '}'}
+		if _, err := n.submit(t.Context(), func() raft.Future { return n.raft.Apply(unknown, 0) }); !errors.Is(err, ErrUnknown) {
+			t.Errorf("Apply: %v", err)
+		}
+		if _, err := get(t.Context(), n, 1); !errors.Is(err, ErrNotLeader) {
+			t.Errorf("Read after it: %v", err)
+		}
+		if err := recv(t, n.Failed()); !strings.Contains(err.Error(), "install the version") {
+			t.Errorf("gave up because: %v", err)
+		}
+	})
 }
 
 func TestCloseGivesUpOnDisk(t *testing.T) {
-	t.Parallel()
-	c, disks := startOnFaultyDisks(t)
-	bad := (c.leader() + 1) % 3
-	n := c.node[bad]
-	hang := make(chan struct{})
-	disks[bad].set(nil, hang)
-	c.put(1, "one")
-	recv(t, n.Failed())
-	c.node[bad] = nil
-	promptly(t, "Close", func() {
-		if err := n.Close(); err == nil || !strings.Contains(err.Error(), "is hanging") {
-			t.Errorf("Close while a write hangs: %v", err)
+	virtual(t, func(t *testing.T) {
+		c, disks := startOnFaultyDisks(t)
+		bad := (c.leader() + 1) % 3
+		n := c.node[bad]
+		hang := make(chan struct{})
+		disks[bad].set(nil, hang)
+		c.put(1, "one")
+		recv(t, n.Failed())
+		c.node[bad] = nil
+		promptly(t, "Close", func() {
+			if err := n.Close(); err == nil || !strings.Contains(err.Error(), "is hanging") {
+				t.Errorf("Close while a write hangs: %v", err)
+			}
+		})
+		// What Close could not do meanwhile.
+		close(hang)
+		promptly(t, "Raft", func() { _ = n.shutdown().Error() })
+		close(n.stopped)
+		n.running.Wait()
+		if err := n.files.Close(); err != nil {
+			t.Error(err)
 		}
 	})
-	// What Close could not do meanwhile.
-	close(hang)
-	promptly(t, "Raft", func() { _ = n.shutdown().Error() })
-	close(n.stopped)
-	n.running.Wait()
-	if err := n.files.Close(); err != nil {
-		t.Error(err)
-	}
 }
 
 // A member that stops still completes its pending requests, even those that are not applied yet.
 func TestStoppedMemberCompletesRequests(t *testing.T) {
-	t.Parallel()
-	for range 3 {
-		c := newMembers(t, "a")
-		c.start(0)
-		c.put(1, "one")
-		n := c.node[0]
-		var asking sync.WaitGroup
-		for i := range uint64(100) {
-			asking.Go(func() {
-				for err := error(nil); err == nil; {
-					_, err = n.Apply(context.Background(), register(i, "two"))
-				}
-			})
+	virtual(t, func(t *testing.T) {
+		for range 3 {
+			c := newMembers(t, "a")
+			c.start(0)
+			c.put(1, "one")
+			n := c.node[0]
+			var asking sync.WaitGroup
+			for i := range uint64(100) {
+				asking.Go(func() {
+					for err := error(nil); err == nil; {
+						_, err = n.Apply(context.Background(), register(i, "two"))
+					}
+				})
+			}
+			c.put(2, "among them")
+			n.disk.fail(errDisk)
+			promptly(t, "answers", asking.Wait)
 		}
-		c.put(2, "among them")
-		n.disk.fail(errDisk)
-		promptly(t, "answers", asking.Wait)
-	}
+	})
 }

@@ -63,7 +63,7 @@ func (h *history) add(o porcupine.Operation) {
 }
 
 // TestLinearizable checks the history of clients that query any member while members crash, restart
-// and are partitioned.
+// and are partitioned. It needs the real clock: virtual time would not order the operations.
 func TestLinearizable(t *testing.T) {
 	t.Parallel()
 	const clients, keys, rounds = 6, 3, 6
@@ -130,7 +130,7 @@ func TestLinearizable(t *testing.T) {
 			t.Error(err)
 		}
 		progress()
-		c.config[victim].Listener = c.net.listen(t, n.self.Raft)
+		c.config[victim].Listener = c.net.listen(n.self.Raft)
 		again, err := Open(c.config[victim])
 		if err != nil {
 			t.Fatal(err)

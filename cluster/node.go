@@ -119,8 +119,10 @@ type Node struct {
 
 	addressBook addressBook
 
-	changing sync.Mutex // held while the membership is changed
-	lastEnds sync.Map   // member ID -> the greeting.Ends that it last sent
+	// changing is full while the membership is changed. A wait for a mutex would stop the virtual
+	// clock of a test, and the holder may be waiting for a timeout.
+	changing chan struct{}
+	lastEnds sync.Map // member ID -> the greeting.Ends that it last sent
 
 	mu      sync.Mutex
 	term    *term         // nil unless this member is the leader

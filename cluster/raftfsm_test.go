@@ -51,166 +51,174 @@ func (*buffer) Cancel() error { return nil }
 func (*buffer) Close() error  { return nil }
 
 func TestResponsesMatchEntries(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t)
-	configuration := &raft.Log{Index: 3, Type: raft.LogConfiguration, Data: []byte("not a command")}
-	responses := m.ApplyBatch([]*raft.Log{command(2, register(1, "one")), configuration, command(4, register(2, ""))})
-	if r, ok := responses[0].(fsm.Result); !ok || r.Err != nil || r.Value.(fsm.Chunkserver).Address != "one" {
-		t.Errorf("first command: %#v", responses[0])
-	}
-	if responses[1] != nil {
-		t.Errorf("configuration: %#v", responses[1])
-	}
-	if r, ok := responses[2].(fsm.Result); !ok || r.Err == nil {
-		t.Errorf("refused command: %#v", responses[2])
-	}
-	if r := m.Apply(&raft.Log{Index: 5, Type: raft.LogConfiguration}); r != nil {
-		t.Errorf("configuration alone: %#v", r)
-	}
-	if m.state.Applied() != 4 || m.reached != 5 {
-		t.Errorf("applied %d, reached %d", m.state.Applied(), m.reached)
-	}
+	virtual(t, func(t *testing.T) {
+		m := newMachine(t)
+		configuration := &raft.Log{Index: 3, Type: raft.LogConfiguration, Data: []byte("not a command")}
+		responses := m.ApplyBatch([]*raft.Log{command(2, register(1, "one")), configuration, command(4, register(2, ""))})
+		if r, ok := responses[0].(fsm.Result); !ok || r.Err != nil || r.Value.(fsm.Chunkserver).Address != "one" {
+			t.Errorf("first command: %#v", responses[0])
+		}
+		if responses[1] != nil {
+			t.Errorf("configuration: %#v", responses[1])
+		}
+		if r, ok := responses[2].(fsm.Result); !ok || r.Err == nil {
+			t.Errorf("refused command: %#v", responses[2])
+		}
+		if r := m.Apply(&raft.Log{Index: 5, Type: raft.LogConfiguration}); r != nil {
+			t.Errorf("configuration alone: %#v", r)
+		}
+		if m.state.Applied() != 4 || m.reached != 5 {
+			t.Errorf("applied %d, reached %d", m.state.Applied(), m.reached)
+		}
+	})
 }
 
 // A slow Upgrade or Revive does not trip the disk timeout.
 func TestLongCommandsAreNoSlowDisk(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t)
-	var entries []fsm.LogEntry
-	for i := range uint64(300) {
-		entries = append(entries, fsm.LogEntry{Index: i + 1, Data: fsm.Encode(fsm.CreateVolume{User: "ann", Path: fmt.Sprint("/", i), Size: 1 << 30})})
-	}
-	pool := fsm.CreatePool{Name: fsm.DefaultPool, Copysets: []chunk.Copyset{{Epoch: 1, Members: []chunk.Member{{Chunkserver: 1, State: chunk.InSync}}}}}
-	m.state.Apply(append(entries, fsm.LogEntry{Index: 301, Data: fsm.Encode(register(1, "one"))}, fsm.LogEntry{Index: 302, Data: fsm.Encode(pool)}))
-	m.disk = newGuard(nowhere{}, "raft.db", time.Millisecond)
-	for i, long := range []fsm.Command{fsm.Upgrade{Format: fsm.Format}, revival} {
-		if r, ok := m.Apply(command(400+uint64(i), long)).(fsm.Result); !ok || r.Err != nil || m.disk.err() != nil {
-			t.Errorf("%T: %v, %v", long, r, m.disk.err())
+	virtual(t, func(t *testing.T) {
+		m := newMachine(t)
+		var entries []fsm.LogEntry
+		for i := range uint64(300) {
+			entries = append(entries, fsm.LogEntry{Index: i + 1, Data: fsm.Encode(fsm.CreateVolume{User: "ann", Path: fmt.Sprint("/", i), Size: 1 << 30})})
 		}
-	}
+		pool := fsm.CreatePool{Name: fsm.DefaultPool, Copysets: []chunk.Copyset{{Epoch: 1, Members: []chunk.Member{{Chunkserver: 1, State: chunk.InSync}}}}}
+		m.state.Apply(append(entries, fsm.LogEntry{Index: 301, Data: fsm.Encode(register(1, "one"))}, fsm.LogEntry{Index: 302, Data: fsm.Encode(pool)}))
+		m.disk = newGuard(nowhere{}, "raft.db", time.Millisecond)
+		for i, long := range []fsm.Command{fsm.Upgrade{Format: fsm.Format}, revival} {
+			if r, ok := m.Apply(command(400+uint64(i), long)).(fsm.Result); !ok || r.Err != nil || m.disk.err() != nil {
+				t.Errorf("%T: %v, %v", long, r, m.disk.err())
+			}
+		}
+	})
 }
 
 // Commands that are applied between the taking of a snapshot and its writing aren't in it.
 func TestSnapshotIsOfItsIndex(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t)
-	m.Apply(command(1, register(1, "before")))
-	s, err := m.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
-	m.Apply(command(2, register(1, "after")))
-
-	other := newMachine(t)
-	if err := other.Restore(io.NopCloser(bytes.NewReader(persisted(t, s)))); err != nil {
-		t.Fatal(err)
-	}
-	if other.state.Applied() != 1 {
-		t.Errorf("the snapshot at entry 1 is at %d", other.state.Applied())
-	}
-	other.state.View(func(s *fsm.State) error {
-		if v := values(s)[1]; v != "before" {
-			t.Errorf("the snapshot holds %q", v)
+	virtual(t, func(t *testing.T) {
+		m := newMachine(t)
+		m.Apply(command(1, register(1, "before")))
+		s, err := m.Snapshot()
+		if err != nil {
+			t.Fatal(err)
 		}
-		return nil
+		m.Apply(command(2, register(1, "after")))
+
+		other := newMachine(t)
+		if err := other.Restore(io.NopCloser(bytes.NewReader(persisted(t, s)))); err != nil {
+			t.Fatal(err)
+		}
+		if other.state.Applied() != 1 {
+			t.Errorf("the snapshot at entry 1 is at %d", other.state.Applied())
+		}
+		other.state.View(func(s *fsm.State) error {
+			if v := values(s)[1]; v != "before" {
+				t.Errorf("the snapshot holds %q", v)
+			}
+			return nil
+		})
+		// It goes on from there, and takes snapshots at once.
+		if _, err := other.Snapshot(); err != nil {
+			t.Error(err)
+		}
+		other.capture.Release()
+		other.Apply(command(2, register(1, "after")))
+		mine, _ := m.state.Digest()
+		if theirs, err := other.state.Digest(); err != nil || theirs != mine {
+			t.Errorf("after the same entries: %x, %x, %v", mine, theirs, err)
+		}
 	})
-	// It goes on from there, and takes snapshots at once.
-	if _, err := other.Snapshot(); err != nil {
-		t.Error(err)
-	}
-	other.capture.Release()
-	other.Apply(command(2, register(1, "after")))
-	mine, _ := m.state.Digest()
-	if theirs, err := other.state.Digest(); err != nil || theirs != mine {
-		t.Errorf("after the same entries: %x, %x, %v", mine, theirs, err)
-	}
 }
 
 func TestNoSnapshotDuringReplay(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t)
-	entries := []*raft.Log{command(1, register(1, "one")), command(2, register(1, "two"))}
-	m.ApplyBatch(entries)
-	restarted := &machine{state: m.state, disk: m.disk}
-	restarted.ApplyBatch(entries[:1])
-	if s, err := restarted.Snapshot(); err == nil {
-		t.Error("a state at entry 2 was taken for that of entry 1")
+	virtual(t, func(t *testing.T) {
+		m := newMachine(t)
+		entries := []*raft.Log{command(1, register(1, "one")), command(2, register(1, "two"))}
+		m.ApplyBatch(entries)
+		restarted := &machine{state: m.state, disk: m.disk}
+		restarted.ApplyBatch(entries[:1])
+		if s, err := restarted.Snapshot(); err == nil {
+			t.Error("a state at entry 2 was taken for that of entry 1")
+			s.Release()
+		}
+		restarted.ApplyBatch(entries[1:])
+		s, err := restarted.Snapshot()
+		if err != nil {
+			t.Fatal(err)
+		}
 		s.Release()
-	}
-	restarted.ApplyBatch(entries[1:])
-	s, err := restarted.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.Release()
+	})
 }
 
 // A snapshot that is never written does not hold up the next state.
 func TestRestoreUnderOpenSnapshot(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t)
-	m.Apply(command(1, register(1, "one")))
-	s, err := m.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
-	state := persisted(t, s)
-	stale, err := m.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
-	promptly(t, "Restore", func() {
-		if err := m.Restore(io.NopCloser(bytes.NewReader(state))); err != nil {
-			t.Error(err)
+	virtual(t, func(t *testing.T) {
+		m := newMachine(t)
+		m.Apply(command(1, register(1, "one")))
+		s, err := m.Snapshot()
+		if err != nil {
+			t.Fatal(err)
 		}
+		state := persisted(t, s)
+		stale, err := m.Snapshot()
+		if err != nil {
+			t.Fatal(err)
+		}
+		promptly(t, "Restore", func() {
+			if err := m.Restore(io.NopCloser(bytes.NewReader(state))); err != nil {
+				t.Error(err)
+			}
+		})
+		if err := stale.Persist(new(buffer)); err == nil {
+			t.Error("a snapshot of a replaced state was written")
+		}
+		stale.Release()
 	})
-	if err := stale.Persist(new(buffer)); err == nil {
-		t.Error("a snapshot of a replaced state was written")
-	}
-	stale.Release()
 }
 
 // An older snapshot of the same history is rejected without stopping the member.
 func TestOlderSnapshotIsRefused(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t)
-	do := func(index, term uint64, c fsm.Command) {
-		m.Apply(&raft.Log{Index: index, Term: term, Type: raft.LogCommand, Data: fsm.Encode(c)})
-	}
-	do(1, 1, fsm.Upgrade{Format: fsm.Format})
-	do(2, 1, register(1, "one"))
-	s, err := m.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
-	old := persisted(t, s)
-	do(3, 2, register(1, "two"))
-	m.disk, _ = newLog(t)
-	given := openSnapshot{io.NopCloser(bytes.NewReader(old)), filepath.Join(t.TempDir(), "snapshot")}
-	if err := m.Restore(given); !errors.Is(err, errOlder) {
-		t.Errorf("an older snapshot: %v", err)
-	}
-	if err := m.disk.err(); err != nil || m.state.Applied() != 3 {
-		t.Errorf("the state is at entry %d, the disk broken by %v", m.state.Applied(), err)
-	}
+	virtual(t, func(t *testing.T) {
+		m := newMachine(t)
+		do := func(index, term uint64, c fsm.Command) {
+			m.Apply(&raft.Log{Index: index, Term: term, Type: raft.LogCommand, Data: fsm.Encode(c)})
+		}
+		do(1, 1, fsm.Upgrade{Format: fsm.Format})
+		do(2, 1, register(1, "one"))
+		s, err := m.Snapshot()
+		if err != nil {
+			t.Fatal(err)
+		}
+		old := persisted(t, s)
+		do(3, 2, register(1, "two"))
+		m.disk, _ = newLog(t)
+		given := openSnapshot{io.NopCloser(bytes.NewReader(old)), filepath.Join(t.TempDir(), "snapshot")}
+		if err := m.Restore(given); !errors.Is(err, errOlder) {
+			t.Errorf("an older snapshot: %v", err)
+		}
+		if err := m.disk.err(); err != nil || m.state.Applied() != 3 {
+			t.Errorf("the state is at entry %d, the disk broken by %v", m.state.Applied(), err)
+		}
+	})
 }
 
 func TestFailedRestoreBreaks(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t)
-	m.Apply(command(1, register(1, "one")))
-	if err := m.Restore(io.NopCloser(bytes.NewReader([]byte("garbage")))); err == nil {
-		t.Error("garbage was restored")
-	}
-	<-m.disk.broken
+	virtual(t, func(t *testing.T) {
+		m := newMachine(t)
+		m.Apply(command(1, register(1, "one")))
+		if err := m.Restore(io.NopCloser(bytes.NewReader([]byte("garbage")))); err == nil {
+			t.Error("garbage was restored")
+		}
+		<-m.disk.broken
+	})
 }
 
 func TestStateIsWatched(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t)
-	m.disk.limit = time.Nanosecond
-	until(t, "a batch to take too long", func() bool {
-		m.Apply(command(m.reached+1, register(1, "one")))
-		return m.disk.err() != nil
+	virtual(t, func(t *testing.T) {
+		m := newMachine(t)
+		m.disk.limit = time.Nanosecond
+		until(t, "a batch to take too long", func() bool {
+			m.Apply(command(m.reached+1, register(1, "one")))
+			return m.disk.err() != nil
+		})
 	})
 }

@@ -14,60 +14,61 @@ import (
 )
 
 func TestStreamClosesAll(t *testing.T) {
-	t.Parallel()
-	c := newNetwork()
-	dialing := make(chan struct{})
-	s := newStream(c.listen(t, "a:1"), "a:1", func(ctx context.Context, address string) (net.Conn, error) {
-		if address == "nowhere:1" {
-			close(dialing)
-			<-ctx.Done()
-			return nil, ctx.Err()
+	virtual(t, func(t *testing.T) {
+		c := newNetwork()
+		dialing := make(chan struct{})
+		s := newStream(c.listen("a:1"), "a:1", func(ctx context.Context, address string) (net.Conn, error) {
+			if address == "nowhere:1" {
+				close(dialing)
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return c.dialer("a:1")(ctx, address)
+		})
+		if s.Addr().String() != "a:1" || s.Addr().Network() != "tcp" {
+			t.Errorf("Addr = %v", s.Addr())
 		}
-		return c.dialer("a:1")(ctx, address)
+		dialed, err := s.connect(t.Context(), "a:1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		accepted, err := s.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		finished, err := s.connect(t.Context(), "a:1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		finished.Close()
+		if len(s.conns) != 2 {
+			t.Errorf("%d connections are known", len(s.conns))
+		}
+		ended := make(chan error, 3)
+		go func() { _, err := dialed.Read(make([]byte, 1)); ended <- err }()
+		go func() { _, err := accepted.Read(make([]byte, 1)); ended <- err }()
+		go func() { _, err := s.connect(t.Context(), "nowhere:1"); ended <- err }()
+		<-dialing
+		if err := s.Close(); err != nil {
+			t.Error(err)
+		}
+		for range cap(ended) {
+			if err := <-ended; err == nil {
+				t.Error("a blocked call succeeded after Close")
+			}
+		}
+		if _, err := s.Accept(); err == nil {
+			t.Error("accepts after Close")
+		}
+		if err := errors.Join(dialed.Close(), s.Close()); err != nil && !errors.Is(err, net.ErrClosed) {
+			t.Error(err)
+		}
+		late, other := net.Pipe()
+		defer other.Close()
+		if _, err := s.add(late); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("a connection made during Close: %v", err)
+		}
 	})
-	if s.Addr().String() != "a:1" || s.Addr().Network() != "tcp" {
-		t.Errorf("Addr = %v", s.Addr())
-	}
-	dialed, err := s.connect(t.Context(), "a:1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	accepted, err := s.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
-	finished, err := s.connect(t.Context(), "a:1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	finished.Close()
-	if len(s.conns) != 2 {
-		t.Errorf("%d connections are known", len(s.conns))
-	}
-	ended := make(chan error, 3)
-	go func() { _, err := dialed.Read(make([]byte, 1)); ended <- err }()
-	go func() { _, err := accepted.Read(make([]byte, 1)); ended <- err }()
-	go func() { _, err := s.connect(t.Context(), "nowhere:1"); ended <- err }()
-	<-dialing
-	if err := s.Close(); err != nil {
-		t.Error(err)
-	}
-	for range cap(ended) {
-		if err := <-ended; err == nil {
-			t.Error("a blocked call succeeded after Close")
-		}
-	}
-	if _, err := s.Accept(); err == nil {
-		t.Error("accepts after Close")
-	}
-	if err := errors.Join(dialed.Close(), s.Close()); err != nil && !errors.Is(err, net.ErrClosed) {
-		t.Error(err)
-	}
-	late, other := net.Pipe()
-	defer other.Close()
-	if _, err := s.add(late); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("a connection made during Close: %v", err)
-	}
 }
 
 func TestRaftLog(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 // diskGateways are two gateways and a volume, /v, for disks to have.
@@ -23,7 +24,7 @@ func newDiskGateways(t *testing.T) diskGateways {
 	c, _ := r.lead()
 	r.makeVolume(c, "/v", 0)
 	d := diskGateways{rig: r, c: c, first: r.greet()}
-	conn, err := wire.Dial(t.Context(), wire.DialTCP, r.control, wire.Hello{Role: wire.RoleGateway, Session: "h/" + uuid.NewString()}, wire.RejectAll{})
+	conn, err := wire.Dial(t.Context(), memnet.Dial, r.control, wire.Hello{Role: wire.RoleGateway, Session: "h/" + uuid.NewString()}, wire.RejectAll{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,65 +60,68 @@ func (g *gate) let(pool *fakePool) {
 // Work that is asked for while other work runs begins at once if there is
 // room, and else when there is.
 func TestJobsBeginWhenThereIsRoom(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	c, _ := r.lead()
-	r.makeVolume(c, "/source", 1)
-	g := &gate{waiting: make(map[chunk.VolumeID]chan struct{})}
-	r.pool.onSubmit(g.pass)
-	for i := range maxJobs {
-		id := r.cloneAndFlatten(c, "/source", fmt.Sprint("/clone", i))
-		r.await(fmt.Sprint("job ", i, " to begin beside the others"), func() bool { return g.holds(id) })
-	}
-	last := r.cloneAndFlatten(c, "/source", "/last")
-	r.do(c, fsm.CreateVolume{User: fsm.Root, Path: "/other", Size: 1 << 30}) // rings
-	g.let(r.pool)
-	r.await("all jobs to end", r.idle)
-	if g.most != maxJobs || r.pool.count(last) == 0 {
-		t.Errorf("%d volumes were worked on at once, want %d; the last with %d operations", g.most, maxJobs, r.pool.count(last))
-	}
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		r.makeVolume(c, "/source", 1)
+		g := &gate{waiting: make(map[chunk.VolumeID]chan struct{})}
+		r.pool.onSubmit(g.pass)
+		for i := range maxJobs {
+			id := r.cloneAndFlatten(c, "/source", fmt.Sprint("/clone", i))
+			r.await(fmt.Sprint("job ", i, " to begin beside the others"), func() bool { return g.holds(id) })
+		}
+		last := r.cloneAndFlatten(c, "/source", "/last")
+		r.do(c, fsm.CreateVolume{User: fsm.Root, Path: "/other", Size: 1 << 30}) // rings
+		g.let(r.pool)
+		r.await("all jobs to end", r.idle)
+		if g.most != maxJobs || r.pool.count(last) == 0 {
+			t.Errorf("%d volumes were worked on at once, want %d; the last with %d operations", g.most, maxJobs, r.pool.count(last))
+		}
+	})
 }
 
 // Work that fails again and again leaves room for other work.
 func TestFailingJobsMakeRoom(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	c, _ := r.lead()
-	source := r.makeVolume(c, "/source", 1)
-	var bad sync.Map
-	r.pool.onSubmit(func(_ context.Context, op chunk.Op) error {
-		if _, ok := bad.Load(op.Ref.Volume); ok {
-			return chunk.ErrDamaged
-		}
-		return nil
-	})
-	for i := range maxJobs {
-		bad.Store(source+1+chunk.VolumeID(i), true) // as they will be numbered
-		r.cloneAndFlatten(c, "/source", fmt.Sprint("/clone", i))
-	}
-	good := r.cloneAndFlatten(c, "/source", "/good")
-	r.await("the one that can be flattened", func() bool {
-		status := fsm.VolumeFlattening
-		r.node.ReadLocal(func(s *fsm.State) error {
-			v, err := s.VolumeByID(good)
-			status = v.Status()
-			return err
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		source := r.makeVolume(c, "/source", 1)
+		var bad sync.Map
+		r.pool.onSubmit(func(_ context.Context, op chunk.Op) error {
+			if _, ok := bad.Load(op.Ref.Volume); ok {
+				return chunk.ErrDamaged
+			}
+			return nil
 		})
-		return status == fsm.VolumeDone
+		for i := range maxJobs {
+			bad.Store(source+1+chunk.VolumeID(i), true) // as they will be numbered
+			r.cloneAndFlatten(c, "/source", fmt.Sprint("/clone", i))
+		}
+		good := r.cloneAndFlatten(c, "/source", "/good")
+		r.await("the one that can be flattened", func() bool {
+			status := fsm.VolumeFlattening
+			r.node.ReadLocal(func(s *fsm.State) error {
+				v, err := s.VolumeByID(good)
+				status = v.Status()
+				return err
+			})
+			return status == fsm.VolumeDone
+		})
 	})
 }
 
 // A leader is deposed when its work has come as far as the k-th operation, for
 // every k; that one takes effect or is lost. The next leader completes the work.
 func TestLeaderChangesBetweenAnyTwoOperations(t *testing.T) {
-	t.Parallel()
-	const chunks = 2
-	r := newRig(t)
-	for k := 0; !r.deposeAt(k, k%2 == 1, chunks); k++ {
-		if k > 1000 {
-			t.Fatal("the work never ends")
+	virtual(t, func(t *testing.T) {
+		const chunks = 2
+		r := newRig(t)
+		for k := 0; !r.deposeAt(k, k%2 == 1, chunks); k++ {
+			if k > 1000 {
+				t.Fatal("the work never ends")
+			}
 		}
-	}
+	})
 }
 
 // deposeAt has one leader begin to flatten a clone and to purge everything

@@ -4,10 +4,10 @@ import (
 	"context"
 	"log/slog"
 	"maps"
-	"net"
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/uuid"
@@ -15,12 +15,23 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// virtual runs a test in virtual time, in parallel with others.
+func virtual(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
+		test(t)
+	})
+}
 
 // rig is a metadata cluster of one server, and a pool of chunkservers that
 // hold no data but tell which operations reach them. Coordinators come and go.
@@ -33,10 +44,7 @@ type rig struct {
 
 func newRig(t *testing.T) *rig {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	listener := memnet.Listen()
 	node, err := cluster.Open(cluster.Config{
 		ID: "s1", Dir: t.TempDir(), Listener: listener, Log: slog.New(slog.DiscardHandler), Timeout: 100 * time.Millisecond,
 		Servers: []cluster.Server{{ID: "s1", Raft: listener.Addr().String()}},
@@ -59,10 +67,7 @@ func newRig(t *testing.T) *rig {
 func (r *rig) lead() (c *Coordinator, depose func()) {
 	r.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	control, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	control := memnet.Listen()
 	r.control = control.Addr().String()
 	c = New(Config{Node: r.node, Log: slog.New(slog.DiscardHandler), Patience: time.Hour})
 	var running sync.WaitGroup
@@ -244,7 +249,7 @@ func (p *fakePool) submit(ctx context.Context, op chunk.Op) error {
 func (p *fakePool) serve(ctx context.Context, address string, i int) {
 	store := uuid.NewSHA1(uuid.Nil, []byte{byte(i)}).String()
 	for ctx.Err() == nil {
-		conn, err := wire.Dial(ctx, wire.DialTCP, address, wire.Hello{Role: wire.RoleChunkserver, Session: store}, fakeChunkserver{p})
+		conn, err := wire.Dial(ctx, memnet.Dial, address, wire.Hello{Role: wire.RoleChunkserver, Session: store}, fakeChunkserver{p})
 		if err == nil {
 			req := wire.Register{Store: store, Incarnation: 1, Address: "fake"}
 			if wire.Ask(ctx, conn, wire.KindRegister, req, nil) == nil {
@@ -256,7 +261,7 @@ func (p *fakePool) serve(ctx context.Context, address string, i int) {
 			conn.Close()
 			<-conn.Done()
 		}
-		sleep.For(ctx, time.Millisecond)
+		sleep.For(ctx, 50*time.Millisecond)
 	}
 }
 

@@ -19,35 +19,36 @@ func (r *rig) scheduled(path string) (n int) {
 // Each volume gets the snapshot that is due, once, also while it is written, across leader changes. One
 // whose gateway is paused gets it when that is given up, and other volumes do not wait for that.
 func TestScheduledSnapshotsAreTakenOnce(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	c, depose := r.lead()
-	const volumes, hour = 3 * maxScheduled, 3600_000_000
-	slow := r.gateway("slow")
-	goOn := slow.stand()
-	defer goOn()
-	for i := range volumes {
-		path := fmt.Sprint("/v", i)
-		r.makeVolume(c, path, 0)
-		if i < maxScheduled/2 {
-			slow.write(t, path)
-		}
-		r.do(c, fsm.SetSchedule{User: fsm.Root, Time: now(), Path: path, Every: hour, Keep: "1d"})
-	}
-	taken := func() (n int) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, depose := r.lead()
+		const volumes, hour = 3 * maxScheduled, 3600_000_000
+		slow := r.gateway("slow")
+		goOn := slow.stand()
+		defer goOn()
 		for i := range volumes {
-			n += r.scheduled(fmt.Sprint("/v", i))
+			path := fmt.Sprint("/v", i)
+			r.makeVolume(c, path, 0)
+			if i < maxScheduled/2 {
+				slow.write(t, path)
+			}
+			r.do(c, fsm.SetSchedule{User: fsm.Root, Time: now(), Path: path, Every: hour, Keep: "1d"})
 		}
-		return n
-	}
-	r.await("the snapshots of all volumes whose gateway answers", func() bool { return taken() == volumes-maxScheduled/2 })
-	depose()
-	c, _ = r.lead()
-	r.do(c, fsm.SetSchedule{User: fsm.Root, Time: now(), Path: "/v20", Every: hour, Keep: "2d"})
-	r.await("the others", func() bool { return taken() >= volumes })
-	for i := range volumes {
-		if n := r.scheduled(fmt.Sprint("/v", i)); n != 1 {
-			t.Errorf("of volume %d there are %d snapshots", i, n)
+		taken := func() (n int) {
+			for i := range volumes {
+				n += r.scheduled(fmt.Sprint("/v", i))
+			}
+			return n
 		}
-	}
+		r.await("the snapshots of all volumes whose gateway answers", func() bool { return taken() == volumes-maxScheduled/2 })
+		depose()
+		c, _ = r.lead()
+		r.do(c, fsm.SetSchedule{User: fsm.Root, Time: now(), Path: "/v20", Every: hour, Keep: "2d"})
+		r.await("the others", func() bool { return taken() >= volumes })
+		for i := range volumes {
+			if n := r.scheduled(fmt.Sprint("/v", i)); n != 1 {
+				t.Errorf("of volume %d there are %d snapshots", i, n)
+			}
+		}
+	})
 }

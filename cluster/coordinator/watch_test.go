@@ -13,34 +13,36 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 // A chunkserver is removed when it is sure that it does not run: a new leader has yet
 // to hear of those that do.
 func TestOnlyStoppedChunkserversAreRemoved(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	c, _ := r.lead()
-	if _, err := c.Do(t.Context(), fsm.RemoveChunkserver{Chunkserver: 1}); err == nil || !strings.Contains(err.Error(), "connected") {
-		t.Errorf("a connected one: %v", err)
-	}
-	// It has registered with another leader before.
-	cs, err := r.node.Apply(t.Context(), fsm.RegisterChunkserver{Store: uuid.New(), Address: "fake", Incarnation: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
-	remove := fsm.RemoveChunkserver{Chunkserver: cs.(fsm.Chunkserver).ID}
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if _, err := c.Do(ctx, remove); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("one that may run: %v", err)
-	}
-	leading, err := c.current()
-	if err != nil {
-		t.Fatal(err)
-	}
-	leading.chunkservers.lose(remove.Chunkserver)
-	r.do(c, remove)
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		if _, err := c.Do(t.Context(), fsm.RemoveChunkserver{Chunkserver: 1}); err == nil || !strings.Contains(err.Error(), "connected") {
+			t.Errorf("a connected one: %v", err)
+		}
+		// It has registered with another leader before.
+		cs, err := r.node.Apply(t.Context(), fsm.RegisterChunkserver{Store: uuid.New(), Address: "fake", Incarnation: 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		remove := fsm.RemoveChunkserver{Chunkserver: cs.(fsm.Chunkserver).ID}
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		if _, err := c.Do(ctx, remove); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("one that may run: %v", err)
+		}
+		leading, err := c.current()
+		if err != nil {
+			t.Fatal(err)
+		}
+		leading.chunkservers.lose(remove.Chunkserver)
+		r.do(c, remove)
+	})
 }
 
 // A duplicate has superseded the session of a chunkserver, and has exited. The original would resume
@@ -63,38 +65,39 @@ func TestSupersededChunkserverIsNotRemoved(t *testing.T) {
 // The leader rejects the duplicate of a live chunkserver, and restores the address of one whose
 // registration was overwritten.
 func TestDuplicateChunkserver(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	r.lead()
-	store := uuid.New()
-	register := func(address string, run chunk.Incarnation) (cs wire.Registered, err error) {
-		conn, err := wire.Dial(t.Context(), wire.DialTCP, r.control, wire.Hello{Role: wire.RoleChunkserver, Session: address}, fakeChunkserver{r.pool})
-		if err != nil {
-			t.Fatal(err)
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		r.lead()
+		store := uuid.New()
+		register := func(address string, run chunk.Incarnation) (cs wire.Registered, err error) {
+			conn, err := wire.Dial(t.Context(), memnet.Dial, r.control, wire.Hello{Role: wire.RoleChunkserver, Session: address}, fakeChunkserver{r.pool})
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(conn.Close)
+			err = wire.Ask(t.Context(), conn, wire.KindRegister, wire.Register{Store: store.String(), Address: address, Incarnation: run}, &cs)
+			return cs, err
 		}
-		t.Cleanup(conn.Close)
-		err = wire.Ask(t.Context(), conn, wire.KindRegister, wire.Register{Store: store.String(), Address: address, Incarnation: run}, &cs)
-		return cs, err
-	}
-	var original wire.Registered
-	r.await("the duplicate to be rejected", func() bool { // a slow machine makes the original look silent
-		var err error
-		store = uuid.New()
-		if original, err = register("original", 1); err != nil {
-			t.Fatal(err)
-		}
-		_, err = register("copy", 2)
-		return errors.Is(err, wire.ErrDuplicate)
-	})
-	if _, err := r.node.Apply(t.Context(), fsm.RegisterChunkserver{Store: store, Address: "copy", Incarnation: 2}); err != nil {
-		t.Fatal(err)
-	}
-	r.await("the original address to be restored", func() bool {
-		var cs fsm.Chunkserver
-		err := r.node.ReadLocal(func(s *fsm.State) (err error) {
-			cs, err = s.Chunkserver(original.Chunkserver)
-			return err
+		var original wire.Registered
+		r.await("the duplicate to be rejected", func() bool { // a slow machine makes the original look silent
+			var err error
+			store = uuid.New()
+			if original, err = register("original", 1); err != nil {
+				t.Fatal(err)
+			}
+			_, err = register("copy", 2)
+			return errors.Is(err, wire.ErrDuplicate)
 		})
-		return err == nil && cs.Address == "original" && cs.Incarnation == 1
+		if _, err := r.node.Apply(t.Context(), fsm.RegisterChunkserver{Store: store, Address: "copy", Incarnation: 2}); err != nil {
+			t.Fatal(err)
+		}
+		r.await("the original address to be restored", func() bool {
+			var cs fsm.Chunkserver
+			err := r.node.ReadLocal(func(s *fsm.State) (err error) {
+				cs, err = s.Chunkserver(original.Chunkserver)
+				return err
+			})
+			return err == nil && cs.Address == "original" && cs.Incarnation == 1
+		})
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 // fakeGateway has volumes open for writing, and goes on with their next numbers when it
@@ -37,7 +38,7 @@ func (r *rig) gateway(name string) *fakeGateway {
 	close(g.stands)
 	hello := wire.Hello{Role: wire.RoleGateway, Session: name + "/" + uuid.NewString()}
 	var err error
-	if g.conn, err = wire.Dial(r.t.Context(), wire.DialTCP, r.control, hello, g); err != nil {
+	if g.conn, err = wire.Dial(r.t.Context(), memnet.Dial, r.control, hello, g); err != nil {
 		r.t.Fatal(err)
 	}
 	var alive sync.WaitGroup
@@ -121,115 +122,118 @@ func (g *fakeGateway) stand() (goOn func()) {
 // A writer goes on with another number, and so begins new layers, only for a snapshot
 // that comes about.
 func TestOnlyASnapshotCutsTheWriter(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	c, _ := r.lead()
-	r.makeVolume(c, "/v", 0)
-	r.makeVolume(c, "/taken", 0)
-	g := r.gateway("g")
-	g.write(t, "/v")
-	snapshot := func(user, name string) error {
-		_, err := c.Do(t.Context(), fsm.CreateSnapshot{User: user, Path: "/v", Name: name, UUID: uuid.New()})
-		return err
-	}
-	clone := func(user, destination string) error {
-		_, err := c.Do(t.Context(), fsm.Clone{User: user, Path: "/v", Destination: destination, Lazy: true, UUID: uuid.New(), Hidden: uuid.New()})
-		return err
-	}
-	for _, step := range []struct {
-		what    string
-		do      func() error
-		refused fsm.Kind // 0: it is done
-		cuts    int
-	}{
-		{"a snapshot", func() error { return snapshot(fsm.Root, "s") }, 0, 1},
-		{"the same again", func() error { return snapshot(fsm.Root, "s") }, 0, 0},
-		{"by another user", func() error { return snapshot("eve", "t") }, fsm.NotOwner, 0},
-		{"a clone", func() error { return clone(fsm.Root, "/clone") }, 0, 1},
-		{"the same clone again", func() error { return clone(fsm.Root, "/clone") }, 0, 0},
-		{"to where something is", func() error { return clone(fsm.Root, "/taken") }, fsm.Exists, 0},
-		{"a clone by another user", func() error { return clone("eve", "/eve") }, fsm.NotOwner, 0},
-		{"one snapshot for many", func() error {
-			failures := make(chan error)
-			for range 20 {
-				go func() { failures <- snapshot(fsm.Root, "many") }()
-			}
-			var all error
-			for range 20 {
-				all = errors.Join(all, <-failures)
-			}
-			return all
-		}, 0, 1},
-	} {
-		err := step.do()
-		if step.refused == 0 && err != nil || step.refused != 0 && !refused(err, step.refused) {
-			t.Errorf("%s: %v", step.what, err)
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		r.makeVolume(c, "/v", 0)
+		r.makeVolume(c, "/taken", 0)
+		g := r.gateway("g")
+		g.write(t, "/v")
+		snapshot := func(user, name string) error {
+			_, err := c.Do(t.Context(), fsm.CreateSnapshot{User: user, Path: "/v", Name: name, UUID: uuid.New()})
+			return err
 		}
-		if cuts := g.hasCut(); cuts != step.cuts {
-			t.Errorf("%s: the writer went on %d times, want %d", step.what, cuts, step.cuts)
+		clone := func(user, destination string) error {
+			_, err := c.Do(t.Context(), fsm.Clone{User: user, Path: "/v", Destination: destination, Lazy: true, UUID: uuid.New(), Hidden: uuid.New()})
+			return err
 		}
-	}
+		for _, step := range []struct {
+			what    string
+			do      func() error
+			refused fsm.Kind // 0: it is done
+			cuts    int
+		}{
+			{"a snapshot", func() error { return snapshot(fsm.Root, "s") }, 0, 1},
+			{"the same again", func() error { return snapshot(fsm.Root, "s") }, 0, 0},
+			{"by another user", func() error { return snapshot("eve", "t") }, fsm.NotOwner, 0},
+			{"a clone", func() error { return clone(fsm.Root, "/clone") }, 0, 1},
+			{"the same clone again", func() error { return clone(fsm.Root, "/clone") }, 0, 0},
+			{"to where something is", func() error { return clone(fsm.Root, "/taken") }, fsm.Exists, 0},
+			{"a clone by another user", func() error { return clone("eve", "/eve") }, fsm.NotOwner, 0},
+			{"one snapshot for many", func() error {
+				failures := make(chan error)
+				for range 20 {
+					go func() { failures <- snapshot(fsm.Root, "many") }()
+				}
+				var all error
+				for range 20 {
+					all = errors.Join(all, <-failures)
+				}
+				return all
+			}, 0, 1},
+		} {
+			err := step.do()
+			if step.refused == 0 && err != nil || step.refused != 0 && !refused(err, step.refused) {
+				t.Errorf("%s: %v", step.what, err)
+			}
+			if cuts := g.hasCut(); cuts != step.cuts {
+				t.Errorf("%s: the writer went on %d times, want %d", step.what, cuts, step.cuts)
+			}
+		}
+	})
 }
 
 // Of the requests that wait for a gateway that is slow only so many go on waiting.
 // What doesn't concern it is answered as ever.
 func TestSlowGatewayHoldsUpItsOwn(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	c, _ := r.lead()
-	slow, other := r.gateway("slow"), r.gateway("other")
-	const volumes = 4
-	for i := range volumes {
-		r.makeVolume(c, fmt.Sprint("/v", i), 0)
-		slow.write(t, fmt.Sprint("/v", i))
-	}
-	r.makeVolume(c, "/other", 0)
-	other.write(t, "/other")
-	r.do(c, fsm.CreateSnapshot{User: fsm.Root, Path: "/v0", Name: "before", UUID: uuid.New()})
-	goOn := slow.stand()
-	defer goOn()
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		slow, other := r.gateway("slow"), r.gateway("other")
+		const volumes = 4
+		for i := range volumes {
+			r.makeVolume(c, fmt.Sprint("/v", i), 0)
+			slow.write(t, fmt.Sprint("/v", i))
+		}
+		r.makeVolume(c, "/other", 0)
+		other.write(t, "/other")
+		r.do(c, fsm.CreateSnapshot{User: fsm.Root, Path: "/v0", Name: "before", UUID: uuid.New()})
+		goOn := slow.stand()
+		defer goOn()
 
-	const asked = maxWaiting + 50
-	answers := make(chan error, asked)
-	for i := range asked {
-		go func() {
-			_, err := c.Do(t.Context(), fsm.CreateSnapshot{User: fsm.Root, Path: fmt.Sprint("/v", i%volumes), Name: fmt.Sprint("s", i), UUID: uuid.New()})
-			answers <- err
-		}()
-	}
-	for range asked - maxLate {
-		if err := <-answers; !errors.Is(err, cluster.ErrBusy) {
-			t.Fatalf("a request that waits for the gateway returned: %v", err)
+		const asked = maxWaiting + 50
+		answers := make(chan error, asked)
+		for i := range asked {
+			go func() {
+				_, err := c.Do(t.Context(), fsm.CreateSnapshot{User: fsm.Root, Path: fmt.Sprint("/v", i%volumes), Name: fmt.Sprint("s", i), UUID: uuid.New()})
+				answers <- err
+			}()
 		}
-	}
-	r.do(c,
-		fsm.CreateSnapshot{User: fsm.Root, Path: "/other", Name: "s", UUID: uuid.New()},
-		fsm.CreateSnapshot{User: fsm.Root, Path: "/v0", Name: "before", UUID: uuid.New()})
-	if _, err := c.Do(t.Context(), fsm.CreateSnapshot{User: fsm.Root, Path: "/v0", Name: "one more", UUID: uuid.New()}); !errors.Is(err, cluster.ErrBusy) {
-		t.Errorf("one more is told: %v", err)
-	}
-	goOn()
-	for range maxLate {
-		if err := <-answers; err != nil {
-			t.Errorf("who has waited gets: %v", err)
+		for range asked - maxLate {
+			if err := <-answers; !errors.Is(err, cluster.ErrBusy) {
+				t.Fatalf("a request that waits for the gateway returned: %v", err)
+			}
 		}
-	}
+		r.do(c,
+			fsm.CreateSnapshot{User: fsm.Root, Path: "/other", Name: "s", UUID: uuid.New()},
+			fsm.CreateSnapshot{User: fsm.Root, Path: "/v0", Name: "before", UUID: uuid.New()})
+		if _, err := c.Do(t.Context(), fsm.CreateSnapshot{User: fsm.Root, Path: "/v0", Name: "one more", UUID: uuid.New()}); !errors.Is(err, cluster.ErrBusy) {
+			t.Errorf("one more is told: %v", err)
+		}
+		goOn()
+		for range maxLate {
+			if err := <-answers; err != nil {
+				t.Errorf("who has waited gets: %v", err)
+			}
+		}
+	})
 }
 
 // A gateway of an earlier version can't hold back its answers, which the error reports.
 func TestSnapshotsTogetherBesideAnOlderGateway(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	c, _ := r.lead()
-	r.makeVolume(c, "/old", 0)
-	r.makeVolume(c, "/free", 0)
-	r.gateway("old").write(t, "/old")
-	both := fsm.CreateSnapshots{User: fsm.Root, Group: uuid.New(), Members: []fsm.Member{
-		{Path: "/old", Name: "s", UUID: uuid.New()}, {Path: "/free", Name: "s", UUID: uuid.New()},
-	}}
-	if _, err := c.Do(t.Context(), both); !refused(err, fsm.Unsupported) {
-		t.Errorf("together with an older gateway: %v", err)
-	}
-	both.Members = both.Members[1:]
-	r.do(c, both, fsm.CreateSnapshot{User: fsm.Root, Path: "/old", Name: "alone", UUID: uuid.New()})
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		r.makeVolume(c, "/old", 0)
+		r.makeVolume(c, "/free", 0)
+		r.gateway("old").write(t, "/old")
+		both := fsm.CreateSnapshots{User: fsm.Root, Group: uuid.New(), Members: []fsm.Member{
+			{Path: "/old", Name: "s", UUID: uuid.New()}, {Path: "/free", Name: "s", UUID: uuid.New()},
+		}}
+		if _, err := c.Do(t.Context(), both); !refused(err, fsm.Unsupported) {
+			t.Errorf("together with an older gateway: %v", err)
+		}
+		both.Members = both.Members[1:]
+		r.do(c, both, fsm.CreateSnapshot{User: fsm.Root, Path: "/old", Name: "alone", UUID: uuid.New()})
+	})
 }
