@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // Nodes that are known by DNS names restart with new addresses, all at once, as pods do. The gateway
@@ -31,21 +33,17 @@ func TestAllAddressesChange(t *testing.T) {
 			t.Fatalf("%v\n%s", err, Tail(log))
 		}
 	}
-	start := func(namespace, args string) *exec.Cmd {
-		cmd := exec.Command("sh", "-c", fmt.Sprintf(`PATH=$PATH:/usr/sbin; exec ip netns exec %s %q %s --tls machine >>log 2>&1`, namespace, binary, args))
+	start := func(namespace, args string) *launch.Process {
+		cmd := exec.Command("sh", "-c", fmt.Sprintf(`PATH=$PATH:/usr/sbin; exec ip netns exec %s %q %s --tls machine`, namespace, binary, args))
 		cmd.Dir = dir
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { kill(cmd) })
-		return cmd
+		return launch.Command(t, cmd, log)
 	}
 	const servers = " --servers n1.pods.test:5555,n2.pods.test:5555,n3.pods.test:5555"
 	shell(`mount -t tmpfs test /run; touch hosts; mount --bind hosts /etc/hosts
 		ip netns add hub; ip -n hub link set lo up; ip -n hub link add pods up type bridge; ip -n hub addr add 10.0.0.254/24 dev pods
 		localsnap cert ca --out ca; localsnap cert user root --admin --ca ca --out admin
 		localsnap cert node pods --ca ca --role server,chunkserver,gateway --host '*.pods.test' --out machine`)
-	startNodes := func(first string, addresses ...int) (nodes []*exec.Cmd) {
+	startNodes := func(first string, addresses ...int) (nodes []*launch.Process) {
 		shell(": >hosts")
 		for i, address := range addresses {
 			shell(`ip netns add p%[1]d-%[2]d; ip -n hub link add p%[1]d-%[2]d master pods up type veth peer name eth0 netns p%[1]d-%[2]d
@@ -70,7 +68,7 @@ func TestAllAddressesChange(t *testing.T) {
 
 	shell("for i in 1 2 3; do ip -n hub link del p$i-$i; done") // no peer sees its connections close
 	for _, node := range nodes {
-		kill(node)
+		node.Kill()
 	}
 	startNodes("", 2, 12, 13)
 	shell("localsnap copyset list --wait %s", admin)

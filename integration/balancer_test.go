@@ -23,6 +23,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // startBalancer waits for the servers to be ready and runs HAProxy with the shipped
@@ -44,11 +45,9 @@ func (r *roles) startBalancer() (address string) {
 	}
 	var said bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &said, &said
-	if err := cmd.Start(); err != nil {
-		r.t.Fatal(err)
-	}
+	haproxy := launch.Command(r.t, cmd, "")
 	r.t.Cleanup(func() {
-		kill(cmd)
+		haproxy.Kill()
 		if r.t.Failed() {
 			r.t.Logf("haproxy:\n%s", said.Bytes())
 		}
@@ -74,7 +73,7 @@ func TestLeadersDieBehindABalancer(t *testing.T) {
 	p := startPublic(t)
 	for range *leaderKills {
 		leader := p.leader(p.ctx)
-		kill(p.servers[leader])
+		p.servers[leader].Kill()
 		p.goOn()
 		p.startServer(leader)
 		p.awaitServer(leader)
@@ -95,7 +94,7 @@ func TestServersRestartBehindABalancer(t *testing.T) {
 	p := startPublic(t)
 	for i, s := range p.servers {
 		p.goOn()
-		if err := errors.Join(s.Process.Signal(syscall.SIGTERM), s.Wait()); err != nil {
+		if err := errors.Join(s.Signal(syscall.SIGTERM), s.Wait()); err != nil {
 			t.Errorf("server %d: %v", i, err)
 		}
 		p.startServer(i)

@@ -23,6 +23,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 const (
@@ -38,12 +39,10 @@ const (
 // A Cluster is a running "localsnap dev". The caller must end it with Stop or Kill, and may
 // then start another on the same directory.
 type Cluster struct {
-	port int    // port of the first API server; the other two use the next ports
-	log  string // path of the file that receives the process's output
-	dir  string
-	cmd  *exec.Cmd
-	done chan struct{} // closed when the process has exited
-	err  error         // result of cmd.Wait; valid after done is closed
+	port    int    // port of the first API server; the other two use the next ports
+	log     string // path of the file that receives the process's output
+	dir     string
+	process *launch.Process
 }
 
 // Start runs binary with its data in dir and returns once the cluster accepts changes.
@@ -53,25 +52,15 @@ func Start(ctx context.Context, binary, dir string) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Cluster{port: port, log: filepath.Join(dir, "dev.log"), dir: filepath.Join(dir, "data"), done: make(chan struct{})}
-	log, err := os.OpenFile(c.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return nil, err
-	}
-	defer log.Close()
-	c.cmd = exec.CommandContext(ctx, binary, "dev", "--data", c.dir,
+	c := &Cluster{port: port, log: filepath.Join(dir, "dev.log"), dir: filepath.Join(dir, "data")}
+	cmd := exec.CommandContext(ctx, binary, "dev", "--data", c.dir,
 		"--api-port", strconv.Itoa(port), "--nbd-port", strconv.Itoa(port+nbdOffset))
-	c.cmd.Stdout, c.cmd.Stderr = log, log
 	// Use a separate process group, so that Ctrl-C reaches only the caller, which stops the
 	// cluster.
-	c.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if err := c.cmd.Start(); err != nil {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if c.process, err = launch.Start(cmd, c.log); err != nil {
 		return nil, err
 	}
-	go func() {
-		c.err = c.cmd.Wait()
-		close(c.done)
-	}()
 	if err := c.ready(ctx); err != nil {
 		c.Kill()
 		return nil, fmt.Errorf("start: %w\n%s", err, Tail(c.log))
@@ -84,10 +73,8 @@ func (c *Cluster) ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
 	return wait(ctx, "the cluster to become ready", func() (bool, error) {
-		select {
-		case <-c.done:
-			return false, fmt.Errorf("the process exited: %v", c.err)
-		default:
+		if !c.process.Running() {
+			return false, fmt.Errorf("the process exited: %v", c.process.Wait())
 		}
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://127.0.0.1:%d/readyz", c.port), nil)
 		if err != nil {
@@ -149,33 +136,30 @@ func (c *Cluster) SocketURI(export string) string {
 }
 
 // Pid returns the ID of the cluster's process.
-func (c *Cluster) Pid() int { return c.cmd.Process.Pid }
+func (c *Cluster) Pid() int { return c.process.Pid() }
 
 // Stop sends SIGINT and returns how long the process took to exit. It returns an error unless
 // the exit was clean.
 func (c *Cluster) Stop() (time.Duration, error) {
 	began := time.Now()
-	if err := c.cmd.Process.Signal(os.Interrupt); err != nil {
+	if err := c.process.Signal(os.Interrupt); err != nil {
 		return 0, fmt.Errorf("stop: %w\n%s", err, Tail(c.log))
 	}
 	select {
-	case <-c.done:
+	case <-c.process.Done():
 	case <-time.After(stopLimit):
 		c.Kill()
 		return 0, fmt.Errorf("stop: still running after %v\n%s", stopLimit, Tail(c.log))
 	}
-	if c.err != nil {
-		return 0, fmt.Errorf("stop: %w\n%s", c.err, Tail(c.log))
+	if err := c.process.Wait(); err != nil {
+		return 0, fmt.Errorf("stop: %w\n%s", err, Tail(c.log))
 	}
 	return time.Since(began), nil
 }
 
 // Kill sends SIGKILL and waits for the process to exit. It is idempotent and may be called
 // after Stop.
-func (c *Cluster) Kill() {
-	c.cmd.Process.Kill() // fails only if the process has exited
-	<-c.done
-}
+func (c *Cluster) Kill() { c.process.Kill() }
 
 // blocks tracks the port blocks that this process has reserved. A listener on the last port of
 // each block keeps other test processes from using it until this one exits.

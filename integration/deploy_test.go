@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // systemd accepts the units, and a role notifies it of readiness.
@@ -52,10 +53,7 @@ func TestUnits(t *testing.T) {
 	}
 	cmd := exec.Command(binary, "server", "--id=s1", "--data="+filepath.Join(dir, "s1"), fmt.Sprintf("--server=s1=127.0.0.1:%d", port))
 	cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+manager.LocalAddr().String())
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { kill(cmd) })
+	server := launch.Command(t, cmd, "")
 	for _, want := range []string{"READY=1", "STOPPING=1"} {
 		manager.SetReadDeadline(time.Now().Add(startLimit))
 		told := make([]byte, 64)
@@ -63,7 +61,7 @@ func TestUnits(t *testing.T) {
 		if err != nil || string(told[:n]) != want {
 			t.Fatalf("received %q, %v, want %s", told[:n], err, want)
 		}
-		cmd.Process.Signal(os.Interrupt)
+		server.Signal(os.Interrupt)
 	}
 }
 

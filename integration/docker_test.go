@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // TestDockerVolumes uses volumes through a real Docker engine, and kills the
@@ -133,7 +134,7 @@ type engine struct {
 	cluster *Cluster
 	dir     string
 	name    string // of the plugin and the image
-	plugin  *exec.Cmd
+	plugin  *launch.Process
 }
 
 // newEngine starts a cluster and a plugin for the engine whose command is program.
@@ -179,23 +180,19 @@ func (e *engine) command(args ...string) *exec.Cmd {
 
 func (e *engine) start(flags ...string) {
 	e.t.Helper()
-	log, err := os.OpenFile(filepath.Join(e.dir, "plugin.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	cmd := e.command(append([]string{"docker", "--fuse", "--listen=" + e.socket(), "--data=" + filepath.Join(e.dir, "docker")}, flags...)...)
+	plugin, err := launch.Start(cmd, filepath.Join(e.dir, "plugin.log"))
 	if err != nil {
 		e.t.Fatal(err)
 	}
-	defer log.Close()
-	e.plugin = e.command(append([]string{"docker", "--fuse", "--listen=" + e.socket(), "--data=" + filepath.Join(e.dir, "docker")}, flags...)...)
-	e.plugin.Stdout, e.plugin.Stderr = log, log
-	if err := e.plugin.Start(); err != nil {
-		e.t.Fatal(err)
-	}
+	e.plugin = plugin
 	e.until("the plugin to listen", func() bool {
 		_, err := os.Stat(e.socket())
 		return err == nil
 	})
 }
 
-func (e *engine) kill() { kill(e.plugin) }
+func (e *engine) kill() { e.plugin.Kill() }
 
 // restart kills the plugin and starts it again with additional flags.
 func (e *engine) restart(flags ...string) {

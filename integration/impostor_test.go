@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // With the TLS setup from docs/install.md, the load balancer sends users' tokens only to
@@ -105,9 +107,6 @@ func secureBalancer(t *testing.T, dir, server string) (address string) {
 	for i := range 3 {
 		cmd.Env = append(cmd.Env, fmt.Sprintf("LOCALSNAP_SERVER_%d=%s", i+1, server), fmt.Sprintf("LOCALSNAP_NAME_%d=m1", i+1))
 	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { kill(cmd) })
+	launch.Command(t, cmd, "")
 	return listener.Addr().String()
 }

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // TestKubelet makes the calls of the sidecars and the kubelet for the life cycle
@@ -111,7 +112,7 @@ type kubelet struct {
 	dir     string
 	random  *rand.Rand
 
-	process *exec.Cmd // the driver's
+	process *launch.Process // the driver's
 	conn    *grpc.ClientConn
 	driver  driver
 }
@@ -150,14 +151,9 @@ func (k *kubelet) command(args ...string) *exec.Cmd {
 
 func (k *kubelet) start() {
 	k.t.Helper()
-	log, err := os.OpenFile(k.log(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	var err error
+	k.process, err = launch.Start(k.command("csi", "--fuse", "--listen="+k.socket()), k.log())
 	if err != nil {
-		k.t.Fatal(err)
-	}
-	defer log.Close()
-	k.process = k.command("csi", "--fuse", "--listen="+k.socket())
-	k.process.Stdout, k.process.Stderr = log, log
-	if err := k.process.Start(); err != nil {
 		k.t.Fatal(err)
 	}
 	k.conn, err = grpc.NewClient("unix:"+k.socket(), grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -171,7 +167,7 @@ func (k *kubelet) start() {
 }
 
 func (k *kubelet) kill() {
-	kill(k.process)
+	k.process.Kill()
 	k.conn.Close()
 }
 

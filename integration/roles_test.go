@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // roles is a cluster in which every metadata server, chunkserver and gateway is a separate
@@ -25,7 +26,7 @@ type roles struct {
 	t       *testing.T
 	dir     string
 	port    int
-	servers [apiServers]*exec.Cmd
+	servers [apiServers]*launch.Process
 }
 
 const chunkservers = 3
@@ -69,14 +70,9 @@ func (r *roles) uri(export string) string { return "nbd://" + r.address(nbdOffse
 func (r *roles) chunks(i int) string { return filepath.Join(r.dir, fmt.Sprint("chunkserver", i)) }
 
 // start starts a process that is killed when the test ends.
-func (r *roles) start(args ...string) *exec.Cmd {
+func (r *roles) start(args ...string) *launch.Process {
 	r.t.Helper()
-	cmd := exec.Command(binary, args...)
-	if err := cmd.Start(); err != nil {
-		r.t.Fatal(err)
-	}
-	r.t.Cleanup(func() { kill(cmd) })
-	return cmd
+	return launch.Command(r.t, exec.Command(binary, args...), "")
 }
 
 func (r *roles) startServer(i int) {
@@ -86,12 +82,6 @@ func (r *roles) startServer(i int) {
 		args = append(args, fmt.Sprintf("--server=s%d=%s", j, r.address(j)))
 	}
 	r.servers[i] = r.start(args...)
-}
-
-// kill sends SIGKILL and waits for the process to exit. It is idempotent.
-func kill(cmd *exec.Cmd) {
-	cmd.Process.Kill()
-	cmd.Wait()
 }
 
 // leader returns the index of the metadata leader.
@@ -187,7 +177,7 @@ func TestKilledLeader(t *testing.T) {
 		must(api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: user, File: "/v", Name: "scrap"}))
 		leader := r.leader(ctx)
 		time.Sleep(time.Duration(round*37%100) * time.Millisecond) // kill at a different step in each round
-		kill(r.servers[leader])
+		r.servers[leader].Kill()
 		r.await(ctx, "the clone to be flattened", func() (bool, error) {
 			reply, err := api.ListFile(ctx, client.ListFileRequest{User: user, File: clone})
 			return err == nil && reply.FileInfos[0].Status == client.FileDone, err

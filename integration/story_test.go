@@ -107,9 +107,7 @@ func TestStory(t *testing.T) {
 	if err := story.Tell(ctx); err != nil {
 		t.Fatal(err)
 	}
-	select {
-	case <-story.cluster.done:
-	default:
+	if story.cluster.process.Running() {
 		t.Error("the cluster still runs")
 	}
 }
@@ -125,9 +123,7 @@ func TestStoryCleansUp(t *testing.T) {
 	if story.cluster == nil {
 		t.Fatal("no cluster was started")
 	}
-	select {
-	case <-story.cluster.done:
-	default:
+	if story.cluster.process.Running() {
 		t.Error("the cluster still runs")
 	}
 }

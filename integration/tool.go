@@ -34,8 +34,18 @@ func LookPath(tool string) (string, error) {
 // builtVersion is the version that Build stamps into the binary.
 const builtVersion = "0.0.0-built"
 
-// Build compiles a static localsnap, like the released one, to the path binary.
+// builtVariable names the binary that "make test" has built for all packages, with builtVersion.
+const builtVariable = "LOCALSNAP_TEST_BINARY"
+
+// Build compiles a static localsnap, like the released one, to the path binary. If the environment
+// variable LOCALSNAP_TEST_BINARY names such a file, Build copies that instead.
 func Build(binary string) error {
+	if built := os.Getenv(builtVariable); built != "" {
+		if out, err := exec.Command("cp", built, binary).CombinedOutput(); err != nil {
+			return fmt.Errorf("copy $%s: %w\n%s", builtVariable, err, out)
+		}
+		return nil
+	}
 	build := exec.Command("go", "build", "-ldflags=-s -w -X main.version="+builtVersion, "-o", binary, "github.com/localsnap/localsnap/cmd/localsnap")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // Cluster runs a cluster until the test ends. It returns a client and the
@@ -25,24 +26,9 @@ func Cluster(t *testing.T) (api *client.Client, gateway string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ready := make(chan struct{})
-	d := &role.Dev{Dir: t.TempDir(), APIPort: port, NBDPort: port + 40, Version: "test", Ready: func() { close(ready) }}
+	d := &role.Dev{Dir: t.TempDir(), APIPort: port, NBDPort: port + 40, Version: "test"}
 	d.Store.SegmentBytes, d.Store.ReserveBytes = 4<<20, 1 // the defaults preallocate 128 MiB per chunkserver
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- d.Run(ctx) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-ended; err != nil {
-			t.Error(err)
-		}
-	})
-	select {
-	case <-ready:
-	case err := <-ended:
-		ended <- err
-		t.Fatal(err)
-	}
+	launch.Ready(t, &d.Ready, d.Run)
 	return client.New(fmt.Sprintf("127.0.0.1:%d", port)), fmt.Sprintf("127.0.0.1:%d", port+40)
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // TestDoctorAdviceWorks runs every localsnap command that doctor can advise against a
@@ -39,12 +40,12 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		flags: []string{"--user=root", "--servers=" + strings.Join(address.Texts(servers), ",")}}
 	stop := make(map[string]func())
 	for _, m := range members {
-		stop[m.ID] = runRole(t, (&role.Server{ID: m.ID, Members: members, Dir: filepath.Join(dir, m.ID)}).Run)
+		stop[m.ID] = launch.Run(t, (&role.Server{ID: m.ID, Members: members, Dir: filepath.Join(dir, m.ID)}).Run)
 	}
 	startChunkserver := func(id int) { // waits for it to register, so that IDs are assigned in order
 		name := fmt.Sprint("c", id)
 		c := role.Chunkserver{Dir: filepath.Join(dir, name), Listen: address.Loopback(port + 30 + id), Servers: servers, Store: smallStore}
-		stop[name] = runRole(t, c.Run)
+		stop[name] = launch.Run(t, c.Run)
 		await(ctx, t, name+" to register", func() bool { return strings.Count(o.run("chunkserver", "list"), "connected") == id })
 	}
 	for id := 1; id <= 3; id++ {
@@ -96,7 +97,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		stop[name]()
 	}
 	o.run("cluster", "restore", backup, "--data", restored, "--id=s1", "--server=s1="+servers[0].String(), "--chunkservers=4")
-	runRole(t, (&role.Server{ID: "s1", Members: members[:1], Dir: restored}).Run)
+	launch.Run(t, (&role.Server{ID: "s1", Members: members[:1], Dir: restored}).Run)
 	o.followAdvised("localsnap chunkserver remove %s --lost", "3")
 	o.followAdvised("localsnap chunkserver remove %s --lost", "0")
 	await(ctx, t, "the copysets to adopt the remaining replicas", func() bool {
@@ -121,7 +122,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	// A dev cluster is started.
 	port = freePorts(t)
 	args = append(o.cover("localsnap dev --data %s", filepath.Join(dir, "dev")), fmt.Sprint("--api-port=", port), fmt.Sprint("--nbd-port=", port+40))
-	runRole(t, func(ctx context.Context) error { return run(ctx, args, io.Discard, io.Discard) })
+	launch.Run(t, func(ctx context.Context) error { return run(ctx, args, io.Discard, io.Discard) })
 	o.flags = []string{"--servers=" + address.Loopback(port).String()}
 	o.run("copyset", "list", "--wait")
 

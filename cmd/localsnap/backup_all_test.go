@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // After a metadata restore with only empty chunkservers, doctor names the way out, and backups and
@@ -28,10 +29,10 @@ func TestRestoreWithoutReplicas(t *testing.T) {
 	members := []address.Member{{ID: "s1", At: servers[0]}}
 	o := &administrator{t: t, ctx: ctx, noRoles: "--data=" + t.TempDir(), flags: []string{"--user=root", "--servers=" + servers[0].String()}}
 	start := func(name string, chunkservers int) (stop []func()) {
-		stop = append(stop, runRole(t, (&role.Server{ID: "s1", Members: members, Dir: filepath.Join(dir, name)}).Run))
+		stop = append(stop, launch.Run(t, (&role.Server{ID: "s1", Members: members, Dir: filepath.Join(dir, name)}).Run))
 		for i := range chunkservers {
 			c := role.Chunkserver{Dir: filepath.Join(dir, fmt.Sprint(name, i)), Listen: address.Loopback(port + 30 + i), Servers: servers, Store: smallStore}
-			stop = append(stop, runRole(t, c.Run))
+			stop = append(stop, launch.Run(t, c.Run))
 		}
 		return stop
 	}

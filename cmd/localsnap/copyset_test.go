@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // The copyset, chunkserver, top and doctor commands report a chunkserver's outage and recovery.
@@ -27,11 +28,11 @@ func TestClusterIsShown(t *testing.T) {
 	defer cancel()
 	dir, port := t.TempDir(), freePorts(t)
 	at := address.Server{HostPort: address.Loopback(port)}
-	runRole(t, (&role.Server{ID: "s1", Members: []address.Member{{ID: "s1", At: at}}, Dir: filepath.Join(dir, "server")}).Run)
+	launch.Run(t, (&role.Server{ID: "s1", Members: []address.Member{{ID: "s1", At: at}}, Dir: filepath.Join(dir, "server")}).Run)
 	var stop []func()
 	start := func(i int) {
 		c := role.Chunkserver{Dir: filepath.Join(dir, fmt.Sprint("chunkserver", i)), Listen: address.Loopback(port + 30 + i), Servers: []address.Server{at}, Store: smallStore}
-		stop = append(stop, runRole(t, c.Run))
+		stop = append(stop, launch.Run(t, c.Run))
 	}
 	servers := "--servers=" + at.String()
 	for i := range 3 { // sequentially, because IDs are assigned in order of registration

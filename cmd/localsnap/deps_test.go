@@ -18,7 +18,7 @@ const module = "github.com/localsnap/localsnap/"
 // imports lists the project packages that each package may import. Any other import fails the test.
 var imports = map[string][]string{
 	"api":          {"api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm"},
-	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration"},
+	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration", "internal/launch"},
 	"api/bytesize": {},
 	// For outside programs: pulls in nothing else.
 	"api/client": {},
@@ -107,8 +107,8 @@ var imports = map[string][]string{
 	// No Raft and no clock, so a log is a slice.
 	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention"},
 	// Drives the binary; uses store only to create small journals.
-	"integration":                 {"api/client", "chunkserver/store"},
-	"integration/bench":           {"api/client", "integration"},
+	"integration":                 {"api/client", "chunkserver/store", "internal/launch"},
+	"integration/bench":           {"api/client", "integration", "internal/launch"},
 	"integration/demo":            {"integration"},
 	"integration/figures":         {},
 	"integration/internal/mounts": {},
@@ -116,6 +116,8 @@ var imports = map[string][]string{
 	"integration/internal/scale": {"api/bytesize", "chunkserver", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/wire"},
 	"integration/mutants":        {},
 	"integration/nemesis":        {},
+	"internal/launch":            {},
+	"internal/memnet":            {},
 	"internal/quote":             {},
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // TestScripts runs the scripts in testdata against one shared cluster. Each script
@@ -33,15 +34,9 @@ func TestPoolScripts(t *testing.T) { runScripts(t, "testdata/pools") }
 
 // startDev runs a cluster until the test ends.
 func startDev(t *testing.T) *role.Dev {
-	ready := make(chan struct{})
-	d := &role.Dev{Dir: t.TempDir(), APIPort: freePorts(t), Version: version, Store: smallStore, Ready: func() { close(ready) }}
+	d := &role.Dev{Dir: t.TempDir(), APIPort: freePorts(t), Version: version, Store: smallStore}
 	d.NBDPort = d.APIPort + 40
-	runRole(t, d.Run)
-	select {
-	case <-ready:
-	case <-time.After(time.Minute):
-		t.Fatal("the cluster is not ready after a minute")
-	}
+	launch.Ready(t, &d.Ready, d.Run)
 	return d
 }
 
@@ -104,21 +99,6 @@ func runScripts(t *testing.T, dir string) {
 
 // smallStore uses small journal segments so that chunkservers start quickly.
 var smallStore = store.Options{SegmentBytes: 2 << 20}
-
-// runRole runs a role until stop is called or the test ends.
-func runRole(t *testing.T, run func(context.Context) error) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		if err := run(ctx); err != nil {
-			t.Errorf("a role ended with %v", err)
-		}
-	}()
-	stop = func() { cancel(); <-ended }
-	t.Cleanup(stop)
-	return stop
-}
 
 // freePorts returns the first of 50 ports that are free.
 func freePorts(t *testing.T) int {

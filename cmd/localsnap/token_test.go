@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/localsnap/localsnap/cmd/role"
 )
@@ -17,15 +16,7 @@ import (
 // it names works on the leader and on the followers.
 func TestFirstToken(t *testing.T) {
 	t.Parallel()
-	ready := make(chan struct{})
-	d := &role.Dev{Dir: t.TempDir(), APIPort: freePorts(t), Store: smallStore, Ready: func() { close(ready) }}
-	d.NBDPort = d.APIPort + 40
-	runRole(t, d.Run)
-	select {
-	case <-ready:
-	case <-time.After(time.Minute):
-		t.Fatal("the cluster is not ready after a minute")
-	}
+	d := startDev(t)
 	server := d.Present()[0].String()
 	run := func(code int, args ...string) (stdout, stderr string) {
 		t.Helper()

@@ -13,20 +13,20 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // ensemble is a metadata cluster whose servers come and go.
 type ensemble struct {
 	t       *testing.T
 	dir     string
-	servers []address.Server // those that there may be
-	ended   map[int]<-chan error
-	stop    []func() // what runs
+	servers []address.Server     // those that there may be
+	roles   map[int]*launch.Role // the latest run of each server
 	users   *client.Client
 }
 
 func startEnsemble(t *testing.T, size int) *ensemble {
-	e := &ensemble{t: t, dir: t.TempDir(), ended: make(map[int]<-chan error)}
+	e := &ensemble{t: t, dir: t.TempDir(), roles: make(map[int]*launch.Role)}
 	port := freePorts(t)
 	for i := range size {
 		e.servers = append(e.servers, address.Server{HostPort: address.Loopback(port + i)})
@@ -41,21 +41,14 @@ func (e *ensemble) start(i int, join ...address.Server) {
 	s := &Server{
 		ID: e.id(i), Members: []address.Member{{ID: e.id(i), At: e.servers[i]}}, Join: join, Dir: filepath.Join(e.dir, e.id(i)), Gather: time.Second,
 	}
-	e.ended[i] = e.run(s.Run)
+	e.roles[i] = e.run(s.Run)
 }
 
 // run runs a role until the test ends or it fails.
-func (e *ensemble) run(role func(context.Context) error) (ended <-chan error) {
-	done := make(chan error, 1)
-	ctx, stop := context.WithCancel(context.Background())
-	running := make(chan struct{})
-	go func() {
-		defer close(running)
-		done <- role(ctx)
-	}()
-	e.stop = append(e.stop, func() { stop(); <-running })
-	e.t.Cleanup(e.stop[len(e.stop)-1])
-	return done
+func (e *ensemble) run(role func(context.Context) error) *launch.Role {
+	r := launch.Go(role)
+	e.t.Cleanup(func() { r.Stop() })
+	return r
 }
 
 func (e *ensemble) id(i int) string { return fmt.Sprint("s", i) }
@@ -80,7 +73,7 @@ func (e *ensemble) leave(i int) {
 	if err := e.users.RemoveServer(e.t.Context(), client.RemoveServerRequest{ID: e.id(i)}); err != nil {
 		e.t.Fatalf("%s leaves: %v", e.id(i), err)
 	}
-	if err := <-e.ended[i]; !errors.Is(err, cluster.ErrExpelled) {
+	if err := e.roles[i].Wait(); !errors.Is(err, cluster.ErrExpelled) {
 		e.t.Errorf("%s left, and ended with %v", e.id(i), err)
 	}
 }
@@ -165,8 +158,8 @@ func TestClusterMoves(t *testing.T) {
 	if err := e.users.CreateDir(t.Context(), client.CreateDirRequest{User: "ann", File: "/kept"}); err != nil {
 		t.Fatal(err)
 	}
-	for _, stop := range e.stop {
-		stop()
+	for i := range 3 {
+		e.roles[i].Stop()
 	}
 	e.servers = e.servers[3:]
 	e.start(0)

@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // patience is more than anything takes that works, on a busy machine.
@@ -46,9 +47,8 @@ type fleet struct {
 
 // running is a server or chunkserver that runs.
 type running struct {
+	*launch.Role
 	server *Server // nil for a chunkserver
-	cancel context.CancelFunc
-	ended  chan error
 }
 
 // fleetStore are the options of chunkservers that free soon, and don't write and read large
@@ -135,10 +135,7 @@ func (f *fleet) openServer(i int) *Server {
 
 // start runs a role.
 func start(s *Server, run func(context.Context) error) *running {
-	ctx, cancel := context.WithCancel(context.Background())
-	r := &running{server: s, cancel: cancel, ended: make(chan error, 1)}
-	go func() { r.ended <- run(ctx) }()
-	return r
+	return &running{Role: launch.Go(run), server: s}
 }
 
 // stop ends a role, if it runs, in order.
@@ -147,8 +144,7 @@ func (f *fleet) stop(r **running) {
 	if *r == nil {
 		return
 	}
-	(*r).cancel()
-	if err := <-(*r).ended; err != nil {
+	if err := (*r).Stop(); err != nil {
 		f.t.Errorf("a role ended with %v", err)
 	}
 	*r = nil

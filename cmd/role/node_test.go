@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // newNode returns a node with a server, a gateway and the given number of chunkservers.
@@ -43,25 +44,7 @@ func newNode(t *testing.T, id string, disks int) *Node {
 // runNode runs n until the test ends.
 func runNode(t *testing.T, n *Node) {
 	t.Helper()
-	var ready atomic.Bool
-	n.Ready = func() { ready.Store(true) }
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		if err := n.Run(ctx); err != nil {
-			t.Errorf("the node ended with %v", err)
-		}
-	}()
-	t.Cleanup(func() {
-		cancel()
-		select {
-		case <-ended:
-		case <-time.After(patience):
-			t.Error("the node does not stop")
-		}
-	})
-	await(t, "the node to be ready", ready.Load)
+	launch.Ready(t, &n.Ready, n.Run)
 }
 
 // A disk that fails under load stops only its own chunkserver: the NBD connection survives. The

@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // wantCurrentFormat fails the test unless a server's state has the current format.
@@ -42,14 +43,8 @@ func TestNewClusterReadiness(t *testing.T) {
 		members = append(members, address.Member{ID: e.id(i), At: at})
 	}
 	start := func(i int) *Server {
-		ready := make(chan struct{})
-		s := &Server{ID: e.id(i), Members: members, Dir: filepath.Join(e.dir, e.id(i)), Ready: func() { close(ready) }}
-		ended := e.run(s.Run)
-		select {
-		case <-ready:
-		case err := <-ended:
-			t.Fatalf("server %s: %v", s.ID, err)
-		}
+		s := &Server{ID: e.id(i), Members: members, Dir: filepath.Join(e.dir, e.id(i))}
+		launch.Ready(t, &s.Ready, s.Run)
 		return s
 	}
 	readyz := func(s *Server) (status int, body string) {

@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // startDev runs a cluster in this process until the test ends.
@@ -40,21 +41,7 @@ func (d *Dev) startWith(t testing.TB, stores store.Options) *client.Client {
 	t.Helper()
 	d.Dir, d.APIPort = t.TempDir(), freePorts(t)
 	d.NBDPort, d.Store = d.APIPort+chunkserverOffset+devChunkservers, stores
-	ctx, cancel := context.WithCancel(context.Background())
-	ready, ended := make(chan struct{}), make(chan error, 1)
-	d.Ready = func() { close(ready) }
-	go func() { ended <- d.Run(ctx) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-ended; err != nil {
-			t.Errorf("the cluster ended with %v", err)
-		}
-	})
-	select {
-	case <-ready:
-	case <-time.After(patience):
-		t.Fatal("the cluster is not ready in time")
-	}
+	launch.Ready(t, &d.Ready, d.Run)
 	users := client.New(address.Loopback(d.APIPort).String())
 	t.Cleanup(users.HTTP.CloseIdleConnections)
 	return users

@@ -19,6 +19,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // deployment is a way to run a cluster of three machines.
@@ -38,7 +39,7 @@ type cluster struct {
 	deployment
 	dir       string
 	ports     []int // API port of each machine
-	processes []*exec.Cmd
+	processes []*launch.Process
 	api       *client.Client
 }
 
@@ -103,10 +104,11 @@ func (c *cluster) startMachine(ctx context.Context, i int) error {
 		cmd := exec.CommandContext(ctx, c.binary, append(args, common...)...)
 		cmd.Dir, cmd.Stderr = dir, os.Stderr
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(user), Gid: uint32(user)}}
-		if err := cmd.Start(); err != nil {
+		process, err := launch.Start(cmd, "")
+		if err != nil {
 			return err
 		}
-		c.processes = append(c.processes, cmd)
+		c.processes = append(c.processes, process)
 	}
 	return nil
 }
@@ -183,17 +185,16 @@ func (c *cluster) checkpoints() (int, error) {
 
 func (c *cluster) cpu() (time.Duration, error) {
 	var pids []int
-	for _, cmd := range c.processes {
-		pids = append(pids, cmd.Process.Pid)
+	for _, process := range c.processes {
+		pids = append(pids, process.Pid())
 	}
 	return cpuOf(pids...)
 }
 
 // stop kills the processes and deletes their data.
 func (c *cluster) stop() {
-	for _, cmd := range c.processes {
-		cmd.Process.Kill()
-		cmd.Wait()
+	for _, process := range c.processes {
+		process.Kill()
 	}
 	os.RemoveAll(c.dir)
 }

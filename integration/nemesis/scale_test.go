@@ -228,7 +228,7 @@ func (f *fleet) failover(c *process, probes map[chunk.CopysetID]func() error, fa
 
 // cpuTime returns the time for which the process's current threads have run.
 func (p *process) cpuTime() (sum time.Duration) {
-	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", p.cmd.Process.Pid))
+	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", p.cmd.Pid()))
 	must(p.t, err)
 	for _, thread := range threads {
 		text, err := os.ReadFile(thread)

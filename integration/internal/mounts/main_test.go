@@ -26,6 +26,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 var (
@@ -162,20 +163,12 @@ func startCluster(dir string) (stop func(), err error) {
 
 // startDaemon starts cmd and waits until it listens on socket. Stop kills it.
 func startDaemon(cmd *exec.Cmd, socket, logFile string) (stop func(), err error) {
-	log, err := os.OpenFile(logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: unix.SIGKILL}
+	daemon, err := launch.Start(cmd, logFile)
 	if err != nil {
 		return nil, err
 	}
-	defer log.Close()
-	cmd.Stdout, cmd.Stderr = log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: unix.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		return nil, err
-	}
-	stop = func() {
-		cmd.Process.Kill()
-		cmd.Wait()
-	}
+	stop = daemon.Kill
 	if err := eventually(func() error {
 		conn, err := net.Dial("unix", socket)
 		if err == nil {
