@@ -66,5 +66,5 @@ func checkRolledBack(e *Evidence, found *findings) {
 	accept.On, accept.GivesUp = nil, true
 	found.add(Problem, fmt.Sprintf("%d of %d copysets have no current replica: an older copy of the directory is in use on %s", waiting, len(e.Pool.Copysets), strings.Join(names, ", ")),
 		"I/O waits, and no replica is modified. Continuing from the copies loses the writes made since they were taken.",
-		append(do, hand("restart them with their latest directories"), accept)...)
+		append(do, hand("restart each on its latest directory"), accept)...)
 }
