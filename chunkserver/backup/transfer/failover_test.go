@@ -37,8 +37,8 @@ func (s *site) change(day uint64) {
 	s.write("/sites/db", int64(day), 2, byte(day))
 	s.write(dir+"/new", 0, 1, byte(day))
 	if day > 1 { // yesterday's volume replaces that of the day before
-		s.must(api.DeleteFile(ctx, client.DeleteFileRequest{User: root, File: "/sites/current"}),
-			api.Rename(ctx, client.RenameRequest{User: root, File: fmt.Sprint("/sites/day", day-1, "/new"), Destination: "/sites/current"}))
+		s.remove("/sites/current")
+		s.must(api.Rename(ctx, client.RenameRequest{User: root, File: fmt.Sprint("/sites/day", day-1, "/new"), Destination: "/sites/current"}))
 	}
 }
 

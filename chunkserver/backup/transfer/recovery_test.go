@@ -240,6 +240,14 @@ func (s *site) newVolume(path string, gib uint64) {
 	s.must(s.API.CreateFile(s.t.Context(), client.CreateFileRequest{User: "ann", File: path, Size: gib}))
 }
 
+// remove deletes a volume, once the gateway has closed the snapshot of its last backup.
+func (s *site) remove(volume string) {
+	s.t.Helper()
+	s.must(s.whileOccupied(s.t.Context(), func() error {
+		return s.API.DeleteFile(s.t.Context(), client.DeleteFileRequest{User: root, File: volume})
+	}))
+}
+
 func (s *site) prune() backup.Pruned {
 	s.t.Helper()
 	done, err := s.repo.Prune(s.t.Context(), func(times []time.Time) []bool { return make([]bool, len(times)) })

@@ -23,9 +23,8 @@ func testUncataloged(t *testing.T, a, b *site) {
 		a.write(volume, 0, 1, 7)
 		a.must(failed(a.Backup(ctx, volume, "", a.repo, new(backup.Work))))
 	}
-	remove := func(volume string) { a.must(a.API.DeleteFile(ctx, client.DeleteFileRequest{User: root, File: volume})) }
 	alone("/uncataloged/deleted")
-	remove("/uncataloged/deleted")
+	a.remove("/uncataloged/deleted")
 	alone("/uncataloged/listed")
 	a.backUp("/uncataloged")
 	a.must(a.API.CreateDir(ctx, client.CreateDirRequest{User: "ann", File: "/uncataloged/dir"}))
@@ -35,7 +34,7 @@ func testUncataloged(t *testing.T, a, b *site) {
 	b.restore(options, map[string]Outcome{"/uncataloged/listed": Restored, "/uncataloged/dir/new": Restored, old.Volume: Skipped})
 	wantSame(a, b, "/uncataloged")
 
-	remove("/uncataloged/listed")
+	a.remove("/uncataloged/listed")
 	alone("/uncataloged/listed")
 	b.restore(options, map[string]Outcome{"/uncataloged/listed": Failed, old.Volume: Skipped})
 }
