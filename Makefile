@@ -135,7 +135,7 @@ fuzz: ## run every fuzz target for FUZZTIME
 	    echo "$$pkg $$target"; $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) $$pkg; done; done
 
 # The releases from which the upgrade tests start: versions 0.1.0 and 0.2.0.
-PREVIOUS ?= e9f4634 27a315d
+PREVIOUS ?= e9f4634 27a315d bdad5f0
 
 chaos: ## run the long random tests: simulators, mutants, the store's model, process and network faults, upgrades, a one-hour soak
 	$(GO) test -timeout 60m ./chunkserver/replica ./chunkserver/resync -seeds 1000000

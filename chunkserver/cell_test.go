@@ -48,26 +48,11 @@ type host struct {
 	conns []net.Conn // dialed
 }
 
-// oldFormats holds the tests whose chunkservers start with a directory in format 5.
-var oldFormats sync.Map
-
-// useOldFormat keeps the test's directories from being converted when they are created.
-func useOldFormat(t *testing.T) { oldFormats.Store(t, true) }
-
 // dataFile returns the file in which a directory stores the first blocks that were written.
 func dataFile(dir string) string { return filepath.Join(dir, "slots") }
 
 func newHost(t *testing.T, servers ...string) *host {
 	h := &host{t: t, dir: t.TempDir(), servers: servers, store: small()}
-	if _, old := oldFormats.Load(t); !old {
-		s, err := store.Open(h.dir, h.store)
-		if err == nil {
-			err = errors.Join(s.Convert(t.Context()), s.Close())
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	h.start()
 	t.Cleanup(h.stop)
 	return h

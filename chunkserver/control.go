@@ -102,7 +102,7 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	if err := wire.Ask(ctx, conn, wire.KindRegister, req, &resp); err != nil {
 		return false, fmt.Errorf("register: %w", err)
 	}
-	if err := s.join(resp.Chunkserver, resp.Cluster, resp.Format); err != nil {
+	if err := s.join(resp.Chunkserver, resp.Cluster); err != nil {
 		return false, fmt.Errorf("join: %w", err)
 	}
 	close(calls.registered)
@@ -142,7 +142,6 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(), Disk: s.disk.read(), Positions: positions,
 	}
 	sign.Crowded, sign.Cramped = s.room.Crowded()
-	// In this order, a conversion that ends in between is never reported as not started.
 	conversion := s.store.Conversion()
 	sign.Format, sign.Converting, sign.Converted = s.store.Format(), conversion.Active, conversion.Done
 	sign.Rebuild = s.progress.report(s.room.Claimed())
@@ -155,7 +154,7 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 	}
 	s.servers.Learn(ack)
 	s.pace.setLimits(ack.Limits)
-	return s.advanceSoon(ack.Format, ack.Convert)
+	return nil
 }
 
 // triggerHeartbeat triggers an immediate heartbeat.

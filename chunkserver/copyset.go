@@ -54,7 +54,6 @@ type copyset struct {
 
 	pull    *pull // resync in progress, or nil
 	watches map[*watch]struct{}
-	merging *mergePlan // layer merge in progress, or nil
 
 	// links holds the connections to peers. A copyset switches to a new connection in the same step
 	// that sends PeerUp to its core, so nothing is sent on it earlier.
@@ -244,7 +243,6 @@ func (c *copyset) execute(e replica.Effects) {
 			c.halt(fmt.Errorf("journal: %w", err))
 			return
 		}
-		c.merging.journaled(e.Journal)
 		for w := range c.watches {
 			w.journaled(e.Journal)
 		}

@@ -96,10 +96,7 @@ func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flatt
 		if i < len(req.Chunks)-1 && growths(ops) < flattenBatchBytes && !late {
 			continue
 		}
-		err = c.order(ctx, ops, func(t replica.Ticket, op chunk.Op) (replica.Event, error) {
-			return replica.Submit{Ticket: t, Epoch: req.Epoch, Op: op}, nil
-		})
-		if err != nil {
+		if err := c.order(ctx, req.Epoch, ops); err != nil {
 			return done, err
 		}
 		done.Chunks, ops = i+1, nil
@@ -130,9 +127,8 @@ func growths(ops []chunk.Op) (n int) {
 	return n
 }
 
-// order submits ops consecutively and waits until they are committed. submit, called with mu held,
-// builds each operation's event or rejects it.
-func (c *copyset) order(ctx context.Context, ops []chunk.Op, submit func(replica.Ticket, chunk.Op) (replica.Event, error)) error {
+// order submits ops consecutively and waits until they are committed.
+func (c *copyset) order(ctx context.Context, epoch chunk.Epoch, ops []chunk.Op) error {
 	if n := growths(ops); n > 0 {
 		if err := cmp.Or(c.server.store.Admit(n), c.admit()); err != nil {
 			return err
@@ -141,14 +137,9 @@ func (c *copyset) order(ctx context.Context, ops []chunk.Op, submit func(replica
 	answers := make(chan error, len(ops))
 	c.mu.Lock()
 	for _, op := range ops {
-		event, err := submit(c.last+1, op)
-		if err = cmp.Or(c.halted, err); err != nil {
-			answers <- err
-			continue
+		if ticket, ok := c.expect(func(r replica.Reply) { answers <- r.Err }); ok {
+			c.execute(c.core.Step(replica.Submit{Ticket: ticket, Epoch: epoch, Op: op}))
 		}
-		c.last++
-		c.waiting[c.last] = func(r replica.Reply) { answers <- r.Err }
-		c.execute(c.core.Step(event))
 	}
 	c.mu.Unlock()
 	turn.End()

@@ -15,6 +15,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -30,7 +31,6 @@ type leader struct {
 	sessions     map[chunk.ChunkserverID]*session
 	beats        map[chunk.ChunkserverID]int
 	signs        map[chunk.ChunkserverID]wire.Heartbeat // the last ones
-	format       int                                    // that all chunkservers know
 	limits       wire.RebuildLimits
 	early        func(*wire.Conn) // unless nil, is called before the reply to a registration
 	changed      chan struct{}    // closed when any of these has changed
@@ -114,7 +114,7 @@ func (l *leader) Handle(r *wire.Request) {
 				}
 			}
 			l.stir()
-			return wire.Heard{Format: l.format, Limits: l.limits}, nil
+			return wire.Heard{Format: store.Newest, Limits: l.limits}, nil
 		})
 	default:
 		wire.RejectAll{}.Handle(r)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -69,7 +68,5 @@ func (c *copyset) orderPurges(ctx context.Context, epoch chunk.Epoch, op chunk.O
 		ops[i] = op
 		ops[i].Ref.Index = index
 	}
-	return c.order(ctx, ops, func(t replica.Ticket, op chunk.Op) (replica.Event, error) {
-		return replica.Submit{Ticket: t, Epoch: epoch, Op: op}, nil
-	})
+	return c.order(ctx, epoch, ops)
 }

@@ -4,26 +4,14 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
-
-// convertAll gives the empty directories of a cell the newest format.
-func (c *cell) convertAll() {
-	c.t.Helper()
-	for _, h := range c.hosts {
-		if err := h.server.store.Convert(c.t.Context()); err != nil || h.server.store.Format() != store.Newest {
-			c.t.Fatalf("convert to format %d: %v", store.Newest, err)
-		}
-	}
-}
 
 // A rebuild receives the blocks of flattened clones once, also if their parent is deleted. A later
 // resync finds a deleted clone from the primary's record of changes.
 func TestRebuildKeepsSharing(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 3)
-	cell.convertAll()
 	cell.configure(cell.without(0, 1, 1, 3, chunk.Out))
 	client := cell.client(1)
 	const blocks, clones = 70, 3

@@ -75,7 +75,7 @@ func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 // copysetOf returns the copyset of a chunk that the store holds, or nil.
 func (s *Server) copysetOf(ref chunk.Ref) *copyset {
 	lost, err := s.store.Lost(ref)
-	if err != nil || !s.store.Sharing() {
+	if err != nil {
 		return nil
 	}
 	return s.known(lost.Copyset)

@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
@@ -199,10 +198,7 @@ func TestRestoreBesideWrites(t *testing.T) {
 // order commits operations in copyset 0, whose primary is chunkserver 1, without waiting between them.
 func (c *cell) order(epoch chunk.Epoch, ops []chunk.Op) {
 	c.t.Helper()
-	err := c.hosts[0].server.known(0).order(c.t.Context(), ops, func(t replica.Ticket, op chunk.Op) (replica.Event, error) {
-		return replica.Submit{Ticket: t, Epoch: epoch, Op: op}, nil
-	})
-	if err != nil {
+	if err := c.hosts[0].server.known(0).order(c.t.Context(), epoch, ops); err != nil {
 		c.t.Fatal(err)
 	}
 }

@@ -64,7 +64,6 @@ func (c *copyset) follow() {
 // that one blocked copyset does not starve the others.
 func (p *pull) run(ctx context.Context) {
 	s := p.copyset.server
-	s.awaitSharing(ctx)
 	slots := s.rebuilding
 	if p.urgency == rebalancing {
 		slots = s.rebalancing
@@ -96,7 +95,7 @@ func (p *pull) try(ctx context.Context, out bool) error {
 	defer cancel()
 	answers := make(chan resync.Answer)
 	local := p.copyset.server.store
-	attempt, tasks := resync.Start(resync.Options{Trusted: local.Trusted(p.stream.Copyset), Out: out, Sharing: local.Sharing()})
+	attempt, tasks := resync.Start(resync.Options{Trusted: local.Trusted(p.stream.Copyset), Out: out, Sharing: true})
 	for inFlight := 0; ; inFlight-- {
 		inFlight += len(tasks)
 		for _, task := range tasks {

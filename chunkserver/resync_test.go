@@ -100,7 +100,6 @@ func TestNewMemberIsSentEverything(t *testing.T) {
 func TestMemberIsBroughtUpToDateFromWhatIsLeft(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 3)
-	cell.format = store.Newest
 	cell.configure(cell.without(0, 1, 1, 3, chunk.Out))
 	client := cell.client(1)
 	for i := range uint32(3) {

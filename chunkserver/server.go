@@ -17,7 +17,6 @@
 //   - The primary selects the chunks that a purge must visit (purge.go).
 //   - A replica whose resync does not fit frees its stale blocks and waits for space. Writes are
 //     rejected while a required member is full (room.go).
-//   - Layers that no view distinguishes any more are merged (merge.go).
 //   - Corrupt blocks are repaired from a peer (repair.go). Lost index records are restored from a
 //     member, when a request needs them (restore.go) or in the background (incomplete.go).
 //   - With each scrub, the members compare the digests of their chunks (compare.go).
@@ -107,7 +106,6 @@ type Server struct {
 	compared     atomic.Pointer[verdict]
 	recordsLost  chan struct{} // signals that the store has lost index records
 	configureSeq atomic.Uint64 // numbers the Configure requests received
-	advancing    atomic.Bool   // advanceSoon has a goroutine running
 	active       atomic.Bool   // a copyset was not idle since the last round of pings
 	clients      meter.Traffic
 	writes       meter.Durations
@@ -215,7 +213,6 @@ func (s *Server) Run(ctx context.Context) error {
 	s.running.Go(s.reclaimSpace)
 	s.running.Go(s.compareReplicas)
 	s.running.Go(s.freeSpace)
-	s.running.Go(s.mergeLayers)
 	s.running.Go(func() {
 		select {
 		case <-s.store.Failed():
@@ -249,11 +246,8 @@ func (s *Server) Joined() <-chan struct{} { return s.joined }
 // join binds the chunkserver to a cluster and starts its stored copysets. Later calls only check
 // that the ID is unchanged. It can change if the metadata is restored from a backup older than this
 // process. The process then stops, because its agreements with other members are void.
-func (s *Server) join(id chunk.ChunkserverID, cluster string, format int) error {
+func (s *Server) join(id chunk.ChunkserverID, cluster string) error {
 	if err := s.store.Bind(cluster); err != nil {
-		return err
-	}
-	if err := s.advance(format, false); err != nil { // before a new store receives data
 		return err
 	}
 	s.mu.Lock()

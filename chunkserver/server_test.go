@@ -635,10 +635,6 @@ type failingFile struct {
 	disk *failing
 }
 
-func (f *failingFile) CopyTo(dst vfs.File, off, n int64) error {
-	return f.File.CopyTo(dst.(*failingFile).File, off, n)
-}
-
 func (f *failingFile) Sync() error {
 	if f.disk.broken.Load() {
 		return errBroken

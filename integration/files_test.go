@@ -10,8 +10,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// localsnap dev stays within RLIMIT_NOFILE however many files it stores: its three chunkservers
-// share the limit.
+// localsnap dev stays within RLIMIT_NOFILE however many chunks it stores.
 func TestFewOpenFiles(t *testing.T) {
 	needTools(t)
 	t.Parallel()
@@ -30,7 +29,7 @@ func TestFewOpenFiles(t *testing.T) {
 	if err := c.Client().CreateFile(t.Context(), client.CreateFileRequest{User: "ann", File: "/v", Size: 4}); err != nil {
 		t.Fatal(err)
 	}
-	// Write one block in each of 256 chunks. Each chunk is a file on every chunkserver.
+	// Write one block in each of 256 chunks.
 	out, err := exec.CommandContext(t.Context(), "fio", "--name=wide", "--ioengine=nbd", "--uri="+c.URI("/v"),
 		"--rw=write:16380k", "--bs=4k", "--iodepth=8", "--size=4g", "--io_size=1m", "--verify=crc32c", "--verify_state_save=0").CombinedOutput()
 	if err != nil {

@@ -80,7 +80,7 @@ func checkRebuild(e *Evidence, found *findings) {
 
 // checkConversion reports the chunkservers whose directories move to a newer format.
 func checkConversion(e *Evidence, found *findings) {
-	const why = "After an upgrade, chunkservers convert their directories to the new format one after another."
+	const why = "After an upgrade, chunkservers convert their directories to the new format while they serve."
 	do := wait("wait, and watch the progress: localsnap chunkserver list")
 	waiting := 0
 	for _, c := range e.Fleet.Chunkservers {

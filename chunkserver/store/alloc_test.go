@@ -12,17 +12,9 @@ func TestSmallWritesCostNoMemory(t *testing.T) {
 	if race.Enabled {
 		t.Skip("the race detector changes allocation counts")
 	}
-	t.Run("format 5", func(t *testing.T) { testSmallWritesCostNoMemory(t, false) })
-	t.Run("format 7", func(t *testing.T) { testSmallWritesCostNoMemory(t, true) })
-}
-
-func testSmallWritesCostNoMemory(t *testing.T, convert bool) {
 	opts := full()
 	opts.ReserveBytes = 64 << 20 // else it looks each time how full the disk is
 	c := &client{Store: mustOpen(t, t.TempDir(), opts)}
-	if convert {
-		must(t, c.Convert(t.Context()))
-	}
 	entries, written := make([]chunk.Entry, 1), make(chan error, 1)
 	done := func(err error) { written <- err }
 	op := writeOp(ref10, 1, 0, filled(1, 7))

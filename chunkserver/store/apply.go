@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
-	"github.com/localsnap/localsnap/chunkserver/store/layer"
 )
 
 // process runs the journal, applying each durable record, until the journal is closed and drained.
@@ -63,16 +63,15 @@ func (s *Store) applyDurable(r *journal.Record) error {
 // the record's precondition does not hold and no layer was changed. applying must be held.
 func (s *Store) apply(r *journal.Record) error {
 	var err error
-	e := s.current()
 	switch {
 	case r.Op != nil:
-		if err = e.execute(r, layer.Stamp{Copyset: r.Copyset, LSN: r.LSN}); err != nil {
+		if err = s.execute(r, index.Stamp{Copyset: r.Copyset, LSN: r.LSN}); err != nil {
 			return fmt.Errorf("%v of chunk %v, entry %d of copyset %d: %w", r.Op.Kind, r.Op.Ref, r.LSN, r.Copyset, err)
 		}
 	case r.Copied != nil:
 		// The copy reflects every operation up to this point.
-		by := layer.Stamp{Copyset: r.Copyset, LSN: s.histories.end(r.Copyset) + 1}
-		if err = e.replace(r, by); err != nil && !errors.Is(err, ErrNotReady) {
+		by := index.Stamp{Copyset: r.Copyset, LSN: s.histories.end(r.Copyset) + 1}
+		if err = s.replace(r, by); err != nil && !errors.Is(err, ErrNotReady) {
 			return fmt.Errorf("copy of %v, of copyset %d: %w", r.Copied.Part, r.Copyset, err)
 		}
 	case r.Kind == journal.KindDrop:
@@ -80,7 +79,7 @@ func (s *Store) apply(r *journal.Record) error {
 			return fmt.Errorf("drop copyset %d: %w", r.Copyset, err)
 		}
 	case r.Kind == journal.KindTrust && s.Whole(r.Copyset) == 0:
-		e.resynced(r.Copyset, s.histories.end(r.Copyset))
+		s.index.SetHorizon(r.Copyset, s.histories.end(r.Copyset))
 	}
 	s.histories.record(r)
 	s.applied, s.appliedBatch = r.End(), r.Batch
@@ -94,17 +93,32 @@ func blocks(off, n uint32) (first, count int) {
 
 // drop empties all layers of a copyset.
 func (s *Store) drop(copyset chunk.CopysetID) error {
-	e, by := s.current(), layer.Stamp{Copyset: copyset, LSN: s.histories.end(copyset) + 1}
+	by := index.Stamp{Copyset: copyset, LSN: s.histories.end(copyset) + 1}
 	for after := (chunk.Ref{}); ; {
-		refs, err := e.ChunksOf(copyset, after, 1024)
+		refs, err := s.index.ChunksOf(copyset, after, 1024)
 		if err != nil || len(refs) == 0 {
 			return err
 		}
 		for _, ref := range refs {
-			if err := e.clear(ref, by); err != nil {
+			if err := s.freeing(func() error { return s.index.Delete(ref, by) }); err != nil {
 				return err
 			}
 		}
 		after = refs[len(refs)-1]
 	}
+}
+
+// change runs fn, which changes the index without a journal record. Such a change is lost in a
+// crash, so it must not alter the content of any layer.
+func (s *Store) change(fn func() error) error {
+	defer s.considerCheckpoint()
+	s.applying.Lock()
+	defer s.applying.Unlock()
+	if err := s.Err(); err != nil {
+		return err
+	}
+	if err := fn(); err != nil {
+		return err
+	}
+	return s.failOn(s.writeBackIfFull())
 }

@@ -13,7 +13,8 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store/layer"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
@@ -214,38 +215,45 @@ func BenchmarkWrite(b *testing.B) {
 	}
 	b.Run("1 MiB sequential, fresh, fdatasync at the end", benchmarkFill)
 	for _, blocks := range []int{chunk.PartBlocks, chunk.MaxOp / chunk.BlockSize} {
-		b.Run(fmt.Sprintf("%d KiB, QD8, in three stores, with slots", blocks*chunk.BlockSize>>10), func(b *testing.B) { benchmarkLarge(b, blocks) })
+		b.Run(fmt.Sprintf("%d KiB, QD8, in three stores", blocks*chunk.BlockSize>>10), func(b *testing.B) { benchmarkLarge(b, blocks) })
 	}
 }
 
 // benchmarkLarge overwrites large pieces in three stores at a time, as the copies of a volume
-// are on one disk, and beside that in three which have no slots.
+// are on one disk, and beside that in three plain files.
 func benchmarkLarge(b *testing.B, blocks int) {
 	const bytes = 64 << 20 // of a turn, in each store
 	data := filled(blocks, 7)
 	n := bytes / len(data)
-	three := func(version int) func(int) error {
-		var clients []*client
-		for range 3 {
-			c := &client{Store: mustOpen(b, b.TempDir(), full())}
-			must(b, c.Advance(version))
-			fill(b, c, 1, 1, benchChunks)
-			clients = append(clients, c)
-		}
-		return func(turn int) error {
-			var group errgroup.Group
-			for _, c := range clients {
-				group.Go(func() error {
-					if err := c.writeDeep(turn*n, n, 8, data); err != nil {
-						return err
-					}
-					return c.Checkpoint(context.Background()) // what is in memory only counts, too
-				})
+	var stores, plain []func(int) error
+	for range 3 {
+		c, f := filledClient(b), plainFile(b, benchChunks*chunk.Size)
+		stores = append(stores, func(turn int) error {
+			if err := c.writeDeep(turn*n, n, 8, data); err != nil {
+				return err
 			}
-			return group.Wait()
-		}
+			return c.Checkpoint(context.Background()) // what is in memory only counts, too
+		})
+		plain = append(plain, times(n, func(i int) error {
+			ref, block := somewhere(i)
+			if err := f.WriteAt(data, offset(ref, block-block%blocks)); err != nil || i%8 != 7 {
+				return err
+			}
+			return f.Sync()
+		}))
 	}
-	compared{with: "journaled", goal: 1, ops: 3 * n, bytes: len(data), plain: three(formatVersion), own: three(Newest)}.run(b)
+	compared{with: "pwrite+fdatasync", ops: 3 * n, bytes: len(data), plain: together(plain), own: together(stores)}.run(b)
+}
+
+// together makes a turn of concurrent turns.
+func together(turns []func(int) error) func(int) error {
+	return func(turn int) error {
+		var group errgroup.Group
+		for _, fn := range turns {
+			group.Go(func() error { return fn(turn) })
+		}
+		return group.Wait()
+	}
 }
 
 // writeDeep writes data at n offsets, each a multiple of its length, with depth writes in flight.
@@ -345,16 +353,9 @@ func BenchmarkRead(b *testing.B) {
 			}),
 		}.run(b)
 	})
-	// At a depth of 1000 the file system shows: a quarter of the blocks lie in
-	// 4000 files of one block each, and reading from as many plain files is
-	// slower than from one by nearly as much.
 	for _, depth := range []int{64, 1000} {
-		goal := 0.9
-		if depth == 1000 {
-			goal = 0
-		}
 		b.Run(fmt.Sprintf("4 KiB random, %d snapshots deep", depth), func(b *testing.B) {
-			const chunks = 4 // as many layers as there may be open files, nearly
+			const chunks = 4
 			c := filledClient(b)
 			fill(b, c, 2, 1, chunks)
 			for seq := 2; seq <= depth; seq++ {
@@ -363,7 +364,7 @@ func BenchmarkRead(b *testing.B) {
 				}
 			}
 			compared{
-				with: "depth-1", goal: goal, ops: n, bytes: len(p),
+				with: "depth-1", goal: 0.9, ops: n, bytes: len(p),
 				plain: times(n, c.readAt(head(1), chunks, p)),
 				own:   times(n, c.readAt(head(2), chunks, p)),
 			}.run(b)
@@ -399,6 +400,9 @@ func BenchmarkRead(b *testing.B) {
 func benchmarkReadSequential(b *testing.B, cold bool) {
 	c, f, view := filledClient(b), plainFile(b, benchChunks*chunk.Size), head(1)
 	p := make([]byte, 1<<20)
+	data, err := c.fs.Open(files.SlotFile)
+	must(b, err)
+	defer data.Close()
 	compared{
 		with: "pread", goal: 0.9, ops: chunk.Size / len(p), bytes: len(p),
 		plain: func(turn int) error {
@@ -416,12 +420,7 @@ func benchmarkReadSequential(b *testing.B, cold bool) {
 		own: func(turn int) error {
 			ref := chunk.Ref{Volume: 1, Index: uint32(turn % benchChunks)}
 			if cold {
-				file, err := c.legacy.files.Reading(layerOf(ref, 1))
-				if err != nil {
-					return err
-				}
-				file.Uncache(0, chunk.Blocks)
-				c.legacy.files.Release(file)
+				data.Uncache(0, 0)
 			}
 			for off := 0; off < chunk.Size; off += len(p) {
 				if err := c.ReadAt(view, ref, p, uint32(off)); err != nil {
@@ -433,15 +432,28 @@ func benchmarkReadSequential(b *testing.B, cold bool) {
 	}.run(b)
 }
 
+// enter adds n blocks to the index, without their content.
+func enter(b *testing.B, s *Store, id chunk.LayerID, first, n int) {
+	s.applying.Lock()
+	defer s.applying.Unlock()
+	for i, blocks := range index.PartsOf(uint32(first*chunk.BlockSize), uint32(n*chunk.BlockSize)) {
+		must(b, s.index.Edit(partOf(id, i), index.Stamp{}, func(entry *index.Entry) error {
+			for j := range index.Each(blocks) {
+				entry.Set(j, index.InLayerFile+index.Location(j), 1)
+			}
+			return nil
+		}))
+	}
+}
+
 // hollow makes a store in dir whose database knows n chunks of volume 1 with so
 // many full layers each, without the blocks.
 func hollow(b *testing.B, dir string, n uint32, layers chunk.Seq) {
 	b.Helper()
 	s := mustOpen(b, dir, full())
-	sums := make([]uint32, chunk.Blocks)
 	for index := range n {
 		for seq := range layers {
-			must(b, s.legacy.layers.Write(layerOf(chunk.Ref{Volume: 1, Index: index}, seq+1), layer.Stamp{}, 0, sums))
+			enter(b, s, layerOf(chunk.Ref{Volume: 1, Index: index}, seq+1), 0, chunk.Blocks)
 		}
 		if index%1024 == 1023 {
 			must(b, s.checkpoint(false))
@@ -534,7 +546,7 @@ func BenchmarkLives(b *testing.B) {
 	const chunks, changed = 1 << 40 / chunk.Size, 1000
 	s := mustOpen(b, b.TempDir(), full())
 	write := func(index uint32, block int) {
-		must(b, s.legacy.layers.Write(layerOf(chunk.Ref{Volume: 1, Index: index}, 1), layer.Stamp{}, block, []uint32{1}))
+		enter(b, s, layerOf(chunk.Ref{Volume: 1, Index: index}, 1), block, 1)
 	}
 	for index := range uint32(chunks) {
 		write(index, 0)
@@ -571,7 +583,7 @@ func BenchmarkDiff(b *testing.B) {
 	const chunks, changed = 1 << 40 / chunk.Size, 1000
 	s := mustOpen(b, b.TempDir(), full())
 	write := func(index uint32, seq chunk.Seq) {
-		must(b, s.legacy.layers.Write(layerOf(chunk.Ref{Volume: 1, Index: index}, seq), layer.Stamp{}, int(index%chunk.Blocks), []uint32{1}))
+		enter(b, s, layerOf(chunk.Ref{Volume: 1, Index: index}, seq), int(index%chunk.Blocks), 1)
 	}
 	for index := range uint32(chunks) {
 		write(index, 1)

@@ -4,11 +4,9 @@ import (
 	"fmt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
 )
-
-// Move is one step of a layer merge. See [Store.Moves].
-type Move = layer.Move
 
 // DataBlocks returns a bitmap of the blocks that hold data in a part. It reads only metadata.
 func (s *Store) DataBlocks(of chunk.Part) (uint64, error) {
@@ -21,7 +19,11 @@ func (s *Store) DataBlocks(of chunk.Part) (uint64, error) {
 
 // part returns the metadata of part i of a layer.
 func (s *Store) part(id chunk.LayerID, i int) (layer.Part, error) {
-	e := s.use()
-	defer e.release()
-	return e.Part(id, i)
+	entry, err := s.entry(partOf(id, i))
+	return describe(&entry), err
+}
+
+// describe returns the logical content of an entry.
+func describe(entry *index.Entry) layer.Part {
+	return layer.Part{Data: entry.Data, Zero: entry.Zero, Sums: entry.Sums}
 }

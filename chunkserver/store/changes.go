@@ -2,8 +2,10 @@ package store
 
 import (
 	"errors"
+	"math/bits"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
 // ErrChangesUnknown means that the store cannot list all changes after an LSN, because it has no
@@ -16,11 +18,10 @@ func (s *Store) Changes(copyset chunk.CopysetID, after chunk.Ref, limit int, tru
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	e := s.packed.Load()
-	if e == nil || trusted == 0 {
+	if trusted == 0 {
 		return nil, ErrChangesUnknown
 	}
-	refs, complete, err := e.index.Changed(copyset, trusted, after, limit)
+	refs, complete, err := s.index.Changed(copyset, trusted, after, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -36,11 +37,9 @@ func (s *Store) SurveyChunks(refs []chunk.Ref, trusted chunk.LSN) ([]chunk.Surve
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	e := s.use()
-	defer e.release()
 	chunks := make([]chunk.Survey, len(refs))
 	for i, ref := range refs {
-		layers, err := e.Survey(ref, trusted)
+		layers, err := s.survey(ref, trusted)
 		if err != nil {
 			return nil, err
 		}
@@ -49,13 +48,29 @@ func (s *Store) SurveyChunks(refs []chunk.Ref, trusted chunk.LSN) ([]chunk.Surve
 	return chunks, nil
 }
 
+// survey summarizes the layers of a chunk, with the number of shared blocks in each fresh part.
+func (s *Store) survey(ref chunk.Ref, trusted chunk.LSN) ([]chunk.LayerSurvey, error) {
+	layers, _, err := s.index.Survey(ref, trusted)
+	for n := 0; n < len(layers) && layers[n].Seq <= 1; n++ {
+		l := &layers[n]
+		for i := range index.Each(l.Fresh) {
+			shares, _ := s.index.Shares(chunk.Part{Ref: ref, Seq: l.Seq, Part: uint8(i)}) // only an estimate needs them
+			if len(shares) > 0 && l.Shared == nil {
+				l.Shared = make([]byte, len(l.Sizes))
+			}
+			for _, from := range shares {
+				l.Shared[bits.OnesCount64(l.Fresh&(1<<i-1))] += byte(len(from.Sums))
+			}
+		}
+	}
+	return layers, err
+}
+
 // Written returns the ascending indices of a volume's chunks in a copyset that have a layer in any
 // of the ranges.
 func (s *Store) Written(copyset chunk.CopysetID, volume chunk.VolumeID, ranges []chunk.Range) (indices []uint32, err error) {
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	e := s.use()
-	defer e.release()
-	return e.written(copyset, volume, ranges)
+	return s.index.Written(copyset, volume, ranges)
 }

@@ -1,10 +1,15 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
 // Finding is a problem that a check or scrub found.
@@ -25,17 +30,128 @@ func (f Finding) String() string {
 	return fmt.Sprintf("block %d of %v: %s", f.Block, chunk.LayerID{Ref: f.Ref, Seq: f.Seq}, f.Reason)
 }
 
-// Check verifies every block on disk against its checksum, and the layer files against the
-// metadata. It passes each problem to report, and returns an error only if the check itself fails.
+// Check verifies every block on disk against its checksum, and the index.
+// It passes each problem to report, and returns an error only if the check itself fails.
 // It may run concurrently with any other method.
 func (s *Store) Check(ctx context.Context, report func(Finding)) error {
 	if err := s.Checkpoint(ctx); err != nil {
 		return err
 	}
-	e := s.use()
-	defer e.release()
-	return e.check(ctx, report, unpaced)
+	return s.check(ctx, report, unpaced)
 }
 
 // unpaced is a pace function without a rate limit.
 func unpaced(ctx context.Context, _ int) error { return ctx.Err() }
+
+const (
+	// checkBatch is the number of blocks that are sorted by address to find large reads.
+	checkBatch = 2 * chunk.Blocks
+	// maxGap is the largest gap, in blocks, that a read of the scrub covers.
+	maxGap = 16
+)
+
+// A storedBlock is a block to verify.
+type storedBlock struct {
+	at    index.Location
+	sum   uint32
+	block int32
+	seq   chunk.Seq
+}
+
+func (s *Store) check(ctx context.Context, report func(Finding), pace func(context.Context, int) error) error {
+	if err := s.meta.db.Check(ctx.Err); err != nil {
+		return err
+	}
+	volumes, err := s.index.Volumes()
+	if err != nil {
+		return err
+	}
+	for _, volume := range volumes {
+		indices, err := s.index.Chunks([]chunk.VolumeID{volume})
+		if err != nil {
+			return err
+		}
+		for _, i := range indices {
+			if err := s.checkChunk(ctx, chunk.Ref{Volume: volume, Index: i}, report, pace); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkChunk also confirms that the allocator counts each block.
+func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Finding), pace func(context.Context, int) error) error {
+	if err := s.Err(); err != nil {
+		return err
+	}
+	var batch []storedBlock
+	counter := s.data.Counter()
+	unreadable := s.index.Walk(ref, func(i int, entry *index.Entry) (err error) {
+		for j := range index.Each(entry.Data) {
+			batch = append(batch, storedBlock{entry.Locations[j], entry.Sums[j], int32(i*chunk.PartBlocks + j), entry.Seq})
+			if a, stored := entry.Locations[j].Addr(); stored {
+				if err := counter.Confirm(a); err != nil {
+					report(Finding{Block: -1, Reason: err.Error()})
+				}
+			}
+		}
+		if len(batch) >= checkBatch {
+			batch, err = batch[:0], s.checkBlocks(ctx, ref, batch, report, pace)
+		}
+		return err
+	})
+	if unreadable != nil && !isLost(unreadable) {
+		return unreadable
+	}
+	if err := s.checkBlocks(ctx, ref, batch, report, pace); err != nil || unreadable == nil {
+		return err
+	}
+	if err := s.salvage(ref); err != nil {
+		return err
+	}
+	if lost, err := s.index.Lost(ref); err != nil || len(lost.Parts) == 0 {
+		return err
+	}
+	report(Finding{Ref: ref, Block: -1, Reason: unreadable.Error()})
+	return nil
+}
+
+// checkBlocks verifies blocks in order of address, with direct reads of up to 1 MiB. A block that
+// fails may have moved meanwhile, so it is located and read again before it is reported.
+func (s *Store) checkBlocks(ctx context.Context, ref chunk.Ref, batch []storedBlock, report func(Finding), pace func(context.Context, int) error) error {
+	slices.SortFunc(batch, func(a, b storedBlock) int { return cmp.Compare(a.at, b.at) })
+	aligned := buffer.Share(chunk.MaxOp)
+	defer aligned.Unpin()
+	doubts := make(map[chunk.Part]uint64)
+	for n := 0; len(batch) > 0; batch = batch[n:] {
+		first := batch[0].at
+		for n = 1; n < len(batch) && batch[n].at-first < readWindow && batch[n].at-batch[n-1].at <= maxGap; {
+			n++
+		}
+		content := aligned.Bytes[:(batch[n-1].at-first+1)*chunk.BlockSize]
+		a, read := first.Addr()
+		read = read && s.data.ReadDirect(content, a) == nil
+		for _, b := range batch[:n] {
+			if !read || chunk.Checksum(blockOf(content, int(b.at-first))) != b.sum {
+				doubts[chunk.Part{Ref: ref, Seq: b.seq, Part: uint8(b.block / chunk.PartBlocks)}] |= 1 << (b.block % chunk.PartBlocks)
+				if a, stored := b.at.Addr(); stored {
+					s.data.Uncache(a) // the page cache may hide the corruption
+				}
+			}
+		}
+		if err := pace(ctx, n); err != nil {
+			return err
+		}
+	}
+	for _, of := range slices.SortedFunc(maps.Keys(doubts), func(a, b chunk.Part) int { return cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.Part, b.Part)) }) {
+		_, _, wrong, err := s.readPart(of)
+		if err != nil && !isLost(err) {
+			return err
+		}
+		for j := range index.Each(wrong & doubts[of]) {
+			report(Finding{ref, of.Seq, int(of.Part)*chunk.PartBlocks + j, "content does not match the checksum"})
+		}
+	}
+	return s.Err()
+}

@@ -9,7 +9,10 @@ import (
 	"math"
 	"time"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
 // A checkpoint advances the start of the journal. Crash safety depends on the order of its steps:
@@ -63,7 +66,11 @@ func (s *Store) unlockCheckpoint() {
 // checkpoint lock, unless no other goroutine is running.
 func (s *Store) checkpoint(last bool) error {
 	defer s.checkpoints.Since(time.Now())
-	if err := s.current().checkpoint(last); err != nil {
+	unchanged, err := s.saveCheckpoint(last)
+	if err != nil {
+		return err
+	}
+	if err := s.returnSpace(unchanged); err != nil {
 		return err
 	}
 	if err := s.saveDamage(); err != nil {
@@ -73,22 +80,65 @@ func (s *Store) checkpoint(last bool) error {
 	return nil
 }
 
-// commit saves c, calls saved, and frees the part of the journal that c covers. backlog is the
-// journal's backlog before the capture.
-func (s *Store) commit(c *capture, backlog int64, saved func()) error {
-	if err := s.saving(func() error { return s.meta.save(c) }); err != nil {
-		return err
+// saveCheckpoint runs steps 1 to 4, and reports whether no chunk had changed.
+func (s *Store) saveCheckpoint(last bool) (unchanged bool, err error) {
+	if err := s.buffer.Wait(); err != nil { // or writeBack would wait with applying held
+		return false, fmt.Errorf("write back: %w", err)
+	}
+	backlog := s.journal.Backlog()
+	c, changes, err := s.capture(last)
+	if err != nil {
+		return false, err
+	}
+	if err := s.buffer.Wait(); err != nil {
+		return false, err
+	}
+	if err := s.data.Sync(); err != nil {
+		return false, err
+	}
+	if err := s.index.WritePages(changes); err != nil {
+		return false, err
+	}
+	saveIndex := func(tx *bbolt.Tx) error { return s.index.Save(tx, changes) }
+	if err := s.saving(func() error { return s.meta.save(c, saveIndex) }); err != nil {
+		return false, err
 	}
 	if err := s.saving(s.meta.confirm); err != nil {
-		return err
+		return false, err
 	}
-	saved()
+	s.index.Saved(changes)
 	if err := s.journal.Release(c.first); err != nil {
-		return err
+		return false, err
 	}
 	s.journal.Checkpointed(backlog)
 	s.log.Debug("checkpoint", "first segment", c.first)
-	return nil
+	return changes.Empty(), nil
+}
+
+// returnSpace runs step 5. It yields to the next checkpoint after freeingSlice.
+func (s *Store) returnSpace(idle bool) error {
+	began := time.Now()
+	more := func() bool {
+		select {
+		case <-s.stop:
+		default:
+			if len(s.due) == 0 && !s.overdue() {
+				return true
+			}
+		}
+		return time.Since(began) < freeingSlice
+	}
+	if err := s.trim(more); err != nil || !idle || !s.pages.Porous() {
+		return err
+	}
+	// A large checkpoint leaves as many holes in the index as it wrote pages. The next would fill
+	// them, but the store is idle.
+	return s.pages.PunchHoles(more)
+}
+
+// update runs a transaction other than a checkpoint. A failure stops the store.
+func (s *Store) update(fn func(*bbolt.Tx) error) error {
+	return s.failOn(s.saving(func() error { return s.meta.db.Update(fn) }))
 }
 
 // saving runs a database update, and retries it with space from the reserve if the disk is full.
@@ -107,9 +157,14 @@ func unwritten(err error) bool {
 	return errors.As(err, &failure) && failure.Op == "write"
 }
 
-// capture collects the state of the journal and the histories and, if last is true, the end of the
-// journal. If full is true, the result suits a new database. applying must be held.
-func (s *Store) capture(last, full bool) *capture {
+// capture starts the write-back of all buffered blocks. It collects the changes of the index, the state
+// of the journal and the histories and, if last is true, the end of the journal.
+func (s *Store) capture(last bool) (*capture, *index.Capture, error) {
+	s.applying.Lock()
+	defer s.applying.Unlock()
+	if err := s.writeBack(); err != nil {
+		return nil, nil, err
+	}
 	select {
 	case <-s.due: // this checkpoint satisfies all requests so far
 	default:
@@ -121,12 +176,17 @@ func (s *Store) capture(last, full bool) *capture {
 	if last {
 		c.end = s.journal.End(s.histories.before(math.MaxUint64))
 	}
-	s.histories.capture(c, full)
-	return c
+	s.histories.capture(c)
+	changes := s.index.Capture()
+	changes.Pinned = c.sent
+	s.replaced, s.slotWrites, s.displaced = 0, 0, 0
+	s.urgent.Store(false)
+	s.smallWrites.Store(false)
+	return c, changes, nil
 }
 
 // capture adds the state of each history to c, and the slots that tail entries reference.
-func (hs *histories) capture(c *capture, full bool) {
+func (hs *histories) capture(c *capture) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	saved := make(map[chunk.CopysetID]savedCopyset, len(hs.byID))
@@ -135,15 +195,10 @@ func (hs *histories) capture(c *capture, full bool) {
 		for volume := range h.changed {
 			tokens[volume] = h.tokens[volume]
 		}
-		if full {
-			maps.Copy(tokens, h.tokens)
-		}
 		saved[id] = savedCopyset{h.promised, h.epoch, h.last, h.commit, h.whole, h.trusted, h.replaced, tokens}
 		c.count += 1 + len(h.tokens)
-		if !full { // a conversion may yet fail, and leave the changes to the old database
-			clear(h.changed)
-			h.replaced = false
-		}
+		clear(h.changed)
+		h.replaced = false
 	}
 	c.copysets, c.sent = saved, hs.sent()
 }
@@ -155,7 +210,7 @@ func (s *Store) considerCheckpoint() {
 		return
 	}
 	s.journal.HoldIf(func() bool {
-		_, full := s.current().pressure()
+		_, full := s.pressure()
 		return full || s.journal.Backlog() > s.maxBacklog()
 	})
 	if len(s.checkpointing) > 0 {
@@ -168,8 +223,38 @@ func (s *Store) considerCheckpoint() {
 
 // overdue reports whether the backlog or the unsaved state calls for a checkpoint.
 func (s *Store) overdue() bool {
-	due, _ := s.current().pressure()
+	due, _ := s.pressure()
 	return s.opts.CheckpointBytes >= 0 && (due || s.journal.Backlog() > s.opts.CheckpointBytes)
+}
+
+const (
+	// maxDirtyBytes is the memory of unsaved index records at which a checkpoint is due.
+	maxDirtyBytes = 96 << 20
+	// maxTxBytes is the same for the database pages that the checkpoint rewrites.
+	maxTxBytes = 48 << 20
+)
+
+// pressure reports whether the unsaved state calls for a checkpoint, and whether appends must wait for
+// it.
+func (s *Store) pressure() (due, full bool) {
+	stats := s.index.Stats()
+	load := max(float64(stats.DirtyBytes)/maxDirtyBytes, float64(stats.TxBytes)/maxTxBytes)
+	if s.data.Tight() { // the reserve files alone must suffice for the checkpoint
+		load = max(load, float64(stats.SaveBytes)/float64(max(s.opts.ReserveBytes/reserveShare/4, 1<<20)))
+	}
+	return load > 1, load > 2
+}
+
+// canFreeSpace reports whether a checkpoint would free space. ticks counts the periods of
+// Options.FreeEvery since the last one.
+func (s *Store) canFreeSpace(ticks int) bool {
+	busy := s.busy.Swap(false)
+	if s.urgent.Load() {
+		return true
+	} else if busy && ticks < slotFreeTicks && !s.data.Tight() {
+		return false
+	}
+	return s.index.Stats().Freeing || s.data.Untrimmed() || s.pages.Untrimmed() || !busy && s.pages.Porous()
 }
 
 // demandCheckpoint requests a checkpoint without waiting for it.
@@ -197,10 +282,7 @@ func (s *Store) runCheckpoints() {
 			return
 		case <-tick.C:
 			s.fillReserve() // other programs may have freed space
-			e := s.use()
-			worthwhile := s.opts.CheckpointBytes >= 0 && e.hasNeedless(ticks)
-			e.release()
-			if !worthwhile {
+			if s.opts.CheckpointBytes < 0 || !s.canFreeSpace(ticks) {
 				continue
 			}
 		case <-s.due:

@@ -34,8 +34,8 @@ func (s *suspicious) open(t *testing.T) {
 	s.Store = mustOpen(t, "", opts)
 }
 
-func (s *suspicious) damage(index uint32, block int) {
-	s.disk.Corrupt(fileOf(chunk.Ref{Volume: 1, Index: index}, 1), int64(block)*chunk.BlockSize)
+func (s *suspicious) damage(t *testing.T, index uint32, block int) {
+	s.corrupt(t, s.disk, chunk.Ref{Volume: 1, Index: index}, 1, block)
 }
 
 func (s *suspicious) expect(t *testing.T, suspect bool, left uint64) {
@@ -57,9 +57,9 @@ func TestSuspectDisk(t *testing.T) {
 		must(t, s.Checkpoint(t.Context())) // or a replay would write them again
 		time.Sleep(time.Hour)
 		s.expect(t, false, 0)
-		s.damage(0, 3)
-		s.damage(2, 5)
-		s.damage(2, 7)
+		s.damage(t, 0, 3)
+		s.damage(t, 2, 5)
+		s.damage(t, 2, 7)
 		time.Sleep(time.Hour)
 		s.expect(t, false, 0) // no read has found them yet
 
@@ -92,12 +92,13 @@ func TestSuspicionOutlastsRepair(t *testing.T) {
 		s.must(t, writeOp(ref10, 1, 0, filled(8, 1)))
 		must(t, s.Checkpoint(t.Context()))
 		time.Sleep(time.Minute)
-		s.damage(0, 3)
+		s.damage(t, 0, 3)
 		s.away.Store(true)
 		if err := s.ReadAt(head(1), ref10, make([]byte, 8*chunk.BlockSize), 0); !errors.Is(err, ErrDamaged) {
 			t.Fatalf("read: %v", err)
 		}
 		must(t, s.Repair(ref10, 1, 3, filled(1, 1)))
+		must(t, s.Checkpoint(t.Context()))
 		before := s.Scrub()
 		s.open(t)
 		if at := s.Scrub(); !at.Suspect {
@@ -116,7 +117,7 @@ func TestUnrepairableBlocksSlowTheScrub(t *testing.T) {
 		s.must(t, writeOp(ref10, 1, 0, filled(8, 1)))
 		must(t, s.Checkpoint(t.Context()))
 		time.Sleep(time.Minute)
-		s.damage(0, 3)
+		s.damage(t, 0, 3)
 		s.away.Store(true)
 		if err := s.ReadAt(head(1), ref10, make([]byte, 8*chunk.BlockSize), 0); !errors.Is(err, ErrDamaged) {
 			t.Fatalf("read: %v", err)

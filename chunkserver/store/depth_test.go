@@ -42,7 +42,7 @@ func TestManySnapshots(t *testing.T) {
 	if grown := heap() - before; grown > opts.CacheBytes*5/4 {
 		t.Errorf("reading %d snapshots took %d bytes, the budget is %d", n, grown, opts.CacheBytes)
 	}
-	if counted := c.legacy.layers.Bytes(); counted > opts.CacheBytes*5/4 {
+	if counted := c.index.CacheBytes(); counted > opts.CacheBytes*5/4 {
 		t.Errorf("%d bytes are counted, the budget is %d", counted, opts.CacheBytes)
 	}
 

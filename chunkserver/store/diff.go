@@ -17,13 +17,11 @@ func (s *Store) Diff(view, base *chunk.View, from, until uint32, wanted func(ind
 	if err := s.failure(); err != nil {
 		return chunk.Diff{}, stopped(err)
 	}
-	e := s.use()
-	defer e.release()
 	began := time.Now()
 	volumes := slices.Concat(volumesOf(view), volumesOf(base))
 	slices.Sort(volumes)
 	d := chunk.Diff{From: from}
-	for index, err := range e.ChunksWithin(slices.Compact(volumes), from, until) {
+	for index, err := range s.index.ChunksWithin(slices.Compact(volumes), from, until) {
 		if err != nil {
 			return d, err
 		}
@@ -34,11 +32,11 @@ func (s *Store) Diff(view, base *chunk.View, from, until uint32, wanted func(ind
 			d.Next = index
 			return d, nil
 		}
-		blocks, err := e.Diff(view, base, index)
+		blocks, err := s.index.Diff(view, base, index, allBlocks)
 		if err != nil {
 			return d, err
 		}
-		d.Add(index, (*chunk.BlockSet)(&blocks))
+		d.Add(index, &blocks)
 	}
 	d.Next = max(from, until)
 	return d, nil

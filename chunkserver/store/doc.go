@@ -10,17 +10,15 @@
 //   - internal/writeback: the buffer for small writes
 //   - vfs: the file system interface, and the handling of a full disk
 //
-// This package applies operations in journal order, takes checkpoints, compacts and scrubs. An
-// engine (engine.go) implements one directory format. This comment describes format 7 (packed*.go).
-// Formats 4 to 6 store each layer in a file. Their engine is frozen (legacy*.go, and packages layer,
-// files and slots), and serves a directory until it is converted (convert.go).
+// This package applies operations in journal order, takes checkpoints, compacts and scrubs. Open
+// converts a directory of formats 4 to 6 (import.go), which it reads with packages layer and files.
 //
 // # Writes
 //
 // The operations of all copysets go to one journal with their data, and one synchronous write
 // acknowledges many of them. Their index records are prefetched meanwhile. A durable operation is
 // applied in memory. Its blocks are written back in batches, sorted by position and packed into
-// slots (packed_apply.go). A block that replaces an unshared one of the same layer is written in
+// slots (writeback.go). A block that replaces an unshared one of the same layer is written in
 // place instead.
 //
 // Whole parts and the bulk copies of a resync are the exception: their data is written once, to
@@ -30,21 +28,21 @@
 // the journal from there.
 //
 // A flatten copies only locations, so any block can be shared. Compaction gathers the scattered
-// blocks of a part (packed_compact.go). Replicas agree on the content of their layers, whatever
+// blocks of a part (compact.go). Replicas agree on the content of their layers, whatever
 // their layout and format.
 //
 // # Invariants
 //
 //   - A location is reused only when no saved index, no replayable record and no entry that may be
-//     sent again refers to it (package blockspace, packed.recover). A read that overlaps a reuse is
-//     repeated (packed_read.go).
+//     sent again refers to it (package blockspace, Store.recover). A read that overlaps a reuse is
+//     repeated (fill.go).
 //   - A block is overwritten in place only by a journaled write, which replay repeats, and only if
 //     no other layer and no journal entry refers to it.
 //   - A checkpoint is one transaction with the journal's position, the chunks' directories and the
 //     reference counts. It is written after the data and the index pages are synced.
 //   - A block is free only when no layer refers to it in the saved index. A corrupt record frees
 //     nothing, and the allocator never depends on a file's size.
-//   - A change without a journal record alters only locations (packed.change), so replay yields the
+//   - A change without a journal record alters only locations (Store.change), so replay yields the
 //     same layers.
 //   - A segment is freed only when a checkpoint covers it and each of its entries is committed or
 //     copied to the end of the journal. Entries that other members may have missed can therefore
@@ -80,7 +78,7 @@
 //	reserve/<number>        ballast, deleted on ENOSPC        vfs.Reserve
 //
 // Formats up to 6 have meta.db instead of index and index.db, and a file
-// layers/<volume>/<chunk>.<seq> for each layer. Those files remain until the conversion ends.
+// layers/<volume>/<chunk>.<seq> for each layer. The layer files remain until the conversion ends.
 //
 // # Limits
 //

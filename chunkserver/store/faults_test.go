@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -19,8 +19,8 @@ func TestFailureIsFinal(t *testing.T) {
 	t.Parallel()
 	for failing, fault := range map[string]error{
 		"sync journal": vfstest.ErrFault, "write journal": vfstest.ErrFault,
-		"write layers": vfstest.ErrFault, "create layers": vfstest.ErrFault, "sync layers": vfstest.ErrFault, "syncdir layers": vfstest.ErrFault,
-		"write meta.db": unix.EPERM,
+		"write slots": vfstest.ErrFault, "sync slots": vfstest.ErrFault, "write index": vfstest.ErrFault, "sync index": vfstest.ErrFault,
+		"write index.db": unix.EPERM,
 	} {
 		t.Run(failing, func(t *testing.T) {
 			t.Parallel()
@@ -55,6 +55,7 @@ func TestFailureIsFinal(t *testing.T) {
 			}
 			d.Kill(s)
 			d.Heal()
+			d.Lose(newRand(1))
 			c.Store = mustOpen(t, "", onDisk(d))
 			got := c.mustRead(t, head(1), 0, 0, 1)
 			if acked && got[0] != 2 || got[0] != 1 && got[0] != 2 {
@@ -62,45 +63,6 @@ func TestFailureIsFinal(t *testing.T) {
 			}
 		})
 	}
-}
-
-// A writer also syncs files when many are dirty. If that fails, a concurrent checkpoint must not
-// consider them synced.
-func TestCheckpointSeesFailedSync(t *testing.T) {
-	t.Parallel()
-	for seed := range uint64(10) {
-		d := vfstest.NewDisk()
-		s := mustOpen(t, "", onDisk(d))
-		c := &client{Store: s}
-		c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
-		d.Fail("sync layers")
-		if err := s.legacy.files.Sync(); !errors.Is(err, vfstest.ErrFault) {
-			t.Fatalf("sync: %v", err)
-		}
-		d.Fail("")
-		if err := s.checkpoint(false); !errors.Is(err, vfstest.ErrFault) {
-			t.Errorf("checkpoint: %v", err)
-		}
-		d.Kill(s)
-		d.Lose(newRand(seed))
-		c.Store = mustOpen(t, "", onDisk(d))
-		if got := c.mustRead(t, head(1), 0, 0, 1); !bytes.Equal(got, filled(1, 1)) {
-			t.Error("the block is lost")
-		}
-	}
-}
-
-// Blocks that a failed sync has left in memory stay readable until the store stops.
-func TestFailedSyncKeepsBufferedBlocks(t *testing.T) {
-	t.Parallel()
-	r := newLegacyRig(t)
-	r.apply(writeOp(ref10, 1, 0, stamped(1, 1)))
-	r.disk.Fail("write layers")
-	if err := r.legacy.files.Sync(); !errors.Is(err, vfstest.ErrFault) {
-		t.Fatalf("sync: %v", err)
-	}
-	r.legacy.files.Shed() // as when file descriptors run out
-	r.expect(head(1), 0, 0, stamped(1, 1))
 }
 
 // A process is killed during a checkpoint, and the power fails after the next Open. That Open must
@@ -141,17 +103,12 @@ func TestKilledInCheckpoint(t *testing.T) {
 
 // A corrupt block is never returned, whatever the kind of corruption.
 func TestDamagedBlocksAreNotReturned(t *testing.T) {
-	for name, damage := range map[string]func(d *vfstest.Disk, file string){
-		"flipped bit": func(d *vfstest.Disk, file string) { d.Corrupt(file, 1*chunk.BlockSize+17) },
-		"lost write":  func(d *vfstest.Disk, file string) { d.Poke(file, chunk.BlockSize, filled(1, 1)) },
-		"zeros":       func(d *vfstest.Disk, file string) { d.Poke(file, chunk.BlockSize, filled(1, 0)) },
-		"another block": func(d *vfstest.Disk, file string) {
-			d.Poke(file, chunk.BlockSize, d.Peek(file, 2*chunk.BlockSize, chunk.BlockSize))
-		},
-		"another layer": func(d *vfstest.Disk, file string) {
-			d.Poke(file, chunk.BlockSize, d.Peek(fileOf(ref10, 2), chunk.BlockSize, chunk.BlockSize))
-		},
-		"file is missing": func(d *vfstest.Disk, file string) { d.Remove(file) },
+	for name, damage := range map[string]func(d *vfstest.Disk, off int64){
+		"flipped bit":   func(d *vfstest.Disk, off int64) { d.Corrupt(files.SlotFile, off+17) },
+		"lost write":    func(d *vfstest.Disk, off int64) { d.Poke(files.SlotFile, off, filled(1, 1)) },
+		"zeros":         func(d *vfstest.Disk, off int64) { d.Poke(files.SlotFile, off, filled(1, 0)) },
+		"another block": func(d *vfstest.Disk, off int64) { d.Poke(files.SlotFile, off, filled(1, 10)) },
+		"bad sector":    func(d *vfstest.Disk, off int64) { d.Spoil(files.SlotFile, off/chunk.BlockSize) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -162,15 +119,10 @@ func TestDamagedBlocksAreNotReturned(t *testing.T) {
 			c.must(t, writeOp(ref10, 1, 0, filled(1, 10)))
 			c.must(t, writeOp(ref10, 1, 1, filled(2, 11)))
 			c.must(t, writeOp(ref10, 2, 1, filled(1, 11))) // as in layer 1, but another place
-			if err := s.Close(); err != nil {
-				t.Fatal(err)
-			}
-			file := fileOf(ref10, 1)
-			damage(d, file)
-			if name == "another block" || name == "another layer" {
-				// The same bytes are the right bytes.
-				d.Poke(file, chunk.BlockSize, filled(1, 12))
-			}
+			must(t, s.Checkpoint(t.Context()))
+			at := c.locate(t, ref10, 1, 1)
+			must(t, s.Close())
+			damage(d, at*chunk.BlockSize)
 			s = mustOpen(t, "", onDisk(d))
 			old := chunk.NewView(1, chunk.NewLineage().Freeze(1), nil)
 			p := make([]byte, 3*chunk.BlockSize)
@@ -183,9 +135,6 @@ func TestDamagedBlocksAreNotReturned(t *testing.T) {
 			}
 			if len(findings) != 1 || findings[0].Ref != ref10 || findings[0].Seq != 1 {
 				t.Errorf("check found %v", findings)
-			}
-			if name == "file is missing" {
-				return
 			}
 			if err := s.ReadAt(old, ref10, p[:chunk.BlockSize], 0); err != nil || p[0] != 10 {
 				t.Errorf("the block beside it: %v, %v", p[0], err)
@@ -204,8 +153,9 @@ func TestRepair(t *testing.T) {
 	c := &client{Store: s}
 	c.must(t, writeOp(ref10, 1, 5, filled(1, 1)))
 	c.must(t, zeroOp(ref10, 1, 6, 1))
+	must(t, s.Checkpoint(t.Context()))
+	c.corrupt(t, d, ref10, 1, 5)
 	must(t, s.Close())
-	d.Corrupt(fileOf(ref10, 1), 5*chunk.BlockSize)
 	s = mustOpen(t, "", onDisk(d))
 	c.Store = s
 	for name, err := range map[string]error{
@@ -240,7 +190,7 @@ func TestUnreadableBlock(t *testing.T) {
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
 	c.must(t, writeOp(ref10, 1, 2, filled(8, 1)))
 	must(t, c.Checkpoint(t.Context()))
-	d.Spoil(fileOf(ref10, 1), 5)
+	d.Spoil(files.SlotFile, c.locate(t, ref10, 1, 5))
 	part := chunk.Part{Ref: ref10, Seq: 1}
 	if has, err := c.Outline(part); err != nil || has.Data != 0b1111011100 {
 		t.Errorf("outline %b, %v", has.Data, err)
@@ -303,23 +253,24 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// Inodes are accounted like bytes, because each layer needs one.
-func TestOutOfInodes(t *testing.T) {
+// A store can open, delete and trim on a disk that others have filled to the last byte.
+func TestStoreOnFullDisk(t *testing.T) {
 	t.Parallel()
-	d := vfstest.NewDisk()
-	d.LimitFiles(200)
-	c := &client{Store: mustOpen(t, "", onDisk(d))}
-	layers := 0
-	for ; c.Admit(chunk.BlockSize) == nil; layers++ {
-		c.must(t, writeOp(chunk.Ref{Volume: 1, Index: uint32(layers)}, 1, 0, filled(1, 1)))
+	r := newRig(t, func(o *Options) { o.ReserveBytes = 8 << 20 * reserveShare })
+	r.apply(writeOp(ref10, 1, 0, distinct(1, mib)))
+	r.apply(writeOp(ref10, 1, mib, distinct(1, 40)))
+	r.disk.Occupy(true)
+	r.disk.Kill(r.Store)
+	r.disk.Lose(newRand(1))
+	r.Store = mustOpen(t, "", r.opts)
+	if err := r.Admit(chunk.BlockSize); !errors.Is(err, ErrNoSpace) {
+		t.Errorf("Admit = %v", err)
 	}
-	if err := c.Admit(chunk.BlockSize); !errors.Is(err, ErrNoSpace) || layers < 150 || layers > 200-200/vfs.SharesOfFiles {
-		t.Errorf("%v after %d layers", err, layers)
+	r.apply(zeroOp(ref10, 1, 0, mib))
+	r.save()
+	r.save()
+	r.expect(head(1), 0, mib, distinct(1, 40))
+	if n := r.allocated(files.SlotFile); n != 40 {
+		t.Errorf("%d blocks are allocated", n)
 	}
-	c.must(t, writeOp(chunk.Ref{Volume: 2}, 1, 0, filled(1, 1))) // ordered already
-	for index := range uint32(10) {
-		c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: 1, Index: index}, UpTo: chunk.MaxSeq})
-	}
-	must(t, c.Checkpoint(context.Background()))
-	must(t, c.Admit(chunk.BlockSize))
 }

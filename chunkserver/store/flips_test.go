@@ -69,7 +69,6 @@ func specimenChanges() (ops []chunk.Op) {
 func newSpecimen(t *testing.T) *specimen {
 	dir := quickDir(t)
 	c := &client{Store: mustOpen(t, dir, specimenOptions())}
-	must(t, c.Convert(t.Context()))
 	for id := range chunk.CopysetID(specimenCopysets) {
 		must(t, await(func(done func(error)) error { return c.Promise(t.Context(), id, 1, done) }))
 	}
@@ -223,8 +222,8 @@ var spaceQueries = map[string]query{
 	"space of the volume": func(s *Store) (any, error) { return livesOf(s, Whole{ID: 1}, everyChunk) },
 	"space of the clone":  func(s *Store) (any, error) { return livesOf(s, Whole{ID: 2}, everyChunk) },
 	"garbage":             func(s *Store) (any, error) { return purgeCandidates(s) },
-	"allocated blocks":    func(s *Store) (any, error) { return s.packed.Load().data.Usage().Used, s.Err() },
-	"stored bytes":        func(s *Store) (any, error) { return s.usage().stored, s.Err() },
+	"allocated blocks":    func(s *Store) (any, error) { return s.data.Usage().Used, s.Err() },
+	"stored bytes":        func(s *Store) (any, error) { return s.storedBytes(), s.Err() },
 }
 
 // A patient is a damaged copy of a specimen. It recovers as a chunkserver does.
@@ -339,7 +338,7 @@ func (p *patient) heal() {
 		return errors.Join(err, p.Reclaim(p.t.Context()), p.Checkpoint(p.t.Context()))
 	})
 	must(p.t, p.Check(p.t.Context(), func(f Finding) { p.t.Error(f) }))
-	must(p.t, miscounted(p.packed.Load()))
+	must(p.t, miscounted(p.Store))
 }
 
 // After a flipped bit in any kind of page, the store opens with its state, and each query returns the

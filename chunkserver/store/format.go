@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"os"
 	"slices"
 	"strings"
 
 	"github.com/google/uuid"
-	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
@@ -37,16 +37,15 @@ type format struct {
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 const (
-	formatFile    = "format"
-	formatMagic   = "LSSTORE\n"
-	formatVersion = 5 // version of a new directory
-	unshared      = 4 // the last version without shared layer files
-	slotted       = 6 // the first version with slots
-	packedFormat  = 7 // the first version without layer files
-	formatLen     = 64
+	formatFile  = "format"
+	formatMagic = "LSSTORE\n"
+	formatLen   = 64
 
-	// Newest is the newest directory format that this program supports.
-	Newest = packedFormat
+	oldestFormat = 4
+	slotted      = 6 // the first version with slots
+
+	// Newest is the directory format of an open store.
+	Newest = 7
 )
 
 // readFormat reads the format file. It reports false if the directory holds no store and one may be
@@ -62,20 +61,15 @@ func readFormat(fs vfs.FS) (f format, found bool, err error) {
 		case formatFile:
 			found = true
 		case formatFile + tmpSuffix, lockFile, "lost+found":
-		case journal.Dir, files.Dir, metaFile:
+		case journal.Dir, files.Dir, metaFile, files.SlotFile, indexFile, indexDBFile:
 			// Left by an interrupted creation, which writes the format file last.
 		default:
 			foreign = name
 		}
 	}
 	if !found {
-		// Creating a store here would discard the metadata and the journal of the existing one.
-		volumes, err := fs.List(files.Dir)
-		if err != nil {
-			return format{}, false, fmt.Errorf("list store: %w", err)
-		}
-		if slices.Contains(names, indexFile) || slices.Contains(names, metaFile) && (len(volumes) > 0 || slices.Contains(names, files.SlotFile)) {
-			return format{}, false, missingFile(formatFile)
+		if err := checkUnused(fs, names); err != nil {
+			return format{}, false, err
 		}
 		if foreign != "" {
 			return format{}, false, fmt.Errorf("not a store, and not empty: it contains %q", foreign)
@@ -88,6 +82,36 @@ func readFormat(fs vfs.FS) (f format, found bool, err error) {
 	}
 	f, err = parseFormat(fs)
 	return f, true, err
+}
+
+// checkUnused returns an error unless the files of a directory without a format file are those of an
+// interrupted creation. Creating a store would otherwise discard the metadata of an existing one.
+func checkUnused(fs vfs.FS, names []string) error {
+	volumes, err := fs.List(files.Dir)
+	if err != nil {
+		return fmt.Errorf("list store: %w", err)
+	}
+	if len(volumes) > 0 {
+		return missingFile(formatFile)
+	}
+	if !slices.Contains(names, files.SlotFile) && !slices.Contains(names, indexFile) {
+		return nil
+	}
+	if !slices.Contains(names, formatFile+tmpSuffix) {
+		return missingFile(formatFile)
+	}
+	file, err := fs.Open(files.SlotFile)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer file.Close()
+	size, err := file.Size()
+	if err == nil && size > 0 {
+		return missingFile(formatFile)
+	}
+	return err
 }
 
 func parseFormat(fs vfs.FS) (format, error) {
@@ -107,8 +131,8 @@ func parseFormat(fs vfs.FS) (format, error) {
 		return format{}, fmt.Errorf("%w: file %q is truncated", ErrDamaged, formatFile)
 	case string(b[:8]) != formatMagic:
 		return format{}, fmt.Errorf("not a store: file %q has the wrong magic number", formatFile)
-	case le.Uint32(b[8:]) < unshared || le.Uint32(b[8:]) > packedFormat:
-		return format{}, fmt.Errorf("store has format version %d, this program supports up to %d", le.Uint32(b[8:]), packedFormat)
+	case le.Uint32(b[8:]) < oldestFormat || le.Uint32(b[8:]) > Newest:
+		return format{}, fmt.Errorf("store has format version %d, this program supports up to %d", le.Uint32(b[8:]), Newest)
 	case le.Uint32(b[12:]) != crc32.Checksum(b[16:], castagnoli):
 		return format{}, fmt.Errorf("%w: file %q", ErrDamaged, formatFile)
 	}
@@ -128,59 +152,8 @@ func (f format) write(fs vfs.FS) error {
 	return replaceFile(fs, formatFile, b)
 }
 
-// hasSlots reports whether the format has a slot file.
-func (f format) hasSlots() bool { return f.version >= slotted }
-
-// Format returns the directory's format version.
-func (s *Store) Format() int { return int(s.version.Load()) }
-
-// Advanced reports whether the directory has format 6 or later, which version 0.1.0 rejects.
-func (s *Store) Advanced() bool { return s.useSlots.Load() }
-
-// Advance upgrades the directory to the given format version, which every program that may open it
-// must support. This is irreversible: older programs reject the directory afterward. The
-// conversion to format 7 runs in the background; see [Store.Conversion]. From format 6 on, Advance
-// does not wait for the disk.
-func (s *Store) Advance(version int) error {
-	err := s.addSlots(version)
-	if err == nil && min(version, Newest) >= packedFormat {
-		s.wantConversion()
-	}
-	return err
-}
-
-// addSlots upgrades the directory to format 6, if version allows that.
-func (s *Store) addSlots(version int) error {
-	if s.Format() >= slotted {
-		return nil
-	}
-	s.formatMu.Lock()
-	defer s.formatMu.Unlock()
-	if s.format.hasSlots() || version < slotted {
-		return nil
-	}
-	f := s.format
-	f.version = slotted
-	err := s.legacy.files.MakeSlots()
-	if err == nil {
-		err = f.write(s.fs)
-	}
-	if err == nil {
-		_, err = s.legacy.files.OpenSlots()
-	}
-	if errors.Is(err, unix.ENOSPC) {
-		return nil // a later call retries
-	}
-	if err != nil {
-		s.fail(err)
-		return stopped(err)
-	}
-	s.format.version = f.version
-	s.useSlots.Store(true)
-	s.version.Store(slotted)
-	s.log.Info("store format upgraded", "version", f.version)
-	return nil
-}
+// Format returns the directory's format version, which is [Newest].
+func (s *Store) Format() int { return Newest }
 
 const tmpSuffix = ".tmp"
 

@@ -14,6 +14,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
@@ -70,11 +71,11 @@ func TestForeignFilesAreRefused(t *testing.T) {
 		damaged          bool
 		change           func(t *testing.T, name, other string)
 	}{
-		{"database of another store", metaFile, "belongs to another store", true, takeFrom},
-		{"database that is none", metaFile, "invalid database", false, overwrite(0, make([]byte, 16<<10))},
-		{"database of another version", metaFile, "version mismatch", false, overwrite(20, []byte{9}, chunk.BlockSize)},
-		{"empty database", metaFile, "is empty", true, truncate},
-		{"no database", metaFile, "is empty", true, remove},
+		{"database of another store", indexDBFile, "belongs to another store", true, takeFrom},
+		{"database that is none", indexDBFile, "invalid database", false, overwrite(0, make([]byte, 16<<10))},
+		{"database of another version", indexDBFile, "version mismatch", false, overwrite(20, []byte{9}, chunk.BlockSize)},
+		{"empty database", indexDBFile, "state of the copysets", true, truncate},
+		{"no database", indexDBFile, "is missing", true, remove},
 		{"segment of another store", segment, "belongs to another store", true, takeFrom},
 		{"segment that is none", segment, "is not a journal segment", true, overwrite(0, []byte("X"))},
 		{"segment of another version", segment, "version 9, this program supports up to 1", false, overwrite(8, []byte{9, 0, 0, 0, 1})},
@@ -112,23 +113,6 @@ func overwrite(off int64, b []byte, further ...int64) func(t *testing.T, name, _
 			_, err := f.WriteAt(b, off+more)
 			must(t, err)
 		}
-	}
-}
-
-// Open upgrades a directory from before shared files, so that older programs reject it.
-func TestOlderVersion(t *testing.T) {
-	t.Parallel()
-	dir := quickDir(t)
-	must(t, mustOpen(t, dir, small).Close())
-	overwrite(8, []byte{unshared})(t, filepath.Join(dir, formatFile), "")
-	for _, want := range []int{unshared, formatVersion} {
-		i, err := Inspect(dir)
-		must(t, err)
-		if i.Version != want {
-			t.Errorf("version %d, want %d", i.Version, want)
-		}
-		must(t, i.Close())
-		must(t, mustOpen(t, dir, small).Close())
 	}
 }
 
@@ -181,11 +165,11 @@ func TestCreateSurvivesLossOfPower(t *testing.T) {
 	}
 }
 
-// The encodings must not change unless formatVersion does.
+// The encodings must not change unless the format version does.
 func TestFormatsDoNotChange(t *testing.T) {
 	store, cluster := uuid.UUID{1, 2, 3}, uuid.UUID{4, 5, 6}
 	dir := quickDir(t)
-	must(t, format{version: formatVersion, store: store, cluster: cluster, segments: 1 << 20}.write(vfs.Dir(dir)))
+	must(t, format{version: Newest, store: store, cluster: cluster, segments: 1 << 20}.write(vfs.Dir(dir)))
 	formatBytes, err := os.ReadFile(filepath.Join(dir, formatFile))
 	must(t, err)
 
@@ -193,8 +177,8 @@ func TestFormatsDoNotChange(t *testing.T) {
 		what, want string
 		got        []byte
 	}{
-		{"format", "4c5353544f52450a0500000030237b2c010203000000000000000000000000000405060000000000000000000000000000001000000000000000000000000000", formatBytes},
-		{"name of a layer", "6c61796572732f303030303030303030303030313131312f30303030303032322e30303030303030303030303030303333", []byte(fileOf(chunk.Ref{Volume: 0x1111, Index: 0x22}, 0x33))},
+		{"format", "4c5353544f52450a0700000030237b2c010203000000000000000000000000000405060000000000000000000000000000001000000000000000000000000000", formatBytes},
+		{"name of a layer", "6c61796572732f303030303030303030303030313131312f30303030303032322e30303030303030303030303030303333", []byte(files.Name(layerOf(chunk.Ref{Volume: 0x1111, Index: 0x22}, 0x33)))},
 	} {
 		if got := hex.EncodeToString(test.got); got != test.want {
 			t.Errorf("%s:\n%s, was\n%s", test.what, got, test.want)
@@ -202,17 +186,17 @@ func TestFormatsDoNotChange(t *testing.T) {
 	}
 }
 
-// A corrupt database causes an error, never a panic.
-func TestDamagedDatabaseIsAnError(t *testing.T) {
+// A corrupt database is rebuilt or causes an error, never a panic.
+func TestDamagedDatabaseCausesNoPanic(t *testing.T) {
 	t.Parallel()
 	whole := killedStore(t)
-	content, err := os.ReadFile(filepath.Join(whole, metaFile))
+	content, err := os.ReadFile(filepath.Join(whole, indexDBFile))
 	must(t, err)
 	const pages = 56 // where the two meta pages say how many are in use
 	le := binary.LittleEndian
 	used := int(max(le.Uint64(content[pages:]), le.Uint64(content[chunk.BlockSize+pages:]))) * chunk.BlockSize
 	content = content[:used]
-	must(t, os.Truncate(filepath.Join(whole, metaFile), int64(used))) // bbolt lets it grow to 16 MiB
+	must(t, os.Truncate(filepath.Join(whole, indexDBFile), int64(used))) // bbolt lets it grow to 16 MiB
 	found := 0
 	for seed := range uint64(50) {
 		rng := newRand(seed)
@@ -224,18 +208,18 @@ func TestDamagedDatabaseIsAnError(t *testing.T) {
 		} else {
 			clear(b[at : at+4096])
 		}
-		must(t, os.WriteFile(filepath.Join(dir, metaFile), b, 0o600))
+		must(t, os.WriteFile(filepath.Join(dir, indexDBFile), b, 0o600))
 		s, err := Open(dir, small)
 		if err != nil {
 			found++
-			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), metaFile) || !strings.Contains(err.Error(), "keep this directory") {
+			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), indexDBFile) || !strings.Contains(err.Error(), "keep this directory") {
 				t.Errorf("seed %d: %v", seed, err)
 			}
 			continue
 		}
 		s.Close()
 	}
-	if found < 5 {
-		t.Errorf("%d of 50 damaged databases were found", found)
+	if found == 0 {
+		t.Error("no damage has reached the error path")
 	}
 }

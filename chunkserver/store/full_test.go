@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -16,41 +15,24 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// A fullCase is a file system and a directory format.
-type fullCase struct {
-	mkfs   []string
-	format int
-}
-
-func fullCases() []fullCase {
-	ext4, xfs := []string{"mkfs.ext4", "-q", "-m", "0"}, []string{"mkfs.xfs", "-q"}
-	return []fullCase{{ext4, packedFormat}, {xfs, packedFormat}, {ext4, formatVersion}, {xfs, formatVersion}}[:weight(4, 1)]
-}
-
-func (c fullCase) String() string { return fmt.Sprintf("%s format %d", c.mkfs[0], c.format) }
-
-func (c fullCase) create(t *testing.T, dir string, opts Options) *Store {
-	s := mustOpen(t, dir, opts)
-	if c.format == packedFormat {
-		must(t, s.Convert(t.Context()))
-	}
-	return s
+func fullFileSystems() [][]string {
+	return fileSystems([]string{"mkfs.ext4", "-q", "-m", "0"}, []string{"mkfs.xfs", "-q"})
 }
 
 // As a file system fills, the store rejects writes in time, and can still checkpoint and delete. If
 // another program takes the reserve too, the store stops. Acknowledged writes are intact when it
 // reopens with free space.
 func TestFullFileSystem(t *testing.T) {
-	for _, test := range fullCases() {
-		t.Run(test.String(), func(t *testing.T) {
+	for _, mkfs := range fullFileSystems() {
+		t.Run(mkfs[0], func(t *testing.T) {
 			t.Parallel()
-			dir := mountImage(t, test.mkfs)
+			dir := mountImage(t, mkfs)
 			ballast, err := os.Create(filepath.Join(filepath.Dir(dir), "ballast"))
 			must(t, err)
 			defer ballast.Close()
 			opts := small
 			opts.CheckpointBytes, opts.ReserveBytes = 4<<20, 16<<20
-			w := &filler{client: client{Store: test.create(t, dir, opts)}}
+			w := &filler{client: client{Store: mustOpen(t, dir, opts)}}
 			leaveFree(t, ballast, 64<<20)
 			w.fill(t, func() error { return w.Admit(16 * chunk.BlockSize) }, ErrNoSpace)
 			if n := len(w.acked) * 16 * chunk.BlockSize; n < 8<<20 {
@@ -83,13 +65,13 @@ func TestFullFileSystem(t *testing.T) {
 // With no free byte or inode, a store still applies ordered writes, closes, opens, and frees space
 // when data is deleted.
 func TestStartsOnFullFileSystem(t *testing.T) {
-	for _, test := range fullCases() {
-		t.Run(test.String(), func(t *testing.T) {
+	for _, mkfs := range fullFileSystems() {
+		t.Run(mkfs[0], func(t *testing.T) {
 			t.Parallel()
-			dir := mountImage(t, test.mkfs)
+			dir := mountImage(t, mkfs)
 			opts := small
 			opts.ReserveBytes = 16 << 20 * reserveShare
-			c := &client{Store: test.create(t, dir, opts)}
+			c := &client{Store: mustOpen(t, dir, opts)}
 			const chunks = 24
 			for index := range uint32(chunks) {
 				for block := 0; block < 256; block += 32 {

@@ -1,21 +1,26 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math/bits"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // An Inspection is a read-only view of a stopped store. It shows what Open would find. Records
-// after the last checkpoint are replayed in memory, which needs as much memory as their data.
+// after the last checkpoint are replayed in memory, which needs as much memory as their data. A
+// directory in an older format is read through an index in [os.TempDir], of up to 0.4 % of its data.
 //
 // An Inspection is not safe for concurrent use.
 type Inspection struct {
@@ -31,8 +36,9 @@ type Inspection struct {
 	// to that point.
 	Damage error
 
-	store *Store
-	dir   string
+	store    *Store
+	database string // path of the directory's own
+	scratch  string // directory of the temporary index, if any
 }
 
 // Journal summarizes a store's journal.
@@ -62,41 +68,73 @@ func Inspect(dir string) (*Inspection, error) {
 	if err != nil {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
-	i, err := inspect(fs)
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("inspect store %s: %w", dir, err), unlock())
+	i := new(Inspection)
+	if err := i.open(dir, fs); err != nil {
+		return nil, errors.Join(fmt.Errorf("inspect store %s: %w", dir, err), os.RemoveAll(i.scratch), unlock())
 	}
-	i.store.unlock, i.dir = unlock, dir
+	i.store.unlock = unlock
 	return i, nil
 }
 
-func inspect(fs *vfs.Overlay) (*Inspection, error) {
+func (i *Inspection) open(dir string, fs vfs.FS) error {
 	f, found, err := readFormat(fs)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if !found {
-		return nil, fmt.Errorf("not a store: it has no file %q", formatFile)
+		return fmt.Errorf("not a store: it has no file %q", formatFile)
 	}
-	s, err := newStore(Options{FS: fs}.withDefaults(""), &vfs.Reserve{FS: fs}, f, true)
-	if err != nil {
-		return nil, err
-	}
-	i := &Inspection{ID: f.store.String(), Version: int(f.version), store: s}
+	i.ID, i.Version, i.database = f.store.String(), int(f.version), filepath.Join(dir, indexDBFile)
 	if f.cluster != uuid.Nil {
 		i.Cluster = f.cluster.String()
 	}
-	if s.legacy != nil {
-		_, err = s.legacy.openSlots()
+	if f.version < Newest {
+		i.database = filepath.Join(dir, metaFile)
+		if fs, err = i.importOld(fs, f); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		err = i.replay()
+	if i.store, err = newStore(Options{FS: fs}.withDefaults(""), &vfs.Reserve{FS: fs}, f, inspectFiles); err != nil {
+		return err
 	}
-	if err != nil {
-		return nil, errors.Join(err, s.closeEngines())
+	if err := i.replay(); err != nil {
+		return errors.Join(err, i.store.closeFiles())
 	}
-	return i, nil
+	return nil
 }
+
+// importOld writes the index of an old directory to a temporary one, and returns the two as one.
+func (i *Inspection) importOld(dir vfs.FS, f format) (_ vfs.FS, err error) {
+	if err := bolt.Check(i.database); err != nil {
+		return nil, err
+	}
+	if i.scratch, err = os.MkdirTemp("", "localsnap-inspect-"); err != nil {
+		return nil, err
+	}
+	both := scratchFS{FS: dir, scratch: vfs.Dir(i.scratch)}
+	old, err := openOld(both, f)
+	if err != nil {
+		return nil, err
+	}
+	return both, errors.Join(old.writeIndex(Options{FS: both}.withDefaults("")), old.db.close())
+}
+
+// A scratchFS keeps the index of a directory in another one.
+type scratchFS struct {
+	vfs.FS
+	scratch vfs.FS
+}
+
+func (s scratchFS) holding(name string) vfs.FS {
+	if name == indexFile || name == indexDBFile {
+		return s.scratch
+	}
+	return s.FS
+}
+
+func (s scratchFS) Open(name string) (vfs.File, error)     { return s.holding(name).Open(name) }
+func (s scratchFS) Create(name string) (vfs.File, error)   { return s.holding(name).Create(name) }
+func (s scratchFS) Database(name string) (*os.File, error) { return s.holding(name).Database(name) }
 
 // replay replays the journal and fills in the results.
 func (i *Inspection) replay() error {
@@ -106,13 +144,16 @@ func (i *Inspection) replay() error {
 		return err
 	}
 	saved.end = nil // read the whole journal, even after a clean shutdown
+	if err := s.holdJournaledBlocks(saved); err != nil && !errors.Is(err, ErrDamaged) {
+		return err
+	}
 	found, err := s.replay(saved)
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err
 	}
 	i.Damage = err
 	i.Journal = Journal{First: found.First, Last: found.Last, SegmentBytes: s.format.segments, Spares: found.Spares, Pending: found.Pending}
-	i.Used = s.usage().stored
+	i.Used = s.storedBytes()
 	i.Copysets = s.histories.states()
 	return nil
 }
@@ -126,21 +167,35 @@ func (i *Inspection) Layers(fn func(LayerInfo)) error {
 		err = errors.Join(err, unreadable)
 		for _, index := range indices {
 			ref := chunk.Ref{Volume: volume, Index: index}
-			layers, unreadable := i.store.current().Layers(ref)
+			layers, unreadable := i.store.layers(ref)
 			if unreadable != nil {
 				err = errors.Join(err, fmt.Errorf("chunk %v: %w", ref, unreadable))
 			}
 			for _, l := range layers {
-				fn(LayerInfo{ref, l.Seq, l.Data, l.Zeros})
+				fn(l)
 			}
 		}
 	}
 	return err
 }
 
-// Verify checks the database, the journal and every block on disk, and the reference
-// counts or, in formats up to 6, the layer files. It passes each problem to report, and periodically passes the number of bytes verified, up
-// to Used, to progress. It returns an error only if the verification itself fails.
+// layers summarizes the layers of a chunk.
+func (s *Store) layers(ref chunk.Ref) (layers []LayerInfo, err error) {
+	err = s.index.Walk(ref, func(_ int, entry *index.Entry) error {
+		i, found := slices.BinarySearchFunc(layers, entry.Seq, func(l LayerInfo, seq chunk.Seq) int { return cmp.Compare(l.Seq, seq) })
+		if !found {
+			layers = slices.Insert(layers, i, LayerInfo{Ref: ref, Seq: entry.Seq})
+		}
+		layers[i].Data += bits.OnesCount64(entry.Data)
+		layers[i].Zeros += bits.OnesCount64(entry.Zero)
+		return nil
+	})
+	return layers, err
+}
+
+// Verify checks the database, the journal, the reference counts and every block on disk. It passes
+// each problem to report, and periodically passes the number of bytes verified, up to Used, to
+// progress. It returns an error only if the verification itself fails.
 func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress func(done uint64)) error {
 	damaged := func(err error) { report(Finding{Block: -1, Reason: err.Error()}) }
 	if i.Damage != nil {
@@ -154,11 +209,11 @@ func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress 
 			damaged(err)
 		}
 	}
-	if err := i.store.current().audit(damaged); err != nil {
+	if err := i.store.index.Audit(damaged); err != nil {
 		damaged(err)
 	}
 	var done uint64
-	err := i.store.current().check(ctx, report, func(ctx context.Context, blocks int) error {
+	err := i.store.check(ctx, report, func(ctx context.Context, blocks int) error {
 		done += uint64(blocks) * chunk.BlockSize
 		progress(done)
 		return ctx.Err()
@@ -173,7 +228,7 @@ func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress 
 // verifyDatabase reports whether the database's page structure is consistent.
 func (i *Inspection) verifyDatabase(damaged func(error)) (intact bool, err error) {
 	// bbolt's own check trusts page numbers and lengths.
-	if err := bolt.Check(filepath.Join(i.dir, i.store.meta.name)); errors.Is(err, ErrDamaged) {
+	if err := bolt.Check(i.database); errors.Is(err, ErrDamaged) {
 		damaged(err)
 		return false, nil
 	} else if err != nil {
@@ -195,5 +250,5 @@ func (i *Inspection) verifyDatabase(damaged func(error)) (intact bool, err error
 // Close unlocks the directory.
 func (i *Inspection) Close() error {
 	s := i.store
-	return errors.Join(s.closeEngines(), s.unlock())
+	return errors.Join(s.closeFiles(), os.RemoveAll(i.scratch), s.unlock())
 }

@@ -32,9 +32,9 @@ func killedStore(t *testing.T) string {
 	c.must(t, writeOp(chunk.Ref{Volume: 9, Index: 4}, 1, 0, filled(1, 9)))
 	s.Committed(7, c.lsn)
 	must(t, s.Checkpoint(context.Background()))
-	c.must(t, writeOp(ref10, 2, 0, filled(1, 3)))   // a block of a file that is there
-	c.must(t, writeOp(ref10, 3, 100, filled(1, 4))) // a file of its own
-	c.must(t, zeroOp(ref10, 3, 5, 1))               //
+	c.must(t, writeOp(ref10, 2, 0, filled(1, 3)))
+	c.must(t, writeOp(ref10, 3, 100, filled(1, 4)))
+	c.must(t, zeroOp(ref10, 3, 5, 1))
 	c.must(t, chunk.Op{Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: 2}, Len: chunk.MaxOp, Views: []*chunk.View{cloneOf10}})
 	c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: 9, Index: 4}, UpTo: chunk.MaxSeq})
 	awaitSegment(s, running)
@@ -124,7 +124,7 @@ func TestInspectShowsWhatOpenFinds(t *testing.T) {
 	}
 
 	s := mustOpen(t, dir, small)
-	if i.ID != s.ID() || i.Cluster != "11111111-2222-4333-8444-555555555555" || i.Version != formatVersion {
+	if i.ID != s.ID() || i.Cluster != "11111111-2222-4333-8444-555555555555" || i.Version != Newest {
 		t.Errorf("store %s of cluster %s, version %d", i.ID, i.Cluster, i.Version)
 	}
 	opened := s.Copysets()
@@ -142,8 +142,6 @@ func TestInspectShowsWhatOpenFinds(t *testing.T) {
 // Verify finds and locates each kind of corruption without modifying the directory.
 func TestVerifyFindsDamage(t *testing.T) {
 	t.Parallel()
-	file := func(id chunk.LayerID) string { return filepath.FromSlash(files.Name(id)) }
-	first := layerOf(ref10, 1)
 	change := func(t *testing.T, name string, off int64, data []byte) {
 		f, err := os.OpenFile(name, os.O_RDWR, 0)
 		must(t, err)
@@ -152,36 +150,21 @@ func TestVerifyFindsDamage(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		damage func(t *testing.T, dir string)
-		want   string // in the one finding; "": none
+		want   string // in a finding
 	}{
 		"block": {func(t *testing.T, dir string) {
-			change(t, filepath.Join(dir, file(first)), 3*chunk.BlockSize+100, []byte("x"))
-		}, "block 3 of layer 1 of chunk 1/0: content does not match"},
-		"block that the journal has": {func(t *testing.T, dir string) {
-			change(t, filepath.Join(dir, file(layerOf(ref10, 2))), 100, []byte("x"))
-		}, ""},
-		"file that the journal has": {func(t *testing.T, dir string) {
-			must(t, os.Remove(filepath.Join(dir, file(layerOf(ref10, 3)))))
-		}, ""},
+			change(t, filepath.Join(dir, files.SlotFile), 3*chunk.BlockSize+100, []byte("x"))
+		}, "of chunk 1/0: content does not match"},
 		"record": {func(t *testing.T, dir string) {
 			change(t, filepath.Join(dir, journal.SegmentName(1)), 2*chunk.BlockSize+264, []byte("x"))
 		}, "record at offset 8192 of journal/0000000000000001.seg"},
-		"lost file": {func(t *testing.T, dir string) {
-			must(t, os.Remove(filepath.Join(dir, file(first))))
-		}, "the file of the layer is missing"},
-		"orphan": {func(t *testing.T, dir string) {
-			must(t, os.WriteFile(filepath.Join(dir, file(layerOf(ref10, 77))), filled(1, 1), 0o600))
-		}, "layer 77 of chunk 1/0: file of a layer that does not exist"},
-		"stray file": {func(t *testing.T, dir string) {
-			must(t, os.WriteFile(filepath.Join(dir, filepath.Dir(file(first)), "notes"), nil, 0o600))
-		}, `unexpected file "notes"`},
 		"database": {func(t *testing.T, dir string) {
 			// All pages but the first two, by which the database is opened.
-			name := filepath.Join(dir, metaFile)
+			name := filepath.Join(dir, indexDBFile)
 			info, err := os.Stat(name)
 			must(t, err)
 			change(t, name, 2*4096, make([]byte, info.Size()-2*4096))
-		}, metaFile},
+		}, indexDBFile},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -196,7 +179,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 			} else if told = err.Error(); !errors.Is(err, ErrDamaged) {
 				t.Errorf("inspect: %v", err)
 			}
-			if test.want == "" && told != "[]" || !strings.Contains(told, test.want) {
+			if !strings.Contains(told, test.want) {
 				t.Errorf("found %s, want %q", told, test.want)
 			}
 			if diff := cmp.Diff(before, fingerprints(t, dir)); diff != "" {
@@ -246,4 +229,33 @@ func TestInspectRefuses(t *testing.T) {
 	}
 	must(t, i.Close())
 	mustOpen(t, dir, small)
+}
+
+// Inspect replays a store without changing it, and Verify finds corruption in each file.
+func TestVerifyFindsCorruptFiles(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"", files.SlotFile, indexFile} {
+		dir := quickDir(t)
+		c := &client{Store: mustOpen(t, dir, small)}
+		c.must(t, writeOp(ref10, 1, 0, distinct(1, 3)))
+		c.must(t, writeOp(chunk.Ref{Volume: 2}, 1, 0, distinct(1, 3)))
+		must(t, c.Checkpoint(t.Context()))
+		c.must(t, writeOp(chunk.Ref{Volume: 3}, 1, 0, distinct(1, 2)))
+		c.must(t, deletion(chunk.Ref{Volume: 2}))
+		c.fail(errors.New("killed"))
+		must(t, c.Close())
+		if name != "" {
+			file, err := c.fs.Open(name)
+			must(t, err)
+			must(t, errors.Join(file.WriteAt([]byte("rot"), 5), file.Close()))
+		}
+		i, err := Inspect(dir)
+		must(t, err)
+		var findings []Finding
+		must(t, i.Verify(t.Context(), func(f Finding) { findings = append(findings, f) }, func(uint64) {}))
+		if i.Version != Newest || i.Used != 5*chunk.BlockSize || len(findings) != min(len(name), 1) {
+			t.Errorf("%q: version %d, %d bytes, findings %v", name, i.Version, i.Used, findings)
+		}
+		must(t, i.Close())
+	}
 }

@@ -15,35 +15,28 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
-// Sharing reports whether the store accepts copies with shares. It never reverts to false.
-func (s *Store) Sharing() bool { return s.packed.Load() != nil }
-
 // Shared returns the blocks of a part that are shared with layers of volumes with smaller IDs. The
-// shares are disjoint. It reads only metadata. Formats before 7 report none.
+// shares are disjoint. It reads only metadata.
 func (s *Store) Shared(of chunk.Part) ([]chunk.Share, error) {
-	e := s.packed.Load()
-	if err := s.Err(); err != nil || e == nil {
+	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	return e.index.Shares(of)
+	return s.index.Shares(of)
 }
 
 // Install is like [Store.Copy] for several parts, which it applies in order. It calls done once,
 // with the first error. A part fails with [ErrNotReady], and stays unchanged, if a block that it
 // omits is missing or a block that it shares has another checksum. The other parts are applied.
 //
-// In format 7, content of about a part or more is written once, to slots, like a large write.
+// Content of about a part or more is written once, to slots, like a large write.
 func (s *Store) Install(ctx context.Context, copyset chunk.CopysetID, copies []chunk.Copy, done func(error)) error {
 	if len(copies) == 0 {
 		return fmt.Errorf("%w: no parts to install", chunk.ErrInvalid)
 	}
-	e, blocks := s.packed.Load(), 0
+	blocks := 0
 	for i := range copies {
 		if err := copies[i].Validate(); err != nil {
 			return err
-		}
-		if len(copies[i].Shared) > 0 && e == nil {
-			return fmt.Errorf("%w: directory format %d cannot share the blocks of %v", chunk.ErrInvalid, s.Format(), copies[i].Part)
 		}
 		blocks += len(copies[i].Sums)
 	}
@@ -51,22 +44,23 @@ func (s *Store) Install(ctx context.Context, copyset chunk.CopysetID, copies []c
 		plan    *slotPlan
 		pending *journal.Placement
 	)
-	if e != nil && blocks >= nearlyWhole {
-		if plan = planSlots(copies); plan.claim(e) {
+	if blocks >= nearlyWhole {
+		plan = planSlots(copies)
+		if plan.slots = s.data.Claim(len(plan.used)); plan.slots != nil {
 			pending = new(journal.Placement)
 		}
 	}
 	if err := s.journal.Install(ctx, copyset, copies, pending, done); err != nil {
 		if pending != nil {
-			e.unclaim(plan.slots)
+			s.unclaim(plan.slots)
 		}
 		return err
 	}
-	for i := 0; e != nil && i < len(copies); i++ {
-		e.prefetchParts(copies[i].Ref, 1<<copies[i].Part.Part)
+	for i := range copies {
+		s.prefetchParts(copies[i].Ref, 1<<copies[i].Part.Part)
 	}
 	if pending != nil {
-		s.pipeline.Go(func() { s.journal.Installed(pending, plan.write(e, copies)) })
+		s.pipeline.Go(func() { s.journal.Installed(pending, plan.write(s, copies)) })
 	}
 	return nil
 }
@@ -104,7 +98,8 @@ func planSlots(copies []chunk.Copy) *slotPlan {
 		p.positions[i] = make([]int, 0, len(copies[i].Sums))
 		for j := range index.Each(copies[i].Sent) {
 			slot := len(p.used) - 1
-			if p.positions[i] = append(p.positions[i], slot*chunk.PartBlocks+j); own && p.used[slot]>>j&1 == 0 {
+			p.positions[i] = append(p.positions[i], slot*chunk.PartBlocks+j)
+			if own && p.used[slot]>>j&1 == 0 {
 				p.used[slot] |= 1 << j
 			} else {
 				others = append(others, &p.positions[i][len(p.positions[i])-1])
@@ -125,14 +120,9 @@ func planSlots(copies []chunk.Copy) *slotPlan {
 	return p
 }
 
-func (p *slotPlan) claim(e *packed) bool {
-	p.slots = e.claim(len(p.used))
-	return p.slots != nil
-}
-
 // write durably writes the slots, and returns the addresses of each copy's sent blocks. It returns
 // nil if the content must go to the journal instead.
-func (p *slotPlan) write(e *packed, copies []chunk.Copy) (addrs [][]uint64) {
+func (p *slotPlan) write(s *Store, copies []chunk.Copy) (addrs [][]uint64) {
 	content := buffer.Share(len(p.slots) * chunk.PartSize)
 	defer content.Unpin()
 	addrs = make([][]uint64, len(copies))
@@ -147,11 +137,11 @@ func (p *slotPlan) write(e *packed, copies []chunk.Copy) (addrs [][]uint64) {
 			clear(blockOf(content.Bytes, slot*chunk.PartBlocks+j))
 		}
 	}
-	if !e.writeSlots(e, p.slots, content.Bytes) {
+	if !s.writeSlots(p.slots, content.Bytes) {
 		return nil
 	}
 	for slot, used := range p.used {
-		e.data.Release(p.slots[slot], ^used)
+		s.data.Release(p.slots[slot], ^used)
 	}
 	return addrs
 }

@@ -234,13 +234,13 @@ func TestSegmentCreationIsRetried(t *testing.T) {
 }
 
 // stallCheckpoints opens a store that checkpoints at the given interval in bytes. Each
-// checkpoint signals syncing when it syncs layers, then blocks until release is called or the
+// checkpoint signals syncing when it syncs data, then blocks until release is called or the
 // test ends.
 func stallCheckpoints(t *testing.T, d *vfstest.Disk, every int64) (c *client, syncing <-chan struct{}, release func()) {
 	t.Helper()
 	begun, proceed := make(chan struct{}, 100), make(chan struct{})
 	d.Interrupt(func(op, name string) {
-		if strings.HasPrefix(name, files.Dir) {
+		if name == files.SlotFile {
 			begun <- struct{}{}
 			<-proceed
 		}
@@ -375,8 +375,9 @@ func TestCommitBesideCheckpoint(t *testing.T) {
 		s.histories.mu.Unlock()
 		var committing sync.WaitGroup
 		committing.Go(func() { s.Committed(0, 1) })
-		saved := s.capture(false, false)
+		saved, _, err := s.capture(false)
 		committing.Wait()
+		must(t, err)
 		if saved.copysets[0].commit == 0 && saved.first > 1 {
 			t.Fatalf("the journal would begin with segment %d, entry 1 is in the first", saved.first)
 		}

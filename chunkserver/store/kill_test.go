@@ -20,8 +20,7 @@ const victimDir = "LOCALSNAP_TEST_VICTIM_DIR"
 var killCount = flag.Int("kills", 4, "number of kills in TestKilledProcess")
 
 // A process is killed repeatedly while it writes at full speed, and sometimes during recovery. The
-// next one finds every acknowledged write and continues. Halfway, the directory is upgraded to
-// slots.
+// next one finds every acknowledged write and continues.
 func TestKilledProcess(t *testing.T) {
 	if dir := os.Getenv(victimDir); dir != "" {
 		writeUntilKilled(t, dir)
@@ -40,12 +39,6 @@ func TestKilledProcess(t *testing.T) {
 		}
 		checkVictim(t, &client{Store: s}, last)
 		must(t, s.Check(context.Background(), func(f Finding) { t.Error(f) }))
-		if round == kills/8 {
-			must(t, s.Advance(slotted))
-		}
-		if round == kills/4 {
-			must(t, s.Convert(t.Context()))
-		}
 		must(t, s.Close())
 		if t.Failed() {
 			t.Fatalf("in round %d, after %d operations", round, last)
@@ -73,7 +66,8 @@ func checkVictim(t *testing.T, c *client, last chunk.LSN) {
 		}
 		first, n := blocks(op.Off, op.Len)
 		for i := range n {
-			if want[first+i] = filled(1, 0); op.Kind == chunk.OpWrite {
+			want[first+i] = filled(1, 0)
+			if op.Kind == chunk.OpWrite {
 				want[first+i] = blockOf(op.Data, i)
 			}
 		}

@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"testing"
 
@@ -30,13 +31,39 @@ func livesOf(s *Store, of Whole, wanted func(uint32) bool) (space.Lives, error) 
 	}
 }
 
+// countLives computes the result of Lives from the index records.
+func countLives(s *Store, of Whole, wanted func(uint32) bool) (space.Lives, error) {
+	total := make(space.Lives)
+	for i := range uint32(modelChunks) {
+		if !wanted(i) {
+			continue
+		}
+		layers := make(map[chunk.Seq]space.Layer)
+		err := s.index.Walk(chunk.Ref{Volume: of.ID, Index: i}, func(part int, entry *index.Entry) error {
+			l := layers[entry.Seq]
+			l.Seq, l.Data[part], l.Zero[part] = entry.Seq, entry.Data, entry.Zero
+			layers[entry.Seq] = l
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+		var ascending []space.Layer
+		for _, seq := range slices.Sorted(maps.Keys(layers)) {
+			ascending = append(ascending, layers[seq])
+		}
+		total.Add(space.Of(ascending, of.Turns), 1)
+	}
+	return total, nil
+}
+
 // ownersOf counts the wanted blocks of a volume by the number of references to their locations.
-func ownersOf(e *packed, volume chunk.VolumeID, wanted func(uint32) bool) (map[uint32]uint64, error) {
-	volumes, err := e.Volumes()
+func ownersOf(s *Store, volume chunk.VolumeID, wanted func(uint32) bool) (map[uint32]uint64, error) {
+	volumes, err := s.Volumes()
 	references, own := make(map[index.Location]uint32), []index.Location(nil)
 	for _, id := range volumes {
 		for i := range uint32(modelChunks) {
-			err = errors.Join(err, e.index.Walk(chunk.Ref{Volume: id, Index: i}, func(_ int, entry *index.Entry) error {
+			err = errors.Join(err, s.index.Walk(chunk.Ref{Volume: id, Index: i}, func(_ int, entry *index.Entry) error {
 				for j := range index.Each(entry.Data) {
 					if _, stored := entry.Locations[j].Addr(); stored {
 						references[entry.Locations[j]]++
@@ -56,8 +83,8 @@ func ownersOf(e *packed, volume chunk.VolumeID, wanted func(uint32) bool) (map[u
 	return blocks, err
 }
 
-// compareLives compares a volume's space counters with the twin's, and their owners with a recount.
-// Format 7 has exact totals unless a checkpoint would free blocks, and exact lifetimes after one.
+// compareLives compares a volume's space counters with a count in the twin, and their owners with a recount.
+// The store has exact totals unless a checkpoint would free blocks, and exact lifetimes after one.
 func (r *run) compareLives(v *modelVolume) {
 	if r.leaky { // the counts keep the blocks of lost records
 		return
@@ -68,20 +95,20 @@ func (r *run) compareLives(v *modelVolume) {
 	}
 	of, skip := Whole{ID: v.id, UpTo: v.seq, Turns: space.Turns(lineages)}, r.rng.IntN(3) == 0
 	wanted := func(i uint32) bool { return i > 0 || !skip }
-	e, exact := r.s.packed.Load(), r.rng.IntN(4) == 0
-	if e != nil && exact {
+	s, exact := r.s, r.rng.IntN(4) == 0
+	if exact {
 		if r.s.Checkpoint(context.Background()) != nil {
 			return // the next step finds the failure
 		}
-	} else if e != nil {
-		if e.index.Stats().Freeing || r.s.lockCheckpoint(context.Background()) != nil {
+	} else {
+		if s.index.Stats().Freeing || r.s.lockCheckpoint(context.Background()) != nil {
 			return
 		}
 		r.s.unlockCheckpoint()
 	}
 	got, err := livesOf(r.s, of, wanted)
-	for e != nil && exact && err == nil {
-		if _, stale := e.index.Lives(index.Query{Volume: v.id, Turns: of.Turns, Wanted: wanted}); !stale {
+	for exact && err == nil {
+		if _, stale := s.index.Lives(index.Query{Volume: v.id, Turns: of.Turns, Wanted: wanted}); !stale {
 			break
 		}
 		_, err = livesOf(r.s, of, wanted)
@@ -89,15 +116,14 @@ func (r *run) compareLives(v *modelVolume) {
 	if err == nil {
 		got, err = livesOf(r.s, of, wanted)
 	}
-	of.UpTo = 0 // or the twin would cache its result, although later rollbacks may remove turns
-	want, failed := livesOf(r.twin, of, wanted)
-	if e != nil && exact && e.index.Stats().Unmoved == 0 {
-		recount, unreadable := ownersOf(e, v.id, wanted)
+	want, failed := countLives(r.twin, of, wanted)
+	if exact {
+		recount, unreadable := ownersOf(s, v.id, wanted)
 		owners := make(map[uint32]uint64)
 		for life, n := range got {
 			owners[max(1, life.Owners)] += n
 		}
-		if diff := cmp.Diff(recount, owners); diff != "" && unreadable == nil && e.index.Stats().DirtyBytes == 0 && !r.excuses(err) {
+		if diff := cmp.Diff(recount, owners); diff != "" && unreadable == nil && s.index.Stats().DirtyBytes == 0 && !r.excuses(err) {
 			r.errorf("owners of volume %d: %v\n%s", v.id, err, diff)
 		}
 	}
@@ -129,9 +155,9 @@ func TestSpaceQueriesFollowChanges(t *testing.T) {
 	}
 	expect := func(of Whole, maxReads uint64, want space.Lives) {
 		t.Helper()
-		reads := r.packed.Load().index.Stats().PageReads
+		reads := r.index.Stats().PageReads
 		lives, err := livesOf(r.Store, of, everyChunk)
-		if reads = r.packed.Load().index.Stats().PageReads - reads; !cmp.Equal(lives, want) || reads > maxReads || err != nil {
+		if reads = r.index.Stats().PageReads - reads; !cmp.Equal(lives, want) || reads > maxReads || err != nil {
 			t.Errorf("lives %v after %d page reads, want %v after %d: %v", lives, reads, want, maxReads, err)
 		}
 	}
@@ -179,7 +205,7 @@ func TestSpaceQueriesFollowChanges(t *testing.T) {
 		r.apply(deletion(chunk.Ref{Volume: 1, Index: i}))
 	}
 	r.save()
-	must(t, r.packed.Load().db.db.View(func(tx *bbolt.Tx) error {
+	must(t, r.meta.db.View(func(tx *bbolt.Tx) error {
 		for _, name := range []string{"lives", "corrections", "stale", "turns", "layers"} {
 			for key := range kv.Bucket(name).All(tx, nil, nil) {
 				t.Errorf("bucket %s has key %x after everything was deleted", name, key)

@@ -26,37 +26,34 @@ type Lost = index.Lost
 // Incomplete returns the copysets that have lost records. Surveys list those parts as fresh, so a
 // resync of this replica restores them.
 func (s *Store) Incomplete() ([]chunk.CopysetID, error) {
-	e := s.packed.Load()
-	if err := s.Err(); err != nil || e == nil {
+	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	return e.index.Incomplete()
+	return s.index.Incomplete()
 }
 
 // IncompleteChunks returns, in order, up to limit chunks of a copyset that follow after and have lost
 // records.
 func (s *Store) IncompleteChunks(copyset chunk.CopysetID, after chunk.Ref, limit int) ([]chunk.Ref, error) {
-	e := s.packed.Load()
-	if err := s.Err(); err != nil || e == nil {
+	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	return e.index.LostIn(copyset, after, limit)
+	return s.index.LostIn(copyset, after, limit)
 }
 
 // Lost checks the index pages of a chunk, and returns its lost records.
 func (s *Store) Lost(ref chunk.Ref) (Lost, error) {
-	e := s.packed.Load()
-	if err := s.Err(); err != nil || e == nil {
+	if err := s.Err(); err != nil {
 		return Lost{}, err
 	}
-	err := e.index.Walk(ref, func(int, *index.Entry) error { return nil })
+	err := s.index.Walk(ref, func(int, *index.Entry) error { return nil })
 	if isLost(err) {
-		err = e.salvage(ref)
+		err = s.salvage(ref)
 	}
 	if err != nil {
 		return Lost{}, err
 	}
-	lost, err := e.index.Lost(ref)
+	lost, err := s.index.Lost(ref)
 	if err == nil && len(lost.Parts) == 0 {
 		s.scrubber.markRepaired(chunk.LayerID{Ref: ref}, -1)
 	}
@@ -64,21 +61,21 @@ func (s *Store) Lost(ref chunk.Ref) (Lost, error) {
 }
 
 // salvage gives up the corrupt index pages of a chunk.
-func (e *packed) salvage(ref chunk.Ref) error {
-	return e.change(func() error {
-		return e.freeing(func() error { return e.index.Salvage(ref) })
+func (s *Store) salvage(ref chunk.Ref) error {
+	return s.change(func() error {
+		return s.freeing(func() error { return s.index.Salvage(ref) })
 	})
 }
 
 // runSalvage salvages the chunks in which a read has found a corrupt page.
-func (e *packed) runSalvage() {
+func (s *Store) runSalvage() {
 	for {
 		select {
-		case <-e.stop:
+		case <-s.stop:
 			return
-		case ref := <-e.index.Suspects():
-			if lost, err := e.Lost(ref); err == nil && len(lost.Parts) > 0 { // the scrub retries after an error
-				e.notify(corruptPage(ref))
+		case ref := <-s.index.Suspects():
+			if lost, err := s.Lost(ref); err == nil && len(lost.Parts) > 0 { // the scrub retries after an error
+				s.notify(corruptPage(ref))
 			}
 		}
 	}
@@ -106,17 +103,16 @@ func unknownBlocks(c *chunk.Copy) (unknown uint64) {
 // Reclaim frees the blocks of lost records, which no call can find any more. It reads the whole
 // index, unless there are none. The store remains in use meanwhile.
 func (s *Store) Reclaim(ctx context.Context) error {
-	e := s.packed.Load()
-	if e == nil || !e.index.Leaking() {
+	if !s.index.Leaking() {
 		return s.Err()
 	}
-	e.reclaiming.Lock()
-	defer e.reclaiming.Unlock()
-	for e.index.Leaking() {
+	s.reclaiming.Lock()
+	defer s.reclaiming.Unlock()
+	for s.index.Leaking() {
 		if err := s.Checkpoint(ctx); err != nil {
 			return err
 		}
-		if err := e.reclaim(ctx); err != nil {
+		if err := s.reclaim(ctx); err != nil {
 			return err
 		}
 	}
@@ -125,10 +121,10 @@ func (s *Store) Reclaim(ctx context.Context) error {
 }
 
 // reclaim makes one attempt. If it finds more corrupt pages, it salvages them and frees nothing.
-func (e *packed) reclaim(ctx context.Context) error {
+func (s *Store) reclaim(ctx context.Context) error {
 	var r *index.Reclaim
-	err := e.betweenCheckpoints(ctx, func() error {
-		r = e.index.BeginReclaim(e.update)
+	err := s.betweenCheckpoints(ctx, func() error {
+		r = s.index.BeginReclaim(s.update)
 		return nil
 	})
 	if err != nil {
@@ -138,26 +134,26 @@ func (e *packed) reclaim(ctx context.Context) error {
 	complete := true
 	for done := false; !done; {
 		var corrupt []chunk.Ref
-		err := e.betweenCheckpoints(ctx, func() (err error) {
+		err := s.betweenCheckpoints(ctx, func() (err error) {
 			corrupt, done, err = r.Mark()
 			return err
 		})
 		for _, ref := range corrupt {
-			complete, err = false, errors.Join(err, e.salvage(ref))
+			complete, err = false, errors.Join(err, s.salvage(ref))
 		}
 		if err != nil {
 			return err
 		}
 	}
 	for done := !complete; !done; {
-		err := e.betweenCheckpoints(ctx, func() (err error) {
+		err := s.betweenCheckpoints(ctx, func() (err error) {
 			done, err = r.Sweep()
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		err = e.change(func() error {
+		err = s.change(func() error {
 			r.Free()
 			return nil
 		})

@@ -21,7 +21,7 @@ import (
 )
 
 // meta is the bbolt database that holds the last checkpoint. The format file gives its version. Keys
-// are big-endian so that they sort, and values are little-endian. The engine has buckets of its
+// are big-endian so that they sort, and values are little-endian. The index has buckets of its
 // own; the others are:
 //
 //	copysets  u32 copyset -> u64 promised epoch, u64 epoch, u64 last, u64 commit,
@@ -43,61 +43,37 @@ type meta struct {
 	db    *kv.DB
 	store uuid.UUID
 	name  string
-	plain bool // values have no checksums, as in meta.db
 }
 
-// A bucket is a mirroredBucket or a plainBucket.
-type bucket interface {
-	Put(tx *bbolt.Tx, key, value []byte) error
-	DeletePrefix(tx *bbolt.Tx, prefix []byte) error
-	All(tx *bbolt.Tx, prefix, from []byte) iter.Seq2[[]byte, []byte]
-}
-
-func (m *meta) bucket(name string) bucket {
-	if m.plain {
-		return plainBucket(name)
+// all iterates over a bucket. In meta.db, it must exist.
+func (m *meta) all(tx *bbolt.Tx, b mirroredBucket) iter.Seq2[[]byte, []byte] {
+	if m.name != metaFile {
+		return b.All(tx, nil, nil)
 	}
-	return mirroredBucket(name)
+	return plainValues(tx, string(b))
 }
 
-// A plainBucket must exist before it is used.
-type plainBucket string
-
-func (b plainBucket) Put(tx *bbolt.Tx, key, value []byte) error {
-	return tx.Bucket([]byte(b)).Put(key, value)
-}
-
-func (b plainBucket) DeletePrefix(tx *bbolt.Tx, prefix []byte) (err error) {
-	var keys [][]byte
-	for key := range b.All(tx, prefix, prefix) {
-		keys = append(keys, bytes.Clone(key))
-	}
-	for _, key := range keys {
-		err = errors.Join(err, tx.Bucket([]byte(b)).Delete(key))
-	}
-	return err
-}
-
-func (b plainBucket) All(tx *bbolt.Tx, prefix, from []byte) iter.Seq2[[]byte, []byte] {
+// plainValues iterates over a bucket whose values have no checksums, or includes those.
+func plainValues(tx *bbolt.Tx, name string) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
-		cursor := tx.Bucket([]byte(b)).Cursor()
-		for key, value := cursor.Seek(from); key != nil && bytes.HasPrefix(key, prefix) && yield(key, value); {
+		cursor := tx.Bucket([]byte(name)).Cursor()
+		for key, value := cursor.First(); key != nil && yield(key, value); {
 			key, value = cursor.Next()
 		}
 	}
 }
 
-// The database's name in formats up to 6, and in format 7. A bbolt file never shrinks, so the
-// conversion starts a new one.
+// The database's name in formats up to 6, and in format 7. meta.db has no checksums and no
+// mirror, and is only read.
 const (
 	metaFile    = "meta.db"
 	indexDBFile = "index.db"
 )
 
 const (
-	bucketCopysets = "copysets"
-	bucketTokens   = "tokens"
-	bucketJournal  = "journal"
+	bucketCopysets mirroredBucket = "copysets"
+	bucketTokens   mirroredBucket = "tokens"
+	bucketJournal  mirroredBucket = "journal"
 )
 
 var (
@@ -126,7 +102,7 @@ func openMeta(fs vfs.FS, name string, store uuid.UUID, readOnly bool) (*meta, er
 	if err != nil {
 		return nil, err
 	}
-	return &meta{db: &kv.DB{DB: db}, store: store, name: name, plain: name == metaFile}, nil
+	return &meta{db: &kv.DB{DB: db}, store: store, name: name}, nil
 }
 
 // commit runs a transaction that must never be undone. If its meta page is corrupt later, bbolt
@@ -140,9 +116,6 @@ func (m *meta) commit(fn func(*bbolt.Tx) error) error {
 
 // confirm runs the empty transaction of commit.
 func (m *meta) confirm() error {
-	if m.plain {
-		return nil
-	}
 	return m.db.Update(func(*bbolt.Tx) error { return nil })
 }
 
@@ -178,14 +151,12 @@ type capture struct {
 	applied  journal.Position
 	batch    uint64       // number of the last batch
 	end      *journal.End // nil except at Close
-	used     int64        // blocks with data
+	used     int64        // blocks with data; only meta.db has it
 	scrub    Scrub        // only Began and Next are saved
 	damage   savedDamage
 	copysets map[chunk.CopysetID]savedCopyset
 	count    int                   // copysets and tokens, including unchanged ones
 	sent     map[slots.ID]struct{} // slots that tail entries reference
-
-	saveLayers func(*bbolt.Tx) error // adds the engine's changes
 }
 
 // start returns the position from which the journal is replayed.
@@ -212,38 +183,29 @@ type savedCopyset struct {
 	tokens          map[chunk.VolumeID]chunk.Token // only the changed ones
 }
 
-// save writes c to the database in one transaction. Call confirm afterward.
-func (m *meta) save(c *capture) error {
+// save writes c to the database, in one transaction with saveIndex. Call confirm afterward.
+func (m *meta) save(c *capture, saveIndex func(*bbolt.Tx) error) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
-		for _, name := range []string{bucketCopysets, bucketTokens, bucketJournal} {
-			if !m.plain {
-				break
-			}
-			if _, err := tx.CreateBucketIfNotExists([]byte(name)); err != nil {
-				return err
-			}
-		}
-		if err := c.saveLayers(tx); err != nil {
+		if err := saveIndex(tx); err != nil {
 			return err
 		}
 		if err := m.saveCopysets(tx, c.copysets); err != nil {
 			return err
 		}
 		var b []byte
-		for _, x := range []uint64{c.first, c.applied.Segment, uint64(c.applied.Off), c.batch, uint64(c.used)} {
+		for _, x := range []uint64{c.first, c.applied.Segment, uint64(c.applied.Off), c.batch, 0} {
 			b = binary.LittleEndian.AppendUint64(b, x)
 		}
-		bucket := m.bucket(bucketJournal)
 		if c.end != nil {
-			if err := bucket.Put(tx, keyEnd, encodeEnd(c.end)); err != nil {
+			if err := bucketJournal.Put(tx, keyEnd, encodeEnd(c.end)); err != nil {
 				return err
 			}
 		}
 		return errors.Join(
-			bucket.Put(tx, keyStore, m.store[:]),
-			bucket.Put(tx, keyState, b),
-			bucket.Put(tx, keyCount, encodeCount(c.count)),
-			bucket.Put(tx, keyScrub, encodeScrub(c.scrub)))
+			bucketJournal.Put(tx, keyStore, m.store[:]),
+			bucketJournal.Put(tx, keyState, b),
+			bucketJournal.Put(tx, keyCount, encodeCount(c.count)),
+			bucketJournal.Put(tx, keyScrub, encodeScrub(c.scrub)))
 	})
 	if err != nil {
 		return fmt.Errorf("save to %s: %w", m.name, err)
@@ -261,11 +223,11 @@ func (m *meta) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopy
 		b = le.AppendUint64(b, uint64(c.commit))
 		b = le.AppendUint64(b, uint64(c.whole))
 		b = le.AppendUint64(b, uint64(c.trusted))
-		if err := m.bucket(bucketCopysets).Put(tx, key, b); err != nil {
+		if err := bucketCopysets.Put(tx, key, b); err != nil {
 			return err
 		}
 		if c.replaced {
-			if err := m.bucket(bucketTokens).DeletePrefix(tx, key[:4]); err != nil {
+			if err := bucketTokens.DeletePrefix(tx, key[:4]); err != nil {
 				return err
 			}
 		}
@@ -273,7 +235,7 @@ func (m *meta) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopy
 			b := le.AppendUint64(nil, token.Attachment)
 			b = le.AppendUint64(b, uint64(token.Seq))
 			key := binary.BigEndian.AppendUint64(key[:4:4], uint64(volume))
-			if err := m.bucket(bucketTokens).Put(tx, key, b); err != nil {
+			if err := bucketTokens.Put(tx, key, b); err != nil {
 				return err
 			}
 		}
@@ -319,6 +281,7 @@ func (m *meta) load() (*capture, error) {
 			if len(k) != 4 || len(v) != 48 {
 				return false
 			}
+			c.count++
 			c.copysets[chunk.CopysetID(be.Uint32(k))] = savedCopyset{
 				promised: chunk.Epoch(le.Uint64(v)),
 				epoch:    chunk.Epoch(le.Uint64(v[8:])),
@@ -337,6 +300,7 @@ func (m *meta) load() (*capture, error) {
 			if len(k) != 12 || len(v) != 16 || c.copysets[chunk.CopysetID(be.Uint32(k))].tokens == nil {
 				return false
 			}
+			c.count++
 			token := chunk.Token{Attachment: le.Uint64(v), Seq: chunk.Seq(le.Uint64(v[8:]))}
 			c.copysets[chunk.CopysetID(be.Uint32(k))].tokens[chunk.VolumeID(be.Uint64(k[4:]))] = token
 			return true
@@ -349,11 +313,11 @@ func (m *meta) load() (*capture, error) {
 }
 
 // each calls valid for all keys of a bucket. It returns an error if one is not valid.
-func (m *meta) each(tx *bbolt.Tx, name string, valid func(key, value []byte) bool) error {
-	if m.plain && tx.Bucket([]byte(name)) == nil {
+func (m *meta) each(tx *bbolt.Tx, name mirroredBucket, valid func(key, value []byte) bool) error {
+	if tx.Bucket([]byte(name)) == nil && m.name == metaFile {
 		return m.bad(name)
 	}
-	for key, value := range m.bucket(name).All(tx, nil, nil) {
+	for key, value := range m.all(tx, name) {
 		if !valid(key, value) {
 			return m.bad(name)
 		}
@@ -419,7 +383,7 @@ func parsePosition(b []byte) journal.Position {
 // forgetEnd deletes the saved end before the journal is written again, so that the next Open
 // replays it.
 func (m *meta) forgetEnd() error {
-	err := m.commit(func(tx *bbolt.Tx) error { return m.bucket(bucketJournal).DeletePrefix(tx, keyEnd) })
+	err := m.commit(func(tx *bbolt.Tx) error { return bucketJournal.DeletePrefix(tx, keyEnd) })
 	if err != nil {
 		return fmt.Errorf("save to %s: %w", m.name, err)
 	}
@@ -430,9 +394,9 @@ func (m *meta) forgetEnd() error {
 func (m *meta) saveDamage(d savedDamage) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
 		if !d.suspect {
-			return m.bucket(bucketJournal).DeletePrefix(tx, keyDamage)
+			return bucketJournal.DeletePrefix(tx, keyDamage)
 		}
-		return m.bucket(bucketJournal).Put(tx, keyDamage, binary.LittleEndian.AppendUint64(nil, d.left))
+		return bucketJournal.Put(tx, keyDamage, binary.LittleEndian.AppendUint64(nil, d.left))
 	})
 	if err != nil {
 		return fmt.Errorf("save to %s: %w", m.name, err)
@@ -440,6 +404,6 @@ func (m *meta) saveDamage(d savedDamage) error {
 	return nil
 }
 
-func (m *meta) bad(bucket string) error {
+func (m *meta) bad(bucket mirroredBucket) error {
 	return fmt.Errorf("%w: %s, bucket %s", ErrDamaged, m.name, bucket)
 }

@@ -54,7 +54,7 @@ func (r stateRecords) count() string {
 
 func encodeCount(n int) []byte { return binary.LittleEndian.AppendUint64(nil, uint64(n)) }
 
-var mirroredCount = string(mirroredBucket(bucketJournal).mirrorKey(keyCount))
+var mirroredCount = string(bucketJournal.mirrorKey(keyCount))
 
 // save replaces the content of the mirrored buckets and of the mirror.
 func (r stateRecords) save(tx *bbolt.Tx) error {

@@ -36,20 +36,17 @@ func (c counts) String() string {
 
 // required lists the cases that a long run must cover.
 var required = []string{
-	"files shared in format 6", "files unshared in format 6", "parts of layers merged",
-	"blocks repaired", "chunks filled", "compactions that moved blocks", "reads of lost records", "parts resynced",
+	"blocks merged", "blocks repaired", "chunks filled", "compactions that moved blocks", "reads of lost records", "parts resynced",
 	"changes beside a paused read", "changes beside a paused scrub", "changes beside a paused compaction",
 	"crash in write-back", "crash in checkpoint", "crash in compaction", "crash in recovery",
-	"crash in conversion, import", "crash in conversion, move",
 	"I/O error in write-back", "I/O error in checkpoint", "I/O error in compaction", "I/O error in recovery",
-	"I/O error in conversion, import", "I/O error in conversion, move",
-	"fault in format 7: power loss", "fault in format 7: kill",
-	"fault in format 7: lost write", "fault in format 7: torn write", "fault in format 7: torn transaction",
-	"fault in format 7: failed write", "fault in format 7: failed sync", "fault in format 7: failed read",
-	"fault in format 7: no space", "fault in format 7: no file descriptor",
-	"fault in format 7: flipped bits in slots", "fault in format 7: bad sector in slots",
-	"fault in format 7: flipped bits in index", "fault in format 7: bad sector in index",
-	"fault in format 7: flipped bits in index.db",
+	"fault: power loss", "fault: kill",
+	"fault: lost write", "fault: torn write", "fault: torn transaction",
+	"fault: failed write", "fault: failed sync", "fault: failed read",
+	"fault: no space", "fault: no file descriptor",
+	"fault: flipped bits in slots", "fault: bad sector in slots",
+	"fault: flipped bits in index", "fault: bad sector in index",
+	"fault: flipped bits in index.db",
 }
 
 // aim plans a crash or an I/O error at one of the next n operations that match ops; see Disk.Aim.
@@ -119,8 +116,6 @@ func (r *run) crash() {
 	switch {
 	case r.phase.struck == struck && r.phase.lost == r.disk.Lost():
 		in = r.phase.name
-	case r.s == nil || r.s.Format() < packedFormat:
-		in = "format 5 or 6"
 	case struck == "write slots":
 		in = "write-back"
 	case slices.Contains(checkpointOps, struck):
@@ -133,7 +128,7 @@ func (r *run) crash() {
 	r.phase, r.outage = phase{}, false
 }
 
-// checkpointOps are the disk operations that, in format 7, only a checkpoint performs.
+// checkpointOps are the disk operations that only a checkpoint performs.
 var checkpointOps = []string{"sync slots", "write index", "sync index", vfstest.Commit, "punch slots", "punch index"}
 
 // loseRecords damages the index. Until the next resync, reads may fail but never return other data.
@@ -170,14 +165,14 @@ func (r *run) loseValue() {
 			return nil
 		}
 		var keys [][]byte
-		for key := range plainBucket(name).All(tx, nil, nil) {
+		for key := range plainValues(tx, name) {
 			keys = append(keys, key)
 		}
 		key := keys[nth%len(keys)]
 		value := slices.Clone(bucket.Get(key))
 		value[bit/8%len(value)] ^= 1 << (bit % 8)
 		r.note("key %x in bucket %s is damaged", key, name)
-		r.counts["fault in format 7: flipped bits in index.db"]++
+		r.counts["fault: flipped bits in index.db"]++
 		return bucket.Put(key, value)
 	})
 	if err == nil {

@@ -78,16 +78,16 @@ func (r *run) race() {
 	part := chunk.Part{Ref: ref, Seq: v.seq}
 	name := []string{"read", "scrub", "copy", "compaction"}[r.rng.IntN(4)]
 	job := func() (err error) {
-		switch e := s.packed.Load(); name {
+		switch name {
 		case "read":
 			return s.ReadAt(view, ref, p, 0)
 		case "scrub":
-			return e.checkChunk(context.Background(), ref, func(f Finding) { findings = append(findings, f) }, unpaced)
+			return s.checkChunk(context.Background(), ref, func(f Finding) { findings = append(findings, f) }, unpaced)
 		case "copy":
 			_, _, err = s.Differ(part, chunk.Outline{})
 			return err
 		default:
-			_, err = e.compactPart(ref, 0)
+			_, err = s.compactPart(ref, 0)
 			return err
 		}
 	}
@@ -99,7 +99,8 @@ func (r *run) race() {
 				op = r.zero
 			}
 			r.issue([]issued{op(v, index, r.rng.IntN(blocks), 1), r.write(v, index, 1500, 1)})
-			if states = append(states, maps.Clone(v.head)); r.rng.IntN(2) == 0 {
+			states = append(states, maps.Clone(v.head))
+			if r.rng.IntN(2) == 0 {
 				r.checkpoint()
 			}
 		}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
@@ -21,7 +20,7 @@ func (r *run) options() Options {
 	if r.maxParts > 0 {
 		o.SegmentBytes = int64(r.maxParts)*chunk.PartSize + 32<<10
 	}
-	if r.s != nil && r.s.Format() >= packedFormat && r.rng.IntN(4) == 0 {
+	if r.s != nil && r.rng.IntN(4) == 0 {
 		o.CheckpointBytes = 16 << 10 << r.rng.IntN(5) // checkpoints in the background
 	}
 	o.CacheBytes = int64(r.rng.IntN(2)) << 20 // with 0 nothing stays that needn't
@@ -31,15 +30,13 @@ func (r *run) options() Options {
 	if r.rng.IntN(3) == 0 {
 		o.CacheBytes = 16 << 20 // write-back batches of several parts
 	}
-	o.OpenFiles = 1 + r.rng.IntN(4)
 	if r.crowded {
 		o.ReserveBytes = 128 << 20 * reserveShare // more than the queued records can need, because the test does not call Admit
 	}
 	return o
 }
 
-// open opens the store, through as many faults as there are, and waits for a conversion that it
-// resumes.
+// open opens the store, through as many faults as there are.
 func (r *run) open() {
 	for {
 		var s *Store
@@ -48,13 +45,8 @@ func (r *run) open() {
 			return err
 		})
 		if err == nil {
-			if r.s = s; s.Conversion().Active {
-				err = r.converting()
-			}
-			if err == nil {
-				return
-			}
-			s.Close()
+			r.s = s
+			return
 		}
 		if !r.excuses(err) {
 			r.errorf("open: %v", err)
@@ -72,7 +64,6 @@ type abort struct{}
 
 func (r *run) openTwin() (closeTwin func()) {
 	d := vfstest.NewDisk()
-	d.RefuseLinks(true)
 	o := onDisk(d)
 	o.SegmentBytes = 640 << 10
 	var err error
@@ -85,20 +76,9 @@ func (r *run) openTwin() (closeTwin func()) {
 	}
 }
 
-// advance has the store use slots.
-func (r *run) advance() {
-	if !r.s.useSlots.Load() {
-		r.note("slots are used from now on")
-		r.tolerate(r.s.Advance(slotted))
-	}
-}
-
 // rot damages a block of some layer, or makes it unreadable.
 func (r *run) rot() {
-	name, block := r.disk.SomeBlock(r.rng, files.Dir)
-	if r.rng.IntN(2) == 0 && r.s.useSlots.Load() {
-		name, block = r.inSomeSlot()
-	}
+	name, block := r.inSomeSlot()
 	if name == "" {
 		return
 	}
@@ -115,9 +95,7 @@ func (r *run) damage(name string, block int64) {
 	} else {
 		r.disk.Spoil(name, block)
 	}
-	if top, _, _ := strings.Cut(name, "/"); r.s.Format() >= packedFormat {
-		r.counts["fault in format 7: "+kind+top]++
-	}
+	r.counts["fault: "+kind+name]++
 }
 
 // inSomeSlot returns a block in a slot from which nothing has to be sent again, whatever happens:
@@ -171,7 +149,7 @@ func (r *run) repaired(err error) bool {
 		r.errorf("%v; the twin: %v", damage, err)
 		return false
 	}
-	r.disk.Permit(func() { err = r.s.Repair(damage.Ref, damage.Seq, damage.Block, content) })
+	err = r.s.Repair(damage.Ref, damage.Seq, damage.Block, content)
 	r.counts["blocks repaired"]++
 	if err != nil && r.incomplete && r.s.Err() == nil { // the repair has found the block's record lost
 		return true
@@ -222,7 +200,7 @@ func (r *run) restartAfterLoss() {
 	r.crash()
 	if k := r.rng.IntN(16); k < 4 {
 		r.aim("", 10)
-	} else if k == 4 && r.s.Format() >= packedFormat {
+	} else if k == 4 {
 		r.failReads(indexFile)
 	}
 	r.open()
@@ -267,12 +245,12 @@ func (r *run) checkpoint() {
 	r.audit()
 }
 
-// audit checks that the store takes no space without a reference, and counts all references.
+// audit checks that the store counts all references, and no others.
 func (r *run) audit() {
 	if r.leaky {
 		return
 	}
-	if err := wasted(r.disk, r.s); err != nil && !r.excuses(err) {
+	if err := miscounted(r.s); err != nil && !r.excuses(err) {
 		r.errorf("%v", err)
 	}
 }

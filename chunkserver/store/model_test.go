@@ -24,7 +24,7 @@ var (
 )
 
 // TestRandomHistories compares a store with a model that keeps every view as an array of blocks. It
-// covers all operations, checkpoints, compaction, conversion and clean restarts, with the faults of
+// covers all operations, checkpoints, compaction and clean restarts, with the faults of
 // model_faults_test.go at any point, including during recovery. It also compares the layers with
 // those of a second store. With -v it prints how often each fault has struck, and where.
 func TestRandomHistories(t *testing.T) {
@@ -148,7 +148,7 @@ type run struct {
 	rng  *rand.Rand
 	disk *vfstest.Disk
 	s    *Store
-	twin *Store // of a member that never fails, and where files can't be shared
+	twin *Store // of a member that never fails
 
 	volumes   []*modelVolume
 	nextID    chunk.VolumeID
@@ -165,8 +165,7 @@ type run struct {
 	forgetful bool         // index records get damaged, and are restored from the twin
 	crowded   bool         // others fill the disk, and take all file descriptors, now and then
 	lagging   bool         // entries stay uncommitted for long
-	maxParts  int          // most whole parts in one write; they go to slots from some step on
-	converts  int          // one in so many steps starts the conversion to format 7; 0: none does
+	maxParts  int          // most whole parts in one write
 
 	pause      atomic.Pointer[pause]
 	resume     func() // ends the last pause, and waits for its reader; nil before the first
@@ -202,19 +201,17 @@ func runHistory(t *testing.T, seed uint64, length int, counts counts, data *stam
 	r.rotting, r.forgetful, r.crowded = r.rng.IntN(4) == 0, r.rng.IntN(6) == 0, r.rng.IntN(3) == 0
 	r.lagging = r.rng.IntN(8) == 0
 	r.maxParts = []int{0, 0, 0, 0, 1, 1, 1, 2}[r.rng.IntN(8)]
-	r.converts = []int{0, 1, 1, 1, 1, 1, 1, 1, 1, 2, 4, 4, 4, 8, 8, 16}[r.rng.IntN(16)]
 	r.open()
 	defer r.openTwin()()
 	r.create()
 	for range length {
-		if r.step(); r.failed {
+		r.step()
+		if r.failed {
 			r.s.Close()
 			return
 		}
 	}
 	r.finish()
-	r.counts["files shared in format 6"] += r.disk.Count("link layers")
-	r.counts["files unshared in format 6"] += r.disk.Count("rename layer.tmp")
 	r.disk.Discard()
 }
 
@@ -286,16 +283,8 @@ func withoutShared(c chunk.Copy) chunk.Copy {
 func (r *run) step() {
 	r.data.used = 0
 	r.counts["steps"]++
-	if r.disk.Faults(); r.s.Format() >= packedFormat {
-		defer func() { r.counts.add("fault in format 7: ", r.disk.Faults()) }()
-		r.counts["steps in format 7"]++
-		r.maintain()
-	} else if r.converts > 0 && r.rng.IntN(r.converts) == 0 {
-		r.convert()
-	}
-	if r.maxParts > 0 && r.rng.IntN(4) == 0 {
-		r.advance()
-	}
+	defer func() { r.counts.add("fault: ", r.disk.Faults()) }()
+	r.maintain()
 	if r.rotting && r.rng.IntN(4) == 0 {
 		r.rot()
 	}
@@ -568,44 +557,24 @@ func (r *run) flattenAll(v *modelVolume) {
 	}
 }
 
-// merge writes to some chunk between snapshots that are gone again, moves blocks to younger
-// layers, as the primary does, and purges the chunk.
+// merge copies what a snapshot shows to its newest layer, and purges the chunk. A primary of version
+// 0.2.0 merges layers in that way.
 func (r *run) merge(v *modelVolume) {
-	for range r.rng.IntN(6) {
-		v.seq++
-		r.burst()
-	}
-	ref := chunk.Ref{Volume: v.id, Index: uint32(r.rng.IntN(modelChunks))}
-	purge := chunk.Op{Kind: chunk.OpPurge, Ref: ref, Views: v.listed(), UpTo: v.seq}
-	planner := r.s
-	if r.s.Format() >= packedFormat { // the primary may still have an older format
-		planner = r.twin
-	}
-	moves, err := planner.Moves(&purge)
-	if err != nil {
-		r.tolerate(err)
+	if len(v.snaps) == 0 {
 		return
 	}
+	snapshot := v.snaps[r.rng.IntN(len(v.snaps))]
+	ref := chunk.Ref{Volume: v.id, Index: uint32(r.rng.IntN(modelChunks))}
 	var ops []issued
-	for i := 0; i < len(moves); i++ {
-		moved, err := planner.Moved(ref, moves[i])
-		switch {
-		case r.repaired(err):
-			i--
-			continue
-		case err != nil:
-			r.tolerate(err)
-			return
-		}
-		r.note("%+v of %v", moves[i], ref)
-		r.counts["parts of layers merged"]++
-		for _, op := range moved {
+	for _, block := range places {
+		if stamp := snapshot.content[place{ref.Index, block}]; stamp != 0 {
+			op := writeOp(ref, snapshot.lineage[len(snapshot.lineage)-1].To, block, r.data.take(stamp, 1))
+			op.Token.Attachment = 0
 			ops = append(ops, r.op(op, func() {}))
 		}
 	}
-	if len(ops) > 0 {
-		r.issue(append(ops, r.op(purge, func() {})))
-	}
+	r.counts["blocks merged"] += len(ops)
+	r.issue(append(ops, r.op(chunk.Op{Kind: chunk.OpPurge, Ref: ref, Views: v.listed(), UpTo: v.seq}, func() {})))
 }
 
 func (r *run) deleteSnapshot(v *modelVolume, i int) {

@@ -158,16 +158,6 @@ func (r *run) finish() {
 	if usage, err := r.s.Usage(); err != nil || usage.Used != 0 && !r.leaky {
 		r.errorf("after everything was deleted: %+v, %v", usage, err)
 	}
-	if r.s.Format() >= packedFormat {
-		if err := r.s.Convert(context.Background()); err != nil {
-			r.errorf("convert: %v", err)
-		}
-	} else if ids, err := r.s.legacy.layers.Needless(); err != nil || len(ids) > 0 {
-		r.errorf("%v have blocks still to be freed, %v", ids, err)
-	}
-	if left := r.disk.Names(files.Dir); len(left) > 0 {
-		r.errorf("volumes %v still use space after everything was deleted", left)
-	}
 	for i, last := range r.last {
 		r.s.Committed(chunk.CopysetID(i), last)
 	}

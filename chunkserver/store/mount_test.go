@@ -3,14 +3,12 @@ package store
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"sync"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -20,22 +18,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-// A flatten copies no data if the parent is checkpointed or the file system supports reflinks.
+// A flatten copies no data on any file system.
 func TestFlattenSharesBlocks(t *testing.T) {
 	t.Parallel()
-	tests := []struct {
-		mkfs   []string
-		saved  bool
-		shares bool
-	}{
-		{[]string{"mkfs.ext4", "-q"}, true, true},
-		{[]string{"mkfs.ext4", "-q"}, false, false},
-		{[]string{"mkfs.xfs", "-q", "-m", "reflink=1"}, false, true},
-		{[]string{"mkfs.btrfs", "-q"}, false, true},
-	}
-	for _, test := range tests[:weight(len(tests), 1)] {
-		t.Run(fmt.Sprintf("%s saved=%t", test.mkfs[0], test.saved), func(t *testing.T) {
-			dir := mountImage(t, test.mkfs)
+	for _, mkfs := range fileSystems([]string{"mkfs.ext4", "-q"}, []string{"mkfs.xfs", "-q"}, []string{"mkfs.btrfs", "-q"}) {
+		t.Run(mkfs[0], func(t *testing.T) {
+			dir := mountImage(t, mkfs)
 			opts := small
 			opts.SegmentBytes, opts.QueueBytes = 2<<20, 4<<20
 			c := &client{Store: mustOpen(t, dir, opts)}
@@ -46,22 +34,14 @@ func TestFlattenSharesBlocks(t *testing.T) {
 			parent := chunk.NewView(1, chunk.NewLineage().Freeze(1), nil)
 			clone := chunk.NewView(2, chunk.NewLineage(), parent)
 			want := c.mustRead(t, clone, 0, 0, chunk.Blocks)
-			if test.saved {
-				must(t, c.Checkpoint(context.Background()))
-			}
 			before := freeSynced(t, dir)
-			start := time.Now()
 			for off := uint32(0); off < chunk.Size; off += chunk.MaxOp {
 				c.must(t, chunk.Op{
 					Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: 2}, Off: off, Len: chunk.MaxOp,
 					Views: []*chunk.View{chunk.NewView(2, chunk.NewLineage().Freeze(1), parent)},
 				})
 			}
-			applied := time.Since(start)
-			taken := before - freeSynced(t, dir)
-			t.Logf("flattening %d MiB: applied in %v, durable in %v, took %.1f MiB",
-				chunk.Size>>20, applied.Round(time.Millisecond), time.Since(start).Round(time.Millisecond), float64(taken)/(1<<20))
-			if shared := taken < chunk.Size/8; shared != test.shares {
+			if taken := before - freeSynced(t, dir); taken >= chunk.Size/8 {
 				t.Errorf("flattening %d bytes took %d", chunk.Size, taken)
 			}
 			if !bytes.Equal(c.mustRead(t, chunk.NewView(2, chunk.NewLineage(), nil), 0, 0, chunk.Blocks), want) {

@@ -14,9 +14,8 @@ import (
 // writeBack writes the buffered blocks to the data file, without a checkpoint.
 func (r *rig) writeBack() {
 	r.t.Helper()
-	e := r.packed.Load()
-	must(r.t, e.change(e.writeBack))
-	must(r.t, e.buffer.Wait())
+	must(r.t, r.change(r.Store.writeBack))
+	must(r.t, r.buffer.Wait())
 }
 
 // Random overwrites neither scatter a volume nor take space, and a power failure during their
@@ -54,17 +53,17 @@ func TestSharedBlocksAreNotOverwritten(t *testing.T) {
 			r.save()
 			r.flatten(2, frozen(1, 1, nil))
 			overwrite := func() { r.apply(writeOp(ref10, 1, 0, stamped(100, 1))) }
-			switch e := r.packed.Load(); when {
+			switch when {
 			case "before the checkpoint":
 				overwrite()
 			case "during the checkpoint":
-				e.applying.Lock()
-				changes := e.index.Capture()
-				e.applying.Unlock()
+				r.applying.Lock()
+				changes := r.index.Capture()
+				r.applying.Unlock()
 				overwrite()
-				must(t, e.index.WritePages(changes))
-				must(t, e.update(func(tx *bbolt.Tx) error { return e.index.Save(tx, changes) }))
-				e.index.Saved(changes)
+				must(t, r.index.WritePages(changes))
+				must(t, r.update(func(tx *bbolt.Tx) error { return r.index.Save(tx, changes) }))
+				r.index.Saved(changes)
 			default:
 				r.reopen()
 				overwrite()
@@ -132,7 +131,7 @@ func TestCompactionBesideOverwrite(t *testing.T) {
 	}
 	skipFirst := func() { r.beforeRead.Store(&overwrite) }
 	r.beforeRead.Store(&skipFirst)
-	if moved, err := r.packed.Load().compactPart(ref10, 0); moved == 0 || err != nil || stampOf(blockOf(content, 0)) != 100 {
+	if moved, err := r.compactPart(ref10, 0); moved == 0 || err != nil || stampOf(blockOf(content, 0)) != 100 {
 		t.Fatalf("compaction moved %d blocks: %v", moved, err)
 	}
 	r.expect(head(1), 0, 0, content)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
 // ReadAt reads len(p) bytes at off from chunk ref, as view sees it. ref must belong to the view's
@@ -13,9 +14,7 @@ func (s *Store) ReadAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) er
 	if err := s.checkRead(view, ref, off, len(p)); err != nil {
 		return err
 	}
-	e := s.use()
-	defer e.release()
-	return e.readAt(view, ref, p, off)
+	return s.readAt(view, ref, p, off)
 }
 
 func (s *Store) checkRead(view *chunk.View, ref chunk.Ref, off uint32, n int) error {
@@ -42,9 +41,11 @@ func (s *Store) Extents(view *chunk.View, ref chunk.Ref, off, n uint32) ([]Exten
 	if err := s.checkRead(view, ref, off, int(n)); err != nil {
 		return nil, err
 	}
-	e := s.use()
-	defer e.release()
-	data, err := e.dataIn(view, ref, off, n)
+	var parts uint64
+	for i := range index.PartsOf(off, n) {
+		parts |= 1 << i
+	}
+	data, err := s.index.Diff(view, nil, ref.Index, parts)
 	if err != nil {
 		return nil, err
 	}

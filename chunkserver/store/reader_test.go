@@ -39,9 +39,6 @@ func TestReaderFallsBack(t *testing.T) {
 	c.must(t, writeOp(ref10, 1, 2, filled(1, 7)))
 	view := head(1)
 	read := func(n int) []byte { return readStarted(c.Store, view, ref10, 1, n) }
-	if read(3) != nil {
-		t.Error("a chunk that has yet to be resolved was read")
-	}
 	if want := c.mustRead(t, view, ref10.Index, 1, 3); !bytes.Equal(read(3), want) {
 		t.Error("cached data was not read")
 	}
@@ -49,19 +46,13 @@ func TestReaderFallsBack(t *testing.T) {
 		t.Error("a large range was read at once")
 	}
 	must(t, c.Checkpoint(context.Background()))
-	c.legacy.files.Shed()
-	d.Exhaust(1)
-	if read(3) != nil {
-		t.Error("a file was opened, for which there may be no descriptor for long")
-	}
-	c.mustRead(t, view, ref10.Index, 1, 3)
-	d.Corrupt(fileOf(ref10, 1), 2*chunk.BlockSize+9)
+	c.corrupt(t, d, ref10, 1, 2)
 	if read(3) != nil {
 		t.Error("a damaged block was read")
 	}
 }
 
-// Reads on a real disk race with overwrites, in slots and layer files, and with checkpoints that
+// Reads on a real disk race with small and large overwrites, and with checkpoints that
 // free the old blocks. Each read returns a version that was current during the read.
 func TestReaderBesideWriters(t *testing.T) {
 	t.Parallel()
@@ -69,7 +60,6 @@ func TestReaderBesideWriters(t *testing.T) {
 	opts := small
 	opts.SegmentBytes, opts.QueueBytes = 2<<20, 4<<20
 	c := &client{Store: mustOpen(t, dir, opts)}
-	must(t, c.Advance(slotted))
 	reader, view, rng := c.NewReader(), head(1), seeded(t)
 	defer reader.Close()
 
@@ -112,12 +102,10 @@ func TestReaderBesideWriters(t *testing.T) {
 	const rounds, each = 40, 30
 	for round := range uint64(rounds) {
 		c.mustRead(t, view, 0, 0, 1)
-		for _, name := range []string{files.SlotFile, fileOf(ref10, 1)} {
-			if file, err := vfs.Dir(dir).Open(name); err == nil {
-				file.Uncache(0, 0)
-				file.Close()
-			}
-		}
+		file, err := vfs.Dir(dir).Open(files.SlotFile)
+		must(t, err)
+		file.Uncache(0, 0)
+		must(t, file.Close())
 		for range each {
 			read(rng.IntN(2*part-maxAsyncBlocks), 1+rng.IntN(maxAsyncBlocks))
 		}
@@ -131,7 +119,8 @@ func TestReaderBesideWriters(t *testing.T) {
 		must(t, c.Checkpoint(t.Context()))
 	}
 	reads.Wait()
-	if t.Logf("%d of %d reads were filled", filledReads, rounds*each); filledReads == 0 {
+	t.Logf("%d of %d reads were filled", filledReads, rounds*each)
+	if filledReads == 0 {
 		t.Error("no read was filled, so the test exercised nothing")
 	}
 }

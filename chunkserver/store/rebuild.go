@@ -3,12 +3,10 @@ package store
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
-	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -32,18 +30,12 @@ var ErrReopen = errors.New("the database is corrupt and must be rebuilt")
 func needsRebuild(corruption error) error { return fmt.Errorf("%w: %v", ErrReopen, corruption) }
 
 // requestRebuild makes the next Open rebuild the database.
-func requestRebuild(dir vfs.FS) error {
-	file, err := dir.Create(rebuildRequest)
-	if err != nil {
-		return err
-	}
-	return errors.Join(file.Close(), dir.SyncDir("."))
-}
+func requestRebuild(dir vfs.FS) error { return touch(dir, rebuildRequest) }
 
-// rebuildIfRequested rebuilds the database of a directory in format 7 after requestRebuild.
-func rebuildIfRequested(dir *vfs.Patient, reserve *vfs.Reserve, f format, log *slog.Logger) error {
+// rebuildIfRequested rebuilds the database after requestRebuild.
+func rebuildIfRequested(dir vfs.FS, reserve *vfs.Reserve, f format, opts Options) error {
 	names, err := dir.List(".")
-	if err != nil || f.version < packedFormat || !slices.Contains(names, rebuildRequest) {
+	if err != nil || !slices.Contains(names, rebuildRequest) {
 		return err
 	}
 	for _, name := range []string{indexDBFile, indexFile, files.SlotFile} {
@@ -51,14 +43,14 @@ func rebuildIfRequested(dir *vfs.Patient, reserve *vfs.Reserve, f format, log *s
 			return err
 		}
 	}
-	log.Error("rebuilding the corrupt database", "file", indexDBFile)
+	opts.Log.Error("rebuilding the corrupt database", "file", indexDBFile)
 	if err := removeAll(dir, rebuiltFile); err != nil {
 		return err
 	}
-	lost, err := rebuild(dir, f, log)
+	lost, err := rebuild(dir, f, opts)
 	if spendReserve(reserve, err) {
 		if err = removeAll(dir, rebuiltFile); err == nil {
-			lost, err = rebuild(dir, f, log)
+			lost, err = rebuild(dir, f, opts)
 		}
 	}
 	if err != nil {
@@ -70,7 +62,7 @@ func rebuildIfRequested(dir *vfs.Patient, reserve *vfs.Reserve, f format, log *s
 	if err := dir.SyncDir("."); err != nil {
 		return err
 	}
-	log.Warn("database rebuilt", "incomplete", lost)
+	opts.Log.Warn("database rebuilt", "incomplete", lost)
 	return dir.Remove(rebuildRequest)
 }
 
@@ -84,54 +76,47 @@ func spendReserve(reserve *vfs.Reserve, err error) (freed bool) {
 }
 
 // rebuild writes rebuiltFile, and returns the number of chunks that have lost records.
-func rebuild(dir *vfs.Patient, f format, log *slog.Logger) (lost int, err error) {
-	db, err := openMeta(dir, rebuiltFile, f.store, false)
-	if err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, db.close()) }()
-	pages, err := blockspace.Open(dir, indexFile, db.db, true, log)
-	if err != nil {
-		return 0, err
-	}
-	defer pages.Close()
-	data, err := blockspace.Open(dir, files.SlotFile, db.db, true, log)
-	if err != nil {
-		return 0, err
-	}
-	defer data.Close()
+func rebuild(dir vfs.FS, f format, opts Options) (lost int, err error) {
 	corrupt, err := dir.Open(indexDBFile)
 	if err != nil {
 		return 0, err
 	}
 	defer corrupt.Close()
-
-	probe := func() error { return probeDisk(dir) }
-	table := index.New(db.db, data, pages, probe, 0)
-	old, err := kv.Salvage(sectorReader(corrupt, probe), append(table.Sources(), bucketMirror, bucketJournal, bucketCopysets, bucketTokens))
+	x, err := openIndexed(dir, rebuiltFile, f.store, createFiles, opts)
 	if err != nil {
 		return 0, err
 	}
-	saved, err := db.restoreState(old)
+	defer func() { err = errors.Join(err, x.close()) }()
+	read := func(p []byte, off int64) error {
+		opts.Progress()
+		return readSectors(dir, corrupt, p, off)
+	}
+	buckets := append(x.index.Sources(), bucketMirror)
+	for _, b := range mirroredBuckets {
+		buckets = append(buckets, kv.Bucket(b))
+	}
+	old, err := kv.Salvage(read, buckets)
 	if err != nil {
 		return 0, err
 	}
-	pinned, err := savedTailSlots(journal.New(dir, f.store, journal.Options{SegmentBytes: f.segments}), saved)
+	saved, err := x.meta.restoreState(old)
 	if err != nil {
 		return 0, err
 	}
-	return table.Rebuild(old, saved.ends(), pinned)
+	pinned, err := scanJournal(dir, f, saved, func(*journal.Record) {})
+	if err != nil {
+		return 0, err
+	}
+	return x.index.Rebuild(old, saved.ends(), pinned)
 }
 
-// sectorReader returns a function that reads a file, and reports a bad sector as ErrDamaged.
-func sectorReader(file vfs.File, probe func() error) func(p []byte, off int64) error {
-	return func(p []byte, off int64) error {
-		err := blockspace.Diagnose(func() error { return file.ReadAt(p, off) }, probe)
-		if errors.Is(err, blockspace.ErrBadSector) {
-			return fmt.Errorf("%w: %w", ErrDamaged, err)
-		}
-		return err
+// readSectors reads from a file in dir, and reports a bad sector as ErrDamaged.
+func readSectors(dir vfs.FS, file vfs.File, p []byte, off int64) error {
+	err := blockspace.Diagnose(func() error { return file.ReadAt(p, off) }, func() error { return probeDisk(dir) })
+	if errors.Is(err, blockspace.ErrBadSector) {
+		return fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
+	return err
 }
 
 // restoreState saves the state of the journal and the copysets from a corrupt database, and marks the

@@ -4,30 +4,38 @@ import (
 	"errors"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
 // recover replays the journal on top of the last checkpoint, and prepares the journal for writing.
 func (s *Store) recover(saved *capture) error {
-	ends := make(map[chunk.CopysetID]chunk.LSN)
-	err := s.current().recover(saved, func() error {
-		found, err := s.replay(saved)
-		if err != nil {
+	if err := s.holdJournaledBlocks(saved); err != nil {
+		return err
+	}
+	s.checkLengths()
+	if _, err := s.measure(); err != nil {
+		return err
+	}
+	if s.data.Tight() { // replay needs the space that the crash left allocated
+		if err := s.trim(func() bool { return true }); err != nil {
 			return err
 		}
-		s.log.Info("journal replayed", "records", found.Pending, "end", found.End)
-		s.found = s.histories.states()
-		for i := range s.found {
-			state := &s.found[i]
-			if err := s.readTail(state); err != nil {
-				return err
-			}
-			ends[state.Copyset] = state.Last
-		}
-		return nil
-	})
+	}
+	found, err := s.replay(saved)
 	if err != nil {
 		return err
+	}
+	s.log.Info("journal replayed", "records", found.Pending, "end", found.End)
+	s.found = s.histories.states()
+	ends := make(map[chunk.CopysetID]chunk.LSN)
+	for i := range s.found {
+		state := &s.found[i]
+		if err := s.readTail(state); err != nil {
+			return err
+		}
+		ends[state.Copyset] = state.Last
 	}
 	if saved.end != nil {
 		if err := s.saving(s.meta.forgetEnd); err != nil {
@@ -37,12 +45,36 @@ func (s *Store) recover(saved *capture) error {
 	return s.journal.Resume(ends)
 }
 
+// holdJournaledBlocks reads the journal before its replay. Replay writes back, and must not allocate
+// the blocks in which a later record already has its data.
+func (s *Store) holdJournaledBlocks(saved *capture) error {
+	_, err := scanJournal(s.fs, s.format, saved, func(r *journal.Record) {
+		for _, slot := range r.Slots {
+			s.data.Hold(slot, allBlocks)
+		}
+		for _, a := range r.Placed {
+			s.data.Hold(blockspace.Addr(a).Slot(), 1<<(a%chunk.PartBlocks))
+		}
+	})
+	return err
+}
+
+// checkLengths makes the disk suspect if a file ends before its last block.
+func (s *Store) checkLengths() {
+	for name, space := range map[string]*blockspace.Space{files.SlotFile: s.data, indexFile: s.pages} {
+		if space.Truncated() {
+			s.log.Error("slot file is truncated; scrubbing to find the lost blocks", "file", name)
+			s.scrubber.damage.suspect = true
+		}
+	}
+}
+
 // replay applies the journal. After an error, the state reflects the records before the failure.
 func (s *Store) replay(saved *capture) (journal.Found, error) {
 	s.applied, s.appliedBatch = saved.applied, saved.batch
 	s.histories.restore(saved.copysets)
 	defer s.histories.trim()
-	if err := s.current().restore(saved); err != nil {
+	if err := s.index.Restore(); err != nil {
 		return journal.Found{First: saved.first}, err
 	}
 	return s.journal.Replay(saved.start(), func(r *journal.Record, executed bool) error {
@@ -50,6 +82,7 @@ func (s *Store) replay(saved *capture) (journal.Found, error) {
 			s.histories.retained(r)
 			return nil
 		}
+		s.opts.Progress()
 		if err := s.apply(r); !errors.Is(err, ErrNotReady) {
 			return err
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
 // Repair restores a corrupt block from content that another replica supplied. It rejects
@@ -18,14 +19,29 @@ func (s *Store) Repair(ref chunk.Ref, seq chunk.Seq, block int, content []byte) 
 		return stopped(err)
 	}
 	id := chunk.LayerID{Ref: ref, Seq: seq}
-	s.repairing.RLock()
-	err := s.current().repair(id, block, content)
-	s.repairing.RUnlock()
+	err := s.repair(id, block, content)
 	if err == nil {
 		s.scrubber.markRepaired(id, block)
 		s.log.Warn("block repaired", "layer", id, "block", block)
 	}
 	return err
+}
+
+// repair writes the block to a new location, which the next checkpoint makes durable. After an
+// earlier crash the block is corrupt again, and is repaired again. Writing in place would be wrong
+// for a slot that version 0.2.0 allocated twice.
+func (s *Store) repair(id chunk.LayerID, block int, content []byte) error {
+	defer s.demandCheckpoint()
+	return s.change(func() error {
+		return s.index.Relocate(partOf(id, block/chunk.PartBlocks), func(entry *index.Entry) error {
+			j := block % chunk.PartBlocks
+			if entry.Data>>j&1 == 0 || entry.Sums[j] != chunk.Checksum(content) {
+				return wrongRepair(id, block)
+			}
+			entry.Locations[j] = s.buffered(content)
+			return nil
+		})
+	})
 }
 
 // wrongRepair returns the error for content that is not that of the block to repair.

@@ -11,7 +11,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
-	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -54,7 +53,7 @@ func (m mirror) verify(t *testing.T, c *client) {
 	must(t, c.Check(t.Context(), func(f Finding) { t.Error(f) }))
 }
 
-// openDir opens a store with slots on the real file system.
+// openDir opens a store on the real file system.
 func openDir(dir string) (*client, error) {
 	opts := small
 	opts.SegmentBytes = 1<<20 + 64<<10
@@ -63,10 +62,10 @@ func openDir(dir string) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &client{Store: s, lsn: lastOf(s, 0).Last}, s.Advance(slotted)
+	return &client{Store: s, lsn: lastOf(s, 0).Last}, nil
 }
 
-// populatedDir returns a closed store that has data in slots and in a layer file.
+// populatedDir returns a closed store that has data from large and from small writes.
 func populatedDir(t *testing.T) (string, mirror) {
 	t.Helper()
 	dir, m := quickDir(t), make(mirror)
@@ -102,8 +101,6 @@ func TestTruncatedOrMissingFile(t *testing.T) {
 		refused func(fault string) bool
 	}{
 		{files.SlotFile, func(fault string) bool { return fault == "removed" }},
-		{fileOf(chunk.Ref{Volume: 2}, 1), func(string) bool { return false }},
-		{files.Dir, func(string) bool { return false }},
 		{journal.SegmentName(1), func(string) bool { return true }},
 		{formatFile, func(string) bool { return true }},
 	} {
@@ -127,11 +124,7 @@ func TestTruncatedOrMissingFile(t *testing.T) {
 					t.Error("no block was reported corrupt")
 				}
 				m.verify(t, c)
-				for i := range 4 {
-					if p, err := c.legacy.layers.Part(layerOf(chunk.Ref{Volume: 3}, 1), i); err != nil || !c.legacy.layers.Sole(p.Slot) {
-						t.Errorf("slot %d was allocated twice (error %v)", p.Slot, err)
-					}
-				}
+				must(t, miscounted(c.Store))
 			})
 		}
 	}
@@ -183,35 +176,7 @@ func TestTruncatedSpareSegment(t *testing.T) {
 	m.verify(t, c)
 }
 
-// Version 0.2.0 allocated slots twice after a truncation. Repairs must separate the owners of
-// such a slot instead of overwriting each with the other, even if the power fails in between.
-func TestSlotAllocatedTwiceIsRepaired(t *testing.T) {
-	t.Parallel()
-	for _, cut := range []int{0, 2, 1, 3, 5, 8}[:weight(6, 2)] {
-		d, m := vfstest.NewDisk(), make(mirror)
-		c := openWithSlots(t, d)
-		m.write(t, c, 1, part)
-		c.legacy.slots.Free([]slots.ID{1})
-		m.write(t, c, 2, part)
-		must(t, c.Checkpoint(t.Context()))
-		if n := m.heal(t, c); n != part {
-			t.Fatalf("%d blocks were repaired, want the %d that were overwritten", n, part)
-		}
-		if cut > 0 {
-			d.CutAfter(cut)
-			c.Close()
-			d.Lose(newRand(uint64(cut)))
-			c = openWithSlots(t, d)
-			m.heal(t, c)
-		}
-		m.verify(t, c)
-		c.killed(t, d)
-		m.verify(t, c)
-		must(t, wasted(d, c.Store))
-	}
-}
-
-// A slot that a flattened clone shares with its parent is repaired once, for both.
+// A corrupt block that a flattened clone shares with its parent is repaired for each.
 func TestRepairOfSharedSlot(t *testing.T) {
 	d, m := vfstest.NewDisk(), make(mirror)
 	c := openWithSlots(t, d)
@@ -220,27 +185,8 @@ func TestRepairOfSharedSlot(t *testing.T) {
 	c.must(t, chunk.Op{Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: 2}, Len: chunk.MaxOp, Views: []*chunk.View{clone}})
 	m[2] = m[1]
 	d.Corrupt(files.SlotFile, 5*chunk.BlockSize)
-	if n := m.heal(t, c); n != 1 {
-		t.Errorf("%d blocks were repaired, want 1", n)
+	if n := m.heal(t, c); n != 2 {
+		t.Errorf("%d blocks were repaired, want 2", n)
 	}
 	m.verify(t, c)
-}
-
-// Check lists layer files before it looks at their metadata. A file that is purged and deleted
-// in between is not an orphan.
-func TestCheckBesidePurge(t *testing.T) {
-	dir := quickDir(t)
-	c := &client{Store: mustOpen(t, dir, small)}
-	c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
-	// Check reports this file right after the listing.
-	must(t, os.WriteFile(filepath.Join(dir, filepath.Dir(fileOf(ref10, 1)), "stray"), nil, 0o600))
-	var found []Finding
-	must(t, c.Check(t.Context(), func(f Finding) {
-		found = append(found, f)
-		c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: ref10, UpTo: chunk.MaxSeq})
-		must(t, c.Checkpoint(t.Context()))
-	}))
-	if len(found) != 1 {
-		t.Errorf("Check found %v, want only the stray file", found)
-	}
 }

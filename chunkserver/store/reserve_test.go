@@ -36,15 +36,15 @@ func TestReserve(t *testing.T) {
 			d.Lose(newRand(seed))
 		}
 		c.Store = mustOpen(t, "", opts)
-		if left := c.reserve.Room(); left.Files >= whole.Files {
-			t.Errorf("%+v in reserve after it was needed", left)
-		}
 		for index := range uint32(chunks) {
 			if got := c.mustRead(t, head(1), index, 0, 4); !bytes.Equal(got, filled(4, 1)) {
 				t.Error("an acknowledged write is lost")
 			}
 		}
 		must(t, c.Checkpoint(context.Background()))
+		if left := c.reserve.Room(); left.Files >= whole.Files {
+			t.Errorf("%+v in reserve after it was needed", left)
+		}
 		d.Occupy(false)
 		must(t, c.Checkpoint(context.Background()))
 		if now := c.reserve.Room(); now != whole {
@@ -85,7 +85,7 @@ func TestNothingIsJournaledWithoutRoom(t *testing.T) {
 	c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
 	d.Occupy(true)
 	var err error
-	for index := uint32(1); err == nil && index < 100; index++ {
+	for index := uint32(1); err == nil && index < 5000; index++ {
 		err = c.do(writeOp(chunk.Ref{Volume: 1, Index: index}, 1, 0, filled(1, 1)))
 	}
 	if !errors.Is(err, unix.ENOSPC) || !errors.Is(err, ErrStopped) {

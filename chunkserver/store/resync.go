@@ -79,16 +79,14 @@ func (s *Store) Survey(copyset chunk.CopysetID, after chunk.Ref, limit int, trus
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	e := s.use()
-	defer e.release()
 	for {
-		refs, err := e.ChunksOf(copyset, after, limit)
+		refs, err := s.index.ChunksOf(copyset, after, limit)
 		if err != nil || len(refs) == 0 {
 			return nil, err
 		}
 		var chunks []chunk.Survey
 		for _, ref := range refs {
-			layers, err := e.Survey(ref, trusted)
+			layers, err := s.survey(ref, trusted)
 			if err != nil {
 				return nil, err
 			}
@@ -145,7 +143,7 @@ func (s *Store) Differ(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, e
 func (s *Store) Remains(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, error) {
 	p, content, wrong, err := s.readPart(of)
 	if isLost(err) {
-		p, content, wrong, err = s.packed.Load().readRemains(of)
+		p, content, wrong, err = s.readRemains(of)
 	}
 	if err != nil {
 		return chunk.Copy{}, false, err
@@ -215,7 +213,5 @@ func (s *Store) readPart(of chunk.Part) (p layer.Part, content []byte, wrong uin
 	if err := s.Err(); err != nil {
 		return p, nil, 0, err
 	}
-	e := s.use()
-	defer e.release()
-	return e.readPart(of)
+	return s.readFrom(of, s.entry)
 }

@@ -74,7 +74,8 @@ func TestTrustAcrossRestores(t *testing.T) {
 	trusted := func(promised chunk.Epoch, want chunk.LSN) {
 		t.Helper()
 		must(t, await(func(done func(error)) error { return m.Promise(t.Context(), 0, promised, done) }))
-		if p.crash(m); m.Trusted(0) != want {
+		p.crash(m)
+		if m.Trusted(0) != want {
 			t.Errorf("in epoch %d it is trusted up to %d, want %d", promised, m.Trusted(0), want)
 		}
 	}
@@ -91,11 +92,7 @@ func (p *pair) note(format string, args ...any) { p.log = append(p.log, fmt.Spri
 func (p *pair) run() {
 	for i := range p.members {
 		p.members[i] = &member{disk: vfstest.NewDisk()}
-		p.members[i].disk.RefuseLinks(p.rng.IntN(3) == 0) // one may have to copy what the other can share
 		p.open(p.members[i])
-		if p.rng.IntN(4) > 0 {
-			must(p.t, p.members[i].Convert(context.Background()))
-		}
 		defer func() { p.members[i].Close() }()
 		must(p.t, await(func(done func(error)) error { return p.members[i].Trust(context.Background(), 0, 1, done) }))
 	}
@@ -375,7 +372,7 @@ func (p *pair) compare(m, other *member) {
 	must(p.t, m.Check(context.Background(), func(f Finding) { p.t.Errorf("%v", f) }))
 	var used [2]uint64
 	for i, of := range []*member{m, other} {
-		used[i] = of.usage().stored
+		used[i] = of.storedBytes()
 	}
 	if used[0] != used[1] {
 		p.t.Errorf("%d bytes used, %d by the other", used[0], used[1])

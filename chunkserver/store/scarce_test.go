@@ -17,16 +17,13 @@ func TestScarceMemory(t *testing.T) {
 	opts.CacheBytes = 256 << 20
 	c := &client{Store: mustOpen(t, "", opts)}
 	c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
-	if n := c.legacy.files.Unwritten(); n != 0 {
-		t.Errorf("%d bytes are buffered, want 0", n)
-	}
 	for seq := range chunk.Seq(400) { // about 10 MiB of resolved views
 		snapshot := chunk.NewView(1, chunk.NewLineage().Freeze(seq+1), nil)
 		if !bytes.Equal(c.mustRead(t, snapshot, 0, 0, 1), filled(1, 1)) {
 			t.Fatalf("snapshot %d has the wrong content", seq+1)
 		}
 	}
-	if n := c.legacy.layers.Bytes(); n > 5<<20 {
+	if n := c.index.CacheBytes(); n > 5<<20 {
 		t.Errorf("%d bytes of metadata are cached, want about 4 MiB", n)
 	}
 }

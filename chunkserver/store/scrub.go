@@ -141,16 +141,14 @@ func (s *scrubber) begin() {
 
 // scrub runs the current pass to its end. Volumes created meanwhile wait for the next pass.
 func (s *Store) scrub(ctx context.Context) error {
-	if e := s.packed.Load(); e != nil {
-		if err := e.db.db.Check(ctx.Err); err != nil {
-			return err
-		}
+	if err := s.meta.db.Check(ctx.Err); err != nil {
+		return err
 	}
 	volumes, err := s.Volumes()
 	if err != nil {
 		return err
 	}
-	s.scrubber.adjust(s.usage().stored)
+	s.scrubber.adjust(s.storedBytes())
 	next := s.Scrub().Next
 	for i, volume := range volumes {
 		if volume < next.Volume {
@@ -167,10 +165,7 @@ func (s *Store) scrub(ctx context.Context) error {
 			}
 			done := (float64(i) + float64(j)/float64(len(indices))) / float64(len(volumes))
 			s.scrubber.note(func(at *Scrub) { at.Next, at.Done = ref, done })
-			e := s.use()
-			err := e.checkChunk(ctx, ref, s.damage, s.scrubber.pace)
-			e.release()
-			if err != nil {
+			if err := s.checkChunk(ctx, ref, s.damage, s.scrubber.pace); err != nil {
 				return err
 			}
 			if err := s.retry(ctx); err != nil {

@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"sync"
@@ -9,9 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -58,9 +58,10 @@ func TestScrubFindsDamage(t *testing.T) {
 	}
 	c.must(t, writeOp(ref10, 2, 70, filled(1, 2)))
 	c.must(t, writeOp(other, 1, 4095, filled(1, 3)))
+	must(t, c.Checkpoint(t.Context()))
+	c.corrupt(t, d, ref10, 1, 150)
+	c.corrupt(t, d, other, 1, 4095)
 	must(t, c.Close())
-	d.Corrupt(fileOf(ref10, 1), 150*chunk.BlockSize+1)
-	d.Corrupt(fileOf(other, 1), 4095*chunk.BlockSize)
 
 	opts, found := scrubbing(d)
 	s := mustOpen(t, "", opts)
@@ -85,26 +86,20 @@ func TestScrubFindsDamage(t *testing.T) {
 	}
 }
 
-// Corrupt metadata and files that cannot be opened do not stop the scrub.
+// A corrupt index page and a bad sector do not stop the scrub.
 func TestScrubContinuesPastDamage(t *testing.T) {
 	d := vfstest.NewDisk()
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
 	for volume := range chunk.VolumeID(3) {
 		c.must(t, writeOp(chunk.Ref{Volume: 1 + volume}, 1, 0, filled(1, 1)))
+		must(t, c.Checkpoint(t.Context())) // so the first page of the index is that of ref10
 	}
-	must(t, c.Checkpoint(context.Background()))
-	must(t, c.meta.db.Update(func(tx *bbolt.Tx) error {
-		parts := tx.Bucket([]byte("parts"))
-		key, value := parts.Cursor().First() // of ref10
-		value = slices.Clone(value)
-		value[len(value)-1]++
-		return parts.Put(key, value)
-	}))
+	d.Spoil(files.SlotFile, c.locate(t, chunk.Ref{Volume: 2}, 1, 0))
 	must(t, c.Close())
-	d.Fail("open " + fileOf(chunk.Ref{Volume: 2}, 1))
+	d.Corrupt(indexFile, 0)
 	opts, found := scrubbing(d)
 	at := awaitPass(t, mustOpen(t, "", opts), time.Time{})
-	if got := found(); at.Blocks != 1 || len(got) != 2 || got[0].Ref != ref10 || got[1].Ref.Volume != 2 {
+	if got := found(); at.Blocks != 2 || len(got) < 2 || got[0].Ref != ref10 || !slices.ContainsFunc(got, func(f Finding) bool { return f.Ref.Volume == 2 }) {
 		t.Errorf("scrubbed %d blocks, found %v", at.Blocks, got)
 	}
 }
@@ -173,4 +168,38 @@ func TestScrubIsRateLimited(t *testing.T) { // not parallel: the bubble would en
 			t.Error("pace ignores a canceled context")
 		}
 	})
+}
+
+// The scrub reads a MiB with one direct request, and a repair survives a restart.
+func TestScrubReadsLargeRanges(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.apply(writeOp(ref10, 1, 0, distinct(1, mib)))
+	r.save()
+	direct := r.disk.Count("pass slots")
+	r.expectSound()
+	if direct = r.disk.Count("pass slots") - direct; direct != 1 || r.reads.Load() != 1 {
+		t.Errorf("%d reads, %d of them direct", r.reads.Load(), direct)
+	}
+	r.disk.Corrupt(files.SlotFile, 70*chunk.BlockSize)
+	var findings []Finding
+	must(t, r.Check(t.Context(), func(f Finding) { findings = append(findings, f) }))
+	if len(findings) != 1 || findings[0].Block != 70 {
+		t.Fatalf("findings %v", findings)
+	}
+	if err := r.Repair(ref10, 1, 70, stamped(1, 1)); !errors.Is(err, chunk.ErrInvalid) {
+		t.Errorf("repair with other content = %v", err)
+	}
+	must(t, r.Repair(ref10, 1, 70, stamped(71, 1)))
+	r.reopen()
+	r.expectSound()
+}
+
+// An automatic scrub of 20 TB pauses for no more than half of its period.
+func TestScrubRateFollowsTheData(t *testing.T) {
+	const stored = 20e12
+	s := scrubber{adapts: true, period: 7 * 24 * time.Hour}
+	if s.adjust(stored); stored/float64(s.rate) > s.period.Seconds()/2+1 {
+		t.Errorf("%d bytes per second", s.rate)
+	}
 }

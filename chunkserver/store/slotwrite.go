@@ -13,7 +13,7 @@ import (
 
 // Whole parts are written once instead of twice: the data goes to free slots, and the journal entry
 // holds only checksums and slot numbers. An overwrite goes to another location, so a slot matches
-// its entry for as long as the entry can be replayed or resent (see package slots).
+// its entry for as long as the entry can be replayed or resent (see package blockspace).
 //
 // Small writes would gain nothing, because writing the data and then the entry takes two disk round
 // trips.
@@ -24,16 +24,13 @@ import (
 // allocateSlots allocates slots for the entries that write whole parts. The result is parallel to
 // entries, or nil if no entry qualifies. The caller must pass each element to writeSlots, or
 // release them all.
-func (s *Store) allocateSlots(e engine, entries []chunk.Entry) (slotWrites []*journal.Apart) {
-	if !s.useSlots.Load() {
-		return nil
-	}
+func (s *Store) allocateSlots(entries []chunk.Entry) (slotWrites []*journal.Apart) {
 	for i := range entries {
 		op := &entries[i].Op
 		if op.Kind != chunk.OpWrite || op.Off%chunk.PartSize != 0 || op.Len%chunk.PartSize != 0 {
 			continue
 		}
-		if in := e.claim(int(op.Len / chunk.PartSize)); in != nil {
+		if in := s.data.Claim(int(op.Len / chunk.PartSize)); in != nil {
 			if slotWrites == nil {
 				slotWrites = make([]*journal.Apart, len(entries))
 			}
@@ -44,20 +41,27 @@ func (s *Store) allocateSlots(e engine, entries []chunk.Entry) (slotWrites []*jo
 }
 
 // releaseSlots frees the slots of entries that were not accepted.
-func releaseSlots(e engine, slotWrites []*journal.Apart) {
+func (s *Store) releaseSlots(slotWrites []*journal.Apart) {
 	for _, a := range slotWrites {
 		if a != nil {
-			e.unclaim(a.Slots)
+			s.unclaim(a.Slots)
 		}
+	}
+}
+
+// unclaim frees claimed slots.
+func (s *Store) unclaim(in []slots.ID) {
+	for _, slot := range in {
+		s.data.Release(slot, allBlocks)
 	}
 }
 
 // writeSlots durably writes data to claimed slots, and reports whether it did. If the disk is full,
 // it frees the slots, and the data must go to the journal instead, which is preallocated.
-func (s *Store) writeSlots(e engine, in []slots.ID, data []byte) bool {
-	err := e.WriteSlots(in, data)
+func (s *Store) writeSlots(in []slots.ID, data []byte) bool {
+	err := s.data.WriteSlots(in, data)
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-		e.unclaim(in)
+		s.unclaim(in)
 	} else if err != nil {
 		s.fail(err)
 	}

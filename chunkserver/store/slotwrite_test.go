@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"slices"
 	"testing"
 	"time"
 
@@ -14,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// withSlots returns options for a store on d that writes large data to slots.
+// withSlots returns options for a store on d whose journal takes the largest write.
 func withSlots(d *vfstest.Disk) Options {
 	o := onDisk(d)
 	o.SegmentBytes = 1<<20 + 64<<10
@@ -25,7 +24,6 @@ func withSlots(d *vfstest.Disk) Options {
 func openWithSlots(t *testing.T, d *vfstest.Disk) *client {
 	t.Helper()
 	c := &client{Store: mustOpen(t, "", withSlots(d))}
-	must(t, c.Advance(slotted))
 	c.lsn = lastOf(c.Store, 0).Last
 	return c
 }
@@ -64,8 +62,8 @@ func TestLargeDataIsWrittenOnce(t *testing.T) {
 	if n := c.journal.Written() - before; n > 8<<10 {
 		t.Errorf("%d bytes went to the journal", n)
 	}
-	if names := d.Names(files.Dir); len(names) > 0 || slotPages(d) != 4*part {
-		t.Errorf("%d blocks are in slots, and files of volumes %v were created", slotPages(d), names)
+	if slotPages(d) != 4*part {
+		t.Errorf("%d blocks are in slots", slotPages(d))
 	}
 	for range 2 {
 		if got := c.mustRead(t, head(1), 0, 2*part, 4*part); !bytes.Equal(got, data) {
@@ -93,8 +91,7 @@ func TestLargeWritesUseDirectIO(t *testing.T) {
 	}
 }
 
-// Whole parts are read with O_DIRECT, adjacent slots in one call, unless most of a part has left
-// its slot.
+// Whole parts are read with O_DIRECT, adjacent slots in one call.
 func TestLargeReadsUseDirectIO(t *testing.T) {
 	d := vfstest.NewDisk()
 	c := openWithSlots(t, d)
@@ -121,11 +118,7 @@ func TestLargeReadsUseDirectIO(t *testing.T) {
 	overwrite(0, 1)
 	overwrite(part+7, part/2-1)
 	read(0, 4*part, 1)
-	overwrite(part, 1)
-	read(0, 4*part, 2)
 
-	d.Spoil(files.SlotFile, 0) // that block has been overwritten
-	read(0, part, 1)
 	d.Corrupt(files.SlotFile, 3*chunk.PartSize+5*chunk.BlockSize)
 	var damage *DamageError
 	if err := c.ReadAt(head(1), ref10, vfs.Buffer(chunk.PartSize), 3*chunk.PartSize); !errors.As(err, &damage) || damage.Block != 3*part+5 {
@@ -168,7 +161,6 @@ func TestSlotIsKeptUntilCommit(t *testing.T) {
 		for i := range 3 {
 			do(writeOp(ref10, 1, 0, stamped(uint64(10*round+i+1), part)))
 			do(writeOp(ref10, 1, i, filled(1, byte(i))))
-			do(writeOp(ref10, 1, 8, filled(part-evacuateBlocks, 9))) // what is left of the slot moves to the layer's file
 			do(zeroOp(ref10, 1, 0, part))
 			must(t, c.Checkpoint(context.Background()))
 		}
@@ -189,81 +181,22 @@ func TestSlotIsKeptUntilCommit(t *testing.T) {
 	}
 }
 
-// When most of a slot is overwritten, the rest is copied out and the slot is freed, even across
-// kills.
-func TestMostlyOverwrittenSlotIsEvacuated(t *testing.T) {
-	d := vfstest.NewDisk()
-	c := openWithSlots(t, d)
-	var data []byte
-	for b := range part {
-		data = append(data, stamped(uint64(b+1), 1)...)
-	}
-	c.must(t, writeOp(ref10, 1, part, slices.Clone(data)))
-	for i, b := range newRand(1).Perm(part)[:part-evacuateBlocks] {
-		must(t, c.Checkpoint(context.Background()))
-		if slotPages(d) == 0 {
-			t.Fatalf("the slot was freed after only %d overwrites", i)
-		}
-		block := filled(1, byte(b))
-		copy(data[b*chunk.BlockSize:], block)
-		c.must(t, writeOp(ref10, 1, part+b, block))
-		c.Committed(0, c.lsn)
-	}
-	for range 2 {
-		if got := c.mustRead(t, head(1), 0, part, part); !bytes.Equal(got, data) {
-			t.Error("read returned the wrong data")
-		}
-		c.killed(t, d)
-	}
-	c.Committed(0, c.lsn)
-	must(t, c.Checkpoint(context.Background()))
-	if left := slotPages(d); left > 0 {
-		t.Errorf("%d blocks are left in slots", left)
-	}
-}
-
-// Rewriting one part needs few slots. During small writes there is no early checkpoint, because it
-// would have to sync their files.
-func TestSlotsAreFreedEarly(t *testing.T) {
-	for _, small := range []bool{false, true} {
-		d := vfstest.NewDisk()
-		o := withSlots(d)
-		o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour
-		c := &client{Store: mustOpen(t, "", o)}
-		must(t, c.Advance(slotted))
-		must(t, c.Checkpoint(context.Background()))
-		if small {
-			c.must(t, writeOp(ref10, 1, part, filled(1, 1)))
-		}
-		data := filled(part, 1)
-		for range 3 * maxUnreferencedSlots {
-			c.must(t, writeOp(ref10, 1, 0, data))
-			c.Committed(0, c.lsn)
-		}
-		if taken := slotPages(d) / part; small != (taken == 3*maxUnreferencedSlots) {
-			t.Errorf("with small writes: %t; %d of %d written slots are allocated", small, taken, 3*maxUnreferencedSlots)
-		}
-		must(t, c.Close())
-	}
-}
-
 // During small writes, unreferenced slots wait a bounded time for a checkpoint.
 func TestSlotsWaitBesideSmallWrites(t *testing.T) {
 	d := vfstest.NewDisk()
 	o := withSlots(d)
 	o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour
 	c := &client{Store: mustOpen(t, "", o)}
-	must(t, c.Advance(slotted))
 	must(t, c.Checkpoint(context.Background()))
 	for range 2 {
 		c.must(t, writeOp(ref10, 1, 0, filled(part, 1)))
 	}
-	if !c.legacy.hasNeedless(1) {
+	if !c.canFreeSpace(1) {
 		t.Error("an unreferenced slot does not trigger a checkpoint")
 	}
 	c.must(t, writeOp(ref10, 1, part, filled(1, 1)))
-	if c.legacy.hasNeedless(1) || !c.legacy.hasNeedless(slotFreeTicks) {
-		t.Errorf("beside small writes: freed at once %t, later %t", c.legacy.hasNeedless(1), c.legacy.hasNeedless(slotFreeTicks))
+	if c.canFreeSpace(1) || !c.canFreeSpace(slotFreeTicks) {
+		t.Errorf("beside small writes: freed at once %t, later %t", c.canFreeSpace(1), c.canFreeSpace(slotFreeTicks))
 	}
 }
 
@@ -306,47 +239,10 @@ func TestClaimsWithoutEntryAreFreed(t *testing.T) {
 		if c.lsn = lastOf(c.Store, 0).Last; int(c.lsn) < acknowledged {
 			t.Errorf("power lost at %d: %d writes of %d are there", n, c.lsn, acknowledged)
 		}
-		must(t, wastedSlots(d, c.Store))
+		must(t, miscounted(c.Store))
 		if left := c.leftInSlots(t, d, ref10); left > 0 {
 			t.Errorf("power lost at %d: %d blocks in slots are left after everything was deleted", n, left)
 		}
-	}
-}
-
-// The power fails at each step of the upgrade to slots. The directory has one version or the other,
-// and all its data.
-func TestAdvanceSurvivesLossOfPower(t *testing.T) {
-	t.Parallel()
-	versions := make(map[uint32]int)
-	for n := range 12 {
-		d := vfstest.NewDisk()
-		c := &client{Store: mustOpen(t, "", withSlots(d))}
-		must(t, c.Advance(formatVersion))
-		c.must(t, writeOp(ref10, 1, 0, filled(part, 1)))
-		if slotPages(d) > 0 || c.format.version != formatVersion {
-			t.Fatalf("version %d, %d blocks in slots, though others don't know them", c.format.version, slotPages(d))
-		}
-		d.CutAfter(n)
-		err := c.Advance(slotted)
-		c.Close()
-		d.Lose(newRand(uint64(n)))
-		c.Store = mustOpen(t, "", withSlots(d))
-		if c.format.version == formatVersion && err == nil {
-			t.Errorf("power lost at %d: the directory has its old version again", n)
-		}
-		versions[c.format.version]++
-		if got := c.mustRead(t, head(1), 0, 0, part); !bytes.Equal(got, filled(part, 1)) {
-			t.Errorf("power lost at %d: read returned the wrong data", n)
-		}
-		must(t, c.Advance(slotted))
-		c.lsn = lastOf(c.Store, 0).Last
-		c.must(t, writeOp(ref10, 1, 0, filled(part, 2)))
-		if slotPages(d) != part {
-			t.Errorf("power lost at %d: %d blocks are in slots", n, slotPages(d))
-		}
-	}
-	if len(versions) != 2 {
-		t.Errorf("directories had versions %v", versions)
 	}
 }
 
@@ -356,7 +252,6 @@ func TestFullDiskHasNoSlots(t *testing.T) {
 	o := withSlots(d)
 	o.ReserveBytes = 8 << 20 * reserveShare
 	c := &client{Store: mustOpen(t, "", o)}
-	must(t, c.Advance(slotted))
 	c.must(t, writeOp(ref10, 1, part, filled(part, 1)))
 	d.Occupy(true)
 	c.must(t, writeOp(ref10, 1, 0, filled(2*part, 2)))
@@ -378,7 +273,7 @@ func TestFlattenedCloneSharesSlots(t *testing.T) {
 	clone := chunk.Ref{Volume: 2}
 	frozen := chunk.NewView(2, chunk.NewLineage().Freeze(1), parent)
 	c.must(t, chunk.Op{Kind: chunk.OpFlatten, Ref: clone, Len: chunk.MaxOp, Views: []*chunk.View{frozen}})
-	if slotPages(d) != 2*part {
+	if slotPages(d) != 2*part+1 {
 		t.Errorf("%d blocks are in slots", slotPages(d))
 	}
 	c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: ref10, UpTo: chunk.MaxSeq})
@@ -391,4 +286,44 @@ func TestFlattenedCloneSharesSlots(t *testing.T) {
 	if left := c.leftInSlots(t, d, clone); left > 0 {
 		t.Errorf("%d blocks in slots are left after both were deleted", left)
 	}
+}
+
+// Whole-part overwrites request a checkpoint to free the replaced slots: early if the disk has little
+// free space, and later if it has much.
+func TestReplacedSlotsRequestCheckpoint(t *testing.T) {
+	t.Parallel()
+	for _, plenty := range []bool{false, true} {
+		r := newRig(t, func(o *Options) { o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour })
+		if !plenty {
+			r.disk.Leave(512 << 20)
+		}
+		r.save()
+		must(t, r.lockCheckpoint(t.Context())) // so that no checkpoint satisfies the request
+		r.demandCheckpoint()
+		for len(r.due) > 0 { // until the checkpoint goroutine waits for the lock
+			time.Sleep(time.Millisecond)
+		}
+		data := filled(chunk.PartBlocks, 1)
+		for range maxUnreferencedSlots + 1 {
+			r.apply(writeOp(ref10, 1, 0, data))
+		}
+		if requested := len(r.due) > 0; requested == plenty {
+			t.Errorf("with plenty of space: %t; checkpoint requested: %t", plenty, requested)
+		}
+		r.unlockCheckpoint()
+		must(t, r.Close())
+	}
+}
+
+// Replay writes back, and must not take the slot of a later record for that.
+func TestReplayKeepsSlotsOfLaterRecords(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.apply(writeOp(ref10, 1, 0, distinct(1, 3)))
+	r.apply(writeOp(ref10, 1, mib, distinct(100, chunk.PartBlocks)))
+	r.disk.Kill(r.Store)
+	r.opts.CacheBytes = 1 // each write is written back at once
+	r.Store = mustOpen(t, "", r.opts)
+	r.expectSound()
+	r.expect(head(1), 0, mib, distinct(100, chunk.PartBlocks))
 }

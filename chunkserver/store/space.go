@@ -1,14 +1,15 @@
 package store
 
 import (
+	"errors"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store/layer"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // Usage describes a store's used and free capacity.
 type Usage struct {
-	Used  uint64     // bytes of layer data, capped at the file system's used space; formats up to 6 count shared blocks in each layer
+	Used  uint64     // bytes of layer data, capped at the file system's used space
 	Room  chunk.Room // capacity for new data, excluding the reserve and accepted writes
 	Files uint64     // total inodes of the file system; 0 if it does not report them
 }
@@ -32,26 +33,49 @@ func (s *Store) Usage() (Usage, error) {
 	taken.Bytes += uint64(s.opts.ReserveBytes)
 	taken.Files += min(maxReservedFiles, space.Files/vfs.SharesOfFiles)
 	free := space.Free.With(s.reserve.Room())
-	if e := s.packed.Load(); e != nil {
-		free.Bytes = e.capacity(free.Bytes)
-	}
-	return Usage{Used: min(s.usage().used, space.Taken), Room: free.Without(taken), Files: space.Files}, nil
+	free.Bytes = s.capacity(free.Bytes)
+	used := uint64(max(0, s.index.Stats().Blocks-s.data.Usage().Shared)) * chunk.BlockSize
+	return Usage{Used: min(used, space.Taken), Room: free.Without(taken), Files: space.Files}, nil
 }
 
-func (s *Store) usage() engineUsage {
-	e := s.use()
-	defer e.release()
-	return e.usage()
+// storedBytes returns the size of all layers, counting shared blocks in each.
+func (s *Store) storedBytes() uint64 { return uint64(s.index.Stats().Blocks) * chunk.BlockSize }
+
+// capacity returns the space for data, given the bytes that the file system and the reserve files
+// have. Holes count as long as half of the reserve is left for the index and the journal.
+func (s *Store) capacity(free uint64) uint64 {
+	tight := free < uint64(s.opts.ReserveBytes)+s.load().Bytes+chunk.MaxOp
+	s.data.SetTight(tight)
+	s.pages.SetTight(tight)
+	if free >= uint64(s.opts.ReserveBytes/2) {
+		free += uint64(s.data.Usage().Holes) * chunk.BlockSize
+	}
+	return free
+}
+
+// measure returns the file system's usage, and tells the allocators whether it is short of space.
+func (s *Store) measure() (vfs.Space, error) {
+	space, err := s.fs.Space()
+	if err == nil {
+		s.capacity(space.Free.With(s.reserve.Room()).Bytes)
+	}
+	return space, err
+}
+
+// trim returns free slots to the file system while more reports true.
+func (s *Store) trim(more func() bool) error {
+	space, err := s.measure()
+	if err != nil {
+		return err
+	}
+	spares := sparesFor(space)
+	s.spares.Store(int32(spares))
+	return errors.Join(s.data.Trim(spares, more), s.pages.Trim(0, more))
 }
 
 // load returns an upper bound on the space that accepted writes have yet to allocate.
 func (s *Store) load() chunk.Room {
-	load := s.journal.Load()
-	load.Bytes += s.usage().unwritten
-	if s.packed.Load() != nil {
-		load.Files = 0 // no record creates a file
-	}
-	return load
+	return chunk.Room{Bytes: s.journal.Load().Bytes + uint64(s.buffer.Bytes()+s.index.Stats().SaveBytes)}
 }
 
 // fillReserve recreates missing reserve files.
@@ -69,29 +93,4 @@ func (s *Store) Admit(n int) error {
 		return err
 	}
 	return usage.Room.Admit(n)
-}
-
-// Volumes returns the volumes that have layers in the store, in ascending order.
-func (s *Store) Volumes() ([]chunk.VolumeID, error) {
-	e := s.use()
-	defer e.release()
-	return e.Volumes()
-}
-
-// Chunks returns the indices of the chunks that have a layer in any of the volumes, in ascending
-// order.
-func (s *Store) Chunks(volumes []chunk.VolumeID) ([]uint32, error) {
-	e := s.use()
-	defer e.release()
-	return e.Chunks(volumes)
-}
-
-// Digest returns the digests of the layers of a chunk, in ascending order of Seq.
-func (s *Store) Digest(ref chunk.Ref) ([]layer.Digest, error) {
-	if err := s.Err(); err != nil {
-		return nil, err
-	}
-	e := s.use()
-	defer e.release()
-	return e.Digests(ref)
 }

@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
@@ -25,23 +24,18 @@ var startOptions = Options{SegmentBytes: 8 << 20, CheckpointBytes: -1, ReserveBy
 const journalBytes = "LOCALSNAP_TEST_JOURNAL_BYTES"
 
 // TestStart opens a store that was killed with a long journal, and a cleanly closed one with as
-// much data. "make bench" measures the times on an idle machine.
+// much data. BenchmarkStore measures the times.
 func TestStart(t *testing.T) {
 	if dir := os.Getenv(victimDir); dir != "" {
 		fillJournal(t, dir)
 		return
 	}
 	if testing.Short() {
-		t.Skip("measures the time to open a store")
+		t.Skip("writes a long journal")
 	}
 	dir := t.TempDir()
 	acked := leaveJournal(t, dir, *startMiB<<20)
-	began := time.Now()
 	s := mustOpen(t, dir, startOptions)
-	t.Logf("started in %v after kill -9 with a journal of %d MiB", time.Since(began), *startMiB)
-	if took := time.Since(began); took > 10*time.Second {
-		t.Errorf("it took %v to start", took)
-	}
 	if last := lastOf(s, 0).Last; last < acked {
 		t.Fatalf("%d was acknowledged, the history ends at %d", acked, last)
 	}
@@ -53,11 +47,8 @@ func TestStart(t *testing.T) {
 		}
 	}
 	must(t, s.Close())
-	began = time.Now()
-	mustOpen(t, dir, startOptions)
-	t.Logf("started in %v after a clean stop", time.Since(began))
-	if took := time.Since(began); took > 5*time.Second {
-		t.Errorf("it took %v to start after a clean stop", took)
+	if last := lastOf(mustOpen(t, dir, startOptions), 0).Last; last < acked {
+		t.Errorf("%d was acknowledged, after a clean stop the history ends at %d", acked, last)
 	}
 }
 

@@ -15,7 +15,7 @@ type Stats struct {
 	Syncs       meter.Distribution // latency of journal writes
 	Checkpoints meter.Distribution
 
-	IndexReads  uint64 // index pages read; 0 in formats up to 6
+	IndexReads  uint64 // index pages read
 	IndexStalls uint64 // lookups for which the journal had to wait
 
 	Buffered    uint64             // bytes of small writes that await their write-back
@@ -30,22 +30,22 @@ type Stats struct {
 // Stats returns the store's metrics.
 func (s *Store) Stats() (Stats, error) {
 	usage, err := s.Usage()
-	stats := Stats{
+	records := s.index.Stats()
+	writtenBack, writeBacks := s.buffer.Written()
+	return Stats{
 		Usage:       usage,
 		Queued:      s.journal.Load().Bytes,
 		Journaled:   s.journal.Written(),
 		Backlog:     s.journal.Backlog(),
 		Syncs:       s.journal.Syncs(),
 		Checkpoints: s.checkpoints.Seen(),
+		IndexReads:  records.PageReads,
+		IndexStalls: records.Stalls,
+		Buffered:    uint64(s.buffer.Bytes()),
+		WrittenBack: writtenBack,
+		WriteBacks:  writeBacks,
+		Compacted:   s.compactor.moved.Load() * chunk.BlockSize,
+		Holes:       uint64(s.data.Usage().Holes) * chunk.BlockSize,
 		Scrub:       s.Scrub(),
-	}
-	if e := s.packed.Load(); e != nil {
-		records := e.index.Stats()
-		stats.IndexReads, stats.IndexStalls = records.PageReads, records.Stalls
-		stats.Buffered = uint64(e.buffer.Bytes())
-		stats.WrittenBack, stats.WriteBacks = e.buffer.Written()
-		stats.Compacted = e.compactedBlocks.Load() * chunk.BlockSize
-		stats.Holes = uint64(e.data.Usage().Holes) * chunk.BlockSize
-	}
-	return stats, err
+	}, err
 }

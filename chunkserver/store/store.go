@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,9 +14,9 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
-	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
-	"github.com/localsnap/localsnap/chunkserver/store/layer"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/turn"
 )
@@ -32,10 +30,7 @@ type Options struct {
 	QueueBytes      int64 // bytes accepted but not yet applied before Append blocks; default 64 MiB
 	SegmentBytes    int64 // length of a journal segment, fixed when the store is created; default 64 MiB
 	CheckpointBytes int64 // journal bytes between automatic checkpoints; default 512 MiB; negative disables them
-	CacheBytes      int64 // memory for clean metadata, resolved views and buffered writes, including GC overhead; default 256 MiB
-	OpenFiles       int   // layer files kept open, in formats up to 6; default is half of RLIMIT_NOFILE divided by Stores, at most 8192
-	Stores          int   // number of stores that share this process's file descriptors; default 1
-	Apart           int   // layers per chunk, beyond those its views need, that trigger a merge in formats up to 6; default 16
+	CacheBytes      int64 // memory for clean metadata and buffered writes, including GC overhead; default 256 MiB
 	ReserveBytes    int64 // free space kept for the journal, checkpoints and deletions; default 1 GiB
 
 	FreeEvery time.Duration // interval of automatic checkpoints while there is space to free; default 5 s
@@ -47,6 +42,12 @@ type Options struct {
 	Hurry func(ctx context.Context, bytes int) error
 	// Damaged receives each finding of the scrub. The scrub waits for it to return.
 	Damaged func(Finding)
+	// Progress is called often while Open converts the directory or rebuilds its database, which can
+	// take minutes.
+	Progress func()
+
+	// Deprecated: These applied to the formats before 7, and have no effect.
+	OpenFiles, Stores, Apart int
 }
 
 func (o Options) withDefaults(dir string) Options {
@@ -56,13 +57,13 @@ func (o Options) withDefaults(dir string) Options {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
+	if o.Progress == nil {
+		o.Progress = func() {}
+	}
 	o.QueueBytes = cmp.Or(o.QueueBytes, 64<<20)
 	o.SegmentBytes = cmp.Or(o.SegmentBytes, 64<<20)
 	o.CheckpointBytes = cmp.Or(o.CheckpointBytes, 512<<20)
 	o.CacheBytes = cmp.Or(o.CacheBytes, 256<<20)
-	o.Stores = cmp.Or(o.Stores, 1)
-	o.OpenFiles = cmp.Or(o.OpenFiles, min(8192, vfs.MaxOpenFiles()/2/o.Stores))
-	o.Apart = cmp.Or(o.Apart, 16)
 	o.ReserveBytes = cmp.Or(o.ReserveBytes, 1<<30)
 	o.FreeEvery = cmp.Or(o.FreeEvery, 5*time.Second)
 	o.ScrubPeriod = cmp.Or(o.ScrubPeriod, 7*24*time.Hour)
@@ -72,31 +73,43 @@ func (o Options) withDefaults(dir string) Options {
 // Store is a chunkserver's directory of layers and its journal. It is safe for concurrent use.
 //
 // Its long-lived goroutines write the journal and apply durable records, preallocate segments, take
-// checkpoints, scrub, convert the directory, compact, and prefetch index records.
+// checkpoints, scrub, move layer files, compact, and prefetch and salvage index records.
 type Store struct {
-	opts       Options
-	fs         *vfs.Patient // the directory, wrapped in vfs.Reserve
-	reserve    *vfs.Reserve
-	log        *slog.Logger
-	unlock     func() error // releases the directory
-	meta       *meta        // replaced by a conversion, under the checkpoint lock and damage.saving
-	legacy     *legacy      // nil if the directory had format 7 at Open
-	packed     atomic.Pointer[packed]
-	useSlots   atomic.Bool // whole parts are written to slots
-	conversion conversion
+	opts    Options
+	fs      *vfs.Patient // the directory, wrapped in vfs.Reserve
+	reserve *vfs.Reserve
+	log     *slog.Logger
+	unlock  func() error // releases the directory
+	*indexed
 	journal    *journal.Journal
-	scrubber   scrubber
+	histories  *histories
+	buffer     *writeback.Buffer
+	batch      int // blocks that are written back together
+	prefetches chan prefetch
 
-	histories *histories
+	scrubber   scrubber
+	compactor  compactor
+	conversion conversion
+	reclaiming sync.Mutex // held by Reclaim
+
+	// While stable is held for reading, no block is overwritten in place. Writers never wait for it.
+	stable sync.RWMutex
 
 	// applying is held while a record is applied and while a checkpoint captures the state. It
-	// guards the two fields below. It is acquired before the locks of the engine and the
-	// histories.
+	// guards the fields below. It is acquired before the locks of the index and the histories.
 	applying     sync.Mutex
 	applied      journal.Position // end of the last applied record
 	appliedBatch uint64
+	gathering    bool // the open batch has blocks that compaction wants adjacent
+	replaced     int  // slots that whole-part writes have replaced since the last checkpoint
+	slotWrites   int  // slots written since then
+	displaced    int  // blocks that small writes have replaced out of place since then
+	addrs        []blockspace.Addr
 
-	repairing sync.RWMutex // held by repairs, so that the engine is not replaced; acquired before applying
+	urgent      atomic.Bool  // a deletion, flatten or compaction awaits a checkpoint to free space
+	smallWrites atomic.Bool  // since the last checkpoint
+	busy        atomic.Bool  // there were small writes since the last call of canFreeSpace
+	spares      atomic.Int32 // free slots that may stay allocated, as of the last trim
 
 	checkpoints   meter.Durations
 	checkpointing chan struct{} // holds a token while a checkpoint runs
@@ -104,7 +117,6 @@ type Store struct {
 
 	formatMu sync.Mutex
 	format   format
-	version  atomic.Int32 // of format, for readers that must not wait while its file is replaced
 
 	foundMu sync.Mutex
 	found   []chunk.CopysetState // state at Open, for Copysets
@@ -117,235 +129,6 @@ type Store struct {
 	helpers   sync.WaitGroup // the other goroutines
 	closeOnce sync.Once
 	closeErr  error
-}
-
-const lockFile = "lock"
-
-// Open opens the store in dir and replays its journal. It creates a store if dir is missing or
-// empty. It rejects a directory that is in use, is not a store, or has a newer format. If the
-// journal is corrupt before its end, the error is [ErrDamaged] and names the file and offset.
-func Open(dir string, opts Options) (*Store, error) {
-	if opts.FS == nil {
-		if err := makeDir(dir); err != nil {
-			return nil, fmt.Errorf("open store: %w", err)
-		}
-	}
-	opts = opts.withDefaults(dir)
-	unlock, err := opts.FS.Lock(lockFile)
-	if err != nil {
-		return nil, fmt.Errorf("open store: %w", err)
-	}
-	s, err := open(opts)
-	if errors.Is(err, ErrDamaged) {
-		err = fmt.Errorf("%w; keep this directory for analysis and restart with an empty one, which the cluster refills from other replicas", err)
-	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open store %s: %w", dir, err), unlock())
-	}
-	s.unlock = unlock
-	return s, nil
-}
-
-// makeDir creates dir and its parents, and syncs each new entry.
-func makeDir(dir string) error {
-	if _, err := os.Stat(dir); err == nil {
-		return nil
-	}
-	parent := filepath.Dir(dir)
-	if parent != dir {
-		if err := makeDir(parent); err != nil {
-			return err
-		}
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
-		return err
-	}
-	return vfs.Dir(parent).SyncDir(".")
-}
-
-func open(opts Options) (*Store, error) {
-	waits := vfs.Patience{Log: opts.Log, Shed: func() {}} // nothing is open yet
-	held, err := vfs.Patiently(waits, func() (*vfs.Reserve, error) { return vfs.HoldReserve(opts.FS) })
-	if err != nil {
-		return nil, err
-	}
-	fs := &vfs.Patient{FS: held, Patience: waits}
-	f, found, err := readFormat(fs)
-	if err != nil {
-		return nil, err
-	}
-	if !found {
-		if f, err = create(fs, opts); err != nil {
-			return nil, fmt.Errorf("create: %w", err)
-		}
-	}
-	if f.version < formatVersion {
-		f.version = formatVersion
-		if err := f.write(fs); err != nil {
-			return nil, err
-		}
-	}
-	s, err := openFiles(opts, fs, held, f)
-	if !errors.Is(err, ErrReopen) {
-		return s, err
-	}
-	opts.Log.Error("cannot use the database", "err", err)
-	if err := requestRebuild(fs); err != nil {
-		return nil, err
-	}
-	return openFiles(opts, fs, held, f)
-}
-
-// openFiles opens and starts the store in an existing directory.
-func openFiles(opts Options, fs *vfs.Patient, held *vfs.Reserve, f format) (*Store, error) {
-	if err := rebuildIfRequested(fs, held, f, opts.Log); err != nil {
-		return nil, err
-	}
-	s, err := newStore(opts, held, f, false)
-	if err != nil {
-		return nil, err
-	}
-	if err := s.start(); err != nil {
-		return nil, errors.Join(err, s.journal.Close(), s.closeEngines())
-	}
-	return s, nil
-}
-
-// create initializes a store. It writes the format file last, so an interrupted creation starts
-// over at the next Open.
-func create(fs vfs.FS, opts Options) (format, error) {
-	length, err := journal.SegmentLength(opts.SegmentBytes)
-	if err != nil {
-		return format{}, err
-	}
-	f := format{version: formatVersion, store: uuid.New(), segments: length}
-	if err := fs.Mkdir(files.Dir); err != nil {
-		return format{}, err
-	}
-	if err := fs.Remove(metaFile); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return format{}, err
-	}
-	begin, err := journal.Create(fs, f.store, f.segments)
-	if err != nil {
-		return format{}, err
-	}
-	m, err := openMeta(fs, metaFile, f.store, false)
-	if err != nil {
-		return format{}, err
-	}
-	err = m.save(&capture{first: begin.Segment, applied: begin, end: &journal.End{Position: begin}, saveLayers: new(layer.Unsaved).Save})
-	if err := errors.Join(err, m.close()); err != nil {
-		return format{}, err
-	}
-	return f, f.write(fs)
-}
-
-// newStore opens the database and the engine of a directory.
-func newStore(opts Options, held *vfs.Reserve, f format, readOnly bool) (s *Store, err error) {
-	s = &Store{
-		opts: opts, reserve: held, log: opts.Log, format: f,
-		fs: &vfs.Patient{FS: held, Patience: vfs.Patience{Log: opts.Log, Shed: func() {}}},
-		scrubber: scrubber{
-			rate: cmp.Or(opts.ScrubBytes, defaultScrubBytes), adapts: opts.ScrubBytes == 0,
-			period: opts.ScrubPeriod, hurry: opts.Hurry, damaged: opts.Damaged, alarm: make(chan struct{}, 1),
-		},
-		histories:     newHistories(),
-		conversion:    conversion{requests: make(chan chan error), wanted: make(chan struct{}, 1)},
-		checkpointing: make(chan struct{}, 1),
-		due:           make(chan struct{}, 1),
-		failed:        make(chan struct{}),
-		stop:          make(chan struct{}),
-	}
-	s.version.Store(int32(f.version))
-	if f.version >= packedFormat {
-		e, err := openPacked(s, false, readOnly)
-		if err != nil {
-			return nil, err
-		}
-		s.meta = e.db
-		s.packed.Store(e)
-		s.useSlots.Store(true)
-	} else {
-		if s.meta, err = openMeta(s.fs, metaFile, f.store, readOnly); err != nil {
-			return nil, err
-		}
-		layerFiles := files.New(held, opts.OpenFiles, opts.CacheBytes/16, opts.Log)
-		s.fs, s.legacy = layerFiles.FS(), newLegacy(s, layerFiles)
-	}
-	s.journal = s.newJournal()
-	return s, nil
-}
-
-func (s *Store) newJournal() *journal.Journal {
-	return journal.New(s.fs, s.format.store, journal.Options{
-		SegmentBytes: s.format.segments,
-		QueueBytes:   s.opts.QueueBytes,
-		Spared:       2 + int(max(0, s.opts.CheckpointBytes)/s.format.segments), // the segments that one checkpoint frees, and the next
-		Ahead:        &vfs.Patient{FS: s.reserve.FS, Patience: s.fs.Patience},   // preallocation must not use up the reserve
-	})
-}
-
-// start recovers the store and starts its goroutines.
-func (s *Store) start() error {
-	if err := s.meta.sync(s.fs); err != nil {
-		return err
-	}
-	saved, err := s.meta.load()
-	if err != nil {
-		return err
-	}
-	if !s.meta.plain {
-		if err := s.saving(s.meta.updateMirror); err != nil {
-			return err
-		}
-	}
-	s.scrubber.state = saved.scrub
-	s.scrubber.damage.restore(saved.damage)
-	if err := s.recover(saved); err != nil {
-		return err
-	}
-	if s.scrubber.damage.suspect {
-		s.scrubber.state.Next = chunk.Ref{} // restart the pass
-	}
-	s.fillReserve()
-	if e := s.packed.Load(); e != nil {
-		e.stopOnCorruption()
-	}
-	s.pipeline.Go(s.process)
-	s.helpers.Go(s.runCheckpoints)
-	s.helpers.Go(s.runConversion)
-	if e := s.packed.Load(); e != nil {
-		e.startHelpers()
-	}
-	if s.scrubber.rate > 0 {
-		s.helpers.Go(s.runScrub)
-	}
-	return nil
-}
-
-var errClosed = errors.New("store is closed")
-
-// Close drains the accepted records, takes a checkpoint so that the next Open has nothing to
-// replay, and unlocks the directory. No reads may be in progress.
-func (s *Store) Close() error {
-	s.closeOnce.Do(func() { s.closeErr = s.close() })
-	return s.closeErr
-}
-
-func (s *Store) close() error {
-	s.journal.Refuse(stopped(errClosed))
-	s.pipeline.Wait()
-	close(s.stop)
-	s.helpers.Wait()
-	var err error
-	if s.failure() == nil {
-		err = s.checkpoint(true)
-	}
-	if errors.Is(s.failure(), ErrReopen) {
-		err = errors.Join(err, requestRebuild(s.fs))
-	}
-	s.cause.CompareAndSwap(nil, &errClosed)
-	return errors.Join(err, s.journal.Close(), s.closeEngines(), s.unlock())
 }
 
 // ID returns the UUID that the store was given at creation.
@@ -412,19 +195,18 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 			return err
 		}
 	}
-	e := s.current()
-	slotWrites := s.allocateSlots(e, entries)
+	slotWrites := s.allocateSlots(entries)
 	if err := s.journal.Append(ctx, entries, slotWrites, done); err != nil {
-		releaseSlots(e, slotWrites)
+		s.releaseSlots(slotWrites)
 		return err
 	}
 	for i := range entries {
-		e.prefetch(&entries[i].Op)
+		s.prefetch(&entries[i].Op)
 	}
 	for i, a := range slotWrites {
 		if a != nil {
 			data := entries[i].Op.Data
-			s.pipeline.Go(func() { s.journal.Placed(a, s.writeSlots(e, a.Slots, data)) }) // the pipeline cannot end before the entry is journaled
+			s.pipeline.Go(func() { s.journal.Placed(a, s.writeSlots(a.Slots, data)) }) // the pipeline cannot end before the entry is journaled
 		}
 	}
 	return nil

@@ -4,14 +4,12 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"io/fs"
 	"math"
-	"os"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -71,9 +69,6 @@ func TestReadsWhatWasWritten(t *testing.T) {
 	if c.ID() != s.ID() {
 		t.Error("the store has another id after reopening")
 	}
-	if _, err := os.Stat(filepath.Join(dir, fileOf(ref, 1))); err != nil {
-		t.Error(err)
-	}
 }
 
 func TestSecondOpenIsRefused(t *testing.T) {
@@ -110,7 +105,6 @@ func TestReadsBesideWrites(t *testing.T) {
 	rounds := uint64(weight(400, 100))
 	opts := small
 	opts.CacheBytes = 1
-	opts.OpenFiles = 2
 	s := mustOpen(t, quickDir(t), opts)
 	c := &client{Store: s}
 	frozen := chunk.NewView(1, chunk.NewLineage().Freeze(1), nil)
@@ -186,7 +180,7 @@ func TestReadsWhileACheckpointSyncs(t *testing.T) {
 	d := vfstest.NewDisk()
 	syncing, proceed := make(chan struct{}, 8), make(chan struct{})
 	d.Interrupt(func(op, name string) {
-		if strings.HasPrefix(name, files.Dir) {
+		if name == files.SlotFile {
 			syncing <- struct{}{}
 			<-proceed
 		}
@@ -225,7 +219,7 @@ func TestChangesWhileACheckpointSyncs(t *testing.T) {
 		c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: ref10, Views: []*chunk.View{head(1)}, UpTo: 3})
 	})
 	d.Interrupt(func(op, name string) {
-		if strings.HasPrefix(name, files.Dir) {
+		if name == files.SlotFile {
 			change()
 		}
 	})
@@ -240,30 +234,6 @@ func TestChangesWhileACheckpointSyncs(t *testing.T) {
 	}
 	if usage, err := c.Usage(); err != nil || usage.Used != 4*chunk.BlockSize {
 		t.Errorf("%d bytes are used, %v", usage.Used, err)
-	}
-	must(t, c.Check(context.Background(), func(f Finding) { t.Error(f) }))
-}
-
-// An empty layer's file is deleted just before a write to the layer. The write goes to a new file.
-func TestWriteToALayerWhoseFileIsDeleted(t *testing.T) {
-	c := &client{Store: mustOpen(t, "", onDisk(vfstest.NewDisk()))}
-	c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
-	c.must(t, zeroOp(ref10, 1, 0, 1))
-	id := layerOf(ref10, 1)
-	lock := c.legacy.lock(ref10.Index)
-	done := make(chan error, 1)
-	journaled := c.journal.Written()
-	go func() { done <- c.do(writeOp(ref10, 1, 0, filled(1, 2))) }()
-	for c.journal.Written() == journaled {
-		time.Sleep(time.Millisecond)
-	}
-	time.Sleep(10 * time.Millisecond) // it must not take hold of the file; but if it does, it has by then
-	err := c.legacy.files.Remove(id)
-	lock.Unlock()
-	must(t, err)
-	must(t, <-done)
-	if got := c.mustRead(t, head(1), 0, 0, 1); got[0] != 2 {
-		t.Errorf("read %d", got[0])
 	}
 	must(t, c.Check(context.Background(), func(f Finding) { t.Error(f) }))
 }
@@ -285,28 +255,19 @@ func TestReadsDoNotAllocate(t *testing.T) {
 
 // Purged blocks are freed even if no write follows.
 func TestIdleStoreFreesWhatWasPurged(t *testing.T) {
-	dir, opts := quickDir(t), small
-	opts.CheckpointBytes, opts.FreeEvery = math.MaxInt64/8, 10*time.Millisecond
-	c := &client{Store: mustOpen(t, dir, opts)}
-	ref := chunk.Ref{Volume: 1, Index: 7}
-	c.must(t, writeOp(ref, 1, 0, filled(4, 1)))
-	if err := c.Checkpoint(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	volume := filepath.Join(dir, filepath.Dir(fileOf(ref, 1)))
-	if _, err := os.Stat(volume); err != nil {
-		t.Fatalf("before the purge: %v", err)
-	}
-	c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: ref, UpTo: chunk.MaxSeq})
-	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-		_, err := os.Stat(volume)
-		if errors.Is(err, fs.ErrNotExist) {
-			return
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, func(o *Options) { o.CheckpointBytes = math.MaxInt64 / 8 })
+		r.apply(writeOp(ref10, 1, 0, filled(4, 1)))
+		r.save()
+		if n := r.allocated(files.SlotFile); n < 4 {
+			t.Fatalf("%d blocks are allocated before the purge", n)
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("the purged layer's file is still there: %v", err)
+		r.apply(deletion(ref10))
+		time.Sleep(time.Hour)
+		if n := r.allocated(files.SlotFile); n > 0 {
+			t.Errorf("%d blocks are still allocated", n)
 		}
-	}
+	})
 }
 
 // A client may still read a deleted snapshot. The content is undefined, but is not reported as

@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // Copysets returns the state of every known copyset as of Open, in order of ID. The caller owns the
@@ -49,7 +50,7 @@ func (s *Store) readTail(state *chunk.CopysetState) error {
 			return err
 		}
 		if in != nil {
-			if e.Op.Data, err = s.current().ReadSlots(in); err == nil {
+			if e.Op.Data, err = s.data.ReadSlots(in); err == nil {
 				err = e.Op.Verify()
 			}
 			if err != nil {
@@ -77,14 +78,23 @@ func (s *Store) keepTails() error {
 	return s.journal.Keep(s.histories.before(last - min(maxKept, last)))
 }
 
-// savedTailSlots returns the slots of the entries that were uncommitted at a checkpoint. It reads the
-// whole journal, and fails if that is corrupt.
-func savedTailSlots(j *journal.Journal, saved *capture) (map[slots.ID]struct{}, error) {
-	hs := newHistories()
+// A keepingFS ignores the requests with which a replay discards unused segments.
+type keepingFS struct{ vfs.FS }
+
+func (keepingFS) Remove(string) error         { return nil }
+func (keepingFS) Rename(string, string) error { return nil }
+
+// scanJournal reads the journal of a checkpoint without changing anything, and fails if it is corrupt.
+// It passes the records that a replay would apply to pending, and returns the slots of the entries that
+// were uncommitted at the checkpoint.
+func scanJournal(dir vfs.FS, f format, saved *capture, pending func(*journal.Record)) (map[slots.ID]struct{}, error) {
+	j, hs := journal.New(keepingFS{dir}, f.store, journal.Options{SegmentBytes: f.segments}), newHistories()
 	hs.restore(saved.copysets)
 	_, err := j.Replay(saved.start(), func(r *journal.Record, executed bool) error {
 		if executed {
 			hs.retained(r)
+		} else {
+			pending(r)
 		}
 		return nil
 	})

@@ -115,10 +115,13 @@ type Alive struct {
 type Heard struct {
 	Servers []string // control addresses of all metadata servers, for failover
 
-	// Format is the newest store format that all chunkservers support, or 0 if that is unknown.
+	// Format is the newest store format that all chunkservers support, or 0 if that is unknown. Only
+	// versions up to 0.3.0 use it.
 	Format int `json:",omitempty"`
 
-	// Convert permits the chunkserver to start converting its data to Format.
+	// Convert permitted a chunkserver of version 0.3.0 to convert its data to Format.
+	//
+	// Deprecated: A chunkserver converts its directory when it starts.
 	Convert bool `json:",omitempty"`
 
 	Limits RebuildLimits `json:",omitzero"`

@@ -21,11 +21,10 @@ const callTimeout = 5 * time.Second
 type chunkservers struct {
 	*term
 
-	mu          sync.Mutex
-	fleet       *fleet.Fleet                    // status of chunkservers and copysets
-	sessions    map[*fleet.Session]*chunkserver // registered sessions
-	conversions conversions
-	limits      wire.RebuildLimits // cached from the metadata
+	mu       sync.Mutex
+	fleet    *fleet.Fleet                    // status of chunkservers and copysets
+	sessions map[*fleet.Session]*chunkserver // registered sessions
+	limits   wire.RebuildLimits              // cached from the metadata
 }
 
 func newChunkservers(t *term, cfg fleet.Config) *chunkservers {
@@ -58,15 +57,13 @@ func (s *chunkserver) heartbeat(_ context.Context, sign wire.Heartbeat) (wire.He
 	cs := s.of
 	cs.mu.Lock()
 	news := cs.fleet.Heartbeat(s.Session, sign)
-	id, format, limits := s.Chunkserver.ID, cs.fleet.Format(), cs.limits
-	convert := cs.chunkserver(id) == s && cs.conversions.permit(id, format, cs.fleet.Sessions(), cs.fleet.Copysets())
-	format = usableFormat(s.Session, format, cs.fleet.Sessions())
+	format, limits := cs.fleet.Format(), cs.limits
 	cs.mu.Unlock()
 	if news {
 		cs.wake()
 	}
 	ack := cs.acknowledge()
-	ack.Format, ack.Convert, ack.Limits = format, convert, limits
+	ack.Format, ack.Limits = format, limits
 	return ack, nil
 }
 
@@ -132,7 +129,7 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	known := value.(fsm.Chunkserver)
 	cs.mu.Lock()
 	open := cs.fleet.Register(time.Now(), s.Session, known, req)
-	format := usableFormat(s.Session, cs.fleet.Format(), cs.fleet.Sessions())
+	format := cs.fleet.Format()
 	if open {
 		cs.sessions[s.Session] = s
 	}

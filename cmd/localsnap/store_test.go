@@ -101,11 +101,7 @@ func TestStoreVerify(t *testing.T) {
 		t.Errorf("stdout %q, stderr %q", text, progress)
 	}
 
-	layers, err := filepath.Glob(filepath.Join(dir, "layers", "*", "*"))
-	if err != nil || len(layers) != 1 {
-		t.Fatalf("%v, %v", layers, err)
-	}
-	if err := os.WriteFile(layers[0], []byte("damage"), 0); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "slots"), []byte("damage"), 0); err != nil {
 		t.Fatal(err)
 	}
 	text, complaint := localsnap(t, 1, "store", "verify", dir)

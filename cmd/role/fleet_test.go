@@ -53,7 +53,7 @@ type running struct {
 
 // fleetStore are the options of chunkservers that free soon, and don't write and read large
 // journals to start. Layers become one early.
-var fleetStore = store.Options{Apart: 2, SegmentBytes: 2 << 20, CheckpointBytes: 32 << 20, FreeEvery: 50 * time.Millisecond, ReserveBytes: 1 << 20}
+var fleetStore = store.Options{SegmentBytes: 2 << 20, CheckpointBytes: 32 << 20, FreeEvery: 50 * time.Millisecond, ReserveBytes: 1 << 20}
 
 // startFleet runs a cluster until the test ends; then it checks everything
 // that the cluster has kept. settle changes the settings that it begins with.
@@ -70,10 +70,6 @@ func startFleetWith(t testing.TB, times Server, settle func(*fsm.Settings)) *fle
 	for i := range f.chunkservers {
 		f.startChunkserver(i)
 		f.awaitRegistered(chunk.ChunkserverID(i + 1))
-		f.await("the directory to have the newest version", func() bool {
-			format, err := os.ReadFile(filepath.Join(f.chunkserverDir(i), "format"))
-			return err == nil && format[8] == store.Newest
-		})
 	}
 	f.session = connectGateway(t, address.Controls(f.addresses), "gateway", nil)
 	return f

@@ -18,7 +18,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/gateway"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
@@ -280,7 +279,11 @@ func recycling(b *testing.B, n int) float64 {
 
 // idleness returns which part of a core each of n chunkservers takes while nothing happens.
 func idleness(b *testing.B, n int) float64 {
-	if needed := 3 * n * n; vfs.MaxOpenFiles() < needed { // each has a connection to each other, with two ends here
+	var files syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
+		b.Fatal(err)
+	}
+	if needed := 3 * n * n; files.Cur < uint64(needed) { // each has a connection to each other, with two ends here
 		b.Skipf("%d chunkservers in one process need %d file descriptors", n, needed)
 	}
 	g := &growth{startServers(b, Server{Gather: 5 * time.Second}, nil), b, b.Context()}

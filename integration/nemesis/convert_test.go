@@ -24,9 +24,9 @@ const (
 	agedClones = 3
 )
 
-// TestConversion upgrades a cluster whose directories the previous version has aged. The
-// chunkservers convert them one at a time, under load, and each is killed while it does. Every
-// volume and snapshot reads back identical, also from a replica that is rebuilt afterward.
+// TestConversion upgrades a cluster whose directories the previous version has aged, one process at a
+// time and under load. Each chunkserver is killed while it converts its directory. Every volume and
+// snapshot reads back identical, also from a replica that is rebuilt afterward.
 func TestConversion(t *testing.T) {
 	if *previous == "" {
 		t.Skip("runs with make chaos")
@@ -40,19 +40,14 @@ func TestConversion(t *testing.T) {
 		s.writer.goOn()
 		s.whole(2 * patient)
 	}
-	// The new versions resync from the old ones. The leader is old, and must not cause a conversion.
-	for _, p := range slices.Concat(s.chunkservers, s.gateways) {
-		upgrade(p)
-	}
-	s.readsAs(want)
+	// The new versions resync from the old ones, and serve them, under an old leader.
 	for _, p := range s.chunkservers {
-		if format, err := os.ReadFile(p.dir + "/format"); err != nil || int(format[8]) == store.Newest {
-			t.Fatalf("%s was converted without a permit (%v)", p.name, err)
-		}
+		s.interruptConversion(p)
+		upgrade(p)
+		s.readsAs(want)
 	}
-	for _, p := range s.servers {
-		p.program = os.Getenv(binaryVariable)
-		p.restart()
+	for _, p := range slices.Concat(s.gateways, s.servers) {
+		upgrade(p)
 	}
 	s.awaitConversions()
 	s.whole(2 * patient)
@@ -145,36 +140,31 @@ func (f *fleet) listed() []client.Chunkserver {
 	return reply.Chunkservers
 }
 
-// awaitConversions waits until all directories have the newest format. It kills each chunkserver
-// once, as soon as it is seen converting.
+// interruptConversion starts the new version on a directory, and kills it as soon as it has created
+// its index.
+func (f *fleet) interruptConversion(p *process) {
+	p.stop()
+	p.program = os.Getenv(binaryVariable)
+	p.start()
+	for deadline := time.Now().Add(patient); ; time.Sleep(time.Millisecond) {
+		_, err := os.Stat(p.dir + "/index.db")
+		if err == nil {
+			break
+		}
+		if time.Now().After(deadline) {
+			f.t.Fatalf("%s does not convert its directory: %v", p.name, err)
+		}
+	}
+	p.kill()
+}
+
+// awaitConversions waits until all directories have the newest format, and no layer files.
 func (f *fleet) awaitConversions() {
 	f.t.Helper()
-	killed := make(map[string]bool)
 	await(f.t, 5*patient, "all directories to be converted", func() bool {
-		done, converting := 0, []string(nil)
-		for _, c := range f.listed() {
-			if c.Converting {
-				converting = append(converting, c.Address)
-			} else if c.Format == store.Newest {
-				done++
-			}
-		}
-		if len(converting) > 1 {
-			f.t.Fatalf("%v convert their directories at the same time", converting)
-		}
-		for _, p := range f.chunkservers {
-			if address := p.address + ":" + chunkPort; slices.Contains(converting, address) && !killed[address] {
-				killed[address] = true
-				p.kill()
-				p.start()
-			}
-		}
-		return done == len(f.chunkservers)
+		all := f.listed()
+		return len(all) == len(f.chunkservers) && !slices.ContainsFunc(all, func(c client.Chunkserver) bool { return c.Converting || c.Format != store.Newest })
 	})
-	f.t.Logf("%d chunkservers were killed during their conversion", len(killed))
-	if len(killed) == 0 {
-		f.t.Error("no conversion was seen in progress")
-	}
 }
 
 // rebuildKeepsSharing replaces a chunkserver's disk, and checks that the new one uses no more space

@@ -12,6 +12,8 @@ import (
 
 // A File is that of a layer, or of several, in use. It is read and written by blocks of
 // the layer: where they lie is the business of offset.
+//
+// Deprecated: Only the formats before 7 need it.
 type File struct {
 	set   *Set // nil for a slot
 	file  vfs.File

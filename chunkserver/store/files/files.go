@@ -3,6 +3,9 @@
 // layer records which blocks hold data, where, and with which checksums. The rest of a file is
 // undefined, and may be past its end.
 //
+// It implements the formats before 7. The store only lists their files, with [Set.Volumes] and
+// [Set.Layers]. The other methods of Set are deprecated.
+//
 // Invariants:
 //
 //   - A written file stays open until it is synced, because a descriptor opened later may never see

@@ -1,5 +1,7 @@
 package files
 
+//lint:file-ignore SA1019 This file is the reason why those methods still exist.
+
 import (
 	"errors"
 	"fmt"

@@ -1,6 +1,9 @@
 // Package layer holds the metadata of a store's layers, and locates the blocks of a view. It never
 // reads or writes block data.
 //
+// It implements the formats before 7. The store only reads them, with [Table.Restore], [Table.Volumes],
+// [Table.Chunks], [Table.Export] and [Table.Sole]. The other methods of Table are deprecated.
+//
 // A layer is the set of blocks written to a chunk at one sequence number. Each block of a layer is
 // absent, holds data, or is zero, which hides older layers. A [chunk.View] reads each block from
 // the newest layer in its lineage that has it, or else from its parent, or else as zeros. A

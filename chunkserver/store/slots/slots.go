@@ -34,6 +34,8 @@ func Neighbours(ids []ID) int {
 const last ID = 16<<40/chunk.PartSize - 1
 
 // Space is a slot allocator. It is safe for concurrent use.
+//
+// Deprecated: Only the formats before 7 need it.
 type Space struct {
 	mu      sync.Mutex
 	written []ID            // free slots that are allocated on disk, descending
@@ -44,6 +46,8 @@ type Space struct {
 }
 
 // NewSpace returns an allocator in which all slots are unused.
+//
+// Deprecated: Only the formats before 7 need it.
 func NewSpace() *Space { return &Space{end: 1, leaving: make(map[ID]struct{})} }
 
 // Restore initializes the allocator before the first Claim. Slots from end on are unused. A lower

@@ -34,6 +34,8 @@ type FS interface {
 	Rename(oldname, newname string) error
 	// Link creates newname as a hard link to oldname. It does nothing if newname exists or the file
 	// system cannot create the link.
+	//
+	// Deprecated: Only the formats before 7 need it.
 	Link(oldname, newname string) error
 	// Same reports whether two names refer to the same file.
 	Same(a, b string) (bool, error)
@@ -97,6 +99,8 @@ type File interface {
 	Allocate(n int64) error
 	// CopyTo copies a range to the same offset of dst with copy_file_range, which reflinks where
 	// the file system can.
+	//
+	// Deprecated: Only the formats before 7 need it.
 	CopyTo(dst File, off, n int64) error
 	// Data returns the next range at or after off that is not a hole. If there is none, start
 	// equals end.

@@ -158,6 +158,8 @@ func (d osFS) Database(name string) (*os.File, error) {
 }
 
 // MaxOpenFiles returns the process's RLIMIT_NOFILE.
+//
+// Deprecated: Only the formats before 7 need it.
 func MaxOpenFiles() int {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {

@@ -151,7 +151,7 @@ func (c *cluster) await(what string, ok func() bool) error {
 func (c *cluster) dirOf(id chunk.ChunkserverID) string { return filepath.Join(c.dir, fmt.Sprint(id)) }
 
 func (c *cluster) jobFor(id chunk.ChunkserverID, j job) job {
-	j.Dir, j.Discard, j.Cache, j.Format, j.Name = c.dirOf(id), c.discard, int64(c.cache), c.format, fmt.Sprint(id)
+	j.Dir, j.Discard, j.Cache, j.Name = c.dirOf(id), c.discard, int64(c.cache), fmt.Sprint(id)
 	return j
 }
 

@@ -23,7 +23,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
@@ -36,7 +35,6 @@ type settings struct {
 	rate     bytesize.Bytes // data for the rebuild rates
 	cache    bytesize.Bytes
 	timed    bool
-	format   int
 	requests int // per measurement
 	rounds   int // of aging
 }
@@ -65,7 +63,6 @@ func parseFlags(args []string) (settings, error) {
 	size(&s.rate, "rate", 4<<30, "data for measuring rebuild rates")
 	size(&s.cache, "cache", 256<<20, "cache of each store")
 	flags.BoolVar(&s.timed, "timed", true, "measure rebuild rates, which needs an idle machine")
-	flags.IntVar(&s.format, "format", store.Newest, "directory format")
 	flags.IntVar(&s.requests, "requests", 700_000, "random writes per measurement; the default spans five checkpoints")
 	flags.IntVar(&s.rounds, "rounds", 48, "rounds of aging; 8760 is a year of hourly snapshots")
 	if err := flags.Parse(args); err != nil {

@@ -28,7 +28,6 @@ type job struct {
 	Dir     string
 	Discard bool
 	Cache   int64
-	Format  int
 
 	Leader     string // if set, run a chunkserver; otherwise prepare the store
 	Name       string // the chunkserver's host name

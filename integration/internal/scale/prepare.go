@@ -17,9 +17,6 @@ const (
 	copysets                = 64
 	volume   chunk.VolumeID = 1
 
-	// packedFormat is the first directory format that is reached by a conversion.
-	packedFormat = 7
-
 	kept = 24 // snapshots
 )
 
@@ -90,14 +87,6 @@ func (j *job) prepare(options store.Options) (stats store.Stats, err error) {
 		return stats, err
 	}
 	defer func() { err = errors.Join(err, st.Close()) }()
-	if j.Format >= packedFormat {
-		err = st.Convert(context.Background())
-	} else {
-		err = st.Advance(j.Format)
-	}
-	if err != nil {
-		return stats, err
-	}
 	l := &loader{workload: newWorkload(j.Discard, 1), store: st}
 	if j.Fill > 0 {
 		err = l.fill(j.Fill)

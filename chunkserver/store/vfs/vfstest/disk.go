@@ -220,6 +220,8 @@ func (d *Disk) Interrupt(fn func(op, name string)) {
 }
 
 // Permit runs do, which may modify hard-linked files without counting as a misuse.
+//
+// Deprecated: Only the formats before 7 need it.
 func (d *Disk) Permit(do func()) {
 	d.mu.Lock()
 	misused := d.misused
@@ -364,6 +366,8 @@ func (d *Disk) Spoil(name string, block int64) {
 }
 
 // SomeBlock returns a random block of a file under directory top. name is "" if there is none.
+//
+// Deprecated: Only the formats before 7 need it.
 func (d *Disk) SomeBlock(rng *rand.Rand, top string) (name string, block int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -452,6 +456,8 @@ func (d *Disk) LimitFiles(n int) {
 }
 
 // RefuseLinks sets whether hard links are unsupported.
+//
+// Deprecated: Only the formats before 7 need it.
 func (d *Disk) RefuseLinks(refused bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -469,6 +475,8 @@ func (d *Disk) Names(dir string) []string {
 }
 
 // Misuses returns the files that were modified while hard-linked.
+//
+// Deprecated: Only the formats before 7 need it.
 func (d *Disk) Misuses() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,5 +1,7 @@
 package vfstest
 
+//lint:file-ignore SA1019 Deprecated methods must keep working.
+
 import (
 	"bytes"
 	"errors"

@@ -3,6 +3,8 @@ package store
 import (
 	"context"
 	"math/bits"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -32,18 +34,27 @@ const (
 	maxCompactedEntries = 128
 )
 
+// compactor is the state of a store's compaction.
+type compactor struct {
+	hurried atomic.Int32  // calls of Compact in progress, which lift the rate limit
+	moved   atomic.Uint64 // blocks since Open
+
+	mu           sync.Mutex   // held during a batch
+	last         [2]chunk.Ref // the last candidate of each index.List
+	lastingHoles int64        // see wasteful
+}
+
 // Compact compacts all scattered parts without a rate limit, and takes a checkpoint. The store also
-// compacts automatically. Formats before 7 have no compaction.
+// compacts automatically.
 func (s *Store) Compact(ctx context.Context) error {
-	e := s.packed.Load()
-	if err := s.Checkpoint(ctx); err != nil || e == nil {
+	if err := s.Checkpoint(ctx); err != nil {
 		return err
 	}
-	e.hurried.Add(1)
-	defer e.hurried.Add(-1)
+	s.compactor.hurried.Add(1)
+	defer s.compactor.hurried.Add(-1)
 	for more := true; more; {
 		var err error
-		if more, err = e.compactSome(true, func(int) error { return ctx.Err() }); err == nil {
+		if more, err = s.compactSome(true, func(int) error { return ctx.Err() }); err == nil {
 			err = s.Checkpoint(ctx)
 		}
 		if err != nil {
@@ -53,31 +64,31 @@ func (s *Store) Compact(ctx context.Context) error {
 	return s.Checkpoint(ctx) // one without new slots returns the spare ones
 }
 
-func (e *packed) runCompaction() {
-	ctx := e.untilClosed()
-	written, since, rate := e.journal.Written(), time.Now(), busyCompaction
+func (s *Store) runCompaction() {
+	ctx := s.untilClosed()
+	written, since, rate := s.journal.Written(), time.Now(), busyCompaction
 	idle := func() bool {
-		if elapsed := time.Since(since); elapsed > min(time.Second, e.opts.FreeEvery) {
+		if elapsed := time.Since(since); elapsed > min(time.Second, s.opts.FreeEvery) {
 			rate = idleCompaction
-			if float64(e.journal.Written()-written) > busyCompaction*elapsed.Seconds() {
+			if float64(s.journal.Written()-written) > busyCompaction*elapsed.Seconds() {
 				rate = busyCompaction
 			}
-			written, since = e.journal.Written(), time.Now()
+			written, since = s.journal.Written(), time.Now()
 		}
 		return rate == idleCompaction
 	}
 	pace := func(bytes int) error {
 		idle()
-		if e.hurried.Load() > 0 {
+		if s.compactor.hurried.Load() > 0 {
 			return ctx.Err()
 		}
 		return sleep.For(ctx, time.Duration(bytes)*time.Second/time.Duration(rate))
 	}
-	for more := false; more || sleep.For(ctx, e.opts.FreeEvery) == nil; {
+	for more := false; more || sleep.For(ctx, s.opts.FreeEvery) == nil; {
 		var err error
-		if more, err = e.compactSome(idle(), pace); err != nil && ctx.Err() == nil {
-			e.log.Warn("compaction interrupted", "err", err)
-			if e.Err() != nil || sleep.For(ctx, errorPause) != nil {
+		if more, err = s.compactSome(idle(), pace); err != nil && ctx.Err() == nil {
+			s.log.Warn("compaction interrupted", "err", err)
+			if s.Err() != nil || sleep.For(ctx, errorPause) != nil {
 				return
 			}
 		}
@@ -86,24 +97,24 @@ func (e *packed) runCompaction() {
 
 // compactSome compacts the next candidates, and reports whether there were any. It passes the
 // bytes that it moves to pace. It does nothing while the disk is short of space.
-func (e *packed) compactSome(idle bool, pace func(bytes int) error) (some bool, err error) {
-	e.compacting.Lock()
-	defer e.compacting.Unlock()
+func (s *Store) compactSome(idle bool, pace func(bytes int) error) (some bool, err error) {
+	s.compactor.mu.Lock()
+	defer s.compactor.mu.Unlock()
 	list := index.Slow
-	candidates, err := e.candidates(list)
+	candidates, err := s.candidates(list)
 	if err == nil && len(candidates) == 0 && idle {
 		list = index.Loose
-		candidates, err = e.wasteful()
+		candidates, err = s.wasteful()
 	}
 	if err != nil || len(candidates) == 0 {
 		return false, err
 	}
 	for _, c := range candidates {
-		if _, err := e.measure(); err != nil || e.data.Tight() {
+		if _, err := s.measure(); err != nil || s.data.Tight() {
 			return false, err
 		}
 		for i := range index.Each(c.Parts) {
-			moved, err := e.compactPart(c.Ref, i)
+			moved, err := s.compactPart(c.Ref, i)
 			if err == nil || isLost(err) { // runSalvage reports it
 				err = pace(moved * chunk.BlockSize)
 			}
@@ -111,49 +122,49 @@ func (e *packed) compactSome(idle bool, pace func(bytes int) error) (some bool, 
 				return false, err
 			}
 		}
-		e.compacted[list] = c.Ref
+		s.compactor.last[list] = c.Ref
 	}
-	err = e.update(func(tx *bbolt.Tx) error { return index.Dismiss(tx, list, candidates) })
+	err = s.update(func(tx *bbolt.Tx) error { return index.Dismiss(tx, list, candidates) })
 	return err == nil, err
 }
 
 // wasteful returns the next slightly scattered parts if there are too many holes. Compaction cannot
 // remove all holes, such as those of trims. It ignores as many as were left when it last ran out of
 // candidates, or else each later write would cost a whole part.
-func (e *packed) wasteful() ([]index.Candidate, error) {
-	usage := e.data.Usage()
+func (s *Store) wasteful() ([]index.Candidate, error) {
+	usage := s.data.Usage()
 	limit := usage.Used / wasteShare
-	e.lastingHoles = min(e.lastingHoles, usage.Holes)
-	if usage.Holes <= max(limit, e.lastingHoles+limit/2)+chunk.PartBlocks {
+	s.compactor.lastingHoles = min(s.compactor.lastingHoles, usage.Holes)
+	if usage.Holes <= max(limit, s.compactor.lastingHoles+limit/2)+chunk.PartBlocks {
 		return nil, nil
 	}
-	found, err := e.candidates(index.Loose)
+	found, err := s.candidates(index.Loose)
 	if err == nil && len(found) == 0 {
-		e.lastingHoles = usage.Holes
+		s.compactor.lastingHoles = usage.Holes
 	}
 	return found, err
 }
 
 // candidates returns the next candidates of a list, round-robin.
-func (e *packed) candidates(list index.List) ([]index.Candidate, error) {
-	found, err := e.index.Candidates(list, e.compacted[list], compactBatch)
+func (s *Store) candidates(list index.List) ([]index.Candidate, error) {
+	found, err := s.index.Candidates(list, s.compactor.last[list], compactBatch)
 	if err != nil || len(found) > 0 {
 		return found, err
 	}
-	return e.index.Candidates(list, chunk.Ref{}, compactBatch)
+	return s.index.Candidates(list, chunk.Ref{}, compactBatch)
 }
 
 // compactPart moves the intact, unshared blocks of a part, and returns their number.
-func (e *packed) compactPart(ref chunk.Ref, i int) (moved int, err error) {
-	e.stable.RLock() // an unchanged location then means unchanged content
-	defer e.stable.RUnlock()
-	epoch := e.data.Epoch()
-	entries, err := e.index.Entries(ref, i, maxCompactedEntries)
+func (s *Store) compactPart(ref chunk.Ref, i int) (moved int, err error) {
+	s.stable.RLock() // an unchanged location then means unchanged content
+	defer s.stable.RUnlock()
+	epoch := s.data.Epoch()
+	entries, err := s.index.Entries(ref, i, maxCompactedEntries)
 	if err != nil {
 		return 0, err
 	}
 	var (
-		counter     = e.data.Counter()
+		counter     = s.data.Counter()
 		movable     = make([]uint64, len(entries))
 		newest      [chunk.PartBlocks]index.Location
 		has, gather uint64
@@ -179,26 +190,26 @@ func (e *packed) compactPart(ref chunk.Ref, i int) (moved int, err error) {
 	defer scratch.Unpin()
 	content := make([]byte, 0, blocks*chunk.BlockSize)
 	for n := range entries {
-		wrong, _ := e.readEntry(chunk.Part{Ref: ref, Seq: entries[n].Seq, Part: uint8(i)}, &entries[n], movable[n], scratch.Bytes)
+		wrong, _ := s.readEntry(chunk.Part{Ref: ref, Seq: entries[n].Seq, Part: uint8(i)}, &entries[n], movable[n], scratch.Bytes)
 		movable[n] &^= wrong
 		for j := range index.Each(movable[n]) {
 			content = append(content, blockOf(scratch.Bytes, j)...)
 		}
 	}
 	stale := false
-	err = e.change(func() error {
-		stale = e.data.Epoch() != epoch
+	err = s.change(func() error {
+		stale = s.data.Epoch() != epoch
 		if stale { // an equal location may hold another block by now
 			return nil
 		}
-		e.gathering = true
-		e.urgent.Store(true)
+		s.gathering = true
+		s.urgent.Store(true)
 		for n := range entries {
 			was := &entries[n]
-			err := e.index.Relocate(chunk.Part{Ref: ref, Seq: was.Seq, Part: uint8(i)}, func(now *index.Entry) error {
+			err := s.index.Relocate(chunk.Part{Ref: ref, Seq: was.Seq, Part: uint8(i)}, func(now *index.Entry) error {
 				for j := range index.Each(movable[n]) {
 					if now.Data>>j&1 != 0 && now.Locations[j] == was.Locations[j] {
-						now.Locations[j] = e.buffered(blockOf(content, moved))
+						now.Locations[j] = s.buffered(blockOf(content, moved))
 					}
 					moved++
 				}
@@ -211,8 +222,8 @@ func (e *packed) compactPart(ref chunk.Ref, i int) (moved int, err error) {
 		return nil
 	})
 	if stale {
-		return e.compactPart(ref, i)
+		return s.compactPart(ref, i)
 	}
-	e.compactedBlocks.Add(uint64(moved))
+	s.compactor.moved.Add(uint64(moved))
 	return moved, err
 }

@@ -21,46 +21,46 @@ type prefetch struct {
 	op    *chunk.Op // a purge or flatten, which decides its parts itself
 }
 
-func (e *packed) prefetch(op *chunk.Op) {
+func (s *Store) prefetch(op *chunk.Op) {
 	switch op.Kind {
 	case chunk.OpWrite, chunk.OpZero:
 		var parts uint64
 		for i := range index.PartsOf(op.Off, op.Len) {
 			parts |= 1 << i
 		}
-		e.prefetchParts(op.Ref, parts)
+		s.prefetchParts(op.Ref, parts)
 	case chunk.OpPurge, chunk.OpFlatten:
-		e.queuePrefetch(prefetch{op: &chunk.Op{Kind: op.Kind, Ref: op.Ref, Off: op.Off, Len: op.Len, Views: op.Views, UpTo: op.UpTo}})
+		s.queuePrefetch(prefetch{op: &chunk.Op{Kind: op.Kind, Ref: op.Ref, Off: op.Off, Len: op.Len, Views: op.Views, UpTo: op.UpTo}})
 	}
 }
 
-func (e *packed) prefetchParts(ref chunk.Ref, parts uint64) {
-	if e.index.Prefetch(ref, parts, false) != nil {
-		e.queuePrefetch(prefetch{ref: ref, parts: parts})
+func (s *Store) prefetchParts(ref chunk.Ref, parts uint64) {
+	if s.index.Prefetch(ref, parts, false) != nil {
+		s.queuePrefetch(prefetch{ref: ref, parts: parts})
 	}
 }
 
-func (e *packed) queuePrefetch(p prefetch) {
+func (s *Store) queuePrefetch(p prefetch) {
 	select {
-	case e.prefetches <- p:
+	case s.prefetches <- p:
 	default:
 	}
 }
 
 // runPrefetches ignores errors, which applying the operation finds again.
-func (e *packed) runPrefetches() {
+func (s *Store) runPrefetches() {
 	for {
 		select {
-		case <-e.stop:
+		case <-s.stop:
 			return
-		case p := <-e.prefetches:
+		case p := <-s.prefetches:
 			switch {
 			case p.op == nil:
-				_ = e.index.Prefetch(p.ref, p.parts, true)
+				_ = s.index.Prefetch(p.ref, p.parts, true)
 			case p.op.Kind == chunk.OpPurge:
-				_ = e.index.PrefetchPurge(p.op)
+				_ = s.index.PrefetchPurge(p.op)
 			default:
-				_, _ = e.index.Lacks(p.op, false)
+				_, _ = s.index.Lacks(p.op, false)
 			}
 		}
 	}

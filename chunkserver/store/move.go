@@ -16,7 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
-// Step 3 of the conversion moves the blocks of one layer file at a time, for all its hard links at
+// The last step of a conversion (import.go) moves the blocks of one layer file at a time, for all its hard links at
 // once, so shared blocks stay shared. The files are deleted in batches, each after a checkpoint,
 // which bounds the extra space.
 
@@ -28,7 +28,7 @@ const (
 
 // A mover is one pass over the layer files.
 type mover struct {
-	*packed
+	*Store
 	volumes []chunk.VolumeID // that have a directory, ascending
 	total   int64            // blocks to move at the start
 
@@ -37,18 +37,17 @@ type mover struct {
 	left  error                      // why some file stays
 }
 
-// moveLayerFiles runs step 3.
-func (e *packed) moveLayerFiles(ctx context.Context) error {
-	e.conversion.report(true, importShare)
-	if err := removeAll(e.fs, metaFile); err != nil {
+// moveLayerFiles makes one pass. It returns nil if no file is left.
+func (s *Store) moveLayerFiles(ctx context.Context) error {
+	if err := removeAll(s.fs, metaFile, "layer.tmp", "layer.shared"); err != nil {
 		return err
 	}
-	names := files.New(e.fs, 0, 0, e.log)
+	names := files.New(s.fs, 0, 0, s.log)
 	volumes, _, err := names.Volumes()
 	if err != nil {
 		return err
 	}
-	m := &mover{packed: e, volumes: volumes, total: e.index.Stats().Unmoved, moved: make(map[chunk.LayerID]struct{})}
+	m := &mover{Store: s, volumes: volumes, total: s.index.Stats().Unmoved, moved: make(map[chunk.LayerID]struct{})}
 	for _, volume := range volumes {
 		layers, _, err := names.Layers(volume)
 		if err != nil {
@@ -64,10 +63,10 @@ func (e *packed) moveLayerFiles(ctx context.Context) error {
 		return cmp.Or(err, m.left)
 	}
 	for _, volume := range volumes {
-		err = errors.Join(err, removeAll(e.fs, path.Dir(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: volume}}))))
+		err = errors.Join(err, removeAll(s.fs, path.Dir(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: volume}}))))
 	}
-	if err = errors.Join(err, removeAll(e.fs, files.Dir), e.fs.SyncDir(".")); err == nil {
-		e.log.Info("conversion to format 7 is complete")
+	if err = errors.Join(err, removeAll(s.fs, files.Dir), s.fs.SyncDir(".")); err == nil {
+		s.log.Info("conversion to format 7 is complete")
 	}
 	return err
 }
@@ -125,7 +124,7 @@ func (m *mover) move(ctx context.Context, id chunk.LayerID) error {
 	for i := 0; complete && i < len(owners); i++ {
 		m.moved[owners[i]] = struct{}{}
 	}
-	m.conversion.report(true, 1-(1-importShare)*float64(m.index.Stats().Unmoved+1)/float64(m.total+1))
+	m.conversion.report(1 - float64(m.index.Stats().Unmoved+1)/float64(m.total+1))
 	return nil
 }
 
@@ -205,8 +204,8 @@ func unmoved(entry *index.Entry) (blocks uint64) {
 // readLayerFile reads blocks of a part from its layer's file, and returns those that it could read.
 // They keep their checksums, so a corrupt block stays detectable. Only a missing file or a bad
 // sector makes a block unreadable; any other failure is an error.
-func (e *packed) readLayerFile(of chunk.Part, blocks uint64) (content []byte, readable uint64, err error) {
-	file, err := e.fs.Open(files.Name(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}))
+func (s *Store) readLayerFile(of chunk.Part, blocks uint64) (content []byte, readable uint64, err error) {
+	file, err := s.fs.Open(files.Name(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, 0, nil
 	} else if err != nil {
@@ -220,7 +219,7 @@ func (e *packed) readLayerFile(of chunk.Part, blocks uint64) (content []byte, re
 	}
 	for j := range index.Each(blocks) {
 		read := func() error { return file.ReadAt(blockOf(content, j), int64(of.Off())+int64(j)*chunk.BlockSize) }
-		if err := blockspace.Diagnose(read, e.probe); err == nil {
+		if err := blockspace.Diagnose(read, func() error { return probeDisk(s.fs) }); err == nil {
 			readable |= 1 << j
 		} else if !errors.Is(err, blockspace.ErrBadSector) {
 			return nil, 0, err
@@ -231,13 +230,13 @@ func (e *packed) readLayerFile(of chunk.Part, blocks uint64) (content []byte, re
 
 // adopt moves blocks of a part from a layer file to the write-back buffer, for all layers that
 // share the file. applying must be held.
-func (e *packed) adopt(owners []chunk.Part, content []byte, blocks uint64) error {
+func (s *Store) adopt(owners []chunk.Part, content []byte, blocks uint64) error {
 	var at [chunk.PartBlocks]index.Location
 	for _, of := range owners {
-		err := e.index.Relocate(of, func(entry *index.Entry) error {
+		err := s.index.Relocate(of, func(entry *index.Entry) error {
 			for j := range index.Each(unmoved(entry) & blocks) {
 				if at[j] == 0 {
-					at[j] = e.buffered(blockOf(content, j))
+					at[j] = s.buffered(blockOf(content, j))
 				}
 				entry.Locations[j] = at[j]
 			}

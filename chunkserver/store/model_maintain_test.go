@@ -8,52 +8,11 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
-	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
-
-// postponed accepts the errors after which a conversion is retried later.
-func (r *run) postponed(err error) error {
-	var damage *DamageError
-	if r.crowded && errors.Is(err, ErrNoSpace) || r.rotting && errors.As(err, &damage) {
-		return nil
-	}
-	if r.crowded && r.s.Err() == nil && !r.disk.Lost() && errors.Is(err, unix.ENOSPC) || r.lostRecord(err) {
-		return nil
-	}
-	return err
-}
-
-// convert converts the store to format 7, at times concurrently with other operations.
-func (r *run) convert() {
-	r.note("convert")
-	switch r.rng.IntN(8) {
-	case 0, 1:
-		r.aim("", 40)
-	case 2:
-		r.aim(vfstest.Commit, 4)
-	case 3: // step 3
-		r.aim([]string{"write slots", "sync slots", "remove"}[r.rng.IntN(3)], 4)
-	case 4: // not beside a flatten: format 6 copies unreadable blocks as corrupt ones, for a repair
-		r.failReads(files.Dir)
-		if r.tolerate(r.converting()); r.s.Format() < packedFormat {
-			r.disk.FailReads("", 0)
-		}
-		return
-	}
-	r.maybeBeside(r.converting)
-}
-
-func (r *run) converting() error {
-	err := r.during("conversion, import", func() error { return r.s.Convert(context.Background()) })
-	if r.phase.name == "conversion, import" && r.s.Format() >= packedFormat {
-		r.phase.name = "conversion, move"
-	}
-	return r.postponed(err)
-}
 
 func (r *run) maybeBeside(job func() error) {
 	if r.rng.IntN(2) == 0 {
@@ -64,7 +23,7 @@ func (r *run) maybeBeside(job func() error) {
 	r.burst()
 }
 
-// maintain runs the background work of format 7, with faults aimed at it.
+// maintain runs the background work, with faults aimed at it.
 func (r *run) maintain() {
 	switch r.rng.IntN(32) {
 	case 0, 1:
@@ -122,11 +81,10 @@ func (r *run) compact() {
 	}
 	moved := 0
 	r.maybeBeside(func() error {
-		e := r.s.packed.Load()
 		volumes, err := r.s.Volumes()
 		for _, volume := range volumes { // few of the model's parts become candidates
 			for i := range 2 * modelChunks {
-				n, failed := e.compactPart(chunk.Ref{Volume: volume, Index: uint32(i / 2)}, i%2)
+				n, failed := r.s.compactPart(chunk.Ref{Volume: volume, Index: uint32(i / 2)}, i%2)
 				moved, err = moved+n, errors.Join(err, failed)
 			}
 		}
@@ -142,14 +100,15 @@ func (r *run) compact() {
 }
 
 // miscounted compares the reference counts with the index.
-func miscounted(e *packed) (failure error) {
-	if err := e.lockCheckpoint(context.Background()); err != nil {
+func miscounted(s *Store) (failure error) {
+	if err := s.lockCheckpoint(context.Background()); err != nil {
 		return err
 	}
-	defer e.unlockCheckpoint()
-	e.applying.Lock()
-	defer e.applying.Unlock()
-	return errors.Join(e.audit(func(err error) { failure = errors.Join(failure, err) }), failure)
+	defer s.unlockCheckpoint()
+	s.applying.Lock()
+	defer s.applying.Unlock()
+	err := s.index.Audit(func(err error) { failure = errors.Join(failure, err) })
+	return errors.Join(err, failure)
 }
 
 // compareQueries compares the secondary indexes and the space counters with those of the twin.

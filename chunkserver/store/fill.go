@@ -3,8 +3,6 @@ package store
 import (
 	"errors"
 	"math/bits"
-	"sync"
-	"sync/atomic"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -17,7 +15,7 @@ import (
 
 // Reads take no lock. A block may be freed and reused between the lookup and the read, so a read is
 // repeated if the data space's epoch has changed meanwhile. A block may also be overwritten, so a
-// read that finds a wrong checksum is repeated with packed.stable held.
+// read that finds a wrong checksum is repeated with Store.stable held.
 
 // readWindow is the number of blocks that are located and read together.
 const readWindow = chunk.MaxOp / chunk.BlockSize
@@ -28,28 +26,28 @@ type blockMap [readWindow / 64]uint64
 func (m *blockMap) add(i int)      { m[i/64] |= 1 << (i % 64) }
 func (m *blockMap) has(i int) bool { return m[i/64]>>(i%64)&1 != 0 }
 
-func (e *packed) readAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) error {
+func (s *Store) readAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) error {
 	var window [readWindow]index.Block
 	stable := false
 	for first := int(off / chunk.BlockSize); len(p) > 0; {
 		blocks := window[:min(len(p)/chunk.BlockSize, readWindow-first%chunk.PartBlocks)]
-		epoch := e.data.Epoch()
-		if err := e.index.Locate(view, ref.Index, first, blocks, true); err != nil {
+		epoch := s.data.Epoch()
+		if err := s.index.Locate(view, ref.Index, first, blocks, true); err != nil {
 			return err
 		}
-		wrong, current := e.fill(p, ref.Index, first, blocks)
-		if !current || e.data.Epoch() != epoch {
+		wrong, current := s.fill(p, ref.Index, first, blocks)
+		if !current || s.data.Epoch() != epoch {
 			continue
 		}
 		if wrong != (blockMap{}) && !stable {
 			stable = true
-			e.stable.RLock()
-			defer e.stable.RUnlock()
+			s.stable.RLock()
+			defer s.stable.RUnlock()
 			continue
 		}
 		for i, b := range blocks {
 			if wrong.has(i) {
-				return e.damagedAt(chunk.LayerID{Ref: chunk.Ref{Volume: b.Volume, Index: ref.Index}, Seq: b.Seq}, first+i)
+				return s.damagedAt(chunk.LayerID{Ref: chunk.Ref{Volume: b.Volume, Index: ref.Index}, Seq: b.Seq}, first+i)
 			}
 		}
 		first, p = first+len(blocks), p[len(blocks)*chunk.BlockSize:]
@@ -59,24 +57,24 @@ func (e *packed) readAt(view *chunk.View, ref chunk.Ref, p []byte, off uint32) e
 
 // recall copies a block that is in the write-back buffer, and reports whether it did. current is
 // false if the block has got an address since it was located.
-func (e *packed) recall(p []byte, at index.Location) (found, current bool) {
+func (s *Store) recall(p []byte, at index.Location) (found, current bool) {
 	if at >= index.Buffered {
-		found = e.buffer.Read(p, uint64(at-index.Buffered))
+		found = s.buffer.Read(p, uint64(at-index.Buffered))
 		return found, found
 	}
 	a, stored := at.Addr()
-	return stored && e.buffer.ReadPlaced(p, a), true
+	return stored && s.buffer.ReadPlaced(p, a), true
 }
 
 // fill reads blocks of a chunk into p, and returns those that are unreadable or do not match their
 // checksums. If current is false, the caller must locate the blocks again.
-func (e *packed) fill(p []byte, chunkIndex uint32, first int, blocks []index.Block) (wrong blockMap, current bool) {
+func (s *Store) fill(p []byte, chunkIndex uint32, first int, blocks []index.Block) (wrong blockMap, current bool) {
 	var inMemory, inMain blockMap
 	for i, b := range blocks {
 		if b.Volume == 0 {
 			continue
 		}
-		found, current := e.recall(blockOf(p, i), b.Location)
+		found, current := s.recall(blockOf(p, i), b.Location)
 		if !current {
 			return wrong, false
 		}
@@ -85,8 +83,8 @@ func (e *packed) fill(p []byte, chunkIndex uint32, first int, blocks []index.Blo
 		}
 	}
 	if len(blocks) > maxAsyncBlocks {
-		inMain = e.readMainRuns(p, first, blocks, &inMemory)
-		e.readCachedRuns(p, blocks, &inMemory, &inMain)
+		inMain = s.readMainRuns(p, first, blocks, &inMemory)
+		s.readCachedRuns(p, blocks, &inMemory, &inMain)
 	}
 	intact := func(i int) bool { return chunk.Checksum(blockOf(p, i)) == blocks[i].Sum }
 	for i, n := 0, 0; i < len(blocks); i += n {
@@ -102,9 +100,9 @@ func (e *packed) fill(p []byte, chunkIndex uint32, first int, blocks []index.Blo
 			for i+n < len(blocks) && !inMemory.has(i+n) && !inMain.has(i+n) && follows(blocks[i+n-1], blocks[i+n]) {
 				n++
 			}
-			if e.readRun(p[i*chunk.BlockSize:][:n*chunk.BlockSize], chunkIndex, first+i, b) != nil {
+			if s.readRun(p[i*chunk.BlockSize:][:n*chunk.BlockSize], chunkIndex, first+i, b) != nil {
 				for k := i; k < i+n; k++ { // find the unreadable ones
-					if e.readRun(blockOf(p, k), chunkIndex, first+k, blocks[k]) != nil {
+					if s.readRun(blockOf(p, k), chunkIndex, first+k, blocks[k]) != nil {
 						wrong.add(k)
 					}
 				}
@@ -128,14 +126,14 @@ func follows(a, b index.Block) bool {
 var errNoLocation = errors.New("the block was corrupt when it was copied")
 
 // readRun reads consecutive blocks, of which the first is b.
-func (e *packed) readRun(p []byte, chunkIndex uint32, first int, b index.Block) error {
+func (s *Store) readRun(p []byte, chunkIndex uint32, first int, b index.Block) error {
 	if a, stored := b.Location.Addr(); stored {
-		return e.data.Read(p, a)
+		return s.data.Read(p, a)
 	}
 	if !b.Location.Unmoved() {
 		return errNoLocation
 	}
-	file, err := e.fs.Open(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: b.Volume, Index: chunkIndex}, Seq: b.Seq}))
+	file, err := s.fs.Open(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: b.Volume, Index: chunkIndex}, Seq: b.Seq}))
 	if err != nil {
 		return err
 	}
@@ -146,16 +144,16 @@ func (e *packed) readRun(p []byte, chunkIndex uint32, first int, b index.Block) 
 // readMainRuns reads the slot that holds most blocks of each part, including its gaps, and returns
 // the blocks that it got. It coalesces adjacent slots, and reads whole parts with O_DIRECT: large
 // reads are rarely repeated, and filling the page cache takes longer than the disk read.
-func (e *packed) readMainRuns(p []byte, first int, blocks []index.Block, inMemory *blockMap) (got blockMap) {
+func (s *Store) readMainRuns(p []byte, first int, blocks []index.Block, inMemory *blockMap) (got blockMap) {
 	var (
 		from, until int // the pending read, as positions in blocks
 		at          blockspace.Addr
 		pending     blockMap
 	)
 	read := func() {
-		into, read := p[from*chunk.BlockSize:until*chunk.BlockSize], e.data.Read
+		into, read := p[from*chunk.BlockSize:until*chunk.BlockSize], s.data.Read
 		if len(into) >= chunk.PartSize && vfs.IsWhole(into) {
-			read = e.data.ReadDirect
+			read = s.data.ReadDirect
 		}
 		if len(into) > 0 && read(into, at) == nil {
 			for w := range got {
@@ -203,7 +201,7 @@ func (e *packed) readMainRuns(p []byte, first int, blocks []index.Block, inMemor
 
 // readCachedRuns adds to got the other stored blocks that are in the page cache. It starts reading
 // the rest, so that the disk works on all of them at once.
-func (e *packed) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *blockMap) {
+func (s *Store) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *blockMap) {
 	for i, n := 0, 0; i < len(blocks); i += n {
 		a, stored := blocks[i].Location.Addr()
 		n = 1
@@ -216,8 +214,8 @@ func (e *packed) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *b
 		if n == len(blocks) {
 			return
 		}
-		if !e.data.ReadCached(p[i*chunk.BlockSize:][:n*chunk.BlockSize], a) {
-			e.data.Prefetch(a, n)
+		if !s.data.ReadCached(p[i*chunk.BlockSize:][:n*chunk.BlockSize], a) {
+			s.data.Prefetch(a, n)
 			continue
 		}
 		for k := i; k < i+n; k++ {
@@ -227,27 +225,23 @@ func (e *packed) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *b
 }
 
 // entry returns a part of a layer, or a LostError.
-func (e *packed) entry(of chunk.Part) (index.Entry, error) {
-	entry, err := e.index.Entry(of)
+func (s *Store) entry(of chunk.Part) (index.Entry, error) {
+	entry, err := s.index.Entry(of)
 	if err == nil && entry.Lost {
 		err = &LostError{Ref: of.Ref, Parts: 1 << of.Part}
 	}
 	return entry, err
 }
 
-func (e *packed) readPart(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
-	return e.readFrom(of, e.entry)
-}
-
 // readRemains is readPart for a lost record. It returns the blocks that were written since the loss,
 // and all others as wrong, with unknownSum.
-func (e *packed) readRemains(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
-	if err := e.salvage(of.Ref); err != nil {
+func (s *Store) readRemains(of chunk.Part) (p layer.Part, content []byte, wrong uint64, err error) {
+	if err := s.salvage(of.Ref); err != nil {
 		return p, nil, 0, err
 	}
 	lost := false
-	p, content, wrong, err = e.readFrom(of, func(of chunk.Part) (index.Entry, error) {
-		entry, err := e.index.Entry(of)
+	p, content, wrong, err = s.readFrom(of, func(of chunk.Part) (index.Entry, error) {
+		entry, err := s.index.Entry(of)
 		lost = entry.Lost
 		return entry, err
 	})
@@ -263,9 +257,9 @@ func (e *packed) readRemains(of chunk.Part) (p layer.Part, content []byte, wrong
 }
 
 // readFrom reads the entry that lookup returns.
-func (e *packed) readFrom(of chunk.Part, lookup func(chunk.Part) (index.Entry, error)) (p layer.Part, content []byte, wrong uint64, err error) {
+func (s *Store) readFrom(of chunk.Part, lookup func(chunk.Part) (index.Entry, error)) (p layer.Part, content []byte, wrong uint64, err error) {
 	for stable := false; ; {
-		epoch := e.data.Epoch()
+		epoch := s.data.Epoch()
 		entry, err := lookup(of)
 		p = describe(&entry)
 		if err != nil || p.Data == 0 {
@@ -274,21 +268,21 @@ func (e *packed) readFrom(of chunk.Part, lookup func(chunk.Part) (index.Entry, e
 		if content == nil {
 			content = buffer.Take(chunk.PartSize)
 		}
-		switch wrong, current := e.readEntry(of, &entry, allBlocks, content); {
-		case !current || e.data.Epoch() != epoch:
+		switch wrong, current := s.readEntry(of, &entry, allBlocks, content); {
+		case !current || s.data.Epoch() != epoch:
 		case wrong == 0 || stable:
 			return p, content, wrong, nil
 		default:
 			stable = true
-			e.stable.RLock()
-			defer e.stable.RUnlock()
+			s.stable.RLock()
+			defer s.stable.RUnlock()
 		}
 	}
 }
 
 // readEntry reads some blocks of an entry into content, the buffer for its part, like fill. The
 // other blocks are undefined afterward.
-func (e *packed) readEntry(of chunk.Part, entry *index.Entry, some uint64, content []byte) (wrong uint64, current bool) {
+func (s *Store) readEntry(of chunk.Part, entry *index.Entry, some uint64, content []byte) (wrong uint64, current bool) {
 	var blocks [chunk.PartBlocks]index.Block
 	some &= entry.Data
 	for j := range index.Each(some) {
@@ -298,87 +292,6 @@ func (e *packed) readEntry(of chunk.Part, entry *index.Entry, some uint64, conte
 	if 2*bits.OnesCount64(some) > chunk.PartBlocks {
 		low, high = 0, chunk.PartBlocks
 	}
-	bad, current := e.fill(content[low*chunk.BlockSize:], of.Ref.Index, int(of.Part)*chunk.PartBlocks+low, blocks[low:max(low, high)])
+	bad, current := s.fill(content[low*chunk.BlockSize:], of.Ref.Index, int(of.Part)*chunk.PartBlocks+low, blocks[low:max(low, high)])
 	return bad[0] << low, current
-}
-
-func (e *packed) dataIn(view *chunk.View, ref chunk.Ref, off, n uint32) (chunk.BlockSet, error) {
-	var parts uint64
-	for i := range index.PartsOf(off, n) {
-		parts |= 1 << i
-	}
-	return e.index.Diff(view, nil, ref.Index, parts)
-}
-
-// A packedRead is the pooled state of one startRead.
-type packedRead struct {
-	engine *packed
-	epoch  uint64
-	p      []byte
-	blocks [maxAsyncBlocks]index.Block
-	done   func(filled bool)
-
-	users  atomic.Int32 // startRead itself, plus the disk reads in flight
-	failed atomic.Bool
-	ended  func(filled bool) // end, bound once to avoid allocations
-}
-
-var packedReads sync.Pool
-
-func (e *packed) startRead(ring *vfs.Ring, view *chunk.View, ref chunk.Ref, p []byte, first int, done func(filled bool)) {
-	r, _ := packedReads.Get().(*packedRead)
-	if r == nil {
-		r = new(packedRead)
-		r.ended = r.end
-	}
-	r.engine, r.epoch, r.p, r.done = e, e.data.Epoch(), p, done
-	r.users.Store(1)
-	blocks := r.blocks[:len(p)/chunk.BlockSize]
-	r.end(e.index.Locate(view, ref.Index, first, blocks, false) == nil && r.start(ring, blocks))
-}
-
-// start starts the disk reads. It reports false if the caller must fall back to ReadAt.
-func (r *packedRead) start(ring *vfs.Ring, blocks []index.Block) bool {
-	var filled [maxAsyncBlocks]bool
-	for i, b := range blocks {
-		filled[i] = b.Volume == 0
-		if filled[i] {
-			clear(blockOf(r.p, i))
-			continue
-		}
-		filled[i], _ = r.engine.recall(blockOf(r.p, i), b.Location)
-		if _, stored := b.Location.Addr(); !filled[i] && !stored {
-			return false
-		}
-	}
-	for i, n := 0, 0; i < len(blocks); i += n {
-		n = 1
-		if filled[i] {
-			continue
-		}
-		for i+n < len(blocks) && !filled[i+n] && follows(blocks[i+n-1], blocks[i+n]) {
-			n++
-		}
-		r.users.Add(1)
-		r.engine.data.Start(ring, r.p[i*chunk.BlockSize:][:n*chunk.BlockSize], blockspace.Addr(blocks[i].Location), r.ended)
-	}
-	return true
-}
-
-// end drops a reference. The last one verifies the blocks, recycles r and calls done.
-func (r *packedRead) end(filled bool) {
-	if !filled {
-		r.failed.Store(true)
-	}
-	if r.users.Add(-1) > 0 {
-		return
-	}
-	ok := !r.failed.Swap(false) && r.engine.data.Epoch() == r.epoch
-	for i, b := range r.blocks[:len(r.p)/chunk.BlockSize] {
-		ok = ok && (b.Volume == 0 || chunk.Checksum(blockOf(r.p, i)) == b.Sum)
-	}
-	done := r.done
-	r.engine, r.p, r.done = nil, nil, nil
-	packedReads.Put(r)
-	done(ok)
 }

@@ -9,38 +9,45 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
 )
 
-// Scattered returns the purges since the previous call that left a chunk with more layers than its
-// views need. The copyset's primary can merge layers by moving blocks, and then purge the chunk
-// again. Format 7 has no file per layer, and never needs that.
-func (s *Store) Scattered() []chunk.Entry {
-	e := s.use()
-	defer e.release()
-	if old, ok := e.(*legacy); ok {
-		return old.layers.Scattered()
-	}
-	return nil
-}
+// The names in this file served the formats before 7.
 
-// Moves plans the moves that reduce the layers of a purged chunk. The plan is valid only while no
-// other operation changes the layers below purge.UpTo.
-func (s *Store) Moves(purge *chunk.Op) ([]layer.Move, error) {
-	e := s.use()
-	defer e.release()
-	old, ok := e.(*legacy)
-	if !ok {
-		return nil, nil
-	}
-	return old.layers.Moves(purge, func(id chunk.LayerID) bool {
-		shared, err := old.files.Shared(id) // writing to a shared file copies all of it
-		return shared || err != nil
-	})
-}
+// Advance does nothing.
+//
+// Deprecated: [Open] converts the directory.
+func (s *Store) Advance(version int) error { return nil }
+
+// Advanced returns true.
+//
+// Deprecated: Every open store has format 7.
+func (s *Store) Advanced() bool { return true }
+
+// Sharing returns true.
+//
+// Deprecated: Every open store accepts copies with shares.
+func (s *Store) Sharing() bool { return true }
+
+// Move is one step of a layer merge.
+//
+// Deprecated: Format 7 needs no merges.
+type Move = layer.Move
+
+// Scattered returns nil.
+//
+// Deprecated: Format 7 needs no merges.
+func (s *Store) Scattered() []chunk.Entry { return nil }
+
+// Moves returns no moves.
+//
+// Deprecated: Format 7 needs no merges.
+func (s *Store) Moves(purge *chunk.Op) ([]layer.Move, error) { return nil, nil }
 
 // Moved returns the operations that execute a move: they write the older layer's blocks to the
 // younger layer. It returns a [DamageError] if a block is corrupt.
 //
 // No lock is held between Moves and Moved. If a purge, trim, resync or drop has removed any of
 // the blocks in the meantime, Moved returns [ErrNotReady] and the caller must plan again.
+//
+// Deprecated: Format 7 needs no merges.
 func (s *Store) Moved(ref chunk.Ref, m layer.Move) (ops []chunk.Op, err error) {
 	from := chunk.LayerID{Ref: ref, Seq: m.From}
 	var (

@@ -1,0 +1,71 @@
+package store
+
+import (
+	"errors"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+)
+
+const indexFile = "index"
+
+// indexed holds the open files of a directory, except for its journal.
+type indexed struct {
+	meta        *meta
+	data, pages *blockspace.Space
+	index       *index.Table
+}
+
+// An openMode specifies how openIndexed treats the files.
+type openMode int
+
+const (
+	useFiles     openMode = iota
+	inspectFiles          // read-only
+	createFiles           // with an empty database, and with the other files created unless they exist
+)
+
+// openIndexed opens the files of a store, whose database has the given name.
+func openIndexed(dir vfs.FS, database string, store uuid.UUID, mode openMode, opts Options) (_ *indexed, err error) {
+	if mode != createFiles {
+		if err := requireFile(dir, database); err != nil {
+			return nil, err
+		}
+	}
+	x := new(indexed)
+	x.meta, err = openMeta(dir, database, store, mode == inspectFiles)
+	if errors.Is(err, ErrDamaged) && mode == useFiles {
+		return nil, needsRebuild(err)
+	} else if err != nil {
+		return nil, err
+	}
+	if mode == useFiles {
+		x.meta.db.Corrupt = needsRebuild
+	}
+	if x.pages, err = blockspace.Open(dir, indexFile, x.meta.db, mode == createFiles, opts.Log); err != nil {
+		return nil, errors.Join(err, x.meta.close())
+	}
+	if x.data, err = blockspace.Open(dir, files.SlotFile, x.meta.db, mode == createFiles, opts.Log); err != nil {
+		return nil, errors.Join(err, x.pages.Close(), x.meta.close())
+	}
+	probe := func() error { return probeDisk(dir) }
+	x.index = index.New(x.meta.db, x.data, x.pages, probe, opts.CacheBytes/2) // the garbage collector needs the rest
+	return x, nil
+}
+
+func (x *indexed) close() error { return errors.Join(x.data.Close(), x.pages.Close(), x.meta.close()) }
+
+// probeDisk reads from the disk, to show whether it is reachable.
+func probeDisk(dir vfs.FS) error {
+	file, err := dir.Open(formatFile)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	file.Uncache(0, 0) // the whole file
+	return file.ReadAt(make([]byte, formatLen), 0)
+}

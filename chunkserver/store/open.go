@@ -1,0 +1,261 @@
+package store
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
+	"github.com/localsnap/localsnap/chunkserver/store/journal"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+)
+
+const lockFile = "lock"
+
+// Open opens the store in dir and replays its journal. It creates a store if dir is missing or
+// empty, and converts one of an older format, which cannot be undone. It rejects a directory that is
+// in use, is not a store, or has a newer format. If the journal is corrupt before its end, the error is
+// [ErrDamaged] and names the file and offset.
+func Open(dir string, opts Options) (*Store, error) {
+	if opts.FS == nil {
+		if err := makeDir(dir); err != nil {
+			return nil, fmt.Errorf("open store: %w", err)
+		}
+	}
+	opts = opts.withDefaults(dir)
+	unlock, err := opts.FS.Lock(lockFile)
+	if err != nil {
+		return nil, fmt.Errorf("open store: %w", err)
+	}
+	s, err := open(opts)
+	if errors.Is(err, ErrDamaged) {
+		err = fmt.Errorf("%w; keep this directory for analysis and restart with an empty one, which the cluster refills from other replicas", err)
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open store %s: %w", dir, err), unlock())
+	}
+	s.unlock = unlock
+	return s, nil
+}
+
+// makeDir creates dir and its parents, and syncs each new entry.
+func makeDir(dir string) error {
+	if _, err := os.Stat(dir); err == nil {
+		return nil
+	}
+	parent := filepath.Dir(dir)
+	if parent != dir {
+		if err := makeDir(parent); err != nil {
+			return err
+		}
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	return vfs.Dir(parent).SyncDir(".")
+}
+
+func open(opts Options) (*Store, error) {
+	waits := patience(opts)
+	reserve, err := vfs.Patiently(waits, func() (*vfs.Reserve, error) { return vfs.HoldReserve(opts.FS) })
+	if err != nil {
+		return nil, err
+	}
+	fs := &vfs.Patient{FS: reserve, Patience: waits}
+	f, found, err := readFormat(fs)
+	switch {
+	case err != nil:
+	case !found:
+		f, err = create(fs, opts)
+	case f.version < Newest:
+		f, err = convert(fs, reserve, f, opts)
+	}
+	if err != nil {
+		return nil, err
+	}
+	s, err := openFiles(opts, fs, reserve, f)
+	if !errors.Is(err, ErrReopen) {
+		return s, err
+	}
+	opts.Log.Error("cannot use the database", "err", err)
+	if err := requestRebuild(fs); err != nil {
+		return nil, err
+	}
+	return openFiles(opts, fs, reserve, f)
+}
+
+// patience returns how a store waits for a file descriptor. It has none that it could close.
+func patience(opts Options) vfs.Patience { return vfs.Patience{Log: opts.Log, Shed: func() {}} }
+
+// create initializes a store. It begins with the temporary format file and ends with the final one, so
+// the next Open recognizes an interrupted creation, and starts over.
+func create(fs vfs.FS, opts Options) (f format, err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("create: %w", err)
+		}
+	}()
+	length, err := journal.SegmentLength(opts.SegmentBytes)
+	if err != nil {
+		return f, err
+	}
+	f = format{version: Newest, store: uuid.New(), segments: length}
+	if err := touch(fs, formatFile+tmpSuffix); err != nil {
+		return f, err
+	}
+	if err := removeAll(fs, metaFile, files.Dir, indexDBFile); err != nil {
+		return f, err
+	}
+	begin, err := journal.Create(fs, f.store, f.segments)
+	if err != nil {
+		return f, err
+	}
+	x, err := openIndexed(fs, indexDBFile, f.store, createFiles, opts)
+	if err != nil {
+		return f, err
+	}
+	err = x.saveFirst(&capture{first: begin.Segment, applied: begin, end: &journal.End{Position: begin}})
+	if err := errors.Join(err, x.close(), fs.SyncDir(".")); err != nil {
+		return f, err
+	}
+	return f, f.write(fs)
+}
+
+// touch durably creates an empty file in the top directory.
+func touch(dir vfs.FS, name string) error {
+	file, err := dir.Create(name)
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Close(), dir.SyncDir("."))
+}
+
+// openFiles opens and starts the store in a directory of the newest format.
+func openFiles(opts Options, fs vfs.FS, reserve *vfs.Reserve, f format) (*Store, error) {
+	if err := rebuildIfRequested(fs, reserve, f, opts); err != nil {
+		return nil, err
+	}
+	s, err := newStore(opts, reserve, f, useFiles)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.start(); err != nil {
+		return nil, errors.Join(err, s.journal.Close(), s.closeFiles())
+	}
+	return s, nil
+}
+
+// newStore opens the files of a directory.
+func newStore(opts Options, reserve *vfs.Reserve, f format, mode openMode) (s *Store, err error) {
+	s = &Store{
+		opts: opts, reserve: reserve, log: opts.Log, format: f,
+		fs: &vfs.Patient{FS: reserve, Patience: patience(opts)},
+		scrubber: scrubber{
+			rate: cmp.Or(opts.ScrubBytes, defaultScrubBytes), adapts: opts.ScrubBytes == 0,
+			period: opts.ScrubPeriod, hurry: opts.Hurry, damaged: opts.Damaged, alarm: make(chan struct{}, 1),
+		},
+		batch:         int(min(maxBatchBytes, opts.CacheBytes/16) / chunk.BlockSize),
+		histories:     newHistories(),
+		prefetches:    make(chan prefetch, maxPrefetches),
+		conversion:    conversion{requests: make(chan chan error), complete: make(chan struct{})},
+		checkpointing: make(chan struct{}, 1),
+		due:           make(chan struct{}, 1),
+		failed:        make(chan struct{}),
+		stop:          make(chan struct{}),
+	}
+	if mode == inspectFiles {
+		s.batch = math.MaxInt
+	}
+	if s.indexed, err = openIndexed(s.fs, indexDBFile, f.store, mode, opts); err != nil {
+		return nil, err
+	}
+	s.index.Corrupt = func(ref chunk.Ref) { s.record(corruptPage(ref)) }
+	s.buffer = writeback.New(s.data.Files)
+	s.journal = journal.New(s.fs, f.store, journal.Options{
+		SegmentBytes: f.segments,
+		QueueBytes:   opts.QueueBytes,
+		Spared:       2 + int(max(0, opts.CheckpointBytes)/f.segments),      // the segments that one checkpoint frees, and the next
+		Ahead:        &vfs.Patient{FS: reserve.FS, Patience: s.fs.Patience}, // preallocation must not use up the reserve
+	})
+	return s, nil
+}
+
+// start recovers the store and starts its goroutines.
+func (s *Store) start() error {
+	if err := s.meta.sync(s.fs); err != nil {
+		return err
+	}
+	saved, err := s.meta.load()
+	if err != nil {
+		return err
+	}
+	if err := s.saving(s.meta.updateMirror); err != nil {
+		return err
+	}
+	s.scrubber.state = saved.scrub
+	s.scrubber.damage.restore(saved.damage)
+	if err := s.recover(saved); err != nil {
+		return err
+	}
+	if s.scrubber.damage.suspect {
+		s.scrubber.state.Next = chunk.Ref{} // restart the pass
+	}
+	if err := s.resumeConversion(); err != nil {
+		return err
+	}
+	s.fillReserve()
+	s.meta.db.Corrupt = func(err error) error { return s.failOn(needsRebuild(err)) }
+	s.pipeline.Go(s.process)
+	s.helpers.Go(s.runCheckpoints)
+	s.helpers.Go(s.runSalvage)
+	for range prefetchers {
+		s.helpers.Go(s.runPrefetches)
+	}
+	if s.Conversion().Active {
+		s.helpers.Go(s.runConversion)
+	}
+	if s.opts.CheckpointBytes >= 0 {
+		s.helpers.Go(s.runCompaction)
+	}
+	if s.scrubber.rate > 0 {
+		s.helpers.Go(s.runScrub)
+	}
+	return nil
+}
+
+var errClosed = errors.New("store is closed")
+
+// Close drains the accepted records, takes a checkpoint so that the next Open has nothing to
+// replay, and unlocks the directory. No reads may be in progress.
+func (s *Store) Close() error {
+	s.closeOnce.Do(func() { s.closeErr = s.close() })
+	return s.closeErr
+}
+
+func (s *Store) close() error {
+	s.journal.Refuse(stopped(errClosed))
+	s.pipeline.Wait()
+	close(s.stop)
+	s.helpers.Wait()
+	var err error
+	if s.failure() == nil {
+		err = s.checkpoint(true)
+	}
+	if errors.Is(s.failure(), ErrReopen) {
+		err = errors.Join(err, requestRebuild(s.fs))
+	}
+	s.cause.CompareAndSwap(nil, &errClosed)
+	return errors.Join(err, s.journal.Close(), s.closeFiles(), s.unlock())
+}
+
+func (s *Store) closeFiles() error {
+	_ = s.buffer.Wait() // the journal has the data of a failed write-back
+	return s.indexed.close()
+}
