@@ -353,7 +353,7 @@ const idlePeriod = 5 * time.Second
 
 func (c *disksCmd) Run(ctx context.Context, a *access) error {
 	m := c.machine(a)
-	tellManager(ctx, m.Log)
+	notifyReady(ctx, m.Log)
 	if c.WhileAttached {
 		return whileAttached(ctx, m.Disks, m.Watch)
 	}

@@ -76,7 +76,7 @@ func (c *chunkserverSettings) chunkserver(stores int) *role.Chunkserver {
 	cache := cmp.Or(int64(c.CacheSize), memory.DefaultCache(stores))
 	return &role.Chunkserver{
 		Host: c.Host, Zone: c.Zone, Class: c.Class, Version: version,
-		Store: store.Options{Stores: stores, CacheBytes: cache, ScrubBytes: int64(c.ScrubRate), ScrubPeriod: c.ScrubPeriod},
+		Store: store.Options{CacheBytes: cache, ScrubBytes: int64(c.ScrubRate), ScrubPeriod: c.ScrubPeriod, Progress: startProgress()},
 	}
 }
 
@@ -104,7 +104,7 @@ func (c *chunkserverServe) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer guardMemory(ctx, s.Log)()
-	s.Ready = func() { tellManager(ctx, s.Log) }
+	s.Ready = func() { notifyReady(ctx, s.Log) }
 	return choose(s.Run(ctx), c.Metrics, "--metrics", "--listen")
 }
 

@@ -44,7 +44,7 @@ func (c *dockerCmd) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	log := newLog(a.err, slog.LevelInfo)
-	tellManager(ctx, log)
+	notifyReady(ctx, log)
 	plugin := docker.Plugin{API: a.api, User: a.User, Dir: c.Directory, Disks: c.machine(a), Fuse: c.Fuse, State: c.Data, Log: log}
 	return plugin.Serve(ctx, engine)
 }

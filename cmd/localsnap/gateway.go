@@ -78,6 +78,6 @@ func (c *gatewayCmd) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer guardMemory(ctx, g.Log)()
-	g.Ready = func() { tellManager(ctx, g.Log) }
+	g.Ready = func() { notifyReady(ctx, g.Log) }
 	return choose(g.Run(ctx), c.Metrics, "--metrics", "--nbd-port")
 }

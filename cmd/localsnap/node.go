@@ -152,7 +152,7 @@ func (c *nodeServe) Validate() error {
 
 func (c *nodeServe) Run(ctx context.Context) error {
 	return c.run(ctx, func(n *role.Node) error {
-		n.Ready = func() { tellManager(ctx, n.Log) }
+		n.Ready = func() { notifyReady(ctx, n.Log) }
 		return n.Run(ctx)
 	})
 }

@@ -91,6 +91,6 @@ func (c *serverCmd) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer guardMemory(ctx, s.Log)()
-	s.Ready = func() { tellManager(ctx, s.Log) }
+	s.Ready = func() { notifyReady(ctx, s.Log) }
 	return choose(s.Run(ctx), address.HostPort{}, "", "--server")
 }

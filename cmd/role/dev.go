@@ -37,7 +37,7 @@ type Dev struct {
 	APIPort int    // port of the first server; the next 32 ports are used too
 	NBDPort int
 	Socket  string        // Unix socket for NBD; default nbd.sock in Dir
-	Store   store.Options // options of the chunkservers; Stores is overwritten
+	Store   store.Options // options of the chunkservers
 
 	Identity *identity.Identity // shared by all roles; nil disables TLS
 	Version  string             // program version
@@ -107,8 +107,20 @@ func (d *Dev) open(ctx context.Context) (err error) {
 	}
 	members := d.Members()
 	var addresses []address.Server
-	for i, m := range members {
+	for _, m := range members {
 		addresses = append(addresses, m.At)
+	}
+	var chunkservers []*Chunkserver
+	for i := range devChunkservers {
+		chunkservers = append(chunkservers, &Chunkserver{
+			Dir: filepath.Join(d.Dir, fmt.Sprint("chunkserver", i+1)), Listen: address.Loopback(d.APIPort + chunkserverOffset + i),
+			Servers: addresses, Store: d.Store, Identity: d.Identity, Version: d.Version, Log: d.Log,
+		})
+	}
+	if err := checkConversions(ctx, chunkservers); err != nil {
+		return err
+	}
+	for i, m := range members {
 		s := &Server{
 			ID: m.ID, Members: members, Dir: filepath.Join(d.Dir, fmt.Sprint("server", i+1)),
 			Identity: d.Identity, Version: d.Version, Log: d.Log, locate: d.locate,
@@ -122,13 +134,8 @@ func (d *Dev) open(ctx context.Context) (err error) {
 		}
 		d.servers = append(d.servers, s)
 	}
-	d.Store.Stores = devChunkservers
 	near := make(map[string]*wire.Server)
-	for i := range devChunkservers {
-		c := &Chunkserver{
-			Dir: filepath.Join(d.Dir, fmt.Sprint("chunkserver", i+1)), Listen: address.Loopback(d.APIPort + chunkserverOffset + i),
-			Servers: addresses, Store: d.Store, Identity: d.Identity, Version: d.Version, Log: d.Log,
-		}
+	for _, c := range chunkservers {
 		if err := c.open(); err != nil {
 			return err
 		}

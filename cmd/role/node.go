@@ -32,7 +32,8 @@ const joinGrace = 2 * time.Second
 // in a process of its own, and the gateway reads from the node's chunkservers by a direct call.
 //
 // A server or chunkserver that fails is restarted, and does not affect the other roles. Run fails
-// only if the gateway or a node's only role fails, or if a port is in use at the start.
+// only if the gateway or a node's only role fails, or if at the start a port is in use or a drive is too
+// full for the conversion of an older format.
 type Node struct {
 	// The roles are optional templates, which Run copies. It sets their Identity, Log and Ready, and
 	// the addresses of the metadata servers.
@@ -113,6 +114,9 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, dir.Release()) }()
+	if err := checkConversions(ctx, n.Chunkservers); err != nil {
+		return err
+	}
 	admin, err := openAdmin(n.Dir, n.log)
 	if err != nil {
 		return err
@@ -197,7 +201,7 @@ func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, ready, joined 
 	defer waiting.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	c.Identity, c.Log, c.Servers, c.Store.Stores = n.Identity, n.Log, n.servers(), len(n.Chunkservers)
+	c.Identity, c.Log, c.Servers = n.Identity, n.Log, n.servers()
 	c.Ready = func() {
 		n.local.Store(c.Listen.String(), c.server)
 		ready()
