@@ -183,7 +183,7 @@ func checkComparisons(e *Evidence, found *findings) {
 			found.add(Problem, fmt.Sprintf("%d chunks on %s differ from another replica", c.Search.Differing, name(c)),
 				"Both replicas match their own checksums, so one has missed or altered a write. Reads may return either version.",
 				handAt(c, "find the chunkserver that differs from both others: journalctl -u 'localsnap-*' -g 'replicas differ'"),
-				hand("test the memory of its machine, and replace it: localsnap chunkserver drain ID"))
+				hand("test the memory of its machine, and drain that chunkserver"))
 		}
 	}
 }
