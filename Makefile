@@ -137,24 +137,8 @@ fuzz: ## run every fuzz target for FUZZTIME
 # The releases from which the upgrade tests start: versions 0.1.0 and 0.2.0.
 PREVIOUS ?= e9f4634 27a315d bdad5f0
 
-chaos: ## run the long random tests: simulators, mutants, the store's model, process and network faults, upgrades, a one-hour soak
-	$(GO) test -timeout 60m ./chunkserver/replica ./chunkserver/resync -seeds 1000000
-	$(GO) test -timeout 60m ./cluster/lease -seeds 100000
-	GOGC=800 $(GO) test -timeout 0 ./cluster/fleet -schedules 1000000
-	$(GO) test -timeout 60m ./cluster/fleet -branches -schedules 20000
-	$(GO) test -v -timeout 60m ./chunkserver/replica ./chunkserver/resync ./cluster/fleet -mutants # -v prints the seeds
-	$(GO) test -v -timeout 0 ./chunkserver/store -run TestRandomHistories -histories 25000 -length 50 # over a million steps in format 7; -v prints the faults
-	$(GO) test -timeout 60m ./chunkserver/store -skip TestRandomHistories -kills 50 -pairs 2000 -flips 5000 -stride 1 -start-mib 1024
-	$(GO) test -timeout 60m ./cmd/role -stories 100 -story-steps 300 -depositions 100
-	$(GO) test -timeout 60m ./cluster -churns 200
-	$(GO) test -timeout 60m ./fsm ./chunkserver/backup -rapid.checks 2000
-	CGO_ENABLED=1 $(GO) test -race -timeout 60m ./chunkserver/volume ./chunkserver/nbd -rapid.checks 5000
-	CGO_ENABLED=1 $(GO) test -race -timeout 60m ./api ./chunkserver ./cluster/coordinator ./cmd/role
-	$(GO) test -timeout 60m ./integration -leader-kills 50
-	$(GO) test -v -timeout 60m ./integration -machines
-	for release in $(PREVIOUS); do $(GO) test -timeout 60m ./integration ./integration/nemesis -previous $$release || exit; done
-	$(GO) test -v -timeout 60m ./integration/nemesis -run 'TestScale|TestSlowDisk' -scale # -v prints the figures
-	$(GO) test -v -timeout 3h ./integration/nemesis -long -soak 1h # -v prints the stalls
+chaos: ## run the long random tests in two hours, or in BUDGET=15m; TARGETS='soak mutants' selects some
+	@$(GO) run ./integration/internal/chaos -previous '$(PREVIOUS)' $(if $(BUDGET),-budget $(BUDGET)) $(TARGETS)
 
 bench: bench-scale ## run bench-scale and the packages' benchmarks, and print their ratios to plain files in one table
 	$(GO) run ./integration/figures -timeout 30m ./...

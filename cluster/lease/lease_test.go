@@ -17,7 +17,10 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-var seeds = flag.Uint64("seeds", 50, "how many seeds TestRandomFailures tries")
+var (
+	firstSeed = flag.Uint64("seed", 0, "the first seed of TestRandomFailures")
+	seeds     = flag.Uint64("seeds", 50, "how many seeds TestRandomFailures tries")
+)
 
 // leader is what package coordinator does around a Lessor: it executes tasks instantly.
 type leader struct {
@@ -410,7 +413,7 @@ func TestWaitingCopysetsHoldUpTheirVolumes(t *testing.T) {
 func TestRandomFailures(t *testing.T) {
 	t.Parallel()
 	l := newLeader(t)
-	for seed := range *seeds {
+	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		l.random(rand.New(rand.NewPCG(seed, 0)))
 		if t.Failed() {
 			t.Fatalf("seed %d: %v", seed, l.order)

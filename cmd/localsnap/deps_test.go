@@ -111,6 +111,7 @@ var imports = map[string][]string{
 	"integration/bench":           {"api/client", "integration", "internal/launch"},
 	"integration/demo":            {"integration"},
 	"integration/figures":         {},
+	"integration/internal/chaos":  {},
 	"integration/internal/mounts": {},
 	// Plays the leader and the gateway for real chunkservers.
 	"integration/internal/scale": {"api/bytesize", "chunkserver", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/wire"},

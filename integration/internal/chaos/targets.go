@@ -1,0 +1,130 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+// A target is a group of tests with one budget, one log and one row in the table.
+type target struct {
+	name   string
+	share  time.Duration // its part of the default budget
+	least  time.Duration // the smallest budget that it needs on two cores
+	repeat bool          // run rounds with new seeds while the budget allows another
+	// steps returns the commands of one round. The round may use the seeds from seed to seed+seedsPerRound.
+	steps func(seed uint64, budget time.Duration) []step
+}
+
+const seedsPerRound = 1_000_000
+
+// targets returns all targets. With three releases their shares add up to two hours. Those with a
+// fixed amount of work come first, so that the others can use the time that they leave.
+func targets(releases []string) []target {
+	const store, nemesis = "chunkserver/store", "integration/nemesis"
+	all := []target{
+		fixed("branches", 5, goTest("cluster/fleet", "TestBranches", "-branches -schedules 20000")),
+		fixed("store-recovery", 6, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
+		fixed("extremes", 6, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
+		fixed("machines", 6, goTest("integration", "TestDisaster TestSeparateRoles", "-machines")),
+	}
+	for _, release := range releases {
+		all = append(all, fixed("upgrade-"+release, 5,
+			goTest("integration", "TestUpgrade", "-previous %s", release),
+			goTest(nemesis, "TestRollingUpgrade TestConversion", "-previous %s", release)))
+	}
+	return append(all,
+		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
+		fixed("races", 9, raceTest("api", "", ""), raceTest("chunkserver", "", ""),
+			raceTest("cluster/coordinator", "", ""), raceTest("cmd/role", "", "")),
+		fixed("mutants", 11, goTest("chunkserver/replica", "TestMutants", "-mutants"),
+			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants", "-mutants")),
+		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^TestSoak$")),
+
+		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
+			return []step{goTest("chunkserver/replica", "TestSim", "-seed %d -seeds 10000", seed)}
+		}),
+		repeated("resync", 1, 15*time.Second, func(seed uint64) []step {
+			return []step{goTest("chunkserver/resync", "TestAttempt TestOutReplicaShedsFreedBlocks", "-seed %d -seeds 2000", seed)}
+		}),
+		repeated("lease", 1, 15*time.Second, func(seed uint64) []step {
+			return []step{goTest("cluster/lease", "TestRandomFailures", "-seed %d -seeds 1000", seed)}
+		}),
+		// From 20,000 schedules on, TestCluster also checks that each kind of event has occurred.
+		repeated("fleet", 5, 100*time.Second, func(seed uint64) []step {
+			s := goTest("cluster/fleet", "TestCluster TestSeedTellsAll", "-schedule %d -schedules 20000", seed)
+			s.env = []string{"GOGC=800"}
+			return []step{s}
+		}),
+		// From 25,000 steps on, TestRandomHistories also checks that each kind of fault has struck.
+		repeated("store-model", 5, 100*time.Second, func(seed uint64) []step {
+			return []step{goTest(store, "TestRandomHistories", "-seed %d -histories 500 -length 50", seed)}
+		}),
+		repeated("store-faults", 3, time.Minute, func(seed uint64) []step {
+			return []step{goTest(store, "TestKilledProcess TestMembersAreBroughtTogether TestFlippedBit", "-seed %d -kills 5 -pairs 100 -flips 250", seed)}
+		}),
+		repeated("stories", 3, time.Minute, func(seed uint64) []step {
+			return []step{goTest("cmd/role", "TestRandomStories TestJobsOutliveLeaders", "-story-seed %[1]d -stories 1 -story-steps 300 -depose-seed %[1]d -depositions 10", seed)}
+		}),
+		// The tests of the next four targets choose their own seeds or need none.
+		repeated("churn", 1, 20*time.Second, func(uint64) []step {
+			return []step{goTest("cluster", "TestChurn", "-churns 10")}
+		}),
+		repeated("properties", 2, 45*time.Second, func(uint64) []step {
+			return []step{
+				goTest("fsm", "TestModel TestQuotasHold TestReservations TestSchedules", "-rapid.checks 200"),
+				goTest("chunkserver/backup", "TestHistories", "-rapid.checks 200"),
+			}
+		}),
+		repeated("data-path", 4, 2*time.Minute, func(uint64) []step {
+			return []step{
+				raceTest("chunkserver/volume", "TestModel TestSplitCoversEveryByteOnce TestSplitZeroJoinsWhatTouches", "-rapid.checks 50"),
+				raceTest("chunkserver/nbd", "TestSequencesMatchModel", "-rapid.checks 50"),
+			}
+		}),
+		repeated("leader-kills", 3, 90*time.Second, func(uint64) []step {
+			return []step{goTest("integration", "TestKilledLeader TestLeadersDieBehindABalancer", "-leader-kills 5")}
+		}),
+		// The soak test needs time to start, and afterward to compare all that it wrote.
+		target{name: "soak", share: 10 * time.Minute, least: 3 * time.Minute, steps: func(seed uint64, budget time.Duration) []step {
+			load := (budget - 2*time.Minute) * 9 / 10
+			return []step{goTest(nemesis, "TestSoak", "-long -seed %d -soak %v", seed, load.Round(time.Second))}
+		}},
+	)
+}
+
+// fixed returns a target whose work cannot shrink, so it needs almost its whole share.
+func fixed(name string, minutes time.Duration, steps ...step) target {
+	share := minutes * time.Minute
+	return target{name: name, share: share, least: share * 9 / 10, steps: func(uint64, time.Duration) []step { return steps }}
+}
+
+// repeated returns a target that fills its budget with short rounds.
+func repeated(name string, minutes, least time.Duration, round func(seed uint64) []step) target {
+	steps := func(seed uint64, _ time.Duration) []step { return round(seed) }
+	return target{name: name, share: minutes * time.Minute, least: least, repeat: true, steps: steps}
+}
+
+// goTest returns a step that runs the named tests of a package, or all if there are no names.
+func goTest(pkg, tests, flags string, values ...any) step {
+	s := step{args: []string{"go", "test", "./" + pkg, "-v", "-count=1", "-timeout=0"}, tests: strings.Fields(tests)}
+	if len(s.tests) > 0 {
+		s.args = append(s.args, "-run", "^("+strings.Join(s.tests, "|")+")$")
+	}
+	s.args = append(s.args, strings.Fields(fmt.Sprintf(flags, values...))...)
+	return s
+}
+
+// raceTest is goTest with the race detector.
+func raceTest(pkg, tests, flags string) step {
+	s := goTest(pkg, tests, "-race %s", flags)
+	s.env = []string{"CGO_ENABLED=1"}
+	return s
+}
+
+func sumShares(targets []target) (sum time.Duration) {
+	for _, t := range targets {
+		sum += t.share
+	}
+	return sum
+}
