@@ -51,7 +51,8 @@ func renderRebuild(copysets []plannedCopyset, chunkservers []fsm.Chunkserver, pr
 			case chunk.Syncing:
 				syncing = append(syncing, m.Chunkserver)
 			case chunk.InSync:
-				if inSync++; !cs.Draining && (cs.Class == set.class || set.restored) {
+				inSync++
+				if !cs.Draining && (cs.Class == set.class || set.restored) {
 					staying++
 				}
 			}

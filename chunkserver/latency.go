@@ -23,7 +23,8 @@ func (t *diskTimer) start(n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.load.Bytes += uint64(n)
-	if t.pending++; t.pending == 1 {
+	t.pending++
+	if t.pending == 1 {
 		t.began, t.left = time.Now(), 1
 	}
 }
@@ -33,7 +34,8 @@ func (t *diskTimer) done() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.pending--
-	if t.left--; t.left > 0 {
+	t.left--
+	if t.left > 0 {
 		return
 	}
 	now := time.Now()

@@ -199,7 +199,8 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 			break
 		}
 	}
-	if stepErr := c.step(replica.ReleaseAll{Ticket: ticket, Copies: copies}); err == nil {
+	stepErr := c.step(replica.ReleaseAll{Ticket: ticket, Copies: copies})
+	if err == nil {
 		err = stepErr
 	}
 	for i := range copies { // the step has encoded them
@@ -286,7 +287,8 @@ func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.
 		}
 		return err
 	})
-	if stepErr := c.step(release); err == nil {
+	stepErr := c.step(release)
+	if err == nil {
 		err = stepErr
 	}
 	if err != nil || release.Copy == nil {

@@ -65,7 +65,8 @@ func (n *Node) Remove(ctx context.Context, id string, dead bool) error {
 		if err := n.checkRemovable(ctx, seats, i, dead); err != nil {
 			return nil, err
 		}
-		if handOver = id == n.self.ID; handOver {
+		handOver = id == n.self.ID
+		if handOver {
 			return nil, nil
 		}
 		n.config.Log.Info("cluster: removing server", "id", id, "dead", dead)

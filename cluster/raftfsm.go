@@ -99,7 +99,8 @@ func (m *machine) accept(theirs *fsm.State, last fsm.LogEntry) error {
 	older := false
 	if newest := theirs.Last(); newest.Index < last.Index {
 		var l raft.Log
-		if older = m.disk.GetLog(newest.Index, &l) == nil && l.Term == newest.Term; !older {
+		older = m.disk.GetLog(newest.Index, &l) == nil && l.Term == newest.Term
+		if !older {
 			_ = m.state.View(func(s *fsm.State) error { older = s.Includes(newest); return nil })
 		}
 	}

@@ -89,7 +89,8 @@ func (n *Node) candidates(s raftMember) []string {
 		if at == "" {
 			continue
 		}
-		if at = n.config.Locate(string(s.ID), at).Raft; !slices.Contains(addresses, at) && at != n.self.Raft {
+		at = n.config.Locate(string(s.ID), at).Raft
+		if !slices.Contains(addresses, at) && at != n.self.Raft {
 			addresses = append(addresses, at)
 		}
 	}
@@ -141,7 +142,8 @@ func (n *Node) call(ctx context.Context, id string, addresses ...string) (net.Co
 			if a.err == nil {
 				return a.conn, a.reply, nil
 			}
-			if errs = append(errs, a.err); !refusal.Expelled {
+			errs = append(errs, a.err)
+			if !refusal.Expelled {
 				refusal = a.reply
 			}
 		case <-soon.C:

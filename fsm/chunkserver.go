@@ -226,7 +226,9 @@ func Ranges(copysets []chunk.CopysetID) string {
 	var text strings.Builder
 	for i := 0; i < len(copysets); {
 		first := copysets[i]
-		for i++; i < len(copysets) && copysets[i] == copysets[i-1]+1; i++ {
+		i++
+		for i < len(copysets) && copysets[i] == copysets[i-1]+1 {
+			i++
 		}
 		if text.Len() > 0 {
 			text.WriteString(", ")

@@ -134,7 +134,8 @@ func decode(data []byte) (Command, error) {
 	row := commands[kind]
 	form := row.command
 	if version != row.version {
-		if form = earlier[[2]byte(data)]; form == nil {
+		form = earlier[[2]byte(data)]
+		if form == nil {
 			return nil, fmt.Errorf("%T has version %d, but this server supports version %d", row.command, version, row.version)
 		}
 	}

@@ -44,7 +44,8 @@ func (s *State) Family(user, path string, limit int) (family []Relative, more bo
 				if !owns(user, clone.User) {
 					continue
 				}
-				if more = more || len(family) == limit; more {
+				more = more || len(family) == limit
+				if more {
 					return
 				}
 				family = append(family, Relative{clone, n})

@@ -182,7 +182,8 @@ func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, rolled
 		record := records[to.Copyset]
 		members := []chunk.Member{{Chunkserver: to.Chunkserver, Incarnation: to.Incarnation, State: chunk.InSync}}
 		for _, m := range record.Members {
-			if m.State = chunk.Out; m.Chunkserver != to.Chunkserver {
+			m.State = chunk.Out
+			if m.Chunkserver != to.Chunkserver {
 				members = append(members, m)
 			}
 		}
@@ -190,7 +191,8 @@ func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, rolled
 		if rolledBack[to.Copyset] {
 			record.Epoch++ // so that no delayed position of the successor's lost history applies
 		}
-		if record.Loss.Attachment = fence; c.Recreate {
+		record.Loss.Attachment = fence
+		if c.Recreate {
 			record.Loss.Volume = chunk.VolumeID(s.last(counterFile))
 		}
 		put(s, record)
@@ -251,7 +253,8 @@ func (s *State) reaches(v Volume, size uint64, match func(chunk.CopysetID) bool)
 	seen := make(map[chunk.CopysetID]bool)
 	for i := uint32(0); i < v.Layout.Chunks(size) && len(seen) < r.Count; i++ {
 		if id := r.Locate(v.Root, i); !seen[id] {
-			if seen[id] = true; match(id) {
+			seen[id] = true
+			if match(id) {
 				return true
 			}
 		}

@@ -155,7 +155,8 @@ func (c LimitSpace) apply(s *State) (any, error) {
 		return nil, err
 	}
 	a := s.account(c.User)
-	if a.SpaceQuota = c.Quota; c.Quota == 0 {
+	a.SpaceQuota = c.Quota
+	if c.Quota == 0 {
 		a.Space = 0
 	}
 	s.putAccount(a)

@@ -72,7 +72,8 @@ func (s *State) spanned(span []byte) int {
 // add adds n entries to a span.
 func (s *State) add(span []byte, n int) {
 	counts := s.bucket(bucketCounts)
-	if n += s.spanned(span); n == 0 {
+	n += s.spanned(span)
+	if n == 0 {
 		must(counts.Delete(span))
 		return
 	}

@@ -60,7 +60,8 @@ func verifySeal(f *os.File) (size int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if size = info.Size() - sealLen; size < 0 {
+	size = info.Size() - sealLen
+	if size < 0 {
 		return 0, fmt.Errorf("%s %w", f.Name(), ErrUnsealed)
 	}
 	hash := sha256.New()

@@ -234,7 +234,8 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 	}
 	n.Name = s.timestampName(v, c.Time)
 	if c.Base && c.Name != "" {
-		if n.MadeBy = ByUser; s.find(bySnapshot, number(v.ID), c.Name) == nil {
+		n.MadeBy = ByUser
+		if s.find(bySnapshot, number(v.ID), c.Name) == nil {
 			n.Name = c.Name
 		}
 	}
@@ -243,7 +244,8 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 	}
 	s.unreserve(r)
 	had := v.Restored
-	if v.Size = c.Size; !c.Base {
+	v.Size = c.Size
+	if !c.Base {
 		v.Mark, v.BackedUp = "", c.Time
 		v.Restored.Snapshot, v.Restored.Time, v.Restored.ReadOnly = n.UUID, c.Time, c.ReadOnly
 	}
@@ -300,7 +302,8 @@ func (c ActivateStandby) apply(s *State) (any, error) {
 		}
 		v.ReadOnly = true
 	}
-	if v.Restored.State = Active; c.Failover {
+	v.Restored.State = Active
+	if c.Failover {
 		v.Restored.State = FailedOver
 	}
 	if v.Schedule != nil {

@@ -99,7 +99,8 @@ func (c *cursor) Prev() (key, value []byte) {
 }
 
 func (c *cursor) at(i int) (key, value []byte) {
-	if c.i = i; i < 0 || i >= len(c.memory.entries) {
+	c.i = i
+	if i < 0 || i >= len(c.memory.entries) {
 		return nil, nil
 	}
 	e := c.memory.entries[i]

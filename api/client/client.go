@@ -246,7 +246,8 @@ func (c *Client) do(ctx context.Context, action string, request any, reply heade
 		if last == nil || ctx.Err() == nil {
 			last = again.err
 		}
-		if tlsFailures++; !certificateRejected(err) {
+		tlsFailures++
+		if !certificateRejected(err) {
 			tlsFailures = 0
 		}
 		if tlsFailures == len(c.servers) {

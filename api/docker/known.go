@@ -93,7 +93,8 @@ func (p *Plugin) updateKnown(change func(names []string) []string) {
 	if err == nil {
 		err = durable.WriteFile(p.knownFile(), text)
 	}
-	if k.dirty = err != nil; k.dirty {
+	k.dirty = err != nil
+	if k.dirty {
 		p.Log.Warn("cannot store the list of volumes", "err", err)
 	}
 }

@@ -16,7 +16,8 @@ func checkPlacement(e *Evidence, found *findings) {
 	fleet := make([]client.Chunkserver, 0, len(e.Fleet.Chunkservers)) // chunkservers that placement considers
 	classes := make(map[uint64]string)
 	for _, c := range e.Fleet.Chunkservers {
-		if classes[c.ID] = c.Class; !c.Draining && (c.Connected || c.Copysets > 0) {
+		classes[c.ID] = c.Class
+		if !c.Draining && (c.Connected || c.Copysets > 0) {
 			fleet = append(fleet, c)
 		}
 	}

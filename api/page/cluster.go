@@ -56,7 +56,8 @@ func newClusterView(now *overview.Cluster, e *doctor.Evidence) clusterView {
 	view := clusterView{Cluster: now, Findings: doctor.Judge(e), Promised: e.Fleet.Promised, Taken: e.Fleet.Taken, PoolTable: poolsView{now.Pools, true}}
 	if view.Progress = doctor.ProgressOf(now.Rebuild); view.Progress != nil { // it has its own card
 		view.Findings = slices.DeleteFunc(view.Findings, func(f doctor.Finding) bool { return f.What == view.Progress.String() })
-		if view.RebuildLimit = e.Fleet.RebuildLimits.Rebalance; now.Rebuild.Missing {
+		view.RebuildLimit = e.Fleet.RebuildLimits.Rebalance
+		if now.Rebuild.Missing {
 			view.RebuildLimit = e.Fleet.RebuildLimits.Rebuild
 		}
 	}

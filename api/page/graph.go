@@ -125,7 +125,8 @@ func plot(now time.Time, samples []sample, title string, u unit, all ...series) 
 			} else {
 				fmt.Fprintf(&path, "L%.0f %.1f", x, y)
 			}
-			if drawn = s.at; now.Sub(s.at) < 2*samplePeriod {
+			drawn = s.at
+			if now.Sub(s.at) < 2*samplePeriod {
 				c.Last = u.format(value)
 			}
 		}

@@ -143,7 +143,8 @@ func (last counters) advance(now time.Time, connected bool, t client.Traffic) (c
 func operations(r overview.Rate) float64 { return r.ReadsPerSecond + r.WritesPerSecond }
 
 func (s *sample) keepBusiest() {
-	if s.cut = len(s.volumes) > maxSampled; !s.cut {
+	s.cut = len(s.volumes) > maxSampled
+	if !s.cut {
 		return
 	}
 	ids := slices.SortedFunc(maps.Keys(s.volumes), func(a, b string) int { return cmp.Compare(operations(s.volumes[b]), operations(s.volumes[a])) })

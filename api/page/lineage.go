@@ -65,7 +65,8 @@ func (b *branch) count() {
 	b.Open = false
 	for _, child := range b.Children {
 		child.count()
-		if b.Clones += child.Clones; child.Volume != nil {
+		b.Clones += child.Clones
+		if child.Volume != nil {
 			b.Clones++
 		}
 	}

@@ -62,7 +62,8 @@ func (c columns[T]) arrange(l *listing, all iter.Seq2[T, error]) (rows []T, err 
 		if err != nil {
 			return nil, err
 		}
-		if l.Partial = l.Scanned == maxScan || time.Now().After(deadline); l.Partial {
+		l.Partial = l.Scanned == maxScan || time.Now().After(deadline)
+		if l.Partial {
 			break
 		}
 		l.Scanned++
@@ -134,7 +135,8 @@ func (l *listing) heading(title, first, second string) heading {
 		h.Link = l.link(second, 0)
 	}
 	if l.Sort == first || l.Sort == second {
-		if h.Order = "ascending"; l.Sort[0] == '-' {
+		h.Order = "ascending"
+		if l.Sort[0] == '-' {
 			h.Order = "descending"
 		}
 	}

@@ -156,7 +156,8 @@ func (r *Repository) readPins(ctx context.Context) (all []storedPin, err error) 
 		case !errors.Is(err, ErrDamaged) && !errors.Is(err, place.ErrDenied):
 			return nil, err
 		}
-		if p.err = err; err != nil {
+		p.err = err
+		if err != nil {
 			p.pinHeader = pinHeader{Seconds: int64(pinLifetime.Seconds())}
 		}
 		all = append(all, p)

@@ -169,7 +169,8 @@ func (g *Guard) descend(id uint64, key []byte, before, top, siblings bool) (p pa
 				g.node(p.child(sibling), p.key(sibling), end(sibling), top)
 			}
 		}
-		if to = end(i); i > 0 {
+		to = end(i)
+		if i > 0 {
 			from = p.key(i)
 		}
 		p = g.node(p.child(i), p.key(i), to, top)
@@ -236,7 +237,8 @@ func (p page) check(id uint64, buckets bool) (used int) {
 		key, value, end := p.bounds(i)
 		require(key == used && end <= len(p), id, "has a misplaced element")
 		require(bytes.Compare(previous, p[key:value]) < 0, id, "has keys out of order")
-		if previous, used = p[key:value], end; p.kind() == branch {
+		previous, used = p[key:value], end
+		if p.kind() == branch {
 			continue
 		}
 		flags := le.Uint32(p.element(i))

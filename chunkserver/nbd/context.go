@@ -116,7 +116,8 @@ func (n *negotiation) metaContexts(ctx context.Context, option uint32, d *decode
 		}
 		id := uint32(0) // unused in a list
 		if !list {
-			if n.selected.names = append(n.selected.names, name); len(n.selected.names) > maxContexts {
+			n.selected.names = append(n.selected.names, name)
+			if len(n.selected.names) > maxContexts {
 				n.selected = selection{}
 				return fmt.Errorf("%w: more than %d metadata contexts", ErrInvalid, maxContexts)
 			}

@@ -381,7 +381,8 @@ func (c *Core) tick() {
 	if c.primary.active {
 		c.confirm()
 	}
-	if c.primary.idle++; c.durable == c.tail.last() {
+	c.primary.idle++
+	if c.durable == c.tail.last() {
 		c.primary.idle = 0
 	}
 	for i := range c.primary.peers {
@@ -392,7 +393,10 @@ func (c *Core) tick() {
 		}
 		if !p.awaited(c.tail.last()) {
 			p.idle = 0
-		} else if p.idle++; p.idle == maxIdle && p.syncing && p.streaming {
+			continue
+		}
+		p.idle++
+		if p.idle == maxIdle && p.syncing && p.streaming {
 			c.abortStream(p)
 		}
 	}

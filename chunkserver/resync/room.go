@@ -126,7 +126,8 @@ func (r *Room) Crowded() (rejected, fitWithoutHeadroom []chunk.CopysetID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id, refused := range r.rejected {
-		if rejected = append(rejected, id); r.holds(refused, true) == nil {
+		rejected = append(rejected, id)
+		if r.holds(refused, true) == nil {
 			fitWithoutHeadroom = append(fitWithoutHeadroom, id)
 		}
 	}

@@ -106,7 +106,8 @@ func (b *balance) resize(part chunk.Part, ours, theirs int) {
 // parts. The result is -1 where the survey has none.
 func byPart(l *chunk.LayerSurvey, reported []byte) (sizes [chunk.Parts]int) {
 	for i := range sizes {
-		if sizes[i] = -1; l.Fresh&(1<<i) != 0 && len(reported) > 0 {
+		sizes[i] = -1
+		if l.Fresh&(1<<i) != 0 && len(reported) > 0 {
 			sizes[i], reported = int(reported[0]), reported[1:]
 		}
 	}

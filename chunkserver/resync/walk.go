@@ -54,7 +54,8 @@ func (s *side) add(chunks []chunk.Survey) {
 // skipTo skips the chunks before ref.
 func (s *side) skipTo(ref chunk.Ref) {
 	i, _ := slices.BinarySearchFunc(s.some, ref, func(c chunk.Survey, ref chunk.Ref) int { return c.Ref.Compare(ref) })
-	if s.some = s.some[i:]; len(s.some) == 0 {
+	s.some = s.some[i:]
+	if len(s.some) == 0 {
 		s.after = ref.Previous()
 	}
 }

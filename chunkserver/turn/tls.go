@@ -116,13 +116,15 @@ func (c *TLSConn) encrypt(all net.Buffers) (rest net.Buffers) {
 			n = min(len(p), budget) / recordSize * recordSize
 			seal(p[:n])
 		default:
-			if record = append(record, p[:n]...); len(record) == recordSize {
+			record = append(record, p[:n]...)
+			if len(record) == recordSize {
 				seal(record)
 				record = record[:0]
 			}
 		}
 		budget -= n
-		if all[0] = p[n:]; len(all[0]) == 0 {
+		all[0] = p[n:]
+		if len(all[0]) == 0 {
 			all = all[1:]
 		}
 	}

@@ -118,7 +118,8 @@ func (a *attachment) unhush(round uint64) bool {
 func (a *attachment) complete(began chunk.Seq) *hush {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.inFlight[began]--; a.inFlight[began] == 0 {
+	a.inFlight[began]--
+	if a.inFlight[began] == 0 {
 		delete(a.inFlight, began)
 		a.notify()
 	}

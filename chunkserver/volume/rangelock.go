@@ -117,7 +117,8 @@ func (l *rangeLock) unlock(c *claim) {
 		if !d.overlaps(c) {
 			continue
 		}
-		if d.ahead--; d.ahead == 0 {
+		d.ahead--
+		if d.ahead == 0 {
 			close(d.granted)
 		}
 	}

@@ -122,7 +122,8 @@ func (d *Diff) look(ctx context.Context, off, end uint64) ([]Extent, error) {
 		found  = make(map[piece][]wire.Extent)
 	)
 	for p := range split(d.of.volume.Layout, off, off, end, chunk.Size) {
-		if pieces = append(pieces, p); len(pieces) == maxExtentPieces {
+		pieces = append(pieces, p)
+		if len(pieces) == maxExtentPieces {
 			break
 		}
 	}
@@ -168,10 +169,12 @@ func either(a, b []wire.Extent) (both []wire.Extent) {
 	for len(a) > 0 && len(b) > 0 {
 		n := min(a[0].Len, b[0].Len)
 		both = append(both, wire.Extent{Len: n, Data: a[0].Data || b[0].Data})
-		if a[0].Len -= n; a[0].Len == 0 {
+		a[0].Len -= n
+		if a[0].Len == 0 {
 			a = a[1:]
 		}
-		if b[0].Len -= n; b[0].Len == 0 {
+		b[0].Len -= n
+		if b[0].Len == 0 {
 			b = b[1:]
 		}
 	}

@@ -27,7 +27,8 @@ func (t *tally) begin() bool {
 func (t *tally) end() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.n--; t.n == 0 && t.closed {
+	t.n--
+	if t.n == 0 && t.closed {
 		close(t.empty)
 	}
 }

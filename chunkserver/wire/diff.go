@@ -89,7 +89,8 @@ func ParseDiff(b []byte) (d Diff, err error) {
 		Epochs: make(map[chunk.CopysetID]chunk.Epoch),
 	}
 	n, offset := int(le.Uint16(b[40:])), le.Uint32(b)&offsetRange != 0
-	if b = b[diffLen:]; offset {
+	b = b[diffLen:]
+	if offset {
 		if len(b) < 4 {
 			return d, fmt.Errorf("%w: diff without the first ID of its range", chunk.ErrInvalid)
 		}

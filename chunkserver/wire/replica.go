@@ -165,7 +165,8 @@ func parseMessage(b []byte) (replica.Message, error) {
 	var err error
 	switch m.Kind {
 	case replica.Probe:
-		if ok = len(body) >= probeLen; ok {
+		ok = len(body) >= probeLen
+		if ok {
 			m.Round = binary.LittleEndian.Uint64(body)
 			m.Last = parseLSN(body[8:])
 			m.LastEpoch = chunk.Epoch(binary.LittleEndian.Uint64(body[16:]))
@@ -174,7 +175,8 @@ func parseMessage(b []byte) (replica.Message, error) {
 	case replica.Appoint:
 		ok = parseConfig(&m, body)
 	case replica.Status:
-		if ok = len(body) == statusLen; ok {
+		ok = len(body) == statusLen
+		if ok {
 			m.Round = binary.LittleEndian.Uint64(body)
 			m.LSN = parseLSN(body[8:])
 			m.Last = parseLSN(body[16:])
@@ -182,25 +184,30 @@ func parseMessage(b []byte) (replica.Message, error) {
 			m.Committed = parseLSN(body[32:])
 		}
 	case replica.Append:
-		if ok = len(body) >= entryLen; ok {
+		ok = len(body) >= entryLen
+		if ok {
 			err = parseEntry(&m, body)
 		}
 	case replica.Ack, replica.Commit:
-		if ok = len(body) == lsnLen; ok {
+		ok = len(body) == lsnLen
+		if ok {
 			m.LSN = parseLSN(body)
 		}
 	case replica.Reset:
-		if ok = len(body) == resetLen; ok {
+		ok = len(body) == resetLen
+		if ok {
 			m.Round = binary.LittleEndian.Uint64(body)
 			m.LSN = parseLSN(body[8:])
 			m.LastEpoch = chunk.Epoch(binary.LittleEndian.Uint64(body[16:]))
 		}
 	case replica.Copy:
-		if ok = len(body) >= copyLen; ok {
+		ok = len(body) >= copyLen
+		if ok {
 			err = parseCopy(&m, body)
 		}
 	case replica.Copies:
-		if ok = len(body) > copyLen; ok {
+		ok = len(body) > copyLen
+		if ok {
 			err = parseCopies(&m, body)
 		}
 	case replica.Tokens:
@@ -224,7 +231,8 @@ func parseConfig(m *replica.Message, b []byte) bool {
 		return false
 	}
 	config := &chunk.Copyset{ID: m.Copyset, Epoch: m.Epoch, Primary: chunk.ChunkserverID(binary.LittleEndian.Uint32(b))}
-	if b = b[primaryLen:]; len(b)%memberLen != 0 {
+	b = b[primaryLen:]
+	if len(b)%memberLen != 0 {
 		members := len(b) - extendLen
 		if members < 0 || members%memberLen != 0 || !parseExtension(config, b[members:]) {
 			return false

@@ -229,7 +229,8 @@ func (s *Server) join(name string) *session {
 func (s *Server) leave(name string, sess *session) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if sess.users--; sess.users == 0 {
+	sess.users--
+	if sess.users == 0 {
 		delete(s.sessions, name)
 	}
 }

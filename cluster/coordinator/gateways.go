@@ -180,7 +180,8 @@ func (gs *gateways) expire(ctx context.Context) error {
 				tasks, next := gs.lessor.Review(time.Now(), state, copysets, from)
 				gs.begin(tasks)
 				gs.mu.Unlock()
-				if from = next; from == 0 {
+				from = next
+				if from == 0 {
 					return nil
 				}
 			}
@@ -281,7 +282,8 @@ func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.G
 			if !req.Names(wire.Volume{ID: wanted.ID}) {
 				return errRenamed
 			}
-			if vacant = len(state.Holders(wanted.ID)) == 0; vacant {
+			vacant = len(state.Holders(wanted.ID)) == 0
+			if vacant {
 				return nil
 			}
 			gs.mu.Lock()

@@ -79,7 +79,8 @@ func (p *purging) purgeCopyset(ctx context.Context, copyset chunk.CopysetID) err
 			return p.purgeEachChunk(ctx, copyset)
 		}
 		p.count(done.Chunks)
-		if req.From = done.Next; err != nil || done.Next == 0 {
+		req.From = done.Next
+		if err != nil || done.Next == 0 {
 			return err
 		}
 	}

@@ -72,7 +72,8 @@ func (q *queues) enter(ctx context.Context, run uuid.UUID) (_ context.Context, l
 		if late {
 			of.late--
 		}
-		if of.waiting--; of.waiting == 0 {
+		of.waiting--
+		if of.waiting == 0 {
 			delete(q.of, run)
 		}
 	}, nil

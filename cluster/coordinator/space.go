@@ -370,7 +370,8 @@ func (s *source) measureLive(ctx context.Context, pool int, volumes []wire.Space
 			yield(done+i, lives)
 		}
 		done += len(answer.Lives)
-		if from = answer.Next; from != 0 {
+		from = answer.Next
+		if from != 0 {
 			done-- // the last volume is incomplete
 		}
 	}

@@ -81,7 +81,8 @@ func (f *Fleet) Unstarted(state *fsm.State) (next []chunk.Copyset) {
 			continue
 		}
 		d := f.draft(p, func(chunk.ChunkserverID) bool { return true })
-		if d.span.Count, d.span.replicas = len(own), min(p.Replicas, len(d.disks)); d.span.replicas == 0 {
+		d.span.Count, d.span.replicas = len(own), min(p.Replicas, len(d.disks))
+		if d.span.replicas == 0 {
 			continue
 		}
 		for i, config := range d.Place() {

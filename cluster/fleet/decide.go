@@ -181,7 +181,8 @@ func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 		if config.Members[j].State == chunk.InSync {
 			continue
 		}
-		if *m = o.nextState(config, *m); second == nil || m.State != chunk.Out {
+		*m = o.nextState(config, *m)
+		if second == nil || m.State != chunk.Out {
 			second = m
 		}
 	}

@@ -118,7 +118,8 @@ func (f *Fleet) judgeDisk(now time.Time, s *Session) {
 		d.strikes = 0
 		return
 	}
-	if d.strikes++; d.strikes < demoteAfter {
+	d.strikes++
+	if d.strikes < demoteAfter {
 		return
 	}
 	record := f.slowDisks[id]

@@ -337,7 +337,8 @@ func (f *Fleet) unconfirmed(s *Session) (configs []chunk.Copyset) {
 			deferred = true
 			continue
 		}
-		if configs = append(configs, *config); len(configs) == maxConfigured {
+		configs = append(configs, *config)
+		if len(configs) == maxConfigured {
 			break
 		}
 	}
@@ -371,7 +372,8 @@ func recordedIDs(said wire.Register) map[chunk.CopysetID]bool {
 // Told records whether a chunkserver confirmed a request returned by Tell.
 func (f *Fleet) Told(s *Session, what wire.Configure, confirmed bool) {
 	moves := s.sending
-	if s.sending = 0; !confirmed {
+	s.sending = 0
+	if !confirmed {
 		return
 	}
 	s.moves = moves

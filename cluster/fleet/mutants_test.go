@@ -119,7 +119,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "move copies while a member is expected to be back", File: "plan.go", Old: "if countInSync(config) != p.wanted(config) {\n\t\treturn next, false", New: "if false {\n\t\treturn next, false"},
 
 	// What chunkservers are told, and what they compare.
-	{Name: "take what was sent for confirmed", File: "fleet.go", Old: "if s.sending = 0; !confirmed {", New: "if s.sending = 0; false {"},
+	{Name: "take what was sent for confirmed", File: "fleet.go", Old: "if !confirmed {", New: "if false {"},
 	{Name: "never announce new peer addresses", File: "fleet.go", Old: " || s.moves != f.moves {", New: " {"},
 	{Name: "compare only what the primary has changed", File: "../../chunkserver/resync/survey.go",
 		Old: "t.Fresh | o.Fresh | (t.Parts ^ o.Parts)", New: "t.Fresh"},

@@ -106,7 +106,8 @@ func (p *placement) disk(id chunk.ChunkserverID) *disk {
 
 // reset starts a plan in which no chunkserver has any load. It reuses the memory of the last one.
 func (p *placement) reset(o *outlook) {
-	if p.outlook = o; p.disks == nil {
+	p.outlook = o
+	if p.disks == nil {
 		p.disks, p.targets = make(map[chunk.ChunkserverID]*disk), make(map[string][]*disk)
 	}
 	clear(p.disks)
@@ -120,7 +121,8 @@ func (p *placement) reset(o *outlook) {
 	for id, seen := range o.chunkservers {
 		p.all = append(p.all, disk{serverStatus: seen, id: id})
 		d := &p.all[len(p.all)-1]
-		if p.disks[id] = d; d.mayReceive() {
+		p.disks[id] = d
+		if d.mayReceive() {
 			p.targets[d.class] = append(p.targets[d.class], d)
 		}
 	}

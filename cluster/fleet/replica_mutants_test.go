@@ -36,7 +36,7 @@ var replicaMutants = []mutants.Mutant{
 	{Name: "resync the abandoned history in place", File: "../../chunkserver/replica/secondary.go",
 		Old: "c.effects.Drop = c.forked()\n", New: "", By: "TestAcceptLoss"},
 	{Name: "serve zeros from a recreated copyset", File: "../../fsm/loss.go",
-		Old: "record.Loss.Attachment = fence; c.Recreate {", New: "record.Loss.Attachment = fence; false {", By: "TestRecreate"},
+		Old: "record.Loss.Attachment = fence\n\t\tif c.Recreate {", New: "record.Loss.Attachment = fence\n\t\tif false {", By: "TestRecreate"},
 	{Name: "forget a loss in a restore", File: "adopt.go",
 		Old: "max(config.Loss.Volume, latest.Loss.Volume)", New: "config.Loss.Volume", By: "TestRestoreOlderThanRecreate"},
 	{Name: "clone a volume before its losses are known", File: "../../fsm/clone.go",

@@ -97,7 +97,8 @@ func (f *Fleet) hung(now time.Time, reports map[chunk.CopysetID]wire.Report) (hu
 		}
 		for _, id := range r.Lagging {
 			c := copyID{r.Copyset, id}
-			if set(&stalls, c, cmp.Or(f.stalls[c], now)); f.Silent(now, stalls[c]) >= hungAfter {
+			set(&stalls, c, cmp.Or(f.stalls[c], now))
+			if f.Silent(now, stalls[c]) >= hungAfter {
 				set(&hung, c, true)
 			}
 		}

@@ -133,7 +133,8 @@ func (f *Fleet) outlived(s *Session) bool {
 func (s *Session) miss(now time.Time) {
 	misses := make(map[chunk.ChunkserverID]time.Time)
 	for _, id := range s.Sign.Silent {
-		if misses[id] = s.unreachable[id]; misses[id].IsZero() {
+		misses[id] = s.unreachable[id]
+		if misses[id].IsZero() {
 			misses[id] = now
 		}
 	}

@@ -228,7 +228,8 @@ func (i *Identity) current() *credentials {
 		kept := *i.credentials
 		fresh = &kept
 	}
-	if fresh.revoked = revoked; revoked == nil {
+	fresh.revoked = revoked
+	if revoked == nil {
 		fresh.revoked = i.credentials.revoked
 	}
 	i.credentials = fresh

@@ -34,7 +34,8 @@ func (l *Locks[K]) Lock(ctx context.Context, key K) (unlock func(), err error) {
 	leave := func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if wanted.users--; wanted.users == 0 {
+		wanted.users--
+		if wanted.users == 0 {
 			delete(l.locks, key)
 		}
 	}

@@ -172,7 +172,8 @@ func (q *taskQueue) begin(e *Errand) *Errand {
 // at the start of the next review.
 func (l *Lessor) Done(e *Errand, err error) (next []*Errand) {
 	id := e.ending.attachment.ID
-	if e.begun, e.done = false, err == nil; !e.done {
+	e.begun, e.done = false, err == nil
+	if !e.done {
 		e.Failed++
 	}
 	switch {
@@ -193,7 +194,8 @@ func (l *Lessor) proceed(e *ending) []*Errand {
 	if slices.ContainsFunc(e.steps[0], func(e Errand) bool { return !e.done }) {
 		return nil
 	}
-	if e.steps = e.steps[1:]; len(e.steps) == 0 {
+	e.steps = e.steps[1:]
+	if len(e.steps) == 0 {
 		delete(l.endings, e.attachment.ID)
 		delete(l.orphans, e.attachment.ID)
 		return nil

@@ -204,7 +204,8 @@ func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint
 	}
 	looked := 0
 	for a := range state.AttachmentsFrom(from) {
-		if looked++; looked > reviewed {
+		looked++
+		if looked > reviewed {
 			return tasks, a.ID
 		}
 		delete(l.idle, a.Session)

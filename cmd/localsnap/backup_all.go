@@ -85,7 +85,8 @@ func (c *backupRestore) pools() map[string]string {
 // showResults prints the outcome for each volume, and a summary that ends with totals. It returns err.
 func (a *access) showResults(results []transfer.Result, err error, totals string) error {
 	if err != nil {
-		if err = a.transferError(err); len(results) == 0 {
+		err = a.transferError(err)
+		if len(results) == 0 {
 			return err
 		}
 	}
@@ -93,7 +94,8 @@ func (a *access) showResults(results []transfer.Result, err error, totals string
 		var outcomes []transfer.Outcome
 		counts := make(map[transfer.Outcome]int)
 		for _, r := range results {
-			if counts[r.Outcome]++; counts[r.Outcome] == 1 {
+			counts[r.Outcome]++
+			if counts[r.Outcome] == 1 {
 				outcomes = append(outcomes, r.Outcome)
 			}
 		}

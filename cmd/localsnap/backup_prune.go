@@ -33,7 +33,8 @@ func (e *expiryFlag) UnmarshalText(text []byte) error {
 		return fmt.Errorf("%q could mean minutes or months: write %smin, or use days, as in 30d", text, count)
 	}
 	d, err := parseDuration(string(text))
-	if e.after = &d; err == nil && d < 0 {
+	e.after = &d
+	if err == nil && d < 0 {
 		err = fmt.Errorf("invalid duration %q: it must not be negative", text)
 	}
 	return err

@@ -226,7 +226,8 @@ func (c *poolSet) wait(ctx context.Context, a *access) error {
 		if left != before {
 			before, changed = left, time.Now()
 		}
-		if done = left == 0 && p.Copysets > 0; !done && time.Since(changed) >= c.GiveUpAfter {
+		done = left == 0 && p.Copysets > 0
+		if !done && time.Since(changed) >= c.GiveUpAfter {
 			return 0, false, fmt.Errorf("no progress in pool %s for %v: run localsnap doctor", c.Name, c.GiveUpAfter)
 		}
 		return 100 * (p.Copysets - left) / max(1, p.Copysets), done, nil

@@ -174,7 +174,8 @@ func storedFlags(path string) (flags []string) {
 	text, _ := os.ReadFile(path) // writeNodeConfig reports an error
 	for line := range strings.Lines(string(text)) {
 		if value, ok := strings.CutPrefix(line, "LOCALSNAP_ARGS="); ok {
-			if flags = strings.Fields(value); strings.ContainsAny(value, `"'\`) {
+			flags = strings.Fields(value)
+			if strings.ContainsAny(value, `"'\`) {
 				flags = nil
 			}
 		}
@@ -195,7 +196,8 @@ func writeNodeConfig(path string, own, operators []string) error {
 		found := false
 		for i := range lines {
 			if strings.HasPrefix(lines[i], name+"=") {
-				if found = true; len(flags) > 0 {
+				found = true
+				if len(flags) > 0 {
 					lines[i] = line
 				}
 			}

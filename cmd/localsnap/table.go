@@ -70,7 +70,8 @@ func columnsOf(r rune) int {
 // truncate returns the longest prefix of line that is at most fit columns wide.
 func truncate(line string, fit int) string {
 	for i, r := range line {
-		if fit -= columnsOf(r); fit < 0 {
+		fit -= columnsOf(r)
+		if fit < 0 {
 			return line[:i]
 		}
 	}

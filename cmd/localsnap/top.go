@@ -68,7 +68,8 @@ func (a *access) watch(ctx context.Context, now *overview.Cluster, observer *ove
 		limited, cancel := context.WithTimeout(ctx, 3*topPeriod)
 		next, err := a.overview(limited, observer)
 		cancel()
-		if stale = err != nil; !stale {
+		stale = err != nil
+		if !stale {
 			now = next
 		}
 	}

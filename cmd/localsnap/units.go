@@ -89,7 +89,8 @@ func parseDuration(text string) (time.Duration, error) {
 		}
 		n, _ := new(big.Rat).SetString(term[1])
 		sum.Add(&sum, n.Mul(n, big.NewRat(int64(durationUnits[term[2]]), 1)))
-		if rest = rest[len(term[0]):]; rest == "" {
+		rest = rest[len(term[0]):]
+		if rest == "" {
 			break
 		}
 	}

@@ -139,7 +139,10 @@ func (a *access) tree(ctx context.Context, path string, w window) ([]client.File
 		}
 		if skip > 0 {
 			skip--
-		} else if files = append(files, f); uint64(len(files)) == w.Limit {
+			continue
+		}
+		files = append(files, f)
+		if uint64(len(files)) == w.Limit {
 			break
 		}
 	}

@@ -79,7 +79,8 @@ func (s *supervisor) supervise(ctx context.Context) error {
 			case <-s.reload:
 				waiting, mayBeEmpty, pause = false, isEmpty(s.dir), minRestartPause
 			case <-retry:
-				if waiting = !mayBeEmpty && isEmpty(s.dir); waiting {
+				waiting = !mayBeEmpty && isEmpty(s.dir)
+				if waiting {
 					s.log.Warn("the role's directory is now empty: mount a disk there, then run systemctl reload localsnap-node")
 				}
 			}

@@ -97,7 +97,8 @@ func (l *localsnap) rotateSnapshots(ctx context.Context) (stop func() error) {
 		defer tick.Stop()
 		for {
 			volume, name, err := l.snapshot(ctx)
-			if l.rotating = append(l.rotating, name); err == nil && len(l.rotating) > retain {
+			l.rotating = append(l.rotating, name)
+			if err == nil && len(l.rotating) > retain {
 				err = l.api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: user, File: volume, Name: l.rotating[0]})
 				l.rotating = l.rotating[1:]
 			}

@@ -303,7 +303,8 @@ func (job *clusterBackup) recordDeletions(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if ids, from = append(ids, found.IDs...), found.Next; from == 0 {
+		ids, from = append(ids, found.IDs...), found.Next
+		if from == 0 {
 			return job.to.RecordDeletions(ctx, job.catalog.Cluster, ids)
 		}
 	}

@@ -63,7 +63,8 @@ func (d *Disk) Grow(ctx context.Context, size int64) error {
 	}
 	d.device.close(true) // NBD reports the size only in the handshake
 	return d.device.do(ctx, func(r *nbd.Remote) error {
-		if d.size = r.Info().Size; d.size < size {
+		d.size = r.Info().Size
+		if d.size < size {
 			return fmt.Errorf("%s was extended, but the gateway reports only %d bytes", d.volume, d.size)
 		}
 		return nil

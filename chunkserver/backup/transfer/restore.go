@@ -203,7 +203,8 @@ func (c *Cluster) reserve(ctx context.Context, request client.CreateReservationR
 	}
 	d := c.open(r.Export())
 	err = c.checkGateway(ctx, d, r)
-	if d.close(true); err != nil && state == absent && ctx.Err() == nil {
+	d.close(true)
+	if err != nil && state == absent && ctx.Err() == nil {
 		err = errors.Join(err, discard())
 	}
 	if err != nil {

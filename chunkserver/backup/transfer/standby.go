@@ -262,7 +262,8 @@ func (c *Cluster) written(ctx context.Context, f client.FileInfo) (bool, error) 
 	}
 	for request := (client.ChangedRangesRequest{User: c.User, File: f.File, Base: f.Restored.Snapshot}); ; {
 		page, err := get(ctx, c, c.API.GetChangedRanges, request)
-		if request.Offset = page.Next; err != nil || len(page.Ranges) > 0 || page.Next == 0 {
+		request.Offset = page.Next
+		if err != nil || len(page.Ranges) > 0 || page.Next == 0 {
 			return len(page.Ranges) > 0, err
 		}
 	}
@@ -454,7 +455,8 @@ func (r *volumeRestore) write(ctx context.Context, s step, held client.Reservati
 	if err != nil {
 		return err
 	}
-	if to.since = base.snapshot; base.backup == nil {
+	to.since = base.snapshot
+	if base.backup == nil {
 		r.notes = append(r.notes, "compared in full, because the repository has no backup of its previous content")
 	}
 	if err := r.from.Update(ctx, base.backup, s.backup, to, int64(max(r.file.FileLength, s.backup.Size)), r.work); err != nil {

@@ -287,7 +287,8 @@ func (q *queue) pick(limit, longest int64) []*item {
 		left = append(left, it)
 	}
 	clear(q.waiting[len(left):])
-	if q.waiting = left; len(left) == 0 && cap(left) > maxPooledItems {
+	q.waiting = left
+	if len(left) == 0 && cap(left) > maxPooledItems {
 		q.waiting = nil
 	}
 	if len(picked) == 0 {

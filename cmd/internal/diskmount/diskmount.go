@@ -89,7 +89,8 @@ func Run(ctx context.Context, disk nbdserve.Disk, o Options) error {
 		}
 	}
 	if now, statErr := deviceOf(dir); device != 0 && (statErr != nil || now == device) {
-		if unmountErr := unix.Unmount(dir, unix.MNT_DETACH); statErr == nil {
+		unmountErr := unix.Unmount(dir, unix.MNT_DETACH)
+		if statErr == nil {
 			err = errors.Join(err, os.NewSyscallError("unmount "+dir, unmountErr))
 		}
 	}
@@ -97,7 +98,8 @@ func Run(ctx context.Context, disk nbdserve.Disk, o Options) error {
 		o.Log.Warn("files are still open; reading them fails from now on", "directory", dir)
 	}
 	// A read error explains a failed mount. Otherwise it has been logged, and the reader has seen it.
-	if cause := server.Close(); err != nil {
+	cause := server.Close()
+	if err != nil {
 		return errors.Join(err, cause)
 	}
 	return nil

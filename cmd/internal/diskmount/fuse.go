@@ -55,7 +55,8 @@ func startFuse(ctx context.Context, socket string) (*fuse, error) {
 		defer runtime.UnlockOSThread()
 		defer close(f.exited)
 		err := f.cmd.Start()
-		if started <- err; err == nil {
+		started <- err
+		if err == nil {
 			f.err = f.cmd.Wait()
 		}
 	}()

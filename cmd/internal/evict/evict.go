@@ -89,11 +89,13 @@ func (e *Evictor) visitNodes(ctx context.Context) error {
 	defer cancel()
 	names, total, err := e.Kube.NotReadyNodes(listing)
 	before := e.suspects
-	if e.suspects = make(map[string]*suspect); err != nil {
+	e.suspects = make(map[string]*suspect)
+	if err != nil {
 		return err
 	}
 	for _, name := range names {
-		if e.suspects[name] = before[name]; before[name] == nil {
+		e.suspects[name] = before[name]
+		if before[name] == nil {
 			e.suspects[name] = &suspect{Evictor: e, name: name}
 		}
 	}

@@ -66,7 +66,8 @@ func (e *Evictor) finishAbandoned(ctx context.Context) error {
 			continue
 		}
 		i := intent{namespace, uid}
-		if rounds[i] = e.intents[i] + 1; rounds[i] >= abandonedAfter {
+		rounds[i] = e.intents[i] + 1
+		if rounds[i] >= abandonedAfter {
 			abandoned[namespace] = append(abandoned[namespace], i)
 		}
 	}

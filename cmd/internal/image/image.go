@@ -61,7 +61,8 @@ type Progress struct{ total, done atomic.Int64 }
 
 // Get returns the bytes to copy, or 0 if that is not known, and the bytes copied.
 func (p *Progress) Get() (total, done uint64) {
-	if total, done = uint64(p.total.Load()), uint64(p.done.Load()); total > 0 {
+	total, done = uint64(p.total.Load()), uint64(p.done.Load())
+	if total > 0 {
 		done = min(done, total)
 	}
 	return total, done

@@ -123,7 +123,8 @@ func Stream(ctx context.Context, from nbdserve.Disk, w io.Writer, p *Progress) e
 			err = write(zeros[:min(c.hole, chunkSize)])
 		}
 		if c.data != nil && err == nil {
-			if err = <-c.err; err == nil {
+			err = <-c.err
+			if err == nil {
 				err = write(c.data)
 			}
 			buffer.Give(c.data)
@@ -150,7 +151,8 @@ func copyStream(ctx context.Context, r io.Reader, to Destination, p *Progress) (
 			break
 		}
 		off := size
-		if size += int64(len(data)); size > to.Size() {
+		size += int64(len(data))
+		if size > to.Size() {
 			if err := group.Wait(); err != nil {
 				return 0, err
 			}
@@ -179,7 +181,8 @@ func readChunk(ctx context.Context, r io.Reader) ([]byte, error) {
 	data, done := buffer.Take(chunkSize), make(chan error, 1)
 	go func() {
 		n, err := io.ReadFull(r, data)
-		if data = data[:n]; err == io.ErrUnexpectedEOF {
+		data = data[:n]
+		if err == io.ErrUnexpectedEOF {
 			err = io.EOF
 		}
 		done <- err

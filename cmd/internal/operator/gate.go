@@ -60,7 +60,8 @@ func (g Gate) Run(ctx context.Context, l net.Listener, run func(ctx context.Cont
 				http.Error(w, "an administrator's certificate is required", http.StatusForbidden)
 				return
 			}
-			if act(); decided.Load() {
+			act()
+			if decided.Load() {
 				fmt.Fprint(w, stateUsed)
 			} else {
 				fmt.Fprint(w, stateEmpty)
@@ -82,7 +83,8 @@ func (g Gate) Run(ctx context.Context, l net.Listener, run func(ctx context.Cont
 func hasFiles(dir string) (found bool) {
 	// The trailing slash follows a symbolic link.
 	err := filepath.WalkDir(dir+"/", func(_ string, e fs.DirEntry, err error) error {
-		if found = err == nil && !e.IsDir(); found {
+		found = err == nil && !e.IsDir()
+		if found {
 			return fs.SkipAll
 		}
 		return err

@@ -49,7 +49,8 @@ func (c *cluster) send(ctx context.Context, n, depth int, next func(i int) reque
 	take := func() (r request, ok bool) {
 		mu.Lock()
 		defer mu.Unlock()
-		if sent++; sent > n || ctx.Err() != nil {
+		sent++
+		if sent > n || ctx.Err() != nil {
 			return r, false
 		}
 		return next(sent - 1), true
@@ -107,7 +108,8 @@ func (c *cluster) purge(seq chunk.Seq) (chunks int, err error) {
 		if err := c.askPrimary(wire.KindPurge, req, &done); err != nil {
 			return 0, err
 		}
-		if chunks, req.From = chunks+done.Chunks, done.Next; done.Next == 0 {
+		chunks, req.From = chunks+done.Chunks, done.Next
+		if done.Next == 0 {
 			req.Copyset++
 		}
 	}

@@ -217,7 +217,8 @@ func (c *cluster) stopAll() (final counts, err error) {
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.nodes)) {
 		n, stopErr := c.stop(id)
-		if err = errors.Join(err, stopErr); id == primary {
+		err = errors.Join(err, stopErr)
+		if id == primary {
 			final = n
 		}
 	}

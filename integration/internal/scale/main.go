@@ -117,7 +117,8 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 		if discard && !baseline && size != s.sizes[0] { // discarding saves CPU time, so compare like with like
 			err = s.measure(ctx, s.sizes[0], true, &sized, log)
 		}
-		if baseline = baseline || discard; err == nil {
+		baseline = baseline || discard
+		if err == nil {
 			err = s.measure(ctx, size, discard, &sized, log)
 		}
 		if err != nil {

@@ -143,7 +143,8 @@ func (j *job) run() error {
 		for lines, more := bufio.NewScanner(os.Stdin), true; more; {
 			more = lines.Scan()
 			stats, _ := s.Stats() // a failed store ends Run
-			if last = count(d, stats); more {
+			last = count(d, stats)
+			if more {
 				out.Encode(last)
 			}
 		}

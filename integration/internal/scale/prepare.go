@@ -149,7 +149,8 @@ func (l *loader) age(span uint64, rounds int) error {
 				return err
 			}
 		}
-		if l.seq++; l.seq-l.oldest > kept {
+		l.seq++
+		if l.seq-l.oldest > kept {
 			if err := l.deleteOldest(); err != nil {
 				return err
 			}

@@ -126,7 +126,8 @@ func (c *cluster) rebuildRate(test rateTest) (r rates, err error) {
 		if skipped, err = c.nodes[newcomer].counts(); err != nil {
 			return r, err
 		}
-		if began = time.Now(); skipped.Received > 0.75*float64(c.size) {
+		began = time.Now()
+		if skipped.Received > 0.75*float64(c.size) {
 			return r, errors.New("the rebuild was nearly complete before its pacing began: raise -rate")
 		}
 	}

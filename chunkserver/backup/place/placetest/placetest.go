@@ -47,7 +47,8 @@ func Run(t *testing.T, p place.Backend) {
 				t.Errorf("%+v is listed, but is %+v, %v", o, stat, err)
 			}
 		}
-		if slices.Sort(got); !slices.Equal(got, names) {
+		slices.Sort(got)
+		if !slices.Equal(got, names) {
 			t.Fatalf("%s has %q, want %q", folder, got, names)
 		}
 	}

@@ -118,7 +118,8 @@ func (s *Space) Compare(a *Audit, pending *Changes, report func(error)) {
 		found := a.regions[n]
 		found.sparse = saved.sparse
 		want, _ := saved.summarize()
-		if want.exclusive = want.exclusive && sum.exclusive; want != sum || added.regions[n] != nil || !slices.Equal(found.encode(), saved.encode()) {
+		want.exclusive = want.exclusive && sum.exclusive
+		if want != sum || added.regions[n] != nil || !slices.Equal(found.encode(), saved.encode()) {
 			report(fmt.Errorf("%w: the reference counts of slots %d to %d of %s do not match the index", chunk.ErrDamaged, slotOf(n, 0), slotOf(n, regionSlots-1), s.name))
 		}
 	}

@@ -207,7 +207,8 @@ func (s *Space) Allocate(list []Addr, n int, adjacent bool) ([]Addr, error) {
 			}
 		}
 		list = append(list, s.next)
-		if s.next++; s.next%chunk.PartBlocks == 0 {
+		s.next++
+		if s.next%chunk.PartBlocks == 0 {
 			s.next = 0
 		}
 	}

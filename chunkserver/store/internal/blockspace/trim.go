@@ -39,7 +39,8 @@ func (s *Space) Trim(keep int, more func() bool) error {
 		s.mu.Lock()
 		s.regions[n].busy &^= spare
 		s.regions[n].spare &^= spare
-		if s.lowFree = min(s.lowFree, n); stop {
+		s.lowFree = min(s.lowFree, n)
+		if stop {
 			s.untrimmed = true
 			return err
 		}

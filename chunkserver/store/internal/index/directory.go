@@ -137,7 +137,8 @@ func (d *directory) encode() []byte {
 	for _, x := range []uint64{uint64(d.copyset), uint64(d.lsn), uint64(d.blocks)} {
 		b = binary.AppendUvarint(b, x)
 	}
-	if b = append(b, 0); d.inherits {
+	b = append(b, 0)
+	if d.inherits {
 		b[len(b)-1] = 1
 	}
 	b = binary.AppendUvarint(b, uint64(len(d.layers)))

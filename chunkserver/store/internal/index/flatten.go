@@ -63,7 +63,8 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 			}
 			guessed = guessed || parts[i].unknown != 0
 		}
-		if parents[v.Parent().Key()] = parts; main == (chunk.LayerID{}) {
+		parents[v.Parent().Key()] = parts
+		if main == (chunk.LayerID{}) {
 			main = mainSource(parts)
 		}
 	}
@@ -92,7 +93,8 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 			lack.Zeros |= parent.hidden & missing
 			lack.Unknown |= parent.unknown & missing
 			for _, s := range parent.sources {
-				if s.Blocks &= missing; guessed {
+				s.Blocks &= missing
+				if guessed {
 					lack.Unknown |= s.Blocks
 				} else if s.Blocks != 0 {
 					if s.From != main {

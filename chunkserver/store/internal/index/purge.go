@@ -85,7 +85,8 @@ func suspects(op *chunk.Op, layers []layerParts, seen []bool) (parts uint64) {
 	var once uint64
 	for n, l := range layers {
 		parts |= once & l.parts
-		if once |= l.parts; !seen[n] && l.seq <= op.UpTo {
+		once |= l.parts
+		if !seen[n] && l.seq <= op.UpTo {
 			parts |= l.parts
 		}
 	}

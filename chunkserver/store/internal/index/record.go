@@ -100,7 +100,8 @@ func (e *rawEntry) has() uint64 { return e.data | e.zero }
 func (r *record) next(e *rawEntry) bool {
 	from := &r.head
 	if len(r.head) == 0 {
-		if from = &r.rest; len(r.rest) == 0 {
+		from = &r.rest
+		if len(r.rest) == 0 {
 			return false
 		}
 	}

@@ -265,7 +265,8 @@ func (t *Table) readPage(ref chunk.Ref, p *page, parts uint64, wait bool) (recor
 		}
 	}
 	t.pageReads.Add(1)
-	if content = content[:p.length]; crc32.Checksum(content, castagnoli) != p.sum {
+	content = content[:p.length]
+	if crc32.Checksum(content, castagnoli) != p.sum {
 		return recordSet{}, &LostError{ref, parts, fmt.Errorf("page %d does not match its checksum", p.addrs[0])}
 	}
 	return recordSet{p.holds, content}.extract(parts), nil
@@ -300,13 +301,15 @@ func (t *Table) lookup(ref chunk.Ref, i int, wait bool) (found part, err error) 
 			missing uint64 // the parts to read
 		)
 		if found.record, p = c.source(i); p != nil {
-			if records = p.cached; records.covers(1 << i) {
+			records = p.cached
+			if records.covers(1 << i) {
 				p.used = true
 			} else {
 				missing = t.worthCaching(p, i)
 			}
 		}
-		if found.lost = nil; c.hasLost {
+		found.lost = nil
+		if c.hasLost {
 			found.lost = c.lostIn(i)
 		}
 		t.unlock()

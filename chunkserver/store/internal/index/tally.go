@@ -105,7 +105,8 @@ func (d delta) addTo(lives space.Lives, sign int64) {
 }
 
 func addLife(lives space.Lives, life space.Life, n uint64) {
-	if n += lives[life]; n == 0 {
+	n += lives[life]
+	if n == 0 {
 		delete(lives, life)
 	} else {
 		lives[life] = n

@@ -178,7 +178,8 @@ func (db *database) lose(rng *rand.Rand) (torn bool) {
 	content := db.content(nil)
 	// With several transactions, all but the last were durable before it began, and their pages are
 	// unknown.
-	if torn = transaction(content) == transaction(db.settled)+1 && rng.IntN(2) == 0; torn {
+	torn = transaction(content) == transaction(db.settled)+1 && rng.IntN(2) == 0
+	if torn {
 		inUse := used(db.settled)                                                        // a later transaction may have begun to overwrite them
 		old := append(db.settled, make([]byte, max(0, len(content)-len(db.settled)))...) // the file grew before the transaction
 		for off := 0; off < len(content); off += sector {

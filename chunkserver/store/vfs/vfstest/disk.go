@@ -305,7 +305,8 @@ func (f *inode) lose(rng *rand.Rand) {
 func (c change) tear(rng *rand.Rand, pages map[int64]*[chunk.BlockSize]byte, size *int64) {
 	var copied *[chunk.BlockSize]byte
 	for off, end := c.off, int64(0); off < c.off+c.n; off = end {
-		if end = min(off-off%sector+sector, c.off+c.n); rng.IntN(2) == 0 {
+		end = min(off-off%sector+sector, c.off+c.n)
+		if rng.IntN(2) == 0 {
 			continue
 		}
 		if n := off / chunk.BlockSize; copied == nil || pages[n] != copied {
@@ -376,7 +377,8 @@ func (d *Disk) SomeBlock(rng *rand.Rand, top string) (name string, block int64) 
 		for _, file := range sortedKeys(d.dirs[dir].names) {
 			if node := d.dirs[dir].names[file]; path.Dir(dir) == top {
 				for _, page := range slices.Sorted(maps.Keys(node.pages)) {
-					if n++; rng.IntN(n) == 0 {
+					n++
+					if rng.IntN(n) == 0 {
 						name, block = path.Join(dir, file), page
 					}
 				}

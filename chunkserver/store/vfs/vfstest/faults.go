@@ -69,7 +69,8 @@ func (d *Disk) fault(op, name string) error { return d.faultOf(op, name, false) 
 
 func (d *Disk) faultOf(op, name string, isDirect bool) error {
 	what := op + " " + top(name)
-	if d.counts[what]++; d.off {
+	d.counts[what]++
+	if d.off {
 		return ErrPowerLoss
 	}
 	if isDirect {
@@ -95,10 +96,12 @@ func (d *Disk) strike(op, what string) error {
 	if !strings.HasPrefix(what, d.aim.ops) {
 		return nil
 	}
-	if d.aim.left--; d.aim.left > 0 {
+	d.aim.left--
+	if d.aim.left > 0 {
 		return nil
 	}
-	switch d.struck = what; {
+	d.struck = what
+	switch {
 	case d.aim.fault == PowerLoss:
 		d.powerOff()
 		return ErrPowerLoss

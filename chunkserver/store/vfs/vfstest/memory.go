@@ -28,7 +28,8 @@ func (m *memory) clone(p []byte) []byte {
 		return zeros[:len(p)]
 	case len(p) > len(m.free):
 		next := slabs.Get().(*slab)
-		if m.free = next[:]; len(m.slabs) < maxSlabs {
+		m.free = next[:]
+		if len(m.slabs) < maxSlabs {
 			m.slabs = append(m.slabs, next)
 		}
 	}

@@ -77,7 +77,8 @@ func (l *diskLog) Begin(off int64, p []byte) error {
 		return errors.New("Begin while a write is in flight")
 	}
 	data, err := l.write(p, off, direct)
-	if l.given, l.data = p, data; err == nil {
+	l.given, l.data = p, data
+	if err == nil {
 		l.begun <- struct{}{}
 	}
 	return err
