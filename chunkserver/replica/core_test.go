@@ -126,6 +126,25 @@ func TestInherit(t *testing.T) {
 	}
 }
 
+// A primary that lacks an entry reports itself, so it is not idle even if nothing else is pending.
+func TestSuspectPrimaryIsNotIdle(t *testing.T) {
+	t.Parallel()
+	c := New(1, 1, history(2, 1, 1, 3, 4))
+	c.Step(Configure{configuration(chunk.InSync, chunk.InSync)})
+	c.Step(Receive{2, Message{Kind: Status, Epoch: 5, Round: 1, LSN: 6, Last: 6, LastEpoch: 4, Committed: 5}})
+	// The same member then reports a history that matches, which leaves the primary nothing to wait for.
+	c.Step(Receive{2, Message{Kind: Status, Epoch: 5, Round: 1, LSN: 4, Last: 4, LastEpoch: 4}})
+	c.Step(Tick{})
+	c.Step(Tick{})
+	if r := c.Report(); c.Idle() || !cmp.Equal(r.Suspects, []chunk.ChunkserverID{1}) {
+		t.Errorf("idle is %v with the report %+v", c.Idle(), r)
+	}
+	c.primary.missingEntry = false
+	if !c.Idle() {
+		t.Error("the primary has other work, so this test shows nothing")
+	}
+}
+
 // TestOffer: a secondary sends what the primary lacks, unless their histories went
 // different ways.
 func TestOffer(t *testing.T) {

@@ -43,13 +43,6 @@ func TestSim(t *testing.T) {
 	}
 }
 
-// A primary that lacks an entry reports itself, so it is not idle even if nothing else is pending.
-func TestSuspectPrimaryIsNotIdle(t *testing.T) {
-	if r := simulateAll(999502, 1); r.err != nil {
-		t.Fatal(r.err)
-	}
-}
-
 // results are what n schedules have come to, or the first that failed.
 type results struct {
 	tally
