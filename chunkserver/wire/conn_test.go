@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -21,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 func TestMain(m *testing.M) {
@@ -41,6 +43,10 @@ func serve(tb testing.TB, accept func(*Conn, Hello) (Handler, error)) string {
 	if err != nil {
 		tb.Fatal(err)
 	}
+	return serveOn(tb, ln, accept)
+}
+
+func serveOn(tb testing.TB, ln net.Listener, accept func(*Conn, Hello) (Handler, error)) string {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	s := &Server{Accept: accept, Log: slog.New(slog.DiscardHandler)}
@@ -54,15 +60,40 @@ func serve(tb testing.TB, accept func(*Conn, Hello) (Handler, error)) string {
 	return ln.Addr().String()
 }
 
+// virtual runs a test in virtual time, in parallel with others. There, synctest.Wait and time.Sleep
+// return only after every other goroutine has blocked, so a test can show that something waits.
+func virtual(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
+		test(t)
+	})
+}
+
 // pair connects a client to a server, each with its handler.
 func pair(tb testing.TB, client, server Handler) (*Conn, *Conn) {
 	tb.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return pairOn(tb, ln, DialTCP, client, server)
+}
+
+// virtualPair is pair for a test in virtual time.
+func virtualPair(t *testing.T, client, server Handler) (*Conn, *Conn) {
+	t.Helper()
+	return pairOn(t, memnet.Listen(), memnet.Dial, client, server)
+}
+
+func pairOn(tb testing.TB, ln net.Listener, dial Dialer, client, server Handler) (*Conn, *Conn) {
+	tb.Helper()
 	accepted := make(chan *Conn, 1)
-	address := serve(tb, func(c *Conn, _ Hello) (Handler, error) {
+	address := serveOn(tb, ln, func(c *Conn, _ Hello) (Handler, error) {
 		accepted <- c
 		return server, nil
 	})
-	conn, err := Dial(tb.Context(), DialTCP, address, Hello{Role: RoleGateway, Session: "s"}, client)
+	conn, err := Dial(tb.Context(), dial, address, Hello{Role: RoleGateway, Session: "s"}, client)
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -205,82 +236,82 @@ func gatedConn(t *testing.T, g *gated) (*Conn, net.Conn) {
 // A call that is given up while its data is queued returns only when the data
 // is no longer needed: what the caller does to it then is not sent.
 func TestGivenUpCallHasLetGoOfItsData(t *testing.T) {
-	t.Parallel()
-	g := new(gated)
-	c, far := gatedConn(t, g)
-	data := bytes.Repeat([]byte{1}, 100)
-	ctx, cancel := context.WithCancel(t.Context())
-	returned := make(chan error, 1)
-	go func() {
-		_, err := c.Call(ctx, KindSubmit, []byte{7}, data)
-		clear(data)
-		returned <- err
-	}()
-	eventually(t, "the call is queued", func() bool {
-		c.out.mu.Lock()
-		defer c.out.mu.Unlock()
-		return c.out.put == 1
-	})
-	cancel()
-	select {
-	case err := <-returned:
-		t.Fatalf("returned with its data queued: %v", err)
-	case <-time.After(20 * time.Millisecond): // time enough to be wrong
-	}
-	close(g.open)
-	_, payload, err := newReader(far).readFrame()
-	if err != nil || !bytes.Equal(payload, append([]byte{7}, bytes.Repeat([]byte{1}, 100)...)) {
-		t.Errorf("sent %x, %v", payload, err)
-	}
-	if err := <-returned; !errors.Is(err, ErrUnavailable) || !errors.Is(err, context.Canceled) {
-		t.Errorf("given-up call: %v", err)
-	}
-	if len(c.calls) != 0 {
-		t.Errorf("%d calls are left", len(c.calls))
-	}
-}
-
-// A request that is abandoned releases its data first, too, whether its context has ended or its
-// time is over.
-func TestStartedRequestsAreGivenUp(t *testing.T) {
-	t.Parallel()
-	for _, test := range []struct {
-		patience time.Duration
-		why      error
-	}{{time.Hour, context.Canceled}, {time.Millisecond, context.DeadlineExceeded}} {
+	virtual(t, func(t *testing.T) {
 		g := new(gated)
 		c, far := gatedConn(t, g)
 		data := bytes.Repeat([]byte{1}, 100)
 		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		ended := make(chan error, 1)
-		c.StartLater(ctx, test.patience, KindSubmit, []byte{7}, data, func(_ []byte, err error) {
+		returned := make(chan error, 1)
+		go func() {
+			_, err := c.Call(ctx, KindSubmit, []byte{7}, data)
 			clear(data)
-			ended <- err
+			returned <- err
+		}()
+		eventually(t, "the call is queued", func() bool {
+			c.out.mu.Lock()
+			defer c.out.mu.Unlock()
+			return c.out.put == 1
 		})
-		turn.End()
-		if test.why == context.Canceled {
-			cancel()
-		}
-		eventually(t, "it is given up", func() bool {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			return len(c.calls) == 0
-		})
-		select {
-		case err := <-ended:
-			t.Fatalf("ended with its data queued: %v", err)
-		case <-time.After(20 * time.Millisecond): // time enough to be wrong
+		cancel()
+		synctest.Wait()
+		if len(returned) > 0 {
+			t.Fatalf("returned with its data queued: %v", <-returned)
 		}
 		close(g.open)
 		_, payload, err := newReader(far).readFrame()
 		if err != nil || !bytes.Equal(payload, append([]byte{7}, bytes.Repeat([]byte{1}, 100)...)) {
 			t.Errorf("sent %x, %v", payload, err)
 		}
-		if err := <-ended; !errors.Is(err, ErrUnavailable) || !errors.Is(err, test.why) {
-			t.Errorf("given up: %v, want %v", err, test.why)
+		if err := <-returned; !errors.Is(err, ErrUnavailable) || !errors.Is(err, context.Canceled) {
+			t.Errorf("given-up call: %v", err)
 		}
-	}
+		if len(c.calls) != 0 {
+			t.Errorf("%d calls are left", len(c.calls))
+		}
+	})
+}
+
+// A request that is abandoned releases its data first, too, whether its context has ended or its
+// time is over.
+func TestStartedRequestsAreGivenUp(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		for _, test := range []struct {
+			patience time.Duration
+			why      error
+		}{{time.Hour, context.Canceled}, {time.Millisecond, context.DeadlineExceeded}} {
+			g := new(gated)
+			c, far := gatedConn(t, g)
+			data := bytes.Repeat([]byte{1}, 100)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			ended := make(chan error, 1)
+			c.StartLater(ctx, test.patience, KindSubmit, []byte{7}, data, func(_ []byte, err error) {
+				clear(data)
+				ended <- err
+			})
+			turn.End()
+			if test.why == context.Canceled {
+				cancel()
+			}
+			eventually(t, "it is given up", func() bool {
+				c.mu.Lock()
+				defer c.mu.Unlock()
+				return len(c.calls) == 0
+			})
+			synctest.Wait()
+			if len(ended) > 0 {
+				t.Fatalf("ended with its data queued: %v", <-ended)
+			}
+			close(g.open)
+			_, payload, err := newReader(far).readFrame()
+			if err != nil || !bytes.Equal(payload, append([]byte{7}, bytes.Repeat([]byte{1}, 100)...)) {
+				t.Errorf("sent %x, %v", payload, err)
+			}
+			if err := <-ended; !errors.Is(err, ErrUnavailable) || !errors.Is(err, test.why) {
+				t.Errorf("given up: %v, want %v", err, test.why)
+			}
+		}
+	})
 }
 
 // What is put off to the end of turns is all sent, in the order in which it was, though those who
@@ -319,31 +350,32 @@ func TestPutOffMessagesStayInOrder(t *testing.T) {
 
 // The same when the connection is lost in the middle of writing.
 func TestLostCallHasLetGoOfItsData(t *testing.T) {
-	t.Parallel()
-	var sent atomic.Int32
-	g := new(gated)
-	g.after = func(p []byte) {
-		time.Sleep(20 * time.Millisecond) // time enough for the caller to be wrong
-		sent.Store(int32(p[len(p)-1]))
-	}
-	c, far := gatedConn(t, g)
-	data := bytes.Repeat([]byte{1}, 100)
-	returned := make(chan error, 1)
-	go func() {
-		_, err := c.Call(t.Context(), KindSubmit, nil, data)
-		clear(data)
-		returned <- err
-	}()
-	if _, err := io.ReadFull(far, make([]byte, headerLen)); err != nil {
-		t.Fatal(err)
-	}
-	far.Close()
-	if err := <-returned; !errors.Is(err, ErrUnavailable) {
-		t.Errorf("lost call: %v", err)
-	}
-	if sent.Load() != 1 {
-		t.Error("the data was changed while it was being written")
-	}
+	virtual(t, func(t *testing.T) {
+		var sent atomic.Int32
+		g := new(gated)
+		g.after = func(p []byte) {
+			time.Sleep(time.Hour) // the caller runs until it blocks
+			sent.Store(int32(p[len(p)-1]))
+		}
+		c, far := gatedConn(t, g)
+		data := bytes.Repeat([]byte{1}, 100)
+		returned := make(chan error, 1)
+		go func() {
+			_, err := c.Call(t.Context(), KindSubmit, nil, data)
+			clear(data)
+			returned <- err
+		}()
+		if _, err := io.ReadFull(far, make([]byte, headerLen)); err != nil {
+			t.Fatal(err)
+		}
+		far.Close()
+		if err := <-returned; !errors.Is(err, ErrUnavailable) {
+			t.Errorf("lost call: %v", err)
+		}
+		if sent.Load() != 1 {
+			t.Error("the data was changed while it was being written")
+		}
+	})
 }
 
 // A lost connection answers every call, once, as one whose outcome is unknown.
@@ -402,85 +434,88 @@ func TestLossAnswersEveryCallOnce(t *testing.T) {
 // The server works on no more requests than its bounds allow, however many
 // are sent, and goes on when it has answered some.
 func TestRequestsAreBounded(t *testing.T) {
-	t.Parallel()
-	for _, test := range []struct{ size, bound int }{{10, maxPending}, {4 << 20, maxPendingBytes / (4 << 20)}} {
-		requests := make(chan *Request, 2*maxPending)
-		client, server := pair(t, silent(), handle(func(r *Request) { requests <- r }))
-		total := test.bound + 10
-		var answered atomic.Int32
-		data := make([]byte, test.size)
-		for range total {
-			client.Start(KindRead, nil, data, func([]byte, error) { answered.Add(1) })
+	virtual(t, func(t *testing.T) {
+		for _, test := range []struct{ size, bound int }{{10, maxPending}, {4 << 20, maxPendingBytes / (4 << 20)}} {
+			requests := make(chan *Request, 2*maxPending)
+			client, server := virtualPair(t, silent(), handle(func(r *Request) { requests <- r }))
+			total := test.bound + 10
+			var answered atomic.Int32
+			data := make([]byte, test.size)
+			for range total {
+				client.Start(KindRead, nil, data, func([]byte, error) { answered.Add(1) })
+			}
+			eventually(t, "the server has as many as it takes", func() bool { return len(requests) == test.bound })
+			synctest.Wait()
+			if n := len(requests); n != test.bound {
+				t.Errorf("the server works on %d requests, its bound is %d", n, test.bound)
+			}
+			for range total {
+				(<-requests).Reply(nil, nil)
+			}
+			eventually(t, "all are answered", func() bool { return int(answered.Load()) == total })
+			server.mu.Lock()
+			if server.pending != 0 || server.bytes != 0 {
+				t.Errorf("%d requests and %d bytes are left", server.pending, server.bytes)
+			}
+			server.mu.Unlock()
 		}
-		eventually(t, "the server has as many as it takes", func() bool { return len(requests) == test.bound })
-		time.Sleep(20 * time.Millisecond) // time enough to be wrong
-		if n := len(requests); n != test.bound {
-			t.Errorf("the server works on %d requests, its bound is %d", n, test.bound)
-		}
-		for range total {
-			(<-requests).Reply(nil, nil)
-		}
-		eventually(t, "all are answered", func() bool { return int(answered.Load()) == total })
-		server.mu.Lock()
-		if server.pending != 0 || server.bytes != 0 {
-			t.Errorf("%d requests and %d bytes are left", server.pending, server.bytes)
-		}
-		server.mu.Unlock()
-	}
+	})
 }
 
 // A client that asks for much and takes nothing does not fill the server's
 // memory.
 func TestRepliesNotTakenAreBounded(t *testing.T) {
-	t.Parallel()
-	reply := make([]byte, chunk.MaxOp)
-	near, far := net.Pipe()
-	server := newConn(near, newReader(near))
-	var handled atomic.Int32
-	server.start(handle(func(r *Request) {
-		handled.Add(1)
-		r.Reply(nil, reply)
-	}))
-	defer server.Close()
-	defer far.Close()
-	far.SetWriteDeadline(time.Now().Add(200 * time.Millisecond))
-	for id := range uint64(1000) {
-		if _, err := far.Write(frame(header{kind: KindRead, id: id}, "")); err != nil {
-			break
+	virtual(t, func(t *testing.T) {
+		reply := make([]byte, chunk.MaxOp)
+		near, far := net.Pipe()
+		server := newConn(near, newReader(near))
+		var handled atomic.Int32
+		server.start(handle(func(r *Request) {
+			handled.Add(1)
+			r.Reply(nil, reply)
+		}))
+		defer server.Close()
+		defer far.Close()
+		far.SetWriteDeadline(time.Now().Add(time.Second)) // passes only when the server has stopped reading
+		for id := range uint64(1000) {
+			if _, err := far.Write(frame(header{kind: KindRead, id: id}, "")); err != nil {
+				break
+			}
 		}
-	}
-	if most := int32(maxPendingBytes/chunk.MaxOp + 2); handled.Load() > most || handled.Load() < most/2 {
-		t.Errorf("%d replies of 1 MiB are waiting to be taken", handled.Load())
-	}
+		if most := int32(maxPendingBytes/chunk.MaxOp + 2); handled.Load() > most || handled.Load() < most/2 {
+			t.Errorf("%d replies of 1 MiB are waiting to be taken", handled.Load())
+		}
+	})
 }
 
 // Close ends the context of everything begun on the connection and waits.
 func TestCloseWaitsForWork(t *testing.T) {
-	t.Parallel()
-	var working atomic.Int32
-	closed := make(chan error, 1)
-	client, server := pair(t, silent(), closer{
-		handle: func(r *Request) {
-			working.Add(1)
-			r.Go(func(ctx context.Context) {
-				<-ctx.Done()
-				time.Sleep(10 * time.Millisecond) // time enough for Close to be wrong
-				working.Add(-1)
-			})
-		},
-		closed: closed,
+	virtual(t, func(t *testing.T) {
+		var working atomic.Int32
+		closed := make(chan error, 1)
+		client, server := virtualPair(t, silent(), closer{
+			handle: func(r *Request) {
+				working.Add(1)
+				r.Go(func(ctx context.Context) {
+					<-ctx.Done()
+					time.Sleep(time.Hour) // Close runs until it blocks
+					working.Add(-1)
+				})
+			},
+			closed: closed,
+		})
+		for range 10 {
+			client.Start(KindRead, nil, nil, func([]byte, error) {})
+		}
+		eventually(t, "all are worked on", func() bool { return working.Load() == 10 })
+		server.Close()
+		if n := working.Load(); n != 0 {
+			t.Errorf("%d are still being worked on", n)
+		}
+		if err := <-closed; !errors.Is(err, chunk.ErrStopped) {
+			t.Errorf("closed because of %v", err)
+		}
 	})
-	for range 10 {
-		client.Start(KindRead, nil, nil, func([]byte, error) {})
-	}
-	eventually(t, "all are worked on", func() bool { return working.Load() == 10 })
-	server.Close()
-	if n := working.Load(); n != 0 {
-		t.Errorf("%d are still being worked on", n)
-	}
-	if err := <-closed; !errors.Is(err, chunk.ErrStopped) {
-		t.Errorf("closed because of %v", err)
-	}
 }
 
 type closer struct {

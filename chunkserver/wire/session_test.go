@@ -12,16 +12,23 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 func dial(t *testing.T, address, session string) (*Conn, error) {
 	t.Helper()
-	c, err := Dial(t.Context(), DialTCP, address, Hello{Role: RoleGateway, Session: session}, silent())
+	return dialWith(t, DialTCP, address, session)
+}
+
+func dialWith(t *testing.T, dialer Dialer, address, session string) (*Conn, error) {
+	t.Helper()
+	c, err := Dial(t.Context(), dialer, address, Hello{Role: RoleGateway, Session: session}, silent())
 	if err == nil {
 		t.Cleanup(c.Close)
 	}
@@ -32,70 +39,70 @@ func dial(t *testing.T, address, session string) (*Conn, error) {
 // from its older connection has been handed on, and nothing of that one comes
 // later.
 func TestTakeover(t *testing.T) {
-	t.Parallel()
-	var handling, welcomed atomic.Bool
-	var late atomic.Int32
-	blocked := make(chan struct{})
-	release := sync.OnceFunc(func() { close(blocked) })
-	defer release()
-	first := true
-	address := serve(t, func(_ *Conn, hello Hello) (Handler, error) {
-		if hello.Session != "s" || !first {
-			welcomed.Store(hello.Session == "s")
-			return echo(), nil
+	virtual(t, func(t *testing.T) {
+		var handling, welcomed atomic.Bool
+		var late atomic.Int32
+		blocked := make(chan struct{})
+		release := sync.OnceFunc(func() { close(blocked) })
+		defer release()
+		first := true
+		address := serveOn(t, memnet.Listen(), func(_ *Conn, hello Hello) (Handler, error) {
+			if hello.Session != "s" || !first {
+				welcomed.Store(hello.Session == "s")
+				return echo(), nil
+			}
+			first = false
+			return handle(func(*Request) {
+				if welcomed.Load() {
+					late.Add(1)
+				}
+				handling.Store(true)
+				<-blocked
+				if welcomed.Load() {
+					late.Add(1)
+				}
+			}), nil
+		})
+		older, err := dialWith(t, memnet.Dial, address, "s")
+		if err != nil {
+			t.Fatal(err)
 		}
-		first = false
-		return handle(func(*Request) {
-			if welcomed.Load() {
-				late.Add(1)
-			}
-			handling.Store(true)
-			<-blocked
-			if welcomed.Load() {
-				late.Add(1)
-			}
-		}), nil
-	})
-	older, err := dial(t, address, "s")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for range 100 {
-		older.Start(KindSubmit, make([]byte, 100), nil, func([]byte, error) {})
-	}
-	eventually(t, "the first request is being handed on", handling.Load)
+		for range 100 {
+			older.Start(KindSubmit, make([]byte, 100), nil, func([]byte, error) {})
+		}
+		eventually(t, "the first request is being handed on", handling.Load)
 
-	newer := make(chan error, 1)
-	go func() {
-		c, err := Dial(context.Background(), DialTCP, address, Hello{Session: "s"}, silent())
-		if err == nil {
-			_, err = c.Call(t.Context(), KindRead, nil, nil)
-			c.Close()
+		newer := make(chan error, 1)
+		go func() {
+			c, err := Dial(context.Background(), memnet.Dial, address, Hello{Session: "s"}, silent())
+			if err == nil {
+				_, err = c.Call(t.Context(), KindRead, nil, nil)
+				c.Close()
+			}
+			newer <- err
+		}()
+		if other, err := dialWith(t, memnet.Dial, address, "another"); err != nil {
+			t.Error(err)
+		} else if _, err := other.Call(t.Context(), KindRead, nil, nil); err != nil {
+			t.Errorf("another session is disturbed: %v", err)
 		}
-		newer <- err
-	}()
-	if other, err := dial(t, address, "another"); err != nil {
-		t.Error(err)
-	} else if _, err := other.Call(t.Context(), KindRead, nil, nil); err != nil {
-		t.Errorf("another session is disturbed: %v", err)
-	}
-	select {
-	case err := <-newer:
-		t.Fatalf("welcomed too early: %v", err)
-	case <-older.Done(): // the server has begun to drop it
-	}
-	select {
-	case err := <-newer:
-		t.Fatalf("welcomed too early: %v", err)
-	case <-time.After(20 * time.Millisecond): // time enough to be wrong
-	}
-	release()
-	if err := <-newer; err != nil {
-		t.Errorf("the newer connection: %v", err)
-	}
-	if n := late.Load(); n != 0 {
-		t.Errorf("%d requests of the older connection came late", n)
-	}
+		select {
+		case err := <-newer:
+			t.Fatalf("welcomed too early: %v", err)
+		case <-older.Done(): // the server has begun to drop it
+		}
+		synctest.Wait()
+		if len(newer) > 0 {
+			t.Fatalf("welcomed too early: %v", <-newer)
+		}
+		release()
+		if err := <-newer; err != nil {
+			t.Errorf("the newer connection: %v", err)
+		}
+		if n := late.Load(); n != 0 {
+			t.Errorf("%d requests of the older connection came late", n)
+		}
+	})
 }
 
 // Requests that Accept lets others make at once come behind the greeting.
@@ -216,51 +223,49 @@ func TestDialFails(t *testing.T) {
 
 // Serve returns when nothing runs any more, whatever its connections do.
 func TestServeStopsAndWaits(t *testing.T) {
-	t.Parallel()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var working atomic.Int32
-	s := &Server{
-		Accept: func(*Conn, Hello) (Handler, error) {
-			return handle(func(r *Request) {
-				working.Add(1)
-				r.Go(func(ctx context.Context) {
-					<-ctx.Done()
-					time.Sleep(10 * time.Millisecond) // time enough for Serve to be wrong
-					working.Add(-1)
-				})
-			}), nil
-		},
-		Log: slog.New(slog.DiscardHandler),
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error)
-	go func() { done <- s.Serve(ctx, ln) }()
-	mute, err := net.Dial("tcp", ln.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer mute.Close()
-	for _, session := range []string{"a", "b", "a"} {
-		c, err := dial(t, ln.Addr().String(), session)
+	virtual(t, func(t *testing.T) {
+		ln := memnet.Listen()
+		var working atomic.Int32
+		s := &Server{
+			Accept: func(*Conn, Hello) (Handler, error) {
+				return handle(func(r *Request) {
+					working.Add(1)
+					r.Go(func(ctx context.Context) {
+						<-ctx.Done()
+						time.Sleep(time.Second) // Serve runs until it blocks
+						working.Add(-1)
+					})
+				}), nil
+			},
+			Log: slog.New(slog.DiscardHandler),
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		done := make(chan error)
+		go func() { done <- s.Serve(ctx, ln) }()
+		mute, err := memnet.Dial(t.Context(), ln.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Start(KindRead, nil, nil, func([]byte, error) {})
-	}
-	eventually(t, "both sessions' latest requests are worked on", func() bool { return working.Load() >= 2 })
-	cancel()
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
-	if n := working.Load(); n != 0 {
-		t.Errorf("%d requests are still being worked on", n)
-	}
-	if len(s.sessions) != 0 || len(s.conns) != 0 {
-		t.Errorf("%d sessions and %d connections are left", len(s.sessions), len(s.conns))
-	}
+		defer mute.Close()
+		for _, session := range []string{"a", "b", "a"} {
+			c, err := dialWith(t, memnet.Dial, ln.Addr().String(), session)
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.Start(KindRead, nil, nil, func([]byte, error) {})
+		}
+		eventually(t, "both sessions' latest requests are worked on", func() bool { return working.Load() >= 2 })
+		cancel()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+		if n := working.Load(); n != 0 {
+			t.Errorf("%d requests are still being worked on", n)
+		}
+		if len(s.sessions) != 0 || len(s.conns) != 0 {
+			t.Errorf("%d sessions and %d connections are left", len(s.sessions), len(s.conns))
+		}
+	})
 }
 
 // A session has one connection, whichever listener it calls.
