@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"net"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -157,16 +156,7 @@ func rotations(b *testing.B, n int) float64 {
 	}
 	g.await("the snapshots to go", g.idle)
 	g.must(v.Close(g.ctx))
-	files, since := -1, time.Now()
-	g.await("the files to stay", func() bool {
-		found, err := filepath.Glob(filepath.Join(g.dir, "chunkserver*/layers/*/*"))
-		g.must(err)
-		if len(found) != files {
-			files, since = len(found), time.Now()
-		}
-		return time.Since(since) > 3*time.Second
-	})
-	return float64(files)
+	return float64(len(g.files()))
 }
 
 func flattening(b *testing.B, n int) float64 {

@@ -3,15 +3,19 @@ package role
 import (
 	"bytes"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -148,7 +152,7 @@ func TestSpaceComesBack(t *testing.T) {
 	v.taken("with nothing left", 0)
 }
 
-// Rotating snapshots under writes leaves no file per layer, and identical replicas.
+// Rotating snapshots under writes adds no files, and leaves only visible blocks and identical replicas.
 func TestRotationLeavesFewFiles(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -156,6 +160,7 @@ func TestRotationLeavesFewFiles(t *testing.T) {
 	v := startViews(t, places...)
 	v.create("/v", 1)
 	v.write("/v", places...)
+	before := v.files()
 	const rotations, kept = 24, 2
 	name := func(i int) string { return fmt.Sprint("s", i) }
 	for i := range rotations {
@@ -169,11 +174,57 @@ func TestRotationLeavesFewFiles(t *testing.T) {
 		}
 	}
 	v.gone("/v", name(rotations-kept-1))
-	if files, err := filepath.Glob(filepath.Join(v.dir, "chunkserver*/layers/*/*")); len(files) > 0 || err != nil {
-		t.Errorf("layer files %q, %v", files, err)
-	}
 	v.compare()
 	v.awaitIdentical()
+	if after := v.files(); !slices.Equal(after, before) {
+		t.Errorf("the files were %q, and are now %q", before, after)
+	}
+	// Each snapshot retains the one block that was overwritten after it.
+	for i := range v.chunkservers {
+		if got, most := v.stopAndCountBlocks(i), len(places)+kept; got == 0 || got > most {
+			t.Errorf("chunkserver %d stores %d blocks, want 1 to %d", i, got, most)
+		}
+	}
+}
+
+// files lists the files of all chunkservers, except journal segments. It fails if there are none.
+func (f *fleet) files() (paths []string) {
+	f.t.Helper()
+	for i := range f.chunkservers {
+		err := filepath.WalkDir(f.chunkserverDir(i), func(path string, d fs.DirEntry, err error) error {
+			switch {
+			case err != nil:
+				return err
+			case d.Name() == "journal":
+				return fs.SkipDir
+			case !d.IsDir():
+				paths = append(paths, path)
+			}
+			return nil
+		})
+		if err != nil {
+			f.t.Fatal(err)
+		}
+	}
+	if len(paths) == 0 {
+		f.t.Fatal("the chunkservers have no files")
+	}
+	return paths
+}
+
+// stopAndCountBlocks stops a chunkserver, and returns the number of data blocks in its layers.
+func (f *fleet) stopAndCountBlocks(i int) (blocks int) {
+	f.t.Helper()
+	f.stop(&f.chunkservers[i])
+	found, err := store.Inspect(f.chunkserverDir(i))
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	err = found.Layers(func(l store.LayerInfo) { blocks += l.Data })
+	if err := errors.Join(err, found.Damage, found.Close()); err != nil {
+		f.t.Fatal(err)
+	}
+	return blocks
 }
 
 // A deleted volume is purged when it has been in the recycle bin long enough.
