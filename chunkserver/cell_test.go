@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 func TestMain(m *testing.M) {
@@ -26,9 +27,9 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// small is a store that is quick to make.
-func small() store.Options {
-	return store.Options{SegmentBytes: 4 << 20, QueueBytes: 1 << 20, ReserveBytes: 1}
+// small is a store in dir that is quick to make.
+func small(dir string) store.Options {
+	return store.Options{FS: plainDir(dir), SegmentBytes: 4 << 20, QueueBytes: 1 << 20, ReserveBytes: 1}
 }
 
 // host runs the chunkserver of one directory, over and over.
@@ -52,7 +53,8 @@ type host struct {
 func dataFile(dir string) string { return filepath.Join(dir, "slots") }
 
 func newHost(t *testing.T, servers ...string) *host {
-	h := &host{t: t, dir: t.TempDir(), servers: servers, store: small()}
+	dir := t.TempDir()
+	h := &host{t: t, dir: dir, servers: servers, store: small(dir)}
 	h.start()
 	t.Cleanup(h.stop)
 	return h
@@ -60,7 +62,7 @@ func newHost(t *testing.T, servers ...string) *host {
 
 func (h *host) start() {
 	h.t.Helper()
-	s, err := New(Config{Dir: h.dir, Servers: h.servers, Listeners: []net.Listener{listen(h.t)}, Dial: h.dial, Store: h.store})
+	s, err := New(Config{Dir: h.dir, Servers: h.servers, Listeners: []net.Listener{memnet.Listen()}, Dial: h.dial, Store: h.store})
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -85,7 +87,7 @@ func (h *host) stop() {
 }
 
 func (h *host) dial(ctx context.Context, address string) (net.Conn, error) {
-	nc, err := wire.DialTCP(ctx, address)
+	nc, err := memnet.Dial(ctx, address)
 	if err != nil {
 		return nil, err
 	}
@@ -174,7 +176,7 @@ type client struct {
 func (c *cell) client(id chunk.ChunkserverID) *client {
 	c.t.Helper()
 	hello := wire.Hello{Role: wire.RoleGateway, Cluster: c.cluster, Session: fmt.Sprintf("client of %d", id)}
-	conn, err := wire.Dial(c.t.Context(), wire.DialTCP, c.session(id).Address, hello, wire.RejectAll{})
+	conn, err := wire.Dial(c.t.Context(), memnet.Dial, c.session(id).Address, hello, wire.RejectAll{})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -222,6 +224,7 @@ func (c *client) retry(do func() error) {
 		if !errors.Is(err, chunk.ErrNotReady) || time.Now().After(deadline) {
 			c.t.Fatal(err)
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 

@@ -11,28 +11,29 @@ import (
 // A leader that has no answer to a flattening doesn't know whether it goes on. The clone is purged
 // only when it does not.
 func TestPurgeWaitsForFlattening(t *testing.T) {
-	t.Parallel()
-	cell := newCell(t, 3)
-	cell.configure(cell.config(0, 1, 1))
-	cell.client(1).mustWrite(0, 1, 0, 1)
+	virtual(t, func(t *testing.T) {
+		cell := newCell(t, 3)
+		cell.configure(cell.config(0, 1, 1))
+		cell.client(1).mustWrite(0, 1, 0, 1)
 
-	const clone = chunk.VolumeID(8)
-	view := chunk.NewView(clone, chunk.NewLineage(), head())
-	cell.hosts[0].unheard.Store(true) // so nothing is committed
-	flattened := make(chan error, 1)
-	request, err := wire.Encode(t.Context(), wire.Flatten{Epoch: 1, Volume: clone, Chunks: []uint32{0}, Views: [][]byte{[]byte(view.Key())}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	cell.session(1).conn.Start(wire.KindFlatten, request, nil, func(_ []byte, err error) { flattened <- err })
-	purge := chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: clone}, UpTo: chunk.MaxSeq}
-	if err := cell.submit(1, 1, purge); !errors.Is(err, chunk.ErrNotReady) {
-		t.Errorf("a purge beside the flattening: %v", err)
-	}
-	cell.hosts[0].unheard.Store(false)
-	cell.hosts[0].cutPeers()
-	if err := <-flattened; err != nil {
-		t.Fatal(err)
-	}
-	cell.client(1).retry(func() error { return cell.submit(1, 1, purge) })
+		const clone = chunk.VolumeID(8)
+		view := chunk.NewView(clone, chunk.NewLineage(), head())
+		cell.hosts[0].unheard.Store(true) // so nothing is committed
+		flattened := make(chan error, 1)
+		request, err := wire.Encode(t.Context(), wire.Flatten{Epoch: 1, Volume: clone, Chunks: []uint32{0}, Views: [][]byte{[]byte(view.Key())}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		cell.session(1).conn.Start(wire.KindFlatten, request, nil, func(_ []byte, err error) { flattened <- err })
+		purge := chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: clone}, UpTo: chunk.MaxSeq}
+		if err := cell.submit(1, 1, purge); !errors.Is(err, chunk.ErrNotReady) {
+			t.Errorf("a purge beside the flattening: %v", err)
+		}
+		cell.hosts[0].unheard.Store(false)
+		cell.hosts[0].cutPeers()
+		if err := <-flattened; err != nil {
+			t.Fatal(err)
+		}
+		cell.client(1).retry(func() error { return cell.submit(1, 1, purge) })
+	})
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 // leader plays the metadata leader: it numbers the stores in the order in
@@ -58,7 +59,7 @@ func newLeader(t *testing.T) *leader {
 
 // serve welcomes connections until the test ends.
 func serve(t *testing.T, accept func(*wire.Conn, wire.Hello) (wire.Handler, error)) (address string) {
-	ln := listen(t)
+	ln := memnet.Listen()
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	s := wire.Server{Accept: accept, Log: slog.New(slog.DiscardHandler)}
@@ -72,15 +73,6 @@ func serve(t *testing.T, accept func(*wire.Conn, wire.Hello) (wire.Handler, erro
 		running.Wait()
 	})
 	return ln.Addr().String()
-}
-
-func listen(t *testing.T) net.Listener {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return ln
 }
 
 func (l *leader) Closed(*wire.Conn, error) {}
@@ -231,42 +223,46 @@ func (l *leader) session(id chunk.ChunkserverID) *session {
 // A new process that the leader keeps rejecting as a duplicate exits with that error. Its directory
 // stays unused, so that it cannot take over when the original restarts.
 func TestDuplicateExits(t *testing.T) {
-	t.Parallel()
-	address := serve(t, func(*wire.Conn, wire.Hello) (wire.Handler, error) { return nil, wire.ErrDuplicate })
-	config := Config{Dir: t.TempDir(), Servers: []string{address}, Listeners: []net.Listener{listen(t)}, Store: small()}
-	s, err := New(config)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	if err := errors.Join(s.Run(ctx), s.Close()); !errors.Is(err, wire.ErrDuplicate) {
-		t.Errorf("Run = %v, want %v", err, wire.ErrDuplicate)
-	}
-	if _, err := New(config); !errors.Is(err, wire.ErrDuplicate) {
-		t.Fatalf("the next process gets %v, want %v", err, wire.ErrDuplicate)
-	}
-	if err := os.Remove(filepath.Join(config.Dir, duplicateFile)); err != nil {
-		t.Fatal(err)
-	}
-	if s, err = New(config); err != nil {
-		t.Fatalf("without the mark: %v", err)
-	}
-	s.Close()
+	virtual(t, func(t *testing.T) {
+		address := serve(t, func(*wire.Conn, wire.Hello) (wire.Handler, error) { return nil, wire.ErrDuplicate })
+		dir := t.TempDir()
+		config := Config{Dir: dir, Servers: []string{address}, Listeners: []net.Listener{memnet.Listen()}, Dial: memnet.Dial, Store: small(dir)}
+		s, err := New(config)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := errors.Join(s.Run(ctx), s.Close()); !errors.Is(err, wire.ErrDuplicate) {
+			t.Errorf("Run = %v, want %v", err, wire.ErrDuplicate)
+		}
+		if _, err := New(config); !errors.Is(err, wire.ErrDuplicate) {
+			t.Fatalf("the next process gets %v, want %v", err, wire.ErrDuplicate)
+		}
+		if err := os.Remove(filepath.Join(config.Dir, duplicateFile)); err != nil {
+			t.Fatal(err)
+		}
+		if s, err = New(config); err != nil {
+			t.Fatalf("without the mark: %v", err)
+		}
+		s.Close()
+	})
 }
 
 // A process that was rolled back with its memory stops, so that a new one replaces it.
 func TestRolledBackExits(t *testing.T) {
-	t.Parallel()
-	address := serve(t, func(*wire.Conn, wire.Hello) (wire.Handler, error) { return nil, wire.ErrRolledBack })
-	s, err := New(Config{Dir: t.TempDir(), Servers: []string{address}, Listeners: []net.Listener{listen(t)}, Store: small()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	if err := s.Run(ctx); !errors.Is(err, wire.ErrRolledBack) {
-		t.Errorf("Run = %v, want %v", err, wire.ErrRolledBack)
-	}
+	virtual(t, func(t *testing.T) {
+		address := serve(t, func(*wire.Conn, wire.Hello) (wire.Handler, error) { return nil, wire.ErrRolledBack })
+		dir := t.TempDir()
+		s, err := New(Config{Dir: dir, Servers: []string{address}, Listeners: []net.Listener{memnet.Listen()}, Dial: memnet.Dial, Store: small(dir)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := s.Run(ctx); !errors.Is(err, wire.ErrRolledBack) {
+			t.Errorf("Run = %v, want %v", err, wire.ErrRolledBack)
+		}
+	})
 }

@@ -10,45 +10,46 @@ import (
 
 // A purge request visits only the volume's chunks that have a layer in its ranges, on all replicas.
 func TestPurgeSelectsChunks(t *testing.T) {
-	t.Parallel()
-	cell := newCell(t, 2)
-	cell.configure(cell.config(0, 1, 1))
-	client := cell.client(1)
-	const chunks = 2*purgesPerBatch + 2
-	for _, v := range []chunk.VolumeID{volume - 1, volume, volume + 1} {
-		for seq := chunk.Seq(1); seq <= 2; seq++ {
-			for index := range uint32(chunks) {
-				if seq == 2 && index == 3 || v != volume && index > 0 {
-					continue
+	virtual(t, func(t *testing.T) {
+		cell := newCell(t, 2)
+		cell.configure(cell.config(0, 1, 1))
+		client := cell.client(1)
+		const chunks = 2*purgesPerBatch + 2
+		for _, v := range []chunk.VolumeID{volume - 1, volume, volume + 1} {
+			for seq := chunk.Seq(1); seq <= 2; seq++ {
+				for index := range uint32(chunks) {
+					if seq == 2 && index == 3 || v != volume && index > 0 {
+						continue
+					}
+					op := write(0, byte(seq))
+					op.Ref, op.Token.Seq = chunk.Ref{Volume: v, Index: index}, seq
+					client.retry(func() error { return client.submit(0, 1, op) })
 				}
-				op := write(0, byte(seq))
-				op.Ref, op.Token.Seq = chunk.Ref{Volume: v, Index: index}, seq
-				client.retry(func() error { return client.submit(0, 1, op) })
 			}
 		}
-	}
-	req := wire.Purge{Epoch: 1, Volume: volume, Views: [][]byte{[]byte(head().Key())}, UpTo: 2, Ranges: []chunk.Range{{From: 2, To: 2}}}
-	if err := cell.ask(2, wire.KindPurge, req, nil); !errors.Is(err, chunk.ErrStaleEpoch) {
-		t.Errorf("purge on a secondary = %v, want %v", err, chunk.ErrStaleEpoch)
-	}
-	purged := 0
-	for more := true; more; {
-		var done wire.Purged
-		if err := cell.ask(1, wire.KindPurge, req, &done); err != nil {
-			t.Fatal(err)
+		req := wire.Purge{Epoch: 1, Volume: volume, Views: [][]byte{[]byte(head().Key())}, UpTo: 2, Ranges: []chunk.Range{{From: 2, To: 2}}}
+		if err := cell.ask(2, wire.KindPurge, req, nil); !errors.Is(err, chunk.ErrStaleEpoch) {
+			t.Errorf("purge on a secondary = %v, want %v", err, chunk.ErrStaleEpoch)
 		}
-		purged, req.From, more = purged+done.Chunks, done.Next, done.Next != 0
-	}
-	if purged != chunks-1 {
-		t.Errorf("%d chunks were purged, want %d", purged, chunks-1)
-	}
-	for _, h := range cell.hosts {
-		for ref, want := range map[chunk.Ref]int{
-			{Volume: volume}: 1, {Volume: volume, Index: 3}: 1, {Volume: volume, Index: chunks - 1}: 1, {Volume: volume - 1}: 2, {Volume: volume + 1}: 2,
-		} {
-			if layers, err := h.server.store.Digest(ref); err != nil || len(layers) != want {
-				t.Errorf("chunk %v has %d layers, want %d (%v)", ref, len(layers), want, err)
+		purged := 0
+		for more := true; more; {
+			var done wire.Purged
+			if err := cell.ask(1, wire.KindPurge, req, &done); err != nil {
+				t.Fatal(err)
+			}
+			purged, req.From, more = purged+done.Chunks, done.Next, done.Next != 0
+		}
+		if purged != chunks-1 {
+			t.Errorf("%d chunks were purged, want %d", purged, chunks-1)
+		}
+		for _, h := range cell.hosts {
+			for ref, want := range map[chunk.Ref]int{
+				{Volume: volume}: 1, {Volume: volume, Index: 3}: 1, {Volume: volume, Index: chunks - 1}: 1, {Volume: volume - 1}: 2, {Volume: volume + 1}: 2,
+			} {
+				if layers, err := h.server.store.Digest(ref); err != nil || len(layers) != want {
+					t.Errorf("chunk %v has %d layers, want %d (%v)", ref, len(layers), want, err)
+				}
 			}
 		}
-	}
+	})
 }

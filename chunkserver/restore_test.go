@@ -129,70 +129,73 @@ func TestRequestsRestoreLostRecords(t *testing.T) {
 	}
 	for name, request := range requests {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			cell := filledCell(t, 3)
-			cell.loseRecords(1, 0)
-			cell.loseRecords(2, 1)
-			cell.configure(cell.without(0, 2, 1, 3, chunk.Out))
-			client := cell.client(1)
-			client.retry(func() error { return request(cell, client) })
-			cell.await("a report of the corruption", func() bool { return cell.signs[1].Damage.Search.Suspect })
-			client.expectChunk(2, 1)
-			cell.awaitIdentical(cell.hosts[:2]...)
+			virtual(t, func(t *testing.T) {
+				cell := filledCell(t, 3)
+				cell.loseRecords(1, 0)
+				cell.loseRecords(2, 1)
+				cell.configure(cell.without(0, 2, 1, 3, chunk.Out))
+				client := cell.client(1)
+				client.retry(func() error { return request(cell, client) })
+				cell.await("a report of the corruption", func() bool { return cell.signs[1].Damage.Search.Suspect })
+				client.expectChunk(2, 1)
+				cell.awaitIdentical(cell.hosts[:2]...)
+			})
 		})
 	}
 }
 
 // A secondary gets a record that the primary has lost too from the third member.
 func TestRecordIsRestoredThroughThePrimary(t *testing.T) {
-	t.Parallel()
-	cell := filledCell(t, 3)
-	cell.loseRecords(1, 0)
-	cell.loseRecords(2, 0)
-	cell.configure(cell.config(0, 2, 1))
-	secondary := cell.hosts[1].server.known(0)
-	cell.client(1).retry(func() error { return secondary.restore(t.Context(), chunk.Ref{Volume: volume}) })
-	cell.awaitIdentical(cell.hosts...)
+	virtual(t, func(t *testing.T) {
+		cell := filledCell(t, 3)
+		cell.loseRecords(1, 0)
+		cell.loseRecords(2, 0)
+		cell.configure(cell.config(0, 2, 1))
+		secondary := cell.hosts[1].server.known(0)
+		cell.client(1).retry(func() error { return secondary.restore(t.Context(), chunk.Ref{Volume: volume}) })
+		cell.awaitIdentical(cell.hosts...)
+	})
 }
 
 // Writes, discards and purges continue in a part while both kinds of member restore it.
 func TestRestoreBesideWrites(t *testing.T) {
-	t.Parallel()
-	cell, rng := filledCell(t, 3), rand.New(rand.NewPCG(1, 2))
-	cell.loseRecords(1, 0)
-	cell.loseRecords(2, 0)
-	cell.configure(cell.config(0, 2, 1))
-	client, ref := cell.client(1), chunk.Ref{Volume: volume}
-	client.mustWrite(0, 2, chunk.BlockSize, 9)
-	restored := make(chan error, 2)
-	for _, h := range cell.hosts[:2] {
-		go func() {
-			err := chunk.ErrNotReady
-			for errors.Is(err, chunk.ErrNotReady) && t.Context().Err() == nil {
-				err = h.server.known(0).restore(t.Context(), ref)
-			}
-			restored <- err
-		}()
-	}
-	for n := 0; len(restored) < 2; n++ {
-		var ops []chunk.Op
-		for range 16 {
-			op := write(uint32(1+rng.IntN(chunk.PartBlocks-1))*chunk.BlockSize, byte(rng.Int()))
-			if rng.IntN(4) == 0 {
-				op.Kind, op.Data, op.Sums = chunk.OpZero, nil, nil
-			}
-			ops = append(ops, op)
+	virtual(t, func(t *testing.T) {
+		cell, rng := filledCell(t, 3), rand.New(rand.NewPCG(1, 2))
+		cell.loseRecords(1, 0)
+		cell.loseRecords(2, 0)
+		cell.configure(cell.config(0, 2, 1))
+		client, ref := cell.client(1), chunk.Ref{Volume: volume}
+		client.mustWrite(0, 2, chunk.BlockSize, 9)
+		restored := make(chan error, 2)
+		for _, h := range cell.hosts[:2] {
+			go func() {
+				err := chunk.ErrNotReady
+				for errors.Is(err, chunk.ErrNotReady) && t.Context().Err() == nil {
+					err = h.server.known(0).restore(t.Context(), ref)
+				}
+				restored <- err
+			}()
 		}
-		if n%8 == 7 {
-			ops = append(ops, purge(0, 1))
+		for n := 0; len(restored) < 2; n++ {
+			var ops []chunk.Op
+			for range 16 {
+				op := write(uint32(1+rng.IntN(chunk.PartBlocks-1))*chunk.BlockSize, byte(rng.Int()))
+				if rng.IntN(4) == 0 {
+					op.Kind, op.Data, op.Sums = chunk.OpZero, nil, nil
+				}
+				ops = append(ops, op)
+			}
+			if n%8 == 7 {
+				ops = append(ops, purge(0, 1))
+			}
+			cell.order(2, ops)
 		}
-		cell.order(2, ops)
-	}
-	if err := errors.Join(<-restored, <-restored); err != nil {
-		t.Fatal(err)
-	}
-	client.expectChunk(2, 0)
-	cell.awaitIdentical(cell.hosts...)
+		if err := errors.Join(<-restored, <-restored); err != nil {
+			t.Fatal(err)
+		}
+		client.expectChunk(2, 0)
+		cell.awaitIdentical(cell.hosts...)
+	})
 }
 
 // order commits operations in copyset 0, whose primary is chunkserver 1, without waiting between them.
@@ -205,101 +208,106 @@ func (c *cell) order(epoch chunk.Epoch, ops []chunk.Op) {
 
 // A copy leaves alone the blocks that were written while it was on its way.
 func TestCopyKeepsWrittenBlocks(t *testing.T) {
-	t.Parallel()
-	cell := filledCell(t, 2)
-	cell.loseRecords(1, 0)
-	cell.configure(cell.config(0, 2, 1))
-	client, c, ref := cell.client(1), cell.hosts[0].server.known(0), chunk.Ref{Volume: volume}
-	if err := c.restoring.Acquire(t.Context(), 1); err != nil { // as restore does
-		t.Fatal(err)
-	}
-	client.mustWrite(0, 2, chunk.BlockSize, 5)
-	w, err := c.watch(t.Context(), func(chunk.Ref) bool { return true })
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := &restoration{copyset: c, watch: w, peek: w.Peek, ref: ref}
-	reply, err := r.fetch(t.Context(), 2, []chunk.Part{{Ref: ref, Seq: 1}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	client.mustWrite(0, 2, chunk.BlockSize, 6)
-	client.mustWrite(0, 2, 2*chunk.BlockSize, 7)
-	if err := r.install(t.Context(), reply); err != nil {
-		t.Fatal(err)
-	}
-	sameChunk(t, cell.hosts[0], cell.hosts[1], ref)
-	cell.order(2, []chunk.Op{purge(0, 1)})
-	if err := r.install(t.Context(), reply); !errors.Is(err, errInterrupted) {
-		t.Errorf("install after a purge = %v", err)
-	}
+	virtual(t, func(t *testing.T) {
+		cell := filledCell(t, 2)
+		cell.loseRecords(1, 0)
+		cell.configure(cell.config(0, 2, 1))
+		client, c, ref := cell.client(1), cell.hosts[0].server.known(0), chunk.Ref{Volume: volume}
+		if err := c.restoring.Acquire(t.Context(), 1); err != nil { // as restore does
+			t.Fatal(err)
+		}
+		client.mustWrite(0, 2, chunk.BlockSize, 5)
+		w, err := c.watch(t.Context(), func(chunk.Ref) bool { return true })
+		if err != nil {
+			t.Fatal(err)
+		}
+		r := &restoration{copyset: c, watch: w, peek: w.Peek, ref: ref}
+		reply, err := r.fetch(t.Context(), 2, []chunk.Part{{Ref: ref, Seq: 1}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		client.mustWrite(0, 2, chunk.BlockSize, 6)
+		client.mustWrite(0, 2, 2*chunk.BlockSize, 7)
+		if err := r.install(t.Context(), reply); err != nil {
+			t.Fatal(err)
+		}
+		sameChunk(t, cell.hosts[0], cell.hosts[1], ref)
+		cell.order(2, []chunk.Op{purge(0, 1)})
+		if err := r.install(t.Context(), reply); !errors.Is(err, errInterrupted) {
+			t.Errorf("install after a purge = %v", err)
+		}
+	})
 }
 
 // The only in-sync member supplies a resync although it has lost records. It takes back what the stale
 // replica still has. Both report the rest as corrupt.
 func TestIncompletePrimarySuppliesResync(t *testing.T) {
-	t.Parallel()
-	cell := filledCell(t, 2)
-	config := cell.without(0, 2, 1, 2, chunk.Out)
-	config.Replicas = 2
-	cell.configure(config)
-	client := cell.client(1)
-	client.retry(func() error { return client.submit(0, 2, writeTo(1, 0, 9)) })
-	cell.loseRecords(1, 0, 1)
-	cell.configure(cell.without(0, 3, 1, 2, chunk.Syncing))
-	client = cell.client(1)
-	cell.synced(0, 3, 1, 2)
-	client.expectChunk(3, 0)
-	cell.configure(cell.config(0, 4, 2))
-	client = cell.client(2)
-	client.expectChunk(4, 0)
-	if block, err := client.readChunk(4, 1, 0); !errors.Is(err, chunk.ErrDamaged) {
-		t.Errorf("read of a range that no replica has: %.4x, %v", block, err)
-	}
+	virtual(t, func(t *testing.T) {
+		cell := filledCell(t, 2)
+		config := cell.without(0, 2, 1, 2, chunk.Out)
+		config.Replicas = 2
+		cell.configure(config)
+		client := cell.client(1)
+		client.retry(func() error { return client.submit(0, 2, writeTo(1, 0, 9)) })
+		cell.loseRecords(1, 0, 1)
+		cell.configure(cell.without(0, 3, 1, 2, chunk.Syncing))
+		client = cell.client(1)
+		cell.synced(0, 3, 1, 2)
+		client.expectChunk(3, 0)
+		cell.configure(cell.config(0, 4, 2))
+		client = cell.client(2)
+		client.expectChunk(4, 0)
+		if block, err := client.readChunk(4, 1, 0); !errors.Is(err, chunk.ErrDamaged) {
+			t.Errorf("read of a range that no replica has: %.4x, %v", block, err)
+		}
+	})
 }
 
 // A read waits for an in-sync member that may have a corrupt block or a lost record.
 func TestUnreachableReplicaIsNoError(t *testing.T) {
-	t.Parallel()
-	cell := filledCell(t, 2)
-	cell.loseRecords(1, 0)
-	damage(t, cell.hosts[0].dir, chunk.BlockSize)
-	cell.configure(cell.config(0, 2, 1))
-	client := cell.client(1)
-	client.expectChunk(2, 2)
-	cell.hosts[1].stop()
-	for index := range uint32(2) {
-		r := wire.Read{Epoch: 2, Index: index, Len: chunk.BlockSize, View: []byte(head().Key())}
-		if _, err := client.call(wire.KindRead, r.Append(nil), nil); !errors.Is(err, chunk.ErrNotReady) {
-			t.Errorf("read of chunk %d = %v, want a temporary error", index, err)
+	virtual(t, func(t *testing.T) {
+		cell := filledCell(t, 2)
+		cell.loseRecords(1, 0)
+		damage(t, cell.hosts[0].dir, chunk.BlockSize)
+		cell.configure(cell.config(0, 2, 1))
+		client := cell.client(1)
+		client.expectChunk(2, 2)
+		cell.hosts[1].stop()
+		for index := range uint32(2) {
+			r := wire.Read{Epoch: 2, Index: index, Len: chunk.BlockSize, View: []byte(head().Key())}
+			if _, err := client.call(wire.KindRead, r.Append(nil), nil); !errors.Is(err, chunk.ErrNotReady) {
+				t.Errorf("read of chunk %d = %v, want a temporary error", index, err)
+			}
 		}
-	}
+	})
 }
 
 // After the whole index is lost, a secondary restores all records and frees the old blocks by itself.
 func TestLostIndexTakesNoSpace(t *testing.T) {
-	t.Parallel()
-	cell := filledCell(t, 2)
-	h := cell.hosts[1]
-	cell.reopen(2, func(*store.Options) {
-		if err := os.Truncate(filepath.Join(h.dir, "index"), 0); err != nil {
+	virtual(t, func(t *testing.T) {
+		cell := filledCell(t, 2)
+		h := cell.hosts[1]
+		cell.reopen(2, func(*store.Options) {
+			if err := os.Truncate(filepath.Join(h.dir, "index"), 0); err != nil {
+				t.Fatal(err)
+			}
+		})
+		cell.configure(cell.config(0, 2, 1))
+		cell.eventually("the store to be intact", func() bool {
+			err := h.server.store.Checkpoint(t.Context())
+			stats, _ := h.server.Stats()
+			// There are no holes if the old blocks were freed before the new ones were written.
+			leaked := stats.Store.Holes != 0 && (stats.Store.Holes+stats.Store.Used)%chunk.PartSize != 0
+			return err == nil && stats.Restored == 3 && stats.Damage.Search.Left == 0 && !leaked
+		})
+		h.stop()
+		i, err := store.Inspect(h.dir)
+		if err != nil {
 			t.Fatal(err)
 		}
+		defer i.Close()
+		if err := i.Verify(t.Context(), func(f store.Finding) { t.Error(f) }, func(uint64) {}); err != nil { // finds leaked blocks
+			t.Error(err)
+		}
 	})
-	cell.configure(cell.config(0, 2, 1))
-	cell.eventually("the store to be intact", func() bool {
-		err := h.server.store.Checkpoint(t.Context())
-		stats, _ := h.server.Stats()
-		leaked := (stats.Store.Holes+stats.Store.Used)%chunk.PartSize != 0
-		return err == nil && stats.Restored == 3 && stats.Damage.Search.Left == 0 && !leaked
-	})
-	h.stop()
-	i, err := store.Inspect(h.dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer i.Close()
-	if err := i.Verify(t.Context(), func(f store.Finding) { t.Error(f) }, func(uint64) {}); err != nil { // finds leaked blocks
-		t.Error(err)
-	}
 }

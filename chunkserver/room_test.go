@@ -36,7 +36,7 @@ func (d *smallDisk) Space() (vfs.Space, error) {
 // onSmallDisk has a chunkserver run on one.
 func (c *cell) onSmallDisk(id chunk.ChunkserverID, size int64) *smallDisk {
 	h := c.hosts[id-1]
-	d := &smallDisk{FS: vfs.Dir(h.dir), dir: h.dir}
+	d := &smallDisk{FS: plainDir(h.dir), dir: h.dir}
 	d.size.Store(size)
 	c.reopen(id, func(o *store.Options) { o.FS, o.FreeEvery = d, 20*time.Millisecond })
 	return d
@@ -56,41 +56,42 @@ func (c *client) fill(epoch chunk.Epoch, ref chunk.Ref, n uint32) {
 // A copy whose resync does not fit sheds what was purged since it was out, and is
 // resynced when the rest fits.
 func TestRoomIsMadeForACopyThatIsOut(t *testing.T) {
-	t.Parallel()
-	cell := newCell(t, 3)
-	cell.onSmallDisk(3, 60<<20)
-	cell.configure(cell.config(0, 1, 1))
-	client := cell.client(1)
-	old, kept, fresh := chunk.Ref{Volume: volume + 1}, chunk.Ref{Volume: volume, Index: 1}, chunk.Ref{Volume: volume}
-	client.fill(1, old, 16)
-	client.fill(1, kept, 4)
-	crowded := func() bool { return slices.Contains(cell.signs[3].Crowded, 0) }
+	virtual(t, func(t *testing.T) {
+		cell := newCell(t, 3)
+		cell.onSmallDisk(3, 60<<20)
+		cell.configure(cell.config(0, 1, 1))
+		client := cell.client(1)
+		old, kept, fresh := chunk.Ref{Volume: volume + 1}, chunk.Ref{Volume: volume, Index: 1}, chunk.Ref{Volume: volume}
+		client.fill(1, old, 16)
+		client.fill(1, kept, 4)
+		crowded := func() bool { return slices.Contains(cell.signs[3].Crowded, 0) }
 
-	cell.configure(cell.without(0, 2, 1, 3, chunk.Out))
-	client.fill(2, fresh, 16)
-	cell.configure(cell.without(0, 3, 1, 3, chunk.Syncing))
-	cell.await("word that there is no room", crowded)
-	if copied := cell.hosts[2].server.copied.Load(); copied > 0 {
-		t.Errorf("%d bytes were copied", copied)
-	}
-	cell.configure(cell.without(0, 4, 1, 3, chunk.Out))
-	client.retry(func() error {
-		return cell.submit(1, 4, chunk.Op{Kind: chunk.OpPurge, Ref: old, UpTo: chunk.MaxSeq})
+		cell.configure(cell.without(0, 2, 1, 3, chunk.Out))
+		client.fill(2, fresh, 16)
+		cell.configure(cell.without(0, 3, 1, 3, chunk.Syncing))
+		cell.await("word that there is no room", crowded)
+		if copied := cell.hosts[2].server.copied.Load(); copied > 0 {
+			t.Errorf("%d bytes were copied", copied)
+		}
+		cell.configure(cell.without(0, 4, 1, 3, chunk.Out))
+		client.retry(func() error {
+			return cell.submit(1, 4, chunk.Op{Kind: chunk.OpPurge, Ref: old, UpTo: chunk.MaxSeq})
+		})
+		cell.await("word that there is room", func() bool { return !crowded() })
+		if left, err := cell.hosts[2].server.store.Digest(old); err != nil || len(left) > 0 {
+			t.Errorf("what is gone is still here: %v, %v", left, err)
+		}
+		if has, err := cell.hosts[2].server.store.Digest(kept); err != nil || len(has) != 1 {
+			t.Errorf("what is not gone is not here any more: %v, %v", has, err)
+		}
+		cell.reopen(3, func(*store.Options) {})
+		if cell.hosts[2].server.store.Whole(0) != 0 {
+			t.Errorf("the rest is taken for what its history says")
+		}
+		cell.configure(cell.without(0, 5, 1, 3, chunk.Syncing))
+		cell.synced(0, 5, 1, 3)
+		same(t, cell.hosts[0], cell.hosts[2])
 	})
-	cell.await("word that there is room", func() bool { return !crowded() })
-	if left, err := cell.hosts[2].server.store.Digest(old); err != nil || len(left) > 0 {
-		t.Errorf("what is gone is still here: %v, %v", left, err)
-	}
-	if has, err := cell.hosts[2].server.store.Digest(kept); err != nil || len(has) != 1 {
-		t.Errorf("what is not gone is not here any more: %v, %v", has, err)
-	}
-	cell.reopen(3, func(*store.Options) {})
-	if cell.hosts[2].server.store.Whole(0) != 0 {
-		t.Errorf("the rest is taken for what its history says")
-	}
-	cell.configure(cell.without(0, 5, 1, 3, chunk.Syncing))
-	cell.synced(0, 5, 1, 3)
-	same(t, cell.hosts[0], cell.hosts[2])
 }
 
 // A replica that is out because its disk filled up frees the blocks that the primary has freed,
@@ -129,44 +130,45 @@ func TestFullReplicaRejoinsAfterDataShrinks(t *testing.T) {
 		{"volume deletion", []chunk.Op{purge(chunk.MaxSeq)}, 0},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			t.Parallel()
-			cell := newCell(t, 3)
-			disk := cell.onSmallDisk(3, 1<<30)
-			cell.configure(cell.config(0, 1, 1))
-			client := cell.client(1)
-			client.fill(1, ref, size/chunk.MaxOp)
-			primary, full := cell.hosts[0].server, cell.hosts[2].server
-			if err := full.store.Checkpoint(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			disk.size.Store(2*minFreeSpace + size/2) // a resync fits only if most of the data is freed first
-			crowded := func() bool { return slices.Contains(cell.signs[3].Crowded, 0) }
-			cell.configure(cell.without(0, 2, 1, 3, chunk.Syncing))
-			cell.await("the replica to report that it has no space", crowded)
-			cell.configure(cell.without(0, 3, 1, 3, chunk.Out))
-
-			for _, op := range test.ops {
-				client.retry(func() error {
-					if op.Kind == chunk.OpZero {
-						return client.submit(0, 3, op)
-					}
-					return cell.submit(1, 3, op)
-				})
-			}
-			cell.await("the replica to report that it has space", func() bool { return !crowded() })
-			kept, err := full.store.DataBlocks(chunk.Part{Ref: ref, Seq: 1})
-			if err != nil || bits.OnesCount64(kept) != test.live {
-				t.Errorf("the first part keeps blocks %#x, %v; want %d blocks", kept, err, test.live)
-			}
-			cell.configure(cell.without(0, 4, 1, 3, chunk.Syncing))
-			cell.synced(0, 4, 1, 3)
-			for _, ref := range []chunk.Ref{ref, clone} {
-				want, wantErr := primary.store.Digest(ref)
-				got, err := full.store.Digest(ref)
-				if err != nil || wantErr != nil || !slices.Equal(got, want) {
-					t.Errorf("digests of %v = %v, %v; the primary has %v, %v", ref, got, err, want, wantErr)
+			virtual(t, func(t *testing.T) {
+				cell := newCell(t, 3)
+				disk := cell.onSmallDisk(3, 1<<30)
+				cell.configure(cell.config(0, 1, 1))
+				client := cell.client(1)
+				client.fill(1, ref, size/chunk.MaxOp)
+				primary, full := cell.hosts[0].server, cell.hosts[2].server
+				if err := full.store.Checkpoint(t.Context()); err != nil {
+					t.Fatal(err)
 				}
-			}
+				disk.size.Store(2*minFreeSpace + size/2) // a resync fits only if most of the data is freed first
+				crowded := func() bool { return slices.Contains(cell.signs[3].Crowded, 0) }
+				cell.configure(cell.without(0, 2, 1, 3, chunk.Syncing))
+				cell.await("the replica to report that it has no space", crowded)
+				cell.configure(cell.without(0, 3, 1, 3, chunk.Out))
+
+				for _, op := range test.ops {
+					client.retry(func() error {
+						if op.Kind == chunk.OpZero {
+							return client.submit(0, 3, op)
+						}
+						return cell.submit(1, 3, op)
+					})
+				}
+				cell.await("the replica to report that it has space", func() bool { return !crowded() })
+				kept, err := full.store.DataBlocks(chunk.Part{Ref: ref, Seq: 1})
+				if err != nil || bits.OnesCount64(kept) != test.live {
+					t.Errorf("the first part keeps blocks %#x, %v; want %d blocks", kept, err, test.live)
+				}
+				cell.configure(cell.without(0, 4, 1, 3, chunk.Syncing))
+				cell.synced(0, 4, 1, 3)
+				for _, ref := range []chunk.Ref{ref, clone} {
+					want, wantErr := primary.store.Digest(ref)
+					got, err := full.store.Digest(ref)
+					if err != nil || wantErr != nil || !slices.Equal(got, want) {
+						t.Errorf("digests of %v = %v, %v; the primary has %v, %v", ref, got, err, want, wantErr)
+					}
+				}
+			})
 		})
 	}
 }
@@ -174,32 +176,33 @@ func TestFullReplicaRejoinsAfterDataShrinks(t *testing.T) {
 // A write is refused as long as it would have to wait for a member that is full; one that
 // takes no room is not.
 func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
-	t.Parallel()
-	cell := newCell(t, 3)
-	disk := cell.onSmallDisk(2, 60<<20)
-	cell.configure(cell.config(0, 1, 1))
-	client := cell.client(1)
-	client.mustWrite(0, 1, 0, 1)
-	disk.size.Store(minFreeSpace / 2)
-	cell.eventually("the write to be refused", func() bool {
-		err := client.submit(0, 1, write(0, 2))
-		if err != nil && !errors.Is(err, chunk.ErrNoSpace) {
-			t.Fatal(err)
+	virtual(t, func(t *testing.T) {
+		cell := newCell(t, 3)
+		disk := cell.onSmallDisk(2, 60<<20)
+		cell.configure(cell.config(0, 1, 1))
+		client := cell.client(1)
+		client.mustWrite(0, 1, 0, 1)
+		disk.size.Store(minFreeSpace / 2)
+		cell.eventually("the write to be refused", func() bool {
+			err := client.submit(0, 1, write(0, 2))
+			if err != nil && !errors.Is(err, chunk.ErrNoSpace) {
+				t.Fatal(err)
+			}
+			return err != nil
+		})
+		zero := chunk.Op{Kind: chunk.OpZero, Ref: write(0, 0).Ref, Token: write(0, 0).Token, Len: chunk.BlockSize}
+		if err := client.submit(0, 1, zero); err != nil {
+			t.Errorf("zeros are refused: %v", err)
 		}
-		return err != nil
+		cell.configure(cell.without(0, 2, 1, 2, chunk.Out))
+		client.mustWrite(0, 2, 0, 3)
+		disk.size.Store(60 << 20)
+		cell.configure(cell.without(0, 3, 1, 2, chunk.Syncing))
+		cell.synced(0, 3, 1, 2)
+		cell.configure(cell.config(0, 4, 1))
+		cell.eventually("word that there is room again", func() bool { return client.submit(0, 4, write(0, 4)) == nil })
+		same(t, cell.hosts[0], cell.hosts[1])
 	})
-	zero := chunk.Op{Kind: chunk.OpZero, Ref: write(0, 0).Ref, Token: write(0, 0).Token, Len: chunk.BlockSize}
-	if err := client.submit(0, 1, zero); err != nil {
-		t.Errorf("zeros are refused: %v", err)
-	}
-	cell.configure(cell.without(0, 2, 1, 2, chunk.Out))
-	client.mustWrite(0, 2, 0, 3)
-	disk.size.Store(60 << 20)
-	cell.configure(cell.without(0, 3, 1, 2, chunk.Syncing))
-	cell.synced(0, 3, 1, 2)
-	cell.configure(cell.config(0, 4, 1))
-	cell.eventually("word that there is room again", func() bool { return client.submit(0, 4, write(0, 4)) == nil })
-	same(t, cell.hosts[0], cell.hosts[1])
 }
 
 // One stalled attempt to free space does not delay the next, which reports that the resync fits.

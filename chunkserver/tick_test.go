@@ -8,21 +8,22 @@ import (
 // A copyset that has been written to stops its ticker on every member, and restarts it for the
 // next write.
 func TestIdleCopysetHasNoTicks(t *testing.T) {
-	t.Parallel()
-	cell := newCell(t, 2)
-	cell.configure(cell.config(0, 1, 1))
-	gateway := cell.client(1)
-	for fill := range byte(2) {
-		gateway.mustWrite(0, 1, 0, fill)
-		cell.await("an idle copyset", func() bool { // checked at every heartbeat
-			return !slices.ContainsFunc(cell.hosts, func(h *host) bool {
-				c := h.server.copyset(0)
-				c.mu.Lock()
-				defer c.mu.Unlock()
-				return c.ticking || !c.core.Idle()
+	virtual(t, func(t *testing.T) {
+		cell := newCell(t, 2)
+		cell.configure(cell.config(0, 1, 1))
+		gateway := cell.client(1)
+		for fill := range byte(2) {
+			gateway.mustWrite(0, 1, 0, fill)
+			cell.await("an idle copyset", func() bool { // checked at every heartbeat
+				return !slices.ContainsFunc(cell.hosts, func(h *host) bool {
+					c := h.server.copyset(0)
+					c.mu.Lock()
+					defer c.mu.Unlock()
+					return c.ticking || !c.core.Idle()
+				})
 			})
-		})
-	}
+		}
+	})
 }
 
 // An append that waits for space in the store holds its copyset's lock. Heartbeats must continue
