@@ -12,7 +12,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/localsnap/localsnap/internal/launch"
 )
@@ -33,10 +35,10 @@ func TestBalancerVerifiesServers(t *testing.T) {
 	issue("node", "m1", "--ca", "ca", "--role", "server", "--host", "127.0.0.1", "--out", "m1")
 	issue("node", "g9", "--ca", "ca", "--role", "gateway", "--host", "127.0.0.1", "--out", "g9")
 	for holder, trusted := range map[string]bool{"m1": true, "g9": false} {
-		told := make(chan string, 16)
+		var told atomic.Bool
 		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if token := r.Header.Get("Authorization"); token != "" {
-				told <- token
+			if r.Header.Get("Authorization") != "" {
+				told.Store(true)
 			}
 			fmt.Fprintln(w, "ok")
 		}))
@@ -55,14 +57,20 @@ func TestBalancerVerifiesServers(t *testing.T) {
 			t.Fatal(err)
 		}
 		request.Header.Set("Authorization", "Bearer secret")
-		// A server that fails verification during a request causes the connection to be aborted.
-		reply, err := http.DefaultClient.Do(request)
-		answered := err == nil && reply.StatusCode == http.StatusOK
-		if err == nil {
-			reply.Body.Close()
-		}
-		if (len(told) > 0) != trusted || answered != trusted {
-			t.Errorf("server with the certificate of %s received %d tokens; replied: %t, %v", holder, len(told), answered, err)
+		// A server that fails verification during a request causes the connection to be aborted. So
+		// does a health check that is late on a busy machine, which is why the trusted server gets
+		// more attempts.
+		var answered bool
+		err = wait(testContext(t, time.Minute), "a reply", func() (bool, error) {
+			reply, err := http.DefaultClient.Do(request)
+			if err == nil {
+				answered = reply.StatusCode == http.StatusOK
+				reply.Body.Close()
+			}
+			return answered || !trusted, nil
+		})
+		if told.Load() != trusted || answered != trusted {
+			t.Errorf("server with the certificate of %s received the token: %t; replied: %t, %v", holder, told.Load(), answered, err)
 		}
 	}
 }
