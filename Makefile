@@ -10,7 +10,7 @@ export CGO_ENABLED ?= 0
 # -trimpath lets all clones share the build cache.
 export GOFLAGS := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath)
 
-.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-clusters test-races test-packages lint lint-api lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-clusters test-races test-packages test-long lint lint-api lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -40,36 +40,51 @@ demo: build deps ## run a demo with timings: write, snapshot, clone, flatten, ki
 	$(GO) run ./integration/demo --binary $(BIN)
 
 test: deps lint ## run all checks and tests, as CI does
-	@# Cluster tests mostly wait and the others compute, so the three run in parallel.
-	@$(MAKE) --no-print-directory -j3 test-clusters test-races test-packages
+	@# Each of the three runs one package at a time. More tests at once would miss their real timeouts.
+	@$(MAKE) --no-print-directory -j3 test-clusters test-packages test-races
 
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS).
-TEST := GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m
-RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race -ldflags=-w
+TEST := GOGC=400 GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m -p 1 $(TESTFLAGS)
+RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race
 
 # CLUSTERS start the binary, which the race detector does not see. STORES test real file systems.
 CLUSTERS = $(shell $(GO) list ./integration/... ./cmd/localsnap)
 STORES   = $(shell $(GO) list ./chunkserver/store/... ./chunkserver/disk ./api/csi ./api/docker)
+OTHERS   = $(filter-out $(CLUSTERS) $(STORES),$(shell $(GO) list ./...))
+# RACED packages hold the goroutines of the data path and the control plane. They run only with the race
+# detector. COUNTED ones also run without it, because it changes the allocations that they count.
+RACED    = $(shell $(GO) list ./api ./chunkserver ./chunkserver/gateway ./chunkserver/volume ./cluster ./cluster/coordinator)
+COUNTED  = ./chunkserver/nbd ./chunkserver/turn ./chunkserver/wire
+# SHORT packages run with -short. test-long runs them in full.
+SHORT    = $(shell $(GO) list ./chunkserver/backup/transfer ./cmd/internal/image)
 # PURE packages start no goroutines, so the race detector has nothing to find there.
 PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./chunkserver/replica ./chunkserver/resync ./chunkserver/space \
              ./cluster/address ./cluster/awake ./cluster/fleet ./cluster/lease ./cluster/retention)
-OTHERS   = $(filter-out $(CLUSTERS) $(STORES),$(shell $(GO) list ./...))
 
 # The other packages use tmpfs if it has 4 GiB free, so that their fsyncs do not wait for the data of other tests.
 IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] && echo "-exec 'env TMPDIR=/dev/shm'")
 
+# All packages share one binary: see integration.Build.
+test-clusters: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
 test-clusters:
-	@$(TEST) -p 1 -parallel 4 $(CLUSTERS)
-
-test-races test-packages: export GOGC = 400
-test-races:
-	@$(RACE) $(IN_MEMORY) -short -parallel 4 $(filter-out $(PURE),$(OTHERS))
-	@$(RACE) -short $(STORES)
+	@CGO_ENABLED=0 $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
+	@$(TEST) -parallel 4 $(CLUSTERS)
 
 test-packages:
-	@$(TEST) $(IN_MEMORY) -parallel 4 $(OTHERS)
+	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT),$(OTHERS))
+	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
+
+test-races:
 	@$(TEST) $(STORES)
+	@$(RACE) $(IN_MEMORY) $(RACED) $(COUNTED)
+	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^TestRandomStories$$'
+
+test-long: deps ## run what make test leaves out or shortens; part of make chaos
+	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
+	$(RACE) -p 2 -short $(STORES)
+	$(TEST) $(IN_MEMORY) -p 2 -parallel 4 $(SHORT)
+	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
 
 test-containers: deps ## test a cluster of containers, and volumes in Docker and Podman; needs Docker
 	$(MAKE) deps PACKAGES='busybox:busybox-static podman:podman'

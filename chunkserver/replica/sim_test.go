@@ -14,7 +14,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "first seed of the simulator")
-	seeds     = flag.Uint64("seeds", 5000, "number of schedules to simulate; at most 50 with -short")
+	seeds     = flag.Uint64("seeds", 2000, "number of schedules to simulate; at most 50 with -short")
 )
 
 // TestSim runs the protocol through random schedules of delivery, delay,

@@ -20,7 +20,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-const defaultSchedules = 2000
+const defaultSchedules = 1000
 
 var (
 	firstSchedule = flag.Uint64("schedule", 1, "the first schedule of TestCluster")

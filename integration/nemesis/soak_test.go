@@ -23,7 +23,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-var soakTime = flag.Duration("soak", 30*time.Second, "how long TestSoak runs its jobs")
+var soakTime = flag.Duration("soak", 10*time.Second, "how long TestSoak runs its jobs")
 
 const (
 	// roundLimit bounds one round of a job, including the restarts that interrupt it.

@@ -205,6 +205,9 @@ func TestTargetsNameExistingTestsAndFlags(t *testing.T) {
 	imported := []string{"-v", "-count=1", "-timeout=0", "-run", "-skip", "-race", "-rapid.checks", "-mutants"}
 	for _, target := range targets([]string{"release"}) {
 		for _, s := range target.steps(1, target.share) {
+			if s.args[0] == "make" {
+				continue
+			}
 			files, err := filepath.Glob(filepath.Join("../../..", s.args[2], "*_test.go"))
 			must(t, err)
 			var source strings.Builder

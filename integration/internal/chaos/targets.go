@@ -35,8 +35,7 @@ func targets(releases []string) []target {
 	}
 	return append(all,
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
-		fixed("races", 9, raceTest("api", "", ""), raceTest("chunkserver", "", ""),
-			raceTest("cluster/coordinator", "", ""), raceTest("cmd/role", "", "")),
+		fixed("races", 9, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 11, goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants", "-mutants")),
 		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^TestSoak$")),

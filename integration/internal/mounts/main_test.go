@@ -32,6 +32,7 @@ import (
 var (
 	binary  = flag.String("binary", "", "path of localsnap; by default it is built")
 	withNBD = flag.Bool("nbd", false, "use the kernel's nbd driver instead of --fuse")
+	all     = flag.Bool("all", false, "run all 27 combinations of TestMounts, as -nbd does")
 	servers = flag.String("servers", "", "address of a running cluster; by default one is started")
 	gateway = flag.String("gateway", "", "gateway socket of the cluster at -servers")
 )

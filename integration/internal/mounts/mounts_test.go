@@ -24,12 +24,15 @@ var frontends = map[string]func(*machine) frontend{
 	"docker": func(m *machine) frontend { return newEngine(m) },
 }
 
-// TestMounts runs the life cycle of a volume for every combination of file
-// system, frontend and path layout.
+// TestMounts runs the life cycle of a volume with combinations of file system,
+// frontend and path layout. By default it runs nine, which contain every pair.
 func TestMounts(t *testing.T) {
-	for _, fs := range []string{"ext4", "xfs", "btrfs"} {
-		for _, name := range []string{"attach", "csi", "docker"} {
-			for _, layout := range []string{"plain", "symlink", "shared"} {
+	for i, fs := range []string{"ext4", "xfs", "btrfs"} {
+		for j, name := range []string{"attach", "csi", "docker"} {
+			for k, layout := range []string{"plain", "symlink", "shared"} {
+				if k != (i+j)%3 && !*all && !*withNBD {
+					continue
+				}
 				t.Run(fs+"/"+name+"/"+layout, func(t *testing.T) {
 					m := newMachine(t, fs, layout)
 					lifeCycle(m, frontends[name](m))
