@@ -4,7 +4,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"io/fs"
 	"math/rand/v2"
 	"net/http"
 	"os"
@@ -116,23 +115,11 @@ func (r *roles) await(ctx context.Context, what string, look func() (bool, error
 func (r *roles) taken() (n int64) {
 	r.t.Helper()
 	for i := range chunkservers {
-		for _, top := range []string{"layers", "slots"} {
-			err := filepath.WalkDir(filepath.Join(r.chunks(i), top), func(_ string, d fs.DirEntry, err error) error {
-				if err == nil && !d.IsDir() {
-					var info fs.FileInfo
-					if info, err = d.Info(); err == nil {
-						n += info.Sys().(*syscall.Stat_t).Blocks * 512
-					}
-				}
-				if os.IsNotExist(err) {
-					return nil
-				}
-				return err
-			})
-			if err != nil {
-				r.t.Fatal(err)
-			}
+		info, err := os.Stat(filepath.Join(r.chunks(i), "slots"))
+		if err != nil {
+			r.t.Fatal(err)
 		}
+		n += info.Sys().(*syscall.Stat_t).Blocks * 512
 	}
 	return n
 }

@@ -3,7 +3,6 @@ package role
 import (
 	"context"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -229,31 +228,13 @@ func await(t testing.TB, what string, so func() bool) {
 func (f *fleet) blocks() (n int64) {
 	f.t.Helper()
 	for i := range f.chunkservers {
-		for _, top := range []string{"layers", "slots"} {
-			err := filepath.WalkDir(filepath.Join(f.chunkserverDir(i), top), func(path string, d fs.DirEntry, err error) error {
-				if err != nil || d.IsDir() {
-					return ignoreMissing(err)
-				}
-				info, err := d.Info()
-				if err == nil {
-					n += info.Sys().(*syscall.Stat_t).Blocks * 512
-				}
-				return ignoreMissing(err)
-			})
-			if err != nil {
-				f.t.Fatal(err)
-			}
+		info, err := os.Stat(filepath.Join(f.chunkserverDir(i), "slots"))
+		if err != nil {
+			f.t.Fatal(err)
 		}
+		n += info.Sys().(*syscall.Stat_t).Blocks * 512
 	}
 	return n
-}
-
-// ignoreMissing returns err, or nil if err means that a file does not exist.
-func ignoreMissing(err error) error {
-	if os.IsNotExist(err) {
-		return nil
-	}
-	return err
 }
 
 // end stops the fleet and checks the data on its disks.

@@ -244,7 +244,7 @@ func (s *soak) spaceReturns() {
 		}
 		for _, c := range s.chunkservers {
 			// The file system may keep a few blocks for the extent tree of a sparse file.
-			if n := allocated(filepath.Join(c.dir, "layers")) + allocated(filepath.Join(c.dir, "slots")); n > 64<<10 {
+			if n := allocated(filepath.Join(c.dir, "slots")); n > 64<<10 {
 				left = append(left, fmt.Sprintf("%s has %d bytes in files", c.name, n))
 			}
 		}

@@ -26,7 +26,7 @@ type disk struct {
 
 // holdsData reports whether a file of a store holds blocks, as opposed to metadata.
 func holdsData(name string) bool {
-	return strings.HasPrefix(name, "slots") || strings.HasPrefix(name, "layers/")
+	return strings.HasPrefix(name, "slots")
 }
 
 func (d *disk) Open(name string) (vfs.File, error)   { return d.wrap(name, d.FS.Open) }
