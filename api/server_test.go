@@ -18,6 +18,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/memnet"
 	"go.uber.org/goleak"
 )
 
@@ -36,6 +37,10 @@ func run(t *testing.T, s *Server) *running {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return runOn(t, s, l)
+}
+
+func runOn(t *testing.T, s *Server, l net.Listener) *running {
 	ctx, stop := context.WithCancel(context.Background())
 	r := &running{l.Addr().String(), stop, make(chan error, 1)}
 	go func() { r.done <- s.Run(ctx, l) }()
@@ -286,41 +291,43 @@ func TestInternalError(t *testing.T) {
 
 func TestConnectionsAreLimited(t *testing.T) {
 	t.Parallel()
-	server := run(t, &Server{Metadata: &member{}, MaxConns: 1})
-	get := func(conn net.Conn) string {
-		if _, err := fmt.Fprint(conn, "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		server := runOn(t, &Server{Metadata: &member{}, MaxConns: 1}, memnet.Listen())
+		get := func(conn net.Conn) string {
+			if _, err := fmt.Fprint(conn, "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
+				t.Fatal(err)
+			}
+			line, err := bufio.NewReader(conn).ReadString('\n')
+			if err != nil && !errors.Is(err, io.EOF) {
+				return err.Error()
+			}
+			return line
+		}
+		dial := func() net.Conn {
+			conn, err := memnet.Dial(t.Context(), server.address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { conn.Close() })
+			return conn
+		}
+		first, second := dial(), dial()
+		if line := get(first); !strings.Contains(line, "200 OK") {
+			t.Fatalf("first connection: %s", line)
+		}
+		if err := second.SetReadDeadline(time.Now().Add(time.Second)); err != nil {
 			t.Fatal(err)
 		}
-		line, err := bufio.NewReader(conn).ReadString('\n')
-		if err != nil && !errors.Is(err, io.EOF) {
-			return err.Error()
+		if line := get(second); !strings.Contains(line, "timeout") {
+			t.Errorf("second connection beside the first: %s", line)
 		}
-		return line
-	}
-	dial := func() net.Conn {
-		conn, err := net.Dial("tcp", server.address)
-		if err != nil {
+		if err := errors.Join(first.Close(), second.SetReadDeadline(time.Now().Add(10*time.Second))); err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { conn.Close() })
-		return conn
-	}
-	first, second := dial(), dial()
-	if line := get(first); !strings.Contains(line, "200 OK") {
-		t.Fatalf("first connection: %s", line)
-	}
-	if err := second.SetReadDeadline(time.Now().Add(50 * time.Millisecond)); err != nil {
-		t.Fatal(err)
-	}
-	if line := get(second); !strings.Contains(line, "timeout") {
-		t.Errorf("second connection beside the first: %s", line)
-	}
-	if err := errors.Join(first.Close(), second.SetReadDeadline(time.Now().Add(10*time.Second))); err != nil {
-		t.Fatal(err)
-	}
-	if line, err := bufio.NewReader(second).ReadString('\n'); !strings.Contains(line, "200 OK") {
-		t.Errorf("second connection after the first: %s, %v", line, err)
-	}
+		if line, err := bufio.NewReader(second).ReadString('\n'); !strings.Contains(line, "200 OK") {
+			t.Errorf("second connection after the first: %s, %v", line, err)
+		}
+	})
 }
 
 func TestHeadersAreLimited(t *testing.T) {

@@ -15,7 +15,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/memnet"
 )
 
 // logTo returns a logger, and what has been logged.
@@ -307,23 +311,37 @@ func TestFailedSendEndsReading(t *testing.T) {
 // A connection beyond maxNegotiating is served once another has opened an export or left.
 func TestMaxNegotiating(t *testing.T) {
 	t.Parallel()
-	exports := newShelf(t, map[string]*memory{"disk": newMemory(4096)})
-	address, _ := serve(t, &Server{Exports: exports, maxNegotiating: 1})
-	first := dial(t, address, modern)
-	second, err := net.Dial("unix", address) // into the listener's backlog
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer second.Close()
-	second.SetReadDeadline(time.Now().Add(30 * time.Millisecond))
-	if _, err := second.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Fatalf("read on a connection too many: %v", err)
-	}
-	first.want(optGo, goData("disk"), repInfo, repInfo, repAck)
-	second.SetReadDeadline(time.Now().Add(patience))
-	if _, err := second.Read(make([]byte, 1)); err != nil {
-		t.Errorf("read after a slot became free: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
+		exports := newShelf(t, map[string]*memory{"disk": newMemory(4096)})
+		l := memnet.Listen()
+		var serving sync.WaitGroup
+		t.Cleanup(serving.Wait)
+		serving.Go(func() {
+			if err := (&Server{Exports: exports, maxNegotiating: 1}).Serve(t.Context(), l); err != nil {
+				t.Error(err)
+			}
+		})
+		connect := func() net.Conn {
+			conn, err := memnet.Dial(t.Context(), l.Addr().String())
+			if err != nil {
+				t.Fatal(err)
+			}
+			return conn
+		}
+		first := greetOn(t, connect(), modern)
+		second := connect() // into the listener's backlog
+		defer second.Close()
+		second.SetReadDeadline(time.Now().Add(time.Second))
+		if _, err := second.Read(make([]byte, 1)); !os.IsTimeout(err) {
+			t.Fatalf("read on a connection too many: %v", err)
+		}
+		first.want(optGo, goData("disk"), repInfo, repInfo, repAck)
+		second.SetReadDeadline(time.Now().Add(patience))
+		if _, err := second.Read(make([]byte, 1)); err != nil {
+			t.Errorf("read after a slot became free: %v", err)
+		}
+	})
 }
 
 // brokenListener fails a few times before it works.
