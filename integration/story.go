@@ -28,6 +28,7 @@ type Story struct {
 	Tree   string    // directory copied into the volume's file system; less than 1 GiB
 	Out    io.Writer // receives progress output
 
+	untimed bool // ignore the time limits, which hold only on an idle machine
 	cluster *Cluster
 	api     *client.Client
 }
@@ -304,7 +305,8 @@ func (s *Story) sizes(ctx context.Context) error {
 		small, large := best[0][what], best[1][what]
 		fmt.Fprintf(s.Out, "    %-9s %10s %10s\n", name, brief(small), brief(large))
 		// Below a few milliseconds, noise dominates.
-		if large > changeMax || small > changeMax || large > 10*max(small, 5*time.Millisecond) {
+		slow := large > changeMax || small > changeMax || large > 10*max(small, 5*time.Millisecond)
+		if slow && !s.untimed {
 			return fmt.Errorf("%s took %v for 1 GiB and %v for 1 TiB", name, small, large)
 		}
 	}
@@ -313,7 +315,7 @@ func (s *Story) sizes(ctx context.Context) error {
 
 func (s *Story) stop(context.Context) error {
 	took, err := s.cluster.Stop()
-	if err == nil && took > cleanStop {
+	if err == nil && took > cleanStop && !s.untimed {
 		return fmt.Errorf("stopping took %v", took)
 	}
 	return err

@@ -103,12 +103,22 @@ func TestStory(t *testing.T) {
 	needTools(t)
 	t.Parallel()
 	ctx := testContext(t, 3*time.Minute)
-	story := Story{Binary: binary, Dir: t.TempDir(), Tree: filepath.Join(GoSource(ctx), "net"), Out: t.Output()}
+	story := Story{Binary: binary, Dir: t.TempDir(), Tree: filepath.Join(GoSource(ctx), "net"), Out: t.Output(), untimed: true}
 	if err := story.Tell(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if story.cluster.process.Running() {
 		t.Error("the cluster still runs")
+	}
+}
+
+// BenchmarkStory is TestStory with the time limits for a snapshot, a clone and a clean stop.
+func BenchmarkStory(b *testing.B) {
+	for b.Loop() {
+		story := Story{Binary: binary, Dir: b.TempDir(), Tree: filepath.Join(GoSource(b.Context()), "net"), Out: b.Output()}
+		if err := story.Tell(b.Context()); err != nil {
+			b.Fatal(err)
+		}
 	}
 }
 
@@ -251,9 +261,8 @@ func TestRestart(t *testing.T) {
 	ctx := testContext(t, time.Minute)
 	for round, end := range []func(*Cluster){
 		func(c *Cluster) {
-			took, err := c.Stop()
-			if err != nil || took > cleanStop {
-				t.Errorf("stop: %v after %v", err, took)
+			if _, err := c.Stop(); err != nil {
+				t.Error(err)
 			}
 		},
 		(*Cluster).Kill,

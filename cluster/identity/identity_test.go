@@ -562,14 +562,40 @@ func TestLargeWrites(t *testing.T) {
 	if _, err := c.Read(make([]byte, 1)); err != nil { // the write has begun
 		t.Fatal(err)
 	}
-	began := time.Now()
 	c.Close()
 	if err := <-stuck; err == nil {
 		t.Error("all was written")
 	}
-	if took := time.Since(began); took > 4*time.Second {
-		t.Errorf("closed after %v", took)
-	}
+}
+
+// Close does not wait for a blocked write, or for the timeout of TLS's closing alert.
+func TestCloseDoesNotWaitForWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ca := authority(t)
+		server, caller := open(t, issue(t, ca, year, "127.0.0.1", Server)), open(t, issue(t, ca, year, "h", Gateway))
+		here, there := net.Pipe()
+		defer there.Close()
+		accepted, err := server.Listen(&one{conn: here}, Gateway).Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		stuck := make(chan error, 1)
+		go func() {
+			_, err := accepted.Write(make([]byte, 1<<20))
+			stuck <- err
+		}()
+		config := caller.config(caller.current(), []Role{Server})
+		config.ServerName, config.RootCAs = "127.0.0.1", caller.credentials.trusted
+		if _, err := tls.Client(there, config).Read(make([]byte, 1)); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		began := time.Now()
+		accepted.Close()
+		if err := <-stuck; err == nil || time.Since(began) > 0 {
+			t.Errorf("the write returned %v after %v", err, time.Since(began))
+		}
+	})
 }
 
 func TestReadSecretLimitsSize(t *testing.T) {

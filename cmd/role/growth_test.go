@@ -34,6 +34,9 @@ func BenchmarkGrowth(b *testing.B) {
 	}{
 		{"delete the snapshots of 1000 volumes", 100, withTheWork, deletions},
 		{"files after 300 snapshots of which 3 are kept", 30, notAtAll, rotations},
+		{"snapshot a volume of 10 TiB", 1024, notAtAll, viewChange((*growth).snapshot)},
+		{"clone a volume of 10 TiB", 1024, notAtAll, viewChange((*growth).cloneFirst)},
+		{"roll back a volume of 10 TiB", 1024, notAtAll, viewChange((*growth).rollBackToFirst)},
 		{"flatten 5000 nearly empty chunks", 500, withTheWork, flattening},
 		{"map 20 TiB with a block per GiB", 2048, withTheWork, mapping},
 		{"have 2000 volumes open over NBD", 200, withTheWork, connections},
@@ -157,6 +160,39 @@ func rotations(b *testing.B, n int) float64 {
 	g.await("the snapshots to go", g.idle)
 	g.must(v.Close(g.ctx))
 	return float64(len(g.files()))
+}
+
+// viewChange returns the shortest time of a request on a volume of n GiB that has the snapshot "first".
+// Each request gets an unused name.
+func viewChange(request func(g *growth, path, name string) error) func(*testing.B, int) float64 {
+	return func(b *testing.B, n int) float64 {
+		g := newGrowth(b)
+		g.must(g.users.CreateFile(g.ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: uint64(n)}))
+		v, err := g.session.Attach(g.ctx, wire.Open{Path: "/v"})
+		g.must(err)
+		for _, at := range scattered(uint64(n)) {
+			g.must(v.WriteAt(g.ctx, block(at+1), at))
+		}
+		g.must(v.Close(g.ctx))
+		g.must(g.snapshot("/v", "first"))
+		least := math.Inf(1)
+		for i := range 20 {
+			began := time.Now()
+			g.must(request(g, "/v", fmt.Sprint("s", i)))
+			least = min(least, time.Since(began).Seconds())
+		}
+		return least
+	}
+}
+
+func (g *growth) cloneFirst(path, name string) error {
+	_, err := g.users.Clone(g.ctx, client.CloneRequest{User: "ann", File: path, Name: "first", Destination: "/" + name})
+	return err
+}
+
+func (g *growth) rollBackToFirst(path, _ string) error {
+	_, err := g.users.Recover(g.ctx, client.RecoverRequest{User: "ann", File: path, Name: "first"})
+	return err
 }
 
 func flattening(b *testing.B, n int) float64 {

@@ -1,8 +1,8 @@
 package role
 
 import (
+	"context"
 	"testing"
-	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -16,13 +16,14 @@ func TestLimitsReachWriters(t *testing.T) {
 	v.create("/free", 1)
 	v.attach("/limited")
 	v.attach("/free")
-	// paces counts the requests that a volume's clients can make without waiting.
+	canceled, cancel := context.WithCancel(v.ctx)
+	cancel()
+	// paces counts the requests that a volume's clients can make without waiting. With a canceled
+	// context, Pace fails instead of waiting.
 	paces := func(path string) int {
 		w := v.volumes[path].writer
 		for n := range 100 {
-			began := time.Now()
-			v.must(w.Pace(v.ctx, 0), "wait for the limit of %s", path)
-			if time.Since(began) > 50*time.Millisecond {
+			if w.Pace(canceled, 0) != nil {
 				return n
 			}
 		}
@@ -33,7 +34,9 @@ func TestLimitsReachWriters(t *testing.T) {
 	}
 	limit(10)
 	v.await("the limit to be kept", func() bool { return paces("/limited") < 20 })
-	v.await("a volume without a limit to go on", func() bool { return paces("/free") == 100 })
+	if n := paces("/free"); n != 100 {
+		t.Errorf("a volume without a limit waits after %d requests", n)
+	}
 	limit(0)
 	v.await("the limit to end", func() bool { return paces("/limited") == 100 })
 }

@@ -2,9 +2,7 @@ package role
 
 import (
 	"fmt"
-	"slices"
 	"testing"
-	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -23,7 +21,7 @@ func scattered(gib uint64) []uint64 {
 }
 
 // A snapshot, a clone and a rollback touch no chunk: they are done while no
-// chunkserver runs, and 1 TiB takes no longer than 1 GiB.
+// chunkserver runs. BenchmarkGrowth measures that their time does not grow with the volume.
 func TestNothingIsTouched(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -42,32 +40,17 @@ func TestNothingIsTouched(t *testing.T) {
 	for i := range v.chunkservers {
 		v.stop(&v.chunkservers[i])
 	}
-	took := make(map[string]*[2][]time.Duration) // by kind of request and by size
 	for i := range 5 {
-		for j, gib := range sizes {
+		for _, gib := range sizes {
 			v.snapshot(path(gib), fmt.Sprint("s", i))
 			v.clone(path(gib), "a", fmt.Sprint(path(gib), "-", i))
 			v.rollback(path(gib), string("ab"[i%2]), i%3 == 0)
-			for kind, t := range v.took {
-				if took[kind] == nil {
-					took[kind] = new([2][]time.Duration)
-				}
-				took[kind][j] = append(took[kind][j], t)
-			}
 		}
 	}
 	for i := range v.chunkservers {
 		v.startChunkserver(i)
 	}
 	v.compare()
-	for kind, times := range took {
-		small, large := slices.Min(times[0]), slices.Min(times[1]) // the others tell what else the machine was doing
-		t.Logf("%s: %v of 1 GiB, %v of 1 TiB", kind, small, large)
-		// Below some milliseconds it is the machine that is measured.
-		if large > 5*max(small, 10*time.Millisecond) {
-			t.Errorf("%s takes %v of 1 GiB but %v of 1 TiB", kind, small, large)
-		}
-	}
 }
 
 // A volume is rolled back to older and newer snapshots, with clones created and flattened in

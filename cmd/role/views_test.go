@@ -9,7 +9,6 @@ import (
 	"maps"
 	"slices"
 	"testing"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -27,8 +26,7 @@ type views struct {
 	places  []uint64 // the blocks that are used, by offset
 	stamp   uint64   // of the latest write
 	volumes map[string]*modeled
-	took    map[string]time.Duration // by the latest request of a kind
-	undo    *uint64                  // see client.RecoverRequest
+	undo    *uint64 // see client.RecoverRequest
 }
 
 // content maps the nonzero blocks of a view to their stamps.
@@ -52,7 +50,7 @@ func startViews(t *testing.T, places ...uint64) *views {
 }
 
 func (f *fleet) views(ctx context.Context, places ...uint64) *views {
-	return &views{fleet: f, ctx: ctx, places: places, volumes: make(map[string]*modeled), took: make(map[string]time.Duration)}
+	return &views{fleet: f, ctx: ctx, places: places, volumes: make(map[string]*modeled)}
 }
 
 // must fails the test if err is not nil, naming the attempted operation.
@@ -127,9 +125,7 @@ func (v *views) discard(path string, off, n uint64) {
 
 func (v *views) snapshot(path, name string) {
 	v.t.Helper()
-	began := time.Now()
 	_, err := v.users.CreateSnapshot(v.ctx, client.CreateSnapshotRequest{User: "ann", File: path, Name: name})
-	v.took["snapshot"] = time.Since(began)
 	v.must(err, "snapshot %s@%s", path, name)
 	v.volumes[path].snapshots[name] = maps.Clone(v.volumes[path].head)
 }
@@ -153,9 +149,7 @@ func (v *views) rollback(path, name string, old bool) {
 	request.Undo = v.undo
 	var task string
 	v.must(v.whenFree(func() (err error) {
-		began := time.Now()
 		task, err = v.users.Recover(v.ctx, request)
-		v.took["rollback"] = time.Since(began)
 		return err
 	}), "recover %s@%s", path, name)
 	tasks, err := v.users.GetCloneTasks(v.ctx, client.CloneTasksRequest{User: "ann", UUID: task})
@@ -169,9 +163,7 @@ func (v *views) rollback(path, name string, old bool) {
 // clone makes a lazy clone of a snapshot.
 func (v *views) clone(path, name, destination string) {
 	v.t.Helper()
-	began := time.Now()
 	_, err := v.users.Clone(v.ctx, client.CloneRequest{User: "ann", File: path, Name: name, Destination: destination})
-	v.took["clone"] = time.Since(began)
 	v.must(err, "clone %s@%s", path, name)
 	v.volumes[destination] = &modeled{
 		head:      maps.Clone(v.volumes[path].snapshots[name]),
