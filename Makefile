@@ -116,9 +116,10 @@ lint: lint-text ## run gofmt, vet, staticcheck, apidiff and the text checks
 # apidiff exits 0 even if it finds incompatible changes, so its output decides. fsm.Format and
 # store.Newest are the newest formats, so their values are meant to change.
 lint-api:
-	@report=$$($(GO) tool apidiff -m -incompatible .ci/0.2.0.api $$($(GO) list -m) 2>&1) || { echo "$$report"; exit 1; }; \
-	if printf %s "$$report" | grep -v -e '^Ignoring internal package' -e '/fsm.Format: value changed' -e '/store.Newest: value changed'; then \
-	  echo "these changes are incompatible with version 0.2.0"; exit 1; fi
+	@for api in .ci/*.api; do \
+	  report=$$($(GO) tool apidiff -m -incompatible $$api $$($(GO) list -m) 2>&1) || { echo "$$report"; exit 1; }; \
+	  if printf %s "$$report" | grep -v -e '^Ignoring internal package' -e '/fsm.Format: value changed' -e '/store.Newest: value changed'; then \
+	    echo "these changes are incompatible with release $$(basename $$api .api)"; exit 1; fi; done
 
 TEXT := ':!.ci/phrases' ':!*.sum' ':!LICENSE'
 
