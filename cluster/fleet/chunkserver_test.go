@@ -400,7 +400,7 @@ func (cs *chunkserver) join(id chunk.ChunkserverID) {
 			if s == nil {
 				continue
 			}
-			if !s.core.Idle() || len(s.told.Synced)+len(s.told.Lagging) > 0 {
+			if s.held == nil && (!s.core.Idle() || len(s.told.Synced)+len(s.told.Lagging) > 0) {
 				s.step(replica.Tick{})
 				s.report()
 			}

@@ -136,12 +136,10 @@ type operator struct {
 // visit has an operator come in the middle of trouble.
 func (w *world) visit() {
 	wrong := func(f doctor.Finding) bool { return f.Severity == doctor.Problem }
-	// A simulated disk ends its round early at a new epoch, so a slow one can look idle while writes wait.
-	delaying := slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.slow > resumed/4 && cs.slow != hanging })
 	// Chunkservers of the first versions don't report members that contradict themselves.
 	if w.leader != nil && w.leader.frozen <= w.now && w.now-w.disturbed > resumed && !w.old() && !slices.ContainsFunc(w.examine(), wrong) {
 		for _, c := range w.callers {
-			if c.asked >= 0 && w.now-c.asked > resumed && !delaying {
+			if c.asked >= 0 && w.now-c.asked > resumed {
 				w.fail(told, "no reply for %v in copyset %d, and doctor finds no problem", w.now-c.asked, c.copyset)
 			}
 		}

@@ -27,6 +27,10 @@ type shell struct {
 	sent    wire.Position // the last one in this session
 	serves  chunk.Epoch   // in which it answers as the primary; else 0
 
+	// A promise or a reset waits for the disk's round, and holds the copyset's lock meanwhile.
+	held    *replica.Effects // the effects that wait, or nil
+	blocked []replica.Event  // the events that wait for the lock
+
 	pull     *pull // what is in flight to bring the copy up to date, or nil
 	shedding *pull // and to make room for that
 
@@ -68,10 +72,8 @@ func (s *shell) flush(n int) {
 
 // flushAll completes a round of writes.
 func (s *shell) flushAll() {
-	if len(s.pending) > 0 && s.cs.slow != hanging {
-		s.cs.load.Rounds++
-		s.cs.load.Busy += s.cs.w.now - s.began
-	}
+	s.cs.load.Rounds++
+	s.cs.load.Busy += s.cs.w.now - s.began
 	s.flush(len(s.pending))
 }
 
@@ -86,13 +88,25 @@ func (s *shell) keep(p pending) {
 	s.cs.later(w.between(200*time.Microsecond, 3*time.Millisecond)+s.cs.slow%hanging, s.onSync)
 }
 
+// sync ends the disk's round, unless the disk hangs, and resumes whatever waited for it.
 func (s *shell) sync() {
-	if s.cs.slow == hanging && len(s.pending) > 0 {
-		s.cs.later(time.Second, s.sync)
+	if s.cs.slow == hanging {
+		s.cs.later(time.Second, s.onSync)
 		return
 	}
 	s.flushAll()
-	s.step(replica.Durable{LSN: s.disk.last})
+	if held := s.held; held != nil {
+		s.held = nil
+		s.execute(*held)
+	}
+	for s.held == nil && len(s.blocked) > 0 {
+		e := s.blocked[0]
+		s.blocked = s.blocked[1:]
+		s.step(e)
+	}
+	if s.held == nil { // otherwise the next round reports it
+		s.step(replica.Durable{LSN: s.disk.last})
+	}
 }
 
 // ticket returns the ticket for a request whose reply is passed to answer.
@@ -110,22 +124,37 @@ func (s *shell) answer() {
 }
 
 func (s *shell) step(e replica.Event) {
+	if s.held != nil {
+		s.blocked = append(s.blocked, e)
+		return
+	}
 	effects := s.core.Step(e)
-	d, w := s.disk, s.cs.w
 	if len(effects.Reply) > 0 {
 		if asked, ok := e.(replica.Submit); ok && asked.Op.Kind == chunk.OpPurge {
 			s.checkPurge(effects.Reply[0].Err)
 		}
 	}
+	s.execute(effects)
+}
+
+// hold keeps effects for the end of the disk's round.
+func (s *shell) hold(effects replica.Effects) { s.held = &effects }
+
+// execute executes effects, as far as it can without waiting for the disk.
+func (s *shell) execute(effects replica.Effects) {
+	d, w := s.disk, s.cs.w
+	if (effects.Promise != 0 || effects.Trust) && len(s.pending) > 0 {
+		s.hold(effects)
+		return
+	}
 	if effects.Promise != 0 {
-		s.flushAll()
 		if effects.Promise.RestoredSince(d.promised) {
 			d.trusted = 0
 		}
 		d.promised = effects.Promise
 	}
 	if effects.Trust {
-		if s.flushAll(); s.cs.old {
+		if s.cs.old {
 			d.whole = max(d.whole, 1)
 		} else {
 			d.whole = s.core.Config().Epoch
@@ -134,8 +163,12 @@ func (s *shell) step(e replica.Event) {
 	if effects.Drop {
 		s.keep(pending{apply: func() { *d = disk{promised: d.promised} }})
 	}
+	if effects.Reset != nil && len(s.pending) > 0 {
+		effects.Promise, effects.Trust, effects.Drop = 0, false, false
+		s.hold(effects)
+		return
+	}
 	if effects.Reset != nil {
-		s.flushAll()
 		d.trusted, d.whole = d.trustedTo(), 0
 		d.last, d.lastEpoch, d.commit, d.tail = effects.Reset.LSN, effects.Reset.LastEpoch, effects.Reset.LSN, nil
 		d.tokens = make(map[chunk.VolumeID]chunk.Token)

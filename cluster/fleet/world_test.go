@@ -279,29 +279,14 @@ func (w *world) run(end time.Duration, stop func() bool) bool {
 	}
 }
 
-// watchingDisk reports whether the leader may still need heartbeats to find that a disk hangs. A new
-// epoch restarts that, because even a hanging simulated disk ends its round then.
-func (w *world) watchingDisk() bool {
-	if !slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.slow == hanging }) {
-		return false
-	}
-	since := w.disturbed
-	for _, times := range w.decided {
-		if len(times) > 0 {
-			since = max(since, times[len(times)-1])
-		}
-	}
-	return w.now-since < resumed
-}
-
 // doze has time pass at once, at most until something is to happen, if there is a lull.
 func (w *world) doze(until time.Duration) bool {
 	if w.now-w.stirred < drowsiness || w.now < w.thawed || w.now-w.slept < w.chored ||
 		slices.ContainsFunc(w.callers, func(c *caller) bool { return c.asked >= 0 && w.now-c.asked < resumed }) {
 		return false
 	}
-	if w.watchingDisk() {
-		return false
+	if w.now-w.disturbed < resumed && slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.slow == hanging }) {
+		return false // a leader must watch a disk for some time before it counts as hung
 	}
 	d := min(until-w.now, lull-w.skipped)
 	if d <= 0 {
