@@ -37,7 +37,7 @@ func targets(releases []string) []target {
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("races", 9, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 11, goTest("chunkserver/replica", "TestMutants", "-mutants"),
-			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants", "-mutants")),
+			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants", "-mutants")),
 		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^TestSoak$")),
 
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
