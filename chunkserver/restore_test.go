@@ -158,44 +158,44 @@ func TestRecordIsRestoredThroughThePrimary(t *testing.T) {
 }
 
 // Writes, discards and purges continue in a part while both kinds of member restore it.
+// The writes never pause, so virtual time would not pass.
 func TestRestoreBesideWrites(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		cell, rng := filledCell(t, 3), rand.New(rand.NewPCG(1, 2))
-		cell.loseRecords(1, 0)
-		cell.loseRecords(2, 0)
-		cell.configure(cell.config(0, 2, 1))
-		client, ref := cell.client(1), chunk.Ref{Volume: volume}
-		client.mustWrite(0, 2, chunk.BlockSize, 9)
-		restored := make(chan error, 2)
-		for _, h := range cell.hosts[:2] {
-			go func() {
-				err := chunk.ErrNotReady
-				for errors.Is(err, chunk.ErrNotReady) && t.Context().Err() == nil {
-					err = h.server.known(0).restore(t.Context(), ref)
-				}
-				restored <- err
-			}()
-		}
-		for n := 0; len(restored) < 2; n++ {
-			var ops []chunk.Op
-			for range 16 {
-				op := write(uint32(1+rng.IntN(chunk.PartBlocks-1))*chunk.BlockSize, byte(rng.Int()))
-				if rng.IntN(4) == 0 {
-					op.Kind, op.Data, op.Sums = chunk.OpZero, nil, nil
-				}
-				ops = append(ops, op)
+	t.Parallel()
+	cell, rng := filledCell(t, 3), rand.New(rand.NewPCG(1, 2))
+	cell.loseRecords(1, 0)
+	cell.loseRecords(2, 0)
+	cell.configure(cell.config(0, 2, 1))
+	client, ref := cell.client(1), chunk.Ref{Volume: volume}
+	client.mustWrite(0, 2, chunk.BlockSize, 9)
+	restored := make(chan error, 2)
+	for _, h := range cell.hosts[:2] {
+		go func() {
+			err := chunk.ErrNotReady
+			for errors.Is(err, chunk.ErrNotReady) && t.Context().Err() == nil {
+				err = h.server.known(0).restore(t.Context(), ref)
 			}
-			if n%8 == 7 {
-				ops = append(ops, purge(0, 1))
+			restored <- err
+		}()
+	}
+	for n := 0; len(restored) < 2; n++ {
+		var ops []chunk.Op
+		for range 16 {
+			op := write(uint32(1+rng.IntN(chunk.PartBlocks-1))*chunk.BlockSize, byte(rng.Int()))
+			if rng.IntN(4) == 0 {
+				op.Kind, op.Data, op.Sums = chunk.OpZero, nil, nil
 			}
-			cell.order(2, ops)
+			ops = append(ops, op)
 		}
-		if err := errors.Join(<-restored, <-restored); err != nil {
-			t.Fatal(err)
+		if n%8 == 7 {
+			ops = append(ops, purge(0, 1))
 		}
-		client.expectChunk(2, 0)
-		cell.awaitIdentical(cell.hosts...)
-	})
+		cell.order(2, ops)
+	}
+	if err := errors.Join(<-restored, <-restored); err != nil {
+		t.Fatal(err)
+	}
+	client.expectChunk(2, 0)
+	cell.awaitIdentical(cell.hosts...)
 }
 
 // order commits operations in copyset 0, whose primary is chunkserver 1, without waiting between them.

@@ -380,7 +380,7 @@ func TestFullChunkserverTellsOfTheNextEpoch(t *testing.T) {
 		cell.reopen(1, func(o *store.Options) { o.ReserveBytes = 1 << 60 })
 		cell.configure(cell.config(0, 1, 1))
 		client := cell.client(1)
-		for deadline := time.Now().Add(20 * time.Second); ; {
+		for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 			err := client.submit(0, 1, write(0, 1))
 			if errors.Is(err, chunk.ErrNoSpace) {
 				break
