@@ -11,8 +11,10 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 const (
@@ -31,7 +33,8 @@ const (
 
 // keepRegistered maintains a session with the metadata leader until the server stops.
 func (s *Server) keepRegistered() {
-	wait, lastRejection := minBackoff, ""
+	delays := backoff.Delays{Min: minBackoff, Max: maxBackoff}
+	var lastRejection string
 	var duplicateSince time.Time
 	for s.ctx.Err() == nil {
 		registered, err := s.servers.Seek(s.runSession)
@@ -60,9 +63,9 @@ func (s *Server) keepRegistered() {
 			lastRejection = why
 		}
 		if registered {
-			wait = minBackoff
+			delays.Reset()
 		}
-		wait = pause(s.ctx, wait)
+		sleep.For(s.ctx, delays.Next())
 	}
 }
 

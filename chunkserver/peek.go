@@ -9,9 +9,9 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/resync"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 // In-sync members look at each other's replicas to restore lost index records (restore.go) and to
@@ -113,15 +113,7 @@ const catchUpPause = time.Millisecond
 func (c *copyset) whenPassed(ctx context.Context, w *watch, lsn chunk.LSN, fn func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	for {
-		passed, err := c.ifPassed(w, lsn, fn)
-		if passed || err != nil {
-			return err
-		}
-		if err := sleep.For(ctx, catchUpPause); err != nil {
-			return err
-		}
-	}
+	return poll.Until(ctx, catchUpPause, func() (bool, error) { return c.ifPassed(w, lsn, fn) })
 }
 
 func (c *copyset) ifPassed(w *watch, lsn chunk.LSN, fn func() error) (passed bool, err error) {

@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 const (
@@ -29,12 +30,6 @@ const (
 	// partition would be mistaken for a slow disk.
 	maxMissedPings = 5
 )
-
-// pause sleeps for now, or until ctx is canceled, and returns the next backoff.
-func pause(ctx context.Context, now time.Duration) (next time.Duration) {
-	sleep.For(ctx, now)
-	return min(2*now, maxBackoff)
-}
 
 // peer is another chunkserver and the outgoing connection to it. The peer sends its own messages on
 // a connection that it opens.
@@ -74,19 +69,19 @@ func (p *peer) move(address string) {
 // run maintains the connection until ctx is canceled.
 func (p *peer) run() {
 	s := p.server
-	wait := minBackoff
+	delays := backoff.Delays{Min: minBackoff, Max: maxBackoff}
 	for p.ctx.Err() == nil {
 		conn, err := p.dial()
 		if err != nil {
 			s.log.Debug("no connection to peer", "chunkserver", p.id, "err", err)
-			wait = pause(p.ctx, wait)
+			sleep.For(p.ctx, delays.Next())
 			continue
 		}
 		s.linked(p, conn)
 		p.monitor(conn)
 		conn.Close()
-		wait = minBackoff
-		pause(p.ctx, wait)
+		delays.Reset()
+		sleep.For(p.ctx, minBackoff)
 	}
 }
 

@@ -10,7 +10,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/resync"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 const (
@@ -68,7 +70,8 @@ func (p *pull) run(ctx context.Context) {
 	if p.urgency == rebalancing {
 		slots = s.rebalancing
 	}
-	for wait := minBackoff; ; wait = pause(ctx, wait) {
+	delays := backoff.Delays{Min: minBackoff, Max: maxBackoff}
+	for {
 		if slots.Acquire(ctx, 1) != nil {
 			return
 		}
@@ -83,6 +86,7 @@ func (p *pull) run(ctx context.Context) {
 			return
 		}
 		s.log.Info("resync failed, retrying", "copyset", p.stream.Copyset, "primary", p.primary, "err", err)
+		sleep.For(ctx, delays.Next())
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 // Open starts the member that config describes. With an empty directory it becomes a member of a
@@ -120,9 +120,9 @@ func (n *Node) drain() {
 
 // await polls done until it returns true or limit has passed.
 func (n *Node) await(limit time.Duration, done func() bool) {
-	for began := time.Now(); !done() && time.Since(began) < limit; {
-		sleep.For(context.Background(), n.config.Timeout/100)
-	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	_ = poll.Until(ctx, n.config.Timeout/100, func() (bool, error) { return done(), nil })
 }
 
 // leave starts shutting down Raft, without waiting.

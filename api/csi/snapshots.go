@@ -15,7 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 func (c controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
@@ -120,11 +120,11 @@ func (c controller) deleteSnapshot(ctx context.Context, id string) error {
 		return nil
 	}
 	err := c.driver.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: c.driver.User, File: file, Name: name})
-	for err == nil {
-		if _, err = c.snapshot(ctx, id); err != nil {
-			break
-		}
-		err = sleep.For(ctx, deletionPoll)
+	if err == nil {
+		err = poll.Until(ctx, deletionPoll, func() (bool, error) {
+			_, err := c.snapshot(ctx, id)
+			return false, err
+		})
 	}
 	if codeOf(err) != codes.NotFound {
 		return err

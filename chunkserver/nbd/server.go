@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // Server serves exports. Set its fields before use. A zero limit selects the default.
@@ -112,11 +113,13 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 // accept returns the next connection. It retries with backoff until ctx ends or the listener is
 // closed.
 func accept(ctx context.Context, l net.Listener, log *slog.Logger) (net.Conn, error) {
-	for pause := 5 * time.Millisecond; ; pause = min(2*pause, maxAcceptPause) {
+	delays := backoff.Delays{Min: 5 * time.Millisecond, Max: maxAcceptPause}
+	for {
 		conn, err := l.Accept()
 		if err == nil || errors.Is(err, net.ErrClosed) {
 			return conn, err
 		}
+		pause := delays.Next()
 		log.Warn("nbd: accept", "error", err, "pause", pause)
 		if err := sleep.For(ctx, pause); err != nil {
 			return nil, err

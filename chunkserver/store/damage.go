@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // damage tracks a store's known corrupt blocks. The zero value has none.
@@ -16,8 +17,8 @@ type damage struct {
 	blocks map[damagedBlock]int // unrepaired blocks, each with the last pass that found it
 	before uint64               // unrepaired count from before the restart, until a pass completes
 
-	again time.Time     // time of the next repair attempt
-	wait  time.Duration // current backoff
+	again  time.Time      // time of the next repair attempt
+	delays backoff.Delays // between repair attempts
 
 	saving sync.Mutex // guards saved; acquired before scrubber.mu
 	saved  savedDamage
@@ -58,8 +59,8 @@ func (s *scrubber) markDamaged(id chunk.LayerID, block int) {
 	d.suspect, d.last = true, d.pass
 	if len(d.blocks) == 0 {
 		d.blocks = make(map[damagedBlock]int)
-		d.wait = firstRetry
-		d.again = time.Now().Add(d.wait)
+		d.delays = backoff.Delays{Min: firstRetry, Max: lastRetry}
+		d.again = time.Now().Add(d.delays.Next())
 	}
 	if len(d.blocks) < maxDamaged {
 		d.blocks[damagedBlock{id, block}] = d.pass
@@ -103,8 +104,7 @@ func (s *scrubber) due() (blocks []damagedBlock) {
 			blocks = append(blocks, block)
 		}
 	}
-	d.wait = min(2*d.wait, lastRetry)
-	d.again = time.Now().Add(d.wait)
+	d.again = time.Now().Add(d.delays.Next())
 	return blocks
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 const (
@@ -224,7 +225,7 @@ func (s *Session) remember(d *Diff) {
 
 // diff queries the chunkservers, retrying like a chunkRequest. base may be nil.
 func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (found chunk.Diff, err error) {
-	pause := backoff{least: 5 * time.Millisecond, most: 100 * time.Millisecond}
+	pause := backoff.Delays{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 	timeout := v.session.timeout
 	for {
 		if err := v.attachment.err(); err != nil {
@@ -241,7 +242,7 @@ func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (fo
 		if err != nil {
 			return found, err
 		}
-		try, cancel := context.WithTimeout(ctx, timeout.next())
+		try, cancel := context.WithTimeout(ctx, timeout.Next())
 		found, err = question.Ask(try, configsOf(m, v.copysets(m)), func(ctx context.Context, id chunk.ChunkserverID) (*wire.Conn, error) {
 			if m.Peers[id] == "" {
 				return nil, fmt.Errorf("%w: a copyset has no primary", chunk.ErrNotReady)
@@ -259,7 +260,7 @@ func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (fo
 			return found, err
 		}
 		v.session.missed(err)
-		v.session.awaitMap(ctx, v.attachment, m, v.copysets(m).First, pause.next())
+		v.session.awaitMap(ctx, v.attachment, m, v.copysets(m).First, pause.Next())
 		if ctx.Err() != nil {
 			return found, fmt.Errorf("query extents of volume %d: %w: %w", v.volume.ID, ctx.Err(), err)
 		}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // once injects a fault into the first operation only.
@@ -57,7 +58,7 @@ func TestUnansweredRequestIsRepeated(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
-	s.timeout = backoff{least: 20 * time.Millisecond, most: time.Second}
+	s.timeout = backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
 	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +72,7 @@ func TestUnansweredRequestMovesWithThePrimary(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
-	s.timeout = backoff{least: time.Hour, most: time.Hour}
+	s.timeout = backoff.Delays{Min: time.Hour, Max: time.Hour}
 	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
 	if err != nil {
 		t.Fatal(err)
@@ -429,7 +430,7 @@ func TestWriteThatFindsNoSpaceIsFinishedInTheBackground(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
-	s.timeout, s.full = backoff{least: 20 * time.Millisecond, most: time.Second}, 20*time.Millisecond
+	s.timeout, s.full = backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}, 20*time.Millisecond
 	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
 	if err != nil {
 		t.Fatal(err)

@@ -57,15 +57,3 @@ func (a *attempt[T]) wait(ctx context.Context) (T, error) {
 		return none, ctx.Err()
 	}
 }
-
-// backoff is an exponentially growing delay between retries.
-type backoff struct {
-	least, most time.Duration
-	last        time.Duration
-}
-
-// next returns the next delay.
-func (b *backoff) next() time.Duration {
-	b.last = min(max(2*b.last, b.least), b.most)
-	return b.last
-}

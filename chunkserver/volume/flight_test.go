@@ -76,16 +76,6 @@ func TestFlightOutlivesFirstCaller(t *testing.T) {
 	})
 }
 
-func TestBackoffIsCapped(t *testing.T) {
-	t.Parallel()
-	b := backoff{least: 10, most: 45}
-	for i, want := range []time.Duration{10, 20, 40, 45, 45} {
-		if got := b.next(); got != want {
-			t.Errorf("pause %d is %v, want %v", i, got, want)
-		}
-	}
-}
-
 // After close nothing can begin, and wait returns once all operations have ended.
 func TestTally(t *testing.T) {
 	t.Parallel()

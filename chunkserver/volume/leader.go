@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 const (
@@ -25,13 +26,13 @@ const (
 // keepConnected maintains a connection to the leader until the session ends. Each new
 // connection first resumes all attachments.
 func (s *Session) keepConnected() {
-	pause := backoff{least: 20 * time.Millisecond, most: time.Second}
+	pause := backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
 	for s.ctx.Err() == nil {
 		conn, err := s.findLeader()
 		if err == nil {
 			renewed := time.Now()
 			if err = s.resume(conn); err == nil {
-				pause = backoff{least: pause.least, most: pause.most}
+				pause.Reset()
 				s.setLeader(conn, renewed)
 				err = s.renew(conn)
 				s.setLeader(nil, renewed)
@@ -41,7 +42,7 @@ func (s *Session) keepConnected() {
 		if s.ctx.Err() == nil {
 			s.log.Log(s.ctx, s.servers.Told(time.Now()), "no connection to the metadata leader; retrying", "err", err)
 		}
-		sleep.For(s.ctx, pause.next())
+		sleep.For(s.ctx, pause.Next())
 	}
 }
 
@@ -209,7 +210,7 @@ func since(t time.Time) time.Duration {
 // withLeader calls do with a connection to the leader. It retries while the leader is
 // unreachable, has changed or is temporarily unavailable.
 func (s *Session) withLeader(ctx context.Context, do func(*wire.Conn) error) error {
-	pause := backoff{least: 20 * time.Millisecond, most: time.Second}
+	pause := backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
 	for {
 		conn, err := s.awaitLeader(ctx)
 		if err != nil {
@@ -222,7 +223,7 @@ func (s *Session) withLeader(ctx context.Context, do func(*wire.Conn) error) err
 		case !errors.Is(err, wire.ErrUnavailable):
 			return err
 		}
-		if ctx.Err() != nil || sleep.For(ctx, pause.next()) != nil {
+		if ctx.Err() != nil || sleep.For(ctx, pause.Next()) != nil {
 			return err
 		}
 	}

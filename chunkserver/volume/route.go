@@ -8,6 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // chunkRequest is a request about one chunk. It is sent to the primary of the chunk's copyset
@@ -27,7 +28,7 @@ type chunkRequest struct {
 	// remote is set once a local attempt has failed; see local.go.
 	remote bool
 
-	pause, timeout backoff
+	pause, timeout backoff.Delays
 	full           time.Time // when the primary first reported that it is full
 
 	// State of the latest attempt.
@@ -47,7 +48,7 @@ func (v *Volume) newRequest(kind wire.Kind, index, off, n uint32, op *chunk.Op) 
 		// There is no notification when a new primary is ready, so the pause adds to failover
 		// latency. But each attempt carries all data, so during a long outage the pause grows
 		// slowly from 100 ms to 1 s.
-		pause:   backoff{least: 5 * time.Millisecond, most: 100 * time.Millisecond},
+		pause:   backoff.Delays{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond},
 		timeout: v.session.timeout,
 	}
 }
@@ -120,7 +121,7 @@ func (e *chunkRequest) nextTimeout() time.Duration {
 	if e.local {
 		return e.volume.session.localTimeout
 	}
-	return e.timeout.next()
+	return e.timeout.Next()
 }
 
 func (e *chunkRequest) data() []byte {
@@ -184,9 +185,9 @@ func (e *chunkRequest) failed(ctx context.Context, err error) error {
 		return err
 	}
 	v.session.missed(err)
-	d := e.pause.next()
-	if d == e.pause.most {
-		e.pause.most = min(d+d/20, time.Second)
+	d := e.pause.Next()
+	if d == e.pause.Max {
+		e.pause.Max = min(d+d/20, time.Second)
 	}
 	v.session.awaitMap(ctx, v.attachment, e.known, e.copyset, d)
 	if ctx.Err() != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // errSessionClosed ends volumes and fails calls after Close.
@@ -52,9 +53,9 @@ type Session struct {
 
 	mapCache mapCache
 	links    links
-	timeout  backoff       // timeout for a chunkserver's reply before a retry, possibly elsewhere
-	full     time.Duration // how long to retry a full chunkserver, whose copyset may drop it
-	lease    time.Duration // how long readers continue without a reply from the leader
+	timeout  backoff.Delays // timeout for a chunkserver's reply before a retry, possibly elsewhere
+	full     time.Duration  // how long to retry a full chunkserver, whose copyset may drop it
+	lease    time.Duration  // how long readers continue without a reply from the leader
 
 	// For local reads.
 	secondary                func(chunk.CopysetID, chunk.Epoch) string // see Config
@@ -113,7 +114,7 @@ func Connect(cfg Config) (*Session, error) {
 		s.dial = wire.DialTCP
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.timeout, s.full = backoff{least: 3 * time.Second, most: 30 * time.Second}, fullTimeout
+	s.timeout, s.full = backoff.Delays{Min: 3 * time.Second, Max: 30 * time.Second}, fullTimeout
 	s.lease = readersLease
 	s.secondary, s.localLease, s.localTimeout = cfg.Secondary, localLease, localTimeout
 	s.mapCache.readings.pause = mapPause

@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // gateways applies the decisions of package lease.
@@ -270,9 +271,9 @@ var errTaken = errors.New("the volume is in use")
 // awaitDetached waits until a volume's head has no attachments, and reports whether it had any. It ends
 // those that gateway by may override.
 func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.Gateway) (waited bool, err error) {
-	const longest = 100 * time.Millisecond
 	copysets := gs.chunkservers.firstRange()
-	for pause := time.Millisecond; ; pause = min(2*pause, longest) {
+	delays := backoff.Delays{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	for {
 		vacant, soon := false, false
 		err := gs.node.ReadLocal(func(state *fsm.State) error {
 			wanted, err := find(state, req)
@@ -290,7 +291,7 @@ func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.G
 			defer gs.mu.Unlock()
 			var tasks []*lease.Errand
 			if tasks, soon = gs.lessor.Vacate(time.Now(), state, copysets, wanted.ID, by); len(tasks) > 0 {
-				pause = time.Millisecond
+				delays.Reset()
 			}
 			gs.begin(tasks)
 			return nil
@@ -298,7 +299,7 @@ func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.G
 		switch {
 		case err != nil || vacant:
 			return waited, err
-		case !soon || sleep.For(ctx, pause) != nil:
+		case !soon || sleep.For(ctx, delays.Next()) != nil:
 			return true, errTaken
 		}
 		waited = true

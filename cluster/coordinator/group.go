@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // Suppose an application writes its log to one volume, waits for the acknowledgment, and then
@@ -39,12 +40,13 @@ var errNotAtomic = errors.New("the volumes' writers could not be paused at the s
 // snapshotGroup snapshots several volumes at one point in time.
 func (ws *writers) snapshotGroup(ctx context.Context, c fsm.CreateSnapshots) (any, error) {
 	c.Members = slices.Clone(c.Members)
-	for pause := minRecovery; ; pause = min(2*pause, maxRecovery) {
+	delays := backoff.Delays{Min: minRecovery, Max: maxRecovery}
+	for {
 		value, err := ws.trySnapshotGroup(ctx, c)
 		if !errors.Is(err, errNotAtomic) && !refused(err, fsm.Stale) {
 			return value, err
 		}
-		if sleep.For(ctx, pause) != nil {
+		if sleep.For(ctx, delays.Next()) != nil {
 			return nil, fmt.Errorf("%w: %w", cluster.ErrBusy, err)
 		}
 	}

@@ -23,7 +23,7 @@ var imports = map[string][]string{
 	// For outside programs: pulls in nothing else.
 	"api/client": {},
 	// An ordinary client of the cluster.
-	"api/csi": {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/keyed", "cluster/local"},
+	"api/csi": {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/keyed", "cluster/local", "internal/poll"},
 	// An ordinary client of the cluster.
 	"api/docker": {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/durable", "cluster/keyed"},
 	// Evaluates data that its caller collected.
@@ -31,13 +31,13 @@ var imports = map[string][]string{
 	"api/overview": {"api/client", "api/doctor"},
 	// A client of the API; uses fsm only to validate names.
 	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm"},
-	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable"},
+	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/poll"},
 	// Sees volumes as byte ranges, so tests keep them in memory.
 	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"},
-	"chunkserver/backup/place":           {"chunkserver/sleep"},
+	"chunkserver/backup/place":           {"chunkserver/sleep", "internal/backoff"},
 	"chunkserver/backup/place/placetest": {"chunkserver/backup/place"},
 	// An ordinary client of the cluster.
-	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep"},
+	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff"},
 	"chunkserver/bolt":            {"chunkserver/chunk"},
 	"chunkserver/buffer":          {},
 	// The vocabulary: every package may import it.
@@ -49,14 +49,14 @@ var imports = map[string][]string{
 	// Plain values: Prometheus stays out of the data path.
 	"chunkserver/meter": {},
 	// Exports any device, and is fuzzed alone.
-	"chunkserver/nbd": {"chunkserver/buffer", "chunkserver/sleep", "chunkserver/turn"},
+	"chunkserver/nbd": {"chunkserver/buffer", "chunkserver/sleep", "chunkserver/turn", "internal/backoff"},
 	// Pure, so that the simulator runs the production code.
 	"chunkserver/replica": {"chunkserver/chunk"},
 	// Pure, like replica.
 	"chunkserver/resync": {"chunkserver/chunk"},
 	"chunkserver/sleep":  {},
 	"chunkserver/space":  {"chunkserver/chunk"},
-	"chunkserver/store":  {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/store/files", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/index", "chunkserver/store/internal/kv", "chunkserver/store/internal/writeback", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn"},
+	"chunkserver/store":  {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/store/files", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/index", "chunkserver/store/internal/kv", "chunkserver/store/internal/writeback", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn", "internal/backoff"},
 	// Knows where blocks are, not what they mean.
 	"chunkserver/store/files": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/slots", "chunkserver/store/vfs"},
 	// Stores records; callbacks apply them.
@@ -69,17 +69,17 @@ var imports = map[string][]string{
 	"chunkserver/store/internal/kv":         {"chunkserver/bolt", "chunkserver/chunk"},
 	"chunkserver/store/internal/writeback":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/store/internal/blockspace"},
 	"chunkserver/store/slots":               {"chunkserver/chunk"},
-	"chunkserver/store/vfs":                 {"chunkserver/chunk", "chunkserver/turn"},
+	"chunkserver/store/vfs":                 {"chunkserver/chunk", "chunkserver/turn", "internal/backoff"},
 	"chunkserver/store/vfs/vfstest":         {"chunkserver/chunk", "chunkserver/store/vfs"},
 	"chunkserver/trace":                     {},
 	"chunkserver/turn":                      {},
 	// Never the store: data is reached through a primary.
-	"chunkserver/volume":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/turn", "chunkserver/wire"},
+	"chunkserver/volume":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/turn", "chunkserver/wire", "internal/backoff"},
 	"chunkserver/wire":    {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/space", "chunkserver/trace", "chunkserver/turn", "cluster/identity"},
-	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm"},
+	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm", "internal/poll"},
 	"cluster/address":     {"cluster"},
 	"cluster/awake":       {},
-	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/keyed", "cluster/lease", "fsm"},
+	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff"},
 	"cluster/durable":     {},
 	// Pure, like lease.
 	"cluster/fleet":    {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
@@ -99,26 +99,28 @@ var imports = map[string][]string{
 	"cmd/internal/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/nbdserve"},
 	"cmd/internal/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/internal/operator", "cmd/role", "cmd/role/scrape", "fsm"},
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/internal/operator", "cmd/role", "cmd/role/scrape", "fsm", "internal/poll"},
 	// Wires the packages together.
-	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/enroll", "fsm"},
+	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/enroll", "fsm", "internal/backoff"},
 	// Uses HTTP, so it works with any version.
 	"cmd/role/scrape": {},
 	// No Raft and no clock, so a log is a slice.
 	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention"},
 	// Drives the binary; uses store only to create small journals.
 	"integration":                 {"api/client", "chunkserver/store", "internal/launch"},
-	"integration/bench":           {"api/client", "integration", "internal/launch"},
+	"integration/bench":           {"api/client", "integration", "internal/launch", "internal/poll"},
 	"integration/demo":            {"integration"},
 	"integration/figures":         {},
 	"integration/internal/chaos":  {},
 	"integration/internal/mounts": {},
 	// Plays the leader and the gateway for real chunkservers.
-	"integration/internal/scale": {"api/bytesize", "chunkserver", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/wire"},
+	"integration/internal/scale": {"api/bytesize", "chunkserver", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/wire", "internal/poll"},
 	"integration/mutants":        {},
 	"integration/nemesis":        {},
+	"internal/backoff":           {},
 	"internal/launch":            {},
 	"internal/memnet":            {},
+	"internal/poll":              {},
 	"internal/quote":             {},
 }
 

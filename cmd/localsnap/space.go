@@ -10,7 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 type volumeSpace struct {
@@ -29,16 +29,13 @@ disks store three replicas. For example:
 const measuring = 10 * time.Second
 
 // measured polls the volume's space usage until the leader reports it or measuring elapses.
-func (c *volumeSpace) measured(ctx context.Context, a *access) (client.SpaceReply, error) {
-	for began := time.Now(); ; {
-		reply, err := get(ctx, a, a.api.GetSpace, client.SpaceRequest{User: a.User, File: c.Path})
-		if err != nil || reply.Space != nil || time.Since(began) > measuring {
-			return reply, err
-		}
-		if err := sleep.For(ctx, waitPoll); err != nil {
-			return reply, err
-		}
-	}
+func (c *volumeSpace) measured(ctx context.Context, a *access) (reply client.SpaceReply, err error) {
+	began := time.Now()
+	err = poll.Until(ctx, waitPoll, func() (done bool, err error) {
+		reply, err = get(ctx, a, a.api.GetSpace, client.SpaceRequest{User: a.User, File: c.Path})
+		return reply.Space != nil || time.Since(began) > measuring, err
+	})
+	return reply, err
 }
 
 func (c *volumeSpace) Run(ctx context.Context, a *access) error {

@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/internal/enroll"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 const (
@@ -31,7 +32,8 @@ const (
 func (n *Node) checkInPeriodically(ctx context.Context) {
 	var logged time.Time
 	// The pause starts short, because the cluster may be starting too, and servers may be joining.
-	for pause := checkInPeriod / 64; sleep.For(ctx, pause) == nil; pause = min(2*pause, checkInPeriod) {
+	delays := backoff.Delays{Min: checkInPeriod / 64, Max: checkInPeriod}
+	for sleep.For(ctx, delays.Next()) == nil {
 		if !n.Identity.Enrolled() {
 			continue
 		}

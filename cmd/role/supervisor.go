@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // The delay before a failed role is restarted doubles from minRestartPause to maxRestartPause.
@@ -43,7 +44,8 @@ func newSupervisor(log *slog.Logger, role, dir string, run func(context.Context,
 // that the node cannot continue after.
 func (s *supervisor) supervise(ctx context.Context) error {
 	markStarted := sync.OnceFunc(func() { close(s.started) })
-	mayBeEmpty, pause := isEmpty(s.dir), minRestartPause
+	mayBeEmpty := isEmpty(s.dir)
+	delays := backoff.Delays{Min: minRestartPause, Max: maxRestartPause}
 	for first := true; ; first = false {
 		began, served := time.Now(), new(atomic.Bool)
 		err := s.run(ctx, func() { served.Store(true); markStarted() })
@@ -61,8 +63,9 @@ func (s *supervisor) supervise(ctx context.Context) error {
 			}
 		}
 		if time.Since(began) > maxRestartPause {
-			pause = minRestartPause
+			delays.Reset()
 		}
+		pause := delays.Next()
 		var retry <-chan time.Time
 		if errors.Is(err, cluster.ErrExpelled) || errors.Is(err, wire.ErrDuplicate) {
 			s.log.Warn("a role has stopped permanently; the node's other roles continue", "err", err)
@@ -71,13 +74,13 @@ func (s *supervisor) supervise(ctx context.Context) error {
 			retry = time.After(pause)
 		}
 		markStarted()
-		pause = min(2*pause, maxRestartPause)
 		for waiting := true; waiting; {
 			select {
 			case <-ctx.Done():
 				return nil
 			case <-s.reload:
-				waiting, mayBeEmpty, pause = false, isEmpty(s.dir), minRestartPause
+				waiting, mayBeEmpty = false, isEmpty(s.dir)
+				delays.Reset()
 			case <-retry:
 				waiting = !mayBeEmpty && isEmpty(s.dir)
 				if waiting {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 // user owns the volumes.
@@ -103,16 +104,14 @@ func (q *qemu) open(ctx context.Context, _ string) ([]string, error) {
 	if err := q.cmd.Start(); err != nil {
 		return nil, err
 	}
-	for {
-		if _, err := os.Stat(q.socket); err == nil {
-			return where, nil
-		}
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(10 * time.Millisecond):
-		}
+	listening := func() (bool, error) {
+		_, err := os.Stat(q.socket)
+		return err == nil, nil
 	}
+	if err := poll.Until(ctx, 10*time.Millisecond, listening); err != nil {
+		return nil, err
+	}
+	return where, nil
 }
 
 func (q *qemu) cpu() (time.Duration, error) { return cpuOf(q.cmd.Process.Pid) }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // Patient wraps b so that each operation is retried with exponential backoff for up to timeout.
@@ -56,7 +57,8 @@ func (p *retrier) Delete(ctx context.Context, name string) error {
 
 func (p *retrier) try(ctx context.Context, do func(context.Context) error) error {
 	began := time.Now()
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
+	delays := backoff.Delays{Min: minPause, Max: maxPause}
+	for {
 		limited, cancel := context.WithTimeout(ctx, tryTimeout)
 		err := do(limited)
 		cancel()
@@ -67,6 +69,7 @@ func (p *retrier) try(ctx context.Context, do func(context.Context) error) error
 		if errors.Is(err, ErrDenied) || errors.Is(err, ErrFull) {
 			return fmt.Errorf("%v: %w", p, err)
 		}
+		pause := delays.Next()
 		if time.Since(began)+pause > p.timeout {
 			return fmt.Errorf("%v still fails after %v of retries: %w", p, p.timeout, err)
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 const (
@@ -191,12 +192,13 @@ func beside(volume, name string) string {
 // whileOccupied repeats do, for up to c.Patience, while a gateway has not yet closed the volume.
 func (c *Cluster) whileOccupied(ctx context.Context, do func() error) error {
 	began := time.Now()
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, maxPause) {
+	delays := backoff.Delays{Min: 10 * time.Millisecond, Max: maxPause}
+	for {
 		err := do()
 		if !client.Refused(err, client.Occupied) || time.Since(began) > c.Patience {
 			return err
 		}
-		if err := sleep.For(ctx, pause); err != nil {
+		if err := sleep.For(ctx, delays.Next()); err != nil {
 			return err
 		}
 	}

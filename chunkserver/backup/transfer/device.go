@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // device is an NBD export that reconnects when its connection is lost, and retries unanswered requests.
@@ -40,7 +41,8 @@ const (
 // do runs call on a connection, and retries with backoff for up to the cluster's Patience while the gateway is unreachable.
 func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 	began := time.Now()
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
+	delays := backoff.Delays{Min: minPause, Max: maxPause}
+	for {
 		r, err := d.connected(ctx)
 		if err == nil {
 			err = call(r)
@@ -51,6 +53,7 @@ func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 		if err := d.cluster.checkOutage(time.Since(began), err); err != nil {
 			return err
 		}
+		pause := delays.Next()
 		if pause > time.Second {
 			d.warnOnce(err)
 		}

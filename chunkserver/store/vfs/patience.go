@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/backoff"
 )
 
 // Patience configures the retry of an open when the process or the machine is out of file
@@ -27,11 +29,13 @@ const (
 // minute.
 func Patiently[T any](p Patience, open func() (T, error)) (T, error) {
 	began, logged := time.Now(), false
-	for pause := time.Millisecond; ; pause = min(2*pause, longestPause) {
+	delays := backoff.Delays{Min: time.Millisecond, Max: longestPause}
+	for {
 		opened, err := open()
 		if !WantsDescriptor(err) || time.Since(began) > longestWait {
 			return opened, err
 		}
+		pause := delays.Next()
 		if pause == longestPause && !logged {
 			p.Log.Warn("waiting for a file descriptor", "err", err)
 			logged = true

@@ -20,8 +20,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 // The chunkservers. The first two hold the data, and the first is the primary of all copysets.
@@ -135,17 +135,15 @@ func (s *session) Handle(r *wire.Request) {
 func (c *cluster) await(what string, ok func() bool) error {
 	ctx, cancel := context.WithTimeout(c.ctx, stepTimeout)
 	defer cancel()
-	for {
+	err := poll.Until(ctx, 5*time.Millisecond, func() (bool, error) {
 		c.mu.Lock()
-		met := ok()
-		c.mu.Unlock()
-		if met {
-			return nil
-		}
-		if err := sleep.For(ctx, 5*time.Millisecond); err != nil {
-			return fmt.Errorf("wait for %s: %w", what, err)
-		}
+		defer c.mu.Unlock()
+		return ok(), nil
+	})
+	if err != nil {
+		return fmt.Errorf("wait for %s: %w", what, err)
 	}
+	return nil
 }
 
 func (c *cluster) dirOf(id chunk.ChunkserverID) string { return filepath.Join(c.dir, fmt.Sprint(id)) }

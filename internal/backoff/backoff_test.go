@@ -1,0 +1,18 @@
+package backoff
+
+import (
+	"testing"
+	"time"
+)
+
+func TestDelaysDoubleUpToMax(t *testing.T) {
+	d := Delays{Min: 10, Max: 45}
+	for range 2 {
+		for i, want := range []time.Duration{10, 20, 40, 45, 45} {
+			if got := d.Next(); got != want {
+				t.Errorf("delay %d is %v, want %v", i, got, want)
+			}
+		}
+		d.Reset()
+	}
+}

@@ -1,0 +1,49 @@
+package poll
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestUntil(t *testing.T) {
+	broken := errors.New("broken")
+	for _, c := range []struct {
+		name    string
+		timeout time.Duration
+		done    bool // the results of the third call
+		err     error
+		want    error
+		took    time.Duration
+	}{
+		{"done", time.Minute, true, nil, nil, 2 * time.Second},
+		{"failure", time.Minute, false, broken, broken, 2 * time.Second},
+		{"timeout", 1500 * time.Millisecond, true, nil, context.DeadlineExceeded, 1500 * time.Millisecond},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), c.timeout)
+			defer cancel()
+			began, calls := time.Now(), 0
+			err := Until(ctx, time.Second, func() (bool, error) {
+				calls++
+				if calls < 3 {
+					return false, nil
+				}
+				return c.done, c.err
+			})
+			if took := time.Since(began); !errors.Is(err, c.want) || took != c.took {
+				t.Errorf("%s: got %v after %v, want %v after %v", c.name, err, took, c.want, c.took)
+			}
+		})
+	}
+}
+
+func TestUntilChecksBeforeTheContext(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := Until(ctx, time.Hour, func() (bool, error) { return true, nil }); err != nil {
+		t.Errorf("a condition that holds returned %v", err)
+	}
+}
