@@ -10,9 +10,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// inTouch is the longest time without a heartbeat for which a server counts as healthy. It spans
+// maxSilence is the longest time without a heartbeat for which a server counts as healthy. It spans
 // many heartbeat intervals.
-const inTouch = 2 * time.Second
+const maxSilence = 2 * time.Second
 
 // listServers reports the members of the metadata cluster and their health.
 func listServers(*params) operation {
@@ -56,7 +56,7 @@ func renderServer(m cluster.Member, latest uint64) client.Server {
 		s.Role = client.ServerVoter
 	}
 	if h := m.Health; h != nil {
-		s.Connected, s.Healthy, s.Silent = true, h.Silent < inTouch, uint64(h.Silent/time.Microsecond)
+		s.Connected, s.Healthy, s.Silent = true, h.Silent < maxSilence, uint64(h.Silent/time.Microsecond)
 		s.Applied, s.Behind, s.Version = h.Applied, latest-h.Applied, h.Version
 	}
 	return s

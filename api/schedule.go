@@ -65,14 +65,14 @@ func renderSchedules(volumes []fsm.Volume, total int, late func(fsm.Volume) bool
 		d := v.Schedule
 		schedules[i] = client.Schedule{
 			File: v.Path, User: v.User, SnapshotSchedule: client.SnapshotSchedule{Every: d.Every / second, Keep: d.Keep},
-			Next: d.Next, Last: d.Last, Late: late(v), Trouble: troubles[d.Missed],
+			Next: d.Next, Last: d.Last, Late: late(v), Trouble: missReasons[d.Missed],
 		}
 	}
 	return &client.SchedulesReply{TotalCount: total, Schedules: schedules}
 }
 
-// troubles explains why a scheduled snapshot was missed.
-var troubles = map[fsm.Kind]string{
+// missReasons explains why a scheduled snapshot was missed.
+var missReasons = map[fsm.Kind]string{
 	fsm.SnapshotLimit: "it has reached the limit of system snapshots",
 	fsm.BadStatus:     "it is still being formatted or restored",
 	fsm.OverQuota:     "its owner is over quota, and too many of its scheduled snapshots are held, cloned or open",

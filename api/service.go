@@ -104,7 +104,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 	request, err := decode(r.URL.RawQuery, s.now())
 	answer := func(reply reply, err error) {
 		code := s.answer(w, id, request.warnings, reply, err)
-		s.note(ctx, request.action, r.URL.RawQuery, code, time.Since(began))
+		s.recordRequest(ctx, request.action, r.URL.RawQuery, code, time.Since(began))
 	}
 	select {
 	case s.slots <- struct{}{}:
@@ -161,9 +161,9 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 	answer(nil, refuse(client.Stopped, "this server is stopping; nothing was done"))
 }
 
-// note records a completed request in the metrics and the log. Queries are frequent and change
+// recordRequest records a completed request in the metrics and the log. Queries are frequent and change
 // nothing, so they are logged at debug level.
-func (s *service) note(ctx context.Context, action, query string, code client.Code, took time.Duration) {
+func (s *service) recordRequest(ctx context.Context, action, query string, code client.Code, took time.Duration) {
 	s.metrics.answered(action, code, took)
 	level := slog.LevelInfo
 	if isQuery(action) {

@@ -18,9 +18,9 @@
 // join. The server receives the log, and becomes a voter once it has caught up and the others would
 // have a quorum without it. [Node.Remove] removes a member, unless the rest would lose their
 // quorum. A removed member learns of its removal and stops, and its directory cannot be opened
-// again. Each member announces its own address (whereabouts.go).
+// again. Each member announces its own address (addresses.go).
 //
-// Every connection starts with a handshake (greeting.go) that carries the IDs of the cluster and of
+// Every connection starts with a handshake (handshake.go) that carries the IDs of the cluster and of
 // the member's directory. A member that has lost its directory has lost its votes and acknowledged
 // entries, so it is not recognized and must join as a new member.
 //

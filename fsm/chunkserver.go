@@ -170,7 +170,7 @@ func (c RemoveChunkserver) apply(s *State) (any, error) {
 	}
 	seeking := s.seeking()
 	if c.Chunkserver == 0 && c.Lost && len(seeking) > 0 && s.Format() >= 5 {
-		return nil, s.giveUp(c.Pool)
+		return nil, s.stopAwaiting(c.Pool)
 	}
 	cs, err := s.Chunkserver(c.Chunkserver)
 	if err != nil {
@@ -201,8 +201,8 @@ func (c RemoveChunkserver) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// giveUp stops a pool, or all pools if name is empty, from waiting for unknown chunkservers.
-func (s *State) giveUp(name string) error {
+// stopAwaiting stops a pool, or all pools if name is empty, from waiting for unknown chunkservers.
+func (s *State) stopAwaiting(name string) error {
 	if err := checkGiven(name, s.checkPool); err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ type Command interface {
 
 // commands maps type bytes to commands. The type byte and the version are part of the log format,
 // so a type byte is never reassigned. New commands and fields are gated as format.go describes. Any
-// other change to a command's fields increments its version and moves the old form to earlier.
+// other change to a command's fields increments its version and moves the old form to obsoleteForms.
 var commands = [...]struct {
 	version byte
 	command Command
@@ -134,7 +134,7 @@ func decode(data []byte) (Command, error) {
 	row := commands[kind]
 	form := row.command
 	if version != row.version {
-		form = earlier[[2]byte(data)]
+		form = obsoleteForms[[2]byte(data)]
 		if form == nil {
 			return nil, fmt.Errorf("%T has version %d, but this server supports version %d", row.command, version, row.version)
 		}

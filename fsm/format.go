@@ -24,7 +24,7 @@ const (
 	//
 	//	3  the cluster clock (clock.go), the history of terms (history.go), Reattach, directory
 	//	   listings by owner (owned.go), hosts and zones of chunkservers (LocateChunkserver),
-	//	   and the total provisioned size (promise.go)
+	//	   and the total provisioned size (provisioned.go)
 	//	4  reservations (reservation.go) and marks for incomplete content (mark.go)
 	//	5  holds (hold.go), system snapshots (schedule.go, recover.go), the index of reservations
 	//	   by owner, garbage marks for deleted snapshots (purge.go), State.Lost, rate limits

@@ -26,8 +26,8 @@ import (
 const (
 	// startGrace is the time that the engine has to start a container after Mount.
 	startGrace = 2 * time.Minute
-	// tidyPeriod is the interval between two rounds of tidy.
-	tidyPeriod = time.Minute
+	// cleanupPeriod is the interval between two rounds of cleanUp.
+	cleanupPeriod = time.Minute
 )
 
 // mounts maps the engine's mount IDs to the time of their Mount call. Each
@@ -68,7 +68,7 @@ func (p *Plugin) mount(ctx context.Context, r request) (response, error) {
 		return response{}, err
 	}
 	m[r.ID] = time.Now()
-	if err := p.writeMounts(r.Name, m); err != nil { // first, so that tidy finds the disk after a crash
+	if err := p.writeMounts(r.Name, m); err != nil { // first, so that cleanUp finds the disk after a crash
 		return response{}, err
 	}
 	dir := p.mountpoint(r.Name)
@@ -137,7 +137,7 @@ func (p *Plugin) unmount(ctx context.Context, r request) (none response, err err
 	if err := p.writeMounts(r.Name, m); err != nil {
 		return none, err
 	}
-	if err := p.detachIfUnused(ctx, r.Name); err != nil && !errors.Is(err, disk.ErrInUse) { // tidy retries
+	if err := p.detachIfUnused(ctx, r.Name); err != nil && !errors.Is(err, disk.ErrInUse) { // cleanUp retries
 		return none, err
 	}
 	return none, nil
@@ -182,9 +182,9 @@ func (p *Plugin) detachIfUnused(ctx context.Context, name string) error {
 	return nil
 }
 
-// tidy periodically updates the list of known volumes and detaches unused ones,
+// cleanUp periodically updates the list of known volumes and detaches unused ones,
 // until ctx is done. It also completes the clones of an earlier process.
-func (p *Plugin) tidy(ctx context.Context) {
+func (p *Plugin) cleanUp(ctx context.Context) {
 	for flattened := false; ; {
 		files, err := p.refreshKnown(ctx)
 		if err == nil && !flattened {
@@ -195,7 +195,7 @@ func (p *Plugin) tidy(ctx context.Context) {
 			p.Log.Warn("cannot check the cluster's volumes; will retry", "err", err)
 		}
 		p.detachUnused(ctx)
-		if sleep.For(ctx, tidyPeriod) != nil {
+		if sleep.For(ctx, cleanupPeriod) != nil {
 			return
 		}
 	}

@@ -113,7 +113,7 @@ func (p *Plugin) Serve(ctx context.Context, engine net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer tidying.Wait()
 	defer cancel()
-	tidying.Go(func() { p.tidy(ctx) })
+	tidying.Go(func() { p.cleanUp(ctx) })
 	stop := context.AfterFunc(ctx, func() {
 		// Finish the in-flight requests, whose containers would otherwise fail to start.
 		ending, cancel := context.WithTimeout(context.Background(), requestTimeout)

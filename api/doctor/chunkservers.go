@@ -46,24 +46,24 @@ func (e *Evidence) replace(c client.Chunkserver) (do []Action) {
 func disk(c client.Chunkserver, more string) Action { return handAt(c, more+"smartctl -a on its disk") }
 
 func checkChunkservers(e *Evidence, found *findings) {
-	if n, needed := len(e.Fleet.Chunkservers), e.mostReplicas(); e.Refusal == nil && n < needed {
+	if n, needed := len(e.Fleet.Chunkservers), e.maxReplicas(); e.Refusal == nil && n < needed {
 		found.add(Problem, fmt.Sprintf("only %d chunkservers have registered", n),
 			fmt.Sprintf("Data is to have %d replicas, and each needs its own chunkserver.", needed), add("start more: localsnap chunkserver serve --help"))
 	}
 	for _, s := range e.Fleet.Strangers {
-		checkStranger(s, found)
+		checkRejected(s, found)
 	}
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Connected {
 			checkConnected(e, c, found)
 		} else if !e.ended(c.Address) { // checkCertificates reports an expired certificate
-			checkAway(e, c, found)
+			checkDisconnected(e, c, found)
 		}
 	}
 }
 
-// checkStranger reports why a chunkserver was rejected.
-func checkStranger(s client.Stranger, found *findings) {
+// checkRejected reports why a chunkserver was rejected.
+func checkRejected(s client.Stranger, found *findings) {
 	rejected, on := fmt.Sprintf("a chunkserver (%s) was rejected: ", s.Address), machine(s.Address)
 	switch {
 	case s.Cluster != "":
@@ -114,7 +114,7 @@ func (e *Evidence) start(away ...client.Chunkserver) (do []Action) {
 	return do
 }
 
-func checkAway(e *Evidence, c client.Chunkserver, found *findings) {
+func checkDisconnected(e *Evidence, c client.Chunkserver, found *findings) {
 	switch {
 	case c.Unheard:
 		found.add(Note, "the leader was just elected and has no heartbeat yet from "+name(c), "It is not known to be down.", wait("check again in a few seconds"))

@@ -74,7 +74,7 @@ func checkCopysets(e *Evidence, found *findings) {
 	of := func(g group, what string) string {
 		return fmt.Sprintf("%d of %d copysets %s", g.copysets, len(e.Pool.Copysets), what)
 	}
-	if awaited := e.away(func(c client.Chunkserver) bool { return c.Awaited }); seeking.copysets > 0 && len(awaited) == 0 { // checkAway reports awaited chunkservers
+	if awaited := e.away(func(c client.Chunkserver) bool { return c.Awaited }); seeking.copysets > 0 && len(awaited) == 0 { // checkDisconnected reports awaited chunkservers
 		do := []Action{hand("start the chunkservers that joined after the backup; to see what is missing: journalctl -u localsnap-server -g 'copysets.*wait'"), unknown}
 		if sparse { // they wait even then if no complete replica is left
 			do = append(do, Action{Do: Recreate, Role: "chunkserver", IDs: []string{"0"}, If: Lost, GivesUp: true})

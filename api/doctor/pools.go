@@ -49,7 +49,7 @@ func checkPoolSettings(e *Evidence, found *findings) {
 			found.add(Warning, fmt.Sprintf("pool %s has replicas that its restored settings would remove", p.Name),
 				fmt.Sprintf("The backup specifies %s on class %s, which may have been changed since. The pool is not rebalanced until you decide.", replicaWords(p.Replicas), class),
 				hand(fmt.Sprintf("set the right --class and --replicas, or apply these: localsnap pool set %s --confirm", quote.Argument(p.Name))))
-		case disks[p.Class] < p.Replicas && len(e.Fleet.Chunkservers) >= e.mostReplicas(): // else see checkChunkservers
+		case disks[p.Class] < p.Replicas && len(e.Fleet.Chunkservers) >= e.maxReplicas(): // else see checkChunkservers
 			found.add(Problem, fmt.Sprintf("pool %s needs %s, but class %s has %d chunkservers", p.Name, replicaWords(p.Replicas), class, disks[p.Class]),
 				"Each replica needs its own chunkserver of that class.",
 				add(fmt.Sprintf("start more with --class %s, or change the pool: localsnap pool set --help", class)))

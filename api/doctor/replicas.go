@@ -13,7 +13,7 @@ import (
 // replicas returns the largest replica count among the pools and copysets stored on c's class.
 func (e *Evidence) replicas(c client.Chunkserver) (n int) {
 	if len(e.Pool.Copysets) == 0 {
-		return e.mostReplicas()
+		return e.maxReplicas()
 	}
 	for _, p := range e.Pools.Pools { // its copysets may not have reached its count yet
 		if p.Class == c.Class {
@@ -32,8 +32,8 @@ func (e *Evidence) replicas(c client.Chunkserver) (n int) {
 	return n
 }
 
-// mostReplicas returns the largest replica count of any pool.
-func (e *Evidence) mostReplicas() (n int) {
+// maxReplicas returns the largest replica count of any pool.
+func (e *Evidence) maxReplicas() (n int) {
 	for _, p := range e.Pools.Pools {
 		n = max(n, p.Replicas)
 	}

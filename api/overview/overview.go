@@ -52,14 +52,14 @@ const maxJobs = 1000
 // Ask collects the evidence for doctor, which requires an administrator. Failed requests are
 // recorded in the evidence.
 func Ask(ctx context.Context, c *client.Client) *doctor.Evidence {
-	e, _ := ask(ctx, c)
+	e, _ := collect(ctx, c)
 	return e
 }
 
-// heard holds the arrival times of the replies that contain relative times.
-type heard struct{ chunkservers, attachments time.Time }
+// arrivals holds the arrival times of the replies that contain relative times.
+type arrivals struct{ chunkservers, attachments time.Time }
 
-func ask(ctx context.Context, c *client.Client) (e *doctor.Evidence, when heard) {
+func collect(ctx context.Context, c *client.Client) (e *doctor.Evidence, when arrivals) {
 	e = &doctor.Evidence{Now: time.Now()}
 	if e.Servers, e.Refusal = c.ListServers(ctx, client.ListServersRequest{}); e.Refusal != nil {
 		return e, when
@@ -87,7 +87,7 @@ func ask(ctx context.Context, c *client.Client) (e *doctor.Evidence, when heard)
 
 // Look returns the cluster's status and the evidence from which it was derived.
 func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *doctor.Evidence, error) {
-	e, when := ask(ctx, c)
+	e, when := collect(ctx, c)
 	if e.Refusal != nil {
 		return nil, e, e.Refusal
 	}

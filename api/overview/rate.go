@@ -39,13 +39,13 @@ type count struct {
 }
 
 // rate records a sample and returns the latest rate, which is zero until the second sample. The
-// sample dates from the source's last heartbeat, silent microseconds before heard. mu must be held.
-func (o *Observer) rate(who string, heard time.Time, silent uint64, t client.Traffic) Rate {
+// sample dates from the source's last heartbeat, silent microseconds before received. mu must be held.
+func (o *Observer) rate(who string, received time.Time, silent uint64, t client.Traffic) Rate {
 	if o.counts == nil {
 		o.counts = make(map[string]*count)
 	}
 	last, known := o.counts[who]
-	next := &count{heard.Add(-time.Duration(silent) * time.Microsecond), t, Rate{}, true}
+	next := &count{received.Add(-time.Duration(silent) * time.Microsecond), t, Rate{}, true}
 	if !known {
 		o.counts[who] = next
 		return Rate{}

@@ -40,8 +40,8 @@ func (v *actionView) Fixed(name string) bool {
 	return given && !slices.ContainsFunc(v.Fields, func(f field) bool { return f.Name == name })
 }
 
-// ask renders the form of an action.
-func (p *page) ask(w http.ResponseWriter, r *http.Request, v *visitor) {
+// showForm renders the form of an action.
+func (p *page) showForm(w http.ResponseWriter, r *http.Request, v *visitor) {
 	p.form(w, r, v, http.StatusOK, "")
 }
 

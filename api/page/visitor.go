@@ -55,8 +55,8 @@ func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
 	return v, nil
 }
 
-// seen wraps serve with authentication and the CSRF check. It redirects to the login page if needed.
-func (p *page) seen(serve func(http.ResponseWriter, *http.Request, *visitor)) http.HandlerFunc {
+// authenticated wraps serve with authentication and the CSRF check. It redirects to the login page if needed.
+func (p *page) authenticated(serve func(http.ResponseWriter, *http.Request, *visitor)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), pageTimeout)
 		defer cancel()
@@ -67,7 +67,7 @@ func (p *page) seen(serve func(http.ResponseWriter, *http.Request, *visitor)) ht
 			http.Redirect(w, r, link("/login", "to", r.URL.RequestURI()), http.StatusSeeOther)
 		case err != nil:
 			p.fail(w, r, nil, err)
-		case r.Method == http.MethodPost && !fromHere(r):
+		case r.Method == http.MethodPost && !hasCSRFToken(r):
 			http.Error(w, "this form has expired or came from another site: reload the page and try again", http.StatusForbidden)
 		default:
 			serve(w, r, v)
@@ -87,7 +87,7 @@ func (p *page) login(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), pageTimeout)
 	defer cancel()
 	r = r.WithContext(ctx)
-	if !fromHere(r) {
+	if !hasCSRFToken(r) {
 		p.show(w, r, http.StatusForbidden, "login", view{Title: "Log in", Body: login{r.FormValue("to"), "Logging in requires cookies. Enable them and try again."}})
 		return
 	}
@@ -96,7 +96,7 @@ func (p *page) login(w http.ResponseWriter, r *http.Request) {
 		p.show(w, r, http.StatusForbidden, "login", view{Title: "Log in", Body: login{r.FormValue("to"), reason(err)}})
 		return
 	}
-	keep(w, r, tokenCookie, token, cookieAge)
+	setCookie(w, r, tokenCookie, token, cookieAge)
 	to := r.FormValue("to")
 	if !ours(to) {
 		to = "/"
@@ -112,14 +112,14 @@ func ours(address string) bool {
 }
 
 func (p *page) logout(w http.ResponseWriter, r *http.Request) {
-	if fromHere(r) {
-		keep(w, r, tokenCookie, "", -1)
+	if hasCSRFToken(r) {
+		setCookie(w, r, tokenCookie, "", -1)
 	}
 	http.Redirect(w, r, "/login", http.StatusSeeOther)
 }
 
-// keep sets a cookie. A negative age deletes it.
-func keep(w http.ResponseWriter, r *http.Request, name, value string, age time.Duration) {
+// setCookie sets a cookie. A negative age deletes it.
+func setCookie(w http.ResponseWriter, r *http.Request, name, value string, age time.Duration) {
 	http.SetCookie(w, &http.Cookie{
 		Name: name, Value: value, Path: "/", MaxAge: int(age / time.Second), HttpOnly: true, SameSite: http.SameSiteLaxMode,
 		Secure: overHTTPS(r),
@@ -152,7 +152,7 @@ func formSecret(w http.ResponseWriter, r *http.Request) string {
 	if value == "" {
 		value = rand.Text()
 	}
-	keep(w, r, formCookie, value, cookieAge) // also if it exists: an older server omitted Secure
+	setCookie(w, r, formCookie, value, cookieAge) // also if it exists: an older server omitted Secure
 	return derive(value)
 }
 
@@ -161,8 +161,8 @@ func derive(value string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// fromHere reports whether r carries the visitor's CSRF token.
-func fromHere(r *http.Request) bool {
+// hasCSRFToken reports whether r carries the visitor's CSRF token.
+func hasCSRFToken(r *http.Request) bool {
 	value := cookie(r, formCookie)
 	return value != "" && subtle.ConstantTimeCompare([]byte(derive(value)), []byte(r.PostFormValue("form"))) == 1
 }

@@ -9,7 +9,7 @@
 //   - A client never gets another user's volume. The gateway resolves the name, checks the
 //     owner, and then opens exactly that volume. A volume's owner never changes.
 //   - A client loses a volume when the cluster ends the attachment. The client may still have
-//     dirty data, so it can reopen the volume only if that is unchanged (return.go).
+//     dirty data, so it can reopen the volume only if that is unchanged (reconnect.go).
 package gateway
 
 import (
@@ -83,7 +83,7 @@ type Gateway struct {
 
 	mu    sync.Mutex
 	open  map[object]*attachment // guarded by mu
-	lost  map[clientKey]loss     // guarded by mu; see return.go
+	lost  map[clientKey]loss     // guarded by mu; see reconnect.go
 	disks map[string][]*Disk     // guarded by mu; connections by reservation, in arrival order
 }
 
@@ -191,7 +191,7 @@ func (g *Gateway) openName(ctx context.Context, c Client, n name) (*Device, erro
 		g.mu.Lock()
 		lost := g.lossOf(d.key)
 		a, ok := g.open[what]
-		if err := lost.bars(what, a); err != nil {
+		if err := lost.checkReopen(what, a); err != nil {
 			g.mu.Unlock()
 			return nil, err
 		}
@@ -262,7 +262,7 @@ type Device struct {
 func (d *Device) Close() error {
 	g, a := d.gateway, d.attachment
 	g.mu.Lock()
-	g.noteLosses()
+	g.recordLosses()
 	delete(a.devices, d)
 	if len(a.devices) > 0 {
 		g.mu.Unlock()

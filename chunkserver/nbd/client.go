@@ -212,17 +212,17 @@ func (a *application) option(option uint32, data []byte, take func(kind uint32, 
 func refusal(kind uint32, text string) error {
 	switch kind {
 	case repErrUnknown:
-		return told(ErrUnknownExport, text)
+		return withMessage(ErrUnknownExport, text)
 	case repErrShutdown:
-		return told(ErrShutdown, text)
+		return withMessage(ErrShutdown, text)
 	case repErrTLSRequired:
-		return told(errors.New("the server requires TLS"), text)
+		return withMessage(errors.New("the server requires TLS"), text)
 	}
-	return told(errors.New("the server rejected the request"), text)
+	return withMessage(errors.New("the server rejected the request"), text)
 }
 
-// told appends the server's message to err, unless it is redundant.
-func told(err error, text string) error {
+// withMessage appends the server's message to err, unless it is redundant.
+func withMessage(err error, text string) error {
 	text = strings.ToValidUTF8(text, "?")
 	if text == "" || text == err.Error() {
 		return err

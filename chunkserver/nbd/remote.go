@@ -365,8 +365,8 @@ func (c *call) part(at uint64, n uint32) ([]byte, error) {
 func failure(errno uint32, text string) error {
 	for _, v := range verdicts {
 		if v.errno == errno && errno != errnoIO {
-			return told(v.err, text)
+			return withMessage(v.err, text)
 		}
 	}
-	return told(fmt.Errorf("nbd: input/output error (%d)", errno), text)
+	return withMessage(fmt.Errorf("nbd: input/output error (%d)", errno), text)
 }

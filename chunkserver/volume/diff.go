@@ -15,11 +15,11 @@ import (
 )
 
 const (
-	// minAsked is the smallest range, in bytes, for which all chunkservers are queried about the
+	// minQueried is the smallest range, in bytes, for which all chunkservers are queried about the
 	// rest of the volume.
-	minAsked = 4 * chunk.Size
-	// maxAsked bounds the chunks in one query.
-	maxAsked = 1 << 18
+	minQueried = 4 * chunk.Size
+	// maxQueried bounds the chunks in one query.
+	maxQueried = 1 << 18
 	// maxExtents bounds the result of one call to Extents.
 	maxExtents = 8192
 	// maxAnswers bounds the answers that a session caches. Each takes at most 256 KiB.
@@ -165,7 +165,7 @@ func (d *Diff) extents(ctx context.Context, off, end uint64) ([]Extent, error) {
 		index, _, _ := l.Locate(off)
 		return a.extents(l, off, to), d.of.vouch(ctx, index)
 	}
-	if end-off >= minAsked {
+	if end-off >= minQueried {
 		a, err := d.ask(ctx, off)
 		if err != nil && !errors.Is(err, wire.ErrNoDiff) {
 			return nil, err
@@ -191,7 +191,7 @@ func (d *Diff) ask(ctx context.Context, off uint64) (*answer, error) {
 		return a, v.vouch(ctx, a.from)
 	}
 	first, until := v.volume.Layout.Span(off, v.volume.Size)
-	until = min(until, first+maxAsked)
+	until = min(until, first+maxQueried)
 	a := &answer{from: first}
 	if !v.readOnly {
 		a.changed = make([]atomic.Uint64, (until-first+63)/64)

@@ -16,40 +16,40 @@ import (
 
 // adopt assigns members to orphaned copysets after a metadata restore. It first seals the replicas
 // on all chunkservers against earlier epochs.
-func (k *keeper) adopt(ctx context.Context) error {
+func (r *reconciler) adopt(ctx context.Context) error {
 	var orphans, unstarted []chunk.Copyset
 	var waiting error // why some pools cannot resume yet
 	present := make(map[chunk.Member]*wire.Conn)
 	awaited, outdone, beyond := 0, false, chunk.Epoch(0)
-	err := k.node.ReadLocal(func(state *fsm.State) (err error) {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		for id, s := range k.connected() {
+	err := r.node.ReadLocal(func(state *fsm.State) (err error) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		for id, s := range r.connected() {
 			present[chunk.Member{Chunkserver: id, Incarnation: s.Chunkserver.Incarnation}] = s.conn
 		}
 		awaited = state.Awaited()
-		orphans, waiting = k.fleet.Sealable(state)
-		unstarted = k.fleet.Unstarted(state)
-		outdone, beyond, err = k.fleet.Seek(state)
+		orphans, waiting = r.fleet.Sealable(state)
+		unstarted = r.fleet.Unstarted(state)
+		outdone, beyond, err = r.fleet.Seek(state)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	if outdone {
-		k.log.Info("the cluster was restored before: advancing counters past the chunkservers' epochs")
+		r.log.Info("the cluster was restored before: advancing counters past the chunkservers' epochs")
 		again := fsm.Revive{Time: fsm.Beyond(uint64(beyond), rand.Uint64()), Chunkservers: awaited}
-		if _, err := k.node.Apply(ctx, again); err != nil {
+		if _, err := r.node.Apply(ctx, again); err != nil {
 			return fmt.Errorf("advance counters past the chunkservers' epochs: %w", err)
 		}
-		k.wake()
+		r.wake()
 		return nil
 	}
 	if len(unstarted) > 0 {
-		if err := k.commit(ctx, unstarted, ""); err != nil {
+		if err := r.commit(ctx, unstarted, ""); err != nil {
 			return err
 		}
-		k.wake() // for the other orphans
+		r.wake() // for the other orphans
 		return nil
 	}
 	found, err := seal(ctx, present, orphans)
@@ -60,13 +60,13 @@ func (k *keeper) adopt(ctx context.Context) error {
 		return err
 	}
 	var next []chunk.Copyset
-	missing := k.node.ReadLocal(func(state *fsm.State) (err error) {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		next, err = k.fleet.Resume(state, orphans, found)
+	missing := r.node.ReadLocal(func(state *fsm.State) (err error) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		next, err = r.fleet.Resume(state, orphans, found)
 		return err
 	})
-	return errors.Join(waiting, missing, k.commit(ctx, next, ""))
+	return errors.Join(waiting, missing, r.commit(ctx, next, ""))
 }
 
 // seal makes chunkservers reject the current epochs of copysets, and returns where each replica's

@@ -84,14 +84,14 @@ func (j *jobs) begin(ctx context.Context) error {
 }
 
 // throttle limits repeated work to a tenth of the time, so that it cannot occupy a core.
-type throttle struct{ rests time.Time }
+type throttle struct{ notBefore time.Time }
 
 func (t *throttle) do(ctx context.Context, work func() error) error {
-	if err := sleep.For(ctx, time.Until(t.rests)); err != nil {
+	if err := sleep.For(ctx, time.Until(t.notBefore)); err != nil {
 		return err
 	}
 	began := time.Now()
-	defer func() { t.rests = time.Now().Add(9 * time.Since(began)) }()
+	defer func() { t.notBefore = time.Now().Add(9 * time.Since(began)) }()
 	return work()
 }
 

@@ -22,10 +22,10 @@ type leader struct {
 
 	chunkservers *chunkservers // chunkserver sessions and requests
 	gateways     *gateways     // gateway sessions and leases
-	keeper       *keeper       // copyset configurations
+	reconciler   *reconciler   // copyset configurations
 	writers      *writers      // snapshots of volumes that are being written
-	calendar     *calendar     // periodic tasks
-	upkeep       *upkeep       // flatten and purge jobs
+	scheduler    *scheduler    // periodic tasks
+	maintenance  *maintenance  // flatten and purge jobs
 	spaces       *spaces       // space usage
 }
 
@@ -43,13 +43,13 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 		KeepSlowDisks: cfg.KeepSlowDisks,
 	})
 	l.gateways = newGateways(t, l.chunkservers)
-	l.keeper = &keeper{chunkservers: l.chunkservers, gateways: l.gateways}
+	l.reconciler = &reconciler{chunkservers: l.chunkservers, gateways: l.gateways}
 	l.writers = &writers{term: t, gateways: l.gateways}
-	l.calendar = &calendar{term: t, chunkservers: l.chunkservers, writers: l.writers}
-	l.upkeep = newUpkeep(t, l.chunkservers)
+	l.scheduler = &scheduler{term: t, chunkservers: l.chunkservers, writers: l.writers}
+	l.maintenance = newMaintenance(t, l.chunkservers)
 	l.spaces = newSpaces(t, l.chunkservers)
 	// Load the copysets now, so that requests to all of them do not see an empty pool.
-	if err := l.keeper.reload(); err != nil {
+	if err := l.reconciler.reload(); err != nil {
 		return nil, fmt.Errorf("read the copysets: %w", err)
 	}
 	return l, nil
@@ -60,23 +60,23 @@ func (l *leader) run() {
 	var running sync.WaitGroup
 	for _, work := range []func(){
 		l.loop(awake.Beat, l.stayAwake),
-		l.loop(500*time.Millisecond, l.keeper.reconcile),
+		l.loop(500*time.Millisecond, l.reconciler.reconcile),
 		l.loop(500*time.Millisecond, l.chunkservers.probeLost),
-		l.loop(time.Second, l.keeper.tick),
-		l.loop(fleet.RecordPeriod, l.keeper.recordPositions),
-		l.loop(growPeriod, l.keeper.grow),
+		l.loop(time.Second, l.reconciler.tick),
+		l.loop(fleet.RecordPeriod, l.reconciler.recordPositions),
+		l.loop(growPeriod, l.reconciler.grow),
 		l.loop(time.Second, l.gateways.expire),
-		l.loop(time.Second, l.calendar.expireTrash),
-		l.loop(time.Second, l.calendar.sweep),
-		newJobs(l.term, "scheduled snapshot", maxScheduled, l.calendar.due, l.calendar.runSchedule).run,
-		newJobs(l.term, "flatten", maxJobs, (*fsm.State).Flattening, l.upkeep.flatten).run,
-		newJobs(l.term, "purge", maxPurges, (*fsm.State).Purges, l.upkeep.purge).run,
+		l.loop(time.Second, l.scheduler.expireTrash),
+		l.loop(time.Second, l.scheduler.sweep),
+		newJobs(l.term, "scheduled snapshot", maxScheduled, l.scheduler.due, l.scheduler.runSchedule).run,
+		newJobs(l.term, "flatten", maxJobs, (*fsm.State).Flattening, l.maintenance.flatten).run,
+		newJobs(l.term, "purge", maxPurges, (*fsm.State).Purges, l.maintenance.purge).run,
 		l.spaces.measure,
 	} {
 		running.Go(work)
 	}
 	running.Wait()
-	l.keeper.requests.Wait()
+	l.reconciler.requests.Wait()
 	l.gateways.wait()
 }
 

@@ -19,21 +19,21 @@ const (
 )
 
 // addPool places the copysets of a new pool and commits it.
-func (k *keeper) addPool(ctx context.Context, c fsm.AddPool) error {
-	k.placing.Lock()
-	defer k.placing.Unlock()
-	if err := k.reload(); err != nil {
+func (r *reconciler) addPool(ctx context.Context, c fsm.AddPool) error {
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	if err := r.reload(); err != nil {
 		return err
 	}
 	var draft *fleet.Draft
-	err := k.node.Read(ctx, func(state *fsm.State) error {
+	err := r.node.Read(ctx, func(state *fsm.State) error {
 		p, exists, err := c.Check(state)
 		if err != nil || exists {
 			return err
 		}
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		if draft, err = k.fleet.NextRange(time.Now(), state, p); err != nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if draft, err = r.fleet.NextRange(time.Now(), state, p); err != nil {
 			return &fsm.Error{Kind: fsm.BadStatus, Detail: err.Error()}
 		}
 		return nil
@@ -42,42 +42,42 @@ func (k *keeper) addPool(ctx context.Context, c fsm.AddPool) error {
 		return err
 	}
 	c.Copysets = draft.Place()
-	if _, err := k.node.Apply(ctx, c); err != nil {
+	if _, err := r.node.Apply(ctx, c); err != nil {
 		return err
 	}
-	k.log.InfoContext(ctx, "created a pool", "pool", c.Name, "copysets", len(c.Copysets))
-	return k.reload()
+	r.log.InfoContext(ctx, "created a pool", "pool", c.Name, "copysets", len(c.Copysets))
+	return r.reload()
 }
 
 // setPool changes a pool. The default pool does not change while an older gateway is connected, so
 // that an upgrade is complete before the cluster relies on it.
-func (k *keeper) setPool(ctx context.Context, c fsm.SetPool) error {
-	if name, found := k.gateways.outdated(); found && c.Name == fsm.DefaultPool && (c.Class != "" || c.Replicas != 0) {
+func (r *reconciler) setPool(ctx context.Context, c fsm.SetPool) error {
+	if name, found := r.gateways.outdated(); found && c.Name == fsm.DefaultPool && (c.Class != "" || c.Replicas != 0) {
 		return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf("gateway %s runs a version that does not support pools: upgrade it first", name)}
 	}
-	k.placing.Lock()
-	defer k.placing.Unlock()
-	if _, err := k.node.Apply(ctx, c); err != nil {
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	if _, err := r.node.Apply(ctx, c); err != nil {
 		return err
 	}
-	return k.reload()
+	return r.reload()
 }
 
 // grow adds a range to a pool whose disks outnumber its copysets. It waits while an older gateway is
 // connected, which could not open the volumes created afterward.
-func (k *keeper) grow(ctx context.Context) error {
-	if _, found := k.gateways.outdated(); found || time.Since(k.grown) < growPeriod {
+func (r *reconciler) grow(ctx context.Context) error {
+	if _, found := r.gateways.outdated(); found || time.Since(r.grown) < growPeriod {
 		return nil
 	}
-	k.grown = time.Now()
-	k.placing.Lock()
-	defer k.placing.Unlock()
+	r.grown = time.Now()
+	r.placing.Lock()
+	defer r.placing.Unlock()
 	var draft *fleet.Draft
-	err := k.node.ReadLocal(func(state *fsm.State) error {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		if k.fleet.Version() == state.PlacementVersion() {
-			draft = k.fleet.Grow(time.Now(), state)
+	err := r.node.ReadLocal(func(state *fsm.State) error {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.fleet.Version() == state.PlacementVersion() {
+			draft = r.fleet.Grow(time.Now(), state)
 		}
 		return nil
 	})
@@ -85,21 +85,21 @@ func (k *keeper) grow(ctx context.Context) error {
 		return err
 	}
 	copysets := draft.Place()
-	if _, err := k.node.Apply(ctx, fsm.AddRange{Pool: draft.Pool, Copysets: copysets}); err != nil {
+	if _, err := r.node.Apply(ctx, fsm.AddRange{Pool: draft.Pool, Copysets: copysets}); err != nil {
 		return fmt.Errorf("add copysets to pool %s: %w", draft.Pool, err)
 	}
-	k.log.Info("added copysets for new volumes", "pool", draft.Pool, "first", copysets[0].ID, "copysets", len(copysets))
-	k.wake()
+	r.log.Info("added copysets for new volumes", "pool", draft.Pool, "first", copysets[0].ID, "copysets", len(copysets))
+	r.wake()
 	return nil
 }
 
 // confirmPools confirms the settings of restored pools where that removes no replica.
-func (k *keeper) confirmPools(ctx context.Context) error {
-	k.mu.Lock()
-	confirmed := k.fleet.Confirm()
-	k.mu.Unlock()
+func (r *reconciler) confirmPools(ctx context.Context) error {
+	r.mu.Lock()
+	confirmed := r.fleet.Confirm()
+	r.mu.Unlock()
 	for _, c := range confirmed {
-		if _, err := k.node.Apply(ctx, c); err != nil {
+		if _, err := r.node.Apply(ctx, c); err != nil {
 			return fmt.Errorf("confirm the settings of pool %s: %w", c.Name, err)
 		}
 	}

@@ -12,10 +12,10 @@ import (
 )
 
 // purge frees the blocks of a volume that no view references, with one request per copyset.
-func (u *upkeep) purge(ctx context.Context, id chunk.VolumeID) error {
+func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 	var job fsm.Purge
 	var copysets chunk.CopysetRange
-	err := u.node.ReadLocal(func(state *fsm.State) (err error) {
+	err := m.node.ReadLocal(func(state *fsm.State) (err error) {
 		job, err = state.Purge(id)
 		copysets = state.RangeOf(job.Volume)
 		return err
@@ -23,19 +23,19 @@ func (u *upkeep) purge(ctx context.Context, id chunk.VolumeID) error {
 	if err != nil {
 		return err
 	}
-	if err := u.chunkservers.reachable(copysets); err != nil {
+	if err := m.chunkservers.reachable(copysets); err != nil {
 		return err
 	}
-	work := u.purged.begin(copysets.Count, func(percent int) error {
+	work := m.purged.begin(copysets.Count, func(percent int) error {
 		if len(job.Snapshots) == 0 {
 			return nil
 		}
-		_, err := u.node.Apply(ctx, fsm.PurgeProgress{Snapshots: job.Snapshots, Percent: percent})
+		_, err := m.node.Apply(ctx, fsm.PurgeProgress{Snapshots: job.Snapshots, Percent: percent})
 		return err
 	})
 	defer work.end()
-	p := &purging{upkeep: u, job: job, copysets: copysets, views: viewKeys(job.Views)}
-	p.allChunks = sync.OnceValues(func() ([]uint32, error) { return u.chunkservers.chunks(ctx, copysets, []chunk.VolumeID{id}) })
+	p := &purging{maintenance: m, job: job, copysets: copysets, views: viewKeys(job.Views)}
+	p.allChunks = sync.OnceValues(func() ([]uint32, error) { return m.chunkservers.chunks(ctx, copysets, []chunk.VolumeID{id}) })
 	err = parallel(ctx, copysets.Count, jobWidth, func(ctx context.Context, i int) error {
 		if err := p.purgeCopyset(ctx, copysets.First+chunk.CopysetID(i)); err != nil {
 			return err
@@ -45,16 +45,16 @@ func (u *upkeep) purge(ctx context.Context, id chunk.VolumeID) error {
 	if err != nil {
 		return err
 	}
-	_, err = u.node.Apply(ctx, job.Done())
+	_, err = m.node.Apply(ctx, job.Done())
 	if err == nil {
-		u.log.Info("purged", "volume", id, "chunks", p.chunks.Load(), "snapshots", len(job.Snapshots))
+		m.log.Info("purged", "volume", id, "chunks", p.chunks.Load(), "snapshots", len(job.Snapshots))
 	}
 	return err
 }
 
 // purging is a purge job in progress.
 type purging struct {
-	*upkeep
+	*maintenance
 	job       fsm.Purge
 	copysets  chunk.CopysetRange
 	views     [][]byte

@@ -20,24 +20,24 @@ const (
 )
 
 // due returns up to limit volumes whose schedules are due, starting at from.
-func (c *calendar) due(state *fsm.State, from chunk.VolumeID, limit int) []chunk.VolumeID {
-	due := state.Due(now(), c.chunkservers.clock())
+func (s *scheduler) due(state *fsm.State, from chunk.VolumeID, limit int) []chunk.VolumeID {
+	due := state.Due(now(), s.chunkservers.clock())
 	first, _ := slices.BinarySearch(due, from)
 	due = due[first:]
 	return due[:min(len(due), limit)]
 }
 
 // runSchedule takes a volume's scheduled snapshot.
-func (c *calendar) runSchedule(ctx context.Context, id chunk.VolumeID) error {
+func (s *scheduler) runSchedule(ctx context.Context, id chunk.VolumeID) error {
 	ctx, cancel := context.WithTimeout(ctx, scheduledTimeout)
 	defer cancel()
-	if err := c.checkIDsKnown(); err != nil {
+	if err := s.checkIDsKnown(); err != nil {
 		return err
 	}
-	volume := func(s *fsm.State) (fsm.Volume, error) { return s.VolumeByID(id) }
+	volume := func(state *fsm.State) (fsm.Volume, error) { return state.VolumeByID(id) }
 	var v fsm.Volume
-	err := c.node.ReadLocal(func(s *fsm.State) (err error) {
-		v, err = volume(s)
+	err := s.node.ReadLocal(func(state *fsm.State) (err error) {
+		v, err = volume(state)
 		return err
 	})
 	if refused(err, fsm.NotExist) || v.Schedule == nil {
@@ -46,10 +46,10 @@ func (c *calendar) runSchedule(ctx context.Context, id chunk.VolumeID) error {
 	if err != nil {
 		return err
 	}
-	run := fsm.RunSchedule{Volume: id, Next: v.Schedule.Next, Time: now(), Clock: c.chunkservers.clock(), UUID: uuid.New()}
-	taken, err := c.writers.withCut(ctx, volume, func(writer chunk.Token) fsm.Command { run.Writer = writer; return run })
+	run := fsm.RunSchedule{Volume: id, Next: v.Schedule.Next, Time: now(), Clock: s.chunkservers.clock(), UUID: uuid.New()}
+	taken, err := s.writers.withCut(ctx, volume, func(writer chunk.Token) fsm.Command { run.Writer = writer; return run })
 	if err == nil && taken != nil {
-		c.log.Debug("took a scheduled snapshot", "volume", v.Path, "snapshot", taken.(fsm.Snapshot).Name)
+		s.log.Debug("took a scheduled snapshot", "volume", v.Path, "snapshot", taken.(fsm.Snapshot).Name)
 	}
 	return err
 }

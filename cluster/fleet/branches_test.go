@@ -31,11 +31,11 @@ var decisions = []string{
 var untried = map[string]string{
 	"decide.go: if second == nil || m.State != chunk.Out {": "of four members seldom one contradicts itself: not all runs of 20,000 have that",
 
-	"errand.go: if len(fences) > 0 {": "no volume is attached before there are copysets",
-	"errand.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // skip tasks that bypassed the queue or are obsolete": "no client waits for a volume whose task is queued",
-	"lease.go: if r := l.runs[id]; r == nil || !r.connected {":                                                                                   "a connection is closed long before its gateway is lost, if that does not hang",
-	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].lastContact }":                                                 notDeciding,
-	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }":                             notDeciding,
+	"task.go: if len(fences) > 0 {": "no volume is attached before there are copysets",
+	"task.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // skip tasks that bypassed the queue or are obsolete": "no client waits for a volume whose task is queued",
+	"lease.go: if r := l.runs[id]; r == nil || !r.connected {":                                                                                 "a connection is closed long before its gateway is lost, if that does not hang",
+	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].lastContact }":                                               notDeciding,
+	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }":                           notDeciding,
 
 	"adopt.go: if d.span.replicas == 0 {":                                                                       "a new range is on connected disks of its class",
 	"fleet.go: if len(configs) == maxConfigured {":                                                              "simulated clusters have few copysets",

@@ -106,13 +106,13 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if next, ok = o.lowerCount(config); ok {
 		return next, true
 	}
-	if next, ok = o.expel(config); ok {
+	if next, ok = o.removeSuspect(config); ok {
 		return next, true
 	}
 	if o.hasBehind(config) {
 		return config, false
 	}
-	if o.untroubled(config) {
+	if o.faultFree(config) {
 		return o.raiseCount(config)
 	}
 	next = config
@@ -136,9 +136,9 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	return next, (parted || countInSync(next) >= minInSync(config)) && o.chunkservers[next.Primary].standing == present
 }
 
-// untroubled reports whether all members are in sync and no fault is known. That is true for almost
+// faultFree reports whether all members are in sync and no fault is known. That is true for almost
 // all copysets, and much cheaper to see than to apply each rule.
-func (o *outlook) untroubled(config chunk.Copyset) bool {
+func (o *outlook) faultFree(config chunk.Copyset) bool {
 	for _, m := range config.Members {
 		seen := o.chunkservers[m.Chunkserver]
 		if m.State != chunk.InSync || seen.standing != present || seen.incarnation != m.Incarnation || seen.full || len(seen.unreachable) > 0 || seen.disk != (diskStatus{}) {
@@ -152,11 +152,11 @@ func (o *outlook) untroubled(config chunk.Copyset) bool {
 // separated (see part).
 func minInSync(config chunk.Copyset) int { return min(config.WriteMinimum(), countInSync(config)) }
 
-// expel takes a suspect in-sync member out, as soon as a consistent one is present, which has every
+// removeSuspect takes a suspect in-sync member out, as soon as a consistent one is present, which has every
 // acknowledged write. Until then the copyset serves nothing, not even reads. If too few in-sync
 // members remain, fsm.Reconfigure requires a syncing one. That may be a member that is down, which
 // the next decision takes out again.
-func (o *outlook) expel(config chunk.Copyset) (next chunk.Copyset, ok bool) {
+func (o *outlook) removeSuspect(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	r := o.reports[config.ID]
 	if len(r.Suspects) == 0 && !o.hasBehind(config) {
 		return config, false

@@ -268,7 +268,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	f.last.precedence = f.last.rankSurvivors(f.copysets)
 	f.last.behind = f.allBehind()
 	next, f.waiting = f.last.plan(configs)
-	f.suspectExpelled(next)
+	f.suspectRemoved(next)
 	f.idle = len(next) == 0
 	return next, f.waiting
 }

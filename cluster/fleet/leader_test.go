@@ -180,7 +180,7 @@ func (l *leader) learn() {
 	}
 }
 
-// pass is the coordinator's keeper.keep.
+// pass is the coordinator's reconciler.reconcile.
 func (l *leader) pass() {
 	if l.busy {
 		return

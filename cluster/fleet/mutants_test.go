@@ -31,7 +31,7 @@ var decisionMutants = []mutants.Mutant{
 		Old: "remove.GivesUp = true", New: "remove.GivesUp = false"},
 	{Name: "let a copy that is out never hear of purges", File: "../../chunkserver/resync/room.go",
 		Old: "return rejected || r.left.Admit(r.minFree) != nil", New: "return rejected && false"},
-	{Name: "end attachments one after the other, with fences to all copysets, without an end", File: "../lease/errand.go",
+	{Name: "end attachments one after the other, with fences to all copysets, without an end", File: "../lease/task.go",
 		Old: "a.Session == uuid.Nil {", New: "a.ID > 0 || a.Session == uuid.Nil {",
 		More: []mutants.Edit{{File: "../lease/lease.go", Old: "if l.endings[a.ID] != nil {\n\t\t\tcontinue", New: "if len(l.endings) > 0 {\n\t\t\tcontinue"}}},
 	{Name: "count absence from zero", File: "watch.go",
@@ -166,9 +166,9 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "refill a disk that ran full", File: "load.go", By: "TestDiskThatRanFullIsNotRefilledAtOnce", Old: "d.ranOut = s.lastContact", New: "_ = d"},
 
 	// Who keeps volumes.
-	{Name: "end an attachment when one copyset refuses its writer", File: "../lease/errand.go",
+	{Name: "end an attachment when one copyset refuses its writer", File: "../lease/task.go",
 		Old: "func(e Errand) bool { return !e.done }", New: "func(e Errand) bool { return false }"},
-	{Name: "refuse only what came before a writer", File: "../lease/errand.go",
+	{Name: "refuse only what came before a writer", File: "../lease/task.go",
 		Old: "max(a.ID, state.Revived())", New: "max(a.ID-1, state.Revived())"},
 	{Name: "give readers the time of writers", File: "../lease/lease.go",
 		Old: "silent > wire.ReaderLease {", New: "silent > min(Writer, wire.ReaderLease) {"},

@@ -69,8 +69,8 @@ func (p *positions) learn(state *fsm.State, before, copysets []chunk.Copyset) {
 	}
 }
 
-// hearPositions handles the positions in a heartbeat.
-func (f *Fleet) hearPositions(s *Session, reported []wire.Position) {
+// handlePositions handles the positions in a heartbeat.
+func (f *Fleet) handlePositions(s *Session, reported []wire.Position) {
 	p := &f.positions
 	for _, r := range reported {
 		if s.ends != nil {
@@ -166,9 +166,9 @@ func (o *outlook) held(config chunk.Copyset) bool {
 	})
 }
 
-// suspectExpelled makes suspects of the replicas that next takes out for being behind. Their disks
+// suspectRemoved makes suspects of the replicas that next takes out for being behind. Their disks
 // may have lost writes, and their data may still be needed.
-func (f *Fleet) suspectExpelled(next []chunk.Copyset) {
+func (f *Fleet) suspectRemoved(next []chunk.Copyset) {
 	for _, config := range next {
 		for _, m := range config.Members {
 			if m.State == chunk.Out && f.last.isBehind(config, m) {

@@ -57,6 +57,6 @@ var replicaMutants = []mutants.Mutant{
 		Old: "s.disk.latency >= limit && ", New: "limit >= 0 && ", By: "TestSlowDiskTolerated"},
 	{Name: "evict a stalled disk when all are busy", File: "disk.go",
 		Old: " && !o.chunkservers[m.Chunkserver].disk.busy", New: "", By: "TestSlowDiskTolerated"},
-	{Name: "evict a slow disk without a reason", File: "why.go",
+	{Name: "evict a slow disk without a reason", File: "explain.go",
 		Old: "case seen.disk.evicted:\n\t\treturn \"has a slow disk\"", New: "", By: "TestSlowDisk"},
 }

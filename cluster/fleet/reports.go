@@ -11,10 +11,10 @@ import (
 
 const (
 	// minBackoff is how long a chunkserver that lagged waits before its next resync. The wait
-	// doubles with each failure, up to maxBackoff, and resets after calm without one.
-	minBackoff = 5 * time.Second
-	maxBackoff = 10 * time.Minute
-	calm       = time.Hour
+	// doubles with each failure, up to maxBackoff, and resets after backoffExpiry without one.
+	minBackoff    = 5 * time.Second
+	maxBackoff    = 10 * time.Minute
+	backoffExpiry = time.Hour
 )
 
 // A backoff delays the next resync of a chunkserver that lagged or ran out of space.
@@ -31,7 +31,7 @@ func (r backoff) extend(now time.Time, first time.Duration) backoff {
 	switch {
 	case now.Before(r.ends):
 		return r
-	case now.Sub(r.ends) >= calm:
+	case now.Sub(r.ends) >= backoffExpiry:
 		r.length = first
 	default:
 		r.length = min(2*r.length, maxBackoff)
@@ -41,7 +41,9 @@ func (r backoff) extend(now time.Time, first time.Duration) backoff {
 }
 
 // slow reports whether the chunkserver has lagged repeatedly.
-func (r backoff) slow(now time.Time) bool { return r.length > minBackoff && now.Sub(r.ends) < calm }
+func (r backoff) slow(now time.Time) bool {
+	return r.length > minBackoff && now.Sub(r.ends) < backoffExpiry
+}
 
 // copyID identifies one replica.
 type copyID struct {
@@ -99,7 +101,7 @@ func (f *Fleet) refused(now time.Time) (refused map[copyID]bool) {
 		case now.Before(r.ends):
 			set(&refused, c, true)
 			set(&wanting, c.copyset, max(wanting[c.copyset], r.free))
-		case now.Sub(r.ends) >= calm:
+		case now.Sub(r.ends) >= backoffExpiry:
 			delete(f.refusals, c) // the backoff has reset
 		}
 	}

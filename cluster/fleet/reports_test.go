@@ -158,7 +158,7 @@ func TestRest(t *testing.T) {
 			t.Fatalf("rests for %v, want %v", r.length, want)
 		}
 	}
-	now = r.ends.Add(calm)
+	now = r.ends.Add(backoffExpiry)
 	if r.slow(now) || r.lagging(now).length != minBackoff {
 		t.Errorf("is not trusted again")
 	}
@@ -174,7 +174,7 @@ func TestRefused(t *testing.T) {
 	for _, step := range []struct {
 		later        time.Duration
 		refused, all int
-	}{{0, 1, 1}, {minBackoff, 0, 1}, {calm, 0, 0}} {
+	}{{0, 1, 1}, {minBackoff, 0, 1}, {backoffExpiry, 0, 0}} {
 		now = now.Add(step.later)
 		if got := f.refused(now); len(got) != step.refused || len(f.refusals) != step.all {
 			t.Errorf("after %v more: %v, of %v", step.later, got, f.refusals)

@@ -36,7 +36,7 @@ func (cs *chunkserver) positions() (changed []wire.Position) {
 	return changed
 }
 
-// record is the coordinator's keeper.recordPositions.
+// record is the coordinator's reconciler.recordPositions.
 func (l *leader) record() {
 	if c, due := l.fleet.Record(l.time()); due {
 		l.later(time.Millisecond, func() { l.w.must(c); l.fleet.Recorded(c) })

@@ -113,7 +113,7 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 		f.activate(s)
 		news = true
 	}
-	f.hearPositions(s, sign.Positions)
+	f.handlePositions(s, sign.Positions)
 	f.refuse(s, &before)
 	f.watchSpace(s)
 	return news

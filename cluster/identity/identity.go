@@ -236,7 +236,7 @@ func (i *Identity) current() *credentials {
 	for _, err := range unreadable {
 		found = append(found, fault("a revocation is not in effect: %v", err))
 	}
-	i.note(append(found, fresh.age(time.Now())...))
+	i.setProblems(append(found, fresh.age(time.Now())...))
 	return fresh
 }
 

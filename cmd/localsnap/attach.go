@@ -139,7 +139,7 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	m := c.machine(a)
 	name, repeated, err := diskName(ctx, m, c.Volume)
 	if err != nil {
-		return a.troubled(err)
+		return a.diskError(err)
 	}
 	if repeated { // the disk may be waiting for a watcher, and Attach reads it
 		if err := c.ensureWatcher(m, a); err != nil {
@@ -151,7 +151,7 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 		Copy: c.Mount != "", TakeOver: c.TakeOver, Fuse: c.Fuse, SectorSize: c.SectorSize,
 	})
 	if err != nil {
-		return a.troubled(err)
+		return a.diskError(err)
 	}
 	if !repeated {
 		if err := c.ensureWatcher(m, a); err != nil {
@@ -163,12 +163,12 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 			if !repeated { // roll back, so that a retry can use other options
 				err = errors.Join(err, m.Detach(context.WithoutCancel(ctx), d.Name, false))
 			}
-			return a.troubled(err)
+			return a.diskError(err)
 		}
 	}
 	// Growing is the purpose of a repeated attach. After a first one the disk is usable regardless.
 	if err := m.Grow(ctx, d.Name); err != nil && repeated {
-		return a.troubled(err)
+		return a.diskError(err)
 	} else if err != nil {
 		m.Log.Warn("cannot grow the file system to the size of the volume: repeat attach to retry", "volume", c.Volume, "err", err)
 	}
@@ -182,8 +182,8 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	return a.say(shownDisk(d), "attached %s as %s (%s)%s", c.Volume, d.Path(), d.Device, where)
 }
 
-// troubled adds the command's name to an error of package disk, and a hint at a flag that helps.
-func (a *access) troubled(err error) error {
+// diskError adds the command's name to an error of package disk, and a hint at a flag that helps.
+func (a *access) diskError(err error) error {
 	switch {
 	case errors.Is(err, disk.ErrNoDriver), errors.Is(err, disk.ErrOldKernel):
 		err = fmt.Errorf("%w; attach --fuse works without that driver", err)
@@ -255,7 +255,7 @@ func (c *detachCmd) Run(ctx context.Context, a *access) error {
 		err = fmt.Errorf("%w; localsnap detach --force %s discards its unwritten data", err, argument(c.Volume))
 	}
 	if err != nil {
-		return a.troubled(err)
+		return a.diskError(err)
 	}
 	return a.say(struct{ Volume string }{c.Volume}, "detached %s", c.Volume)
 }

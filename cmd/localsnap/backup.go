@@ -55,8 +55,8 @@ type repository struct {
 	explicit bool // Waiting is not the default
 }
 
-// firstPatience is how long a command waits by default for the gateway's first response.
-const firstPatience = 10 * time.Second
+// firstReplyTimeout is how long a command waits by default for the gateway's first response.
+const firstReplyTimeout = 10 * time.Second
 
 // applyTimeout makes an explicit --timeout stand for --patience, unless that is given too.
 func (f *repository) applyTimeout(k *kong.Context) {
@@ -233,7 +233,7 @@ func (a *access) transfers(gateway gatewayAddress, f repository) (*transfer.Clus
 	}
 	cluster := &transfer.Cluster{API: a.api, User: a.User, Gateway: at, Patience: f.Waiting, Log: log}
 	if !f.explicit {
-		cluster.FirstPatience = firstPatience
+		cluster.FirstPatience = firstReplyTimeout
 	}
 	return cluster, nil
 }

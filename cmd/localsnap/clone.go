@@ -57,7 +57,7 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return advise(err, c.Source.String())
 	}
-	a.mindRoom(ctx, c.Destination, 0)
+	a.warnAboutSpace(ctx, c.Destination, 0)
 	if c.Flatten {
 		if err := a.flatten(ctx, c.Destination, c.Wait); err != nil {
 			return err

@@ -95,7 +95,7 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 	asking, done = context.WithTimeout(ctx, examineTime)
 	var others sync.WaitGroup
 	others.Go(func() { e.Roles = localRoles(asking, dirs) })
-	e.Asked = a.askServers(asking, addresses)
+	e.Asked = a.scrapeServers(asking, addresses)
 	others.Wait()
 	done()
 	secured := func(s doctor.Asked) bool { return !s.CertificateEnd.IsZero() }

@@ -78,7 +78,7 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 	if in.Size%(1<<30) != 0 {
 		fmt.Fprintf(a.err, "note: the image has %s, which is rounded up to %v\n", bytesize.About(uint64(in.Size)), size)
 	}
-	a.mindRoom(ctx, c.Path, 0)
+	a.warnAboutSpace(ctx, c.Path, 0)
 	return a.sayVolume(ctx, c.Path, "imported %s to %s, %v", options.Source, c.Path, size)
 }
 

@@ -26,8 +26,8 @@ func figures(m scrape.Metrics) doctor.Figures {
 	return f
 }
 
-// askServers scrapes the metrics of the metadata servers concurrently.
-func (a *access) askServers(ctx context.Context, addresses []string) []doctor.Asked {
+// scrapeServers scrapes the metrics of the metadata servers concurrently.
+func (a *access) scrapeServers(ctx context.Context, addresses []string) []doctor.Asked {
 	if a.Socket != "" {
 		addresses = []string{"localhost"} // the socket reaches only the local server
 	}

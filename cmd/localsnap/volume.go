@@ -60,7 +60,7 @@ func (c *volumeCreate) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return unmade(err, c.Path)
 	}
-	a.mindRoom(ctx, c.Path, 0)
+	a.warnAboutSpace(ctx, c.Path, 0)
 	return a.sayVolume(ctx, c.Path, "created %s, %v", c.Path, c.Size)
 }
 
@@ -171,7 +171,7 @@ func (c *volumeExtend) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return advise(err, c.Path)
 	}
-	a.mindRoom(ctx, c.Path, before.FileLength)
+	a.warnAboutSpace(ctx, c.Path, before.FileLength)
 	return a.sayVolume(ctx, c.Path, "extended %s to %v", c.Path, size)
 }
 

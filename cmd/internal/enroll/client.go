@@ -37,7 +37,7 @@ func Rejected(err error) bool { return errors.As(err, new(rejection)) }
 // Fingerprint returns the fingerprint of the cluster's CA for a new Token. c must authenticate the
 // servers, like the HTTP client of an api/client.Client.
 func Fingerprint(ctx context.Context, c *http.Client, servers []string) (string, error) {
-	reply, err := askAny(servers, func(server string) (Reply, error) {
+	reply, err := tryServers(servers, func(server string) (Reply, error) {
 		return call(ctx, c, http.MethodGet, server, pathAuthorities, "", nil)
 	})
 	return fingerprint(reply.Authorities), err
@@ -53,7 +53,7 @@ func First(issuer *identity.Issuer, e *identity.Enrollment, profile fsm.Profile)
 func Join(ctx context.Context, t Token, e *identity.Enrollment, a Applicant) (Reply, error) {
 	var last error
 	for {
-		reply, err := askAny(t.Servers, func(server string) (Reply, error) { return joinAt(ctx, server, t, e, a) })
+		reply, err := tryServers(t.Servers, func(server string) (Reply, error) { return joinAt(ctx, server, t, e, a) })
 		if err == nil || Rejected(err) {
 			return reply, err
 		}
@@ -98,7 +98,7 @@ func joinAt(ctx context.Context, server string, t Token, e *identity.Enrollment,
 // returns.
 func CheckIn(ctx context.Context, id *identity.Identity, servers []string) (Reply, error) {
 	c := httpClient(id.Dialer(identity.Server))
-	reply, err := askAny(servers, func(server string) (Reply, error) { return call(ctx, c, http.MethodPost, server, pathCheckIn, "", nil) })
+	reply, err := tryServers(servers, func(server string) (Reply, error) { return call(ctx, c, http.MethodPost, server, pathCheckIn, "", nil) })
 	if err != nil {
 		return reply, err
 	}
@@ -144,9 +144,9 @@ type redirect struct {
 	leader string
 }
 
-// askAny tries each server, and each leader that they name, until one succeeds. Otherwise it returns a
+// tryServers tries each server, and each leader that they name, until one succeeds. Otherwise it returns a
 // rejection if there was one: a single misconfigured server does not decide the outcome.
-func askAny(servers []string, ask func(server string) (Reply, error)) (Reply, error) {
+func tryServers(servers []string, ask func(server string) (Reply, error)) (Reply, error) {
 	result := errors.New("no metadata server is known")
 	given := len(servers)
 	servers = slices.Clone(servers)

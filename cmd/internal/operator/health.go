@@ -78,9 +78,9 @@ func (v *view) connectedHosts() int {
 	return len(hosts)
 }
 
-// troubles returns, by node, why the cluster cannot rely on that node. The key "" stands for the whole
+// problems returns, by node, why the cluster cannot rely on that node. The key "" stands for the whole
 // cluster. A replica that is only being moved does not count.
-func (v *view) troubles(pods map[string]pod) map[string]string {
+func (v *view) problems(pods map[string]pod) map[string]string {
 	found, byID := make(map[string]string), make(map[uint64]client.Chunkserver)
 	for _, c := range v.chunkservers {
 		byID[c.ID] = c
@@ -123,11 +123,11 @@ func (v *view) troubles(pods map[string]pod) map[string]string {
 	return found
 }
 
-// findTroubles extends the troubles of v by the pods and roles that should run but do not.
-func findTroubles(v *view, sets map[string]statefulSet, pods map[string]pod) map[string]string {
+// findProblems extends the problems of v by the pods and roles that should run but do not.
+func findProblems(v *view, sets map[string]statefulSet, pods map[string]pod) map[string]string {
 	found := map[string]string{"": "no metadata leader replies"}
 	if v != nil {
-		found = v.troubles(pods)
+		found = v.problems(pods)
 	}
 	for node := range sets {
 		switch roles := pods[node].roles(); {
@@ -148,11 +148,11 @@ func findTroubles(v *view, sets map[string]statefulSet, pods map[string]pod) map
 const inSync = "localsnap.csi/in-sync"
 
 // markPods sets the readiness gate of each pod.
-func (o *Operator) markPods(ctx context.Context, pods map[string]pod, troubles map[string]string) error {
+func (o *Operator) markPods(ctx context.Context, pods map[string]pod, problems map[string]string) error {
 	var errs []error
 	for node, p := range pods {
 		want := []condition{{Type: inSync, Status: "True"}}
-		if why := troubles[node]; why != "" {
+		if why := problems[node]; why != "" {
 			// The budget reads only Ready. The kubelet derives that from the gate, but its node may be dead,
 			// which Kubernetes takes a minute to notice.
 			want = []condition{{inSync, "False", why}, {"Ready", "False", why}}
@@ -166,10 +166,10 @@ func (o *Operator) markPods(ctx context.Context, pods map[string]pod, troubles m
 
 // nextRestart returns the first of the outdated nodes that can stop now, or "". The metadata leader
 // goes last, which saves elections.
-func nextRestart(outdated []string, troubles map[string]string, v *view) (next string) {
+func nextRestart(outdated []string, problems map[string]string, v *view) (next string) {
 	for _, node := range outdated {
-		_, troubled := troubles[node]
-		if (len(troubles) == 0 || len(troubles) == 1 && troubled) && (next == "" || v.leads(next)) {
+		_, troubled := problems[node]
+		if (len(problems) == 0 || len(problems) == 1 && troubled) && (next == "" || v.leads(next)) {
 			next = node
 		}
 	}

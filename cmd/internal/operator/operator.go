@@ -134,8 +134,8 @@ func (o *Operator) round(ctx context.Context, now time.Time) (waiting []string, 
 	}
 
 	// Readiness comes first, because stale conditions would let drains proceed.
-	troubles := findTroubles(v, sets, pods)
-	errs := []error{o.markPods(ctx, pods, troubles)}
+	problems := findProblems(v, sets, pods)
+	errs := []error{o.markPods(ctx, pods, problems)}
 	p, err := o.Choice.plan(o.nodes, t.tolerations, r, sets, v)
 	if err == nil && !slices.Equal(p.servers, r.servers) {
 		r.servers = p.servers
@@ -150,7 +150,7 @@ func (o *Operator) round(ctx context.Context, now time.Time) (waiting []string, 
 	for _, step := range []func() ([]string, error){
 		func() ([]string, error) { return o.startEmptyPods(ctx, p, r, pods, v) },
 		func() ([]string, error) { return o.growPool(ctx, p, r, v) },
-		func() ([]string, error) { return o.restartOutdated(ctx, t, p, pods, troubles, v) },
+		func() ([]string, error) { return o.restartOutdated(ctx, t, p, pods, problems, v) },
 	} {
 		reasons, err := step()
 		waiting, errs = append(waiting, reasons...), append(errs, err)

@@ -136,11 +136,11 @@ func TestTroublesAndRestarts(t *testing.T) {
 	} {
 		v := viewOf("a b c", "a b c")
 		c.change(v)
-		troubles := v.troubles(map[string]pod{"b": {Metadata: metadata{CreationTimestamp: time.Now()}}})
-		if got := strings.Join(slices.Sorted(maps.Keys(troubles)), " "); got != c.troubled {
-			t.Errorf("%s: the troubles are %q, want them on %q", c.name, troubles, c.troubled)
+		problems := v.problems(map[string]pod{"b": {Metadata: metadata{CreationTimestamp: time.Now()}}})
+		if got := strings.Join(slices.Sorted(maps.Keys(problems)), " "); got != c.troubled {
+			t.Errorf("%s: the problems are %q, want them on %q", c.name, problems, c.troubled)
 		}
-		if got := nextRestart(strings.Fields(c.outdated), troubles, v); got != c.next {
+		if got := nextRestart(strings.Fields(c.outdated), problems, v); got != c.next {
 			t.Errorf("%s: restarts %q, want %q", c.name, got, c.next)
 		}
 	}

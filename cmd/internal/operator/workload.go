@@ -254,13 +254,13 @@ func (o *Operator) applyPlan(ctx context.Context, t template, p plan, sets map[s
 
 // restartOutdated replaces pods that differ from the plan: at once if they do not run, so that a
 // rollback repairs a bad image, and otherwise one at a time.
-func (o *Operator) restartOutdated(ctx context.Context, t template, p plan, pods map[string]pod, troubles map[string]string, v *view) (waiting []string, err error) {
+func (o *Operator) restartOutdated(ctx context.Context, t template, p plan, pods map[string]pod, problems map[string]string, v *view) (waiting []string, err error) {
 	var outdated []string
 	for _, m := range p.members {
 		pod, exists := pods[m.Node]
 		switch {
 		case !exists:
-			if troubles[m.Node] == "" { // its StatefulSet is new
+			if problems[m.Node] == "" { // its StatefulSet is new
 				waiting = append(waiting, "node "+m.Node+": its storage pod does not exist yet")
 			}
 		case pod.terminating() || pod.Metadata.Annotations[revisionAnnotation] == t.revision(m):
@@ -272,17 +272,17 @@ func (o *Operator) restartOutdated(ctx context.Context, t template, p plan, pods
 			}
 		}
 	}
-	for _, node := range slices.Sorted(maps.Keys(troubles)) {
+	for _, node := range slices.Sorted(maps.Keys(problems)) {
 		if node == "" {
-			waiting = append(waiting, troubles[node])
-		} else if troubles[node] != troubles[""] {
-			waiting = append(waiting, "node "+node+": "+troubles[node])
+			waiting = append(waiting, problems[node])
+		} else if problems[node] != problems[""] {
+			waiting = append(waiting, "node "+node+": "+problems[node])
 		}
 	}
 	if len(outdated) > 0 {
 		waiting = append(waiting, "the storage pods of "+strings.Join(outdated, ", ")+" are outdated")
 	}
-	if node := nextRestart(outdated, troubles, v); node != "" {
+	if node := nextRestart(outdated, problems, v); node != "" {
 		pod := pods[node].Metadata
 		evicted, err := o.Kube.Evict(ctx, o.Namespace, pod.Name, pod.UID)
 		if evicted {

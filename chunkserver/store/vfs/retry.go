@@ -19,24 +19,24 @@ type Patience struct {
 }
 
 const (
-	// longestWait is the timeout for getting a file descriptor. After that long, a restart is the
+	// descriptorTimeout is the timeout for getting a file descriptor. After that long, a restart is the
 	// better remedy.
-	longestWait  = time.Minute
-	longestPause = 100 * time.Millisecond
+	descriptorTimeout = time.Minute
+	maxPause          = 100 * time.Millisecond
 )
 
 // Patiently retries open with backoff while it fails for lack of a file descriptor, for up to a
 // minute.
 func Patiently[T any](p Patience, open func() (T, error)) (T, error) {
 	began, logged := time.Now(), false
-	delays := backoff.Delays{Min: time.Millisecond, Max: longestPause}
+	delays := backoff.Delays{Min: time.Millisecond, Max: maxPause}
 	for {
 		opened, err := open()
-		if !WantsDescriptor(err) || time.Since(began) > longestWait {
+		if !WantsDescriptor(err) || time.Since(began) > descriptorTimeout {
 			return opened, err
 		}
 		pause := delays.Next()
-		if pause == longestPause && !logged {
+		if pause == maxPause && !logged {
 			p.Log.Warn("waiting for a file descriptor", "err", err)
 			logged = true
 		}

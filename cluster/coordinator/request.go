@@ -17,9 +17,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// jobPatience is how long a purge or flatten waits for a copyset. The job then fails and is retried
+// copysetTimeout is how long a purge or flatten waits for a copyset. The job then fails and is retried
 // in its turn, so that it does not keep a worker from the jobs of other pools.
-const jobPatience = 30 * time.Second
+const copysetTimeout = 30 * time.Second
 
 // submit commits an operation in a copyset, and retries like retryOnPrimary.
 func (cs *chunkservers) submit(ctx context.Context, copyset chunk.CopysetID, op chunk.Op) error {
@@ -31,11 +31,11 @@ func (cs *chunkservers) submit(ctx context.Context, copyset chunk.CopysetID, op 
 }
 
 // retryOnPrimary runs call on a copyset's primary, and retries temporary errors until ctx is
-// canceled. Except for a fence, it gives up after jobPatience.
+// canceled. Except for a fence, it gives up after copysetTimeout.
 func (cs *chunkservers) retryOnPrimary(ctx context.Context, copyset chunk.CopysetID, kind chunk.OpKind, call func(context.Context, *wire.Conn, chunk.Epoch) error) error {
 	for began := time.Now(); ; {
 		err := cs.callPrimary(ctx, copyset, call)
-		if !retryable(err) || kind != chunk.OpFence && time.Since(began) > jobPatience {
+		if !retryable(err) || kind != chunk.OpFence && time.Since(began) > copysetTimeout {
 			return err
 		}
 		if sleep.For(ctx, 50*time.Millisecond) != nil {

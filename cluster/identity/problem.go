@@ -35,9 +35,9 @@ func fault(format string, args ...any) problem {
 	return problem{text: fmt.Sprintf(format, args...), level: slog.LevelError}
 }
 
-// note replaces the list of problems, and logs those that are new or due for a reminder. i.mu must
+// setProblems replaces the list of problems, and logs those that are new or due for a reminder. i.mu must
 // be held.
-func (i *Identity) note(found []problem) {
+func (i *Identity) setProblems(found []problem) {
 	for n, t := range found {
 		if at := slices.IndexFunc(i.problems, func(old problem) bool { return old.text == t.text }); at >= 0 {
 			found[n].logged = i.problems[at].logged

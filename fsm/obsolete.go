@@ -2,9 +2,9 @@ package fsm
 
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
-// earlier maps a type byte and version to an obsolete form of a command. An existing log may
+// obsoleteForms maps a type byte and version to an obsolete form of a command. An existing log may
 // contain these forms, and a restarted server must still replay them.
-var earlier = map[[2]byte]Command{
+var obsoleteForms = map[[2]byte]Command{
 	{8, 1}:  createSnapshot1{},
 	{10, 1}: clone1{},
 	{15, 1}: detach1{},

@@ -71,7 +71,7 @@ func TestErodingVolumesAreSwept(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := l.calendar.sweep(t.Context()); err != nil {
+			if err := l.scheduler.sweep(t.Context()); err != nil {
 				t.Error(err)
 			}
 			if swept() != first {

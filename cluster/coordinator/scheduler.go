@@ -7,9 +7,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// calendar runs time-based tasks: scheduled snapshots, expiry of deleted volumes, and garbage
+// scheduler runs time-based tasks: scheduled snapshots, expiry of deleted volumes, and garbage
 // sweeps.
-type calendar struct {
+type scheduler struct {
 	*term
 	chunkservers *chunkservers // provides the metadata clock
 	writers      *writers
@@ -20,9 +20,9 @@ type calendar struct {
 const sweepPeriod = time.Hour
 
 // sweep schedules purges of volumes whose writers create garbage without any metadata command.
-func (c *calendar) sweep(ctx context.Context) error {
-	wall, clock, due := now(), c.chunkservers.clock(), false
-	err := c.node.ReadLocal(func(state *fsm.State) error {
+func (s *scheduler) sweep(ctx context.Context) error {
+	wall, clock, due := now(), s.chunkservers.clock(), false
+	err := s.node.ReadLocal(func(state *fsm.State) error {
 		last, eroding := state.Swept()
 		due = eroding && (last == 0 || last+uint64(sweepPeriod.Microseconds()) <= state.Time(wall, clock))
 		return nil
@@ -30,20 +30,20 @@ func (c *calendar) sweep(ctx context.Context) error {
 	if err != nil || !due {
 		return err
 	}
-	volumes, err := c.node.Apply(ctx, fsm.Sweep{Time: wall, Clock: clock})
+	volumes, err := s.node.Apply(ctx, fsm.Sweep{Time: wall, Clock: clock})
 	if err != nil {
 		return err
 	}
-	c.log.Info("swept", "volumes", volumes)
-	c.wake()
+	s.log.Info("swept", "volumes", volumes)
+	s.wake()
 	return nil
 }
 
 // expireTrash purges volumes whose retention in the recycle bin has expired.
-func (c *calendar) expireTrash(ctx context.Context) error {
+func (s *scheduler) expireTrash(ctx context.Context) error {
 	var retention uint64
-	wall, clock, due := now(), c.chunkservers.clock(), false
-	err := c.node.ReadLocal(func(state *fsm.State) error {
+	wall, clock, due := now(), s.chunkservers.clock(), false
+	err := s.node.ReadLocal(func(state *fsm.State) error {
 		oldest, ok := state.OldestTrash()
 		retention = state.Settings().Retention
 		due = ok && oldest+retention <= state.Time(wall, clock)
@@ -52,7 +52,7 @@ func (c *calendar) expireTrash(ctx context.Context) error {
 	if err != nil || !due {
 		return err
 	}
-	_, err = c.node.Apply(ctx, fsm.ExpireTrash{Before: wall - retention, Clock: clock - min(clock, retention)})
-	c.wake()
+	_, err = s.node.Apply(ctx, fsm.ExpireTrash{Before: wall - retention, Clock: clock - min(clock, retention)})
+	s.wake()
 	return err
 }

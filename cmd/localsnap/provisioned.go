@@ -13,10 +13,10 @@ import (
 // nearQuota is the usage, in percent of a quota, from which the user is warned.
 const nearQuota = 80
 
-// mindRoom warns, after the volume at path has grown from before bytes, if the user is near a quota
+// warnAboutSpace warns, after the volume at path has grown from before bytes, if the user is near a quota
 // or if that growth has overprovisioned its disks. Only administrators can see the latter. Later
 // commands do not repeat it; status and doctor report it for as long as it lasts.
-func (a *access) mindRoom(ctx context.Context, path string, before uint64) {
+func (a *access) warnAboutSpace(ctx context.Context, path string, before uint64) {
 	if own, err := get(ctx, a, a.api.GetQuota, client.QuotaRequest{User: a.User}); err == nil {
 		if q := own.Quota; q.MaxSize > 0 && q.Size >= q.MaxSize/100*nearQuota {
 			fmt.Fprintf(a.err, "%s has provisioned %s of a quota of %s\n", plain(q.User), bytesize.Text(q.Size), bytesize.Text(q.MaxSize))

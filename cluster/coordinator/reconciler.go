@@ -22,8 +22,8 @@ const (
 	poolSize = 64
 )
 
-// keeper applies the decisions of package fleet.
-type keeper struct {
+// reconciler applies the decisions of package fleet.
+type reconciler struct {
 	*chunkservers
 	gateways *gateways      // receive the copyset map
 	requests sync.WaitGroup // Configure requests in flight
@@ -41,49 +41,49 @@ type keeper struct {
 
 // reconcile creates the pool once there are enough chunkservers, commits new configurations, and sends
 // chunkservers those that they have not confirmed.
-func (k *keeper) reconcile(ctx context.Context) error {
-	if err := errors.Join(k.locateChunkservers(ctx), k.reload()); err != nil {
+func (r *reconciler) reconcile(ctx context.Context) error {
+	if err := errors.Join(r.locateChunkservers(ctx), r.reload()); err != nil {
 		return err
 	}
-	if err := k.reregister(ctx); err != nil {
+	if err := r.reregister(ctx); err != nil {
 		return err
 	}
-	k.mu.Lock()
-	empty, orphans := len(k.fleet.Copysets()) == 0, k.fleet.Orphans()
-	k.mu.Unlock()
+	r.mu.Lock()
+	empty, orphans := len(r.fleet.Copysets()) == 0, r.fleet.Orphans()
+	r.mu.Unlock()
 	if empty {
-		return k.createPool(ctx)
+		return r.createPool(ctx)
 	}
 	if len(orphans) > 0 {
-		if err := k.adopt(ctx); err != nil {
-			k.logOrphaned(err)
+		if err := r.adopt(ctx); err != nil {
+			r.logOrphaned(err)
 		}
 	}
-	k.configure()
-	k.mu.Lock()
-	lacking := k.fleet.Lacking()
-	next, waiting := k.fleet.Decide(time.Now())
+	r.configure()
+	r.mu.Lock()
+	lacking := r.fleet.Lacking()
+	next, waiting := r.fleet.Decide(time.Now())
 	reason := ""
 	if len(next) == 0 {
-		next, reason = k.incomplete.takeOut(time.Now(), k.fleet.Sessions(), k.fleet.Copysets()), "has lost index records to corruption"
+		next, reason = r.incomplete.takeOut(time.Now(), r.fleet.Sessions(), r.fleet.Copysets()), "has lost index records to corruption"
 	}
-	k.mu.Unlock()
-	k.logDegraded(lacking)
-	if waiting != k.waiting {
-		k.waiting = waiting
-		k.log.Warn("copysets are blocked: too few replicas are available", "copysets", waiting)
+	r.mu.Unlock()
+	r.logDegraded(lacking)
+	if waiting != r.waiting {
+		r.waiting = waiting
+		r.log.Warn("copysets are blocked: too few replicas are available", "copysets", waiting)
 	}
-	return errors.Join(k.commit(ctx, next, reason), k.confirmPools(ctx))
+	return errors.Join(r.commit(ctx, next, reason), r.confirmPools(ctx))
 }
 
 // locateChunkservers records the hosts and zones of connected chunkservers in the metadata.
-func (k *keeper) locateChunkservers(ctx context.Context) error {
-	k.mu.Lock()
-	moved := k.fleet.Locate()
-	k.mu.Unlock()
+func (r *reconciler) locateChunkservers(ctx context.Context) error {
+	r.mu.Lock()
+	moved := r.fleet.Locate()
+	r.mu.Unlock()
 	for _, where := range moved {
 		var refusal *fsm.Error
-		if _, err := k.node.Apply(ctx, where); err != nil && !errors.As(err, &refusal) {
+		if _, err := r.node.Apply(ctx, where); err != nil && !errors.As(err, &refusal) {
 			return fmt.Errorf("locate chunkserver %d: %w", where.Chunkserver, err)
 		}
 	}
@@ -92,64 +92,64 @@ func (k *keeper) locateChunkservers(ctx context.Context) error {
 
 // reregister corrects the metadata of chunkservers whose record does not describe the connected
 // process.
-func (k *keeper) reregister(ctx context.Context) error {
-	k.mu.Lock()
-	again := k.fleet.Reregister()
-	k.mu.Unlock()
+func (r *reconciler) reregister(ctx context.Context) error {
+	r.mu.Lock()
+	again := r.fleet.Reregister()
+	r.mu.Unlock()
 	if len(again) == 0 {
 		return nil
 	}
 	for _, registration := range again {
-		switch _, err := k.node.Apply(ctx, registration); {
+		switch _, err := r.node.Apply(ctx, registration); {
 		case refused(err, fsm.Unsupported): // an older process, which is rejected when it next connects
 		case err != nil:
 			return fmt.Errorf("register the chunkserver at %s again: %w", registration.Address, err)
 		default:
-			k.log.Info("updated the registration of a chunkserver", "address", registration.Address)
+			r.log.Info("updated the registration of a chunkserver", "address", registration.Address)
 		}
 	}
-	return k.reload()
+	return r.reload()
 }
 
 // createPool gives the default pool of a new cluster its copysets.
-func (k *keeper) createPool(ctx context.Context) error {
-	k.placing.Lock()
-	defer k.placing.Unlock()
-	k.mu.Lock()
-	pool, err := k.fleet.NewPool(time.Now())
-	k.mu.Unlock()
+func (r *reconciler) createPool(ctx context.Context) error {
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	r.mu.Lock()
+	pool, err := r.fleet.NewPool(time.Now())
+	r.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	if _, err := k.node.Apply(ctx, pool); err != nil {
+	if _, err := r.node.Apply(ctx, pool); err != nil {
 		return fmt.Errorf("create the pool: %w", err)
 	}
-	if err := k.reload(); err != nil {
+	if err := r.reload(); err != nil {
 		return err
 	}
-	k.configure()
+	r.configure()
 	return nil
 }
 
 // reload reads the copysets and chunkservers from the metadata, and notifies gateways of changes.
-func (k *keeper) reload() error {
-	return k.node.ReadLocal(func(state *fsm.State) error {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		k.limits = wire.RebuildLimits(state.RebuildLimits())
-		if k.fleet.Learn(time.Now(), state) {
-			k.gateways.setMap(k.encodeMap())
+func (r *reconciler) reload() error {
+	return r.node.ReadLocal(func(state *fsm.State) error {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.limits = wire.RebuildLimits(state.RebuildLimits())
+		if r.fleet.Learn(time.Now(), state) {
+			r.gateways.setMap(r.encodeMap())
 		}
 		return nil
 	})
 }
 
 // encodeMap returns the encoded wire.Map, or nil if there are no copysets yet. mu must be held.
-func (k *keeper) encodeMap() []byte {
-	if len(k.fleet.Copysets()) == 0 {
+func (r *reconciler) encodeMap() []byte {
+	if len(r.fleet.Copysets()) == 0 {
 		return nil
 	}
-	body, err := json.Marshal(k.newMap(k.fleet.FirstRange(), k.fleet.Copysets(), k.fleet.Addresses()))
+	body, err := json.Marshal(r.newMap(r.fleet.FirstRange(), r.fleet.Copysets(), r.fleet.Addresses()))
 	if err != nil {
 		panic(fmt.Sprintf("coordinator: encode the map: %v", err)) // cannot fail for plain values
 	}
@@ -168,56 +168,56 @@ func (t *term) newMap(first chunk.CopysetRange, copysets []chunk.Copyset, peers 
 }
 
 // logDegraded logs when the first copyset becomes degraded and when the last one recovers.
-func (k *keeper) logDegraded(lacking int) {
+func (r *reconciler) logDegraded(lacking int) {
 	switch {
-	case lacking > 0 && k.degraded == 0:
-		k.log.Warn("copysets are degraded", "copysets", lacking)
-	case lacking == 0 && k.degraded > 0:
-		k.log.Info("all replicas are in sync")
+	case lacking > 0 && r.degraded == 0:
+		r.log.Warn("copysets are degraded", "copysets", lacking)
+	case lacking == 0 && r.degraded > 0:
+		r.log.Info("all replicas are in sync")
 	}
-	k.degraded = lacking
+	r.degraded = lacking
 }
 
 // logOrphaned logs why copysets have no members, whenever the reason changes.
-func (k *keeper) logOrphaned(err error) {
-	if why := err.Error(); why != k.orphaned {
-		k.orphaned = why
-		k.log.Warn("copysets are waiting for the chunkservers that hold their replicas", "because", err)
+func (r *reconciler) logOrphaned(err error) {
+	if why := err.Error(); why != r.orphaned {
+		r.orphaned = why
+		r.log.Warn("copysets are waiting for the chunkservers that hold their replicas", "because", err)
 	}
 }
 
 // commit commits new configurations and starts distributing them. reason explains their evictions,
 // and is empty if package fleet has decided them.
-func (k *keeper) commit(ctx context.Context, configs []chunk.Copyset, reason string) error {
+func (r *reconciler) commit(ctx context.Context, configs []chunk.Copyset, reason string) error {
 	if len(configs) == 0 {
 		return nil
 	}
-	k.mu.Lock()
-	why, evictions := k.fleet.Why(configs), k.fleet.Evictions(time.Now(), configs)
-	command := k.fleet.Reconfigure(configs)
+	r.mu.Lock()
+	why, evictions := r.fleet.Why(configs), r.fleet.Evictions(time.Now(), configs)
+	command := r.fleet.Reconfigure(configs)
 	command.Time = now()
-	k.mu.Unlock()
-	if _, err := k.node.Apply(ctx, command); err != nil {
+	r.mu.Unlock()
+	if _, err := r.node.Apply(ctx, command); err != nil {
 		return fmt.Errorf("configure %d copysets: %w", len(configs), err)
 	}
 	for _, e := range evictions {
-		k.log.Warn("evicted replicas", "chunkserver", e.Chunkserver, "because", "it "+cmp.Or(reason, e.Reason), "copysets", fsm.Ranges(slices.Sorted(slices.Values(e.Copysets))))
+		r.log.Warn("evicted replicas", "chunkserver", e.Chunkserver, "because", "it "+cmp.Or(reason, e.Reason), "copysets", fsm.Ranges(slices.Sorted(slices.Values(e.Copysets))))
 	}
-	k.log.Info("reconfigured copysets", "copysets", len(configs), "because", why)
-	if err := k.reload(); err != nil {
+	r.log.Info("reconfigured copysets", "copysets", len(configs), "because", why)
+	if err := r.reload(); err != nil {
 		return err
 	}
-	k.configure()
+	r.configure()
 	return nil
 }
 
 // configure starts sending chunkservers the configurations that they have not confirmed.
-func (k *keeper) configure() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for session, what := range k.fleet.Tell() {
-		s := k.sessions[session]
-		k.requests.Go(func() { s.sendConfigure(what) })
+func (r *reconciler) configure() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for session, what := range r.fleet.Tell() {
+		s := r.sessions[session]
+		r.requests.Go(func() { s.sendConfigure(what) })
 	}
 }
 
@@ -239,32 +239,32 @@ func (s *chunkserver) sendConfigure(what wire.Configure) {
 }
 
 // tick persists the clock and the set of down chunkservers for future leaders.
-func (k *keeper) tick(ctx context.Context) error {
-	k.mu.Lock()
-	next, due := k.fleet.Tick(time.Now())
-	k.mu.Unlock()
+func (r *reconciler) tick(ctx context.Context) error {
+	r.mu.Lock()
+	next, due := r.fleet.Tick(time.Now())
+	r.mu.Unlock()
 	if !due {
 		return nil
 	}
-	if _, err := k.node.Apply(ctx, next); err != nil {
+	if _, err := r.node.Apply(ctx, next); err != nil {
 		return fmt.Errorf("advance the metadata clock: %w", err)
 	}
-	return k.reload()
+	return r.reload()
 }
 
 // recordPositions persists how far the replicas are durable, for future leaders.
-func (k *keeper) recordPositions(ctx context.Context) error {
-	k.mu.Lock()
-	command, due := k.fleet.Record(time.Now())
-	k.mu.Unlock()
+func (r *reconciler) recordPositions(ctx context.Context) error {
+	r.mu.Lock()
+	command, due := r.fleet.Record(time.Now())
+	r.mu.Unlock()
 	if !due {
 		return nil
 	}
-	if _, err := k.node.Apply(ctx, command); err != nil {
+	if _, err := r.node.Apply(ctx, command); err != nil {
 		return fmt.Errorf("record the positions of %d replicas: %w", len(command.Positions), err)
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.fleet.Recorded(command)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.fleet.Recorded(command)
 	return nil
 }

@@ -54,11 +54,11 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		// A conflicting attachment may belong to a dead gateway.
 		return l.gateways.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) { return l.node.Apply(ctx, c) })
 	case fsm.AcceptLoss:
-		return l.keeper.acceptLoss(ctx, c)
+		return l.reconciler.acceptLoss(ctx, c)
 	case fsm.AddPool:
-		return nil, l.keeper.addPool(ctx, c)
+		return nil, l.reconciler.addPool(ctx, c)
 	case fsm.SetPool:
-		return nil, l.keeper.setPool(ctx, c)
+		return nil, l.reconciler.setPool(ctx, c)
 	case fsm.RemoveChunkserver:
 		if err := l.chunkservers.awaitGone(ctx, c.Chunkserver); err != nil {
 			return nil, err

@@ -29,7 +29,7 @@ func TestPatience(t *testing.T) {
 		if err := after(30*time.Second, unix.EMFILE, errOther); err != errOther || time.Since(began) < 30*time.Second || shed == 0 {
 			t.Errorf("%v after %v", err, time.Since(began))
 		}
-		if err := after(time.Hour, unix.ENFILE, nil); err != unix.ENFILE || time.Since(began) > 2*longestWait {
+		if err := after(time.Hour, unix.ENFILE, nil); err != unix.ENFILE || time.Since(began) > 2*descriptorTimeout {
 			t.Errorf("%v after %v", err, time.Since(began))
 		}
 		if err := after(time.Hour, errOther, nil); err != errOther || time.Since(began) > 0 {

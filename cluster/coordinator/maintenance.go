@@ -26,8 +26,8 @@ const (
 	progressPeriod = 200 * time.Millisecond
 )
 
-// upkeep runs the background jobs on chunks: it flattens clones and purges unreferenced blocks.
-type upkeep struct {
+// maintenance runs the background jobs on chunks: it flattens clones and purges unreferenced blocks.
+type maintenance struct {
 	*term
 	chunkservers *chunkservers
 
@@ -35,8 +35,8 @@ type upkeep struct {
 	purgeRequests     *semaphore.Weighted // in flight, for all volumes
 }
 
-func newUpkeep(t *term, cs *chunkservers) *upkeep {
-	return &upkeep{term: t, chunkservers: cs, purgeRequests: semaphore.NewWeighted(maxJobs * jobWidth)}
+func newMaintenance(t *term, cs *chunkservers) *maintenance {
+	return &maintenance{term: t, chunkservers: cs, purgeRequests: semaphore.NewWeighted(maxJobs * jobWidth)}
 }
 
 // workload counts the chunks of all jobs of one kind.
@@ -89,10 +89,10 @@ func (p *progress) end() {
 }
 
 // flatten gives a clone the blocks that its views read from its ancestors.
-func (u *upkeep) flatten(ctx context.Context, id chunk.VolumeID) error {
+func (m *maintenance) flatten(ctx context.Context, id chunk.VolumeID) error {
 	var volume fsm.Volume
 	var views []*chunk.View
-	err := u.node.ReadLocal(func(state *fsm.State) (err error) {
+	err := m.node.ReadLocal(func(state *fsm.State) (err error) {
 		if volume, err = state.VolumeByID(id); err == nil {
 			volume.Range = state.RangeOf(volume)
 			views, err = state.FlattenViews(id)
@@ -102,25 +102,25 @@ func (u *upkeep) flatten(ctx context.Context, id chunk.VolumeID) error {
 	if err != nil {
 		return err
 	}
-	indices, err := u.chunkservers.chunks(ctx, volume.Range, ancestors(views))
+	indices, err := m.chunkservers.chunks(ctx, volume.Range, ancestors(views))
 	if err != nil {
 		return err
 	}
-	work := u.flattened.begin(len(indices), func(percent int) error {
-		_, err := u.node.Apply(ctx, fsm.FlattenProgress{Volume: id, Percent: percent})
+	work := m.flattened.begin(len(indices), func(percent int) error {
+		_, err := m.node.Apply(ctx, fsm.FlattenProgress{Volume: id, Percent: percent})
 		return err
 	})
 	defer work.end()
-	requests := u.flattenings(volume, views, indices)
+	requests := m.flattenings(volume, views, indices)
 	err = parallel(ctx, len(requests), jobWidth, func(ctx context.Context, i int) error {
-		return u.flattenSome(ctx, requests[i], views, work)
+		return m.flattenSome(ctx, requests[i], views, work)
 	})
 	if err != nil {
 		return err
 	}
-	_, err = u.node.Apply(ctx, fsm.FlattenDone{Volume: id})
+	_, err = m.node.Apply(ctx, fsm.FlattenDone{Volume: id})
 	if err == nil {
-		u.log.Info("flattened", "volume", volume.Path, "chunks", len(indices))
+		m.log.Info("flattened", "volume", volume.Path, "chunks", len(indices))
 	}
 	return err
 }
@@ -129,7 +129,7 @@ func (u *upkeep) flatten(ctx context.Context, id chunk.VolumeID) error {
 const maxFlattened = 64
 
 // flattenings returns the requests to flatten chunks of a volume, whose Range must not be zero.
-func (u *upkeep) flattenings(volume fsm.Volume, views []*chunk.View, indices []uint32) (requests []wire.Flatten) {
+func (m *maintenance) flattenings(volume fsm.Volume, views []*chunk.View, indices []uint32) (requests []wire.Flatten) {
 	keys := viewKeys(views)
 	chunks := make(map[chunk.CopysetID][]uint32)
 	for _, index := range indices {
@@ -154,15 +154,15 @@ func viewKeys(views []*chunk.View) [][]byte {
 }
 
 // flattenSome flattens chunks of one copyset.
-func (u *upkeep) flattenSome(ctx context.Context, req wire.Flatten, views []*chunk.View, work *progress) error {
+func (m *maintenance) flattenSome(ctx context.Context, req wire.Flatten, views []*chunk.View, work *progress) error {
 	for len(req.Chunks) > 0 {
 		var done wire.Flattened
-		err := u.chunkservers.retryOnPrimary(ctx, req.Copyset, chunk.OpFlatten, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
+		err := m.chunkservers.retryOnPrimary(ctx, req.Copyset, chunk.OpFlatten, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
 			req.Epoch = epoch
 			return wire.Ask(ctx, primary, wire.KindFlatten, req, &done)
 		})
 		if errors.Is(err, chunk.ErrInvalid) { // the primary is too old for KindFlatten
-			done.Chunks, err = 1, u.flattenChunk(ctx, req.Copyset, chunk.Ref{Volume: req.Volume, Index: req.Chunks[0]}, views)
+			done.Chunks, err = 1, m.flattenChunk(ctx, req.Copyset, chunk.Ref{Volume: req.Volume, Index: req.Chunks[0]}, views)
 		}
 		if err != nil {
 			return err
@@ -176,10 +176,10 @@ func (u *upkeep) flattenSome(ctx context.Context, req wire.Flatten, views []*chu
 }
 
 // flattenChunk flattens a whole chunk, with one operation per chunk.MaxOp bytes.
-func (u *upkeep) flattenChunk(ctx context.Context, copyset chunk.CopysetID, ref chunk.Ref, views []*chunk.View) error {
+func (m *maintenance) flattenChunk(ctx context.Context, copyset chunk.CopysetID, ref chunk.Ref, views []*chunk.View) error {
 	op := chunk.Op{Kind: chunk.OpFlatten, Ref: ref, Len: chunk.MaxOp, Views: views}
 	for ; op.Off < chunk.Size; op.Off += chunk.MaxOp {
-		if err := u.chunkservers.submit(ctx, copyset, op); err != nil {
+		if err := m.chunkservers.submit(ctx, copyset, op); err != nil {
 			return err
 		}
 	}

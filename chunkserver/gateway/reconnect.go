@@ -32,9 +32,9 @@ type loss struct {
 	until time.Time
 }
 
-// noteLosses records the clients that have lost a volume since the last call. It must run before
+// recordLosses records the clients that have lost a volume since the last call. It must run before
 // anything that a client can do after noticing the loss. mu must be held.
-func (g *Gateway) noteLosses() {
+func (g *Gateway) recordLosses() {
 	now := time.Now()
 	for c, l := range g.lost {
 		if now.After(l.until) {
@@ -54,7 +54,7 @@ func (g *Gateway) noteLosses() {
 
 // lossOf returns a client's recorded loss, or nil. mu must be held.
 func (g *Gateway) lossOf(c clientKey) *loss {
-	g.noteLosses()
+	g.recordLosses()
 	if l, ok := g.lost[c]; ok {
 		return &l
 	}
@@ -66,9 +66,9 @@ func (l *loss) refuse(why error) error {
 	return fmt.Errorf("%w; this client may have stale cached data, so it must wait %v to reopen it", why, time.Until(l.until).Round(time.Second))
 }
 
-// bars returns an error if a client with this loss must not open what its name now resolves to.
+// checkReopen returns an error if a client with this loss must not open what its name now resolves to.
 // a is that object's current attachment on this gateway, or nil.
-func (l *loss) bars(what object, a *attachment) error {
+func (l *loss) checkReopen(what object, a *attachment) error {
 	switch {
 	case l == nil:
 		return nil
