@@ -109,7 +109,8 @@ func TestGetCaller(t *testing.T) {
 		{ann, "another", `"Code":"-7"`},
 	} {
 		r := httptest.NewRequest(http.MethodGet, servicePath+"?Action=GetCaller&Version=1.5", nil)
-		if r.TLS = c.state; c.token != "" {
+		r.TLS = c.state
+		if c.token != "" {
 			r.Header.Set("Authorization", "Bearer "+c.token)
 		}
 		if text := body(t, do(secured.routes(), r)); !strings.Contains(text, c.want) {

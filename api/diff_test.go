@@ -33,7 +33,8 @@ func TestDiffRestartsAfterChange(t *testing.T) {
 	}
 	asked := 0
 	w.diffed = func() {
-		if asked++; asked == 1 {
+		asked++
+		if asked == 1 {
 			w.must(t, fsm.Recover{User: "ann", Path: "/v", Name: "other", UUID: uuid.New()})
 		}
 	}

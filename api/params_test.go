@@ -34,7 +34,8 @@ func TestBools(t *testing.T) {
 	}
 	for _, text := range []string{"yes", "no", "tRUE", "t", "01", "2", "true%20", "null"} {
 		p := parse("B="+text, 0)
-		if p.flag("B"); !strings.Contains(refused(p), "parameter B") {
+		p.flag("B")
+		if !strings.Contains(refused(p), "parameter B") {
 			t.Errorf("%q is taken: %v", text, p.err)
 		}
 	}
@@ -54,7 +55,8 @@ func TestUUIDs(t *testing.T) {
 		exampleUUID + "0", exampleUUID[1:], uuid.Nil.String(), "",
 	} {
 		p := parse("U="+text, 0)
-		if p.requiredUUID("U"); !strings.Contains(refused(p), "parameter U") {
+		p.requiredUUID("U")
+		if !strings.Contains(refused(p), "parameter U") {
 			t.Errorf("%q is taken: %v", text, p.err)
 		}
 	}

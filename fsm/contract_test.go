@@ -582,11 +582,13 @@ func TestSnapshotFreezesWhatTheWriterLeft(t *testing.T) {
 
 	// The writer advanced to 3 without a snapshot. Once the state records that, the delayed command
 	// is stale.
-	if c = do(t, f, Resume{Attachment: 1, Seq: 3}).(Grant); c.Token != token(1, 3) {
+	c = do(t, f, Resume{Attachment: 1, Seq: 3}).(Grant)
+	if c.Token != token(1, 3) {
 		t.Errorf("resumed: %+v", c)
 	}
 	refused(t, f, take(2, token(1, 3)), Stale)
-	if c = do(t, f, Resume{Attachment: 1, Seq: 2}).(Grant); c.Token != token(1, 3) {
+	c = do(t, f, Resume{Attachment: 1, Seq: 2}).(Grant)
+	if c.Token != token(1, 3) {
 		t.Errorf("resumed with an old number: %+v", c)
 	}
 	if n := do(t, f, take(2, token(1, 4))).(Snapshot); n.Seq != 3 {

@@ -17,7 +17,8 @@ func TestQuotasHold(t *testing.T) {
 				p.apply(Upgrade{Format: Format})
 				p.upgraded = true
 			}
-			switch p.time++; p.intn(8) {
+			p.time++
+			switch p.intn(8) {
 			case 0, 1:
 				p.quotas()
 			case 2, 3, 4:

@@ -65,7 +65,8 @@ func newPlayer(t failer, intn func(int) int, f *FSM) *player {
 	settings.Retention = uint64(100 * min(1, intn(3)))
 	p.m = newModel(settings.SnapshotLimit, settings.Retention)
 	p.apply(InitCluster{Time: 1, Settings: settings})
-	if p.upgraded = intn(2) == 0; p.upgraded {
+	p.upgraded = intn(2) == 0
+	if p.upgraded {
 		p.apply(Upgrade{Format: Format})
 	}
 

@@ -17,7 +17,8 @@ func TestReservations(t *testing.T) {
 				p.apply(Upgrade{Format: Format})
 				p.upgraded = true
 			}
-			if p.time++; p.intn(4) > 0 {
+			p.time++
+			if p.intn(4) > 0 {
 				p.reservations()
 			} else {
 				p.step()

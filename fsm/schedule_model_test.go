@@ -20,7 +20,8 @@ func TestSchedules(t *testing.T) {
 				p.apply(Upgrade{Format: Format})
 				p.upgraded = true
 			}
-			switch p.time++; p.intn(12) {
+			p.time++
+			switch p.intn(12) {
 			case 0, 1, 2, 3, 4:
 				p.schedules()
 			case 5:

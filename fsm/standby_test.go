@@ -144,7 +144,8 @@ func TestStandby(t *testing.T) {
 	wantRefusal(t, f, BadStatus, begin(6, gib))
 	overwrite := begin(6, gib)
 	overwrite.Overwrite = true
-	if do(t, f, overwrite); volume(t, f, "/a").Restored.Snapshot != uuid.Nil {
+	do(t, f, overwrite)
+	if volume(t, f, "/a").Restored.Snapshot != uuid.Nil {
 		t.Error("a failover would return to the content from before the volume was in service")
 	}
 	do(t, f, Tick{Clock: 2 * updateRetention})

@@ -186,7 +186,8 @@ func (p *public) end() {
 		api := client.New(p.address(i))
 		for _, lives := range p.lives {
 			for _, l := range lives {
-				if l.check(p.ctx, api); l.err != nil {
+				l.check(p.ctx, api)
+				if l.err != nil {
 					t.Fatalf("changes acknowledged to %s are missing: %v", l.name, l.err)
 				}
 			}

@@ -34,7 +34,8 @@ func TestKubernetes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if compareWithHelm(t, filepath.Join(programs, "helm")); t.Failed() {
+	compareWithHelm(t, filepath.Join(programs, "helm"))
+	if t.Failed() {
 		return
 	}
 	const snapshotAPI = "github.com/kubernetes-csi/external-snapshotter/client/v8"

@@ -47,7 +47,8 @@ func TestCodesAreTheContracts(t *testing.T) {
 		}
 		fmt.Fprintf(&got, "\n%s\t%s\t%d", text, c.Message(), c.HTTPStatus())
 	}
-	if got.WriteString("\n"); got.String() != table {
+	got.WriteString("\n")
+	if got.String() != table {
 		t.Errorf("codes are %s", got.String())
 	}
 	if InvalidArgument.Message() != "Invalid argument." || Exists.Message() != "File exist." {

@@ -28,7 +28,8 @@ func TestAll(t *testing.T) {
 				got = append(got, -1)
 				continue
 			}
-			if got = append(got, element); len(got) == tt.wanted {
+			got = append(got, element)
+			if len(got) == tt.wanted {
 				break
 			}
 		}

@@ -73,7 +73,8 @@ func TestSnapshotsAreNotCompared(t *testing.T) {
 			if q.Get("Name") == "" {
 				t.Errorf("unexpected listing of snapshots: %s", r.URL.RawQuery)
 			}
-			if reply = (client.Reply{Code: client.NotExist, Message: "none"}); taken {
+			reply = (client.Reply{Code: client.NotExist, Message: "none"})
+			if taken {
 				reply = client.SnapshotsReply{Reply: well, TotalCount: 1, Snapshots: []client.Snapshot{{File: "/kubernetes/db", Name: q.Get("Name")}}}
 			}
 		case "ListFile":

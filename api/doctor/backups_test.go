@@ -10,7 +10,8 @@ import (
 func TestBackupFindings(t *testing.T) {
 	t.Parallel()
 	var found findings
-	if checkBackups(new(Evidence), &found); len(found) > 0 {
+	checkBackups(new(Evidence), &found)
+	if len(found) > 0 {
 		t.Errorf("without backups: %+v", found)
 	}
 	checkBackups(&Evidence{Backups: client.OverdueBackupsReply{TotalCount: 3, Missing: 1, Pending: 4, FileInfos: []client.FileInfo{{File: "/a"}, {File: "/b"}}}}, &found)

@@ -31,7 +31,8 @@ func TestRates(t *testing.T) {
 		}
 		o.forget()
 	}
-	if o.forget(); len(o.counts) != 0 {
+	o.forget()
+	if len(o.counts) != 0 {
 		t.Error("a vanished source was not forgotten")
 	}
 }

@@ -168,7 +168,8 @@ func TestPieceSetStaysCompact(t *testing.T) {
 	for range 365 {
 		n.add(pieces)
 	}
-	if n.compact(); len(n.keys) != len(pieces) || cap(n.keys) > 10*len(pieces) {
+	n.compact()
+	if len(n.keys) != len(pieces) || cap(n.keys) > 10*len(pieces) {
 		t.Errorf("%d pieces are %d, in the memory of %d", len(pieces), len(n.keys), cap(n.keys))
 	}
 }

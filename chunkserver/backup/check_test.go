@@ -22,7 +22,8 @@ func countRequests(at *placetest.Memory, do func()) (n requests) {
 	at.On = func(operation, name string, _ func()) error {
 		mu.Lock()
 		defer mu.Unlock()
-		if n.all++; operation == "list" && strings.HasPrefix(name, pieces) {
+		n.all++
+		if operation == "list" && strings.HasPrefix(name, pieces) {
 			n.shardListings++
 		}
 		return nil

@@ -70,7 +70,8 @@ func TestKilledAnywhere(t *testing.T) {
 						mu.Lock()
 						defer mu.Unlock()
 						if operation == "put" || operation == "delete" {
-							if left--; left == -1 && after {
+							left--
+							if left == -1 && after {
 								done()
 							}
 						}
@@ -226,7 +227,8 @@ func TestLocking(t *testing.T) {
 		done := make(chan Backup)
 		back := func() { go func() { done <- create(t, r, slow) }(); time.Sleep(time.Second) }
 		back()
-		if create(t, r, quick); time.Since(began) > time.Minute {
+		create(t, r, quick)
+		if time.Since(began) > time.Minute {
 			t.Error("a backup waits for that of another volume")
 		}
 		if _, err := r.Prune(t.Context(), keepLast(1)); err != nil || time.Since(began) < wait {

@@ -97,7 +97,8 @@ func TestKilledExpiry(t *testing.T) {
 			}
 			o := PruneOptions{ExpireDeleted: new(time.Duration(0))}
 			_, err := r.PruneWith(t.Context(), o)
-			if reached, at.On = writes.Load() > point, nil; !reached {
+			reached, at.On = writes.Load() > point, nil
+			if !reached {
 				check(t, err)
 			}
 			wantIntact(t, r, v, other)

@@ -161,7 +161,8 @@ func (t *target) WriteAt(_ context.Context, p []byte, off int64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.fail > 0 {
-		if t.fail--; t.fail == 0 {
+		t.fail--
+		if t.fail == 0 {
 			t.fail = 1
 			return errors.New("the target has gone")
 		}

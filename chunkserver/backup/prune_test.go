@@ -223,13 +223,15 @@ func TestPinRacesWithPrune(t *testing.T) {
 			if slices.Contains(shards, name) {
 				return
 			}
-			if steps++; steps == step {
+			steps++
+			if steps == step {
 				pin, pinErr = r.Pin(t.Context(), old, "holder")
 			}
 		}}
 		done, err := pruner.Prune(t.Context(), keepLast(1))
 		check(t, err)
-		if reached = steps >= step; pin != nil {
+		reached = steps >= step
+		if pin != nil {
 			wantRestored(t, r, v, old)
 			pin.Release(t.Context())
 		} else if reached && !errors.Is(pinErr, ErrDeleted) {

@@ -93,7 +93,8 @@ func TestRealS3(t *testing.T) {
 	v.onAll = func() {
 		mu.Lock()
 		defer mu.Unlock()
-		if reads++; reads == 10 { // while others are being sent
+		reads++
+		if reads == 10 { // while others are being sent
 			s.kill()
 			time.AfterFunc(time.Second, s.start)
 		}

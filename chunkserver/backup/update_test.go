@@ -77,7 +77,8 @@ func TestUpdate(t *testing.T) {
 	for range scaled(80, 20) {
 		for range number(3) {
 			begin, count := []int{0, regionBlocks - 20}[number(1)]+number(30), number(30)
-			if v.write(begin, count); number(2) == 0 {
+			v.write(begin, count)
+			if number(2) == 0 {
 				maps.DeleteFunc(v.now, func(at int, _ uint32) bool { return at >= begin && at < begin+count })
 			}
 		}
@@ -101,12 +102,14 @@ func TestUpdate(t *testing.T) {
 			to.fail = 0
 			continue
 		}
-		if to.fail = 0; err != nil {
+		to.fail = 0
+		if err != nil {
 			t.Fatal(err)
 		}
 		changed, want := 0, make([]byte, blockSize)
 		for at, with := range v.now {
-			if fill(want, with); !bytes.Equal(to.blocks[at], want) {
+			fill(want, with)
+			if !bytes.Equal(to.blocks[at], want) {
 				t.Fatalf("block %d differs", at)
 			}
 			if had[at] != with {

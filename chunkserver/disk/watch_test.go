@@ -67,7 +67,8 @@ func (k *fakeKernel) Write(p []byte) (n int, err error) {
 
 func (k *fakeKernel) listen(ctx context.Context, died func(string)) (err error) {
 	k.locked(func() {
-		if err, k.listenErr = k.listenErr, nil; err == nil {
+		err, k.listenErr = k.listenErr, nil
+		if err == nil {
 			k.died = died
 		}
 	})

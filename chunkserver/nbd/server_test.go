@@ -95,7 +95,8 @@ func TestAnswersOutOfOrder(t *testing.T) {
 			}
 			answered = append(answered, a.cookie)
 		}
-		if slices.Sort(answered); len(slices.Compact(answered)) != 50 || answered[49] != 49 {
+		slices.Sort(answered)
+		if len(slices.Compact(answered)) != 50 || answered[49] != 49 {
 			t.Fatalf("answered %v", answered)
 		}
 		close(g.through)

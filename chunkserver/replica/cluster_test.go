@@ -206,7 +206,8 @@ func (c *cluster) step(cs *chunkserver, e Event) {
 	for _, sent := range effects.Copies {
 		copied := &copied{part: int(sent.Part.Part), sent: [partBlocks]bool{true, true}} // nothing is left
 		if _, shed := e.(Shed); !shed {
-			if copied = &c.copied[sent.Data]; c.noSpace != nil && c.noSpace() {
+			copied = &c.copied[sent.Data]
+			if c.noSpace != nil && c.noSpace() {
 				continue
 			}
 		}

@@ -107,10 +107,12 @@ func TestInherit(t *testing.T) {
 	c.Step(Receive{2, entry(5)})
 	c.Step(Receive{2, entry(6)})
 	c.Step(Receive{2, status})
-	if c.Step(Receive{3, Message{Kind: Ack, Epoch: 5, LSN: 6}}); c.Serving() != 0 {
+	c.Step(Receive{3, Message{Kind: Ack, Epoch: 5, LSN: 6}})
+	if c.Serving() != 0 {
 		t.Fatal("serves before what it has inherited is durable")
 	}
-	if c.Step(Durable{6}); c.Serving() != 5 {
+	c.Step(Durable{6})
+	if c.Serving() != 5 {
 		t.Fatal("does not serve")
 	}
 	if effects := c.Step(Receive{2, entry(7)}); len(effects.Journal) > 0 {

@@ -50,7 +50,8 @@ func TestLoss(t *testing.T) {
 	config.SetReplicaCount(2)
 	config.Loss = chunk.Loss{Attachment: 10, Volume: 4}
 	primary := New(1, 1, chunk.CopysetState{LastEpoch: 2, Last: 7, Commit: 7})
-	if primary.Step(Configure{config}); primary.Serving() != 0 {
+	primary.Step(Configure{config})
+	if primary.Serving() != 0 {
 		t.Error("the primary serves before the loss is durable")
 	}
 	primary.Step(Durable{8})

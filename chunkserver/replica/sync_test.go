@@ -122,7 +122,8 @@ func TestWhatWaitsIsAnswered(t *testing.T) {
 		}
 		tickets = append(tickets, r.Ticket)
 	}
-	if slices.Sort(tickets); !slices.Equal(tickets, []Ticket{2, 3, 4, 5}) {
+	slices.Sort(tickets)
+	if !slices.Equal(tickets, []Ticket{2, 3, 4, 5}) {
 		t.Errorf("answers %v", tickets)
 	}
 	if effects := c.Step(Release{Ticket: 1, Copy: &chunk.Copy{}}); len(effects.Send)+len(effects.Reply) != 0 {
@@ -229,7 +230,8 @@ func TestStanding(t *testing.T) {
 			if _, _, _, ok := c.Pulling(); ok {
 				t.Errorf("a member that is %v pulls before it is on a stream", test.want)
 			}
-			if c.Step(Seal{Ticket: 1, Epoch: 6}); c.Standing() != 0 {
+			c.Step(Seal{Ticket: 1, Epoch: 6})
+			if c.Standing() != 0 {
 				t.Errorf("is %v behind the end of its epoch", c.Standing())
 			}
 		}

@@ -236,7 +236,8 @@ func TestFailuresEndAnAttempt(t *testing.T) {
 		n := i % 6 // which of the tasks fails
 		seen := -1
 		_, err := play(t, 5, out, theirs, ours, func(*Attempt, Task) error {
-			if seen++; seen == n {
+			seen++
+			if seen == n {
 				return broken
 			}
 			return nil
@@ -256,7 +257,8 @@ func TestPurgedWhileItIsCopied(t *testing.T) {
 		copies := 0
 		asked, err := play(t, 5, false, theirs, ours, func(a *Attempt, task Task) error {
 			if c, ok := task.(Copy); ok && c.Part.Ref.Index == 1 {
-				if copies++; copies < 3 {
+				copies++
+				if copies < 3 {
 					if purged {
 						a.Purged(c.Part.Ref)
 					}

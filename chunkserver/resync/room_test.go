@@ -75,7 +75,8 @@ func TestRanFull(t *testing.T) {
 		left uint64
 		want bool
 	}{{60 * mib, false}, {32*mib - 1, false}, {16*mib - 1, true}, {32*mib - 1, true}, {60 * mib, false}} {
-		if r.Measured(0, chunk.Room{Bytes: step.left, Files: 1}); r.ranFull != step.want {
+		r.Measured(0, chunk.Room{Bytes: step.left, Files: 1})
+		if r.ranFull != step.want {
 			t.Errorf("with room for %d bytes it has run full: %v", step.left, r.ranFull)
 		}
 	}

@@ -52,7 +52,8 @@ func newSimStore() simStore {
 
 func (s *simStore) put(part chunk.Part, p simPart) {
 	s.changed[part.Ref] = max(s.changed[part.Ref], p.changed)
-	if s.parts[part] = p; p.value == 0 {
+	s.parts[part] = p
+	if p.value == 0 {
 		delete(s.parts, part)
 	}
 }
@@ -248,7 +249,8 @@ func (s *sim) receive() {
 	m := s.stream[0]
 	s.stream = s.stream[1:]
 	if m.stored == nil {
-		if s.received = m.op.lsn; m.op.kind == chunk.OpPurge {
+		s.received = m.op.lsn
+		if m.op.kind == chunk.OpPurge {
 			s.attempt.Purged(m.op.part.Ref)
 		}
 		s.ours.execute(m.op)
@@ -364,7 +366,8 @@ func (s *sim) supply(t transfer) {
 		m.copies = append(m.copies, c)
 	}
 	m.stored = func(err error) {
-		if t.parts = t.parts[n:]; err == nil && len(t.parts) > 0 {
+		t.parts = t.parts[n:]
+		if err == nil && len(t.parts) > 0 {
 			s.transfers = append(s.transfers, t)
 		} else {
 			s.answers = append(s.answers, Answer{Task: t.task, Err: err})
@@ -507,7 +510,8 @@ func TestProgressUnderConstantPurges(t *testing.T) {
 	}
 	tasks := 0
 	_, err := play(t, 0, false, theirs, nil, func(a *Attempt, _ Task) error {
-		if tasks++; tasks > 20*len(theirs) {
+		tasks++
+		if tasks > 20*len(theirs) {
 			return errors.New("the attempt does not end")
 		}
 		if tasks%12 == 0 {
@@ -536,7 +540,8 @@ func pulls(t *testing.T, theirs []chunk.Survey, result func(Pull) error) (pulls 
 				answer.Chunks = theirs
 			}
 		case Inspect:
-			if answer.Chunks = theirs; task.Here {
+			answer.Chunks = theirs
+			if task.Here {
 				answer.Chunks = []chunk.Survey{{Ref: task.Refs[0]}}
 			}
 		case Pull:
@@ -594,7 +599,8 @@ func TestInterruptedColumnsStayUnsettled(t *testing.T) {
 	copies := 0
 	_, err := play(t, 5, false, theirs, nil, func(a *Attempt, task Task) error {
 		if c, ok := task.(Copy); ok {
-			if copies++; copies <= len(theirs) {
+			copies++
+			if copies <= len(theirs) {
 				a.Purged(c.Part.Ref)
 			}
 		}

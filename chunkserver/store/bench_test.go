@@ -568,7 +568,8 @@ func BenchmarkLives(b *testing.B) {
 		for i := range uint32(changed) {
 			write(i*chunks/changed, int(want/changed)%chunk.Blocks)
 		}
-		if want += changed; count() != want {
+		want += changed
+		if count() != want {
 			b.Fatalf("there are not %d blocks", want)
 		}
 	}

@@ -23,7 +23,8 @@ func TestWriteBackIsBatched(t *testing.T) {
 		r.apply(writeOp(chunk.Ref{Volume: 1, Index: uint32(i * 7 % 200)}, 1, i, stamped(uint64(i+1), 1)))
 	}
 	r.save()
-	if writes, syncs = r.disk.Count("write slots")-writes, r.disk.Count("sync slots")-syncs; writes > 5 || syncs != 1 {
+	writes, syncs = r.disk.Count("write slots")-writes, r.disk.Count("sync slots")-syncs
+	if writes > 5 || syncs != 1 {
 		t.Errorf("200 writes took %d requests and %d syncs", writes, syncs)
 	}
 	if names := r.disk.Names(files.Dir); len(names) > 0 || r.allocated(files.SlotFile) != 200 {
@@ -157,7 +158,8 @@ func TestAgedStoreIsDense(t *testing.T) {
 	must(t, r.Compact(t.Context()))
 	usage, err := r.Usage()
 	ratio := float64(r.allocated(files.SlotFile)+r.allocated(indexFile)) * chunk.BlockSize / float64(usage.Used)
-	if t.Logf("%.3f bytes per byte", ratio); ratio > 1.1 || err != nil {
+	t.Logf("%.3f bytes per byte", ratio)
+	if ratio > 1.1 || err != nil {
 		t.Errorf("%.3f bytes per byte of data: %v", ratio, err)
 	}
 	r.expect(head(1), 0, 0, content)

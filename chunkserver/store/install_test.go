@@ -51,7 +51,8 @@ func TestInstall(t *testing.T) {
 	journaled := to.journal.Written()
 	must(t, to.install(from.export(ref10, to.Store)))
 	must(t, to.install(clone))
-	if journaled = to.journal.Written() - journaled; journaled > 64<<10 {
+	journaled = to.journal.Written() - journaled
+	if journaled > 64<<10 {
 		t.Errorf("%d bytes were journaled", journaled)
 	}
 	to.disk.Kill(to.Store)

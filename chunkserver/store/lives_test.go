@@ -25,7 +25,8 @@ func livesOf(s *Store, of Whole, wanted func(uint32) bool) (space.Lives, error) 
 	for from := uint32(0); ; {
 		lives, next, err := s.Lives(of, from, wanted)
 		total.Add(lives, 1)
-		if from = next; from == 0 || err != nil {
+		from = next
+		if from == 0 || err != nil {
 			return total, err
 		}
 	}
@@ -130,7 +131,8 @@ func (r *run) compareLives(v *modelVolume) {
 	simplify := func(lives space.Lives) space.Lives {
 		simple := make(space.Lives)
 		for life, n := range lives {
-			if life.Owners = 0; !exact && len(of.Turns) > 0 {
+			life.Owners = 0
+			if !exact && len(of.Turns) > 0 {
 				life = space.Life{}
 			}
 			simple[life] += n
@@ -157,7 +159,8 @@ func TestSpaceQueriesFollowChanges(t *testing.T) {
 		t.Helper()
 		reads := r.index.Stats().PageReads
 		lives, err := livesOf(r.Store, of, everyChunk)
-		if reads = r.index.Stats().PageReads - reads; !cmp.Equal(lives, want) || reads > maxReads || err != nil {
+		reads = r.index.Stats().PageReads - reads
+		if !cmp.Equal(lives, want) || reads > maxReads || err != nil {
 			t.Errorf("lives %v after %d page reads, want %v after %d: %v", lives, reads, want, maxReads, err)
 		}
 	}

@@ -178,7 +178,8 @@ func TestScrubReadsLargeRanges(t *testing.T) {
 	r.save()
 	direct := r.disk.Count("pass slots")
 	r.expectSound()
-	if direct = r.disk.Count("pass slots") - direct; direct != 1 || r.reads.Load() != 1 {
+	direct = r.disk.Count("pass slots") - direct
+	if direct != 1 || r.reads.Load() != 1 {
 		t.Errorf("%d reads, %d of them direct", r.reads.Load(), direct)
 	}
 	r.disk.Corrupt(files.SlotFile, 70*chunk.BlockSize)
@@ -199,7 +200,8 @@ func TestScrubReadsLargeRanges(t *testing.T) {
 func TestScrubRateFollowsTheData(t *testing.T) {
 	const stored = 20e12
 	s := scrubber{adapts: true, period: 7 * 24 * time.Hour}
-	if s.adjust(stored); stored/float64(s.rate) > s.period.Seconds()/2+1 {
+	s.adjust(stored)
+	if stored/float64(s.rate) > s.period.Seconds()/2+1 {
 		t.Errorf("%d bytes per second", s.rate)
 	}
 }

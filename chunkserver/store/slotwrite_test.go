@@ -236,7 +236,8 @@ func TestClaimsWithoutEntryAreFreed(t *testing.T) {
 		c.Close()
 		d.Lose(newRand(uint64(n)))
 		c.Store = mustOpen(t, "", withSlots(d))
-		if c.lsn = lastOf(c.Store, 0).Last; int(c.lsn) < acknowledged {
+		c.lsn = lastOf(c.Store, 0).Last
+		if int(c.lsn) < acknowledged {
 			t.Errorf("power lost at %d: %d writes of %d are there", n, c.lsn, acknowledged)
 		}
 		must(t, miscounted(c.Store))

@@ -131,7 +131,8 @@ func TestLongOutageIsNotFloodedWithData(t *testing.T) {
 	const tries = 24
 	var arrivals []time.Time
 	c.setFault(func(*chunk.Op) (fault, error) {
-		if arrivals = append(arrivals, time.Now()); len(arrivals) > tries {
+		arrivals = append(arrivals, time.Now())
+		if len(arrivals) > tries {
 			return carryOut, nil
 		}
 		return carryOut, chunk.ErrNotReady
@@ -370,7 +371,8 @@ func TestCanceledWriteIsFinishedInTheBackground(t *testing.T) {
 		v := c.attach()
 		arrived, maps := 0, 0
 		c.setFault(func(op *chunk.Op) (fault, error) {
-			if arrived++; arrived == test.arrive {
+			arrived++
+			if arrived == test.arrive {
 				maps = c.maps
 			}
 			switch {
@@ -437,7 +439,8 @@ func TestWriteThatFindsNoSpaceIsFinishedInTheBackground(t *testing.T) {
 	}
 	arrived := 0
 	c.setFault(func(*chunk.Op) (fault, error) {
-		if arrived++; arrived == 1 {
+		arrived++
+		if arrived == 1 {
 			return hang, nil
 		}
 		return carryOut, chunk.ErrNoSpace

@@ -108,7 +108,8 @@ func TestLocalReads(t *testing.T) {
 		stalled := !s.localStall.IsZero()
 		s.localStall = time.Now().Add(time.Hour) // the pause must outlast a slow test
 		s.mu.Unlock()
-		if expect("after the stall", "p"); !stalled {
+		expect("after the stall", "p")
+		if !stalled {
 			t.Error("the stall did not pause local reads")
 		}
 	}

@@ -201,7 +201,8 @@ func TestFullChunkserverIsAskedAgain(t *testing.T) {
 	v := c.attach()
 	refused := 0
 	c.setFault(func(*chunk.Op) (fault, error) {
-		if refused++; refused <= 3 {
+		refused++
+		if refused <= 3 {
 			return carryOut, chunk.ErrNoSpace
 		}
 		return carryOut, nil

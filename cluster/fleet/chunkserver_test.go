@@ -145,7 +145,8 @@ func (cs *chunkserver) introduce() wire.Register {
 		return said
 	}
 	said.Host, said.Zone, said.Format, said.Past = cs.host, cs.zone, present, new(wire.Past)
-	if said.Boot = cs.host; cs.misnamed {
+	said.Boot = cs.host
+	if cs.misnamed {
 		said.Host += "b"
 	}
 	said.Class, said.Pools, said.Past.Copysets = cs.class, true, new([]wire.PastCopyset)
@@ -313,7 +314,8 @@ func (cs *chunkserver) beat() {
 	cs.news = false
 	if w.carries(cs.index, theLeader) {
 		var sign wire.Heartbeat
-		switch cs.sign(&sign); {
+		cs.sign(&sign)
+		switch {
 		case w.rng.IntN(20) == 0:
 			l.hearLater(w.delay(), s, sign)
 		case w.leader == l && l.frozen <= w.now:
@@ -344,7 +346,8 @@ func (cs *chunkserver) sign(sign *wire.Heartbeat) {
 	} else {
 		sign.Crowded, sign.Cramped = cs.room.Crowded()
 		sign.Positions = cs.positions()
-		if sign.Disk = cs.load; cs.littered {
+		sign.Disk = cs.load
+		if cs.littered {
 			sign.Files, sign.FreeFiles = uint64(cs.space), uint64(free)
 		}
 	}
@@ -381,7 +384,8 @@ func (cs *chunkserver) full() bool { return cs.free() == 0 }
 
 // join begins with the copysets that are on the disk.
 func (cs *chunkserver) join(id chunk.ChunkserverID) {
-	if cs.id = id; cs.joined() {
+	cs.id = id
+	if cs.joined() {
 		return
 	}
 	cs.w.disturb() // it may have taken long

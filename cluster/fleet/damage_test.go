@@ -70,7 +70,8 @@ func (cs *chunkserver) search() {
 			}
 		}
 	}
-	if cs.scrub.suspect = cs.scrub.found > before; cs.scrub.suspect {
+	cs.scrub.suspect = cs.scrub.found > before
+	if cs.scrub.suspect {
 		w.after(w.between(10*time.Second, time.Minute), cs.search)
 	}
 }

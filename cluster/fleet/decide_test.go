@@ -435,7 +435,8 @@ func TestRandomFailures(t *testing.T) {
 		for range 30 {
 			w.lead(1)
 			w.configure(1)
-			if w.write(1); w.acked > before && len(InSync(w.config)) == 3 {
+			w.write(1)
+			if w.acked > before && len(InSync(w.config)) == 3 {
 				break
 			}
 		}

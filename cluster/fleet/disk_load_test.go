@@ -99,16 +99,19 @@ func TestBacklogIsNoPartition(t *testing.T) {
 				sign.Silent = []chunk.ChunkserverID{1}
 				return
 			}
-			if beats++; !stalled {
+			beats++
+			if !stalled {
 				sign.Disk.Rounds = beats / 3
 			}
 			sign.Disk.Pending = true
 		}
 		partitioned := func() bool { return slices.Contains(b.Presences(b.now)[1].Unreachable, 2) }
-		if b.run(maxBacklog/2, load); partitioned() {
+		b.run(maxBacklog/2, load)
+		if partitioned() {
 			t.Errorf("stalled: %v; a short backlog counts as a partition", stalled)
 		}
-		if b.run(maxBacklog, load); partitioned() == stalled {
+		b.run(maxBacklog, load)
+		if partitioned() == stalled {
 			t.Errorf("stalled: %v; a long silence counts as a partition: %v", stalled, partitioned())
 		}
 	}

@@ -115,7 +115,8 @@ func (d *disk) put(id chunk.LayerID, i int, b block, by chunk.LSN) {
 	}
 	l := &d.layers[at]
 	d.data += count(b.data) - count(l.blocks[i].data)
-	if l.blocks[i], l.changed[i] = b, by; l.blocks == ([blocks]block{}) {
+	l.blocks[i], l.changed[i] = b, by
+	if l.blocks == ([blocks]block{}) {
 		d.layers = slices.Delete(d.layers, at, at+1)
 	}
 }

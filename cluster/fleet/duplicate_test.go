@@ -54,7 +54,8 @@ func (w *world) duplicate(cs *chunkserver, begin func(end func())) {
 		l.ring()
 		l.later(lives, func() {
 			w.logf("the copy of chunkserver %d dies, closing its connection: %v", id, exits)
-			if w.disturb(); exits {
+			w.disturb()
+			if exits {
 				l.fleet.Close(s)
 				l.fleet.Lose(id) // its port refuses connections
 				l.ring()

@@ -82,7 +82,8 @@ func (w *world) settle() {
 		v := w.must(fsm.CreateVolume{User: fsm.Root, Path: fmt.Sprint("/t", i), Size: uint64(1+i) * chunk.Size}).(fsm.Volume)
 		w.homes[v.Root] = home{copyset: v.Range.OrFirst(w.copysets).Locate(v.Root, 0)}
 		t := &tenant{estate: e, volume: v}
-		if e.tenants = append(e.tenants, t); w.rng.IntN(2) == 0 {
+		e.tenants = append(e.tenants, t)
+		if w.rng.IntN(2) == 0 {
 			t.reserve()
 		}
 	}
@@ -163,7 +164,8 @@ func (e *estate) trouble() {
 	switch w.rng.IntN(6) {
 	case 0, 1:
 		w.logf("gateway %s dies", g.Name)
-		if g.up = false; w.rng.IntN(2) == 0 { // else its machine does, too
+		g.up = false
+		if w.rng.IntN(2) == 0 { // else its machine does, too
 			e.hangUp(g)
 		}
 		until("starts", func() { e.start(g.Name) })
@@ -268,7 +270,8 @@ func (e *estate) hear(g *gateway) {
 		g.leader, g.said = e.leader, w.now
 		known := make(map[uint64]bool)
 		for a := range w.state.State().AttachmentsFrom(0) {
-			if known[a.ID] = true; a.Session == g.Run && !g.holds[a.ID] {
+			known[a.ID] = true
+			if a.Session == g.Run && !g.holds[a.ID] {
 				e.lessor.Disown(a.ID)
 			}
 		}
@@ -399,7 +402,8 @@ func (t *tenant) attach() {
 			delete(g.holds, held[0].ID) // that has given it up, or would not ask
 		}
 		errands, soon := t.lessor.Vacate(t.leader.time(), state, w.copysets, t.volume.ID, g.Gateway)
-		if t.see(errands); soon || held[0].Reservation != t.disk {
+		t.see(errands)
+		if soon || held[0].Reservation != t.disk {
 			t.wait()
 		} else if holder != nil && holder.holds[held[0].ID] { // he goes on there
 			t.at, t.attachment = holder, held[0].ID

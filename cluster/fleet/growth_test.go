@@ -186,7 +186,8 @@ func (s *site) fill(share float64) (reached float64) {
 				step, last = fits, true
 			}
 		}
-		if s.data[newest] += step; last {
+		s.data[newest] += step
+		if last {
 			return (total + copies*step) / s.capacity()
 		}
 	}
@@ -355,7 +356,8 @@ func TestDiskThatRanFullIsNotRefilledAtOnce(t *testing.T) {
 	if moved := s.rest(); moved > 0 {
 		t.Errorf("%d replicas moved at once", moved)
 	}
-	if s.now = s.now.Add(refillAfter); s.rest() == 0 {
+	s.now = s.now.Add(refillAfter)
+	if s.rest() == 0 {
 		t.Error("the disk stays empty")
 	}
 }
@@ -383,11 +385,13 @@ func TestPoolGrowsOnlyWhenItsDisksAreSettled(t *testing.T) {
 	s.rest()
 	s.add(6, "", terabyte)
 	s.add(7, "", terabyte)
-	if s.beat(); s.fleet.Grow(s.now, s.state.State()) != nil {
+	s.beat()
+	if s.fleet.Grow(s.now, s.state.State()) != nil {
 		t.Error("the pool grows right after a registration")
 	}
 	s.kill(1)
-	if s.rest(); len(s.fleet.Copysets()) != poolSize {
+	s.rest()
+	if len(s.fleet.Copysets()) != poolSize {
 		t.Error("the pool grows while a disk is expected back")
 	}
 }

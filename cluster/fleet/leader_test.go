@@ -56,7 +56,8 @@ func (w *world) elect() {
 	l.every(500*time.Millisecond, func() {
 		l.fleet.Stir(l.time())
 		l.probe()
-		if l.beats++; l.beats%2 == 0 { // what happens rings
+		l.beats++
+		if l.beats%2 == 0 { // what happens rings
 			l.pass()
 			l.tick()
 			l.record()
@@ -211,7 +212,8 @@ func (l *leader) pass() {
 		l.learn()
 	}
 	if len(l.fleet.Orphans()) > 0 {
-		if l.adopt(); l.busy {
+		l.adopt()
+		if l.busy {
 			return
 		}
 	}
@@ -307,14 +309,16 @@ func (l *leader) commit(next []chunk.Copyset) {
 		for i := len(w.decided[config.ID]) - 1; i >= 0 && w.now-w.decided[config.ID][i] < steady; i-- {
 			lately++
 		}
-		if w.tally.Busiest = max(w.tally.Busiest, lately); lately > mostSteady {
+		w.tally.Busiest = max(w.tally.Busiest, lately)
+		if lately > mostSteady {
 			w.fail(calm, "copyset %d got %d configurations in %v", config.ID, lately, steady)
 		}
 		for _, m := range config.Members {
 			old := before.Member(m.Chunkserver)
 			switch {
 			case old == nil:
-				if w.tally.Replaced++; len(before.Members) >= 3 && len(config.Members) > len(before.Members) && len(fleet.InSync(before)) == fsm.MinInSync && len(fleet.InSync(config)) == fsm.MinInSync {
+				w.tally.Replaced++
+				if len(before.Members) >= 3 && len(config.Members) > len(before.Members) && len(fleet.InSync(before)) == fsm.MinInSync && len(fleet.InSync(config)) == fsm.MinInSync {
 					w.fail(patient, "chunkserver %d joins copyset %d: %s after %s", m.Chunkserver, config.ID, shown(config), shown(before))
 				}
 			case old.State == chunk.Syncing && m.State == chunk.InSync:

@@ -78,7 +78,8 @@ func (cs *chunkserver) ping() {
 		if l.missed == 0 && (cs.beats/2+int(l.id))%20 > 0 && sharing&(1<<l.id) == 0 {
 			continue
 		}
-		if l.missed++; l.missed == tooMany {
+		l.missed++
+		if l.missed == tooMany {
 			cs.news = true
 		}
 		if l.answers() {
@@ -178,10 +179,12 @@ func (l *link) dial() {
 
 // send has a message arrive, behind all that were sent before.
 func (l *link) send(m *replica.Message) {
-	if m.Rechecks = !l.from.old; l.queue == nil {
+	m.Rechecks = !l.from.old
+	if l.queue == nil {
 		l.queue = l.from.w.queue()
 	}
-	if l.queue = append(l.queue, *m); len(l.queue) == 1 {
+	l.queue = append(l.queue, *m)
+	if len(l.queue) == 1 {
 		l.from.w.after(l.from.w.delay(), l.arrive)
 	}
 }
@@ -200,7 +203,8 @@ func (l *link) deliver() {
 	for i := range some {
 		l.to.core(some[i].Copyset).step(replica.Receive{From: l.as, Message: some[i]})
 	}
-	if w.queues = append(w.queues, some[:0]); len(l.queue) > 0 { // was sent meanwhile
+	w.queues = append(w.queues, some[:0])
+	if len(l.queue) > 0 { // was sent meanwhile
 		w.after(w.delay(), l.arrive)
 	}
 }

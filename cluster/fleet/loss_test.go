@@ -140,7 +140,8 @@ func TestAcceptLoss(t *testing.T) {
 		}
 		stale.start()
 		written := w.tally.Written
-		if w.run(w.now+2*w.replaceAfter, nil); w.tally.Written > written || !w.advises(doctor.AcceptLoss, current, "stale since 2001-09-09") {
+		w.run(w.now+2*w.replaceAfter, nil)
+		if w.tally.Written > written || !w.advises(doctor.AcceptLoss, current, "stale since 2001-09-09") {
 			w.fail(deliberate, "%d writes were acknowledged, and doctor finds %+v", w.tally.Written-written, w.examine())
 		}
 		if w.acceptLoss(current, true) == nil {
@@ -196,7 +197,8 @@ func TestRecreate(t *testing.T) {
 		w.beginWithLosses(1, 3)
 		lost := w.byID(w.configs()[0].Primary)
 		lost.die()
-		if w.run(w.now+2*w.replaceAfter, nil); w.configs()[0].Primary != lost.id || !w.advises(doctor.Recreate, lost, "no other replica") {
+		w.run(w.now+2*w.replaceAfter, nil)
+		if w.configs()[0].Primary != lost.id || !w.advises(doctor.Recreate, lost, "no other replica") {
 			w.fail(deliberate, "copyset 0 is %s, and doctor finds %+v", shown(w.configs()[0]), w.examine())
 		}
 		if w.acceptLoss(lost, false) == nil {
@@ -213,7 +215,8 @@ func TestRecreate(t *testing.T) {
 		if err := w.ask(v, read); !errors.Is(err, chunk.ErrDamaged) {
 			w.fail(unreadable, "reading a lost chunk returns %v", err)
 		}
-		if v.create(); w.ask(v, read) != nil {
+		v.create()
+		if w.ask(v, read) != nil {
 			w.fail(serving, "a new volume is not readable")
 		}
 		w.must(fsm.RemoveChunkserver{Chunkserver: lost.id})

@@ -154,7 +154,8 @@ func (o *operator) visit() (wrong []doctor.Finding) {
 	told := o.told
 	o.told = nil
 	for _, f := range found {
-		if o.told = append(o.told, f.Do); !slices.Contains(told, f.Do) {
+		o.told = append(o.told, f.Do)
+		if !slices.Contains(told, f.Do) {
 			o.w.logf("doctor finds a %s: %s -> %s", f.Severity, f.What, f.Do)
 		}
 		if f.Severity != doctor.Note {
@@ -221,7 +222,8 @@ func (o *operator) due(a doctor.Action) bool {
 		return false
 	}
 	o.w.tally.Advised++
-	if o.done[what] = append(times, o.w.now); len(times) == often {
+	o.done[what] = append(times, o.w.now)
+	if len(times) == often {
 		o.w.fail(helpful, "it was done at %v: %v", o.done[what], a)
 	}
 	return true
@@ -251,7 +253,8 @@ func (o *operator) do(a doctor.Action) {
 		}
 	case doctor.Mend:
 		for _, cs := range named {
-			if cs.frozen, cs.slow, cs.alien = min(cs.frozen, w.now), 0, 0; cs.guest != nil {
+			cs.frozen, cs.slow, cs.alien = min(cs.frozen, w.now), 0, 0
+			if cs.guest != nil {
 				cs.guest.leave()
 			}
 		}
@@ -262,7 +265,8 @@ func (o *operator) do(a doctor.Action) {
 	case doctor.Add:
 		if len(w.chunkservers) < maxChunkservers {
 			w.machines++
-			if w.newChunkserver(w.machines).start(); w.pooled {
+			w.newChunkserver(w.machines).start()
+			if w.pooled {
 				cs := w.newChunkserver(w.machines)
 				cs.class = otherClass
 				cs.start()

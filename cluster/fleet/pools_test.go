@@ -375,7 +375,8 @@ func TestRestoreBeforeFirstConfiguration(t *testing.T) {
 	scenario(t, 3, func(w *world) {
 		w.beginTwoPools()
 		w.addPool("spare", otherClass, 1+int(w.seed))
-		if w.restoreWithout(len(w.log), nil); w.seeking() {
+		w.restoreWithout(len(w.log), nil)
+		if w.seeking() {
 			w.fail(counted, "the copysets are %v", w.configs())
 		}
 		w.finish()
@@ -395,7 +396,8 @@ func TestRestoreDoesNotCountReturnedChunkserver(t *testing.T) {
 		w.depose(time.Second)
 		w.restoreTo(w.log[:backup], returning, 0)
 		returning.start()
-		if w.run(w.now+resumed, nil); !w.seeking() {
+		w.run(w.now+resumed, nil)
+		if !w.seeking() {
 			w.fail(durable, "copyset 0 resumes as %s", shown(w.configs()[0]))
 		}
 		w.finish()

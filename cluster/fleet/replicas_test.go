@@ -22,7 +22,8 @@ const (
 // own random source leaves the other draws unchanged.
 func (w *world) chooseReplicas() {
 	dice := rand.New(rand.NewPCG(w.seed, 1<<63))
-	if w.sparse = dice.IntN(3) == 0; w.sparse {
+	w.sparse = dice.IntN(3) == 0
+	if w.sparse {
 		w.replicas = []int{1, 2, 2, 2, 3}[dice.IntN(5)]
 	}
 }
@@ -128,7 +129,8 @@ func TestCutBetweenTwoMachines(t *testing.T) {
 					w.cuts[way{cs.index, o.index}]++
 				}
 			}
-			if w.disturb(); w.rng.IntN(4) == 0 {
+			w.disturb()
+			if w.rng.IntN(4) == 0 {
 				w.depose(time.Second)
 			}
 			w.run(w.now+w.between(0, 5*time.Second), nil)
@@ -181,7 +183,8 @@ func TestLastingCut(t *testing.T) {
 		w.disturb()
 		w.run(w.now+w.replaceAfter+2*time.Minute, nil)
 		epochs := w.tally.Epochs
-		if w.run(w.now+2*w.replaceAfter, nil); !w.good() || w.tally.Epochs > epochs {
+		w.run(w.now+2*w.replaceAfter, nil)
+		if !w.good() || w.tally.Epochs > epochs {
 			w.fail(whole, "the copyset is %s, after %d more configurations", shown(w.configs()[0]), w.tally.Epochs-epochs)
 		}
 	})

@@ -205,7 +205,8 @@ func TestDiskThatFillsAgainAndAgain(t *testing.T) {
 			say(true)
 		}
 		full := now
-		for say(false); !back(); say(false) {
+		say(false)
+		for ; !back(); say(false) {
 		}
 		if got := now.Sub(full); got != rest {
 			t.Errorf("is back after %v, want %v", got, rest)

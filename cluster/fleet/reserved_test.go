@@ -18,7 +18,8 @@ func (t *tenant) reserve() {
 	if err != nil {
 		return // a client has the volume by its path
 	}
-	if t.disk = reserved.(fsm.Reservation).UUID; before != uuid.Nil {
+	t.disk = reserved.(fsm.Reservation).UUID
+	if before != uuid.Nil {
 		w.must(fsm.TakeOver{User: fsm.Root, UUID: t.disk})
 		w.logf("another disk takes the place of the one that had volume %d", t.volume.ID)
 	}

@@ -167,7 +167,8 @@ func (l *leader) adopt() {
 			sealed := slices.Equal(known, w.state.State().Chunkservers()) // or one has registered or was removed since
 			var next []chunk.Copyset
 			if next, err = l.fleet.Resume(w.state.State(), orphans, found); len(next) > 0 {
-				if l.decidedOn = l.learned; !sealed {
+				l.decidedOn = l.learned
+				if !sealed {
 					l.decidedOn = -1 // the state may refuse it, and the next pass seals again
 				}
 				l.commit(next)
@@ -181,7 +182,8 @@ func (l *leader) adopt() {
 		if err != nil {
 			l.puzzled(err)
 		}
-		if l.decide(); len(l.fleet.Reregister()) > 0 {
+		l.decide()
+		if len(l.fleet.Reregister()) > 0 {
 			w.stir() // no lull is to put off the next pass
 		}
 	}
@@ -189,7 +191,8 @@ func (l *leader) adopt() {
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
 		s := sessions[id]
 		cs, member := l.calls[s], chunk.Member{Chunkserver: id, Incarnation: s.Chunkserver.Incarnation}
-		if waiting++; cs == nil {
+		waiting++
+		if cs == nil {
 			continue // a duplicate, which never replies
 		}
 		l.ask(s, func(reply func(func())) {
@@ -202,7 +205,8 @@ func (l *leader) adopt() {
 					for _, s := range ends {
 						found[s.Copyset][member] = s
 					}
-					if waiting--; waiting == 0 {
+					waiting--
+					if waiting == 0 {
 						end(nil)
 					}
 				})

@@ -378,7 +378,8 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 		}
 		s.consult(p.primary, func(o *shell, reply func(error)) {
 			ticket := o.ticket(func(r replica.Reply) {
-				if found = o.disk.survey(t); o.cs.old {
+				found = o.disk.survey(t)
+				if o.cs.old {
 					untold(found)
 				}
 				reply(r.Err)

@@ -81,7 +81,8 @@ func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
 				mu.Unlock()
 				tally, err := mine.play(state, nil)
 				mu.Lock()
-				if sum.add(&tally); err != nil {
+				sum.add(&tally)
+				if err != nil {
 					failed[mine.seed] = err
 					t.Errorf("schedule %d: %v", mine.seed, err)
 				}
@@ -201,7 +202,8 @@ func (w *world) begin() {
 	settings.Retention, settings.MinSize = 0, chunk.Size
 	w.must(fsm.InitCluster{Settings: settings})
 	w.cluster = settings.Cluster.String()
-	if w.aged = w.rng.IntN(4) == 0 && !w.sparse; !w.aged {
+	w.aged = w.rng.IntN(4) == 0 && !w.sparse
+	if !w.aged {
 		w.upgradeServers()
 	}
 	w.machines, w.zones = 1+w.rng.IntN(6), w.rng.IntN(4)

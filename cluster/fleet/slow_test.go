@@ -68,7 +68,8 @@ func (w *world) demoted(id chunk.ChunkserverID) bool {
 func (w *world) load(d time.Duration, stop func() bool) bool {
 	for end := w.now + d; w.now < end; {
 		w.stir()
-		if w.run(w.now+time.Second, nil); stop != nil && stop() {
+		w.run(w.now+time.Second, nil)
+		if stop != nil && stop() {
 			return true
 		}
 	}
@@ -161,7 +162,8 @@ func TestDoctorFindsHungDisk(t *testing.T) {
 					w.fail(told, "doctor finds %+v", w.examine())
 				}
 				w.chunkservers[1].slow = baseline
-				if w.load(resumed, nil); latency != hanging && w.load(resumed, reported) {
+				w.load(resumed, nil)
+				if latency != hanging && w.load(resumed, reported) {
 					w.fail(truthful, "after the disk has recovered, doctor finds %+v", w.examine())
 				}
 			})

@@ -38,7 +38,8 @@ func (w *world) people() {
 		if w.frugal || w.plain || w.still {
 			return
 		}
-		if w.people(); len(w.volumes) == 0 {
+		w.people()
+		if len(w.volumes) == 0 {
 			return
 		}
 		v, most, kinds := w.volumes[w.rng.IntN(len(w.volumes))], maxSnapshots, 4
@@ -95,7 +96,8 @@ func (v *volume) cut() {
 	v.seq++
 	for _, c := range v.clients {
 		if c.asked < 0 {
-			if c.rest(); !v.holds(c) {
+			c.rest()
+			if !v.holds(c) {
 				c.goOn()
 			}
 		}

@@ -406,7 +406,8 @@ func (w *world) sever(cs *chunkserver, cut []way, begin func(end func())) {
 	begin(func() {
 		w.logf("chunkserver %d is cut off no more: %v", cs.id, cut)
 		for _, c := range cut {
-			if w.cuts[c]--; w.cuts[c] == 0 {
+			w.cuts[c]--
+			if w.cuts[c] == 0 {
 				delete(w.cuts, c)
 			}
 		}

@@ -232,7 +232,8 @@ func (w *world) chore(d time.Duration, do func()) {
 
 // stir notes that something has happened that may lead on to something else.
 func (w *world) stir() {
-	if w.stirred = w.now; len(w.resting) > 0 {
+	w.stirred = w.now
+	if len(w.resting) > 0 {
 		w.after(0, w.rouse)
 	}
 }

@@ -236,10 +236,12 @@ func TestAnotherRunOfAGateway(t *testing.T) {
 	}
 	l.Close(present.Run)
 	tasks, soon := l.Vacate(l.now, l.metadata.State(), l.copysets, v.ID, next)
-	if l.under = tasks; !soon {
+	l.under = tasks
+	if !soon {
 		t.Error("the next run need not wait")
 	}
-	if l.carryOut(); l.attached(a) {
+	l.carryOut()
+	if l.attached(a) {
 		t.Error("the next run doesn't get the volume")
 	}
 	l.attach(next, fsm.Attach{Path: "/v", ReadOnly: true})
@@ -271,7 +273,8 @@ func TestGatewayIsHeardTooLate(t *testing.T) {
 			t.Fatalf("it is listened to, while it has the attachments %v", l.metadata.State().Attachments())
 		}
 	}
-	if l.Close(g.Run); l.attached(reads) || !l.attached(writes) {
+	l.Close(g.Run)
+	if l.attached(reads) || !l.attached(writes) {
 		t.Error("the reader waits for the copysets, or the writer doesn't")
 	}
 	clear(l.waits)
@@ -317,14 +320,16 @@ func TestRevocation(t *testing.T) {
 		if l.under = l.Done(l.under[0], errors.New("no answer")); len(l.under) > 0 {
 			t.Error("it is tried again at once")
 		}
-		if l.review(); len(l.under) != 1 || !l.attached(readers[1]) {
+		l.review()
+		if len(l.under) != 1 || !l.attached(readers[1]) {
 			t.Error("it is not tried again")
 		}
 	}
 	l.Done(l.under[0], errors.New("it is gone"))
 	l.under = nil
 	l.pass(wire.ReaderLease+time.Second, g)
-	if l.review(); l.attached(readers[1]) {
+	l.review()
+	if l.attached(readers[1]) {
 		t.Error("a gateway that is gone still has a reader")
 	}
 }
@@ -337,7 +342,8 @@ func TestAttachmentThatNobodyKnowsOf(t *testing.T) {
 	g := l.gateway("g")
 	a := l.attach(g, fsm.Attach{Path: "/v"})
 	l.Disown(a.ID)
-	if l.review(); l.attached(a) {
+	l.review()
+	if l.attached(a) {
 		t.Error("it goes on")
 	}
 	if len(l.orphans)+len(l.endings)+len(l.queues)+len(l.failed) > 0 {

@@ -26,7 +26,8 @@ func history(t *testing.T, policy string, made ...time.Time) (ages []time.Durati
 				left = append(left, at)
 			}
 		}
-		if kept = left; kept[0] != at || len(kept) > p.Most() {
+		kept = left
+		if kept[0] != at || len(kept) > p.Most() {
 			t.Fatalf("%s keeps %v, where %v is the newest", policy, kept, at)
 		}
 	}

@@ -45,7 +45,8 @@ func TestVolumeColumns(t *testing.T) {
 	t.Parallel()
 	var text strings.Builder
 	files := []client.FileInfo{{File: "/d", Type: client.Directory}, {File: "/a", Deleting: true}, {File: "/b", Poolset: "ssd", Label: "ns/claim", DataLost: true}}
-	if printVolumes(&text, files[:2]); strings.Contains(text.String(), "POOL") || strings.Contains(text.String(), "LABEL") {
+	printVolumes(&text, files[:2])
+	if strings.Contains(text.String(), "POOL") || strings.Contains(text.String(), "LABEL") {
 		t.Errorf("without pools and labels, the table is:\n%s", &text)
 	}
 	printVolumes(&text, files)

@@ -164,7 +164,8 @@ func (s *soak) disturb() {
 		s.killing.Store(restarts > 0 && (time.Since(began)/phase%2 == 1 || time.Since(began) > *soakTime))
 		p := s.chunkservers[rng.IntN(len(s.chunkservers))]
 		if s.killing.Load() {
-			if kills++; kills%2 == 0 {
+			kills++
+			if kills%2 == 0 {
 				p = []*process{s.gateways[0], s.leader(), s.servers[rng.IntN(len(s.servers))]}[rng.IntN(3)]
 			}
 			p.kill()
@@ -184,7 +185,8 @@ func (s *soak) runFor(d time.Duration) bool {
 	select {
 	case <-s.ctx.Done():
 	case <-time.After(d):
-		if s.allRun(); s.t.Failed() {
+		s.allRun()
+		if s.t.Failed() {
 			s.fail()
 		}
 	}

@@ -131,7 +131,8 @@ func (s *site) startEnrolled() {
 			_, flags, _ := strings.Cut(line, "=")
 			m.args = append(m.args, strings.Fields(flags)...)
 		}
-		if m.start(); m == s.m1 {
+		m.start()
+		if m == s.m1 {
 			s.until("localsnap chunkserver list", "connected") // the page calls it chunkserver 1
 		}
 	}

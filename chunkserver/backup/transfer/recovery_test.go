@@ -182,7 +182,8 @@ func (s *site) killedAt(n int64, do func(context.Context) error) (killed bool) {
 	s.intercept.Store(&intercept)
 	err := do(ctx)
 	s.intercept.Store(nil)
-	if killed = requests.Load() >= n; !killed {
+	killed = requests.Load() >= n
+	if !killed {
 		s.must(err)
 	}
 	return killed
@@ -197,7 +198,8 @@ func wantSame(a, b *site, dir string, options ...cmp.Option) {
 		for _, f := range files {
 			v := describeVolume(f)
 			v.ID, v.Source = "", ""
-			if all = append(all, v, f.Mark, f.FileLength, f.Status); f.Type == client.Volume {
+			all = append(all, v, f.Mark, f.FileLength, f.Status)
+			if f.Type == client.Volume {
 				all = append(all, s.read(f.File))
 			}
 		}

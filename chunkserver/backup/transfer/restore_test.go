@@ -29,7 +29,8 @@ type mortal struct {
 func (m *mortal) RoundTrip(r *http.Request) (*http.Response, error) {
 	reply, err := m.RoundTripper.RoundTrip(r)
 	if m.left > 0 && err == nil {
-		if m.left--; m.left == 0 {
+		m.left--
+		if m.left == 0 {
 			reply.Body.Close()
 			m.kill()
 			return nil, errors.New("killed")
@@ -85,7 +86,8 @@ func TestKilledRestore(t *testing.T) {
 			}
 			return err
 		})
-		if d.close(true); err != nil {
+		d.close(true)
+		if err != nil {
 			t.Fatal(err)
 		}
 		return bytes.Equal(got, data)

@@ -122,7 +122,8 @@ func TestRecordsOfACopysetStayInOrder(t *testing.T) {
 			}
 			taken[it.Copyset]++
 		}
-		if waits++; items[0] == oldest {
+		waits++
+		if items[0] == oldest {
 			waits = 0
 		} else if waits > 1 {
 			t.Fatal("the oldest record is passed over and over")

@@ -36,7 +36,8 @@ func uncachedFile(t *testing.T) File {
 // none, but not in CI: a Ring that fails to get them would pass unnoticed.
 func openRing(t *testing.T) *Ring {
 	r := NewRing()
-	if r.opening.Do(r.open); r.queues == nil {
+	r.opening.Do(r.open)
+	if r.queues == nil {
 		unable := t.Skip
 		if os.Getenv("CI") != "" {
 			unable = t.Fatal
@@ -51,7 +52,8 @@ func startBlock(t *testing.T, r *Ring, file File, i int, filled *atomic.Int32, d
 	p := make([]byte, chunk.BlockSize)
 	r.Start(file, p, int64(i)*chunk.BlockSize, func(ok bool) {
 		if ok {
-			if filled.Add(1); !bytes.Equal(p, blockOf(i)) {
+			filled.Add(1)
+			if !bytes.Equal(p, blockOf(i)) {
 				t.Errorf("block %d begins with %x", i, p[:2])
 			}
 		}
@@ -79,7 +81,8 @@ func TestRingReadsFromTheDisk(t *testing.T) {
 			}
 		})
 	}
-	if readers.Wait(); filled.Load() != rounds*ringBlocks {
+	readers.Wait()
+	if filled.Load() != rounds*ringBlocks {
 		t.Errorf("%d of %d reads were filled", filled.Load(), rounds*ringBlocks)
 	}
 }
@@ -98,7 +101,8 @@ func TestRingEndsAllReads(t *testing.T) {
 	for i := range ringBlocks {
 		startBlock(t, r, file, 37*i%ringBlocks, &filled, func() { ended.Add(1) })
 	}
-	if r.Close(); ended.Load() != ringBlocks || filled.Load() < ringReads {
+	r.Close()
+	if ended.Load() != ringBlocks || filled.Load() < ringReads {
 		t.Errorf("of %d reads %d have ended, and %d were filled", ringBlocks, ended.Load(), filled.Load())
 	}
 	if after := descriptors(); after > before {
@@ -120,10 +124,12 @@ func TestRingReportsFailures(t *testing.T) {
 		t.Error("a read that extends past the end of the file was reported as filled")
 	}
 	fd := r.queues.fd
-	if r.queues.fd = -1; read(0) {
+	r.queues.fd = -1
+	if read(0) {
 		t.Error("the kernel has taken nothing, and the read is filled")
 	}
-	if r.queues.fd = fd; !read(0) {
+	r.queues.fd = fd
+	if !read(0) {
 		t.Error("the ring did not recover from the failed submission")
 	}
 }

@@ -313,7 +313,8 @@ func TestRevocation(t *testing.T) {
 	refused := func(text string) {
 		t.Helper()
 		renewed, err := c.checkIn(stolen)
-		if wantRejected(t, err, text); renewed {
+		wantRejected(t, err, text)
+		if renewed {
 			t.Error("a revoked machine was renewed")
 		}
 	}

@@ -108,7 +108,8 @@ func testPods(t *testing.T, api *client.Client) {
 	}
 	var staying string
 	for name, c := range cases {
-		if c.change(w.run("n1", name, name)); c.stays != "" {
+		c.change(w.run("n1", name, name))
+		if c.stays != "" {
 			staying += " " + name
 		}
 	}
@@ -364,7 +365,8 @@ func testKills(t *testing.T, api *client.Client) {
 
 				w.setReady(returns, "n1")
 				e := w.evictor()
-				if w.rounds(e, confirmations); !returns {
+				w.rounds(e, confirmations)
+				if !returns {
 					w.want("", "n1", "")
 				}
 				w.rounds(e, abandonedAfter-confirmations)

@@ -448,7 +448,8 @@ func (w *world) deletePod(r *http.Request) (int, object) {
 		for _, claim := range p.claims {
 			w.checkFenced(p.node, claim, "pod "+name+" is deleted")
 		}
-		if p.grace = options.GracePeriodSeconds; !p.finalizer {
+		p.grace = options.GracePeriodSeconds
+		if !p.finalizer {
 			delete(w.pods, name)
 		}
 	}
@@ -564,7 +565,8 @@ func (w *world) gateway() *nodeGateway {
 func (g *nodeGateway) cut(cut bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.isCut = cut; cut {
+	g.isCut = cut
+	if cut {
 		for _, conn := range g.conns {
 			conn.Close()
 		}

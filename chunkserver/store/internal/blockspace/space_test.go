@@ -124,7 +124,8 @@ func TestPinnedSlotIsNotFilled(t *testing.T) {
 	slot := f.Claim(1)[0]
 	var changes Changes
 	for j := range Addr(chunk.PartBlocks) {
-		if changes.Add(First(slot) + j); j > 0 {
+		changes.Add(First(slot) + j)
+		if j > 0 {
 			changes.Remove(First(slot) + j)
 		}
 	}
