@@ -20,7 +20,7 @@ func isolate(t *testing.T) bool {
 	if os.Getenv(isolatedBinary) != "" {
 		return true
 	}
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-previous="+*previous)
 	cmd.Env = append(os.Environ(), isolatedBinary+"="+binary)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	if out, err := cmd.CombinedOutput(); err != nil {

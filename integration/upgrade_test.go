@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 var previous = flag.String("previous", "", "commit or tag of the version from which TestUpgrade upgrades")
@@ -75,4 +76,63 @@ func TestUpgrade(t *testing.T) {
 	default:
 		t.Logf("the previous version says: %v", err)
 	}
+}
+
+// If one drive is too full for its conversion, this version refuses to start. The previous one can
+// then start and free space, after which the upgrade succeeds.
+func TestUpgradeOnFullDrive(t *testing.T) {
+	if *previous == "" || os.Getuid() != 0 {
+		t.Skip("runs with make chaos, as root")
+	}
+	t.Parallel()
+	need(t, "mkfs.ext4", "mount", "qemu-io")
+	if !isolate(t) {
+		return
+	}
+	ctx, dir := testContext(t, 10*time.Minute), t.TempDir()
+	old, drive := filepath.Join(dir, "previous"), filepath.Join(dir, "data", "chunkserver3")
+	if err := BuildCommit(*previous, old); err != nil {
+		t.Fatal(err)
+	}
+	script := `mkdir -p "$1" && truncate -s 4G "$0" && mkfs.ext4 -q -m 0 "$0" && mount -o loop "$0" "$1"`
+	mustRun(t, "sh", "-c", script, filepath.Join(dir, "image"), drive)
+	t.Cleanup(func() { exec.Command("umount", drive).Run() })
+	launch := func(program string) *Cluster {
+		c, err := Start(ctx, program, dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(c.Kill)
+		return c
+	}
+
+	c := launch(old)
+	verify := c.writeEvenChunks(t, "/db")
+	c.must(t, "volume", "create", "/junk", "1G")
+	mustRun(t, "qemu-io", c.Image("/junk"), "-c", "write -P 1 0 400M")
+	c.mustStop(t)
+	if _, err := os.Stat(filepath.Join(drive, "layers")); err != nil {
+		t.Skip("the previous version has the newest format")
+	}
+	mustRun(t, "sh", "-c", `cd "$0" && rm -rf reserve && fallocate -l $(($(df -B1 --output=avail . | tail -1) - 300000000)) lost+found/other`, drive)
+	if _, err := Start(ctx, binary, dir); err == nil || !strings.Contains(err.Error(), drive+" is too full") {
+		t.Fatalf("Start = %v", err)
+	}
+
+	before, err := vfs.Dir(drive).Space()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c = launch(old)
+	c.must(t, "volume", "delete", "/junk", "--permanent")
+	err = wait(testContext(t, time.Minute), "the space of the deleted volume", func() (bool, error) {
+		space, err := vfs.Dir(drive).Space()
+		return space.Taken < before.Taken-200<<20, err // the reserve files take some of it
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.mustStop(t)
+	c = launch(binary)
+	mustRun(t, "qemu-io", append(verify, c.Image("/db"))...)
 }

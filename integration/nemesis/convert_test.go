@@ -34,20 +34,18 @@ func TestConversion(t *testing.T) {
 	needNamespaces(t)
 	s := begin(t, layout{chunkservers: 3, gateways: 1, reconnect: true, program: os.Getenv(previousVariable)}, 2)
 	want := s.age(rand.New(rand.NewPCG(*seed, 0)))
-	upgrade := func(p *process) {
+	// The new versions resync from the old ones, and serve them, under an old leader.
+	for _, p := range s.chunkservers {
+		s.interruptConversion(p)
+		s.writer.goOn()
+		s.whole(2 * patient)
+		s.readsAs(want)
+	}
+	for _, p := range slices.Concat(s.gateways, s.servers) {
 		p.program = os.Getenv(binaryVariable)
 		p.restart()
 		s.writer.goOn()
 		s.whole(2 * patient)
-	}
-	// The new versions resync from the old ones, and serve them, under an old leader.
-	for _, p := range s.chunkservers {
-		s.interruptConversion(p)
-		upgrade(p)
-		s.readsAs(want)
-	}
-	for _, p := range slices.Concat(s.gateways, s.servers) {
-		upgrade(p)
 	}
 	s.awaitConversions()
 	s.whole(2 * patient)
@@ -140,8 +138,8 @@ func (f *fleet) listed() []client.Chunkserver {
 	return reply.Chunkservers
 }
 
-// interruptConversion starts the new version on a directory, and kills it as soon as it has created
-// its index.
+// interruptConversion starts the new version on a directory, kills it as soon as it has created
+// its index, and starts it again.
 func (f *fleet) interruptConversion(p *process) {
 	p.stop()
 	p.program = os.Getenv(binaryVariable)
@@ -156,6 +154,7 @@ func (f *fleet) interruptConversion(p *process) {
 		}
 	}
 	p.kill()
+	p.start()
 }
 
 // awaitConversions waits until all directories have the newest format, and no layer files.
