@@ -63,6 +63,8 @@ var untried = map[string]string{
 	"room.go: func (r *Room) Claimed() (copysets int, bytes uint64) {": notDeciding,
 	"room.go: func (r *Room) Left() chunk.Room {":                      notDeciding,
 	"survey.go: if differ == 0 && t.Digest != o.Digest {":              "what is trusted is never wrong",
+
+	"chunkservers.go: if c.Search != nil && c.Search.Differing > 0 {": "simulated chunkservers do not compare their replicas",
 }
 
 const (
