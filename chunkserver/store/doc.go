@@ -52,6 +52,7 @@
 //   - Admission counts the buffered blocks and the unsaved index records. A store can open and
 //     delete data even if other programs have used the disk's last byte and inode (vfs.Reserve,
 //     Store.ready). Every hole counts as free space and can take any write.
+//   - An open store stays on its file system, whatever is mounted at its path (vfs.Pin).
 //   - After a failed write or fsync nothing is acknowledged, because the kernel may have dropped
 //     the dirty pages (Store.fail).
 //   - A block is returned only if it matches its checksum. Flatten, compaction and conversion keep

@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // killedStore returns the directory of a crashed store, with some operations in the last
@@ -245,7 +246,7 @@ func TestVerifyFindsCorruptFiles(t *testing.T) {
 		c.fail(errors.New("killed"))
 		must(t, c.Close())
 		if name != "" {
-			file, err := c.fs.Open(name)
+			file, err := vfs.Dir(dir).Open(name)
 			must(t, err)
 			must(t, errors.Join(file.WriteAt([]byte("rot"), 5), file.Close()))
 		}

@@ -24,16 +24,11 @@ const lockFile = "lock"
 // in use, is not a store, or has a newer format. If the journal is corrupt before its end, the error is
 // [ErrDamaged] and names the file and offset.
 func Open(dir string, opts Options) (*Store, error) {
-	if opts.FS == nil {
-		if err := makeDir(dir); err != nil {
-			return nil, fmt.Errorf("open store: %w", err)
-		}
-	}
-	opts = opts.withDefaults(dir)
-	unlock, err := opts.FS.Lock(lockFile)
+	unlock, err := claimDir(dir, &opts)
 	if err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
+	opts = opts.withDefaults(dir)
 	s, err := open(opts)
 	if errors.Is(err, ErrDamaged) {
 		err = fmt.Errorf("%w; keep this directory for analysis and restart with an empty one, which the cluster refills from other replicas", err)
@@ -43,6 +38,27 @@ func Open(dir string, opts Options) (*Store, error) {
 	}
 	s.unlock = unlock
 	return s, nil
+}
+
+// claimDir locks the store's directory. Unless opts has a file system, it sets the one that dir is on
+// now: the files of a store must not mix with those of a drive that is mounted there later.
+func claimDir(dir string, opts *Options) (unlock func() error, err error) {
+	if opts.FS != nil {
+		return opts.FS.Lock(lockFile)
+	}
+	if err := makeDir(dir); err != nil {
+		return nil, err
+	}
+	pinned, release, err := vfs.Pin(dir)
+	if err != nil {
+		return nil, err
+	}
+	unlockFile, err := pinned.Lock(lockFile)
+	if err != nil {
+		return nil, errors.Join(err, release())
+	}
+	opts.FS = pinned
+	return func() error { return errors.Join(unlockFile(), release()) }, nil
 }
 
 // makeDir creates dir and its parents, and syncs each new entry.

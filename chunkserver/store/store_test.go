@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"os"
 	"path/filepath"
 	"runtime"
 	"sync"
@@ -404,5 +405,29 @@ func TestFlattenedCloneHidesItsParent(t *testing.T) {
 				t.Errorf("flattened again: %t: the view from %s has the wrong content", late, name)
 			}
 		}
+	}
+}
+
+// An open store ignores another store that appears at its path, as when a drive is mounted late.
+func TestOpenStoreStaysInItsDirectory(t *testing.T) {
+	t.Parallel()
+	parent := quickDir(t)
+	path, covered, drive := filepath.Join(parent, "store"), filepath.Join(parent, "covered"), killedStore(t)
+	c := &client{Store: mustOpen(t, path, small)}
+	must(t, os.Rename(path, covered))
+	must(t, os.Rename(drive, path))
+	before := fingerprints(t, path)
+	for c.journal.Last() < 4 {
+		c.must(t, writeOp(ref10, 1, 0, filled(10, 7)))
+		c.Committed(0, c.lsn)
+		must(t, c.Checkpoint(t.Context()))
+	}
+	must(t, c.Close())
+	if diff := cmp.Diff(before, fingerprints(t, path)); diff != "" {
+		t.Error(diff)
+	}
+	c.Store = mustOpen(t, covered, small)
+	if got := c.mustRead(t, head(1), 0, 0, 10); !bytes.Equal(got, filled(10, 7)) {
+		t.Error("the store has lost a write")
 	}
 }

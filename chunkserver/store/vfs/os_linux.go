@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -15,12 +16,46 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Dir returns the FS for a directory of the operating system.
-func Dir(dir string) FS { return osFS(dir) }
+// Dir returns the FS for a directory of the operating system. Each call resolves the path again.
+func Dir(dir string) FS { return osFS{dir: dir} }
 
-type osFS string
+// Pin is like Dir, but opens the directory once and resolves all names from that handle. The FS stays
+// on its file system if another one is mounted at dir. It must not be used after release.
+func Pin(dir string) (_ FS, release func() error, err error) {
+	handle, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, nil, err
+	}
+	return osFS{dir, handle}, handle.Close, nil
+}
 
-func (d osFS) path(name string) string { return filepath.Join(string(d), filepath.FromSlash(name)) }
+type osFS struct {
+	dir    string
+	handle *os.File // nil unless pinned
+}
+
+func (d osFS) path(name string) string { return filepath.Join(d.dir, filepath.FromSlash(name)) }
+
+// at returns the arguments that name a file in openat and its relatives.
+func (d osFS) at(name string) (dirfd int, relative string) {
+	if d.handle == nil {
+		return unix.AT_FDCWD, d.path(name)
+	}
+	return int(d.handle.Fd()), name
+}
+
+// call runs a system call on a file until no signal interrupts it.
+func (d osFS) call(op, name string, syscall func(dirfd int, relative string) error) error {
+	for {
+		switch err := syscall(d.at(name)); err {
+		case nil:
+			return nil
+		case unix.EINTR:
+		default:
+			return &os.PathError{Op: op, Path: d.path(name), Err: err}
+		}
+	}
+}
 
 func (d osFS) Open(name string) (File, error) { return d.open(name, os.O_RDWR) }
 
@@ -53,13 +88,19 @@ func (d osFS) open(name string, flags int) (File, error) {
 	return f, nil
 }
 
-func (d osFS) openFile(name string, flags int) (osFile, error) {
-	f, err := os.OpenFile(d.path(name), flags, 0o600)
-	return osFile{f}, err
+func (d osFS) openFile(name string, flags int) (f osFile, err error) {
+	err = d.call("open", name, func(dirfd int, relative string) error {
+		fd, err := unix.Openat(dirfd, relative, flags|unix.O_CLOEXEC, 0o600)
+		if err == nil {
+			f.f = os.NewFile(uintptr(fd), d.path(name))
+		}
+		return err
+	})
+	return f, err
 }
 
 func (d osFS) Mkdir(name string) error {
-	err := os.Mkdir(d.path(name), 0o700)
+	err := d.call("mkdir", name, func(dirfd int, relative string) error { return unix.Mkdirat(dirfd, relative, 0o700) })
 	if errors.Is(err, fs.ErrExist) {
 		return nil
 	}
@@ -67,11 +108,13 @@ func (d osFS) Mkdir(name string) error {
 }
 
 func (d osFS) Rename(oldname, newname string) error {
-	return os.Rename(d.path(oldname), d.path(newname))
+	_, to := d.at(newname)
+	return d.call("rename", oldname, func(dirfd int, from string) error { return unix.Renameat(dirfd, from, dirfd, to) })
 }
 
 func (d osFS) Link(oldname, newname string) error {
-	err := os.Link(d.path(oldname), d.path(newname))
+	_, to := d.at(newname)
+	err := d.call("link", oldname, func(dirfd int, from string) error { return unix.Linkat(dirfd, from, dirfd, to, 0) })
 	for _, refusal := range []error{fs.ErrExist, unix.EMLINK, unix.EPERM, unix.EOPNOTSUPP, unix.ENOSYS} {
 		if errors.Is(err, refusal) {
 			return nil
@@ -80,58 +123,70 @@ func (d osFS) Link(oldname, newname string) error {
 	return err
 }
 
+func (d osFS) stat(name string) (st unix.Stat_t, err error) {
+	err = d.call("stat", name, func(dirfd int, relative string) error { return unix.Fstatat(dirfd, relative, &st, 0) })
+	return st, err
+}
+
 func (d osFS) Same(a, b string) (bool, error) {
-	one, err := os.Stat(d.path(a))
+	one, err := d.stat(a)
 	if err != nil {
 		return false, err
 	}
-	other, err := os.Stat(d.path(b))
-	return err == nil && os.SameFile(one, other), err
+	other, err := d.stat(b)
+	return err == nil && one.Dev == other.Dev && one.Ino == other.Ino, err
 }
 
 func (d osFS) Links(name string) (int, error) {
-	var st unix.Stat_t
-	if err := unix.Stat(d.path(name), &st); err != nil {
-		return 0, &os.PathError{Op: "stat", Path: name, Err: err}
-	}
-	return int(st.Nlink), nil
+	st, err := d.stat(name)
+	return int(st.Nlink), err
 }
 
-func (d osFS) Remove(name string) error { return os.Remove(d.path(name)) }
+func (d osFS) Remove(name string) error {
+	return d.call("remove", name, func(dirfd int, relative string) error {
+		if err := unix.Unlinkat(dirfd, relative, 0); err != unix.EISDIR {
+			return err
+		}
+		return unix.Unlinkat(dirfd, relative, unix.AT_REMOVEDIR)
+	})
+}
 
 func (d osFS) List(dir string) ([]string, error) {
-	entries, err := os.ReadDir(d.path(dir))
+	file, err := d.openFile(dir, os.O_RDONLY|unix.O_DIRECTORY)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	names := make([]string, len(entries))
-	for i, e := range entries {
-		names[i] = e.Name()
+	defer file.Close()
+	names, err := file.f.Readdirnames(0)
+	if err != nil {
+		return nil, err
 	}
+	slices.Sort(names)
 	return names, nil
 }
 
 func (d osFS) SyncDir(dir string) error {
-	f, err := os.Open(d.path(dir))
+	file, err := d.openFile(dir, os.O_RDONLY)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	return f.Sync()
+	defer file.Close()
+	return file.f.Sync()
 }
 
 func (d osFS) Lock(name string) (func() error, error) {
-	f, err := os.OpenFile(d.path(name), os.O_RDWR|os.O_CREATE, 0o600)
+	file, err := d.openFile(name, os.O_RDWR|os.O_CREATE)
 	if err != nil {
 		return nil, err
 	}
+	f := file.f
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("%s is in use by another process", string(d))
+			return nil, fmt.Errorf("%s is in use by another process", d.dir)
 		}
 		return nil, fmt.Errorf("lock %s: %w", f.Name(), err)
 	}
@@ -143,8 +198,14 @@ func (d osFS) Lock(name string) (func() error, error) {
 // count shrinks as the disk fills.
 func (d osFS) Space() (Space, error) {
 	var st unix.Statfs_t
-	if err := unix.Statfs(string(d), &st); err != nil {
-		return Space{}, fmt.Errorf("statfs %s: %w", string(d), err)
+	err := d.call("statfs", ".", func(dirfd int, relative string) error {
+		if d.handle == nil {
+			return unix.Statfs(relative, &st)
+		}
+		return unix.Fstatfs(dirfd, &st)
+	})
+	if err != nil {
+		return Space{}, err
 	}
 	free := chunk.Room{Bytes: st.Bavail * uint64(st.Bsize), Files: st.Ffree}
 	if st.Files == 0 {
@@ -154,7 +215,8 @@ func (d osFS) Space() (Space, error) {
 }
 
 func (d osFS) Database(name string) (*os.File, error) {
-	return os.OpenFile(d.path(name), os.O_RDWR|os.O_CREATE, 0o600)
+	file, err := d.openFile(name, os.O_RDWR|os.O_CREATE)
+	return file.f, err
 }
 
 // MaxOpenFiles returns the process's RLIMIT_NOFILE.

@@ -25,7 +25,7 @@ type pages map[int64]*[chunk.BlockSize]byte
 
 // NewOverlay returns an Overlay of dir.
 func NewOverlay(dir string) *Overlay {
-	return &Overlay{osFS: osFS(dir), written: make(map[string]pages), links: make(map[string]string)}
+	return &Overlay{osFS: osFS{dir: dir}, written: make(map[string]pages), links: make(map[string]string)}
 }
 
 func (o *Overlay) Open(name string) (File, error) {
@@ -107,7 +107,7 @@ func (o *Overlay) Lock(name string) (func() error, error) {
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB); err != nil {
 		f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("%s is in use: stop its chunkserver first", string(o.osFS))
+			return nil, fmt.Errorf("%s is in use: stop its chunkserver first", o.dir)
 		}
 		return nil, fmt.Errorf("lock %s: %w", f.Name(), err)
 	}
