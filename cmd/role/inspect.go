@@ -44,7 +44,7 @@ type roleStates struct {
 }
 
 // track returns a function that calls run, and records when the role in dir joins or fails.
-func (r *roleStates) track(dir string, run func(ctx context.Context, ready, joined func()) error) func(context.Context, func()) error {
+func (r *roleStates) track(dir string, run runFunc) func(context.Context, func()) error {
 	r.update(dir, func(*roleState) {})
 	return func(ctx context.Context, ready func()) error {
 		err := run(ctx, ready, func() { r.update(dir, func(s *roleState) { s.Joined = true }) })

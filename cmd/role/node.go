@@ -48,7 +48,8 @@ type Node struct {
 	// the cluster of the other servers.
 	Bootstrap bool
 
-	// Reload restarts the roles that have failed, and allows them to start on an empty directory.
+	// Reload restarts the roles that have failed, and allows them to start on an empty directory,
+	// unless its drive is not mounted.
 	Reload <-chan os.Signal
 
 	Identity *identity.Identity // nil disables TLS
@@ -156,12 +157,12 @@ func (n *Node) Run(ctx context.Context) (err error) {
 // supervisors returns one supervisor for the server and one for each chunkserver.
 func (n *Node) supervisors() (all []*supervisor) {
 	if n.Server != nil {
-		all = append(all, newSupervisor(n.log, "server", n.Server.Dir, n.roles.track(n.Server.Dir, n.runServer)))
+		all = append(all, newSupervisor(n.log, "server", n.Server.Dir, n.roles.track(n.Server.Dir, n.onDrive(n.Server.Dir, n.runServer))))
 	}
 	for _, c := range n.Chunkservers {
-		run := n.roles.track(c.Dir, func(ctx context.Context, ready, joined func()) error {
+		run := n.roles.track(c.Dir, n.onDrive(c.Dir, func(ctx context.Context, ready, joined func()) error {
 			return n.runChunkserver(ctx, *c, ready, joined)
-		})
+		}))
 		all = append(all, newSupervisor(n.log, "chunkserver", c.Dir, run))
 	}
 	return all

@@ -52,7 +52,7 @@ func (s *supervisor) supervise(ctx context.Context) error {
 		switch {
 		case ctx.Err() != nil && errors.Is(err, context.Canceled): // it was still starting
 			return nil
-		case ctx.Err() != nil, s.alone, first && errors.As(err, new(*InUseError)):
+		case ctx.Err() != nil, s.alone && !errors.As(err, new(*unmountedError)), first && errors.As(err, new(*InUseError)):
 			return err
 		}
 		if served.Load() {
