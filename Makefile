@@ -53,9 +53,9 @@ CLUSTERS = $(shell $(GO) list ./integration/... ./cmd/localsnap)
 STORES   = $(shell $(GO) list ./chunkserver/store/... ./chunkserver/disk ./api/csi ./api/docker)
 OTHERS   = $(filter-out $(CLUSTERS) $(STORES),$(shell $(GO) list ./...))
 # RACED packages hold the goroutines of the data path and the control plane. They run only with the race
-# detector. COUNTED ones also run without it, because it changes the allocations that they count.
-RACED    = $(shell $(GO) list ./api ./chunkserver ./chunkserver/gateway ./chunkserver/volume ./cluster ./cluster/coordinator)
-COUNTED  = ./chunkserver/nbd ./chunkserver/turn ./chunkserver/wire
+# detector. TWICE packages run with it and -short, and in full without it: they count allocations or test models.
+RACED    = $(shell $(GO) list ./api ./chunkserver ./chunkserver/gateway ./cluster ./cluster/coordinator)
+TWICE    = ./chunkserver/nbd ./chunkserver/turn ./chunkserver/volume ./chunkserver/wire
 # SHORT packages run with -short. test-long runs them in full.
 SHORT    = $(shell $(GO) list ./chunkserver/backup/transfer ./cmd/internal/image)
 # PURE packages start no goroutines, so the race detector has nothing to find there.
@@ -77,7 +77,8 @@ test-packages:
 
 test-races:
 	@$(TEST) $(STORES)
-	@$(RACE) $(IN_MEMORY) $(RACED) $(COUNTED)
+	@$(RACE) $(IN_MEMORY) $(RACED)
+	@$(RACE) $(IN_MEMORY) -short $(TWICE)
 	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^TestRandomStories$$'
 
 test-long: deps ## run what make test leaves out or shortens; part of make chaos
