@@ -186,6 +186,9 @@ func (p *pair) layers(m *member) map[string][16]byte {
 func (p *pair) survey(m *member, trusted chunk.LSN) (all []chunk.Survey) {
 	for after := (chunk.Ref{}); ; {
 		some, err := m.Survey(0, after, 1+p.rng.IntN(4), trusted)
+		if m.disk.Lost() { // the planned power failure has struck background work; bring checks for that
+			return nil
+		}
 		must(p.t, err)
 		if len(some) == 0 {
 			return all
@@ -207,7 +210,11 @@ func (p *pair) bring(m, other *member, surely bool) (sent int, whole bool) {
 	}
 	m.lsn = p.last
 	p.note("goes on behind %d, trusting %d", p.last, m.Trusted(0))
-	for _, part := range p.differing(m, other) {
+	parts := p.differing(m, other)
+	if m.disk.Lost() {
+		return 0, !p.failed(m, vfstest.ErrPowerLoss)
+	}
+	for _, part := range parts {
 		has, err := m.Outline(part)
 		if p.failed(m, err) {
 			return sent, false
