@@ -170,3 +170,17 @@ func TestLostAppliesToOnePool(t *testing.T) {
 		})
 	}
 }
+
+// A confirmed move to a class on one machine is recorded even if the replicas are on one machine too.
+// They may spread before they have moved.
+func TestConfirmedClassIsRecorded(t *testing.T) {
+	t.Parallel()
+	f := twoPools(t)
+	for n := range uint64(3) {
+		do(t, f, register(5+n, "hdd"), LocateChunkserver{Chunkserver: chunk.ChunkserverID(5 + n), Host: "m1"})
+	}
+	do(t, f, SetPool{Name: DefaultPool, Class: "hdd", Confirm: true})
+	if got := poolNamed(t, f, DefaultPool).Machines; got != 1 {
+		t.Errorf("%d machines are accepted, want 1", got)
+	}
+}

@@ -76,6 +76,8 @@ func (c SetPool) acceptedMachines(s *State, before, after Pool) (int, error) {
 	}
 	class, now := s.classSpread(after), s.widestSpread(after)
 	switch {
+	case c.Confirm && class.machines < after.Replicas: // the copysets may widen before they have moved
+		return class.machines, nil
 	case class.covers(now):
 		return 0, nil
 	case c.Confirm:
