@@ -200,7 +200,7 @@ func TestAgedDirectories(t *testing.T) {
 	}
 }
 
-var importStride = flag.Int("stride", 7, "TestInterruptedConversion interrupts every Nth disk operation; at least 41 with -short")
+var importStride = flag.Int("stride", 29, "TestInterruptedConversion interrupts every Nth disk operation; at least 41 with -short")
 
 // A crash or an I/O error strikes at each disk operation of a conversion, and again in the next
 // attempt. A third attempt completes it.

@@ -29,8 +29,12 @@ func targets(releases []string) []target {
 		fixed("machines", 6, goTest("integration", "TestDisaster TestSeparateRoles", "-machines")),
 	}
 	for _, release := range releases {
+		tests := "TestUpgrade"
+		if release == "27a315d" { // the last one whose directories need a conversion
+			tests += " TestUpgradeOnFullDrive"
+		}
 		all = append(all, fixed("upgrade-"+release, 5,
-			goTest("integration", "TestUpgrade", "-previous %s", release),
+			goTest("integration", tests, "-previous %s", release),
 			goTest(nemesis, "TestRollingUpgrade TestConversion", "-previous %s", release)))
 	}
 	return append(all,
