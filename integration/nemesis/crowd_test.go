@@ -27,6 +27,7 @@ type crowd struct {
 	t         *testing.T
 	entrances []string // host:port
 	http      http.Client
+	timeout   time.Duration
 	began     time.Time
 	members   sync.WaitGroup
 	stopped   atomic.Bool
@@ -60,14 +61,13 @@ const (
 	// unknown outcome may take effect at any later time, so it counts as many requests.
 	mostDifficult     = 150
 	unknownDifficulty = 20
-	// userPatience is the client's request timeout. The service guarantees a reply within ten
-	// seconds.
-	userPatience = time.Second
+	// promisedReply is the time within which the service guarantees a reply.
+	promisedReply = 10 * time.Second
 )
 
-// gather starts the clients, each with its own random source.
-func gather(f *fleet, users int, seed uint64, entrances ...string) *crowd {
-	c := &crowd{t: f.t, entrances: entrances, began: time.Now()}
+// gather starts the clients, each with its own random source and the given request timeout.
+func gather(f *fleet, users int, seed uint64, timeout time.Duration, entrances ...string) *crowd {
+	c := &crowd{t: f.t, timeout: timeout, entrances: entrances, began: time.Now()}
 	c.http.Transport = &http.Transport{
 		DialContext:         (&net.Dialer{Timeout: time.Second}).DialContext,
 		MaxIdleConnsPerHost: users,
@@ -237,7 +237,7 @@ func (c *crowd) ask(p *arena, user int, r request, entrance string) error {
 // send sends a request once. After any error other than errNothingDone, the outcome is
 // unknown.
 func (c *crowd) send(entrance, query string) (answer, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), userPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
 	defer cancel()
 	// net/http would retry a GET automatically.
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost,

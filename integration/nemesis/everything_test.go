@@ -104,7 +104,7 @@ func restartAll(s *story, prepare func(*process)) {
 	last := len(s.servers) - 1
 	at := slices.Index(processes, leader)
 	processes[at], processes[last] = processes[last], processes[at]
-	users := gather(s.fleet, 4, *seed, s.startBalancer())
+	users := gather(s.fleet, 4, *seed, promisedReply, s.startBalancer())
 	users.goOn(200) // The balancer aborts requests to a server that fails its first check, which can happen during an election.
 	for _, p := range processes {
 		prepare(p)

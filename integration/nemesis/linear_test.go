@@ -77,7 +77,7 @@ func TestMetadataIsLinearizable(t *testing.T) {
 		faults, rounds = append(faults, partitions...), 5
 	}
 	const users, enough = 8, 60
-	c := gather(f, users, *seed, entrances...)
+	c := gather(f, users, *seed, time.Second, entrances...)
 	for range rounds {
 		for _, fault := range faults {
 			c.goOn(enough)
