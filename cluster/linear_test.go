@@ -125,7 +125,7 @@ func TestLinearizable(t *testing.T) {
 			continue
 		}
 		set(victim, nil)
-		n.leave()
+		n.stream.Close() // as a kill would; Close still drains the requests that Raft would abandon
 		if err := n.Close(); err != nil {
 			t.Error(err)
 		}
