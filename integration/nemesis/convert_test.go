@@ -181,6 +181,11 @@ func (f *fleet) rebuildKeepsSharing() {
 		all = f.listed()
 		return slices.ContainsFunc(all, func(c client.Chunkserver) bool { return c.ID == old.ID && c.Copysets == 0 }) && f.inSync()
 	})
+	defer func() {
+		if f.t.Failed() {
+			f.t.Logf("chunkservers: %+v", f.listed())
+		}
+	}()
 	// Shared blocks count once for each clone until the next checkpoint.
 	await(f.t, patient, fmt.Sprintf("the rebuilt chunkserver to use about %d bytes, like the old one", old.Used), func() bool {
 		now := f.listed()
