@@ -92,6 +92,7 @@ func runGuest(t *testing.T, dir, job string, options []string) {
 			expectErrors = false
 		case strings.Contains(line, "== the end"):
 			finished = true
+		case finished: // the power-off fails the writes of roles that still run
 		case !expectErrors && kernelTrouble.MatchString(line):
 			t.Errorf("the kernel reports: %s", line)
 		}
