@@ -17,6 +17,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
@@ -369,4 +370,32 @@ func TestFlippedBit(t *testing.T) {
 		})
 	}
 	t.Log(counts)
+}
+
+// A rebuild accepts the loss of one page. No flipped bit in the root page, which holds the small
+// buckets, may count as more.
+func TestFlippedBitInRootIsOnePage(t *testing.T) {
+	t.Parallel()
+	content := slices.Clone(newSpecimen(t).files[indexDBFile])
+	le, size := binary.LittleEndian, os.Getpagesize()
+	newest := content
+	if le.Uint64(content[size+64:]) > le.Uint64(content[64:]) {
+		newest = content[size:]
+	}
+	root := content[int(le.Uint64(newest[32:]))*size:][:size]
+	read := func(p []byte, off int64) error {
+		copy(p, content[off:])
+		return nil
+	}
+	buckets := []kv.Bucket{"chunks", "layers", "members", "copysets", "mirror", "tokens", "journal", "slots.counts"}
+	used := len(bytes.TrimRight(root, "\x00"))
+	for bit := 0; bit < 8*used; bit += 7 {
+		root[bit/8] ^= 1 << (bit % 8)
+		left, err := kv.Salvage(read, buckets)
+		must(t, err)
+		if left.Damaged > 1 && !left.Complete("chunks") && !left.Complete("layers") {
+			t.Errorf("byte %d, bit %d: %d pages count as corrupt", bit/8, bit%8, left.Damaged)
+		}
+		root[bit/8] ^= 1 << (bit % 8)
+	}
 }

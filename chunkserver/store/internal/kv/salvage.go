@@ -28,6 +28,7 @@ type Remains struct {
 	free     []uint64          // ascending
 	visited  map[uint64]Bucket // the tree in which a page was last reached; a corrupt root may lead into another
 	broken   []uint64          // reachable pages whose structure is corrupt
+	damaged  map[uint64]bool   // the pages that Damaged counts
 	conflict bool              // a reachable page is on the freelist
 
 	buckets  []Bucket
@@ -40,7 +41,7 @@ type Remains struct {
 // [chunk.ErrDamaged] for a bad sector.
 func Salvage(read func(p []byte, off int64) error, buckets []Bucket) (*Remains, error) {
 	r := &Remains{
-		read: read, pageSize: os.Getpagesize(), buckets: buckets,
+		read: read, pageSize: os.Getpagesize(), buckets: buckets, damaged: make(map[uint64]bool),
 		leaves: make(map[Bucket][]uint64), complete: make(map[Bucket]bool), paged: make(map[Bucket]bool),
 	}
 	root, freelist, err := r.readMeta()
@@ -189,12 +190,12 @@ func (r *Remains) page(id uint64) (page, error) {
 func (r *Remains) walk(id uint64, first []byte, of Bucket) (intact bool, err error) {
 	p, err := r.page(id)
 	if in, visited := r.visited[id]; p == nil || visited && in == of {
-		r.Damaged++
+		r.countDamaged(id)
 		return false, err
 	}
 	elements, wellFormed := p.elements()
 	if !wellFormed || le.Uint64(p) != id || first != nil && !bytes.Equal(elements[0].key, first) {
-		r.Damaged++
+		r.countDamaged(id)
 		r.broken = append(r.broken, id)
 		return false, nil // adoptOrphans finds its values, and the pages below it
 	}
@@ -205,7 +206,7 @@ func (r *Remains) walk(id uint64, first []byte, of Bucket) (intact bool, err err
 		intact = r.addLeaf(id, p, of)
 	}
 	if !intact {
-		r.Damaged++
+		r.countDamaged(id)
 	}
 	for _, e := range elements {
 		below := true
@@ -221,6 +222,12 @@ func (r *Remains) walk(id uint64, first []byte, of Bucket) (intact bool, err err
 		intact = intact && below
 	}
 	return intact, nil
+}
+
+// countDamaged counts a corrupt page once, however many of its elements show it.
+func (r *Remains) countDamaged(id uint64) {
+	r.damaged[id] = true
+	r.Damaged = len(r.damaged)
 }
 
 // walkBucket visits the pages of a bucket.
@@ -249,7 +256,7 @@ func (r *Remains) addLeaf(id uint64, p page, of Bucket) (intact bool) {
 			intact = false
 		} else if r.complete[want] {
 			delete(r.complete, want)
-			r.Damaged++
+			r.countDamaged(id)
 		}
 		for _, b := range r.buckets {
 			if _, ok := decode(b.sequence(), e.key, e.value); ok {
