@@ -50,8 +50,9 @@ func (db *database) open() (*os.File, error) {
 	return os.NewFile(uintptr(fd), db.file.Name()), nil
 }
 
-// Offsets of the freelist's page, the page count and the transaction ID in bbolt's two meta pages.
+// Offsets of the root's page, the freelist's page, the page count and the transaction ID in bbolt's two meta pages.
 const (
+	rootOffset     = 32
 	freelistOffset = 48
 	pagesOffset    = 56
 	txidOffset     = 64
@@ -67,6 +68,12 @@ func newest(content []byte, off int) uint64 {
 }
 
 func transaction(content []byte) uint64 { return newest(content, txidOffset) }
+
+// endsEmpty reports whether the last transaction changed nothing, so both meta pages have one root.
+func endsEmpty(content []byte) bool {
+	le := binary.LittleEndian
+	return le.Uint64(content[rootOffset:]) == le.Uint64(content[chunk.BlockSize+rootOffset:])
+}
 
 // used returns a function that reports whether the last transaction in content needs a page.
 func used(content []byte) func(page uint64) bool {
@@ -177,8 +184,9 @@ func (db *database) replace(content []byte) {
 func (db *database) lose(rng *rand.Rand) (torn bool) {
 	content := db.content(nil)
 	// With several transactions, all but the last were durable before it began, and their pages are
-	// unknown.
-	torn = transaction(content) == transaction(db.settled)+1 && rng.IntN(2) == 0
+	// unknown. An empty one that only confirms another does not count.
+	count := transaction(content) - transaction(db.settled)
+	torn = (count == 1 || count == 2 && endsEmpty(content)) && rng.IntN(2) == 0
 	if torn {
 		inUse := used(db.settled)                                                        // a later transaction may have begun to overwrite them
 		old := append(db.settled, make([]byte, max(0, len(content)-len(db.settled)))...) // the file grew before the transaction
