@@ -263,7 +263,7 @@ func (o *operator) do(a doctor.Action) {
 			cs.alien = 0
 		}
 	case doctor.Add:
-		if len(w.chunkservers) < maxChunkservers {
+		if len(w.chunkservers) < 2*maxChunkservers { // random joins may have reached the limit
 			w.machines++
 			w.newChunkserver(w.machines).start()
 			if w.pooled {
