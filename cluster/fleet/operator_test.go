@@ -246,7 +246,8 @@ func (o *operator) do(a doctor.Action) {
 	switch a.Do {
 	case doctor.Start:
 		for _, cs := range named {
-			if cs.up && w.sound(cs) && w.now-w.disturbed > stale {
+			copied := cs.refused != nil && cs.refused.CopyOf != 0 // moved and rolled back, so the leader takes its original for down
+			if cs.up && !copied && w.sound(cs) && w.now-w.disturbed > stale {
 				w.fail(truthful, "chunkserver %d is to be started, and has run for %v", cs.id, w.now-w.disturbed)
 			}
 			cs.start()
