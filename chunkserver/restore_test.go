@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
@@ -296,10 +297,9 @@ func TestLostIndexTakesNoSpace(t *testing.T) {
 		cell.eventually("the store to be intact", func() bool {
 			err := h.server.store.Checkpoint(t.Context())
 			stats, _ := h.server.Stats()
-			// There are no holes if the old blocks were freed before the new ones were written.
-			leaked := stats.Store.Holes != 0 && (stats.Store.Holes+stats.Store.Used)%chunk.PartSize != 0
-			return err == nil && stats.Restored == 3 && stats.Damage.Search.Left == 0 && !leaked
+			return err == nil && stats.Restored == 3 && stats.Damage.Search.Left == 0
 		})
+		time.Sleep(time.Minute) // in virtual time, so the old blocks are freed before it ends
 		h.stop()
 		i, err := store.Inspect(h.dir)
 		if err != nil {
