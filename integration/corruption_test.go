@@ -94,7 +94,7 @@ func TestBackupFromCorruptReplica(t *testing.T) {
 func TestStartOnFullXFS(t *testing.T) {
 	t.Parallel()
 	need(t, "mkfs.xfs", "mount", "qemu-io")
-	if os.Getuid() != 0 {
+	if os.Getuid() != 0 && os.Getenv("CI") != "true" {
 		t.Skip("mounting an image takes root")
 	}
 	if !isolate(t) {

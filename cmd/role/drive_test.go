@@ -22,6 +22,9 @@ func TestNodeWaitsForItsDrive(t *testing.T) {
 	}
 	mount := func() error { return unix.Mount(drive, c.Dir, "", unix.MS_BIND, "") }
 	if err := mount(); err != nil {
+		if os.Getenv("CI") == "true" {
+			t.Fatal(err)
+		}
 		t.Skipf("cannot mount: %v", err)
 	}
 	t.Cleanup(func() { unix.Unmount(c.Dir, unix.MNT_DETACH) })
