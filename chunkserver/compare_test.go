@@ -53,8 +53,8 @@ func TestScrubComparesReplicas(t *testing.T) {
 	})
 }
 
-// A chunk that changes during its comparison is no difference. It is counted unless it can be compared
-// later.
+// A chunk that changes during its comparison is not reported as different. It is counted unless it can
+// be compared later.
 func TestChangingChunksAreCounted(t *testing.T) {
 	p := comparison{differing: make(map[chunk.Ref]bool)}
 	pair := [2][]chunk.LayerSurvey{{{Seq: 1}}, {{Seq: 1, Digest: [16]byte{1}}}}

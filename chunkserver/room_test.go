@@ -69,7 +69,7 @@ func TestRoomIsMadeForACopyThatIsOut(t *testing.T) {
 		cell.configure(cell.without(0, 2, 1, 3, chunk.Out))
 		client.fill(2, fresh, 16)
 		cell.configure(cell.without(0, 3, 1, 3, chunk.Syncing))
-		cell.await("word that there is no room", crowded)
+		cell.await("the report of a full disk", crowded)
 		if copied := cell.hosts[2].server.copied.Load(); copied > 0 {
 			t.Errorf("%d bytes were copied", copied)
 		}
@@ -77,7 +77,7 @@ func TestRoomIsMadeForACopyThatIsOut(t *testing.T) {
 		client.retry(func() error {
 			return cell.submit(1, 4, chunk.Op{Kind: chunk.OpPurge, Ref: old, UpTo: chunk.MaxSeq})
 		})
-		cell.await("word that there is room", func() bool { return !crowded() })
+		cell.await("the report of free space", func() bool { return !crowded() })
 		if left, err := cell.hosts[2].server.store.Digest(old); err != nil || len(left) > 0 {
 			t.Errorf("what is gone is still here: %v, %v", left, err)
 		}
@@ -200,7 +200,7 @@ func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
 		cell.configure(cell.without(0, 3, 1, 2, chunk.Syncing))
 		cell.synced(0, 3, 1, 2)
 		cell.configure(cell.config(0, 4, 1))
-		cell.eventually("word that there is room again", func() bool { return client.submit(0, 4, write(0, 4)) == nil })
+		cell.eventually("a write to be accepted again", func() bool { return client.submit(0, 4, write(0, 4)) == nil })
 		same(t, cell.hosts[0], cell.hosts[1])
 	})
 }

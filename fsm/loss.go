@@ -160,7 +160,7 @@ func (c AcceptLoss) check(s *State, to Successor, rolledBack bool) (copyset, err
 		err = refuse(Stale, "copyset %d was reconfigured meanwhile: repeat the command", to.Copyset)
 	case rolledBack:
 		if slices.ContainsFunc(record.Members, survives) || !c.Recreate && record.Member(to.Chunkserver) == nil {
-			err = refuse(BadStatus, "copyset %d has an in-sync replica that is not lost, or a successor that is no member", to.Copyset)
+			err = refuse(BadStatus, "copyset %d has an in-sync replica that is not lost, or a successor that is not a member", to.Copyset)
 		}
 	case record.WriteMinimum() > 1:
 		err = refuse(Unsupported, "copyset %d has three replicas: see docs/disaster-recovery.md", to.Copyset)

@@ -85,7 +85,8 @@ func TestSpaceIsAskedForWhenItAlters(t *testing.T) {
 		k.more[k.altered] = 1000
 		k.mu.Unlock()
 		knows(ids[5], uint64(ids[5])+1000)
-		if k.mu.Lock(); len(k.asked) != 1 || k.asked[ids[5]] != 1 {
+		k.mu.Lock()
+		if len(k.asked) != 1 || k.asked[ids[5]] != 1 {
 			t.Errorf("one volume has altered, and asked about are %v", k.asked)
 		}
 		k.mu.Unlock()
