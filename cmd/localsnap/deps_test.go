@@ -118,6 +118,7 @@ var imports = map[string][]string{
 	"integration/mutants":        {},
 	"integration/nemesis":        {},
 	"internal/backoff":           {},
+	"internal/inventory":         {},
 	"internal/launch":            {},
 	"internal/memnet":            {},
 	"internal/poll":              {},

@@ -1,0 +1,53 @@
+// Package inventory defines the report in which a node describes itself and its drives to the
+// leader, and the leader's reply. Both are JSON, so a renamed field keeps its old name in a tag.
+package inventory
+
+// Report is what a node knows about itself. It sends one every few seconds.
+type Report struct {
+	Name    string // of the node: the name in its certificate, its --id, or its host
+	Host    string // that its chunkservers register with
+	Address string // HOST:PORT of its --address and --port
+	Version string // of the running process
+	Process string // random; changes with each start
+	Server  string `json:",omitempty"` // ID of its metadata server
+	Gateway string `json:",omitempty"` // ID of its gateway
+	Metrics string `json:",omitempty"` // HOST:PORT that serves the metrics of all its roles
+
+	// Manager is what restarts the process when it exits: "systemd", "kubernetes", or empty.
+	Manager string `json:",omitempty"`
+	Drives  []Drive
+}
+
+// Drive is one drive of a node, whether its chunkserver runs or not.
+type Drive struct {
+	Number  int    // permanent within the node, from 1; the drive's name is NODE:NUMBER
+	Store   string `json:",omitempty"` // UUID of its store, once it has one
+	Address string // HOST:PORT of its chunkserver
+	Dir     string
+	Class   string `json:",omitempty"`
+
+	// As last seen. They are only displayed.
+	Device string `json:",omitempty"`
+	Model  string `json:",omitempty"`
+	Serial string `json:",omitempty"`
+
+	System bool `json:",omitempty"` // it is on the system's own file system
+	State  State
+	Error  string `json:",omitempty"` // the last one; it remains after the drive has recovered
+}
+
+// State is the state of a drive's chunkserver.
+type State string
+
+const (
+	Starting State = "starting"
+	Serving  State = "serving"
+	Missing  State = "missing" // its store is absent, for example because the drive is not mounted
+	Failed   State = "failed"
+)
+
+// Orders is the leader's reply to a Report. The leader repeats each order until a report shows its effect.
+type Orders struct {
+	Forget  []string `json:",omitempty"` // stores whose drives the node must stop and record as removed
+	Restart string   `json:",omitempty"` // the Process that must exit, so that its Manager restarts it
+}
