@@ -83,6 +83,8 @@ var actions = map[string]action{
 	"ListPools": listPools,
 
 	"GetAttachments": getAttachments,
+
+	"RedeemLogin": redeemLogin,
 }
 
 // administration are the actions reserved for administrators: cluster membership, pools, tokens,
@@ -105,6 +107,7 @@ var administration = map[string]action{
 	"CreateToken": createToken,
 	"RevokeToken": revokeToken,
 	"ListTokens":  listTokens,
+	"CreateLogin": createLogin,
 
 	"CreateJoinToken": createJoinToken,
 	"ListMachines":    listMachines,

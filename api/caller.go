@@ -29,6 +29,8 @@ type caller struct {
 	credential string
 	// open is set by authorize if the cluster requires no authentication.
 	open bool
+	// tls is set by authorize if the cluster uses TLS.
+	tls bool
 }
 
 // Credentials lets servers without TLS prove their identity to each other. If the [Metadata] of all
@@ -235,12 +237,14 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 		return nil, err
 	}
 	c, open, err := s.resolve(c)
-	c.open = open
+	c.open, c.tls = open, s.identity != nil
 	known := context.WithValue(ctx, callerKey{}, c)
 	switch {
 	case err != nil:
 		return nil, err
 	case c.admin, open:
+		return known, nil
+	case r.action == "RedeemLogin": // it checks the secret itself
 		return known, nil
 	case c.user == "" && c.token != "":
 		return nil, refuse(client.InvalidUser, "the token is unknown or revoked")

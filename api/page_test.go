@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -353,6 +354,25 @@ func TestPageCookiesAreSecureOverHTTPS(t *testing.T) {
 		maps.Copy(r.Header, c.header)
 		if cookies := do(h, r).Cookies(); len(cookies) != 1 || cookies[0].Secure != c.want {
 			t.Errorf("%s with %v: cookies %v, want one with Secure=%t", c.scheme, c.header, cookies, c.want)
+		}
+	}
+}
+
+// A login link admits one browser, and its secret is no token.
+func TestPageLoginLink(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	for secret, age := range map[string]time.Duration{"fresh": 0, "old": time.Hour} {
+		w.must(t, fsm.CreateLogin{Token: fsm.Token{Hash: sha256.Sum256([]byte(secret)), User: "eve", Admin: true, Time: uint64(time.Now().Add(-age).UnixMicro())}})
+	}
+	for _, try := range []struct {
+		field, secret string
+		admitted      bool
+	}{{"token", "fresh", false}, {"link", "guessed", false}, {"link", "old", false}, {"link", "fresh", true}, {"link", "fresh", false}} {
+		b := browse(t, w)
+		b.submit("/login", try.field, try.secret)
+		if _, _, at := b.get("/"); (at == "/cluster") != try.admitted {
+			t.Errorf("%+v leads to %s", try, at)
 		}
 	}
 }

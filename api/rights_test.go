@@ -193,7 +193,7 @@ func TestRights(t *testing.T) {
 
 	for name := range actions {
 		is := func(about string) bool { return strings.HasPrefix(about, name+"&") }
-		if !slices.ContainsFunc(aboutThings, is) && !slices.ContainsFunc(aboutMany, is) {
+		if !slices.ContainsFunc(aboutThings, is) && !slices.ContainsFunc(aboutMany, is) && name != "RedeemLogin" { // see TestPageLoginLink
 			t.Errorf("no test request covers %s", name)
 		}
 	}

@@ -94,6 +94,8 @@ var commands = [...]struct {
 	70: {1, AcceptLoss{}},
 	71: {1, RecordPositions{}},
 	72: {1, RejectChunkserver{}},
+	73: {1, CreateLogin{}},
+	74: {1, RedeemLogin{}},
 }
 
 // types is the inverse of commands.

@@ -37,6 +37,7 @@ const (
 	//	   counts below three and accepted losses (loss.go); join tokens and
 	//	   machines (machine.go)
 	//	7  the positions of replicas, and chunkservers that are newer than the state (position.go);
+	//	   login links (login.go);
 	//	   losses after a rollback (loss.go); Pool.Machines (spread.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	Format uint64 = 7
@@ -83,6 +84,8 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[RecordCertificate](): 6,
 	reflect.TypeFor[RevokeMachine]():     6,
 	reflect.TypeFor[LimitRebuild]():      6,
+	reflect.TypeFor[CreateLogin]():       7,
+	reflect.TypeFor[RedeemLogin]():       7,
 	reflect.TypeFor[RecordPositions]():   7,
 	reflect.TypeFor[RejectChunkserver](): 7,
 }

@@ -23,6 +23,17 @@ func (c *Client) CreateToken(ctx context.Context, r CreateTokenRequest) error {
 	return c.do(ctx, "CreateToken", r, &Reply{})
 }
 
+// CreateLogin registers the secret of a login link to the web UI. The link works once, within an
+// hour. It enables authentication as a token does. Only administrators may call it.
+func (c *Client) CreateLogin(ctx context.Context, r CreateTokenRequest) (LoginReply, error) {
+	return get[LoginReply](ctx, c, "CreateLogin", r)
+}
+
+// RedeemLogin exchanges the secret of a login link, which must be in [Client.Token], for a token.
+func (c *Client) RedeemLogin(ctx context.Context, r RedeemLoginRequest) error {
+	return c.do(ctx, "RedeemLogin", r, &Reply{})
+}
+
 // RevokeToken invalidates a token immediately. Only administrators may call it.
 func (c *Client) RevokeToken(ctx context.Context, r RevokeTokenRequest) error {
 	return c.do(ctx, "RevokeToken", r, &Reply{})
@@ -50,11 +61,22 @@ type CallerReply struct {
 	Cluster string `json:",omitempty"` // UUID of the cluster; empty up to version 0.2.0
 }
 
-// CreateTokenRequest is the request of [Client.CreateToken].
+// CreateTokenRequest is the request of [Client.CreateToken] and [Client.CreateLogin].
 type CreateTokenRequest struct {
 	Hash  string // SHA-256 of the secret, in hexadecimal; see NewToken
 	For   string // user that the token authenticates
 	Admin bool   // allow acting as any user and administering the cluster
+}
+
+// LoginReply is the reply of [Client.CreateLogin].
+type LoginReply struct {
+	Reply
+	URL string // the leader's login page; the link is this, "#" and the secret
+}
+
+// RedeemLoginRequest is the request of [Client.RedeemLogin].
+type RedeemLoginRequest struct {
+	Hash string // of the new token; see NewToken
 }
 
 // RevokeTokenRequest is the request of [Client.RevokeToken].

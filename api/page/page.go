@@ -10,7 +10,9 @@
 //
 // Visitors log in with an API token, which is stored in a cookie. Only the UI reads that cookie;
 // the API accepts tokens only in the Authorization header. A browser's client certificate also
-// works. If the cluster requires no authentication, there is no login.
+// works. If the cluster requires no authentication, there is no login. A login link has its secret in
+// the fragment, which browsers send neither in requests nor as a referrer. The script posts it, and
+// the UI exchanges it for a token.
 //
 // # Cross-site requests
 //

@@ -42,11 +42,17 @@ func (v *visitor) user() string {
 	return v.Name
 }
 
+// client returns an API client that acts as the sender of r.
+func (p *page) client(r *http.Request, token string) *client.Client {
+	c := client.New("localhost")
+	c.Token = token
+	c.HTTP.Transport = within{p.api, r}
+	return c
+}
+
 // recognize authenticates the sender of r by token or by client certificate.
 func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
-	v := &visitor{api: client.New("localhost")}
-	v.api.Token = token
-	v.api.HTTP.Transport = within{p.api, r}
+	v := &visitor{api: p.client(r, token)}
 	who, err := v.api.GetCaller(r.Context(), client.CallerRequest{})
 	if err != nil {
 		return nil, err
@@ -91,8 +97,8 @@ func (p *page) login(w http.ResponseWriter, r *http.Request) {
 		p.show(w, r, http.StatusForbidden, "login", view{Title: "Log in", Body: login{r.FormValue("to"), "Logging in requires cookies. Enable them and try again."}})
 		return
 	}
-	token := strings.TrimSpace(r.FormValue("token"))
-	if _, err := p.recognize(r, token); err != nil {
+	token, err := p.admit(r)
+	if err != nil {
 		p.show(w, r, http.StatusForbidden, "login", view{Title: "Log in", Body: login{r.FormValue("to"), reason(err)}})
 		return
 	}
@@ -102,6 +108,17 @@ func (p *page) login(w http.ResponseWriter, r *http.Request) {
 		to = "/"
 	}
 	http.Redirect(w, r, to, http.StatusSeeOther)
+}
+
+// admit returns the token that a login form contains, or a new one in exchange for a login link.
+func (p *page) admit(r *http.Request) (string, error) {
+	if link := r.PostFormValue("link"); link != "" {
+		token, hash := client.NewToken()
+		return token, p.client(r, link).RedeemLogin(r.Context(), client.RedeemLoginRequest{Hash: hash})
+	}
+	token := strings.TrimSpace(r.FormValue("token"))
+	_, err := p.recognize(r, token)
+	return token, err
 }
 
 // ours reports whether a redirect to address stays on this site. Browsers ignore tabs and treat \

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/url"
 	"os"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 type tokenCmd struct {
@@ -36,6 +38,7 @@ Clients that support only basic authentication can send the token as the passwor
 type tokenCreate struct {
 	For   string `arg:"" name:"user" help:"User that the token authenticates."`
 	Admin bool   `help:"Grant administrator rights: act as any user and manage the cluster."`
+	Login bool   `help:"Print a link that logs in to the web UI instead. It works once, within an hour."`
 	Force bool   `help:"Do not ask before creating the first token."`
 }
 
@@ -43,11 +46,41 @@ func (c *tokenCreate) Run(ctx context.Context, a *access) error {
 	if err := c.warnFirst(ctx, a); err != nil {
 		return err
 	}
+	if c.Login {
+		link, err := c.link(ctx, a)
+		if err != nil {
+			return err
+		}
+		return a.say(map[string]string{"Link": link}, "%s", link)
+	}
 	secret, hash := client.NewToken()
 	if err := tell(ctx, a, a.api.CreateToken, client.CreateTokenRequest{Hash: hash, For: c.For, Admin: c.Admin}); err != nil {
 		return err
 	}
 	return a.say(map[string]string{"Token": secret, "Hash": hash}, "%s", secret)
+}
+
+// loginLink returns a link that logs in to the web UI as an administrator, once.
+func loginLink(ctx context.Context, a *access) (string, error) {
+	return (&tokenCreate{For: fsm.Root, Admin: true}).link(ctx, a)
+}
+
+// link creates a login link with the rights that c describes.
+func (c *tokenCreate) link(ctx context.Context, a *access) (string, error) {
+	secret, hash := client.NewToken()
+	reply, err := get(ctx, a, a.api.CreateLogin, client.CreateTokenRequest{Hash: hash, For: c.For, Admin: c.Admin})
+	if err != nil {
+		return "", err
+	}
+	link, err := url.Parse(reply.URL)
+	if err != nil {
+		return "", fmt.Errorf("the leader's address: %w", err)
+	}
+	if a.Socket == "" && len(a.Servers) == 1 { // may be a load balancer or a tunnel, and the only way in
+		link.Host = a.Servers[0].String()
+	}
+	link.Fragment = secret
+	return link.String(), nil
 }
 
 // warnFirst explains the effect of a cluster's first token. On a terminal, it asks before locking out
@@ -63,7 +96,7 @@ func (c *tokenCreate) warnFirst(ctx context.Context, a *access) error {
 	fmt.Fprintf(a.err, `warning: the first token enables authentication permanently. Every API request then needs a token or certificate,
 including your own and those of attached disks, Docker, CSI and the web UI.
 `)
-	if c.Admin {
+	if c.Admin && !c.Login {
 		fmt.Fprintln(a.err, "Save this token in a file with mode 0600, and pass that as --token-file or LOCALSNAP_TOKEN_FILE.")
 	}
 	socket := a.Socket
@@ -75,7 +108,7 @@ including your own and those of attached disks, Docker, CSI and the web UI.
   (umask 077; localsnap token create root --admin --socket %s >root.token)
   export LOCALSNAP_TOKEN_FILE=$PWD/root.token
 `, argument(socket))
-	if c.Force || c.Admin || a.Socket != "" || !isTerminal(os.Stdin) || !isTerminal(a.err) {
+	if c.Force || c.Admin && !c.Login || a.Socket != "" || !isTerminal(os.Stdin) || !isTerminal(a.err) {
 		return nil
 	}
 	return confirm(ctx, os.Stdin, a.err, "Create the first token?")

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -54,6 +55,11 @@ func TestFirstToken(t *testing.T) {
 		if reply.StatusCode == http.StatusOK {
 			t.Errorf("server %s accepts a wrong credential: %s", member.ID, text)
 		}
+	}
+
+	link, _ := run(0, "token", "create", "root", "--admin", "--login", "--socket", filepath.Join(d.Dir, "server1", role.AdminSocket))
+	if !regexp.MustCompile(`^http://127.0.0.1:\d+/login#[0-9a-f]{64}\n$`).MatchString(link) {
+		t.Errorf("the login link is %q", link)
 	}
 
 	file := filepath.Join(t.TempDir(), "token")

@@ -75,7 +75,18 @@ async function refresh() {
   document.body.classList.toggle("late", late);
 }
 
+// Log in with the secret in the fragment of a login link, and remove it from the history.
+function redeem() {
+  const link = document.querySelector("input[name=link]");
+  if (!link || !/^#[0-9a-f]{64}$/.test(location.hash)) return;
+  link.value = location.hash.slice(1);
+  history.replaceState(null, "", location.pathname + location.search);
+  link.form.submit();
+}
+
 dress(document);
+redeem();
+addEventListener("hashchange", redeem);
 
 // Put the caret after a proposed value such as "/team/", so that typing completes it.
 const focused = document.querySelector("input[autofocus]");

@@ -1,0 +1,84 @@
+package fsm
+
+import "slices"
+
+// login is a secret that can be exchanged for a token once. It authenticates nothing else.
+type login struct {
+	Token              // Hash is that of the login's own secret
+	Redeemed TokenHash `json:",omitzero"` // the token that it was exchanged for
+}
+
+func (login) table() string         { return "logins" }
+func (login) entries() []indexEntry { return nil }
+
+const (
+	// LoginLifetime is how long a login can be redeemed, in microseconds of the wall clock.
+	LoginLifetime = 3600 * 1_000_000
+	maxLogins     = 1024
+)
+
+func (l login) expired(now uint64) bool { return now >= l.Time+LoginLifetime }
+
+// CreateLogin adds a secret that [RedeemLogin] exchanges for a token with the same rights. It makes
+// tokens needed, as a token does.
+type CreateLogin struct {
+	Token Token
+}
+
+func (c CreateLogin) apply(s *State) (any, error) {
+	if err := checkUser(c.Token.User); err != nil {
+		return nil, err
+	}
+	if held, ok := load[login](s, c.Token.key()); ok {
+		if held.User != c.Token.User || held.Admin != c.Token.Admin {
+			return nil, refuse(Exists, "the login link already exists for user %s", held.User)
+		}
+		return nil, nil
+	}
+	logins := all[login](s)
+	expired := slices.DeleteFunc(slices.Clone(logins), func(l login) bool { return !l.expired(c.Token.Time) })
+	if len(logins)-len(expired) >= maxLogins {
+		return nil, refuse(BadStatus, "there are %d login links: wait until some expire", maxLogins)
+	}
+	for _, l := range expired {
+		remove(s, l)
+	}
+	s.next(counterToken)
+	put(s, login{Token: c.Token})
+	return nil, nil
+}
+
+// RedeemLogin creates the token Hash in exchange for a login.
+type RedeemLogin struct {
+	Login TokenHash
+	Hash  TokenHash
+	Time  uint64
+}
+
+// Check returns an error if the login is not valid for c.
+func (c RedeemLogin) Check(s *State) error {
+	l, ok := load[login](s, c.Login[:])
+	if !ok || l.expired(c.Time) || l.Redeemed != (TokenHash{}) && l.Redeemed != c.Hash {
+		return refuse(NotOwner, "the login link has expired or was already used: create another with localsnap token create --login")
+	}
+	if c.Hash == (TokenHash{}) || c.Hash == c.Login {
+		return refuse(InvalidArgument, "the token needs a secret of its own")
+	}
+	return nil
+}
+
+func (c RedeemLogin) apply(s *State) (any, error) {
+	if err := c.Check(s); err != nil {
+		return nil, err
+	}
+	l, _ := load[login](s, c.Login[:])
+	if l.Redeemed == c.Hash { // a retry, which must not bring back a revoked token
+		return nil, nil
+	}
+	if _, err := (CreateToken{Token{Hash: c.Hash, User: l.User, Admin: l.Admin, Time: c.Time}}).apply(s); err != nil {
+		return nil, err
+	}
+	l.Redeemed = c.Hash
+	put(s, l)
+	return nil, nil
+}
