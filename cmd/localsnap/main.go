@@ -72,6 +72,7 @@ type commands struct {
 
 	Status  statusCmd  `cmd:"" help:"Summarize the cluster's health, capacity and activity."`
 	Cluster clusterCmd `cmd:"" help:"Manage the metadata servers, and back up or restore the metadata."`
+	Drive   driveCmd   `cmd:"" help:"List, add, replace and remove the drives of nodes."`
 	Pool    poolCmd    `cmd:"" help:"Manage pools, which set the disk class and replica count of volumes."`
 	Copyset copysetCmd `cmd:"" help:"List and verify replicas."`
 	Top     topCmd     `cmd:"" help:"Monitor servers, chunkservers, open volumes and jobs."`

@@ -1,0 +1,166 @@
+package client
+
+import "context"
+
+// ListNodes returns the cluster's machines with their drives, and the progress of their jobs. Only
+// administrators may call it. A node may too, and sees only itself.
+func (c *Client) ListNodes(ctx context.Context, r ListNodesRequest) (NodesReply, error) {
+	return get[NodesReply](ctx, c, "ListNodes", r)
+}
+
+// RemoveDrive starts to move a drive's replicas elsewhere. The leader then stops its chunkserver and
+// forgets the drive, which disappears from [Client.ListNodes]. Nothing is erased. Only administrators
+// and the drive's node may call it.
+func (c *Client) RemoveDrive(ctx context.Context, r RemoveDriveRequest) error {
+	return c.do(ctx, "RemoveDrive", r, &Reply{})
+}
+
+// CheckErase returns nil if the cluster does not need a store, because all its copysets have in-sync
+// replicas elsewhere. It changes nothing. Only administrators and nodes may call it.
+func (c *Client) CheckErase(ctx context.Context, r CheckEraseRequest) error {
+	return c.do(ctx, "CheckErase", r, &Reply{})
+}
+
+// RetireNode starts to remove a node's drives and its metadata server. The leader then revokes its
+// certificate. Only administrators may call it.
+func (c *Client) RetireNode(ctx context.Context, r RetireNodeRequest) error {
+	return c.do(ctx, "RetireNode", r, &Reply{})
+}
+
+// MaintainNode moves the leadership and the primaries away from a node, and postpones the rebuild of
+// its replicas for some time. Only administrators may call it.
+func (c *Client) MaintainNode(ctx context.Context, r MaintainNodeRequest) error {
+	return c.do(ctx, "MaintainNode", r, &Reply{})
+}
+
+// RestartCluster starts to restart the nodes one at a time, unless that is in progress. Only
+// administrators may call it.
+func (c *Client) RestartCluster(ctx context.Context, r RestartClusterRequest) error {
+	return c.do(ctx, "RestartCluster", r, &Reply{})
+}
+
+// ListNodesRequest is the request of [Client.ListNodes]. It has no parameters.
+type ListNodesRequest struct{}
+
+// RemoveDriveRequest is the request of [Client.RemoveDrive].
+type RemoveDriveRequest struct {
+	Name          string // Drive.Name or Drive.Store
+	AllowDegraded bool   // accept fewer replicas, or replicas on fewer machines
+	Cancel        bool   // return the drive to service
+}
+
+// CheckEraseRequest is the request of [Client.CheckErase].
+type CheckEraseRequest struct {
+	Store string // UUID
+}
+
+// RetireNodeRequest is the request of [Client.RetireNode].
+type RetireNodeRequest struct {
+	Name          string
+	Dead          bool // the machine is permanently down; without Dead it must be running
+	AllowDegraded bool // accept fewer replicas, replicas on fewer machines, or fewer than three servers
+	Cancel        bool // return the node and its remaining drives to service
+}
+
+// MaintainNodeRequest is the request of [Client.MaintainNode].
+type MaintainNodeRequest struct {
+	Name       string
+	Seconds    uint64 `query:"omitzero"` // duration from now, at most a week; 0 means four hours
+	End        bool   // end the maintenance now
+	AllowPause bool   // accept that I/O or the API pauses while the node is down
+}
+
+// RestartClusterRequest is the request of [Client.RestartCluster].
+type RestartClusterRequest struct {
+	AllowPause bool // accept that I/O or the API pauses while a node is down
+	DryRun     bool // only check that the restart can begin
+	Cancel     bool // restart no further node
+}
+
+// NodesReply is the reply of [Client.ListNodes].
+type NodesReply struct {
+	Reply
+	Cluster string   // UUID of the cluster
+	Nodes   []Node   // sorted by name
+	Restart *Restart `json:",omitempty"` // the latest rolling restart, if there was one
+}
+
+// Node is a machine that runs some of the cluster's roles.
+type Node struct {
+	Name    string
+	Address string // HOST:PORT, or only HOST unless Reports is set
+	Version string `json:",omitempty"` // software version, if known
+	State   NodeState
+	Up      bool // it responds; State can hide that
+
+	// Reports is set for a node process that describes itself to the leader. Separate roles and older
+	// versions do not, and are grouped by their host.
+	Reports bool
+
+	Manager     string `json:",omitempty"` // what restarts its process, such as "systemd"
+	Server      string `json:",omitempty"` // ID of its metadata server
+	Gateway     string `json:",omitempty"` // ID of its gateway
+	Metrics     string `json:",omitempty"` // HOST:PORT that serves the metrics of all its roles
+	Maintenance uint64 `json:",omitempty"` // microseconds until its maintenance ends
+	Waiting     string `json:",omitempty"` // what its retirement, or the start of its maintenance, waits for
+	Drives      []Drive
+}
+
+// NodeState is the state of a node. That of a job takes precedence over NodeUp and NodeDown.
+type NodeState string
+
+// The states of a node.
+const (
+	NodeUp          NodeState = "up"
+	NodeDown        NodeState = "down"
+	NodeMaintenance NodeState = "maintenance"
+	NodeRestarting  NodeState = "restarting"
+	NodeRetiring    NodeState = "retiring"
+	NodeRetired     NodeState = "retired" // listed only while its process still runs
+)
+
+// Drive is the device or directory in which a chunkserver stores its replicas.
+type Drive struct {
+	// Name is NODE:NUMBER, such as m3:2. A chunkserver that no node reports as its drive has the name
+	// NODE:cID, such as m3:c6. Requests accept that form for every drive that has a chunkserver.
+	Name string
+
+	Chunkserver uint64 `json:",omitempty"` // ID; 0 if it has not registered
+	Store       string `json:",omitempty"` // UUID of its store, if it has one
+	Address     string // HOST:PORT of its chunkserver
+
+	// As its node last saw them.
+	Dir    string `json:",omitempty"`
+	Device string `json:",omitempty"`
+	Model  string `json:",omitempty"`
+	Serial string `json:",omitempty"`
+
+	Class      string `json:",omitempty"` // empty for the default class
+	System     bool   `json:",omitempty"` // it is on the system's own file system
+	Used, Free uint64 // bytes, if its chunkserver is connected
+	Replicas   int    // number of copysets that it is a member of
+	State      DriveState
+	LastError  string `json:",omitempty"` // remains after the drive has recovered
+	Waiting    string `json:",omitempty"` // what its removal waits for
+}
+
+// DriveState is the state of a drive.
+type DriveState string
+
+// The states of a drive.
+const (
+	DriveOK       DriveState = "ok"
+	DriveStarting DriveState = "starting"
+	DriveMissing  DriveState = "missing"  // its store is absent, for example because it is not mounted
+	DriveFailed   DriveState = "failed"   // its chunkserver has stopped with an error
+	DriveDown     DriveState = "down"     // its chunkserver does not respond, and no node reports why
+	DriveRemoving DriveState = "removing" // takes precedence over the others
+)
+
+// Restart is the progress of a rolling restart. It is complete when Pending is empty.
+type Restart struct {
+	Done    []string `json:",omitempty"` // nodes that have restarted and resynced
+	Pending []string `json:",omitempty"` // the others
+	Waiting string   `json:",omitempty"` // what the next step waits for
+	Failure string   `json:",omitempty"` // why it has stopped, if it has
+}
