@@ -73,6 +73,7 @@ type Journal struct {
 	queue  *queue
 
 	spares chan spare     // the next segments, preallocated by makeSegments
+	hurry  chan struct{}  // ends a pause of the preallocation
 	stop   chan struct{}  // closed to stop makeSegments
 	making sync.WaitGroup // makeSegments
 
@@ -153,7 +154,7 @@ func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 	j := &Journal{
 		fs: fs, ahead: opts.Ahead, store: store, length: opts.SegmentBytes, spared: opts.Spared,
 		queue:  newQueue(opts.QueueBytes, opts.SegmentBytes-segmentHeader-chunk.BlockSize),
-		spares: make(chan spare), stop: make(chan struct{}),
+		spares: make(chan spare), hurry: make(chan struct{}), stop: make(chan struct{}),
 	}
 	j.beginning.Do = j.beginNext
 	return j
@@ -408,9 +409,9 @@ func batchBytes(items []*item) int64 {
 
 // roll switches to the next segment.
 func (j *Journal) roll() error {
-	next := <-j.spares
+	next := j.awaitSpare()
 	if next.err != nil {
-		next = <-j.spares // retry: the disk may have been full only during preallocation
+		next = j.awaitSpare() // retry: the disk may have been full only during preallocation
 	}
 	if next.err != nil {
 		return next.err
@@ -424,6 +425,17 @@ func (j *Journal) roll() error {
 	j.live = append(j.live, next.segment.number)
 	j.mu.Unlock()
 	return nil
+}
+
+// awaitSpare returns the next segment. Its preallocation does not pause while the writer waits.
+func (j *Journal) awaitSpare() spare {
+	for {
+		select {
+		case next := <-j.spares:
+			return next
+		case j.hurry <- struct{}{}:
+		}
+	}
 }
 
 // makeSegments keeps one segment preallocated, starting at number, until stop is closed. After a
@@ -471,6 +483,8 @@ func (j *Journal) rest(made int64, began uint64) error {
 	select {
 	case <-j.stop:
 		return errStopped
+	case <-j.hurry:
+		return nil
 	case <-time.After(pause):
 		return nil
 	}

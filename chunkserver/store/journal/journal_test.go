@@ -338,8 +338,14 @@ func TestSegmentsAreMadeInTime(t *testing.T) {
 			t.Errorf("the journal waited %v for it", took)
 		}
 		synctest.Wait()
+		began := time.Now()
+		must(t, j.awaitSpare().segment.log.Close())
+		if took := time.Since(began); took > 0 {
+			t.Errorf("preallocation paused for %v while the writer waited", took)
+		}
+		synctest.Wait()
 		must(t, j.Close())
-		if names := d.Names(Dir); len(names) != 2 {
+		if names := d.Names(Dir); len(names) != 3 {
 			t.Errorf("left %q", names)
 		}
 	})
