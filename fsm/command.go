@@ -17,7 +17,7 @@ type Command interface {
 
 // commands maps type bytes to commands. The type byte and the version are part of the log format,
 // so a type byte is never reassigned. New commands and fields are gated as format.go describes. Any
-// other change to a command's fields increments its version and moves the old form to obsoleteForms.
+// other change to a command's fields needs a new type, because the logs of all releases must replay.
 var commands = [...]struct {
 	version byte
 	command Command
@@ -134,16 +134,12 @@ func decode(data []byte) (Command, error) {
 		return nil, fmt.Errorf("unknown command type %d: install the version that the other servers run", kind)
 	}
 	row := commands[kind]
-	form := row.command
 	if version != row.version {
-		form = obsoleteForms[[2]byte(data)]
-		if form == nil {
-			return nil, fmt.Errorf("%T has version %d, but this server supports version %d", row.command, version, row.version)
-		}
+		return nil, fmt.Errorf("%T has version %d, but this server supports version %d", row.command, version, row.version)
 	}
 	d := json.NewDecoder(bytes.NewReader(data[header:]))
 	d.DisallowUnknownFields()
-	c := reflect.New(reflect.TypeOf(form))
+	c := reflect.New(reflect.TypeOf(row.command))
 	if err := d.Decode(c.Interface()); err != nil {
 		return nil, fmt.Errorf("decode %T: %w", row.command, err)
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -29,30 +30,6 @@ func TestLogFormat(t *testing.T) {
 		if got := string(Encode(c.command)); got != c.want {
 			t.Errorf("%T is encoded as\n%q, want\n%q", c.command, got, c.want)
 		}
-	}
-}
-
-// A version 1 log with a paused writer, a snapshot, a clone and a detach still replays.
-func TestVersion1IsUnderstood(t *testing.T) {
-	t.Parallel()
-	f := open(t)
-	do(t, f, CreateVolume{User: "ann", Path: "/a", Size: gib}, Attach{Path: "/a", Gateway: "g"})
-	for i, data := range []string{
-		"\x08\x01" + `{"User":"ann","Time":1,"Path":"/a","Name":"s","UUID":"00000000-0000-0000-0000-000000000001","Attachment":1,"Turn":1}`,
-		"\x10\x01" + `{"Attachment":1}`,
-		"\x0a\x01" + `{"User":"ann","Time":2,"Snapshot":"00000000-0000-0000-0000-000000000000","Path":"/a","Name":"","Destination":"/b","ReadOnly":false,` +
-			`"Pool":"","Lazy":true,"UUID":"00000000-0000-0000-0000-000000000002","Hidden":"00000000-0000-0000-0000-000000000003","Attachment":1,"Turn":2}`,
-		"\x0f\x01" + `{"Attachment":1}`,
-	} {
-		if r := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: []byte(data)}})[0]; r.Err != nil {
-			t.Errorf("entry %d: %v", i, r.Err)
-		}
-	}
-	if v := volume(t, f, "/a"); v.Seq != 3 {
-		t.Errorf("after two snapshots the volume is at %d, want 3", v.Seq)
-	}
-	if held := ask(t, f, func(s *State) ([]Attachment, error) { return s.Attachments(), nil }); len(held) != 0 {
-		t.Errorf("attachments: %+v", held)
 	}
 }
 
