@@ -75,8 +75,10 @@ func TestVirtualMachineMoves(t *testing.T) {
 		}))
 		open, err := c.Client().ListAttachments(ctx, client.ListAttachmentsRequest{})
 		must(err)
-		if len(open.Attachments) != 1 || "disk:"+open.Attachments[0].Reservation != from.disk.Source.Name || to.output() != "" {
-			t.Errorf("destination printed %q with attachments %+v; want no output and only the source attached", to.output(), open.Attachments)
+		// The guest may have moved between a write and the dot that reports it. A second dot needs I/O.
+		printed := strings.TrimPrefix(to.output(), ".")
+		if len(open.Attachments) != 1 || "disk:"+open.Attachments[0].Reservation != from.disk.Source.Name || printed != "" {
+			t.Errorf("destination printed %q with attachments %+v; want no I/O and only the source attached", to.output(), open.Attachments)
 		}
 		end()
 		awaitGuest(ctx, t, to.serial)
