@@ -122,6 +122,7 @@ var imports = map[string][]string{
 	"internal/launch":            {},
 	"internal/memnet":            {},
 	"internal/poll":              {},
+	"internal/poll/polltest":     {},
 	"internal/quote":             {},
 }
 

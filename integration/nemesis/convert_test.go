@@ -14,6 +14,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 const (
@@ -108,7 +110,7 @@ func (f *fleet) flattenedClone(snapshot, path string) {
 	_, err := f.api.Clone(ctx, client.CloneRequest{User: user, File: agedVolume, Name: snapshot, Destination: path})
 	must(f.t, err)
 	must(f.t, f.api.Flatten(ctx, client.FlattenRequest{User: user, File: path}))
-	await(f.t, patient, path+" to be flattened", func() bool {
+	polltest.AwaitWithin(f.t, patient, path+" to be flattened", func() bool {
 		reply, err := f.api.ListFile(ctx, client.ListFileRequest{User: user, File: path})
 		return err == nil && reply.FileInfos[0].Status == 0
 	})
@@ -144,14 +146,15 @@ func (f *fleet) interruptConversion(p *process) {
 	p.stop()
 	p.program = os.Getenv(binaryVariable)
 	p.start()
-	for deadline := time.Now().Add(patient); ; time.Sleep(time.Millisecond) {
+	// Poll often, so that the kill arrives before the conversion ends.
+	ctx, cancel := context.WithTimeout(f.t.Context(), patient)
+	defer cancel()
+	err := poll.Until(ctx, time.Millisecond, func() (bool, error) {
 		_, err := os.Stat(p.dir + "/index.db")
-		if err == nil {
-			break
-		}
-		if time.Now().After(deadline) {
-			f.t.Fatalf("%s does not convert its directory: %v", p.name, err)
-		}
+		return err == nil, nil
+	})
+	if err != nil {
+		f.t.Fatalf("%s does not convert its directory: %v", p.name, err)
 	}
 	p.kill()
 	p.start()
@@ -160,7 +163,7 @@ func (f *fleet) interruptConversion(p *process) {
 // awaitConversions waits until all directories have the newest format, and no layer files.
 func (f *fleet) awaitConversions() {
 	f.t.Helper()
-	await(f.t, 5*patient, "all directories to be converted", func() bool {
+	polltest.AwaitWithin(f.t, 5*patient, "all directories to be converted", func() bool {
 		all := f.listed()
 		return len(all) == len(f.chunkservers) && !slices.ContainsFunc(all, func(c client.Chunkserver) bool { return c.Converting || c.Format != store.Newest })
 	})
@@ -177,7 +180,7 @@ func (f *fleet) rebuildKeepsSharing() {
 	must(f.t, os.RemoveAll(p.dir))
 	p.start()
 	must(f.t, f.api.DrainChunkserver(f.t.Context(), client.DrainChunkserverRequest{ID: old.ID}))
-	await(f.t, 3*patient, "the rebuild", func() bool {
+	polltest.AwaitWithin(f.t, 3*patient, "the rebuild", func() bool {
 		all = f.listed()
 		return slices.ContainsFunc(all, func(c client.Chunkserver) bool { return c.ID == old.ID && c.Copysets == 0 }) && f.inSync()
 	})
@@ -187,7 +190,7 @@ func (f *fleet) rebuildKeepsSharing() {
 		}
 	}()
 	// Shared blocks count once for each clone until the next checkpoint.
-	await(f.t, patient, fmt.Sprintf("the rebuilt chunkserver to use about %d bytes, like the old one", old.Used), func() bool {
+	polltest.AwaitWithin(f.t, patient, fmt.Sprintf("the rebuilt chunkserver to use about %d bytes, like the old one", old.Used), func() bool {
 		now := f.listed()
 		return len(now) == len(all) && now[len(now)-1].Used <= old.Used+agedBytes/2
 	})

@@ -18,7 +18,9 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A crowd is a set of clients that send random metadata requests to any endpoint. Their
@@ -293,7 +295,7 @@ func base(path string) string { return path[strings.LastIndexByte(path, '/')+1:]
 func (c *crowd) goOn(requests int64) {
 	c.t.Helper()
 	enough := c.answered.Load() + requests
-	await(c.t, patient, "requests to be answered", func() bool { return c.stopped.Load() || c.answered.Load() >= enough })
+	polltest.AwaitWithin(c.t, patient, "requests to be answered", func() bool { return c.stopped.Load() || c.answered.Load() >= enough })
 }
 
 // stop stops the clients and waits for them.
@@ -311,7 +313,7 @@ func (c *crowd) judge() {
 	for _, p := range c.arenas {
 		for _, entrance := range c.entrances {
 			for _, r := range []request{listShelf{}, snapshotInfo{at: 0}, snapshotInfo{at: 1}} {
-				await(c.t, patient, entrance+" to answer", func() bool { return c.ask(p, 0, r, entrance) == nil })
+				polltest.AwaitWithin(c.t, patient, entrance+" to answer", func() bool { return c.ask(p, 0, r, entrance) == nil })
 			}
 		}
 		result := porcupine.CheckOperationsTimeout(model, p.history, patient)

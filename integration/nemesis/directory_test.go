@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A chunkserver's directory is replaced by another cluster's, then by an old copy, then by an
@@ -67,7 +68,7 @@ func (f *fleet) refuses(c *process) {
 	ctx, cancel := context.WithTimeout(f.t.Context(), patient)
 	defer cancel()
 	var reply client.ChunkserversReply
-	await(f.t, patient, "the foreign chunkserver to be reported", func() (told bool) {
+	polltest.AwaitWithin(f.t, patient, "the foreign chunkserver to be reported", func() (told bool) {
 		var err error
 		reply, err = f.api.ListChunkservers(ctx, client.ListChunkserversRequest{})
 		return err == nil && len(reply.Strangers) > 0

@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 const (
@@ -137,7 +138,7 @@ func (f *fleet) leader() (leader *process) {
 	f.t.Helper()
 	c := http.Client{Timeout: time.Second}
 	defer c.CloseIdleConnections()
-	await(f.t, patient, "a leader", func() bool {
+	polltest.AwaitWithin(f.t, patient, "a leader", func() bool {
 		for _, s := range f.servers {
 			resp, err := c.Get("http://" + s.address + ":" + apiPort + "/leader")
 			if err != nil {
@@ -178,7 +179,7 @@ func (f *fleet) openAt(socket, export string) (d *disk) {
 			f.t.Logf("open %s: %v", export, err)
 		}
 	}()
-	await(f.t, patient, "the gateway to open "+export, func() bool {
+	polltest.AwaitWithin(f.t, patient, "the gateway to open "+export, func() bool {
 		d, err = openDisk(socket, export)
 		return err == nil
 	})
@@ -232,7 +233,7 @@ func (f *fleet) removeSnapshot(file, name string) {
 // whole waits until all members of all copysets are in sync.
 func (f *fleet) whole(limit time.Duration) {
 	f.t.Helper()
-	await(f.t, limit, "all replicas to be in sync", f.inSync)
+	polltest.AwaitWithin(f.t, limit, "all replicas to be in sync", f.inSync)
 }
 
 // inSync reports whether all members of all copysets are in sync.
@@ -259,7 +260,7 @@ func (f *fleet) verify() {
 	f.whole(patient)
 	var out string
 	defer func() { f.t.Log(strings.TrimSpace(out)) }() // also of the one that found something for too long
-	await(f.t, patient, "localsnap copyset verify to find all copies equal", func() bool {
+	polltest.AwaitWithin(f.t, patient, "localsnap copyset verify to find all copies equal", func() bool {
 		ctx, cancel := context.WithTimeout(f.t.Context(), patient)
 		defer cancel()
 		var err error

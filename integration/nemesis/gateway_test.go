@@ -4,6 +4,8 @@ import (
 	"maps"
 	"syscall"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A gateway is killed or paused with writes in flight, and another gateway attaches the
@@ -33,7 +35,7 @@ func lateWrites(t *testing.T, fail, heal func(*process)) {
 	for _, p := range proxies {
 		p.hold()
 	}
-	await(t, patient, "writes to be held back", func() bool {
+	polltest.AwaitWithin(t, patient, "writes to be held back", func() bool {
 		held := 0
 		for _, p := range proxies {
 			held += p.heldBack()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // startBalancer runs HAProxy with the shipped configuration in front of the metadata servers.
@@ -23,7 +24,7 @@ func (f *fleet) startBalancer() (address string) {
 	}
 	b.start()
 	address = b.address + ":" + apiPort
-	await(f.t, patient, "the balancer to have a server", func() bool {
+	polltest.AwaitWithin(f.t, patient, "the balancer to have a server", func() bool {
 		resp, err := f.api.HTTP.Get("http://" + address + "/readyz")
 		if err != nil {
 			return false

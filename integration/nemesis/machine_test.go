@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // Three of five chunkservers share a machine. No copyset has two replicas on it, so I/O
@@ -19,10 +20,10 @@ func TestMachineFails(t *testing.T) {
 			}
 		}
 	}
-	await(t, patient, "replicas to be on different machines", s.apart)
+	polltest.AwaitWithin(t, patient, "replicas to be on different machines", s.apart)
 	s.survives("three chunkservers of a machine are killed", silenceLimit, all((*process).kill), all((*process).start))
 	s.survives("their machine is cut off", silenceLimit, func() { must(t, machine[0].cut()) }, func() { must(t, machine[0].heal()) })
-	await(t, patient, "replicas to be on different machines again", s.apart)
+	polltest.AwaitWithin(t, patient, "replicas to be on different machines again", s.apart)
 	s.end()
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // TestPoolsAreIndependent fills the disks of one pool, and then kills them. Volumes of the other pool
@@ -53,9 +54,7 @@ func TestPoolsAreIndependent(t *testing.T) {
 		w.goOn()
 		w.stop()
 		w.checkAll()
-		if stall := w.longest(); stall > silenceLimit {
-			t.Errorf("I/O stalled for %v while the other pool was %s", stall, health)
-		}
+		checkStall(t, "the other pool is "+health, w.longest(), silenceLimit)
 		f.cli("volume create /new-" + health + " 1G")
 		f.cli("volume space " + stampsVolume)
 		f.until("pool list", `(?m)^default .* ([5-8]\.\d) MiB .* healthy`)
@@ -119,7 +118,7 @@ func (f *fleet) until(command, pattern string) (out string) {
 			f.t.Logf("%s: %s", command, out)
 		}
 	}()
-	await(f.t, patient, fmt.Sprintf("%s to print %q", command, pattern), func() bool {
+	polltest.AwaitWithin(f.t, patient, fmt.Sprintf("%s to print %q", command, pattern), func() bool {
 		time.Sleep(300 * time.Millisecond)
 		out, _ = f.try(command)
 		return want.MatchString(out)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A process is one role of localsnap, or another program, on a host of its own.
@@ -54,7 +55,7 @@ func (p *process) restart() {
 func (p *process) stop() {
 	p.t.Helper()
 	p.signal(syscall.SIGTERM)
-	await(p.t, toolLimit, p.name+" to end", func() bool { return !p.runs() })
+	polltest.AwaitWithin(p.t, toolLimit, p.name+" to end", func() bool { return !p.runs() })
 	if err := p.cmd.Wait(); err != nil {
 		p.t.Errorf("%s ended with %v\n%s", p.name, err, integration.Tail(p.log))
 	}

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A proxy intercepts a gateway's connections to one chunkserver by taking that chunkserver's
@@ -209,7 +211,7 @@ func TestProxyDeliversLate(t *testing.T) {
 	_, err = io.WriteString(conn, "go on\n")
 	must(t, err)
 	must(t, sender.Wait())
-	await(t, toolLimit, "something to be held back", func() bool { return p.heldBack() == len("late\n") })
+	polltest.AwaitWithin(t, toolLimit, "something to be held back", func() bool { return p.heldBack() == len("late\n") })
 	conn.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 	if n, err := conn.Read(b); n > 0 || err == io.EOF {
 		t.Fatalf("%q, %v arrived early", b[:n], err)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 const reservedVolume = "/reserved"
@@ -59,7 +60,7 @@ func outliveGateways(f *fleet, rounds int) {
 			g.signal(syscall.SIGCONT)
 		case 4: // until it loses the volume, which the disk must not notice
 			g.signal(syscall.SIGSTOP)
-			await(f.t, patient, "the gateway to lose its attachment", func() bool {
+			polltest.AwaitWithin(f.t, patient, "the gateway to lose its attachment", func() bool {
 				open, err := f.api.ListAttachments(f.t.Context(), client.ListAttachmentsRequest{})
 				return err == nil && len(open.Attachments) == 0
 			})

@@ -4,6 +4,8 @@ import (
 	"context"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // oldData is the number of bytes in the volume before a chunkserver goes down.
@@ -47,7 +49,7 @@ func TestResyncIsIncremental(t *testing.T) {
 	c := f.chunkservers[0]
 	c.kill()
 	away := time.Now()
-	await(t, 3*time.Minute, "a minute of writes", func() bool { return t.Failed() || time.Since(away) > time.Minute })
+	polltest.AwaitWithin(t, 3*time.Minute, "a minute of writes", func() bool { return t.Failed() || time.Since(away) > time.Minute })
 	w.stop() // so that only the resync sends
 	before := sentTo(t, c)
 	c.start()
@@ -84,7 +86,7 @@ func TestResyncWriteLatency(t *testing.T) {
 	writeOld(t, f.open(f.gateways[0], oldVolume)) // the chunkserver misses all of this
 	before := sentTo(t, c)
 	c.start()
-	await(t, patient, "the resync to begin", func() bool { return sentTo(t, c)-before > oldData/64 })
+	polltest.AwaitWithin(t, patient, "the resync to begin", func() bool { return sentTo(t, c)-before > oldData/64 })
 	w.reset()
 	f.whole(10 * patient)
 	during := w.median()

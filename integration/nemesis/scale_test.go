@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 var scale = flag.Bool("scale", false, "run TestScale and TestSlowDisk, which are measurements and need an idle machine")
@@ -49,7 +50,7 @@ func TestScale(t *testing.T) {
 	probes := make(map[chunk.CopysetID]func() error)
 	few := f.measure(probes, "default")
 	release()
-	await(t, patient, "the default pool to grow", func() bool { return len(f.copysets()) > few.copysets })
+	polltest.AwaitWithin(t, patient, "the default pool to grow", func() bool { return len(f.copysets()) > few.copysets })
 	must(t, f.api.CreatePool(t.Context(), client.CreatePoolRequest{Name: "second"}))
 	many := f.measure(probes, "default", "second")
 	t.Logf("\n%-34s %10d %10d", "copysets", few.copysets, many.copysets)
@@ -130,7 +131,7 @@ func (f *fleet) idOf(c *process) uint64 {
 // returns the copysets.
 func (f *fleet) calm() (copysets []client.Copyset) {
 	f.t.Helper()
-	await(f.t, 10*patient, "the configurations to settle", func() bool {
+	polltest.AwaitWithin(f.t, 10*patient, "the configurations to settle", func() bool {
 		if copysets != nil {
 			time.Sleep(2 * time.Second)
 		}

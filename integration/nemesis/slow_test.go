@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // slowSync is the time that a sync takes on a slow disk.
@@ -40,7 +41,7 @@ func TestSlowDisk(t *testing.T) {
 			began := time.Now()
 			var during []time.Duration
 			until := func(what string, holds func(client.Copyset) bool) time.Duration {
-				await(t, time.Minute-time.Since(began), "the slow disk to "+what, func() bool {
+				polltest.AwaitWithin(t, time.Minute-time.Since(began), "the slow disk to "+what, func() bool {
 					during = append(during, f.writeFor(d, 500*time.Millisecond)...)
 					return !slices.ContainsFunc(f.copysets(), holds)
 				})

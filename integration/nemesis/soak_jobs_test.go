@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 // A job performs round n of some work. The soak test repeats it until the time is up.
@@ -59,7 +60,7 @@ func (s *soak) schedule(v *soakVolume, renew bool) job {
 			}
 		}
 		var newest string
-		err := poll(ctx, "a scheduled snapshot", func() (bool, error) {
+		err := awaitJob(ctx, "a scheduled snapshot", func() (bool, error) {
 			all, err := s.snapshots(ctx, v.path)
 			for _, snap := range all {
 				if snap.MadeBy == client.BySchedule && snap.Status == client.SnapshotDone {
@@ -201,7 +202,7 @@ func (s *soak) attach(ctx context.Context, export string) (*disk, error) {
 	var size uint64
 	dial := func() (conn net.Conn, replies io.Reader, err error) {
 		var last error
-		err = poll(ctx, "the gateway to open "+export, func() (bool, error) {
+		err = awaitJob(ctx, "the gateway to open "+export, func() (bool, error) {
 			conn, replies, size, last = connect(socket(s.gateways[0]), export)
 			return last == nil, nil
 		})
@@ -247,7 +248,7 @@ func (s *soak) snapshots(ctx context.Context, path string) ([]client.Snapshot, e
 
 // detached waits until the cluster knows that no client has the volume or its snapshots open.
 func (s *soak) detached(ctx context.Context, path string) error {
-	return poll(ctx, path+" to be detached", func() (bool, error) {
+	return awaitJob(ctx, path+" to be detached", func() (bool, error) {
 		reply, err := s.api.ListAttachments(ctx, client.ListAttachmentsRequest{})
 		return !slices.ContainsFunc(reply.Attachments, func(a client.Attachment) bool { return a.File == path }), err
 	})
@@ -267,7 +268,7 @@ func (s *soak) deleteVolume(ctx context.Context, path string) error {
 			return err
 		}
 	}
-	if err := poll(ctx, "the snapshots of "+path+" to be purged", func() (bool, error) {
+	if err := awaitJob(ctx, "the snapshots of "+path+" to be purged", func() (bool, error) {
 		all, err := s.snapshots(ctx, path)
 		return len(all) == 0, err
 	}); err != nil {
@@ -276,17 +277,10 @@ func (s *soak) deleteVolume(ctx context.Context, path string) error {
 	return s.cli(ctx, "volume", "delete", path, "--now")
 }
 
-// poll calls done until it returns true or an error, or ctx ends.
-func poll(ctx context.Context, what string, done func() (bool, error)) error {
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for ctx.Err() == nil {
-		if ok, err := done(); err != nil {
-			return fmt.Errorf("waiting for %s: %w", what, err)
-		} else if ok {
-			return nil
-		}
-		<-tick.C
+// awaitJob calls done until it returns true or an error, or ctx ends.
+func awaitJob(ctx context.Context, what string, done func() (bool, error)) error {
+	if err := poll.Until(ctx, 50*time.Millisecond, done); err != nil {
+		return fmt.Errorf("waiting for %s: %w", what, err)
 	}
-	return fmt.Errorf("waiting for %s: %w", what, ctx.Err())
+	return nil
 }

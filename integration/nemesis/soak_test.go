@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 var soakTime = flag.Duration("soak", 10*time.Second, "how long TestSoak runs its jobs")
@@ -175,7 +176,7 @@ func (s *soak) disturb() {
 		}
 		time.Sleep(time.Duration(rng.Int64N(int64(phase / 16)))) // the downtime, in which a chunkserver misses writes
 		p.start()
-		await(s.t, roundLimit, "all replicas to be in sync", func() bool { return !s.runFor(50*time.Millisecond) || s.inSync() })
+		polltest.AwaitWithin(s.t, roundLimit, "all replicas to be in sync", func() bool { return !s.runFor(50*time.Millisecond) || s.inSync() })
 	}
 	s.t.Logf("%d restarts, %d kills", restarts, kills)
 }
@@ -199,7 +200,7 @@ func (s *soak) scrubbed() {
 	scrubs := regexp.MustCompile(`(?m)^localsnap_scrub_blocks_total [1-9]`)
 	for _, c := range s.chunkservers {
 		var metrics []byte
-		await(s.t, patient, c.name+" to scrub", func() bool {
+		polltest.AwaitWithin(s.t, patient, c.name+" to scrub", func() bool {
 			resp, err := (&http.Client{Timeout: toolLimit}).Get("http://" + c.address + ":" + metricsPort + "/metrics")
 			must(s.t, err)
 			defer resp.Body.Close()
@@ -236,7 +237,7 @@ func (s *soak) spaceReturns() {
 	}
 
 	var left []string
-	err = poll(ctx, "the chunkservers to free all data", func() (bool, error) {
+	err = awaitJob(ctx, "the chunkservers to free all data", func() (bool, error) {
 		left = nil
 		reply, err := s.api.ListChunkservers(ctx, client.ListChunkserversRequest{})
 		for _, c := range reply.Chunkservers {

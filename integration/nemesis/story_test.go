@@ -49,19 +49,17 @@ func (s *story) survives(what string, limit time.Duration, fail, heal func()) {
 	if s.t.Failed() {
 		s.t.Fatalf("%s: failed", what)
 	}
-	stall := s.writer.longest()
-	s.t.Logf("%s: the longest stall was %v of %v", what, stall.Round(time.Millisecond), limit)
-	if stall > widened(limit) {
-		s.t.Errorf("%s: I/O stalled for %v", what, stall)
-	}
+	checkStall(s.t, what, s.writer.longest(), limit)
 }
 
-// widened relaxes a limit for a loaded machine. Runs with -long assume an idle one.
-func widened(limit time.Duration) time.Duration {
-	if *long {
-		return limit
+// checkStall compares the longest stall with its limit. Only -long enforces the limit, because it
+// holds only on an idle machine.
+func checkStall(t *testing.T, what string, stall, limit time.Duration) {
+	t.Helper()
+	t.Logf("%s: the longest stall was %v of %v", what, stall.Round(time.Millisecond), limit)
+	if *long && stall > limit {
+		t.Errorf("%s: I/O stalled for %v", what, stall)
 	}
-	return 5 * limit
 }
 
 // end checks everything that was written.

@@ -40,16 +40,6 @@ func tool(input, name string, args ...string) error {
 
 func ip(args ...string) error { return tool("", "ip", args...) }
 
-// await polls until so returns true, and fails the test after limit.
-func await(t *testing.T, limit time.Duration, what string, so func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(limit); !so(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v for %s", limit, what)
-		}
-	}
-}
-
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {

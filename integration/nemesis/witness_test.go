@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A site is the cluster of docs/two-machines.md, with a client that writes through one of its
@@ -112,7 +113,7 @@ func (s *site) until(line, want string) (out string) {
 			s.t.Logf("%s: %s", line, out)
 		}
 	}()
-	await(s.t, 2*patient, fmt.Sprintf("%s to print %q", line, want), func() bool {
+	polltest.AwaitWithin(s.t, 2*patient, fmt.Sprintf("%s to print %q", line, want), func() bool {
 		out, _ = s.sh("sleep 0.3; " + line)
 		return strings.Contains(out, want)
 	})
@@ -280,7 +281,7 @@ func TestTwoMachines(t *testing.T) {
 		s.lead(cut.leader, cut.leaderName)
 		s.writer.mayFail.Store(true)
 		must(t, cut.a.cutFrom(cut.b.host))
-		await(t, patient, fmt.Sprint("exactly these chunkservers to be in sync: ", cut.inSync), func() bool { return maps.Equal(s.inSync(), cut.inSync) })
+		polltest.AwaitWithin(t, patient, fmt.Sprint("exactly these chunkservers to be in sync: ", cut.inSync), func() bool { return maps.Equal(s.inSync(), cut.inSync) })
 		s.use(cut.survivor)
 		must(t, cut.a.heal())
 		s.settle()
@@ -302,9 +303,9 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	s.m2.kill()
 	s.until("localsnap doctor", "localsnap copyset recreate 2")
 	t.Log(s.must(s.commands("No replica is left")[0]))
-	await(t, patient, "the old client to be fenced", func() bool { return d.writeAt(data, 0) != nil })
+	polltest.AwaitWithin(t, patient, "the old client to be fenced", func() bool { return d.writeAt(data, 0) != nil })
 	d.close()
-	await(t, 3*patient, "the gateway to stop rejecting the fenced client", func() bool {
+	polltest.AwaitWithin(t, 3*patient, "the gateway to stop rejecting the fenced client", func() bool {
 		time.Sleep(time.Second)
 		next, err := openDisk(socket(s.m1), "/scratch")
 		d = next

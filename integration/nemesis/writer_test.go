@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // writerSectors returns the size of the working set, which is spread over the volume to
@@ -210,7 +212,7 @@ func (w *writer) goOn() {
 func (w *writer) goOnFor(ops int64) {
 	w.t.Helper()
 	enough := w.ops.Load() + ops
-	await(w.t, patient, "writes to continue", func() bool { return w.t.Failed() || w.ops.Load() >= enough })
+	polltest.AwaitWithin(w.t, patient, "writes to continue", func() bool { return w.t.Failed() || w.ops.Load() >= enough })
 }
 
 // stop stops the writer and waits for in-flight ops.

@@ -86,7 +86,7 @@ func targets(releases []string) []target {
 			}
 		}),
 		repeated("leader-kills", 3, 90*time.Second, func(uint64) []step {
-			return []step{goTest("integration", "TestKilledLeader TestLeadersDieBehindABalancer", "-leader-kills 5")}
+			return []step{goTest("integration", "TestKilledLeader TestLeadersDieBehindABalancer", "-leader-kills 5 -max-outage 10s")}
 		}),
 		// The soak test needs time to start, and afterward to compare all that it wrote.
 		target{name: "soak", share: 10 * time.Minute, least: 3 * time.Minute, steps: func(seed uint64, budget time.Duration) []step {
