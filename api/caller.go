@@ -154,7 +154,7 @@ func vouched(header http.Header) caller {
 // Speak returns a transport with which the named server calls other servers as an administrator.
 // They trust it because of its server certificate.
 func Speak(server string, id *identity.Identity) http.RoundTripper {
-	return speaker{newPeers(id).Transport, caller{user: server, admin: true}}
+	return speaker{newPeers(id, nil).Transport, caller{user: server, admin: true}}
 }
 
 type speaker struct {

@@ -26,9 +26,11 @@ const (
 )
 
 // newPeers returns the client that forwards requests. It ignores redirects and proxies, so a
-// request reaches only the chosen address. id's dialer provides TLS, if any.
-func newPeers(id *identity.Identity) *http.Client {
-	dial := id.Dialer(identity.Server)
+// request reaches only the chosen address. If dial is nil, id's dialer provides TLS, if any.
+func newPeers(id *identity.Identity, dial func(context.Context, string) (net.Conn, error)) *http.Client {
+	if dial == nil {
+		dial = id.Dialer(identity.Server)
+	}
 	return &http.Client{
 		Transport: &http.Transport{
 			DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {

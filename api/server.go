@@ -89,6 +89,9 @@ type Server struct {
 	Log      *slog.Logger       // nil: nothing is logged
 	Now      func() time.Time   // nil: time.Now
 
+	// Dial connects to the leader's API, to forward requests. Nil uses Identity's dialer.
+	Dial func(ctx context.Context, address string) (net.Conn, error)
+
 	// Metrics is the registry served at /metrics; nil creates an empty one. The server registers
 	// its request metrics in it, so each call of Run, Handler or Administration needs its own.
 	Metrics *prometheus.Registry

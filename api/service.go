@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/julienschmidt/httprouter"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/trace"
@@ -64,7 +65,7 @@ func (s *Server) service(stopping <-chan struct{}) *service {
 		enroll:   s.Enrollment,
 		leaving:  s.Leaving,
 		stopping: stopping,
-		peers:    newPeers(s.Identity),
+		peers:    newPeers(s.Identity, s.Dial),
 		metrics:  newMetrics(s.Metrics),
 		identity: s.Identity,
 		slots:    make(chan struct{}, cmp.Or(s.MaxRequests, defaultMaxRequests)),

@@ -18,8 +18,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 func TestMain(m *testing.M) {
@@ -29,7 +31,7 @@ func TestMain(m *testing.M) {
 
 // small is a store in dir that is quick to make.
 func small(dir string) store.Options {
-	return store.Options{FS: plainDir(dir), SegmentBytes: 4 << 20, QueueBytes: 1 << 20, ReserveBytes: 1}
+	return store.Options{FS: vfstest.PlainDir(dir), SegmentBytes: 4 << 20, QueueBytes: 1 << 20, ReserveBytes: 1}
 }
 
 // host runs the chunkserver of one directory, over and over.
@@ -215,17 +217,13 @@ func (c *client) read(id chunk.CopysetID, epoch chunk.Epoch, off, n uint32) ([]b
 // retry repeats do while the copyset isn't ready.
 func (c *client) retry(do func() error) {
 	c.t.Helper()
-	deadline := time.Now().Add(20 * time.Second)
-	for {
+	polltest.Await(c.t, "the copyset to be ready", func() bool {
 		err := do()
-		if err == nil {
-			return
-		}
-		if !errors.Is(err, chunk.ErrNotReady) || time.Now().After(deadline) {
+		if err != nil && !errors.Is(err, chunk.ErrNotReady) {
 			c.t.Fatal(err)
 		}
-		time.Sleep(10 * time.Millisecond)
-	}
+		return err == nil
+	})
 }
 
 func (c *client) mustWrite(id chunk.CopysetID, epoch chunk.Epoch, off uint32, fill byte) {

@@ -7,6 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // The scrub reports a block that differs and a chunk that one replica lacks, although each replica
@@ -38,7 +39,7 @@ func TestScrubComparesReplicas(t *testing.T) {
 			return *cell.signs[id].Damage.Search
 		}
 		fill := byte(0)
-		cell.eventually("a comparison on each member", func() bool {
+		polltest.Await(t, "a comparison on each member", func() bool {
 			for range 20 {
 				fill++
 				cell.order(2, []chunk.Op{writeTo(1, 0, fill), writeTo(2, 0, fill), writeTo(1, 0, fill+1)})

@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // writeTo returns a write of one block to a chunk.
@@ -32,7 +33,7 @@ func filledCell(t *testing.T, n int) *cell {
 		client.retry(func() error { return client.submit(0, 1, writeTo(index, 0, byte(1+index))) })
 	}
 	for _, h := range cell.hosts {
-		cell.eventually("the commit point", func() bool { return h.server.store.Trusted(0) >= 3 })
+		polltest.Await(t, "the commit point", func() bool { return h.server.store.Trusted(0) >= 3 })
 	}
 	return cell
 }
@@ -78,7 +79,7 @@ func (c *cell) awaitIdentical(hosts ...*host) {
 	for index := range uint32(3) {
 		ref := chunk.Ref{Volume: volume, Index: index}
 		for _, h := range hosts {
-			c.eventually("restored records", func() bool {
+			polltest.Await(c.t, "restored records", func() bool {
 				_, err := h.server.store.Digest(ref)
 				return err == nil
 			})
@@ -294,7 +295,7 @@ func TestLostIndexTakesNoSpace(t *testing.T) {
 			}
 		})
 		cell.configure(cell.config(0, 2, 1))
-		cell.eventually("the store to be intact", func() bool {
+		polltest.Await(t, "the store to be intact", func() bool {
 			err := h.server.store.Checkpoint(t.Context())
 			stats, _ := h.server.Stats()
 			return err == nil && stats.Restored == 3 && stats.Damage.Search.Left == 0

@@ -13,8 +13,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // without returns a configuration of all chunkservers in which one member has a state.
@@ -173,7 +175,7 @@ func TestCopysetOfOthersIsDropped(t *testing.T) {
 		cell.configure(without)
 		client.mustWrite(0, 2, 0, 2)
 		s := cell.hosts[2].server.store
-		cell.eventually("drop of what is left", func() bool {
+		polltest.Await(t, "drop of what is left", func() bool {
 			left, err := s.Survey(0, chunk.Ref{}, 1, 0)
 			return err == nil && len(left) == 0
 		})
@@ -222,7 +224,7 @@ func TestDropKeepsNobodyWaiting(t *testing.T) {
 			close(busy)
 			<-done
 		}
-		cell.eventually("drop of what is left", func() bool {
+		polltest.Await(t, "drop of what is left", func() bool {
 			left, err := s.store.Survey(0, chunk.Ref{}, 1, 0)
 			return err == nil && len(left) == 0
 		})
@@ -268,7 +270,7 @@ func TestStoppedPrimarySuppliesNothing(t *testing.T) {
 	t.Parallel()
 	cell := newCell(t, 3)
 	h := cell.hosts[0]
-	disk := &failing{FS: plainDir(h.dir)}
+	disk := &failing{FS: vfstest.PlainDir(h.dir)}
 	cell.reopen(1, func(o *store.Options) { o.FS = disk })
 	cell.configure(cell.without(0, 1, 1, 3, chunk.Syncing))
 	client := cell.client(1)
@@ -286,30 +288,16 @@ func TestStoppedPrimarySuppliesNothing(t *testing.T) {
 			return len(c.waiting) == n
 		}
 	}
-	cell.eventually("the write", waiting(1))
+	polltest.Await(t, "the write", waiting(1))
 	_, epoch, round, _ := cell.hosts[2].server.copyset(0).core.Pulling()
 	pull := wire.Pull{Stream: wire.Stream{Epoch: epoch, Round: round}, Part: chunk.Part{Ref: write(0, 0).Ref, Seq: 1}}
 	cell.hosts[2].server.link(1).Start(wire.KindPull, pull.Append(nil), nil, func([]byte, error) {})
-	cell.eventually("the pull", waiting(2))
+	polltest.Await(t, "the pull", waiting(2))
 	h.cancel()
-	time.Sleep(50 * time.Millisecond) // the copyset hears of nothing any more
+	<-h.server.ctx.Done()
+	polltest.Await(t, "the client's connection to close", func() bool { return client.conn.Err() != nil })
 	disk.stalled.Unlock()
-	select {
-	case err := <-h.ended:
-		h.ended <- err
-	case <-time.After(10 * time.Second):
-		t.Fatal("it still runs")
-	}
-}
-
-// eventually waits until ok.
-func (l *leader) eventually(what string, ok func() bool) {
-	l.t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !ok(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			l.t.Fatalf("%s: not within the time", what)
-		}
-	}
+	polltest.Await(t, "the chunkserver to stop", func() bool { return len(h.ended) > 0 })
 }
 
 // A block that is damaged on disk is never returned: it is repaired from
@@ -422,7 +410,7 @@ func TestPurgeBesideAMemberThatIsSyncing(t *testing.T) {
 		cell.limit(wire.RebuildLimits{Rebuild: 1})
 		cell.configure(cell.without(0, 3, 1, 3, chunk.Syncing))
 		member := cell.hosts[2].server
-		cell.eventually("the first copy", func() bool { return member.copied.Load() > 0 })
+		polltest.Await(t, "the first copy", func() bool { return member.copied.Load() > 0 })
 		for i := range uint32(parts) {
 			client.retry(func() error { return cell.submit(1, 3, purge(i, 2)) })
 		}
@@ -456,7 +444,7 @@ func TestSyncedMemberIsRestarted(t *testing.T) {
 		}
 		cell.configure(config)
 		cell.client(1).mustWrite(0, 3, 0, 8)
-		cell.eventually("the store to be whole", func() bool { return member.store.Whole(0) == 3 })
+		polltest.Await(t, "the store to be whole", func() bool { return member.store.Whole(0) == 3 })
 		same(t, cell.hosts[0], cell.hosts[2])
 	})
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // smallDisk is one with room for so many bytes of layers.
@@ -36,7 +38,7 @@ func (d *smallDisk) Space() (vfs.Space, error) {
 // onSmallDisk has a chunkserver run on one.
 func (c *cell) onSmallDisk(id chunk.ChunkserverID, size int64) *smallDisk {
 	h := c.hosts[id-1]
-	d := &smallDisk{FS: plainDir(h.dir), dir: h.dir}
+	d := &smallDisk{FS: vfstest.PlainDir(h.dir), dir: h.dir}
 	d.size.Store(size)
 	c.reopen(id, func(o *store.Options) { o.FS, o.FreeEvery = d, 20*time.Millisecond })
 	return d
@@ -183,7 +185,7 @@ func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
 		client := cell.client(1)
 		client.mustWrite(0, 1, 0, 1)
 		disk.size.Store(minFreeSpace / 2)
-		cell.eventually("the write to be refused", func() bool {
+		polltest.Await(t, "the write to be refused", func() bool {
 			err := client.submit(0, 1, write(0, 2))
 			if err != nil && !errors.Is(err, chunk.ErrNoSpace) {
 				t.Fatal(err)
@@ -200,7 +202,7 @@ func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
 		cell.configure(cell.without(0, 3, 1, 2, chunk.Syncing))
 		cell.synced(0, 3, 1, 2)
 		cell.configure(cell.config(0, 4, 1))
-		cell.eventually("a write to be accepted again", func() bool { return client.submit(0, 4, write(0, 4)) == nil })
+		polltest.Await(t, "a write to be accepted again", func() bool { return client.submit(0, 4, write(0, 4)) == nil })
 		same(t, cell.hosts[0], cell.hosts[1])
 	})
 }

@@ -35,6 +35,8 @@ type Chunkserver struct {
 	Log      *slog.Logger       // nil disables logging
 	Ready    func()             // optional; called when the chunkserver accepts requests
 
+	network network // default sockets
+
 	admin  *admin
 	server *chunkserver.Server
 }
@@ -95,19 +97,20 @@ func (c *Chunkserver) open() (err error) {
 			err = errors.Join(fmt.Errorf("chunkserver %s: %w", c.Dir, err), c.close())
 		}
 	}()
-	listeners, err := listenForPeers(c.Listen, c.AllAddresses, c.Identity, log)
+	c.network = orSockets(c.network)
+	listeners, err := c.network.listenForPeers(c.Listen, c.AllAddresses, c.Identity, log)
 	if err != nil {
 		return err
 	}
 	c.server, err = chunkserver.New(chunkserver.Config{
 		Dir: c.Dir, Servers: address.Controls(c.Servers), Listeners: listeners, Address: c.Listen.String(), Host: c.Host, Zone: c.Zone, Class: c.Class,
-		Dial: c.Identity.Dialer(identity.Server, identity.Chunkserver), Store: c.Store, Log: log, Build: c.Version,
+		Dial: c.network.dialer(c.Identity, identity.Server, identity.Chunkserver), Store: c.Store, Log: log, Build: c.Version,
 	})
 	if err != nil {
 		hangUp(listeners...)
 		return err
 	}
-	if c.admin, err = openAdmin(c.Dir, log); err != nil {
+	if c.admin, err = c.network.openAdmin(c.Dir, log); err != nil {
 		return err
 	}
 	return c.admin.expose(c.Metrics, c.Identity)

@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // ensemble is a metadata cluster whose servers come and go.
@@ -56,7 +57,7 @@ func (e *ensemble) id(i int) string { return fmt.Sprint("s", i) }
 // voters waits until these servers make up the cluster, and are well.
 func (e *ensemble) voters(want ...int) {
 	e.t.Helper()
-	await(e.t, fmt.Sprint("voters ", want), func() bool {
+	polltest.Await(e.t, fmt.Sprint("voters ", want), func() bool {
 		reply, err := e.users.ListServers(e.t.Context(), client.ListServersRequest{})
 		if err != nil {
 			e.t.Fatal(err)
@@ -140,7 +141,7 @@ func TestClusterGrowsAndShrinks(t *testing.T) {
 	if _, err := gateway.List(ctx, ""); err != nil {
 		t.Errorf("the gateway: %v", err)
 	}
-	await(t, "the chunkserver", func() bool {
+	polltest.Await(t, "the chunkserver", func() bool {
 		reply, err := e.users.ListChunkservers(t.Context(), client.ListChunkserversRequest{})
 		return err == nil && len(reply.Chunkservers) == 1 && reply.Chunkservers[0].Connected
 	})
@@ -169,7 +170,7 @@ func TestClusterMoves(t *testing.T) {
 	if _, err := e.users.ListFile(t.Context(), client.ListFileRequest{User: "ann", File: "/kept"}); err != nil {
 		t.Error(err)
 	}
-	await(t, "the new addresses to be told", func() bool {
+	polltest.Await(t, "the new addresses to be told", func() bool {
 		reply, err := e.users.ListServers(t.Context(), client.ListServersRequest{})
 		return err == nil && !slices.ContainsFunc(reply.Servers, func(s client.Server) bool {
 			return !slices.Contains(address.Texts(e.servers), s.Address)

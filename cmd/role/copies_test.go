@@ -59,84 +59,86 @@ func (v *views) findings() []doctor.Finding {
 // operator runs the command that doctor names.
 func TestChunkserversRestoredFromCopies(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
-	v := startViews(t)
-	v.create("/v", 1)
-	v.fill("/v", 0, 1, 1)
-	var rollBacks []func()
-	for i := range v.chunkservers {
-		v.stop(&v.chunkservers[i])
-	}
-	for i := range v.chunkservers {
-		rollBacks = append(rollBacks, v.copyOf(v.chunkserverDir(i)))
-		v.startChunkserver(i)
-	}
-	v.fill("/v", 0, 1, 2) // waits for the epoch of the new processes
-	v.awaitWhole()
-	v.writeRecorded(2)
-	writer := v.attach("/v").writer
-	for i := range v.chunkservers {
-		v.stop(&v.chunkservers[i])
-	}
-	v.failLeader()
-	for i, rollBack := range rollBacks {
-		rollBack()
-		v.startChunkserver(i)
-	}
+	virtual(t, func(t *testing.T) {
+		v := startViews(t)
+		v.create("/v", 1)
+		v.fill("/v", 0, 1, 1)
+		var rollBacks []func()
+		for i := range v.chunkservers {
+			v.stop(&v.chunkservers[i])
+		}
+		for i := range v.chunkservers {
+			rollBacks = append(rollBacks, v.copyOf(v.chunkserverDir(i)))
+			v.startChunkserver(i)
+		}
+		v.fill("/v", 0, 1, 2) // waits for the epoch of the new processes
+		v.awaitWhole()
+		v.writeRecorded(2)
+		writer := v.attach("/v").writer
+		for i := range v.chunkservers {
+			v.stop(&v.chunkservers[i])
+		}
+		v.failLeader()
+		for i, rollBack := range rollBacks {
+			rollBack()
+			v.startChunkserver(i)
+		}
 
-	var advice doctor.Action
-	v.await("doctor to name the command", func() bool {
-		return !slices.ContainsFunc(v.list(), func(c client.Chunkserver) bool { return !c.Connected }) && slices.ContainsFunc(v.findings(), func(f doctor.Finding) bool {
-			advice = f.Actions[len(f.Actions)-1]
-			return advice.Do == doctor.AcceptLoss
+		var advice doctor.Action
+		v.await("doctor to name the command", func() bool {
+			return !slices.ContainsFunc(v.list(), func(c client.Chunkserver) bool { return !c.Connected }) && slices.ContainsFunc(v.findings(), func(f doctor.Finding) bool {
+				advice = f.Actions[len(f.Actions)-1]
+				return advice.Do == doctor.AcceptLoss
+			})
 		})
+		pools, err := v.users.ListPools(v.ctx, client.ListPoolsRequest{})
+		if err != nil || pools.Pools[0].Health != client.PoolUnavailable {
+			t.Errorf("ListPools = %+v, %v; want the pool to be unavailable", pools, err)
+		}
+		loss, err := v.users.AcceptLoss(v.ctx, client.AcceptLossRequest{ID: advice.IDs, Confirm: true})
+		if err != nil || len(loss.Volumes) != 1 {
+			t.Fatalf("AcceptLoss = %+v, %v; want one affected volume", loss, err)
+		}
+		if err := writer.WriteAt(v.ctx, bytes.Repeat([]byte{3}, mib), 0); err == nil {
+			t.Error("a client that has seen the lost data can still write")
+		}
+		v.holds("/v", "", 0, 1, 1)
+		v.awaitWhole()
+		v.awaitIdentical()
 	})
-	pools, err := v.users.ListPools(v.ctx, client.ListPoolsRequest{})
-	if err != nil || pools.Pools[0].Health != client.PoolUnavailable {
-		t.Errorf("ListPools = %+v, %v; want the pool to be unavailable", pools, err)
-	}
-	loss, err := v.users.AcceptLoss(v.ctx, client.AcceptLossRequest{ID: advice.IDs, Confirm: true})
-	if err != nil || len(loss.Volumes) != 1 {
-		t.Fatalf("AcceptLoss = %+v, %v; want one affected volume", loss, err)
-	}
-	if err := writer.WriteAt(v.ctx, bytes.Repeat([]byte{3}, mib), 0); err == nil {
-		t.Error("a client that has seen the lost data can still write")
-	}
-	v.holds("/v", "", 0, 1, 1)
-	v.awaitWhole()
-	v.awaitIdentical()
 }
 
 // The metadata servers are restored from copies. They would assign the same attachment and volume IDs
 // again, so they reject the chunkservers until the metadata is restored properly.
 func TestServersRestoredFromCopies(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
-	v := startViews(t)
-	v.create("/v", 1)
-	v.awaitWhole()
-	var rollBacks []func()
-	for i := range v.servers {
-		v.stop(&v.servers[i])
-	}
-	for i := range v.servers {
-		rollBacks = append(rollBacks, v.copyOf(v.serverDir(i)))
-		v.startServer(i)
-	}
-	v.fill("/v", 0, 1, 1)
-	v.detach("/v")
-	for i, rollBack := range rollBacks {
-		v.stop(&v.servers[i])
-		rollBack()
-	}
-	for i := range v.servers {
-		v.startServer(i)
-	}
-	v.await("all chunkservers to be rejected", func() bool {
-		reply, err := v.users.ListChunkservers(v.ctx, client.ListChunkserversRequest{})
-		return err == nil && len(reply.Strangers) == 3 && reply.Strangers[0].Newer
+	virtual(t, func(t *testing.T) {
+		v := startViews(t)
+		v.create("/v", 1)
+		v.awaitWhole()
+		var rollBacks []func()
+		for i := range v.servers {
+			v.stop(&v.servers[i])
+		}
+		for i := range v.servers {
+			rollBacks = append(rollBacks, v.copyOf(v.serverDir(i)))
+			v.startServer(i)
+		}
+		v.fill("/v", 0, 1, 1)
+		v.detach("/v")
+		for i, rollBack := range rollBacks {
+			v.stop(&v.servers[i])
+			rollBack()
+		}
+		for i := range v.servers {
+			v.startServer(i)
+		}
+		v.await("all chunkservers to be rejected", func() bool {
+			reply, err := v.users.ListChunkservers(v.ctx, client.ListChunkserversRequest{})
+			return err == nil && len(reply.Strangers) == 3 && reply.Strangers[0].Newer
+		})
+		v.restore(v.backup())
+		v.await("the copysets to resume", func() bool { return v.every(whole) })
+		v.holds("/v", "", 0, 1, 1)
 	})
-	v.restore(v.backup())
-	v.await("the copysets to resume", func() bool { return v.every(whole) })
-	v.holds("/v", "", 0, 1, 1)
 }

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A node that starts without its drive creates nothing below the mount point, and uses the drive once
@@ -33,19 +34,19 @@ func TestNodeWaitsForItsDrive(t *testing.T) {
 		return ok
 	}
 	stop := launch.Run(t, n.Run)
-	await(t, "the chunkserver to start", running)
+	polltest.Await(t, "the chunkserver to start", running)
 	stop()
 
 	if err := unix.Unmount(c.Dir, unix.MNT_DETACH); err != nil {
 		t.Fatal(err)
 	}
 	launch.Run(t, n.Run)
-	await(t, "the chunkserver to start or fail", func() bool { return running() || strings.Contains(n.roles.all()[c.Dir].Fault, "nothing is mounted at") })
+	polltest.Await(t, "the chunkserver to start or fail", func() bool { return running() || strings.Contains(n.roles.all()[c.Dir].Fault, "nothing is mounted at") })
 	if !isEmpty(c.Dir) {
 		t.Fatal("the node has created a store below the mount point")
 	}
 	if err := mount(); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the chunkserver to start on its drive", running)
+	polltest.Await(t, "the chunkserver to start on its drive", running)
 }

@@ -20,70 +20,72 @@ import (
 // another chunkserver. No data is lost, and all replicas are complete once the first chunkserver is
 // back.
 func TestWritingGoesOnWithoutAChunkserver(t *testing.T) {
-	t.Parallel()
-	f := startFleet(t, nil)
-	w := f.startWriter()
-	f.stop(&f.chunkservers[0])
-	t.Logf("a chunkserver failed: longest write %v", w.goOn())
-	f.await("the copysets to go on without it", func() bool {
-		return f.every(func(set chunk.Copyset) bool { return set.Member(1).State == chunk.Out && set.Primary != 1 })
-	})
-	leader := f.leader()
-	f.stop(&f.servers[leader])
-	t.Logf("the leader failed: longest write %v", w.goOn())
-	f.startServer(leader)
-	// One of the last two is waited for, and its copy is as good as ever.
-	f.stop(&f.chunkservers[1])
-	f.startChunkserver(1)
-	t.Logf("another chunkserver restarted: longest write %v", w.goOn())
-	for _, set := range f.copysets() {
-		if m := set.Member(2); m.State != chunk.InSync {
-			t.Fatalf("chunkserver 2 does not count: %+v", set)
+	virtual(t, func(t *testing.T) {
+		f := startFleet(t, nil)
+		w := f.startWriter()
+		f.stop(&f.chunkservers[0])
+		t.Logf("a chunkserver failed: longest write %v", w.goOn())
+		f.await("the copysets to go on without it", func() bool {
+			return f.every(func(set chunk.Copyset) bool { return set.Member(1).State == chunk.Out && set.Primary != 1 })
+		})
+		leader := f.leader()
+		f.stop(&f.servers[leader])
+		t.Logf("the leader failed: longest write %v", w.goOn())
+		f.startServer(leader)
+		// One of the last two is waited for, and its copy is as good as ever.
+		f.stop(&f.chunkservers[1])
+		f.startChunkserver(1)
+		t.Logf("another chunkserver restarted: longest write %v", w.goOn())
+		for _, set := range f.copysets() {
+			if m := set.Member(2); m.State != chunk.InSync {
+				t.Fatalf("chunkserver 2 does not count: %+v", set)
+			}
 		}
-	}
-	f.startChunkserver(0)
-	f.awaitWhole()
-	t.Logf("the first chunkserver is back: longest write %v", w.goOn())
-	w.finish()
+		f.startChunkserver(0)
+		f.awaitWhole()
+		t.Logf("the first chunkserver is back: longest write %v", w.goOn())
+		w.finish()
+	})
 }
 
 // All chunkservers stop. One returns with an old copy of its directory, and the third, which was
 // already out, returns late. I/O resumes as soon as it does, and the old copy is rebuilt.
 func TestStaleDirectoryDoesNotBlockIO(t *testing.T) {
-	t.Parallel()
-	f := startFleet(t, nil)
-	w := f.startWriter()
-	f.stop(&f.chunkservers[1])
-	old := t.TempDir()
-	if err := os.CopyFS(old, os.DirFS(f.chunkserverDir(1))); err != nil {
-		t.Fatal(err)
-	}
-	f.startChunkserver(1)
-	f.awaitWhole()
-	w.goOn()
-	f.stop(&f.chunkservers[2])
-	f.await("the copysets to go on without the third", func() bool {
-		return f.every(func(set chunk.Copyset) bool { return set.Member(3).State == chunk.Out })
+	virtual(t, func(t *testing.T) {
+		f := startFleet(t, nil)
+		w := f.startWriter()
+		f.stop(&f.chunkservers[1])
+		old := t.TempDir()
+		if err := os.CopyFS(old, os.DirFS(f.chunkserverDir(1))); err != nil {
+			t.Fatal(err)
+		}
+		f.startChunkserver(1)
+		f.awaitWhole()
+		w.goOn()
+		f.stop(&f.chunkservers[2])
+		f.await("the copysets to go on without the third", func() bool {
+			return f.every(func(set chunk.Copyset) bool { return set.Member(3).State == chunk.Out })
+		})
+		w.goOn()
+		term := func() uint64 { return f.servers[f.leader()].server.node.Status().Term }
+		led := term()
+		f.stop(&f.chunkservers[0])
+		f.stop(&f.chunkservers[1])
+		if err := errors.Join(os.RemoveAll(f.chunkserverDir(1)), os.CopyFS(f.chunkserverDir(1), os.DirFS(old))); err != nil {
+			t.Fatal(err)
+		}
+		for _, i := range []int{0, 1, 2} {
+			f.startChunkserver(i)
+		}
+		t.Logf("a copy is old: longest write %v", w.goOn())
+		reply, err := f.users.ListChunkservers(t.Context(), client.ListChunkserversRequest{})
+		if term() != led {
+			t.Log("the leader changed, so the Forgetful mark is lost")
+		} else if err != nil || !reply.Chunkservers[1].Forgetful || reply.Chunkservers[0].Forgetful || reply.Chunkservers[2].Forgetful {
+			t.Errorf("want only the second chunkserver marked Forgetful: %+v, %v", reply, err)
+		}
+		w.finish()
 	})
-	w.goOn()
-	term := func() uint64 { return f.servers[f.leader()].server.node.Status().Term }
-	led := term()
-	f.stop(&f.chunkservers[0])
-	f.stop(&f.chunkservers[1])
-	if err := errors.Join(os.RemoveAll(f.chunkserverDir(1)), os.CopyFS(f.chunkserverDir(1), os.DirFS(old))); err != nil {
-		t.Fatal(err)
-	}
-	for _, i := range []int{0, 1, 2} {
-		f.startChunkserver(i)
-	}
-	t.Logf("a copy is old: longest write %v", w.goOn())
-	reply, err := f.users.ListChunkservers(t.Context(), client.ListChunkserversRequest{})
-	if term() != led {
-		t.Log("the leader changed, so the Forgetful mark is lost")
-	} else if err != nil || !reply.Chunkservers[1].Forgetful || reply.Chunkservers[0].Forgetful || reply.Chunkservers[2].Forgetful {
-		t.Errorf("want only the second chunkserver marked Forgetful: %+v, %v", reply, err)
-	}
-	w.finish()
 }
 
 // copysets are the configurations, as a leader knows them.

@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // startWithVolume starts a cluster that has the volume /v, for a test that ends within
@@ -120,7 +121,7 @@ func TestNothingIsReadOfADeletedSnapshot(t *testing.T) {
 	if err := users.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: "ann", File: "/v", Name: "s"}); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the snapshot to be gone", func() bool {
+	polltest.Await(t, "the snapshot to be gone", func() bool {
 		left, err := users.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: "ann", File: "/v"})
 		return err == nil && left.TotalCount == 0
 	})

@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // patience is more than anything takes that works, on a busy machine.
@@ -101,13 +102,16 @@ func startServers(t testing.TB, times Server, settle func(*fsm.Settings)) *fleet
 	for i, s := range opened {
 		f.servers[i] = start(s, s.serve)
 	}
-	f.users = client.New(address.Texts(f.addresses)...)
+	f.users = clientOf(t, f.addresses)
 	return f
 }
 
 // connectGateway begins a run of a gateway, which ends with the test.
 func connectGateway(t testing.TB, controls []string, name string, dial wire.Dialer) *volume.Session {
 	t.Helper()
+	if dial == nil {
+		dial = dialerOf(t)
+	}
 	s, err := volume.Connect(volume.Config{
 		Servers: controls, Gateway: name, Run: uuid.NewString(), Dial: dial, Log: slog.New(slog.DiscardHandler),
 	})
@@ -122,6 +126,7 @@ func (f *fleet) openServer(i int) *Server {
 	f.t.Helper()
 	s := f.times
 	s.ID, s.Members, s.Dir = f.members[i].ID, f.members, f.serverDir(i)
+	s.network = networkOf(f.t)
 	if err := s.open(f.t.Context()); err != nil {
 		f.t.Fatal(err)
 	}
@@ -153,7 +158,8 @@ func (f *fleet) startServer(i int) {
 
 func (f *fleet) startChunkserver(i int) {
 	f.t.Helper()
-	c := &Chunkserver{Dir: f.chunkserverDir(i), Listen: f.first.Plus(i), Servers: f.addresses, Host: f.hosts[i], Class: f.classes[i], Store: fleetStore}
+	c := &Chunkserver{Dir: f.chunkserverDir(i), Listen: f.first.Plus(i), Servers: f.addresses, Host: f.hosts[i], Class: f.classes[i]}
+	c.Store, c.network = storeOf(f.t, c.Dir), networkOf(f.t)
 	if err := c.open(); err != nil {
 		f.t.Fatal(err)
 	}
@@ -208,19 +214,7 @@ func (f *fleet) idle() (idle bool) {
 // await waits until something is so.
 func (f *fleet) await(what string, so func() bool) {
 	f.t.Helper()
-	await(f.t, what, so)
-}
-
-func await(t testing.TB, what string, so func() bool) {
-	t.Helper()
-	began := time.Now()
-	for !so() {
-		waited := time.Since(began)
-		if waited > patience {
-			t.Fatalf("waited too long for %s", what)
-		}
-		time.Sleep(min(max(waited/20, 2*time.Millisecond), 50*time.Millisecond)) // a look takes a request or more
-	}
+	polltest.Await(f.t, what, so)
 }
 
 // blocks is how much the files of layers and slots take on all disks together, in bytes.
@@ -277,7 +271,7 @@ func (f *fleet) check() {
 		}
 	}
 	for i := range f.chunkservers {
-		chunks, err := store.Open(f.chunkserverDir(i), fleetStore)
+		chunks, err := store.Open(f.chunkserverDir(i), storeOf(f.t, f.chunkserverDir(i)))
 		if err != nil {
 			f.t.Error(err)
 			continue

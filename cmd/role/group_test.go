@@ -127,7 +127,8 @@ func TestSnapshotsOfOneMoment(t *testing.T) {
 	}
 	for i := range groups {
 		log, data := read("/log", fmt.Sprint(i)), read("/data", fmt.Sprint(i))
-		if t.Logf("group %d: log %d, data %d", i, log, data); data > log || log > data+2 {
+		t.Logf("group %d: log %d, data %d", i, log, data)
+		if data > log || log > data+2 {
 			t.Errorf("group %d has the log up to %d, and the data up to %d", i, log, data)
 		}
 	}

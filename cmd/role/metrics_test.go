@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // scrapeRoles returns the metrics of one instance of each role.
@@ -76,7 +77,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		t.Fatal(err)
 	}
 
-	await(t, "a gateway of this version to be listed", func() bool { // by a leader that has begun meanwhile, too
+	polltest.Await(t, "a gateway of this version to be listed", func() bool { // by a leader that has begun meanwhile, too
 		open, err := users.ListAttachments(ctx, client.ListAttachmentsRequest{})
 		must(err)
 		return len(open.Gateways) == 1 && open.Gateways[0].Version == d.Version

@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // newNode returns a node with a server, a gateway and the given number of chunkservers.
@@ -68,7 +69,7 @@ func TestNodeSurvivesFailedDisk(t *testing.T) {
 
 	users := client.New(self.String())
 	defer users.HTTP.CloseIdleConnections()
-	await(t, "the witness to join", func() bool {
+	polltest.Await(t, "the witness to join", func() bool {
 		reply, err := users.ListServers(ctx, client.ListServersRequest{})
 		return err == nil && len(reply.Servers) == 2
 	})
@@ -92,10 +93,10 @@ func TestNodeSurvivesFailedDisk(t *testing.T) {
 	}
 	use()
 	disk.Fail("sync")
-	await(t, "the chunkserver to fail", func() bool { use(); return !running() })
+	polltest.Await(t, "the chunkserver to fail", func() bool { use(); return !running() })
 	use()
 	disk.Fail("")
-	await(t, "the chunkserver to restart", running)
+	polltest.Await(t, "the chunkserver to restart", running)
 	use()
 }
 
@@ -142,7 +143,7 @@ func TestNodeReadsLocally(t *testing.T) {
 	}
 	awaitLocal := func() {
 		t.Helper()
-		await(t, "all reads to be local, and some at a secondary", func() bool {
+		polltest.Await(t, "all reads to be local, and some at a secondary", func() bool {
 			const all, secondary = "localsnap_chunkserver_reads_total", "localsnap_gateway_local_reads_total"
 			own, followed := metric(n.Chunkservers[0].Dir, all), metric(n.Gateway.Dir, secondary)
 			for i := range int64(chunks) {
@@ -154,7 +155,7 @@ func TestNodeReadsLocally(t *testing.T) {
 	overwrite()
 	awaitLocal()
 	disk.Fail("sync")
-	await(t, "the other chunkserver to fail", func() bool { overwrite(); return others.localServer(failing.Listen.String()) == nil })
+	polltest.Await(t, "the other chunkserver to fail", func() bool { overwrite(); return others.localServer(failing.Listen.String()) == nil })
 	disk.Fail("")
 	overwrite()
 	awaitLocal()
@@ -165,10 +166,10 @@ func openExport(ctx context.Context, t *testing.T, n *Node) (remote *nbd.Remote)
 	t.Helper()
 	users := client.New(n.Server.Members[0].At.String())
 	defer users.HTTP.CloseIdleConnections()
-	await(t, "a volume", func() bool {
+	polltest.Await(t, "a volume", func() bool {
 		return users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 1}) == nil
 	})
-	await(t, "the export", func() bool {
+	polltest.Await(t, "the export", func() bool {
 		var err error
 		remote, err = nbd.Client{Address: n.Gateway.NBD.String()}.Open(ctx, "/v")
 		return err == nil

@@ -60,105 +60,108 @@ func inPlace(p client.Pool) bool { return p.Health == client.PoolHealthy && p.Mo
 // and gain a replica, even with a leader failover half way.
 func TestSecondPool(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
-	places := scattered(1)
-	v := startViews(t, places...)
-	hdd := v.addDisk("hdd")
-	v.createPool("scratch", "hdd", 1)
-	v.createIn("scratch", "/v")
-	v.write("/v", places[:6]...)
-	v.snapshot("/v", "one")
-	v.write("/v", places[3:9]...)
-	v.compareDiff("/v", "", "/v", "one")
-	v.clone("/v", "one", "/clone")
-	v.flatten("/clone")
-	v.flattened("/clone")
-	v.deleteSnapshot("/v", "one")
-	v.gone("/v", "one")
-	v.compare()
-	v.awaitPool("scratch", "to be measured", func(p client.Pool) bool { return p.Used > 0 && p.Free > 0 })
-	if n := max(v.used(0), v.used(1), v.used(2)); n > 0 {
-		t.Errorf("the default class stores %d bytes of a pool on class hdd", n)
-	}
+	virtual(t, func(t *testing.T) {
+		places := scattered(1)
+		v := startViews(t, places...)
+		hdd := v.addDisk("hdd")
+		v.createPool("scratch", "hdd", 1)
+		v.createIn("scratch", "/v")
+		v.write("/v", places[:6]...)
+		v.snapshot("/v", "one")
+		v.write("/v", places[3:9]...)
+		v.compareDiff("/v", "", "/v", "one")
+		v.clone("/v", "one", "/clone")
+		v.flatten("/clone")
+		v.flattened("/clone")
+		v.deleteSnapshot("/v", "one")
+		v.gone("/v", "one")
+		v.compare()
+		v.awaitPool("scratch", "to be measured", func(p client.Pool) bool { return p.Used > 0 && p.Free > 0 })
+		if n := max(v.used(0), v.used(1), v.used(2)); n > 0 {
+			t.Errorf("the default class stores %d bytes of a pool on class hdd", n)
+		}
 
-	v.stop(&v.chunkservers[hdd])
-	v.awaitPool("scratch", "to be unavailable", func(p client.Pool) bool { return p.Health == client.PoolUnavailable })
-	v.create("/other", 1)
-	v.write("/other", places[:3]...)
-	v.snapshot("/other", "one")
-	v.write("/other", places[0])
-	v.deleteSnapshot("/other", "one")
-	v.gone("/other", "one")
-	v.awaitPool("default", "to be measured", func(p client.Pool) bool { return p.Used > 0 && inPlace(p) })
-	v.startChunkserver(hdd)
+		v.stop(&v.chunkservers[hdd])
+		v.awaitPool("scratch", "to be unavailable", func(p client.Pool) bool { return p.Health == client.PoolUnavailable })
+		v.create("/other", 1)
+		v.write("/other", places[:3]...)
+		v.snapshot("/other", "one")
+		v.write("/other", places[0])
+		v.deleteSnapshot("/other", "one")
+		v.gone("/other", "one")
+		v.awaitPool("default", "to be measured", func(p client.Pool) bool { return p.Used > 0 && inPlace(p) })
+		v.startChunkserver(hdd)
 
-	v.must(v.users.SetPool(v.ctx, client.SetPoolRequest{Name: "scratch", Class: "default", Replicas: 2}), "change the pool")
-	v.write("/v", places...)
-	leader := v.leader()
-	v.stop(&v.servers[leader])
-	v.startServer(leader)
-	v.awaitPool("scratch", "to move", inPlace)
-	v.compare()
-	v.await("identical replicas", func() bool {
-		reply, err := v.users.ListCopysets(v.ctx, client.ListCopysetsRequest{Verify: true})
-		return err == nil && !slices.ContainsFunc(reply.Copysets, func(c client.Copyset) bool { return c.Copies != client.CopiesIdentical })
+		v.must(v.users.SetPool(v.ctx, client.SetPoolRequest{Name: "scratch", Class: "default", Replicas: 2}), "change the pool")
+		v.write("/v", places...)
+		leader := v.leader()
+		v.stop(&v.servers[leader])
+		v.startServer(leader)
+		v.awaitPool("scratch", "to move", inPlace)
+		v.compare()
+		v.await("identical replicas", func() bool {
+			reply, err := v.users.ListCopysets(v.ctx, client.ListCopysetsRequest{Verify: true})
+			return err == nil && !slices.ContainsFunc(reply.Copysets, func(c client.Copyset) bool { return c.Copies != client.CopiesIdentical })
+		})
+		v.await("the old class to be empty", func() bool { return v.used(hdd) == 0 })
 	})
-	v.await("the old class to be empty", func() bool { return v.used(hdd) == 0 })
 }
 
 // A gateway that knows one range gets exactly that range, and only its volumes.
 func TestOlderGatewayAndSecondPool(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
-	v := startViews(t)
-	v.createPool("second", "", 3)
-	v.create("/first", 1)
-	v.createIn("second", "/second")
-	hello := wire.Hello{Role: wire.RoleGateway, Session: "old/00000000-0000-0000-0000-000000000001"}
-	conn, err := wire.Dial(v.ctx, wire.DialTCP, address.Controls(v.addresses)[v.leader()], hello, wire.RejectAll{})
-	v.must(err, "connect")
-	defer conn.Close()
-	v.must(wire.Ask(v.ctx, conn, wire.KindHeld, wire.Held{}, nil), "report the attachments")
-	var m wire.Map
-	v.must(wire.Ask(v.ctx, conn, wire.KindMap, struct{}{}, &m), "read the map")
-	if len(m.Copysets) != 64 {
-		t.Errorf("the map has %d copysets", len(m.Copysets))
-	}
-	for path, granted := range map[string]bool{"/first": true, "/second": false} {
-		if err := wire.Ask(v.ctx, conn, wire.KindOpen, wire.Open{Path: path, ReadOnly: true}, new(wire.Opened)); (err == nil) != granted {
-			t.Errorf("open %s: %v", path, err)
+	virtual(t, func(t *testing.T) {
+		v := startViews(t)
+		v.createPool("second", "", 3)
+		v.create("/first", 1)
+		v.createIn("second", "/second")
+		hello := wire.Hello{Role: wire.RoleGateway, Session: "old/00000000-0000-0000-0000-000000000001"}
+		conn, err := wire.Dial(v.ctx, dialerOf(t), address.Controls(v.addresses)[v.leader()], hello, wire.RejectAll{})
+		v.must(err, "connect")
+		defer conn.Close()
+		v.must(wire.Ask(v.ctx, conn, wire.KindHeld, wire.Held{}, nil), "report the attachments")
+		var m wire.Map
+		v.must(wire.Ask(v.ctx, conn, wire.KindMap, struct{}{}, &m), "read the map")
+		if len(m.Copysets) != 64 {
+			t.Errorf("the map has %d copysets", len(m.Copysets))
 		}
-	}
-	v.refused(v.users.SetPool(v.ctx, client.SetPoolRequest{Name: "default", Replicas: 2, Confirm: true}), client.NotSupported)
+		for path, granted := range map[string]bool{"/first": true, "/second": false} {
+			if err := wire.Ask(v.ctx, conn, wire.KindOpen, wire.Open{Path: path, ReadOnly: true}, new(wire.Opened)); (err == nil) != granted {
+				t.Errorf("open %s: %v", path, err)
+			}
+		}
+		v.refused(v.users.SetPool(v.ctx, client.SetPoolRequest{Name: "default", Replicas: 2, Confirm: true}), client.NotSupported)
+	})
 }
 
 // The backup predates a pool. Its copysets keep their IDs and replicas until they are discarded.
 func TestRestoredBeforeAPool(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
-	places := scattered(1)
-	v := startViews(t, places...)
-	hdd := v.addDisk("hdd")
-	v.create("/v", 1)
-	v.write("/v", places[0])
-	backup := v.backup()
-	v.createPool("later", "hdd", 1)
-	v.createIn("later", "/later")
-	v.write("/later", places...)
-	v.stop(&v.chunkservers[hdd])
+	virtual(t, func(t *testing.T) {
+		places := scattered(1)
+		v := startViews(t, places...)
+		hdd := v.addDisk("hdd")
+		v.create("/v", 1)
+		v.write("/v", places[0])
+		backup := v.backup()
+		v.createPool("later", "hdd", 1)
+		v.createIn("later", "/later")
+		v.write("/later", places...)
+		v.stop(&v.chunkservers[hdd])
 
-	v.restore(backup)
-	delete(v.volumes, "/later")
-	v.awaitPool("default", "to resume without class hdd", inPlace)
-	v.compare()
-	v.refused(v.users.CreatePool(v.ctx, client.CreatePoolRequest{Name: "new"}), client.InvalidStatus)
-	v.startChunkserver(hdd)
-	v.createPool("new", "hdd", 1)
-	v.createIn("new", "/new")
-	v.awaitPool("new", "to follow the unknown copysets", func(p client.Pool) bool { return p.Ranges[0].First == 128 })
-	v.await("the replicas of unknown copysets to be reported", func() bool { return v.used(hdd) > 0 })
-	v.must(v.users.DiscardCopysets(v.ctx, client.DiscardCopysetsRequest{}), "discard")
-	v.await("them to be dropped", func() bool { return v.used(hdd) == 0 })
-	v.write("/new", places[0])
-	v.compare()
+		v.restore(backup)
+		delete(v.volumes, "/later")
+		v.awaitPool("default", "to resume without class hdd", inPlace)
+		v.compare()
+		v.refused(v.users.CreatePool(v.ctx, client.CreatePoolRequest{Name: "new"}), client.InvalidStatus)
+		v.startChunkserver(hdd)
+		v.createPool("new", "hdd", 1)
+		v.createIn("new", "/new")
+		v.awaitPool("new", "to follow the unknown copysets", func(p client.Pool) bool { return p.Ranges[0].First == 128 })
+		v.await("the replicas of unknown copysets to be reported", func() bool { return v.used(hdd) > 0 })
+		v.must(v.users.DiscardCopysets(v.ctx, client.DiscardCopysetsRequest{}), "discard")
+		v.await("them to be dropped", func() bool { return v.used(hdd) == 0 })
+		v.write("/new", places[0])
+		v.compare()
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // wantCurrentFormat fails the test unless a server's state has the current format.
@@ -78,7 +79,7 @@ func TestNewClusterReadiness(t *testing.T) {
 		t.Errorf("reserving a missing volume during startup: %v, want code %v", err, client.NotExist)
 	}
 	for _, s := range append(servers, last) {
-		await(t, "/readyz to succeed", func() bool { status, _ := readyz(s); return status == http.StatusOK })
+		polltest.Await(t, "/readyz to succeed", func() bool { status, _ := readyz(s); return status == http.StatusOK })
 		wantCurrentFormat(t, s)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // The gateway of a QEMU disk loses the volume. QEMU resumes without an error if there was no other
@@ -43,7 +44,7 @@ func TestQEMUComesBack(t *testing.T) {
 		q.start(ctx, t, d.gateway.unix.Addr().String())
 		q.say(t, "write -P 1 0 4k\n")
 	}
-	await(t, "QEMU to write", func() bool { return d.gateway.session.Stats().Traffic.Writes == 2 })
+	polltest.Await(t, "QEMU to write", func() bool { return d.gateway.session.Stats().Traffic.Writes == 2 })
 	for _, q := range disks {
 		v, err := thief.Attach(ctx, wire.Open{Path: q.path, ReadOnly: q.path == "/read"})
 		if err == nil {

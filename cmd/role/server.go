@@ -45,6 +45,7 @@ type Server struct {
 	Ready    func()             // optional; called when the server accepts requests (see finishStartup)
 
 	locate   func(id, raft string) cluster.Server // default address.Locate
+	network  network                              // default sockets
 	joinOnly bool                                 // never create a cluster, even without Join
 	joined   func()                               // optional; called when the server is a member
 
@@ -93,6 +94,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 	s.log = logger(s.Log, "server", s.ID)
+	s.network = orSockets(s.network)
 	defer func() {
 		if err != nil {
 			err = errors.Join(fmt.Errorf("server %s: %w", s.ID, err), s.close())
@@ -101,23 +103,23 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if s.dir, err = Claim(s.Dir); err != nil {
 		return err
 	}
-	if s.admin, err = openAdmin(s.Dir, s.log); err != nil {
+	if s.admin, err = s.network.openAdmin(s.Dir, s.log); err != nil {
 		return err
 	}
 	self, _ := s.Self()
-	if s.api, err = listen(bindAddress(self.At.HostPort, s.AllAddresses)); err != nil {
+	if s.api, err = s.network.listen(bindAddress(self.At.HostPort, s.AllAddresses)); err != nil {
 		return err
 	}
 	warnOfLoopback(s.log, self.At.HostPort, s.api)
-	if s.control, err = listen(bindAddress(self.At.Control(), s.AllAddresses)); err != nil {
+	if s.control, err = s.network.listen(bindAddress(self.At.Control(), s.AllAddresses)); err != nil {
 		return err
 	}
-	raft, err := listen(bindAddress(self.At.Raft(), s.AllAddresses))
+	raft, err := s.network.listen(bindAddress(self.At.Raft(), s.AllAddresses))
 	if err != nil {
 		return err
 	}
 	config := s.membership(ctx)
-	config.Listener, config.Dial = s.Identity.Listen(raft, identity.Server), s.Identity.Dialer(identity.Server)
+	config.Listener, config.Dial = s.Identity.Listen(raft, identity.Server), s.network.dialer(s.Identity, identity.Server)
 	if s.node, err = cluster.Open(config); err != nil {
 		return err
 	}
@@ -165,7 +167,8 @@ func (s *Server) serve(ctx context.Context) error {
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Members: s.node, Identity: s.Identity, Log: s.log}
-	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Enrollment: enrollment}
+	dial := s.network.dialer(s.Identity, identity.Server)
+	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Dial: dial, Log: s.log, Enrollment: enrollment}
 	administration, ui := administrators.Administration(ctx), new(page.UI)
 	s.admin.mux.Handle("/", administration)
 	s.admin.mux.Handle(pathOwner, serveJSON(s.node.Owner))
@@ -176,7 +179,7 @@ func (s *Server) serve(ctx context.Context) error {
 		return s.coordinator.Run(ctx, s.Identity.Listen(s.control, identity.Chunkserver, identity.Gateway))
 	})
 	g.Go(func() error {
-		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Log: s.log, Metrics: metrics, Page: ui.Handler, Leaving: leaving, Enrollment: enrollment}
+		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Dial: dial, Log: s.log, Metrics: metrics, Page: ui.Handler, Leaving: leaving, Enrollment: enrollment}
 		return users.Run(ctx, s.api)
 	})
 	g.Go(func() error {

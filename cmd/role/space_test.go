@@ -43,60 +43,61 @@ func (v *views) told(what, path string, used, shared uint64, now string, snapsho
 // Reported space matches the disks, and a deletion frees what was predicted.
 func TestSpace(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
-	v := startViews(t)
-	v.create("/v", 1)
-	v.fill("/v", 0, 6, 1)
-	v.snapshot("/v", "a")
-	v.fill("/v", 0, 2, 2)
-	v.snapshot("/v", "b")
-	v.fill("/v", 0, 1, 3)
-	v.told("with two snapshots", "/v", 9, 0, "6 5", map[string]string{"a": "6 4 4", "b": "6 5 5"})
-	v.taken("with two snapshots", 9)
+	virtual(t, func(t *testing.T) {
+		v := startViews(t)
+		v.create("/v", 1)
+		v.fill("/v", 0, 6, 1)
+		v.snapshot("/v", "a")
+		v.fill("/v", 0, 2, 2)
+		v.snapshot("/v", "b")
+		v.fill("/v", 0, 1, 3)
+		v.told("with two snapshots", "/v", 9, 0, "6 5", map[string]string{"a": "6 4 4", "b": "6 5 5"})
+		v.taken("with two snapshots", 9)
 
-	// Another leader finds out by itself.
-	v.stop(&v.servers[v.leader()])
-	v.deleteSnapshot("/v", "b")
-	v.gone("/v", "b")
-	v.told("without one", "/v", 8, 0, "6 4", map[string]string{"a": "6 4 4"})
-	v.taken("without one", 8)
+		// Another leader finds out by itself.
+		v.stop(&v.servers[v.leader()])
+		v.deleteSnapshot("/v", "b")
+		v.gone("/v", "b")
+		v.told("without one", "/v", 8, 0, "6 4", map[string]string{"a": "6 4 4"})
+		v.taken("without one", 8)
 
-	_, err := v.servers[v.leader()].server.node.Apply(v.ctx, fsm.LimitSpace{User: "ann", Quota: 9 * mib})
-	v.must(err, "set a quota")
+		_, err := v.servers[v.leader()].server.node.Apply(v.ctx, fsm.LimitSpace{User: "ann", Quota: 9 * mib})
+		v.must(err, "set a quota")
 
-	// A flattened clone has files together with its parent. They count once in all, and deleting
-	// one of the two frees nothing of them.
-	v.detach("/v")
-	v.clone("/v", "a", "/c")
-	v.fill("/c", 5, 1, 4)
-	v.detach("/c")
-	v.flatten("/c")
-	v.flattened("/c")
-	v.told("flattened", "/c", 6, 5, "6 5", map[string]string{})
-	v.told("flattened", "/v", 8, 5, "6 4", map[string]string{"a": "6 6 4"})
-	v.taken("flattened, with data that both have", 9)
-	v.await("the user's part", func() bool {
-		quota, err := v.users.GetQuota(v.ctx, client.QuotaRequest{User: "ann"})
-		v.must(err, "quota")
-		return quota.Quota.Used != nil && *quota.Quota.Used == 9*mib
+		// A flattened clone has files together with its parent. They count once in all, and deleting
+		// one of the two frees nothing of them.
+		v.detach("/v")
+		v.clone("/v", "a", "/c")
+		v.fill("/c", 5, 1, 4)
+		v.detach("/c")
+		v.flatten("/c")
+		v.flattened("/c")
+		v.told("flattened", "/c", 6, 5, "6 5", map[string]string{})
+		v.told("flattened", "/v", 8, 5, "6 4", map[string]string{"a": "6 6 4"})
+		v.taken("flattened, with data that both have", 9)
+		v.await("the user's part", func() bool {
+			quota, err := v.users.GetQuota(v.ctx, client.QuotaRequest{User: "ann"})
+			v.must(err, "quota")
+			return quota.Quota.Used != nil && *quota.Quota.Used == 9*mib
+		})
+
+		v.await("a quota that is reached to hold", func() bool {
+			err := v.users.CreateFile(v.ctx, client.CreateFileRequest{User: "ann", File: "/more", Size: 1})
+			if err == nil {
+				v.must(v.users.DeleteFile(v.ctx, client.DeleteFileRequest{User: "ann", File: "/more"}), "delete /more")
+			}
+			return client.Refused(err, client.InvalidStatus)
+		})
+
+		// After a rollback what was there before is only in the snapshot that keeps it, and each way
+		// on has written over something of its own.
+		v.rollback("/v", "a", false)
+		v.fill("/v", 0, 1, 5)
+		v.detach("/v")
+		v.told("rolled back", "/v", 9, 5, "6 5", map[string]string{"a": "6 6 5", "rollback": "6 4 4"})
+		v.delete("/c")
+		v.purgeTrash()
+		v.told("without the clone", "/v", 9, 0, "6 5", map[string]string{"a": "6 5 5", "rollback": "6 4 4"})
+		v.taken("without the clone", 9)
 	})
-
-	v.await("a quota that is reached to hold", func() bool {
-		err := v.users.CreateFile(v.ctx, client.CreateFileRequest{User: "ann", File: "/more", Size: 1})
-		if err == nil {
-			v.must(v.users.DeleteFile(v.ctx, client.DeleteFileRequest{User: "ann", File: "/more"}), "delete /more")
-		}
-		return client.Refused(err, client.InvalidStatus)
-	})
-
-	// After a rollback what was there before is only in the snapshot that keeps it, and each way
-	// on has written over something of its own.
-	v.rollback("/v", "a", false)
-	v.fill("/v", 0, 1, 5)
-	v.detach("/v")
-	v.told("rolled back", "/v", 9, 5, "6 5", map[string]string{"a": "6 6 5", "rollback": "6 4 4"})
-	v.delete("/c")
-	v.purgeTrash()
-	v.told("without the clone", "/v", 9, 0, "6 5", map[string]string{"a": "6 5 5", "rollback": "6 4 4"})
-	v.taken("without the clone", 9)
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/netip"
 	"sync"
 	"syscall"
 
@@ -41,8 +42,27 @@ type listener struct {
 func Listen() net.Listener {
 	network.Lock()
 	defer network.Unlock()
-	l := &listener{address: newAddress(), waiting: make(chan net.Conn, backlog)}
-	network.listeners[l.address.String()] = l
+	return listen(newAddress())
+}
+
+// ListenAt returns a listener with the given IP address and port.
+func ListenAt(address string) (net.Listener, error) {
+	at, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return nil, err
+	}
+	network.Lock()
+	defer network.Unlock()
+	if network.listeners[at.String()] != nil {
+		return nil, fmt.Errorf("listen on %s: %w", address, syscall.EADDRINUSE)
+	}
+	return listen(net.TCPAddrFromAddrPort(at)), nil
+}
+
+// listen adds a listener to network, which must be locked.
+func listen(at net.Addr) net.Listener {
+	l := &listener{address: at, waiting: make(chan net.Conn, backlog)}
+	network.listeners[at.String()] = l
 	return l
 }
 
@@ -60,7 +80,7 @@ func (l *listener) Accept() (net.Conn, error) {
 func (l *listener) Close() error {
 	network.Lock()
 	defer network.Unlock()
-	if network.listeners[l.address.String()] == nil {
+	if network.listeners[l.address.String()] != l {
 		return net.ErrClosed
 	}
 	delete(network.listeners, l.address.String())
