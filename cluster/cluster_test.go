@@ -19,6 +19,7 @@ import (
 
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -229,18 +230,7 @@ func (c *trio) settled() {
 // until waits for a condition.
 func (c *trio) until(what string, condition func() bool) {
 	c.t.Helper()
-	until(c.t, what, condition)
-}
-
-func until(t testing.TB, what string, condition func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(patience)
-	for pause := time.Millisecond; !condition(); pause = min(pause+time.Millisecond, 25*time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v for %s", patience, what)
-		}
-		time.Sleep(pause)
-	}
+	polltest.Await(c.t, what, condition)
 }
 
 // promptly ends the test if fn doesn't return.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 func newMachine(t *testing.T) *machine {
@@ -216,7 +217,7 @@ func TestStateIsWatched(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		m := newMachine(t)
 		m.disk.limit = time.Nanosecond
-		until(t, "a batch to take too long", func() bool {
+		polltest.Await(t, "a batch to take too long", func() bool {
 			m.Apply(command(m.reached+1, register(1, "one")))
 			return m.disk.err() != nil
 		})

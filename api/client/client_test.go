@@ -13,6 +13,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"go.uber.org/goleak"
+
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -178,8 +180,7 @@ func TestContextEndsRetries(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	p := newPeer(t, stopping)
 	go func() {
-		for ; p.asked() < 3; time.Sleep(time.Millisecond) { // so that two have been answered
-		}
+		poll.Until(ctx, time.Millisecond, func() (bool, error) { return p.asked() >= 3, nil }) // so that two have been answered
 		cancel()
 	}()
 	err := newClient(t, p.URL, p.URL).Flatten(ctx, FlattenRequest{User: "ann", File: "/v"})

@@ -1,7 +1,6 @@
 package csi
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"log/slog"
@@ -9,7 +8,6 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
@@ -18,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/api/apitest"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/keyed"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 var ext4 = &csi.VolumeCapability{
@@ -94,13 +93,7 @@ func (p provisioner) waitFlattened(name string) {
 // waitFor looks up a volume until done accepts the result.
 func (p provisioner) waitFor(name string, done func(client.FileInfo, error) bool) {
 	p.Helper()
-	ctx, cancel := context.WithTimeout(p.Context(), time.Minute)
-	defer cancel()
-	for ; !done(p.file(ctx, p.id(name))); time.Sleep(50 * time.Millisecond) {
-		if ctx.Err() != nil {
-			p.Fatalf("timed out waiting for %s", name)
-		}
-	}
+	polltest.Await(p, name, func() bool { return done(p.file(p.Context(), p.id(name))) })
 }
 
 func TestCreateVolume(t *testing.T) {

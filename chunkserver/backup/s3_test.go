@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 var versitygw = flag.String("versitygw", "", "program of a real S3 server, which make test-s3 builds")
@@ -34,16 +35,10 @@ func (s *server) start() {
 	if err := s.process.Start(); err != nil {
 		s.t.Fatal(err)
 	}
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(20 * time.Millisecond) {
+	polltest.Await(s.t, "the S3 server to listen", func() bool {
 		conn, err := net.Dial("tcp", s.address)
-		if err == nil {
-			conn.Close()
-			return
-		}
-		if time.Now().After(end) {
-			s.t.Fatal(err)
-		}
-	}
+		return err == nil && conn.Close() == nil
+	})
 }
 
 func (s *server) kill() {

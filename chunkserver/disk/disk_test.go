@@ -25,6 +25,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 func TestNames(t *testing.T) {
@@ -370,18 +371,13 @@ func TestDetachAfterAKill(t *testing.T) {
 // awaitEnd waits until the helpers of a disk have exited.
 func awaitEnd(t *testing.T, d Disk) {
 	t.Helper()
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	polltest.Await(t, "the helpers to exit", func() bool {
 		left, err := fuse{}.programs(d, helpers...)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(left) == 0 {
-			return
-		}
-		if time.Now().After(end) {
-			t.Fatal("the helpers are still running")
-		}
-	}
+		return len(left) == 0
+	})
 }
 
 func TestFuseHelpersLeaveTheCgroup(t *testing.T) {
@@ -427,15 +423,10 @@ func TestFuseEndsItsPrograms(t *testing.T) {
 	if err := waits.Start(); err != nil {
 		t.Fatal(err)
 	}
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	polltest.Await(t, "the read to block", func() bool {
 		state, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", waits.Process.Pid))
-		if strings.Contains(string(state), ") D ") {
-			break
-		}
-		if time.Now().After(end) {
-			t.Fatalf("the read did not block: %s", state)
-		}
-	}
+		return strings.Contains(string(state), ") D ")
+	})
 	if err := (fuse{}).disconnect(d); err != nil {
 		t.Error(err)
 	}

@@ -15,6 +15,8 @@ import (
 
 	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // TestMain runs the tests in a private mount namespace. Otherwise a namespace that another
@@ -53,15 +55,6 @@ func mustRun(t *testing.T, program string, args ...string) string {
 	out, err := run(t.Context(), nil, program, args...)
 	must(t, err)
 	return out
-}
-
-func eventually(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for end := time.Now().Add(30 * time.Second); !done(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
 }
 
 // loopDisk returns a recorded Fuse disk with a file system, whose loop device is backed by the
@@ -186,7 +179,7 @@ func TestUsersOnAnUnresponsiveFileSystem(t *testing.T) {
 	defer unix.Close(held)
 	found := make(chan bool, 1)
 	go func() { found <- hasOpen("/proc/self", nil, nil) }()
-	eventually(t, "the search for users returns", func() bool { return len(found) > 0 })
+	polltest.Await(t, "the search for users returns", func() bool { return len(found) > 0 })
 }
 
 func TestFreeze(t *testing.T) {
@@ -240,7 +233,7 @@ func TestFreeze(t *testing.T) {
 	})
 	t.Run("parent hangs", func(t *testing.T) {
 		g := start(t, time.Millisecond)
-		eventually(t, "the guard thaws", func() bool { return len(g.reports) > 0 })
+		polltest.Await(t, "the guard thaws", func() bool { return len(g.reports) > 0 })
 		check(t, false)
 		if err := g.thaw(); !errors.Is(err, errThawedEarly) {
 			t.Errorf("thaw: %v, want %v", err, errThawedEarly)
@@ -273,7 +266,7 @@ func TestReadOnly(t *testing.T) {
 		t.Error("a write to the read-only device succeeded")
 	}
 	must(t, d.removeDevice(t.Context()))
-	eventually(t, "both loop devices are gone", func() bool { return len(fuse{}.devices(d)) == 0 })
+	polltest.Await(t, "both loop devices are gone", func() bool { return len(fuse{}.devices(d)) == 0 })
 }
 
 func TestTrimWithoutDiscard(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // memoryFor returns a Memory with the given connection limit and shared bytes.
@@ -38,7 +39,7 @@ func TestFull(t *testing.T) {
 		t.Errorf("the log says:\n%s", lines())
 	}
 	first.conn.Close()
-	eventually(t, "there is room again", func() bool {
+	polltest.Await(t, "there is room again", func() bool {
 		second.option(optGo, goData("disk"))
 		return second.optionReplies(optGo)[0].kind != repErrPolicy
 	})
@@ -133,7 +134,7 @@ func TestHoardersDoNotStarveOthers(t *testing.T) {
 		c.conn.Close()
 	}
 	other.conn.Close()
-	eventually(t, "all memory is given back", func() bool { return common.lent.Load() == 0 && common.taken.Load() == 0 })
+	polltest.Await(t, "all memory is given back", func() bool { return common.lent.Load() == 0 && common.taken.Load() == 0 })
 }
 
 // Not parallel, because scarcity is global to the process.

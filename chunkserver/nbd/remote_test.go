@@ -19,13 +19,14 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // reach opens an export until the test ends.
 func reach(t *testing.T, c Client, export string) *Remote {
 	t.Helper()
 	var r *Remote
-	eventually(t, "the export opens", func() (ok bool) {
+	polltest.Await(t, "the export opens", func() (ok bool) {
 		opened, err := c.Open(t.Context(), export)
 		if err != nil && !errors.Is(err, ErrShutdown) {
 			t.Fatal(err)
@@ -229,7 +230,7 @@ func TestRemoteCancelAndDisconnect(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	left := make(chan error, 1)
 	go func() { _, err := r.Read(ctx, 4096, 4096); left <- err }()
-	eventually(t, "both wait", func() bool { return g.waiting.Load() == 2 })
+	polltest.Await(t, "both wait", func() bool { return g.waiting.Load() == 2 })
 	cancel()
 	if err := <-left; !errors.Is(err, context.Canceled) {
 		t.Errorf("canceled read: got %v, want context.Canceled", err)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // logTo returns a logger, and what has been logged.
@@ -83,7 +84,7 @@ func TestAnswersOutOfOrder(t *testing.T) {
 		address, _ := serve(t, &Server{Exports: newShelf(t, map[string]*memory{"disk": g.memory})})
 		c := open(t, address, "disk", structured)
 		c.write(requestHeader(0, cmdRead, 100, 0, 8))
-		eventually(t, "the read has begun", func() bool { return g.waiting.Load() == 1 })
+		polltest.Await(t, "the read has begun", func() bool { return g.waiting.Load() == 1 })
 		for cookie := range uint64(50) {
 			c.write(append(requestHeader(0, cmdWrite, cookie, 0, 8), "12345678"...))
 		}
@@ -132,9 +133,9 @@ func TestBackPressure(t *testing.T) {
 				c.write(requestHeader(0, cmdRead, cookie, 0, test.length))
 			}
 			for range test.requests {
-				eventually(t, "a read waits", func() bool { return g.waiting.Load() > 0 })
+				polltest.Await(t, "a read waits", func() bool { return g.waiting.Load() > 0 })
 				if most == 0 {
-					eventually(t, "the bound is reached", func() bool { return g.waiting.Load() >= test.atOnce })
+					polltest.Await(t, "the bound is reached", func() bool { return g.waiting.Load() >= test.atOnce })
 				}
 				most = max(most, g.waiting.Load())
 				g.through <- struct{}{}
@@ -165,7 +166,7 @@ func TestDisconnectDrains(t *testing.T) {
 				c.write(append(requestHeader(0, cmdWrite, cookie, cookie, 1), "x"...))
 			}
 			leave(c)
-			eventually(t, "the writes have begun", func() bool { return g.waiting.Load() == 3 })
+			polltest.Await(t, "the writes have begun", func() bool { return g.waiting.Load() == 3 })
 			if exports.closed.Load() != 0 {
 				t.Error("device is closed with writes in flight")
 			}
@@ -176,7 +177,7 @@ func TestDisconnectDrains(t *testing.T) {
 				}
 			}
 			c.wantEnd()
-			eventually(t, "the device is closed", func() bool { return exports.closed.Load() == 1 })
+			polltest.Await(t, "the device is closed", func() bool { return exports.closed.Load() == 1 })
 			if string(g.data[:3]) != "xxx" {
 				t.Errorf("device has %q", g.data[:3])
 			}
@@ -221,7 +222,7 @@ func TestLostDevice(t *testing.T) {
 			busy.write(append(requestHeader(0, cmdWrite, 7, 0, 1), "x"...))
 			busy.wantEnd()
 			idle.wantEnd()
-			eventually(t, "the devices are closed", func() bool { return exports.closed.Load() == 2 })
+			polltest.Await(t, "the devices are closed", func() bool { return exports.closed.Load() == 2 })
 			if strings.Count(lines(), "revoked") != 2 {
 				t.Errorf("the log does not tell why each connection ended:\n%s", lines())
 			}
@@ -240,13 +241,13 @@ func TestServeEnds(t *testing.T) {
 	negotiating := dial(t, address, modern)
 	busy := open(t, address, "disk", false)
 	busy.write(append(requestHeader(0, cmdWrite, 1, 0, 1), "x"...))
-	eventually(t, "the write has begun", func() bool { return g.waiting.Load() == 1 })
+	polltest.Await(t, "the write has begun", func() bool { return g.waiting.Load() == 1 })
 
 	stopped := make(chan struct{})
 	go func() { stop(); close(stopped) }()
 	idle.wantEnd()
 	negotiating.wantEnd()
-	eventually(t, "connections are refused", func() bool {
+	polltest.Await(t, "connections are refused", func() bool {
 		conn, err := net.Dial("unix", address)
 		if err == nil {
 			conn.Close()
@@ -281,7 +282,7 @@ func TestServeEndsAtTheBounds(t *testing.T) {
 		for cookie := range uint64(10) {
 			c.write(requestHeader(0, cmdRead, cookie, 0, 1))
 		}
-		eventually(t, "the bound is reached", func() bool { return g.waiting.Load() == 2 })
+		polltest.Await(t, "the bound is reached", func() bool { return g.waiting.Load() == 2 })
 		stop()
 	})
 	t.Run("replies not taken", func(t *testing.T) {
@@ -306,7 +307,7 @@ func TestFailedSendEndsReading(t *testing.T) {
 	c := open(t, address, "disk", false)
 	c.conn.(*net.UnixConn).CloseRead()
 	c.write(requestHeader(0, cmdRead, 1, 0, 4096))
-	eventually(t, "the device is closed", func() bool { return exports.closed.Load() == 1 })
+	polltest.Await(t, "the device is closed", func() bool { return exports.closed.Load() == 1 })
 }
 
 // A connection beyond maxNegotiating is served once another has opened an export or left.
@@ -416,7 +417,7 @@ func TestMultiConn(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "all devices are closed", func() bool { return exports.closed.Load() == 4*201 })
+	polltest.Await(t, "all devices are closed", func() bool { return exports.closed.Load() == 4*201 })
 }
 
 // A length announced by the client allocates nothing beyond the connection's budget.

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
@@ -380,16 +379,6 @@ func TestOneWarningPerConnection(t *testing.T) {
 	for want, count := range map[string]int{"on fire": 1, "count=50": 1, "level=WARN": 2} {
 		if got := strings.Count(text, want); got != count {
 			t.Errorf("%q is logged %d times, want %d:\n%s", want, got, count, text)
-		}
-	}
-}
-
-// eventually waits for a condition that has no event to wait for.
-func eventually(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for end := time.Now().Add(patience); !done(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // Small writes to many chunks take one sync of the data file per checkpoint, and few requests.
@@ -130,11 +131,9 @@ func TestIdleStoreReturnsHoles(t *testing.T) {
 	usage, err := r.Usage()
 	must(t, err)
 	r.save()
-	for deadline := time.Now().Add(time.Minute); r.allocated(files.SlotFile) > int(usage.Used/chunk.BlockSize)*11/10; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%d blocks of data take %d", usage.Used/chunk.BlockSize, r.allocated(files.SlotFile))
-		}
-	}
+	polltest.Await(t, "the free blocks to be released", func() bool {
+		return r.allocated(files.SlotFile) <= int(usage.Used/chunk.BlockSize)*11/10
+	})
 	r.expect(head(1), 0, 0, content)
 	r.expect(frozen(1, 1, nil), 0, 0, snapshot)
 }

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // killedStore returns the directory of a crashed store, with some operations in the last
@@ -38,7 +38,7 @@ func killedStore(t *testing.T) string {
 	c.must(t, zeroOp(ref10, 3, 5, 1))
 	c.must(t, chunk.Op{Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: 2}, Len: chunk.MaxOp, Views: []*chunk.View{cloneOf10}})
 	c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: 9, Index: 4}, UpTo: chunk.MaxSeq})
-	awaitSegment(s, running)
+	awaitSegment(t, s, running)
 	dir := filepath.Join(quickDir(t), "killed")
 	must(t, os.CopyFS(dir, os.DirFS(running)))
 	return dir
@@ -46,11 +46,11 @@ func killedStore(t *testing.T) string {
 
 // awaitSegment waits until the journal has preallocated its next segment, after which the
 // directory no longer changes in the background.
-func awaitSegment(s *Store, dir string) {
-	for made := false; !made; time.Sleep(time.Millisecond) {
+func awaitSegment(t testing.TB, s *Store, dir string) {
+	polltest.Await(t, "the next segment", func() bool {
 		_, err := os.Stat(filepath.Join(dir, journal.SegmentName(s.journal.Last()+1)))
-		made = err == nil
-	}
+		return err == nil
+	})
 }
 
 var cloneOf10 = chunk.NewView(2, chunk.NewLineage().Freeze(1), chunk.NewView(1, chunk.NewLineage().Freeze(2), nil))
@@ -200,7 +200,7 @@ func TestInspectRefuses(t *testing.T) {
 	f[8] = 99
 	must(t, os.WriteFile(filepath.Join(other, formatFile), f, 0o600))
 	running := quickDir(t)
-	awaitSegment(mustOpen(t, running, small), running)
+	awaitSegment(t, mustOpen(t, running, small), running)
 	for dir, want := range map[string]string{
 		empty:                           `it has no file "format"`,
 		foreign:                         "holiday.jpg",

@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // Each record is corrupted in turn. The last one counts as torn and is dropped; any other is
@@ -210,12 +211,7 @@ func TestSegmentCreationIsRetried(t *testing.T) {
 	c := &client{Store: mustOpen(t, "", onDisk(d))}
 	await := func(n int) {
 		t.Helper()
-		tried := func() bool {
-			return d.Count("create journal") >= n
-		}
-		for !tried() {
-			time.Sleep(time.Millisecond)
-		}
+		polltest.Await(t, "attempts to create a segment", func() bool { return d.Count("create journal") >= n })
 	}
 	fill := func() {
 		t.Helper()

@@ -159,7 +159,7 @@ func TestTruncatedSpareSegment(t *testing.T) {
 	}
 	fill(2)
 	// Once the next segment exists, nothing touches the spares until the journal moves on.
-	awaitSegment(c.Store, dir)
+	awaitSegment(t, c.Store, dir)
 	must(t, c.Checkpoint(t.Context()))
 	spares, err := filepath.Glob(filepath.Join(dir, journal.Dir, "*.free"))
 	if len(spares) == 0 {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // Journaled records are applied on a disk that other programs have filled, even after a kill or a
@@ -68,11 +69,7 @@ func TestReserveComesBack(t *testing.T) {
 		c.must(t, writeOp(chunk.Ref{Volume: 1, Index: index}, 1, 0, filled(4, 1)))
 	}
 	d.Occupy(false)
-	for deadline := time.Now().Add(10 * time.Second); c.reserve.Room() != whole; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%+v in reserve, want %+v", c.reserve.Room(), whole)
-		}
-	}
+	polltest.Await(t, "the reserve to refill", func() bool { return c.reserve.Room() == whole })
 }
 
 // An operation that the reserve cannot cover is not journaled, because a record that cannot be

@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // scrubbing returns options for an unthrottled scrub, and a function that returns its findings
@@ -35,16 +36,13 @@ func scrubbing(d *vfstest.Disk) (opts Options, found func() []Finding) {
 }
 
 // awaitPass waits for the end of a pass that began after t0.
-func awaitPass(t *testing.T, s *Store, t0 time.Time) Scrub {
+func awaitPass(t *testing.T, s *Store, t0 time.Time) (at Scrub) {
 	t.Helper()
-	for range 10_000 {
-		if at := s.Scrub(); at.Next.Volume == 0 && at.Began.After(t0) {
-			return at
-		}
-		time.Sleep(time.Millisecond)
-	}
-	t.Fatal("the scrub does not finish")
-	return Scrub{}
+	polltest.Await(t, "the scrub to finish", func() bool {
+		at = s.Scrub()
+		return at.Next.Volume == 0 && at.Began.After(t0)
+	})
+	return at
 }
 
 // The scrub finds corruption that no read touches, and reports it once per pass until it is

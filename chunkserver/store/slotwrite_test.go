@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // withSlots returns options for a store on d whose journal takes the largest write.
@@ -301,9 +302,7 @@ func TestReplacedSlotsRequestCheckpoint(t *testing.T) {
 		r.save()
 		must(t, r.lockCheckpoint(t.Context())) // so that no checkpoint satisfies the request
 		r.demandCheckpoint()
-		for len(r.due) > 0 { // until the checkpoint goroutine waits for the lock
-			time.Sleep(time.Millisecond)
-		}
+		polltest.Await(t, "the checkpoint goroutine to wait for the lock", func() bool { return len(r.due) == 0 })
 		data := filled(chunk.PartBlocks, 1)
 		for range maxUnreferencedSlots + 1 {
 			r.apply(writeOp(ref10, 1, 0, data))

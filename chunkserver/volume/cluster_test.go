@@ -19,6 +19,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 func TestMain(m *testing.M) {
@@ -44,8 +46,9 @@ type tester interface {
 // chunkservers c1 to c3, and one volume. The data of a copyset's replicas is stored once. Epochs,
 // primaries, tokens, layers and views behave as in production.
 type cluster struct {
-	tb    tester
-	hosts map[string]*host
+	network network
+	tb      tester
+	hosts   map[string]*host
 
 	mu       sync.Mutex
 	leader   string
@@ -112,8 +115,24 @@ type host struct {
 	conns  []net.Conn // that were dialed
 }
 
+// A network connects the hosts and gateways of a cluster.
+type network struct {
+	listen func() (net.Listener, error)
+	dial   wire.Dialer
+}
+
+var (
+	loopback = network{func() (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:0") }, wire.DialTCP}
+	inMemory = network{func() (net.Listener, error) { return memnet.Listen(), nil }, memnet.Dial} // for virtual time
+)
+
 func newCluster(tb tester, size uint64, layout chunk.Layout) *cluster {
+	return newClusterOn(loopback, tb, size, layout)
+}
+
+func newClusterOn(n network, tb tester, size uint64, layout chunk.Layout) *cluster {
 	c := &cluster{
+		network:  n,
 		tb:       tb,
 		hosts:    make(map[string]*host),
 		leader:   "m1",
@@ -142,7 +161,7 @@ func newCluster(tb tester, size uint64, layout chunk.Layout) *cluster {
 
 // up starts a server at the host.
 func (h *host) up() {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := h.c.network.listen()
 	if err != nil {
 		h.c.tb.Fatal(err)
 	}
@@ -187,7 +206,7 @@ func (c *cluster) dial(ctx context.Context, address string) (net.Conn, error) {
 	if h.addr == "" {
 		return nil, errors.New("connection refused")
 	}
-	nc, err := wire.DialTCP(ctx, h.addr)
+	nc, err := h.c.network.dial(ctx, h.addr)
 	if err == nil {
 		h.conns = append(h.conns, nc)
 	}
@@ -671,19 +690,11 @@ func (c *cluster) history() []chunk.Token {
 // eventually waits for a condition of what the cluster's mu guards.
 func (c *cluster) eventually(what string, holds func() bool) {
 	c.tb.Helper()
-	deadline := time.Now().Add(20 * time.Second)
-	for {
+	polltest.Await(c.tb, what, func() bool {
 		c.mu.Lock()
-		ok := holds()
-		c.mu.Unlock()
-		if ok {
-			return
-		}
-		if time.Now().After(deadline) {
-			c.tb.Fatalf("still not so: %s", what)
-		}
-		time.Sleep(200 * time.Microsecond)
-	}
+		defer c.mu.Unlock()
+		return holds()
+	})
 }
 
 // pattern returns n bytes that identify their origin.

@@ -10,11 +10,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/backoff"
 )
@@ -100,27 +102,30 @@ func TestUnansweredRequestMovesWithThePrimary(t *testing.T) {
 // A chunkserver that stalled before the first connection never completes the handshake.
 func TestUnansweredHandshakeMovesWithThePrimary(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 64*mib, chunk.Layout{})
-	stopped := c.set[chunk.Locate(testVolume, 0, copysets)].Primary
-	greeted, end := make(chan struct{}), make(chan struct{})
-	c.hosts[fmt.Sprint("c", stopped)].greeted = func() {
-		close(greeted)
-		<-end
-	}
-	defer close(end)
-	v := c.attach()
-	written := make(chan error, 1)
-	go func() { written <- writeAt(t.Context(), v, pattern(1, 4096), 0) }()
-	<-greeted
-	c.depose(stopped)
-	select {
-	case err := <-written:
-		if err != nil {
-			t.Error(err)
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
+		c := newClusterOn(inMemory, t, 64*mib, chunk.Layout{})
+		stopped := c.set[chunk.Locate(testVolume, 0, copysets)].Primary
+		greeted, end := make(chan struct{}), make(chan struct{})
+		c.hosts[fmt.Sprint("c", stopped)].greeted = func() {
+			close(greeted)
+			<-end
 		}
-	case <-time.After(3 * time.Second): // a greeting may take longer
-		t.Error("the write waits for a chunkserver that it does not need")
-	}
+		defer close(end)
+		v := c.attach()
+		written := make(chan error, 1)
+		go func() { written <- writeAt(t.Context(), v, pattern(1, 4096), 0) }()
+		<-greeted
+		c.depose(stopped)
+		select {
+		case err := <-written:
+			if err != nil {
+				t.Error(err)
+			}
+		case <-time.After(3 * time.Second): // less than the timeout of a handshake
+			t.Error("the write waits for a chunkserver that it does not need")
+		}
+	})
 }
 
 // Each attempt carries all data, so retries back off during a long outage.

@@ -23,6 +23,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 func TestMain(m *testing.M) {
@@ -110,16 +111,6 @@ func echo() Handler {
 		r.reply(codeOK, r.Payload[:n], part{data: r.Payload[n:], memory: r.shared})
 		conn.out.send()
 	})
-}
-
-// eventually waits for a condition.
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !holds(); time.Sleep(100 * time.Microsecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("still not so: %s", what)
-		}
-	}
 }
 
 // Both ends ask at once; answers come in any order, and each finds its call.
@@ -247,7 +238,7 @@ func TestGivenUpCallHasLetGoOfItsData(t *testing.T) {
 			clear(data)
 			returned <- err
 		}()
-		eventually(t, "the call is queued", func() bool {
+		polltest.Await(t, "the call is queued", func() bool {
 			c.out.mu.Lock()
 			defer c.out.mu.Unlock()
 			return c.out.put == 1
@@ -293,7 +284,7 @@ func TestStartedRequestsAreGivenUp(t *testing.T) {
 			if test.why == context.Canceled {
 				cancel()
 			}
-			eventually(t, "it is given up", func() bool {
+			polltest.Await(t, "it is given up", func() bool {
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				return len(c.calls) == 0
@@ -418,7 +409,7 @@ func TestLossAnswersEveryCallOnce(t *testing.T) {
 		wg.Wait()
 		<-client.Done()
 		start()
-		eventually(t, "every call is answered", func() bool { return answered.Load() == begun.Load() })
+		polltest.Await(t, "every call is answered", func() bool { return answered.Load() == begun.Load() })
 		if unknown.Load() == 0 {
 			t.Error("a call on a lost connection was answered")
 		}
@@ -444,7 +435,7 @@ func TestRequestsAreBounded(t *testing.T) {
 			for range total {
 				client.Start(KindRead, nil, data, func([]byte, error) { answered.Add(1) })
 			}
-			eventually(t, "the server has as many as it takes", func() bool { return len(requests) == test.bound })
+			polltest.Await(t, "the server has as many as it takes", func() bool { return len(requests) == test.bound })
 			synctest.Wait()
 			if n := len(requests); n != test.bound {
 				t.Errorf("the server works on %d requests, its bound is %d", n, test.bound)
@@ -452,7 +443,7 @@ func TestRequestsAreBounded(t *testing.T) {
 			for range total {
 				(<-requests).Reply(nil, nil)
 			}
-			eventually(t, "all are answered", func() bool { return int(answered.Load()) == total })
+			polltest.Await(t, "all are answered", func() bool { return int(answered.Load()) == total })
 			server.mu.Lock()
 			if server.pending != 0 || server.bytes != 0 {
 				t.Errorf("%d requests and %d bytes are left", server.pending, server.bytes)
@@ -507,7 +498,7 @@ func TestCloseWaitsForWork(t *testing.T) {
 		for range 10 {
 			client.Start(KindRead, nil, nil, func([]byte, error) {})
 		}
-		eventually(t, "all are worked on", func() bool { return working.Load() == 10 })
+		polltest.Await(t, "all are worked on", func() bool { return working.Load() == 10 })
 		server.Close()
 		if n := working.Load(); n != 0 {
 			t.Errorf("%d are still being worked on", n)

@@ -95,7 +95,8 @@ func TestSeekCallsTheLostLeaderLast(t *testing.T) {
 		{"c", &remoteError{"c", ErrNotLeader}, []string{"a", "b", "c"}}, // they may not know yet that it is lost
 		{"b", &remoteError{"b", ErrNotLeader}, []string{"a", "b"}},
 	} {
-		if seek(c.leader, c.others); !slices.Equal(called, c.want) {
+		seek(c.leader, c.others)
+		if !slices.Equal(called, c.want) {
 			t.Errorf("called %q to find %s, want %q", called, c.leader, c.want)
 		}
 	}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 func dial(t *testing.T, address, session string) (*Conn, error) {
@@ -70,7 +71,7 @@ func TestTakeover(t *testing.T) {
 		for range 100 {
 			older.Start(KindSubmit, make([]byte, 100), nil, func([]byte, error) {})
 		}
-		eventually(t, "the first request is being handed on", handling.Load)
+		polltest.Await(t, "the first request is being handed on", handling.Load)
 
 		newer := make(chan error, 1)
 		go func() {
@@ -254,7 +255,7 @@ func TestServeStopsAndWaits(t *testing.T) {
 			}
 			c.Start(KindRead, nil, nil, func([]byte, error) {})
 		}
-		eventually(t, "both sessions' latest requests are worked on", func() bool { return working.Load() >= 2 })
+		polltest.Await(t, "both sessions' latest requests are worked on", func() bool { return working.Load() >= 2 })
 		cancel()
 		if err := <-done; err != nil {
 			t.Error(err)

@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // nearPair connects a client to a server whose handler it can hand reads over to.
@@ -94,7 +95,7 @@ func TestShortcutKeepsNobodyWaiting(t *testing.T) {
 	for range maxPending {
 		client.Start(KindRead, []byte("hold"), nil, ignore)
 	}
-	eventually(t, "all are held", func() bool { return len(held) == maxPending })
+	polltest.Await(t, "all are held", func() bool { return len(held) == maxPending })
 	sent("beside too many others", func() { (<-held).Reply(nil, nil) })
 }
 
@@ -116,7 +117,8 @@ func TestShortcutIsGivenUp(t *testing.T) {
 	}
 	way(<-held)
 	way(<-held)
-	if turn.End(); len(ended) > 0 {
+	turn.End()
+	if len(ended) > 0 {
 		t.Error("a call has ended twice")
 	}
 }
@@ -138,7 +140,8 @@ func (h *lastCall) Handle(r *Request) {
 }
 
 func (h *lastCall) Closed(*Conn, error) {
-	if h.closed.Store(true); h.busy.Load() {
+	h.closed.Store(true)
+	if h.busy.Load() {
 		h.t.Error("the end comes while a request is handled")
 	}
 }
@@ -156,7 +159,7 @@ func TestShortcutEndsWithItsConnection(t *testing.T) {
 				}
 			})
 		}
-		eventually(t, "reads are handled", func() bool { return h.handled.Load() > 100 })
+		polltest.Await(t, "reads are handled", func() bool { return h.handled.Load() > 100 })
 		server.Close()
 		callers.Wait()
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -104,14 +105,9 @@ func (r *rig) do(c *Coordinator, commands ...fsm.Command) (value any) {
 	return value
 }
 
-// await waits until something is so.
-func (r *rig) await(what string, so func() bool) {
+func (r *rig) await(what string, done func() bool) {
 	r.t.Helper()
-	for began := time.Now(); !so(); time.Sleep(min(time.Millisecond+time.Since(began)/10, 50*time.Millisecond)) {
-		if time.Since(began) > 20*time.Second {
-			r.t.Fatalf("waited too long for %s", what)
-		}
-	}
+	polltest.Await(r.t, what, done)
 }
 
 // idle reports whether the state asks for no work.

@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // TestDoctorAdviceWorks runs every localsnap command that doctor can advise against a
@@ -46,7 +47,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		name := fmt.Sprint("c", id)
 		c := role.Chunkserver{Dir: filepath.Join(dir, name), Listen: address.Loopback(port + 30 + id), Servers: servers, Store: smallStore}
 		stop[name] = launch.Run(t, c.Run)
-		await(ctx, t, name+" to register", func() bool { return strings.Count(o.run("chunkserver", "list"), "connected") == id })
+		polltest.Await(t, name+" to register", func() bool { return strings.Count(o.run("chunkserver", "list"), "connected") == id })
 	}
 	for id := 1; id <= 3; id++ {
 		startChunkserver(id)
@@ -100,7 +101,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	launch.Run(t, (&role.Server{ID: "s1", Members: members[:1], Dir: restored}).Run)
 	o.followAdvised("localsnap chunkserver remove %s --lost", "3")
 	o.followAdvised("localsnap chunkserver remove %s --lost", "0")
-	await(ctx, t, "the copysets to adopt the remaining replicas", func() bool {
+	polltest.Await(t, "the copysets to adopt the remaining replicas", func() bool {
 		var sets []client.Copyset
 		if err := json.Unmarshal([]byte(o.run("copyset", "list", "--json")), &sets); err != nil {
 			t.Fatal(err)
@@ -212,12 +213,12 @@ func (o *administrator) followAdvised(command, operand string) {
 	line := strings.Replace(command, "%s", operand, 1)
 	o.awaitAdvice(line)
 	o.follow(command, operand)
-	await(o.ctx, o.t, "doctor to stop advising "+line, func() bool { return !o.advises(line) })
+	polltest.Await(o.t, "doctor to stop advising "+line, func() bool { return !o.advises(line) })
 }
 
 func (o *administrator) awaitAdvice(line string) {
 	o.t.Helper()
-	await(o.ctx, o.t, "doctor to advise "+line, func() bool { return o.advises(line) })
+	polltest.Await(o.t, "doctor to advise "+line, func() bool { return o.advises(line) })
 }
 
 // advises runs doctor and reports whether its advice contains line.

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // The copyset, chunkserver, top and doctor commands report a chunkserver's outage and recovery.
@@ -37,7 +38,7 @@ func TestClusterIsShown(t *testing.T) {
 	servers := "--servers=" + at.String()
 	for i := range 3 { // sequentially, because IDs are assigned in order of registration
 		start(i)
-		await(ctx, t, "a chunkserver", func() bool {
+		polltest.Await(t, "a chunkserver", func() bool {
 			text, _ := localsnap(t, 0, "chunkserver", "list", servers)
 			return strings.Count(text, "connected") == i+1
 		})
@@ -75,7 +76,7 @@ func TestClusterIsShown(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	await(ctx, t, "the gateway to tell what it has written", func() bool {
+	polltest.Await(t, "the gateway to tell what it has written", func() bool {
 		text, _ := localsnap(t, 0, "top", servers, "--json")
 		var seen overview.Cluster
 		if err := json.Unmarshal([]byte(text), &seen); err != nil || len(seen.Servers) != 1 || len(seen.Chunkservers) != 3 || len(seen.Attachments) != 1 || seen.Attachments[0].File != "/v" {
@@ -85,7 +86,7 @@ func TestClusterIsShown(t *testing.T) {
 	})
 
 	stop[1]()
-	await(ctx, t, "the chunkserver to be missed", func() bool {
+	polltest.Await(t, "the chunkserver to be missed", func() bool {
 		text, _ = localsnap(t, 0, "chunkserver", "list", servers)
 		return strings.Count(text, "connected") == 2 && strings.Count(text, "away, replaced in ") == 1
 	})
@@ -99,7 +100,7 @@ func TestClusterIsShown(t *testing.T) {
 	if !strings.Contains(complaint, "chunkserver 2 is down") {
 		t.Errorf("copyset list --wait failed with %s", complaint)
 	}
-	await(ctx, t, "the copysets to go on without it", func() bool {
+	polltest.Await(t, "the copysets to go on without it", func() bool {
 		text, _ = localsnap(t, 1, "copyset", "verify", servers)
 		return strings.Contains(text, "64 of 64 copysets: all in-sync replicas are identical") &&
 			strings.Contains(text, "64 copysets have members that are not in sync")

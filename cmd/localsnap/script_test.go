@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // TestScripts runs the scripts in testdata against one shared cluster. Each script
@@ -61,7 +62,7 @@ func runScripts(t *testing.T, dir string) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	await(ctx, t, "a new cluster to know reservations, and what volumes take", func() bool {
+	polltest.Await(t, "a new cluster to know reservations, and what volumes take", func() bool {
 		quota, err := users.GetQuota(ctx, client.QuotaRequest{User: "ann"})
 		return err == nil && quota.Quota.Used != nil && users.DeleteReservation(ctx, client.DeleteReservationRequest{User: "ann", UUID: uuid.NewString()}) == nil
 	})
@@ -108,17 +109,6 @@ func freePorts(t *testing.T) int {
 		t.Fatal(err)
 	}
 	return first
-}
-
-// await polls so until it returns true, and fails the test if ctx ends first.
-func await(ctx context.Context, t *testing.T, what string, so func() bool) {
-	t.Helper()
-	for !so() {
-		if ctx.Err() != nil {
-			t.Fatalf("waited too long for %s", what)
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
 }
 
 // expect runs a command line and checks its exit code.

@@ -48,7 +48,8 @@ func expect(t *testing.T, f *Set, id chunk.LayerID, first, n int, b byte) {
 	must(t, err)
 	defer f.Release(file)
 	p := make([]byte, n*chunk.BlockSize)
-	if must(t, file.Read(p, first)); !bytes.Equal(p, filled(n, b)) {
+	must(t, file.Read(p, first))
+	if !bytes.Equal(p, filled(n, b)) {
 		t.Errorf("blocks %d to %d of %v are not of %d", first, first+n-1, id, b)
 	}
 }

@@ -36,7 +36,8 @@ func TestLaneBoundsBytes(t *testing.T) {
 			synctest.Wait()
 			atOnce := file.begun.Load()
 			close(file.goesOn)
-			if synctest.Wait(); atOnce != want || file.begun.Load() != 20 {
+			synctest.Wait()
+			if atOnce != want || file.begun.Load() != 20 {
 				t.Errorf("writes of %d bytes: %d at a time, want %d; %d of 20 in the end", size, atOnce, want, file.begun.Load())
 			}
 		})

@@ -81,7 +81,8 @@ func (cs columns) all(yield func(*column) bool) {
 
 func (cs columns) remove(ref chunk.Ref) {
 	of := cs[ref.Volume]
-	if delete(of, ref.Index); len(of) == 0 {
+	delete(of, ref.Index)
+	if len(of) == 0 {
 		delete(cs, ref.Volume)
 	}
 }

@@ -30,11 +30,11 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/csi"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	gateway "github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // failure is the time of the last change of each node's Ready condition.
@@ -589,14 +589,7 @@ func (g *nodeGateway) mustAttach(reservation string) *gateway.Volume {
 	return v
 }
 
-// await polls until done returns true.
 func (w *world) await(what string, done func() bool) {
 	w.Helper()
-	ctx, cancel := context.WithTimeout(w.Context(), time.Minute)
-	defer cancel()
-	for !done() {
-		if sleep.For(ctx, 100*time.Millisecond) != nil {
-			w.Fatalf("timed out: %s", what)
-		}
-	}
+	polltest.Await(w, what, done)
 }
