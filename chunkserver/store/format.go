@@ -84,6 +84,21 @@ func readFormat(fs vfs.FS) (f format, found bool, err error) {
 	return f, true, err
 }
 
+// Identify returns the UUIDs of the store in a directory and of its cluster, without changing or locking
+// anything. id is empty if there is no format file, and cluster if the store is not bound.
+func Identify(dir vfs.FS) (id, cluster string, err error) {
+	f, err := parseFormat(dir)
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return "", "", nil
+	case err != nil:
+		return "", "", err
+	case f.cluster == uuid.Nil:
+		return f.store.String(), "", nil
+	}
+	return f.store.String(), f.cluster.String(), nil
+}
+
 // checkUnused returns an error unless the files of a directory without a format file are those of an
 // interrupted creation. Creating a store would otherwise discard the metadata of an existing one.
 func checkUnused(fs vfs.FS, names []string) error {

@@ -76,8 +76,9 @@ type nodeServe struct {
 
 func (*nodeServe) Help() string {
 	return `The roles use the same directories and ports as in separate processes. A server or chunkserver that fails is restarted
-while the other roles continue. After you replace its disk, send SIGHUP (systemctl reload localsnap-node) to start it
-on the empty directory. A node that has joined with a token renews its certificate by itself.
+while the other roles continue. A drive whose store is absent is missing, and starts when it is mounted. To start a role on
+an empty directory instead, send SIGHUP (systemctl reload localsnap-node). A node that has joined with a token renews its
+certificate by itself.
 
 For example, two nodes of a trial cluster without TLS:
 
@@ -114,6 +115,11 @@ func (c *nodeServe) role() *role.Node {
 			s.Dir, s.Listen, s.Metrics = disk.dir, c.api().Plus(chunkserverOffset+i), c.metrics(i+min(i, 1))
 			s.Class = cmp.Or(disk.class, s.Class)
 			n.Chunkservers = append(n.Chunkservers, s)
+		}
+		n.NewChunkserver = func(drives int) *role.Chunkserver {
+			s := c.chunkserver(drives)
+			s.Listen = c.api().Plus(chunkserverOffset)
+			return s
 		}
 	}
 	if c.has(identity.Gateway) {

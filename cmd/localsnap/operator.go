@@ -6,7 +6,9 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"os/signal"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -76,6 +78,12 @@ func (c *nodePod) Run(ctx context.Context) error {
 		for _, s := range n.Chunkservers {
 			s.AllAddresses, gate.Dirs = true, append(gate.Dirs, s.Dir)
 		}
+		// In Kubernetes, deleting the pod takes the place of a reload after a drive has been replaced.
+		reload := make(chan os.Signal, 1)
+		reload <- syscall.SIGHUP
+		signal.Notify(reload, syscall.SIGHUP)
+		defer signal.Stop(reload)
+		n.Reload = reload
 		l, err := net.Listen("tcp", ":"+operator.ProbePort)
 		if err != nil {
 			return err

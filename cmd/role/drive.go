@@ -2,95 +2,239 @@ package role
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"strings"
+	"sync/atomic"
+	"time"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/localsnap/localsnap/api"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
-// A node records the mount point below which each role has its directory. If a drive is not mounted,
-// that directory looks new, and the role would fill the system disk with a second store.
+// hangLimit is how long the check of a directory may take before its drive is reported as hanging.
+const hangLimit = 10 * time.Second
 
-// An unmountedError reports that a role's directory is empty because its drive is not mounted.
-type unmountedError struct {
-	dir, mountPoint string
-	record          string // path of the file
+// A drive runs the chunkserver of one live record, and only on the store that the record allows.
+type drive struct {
+	*supervisor
+	set      *driveSet
+	dir      string      // absolute; the key of its record
+	template Chunkserver // with the directory as the operator wrote it
+	stop     context.CancelFunc
+
+	checking atomic.Pointer[time.Time] // since when the directory is being checked; nil if it is not
 }
 
-func (e *unmountedError) Error() string {
-	return fmt.Sprintf("the drive of %s is missing: nothing is mounted at %s. Mount it, and the role starts by itself. "+
-		"To use the directory without a drive, delete %s", e.dir, e.mountPoint, e.record)
+// A claim is a directory that has passed the check.
+type claim struct {
+	fs      vfs.FS // stays on the file system that was checked
+	release func() error
+	record  drives.Record
+	err     error
 }
 
-// A runFunc runs a role. It calls ready when the role accepts requests, and joined when it is a member
-// of the cluster.
-type runFunc func(ctx context.Context, ready, joined func()) error
-
-// onDrive returns run with a check that the drive of dir is mounted.
-func (n *Node) onDrive(dir string, run runFunc) runFunc {
-	return func(ctx context.Context, ready, joined func()) error {
-		if err := n.checkDrive(dir); err != nil {
-			return err
+// attempt checks the directory, and runs the chunkserver once.
+func (d *drive) attempt(ctx context.Context, a attempt) error {
+	claimed := d.awaitClaim(ctx, a.reloaded)
+	if claimed.err != nil {
+		return claimed.err
+	}
+	defer claimed.release()
+	d.update(func(r *roleState) {
+		if r.State == inventory.Missing {
+			r.State = inventory.Starting
 		}
-		return run(ctx, ready, joined)
+	})
+	c := d.template
+	c.Store.FS = claimed.fs
+	c.Store.CacheBytes = d.set.cacheBytes(c.Store.CacheBytes)
+	ready := a.ready
+	a.ready = func() {
+		d.recordCreation(ctx, claimed.fs)
+		ready()
+	}
+	return d.set.node.runChunkserver(ctx, c, a)
+}
+
+// awaitClaim calls claim in a goroutine, which it abandons if ctx ends while the drive hangs.
+func (d *drive) awaitClaim(ctx context.Context, reloaded bool) claim {
+	now := time.Now()
+	d.checking.Store(&now)
+	defer d.checking.Store(nil)
+	result := make(chan claim)
+	go func() {
+		c := d.claim(ctx, reloaded)
+		select {
+		case result <- c:
+		case <-ctx.Done():
+			if c.err == nil {
+				c.release()
+			}
+		}
+	}()
+	select {
+	case c := <-result:
+		return c
+	case <-ctx.Done():
+		return claim{err: ctx.Err()}
 	}
 }
 
-// checkDrive compares the mount point of dir with its record, and updates the record.
-func (n *Node) checkDrive(dir string) error {
-	dir, err := filepath.Abs(dir)
+// claim opens the directory if it has the drive's store, or may get a new one. It updates the record.
+func (d *drive) claim(ctx context.Context, reloaded bool) claim {
+	table := d.set.records()
+	r := table.At(d.dir)
+	if r == nil { // it was forgotten, and is being stopped
+		<-ctx.Done()
+		return claim{err: ctx.Err()}
+	}
+	found, unreadable := d.identify(d.dir)
+	if ctx.Err() != nil { // the drive hung
+		return claim{err: ctx.Err()}
+	}
+	if found == "" || found != r.Store {
+		err := checkMounted(d.dir, r.MountPoint, "If the drive is dead, run localsnap drive replace")
+		switch {
+		case err != nil:
+		case unreadable != nil:
+			err = fmt.Errorf("chunkserver %s: %w", d.template.Dir, unreadable)
+		case found == "":
+			err = d.prepareEmpty(ctx, *r, reloaded)
+		default:
+			err = d.checkOther(table, found)
+		}
+		if err != nil {
+			return claim{err: err}
+		}
+	}
+	pinned, release, err := d.pin()
 	if err != nil {
-		return err
+		return claim{err: err}
 	}
-	digest := sha256.Sum256([]byte(dir))
-	record := filepath.Join(n.Dir, fmt.Sprintf("mount-%x", digest[:8]))
-	text, err := os.ReadFile(record)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	if id, _, err := store.Identify(pinned); err != nil || id != found {
+		return claim{err: errors.Join(missingError(d.dir+" has changed while it was checked"), err, release())}
 	}
-	recorded, current := string(text), mountPointOf(dir)
-	if recorded != "" && isEmpty(dir) && !isMountPoint(recorded) {
-		return &unmountedError{dir, recorded, record}
+	return claim{fs: pinned, release: release, record: d.observe(ctx, found)}
+}
+
+// identify returns the UUID of the store in dir, or "" if it has none.
+func (d *drive) identify(dir string) (id string, err error) {
+	files := vfs.Dir(dir)
+	if dir == d.dir && d.template.Store.FS != nil {
+		files = d.template.Store.FS
 	}
-	if current == recorded || current == "/" {
-		return nil
+	id, _, err = store.Identify(files)
+	return id, err
+}
+
+// pin opens the directory.
+func (d *drive) pin() (_ vfs.FS, release func() error, err error) {
+	if d.template.Store.FS != nil {
+		return d.template.Store.FS, func() error { return nil }, nil
 	}
-	if own, err := filepath.Abs(n.Dir); err != nil || strings.HasPrefix(own, current+"/") {
-		return err // the record would vanish with the drive
+	return vfs.Pin(d.dir)
+}
+
+// checkOther returns a missingError if the directory has a store that the drive must not take over.
+func (d *drive) checkOther(table drives.Table, found string) error {
+	if other := table.Holding(found); other != nil {
+		if !d.set.runs(other.Dir) {
+			return nil
+		}
+		if id, _ := d.identify(other.Dir); id == found {
+			return missingError(fmt.Sprintf("%s has a copy of the store in %s: mount the right drive there, or empty the directory", d.dir, other.Dir))
+		}
+		return nil // the store has moved here
 	}
-	if err := durable.WriteFile(record, []byte(current)); err != nil { // a full system disk must not stop the role
-		n.log.Warn("cannot record the mount point of a drive", "dir", dir, "err", err)
+	if removed := table.Find(func(r drives.Record) bool { return r.Store == found }); removed != nil {
+		return missingError(fmt.Sprintf("%s has the store of drive %d, which was removed: mount the right drive there", d.dir, removed.Number))
 	}
 	return nil
 }
 
-// mountPointOf returns the mount point of the file system that has, or would have, an absolute path.
-func mountPointOf(path string) string {
-	for path != "/" {
-		if resolved, err := filepath.EvalSymlinks(path); err == nil {
-			path = resolved
+// prepareEmpty creates the directory for a new store, or returns a missingError if it must not get one.
+func (d *drive) prepareEmpty(ctx context.Context, r drives.Record, reloaded bool) error {
+	const advice = "Mount its drive, and it starts by itself. To start on an empty directory instead, run systemctl reload localsnap-node"
+	switch {
+	case r.New:
+	case r.Store != "" && !isEmpty(d.dir):
+		return missingError(fmt.Sprintf("the store of drive %d is missing: %s is not empty, but file \"format\" is missing. %s", r.Number, d.dir, advice))
+	case reloaded:
+	case r.Store != "":
+		return missingError(fmt.Sprintf("the store of drive %d is missing: %s is empty. %s", r.Number, d.dir, advice))
+	default: // an earlier version, which kept no records, may have had a store here
+		if err := d.set.node.checkUnknown(ctx, d.template.Listen); err != nil {
+			return missingError(fmt.Sprintf("%s has no store, and %v. %s", d.dir, err, advice))
 		}
-		if isMountPoint(path) {
-			break
-		}
-		path = filepath.Dir(path)
 	}
-	return path
+	return durable.MkdirAll(d.dir, 0o700)
 }
 
-// isMountPoint reports whether a file system is mounted at path. Before Linux 5.8, it misses a bind
-// mount within one file system.
-func isMountPoint(path string) bool {
-	var own, parent unix.Statx_t
-	if unix.Statx(unix.AT_FDCWD, path, 0, 0, &own) != nil || unix.Statx(unix.AT_FDCWD, filepath.Dir(path), 0, 0, &parent) != nil {
-		return false
+// checkUnknown returns nil if the leader confirms that no chunkserver is registered at an address.
+func (n *Node) checkUnknown(ctx context.Context, at address.HostPort) error {
+	ctx, cancel := context.WithTimeout(ctx, driveWait)
+	defer cancel()
+	leader := client.New(address.Texts(n.servers())...)
+	leader.HTTP.Transport = api.Speak("node", n.Identity)
+	defer leader.HTTP.CloseIdleConnections()
+	reply, err := leader.ListChunkservers(ctx, client.ListChunkserversRequest{})
+	if err != nil {
+		n.log.Debug("cannot list the chunkservers", "err", err)
+		return errors.New("the leader has not confirmed that it is a new drive")
 	}
-	return own.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 || own.Dev_major != parent.Dev_major || own.Dev_minor != parent.Dev_minor
+	for _, c := range reply.Chunkservers {
+		if c.Address == at.String() {
+			return fmt.Errorf("the cluster expects chunkserver %d at %v", c.ID, at)
+		}
+	}
+	return nil
+}
+
+// observe records where the directory is, and its store, which is empty if one is about to be created.
+func (d *drive) observe(ctx context.Context, found string) (result drives.Record) {
+	at, err := d.set.node.locate(d.dir)
+	if err != nil {
+		d.log.Warn("cannot determine the mount point of a drive", "err", err)
+	}
+	d.set.note(ctx, d.dir, func(t *drives.Table, r *drives.Record) {
+		if found == "" {
+			t.Renew(r)
+		} else {
+			t.Found(r, found)
+		}
+		if err == nil {
+			r.MountPoint, r.System = at.MountPoint, at.System
+			r.Device, r.Model, r.Serial = at.Device, at.Model, at.Serial
+		}
+		result = *r
+	})
+	return result
+}
+
+// recordCreation records the store that the chunkserver has opened, before that receives any data.
+func (d *drive) recordCreation(ctx context.Context, dir vfs.FS) {
+	id, _, err := store.Identify(dir)
+	if err != nil || id == "" {
+		d.log.Warn("cannot identify the store of a drive", "err", err)
+		return
+	}
+	d.set.note(ctx, d.dir, func(t *drives.Table, r *drives.Record) { t.Found(r, id) })
+}
+
+// report describes the drive without touching it.
+func (d *drive) report(r drives.Record) inventory.Drive {
+	state := d.current()
+	if since := d.checking.Load(); since != nil && time.Since(*since) > hangLimit {
+		state.State, state.Fault = inventory.Failed, d.dir+" does not respond: see the kernel's log"
+	}
+	return inventory.Drive{
+		Number: r.Number, Store: r.Store, Address: d.template.Listen.String(), Dir: r.Dir, Class: d.template.Class,
+		Device: r.Device, Model: r.Model, Serial: r.Serial, System: r.System, State: state.State, Error: state.Fault,
+	}
 }

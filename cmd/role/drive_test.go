@@ -1,52 +1,221 @@
 package role
 
 import (
+	"errors"
+	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
-// A node that starts without its drive creates nothing below the mount point, and uses the drive once
-// it is mounted.
-func TestNodeWaitsForItsDrive(t *testing.T) {
+// A driveRig is a node that a test stops and starts.
+type driveRig struct {
+	*Node
+	t      *testing.T
+	reload chan os.Signal
+	stop   func()
+}
+
+// newDriveRig returns a stopped node that has only chunkservers, and a cluster that never replies.
+func newDriveRig(t *testing.T, count int) *driveRig {
 	t.Parallel()
-	n, drive := newNode(t, "m1", 1), t.TempDir()
-	n.Bootstrap = true
-	c := n.Chunkservers[0]
-	if err := os.Mkdir(c.Dir, 0o700); err != nil {
-		t.Fatal(err)
+	r := &driveRig{Node: newNode(t, "m1", count), t: t, reload: make(chan os.Signal), stop: func() {}}
+	r.Servers = []address.Server{r.Server.Members[0].At}
+	r.Server, r.Gateway, r.Reload = nil, nil, r.reload
+	return r
+}
+
+// restart stops the node, calls change, and starts the node.
+func (r *driveRig) restart(change func() error) {
+	r.t.Helper()
+	r.stop()
+	if err := change(); err != nil {
+		r.t.Fatal(err)
 	}
-	mount := func() error { return unix.Mount(drive, c.Dir, "", unix.MS_BIND, "") }
-	if err := mount(); err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal(err)
+	r.stop = launch.Ready(r.t, &r.Ready, r.Run)
+}
+
+func unchanged() error { return nil }
+
+// expect waits until the drives are as described, such as "1 chunkserver0 serving".
+func (r *driveRig) expect(want ...string) []inventory.Drive {
+	r.t.Helper()
+	var reports []inventory.Drive
+	var last string
+	polltest.Await(r.t, fmt.Sprint(want), func() bool {
+		var got []string
+		reports = r.driveReports()
+		for _, d := range reports {
+			got = append(got, fmt.Sprint(d.Number, " ", filepath.Base(d.Dir), " ", d.State))
+			if d.State == inventory.Serving && d.Store == "" {
+				r.t.Errorf("drive %d serves without a store", d.Number)
+			}
 		}
+		if now := fmt.Sprint(reports); now != last {
+			r.t.Log(now)
+			last = now
+		}
+		return fmt.Sprint(got) == fmt.Sprint(want)
+	})
+	return reports
+}
+
+// expectReload sends a reload, and waits until the first drive has been checked after it.
+func (r *driveRig) expectReload() {
+	r.t.Helper()
+	r.reload <- syscall.SIGHUP
+	r.reload <- syscall.SIGHUP // the first has been passed on
+	d := r.drives.all()[0]
+	failures := d.current().Failures
+	polltest.Await(r.t, "the reload", func() bool { return d.current().Failures > failures+1 || d.current().State == inventory.Serving })
+}
+
+func bindMount(t *testing.T, from, to string) error {
+	t.Helper()
+	if err := os.MkdirAll(to, 0o700); err != nil {
+		return err
+	}
+	err := unix.Mount(from, to, "", unix.MS_BIND, "")
+	if errors.Is(err, unix.EPERM) && os.Getenv("CI") != "true" {
 		t.Skipf("cannot mount: %v", err)
 	}
-	t.Cleanup(func() { unix.Unmount(c.Dir, unix.MNT_DETACH) })
-	running := func() bool {
-		_, ok := n.local.Load(c.Listen.String())
-		return ok
-	}
-	stop := launch.Run(t, n.Run)
-	polltest.Await(t, "the chunkserver to start", running)
-	stop()
+	t.Cleanup(func() { unix.Unmount(to, unix.MNT_DETACH) })
+	return err
+}
 
-	if err := unix.Unmount(c.Dir, unix.MNT_DETACH); err != nil {
+// A node that starts without its drive creates nothing below the mount point, not even after a reload, and
+// uses the drive once it is mounted.
+func TestNodeWaitsForItsDrive(t *testing.T) {
+	r, device := newDriveRig(t, 1), t.TempDir()
+	dir := r.Chunkservers[0].Dir
+	r.restart(func() error { return bindMount(t, device, dir) })
+	before := r.expect("1 chunkserver0 serving")[0]
+
+	r.restart(func() error { return unix.Unmount(dir, unix.MNT_DETACH) })
+	r.expectReload()
+	if d := r.expect("1 chunkserver0 missing")[0]; !isEmpty(dir) || !strings.Contains(d.Error, "nothing is mounted at") {
+		t.Fatalf("the directory is not empty, or the error is wrong: %s", d.Error)
+	}
+	if err := bindMount(t, device, dir); err != nil {
 		t.Fatal(err)
 	}
-	launch.Run(t, n.Run)
-	polltest.Await(t, "the chunkserver to start or fail", func() bool { return running() || strings.Contains(n.roles.all()[c.Dir].Fault, "nothing is mounted at") })
-	if !isEmpty(c.Dir) {
-		t.Fatal("the node has created a store below the mount point")
+	if after := r.expect("1 chunkserver0 serving")[0]; after.Store != before.Store || after.Error == "" {
+		t.Errorf("before: %+v, after: %+v", before, after)
 	}
-	if err := mount(); err != nil {
+}
+
+// A directory that has lost its store gets a new one only by a reload, and is then another drive.
+func TestNodeReplacesStoreOnReload(t *testing.T) {
+	r := newDriveRig(t, 2)
+	dir := r.Chunkservers[0].Dir
+	r.restart(unchanged)
+	r.expect("1 chunkserver0 serving", "2 chunkserver1 serving")
+	r.restart(func() error { return os.RemoveAll(dir) })
+	r.expect("1 chunkserver0 missing", "2 chunkserver1 serving")
+	if _, err := os.Stat(dir); err == nil {
+		t.Error("the node has created the directory")
+	}
+	r.reload <- syscall.SIGHUP
+	r.expect("2 chunkserver1 serving", "3 chunkserver0 serving")
+}
+
+// Numbers follow the stores. A copy of a store does not displace the original.
+func TestNodeRecognizesMovedStores(t *testing.T) {
+	r := newDriveRig(t, 2)
+	a, b := r.Chunkservers[0].Dir, r.Chunkservers[1].Dir
+	r.restart(unchanged)
+	r.expect("1 chunkserver0 serving", "2 chunkserver1 serving")
+	r.restart(func() error { return unix.Renameat2(unix.AT_FDCWD, a, unix.AT_FDCWD, b, unix.RENAME_EXCHANGE) })
+	r.expect("1 chunkserver1 serving", "2 chunkserver0 serving")
+	r.restart(func() error { return errors.Join(os.RemoveAll(a), os.CopyFS(a, os.DirFS(b))) })
+	r.expect("1 chunkserver1 serving", "2 chunkserver0 missing")
+}
+
+// A removal erases nothing, and overrides the drive's flag.
+func TestNodeForgetsDrive(t *testing.T) {
+	r := newDriveRig(t, 2)
+	r.restart(unchanged)
+	d := r.expect("1 chunkserver0 serving", "2 chunkserver1 serving")[0]
+	if err := r.forgetDrive(2, d.Store); err != nil || len(r.driveReports()) != 2 {
+		t.Fatalf("forgot a drive with another store, or %v", err)
+	}
+	if err := errors.Join(r.forgetDrive(1, d.Store), r.forgetDrive(1, d.Store)); err != nil {
 		t.Fatal(err)
 	}
-	polltest.Await(t, "the chunkserver to start on its drive", running)
+	polltest.Await(t, "the chunkserver to stop", func() bool { return r.localServer(d.Address) == nil })
+	r.restart(unchanged)
+	r.expect("2 chunkserver1 serving")
+	if isEmpty(d.Dir) {
+		t.Error("the store is gone")
+	}
+}
+
+// On a node of a version without records, an empty directory is new only if the leader knows no
+// chunkserver at its port.
+func TestNodeAsksLeaderAboutUnrecordedDrive(t *testing.T) {
+	r := newDriveRig(t, 2)
+	leader := newNode(t, "m2", 0)
+	leader.Bootstrap = true
+	r.Servers = []address.Server{leader.Server.Members[0].At}
+	runNode(t, leader)
+	all := r.Chunkservers
+	r.Chunkservers = all[:1]
+	r.restart(unchanged)
+	polltest.Await(t, "the chunkserver to register", func() bool { return r.drives.all()[0].current().Joined })
+	r.restart(func() error {
+		r.Chunkservers = all
+		return errors.Join(os.Remove(filepath.Join(r.Dir, drives.File)), os.RemoveAll(all[0].Dir))
+	})
+	r.expect("1 chunkserver0 missing", "2 chunkserver1 serving")
+	polltest.Await(t, "the reason", func() bool { return strings.Contains(r.driveReports()[0].Error, "expects chunkserver 1") })
+}
+
+// hangingFS blocks each Open until resume is closed.
+type hangingFS struct {
+	vfs.FS
+	resume chan struct{}
+}
+
+func (h hangingFS) Open(name string) (vfs.File, error) {
+	<-h.resume
+	return h.FS.Open(name)
+}
+
+// A hanging drive delays neither readiness, nor the other drives, nor the report, nor its own removal, nor
+// the node's exit.
+func TestNodeRunsWithHangingDrive(t *testing.T) {
+	r := newDriveRig(t, 3)
+	resume := make(chan struct{})
+	defer close(resume)
+	for _, c := range r.Chunkservers[:2] {
+		c.Store.FS = hangingFS{vfs.Dir(c.Dir), resume}
+	}
+	r.restart(unchanged)
+	polltest.Await(t, "the third drive", func() bool { return r.driveReports()[2].State == inventory.Serving })
+	if err := r.forgetDrive(1, ""); err != nil || len(r.driveReports()) != 2 {
+		t.Errorf("the hanging drive remains: %v", err)
+	}
+	r.stop()
+}
+
+// A node does not take unreadable records for none.
+func TestNodeRefusesCorruptRecords(t *testing.T) {
+	r := newDriveRig(t, 1)
+	if err := errors.Join(os.Mkdir(r.Dir, 0o700), os.WriteFile(filepath.Join(r.Dir, drives.File), []byte("{"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if err := r.Run(t.Context()); err == nil || !isEmpty(r.Chunkservers[0].Dir) {
+		t.Errorf("Run = %v", err)
+	}
 }

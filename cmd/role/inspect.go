@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
@@ -30,44 +29,16 @@ const (
 	maxStartFailures = 3
 )
 
-// roleState describes a server or chunkserver of a Node.
-type roleState struct {
-	Joined   bool   // it runs, and the cluster has admitted it
-	Failures int    // since the node started
-	Fault    string // the last failure
-}
-
-// roleStates holds the states of a Node's roles.
-type roleStates struct {
-	mu    sync.Mutex
-	byDir map[string]roleState
-}
-
-// track returns a function that calls run, and records when the role in dir joins or fails.
-func (r *roleStates) track(dir string, run runFunc) func(context.Context, func()) error {
-	r.update(dir, func(*roleState) {})
-	return func(ctx context.Context, ready func()) error {
-		err := run(ctx, ready, func() { r.update(dir, func(s *roleState) { s.Joined = true }) })
-		r.update(dir, func(s *roleState) { *s = roleState{Failures: s.Failures + 1, Fault: fmt.Sprint(err)} })
-		return err
+// roleStates returns the states of the node's drives and of its server, which may be nil.
+func (n *Node) roleStates(server *supervisor) map[string]roleState {
+	states := make(map[string]roleState)
+	if server != nil {
+		states[n.Server.Dir] = server.current()
 	}
-}
-
-func (r *roleStates) update(dir string, change func(*roleState)) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.byDir == nil {
-		r.byDir = make(map[string]roleState)
+	for _, d := range n.drives.all() {
+		states[d.template.Dir] = d.current()
 	}
-	s := r.byDir[dir]
-	change(&s)
-	r.byDir[dir] = s
-}
-
-func (r *roleStates) all() map[string]roleState {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return maps.Clone(r.byDir)
+	return states
 }
 
 // serveJSON returns a handler that replies with the result of get.

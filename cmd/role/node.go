@@ -21,9 +21,12 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 )
 
-// startupWait bounds how long a Node delays Ready for a role that neither starts nor fails, such as
-// a chunkserver on a hanging disk. It is below systemd's default start timeout.
+// startupWait bounds how long a Node delays Ready for a server or gateway that neither starts nor fails.
+// It is below systemd's default start timeout.
 const startupWait = 30 * time.Second
+
+// driveWait is the same bound for a chunkserver, whose drive may hang.
+const driveWait = 3 * time.Second
 
 // joinGrace is the same bound for a server that is waiting for a cluster to join.
 const joinGrace = 2 * time.Second
@@ -32,8 +35,11 @@ const joinGrace = 2 * time.Second
 // in a process of its own, and the gateway reads from the node's chunkservers by a direct call.
 //
 // A server or chunkserver that fails is restarted, and does not affect the other roles. Run fails
-// only if the gateway or a node's only role fails, or if at the start a port is in use or a drive is too
-// full for the conversion of an older format.
+// only if the gateway fails, or a server that is the node's only role. It also fails if at the start a port
+// is in use, or a drive is too full for the conversion of an older format.
+//
+// A node records its drives in its directory. It creates no store in the place of one that is missing,
+// and does not run one of Chunkservers whose drive has been removed.
 type Node struct {
 	// The roles are optional templates, which Run copies. It sets their Identity, Log and Ready, and
 	// the addresses of the metadata servers.
@@ -41,7 +47,12 @@ type Node struct {
 	Chunkservers []*Chunkserver
 	Gateway      *Gateway
 
-	Dir     string           // the node's own directory, for the addresses that it has learned
+	// NewChunkserver returns the template for the drives that commands add, given the node's number of
+	// drives. Its Listen has the first port that they may use, and its cache size applies to all drives.
+	// If it is nil, the node runs only Chunkservers.
+	NewChunkserver func(drives int) *Chunkserver
+
+	Dir     string           // the node's own directory, for its drives and the addresses that it has learned
 	Servers []address.Server // metadata servers; may include this node's
 
 	// Bootstrap allows a server with an empty directory to create a new cluster. Otherwise it joins
@@ -54,11 +65,11 @@ type Node struct {
 
 	Identity *identity.Identity // nil disables TLS
 	Log      *slog.Logger       // nil disables logging
-	Ready    func()             // optional; called when each role accepts requests or has failed
+	Ready    func()             // optional; called when each role accepts requests, has failed or hangs
 
-	log   *slog.Logger
-	local sync.Map // *chunkserver.Server of each running chunkserver, by address
-	roles roleStates
+	log    *slog.Logger
+	local  sync.Map // *chunkserver.Server of each running chunkserver, by address
+	drives driveSet
 
 	mu      sync.Mutex
 	learned []address.Server // metadata servers, as the leader last reported them
@@ -70,7 +81,7 @@ func (n *Node) Validate() error {
 		return errNoDirectory
 	}
 	switch {
-	case n.Server == nil && n.Gateway == nil && len(n.Chunkservers) == 0:
+	case n.Server == nil && n.Gateway == nil && len(n.Chunkservers) == 0 && n.NewChunkserver == nil:
 		return errors.New("a node needs at least one role")
 	case n.Server == nil && n.Bootstrap:
 		return errors.New("only a node with a metadata server can create a cluster")
@@ -110,19 +121,22 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		return err
 	}
 	n.log = logger(n.Log, "node", n.Dir)
+	ranBefore := !isEmpty(n.Dir)
 	dir, err := Claim(n.Dir)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, dir.Release()) }()
-	if err := checkConversions(ctx, n.Chunkservers); err != nil {
+	planned, err := n.drives.open(ctx, n, ranBefore)
+	if err != nil {
 		return err
 	}
 	admin, err := openAdmin(n.Dir, n.log)
 	if err != nil {
 		return err
 	}
-	admin.mux.Handle(pathRoles, serveJSON(n.roles.all))
+	server := n.serverSupervisor()
+	admin.mux.Handle(pathRoles, serveJSON(func() map[string]roleState { return n.roleStates(server) }))
 	n.loadServers()
 	n.renewExpired()
 
@@ -130,13 +144,13 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	// Stop the gateway first, because it needs the other roles to detach its volumes.
 	others, stopOthers := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopOthers()
-	roles := n.supervisors()
+	n.drives.startAll(others, planned)
+	g.Go(func() error { return n.drives.watch(ctx) })
 	g.Go(func() error { return admin.Run(ctx) })
 	var started []<-chan struct{}
-	for _, r := range roles {
-		r.alone = len(roles) == 1 && n.Gateway == nil
-		started = append(started, r.started)
-		g.Go(func() error { return r.supervise(others) })
+	if server != nil {
+		started = append(started, server.started)
+		g.Go(func() error { return server.supervise(others) })
 	}
 	gatewayStarted := make(chan struct{})
 	g.Go(func() error {
@@ -144,33 +158,32 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		return n.runGateway(ctx, func() { close(gatewayStarted) })
 	})
 	g.Go(func() error {
-		if awaitAll(ctx, append(started, gatewayStarted)) {
+		if n.awaitDrives(ctx) && awaitAll(ctx, startupWait, append(started, gatewayStarted)) {
 			notifyReady(n.Ready)
 		}
 		return nil
 	})
 	g.Go(func() error { n.checkInPeriodically(ctx); return nil })
-	g.Go(func() error { n.forwardReloads(ctx, roles); return nil })
-	return g.Wait()
+	g.Go(func() error { n.forwardReloads(ctx, server); return nil })
+	return errors.Join(g.Wait(), n.drives.wait())
 }
 
-// supervisors returns one supervisor for the server and one for each chunkserver.
-func (n *Node) supervisors() (all []*supervisor) {
-	if n.Server != nil {
-		all = append(all, newSupervisor(n.log, "server", n.Server.Dir, n.roles.track(n.Server.Dir, n.onDrive(n.Server.Dir, n.runServer))))
+// serverSupervisor returns the supervisor of the node's server, or nil if it has none.
+func (n *Node) serverSupervisor() *supervisor {
+	if n.Server == nil {
+		return nil
 	}
-	for _, c := range n.Chunkservers {
-		run := n.roles.track(c.Dir, n.onDrive(c.Dir, func(ctx context.Context, ready, joined func()) error {
-			return n.runChunkserver(ctx, *c, ready, joined)
-		}))
-		all = append(all, newSupervisor(n.log, "chunkserver", c.Dir, run))
+	guard := &serverGuard{node: n}
+	s := newSupervisor(n.log, "server", n.Server.Dir, guard.around(n.runServer))
+	if n.Gateway == nil && len(n.Chunkservers) == 0 && n.NewChunkserver == nil {
+		s.fatal = func(err error, _ bool) bool { return !errors.As(err, new(missingError)) }
 	}
-	return all
+	return s
 }
 
-func (n *Node) runServer(ctx context.Context, ready, joined func()) error {
+func (n *Node) runServer(ctx context.Context, a attempt) error {
 	s := *n.Server
-	s.Identity, s.Log, s.Ready, s.joined = n.Identity, n.Log, ready, joined
+	s.Identity, s.Log, s.Ready, s.joined = n.Identity, n.Log, a.ready, a.joined
 	if !n.Bootstrap {
 		s.Join, s.joinOnly = n.servers()[1:], true
 		if err := n.awaitCluster(ctx, &s); err != nil {
@@ -197,7 +210,7 @@ func (n *Node) awaitCluster(ctx context.Context, s *Server) error {
 	return err
 }
 
-func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, ready, joined func()) error {
+func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, a attempt) error {
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -205,16 +218,16 @@ func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, ready, joined 
 	c.Identity, c.Log, c.Servers = n.Identity, n.Log, n.servers()
 	c.Ready = func() {
 		n.local.Store(c.Listen.String(), c.server)
-		ready()
+		a.ready()
 		waiting.Go(func() {
 			select {
 			case <-c.server.Joined():
-				joined()
+				a.joined()
 			case <-ctx.Done():
 			}
 		})
 	}
-	defer n.local.Delete(c.Listen.String())
+	defer func() { n.local.CompareAndDelete(c.Listen.String(), c.server) }() // a successor may have the port
 	return c.runOnce(ctx)
 }
 
@@ -249,10 +262,18 @@ func (n *Node) localSecondary(id chunk.CopysetID, epoch chunk.Epoch) string {
 	return ""
 }
 
-// awaitAll waits until all channels are closed or startupWait has passed. It returns false if ctx
-// has ended.
-func awaitAll(ctx context.Context, channels []<-chan struct{}) bool {
-	limited, cancel := context.WithTimeout(ctx, startupWait)
+// awaitDrives waits until each drive has started or failed, or for driveWait. It returns false if ctx has ended.
+func (n *Node) awaitDrives(ctx context.Context) bool {
+	var started []<-chan struct{}
+	for _, d := range n.drives.all() {
+		started = append(started, d.started)
+	}
+	return awaitAll(ctx, driveWait, started)
+}
+
+// awaitAll waits until all channels are closed or limit has passed. It returns false if ctx has ended.
+func awaitAll(ctx context.Context, limit time.Duration, channels []<-chan struct{}) bool {
+	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for _, c := range channels {
 		select {
@@ -264,18 +285,18 @@ func awaitAll(ctx context.Context, channels []<-chan struct{}) bool {
 }
 
 // forwardReloads passes each reload to all supervisors, until ctx ends.
-func (n *Node) forwardReloads(ctx context.Context, roles []*supervisor) {
+func (n *Node) forwardReloads(ctx context.Context, server *supervisor) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-n.Reload:
 		}
-		for _, r := range roles {
-			select {
-			case r.reload <- struct{}{}:
-			default:
-			}
+		if server != nil {
+			server.requestReload()
+		}
+		for _, d := range n.drives.all() {
+			d.requestReload()
 		}
 	}
 }

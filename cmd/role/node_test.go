@@ -57,8 +57,7 @@ func TestNodeSurvivesFailedDisk(t *testing.T) {
 	n, disk := newNode(t, "m1", 3), vfstest.NewDisk()
 	failing := n.Chunkservers[0]
 	failing.Store.FS = disk
-	// The real directory holds only the admin socket, and must not look like an unmounted disk.
-	if err := errors.Join(os.MkdirAll(filepath.Join(failing.Dir, "data"), 0o700), n.Init(ctx)); err != nil {
+	if err := n.Init(ctx); err != nil {
 		t.Fatal(err)
 	}
 	runNode(t, n)
@@ -112,9 +111,6 @@ func TestNodeReadsLocally(t *testing.T) {
 	disk := vfstest.NewDisk()
 	failing := others.Chunkservers[0]
 	failing.Store.FS = disk
-	if err := os.MkdirAll(filepath.Join(failing.Dir, "data"), 0o700); err != nil {
-		t.Fatal(err)
-	}
 	runNode(t, others)
 	runNode(t, n)
 	remote := openExport(ctx, t, n)
@@ -211,7 +207,7 @@ func TestNodeFailsOnBusyPort(t *testing.T) {
 	}
 }
 
-// A failed role is retried, except on a directory that has become empty or after its removal from the
+// A failed server is retried, except on a directory that has become empty or after its removal from the
 // cluster. A reload overrides both.
 func TestSupervisor(t *testing.T) {
 	t.Parallel()
@@ -219,23 +215,25 @@ func TestSupervisor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		data, fail := filepath.Join(dir, "data"), make(chan error)
 		var runs atomic.Int32
-		s := newSupervisor(slog.New(slog.DiscardHandler), "role", dir, func(ctx context.Context, ready func()) error {
+		log := slog.New(slog.DiscardHandler)
+		guard := &serverGuard{node: &Node{Dir: t.TempDir(), Server: &Server{Dir: dir}, log: log}}
+		s := newSupervisor(log, "role", dir, guard.around(func(ctx context.Context, a attempt) error {
 			runs.Add(1)
 			if err := os.WriteFile(data, nil, 0o600); err != nil {
 				t.Error(err)
 			}
-			ready()
+			a.ready()
 			select {
 			case err := <-fail:
 				return err
 			case <-ctx.Done():
 				return nil
 			}
-		})
+		}))
 		go s.supervise(t.Context())
 		want := func(n int32, after string) {
 			t.Helper()
-			time.Sleep(time.Hour)
+			time.Sleep(2 * maxRestartPause)
 			if got := runs.Load(); got != n {
 				t.Fatalf("%d runs after %s, want %d", got, after, n)
 			}

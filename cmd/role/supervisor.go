@@ -3,99 +3,147 @@ package role
 import (
 	"context"
 	"errors"
-	"io/fs"
+	"fmt"
 	"log/slog"
-	"os"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
-// The delay before a failed role is restarted doubles from minRestartPause to maxRestartPause.
+// The delay before a failed role is restarted doubles from minRestartPause to maxRestartPause. A missing
+// directory is checked every minRestartPause.
 const (
 	minRestartPause = time.Second
 	maxRestartPause = 30 * time.Second
 )
 
+// A missingError explains why a role must not start on its directory, and what to do.
+type missingError string
+
+func (e missingError) Error() string { return string(e) }
+
+// An attempt is one run of a role.
+type attempt struct {
+	reloaded bool   // the operator has requested it, and so allows an empty directory
+	ready    func() // to call when the role accepts requests
+	joined   func() // to call when it is a member of the cluster
+}
+
+// roleState describes a server or chunkserver of a Node.
+type roleState struct {
+	State    inventory.State
+	Joined   bool   // it runs, and the cluster has admitted it
+	Failures int    // since the node started
+	Fault    string // the last failure
+}
+
 // supervisor restarts one role of a Node when it fails, as a service manager would.
-//
-// It does not restart a role whose directory has become empty. That happens when the operator unmounts
-// a failed disk, and the role would then fill the file system below the mount point.
 type supervisor struct {
-	dir   string
-	run   func(ctx context.Context, ready func()) error
-	alone bool // the node has no other role, so it fails with this one
+	run   func(context.Context, attempt) error
+	fatal func(err error, first bool) bool // reports whether the node fails with the role
 	log   *slog.Logger
 
 	started chan struct{} // closed when the first run is ready or has failed
-	reload  chan struct{} // requests a restart, even on an empty directory
+	reload  chan struct{} // requests a restart
+
+	mu    sync.Mutex
+	state roleState
 }
 
-func newSupervisor(log *slog.Logger, role, dir string, run func(context.Context, func()) error) *supervisor {
-	return &supervisor{dir: dir, run: run, log: log.With("role", role, "dir", dir), started: make(chan struct{}), reload: make(chan struct{}, 1)}
+func newSupervisor(log *slog.Logger, role, dir string, run func(context.Context, attempt) error) *supervisor {
+	return &supervisor{
+		run: run, fatal: portTaken, log: log.With("role", role, "dir", dir),
+		started: make(chan struct{}), reload: make(chan struct{}, 1), state: roleState{State: inventory.Starting},
+	}
 }
 
-// supervise runs the role until ctx ends. It returns the error of a role that was stopping, or one
-// that the node cannot continue after.
+// portTaken reports whether a role's first run has found its port in use.
+func portTaken(err error, first bool) bool { return first && errors.As(err, new(*InUseError)) }
+
+// supervise runs the role until ctx ends. It returns the error of a role that was stopping, or a fatal one.
 func (s *supervisor) supervise(ctx context.Context) error {
 	markStarted := sync.OnceFunc(func() { close(s.started) })
-	mayBeEmpty := isEmpty(s.dir)
+	next := attempt{
+		ready: func() {
+			s.update(func(r *roleState) { r.State = inventory.Serving })
+			markStarted()
+		},
+		joined: func() { s.update(func(r *roleState) { r.Joined = true }) },
+	}
 	delays := backoff.Delays{Min: minRestartPause, Max: maxRestartPause}
 	for first := true; ; first = false {
-		began, served := time.Now(), new(atomic.Bool)
-		err := s.run(ctx, func() { served.Store(true); markStarted() })
+		began := time.Now()
+		err := s.run(ctx, next)
 		switch {
 		case ctx.Err() != nil && errors.Is(err, context.Canceled): // it was still starting
 			return nil
-		case ctx.Err() != nil, s.alone && !errors.As(err, new(*unmountedError)), first && errors.As(err, new(*InUseError)):
+		case ctx.Err() != nil, s.fatal(err, first):
 			return err
 		}
-		if served.Load() {
-			mayBeEmpty = false
-			select {
-			case <-s.reload: // requested before this failure
-			default:
-			}
-		}
-		if time.Since(began) > maxRestartPause {
+		if next.reloaded || time.Since(began) > maxRestartPause {
 			delays.Reset()
 		}
-		pause := delays.Next()
-		var retry <-chan time.Time
-		if errors.Is(err, cluster.ErrExpelled) || errors.Is(err, wire.ErrDuplicate) {
-			s.log.Warn("a role has stopped permanently; the node's other roles continue", "err", err)
-		} else {
-			s.log.Error("a role has failed; the node's other roles continue", "err", err, "retry", pause)
-			retry = time.After(pause)
-		}
+		retry := s.failed(err, &delays)
 		markStarted()
-		for waiting := true; waiting; {
-			select {
-			case <-ctx.Done():
-				return nil
-			case <-s.reload:
-				waiting, mayBeEmpty = false, isEmpty(s.dir)
-				delays.Reset()
-			case <-retry:
-				waiting = !mayBeEmpty && isEmpty(s.dir)
-				if waiting {
-					s.log.Warn("the role's directory is now empty: mount a disk there, then run systemctl reload localsnap-node")
-				}
-			}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.reload:
+			next.reloaded = true
+		case <-retry:
+			next.reloaded = false
 		}
 	}
 }
 
-// isEmpty reports whether dir is missing or has no entries, except that of a new ext4 file system.
-func isEmpty(dir string) bool {
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return errors.Is(err, fs.ErrNotExist)
+// failed records and logs the end of a run. The result fires when the next run is due, and is nil if
+// that needs a reload.
+func (s *supervisor) failed(err error, delays *backoff.Delays) <-chan time.Time {
+	before := s.current()
+	if before.State == inventory.Serving {
+		select {
+		case <-s.reload: // requested before this failure
+		default:
+		}
 	}
-	return !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != "lost+found" })
+	after := roleState{State: inventory.Failed, Failures: before.Failures + 1, Fault: fmt.Sprint(err)}
+	defer s.update(func(r *roleState) { *r = after })
+	switch {
+	case errors.As(err, new(missingError)):
+		after.State = inventory.Missing
+		if after.Fault != before.Fault || before.State != inventory.Missing {
+			s.log.Error("a role waits for its drive; the node's other roles continue", "err", err)
+		}
+		return time.After(minRestartPause)
+	case errors.Is(err, cluster.ErrExpelled), errors.Is(err, wire.ErrDuplicate):
+		s.log.Warn("a role has stopped permanently; the node's other roles continue", "err", err)
+		return nil
+	}
+	pause := delays.Next()
+	s.log.Error("a role has failed; the node's other roles continue", "err", err, "retry", pause)
+	return time.After(pause)
+}
+
+// requestReload restarts the role at once if it has failed.
+func (s *supervisor) requestReload() {
+	select {
+	case s.reload <- struct{}{}:
+	default:
+	}
+}
+
+func (s *supervisor) update(change func(*roleState)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change(&s.state)
+}
+
+func (s *supervisor) current() roleState {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state
 }

@@ -19,6 +19,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
@@ -115,8 +116,7 @@ func mountPoint(dir string) (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
 	}
-	var stat unix.Statx_t
-	if unix.Statx(unix.AT_FDCWD, dir, 0, 0, &stat) == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
+	if mounted, err := mountinfo.Mounted(dir); err == nil && mounted {
 		return "", fmt.Errorf("a file system is mounted at %s: unmount it, or choose another directory", dir)
 	}
 	return dir, nil
