@@ -84,7 +84,8 @@ var actions = map[string]action{
 
 	"GetAttachments": getAttachments,
 
-	"RedeemLogin": redeemLogin,
+	"RedeemLogin":         redeemLogin,
+	"RecordBackupFailure": recordBackupFailure,
 }
 
 // administration are the actions reserved for administrators: cluster membership, pools, tokens,
@@ -108,6 +109,11 @@ var administration = map[string]action{
 	"RevokeToken": revokeToken,
 	"ListTokens":  listTokens,
 	"CreateLogin": createLogin,
+
+	"ListEvents":    listEvents,
+	"SetWebhook":    setWebhook,
+	"RemoveWebhook": removeWebhook,
+	"GetWebhook":    getWebhook,
 
 	"CreateJoinToken": createJoinToken,
 	"ListMachines":    listMachines,
@@ -145,7 +151,7 @@ func decode(query string, now time.Time) (request, error) {
 		return request{}, p.err
 	}
 	p.required("Version")
-	r := request{action: name, administrative: administrative, do: take(p), user: p.optional("User")}
+	r := request{action: name, administrative: administrative, do: audited(name, p, take(p)), user: p.optional("User")}
 	r.warnings = p.warnings()
 	if p.err != nil {
 		return request{action: name, warnings: r.warnings}, p.err

@@ -62,14 +62,15 @@ func (s *service) left(r *http.Request) (left time.Duration, forwarded bool) {
 // forward sends a request to the leader at address and relays the reply. On error nothing has been
 // written to w. The error is cluster.ErrNotLeader if the request certainly had no effect, and
 // cluster.ErrUnknown if it may have.
-func (s *service) forward(ctx context.Context, w http.ResponseWriter, address, query, id string, who caller) error {
-	target := url.URL{Scheme: "http", Host: address, Path: servicePath, RawQuery: query}
+func (s *service) forward(ctx context.Context, w http.ResponseWriter, address string, r *http.Request, id string, who caller) error {
+	target := url.URL{Scheme: "http", Host: address, Path: servicePath, RawQuery: r.URL.RawQuery}
 	// Use POST because net/http retries a GET by itself.
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, target.String(), nil)
 	if err != nil {
 		return fmt.Errorf("forward to %s: %w", address, err)
 	}
 	request.Header.Set(headerRequestID, id)
+	request.Header[headerQuery] = r.Header[headerQuery]
 	who.vouch(request.Header)
 	if deadline, ok := ctx.Deadline(); ok {
 		request.Header.Set(headerForwarded, time.Until(deadline).String())

@@ -135,6 +135,14 @@ func (p *params) required(name string) string {
 	return p.optional(name)
 }
 
+// secret is like required, but its errors quote no part of the value.
+func (p *params) secret(name string) string {
+	if value, err := url.PathUnescape(p.raw[name]); err != nil || !utf8.ValidString(value) {
+		p.fail("parameter %s is not percent-encoded UTF-8", name)
+	}
+	return p.required(name)
+}
+
 // filled returns a parameter that may be missing but must not be empty.
 func (p *params) filled(name string) string {
 	if value, given := p.raw[name]; given && value == "" {

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"regexp"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -27,6 +28,8 @@ import (
 const (
 	servicePath     = "/SnapshotCloneService"
 	headerRequestID = "X-Request-Id"
+	// headerQuery continues the query of the URL, for parameters that must stay out of logs.
+	headerQuery = "Localsnap-Query"
 
 	// pollInterval is how often a waiting request checks for a leader.
 	pollInterval = 20 * time.Millisecond
@@ -94,6 +97,14 @@ func admit(r *http.Request) error {
 	return checkOrigin(r)
 }
 
+// queryOf returns all parameters of r.
+func queryOf(r *http.Request) string {
+	if more := r.Header.Get(headerQuery); more != "" {
+		return r.URL.RawQuery + "&" + more
+	}
+	return r.URL.RawQuery
+}
+
 // serve handles one API request.
 func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
 	s.metrics.inFlight.Inc()
@@ -102,7 +113,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 	left, forwarded := s.left(r)
 	ctx, cancel := context.WithTimeout(trace.With(r.Context(), id), left)
 	defer cancel()
-	request, err := decode(r.URL.RawQuery, s.now())
+	request, err := decode(queryOf(r), s.now())
 	answer := func(reply reply, err error) {
 		code := s.answer(w, id, request.warnings, reply, err)
 		s.recordRequest(ctx, request.action, r.URL.RawQuery, code, time.Since(began))
@@ -141,7 +152,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 			s.misdirected(w, id)
 			return
 		case known:
-			err := s.forward(ctx, w, address, r.URL.RawQuery, id, who)
+			err := s.forward(ctx, w, address, r, id, who)
 			if err == nil {
 				return
 			}
@@ -169,6 +180,9 @@ func (s *service) recordRequest(ctx context.Context, action, query string, code 
 	level := slog.LevelInfo
 	if isQuery(action) {
 		level = slog.LevelDebug
+	}
+	if action == "SetWebhook" || strings.Contains(query, "URL=") { // its URL is a credential
+		query = "Action=" + action
 	}
 	s.log.Log(ctx, level, "api: answered", "code", int(code), "took", took, "query", fmt.Sprintf("%.512s", query))
 }

@@ -96,6 +96,9 @@ var commands = [...]struct {
 	72: {1, RejectChunkserver{}},
 	73: {1, CreateLogin{}},
 	74: {1, RedeemLogin{}},
+	75: {1, RecordEvents{}},
+	76: {1, SetWebhook{}},
+	77: {1, RecordDelivery{}},
 }
 
 // types is the inverse of commands.

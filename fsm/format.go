@@ -37,7 +37,7 @@ const (
 	//	   counts below three and accepted losses (loss.go); join tokens and
 	//	   machines (machine.go)
 	//	7  the positions of replicas, and chunkservers that are newer than the state (position.go);
-	//	   login links (login.go);
+	//	   login links (login.go); events and the webhook (event.go);
 	//	   losses after a rollback (loss.go); Pool.Machines (spread.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	Format uint64 = 7
@@ -84,6 +84,9 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[RecordCertificate](): 6,
 	reflect.TypeFor[RevokeMachine]():     6,
 	reflect.TypeFor[LimitRebuild]():      6,
+	reflect.TypeFor[RecordEvents]():      7,
+	reflect.TypeFor[SetWebhook]():        7,
+	reflect.TypeFor[RecordDelivery]():    7,
 	reflect.TypeFor[CreateLogin]():       7,
 	reflect.TypeFor[RedeemLogin]():       7,
 	reflect.TypeFor[RecordPositions]():   7,

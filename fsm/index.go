@@ -85,7 +85,7 @@ var buckets = []string{
 	bucketMeta, bucketIndex, bucketCounts, bucketTerms,
 	Volume{}.table(), Directory{}.table(), Snapshot{}.table(), Task{}.table(),
 	Attachment{}.table(), Chunkserver{}.table(), pool{}.table(), copyset{}.table(), Token{}.table(), Reservation{}.table(), Account{}.table(),
-	login{}.table(),
+	login{}.table(), Event{}.table(),
 	JoinToken{}.table(), Machine{}.table(),
 	Deletion{}.table(), positions{}.table(),
 }

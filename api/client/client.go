@@ -229,13 +229,17 @@ func (c *Client) do(ctx context.Context, action string, request any, reply heade
 	if len(c.servers) == 0 {
 		return fmt.Errorf("%s: the client has no server address", action)
 	}
-	query, id := encode(action, request), uuid.NewString()
+	query, header := encode(action, request), http.Header{"X-Request-Id": {uuid.NewString()}}
+	if _, ok := request.(interface{ private() }); ok { // URLs appear in errors, and in the logs of proxies
+		header.Set("Localsnap-Query", query)
+		query = encode(action, struct{}{})
+	}
 	pause := minPause
 	var last error   // most recent failure, preferring one that was not caused by ctx ending
 	tlsFailures := 0 // consecutive servers with which certificate verification failed
 	for tries := 1; ; tries++ {
 		current := c.current.Load()
-		err := c.try(ctx, c.servers[current%uint64(len(c.servers))], query, id, reply)
+		err := c.try(ctx, c.servers[current%uint64(len(c.servers))], query, header, reply)
 		var again *retryable
 		if !errors.As(err, &again) {
 			if err != nil {
@@ -278,14 +282,14 @@ func (e *retryable) Error() string { return e.err.Error() }
 func (e *retryable) Unwrap() error { return e.err }
 
 // try sends a request to one server.
-func (c *Client) try(ctx context.Context, server, query, id string, reply headed) error {
+func (c *Client) try(ctx context.Context, server, query string, header http.Header, reply headed) error {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, server+path+"?"+query, nil)
 	if err != nil {
 		return err
 	}
-	r.Header.Set("X-Request-Id", id)
+	r.Header = header.Clone()
 	if c.Token != "" {
 		r.Header.Set("Authorization", "Bearer "+c.Token)
 	}

@@ -38,6 +38,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inprocess"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -48,7 +49,7 @@ type UI struct{ history history }
 // administrator.
 func (u *UI) Record(ctx context.Context, admin http.Handler) {
 	c := client.New("localhost")
-	c.HTTP.Transport = within{admin, &http.Request{Host: "localhost"}}
+	c.HTTP.Transport = inprocess.Transport{Handler: admin}
 	u.history.record(ctx, c)
 }
 

@@ -1,13 +1,11 @@
 package page
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/hex"
-	"io"
 	"net/http"
 	"net/url"
 	"strings"
@@ -15,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inprocess"
 )
 
 const (
@@ -46,7 +45,7 @@ func (v *visitor) user() string {
 func (p *page) client(r *http.Request, token string) *client.Client {
 	c := client.New("localhost")
 	c.Token = token
-	c.HTTP.Transport = within{p.api, r}
+	c.HTTP.Transport = inprocess.Transport{Handler: p.api, From: r}
 	return c
 }
 
@@ -183,32 +182,3 @@ func hasCSRFToken(r *http.Request) bool {
 	value := cookie(r, formCookie)
 	return value != "" && subtle.ConstantTimeCompare([]byte(derive(value)), []byte(r.PostFormValue("form"))) == 1
 }
-
-// within is an http.RoundTripper that calls a handler in-process. Requests inherit the connection
-// state of came, so its client certificate authenticates them unless they carry a token.
-type within struct {
-	handler http.Handler
-	came    *http.Request
-}
-
-func (t within) RoundTrip(r *http.Request) (*http.Response, error) {
-	r = r.Clone(r.Context())
-	r.Host, r.TLS, r.RemoteAddr, r.Body = t.came.Host, t.came.TLS, t.came.RemoteAddr, http.NoBody
-	reply := &recorder{header: make(http.Header), status: http.StatusOK}
-	t.handler.ServeHTTP(reply, r)
-	return &http.Response{
-		StatusCode: reply.status, Header: reply.header, Body: io.NopCloser(&reply.body), ContentLength: int64(reply.body.Len()),
-		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Request: r,
-	}, nil
-}
-
-// recorder buffers a response.
-type recorder struct {
-	header http.Header
-	status int
-	body   bytes.Buffer
-}
-
-func (r *recorder) Header() http.Header         { return r.header }
-func (r *recorder) WriteHeader(status int)      { r.status = status }
-func (r *recorder) Write(b []byte) (int, error) { return r.body.Write(b) }

@@ -182,8 +182,16 @@ func (c *backupCreate) connect(ctx context.Context, a *access) (*transfer.Cluste
 
 func (c *backupCreate) Run(ctx context.Context, k *kong.Context, a *access) error {
 	c.applyTimeout(k)
+	err := c.run(ctx, a)
+	if err != nil && !errors.Is(err, errUnreachable) {
+		a.reportBackupFailure(ctx, c.Volume, err)
+	}
+	return err
+}
+
+func (c *backupCreate) run(ctx context.Context, a *access) error {
 	if c.All {
-		c.Place = c.Volume
+		c.Place, c.Volume = c.Volume, "/"
 		return c.runAll(ctx, a, "/")
 	}
 	dir := path.Clean(c.Volume)

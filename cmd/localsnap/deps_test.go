@@ -17,7 +17,7 @@ const module = "github.com/localsnap/localsnap/"
 
 // imports lists the project packages that each package may import. Any other import fails the test.
 var imports = map[string][]string{
-	"api":          {"api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm"},
+	"api":          {"api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/webhook"},
 	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration", "internal/launch"},
 	"api/bytesize": {},
 	// For outside programs: pulls in nothing else.
@@ -30,7 +30,7 @@ var imports = map[string][]string{
 	"api/doctor":   {"api/bytesize", "api/client"},
 	"api/overview": {"api/client", "api/doctor"},
 	// A client of the API; uses fsm only to validate names.
-	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm"},
+	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm", "internal/inprocess"},
 	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/poll"},
 	// Sees volumes as byte ranges, so tests keep them in memory.
 	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"},
@@ -92,6 +92,7 @@ var imports = map[string][]string{
 	"cmd/internal/blockdev": {},
 	"cmd/internal/drives":   {"cluster/durable"},
 	"cmd/internal/enroll":   {"chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm"},
+	"cmd/internal/events":   {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
 	"cmd/internal/evict":    {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/kube"},
 	"cmd/internal/kube":     {},
 	"cmd/internal/operator": {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/kube"},
@@ -103,7 +104,7 @@ var imports = map[string][]string{
 	// An ordinary client that also inspects the directories of stopped roles.
 	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/internal/operator", "cmd/role", "cmd/role/scrape", "fsm", "internal/poll"},
 	// Wires the packages together.
-	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/blockdev", "cmd/internal/drives", "cmd/internal/enroll", "fsm", "internal/backoff", "internal/inventory"},
+	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/blockdev", "cmd/internal/drives", "cmd/internal/enroll", "cmd/internal/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/inprocess", "internal/inventory"},
 	// Uses HTTP, so it works with any version.
 	"cmd/role/scrape": {},
 	// No Raft and no clock, so a log is a slice.
@@ -120,6 +121,8 @@ var imports = map[string][]string{
 	"integration/mutants":        {},
 	"integration/nemesis":        {},
 	"internal/backoff":           {},
+	"internal/inprocess":         {},
+	"internal/webhook":           {},
 	"internal/inventory":         {},
 	"internal/launch":            {},
 	"internal/memnet":            {},

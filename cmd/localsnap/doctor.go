@@ -108,7 +108,7 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 		}
 		asking, done = context.WithTimeout(ctx, examineTime) // an unresponsive role may have used up the previous timeout
 		defer done()
-		e.Ends = certificateEnds(asking, addresses)
+		e.Ends = scrape.CertificateEnds(asking, addresses)
 	}
 	return e
 }

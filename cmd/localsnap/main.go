@@ -77,6 +77,8 @@ type commands struct {
 	Copyset copysetCmd `cmd:"" help:"List and verify replicas."`
 	Top     topCmd     `cmd:"" help:"Monitor servers, chunkservers, open volumes and jobs."`
 	Doctor  doctorCmd  `cmd:"" help:"Diagnose a cluster and suggest fixes."`
+	Events  eventsCmd  `cmd:"" help:"List failures, recoveries and removals."`
+	Notify  notifyCmd  `cmd:"" help:"Send problems and their resolutions to a webhook."`
 
 	Attach   attachCmd   `cmd:"" help:"Attach a volume or snapshot as a local block device, and optionally mount it."`
 	Detach   detachCmd   `cmd:"" help:"Unmount and detach a disk."`

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"sync"
 	"time"
@@ -44,28 +43,4 @@ func (a *access) scrapeServers(ctx context.Context, addresses []string) []doctor
 	}
 	all.Wait()
 	return answers
-}
-
-// certificateEnds returns the expiry time of the certificate presented at each address
-// that responds. It skips verification so that expired certificates can be read; no
-// data is exchanged after the handshake.
-func certificateEnds(ctx context.Context, addresses []string) map[string]time.Time {
-	ends := make(map[string]time.Time)
-	var mu sync.Mutex
-	var all sync.WaitGroup
-	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}}
-	for _, address := range addresses {
-		all.Go(func() {
-			conn, err := dialer.DialContext(ctx, "tcp", address)
-			if err != nil {
-				return
-			}
-			defer conn.Close()
-			mu.Lock()
-			defer mu.Unlock()
-			ends[address] = conn.(*tls.Conn).ConnectionState().PeerCertificates[0].NotAfter
-		})
-	}
-	all.Wait()
-	return ends
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/role/scrape"
 )
 
 const testDay = 24 * time.Hour
@@ -47,7 +48,7 @@ func TestExpiredCertificate(t *testing.T) {
 		}
 	})
 	at := secured.Addr().String()
-	if ends := certificateEnds(t.Context(), []string{"127.0.0.1:1", at}); len(ends) != 1 || !ends[at].Equal(end) {
+	if ends := scrape.CertificateEnds(t.Context(), []string{"127.0.0.1:1", at}); len(ends) != 1 || !ends[at].Equal(end) {
 		t.Errorf("certificates end at %v, want %v", ends, end)
 	}
 	secured.Close()

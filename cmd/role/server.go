@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"slices"
 	"time"
 
@@ -21,6 +22,9 @@ import (
 	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/enroll"
+	"github.com/localsnap/localsnap/cmd/internal/events"
+	"github.com/localsnap/localsnap/cmd/role/scrape"
+	"github.com/localsnap/localsnap/internal/inprocess"
 )
 
 // Server is a metadata server.
@@ -173,6 +177,7 @@ func (s *Server) serve(ctx context.Context) error {
 	s.admin.mux.Handle("/", administration)
 	s.admin.mux.Handle(pathOwner, serveJSON(s.node.Owner))
 	g.Go(func() error { ui.Record(ctx, administration); return nil })
+	g.Go(func() error { s.watcher(administration).Run(ctx); return nil })
 	g.Go(func() error { return s.admin.Run(ctx) })
 	g.Go(func() error { return s.Identity.Watch(ctx) })
 	g.Go(func() error {
@@ -199,6 +204,16 @@ func (s *Server) serve(ctx context.Context) error {
 		}
 	})
 	return errors.Join(g.Wait(), s.close())
+}
+
+// watcher returns the recorder of events. admin is the API for administrators.
+func (s *Server) watcher(admin http.Handler) *events.Watcher {
+	w := &events.Watcher{Server: s.ID, Metadata: s.metadata, API: client.New("localhost"), Log: s.log}
+	w.API.HTTP.Transport = inprocess.Transport{Handler: admin}
+	if s.Identity != nil {
+		w.Expiries = scrape.CertificateEnds
+	}
+	return w
 }
 
 // apiAddresses returns the API addresses of the cluster's members.

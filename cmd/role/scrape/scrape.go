@@ -3,10 +3,12 @@ package scrape
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
@@ -100,4 +102,28 @@ func labelOf(m *dto.Metric, name string) string {
 		}
 	}
 	return ""
+}
+
+// CertificateEnds returns the expiry time of the certificate presented at each address
+// that responds. It skips verification so that expired certificates can be read; no
+// data is exchanged after the handshake.
+func CertificateEnds(ctx context.Context, addresses []string) map[string]time.Time {
+	ends := make(map[string]time.Time)
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}}
+	for _, address := range addresses {
+		all.Go(func() {
+			conn, err := dialer.DialContext(ctx, "tcp", address)
+			if err != nil {
+				return
+			}
+			defer conn.Close()
+			mu.Lock()
+			defer mu.Unlock()
+			ends[address] = conn.(*tls.Conn).ConnectionState().PeerCertificates[0].NotAfter
+		})
+	}
+	all.Wait()
+	return ends
 }

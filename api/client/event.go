@@ -1,0 +1,75 @@
+package client
+
+import "context"
+
+// ListEvents returns a page of the cluster's last 1,000 events, newest first. Only administrators may
+// call it.
+func (c *Client) ListEvents(ctx context.Context, r ListEventsRequest) (EventsReply, error) {
+	return get[EventsReply](ctx, c, "ListEvents", r)
+}
+
+// SetWebhook sends a test message to a URL and, if that succeeds, makes it the receiver of problems
+// and their resolutions. Only administrators may call it.
+func (c *Client) SetWebhook(ctx context.Context, r SetWebhookRequest) error {
+	return c.do(ctx, "SetWebhook", r, &Reply{})
+}
+
+// RemoveWebhook stops the messages. Only administrators may call it.
+func (c *Client) RemoveWebhook(ctx context.Context, r WebhookRequest) error {
+	return c.do(ctx, "RemoveWebhook", r, &Reply{})
+}
+
+// GetWebhook returns the receiver of messages. Only administrators may call it.
+func (c *Client) GetWebhook(ctx context.Context, r WebhookRequest) (WebhookReply, error) {
+	return get[WebhookReply](ctx, c, "GetWebhook", r)
+}
+
+// RecordBackupFailure records an event about a backup that has failed.
+func (c *Client) RecordBackupFailure(ctx context.Context, r BackupFailureRequest) error {
+	return c.do(ctx, "RecordBackupFailure", r, &Reply{})
+}
+
+// ListEventsRequest is the request of [Client.ListEvents].
+type ListEventsRequest struct {
+	Page
+}
+
+// EventsReply is the reply of [Client.ListEvents].
+type EventsReply struct {
+	Reply
+	TotalCount int
+	Events     []Event
+}
+
+// Event is something that happened to the cluster. Repeats within an hour of each other are merged.
+type Event struct {
+	Severity  string // problem, warning, resolved or note
+	What, Why string
+	Open      bool   // the condition still holds
+	Time      uint64 // of the last occurrence, in microseconds since the Unix epoch
+	First     uint64 // of the first occurrence
+	Count     int
+}
+
+// SetWebhookRequest is the request of [Client.SetWebhook].
+type SetWebhookRequest struct {
+	URL string // sent in a header, which proxies do not log
+}
+
+func (SetWebhookRequest) private() {}
+
+// WebhookRequest is the request of [Client.GetWebhook] and [Client.RemoveWebhook]. It has no parameters.
+type WebhookRequest struct{}
+
+// WebhookReply is the reply of [Client.GetWebhook].
+type WebhookReply struct {
+	Reply
+	URL         string // empty if there is no webhook
+	Undelivered int    // events that it has yet to receive
+}
+
+// BackupFailureRequest is the request of [Client.RecordBackupFailure].
+type BackupFailureRequest struct {
+	User   string
+	Reason string // at most 4096 bytes
+}

@@ -1,0 +1,99 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/webhook"
+)
+
+// listEvents lists the events, newest first.
+func listEvents(p *params) operation {
+	page := p.page()
+	return query(func(s *fsm.State) (reply, error) {
+		events, superseded := []client.Event{}, make(map[string]bool)
+		for _, e := range slices.Backward(s.Events()) {
+			events = append(events, client.Event{
+				Severity: string(e.Severity), What: e.What, Why: e.Why, Open: e.Open && !superseded[e.Key], Time: e.Time, First: e.First, Count: e.Count,
+			})
+			superseded[e.Key] = true
+		}
+		return &client.EventsReply{TotalCount: len(events), Events: pageOf(events, page)}, nil
+	})
+}
+
+// setWebhook stores a URL once it has accepted a test message.
+func setWebhook(p *params) operation {
+	address := p.secret("URL")
+	if err := webhook.Check(address); err != nil {
+		p.fail("parameter URL: %v", err)
+	}
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		if err := webhook.Send(ctx, address, "localsnap: test message", "The cluster reports new problems and their resolutions here."); err != nil {
+			return nil, refuse(client.InvalidArgument, "the test message failed: %v; check the URL, and that the metadata servers can reach it", err)
+		}
+		return just(fsm.SetWebhook{URL: address})(ctx, m)
+	}
+}
+
+func removeWebhook(*params) operation { return just(fsm.SetWebhook{}) }
+
+func getWebhook(*params) operation {
+	return query(func(s *fsm.State) (reply, error) {
+		return &client.WebhookReply{URL: s.Webhook().URL, Undelivered: len(s.Undelivered())}, nil
+	})
+}
+
+// maxReason is the maximum length of the reason for a failed backup, in bytes.
+const maxReason = 4096
+
+// recordBackupFailure records an event. All of one user's are merged, so that no user can flood the log.
+func recordBackupFailure(p *params) operation {
+	user, reason := p.required("User"), p.required("Reason")
+	if len(reason) > maxReason {
+		p.fail("parameter Reason is %d bytes long; the limit is %d", len(reason), maxReason)
+	}
+	return just(fsm.RecordEvents{Events: []fsm.Event{
+		{Key: "backup", Severity: fsm.Problem, What: fmt.Sprintf("a backup by %.255s failed", user), Why: reason, Time: p.now},
+	}})
+}
+
+// removals describes the actions that leave an event. The parameter, if any, names the object.
+var removals = map[string]struct{ format, parameter string }{
+	"RemoveChunkserver": {"chunkserver %s was removed", "ID"},
+	"RemoveServer":      {"server %s was removed", "ID"},
+	"RemoveDrive":       {"the removal of drive %s began", "Name"},
+	"RetireNode":        {"the retirement of node %s began", "Name"},
+	"RevokeMachine":     {"the certificate of node %s was revoked", "Name"},
+	"RevokeToken":       {"token %.16s was revoked", "Hash"},
+	"DeletePool":        {"pool %s was deleted", "Name"},
+	"DiscardCopysets":   {"unknown copysets were discarded", ""},
+	"RemoveWebhook":     {"the webhook was removed", ""},
+}
+
+// audited returns an operation that records an event after do, if the action is in removals.
+func audited(action string, p *params, do operation) operation {
+	removal, ok := removals[action]
+	if !ok || p.read["Cancel"] && p.flag("Cancel") {
+		return do
+	}
+	what := removal.format
+	if removal.parameter != "" {
+		what = fmt.Sprintf(what, p.optional(removal.parameter))
+	}
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		answer, err := do(ctx, m)
+		if err != nil {
+			return nil, err
+		}
+		who, _ := ctx.Value(callerKey{}).(caller)
+		event := fsm.Event{Key: action, Severity: fsm.Note, What: what, Why: "requested by " + cmp.Or(who.user, "an unauthenticated client"), Time: p.now}
+		// The removal has succeeded, also if its event is lost with the leadership or the format is too old.
+		_, _ = m.Do(ctx, fsm.RecordEvents{Events: []fsm.Event{event}})
+		return answer, nil
+	}
+}

@@ -1,0 +1,140 @@
+package fsm
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Event is an entry in the cluster's event log.
+type Event struct {
+	Number uint64 // increases with each event, also with a merged one
+
+	// Key identifies the subject, such as the state of one drive. If the last event of a Key is Open,
+	// its condition still holds.
+	Key  string
+	Open bool `json:",omitempty"`
+
+	Severity  Severity
+	What, Why string
+
+	Time  uint64 // wall clock of the last occurrence, in microseconds since the epoch
+	First uint64 // the same for the first one
+	Count int    // occurrences that were merged
+}
+
+// Severity is the urgency of an event.
+type Severity string
+
+// The severities. The webhook receives all but notes.
+const (
+	Problem  Severity = "problem"
+	Warning  Severity = "warning"
+	Resolved Severity = "resolved" // the end of a problem or warning
+	Note     Severity = "note"
+)
+
+func (Event) table() string         { return "events" }
+func (e Event) key() []byte         { return []byte(number(e.Number)) }
+func (Event) entries() []indexEntry { return nil }
+
+const (
+	// MaxEvents is the number of events that the state retains.
+	MaxEvents = 1000
+	// maxEventText is the number of characters after which an event's texts are cut.
+	maxEventText = 1000
+	// mergeWithin is how soon an event must recur to be merged, in microseconds.
+	mergeWithin = 3600 * 1_000_000
+
+	counterEvent counter = "events"
+)
+
+// Events lists the retained events, oldest first.
+func (s *State) Events() []Event { return all[Event](s) }
+
+// RecordEvents appends events, and drops the oldest beyond MaxEvents. It sets their Number, First and
+// Count. An event replaces a recent one with the same Key and What.
+type RecordEvents struct {
+	Events []Event
+}
+
+func (c RecordEvents) apply(s *State) (any, error) {
+	log := s.Events()
+	for _, e := range c.Events {
+		e.Key, e.What, e.Why = clip(e.Key), clip(e.What), clip(e.Why)
+		e.First, e.Count = e.Time, 1
+		i := slices.IndexFunc(log, func(old Event) bool { return old.Key == e.Key && old.What == e.What && e.Time < old.Time+mergeWithin })
+		if i >= 0 {
+			if log[i].Time == e.Time { // a retry
+				continue
+			}
+			e.First, e.Count = log[i].First, log[i].Count+1
+			remove(s, log[i])
+			log = slices.Delete(log, i, i+1)
+		}
+		e.Number = s.next(counterEvent)
+		put(s, e)
+		log = append(log, e)
+	}
+	for _, e := range log[:max(0, len(log)-MaxEvents)] {
+		remove(s, e)
+	}
+	return nil, nil
+}
+
+func clip(text string) string { return fmt.Sprintf("%.*s", maxEventText, text) }
+
+// Webhook is the receiver of events. Its URL is a credential: it must not appear in logs or errors.
+type Webhook struct {
+	URL       string // empty if there is none
+	Delivered uint64 // the events up to this Number need not be sent
+}
+
+var keyWebhook = []byte("webhook")
+
+// Webhook returns the receiver of events.
+func (s *State) Webhook() Webhook {
+	w, _ := lookUp[Webhook](s.bucket(bucketMeta), keyWebhook)
+	return w
+}
+
+// Undelivered lists the events that the webhook has yet to receive, oldest first.
+func (s *State) Undelivered() (events []Event) {
+	w := s.Webhook()
+	if w.URL == "" {
+		return nil
+	}
+	for e := range recordsFrom[Event](s, Event{Number: w.Delivered + 1}.key()) {
+		if e.Severity != Note {
+			events = append(events, e)
+		}
+	}
+	return events
+}
+
+// SetWebhook sets the receiver of events, or removes it if URL is empty. A first receiver gets only
+// later events. One that replaces another also gets those that are undelivered.
+type SetWebhook struct {
+	URL string
+}
+
+func (c SetWebhook) apply(s *State) (any, error) {
+	w := s.Webhook()
+	if w.URL == "" {
+		w.Delivered = s.last(counterEvent)
+	}
+	w.URL = c.URL
+	must(s.bucket(bucketMeta).Put(keyWebhook, marshal(w)))
+	return nil, nil
+}
+
+// RecordDelivery records that the webhook has received the events up to Number.
+type RecordDelivery struct {
+	Number uint64
+}
+
+func (c RecordDelivery) apply(s *State) (any, error) {
+	w := s.Webhook()
+	w.Delivered = max(w.Delivered, c.Number)
+	must(s.bucket(bucketMeta).Put(keyWebhook, marshal(w)))
+	return nil, nil
+}

@@ -1,0 +1,58 @@
+package fsm
+
+import (
+	"fmt"
+	"testing"
+)
+
+func TestEventsAreMergedAndBounded(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	events := func() []Event { return ask(t, f, func(s *State) ([]Event, error) { return s.Events(), nil }) }
+	flap := func(at uint64) RecordEvents {
+		return RecordEvents{[]Event{{Key: "a", What: "down", Open: true, Time: at}, {Key: "a", What: "back", Time: at + 1}}}
+	}
+	do(t, f, Upgrade{Format: Format}, flap(10), flap(20), flap(20), flap(30))
+	want := Event{Number: 6, Key: "a", What: "back", Time: 31, First: 11, Count: 3}
+	if got := events(); len(got) != 2 || got[1] != want {
+		t.Errorf("after three flaps and a retry: %+v", got)
+	}
+	do(t, f, flap(30+mergeWithin))
+	if got := events(); len(got) != 4 || got[3].Count != 1 {
+		t.Errorf("after a quiet hour: %+v", got)
+	}
+	var many RecordEvents
+	for i := range MaxEvents {
+		many.Events = append(many.Events, Event{Key: fmt.Sprint(i)})
+	}
+	do(t, f, many)
+	if got := events(); len(got) != MaxEvents || got[0].Key != "0" {
+		t.Errorf("%d events are retained, from %+v", len(got), got[0])
+	}
+}
+
+func TestUndeliveredEvents(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	record := func(what string, severity Severity) Command {
+		return RecordEvents{[]Event{{What: what, Severity: severity}}}
+	}
+	do(t, f, Upgrade{Format: Format})
+	for _, step := range []struct {
+		command Command
+		want    string
+	}{
+		{record("a", Problem), ""}, {SetWebhook{"http://one"}, ""}, {record("b", Problem), "b"}, {record("c", Note), "b"},
+		{record("d", Resolved), "bd"}, {SetWebhook{"http://two"}, "bd"}, {RecordDelivery{2}, "d"}, {RecordDelivery{1}, "d"},
+		{SetWebhook{}, ""}, {SetWebhook{"http://one"}, ""},
+	} {
+		do(t, f, step.command)
+		got := ""
+		for _, e := range ask(t, f, func(s *State) ([]Event, error) { return s.Undelivered(), nil }) {
+			got += e.What
+		}
+		if got != step.want {
+			t.Errorf("after %+v: %q, want %q", step.command, got, step.want)
+		}
+	}
+}
