@@ -136,6 +136,7 @@ var errDamagedAgain = fmt.Errorf("%w: the same place is corrupt again after its 
 func (s *Server) repairFinding(f store.Finding) {
 	switch {
 	case f.Ref.Volume == 0:
+	case f.Block >= 0 && !s.opened.Load(): // the store retries
 	case f.Block >= 0:
 		_ = s.repair(s.ctx, &store.DamageError{Ref: f.Ref, Seq: f.Seq, Block: f.Block}) // the store retries
 	default:

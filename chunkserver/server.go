@@ -89,6 +89,7 @@ type Server struct {
 	servers      *wire.Servers
 	wire         *wire.Server // of the data plane
 	store        *store.Store
+	opened       atomic.Bool // store is set; its scrub starts earlier, in store.Open
 	incarnation  chunk.Incarnation
 	boot         string // see wire.Register
 	log          *slog.Logger
@@ -177,6 +178,7 @@ func New(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s.cfg, s.store, s.found, s.cluster = cfg, st, st.Copysets(), st.Cluster()
+	s.opened.Store(true)
 	if _, err := s.usage(); err != nil {
 		return nil, errors.Join(err, st.Close())
 	}

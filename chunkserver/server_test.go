@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net"
 	"os"
@@ -433,6 +434,15 @@ func TestDamageIsTold(t *testing.T) {
 		cell.mu.Unlock()
 		told(true, 1)
 	})
+}
+
+// The scrub of a suspect disk starts in store.Open, so it can report a block before New has the store.
+func TestFindingBeforeTheStoreIsOpen(t *testing.T) {
+	s := &Server{ctx: t.Context(), log: slog.New(slog.DiscardHandler)}
+	s.repairFinding(store.Finding{Ref: chunk.Ref{Volume: volume}})
+	if n := s.failures.Load(); n != 0 {
+		t.Errorf("%d failed repairs, although none was possible yet", n)
+	}
 }
 
 // A peer that says what can't be understood is cut off: nothing behind it is
