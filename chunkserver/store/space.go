@@ -30,7 +30,7 @@ func (s *Store) Usage() (Usage, error) {
 		return Usage{}, err
 	}
 	taken := s.load()
-	taken.Bytes += uint64(s.opts.ReserveBytes)
+	taken.Bytes += uint64(s.opts.ReserveBytes + s.opts.KeepFreeBytes)
 	taken.Files += min(maxReservedFiles, space.Files/vfs.SharesOfFiles)
 	free := space.Free.With(s.reserve.Room())
 	free.Bytes = s.capacity(free.Bytes)

@@ -32,6 +32,7 @@ type Options struct {
 	CheckpointBytes int64 // journal bytes between automatic checkpoints; default 512 MiB; negative disables them
 	CacheBytes      int64 // memory for clean metadata and buffered writes, including GC overhead; default 256 MiB
 	ReserveBytes    int64 // free space kept for the journal, checkpoints and deletions; default 1 GiB
+	KeepFreeBytes   int64 // further free space that new data leaves to the file system's other users
 
 	FreeEvery time.Duration // interval of automatic checkpoints while there is space to free; default 5 s
 

@@ -94,6 +94,8 @@ type Heartbeat struct {
 	Disk       DiskLoad          `json:",omitzero"`
 	// Positions lists the in-sync replicas that have changed since the session's last heartbeat.
 	Positions []Position `json:",omitempty"`
+	// System means that the store is on the system's own file system, whose size is not meant for replicas.
+	System bool `json:",omitempty"`
 }
 
 // DiskLoad counts a chunkserver's durable writes since the process began. They are timed in rounds.

@@ -40,6 +40,7 @@ var untried = map[string]string{
 	"adopt.go: if d.span.replicas == 0 {":                                                                       "a new range is on connected disks of its class",
 	"fleet.go: if len(configs) == maxConfigured {":                                                              "simulated clusters have few copysets",
 	"load.go: func (f *Fleet) Measure(bytes map[chunk.CopysetRange]uint64) { f.measured = bytes }":              "simulated leaders do not measure ranges; TestGrowth does",
+	"load.go: if d.system {":                                                                                    "no simulated disk is a system's; TestSystemDiskAttractsNoReplicas has one",
 	"loss.go: if _, err := state.Chunkserver(id); err != nil {":                                                 "operators name only chunkservers that exist",
 	"loss.go: if next, err = f.emptyMember(state, config, seen, replicas); err != nil {":                        classSurvives,
 	"loss.go: if len(candidates) == 0 {":                                                                        classSurvives,

@@ -31,6 +31,7 @@ type site struct {
 	data     map[chunk.CopysetRange]float64 // bytes of one replica
 	copied   float64                        // bytes that moves have copied
 	down     map[chunk.ChunkserverID]bool
+	system   chunk.ChunkserverID // the disk that is a system's own file system, if any
 }
 
 func newSite(t *testing.T) *site {
@@ -112,7 +113,7 @@ func (s *site) beat() {
 	for _, session := range s.sessions {
 		if id := session.Chunkserver.ID; !s.down[id] {
 			s.fleet.Hear(s.now, session)
-			s.fleet.Heartbeat(session, wire.Heartbeat{Used: uint64(used[id]), Free: uint64(max(0, s.sizes[id]-used[id])), Reports: reports[id]})
+			s.fleet.Heartbeat(session, wire.Heartbeat{Used: uint64(used[id]), Free: uint64(max(0, s.sizes[id]-used[id])), Reports: reports[id], System: id == s.system})
 		}
 	}
 	measured := make(map[chunk.CopysetRange]uint64)
@@ -233,6 +234,20 @@ func (s *site) peers() (counts []int) {
 	}
 	slices.Sort(counts)
 	return counts
+}
+
+// A system's own file system gets no more replicas than the smallest other disk, however large it is.
+func TestSystemDiskAttractsNoReplicas(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.system = s.add(0, "", 20*terabyte)
+	for machine := range 3 {
+		s.add(machine, "", terabyte)
+	}
+	s.rest()
+	if n := shares(s.fleet.Copysets()); n[s.system] > n[s.system+1]+1 {
+		t.Errorf("replicas by disk: %v", n)
+	}
 }
 
 // TestGrowth fills clusters until the first disk is full. By then 90% of the capacity must be used,

@@ -42,6 +42,7 @@ func settle(inUse, now, tolerance float64) float64 {
 // A diskSpace is what the Fleet remembers about a chunkserver's space.
 type diskSpace struct {
 	capacity float64   // bytes, within capacityTolerance; 0 until its first heartbeat
+	system   bool      // it is on the system's own file system
 	ranOut   time.Time // when it last reported a lack of space
 }
 
@@ -50,6 +51,7 @@ func (f *Fleet) watchSpace(s *Session) {
 	before := f.space[s.Chunkserver.ID]
 	d := before
 	d.capacity = settle(d.capacity, float64(s.Sign.Used+s.Sign.Free), capacityTolerance)
+	d.system = s.Sign.System
 	if s.Sign.Full || len(s.Sign.Crowded) > 0 {
 		d.ranOut = s.lastContact
 	}
@@ -64,6 +66,7 @@ type classSpace struct {
 	disks      int     // connected chunkservers that have reported their space
 	used, free float64 // bytes on those
 	capacity   float64 // sum of their diskSpace.capacity
+	smallest   float64 // capacity of the smallest disk that is not on a system's file system, even if it is down
 	spans      int
 	replicas   int
 	unmeasured bool // the bytes of some span are unknown
@@ -79,7 +82,7 @@ func (classes *classSpaces) of(name string) *classSpace {
 			return c
 		}
 	}
-	*classes = append(*classes, classSpace{name: name})
+	*classes = append(*classes, classSpace{name: name, smallest: math.Inf(1)})
 	return &(*classes)[len(*classes)-1]
 }
 
@@ -94,6 +97,10 @@ func (f *Fleet) classes() *classSpaces {
 			c.used += float64(s.Sign.Used)
 			c.free += float64(s.Sign.Free)
 			c.capacity += f.space[id].capacity
+		}
+		if d := f.space[id]; d.capacity > 0 && !d.system {
+			c := f.totals.of(f.class(id))
+			c.smallest = min(c.smallest, d.capacity)
 		}
 	}
 	for _, s := range f.spans {
@@ -126,8 +133,12 @@ func (f *Fleet) weigh(spans []span, classes *classSpaces) []span {
 	return spans
 }
 
-// capacityIn returns the bytes of a disk, or the average of its class if it has not reported any.
+// capacityIn returns the bytes of a disk, or the average of its class if it has not reported any. A
+// system's own file system counts as no larger than any other disk, so that its size attracts no replicas.
 func (d diskSpace) capacityIn(c *classSpace) float64 {
+	if d.system {
+		return min(d.capacity, c.smallest)
+	}
 	if d.capacity == 0 && c.disks > 0 {
 		return c.capacity / float64(c.disks)
 	}

@@ -104,7 +104,7 @@ func (c *Chunkserver) open() (err error) {
 	}
 	c.server, err = chunkserver.New(chunkserver.Config{
 		Dir: c.Dir, Servers: address.Controls(c.Servers), Listeners: listeners, Address: c.Listen.String(), Host: c.Host, Zone: c.Zone, Class: c.Class,
-		Dial: c.network.dialer(c.Identity, identity.Server, identity.Chunkserver), Store: c.Store, Log: log, Build: c.Version,
+		Dial: c.network.dialer(c.Identity, identity.Server, identity.Chunkserver), Store: c.Store, Log: log, Build: c.Version, System: onSystemDisk(c.Dir),
 	})
 	if err != nil {
 		hangUp(listeners...)

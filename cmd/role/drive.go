@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/store"
@@ -53,6 +55,7 @@ func (d *drive) attempt(ctx context.Context, a attempt) error {
 	})
 	c := d.template
 	c.Store.FS = claimed.fs
+	c.Store.KeepFreeBytes = int64(claimed.record.KeepFree)
 	c.Store.CacheBytes = d.set.cacheBytes(c.Store.CacheBytes)
 	ready := a.ready
 	a.ready = func() {
@@ -202,9 +205,14 @@ func (d *drive) observe(ctx context.Context, found string) (result drives.Record
 	if err != nil {
 		d.log.Warn("cannot determine the mount point of a drive", "err", err)
 	}
+	var stat unix.Statfs_t
+	if at.System && found == "" {
+		_ = unix.Statfs(d.dir, &stat) // on a failure, nothing is kept free
+	}
 	d.set.note(ctx, d.dir, func(t *drives.Table, r *drives.Record) {
 		if found == "" {
 			t.Renew(r)
+			r.KeepFree = keepFree(stat.Blocks*uint64(stat.Bsize), stat.Bavail*uint64(stat.Bsize))
 		} else {
 			t.Found(r, found)
 		}
@@ -212,9 +220,25 @@ func (d *drive) observe(ctx context.Context, found string) (result drives.Record
 			r.MountPoint, r.System = at.MountPoint, at.System
 			r.Device, r.Model, r.Serial = at.Device, at.Model, at.Serial
 		}
+		if !r.System { // the store may have been moved
+			r.KeepFree = 0
+		}
 		result = *r
 	})
+	if result.System {
+		d.log.Warn("the drive is on the system's own file system, which suits only a trial; see localsnap drive replace", "keptFree", result.KeepFree)
+	}
 	return result
+}
+
+// keepFree returns the bytes that a new store leaves to the other users of the system's file system: a
+// fifth of it, unless that leaves too little for a trial.
+func keepFree(size, available uint64) uint64 {
+	const share, trial = 5, 4 << 30
+	if available < size/share+trial {
+		return 0
+	}
+	return size / share
 }
 
 // recordCreation records the store that the chunkserver has opened, before that receives any data.

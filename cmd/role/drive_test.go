@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
@@ -217,5 +218,35 @@ func TestNodeRefusesCorruptRecords(t *testing.T) {
 	}
 	if err := r.Run(t.Context()); err == nil || !isEmpty(r.Chunkservers[0].Dir) {
 		t.Errorf("Run = %v", err)
+	}
+}
+
+func TestKeepFree(t *testing.T) {
+	t.Parallel()
+	for available, want := range map[uint64]uint64{90: 20, 24: 20, 23: 0, 0: 0} {
+		if got := keepFree(100<<30, available<<30) >> 30; got != want {
+			t.Errorf("with %d of 100 GiB available, %d are kept free, want %d", available, got, want)
+		}
+	}
+}
+
+// A store does not offer the space that its record keeps free.
+func TestNodeKeepsSpaceFree(t *testing.T) {
+	r := newDriveRig(t, 1)
+	r.restart(unchanged)
+	if !r.expect("1 chunkserver0 serving")[0].System {
+		r.stop()
+		t.Log("the temporary directory is not on the system's file system, so nothing is kept free")
+		return
+	}
+	r.restart(func() error {
+		table, err := drives.Load(r.Dir)
+		table.Drives[0].KeepFree = 1 << 60
+		return errors.Join(err, table.Save(r.Dir))
+	})
+	r.expect("1 chunkserver0 serving")
+	m, err := scrape.Role(t.Context(), AdminClient(r.Chunkservers[0].Dir), "http://admin")
+	if free := m.Sum("localsnap_store_free_bytes"); err != nil || free != 0 {
+		t.Errorf("%v bytes are free, or %v", free, err)
 	}
 }

@@ -97,6 +97,16 @@ func (n *Node) locate(dir string) (blockdev.Location, error) {
 	return at, err
 }
 
+// onSystemDisk reports whether dir is known to be on the system's own file system.
+func onSystemDisk(dir string) bool {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return false
+	}
+	at, err := blockdev.Locate(dir)
+	return err == nil && at.System
+}
+
 // isEmpty reports whether dir is missing or has no entries, except that of a new ext4 file system.
 func isEmpty(dir string) bool {
 	entries, err := os.ReadDir(dir)
