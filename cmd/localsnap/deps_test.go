@@ -89,7 +89,7 @@ var imports = map[string][]string{
 	"cluster/lease":         {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
 	"cluster/local":         {},
 	"cluster/retention":     {},
-	"cmd/internal/blockdev": {},
+	"cmd/internal/blockdev": {"internal/poll"},
 	"cmd/internal/drives":   {"cluster/durable"},
 	"cmd/internal/enroll":   {"chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm"},
 	"cmd/internal/events":   {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/moby/sys/mountinfo"
+	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/internal/quote"
 )
@@ -23,6 +24,8 @@ type Location struct {
 	MountPoint string
 	System     bool // it is the file system of / or /var
 	Hardware
+
+	sysfs sysfs
 }
 
 // Hardware describes a block device for display. Each field may be empty.
@@ -39,8 +42,13 @@ func Locate(path string) (Location, error) {
 	if err != nil {
 		return Location{}, err
 	}
-	l := Location{MountPoint: m.Mountpoint, Hardware: sysfsOf(uint32(m.Major), uint32(m.Minor)).hardware()}
-	if l.Device == "" && strings.HasPrefix(m.Source, "/dev/") { // btrfs has device numbers of its own
+	device := sysfsOf(uint32(m.Major), uint32(m.Minor))
+	if m.FSType == "btrfs" { // has device numbers of its own
+		number, _ := numberOf(m.Source) // 0 is no device
+		device = sysfsOf(unix.Major(number), unix.Minor(number))
+	}
+	l := Location{MountPoint: m.Mountpoint, Hardware: device.hardware(), sysfs: device}
+	if l.Device == "" && strings.HasPrefix(m.Source, "/dev/") { // the node's unit hides /dev
 		l.Device = m.Source
 	}
 	for _, dir := range []string{"/", "/var"} {
