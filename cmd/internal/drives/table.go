@@ -8,6 +8,7 @@
 package drives
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -27,7 +28,7 @@ const File = "drives.json"
 
 // Record describes one drive.
 type Record struct {
-	Number  int    // never reused; 0 for a default directory that was never a drive
+	Number  int    // never reused; 0 if the record only overrides a flag
 	Dir     string // absolute
 	Port    int    `json:",omitempty"`
 	Class   string `json:",omitempty"` // if a command has set it
@@ -149,4 +150,34 @@ func (t *Table) Found(r *Record, store string) {
 		t.Renew(r)
 	}
 	r.Store, r.New = store, false
+}
+
+// CheckRoom returns an error if the table has no room for another drive.
+func (t Table) CheckRoom() error {
+	live := slices.DeleteFunc(slices.Clone(t.Drives), func(r Record) bool { return r.Removed })
+	if len(live) >= Max {
+		return fmt.Errorf("a node has at most %d drives: remove one first", Max)
+	}
+	return nil
+}
+
+// Add records a drive that a command has prepared, with the Dir, Class, Store and MountPoint of given. If its
+// directory is already a drive, that drive is retained. If its store is that of a drive in another directory,
+// the drive moves.
+func (t *Table) Add(given Record) (*Record, error) {
+	if r := t.At(given.Dir); r != nil {
+		r.Added = true
+		return r, nil
+	}
+	r := Record{Dir: given.Dir, Class: given.Class, Added: true, Store: given.Store, New: given.Store == "", MountPoint: given.MountPoint}
+	if moved := t.Holding(given.Store); moved != nil {
+		r.Number, r.Class, r.KeepFree = moved.Number, cmp.Or(r.Class, moved.Class), moved.KeepFree
+		*moved = Record{Dir: moved.Dir, Removed: true}
+		t.Drives = append(t.Drives, r)
+		return t.At(r.Dir), nil
+	}
+	if err := t.CheckRoom(); err != nil {
+		return nil, err
+	}
+	return t.Append(r), nil
 }

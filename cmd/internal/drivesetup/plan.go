@@ -1,0 +1,178 @@
+package drivesetup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/cmd/internal/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/drives"
+)
+
+// minSize is the smallest device that has space for data beside a store's reserve and journal.
+const minSize = 1200 << 20
+
+// Request asks for a device or directory to become a drive.
+type Request struct {
+	Path     string
+	Wipe     bool           // the operator allows its contents to be erased
+	Table    drives.Table   // the node's records
+	Replaces *drives.Record // the drive that it replaces, if any
+}
+
+// Action is what a [Plan] does with the contents of a device or directory.
+type Action int
+
+// The actions.
+const (
+	Create Action = iota // it is blank, and gets a new store
+	Keep                 // it is already a drive of this node
+	Adopt                // its store is used as it is
+	Erase                // its contents are erased, and it gets a new store
+)
+
+// Plan is a request that this machine allows. Before [Plan.Apply], the caller must check Stores with the
+// cluster, and ask the operator to confirm an Erase.
+type Plan struct {
+	Action Action
+	Stores []Store // that it adopts or gives up
+	Same   bool    // it holds the drive that it replaces, which the caller must stop
+
+	machine Machine
+	request Request
+	found   survey
+}
+
+// Plan examines a device or directory, and changes nothing. It returns an error unless that can become a drive.
+func (m Machine) Plan(ctx context.Context, r Request) (*Plan, error) {
+	s, err := m.survey(ctx, r.Path)
+	if err != nil {
+		return nil, err
+	}
+	p := &Plan{Stores: s.stores, machine: m, request: r, found: s}
+	live, old := r.Table.At(s.dir), r.Replaces
+	has := func(store string) bool {
+		return slices.ContainsFunc(p.Stores, func(s Store) bool { return s.ID == store })
+	}
+	p.Same = old != nil && (has(old.Store) || s.dir != "" && old.Dir == s.dir && (live == nil || live.Number == old.Number))
+	switch {
+	case p.Same:
+		if old.Store != "" && !has(old.Store) {
+			p.Stores = append(p.Stores, Store{ID: old.Store})
+		}
+		err = p.planRefill()
+	case live != nil:
+		p.Action = Keep
+		return p, nil
+	default:
+		err = p.planNew()
+	}
+	if err == nil && s.device != nil && p.formats() {
+		err = checkFormat(*s.device)
+	}
+	return p, err
+}
+
+// planRefill plans a new store in the place of the drive that is being replaced.
+func (p *Plan) planRefill() error {
+	s, old := p.found, p.request.Replaces
+	if s.device == nil && s.entry.id == "" && old.MountPoint != "" {
+		if mounted, _ := blockdev.Mounted(old.MountPoint); !mounted {
+			return fmt.Errorf("nothing is mounted at %s: mount the new drive there, or name its device", old.MountPoint)
+		}
+	}
+	if s.contents == "" {
+		return nil
+	}
+	return p.planErase()
+}
+
+// planNew plans for a device or directory that is not a drive of the node.
+func (p *Plan) planNew() error {
+	s, table := p.found, p.request.Table
+	if err := table.CheckRoom(); err != nil {
+		return err
+	}
+	if s.device == nil {
+		if outer := table.Find(func(r drives.Record) bool { return !r.Removed && within(s.dir, r.Dir) }); outer != nil {
+			return fmt.Errorf("%s is inside drive %d: name another directory", s.path, outer.Number)
+		}
+	}
+	if s.device == nil && len(s.stores) > 0 {
+		if err := checkStopped(s.path); err != nil {
+			return err
+		}
+	}
+	switch {
+	case s.unreadable != nil:
+		return fmt.Errorf("cannot tell whether %s has a store that the cluster needs: %w; if it has none, erase it yourself, and repeat with --wipe", s.path, s.unreadable)
+	case s.contents == "":
+		return nil
+	case s.device == nil && len(s.stores) == 0:
+		return fmt.Errorf("%s has %s, and no store: name an empty directory", s.path, s.contents)
+	case len(s.stores) == 0 && s.recorded && !table.RemovedAt(s.dir) && !p.request.Wipe:
+		return nil // it was formatted, and the command was interrupted
+	case len(s.stores) != 1 || s.dir == "" || p.request.Wipe:
+		return p.planErase()
+	}
+	if removed := table.Find(func(r drives.Record) bool { return r.Store == s.stores[0].ID }); removed != nil && removed.Removed {
+		return fmt.Errorf("%s has the store of drive %d, which was removed: to erase it, repeat with --wipe", s.path, removed.Number)
+	}
+	p.Action = Adopt
+	return nil
+}
+
+func (p *Plan) planErase() error {
+	for _, s := range p.Stores {
+		if r := p.request.Table.Holding(s.ID); r != nil && !(p.Same && r.Number == p.request.Replaces.Number) {
+			return fmt.Errorf("%s has the store of drive %d of this node: to empty that drive, use localsnap drive replace", p.found.path, r.Number)
+		}
+	}
+	if !p.request.Wipe {
+		return fmt.Errorf("%v is not blank: it has %s. To erase that, repeat with --wipe", p, p.Contents())
+	}
+	p.Action = Erase
+	return nil
+}
+
+// formats reports whether the plan creates a file system, if it is for a device.
+func (p *Plan) formats() bool { return p.Action == Erase || p.Action == Create && p.found.dir == "" }
+
+func checkFormat(d blockdev.Device) error {
+	if d.Size < minSize {
+		return fmt.Errorf("%s has %s, but a drive needs at least %s", d.Path, bytesize.About(uint64(d.Size)), bytesize.About(minSize))
+	}
+	return d.CheckFormat()
+}
+
+// Path returns the device or directory, without symbolic links.
+func (p *Plan) Path() string { return p.found.path }
+
+// String describes the device or directory for the operator.
+func (p *Plan) String() string {
+	d := p.found.device
+	if d == nil {
+		return p.found.path
+	}
+	details := bytesize.About(uint64(d.Size))
+	if d.Model != "" {
+		details += ", " + d.Model
+	}
+	if d.Serial != "" {
+		details += ", serial number " + d.Serial
+	}
+	return fmt.Sprintf("%s (%s)", d.Path, details)
+}
+
+// Contents describes what it holds.
+func (p *Plan) Contents() string {
+	switch s := p.found; {
+	case len(s.stores) == 0:
+		return s.contents
+	case s.device == nil || s.recorded:
+		return "a chunkserver's store"
+	default:
+		return s.contents + ", with a chunkserver's store"
+	}
+}
