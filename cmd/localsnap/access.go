@@ -24,7 +24,7 @@ import (
 // access holds the connection and output flags of commands that call the HTTP API,
 // and the client built from them.
 type access struct {
-	Servers     []address.Server `env:"LOCALSNAP_SERVERS" placeholder:"HOST:PORT" help:"Metadata servers, comma-separated. Default: the server on this machine, or those of localsnap dev (env ${env})."`
+	Servers     []address.Server `env:"LOCALSNAP_SERVERS" placeholder:"HOST:PORT" help:"Metadata servers, comma-separated. Default: the server on this machine, those of localsnap dev, or those that this machine has joined (env ${env})."`
 	User        string           `env:"LOCALSNAP_USER" placeholder:"NAME" help:"User to act as. Default: the owner of the token or certificate, or your login name (env ${env})."`
 	credentials `embed:""`
 	Timeout     time.Duration `default:"30s" help:"Timeout for each API request, including retries on other servers. Default: ${default}."`
@@ -35,6 +35,8 @@ type access struct {
 	err      io.Writer
 	command  string // command name without arguments, such as "volume list"
 	noServer error  // set if no server was specified and none runs locally
+
+	hasGateway bool // the servers are those of this machine's node, which has a gateway
 }
 
 // offline is a command that, depending on its flags, does not use the API. It then gets no client.
@@ -55,8 +57,10 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 		for _, m := range (&role.Dev{APIPort: defaultAPIPort}).Members() {
 			dev = append(dev, m.At)
 		}
-		if a.Socket, a.Servers, a.noServer = nearest(serverSocket, dev); a.noServer != nil {
+		here := installed()
+		if a.Socket, a.Servers, a.noServer = nearest(here.serverSocket(), dev); a.noServer != nil {
 			a.Servers = dev // not yet an error: cluster restore works offline
+			a.useJoined(here)
 		}
 	}
 	if a.api, name, err = a.client(a.Servers, a.err); err != nil {
@@ -79,9 +83,6 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	k.Bind(a)
 	return nil
 }
-
-// serverSocket is the admin socket of a server installed from the package.
-const serverSocket = "/var/lib/localsnap/server/" + role.AdminSocket
 
 // nearest selects the default servers: the local admin socket if it accepts a
 // connection, or else the servers of localsnap dev unless all refuse connections.

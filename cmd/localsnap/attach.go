@@ -75,6 +75,9 @@ func (s diskState) local(a *access) *disk.Machine {
 func (d disks) machine(a *access) *disk.Machine {
 	m := d.local(a)
 	m.Gateway = d.Gateway.address()
+	if d.Gateway == "" && a.hasGateway { // even if it is restarting
+		m.Gateway = gatewaySocket
+	}
 	return m
 }
 

@@ -15,8 +15,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/alecthomas/kong"
-
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -72,17 +70,13 @@ func (s *nodeSetup) parse(profile fsm.Profile, servers []string) (*nodeServe, er
 		}
 	}
 	if len(s.Flags) == 0 {
-		flags = append(flags, storedFlags(s.configFile())...)
+		flags = append(flags, storedFlags(s.configFile(), "LOCALSNAP_ARGS")...)
 	}
-	var c commands
-	parser, err := newParser(&c, kong.Writers(io.Discard, io.Discard), kong.Exit(func(int) {}))
-	if err == nil {
-		_, err = parser.Parse(append([]string{"node", "serve", "--data=" + s.DataDir}, flags...))
-	}
+	node, err := s.parseServe(flags)
 	if err != nil {
 		return nil, usage("localsnap node serve", errorText(err))
 	}
-	return &c.Node.Serve, nil
+	return node, nil
 }
 
 // check returns an error if the node could not work on this machine. With --no-start, the machine
@@ -168,12 +162,12 @@ func (s *nodeSetup) finish(ctx context.Context, out io.Writer, e *identity.Enrol
 	return err
 }
 
-// storedFlags returns the operator's flags in the unit's environment file. It returns none if they
+// storedFlags returns the flags in a variable of the unit's environment file. It returns none if they
 // use the file's quoting.
-func storedFlags(path string) (flags []string) {
+func storedFlags(path, variable string) (flags []string) {
 	text, _ := os.ReadFile(path) // writeNodeConfig reports an error
 	for line := range strings.Lines(string(text)) {
-		if value, ok := strings.CutPrefix(line, "LOCALSNAP_ARGS="); ok {
+		if value, ok := strings.CutPrefix(line, variable+"="); ok {
 			flags = strings.Fields(value)
 			if strings.ContainsAny(value, `"'\`) {
 				flags = nil

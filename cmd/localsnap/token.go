@@ -102,7 +102,7 @@ including your own and those of attached disks, Docker, CSI and the web UI.
 	socket := a.Socket
 	if socket == "" { // a socket found on this machine could belong to another cluster
 		socket = "SOCKET"
-		fmt.Fprintf(a.err, "Every server has an admin SOCKET that needs no token: %s, or data/server1/%s of localsnap dev.\n", serverSocket, role.AdminSocket)
+		fmt.Fprintf(a.err, "Every server has an admin SOCKET that needs no token: %s, or data/server1/%s of localsnap dev.\n", installed().serverSocket(), role.AdminSocket)
 	}
 	fmt.Fprintf(a.err, `To get back in as an administrator:
   (umask 077; localsnap token create root --admin --socket %s >root.token)

@@ -92,6 +92,23 @@ func (n *Node) loadServers() {
 	}
 }
 
+// LearnedServers returns the metadata servers that the node with the directory dir last learned of.
+// It returns none if the record is unreadable.
+func LearnedServers(dir string) []address.Server {
+	text, _ := os.ReadFile(filepath.Join(dir, serversFile))
+	return parseServers(strings.Fields(string(text)))
+}
+
+// parseServers returns the valid ones among addresses.
+func parseServers(addresses []string) (servers []address.Server) {
+	for _, text := range addresses {
+		if s := new(address.Server); s.UnmarshalText([]byte(text)) == nil {
+			servers = append(servers, *s)
+		}
+	}
+	return servers
+}
+
 // saveServers writes serversFile if the addresses have changed.
 func (n *Node) saveServers(addresses []string) {
 	if !n.learn(addresses) {
@@ -104,12 +121,7 @@ func (n *Node) saveServers(addresses []string) {
 
 // learn replaces the learned servers with the valid ones among addresses.
 func (n *Node) learn(addresses []string) (changed bool) {
-	var servers []address.Server
-	for _, text := range addresses {
-		if s := new(address.Server); s.UnmarshalText([]byte(text)) == nil {
-			servers = append(servers, *s)
-		}
-	}
+	servers := parseServers(addresses)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	changed = !slices.Equal(servers, n.learned)
