@@ -36,11 +36,8 @@ contents:
   - {src: cmd/localsnap/completion/bash, dst: /usr/share/bash-completion/completions/localsnap}
   - {src: cmd/localsnap/completion/zsh, dst: /usr/share/zsh/vendor-completions/_localsnap}
   - {src: cmd/localsnap/completion/fish, dst: /usr/share/fish/vendor_completions.d/localsnap.fish}
-  - {src: deploy/conf/node.conf, dst: /etc/localsnap/node.conf, type: config|noreplace}
-  - {src: deploy/conf/server.conf, dst: /etc/localsnap/server.conf, type: config|noreplace}
-  - {src: deploy/conf/chunkserver.conf, dst: /etc/localsnap/chunkserver.conf, type: config|noreplace}
-  - {src: deploy/conf/gateway.conf, dst: /etc/localsnap/gateway.conf, type: config|noreplace}
-  - {src: deploy/conf/disks.conf, dst: /etc/localsnap/disks.conf, type: config|noreplace}
+  # Not conffiles, because localsnap writes to them and dpkg would ask about that. postinstall.sh copies them.
+  - {src: deploy/conf, dst: /usr/share/localsnap/conf, type: tree}
   - {src: docs/localsnap.1, dst: /usr/share/man/man1/localsnap.1}
   # The documentation keeps the layout of the repository, so that its links work.
   - {src: CONTRIBUTING.md, dst: /usr/share/doc/localsnap/CONTRIBUTING.md}

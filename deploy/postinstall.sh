@@ -8,9 +8,12 @@ fi
 install -d -m 0755 /var/lib/localsnap
 # Holds the machine's certificate; see docs/install.md.
 install -d -o localsnap -g localsnap -m 0700 /etc/localsnap/tls
+for template in /usr/share/localsnap/conf/*; do
+  [ -e "/etc/localsnap/${template##*/}" ] || install -m 0644 "$template" /etc/localsnap
+done
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
   systemctl start localsnap-roles.target # starts no service; only sets the shutdown order
 fi
 # No role is started, because /etc/localsnap must be configured first. None is restarted
-# either: restart one machine at a time, as described in docs/upgrade.md.
+# either: localsnap cluster restart does that, one machine at a time.

@@ -65,12 +65,34 @@ func TestUnits(t *testing.T) {
 	}
 }
 
+// Logins wait for remote-fs.target, so nothing that waits for the cluster may precede it at boot.
+func TestUnitsDoNotDelayLogins(t *testing.T) {
+	t.Parallel()
+	units, err := filepath.Glob("../deploy/systemd/*.service")
+	if err != nil || len(units) == 0 {
+		t.Fatalf("%q, %v", units, err)
+	}
+	delays := regexp.MustCompile(`(?m)^((Wants|Requires)=.*(remote-fs|localsnap-roles)|Before=.*(remote-fs|local-fs|user-sessions)).*`)
+	for _, unit := range units {
+		text, err := os.ReadFile(unit)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if line := delays.Find(text); line != nil {
+			t.Errorf("%s delays logins with %s", unit, line)
+		}
+	}
+}
+
 // Every file of the package exists, and its pages have no dead links.
 func TestPackageIsComplete(t *testing.T) {
 	t.Parallel()
 	config, err := os.ReadFile("../deploy/nfpm.yaml")
 	if err != nil {
 		t.Fatal(err)
+	}
+	if bytes.Contains(config, []byte("dst: /etc/")) {
+		t.Error("the package has a file in /etc, so dpkg may ask about it during an upgrade")
 	}
 	packaged := make(map[string]string) // where each file and directory comes from
 	for _, entry := range regexp.MustCompile(`src: ([^,]+), dst: ([^,}]+)`).FindAllStringSubmatch(string(config), -1) {
