@@ -368,6 +368,11 @@ func (l *life) follow(ctx context.Context, api *client.Client, volume string) {
 	update := l.uuid(api.CommitUpdate(ctx, client.CommitUpdateRequest{User: user, UUID: disk.UUID, Time: 1e15, Size: 3}))
 	l.must(api.ActivateStandby(ctx, client.ActivateStandbyRequest{User: user, File: volume}))
 	l.must(api.RecordBackup(ctx, client.RecordBackupRequest{User: user, UUID: update}))
+	l.must(api.RecordBackupFailure(ctx, client.BackupFailureRequest{User: user, Reason: "a test of " + l.name}))
+	_, hash := client.NewToken()
+	if err := api.RedeemLogin(ctx, client.RedeemLoginRequest{Hash: hash}); !client.Refused(err, client.InvalidUser) {
+		l.must(fmt.Errorf("redeem a login link that does not exist: %v", err))
+	}
 	l.must(api.ExpectBackup(ctx, client.ExpectBackupRequest{User: user, File: volume, MaxAge: 3600}))
 	l.must(api.LabelFile(ctx, client.LabelFileRequest{User: user, File: volume, Label: l.name}))
 	l.must(api.LowerLimit(ctx, client.LowerLimitRequest{User: user, File: volume, IOPS: 100}))
