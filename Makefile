@@ -10,7 +10,7 @@ export CGO_ENABLED ?= 0
 # -trimpath lets all clones share the build cache.
 export GOFLAGS := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath)
 
-.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-clusters test-races test-packages test-long lint lint-api lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-long lint lint-api lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -39,9 +39,10 @@ run: build ## start a whole cluster in one process, with its data under ./data
 demo: build deps ## run a demo with timings: write, snapshot, clone, flatten, kill -9, compare
 	$(GO) run ./integration/demo --binary $(BIN)
 
-test: deps lint ## run all checks and tests, as CI does
-	@# Each of the three runs one package at a time. More tests at once would miss their real timeouts.
-	@$(MAKE) --no-print-directory -j3 test-clusters test-packages test-races
+# Three parts run at a time, the longest first, and each runs one package at a time. More tests at once
+# would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
+test: ## run all checks and tests, as CI does
+	@$(MAKE) --no-print-directory -k -j3 AFTER=lint test-races test-integration test-clusters test-stores test-packages
 
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS).
@@ -49,7 +50,7 @@ TEST := GOGC=400 GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m
 RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race
 
 # CLUSTERS start the binary, which the race detector does not see. STORES test real file systems.
-CLUSTERS = $(shell $(GO) list ./integration/... ./cmd/localsnap)
+CLUSTERS = $(shell $(GO) list ./cmd/localsnap ./integration/...)
 STORES   = $(shell $(GO) list ./chunkserver/store/... ./chunkserver/disk ./api/csi ./api/docker)
 OTHERS   = $(filter-out $(CLUSTERS) $(STORES),$(shell $(GO) list ./...))
 # RACED packages hold the goroutines of the data path and the control plane. They run only with the race
@@ -57,7 +58,7 @@ OTHERS   = $(filter-out $(CLUSTERS) $(STORES),$(shell $(GO) list ./...))
 RACED    = $(shell $(GO) list ./api ./chunkserver ./chunkserver/gateway ./cluster ./cluster/coordinator)
 TWICE    = ./chunkserver/nbd ./chunkserver/turn ./chunkserver/volume ./chunkserver/wire
 # SHORT packages run with -short. test-long runs them in full.
-SHORT    = $(shell $(GO) list ./chunkserver/backup/transfer ./cmd/internal/image)
+SHORT    = $(shell $(GO) list ./chunkserver/backup ./chunkserver/backup/transfer ./cmd/internal/image)
 # PURE packages start no goroutines, so the race detector has nothing to find there.
 PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./chunkserver/replica ./chunkserver/resync ./chunkserver/space \
              ./cluster/address ./cluster/awake ./cluster/fleet ./cluster/lease ./cluster/retention)
@@ -66,17 +67,24 @@ PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./
 IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] && echo "-exec 'env TMPDIR=/dev/shm'")
 
 # All packages share one binary: see integration.Build.
-test-clusters: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
-test-clusters:
+test-binary test-integration test-clusters: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
+test-binary: $(AFTER)
 	@CGO_ENABLED=0 $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
-	@$(TEST) -parallel 4 $(CLUSTERS)
 
-test-packages:
+test-integration: deps test-binary
+	@$(TEST) -parallel 4 ./integration
+
+test-clusters: deps test-binary
+	@$(TEST) -parallel 4 $(filter-out %/integration,$(CLUSTERS))
+
+test-stores: deps $(AFTER)
+	@$(TEST) $(STORES)
+
+test-packages: deps $(AFTER)
 	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT),$(OTHERS))
 	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
 
-test-races:
-	@$(TEST) $(STORES)
+test-races: deps
 	@$(RACE) $(IN_MEMORY) $(RACED)
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
 	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^TestRandomStories$$'
@@ -86,6 +94,7 @@ test-long: deps ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) -p 2 -short $(STORES)
 	$(TEST) $(IN_MEMORY) -p 2 -parallel 4 $(SHORT)
 	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
+	$(TEST) ./integration/nemesis -run '^TestSoak$$' -soak 10s
 
 test-containers: deps ## test a cluster of containers, and volumes in Docker and Podman; needs Docker
 	$(MAKE) deps PACKAGES='busybox:busybox-static podman:podman'

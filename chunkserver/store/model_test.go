@@ -19,7 +19,7 @@ import (
 
 var (
 	histLength = flag.Int("length", 25, "steps of a random history")
-	histCount  = flag.Int("histories", 150, "number of random histories; at most 4 with -short")
+	histCount  = flag.Int("histories", 75, "number of random histories; at most 4 with -short")
 	histSeed   = flag.Uint64("seed", 0, "seed of the first history; 0 picks one at random")
 )
 

@@ -24,7 +24,7 @@ import (
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
-var soakTime = flag.Duration("soak", 10*time.Second, "how long TestSoak runs its jobs")
+var soakTime = flag.Duration("soak", 0, "run TestSoak, with jobs for this long")
 
 const (
 	// roundLimit bounds one round of a job, including the restarts that interrupt it.
@@ -57,6 +57,9 @@ type soak struct {
 // flattens, rollbacks, resyncs and scrubs together, first without kills and then with them. A
 // panic, an unexpected exit code, a wrong byte, or space that is not returned fails it.
 func TestSoak(t *testing.T) {
+	if *soakTime == 0 {
+		t.Skip("runs with make test-long and make chaos")
+	}
 	s := &soak{
 		fleet: startFleet(t, layout{chunkservers: 3, gateways: 1, chunkserverFlags: []string{"--scrub-period=5s", "--metrics=0.0.0.0:" + metricsPort}}),
 		over:  make(chan struct{}),

@@ -25,12 +25,12 @@ var frontends = map[string]func(*machine) frontend{
 }
 
 // TestMounts runs the life cycle of a volume with combinations of file system,
-// frontend and path layout. By default it runs nine, which contain every pair.
+// frontend and path layout. By default it runs three, which contain each once.
 func TestMounts(t *testing.T) {
 	for i, fs := range []string{"ext4", "xfs", "btrfs"} {
 		for j, name := range []string{"attach", "csi", "docker"} {
 			for k, layout := range []string{"plain", "symlink", "shared"} {
-				if k != (i+j)%3 && !*all && !*withNBD {
+				if (j != i || k != i) && !*all && !*withNBD {
 					continue
 				}
 				t.Run(fs+"/"+name+"/"+layout, func(t *testing.T) {
