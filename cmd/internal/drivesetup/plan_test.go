@@ -117,7 +117,7 @@ func TestAdoption(t *testing.T) {
 		device := r.plug(image)
 		r.sh(format+` "$1"; mount "$1" mnt; chown 1234:1234 data/node`, device)
 		id := r.openStore(filepath.Join(r.dir, "mnt"))
-		r.sh("umount mnt")
+		r.unmountAll()
 		before := r.digest(image)
 		if p, err := r.plan(Request{Path: device, Wipe: true}); err != nil || len(p.Stores) != 1 || r.digest(image) != before {
 			t.Fatalf("%s: the device has changed, or the store was overlooked: %#v, %v", format, p, err)

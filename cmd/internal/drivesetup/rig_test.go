@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,6 +19,18 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/drives"
 )
+
+// TestMain runs the tests in a mount namespace of their own. The namespaces that other programs create
+// would otherwise inherit the mounts, and keep the devices busy.
+func TestMain(m *testing.M) {
+	const isolated = "LOCALSNAP_TEST_ISOLATED"
+	if os.Getenv(isolated) == "" && os.Geteuid() == 0 {
+		if unshare, err := exec.LookPath("unshare"); err == nil && exec.Command(unshare, "--mount", "true").Run() == nil {
+			log.Fatal(unix.Exec(unshare, append([]string{unshare, "--mount"}, os.Args...), append(os.Environ(), isolated+"=1")))
+		}
+	}
+	os.Exit(m.Run())
+}
 
 // A rig is a machine in a temporary directory, with loop devices of its own.
 type rig struct {
