@@ -21,6 +21,12 @@ type Chunkserver struct {
 	// Draining is set while the chunkserver's replicas are being moved to others.
 	Draining bool `json:",omitempty"`
 
+	// Removal is set, with Draining, if the chunkserver is unregistered once it is empty.
+	Removal Removal `json:",omitempty"`
+
+	// Maintenance is the cluster clock time at which the maintenance of its node ends.
+	Maintenance uint64 `json:",omitempty"`
+
 	// Host and Zone are the chunkserver's failure domains, as set by LocateChunkserver.
 	Host string `json:",omitempty"`
 	Zone string `json:",omitempty"`
@@ -70,7 +76,8 @@ type LocateChunkserver struct {
 	Zone        string
 }
 
-// DrainChunkserver starts or stops moving a chunkserver's replicas to others.
+// DrainChunkserver starts or stops moving a chunkserver's replicas to others. Stopping also cancels
+// the removal of its drive.
 type DrainChunkserver struct {
 	Chunkserver chunk.ChunkserverID `json:"Node"`
 	Draining    bool
@@ -119,6 +126,7 @@ func (c RegisterChunkserver) apply(s *State) (any, error) {
 		cs.ID = chunk.ChunkserverID(fromNumber(key))
 		before, _ := s.Chunkserver(cs.ID)
 		cs.Draining, cs.Awaited, cs.Host, cs.Zone = before.Draining, before.Awaited, before.Host, before.Zone
+		cs.Removal, cs.Maintenance = before.Removal, before.Maintenance
 	} else {
 		cs.ID = chunk.ChunkserverID(s.next(counterChunkserver))
 	}
@@ -158,6 +166,9 @@ func (c DrainChunkserver) apply(s *State) (any, error) {
 	cs, err := s.Chunkserver(c.Chunkserver)
 	if err != nil {
 		return nil, err
+	}
+	if !c.Draining && cs.Removal != NoRemoval {
+		s.cancelRemoval(&cs)
 	}
 	cs.Draining = c.Draining
 	put(s, cs)

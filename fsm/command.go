@@ -99,6 +99,12 @@ var commands = [...]struct {
 	75: {1, RecordEvents{}},
 	76: {1, SetWebhook{}},
 	77: {1, RecordDelivery{}},
+	78: {1, RecordNode{}},
+	79: {1, RemoveDrive{}},
+	80: {1, RetireNode{}},
+	81: {1, FinishRetirement{}},
+	82: {1, MaintainNode{}},
+	83: {1, Restart{}},
 }
 
 // types is the inverse of commands.

@@ -39,6 +39,7 @@ const (
 	//	7  the positions of replicas, and chunkservers that are newer than the state (position.go);
 	//	   login links (login.go); events and the webhook (event.go);
 	//	   losses after a rollback (loss.go); Pool.Machines (spread.go);
+	//	   nodes, drives and their jobs (node.go, nodejob.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	Format uint64 = 7
 )
@@ -91,6 +92,12 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[RedeemLogin]():       7,
 	reflect.TypeFor[RecordPositions]():   7,
 	reflect.TypeFor[RejectChunkserver](): 7,
+	reflect.TypeFor[RecordNode]():        7,
+	reflect.TypeFor[RemoveDrive]():       7,
+	reflect.TypeFor[RetireNode]():        7,
+	reflect.TypeFor[FinishRetirement]():  7,
+	reflect.TypeFor[MaintainNode]():      7,
+	reflect.TypeFor[Restart]():           7,
 }
 
 var keyFormat = []byte("format")

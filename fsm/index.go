@@ -86,7 +86,7 @@ var buckets = []string{
 	Volume{}.table(), Directory{}.table(), Snapshot{}.table(), Task{}.table(),
 	Attachment{}.table(), Chunkserver{}.table(), pool{}.table(), copyset{}.table(), Token{}.table(), Reservation{}.table(), Account{}.table(),
 	login{}.table(), Event{}.table(),
-	JoinToken{}.table(), Machine{}.table(),
+	JoinToken{}.table(), Machine{}.table(), NodeRecord{}.table(),
 	Deletion{}.table(), positions{}.table(),
 }
 

@@ -69,6 +69,7 @@ type JoinToken struct {
 	Profile
 	Expires uint64
 	Key     string `json:",omitempty"` // of the machine that has used the token
+	Replace bool   `json:",omitempty"` // its use retires the dead node of the same name
 }
 
 func (JoinToken) table() string         { return "joins" }
@@ -135,6 +136,7 @@ type CreateJoinToken struct {
 	Profile Profile
 	Time    uint64
 	Expires uint64
+	Replace bool `json:",omitempty" since:"7"` // see JoinToken
 }
 
 func (c CreateJoinToken) apply(s *State) (any, error) {
@@ -152,7 +154,7 @@ func (c CreateJoinToken) apply(s *State) (any, error) {
 		return nil, refuse(BadStatus, "there are %d join tokens: revoke some, or wait until they expire", maxJoinTokens)
 	}
 	s.dropJoinTokens(expired)
-	put(s, JoinToken{Hash: c.Hash, Profile: c.Profile, Expires: c.Expires})
+	put(s, JoinToken{Hash: c.Hash, Profile: c.Profile, Expires: c.Expires, Replace: c.Replace})
 	return nil, nil
 }
 
@@ -182,6 +184,9 @@ func (c EnrollMachine) apply(s *State) (any, error) {
 	m, err := s.recordMachine(Machine{Key: c.Key, Profile: t.Profile, Expires: c.Expires}, c.Time)
 	if err != nil {
 		return nil, err
+	}
+	if t.Key == "" {
+		s.succeedNode(t.Name)
 	}
 	t.Key = c.Key
 	put(s, t)
