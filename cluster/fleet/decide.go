@@ -6,6 +6,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // outlook is the input for decisions, apart from the configurations. Errors in it cannot endanger
@@ -53,6 +54,8 @@ type serverStatus struct {
 	slow                bool                  // it has lagged repeatedly
 	away                bool                  // down long enough to be replaced
 	draining            bool                  // an operator is removing its replicas
+	removal             fsm.Removal           // with draining, how far that may lower redundancy
+	maintenance         bool                  // its machine may stop at any moment, and is expected back
 	acceptsReplicas     bool                  // it has space for optional moves
 	disk                diskStatus
 	withheld            int     // of its maxJoining resyncs, those that must not be used for balance
@@ -65,7 +68,8 @@ func (s *serverStatus) equal(o *serverStatus) bool {
 	return s.standing == o.standing && s.incarnation == o.incarnation &&
 		slices.Equal(s.unreachable, o.unreachable) && slices.Equal(s.severed, o.severed) && slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
 		s.full == o.full && s.inBackoff == o.inBackoff && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.acceptsReplicas == o.acceptsReplicas &&
-		s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone && s.disk == o.disk
+		s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone && s.disk == o.disk &&
+		s.removal == o.removal && s.maintenance == o.maintenance
 }
 
 // holds reports whether a resync of the copyset fits.
@@ -99,6 +103,7 @@ const (
 //   - The primary is a member that reaches the most others. Those need not reach each other.
 //   - In-sync members that stall the primary are taken out, if enough others remain or will.
 //   - A slow disk is no primary, and is taken out if two others remain.
+//   - A member in maintenance is no primary either.
 //   - A restarted member is listed with its new incarnation. Until then it does not participate.
 //   - Members that are not in sync are resynced.
 //   - The replica count rises once the new replicas are in sync.
@@ -145,7 +150,7 @@ func (o *outlook) faultFree(config chunk.Copyset) bool {
 			return false
 		}
 	}
-	return config.Primary != 0 && len(o.reports[config.ID].Lagging) == 0
+	return config.Primary != 0 && !o.chunkservers[config.Primary].maintenance && len(o.reports[config.ID].Lagging) == 0
 }
 
 // minInSync returns how many members must be in sync in the next configuration, unless the last two are
@@ -337,8 +342,8 @@ func (o *outlook) missing(config chunk.Copyset, id chunk.ChunkserverID) (n int) 
 
 // successor returns the next primary, or 0 if there is no candidate. Any in-sync member qualifies,
 // because it fetches missing entries from the others, so the best connected one wins. Ties go to a
-// disk that is not demoted, to the current primary, and then to the first member, which spreads
-// primaries like copysets. The remaining order depends on the copyset ID, so that a failed
+// disk that is neither demoted nor in maintenance, to the current primary, and then to the first member,
+// which spreads primaries like copysets. The remaining order depends on the copyset ID, so that a failed
 // chunkserver's load is shared.
 func (o *outlook) successor(config chunk.Copyset) (next chunk.ChunkserverID) {
 	able := make([]chunk.ChunkserverID, 0, 8)
@@ -356,7 +361,7 @@ func (o *outlook) successor(config chunk.Copyset) (next chunk.ChunkserverID) {
 	}
 	least := math.MaxInt
 	for _, id := range able {
-		if n := 2*o.missing(config, id) + count(o.chunkservers[id].disk.demoted); n < least {
+		if n := 4*o.missing(config, id) + 2*count(o.chunkservers[id].maintenance) + count(o.chunkservers[id].disk.demoted); n < least {
 			next, least = id, n
 		}
 		if least == 0 {

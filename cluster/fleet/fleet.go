@@ -68,6 +68,8 @@
 // optional move must improve that spread, or preserve it and improve the balance. A move to the pool's
 // class must preserve it too, unless an operator has accepted fewer machines.
 //
+// The operator's jobs on nodes add a few exceptions (jobs.go).
+//
 // # Growth and scatter
 //
 // A pool gets a larger range when its newest one has fewer than [Config.ReplicasPerDisk] replicas

@@ -213,11 +213,14 @@ func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool)
 	if surplus := p.leaving[config.ID]; len(surplus) > 0 {
 		return p.leave(config, surplus), true
 	}
+	if next, ok = p.shed(config); ok {
+		return next, true
+	}
 	if len(config.Members) < p.wanted(config) {
 		return p.fill(config)
 	}
 	for _, m := range config.Members {
-		if m.State != chunk.Out {
+		if m.State != chunk.Out || p.postponed(config, m.Chunkserver) {
 			continue
 		}
 		if config.WriteMinimum() == 1 && countInSync(config) == 1 && p.severed(config.Primary, m.Chunkserver) {
@@ -429,7 +432,7 @@ func (o *outlook) balancePrimaries(configs []chunk.Copyset) []chunk.Copyset {
 					if _, known := reached[m.Chunkserver]; known || m.State != chunk.InSync {
 						continue
 					}
-					if seen := o.chunkservers[m.Chunkserver]; !seen.mayReceive() || seen.slow || seen.disk.demoted || o.missing(config, m.Chunkserver) > 0 {
+					if seen := o.chunkservers[m.Chunkserver]; !seen.mayReceive() || seen.maintenance || seen.slow || seen.disk.demoted || o.missing(config, m.Chunkserver) > 0 {
 						continue
 					}
 					reached[m.Chunkserver] = config

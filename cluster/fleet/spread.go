@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // Chunkservers on one machine fail together, as do machines in one zone. Placement minimizes a
@@ -190,6 +191,10 @@ func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 		return best, false // wait for the best target
 	case p.refuses(best.to, config.ID):
 		return best, false
+	case to.maintenance:
+		return best, false // wait for the best target
+	case best.spread < 0 && p.disk(best.from).removal == fsm.SafeRemoval:
+		return best, false // the operator has not accepted fewer machines or zones
 	case best.must:
 		return best, true
 	case !to.acceptsReplicas || s.restored:

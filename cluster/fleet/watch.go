@@ -200,6 +200,7 @@ func (f *Fleet) statuses(now time.Time) map[chunk.ChunkserverID]serverStatus {
 func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus) {
 	cs := f.metadata(id)
 	seen.standing, seen.draining, seen.class, seen.host, seen.zone = f.standing(now, id), cs.Draining, f.class(id), cs.Host, cs.Zone
+	seen.removal, seen.maintenance = cs.Removal, f.maintenanceLeft(now, id) > 0
 	if b, lagged := f.backoffs[id]; lagged {
 		seen.inBackoff, seen.slow = now.Before(b.ends), b.slow(now)
 	}
@@ -288,7 +289,7 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 		if p.Session == nil {
 			p.Unheard = f.lastContact[id].IsZero() && f.metadata(id).Away == 0 && seen.standing != failed
 			p.Away = f.absence(now, id)
-			p.Replaced = max(0, f.cfg.ReplaceAfter-p.Away)
+			p.Replaced = max(f.cfg.ReplaceAfter-p.Away, f.maintenanceLeft(now, id))
 		}
 		presences[id] = p
 	}
