@@ -17,7 +17,7 @@ const module = "github.com/localsnap/localsnap/"
 
 // imports lists the project packages that each package may import. Any other import fails the test.
 var imports = map[string][]string{
-	"api":          {"api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/webhook"},
+	"api":          {"api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/inventory", "internal/webhook"},
 	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration", "internal/launch"},
 	"api/bytesize": {},
 	// For outside programs: pulls in nothing else.
@@ -79,12 +79,14 @@ var imports = map[string][]string{
 	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm", "internal/poll"},
 	"cluster/address":     {"cluster"},
 	"cluster/awake":       {},
-	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff"},
+	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/internal/nodes", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff", "internal/inventory", "internal/poll"},
 	"cluster/durable":     {},
 	// Pure, like lease.
 	"cluster/fleet":    {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
 	"cluster/identity": {"chunkserver/turn", "cluster/durable", "cluster/local"},
-	"cluster/keyed":    {},
+	// Pure, like fleet.
+	"cluster/internal/nodes": {"chunkserver/chunk", "cluster/fleet", "fsm", "internal/inventory"},
+	"cluster/keyed":          {},
 	// Decides on plain values: no sessions and no clock.
 	"cluster/lease":         {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
 	"cluster/local":         {},
@@ -93,7 +95,7 @@ var imports = map[string][]string{
 	"cmd/internal/drives":   {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.
 	"cmd/internal/drivesetup": {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/blockdev", "cmd/internal/drives", "internal/poll"},
-	"cmd/internal/enroll":     {"chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm"},
+	"cmd/internal/enroll":     {"chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
 	"cmd/internal/events":     {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
 	"cmd/internal/evict":      {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/kube"},
 	"cmd/internal/kube":       {},

@@ -48,6 +48,19 @@ const (
 
 // Orders is the leader's reply to a Report. The leader repeats each order until a report shows its effect.
 type Orders struct {
-	Forget  []string `json:",omitempty"` // stores whose drives the node must stop and record as removed
-	Restart string   `json:",omitempty"` // the Process that must exit, so that its Manager restarts it
+	Forget  []int  `json:",omitempty"` // numbers of the drives that the node must stop and record as removed
+	Restart string `json:",omitempty"` // the Process that must exit, so that its Manager restarts it
+}
+
+// Path is the route, on the API port of the leader, to which a node posts its Report. Another server
+// replies with status 421, and names the leader's address in HeaderLeader if it knows that.
+const (
+	Path         = "/nodes/report"
+	HeaderLeader = "Localsnap-Leader"
+)
+
+// Sender identifies the certificate with which a Report arrived. It is zero without TLS.
+type Sender struct {
+	Name string
+	Key  string // see identity.KeyID
 }

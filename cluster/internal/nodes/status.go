@@ -1,0 +1,124 @@
+package nodes
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+// Status describes the nodes, their drives and their jobs.
+func (v *View) Status() inventory.Status {
+	var status inventory.Status
+	obstacles := v.checkPlacement(nil)
+	for _, n := range v.nodes {
+		s := inventory.NodeStatus{
+			Name: n.Name, Address: n.Address, Version: n.Version, Holder: n.Holder, State: v.nodeState(n), Up: n.up, Reports: n.Reports,
+			Manager: n.Manager, Gateway: n.Gateway, Metrics: n.Metrics,
+		}
+		if n.server != nil {
+			s.Server = n.server.ID
+		}
+		if v.inMaintenance(n) {
+			s.Maintenance, s.Waiting = time.Duration(n.Maintenance-v.clock)*time.Microsecond, v.maintenanceWaits(n)
+		}
+		if n.retiring() {
+			_, s.Waiting = v.retirementStep(n)
+		}
+		for _, d := range n.drives {
+			s.Drives = append(s.Drives, v.driveStatus(d, obstacles[d]))
+		}
+		status.Nodes = append(status.Nodes, s)
+	}
+	if r := v.restart; r.Step > 0 {
+		status.Restart = &inventory.RestartStatus{Done: r.Done, Pending: r.Pending, Failure: r.Failure}
+		_, status.Restart.Waiting = v.restartStep()
+	}
+	return status
+}
+
+func (v *View) nodeState(n *node) string {
+	switch {
+	case n.retiring():
+		return "retiring"
+	case n.Retired() && n.server == nil:
+		return "retired"
+	case v.restarting(n):
+		return "restarting"
+	case v.inMaintenance(n):
+		return "maintenance"
+	case n.up:
+		return "up"
+	}
+	return "down"
+}
+
+func (v *View) driveStatus(d *drive, obstacle error) inventory.DriveStatus {
+	s := inventory.DriveStatus{Name: d.name(), Drive: inventory.Drive{
+		Number: d.Number, Address: d.Address, Dir: d.Dir, Class: d.Class, Device: d.Device, Model: d.Model, Serial: d.Serial,
+		System: d.System, State: d.state(), Error: d.Error,
+	}}
+	if d.store() != uuid.Nil {
+		s.Store = d.store().String()
+	}
+	if cs := d.cs; cs != nil {
+		s.Address, s.Class = cs.Address, cs.Class
+		s.Chunkserver, s.Used, s.Free, s.Replicas = uint64(cs.ID), cs.used, cs.free, cs.replicas
+	}
+	if d.removal() != fsm.NoRemoval {
+		s.State, s.Waiting = "removing", cmp.Or(reason(obstacle), v.removalWaits(d))
+	}
+	return s
+}
+
+// state returns the state of a drive, apart from its removal.
+func (d *drive) state() inventory.State {
+	reported := d.reported()
+	switch {
+	case d.cs != nil && d.cs.present:
+		return "ok"
+	case reported != nil && (reported.State == inventory.Missing || reported.State == inventory.Failed):
+		return reported.State
+	case reported != nil && (reported.State == inventory.Starting || d.cs == nil):
+		return inventory.Starting
+	case d.cs != nil && !d.cs.failed:
+		return "ok"
+	}
+	return "down"
+}
+
+// removalWaits returns what the operator must do for a removal to finish, if anything.
+func (v *View) removalWaits(d *drive) string {
+	switch {
+	case v.restoring:
+		return errRestoring.Error()
+	case v.empty(d) && d.cs != nil && d.cs.connected && (!d.recorded || d.node.report == nil):
+		return fmt.Sprintf("it is empty: stop and disable the chunkserver at %s", d.cs.Address)
+	}
+	return ""
+}
+
+// maintenanceWaits returns what has yet to move away from a node, if anything can.
+func (v *View) maintenanceWaits(n *node) string {
+	if n.leads() && v.nextLeader() != "" {
+		return "the leadership is moving"
+	}
+	moving := 0
+	for _, config := range v.copysets {
+		other := func(m chunk.Member) bool {
+			return v.current(config, m) && !v.inMaintenance(v.chunkserver(m.Chunkserver).drive.node)
+		}
+		primary := v.chunkserver(config.Primary)
+		moving += count(primary.drive.node == n && primary.present && primary.Maintenance > v.clock && slices.ContainsFunc(config.Members, other))
+	}
+	if moving > 0 {
+		return fmt.Sprintf("%d primaries are moving", moving)
+	}
+	return ""
+}
