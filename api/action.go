@@ -115,6 +115,13 @@ var administration = map[string]action{
 	"RemoveWebhook": removeWebhook,
 	"GetWebhook":    getWebhook,
 
+	"ListNodes":      listNodes,
+	"RemoveDrive":    removeDrive,
+	"CheckErase":     checkErase,
+	"RetireNode":     retireNode,
+	"MaintainNode":   maintainNode,
+	"RestartCluster": restartCluster,
+
 	"CreateJoinToken": createJoinToken,
 	"ListMachines":    listMachines,
 	"RevokeMachine":   revokeMachine,
@@ -134,7 +141,7 @@ var administration = map[string]action{
 
 // isQuery reports whether an action is read-only for all parameters.
 func isQuery(action string) bool {
-	return strings.HasPrefix(action, "List") || strings.HasPrefix(action, "Get") || action == "Children"
+	return strings.HasPrefix(action, "List") || strings.HasPrefix(action, "Get") || action == "Children" || action == "CheckErase"
 }
 
 // decode parses a query string. On error the request still has the action's name, if it is known,

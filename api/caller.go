@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"unicode"
@@ -21,6 +22,8 @@ import (
 type caller struct {
 	user  string
 	admin bool
+	// node is the name in the certificate of a machine with drives. It is no user.
+	node string
 	// token is the secret that the caller presented, if any. Only the leader is certain to know
 	// which tokens are valid.
 	token string
@@ -52,6 +55,9 @@ const (
 	headerEscaped = "Localsnap-Caller-Escaped"
 	// headerCredential marks a request from an admin socket that is forwarded without TLS.
 	headerCredential = "Localsnap-Credential"
+	// headerNode replaces headerCaller, with a percent-encoded name, for a node. An older server ignores
+	// it and so rejects the caller.
+	headerNode = "Localsnap-Node"
 )
 
 // callerOf identifies the caller of r without resolving a token. A token takes precedence over the
@@ -77,7 +83,17 @@ func (s *service) callerOf(r *http.Request) (caller, error) {
 	if peer.Is(identity.Server) {
 		return vouched(r.Header), nil
 	}
+	if peer.Is(identity.Chunkserver, identity.Gateway) && !peer.Is(identity.User, identity.Admin) {
+		return nodeCaller(peer)
+	}
 	return caller{user: peer.Name, admin: peer.Is(identity.Admin)}, nil
+}
+
+func nodeCaller(peer identity.Holder) (caller, error) {
+	if !peer.Is(identity.Chunkserver) {
+		return caller{}, refuse(client.InvalidUser, "the certificate of %q is not that of a user or administrator", peer)
+	}
+	return caller{node: peer.Name}, nil
 }
 
 const bearer = "Bearer "
@@ -115,7 +131,9 @@ func (s *service) peerOf(r *http.Request) (identity.Holder, error) {
 	if !ok {
 		c = new(connection)
 	}
-	c.once.Do(func() { c.peer, c.err = s.identity.Caller(*r.TLS, identity.Server, identity.User, identity.Admin) })
+	c.once.Do(func() {
+		c.peer, c.err = s.identity.Caller(*r.TLS, identity.Server, identity.Chunkserver, identity.Gateway, identity.User, identity.Admin)
+	})
 	return c.peer, c.err
 }
 
@@ -128,6 +146,8 @@ func (c caller) vouch(header http.Header) {
 	switch {
 	case c.token != "":
 		header.Set("Authorization", bearer+c.token)
+	case c.node != "":
+		header.Set(headerNode, url.PathEscape(c.node))
 	case c.user == "" && !c.admin:
 	case c.credential != "":
 		header.Set(headerCredential, c.credential)
@@ -140,6 +160,10 @@ func (c caller) vouch(header http.Header) {
 
 // vouched is the inverse of vouch, for a caller without a token.
 func vouched(header http.Header) caller {
+	if escaped := header.Get(headerNode); escaped != "" {
+		node, _ := url.PathUnescape(escaped) // anonymous if invalid
+		return caller{node: node}
+	}
 	kind, user, _ := strings.Cut(header.Get(headerCaller), " ")
 	if escaped := header.Get(headerEscaped); escaped != "" {
 		var err error
@@ -160,6 +184,11 @@ func Speak(server string, id *identity.Identity) http.RoundTripper {
 type speaker struct {
 	http.RoundTripper
 	caller caller
+}
+
+// CloseIdleConnections is called by the method of that name of http.Client.
+func (s speaker) CloseIdleConnections() {
+	(&http.Client{Transport: s.RoundTripper}).CloseIdleConnections()
 }
 
 func (s speaker) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -246,6 +275,10 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 		return known, nil
 	case r.action == "RedeemLogin": // it checks the secret itself
 		return known, nil
+	case c.node != "" && slices.Contains(forNodes, r.action):
+		return known, nil
+	case c.node != "":
+		return nil, refuse(client.InvalidUser, "%s requires the certificate or token of a user, but this is the certificate of node %s", r.action, c.node)
 	case c.user == "" && c.token != "":
 		return nil, refuse(client.InvalidUser, "the token is unknown or revoked")
 	case c.user == "":

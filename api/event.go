@@ -91,7 +91,7 @@ func audited(action string, p *params, do operation) operation {
 			return nil, err
 		}
 		who, _ := ctx.Value(callerKey{}).(caller)
-		event := fsm.Event{Key: action, Severity: fsm.Note, What: what, Why: "requested by " + cmp.Or(who.user, "an unauthenticated client"), Time: p.now}
+		event := fsm.Event{Key: action, Severity: fsm.Note, What: what, Why: "requested by " + cmp.Or(who.user, who.node, "an unauthenticated client"), Time: p.now}
 		// The removal has succeeded, also if its event is lost with the leadership or the format is too old.
 		_, _ = m.Do(ctx, fsm.RecordEvents{Events: []fsm.Event{event}})
 		return answer, nil

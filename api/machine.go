@@ -1,12 +1,14 @@
 package api
 
 import (
+	"context"
 	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // The default and maximum lifetime of a join token, in seconds.
@@ -25,7 +27,17 @@ func createJoinToken(p *params) operation {
 		p.fail("parameter Seconds must be at least 1")
 	}
 	c.Expires = p.now + seconds*uint64(time.Second/time.Microsecond)
-	return just(c)
+	c.Replace = p.flag("Replace")
+	if !c.Replace {
+		return just(c)
+	}
+	check := start(inventory.Job{Kind: inventory.Replace, Name: c.Profile.Name, Successor: c.Profile.Roles, DryRun: true})
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		if _, err := check(ctx, m); err != nil {
+			return nil, err
+		}
+		return just(c)(ctx, m)
+	}
 }
 
 func revokeMachine(p *params) operation {

@@ -45,6 +45,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // Metadata is the server's interface to the metadata cluster. cluster.ErrNotLeader means that the
@@ -199,6 +200,7 @@ func (s *service) routes() http.Handler {
 		router.Handle(method, "/leader", s.leader)
 		router.Handle(method, "/metrics", s.serveMetrics)
 	}
+	router.Handle(http.MethodPost, inventory.Path, s.serveReport)
 	if s.enroll != nil {
 		router.Handler(http.MethodGet, "/enroll/*route", s.enroll)
 		router.Handler(http.MethodPost, "/enroll/*route", s.enroll)

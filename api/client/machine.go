@@ -27,6 +27,9 @@ type CreateJoinTokenRequest struct {
 	Roles   string   // comma-separated: server, chunkserver, gateway
 	Address []string // IP addresses and DNS names; the machine listens on the first
 	Seconds uint64   `query:"omitzero"` // lifetime of the token, at most a week; 0 means an hour
+
+	// Replace makes the join retire the node of the same name, which must be dead.
+	Replace bool `query:"omitzero"`
 }
 
 // ListMachinesRequest is the request of [Client.ListMachines]. It has no parameters.

@@ -27,7 +27,7 @@
 // commits them in one batch, if the metadata is unchanged, and then notifies members and gateways.
 //
 // Package lease likewise decides which gateway holds a volume, and what must happen before another
-// may take it over.
+// may take it over. Package nodes checks the operator's jobs on nodes and drives, and picks their steps.
 package coordinator
 
 import (

@@ -27,6 +27,7 @@ type leader struct {
 	scheduler    *scheduler    // periodic tasks
 	maintenance  *maintenance  // flatten and purge jobs
 	spaces       *spaces       // space usage
+	nodes        *machines     // nodes, drives and their jobs
 }
 
 // newLeader starts a term. A cluster's first term assigns the cluster ID.
@@ -48,6 +49,7 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l.scheduler = &scheduler{term: t, chunkservers: l.chunkservers, writers: l.writers}
 	l.maintenance = newMaintenance(t, l.chunkservers)
 	l.spaces = newSpaces(t, l.chunkservers)
+	l.nodes = newMachines(l.chunkservers, l.gateways)
 	// Load the copysets now, so that requests to all of them do not see an empty pool.
 	if err := l.reconciler.reload(); err != nil {
 		return nil, fmt.Errorf("read the copysets: %w", err)
@@ -72,6 +74,7 @@ func (l *leader) run() {
 		newJobs(l.term, "flatten", maxJobs, (*fsm.State).Flattening, l.maintenance.flatten).run,
 		newJobs(l.term, "purge", maxPurges, (*fsm.State).Purges, l.maintenance.purge).run,
 		l.spaces.measure,
+		l.nodes.run,
 	} {
 		running.Go(work)
 	}

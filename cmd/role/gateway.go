@@ -98,6 +98,9 @@ func (g *Gateway) open() (err error) {
 	if err != nil {
 		return err
 	}
+	if g.node != nil {
+		g.node.gatewayID.Store(&name)
+	}
 	if g.tcp, err = listen(g.NBD); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -52,6 +53,16 @@ type Node struct {
 	// If it is nil, the node runs only Chunkservers.
 	NewChunkserver func(drives int) *Chunkserver
 
+	// What the node reports to the leader, besides its roles and drives. Without Address, it sends no
+	// reports and is listed like separate roles.
+	Address address.HostPort // its host, and the port of its server if it had one
+	Host    string           // see Chunkserver
+	Version string
+
+	// Manager names what starts the process again when it exits, such as "systemd". If it is set, Run
+	// returns nil when a rolling restart reaches the node.
+	Manager string
+
 	Dir     string           // the node's own directory, for its drives and the addresses that it has learned
 	Servers []address.Server // metadata servers; may include this node's
 
@@ -70,6 +81,8 @@ type Node struct {
 	log    *slog.Logger
 	local  sync.Map // *chunkserver.Server of each running chunkserver, by address
 	drives driveSet
+
+	gatewayID atomic.Pointer[string] // nil until the gateway has one
 
 	mu      sync.Mutex
 	learned []address.Server // metadata servers, as the leader last reported them
@@ -139,7 +152,10 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	admin.mux.Handle(pathRoles, serveJSON(func() map[string]roleState { return n.roleStates(server) }))
 	n.loadServers()
 	n.renewExpired()
+	admin.mux.Handle(pathAPI, n.relay())
 
+	ctx, exit := context.WithCancel(ctx)
+	defer exit()
 	g, ctx := errgroup.WithContext(ctx)
 	// Stop the gateway first, because it needs the other roles to detach its volumes.
 	others, stopOthers := context.WithCancel(context.WithoutCancel(ctx))
@@ -160,6 +176,12 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	g.Go(func() error {
 		if n.awaitDrives(ctx) && awaitAll(ctx, startupWait, append(started, gatewayStarted)) {
 			notifyReady(n.Ready)
+		}
+		return nil
+	})
+	g.Go(func() error {
+		if n.reportPeriodically(ctx) {
+			exit()
 		}
 		return nil
 	})

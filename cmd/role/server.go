@@ -170,7 +170,7 @@ func (s *Server) serve(ctx context.Context) error {
 	ctx, cancel := withGracePeriod(ctx, s.node.Yield, s.Linger) // close waits for Yield
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
-	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Members: s.node, Identity: s.Identity, Log: s.log}
+	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Members: s.node, Jobs: s.coordinator.StartJob, Identity: s.Identity, Log: s.log}
 	dial := s.network.dialer(s.Identity, identity.Server)
 	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Dial: dial, Log: s.log, Enrollment: enrollment}
 	administration, ui := administrators.Administration(ctx), new(page.UI)

@@ -30,6 +30,16 @@ type Members interface {
 	Servers() []cluster.Server
 }
 
+// without is the members once one has been removed.
+type without struct {
+	Members
+	id string
+}
+
+func (w without) Servers() []cluster.Server {
+	return slices.DeleteFunc(slices.Clone(w.Members.Servers()), func(s cluster.Server) bool { return s.ID == w.id })
+}
+
 // checkSuccessor rejects a join that would revoke a machine other than the applicant.
 func (a Applicant) checkSuccessor(p fsm.Profile, machines []fsm.Machine, now uint64) error {
 	for _, m := range machines {
@@ -38,7 +48,7 @@ func (a Applicant) checkSuccessor(p fsm.Profile, machines []fsm.Machine, now uin
 		}
 		if a.Name != m.Name && (a.Elsewhere || !slices.Contains(m.Addresses, p.Addresses[0])) {
 			return reject("the name %s belongs to the machine at %s: create a token with another name or, if that machine is gone, "+
-				"run localsnap node revoke %[1]s and create a new token", quote.Argument(m.Name), strings.Join(m.Addresses, ", "))
+				"one with --replace", quote.Argument(m.Name), strings.Join(m.Addresses, ", "))
 		}
 	}
 	return nil

@@ -18,6 +18,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 const (
@@ -43,6 +44,7 @@ type Server struct {
 	Metadata Metadata
 	Servers  func() []string // API addresses of the metadata servers
 	Members  Members
+	Jobs     func(context.Context, inventory.Job) error // see coordinator.Coordinator.StartJob
 	Identity *identity.Identity
 	Log      *slog.Logger
 
@@ -163,7 +165,8 @@ func (s *Server) join(r *http.Request, now time.Time) (reply Reply, err error) {
 	return reply, nil
 }
 
-// checkApplicant applies the checks of an Applicant, unless the request repeats an interrupted join.
+// checkApplicant applies the checks of an Applicant, unless the request repeats an interrupted join. If
+// they pass, it retires the node that the token replaces.
 func (s *Server) checkApplicant(r *http.Request, c fsm.EnrollMachine) error {
 	var a Applicant
 	if text := r.Header.Get(applicantHeader); text != "" {
@@ -180,8 +183,23 @@ func (s *Server) checkApplicant(r *http.Request, c fsm.EnrollMachine) error {
 	}); err != nil || token.Key == c.Key {
 		return err
 	}
+	if token.Replace {
+		return s.replace(r.Context(), a, token.Profile)
+	}
 	others := slices.DeleteFunc(machines, func(m fsm.Machine) bool { return m.Key == c.Key })
 	return cmp.Or(a.checkSuccessor(token.Profile, others, c.Time), a.checkServer(token.Profile, s.Members))
+}
+
+// replace starts the retirement of the dead node whose name an applicant takes.
+func (s *Server) replace(ctx context.Context, a Applicant, p fsm.Profile) error {
+	if err := a.checkServer(p, without{s.Members, p.Name}); err != nil {
+		return err
+	}
+	err := s.Jobs(ctx, inventory.Job{Kind: inventory.Replace, Name: p.Name, Successor: p.Roles})
+	if refused := new(fsm.Error); errors.As(err, &refused) && refused.Kind == fsm.NotExist { // already retired
+		return nil
+	}
+	return err
 }
 
 func (s *Server) checkIn(r *http.Request, now time.Time) (reply Reply, err error) {

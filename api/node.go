@@ -1,0 +1,124 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+// The default and maximum duration of a node's maintenance, in seconds.
+const (
+	defaultMaintenanceSeconds = 4 * 60 * 60
+	maxMaintenanceSeconds     = 7 * 24 * 60 * 60
+)
+
+// nodeKeeper is a Metadata that knows the cluster's nodes. See coordinator.Coordinator.
+type nodeKeeper interface {
+	Nodes() (inventory.Status, error)
+	ReportNode(context.Context, inventory.Sender, inventory.Report) (inventory.Orders, error)
+	StartJob(context.Context, inventory.Job) error
+}
+
+func keeperOf(m Metadata) (nodeKeeper, error) {
+	keeper, ok := m.(nodeKeeper)
+	if !ok {
+		return nil, refuse(client.NotSupported, "this server does not track nodes")
+	}
+	return keeper, nil
+}
+
+// forNodes are the administrators' actions that a node may call too, so that root can replace its drives.
+var forNodes = []string{"ListNodes", "RemoveDrive", "CheckErase"}
+
+// callingNode returns the name in the certificate of the node that calls, or "" for any other caller.
+func callingNode(ctx context.Context) string {
+	who, _ := ctx.Value(callerKey{}).(caller)
+	return who.node
+}
+
+func listNodes(*params) operation {
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		answer := &client.NodesReply{Nodes: []client.Node{}}
+		if err := m.Read(ctx, func(s *fsm.State) error {
+			answer.Cluster = s.Settings().Cluster.String()
+			return nil
+		}); err != nil {
+			return nil, err
+		}
+		keeper, err := keeperOf(m)
+		if err != nil {
+			return nil, err
+		}
+		status, err := keeper.Nodes()
+		only := callingNode(ctx)
+		for _, n := range status.Nodes {
+			if only == "" || only == cmp.Or(n.Holder, n.Name) {
+				answer.Nodes = append(answer.Nodes, renderNode(n))
+			}
+		}
+		if only == "" {
+			answer.Restart = (*client.Restart)(status.Restart)
+		}
+		return answer, err
+	}
+}
+
+func renderNode(n inventory.NodeStatus) client.Node {
+	rendered := client.Node{
+		Name: n.Name, Address: n.Address, Version: n.Version, State: client.NodeState(n.State), Up: n.Up, Reports: n.Reports,
+		Manager: n.Manager, Server: n.Server, Gateway: n.Gateway, Metrics: n.Metrics,
+		Maintenance: uint64(n.Maintenance.Microseconds()), Waiting: n.Waiting, Drives: []client.Drive{},
+	}
+	for _, d := range n.Drives {
+		rendered.Drives = append(rendered.Drives, client.Drive{
+			Name: d.Name, Chunkserver: d.Chunkserver, Store: d.Store, Address: d.Address,
+			Dir: d.Dir, Device: d.Device, Model: d.Model, Serial: d.Serial, Class: d.Class, System: d.System,
+			Used: d.Used, Free: d.Free, Replicas: d.Replicas, State: client.DriveState(d.State), LastError: d.Error, Waiting: d.Waiting,
+		})
+	}
+	return rendered
+}
+
+// start returns an operation that starts a job.
+func start(job inventory.Job) operation {
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		keeper, err := keeperOf(m)
+		if err != nil {
+			return nil, err
+		}
+		job.Caller = callingNode(ctx)
+		return &client.Reply{}, keeper.StartJob(ctx, job)
+	}
+}
+
+func removeDrive(p *params) operation {
+	return start(inventory.Job{Kind: inventory.Remove, Name: p.required("Name"), AllowDegraded: p.flag("AllowDegraded"), Cancel: p.flag("Cancel")})
+}
+
+func checkErase(p *params) operation {
+	return start(inventory.Job{Kind: inventory.Erase, Name: p.requiredUUID("Store").String()})
+}
+
+func retireNode(p *params) operation {
+	return start(inventory.Job{
+		Kind: inventory.Retire, Name: p.required("Name"), Dead: p.flag("Dead"), AllowDegraded: p.flag("AllowDegraded"), Cancel: p.flag("Cancel"),
+	})
+}
+
+func maintainNode(p *params) operation {
+	seconds := p.number("Seconds", maxMaintenanceSeconds, defaultMaintenanceSeconds)
+	if seconds == 0 {
+		p.fail("parameter Seconds must be at least 1")
+	}
+	return start(inventory.Job{
+		Kind: inventory.Maintain, Name: p.required("Name"), Duration: time.Duration(seconds) * time.Second, AllowPause: p.flag("AllowPause"), Cancel: p.flag("End"),
+	})
+}
+
+func restartCluster(p *params) operation {
+	return start(inventory.Job{Kind: inventory.Restart, AllowPause: p.flag("AllowPause"), DryRun: p.flag("DryRun"), Cancel: p.flag("Cancel")})
+}

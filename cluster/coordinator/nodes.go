@@ -1,0 +1,248 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/localsnap/localsnap/cluster/internal/nodes"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/poll"
+)
+
+const (
+	// The leader polls the metadata servers and continues the jobs on nodes at these intervals, with and
+	// without a job.
+	busyPeriod = 250 * time.Millisecond
+	idlePeriod = 3 * time.Second
+
+	// maxServerSilence is the longest time without a heartbeat for which a server counts as healthy.
+	maxServerSilence = 2 * time.Second
+)
+
+// machines applies the decisions of package nodes.
+type machines struct {
+	*chunkservers
+	gateways *gateways
+
+	tracker nodes.Tracker // guarded by mu
+	turn    chan struct{} // a lock, held from a view to the end of the steps that follow from it
+	started chan struct{} // wakes run
+}
+
+func newMachines(cs *chunkservers, gs *gateways) *machines {
+	m := &machines{chunkservers: cs, gateways: gs, turn: make(chan struct{}, 1), started: make(chan struct{}, 1)}
+	for _, s := range cs.node.Servers() { // until the first poll, which precedes each decision
+		m.tracker.Servers = append(m.tracker.Servers, nodes.Server{ID: s.ID, Host: hostOf(s.API), Healthy: true, Leader: s.ID == cs.node.Self().ID})
+	}
+	return m
+}
+
+func hostOf(address string) string {
+	host, _, _ := net.SplitHostPort(address)
+	return host
+}
+
+// Nodes returns the status of all nodes.
+func (c *Coordinator) Nodes() (inventory.Status, error) {
+	l, err := c.current()
+	if err != nil {
+		return inventory.Status{}, err
+	}
+	return l.nodes.status()
+}
+
+// ReportNode handles a node's report, and returns its orders.
+func (c *Coordinator) ReportNode(ctx context.Context, from inventory.Sender, r inventory.Report) (inventory.Orders, error) {
+	l, err := c.current()
+	if err != nil {
+		return inventory.Orders{}, err
+	}
+	return l.nodes.receive(ctx, from, r)
+}
+
+// StartJob checks a job on nodes or drives, and records it for the leaders to finish. A refusal is an
+// *fsm.Error.
+func (c *Coordinator) StartJob(ctx context.Context, job inventory.Job) error {
+	l, err := c.current()
+	if err != nil {
+		return err
+	}
+	ctx, done := l.within(ctx)
+	defer done()
+	return l.nodes.start(ctx, job)
+}
+
+// view returns the current view. It counts attachments if asked to, or if a node is retiring.
+func (m *machines) view(attachments bool) (v *nodes.View, err error) {
+	var gateways []nodes.Gateway
+	known := m.gateways.known()
+	for _, id := range slices.Sorted(maps.Keys(known)) {
+		if g := known[id]; g.Connected {
+			gateways = append(gateways, nodes.Gateway{ID: id, Host: g.Host, Version: g.Build})
+		}
+	}
+	err = m.node.ReadLocal(func(state *fsm.State) error {
+		m.mu.Lock()
+		v = m.tracker.View(time.Now(), state, m.fleet, gateways)
+		m.mu.Unlock()
+		if attachments || v.Retiring() {
+			v.CountAttachments(state)
+		}
+		return nil
+	})
+	return v, err
+}
+
+func (m *machines) status() (inventory.Status, error) {
+	v, err := m.view(false)
+	if err != nil {
+		return inventory.Status{}, err
+	}
+	return v.Status(), nil
+}
+
+func (m *machines) receive(ctx context.Context, from inventory.Sender, r inventory.Report) (orders inventory.Orders, err error) {
+	var record fsm.Command
+	ordered := false
+	err = m.node.ReadLocal(func(state *fsm.State) (err error) {
+		ordered = nodes.Ordered(state, r.Name)
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		record, err = m.tracker.Check(time.Now(), state, m.fleet, from, r)
+		return err
+	})
+	if err == nil && record != nil {
+		_, err = m.node.Apply(ctx, record)
+	}
+	if err != nil {
+		return orders, err
+	}
+	m.mu.Lock()
+	m.tracker.Receive(time.Now(), r)
+	m.mu.Unlock()
+	if !ordered {
+		return orders, nil
+	}
+	// A deposed leader must not repeat an order that its successor has canceled.
+	if err := m.node.Read(ctx, func(*fsm.State) error { return nil }); err != nil {
+		return orders, err
+	}
+	v, err := m.view(false)
+	if err != nil {
+		return orders, err
+	}
+	return v.Orders(r.Name), nil
+}
+
+// pollServers updates the health of the metadata servers.
+func (m *machines) pollServers(ctx context.Context) {
+	var servers []nodes.Server
+	for _, member := range m.node.Members(ctx) {
+		s := nodes.Server{ID: member.ID, Host: hostOf(member.API), Voter: member.Voter, Leader: member.Leader}
+		if h := member.Health; h != nil {
+			s.Healthy, s.Version = h.Silent < maxServerSilence, h.Version
+		}
+		servers = append(servers, s)
+	}
+	if ctx.Err() != nil { // the poll was cut short
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.tracker.Servers = servers
+}
+
+// decide calls fn with a fresh view, and executes the steps that it returns.
+func (m *machines) decide(ctx context.Context, attachments bool, fn func(*nodes.View) ([]nodes.Step, error)) error {
+	select {
+	case m.turn <- struct{}{}:
+		defer func() { <-m.turn }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	m.pollServers(ctx)
+	v, err := m.view(attachments)
+	if err := errors.Join(err, context.Cause(ctx)); err != nil {
+		return err
+	}
+	steps, err := fn(v)
+	if err != nil {
+		return err
+	}
+	for _, step := range steps {
+		if err := m.execute(ctx, step); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (m *machines) execute(ctx context.Context, step nodes.Step) error {
+	switch {
+	case step.Transfer != "":
+		return m.node.Transfer(ctx, step.Transfer)
+	case step.RemoveServer != "":
+		return m.node.Remove(ctx, step.RemoveServer, step.Dead)
+	}
+	if _, err := m.node.Apply(ctx, step.Command); err != nil {
+		return err
+	}
+	m.log.Info("advanced a job on nodes", "step", fmt.Sprintf("%T%+[1]v", step.Command))
+	m.wake()
+	return nil
+}
+
+func (m *machines) start(ctx context.Context, job inventory.Job) error {
+	if job.Dead || job.Kind == inventory.Replace {
+		m.awaitSilence(ctx, job.Name)
+	}
+	err := m.decide(ctx, job.Kind == inventory.Retire, func(v *nodes.View) ([]nodes.Step, error) {
+		steps, err := v.Start(job)
+		if job.DryRun {
+			return nil, err
+		}
+		return steps, err
+	})
+	select {
+	case m.started <- struct{}{}:
+	default:
+	}
+	return err
+}
+
+// awaitSilence waits until a node that has just died, or that died before this term, counts as down.
+func (m *machines) awaitSilence(ctx context.Context, name string) {
+	ctx, cancel := context.WithTimeout(ctx, nodes.Silence+busyPeriod)
+	defer cancel()
+	_ = poll.Until(ctx, busyPeriod, func() (bool, error) { // the job is refused if the node stays up
+		v, err := m.view(false)
+		return err == nil && !v.Up(name), err
+	})
+}
+
+// run continues the recorded jobs until the term ends.
+func (m *machines) run() {
+	for m.ctx.Err() == nil {
+		period := idlePeriod
+		err := m.decide(m.ctx, false, func(v *nodes.View) ([]nodes.Step, error) {
+			if v.Busy() {
+				period = busyPeriod
+			}
+			return v.Steps(), nil
+		})
+		if err != nil && m.ctx.Err() == nil {
+			m.log.Debug("a job on nodes failed, retrying", "err", err)
+		}
+		select {
+		case <-m.ctx.Done():
+		case <-m.started:
+		case <-time.After(period):
+		}
+	}
+}

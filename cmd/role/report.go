@@ -1,0 +1,202 @@
+package role
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+const (
+	// reportPeriod is the interval between a node's reports, and reportRetry that after a failure.
+	reportPeriod = time.Second
+	reportRetry  = 250 * time.Millisecond
+	// reportTimeout bounds one report, so that a dead server cannot make the node seem dead.
+	reportTimeout = 1500 * time.Millisecond
+	// maxOrders is the size limit of the reply to a report, in bytes.
+	maxOrders = 64 << 10
+	// pathAPI is the route of the API's actions.
+	pathAPI = "/SnapshotCloneService"
+)
+
+// name returns the node's name in the cluster.
+func (n *Node) name() string {
+	switch {
+	case n.Identity.Enrolled():
+		return identity.HolderOf(n.Identity.Certificate()).Name
+	case n.Server != nil:
+		return n.Server.ID
+	}
+	return cmp.Or(n.Host, n.Address.Host)
+}
+
+// describe returns the node's report.
+func (n *Node) describe(process string) inventory.Report {
+	r := inventory.Report{
+		Name: n.name(), Host: cmp.Or(n.Host, n.Address.Host), Address: n.Address.String(), Version: n.Version,
+		Process: process, Manager: n.Manager, Drives: n.driveReports(),
+	}
+	if n.Server != nil {
+		r.Server = n.Server.ID
+	}
+	if id := n.gatewayID.Load(); id != nil {
+		r.Gateway = *id
+	}
+	return r
+}
+
+// A reporter sends a node's reports to the leader.
+type reporter struct {
+	*Node
+	transport http.RoundTripper
+	leader    string // API address to try first; empty if unknown
+	next      int    // index of the server to try otherwise
+	refusal   string // the last one that was logged
+}
+
+// reportPeriodically reports to the leader and obeys its orders, until ctx ends or the leader orders a
+// restart. It reports whether that was the case.
+func (n *Node) reportPeriodically(ctx context.Context) (restart bool) {
+	if n.Address == (address.HostPort{}) {
+		return false
+	}
+	r, process := reporter{Node: n, transport: api.Speak(n.name(), n.Identity)}, uuid.NewString()
+	defer (&http.Client{Transport: r.transport}).CloseIdleConnections()
+	for pause := time.Duration(0); sleep.For(ctx, pause) == nil; {
+		report := n.describe(process)
+		orders, err := r.send(ctx, report)
+		pause = reportPeriod
+		switch {
+		case errors.Is(err, errNoLeader):
+			pause = reportRetry
+		case err != nil: // for example from a leader of an older version
+			n.log.Debug("cannot report to the leader", "err", err)
+		case orders.Restart == process && n.Manager != "":
+			n.log.Info("exiting for a rolling restart", "manager", n.Manager)
+			return true
+		}
+		for _, d := range report.Drives {
+			if !slices.Contains(orders.Forget, d.Number) {
+				continue
+			}
+			if err := n.forgetDrive(d.Number, d.Store); err != nil {
+				n.log.Error("cannot record the removal of a drive, retrying", "drive", d.Number, "err", err)
+			}
+		}
+	}
+	return false
+}
+
+// errNoLeader means that a report has not reached the leader, and that another server may do better.
+var errNoLeader = errors.New("the server is unreachable, or not the leader")
+
+// send sends one report to the leader or, if that is unknown, to the next server.
+func (r *reporter) send(ctx context.Context, report inventory.Report) (orders inventory.Orders, err error) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	server := r.leader
+	if server == "" {
+		servers := r.servers()
+		server = servers[r.next%len(servers)].String()
+		r.next++
+	}
+	r.leader = ""
+	body, err := json.Marshal(report)
+	if err != nil {
+		return orders, err
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+server+inventory.Path, bytes.NewReader(body))
+	if err != nil {
+		return orders, err
+	}
+	response, err := r.transport.RoundTrip(request)
+	if err != nil {
+		return orders, errNoLeader
+	}
+	defer response.Body.Close()
+	body, err = io.ReadAll(io.LimitReader(response.Body, maxOrders))
+	switch {
+	case err != nil:
+		return orders, errNoLeader
+	case response.StatusCode == http.StatusMisdirectedRequest:
+		r.leader = response.Header.Get(inventory.HeaderLeader)
+		return orders, errNoLeader
+	case response.StatusCode != http.StatusOK:
+		r.logRefusal(body)
+		return orders, fmt.Errorf("server %s: HTTP status %d", server, response.StatusCode)
+	}
+	r.leader, r.refusal = server, ""
+	err = json.Unmarshal(body, &orders)
+	return orders, err
+}
+
+// logRefusal logs why the leader rejects the reports, unless that passes with an upgrade or an election.
+func (r *reporter) logRefusal(body []byte) {
+	var reply client.Reply
+	if json.Unmarshal(body, &reply) != nil || reply.Code == client.NotSupported || reply.Code == client.Stopped {
+		return
+	}
+	if reply.Detail != r.refusal {
+		r.refusal = reply.Detail
+		r.log.Warn("the leader rejects this node's reports, so its drives are listed without details", "err", reply.Detail)
+	}
+}
+
+// leader returns a client that calls the API as this node. Unless the node's certificate has the role
+// server, it may call only ListNodes, RemoveDrive and CheckErase.
+func (n *Node) leader() *client.Client {
+	c := client.New(address.Texts(n.servers())...)
+	c.HTTP.Transport = closing{api.Speak(n.name(), n.Identity)}
+	return c
+}
+
+// closing is a transport that retains no connection, so that its user needs no cleanup.
+type closing struct{ http.RoundTripper }
+
+func (t closing) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.Close = true
+	return t.RoundTripper.RoundTrip(r)
+}
+
+// relay returns a handler that passes API requests on as this node. It moves to the next server after a
+// failure, which the client retries.
+func (n *Node) relay() http.Handler {
+	var current atomic.Uint32
+	return &httputil.ReverseProxy{
+		Transport: closing{api.Speak(n.name(), n.Identity)},
+		Rewrite: func(r *httputil.ProxyRequest) {
+			servers := n.servers()
+			r.SetURL(&url.URL{Scheme: "http", Host: servers[int(current.Load())%len(servers)].String()})
+		},
+		ModifyResponse: func(r *http.Response) error {
+			if r.StatusCode == client.Stopped.HTTPStatus() {
+				current.Add(1)
+			}
+			return nil
+		},
+		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
+			current.Add(1)
+			w.WriteHeader(client.Stopped.HTTPStatus())
+			_ = json.NewEncoder(w).Encode(client.Reply{Code: client.Stopped, Message: client.Stopped.Message(), Detail: err.Error()})
+		},
+	}
+}
