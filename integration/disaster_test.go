@@ -38,13 +38,14 @@ func TestDisaster(t *testing.T) {
 		m.await(ctx, "10.0.0.1", "qemu-img compare -f raw -F raw /mnt/backup/image "+volume)
 	}
 	fill()
-	m.do(ctx, "upgrade.md", "Restart")
+	m.do(ctx, "upgrade.md", "Restart by hand")
 	compare()
 	// Who uses the socket of that section notices nothing when the gateway is restarted, nor of what follows.
 	m.on(ctx, "10.0.0.1", `(echo write -P 7 0 1M; systemctl restart localsnap-node; echo read -P 7 0 1M) |
 		qemu-io -f raw 'nbd+unix:///?socket=/run/disk.sock'`)
 
 	m.on(ctx, "10.0.0.1", "mkdir /var/lib/localsnap/chunkserver2") // stands for the mounted disk
+	m.do(ctx, "scaling.md", "Add a machine")
 	m.do(ctx, "scaling.md", "Add or replace a chunkserver")
 	m.await(ctx, yours, commander+"test $(localsnap chunkserver list | grep -c connected) = 5")
 	fill()

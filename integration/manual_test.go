@@ -226,6 +226,7 @@ start() {
   role=${role/@/}
   . <(sed 's/=\(.*\)/="\1"/' "etc/localsnap/$role.conf")
   case $1 in *-gateway|*-node) LOCALSNAP_ARGS="--nbd-host=${PWD##*/} $LOCALSNAP_ARGS" ;; esac # all machines share 127.0.0.1
+  export $(sed -n 's/^Environment=//p' "$DEPLOY/systemd/${1%@*}.service") PATH
   STATE_DIRECTORY=var/lib/localsnap/$role
   mkdir -p "$STATE_DIRECTORY"
   eval "exec $(sed -n 's|=/var/|=var/|; s|=/run/|=run/|; s|^ExecStart=/usr/bin/||p' "$DEPLOY/systemd/${1%@*}.service")"

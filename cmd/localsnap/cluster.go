@@ -21,6 +21,7 @@ type clusterCmd struct {
 	Leave      clusterLeave      `cmd:"" help:"Remove a running metadata server."`
 	Transfer   clusterTransfer   `cmd:"" help:"Transfer leadership to another server."`
 	RemoveDead clusterRemoveDead `cmd:"" help:"Remove a permanently lost metadata server."`
+	Restart    clusterRestart    `cmd:"" help:"Restart all nodes one at a time, for example to upgrade them."`
 	Backup     clusterBackup     `cmd:"" help:"Back up the cluster metadata to a file."`
 	Restore    clusterRestore    `cmd:"" help:"Restore the metadata from a backup or a surviving server."`
 }

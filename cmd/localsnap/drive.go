@@ -12,7 +12,8 @@ import (
 )
 
 type driveCmd struct {
-	List driveList `cmd:"" help:"List the drives of all nodes, with their use and state."`
+	List   driveList   `cmd:"" help:"List the drives of all nodes, with their use and state."`
+	Remove driveRemove `cmd:"" help:"Move the replicas off a drive, and forget it."`
 }
 
 type driveList struct {
@@ -65,4 +66,77 @@ func driveState(d client.Drive) string {
 		return fmt.Sprintf("%s: %s", d.State, d.Waiting)
 	}
 	return string(d.State)
+}
+
+type driveRemove struct {
+	Name          string `arg:"" placeholder:"DRIVE" help:"Name from localsnap drive list, such as m3:2."`
+	AllowDegraded bool   `help:"Accept fewer replicas, or replicas that share a machine. The write minimum always remains."`
+	Cancel        bool   `help:"Cancel the removal, and return the drive to service."`
+	access        `embed:""`
+}
+
+func (*driveRemove) Help() string {
+	return `The leader copies each replica to another drive, or rebuilds it if this drive is dead. It then stops the drive's chunkserver
+and forgets the drive. Nothing is erased. The command first checks that the other drives can take the replicas. If it is
+interrupted, the removal continues. For example:
+
+  localsnap drive remove m3:2`
+}
+
+func (c *driveRemove) Run(ctx context.Context, a *access) error {
+	request := client.RemoveDriveRequest{Name: c.Name, AllowDegraded: c.AllowDegraded, Cancel: c.Cancel}
+	if c.Cancel {
+		if err := tell(ctx, a, a.api.RemoveDrive, request); err != nil {
+			return err
+		}
+		return a.say(struct{ Name string }{c.Name}, "drive %s stays in service", c.Name)
+	}
+	if err := removeDrive(ctx, a, request); err != nil {
+		return err
+	}
+	return a.say(struct{ Name string }{c.Name}, "removed drive %s; its data is not erased", c.Name)
+}
+
+// removeDrive requests the removal of a drive, and shows its progress until the drive is gone.
+func removeDrive(ctx context.Context, a *access, r client.RemoveDriveRequest) error {
+	before, err := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{})
+	if err != nil {
+		return err
+	}
+	if err := tell(ctx, a, a.api.RemoveDrive, r); err != nil {
+		return err
+	}
+	named := findDrive(before, func(node string, d client.Drive) bool {
+		return d.Name == r.Name || d.Store == r.Name || fmt.Sprintf("%s:c%d", node, d.Chunkserver) == r.Name
+	})
+	if named == nil { // it had been removed
+		return nil
+	}
+	// A new drive may take the name, and the store may be listed on a second node.
+	same := func(_ string, d client.Drive) bool {
+		return d.Address == named.Address && d.Store == named.Store || d.Name == named.Name && (d.Store == "" || named.Store == "")
+	}
+	examine := func(reply client.NodesReply) (jobProgress, error) {
+		switch d := findDrive(reply, same); {
+		case d == nil:
+			return jobProgress{done: true}, nil
+		case d.State != client.DriveRemoving:
+			return jobProgress{}, fmt.Errorf("the removal of drive %s was canceled", named.Name)
+		default:
+			return jobProgress{left: d.Replicas, waiting: d.Waiting}, nil
+		}
+	}
+	return nodeJob{what: "the removal of drive " + named.Name, again: "drive list", examine: examine}.follow(ctx, a)
+}
+
+// findDrive returns the first drive that matches, or nil.
+func findDrive(reply client.NodesReply, matches func(node string, d client.Drive) bool) *client.Drive {
+	for _, n := range reply.Nodes {
+		for _, d := range n.Drives {
+			if matches(n.Name, d) {
+				return &d
+			}
+		}
+	}
+	return nil
 }

@@ -201,6 +201,7 @@ const maxTokenLife = 7 * 24 * time.Hour
 
 type nodeToken struct {
 	machineProfile `embed:""`
+	Replace        bool          `help:"The new machine replaces the dead node of this name, which its join retires."`
 	Expires        time.Duration `default:"1h" placeholder:"DURATION" help:"Lifetime of the token, at most 7 days. Default: ${default}."`
 	access         `embed:""`
 }
@@ -208,8 +209,8 @@ type nodeToken struct {
 func (*nodeToken) Help() string {
 	return `One machine can use the token, once, with localsnap node join. It contains a secret, the fingerprint of the CA and the
 addresses of the servers. A token for the role server grants full control of the cluster. If the name is in use, only the
-machine with that name's certificate or address can join, and its earlier certificate is revoked. For any other
-machine, first run localsnap node revoke.`
+machine with that name's certificate or address can join, and its earlier certificate is revoked. To give the name of a
+dead node to another machine, use --replace. The join then removes the old server, and the new drives receive the replicas.`
 }
 
 func (c *nodeToken) Validate() error {
@@ -242,34 +243,16 @@ func (c *nodeToken) Run(ctx context.Context, a *access) error {
 	}); err != nil {
 		return err
 	}
-	request := client.CreateJoinTokenRequest{Name: c.Name, Roles: strings.Join(c.Role, ","), Address: c.Address, Seconds: uint64(c.Expires / time.Second)}
+	request := client.CreateJoinTokenRequest{Name: c.Name, Roles: strings.Join(c.Role, ","), Address: c.Address, Seconds: uint64(c.Expires / time.Second), Replace: c.Replace}
 	token.Secret, request.Hash = client.NewToken()
 	if err := tell(ctx, a, a.api.CreateJoinToken, request); err != nil {
 		return err
 	}
-	return a.say(map[string]string{"Token": token.String()}, "%s", token)
-}
-
-type nodeList struct {
-	access `embed:""`
-}
-
-func (*nodeList) Help() string {
-	return `A machine is "invited" while its join token is unused. UNTIL is when that token or the machine's certificate expires.
-Machines with certificates from localsnap cert node are not listed.`
-}
-
-func (*nodeList) Run(ctx context.Context, a *access) error {
-	reply, err := get(ctx, a, a.api.ListMachines, client.ListMachinesRequest{})
-	if err != nil {
-		return err
+	if c.Replace {
+		machines, _ := get(ctx, a, a.api.ListMachines, client.ListMachinesRequest{}) // only for a warning
+		warnOfIssuer(a.err, c.Name, machines.Machines)
 	}
-	return a.show(reply.Machines, func(w io.Writer) error {
-		return table(w, "NAME\tSTATE\tROLES\tADDRESSES\tUNTIL", len(reply.Machines), func(i int) row {
-			m := reply.Machines[i]
-			return row{m.Name, m.State, strings.Join(m.Roles, ","), strings.Join(m.Addresses, ","), timeText(m.Expires)}
-		})
-	})
+	return a.say(map[string]string{"Token": token.String()}, "%s", token)
 }
 
 type nodeRevoke struct {
@@ -279,7 +262,7 @@ type nodeRevoke struct {
 
 func (*nodeRevoke) Help() string {
 	return `The machine's certificate is no longer renewed, and enrolled nodes reject its new connections within a minute. Open
-connections remain until the nodes restart. To retire a machine, first drain its chunkservers and remove its server.
+connections remain until the nodes restart. localsnap node retire also removes its drives and its server.
 If a server was stolen, also replace the issuer: see docs/security.md.`
 }
 
@@ -298,14 +281,7 @@ func (c *nodeRevoke) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.RevokeMachine, client.RevokeMachineRequest{Name: c.Name}); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(reply.Machines, func(m client.Machine) bool {
-		return m.Name == c.Name && m.State != client.MachineInvited && slices.Contains(m.Roles, string(identity.Server))
-	}) {
-		fmt.Fprintf(a.err, `warning: %s had the role server, so it has the issuer's key and can still sign itself any certificate.
-Unless you have erased its disk, remove it (localsnap cluster remove-dead %[1]s), copy a new issuer to the other servers
-(localsnap cert issuer), and revoke the old issuer. See "Replace the issuer" in docs/security.md.
-`, argument(c.Name))
-	}
+	warnOfIssuer(a.err, c.Name, reply.Machines)
 	return a.say(struct{ Name string }{c.Name}, "revoked machine %s", c.Name)
 }
 

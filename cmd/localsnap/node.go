@@ -19,13 +19,15 @@ import (
 )
 
 type nodeCmd struct {
-	Serve  nodeServe  `cmd:"" default:"withargs" help:"Run this machine's server, chunkservers and gateway in one process."`
-	Pod    nodePod    `cmd:"" hidden:"" help:"Like serve, in a storage pod of the Helm chart."`
-	Init   nodeInit   `cmd:"" help:"Create a cluster with this machine as its first node."`
-	Token  nodeToken  `cmd:"" help:"Create and print a join token for another machine."`
-	Join   nodeJoin   `cmd:"" help:"Add this machine to a cluster with a join token."`
-	List   nodeList   `cmd:"" help:"List enrolled machines and unused join tokens."`
-	Revoke nodeRevoke `cmd:"" help:"Revoke a machine's certificate and join tokens."`
+	Serve       nodeServe       `cmd:"" default:"withargs" help:"Run this machine's server, chunkservers and gateway in one process."`
+	Pod         nodePod         `cmd:"" hidden:"" help:"Like serve, in a storage pod of the Helm chart."`
+	Init        nodeInit        `cmd:"" help:"Create a cluster with this machine as its first node."`
+	Token       nodeToken       `cmd:"" help:"Create and print a join token for another machine."`
+	Join        nodeJoin        `cmd:"" help:"Add this machine to a cluster with a join token."`
+	List        nodeList        `cmd:"" help:"List the nodes with their state, and unused join tokens."`
+	Maintenance nodeMaintenance `cmd:"" help:"Prepare a node for a shutdown, and postpone the rebuild of its replicas."`
+	Retire      nodeRetire      `cmd:"" help:"Remove a node with its drives, server and certificate."`
+	Revoke      nodeRevoke      `cmd:"" help:"Revoke a machine's certificate and join tokens."`
 }
 
 func (*nodeCmd) Help() string {
@@ -103,6 +105,7 @@ func (c *nodeServe) metrics(offset int) address.HostPort {
 // role returns the node that the flags describe.
 func (c *nodeServe) role() *role.Node {
 	n := &role.Node{Dir: filepath.Join(c.Data, "node"), Servers: c.Servers, Bootstrap: c.Bootstrap}
+	n.Address, n.Host, n.Version, n.Manager = c.api(), c.Host, version, os.Getenv("LOCALSNAP_MANAGER")
 	if c.has(identity.Server) {
 		s := c.server()
 		s.ID, s.Dir = c.ID, filepath.Join(c.Data, "server")
