@@ -299,6 +299,9 @@ func (l *leader) commit(next []chunk.Copyset) {
 		w.tally.Epochs++
 		if w.news == l.learned && l.decidedOn == w.news {
 			w.checkPlacement(before, config)
+			if w.site != nil {
+				w.site.checkConfiguration(before, config)
+			}
 		}
 		w.checkCurrent(before, config)
 		w.decided[config.ID] = append(w.decided[config.ID], w.now)

@@ -165,6 +165,13 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "ignore capacities", File: "plan.go", By: "TestGrowth", Old: "(d.load + weight) / max(1, d.capacity)", New: "d.load + weight"},
 	{Name: "refill a disk that ran full", File: "load.go", By: "TestDiskThatRanFullIsNotRefilledAtOnce", Old: "d.ranOut = s.lastContact", New: "_ = d"},
 
+	// Jobs on nodes and drives.
+	{Name: "rebuild the replicas of a node in maintenance", File: "jobs.go", By: "TestJobsMaintenance", Old: "return seen.maintenance &&", New: "return false && seen.maintenance &&"},
+	{Name: "narrow a copyset for a removal", File: "spread.go", By: "TestJobsRemovalWaits", Old: "case best.spread < 0 &&", New: "case false &&"},
+	{Name: "count a node in maintenance as available", File: "../internal/nodes/safety.go", By: "TestJobsMaintenance",
+		Old: "return !v.inMaintenance(n) && !v.restarting(n)", New: "return !v.restarting(n)"},
+	{Name: "stop a drive that has replicas", File: "../internal/nodes/steps.go", By: "TestJobs", Old: "d.cs.Draining && d.cs.replicas == 0", New: "d.cs.Draining"},
+
 	// Who keeps volumes.
 	{Name: "end an attachment when one copyset refuses its writer", File: "../lease/task.go",
 		Old: "func(e Errand) bool { return !e.done }", New: "func(e Errand) bool { return false }"},

@@ -200,6 +200,7 @@ func (v *volume) delete() bool {
 	if err == nil {
 		v.w.logf("volume %d is deleted", v.ref.Volume)
 		v.w.tally.Deleted++
+		v.cutting = nil // its snapshot may still wait for a leader
 	}
 	return err == nil
 }

@@ -68,6 +68,7 @@ type world struct {
 	runs         chunk.Incarnation
 	cuts         map[way]int // ways that carry nothing; by how many troubles
 
+	site    *site   // nil unless the chunkservers belong to nodes
 	estate  *estate // nil if there are no gateways
 	callers []*caller
 	clients []*client // that write
@@ -411,7 +412,7 @@ func (w *world) apply(command fsm.Command) (any, error) {
 	value, err := w.state.Apply(command)
 	switch command.(type) {
 	case fsm.RegisterChunkserver, fsm.LocateChunkserver, fsm.DrainChunkserver, fsm.RemoveChunkserver, fsm.CreatePool, fsm.Reconfigure, fsm.Tick, fsm.Upgrade, fsm.Revive, fsm.AcceptLoss,
-		fsm.AddPool, fsm.SetPool, fsm.DeletePool, fsm.AddRange, fsm.DiscardCopysets:
+		fsm.AddPool, fsm.SetPool, fsm.DeletePool, fsm.AddRange, fsm.DiscardCopysets, fsm.RemoveDrive, fsm.RetireNode, fsm.MaintainNode:
 		w.news++
 	}
 	switch c := command.(type) {

@@ -55,7 +55,7 @@ func targets(releases []string) []target {
 		}),
 		// From 20,000 schedules on, TestCluster also checks that each kind of event has occurred.
 		repeated("fleet", 5, 100*time.Second, func(seed uint64) []step {
-			s := goTest("cluster/fleet", "TestCluster TestSeedTellsAll", "-schedule %d -schedules 20000", seed)
+			s := goTest("cluster/fleet", "TestCluster TestJobs TestSeedTellsAll", "-schedule %d -schedules 20000", seed)
 			s.env = []string{"GOGC=800"}
 			return []step{s}
 		}),
