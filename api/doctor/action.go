@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"strings"
@@ -42,12 +43,15 @@ const (
 // with If set applies only in that case.
 type Action struct {
 	Do   Verb
-	Role string   `json:",omitempty"` // server, chunkserver or gateway
+	Role string   `json:",omitempty"` // server, chunkserver, gateway or node
 	IDs  []string `json:",omitempty"` // API IDs of the affected roles
 	On   []string `json:",omitempty"` // machines to run it on; empty means this or any machine
 	If   Case     `json:",omitempty"`
 	Or   bool     `json:",omitempty"` // this is an alternative to the previous action
 	Hint string   `json:",omitempty"`
+
+	// Command, if set, is the action's text for a machine that runs localsnap node.
+	Command string `json:",omitempty"`
 
 	// GivesUp is set if the action discards data that only this role holds.
 	GivesUp bool `json:",omitempty"`
@@ -81,6 +85,7 @@ func (a Action) String() string {
 	case Free:
 		text = "delete unneeded snapshots and volumes: localsnap snapshot list --all"
 	}
+	text = cmp.Or(a.Command, text)
 	if len(a.On) > 0 {
 		return "on " + strings.Join(a.On, ", ") + ": " + text
 	}

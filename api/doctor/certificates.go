@@ -49,7 +49,7 @@ func checkCertificates(e *Evidence, found *findings) {
 	}
 	names := make(map[string]string)
 	for _, c := range e.Fleet.Chunkservers {
-		names[c.Address] = name(c)
+		names[c.Address] = e.name(c)
 	}
 	for _, address := range slices.Sorted(maps.Keys(e.Ends)) {
 		add(cmp.Or(names[address], "server "+address), e.Ends[address])

@@ -13,8 +13,6 @@ const (
 	maxSilence = 2 * time.Second
 )
 
-func name(c client.Chunkserver) string { return fmt.Sprintf("chunkserver %d (%s)", c.ID, c.Address) }
-
 // takers counts the other chunkservers of the same class as but that can accept replicas.
 func (e *Evidence) takers(but client.Chunkserver) (n int) {
 	for _, c := range e.Fleet.Chunkservers {
@@ -33,8 +31,11 @@ func (e *Evidence) replace(c client.Chunkserver) (do []Action) {
 	}
 	for _, o := range e.Fleet.Chunkservers {
 		if o.Draining && o.Copysets > 0 || o.Forgetful && o.ID < c.ID {
-			return []Action{wait(fmt.Sprintf("first replace chunkserver %d", o.ID)).in(Replaced)}
+			return []Action{wait("first replace " + e.brief(o)).in(Replaced)}
 		}
+	}
+	if n, d, ok := e.driveOf(c.ID); ok {
+		return []Action{replaceDrive(n, d).in(Replaced)}
 	}
 	if e.needed(c) {
 		do = append(do, add("start another chunkserver").in(Replaced))
@@ -117,13 +118,13 @@ func (e *Evidence) start(away ...client.Chunkserver) (do []Action) {
 func checkDisconnected(e *Evidence, c client.Chunkserver, found *findings) {
 	switch {
 	case c.Unheard:
-		found.add(Note, "the leader was just elected and has no heartbeat yet from "+name(c), "It is not known to be down.", wait("check again in a few seconds"))
+		found.add(Note, "the leader was just elected and has no heartbeat yet from "+e.name(c), "It is not known to be down.", wait("check again in a few seconds"))
 	case c.Awaited:
 		remove := to(Remove, c).in(Lost)
 		remove.GivesUp = true
-		found.add(Problem, name(c)+" is down, and I/O is waiting for it",
+		found.add(Problem, e.name(c)+" is down, and I/O is waiting for it",
 			"The cluster was restored, and this chunkserver may hold the latest replicas. Removing it can lose acknowledged writes.", append(e.start(c), remove)...)
-	case e.holdsLast(c): // see checkStranded
+	case e.holdsLast(c), e.explained(c): // see checkStranded and checkNodes
 	case c.Copysets > 0:
 		lost := wait("its replicas are rebuilt automatically")
 		if c.ReplacedIn > 0 {
@@ -132,12 +133,15 @@ func checkDisconnected(e *Evidence, c client.Chunkserver, found *findings) {
 		if e.needed(c) {
 			lost = add("start another chunkserver to take over its replicas")
 		}
-		found.add(Problem, name(c)+" is down", fmt.Sprintf("%d copysets are degraded. I/O blocks on any copyset with too few available replicas.", c.Copysets), append(e.start(c), lost.in(Lost))...)
+		found.add(Problem, e.name(c)+" is down", fmt.Sprintf("%d copysets are degraded. I/O blocks on any copyset with too few available replicas.", c.Copysets), append(e.start(c), lost.in(Lost))...)
 	case e.needed(c):
-		found.add(Problem, name(c)+" is down, and too few others can accept replicas", "Degraded copysets cannot return to their replica count.",
+		found.add(Problem, e.name(c)+" is down, and too few others can accept replicas", "Degraded copysets cannot return to their replica count.",
 			append(e.start(c), add("start another chunkserver").in(Lost))...)
+	case e.degraded(c):
+		found.add(Problem, e.name(c)+" is down, and its replicas have not been rebuilt", "The other chunkservers have not yet restored the replica count, or lack the space.",
+			append(e.start(c), wait("resolve the findings about the others").in(Lost))...)
 	default:
-		found.add(Note, name(c)+" is down and holds no replicas", "The cluster does not need it.", to(Remove, c))
+		found.add(Note, e.name(c)+" is down and holds no replicas", "The cluster does not need it.", to(Remove, c))
 	}
 }
 
@@ -149,22 +153,22 @@ func Silent(c client.Chunkserver) bool {
 func checkConnected(e *Evidence, c client.Chunkserver, found *findings) {
 	switch {
 	case Silent(c):
-		found.add(Problem, fmt.Sprintf("%s has sent no heartbeat for %.1f s", name(c), float64(c.Silent)/1e6), "I/O on its copysets stalls or fails over to the other replicas.",
+		found.add(Problem, fmt.Sprintf("%s has sent no heartbeat for %.1f s", e.name(c), float64(c.Silent)/1e6), "I/O on its copysets stalls or fails over to the other replicas.",
 			handAt(c, "check its disk, network and load: journalctl -u localsnap-chunkserver"))
 	case c.Hung > 0:
-		found.add(Problem, fmt.Sprintf("the disk of %s has stalled writes for %.0f s", name(c), float64(c.Hung)/1e6), "Writes wait on the copysets that cannot continue without it.",
+		found.add(Problem, fmt.Sprintf("the disk of %s has stalled writes for %.0f s", e.name(c), float64(c.Hung)/1e6), "Writes wait on the copysets that cannot continue without it.",
 			disk(c, "dmesg; "))
-	case c.Draining && c.Copysets == 0 && !c.Awaited && !e.needed(c):
-		found.add(Note, name(c)+" is drained", "It can be removed.", to(Stop, c), to(Remove, c))
+	case c.Draining && c.Copysets == 0 && !e.removing(c) && !c.Awaited && !e.needed(c):
+		found.add(Note, e.name(c)+" is drained", "It can be removed.", to(Stop, c), to(Remove, c))
 	case c.Slow && e.leftOut(c):
-		found.add(Warning, name(c)+" cannot keep up with the other chunkservers", "Its copysets run degraded, and the delay before each resync grows.",
+		found.add(Warning, e.name(c)+" cannot keep up with the other chunkservers", "Its copysets run degraded, and the delay before each resync grows.",
 			append([]Action{disk(c, "iostat -x 1; ")}, e.replace(c)...)...)
 	case c.Slow:
-		found.add(Note, name(c)+" is keeping up again after repeatedly falling behind", "It is not chosen as a primary until it has kept up for an hour.",
+		found.add(Note, e.name(c)+" is keeping up again after repeatedly falling behind", "It is not chosen as a primary until it has kept up for an hour.",
 			append([]Action{disk(c, "iostat -x 1; ")}, e.replace(c)...)...)
 	case c.Awaited: // it may hold the only current replicas
 	case c.Draining && e.needed(c):
-		found.add(Warning, name(c)+" is draining, but too few others can accept replicas", "The drain cannot finish.",
+		found.add(Warning, e.name(c)+" is draining, but too few others can accept replicas", "The drain cannot finish.",
 			add("start another chunkserver to take over its replicas"), to(Keep, c).or())
 	}
 }
@@ -180,7 +184,7 @@ func (e *Evidence) leftOut(c client.Chunkserver) bool {
 func checkComparisons(e *Evidence, found *findings) {
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Search != nil && c.Search.Differing > 0 {
-			found.add(Problem, fmt.Sprintf("%d chunks on %s differ from another replica", c.Search.Differing, name(c)),
+			found.add(Problem, fmt.Sprintf("%d chunks on %s differ from another replica", c.Search.Differing, e.name(c)),
 				"Both replicas match their own checksums, so one has missed or altered a write. Reads may return either version.",
 				handAt(c, "find the chunkserver that differs from both others: journalctl -u 'localsnap-*' -g 'replicas differ'"),
 				hand("test the memory of its machine, and drain that chunkserver"))
@@ -191,7 +195,7 @@ func checkComparisons(e *Evidence, found *findings) {
 func checkDamage(e *Evidence, found *findings) {
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Forgetful {
-			found.add(Problem, name(c)+" has lost acknowledged writes",
+			found.add(Problem, e.name(c)+" has lost acknowledged writes",
 				"Its disk does not honor fsync, or its directory was restored from an old copy. A power failure may expose the same fault on other chunkservers.",
 				append([]Action{disk(c, "check that its write cache survives power loss; ")}, e.replace(c)...)...)
 		}
@@ -203,16 +207,16 @@ func checkDamage(e *Evidence, found *findings) {
 		}
 		switch {
 		case left > 0 && c.Search == nil:
-			found.add(Problem, fmt.Sprintf("%s could not repair corrupt blocks (%d attempts)", name(c), left),
+			found.add(Problem, fmt.Sprintf("%s could not repair corrupt blocks (%d attempts)", e.name(c), left),
 				"No other replica had them at the time. Reads of these blocks fail; corrupt data is never returned.", e.repair(c)...)
 		case left > 0:
-			found.add(Problem, fmt.Sprintf("%s has %d unrepaired corrupt blocks or index pages%s", name(c), left, scrub),
+			found.add(Problem, fmt.Sprintf("%s has %d unrepaired corrupt blocks or index pages%s", e.name(c), left, scrub),
 				"No other replica had them at the last attempt; the repair is retried. Reads of these blocks fail; corrupt data is never returned.", e.repair(c)...)
 		case damaged && c.Search == nil:
-			found.add(Warning, fmt.Sprintf("%s found and repaired %d corrupt blocks", name(c), c.Damaged),
+			found.add(Warning, fmt.Sprintf("%s found and repaired %d corrupt blocks", e.name(c), c.Damaged),
 				"A disk that has corrupted data is likely to do so again.", append([]Action{disk(c, "")}, e.replace(c)...)...)
 		case damaged:
-			found.add(Warning, fmt.Sprintf("%s found and repaired corrupt blocks%s", name(c), scrub),
+			found.add(Warning, fmt.Sprintf("%s found and repaired corrupt blocks%s", e.name(c), scrub),
 				"A disk that has corrupted data is likely to do so again.", append([]Action{disk(c, "")}, e.replace(c)...)...)
 		}
 	}

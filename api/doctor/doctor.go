@@ -20,6 +20,7 @@ type Evidence struct {
 	Refusal error
 	Servers client.ServersReply
 	Fleet   client.ChunkserversReply
+	Nodes   client.NodesReply // empty if the leader predates them
 	Pool    client.CopysetsReply
 	Pools   client.PoolsReply // empty if the leader predates pools
 	Open    client.AttachmentsReply
@@ -30,6 +31,8 @@ type Evidence struct {
 	Asked []Asked              // metadata servers, queried directly
 	Ends  map[string]time.Time // certificate expiry times, by address
 	Roles []Role               // roles with a data directory on this machine
+
+	OnNode bool // this machine runs localsnap node
 }
 
 // Asked is the result of querying one metadata server directly.
@@ -84,12 +87,18 @@ type Finding struct {
 func Judge(e *Evidence) []Finding {
 	found := findings{}
 	for _, check := range []func(*Evidence, *findings){
-		checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
+		checkNodes, checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
 		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkRolledBack, checkCopysets, checkRebuild, checkSlowDisks, checkPlacement,
 		checkSpace, checkProvisioning, checkDamage, checkComparisons, checkPools, checkPoolSettings, checkNarrowClasses, checkConversion,
 		checkDisks, checkRoles, checkSchedules, checkBackups, checkTrash,
 	} {
 		check(e, &found)
+	}
+	if len(e.Nodes.Nodes) > 0 || e.Refusal != nil {
+		for i := range found {
+			found[i].Actions = e.adapt(found[i].Actions)
+			found[i].Do = inWords(found[i].Actions)
+		}
 	}
 	order := []Severity{Problem, Warning, Note}
 	slices.SortStableFunc(found, func(a, b Finding) int {

@@ -23,7 +23,7 @@ func checkNetwork(e *Evidence, found *findings) {
 		var others []string
 		for _, o := range e.Fleet.Chunkservers {
 			if slices.Contains(c.Unreachable, o.ID) && !named[o.ID] {
-				others = append(others, name(o))
+				others = append(others, e.name(o))
 			}
 		}
 		if len(others) == 0 {
@@ -37,7 +37,7 @@ func checkNetwork(e *Evidence, found *findings) {
 		if n := e.partitioned(c); n > 0 {
 			why = fmt.Sprintf("I/O on %d copysets blocks until the connection returns or a replica is rebuilt elsewhere.", n)
 		}
-		found.add(Problem, fmt.Sprintf("%s and %s cannot reach each other", name(c), strings.Join(others, ", ")), why,
+		found.add(Problem, fmt.Sprintf("%s and %s cannot reach each other", e.name(c), strings.Join(others, ", ")), why,
 			handAt(c, "check the network and firewalls between them: journalctl -u localsnap-chunkserver"))
 	}
 }

@@ -22,7 +22,7 @@ func checkPlacement(e *Evidence, found *findings) {
 		}
 	}
 	if i := slices.IndexFunc(fleet, func(c client.Chunkserver) bool { return c.Zone == "" }); i >= 0 && len(split(fleet, zoneOf)) > 1 {
-		found.add(Warning, name(fleet[i])+" has no zone, but others do", "Replicas are not moved between machines or zones until every chunkserver has a zone.",
+		found.add(Warning, e.name(fleet[i])+" has no zone, but others do", "Replicas are not moved between machines or zones until every chunkserver has a zone.",
 			hand("start it with --zone: localsnap chunkserver serve --help"))
 		return
 	}

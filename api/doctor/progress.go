@@ -85,7 +85,7 @@ func checkConversion(e *Evidence, found *findings) {
 	waiting := 0
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Converting {
-			found.add(Note, fmt.Sprintf("%s is converting its directory: %.0f%%", name(c), min(99, 100*c.Converted)), why, do)
+			found.add(Note, fmt.Sprintf("%s is converting its directory: %.0f%%", e.name(c), min(99, 100*c.Converted)), why, do)
 		} else if c.Outdated {
 			waiting++
 		}

@@ -90,7 +90,7 @@ func checkStranded(e *Evidence, found *findings) {
 		current := e.away(func(c client.Chunkserver) bool { return g.current[c.ID] })
 		var names []string
 		for _, c := range current {
-			names = append(names, name(c))
+			names = append(names, e.name(c))
 		}
 		last := to(giveUp, current...).in(Lost)
 		last.On, last.GivesUp = nil, true
@@ -126,7 +126,7 @@ func checkSlowDisks(e *Evidence, found *findings) {
 		if e.leftOut(c) {
 			severity, why = Warning, "Its copysets run degraded without it. It is resynced after a delay that grows each time."
 		}
-		found.add(severity, fmt.Sprintf("%s has a slow disk: %.1f ms per sync, other disks %.1f ms", name(c), float64(c.Latency)/1e3, float64(c.UsualLatency)/1e3),
+		found.add(severity, fmt.Sprintf("%s has a slow disk: %.1f ms per sync, other disks %.1f ms", e.name(c), float64(c.Latency)/1e3, float64(c.UsualLatency)/1e3),
 			why, append([]Action{disk(c, "iostat -x 1; ")}, e.replace(c)...)...)
 	}
 }

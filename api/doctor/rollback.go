@@ -55,7 +55,7 @@ func checkRolledBack(e *Evidence, found *findings) {
 	var lost []client.Chunkserver
 	for _, c := range e.Fleet.Chunkservers {
 		if old[c.ID] {
-			names = append(names, name(c))
+			names = append(names, e.name(c))
 		}
 		if old[c.ID] || down[c.ID] {
 			lost = append(lost, c)

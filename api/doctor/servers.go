@@ -19,8 +19,10 @@ const (
 func checkServers(e *Evidence, found *findings) {
 	for _, s := range e.Servers.Servers {
 		name := fmt.Sprintf("server %s (%s)", s.ID, s.Address)
+		_, nodeDown := e.findNode(func(n client.Node) bool { return n.Server == s.ID && !n.Up })
 		switch {
 		case !s.Connected && e.ended(s.Address): // reported by checkCertificates
+		case !s.Connected && nodeDown && s.Fault == "": // reported by checkNodes
 		case !s.Connected && s.Fault != "":
 			found.add(Problem, name+" has exited with an error", s.Fault,
 				hand("follow the advice in that error and in the log: journalctl -u localsnap-server", machine(s.Address)))

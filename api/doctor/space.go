@@ -23,18 +23,18 @@ func checkSpace(e *Evidence, found *findings) {
 		switch {
 		case !c.Connected:
 		case c.Full && c.Files > 0 && c.FreeFiles == 0:
-			found.add(Problem, name(c)+" is full: its file system has no inodes left", why, files...)
+			found.add(Problem, e.name(c)+" is full: its file system has no inodes left", why, files...)
 		case c.Full && c.Used < littleData:
-			found.add(Problem, fmt.Sprintf("%s is full, although it stores only %s", name(c), bytesize.About(c.Used)), why,
+			found.add(Problem, fmt.Sprintf("%s is full, although it stores only %s", e.name(c), bytesize.About(c.Used)), why,
 				handAt(c, "check what else fills its disk, and that the disk holds at least 1.2 GiB: df -h"))
 		case c.Full:
-			found.add(Problem, name(c)+" is full", why, do...)
+			found.add(Problem, e.name(c)+" is full", why, do...)
 		case c.Crowded > 0:
-			found.add(Problem, fmt.Sprintf("%s has too little space to resync %d copysets", name(c), c.Crowded), "They stay degraded until the missing data fits.", do...)
+			found.add(Problem, fmt.Sprintf("%s has too little space to resync %d copysets", e.name(c), c.Crowded), "They stay degraded until the missing data fits.", do...)
 		case float64(c.Free) < lowSpace*float64(c.Used+c.Free):
-			found.add(Warning, fmt.Sprintf("%s has only %s free", name(c), bytesize.About(c.Free)), why, do...)
+			found.add(Warning, fmt.Sprintf("%s has only %s free", e.name(c), bytesize.About(c.Free)), why, do...)
 		case float64(c.FreeFiles) < lowSpace*float64(c.Files):
-			found.add(Warning, fmt.Sprintf("%s has only %d free inodes", name(c), c.FreeFiles), why, files...)
+			found.add(Warning, fmt.Sprintf("%s has only %d free inodes", e.name(c), c.FreeFiles), why, files...)
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/localsnap/localsnap/api/client"
 )
 
 // orderly matches the comparable prefix of a version: 1.2, v1.2-30-g1a2b3c4 (30 commits
@@ -42,7 +44,7 @@ func checkVersions(e *Evidence, found *findings) {
 	}
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Version != "" {
-			running[c.Version] = append(running[c.Version], fmt.Sprint("chunkserver ", c.ID))
+			running[c.Version] = append(running[c.Version], e.brief(c))
 		}
 	}
 	for _, g := range e.Open.Gateways {
@@ -69,6 +71,9 @@ func checkVersions(e *Evidence, found *findings) {
 	if len(older) == 0 {
 		what = "different versions are running: " + strings.Join(all, ", ")
 	}
-	found.add(Warning, what, "Mixed versions are supported only during an upgrade. New metadata features are enabled once all servers are upgraded.",
-		hand("finish the upgrade: see docs/upgrade.md"))
+	do := hand("finish the upgrade: see docs/upgrade.md")
+	if len(e.Nodes.Nodes) > 0 && !slices.ContainsFunc(e.Nodes.Nodes, func(n client.Node) bool { return n.Manager != systemd }) {
+		do = hand("install the new package on every node, then: localsnap cluster restart")
+	}
+	found.add(Warning, what, "Mixed versions are supported only during an upgrade. New metadata features are enabled once all servers are upgraded.", do)
 }

@@ -64,7 +64,7 @@ func collect(ctx context.Context, c *client.Client) (e *doctor.Evidence, when ar
 	if e.Servers, e.Refusal = c.ListServers(ctx, client.ListServersRequest{}); e.Refusal != nil {
 		return e, when
 	}
-	var errs [6]error
+	var errs [7]error
 	e.Fleet, errs[0] = c.ListChunkservers(ctx, client.ListChunkserversRequest{})
 	when.chunkservers = time.Now()
 	e.Pool, errs[1] = c.ListCopysets(ctx, client.ListCopysetsRequest{})
@@ -77,6 +77,9 @@ func collect(ctx context.Context, c *client.Client) (e *doctor.Evidence, when ar
 	}
 	if e.Backups, err = c.ListOverdueBackups(ctx, client.OverdueBackupsRequest{Page: client.Page{Limit: 5}}); !client.Refused(err, client.BadRequest) {
 		errs[5] = err // an older leader does not know about backups
+	}
+	if e.Nodes, err = c.ListNodes(ctx, client.ListNodesRequest{}); !client.Refused(err, client.BadRequest) && !client.Refused(err, client.NotSupported) {
+		errs[6] = err // an older leader does not know about nodes
 	}
 	if e.Pools, err = c.ListPools(ctx, client.ListPoolsRequest{}); client.Refused(err, client.BadRequest) {
 		err = nil // an older leader has no pools

@@ -71,6 +71,18 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		o.follow("localsnap copyset %s %s", string(do), "--help")
 	}
 
+	// The advice for nodes is only parsed here. TestNodeJobs in package integration runs the jobs.
+	o.follow("localsnap drive list")
+	for _, command := range []string{
+		"localsnap drive remove %s", "localsnap drive remove %s --cancel", "localsnap node maintenance %s --end", "localsnap node retire %s --dead",
+		"localsnap node retire %s --cancel", "localsnap node token %s --replace --address ADDRESS", "localsnap node join",
+		"localsnap cluster restart", "localsnap cluster restart --cancel",
+	} {
+		o.run(append(o.cover(command), "--help")...)
+	}
+	o.cover("localsnap drive add DEVICE") // these two need root and a device
+	o.cover("localsnap drive replace %s DEVICE")
+
 	// Backups. The volume is empty, so its backup needs no gateway.
 	repository := t.TempDir()
 	o.run(append(o.cover("localsnap backup create --all REPOSITORY")[:3], repository, "--init", "--gateway="+filepath.Join(dir, "none"))...)

@@ -38,8 +38,8 @@ fault, its impact and the fix. The exit code is 1 if there is a problem or warni
 // errUnhealthy means that doctor found a problem or warning.
 var errUnhealthy = errors.New("the cluster needs attention")
 
-// roleUnit matches the unit of a separate role. Advice names those units, because doctor cannot tell
-// how a machine that is down runs its roles.
+// roleUnit matches the unit of a separate role. Advice also names those units where doctor cannot tell
+// how a machine runs its roles: without a leader, or for a node of an older version.
 var roleUnit = regexp.MustCompile(`\blocalsnap-(server|chunkserver|gateway)\b`)
 
 const nodeAdvice = `On a machine that runs localsnap node, the only unit is localsnap-node. Start it, or its failed roles, with
@@ -53,7 +53,7 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 	healthy := !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
 	err := a.show(found, func(w io.Writer) error {
 		for _, f := range found {
-			fmt.Fprintf(w, "%-8s %s\n         %s\n         -> %s\n\n", strings.ToUpper(string(f.Severity)), plain(f.What), f.Why, plain(f.Do))
+			fmt.Fprintf(w, "%-8s %s\n         %s\n         -> %s\n\n", strings.ToUpper(string(f.Severity)), plain(f.What), plain(f.Why), plain(f.Do))
 		}
 		if slices.ContainsFunc(found, func(f doctor.Finding) bool { return roleUnit.MatchString(f.Do) }) {
 			fmt.Fprint(w, nodeAdvice)
@@ -92,6 +92,10 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 		}
 	}
 	e.Now = time.Now()
+	e.OnNode = slices.ContainsFunc(dirs, func(dir string) bool {
+		_, err := os.Stat(filepath.Join(dir, "node"))
+		return err == nil
+	})
 	asking, done = context.WithTimeout(ctx, examineTime)
 	var others sync.WaitGroup
 	others.Go(func() { e.Roles = localRoles(asking, dirs) })

@@ -1,0 +1,116 @@
+package doctor
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// onNodes returns the evidence of healthy, on three nodes that manager runs.
+func onNodes(manager string) *Evidence {
+	e := healthy()
+	for i := range 3 {
+		name, host := fmt.Sprint("m", i+1), fmt.Sprint("10.0.0.", i+1)
+		if manager == kubernetes {
+			host = "storage-" + name + "-0.localsnap-storage.space.svc"
+		}
+		s, c := &e.Servers.Servers[i], &e.Fleet.Chunkservers[i]
+		s.Address, c.Address, c.Host = host+":5555", host+":5585", host
+		e.Nodes.Nodes = append(e.Nodes.Nodes, client.Node{
+			Name: name, Address: s.Address, State: client.NodeUp, Up: true, Reports: true, Manager: manager, Server: s.ID, Gateway: "g",
+			Drives: []client.Drive{{Name: name + ":2", Chunkserver: c.ID, Address: c.Address, Dir: "/a b", Device: "/dev/sdb", Replicas: 64, State: client.DriveOK}},
+		})
+	}
+	for i := range e.Pool.Copysets {
+		e.Pool.Copysets[i].Primary = 1
+	}
+	return e
+}
+
+func TestAdviceSuitsTheInstall(t *testing.T) {
+	t.Parallel()
+	drive := func(state client.DriveState, lastError string) func(*Evidence) {
+		return func(e *Evidence) {
+			d := &e.Nodes.Nodes[2].Drives[0]
+			d.State, d.LastError, e.Fleet.Chunkservers[2].Connected = state, lastError, false
+		}
+	}
+	down := func(e *Evidence) {
+		drive(client.DriveDown, "")(e)
+		e.Nodes.Nodes[2].State, e.Nodes.Nodes[2].Up, e.Servers.Servers[2].Connected = client.NodeDown, false, false
+	}
+	fourth := func(e *Evidence) {
+		e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c4", Host: "c4", Connected: true, Free: 1})
+	}
+	maintained := func(e *Evidence) { e.Nodes.Nodes[2].State, e.Nodes.Nodes[2].Maintenance = client.NodeMaintenance, 60e6 }
+	corrupt := func(e *Evidence) { e.Fleet.Chunkservers[2].Search = &client.Search{Left: 1, Done: 1} }
+	leaderless := func(e *Evidence) {
+		refused := errors.New("refused")
+		*e = Evidence{Refusal: refused, Asked: []Asked{{Address: e.Servers.Servers[2].Address, Err: refused}}, OnNode: e.Nodes.Nodes[0].Manager == systemd}
+	}
+	type plants = []func(*Evidence)
+	for _, tt := range []struct {
+		manager string
+		plant   plants
+		want    string // "severity: what -> advice" of each finding
+	}{
+		{systemd, nil, ""},
+		{systemd, plants{drive(client.DriveFailed, "I/O error")}, "problem: drive m3:2 (/dev/sdb) has failed: I/O error -> on m3: check the drive; the node retries by itself: " +
+			"journalctl -u localsnap-node   (if it is permanently lost: on m3: localsnap drive replace m3:2 DEVICE)"},
+		{systemd, plants{drive(client.DriveMissing, ""), fourth}, "problem: drive m3:2 (/dev/sdb) is missing -> on m3: connect the drive, or mount it at '/a b'; the node then starts it" +
+			"   (if it is permanently lost: on m3: localsnap drive replace m3:2 DEVICE; or localsnap drive remove m3:2)"},
+		{systemd, plants{down}, "problem: node m3 (10.0.0.3) is down -> on m3: systemctl start localsnap-node; journalctl -u localsnap-node" +
+			"   (if it is permanently lost: localsnap node token m3 --replace --address ADDRESS; then, on its successor: localsnap node join)"},
+		{"", plants{down, fourth, func(e *Evidence) { e.Nodes.Nodes[2].Server, e.Servers.Servers = "", e.Servers.Servers[:2] }},
+			"problem: node m3 (10.0.0.3) is down -> on m3: start its node process   (if it is permanently lost: localsnap node retire m3 --dead; " +
+				"or localsnap node token m3 --replace --address ADDRESS --role chunkserver,gateway; then, on its successor: localsnap node join)"},
+		{kubernetes, plants{down}, "problem: node m3 (storage-m3-0.localsnap-storage.space.svc) is down -> kubectl -n space describe pod storage-m3-0" +
+			`   (if it is permanently lost: see "Add and remove nodes" in docs/kubernetes.md)`},
+		{systemd, plants{maintained}, "note: node m3 (10.0.0.3) is in maintenance for another 1m0s -> wait; or localsnap node maintenance m3 --end"},
+		{systemd, plants{down, maintained}, "warning: node m3 (10.0.0.3) is down for maintenance, which ends in 1m0s -> on m3: systemctl start localsnap-node; " +
+			"journalctl -u localsnap-node   (if it is permanently lost: localsnap node maintenance m3 --end)"},
+		{systemd, plants{func(e *Evidence) { e.Nodes.Nodes[2].Drives[0].System = true }},
+			"note: drive m3:2 (/dev/sdb) is on the system's own file system -> on m3: localsnap drive replace m3:2 DEVICE"},
+		{systemd, plants{func(e *Evidence) { e.Servers.Servers[2].Connected = false }}, "problem: server s3 (10.0.0.3:5555) is unreachable from the leader -> " +
+			"on m3: the node retries by itself: journalctl -u localsnap-node   (if it is permanently lost: localsnap cluster remove-dead s3)"},
+		{systemd, plants{corrupt}, "problem: drive m3:2 (/dev/sdb) has 1 unrepaired corrupt blocks or index pages; a scrub is 100% complete -> " +
+			"on m3: journalctl -u localsnap-node -g 'corrupt|damage'; smartctl -a /dev/sdb"},
+		{kubernetes, plants{corrupt}, "problem: drive m3:2 (/dev/sdb) has 1 unrepaired corrupt blocks or index pages; a scrub is 100% complete -> " +
+			"kubectl -n space logs storage-m3-0 | grep -E 'corrupt|damage'; on m3: smartctl -a /dev/sdb"},
+		{systemd, plants{func(e *Evidence) { e.Fleet.Chunkservers[2].Full = true }}, "problem: drive m3:2 (/dev/sdb) is full -> delete unneeded snapshots and volumes: " +
+			"localsnap snapshot list --all; or add a drive; replicas move to it automatically (on a node: localsnap drive add DEVICE)"},
+		{systemd, plants{func(e *Evidence) { e.Fleet.Chunkservers[2].Version = "0.9" }},
+			"warning: versions older than 1.0 are still running: drive m3:2 (0.9) -> install the new package on every node, then: localsnap cluster restart"},
+		{systemd, plants{leaderless}, "problem: server 10.0.0.3:5555 is unreachable: refused -> on 10.0.0.3: systemctl start localsnap-node; journalctl -u localsnap-node; or correct --servers\n" +
+			"problem: the cluster has no leader -> start the unreachable servers; if all are running, check their Raft connections (API port + 10): journalctl -u localsnap-node"},
+	} {
+		e := onNodes(tt.manager)
+		for _, plant := range tt.plant {
+			plant(e)
+		}
+		var got []string
+		for _, f := range Judge(e) {
+			got = append(got, fmt.Sprintf("%s: %s -> %s", f.Severity, f.What, f.Do))
+		}
+		if text := strings.Join(got, "\n"); text != tt.want {
+			t.Errorf("found\n%s\nwant\n%s", text, tt.want)
+		}
+	}
+}
+
+// A dead chunkserver whose replicas found no space elsewhere is still needed.
+func TestDeadChunkserverOfDegradedPool(t *testing.T) {
+	t.Parallel()
+	e := healthy()
+	e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c4"})
+	e.Fleet.Chunkservers[0].Crowded, e.Pool.Copysets[9].Members[0].State = 1, client.MemberOut
+	found := Judge(e)
+	i := slices.IndexFunc(found, func(f Finding) bool { return strings.HasPrefix(f.What, "chunkserver 4") })
+	if i < 0 || found[i].Severity != Problem || strings.Contains(found[i].Do, "remove") {
+		t.Errorf("found %+v", found)
+	}
+}
