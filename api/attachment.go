@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -12,9 +13,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// getAttachments reports the attachments of one volume and its snapshots to their owner.
+// getAttachments reports the attachments of one volume and its snapshots, or of all volumes, to their owner.
 func getAttachments(p *params) operation {
-	user, file := p.required("User"), p.required("File")
+	user, file := p.required("User"), p.filled("File")
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		gateways, err := m.Gateways()
 		if err != nil {
@@ -22,13 +23,28 @@ func getAttachments(p *params) operation {
 		}
 		answer := &client.VolumeAttachmentsReply{}
 		return answer, m.Read(ctx, func(s *fsm.State) error {
-			v, err := s.Volume(user, file)
+			attachments, err := attachmentsOf(s, user, file)
 			if err == nil {
-				answer.Attachments, err = renderAttachments(s, s.AttachmentsOf(v.ID), gateways)
+				answer.Attachments, err = renderAttachments(s, attachments, gateways)
 			}
 			return err
 		})
 	}
+}
+
+// attachmentsOf returns the attachments of a user's volume or, without a file, of all that the user owns.
+func attachmentsOf(s *fsm.State, user, file string) ([]fsm.Attachment, error) {
+	if file != "" {
+		v, err := s.Volume(user, file)
+		if err != nil {
+			return nil, err
+		}
+		return s.AttachmentsOf(v.ID), nil
+	}
+	return slices.DeleteFunc(s.Attachments(), func(a fsm.Attachment) bool {
+		v, err := s.VolumeByID(a.Volume)
+		return err == nil && user != fsm.Root && v.User != user
+	}), nil
 }
 
 func renderAttachments(s *fsm.State, attachments []fsm.Attachment, gateways map[string]cluster.Gateway) ([]client.Attachment, error) {

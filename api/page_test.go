@@ -30,7 +30,7 @@ type browser struct {
 }
 
 // browse starts a server with a page, and a browser that has yet to log in.
-func browse(t *testing.T, w *world) *browser {
+func browse(t *testing.T, w Metadata) *browser {
 	server := httptest.NewServer((&Server{Metadata: w, Page: page.New}).Handler())
 	t.Cleanup(server.Close)
 	jar, err := cookiejar.New(nil)
@@ -158,7 +158,7 @@ func TestPageAuthentication(t *testing.T) {
 		t.Errorf("the API answers %s", text)
 	}
 	for _, elsewhere := range []string{"//elsewhere.example", "/\\elsewhere.example", "/\t/elsewhere.example", "https://elsewhere.example"} {
-		if _, _, at := b.submit("/login?to="+url.QueryEscape(elsewhere), "token", "all"); at != "/cluster" {
+		if _, _, at := b.submit("/login?to="+url.QueryEscape(elsewhere), "token", "all"); at != "/nodes" {
 			t.Errorf("login with target %q redirects to %s", elsewhere, at)
 		}
 	}
@@ -371,7 +371,7 @@ func TestPageLoginLink(t *testing.T) {
 	}{{"token", "fresh", false}, {"link", "guessed", false}, {"link", "old", false}, {"link", "fresh", true}, {"link", "fresh", false}} {
 		b := browse(t, w)
 		b.submit("/login", try.field, try.secret)
-		if _, _, at := b.get("/"); (at == "/cluster") != try.admitted {
+		if _, _, at := b.get("/"); (at == "/nodes") != try.admitted {
 			t.Errorf("%+v leads to %s", try, at)
 		}
 	}

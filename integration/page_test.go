@@ -58,7 +58,10 @@ func TestPageInABrowser(t *testing.T) {
 		})
 	}
 	for _, s := range []step{
-		{"look at the cluster", []chromedp.Action[chromedp.Void]{chromedp.Navigate("http://" + c.server(0)), says("Metadata servers"), says("connected")}},
+		{"look at the cluster", []chromedp.Action[chromedp.Void]{
+			chromedp.Navigate("http://" + c.server(0)), says("The cluster"), chromedp.WaitVisible(".node meter"),
+			chromedp.Click(`//nav/a[text()="Cluster"]`), says("Metadata servers"), says("connected"),
+		}},
 		{"create a volume", []chromedp.Action[chromedp.Void]{
 			chromedp.Click(`//nav/a[text()="Volumes"]`), press("Create a volume"),
 			fill("File", "/db"), fill("Size", "10G"), send, says("Volume created."),
@@ -96,6 +99,19 @@ func TestPageInABrowser(t *testing.T) {
 		{"set a schedule", []chromedp.Action[chromedp.Void]{volume("/db"), press("Set a schedule"), send, says("Schedule set.")}},
 		{"use a phone", []chromedp.Action[chromedp.Void]{
 			chromedp.EmulateViewport(390, 844), fits("/cluster"), fits("/volumes"), fits("/volume?file=/db"), fits("/schedules"), fits("/quotas"), fits("/pools"),
+			fits("/nodes"), fits("/events"), fits("/tokens"),
+		}},
+		{"log in with a link", []chromedp.Action[chromedp.Void]{
+			chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
+				secret, hash := client.NewToken()
+				reply, err := c.Client().CreateLogin(ctx, client.CreateTokenRequest{Hash: hash, For: "eve", Admin: true})
+				if err != nil {
+					return err
+				}
+				_, err = chromedp.Run(ctx, chromedp.Evaluate[string](fmt.Sprintf("location.href = %q", reply.URL+"#"+secret)))
+				return err
+			}),
+			chromedp.WaitVisible(`//form[@class="who"]/bdi[text()="eve"]`),
 		}},
 	} {
 		step, cancel := context.WithTimeout(ctx, 30*time.Second)

@@ -10,7 +10,7 @@ func (c *Client) GetAttachments(ctx context.Context, r VolumeAttachmentsRequest)
 // VolumeAttachmentsRequest is the request of [Client.GetAttachments].
 type VolumeAttachmentsRequest struct {
 	User string
-	File string
+	File string // empty for all of the user's volumes
 }
 
 // VolumeAttachmentsReply is the reply of [Client.GetAttachments].

@@ -20,6 +20,7 @@ type action struct {
 	Says   string // explains the effect
 	Danger bool   // the action can lose data
 	Fields []field
+	Link   option // a step to take first, if any: its URL and label
 	done   string // confirmation shown afterward
 	purges bool   // it destroys dependent clones in /RecycleBin, so its form lists them
 	home   string // page of the action's object, unless that is a volume
@@ -28,6 +29,10 @@ type action struct {
 	prepare func(ctx context.Context, v *visitor, form *actionView) error
 	// do executes a submitted form and returns the URL to redirect to.
 	do func(ctx context.Context, v *visitor, form url.Values) (next string, err error)
+	// reveal replaces do in an action that returns secrets. They are shown once, with the text revealed.
+	// An action with neither only shows commands.
+	reveal   func(ctx context.Context, v *visitor, form url.Values) (lines []string, err error)
+	revealed string
 }
 
 // field is an input of a form. The form's object is passed separately, as File and Name.
@@ -161,6 +166,21 @@ var actions = map[string]action{
 	"create-pool":     createPoolAction,
 	"change-pool":     changePoolAction,
 	"delete-pool":     deletePoolAction,
+	"maintain":        maintainAction,
+	"end-maintenance": endMaintenanceAction,
+	"add-drive":       addDriveAction,
+	"replace-drive":   replaceDriveAction,
+	"remove-drive":    removeDriveAction,
+	"keep-drive":      keepDriveAction,
+	"add-node":        addNodeAction,
+	"retire":          retireAction,
+	"keep-node":       keepNodeAction,
+	"restart":         restartAction,
+	"cancel-restart":  cancelRestartAction,
+	"set-webhook":     setWebhookAction,
+	"remove-webhook":  removeWebhookAction,
+	"create-token":    createTokenAction,
+	"revoke-token":    revokeTokenAction,
 }
 
 func deleteVolume(ctx context.Context, v *visitor, form url.Values) (string, error) {

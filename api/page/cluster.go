@@ -13,7 +13,7 @@ import (
 func (p *page) start(w http.ResponseWriter, r *http.Request, v *visitor) {
 	to := "/volumes"
 	if v.Admin {
-		to = "/cluster"
+		to = "/nodes"
 	}
 	http.Redirect(w, r, to, http.StatusSeeOther)
 }

@@ -18,7 +18,8 @@ type actionView struct {
 	Action     string // its name
 	File, Name string // its object: a volume and its snapshot or, with only Name, a pool or user
 	Back       string
-	Refusal    string // why the last submission failed
+	Refusal    string   // why the last submission failed
+	Copy       []string // lines to copy; the form then has nothing to submit
 
 	Purged     []client.FileInfo // clones in /RecycleBin that the action destroys
 	MorePurged int               // further ones that are not listed
@@ -48,8 +49,12 @@ func (p *page) showForm(w http.ResponseWriter, r *http.Request, v *visitor) {
 // act executes a submitted form.
 func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
 	name, a, ok := findAction(r)
-	if !ok {
+	if !ok || a.do == nil && a.reveal == nil {
 		http.NotFound(w, r)
+		return
+	}
+	if a.reveal != nil {
+		p.reveal(w, r, v, a)
 		return
 	}
 	_, digest, err := a.purged(r, v)
@@ -75,6 +80,17 @@ func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
 		separator = "&"
 	}
 	http.Redirect(w, r, next+separator+result.Encode(), http.StatusSeeOther)
+}
+
+// reveal executes a form whose result is secret, and so must not pass through the URL of a redirect.
+func (p *page) reveal(w http.ResponseWriter, r *http.Request, v *visitor, a action) {
+	lines, err := a.reveal(r.Context(), v, r.PostForm)
+	if err != nil {
+		p.form(w, r, v, http.StatusConflict, reason(err))
+		return
+	}
+	a.Says, a.Fields = a.revealed, nil
+	p.show(w, r, http.StatusOK, "action", view{Title: a.Title, At: a.home, Visitor: v, Body: &actionView{action: a, Copy: lines, Back: a.home}})
 }
 
 // form renders an action's form. After a refusal it retains the visitor's input.

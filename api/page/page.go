@@ -1,5 +1,5 @@
-// Package page implements the web UI. It shows the cluster's status, volumes, schedules, backups,
-// quotas and pools, and offers a form for each common operation on them.
+// Package page implements the web UI. It shows the cluster's nodes, status, events, volumes, schedules,
+// backups, quotas, pools and tokens, and offers a form for each common operation on them.
 //
 // The UI is an ordinary API client. Every metadata server serves it and calls the API in-process
 // as the visitor, so the API's access rules apply unchanged. It keeps no sessions, so any server
@@ -43,7 +43,14 @@ import (
 )
 
 // UI is the web UI of one server, with the samples for its graphs. The zero value is ready to use.
-type UI struct{ history history }
+type UI struct {
+	// Invite creates a join token through a visitor's client, and returns its text. It is nil without TLS.
+	Invite invite
+
+	history history
+}
+
+type invite = func(context.Context, *client.Client, client.CreateJoinTokenRequest) (string, error)
 
 // Record samples the cluster until ctx ends. admin is an API handler that treats every caller as an
 // administrator.
@@ -58,6 +65,7 @@ type page struct {
 	api      http.Handler
 	observer overview.Observer
 	history  *history
+	invite   invite
 }
 
 // New returns the handler of a web UI without graphs. It sends its API requests to api.
@@ -65,13 +73,17 @@ func New(api http.Handler) http.Handler { return new(UI).Handler(api) }
 
 // Handler returns the UI's handler. It sends its API requests to api.
 func (u *UI) Handler(api http.Handler) http.Handler {
-	p := &page{api: api, history: &u.history}
+	p := &page{api: api, history: &u.history, invite: u.Invite}
 	mux := http.NewServeMux()
 	mux.Handle("GET /assets/", assets())
 	mux.HandleFunc("GET /login", p.showLogin)
 	mux.HandleFunc("POST /login", p.login)
 	mux.HandleFunc("POST /logout", p.logout)
 	mux.HandleFunc("GET /{$}", p.authenticated(p.start))
+	mux.HandleFunc("GET /nodes", p.authenticated(p.nodes))
+	mux.HandleFunc("GET /metadata-backup", p.authenticated(p.metadataBackup))
+	mux.HandleFunc("GET /events", p.authenticated(p.events))
+	mux.HandleFunc("GET /tokens", p.authenticated(p.tokens))
 	mux.HandleFunc("GET /cluster", p.authenticated(p.cluster))
 	mux.HandleFunc("GET /volumes", p.authenticated(p.volumes))
 	mux.HandleFunc("GET /volume", p.authenticated(p.volume))
@@ -159,23 +171,26 @@ var templates = parse()
 
 func parse() map[string]*template.Template {
 	functions := template.FuncMap{
-		"about":  func(n uint64) string { return bytesize.About(n) },
-		"size":   bytesize.Text,
-		"rate":   func(n float64) string { return fmt.Sprintf("%.0f", n) },
-		"speed":  speed,
-		"plural": plural,
-		"period": period,
-		"every":  func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
-		"pool":   poolOf,
-		"keeps":  keeps,
-		"gauge":  func(value, limit uint64) gauge { return gauge{value, limit} },
-		"when":   func(micros uint64) time.Time { return time.UnixMicro(int64(micros)).UTC() },
-		"shown":  shown,
-		"link":   link,
-		"sum":    func(a, b uint64) uint64 { return a + b },
-		"quoted": quoted,
-		"silent": doctor.Silent,
-		"last":   func(path string) string { return path[strings.LastIndexByte(path, '/')+1:] },
+		"about":   func(n uint64) string { return bytesize.About(n) },
+		"size":    bytesize.Text,
+		"rate":    func(n float64) string { return fmt.Sprintf("%.0f", n) },
+		"speed":   speed,
+		"plural":  plural,
+		"period":  period,
+		"every":   func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
+		"pool":    poolOf,
+		"keeps":   keeps,
+		"gauge":   func(value, limit uint64) gauge { return gauge{value, limit} },
+		"when":    func(micros uint64) time.Time { return time.UnixMicro(int64(micros)).UTC() },
+		"shown":   shown,
+		"link":    link,
+		"sum":     func(a, b uint64) uint64 { return a + b },
+		"quoted":  quoted,
+		"silent":  doctor.Silent,
+		"percent": func(used, free uint64) string { return fmt.Sprintf("%.0f", 100*float64(used)/float64(used+free)) },
+		"minutes": func(micros uint64) uint64 { return micros/60e6 + 1 },
+		"rooted":  func(n client.Node) bool { return n.Reports && n.Manager != "kubernetes" }, // it has the drive commands
+		"last":    func(path string) string { return path[strings.LastIndexByte(path, '/')+1:] },
 	}
 	layout := template.Must(template.New("layout.html").Funcs(functions).ParseFS(files, "templates/layout.html", "templates/parts/*.html"))
 	names, err := fs.Glob(files, "templates/*.html")

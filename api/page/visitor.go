@@ -30,7 +30,11 @@ const (
 type visitor struct {
 	Name  string // empty if the cluster requires no authentication
 	Admin bool   // has access to everything
-	api   *client.Client
+	Hash  string // of the visitor's token
+
+	api    *client.Client
+	origin string // scheme and host in the browser's address
+	invite invite
 }
 
 // user returns the User parameter for the visitor's API requests.
@@ -51,7 +55,10 @@ func (p *page) client(r *http.Request, token string) *client.Client {
 
 // recognize authenticates the sender of r by token or by client certificate.
 func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
-	v := &visitor{api: p.client(r, token)}
+	v := &visitor{Hash: fsm.TokenHash(sha256.Sum256([]byte(token))).String(), api: p.client(r, token), origin: r.Header.Get("Origin"), invite: p.invite}
+	if v.origin == "" { // browsers send it with every form
+		v.origin = "//" + r.Host
+	}
 	who, err := v.api.GetCaller(r.Context(), client.CallerRequest{})
 	if err != nil {
 		return nil, err

@@ -3,6 +3,7 @@ package page
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -46,6 +47,8 @@ type volumesView struct {
 	List   *listing
 	Files  []client.FileInfo
 	Trash  bool // these are deleted volumes
+
+	Attached map[string][]string // where each volume is attached, by path
 }
 
 // Prefix returns the directory with a trailing slash, which is how the path of a new volume begins.
@@ -80,11 +83,57 @@ func (p *page) volumes(w http.ResponseWriter, r *http.Request, v *visitor) {
 		reply, err = v.api.ListFile(r.Context(), client.ListFileRequest{User: v.user(), Dir: dir, Page: client.Page{Limit: pageRows, Offset: uint64(l.from)}})
 		body.Files, l.shown, l.Total = reply.FileInfos, len(reply.FileInfos), reply.TotalCount
 	}
+	if err == nil {
+		body.Attached, err = v.attached(r.Context())
+	}
 	if err != nil {
 		p.fail(w, r, v, err)
 		return
 	}
 	p.show(w, r, http.StatusOK, "volumes", view{Title: "Volumes", At: "/volumes", Visitor: v, Body: body})
+}
+
+// attached returns the machines on which the visitor's volumes, or their snapshots, are attached. Only
+// administrators see the node of an NBD client's gateway. An older leader yields less.
+func (v *visitor) attached(ctx context.Context) (map[string][]string, error) {
+	places := make(map[string][]string)
+	add := func(file, place string) {
+		if !slices.Contains(places[file], place) {
+			places[file] = append(places[file], place)
+		}
+	}
+	for r, err := range client.All(func(p client.Page) ([]client.Reservation, error) {
+		reply, err := v.api.GetReservations(ctx, client.ReservationsRequest{User: v.user(), Page: p})
+		return reply.Reservations, err
+	}) {
+		if err != nil {
+			return places, unlessOlder(err)
+		}
+		add(r.File, r.Machine)
+	}
+	open, err := v.api.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: v.user()})
+	var nodes client.NodesReply
+	if err == nil && v.Admin && len(open.Attachments) > 0 {
+		nodes, err = v.api.ListNodes(ctx, client.ListNodesRequest{})
+	}
+	for _, a := range open.Attachments {
+		gateway := fmt.Sprintf("gateway %.8s", a.Gateway)
+		if i := slices.IndexFunc(nodes.Nodes, func(n client.Node) bool { return n.Gateway == a.Gateway }); i >= 0 {
+			gateway = nodes.Nodes[i].Name
+		}
+		if a.Reservation == "" {
+			add(a.File, "NBD at "+gateway)
+		}
+	}
+	return places, unlessOlder(err)
+}
+
+// unlessOlder returns err, or nil if it means that the leader does not know the request.
+func unlessOlder(err error) error {
+	if client.Refused(err, client.BadRequest) {
+		return nil
+	}
+	return err
 }
 
 // lister returns a function that fetches one page of a directory.

@@ -95,7 +95,7 @@ var imports = map[string][]string{
 	"cmd/internal/drives":   {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.
 	"cmd/internal/drivesetup": {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/blockdev", "cmd/internal/drives", "internal/poll"},
-	"cmd/internal/enroll":     {"chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
+	"cmd/internal/enroll":     {"api/client", "chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
 	"cmd/internal/events":     {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
 	"cmd/internal/evict":      {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/kube"},
 	"cmd/internal/kube":       {},

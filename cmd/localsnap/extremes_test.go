@@ -153,7 +153,7 @@ func (s *extremeSite) showAll(u *extremeUser) {
 	for _, page := range []string{
 		"/cluster", "/volumes", "/volumes?q=a&sort=-size", "/volumes?dir=/RecycleBin", "/volumes?dir=" + url.QueryEscape(u.dir),
 		"/volume?" + file, "/volume?file=" + url.QueryEscape(u.clone), "/volume?file=" + url.QueryEscape(u.standby),
-		"/do/snapshot?" + file, "/do/schedule?" + file, "/schedules", "/backups", "/quotas", "/pools",
+		"/do/snapshot?" + file, "/do/schedule?" + file, "/schedules", "/backups", "/quotas", "/pools", "/nodes", "/events", "/tokens",
 	} {
 		reply, err := s.api.HTTP.Get("http://" + s.server + page)
 		s.must(err)

@@ -174,6 +174,11 @@ func (s *Server) serve(ctx context.Context) error {
 	dial := s.network.dialer(s.Identity, identity.Server)
 	administrators := api.Server{Metadata: s.metadata, Identity: s.Identity, Dial: dial, Log: s.log, Enrollment: enrollment}
 	administration, ui := administrators.Administration(ctx), new(page.UI)
+	if s.Identity != nil {
+		ui.Invite = func(ctx context.Context, c *client.Client, r client.CreateJoinTokenRequest) (string, error) {
+			return enroll.Invite(ctx, c, []string{"localhost"}, r)
+		}
+	}
 	s.admin.mux.Handle("/", administration)
 	s.admin.mux.Handle(pathOwner, serveJSON(s.node.Owner))
 	g.Go(func() error { ui.Record(ctx, administration); return nil })

@@ -11,6 +11,7 @@ function localize(root) {
 function copyable(root) {
   for (const line of root.querySelectorAll(".copy")) {
     const button = document.createElement("button");
+    button.type = "button"; // does not submit a form
     button.textContent = "Copy";
     button.onclick = () => {
       getSelection().selectAllChildren(line.querySelector("code"));

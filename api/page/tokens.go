@@ -1,0 +1,63 @@
+package page
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+var tokenColumns = columns[client.Token]{
+	text: func(t client.Token) []string { return []string{t.User, t.Hash} },
+	orders: map[string]func(a, b client.Token) int{
+		"user":    by(func(t client.Token) string { return t.User }),
+		"created": by(func(t client.Token) uint64 { return t.Time }),
+	},
+}
+
+// tokens lists the tokens.
+func (p *page) tokens(w http.ResponseWriter, r *http.Request, v *visitor) {
+	l := newListing(r)
+	reply, err := v.api.ListTokens(r.Context(), client.ListTokensRequest{})
+	if err == nil {
+		reply.Tokens, err = tokenColumns.arrange(l, each(reply.Tokens))
+	}
+	p.showList(w, r, v, "Tokens", l, reply.Tokens, err)
+}
+
+var createTokenAction = action{
+	Title: "Create a token", Says: "A token authenticates a user in the API, on the command line and here.", home: "/tokens",
+	revealed: "Copy it now. The cluster stores only its hash, and cannot show it again.",
+	Fields: []field{
+		{Name: "For", Label: "User"},
+		{Name: "Admin", Label: "Administrator: may act as any user and manage the cluster", Check: true},
+		{Name: "Login", Label: "Create a link instead, which logs in here once, within an hour", Check: true},
+	},
+	prepare: func(_ context.Context, v *visitor, form *actionView) error {
+		if v.Name == "" {
+			form.Says += " The first token enables authentication permanently: every client then needs one, including attached disks, Docker and CSI."
+		}
+		return nil
+	},
+	reveal: func(ctx context.Context, v *visitor, form url.Values) ([]string, error) {
+		secret, hash := client.NewToken()
+		request := client.CreateTokenRequest{Hash: hash, For: form.Get("For"), Admin: checked(form, "Admin")}
+		if v.Name == "" && !request.Admin {
+			return nil, errors.New("the first token must be an administrator's, or you would lock yourself out")
+		}
+		if !checked(form, "Login") {
+			return []string{secret}, v.api.CreateToken(ctx, request)
+		}
+		_, err := v.api.CreateLogin(ctx, request)
+		return []string{v.origin + "/login#" + secret}, err
+	},
+}
+
+var revokeTokenAction = action{
+	Title: "Revoke the token", Says: "Clients and browsers that use this token are rejected from now on.", Danger: true, done: "Token revoked.", home: "/tokens",
+	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
+		return "/tokens", v.api.RevokeToken(ctx, client.RevokeTokenRequest{Hash: form.Get("Name")})
+	},
+}

@@ -1,0 +1,137 @@
+package api
+
+import (
+	"context"
+	"crypto/sha256"
+	"html"
+	"net/http"
+	"reflect"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+// oneNode is a world with the node m1, which records the last job instead of running it.
+type oneNode struct {
+	*world
+	jobs chan inventory.Job
+}
+
+func (oneNode) Nodes() (inventory.Status, error) {
+	failed := inventory.Drive{Device: "/dev/sdb", Model: "<b>model", State: inventory.Failed, Error: "<b>I/O error"}
+	return inventory.Status{Nodes: []inventory.NodeStatus{{
+		Name: "m1", State: "up", Up: true, Reports: true, Gateway: "g", Drives: []inventory.DriveStatus{{Name: "m1:2", Drive: failed}},
+	}}}, nil
+}
+
+func (oneNode) ReportNode(context.Context, inventory.Sender, inventory.Report) (inventory.Orders, error) {
+	return inventory.Orders{}, nil
+}
+
+func (w oneNode) StartJob(_ context.Context, job inventory.Job) error {
+	w.jobs <- job
+	return nil
+}
+
+// The first page shows the drives, and its links start the jobs or show their commands.
+func TestPageNodes(t *testing.T) {
+	t.Parallel()
+	w := oneNode{newWorld(t, func(*fsm.Settings) {}), make(chan inventory.Job, 1)}
+	b := browse(t, w)
+	_, first, at := b.get("/")
+	if at != "/nodes" || !strings.Contains(first, "/dev/sdb") || !strings.Contains(first, "&lt;b&gt;I/O error") || strings.Contains(first, "<b>model") {
+		t.Fatalf("the first page is %s:\n%s", at, first)
+	}
+	for _, step := range []struct {
+		path  string
+		typed []string
+		want  inventory.Job
+	}{
+		{linkTo(t, first, "Maintenance"), []string{"Hours", "2"}, inventory.Job{Kind: inventory.Maintain, Name: "m1", Duration: 2 * time.Hour}},
+		{linkTo(t, first, "Remove"), nil, inventory.Job{Kind: inventory.Remove, Name: "m1:2"}},
+		{linkTo(t, first, "Remove"), []string{"Degraded", "yes"}, inventory.Job{Kind: inventory.Remove, Name: "m1:2", AllowDegraded: true}},
+		{linkTo(t, first, "Retire"), []string{"Dead", "yes"}, inventory.Job{Kind: inventory.Retire, Name: "m1", Dead: true}},
+		{linkTo(t, first, "Restart the cluster"), []string{"Pause", "yes"}, inventory.Job{Kind: inventory.Restart, AllowPause: true}},
+		{"/do/end-maintenance?Name=m1", nil, inventory.Job{Kind: inventory.Maintain, Name: "m1", Duration: 4 * time.Hour, Cancel: true}},
+		{"/do/keep-drive?Name=m1:2", nil, inventory.Job{Kind: inventory.Remove, Name: "m1:2", Cancel: true}},
+		{"/do/keep-node?Name=m1", nil, inventory.Job{Kind: inventory.Retire, Name: "m1", Cancel: true}},
+		{"/do/cancel-restart", nil, inventory.Job{Kind: inventory.Restart, Cancel: true}},
+	} {
+		if _, text, _ := b.submit(step.path, step.typed...); len(w.jobs) == 0 {
+			t.Errorf("%s starts no job:\n%s", step.path, text)
+		} else if job := <-w.jobs; !reflect.DeepEqual(job, step.want) {
+			t.Errorf("%s starts %+v, want %+v", step.path, job, step.want)
+		}
+	}
+	for path, want := range map[string]string{
+		linkTo(t, first, "Replace"):     "sudo localsnap drive replace m1:2 DEVICE",
+		"/do/replace-drive?Name=a%3Bb":  "sudo localsnap drive replace 'a;b' DEVICE",
+		linkTo(t, first, "Add a drive"): "sudo localsnap drive add DEVICE",
+	} {
+		if _, text, _ := b.get(path); copied(text) != want {
+			t.Errorf("%s offers %q, want %q", path, copied(text), want)
+		}
+		if status, _, _ := b.submit(path); status != http.StatusNotFound {
+			t.Errorf("%s can be submitted: status %d", path, status)
+		}
+	}
+	if _, text, _ := b.get("/events"); !strings.Contains(text, "the removal of drive m1:2 began <span class=\"hint\">2 times") {
+		t.Errorf("the events are:\n%s", text)
+	}
+}
+
+// copied returns the first text of a page that has a Copy button.
+func copied(page string) string {
+	if m := regexp.MustCompile(`class="copy"><code>(.*?)</code>`).FindStringSubmatch(page); m != nil {
+		return html.UnescapeString(m[1])
+	}
+	return ""
+}
+
+func TestPageTokens(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	admin, ann := browse(t, w), browse(t, w)
+	if status, _, _ := admin.submit("/do/create-token", "For", "ann"); status != http.StatusConflict {
+		t.Errorf("a first token that locks the visitor out: status %d", status)
+	}
+	_, text, _ := admin.submit("/do/create-token", "For", "eve", "Admin", "yes")
+	admin.submit("/login", "token", copied(text))
+	_, text, at := admin.submit("/do/create-token", "For", "ann", "Login", "yes")
+	_, secret, _ := strings.Cut(copied(text), "/login#")
+	if _, _, home := ann.submit("/login", "link", secret); home != "/volumes" || at != "/do/create-token" {
+		t.Fatalf("the link from %s leads to %s:\n%s", at, home, text)
+	}
+	for _, path := range []string{"/nodes", "/events", "/tokens", "/metadata-backup", "/do/set-webhook", "/do/add-node"} {
+		if status, _, _ := ann.get(path); status != http.StatusForbidden {
+			t.Errorf("a user gets %s with status %d", path, status)
+		}
+	}
+	_, text, _ = admin.get("/tokens?q=ann")
+	admin.submit(linkTo(t, text, "Revoke"))
+	if _, _, at := ann.get("/volumes"); !strings.HasPrefix(at, "/login") {
+		t.Errorf("a revoked token gets %s", at)
+	}
+}
+
+func TestPageShowsWhereVolumesAreAttached(t *testing.T) {
+	t.Parallel()
+	w := oneNode{world: newWorld(t, func(*fsm.Settings) {})}
+	for _, user := range []string{"ann", "bob"} {
+		w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte(user)), User: user, Admin: user == "bob"}})
+		w.must(t, fsm.CreateVolume{User: "ann", Path: "/" + user, Size: 1 << 30})
+	}
+	w.must(t, fsm.Reserve{User: "ann", Path: "/ann", Machine: "laptop", Device: "d", UUID: uuid.New()})
+	w.must(t, fsm.Attach{Path: "/bob", Gateway: "g"})
+	for user, gateway := range map[string]string{"ann": "NBD at gateway g", "bob": "NBD at m1"} {
+		if _, text, _ := browse(t, w).submit("/login?to=/volumes", "token", user); !strings.Contains(text, ">laptop<") || !strings.Contains(text, gateway) {
+			t.Errorf("%s sees:\n%s", user, text)
+		}
+	}
+}

@@ -1,0 +1,29 @@
+package enroll
+
+import (
+	"context"
+	"strings"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// Invite registers a join token with a new secret, and returns its text. servers are the addresses of c.
+func Invite(ctx context.Context, c *client.Client, servers []string, r client.CreateJoinTokenRequest) (string, error) {
+	members, err := c.ListServers(ctx, client.ListServersRequest{})
+	if err != nil {
+		return "", err
+	}
+	token := Token{Profile: &fsm.Profile{Name: r.Name, Roles: strings.Split(r.Roles, ","), Addresses: r.Address}}
+	for _, s := range members.Servers {
+		token.Servers = append(token.Servers, s.Address)
+	}
+	if token.Fingerprint, err = Fingerprint(ctx, c.HTTP, servers); err != nil {
+		return "", err
+	}
+	token.Secret, r.Hash = client.NewToken()
+	if err := c.CreateJoinToken(ctx, r); err != nil {
+		return "", err
+	}
+	return token.String(), nil
+}
