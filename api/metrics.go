@@ -59,24 +59,44 @@ func (m *metrics) answered(action string, code client.Code, took time.Duration) 
 // every series without being an administrator.
 const monitoringUser = "prometheus"
 
-// serveMetrics serves /metrics. With TLS it requires a client certificate. Where callers must
-// authenticate, ordinary users see only their own per-user series.
 func (s *service) serveMetrics(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
-	who, err := s.callerOf(r)
-	if err == nil && s.identity != nil && who.user == "" {
-		err = errors.New("a client certificate is required: create one with localsnap cert user")
-	}
+	visible, err := s.visible(r, s.metrics.registry)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusForbidden)
 		return
 	}
+	promhttp.HandlerFor(visible, promhttp.HandlerOpts{}).ServeHTTP(w, r)
+}
+
+func (s *service) serveTargets(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
+	if _, err := s.visible(r, nil); err != nil {
+		http.Error(w, err.Error(), http.StatusForbidden)
+		return
+	}
+	s.targets.ServeHTTP(w, r)
+}
+
+// MetricsFor returns the series of s.Metrics that /metrics would serve to the sender of r.
+func (s *Server) MetricsFor(r *http.Request) (prometheus.Gatherer, error) {
+	return (&service{metadata: s.Metadata, identity: s.Identity}).visible(r, s.Metrics)
+}
+
+// visible returns the series of all that the sender of r may see. With TLS it requires a client
+// certificate. Where callers must authenticate, ordinary users see only their own per-user series.
+func (s *service) visible(r *http.Request, all prometheus.Gatherer) (prometheus.Gatherer, error) {
+	who, err := s.callerOf(r)
+	if err != nil {
+		return nil, err
+	}
+	if s.identity != nil && who.user == "" {
+		return nil, errors.New("a client certificate is required: create one with localsnap cert user")
+	}
 	// A server that cannot read its state still serves metrics, to a caller whose token it ignores.
 	who, open, _ := s.resolve(who)
-	var visible prometheus.Gatherer = s.metrics.registry
 	if !open && !who.admin && who.user != fsm.Root && who.user != monitoringUser {
-		visible = onlyUser(visible, who.user)
+		return onlyUser(all, who.user), nil
 	}
-	promhttp.HandlerFor(visible, promhttp.HandlerOpts{}).ServeHTTP(w, r)
+	return all, nil
 }
 
 // onlyUser returns the series of all, except those whose "user" label names another user.

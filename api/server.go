@@ -105,6 +105,9 @@ type Server struct {
 	// It authenticates its callers itself.
 	Enrollment http.Handler
 
+	// Targets, if not nil, serves /metrics/targets to the callers that may read /metrics.
+	Targets http.Handler
+
 	// Leaving, if not nil, is closed shortly before Run's context ends. Health checks then direct
 	// load balancers elsewhere, while requests are still served.
 	Leaving <-chan struct{}
@@ -201,6 +204,9 @@ func (s *service) routes() http.Handler {
 		router.Handle(method, "/metrics", s.serveMetrics)
 	}
 	router.Handle(http.MethodPost, inventory.Path, s.serveReport)
+	if s.targets != nil {
+		router.GET("/metrics/targets", s.serveTargets)
+	}
 	if s.enroll != nil {
 		router.Handler(http.MethodGet, "/enroll/*route", s.enroll)
 		router.Handler(http.MethodPost, "/enroll/*route", s.enroll)

@@ -43,6 +43,7 @@ type service struct {
 	timeout  time.Duration
 	page     func(api http.Handler) http.Handler // see Server.Page
 	enroll   http.Handler                        // see Server.Enrollment
+	targets  http.Handler                        // see Server.Targets
 	leaving  <-chan struct{}                     // see Server.Leaving
 	stopping <-chan struct{}                     // closed when shutdown begins; may be nil
 	peers    *http.Client                        // forwards requests to other servers
@@ -66,6 +67,7 @@ func (s *Server) service(stopping <-chan struct{}) *service {
 		timeout:  cmp.Or(s.Timeout, defaultTimeout),
 		page:     s.Page,
 		enroll:   s.Enrollment,
+		targets:  s.Targets,
 		leaving:  s.Leaving,
 		stopping: stopping,
 		peers:    newPeers(s.Identity, s.Dial),

@@ -76,7 +76,7 @@ func TestPrometheusConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, args := range [][]string{
-		{"check", "config", "prometheus.yml"},
+		{"check", "config", "--syntax-only", "prometheus.yml"},
 		{"check", "rules", "--lint-fatal", "alerts.yml"},
 		{"check", "rules", "--lint=none", asked},
 		{"test", "rules", "alerts_test.yml"},

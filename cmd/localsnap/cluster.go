@@ -24,6 +24,7 @@ type clusterCmd struct {
 	Restart    clusterRestart    `cmd:"" help:"Restart all nodes one at a time, for example to upgrade them."`
 	Backup     clusterBackup     `cmd:"" help:"Back up the cluster metadata to a file."`
 	Restore    clusterRestore    `cmd:"" help:"Restore the metadata from a backup or a surviving server."`
+	Prometheus clusterPrometheus `cmd:"" help:"Write the configuration with which Prometheus monitors the cluster."`
 }
 
 type clusterStatus struct{}

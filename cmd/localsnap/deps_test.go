@@ -106,11 +106,12 @@ var imports = map[string][]string{
 	"cmd/internal/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/nbdserve"},
 	"cmd/internal/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/internal/operator", "cmd/role", "cmd/role/scrape", "fsm", "internal/poll"},
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/internal/operator", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/poll"},
 	// Wires the packages together.
 	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/blockdev", "cmd/internal/drives", "cmd/internal/enroll", "cmd/internal/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/inprocess", "internal/inventory"},
 	// Uses HTTP, so it works with any version.
-	"cmd/role/scrape": {},
+	"cmd/role/scrape":   {},
+	"deploy/prometheus": {},
 	// No Raft and no clock, so a log is a slice.
 	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention"},
 	// Drives the binary; uses store only to create small journals.
@@ -139,7 +140,7 @@ var imports = map[string][]string{
 const everywhere = "internal/quote"
 
 // order lists the top-level folders from the bottom up. A package may not import from a later one.
-var order = []string{"internal", "chunkserver", "fsm", "cluster", "api", "cmd", "integration"}
+var order = []string{"deploy", "internal", "chunkserver", "fsm", "cluster", "api", "cmd", "integration"}
 
 // upward lists the imports that violate order. Released packages cannot move, so these remain.
 // Do not add to the list.

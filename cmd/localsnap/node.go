@@ -59,17 +59,18 @@ func (d *nodeDisk) UnmarshalText(text []byte) error {
 }
 
 type nodeServe struct {
-	Data      string           `required:"" placeholder:"DIR" help:"Parent of the data directories: server, chunkserver, gateway and node."`
-	Address   string           `required:"" placeholder:"HOST" help:"IP address or DNS name at which other machines reach this one."`
-	Port      uint16           `default:"${apiPort}" help:"API port. Raft uses PORT+10, control connections PORT+20, and chunkservers the ports from PORT+30. Default: ${default}."`
-	Role      []identity.Role  `default:"server,chunkserver,gateway" enum:"server,chunkserver,gateway" placeholder:"ROLE" help:"Roles to run. Default: ${default}."`
-	ID        string           `help:"ID of this machine's metadata server."`
-	Servers   []address.Server `placeholder:"HOST:PORT" help:"API addresses of metadata servers. A server with an empty directory joins them."`
-	Bootstrap bool             `help:"Create a new cluster if the server's directory is empty. Use it only for the first start of the first node; node init needs no such flag."`
-	Disk      []nodeDisk       `sep:"none" placeholder:"DIR[,class=NAME]" help:"Data directory of one more chunkserver, which gets the next port. Repeat for each additional disk. The class defaults to --class."`
-	Metrics   address.HostPort `placeholder:"HOST:PORT" help:"Address for the first chunkserver's Prometheus metrics. The gateway uses PORT+1, and additional chunkservers the ports from PORT+2."`
-	network   `embed:""`
-	LogLevel  slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
+	Data        string           `required:"" placeholder:"DIR" help:"Parent of the data directories: server, chunkserver, gateway and node."`
+	Address     string           `required:"" placeholder:"HOST" help:"IP address or DNS name at which other machines reach this one."`
+	Port        uint16           `default:"${apiPort}" help:"API port. Raft uses PORT+10, control connections PORT+20, and chunkservers the ports from PORT+30. Default: ${default}."`
+	Role        []identity.Role  `default:"server,chunkserver,gateway" enum:"server,chunkserver,gateway" placeholder:"ROLE" help:"Roles to run. Default: ${default}."`
+	ID          string           `help:"ID of this machine's metadata server."`
+	Servers     []address.Server `placeholder:"HOST:PORT" help:"API addresses of metadata servers. A server with an empty directory joins them."`
+	Bootstrap   bool             `help:"Create a new cluster if the server's directory is empty. Use it only for the first start of the first node; node init needs no such flag."`
+	Disk        []nodeDisk       `sep:"none" placeholder:"DIR[,class=NAME]" help:"Data directory of one more chunkserver, which gets the next port. Repeat for each additional disk. The class defaults to --class."`
+	MetricsPort *uint16          `placeholder:"PORT" help:"Port at --address for the Prometheus metrics of all roles; 0 disables it. Default: 5 above --port."`
+	Metrics     address.HostPort `placeholder:"HOST:PORT" help:"Additional address for the first chunkserver's Prometheus metrics. The gateway uses PORT+1, and additional chunkservers the ports from PORT+2."`
+	network     `embed:""`
+	LogLevel    slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
 
 	serverSettings      `embed:""`
 	chunkserverSettings `embed:""`
@@ -102,10 +103,25 @@ func (c *nodeServe) metrics(offset int) address.HostPort {
 	return c.Metrics.Plus(offset)
 }
 
+// metricsOffset is the distance of the default metrics port from the API port.
+const metricsOffset = 5
+
+// allMetrics returns the address for the metrics of all roles; port 0 means none. The default yields to --metrics.
+func (c *nodeServe) allMetrics() address.HostPort {
+	at := c.api().Plus(metricsOffset)
+	if c.MetricsPort != nil {
+		at.Port = int(*c.MetricsPort)
+	} else if c.Metrics.Port <= at.Port && at.Port <= c.Metrics.Port+1+len(c.Disk) {
+		at.Port = 0
+	}
+	return at
+}
+
 // role returns the node that the flags describe.
 func (c *nodeServe) role() *role.Node {
 	n := &role.Node{Dir: filepath.Join(c.Data, "node"), Servers: c.Servers, Bootstrap: c.Bootstrap}
 	n.Address, n.Host, n.Version, n.Manager = c.api(), c.Host, version, os.Getenv("LOCALSNAP_MANAGER")
+	n.Metrics = c.allMetrics()
 	if c.has(identity.Server) {
 		s := c.server()
 		s.ID, s.Dir = c.ID, filepath.Join(c.Data, "server")

@@ -73,6 +73,7 @@ func (c *nodePod) Run(ctx context.Context) error {
 	return c.Serve.run(ctx, func(n *role.Node) error {
 		gate := operator.Gate{Dirs: []string{filepath.Join(c.Serve.Data, "server"), filepath.Join(c.Serve.Data, "chunkserver")}, Identity: n.Identity, Log: n.Log}
 		n.Manager = "kubernetes"
+		n.AllAddresses = true
 		if n.Server != nil {
 			n.Server.AllAddresses = true
 		}

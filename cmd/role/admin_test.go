@@ -126,7 +126,7 @@ func TestMetricsPort(t *testing.T) {
 	if err := a.expose(address.Loopback(0), nil); err != nil {
 		t.Fatal(err)
 	}
-	a.serveMetrics(newRegistry("gateway", "", nil, func(figures) {}))
+	a.serveMetrics(roleRegistry("gateway", "", func(figures) {}))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- a.Run(ctx) }()

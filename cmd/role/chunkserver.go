@@ -37,6 +37,7 @@ type Chunkserver struct {
 
 	network network // default sockets
 
+	node   *Node // nil unless the chunkserver is part of one
 	admin  *admin
 	server *chunkserver.Server
 }
@@ -132,13 +133,17 @@ func (c *Chunkserver) serve(ctx context.Context) error {
 
 // serveOnce serves until ctx ends or the store fails, and closes everything.
 func (c *Chunkserver) serveOnce(ctx context.Context) error {
-	c.admin.serveMetrics(newRegistry("chunkserver", c.Version, c.Identity, chunkserverFigures(c.server)))
+	metrics := roleRegistry("chunkserver", c.Version, chunkserverFigures(c.server))
+	c.admin.serveMetrics(newRegistry(metrics, c.Identity))
+	withdraw := c.node.publish(roleMetrics{visible: everyone(metrics), drive: c.Listen.String()})
 	notifyReady(c.Ready)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return c.server.Run(ctx) })
 	g.Go(func() error { return c.admin.Run(ctx) })
 	g.Go(func() error { return c.Identity.Watch(ctx) })
-	return errors.Join(g.Wait(), c.close())
+	err := g.Wait()
+	withdraw()
+	return errors.Join(err, c.close())
 }
 
 // close closes what has been opened.

@@ -130,7 +130,9 @@ func (g *Gateway) serve(ctx context.Context) error {
 	if g.Memory > 0 {
 		local.Memory = nbd.NewMemory(g.Memory)
 	}
-	g.admin.serveMetrics(newRegistry("gateway", g.Version, g.Identity, gatewayFigures(g.session, local.Memory)))
+	metrics := roleRegistry("gateway", g.Version, gatewayFigures(g.session, local.Memory))
+	g.admin.serveMetrics(newRegistry(metrics, g.Identity))
+	defer g.node.publish(roleMetrics{visible: everyone(metrics)})()
 	notifyReady(g.Ready)
 	clients := local
 	if g.Identity != nil {

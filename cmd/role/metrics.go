@@ -55,13 +55,28 @@ type collector func(figures)
 func (collector) Describe(chan<- *prometheus.Desc)      {}
 func (t collector) Collect(ch chan<- prometheus.Metric) { t(ch) }
 
-// newRegistry returns a registry with a role's own metrics and those common to all roles.
-func newRegistry(role, version string, id *identity.Identity, own collector) *prometheus.Registry {
+// newRegistry returns a registry with the metrics of a role and its process.
+func newRegistry(role *prometheus.Registry, id *identity.Identity) *prometheus.Registry {
+	r := processRegistry(id)
+	r.MustRegister(role)
+	return r
+}
+
+// roleRegistry returns a registry with a role's own metrics.
+func roleRegistry(role, version string, own collector) *prometheus.Registry {
 	r := prometheus.NewRegistry()
-	r.MustRegister(own, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	r.MustRegister(collector(func(f figures) {
+	r.MustRegister(own, collector(func(f figures) {
 		f <- prometheus.MustNewConstMetric(prometheus.NewDesc("localsnap_info", "Always 1. The labels give the role and version.", []string{"role", "version"}, nil),
 			prometheus.GaugeValue, 1, role, version)
+	}))
+	return r
+}
+
+// processRegistry returns a registry with the metrics that all roles of a process have in common.
+func processRegistry(id *identity.Identity) *prometheus.Registry {
+	r := prometheus.NewRegistry()
+	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	r.MustRegister(collector(func(f figures) {
 		if id != nil {
 			if cert := id.Certificate(); cert != nil {
 				f.gauge("localsnap_certificate_expiry_timestamp_seconds", "Expiry time of this role's certificate.", float64(cert.NotAfter.Unix()))

@@ -66,6 +66,9 @@ type Node struct {
 	Dir     string           // the node's own directory, for its drives and the addresses that it has learned
 	Servers []address.Server // metadata servers; may include this node's
 
+	Metrics      address.HostPort // serves the metrics of all roles, unless its port is 0
+	AllAddresses bool             // serve them on all of the machine's addresses
+
 	// Bootstrap allows a server with an empty directory to create a new cluster. Otherwise it joins
 	// the cluster of the other servers.
 	Bootstrap bool
@@ -78,9 +81,10 @@ type Node struct {
 	Log      *slog.Logger       // nil disables logging
 	Ready    func()             // optional; called when each role accepts requests, has failed or hangs
 
-	log    *slog.Logger
-	local  sync.Map // *chunkserver.Server of each running chunkserver, by address
-	drives driveSet
+	log     *slog.Logger
+	local   sync.Map // *chunkserver.Server of each running chunkserver, by address
+	drives  driveSet
+	metrics nodeMetrics
 
 	gatewayID atomic.Pointer[string] // nil until the gateway has one
 
@@ -176,6 +180,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	g.Go(func() error {
 		if n.awaitDrives(ctx) && awaitAll(ctx, startupWait, append(started, gatewayStarted)) {
 			notifyReady(n.Ready)
+			n.serveMetrics(ctx) // last, so that it takes no port from a role
 		}
 		return nil
 	})
@@ -206,6 +211,7 @@ func (n *Node) serverSupervisor() *supervisor {
 func (n *Node) runServer(ctx context.Context, a attempt) error {
 	s := *n.Server
 	s.Identity, s.Log, s.Ready, s.joined = n.Identity, n.Log, a.ready, a.joined
+	s.machine = n
 	if !n.Bootstrap {
 		s.Join, s.joinOnly = n.servers()[1:], true
 		if err := n.awaitCluster(ctx, &s); err != nil {
@@ -238,6 +244,7 @@ func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, a attempt) err
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	c.Identity, c.Log, c.Servers = n.Identity, n.Log, n.servers()
+	c.node = n
 	c.Ready = func() {
 		n.local.Store(c.Listen.String(), c.server)
 		a.ready()

@@ -50,6 +50,7 @@ type Server struct {
 
 	locate   func(id, raft string) cluster.Server // default address.Locate
 	network  network                              // default sockets
+	machine  *Node                                // nil unless the server is part of one
 	joinOnly bool                                 // never create a cluster, even without Join
 	joined   func()                               // optional; called when the server is a member
 
@@ -164,7 +165,7 @@ func (s *Server) membership(ctx context.Context) cluster.Config {
 
 // serve serves until ctx ends or the member fails, and closes everything.
 func (s *Server) serve(ctx context.Context) error {
-	metrics := newRegistry("server", s.Version, s.Identity, serverFigures(s.node, s.coordinator))
+	metrics := newRegistry(roleRegistry("server", s.Version, serverFigures(s.node, s.coordinator)), s.Identity)
 	s.admin.serveMetrics(metrics)
 	leaving := ctx.Done()
 	ctx, cancel := withGracePeriod(ctx, s.node.Yield, s.Linger) // close waits for Yield
@@ -190,6 +191,8 @@ func (s *Server) serve(ctx context.Context) error {
 	})
 	g.Go(func() error {
 		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Dial: dial, Log: s.log, Metrics: metrics, Page: ui.Handler, Leaving: leaving, Enrollment: enrollment}
+		users.Targets = serveTargets(clientOfHandler(administration))
+		defer s.machine.publish(roleMetrics{visible: users.MetricsFor, process: true})()
 		return users.Run(ctx, s.api)
 	})
 	g.Go(func() error {
@@ -213,12 +216,18 @@ func (s *Server) serve(ctx context.Context) error {
 
 // watcher returns the recorder of events. admin is the API for administrators.
 func (s *Server) watcher(admin http.Handler) *events.Watcher {
-	w := &events.Watcher{Server: s.ID, Metadata: s.metadata, API: client.New("localhost"), Log: s.log}
-	w.API.HTTP.Transport = inprocess.Transport{Handler: admin}
+	w := &events.Watcher{Server: s.ID, Metadata: s.metadata, API: clientOfHandler(admin), Log: s.log}
 	if s.Identity != nil {
 		w.Expiries = scrape.CertificateEnds
 	}
 	return w
+}
+
+// clientOfHandler returns a client that calls the API without a connection.
+func clientOfHandler(api http.Handler) *client.Client {
+	c := client.New("localhost")
+	c.HTTP.Transport = inprocess.Transport{Handler: api}
+	return c
 }
 
 // apiAddresses returns the API addresses of the cluster's members.

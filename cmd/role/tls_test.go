@@ -189,7 +189,7 @@ func TestSecuredCluster(t *testing.T) {
 func TestExpiredCertificateIsReported(t *testing.T) {
 	t.Parallel()
 	id := issueFor(t, filepath.Join(t.TempDir(), "ca"), -time.Minute, identity.Gateway)
-	told, err := newRegistry("gateway", "", id, func(figures) {}).Gather()
+	told, err := processRegistry(id).Gather()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.job }} on {{ $labels.instance }} is unreachable'
-          description: 'On that machine, run: systemctl reload-or-restart localsnap-node (with separate roles: systemctl start {{ $labels.job }}); journalctl -u "localsnap-*"'
+          description: 'On that machine, run: systemctl start {{ $labels.job }}; journalctl -u "localsnap-*"'
       - alert: LocalsnapNoLeader
         expr: (sum(localsnap_raft_state{state="leader"}) or vector(0)) != 1
         for: 1m
@@ -69,7 +69,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} chunkservers are down'
-          description: Run localsnap chunkserver list to identify them. Their data has one replica fewer; if another replica fails, I/O blocks.
+          description: Run localsnap drive list to identify them. Their data has one replica fewer; if another replica fails, I/O blocks.
       - alert: LocalsnapCopiesLacking
         expr: max(localsnap_copysets_degraded) > 0
         for: 30m
@@ -88,26 +88,26 @@ groups:
         expr: increase(localsnap_damaged_blocks_total[1d]) > 0
         labels: {severity: warning}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} has found corrupt blocks
-          description: They are repaired from another replica. Check the disk (smartctl -a) and replace it (localsnap chunkserver drain).
+          summary: Drive {{ or $labels.drive $labels.instance }} has found corrupt blocks
+          description: They are repaired from another replica. Check the disk (smartctl -a) and replace it (localsnap drive replace).
       - alert: LocalsnapDamageStays
         expr: increase(localsnap_repair_failures_total[1h]) > 0
         labels: {severity: critical}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} cannot repair corrupt blocks
+          summary: Drive {{ or $labels.drive $labels.instance }} cannot repair corrupt blocks
           description: No intact replica was available. Start all chunkservers and check the log of this one.
       - alert: LocalsnapReplicasDiffer
         expr: localsnap_compared_chunks{result="differing"} > 0
         labels: {severity: critical}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} has chunks that differ from another replica
+          summary: Drive {{ or $labels.drive $labels.instance }} has chunks that differ from another replica
           description: Reads may return either version. Run localsnap doctor.
       - alert: LocalsnapScrubOverdue
         expr: time() - localsnap_scrub_started_timestamp_seconds > 21 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} started its last scrub {{ $value | humanizeDuration }} ago
+          summary: Drive {{ or $labels.drive $labels.instance }} started its last scrub {{ $value | humanizeDuration }} ago
           description: 'Scrubs run weekly. This one is slow or keeps being interrupted: journalctl -u "localsnap-*" | grep scrub'
       - alert: LocalsnapJobStuck
         expr: max by (kind) (localsnap_job_volumes) > 0 unless max by (kind) (increase(localsnap_job_chunks_total[30m])) > 0
@@ -138,22 +138,22 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} has less than 10% free space
-          description: Delete unused volumes and snapshots, or add a chunkserver.
+          summary: Drive {{ or $labels.drive $labels.instance }} has less than 10% free space
+          description: Delete unused volumes and snapshots, or add a drive.
       - alert: LocalsnapSpaceEnds
         expr: predict_linear(localsnap_store_free_bytes[6h], 2 * 86400) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Chunkserver {{ $labels.instance }} will be full within two days
-          description: Delete unused volumes and snapshots, or add a chunkserver.
+          summary: Drive {{ or $labels.drive $labels.instance }} will be full within two days
+          description: Delete unused volumes and snapshots, or add a drive.
       - alert: LocalsnapFull
         expr: max(localsnap_chunkservers{state="full"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} chunkservers are full'
-          description: Writes continue on the other replicas and eventually fail. Delete unused volumes and snapshots, or add a chunkserver.
+          description: Writes continue on the other replicas and eventually fail. Delete unused volumes and snapshots, or add a drive.
 
   - name: localsnap-service
     rules:
@@ -176,7 +176,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The p99 journal sync latency of chunkserver {{ $labels.instance }} is {{ $value | humanizeDuration }}
+          summary: The p99 journal sync latency of drive {{ or $labels.drive $labels.instance }} is {{ $value | humanizeDuration }}
           description: 'Every write waits for this sync. Check for other load on the disk: iostat -x 1'
       - alert: LocalsnapGatewayStuck
         expr: localsnap_gateway_requests_in_flight > 0 and rate(localsnap_gateway_reads_total[1m]) + rate(localsnap_gateway_writes_total[1m]) == 0
