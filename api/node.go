@@ -70,7 +70,7 @@ func listNodes(*params) operation {
 func renderNode(n inventory.NodeStatus) client.Node {
 	rendered := client.Node{
 		Name: n.Name, Address: n.Address, Version: n.Version, State: client.NodeState(n.State), Up: n.Up, Reports: n.Reports,
-		Manager: n.Manager, Server: n.Server, Gateway: n.Gateway, Metrics: n.Metrics,
+		Manager: n.Manager, Server: n.Server, Gateway: n.Gateway, Metrics: n.Metrics, Outdated: n.Outdated,
 		Maintenance: uint64(n.Maintenance.Microseconds()), Waiting: n.Waiting, Drives: []client.Drive{},
 	}
 	for _, d := range n.Drives {

@@ -104,6 +104,9 @@ type Node struct {
 	Maintenance uint64 `json:",omitempty"` // microseconds until its maintenance ends
 	Waiting     string `json:",omitempty"` // what its retirement, or the start of its maintenance, waits for
 	Drives      []Drive
+
+	// Outdated has its machine's other systemd units that have run since before the program was installed.
+	Outdated []string `json:",omitempty"`
 }
 
 // NodeState is the state of a node. That of a job takes precedence over NodeUp and NodeDown.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"slices"
 	"strings"
@@ -107,6 +108,7 @@ func warnOfOthers(ctx context.Context, a *access, nodes client.NodesReply) error
 		case n.Version != newest:
 			fmt.Fprintf(a.err, "warning: node %s runs version %s, not %s: install the same package everywhere\n", plain(n.Name), plain(n.Version), plain(newest))
 		}
+		warnOfOutdated(a.err, n)
 	}
 	attachments, err := get(ctx, a, a.api.ListAttachments, client.ListAttachmentsRequest{})
 	if err != nil {
@@ -119,7 +121,14 @@ func warnOfOthers(ctx context.Context, a *access, nodes client.NodesReply) error
 		}
 	}
 	if len(attachments.Reservations) > 0 {
-		fmt.Fprintln(a.err, "note: localsnap-disks and localsnap-docker keep their version until you restart them on each machine that has attached disks")
+		fmt.Fprintln(a.err, "note: on machines that have attached disks but run no node, localsnap-disks and localsnap-docker keep their version until you restart them")
 	}
 	return nil
+}
+
+// warnOfOutdated names the other services on a node's machine that predate the installed program.
+func warnOfOutdated(w io.Writer, n client.Node) {
+	for _, unit := range n.Outdated {
+		fmt.Fprintf(w, "warning: %s on %s still runs the old version: run systemctl restart %s there\n", plain(unit), plain(n.Name), argument(unit))
+	}
 }

@@ -86,7 +86,8 @@ type Node struct {
 	drives  driveSet
 	metrics nodeMetrics
 
-	gatewayID atomic.Pointer[string] // nil until the gateway has one
+	gatewayID atomic.Pointer[string]   // nil until the gateway has one
+	outdated  atomic.Pointer[[]string] // see inventory.Report
 
 	mu      sync.Mutex
 	learned []address.Server // metadata servers, as the leader last reported them
@@ -190,6 +191,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		}
 		return nil
 	})
+	g.Go(func() error { n.watchOutdated(ctx); return nil })
 	g.Go(func() error { n.checkInPeriodically(ctx); return nil })
 	g.Go(func() error { n.forwardReloads(ctx, server); return nil })
 	return errors.Join(g.Wait(), n.drives.wait())

@@ -60,6 +60,9 @@ func (n *Node) describe(process string) inventory.Report {
 	if id := n.gatewayID.Load(); id != nil {
 		r.Gateway = *id
 	}
+	if units := n.outdated.Load(); units != nil {
+		r.Outdated = *units
+	}
 	return r
 }
 

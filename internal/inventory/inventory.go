@@ -16,6 +16,9 @@ type Report struct {
 	// Manager is what restarts the process when it exits: "systemd", "kubernetes", or empty.
 	Manager string `json:",omitempty"`
 	Drives  []Drive
+
+	// Outdated has the machine's other systemd units that have run since before the program was installed.
+	Outdated []string `json:",omitempty"`
 }
 
 // Drive is one drive of a node, whether its chunkserver runs or not.

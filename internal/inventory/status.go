@@ -15,6 +15,7 @@ type NodeStatus struct {
 	State                             string // a client.NodeState
 	Up, Reports                       bool
 	Manager, Server, Gateway, Metrics string
+	Outdated                          []string
 	Maintenance                       time.Duration
 	Waiting                           string
 	Drives                            []DriveStatus

@@ -144,3 +144,13 @@ func TestRestartNeedsManager(t *testing.T) {
 	r.report(reportOf("m1", r.stores[0]))
 	r.want(job, "no service manager")
 }
+
+func TestOutdatedUnits(t *testing.T) {
+	r := newRig(t)
+	report := reportOf("m1", r.stores[0])
+	report.Outdated = []string{"localsnap-disks.service"}
+	r.report(report)
+	if got := r.view().Status().Nodes[0].Outdated; len(got) != 1 {
+		t.Errorf("the outdated units are %q, want %q", got, report.Outdated)
+	}
+}

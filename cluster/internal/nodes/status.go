@@ -22,6 +22,9 @@ func (v *View) Status() inventory.Status {
 			Name: n.Name, Address: n.Address, Version: n.Version, Holder: n.Holder, State: v.nodeState(n), Up: n.up, Reports: n.Reports,
 			Manager: n.Manager, Gateway: n.Gateway, Metrics: n.Metrics,
 		}
+		if n.report != nil {
+			s.Outdated = n.report.Outdated
+		}
 		if n.server != nil {
 			s.Server = n.server.ID
 		}
