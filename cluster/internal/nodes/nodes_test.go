@@ -154,3 +154,42 @@ func TestOutdatedUnits(t *testing.T) {
 		t.Errorf("the outdated units are %q, want %q", got, report.Outdated)
 	}
 }
+
+func TestRetirementNeedsIdleGateway(t *testing.T) {
+	r := newRig(t)
+	r.register(4, 5585, 0, 1000)
+	report := reportOf("m1", r.stores[0])
+	report.Gateway = "g1"
+	r.report(report)
+	retire := func(name string) error {
+		v := r.View(r.now, r.state.State(), r.fleet, []Gateway{{ID: "g1", Host: "m1"}, {ID: "g2", Host: "m2"}})
+		v.CountAttachments(r.state.State())
+		_, err := v.Start(inventory.Job{Kind: inventory.Retire, Name: name, AllowDegraded: true})
+		return err
+	}
+	if err := retire("m1"); err != nil {
+		t.Errorf("without attachments: %v", err)
+	}
+	r.apply(fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30}, nil)
+	r.apply(fsm.Attach{Path: "/v", Gateway: "g1"}, nil)
+	if err := retire("m1"); !strings.Contains(reason(err), "the gateway of m1 has 1 attachments") {
+		t.Errorf("with an attachment: got %v, want a refusal", err)
+	}
+	if err := retire("m2"); err != nil {
+		t.Errorf("with an attachment on another node: %v", err)
+	}
+}
+
+func TestCertificateCannotActForOtherNode(t *testing.T) {
+	r := newRig(t)
+	r.report(reportOf("m1", r.stores[0]))
+	r.report(reportOf("m2", r.stores[1]))
+	_, err := r.Check(r.now, r.state.State(), r.fleet, inventory.Sender{Name: "m2"}, reportOf("m1", r.stores[0]))
+	if !strings.Contains(reason(err), "the certificate of m2 cannot report") {
+		t.Errorf("a report of m2 for m1: got %v, want a refusal", err)
+	}
+	for _, name := range []string{"m1:1", "m1:c1", r.stores[0], "m3:c3"} {
+		r.want(inventory.Job{Kind: inventory.Remove, Name: name, Caller: "m2", AllowDegraded: true}, "only its own drives")
+		r.want(inventory.Job{Kind: inventory.Remove, Name: name, Caller: "m2", Cancel: true}, "only its own drives")
+	}
+}
