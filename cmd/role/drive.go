@@ -1,15 +1,16 @@
 package role
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -147,7 +148,7 @@ func (d *drive) pin() (_ vfs.FS, release func() error, err error) {
 // checkOther returns a missingError if the directory has a store that the drive must not take over.
 func (d *drive) checkOther(table drives.Table, found string) error {
 	if other := table.Holding(found); other != nil {
-		if !d.set.runs(other.Dir) {
+		if d.set.lookup(other.Dir) == nil {
 			return nil
 		}
 		if id, _ := d.identify(other.Dir); id == found {
@@ -183,20 +184,40 @@ func (d *drive) prepareEmpty(ctx context.Context, r drives.Record, reloaded bool
 func (n *Node) checkUnknown(ctx context.Context, at address.HostPort) error {
 	ctx, cancel := context.WithTimeout(ctx, driveWait)
 	defer cancel()
-	leader := client.New(address.Texts(n.servers())...)
-	leader.HTTP.Transport = api.Speak("node", n.Identity)
-	defer leader.HTTP.CloseIdleConnections()
-	reply, err := leader.ListChunkservers(ctx, client.ListChunkserversRequest{})
+	registered, err := n.registeredAt(ctx, at.String())
 	if err != nil {
 		n.log.Debug("cannot list the chunkservers", "err", err)
 		return errors.New("the leader has not confirmed that it is a new drive")
 	}
-	for _, c := range reply.Chunkservers {
-		if c.Address == at.String() {
-			return fmt.Errorf("the cluster expects chunkserver %d at %v", c.ID, at)
-		}
+	if registered != 0 {
+		return fmt.Errorf("the cluster expects chunkserver %d at %v", registered, at)
 	}
 	return nil
+}
+
+// registeredAt returns the ID of a chunkserver at one of the node's addresses, or 0 if the cluster knows none.
+func (n *Node) registeredAt(ctx context.Context, address string) (id uint64, err error) {
+	all, err := n.leader().ListChunkservers(ctx, client.ListChunkserversRequest{}) // older leaders have it too
+	if err == nil {
+		if i := slices.IndexFunc(all.Chunkservers, func(c client.Chunkserver) bool { return c.Address == address }); i >= 0 {
+			id = all.Chunkservers[i].ID
+		}
+		return id, nil
+	}
+	// A node without a server sees only its own drives, and only once the leader has its report.
+	own, err := n.leader().ListNodes(ctx, client.ListNodesRequest{})
+	listed := false
+	for _, node := range own.Nodes {
+		for _, d := range node.Drives {
+			if node.Reports && d.Address == address {
+				id, listed = max(id, d.Chunkserver), true
+			}
+		}
+	}
+	if !listed {
+		return 0, cmp.Or(err, errors.New("the leader does not list the drive yet"))
+	}
+	return id, nil
 }
 
 // observe records where the directory is, and its store, which is empty if one is about to be created.

@@ -250,3 +250,31 @@ func TestNodeKeepsSpaceFree(t *testing.T) {
 		t.Errorf("%v bytes are free, or %v", free, err)
 	}
 }
+
+// A drive is added while the node runs, and returns after a restart. A flag that takes its port moves it.
+func TestNodeAddsDrive(t *testing.T) {
+	r := newDriveRig(t, 2)
+	all, admin, dir := r.Chunkservers, drives.Client{HTTP: AdminClient(r.Dir)}, filepath.Join(t.TempDir(), "added")
+	r.Chunkservers = all[:1]
+	r.NewChunkserver = func(int) *Chunkserver { return &Chunkserver{Listen: all[0].Listen, Store: fleetStore} }
+	r.restart(unchanged)
+	for range 2 {
+		if _, err := admin.Add(t.Context(), drives.Record{Dir: dir, Class: "hdd"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	before := r.expect("1 chunkserver0 serving", "2 added serving")[1]
+	for _, bad := range []drives.Record{{Dir: "relative"}, {Dir: dir + "2", Class: "a b"}, {Dir: dir + "2", Store: before.Store}} {
+		if _, err := admin.Add(t.Context(), bad); err == nil {
+			t.Errorf("added %+v", bad)
+		}
+	}
+	r.restart(func() error {
+		r.Chunkservers = all
+		return nil
+	})
+	after := r.expect("1 chunkserver0 serving", "2 added serving", "3 chunkserver1 missing")[1]
+	if after.Store != before.Store || after.Class != "hdd" || after.Address == before.Address {
+		t.Errorf("before: %+v, after: %+v", before, after)
+	}
+}

@@ -238,9 +238,11 @@ func (s *driveSet) all() []*drive {
 	return slices.Collect(maps.Values(s.running))
 }
 
-// runs reports whether a directory is a running drive.
-func (s *driveSet) runs(dir string) bool {
-	return slices.ContainsFunc(s.all(), func(d *drive) bool { return d.dir == dir })
+// lookup returns the running drive in a directory, or nil.
+func (s *driveSet) lookup(dir string) *drive {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.running[dir]
 }
 
 // cacheBytes returns the size of a store's cache, which depends on the node's current number of drives.
@@ -270,6 +272,22 @@ func (s *driveSet) note(ctx context.Context, dir string, change func(*drives.Tab
 	s.mu.Unlock()
 	s.unsaved = true
 	s.flush()
+}
+
+// commit makes a command's change durable and then effective. It stops gone, unless that is nil. changing
+// must be held.
+func (s *driveSet) commit(table drives.Table, gone *drive) error {
+	if err := table.Save(s.node.Dir); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.table, s.unsaved = table, false
+	if gone != nil {
+		delete(s.running, gone.dir)
+		gone.stop()
+	}
+	return nil
 }
 
 // flush tries to write unsaved records. changing must be held.
@@ -308,16 +326,8 @@ func (n *Node) forgetDrive(number int, store string) error {
 		return nil
 	}
 	r.Removed = true
-	if err := table.Save(n.Dir); err != nil {
+	if err := s.commit(table, s.lookup(r.Dir)); err != nil {
 		return err
-	}
-	s.mu.Lock()
-	d := s.running[r.Dir]
-	delete(s.running, r.Dir)
-	s.table, s.unsaved = table, false
-	s.mu.Unlock()
-	if d != nil {
-		d.stop()
 	}
 	n.log.Info("removed a drive; its data is not erased", "drive", number, "dir", r.Dir)
 	return nil

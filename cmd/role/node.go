@@ -139,7 +139,8 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		return err
 	}
 	n.log = logger(n.Log, "node", n.Dir)
-	ranBefore := !isEmpty(n.Dir)
+	_, err = os.Stat(filepath.Join(n.Dir, LockFile))
+	ranBefore := !errors.Is(err, fs.ErrNotExist)
 	dir, err := Claim(n.Dir)
 	if err != nil {
 		return err
@@ -155,6 +156,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	}
 	server := n.serverSupervisor()
 	admin.mux.Handle(pathRoles, serveJSON(func() map[string]roleState { return n.roleStates(server) }))
+	n.serveDrives(admin.mux)
 	n.loadServers()
 	n.renewExpired()
 	admin.mux.Handle(pathAPI, n.relay())
