@@ -11,11 +11,12 @@ description: |
   Serves volumes over NBD from three replicas. Snapshots, clones and rollbacks
   take milliseconds at any size.
 license: Apache-2.0
-depends: [adduser, procps]
-suggests: [haproxy, e2fsprogs, xfsprogs, btrfs-progs, qemu-utils, xz-utils, libnbd-bin]
+depends: [adduser, e2fsprogs, procps]
+suggests: [haproxy, xfsprogs, btrfs-progs, qemu-utils, xz-utils, libnbd-bin]
 contents:
   - {src: bin/localsnap, dst: /usr/bin/localsnap, file_info: {mode: 0755}}
   - {src: deploy/systemd/localsnap-node.service, dst: /lib/systemd/system/localsnap-node.service}
+  - {src: deploy/systemd/localsnap-drives.service, dst: /lib/systemd/system/localsnap-drives.service}
   - {src: deploy/systemd/localsnap-server.service, dst: /lib/systemd/system/localsnap-server.service}
   - {src: deploy/systemd/localsnap-chunkserver.service, dst: /lib/systemd/system/localsnap-chunkserver.service}
   - {src: deploy/systemd/localsnap-chunkserver.service, dst: /lib/systemd/system/localsnap-chunkserver@.service}

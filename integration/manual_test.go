@@ -129,6 +129,9 @@ type pretended struct {
 	network string // takes the place of 10.0.0.
 }
 
+// pretendedDevice begins the directories that stand for devices. The default directory stands for /dev/sdb.
+const pretendedDevice = "var/lib/localsnap/chunkserver-sd"
+
 func newPretended(t *testing.T) *pretended {
 	t.Helper()
 	p := &pretended{dir: t.TempDir()}
@@ -239,7 +242,7 @@ func (p *pretended) run(ctx context.Context, host, script string) error {
 		return err
 	}
 	here := strings.NewReplacer("10.0.0.", p.network, "/etc/", "etc/", "/var/lib/", "var/lib/", "/run/", "run/", "/mnt/", "../mnt/",
-		"/usr/share/doc/localsnap/deploy", deploy)
+		"/usr/share/doc/localsnap/deploy", deploy, " --drive /dev/sdb", "", "/dev/sd", pretendedDevice)
 	env := []string{"PATH=" + filepath.Dir(binary) + ":" + p.dir + ":" + os.Getenv("PATH"), "DEPLOY=" + deploy,
 		"LOCALSNAP_CONFIG_DIR=etc/localsnap", "LOCALSNAP_DATA_DIR=var/lib/localsnap"}
 	if host != yours { // commands find the server of a real machine by themselves

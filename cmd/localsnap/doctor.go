@@ -49,7 +49,7 @@ systemctl reload-or-restart localsnap-node. To stop one role, remove it from --r
 
 func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 	e := a.examine(ctx, c.Data)
-	found := doctor.Judge(e)
+	found := append(doctor.Judge(e), caFindings(installed().ConfigDir)...)
 	healthy := !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
 	err := a.show(found, func(w io.Writer) error {
 		for _, f := range found {

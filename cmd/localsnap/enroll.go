@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,7 +16,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/enroll"
 	"github.com/localsnap/localsnap/cmd/role"
@@ -58,69 +56,6 @@ func (m machineProfile) profile() fsm.Profile {
 	return fsm.Profile{Name: m.Name, Roles: m.Role, Addresses: m.Address}
 }
 
-type nodeInit struct {
-	machineProfile `embed:""`
-	nodeSetup      `embed:""`
-}
-
-func (*nodeInit) Help() string {
-	return `Reads the output of localsnap cert issuer from the standard input, and signs this machine's certificate with it. Then
-creates the metadata of a new cluster, writes node.conf and starts localsnap-node.service. For example:
-
-  localsnap cert issuer --ca ca | ssh root@10.0.0.1 localsnap node init m1 --address 10.0.0.1 -- --zone=rack1`
-}
-
-func (c *nodeInit) Run(ctx context.Context, k *kong.Context) error {
-	profile := c.profile()
-	if err := profile.Check(); err != nil {
-		return usage("localsnap node init", err.Error())
-	}
-	if !slices.Contains(profile.Roles, string(identity.Server)) {
-		return usage("localsnap node init", "the first node needs the role server")
-	}
-	serve, err := c.parse(profile, nil)
-	if err != nil {
-		return err
-	}
-	switch elsewhere, err := c.check(io.Discard, profile, nil); {
-	case err != nil:
-		return err
-	case elsewhere: // creating the metadata needs the address, also with --no-start
-		return fmt.Errorf("this machine cannot listen on %s: check --address", serve.Address)
-	}
-	text, err := readInput(ctx, k.Stderr, "the output of localsnap cert issuer")
-	if err != nil {
-		return err
-	}
-	issuer, err := identity.ParseIssuer(text)
-	if err != nil {
-		return fmt.Errorf("standard input: %w", err)
-	}
-	e, err := identity.BeginEnrollment(c.tlsDir(), false)
-	if errors.Is(err, identity.ErrEnrolled) {
-		return fmt.Errorf("%w, so it belongs to a cluster: start it with systemctl enable --now %s", err, nodeUnit)
-	}
-	if err != nil {
-		return err
-	}
-	reply, err := enroll.First(issuer, e, profile)
-	if err != nil {
-		return err
-	}
-	if err := durable.MkdirAll(c.DataDir, 0o755); err != nil { // shared with services of other users
-		return err
-	}
-	n := serve.role()
-	n.Log = newLog(k.Stderr, slog.LevelError)
-	if err := n.Init(ctx); err != nil {
-		return errors.Join(err, e.Abort())
-	}
-	return c.finish(ctx, k.Stdout, e, reply, initTimeout)
-}
-
-// initTimeout is how long node init waits for the roles that it has started.
-const initTimeout = time.Minute
-
 type nodeJoin struct {
 	Token     string        `help:"The join token. Default: read it from the standard input, where other users cannot see it."`
 	Replace   bool          `help:"Replace this machine's certificate, for example after it has expired. The data is retained."`
@@ -129,10 +64,11 @@ type nodeJoin struct {
 }
 
 func (*nodeJoin) Help() string {
-	return `Creates a key, exchanges the token for a certificate, writes node.conf and starts localsnap-node.service. The token
-determines the machine's name, addresses and roles. An interrupted or rejected join can be repeated with the same token. For example:
+	return `Creates a key, exchanges the token for a certificate, prepares the drives, writes node.conf and starts localsnap-node.service.
+It returns when all roles serve. The token determines the machine's name, addresses and roles. An interrupted or rejected
+join can be repeated with the same token. For example:
 
-  localsnap node token m2 --address 10.0.0.2 | ssh root@10.0.0.2 localsnap node join -- --zone=rack2`
+  localsnap node token m2 --address 10.0.0.2 | ssh root@10.0.0.2 localsnap node join --drive /dev/sdb -- --zone=rack2`
 }
 
 func (c *nodeJoin) Run(ctx context.Context, k *kong.Context) error {
@@ -148,6 +84,14 @@ func (c *nodeJoin) Run(ctx context.Context, k *kong.Context) error {
 		return err
 	}
 	applicant, err := c.inspect(ctx, k.Stderr, token)
+	if err != nil {
+		return err
+	}
+	roles := fsm.MachineRoles() // a token of an older version does not list them
+	if token.Profile != nil {
+		roles = token.Profile.Roles
+	}
+	first, err := c.planDrives(ctx, k, roles, false)
 	if err != nil {
 		return err
 	}
@@ -175,7 +119,7 @@ func (c *nodeJoin) Run(ctx context.Context, k *kong.Context) error {
 			return err
 		}
 	}
-	return c.finish(ctx, k.Stdout, e, reply, c.Timeout)
+	return c.finish(ctx, k, e, reply, first, c.Timeout)
 }
 
 // inspect checks this machine before the token is used, and describes it for the leader's checks.
@@ -251,6 +195,9 @@ func (c *nodeToken) Run(ctx context.Context, a *access) error {
 	if c.Replace {
 		machines, _ := get(ctx, a, a.api.ListMachines, client.ListMachinesRequest{}) // only for a warning
 		warnOfIssuer(a.err, c.Name, machines.Machines)
+	}
+	if isTerminal(a.out) {
+		fmt.Fprintf(a.err, "On %s, run localsnap node join --drive DEVICE as root within %v, and paste this token:\n", c.Name, c.Expires)
 	}
 	return a.say(map[string]string{"Token": token.String()}, "%s", token)
 }

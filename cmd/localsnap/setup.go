@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/alecthomas/kong"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -30,9 +31,13 @@ const nodeUnit = "localsnap-node"
 type nodeSetup struct {
 	ConfigDir string   `env:"LOCALSNAP_CONFIG_DIR" default:"/etc/localsnap" placeholder:"DIR" help:"Directory for node.conf and the certificate directory tls. Default: ${default} (env ${env})."`
 	DataDir   string   `env:"LOCALSNAP_DATA_DIR" default:"/var/lib/localsnap" placeholder:"DIR" help:"The node's --data directory. Default: ${default} (env ${env})."`
+	Drive     []string `sep:"none" placeholder:"DEVICE|DIR" help:"Blank device or empty directory for the node's data; see localsnap drive add. Repeat for each. Default: the directory chunkserver in --data-dir."`
+	wiping    `embed:""`
 	NoStart   bool     `help:"Do not enable and start localsnap-node.service."`
 	Flags     []string `arg:"" optional:"" name:"node-flags" help:"After --, flags of localsnap node serve to store in node.conf."`
 }
+
+func (s *nodeSetup) dirs() nodeDirs { return nodeDirs{s.ConfigDir, s.DataDir} }
 
 func (s *nodeSetup) tlsDir() string { return filepath.Join(s.ConfigDir, "tls") }
 
@@ -129,10 +134,12 @@ func checkPortsFree(n *role.Node) error {
 	return nil
 }
 
-// finish writes node.conf, installs the certificate, starts the node, and waits until the cluster has
-// admitted its roles. Installing the certificate is the commit point: until then, the command can be
-// repeated.
-func (s *nodeSetup) finish(ctx context.Context, out io.Writer, e *identity.Enrollment, reply enroll.Reply, timeout time.Duration) error {
+// finish prepares the drives, writes node.conf, installs the certificate, and starts the node. Installing
+// the certificate is the commit point: until then, the command can be repeated.
+func (s *nodeSetup) finish(ctx context.Context, k *kong.Context, e *identity.Enrollment, reply enroll.Reply, first *firstDrives, timeout time.Duration) error {
+	if err := first.prepare(ctx, k); err != nil {
+		return err
+	}
 	own, err := s.ownFlags(reply.Profile, reply.Servers)
 	if err != nil {
 		return err
@@ -144,6 +151,14 @@ func (s *nodeSetup) finish(ctx context.Context, out io.Writer, e *identity.Enrol
 		return err
 	}
 	what := fmt.Sprintf("node %s (%s) at %s", reply.Name, strings.Join(reply.Roles, ", "), reply.Addresses[0])
+	if err := s.start(ctx, k.Stdout, what, timeout); err != nil {
+		return err
+	}
+	return s.addLater(ctx, k, first, timeout)
+}
+
+// start starts the node, and waits until the cluster has admitted its roles.
+func (s *nodeSetup) start(ctx context.Context, out io.Writer, what string, timeout time.Duration) error {
 	if s.NoStart {
 		_, err := fmt.Fprintf(out, "configured %s; start it with: systemctl enable --now %s\n", what, nodeUnit)
 		return err
@@ -158,7 +173,7 @@ func (s *nodeSetup) finish(ctx context.Context, out io.Writer, e *identity.Enrol
 	if err := role.AwaitNode(ctx, filepath.Join(s.DataDir, "node")); err != nil {
 		return fmt.Errorf("configured %s, but it does not work yet: %w; it keeps trying, see journalctl -u %s", what, err, nodeUnit)
 	}
-	_, err = fmt.Fprintf(out, "started %s\n", what)
+	_, err := fmt.Fprintf(out, "started %s\n", what)
 	return err
 }
 
