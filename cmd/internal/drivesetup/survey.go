@@ -230,7 +230,7 @@ func (m Machine) checkFstab(ctx context.Context, d blockdev.Device) error {
 
 func (m Machine) surveyDirectory(path string, entries []entry) (survey, error) {
 	s := survey{path: path}
-	if info, err := os.Stat(path); err != nil || !info.IsDir() || within(path, "/dev") {
+	if info, err := os.Stat(path); err != nil || !info.IsDir() || within(path, "/dev") && !within(path, "/dev/shm") {
 		return s, fmt.Errorf("%s is neither a block device nor a directory for data", path)
 	}
 	at, err := blockdev.Locate(path)
