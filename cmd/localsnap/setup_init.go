@@ -54,7 +54,7 @@ Without --new-ca, it reads the output of localsnap cert issuer from the standard
 
 // profile describes the machine, with its own name and address as the defaults.
 func (c *nodeInit) profile() (p fsm.Profile, err error) {
-	if strings.HasPrefix(c.Name, "-") { // there is no name before --
+	if strings.HasPrefix(c.Name, "-") { // the name was omitted, so this is a node flag
 		c.Name, c.Flags = "", append([]string{c.Name}, c.Flags...)
 	}
 	p = fsm.Profile{Name: c.Name, Roles: c.Role, Addresses: c.Address}
