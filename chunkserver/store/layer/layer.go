@@ -24,7 +24,7 @@
 //     verified on load.
 //   - Stored checksums are mixed with the block's address (mix). Callers see only plain checksums.
 //   - A block that a layer stops referencing is recorded as needless, saved together with the
-//     metadata that drops it, and only then freed (needless.go).
+//     metadata that drops it, and only then freed (unreferenced.go).
 package layer
 
 import (
