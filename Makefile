@@ -72,7 +72,7 @@ test-binary: $(AFTER)
 	@CGO_ENABLED=0 $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
 
 test-integration: deps test-binary
-	@$(TEST) -parallel 4 ./integration
+	@$(TEST) -parallel 4 -short ./integration
 
 test-clusters: deps test-binary
 	@$(TEST) -parallel 4 $(filter-out %/integration,$(CLUSTERS))
@@ -94,6 +94,7 @@ test-long: deps ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) -p 2 -short $(STORES)
 	$(TEST) $(IN_MEMORY) -p 2 -parallel 4 $(SHORT)
 	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
+	$(TEST) ./integration -run '^Test(Drives|NodeJobs)$$'
 	$(TEST) ./integration/nemesis -run '^TestSoak$$' -soak 10s
 
 test-containers: deps ## test a cluster of containers, and volumes in Docker and Podman; needs Docker

@@ -34,7 +34,11 @@ const laboratory = `
 PATH=$PATH:/usr/sbin:/sbin
 on() { nsenter -t "$(cat "$LAB/$1/pid")" -m -u -i -n -p -- env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8 bash -c "cd; $2"; }
 ssh() { local host=${1#root@}; shift; on "$host" "$*"; }
-scp() { local to=${@: -1} file; for file in "${@:1:$#-1}"; do get "$file" | ssh "${to%%:*}" "cat >'${to#*:}${file##*/}'"; done; }
+scp() {
+  local to=${@: -1} file
+  if test "$1" = -r; then tar -c -C "$2" . | ssh "${to%%:*}" "mkdir '${to#*:}' && tar -x -C '${to#*:}'"; return; fi
+  for file in "${@:1:$#-1}"; do get "$file" | ssh "${to%%:*}" "cat >'${to#*:}${file##*/}'"; done
+}
 get() { case $1 in root@*) ssh "${1%%:*}" "cat '${1#*:}'" ;; *) cat "$1" ;; esac; }
 plug() { # a machine into the switch
   ip netns add "$NET-$1"
@@ -44,42 +48,67 @@ plug() { # a machine into the switch
   ip -n "$NET-$1" addr add "10.0.0.$1/24" dev eth0
   ip -n "$NET-$1" link set eth0 up
 }
-boot() {
-  local d=$LAB/10.0.0.$1 group=/sys/fs/cgroup nspawn
+assemble() {
+  local d=$LAB/10.0.0.$1
   plug "$1"
+  mkdir -p "$d" "$LAB/backup"
+  mount -t tmpfs machine "$d"
+  mkdir "$d/changes" "$d/work" "$d/root" "$d/drives"
+  mount -t overlay machine -o "lowerdir=/,upperdir=$d/changes,workdir=$d/work" "$d/root"
+  # None of the real machine's services starts.
+  rm -rf "$d"/root/etc/systemd/system/*.wants "$d/root/etc/fstab"
+  ln -s /dev/null "$d/root/etc/systemd/system/getty.target"
+  echo "m$1" >"$d/root/etc/hostname"
+}
+boot() {
+  local d=$LAB/10.0.0.$1 group=/sys/fs/cgroup nspawn drive devices=()
   # In a common control group the systemd of one machine removes what that of another needs.
   if test -d "$group/unified"; then group+=/unified; fi
   group+=/$NET-$1
-  mkdir "$group"
-  mkdir -p "$d" "$LAB/backup"
-  mount -t tmpfs machine "$d"
-  mkdir "$d/changes" "$d/work" "$d/root"
-  mount -t overlay machine -o "lowerdir=/,upperdir=$d/changes,workdir=$d/work" "$d/root"
+  mkdir -p "$group"
+  for drive in "$d"/drives/*; do if test -e "$drive"; then devices+=("--bind=$(readlink "$drive")"); fi; done
   (echo "$BASHPID" >"$group/cgroup.procs"; exec systemd-nspawn -q -D "$d/root" --register=no --keep-unit --link-journal=no --machine="m$1" --network-namespace-path="/run/netns/$NET-$1" \
-    --bind="$LAB/backup:/mnt/backup" -b systemd.unit=basic.target) </dev/null >"$LAB/console$1" 2>&1 &
+    --bind="$LAB/backup:/mnt/backup" "${devices[@]}" -b systemd.unit=multi-user.target) </dev/null >>"$LAB/console$1" 2>&1 &
   nspawn=$!
-  until ps -o pid= --ppid "$nspawn" >"$d/pid" && on "10.0.0.$1" 'systemctl is-active -q basic.target'; do kill -0 "$nspawn"; sleep 0.2; done 2>/dev/null
+  until ps -o pid= --ppid "$nspawn" >"$d/pid" && on "10.0.0.$1" 'systemctl is-active -q systemd-user-sessions'; do kill -0 "$nspawn"; sleep 0.2; done 2>/dev/null
+  for drive in "$d"/drives/*; do if test -e "$drive"; then connect "$1" "${drive##*/}"; fi; done
 }
+power_off() { # without a shutdown
+  kill -9 $(cat "$LAB/10.0.0.$1/pid") && rm "$LAB/10.0.0.$1/pid"
+  for _ in $(seq 600); do # until what ran there has ended
+    find /sys/fs/cgroup -type d \( -path "*/$NET-$1" -o -path "*/$NET-$1/*" \) -delete 2>/dev/null && break || sleep 0.1
+  done
+}
+# A drive is a loop device with a name such as sdb. Machines have no udev, so the name is a link.
+loop() { losetup -n -O NAME -j "$LAB/drive-$1-$2"; }
+insert() { truncate -s 4G "$LAB/drive-$1-$2"; losetup -f "$LAB/drive-$1-$2"; connect "$@"; }
+connect() {
+  local loop; loop=$(loop "$@")
+  ln -sfn "$loop" "$LAB/10.0.0.$1/drives/$2"
+  on "10.0.0.$1" "test -b $loop || mknod $loop b $(stat -c '%Hr %Lr' "$loop"); ln -sfn $loop /dev/$2"
+}
+disconnect() { rm "$LAB/10.0.0.$1/drives/$2"; } # from the next boot on
+destroy() { truncate -s 0 "$LAB/drive-$1-$2"; losetup -c "$(loop "$@")"; } # all its I/O fails
 build() {
   ip netns add "$NET-yours"
   ip -n "$NET-yours" link set lo up
   ip -n "$NET-yours" link add switch type bridge
   ip -n "$NET-yours" addr add 10.0.0.100/24 dev switch
   ip -n "$NET-yours" link set switch up
-  for i in 1 2 3 4 10; do boot "$i"; done
+  for i in 1 2 3 4 10; do assemble "$i"; boot "$i"; done
+}
+scrap() { # a machine and its drives
+  local d=$LAB/10.0.0.$1 mounted file
+  if test -e "$d/pid"; then power_off "$1"; fi
+  for mounted in "$d/root" "$d"; do
+    while mountpoint -q "$mounted"; do umount "$mounted" || sleep 0.1; done
+  done
+  for file in "$LAB/drive-$1"-*; do losetup -n -O NAME -j "$file" | xargs -r losetup -d; rm -f "$file"; done
+  ip -n "$NET-yours" link del "port$1"
+  ip netns del "$NET-$1"
 }
 clear_up() {
-  for i in 1 2 3 4 10; do
-    d=$LAB/10.0.0.$i
-    kill -9 $(cat "$d/pid")
-    for mounted in "$d/root" "$d"; do
-      while mountpoint -q "$mounted"; do umount "$mounted" || sleep 0.1; done
-    done
-    ip netns del "$NET-$i"
-  done 2>/dev/null
-  for _ in $(seq 100); do # until what ran there has ended
-    find /sys/fs/cgroup -type d -path "*/$NET-*" -delete && break || sleep 0.1
-  done 2>/dev/null
+  for i in 1 2 3 4 10; do scrap "$i"; done
   ip netns del "$NET-yours"
 }
 `

@@ -115,6 +115,11 @@ func (m *manual) installPackage(ctx context.Context) {
 func (m *manual) install(ctx context.Context) {
 	m.t.Helper()
 	m.installPackage(ctx)
+	if lab, ok := m.site.(*booted); ok {
+		if out, err := lab.command(ctx, "for i in 1 2 3 4; do insert $i sdb; done").CombinedOutput(); err != nil {
+			m.t.Fatalf("insert drives: %v\n%s", err, out)
+		}
+	}
 	m.do(ctx, "install.md", "2. Create the cluster")
 	m.await(ctx, yours, commander+"localsnap cluster status | grep 'One more server may fail'")
 }

@@ -17,7 +17,7 @@ func selectSuites() {
 		withContainers: {TestContainers, TestDockerVolumes, TestPodmanVolumes},
 		withKernel:     {TestKernel, TestReboot, TestLibvirt},
 		withKubernetes: {TestKubernetes},
-		withMachines:   {TestDisaster},
+		withMachines:   {TestOperations, TestDisaster},
 	} {
 		for _, test := range tests {
 			if *enabled {

@@ -26,7 +26,7 @@ func targets(releases []string) []target {
 		fixed("branches", 5, goTest("cluster/fleet", "TestBranches", "-branches -schedules 20000")),
 		fixed("store-recovery", 6, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
 		fixed("extremes", 6, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
-		fixed("machines", 6, goTest("integration", "TestDisaster TestSeparateRoles", "-machines")),
+		fixed("machines", 9, goTest("integration", "TestOperations TestDisaster TestSeparateRoles", "-machines")),
 	}
 	for _, release := range releases {
 		tests := "TestUpgrade"
@@ -35,6 +35,7 @@ func targets(releases []string) []target {
 		}
 		all = append(all, fixed("upgrade-"+release, 5,
 			goTest("integration", tests, "-previous %s", release),
+			goTest("integration", "TestPackageUpgrade", "-machines -previous %s", release),
 			goTest(nemesis, "TestRollingUpgrade TestConversion", "-previous %s", release)))
 	}
 	return append(all,
