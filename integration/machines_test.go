@@ -7,6 +7,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"testing"
 )
 
@@ -113,17 +115,24 @@ clear_up() {
 }
 `
 
+var (
+	laboratories atomic.Int32 // that this process has built
+
+	// makePackage builds the package once for all tests.
+	makePackage = sync.OnceValues(exec.Command("make", "-C", "..", "package").CombinedOutput)
+)
+
 func newBooted(t *testing.T) *booted {
 	t.Helper()
 	need(t, "systemd-nspawn", "nsenter", "ip", "dpkg")
 	if os.Getuid() != 0 {
 		t.Fatal("-machines needs root's rights")
 	}
-	b := &booted{dir: filepath.Join(t.TempDir(), "yours"), lab: t.TempDir(), net: fmt.Sprint("localsnap", os.Getpid())}
+	b := &booted{dir: filepath.Join(t.TempDir(), "yours"), lab: t.TempDir(), net: fmt.Sprint("localsnap", os.Getpid(), "n", laboratories.Add(1))}
 	if err := os.MkdirAll(filepath.Join(b.dir, "bin"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command("make", "-C", "..", "package").CombinedOutput(); err != nil {
+	if out, err := makePackage(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	t.Cleanup(func() {

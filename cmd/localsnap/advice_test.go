@@ -71,7 +71,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		o.follow("localsnap copyset %s %s", string(do), "--help")
 	}
 
-	// The advice for nodes is only parsed here. TestNodeJobs in package integration runs the jobs.
+	// The advice for nodes is only parsed here. TestAdviceForNodes in package integration follows it.
 	o.follow("localsnap drive list")
 	for _, command := range []string{
 		"localsnap drive remove %s", "localsnap drive remove %s --cancel", "localsnap node maintenance %s --end", "localsnap node retire %s --dead",
