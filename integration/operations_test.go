@@ -202,11 +202,13 @@ func (o *operator) fillSystemDisk() {
 func (o *operator) maintainAndUpgrade() {
 	o.do(o.ctx, "upgrade.md", "Maintenance")
 	const processes = "for i in 1 2 3 10; do ssh root@10.0.0.$i systemctl show -p MainPID localsnap-node; done"
+	o.on(o.ctx, clientHost, "systemctl start localsnap-docker")
 	o.admin(processes + ` >before
 		for i in 1 2 3 10; do ssh root@10.0.0.$i 'apt-get install -y --reinstall ./localsnap_*.deb' </dev/null; done
 		` + processes + ` | cmp - before`)
 	o.do(o.ctx, "upgrade.md", "Restart the cluster")
 	o.admin(processes + ` | paste - before | awk '$1 == $2 { print "not restarted:", $1; exit 1 }'`)
+	o.awaitAdmin("localsnap node list --json | grep localsnap-docker") // it still runs the old binary
 }
 
 func (o *operator) replaceMachine() {
