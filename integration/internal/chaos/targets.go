@@ -27,7 +27,7 @@ func targets(releases []string) []target {
 		fixed("store-recovery", 6, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
 		fixed("extremes", 6, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
 		fixed("advice", 8, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines")),
-		fixed("machines", 9, goTest("integration", "TestOperations TestDisaster TestSeparateRoles", "-machines")),
+		fixed("machines", 9, goTest("integration", "TestOperations TestHangingDrive TestDisaster TestSeparateRoles", "-machines")),
 	}
 	for _, release := range releases {
 		tests := "TestUpgrade"
