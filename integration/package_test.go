@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"context"
 	"fmt"
 	"os/exec"
 	"testing"
@@ -14,15 +15,8 @@ func TestPackageUpgrade(t *testing.T) {
 		t.Skip("runs with make chaos")
 	}
 	ctx := testContext(t, 10*time.Minute)
-	lab := newBooted(t)
-	m := &manual{t, lab}
-	old := t.TempDir()
-	build := exec.CommandContext(ctx, "bash", "-o", "pipefail", "-c",
-		`git -C .. archive "$0" | tar -x -C "$1" && make -C "$1" package VERSION=0.0.0-1`, *previous, old)
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build the package of %s: %v\n%s", *previous, err, out)
-	}
-	m.on(ctx, yours, fmt.Sprintf("ssh root@10.0.0.1 'cat >old.deb' <%s/bin/localsnap_*.deb; scp bin/localsnap_*.deb root@10.0.0.1:", old))
+	m := &manual{t, newBooted(t)}
+	m.copyPackages(ctx)
 	m.on(ctx, "10.0.0.1", `
 		apt-get install -y ./old.deb
 		for file in /etc/localsnap/*.conf; do echo '# edited' >>"$file"; done
@@ -42,4 +36,53 @@ func TestPackageUpgrade(t *testing.T) {
 
 		apt-get purge -y localsnap
 		test ! -e /etc/localsnap`)
+}
+
+// TestNodesUpgrade upgrades a cluster of nodes, one at a time. It then has the lists of nodes and
+// drives without any step, and takes a drive and a rolling restart.
+func TestNodesUpgrade(t *testing.T) {
+	if !*withMachines || *previous == "" {
+		t.Skip("runs with make chaos")
+	}
+	needTools(t)
+	o := &operator{manual: manual{t, newBooted(t)}, ctx: testContext(t, 10*time.Minute)}
+	o.copyPackages(o.ctx)
+	const volume = " 'nbd+unix:////disk?socket=/run/localsnap-gateway/nbd.sock'"
+	o.admin(`for i in 1 2 3; do ssh root@10.0.0.$i apt-get install -y ./old.deb; done
+		localsnap cert ca --out ca
+		localsnap cert user root --admin --ca ca --out admin
+		localsnap cert issuer --ca ca | ssh root@10.0.0.1 localsnap node init m1 --address 10.0.0.1
+		for i in 2 3; do ssh root@10.0.0.1 localsnap node token m$i --address 10.0.0.$i | ssh root@10.0.0.$i localsnap node join; done
+		localsnap volume create /disk 1G`)
+	o.awaitAdmin("localsnap cluster status | grep 'One more server may fail'; localsnap copyset list --wait")
+	o.on(o.ctx, "10.0.0.1", "qemu-io -f raw -c 'write -P 7 0 64M'"+volume)
+
+	o.admin("for i in 1 2 3; do ssh root@10.0.0.$i 'apt-get install -y ./localsnap_*.deb' </dev/null; done")
+	o.admin("(localsnap cluster restart 2>&1 || true) | grep 'systemctl restart localsnap-node'")
+	for _, host := range []string{"10.0.0.3", "10.0.0.1", "10.0.0.2"} { // the leader is old at first, and may be new before the end
+		o.on(o.ctx, host, "systemctl restart localsnap-node; localsnap copyset list --wait")
+		o.on(o.ctx, host, "qemu-io -f raw -c 'read -P 7 0 64M' -c 'write 64M 1M'"+volume)
+	}
+	o.awaitHealth()
+
+	o.handle("insert 3 sdb")
+	o.on(o.ctx, "10.0.0.3", "localsnap drive replace m3:1 /dev/sdb")
+	o.do(o.ctx, "upgrade.md", "Restart the cluster")
+	o.awaitHealth()
+	o.on(o.ctx, "10.0.0.3", "qemu-io -f raw -c 'read -P 7 0 64M'"+volume+"; localsnap copyset verify")
+}
+
+// copyPackages puts this version's package on three machines, and that of the previous one as old.deb.
+func (m *manual) copyPackages(ctx context.Context) {
+	m.t.Helper()
+	old := m.t.TempDir()
+	build := exec.CommandContext(ctx, "bash", "-o", "pipefail", "-c",
+		`git -C .. archive "$0" | tar -x -C "$1" && make -C "$1" package VERSION=0.0.0-1`, *previous, old)
+	if out, err := build.CombinedOutput(); err != nil {
+		m.t.Fatalf("build the package of %s: %v\n%s", *previous, err, out)
+	}
+	m.on(ctx, yours, fmt.Sprintf(`for i in 1 2 3; do
+		ssh root@10.0.0.$i 'cat >old.deb' <%s/bin/localsnap_*.deb
+		scp bin/localsnap_*.deb root@10.0.0.$i:
+	done`, old))
 }

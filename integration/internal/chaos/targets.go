@@ -34,9 +34,13 @@ func targets(releases []string) []target {
 		if release == "27a315d" { // the last one whose directories need a conversion
 			tests += " TestUpgradeOnFullDrive"
 		}
+		onMachines := "TestPackageUpgrade"
+		if release != "e9f4634" && release != "27a315d" { // which had no nodes
+			onMachines += " TestNodesUpgrade"
+		}
 		all = append(all, fixed("upgrade-"+release, 5,
 			goTest("integration", tests, "-previous %s", release),
-			goTest("integration", "TestPackageUpgrade", "-machines -previous %s", release),
+			goTest("integration", onMachines, "-machines -previous %s", release),
 			goTest(nemesis, "TestRollingUpgrade TestConversion", "-previous %s", release)))
 	}
 	return append(all,
