@@ -26,7 +26,7 @@ func targets(releases []string) []target {
 		fixed("branches", 5, goTest("cluster/fleet", "TestBranches", "-branches -schedules 20000")),
 		fixed("store-recovery", 6, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
 		fixed("extremes", 6, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
-		fixed("advice", 8, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines")),
+		fixed("advice", 7, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines")),
 		fixed("machines", 9, goTest("integration", "TestOperations TestHangingDrive TestDisaster TestSeparateRoles", "-machines")),
 	}
 	for _, release := range releases {
@@ -60,19 +60,19 @@ func targets(releases []string) []target {
 			return []step{goTest("cluster/lease", "TestRandomFailures", "-seed %d -seeds 1000", seed)}
 		}),
 		// From 20,000 schedules on, TestCluster also checks that each kind of event has occurred.
-		repeated("fleet", 5, 100*time.Second, func(seed uint64) []step {
+		repeated("fleet", 4, 100*time.Second, func(seed uint64) []step {
 			s := goTest("cluster/fleet", "TestCluster TestJobs TestSeedTellsAll", "-schedule %d -schedules 20000", seed)
 			s.env = []string{"GOGC=800"}
 			return []step{s}
 		}),
 		// From 25,000 steps on, TestRandomHistories also checks that each kind of fault has struck.
-		repeated("store-model", 5, 100*time.Second, func(seed uint64) []step {
+		repeated("store-model", 3, 100*time.Second, func(seed uint64) []step {
 			return []step{goTest(store, "TestRandomHistories", "-seed %d -histories 500 -length 50", seed)}
 		}),
-		repeated("store-faults", 3, time.Minute, func(seed uint64) []step {
+		repeated("store-faults", 2, time.Minute, func(seed uint64) []step {
 			return []step{goTest(store, "TestKilledProcess TestMembersAreBroughtTogether TestFlippedBit", "-seed %d -kills 5 -pairs 100 -flips 250", seed)}
 		}),
-		repeated("stories", 3, time.Minute, func(seed uint64) []step {
+		repeated("stories", 2, time.Minute, func(seed uint64) []step {
 			return []step{goTest("cmd/role", "TestRandomStories TestJobsOutliveLeaders", "-story-seed %[1]d -stories 1 -story-steps 300 -depose-seed %[1]d -depositions 10", seed)}
 		}),
 		// The tests of the next four targets choose their own seeds or need none.
@@ -85,17 +85,17 @@ func targets(releases []string) []target {
 				goTest("chunkserver/backup", "TestHistories", "-rapid.checks 200"),
 			}
 		}),
-		repeated("data-path", 4, 2*time.Minute, func(uint64) []step {
+		repeated("data-path", 3, 2*time.Minute, func(uint64) []step {
 			return []step{
 				raceTest("chunkserver/volume", "TestModel TestSplitCoversEveryByteOnce TestSplitZeroJoinsWhatTouches", "-rapid.checks 50"),
 				raceTest("chunkserver/nbd", "TestSequencesMatchModel", "-rapid.checks 50"),
 			}
 		}),
-		repeated("leader-kills", 3, 90*time.Second, func(uint64) []step {
+		repeated("leader-kills", 2, 90*time.Second, func(uint64) []step {
 			return []step{goTest("integration", "TestKilledLeader TestLeadersDieBehindABalancer", "-leader-kills 5 -max-outage 10s")}
 		}),
 		// The soak test needs time to start, and afterward to compare all that it wrote.
-		target{name: "soak", share: 10 * time.Minute, least: 3 * time.Minute, steps: func(seed uint64, budget time.Duration) []step {
+		target{name: "soak", share: 7 * time.Minute, least: 3 * time.Minute, steps: func(seed uint64, budget time.Duration) []step {
 			load := (budget - 2*time.Minute) * 9 / 10
 			return []step{goTest(nemesis, "TestSoak", "-long -seed %d -soak %v", seed, load.Round(time.Second))}
 		}},
