@@ -165,31 +165,20 @@ func (c *nodeToken) Validate() error {
 }
 
 func (c *nodeToken) Run(ctx context.Context, a *access) error {
-	profile := c.profile()
-	if err := profile.Check(); err != nil {
+	if err := c.profile().Check(); err != nil {
 		return usage("localsnap node token", err.Error())
-	}
-	members, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
-	if err != nil {
-		return err
-	}
-	token := enroll.Token{Profile: &profile}
-	for _, s := range members.Servers {
-		token.Servers = append(token.Servers, s.Address)
 	}
 	servers := address.Texts(a.Servers)
 	if a.Socket != "" {
 		servers = []string{"localhost"}
 	}
-	if err := a.ask(ctx, func(ctx context.Context) (err error) {
-		token.Fingerprint, err = enroll.Fingerprint(ctx, a.api.HTTP, servers)
-		return err
-	}); err != nil {
-		return err
+	invite := func(ctx context.Context, r client.CreateJoinTokenRequest) (string, error) {
+		return enroll.Invite(ctx, a.api, servers, r)
 	}
-	request := client.CreateJoinTokenRequest{Name: c.Name, Roles: strings.Join(c.Role, ","), Address: c.Address, Seconds: uint64(c.Expires / time.Second), Replace: c.Replace}
-	token.Secret, request.Hash = client.NewToken()
-	if err := tell(ctx, a, a.api.CreateJoinToken, request); err != nil {
+	token, err := get(ctx, a, invite, client.CreateJoinTokenRequest{
+		Name: c.Name, Roles: strings.Join(c.Role, ","), Address: c.Address, Seconds: uint64(c.Expires / time.Second), Replace: c.Replace,
+	})
+	if err != nil {
 		return err
 	}
 	if c.Replace {
@@ -199,7 +188,7 @@ func (c *nodeToken) Run(ctx context.Context, a *access) error {
 	if isTerminal(a.out) {
 		fmt.Fprintf(a.err, "On %s, run localsnap node join --drive DEVICE as root within %v, and paste this token:\n", c.Name, c.Expires)
 	}
-	return a.say(map[string]string{"Token": token.String()}, "%s", token)
+	return a.say(map[string]string{"Token": token}, "%s", token)
 }
 
 type nodeRevoke struct {
