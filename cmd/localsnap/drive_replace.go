@@ -21,8 +21,8 @@ func (*driveReplace) Help() string {
 	return `Run it as root on the drive's machine. It adds the new drive as localsnap drive add does, waits until the replicas have
 moved, and removes the old drive, which may be dead. The move continues if you interrupt the command.
 
-To empty and refill a drive whose store cannot start, name its own device, with --wipe. The leader must confirm that the
-other replicas are in sync. For example:
+To empty and refill a drive whose store cannot start, name its own device, with --wipe. The leader must confirm that its
+data has in-sync replicas elsewhere. For example:
 
   localsnap drive replace m3:2 /dev/sdd`
 }
