@@ -42,7 +42,7 @@ demo: build deps ## run a demo with timings: write, snapshot, clone, flatten, ki
 # Three parts run at a time, the longest first, and each runs one package at a time. More tests at once
 # would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
 test: ## run all checks and tests, as CI does
-	@$(MAKE) --no-print-directory -k -j3 AFTER=lint test-races test-integration test-clusters test-stores test-packages
+	@$(MAKE) --no-print-directory -k -j3 AFTER=lint test-races test-integration test-packages test-clusters test-stores
 
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS).
@@ -67,7 +67,7 @@ PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./
 IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] && echo "-exec 'env TMPDIR=/dev/shm'")
 
 # All packages share one binary: see integration.Build.
-test-binary test-integration test-clusters: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
+test-binary test-integration test-clusters test-stores test-packages: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
 test-binary: $(AFTER)
 	@CGO_ENABLED=0 $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
 
@@ -77,10 +77,10 @@ test-integration: deps test-binary
 test-clusters: deps test-binary
 	@$(TEST) -parallel 4 $(filter-out %/integration,$(CLUSTERS))
 
-test-stores: deps $(AFTER)
+test-stores: deps test-binary
 	@$(TEST) $(STORES)
 
-test-packages: deps $(AFTER)
+test-packages: deps test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT),$(OTHERS))
 	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
 
