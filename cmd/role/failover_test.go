@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"sync/atomic"
 	"testing"
@@ -55,6 +56,7 @@ func TestStaleDirectoryDoesNotBlockIO(t *testing.T) {
 		f := startFleet(t, nil)
 		w := f.startWriter()
 		f.stop(&f.chunkservers[1])
+		f.awaitOut(2) // or else awaitWhole could see the configurations from before the stop
 		old := t.TempDir()
 		if err := os.CopyFS(old, os.DirFS(f.chunkserverDir(1))); err != nil {
 			t.Fatal(err)
@@ -63,9 +65,7 @@ func TestStaleDirectoryDoesNotBlockIO(t *testing.T) {
 		f.awaitWhole()
 		w.goOn()
 		f.stop(&f.chunkservers[2])
-		f.await("the copysets to go on without the third", func() bool {
-			return f.every(func(set chunk.Copyset) bool { return set.Member(3).State == chunk.Out })
-		})
+		f.awaitOut(3)
 		w.goOn()
 		term := func() uint64 { return f.servers[f.leader()].server.node.Status().Term }
 		led := term()
@@ -85,6 +85,14 @@ func TestStaleDirectoryDoesNotBlockIO(t *testing.T) {
 			t.Errorf("want only the second chunkserver marked Forgetful: %+v, %v", reply, err)
 		}
 		w.finish()
+	})
+}
+
+// awaitOut waits until every copyset continues without a chunkserver.
+func (f *fleet) awaitOut(id chunk.ChunkserverID) {
+	f.t.Helper()
+	f.await(fmt.Sprint("the copysets to continue without chunkserver ", id), func() bool {
+		return f.every(func(set chunk.Copyset) bool { return set.Member(id).State == chunk.Out })
 	})
 }
 
