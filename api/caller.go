@@ -22,7 +22,7 @@ import (
 type caller struct {
 	user  string
 	admin bool
-	// node is the name in the certificate of a machine with drives. It is no user.
+	// node is the name in the certificate of a machine with drives. It does not name a user.
 	node string
 	// token is the secret that the caller presented, if any. Only the leader is certain to know
 	// which tokens are valid.

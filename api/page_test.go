@@ -358,7 +358,7 @@ func TestPageCookiesAreSecureOverHTTPS(t *testing.T) {
 	}
 }
 
-// A login link admits one browser, and its secret is no token.
+// A login link admits one browser, and its secret does not work as a token.
 func TestPageLoginLink(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
