@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -73,9 +74,19 @@ func storeOf(t testing.TB, dir string) store.Options {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		options.FS = vfstest.PlainDir(dir)
+		options.FS = ownDisk{vfstest.PlainDir(dir)}
 	}
 	return options
+}
+
+// ownDisk reports constant free space. That of the real file system changes with other tests, so the
+// leader would see disks of different sizes, and give them different shares.
+type ownDisk struct{ vfs.FS }
+
+func (d ownDisk) Space() (vfs.Space, error) {
+	space, err := d.FS.Space()
+	space.Free.Bytes = 64 << 30
+	return space, err
 }
 
 // memory is a network without TLS and admin sockets.
