@@ -81,15 +81,19 @@ func TestAdviceForStoppedRestart(t *testing.T) {
 	}
 	needTools(t)
 	t.Parallel()
-	o := &operator{manual: manual{t, newBooted(t)}, ctx: testContext(t, 10*time.Minute)}
-	o.install(o.ctx)
-	o.awaitHealth()
-	o.on(o.ctx, "10.0.0.2", "echo LOCALSNAP_ARGS=--mistyped >>/etc/localsnap/node.conf")
-	o.admin("if localsnap cluster restart --backup first; then exit 1; fi")
-	o.awaitFinding("the rolling restart has stopped", "localsnap cluster restart --cancel")
-	o.on(o.ctx, "10.0.0.2", "sed -i '$d' /etc/localsnap/node.conf")
-	o.awaitHealth()
-	o.followAdvice("the rolling restart has stopped", "localsnap cluster restart")
+	for name, advice := range map[string]string{"repeat": "localsnap cluster restart", "cancel": "localsnap cluster restart --cancel"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := &operator{manual: manual{t, newBooted(t)}, ctx: testContext(t, 10*time.Minute)}
+			o.install(o.ctx)
+			o.awaitHealth()
+			o.on(o.ctx, "10.0.0.2", "echo LOCALSNAP_ARGS=--mistyped >>/etc/localsnap/node.conf")
+			o.admin("if localsnap cluster restart --backup first; then exit 1; fi")
+			o.on(o.ctx, "10.0.0.2", "sed -i '$d' /etc/localsnap/node.conf")
+			o.awaitHealth()
+			o.followAdvice("the rolling restart has stopped", advice)
+		})
+	}
 }
 
 // loseDrive destroys a drive of m3, and writes, so that its chunkserver notices.

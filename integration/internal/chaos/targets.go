@@ -26,7 +26,7 @@ func targets(releases []string) []target {
 		fixed("branches", 5, goTest("cluster/fleet", "TestBranches", "-branches -schedules 20000")),
 		fixed("store-recovery", 6, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
 		fixed("extremes", 6, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
-		fixed("advice", 7, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines")),
+		fixed("advice", 7, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines -parallel 3")),
 		fixed("machines", 9, goTest("integration", "TestOperations TestHangingDrive TestDisaster TestSeparateRoles", "-machines")),
 	}
 	for _, release := range releases {
