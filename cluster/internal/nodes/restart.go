@@ -18,6 +18,8 @@ func (v *View) startRestart(job inventory.Job) ([]Step, error) {
 	switch {
 	case job.Cancel && v.restart.Running():
 		return v.stopRestart("an administrator canceled it"), nil
+	case job.Cancel && v.restart.Failure != "": // so that doctor no longer reports it
+		return v.advance(fsm.Restart{}), nil
 	case job.Cancel, v.restart.Running():
 		return nil, nil
 	}
