@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cmd/internal/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // TestMain runs the tests in a mount namespace of their own. The namespaces that other programs create
@@ -55,10 +56,12 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
+// unmountAll returns once the file systems have shut down, and write nothing more. A child that another
+// test has forked keeps this process's files open until it executes its program.
 func (r *rig) unmountAll() {
 	mounts, _ := mountinfo.GetMounts(mountinfo.PrefixFilter(r.dir))
 	for _, m := range slices.Backward(mounts) {
-		unix.Unmount(m.Mountpoint, unix.MNT_DETACH)
+		polltest.Await(r.t, m.Mountpoint+" to be unused", func() bool { return unix.Unmount(m.Mountpoint, 0) != unix.EBUSY })
 	}
 }
 
