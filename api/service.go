@@ -189,12 +189,14 @@ func (s *service) recordRequest(ctx context.Context, action, query string, code 
 	s.log.Log(ctx, level, "api: answered", "code", int(code), "took", took, "query", fmt.Sprintf("%.512s", query))
 }
 
-// validRequestID matches the request IDs that a client may supply.
-var validRequestID = regexp.MustCompile(`^[0-9A-Za-z._:-]{1,128}$`)
+// validRequestID matches the request IDs that a client may supply, up to maxRequestID bytes.
+var validRequestID = regexp.MustCompile(`^[0-9A-Za-z._:-]+$`)
+
+const maxRequestID = 128
 
 // requestID returns the client's request ID if it is valid, or a new one.
 func requestID(r *http.Request) string {
-	if id := r.Header.Get(headerRequestID); validRequestID.MatchString(id) {
+	if id := r.Header.Get(headerRequestID); len(id) <= maxRequestID && validRequestID.MatchString(id) {
 		return id
 	}
 	return uuid.NewString()

@@ -31,6 +31,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/localsnap/localsnap/api/bytesize"
@@ -167,7 +168,7 @@ func plural(n int, noun string) string {
 	return fmt.Sprint(n, " ", noun)
 }
 
-var templates = parse()
+var templates = sync.OnceValue(parse)
 
 func parse() map[string]*template.Template {
 	functions := template.FuncMap{
@@ -226,7 +227,7 @@ func (p *page) show(w http.ResponseWriter, r *http.Request, status int, name str
 		}
 	}
 	var text bytes.Buffer
-	if err := templates[name].ExecuteTemplate(&text, "layout.html", v); err != nil {
+	if err := templates()[name].ExecuteTemplate(&text, "layout.html", v); err != nil {
 		panic(err) // a template does not match its data
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")

@@ -7,6 +7,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"reflect"
 	"runtime/debug"
 	"strconv"
 	"strings"
@@ -118,11 +120,13 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 	}
 	exited := false
-	parser, err := newParser(new(commands), kong.Writers(stdout, stderr), kong.Exit(func(int) { exited = true }), kong.BindTo(ctx, (*context.Context)(nil)))
+	args = expandShortcut(args)
+	parser, err := newParser(new(commands), kong.IgnoreFields(otherCommands(args)...),
+		kong.Writers(stdout, stderr), kong.Exit(func(int) { exited = true }), kong.BindTo(ctx, (*context.Context)(nil)))
 	if err != nil {
 		return err
 	}
-	command, err := parser.Parse(expandShortcut(args))
+	command, err := parser.Parse(args)
 	if exited { // --help or --version
 		return nil
 	}
@@ -137,6 +141,30 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return usage(name, strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got"))
 	}
 	return command.Run()
+}
+
+// otherCommands returns patterns for the fields of commands that a command line cannot select. Building
+// the parser for all of them would take most of the time of a short command.
+func otherCommands(args []string) []string {
+	if len(args) == 0 || args[0] == "complete" { // which lists the others
+		return nil
+	}
+	var others []string
+	selected := false
+	for field := range reflect.TypeFor[commands]().Fields() {
+		_, command := field.Tag.Lookup("cmd")
+		switch {
+		case !command:
+		case cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name)) == args[0]:
+			selected = true
+		default:
+			others = append(others, field.Name)
+		}
+	}
+	if !selected {
+		return nil
+	}
+	return []string{`^commands\.(` + strings.Join(others, "|") + `)$`}
 }
 
 func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err error) {
