@@ -39,10 +39,10 @@ run: build ## start a whole cluster in one process, with its data under ./data
 demo: build deps ## run a demo with timings: write, snapshot, clone, flatten, kill -9, compare
 	$(GO) run ./integration/demo --binary $(BIN)
 
-# Three parts run at a time, the longest first, and each runs one package at a time. More tests at once
+# Four parts run at a time, the longest first, and each runs one package at a time. More tests at once
 # would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
 test: ## run all checks and tests, as CI does
-	@$(MAKE) --no-print-directory -k -j3 AFTER=lint test-races test-integration test-packages test-clusters test-stores
+	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-packages test-integration test-clusters test-stores
 
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS).
