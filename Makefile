@@ -173,8 +173,8 @@ bench: bench-scale ## run bench-scale and the packages' benchmarks, and print th
 bench-scale: ## measure a chunkserver at 16 GiB, 256 GiB and 4 TiB, fresh and aged, and rebuild rates; takes hours, or less with SCALEFLAGS="-sizes 1G,16G"
 	GODEBUG=madvdontneed=0 $(GO) run ./integration/internal/scale $(SCALEFLAGS)
 
-bench-io: build deps ## as root: run fio against three nodes over TCP, with TLS, and as separate roles; CEPH=/path/ceph.conf adds RBD, VITASTOR="fio's options" adds Vitastor
-	$(GO) run ./integration/bench --binary $(BIN) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)
+bench-io: build deps ## as root: run fio against clusters on unshaped and 1 GbE links; BASELINE=/path/binary adds another build, CEPH=/path/ceph.conf RBD, VITASTOR="fio's options" Vitastor
+	$(GO) run ./integration/bench --binary $(BIN) $(if $(BASELINE),--baseline $(BASELINE)) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)
 
 clean: ## remove build outputs and the data of make run
 	rm -rf bin $(DATA)

@@ -116,7 +116,7 @@ var imports = map[string][]string{
 	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention"},
 	// Drives the binary; uses store only to create small journals.
 	"integration":                 {"api/client", "chunkserver/store", "internal/launch"},
-	"integration/bench":           {"api/client", "integration", "internal/launch", "internal/poll"},
+	"integration/bench":           {"api/client", "internal/launch"},
 	"integration/demo":            {"integration"},
 	"integration/figures":         {},
 	"integration/internal/chaos":  {},

@@ -4,106 +4,128 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
-	"strconv"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
-// deployment is a way to run a cluster of three machines.
-type deployment struct {
+// setup is a way to run a cluster.
+type setup struct {
 	name     string
-	binary   string
-	separate bool // a process per role, instead of localsnap node
+	drives   int  // machines that store data, on one drive each; two get a witness
+	gigabit  bool // the links are shaped to 1 GbE
 	tls      bool
+	separate bool // a process per role, instead of localsnap node
 }
 
-// firstUser is the user ID of the first machine. Each machine has its own, because processes of one
-// user would talk over Unix sockets instead of TCP.
-const firstUser = 61000
+var setups = []setup{
+	{name: "three", drives: 3},
+	{name: "three-tls", drives: 3, tls: true},
+	{name: "three-1gbe", drives: 3, gigabit: true},
+	{name: "three-1gbe-tls", drives: 3, gigabit: true, tls: true},
+	{name: "five", drives: 5},
+	{name: "five-1gbe", drives: 5, gigabit: true},
+	{name: "witness", drives: 2},
+	{name: "witness-1gbe", drives: 2, gigabit: true},
+	{name: "separate", drives: 3, separate: true},
+}
 
-// cluster is a running deployment. Clients use the first machine.
+// servers is the number of metadata servers. They run on the first machines.
+const servers = 3
+
+func (s setup) replicas() int { return min(s.drives, 3) }
+
+// roles returns the roles of machine i.
+func (s setup) roles(i int) string {
+	switch {
+	case i >= s.drives:
+		return "server"
+	case i >= servers:
+		return "chunkserver,gateway"
+	}
+	return "server,chunkserver,gateway"
+}
+
+// cluster is a running setup. Clients use the first machine.
 type cluster struct {
-	deployment
+	setup
+	binary    string
 	dir       string
-	ports     []int // API port of each machine
+	network   network
 	processes []*launch.Process
 	api       *client.Client
 }
 
-// start runs the deployment in a new directory below parent, and waits until all replicas are in sync.
-func (d deployment) start(ctx context.Context, parent string) (_ *cluster, err error) {
-	c := &cluster{deployment: d}
+// start runs the setup in a new directory below parent, with unshaped links, and waits until it is
+// balanced and in sync.
+func (s setup) start(ctx context.Context, binary, parent string) (_ *cluster, err error) {
+	c := &cluster{setup: s}
+	if c.binary, err = filepath.Abs(binary); err != nil {
+		return nil, err
+	}
 	if c.dir, err = os.MkdirTemp(parent, ""); err != nil {
 		return nil, err
 	}
 	defer func() {
 		if err != nil {
 			c.stop()
-			err = fmt.Errorf("start %s: %w", d.name, err)
+			err = fmt.Errorf("start %s: %w", binary, err)
 		}
 	}()
-	c.binary = filepath.Join(c.dir, "localsnap") // other users may not be able to reach the original
-	if err := errors.Join(os.Chmod(c.dir, 0o755), execute(ctx, "install", "-m", "755", d.binary, c.binary)); err != nil {
+	c.network = network{name: "localsnap-bench-" + filepath.Base(c.dir), machines: max(s.drives, servers)}
+	if err := c.network.create(ctx); err != nil {
 		return nil, err
-	}
-	for range copies {
-		port, err := integration.FreePorts()
-		if err != nil {
-			return nil, err
-		}
-		c.ports = append(c.ports, port)
 	}
 	if c.tls {
 		if err := execute(ctx, c.binary, "cert", "ca", "--out", filepath.Join(c.dir, "ca")); err != nil {
 			return nil, err
 		}
 	}
-	for i := range copies {
+	for i := range c.network.machines {
 		if err := c.startMachine(ctx, i); err != nil {
 			return nil, err
 		}
 	}
 	c.api = client.New("localhost")
-	c.api.HTTP = c.admin(0, "server")
+	c.api.HTTP = &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", c.adminSocket())
+	}}}
 	return c, c.await(ctx)
 }
 
 func (c *cluster) machine(i int) string { return filepath.Join(c.dir, fmt.Sprint("m", i)) }
 
+func (c *cluster) adminSocket() string { return filepath.Join(c.machine(0), "server", "admin.sock") }
+
 // startMachine starts the processes of machine i.
 func (c *cluster) startMachine(ctx context.Context, i int) error {
-	dir, name, user := c.machine(i), fmt.Sprint("m", i), firstUser+i
+	dir := c.machine(i)
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
-	common := []string{"--log-level=error"}
+	security := "--insecure"
 	if c.tls {
-		tls := filepath.Join(dir, "tls")
-		common = append(common, "--tls="+tls)
-		if err := execute(ctx, c.binary, "cert", "node", name, "--ca", filepath.Join(c.dir, "ca"), "--role=server,chunkserver,gateway", "--host=127.0.0.1", "--out", tls); err != nil {
+		security = "--tls=tls"
+		err := execute(ctx, c.binary, "cert", "node", fmt.Sprint("m", i), "--ca", filepath.Join(c.dir, "ca"),
+			"--role="+c.roles(i), "--host="+address(i), "--out", filepath.Join(dir, "tls"))
+		if err != nil {
 			return err
 		}
 	}
-	if err := execute(ctx, "chown", "-R", fmt.Sprint(user, ":", user), dir); err != nil {
-		return err
-	}
 	for _, args := range c.commands(i) {
-		cmd := exec.CommandContext(ctx, c.binary, append(args, common...)...)
+		enter := []string{"netns", "exec", c.network.namespace(i), c.binary}
+		cmd := exec.CommandContext(ctx, "ip", slices.Concat(enter, args, []string{security, "--log-level=error"})...)
 		cmd.Dir, cmd.Stderr = dir, os.Stderr
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(user), Gid: uint32(user)}}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		process, err := launch.Start(cmd, "")
 		if err != nil {
 			return err
@@ -116,46 +138,69 @@ func (c *cluster) startMachine(ctx context.Context, i int) error {
 // commands returns the command lines of machine i, which run in its directory.
 func (c *cluster) commands(i int) [][]string {
 	var addresses, members []string
-	for j, port := range c.ports {
-		addresses = append(addresses, fmt.Sprint("127.0.0.1:", port))
+	for j := range servers {
+		addresses = append(addresses, address(j)+":5555")
 		members = append(members, fmt.Sprintf("m%d=%s", j, addresses[j]))
 	}
-	port, servers := c.ports[i], "--servers="+strings.Join(addresses, ",")
-	id, host, nbd := fmt.Sprint("--id=m", i), fmt.Sprint("--host=m", i), fmt.Sprint("--nbd-port=", port+40)
+	id, host, known := fmt.Sprint("--id=m", i), fmt.Sprint("--host=m", i), "--servers="+strings.Join(addresses, ",")
 	if c.separate {
 		return [][]string{
 			{"server", "--data=server", id, "--server=" + strings.Join(members, ",")},
-			{"chunkserver", "--data=chunkserver", servers, host, fmt.Sprint("--listen=127.0.0.1:", port+30)},
-			{"gateway", "--data=gateway", servers, nbd},
+			{"chunkserver", "--data=chunkserver", known, host, "--listen=" + address(i) + ":5585"},
+			{"gateway", "--data=gateway", known},
 		}
 	}
-	return [][]string{{"node", "--data=.", id, "--address=127.0.0.1", fmt.Sprint("--port=", port), servers, host, nbd, fmt.Sprint("--bootstrap=", i == 0)}}
+	return [][]string{{"node", "--data=.", id, "--address=" + address(i), "--role=" + c.roles(i), known, host, fmt.Sprint("--bootstrap=", i == 0)}}
 }
 
-// await waits until all servers have joined and all replicas are in sync.
+// await waits until the cluster is ready.
 func (c *cluster) await(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
 	for {
-		servers, err := c.api.ListServers(ctx, client.ListServersRequest{})
-		if err == nil && servers.MayFail == 0 {
-			err = errors.New("a server has not joined")
-		}
-		if err == nil {
-			err = execute(ctx, c.binary, "copyset", "list", "--wait", "--socket="+filepath.Join(c.machine(0), "server", "admin.sock"))
-		}
+		err := c.ready(ctx)
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		time.Sleep(250 * time.Millisecond)
+		for _, process := range c.processes {
+			if !process.Running() {
+				return fmt.Errorf("process %d has ended: %v", process.Pid(), process.Wait())
+			}
+		}
+		time.Sleep(100 * time.Millisecond)
 	}
 }
 
-// admin returns a client for the admin socket of a role of machine i.
-func (c *cluster) admin(i int, role string) *http.Client {
-	return &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(c.machine(i), role, "admin.sock"))
-	}}}
+// ready returns nil if all servers have joined, and the replicas are balanced and in sync.
+func (c *cluster) ready(ctx context.Context) error {
+	members, err := c.api.ListServers(ctx, client.ListServersRequest{})
+	if err != nil {
+		return err
+	}
+	if members.MayFail == 0 {
+		return errors.New("a server has not joined")
+	}
+	fleet, err := c.api.ListChunkservers(ctx, client.ListChunkserversRequest{})
+	if err != nil {
+		return err
+	}
+	if len(fleet.Chunkservers) < c.drives {
+		return errors.New("a chunkserver has not registered")
+	}
+	socket := "--socket=" + c.adminSocket()
+	if c.replicas() < 3 {
+		if err := execute(ctx, c.binary, "pool", "set", "default", fmt.Sprint("--replicas=", c.replicas()), socket); err != nil {
+			return err
+		}
+	}
+	for _, a := range fleet.Chunkservers {
+		for _, b := range fleet.Chunkservers {
+			if a.Copysets == 0 || a.Copysets > b.Copysets+2 || a.Primaries > b.Primaries+2 {
+				return fmt.Errorf("chunkservers %d and %d are not balanced", a.ID, b.ID)
+			}
+		}
+	}
+	return execute(ctx, c.binary, "copyset", "list", "--wait", socket)
 }
 
 // uri returns the NBD URI of an export.
@@ -163,62 +208,25 @@ func (c *cluster) uri(export string) string {
 	return fmt.Sprintf("nbd+unix:///%s?socket=%s", export, filepath.Join(c.machine(0), "gateway", "nbd.sock"))
 }
 
-var checkpointCount = regexp.MustCompile(`(?m)^localsnap_checkpoint_duration_seconds_count (\d+)$`)
-
-// checkpoints returns the number of checkpoints that the first chunkserver has completed.
-func (c *cluster) checkpoints() (int, error) {
-	admin := c.admin(0, "chunkserver")
-	admin.Timeout = time.Minute
-	defer admin.CloseIdleConnections()
-	response, err := admin.Get("http://admin/metrics")
-	if err != nil {
-		return 0, err
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	found := checkpointCount.FindSubmatch(text)
-	if found == nil {
-		return 0, errors.Join(err, errors.New("the chunkserver's metrics have no count of checkpoints"))
-	}
-	return strconv.Atoi(string(found[1]))
-}
-
-func (c *cluster) cpu() (time.Duration, error) {
-	var pids []int
+// traffic returns the bytes sent on all links, and the bytes written to drives divided by the number of
+// replicas.
+func (c *cluster) traffic(ctx context.Context) (sent, written float64, err error) {
 	for _, process := range c.processes {
-		pids = append(pids, process.Pid())
+		bytes, err := writtenBy(process.Pid())
+		if err != nil {
+			return 0, 0, err
+		}
+		written += bytes / float64(c.replicas())
 	}
-	return cpuOf(pids...)
+	sent, err = c.network.sent(ctx)
+	return sent, written, err
 }
 
-// stop kills the processes and deletes their data.
+// stop kills the processes and deletes their data and network.
 func (c *cluster) stop() {
 	for _, process := range c.processes {
 		process.Kill()
 	}
+	c.network.remove()
 	os.RemoveAll(c.dir)
-}
-
-// execute runs a program that must succeed.
-func execute(ctx context.Context, program string, args ...string) error {
-	if out, err := exec.CommandContext(ctx, program, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s %s: %w\n%s", program, strings.Join(args, " "), err, out)
-	}
-	return nil
-}
-
-// forEachFile calls do for each regular file below dir, except those that disappear meanwhile.
-func forEachFile(dir string, do func(*os.File) error) error {
-	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.Type().IsRegular() {
-			var f *os.File
-			if f, err = os.Open(path); err == nil {
-				err = errors.Join(do(f), f.Close())
-			}
-		}
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		return err
-	})
 }

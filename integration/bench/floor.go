@@ -4,39 +4,32 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"time"
 )
 
-// floor measures the raw cost of three replicas on one disk: fio writes synchronously to three
-// preallocated files at once. It is the upper bound for any system that stores three replicas
-// on that disk.
-type floor struct{ files string }
+// floor measures the raw cost of the replicas on one disk: fio writes synchronously to as many
+// preallocated files at once. It is the upper bound for any system that stores them on that disk.
+type floor struct {
+	uncounted
+	dir      string
+	replicas int
+}
 
-const copies = 3
-
-func newFloor(ctx context.Context, dir, image string) (*floor, error) {
-	f := &floor{filepath.Join(dir, "floor")}
-	for i := range copies {
-		file := fmt.Sprint(f.files, i)
-		if out, err := exec.CommandContext(ctx, "dd", "if="+image, "of="+file, "bs=1M", "conv=fsync").CombinedOutput(); err != nil {
-			return nil, fmt.Errorf("create %s: %w\n%s", file, err, out)
-		}
+func newFloor(ctx context.Context, parent string, replicas, size int) (target, error) {
+	f := &floor{dir: filepath.Join(parent, "floor"), replicas: replicas}
+	if err := os.Mkdir(f.dir, 0o700); err != nil {
+		return nil, err
 	}
-	return f, nil
+	return f, fill(ctx, size, f.options())
 }
 
-func (f *floor) open(context.Context, string) ([]string, error) {
-	return []string{"--ioengine=libaio", "--direct=1", "--sync=dsync", "--numjobs=3",
-		"--filename_format=" + f.files + "$jobnum"}, nil
+func (f *floor) options() []string {
+	return []string{"--ioengine=libaio", "--direct=1", "--sync=dsync", fmt.Sprint("--numjobs=", f.replicas),
+		"--filename_format=" + filepath.Join(f.dir, "$jobnum")}
 }
 
-// cpu returns zero, because no server process is involved.
-func (*floor) cpu() (time.Duration, error) { return 0, nil }
+func (*floor) supports(j job) bool { return j.writes() && !j.partial && j.volume == nil }
 
-func (f *floor) stop() {
-	for i := range copies {
-		os.Remove(fmt.Sprint(f.files, i))
-	}
-}
+func (f *floor) open(context.Context, job) ([]string, error) { return f.options(), nil }
+
+func (f *floor) stop() { os.RemoveAll(f.dir) }

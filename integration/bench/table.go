@@ -1,0 +1,82 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// row is the layout of a line. The widths are fixed, so that each job is printed as soon as it ends.
+const row = "%-40s %-18s %7s %7s %-19s %7s %7s %5s %7s %6s"
+
+func printRow(cells ...any) { fmt.Println(strings.TrimRight(fmt.Sprintf(row, cells...), " ")) }
+
+func printHeader(s setup) {
+	fmt.Println()
+	printRow(s.name, "system", "ops/s", "MiB/s", "first / this", "p99 ms", "CPU µs", "link", "network", "drive")
+}
+
+// printJob prints a row per system. runs holds the results by system and round.
+func printJob(s setup, j job, systems []system, runs [][]result) {
+	name := j.name
+	for i, system := range systems {
+		middle := func(of func(result) float64) float64 {
+			var values []float64
+			for _, r := range runs[i] {
+				values = append(values, of(r))
+			}
+			return percentile(values, 0.5)
+		}
+		cell := func(format string, of func(result) float64) string { return fmt.Sprintf(format, middle(of)) }
+		var ratio, cpu, link, network, drive string
+		if i > 0 {
+			ratio = compare(runs[0], runs[i])
+		}
+		if j.beside == "" { // otherwise the costs would include the background job
+			cpu = cell("%.0f", func(r result) float64 { return r.cpu.Seconds() * 1e6 })
+			if middle(func(r result) float64 { return r.network }) > 0 {
+				network = cell("%.2f", func(r result) float64 { return r.network })
+			}
+			if middle(func(r result) float64 { return r.drive }) > 0 {
+				drive = cell("%.2f", func(r result) float64 { return r.drive })
+			}
+		}
+		if s.gigabit && j.writes() {
+			link = cell("%.2f", func(r result) float64 { return r.writeRate / gigabitPayload })
+		}
+		printRow(name, system.name,
+			cell("%.0f", func(r result) float64 { return r.rate }),
+			cell("%.1f", func(r result) float64 { return r.byteRate / (1 << 20) }),
+			ratio,
+			cell("%.2f", func(r result) float64 { return r.p99.Seconds() * 1e3 }),
+			cpu, link, network, drive)
+		name = ""
+	}
+}
+
+// compare formats the median and the range of the ratios of two systems' rates in each round.
+func compare(ours, theirs []result) string {
+	var ratios []float64
+	for round := range ours {
+		ratios = append(ratios, ours[round].rate/theirs[round].rate)
+	}
+	return fmt.Sprintf("%.2f (%.2f to %.2f)", percentile(ratios, 0.5), slices.Min(ratios), slices.Max(ratios))
+}
+
+func printCommand(c command, took []time.Duration) {
+	const precision = 100 * time.Microsecond
+	median, verdict := percentile(took, 0.5), "met"
+	if median > c.goal {
+		verdict = "missed"
+	}
+	fmt.Printf("%-40s median %v, p99 %v; goal of %v %s\n", c.name, median.Round(precision), percentile(took, 0.99).Round(precision), c.goal, verdict)
+}
+
+// percentile returns the smallest value that is at least as large as the given fraction of
+// values.
+func percentile[V cmp.Ordered](values []V, part float64) V {
+	sorted := slices.Sorted(slices.Values(values))
+	return sorted[min(int(part*float64(len(sorted))), len(sorted)-1)]
+}
