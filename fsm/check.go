@@ -317,7 +317,16 @@ func (c *checker) reservations() {
 		if r.After != uuid.Nil && (before.Next != r.UUID || r.Next != uuid.Nil) || r.Next != uuid.Nil && next.After != r.UUID {
 			c.fail("reservation %s waits for %s, which %s waits for; %s waits for it, which waits for %s", r.UUID, r.After, before.Next, r.Next, next.After)
 		}
+		if r.Peer != uuid.Nil {
+			peer, _ := load[Reservation](c.State, r.Peer[:])
+			if peer.Peer != r.UUID || peer.Volume != r.Volume || r.group() != heads(v.ID, writer) || v.Mark != "" || r.Next != uuid.Nil && peer.Next != uuid.Nil {
+				c.fail("reservations %s and %s are not a valid pair of volume %d", r.UUID, r.Peer, v.ID)
+			}
+		}
 		writers, readers := c.count(byReservation, heads(v.ID, writer)), c.count(byReservation, heads(v.ID, reader))
+		if c.find(byPair, "", number(v.ID)) != nil {
+			writers-- // a pair counts as one
+		}
 		if writers > 1 || writers == 1 && readers > 0 {
 			c.fail("volume %d is reserved by %d writers and %d readers", v.ID, writers, readers)
 		}

@@ -105,6 +105,7 @@ var commands = [...]struct {
 	81: {1, FinishRetirement{}},
 	82: {1, MaintainNode{}},
 	83: {1, Restart{}},
+	84: {1, Pair{}},
 }
 
 // types is the inverse of commands.

@@ -40,6 +40,7 @@ const (
 	//	   login links (login.go); events and the webhook (event.go);
 	//	   losses after a rollback (loss.go); Pool.Machines (spread.go);
 	//	   nodes, drives and their jobs (node.go, nodejob.go);
+	//	   pairs of reservations (pair.go) and their keys (key.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	Format uint64 = 7
 )
@@ -98,6 +99,7 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[FinishRetirement]():  7,
 	reflect.TypeFor[MaintainNode]():      7,
 	reflect.TypeFor[Restart]():           7,
+	reflect.TypeFor[Pair]():              7,
 }
 
 var keyFormat = []byte("format")
@@ -159,6 +161,9 @@ var errNotUpgraded = refuse(Unsupported, "this operation requires that every met
 
 func admit(c Command, format uint64) (Command, error) {
 	if newer[reflect.TypeOf(c)] > format {
+		return nil, errNotUpgraded
+	}
+	if r, ok := c.(Reserve); ok && r != withoutNewer(r, format) { // it would be a different reservation
 		return nil, errNotUpgraded
 	}
 	return withoutNewer(c, format), nil

@@ -66,6 +66,8 @@ const (
 	byReservation index = 'R' // reservations; group: volume, mode; key: snapshot, UUID; value: UUID
 	byReserved    index = 'O' // reservations; group: owner of the volume; key: volume, mode, snapshot, UUID; value: UUID
 	byDevice      index = 'D' // reservations; group: machine, device; key: volume, snapshot; value: UUID
+	byKey         index = 'K' // reservations; group: key; key: UUID; value: UUID
+	byPair        index = 'P' // of each pair, the reservation with the smaller UUID; key: volume; value: UUID
 	byStore       index = 'N' // chunkservers; key: UUID of the store; value: id
 	byBackup      index = 'B' // live volumes; group: with or without a backup; key: due time, id
 	byDeleted     index = 'Y' // deletions; group: owner, or allUsers; key: number

@@ -47,6 +47,8 @@ func (c MarkVolume) apply(s *State) (any, error) {
 		return nil, refuse(Unsupported, "disk %s does not have write access", r.UUID)
 	case c.Mark == "" && v.Mark == "":
 		return nil, nil
+	case r.Peer != uuid.Nil:
+		return nil, s.checkUnpaired(r)
 	case c.Mark != v.Mark && c.Mark != "" && r.Whole:
 		return nil, refuse(BadStatus, "disk %s has already reported %s as complete: detach it and reserve the volume again", r.UUID, v.Path)
 	}

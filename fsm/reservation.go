@@ -16,9 +16,8 @@ import (
 // can write to the volume, roll it back or delete it. UUIDs are never reused, so a replaced disk is
 // fenced permanently.
 //
-// A reservation can wait to replace another. A virtual machine has two disks during a live
-// migration, and the second may start only when the first is closed or the migration tool requests
-// a takeover.
+// A reservation can wait to replace another: its disk starts when the first is closed, or at a
+// takeover. Two reservations can also share a volume during a live migration (see [Pair]).
 type Reservation struct {
 	UUID     uuid.UUID
 	Volume   chunk.VolumeID
@@ -34,6 +33,13 @@ type Reservation struct {
 	// Invariant: a.After is b exactly if b.Next is a, and no reservation has both fields set.
 	After uuid.UUID `json:",omitzero"` // the reservation that this one waits for; uuid.Nil if it is active
 	Next  uuid.UUID `json:",omitzero"` // the reservation that waits for this one
+
+	// From format 7 on. See pair.go and key.go.
+	Peer      uuid.UUID `json:",omitzero"`  // the reservation that this one is paired with
+	Handovers uint64    `json:",omitempty"` // its claims since the pair was formed
+	Session   uuid.UUID `json:",omitzero"`  // the gateway process that claimed it last, from its first pair on
+	Key       uuid.UUID `json:",omitzero"`
+	Parked    bool      `json:",omitempty"` // it only retains its Key and volume for a stopped virtual machine
 
 	// Doubtful is set when the state is revived, because another reservation may have replaced this
 	// one in the lost history. The reservation still excludes others, but cannot be used until a
@@ -70,6 +76,12 @@ func (r Reservation) entries() []indexEntry {
 	if r.Owner != "" {
 		entries = append(entries, indexEntry{byReserved, text(r.Owner), r.group() + string(r.Snapshot[:]) + id, id})
 	}
+	if r.Key != uuid.Nil {
+		entries = append(entries, indexEntry{byKey, string(r.Key[:]), id, id})
+	}
+	if id < string(r.Peer[:]) {
+		entries = append(entries, indexEntry{byPair, "", number(r.Volume), id})
+	}
 	return entries
 }
 
@@ -98,9 +110,9 @@ func (r Reservation) group() string {
 	return heads(r.Volume, writer)
 }
 
-// Reserve creates a reservation. A volume's head can be reserved by one writing disk or any number
-// of reading disks. The command's value is the Reservation. Repeating the command returns the
-// Device's existing reservation.
+// Reserve creates a reservation. A volume's head can be reserved by one writing disk, a pair of
+// them, or any number of reading disks. The command's value is the Reservation. Repeating the
+// command returns the Device's existing reservation.
 type Reserve struct {
 	User     string
 	Time     uint64
@@ -113,6 +125,9 @@ type Reserve struct {
 	After    uuid.UUID // optional: the reservation to wait for
 	Mark     Mark      // the operation that the disk performs; must be Restoring for a volume with that mark
 	UUID     uuid.UUID
+
+	With uuid.UUID `json:",omitzero" since:"7"` // instead of After: the reservation to pair with
+	Key  uuid.UUID `json:",omitzero" since:"7"` // the first reservation of a key is parked
 }
 
 // Unreserve ends a reservation and activates the one that waits for it, if any. Ending a missing
@@ -120,10 +135,14 @@ type Reserve struct {
 type Unreserve struct {
 	User string
 	UUID uuid.UUID
+
+	// If Park is set, the last reservation of a key is replaced by a parked one with that UUID.
+	Park uuid.UUID `json:",omitzero" since:"7"`
+	Time uint64    `json:",omitempty" since:"7"`
 }
 
-// TakeOver activates a reservation by ending the one that it waits for. Its value is the
-// Reservation.
+// TakeOver activates a reservation by ending the one that it waits for. It also ends the peer of
+// either. Its value is the Reservation.
 type TakeOver struct {
 	User string
 	UUID uuid.UUID
@@ -136,6 +155,10 @@ type Claim struct {
 	Reservation uuid.UUID
 	Gateway     string
 	Session     uuid.UUID
+
+	// Again is set by a connection that has yielded. The command is Stale if another gateway process
+	// has served the disk since, because the client has then abandoned that connection's requests.
+	Again bool `json:",omitempty" since:"7"`
 }
 
 // maxReservations is the maximum number of reservations per volume in each mode.
@@ -294,8 +317,8 @@ func (c Reserve) apply(s *State) (any, error) {
 	}
 	r := Reservation{
 		UUID: c.UUID, Volume: v.ID, ReadOnly: c.ReadOnly || c.Snapshot != "",
-		User: c.User, Machine: c.Machine, Device: c.Device, Purpose: c.Purpose, Time: c.Time, After: c.After,
-		Formats: c.Mark == Formatting,
+		User: c.User, Machine: c.Machine, Device: c.Device, Purpose: c.Purpose, Time: c.Time, After: cmp.Or(c.After, c.With),
+		Formats: c.Mark == Formatting, Key: c.Key, Parked: c.Key != uuid.Nil && s.count(byKey, string(c.Key[:])) == 0,
 	}
 	if s.Format() >= 5 {
 		r.Owner = v.User
@@ -313,8 +336,15 @@ func (c Reserve) apply(s *State) (any, error) {
 		}
 		return nil, refuse(Exists, "device %s of %s has already reserved %s with a different access mode", c.Device, c.Machine, c.Path)
 	}
-	if err := s.canReserve(c, v, r); err != nil {
+	if err := cmp.Or(s.canReserve(c, v, r), s.canUseKey(c, r)); err != nil {
 		return nil, err
+	}
+	if c.With != uuid.Nil {
+		source := s.reservation(c.With)
+		if err := s.canPair(r, source); err != nil {
+			return nil, err
+		}
+		return s.pair(r, source), nil
 	}
 	if r.After != uuid.Nil {
 		before := s.reservation(r.After)
@@ -330,6 +360,9 @@ func (c Reserve) check() error {
 		checkName(c.Machine), checkName(c.Device), checkGiven(c.Purpose, checkName), c.Mark.check(), checkUUID(c.UUID))
 	if err == nil && c.Mark != "" && (c.ReadOnly || c.Snapshot != "") {
 		err = refuse(InvalidArgument, "%s cannot be marked as %s by a read-only disk", c.Path, c.Mark)
+	}
+	if err == nil && c.After != uuid.Nil && c.With != uuid.Nil {
+		err = refuse(InvalidArgument, "a disk of %s cannot both wait for one disk and be paired with another", c.Path)
 	}
 	return err
 }
@@ -373,6 +406,8 @@ func (s *State) canWait(c Reserve, r Reservation) error {
 		return refuse(BadStatus, "disk %s is itself waiting to replace another disk", before.UUID)
 	case before.Next != uuid.Nil:
 		return refuse(Reserved, "another disk is already waiting: %s", s.reservation(before.Next))
+	case before.Peer != uuid.Nil && s.reservation(before.Peer).Next != uuid.Nil:
+		return refuse(Reserved, "another disk is already waiting: %s", s.reservation(s.reservation(before.Peer).Next))
 	}
 	return nil
 }
@@ -385,6 +420,9 @@ func (c Unreserve) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if c.Park != uuid.Nil && s.needsParking(r) {
+		return nil, s.park(r, c.Park, c.Time)
+	}
 	s.unreserve(r)
 	return nil, nil
 }
@@ -392,6 +430,10 @@ func (c Unreserve) apply(s *State) (any, error) {
 // unreserve ends a reservation and activates the one that waits for it.
 func (s *State) unreserve(r Reservation) {
 	remove(s, r)
+	if r.Peer != uuid.Nil {
+		s.unpair(r)
+		return
+	}
 	if r.After != uuid.Nil {
 		before := s.reservation(r.After)
 		before.Next = uuid.Nil
@@ -410,9 +452,11 @@ func (c TakeOver) apply(s *State) (any, error) {
 		return nil, err
 	}
 	if r.After != uuid.Nil {
+		s.endPeer(r.After)
 		s.unreserve(s.reservation(r.After))
-		r.After = uuid.Nil
 	}
+	s.endPeer(r.UUID)
+	r = s.reservation(r.UUID)
 	r.Doubtful = false
 	put(s, r)
 	return r, nil
@@ -423,6 +467,10 @@ func (c Claim) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if c.Again && r.Session != uuid.Nil && r.Session != c.Session {
+		return nil, refuse(Stale, "disk %s has since connected through another gateway", r.UUID)
+	}
+	s.recordClaim(r, c.Session)
 	a := Attachment{
 		Volume: r.Volume, Snapshot: r.Snapshot, ReadOnly: r.ReadOnly,
 		Gateway: c.Gateway, Session: c.Session, Reservation: r.UUID,

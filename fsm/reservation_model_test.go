@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 	"testing"
 
@@ -35,6 +36,7 @@ type mReservation struct {
 	snapshot *mSnapshot
 	readOnly bool
 	after    *mReservation // whose place it is to take
+	peer     *mReservation
 	whole    bool
 	formats  bool
 }
@@ -92,17 +94,21 @@ func (m *model) reserve(c Reserve) (Kind, func(any)) {
 		}
 	}
 	k = when(r.snapshot == nil && v.mark == Restoring && c.Mark != Restoring, BadStatus)
-	switch before := m.reserved[c.After]; {
-	case c.After != uuid.Nil && before == nil:
+	other := cmp.Or(c.After, c.With)
+	switch before := m.reserved[other]; {
+	case other != uuid.Nil && before == nil:
 		k = firstOf(k, NotExist)
 	case before != nil:
 		k = firstOf(k,
 			when(c.User != Root && c.User != before.of.user, NotOwner),
 			when(before.of != v || before.snapshot != r.snapshot || before.readOnly != r.readOnly, Unsupported),
 			when(before.after != nil, BadStatus),
-			when(m.next(before) != nil, Reserved),
+			when(m.next(before) != nil || before.peer != nil && m.next(before.peer) != nil, Reserved),
 		)
 		r.after = before
+		if c.With != uuid.Nil {
+			return firstOf(k, m.pairable(r)), func(any) { m.reserved[r.id] = r; r.pair() }
+		}
 	case r.snapshot != nil:
 		k = when(r.snapshot.deleting, InvalidSnapshot)
 	default:
@@ -111,10 +117,33 @@ func (m *model) reserve(c Reserve) (Kind, func(any)) {
 	return k, func(any) { m.reserved[r.id] = r }
 }
 
+// pairable returns the reason why r cannot be paired with the reservation that it waits for, or 0.
+func (m *model) pairable(r *mReservation) Kind {
+	writer, _ := m.heads(r.of)
+	return firstOf(when(r.readOnly, Unsupported), when(r.after.peer != nil, Reserved),
+		when(r.of.mark != "" || writer == nil || writer.reservation != r.after, BadStatus))
+}
+
+func (r *mReservation) pair() { r.peer, r.after.peer, r.after = r.after, r, nil }
+
+func (m *model) pair(c Pair) (Kind, func(any)) {
+	r, k := m.reservation(c.User, c.UUID)
+	switch {
+	case k != 0 || r.peer != nil:
+		return k, func(any) {}
+	case r.after == nil:
+		return BadStatus, nil
+	}
+	return m.pairable(r), func(any) { r.pair() }
+}
+
 // end ends a reservation.
 func (m *model) end(r *mReservation) {
 	if next := m.next(r); next != nil {
-		next.after = nil
+		next.after = r.peer
+	}
+	if r.peer != nil {
+		r.peer.peer = nil
 	}
 	delete(m.reserved, r.id)
 }
@@ -130,8 +159,11 @@ func (m *model) unreserve(c Unreserve) (Kind, func(any)) {
 func (m *model) takeOver(c TakeOver) (Kind, func(any)) {
 	r, k := m.reservation(c.User, c.UUID)
 	return k, func(any) {
-		if r.after != nil {
+		for r.after != nil {
 			m.end(r.after)
+		}
+		if r.peer != nil {
+			m.end(r.peer)
 		}
 	}
 }
@@ -141,11 +173,12 @@ func (m *model) markVolume(c MarkVolume) (Kind, func(any)) {
 	if k != 0 {
 		return k, nil
 	}
-	return firstOf(when(r.readOnly || r.after != nil, Unsupported), when(c.Mark != r.of.mark && c.Mark != "" && r.whole, BadStatus)), func(any) {
-		r.whole = r.whole || c.Mark == "" && r.of.mark != ""
-		r.formats = r.formats || c.Mark == Formatting
-		r.of.mark = c.Mark
-	}
+	return firstOf(when(r.readOnly || r.after != nil, Unsupported), when(r.peer != nil && c.Mark != "", Reserved),
+			when(c.Mark != r.of.mark && c.Mark != "" && r.whole, BadStatus)), func(any) {
+			r.whole = r.whole || c.Mark == "" && r.of.mark != ""
+			r.formats = r.formats || c.Mark == Formatting
+			r.of.mark = c.Mark
+		}
 }
 
 func (m *model) claim(c Claim) (Kind, func(any)) {
@@ -184,7 +217,7 @@ func (v *mVolume) overwrite(leaves bool) {
 // reservations applies a random command that concerns reservations.
 func (p *player) reservations() {
 	reserved := some(p, p.m.reserved, id(99), byBytes)
-	switch p.intn(8) {
+	switch p.intn(10) {
 	case 0, 1, 2:
 		c := Reserve{
 			User: p.user(), Time: p.time, Path: p.existing(p.intn(10) == 0), Snapshot: pick(p, "", "", "", p.name()), ReadOnly: p.intn(3) == 0,
@@ -194,6 +227,9 @@ func (p *player) reservations() {
 			c.After, c.Path, c.ReadOnly = r.id, r.of.path, r.readOnly
 			if r.snapshot != nil {
 				c.Snapshot = r.snapshot.name
+			}
+			if p.intn(2) == 0 {
+				c.After, c.With = uuid.Nil, r.id
 			}
 		}
 		if !c.ReadOnly && c.Snapshot == "" {
@@ -209,6 +245,9 @@ func (p *player) reservations() {
 	case 5:
 		c := MarkVolume{User: p.user(), Reservation: reserved, Mark: pick(p, "", "", Formatting, Restoring)}
 		p.expect(c)(p.m.markVolume(c))
+	case 6:
+		c := Pair{User: p.user(), UUID: reserved}
+		p.expect(c)(p.m.pair(c))
 	default:
 		c := Claim{Reservation: reserved, Gateway: "g", Session: id(1)}
 		p.expect(c)(p.m.claim(c))
@@ -222,7 +261,8 @@ func (p *player) compareReservations(s *State) {
 	}
 	for _, r := range all {
 		want := p.m.reserved[r.UUID]
-		if want == nil || want.of.id != r.Volume || want.readOnly != r.ReadOnly || (want.after != nil) != (r.After != uuid.Nil) || want.of.mark != r.Mark {
+		if want == nil || want.of.id != r.Volume || want.readOnly != r.ReadOnly || (want.after != nil) != (r.After != uuid.Nil) || want.of.mark != r.Mark ||
+			(want.peer != nil) != (r.Peer != uuid.Nil) {
 			p.t.Fatalf("there is a reservation %+v, want %+v", r, want)
 		}
 	}

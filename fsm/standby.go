@@ -157,7 +157,7 @@ func (s *State) updater(user string, id uuid.UUID) (Reservation, Volume, error) 
 	if r.ReadOnly || r.After != uuid.Nil {
 		return r, Volume{}, refuse(Unsupported, "disk %s does not have write access", r.UUID)
 	}
-	return r, s.volume(r.Volume), nil
+	return r, s.volume(r.Volume), s.checkUnpaired(r)
 }
 
 func (c BeginUpdate) apply(s *State) (any, error) {
