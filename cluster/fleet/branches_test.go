@@ -20,9 +20,10 @@ import (
 var branches = flag.Bool("branches", false, "run TestBranches, with TestCluster's -schedules")
 
 // decisions are the packages, and files, that decide what a simulated cluster does. The protocol
-// (package replica) and the order of a resync's tasks have random tests of their own.
+// (package replica), the claims of paired disks and the order of a resync's tasks have random tests of their own.
 var decisions = []string{
-	"cluster/fleet/", "cluster/lease/", "cluster/awake/", "chunkserver/resync/room.go", "chunkserver/resync/survey.go", "chunkserver/wire/hello.go",
+	"cluster/fleet/", "cluster/lease/lease.go", "cluster/lease/task.go", "cluster/awake/",
+	"chunkserver/resync/room.go", "chunkserver/resync/survey.go", "chunkserver/wire/hello.go",
 	"api/doctor/chunkservers.go", "api/doctor/copysets.go", "api/doctor/network.go", "api/doctor/placement.go", "api/doctor/space.go",
 }
 

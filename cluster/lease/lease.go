@@ -9,7 +9,8 @@
 // leader starts with an empty [Lessor] and learns which gateways are running. [Lessor.Review] then
 // finds the attachments that must end: those whose gateway is dead or does not know of them, and
 // those that are revoked because their snapshot is being deleted or another disk has taken over. A
-// client that wants a volume need not wait for the next review ([Lessor.Vacate]).
+// client that wants a volume need not wait for the next review ([Lessor.Vacate]). Paired disks hand
+// their attachment to each other instead ([Lessor.Decide]).
 //
 // An attachment ends in steps. Its gateway releases it, if it is connected. Every copyset that
 // could accept its writes fences it. Finally it is removed from the metadata. The leader executes
@@ -71,6 +72,8 @@ type Lessor struct {
 	endings map[uint64]*ending    // by attachment
 	queues  map[target]*taskQueue // non-empty task queues
 	failed  []*Errand             // to be retried
+
+	claims map[chunk.VolumeID][]*Claim // pending, in the order of arrival
 }
 
 // run is the state of one gateway process.
@@ -84,7 +87,7 @@ type run struct {
 func New() *Lessor {
 	return &Lessor{
 		runs: make(map[uuid.UUID]*run), orphans: make(map[uint64]bool), lost: make(map[uuid.UUID]bool),
-		endings: make(map[uint64]*ending), queues: make(map[target]*taskQueue),
+		endings: make(map[uint64]*ending), queues: make(map[target]*taskQueue), claims: make(map[chunk.VolumeID][]*Claim),
 	}
 }
 

@@ -18,8 +18,8 @@ import (
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 0, "the first seed of TestRandomFailures")
-	seeds     = flag.Uint64("seeds", 50, "how many seeds TestRandomFailures tries")
+	firstSeed = flag.Uint64("seed", 0, "the first seed of the random tests")
+	seeds     = flag.Uint64("seeds", 50, "how many seeds the random tests try")
 )
 
 // leader is what package coordinator does around a Lessor: it executes tasks instantly.
