@@ -4,13 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/trace"
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -30,8 +32,11 @@ import (
 //     reconnects because the volume has grown. Only a closed socket or an explicit takeover
 //     proves that a silent client is gone.
 
-// diskPrefix starts the names of disks. It cannot clash with a path, which starts with a slash.
-const diskPrefix = "disk:"
+// These prefixes start the names of disks. They cannot clash with a path, which starts with a slash.
+const (
+	diskPrefix = "disk:" // precedes the UUID of a reservation
+	keyPrefix  = "vm:"   // precedes a key, which stands for this machine's reservation that has it
+)
 
 // diskPause is the polling interval of a connection that waits to be served.
 const diskPause = 100 * time.Millisecond
@@ -49,19 +54,49 @@ type Disk struct {
 	life context.Context // ends with the Disk; its cause is the reason
 	end  context.CancelCauseFunc
 
-	attaching chan struct{} // closed when attach has returned
-	ready     chan struct{} // closed when volume is set
-	volume    attached
-	over      chan struct{} // closed when no request can take effect any more
+	tenure    atomic.Pointer[tenure] // the one that new requests use; see tenure.go
+	admitting sync.RWMutex           // locked to replace tenure, and read-locked to register a request with it
+
+	paired     chan struct{} // closed when the disk is known to be paired, or to have been
+	markPaired func()        // closes paired, once
+
+	stopped chan struct{} // closed when run has returned
+	over    chan struct{} // closed when no request can take effect any more
 }
 
 var errSuperseded = errors.New("the client has replaced this connection with a new one")
 
 // reservationOf returns the reservation ID in a disk's name.
-func reservationOf(called string) (id string, ok bool) {
-	text, ok := strings.CutPrefix(called, diskPrefix)
+func reservationOf(called string) (id string, ok bool) { return uuidAfter(diskPrefix, called) }
+
+func uuidAfter(prefix, called string) (id string, ok bool) {
+	text, ok := strings.CutPrefix(called, prefix)
 	parsed, err := uuid.Parse(text)
 	return parsed.String(), ok && err == nil
+}
+
+// isDisk reports whether an export name is that of a disk.
+func isDisk(called string) bool {
+	_, byID := reservationOf(called)
+	_, byKey := uuidAfter(keyPrefix, called)
+	return byID || byKey
+}
+
+// resolve returns the reservation that a disk's name stands for now.
+func (g *Gateway) resolve(ctx context.Context, c Client, called string) (reservation string, err error) {
+	if id, ok := reservationOf(called); ok {
+		return id, nil
+	}
+	machine, err := os.Hostname()
+	if err != nil {
+		return "", err
+	}
+	key, _ := uuidAfter(keyPrefix, called)
+	v, err := g.volumes.StatKey(ctx, key, machine)
+	if err == nil && !c.mayUse(v) {
+		return "", fmt.Errorf("%s %w than %s", called, errForbidden, c.User)
+	}
+	return v.Reservation, err
 }
 
 // OpenDisk opens a disk. It is served once all earlier connections have ended. gone reports
@@ -74,18 +109,18 @@ func (g *Gateway) OpenDisk(ctx context.Context, c Client, reservation string, go
 	}
 	d := &Disk{
 		gateway: g, reservation: reservation, client: c, found: found, gone: gone,
-		attaching: make(chan struct{}), ready: make(chan struct{}), over: make(chan struct{}),
+		paired: make(chan struct{}), stopped: make(chan struct{}), over: make(chan struct{}),
 	}
+	d.tenure.Store(newTenure())
+	d.markPaired = sync.OnceFunc(func() { close(d.paired) })
 	d.life, d.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	d.ifLost = d.lost
 	g.mu.Lock()
 	g.disks[reservation] = append(g.disks[reservation], d)
 	g.mu.Unlock()
 	go func() {
-		defer close(d.attaching)
-		if err := d.attach(); err != nil {
-			d.end(err)
-		}
+		defer close(d.stopped)
+		d.end(d.run())
 	}()
 	return d, nil
 }
@@ -98,8 +133,8 @@ func (g *Gateway) statDisk(ctx context.Context, c Client, reservation string) (w
 	return v, err
 }
 
-// attach waits for the disk's earlier connections to end, then attaches the volume.
-func (d *Disk) attach() error {
+// awaitEarlier waits for the disk's earlier connections to end.
+func (d *Disk) awaitEarlier() error {
 	for ahead := d.ahead(); len(ahead) > 0; ahead = d.ahead() {
 		for _, other := range ahead {
 			grown := other.client == d.client && other.found.Size < d.found.Size // growing needs a new connection
@@ -114,23 +149,7 @@ func (d *Disk) attach() error {
 			return context.Cause(d.life)
 		}
 	}
-	for {
-		v, err := d.gateway.volumes.Attach(d.life, wire.Open{
-			Reservation: d.reservation, Volume: d.found.ID, UUID: d.found.UUID, ReadOnly: d.found.ReadOnly,
-		})
-		if err == nil {
-			d.volume = v
-			close(d.ready)
-			context.AfterFunc(v.Life(), func() { d.end(context.Cause(v.Life())) })
-			return nil
-		}
-		if !errors.Is(err, wire.ErrOccupied) && !errors.Is(err, wire.ErrUnavailable) {
-			return err
-		}
-		if sleep.For(d.life, diskPause) != nil {
-			return context.Cause(d.life)
-		}
-	}
+	return nil
 }
 
 // ahead returns the disk's connections that came before this one.
@@ -139,29 +158,6 @@ func (d *Disk) ahead() []*Disk {
 	defer d.gateway.mu.Unlock()
 	all := d.gateway.disks[d.reservation]
 	return slices.Clone(all[:slices.Index(all, d)])
-}
-
-// serve waits for the volume and calls do. If the volume was lost, serve ends the Disk before it
-// returns the error, so that the caller finds the cause in Life.
-func (d *Disk) serve(ctx context.Context, do func(attached) error) error {
-	select {
-	case <-d.ready:
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-d.life.Done():
-		return context.Cause(d.life)
-	}
-	return d.lost(do(d.volume))
-}
-
-// serving reports whether this connection is being served.
-func (d *Disk) serving() bool {
-	select {
-	case <-d.ready:
-		return d.life.Err() == nil
-	default:
-		return false
-	}
 }
 
 // lost ends the Disk if err means that the volume was lost. It returns err.
@@ -192,16 +188,27 @@ func (d *Disk) WriteAt(ctx context.Context, p []byte, off uint64) error {
 
 // StartRead starts a Read if this connection is being served.
 func (d *Disk) StartRead(ctx context.Context, off, n uint64, done func([]byte, error)) bool {
-	return d.serving() && startRead(ctx, d.volume, off, n, d.ifLost, done)
+	v := d.serving()
+	return v != nil && startRead(ctx, v, off, n, d.ifLost, done)
 }
 
 // StartWrite starts a WriteAt if this connection is being served.
 func (d *Disk) StartWrite(ctx context.Context, p []byte, off uint64, done func(error)) bool {
-	return d.serving() && startWrite(ctx, d.volume, p, off, d.ifLost, done)
+	v := d.serving()
+	return v != nil && startWrite(ctx, v, p, off, d.ifLost, done)
 }
 
+// Sync waits until this connection is served. A paired disk does not claim the volume for it,
+// because acknowledged writes are durable.
 func (d *Disk) Sync(ctx context.Context) error {
-	return d.serve(ctx, func(v attached) error { return v.Sync(ctx) })
+	select {
+	case <-d.tenure.Load().ready:
+	case <-d.paired:
+	case <-d.life.Done():
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	return d.ifServing(func(v attached) error { return v.Sync(ctx) })
 }
 
 // Discard is Zero, so it also clears partial blocks. A loop device over nbdfuse turns
@@ -222,27 +229,22 @@ func (d *Disk) Extents(ctx context.Context, off, n uint64) (extents []volume.Ext
 // Pace applies the volume's rate limit. It returns immediately if the volume is not attached
 // yet, because the request itself waits for that.
 func (d *Disk) Pace(ctx context.Context, bytes uint64) error {
-	select {
-	case <-d.ready:
-		return d.serve(ctx, func(v attached) error { return v.Pace(ctx, bytes) })
-	default:
-		return nil
-	}
+	return d.ifServing(func(v attached) error { return v.Pace(ctx, bytes) })
 }
 
 // Close ends the Disk, after every other call has returned. done reports that the client
 // disconnected cleanly, which lets a disk that waits to replace this one proceed.
 func (d *Disk) Close(done bool) (err error) {
 	d.end(errClosed)
-	<-d.attaching
+	<-d.stopped
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
-	switch {
-	case d.volume == nil:
+	switch v := d.tenure.Load().volume; {
+	case v == nil:
 	case done:
-		err = d.volume.Finish(ctx)
+		err = v.Finish(ctx)
 	default:
-		err = d.volume.Close(ctx)
+		err = v.Close(ctx)
 	}
 	g := d.gateway
 	g.mu.Lock()

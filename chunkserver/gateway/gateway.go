@@ -42,6 +42,7 @@ type volumes interface {
 	List(ctx context.Context, user string) ([]string, error)
 	Stat(ctx context.Context, path, snapshot string) (wire.Volume, error)
 	StatReserved(ctx context.Context, reservation string) (wire.Volume, error)
+	StatKey(ctx context.Context, key, machine string) (wire.Volume, error)
 	Attach(ctx context.Context, req wire.Open) (attached, error)
 	Diff(of, base attached) (extents, error)
 }
@@ -57,6 +58,8 @@ type attached interface {
 	Line() uint64
 	Close(ctx context.Context) error
 	Finish(ctx context.Context) error
+	Wanted() context.Context
+	Yield(ctx context.Context) error
 }
 
 // session adapts a volume.Session to the volumes interface.

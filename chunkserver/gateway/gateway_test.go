@@ -39,6 +39,7 @@ type fakeVolumes struct {
 	last    *fakeVolume   // the latest attachment
 	given   uint64        // attachments
 	left    uint64        // the line that gets a volume as it was left to it
+	paired  bool          // idle disks get no attachment
 }
 
 func (f *fakeVolumes) note(format string, args ...any) {
@@ -76,6 +77,10 @@ func (f *fakeVolumes) StatReserved(ctx context.Context, reservation string) (wir
 	return f.Stat(ctx, reservation, "")
 }
 
+func (f *fakeVolumes) StatKey(ctx context.Context, key, machine string) (wire.Volume, error) {
+	return f.Stat(ctx, key+" on "+machine, "")
+}
+
 // Diff reports the data extents of the first volume as the differences.
 func (f *fakeVolumes) Diff(of, base attached) (extents, error) {
 	f.note("diff %s %s", of.(*fakeVolume).name, base.(*fakeVolume).name)
@@ -100,6 +105,9 @@ func (f *fakeVolumes) Attach(ctx context.Context, req wire.Open) (attached, erro
 	if err == nil && req.Line != 0 && req.Line != f.left {
 		err = wire.ErrChanged
 	}
+	if f.paired && req.Idle {
+		return nil, wire.ErrPaired
+	}
 	if len(f.fail) > 0 {
 		err = f.fail[0]
 		f.fail = f.fail[1:]
@@ -111,6 +119,7 @@ func (f *fakeVolumes) Attach(ctx context.Context, req wire.Open) (attached, erro
 	f.left = cmp.Or(req.Line, f.given)
 	f.last = &fakeVolume{world: f, name: cmp.Or(req.Path, req.Reservation) + "@" + req.Snapshot, stat: v, readOnly: req.ReadOnly, line: f.left}
 	f.last.life, f.last.kill = context.WithCancelCause(context.Background())
+	f.last.wanted, f.last.want = context.WithCancel(context.Background())
 	return f.last, nil
 }
 
@@ -132,6 +141,8 @@ type fakeVolume struct {
 	line     uint64
 	life     context.Context
 	kill     context.CancelCauseFunc
+	wanted   context.Context
+	want     context.CancelFunc
 }
 
 func (v *fakeVolume) Line() uint64          { return v.line }
@@ -179,6 +190,13 @@ func (v *fakeVolume) Extents(context.Context, uint64, uint64) ([]volume.Extent, 
 
 func (v *fakeVolume) Finish(ctx context.Context) error {
 	v.world.note("finish %s", v.name)
+	return v.Close(ctx)
+}
+
+func (v *fakeVolume) Wanted() context.Context { return v.wanted }
+
+func (v *fakeVolume) Yield(ctx context.Context) error {
+	defer v.kill(volume.ErrDetached)
 	return v.Close(ctx)
 }
 

@@ -40,14 +40,14 @@ var errDisksOnly = fmt.Errorf("%w: the socket's group can open only reserved dis
 func (disksOnly) List(context.Context) ([]string, error) { return nil, nil }
 
 func (e disksOnly) Stat(ctx context.Context, name string) (nbd.Info, error) {
-	if _, ok := reservationOf(name); !ok {
+	if !isDisk(name) {
 		return nbd.Info{}, errDisksOnly
 	}
 	return e.all.Stat(ctx, name)
 }
 
 func (e disksOnly) Open(ctx context.Context, name string) (nbd.Device, error) {
-	if _, ok := reservationOf(name); !ok {
+	if !isDisk(name) {
 		return nil, errDisksOnly
 	}
 	return e.all.Open(ctx, name)
@@ -95,7 +95,11 @@ func (e exports) List(ctx context.Context) ([]string, error) {
 }
 
 func (e exports) Stat(ctx context.Context, name string) (nbd.Info, error) {
-	if reservation, ok := reservationOf(name); ok {
+	if isDisk(name) {
+		reservation, err := e.gateway.resolve(ctx, e.client, name)
+		if err != nil {
+			return nbd.Info{}, nbdError(err)
+		}
 		v, err := e.gateway.statDisk(ctx, e.client, reservation)
 		return nbd.Info{Size: int64(v.Size), ReadOnly: v.ReadOnly, Single: true}, nbdError(err)
 	}
@@ -104,7 +108,11 @@ func (e exports) Stat(ctx context.Context, name string) (nbd.Info, error) {
 }
 
 func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
-	if reservation, ok := reservationOf(name); ok {
+	if isDisk(name) {
+		reservation, err := e.gateway.resolve(ctx, e.client, name)
+		if err != nil {
+			return nil, nbdError(err)
+		}
 		d, err := e.gateway.OpenDisk(ctx, e.client, reservation, func() bool { return hungUp(e.conn) })
 		if err != nil {
 			return nil, nbdError(err)

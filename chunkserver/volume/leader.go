@@ -65,7 +65,7 @@ func (s *Session) resume(conn *wire.Conn) error {
 	s.unreleased.Store(false)
 	s.limited.as = 0 // a restored cluster may have restarted the count
 	volumes := s.tracked()
-	held := wire.Held{Attachments: []uint64{}, Build: s.build, Ranges: true}
+	held := wire.Held{Attachments: []uint64{}, Build: s.build, Ranges: true, Yields: true}
 	for _, v := range volumes {
 		held.Attachments = append(held.Attachments, v.attachment.id)
 	}
@@ -285,6 +285,8 @@ func (l leaderCalls) Handle(r *wire.Request) {
 			v.attachment.end(errRevoked)
 			r.Reply(nil, nil)
 		}
+	case wire.KindYield:
+		l.yield(r)
 	case wire.KindMapped:
 		var next wire.Map
 		err := json.Unmarshal(r.Payload, &next)

@@ -73,7 +73,8 @@ type Session struct {
 	renewed time.Time     // send time of the latest acknowledged heartbeat
 	changed chan struct{} // closed and replaced when either of these changes
 	volumes map[*Volume]struct{}
-	past    meter.Amounts // traffic of closed volumes
+	past    meter.Amounts  // traffic of closed volumes
+	claims  map[string]int // Open requests in flight, by reservation
 
 	answered []*Diff // those with a cached answer, oldest first
 
@@ -109,6 +110,7 @@ func Connect(cfg Config) (*Session, error) {
 		log:     cfg.Log,
 		changed: make(chan struct{}),
 		volumes: make(map[*Volume]struct{}),
+		claims:  make(map[string]int),
 	}
 	if s.dial == nil {
 		s.dial = wire.DialTCP
@@ -188,6 +190,11 @@ func (s *Session) StatReserved(ctx context.Context, reservation string) (wire.Vo
 	return s.stat(ctx, "disk "+reservation, wire.Open{Reservation: reservation})
 }
 
+// StatKey is StatReserved for the reservation that a key stands for on a machine.
+func (s *Session) StatKey(ctx context.Context, key, machine string) (wire.Volume, error) {
+	return s.stat(ctx, "a virtual machine's disk", wire.Open{Key: key, Machine: machine})
+}
+
 func (s *Session) stat(ctx context.Context, name string, req wire.Open) (vol wire.Volume, err error) {
 	if !s.calls.begin() {
 		return vol, errSessionClosed
@@ -250,7 +257,7 @@ func (s *Session) open(ctx context.Context, req wire.Open) (v *Volume, err error
 		return nil, err
 	}
 	err = s.withLeader(ctx, func(conn *wire.Conn) (err error) {
-		v, err = s.openOn(ctx, conn, body, req.ReadOnly)
+		v, err = s.openOn(ctx, conn, body, req)
 		return err
 	})
 	return v, err
@@ -258,7 +265,7 @@ func (s *Session) open(ctx context.Context, req wire.Open) (v *Volume, err error
 
 // openOn requests an attachment once. It creates the volume while the reply is being read,
 // because the leader's next message may refer to it.
-func (s *Session) openOn(ctx context.Context, conn *wire.Conn, body []byte, readOnly bool) (*Volume, error) {
+func (s *Session) openOn(ctx context.Context, conn *wire.Conn, body []byte, req wire.Open) (*Volume, error) {
 	var (
 		mu        sync.Mutex
 		v         *Volume
@@ -267,8 +274,10 @@ func (s *Session) openOn(ctx context.Context, conn *wire.Conn, body []byte, read
 		replied   = make(chan struct{})
 	)
 	s.opening.Add(1)
+	s.countClaims(req.Reservation, 1)
 	conn.Start(wire.KindOpen, body, nil, func(reply []byte, err error) {
 		defer s.opening.Add(-1)
+		defer s.countClaims(req.Reservation, -1)
 		mu.Lock()
 		defer mu.Unlock()
 		var opened wire.Opened
@@ -281,7 +290,7 @@ func (s *Session) openOn(ctx context.Context, conn *wire.Conn, body []byte, read
 		case abandoned:
 			giveBack(conn, opened)
 		default:
-			v = s.adopt(opened, readOnly)
+			v = s.adopt(opened, req.ReadOnly)
 		}
 		close(replied)
 	})

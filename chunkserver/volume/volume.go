@@ -81,6 +81,9 @@ type Volume struct {
 
 	ctx    context.Context // for changes that their callers have canceled
 	cancel context.CancelFunc
+
+	wanted context.Context // see Wanted
+	want   context.CancelFunc
 }
 
 func newVolume(s *Session, opened wire.Opened, readOnly bool) *Volume {
@@ -93,6 +96,7 @@ func newVolume(s *Session, opened wire.Opened, readOnly bool) *Volume {
 	}
 	v.data = newDiff(v, nil)
 	v.ctx, v.cancel = context.WithCancel(s.ctx)
+	v.wanted, v.want = context.WithCancel(context.Background())
 	return v
 }
 

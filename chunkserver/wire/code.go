@@ -31,6 +31,7 @@ const (
 	codeChanged     Code = 15
 	codeDuplicate   Code = 16
 	codeRolledBack  Code = 17
+	codePaired      Code = 18
 )
 
 // Control-plane errors. The data-plane errors are in package chunk.
@@ -52,6 +53,8 @@ var (
 	// ErrRolledBack means that a process has less data than it has reported, so its machine was
 	// rolled back together with its memory.
 	ErrRolledBack = errors.New("the chunkserver was rolled back")
+	// ErrPaired is the reply to an idle Open of a paired disk.
+	ErrPaired = errors.New("the disk is paired, and attaches at its next request")
 	// ErrUnavailable is a temporary failure. The caller may retry.
 	ErrUnavailable = errors.New("unavailable at present")
 )
@@ -76,6 +79,7 @@ var codes = []struct {
 	{codeChanged, ErrChanged},
 	{codeDuplicate, ErrDuplicate},
 	{codeRolledBack, ErrRolledBack},
+	{codePaired, ErrPaired},
 	{codeUnavailable, ErrUnavailable},
 	{codeUnavailable, context.DeadlineExceeded},
 	{codeUnavailable, context.Canceled},

@@ -37,6 +37,18 @@ type Open struct {
 	// mode. Path stays empty, so that older leaders find nothing.
 	Reservation string `json:",omitempty"`
 
+	// Idle means that the disk has no request. If it is paired, the reply is ErrPaired. Otherwise a
+	// paired disk's Open waits until the peer has yielded.
+	Idle bool `json:",omitempty"`
+
+	// Again is set by a connection that has yielded. The reply is ErrChanged if another gateway has
+	// served the disk since.
+	Again bool `json:",omitempty"`
+
+	// Key and Machine replace Reservation in a KindStat. Older leaders find nothing.
+	Key     string `json:",omitempty"`
+	Machine string `json:",omitempty"`
+
 	// Ranges is set by gateways that route by Volume.Range. The leader grants others only the
 	// volumes of the first range.
 	Ranges bool `json:",omitempty"`
@@ -61,6 +73,9 @@ type Volume struct {
 	// PredatesLoss, in Opened, marks a snapshot whose data may have changed when an operator accepted
 	// the loss of replicas.
 	PredatesLoss bool `json:",omitempty"`
+
+	// Reservation is what Open.Key has resolved to.
+	Reservation string `json:",omitempty"`
 }
 
 // Own requests the names of one user's exports. KindList requests those of all users.
@@ -98,6 +113,7 @@ type Held struct {
 	Attachments []uint64
 	Build       string `json:",omitempty"` // program version, for display; older gateways omit it
 	Ranges      bool   `json:",omitempty"` // as in Open
+	Yields      bool   `json:",omitempty"` // the gateway supports KindYield
 }
 
 // Renew is a gateway's heartbeat.
@@ -177,4 +193,11 @@ type Settle struct {
 // Revoke ends an attachment permanently.
 type Revoke struct {
 	Attachment uint64
+}
+
+// Yield asks a paired disk to complete its requests and send a Release, because its peer has a
+// request.
+type Yield struct {
+	Attachment  uint64
+	Reservation string // that the attachment serves
 }

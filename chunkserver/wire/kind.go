@@ -62,4 +62,5 @@ const (
 	KindCut    Kind = 52 // Cut -> chunk.Seq, when no older change is in flight
 	KindHush   Kind = 53 // Hush -> chunk.Seq, at once; older gateways don't know it
 	KindSettle Kind = 54 // Settle -> empty, when no older change is in flight
+	KindYield  Kind = 55 // Yield -> empty, at once; only to gateways that report Held.Yields
 )

@@ -51,7 +51,12 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		}
 		c.Clock = l.chunkservers.clock()
 		return l.node.Apply(ctx, c)
+	case fsm.Pair:
+		return l.gateways.pairWaiting(ctx, c)
 	case fsm.Reserve:
+		if c.With != uuid.Nil {
+			return l.gateways.pair(ctx, c.User, c.With, c)
+		}
 		// A conflicting attachment may belong to a dead gateway.
 		return l.gateways.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) { return l.node.Apply(ctx, c) })
 	case fsm.AcceptLoss:

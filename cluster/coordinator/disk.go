@@ -24,7 +24,7 @@ func (g *gateway) claim(ctx context.Context, req wire.Open) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return g.of.node.Apply(ctx, fsm.Claim{Reservation: id, Gateway: g.Name, Session: g.Run})
+	return g.of.node.Apply(ctx, fsm.Claim{Reservation: id, Gateway: g.Name, Session: g.Run, Again: req.Again})
 }
 
 // findReserved describes the volume or snapshot of a reservation.
@@ -44,6 +44,21 @@ func findReserved(state *fsm.State, reservation string) (wire.Volume, error) {
 		volume.Size = snapshot.Size
 	}
 	return describe(volume, r.Snapshot, r.ReadOnly), err
+}
+
+// findByKey is findReserved for the reservation that a key stands for on a machine.
+func findByKey(state *fsm.State, key, machine string) (wire.Volume, error) {
+	id, err := parseReservation(key)
+	if err != nil {
+		return wire.Volume{}, err
+	}
+	r, err := state.Resolve(id, machine)
+	if err != nil {
+		return wire.Volume{}, err
+	}
+	volume, err := findReserved(state, r.UUID.String())
+	volume.Reservation = r.UUID.String()
+	return volume, err
 }
 
 func parseReservation(text string) (uuid.UUID, error) {

@@ -37,6 +37,8 @@ type gateway struct {
 	traffic map[uint64]meter.Amounts // by attachment, as of the last heartbeat
 
 	firstRangeOnly bool // its version does not route by wire.Volume.Range
+	reported       bool // it has sent wire.Held
+	yields         bool // see wire.Held
 }
 
 // Handle dispatches the gateway's requests.
@@ -147,6 +149,7 @@ func (g *gateway) held(_ context.Context, req wire.Held) (struct{}, error) {
 		}
 	}
 	g.build, g.firstRangeOnly = req.Build, !req.Ranges
+	g.reported, g.yields = true, req.Yields
 	g.of.wake()
 	return struct{}{}, nil
 }
@@ -164,7 +167,7 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	if err := g.checkRoutes(req); err != nil {
 		return wire.Opened{}, err
 	}
-	value, err := g.of.freeing(ctx, req, g.Gateway, func() (any, error) { return g.attach(ctx, req) })
+	value, err := g.acquire(ctx, req)
 	if err != nil {
 		return wire.Opened{}, refusal(err)
 	}
@@ -176,6 +179,14 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	}
 	g.of.log.InfoContext(ctx, "attached", "volume", held.Volume.Path, "snapshot", req.Snapshot, "disk", req.Reservation, "attachment", held.Attachment.ID, "gateway", g.Name)
 	return wire.Opened{Attachment: held.Attachment.ID, Line: req.Line, Volume: volume, Stamp: stamp(held)}, nil
+}
+
+// acquire attaches what req names, once no other attachment is in the way. Its value is the fsm.Grant.
+func (g *gateway) acquire(ctx context.Context, req wire.Open) (any, error) {
+	if r, ok := g.paired(req); ok {
+		return g.claimPaired(ctx, req, r)
+	}
+	return g.of.freeing(ctx, req, g.Gateway, func() (any, error) { return g.attach(ctx, req) })
 }
 
 // routes reports whether the gateway that sent req can find the chunks of a volume.
@@ -258,6 +269,7 @@ func (g *gateway) release(ctx context.Context, req wire.Release) (struct{}, erro
 	ctx, done := g.of.within(ctx)
 	defer done()
 	_, err := g.of.node.Apply(ctx, fsm.Detach{Attachment: req.Attachment, Seq: req.Seq, Closed: req.Closed})
+	g.of.wakeClaims()
 	g.of.wake()
 	return struct{}{}, refusal(err)
 }
@@ -287,6 +299,9 @@ func (g *gateway) stat(ctx context.Context, req wire.Open) (found wire.Volume, e
 func find(state *fsm.State, req wire.Open) (wire.Volume, error) {
 	if req.Reservation != "" {
 		return findReserved(state, req.Reservation)
+	}
+	if req.Key != "" {
+		return findByKey(state, req.Key, req.Machine)
 	}
 	if req.Path == "" {
 		snapshot, err := byUUID(state, req)

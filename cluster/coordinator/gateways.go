@@ -31,6 +31,7 @@ type gateways struct {
 	runs       map[uuid.UUID]*gateway // all gateway processes seen in this term
 	encodedMap []byte                 // encoded wire.Map; nil if there are no copysets yet
 	ended      bool                   // the term has ended, so no task may start
+	changed    chan struct{}          // see nextChange; nil while no claim waits
 
 	scanMu   sync.Mutex      // held while a scan runs
 	nextScan *attachmentScan // the next scan; nil if no caller is waiting for one
@@ -241,6 +242,7 @@ func (gs *gateways) execute(e *lease.Errand) error {
 	}
 	_, err := gs.node.Apply(ctx, fsm.Detach{Attachment: a.ID})
 	if err == nil {
+		gs.wakeClaims()
 		gs.log.Info("ended an attachment that no gateway holds", "attachment", a.ID, "volume", a.Volume, "gateway", a.Gateway)
 	}
 	return err
