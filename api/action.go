@@ -65,6 +65,7 @@ var actions = map[string]action{
 
 	"CreateReservation": createReservation,
 	"DeleteReservation": deleteReservation,
+	"PairReservation":   pairReservation,
 	"TakeOver":          takeOver,
 	"GetReservations":   getReservations,
 	"MarkFile":          markFile,

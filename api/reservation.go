@@ -14,6 +14,7 @@ func createReservation(p *params) operation {
 		User: p.required("User"), Time: p.now, Path: p.required("File"), Snapshot: p.optional("Name"), ReadOnly: p.flag("Readonly"),
 		Machine: p.required("Machine"), Device: p.required("Device"), Purpose: p.optional("Purpose"),
 		After: p.uuid("After"), Mark: fsm.Mark(p.optional("Mark")), UUID: uuid.New(),
+		With: p.uuid("With"), Key: p.uuid("Key"),
 	}
 	if p.flag("Derive") {
 		c.After = p.requiredUUID("After")
@@ -28,7 +29,15 @@ func createReservation(p *params) operation {
 }
 
 func deleteReservation(p *params) operation {
-	return just(fsm.Unreserve{User: p.required("User"), UUID: p.requiredUUID("UUID")})
+	c := fsm.Unreserve{User: p.required("User"), UUID: p.requiredUUID("UUID")}
+	if p.flag("Park") {
+		c.Park, c.Time = uuid.New(), p.now
+	}
+	return just(c)
+}
+
+func pairReservation(p *params) operation {
+	return change(fsm.Pair{User: p.required("User"), UUID: p.requiredUUID("UUID")}, replyReservation)
 }
 
 func takeOver(p *params) operation {
@@ -39,15 +48,19 @@ func markFile(p *params) operation {
 	return just(fsm.MarkVolume{User: p.required("User"), Reservation: p.requiredUUID("UUID"), Mark: fsm.Mark(p.optional("Mark"))})
 }
 
-// getReservations selects by UUID, or else File, or else User.
+// getReservations selects by UUID, or else Key, or else File, or else User.
 func getReservations(p *params) operation {
-	user, id, page := p.required("User"), p.uuid("UUID"), p.page()
+	user, id, key, page := p.required("User"), p.uuid("UUID"), p.uuid("Key"), p.page()
 	filter := fsm.ReservationFilter{Path: p.optional("File"), Machine: p.optional("Machine")}
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		return query(func(s *fsm.State) (reply, error) {
 			if id != uuid.Nil {
 				r, err := s.Reservation(user, id)
 				return renderReservations(pageOf([]fsm.Reservation{r}, page), 1), err
+			}
+			if key != uuid.Nil {
+				found, err := s.Keyed(user, key)
+				return renderReservations(pageOf(found, page), len(found)), err
 			}
 			if filter.Path != "" {
 				if _, err := s.Volume(user, filter.Path); err != nil {
@@ -80,6 +93,7 @@ func renderReservation(r fsm.Reservation) client.Reservation {
 		UUID: r.UUID.String(), File: r.Path, Name: r.Name, Readonly: r.ReadOnly,
 		User: r.User, Machine: r.Machine, Device: r.Device, Purpose: r.Purpose, Time: r.Time,
 		Mark: client.Mark(r.Mark), After: given(r.After), Next: given(r.Next), Doubtful: r.Doubtful,
+		Peer: given(r.Peer), Handovers: r.Handovers, Key: given(r.Key), Parked: r.Parked,
 	}
 }
 

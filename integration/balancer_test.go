@@ -386,6 +386,10 @@ func (l *life) move(ctx context.Context, api *client.Client, volume string) {
 	l.must(err)
 	_, err = api.TakeOver(ctx, client.TakeOverRequest{User: user, UUID: second.UUID})
 	l.must(err)
+	_, err = api.PairReservation(ctx, client.PairReservationRequest{User: user, UUID: second.UUID})
+	if !client.Refused(err, client.InvalidStatus) {
+		l.must(fmt.Errorf("pair a reservation that is not waiting: %w", err))
+	}
 	l.must(api.MarkFile(ctx, client.MarkFileRequest{User: user, UUID: second.UUID}))
 	reply, err := api.GetReservations(ctx, client.ReservationsRequest{User: user, File: volume})
 	l.must(err)

@@ -19,8 +19,15 @@ func (c *Client) DeleteReservation(ctx context.Context, r DeleteReservationReque
 	return c.do(ctx, "DeleteReservation", r, new(Reply))
 }
 
-// TakeOver ends the reservation that the given one is waiting for, which fences the old disk. It
-// also confirms a reservation that is Doubtful.
+// PairReservation pairs a waiting reservation with the one that it waits for, as if it had been
+// created with With.
+func (c *Client) PairReservation(ctx context.Context, r PairReservationRequest) (Reservation, error) {
+	reply, err := get[ReservationReply](ctx, c, "PairReservation", r)
+	return reply.Reservation, err
+}
+
+// TakeOver ends the reservation that the given one is waiting for, and the peer of either, which
+// fences their disks. It also confirms a reservation that is Doubtful.
 func (c *Client) TakeOver(ctx context.Context, r TakeOverRequest) (Reservation, error) {
 	reply, err := get[ReservationReply](ctx, c, "TakeOver", r)
 	return reply.Reservation, err
@@ -52,6 +59,14 @@ type CreateReservationRequest struct {
 	// Derive assigns the UUID given by [SuccessorUUID] instead of a random one. It requires After.
 	// Servers up to version 0.2.0 ignore it.
 	Derive bool
+
+	// With is the UUID of the reservation to pair with, instead of After. Its disk must be writable
+	// and connected, and have no peer or successor.
+	With string
+
+	// Key is a random UUID that the successive reservations of a virtual machine's disk share. The
+	// first reservation of a key is Parked. Older servers ignore it, so check the reply.
+	Key string
 }
 
 // SuccessorUUID returns the UUID that CreateReservation assigns with Derive, so that a caller can
@@ -67,22 +82,30 @@ func SuccessorUUID(after, machine, device string) string {
 type DeleteReservationRequest struct {
 	User string
 	UUID string
+	Park bool // if it is the last reservation of its Key, replace it with a Parked one
 }
 
-// TakeOverRequest selects a reservation that is waiting or Doubtful.
+// PairReservationRequest selects a reservation that is waiting.
+type PairReservationRequest struct {
+	User string
+	UUID string
+}
+
+// TakeOverRequest selects a reservation that is waiting, paired or Doubtful.
 type TakeOverRequest struct {
 	User string
 	UUID string
 }
 
 // ReservationsRequest selects the reservation with the given UUID, or else the reservations of
-// File, or else those of all the user's volumes. Machine, if set, filters the list.
+// Key, or else those of File, or else those of all the user's volumes. Machine filters the last two.
 type ReservationsRequest struct {
 	User    string
 	UUID    string
 	File    string
 	Machine string
 	Page
+	Key string
 }
 
 // MarkFileRequest is sent on behalf of the disk that writes a volume. After a reservation has
@@ -121,10 +144,13 @@ type ReservationsReply struct {
 // connection at a time. The reservation outlives connections and gateways. While it lasts, no other
 // client can write, roll back or delete the volume. When it ends, the export is gone permanently.
 //
-// To replace a disk, as in live migration, create a reservation with After set to the old one. The
+// To replace a disk, create a reservation with After set to the old one. The
 // new disk can connect and read its size, but its I/O waits until the old disk disconnects cleanly,
 // the old reservation is deleted, or [Client.TakeOver] is called. The old disk is fenced before
 // any I/O of the new one is executed.
+//
+// For a live migration, create a reservation with With set to the source's. Both disks then work,
+// and the volume passes to whichever has a request. Deleting either reservation ends the pair.
 type Reservation struct {
 	UUID     string
 	File     string
@@ -142,6 +168,14 @@ type Reservation struct {
 	// Doubtful is set after a metadata restore, because another disk may have replaced this one
 	// since the metadata was saved. The disk's I/O waits until [Client.TakeOver] confirms it.
 	Doubtful bool `json:",omitempty"`
+
+	Peer      string `json:",omitempty"` // UUID of the reservation that this one is paired with
+	Handovers uint64 `json:",omitempty"` // how often this disk has received the volume since it was paired
+
+	// On Machine, the export "vm:KEY" stands for this reservation, unless it is Parked. A parked
+	// reservation retains the key and the volume while the virtual machine is stopped.
+	Key    string `json:",omitempty"`
+	Parked bool   `json:",omitempty"`
 }
 
 // Export returns the NBD export name of the reserved disk.

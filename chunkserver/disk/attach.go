@@ -21,7 +21,7 @@ func (m *Machine) Attach(ctx context.Context, w Wish) (Disk, error) {
 	if os.Geteuid() != 0 {
 		return Disk{}, ErrNoRights
 	}
-	if err := cmp.Or(CheckFileSystem(w.FileSystem), checkSectorSize(w.SectorSize)); err != nil {
+	if err := cmp.Or(CheckFileSystem(w.FileSystem), checkSectorSize(w.SectorSize), w.checkPairing()); err != nil {
 		return Disk{}, err
 	}
 	_, snapshot := SplitSnapshot(w.Volume)

@@ -148,8 +148,15 @@ type Wish struct {
 	// Copy attaches a writable clone of the snapshot, which Detach deletes. File systems need
 	// one to replay their journal when they are mounted.
 	Copy bool
-	// TakeOver revokes the reservation of another disk that holds the volume.
+	// TakeOver revokes the reservations of other disks that hold the volume, also that of a peer.
 	TakeOver bool
+	// PairWith names the machine from which a virtual machine is migrating. If a disk of that machine
+	// holds the volume for the same Purpose, the new disk is paired with it: both work until one is
+	// detached. Their caches are not coherent, so only one may be in use at a time, with O_DIRECT.
+	PairWith string
+	// EndThird lets PairWith end any further reservation of the volume that has the same Purpose, such
+	// as one that an earlier migration has left.
+	EndThird bool
 	// Fuse uses nbdfuse, qemu-nbd and a loop device instead of the kernel's nbd driver. The disk
 	// fails if either program exits.
 	Fuse bool

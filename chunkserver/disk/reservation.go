@@ -48,6 +48,9 @@ func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved clie
 	if errors.Is(err, ErrReplaced) {
 		reserved, err = call(ctx, m, m.API.CreateReservation, request)
 	}
+	if client.Refused(err, client.Occupied) && w.PairWith != "" {
+		reserved, err = m.pair(ctx, request, w)
+	}
 	if client.Refused(err, client.Occupied) && w.TakeOver {
 		if request.After, err = m.holder(ctx, request.File+snapshotSuffix(request.Name)); err == nil {
 			reserved, err = call(ctx, m, m.API.CreateReservation, request)
@@ -99,13 +102,13 @@ func (m *Machine) holder(ctx context.Context, volume string) (string, error) {
 }
 
 // activate ensures that a reservation holds its volume and is not waiting, because I/O on its
-// device would wait too. With takeOver it completes an interrupted takeover.
+// device would wait too. With takeOver it completes an interrupted takeover, and ends a peer.
 func (m *Machine) activate(ctx context.Context, d Disk, r client.Reservation, takeOver bool) (client.Reservation, error) {
 	switch {
+	case takeOver && (r.After != "" || r.Doubtful || r.Peer != ""):
+		return call(ctx, m, m.API.TakeOver, client.TakeOverRequest{User: m.User, UUID: r.UUID})
 	case r.After == "" && !r.Doubtful:
 		return r, nil
-	case takeOver:
-		return call(ctx, m, m.API.TakeOver, client.TakeOverRequest{User: m.User, UUID: r.UUID})
 	case r.Doubtful:
 		return r, fmt.Errorf("%s: the metadata was restored from a backup, and another disk may have taken over since: if none has, run localsnap attach --take-over", d.Volume)
 	}

@@ -109,6 +109,7 @@ type attachCmd struct {
 	Patience   time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage of the gateway or the cluster before it fails. Alias: --io-timeout. Default: ${default}."`
 	SectorSize int           `placeholder:"BYTES" help:"Logical sector size, 512 or 4096. Default: 512, unless the partition table on the volume was written for 4096."`
 	TakeOver   bool          `help:"Take the volume over from the machine that has it attached. That machine's unwritten data is lost."`
+	PairWith   string        `placeholder:"MACHINE" help:"Share the volume with the disk on MACHINE while a virtual machine migrates from there. Never mount a paired disk."`
 	Fuse       bool          `help:"Use nbdfuse and a loop device instead of the kernel's nbd driver. This is slower, and the disk fails if nbdfuse or qemu-nbd is killed."`
 }
 
@@ -128,6 +129,9 @@ func (c *attachCmd) Validate() error {
 	}
 	if c.SectorSize != 0 && c.SectorSize != 512 && c.SectorSize != 4096 {
 		return errors.New("--sector-size must be 512 or 4096")
+	}
+	if c.PairWith != "" && (c.Mount != "" || c.FS != "" || c.TakeOver || c.ReadOnly) {
+		return errors.New("--pair-with cannot be combined with --mount, --fs, --read-only or --take-over")
 	}
 	if c.Patience < time.Second {
 		return errors.New("--patience must be at least 1s")
@@ -151,7 +155,7 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	}
 	d, err := m.Attach(ctx, disk.Wish{
 		Volume: c.Volume, Name: name, ReadOnly: c.ReadOnly, Patience: c.Patience, Purpose: c.Mount, FileSystem: c.FS,
-		Copy: c.Mount != "", TakeOver: c.TakeOver, Fuse: c.Fuse, SectorSize: c.SectorSize,
+		Copy: c.Mount != "", TakeOver: c.TakeOver, PairWith: c.PairWith, Fuse: c.Fuse, SectorSize: c.SectorSize,
 	})
 	if err != nil {
 		return a.diskError(err)

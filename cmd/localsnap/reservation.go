@@ -89,6 +89,8 @@ func stateOf(r client.Reservation) string {
 		return "waits for disk:" + r.After
 	case r.Doubtful:
 		return "waits for reservation take-over after a metadata restore"
+	case r.Peer != "":
+		return "paired with disk:" + r.Peer
 	case r.Readonly:
 		return "reads"
 	}

@@ -47,7 +47,8 @@ func targets(releases []string) []target {
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("races", 9, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 11, goTest("chunkserver/replica", "TestMutants", "-mutants"),
-			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants", "-mutants")),
+			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants", "-mutants"),
+			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants")),
 		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^TestSoak$")),
 
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
@@ -57,7 +58,7 @@ func targets(releases []string) []target {
 			return []step{goTest("chunkserver/resync", "TestAttempt TestOutReplicaShedsFreedBlocks", "-seed %d -seeds 2000", seed)}
 		}),
 		repeated("lease", 1, 15*time.Second, func(seed uint64) []step {
-			return []step{goTest("cluster/lease", "TestRandomFailures", "-seed %d -seeds 1000", seed)}
+			return []step{goTest("cluster/lease", "TestRandomFailures TestPairs", "-seed %d -seeds 1000", seed)}
 		}),
 		// From 20,000 schedules on, TestCluster also checks that each kind of event has occurred.
 		repeated("fleet", 4, 100*time.Second, func(seed uint64) []step {
@@ -73,7 +74,8 @@ func targets(releases []string) []target {
 			return []step{goTest(store, "TestKilledProcess TestMembersAreBroughtTogether TestFlippedBit", "-seed %d -kills 5 -pairs 100 -flips 250", seed)}
 		}),
 		repeated("stories", 2, time.Minute, func(seed uint64) []step {
-			return []step{goTest("cmd/role", "TestRandomStories TestJobsOutliveLeaders", "-story-seed %[1]d -stories 1 -story-steps 300 -depose-seed %[1]d -depositions 10", seed)}
+			return []step{goTest("cmd/role", "TestRandomStories TestJobsOutliveLeaders TestPairIsLinearizable",
+				"-story-seed %[1]d -stories 1 -story-steps 300 -depose-seed %[1]d -depositions 10 -pair-seed %[1]d -pair-rounds 40", seed)}
 		}),
 		// The tests of the next four targets choose their own seeds or need none.
 		repeated("churn", 1, 20*time.Second, func(uint64) []step {
