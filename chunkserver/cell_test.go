@@ -48,7 +48,8 @@ type host struct {
 	unheard atomic.Bool // peers get nothing of what it says
 
 	mu    sync.Mutex
-	conns []net.Conn // dialed
+	conns []net.Conn       // dialed
+	links map[string]*link // by address
 }
 
 // dataFile returns the file in which a directory stores the first blocks that were written.
@@ -56,7 +57,7 @@ func dataFile(dir string) string { return filepath.Join(dir, "slots") }
 
 func newHost(t *testing.T, servers ...string) *host {
 	dir := t.TempDir()
-	h := &host{t: t, dir: dir, servers: servers, store: small(dir)}
+	h := &host{t: t, dir: dir, servers: servers, store: small(dir), links: make(map[string]*link)}
 	h.start()
 	t.Cleanup(h.stop)
 	return h
@@ -99,19 +100,34 @@ func (h *host) dial(ctx context.Context, address string) (net.Conn, error) {
 	if slices.Contains(h.servers, address) {
 		return nc, nil
 	}
-	return &peerConn{nc, h}, nil
+	if h.links[address] == nil {
+		h.links[address] = new(link)
+	}
+	return &peerConn{nc, h, h.links[address]}, nil
+}
+
+// link is the network from one chunkserver to another.
+type link struct {
+	sent atomic.Int64 // bytes
+	rate atomic.Int64 // bytes per second; 0 for no limit
+	cut  atomic.Bool  // everything is lost
 }
 
 // peerConn is a connection that a chunkserver has made to another one.
 type peerConn struct {
 	net.Conn
 	host *host
+	link *link
 }
 
 func (c *peerConn) Write(p []byte) (int, error) {
-	if c.host.unheard.Load() {
+	if c.host.unheard.Load() || c.link.cut.Load() {
 		return len(p), nil
 	}
+	if rate := c.link.rate.Load(); rate > 0 {
+		time.Sleep(time.Duration(len(p)) * time.Second / time.Duration(rate))
+	}
+	c.link.sent.Add(int64(len(p)))
 	return c.Conn.Write(p)
 }
 

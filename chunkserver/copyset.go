@@ -253,8 +253,8 @@ func (c *copyset) execute(e replica.Effects) {
 			return
 		}
 	}
-	for i := range e.Send {
-		c.send(&e.Send[i])
+	if len(e.Send) > 0 {
+		c.server.router.Send(&e, c.core.Config(), c.links)
 	}
 	for _, r := range e.Reply {
 		answer := c.waiting[r.Ticket]
@@ -363,12 +363,6 @@ func (j *journaling) ended(err error) {
 	}
 	c.durable.Store(uint64(last))
 	turn.Later(&c.durableTask)
-}
-
-func (c *copyset) send(e *replica.Envelope) {
-	if conn := c.links[e.To]; conn != nil {
-		conn.TellLater(&e.Message)
-	}
 }
 
 // halt stops the copyset and the server after a store error, because the core is now ahead of the

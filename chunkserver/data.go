@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/relay"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -23,7 +24,7 @@ func (h clientCalls) Closed(*wire.Conn, error) { h.reader.Close() }
 
 func (h clientCalls) Handle(r *wire.Request) {
 	switch r.Kind {
-	case wire.KindSubmit:
+	case wire.KindSubmit, wire.KindDeposited:
 		h.s.submit(r, chunk.OpWrite, chunk.OpZero)
 	case wire.KindRead:
 		if q := h.s.newReadRequest(r, chunk.MaxOp); q != nil {
@@ -70,6 +71,10 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 			r.Refuse(cmp.Or(c.check(req.Epoch), full)) // redirect the client if this is not the primary
 			return
 		}
+	}
+	if r.Kind == wire.KindDeposited {
+		id, _ := r.PayloadID()
+		relay.MarkDeposited(&req.Op, id)
 	}
 	w, _ := submissions.Get().(*submission)
 	if w == nil {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/replica"
+	"github.com/localsnap/localsnap/chunkserver/internal/relay"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/backoff"
@@ -184,27 +184,39 @@ func (p *peer) dial() (*wire.Conn, error) {
 		Rechecks: true,
 	}
 	s.mu.Unlock()
-	return wire.Dial(p.ctx, s.cfg.Dial.To(wire.RoleChunkserver), address, hello, wire.RejectAll{})
+	return wire.Dial(p.ctx, s.cfg.Dial.To(wire.RoleChunkserver), address, hello, p)
 }
 
 // peerCalls handles a connection that a peer has opened.
 type peerCalls struct {
 	s      *Server
+	conn   *wire.Conn
 	hello  wire.Hello
-	broken bool // a message was lost, so no later one may be delivered
+	inbox  *relay.Inbox
+	broken atomic.Bool // a message was lost, so no later one may be delivered
 }
 
-func (*peerCalls) Closed(*wire.Conn, error) {}
+func newPeerCalls(s *Server, conn *wire.Conn, hello wire.Hello) *peerCalls {
+	p := &peerCalls{s: s, conn: conn, hello: hello}
+	p.inbox = relay.NewInbox(&s.payloads, p.deliver, p.requestResend)
+	return p
+}
+
+func (p *peerCalls) Closed(*wire.Conn, error) { p.inbox.Close() }
 
 func (p *peerCalls) Handle(r *wire.Request) {
-	if p.broken {
+	if p.broken.Load() {
 		return
 	}
 	switch r.Kind {
 	case wire.KindPing:
 		r.Reply(p.s.alive(), nil)
-	case wire.KindReplica:
+	case wire.KindReplica, wire.KindRelay:
 		p.receive(r)
+	case wire.KindDetached:
+		p.receiveDetached(r)
+	case wire.KindPayload:
+		p.receivePayload(r)
 	case wire.KindSurvey:
 		wire.Answer(r, p.s.survey)
 	case wire.KindChanges:
@@ -231,19 +243,5 @@ func (p *peerCalls) Handle(r *wire.Request) {
 		wire.Answer(r, p.s.block)
 	default:
 		wire.RejectAll{}.Handle(r)
-	}
-}
-
-// receive delivers a replication message to its copyset.
-func (p *peerCalls) receive(r *wire.Request) {
-	m, err := r.Message()
-	if err == nil {
-		m.Rechecks = p.hello.Rechecks
-		err = p.s.copyset(m.Copyset).stepLater(replica.Receive{From: p.hello.Chunkserver, Message: m})
-	}
-	if err != nil {
-		p.broken = true
-		p.s.log.Warn("closing connection from peer", "chunkserver", p.hello.Chunkserver, "err", err)
-		p.s.running.Go(r.Conn().Close)
 	}
 }

@@ -9,7 +9,8 @@
 //
 //   - A copyset is the shell around one replica.Core, and serializes its events (copyset.go). It
 //     has a timer only while it is not idle (tick.go).
-//   - A peer is another chunkserver. Each side sends on a connection that it opened (peer.go).
+//   - A peer is another chunkserver. Each side sends on a connection that it opened (peer.go). The
+//     data of large writes takes the shortcuts of package relay (stream.go).
 //   - Clients send requests on their own connections (data.go, read.go).
 //   - A syncing member compares its parts with the primary's and pulls the differences, as package
 //     resync directs (resync.go, pull.go). The primary supplies them (supply.go). Under client
@@ -62,6 +63,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/relay"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/resync"
 	"github.com/localsnap/localsnap/chunkserver/store"
@@ -95,6 +97,8 @@ type Server struct {
 	boot         string // see wire.Register
 	log          *slog.Logger
 	views        views
+	router       *relay.Router
+	payloads     relay.Payloads
 	reading      *semaphore.Weighted // bytes held by reads in flight
 	rebuilding   *semaphore.Weighted // concurrent resyncs of missing replicas
 	rebalancing  *semaphore.Weighted // concurrent other resyncs
@@ -168,6 +172,7 @@ func New(cfg Config) (*Server, error) {
 		peers:        make(map[chunk.ChunkserverID]*peer),
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
+	s.router = relay.NewRouter(s.incarnation)
 	s.compared.Store(new(verdict))
 	s.wire = &wire.Server{Accept: s.accept, Log: s.log}
 	cfg.Store.Damaged, cfg.Store.Hurry = s.repairFinding, s.pace.wait
@@ -347,7 +352,7 @@ func (s *Server) accept(c *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 	if hello.Role != wire.RoleChunkserver {
 		return clientCalls{s, s.store.NewReader()}, nil
 	}
-	return &peerCalls{s: s, hello: hello}, nil
+	return newPeerCalls(s, c, hello), nil
 }
 
 // updatePeers updates the peers' addresses and removes peers that are not listed. nth numbers the request.

@@ -3,6 +3,7 @@ package volume
 import (
 	"bytes"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -10,8 +11,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// This file sends reads to an in-sync secondary in the gateway's own process, instead of across the
-// network to the primary. The comment of package replica gives the rules and their reasons.
+// This file uses an in-sync secondary in the gateway's own process. Reads go there instead of across the
+// network to the primary; the comment of package replica gives the rules and their reasons. That
+// secondary also gets the data of large writes directly.
 
 const (
 	// localLease is how long after sending an acknowledged heartbeat the session may read locally. It
@@ -108,4 +110,19 @@ func (e *chunkRequest) failedLocally(err error) {
 		defer v.session.mu.Unlock()
 		v.session.localStall = time.Now()
 	}
+}
+
+// deposit offers the data of a write to the local secondary, and returns the kind of request to send on
+// conn. Retries deposit nothing, because an outage would fill the secondary's memory with their copies.
+func (e *chunkRequest) deposit(conn *wire.Conn) wire.Kind {
+	deposit := e.volume.session.deposit
+	if deposit == nil || e.op == nil || e.retried || !conn.Detaches() {
+		return e.kind
+	}
+	id, ok := deposit(e.copyset, e.epoch, e.op.Data)
+	if !ok {
+		return e.kind
+	}
+	e.head = slices.Insert(e.head, 0, id.Append(nil)...)
+	return wire.KindDeposited
 }

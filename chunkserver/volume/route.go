@@ -27,6 +27,8 @@ type chunkRequest struct {
 	unknown bool
 	// remote is set once a local attempt has failed; see local.go.
 	remote bool
+	// retried is set once an attempt has failed.
+	retried bool
 
 	pause, timeout backoff.Delays
 	full           time.Time // when the primary first reported that it is full
@@ -95,7 +97,8 @@ func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 	e.sent = true
-	return conn.Try(ctx, e.nextTimeout(), e.kind, e.head, e.data())
+	kind := e.deposit(conn)
+	return conn.Try(ctx, e.nextTimeout(), kind, e.head, e.data())
 }
 
 // ready prepares the first attempt and returns the connection for start. It returns nil if
@@ -113,7 +116,8 @@ func (e *chunkRequest) ready() *wire.Conn {
 // call retry in another goroutine.
 func (e *chunkRequest) start(ctx context.Context, conn *wire.Conn, done func(reply []byte, err error)) {
 	e.sent = true
-	conn.StartLater(ctx, e.nextTimeout(), e.kind, e.head, e.data(), done)
+	kind := e.deposit(conn)
+	conn.StartLater(ctx, e.nextTimeout(), kind, e.head, e.data(), done)
 }
 
 // nextTimeout returns the timeout of the attempt that is being sent.
@@ -168,6 +172,7 @@ func (e *chunkRequest) address() (cluster, address string, err error) {
 // the failure is final.
 func (e *chunkRequest) failed(ctx context.Context, err error) error {
 	v := e.volume
+	e.retried = true
 	e.unknown = e.unknown || e.sent && errors.Is(err, wire.ErrUnavailable)
 	switch {
 	case e.local && ctx.Err() != nil:

@@ -40,6 +40,9 @@ type Config struct {
 	// Secondary returns the address of the chunkserver in this process that is an in-sync secondary
 	// of a copyset in an epoch, or "". It must not block. If it is nil, all reads go to primaries.
 	Secondary func(chunk.CopysetID, chunk.Epoch) (address string)
+	// Deposit gives the data of a write to that chunkserver, so that the primary need not send it back.
+	// It must not block or retain data, and may decline. It may be nil.
+	Deposit func(id chunk.CopysetID, epoch chunk.Epoch, data []byte) (wire.PayloadID, bool)
 }
 
 // Session holds a gateway process's connections to the metadata leader and to chunkservers,
@@ -56,6 +59,8 @@ type Session struct {
 	timeout  backoff.Delays // timeout for a chunkserver's reply before a retry, possibly elsewhere
 	full     time.Duration  // how long to retry a full chunkserver, whose copyset may drop it
 	lease    time.Duration  // how long readers continue without a reply from the leader
+
+	deposit func(chunk.CopysetID, chunk.Epoch, []byte) (wire.PayloadID, bool) // see Config
 
 	// For local reads.
 	secondary                func(chunk.CopysetID, chunk.Epoch) string // see Config
@@ -108,6 +113,7 @@ func Connect(cfg Config) (*Session, error) {
 		hello:   wire.Hello{Role: wire.RoleGateway, Session: cfg.Gateway + "/" + cfg.Run},
 		build:   cfg.Build,
 		log:     cfg.Log,
+		deposit: cfg.Deposit,
 		changed: make(chan struct{}),
 		volumes: make(map[*Volume]struct{}),
 		claims:  make(map[string]int),

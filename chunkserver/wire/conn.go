@@ -70,6 +70,8 @@ type Conn struct {
 	done    sync.WaitGroup
 	twin    *Conn // the other end, if it is in this process; see Shortcut
 
+	detaches bool // see Detaches
+
 	handling sync.Mutex // held while calling the handler
 
 	mu            sync.Mutex

@@ -39,9 +39,10 @@ func (s *Submit) AppendHead(b []byte) []byte {
 	return s.Op.AppendHeader(appendTarget(b, s.Copyset, s.Epoch))
 }
 
-// Submit decodes a KindSubmit request and verifies the data's checksums.
+// Submit decodes a KindSubmit or KindDeposited request and verifies the data's checksums.
 func (r *Request) Submit() (Submit, error) {
-	s, err := parseSubmit(r.Payload)
+	_, b := r.PayloadID()
+	s, err := parseSubmit(b)
 	r.lend(&s.Op)
 	return s, err
 }

@@ -33,6 +33,11 @@ type Hello struct {
 	Rechecks bool `json:",omitempty"`
 }
 
+// welcome is the reply to a Hello. It is empty from older versions.
+type welcome struct {
+	Payloads bool // the callee knows the messages that begin with a PayloadID
+}
+
 var errNotJoined = fmt.Errorf("%w: chunkserver has not joined its cluster yet", chunk.ErrNotReady)
 
 // Check returns an error if chunkserver self of the given cluster must reject the caller. self is 0

@@ -12,11 +12,20 @@ const (
 	KindRead    Kind = 3 // Read; the reply is the data
 	KindExtents Kind = 4 // Read; the reply is as in AppendExtents
 
+	// From a gateway to a primary that knows it; see Conn.Detaches.
+	KindDeposited Kind = 70 // PayloadID, Submit; a secondary already has the data
+
 	// From clients, and from the metadata leader, to the primary of several copysets.
 	KindDiff Kind = 11 // Diff; the reply is a chunk.Diff; older chunkservers don't know it
 
 	// Between the members of a copyset, one-way.
 	KindReplica Kind = 5 // replica.Message
+
+	// Between members that know them; see Conn.Detaches. All but the last are one-way.
+	KindRelay    Kind = 71 // PayloadID, replica.Message; the receiver passes the data on
+	KindDetached Kind = 72 // PayloadID, replica.Message without its data
+	KindPayload  Kind = 73 // PayloadID, the data
+	KindResend   Kind = 74 // chunk.CopysetID -> empty; from the end that accepted the connection
 
 	// From members of a copyset to others.
 	KindSurvey     Kind = 6  // Survey -> []chunk.Survey

@@ -136,9 +136,10 @@ func messageData(m *replica.Message) part {
 	return part{data: m.Entry.Op.Data, memory: m.Entry.Op.Memory}
 }
 
-// Message decodes a KindReplica request and verifies the data's checksums.
+// Message decodes a KindReplica or KindRelay request and verifies the data's checksums.
 func (r *Request) Message() (replica.Message, error) {
-	m, err := parseMessage(r.Payload)
+	_, b := r.PayloadID()
+	m, err := parseMessage(b)
 	if m.Copy != nil {
 		m.Copy.Memory = r.shared
 	}
@@ -149,20 +150,25 @@ func (r *Request) Message() (replica.Message, error) {
 	return m, err
 }
 
+// parseMessageHeader decodes the fields that all messages have, and returns the bytes after them.
+func parseMessageHeader(b []byte) (m replica.Message, body []byte, err error) {
+	if len(b) < messageLen || b[1]|b[2]|b[3] != 0 {
+		return m, nil, fmt.Errorf("%w: replica message of %d bytes", chunk.ErrInvalid, len(b))
+	}
+	m.Kind = replica.MessageKind(b[0])
+	m.Copyset = chunk.CopysetID(binary.LittleEndian.Uint32(b[4:]))
+	m.Epoch = chunk.Epoch(binary.LittleEndian.Uint64(b[8:]))
+	return m, b[messageLen:], nil
+}
+
 // parseMessage decodes a message and verifies its checksums. The data of its entry or copy aliases
 // b.
 func parseMessage(b []byte) (replica.Message, error) {
-	if len(b) < messageLen || b[1]|b[2]|b[3] != 0 {
-		return replica.Message{}, fmt.Errorf("%w: replica message of %d bytes", chunk.ErrInvalid, len(b))
+	m, body, err := parseMessageHeader(b)
+	if err != nil {
+		return m, err
 	}
-	m := replica.Message{
-		Kind:    replica.MessageKind(b[0]),
-		Copyset: chunk.CopysetID(binary.LittleEndian.Uint32(b[4:])),
-		Epoch:   chunk.Epoch(binary.LittleEndian.Uint64(b[8:])),
-	}
-	body := b[messageLen:]
 	ok := true
-	var err error
 	switch m.Kind {
 	case replica.Probe:
 		ok = len(body) >= probeLen
@@ -305,12 +311,17 @@ func parseEntry(m *replica.Message, b []byte) error {
 	if err != nil {
 		return err
 	}
-	m.Entry = chunk.Entry{
-		Copyset: m.Copyset,
+	m.Entry = entryOf(m.Copyset, b, op)
+	return op.Verify()
+}
+
+// entryOf returns the entry of op whose other fields begin b.
+func entryOf(copyset chunk.CopysetID, b []byte, op chunk.Op) chunk.Entry {
+	return chunk.Entry{
+		Copyset: copyset,
 		Epoch:   chunk.Epoch(binary.LittleEndian.Uint64(b)),
 		LSN:     parseLSN(b[8:]),
 		Commit:  parseLSN(b[16:]),
 		Op:      op,
 	}
-	return op.Verify()
 }

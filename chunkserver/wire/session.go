@@ -62,7 +62,8 @@ func Dial(ctx context.Context, dial Dialer, address string, hello Hello, h Handl
 	stop := context.AfterFunc(ctx, func() { nc.Close() })
 	in := newReader(nc)
 	hello.Version = version
-	if err := handshake(nc, in, hello); err != nil {
+	callee, err := handshake(nc, in, hello)
+	if err != nil {
 		nc.Close()
 		return nil, fmt.Errorf("handshake with %s: %w", address, err)
 	}
@@ -70,29 +71,33 @@ func Dial(ctx context.Context, dial Dialer, address string, hello Hello, h Handl
 		return nil, fmt.Errorf("%w: handshake with %s: %w", ErrUnavailable, address, ctx.Err())
 	}
 	c := newConn(nc, in)
+	_, near := nc.RemoteAddr().(*net.UnixAddr)
+	c.detaches = callee.Payloads && !near
 	c.start(h)
 	return c, nil
 }
 
-func handshake(nc net.Conn, in *reader, hello Hello) error {
+func handshake(nc net.Conn, in *reader, hello Hello) (callee welcome, err error) {
 	body, err := json.Marshal(hello)
 	if err != nil {
-		return err
+		return callee, err
 	}
 	h := header{length: uint32(len(body)), kind: KindHello}
 	if _, err := nc.Write(append(h.append(nil), body...)); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return callee, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	h, text, err := in.readFrame()
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return callee, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	case h.kind != KindHello || h.flags != flagReply:
-		return fmt.Errorf("%w: unexpected reply frame of kind %d, flags %d", chunk.ErrInvalid, h.kind, h.flags)
+		return callee, fmt.Errorf("%w: unexpected reply frame of kind %d, flags %d", chunk.ErrInvalid, h.kind, h.flags)
 	case h.code != codeOK:
-		return errorOf(h.code, text)
+		return callee, errorOf(h.code, text)
+	case len(text) > 0:
+		err = json.Unmarshal(text, &callee)
 	}
-	return nil
+	return callee, err
 }
 
 // Server accepts connections.
@@ -262,6 +267,10 @@ func (s *Server) welcome(sess *session, c *Conn, hello Hello) error {
 	if hello.Session == "" {
 		return fmt.Errorf("%w: handshake has no session", chunk.ErrInvalid)
 	}
+	reply, err := json.Marshal(welcome{Payloads: true})
+	if err != nil {
+		return err
+	}
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
 	if sess.latest != nil {
@@ -269,7 +278,7 @@ func (s *Server) welcome(sess *session, c *Conn, hello Hello) error {
 		sess.latest = nil
 	}
 	// Queue the reply ahead of any request that Accept causes on c. start sends it.
-	c.out.enqueue(header{kind: KindHello, flags: flagReply}, nil, part{})
+	c.out.enqueue(header{kind: KindHello, flags: flagReply}, reply, part{})
 	h, err := s.Accept(c, hello)
 	if err != nil {
 		return err

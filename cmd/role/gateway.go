@@ -117,7 +117,7 @@ func (g *Gateway) open() (err error) {
 		Dial: g.Identity.Dialer(identity.Server, identity.Chunkserver), Near: g.near,
 	}
 	if g.node != nil {
-		config.Local, config.Secondary = g.node.localServer, g.node.localSecondary
+		config.Local, config.Secondary, config.Deposit = g.node.localServer, g.node.localSecondary, g.node.deposit
 	}
 	g.session, err = volume.Connect(config)
 	return err

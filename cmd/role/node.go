@@ -295,6 +295,16 @@ func (n *Node) localSecondary(id chunk.CopysetID, epoch chunk.Epoch) string {
 	return ""
 }
 
+// deposit implements volume.Config.Deposit.
+func (n *Node) deposit(id chunk.CopysetID, epoch chunk.Epoch, data []byte) (wire.PayloadID, bool) {
+	for _, server := range n.local.Range {
+		if payload, ok := server.(*chunkserver.Server).Deposit(id, epoch, data); ok {
+			return payload, true
+		}
+	}
+	return wire.PayloadID{}, false
+}
+
 // awaitDrives waits until each drive has started or failed, or for driveWait. It returns false if ctx has ended.
 func (n *Node) awaitDrives(ctx context.Context) bool {
 	var started []<-chan struct{}
