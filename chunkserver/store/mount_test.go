@@ -41,7 +41,8 @@ func TestFlattenSharesBlocks(t *testing.T) {
 					Views: []*chunk.View{chunk.NewView(2, chunk.NewLineage().Freeze(1), parent)},
 				})
 			}
-			if taken := before - freeSynced(t, dir); taken >= chunk.Size/8 {
+			// The journal may still be preallocating its next segment.
+			if taken := before - freeSynced(t, dir); taken >= chunk.Size/8+opts.SegmentBytes {
 				t.Errorf("flattening %d bytes took %d", chunk.Size, taken)
 			}
 			if !bytes.Equal(c.mustRead(t, chunk.NewView(2, chunk.NewLineage(), nil), 0, 0, chunk.Blocks), want) {
