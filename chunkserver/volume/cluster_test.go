@@ -11,6 +11,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -108,6 +109,8 @@ type host struct {
 	c       *cluster
 	greeted func() // called before the handshake reply; must be set before the first connection
 
+	stale atomic.Pointer[host] // the next dial reaches that host instead
+
 	mu     sync.Mutex
 	addr   string // "" while it is down
 	cancel context.CancelFunc
@@ -201,6 +204,9 @@ func (h *host) cut() {
 
 func (c *cluster) dial(ctx context.Context, address string) (net.Conn, error) {
 	h := c.hosts[address]
+	if stale := h.stale.Swap(nil); stale != nil {
+		h = stale
+	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.addr == "" {
@@ -249,7 +255,8 @@ func (h *host) accept(conn *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 		return nil, fmt.Errorf("%w: role %q", chunk.ErrInvalid, hello.Role)
 	}
 	if h.name[0] == 'c' {
-		return chunkserver{c, chunk.ChunkserverID(h.name[1] - '0'), h}, nil
+		id := chunk.ChunkserverID(h.name[1] - '0')
+		return chunkserver{c, id, h}, hello.Check(hello.Cluster, id, false)
 	}
 	if c.leader != h.name {
 		return nil, wire.NotLeader(c.leader)

@@ -247,7 +247,7 @@ func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (fo
 			if m.Peers[id] == "" {
 				return nil, fmt.Errorf("%w: a copyset has no primary", chunk.ErrNotReady)
 			}
-			return v.session.links.connect(ctx, m.Cluster, m.Peers[id])
+			return v.session.links.connect(ctx, endpointOf(m, id))
 		})
 		cancel()
 		switch {

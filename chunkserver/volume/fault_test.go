@@ -672,3 +672,17 @@ func (c *cluster) snapshotOrLose(lose bool) {
 	c.cut(ctx, next)
 	c.lead([]string{"m1", "m2"}[next%2])
 }
+
+// After addresses have changed, a name may lead to another chunkserver of the cluster. The gateway must
+// not keep that connection, because no request would ever reach the primary.
+func TestStaleAddress(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, chunk.Size, chunk.Layout{})
+	c.set[chunk.Locate(testVolume, 0, copysets)].Primary = 2
+	c.hosts["c2"].stale.Store(c.hosts["c1"])
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	if err := c.attach().WriteAt(ctx, pattern(1, chunk.BlockSize), 0); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -40,9 +41,24 @@ type link struct {
 	failed bool       // whether the latest dial failed
 }
 
+// An endpoint is a chunkserver to connect to.
+type endpoint struct {
+	cluster, address string
+	// id lets another chunkserver reject the connection. A name can resolve to the wrong one for a few
+	// seconds after addresses have changed, and the connection would outlast that. It is 0 for a
+	// chunkserver in this process.
+	id chunk.ChunkserverID
+}
+
+// endpointOf returns the endpoint of a chunkserver. Its address is empty if the map has none.
+func endpointOf(m *wire.Map, id chunk.ChunkserverID) endpoint {
+	return endpoint{m.Cluster, m.Peers[id], id}
+}
+
 // connect returns the live connection to a chunkserver, dialing if necessary. Any error wraps
 // wire.ErrUnavailable.
-func (t *links) connect(ctx context.Context, cluster, address string) (*wire.Conn, error) {
+func (t *links) connect(ctx context.Context, at endpoint) (*wire.Conn, error) {
+	address := at.address
 	t.mu.Lock()
 	to := t.byAddress[address]
 	if to == nil {
@@ -60,7 +76,7 @@ func (t *links) connect(ctx context.Context, cluster, address string) (*wire.Con
 			return conn, nil
 		}
 		hello := t.hello
-		hello.Cluster = cluster
+		hello.Cluster, hello.Callee = at.cluster, at.id
 		conn, err := wire.Dial(ctx, t.dial.To(wire.RoleChunkserver), address, hello, wire.RejectAll{})
 		if server := t.local(address); server != nil && err == nil {
 			conn.Shortcut(server, hello.Session)

@@ -83,7 +83,7 @@ func (e *chunkRequest) retry(ctx context.Context, reply []byte, err error) ([]by
 
 func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 	s := e.volume.session
-	cluster, address, err := e.address()
+	to, err := e.address()
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +92,7 @@ func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 		ctx, cancel = context.WithTimeout(ctx, s.localTimeout)
 		defer cancel()
 	}
-	conn, err := s.links.connect(ctx, cluster, address)
+	conn, err := s.links.connect(ctx, to)
 	if err != nil {
 		return nil, err
 	}
@@ -104,11 +104,11 @@ func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 // ready prepares the first attempt and returns the connection for start. It returns nil if
 // that would block.
 func (e *chunkRequest) ready() *wire.Conn {
-	_, address, err := e.address()
+	to, err := e.address()
 	if err != nil || e.volume.attachment.err() != nil {
 		return nil
 	}
-	return e.volume.session.links.living(address)
+	return e.volume.session.links.living(to.address)
 }
 
 // start sends the first attempt at the end of the caller's turn (see package turn). done
@@ -141,31 +141,31 @@ func (v *Volume) copysets(m *wire.Map) chunk.CopysetRange {
 }
 
 // address prepares an attempt, and returns where to send it.
-func (e *chunkRequest) address() (cluster, address string, err error) {
+func (e *chunkRequest) address() (to endpoint, err error) {
 	v := e.volume
 	e.sent, e.local = false, false
 	e.now, e.known = v.attachment.now(), v.session.mapCache.newest.Load()
 	e.copyset = v.copysets(e.known).Locate(v.volume.Root, e.index)
 	config := routeOf(e.known, e.copyset)
-	e.epoch, address = config.Epoch, e.known.Peers[config.Primary]
-	if address == "" {
-		return "", "", fmt.Errorf("%w: copyset %d has no primary", chunk.ErrNotReady, e.copyset)
+	e.epoch, to = config.Epoch, endpointOf(e.known, config.Primary)
+	if to.address == "" {
+		return to, fmt.Errorf("%w: copyset %d has no primary", chunk.ErrNotReady, e.copyset)
 	}
 	if e.op != nil {
 		s := wire.Submit{Copyset: e.copyset, Epoch: config.Epoch, Op: *e.op}
 		s.Op.Token = e.now.Token
 		e.head = s.AppendHead(e.head[:0])
-		return e.known.Cluster, address, nil
+		return to, nil
 	}
 	if secondary := e.localAddress(); secondary != "" {
-		address, e.local = secondary, true
+		to, e.local = endpoint{cluster: to.cluster, address: secondary}, true
 	}
 	r := wire.Read{Copyset: e.copyset, Epoch: config.Epoch, Index: e.index, Off: e.off, Len: e.n, View: e.now.View, Local: e.local}
 	if !v.readOnly {
 		r.Token = e.now.Token
 	}
 	e.head = r.Append(e.head[:0])
-	return e.known.Cluster, address, nil
+	return to, nil
 }
 
 // failed handles a failed attempt. It returns nil when the next attempt is due, or the error if

@@ -48,11 +48,9 @@ func (h Hello) Check(cluster string, self chunk.ChunkserverID, known bool) error
 		return errNotJoined
 	case h.Cluster != cluster:
 		return fmt.Errorf("%w: caller belongs to cluster %q", ErrForeign, h.Cluster)
-	case h.Role != RoleChunkserver:
-		return nil
 	case h.Callee != 0 && h.Callee != self:
 		return fmt.Errorf("%w: this is chunkserver %d, not %d", chunk.ErrNotReady, self, h.Callee)
-	case !known:
+	case h.Role == RoleChunkserver && !known:
 		return fmt.Errorf("%w: chunkserver %d is not known here yet", chunk.ErrNotReady, h.Chunkserver)
 	}
 	return nil
