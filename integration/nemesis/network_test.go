@@ -121,6 +121,11 @@ func (h *host) mute(others ...*host) error {
 	return h.filter("accept", "ip daddr "+set(others)+" drop")
 }
 
+// throttle drops the large packets from the host to another that exceed 2 MiB/s.
+func (h *host) throttle(other *host) error {
+	return h.filter("accept", "ip daddr "+other.address+" meta length > 1000 limit rate over 2 mbytes/second drop")
+}
+
 // set formats the hosts' addresses as an nftables set.
 func set(hosts []*host) string {
 	var addresses []string
@@ -130,7 +135,7 @@ func set(hosts []*host) string {
 	return "{ " + strings.Join(addresses, ", ") + " }"
 }
 
-// heal undoes cut, cutFrom, deafen and mute.
+// heal undoes cut, cutFrom, deafen, mute and throttle.
 func (h *host) heal() error {
 	return ip("netns", "exec", h.name, "nft", "flush", "ruleset")
 }
