@@ -52,6 +52,8 @@ type copyset struct {
 	halted  error // why the copyset stopped; wraps chunk.ErrStopped
 	ticking bool  // ticker is running
 
+	committed chunk.LSN // the commit point that the core last reported
+
 	pull    *pull // resync in progress, or nil
 	watches map[*watch]struct{}
 
@@ -255,6 +257,9 @@ func (c *copyset) execute(e replica.Effects) {
 	}
 	if len(e.Send) > 0 {
 		c.server.router.Send(&e, c.core.Config(), c.links)
+	}
+	if e.Commit != 0 {
+		c.committed = e.Commit // which the replies to writes carry
 	}
 	for _, r := range e.Reply {
 		answer := c.waiting[r.Ticket]

@@ -107,7 +107,7 @@ func (w *submission) answered(reply replica.Reply) {
 			s.writes.Since(w.began)
 			s.clients.Write(w.bytes)
 		}
-		w.r.ReplyLater(nil)
+		w.r.ReplyCommitted(w.c.committed)
 	}
 	*w = submission{answer: w.answer}
 	submissions.Put(w)

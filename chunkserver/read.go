@@ -141,6 +141,9 @@ func (q *readRequest) release() {
 func (q *readRequest) releaseLocked() {
 	c := q.c
 	defer c.mu.Unlock()
+	if q.Committed > c.committed && c.halted == nil {
+		c.execute(c.core.Step(replica.Committed{Epoch: q.Epoch, LSN: q.Committed}))
+	}
 	ticket, ok := c.expect(q.give)
 	if !ok {
 		return

@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"bytes"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -223,5 +224,27 @@ func TestReconnectWhileEntryWaits(t *testing.T) {
 		}
 		time.Sleep(time.Second) // the payload arrives
 		c.check(99)
+	})
+}
+
+// A secondary serves a block that was just written, if the read carries the write's commit point.
+func TestLocalReadOfFreshBlock(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := newChain(t)
+		s := wire.Submit{Epoch: 1, Op: write(0, 42)}
+		reply, err := c.gateway.call(wire.KindSubmit, s.AppendHead(nil), s.Op.Data)
+		if err != nil {
+			t.Fatal(err)
+		}
+		secondary := c.client(2)
+		read := wire.Read{Epoch: 1, Len: chunk.BlockSize, View: []byte(head().Key()), Local: true}
+		read.Committed = wire.ParseCommitted(reply) - 1
+		if _, err := secondary.call(wire.KindRead, read.Append(nil), nil); !errors.Is(err, chunk.ErrNotReady) {
+			t.Errorf("with an earlier commit point: %v", err)
+		}
+		read.Committed++
+		if got, err := secondary.call(wire.KindRead, read.Append(nil), nil); err != nil || got[0] != 42 {
+			t.Errorf("with the write's commit point: %v", err)
+		}
 	})
 }

@@ -21,6 +21,7 @@ type client struct {
 	view    chunk.LSN           // its view relies on the flattens and purges up to here
 	permit  permit              // of the primary's last reply to a read
 	exposed bool                // that primary was deposed, and had not committed all that the view relies on
+	heard   Committed           // with the latest acknowledgment of a write
 }
 
 // A permit allows local reads in one epoch with one view.
@@ -249,6 +250,7 @@ func (s *sim) finishRead() {
 	op := &w.request.op
 	read := Read{Ticket: t, Epoch: w.epoch, Token: op.Token, Ref: op.Ref, Off: op.Off, Len: op.Len}
 	if w.local {
+		s.step(w.cs, w.request.client.heard)
 		s.ask(w.cs, t, LocalRead(read))
 	} else {
 		s.ask(w.cs, t, read)

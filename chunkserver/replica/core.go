@@ -93,6 +93,8 @@ func (c *Core) Step(e Event) Effects {
 		c.read(e)
 	case LocalRead:
 		c.readLocally(e)
+	case Committed:
+		c.learnCommit(e)
 	case Settle:
 		c.settle(e)
 	case Hold:

@@ -47,6 +47,10 @@
 //   - It needs a recent heartbeat from the metadata leader. A replaced writer that is cut off together
 //     with its secondary would otherwise read stale data forever.
 //
+// A secondary learns the commit point with the next entry or tick, so it would reject reads of blocks that
+// were just written. The primary therefore acknowledges each write with its commit point, and the client
+// passes that on with its local reads in the same epoch ([Committed]).
+//
 // # Epochs
 //
 // A new epoch begins when the metadata leader commits a configuration and sends it to any member

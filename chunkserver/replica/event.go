@@ -62,6 +62,12 @@ type Read struct {
 // returned Epoch. The [Reply] is immediate. After any error, the client must ask the primary.
 type LocalRead Read
 
+// Committed passes on a commit point with which the primary of Epoch has acknowledged a write.
+type Committed struct {
+	Epoch chunk.Epoch
+	LSN   chunk.LSN
+}
+
 // Settle waits until the current history is locally durable and visible to readers. The [Reply] is
 // [chunk.ErrStaleEpoch] if Epoch is not current, or ends first. It is [chunk.ErrNotReady] on a
 // primary that is not serving, because other members free blocks based on the primary's content. A
@@ -156,6 +162,7 @@ func (Seal) event()       {}
 func (Submit) event()     {}
 func (Read) event()       {}
 func (LocalRead) event()  {}
+func (Committed) event()  {}
 func (Settle) event()     {}
 func (Hold) event()       {}
 func (Release) event()    {}

@@ -11,6 +11,13 @@ func (c *Core) Following() chunk.Epoch {
 	return c.config.Epoch
 }
 
+// learnCommit advances the commit point of an in-sync secondary, which has all committed entries.
+func (c *Core) learnCommit(e Committed) {
+	if e.Epoch != 0 && e.Epoch == c.Following() {
+		c.commitTo(e.LSN)
+	}
+}
+
 // readLocally implements the secondary's part of a local read; see the package comment.
 func (c *Core) readLocally(e LocalRead) {
 	switch lost := checkLoss(c.loss(), e.Ref.Volume, e.Token, e.Token != chunk.Token{}); {

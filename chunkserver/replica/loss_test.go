@@ -124,3 +124,16 @@ func TestLocalReadAfterLoss(t *testing.T) {
 		}
 	}
 }
+
+// After a loss, an LSN of an earlier epoch may denote another operation.
+func TestCommitPointOfAnotherEpoch(t *testing.T) {
+	c := New(2, 1, chunk.CopysetState{Last: 1, LastEpoch: 2, Tail: []chunk.Entry{{Epoch: 2, LSN: 1}}})
+	members := []chunk.Member{{Chunkserver: 1, Incarnation: 1, State: chunk.InSync}, {Chunkserver: 2, Incarnation: 1, State: chunk.InSync}}
+	c.Step(Configure{Config: chunk.Copyset{Epoch: 2, Primary: 1, Members: members}})
+	if got := c.Step(Committed{Epoch: 1, LSN: 1}).Commit; got != 0 {
+		t.Errorf("the commit point of epoch 1 has committed entry %d of epoch 2", got)
+	}
+	if got := c.Step(Committed{Epoch: 2, LSN: 1}).Commit; got != 1 {
+		t.Errorf("the commit point is %d, want 1", got)
+	}
+}

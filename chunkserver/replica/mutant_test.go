@@ -102,6 +102,8 @@ var protocolMutants = []mutants.Mutant{
 		Old: "c.memberState != chunk.InSync", New: "c.memberState != chunk.InSync && c.memberState != chunk.Syncing"},
 	{Name: "local: serve after a seal or a restart", File: "local.go",
 		Old: "c.memberState != chunk.InSync", New: "c.config.Member(c.self) == nil || c.config.Member(c.self).State != chunk.InSync"},
+	{Name: "local: commit the whole history at a client's word", File: "local.go",
+		Old: "c.commitTo(e.LSN)", New: "c.commitTo(c.tail.last())"},
 	{Name: "local: keep the permit in a new epoch", File: "client_test.go",
 		Old: "c.permit != (permit{c.config.Epoch, c.view})", New: "c.permit.epoch == 0 || c.permit.view != c.view"},
 	{Name: "local: keep the permit for a new view", File: "client_test.go",

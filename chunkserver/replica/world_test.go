@@ -432,6 +432,7 @@ func (w *world) answered(cs *chunkserver, r Reply) {
 		w.readAnswered(cs, wait)
 	} else {
 		w.acknowledged(req)
+		c.heard = Committed{Epoch: wait.epoch, LSN: cs.core.commit}
 	}
 }
 

@@ -596,7 +596,7 @@ func (n chunkserver) submit(r *wire.Request) {
 	switch what {
 	case carryOut:
 		c.apply(&s)
-		r.Reply(nil, nil)
+		r.ReplyCommitted(chunk.LSN(len(c.applied)))
 	case loseReply:
 		c.apply(&s)
 		go n.host.cut()

@@ -31,6 +31,8 @@ type permit struct {
 	epoch   chunk.Epoch
 	view    []byte
 	address string // of the local secondary; "" if there is none in that epoch
+
+	committed chunk.LSN // the latest commit point with which the primary has acknowledged a write
 }
 
 // permits holds the latest permit of each copyset for one attachment. The zero value is empty.
@@ -39,15 +41,25 @@ type permits struct {
 	of map[chunk.CopysetID]permit
 }
 
-// find returns the address in a copyset's permit, if that is for the given epoch and view.
-func (p *permits) find(id chunk.CopysetID, epoch chunk.Epoch, view []byte) (address string, ok bool) {
+// find returns a copyset's permit, if that is for the given epoch and view.
+func (p *permits) find(id chunk.CopysetID, epoch chunk.Epoch, view []byte) (permit, bool) {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	held, ok := p.of[id]
 	if !ok || held.epoch != epoch || !bytes.Equal(held.view, view) {
-		return "", false
+		return permit{}, false
 	}
-	return held.address, true
+	return held, true
+}
+
+// advance records a commit point in a copyset's permit, if that is for the same epoch.
+func (p *permits) advance(id chunk.CopysetID, epoch chunk.Epoch, committed chunk.LSN) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if held := p.of[id]; held.epoch == epoch && held.address != "" {
+		held.committed = max(held.committed, committed)
+		p.of[id] = held
+	}
 }
 
 func (p *permits) set(id chunk.CopysetID, to permit) {
@@ -65,16 +77,13 @@ func (e *chunkRequest) mayBeLocal() bool {
 	return e.kind == wire.KindRead && e.volume.session.secondary != nil && e.volume.attachment.id != 0
 }
 
-// localAddress returns the secondary to which the next attempt should go, or "" for the primary.
-func (e *chunkRequest) localAddress() string {
+// localPermit returns the permit with which the next attempt goes to a secondary, if it does.
+func (e *chunkRequest) localPermit() (permit, bool) {
 	if e.remote || !e.mayBeLocal() {
-		return ""
+		return permit{}, false
 	}
-	address, _ := e.volume.permits.find(e.copyset, e.epoch, e.now.View)
-	if address == "" || !e.volume.session.readsLocally() {
-		return ""
-	}
-	return address
+	held, _ := e.volume.permits.find(e.copyset, e.epoch, e.now.View)
+	return held, held.address != "" && e.volume.session.readsLocally()
 }
 
 // readsLocally reports whether the session has its lease, and local reads are not paused.
@@ -85,14 +94,16 @@ func (s *Session) readsLocally() bool {
 }
 
 // succeeded records a successful attempt. A reply from the primary permits local reads.
-func (e *chunkRequest) succeeded() {
+func (e *chunkRequest) succeeded(reply []byte) {
 	v := e.volume
 	switch {
+	case e.op != nil:
+		v.permits.advance(e.copyset, e.epoch, wire.ParseCommitted(reply))
 	case e.local:
 		v.session.localReads.Add(1)
 	case e.mayBeLocal():
 		if _, ok := v.permits.find(e.copyset, e.epoch, e.now.View); !ok {
-			v.permits.set(e.copyset, permit{e.epoch, e.now.View, v.session.secondary(e.copyset, e.epoch)})
+			v.permits.set(e.copyset, permit{epoch: e.epoch, view: e.now.View, address: v.session.secondary(e.copyset, e.epoch)})
 		}
 	}
 }

@@ -34,6 +34,7 @@ func TestLocalReads(t *testing.T) {
 
 		var route string // the attempts of one read: l for local, p for the primary
 		var refusal error
+		var committed chunk.LSN // in the last local read
 		set := func(change func()) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
@@ -46,6 +47,7 @@ func TestLocalReads(t *testing.T) {
 					return nil
 				}
 				route += "l"
+				committed = r.Committed
 				defer func() { refusal = nil }()
 				return refusal
 			}
@@ -81,9 +83,18 @@ func TestLocalReads(t *testing.T) {
 			t.Errorf("%d local reads are counted, want 2", n)
 		}
 
+		write(t, v, data, 0)
+		expect("after a write", "l")
+		if committed != 2 {
+			t.Errorf("the read carried commit point %d, want that of the second write", committed)
+		}
+
 		c.move(int(id), 2)
 		write(t, v, data, 0) // learns of the new epoch
 		expect("in a new epoch", "p", "l")
+		if committed == 2 {
+			t.Error("the read carried the commit point of the old epoch")
+		}
 
 		set(func() { c.parent = chunk.NewView(testVolume+1, chunk.NewLineage(), nil) })
 		if err := c.snapshot(t.Context()); err != nil {

@@ -77,7 +77,7 @@ func (e *chunkRequest) retry(ctx context.Context, reply []byte, err error) ([]by
 		reply, err = e.try(ctx)
 	}
 	e.unknown = false
-	e.succeeded()
+	e.succeeded(reply)
 	return reply, nil
 }
 
@@ -157,10 +157,11 @@ func (e *chunkRequest) address() (to endpoint, err error) {
 		e.head = s.AppendHead(e.head[:0])
 		return to, nil
 	}
-	if secondary := e.localAddress(); secondary != "" {
-		to, e.local = endpoint{cluster: to.cluster, address: secondary}, true
+	r := wire.Read{Copyset: e.copyset, Epoch: config.Epoch, Index: e.index, Off: e.off, Len: e.n, View: e.now.View}
+	if held, ok := e.localPermit(); ok {
+		to, e.local = endpoint{cluster: to.cluster, address: held.address}, true
+		r.Local, r.Committed = true, held.committed
 	}
-	r := wire.Read{Copyset: e.copyset, Epoch: config.Epoch, Index: e.index, Off: e.off, Len: e.n, View: e.now.View, Local: e.local}
 	if !v.readOnly {
 		r.Token = e.now.Token
 	}

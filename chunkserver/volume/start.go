@@ -138,12 +138,14 @@ func (s *started) take(reply []byte, err error) {
 	switch {
 	case err != nil:
 	case s.read == nil:
-		if s.hushed = v.leave(s.claim, s.seq); s.hushed == nil {
+		s.succeeded(reply)
+		s.hushed = v.leave(s.claim, s.seq)
+		if s.hushed == nil {
 			s.answer(nil, nil)
 			return
 		}
 	case v.vouched():
-		s.succeeded()
+		s.succeeded(reply)
 		s.answer(reply, v.attachment.err())
 		return
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
 // Submit asks the primary of a copyset to order an operation:
@@ -47,6 +48,23 @@ func (r *Request) Submit() (Submit, error) {
 	return s, err
 }
 
+// ReplyCommitted is ReplyLater for a Submit. The reply is the copyset's commit point, as a u64.
+func (r *Request) ReplyCommitted(lsn chunk.LSN) {
+	conn := r.conn
+	var head [lsnLen]byte
+	binary.LittleEndian.PutUint64(head[:], uint64(lsn))
+	r.reply(codeOK, head[:], part{})
+	turn.Later(&conn.out.later)
+}
+
+// ParseCommitted decodes the reply to a Submit. It returns 0 for that of an older version.
+func ParseCommitted(reply []byte) chunk.LSN {
+	if len(reply) != lsnLen {
+		return 0
+	}
+	return parseLSN(reply)
+}
+
 // lend records in op the buffer that backs its data.
 func (r *Request) lend(op *chunk.Op) {
 	if op.Data != nil {
@@ -75,6 +93,8 @@ func parseSubmit(b []byte) (s Submit, err error) {
 //	20 u32 length
 //	24 u64 attachment, u64 sequence number of the token
 //	40 the view, as in chunk.ParseView
+//
+// A local read has u64 Committed before the view.
 type Read struct {
 	Copyset chunk.CopysetID
 	Epoch   chunk.Epoch
@@ -86,6 +106,8 @@ type Read struct {
 	// Local marks a read from an in-sync secondary; see replica.LocalRead. Only a gateway in the
 	// chunkserver's own process sets it.
 	Local bool
+	// Committed, in a local read, is a commit point that the primary has reported in Epoch, or 0.
+	Committed chunk.LSN
 }
 
 const (
@@ -106,6 +128,9 @@ func (r *Read) Append(b []byte) []byte {
 	}
 	b = binary.LittleEndian.AppendUint64(b, r.Token.Attachment)
 	b = binary.LittleEndian.AppendUint64(b, uint64(r.Token.Seq))
+	if r.Local {
+		b = binary.LittleEndian.AppendUint64(b, uint64(r.Committed))
+	}
 	return append(b, r.View...)
 }
 
@@ -121,6 +146,12 @@ func ParseRead(b []byte, limit uint32) (r Read, err error) {
 	r.Len, r.Local = r.Len&^localRead, r.Len&localRead != 0
 	r.Token = chunk.Token{Attachment: binary.LittleEndian.Uint64(b[24:]), Seq: chunk.Seq(binary.LittleEndian.Uint64(b[32:]))}
 	r.View = b[readLen:]
+	if r.Local {
+		if len(r.View) < lsnLen {
+			return r, fmt.Errorf("%w: local read of %d bytes", chunk.ErrInvalid, len(b))
+		}
+		r.Committed, r.View = parseLSN(r.View), r.View[lsnLen:]
+	}
 	if !chunk.InChunk(r.Off, r.Len, limit) {
 		return r, fmt.Errorf("%w: read of %d bytes at %d", chunk.ErrInvalid, r.Len, r.Off)
 	}

@@ -49,6 +49,7 @@ func (h header) append(b []byte) []byte {
 type reader struct {
 	*bufio.Reader
 	shared *buffer.Shared // holds the last payload, unless that was a reply
+	spare  []byte         // for replies to writes, which are too many to allocate one by one
 }
 
 func newReader(r io.Reader) *reader {
@@ -65,6 +66,13 @@ func (r *reader) allocPayload(h header) []byte {
 		return r.shared.Bytes
 	case h.kind == KindRead:
 		return buffer.Take(n)
+	case n == lsnLen:
+		if len(r.spare) == 0 {
+			r.spare = make([]byte, 512*lsnLen)
+		}
+		payload := r.spare[:n:n]
+		r.spare = r.spare[n:]
+		return payload
 	}
 	return make([]byte, n)
 }

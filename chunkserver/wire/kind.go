@@ -8,7 +8,7 @@ const (
 	KindHello Kind = 1
 
 	// From clients to the primary of a copyset.
-	KindSubmit  Kind = 2 // Submit
+	KindSubmit  Kind = 2 // Submit; the reply is as in ParseCommitted
 	KindRead    Kind = 3 // Read; the reply is the data
 	KindExtents Kind = 4 // Read; the reply is as in AppendExtents
 
