@@ -2,6 +2,7 @@ package api
 
 import (
 	"math"
+	"strings"
 
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/api/client"
@@ -16,7 +17,14 @@ func holdSnapshot(p *params) operation {
 	p.required("Seconds")
 	c.Time = p.number("Seconds", math.MaxUint64/second, 0) * second
 	refusal := fsm.CheckNewName(c.Owner)
-	return naming(refusal, func(*fsm.State) error { return refusal }, just(c))
+	hold := naming(refusal, func(*fsm.State) error { return refusal }, just(c))
+	if p.flag("AnySize") || !strings.HasPrefix(c.Owner, backupHold) {
+		return hold
+	}
+	return backingUp(func(s *fsm.State) (string, uint64, error) {
+		n, err := s.SnapshotByUUID(c.User, c.UUID, c.Path) // those programs always send the UUID
+		return n.Path + "@" + n.Name, n.Size, err
+	}, hold)
 }
 
 func releaseSnapshot(p *params) operation {

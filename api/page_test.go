@@ -209,6 +209,7 @@ func TestPageForms(t *testing.T) {
 	}{
 		{"/do/create", []string{"File", "/vol", "Size", "lots"}, `value="lots"`},
 		{"/do/create", []string{"File", "/vol", "Size", "1G", "Owner", "ann"}, "Volume created."},
+		{"/do/extend?File=%2Fvol", []string{"Size", "1.5G", "Exact", "yes"}, "1.5 GiB"},
 		{"/do/extend?File=%2Fvol", []string{"Size", "2G"}, "2 GiB"},
 		{"/do/snapshot?File=%2Fvol", []string{"Name", "monday"}, "Snapshot created."},
 		{"/do/snapshot?File=%2Fvol", []string{"Name", "monday"}, "/vol@monday already exists"},

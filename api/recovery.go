@@ -84,26 +84,28 @@ func createStandby(p *params) operation {
 	}
 	c := fsm.CreateStandby{
 		Reserve: r, Owner: cmp.Or(p.optional("Owner"), r.User), Cluster: p.required("Cluster"), Source: p.required("Source"),
-		Parent: p.uuid("Parent"), Size: p.gib("Size"), Pool: p.optional("Poolset"),
+		Parent: p.uuid("Parent"), Size: p.volumeSize(), Pool: p.optional("Poolset"),
 		Layout: chunk.Layout{Unit: p.number("StripeUnit", math.MaxUint64, 0), Count: p.number("StripeCount", math.MaxUint64, 0)},
 	}
+	create := sizing(p, c.Size, change(c, replyReservation))
 	if r.User == fsm.Root {
-		return change(c, replyReservation)
+		return create
 	}
 	names := cmp.Or(fsm.CheckNewPath(r.Path), fsm.CheckNewName(r.Machine), fsm.CheckNewName(r.Device), fsm.CheckNewName(cmp.Or(r.Purpose, r.Device)))
-	return naming(names, func(*fsm.State) error { return names }, change(c, replyReservation))
+	return naming(names, func(*fsm.State) error { return names }, create)
 }
 
 func beginUpdate(p *params) operation {
-	return just(fsm.BeginUpdate{
+	c := fsm.BeginUpdate{
 		User: p.required("User"), Reservation: p.requiredUUID("UUID"), Cluster: p.required("Cluster"), Source: p.required("Source"),
-		Size: p.gib("Size"), Overwrite: p.flag("Overwrite"),
-	})
+		Size: p.volumeSize(), Overwrite: p.flag("Overwrite"),
+	}
+	return sizing(p, c.Size, just(c))
 }
 
 func commitUpdate(p *params) operation {
 	c := fsm.CommitUpdate{
-		User: p.required("User"), Reservation: p.requiredUUID("UUID"), Size: p.gib("Size"), ReadOnly: p.flag("Readonly"),
+		User: p.required("User"), Reservation: p.requiredUUID("UUID"), Size: p.volumeSize(), ReadOnly: p.flag("Readonly"),
 		Base: p.flag("Base"), Name: p.optional("Name"),
 	}
 	p.required("Time")
@@ -111,7 +113,7 @@ func commitUpdate(p *params) operation {
 	if fsm.CheckNewSnapshot(c.Name) != nil {
 		c.Name = "" // the snapshot is named after its time
 	}
-	return change(c, func(n fsm.Snapshot) reply { return &client.UUIDReply{UUID: n.UUID.String()} })
+	return sizing(p, c.Size, change(c, func(n fsm.Snapshot) reply { return &client.UUIDReply{UUID: n.UUID.String()} }))
 }
 
 func activateStandby(p *params) operation {

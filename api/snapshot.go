@@ -17,9 +17,16 @@ func createSnapshot(p *params) operation {
 		_, err := s.Snapshot(fsm.Root, c.Path, c.Name)
 		return err
 	}
-	return naming(fsm.CheckNewSnapshot(c.Name), taken, change(c, func(n fsm.Snapshot) reply {
+	create := naming(fsm.CheckNewSnapshot(c.Name), taken, change(c, func(n fsm.Snapshot) reply {
 		return &client.UUIDReply{UUID: n.UUID.String()}
 	}))
+	if p.flag("AnySize") || c.MadeBy != fsm.ByBackup {
+		return create
+	}
+	return backingUp(func(s *fsm.State) (string, uint64, error) {
+		v, err := s.Volume(c.User, c.Path)
+		return v.Path, v.Size, err
+	}, create)
 }
 
 // createSnapshots snapshots several volumes atomically. Each Snapshot.N is PATH@NAME.

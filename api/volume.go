@@ -13,18 +13,19 @@ func createFile(p *params) operation {
 		User: p.required("User"),
 		Time: p.now,
 		Path: p.required("File"),
-		Size: p.gib("Size"),
+		Size: p.volumeSize(),
 		Layout: chunk.Layout{
 			Unit:  p.number("StripeUnit", math.MaxUint64, 0),
 			Count: p.number("StripeCount", math.MaxUint64, 0),
 		},
 		Pool: p.optional("Poolset"),
 	}
-	return namingFile(c.Path, just(c))
+	return sizing(p, c.Size, namingFile(c.Path, just(c)))
 }
 
 func extend(p *params) operation {
-	return just(fsm.Extend{User: p.required("User"), Path: p.required("File"), Size: p.gib("Size")})
+	c := fsm.Extend{User: p.required("User"), Path: p.required("File"), Size: p.volumeSize()}
+	return sizing(p, c.Size, just(c))
 }
 
 func renderVolumes(m Metadata, volumes []fsm.Volume) []client.FileInfo {

@@ -107,11 +107,11 @@ func (s *State) checkSizeQuota(user string, more uint64) error {
 	case a.Quota == 0 || a.Size+more <= a.Quota:
 		return nil
 	case more == 0:
-		return refuse(OverQuota, "%s has provisioned %d GiB and has a quota of %d GiB: delete volumes, or ask an administrator to raise the quota",
-			user, a.Size>>30, a.Quota>>30)
+		return refuse(OverQuota, "%s has provisioned %s and has a quota of %d GiB: delete volumes, or ask an administrator to raise the quota",
+			user, sizeText(a.Size), a.Quota>>30)
 	}
-	return refuse(OverQuota, "%s has provisioned %d GiB, and %d GiB more would exceed the quota of %d GiB: delete volumes, or ask an administrator to raise the quota",
-		user, a.Size>>30, more>>30, a.Quota>>30)
+	return refuse(OverQuota, "%s has provisioned %s, and %s more would exceed the quota of %d GiB: delete volumes, or ask an administrator to raise the quota",
+		user, sizeText(a.Size), sizeText(more), a.Quota>>30)
 }
 
 // maxPinnedOverQuota is the number of pinned system snapshots of one kind at which a volume whose

@@ -7,7 +7,7 @@ type Settings struct {
 	Cluster       uuid.UUID // uuid.Nil until the cluster is initialized
 	Retention     uint64    // microseconds that a deleted volume stays in /RecycleBin; 0 purges it immediately
 	SnapshotLimit int       // maximum number of snapshots per volume, including hidden ones
-	MinSize       uint64    // minimum volume size in bytes
+	MinSize       uint64    // minimum volume size in bytes; format 7 lowers it to minExactSize
 	MaxSize       uint64    // maximum volume size in bytes
 }
 

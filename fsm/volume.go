@@ -262,16 +262,6 @@ func (c CreateVolume) made(f File) bool {
 	return v != nil && v.Origin == nil && v.User == c.User && v.Size == c.Size && v.Layout == c.Layout && v.Pool == c.Pool
 }
 
-func (s *State) checkSize(size uint64) error {
-	if limits := s.Settings(); size < limits.MinSize || size > limits.MaxSize {
-		return refuse(InvalidArgument, "the size of a volume must be %d to %d GiB", limits.MinSize>>30, limits.MaxSize>>30)
-	}
-	if size%chunk.BlockSize != 0 {
-		return refuse(InvalidArgument, "size of %d bytes: must be a multiple of %d", size, chunk.BlockSize)
-	}
-	return nil
-}
-
 func (c Rename) apply(s *State) (any, error) {
 	if err := cmp.Or(checkUser(c.User), checkPath(c.Path), checkNew(c.Destination)); err != nil {
 		return nil, err
@@ -346,7 +336,7 @@ func (c Extend) apply(s *State) (any, error) {
 	case c.Size == v.Size:
 		return v, nil
 	case c.Size < v.Size:
-		return nil, refuse(InvalidArgument, "size of %d GiB: %s has %d GiB and cannot shrink", c.Size>>30, c.Path, v.Size>>30)
+		return nil, refuse(InvalidArgument, "size of %s: %s has %s and cannot shrink", sizeText(c.Size), c.Path, sizeText(v.Size))
 	case v.Flattening:
 		return nil, refuse(BadStatus, "%s is being flattened", c.Path)
 	}

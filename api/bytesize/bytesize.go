@@ -15,28 +15,30 @@ type GiB uint64
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (g *GiB) UnmarshalText(text []byte) error {
-	bytes, ok := parse(string(text))
-	if !ok {
-		return fmt.Errorf("invalid size %q; sizes are written like 10G, 512MiB or 1.5T, in powers of 1024", text)
+	var b Bytes
+	if err := b.UnmarshalText(text); err != nil {
+		return err
 	}
-	*g = roundUp(bytes)
+	*g = GiB(b.Volume(false) >> 30)
 	return nil
 }
 
-func roundUp(bytes uint64) GiB { return GiB((bytes + 1<<30 - 1) >> 30) }
-
 // Rounding returns a note for the user if the size in text is rounded up as a GiB, and ""
 // otherwise.
-func Rounding(text string) string {
+func Rounding(text string) string { return VolumeRounding(text, false) }
+
+// VolumeRounding is like Rounding, for a size that [Bytes.Volume] rounds.
+func VolumeRounding(text string, exact bool) string {
 	bytes, ok := parse(text)
-	if !ok || bytes%(1<<30) == 0 {
+	rounded := Bytes(bytes).Volume(exact)
+	if !ok || rounded == Bytes(bytes) {
 		return ""
 	}
 	text = strings.TrimSpace(text)
 	if strings.Trim(text, "0123456789") == "" {
 		text += " bytes"
 	}
-	return fmt.Sprintf("%s is rounded up to %v", text, roundUp(bytes))
+	return fmt.Sprintf("%s is rounded up to %v", text, rounded)
 }
 
 // Bandwidth is a rate in bytes per second. Its text form is a size with an optional "/s", like 500K

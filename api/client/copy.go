@@ -12,11 +12,12 @@ type CopyRequest struct {
 	Source      string // path of a volume, or UUID of a snapshot
 	Destination string
 	Size        uint64 // minimum size in GiB; 0 means the size of the source
+	Bytes       uint64 // instead of Size; see CreateFileRequest
 	Lazy        bool   // leave the copy dependent on its source instead of flattening it
 	PoolSet     string // must be empty or the pool of the source
 }
 
-// Copy clones a volume or snapshot, extends the clone to r.Size and, unless r.Lazy is set, starts
+// Copy clones a volume or snapshot, extends the clone to the given size and, unless r.Lazy is set, starts
 // to flatten it. The new volume is usable immediately. Repeating an interrupted Copy resumes it.
 func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
 	// A volume cannot be extended while it is being flattened, so flattening starts last.
@@ -31,8 +32,8 @@ func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
 		return FileInfo{}, fmt.Errorf("the server returned %d entries for %s, want 1", len(found.FileInfos), r.Destination)
 	}
 	made := found.FileInfos[0]
-	if length := r.Size << 30; made.FileLength < length {
-		if err := c.Extend(ctx, ExtendRequest{User: r.User, File: r.Destination, Size: r.Size}); err != nil {
+	if length := max(r.Size*gib, r.Bytes); made.FileLength < length {
+		if err := c.Extend(ctx, ExtendRequest{User: r.User, File: r.Destination, Size: r.Size, Bytes: r.Bytes}); err != nil {
 			return made, err
 		}
 		made.FileLength = length

@@ -25,6 +25,7 @@ type HoldSnapshotRequest struct {
 	UUID    string
 	Owner   string // identifies the holder, at most 255 bytes; each owner has one hold per snapshot
 	Seconds uint64 // time until the hold expires, from 1 second to 10 years
+	AnySize bool   `query:"omitzero"` // see CreateSnapshotRequest; needed if Owner starts with "backup to "
 }
 
 // ReleaseSnapshotRequest selects a snapshot as [HoldSnapshotRequest] does, and the hold by Owner.

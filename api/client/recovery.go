@@ -32,20 +32,23 @@ func (c *Client) ChangeOwner(ctx context.Context, r ChangeOwnerRequest) error {
 
 // CreateStandby creates a standby volume, marks it as Restoring, and reserves it. See [Restored].
 func (c *Client) CreateStandby(ctx context.Context, r CreateStandbyRequest) (Reservation, error) {
+	r.Size, r.Bytes = preferGiB(r.Size, r.Bytes)
 	reply, err := get[ReservationReply](ctx, c, "CreateStandby", r)
-	return reply.Reservation, err
+	return reply.Reservation, explainBytes(err, r.Size, r.Bytes)
 }
 
 // BeginUpdate makes a reserved volume a standby volume and marks it as Restoring.
 func (c *Client) BeginUpdate(ctx context.Context, r BeginUpdateRequest) error {
-	return c.do(ctx, "BeginUpdate", r, new(Reply))
+	r.Size, r.Bytes = preferGiB(r.Size, r.Bytes)
+	return explainBytes(c.do(ctx, "BeginUpdate", r, new(Reply)), r.Size, r.Bytes)
 }
 
 // CommitUpdate snapshots a standby volume, clears its mark, ends the reservation, and returns the
 // UUID of the snapshot. It fails with [Occupied] until the gateway has closed the volume.
 func (c *Client) CommitUpdate(ctx context.Context, r CommitUpdateRequest) (string, error) {
+	r.Size, r.Bytes = preferGiB(r.Size, r.Bytes)
 	reply, err := get[UUIDReply](ctx, c, "CommitUpdate", r)
-	return reply.UUID, err
+	return reply.UUID, explainBytes(err, r.Size, r.Bytes)
 }
 
 // ActivateStandby puts a complete standby volume into service, which starts its schedule.
@@ -137,7 +140,8 @@ type CreateStandbyRequest struct {
 	// The volume is a lazy clone of the snapshot with the UUID Parent. Without one it is empty, as
 	// [CreateFileRequest] describes.
 	Parent      string
-	Size        uint64 // GiB
+	Size        uint64 `query:"or=Bytes"` // GiB
+	Bytes       uint64 `query:"omitzero"` // instead of Size; see CreateFileRequest
 	StripeUnit  uint64
 	StripeCount uint64
 	Poolset     string
@@ -153,7 +157,8 @@ type BeginUpdateRequest struct {
 	UUID      string // of the reservation
 	Cluster   string // see Restored
 	Source    string
-	Size      uint64 // GiB; a smaller volume grows to it
+	Size      uint64 `query:"or=Bytes"` // GiB; a smaller volume grows to it
+	Bytes     uint64 `query:"omitzero"` // instead of Size; see CreateFileRequest
 	Overwrite bool   // required unless the volume is Standby or Active
 }
 
@@ -162,7 +167,8 @@ type CommitUpdateRequest struct {
 	User     string
 	UUID     string // of the reservation
 	Time     uint64 // of the backup, in microseconds since the Unix epoch; the snapshot gets this time
-	Size     uint64 // GiB; a larger volume shrinks to it, and must be zeroed beyond it
+	Size     uint64 `query:"or=Bytes"` // GiB; a larger volume shrinks to it, and must be zeroed beyond it
+	Bytes    uint64 `query:"omitzero"` // instead of Size; see CreateFileRequest
 	Readonly bool   // make the volume read-only when it is activated
 
 	// Base means that the content is that of an earlier snapshot, from which clones will be created.

@@ -11,7 +11,8 @@ import (
 type CreateFileRequest struct {
 	User        string
 	File        string
-	Size        uint64 // GiB
+	Size        uint64 `query:"or=Bytes"` // GiB
+	Bytes       uint64 `query:"omitzero"` // instead of Size: a multiple of 4 KiB, at least 64 KiB
 	StripeUnit  uint64 // bytes; a multiple of 4 KiB that divides the chunk size, or 0 for no striping
 	StripeCount uint64 // 1 to 64, or 0 for no striping
 	PoolSet     string // empty means "default"
@@ -51,9 +52,10 @@ type RenameRequest struct {
 
 // ExtendRequest is the request of [Client.Extend].
 type ExtendRequest struct {
-	User string
-	File string
-	Size uint64 // new size in GiB
+	User  string
+	File  string
+	Size  uint64 `query:"or=Bytes"` // new size in GiB
+	Bytes uint64 `query:"omitzero"` // instead of Size; see CreateFileRequest
 }
 
 // RestoreFileRequest is the request of [Client.RestoreFile].
@@ -76,6 +78,10 @@ type CreateSnapshotRequest struct {
 	File   string
 	Name   string
 	MadeBy Maker // ByUser or ByBackup
+
+	// AnySize declares that a backup program handles sizes that are not whole GiB. Without it, the
+	// snapshot of such a volume is refused if MadeBy is ByBackup.
+	AnySize bool `query:"omitzero"`
 }
 
 // CreateSnapshotsRequest is the request of [Client.CreateSnapshots].
@@ -206,8 +212,8 @@ type FamilyRequest struct {
 const version = "1.5"
 
 // encode returns the query string of a request. Zero and false are values, so numbers and bools
-// are always sent unless the field is tagged query:"omitzero". Empty strings and nil pointers are
-// omitted.
+// are always sent unless the field is tagged query:"omitzero", or query:"or=FIELD" while FIELD is set.
+// Empty strings and nil pointers are omitted.
 func encode(action string, request any) string {
 	query := "Action=" + action + "&Version=" + version
 	v := reflect.ValueOf(request)
@@ -215,6 +221,9 @@ func encode(action string, request any) string {
 		value := v.FieldByIndex(field.Index)
 		kind := field.Type.Kind()
 		optional := kind == reflect.String || kind == reflect.Pointer || field.Tag.Get("query") == "omitzero"
+		if other, ok := strings.CutPrefix(field.Tag.Get("query"), "or="); ok {
+			optional = !v.FieldByName(other).IsZero()
+		}
 		if field.Anonymous || optional && value.IsZero() {
 			continue
 		}

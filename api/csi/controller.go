@@ -11,6 +11,7 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 
+	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/keyed"
 )
@@ -44,17 +45,21 @@ func (controller) ControllerGetCapabilities(context.Context, *csi.ControllerGetC
 
 const gib = 1 << 30
 
-// sizeOf returns the smallest volume size in GiB that is within a capacity range.
-func sizeOf(r *csi.CapacityRange) (uint64, error) {
+// sizeOf returns the smallest volume size, in bytes, that is within a capacity range. Unless exact
+// is set, it is whole GiB.
+func sizeOf(r *csi.CapacityRange, exact bool) (uint64, error) {
 	required, limit := r.GetRequiredBytes(), r.GetLimitBytes()
 	if required < 0 || limit < 0 {
 		return 0, refuse(codes.OutOfRange, "capacity_range must not be negative")
 	}
-	size := max(1, (uint64(required)+gib-1)/gib)
-	if limit > 0 && size*gib > uint64(limit) {
-		return 0, refuse(codes.OutOfRange, fmt.Sprintf("capacity_range of %d to %d bytes contains no multiple of 1 GiB", required, limit))
+	size := uint64(bytesize.Bytes(required).Volume(exact))
+	switch {
+	case limit == 0 || size <= uint64(limit):
+		return size, nil
+	case exact:
+		return 0, refuse(codes.OutOfRange, fmt.Sprintf("capacity_range of %d to %d bytes contains no multiple of 4 KiB from 64 KiB", required, limit))
 	}
-	return size, nil
+	return 0, refuse(codes.OutOfRange, fmt.Sprintf("capacity_range of %d to %d bytes contains no multiple of 1 GiB", required, limit))
 }
 
 // checkCapabilities rejects missing or unsupported volume capabilities.
@@ -121,25 +126,26 @@ func (c controller) ControllerExpandVolume(ctx context.Context, r *csi.Controlle
 	if r.VolumeId == "" || r.CapacityRange == nil {
 		return nil, refuse(codes.InvalidArgument, "volume_id and capacity_range are required")
 	}
-	size, err := sizeOf(r.CapacityRange)
-	if err != nil {
-		return nil, err
-	}
 	found, err := c.volume(ctx, r.VolumeId)
 	if err != nil {
 		return nil, err
 	}
-	if has := found.FileLength / gib; has > size {
+	// The request lacks the parameters of the class, so the current size decides.
+	size, err := sizeOf(r.CapacityRange, found.FileLength%gib != 0)
+	if err != nil {
+		return nil, err
+	}
+	if has := found.FileLength; has > size {
 		size = has
-	} else if err := c.driver.API.Extend(ctx, client.ExtendRequest{User: c.driver.User, File: r.VolumeId, Size: size}); err != nil {
-		err = c.sizeError(ctx, err, (size-has)*gib)
+	} else if err := c.driver.API.Extend(ctx, client.ExtendRequest{User: c.driver.User, File: r.VolumeId, Bytes: size}); err != nil {
+		err = c.sizeError(ctx, err, size-has)
 		if client.Refused(err, client.InvalidStatus) { // being flattened; the resizer retries Aborted
 			err = refuse(codes.Aborted, err.Error())
 		}
 		return nil, err
 	}
 	// Node expansion is harmless without a file system, so always request it.
-	return &csi.ControllerExpandVolumeResponse{CapacityBytes: int64(size * gib), NodeExpansionRequired: true}, nil
+	return &csi.ControllerExpandVolumeResponse{CapacityBytes: int64(size), NodeExpansionRequired: true}, nil
 }
 
 func (c controller) ValidateVolumeCapabilities(ctx context.Context, r *csi.ValidateVolumeCapabilitiesRequest) (*csi.ValidateVolumeCapabilitiesResponse, error) {

@@ -29,7 +29,7 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	if err != nil {
 		return nil, err
 	}
-	size, err := sizeOf(r.CapacityRange)
+	size, err := sizeOf(r.CapacityRange, class.exact)
 	if err != nil {
 		return nil, err
 	}
@@ -54,12 +54,12 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	// extended. Any other volume may have been returned already, so it keeps its size.
 	if err == nil && existing.Status != client.Unflattened {
 		if !fits(existing.FileLength, r.CapacityRange) {
-			return nil, refuse(codes.AlreadyExists, fmt.Sprintf("%s already exists with %d GiB, which is outside capacity_range", file, existing.FileLength/gib))
+			return nil, refuse(codes.AlreadyExists, fmt.Sprintf("%s already exists with %d bytes, which is outside capacity_range", file, existing.FileLength))
 		}
-		size = existing.FileLength / gib
+		size = existing.FileLength
 	}
 	if r.VolumeContentSource == nil {
-		err = c.sizeError(ctx, d.API.CreateFile(ctx, client.CreateFileRequest{User: d.User, File: file, Size: size, PoolSet: class.pool}), size*gib)
+		err = c.sizeError(ctx, d.API.CreateFile(ctx, client.CreateFileRequest{User: d.User, File: file, Bytes: size, PoolSet: class.pool}), size)
 	} else {
 		size, err = c.clone(ctx, r, file, class.pool, size)
 	}
@@ -70,7 +70,7 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 		return nil, err
 	}
 	return &csi.CreateVolumeResponse{Volume: &csi.Volume{
-		VolumeId: file, CapacityBytes: int64(size * gib), ContentSource: r.VolumeContentSource, VolumeContext: class.volumeContext(r),
+		VolumeId: file, CapacityBytes: int64(size), ContentSource: r.VolumeContentSource, VolumeContext: class.volumeContext(r),
 	}}, nil
 }
 
@@ -79,8 +79,8 @@ func fits(length uint64, r *csi.CapacityRange) bool {
 	return length >= uint64(r.GetRequiredBytes()) && (r.GetLimitBytes() == 0 || length <= uint64(r.GetLimitBytes()))
 }
 
-// clone creates file from the request's content source with at least size GiB,
-// and returns its size in GiB.
+// clone creates file from the request's content source with at least size bytes,
+// and returns its size.
 //
 // The orchestrator never deletes a volume whose creation failed. An error is
 // therefore either final and leaves no volume, or has a code that is retried.
@@ -98,12 +98,12 @@ func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file,
 	}
 	var created client.FileInfo
 	err = d.frozen(ctx, r.VolumeContentSource.GetVolume().GetVolumeId(), func() (err error) {
-		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Size: size, PoolSet: pool})
+		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Bytes: size, PoolSet: pool})
 		return err
 	})
 	switch {
 	case err == nil:
-		return created.FileLength / gib, nil
+		return created.FileLength, nil
 	case !rejected(err): // the clone may exist, and a retry completes it
 		return 0, refuse(codes.Unavailable, err.Error())
 	case created.Status != client.Unflattened: // Clone itself was rejected
@@ -112,7 +112,7 @@ func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file,
 	if failed := d.API.DeleteFile(ctx, client.DeleteFileRequest{User: d.User, File: file}); failed != nil {
 		return 0, refuse(codes.Unavailable, fmt.Sprintf("%v; delete the incomplete clone %s: %v", err, file, failed))
 	}
-	return 0, c.sizeError(ctx, err, size*gib)
+	return 0, c.sizeError(ctx, err, size)
 }
 
 // source returns the API's name for a content source, which is a snapshot's

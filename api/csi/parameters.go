@@ -36,6 +36,7 @@ const (
 type parameters struct {
 	pool      string
 	mkfs      string
+	exact     bool // sizes are not rounded up to whole GiB
 	iops      uint64
 	bandwidth bytesize.Bandwidth
 	claim     string // NAMESPACE/NAME; empty if the orchestrator does not send it
@@ -48,6 +49,11 @@ func parseParameters(given map[string]string) (p parameters, err error) {
 			p.pool = value
 		case key == keyMkfs:
 			p.mkfs = value
+		case key == "exactSize":
+			p.exact, err = strconv.ParseBool(value)
+			if err != nil {
+				return p, refuse(codes.InvalidArgument, fmt.Sprintf(`parameter exactSize is %q: use "true" or "false"`, value))
+			}
 		case key == "iops":
 			if p.iops, err = strconv.ParseUint(value, 10, 32); err != nil || p.iops < minIOPS {
 				return p, refuse(codes.InvalidArgument, fmt.Sprintf("parameter iops is %q: use a number of at least %d", value, minIOPS))
@@ -57,7 +63,7 @@ func parseParameters(given map[string]string) (p parameters, err error) {
 				return p, refuse(codes.InvalidArgument, fmt.Sprintf("parameter bandwidth is %q: use a rate of at least 1MB/s", value))
 			}
 		case !strings.HasPrefix(key, kubernetesPrefix):
-			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, mkfsOptions, iops, bandwidth or %sfstype", key, kubernetesPrefix))
+			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, exactSize, mkfsOptions, iops, bandwidth or %sfstype", key, kubernetesPrefix))
 		}
 	}
 	p.claim = path.Join(given[kubernetesPrefix+"pvc/namespace"], given[kubernetesPrefix+"pvc/name"])

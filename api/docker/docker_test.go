@@ -98,7 +98,7 @@ func TestPlugin(t *testing.T) {
 		t.Fatal(err)
 	}
 	succeeds("VolumeDriver.Create", `{"Name":"new","Opts":{"size":"2.5G","pool":"default"}}`)
-	if err := p.format(t.Context(), options{size: 1, fs: "xfs"}, p.draft("again")); err != nil {
+	if err := p.format(t.Context(), options{size: 1 << 30, fs: "xfs"}, p.draft("again")); err != nil {
 		t.Fatal(err)
 	}
 	succeeds("VolumeDriver.Create", `{"Name":"again","Opts":{"size":"1G","fs":"btrfs"}}`)
@@ -122,7 +122,8 @@ func TestPlugin(t *testing.T) {
 	if !slices.Equal(names, []string{"again", "copy", "db", "new"}) {
 		t.Errorf("List = %q, want again, copy, db and new", names)
 	}
-	for name, size := range map[string]string{"db": "2 GiB", "new": "3 GiB", "copy": "4 GiB"} {
+	succeeds("VolumeDriver.Create", `{"Name":"exact","Opts":{"from":"/docker/db","size":"2.5G","exact":"true"}}`)
+	for name, size := range map[string]string{"db": "2 GiB", "new": "3 GiB", "exact": "2.5 GiB", "copy": "4 GiB"} {
 		if v := succeeds("VolumeDriver.Get", `{"Name":"`+name+`"}`).Volume; v == nil || v.Status["size"] != size || v.Status["pool"] != "default" {
 			t.Errorf("Get %s = %+v, want size %s", name, v, size)
 		}

@@ -9,6 +9,7 @@ import (
 	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -21,24 +22,30 @@ import (
 var validName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]*$`)
 
 const (
-	defaultSize       = 10 // GiB, thinly provisioned
+	defaultSize       = 10 << 30 // thinly provisioned
 	defaultFileSystem = "ext4"
 )
 
 // options holds the -o options of "docker volume create".
 type options struct {
-	size bytesize.GiB
+	size bytesize.Bytes // 0 if it is not given
 	fs   string
 	from string // source of a clone: VOLUME or VOLUME@SNAPSHOT
 	pool string // empty for the default pool, or that of the source
 }
 
 func parse(given map[string]string) (o options, err error) {
+	exact := false
 	for _, key := range slices.Sorted(maps.Keys(given)) {
 		switch value := given[key]; key {
 		case "size":
 			if err := o.size.UnmarshalText([]byte(value)); err != nil {
 				return o, err
+			}
+		case "exact":
+			exact, err = strconv.ParseBool(value)
+			if err != nil {
+				return o, fmt.Errorf("exact=%s: use true or false", value)
 			}
 		case "fs":
 			if err := disk.CheckFileSystem(value); err != nil {
@@ -53,8 +60,11 @@ func parse(given map[string]string) (o options, err error) {
 		case "pool":
 			o.pool = value
 		default:
-			return o, fmt.Errorf("unknown option %q: the options are size=10G, fs=ext4|xfs|btrfs, pool=NAME and from=VOLUME[@SNAPSHOT]", key)
+			return o, fmt.Errorf("unknown option %q: the options are size=10G, exact=true, fs=ext4|xfs|btrfs, pool=NAME and from=VOLUME[@SNAPSHOT]", key)
 		}
+	}
+	if o.size != 0 {
+		o.size = o.size.Volume(exact)
 	}
 	if o.from != "" && o.fs != "" {
 		return o, errors.New("fs cannot be combined with from: a clone has the file system of its source")
@@ -121,7 +131,7 @@ func (p *Plugin) flatten(ctx context.Context, file string) error {
 
 // format creates a draft with an empty file system.
 func (p *Plugin) format(ctx context.Context, wanted options, draft string) error {
-	err := p.API.CreateFile(ctx, client.CreateFileRequest{User: p.User, File: draft, Size: uint64(cmp.Or(wanted.size, defaultSize)), PoolSet: wanted.pool})
+	err := p.API.CreateFile(ctx, client.CreateFileRequest{User: p.User, File: draft, Bytes: uint64(cmp.Or(wanted.size, defaultSize)), PoolSet: wanted.pool})
 	var d disk.Disk
 	if err == nil {
 		d, err = p.Disks.Attach(ctx, disk.Wish{Volume: draft, FileSystem: cmp.Or(wanted.fs, defaultFileSystem), Purpose: "docker volume create", Fuse: p.Fuse})
@@ -144,10 +154,10 @@ func (p *Plugin) copy(ctx context.Context, wanted options, draft string) error {
 	if err != nil {
 		return err
 	}
-	if has := bytesize.GiB(length >> 30); wanted.size > 0 && has > wanted.size {
+	if has := bytesize.Bytes(length); wanted.size > 0 && has > wanted.size {
 		return fmt.Errorf("size=%v is smaller than the source %s (%v)", wanted.size, wanted.from, has)
 	}
-	request := client.CopyRequest{User: p.User, Source: source, Destination: draft, Size: uint64(wanted.size), Lazy: true, PoolSet: wanted.pool}
+	request := client.CopyRequest{User: p.User, Source: source, Destination: draft, Bytes: uint64(wanted.size), Lazy: true, PoolSet: wanted.pool}
 	clone := func() error {
 		_, err := p.API.Copy(ctx, request)
 		return err
@@ -254,5 +264,5 @@ func (p *Plugin) render(f client.FileInfo) volume {
 
 // status returns the details that "docker volume inspect" prints.
 func status(f client.FileInfo) map[string]any {
-	return map[string]any{"volume": f.File, "size": bytesize.GiB(f.FileLength >> 30).String(), "pool": cmp.Or(f.Poolset, "default")}
+	return map[string]any{"volume": f.File, "size": bytesize.Text(f.FileLength), "pool": cmp.Or(f.Poolset, "default")}
 }

@@ -47,6 +47,9 @@ type field struct {
 	size              bool          // a size, which is rounded up
 }
 
+// exactField accompanies the size of a volume.
+var exactField = field{Name: "Exact", Label: "Exact size: round up only to a multiple of 4 KiB", Check: true}
+
 type option struct{ Value, Label string }
 
 // volumePage returns the URL of a volume's page.
@@ -62,28 +65,29 @@ var actions = map[string]action{
 		Fields: []field{
 			{Name: "File", Label: "Path", Hint: "For example /vol, or /team/vol if the directory /team exists", Value: "/"},
 			{Name: "Size", Label: "Size", Hint: "For example 10G or 1.5T. It is rounded up to whole GiB.", Value: "10G", size: true},
+			exactField,
 			{Name: "Pool", Label: "Pool"},
 			{Name: "Owner", Label: "Owner", Hint: "The user who will own the volume", Admin: true},
 		},
 		prepare: offerPools,
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-			size, err := sizeOf(form, "Size")
+			size, err := volumeSize(form)
 			if err != nil {
 				return "", err
 			}
 			file := form.Get("File")
-			return volumePage(file), v.api.CreateFile(ctx, client.CreateFileRequest{User: cmp.Or(v.owner(form), v.user()), File: file, Size: size, PoolSet: form.Get("Pool")})
+			return volumePage(file), v.api.CreateFile(ctx, client.CreateFileRequest{User: cmp.Or(v.owner(form), v.user()), File: file, Bytes: size, PoolSet: form.Get("Pool")})
 		},
 	},
 	"extend": {
 		Title: "Extend", Says: "A volume can grow but not shrink. Connected clients see the new size when they reconnect. Snapshots keep their size.", done: "Volume extended.",
-		Fields: []field{{Name: "Size", Label: "New size", Hint: "For example 20G. It is rounded up to whole GiB.", size: true}},
+		Fields: []field{{Name: "Size", Label: "New size", Hint: "For example 20G. It is rounded up to whole GiB.", size: true}, exactField},
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-			size, err := sizeOf(form, "Size")
+			size, err := volumeSize(form)
 			if err != nil {
 				return "", err
 			}
-			return volumePage(form.Get("File")), v.api.Extend(ctx, client.ExtendRequest{User: v.user(), File: form.Get("File"), Size: size})
+			return volumePage(form.Get("File")), v.api.Extend(ctx, client.ExtendRequest{User: v.user(), File: form.Get("File"), Bytes: size})
 		},
 	},
 	"snapshot": {
@@ -228,6 +232,15 @@ func (v *visitor) owner(form url.Values) string {
 	}
 	return ""
 }
+
+// volumeSize returns the size of a volume from the fields Size and Exact, in bytes.
+func volumeSize(form url.Values) (uint64, error) {
+	var size bytesize.Bytes
+	err := size.UnmarshalText([]byte(form.Get("Size")))
+	return uint64(size.Volume(isExact(form))), err
+}
+
+func isExact(form url.Values) bool { return form.Get(exactField.Name) != "" }
 
 // sizeOf returns the size in a form's field, in GiB.
 func sizeOf(form url.Values, name string) (uint64, error) {

@@ -71,7 +71,7 @@ func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
 	}
 	result := url.Values{"done": {name}}
 	for _, f := range a.Fields {
-		if size := r.PostFormValue(f.Name); f.size && bytesize.Rounding(size) != "" {
+		if size := r.PostFormValue(f.Name); f.size && !isExact(r.PostForm) && bytesize.Rounding(size) != "" {
 			result.Add("rounded", size)
 		}
 	}

@@ -87,6 +87,9 @@ func formatManifest(b Backup) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	if needsFormat2(b.Size) {
+		text = append([]byte(exactPrefix), text...)
+	}
 	for _, region := range slices.Sorted(maps.Keys(b.lists)) {
 		l := b.lists[region]
 		text = fmt.Appendf(append(text, '\n'), "%d %s %d", region, l.name, l.blocks)
@@ -103,7 +106,7 @@ func parseManifest(text []byte) (b Backup, err error) {
 		return b, fmt.Errorf("its first line has %d bytes", len(first))
 	}
 	var header manifestHeader
-	if err := json.Unmarshal(first, &header); err != nil {
+	if err := json.Unmarshal(bytes.TrimPrefix(first, []byte(exactPrefix)), &header); err != nil {
 		return b, err
 	}
 	if header.Size > maxVolume {

@@ -50,6 +50,9 @@ var errBaseDeleted = errors.New("the snapshot of the previous backup was deleted
 // if an intact backup of the snapshot exists, Create returns that. After an interruption, it does not
 // upload again the pieces that have arrived.
 func (r *Repository) Create(ctx context.Context, b Backup, from Source, w *Work) (Backup, error) {
+	if err := r.CheckSize(b.Size); err != nil {
+		return b, err
+	}
 	for i, check := 1, false; ; i++ {
 		made, err := r.create(ctx, b, from, w, check)
 		restart := errors.Is(err, errLost) || errors.Is(err, errBaseDeleted) || errors.Is(err, errUnrecorded)
@@ -209,6 +212,12 @@ func (c *creation) changed(ctx context.Context, since string, first, regions int
 	ranges, err := c.from.Changed(ctx, since, off, n)
 	if err != nil {
 		return nil, err
+	}
+	// The volume may have shrunk to the middle of its last region. The base's blocks beyond that are gone.
+	whole := (n + regionSize - 1) / regionSize * regionSize
+	if cut := min(int64(c.base.Size), off+whole) - (off + n); cut > 0 {
+		ranges = append(ranges, Range{off + n, cut})
+		n += cut
 	}
 	all := spansByRegion(ranges, off, n)
 	for _, spans := range all {

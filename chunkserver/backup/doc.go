@@ -4,7 +4,7 @@
 //
 // # Repository layout
 //
-//	localsnap-backups          the marker: format version, repository ID and key fingerprint
+//	localsnap-backups          the marker: format (format.go), repository ID and key fingerprint
 //	pieces/3f/3f2a...          up to 4 MiB of blocks, or a block list; named by its SHA-256
 //	backups/VOLUME/TIME        a manifest: a line of JSON, then the block list of each GiB with data
 //	unfinished/VOLUME/TIME     a manifest that is about to be published

@@ -190,7 +190,7 @@ func TestStrayFiles(t *testing.T) {
 
 func TestBadMarker(t *testing.T) {
 	t.Parallel()
-	for _, text := range []string{"", format[:9], format, format + "\n", format + "abc\n"} {
+	for _, text := range []string{"", format1[:9], format1, format2[:len(format2)-1], format2, format2 + "\n", format1 + "abc\n"} {
 		at := new(placetest.Memory)
 		check(t, at.Put(t.Context(), marker, []byte(text)))
 		if _, err := Open(t.Context(), at, nil, 0, slog.Default()); !errors.Is(err, ErrDamaged) {

@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -30,6 +31,7 @@ type Repository struct {
 	slots   chan struct{} // semaphore that bounds the pieces in memory
 
 	lockTimeout time.Duration // how long to wait for a conflicting lock
+	upgraded    *atomic.Bool  // the repository has format 2 (format.go)
 }
 
 // Top-level names in a repository. The package comment describes them.
@@ -45,9 +47,6 @@ const (
 )
 
 const (
-	// format is the first line of the marker. The second line is the repository's UUID. An
-	// encrypted repository has a third line with the key's fingerprint.
-	format = "localsnap backups, format 1\n"
 	// maxPieces is the number of pieces processed concurrently. It is enough to hide the latency of S3.
 	maxPieces = 16
 	// confirmAttempts is how often getConfirmed requests an object that is listed but not found,
@@ -99,7 +98,7 @@ func Init(ctx context.Context, backend place.Backend, key *Key) error {
 	if _, err := backend.Get(ctx, marker); !errors.Is(err, place.ErrNotExist) {
 		return err
 	}
-	return backend.Put(ctx, marker, []byte(format+uuid.NewString()+"\n"+key.markerLine()))
+	return backend.Put(ctx, marker, []byte(formatFor(c.backups())+uuid.NewString()+"\n"+key.markerLine()))
 }
 
 // markerLine returns the marker's third line, which is empty for a nil key.
@@ -119,6 +118,10 @@ func Open(ctx context.Context, backend place.Backend, key *Key, lockTimeout time
 	}
 	if err != nil {
 		return nil, err
+	}
+	format := format1
+	if strings.HasPrefix(string(found), strings.TrimSpace(format2)) {
+		format = format2
 	}
 	text, known := strings.CutPrefix(string(found), format)
 	id, keyLine, complete := strings.Cut(text, "\n")
@@ -141,6 +144,7 @@ func Open(ctx context.Context, backend place.Backend, key *Key, lockTimeout time
 		return nil, err
 	}
 	r.id, r.lockTimeout = id, lockTimeout
+	r.upgraded.Store(format == format2)
 	return r, nil
 }
 
@@ -153,7 +157,7 @@ func newRepository(backend place.Backend, key *Key, log *slog.Logger) (*Reposito
 	if err != nil {
 		return nil, err
 	}
-	return &Repository{backend: backend, key: key, log: log, encoder: encoder, decoder: decoder, slots: make(chan struct{}, maxPieces)}, nil
+	return &Repository{backend: backend, key: key, log: log, encoder: encoder, decoder: decoder, slots: make(chan struct{}, maxPieces), upgraded: new(atomic.Bool)}, nil
 }
 
 // ID returns the repository's UUID, which does not depend on its location.

@@ -54,7 +54,7 @@ func (e *DamageError) Unwrap() []error { return []error{ErrDamaged, e.Err} }
 // [DamageError] at the end.
 func (r *Repository) Restore(ctx context.Context, b Backup, to Target, w *Work) error {
 	w.plan(int(b.Data()))
-	job := &restoration{r: r, to: to, work: w, damaged: make(map[string]error)}
+	job := &restoration{r: r, to: to, size: int64(b.Size), work: w, damaged: make(map[string]error)}
 	group, inner := errgroup.WithContext(ctx)
 	group.SetLimit(regionsAtOnce)
 	for region, l := range b.lists {
@@ -90,6 +90,7 @@ func (job *restoration) damage(ctx context.Context, b Backup) error {
 type restoration struct {
 	r    *Repository
 	to   Target
+	size int64 // of the target, in bytes
 	work *Work
 
 	mu      sync.Mutex       // guards the fields below
@@ -108,7 +109,8 @@ func (job *restoration) region(ctx context.Context, region int, l list) error {
 	if err != nil {
 		return err
 	}
-	written, err := job.to.Written(ctx, int64(region)*regionSize, regionSize)
+	off := int64(region) * regionSize
+	written, err := job.to.Written(ctx, off, min(regionSize, job.size-off))
 	if err != nil {
 		return err
 	}
@@ -151,7 +153,8 @@ func (job *restoration) skip(region int, p stored, cause error) {
 	defer job.mu.Unlock()
 	job.damaged[p.name] = cause
 	for _, one := range p.runs {
-		job.missing = append(job.missing, Range{int64(region)*regionSize + int64(one.at)*blockSize, int64(one.count) * blockSize})
+		off := int64(region)*regionSize + int64(one.at)*blockSize
+		job.missing = append(job.missing, Range{off, min(int64(one.count)*blockSize, job.size-off)})
 	}
 }
 

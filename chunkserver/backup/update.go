@@ -32,7 +32,7 @@ type UpdateTarget interface {
 // those that differ, so a clone keeps sharing the others with its parent. An interrupted Update can be
 // repeated, with any backup. Damage is handled as in [Repository.Restore].
 func (r *Repository) Update(ctx context.Context, base *Backup, b Backup, to UpdateTarget, size int64, w *Work) error {
-	job := &update{restoration: restoration{r: r, to: sparing{to}, work: w, damaged: make(map[string]error)}, volume: to, size: size}
+	job := &update{restoration: restoration{r: r, to: sparing{to}, size: size, work: w, damaged: make(map[string]error)}, volume: to}
 	diverged := to.Written
 	if base != nil {
 		job.base, diverged = base.lists, to.Diverged
@@ -85,7 +85,6 @@ func spansByRegion(ranges []Range, off, n int64) [][]span {
 type update struct {
 	restoration
 	volume UpdateTarget
-	size   int64
 	base   map[int]list
 }
 
@@ -113,7 +112,11 @@ func (job *update) region(ctx context.Context, region int, l list, diverged []sp
 	fetch, zero := difference(had, want, diverged)
 	job.work.plan(blocksIn(fetch) * blockSize)
 	for _, s := range zero {
-		if err := job.volume.Zero(ctx, off+int64(s.at)*blockSize, int64(s.count)*blockSize); err != nil {
+		at := off + int64(s.at)*blockSize
+		if at >= job.size { // the base is larger than the volume
+			break
+		}
+		if err := job.volume.Zero(ctx, at, min(int64(s.count)*blockSize, job.size-at)); err != nil {
 			return err
 		}
 	}

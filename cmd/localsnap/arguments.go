@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/google/uuid"
@@ -10,9 +11,28 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
+// volumeSize is the size of a volume before it is rounded up.
+type volumeSize struct {
+	text  string
+	bytes bytesize.Bytes
+}
+
+func (s *volumeSize) UnmarshalText(text []byte) error {
+	s.text = string(text)
+	return s.bytes.UnmarshalText(text)
+}
+
+// round returns the size of the volume, and prints a note if that differs.
+func (s volumeSize) round(exact bool, notes io.Writer) uint64 {
+	if note := bytesize.VolumeRounding(s.text, exact); note != "" {
+		fmt.Fprintln(notes, "note:", note)
+	}
+	return uint64(s.bytes.Volume(exact))
+}
+
 // growth is a new size or, with a leading +, an increment to the current size.
 type growth struct {
-	size  bytesize.GiB
+	size  volumeSize
 	added bool
 }
 
@@ -20,6 +40,17 @@ func (g *growth) UnmarshalText(text []byte) error {
 	size, added := strings.CutPrefix(string(text), "+")
 	g.added = added
 	return g.size.UnmarshalText([]byte(size))
+}
+
+// from returns the new size of a volume that has before bytes, and prints a note if it is rounded up.
+func (g growth) from(before uint64, exact bool, notes io.Writer) uint64 {
+	switch {
+	case !g.added:
+		return g.size.round(exact, notes)
+	case !exact:
+		return before + g.size.round(false, notes)
+	}
+	return uint64((bytesize.Bytes(before) + g.size.bytes).Volume(true))
 }
 
 // snapshotName names a snapshot as NBD exports do: PATH@NAME.

@@ -39,6 +39,7 @@ type backupCmd struct {
 	Verify   backupVerify   `cmd:"" help:"Read all backups in a repository and report corrupt or missing data."`
 	Prune    backupPrune    `cmd:"" help:"Apply a retention policy and delete unreferenced data."`
 	Delete   backupDelete   `cmd:"" help:"Delete one backup."`
+	Upgrade  backupUpgrade  `cmd:"" help:"Upgrade a repository, so that it stores volumes that are not whole GiB."`
 	Key      backupKey      `cmd:"" help:"Generate an encryption key for backups."`
 }
 

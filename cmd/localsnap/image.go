@@ -39,9 +39,11 @@ type volumeImport struct {
 	File string `arg:"" help:"Image file or block device, or - for standard input. It may be compressed, or an OVA or tar archive of one disk."`
 	Path string `arg:"" help:"Path of the new volume. The parent directory must exist."`
 
-	Format        image.Format `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, the file is not unpacked. Default: detected from the content."`
-	AllowExternal bool         `help:"Follow the image's references to backing files and external data files. Use this only for an image that you trust."`
-	Pool          string       `aliases:"poolset" placeholder:"NAME" help:"Pool that stores the data. Default: the default pool."`
+	Format        image.Format   `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, the file is not unpacked. Default: detected from the content."`
+	AllowExternal bool           `help:"Follow the image's references to backing files and external data files. Use this only for an image that you trust."`
+	Pool          string         `aliases:"poolset" placeholder:"NAME" help:"Pool that stores the data. Default: the default pool."`
+	Exact         bool           `help:"Round the size up only to a multiple of 4 KiB, and to at least 64 KiB."`
+	Size          bytesize.Bytes `placeholder:"SIZE" help:"Size of the volume, which must hold the image. Implies --exact, and makes that faster for a pipe or a compressed image."`
 }
 
 func (*volumeImport) Help() string {
@@ -67,20 +69,39 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 	}
 	defer in.Close()
 	var p image.Progress
-	options := transfer.ImportOptions{Volume: c.Path, Size: in.Size, Pool: c.Pool, Source: streamName(c.File, "standard input")}
+	options := transfer.ImportOptions{Volume: c.Path, Size: in.Size, Exact: c.Exact, Pool: c.Pool, Source: streamName(c.File, "standard input")}
+	if c.Size != 0 {
+		options.Size, options.Exact = int64(c.Size), true
+		if in.Size > int64(c.Size.Volume(true)) {
+			return errImageTooLarge
+		}
+	}
+	var size bytesize.Bytes
 	err = showProgress(a.err, "import of "+options.Source, p.Get, func() error {
-		return cluster.Import(ctx, options, func(to *transfer.Disk) error { return in.CopyTo(ctx, to, &p) })
+		return cluster.Import(ctx, options, func(to *transfer.Disk) error {
+			defer func() { size = bytesize.Bytes(to.Size()) }()
+			if c.Size != 0 {
+				return in.CopyTo(ctx, fixedDisk{to}, &p)
+			}
+			return in.CopyTo(ctx, to, &p)
+		})
 	})
 	if err != nil {
 		return unmade(advise(commandError{a.command, err}, c.Path), c.Path)
 	}
-	size := bytesize.GiB((in.Size + 1<<30 - 1) >> 30)
-	if in.Size%(1<<30) != 0 {
+	if c.Size == 0 && in.Size != 0 && in.Size != int64(size) {
 		fmt.Fprintf(a.err, "note: the image has %s, which is rounded up to %v\n", bytesize.About(uint64(in.Size)), size)
 	}
 	a.warnAboutSpace(ctx, c.Path, 0)
 	return a.sayVolume(ctx, c.Path, "imported %s to %s, %v", options.Source, c.Path, size)
 }
+
+var errImageTooLarge = errors.New("the image is larger than --size: raise that, or omit it")
+
+// fixedDisk is the destination of an import with --size.
+type fixedDisk struct{ *transfer.Disk }
+
+func (fixedDisk) Grow(context.Context, int64) error { return errImageTooLarge }
 
 // streamName returns the name of a file for messages. The file "-" is the given standard stream.
 func streamName(file, stream string) string {

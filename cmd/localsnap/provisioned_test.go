@@ -48,7 +48,7 @@ func TestOverprovisioningWarning(t *testing.T) {
 		var out, errs bytes.Buffer
 		a := access{api: client.New(server.URL), Timeout: time.Minute, out: &out, err: &errs}
 		defer a.api.HTTP.CloseIdleConnections()
-		if err := (&volumeCreate{Path: "/v", Size: 4}).Run(t.Context(), &a); err != nil {
+		if err := (&volumeCreate{Path: "/v", Size: volumeSize{"4G", 4 << 30}}).Run(t.Context(), &a); err != nil {
 			t.Error(err)
 		}
 		if out.String() != "created /v, 4 GiB\n" || (errs.Len() > 0) != (want != "") || !strings.HasPrefix(errs.String(), want) {

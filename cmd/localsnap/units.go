@@ -18,7 +18,7 @@ import (
 )
 
 // unitsHelp describes the values that all commands accept.
-const unitsHelp = "Sizes are written like 10G, 2.2G or 512M, or as a byte count, and volume sizes are rounded up to whole GiB. " +
+const unitsHelp = "Sizes are written like 10G, 2.2G or 512M, or as a byte count, and volume sizes are rounded up to whole GiB, or to 4 KiB with --exact. " +
 	"Rates are written like 500K or 100MB/s. All units are powers of 1024. Durations are written like 30s, 15min, 1h30m, 7d or 2w."
 
 // unitMappers returns the options that give every time.Duration flag the grammar of parseDuration,
@@ -37,7 +37,7 @@ func unitMappers(notes func() io.Writer) []kong.Option {
 		if err := target.Addr().Interface().(encoding.TextUnmarshaler).UnmarshalText([]byte(text)); err != nil {
 			return err
 		}
-		if note := bytesize.Rounding(strings.TrimPrefix(text, "+")); note != "" {
+		if note := bytesize.Rounding(text); note != "" {
 			fmt.Fprintln(notes(), "note:", note)
 		}
 		return nil
@@ -46,7 +46,6 @@ func unitMappers(notes func() io.Writer) []kong.Option {
 		kong.TypeMapper(reflect.TypeFor[time.Duration](), duration),
 		kong.TypeMapper(reflect.TypeFor[bytesize.GiB](), size),
 		kong.TypeMapper(reflect.TypeFor[*bytesize.GiB](), size),
-		kong.TypeMapper(reflect.TypeFor[growth](), size),
 	}
 }
 

@@ -34,11 +34,12 @@ type volumeCmd struct {
 }
 
 type volumeCreate struct {
-	Path        string       `arg:"" help:"Volume path, such as /vol or /team/vol. The parent directory must exist."`
-	Size        bytesize.GiB `arg:"" help:"Size, such as 10G, 2.2G or a byte count. It is rounded up to whole GiB."`
-	StripeUnit  uint64       `placeholder:"BYTES" help:"Stripe data across chunks in units of this size. Requires --stripe-count."`
-	StripeCount uint64       `placeholder:"N" help:"Number of chunks per stripe, at most 64."`
-	Poolset     string       `aliases:"pool" placeholder:"NAME" help:"Pool that stores the data. Alias: --pool. Default: the pool named default."`
+	Path        string     `arg:"" help:"Volume path, such as /vol or /team/vol. The parent directory must exist."`
+	Size        volumeSize `arg:"" help:"Size, such as 10G, 2.2G or a byte count. It is rounded up to whole GiB."`
+	Exact       bool       `help:"Round the size up only to a multiple of 4 KiB, and to at least 64 KiB."`
+	StripeUnit  uint64     `placeholder:"BYTES" help:"Stripe data across chunks in units of this size. Requires --stripe-count."`
+	StripeCount uint64     `placeholder:"N" help:"Number of chunks per stripe, at most 64."`
+	Poolset     string     `aliases:"pool" placeholder:"NAME" help:"Pool that stores the data. Alias: --pool. Default: the pool named default."`
 }
 
 func (*volumeCreate) Help() string {
@@ -50,7 +51,8 @@ func (c *volumeCreate) Run(ctx context.Context, a *access) error {
 	if err := missing(c.Path, err); err != nil {
 		return err
 	}
-	err = tell(ctx, a, a.api.CreateFile, client.CreateFileRequest{User: a.User, File: c.Path, Size: uint64(c.Size),
+	size := c.Size.round(c.Exact, a.err)
+	err = tell(ctx, a, a.api.CreateFile, client.CreateFileRequest{User: a.User, File: c.Path, Bytes: size,
 		StripeUnit: c.StripeUnit, StripeCount: c.StripeCount, PoolSet: c.Poolset})
 	if c.Poolset != "" && client.Refused(err, client.NotExist) {
 		if _, failed := a.directory(ctx, path.Dir(c.Path), window{Limit: 1}); failed == nil {
@@ -61,7 +63,7 @@ func (c *volumeCreate) Run(ctx context.Context, a *access) error {
 		return unmade(err, c.Path)
 	}
 	a.warnAboutSpace(ctx, c.Path, 0)
-	return a.sayVolume(ctx, c.Path, "created %s, %v", c.Path, c.Size)
+	return a.sayVolume(ctx, c.Path, "created %s, %s", c.Path, bytesize.Text(size))
 }
 
 // unmade adds advice to an error from creating the path at. NotExist can only refer to
@@ -150,8 +152,9 @@ func (a *access) tree(ctx context.Context, path string, w window) ([]client.File
 }
 
 type volumeExtend struct {
-	Path string `arg:"" help:"Volume path."`
-	Size growth `arg:"" help:"New size, such as 20G, or an increment, such as +10G. It is rounded up to whole GiB."`
+	Path  string `arg:"" help:"Volume path."`
+	Size  growth `arg:"" help:"New size, such as 20G, or an increment, such as +10G. It is rounded up to whole GiB."`
+	Exact bool   `help:"Round up only to a multiple of 4 KiB."`
 }
 
 func (*volumeExtend) Help() string {
@@ -163,16 +166,13 @@ func (c *volumeExtend) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	size := c.Size.size
-	if c.Size.added {
-		size += bytesize.GiB(before.FileLength >> 30)
-	}
-	err = tell(ctx, a, a.api.Extend, client.ExtendRequest{User: a.User, File: c.Path, Size: uint64(size)})
+	size := c.Size.from(before.FileLength, c.Exact, a.err)
+	err = tell(ctx, a, a.api.Extend, client.ExtendRequest{User: a.User, File: c.Path, Bytes: size})
 	if err != nil {
 		return advise(err, c.Path)
 	}
 	a.warnAboutSpace(ctx, c.Path, before.FileLength)
-	return a.sayVolume(ctx, c.Path, "extended %s to %v", c.Path, size)
+	return a.sayVolume(ctx, c.Path, "extended %s to %s", c.Path, bytesize.Text(size))
 }
 
 type volumeRename struct {

@@ -17,6 +17,7 @@ type Disk struct {
 	device  *device
 	volume  string
 	size    int64
+	exact   bool // see ImportOptions
 }
 
 // Size returns the size in bytes.
@@ -48,17 +49,23 @@ func (d *Disk) flush(ctx context.Context) error {
 	return d.device.do(ctx, func(r *nbd.Remote) error { return r.Flush(ctx) })
 }
 
-// gibibytes rounds a size up to the unit of volume sizes. The result is at least 1.
-func gibibytes(size int64) uint64 { return max((uint64(size)+1<<30-1)>>30, 1) }
+// volumeSize returns the size of the smallest volume that holds size bytes.
+func volumeSize(size int64, exact bool) uint64 {
+	unit, least := uint64(1<<30), uint64(1<<30)
+	if exact {
+		unit, least = 4<<10, 64<<10
+	}
+	return max((uint64(size)+unit-1)/unit*unit, least)
+}
 
-// Grow extends the volume to size bytes, rounded up to whole GiB.
+// Grow extends the volume to size bytes, rounded up like [ImportOptions.Size].
 func (d *Disk) Grow(ctx context.Context, size int64) error {
 	// The flush also proves that the reservation still holds, so the path is still this volume's.
 	if err := d.flush(ctx); err != nil {
 		return err
 	}
 	c := d.cluster
-	if err := send(ctx, c, c.API.Extend, client.ExtendRequest{User: c.User, File: d.volume, Size: gibibytes(size)}); err != nil {
+	if err := send(ctx, c, c.API.Extend, client.ExtendRequest{User: c.User, File: d.volume, Bytes: volumeSize(size, d.exact)}); err != nil {
 		return err
 	}
 	d.device.close(true) // NBD reports the size only in the handshake

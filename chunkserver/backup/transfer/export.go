@@ -64,7 +64,7 @@ func (c *Cluster) exportVolume(ctx context.Context, volume string, read func(*Di
 	err = c.Frozen(ctx, volume, func() error {
 		brief, cancel := context.WithTimeoutCause(ctx, frozenTime, errFrozenTimeout)
 		defer cancel()
-		_, err := c.API.CreateSnapshot(brief, client.CreateSnapshotRequest{User: c.User, File: volume, Name: name, MadeBy: client.ByBackup})
+		_, err := c.API.CreateSnapshot(brief, client.CreateSnapshotRequest{User: c.User, File: volume, Name: name, MadeBy: client.ByBackup, AnySize: true})
 		return err
 	})
 	if err != nil {

@@ -24,6 +24,7 @@ import (
 type ImportOptions struct {
 	Volume string
 	Size   int64  // in bytes; rounded up to whole GiB
+	Exact  bool   // round up to a multiple of 4 KiB instead, and to at least 64 KiB
 	Pool   string // empty selects the default
 	Source string // name of the image, shown with the reservation
 }
@@ -49,7 +50,7 @@ func (c *Cluster) Import(ctx context.Context, o ImportOptions, write func(*Disk)
 			return err
 		}
 	}
-	request := client.CreateFileRequest{User: c.User, File: job.temp, Size: gibibytes(o.Size), PoolSet: o.Pool}
+	request := client.CreateFileRequest{User: c.User, File: job.temp, Bytes: volumeSize(o.Size, o.Exact), PoolSet: o.Pool}
 	if err := send(ctx, c, c.API.CreateFile, request); err != nil {
 		return err
 	}
@@ -90,7 +91,7 @@ func (job *importJob) fill(ctx context.Context, o ImportOptions, write func(*Dis
 	if err := send(ctx, c, c.API.Rename, client.RenameRequest{User: c.User, File: job.temp, Destination: o.Volume}); err != nil {
 		return err
 	}
-	d := &Disk{cluster: c, device: c.open(job.reservation.Export()), volume: o.Volume, size: int64(gibibytes(o.Size) << 30)}
+	d := &Disk{cluster: c, device: c.open(job.reservation.Export()), volume: o.Volume, size: int64(volumeSize(o.Size, o.Exact)), exact: o.Exact}
 	defer d.device.close(true)
 	if err := c.checkGateway(ctx, d.device, job.reservation); err != nil {
 		return err

@@ -220,7 +220,7 @@ func TestRecovery(t *testing.T) {
 	}{
 		{"all", testRestoreAll}, {"follow", testFollow}, {"killed", testKilledUpdate}, {"failures", testFailingVolume}, {"single", testSingleRestore},
 		{"pools", testPools}, {"sites", testFailoverAndBack}, {"uncataloged", testUncataloged}, {"unlisted", testUnlisted},
-		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway},
+		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

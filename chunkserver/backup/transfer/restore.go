@@ -149,7 +149,7 @@ type volumeSpec struct {
 // create creates a volume as c.User or, if the quota of c.User forbids that, as its owner. An interrupted
 // restore may already have given it to its owner.
 func (c *Cluster) create(ctx context.Context, volume string, spec volumeSpec) error {
-	request := client.CreateFileRequest{User: c.User, File: volume, Size: spec.size >> 30, PoolSet: spec.pool}
+	request := client.CreateFileRequest{User: c.User, File: volume, Bytes: spec.size, PoolSet: spec.pool}
 	err := send(ctx, c, c.API.CreateFile, request)
 	if client.Refused(err, client.InvalidStatus) && spec.owner != c.User {
 		request.User = spec.owner
@@ -276,7 +276,7 @@ func (c *Cluster) targetState(ctx context.Context, r client.CreateReservationReq
 func (c *Cluster) fill(ctx context.Context, b backup.Backup, from *backup.Repository, to *target, zero bool, w *backup.Work) error {
 	if zero {
 		for off := int64(0); off < int64(b.Size); off += 1 << 30 {
-			if err := to.do(ctx, func(r *nbd.Remote) error { return r.Zero(ctx, off, 1<<30, true) }); err != nil {
+			if err := to.do(ctx, func(r *nbd.Remote) error { return r.Zero(ctx, off, min(1<<30, int64(b.Size)-off), true) }); err != nil {
 				return err
 			}
 		}

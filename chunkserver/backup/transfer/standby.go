@@ -317,7 +317,7 @@ func (r *volumeRestore) apply(ctx context.Context, s step) error {
 		return err
 	}
 	commit := client.CommitUpdateRequest{
-		User: r.User, UUID: held.UUID, Time: uint64(s.backup.Time.UnixMicro()), Size: s.backup.Size >> 30, Readonly: r.entry.ReadOnly, Base: s.base != nil,
+		User: r.User, UUID: held.UUID, Time: uint64(s.backup.Time.UnixMicro()), Bytes: s.backup.Size, Readonly: r.entry.ReadOnly, Base: s.base != nil,
 	}
 	if s.base != nil && !s.base.System {
 		commit.Name = s.base.Name
@@ -335,7 +335,7 @@ func (r *volumeRestore) create(ctx context.Context, s step) (client.Reservation,
 	v := r.entry
 	request := client.CreateStandbyRequest{
 		User: r.User, File: v.Path, Owner: v.Owner, Cluster: r.catalog.Cluster, Source: v.ID,
-		Size: s.backup.Size >> 30, StripeUnit: v.StripeUnit, StripeCount: v.StripeCount, Poolset: r.pool(v.Pool),
+		Bytes: s.backup.Size, StripeUnit: v.StripeUnit, StripeCount: v.StripeCount, Poolset: r.pool(v.Pool),
 		Machine: r.machine, Device: s.device(fillDevice), Purpose: fitName("the restore of " + s.backup.String()),
 	}
 	parent, err := r.parent(ctx, min(s.backup.Size, r.latest.Size))
@@ -442,7 +442,7 @@ func (r *volumeRestore) begin(ctx context.Context, s step, held client.Reservati
 		r.notes = append(r.notes, "its previous content is in snapshot "+name)
 	}
 	return send(ctx, r.Cluster, r.API.BeginUpdate, client.BeginUpdateRequest{
-		User: r.User, UUID: held.UUID, Cluster: r.catalog.Cluster, Source: r.entry.ID, Size: s.backup.Size >> 30, Overwrite: save,
+		User: r.User, UUID: held.UUID, Cluster: r.catalog.Cluster, Source: r.entry.ID, Bytes: s.backup.Size, Overwrite: save,
 	})
 }
 

@@ -89,6 +89,9 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	}
 	own := name == ""
 	if own {
+		if err := to.CheckSize(v.FileLength); err != nil {
+			return made, err
+		}
 		if name, err = c.snapshot(ctx, volume, to); err != nil {
 			return made, err
 		}
@@ -164,7 +167,7 @@ func (c *Cluster) snapshot(ctx context.Context, volume string, to *backup.Reposi
 		err = c.Frozen(ctx, volume, func() error {
 			brief, cancel := context.WithTimeoutCause(ctx, frozenTime, errFrozenTimeout)
 			defer cancel()
-			_, err := c.API.CreateSnapshot(brief, client.CreateSnapshotRequest{User: c.User, File: volume, Name: name, MadeBy: client.ByBackup})
+			_, err := c.API.CreateSnapshot(brief, client.CreateSnapshotRequest{User: c.User, File: volume, Name: name, MadeBy: client.ByBackup, AnySize: true})
 			return err
 		})
 		if client.Refused(err, client.InvalidStatus) && !cleaned {
@@ -275,7 +278,7 @@ func (h hold) begin(ctx context.Context, d time.Duration) error {
 // renew holds the snapshot for d from now. It does nothing on older servers, which have no holds; there,
 // users must avoid deleting the snapshot.
 func (h hold) renew(ctx context.Context, d time.Duration) error {
-	err := send(ctx, h.Cluster, h.API.HoldSnapshot, client.HoldSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner, Seconds: uint64(d.Seconds())})
+	err := send(ctx, h.Cluster, h.API.HoldSnapshot, client.HoldSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner, Seconds: uint64(d.Seconds()), AnySize: true})
 	if unsupported(err) {
 		return nil
 	}

@@ -1,0 +1,52 @@
+package fsm
+
+import (
+	"fmt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// A size is exact if it is not a multiple of 1 GiB. Servers of every format store and apply such a
+// size, but before format 7 none of them hides it from the backup programs that would truncate it.
+// The gate is therefore [State.CheckExactSize], which the leader calls before it proposes a command.
+const (
+	sizeUnit     = 1 << 30
+	minExactSize = 64 << 10
+)
+
+// IsExactSize reports whether a volume size is not a multiple of 1 GiB.
+func IsExactSize(size uint64) bool { return size%sizeUnit != 0 }
+
+// CheckExactSize returns an Unsupported error if the format of the state has no exact sizes yet.
+func (s *State) CheckExactSize() error {
+	if s.Format() < 7 {
+		return errNotUpgraded
+	}
+	return nil
+}
+
+func (s *State) checkSize(size uint64) error {
+	limits := s.Settings()
+	if s.Format() >= 7 {
+		limits.MinSize = min(limits.MinSize, minExactSize)
+	}
+	if size < limits.MinSize || size > limits.MaxSize {
+		return refuse(InvalidArgument, "the size of a volume must be %s to %s", sizeText(limits.MinSize), sizeText(limits.MaxSize))
+	}
+	if size%chunk.BlockSize != 0 {
+		return refuse(InvalidArgument, "size of %d bytes: must be a multiple of %d", size, chunk.BlockSize)
+	}
+	return nil
+}
+
+// sizeText formats a size in the largest unit, up to GiB, that divides it.
+func sizeText(size uint64) string {
+	unit := "bytes"
+	for _, larger := range []string{"KiB", "MiB", "GiB"} {
+		if size%1024 != 0 {
+			break
+		}
+		size, unit = size/1024, larger
+	}
+	return fmt.Sprint(size, " ", unit)
+}
