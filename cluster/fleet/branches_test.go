@@ -66,6 +66,7 @@ var untried = map[string]string{
 	"room.go: func (r *Room) Left() chunk.Room {":                      notDeciding,
 	"survey.go: if differ == 0 && t.Digest != o.Digest {":              "what is trusted is never wrong",
 
+	"chunkservers.go: if n, d, ok := e.driveOf(c.ID); ok {":           "the simulated doctor gets no list of nodes",
 	"chunkservers.go: if c.Search != nil && c.Search.Differing > 0 {": "simulated chunkservers do not compare their replicas",
 }
 
