@@ -127,7 +127,7 @@ func TestClientSendsZeros(t *testing.T) {
 		server.Close()
 	})
 	texts := map[string]string{
-		"UUID": exampleUUID, "Store": exampleUUID, "After": exampleUUID, "Parent": exampleUUID, "Source": exampleUUID, "Hash": strings.Repeat("a", 64), "RaftAddress": "127.0.0.1:1",
+		"UUID": exampleUUID, "Store": exampleUUID, "After": exampleUUID, "With": exampleUUID, "Key": exampleUUID, "Parent": exampleUUID, "Source": exampleUUID, "Hash": strings.Repeat("a", 64), "RaftAddress": "127.0.0.1:1",
 		"URL": server.URL + "/healthz", // refuses the test message
 	}
 	for _, name := range actionNames() {

@@ -215,6 +215,8 @@ func (p *play) event(words []string) {
 			attach.Snapshot, attach.ReadOnly = words[2], true
 		}
 		p.world.must(p.t, attach)
+	case "claim": // claim <word that names a reservation>
+		p.world.must(p.t, fsm.Claim{Reservation: uuid.MustParse(p.uuids[words[1]]), Gateway: "g"})
 	case "flatten": // flatten <path> <percent>
 		v := p.world.volume(p.t, words[1])
 		p.world.must(p.t, fsm.FlattenProgress{Volume: v.ID, Percent: number(2)})
