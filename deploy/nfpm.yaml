@@ -33,6 +33,7 @@ contents:
   - {src: deploy/systemd/localsnap-disks.service, dst: /lib/systemd/system/localsnap-disks.service}
   - {src: deploy/systemd/localsnap-docker.service, dst: /lib/systemd/system/localsnap-docker.service}
   - {src: deploy/systemd/localsnap-disk@.service, dst: /lib/systemd/system/localsnap-disk@.service}
+  - {src: deploy/libvirt/qemu, dst: /usr/lib/localsnap/libvirt-hook, file_info: {mode: 0755}}
   - {src: deploy/udev/60-localsnap.rules, dst: /lib/udev/rules.d/60-localsnap.rules}
   - {src: cmd/localsnap/completion/bash, dst: /usr/share/bash-completion/completions/localsnap}
   - {src: cmd/localsnap/completion/zsh, dst: /usr/share/zsh/vendor-completions/_localsnap}

@@ -2,10 +2,8 @@ package integration
 
 import (
 	"context"
-	"encoding/json"
 	"encoding/xml"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,7 +12,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/internal/qemu"
 )
 
 // TestVirtualMachineMoves migrates a guest twice with QEMU and the libvirt hook. The guest
@@ -34,7 +35,7 @@ func TestVirtualMachineMoves(t *testing.T) {
 	}
 	must(c.Client().CreateFile(ctx, client.CreateFileRequest{User: user, File: "/vm", Size: 1}))
 	guest := filepath.Join(dir, "guest")
-	buildGuest(t, guest)
+	qemu.BuildGuest(t, guest)
 	must(nbdcopy(ctx, guest, c.URI("/vm"), func(int) {}))
 	r, err := c.Client().CreateReservation(ctx, client.CreateReservationRequest{User: user, File: "/vm", Machine: "m1", Device: "vda"})
 	must(err)
@@ -54,35 +55,31 @@ func TestVirtualMachineMoves(t *testing.T) {
 	from := startVM(t, c, definition)
 	for i, end := range []func(){
 		func() {
-			from.kill()
+			from.Kill()
 			must(wait(ctx, "the gateway to notice", func() (bool, error) {
 				open, err := c.Client().ListAttachments(ctx, client.ListAttachmentsRequest{})
 				return len(open.Attachments) == 0, err
 			}))
 			h.call(ctx, definition, "release", "end")
 		},
-		func() { from.execute("quit", nil) },
+		func() { from.Execute("quit", nil) },
 	} {
-		awaitGuest(ctx, t, from.serial)
+		qemu.AwaitGuest(t, time.Minute, from.Serial)
 		moved := h.call(ctx, definition, "migrate", "begin")
 		h.call(ctx, moved, "prepare", "begin")
 		to := startVM(t, c, moved, "-incoming", "unix:"+filepath.Join(dir, fmt.Sprint("migration", i)))
-		from.execute("migrate", map[string]any{"uri": "unix:" + filepath.Join(dir, fmt.Sprint("migration", i))})
-		must(wait(ctx, "the migration", func() (bool, error) {
-			var status struct{ Status string }
-			must(json.Unmarshal(to.execute("query-status", nil), &status))
-			return status.Status == "running", nil
-		}))
+		from.Execute("migrate", map[string]any{"uri": "unix:" + filepath.Join(dir, fmt.Sprint("migration", i))})
+		must(wait(ctx, "the migration", func() (bool, error) { return to.Status("query-status") == "running", nil }))
 		open, err := c.Client().ListAttachments(ctx, client.ListAttachmentsRequest{})
 		must(err)
 		// The guest may have moved between a write and the dot that reports it. A second dot needs I/O.
-		printed := strings.TrimPrefix(to.output(), ".")
-		if len(open.Attachments) != 1 || "disk:"+open.Attachments[0].Reservation != from.disk.Source.Name || printed != "" {
-			t.Errorf("destination printed %q with attachments %+v; want no I/O and only the source attached", to.output(), open.Attachments)
+		printed := strings.TrimPrefix(qemu.Output(t, to.Serial), ".")
+		if len(open.Attachments) != 1 || "disk:"+open.Attachments[0].Reservation != from.export || printed != "" {
+			t.Errorf("destination printed %q with attachments %+v; want no I/O and only the source attached", qemu.Output(t, to.Serial), open.Attachments)
 		}
 		end()
-		awaitGuest(ctx, t, to.serial)
-		if _, err := run(ctx, dir, "nbdinfo", c.URI(from.disk.Source.Name)); err == nil {
+		qemu.AwaitGuest(t, time.Minute, to.Serial)
+		if _, err := run(ctx, dir, "nbdinfo", c.URI(from.export)); err == nil {
 			t.Error("the source's export can still be opened")
 		}
 		from, definition = to, moved
@@ -126,6 +123,45 @@ func TestLibvirtHookAbandonedMigration(t *testing.T) {
 	}
 }
 
+// A key belongs to one domain at a time, also after a crash of its host, and is parked when that stops.
+func TestLibvirtHookParksKey(t *testing.T) {
+	t.Parallel()
+	ctx := testContext(t, 2*time.Minute)
+	c, key := start(t, t.TempDir()), uuid.NewString()
+	err := wait(ctx, "a reservation with a key", func() (bool, error) {
+		err := c.Client().CreateFile(ctx, client.CreateFileRequest{User: user, File: "/vm", Size: 1})
+		if err == nil {
+			_, err = c.Client().CreateReservation(ctx, client.CreateReservationRequest{User: user, File: "/vm", Machine: "m1", Device: "vda", Key: key})
+		}
+		if client.Refused(err, client.NotSupported) { // the format is not raised yet
+			return false, nil
+		}
+		return true, err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := newHook(t, c)
+	definition := `<domain xmlns:qemu='q'><qemu:commandline><qemu:arg value='driver=nbd,export=vm:` + key + `'/></qemu:commandline></domain>`
+	for _, step := range []struct {
+		call, refusal string
+		parked        bool
+	}{
+		{"one prepare begin", "", false}, {"one prepare begin", "", false}, {"one started begin", "", false},
+		{"two prepare begin", "in use by virtual machine one", false}, {"two release end", "", false},
+		{"one release end", "", true}, {"one release end", "", true},
+	} {
+		_, err := h.try(ctx, definition, strings.Fields(step.call)...)
+		if (err != nil) != (step.refusal != "") || err != nil && !strings.Contains(err.Error(), step.refusal) {
+			t.Fatalf("%s: %v, want refusal %q", step.call, err, step.refusal)
+		}
+		got, err := c.Client().GetReservations(ctx, client.ReservationsRequest{User: user, Key: key})
+		if err != nil || len(got.Reservations) != 1 || got.Reservations[0].Parked != step.parked {
+			t.Fatalf("after %s: %+v, %v; want one reservation, parked: %v", step.call, got.Reservations, err, step.parked)
+		}
+	}
+}
+
 // hook runs deploy/libvirt/qemu against a cluster.
 type hook struct {
 	t   *testing.T
@@ -147,144 +183,53 @@ func newHook(t *testing.T, c *Cluster) hook {
 // call runs the hook as libvirt does, and returns its output.
 func (h hook) call(ctx context.Context, definition string, args ...string) string {
 	h.t.Helper()
-	cmd := exec.CommandContext(ctx, "../deploy/libvirt/qemu", append(append([]string{"vm"}, args...), "-")...)
+	out, err := h.try(ctx, definition, append([]string{"vm"}, args...)...)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return out
+}
+
+// try is like call, but takes the domain's name as the first argument, and returns the hook's failure.
+func (h hook) try(ctx context.Context, definition string, args ...string) (string, error) {
+	cmd := exec.CommandContext(ctx, "../deploy/libvirt/qemu", append(args, "-")...)
 	cmd.Env, cmd.Stdin = h.env, strings.NewReader(definition)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		h.t.Fatalf("hook %v: %v\n%s", args, err, &stderr)
+		return "", fmt.Errorf("hook %v: %w\n%s", args, err, &stderr)
 	}
-	return string(out)
+	return string(out), nil
 }
 
-// vm is a QEMU that runs testdata/guest.S from its disk.
+// vm is a QEMU with the export of its disk.
 type vm struct {
-	t       *testing.T
-	disk    diskDefinition
-	serial  string
-	kill    func()
-	qmp     net.Conn
-	replies *json.Decoder
+	*qemu.Machine
+	export string
 }
 
-// diskDefinition is the <disk> element of a domain definition.
-type diskDefinition struct {
-	Source struct {
-		Name string `xml:"name,attr"`
-	} `xml:"source"`
-	Geometry []struct {
-		Cyls  int `xml:"cyls,attr"`
-		Heads int `xml:"heads,attr"`
-		Secs  int `xml:"secs,attr"`
-	} `xml:"geometry"`
-}
-
-// startVM starts QEMU as libvirt would for a definition. It is killed when the test ends.
-func startVM(t *testing.T, c *Cluster, definition string, args ...string) *vm {
+// startVM starts QEMU as libvirt would for a definition.
+func startVM(t *testing.T, c *Cluster, definition string, args ...string) vm {
 	t.Helper()
 	var domain struct {
-		Disk diskDefinition `xml:"devices>disk"`
+		Disk struct {
+			Source struct {
+				Name string `xml:"name,attr"`
+			} `xml:"source"`
+			Geometry []struct {
+				Cyls  int `xml:"cyls,attr"`
+				Heads int `xml:"heads,attr"`
+				Secs  int `xml:"secs,attr"`
+			} `xml:"geometry"`
+		} `xml:"devices>disk"`
 	}
 	if err := xml.Unmarshal([]byte(definition), &domain); err != nil {
 		t.Fatalf("%v in %s", err, definition)
 	}
-	dir := t.TempDir()
-	v := &vm{t: t, disk: domain.Disk, serial: filepath.Join(dir, "serial")}
-	device := "virtio-blk-pci,drive=disk"
-	if g := v.disk.Geometry; len(g) == 1 {
-		device += fmt.Sprintf(",cyls=%d,heads=%d,secs=%d", g[0].Cyls, g[0].Heads, g[0].Secs)
+	export, device := domain.Disk.Source.Name, ""
+	if g := domain.Disk.Geometry; len(g) == 1 {
+		device = fmt.Sprintf(",cyls=%d,heads=%d,secs=%d", g[0].Cyls, g[0].Heads, g[0].Secs)
 	}
-	qemu, err := LookPath("qemu-system-x86_64")
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.Command(qemu, append([]string{
-		"-display", "none", "-nodefaults", "-m", "16", "-accel", "tcg", "-serial", "file:" + v.serial,
-		"-qmp", "unix:" + filepath.Join(dir, "qmp") + ",server=on,wait=off",
-		"-blockdev", "driver=nbd,node-name=disk,reconnect-delay=60,server.type=unix,server.path=" + filepath.Join(c.dir, "nbd.sock") + ",export=" + v.disk.Source.Name,
-		"-device", device,
-	}, args...)...)
-	var stderr strings.Builder
-	cmd.Stderr = &stderr
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	v.kill = func() { cmd.Process.Kill(); cmd.Wait() }
-	t.Cleanup(func() {
-		v.kill()
-		if t.Failed() {
-			t.Logf("QEMU of %s: %s", v.disk.Source.Name, stderr.String())
-		}
-	})
-	err = wait(testContext(t, time.Minute), "QEMU's monitor", func() (bool, error) {
-		v.qmp, err = net.Dial("unix", filepath.Join(dir, "qmp"))
-		return err == nil, nil
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { v.qmp.Close() })
-	v.replies = json.NewDecoder(v.qmp)
-	v.execute("qmp_capabilities", nil)
-	return v
-}
-
-// execute runs a QMP command.
-func (v *vm) execute(command string, arguments map[string]any) json.RawMessage {
-	v.t.Helper()
-	v.qmp.SetDeadline(time.Now().Add(time.Minute))
-	request := map[string]any{"execute": command}
-	if arguments != nil {
-		request["arguments"] = arguments
-	}
-	if err := json.NewEncoder(v.qmp).Encode(request); err != nil {
-		v.t.Fatalf("%s: %v", command, err)
-	}
-	for { // skip the greeting and events
-		var reply struct{ Return, Error json.RawMessage }
-		if err := v.replies.Decode(&reply); err != nil || reply.Error != nil {
-			v.t.Fatalf("%s: %v, %s", command, err, reply.Error)
-		}
-		if reply.Return != nil {
-			return reply.Return
-		}
-	}
-}
-
-func (v *vm) output() string { return guestOutput(v.t, v.serial) }
-
-// buildGuest assembles testdata/guest.S into a boot sector.
-func buildGuest(t *testing.T, path string) {
-	t.Helper()
-	if _, err := run(t.Context(), "", "gcc", "-m32", "-nostdlib", "-Wl,--oformat=binary,-Ttext=0x7c00,--build-id=none", "-o", path, "testdata/guest.S"); err != nil {
-		t.Fatal(err)
-	}
-}
-
-// guestOutput returns the guest's serial output: a dot for every 16 sectors, X for wrong data,
-// and E for an I/O error.
-func guestOutput(t *testing.T, serial string) string {
-	t.Helper()
-	text, err := os.ReadFile(serial)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
-}
-
-// awaitGuest waits until the guest has verified and rewritten all its 64 sectors once more.
-func awaitGuest(ctx context.Context, t *testing.T, serial string) {
-	t.Helper()
-	before := len(guestOutput(t, serial))
-	err := wait(ctx, "the guest's I/O", func() (bool, error) {
-		text := guestOutput(t, serial)
-		if wrong := strings.Trim(text, "."); wrong != "" {
-			return false, fmt.Errorf("the guest reports %q (X: wrong data, E: I/O error)", wrong)
-		}
-		return len(text) >= before+5, nil
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	return vm{qemu.Start(t, filepath.Join(c.dir, "nbd.sock"), export, device, args...), export}
 }

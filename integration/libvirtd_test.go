@@ -7,9 +7,15 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/integration/internal/qemu"
 )
 
-// libvirtHosts are two hosts with libvirtd and a gateway each. Host a also runs the cluster.
+// gatewayUnits are the units that run the hosts' gateways.
+var gatewayUnits = map[string]string{"a": "localsnap-node", "b": "localsnap-gateway"}
+
+// libvirtHosts are two hosts with libvirtd and a gateway each. Host a is the cluster's only node.
 type libvirtHosts struct {
 	*testHosts
 	page string // docs/libvirt.md
@@ -25,8 +31,79 @@ func TestLibvirt(t *testing.T) {
 	t.Parallel()
 	h := newLibvirtHosts(t)
 	h.on("a", "localsnap volume create /vm1 1G")
-	first := h.on("a", h.block("reservation create"))
-	h.writeGuest(first)
+	h.useKey()
+	h.useReservation()
+}
+
+// useKey runs a guest whose definition has the export vm:KEY, and never changes.
+func (h *libvirtHosts) useKey() {
+	t := h.t
+	key := h.on("a", h.block("reservation create"))
+	h.writeGuest(h.export())
+	for _, host := range []string{"a", "b"} {
+		h.define(host, h.block("<qemu:commandline"), "", key)
+	}
+	h.start("a")
+	first := h.export()
+
+	t.Log("a second cold start is refused, also after a refused migration")
+	h.refuses("b", "virsh start vm1", "in use by virtual machine vm1 on a")
+	for _, refusal := range []string{"migrate", "prepare", "started"} {
+		h.on("b", `printf '#!/bin/sh\ntest $2 != `+refusal+`\n' | install /dev/stdin /etc/libvirt/hooks/qemu.d/refuse`)
+		h.refuses("a", h.migration("--live", "b"), "qemu.d/refuse")
+		h.on("b", "rm /etc/libvirt/hooks/qemu.d/refuse")
+		h.refuses("b", "virsh start vm1", "in use by virtual machine vm1 on a")
+		h.wantExport(first)
+		h.awaitProgress("a") // a write of the second guest would make the first one print X
+	}
+
+	t.Log("the guest migrates back and forth, and survives restarts of the gateways")
+	for _, hosts := range [][2]string{{"a", "b"}, {"b", "a"}, {"a", "b"}} {
+		from, to := hosts[0], hosts[1]
+		h.on(from, h.migration("--live", to))
+		h.awaitProgress(to)
+		h.export()
+		h.refuses(from, "qemu-io -f raw -c 'read 0 512' "+socketURI(key), "not available")
+		h.on(to, "systemctl restart "+gatewayUnits[to])
+		h.awaitProgress(to)
+	}
+
+	t.Log("saved memory is not restored beside a running guest")
+	h.on("b", "virsh save vm1 /hosts/saved && virsh restore /hosts/saved")
+	h.awaitProgress("b")
+	h.on("b", h.migration("--offline", "a"))
+	h.refuses("a", "virsh restore /hosts/saved", "in use by virtual machine vm1 on b")
+	h.awaitProgress("b")
+
+	t.Log("it starts on either host, also after a rollback")
+	h.on("b", "virsh destroy vm1")
+	h.start("a")
+	h.on("a", "virsh destroy vm1 && localsnap snapshot create /vm1@monday")
+	h.on("a", strings.NewReplacer("disk:UUID", h.export(), "vm:KEY", key).Replace(h.block("snapshot rollback")))
+	h.start("b")
+
+	t.Log("it starts elsewhere once an unreachable host is released")
+	h.on("a", strings.Replace(h.block("reservation release"), "disk:UUID", h.export(), 1))
+	h.start("a")
+	h.on("b", "virsh destroy vm1")
+	h.awaitProgress("a")
+	h.on("a", "virsh destroy vm1")
+
+	t.Log("an ordinary <disk> migrates too")
+	h.define("a", "", strings.Replace(h.block("<disk "), "<driver ", "<driver error_policy='stop' ", 1), key)
+	h.start("a")
+	h.on("a", h.migration("--live", "b")+"virsh undefine vm1")
+	h.awaitProgress("b")
+	h.on("b", "virsh destroy vm1")
+	h.start("b")
+	h.on("b", "virsh destroy vm1 && virsh undefine vm1")
+	h.on("a", "localsnap reservation delete "+h.export())
+}
+
+// useReservation runs a guest whose definition has the export disk:UUID.
+func (h *libvirtHosts) useReservation() {
+	t := h.t
+	first := h.on("a", "localsnap reservation create /vm1")
 
 	// libvirt either keeps <reconnect>, or the hook reports that it has dropped it.
 	h.define("a", "", h.block("<disk "), first)
@@ -45,9 +122,9 @@ func TestLibvirt(t *testing.T) {
 	h.refuses("a", `setpriv --reuid libvirt-qemu --regid libvirt-qemu --clear-groups qemu-io -r -f raw -c 'read 0 512' `+socketURI("/vm1"), "only reserved disks")
 
 	t.Log("the guest survives a restart and a crash of the gateway")
-	h.on("a", "systemctl restart localsnap-gateway")
+	h.on("a", "systemctl restart localsnap-node")
 	h.awaitProgress("a")
-	h.on("a", "systemctl kill -s KILL localsnap-gateway")
+	h.on("a", "systemctl kill -s KILL localsnap-node")
 	h.awaitProgress("a")
 
 	t.Log("refused and offline migrations leave the source alone")
@@ -63,7 +140,7 @@ func TestLibvirt(t *testing.T) {
 	h.start("a")
 
 	t.Log("a live migration fences the source")
-	h.on("a", h.migration("--live", "b"))
+	h.on("a", h.migration("--live", "b")+"virsh undefine vm1")
 	h.awaitProgress("b")
 	h.refuses("a", "qemu-io -f raw -c 'read 0 512' "+socketURI(first), "not available")
 	h.on("b", "cd /tmp\n"+h.block("virsh dumpxml"))
@@ -87,8 +164,10 @@ func newLibvirtHosts(t *testing.T) *libvirtHosts {
 	h := &libvirtHosts{newHosts(t), string(page)}
 	// The hosts share a network namespace, and reach each other's libvirtd under /hosts instead
 	// of by SSH. In a container, libvirt cannot use control groups or mount namespaces.
-	h.run(`create a ` + clusterUnits + `
-		create b localsnap-gateway
+	h.run(`create a localsnap-node libvirtd
+		mkdir -p "$DIR"/a/root/var/lib/localsnap/chunkserver{2,3}
+		echo LOCALSNAP_NODE=--id=a --address=127.0.0.1 --bootstrap --disk=/var/lib/localsnap/chunkserver{2,3} >"$DIR/a/root/etc/localsnap/node.conf"
+		create b localsnap-gateway libvirtd
 		sed -i 's/^LOCALSNAP_ARGS=/&--nbd-port=10810 /' "$DIR/b/root/etc/localsnap/gateway.conf"
 		for host in a b; do
 			mkdir -p "$DIR/sockets/$host"
@@ -100,7 +179,8 @@ func newLibvirtHosts(t *testing.T) *libvirtHosts {
 		boot a --bind="$DIR/sockets:/hosts" --bind="$DIR/sockets/a:/run/libvirt" --private-network
 		boot b --bind="$DIR/sockets:/hosts" --bind="$DIR/sockets/b:/run/libvirt" --network-namespace-path="/proc/$(cat "$DIR/a/pid")/ns/net"`)
 	for _, host := range []string{"a", "b"} {
-		h.on(host, h.block("SupplementaryGroups")+h.block("apparmor.d")+h.block("install -D"))
+		h.on(host, h.block("libvirt-setup"))
+		h.on(host, `pid() { systemctl show -p MainPID `+gatewayUnits[host]+`; }; before=$(pid); localsnap libvirt-setup; test "$(pid)" = "$before"`)
 	}
 	return h
 }
@@ -132,7 +212,7 @@ const guestSerial = "/var/log/libvirt/qemu/vm1.serial"
 
 func (h *libvirtHosts) writeGuest(export string) {
 	h.t.Helper()
-	buildGuest(h.t, filepath.Join(h.dir, "sockets", "guest"))
+	qemu.BuildGuest(h.t, filepath.Join(h.dir, "sockets", "guest"))
 	h.on("a", "qemu-io -f raw -c 'write -s /hosts/guest 0 512' "+socketURI(export))
 }
 
@@ -143,7 +223,7 @@ func (h *libvirtHosts) define(host, domain, devices, export string) {
 		<name>vm1</name><uuid>7d1a1c1e-52f3-4c0b-9d55-0f6c1f0a9b11</uuid><memory unit='MiB'>16</memory>
 		<os><type arch='x86_64' machine='pc'>hvm</type></os>
 		<devices><serial type='file'><source path='%s'/></serial>%s</devices>%s</domain>`, guestSerial, devices, domain)
-	h.on(host, "cat >/tmp/vm1.xml <<'END'\n"+strings.ReplaceAll(definition, "disk:UUID", export)+"\nEND\nvirsh define /tmp/vm1.xml")
+	h.on(host, "cat >/tmp/vm1.xml <<'END'\n"+strings.ReplaceAll(definition, "vm:KEY", export)+"\nEND\nvirsh define /tmp/vm1.xml")
 }
 
 // export returns the export of the volume's only reservation.
@@ -173,7 +253,7 @@ func (h *libvirtHosts) start(host string) {
 
 func (h *libvirtHosts) awaitProgress(host string) {
 	h.t.Helper()
-	awaitGuest(h.ctx, h.t, filepath.Join(h.dir, host, "root", guestSerial))
+	qemu.AwaitGuest(h.t, time.Minute, filepath.Join(h.dir, host, "root", guestSerial))
 }
 
 // refuses runs a script that must fail with the given message.

@@ -109,6 +109,9 @@ func (v *visitor) attached(ctx context.Context) (map[string][]string, error) {
 		if err != nil {
 			return places, unlessOlder(err)
 		}
+		if r.Parked {
+			r.Machine = "parked"
+		}
 		add(r.File, r.Machine)
 	}
 	open, err := v.api.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: v.user()})

@@ -123,6 +123,7 @@ var imports = map[string][]string{
 	"integration/figures":         {},
 	"integration/internal/chaos":  {},
 	"integration/internal/mounts": {},
+	"integration/internal/qemu":   {"internal/launch", "internal/poll/polltest"},
 	// Plays the leader and the gateway for real chunkservers.
 	"integration/internal/scale": {"api/bytesize", "chunkserver", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/wire", "internal/poll"},
 	"integration/mutants":        {},

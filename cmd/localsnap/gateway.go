@@ -29,7 +29,7 @@ type gatewaySettings struct {
 	NbdHost        string `default:"127.0.0.1" help:"Address to listen on for NBD."`
 	NbdPort        uint16 `default:"10809" help:"Port to listen on for NBD."`
 	NbdSocket      string `placeholder:"PATH" help:"Unix socket to listen on for NBD. Default: nbd.sock in the gateway's directory."`
-	NbdSocketGroup string `placeholder:"GROUP" help:"Group whose members may open reserved disks at the Unix socket, such as libvirt-qemu. The gateway must be a member."`
+	NbdSocketGroup string `env:"LOCALSNAP_NBD_SOCKET_GROUP" placeholder:"GROUP" help:"Group whose members may open reserved disks at the Unix socket, such as libvirt-qemu. The gateway must be a member (env ${env})."`
 	NbdMemory      int64  `default:"512" placeholder:"MIB" help:"Buffer memory for in-flight NBD reads and writes, in MiB. Each MiB allows four connections."`
 
 	ReconnectTime time.Duration `default:"90s" help:"How long to remember a client whose volume the gateway has lost, so that it can reopen it only unchanged. Use at least the clients' reconnect-delay. Default: ${default}."`

@@ -18,8 +18,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
-// libvirtHookCmd is libvirt's QEMU hook. A disk that migrates gets a new reservation on the
-// destination, its successor, which waits until the source has ended and then fences it.
+// libvirtHookCmd is libvirt's QEMU hook. libvirt_key.go handles disks with the export vm:KEY.
+//
+// A disk with the export disk:UUID gets a new reservation on the destination of a migration, its
+// successor, which waits until the source has ended and then fences it.
 //
 // libvirt lets a hook change the definition only in "migrate begin", and may never call it
 // again: the migration can be offline, or be refused. So that call only renames the disks.
@@ -29,7 +31,7 @@ type libvirtHookCmd struct {
 
 	Domain    string   `arg:"" help:"Name of the virtual machine."`
 	Operation []string `arg:"" help:"Operation, phase and further arguments, as libvirt passes them."`
-	StateDir  string   `default:"/run/libvirt/qemu" placeholder:"DIR" help:"Directory of libvirt's PID files. Default: ${default}."`
+	StateDir  string   `default:"/run/libvirt/qemu" placeholder:"DIR" help:"Directory of libvirt's PID files, where the hook also notes an incoming migration. Default: ${default}."`
 
 	machine string // this host's name
 }
@@ -52,21 +54,31 @@ func (c *libvirtHookCmd) Run(ctx context.Context) error {
 	if c.machine, err = os.Hostname(); err != nil {
 		return err
 	}
-	var step func(context.Context, domainDisk) error
+	var step, keyedStep func(context.Context, domainDisk) error
+	last := true // of the steps that need the note
 	switch strings.Join(c.Operation[:min(2, len(c.Operation))], " ") {
 	case "migrate begin":
 		return c.rename(ctx, definition, disks)
+	case "restore begin":
+		return c.removeNote()
 	case "prepare begin":
-		step = c.prepare
+		step, keyedStep, last = c.prepare, c.prepareKeyed, false
 	case "started begin":
-		step = c.started
+		step, keyedStep = c.started, c.startedKeyed
 	case "release end":
-		step = c.release
+		step, keyedStep = c.release, c.releaseKeyed
 	default:
 		return nil
 	}
 	for _, d := range disks {
-		err = errors.Join(err, step(ctx, d))
+		if d.key != "" {
+			err = errors.Join(err, keyedStep(ctx, d))
+		} else {
+			err = errors.Join(err, step(ctx, d))
+		}
+	}
+	if last {
+		err = errors.Join(err, c.removeNote())
 	}
 	return err
 }
@@ -81,11 +93,17 @@ func (c *libvirtHookCmd) successor(r client.Reservation) (client.CreateReservati
 	}, export{client.SuccessorUUID(r.UUID, c.machine, device)}
 }
 
-// rename prints the definition with each disk replaced by its future successor. It changes
+// rename prints the definition with each disk:UUID replaced by its future successor. It changes
 // nothing in the cluster.
 func (c *libvirtHookCmd) rename(ctx context.Context, definition []byte, disks []domainDisk) error {
 	definition = withGeometry(definition)
 	for _, d := range disks {
+		if d.key != "" {
+			if err := os.WriteFile(c.notePath(), nil, 0o600); err != nil {
+				return err
+			}
+			continue
+		}
 		r, err := c.reservation(ctx, d.export)
 		if err != nil {
 			return err
@@ -104,9 +122,13 @@ func (c *libvirtHookCmd) prepare(ctx context.Context, d domainDisk) error {
 	case client.Refused(err, client.NotExist):
 		return c.createSuccessor(ctx, d.export)
 	case err == nil && !d.waits:
-		return fmt.Errorf("%v has no <reconnect>, so a gateway restart would fail the guest's I/O; libvirt before 9.2 drops that element: define the disk with <qemu:commandline> as in docs/libvirt.md", d.export)
+		return errNoReconnect(d.export.String())
 	}
 	return err
+}
+
+func errNoReconnect(export string) error {
+	return fmt.Errorf("%s has no <reconnect>, so a gateway restart would fail the guest's I/O; libvirt before 9.2 drops that element: define the disk with <qemu:commandline> as in docs/libvirt.md", export)
 }
 
 func (c *libvirtHookCmd) createSuccessor(ctx context.Context, want export) error {
@@ -158,15 +180,24 @@ func (c *libvirtHookCmd) started(ctx context.Context, d domainDisk) error {
 	return err
 }
 
-// booted reports whether the domain's QEMU is known to have started without -incoming. libvirt
-// passes the same arguments to a hook either way, and deadlocks if the hook calls it.
+// booted reports whether the domain's QEMU is known to have started without -incoming.
 func (c *libvirtHookCmd) booted() bool {
+	args := c.qemuArguments()
+	return len(args) > 0 && !slices.Contains(args, "-incoming")
+}
+
+// qemuArguments returns the command line of the domain's QEMU, or nil if it is unknown. libvirt passes
+// the same arguments to a hook for a boot and a migration, and deadlocks if the hook calls it.
+func (c *libvirtHookCmd) qemuArguments() []string {
 	pid, err := os.ReadFile(filepath.Join(c.StateDir, c.Domain+".pid"))
 	if err != nil {
-		return false
+		return nil
 	}
 	args, err := os.ReadFile(filepath.Join("/proc", strings.TrimSpace(string(pid)), "cmdline"))
-	return err == nil && len(args) > 0 && !slices.Contains(strings.Split(string(args), "\x00"), "-incoming")
+	if err != nil || len(args) == 0 {
+		return nil
+	}
+	return strings.Split(string(args), "\x00")
 }
 
 func (c *libvirtHookCmd) release(ctx context.Context, d domainDisk) error {
@@ -176,6 +207,7 @@ func (c *libvirtHookCmd) release(ctx context.Context, d domainDisk) error {
 // A domainDisk is a disk of a libvirt domain whose export is a reservation.
 type domainDisk struct {
 	export export
+	key    string // instead of export
 	socket string // of the gateway; empty if the disk uses TCP
 	waits  bool   // the guest waits, instead of getting errors, while the gateway is down
 }
@@ -205,7 +237,9 @@ func reservedDisks(definition []byte) ([]domainDisk, error) {
 	}
 	var disks []domainDisk
 	add := func(name string, d domainDisk) {
-		if d.export.UnmarshalText([]byte(name)) == nil {
+		var key vmKey
+		if key.UnmarshalText([]byte(name)) == nil || d.export.UnmarshalText([]byte(name)) == nil {
+			d.key = key.uuid
 			disks = append(disks, d)
 		}
 	}
@@ -226,7 +260,7 @@ func reservedDisks(definition []byte) ([]domainDisk, error) {
 
 var (
 	diskElement    = regexp.MustCompile(`(?s)<disk [^>]*[^/]>.*?</disk>`)
-	reservedSource = regexp.MustCompile(`name=['"]disk:`)
+	reservedSource = regexp.MustCompile(`name=['"](disk|vm):`)
 )
 
 // withGeometry adds a geometry to each reserved <disk> that has none. To guess one, QEMU

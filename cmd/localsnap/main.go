@@ -92,12 +92,13 @@ type commands struct {
 	Chunkserver chunkserverCmd `cmd:"" help:"Run a chunkserver, or list, drain and remove chunkservers."`
 	Gateway     gatewayCmd     `cmd:"" help:"Run a gateway, which exports volumes over NBD."`
 
-	Disks       disksCmd       `cmd:"" help:"Run the service that keeps attached disks connected to the gateway."`
-	Docker      dockerCmd      `cmd:"" help:"Run the Docker volume plugin."`
-	CSI         csiCmd         `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver."`
-	Operator    operatorCmd    `cmd:"" help:"Run the Kubernetes operator of the Helm chart."`
-	Probe       probeCmd       `cmd:"" hidden:"" help:"Succeed if a Unix socket accepts connections."`
-	LibvirtHook libvirtHookCmd `cmd:"" help:"Move reservations when a virtual machine migrates. Called by libvirt."`
+	Disks        disksCmd        `cmd:"" help:"Run the service that keeps attached disks connected to the gateway."`
+	Docker       dockerCmd       `cmd:"" help:"Run the Docker volume plugin."`
+	CSI          csiCmd          `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver."`
+	Operator     operatorCmd     `cmd:"" help:"Run the Kubernetes operator of the Helm chart."`
+	Probe        probeCmd        `cmd:"" hidden:"" help:"Succeed if a Unix socket accepts connections."`
+	LibvirtSetup libvirtSetupCmd `cmd:"" help:"Set this machine up to run libvirt's virtual machines on volumes."`
+	LibvirtHook  libvirtHookCmd  `cmd:"" help:"Move reservations when a virtual machine migrates. Called by libvirt."`
 
 	Token tokenCmd `cmd:"" help:"Manage authentication tokens."`
 	Quota quotaCmd `cmd:"" help:"Manage per-user capacity quotas."`

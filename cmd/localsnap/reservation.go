@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -29,20 +30,34 @@ func (*reservationCmd) Help() string {
 delete it, even if the disk's connection or gateway fails. Any NBD client can use the export that create prints. These commands
 are for virtual machines; localsnap attach manages its own reservations. For example:
 
-  localsnap reservation create /vm1 --for "virtual machine vm1"`
+  localsnap reservation create /vm1 --vm`
 }
 
 type reservationCreate struct {
 	Volume   string `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
 	ReadOnly bool   `help:"Reserve for reading only. Other readers are allowed."`
 	For      string `placeholder:"TEXT" help:"Purpose of the disk, shown in listings and errors."`
+	VM       bool   `name:"vm" help:"Print an export vm:KEY for libvirt, which stays the same when the virtual machine migrates."`
+	Key      vmKey  `placeholder:"vm:KEY" help:"Like --vm, but reuse the key of a deleted reservation, so that its definition works again."`
 }
 
 func (c *reservationCreate) Run(ctx context.Context, a *access) error {
 	file, name := fsm.SplitSnapshot(c.Volume)
-	return a.reserve(ctx, client.CreateReservationRequest{
-		User: a.User, File: file, Name: name, Readonly: c.ReadOnly, Device: uuid.NewString(), Purpose: c.For,
-	})
+	request := client.CreateReservationRequest{
+		User: a.User, File: file, Name: name, Readonly: c.ReadOnly, Device: uuid.NewString(), Purpose: c.For, Key: c.Key.uuid,
+	}
+	if c.Key.uuid != "" {
+		had, err := a.reservationsOfKey(ctx, c.Key.uuid)
+		if err == nil {
+			return fmt.Errorf("%s%s is still in use for %s: see localsnap reservation list", keyPrefix, c.Key.uuid, had[0].File)
+		}
+		if !client.Refused(err, client.NotExist) {
+			return err
+		}
+	} else if c.VM {
+		request.Key = uuid.NewString()
+	}
+	return a.reserve(ctx, request)
 }
 
 // reserve creates a reservation for a disk of this machine and prints its export.
@@ -54,7 +69,43 @@ func (a *access) reserve(ctx context.Context, request client.CreateReservationRe
 	if err != nil {
 		return err
 	}
+	switch {
+	case r.Key != request.Key:
+		return errors.Join(errNoKeys, tell(ctx, a, a.api.DeleteReservation, client.DeleteReservationRequest{User: a.User, UUID: r.UUID}))
+	case r.Key != "":
+		return a.say(r, "%s%s", keyPrefix, r.Key)
+	}
 	return a.say(r, "%s", r.Export())
+}
+
+// keyPrefix starts the export name that a virtual machine's reservations share.
+const keyPrefix = "vm:"
+
+var errNoKeys = errors.New("the metadata servers are too old for vm:KEY exports: upgrade them")
+
+// vmKey is the export name vm:KEY.
+type vmKey struct{ uuid string }
+
+func (k *vmKey) UnmarshalText(text []byte) error {
+	rest, ok := strings.CutPrefix(string(text), keyPrefix)
+	id, err := uuid.Parse(rest)
+	if err != nil || !ok || id == uuid.Nil {
+		return fmt.Errorf("invalid key %q: want vm:KEY, as printed by localsnap reservation create --vm", text)
+	}
+	k.uuid = id.String()
+	return nil
+}
+
+// reservationsOfKey returns the reservations that have a key. There is at least one.
+func (a *access) reservationsOfKey(ctx context.Context, key string) ([]client.Reservation, error) {
+	all, err := collect(window{}, func(p client.Page) ([]client.Reservation, error) {
+		reply, err := get(ctx, a, a.api.GetReservations, client.ReservationsRequest{User: a.User, Key: key, Page: p})
+		return reply.Reservations, err
+	})
+	if err == nil && (len(all) == 0 || all[0].Key != key) { // older servers ignore the parameter
+		err = errNoKeys
+	}
+	return all, err
 }
 
 type reservationList struct {
@@ -77,7 +128,11 @@ func (c *reservationList) Run(ctx context.Context, a *access) error {
 			if r.Name != "" {
 				volume += "@" + r.Name
 			}
-			return row{r.Export(), volume, r.Machine, r.Purpose, timeText(r.Time), stateOf(r)}
+			state := stateOf(r)
+			if r.Key != "" {
+				state += ", as " + keyPrefix + r.Key
+			}
+			return row{r.Export(), volume, r.Machine, r.Purpose, timeText(r.Time), state}
 		})
 	})
 }
@@ -87,6 +142,8 @@ func stateOf(r client.Reservation) string {
 	switch {
 	case r.After != "":
 		return "waits for disk:" + r.After
+	case r.Parked:
+		return "parked"
 	case r.Doubtful:
 		return "waits for reservation take-over after a metadata restore"
 	case r.Peer != "":
@@ -151,8 +208,8 @@ type reservationRelease struct {
 }
 
 func (*reservationRelease) Help() string {
-	return `If another disk is waiting for this one, it takes over. If this disk is itself waiting, its reservation is deleted. Otherwise the
-reservation stays, for the next start of the virtual machine. The libvirt hook runs this when a virtual machine stops.`
+	return `If another disk is waiting for this one, it takes over. If this disk is itself waiting, or paired, its reservation is deleted. Otherwise
+the volume stays reserved for the next start of the virtual machine; with a vm:KEY, that can be on any host. The libvirt hook runs this when a virtual machine stops.`
 }
 
 func (c *reservationRelease) Run(ctx context.Context, a *access) error {
@@ -162,6 +219,11 @@ func (c *reservationRelease) Run(ctx context.Context, a *access) error {
 		return a.say(r, "%v has ended", c.Export)
 	case err != nil:
 		return err
+	case r.Key != "" && !r.Parked, r.Peer != "":
+		if err := tell(ctx, a, a.api.DeleteReservation, client.DeleteReservationRequest{User: a.User, UUID: r.UUID, Park: true}); err != nil {
+			return err
+		}
+		return a.say(r, "%v has ended", c.Export)
 	case r.Next != "":
 		if r, err = get(ctx, a, a.api.TakeOver, client.TakeOverRequest{User: a.User, UUID: r.Next}); err != nil {
 			return err

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -164,8 +163,8 @@ func (s *nodeSetup) start(ctx context.Context, out io.Writer, what string, timeo
 		return err
 	}
 	for _, verb := range []string{"enable", "restart"} {
-		if text, err := exec.CommandContext(ctx, "systemctl", verb, nodeUnit).CombinedOutput(); err != nil {
-			return fmt.Errorf("configured %s, but systemctl %s %s failed: %w: %s", what, verb, nodeUnit, err, strings.TrimSpace(string(text)))
+		if err := systemctl(ctx, verb, nodeUnit); err != nil {
+			return fmt.Errorf("configured %s, but %w", what, err)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
