@@ -84,6 +84,14 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		{"disks wait after a restore", func(e *Evidence) {
 			e.Open.Reservations = []client.Reservation{{UUID: "1", Doubtful: true}, {UUID: "2", Doubtful: true}, {UUID: "3"}}
 		}, []string{"problem: I/O on 2 disks is blocked since the metadata was restored"}},
+		{"pairs that are not migrations", func(e *Evidence) {
+			now := uint64(e.Now.UnixMicro())
+			e.Open.Reservations = []client.Reservation{
+				{UUID: "1", Peer: "2", File: "/busy", Machine: "a", Time: now, Handovers: 600}, {UUID: "2", Peer: "1", File: "/busy", Machine: "b", Handovers: 600},
+				{UUID: "3", Peer: "4", File: "/old", Machine: "b"}, {UUID: "4", Peer: "3", File: "/old", Machine: "a", Time: now - 25*3600e6},
+				{UUID: "5", Peer: "6", File: "/migrates"}, {UUID: "6", Peer: "5", File: "/migrates", Time: now, Handovers: 9}, {UUID: "7"}, {UUID: "8"},
+			}
+		}, []string{"problem: two machines are using the same volume: /busy (a and b)", "warning: volumes have been open on two machines for over a day: /old (a and b)"}},
 		{"snapshots are late", func(e *Evidence) {
 			e.Late = client.SchedulesReply{TotalCount: 3, Schedules: []client.Schedule{{File: "/a"}, {File: "/b", Trouble: "its content is not whole"}}}
 		}, []string{"warning: 3 scheduled snapshots are overdue: /a, /b (its content is not whole), ..."}},

@@ -20,6 +20,10 @@ type Stats struct {
 
 	Writers, Readers int // writable and read-only attachments
 
+	Pairs      int           // pairs of reservations
+	OldestPair time.Duration // age of the oldest
+	Handovers  uint64        // the most that any one has had
+
 	Late int // volumes with an overdue scheduled snapshot
 
 	StaleBackups, MissingBackups int // volumes whose next or first backup is overdue
@@ -75,6 +79,11 @@ func (c *Coordinator) Stats() (Stats, error) {
 		s.StaleBackups, s.MissingBackups = len(gaps.Stale), len(gaps.Missing)
 		s.Flatten.Volumes, s.Purge.Volumes = state.Jobs()
 		s.Writers, s.Readers = state.Attached()
+		for _, pair := range state.Pairs() {
+			s.Pairs++
+			s.OldestPair = max(s.OldestPair, time.Since(time.UnixMicro(int64(max(pair[0].Time, pair[1].Time)))))
+			s.Handovers = max(s.Handovers, pair[0].Handovers+pair[1].Handovers)
+		}
 		return nil
 	})
 	return s, err

@@ -131,6 +131,9 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	if o.advises(takeOver) {
 		t.Errorf("doctor still advises %q after it was run", takeOver)
 	}
+	args = o.cover("localsnap reservation delete disk:UUID")
+	args[len(args)-1] = disk
+	o.run(args...)
 
 	// A dev cluster is started.
 	port = freePorts(t)

@@ -142,6 +142,9 @@ func clusterFigures(f figures, s coordinator.Stats) {
 	const attached, attachedHelp = "localsnap_attachments", "Volumes and snapshots that gateways have open."
 	f.by("mode", "write", attached, attachedHelp, float64(s.Writers))
 	f.by("mode", "read", attached, attachedHelp, float64(s.Readers))
+	f.gauge("localsnap_pairs", "Volumes that are open on two machines for a migration.", float64(s.Pairs))
+	f.gauge("localsnap_pair_age_seconds", "Age of the oldest pair; 0 without one.", s.OldestPair.Seconds())
+	f.gauge("localsnap_pair_handovers", "The most handovers that any current pair has had.", float64(s.Handovers))
 
 	for kind, jobs := range map[string]coordinator.Jobs{"flatten": s.Flatten, "purge": s.Purge} {
 		f.by("kind", kind, "localsnap_job_volumes", "Volumes with a pending or running flatten or purge.", float64(jobs.Volumes))

@@ -130,6 +130,18 @@ groups:
         annotations:
           summary: '{{ $value }} volumes have a stale backup, or none'
           description: Run localsnap doctor to see the volumes. Check the timer with systemctl status localsnap-backup-all.
+      - alert: LocalsnapHandovers
+        expr: localsnap_pair_handovers > 1000
+        labels: {severity: critical}
+        annotations:
+          summary: Two machines have passed a volume back and forth {{ $value }} times
+          description: A guest that runs on both destroys its file system. Run localsnap doctor to see the volume.
+      - alert: LocalsnapPairOld
+        expr: localsnap_pair_age_seconds > 86400
+        labels: {severity: warning}
+        annotations:
+          summary: A volume has been open on two machines for {{ $value | humanizeDuration }}
+          description: A migration has probably left a disk behind. Run localsnap doctor to see the volume.
 
   - name: localsnap-space
     rules:

@@ -24,6 +24,8 @@ tests:
       - {series: 'localsnap_compared_chunks{result="differing"}', values: 1x250}
       - {series: localsnap_scrub_started_timestamp_seconds, values: -9999999x250}
       - {series: localsnap_schedules_late, values: 1x250}
+      - {series: localsnap_pair_handovers, values: 0+900x250}
+      - {series: localsnap_pair_age_seconds, values: 80000+60x250}
       - {series: 'localsnap_backups_overdue{state="stale"}', values: 1x250}
       - {series: 'localsnap_job_volumes{kind="flatten"}', values: 1x250}
       - {series: 'localsnap_job_chunks_total{kind="flatten"}', values: 7x250}
@@ -60,6 +62,8 @@ tests:
           - {labels: '{alertname="LocalsnapFull"}', value: 1}
           - {labels: '{alertname="LocalsnapGatewayAlone"}', value: 1}
           - {labels: '{alertname="LocalsnapGatewayStuck"}', value: 1}
+          - {labels: '{alertname="LocalsnapHandovers"}', value: 1}
+          - {labels: '{alertname="LocalsnapPairOld"}', value: 1}
           - {labels: '{alertname="LocalsnapJobStuck"}', value: 1}
           - {labels: '{alertname="LocalsnapNoLeader"}', value: 1}
           - {labels: '{alertname="LocalsnapSchedulesLate"}', value: 1}
@@ -92,6 +96,8 @@ tests:
       - {series: localsnap_repair_failures_total, values: 7x250}
       - {series: localsnap_scrub_started_timestamp_seconds, values: 0x250}
       - {series: localsnap_schedules_late, values: 0x250}
+      - {series: localsnap_pair_handovers, values: 12x250}
+      - {series: localsnap_pair_age_seconds, values: 0+60x250}
       - {series: 'localsnap_backups_overdue{state="stale"}', values: 0x250}
       - {series: 'localsnap_job_volumes{kind="flatten"}', values: 1x250}
       - {series: 'localsnap_job_chunks_total{kind="flatten"}', values: 0+5x250}

@@ -1,0 +1,53 @@
+package doctor
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+const (
+	// maxHandovers exceeds the handovers of any migration. Two running guests reach it in about a minute.
+	maxHandovers = 1000
+	// maxPairAge exceeds the duration of any migration.
+	maxPairAge = 24 * time.Hour
+)
+
+// checkPairs reports pairs of reservations that are not those of a migration.
+func checkPairs(e *Evidence, found *findings) {
+	seen := make(map[string]client.Reservation)
+	var busy, old []string
+	for _, r := range e.Open.Reservations {
+		peer, second := seen[r.Peer]
+		if !second {
+			seen[r.UUID] = r
+			continue
+		}
+		name := fmt.Sprintf("%s (%s and %s)", r.File, min(r.Machine, peer.Machine), max(r.Machine, peer.Machine))
+		switch {
+		case r.Handovers+peer.Handovers > maxHandovers:
+			busy = append(busy, name)
+		case e.Now.Sub(time.UnixMicro(int64(max(r.Time, peer.Time)))) > maxPairAge:
+			old = append(old, name)
+		}
+	}
+	const end = "delete the reservation of the machine that should not have the volume: localsnap reservation list; localsnap reservation delete disk:UUID"
+	if len(busy) > 0 {
+		found.add(Problem, fmt.Sprintf("two machines are using the same volume: %s", firstFew(busy)),
+			"A pair is for a migration. If a guest runs on both machines, they destroy its file system: stop one, and check the file system.", hand(end))
+	}
+	if len(old) > 0 {
+		found.add(Warning, fmt.Sprintf("volumes have been open on two machines for over a day: %s", firstFew(old)),
+			"A migration has probably left a disk behind. That disk can still write, and it blocks the next migration.", hand(end))
+	}
+}
+
+// firstFew joins the first five names.
+func firstFew(names []string) string {
+	if len(names) > 5 {
+		names = append(names[:5:5], "...")
+	}
+	return strings.Join(names, ", ")
+}
