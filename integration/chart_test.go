@@ -42,7 +42,7 @@ failover: false
 storageClass: {default: true, fsType: xfs}
 ui: {serviceType: NodePort}
 kubeletDirectory: /var/lib/k0s/kubelet
-fuse: true`, apiVersions{"snapshot.storage.k8s.io/v1", "groupsnapshot.storage.k8s.io/v1"}},
+fuse: true`, apiVersions{"snapshot.storage.k8s.io/v1", "groupsnapshot.storage.k8s.io/v1", "cdi.kubevirt.io/v1beta1"}},
 }
 
 // TestChart renders and lints the chart. Compiling Helm would take minutes, so it renders with
@@ -65,8 +65,10 @@ func TestChart(t *testing.T) {
 					t.Errorf("%s is missing", name)
 				}
 			}
-			if has := objects["VolumeSnapshotClass/localsnap"] != nil; has != (c.apis != nil) {
-				t.Errorf("there is a snapshot class: %v, with the APIs %q", has, c.apis)
+			for _, name := range []string{"VolumeSnapshotClass/localsnap", "StorageClass/localsnap-vm", "StorageProfile/localsnap-vm"} {
+				if has := objects[name] != nil; has != (c.apis != nil) {
+					t.Errorf("there is a %s: %v, with the APIs %q", name, has, c.apis)
+				}
 			}
 		})
 	}
@@ -103,7 +105,7 @@ func lint(t *testing.T, o tree, all map[string]tree) (faults []string) {
 	exists := func(kind, name any) bool { return all[fmt.Sprint(kind, "/", name)] != nil }
 	kind, _ := o["kind"].(string)
 	want(o["apiVersion"] != nil && kind != "" && at(o, "metadata", "name") != nil, "apiVersion, kind or name is missing")
-	global := strings.HasPrefix(kind, "Cluster") || strings.HasSuffix(kind, "Class") || kind == "CSIDriver"
+	global := strings.HasPrefix(kind, "Cluster") || strings.HasSuffix(kind, "Class") || kind == "CSIDriver" || kind == "StorageProfile"
 	want(global == (at(o, "metadata", "namespace") == nil), "the namespace is %v", at(o, "metadata", "namespace"))
 	want(!slices.Contains([]string{"Secret", "Namespace", "PersistentVolume"}, kind), "helm uninstall would delete it")
 	if role, ok := o["roleRef"].(tree); ok {

@@ -63,7 +63,7 @@ func sizeOf(r *csi.CapacityRange, exact bool) (uint64, error) {
 }
 
 // checkCapabilities rejects missing or unsupported volume capabilities.
-func checkCapabilities(wanted ...*csi.VolumeCapability) error {
+func checkCapabilities(migratable bool, wanted ...*csi.VolumeCapability) error {
 	if len(wanted) == 0 || slices.Contains(wanted, nil) {
 		return refuse(codes.InvalidArgument, "a volume capability is required")
 	}
@@ -74,6 +74,10 @@ func checkCapabilities(wanted ...*csi.VolumeCapability) error {
 		switch w.GetAccessMode().GetMode() {
 		case csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER, csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY,
 			csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY:
+		case csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER:
+			if !migratable || w.GetBlock() == nil {
+				return refuse(codes.InvalidArgument, `ReadWriteMany is only for the migration of virtual machines: it needs volumeMode Block, and a class with the parameter migratable: "true"`)
+			}
 		default:
 			return refuse(codes.InvalidArgument, fmt.Sprintf("unsupported access mode %v: a volume has either one writing node or any number of reading nodes", w.GetAccessMode().GetMode()))
 		}
@@ -155,7 +159,7 @@ func (c controller) ValidateVolumeCapabilities(ctx context.Context, r *csi.Valid
 	if _, err := c.volume(ctx, r.VolumeId); err != nil {
 		return nil, err
 	}
-	if err := checkCapabilities(r.VolumeCapabilities...); err != nil {
+	if err := checkCapabilities(migratable(r.VolumeContext), r.VolumeCapabilities...); err != nil {
 		return &csi.ValidateVolumeCapabilitiesResponse{Message: err.Error()}, nil
 	}
 	return &csi.ValidateVolumeCapabilitiesResponse{Confirmed: &csi.ValidateVolumeCapabilitiesResponse_Confirmed{VolumeCapabilities: r.VolumeCapabilities}}, nil
@@ -167,7 +171,7 @@ func (c controller) ControllerPublishVolume(ctx context.Context, r *csi.Controll
 	if r.VolumeId == "" || r.NodeId == "" {
 		return nil, refuse(codes.InvalidArgument, "volume_id and node_id are required")
 	}
-	if err := checkCapabilities(r.VolumeCapability); err != nil {
+	if err := checkCapabilities(migratable(r.VolumeContext), r.VolumeCapability); err != nil {
 		return nil, err
 	}
 	d := c.driver
@@ -177,12 +181,15 @@ func (c controller) ControllerPublishVolume(ctx context.Context, r *csi.Controll
 	if _, err := d.API.ListFile(ctx, client.ListFileRequest{User: d.User, File: d.nodeDir(r.NodeId)}); err != nil {
 		return nil, err
 	}
-	reserved, err := d.API.GetReservations(ctx, client.ReservationsRequest{User: d.User, File: r.VolumeId, Page: client.Page{Limit: 1000}})
+	others, err := d.elsewhere(ctx, r.VolumeId, r.NodeId)
 	if err != nil {
 		return nil, err
 	}
-	for _, other := range reserved.Reservations {
-		if other.Name == "" && other.Machine != r.NodeId && !(other.Readonly && readOnly(r.VolumeCapability)) {
+	if multiWriter(r.VolumeCapability) && migrationSource(others) != "" {
+		return &csi.ControllerPublishVolumeResponse{}, nil
+	}
+	for _, other := range others {
+		if !(other.Readonly && readOnly(r.VolumeCapability)) {
 			return nil, refuse(codes.FailedPrecondition, r.VolumeId+" is attached to "+other.Machine)
 		}
 	}

@@ -22,11 +22,11 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	if strings.ContainsAny(r.Name, "/@") || r.Name == "." || r.Name == ".." {
 		return nil, refuse(codes.InvalidArgument, fmt.Sprintf(`invalid volume name %q: it must not contain "/" or "@", or be "." or ".."`, r.Name))
 	}
-	if err := checkCapabilities(r.VolumeCapabilities...); err != nil {
-		return nil, err
-	}
 	class, err := parseParameters(r.Parameters)
 	if err != nil {
+		return nil, err
+	}
+	if err := checkCapabilities(class.migratable, r.VolumeCapabilities...); err != nil {
 		return nil, err
 	}
 	size, err := sizeOf(r.CapacityRange, class.exact)

@@ -63,7 +63,7 @@ func (n node) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.
 }
 
 func readOnly(c *csi.VolumeCapability) bool {
-	return c.GetAccessMode().GetMode() != csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER
+	return c.GetAccessMode().GetMode() != csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER && !multiWriter(c)
 }
 
 // NodeStageVolume attaches a volume. For the mount access type, it also formats
@@ -72,7 +72,7 @@ func (n node) NodeStageVolume(ctx context.Context, r *csi.NodeStageVolumeRequest
 	if r.VolumeId == "" || r.StagingTargetPath == "" {
 		return nil, refuse(codes.InvalidArgument, "volume_id and staging_target_path are required")
 	}
-	if err := checkCapabilities(r.VolumeCapability); err != nil {
+	if err := checkCapabilities(migratable(r.VolumeContext), r.VolumeCapability); err != nil {
 		return nil, err
 	}
 	unlock, err := n.changing.Lock(ctx, r.VolumeId)
@@ -105,6 +105,13 @@ func (n node) stage(ctx context.Context, r stageRequest) error {
 		if err := disk.CheckFileSystem(wish.FileSystem); err != nil {
 			return refuse(codes.InvalidArgument, err.Error())
 		}
+	}
+	if multiWriter(use) {
+		others, err := d.elsewhere(ctx, volume, d.Node)
+		if err != nil {
+			return err
+		}
+		wish.PairWith = migrationSource(others)
 	}
 	before, err := n.working(ctx, name)
 	if stale(err) {
@@ -219,7 +226,7 @@ func (n node) NodePublishVolume(ctx context.Context, r *csi.NodePublishVolumeReq
 	if r.VolumeId == "" || r.TargetPath == "" {
 		return nil, refuse(codes.InvalidArgument, "volume_id and target_path are required")
 	}
-	if err := checkCapabilities(r.VolumeCapability); err != nil {
+	if err := checkCapabilities(migratable(r.VolumeContext), r.VolumeCapability); err != nil {
 		return nil, err
 	}
 	if r.StagingTargetPath == "" {

@@ -21,8 +21,9 @@ const kubernetesPrefix = "csi.storage.k8s.io/"
 
 // Keys of the volume context, which the orchestrator stores and passes to the Node service.
 const (
-	keyMkfs   = "mkfsOptions"
-	keyReplay = "replayJournal" // "true" lets a node write to a read-only claim to replay its journal
+	keyMkfs       = "mkfsOptions"
+	keyReplay     = "replayJournal" // "true" lets a node write to a read-only claim to replay its journal
+	keyMigratable = "migratable"    // "true" allows ReadWriteMany; see migration.go
 )
 
 // The lowest rate limits that the cluster accepts. The driver checks them itself, because a final
@@ -34,12 +35,13 @@ const (
 
 // parameters are the settings of a storage class, and the name of the claim.
 type parameters struct {
-	pool      string
-	mkfs      string
-	exact     bool // sizes are not rounded up to whole GiB
-	iops      uint64
-	bandwidth bytesize.Bandwidth
-	claim     string // NAMESPACE/NAME; empty if the orchestrator does not send it
+	pool       string
+	mkfs       string
+	migratable bool
+	exact      bool // sizes are not rounded up to whole GiB
+	iops       uint64
+	bandwidth  bytesize.Bandwidth
+	claim      string // NAMESPACE/NAME; empty if the orchestrator does not send it
 }
 
 func parseParameters(given map[string]string) (p parameters, err error) {
@@ -54,6 +56,11 @@ func parseParameters(given map[string]string) (p parameters, err error) {
 			if err != nil {
 				return p, refuse(codes.InvalidArgument, fmt.Sprintf(`parameter exactSize is %q: use "true" or "false"`, value))
 			}
+		case key == keyMigratable:
+			if value != "true" && value != "false" {
+				return p, refuse(codes.InvalidArgument, fmt.Sprintf(`parameter migratable is %q: use "true" or "false"`, value))
+			}
+			p.migratable = value == "true"
 		case key == "iops":
 			if p.iops, err = strconv.ParseUint(value, 10, 32); err != nil || p.iops < minIOPS {
 				return p, refuse(codes.InvalidArgument, fmt.Sprintf("parameter iops is %q: use a number of at least %d", value, minIOPS))
@@ -63,7 +70,7 @@ func parseParameters(given map[string]string) (p parameters, err error) {
 				return p, refuse(codes.InvalidArgument, fmt.Sprintf("parameter bandwidth is %q: use a rate of at least 1MB/s", value))
 			}
 		case !strings.HasPrefix(key, kubernetesPrefix):
-			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, exactSize, mkfsOptions, iops, bandwidth or %sfstype", key, kubernetesPrefix))
+			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, exactSize, mkfsOptions, migratable, iops, bandwidth or %sfstype", key, kubernetesPrefix))
 		}
 	}
 	p.claim = path.Join(given[kubernetesPrefix+"pvc/namespace"], given[kubernetesPrefix+"pvc/name"])
@@ -75,6 +82,9 @@ func (p parameters) volumeContext(r *csi.CreateVolumeRequest) map[string]string 
 	values := make(map[string]string)
 	if p.mkfs != "" {
 		values[keyMkfs] = p.mkfs
+	}
+	if p.migratable {
+		values[keyMigratable] = "true"
 	}
 	if r.VolumeContentSource != nil && slices.ContainsFunc(r.VolumeCapabilities, readOnly) {
 		values[keyReplay] = "true"

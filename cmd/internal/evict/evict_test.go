@@ -31,6 +31,7 @@ func TestEvictor(t *testing.T) {
 		"shared claims":    testSharedClaims,
 		"readers":          testReaders,
 		"foreign disk":     testForeignDisk,
+		"migration":        testMigration,
 		"live gateway":     testLiveGateway,
 		"confirmation":     testConfirmation,
 		"late gateway":     testLateGateway,
@@ -184,6 +185,32 @@ func testForeignDisk(t *testing.T, api *client.Client) {
 		if len(w.pods) != 1 || len(w.reservations("")) != 1 {
 			t.Errorf("pods %v and reservations %v remain, want one each", w.pods, w.reservations(""))
 		}
+	}
+}
+
+// The target of a migration dies. It loses its pod and reservation, also if an earlier evictor was killed
+// after the fence, and the source continues.
+func testMigration(t *testing.T, api *client.Client) {
+	for _, fenced := range []bool{false, true} {
+		w := newWorld(t, api, 3)
+		w.migrating = true
+		w.must(api.DeleteReservation(t.Context(), client.DeleteReservationRequest{User: w.user, UUID: w.stage("n1", "data", false)}))
+		request := client.CreateReservationRequest{User: w.user, File: w.path("data"), Machine: "n2", Device: "d", Purpose: csi.Purpose}
+		source, err := api.CreateReservation(t.Context(), request)
+		w.must(err)
+		held := w.gateway().mustAttach(source.UUID)
+		if fenced {
+			w.attachments[attachmentName(w.path("data"), "n2")] = mockAttachment{"uid", "n2", "data"}
+		} else {
+			request.Machine, request.With = hostOf("n1"), source.UUID
+			_, err = api.CreateReservation(t.Context(), request)
+			w.must(err)
+		}
+		w.run("n1", "target", "data")
+		w.setReady(false, "n1")
+		w.rounds(w.evictor(), confirmations)
+		w.want("", "n1", "")
+		w.must(held.WriteAt(t.Context(), make([]byte, 512), 0))
 	}
 }
 

@@ -39,7 +39,7 @@ func (s *suspect) volume(ctx context.Context, path string) (v volume, err error)
 
 // readLeases completes v with the reservations of a machine, and their attachments.
 func (s *suspect) readLeases(ctx context.Context, v *volume, machine string) error {
-	others := make(map[string]bool) // reservations that are not the node's, by UUID
+	others := make(map[string]client.Reservation) // reservations that are not the node's, by UUID
 	for r, err := range client.All(func(p client.Page) ([]client.Reservation, error) {
 		found, err := s.API.GetReservations(ctx, client.ReservationsRequest{User: s.User, File: v.path, Page: p})
 		return found.Reservations, err
@@ -51,14 +51,20 @@ func (s *suspect) readLeases(ctx context.Context, v *volume, machine string) err
 			v.reservations = append(v.reservations, r.UUID)
 			continue
 		}
-		others[r.UUID] = true
-		if !r.Readonly { // possibly the node under another name, so the pod may still be writing
+		others[r.UUID] = r
+	}
+	for _, r := range others {
+		harmless, err := s.harmless(ctx, v, r)
+		if err != nil {
+			return err
+		}
+		if !harmless {
 			v.obstacle = fmt.Sprintf("volume %s is reserved for another disk, on %s", v.path, r.Machine)
 		}
 	}
 	found, err := s.API.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: s.User, File: v.path})
 	for _, a := range found.Attachments {
-		if a.Reservation == "" || others[a.Reservation] {
+		if _, other := others[a.Reservation]; other || a.Reservation == "" {
 			continue
 		}
 		// The attachment is the node's, or its reservation has ended and may have been the node's.
@@ -66,4 +72,18 @@ func (s *suspect) readLeases(ctx context.Context, v *volume, machine string) err
 		v.obstacle = fmt.Sprintf("the lease on volume %s has not ended yet: if that persists, run localsnap doctor", v.path)
 	}
 	return err
+}
+
+// harmless reports whether a reservation that is not known as the node's cannot let the node write.
+// A writer may be the node under another name, unless it is the other node of a migration.
+func (s *suspect) harmless(ctx context.Context, v *volume, r client.Reservation) (bool, error) {
+	switch {
+	case r.Readonly, slices.Contains(v.reservations, r.Peer):
+		return true, nil
+	case r.Purpose != csi.Purpose || r.Machine == s.name:
+		return false, nil
+	}
+	// The pair has ended, or has not begun.
+	theirs, err := s.Kube.VolumeAttachment(ctx, kube.CSIVolume{Driver: csi.Name, VolumeHandle: v.path}, r.Machine)
+	return theirs.Metadata.UID != "", err
 }

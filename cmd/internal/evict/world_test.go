@@ -65,6 +65,8 @@ type world struct {
 	intercept func(request string) error
 	// racing turns off the check of revocations, for tests that change a lease during an eviction.
 	racing bool
+	// migrating means that a writer's lease may be another node's.
+	migrating bool
 }
 
 type mockNode struct {
@@ -131,6 +133,10 @@ func (w *world) uniqueName(claim string) string {
 // hostOf returns a node's host name, which differs from its name in Kubernetes.
 func hostOf(node string) string { return node + ".example" }
 
+func attachmentName(volume, node string) string {
+	return fmt.Sprintf("csi-%x", sha256.Sum256([]byte(volume+"localsnap.csi"+node)))
+}
+
 // stage attaches a claim to a node, and returns the reservation. No gateway holds it yet.
 func (w *world) stage(node, claim string, readOnly bool) string {
 	w.Helper()
@@ -142,7 +148,7 @@ func (w *world) stage(node, claim string, readOnly bool) string {
 	w.locked(func() {
 		n := w.nodes[node]
 		n.attached, n.inUse = append(n.attached, w.uniqueName(claim)), append(n.inUse, w.uniqueName(claim))
-		w.attachments[fmt.Sprintf("csi-%x", sha256.Sum256([]byte(w.path(claim)+"localsnap.csi"+node)))] = mockAttachment{uuid.NewString(), node, claim}
+		w.attachments[attachmentName(w.path(claim), node)] = mockAttachment{uuid.NewString(), node, claim}
 	})
 	return r.UUID
 }
@@ -193,7 +199,7 @@ func (w *world) leases(file string) []client.Attachment {
 // checkFenced fails the test if a node could still write to a claim.
 func (w *world) checkFenced(node, claim, action string) {
 	if slices.ContainsFunc(w.reservations(node), func(r client.Reservation) bool { return r.File == w.path(claim) }) ||
-		slices.ContainsFunc(w.leases(w.path(claim)), func(a client.Attachment) bool { return !a.Readonly }) {
+		slices.ContainsFunc(w.leases(w.path(claim)), func(a client.Attachment) bool { return !a.Readonly && !w.migrating }) {
 		w.Errorf("%s while node %s can still use %s", action, node, claim)
 	}
 }

@@ -29,3 +29,25 @@ metadata: {name: localsnap}
 driver: localsnap.csi
 deletionPolicy: Delete
 {{- end }}
+{{- if or (.Capabilities.APIVersions.Has "kubevirt.io/v1") (.Capabilities.APIVersions.Has "cdi.kubevirt.io/v1beta1") }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: localsnap-vm}
+provisioner: localsnap.csi
+parameters: {migratable: "true", csi.storage.k8s.io/fstype: {{ .Values.storageClass.fsType }}}
+allowVolumeExpansion: true
+{{- end }}
+{{- if .Capabilities.APIVersions.Has "cdi.kubevirt.io/v1beta1" }}
+---
+# KubeVirt's importer has no defaults for this driver. The profile has the name of its class.
+apiVersion: cdi.kubevirt.io/v1beta1
+kind: StorageProfile
+metadata: {name: localsnap-vm}
+spec:
+  claimPropertySets:
+  - {accessModes: [ReadWriteMany], volumeMode: Block}
+  - {accessModes: [ReadWriteOnce], volumeMode: Block}
+  - {accessModes: [ReadWriteOnce], volumeMode: Filesystem}
+  cloneStrategy: csi-clone
+{{- end }}
