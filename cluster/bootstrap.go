@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/flock"
 )
 
 // restoreDir is where Bootstrap builds a member's files. It is inside the member's directory, which
@@ -47,7 +47,7 @@ func Bootstrap(c Config, from string, revival fsm.Revive) (err error) {
 	if err != nil {
 		return err
 	}
-	defer lock.Close()
+	defer flock.Close(lock)
 	c.Dir = filepath.Join(dir, restoreDir)
 	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
 		return err
@@ -75,10 +75,10 @@ func claimEmpty(dir string) (_ *os.File, err error) {
 	}
 	defer func() {
 		if err != nil {
-			lock.Close()
+			flock.Close(lock)
 		}
 	}()
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+	if err := flock.Try(lock); err != nil {
 		return nil, fmt.Errorf("lock %s, which another restore may be using: %w", dir, err)
 	}
 	names, err := lock.Readdirnames(0)

@@ -78,7 +78,7 @@ var imports = map[string][]string{
 	// Never the store: data is reached through a primary.
 	"chunkserver/volume":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/turn", "chunkserver/wire", "internal/backoff"},
 	"chunkserver/wire":    {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/space", "chunkserver/trace", "chunkserver/turn", "cluster/identity"},
-	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm", "internal/poll"},
+	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm", "internal/flock", "internal/poll"},
 	"cluster/address":     {"cluster"},
 	"cluster/awake":       {},
 	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/internal/nodes", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff", "internal/inventory", "internal/poll"},
@@ -96,7 +96,7 @@ var imports = map[string][]string{
 	"cmd/internal/blockdev": {"internal/poll"},
 	"cmd/internal/drives":   {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.
-	"cmd/internal/drivesetup": {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/blockdev", "cmd/internal/drives", "internal/poll"},
+	"cmd/internal/drivesetup": {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/blockdev", "cmd/internal/drives", "internal/flock", "internal/poll"},
 	"cmd/internal/enroll":     {"api/client", "chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
 	"cmd/internal/events":     {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
 	"cmd/internal/evict":      {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/kube"},
@@ -105,12 +105,12 @@ var imports = map[string][]string{
 	"cmd/internal/memory":     {"chunkserver/buffer"},
 	// These three see a disk only as bytes, so they serve backups and volumes alike.
 	"cmd/internal/diskmount": {"chunkserver/backup", "cmd/internal/nbdserve"},
-	"cmd/internal/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/nbdserve"},
+	"cmd/internal/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/nbdserve", "internal/flock"},
 	"cmd/internal/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
 	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/drives", "cmd/internal/drivesetup", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/internal/operator", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/inventory", "internal/poll"},
 	// Wires the packages together.
-	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/blockdev", "cmd/internal/drives", "cmd/internal/enroll", "cmd/internal/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/inprocess", "internal/inventory"},
+	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/blockdev", "cmd/internal/drives", "cmd/internal/enroll", "cmd/internal/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/flock", "internal/inprocess", "internal/inventory"},
 	// Uses HTTP, so it works with any version.
 	"cmd/role/scrape":   {},
 	"deploy/prometheus": {},
@@ -129,6 +129,7 @@ var imports = map[string][]string{
 	"integration/mutants":        {},
 	"integration/nemesis":        {},
 	"internal/backoff":           {},
+	"internal/flock":             {},
 	"internal/inprocess":         {},
 	"internal/webhook":           {},
 	"internal/inventory":         {},

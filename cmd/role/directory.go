@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/flock"
 )
 
 // Directory is a data directory that this process has locked.
@@ -31,7 +32,7 @@ func Claim(path string) (*Directory, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+	if err := flock.Try(lock); err != nil {
 		lock.Close()
 		if errors.Is(err, syscall.EWOULDBLOCK) {
 			return nil, fmt.Errorf("%s is in use by another localsnap process: stop that one, or choose another directory", path)
@@ -45,7 +46,7 @@ func Claim(path string) (*Directory, error) {
 			err = os.Chmod(inside, info.Mode()&^0o077)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, errors.Join(err, lock.Close())
+			return nil, errors.Join(err, flock.Close(lock))
 		}
 	}
 	return &Directory{lock}, nil
@@ -56,5 +57,5 @@ func (d *Directory) Release() error {
 	if d == nil {
 		return nil
 	}
-	return d.lock.Close()
+	return flock.Close(d.lock)
 }

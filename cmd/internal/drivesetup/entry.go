@@ -17,12 +17,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/internal/blockdev"
+	"github.com/localsnap/localsnap/internal/flock"
 )
 
 // Machine holds the absolute directories of a node. Only root may be able to write to them.
@@ -102,9 +102,9 @@ func (m Machine) Lock() (unlock func() error, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+	if err := flock.Try(dir); err != nil {
 		dir.Close()
 		return nil, fmt.Errorf("another command is changing this machine's drives: wait for it (lock %s: %w)", m.ConfigDir, err)
 	}
-	return dir.Close, nil
+	return func() error { return flock.Close(dir) }, nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+	"github.com/localsnap/localsnap/internal/flock"
 )
 
 // Output is an image file that is being written. It gets its name only when Commit succeeds.
@@ -85,7 +86,7 @@ func lockDir(path string) (*os.File, error) {
 	case err != nil:
 	case existed && int(info.Sys().(*syscall.Stat_t).Uid) != os.Geteuid():
 		err = fmt.Errorf("%s belongs to another user: remove it, or choose another name", path)
-	case errors.Is(unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK): // some file systems have no locks
+	case errors.Is(flock.Try(dir), unix.EWOULDBLOCK): // some file systems have no locks
 		err = fmt.Errorf("another process is writing %s", path)
 	default:
 		return dir, nil
@@ -151,5 +152,5 @@ func (o *Output) Close() {
 	o.file.Close()
 	os.Remove(o.temp())
 	os.Remove(o.dir.Name())
-	o.dir.Close()
+	flock.Close(o.dir)
 }

@@ -1,0 +1,18 @@
+// Package flock locks files and directories without waiting.
+package flock
+
+import (
+	"errors"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// Try takes an exclusive lock on f. The error is unix.EWOULDBLOCK if another open file has a lock.
+func Try(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) }
+
+// Close unlocks and closes f. Closing alone does not suffice: a child that another goroutine is starting
+// shares the lock until it has executed its program, so the next Try could fail.
+func Close(f *os.File) error {
+	return errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_UN), f.Close())
+}
