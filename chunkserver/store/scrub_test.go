@@ -78,7 +78,7 @@ func TestScrubFindsDamage(t *testing.T) {
 	opts, found = scrubbing(d)
 	opts.ScrubPeriod = 1
 	s = mustOpen(t, "", opts)
-	awaitPass(t, s, at.Began)
+	polltest.Await(t, "a second pass to begin", func() bool { return s.Scrub().Blocks > at.Blocks })
 	if got := found(); len(got) != 0 {
 		t.Errorf("found again: %v", got)
 	}
