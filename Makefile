@@ -94,7 +94,8 @@ test-long: deps ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) -p 2 -short $(STORES)
 	$(TEST) $(IN_MEMORY) -p 2 -parallel 4 $(SHORT)
 	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
-	$(TEST) ./integration -run '^Test(Drives|NodeJobs)$$'
+	$(TEST) ./integration -run '^Test(Drives|NodeJobs|Disaster)$$'
+	$(TEST) ./chunkserver -run '^TestDeepQueueKeepsRelay$$'
 	$(TEST) ./integration/nemesis -run '^TestSoak$$' -soak 10s
 
 test-containers: deps ## test a cluster of containers, and volumes in Docker and Podman; needs Docker

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/race"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -178,8 +179,8 @@ func TestSlowRelay(t *testing.T) {
 
 // A deep queue makes entries wait long, although the relay works.
 func TestDeepQueueKeepsRelay(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes 120 MiB")
+	if race.Enabled {
+		t.Skip("writes 120 MiB; make test-long runs it without the race detector")
 	}
 	virtual(t, func(t *testing.T) {
 		c := newChain(t)

@@ -9,6 +9,9 @@ import (
 // the loss of two metadata servers and then of all three, and replaces a server. All data
 // survives each step, including writes made after the backup.
 func TestDisaster(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts four machines, and restores them twice")
+	}
 	needTools(t)
 	need(t, "haproxy", "curl")
 	t.Parallel()
