@@ -29,7 +29,7 @@ func (v *Volume) change(ctx context.Context, off, end uint64, split func(l chunk
 	}
 	began := v.enter(off, end)
 	var left leftovers
-	if only, ok := single(v.volume.Layout, off, end); ok {
+	if only, ok := single(v.volume.Layout, off, end); ok && !straddles(off, end) {
 		err = v.changePiece(ctx, only, src, &left)
 	} else {
 		err = each(split(v.volume.Layout, off, end), func(p piece) error { return v.changePiece(ctx, p, src, &left) })

@@ -62,13 +62,32 @@ func inner(off, end uint64) (lo, hi uint64) {
 	return lo, hi
 }
 
-// splitChange is split for a change: each piece is either made of whole
-// blocks or lies within one.
+// wholeParts returns the aligned parts within off to end: from lo to hi. If there are none, both are end.
+func wholeParts(off, end uint64) (lo, hi uint64) {
+	lo = (off + chunk.PartSize - 1) / chunk.PartSize * chunk.PartSize
+	hi = end / chunk.PartSize * chunk.PartSize
+	if lo >= hi {
+		return end, end
+	}
+	return lo, hi
+}
+
+// straddles reports whether the bytes from off to end are aligned parts plus other bytes.
+func straddles(off, end uint64) bool {
+	lo, hi := wholeParts(off, end)
+	return lo < hi && hi-lo < end-off
+}
+
+// splitChange is split for a change: each piece is either made of whole blocks or lies within one.
+// Aligned parts get pieces of their own, which a drive writes once instead of twice.
 func splitChange(l chunk.Layout, off, end uint64) iter.Seq[piece] {
 	lo, hi := inner(off, end)
+	partsLo, partsHi := wholeParts(lo, hi)
 	return concat(
 		split(l, off, off, lo, chunk.BlockSize),
-		split(l, off, lo, hi, chunk.MaxOp),
+		split(l, off, lo, partsLo, chunk.MaxOp),
+		split(l, off, partsLo, partsHi, chunk.MaxOp),
+		split(l, off, partsHi, hi, chunk.MaxOp),
 		split(l, off, hi, end, chunk.BlockSize))
 }
 

@@ -140,3 +140,40 @@ func TestEachStopsAtAnError(t *testing.T) {
 		t.Errorf("%v after %d pieces", err, total.Load())
 	}
 }
+
+// A drive writes a piece once only if it consists of aligned parts.
+func TestSplitChangeSeparatesParts(t *testing.T) {
+	t.Parallel()
+	rapid.Check(t, func(t *rapid.T) {
+		const unit = chunk.PartSize / 4
+		off := rapid.Uint64Range(0, 2*chunk.Size/unit).Draw(t, "off")*unit + rapid.SampledFrom([]uint64{0, 512, 4096}).Draw(t, "skew")
+		end := off + rapid.Uint64Range(0, 3*chunk.MaxOp/unit).Draw(t, "n")*unit
+		var separate uint64
+		for p := range splitChange(chunk.Layout{}, off, end) {
+			if p.in%chunk.PartSize == 0 && p.n%chunk.PartSize == 0 {
+				separate += uint64(p.n)
+			}
+		}
+		if lo, hi := wholeParts(off, end); separate != hi-lo {
+			t.Fatalf("%d bytes are in pieces of aligned parts, want %d", separate, hi-lo)
+		}
+	})
+}
+
+func TestWriteIsCutAtParts(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 64*mib, chunk.Layout{})
+	var ops [][2]uint32
+	c.fault = func(op *chunk.Op) (none fault, _ error) {
+		ops = append(ops, [2]uint32{op.Off >> 10, op.Len >> 10})
+		return none, nil
+	}
+	v := c.attach()
+	write(t, v, pattern(1, 640<<10), 192<<10)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	slices.SortFunc(ops, func(a, b [2]uint32) int { return int(a[0]) - int(b[0]) })
+	if want := [][2]uint32{{192, 64}, {256, 512}, {768, 64}}; !slices.Equal(ops, want) {
+		t.Errorf("operations at %v KiB, want %v", ops, want)
+	}
+}
