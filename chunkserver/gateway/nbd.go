@@ -175,6 +175,15 @@ func (d device) Pace(ctx context.Context, n int64) error { return nbdError(d.use
 
 func (d device) Flush(ctx context.Context) error { return nbdError(d.Sync(ctx)) }
 
+// Flushed implements nbd.Durable. A volume's Sync never blocks, but that of a Disk may wait for its volume.
+func (d device) Flushed() bool {
+	if disk, ok := d.use.(*Disk); ok {
+		v := disk.serving()
+		return v != nil && v.Sync(context.Background()) == nil
+	}
+	return d.Sync(context.Background()) == nil
+}
+
 func (d device) Discard(ctx context.Context, off, n int64) error {
 	return nbdError(d.use.Discard(ctx, uint64(off), uint64(n)))
 }

@@ -11,7 +11,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -47,7 +49,14 @@ func TestDevice(t *testing.T) {
 	}
 	f.expect(t, "attach /a@ false", "read 2 1", "write 4 3", "discard 5 6", "zero 7 8", "zero 9 10")
 
+	if !d.(nbd.Durable).Flushed() {
+		t.Error("a flush of a working volume needs a worker")
+	}
+
 	f.last.err = chunk.ErrNoSpace
+	if d.(nbd.Durable).Flushed() {
+		t.Error("a flush would succeed, although Sync fails")
+	}
 	_, extentsErr := d.Extents(ctx, 0, 30)
 	_, readErr := d.Read(ctx, 0, 1)
 	for i, err := range []error{extentsErr, readErr, d.WriteAt(ctx, nil, 0),
@@ -211,4 +220,19 @@ func TestDiskDiscardZeroes(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.expect(t, "attach @ false", "zero 512 512")
+}
+
+// A flush succeeds at once only on the connection that is being served.
+func TestDiskFlushed(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := newGateway(diskWorld(), time.Minute)
+		served, waiting := openDisk(t, g, new(atomic.Bool)), openDisk(t, g, new(atomic.Bool))
+		defer served.Close(false)
+		defer waiting.Close(false)
+		synctest.Wait()
+		if first, second := (device{use: served}).Flushed(), (device{use: waiting}).Flushed(); !first || second {
+			t.Errorf("Flushed is %t for the served connection and %t for the waiting one", first, second)
+		}
+	})
 }

@@ -30,6 +30,18 @@ func (instantDevice) StartWrite(_ context.Context, _ []byte, _ int64, done func(
 	return true
 }
 
+func (instantDevice) Flushed() bool { return true }
+
+func TestDurableDeviceIsNotFlushed(t *testing.T) {
+	t.Parallel()
+	m := newMemory(1 << 20)
+	m.on = func(context.Context, string, int64, int64) error { return ErrNoSpace }
+	address, _ := serve(t, &Server{Exports: instant{newShelf(t, map[string]*memory{"m": m})}})
+	if a := open(t, address, "m", true).call(0, cmdFlush, 0, 0, nil); a.errno != 0 {
+		t.Errorf("the flush reached the device: errno %d", a.errno)
+	}
+}
+
 func TestSmallRequestsCostNoMemory(t *testing.T) {
 	if race.Enabled {
 		t.Skip("the race detector empties pools at random")

@@ -115,6 +115,13 @@ func (b *budget) acquire(bytes int64) (got int64) {
 	return bytes
 }
 
+// extend adds n bytes to a request in flight, if they fit without waiting.
+func (b *budget) extend(n int64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.take(n)
+}
+
 // take adds n in-flight bytes if they fit. mu must be held.
 func (b *budget) take(n int64) bool {
 	if more := borrowed(b.bytes+n) - borrowed(b.bytes); more > 0 && !b.memory.lend(borrowed(b.bytes), more) {

@@ -72,6 +72,12 @@ type Prompt interface {
 	StartWrite(ctx context.Context, p []byte, off int64, done func(error)) bool
 }
 
+// Durable is a Prompt whose completed changes are all durable, so that Flush only checks its state.
+type Durable interface {
+	// Flushed reports, without blocking, that a Flush would succeed at once.
+	Flushed() bool
+}
+
 // Paced is a Device with a rate limit.
 type Paced interface {
 	// Pace waits until the limit admits a request with n bytes of data. Meanwhile the server

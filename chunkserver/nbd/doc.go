@@ -8,7 +8,8 @@
 // fast one. If the device is a [Prompt], the goroutine that reads requests starts the small ones
 // itself; every other request gets a worker. The goroutine that completes a request sends the
 // reply, unless another is already sending, along with any replies queued meanwhile. One system
-// call thus carries many replies, and a single reply is never delayed.
+// call thus carries many replies, and a single reply is never delayed. Adjacent writes that arrive
+// together reach the device as one (join.go).
 //
 // # Invariants
 //

@@ -24,6 +24,8 @@ type request struct {
 	data    []byte   // of READ and WRITE, from package buffer
 	status  [][]byte // BLOCK_STATUS payloads, one per context
 
+	neighbor *request // the next write of its run (join.go)
+
 	// next reads the part of a READ that starts at done, after the previous part was sent.
 	next func(done int64) ([]byte, error)
 

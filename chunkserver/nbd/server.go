@@ -46,6 +46,8 @@ type Server struct {
 	maxInFlight int
 	// handshakeTimeout bounds the whole negotiation.
 	handshakeTimeout time.Duration
+	// joinTimeout bounds how long a write waits for the rest of an adjacent one that has begun to arrive.
+	joinTimeout time.Duration
 }
 
 const (
@@ -71,6 +73,7 @@ func (s *Server) withDefaults() Server {
 	full.maxNegotiating = cmp.Or(s.maxNegotiating, defaultMaxNegotiating)
 	full.maxInFlight = cmp.Or(s.maxInFlight, defaultMaxInFlight)
 	full.handshakeTimeout = cmp.Or(s.handshakeTimeout, defaultHandshakeTimeout)
+	full.joinTimeout = cmp.Or(s.joinTimeout, defaultJoinTimeout)
 	return full
 }
 

@@ -23,8 +23,9 @@ type transmission struct {
 	session
 	prompt  Prompt // the device, if it implements Prompt
 	log     *slog.Logger
-	drain   time.Duration
 	replies replies
+
+	drain, joinTimeout time.Duration
 
 	requests context.Context // shared by all requests; ends with the drain timeout
 	next     chan *request   // hands requests to idle workers
@@ -39,8 +40,10 @@ func newTransmission(chosen session, limits *Server, log *slog.Logger) *transmis
 	t := &transmission{
 		session: chosen,
 		log:     log,
-		drain:   limits.DrainTimeout,
 		next:    make(chan *request),
+
+		drain:       limits.DrainTimeout,
+		joinTimeout: limits.joinTimeout,
 	}
 	t.prompt, _ = chosen.device.(Prompt)
 	t.replies.init(chosen.conn, t.release, t.workers.Go)
@@ -95,16 +98,27 @@ func (t *transmission) read(ctx context.Context) error {
 			t.release(r)
 			return nil
 		}
-		if t.start(r) {
+		if !r.joinable() {
+			t.dispatch(r)
 			continue
 		}
-		select {
-		case t.next <- r:
-		default:
-			t.workers.Go(func() { t.work(r) })
+		if err := t.dispatchRun(ctx, r); err != nil {
+			return err
 		}
 	}
 	return ctx.Err()
+}
+
+// dispatch starts a request or a run, or hands it to a worker.
+func (t *transmission) dispatch(r *request) {
+	if t.start(r) {
+		return
+	}
+	select {
+	case t.next <- r:
+	default:
+		t.workers.Go(func() { t.work(r) })
+	}
 }
 
 // maxAsync is the largest request, in bytes, that the reader starts itself. Larger ones take
@@ -113,7 +127,7 @@ const maxAsync = 64 << 10
 
 // start passes a request to the Prompt, and reports whether that accepted it.
 func (t *transmission) start(r *request) bool {
-	if t.prompt == nil || r.refusal != nil || r.length > maxAsync || !r.whole() {
+	if t.prompt == nil || r.refusal != nil || r.length > maxAsync || !r.whole() || r.neighbor != nil {
 		return false
 	}
 	r.started = t
@@ -122,6 +136,11 @@ func (t *transmission) start(r *request) bool {
 		return t.prompt.StartRead(t.requests, int64(r.offset), int64(r.length), r.read)
 	case cmdWrite:
 		return t.prompt.StartWrite(t.requests, r.data, int64(r.offset), r.wrote)
+	case cmdFlush:
+		if durable, ok := t.device.(Durable); ok && durable.Flushed() {
+			t.answer(r, nil)
+			return true
+		}
 	}
 	return false
 }
@@ -141,8 +160,8 @@ func (t *transmission) work(r *request) {
 	}
 }
 
-// receive reads a request with its data and admits it.
-func (t *transmission) receive(ctx context.Context) (*request, error) {
+// peek returns the fixed part of the next request, without consuming it.
+func (t *transmission) peek() ([]byte, error) {
 	raw, err := t.in.Peek(requestSize)
 	if err != nil {
 		if len(raw) > 0 {
@@ -152,6 +171,15 @@ func (t *transmission) receive(ctx context.Context) (*request, error) {
 	}
 	if magic := binary.BigEndian.Uint32(raw); magic != magicRequest {
 		return nil, fmt.Errorf("request begins with %#x", magic)
+	}
+	return raw, nil
+}
+
+// receive reads a request with its data and admits it.
+func (t *transmission) receive(ctx context.Context) (*request, error) {
+	raw, err := t.peek()
+	if err != nil {
+		return nil, err
 	}
 	r := newRequest(raw)
 	t.in.Discard(requestSize)
@@ -278,8 +306,12 @@ func (t *transmission) check(r *request) error {
 	return nil
 }
 
-// serve executes a request and sends its reply.
+// serve executes a request or a run, and sends the replies.
 func (t *transmission) serve(r *request) {
+	if r.neighbor != nil {
+		t.serveRun(r)
+		return
+	}
 	err := r.refusal
 	if err == nil {
 		err = t.execute(r)
@@ -324,7 +356,7 @@ func (t *transmission) execute(r *request) (err error) {
 	case cmdBlockStatus:
 		return t.blockStatus(ctx, r)
 	case cmdWrite:
-		if r.data != nil { // otherwise writeParts has written it
+		if r.data != nil { // otherwise writeParts or writeJoined has written it
 			err = t.device.WriteAt(ctx, r.data, offset)
 		}
 	case cmdTrim:

@@ -96,6 +96,18 @@ func (s *Socket) Read(p []byte) (int, error) {
 	return in.n, nil
 }
 
+// Readable reports whether input has arrived that has not been read. With TLS it may overlook up to
+// one record, and the input may be less than one. Only the connection's reader may call it.
+func (s *Socket) Readable() bool {
+	if s.tls != nil {
+		t := s.tls.transport
+		return t.in.Buffered() > 0 || t.socket.Readable()
+	}
+	queued := 0
+	s.conn.Control(func(fd uintptr) { queued, _ = unix.IoctlGetInt(int(fd), unix.SIOCINQ) }) // the next read reports errors
+	return queued > 0
+}
+
 // readFrom reports false if the read would block.
 func (s *Socket) readFrom(fd uintptr) bool {
 	in := &s.in

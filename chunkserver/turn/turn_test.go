@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // End runs a task once however often it was deferred, and also runs the tasks that it defers.
@@ -138,5 +140,23 @@ func TestReadEnds(t *testing.T) {
 	}
 	if rest := SocketOf(far); rest != nil && len(rest.Write(net.Buffers{p})) != 1 {
 		t.Error("a closed connection accepted data")
+	}
+}
+
+func TestReadable(t *testing.T) {
+	near, far := connected(t)
+	ours, theirs, _ := tlsPair(t)
+	for _, pair := range [][2]net.Conn{{near, far}, {ours, theirs}} {
+		s := SocketOf(pair[0])
+		if s.Readable() {
+			t.Errorf("%T is readable before any input", pair[0])
+		}
+		if _, err := pair[1].Write([]byte{1}); err != nil {
+			t.Fatal(err)
+		}
+		polltest.Await(t, "the input arrives", s.Readable)
+		if _, err := s.Read(make([]byte, 1)); err != nil || s.Readable() {
+			t.Errorf("%T is readable after all input was read, or fails: %v", pair[0], err)
+		}
 	}
 }

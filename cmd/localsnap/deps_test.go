@@ -51,7 +51,7 @@ var imports = map[string][]string{
 	// Plain values: Prometheus stays out of the data path.
 	"chunkserver/meter": {},
 	// Exports any device, and is fuzzed alone.
-	"chunkserver/nbd": {"chunkserver/buffer", "chunkserver/sleep", "chunkserver/turn", "internal/backoff"},
+	"chunkserver/nbd": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/turn", "internal/backoff"},
 	// Pure, so that the simulator runs the production code.
 	"chunkserver/replica": {"chunkserver/chunk"},
 	// Pure, like replica.

@@ -1,0 +1,130 @@
+package nbd
+
+import (
+	"context"
+	"encoding/binary"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// A drive writes an aligned part (chunk.PartSize) once, and anything smaller twice. Guests and ZFS
+// send large writes as 64 or 128 KiB requests, so the reader joins adjacent writes that the client has
+// queued together into a run, which the device sees as one write.
+//
+// The reader never waits for the client to issue another request. It extends a run only if more input
+// has already arrived. A socket's buffer may be too small for all of that request, so the rest may take
+// a moment. If it takes longer than joinTimeout, the run starts without it.
+//
+// Joining changes no guarantee. NBD does not order the requests in flight, and those of a run do not
+// overlap. Each request keeps its own flags, error and reply.
+
+const (
+	// minJoin is the smallest write that is joined, in bytes. Smaller ones rarely add up to a part,
+	// and do not pay for the search for a neighbor.
+	minJoin = 32 << 10
+
+	defaultJoinTimeout = 2 * time.Millisecond
+)
+
+// end returns the offset after the request's range.
+func (r *request) end() uint64 { return r.offset + uint64(r.length) }
+
+// joinable reports whether a request that has been received may be part of a run.
+func (r *request) joinable() bool {
+	return r.command == cmdWrite && r.length >= minJoin && r.data != nil
+}
+
+// dispatchRun receives the writes that continue first, and dispatches them all. A run ends with the
+// first write that ends at a part boundary, and has at most chunk.MaxOp bytes.
+func (t *transmission) dispatchRun(ctx context.Context, first *request) error {
+	deadline := time.Now().Add(t.joinTimeout)
+	last := first
+	for last.end()%chunk.PartSize != 0 && t.inputArrived() {
+		start, end := first.offset, last.end()
+		// Unless Stop succeeds, the timer's goroutine owns the run.
+		timer := time.AfterFunc(time.Until(deadline), func() { t.serve(first) })
+		next, err := t.receiveNeighbor(ctx, end, chunk.MaxOp-min(end-start, chunk.MaxOp))
+		held := timer.Stop()
+		if held && next != nil && next.joinable() {
+			last.neighbor, last = next, next
+			continue
+		}
+		if held {
+			t.dispatch(first)
+		}
+		if next != nil {
+			t.dispatch(next)
+		}
+		return err
+	}
+	t.dispatch(first)
+	return nil
+}
+
+// inputArrived reports whether the client has sent bytes that have not been parsed.
+func (t *transmission) inputArrived() bool {
+	return t.in.Buffered() > 0 || t.replies.socket != nil && t.replies.socket.Readable()
+}
+
+// receiveNeighbor receives the next request if it writes minJoin to limit bytes at offset. Otherwise it
+// consumes nothing and returns nil.
+func (t *transmission) receiveNeighbor(ctx context.Context, offset, limit uint64) (*request, error) {
+	raw, err := t.peek()
+	if err != nil {
+		return nil, err
+	}
+	length := uint64(binary.BigEndian.Uint32(raw[24:]))
+	if binary.BigEndian.Uint16(raw[6:]) != cmdWrite || binary.BigEndian.Uint64(raw[16:]) != offset || length < minJoin || length > limit {
+		return nil, nil
+	}
+	return t.receive(ctx)
+}
+
+// serveRun executes a run and sends its replies. They go out together, so that the client issues its
+// next requests together.
+func (t *transmission) serveRun(first *request) {
+	var run []*request
+	for r := first; r != nil; r = r.neighbor {
+		run = append(run, r)
+	}
+	t.writeJoined(run)
+	for _, r := range run {
+		if r.refusal == nil {
+			r.refusal = t.execute(r)
+		}
+	}
+	for _, r := range run {
+		t.conclude(r, r.refusal)
+	}
+	t.replies.send()
+}
+
+// writeJoined takes the data from the requests of a run and writes it with one call, unless that needs
+// more memory than the budget has. If the call fails, it repeats each write by itself, so that a request
+// fails only for its own reasons.
+func (t *transmission) writeJoined(run []*request) {
+	start, end := run[0].offset, run[len(run)-1].end()
+	missing := int64(buffer.Size(int(end - start)))
+	for _, r := range run {
+		missing = max(0, missing-r.room)
+	}
+	if !t.budget.extend(missing) {
+		return
+	}
+	run[0].room += missing
+	joined := buffer.Take(int(end - start))
+	defer buffer.Give(joined)
+	for _, r := range run {
+		copy(joined[r.offset-start:], r.data)
+		buffer.Give(r.data)
+		r.data = nil
+	}
+	if err := t.device.WriteAt(t.requests, joined, int64(start)); err == nil {
+		return
+	}
+	for _, r := range run {
+		r.refusal = t.device.WriteAt(t.requests, joined[r.offset-start:][:r.length], int64(r.offset))
+	}
+}
