@@ -30,7 +30,7 @@ func TestKernel(t *testing.T) {
 	if !*withKernel {
 		t.Skip("takes minutes: make test-kernel")
 	}
-	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs")
+	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs")
 	t.Parallel()
 	dir := t.TempDir()
 	build := exec.CommandContext(t.Context(), "kernel/build")
@@ -52,6 +52,7 @@ func TestKernel(t *testing.T) {
 		// times do not depend on the host's load.
 		{"pressure", []string{"-m", "512", "-icount", "shift=2"}},
 		{"disks", []string{"-m", "1024", "-icount", "shift=2"}},
+		{"streams", []string{"-m", "1024", "-icount", "shift=2"}},
 	} {
 		t.Run(guest.job, func(t *testing.T) {
 			t.Parallel()

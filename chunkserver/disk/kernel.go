@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -89,7 +90,7 @@ func (kernel) connect(ctx context.Context, d Disk) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return deviceOf(index), errors.Join(setResend(index), announce(index))
+	return deviceOf(index), errors.Join(setResend(index), tuneQueue(index), announce(index))
 }
 
 // The kernel may take a moment to notice that a connection is closed, so reconnect retries.
@@ -392,6 +393,29 @@ func nameOfDevice(index int) string {
 // setResend makes the kernel resend requests that were lost with their connection.
 func setResend(index int) error {
 	return writeSysfs(index, "queue/io_timeout", strconv.FormatInt(resendPeriod.Milliseconds(), 10))
+}
+
+const (
+	// maxRequestKiB replaces the driver's limit of 128 KiB. A drive writes aligned parts of 256 KiB once,
+	// and the rest of a request twice, which is at most a sixteenth of this size. File systems do not
+	// align their files to parts.
+	maxRequestKiB = 4096
+	// readAheadKiB keeps a sequential reader's next request in flight. It also sets how much a page fault
+	// reads, so more would slow down random access to mapped files.
+	readAheadKiB = 1024
+	// scheduler merges requests while the socket is full, and lets reads pass a backlog of large writes.
+	scheduler = "mq-deadline"
+)
+
+// tuneQueue sets a device's request size, read-ahead and, if the kernel has it, scheduler.
+func tuneQueue(index int) error {
+	schedulers, err := readSysfs(index, "queue/scheduler")
+	if slices.Contains(strings.Fields(schedulers), scheduler) { // the current one is in brackets
+		err = writeSysfs(index, "queue/scheduler", scheduler)
+	}
+	return errors.Join(err,
+		writeSysfs(index, "queue/max_sectors_kb", strconv.Itoa(maxRequestKiB)),
+		writeSysfs(index, "queue/read_ahead_kb", strconv.Itoa(readAheadKiB)))
 }
 
 // announce sends udev a change event. The kernel's own event precedes the backend attribute,
