@@ -102,9 +102,10 @@ test-containers: deps ## test a cluster of containers, and volumes in Docker and
 	$(MAKE) deps PACKAGES='busybox:busybox-static podman:podman'
 	$(GO) test -v -count=1 -timeout 10m ./integration -containers
 
-test-kernel: deps ## test the kernel's nbd driver and libvirt in virtual machines, and a reboot with a disk; takes up to half an hour
+test-kernel: deps ## test the kernel's nbd driver, libvirt and live migration in virtual machines, and a reboot with a disk; takes up to half an hour
 	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod libvirtd:libvirt-daemon-system virsh:libvirt-clients'
 	$(GO) test -v -count=1 -timeout 60m ./integration -kernel
+	$(GO) test -v -count=1 -timeout 15m ./integration/nemesis -long -run '^TestGuestSurvivesMigrations$$'
 
 test-kubernetes: ## test the Helm chart and the CSI driver with a real Kubernetes; needs Docker, and takes half an hour
 	$(MAKE) deps PACKAGES='nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 /usr/lib/cni/ptp:containernetworking-plugins'

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -21,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/gateway"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/mutants"
 	"github.com/localsnap/localsnap/internal/memnet"
@@ -96,6 +98,72 @@ func TestPairOnOneGateway(t *testing.T) {
 		f.await("the idle disk to attach", func() bool { return f.holder() == reserved[1].UUID })
 		if err := disks[0].WriteAt(ctx, []byte{9}, 0); err == nil || disks[0].Life().Err() == nil {
 			t.Errorf("a write of the ended disk: %v", err)
+		}
+	})
+}
+
+// A holder that cannot complete a write does not yield, however long that takes. Neither disk fails.
+func TestPairWaitsForCopysets(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		f, ctx := startFleet(t, nil), t.Context()
+		disks, reserved := f.openPair([2]*gateway.Gateway{f.gateway("a", nil), f.gateway("b", nil)})
+		for i := range f.chunkservers {
+			f.stop(&f.chunkservers[i])
+		}
+		results := make(chan error, len(disks))
+		for i, d := range disks {
+			go func() { results <- d.WriteAt(ctx, []byte{byte(i + 1)}, 0) }()
+			time.Sleep(20 * time.Second) // longer than a claim waits at the leader
+		}
+		if len(results) > 0 || f.holder() != reserved[0].UUID {
+			t.Errorf("%d writes have ended without chunkservers, and the holder is %q", len(results), f.holder())
+		}
+		for i := range f.chunkservers {
+			f.startChunkserver(i)
+		}
+		if err := errors.Join(<-results, <-results); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := disks[0].Read(ctx, 0, 1); err != nil || got[0] != 2 {
+			t.Errorf("read %v, %v; want the later write", got, err)
+		}
+	})
+}
+
+// A disk gets the volume from a dead peer when the lease has expired.
+func TestPairOutlivesHolder(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		f := startFleet(t, nil)
+		doomed := connectGateway(t, address.Controls(f.addresses), "a", nil)
+		disks, _ := f.openPair([2]*gateway.Gateway{gateway.New(doomed, 0), f.gateway("b", nil)})
+		doomed.Close()
+		began := time.Now()
+		err := disks[1].WriteAt(t.Context(), []byte{1}, 0)
+		if took := time.Since(began); err != nil || took < lease.Writer-time.Second || took > lease.Writer+time.Second {
+			t.Errorf("the write ends after %v with %v, want after about %v", took, err, lease.Writer)
+		}
+	})
+}
+
+// The leader has committed a claim whose gateway never received the grant. The peer still gets the
+// volume, although its own claim is an Open in flight on the same gateway.
+func TestPairEndsUnknownAttachment(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		f := startFleet(t, nil)
+		g := f.gateway("g", nil)
+		disks, _ := f.openPair([2]*gateway.Gateway{g, g})
+		node := f.servers[f.leader()].server.node
+		var held fsm.Attachment
+		node.ReadLocal(func(s *fsm.State) error { held = s.Attachments()[0]; return nil })
+		for _, c := range []fsm.Command{fsm.Detach{Attachment: held.ID}, fsm.Claim{Reservation: held.Reservation, Gateway: held.Gateway, Session: held.Session}} {
+			if _, err := node.Apply(t.Context(), c); err != nil {
+				t.Fatal(err)
+			}
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := disks[1].WriteAt(ctx, []byte{1}, 0); err != nil {
+			t.Error(err)
 		}
 	})
 }

@@ -46,10 +46,10 @@ func targets(releases []string) []target {
 	return append(all,
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("races", 9, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
-		fixed("mutants", 11, goTest("chunkserver/replica", "TestMutants", "-mutants"),
+		fixed("mutants", 13, goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants")),
-		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^TestSoak$")),
+		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^Test(Soak|GuestSurvivesMigrations)$")),
 
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
 			return []step{goTest("chunkserver/replica", "TestSim", "-seed %d -seeds 10000", seed)}
@@ -61,13 +61,13 @@ func targets(releases []string) []target {
 			return []step{goTest("cluster/lease", "TestRandomFailures TestPairs", "-seed %d -seeds 1000", seed)}
 		}),
 		// From 20,000 schedules on, TestCluster also checks that each kind of event has occurred.
-		repeated("fleet", 4, 100*time.Second, func(seed uint64) []step {
+		repeated("fleet", 3, 100*time.Second, func(seed uint64) []step {
 			s := goTest("cluster/fleet", "TestCluster TestJobs TestSeedTellsAll", "-schedule %d -schedules 20000", seed)
 			s.env = []string{"GOGC=800"}
 			return []step{s}
 		}),
 		// From 25,000 steps on, TestRandomHistories also checks that each kind of fault has struck.
-		repeated("store-model", 3, 100*time.Second, func(seed uint64) []step {
+		repeated("store-model", 2, 100*time.Second, func(seed uint64) []step {
 			return []step{goTest(store, "TestRandomHistories", "-seed %d -histories 500 -length 50", seed)}
 		}),
 		repeated("store-faults", 2, time.Minute, func(seed uint64) []step {

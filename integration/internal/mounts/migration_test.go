@@ -3,6 +3,8 @@ package mounts
 import (
 	"bytes"
 	"os"
+	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	driver "github.com/localsnap/localsnap/api/csi"
+	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
@@ -104,6 +107,29 @@ func TestPairWith(t *testing.T) {
 	m.must(attach("--take-over"))
 	if held := m.reservations("vm"); len(held) != 1 || held[0].Machine == "source" {
 		t.Errorf("reservations after a takeover: got %+v, want only this machine's", held)
+	}
+}
+
+// A pairing ends a third reservation only on request, and never one with another purpose.
+func TestPairEndsThird(t *testing.T) {
+	m, ctx := newMachine(t, "", "plain"), t.Context()
+	m.must(commandLine{m}.create("vm"))
+	m.openElsewhere("vm", "source", "guests")
+	_, err := api.CreateReservation(ctx, client.CreateReservationRequest{
+		User: user, File: m.volume("vm"), Machine: "third", Device: "d", Purpose: "guests", With: m.reservations("vm")[0].UUID,
+	})
+	m.must(err)
+	disks := disk.Machine{API: api, User: user, Gateway: *gateway, Dir: filepath.Join(m.tmp, "disks")}
+	for _, c := range []struct {
+		purpose         string
+		endThird, pairs bool
+	}{{"guests", false, false}, {"others", true, false}, {"guests", true, true}} {
+		_, err := disks.Attach(ctx, disk.Wish{Volume: m.volume("vm"), Fuse: !*withNBD, PairWith: "source", Purpose: c.purpose, EndThird: c.endThird})
+		held := m.reservations("vm")
+		third := slices.ContainsFunc(held, func(r client.Reservation) bool { return r.Machine == "third" })
+		if (err == nil) != c.pairs || third == c.pairs || len(held) != 2 {
+			t.Errorf("%+v: %v, with the reservations %+v", c, err, held)
+		}
 	}
 }
 
