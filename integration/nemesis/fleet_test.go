@@ -40,6 +40,7 @@ type fleet struct {
 // A layout describes a fleet. It always has three servers.
 type layout struct {
 	chunkservers, gateways int
+	nodes                  bool          // instead, each server is a node with all roles
 	neighbours             int           // of the chunkservers, so many are on the machine of the first one, beside it
 	small                  bool          // each chunkserver has a small disk of its own
 	reconnect              bool          // a story's clients connect again when the gateway is back
@@ -66,6 +67,11 @@ func startFleet(t *testing.T, l layout) *fleet {
 	}
 	for _, s := range f.servers {
 		s.args = append([]string{"server", "--insecure", "--id=" + s.name, "--data=" + s.dir}, members...)
+		if l.nodes {
+			s.args = []string{"node", "--insecure", "--id=" + s.name, "--host=" + s.name, "--data=" + s.dir, "--address=" + s.address,
+				"--nbd-socket=" + socket(s), "--servers=" + strings.Join(addresses, ","), fmt.Sprint("--bootstrap=", s == f.servers[0])}
+			f.gateways = append(f.gateways, s)
+		}
 		if l.replaceAfter > 0 {
 			s.args = append(s.args, "--replace-after="+l.replaceAfter.String())
 		}

@@ -45,6 +45,43 @@ func TestLinkBetweenSecondaries(t *testing.T) {
 	}
 }
 
+// A node's gateway gives large writes to its own chunkserver, so the primary does not send them back.
+// With -previous, the nodes are upgraded one at a time.
+func TestNodesUnderLargeWrites(t *testing.T) {
+	l := layout{nodes: true, reconnect: true}
+	if *previous == "" {
+		needLong(t)
+	} else {
+		needNamespaces(t)
+		l.program = os.Getenv(previousVariable)
+	}
+	s := begin(t, l, 8)
+	s.whole(patient)
+	writer := s.gateways[0]
+	for _, node := range []*process{s.servers[1], writer, s.servers[2]} {
+		node.program = os.Getenv(binaryVariable)
+		s.survives(node.name+" is killed", 2*silenceLimit, func() { node.kill(); node.start() }, func() {})
+	}
+	a, b := s.servers[1], s.servers[2]
+	s.survives("the other nodes lose their link", 2*silenceLimit, func() { must(t, a.cutFrom(b.host)) }, func() { must(t, a.heal()) })
+	s.end()
+
+	s.createVolume("/large")
+	large := s.open(writer, "/large")
+	s.calm()
+	must(t, writeEachChunk(large)) // connects to all primaries
+	before, err := writer.received(t.Context())
+	must(t, err)
+	for off := uint64(0); off < large.size; off += chunk.Size {
+		must(t, large.writeAt(make([]byte, chunk.MaxOp), off))
+	}
+	after, err := writer.received(t.Context())
+	must(t, err)
+	if written := large.size / chunk.Size * chunk.MaxOp; after-before > written/10 {
+		t.Errorf("the writer's machine received %d bytes while it wrote %d", after-before, written)
+	}
+}
+
 // writeEachChunk makes the largest write to each chunk of a volume, all at once.
 func writeEachChunk(d *disk) error {
 	var writes errgroup.Group

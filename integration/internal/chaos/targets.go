@@ -35,13 +35,15 @@ func targets(releases []string) []target {
 			tests += " TestUpgradeOnFullDrive"
 		}
 		onMachines := "TestPackageUpgrade"
+		underLoad := "TestRollingUpgrade TestConversion"
 		if release != "e9f4634" && release != "27a315d" { // which had no nodes
 			onMachines += " TestNodesUpgrade"
+			underLoad += " TestNodesUnderLargeWrites"
 		}
 		all = append(all, fixed("upgrade-"+release, 5,
 			goTest("integration", tests, "-previous %s", release),
 			goTest("integration", onMachines, "-machines -previous %s", release),
-			goTest(nemesis, "TestRollingUpgrade TestConversion", "-previous %s", release)))
+			goTest(nemesis, underLoad, "-previous %s", release)))
 	}
 	return append(all,
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
