@@ -58,6 +58,7 @@ var actions = map[string]action{
 	"GetCloneRefStatus": getCloneRefStatus,
 	"GetFamily":         getFamily,
 	"Recover":           recoverVolume,
+	"CheckRecover":      checkRecover,
 
 	"GetCloneTasks":    getCloneTasks,
 	"GetCloneTaskList": getCloneTaskList,
@@ -142,7 +143,7 @@ var administration = map[string]action{
 
 // isQuery reports whether an action is read-only for all parameters.
 func isQuery(action string) bool {
-	return strings.HasPrefix(action, "List") || strings.HasPrefix(action, "Get") || action == "Children" || action == "CheckErase"
+	return strings.HasPrefix(action, "List") || strings.HasPrefix(action, "Get") || action == "Children" || strings.HasPrefix(action, "Check")
 }
 
 // decode parses a query string. On error the request still has the action's name, if it is known,

@@ -2,6 +2,7 @@ package api
 
 import (
 	"github.com/google/uuid"
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -23,4 +24,9 @@ func recoverVolume(p *params) operation {
 		c.Undo = &undo
 	}
 	return change(c, renderTaskUUID)
+}
+
+func checkRecover(p *params) operation {
+	user, file, name := p.required("User"), p.required("File"), p.required("Name")
+	return query(func(s *fsm.State) (reply, error) { return &client.Reply{}, s.CheckRecover(user, file, name) })
 }

@@ -34,7 +34,7 @@ var aboutThings = []string{
 	"Clone&File={volume}&Name=s&Destination=/another", "Clone&Source={snapshot}&Destination=/another&Lazy=1", "Clone&Source={volume}&Destination=/another&Lazy=1",
 	"Extend&File={volume}&Size=2", "LabelFile&File={volume}&Label=l", "LowerLimit&File={volume}&IOPS=10",
 	"Rename&File={volume}&Destination=/renamed",
-	"Recover&File={volume}&Name=s", "Recover&Source={snapshot}&Destination={volume}&Lazy=1",
+	"CheckRecover&File={volume}&Name=s", "Recover&File={volume}&Name=s", "Recover&Source={snapshot}&Destination={volume}&Lazy=1",
 	"Flatten&File={clone}", "Flatten&UUID={task}", "CleanCloneTask&UUID={task}",
 	"CreateReservation&File={disk}&Machine=m&Device=d", "GetReservations&File={disk}", "GetReservations&UUID={reservation}",
 	"BeginUpdate&UUID={reservation}&Cluster=c&Source=s&Size=1", "CommitUpdate&UUID={reservation}&Time=1&Size=1",

@@ -52,7 +52,7 @@ func (c Recover) apply(s *State) (any, error) {
 	if t, ok := load[Task](s, v.Recovered[:]); ok && t.Source == n.UUID.String() && t.User == c.User && t.Lazy == c.Lazy {
 		return s.withStatus(t), nil
 	}
-	if err := s.canRecover(c, v, n); err != nil {
+	if err := s.canRecover(c, v, n, s.checkIdle); err != nil {
 		return nil, err
 	}
 	undo := s.keepUndo(c, v, n)
@@ -159,16 +159,26 @@ func (s *State) recoverable(c Recover) (n Snapshot, err error) {
 	return n, refuse(Unsupported, "snapshot %s belongs to %s and cannot roll back another volume", n.UUID, n.Path)
 }
 
+// CheckRecover returns the error that a rollback to a snapshot would return once the volume is neither
+// attached nor reserved.
+func (s *State) CheckRecover(user, path, name string) error {
+	n, err := s.Snapshot(user, path, name)
+	if err != nil {
+		return err
+	}
+	return s.canRecover(Recover{}, s.volume(n.Volume), n, Volume.checkNotFlattening)
+}
+
 // canRecover returns an error if the state of the volume or snapshot, or a quota, forbids the
 // rollback.
-func (s *State) canRecover(c Recover, v Volume, n Snapshot) error {
+func (s *State) canRecover(c Recover, v Volume, n Snapshot, checkIdle func(Volume) error) error {
 	if n.Status != SnapshotDone {
 		return refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", n.Name, v.Path)
 	}
 	if v.Trash != nil {
 		return refuse(BadStatus, "%s is deleted", v.Path)
 	}
-	if err := s.checkIdle(v); err != nil {
+	if err := checkIdle(v); err != nil {
 		return err
 	}
 	if len(n.Lineage) >= maxRanges {

@@ -131,10 +131,17 @@ func (s *State) checkSnapshotsIdle(v Volume, snapshots []uuid.UUID) error {
 	return nil
 }
 
-// checkIdle returns an error if v is attached, reserved or being flattened.
-func (s *State) checkIdle(v Volume) error {
+func (v Volume) checkNotFlattening() error {
 	if v.Flattening {
 		return refuse(Occupied, "%s is being flattened", v.Path)
+	}
+	return nil
+}
+
+// checkIdle returns an error if v is attached, reserved or being flattened.
+func (s *State) checkIdle(v Volume) error {
+	if err := v.checkNotFlattening(); err != nil {
+		return err
 	}
 	if err := s.checkUnreserved(v, false); err != nil {
 		return err

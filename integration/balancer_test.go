@@ -319,6 +319,7 @@ func (l *life) live(ctx context.Context, api *client.Client) {
 	l.save(ctx, api, volume)
 	l.follow(ctx, api, l.path("standby"))
 
+	l.must(api.CheckRecover(ctx, client.CheckRecoverRequest{User: user, File: volume, Name: "kept"}))
 	recovered := l.uuid(api.Recover(ctx, client.RecoverRequest{User: user, File: volume, Name: "kept"}))
 	err = api.CleanCloneTask(ctx, client.CleanCloneTaskRequest{User: user, UUID: recovered})
 	if !client.Refused(err, client.NotExist) { // expected after a retry

@@ -183,6 +183,12 @@ func (c *Client) Recover(ctx context.Context, r RecoverRequest) (string, error) 
 	return reply.UUID, err
 }
 
+// CheckRecover returns the error that [Client.Recover] would return once the volume is neither attached
+// nor reserved. It changes nothing.
+func (c *Client) CheckRecover(ctx context.Context, r CheckRecoverRequest) error {
+	return c.do(ctx, "CheckRecover", r, new(Reply))
+}
+
 // Flatten starts to make a clone independent of its parent. The work continues in the background;
 // [FileInfo.Progress] reports it. Flattening an independent volume succeeds and does nothing.
 func (c *Client) Flatten(ctx context.Context, r FlattenRequest) error {

@@ -163,6 +163,13 @@ type RecoverRequest struct {
 	Undo *uint64
 }
 
+// CheckRecoverRequest selects the snapshot Name of the volume File.
+type CheckRecoverRequest struct {
+	User string
+	File string
+	Name string
+}
+
 // FlattenRequest selects the clone File, or else the clone whose task has the given UUID.
 type FlattenRequest struct {
 	User string
