@@ -266,6 +266,19 @@ func (m *Machine) Grow(ctx context.Context, name string) error {
 	return nil
 }
 
+// GrowDevice is like Grow, but leaves the file system to the disk's user.
+func (m *Machine) GrowDevice(ctx context.Context, name string) error {
+	r, err := m.openConnected(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer r.close()
+	if r.disk.ReadOnly || r.disk.Copy != "" {
+		return nil
+	}
+	return m.growDevice(ctx, r.disk)
+}
+
 func (m *Machine) growDevice(ctx context.Context, d Disk) error {
 	reserved, err := m.reservation(ctx, d) // has the volume's current path
 	if err != nil {

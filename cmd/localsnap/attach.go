@@ -149,7 +149,7 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 		return a.diskError(err)
 	}
 	if repeated { // the disk may be waiting for a watcher, and Attach reads it
-		if err := c.ensureWatcher(m, a); err != nil {
+		if err := ensureWatcher(m, a, c.Fuse); err != nil {
 			return err
 		}
 	}
@@ -161,7 +161,7 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 		return a.diskError(err)
 	}
 	if !repeated {
-		if err := c.ensureWatcher(m, a); err != nil {
+		if err := ensureWatcher(m, a, c.Fuse); err != nil {
 			return err
 		}
 	}
@@ -202,9 +202,9 @@ func (a *access) diskError(err error) error {
 
 // ensureWatcher starts a process that reconnects disks, unless one is working: the package's
 // service or, failing that, a background process that exits when no disk is left.
-func (c *attachCmd) ensureWatcher(m *disk.Machine, a *access) error {
+func ensureWatcher(m *disk.Machine, a *access, fuse bool) error {
 	watched, err := m.Watched()
-	if err != nil || watched || c.Fuse {
+	if err != nil || watched || fuse {
 		return err
 	}
 	if exec.Command("systemctl", "start", "localsnap-disks").Run() == nil {

@@ -154,15 +154,15 @@ func TestStreams(t *testing.T) {
 	var stream bytes.Buffer
 	check(t, Stream(t.Context(), from, &stream, new(Progress)))
 	to := newVolume(t, 1<<20)
-	if size, err := copyStream(t.Context(), &stream, to, new(Progress)); err != nil || size != from.size {
-		t.Fatalf("copyStream = %d, %v; want %d", size, err, from.size)
+	if size, err := CopyStream(t.Context(), &stream, to, new(Progress)); err != nil || size != from.size {
+		t.Fatalf("CopyStream = %d, %v; want %d", size, err, from.size)
 	}
 	to.wantContent(t, want)
 
 	r, w := io.Pipe()
 	broken := errors.New("broken")
 	w.CloseWithError(broken)
-	if _, err := copyStream(t.Context(), io.MultiReader(bytes.NewReader(want), r), to, new(Progress)); !errors.Is(err, broken) {
+	if _, err := CopyStream(t.Context(), io.MultiReader(bytes.NewReader(want), r), to, new(Progress)); !errors.Is(err, broken) {
 		t.Errorf("import from a failing reader: %v", err)
 	}
 	if err := Stream(t.Context(), from, w, new(Progress)); !errors.Is(err, io.ErrClosedPipe) {

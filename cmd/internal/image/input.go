@@ -171,7 +171,7 @@ func (in *Input) CopyTo(ctx context.Context, to Destination, p *Progress) (err e
 	case in.format != Raw:
 		return in.copySpooled(ctx, to, p)
 	}
-	in.Size, err = copyStream(ctx, in.stream, to, p)
+	in.Size, err = CopyStream(ctx, in.stream, to, p)
 	return err
 }
 
@@ -185,7 +185,7 @@ func (in *Input) copySpooled(ctx context.Context, to Destination, p *Progress) e
 		return err
 	}
 	defer file.file.Close()
-	if _, err := copyStream(ctx, in.stream, file, p); err != nil {
+	if _, err := CopyStream(ctx, in.stream, file, p); err != nil {
 		return err
 	}
 	err = in.inspect(ctx, file.path(), false)

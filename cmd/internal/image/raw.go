@@ -141,8 +141,8 @@ func Stream(ctx context.Context, from nbdserve.Disk, w io.Writer, p *Progress) e
 	return failure
 }
 
-// copyStream copies a raw image of unknown size, and grows the destination as needed.
-func copyStream(ctx context.Context, r io.Reader, to Destination, p *Progress) (size int64, err error) {
+// CopyStream copies a raw image of unknown size, and grows the destination as needed.
+func CopyStream(ctx context.Context, r io.Reader, to Destination, p *Progress) (size int64, err error) {
 	group, inner := errgroup.WithContext(ctx)
 	group.SetLimit(chunksAtOnce)
 	for err == nil {
