@@ -1,0 +1,99 @@
+package proxmox
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// activation is the plan for attaching a volume's head.
+type activation struct {
+	end      []client.Reservation // before the disk is attached
+	pairWith *client.Reservation  // and end any third one
+	takeOver bool
+}
+
+// planActivation decides how this node gets a volume's head. Own is the reservation of its working
+// disk, or nil, and others are the remaining ones. The first rule that applies decides:
+//
+//  1. In a live migration, pair with the source's reservation, and end any third one.
+//  2. If there are no others, reserve the volume or keep the disk.
+//  3. If this node owns the guest, end all others. This covers HA recovery and leftovers.
+//  4. Keep a working disk, or else fail.
+func (n node) planActivation(own *client.Reservation, others []client.Reservation, migratedFrom string) (activation, error) {
+	source := slices.IndexFunc(others, func(r client.Reservation) bool { return writes(r) && nodeOf(r) == migratedFrom })
+	foreign, notOwner := n.checkMade(others), n.whyNotOwner()
+	confirm := own != nil && own.Doubtful && notOwner == ""
+	switch {
+	case source >= 0 && foreign == nil:
+		return activation{pairWith: &others[source]}, nil
+	case len(others) == 0:
+		return activation{takeOver: confirm}, nil
+	case notOwner == "" && foreign == nil:
+		// A takeover leaves no moment in which the volume is free, and does not wait for a dead node's lease.
+		if holder := slices.IndexFunc(others, writes); own == nil && holder >= 0 {
+			return activation{end: without(others, holder), takeOver: true}, nil
+		}
+		return activation{end: others, takeOver: confirm}, nil
+	case own != nil && source < 0:
+		return activation{}, nil
+	case foreign != nil:
+		return activation{}, foreign
+	}
+	return activation{}, heldError(others[0], notOwner)
+}
+
+// checkClear returns an error unless this node may end reservations, none of which is that of a local disk.
+func (n node) checkClear(others []client.Reservation) error {
+	if err := n.checkMade(others); err != nil {
+		return err
+	}
+	notOwner := n.whyNotOwner()
+	if notOwner == "" || n.quorate && n.guestAt == "" {
+		return nil
+	}
+	for _, r := range others {
+		if !r.Readonly {
+			return heldError(r, notOwner)
+		}
+	}
+	return nil
+}
+
+// whyNotOwner returns the reason why another node may be running the guest, or "" if none can.
+func (n node) whyNotOwner() string {
+	switch {
+	case !n.quorate:
+		return "this node has no quorum"
+	case n.guestAt == "":
+		return fmt.Sprintf("guest %d does not exist", n.guest)
+	case n.guestAt != n.name:
+		return fmt.Sprintf("guest %d belongs to node %s", n.guest, n.guestAt)
+	case n.migrating:
+		return fmt.Sprintf("guest %d is locked for a migration", n.guest)
+	}
+	return ""
+}
+
+// checkMade returns an error if this Proxmox cluster did not make all the reservations.
+func (n node) checkMade(all []client.Reservation) error {
+	for _, r := range all {
+		if !n.made(r) {
+			return heldError(r, fmt.Sprintf("its purpose is %q, not %q", r.Purpose, n.purpose()))
+		}
+	}
+	return nil
+}
+
+func heldError(r client.Reservation, why string) error {
+	return fmt.Errorf("%s is attached on %s, and %s: stop its user and run localsnap detach there, or run localsnap reservation delete %s if that machine is off",
+		volume{path: r.File}.at(r.Name), r.Machine, why, r.Export())
+}
+
+// writes reports whether a reservation has write access now.
+func writes(r client.Reservation) bool { return !r.Readonly && r.After == "" }
+
+func without(all []client.Reservation, i int) []client.Reservation {
+	return slices.Concat(all[:i], all[i+1:])
+}
