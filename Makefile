@@ -10,7 +10,7 @@ export CGO_ENABLED ?= 0
 # -trimpath lets all clones share the build cache.
 export GOFLAGS := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath)
 
-.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-long lint lint-api lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-long lint lint-api lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -30,8 +30,9 @@ image: ## build the container image localsnap, for ARCH=amd64 or arm64
 
 NFPM := github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.45.2
 
-package: build ## build the Debian package
+package: build ## build the Debian packages localsnap and localsnap-proxmox
 	ARCH=$$($(GO) env GOARCH) VERSION=$(VERSION) $(GO) run $(NFPM) package --config deploy/nfpm.yaml --packager deb --target bin/
+	VERSION=$(VERSION) $(GO) run $(NFPM) package --config deploy/proxmox/nfpm.yaml --packager deb --target bin/
 
 run: build ## start a whole cluster in one process, with its data under ./data
 	$(BIN) dev --data $(DATA)
@@ -95,6 +96,7 @@ test-long: deps ## run what make test leaves out or shortens; part of make chaos
 	$(TEST) $(IN_MEMORY) -p 2 -parallel 4 $(SHORT)
 	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
 	$(TEST) ./integration -run '^Test(Drives|NodeJobs|Disaster)$$'
+	$(TEST) $(IN_MEMORY) -parallel 4 ./integration -run '^TestProxmox$$'
 	$(TEST) ./chunkserver -run '^TestDeepQueueKeepsRelay$$'
 	$(TEST) ./integration/nemesis -run '^TestSoak$$' -soak 10s
 
@@ -119,7 +121,7 @@ test-s3: ## test backups with a real S3 server
 	$(GO) test -count=1 -timeout 10m ./chunkserver/backup -versitygw $(VERSITYGW)
 
 lint: export GOGC = 400
-lint: lint-text ## run gofmt, vet, staticcheck, apidiff and the text checks
+lint: lint-text lint-perl ## run gofmt, vet, staticcheck, apidiff, perlcritic and the text checks
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	if [ -n "$$unformatted" ]; then echo "gofmt these files:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
@@ -134,6 +136,11 @@ lint-api:
 	  if printf %s "$$report" | grep -v -e '^Ignoring internal package' -e '/fsm.Format: value changed' -e '/store.Newest: value changed'; then \
 	    echo "these changes are incompatible with release $$(basename $$api .api)"; exit 1; fi; done
 
+# The Proxmox plugin is compiled against the stand-ins of its test.
+lint-perl: $(if $(shell command -v perlcritic),,deps)
+	perl -c -T -Iintegration/testdata/proxmox/lib deploy/proxmox/LocalsnapPlugin.pm
+	perlcritic --quiet --profile .ci/perlcriticrc deploy/proxmox/LocalsnapPlugin.pm
+
 TEXT := ':!.ci/phrases' ':!*.sum' ':!LICENSE'
 
 # The spell checker ignores Neighbours, which is an exported name.
@@ -143,7 +150,7 @@ lint-text:
 	@git grep -Ilz '' -- $(TEXT) | xargs -0 $(GO) tool misspell -error -source text -locale US -i neighbours
 
 # COMMAND:PACKAGE for each outside program that the tests run.
-PACKAGES := gcc:gcc nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age pg_ctlcluster:postgresql
+PACKAGES := gcc:gcc nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age pg_ctlcluster:postgresql perlcritic:libperl-critic-perl
 
 deps: ## install the Debian packages that the tests and the demo use
 	@missing=; for p in $(PACKAGES); do \
