@@ -48,6 +48,7 @@ func TestKernel(t *testing.T) {
 	}{
 		{"mounts", []string{"-m", "1536"}},
 		{"reconnect", []string{"-m", "1024"}},
+		{"proxmox", []string{"-m", "1024"}},
 		// With -icount the guest's clock counts instructions. Emulation is slower, but measured
 		// times do not depend on the host's load.
 		{"pressure", []string{"-m", "512", "-icount", "shift=2"}},

@@ -71,18 +71,29 @@ type Machine struct {
 // after a comma. The process is killed when the test ends.
 func Start(t *testing.T, socket, export, device string, args ...string) *Machine {
 	t.Helper()
+	return start(t, "driver=nbd,open-timeout=60,reconnect-delay=60,server.type=unix,server.path="+socket+",export="+export, device, args)
+}
+
+// StartOnDevice is like Start, for a block device.
+func StartOnDevice(t *testing.T, path string, args ...string) *Machine {
+	t.Helper()
+	return start(t, "driver=host_device,cache.direct=on,filename="+path, "", args)
+}
+
+func start(t *testing.T, blockdev, device string, args []string) *Machine {
+	t.Helper()
 	dir := t.TempDir()
 	m := &Machine{t: t, Serial: filepath.Join(dir, "serial")}
 	monitor, log := filepath.Join(dir, "qmp"), filepath.Join(dir, "log")
 	m.Process = launch.Command(t, exec.Command("qemu-system-x86_64", append([]string{
 		"-display", "none", "-nodefaults", "-m", "16", "-accel", "tcg", "-serial", "file:" + m.Serial,
 		"-qmp", "unix:" + monitor + ",server=on,wait=off",
-		"-blockdev", "driver=nbd,node-name=disk,open-timeout=60,reconnect-delay=60,server.type=unix,server.path=" + socket + ",export=" + export,
+		"-blockdev", "node-name=disk," + blockdev,
 		"-device", "virtio-blk-pci,drive=disk" + device,
 	}, args...)...), log)
 	t.Cleanup(func() {
 		if text, _ := os.ReadFile(log); t.Failed() && len(text) > 0 {
-			t.Logf("QEMU of %s: %s", export, text)
+			t.Logf("QEMU of %s: %s", blockdev, text)
 		}
 	})
 	polltest.AwaitWithin(t, monitorTimeout, "QEMU's monitor", func() bool {
