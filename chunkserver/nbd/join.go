@@ -3,6 +3,7 @@ package nbd
 import (
 	"context"
 	"encoding/binary"
+	"sync"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
@@ -89,11 +90,10 @@ func (t *transmission) serveRun(first *request) {
 	for r := first; r != nil; r = r.neighbor {
 		run = append(run, r)
 	}
-	t.writeJoined(run)
-	for _, r := range run {
-		if r.refusal == nil {
-			r.refusal = t.execute(r)
-		}
+	if t.reserveJoined(run) {
+		t.writeJoined(run)
+	} else {
+		executeApart(run, t.execute)
 	}
 	for _, r := range run {
 		t.conclude(r, r.refusal)
@@ -101,19 +101,23 @@ func (t *transmission) serveRun(first *request) {
 	t.replies.send()
 }
 
-// writeJoined takes the data from the requests of a run and writes it with one call, unless that needs
-// more memory than the budget has. If the call fails, it repeats each write by itself, so that a request
-// fails only for its own reasons.
-func (t *transmission) writeJoined(run []*request) {
-	start, end := run[0].offset, run[len(run)-1].end()
-	missing := int64(buffer.Size(int(end - start)))
+// reserveJoined extends the memory of a run to that of one buffer for all its data, if the budget has it.
+func (t *transmission) reserveJoined(run []*request) bool {
+	missing := int64(buffer.Size(int(run[len(run)-1].end() - run[0].offset)))
 	for _, r := range run {
 		missing = max(0, missing-r.room)
 	}
 	if !t.budget.extend(missing) {
-		return
+		return false
 	}
 	run[0].room += missing
+	return true
+}
+
+// writeJoined takes the data from the requests of a run and executes them with one write. If that fails,
+// it repeats each write by itself, so that a request fails only for its own reasons.
+func (t *transmission) writeJoined(run []*request) {
+	start, end := run[0].offset, run[len(run)-1].end()
 	joined := buffer.Take(int(end - start))
 	defer buffer.Give(joined)
 	for _, r := range run {
@@ -121,10 +125,24 @@ func (t *transmission) writeJoined(run []*request) {
 		buffer.Give(r.data)
 		r.data = nil
 	}
-	if err := t.device.WriteAt(t.requests, joined, int64(start)); err == nil {
-		return
+	if err := t.device.WriteAt(t.requests, joined, int64(start)); err != nil {
+		executeApart(run, func(r *request) error {
+			return t.device.WriteAt(t.requests, joined[r.offset-start:][:r.length], int64(r.offset))
+		})
 	}
 	for _, r := range run {
-		r.refusal = t.device.WriteAt(t.requests, joined[r.offset-start:][:r.length], int64(r.offset))
+		if r.refusal == nil {
+			r.refusal = t.execute(r) // flushes, if the request asks for that
+		}
 	}
+}
+
+// executeApart calls do for each request of a run, and records its error. The calls run in parallel,
+// because a device may take seconds to fail each of them.
+func executeApart(run []*request, do func(*request) error) {
+	var calls sync.WaitGroup
+	for _, r := range run {
+		calls.Go(func() { r.refusal = do(r) })
+	}
+	calls.Wait()
 }

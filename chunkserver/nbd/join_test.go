@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -152,6 +153,35 @@ func TestJoinStaysWithinTheBudget(t *testing.T) {
 	}
 	if got, want := r.seen(), "write 0+32, write 32+32, write 64+32"; got != want || !bytes.Equal(r.device.content(), r.want) {
 		t.Errorf("the device saw %q, want %q and their data", got, want)
+	}
+}
+
+// A full cluster takes seconds to fail a write. The writes of a run must not wait for that one by one.
+func TestWritesOfARunFailInParallel(t *testing.T) {
+	t.Parallel()
+	for name, shared := range map[string]int64{"after the joined write": 8 << 20, "without memory to join": 8 * 32 << 10} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newJoinRig(t, &Server{Memory: memoryFor(1, shared), joinTimeout: time.Hour})
+			var begun atomic.Int32
+			full, fail := context.WithCancel(t.Context())
+			defer fail()
+			r.device.on = func(_ context.Context, _ string, _, n int64) error {
+				if n == 32<<10 {
+					begun.Add(1)
+					<-full.Done()
+				}
+				return ErrNoSpace
+			}
+			r.queue(r.encode(writeOf(0, 32), writeOf(32, 32), writeOf(64, 32)))
+			polltest.AwaitWithin(t, 20*time.Second, "all writes are in flight", func() bool { return begun.Load() == 3 })
+			fail()
+			for range 3 {
+				if a := r.answer(noData); a.errno == 0 {
+					t.Errorf("request %d succeeded", a.cookie)
+				}
+			}
+		})
 	}
 }
 
