@@ -19,31 +19,12 @@ type node struct {
 
 	guest     uint32
 	guestAt   string // the node that has the guest's configuration; empty if there is no such guest
-	migrating bool   // the configuration has "lock: migrate"
+	migrating bool   // the configuration is here, and has "lock: migrate"
 }
 
 // readNode reads Proxmox's cluster file system. It reads the quorum last, because a node without one
 // may have missed the move of a configuration.
 func readNode(config string, guest uint32) (n node, err error) {
-	var guests struct {
-		IDs map[uint32]struct{ Node, Type string }
-	}
-	if err := readJSON(filepath.Join(config, ".vmlist"), &guests); err != nil {
-		return n, err
-	}
-	found := guests.IDs[guest]
-	n.guest, n.guestAt = guest, found.Node
-	if found.Node != "" {
-		folder := found.Type
-		if folder == "qemu" {
-			folder = "qemu-server"
-		}
-		text, err := os.ReadFile(filepath.Join(config, "nodes", found.Node, folder, fmt.Sprint(guest, ".conf")))
-		if err != nil {
-			return n, fmt.Errorf("read the configuration of guest %d, which may just have moved: %w", guest, err)
-		}
-		n.migrating = lockOf(string(text)) == "migrate"
-	}
 	var members struct {
 		NodeName string
 		NodeList map[string]struct{}
@@ -55,9 +36,12 @@ func readNode(config string, guest uint32) (n node, err error) {
 	if members.NodeName == "" {
 		return n, fmt.Errorf("%s/.members does not name this node: see systemctl status pve-cluster", config)
 	}
-	n.name, n.cluster, n.members = members.NodeName, members.Cluster.Name, map[string]bool{members.NodeName: true}
+	n = node{name: members.NodeName, cluster: members.Cluster.Name, members: map[string]bool{members.NodeName: true}, guest: guest}
 	for name := range members.NodeList {
 		n.members[name] = true
+	}
+	if err := n.readGuest(config); err != nil {
+		return n, err
 	}
 	local, err := os.Lstat(filepath.Join(config, "local")) // writable exactly while the node is quorate
 	if err != nil {
@@ -65,6 +49,31 @@ func readNode(config string, guest uint32) (n node, err error) {
 	}
 	n.quorate = local.Mode()&0o200 != 0
 	return n, nil
+}
+
+// readGuest sets guestAt and migrating.
+func (n *node) readGuest(config string) error {
+	var guests struct {
+		IDs map[uint32]struct{ Node, Type string }
+	}
+	if err := readJSON(filepath.Join(config, ".vmlist"), &guests); err != nil {
+		return err
+	}
+	found := guests.IDs[n.guest]
+	n.guestAt = found.Node
+	if n.guestAt != n.name {
+		return nil
+	}
+	folder := found.Type
+	if folder == "qemu" {
+		folder = "qemu-server"
+	}
+	text, err := os.ReadFile(filepath.Join(config, "nodes", n.name, folder, fmt.Sprint(n.guest, ".conf")))
+	if err != nil {
+		return fmt.Errorf("read the configuration of guest %d, which may just have moved: %w", n.guest, err)
+	}
+	n.migrating = lockOf(string(text)) == "migrate"
+	return nil
 }
 
 func readJSON(file string, value any) error {

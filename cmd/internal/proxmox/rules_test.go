@@ -4,8 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -136,5 +138,29 @@ func TestInvalidNames(t *testing.T) {
 		if _, err := s.Do(t.Context(), "show", Request{Volume: c[1], Snapshot: c[2]}); err == nil {
 			t.Errorf("%q is accepted", c)
 		}
+	}
+}
+
+// The files are those of a node that is in no cluster, and has a container with a snapshot.
+func TestReadNode(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	err := os.CopyFS(dir, fstest.MapFS{
+		".members":             {Data: []byte(`{"nodename": "a", "version": 0}`)},
+		".vmlist":              {Data: []byte(`{"version": 3, "ids": {"100": {"node": "a", "type": "lxc", "version": 2}, "101": {"node": "a", "type": "qemu"}}}`)},
+		"nodes/a/lxc/100.conf": {Data: []byte("#lock: migrate\nlock: backup\n\n[s]\nlock: migrate\n")},
+		"local":                {},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if n, err := readNode(dir, 100); err != nil || n.whyNotOwner() != "" || n.purpose() != "Proxmox VE node a" {
+		t.Errorf("%+v, %v", n, err)
+	}
+	if _, err := readNode(dir, 101); err == nil {
+		t.Error("a configuration that cannot be read is no error")
+	}
+	if _, err := readNode(t.TempDir(), 100); err == nil {
+		t.Error("a file system that is not mounted is no error")
 	}
 }

@@ -303,5 +303,15 @@ func (s *Storage) resize(ctx context.Context, r Request) (none Reply, err error)
 	if err != nil {
 		return none, err
 	}
-	return none, s.Disks.GrowDevice(ctx, d.Name)
+	if err := s.Disks.GrowDevice(ctx, d.Name); err != nil {
+		return none, err
+	}
+	// The watcher may have made the new connection, and then sets the size a moment later.
+	return none, retry(ctx, vacateTime, func(error) bool { return true }, func() error {
+		now, err := d.Size()
+		if err == nil && now < size {
+			err = fmt.Errorf("%s was extended, but %s still has %d bytes: repeat the resize", v.path, d.Device, now)
+		}
+		return err
+	})
 }
