@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -299,4 +300,25 @@ func (n *pveNode) wantData(value byte, volume ...any) {
 		}
 		return err
 	}))
+}
+
+// killHelper makes the node's only disk fail, by killing the qemu-nbd that connects it to the node's gateway.
+func (n *pveNode) killHelper() {
+	n.Helper()
+	processes, err := filepath.Glob("/proc/[0-9]*/cmdline")
+	n.must(err)
+	for _, file := range processes {
+		line, _ := os.ReadFile(file) // the process may have exited
+		if bytes.HasPrefix(line, []byte("qemu-nbd\x00")) && bytes.Contains(line, []byte(n.dir+"/nbd.sock")) {
+			pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file)))
+			n.must(err)
+			n.must(syscall.Kill(pid, syscall.SIGKILL))
+			polltest.Await(n.T, "the disk to fail", func() bool {
+				out, _ := n.command("attached").Output()
+				return bytes.Contains(out, []byte("has failed"))
+			})
+			return
+		}
+	}
+	n.Fatalf("node %s runs no qemu-nbd", n.name)
 }

@@ -324,6 +324,15 @@ func pveRecovery(p *pveCluster, a, b, c *pveNode) {
 	p.place(100, c, "")
 	c.activate(v)
 	c.wantData(3, v)
+
+	// A disk that has failed is replaced, but not while a guest has it open.
+	running, err := os.Open(c.device(v))
+	c.must(err)
+	c.killHelper()
+	c.refuses("in use", "activate_volumes", []string{v})
+	running.Close()
+	c.activate(v)
+	c.wantData(3, v)
 }
 
 func pveGuards(p *pveCluster, a, b, _ *pveNode) {
