@@ -64,6 +64,8 @@ func NotInUse(source Reservation) error {
 func (s *State) pair(r, source Reservation) Reservation {
 	r.After, r.Peer = uuid.Nil, source.UUID
 	source.Next, source.Peer = uuid.Nil, r.UUID
+	writer, _ := s.Writer(source.Volume)
+	source.Session, source.Gateway = writer.Session, writer.Gateway
 	put(s, source)
 	put(s, r)
 	return s.complete(r)
@@ -98,11 +100,11 @@ func (s *State) checkUnpaired(r Reservation) error {
 }
 
 // recordClaim records that a gateway process attaches the volume for r.
-func (s *State) recordClaim(r Reservation, session uuid.UUID) {
+func (s *State) recordClaim(r Reservation, c Claim) {
 	if r.Peer == uuid.Nil && r.Session == uuid.Nil {
 		return
 	}
-	r.Session = session
+	r.Session, r.Gateway = c.Session, c.Gateway
 	if r.Peer != uuid.Nil {
 		r.Handovers++
 	}

@@ -38,6 +38,7 @@ type Reservation struct {
 	Peer      uuid.UUID `json:",omitzero"`  // the reservation that this one is paired with
 	Handovers uint64    `json:",omitempty"` // its claims since the pair was formed
 	Session   uuid.UUID `json:",omitzero"`  // the gateway process that claimed it last, from its first pair on
+	Gateway   string    `json:",omitempty"` // the name of that gateway
 	Key       uuid.UUID `json:",omitzero"`
 	Parked    bool      `json:",omitempty"` // it only retains its Key and volume for a stopped virtual machine
 
@@ -470,7 +471,7 @@ func (c Claim) apply(s *State) (any, error) {
 	if c.Again && r.Session != uuid.Nil && r.Session != c.Session {
 		return nil, refuse(Stale, "disk %s has since connected through another gateway", r.UUID)
 	}
-	s.recordClaim(r, c.Session)
+	s.recordClaim(r, c)
 	a := Attachment{
 		Volume: r.Volume, Snapshot: r.Snapshot, ReadOnly: r.ReadOnly,
 		Gateway: c.Gateway, Session: c.Session, Reservation: r.UUID,

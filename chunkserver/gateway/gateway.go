@@ -44,6 +44,7 @@ type volumes interface {
 	StatReserved(ctx context.Context, reservation string) (wire.Volume, error)
 	StatKey(ctx context.Context, key, machine string) (wire.Volume, error)
 	Attach(ctx context.Context, req wire.Open) (attached, error)
+	Keep(reservation string) (release func())
 	Diff(of, base attached) (extents, error)
 }
 

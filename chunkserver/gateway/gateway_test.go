@@ -81,6 +81,8 @@ func (f *fakeVolumes) StatKey(ctx context.Context, key, machine string) (wire.Vo
 	return f.Stat(ctx, key+" on "+machine, "")
 }
 
+func (*fakeVolumes) Keep(string) (release func()) { return func() {} }
+
 // Diff reports the data extents of the first volume as the differences.
 func (f *fakeVolumes) Diff(of, base attached) (extents, error) {
 	f.note("diff %s %s", of.(*fakeVolume).name, base.(*fakeVolume).name)

@@ -25,6 +25,7 @@ import (
 //   - Each attachment has a new volume, so no token, view, cached hole or read permit survives a
 //     handover.
 //   - A disk serves the requests that waited for an attachment before it yields that attachment.
+//   - A disk that has yielded still excludes its reservation's connections to other gateways.
 
 // minTenure is how long a disk keeps an attachment at least, so that two busy disks do not spend
 // all their time in handovers.
@@ -60,6 +61,8 @@ func (d *Disk) run() error {
 	if err := d.awaitEarlier(); err != nil {
 		return err
 	}
+	release := d.gateway.volumes.Keep(d.reservation)
+	defer release()
 	for again := false; ; again = true {
 		t := d.tenure.Load()
 		v, err := d.claim(t, again)

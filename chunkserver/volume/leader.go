@@ -287,6 +287,8 @@ func (l leaderCalls) Handle(r *wire.Request) {
 		}
 	case wire.KindYield:
 		l.yield(r)
+	case wire.KindKeeps:
+		wire.Answer(r, l.s.keeps)
 	case wire.KindMapped:
 		var next wire.Map
 		err := json.Unmarshal(r.Payload, &next)

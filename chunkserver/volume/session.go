@@ -80,6 +80,7 @@ type Session struct {
 	volumes map[*Volume]struct{}
 	past    meter.Amounts  // traffic of closed volumes
 	claims  map[string]int // Open requests in flight, by reservation
+	kept    map[string]int // see Keep
 
 	answered []*Diff // those with a cached answer, oldest first
 
@@ -117,6 +118,7 @@ func Connect(cfg Config) (*Session, error) {
 		changed: make(chan struct{}),
 		volumes: make(map[*Volume]struct{}),
 		claims:  make(map[string]int),
+		kept:    make(map[string]int),
 	}
 	if s.dial == nil {
 		s.dial = wire.DialTCP

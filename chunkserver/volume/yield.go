@@ -51,12 +51,29 @@ func (l leaderCalls) yield(r *wire.Request) {
 
 // countClaims adds n to the number of Opens in flight for a reservation, and returns the sum.
 func (s *Session) countClaims(reservation string, n int) int {
+	return s.count(s.claims, reservation, n)
+}
+
+// Keep records that a disk is connected, until release is called. A disk that has yielded has no
+// attachment, so only this keeps the leader from serving its reservation through another gateway.
+func (s *Session) Keep(reservation string) (release func()) {
+	s.count(s.kept, reservation, 1)
+	return func() { s.count(s.kept, reservation, -1) }
+}
+
+// keeps handles wire.KindKeeps.
+func (s *Session) keeps(_ context.Context, reservation string) (bool, error) {
+	return s.count(s.kept, reservation, 0) > 0, nil
+}
+
+// count adds n to a reservation's entry in one of the session's maps, and returns the sum.
+func (s *Session) count(counts map[string]int, reservation string, n int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n += s.claims[reservation]
-	s.claims[reservation] = n
+	n += counts[reservation]
+	counts[reservation] = n
 	if n == 0 {
-		delete(s.claims, reservation)
+		delete(counts, reservation)
 	}
 	return n
 }

@@ -72,4 +72,5 @@ const (
 	KindHush   Kind = 53 // Hush -> chunk.Seq, at once; older gateways don't know it
 	KindSettle Kind = 54 // Settle -> empty, when no older change is in flight
 	KindYield  Kind = 55 // Yield -> empty, at once; only to gateways that report Held.Yields
+	KindKeeps  Kind = 56 // a reservation's UUID -> whether its disk is connected; older gateways don't know it
 )

@@ -183,7 +183,11 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 
 // acquire attaches what req names, once no other attachment is in the way. Its value is the fsm.Grant.
 func (g *gateway) acquire(ctx context.Context, req wire.Open) (any, error) {
-	if r, ok := g.paired(req); ok {
+	r, found := g.reservation(req)
+	if found && !req.Again && g.keptElsewhere(ctx, r) {
+		return nil, fmt.Errorf("%w: gateway %s serves disk %s", wire.ErrOccupied, r.Gateway, r.UUID)
+	}
+	if found && r.Peer != uuid.Nil && !r.Doubtful {
 		return g.claimPaired(ctx, req, r)
 	}
 	return g.of.freeing(ctx, req, g.Gateway, func() (any, error) { return g.attach(ctx, req) })

@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/lease"
@@ -71,8 +72,8 @@ func (gs *gateways) checkSource(state *fsm.State, user string, id uuid.UUID) err
 	return nil
 }
 
-// paired returns the reservation that req names, if it has a peer.
-func (g *gateway) paired(req wire.Open) (r fsm.Reservation, ok bool) {
+// reservation returns the reservation that req names, if there is one.
+func (g *gateway) reservation(req wire.Open) (r fsm.Reservation, ok bool) {
 	id, err := uuid.Parse(req.Reservation)
 	if err == nil {
 		err = g.of.node.ReadLocal(func(state *fsm.State) (err error) {
@@ -80,7 +81,30 @@ func (g *gateway) paired(req wire.Open) (r fsm.Reservation, ok bool) {
 			return err
 		})
 	}
-	return r, err == nil && r.Peer != uuid.Nil && !r.Doubtful
+	return r, err == nil
+}
+
+// keptElsewhere reports whether the disk of r may still be connected to the gateway that served it last.
+// After a yield no attachment shows that, and a second guest must not get the volume beside the first.
+func (g *gateway) keptElsewhere(ctx context.Context, r fsm.Reservation) bool {
+	if r.Session == uuid.Nil || r.Gateway == g.Name {
+		return false
+	}
+	g.of.mu.Lock()
+	gone := g.of.lessor.Gone(time.Now(), lease.Gateway{Name: r.Gateway, Run: r.Session})
+	g.of.mu.Unlock()
+	if gone {
+		return false
+	}
+	conn := g.of.holder(fsm.Attachment{Gateway: r.Gateway, Session: r.Session})
+	if conn == nil {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	keeps := false
+	err := wire.Ask(ctx, conn, wire.KindKeeps, r.UUID, &keeps)
+	return keeps || err != nil && !errors.Is(err, chunk.ErrInvalid) // an older gateway never yields
 }
 
 // claimPaired attaches the volume for a paired disk, after its peer has yielded.

@@ -132,6 +132,11 @@ func (l *Lessor) Overdue(now time.Time) (overdue []uuid.UUID) {
 // Holds reports whether an attachment's gateway is present and may continue to use it.
 func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }
 
+// Gone reports whether a gateway process would have lost its writable attachments by now.
+func (l *Lessor) Gone(now time.Time, g Gateway) bool {
+	return l.leaseState(now, fsm.Attachment{Gateway: g.Name, Session: g.Run}) == over
+}
+
 // leaseState is the state of an attachment's lease.
 type leaseState int
 

@@ -55,7 +55,11 @@ func (f *fleet) openPair(gateways [2]*gateway.Gateway) (disks [2]*gateway.Disk, 
 		if err != nil {
 			f.t.Fatal(err)
 		}
-		f.t.Cleanup(func() { disks[i].Close(false) })
+		f.t.Cleanup(func() {
+			if disks[i].Life().Err() == nil { // otherwise the test may have closed it
+				disks[i].Close(false)
+			}
+		})
 	}
 	return disks, reserved
 }
@@ -128,6 +132,43 @@ func TestPairWaitsForCopysets(t *testing.T) {
 			t.Errorf("read %v, %v; want the later write", got, err)
 		}
 	})
+}
+
+// A second start of the source's guest, on another host, must wait even while the source has yielded.
+func TestYieldedDiskKeepsItsGateway(t *testing.T) {
+	for _, end := range []string{"its connection closes", "its gateway dies"} {
+		t.Run(end, func(t *testing.T) {
+			virtual(t, func(t *testing.T) {
+				f, ctx := startFleet(t, nil), t.Context()
+				session := connectGateway(t, address.Controls(f.addresses), "a", nil)
+				disks, reserved := f.openPair([2]*gateway.Gateway{gateway.New(session, 0), f.gateway("b", nil)})
+				second, err := f.gateway("c", nil).OpenDisk(ctx, gateway.Client{User: "ann"}, reserved[0].UUID, func() bool { return false })
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer second.Close(false)
+				written := make(chan error, 1)
+				go func() { written <- second.WriteAt(ctx, []byte{9}, 0) }()
+				for i := range 3 { // the target has the volume last
+					if err := disks[1-i%2].WriteAt(ctx, []byte{1}, 0); err != nil {
+						t.Fatal(err)
+					}
+					time.Sleep(2 * lease.Writer)
+					if len(written) > 0 {
+						t.Fatalf("the second connection was served beside the first: %v", <-written)
+					}
+				}
+				if end == "its gateway dies" {
+					session.Close()
+				} else {
+					disks[0].Close(false)
+				}
+				if err := <-written; err != nil {
+					t.Error(err)
+				}
+			})
+		})
+	}
 }
 
 // A disk gets the volume from a dead peer when the lease has expired.
