@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
@@ -230,15 +231,26 @@ func (s *Store) overdue() bool {
 const (
 	// maxDirtyBytes is the memory of unsaved index records at which a checkpoint is due.
 	maxDirtyBytes = 96 << 20
-	// maxTxBytes is the same for the database pages that the checkpoint rewrites.
-	maxTxBytes = 48 << 20
+	// baseTxBytes is the same for the database pages that the checkpoint rewrites, without extraTxBytes.
+	baseTxBytes = 48 << 20
 )
+
+// extraTxBytes returns the part of a large cache that checkpoints use for database pages. In a large store
+// each random write changes another chunk, and only a long interval lets those chunks share pages. The
+// pages must also fit in the reserved disk space.
+func (o *Options) extraTxBytes() int64 {
+	return max(0, min(o.CacheBytes/8, o.ReserveBytes/4)-baseTxBytes)
+}
 
 // pressure reports whether the unsaved state calls for a checkpoint, and whether appends must wait for
 // it.
 func (s *Store) pressure() (due, full bool) {
 	stats := s.index.Stats()
-	load := max(float64(stats.DirtyBytes)/maxDirtyBytes, float64(stats.TxBytes)/maxTxBytes)
+	maxTxBytes := int64(baseTxBytes)
+	if !buffer.Scarce() {
+		maxTxBytes += s.opts.extraTxBytes()
+	}
+	load := max(float64(stats.DirtyBytes)/maxDirtyBytes, float64(stats.TxBytes)/float64(maxTxBytes))
 	if s.data.Tight() { // the reserve files alone must suffice for the checkpoint
 		load = max(load, float64(stats.SaveBytes)/float64(max(s.opts.ReserveBytes/reserveShare/4, 1<<20)))
 	}

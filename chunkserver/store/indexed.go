@@ -53,7 +53,7 @@ func openIndexed(dir vfs.FS, database string, store uuid.UUID, mode openMode, op
 		return nil, errors.Join(err, x.pages.Close(), x.meta.close())
 	}
 	probe := func() error { return probeDisk(dir) }
-	x.index = index.New(x.meta.db, x.data, x.pages, probe, opts.CacheBytes/2) // the garbage collector needs the rest
+	x.index = index.New(x.meta.db, x.data, x.pages, probe, opts.CacheBytes/2-opts.extraTxBytes()) // the garbage collector needs the rest
 	return x, nil
 }
 

@@ -74,6 +74,7 @@ func (u *Capture) markStale(tx *bbolt.Tx) error {
 		columns  = make(map[[2]uint32]bool) // copyset and index of the chunks whose sharing may have changed
 	)
 	u.stale = make(map[shard]bool)
+	anyCorrected := bucketCorrections.HasPrefix(tx, nil)
 	mark := func(s shard, index uint32) {
 		u.stale[s] = true
 		if !bucketStale.Has(tx, correctionKey(s, index)) {
@@ -86,7 +87,7 @@ func (u *Capture) markStale(tx *bbolt.Tx) error {
 			branches = skipped(savedTurns(tx, c.ref.Volume))
 		}
 		key := correctionKey(c.shard(), c.ref.Index)
-		corrected := bucketCorrections.Has(tx, key)
+		corrected := anyCorrected && bucketCorrections.Has(tx, key)
 		if corrected || c.hasLayerIn(branches) {
 			mark(c.shard(), c.ref.Index)
 		}

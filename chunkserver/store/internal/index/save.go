@@ -421,6 +421,9 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 		b.set(bucketRelatives, relativeKey(c.ref), le.AppendUint32(nil, uint32(c.copyset)))
 	}
 	for list, parts := range c.scattered {
+		if parts == 0 {
+			continue
+		}
 		var listed uint64
 		if value := listBuckets[list].Get(tx, key); value != nil {
 			listed = le.Uint64(value)
