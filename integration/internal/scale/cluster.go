@@ -95,7 +95,7 @@ func withCluster(ctx context.Context, s *settings, size uint64, discard bool, lo
 // title names the cluster's size.
 func (c *cluster) title() string {
 	title := bytesize.Text(c.size)
-	if c.size > uint64(c.aged) {
+	if c.size > uint64(c.aged) && !c.small {
 		title += fmt.Sprintf(", %v aged", c.aged)
 	}
 	if c.discard {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -142,6 +143,29 @@ func (f *file) Allocate(n int64) error {
 func (f *file) Sync() error {
 	f.disk.flushes.Add(1)
 	return f.File.Sync()
+}
+
+// holdInMemory locks a file in the page cache until release is called.
+func holdInMemory(path string) (release func(), err error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	mapped, err := syscall.Mmap(int(f.Fd()), 0, int(info.Size()), syscall.PROT_READ, syscall.MAP_SHARED)
+	if err != nil {
+		return nil, fmt.Errorf("map %s: %w", path, err)
+	}
+	release = func() { syscall.Munmap(mapped) }
+	if err := syscall.Mlock(mapped); err != nil {
+		release()
+		return nil, fmt.Errorf("lock %s in memory: %w; run as root, with that much memory free", path, err)
+	}
+	return release, nil
 }
 
 // A footprint is the space that a store's files take, without the journal and the reserve.

@@ -29,14 +29,16 @@ import (
 // settings holds the flags.
 type settings struct {
 	dir      string
+	filled   string // keeps filled stores without data between runs
 	sizes    []uint64
 	aged     bytesize.Bytes // at most this much of a size is aged
 	stored   bytesize.Bytes // larger sizes discard their data
 	rate     bytesize.Bytes // data for the rebuild rates
 	cache    bytesize.Bytes
 	timed    bool
-	requests int // per measurement
-	rounds   int // of aging
+	small    bool // only small requests to a fresh store
+	requests int  // per measurement
+	rounds   int  // of aging
 }
 
 func main() {
@@ -57,12 +59,14 @@ func parseFlags(args []string) (settings, error) {
 		flags.Func(name, fmt.Sprintf("%s (default %v)", usage, value), func(text string) error { return to.UnmarshalText([]byte(text)) })
 	}
 	flags.StringVar(&s.dir, "dir", os.TempDir(), "directory on the disk to measure")
+	flags.StringVar(&s.filled, "filled", "", "keep filled stores without data in this `directory` on the file system of -dir, and reuse them in later runs")
 	sizes := flags.String("sizes", "16G,256G,4T", "data per chunkserver, ascending; empty for the rebuild figures only")
 	size(&s.aged, "aged", 256<<30, "age at most this much of each size")
 	size(&s.stored, "stored", 256<<30, "discard the data of larger sizes below the store, and of sizes that do not fit")
 	size(&s.rate, "rate", 4<<30, "data for measuring rebuild rates")
 	size(&s.cache, "cache", 256<<20, "cache of each store")
 	flags.BoolVar(&s.timed, "timed", true, "measure rebuild rates, which needs an idle machine")
+	flags.BoolVar(&s.small, "small", false, "measure only small requests to a fresh store, with its index in the page cache; needs root")
 	flags.IntVar(&s.requests, "requests", 700_000, "random writes per measurement; the default spans five checkpoints")
 	flags.IntVar(&s.rounds, "rounds", 48, "rounds of aging; 8760 is a year of hourly snapshots")
 	if err := flags.Parse(args); err != nil {
@@ -95,7 +99,11 @@ func (s *settings) discards(size uint64) (bool, error) {
 
 // measure adds the column of one size to a table.
 func (s *settings) measure(ctx context.Context, size uint64, discard bool, to *table, log io.Writer) error {
-	for _, measure := range []func(*cluster, *column) error{measureFresh, measureAged} {
+	measures := []func(*cluster, *column) error{measureFresh, measureAged}
+	if s.small {
+		measures = []func(*cluster, *column) error{measureSmall}
+	}
+	for _, measure := range measures {
 		err := withCluster(ctx, s, size, discard, log, func(c *cluster) error { return measure(c, to.column(c.title(), discard)) })
 		if err != nil {
 			return err
@@ -129,7 +137,12 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 			sized.print(log) // the next size takes longer
 		}
 	}
+	sized.addCostOfData(freshReadCPU, flat(2))
+	sized.addCostOfData(freshWriteCPU, flat(2))
 	sized.print(out)
+	if s.small {
+		return nil
+	}
 	rebuilds := other.column("rebuilds", false)
 	err = withCluster(ctx, &s, min(uint64(s.rate), 128<<20), false, log, func(c *cluster) error { return measureSharing(c, rebuilds) })
 	if err == nil && s.timed {

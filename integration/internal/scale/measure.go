@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -22,6 +23,10 @@ const (
 	maxFlattened = 176 * gib
 
 	freshMetadata = "fresh: metadata on disk, GiB per TiB"
+	freshReadCPU  = "fresh" + readCPU
+	freshWriteCPU = "fresh" + writeCPU
+	readCPU       = ": CPU per random 4 KiB read, µs"
+	writeCPU      = ": CPU per random 4 KiB write, µs"
 )
 
 // inOrder runs steps until one fails.
@@ -78,6 +83,23 @@ func measureFresh(c *cluster, out *column) error {
 	)
 }
 
+// measureSmall measures only the small requests of measureFresh. The index is in the page cache, as on a
+// machine with enough memory, where it is read far more often than any data.
+func measureSmall(c *cluster, out *column) error {
+	if err := c.fill(); err != nil {
+		return err
+	}
+	release, err := holdInMemory(filepath.Join(c.dirOf(primary), "index"))
+	if err != nil {
+		return err
+	}
+	defer release()
+	return inOrder(
+		func() error { return c.randomReads(out, "fresh", c.size) },
+		func() error { return c.randomWrites(out, "fresh", c.size) },
+	)
+}
+
 // measureAged measures a store after hourly snapshots.
 func measureAged(c *cluster, out *column) error {
 	c.progress("fill and age")
@@ -113,11 +135,21 @@ func (c *cluster) sequentialReads(out *column, name string, span uint64) error {
 	return err
 }
 
+// warmUp reads a block of each chunk, and then calls more. Random requests alone would take millions to fill a
+// large cache.
+func (c *cluster) warmUp(span uint64, more func() error) error {
+	inChunk := func(i int) uint64 { return uint64(i)*chunk.Size + c.anyBlock(chunk.Size) }
+	if err := c.read(int(span/chunk.Size), chunk.BlockSize, inChunk); err != nil {
+		return err
+	}
+	return more()
+}
+
 func (c *cluster) randomReads(out *column, state string, span uint64) error {
 	n := c.requests / 4
 	read := func() error { return c.read(n, chunk.BlockSize, func(int) uint64 { return c.anyBlock(span) }) }
-	cost, err := c.cost("random reads", read, read)
-	out.set(state+": CPU per random 4 KiB read, µs", cost.CPU/float64(n)*1e6, flat(1.5))
+	cost, err := c.cost("random reads", func() error { return c.warmUp(span, read) }, read)
+	out.set(state+readCPU, cost.CPU/float64(n)*1e6, flat(1.5))
 	out.set(state+": disk reads per random 4 KiB read", cost.Reads/float64(n), atMost(2))
 	return err
 }
@@ -126,9 +158,10 @@ func (c *cluster) randomWrites(out *column, state string, span uint64) error {
 	write := func(n int) func() error {
 		return func() error { return c.writeRandomly(c.ctx, n, 32, span) }
 	}
-	cost, err := c.cost("random writes", write(c.requests/4), write(c.requests)) // the warm-up allocates the journal
+	warmUp := func() error { return c.warmUp(span, write(c.requests/4)) } // the writes allocate the journal
+	cost, err := c.cost("random writes", warmUp, write(c.requests))
 	n := float64(c.requests)
-	out.set(state+": CPU per random 4 KiB write, µs", cost.CPU/n*1e6, flat(1.5))
+	out.set(state+writeCPU, cost.CPU/n*1e6, flat(1.5))
 	out.set(state+": KiB written per random 4 KiB write", cost.Written/n/kib, atMost(12))
 	out.set(state+": flushes per random 4 KiB write", cost.Flushes/n, atMost(0.2))
 	out.set(state+": checkpoints during these writes", cost.Checkpoints, noTarget)

@@ -121,7 +121,7 @@ func (j *job) run() error {
 	}
 	d := &disk{FS: vfs.Dir(j.Dir), dir: j.Dir, discard: j.Discard}
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
-	options := store.Options{FS: d, Log: log, CacheBytes: j.Cache, ScrubBytes: -1, ReserveBytes: 64 << 20}
+	options := store.Options{FS: d, Log: log, CacheBytes: j.Cache, ScrubBytes: -1}
 	out := json.NewEncoder(os.Stdout)
 	if j.Leader == "" {
 		stats, err := j.prepare(options)

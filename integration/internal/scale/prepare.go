@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"sync"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -80,8 +83,14 @@ type loader struct {
 	pending sync.WaitGroup // a failure stops the store, which reports it at the next call
 }
 
+// fillCheckpointBytes saves a fill of 4 TiB most of its 16,000 checkpoints. Each chunk is still saved once.
+const fillCheckpointBytes = 16 * gib
+
 // prepare executes a job on a store that no chunkserver has open.
 func (j *job) prepare(options store.Options) (stats store.Stats, err error) {
+	if j.Fill > 0 && j.Aged == 0 {
+		options.CheckpointBytes = fillCheckpointBytes
+	}
 	st, err := store.Open(j.Dir, options)
 	if err != nil {
 		return stats, err
@@ -190,8 +199,40 @@ func (c *cluster) prepareBoth(j job) error {
 	if _, err := c.prepare(j, primary); err != nil {
 		return err
 	}
-	if out, err := exec.CommandContext(c.ctx, "cp", "-a", c.dirOf(primary), c.dirOf(secondary)).CombinedOutput(); err != nil {
-		return fmt.Errorf("copy the primary's directory: %w: %s", err, out)
+	return c.copyStore(c.dirOf(primary), c.dirOf(secondary))
+}
+
+// fill gives the primary and the secondary a sequentially filled store.
+func (c *cluster) fill() error {
+	c.progress("fill")
+	if c.filled == "" || !c.discard {
+		return c.prepareBoth(job{Fill: c.size})
 	}
-	return exec.CommandContext(c.ctx, "sync", "--file-system", c.dir).Run()
+	kept := filepath.Join(c.filled, fmt.Sprint(c.size))
+	_, err := os.Stat(kept)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = c.fillAndKeep(kept)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(c.copyStore(kept, c.dirOf(primary)), c.copyStore(kept, c.dirOf(secondary)))
+}
+
+// fillAndKeep fills a store and then renames it to dir, so that an interrupted fill is never reused.
+func (c *cluster) fillAndKeep(dir string) error {
+	if err := os.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
+		return err
+	}
+	if _, err := c.prepare(job{Fill: c.size}, primary); err != nil {
+		return err
+	}
+	return os.Rename(c.dirOf(primary), dir)
+}
+
+func (c *cluster) copyStore(from, to string) error {
+	if out, err := exec.CommandContext(c.ctx, "cp", "-a", from, to).CombinedOutput(); err != nil {
+		return fmt.Errorf("copy %s: %w: %s", from, err, out)
+	}
+	return exec.CommandContext(c.ctx, "sync", "--file-system", to).Run()
 }

@@ -22,12 +22,6 @@ const (
 	unpaced = time.Second
 )
 
-// fill fills the two chunkservers.
-func (c *cluster) fill() error {
-	c.progress("fill")
-	return c.prepareBoth(job{Fill: c.size})
-}
-
 // measureSharing rebuilds a volume with three flattened clones.
 func measureSharing(c *cluster, out *column) error {
 	if err := c.fill(); err != nil {

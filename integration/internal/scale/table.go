@@ -64,6 +64,23 @@ func (c *column) set(name string, value float64, want target) {
 	c.values[name] = value
 }
 
+// addCostOfData repeats a row for the columns without data, and adds what storing the data costs at the
+// first size. That does not depend on the size: each request reads or writes one block.
+func (t *table) addCostOfData(name string, want target) {
+	first := slices.IndexFunc(t.columns, func(c *column) bool { return c.discard })
+	if first <= 0 {
+		return
+	}
+	cost := t.columns[0].values[name] - t.columns[first].values[name]
+	for _, c := range t.columns {
+		value := c.values[name]
+		if c.discard {
+			value += cost
+		}
+		c.set(name+", with the cost of data", value, want)
+	}
+}
+
 func (t *table) print(out io.Writer) {
 	if len(t.rows) == 0 {
 		return

@@ -27,3 +27,17 @@ func TestVerdicts(t *testing.T) {
 		}
 	}
 }
+
+func TestCostOfData(t *testing.T) {
+	t.Parallel()
+	var figures table
+	figures.column("16G", false).set("CPU", 60, noTarget)
+	figures.column("16G without data", true).set("CPU", 10, noTarget)
+	figures.column("4T without data", true).set("CPU", 80, noTarget)
+	figures.addCostOfData("CPU", flat(2))
+	var out strings.Builder
+	figures.print(&out)
+	if got, want := strings.Join(strings.Fields(out.String()), " "), "60 met 60 met 130 MISSED"; !strings.Contains(got, want) {
+		t.Errorf("the table does not contain %q:\n%s", want, &out)
+	}
+}
