@@ -32,13 +32,15 @@ func (j job) journals() bool { return j.writes() && !strings.Contains(j.options,
 // fragment the volume.
 func jobs(size int) []job {
 	const write1, write32, read32 = "--rw=randwrite --bs=4k", "--rw=randwrite --bs=4k --iodepth=32", "--rw=randread --bs=4k --iodepth=32"
+	// A log moves to the next chunk after 32 writes, so that a short run does not depend on where one primary is.
+	const log = "--rw=write --fsync=1 --zonemode=strided --zonerange=16m"
 	base := func(*localsnap, context.Context) (string, error) { return baseVolume, nil }
 	return []job{
 		{name: "4k write d1", options: write1},
 		{name: "4k write d32", options: write32},
 		{name: "16k write d8", options: "--rw=randwrite --bs=16k --iodepth=8"},
-		{name: "log 8k fsync", options: "--rw=write --bs=8k --fsync=1"},
-		{name: "log 512 fsync", options: "--rw=write --bs=512 --fsync=1", partial: true},
+		{name: "log 8k fsync", options: log + " --bs=8k --zonesize=256k"},
+		{name: "log 512 fsync", options: log + " --bs=512 --zonesize=16k", partial: true},
 		{name: "4k unaligned write d8", options: "--rw=randwrite --bs=4k --blockalign=512 --iodepth=8", partial: true},
 		{name: "8k mixed hot d16", options: "--rw=randrw --rwmixread=70 --bs=8k --iodepth=16 --random_distribution=zipf:1.1"},
 		{name: "4k read d1", options: "--rw=randread --bs=4k"},
