@@ -7,10 +7,12 @@ DATA    ?= ./data
 VERSION := $(shell git describe --tags 2>/dev/null || TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M%S --format=0.0.0-%cd.%h 2>/dev/null || echo unknown)
 VERSION := $(VERSION)$(shell git status --porcelain -uno 2>/dev/null | grep -q . && echo -dirty)
 export CGO_ENABLED ?= 0
-# -trimpath lets all clones share the build cache.
-export GOFLAGS := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath)
+# -trimpath lets all clones share the build cache. The linker drops debug information anyway, and
+# generating it takes a tenth of the compiler's time.
+BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
+export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-long lint lint-api lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-long lint lint-api lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -43,7 +45,7 @@ demo: build deps ## run a demo with timings: write, snapshot, clone, flatten, ki
 # Four parts run at a time, the longest first, and each runs one package at a time. More tests at once
 # would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
 test: ## run all checks and tests, as CI does
-	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-packages test-integration test-clusters test-stores
+	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-stores test-roles
 
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS).
@@ -68,7 +70,7 @@ PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./
 IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] && echo "-exec 'env TMPDIR=/dev/shm'")
 
 # All packages share one binary: see integration.Build.
-test-binary test-integration test-clusters test-stores test-packages: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
+test-binary test-integration test-clusters test-stores test-packages test-roles: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
 test-binary: $(AFTER)
 	@CGO_ENABLED=0 $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
 
@@ -82,7 +84,10 @@ test-stores: deps test-binary
 	@$(TEST) $(STORES)
 
 test-packages: deps test-binary
-	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT),$(OTHERS))
+	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT) %/cmd/role,$(OTHERS))
+
+test-roles: deps test-binary
+	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/role
 	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
 
 test-races: deps
