@@ -117,7 +117,7 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 		return nil, err
 	}
 	to := &target{c.open(r.Export())}
-	err = c.fill(ctx, b, from, to, state == abandoned, w)
+	err = c.fill(ctx, b, from, to, w)
 	damage, damaged := errors.AsType[*backup.DamageError](err)
 	if err != nil && !(damaged && o.Partial) {
 		to.close(false)
@@ -181,13 +181,17 @@ func (c *Cluster) giveTo(ctx context.Context, volume, owner string) error {
 // reserve creates the volume if necessary, reserves it, and marks it as being restored.
 func (c *Cluster) reserve(ctx context.Context, request client.CreateReservationRequest, state targetState, spec volumeSpec) (r client.Reservation, err error) {
 	volume := request.File
+	if state == abandoned {
+		state, err = c.deleteAbandoned(ctx, request)
+		if err != nil {
+			return r, err
+		}
+	}
 	if state == absent {
 		request.File = tempName(request)
 		if err := c.create(ctx, request.File, spec); err != nil {
 			return r, err
 		}
-	}
-	if state != resumable {
 		if err := c.giveTo(ctx, request.File, spec.owner); err != nil {
 			return r, err
 		}
@@ -224,6 +228,20 @@ func (c *Cluster) reserve(ctx context.Context, request client.CreateReservationR
 		return r, errors.Join(err, discard())
 	}
 	return r, err
+}
+
+// deleteAbandoned moves an abandoned target to the recycle bin, and returns the new state. Reusing it would
+// be unsafe: it may have another size, and a resumed restore would take its data for its own.
+func (c *Cluster) deleteAbandoned(ctx context.Context, r client.CreateReservationRequest) (state targetState, err error) {
+	err = c.whileOccupied(ctx, func() error {
+		state, err = c.targetState(ctx, r) // another restore may have taken it meanwhile
+		if err != nil || state != abandoned {
+			return err
+		}
+		state = absent
+		return send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: r.File})
+	})
+	return state, err
 }
 
 // tempName returns the path that a new volume has until it is marked as being restored, so that an
@@ -271,16 +289,9 @@ func (c *Cluster) targetState(ctx context.Context, r client.CreateReservationReq
 	return absent, fmt.Errorf("%s already exists: restore to another name", r.File)
 }
 
-// fill writes a backup to a volume and flushes it. If zero is set, it first discards the volume's
-// content. It returns a backup.DamageError only if the intact data is durable.
-func (c *Cluster) fill(ctx context.Context, b backup.Backup, from *backup.Repository, to *target, zero bool, w *backup.Work) error {
-	if zero {
-		for off := int64(0); off < int64(b.Size); off += 1 << 30 {
-			if err := to.do(ctx, func(r *nbd.Remote) error { return r.Zero(ctx, off, min(1<<30, int64(b.Size)-off), true) }); err != nil {
-				return err
-			}
-		}
-	}
+// fill writes a backup to a volume and flushes it. It returns a backup.DamageError only if the intact data is
+// durable.
+func (c *Cluster) fill(ctx context.Context, b backup.Backup, from *backup.Repository, to *target, w *backup.Work) error {
 	err := from.Restore(ctx, b, to, w)
 	if _, damaged := errors.AsType[*backup.DamageError](err); err != nil && !damaged {
 		return err

@@ -47,8 +47,10 @@ func testExactSizes(t *testing.T, a, b *site) {
 	b.restore(follow, both)
 	wantSame(a, b, "/exact")
 
-	// The second restore zeroes what an abandoned one has left.
+	// The second restore leaves nothing of an abandoned one, which was of a larger volume.
 	made, err := a.repo.Latest(ctx, a.info(striped).ID)
+	b.must(err)
+	smaller, err := a.repo.Latest(ctx, a.info(efi).ID)
 	b.must(err)
 	b.reject(func(query url.Values) bool { return query.Get("Action") == "MarkFile" && query.Get("Mark") == "" })
 	err = b.Restore(ctx, made, b.repo, "/exact/copy", new(backup.Work))
@@ -57,8 +59,8 @@ func testExactSizes(t *testing.T, a, b *site) {
 	if err == nil || again != nil || len(left.Reservations) != 1 {
 		t.Fatalf("the interrupted restore: %v; reservations %+v, %v", err, left, again)
 	}
-	b.must(b.unreserve(ctx, left.Reservations[0]), b.whileOccupied(ctx, func() error { return b.Restore(ctx, made, b.repo, "/exact/copy", new(backup.Work)) }))
-	if got := b.read("/exact/copy"); b.info("/exact/copy").FileLength != made.Size || !maps.Equal(got, a.read(striped)) {
+	b.must(b.unreserve(ctx, left.Reservations[0]), b.whileOccupied(ctx, func() error { return b.Restore(ctx, smaller, b.repo, "/exact/copy", new(backup.Work)) }))
+	if got := b.read("/exact/copy"); b.info("/exact/copy").FileLength != smaller.Size || !maps.Equal(got, a.read(efi)) {
 		t.Errorf("the copy has %d bytes and the blocks %v", b.info("/exact/copy").FileLength, got)
 	}
 

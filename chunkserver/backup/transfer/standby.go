@@ -449,7 +449,7 @@ func (r *volumeRestore) begin(ctx context.Context, s step, held client.Reservati
 // write makes the content of the volume durably equal to the step's backup.
 func (r *volumeRestore) write(ctx context.Context, s step, held client.Reservation, to *standbyTarget) (err error) {
 	if held.Device == s.device(fillDevice) {
-		return r.fill(ctx, s.backup, r.from, &to.target, false, r.work)
+		return r.fill(ctx, s.backup, r.from, &to.target, r.work)
 	}
 	base, err := r.nearest(ctx)
 	if err != nil {
