@@ -12,9 +12,12 @@ import (
 )
 
 const (
-	// MinSize is the size of the smallest write that takes a shortcut. A relay costs one more message and
-	// one more hop, which only pays when the link limits the writer.
-	MinSize = 64 << 10
+	// MinSize is the size of the smallest write that is deposited. Below it, keeping track of a payload
+	// costs as much as sending it.
+	MinSize = 16 << 10
+	// minRelayed is the same for a relay. That costs one more message and one more hop, which only pays
+	// when the link limits the writer.
+	minRelayed = 64 << 10
 
 	// minPause and maxPause bound the time for which a member gets no relayed payloads after it has
 	// missed one. The pause grows while the fault lasts, because each new attempt stalls writes.
@@ -134,7 +137,8 @@ func (r *Router) sendWrite(send []replica.Envelope, config *chunk.Copyset, links
 			chain = append(chain, e)
 		}
 	}
-	if len(chain) == 2 && r.relay(config.Primary, chain[0], chain[1], links) {
+	large := len(send[0].Message.Entry.Op.Data) >= minRelayed
+	if large && len(chain) == 2 && r.relay(config.Primary, chain[0], chain[1], links) {
 		return
 	}
 	for _, e := range chain {
