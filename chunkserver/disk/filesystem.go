@@ -241,6 +241,15 @@ func (d Disk) btrfsTwinMounted(ctx context.Context) bool {
 // is mounted read-write. After an error the disk remains usable at its old size. The error is
 // ErrInUse for a Fuse disk, which grows only when it is attached again.
 func (m *Machine) Grow(ctx context.Context, name string) error {
+	return m.grow(ctx, name, true)
+}
+
+// GrowDevice is like Grow, but leaves the file system to the disk's user.
+func (m *Machine) GrowDevice(ctx context.Context, name string) error {
+	return m.grow(ctx, name, false)
+}
+
+func (m *Machine) grow(ctx context.Context, name string, withFileSystem bool) error {
 	r, err := m.openConnected(ctx, name)
 	if err != nil {
 		return err
@@ -251,6 +260,9 @@ func (m *Machine) Grow(ctx context.Context, name string) error {
 	}
 	if err := m.growDevice(ctx, r.disk); err != nil {
 		return err
+	}
+	if !withFileSystem {
+		return nil
 	}
 	mounts, _, err := r.disk.mounts()
 	if err != nil {
@@ -264,19 +276,6 @@ func (m *Machine) Grow(ctx context.Context, name string) error {
 		}
 	}
 	return nil
-}
-
-// GrowDevice is like Grow, but leaves the file system to the disk's user.
-func (m *Machine) GrowDevice(ctx context.Context, name string) error {
-	r, err := m.openConnected(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer r.close()
-	if r.disk.ReadOnly || r.disk.Copy != "" {
-		return nil
-	}
-	return m.growDevice(ctx, r.disk)
 }
 
 func (m *Machine) growDevice(ctx context.Context, d Disk) error {
