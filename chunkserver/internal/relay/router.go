@@ -96,7 +96,7 @@ func (r *Router) Send(e *replica.Effects, config chunk.Copyset, links Links) {
 	for rest := e.Send; len(rest) > 0; {
 		n := firstTransmissions(rest, e.Journal)
 		if n == 0 {
-			tell(&rest[0], links)
+			sendInline(&rest[0], links)
 			rest = rest[1:]
 			continue
 		}
@@ -130,7 +130,7 @@ func (r *Router) sendWrite(send []replica.Envelope, config *chunk.Copyset, links
 		deposited, _ := e.Message.Entry.Op.Memory.(*deposit)
 		switch {
 		case conn == nil || !conn.Detaches() || member.State != chunk.InSync:
-			tell(e, links)
+			sendInline(e, links)
 		case deposited != nil && deposited.id.Recipient == e.To && deposited.id.Issuer == member.Incarnation:
 			conn.DetachLater(deposited.id, &e.Message)
 		default:
@@ -142,7 +142,7 @@ func (r *Router) sendWrite(send []replica.Envelope, config *chunk.Copyset, links
 		return
 	}
 	for _, e := range chain {
-		tell(e, links)
+		sendInline(e, links)
 	}
 }
 
@@ -165,8 +165,8 @@ func (r *Router) relay(primary chunk.ChunkserverID, via, last *replica.Envelope,
 	return true
 }
 
-// tell sends a message with its data. It is dropped if there is no connection.
-func tell(e *replica.Envelope, links Links) {
+// sendInline sends a message with its data. It is dropped if there is no connection.
+func sendInline(e *replica.Envelope, links Links) {
 	if conn := links[e.To]; conn != nil {
 		conn.TellLater(&e.Message)
 	}
