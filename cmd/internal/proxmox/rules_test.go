@@ -158,9 +158,9 @@ func TestReadNode(t *testing.T) {
 		t.Errorf("%+v, %v", n, err)
 	}
 	if _, err := readNode(dir, 101); err == nil {
-		t.Error("a configuration that cannot be read is no error")
+		t.Error("got no error for an unreadable configuration")
 	}
 	if _, err := readNode(t.TempDir(), 100); err == nil {
-		t.Error("a file system that is not mounted is no error")
+		t.Error("got no error for an unmounted file system")
 	}
 }
