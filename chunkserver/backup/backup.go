@@ -34,6 +34,11 @@ type Backup struct {
 	Source     string    `json:",omitempty"`
 	SourceTime time.Time `json:",omitzero"`
 
+	// Healed is the Time of the volume's last backup that found wrong blocks in its predecessor.
+	// List and Find mark the backups before that as Doubtful.
+	Healed   time.Time `json:",omitzero"`
+	Doubtful bool      `json:"-"`
+
 	lists  map[int]list // by region
 	avoids string       // digest of damage records whose pieces the backup does not reference
 }
@@ -156,4 +161,21 @@ func inParallel[E any](ctx context.Context, all []E, do func(context.Context, E)
 		group.Go(func() error { return do(inner, e) })
 	}
 	return cmp.Or(group.Wait(), ctx.Err())
+}
+
+// eachInSlot calls do for the numbers below n, concurrently, each in one of the repository's slots.
+func (r *Repository) eachInSlot(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
+	group, inner := errgroup.WithContext(ctx)
+	for i := range n {
+		select {
+		case r.slots <- struct{}{}:
+		case <-inner.Done():
+			return errors.Join(group.Wait(), ctx.Err())
+		}
+		group.Go(func() error {
+			defer func() { <-r.slots }()
+			return do(inner, i)
+		})
+	}
+	return group.Wait()
 }

@@ -49,14 +49,23 @@ var errBaseDeleted = errors.New("the snapshot of the previous backup was deleted
 // Create backs up the snapshot that b describes, and returns the completed backup. It is idempotent:
 // if an intact backup of the snapshot exists, Create returns that. After an interruption, it does not
 // upload again the pieces that have arrived.
+//
+// It compares unchanged blocks with the previous backup as w specifies. If some differ, it compares
+// all, stores those that differ, and sets Healed.
 func (r *Repository) Create(ctx context.Context, b Backup, from Source, w *Work) (Backup, error) {
 	if err := r.CheckSize(b.Size); err != nil {
 		return b, err
 	}
-	for i, check := 1, false; ; i++ {
-		made, err := r.create(ctx, b, from, w, check)
+	check, full := false, w.Full
+	for left := attempts; ; {
+		made, err := r.create(ctx, &creation{r: r, from: from, work: w, made: b, checks: check, full: full})
 		restart := errors.Is(err, errLost) || errors.Is(err, errBaseDeleted) || errors.Is(err, errUnrecorded)
-		if !restart || i == attempts {
+		switch {
+		case errors.Is(err, errMismatch):
+			full = true
+		case restart && left > 1:
+			left--
+		default:
 			return made, err
 		}
 		check = check || errors.Is(err, errUnrecorded)
@@ -64,13 +73,14 @@ func (r *Repository) Create(ctx context.Context, b Backup, from Source, w *Work)
 	}
 }
 
-func (r *Repository) create(ctx context.Context, b Backup, from Source, w *Work, check bool) (Backup, error) {
+func (r *Repository) create(ctx context.Context, c *creation) (Backup, error) {
+	b, from := c.made, c.from
 	l, err := r.lock(ctx, backingUp(r.folder(b.ID)))
 	if err != nil {
 		return b, err
 	}
 	defer l.release(ctx)
-	c := creation{r: r, from: from, work: w, made: b, checks: check, damaged: make(map[string]bool), repaired: make(map[string]bool)}
+	c.damaged, c.repaired = make(map[string]bool), make(map[string]bool)
 	c.base, err = r.load(ctx, r.object(backups, b))
 	exists := err == nil
 	if isDamage(err) {
@@ -82,8 +92,13 @@ func (r *Repository) create(ctx context.Context, b Backup, from Source, w *Work,
 	if err != nil {
 		return b, err
 	}
-	if exists && len(c.damaged) == 0 {
+	c.baseDamaged = len(c.damaged) > 0
+	if exists && !c.baseDamaged && !c.full {
 		return c.base, nil
+	}
+	c.share = share(c.base, b, c.work.CheckPeriod)
+	if c.full {
+		c.share = []Range{{0, int64(b.Size)}}
 	}
 	if err := c.run(ctx); err != nil {
 		if known, askErr := from.Knows(ctx, c.base.Snapshot); c.base.Snapshot != "" && !known && askErr == nil {
@@ -91,7 +106,11 @@ func (r *Repository) create(ctx context.Context, b Backup, from Source, w *Work,
 		}
 		return b, err
 	}
+	if exists && len(c.damaged) == 0 && c.wrongBlocks == 0 {
+		return c.base, nil
+	}
 	c.made.avoids = c.records.digest(c.repaired)
+	c.noteHealing()
 	if err := r.publish(ctx, l, c.made); err != nil {
 		return b, err
 	}
@@ -168,17 +187,27 @@ func (r *Repository) latest(ctx context.Context, id string, from Source) (Backup
 
 // creation holds the state of one attempt to create a backup.
 type creation struct {
-	r       *Repository
-	from    Source
-	work    *Work
-	base    Backup
-	checks  bool            // this attempt lists all pieces (check.go)
-	damaged map[string]bool // pieces of base that are missing or corrupt
-	records damageRecords   // of the entire repository
+	r           *Repository
+	from        Source
+	work        *Work
+	base        Backup
+	baseDamaged bool          // damaged was not empty when the attempt began
+	checks      bool          // this attempt lists all pieces (check.go)
+	full        bool          // this attempt compares all blocks (compare.go)
+	share       []Range       // the ranges that it compares
+	records     damageRecords // of the entire repository
 
-	mu       sync.Mutex
-	made     Backup          // its lists and Sent are guarded by mu
-	repaired map[string]bool // damaged pieces that were uploaded again or found intact; guarded by mu
+	mu          sync.Mutex      // guards the fields below while run is active
+	made        Backup          // only its lists and Sent change
+	damaged     map[string]bool // pieces of base that are missing or corrupt
+	repaired    map[string]bool // damaged pieces that were uploaded again or found intact
+	wrongBlocks int             // number of blocks that differed although they were reported as unchanged
+}
+
+func (c *creation) isDamaged(piece string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.damaged[piece]
 }
 
 // run stores the backup's pieces and block lists.
@@ -221,9 +250,7 @@ func (c *creation) changed(ctx context.Context, since string, first, regions int
 	}
 	all := spansByRegion(ranges, off, n)
 	for _, spans := range all {
-		for _, s := range spans {
-			c.work.plan(s.count * blockSize)
-		}
+		c.work.plan(blocksInSpans(spans) * blockSize)
 	}
 	return all, nil
 }
@@ -231,7 +258,7 @@ func (c *creation) changed(ctx context.Context, since string, first, regions int
 // region stores the new pieces and the block list of one region.
 func (c *creation) region(ctx context.Context, region int, changed []span) error {
 	had := c.base.lists[region]
-	if len(changed) == 0 && len(c.damaged) == 0 {
+	if len(changed) == 0 && !c.baseDamaged && len(c.compared(region)) == 0 {
 		c.done(region, had, 0)
 		return nil
 	}
@@ -240,7 +267,7 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 	if had.name != "" {
 		old, err = c.r.list(ctx, region, had.name)
 	}
-	if isDamage(err) && !c.checks && !c.damaged[had.name] {
+	if isDamage(err) && !c.checks && !c.isDamaged(had.name) {
 		return fmt.Errorf("%w: %w", errUnrecorded, err)
 	}
 	if isDamage(err) {
@@ -253,28 +280,24 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 	} else if err != nil {
 		return err
 	}
-	hasDamage := slices.ContainsFunc(old, func(s stored) bool { return c.damaged[s.name] })
+	wrong, err := c.compare(ctx, region, old, changed)
+	if err != nil {
+		return err
+	}
+	changed = append(changed, wrong...)
+	hasDamage := slices.ContainsFunc(old, func(s stored) bool { return c.isDamaged(s.name) })
 	if len(changed) == 0 && !hasDamage && len(old) > 0 {
 		c.done(region, had, 0)
 		return nil
 	}
-	wanted, kept := plan(old, changed, func(name string) bool { return c.damaged[name] })
+	wanted, kept := plan(old, changed, c.isDamaged)
 	made := make([]stored, len(wanted))
 	sent := make([]int, len(wanted))
-	group, inner := errgroup.WithContext(ctx)
-	for i, spans := range wanted {
-		select {
-		case c.r.slots <- struct{}{}:
-		case <-inner.Done():
-			return errors.Join(group.Wait(), ctx.Err())
-		}
-		group.Go(func() (err error) {
-			defer func() { <-c.r.slots }()
-			made[i], sent[i], err = c.piece(inner, region, spans)
-			return err
-		})
-	}
-	if err := group.Wait(); err != nil {
+	err = c.r.eachInSlot(ctx, len(wanted), func(ctx context.Context, i int) (err error) {
+		made[i], sent[i], err = c.piece(ctx, region, wanted[i])
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	now := slices.DeleteFunc(append(kept, made...), func(s stored) bool { return len(s.runs) == 0 })
@@ -328,10 +351,7 @@ var zeros [blockSize]byte
 
 // piece reads the given blocks and stores the nonzero ones as one piece.
 func (c *creation) piece(ctx context.Context, region int, spans []span) (made stored, sent int, err error) {
-	n := 0
-	for _, s := range spans {
-		n += s.count
-	}
+	n := blocksInSpans(spans)
 	if err := c.work.wait(ctx, n*blockSize); err != nil {
 		return made, 0, err
 	}
@@ -370,7 +390,7 @@ func (c *creation) store(ctx context.Context, content []byte) (name string, sent
 	if err != nil {
 		return "", 0, err
 	}
-	damaged := c.damaged[name] || c.records[name] != nil
+	damaged := c.isDamaged(name) || c.records[name] != nil
 	if !damaged {
 		found, err := c.r.backend.Stat(ctx, pieceObject(name))
 		if err == nil && found.Size == int64(len(data)) {

@@ -130,6 +130,9 @@ func (r *Repository) Find(ctx context.Context, text string) ([]Backup, error) {
 		return nil, &ManifestError{latest.Backup, latest.err}
 	}
 	r.warnMisdated(misdated)
+	if latest.Doubtful {
+		r.log.Warn("this backup is doubtful: a later one found blocks that an earlier one had missed; prefer a later backup, or check the restored data", "backup", latest.Backup)
+	}
 	for _, e := range m.entries() {
 		if e.Volume == "" && e.Time.After(latest.Time) {
 			r.log.Warn("a newer backup is unreadable, and its volume is unknown", "using", latest.Backup, "error", e.err)

@@ -106,6 +106,7 @@ func (r *Repository) readManifests(ctx context.Context, top string) (*manifests,
 		}
 		identifyUnreadable(entries[:n])
 		markMisdated(entries[:n], time.Now())
+		markDoubtful(entries[:n])
 		m.volumes, entries = append(m.volumes, entries[:n]), entries[n:]
 	}
 	return m, nil

@@ -5,6 +5,13 @@ import "slices"
 // span is a range of blocks in a region.
 type span struct{ at, count int }
 
+func blocksInSpans(all []span) (n int) {
+	for _, s := range all {
+		n += s.count
+	}
+	return n
+}
+
 // Changed blocks go into new pieces. plan decides which blocks each new piece gets, and balances
 // three goals:
 //
@@ -23,20 +30,7 @@ type span struct{ at, count int }
 // Changed holds the blocks that may differ from base. A damaged piece is rebuilt from its live blocks,
 // which reproduces it exactly if none of them has changed.
 func plan(base []stored, changed []span, damaged func(name string) bool) (pieces [][]span, kept []stored) {
-	p := planner{base: base, live: make([]int, len(base)), holder: make([]int32, regionBlocks), dirty: make([]bool, regionBlocks)}
-	for i, piece := range base {
-		for _, r := range piece.runs {
-			for at := r.at; at < r.at+r.count; at++ {
-				p.holder[at] = int32(i + 1)
-			}
-			p.live[i] += r.count
-		}
-	}
-	for _, c := range changed {
-		for at := c.at; at < c.at+c.count; at++ {
-			p.markDirty(at)
-		}
-	}
+	p := newPlanner(base, changed)
 	for i, piece := range base {
 		if damaged(piece.name) {
 			pieces = append(pieces, p.rebuild(i))
@@ -58,6 +52,25 @@ type planner struct {
 	live   []int   // by piece: number of blocks still in use
 	holder []int32 // by block: 1 + the index of its piece, or 0
 	dirty  []bool  // by block
+}
+
+// newPlanner returns a planner in which the changed blocks are dirty.
+func newPlanner(base []stored, changed []span) *planner {
+	p := &planner{base: base, live: make([]int, len(base)), holder: make([]int32, regionBlocks), dirty: make([]bool, regionBlocks)}
+	for i, piece := range base {
+		for _, r := range piece.runs {
+			for at := r.at; at < r.at+r.count; at++ {
+				p.holder[at] = int32(i + 1)
+			}
+			p.live[i] += r.count
+		}
+	}
+	for _, c := range changed {
+		for at := c.at; at < c.at+c.count; at++ {
+			p.markDirty(at)
+		}
+	}
+	return p
 }
 
 // markDirty removes a block from its piece and schedules it to be read.

@@ -124,27 +124,17 @@ func (job *restoration) region(ctx context.Context, region int, l list) error {
 
 // write restores the runs of some pieces of a region.
 func (job *restoration) write(ctx context.Context, region int, pieces []stored) error {
-	group, inner := errgroup.WithContext(ctx)
-	for _, p := range pieces {
-		size := blocksIn([]stored{p}) * blockSize
-		select {
-		case job.r.slots <- struct{}{}:
-		case <-inner.Done():
-			return errors.Join(group.Wait(), ctx.Err())
+	return job.r.eachInSlot(ctx, len(pieces), func(ctx context.Context, i int) error {
+		size := blocksIn(pieces[i:i+1]) * blockSize
+		if err := job.work.wait(ctx, size); err != nil {
+			return err
 		}
-		group.Go(func() error {
-			defer func() { <-job.r.slots }()
-			if err := job.work.wait(inner, size); err != nil {
-				return err
-			}
-			if err := job.piece(inner, region, p); err != nil {
-				return err
-			}
-			job.work.did(size, 0)
-			return nil
-		})
-	}
-	return group.Wait()
+		if err := job.piece(ctx, region, pieces[i]); err != nil {
+			return err
+		}
+		job.work.did(size, 0)
+		return nil
+	})
 }
 
 // skip notes that the runs of a damaged piece are not restored.

@@ -13,6 +13,11 @@ import (
 type Work struct {
 	Limit uint64 // in bytes per second; 0 means unlimited
 
+	// CheckPeriod is the time within which successive backups of a volume compare all its unchanged
+	// blocks with the repository; 0 turns that off. With Full, each backup compares all of them.
+	CheckPeriod time.Duration
+	Full        bool
+
 	mu    sync.Mutex
 	total uint64
 	done  uint64

@@ -1,0 +1,201 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"hash/fnv"
+	"slices"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+)
+
+// An incremental backup trusts Source.Changed. If that omits a range once, every later backup
+// inherits the stale blocks, and Verify passes because all pieces are intact. So each backup also
+// compares a share of the blocks that it believes unchanged with its base.
+//
+// A cursor crosses the volume once per Work.CheckPeriod. Its position depends only on the time, and a
+// backup compares the blocks that the cursor has passed since the base. The shares of successive
+// backups therefore adjoin, however often they run, and no state is stored.
+
+// DefaultCheckPeriod is the usual [Work.CheckPeriod].
+const DefaultCheckPeriod = 30 * 24 * time.Hour
+
+// errMismatch means that a backup must start over, and compare the entire volume.
+var errMismatch = errors.New("blocks that were reported as unchanged differ from the previous backup, so the entire volume is compared")
+
+// share returns the ranges of b that the cursor has passed since base.
+func share(base, b Backup, period time.Duration) []Range {
+	size, elapsed := int64(b.Size), b.Time.Sub(base.Time)
+	switch {
+	case period <= 0 || base.ID == "" || elapsed <= 0:
+		return nil
+	case elapsed >= period:
+		return []Range{{0, size}}
+	}
+	// Each volume starts at its own time, because most have their data at the beginning.
+	hash := fnv.New64()
+	hash.Write([]byte(b.ID))
+	phase := func(t time.Time) uint64 { return (uint64(t.UnixNano()) + hash.Sum64()%uint64(period)) % uint64(period) }
+	cursor := func(of Backup) int64 {
+		return int64(float64(phase(of.Time))/float64(period)*float64(of.Size)) / blockSize * blockSize
+	}
+	from, to := min(cursor(base), size), cursor(b)
+	if phase(b.Time) < phase(base.Time) {
+		return []Range{{0, min(from, to)}, {from, size - from}}
+	}
+	return []Range{{from, max(to-from, 0)}}
+}
+
+// compared returns the blocks of a region that belong to the backup's share.
+func (c *creation) compared(region int) []span {
+	return spansByRegion(c.share, int64(region)*regionSize, regionSize)[0]
+}
+
+// compare returns the blocks of a region that differ from the base's pieces old, although they are
+// not in changed. It compares the holes in the share, and the pieces whose first unchanged block is
+// in the share. That block can only move forward, so the cursor misses no piece.
+func (c *creation) compare(ctx context.Context, region int, old []stored, changed []span) ([]span, error) {
+	compared := c.compared(region)
+	if len(compared) == 0 {
+		return nil, nil
+	}
+	p := newPlanner(old, changed)
+	parts := p.holes(compared)
+	for _, piece := range p.keep() {
+		first := slices.MinFunc(piece.runs, func(a, b run) int { return a.at - b.at }).at
+		due := slices.ContainsFunc(compared, func(s span) bool { return s.at <= first && first < s.at+s.count })
+		if due && !c.isDamaged(piece.name) {
+			parts = append(parts, piece)
+		}
+	}
+	c.work.plan(blocksIn(parts) * blockSize)
+	wrong := make([][]span, len(parts))
+	err := c.r.eachInSlot(ctx, len(parts), func(ctx context.Context, i int) (err error) {
+		wrong[i], err = c.comparePiece(ctx, region, parts[i])
+		return err
+	})
+	all := slices.Concat(wrong...)
+	switch {
+	case err != nil || len(all) == 0:
+		return nil, err
+	case !c.full:
+		return nil, errMismatch
+	}
+	c.work.plan(blocksInSpans(all) * blockSize)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.wrongBlocks += blocksInSpans(all)
+	return all, nil
+}
+
+// holes returns the unchanged holes among some blocks, as pieces without a name.
+func (p *planner) holes(among []span) (parts []stored) {
+	for _, s := range among {
+		for at := s.at; at < s.at+s.count; at++ {
+			if p.dirty[at] || p.holder[at] > 0 {
+				continue
+			}
+			if len(parts) == 0 || parts[len(parts)-1].total == pieceBlocks {
+				parts = append(parts, stored{})
+			}
+			last := &parts[len(parts)-1]
+			last.add(at, last.total)
+			last.total++
+		}
+	}
+	return parts
+}
+
+// comparePiece returns the blocks in which the volume differs from the runs of a piece. A piece
+// without a name is zeros. It downloads the piece only if the hash cannot prove that they are equal.
+func (c *creation) comparePiece(ctx context.Context, region int, piece stored) ([]span, error) {
+	slices.SortFunc(piece.runs, func(a, b run) int { return a.from - b.from })
+	blocks := make([]span, len(piece.runs))
+	for i, r := range piece.runs {
+		blocks[i] = span{r.at, r.count}
+	}
+	n := blocksInSpans(blocks) * blockSize
+	if err := c.work.wait(ctx, n); err != nil {
+		return nil, err
+	}
+	got := buffer.Take(n)
+	defer buffer.Give(got)
+	if err := c.read(ctx, region, blocks, got); err != nil {
+		return nil, err
+	}
+	c.work.did(n, 0)
+	if piece.name == "" {
+		return differences(piece.runs, got, func(int) []byte { return zeros[:] }), nil
+	}
+	if n == piece.total*blockSize && c.r.key.name(got) == piece.name {
+		return nil, nil
+	}
+	if err := c.work.wait(ctx, piece.total*blockSize); err != nil {
+		return nil, err
+	}
+	want, err := c.r.piece(ctx, piece.name)
+	if err == nil {
+		err = piece.checkLength(want)
+	}
+	if isDamage(err) {
+		c.foundDamage(ctx, piece.name, err)
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return differences(piece.runs, got, func(from int) []byte { return want[from*blockSize:][:blockSize] }), nil
+}
+
+// differences returns the blocks of the runs whose content in got is not that of their block of the piece.
+func differences(runs []run, got []byte, block func(from int) []byte) []span {
+	var wrong []int
+	for _, r := range runs {
+		for i := range r.count {
+			if !bytes.Equal(got[:blockSize], block(r.from+i)) {
+				wrong = append(wrong, r.at+i)
+			}
+			got = got[blockSize:]
+		}
+	}
+	return spans(wrong)
+}
+
+// foundDamage records a piece that the comparison could not download. The backup reads its blocks
+// from the volume instead.
+func (c *creation) foundDamage(ctx context.Context, piece string, cause error) {
+	c.r.log.Warn("the previous backup has a missing or corrupt file; uploading its data again. Run localsnap backup verify to see which older backups remain damaged",
+		"volume", c.made.Volume, "error", cause)
+	c.r.recordDamage(ctx, []Backup{c.base}, func(Backup) []string { return []string{piece} })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.damaged[piece] = true
+}
+
+// noteHealing sets the new backup's Healed. Later backups repeat it, so that it outlives a pruned one.
+func (c *creation) noteHealing() {
+	if c.base.ID == c.made.ID {
+		c.made.Healed = c.base.Healed
+	}
+	if c.wrongBlocks == 0 {
+		return
+	}
+	if c.made.Time.After(c.made.Healed) {
+		c.made.Healed = c.made.Time
+	}
+	c.r.log.Warn("blocks that were reported as unchanged had changed; this backup is correct, but the earlier ones are doubtful",
+		"backup", c.made, "blocks", c.wrongBlocks)
+}
+
+// markDoubtful marks the backups of a volume that are older than one that was healed.
+func markDoubtful(volume []*entry) {
+	var healed time.Time
+	for _, e := range slices.Backward(volume) {
+		if e.Healed.After(healed) {
+			healed = e.Healed
+		}
+		e.Doubtful = e.Time.Before(healed)
+	}
+}
