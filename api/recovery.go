@@ -15,7 +15,7 @@ import (
 const deletionsPerPage = 5000
 
 func recordBackup(p *params) operation {
-	return just(fsm.RecordBackup{User: p.required("User"), Time: p.now, Snapshot: p.requiredUUID("UUID")})
+	return just(fsm.RecordBackup{User: p.required("User"), Time: p.now, Snapshot: p.requiredUUID("UUID"), Healed: p.number("Healed", math.MaxUint64, 0)})
 }
 
 func expectBackup(p *params) operation {
@@ -31,6 +31,14 @@ func listOverdueBackups(p *params) operation {
 		gaps := s.BackupGaps(now)
 		ids := slices.Concat(gaps.Missing, gaps.Stale)
 		answer := &client.OverdueBackupsReply{TotalCount: len(ids), FileInfos: []client.FileInfo{}, Missing: len(gaps.Missing), Pending: gaps.Pending}
+		doubtful, err := ownOf(s, fsm.Root, pageOf(gaps.Doubtful, page))
+		if err != nil {
+			return nil, err
+		}
+		answer.DoubtfulCount = len(gaps.Doubtful)
+		for _, v := range doubtful {
+			answer.Doubtful = append(answer.Doubtful, client.DoubtfulBackups{File: v.Path, Before: v.Healed})
+		}
 		volumes, err := ownOf(s, fsm.Root, pageOf(ids, page))
 		for _, v := range volumes {
 			info := renderVolume(m, v)

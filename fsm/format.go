@@ -41,7 +41,7 @@ const (
 	//	   losses after a rollback (loss.go); Pool.Machines (spread.go);
 	//	   nodes, drives and their jobs (node.go, nodejob.go);
 	//	   pairs of reservations (pair.go) and their keys (key.go);
-	//	   exact sizes (size.go);
+	//	   exact sizes (size.go); healed backups (lastbackup.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	Format uint64 = 7
 )

@@ -19,6 +19,8 @@ const (
 	// NoBackup is the maximum backup age of a volume that needs no backups.
 	NoBackup uint64 = math.MaxUint64
 
+	// doubtTime is how long BackupGaps reports a healed backup, in microseconds.
+	doubtTime = 7 * 24 * 3600 * 1_000_000
 	// minBackupAge and maxBackupAge bound the other values, in microseconds.
 	minBackupAge = 60 * 1_000_000
 	maxBackupAge = 10 * 366 * 24 * 3600 * 1_000_000
@@ -30,6 +32,7 @@ const (
 const (
 	backedUp      = "b"
 	neverBackedUp = "n"
+	healed        = "h"
 )
 
 // RecordBackup records that a snapshot was backed up.
@@ -37,6 +40,8 @@ type RecordBackup struct {
 	User     string
 	Time     uint64
 	Snapshot uuid.UUID
+	// Healed is the time of the volume's last backup that found wrong blocks in its predecessor.
+	Healed uint64 `json:",omitempty" since:"7"`
 }
 
 // ExpectBackup sets the age at which the last backup of a volume is overdue.
@@ -75,7 +80,7 @@ func (v Volume) BackupDue() uint64 {
 	return cmp.Or(v.BackedUp, v.Time) + v.MaxBackupAge()
 }
 
-// backupEntries returns the index entries by which overdue backups are found.
+// backupEntries returns the index entries by which overdue and doubtful backups are found.
 func (v Volume) backupEntries() []indexEntry {
 	group := backedUp
 	switch {
@@ -84,7 +89,11 @@ func (v Volume) backupEntries() []indexEntry {
 	case v.BackedUp == 0:
 		group = neverBackedUp
 	}
-	return []indexEntry{{byBackup, group, number(v.BackupDue()) + number(v.ID), ""}}
+	entries := []indexEntry{{byBackup, group, number(v.BackupDue()) + number(v.ID), ""}}
+	if v.Healed != 0 {
+		entries = append(entries, indexEntry{byBackup, healed, number(v.Healed) + number(v.ID), ""})
+	}
+	return entries
 }
 
 // BackupsInUse reports whether any volume has a backup.
@@ -95,6 +104,8 @@ type BackupGaps struct {
 	Stale   []chunk.VolumeID // the last backup is overdue
 	Missing []chunk.VolumeID // the first backup is overdue
 	Pending int              // number of volumes whose first backup is not overdue yet
+
+	Doubtful []chunk.VolumeID // a backup of the last week found that earlier ones are wrong
 }
 
 // BackupGaps returns the gaps at a time of the wall clock. There are none until backups are in use.
@@ -114,6 +125,10 @@ func (s *State) BackupGaps(now uint64) (gaps BackupGaps) {
 	}
 	gaps.Stale, gaps.Missing = overdue(backedUp), overdue(neverBackedUp)
 	gaps.Pending = s.count(byBackup, neverBackedUp) - len(gaps.Missing)
+	s.scan(byBackup, healed, number(now-min(now, doubtTime)), func(key, _ []byte) bool {
+		gaps.Doubtful = append(gaps.Doubtful, chunk.VolumeID(fromNumber(key[8:])))
+		return true
+	})
 	return gaps
 }
 
@@ -122,11 +137,13 @@ func (c RecordBackup) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	v := s.volume(n.Volume)
 	// A time in the future came from a wrong clock, and would hide every later gap.
-	if v := s.volume(n.Volume); n.Time > v.BackedUp || v.BackedUp > c.Time {
+	if n.Time > v.BackedUp || v.BackedUp > c.Time {
 		v.BackedUp = n.Time
-		put(s, v)
 	}
+	v.Healed = max(v.Healed, min(c.Healed, n.Time))
+	put(s, v)
 	return nil, nil
 }
 

@@ -42,6 +42,19 @@ func TestBackupGaps(t *testing.T) {
 	want(11*day, 1, 0, 0)
 }
 
+func TestHealedBackupsAreReportedForAWeek(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	const day = DefaultBackupAge / 2
+	do(t, f, Upgrade{Format: Format}, CreateVolume{User: "ann", Path: "/a", Size: gib}, CreateSnapshot{User: "ann", Path: "/a", Name: "s", UUID: id(1), Time: day},
+		RecordBackup{User: "ann", Time: day, Snapshot: id(1), Healed: 99 * day}, RecordBackup{User: "ann", Time: day, Snapshot: id(1)})
+	for now, want := range map[uint64]int{day: 1, 8 * day: 1, 9 * day: 0} {
+		if got := ask(t, f, func(s *State) (BackupGaps, error) { return s.BackupGaps(now), nil }); len(got.Doubtful) != want {
+			t.Errorf("on day %d: %+v, want %d doubtful", now/day, got, want)
+		}
+	}
+}
+
 func TestOnlyPurgesAreRecordedAsDeletions(t *testing.T) {
 	t.Parallel()
 	f := open(t)

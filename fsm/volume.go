@@ -65,6 +65,7 @@ type Volume struct {
 	Saved    uuid.UUID `json:",omitzero"` // a snapshot identical to the head, because there has been no writer since
 
 	BackedUp  uint64   `json:",omitempty"` // time of the snapshot of the last backup; see RecordBackup
+	Healed    uint64   `json:",omitempty"` // see RecordBackup
 	BackupAge uint64   `json:",omitempty"` // see ExpectBackup; 0 for DefaultBackupAge
 	Restored  Restored `json:",omitzero"`
 }

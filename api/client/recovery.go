@@ -1,6 +1,10 @@
 package client
 
-import "context"
+import (
+	"context"
+	"strings"
+	"time"
+)
 
 // RecordBackup records that a snapshot was backed up. The time of the snapshot becomes the time of
 // its volume's last backup, unless a later one is recorded.
@@ -88,6 +92,9 @@ const (
 type RecordBackupRequest struct {
 	User string
 	UUID string // of the snapshot
+	// Healed is the time of the volume's last backup that found wrong blocks in its predecessor, in
+	// microseconds since the Unix epoch; 0 for none.
+	Healed uint64
 }
 
 // ExpectBackupRequest is the request of [Client.ExpectBackup].
@@ -108,6 +115,27 @@ type OverdueBackupsReply struct {
 	FileInfos  []FileInfo // the volumes without a backup first
 	Missing    int        // number of those
 	Pending    int        // number of newer volumes, whose first backup is not overdue yet
+
+	Doubtful      []DoubtfulBackups `json:",omitempty"` // those found in the last seven days, paged like FileInfos
+	DoubtfulCount int               `json:",omitempty"` // length of that whole list
+}
+
+// DoubtfulBackups names the backups of a volume that may hold wrong blocks.
+type DoubtfulBackups struct {
+	File   string
+	Before uint64 // time of the first backup that is correct again, in microseconds since the Unix epoch
+}
+
+// DoubtfulText describes r.Doubtful, as in "/db before 2026-12-20T03:00:00Z".
+func (r OverdueBackupsReply) DoubtfulText() string {
+	var all []string
+	for _, d := range r.Doubtful {
+		all = append(all, d.File+" before "+time.UnixMicro(int64(d.Before)).UTC().Format(time.RFC3339))
+	}
+	if r.DoubtfulCount > len(all) {
+		all = append(all, "...")
+	}
+	return strings.Join(all, ", ")
 }
 
 // DeletionsRequest is the request of [Client.GetDeletions]. Root sees the deletions of all users.

@@ -8,6 +8,17 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
+// checkDoubtfulBackups reports the volumes for which a backup has found that earlier ones are wrong.
+func checkDoubtfulBackups(e *Evidence, found *findings) {
+	if e.Backups.DoubtfulCount == 0 {
+		return
+	}
+	found.add(Warning, "backups are doubtful: "+e.Backups.DoubtfulText(),
+		"A backup found changed blocks that an earlier one had missed. It stored them, so it and later backups are correct. This is reported for seven days.",
+		hand("restore only later backups of these volumes, or check the restored data"),
+		hand("compare the other volumes now: localsnap backup create --all --full REPOSITORY"))
+}
+
 // checkBackups reports the volumes that have no recent backup, once any volume has a backup.
 func checkBackups(e *Evidence, found *findings) {
 	b := e.Backups

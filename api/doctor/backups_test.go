@@ -20,6 +20,16 @@ func TestBackupFindings(t *testing.T) {
 	}
 }
 
+func TestDoubtfulBackups(t *testing.T) {
+	t.Parallel()
+	var found findings
+	checkDoubtfulBackups(new(Evidence), &found)
+	checkDoubtfulBackups(&Evidence{Backups: client.OverdueBackupsReply{DoubtfulCount: 2, Doubtful: []client.DoubtfulBackups{{File: "/a", Before: 1e6}}}}, &found)
+	if len(found) != 1 || found[0].What != "backups are doubtful: /a before 1970-01-01T00:00:01Z, ..." {
+		t.Errorf("findings: %+v", found)
+	}
+}
+
 func TestDataLoss(t *testing.T) {
 	t.Parallel()
 	empty := client.Chunkserver{Address: "a:1", Connected: true}

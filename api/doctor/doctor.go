@@ -90,7 +90,7 @@ func Judge(e *Evidence) []Finding {
 		checkNodes, checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
 		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkRolledBack, checkCopysets, checkRebuild, checkSlowDisks, checkPlacement,
 		checkSpace, checkProvisioning, checkDamage, checkComparisons, checkPools, checkPoolSettings, checkNarrowClasses, checkConversion,
-		checkDisks, checkPairs, checkRoles, checkSchedules, checkBackups, checkTrash,
+		checkDisks, checkPairs, checkRoles, checkSchedules, checkBackups, checkDoubtfulBackups, checkTrash,
 	} {
 		check(e, &found)
 	}

@@ -54,7 +54,7 @@ func (w *Watcher) conditions(ctx context.Context, t *term) ([]condition, error) 
 		w.probe(ctx, t, &l)
 	}
 	return slices.Concat(l.ofNodes(), l.ofServers(), l.ofPools(), l.ofDamage(t.damaged), l.ofCertificates(t.expiries),
-		[]condition{l.ofRebuild(), l.ofBackups(), w.ofWebhook()}), nil
+		[]condition{l.ofRebuild(), l.ofBackups(), l.ofDoubtfulBackups(), w.ofWebhook()}), nil
 }
 
 // ofNodes returns the conditions of nodes and drives. A node that is down stands for its drives.
@@ -192,6 +192,14 @@ func (l *lists) ofRebuild() condition {
 		c.severity, c.what = fsm.Resolved, "the rebuild ended"
 	}
 	return c
+}
+
+func (l *lists) ofDoubtfulBackups() condition {
+	if l.backups.DoubtfulCount == 0 {
+		return condition{key: "doubtful backups", severity: fsm.Resolved, what: "no backup has been found wrong for seven days"}
+	}
+	return condition{key: "doubtful backups", severity: fsm.Problem, what: "backups are doubtful", immediate: true,
+		why: "a later backup found and stored blocks that they may have missed: " + l.backups.DoubtfulText()}
 }
 
 func (l *lists) ofBackups() condition {

@@ -175,6 +175,8 @@ func TestEveryKindOfEvent(t *testing.T) {
 
 		r.expect(func() { r.backups.TotalCount = 1 }, "warning: backups are overdue")
 		r.expect(func() { r.backups.TotalCount = 0 }, "resolved: no backup is overdue")
+		r.expect(func() { r.backups.DoubtfulCount = 1 }, "problem: backups are doubtful")
+		r.expect(func() { r.backups.DoubtfulCount = 0 }, "resolved: no backup has been found wrong")
 
 		r.after(probePeriod, func() { r.expiry = time.Now().AddDate(0, 0, 29) })
 		r.expect(func() {}, "warning: the certificate of h1 expires soon: it is valid until 2000-01-30")
