@@ -29,7 +29,7 @@ import (
 )
 
 type backupCmd struct {
-	Create   backupCreate   `cmd:"" help:"Back up a volume, a snapshot, a directory or all volumes. Only changed blocks are read and uploaded."`
+	Create   backupCreate   `cmd:"" help:"Back up a volume, a snapshot, a directory or all volumes. Only changed blocks are uploaded."`
 	List     backupList     `cmd:"" help:"List the backups in a repository."`
 	Restore  backupRestore  `cmd:"" help:"Restore a backup to a new volume or an image file, or restore or follow all volumes of a cluster."`
 	Failover backupFailover `cmd:"" help:"Put the volumes of a standby cluster into service."`
@@ -141,6 +141,9 @@ type backupCreate struct {
 	All    bool   `help:"Back up all volumes, with a catalog of their directories, owners and settings."`
 	Init   bool   `help:"Create the repository if it does not exist. Without this flag, an unmounted backup disk is an error."`
 
+	Check backupAge `default:"30d" placeholder:"DURATION" help:"Time within which successive backups compare all unchanged blocks with the repository, or never. Default: ${default}."`
+	Full  bool      `help:"Compare all blocks with the repository now, and store those that differ."`
+
 	source source // Volume, parsed
 }
 
@@ -158,8 +161,13 @@ S3 uses the standard settings: AWS_ENDPOINT_URL, AWS_REGION, and credentials fro
 role. See docs/site-recovery.md for nightly backups. To save the cluster's metadata, use localsnap cluster backup.`
 }
 
+// maxCheck is the limit of --check.
+const maxCheck = 366 * 24 * 3600
+
 func (c *backupCreate) Validate() error {
 	switch {
+	case c.Check > maxCheck:
+		return errors.New("--check must be at most 366d, or never")
 	case c.All && (c.Volume == "" || c.Place != ""):
 		return errors.New("with --all, give only the repository")
 	case c.All:
@@ -168,6 +176,11 @@ func (c *backupCreate) Validate() error {
 		return errors.New("give a volume or --all, and the repository")
 	}
 	return c.source.UnmarshalText([]byte(c.Volume))
+}
+
+// setChecks applies --check and --full.
+func (c *backupCreate) setChecks(w *backup.Work) {
+	w.CheckPeriod, w.Full = time.Duration(c.Check)*time.Second, c.Full
 }
 
 // connect opens the cluster and the repository.
@@ -209,6 +222,7 @@ func (c *backupCreate) run(ctx context.Context, a *access) error {
 	}
 	var made backup.Backup
 	err = c.work(ctx, a.err, "backup of "+c.Volume, func(w *backup.Work) (err error) {
+		c.setChecks(w)
 		made, err = cluster.Backup(ctx, c.source.file, c.source.name, to, w)
 		return err
 	})
@@ -257,10 +271,11 @@ type backupInfo struct {
 	Sent     uint64
 	Time     time.Time
 	Snapshot string // UUID
+	Doubtful bool   `json:",omitempty"`
 }
 
 func shownBackup(b backup.Backup) backupInfo {
-	return backupInfo{b.String(), b.Volume, b.User, b.Size, b.Data(), b.Sent, b.Time, b.Snapshot}
+	return backupInfo{b.String(), b.Volume, b.User, b.Size, b.Data(), b.Sent, b.Time, b.Snapshot, b.Doubtful}
 }
 
 // existing holds the arguments of commands that work on an existing repository without a cluster.
@@ -305,6 +320,11 @@ func (c *backupList) Run(ctx context.Context, k *kong.Context) error {
 			return row{b.Backup, bytesize.Text(b.Size), bytesize.About(b.Data), bytesize.About(b.Sent), b.User}
 		})
 	})
+	for i, b := range list {
+		if b.Doubtful && (i+1 == len(list) || !list[i+1].Doubtful || list[i+1].Volume != b.Volume) {
+			c.log().Warn("this backup and the volume's earlier ones are doubtful: a later one found blocks that they may have missed", "backup", b.Backup)
+		}
+	}
 	return errors.Join(err, c.adviseUnreadable(damaged))
 }
 

@@ -49,6 +49,7 @@ func (c *backupCreate) runAll(ctx context.Context, a *access, dir string) error 
 	var results []transfer.Result
 	var sent uint64
 	err = c.work(ctx, a.err, "backup of "+dir, func(w *backup.Work) (err error) {
+		c.setChecks(w)
 		results, err = cluster.BackupAll(ctx, dir, to, w)
 		_, _, sent = w.Progress()
 		return err

@@ -265,7 +265,11 @@ func (job *clusterBackup) backUp(ctx context.Context, v volumeEntry) (Result, er
 			return Result{}, fmt.Errorf("the volume was backed up, but not its snapshot %s, which has clones: %w", base.Name, err)
 		}
 	}
-	return Result{Outcome: BackedUp, Time: made.Time.UTC()}, nil
+	result := Result{Outcome: BackedUp, Time: made.Time.UTC()}
+	if made.Healed.Equal(made.Time) {
+		result.Note = "stored blocks that an earlier backup had missed; the earlier backups are doubtful"
+	}
+	return result, nil
 }
 
 // skip returns the result of a volume that cannot be backed up for a harmless reason. The volume stays

@@ -219,6 +219,7 @@ func TestRecovery(t *testing.T) {
 		run  func(t *testing.T, a, b *site)
 	}{
 		{"all", testRestoreAll}, {"follow", testFollow}, {"killed", testKilledUpdate}, {"failures", testFailingVolume}, {"single", testSingleRestore},
+		{"healing", testHealing},
 		{"pools", testPools}, {"sites", testFailoverAndBack}, {"uncataloged", testUncataloged}, {"unlisted", testUnlisted},
 		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes},
 	} {

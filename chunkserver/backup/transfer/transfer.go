@@ -137,7 +137,11 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	if err != nil {
 		return made, err
 	}
-	if err := send(ctx, c, c.API.RecordBackup, client.RecordBackupRequest{User: c.User, UUID: s.UUID}); err != nil && !unsupported(err) {
+	record := client.RecordBackupRequest{User: c.User, UUID: s.UUID}
+	if !made.Healed.IsZero() {
+		record.Healed = uint64(made.Healed.UnixMicro())
+	}
+	if err := send(ctx, c, c.API.RecordBackup, record); err != nil && !unsupported(err) {
 		c.Log.Warn("the backup is complete, but the cluster could not record it", "backup", made, "error", err)
 	}
 	return made, nil
