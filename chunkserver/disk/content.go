@@ -152,19 +152,20 @@ func bootSectorSize(head []byte) int {
 type signature struct {
 	offset int
 	magic  string
+	kind   string // blkid's name for it, if readType reports it
 }
 
 // signatureRange is the number of bytes that contain all signatures.
 const signatureRange = 68 << 10
 
 var signatures = []signature{
-	{0, "XFSB"},
-	{0, "LUKS\xba\xbe"},
-	{510, "\x55\xaa"},    // FAT, NTFS or an extended partition
-	{512, "LABELONE"},    // LVM
-	{1080, "\x53\xef"},   // ext2, ext3, ext4
-	{4086, "SWAPSPACE2"}, // swap
-	{65600, "_BHRfS_M"},  // btrfs
+	{0, "XFSB", "xfs"},
+	{0, "LUKS\xba\xbe", "crypto_LUKS"},
+	{510, "\x55\xaa", ""}, // FAT, NTFS or an extended partition
+	{512, "LABELONE", "LVM2_member"},
+	{1080, "\x53\xef", "ext4"}, // or ext2 or ext3, which its driver mounts too
+	{4086, "SWAPSPACE2", "swap"},
+	{65600, "_BHRfS_M", "btrfs"},
 }
 
 func hasMagic(data []byte, offset int, magic string) bool {

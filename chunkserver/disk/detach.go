@@ -50,6 +50,7 @@ func (m *Machine) detach(ctx context.Context, r *record, force bool) error {
 		}
 	}
 	d := r.disk
+	d.staged = m.Staging
 	switch {
 	case errors.Is(err, errNoDevice): // a killed attach or detach may have left helper processes
 		if err = d.driver().disconnect(d); err == nil {
@@ -115,6 +116,7 @@ func (d Disk) removeDevice(ctx context.Context) error {
 
 // unmount flushes the file system and undoes Mount, unless the disk is in use.
 func (d Disk) unmount(ctx context.Context) error {
+	d.removeCopies() // after an interrupted unmount
 	// A container's bind mount would survive the unmount, but the next container would get an
 	// empty directory.
 	err := d.checkUnused(ctx)
@@ -126,7 +128,21 @@ func (d Disk) unmount(ctx context.Context) error {
 	if dir == "" {
 		return err
 	}
+	defer d.removeCopies()
 	return d.whenIdle(ctx, func() error { return unmount(dir, 0) })
+}
+
+// removeCopies unmounts the copies of a staged disk's mount in other namespaces, by replacing the
+// directory that they cover; see mount_namespaces(7). It has no effect while the directory is a mount
+// point in this namespace, or has files. The copies then count as users.
+func (d Disk) removeCopies() {
+	if !d.staged {
+		return
+	}
+	info, err := os.Lstat(d.Mount)
+	if err == nil && unix.Rmdir(d.Mount) == nil {
+		_ = os.Mkdir(d.Mount, info.Mode().Perm()) // Mount would create it too
+	}
 }
 
 // syncFileSystem flushes the file system that Mount mounted. Unmounting does not flush it while
@@ -153,6 +169,7 @@ func (d Disk) unmountLazily() error {
 	if dir == "" {
 		return err
 	}
+	defer d.removeCopies()
 	return unmount(dir, unix.MNT_DETACH)
 }
 

@@ -64,6 +64,8 @@ var (
 	ErrOtherFileSystem = errors.New("has another file system")
 	// ErrNoFileSystem means that there is no file system to mount.
 	ErrNoFileSystem = errors.New("has no recognized file system")
+	// ErrMountFailed means that the kernel has rejected a file system or its mount options.
+	ErrMountFailed = errors.New("cannot mount the file system")
 	// ErrReplaced means that the disk has lost its reservation, usually to a takeover.
 	ErrReplaced = errors.New("another disk has taken over the volume")
 	// ErrRenamed means that the disk attached under a path holds a volume that now has
@@ -88,6 +90,9 @@ type Machine struct {
 	Gateway string         // the gateway for new disks: a socket path or HOST:PORT
 	Log     *slog.Logger   // may be nil
 
+	// Name identifies this machine in new reservations. Empty means the host name.
+	Name string
+
 	// Timeout limits each request to the cluster or the gateway, including retries, and the
 	// wait for a disk's lock. Zero means DefaultTimeout.
 	Timeout time.Duration
@@ -99,6 +104,11 @@ type Machine struct {
 	// namespace and /sys. The programs that serve a Fuse disk then move to the root cgroup, because
 	// the runtime kills all processes in the container's cgroup when it stops.
 	Container bool
+
+	// Staging means that containers get bind mounts of the disks, and never use the directories that
+	// Mount mounts them at. A copy of such a mount, as in a container that mounts the host's root
+	// directory, is then no user of the disk, and Detach removes it.
+	Staging bool
 }
 
 func (m *Machine) timeout() time.Duration { return cmp.Or(m.Timeout, DefaultTimeout) }
@@ -181,6 +191,8 @@ type Disk struct {
 	Ended  bool      `json:"-"` // the device is disconnected but still open, and fails all I/O
 	Failed bool      `json:"-"` // nbdfuse or qemu-nbd has exited, so the device fails all I/O
 	At     string    `json:"-"` // a mount point of the disk, whether or not Mount created it
+
+	staged bool // Machine.Staging, during Detach
 }
 
 // Path returns the disk's stable device path.

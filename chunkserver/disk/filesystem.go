@@ -79,7 +79,7 @@ func (m *Machine) format(ctx context.Context, r *record, w Wish, mark client.Mar
 
 // erase discards the whole disk.
 func (r *record) erase(ctx context.Context) error {
-	_, err := run(ctx, r.dir, "blkdiscard", "--force", r.disk.Device)
+	err := r.disk.discard(ctx)
 	r.blank = err == nil
 	return err
 }
@@ -127,16 +127,23 @@ const (
 	blkidAmbivalent = 8
 )
 
-// probe returns a blkid tag of the disk's file system, or "" if there is no signature.
+var errAmbivalent = errors.New("it has several signatures")
+
+// probe returns a blkid tag of the disk's file system, or "" if there is no signature. Without blkid,
+// it knows only the TYPE of the common ones.
 func (d Disk) probe(ctx context.Context, tag string) (string, error) {
 	value, err := run(ctx, nil, "blkid", "--probe", "--output=value", "--match-tag="+tag, d.Device)
-	if exit := new(exec.ExitError); errors.As(err, &exit) {
-		switch exit.ExitCode() {
-		case blkidNotFound:
-			return "", nil
-		case blkidAmbivalent:
-			return "", fmt.Errorf("%s %w: it has several signatures; attach it without --fs and --mount, and inspect it with wipefs", d.Volume, ErrOtherFileSystem)
-		}
+	var exit *exec.ExitError
+	switch exited := errors.As(err, &exit); {
+	case errors.Is(err, exec.ErrNotFound) && tag == "TYPE":
+		value, err = readType(d.Device)
+	case exited && exit.ExitCode() == blkidNotFound:
+		err = nil
+	case exited && exit.ExitCode() == blkidAmbivalent:
+		err = errAmbivalent
+	}
+	if errors.Is(err, errAmbivalent) {
+		return "", fmt.Errorf("%s %w: %w; attach it without --fs and --mount, and inspect it with wipefs", d.Volume, ErrOtherFileSystem, err)
 	}
 	return value, err
 }
@@ -179,8 +186,7 @@ func (m *Machine) Mount(ctx context.Context, name, dir string, options ...string
 		return err
 	}
 	mount := func() error {
-		_, err := run(ctx, r.dir, "mount", "-t", kind, "-o", r.disk.mountOptions(kind, options), r.disk.Device, r.disk.Mount)
-		return err
+		return mountDevice(ctx, r.dir, kind, r.disk.mountOptions(kind, options), r.disk.Device, r.disk.Mount)
 	}
 	err = mount()
 	if err == nil || kind != "btrfs" || !r.disk.btrfsTwinMounted(ctx) {
@@ -300,7 +306,7 @@ func (m *Machine) growDevice(ctx context.Context, d Disk) error {
 		}
 	}
 	for _, name := range d.readOnlyDevices() {
-		if _, err := run(ctx, nil, "losetup", "--set-capacity", "/dev/"+name); err != nil {
+		if err := resizeLoop("/dev/" + name); err != nil {
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package disk
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -24,13 +25,56 @@ func loopDevices() map[string]string {
 
 // detachLoop detaches a loop device, at its last close if it is open.
 func detachLoop(device string) error {
-	f, err := os.Open(device)
-	if err == nil {
-		defer f.Close()
-		err = unix.IoctlSetInt(int(f.Fd()), unix.LOOP_CLR_FD, 0)
+	err := controlLoop("detach", device, func(fd int) error { return unix.IoctlSetInt(fd, unix.LOOP_CLR_FD, 0) })
+	if errors.Is(err, unix.ENXIO) { // detached already
+		return nil
 	}
-	if err != nil && !errors.Is(err, unix.ENXIO) { // ENXIO: detached already
-		return &fs.PathError{Op: "detach", Path: device, Err: err}
+	return err
+}
+
+// loopTries limits the attempts to get a free loop device before another process does.
+const loopTries = 64
+
+// readOnlyLoop creates a read-only loop device that reads another device with direct I/O.
+func readOnlyLoop(device string, sectorSize int) (string, error) {
+	backing, err := os.OpenFile(device, os.O_RDONLY|unix.O_DIRECT, 0)
+	if err != nil {
+		return "", err
+	}
+	defer backing.Close()
+	control, err := os.Open("/dev/loop-control")
+	if err != nil {
+		return "", fmt.Errorf("%w: run modprobe loop", err)
+	}
+	defer control.Close()
+	config := unix.LoopConfig{Fd: uint32(backing.Fd()), Size: uint32(sectorSize)}
+	config.Info.Flags = unix.LO_FLAGS_READ_ONLY | unix.LO_FLAGS_DIRECT_IO
+	for try := 1; ; try++ {
+		index, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+		if err != nil {
+			return "", fmt.Errorf("find a free loop device: %w", err)
+		}
+		loop := fmt.Sprintf("/dev/loop%d", index)
+		err = controlLoop("configure", loop, func(fd int) error { return unix.IoctlLoopConfigure(fd, &config) })
+		if !errors.Is(err, unix.EBUSY) || try == loopTries {
+			return loop, err
+		}
+	}
+}
+
+// resizeLoop sets a loop device to the size of its backing file.
+func resizeLoop(device string) error {
+	return controlLoop("resize", device, func(fd int) error { return unix.IoctlSetInt(fd, unix.LOOP_SET_CAPACITY, 0) })
+}
+
+func controlLoop(op, device string, ioctl func(fd int) error) error {
+	f, err := os.Open(device)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := ioctl(int(f.Fd())); err != nil {
+		return &fs.PathError{Op: op, Path: device, Err: err}
 	}
 	return nil
 }

@@ -173,6 +173,13 @@ func (t mountTable) site(m *mountinfo.Info) (mountSite, *mountinfo.Info) {
 	return mountSite{superblock(parent), filepath.Join(parent.Root, below)}, parent
 }
 
+// sameSite reports whether own, a mount in t, covers the same directory as m, a mount in other.
+func (t mountTable) sameSite(own *mountinfo.Info, other mountTable, m *mountinfo.Info) bool {
+	ownSite, ownParent := t.site(own)
+	site, _ := other.site(m)
+	return ownParent != nil && site == ownSite
+}
+
 // propagates reports whether unmounting own, a mount in t, also removes m, a mount in other.
 // That holds if both cover the same directory and m's parent is a peer or slave of own's
 // parent; see mount_namespaces(7). In case of doubt it returns true, and Detach finds the

@@ -298,6 +298,9 @@ func TestSeveralSignatures(t *testing.T) {
 	if err := d.verifyFileSystem(t.Context(), "ext4"); !errors.Is(err, ErrOtherFileSystem) || !strings.Contains(err.Error(), "several signatures") {
 		t.Errorf("verify ext4: %v, want an error about several signatures", err)
 	}
+	if _, err := readType(d.Device); !errors.Is(err, errAmbivalent) {
+		t.Errorf("without blkid: %v, want %v", err, errAmbivalent)
+	}
 }
 
 func TestLinks(t *testing.T) {
@@ -317,5 +320,69 @@ func TestLinks(t *testing.T) {
 	}
 	if _, err := os.Lstat(links + dir); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the directory of the links is left: %v", err)
+	}
+}
+
+// An idle copy of a staging mount does not keep its disk, even after an interrupted unmount. Not
+// parallel: the new namespace would copy the mounts of other tests.
+func TestCopyOfAStagingMount(t *testing.T) {
+	for _, interrupted := range []bool{false, true} {
+		m, d, _ := loopDisk(t, "ext4")
+		d = mountAt(t, m, d, t.TempDir())
+		d.staged = true
+		agent := func(dir string) (stop func()) {
+			cmd := exec.Command("sleep", "600")
+			cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
+			return background(t, cmd)
+		}
+		stop := agent(d.Mount)
+		if err := d.removeDevice(t.Context()); !errors.Is(err, ErrInUse) {
+			t.Fatalf("while a process uses the copy: %v, want ErrInUse", err)
+		}
+		stop()
+		stop = agent("/")
+		if interrupted {
+			must(t, unmount(d.Mount, 0))
+		}
+		must(t, d.removeDevice(t.Context()))
+		stop()
+		if _, err := os.Stat(d.Mount); err != nil {
+			t.Errorf("the mount point is gone: %v", err)
+		}
+	}
+}
+
+// Talos has the programs of its file systems, but no util-linux. Not parallel: it changes the search path.
+func TestWithoutUtilLinux(t *testing.T) {
+	for kind := range fileSystems {
+		t.Run(kind, func(t *testing.T) {
+			m, d, _ := loopDisk(t, kind)
+			t.Setenv("PATH", "")
+			defer func(dirs []string) { systemPath = dirs }(systemPath)
+			systemPath = nil
+			if missing := fmt.Sprint(Missing(false, kind)); !strings.Contains(missing, "mkfs."+kind+" is not installed") {
+				t.Errorf("Missing = %s", missing)
+			}
+			must(t, d.verifyFileSystem(t.Context(), kind))
+			if err := m.Mount(t.Context(), d.Name, t.TempDir(), "noatim"); !errors.Is(err, ErrMountFailed) {
+				t.Errorf("with an invalid option: %v, want ErrMountFailed", err)
+			}
+			d = mountAt(t, m, d, t.TempDir(), "defaults,ro,rw,nosuid", "noatime,x-comment")
+			_, own, err := d.mounts()
+			must(t, err)
+			if own.Options != "rw,nosuid,noatime" || !hasOption(own.VFSOptions, "discard") {
+				t.Errorf("mount options are %s and %s", own.Options, own.VFSOptions)
+			}
+			if idle, err := m.Idle(); idle || err != nil {
+				t.Errorf("Idle while mounted = %v, %v", idle, err)
+			}
+			must(t, d.unmount(t.Context()))
+			_, err = m.ReadOnlyDevice(t.Context(), d.Name)
+			must(t, err)
+			must(t, d.discard(t.Context()))
+			if err := d.verifyFileSystem(t.Context(), kind); !errors.Is(err, ErrHasData) {
+				t.Errorf("after a discard: %v, want no file system", err)
+			}
+		})
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 
 	"golang.org/x/sys/unix"
 )
@@ -31,7 +30,7 @@ func (m *Machine) ReadOnlyDevice(ctx context.Context, name string) (string, erro
 	if err != nil {
 		return "", err
 	}
-	return run(ctx, r.dir, "losetup", "--find", "--show", "--read-only", "--direct-io=on", "--sector-size", strconv.Itoa(size), r.disk.Device)
+	return readOnlyLoop(r.disk.Device, size)
 }
 
 // readOnlyDevices returns the names of the read-only loop devices that map the whole disk.

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,7 +36,7 @@ func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved clie
 	}
 	request := client.CreateReservationRequest{
 		User: m.User, File: volume, Name: snapshot, Readonly: w.ReadOnly,
-		Machine: host, Device: r.disk.ID, Purpose: w.Purpose,
+		Machine: cmp.Or(m.Name, host), Device: r.disk.ID, Purpose: w.Purpose,
 	}
 	if !w.ReadOnly {
 		request.Mark = client.Formatting // keeps the mark of an interrupted mkfs, which is then repeated

@@ -24,7 +24,7 @@ func (d Disk) inUse(users ...string) error {
 
 // checkUnused returns ErrInUse, naming the users, if the disk is mounted in any namespace or
 // another process has the disk or a file on it open. The mount that Mount created does not
-// count, and neither do its copies that an unmount propagates to.
+// count, and neither do its copies that an unmount propagates to or removeCopies removes.
 //
 // A container that is starting has a copy of every mount of the machine until it changes its
 // root, so mounts in other namespaces get a moment to disappear. Programs such as udev and mount
@@ -42,6 +42,31 @@ func (d Disk) checkUnused(ctx context.Context) error {
 		}
 		previous = users
 	}
+}
+
+// Idle reports whether no disk is mounted or open, and then flushes their devices. The gateway can
+// stop after that without a loss of data.
+func (m *Machine) Idle() (bool, error) {
+	disks, err := m.Disks()
+	if err != nil {
+		return false, err
+	}
+	disks = slices.DeleteFunc(disks, func(d Disk) bool { return d.Device == "" || d.Ended || d.Failed })
+	for _, d := range disks {
+		if d.At != "" {
+			return false, nil
+		}
+		users, foreign, err := d.users()
+		if err != nil || len(users)+len(foreign) > 0 {
+			return false, err
+		}
+	}
+	for _, d := range disks {
+		if err := syncDevice(d.Device); err != nil {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // users describes the disk's users. Mounts in other namespaces are returned separately.
@@ -69,6 +94,7 @@ func (d Disk) users() (users, foreign []string, err error) {
 			mounts = append(mounts, m)
 			switch {
 			case own != nil && here.propagates(own, space.mounts, m):
+			case own != nil && d.staged && space.process != "" && here.sameSite(own, space.mounts, m):
 			case space.process == "":
 				users = append(users, "a mount at "+m.Mountpoint)
 			default:

@@ -1,0 +1,116 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file does the work of util-linux with system calls, for systems such as Talos that lack it.
+
+// discardStep is the number of bytes that one uninterruptible BLKDISCARD covers.
+const discardStep = 4 << 30
+
+// discard discards the whole disk.
+func (d Disk) discard(ctx context.Context) error {
+	size, err := d.Size()
+	if err != nil {
+		return err
+	}
+	f, err := os.OpenFile(d.Device, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for at := uint64(0); at < size; at += discardStep {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		extent := [2]uint64{at, min(discardStep, size-at)}
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.BLKDISCARD, uintptr(unsafe.Pointer(&extent)))
+		if errno != 0 {
+			return &fs.PathError{Op: "discard", Path: d.Device, Err: errno}
+		}
+	}
+	return nil
+}
+
+// readType returns the type of the content of a device, as blkid names it, or "". It knows only the
+// signatures that have a kind.
+func readType(device string) (string, error) {
+	f, err := os.Open(device)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	head := make([]byte, signatureRange)
+	n, err := f.Read(head) // short only at the end of a small device
+	if err != nil {
+		return "", err
+	}
+	var kind string
+	for _, s := range signatures {
+		if s.kind == "" || !hasMagic(head[:n], s.offset, s.magic) {
+			continue
+		}
+		if kind != "" {
+			return "", errAmbivalent
+		}
+		kind = s.kind
+	}
+	return kind, nil
+}
+
+// mountDevice mounts a file system with the options of mount -o. It prefers mount(8), which records
+// _netdev for systemd and knows the helpers of other file systems.
+func mountDevice(ctx context.Context, lock *os.File, kind, options, device, dir string) error {
+	_, err := run(ctx, lock, "mount", "-t", kind, "-o", options, device, dir)
+	if errors.Is(err, exec.ErrNotFound) {
+		flags, data := parseMountOptions(options)
+		err = os.NewSyscallError("mount -o "+options, unix.Mount(device, dir, kind, flags, data))
+	}
+	if err != nil && ctx.Err() == nil {
+		return fmt.Errorf("%w: %w", ErrMountFailed, err)
+	}
+	return err
+}
+
+// mountFlags lists the options that mount(2) takes as flags.
+var mountFlags = map[string]struct{ set, clear uintptr }{
+	"ro": {set: unix.MS_RDONLY}, "rw": {clear: unix.MS_RDONLY},
+	"nosuid": {set: unix.MS_NOSUID}, "suid": {clear: unix.MS_NOSUID},
+	"nodev": {set: unix.MS_NODEV}, "dev": {clear: unix.MS_NODEV},
+	"noexec": {set: unix.MS_NOEXEC}, "exec": {clear: unix.MS_NOEXEC},
+	"sync": {set: unix.MS_SYNCHRONOUS}, "async": {clear: unix.MS_SYNCHRONOUS},
+	"noatime": {set: unix.MS_NOATIME}, "atime": {clear: unix.MS_NOATIME},
+	"nodiratime": {set: unix.MS_NODIRATIME}, "diratime": {clear: unix.MS_NODIRATIME},
+	"relatime": {set: unix.MS_RELATIME}, "norelatime": {clear: unix.MS_RELATIME},
+	"strictatime": {set: unix.MS_STRICTATIME}, "nostrictatime": {clear: unix.MS_STRICTATIME},
+	"lazytime": {set: unix.MS_LAZYTIME}, "nolazytime": {clear: unix.MS_LAZYTIME},
+	"nosymfollow": {set: unix.MS_NOSYMFOLLOW}, "symfollow": {clear: unix.MS_NOSYMFOLLOW},
+	"dirsync": {set: unix.MS_DIRSYNC},
+}
+
+// userSpaceOptions mean nothing to the kernel, like all options that begin with "x-".
+var userSpaceOptions = []string{"", "_netdev", "auto", "defaults", "noauto", "nofail"}
+
+// parseMountOptions splits the options of mount -o into the flags and the data of mount(2).
+func parseMountOptions(options string) (flags uintptr, data string) {
+	var others []string
+	for option := range strings.SplitSeq(options, ",") {
+		if flag, ok := mountFlags[option]; ok {
+			flags = flags&^flag.clear | flag.set
+		} else if !slices.Contains(userSpaceOptions, option) && !strings.HasPrefix(option, "x-") {
+			others = append(others, option)
+		}
+	}
+	return flags, strings.Join(others, ",")
+}
