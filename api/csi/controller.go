@@ -185,8 +185,8 @@ func (c controller) ControllerPublishVolume(ctx context.Context, r *csi.Controll
 	if err != nil {
 		return nil, err
 	}
-	if multiWriter(r.VolumeCapability) && migrationSource(others) != "" {
-		return &csi.ControllerPublishVolumeResponse{}, nil
+	if source, ok := migrationSource(others); ok && multiWriter(r.VolumeCapability) {
+		return &csi.ControllerPublishVolumeResponse{PublishContext: map[string]string{keySource: source.UUID}}, nil
 	}
 	for _, other := range others {
 		if !(other.Readonly && readOnly(r.VolumeCapability)) {
@@ -203,21 +203,26 @@ func (c controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contro
 		return nil, refuse(codes.InvalidArgument, "volume_id is required")
 	}
 	d := c.driver
-	reserved, err := d.API.GetReservations(ctx, client.ReservationsRequest{User: d.User, File: r.VolumeId, Machine: r.NodeId, Page: client.Page{Limit: 1000}})
+	reserved, err := d.API.GetReservations(ctx, client.ReservationsRequest{User: d.User, File: r.VolumeId, Page: client.Page{Limit: 1000}})
 	if client.Refused(err, client.NotExist) || client.Refused(err, client.InvalidArgument) { // no such volume, so no reservation
 		return &csi.ControllerUnpublishVolumeResponse{}, nil
 	}
 	if err != nil {
 		return nil, err
 	}
+	ids, records, err := d.renames(ctx, r.VolumeId, r.NodeId)
+	if err != nil {
+		return nil, err
+	}
 	for _, held := range reserved.Reservations {
-		if held.Name == "" && held.Purpose == Purpose { // skip disks from "localsnap attach"
+		onNode := r.NodeId == "" || slices.Contains(ids, held.Machine) // no node means all
+		if onNode && held.Name == "" && held.Purpose == Purpose {      // skip disks from "localsnap attach"
 			if err := d.API.DeleteReservation(ctx, client.DeleteReservationRequest{User: d.User, UUID: held.UUID}); err != nil {
 				return nil, err
 			}
 		}
 	}
-	return &csi.ControllerUnpublishVolumeResponse{}, nil
+	return &csi.ControllerUnpublishVolumeResponse{}, d.forgetRenames(ctx, records)
 }
 
 func (c controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest) (*csi.ListVolumesResponse, error) {

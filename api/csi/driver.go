@@ -49,7 +49,7 @@ type Driver struct {
 	Log     *slog.Logger
 
 	// The remaining fields configure the Node service.
-	Node   string // node ID; must be the host name, which reservations record
+	Node   string // node ID; must be the machine name that Disks puts into reservations
 	Disks  disk.Disks
 	Mounts Mounts
 	Fuse   bool // see disk.Wish
@@ -77,6 +77,7 @@ func (d *Driver) Serve(ctx context.Context, socket, registry string) error {
 // machine is the part of disk.Machine that disk.Disks lacks. A fake may omit it.
 type machine interface {
 	Check(ctx context.Context, name string) error
+	Disks() ([]disk.Disk, error)
 	Frozen(ctx context.Context, volume string, do func() error) error
 	ReadOnlyDevice(ctx context.Context, name string) (string, error)
 }

@@ -22,16 +22,25 @@ func multiWriter(c *csi.VolumeCapability) bool {
 // migratable reports whether a volume context allows multiWriter.
 func migratable(volumeContext map[string]string) bool { return volumeContext[keyMigratable] == "true" }
 
-// elsewhere returns the reservations that other machines have of a volume's head.
-func (d *Driver) elsewhere(ctx context.Context, volume, machine string) ([]client.Reservation, error) {
+// keySource is the key, in the publish context, of the reservation that a node may pair with. A node
+// that was evicted may still stage the volume. It must not pair with its replacement, which runs
+// another instance of the same virtual machine.
+const keySource = "migrationSource"
+
+// elsewhere returns the reservations that other nodes have of a volume's head.
+func (d *Driver) elsewhere(ctx context.Context, volume, node string) ([]client.Reservation, error) {
 	found, err := d.API.GetReservations(ctx, client.ReservationsRequest{User: d.User, File: volume, Page: client.Page{Limit: 1000}})
-	return slices.DeleteFunc(found.Reservations, func(r client.Reservation) bool { return r.Name != "" || r.Machine == machine }), err
+	if err != nil || len(found.Reservations) == 0 {
+		return nil, err
+	}
+	ids, err := d.NodeIDs(ctx, volume, node)
+	return slices.DeleteFunc(found.Reservations, func(r client.Reservation) bool { return r.Name != "" || slices.Contains(ids, r.Machine) }), err
 }
 
-// migrationSource returns the node that a further writer can pair with, or "" if there is none.
-func migrationSource(others []client.Reservation) string {
+// migrationSource returns the reservation that a further writer can pair with, if there is one.
+func migrationSource(others []client.Reservation) (client.Reservation, bool) {
 	if len(others) != 1 || others[0].Readonly || others[0].Purpose != Purpose {
-		return ""
+		return client.Reservation{}, false
 	}
-	return others[0].Machine
+	return others[0], true
 }

@@ -54,12 +54,23 @@ func (d *Driver) nodes() string { return path.Join(d.Dir, ".nodes") }
 // calls it during registration.
 func (n node) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
 	d := n.driver
-	for _, dir := range []string{d.Dir, d.nodes(), d.nodeDir(d.Node)} {
-		if err := d.API.CreateDir(ctx, client.CreateDirRequest{User: d.User, File: dir}); err != nil {
-			return nil, err
-		}
+	if err := d.createDirs(ctx, d.Dir, d.nodes(), d.nodeDir(d.Node)); err != nil {
+		return nil, err
+	}
+	if err := d.recordRenames(ctx); err != nil {
+		return nil, err
 	}
 	return &csi.NodeGetInfoResponse{NodeId: d.Node}, nil
+}
+
+// createDirs creates the cluster directories that do not exist.
+func (d *Driver) createDirs(ctx context.Context, dirs ...string) error {
+	for _, dir := range dirs {
+		if err := d.API.CreateDir(ctx, client.CreateDirRequest{User: d.User, File: dir}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func readOnly(c *csi.VolumeCapability) bool {
@@ -92,6 +103,7 @@ type stageRequest interface {
 	GetStagingTargetPath() string
 	GetVolumeCapability() *csi.VolumeCapability
 	GetVolumeContext() map[string]string
+	GetPublishContext() map[string]string
 }
 
 // stage attaches a volume and, unless it is used as a block device, mounts it at
@@ -111,7 +123,9 @@ func (n node) stage(ctx context.Context, r stageRequest) error {
 		if err != nil {
 			return err
 		}
-		wish.PairWith = migrationSource(others)
+		if source, ok := migrationSource(others); ok && source.UUID == r.GetPublishContext()[keySource] {
+			wish.PairWith = source.Machine
+		}
 	}
 	before, err := n.working(ctx, name)
 	if stale(err) {
@@ -157,7 +171,7 @@ func (n node) mountReplayed(ctx context.Context, readOnly disk.Wish, dir string,
 	}
 	// A writable disk is left over from an interrupted replay.
 	if before, err := disks.Disk(name); err != nil || before.ReadOnly {
-		if err := mount(readOnly); !errors.As(err, new(*exec.ExitError)) {
+		if err := mount(readOnly); !errors.Is(err, disk.ErrMountFailed) {
 			return err
 		}
 		if err := n.detach(ctx, name); err != nil {

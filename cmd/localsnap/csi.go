@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -25,13 +26,14 @@ type csiCmd struct {
 	Listen    string `default:"/csi/csi.sock" placeholder:"PATH" help:"Unix socket for the CSI services. Default: ${default}."`
 	Registry  string `placeholder:"DIR" help:"The kubelet's plugin registration directory, such as /var/lib/kubelet/plugins_registry. Without it, a separate registrar must register the driver."`
 	Root      string `xor:"place" placeholder:"DIR" help:"Mount point of the node's root directory in the driver's container. The driver changes its root to it, so it runs the node's programs and absolute paths refer to the node."`
+	Node      string `env:"LOCALSNAP_NODE" placeholder:"NAME" help:"The node's name in Kubernetes (env ${env}). Default: the host name."`
 	Directory string `default:"/kubernetes" help:"Cluster directory for new volumes. Default: ${default}."`
 	Fuse      bool   `env:"LOCALSNAP_FUSE" help:"Use nbdfuse and loop devices instead of the nbd kernel module; see localsnap attach --help (env ${env})."`
 	Evict     bool   `xor:"place" help:"Fence dead Kubernetes nodes and delete their pods, so that the pods start elsewhere. For the controller's pods, whose service account it uses; see docs/kubernetes-failover.md."`
 }
 
 func (*csiCmd) Help() string {
-	return `One process serves both the CSI Controller and Node services. On a node it must share the host name, network namespace
+	return `One process serves both the CSI Controller and Node services. On a node it must share the network namespace
 and PID namespace of the host. With --root it also reconnects the node's disks, as localsnap disks does on other machines.
 
 The Helm chart in deploy/helm and the manifests in deploy/kubernetes run it; see docs/kubernetes.md.`
@@ -41,8 +43,7 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 	if a.noServer != nil {
 		return a.noServer
 	}
-	// The node ID must match the machine name in reservations.
-	node, err := os.Hostname()
+	host, err := os.Hostname()
 	if err != nil {
 		return err
 	}
@@ -56,10 +57,10 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	machine := c.machine(a)
-	machine.Container = c.Root != ""
+	machine.Name, machine.Container, machine.Staging = cmp.Or(c.Node, host), c.Root != "", true
 	driver := csi.Driver{
 		API: a.api, User: a.User, Dir: c.Directory, Version: version, Log: log,
-		Node: node, Disks: machine, Mounts: csi.System{}, Fuse: c.Fuse,
+		Node: machine.Name, Disks: machine, Mounts: csi.System{}, Fuse: c.Fuse,
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	if c.Evict {

@@ -114,6 +114,7 @@ spec:
         - --listen=/var/lib/kubelet/plugins/localsnap.csi/csi.sock
         - --registry=/var/lib/kubelet/plugins_registry
         envFrom: [configMapRef: {name: localsnap}]
+        env: [{name: LOCALSNAP_NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
         securityContext: {privileged: true}
         volumeMounts:
         - {name: user, mountPath: /etc/localsnap/user}

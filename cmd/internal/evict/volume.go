@@ -39,6 +39,11 @@ func (s *suspect) volume(ctx context.Context, path string) (v volume, err error)
 
 // readLeases completes v with the reservations of a machine, and their attachments.
 func (s *suspect) readLeases(ctx context.Context, v *volume, machine string) error {
+	driver := csi.Driver{API: s.API, User: s.User, Dir: s.Dir}
+	ids, err := driver.NodeIDs(ctx, v.path, machine)
+	if err != nil {
+		return err
+	}
 	others := make(map[string]client.Reservation) // reservations that are not the node's, by UUID
 	for r, err := range client.All(func(p client.Page) ([]client.Reservation, error) {
 		found, err := s.API.GetReservations(ctx, client.ReservationsRequest{User: s.User, File: v.path, Page: p})
@@ -47,7 +52,7 @@ func (s *suspect) readLeases(ctx context.Context, v *volume, machine string) err
 		if err != nil {
 			return err
 		}
-		if r.Machine == machine && r.Name == "" && r.Purpose == csi.Purpose {
+		if slices.Contains(ids, r.Machine) && r.Name == "" && r.Purpose == csi.Purpose {
 			v.reservations = append(v.reservations, r.UUID)
 			continue
 		}

@@ -215,6 +215,7 @@ type kubelet struct {
 	csi.NodeClient
 	use     *csi.VolumeCapability
 	context map[string]string // the volume context of every stage and publish call
+	granted map[string]string // their publish context
 }
 
 func newKubelet(m *machine) *kubelet {
@@ -247,6 +248,7 @@ func (k *kubelet) clone(source, name string) error {
 func (k *kubelet) stage(name string) error {
 	_, err := k.NodeStageVolume(k.Context(), &csi.NodeStageVolumeRequest{
 		VolumeId: k.volume(name), StagingTargetPath: k.staging(name), VolumeCapability: k.use, VolumeContext: k.context,
+		PublishContext: k.granted,
 	})
 	return err
 }
@@ -254,7 +256,7 @@ func (k *kubelet) stage(name string) error {
 func (k *kubelet) publish(name, id string, readOnly bool) (string, error) {
 	_, err := k.NodePublishVolume(k.Context(), &csi.NodePublishVolumeRequest{
 		VolumeId: k.volume(name), StagingTargetPath: k.staging(name), TargetPath: k.target(name, id), VolumeCapability: k.use, Readonly: readOnly,
-		VolumeContext: k.context,
+		VolumeContext: k.context, PublishContext: k.granted,
 	})
 	return k.target(name, id), err
 }

@@ -47,11 +47,14 @@ func TestMigration(t *testing.T) {
 	m.must(err)
 	m.must(api.CreateDir(ctx, client.CreateDirRequest{User: user, File: m.volume(".nodes/third")}))
 	publish := func(node string) error {
-		_, err := k.ControllerPublishVolume(ctx, &csi.ControllerPublishVolumeRequest{
+		reply, err := k.ControllerPublishVolume(ctx, &csi.ControllerPublishVolumeRequest{
 			VolumeId: m.volume("vm"), NodeId: node, VolumeCapability: k.use, VolumeContext: k.context,
 		})
+		k.granted = reply.GetPublishContext()
 		return err
 	}
+	// An evicted node was published before its replacement reserved the volume.
+	wantCode("staging on an evicted node", k.stage("vm"), codes.FailedPrecondition)
 	m.must(publish(info.NodeId))
 	device, err := os.OpenFile(m.mount(k, "vm", "target"), os.O_RDWR|unix.O_DIRECT, 0)
 	m.must(err)

@@ -41,6 +41,7 @@ spec:
         {{- if .Values.fuse }}
         - --fuse
         {{- end }}
+        env: [{name: LOCALSNAP_NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
         securityContext: {privileged: true}
         resources: {requests: {cpu: 10m, memory: 32Mi}}
         startupProbe: {exec: {command: [/localsnap, probe, /csi/csi.sock]}, periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 60}
