@@ -106,6 +106,13 @@ var commands = [...]struct {
 	82: {1, MaintainNode{}},
 	83: {1, Restart{}},
 	84: {1, Pair{}},
+	85: {1, SetBackupJob{}},
+	86: {1, RemoveBackupJob{}},
+	87: {1, PauseBackupJob{}},
+	88: {1, QueueBackupRun{}},
+	89: {1, ClaimBackupRun{}},
+	90: {1, UpdateBackupRun{}},
+	91: {1, ReportRunner{}},
 }
 
 // types is the inverse of commands.

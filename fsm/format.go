@@ -40,6 +40,7 @@ const (
 	//	   login links (login.go); events and the webhook (event.go);
 	//	   losses after a rollback (loss.go); Pool.Machines (spread.go);
 	//	   nodes, drives and their jobs (node.go, nodejob.go);
+	//	   backup jobs, their runs and runners (backupjob.go, backuprun.go, runner.go);
 	//	   pairs of reservations (pair.go) and their keys (key.go);
 	//	   exact sizes (size.go); healed backups (lastbackup.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
@@ -94,6 +95,13 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[RedeemLogin]():       7,
 	reflect.TypeFor[RecordPositions]():   7,
 	reflect.TypeFor[RejectChunkserver](): 7,
+	reflect.TypeFor[SetBackupJob]():      7,
+	reflect.TypeFor[RemoveBackupJob]():   7,
+	reflect.TypeFor[PauseBackupJob]():    7,
+	reflect.TypeFor[QueueBackupRun]():    7,
+	reflect.TypeFor[ClaimBackupRun]():    7,
+	reflect.TypeFor[UpdateBackupRun]():   7,
+	reflect.TypeFor[ReportRunner]():      7,
 	reflect.TypeFor[RecordNode]():        7,
 	reflect.TypeFor[RemoveDrive]():       7,
 	reflect.TypeFor[RetireNode]():        7,

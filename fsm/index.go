@@ -87,7 +87,7 @@ var buckets = []string{
 	bucketMeta, bucketIndex, bucketCounts, bucketTerms,
 	Volume{}.table(), Directory{}.table(), Snapshot{}.table(), Task{}.table(),
 	Attachment{}.table(), Chunkserver{}.table(), pool{}.table(), copyset{}.table(), Token{}.table(), Reservation{}.table(), Account{}.table(),
-	login{}.table(), Event{}.table(),
+	login{}.table(), Event{}.table(), BackupJob{}.table(), BackupRun{}.table(), Runner{}.table(),
 	JoinToken{}.table(), Machine{}.table(), NodeRecord{}.table(),
 	Deletion{}.table(), positions{}.table(),
 }

@@ -28,6 +28,7 @@ import (
 //   - A volume in the recycle bin may have been restored, so its retention period restarts.
 //   - A join token may have been used or revoked, so all are deleted.
 //   - A job on a node or drive may have been canceled, so all end.
+//   - The original cluster may still use its repositories, so all backup jobs are paused.
 //
 // A wall clock may have been wrong, then or now. If chunkservers report larger numbers, the leader
 // revives the state again with a larger Time. No number is allocated before that is known.
@@ -92,6 +93,7 @@ func (c Revive) apply(s *State) (any, error) {
 	must(s.bucket(bucketMeta).Delete(keyRejected))
 	s.dropJoinTokens(func(JoinToken) bool { return true })
 	s.dropNodeJobs()
+	s.pauseAllJobs()
 	for _, counter := range []counter{counterFile, counterTask, counterAttachment} {
 		s.setMeta(string(counter), max(s.last(counter), c.Time))
 	}

@@ -306,6 +306,9 @@ func (c ActivateStandby) apply(s *State) (any, error) {
 	if c.Failover {
 		v.Restored.State = FailedOver
 	}
+	if c.Failover && c.User == Root { // no other user may stop the updates of all volumes
+		s.pauseFollowers(v.Path, c.Time)
+	}
 	if v.Schedule != nil {
 		v.Schedule = &Schedule{Every: v.Schedule.Every, Keep: v.Schedule.Keep, Next: c.Time, Late: s.Clock(), Last: v.Schedule.Last}
 	}
