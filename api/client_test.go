@@ -128,6 +128,7 @@ func TestClientSendsZeros(t *testing.T) {
 	})
 	texts := map[string]string{
 		"UUID": exampleUUID, "Store": exampleUUID, "After": exampleUUID, "With": exampleUUID, "Key": exampleUUID, "Parent": exampleUUID, "Source": exampleUUID, "Hash": strings.Repeat("a", 64), "RaftAddress": "127.0.0.1:1",
+		"At": "02:00", "Zone": "UTC", "RepositoryID": exampleUUID, "From": exampleUUID, "Lease": exampleUUID, "Repositories": "[]", "Backups": "[]",
 		"URL": server.URL + "/healthz", // refuses the test message
 	}
 	for _, name := range actionNames() {
@@ -137,7 +138,8 @@ func TestClientSendsZeros(t *testing.T) {
 			continue
 		}
 		request := reflect.New(method.Type().In(1)).Elem()
-		for field, value := range request.Fields() {
+		for _, field := range reflect.VisibleFields(request.Type()) {
+			value := request.FieldByIndex(field.Index)
 			switch value.Kind() {
 			case reflect.String:
 				text, ok := texts[field.Name]

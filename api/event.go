@@ -72,6 +72,8 @@ var removals = map[string]struct{ format, parameter string }{
 	"RevokeToken":       {"token %.16s was revoked", "Hash"},
 	"DeletePool":        {"pool %s was deleted", "Name"},
 	"DiscardCopysets":   {"unknown copysets were discarded", ""},
+	"RemoveBackupJob":   {"backup job %s was removed", "Name"},
+	"SetBackupJob":      {"the settings of backup job %s were replaced", "Name"},
 	"RemoveWebhook":     {"the webhook was removed", ""},
 }
 

@@ -175,12 +175,12 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 	answer(nil, refuse(client.Stopped, "this server is stopping; nothing was done"))
 }
 
-// recordRequest records a completed request in the metrics and the log. Queries are frequent and change
-// nothing, so they are logged at debug level.
+// recordRequest records a completed request in the metrics and the log. Queries and the heartbeats of
+// runners are frequent, so they are logged at debug level.
 func (s *service) recordRequest(ctx context.Context, action, query string, code client.Code, took time.Duration) {
 	s.metrics.answered(action, code, took)
 	level := slog.LevelInfo
-	if isQuery(action) {
+	if isQuery(action) || action == "ReportRunner" || action == "UpdateBackupRun" {
 		level = slog.LevelDebug
 	}
 	if action == "SetWebhook" || strings.Contains(query, "URL=") { // its URL is a credential
