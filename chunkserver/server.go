@@ -68,6 +68,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/resync"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // Config configures a chunkserver.
@@ -365,6 +366,9 @@ func (s *Server) updatePeers(addresses map[chunk.ChunkserverID]string, nth uint6
 		return
 	}
 	s.peersSeq = nth
+	for _, address := range addresses {
+		hosts.Expect(address)
+	}
 	for id, p := range s.peers {
 		if _, known := addresses[id]; !known {
 			p.leave()

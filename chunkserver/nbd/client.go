@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // Client opens exports on any NBD server that supports structured replies.
@@ -57,13 +59,7 @@ func (c Client) Connect(ctx context.Context, export string) (Bare, error) {
 func (c Client) apply(ctx context.Context, export string, prepare func(*application) error) (*application, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	network := "tcp"
-	if strings.Contains(c.Address, "/") {
-		network = "unix"
-	}
-	// Keepalive detects a server whose machine has died.
-	alive := net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}
-	conn, err := (&net.Dialer{Timeout: connectTimeout, KeepAliveConfig: alive}).DialContext(ctx, network, c.Address)
+	conn, err := c.connect(ctx)
 	if err != nil {
 		return nil, silence{err}
 	}
@@ -234,4 +230,15 @@ func newReader(conn net.Conn) *bufio.Reader { return bufio.NewReaderSize(conn, r
 
 func appendString(to []byte, s string) []byte {
 	return append(binary.BigEndian.AppendUint32(to, uint32(len(s))), s...)
+}
+
+// connect opens the network connection.
+func (c Client) connect(ctx context.Context) (net.Conn, error) {
+	// Keepalive detects a server whose machine has died.
+	alive := net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}
+	dialer := &net.Dialer{Timeout: connectTimeout, KeepAliveConfig: alive}
+	if strings.Contains(c.Address, "/") {
+		return dialer.DialContext(ctx, "unix", c.Address)
+	}
+	return hosts.Dial(ctx, dialer, c.Address)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // mapPause is the minimum interval between two fetches of the map.
@@ -43,6 +44,9 @@ func (a *mapCache) read(ctx context.Context) (*wire.Map, error) {
 func (a *mapCache) take(next wire.Map) (*wire.Map, error) {
 	if n := len(next.Copysets); n == 0 || n&(n-1) != 0 {
 		return nil, fmt.Errorf("%w: the map has %d copysets", wire.ErrUnavailable, n)
+	}
+	for _, address := range next.Peers {
+		hosts.Expect(address)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

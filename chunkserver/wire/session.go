@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // version is the protocol version. Both ends must match.
@@ -28,8 +29,7 @@ type Dialer func(ctx context.Context, address string) (net.Conn, error)
 
 // DialTCP is a Dialer without TLS, for trusted networks.
 func DialTCP(ctx context.Context, address string) (net.Conn, error) {
-	var d net.Dialer
-	return d.DialContext(ctx, "tcp", address)
+	return hosts.Dial(ctx, new(net.Dialer), address)
 }
 
 // To returns a Dialer that, on TLS connections, rejects a peer whose certificate is not for role.

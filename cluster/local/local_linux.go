@@ -18,6 +18,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // socket returns the abstract socket name for a TCP address.
@@ -37,7 +39,7 @@ func Dial(ctx context.Context, address string) (net.Conn, error) {
 		}
 		conn.Close()
 	}
-	return d.DialContext(ctx, "tcp", address)
+	return hosts.Dial(ctx, &d, address)
 }
 
 // trusted reports whether the listener runs as root or as this process's user.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -360,6 +362,7 @@ const idlePeriod = 5 * time.Second
 
 func (c *disksCmd) Run(ctx context.Context, a *access) error {
 	m := c.machine(a)
+	defer rememberHosts(filepath.Dir(cmp.Or(m.Dir, disk.DefaultDir)), a.Servers, m.Log)()
 	notifyReady(ctx, m.Log)
 	if c.WhileAttached {
 		return whileAttached(ctx, m.Disks, m.Watch)

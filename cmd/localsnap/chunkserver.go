@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"github.com/localsnap/localsnap/api/bytesize"
@@ -104,7 +105,12 @@ func (c *chunkserverServe) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer guardMemory(ctx, s.Log)()
-	s.Ready = func() { notifyReady(ctx, s.Log) }
+	var ready atomic.Bool // a store is created only in an empty directory
+	defer rememberHostsOnce(ready.Load, c.Data, c.Servers, s.Log)()
+	s.Ready = func() {
+		ready.Store(true)
+		notifyReady(ctx, s.Log)
+	}
 	return choose(s.Run(ctx), c.Metrics, "--metrics", "--listen")
 }
 

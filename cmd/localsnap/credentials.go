@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // credentials holds the authentication flags of client commands.
@@ -30,6 +31,11 @@ func (c credentials) client(servers []address.Server, stderr io.Writer) (api *cl
 		addresses = []string{"localhost"}
 	}
 	api = client.New(addresses...)
+	if plain, ok := api.HTTP.Transport.(*http.Transport); ok {
+		plain.DialContext = func(ctx context.Context, _, address string) (net.Conn, error) {
+			return hosts.Dial(ctx, &net.Dialer{Timeout: dialTimeout}, address)
+		}
+	}
 	if c.TokenFile != "" {
 		token, err := identity.ReadSecret(c.TokenFile)
 		if err != nil {

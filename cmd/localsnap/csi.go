@@ -56,6 +56,7 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 	if err := os.MkdirAll(filepath.Dir(c.Listen), 0o700); err != nil {
 		return err
 	}
+	defer rememberHosts(filepath.Dir(c.Listen), a.Servers, log)()
 	machine := c.machine(a)
 	machine.Name, machine.Container, machine.Staging = cmp.Or(c.Node, host), c.Root != "", true
 	driver := csi.Driver{

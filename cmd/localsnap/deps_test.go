@@ -31,7 +31,7 @@ var imports = map[string][]string{
 	"api/overview": {"api/client", "api/doctor"},
 	// A client of the API; uses fsm only to validate names.
 	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm", "internal/inprocess"},
-	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/relay", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/poll"},
+	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/relay", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/hosts", "internal/poll"},
 	// Sees volumes as byte ranges, so tests keep them in memory.
 	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"},
 	"chunkserver/backup/place":           {"chunkserver/sleep", "internal/backoff"},
@@ -51,7 +51,7 @@ var imports = map[string][]string{
 	// Plain values: Prometheus stays out of the data path.
 	"chunkserver/meter": {},
 	// Exports any device, and is fuzzed alone.
-	"chunkserver/nbd": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/turn", "internal/backoff"},
+	"chunkserver/nbd": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/turn", "internal/backoff", "internal/hosts"},
 	// Pure, so that the simulator runs the production code.
 	"chunkserver/replica": {"chunkserver/chunk"},
 	// Pure, like replica.
@@ -76,8 +76,8 @@ var imports = map[string][]string{
 	"chunkserver/trace":                     {},
 	"chunkserver/turn":                      {},
 	// Never the store: data is reached through a primary.
-	"chunkserver/volume":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/turn", "chunkserver/wire", "internal/backoff"},
-	"chunkserver/wire":    {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/space", "chunkserver/trace", "chunkserver/turn", "cluster/identity"},
+	"chunkserver/volume":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/turn", "chunkserver/wire", "internal/backoff", "internal/hosts"},
+	"chunkserver/wire":    {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/space", "chunkserver/trace", "chunkserver/turn", "cluster/identity", "internal/hosts"},
 	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm", "internal/flock", "internal/poll"},
 	"cluster/address":     {"cluster"},
 	"cluster/awake":       {},
@@ -91,7 +91,7 @@ var imports = map[string][]string{
 	"cluster/keyed":          {},
 	// Decides on plain values: no sessions and no clock.
 	"cluster/lease":         {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
-	"cluster/local":         {},
+	"cluster/local":         {"internal/hosts"},
 	"cluster/retention":     {},
 	"cmd/internal/blockdev": {"internal/poll"},
 	"cmd/internal/drives":   {"cluster/durable", "internal/inventory"},
@@ -101,7 +101,7 @@ var imports = map[string][]string{
 	"cmd/internal/events":     {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
 	"cmd/internal/evict":      {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/kube"},
 	"cmd/internal/kube":       {},
-	"cmd/internal/operator":   {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/kube"},
+	"cmd/internal/operator":   {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/kube", "internal/hosts"},
 	"cmd/internal/proxmox":    {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/image", "internal/poll"},
 	"cmd/internal/memory":     {"chunkserver/buffer"},
 	// These three see a disk only as bytes, so they serve backups and volumes alike.
@@ -109,9 +109,9 @@ var imports = map[string][]string{
 	"cmd/internal/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/nbdserve", "internal/flock"},
 	"cmd/internal/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/drives", "cmd/internal/drivesetup", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/internal/operator", "cmd/internal/proxmox", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/inventory", "internal/poll"},
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/diskmount", "cmd/internal/drives", "cmd/internal/drivesetup", "cmd/internal/enroll", "cmd/internal/evict", "cmd/internal/image", "cmd/internal/kube", "cmd/internal/memory", "cmd/internal/nbdserve", "cmd/internal/operator", "cmd/internal/proxmox", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/inventory", "internal/poll"},
 	// Wires the packages together.
-	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/blockdev", "cmd/internal/drives", "cmd/internal/enroll", "cmd/internal/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/flock", "internal/inprocess", "internal/inventory"},
+	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/blockdev", "cmd/internal/drives", "cmd/internal/enroll", "cmd/internal/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/flock", "internal/hosts", "internal/inprocess", "internal/inventory"},
 	// Uses HTTP, so it works with any version.
 	"cmd/role/scrape":   {},
 	"deploy/prometheus": {},
@@ -131,6 +131,7 @@ var imports = map[string][]string{
 	"integration/nemesis":        {},
 	"internal/backoff":           {},
 	"internal/flock":             {},
+	"internal/hosts":             {},
 	"internal/inprocess":         {},
 	"internal/webhook":           {},
 	"internal/inventory":         {},

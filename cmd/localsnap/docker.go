@@ -45,6 +45,7 @@ func (c *dockerCmd) Run(ctx context.Context, a *access) error {
 	}
 	log := newLog(a.err, slog.LevelInfo)
 	notifyReady(ctx, log)
+	defer rememberHosts(c.Data, a.Servers, log)()
 	machine := c.machine(a)
 	machine.Staging = true
 	plugin := docker.Plugin{API: a.api, User: a.User, Dir: c.Directory, Disks: machine, Fuse: c.Fuse, State: c.Data, Log: log}

@@ -78,6 +78,7 @@ func (c *gatewayCmd) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer guardMemory(ctx, g.Log)()
+	defer rememberHosts(c.Data, c.Servers, g.Log)()
 	g.Ready = func() { notifyReady(ctx, g.Log) }
 	return choose(g.Run(ctx), c.Metrics, "--metrics", "--nbd-port")
 }

@@ -195,5 +195,6 @@ func (c *nodeServe) run(ctx context.Context, serve func(*role.Node) error) (err 
 		}
 	}
 	defer guardMemory(ctx, n.Log)()
+	defer rememberHosts(n.Dir, c.Servers, n.Log)()
 	return choose(serve(n), c.gateway().NBD, "--nbd-port", "--port or --metrics")
 }

@@ -50,6 +50,7 @@ func (c *operatorCmd) Run(ctx context.Context) error {
 		return err
 	}
 	o := operator.Operator{Kube: kubernetes, Namespace: c.Namespace, Template: c.Template, Choice: c.choice(), Dir: c.Dir, Log: newLog(os.Stderr, c.LogLevel)}
+	defer rememberHosts(c.Dir, nil, o.Log)()
 	return o.Run(ctx, probes)
 }
 

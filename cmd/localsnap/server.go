@@ -91,6 +91,7 @@ func (c *serverCmd) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer guardMemory(ctx, s.Log)()
+	defer rememberHosts(s.Dir, nil, s.Log)()
 	s.Ready = func() { notifyReady(ctx, s.Log) }
 	return choose(s.Run(ctx), address.HostPort{}, "", "--server")
 }

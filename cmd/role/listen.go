@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cluster/local"
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // InUseError reports that another process listens at an address.
@@ -24,7 +25,7 @@ func (e *InUseError) Error() string {
 
 // listen listens on TCP.
 func listen(at address.HostPort) (net.Listener, error) {
-	l, err := net.Listen("tcp", at.String())
+	l, err := hosts.Listen(at.String())
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return nil, &InUseError{at}
 	}

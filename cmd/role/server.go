@@ -24,6 +24,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/enroll"
 	"github.com/localsnap/localsnap/cmd/internal/events"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
+	"github.com/localsnap/localsnap/internal/hosts"
 	"github.com/localsnap/localsnap/internal/inprocess"
 )
 
@@ -202,6 +203,7 @@ func (s *Server) serve(ctx context.Context) error {
 		}
 		return err
 	})
+	g.Go(func() error { s.expectMembers(ctx); return nil })
 	g.Go(func() error { s.finishStartup(ctx); return nil })
 	g.Go(func() error {
 		select {
@@ -315,4 +317,13 @@ func (s *Server) close() error {
 		err = s.node.Close()
 	}
 	return errors.Join(err, s.dir.Release())
+}
+
+// expectMembers resolves the names of the members until ctx ends. A follower may not dial them before an election.
+func (s *Server) expectMembers(ctx context.Context) {
+	for sleep.For(ctx, time.Second) == nil {
+		for _, member := range s.node.Servers() {
+			hosts.Expect(member.Raft, member.API)
+		}
+	}
 }

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // Gate runs in a storage pod. It delays the roles of a node with empty directories until the operator
@@ -126,7 +127,7 @@ func (o *Operator) httpClient(id *identity.Identity, roles ...identity.Role) *ht
 	dial := o.dial
 	if dial == nil {
 		dial = func(ctx context.Context, address string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", address)
+			return hosts.Dial(ctx, new(net.Dialer), address)
 		}
 	}
 	return &http.Client{Timeout: callTimeout / 2, Transport: &http.Transport{
