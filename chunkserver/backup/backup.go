@@ -34,6 +34,9 @@ type Backup struct {
 	Source     string    `json:",omitempty"`
 	SourceTime time.Time `json:",omitzero"`
 
+	// Job is the name of the backup job that made the backup, if one did.
+	Job string `json:",omitempty"`
+
 	// Healed is the Time of the volume's last backup that found wrong blocks in its predecessor.
 	// List and Find mark the backups before that as Doubtful.
 	Healed   time.Time `json:",omitzero"`

@@ -11,6 +11,7 @@
 //	unfinished/VOLUME/TIME     a manifest that is about to be published
 //	pins/VOLUME-TIME-HOLDER    protects a backup from Prune while it is read (pin.go)
 //	catalogs/CLUSTER/SCOPE     the volumes, directories and settings of a cluster (catalog.go)
+//	metadata/CLUSTER/TIME.JOB  a copy of a cluster's metadata (metadata.go)
 //	deleted/VOLUME             the volume's cluster has deleted it (deletion.go)
 //	damaged/pieces/3f2a...     marks a piece as corrupt or missing (damage.go)
 //	damaged/VOLUME/3f2a...     the same record, in the form that version 0.2.0 reads

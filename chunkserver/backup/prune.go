@@ -39,6 +39,8 @@ type PruneOptions struct {
 	// ExpireDeleted, if set, deletes all backups of the volumes whose deletion was recorded at least
 	// that long ago; see [Repository.RecordDeletions]. Only a pin overrides this.
 	ExpireDeleted *time.Duration
+	// Job, if set, limits the deletions to the backups of that job.
+	Job *Job
 	// DryRun computes the result without a lock and without changing the repository.
 	DryRun bool
 }
@@ -112,6 +114,7 @@ type pruner struct {
 	// Set by deleteManifests.
 	manifests *manifests
 	deletions map[string]deletion // by folder; read only for ExpireDeleted
+	foreign   map[*entry]bool     // not of the Job
 	expired   map[*entry]bool
 	records   damageRecords
 	retained  *survey           // of the backups that the policy retains
@@ -183,6 +186,7 @@ func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error)
 	if err := p.manifests.err(); err != nil {
 		return fmt.Errorf("nothing was pruned: %w", err)
 	}
+	p.findForeign()
 	if p.Volume != "" && len(p.done.Deleted) == 0 && !slices.ContainsFunc(p.manifests.entries(), p.covers) {
 		return fmt.Errorf("nothing was pruned: %v has no backup of %s", p.r, p.Volume)
 	}
@@ -231,7 +235,9 @@ func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error)
 }
 
 // covers reports whether the options allow deleting a backup.
-func (p *pruner) covers(e *entry) bool { return p.Volume == "" || e.Volume == p.Volume }
+func (p *pruner) covers(e *entry) bool {
+	return !p.foreign[e] && (p.Volume == "" || e.Volume == p.Volume)
+}
 
 // applyPolicy sets p.records and p.retained. It surveys the other backups only if a retained one is damaged.
 func (p *pruner) applyPolicy(ctx context.Context) (err error) {
@@ -255,13 +261,13 @@ func (p *pruner) applyPolicy(ctx context.Context) (err error) {
 // correctly dated backups or from the intact ones among them, and those that the options do not cover.
 // It omits expired backups.
 func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
+	selected := p.minimum()
 	for _, volume := range p.manifests.volumes {
-		selected := make(map[*entry]bool)
 		for _, onlyIntact := range []bool{false, true} {
 			var candidates []*entry
 			var times []time.Time
 			for _, e := range slices.Backward(volume) {
-				if !e.misdated && (!onlyIntact || intact(e.Backup)) {
+				if !e.misdated && !p.foreign[e] && (!onlyIntact || intact(e.Backup)) {
 					candidates, times = append(candidates, e), append(times, e.Time)
 				}
 			}

@@ -47,6 +47,9 @@ func openDirectory(at string) (Backend, error) {
 
 func (d *directory) String() string { return d.path }
 
+// Close releases the directory, so that its file system can be unmounted.
+func (d *directory) Close() error { return d.root.Close() }
+
 // Put writes and fsyncs a temporary file, renames it, and fsyncs the directory.
 func (d *directory) Put(ctx context.Context, name string, data []byte) error {
 	if err := ctx.Err(); err != nil {

@@ -11,6 +11,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"os"
 	"strings"
 	"time"
 
@@ -40,6 +41,13 @@ func openBucket(where string, getenv func(string) string) (Backend, error) {
 	transport, err := newTransport()
 	if err != nil {
 		return nil, err
+	}
+	if file := getenv("SSL_CERT_FILE"); file != os.Getenv("SSL_CERT_FILE") { // the system's roots follow only the process's variable
+		roots, err := os.ReadFile(file)
+		if err != nil && file != "" {
+			return nil, fmt.Errorf("SSL_CERT_FILE: %w", err)
+		}
+		transport.TLSClientConfig.RootCAs.AppendCertsFromPEM(roots)
 	}
 	keys := newKeyChain(getenv, &http.Client{Transport: transport, Timeout: credentialTimeout})
 	api, err := minio.New(endpoint.Host, &minio.Options{

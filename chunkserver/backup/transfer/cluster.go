@@ -52,6 +52,23 @@ const (
 	Failed    Outcome = "failed"
 )
 
+// Summary counts the outcomes, as in "3 backed up, 1 skipped".
+func Summary(results []Result) string {
+	var outcomes []Outcome
+	counts := make(map[Outcome]int)
+	for _, r := range results {
+		counts[r.Outcome]++
+		if counts[r.Outcome] == 1 {
+			outcomes = append(outcomes, r.Outcome)
+		}
+	}
+	parts := make([]string, len(outcomes))
+	for i, o := range outcomes {
+		parts[i] = fmt.Sprintf("%d %s", counts[o], o)
+	}
+	return cmp.Or(strings.Join(parts, ", "), "no volumes")
+}
+
 // action matches the name of an API action, such as CreateStandby, in the text of an error.
 var action = regexp.MustCompile(`(^|: )[A-Z][a-z]+([A-Z][a-z]+)+: `)
 

@@ -72,6 +72,7 @@ func (c *Cluster) RestorePartial(ctx context.Context, b backup.Backup, from *bac
 type RestoreOptions struct {
 	Pool    string // of the new volume; empty for the default
 	Partial bool   // see RestorePartial
+	Machine string // restores with the same name resume each other; empty for the host name
 }
 
 // RestoreWith is Restore with options. It returns a DamageError as its first result only for a partial restore.
@@ -80,6 +81,7 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 	if err != nil {
 		return nil, err
 	}
+	machine = cmp.Or(o.Machine, machine)
 	if err := c.checkReplicas(ctx); err != nil {
 		return nil, err
 	}

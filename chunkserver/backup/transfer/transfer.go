@@ -35,6 +35,9 @@ type Cluster struct {
 	Patience time.Duration // how long to retry while a gateway or metadata server is unreachable
 	Log      *slog.Logger
 
+	// Job is the name of the backup job that the backups belong to, if any.
+	Job string
+
 	// FirstPatience, if it is not 0, replaces Patience for the gateway until that has responded once.
 	// A wrong address then fails quickly.
 	FirstPatience time.Duration
@@ -126,7 +129,7 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	}()
 	from := &snapshot{device: c.open(volume + "@" + name), cluster: c, volume: v, uuid: s.UUID}
 	defer from.close(true)
-	b := backup.Backup{Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: who.cluster}
+	b := backup.Backup{Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: who.cluster, Job: c.Job}
 	if had := v.Restored; had != nil && had.State != client.Standby {
 		b.Source, b.SourceTime = had.Source, micros(had.Time)
 	}

@@ -1,0 +1,58 @@
+package backup
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// Job limits a prune to the backups of one backup job. Those of other jobs, clusters and commands are
+// neither deleted nor counted by its policy.
+type Job struct {
+	Cluster, Name string
+
+	// Adopt, if it is not empty, is a directory. The cluster's other backups of the volumes below it then
+	// count as the job's.
+	Adopt string
+
+	// Minimum, if it is not nil, is a policy that retains further backups, by the times of their uploads.
+	// A cluster's administrator can choose the time of a snapshot, but not that of an upload.
+	Minimum func(times []time.Time) []bool
+}
+
+// findForeign sets p.foreign.
+func (p *pruner) findForeign() {
+	p.foreign = make(map[*entry]bool)
+	if p.Job == nil {
+		return
+	}
+	for _, volume := range p.manifests.volumes {
+		// Earlier versions did not record the cluster, but a volume's ID is unique across clusters.
+		local := slices.ContainsFunc(volume, func(e *entry) bool { return e.Cluster == p.Job.Cluster })
+		for _, e := range volume {
+			adopted := p.Job.Adopt != "" && strings.HasPrefix(e.Volume, strings.TrimSuffix(p.Job.Adopt, "/")+"/")
+			p.foreign[e] = !local || e.Job != p.Job.Name && !adopted
+		}
+	}
+}
+
+// minimum returns the backups that the job's Minimum retains.
+func (p *pruner) minimum() map[*entry]bool {
+	retained := make(map[*entry]bool)
+	if p.Job == nil || p.Job.Minimum == nil {
+		return retained
+	}
+	for _, volume := range p.manifests.volumes {
+		own := slices.DeleteFunc(slices.Clone(volume), func(e *entry) bool { return p.foreign[e] })
+		slices.SortStableFunc(own, func(a, b *entry) int { return a.object.Time.Compare(b.object.Time) })
+		slices.Reverse(own)
+		uploads := make([]time.Time, len(own))
+		for i, e := range own {
+			uploads[i] = e.object.Time
+		}
+		for i, keep := range p.Job.Minimum(uploads) {
+			retained[own[i]] = keep
+		}
+	}
+	return retained
+}
