@@ -1,0 +1,249 @@
+package runner
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// AllowList is the file in which root lists the repositories that a machine's runner may use:
+//
+//	[s3://bucket/folder]
+//	MIN_KEEP=7d,4w,12mo
+//	AWS_ACCESS_KEY_ID=...
+//
+// No API action changes it, so a stolen token can neither direct backups elsewhere nor shorten their retention.
+type AllowList struct {
+	Path         string
+	Repositories []Allowed
+
+	shared map[string]string // the variables of SharedFile
+}
+
+// Allowed is one section of an AllowList.
+type Allowed struct {
+	Location string
+
+	MinKeep   retention.Policy // nil if no job may prune
+	MinExpiry time.Duration    // of the backups of deleted volumes, in whole days; 0 if they never expire
+	Adopt     []string         // the jobs that may also prune the cluster's other backups
+
+	Settings map[string]string // the key and the credentials
+
+	shared map[string]string
+}
+
+// The variables of a section that are not credentials.
+const (
+	varMinKeep   = "MIN_KEEP"
+	varMinExpiry = "MIN_EXPIRE_DELETED"
+	varAdopt     = "ADOPT"
+	varKeyFile   = "LOCALSNAP_BACKUP_KEY"
+
+	// VarKey holds the encryption key itself.
+	VarKey = "KEY"
+)
+
+const (
+	day = 24 * time.Hour
+	// maxFile is the size of the largest file that is read, in bytes.
+	maxFile = 1 << 20
+
+	fileHeader = `# The repositories that this machine's backup runner may use, with their credentials and minimum retention.
+# localsnap backup job set rewrites this file. Copy it to each machine that runs localsnap-runner.
+`
+)
+
+// SharedFile returns the path of the settings that the repositories share with the backup timers.
+func (l *AllowList) SharedFile() string { return filepath.Join(filepath.Dir(l.Path), "backup.conf") }
+
+// ReadAllowList reads the file at path. If that does not exist, no repository is allowed.
+func ReadAllowList(path string) (*AllowList, error) {
+	l := &AllowList{Path: path, shared: make(map[string]string)}
+	shared, err := readProtected(l.SharedFile())
+	if err != nil {
+		return nil, err
+	}
+	for line := range strings.Lines(shared) {
+		if name, value, ok := assignment(line); ok {
+			l.shared[name] = value
+		}
+	}
+	text, err := readProtected(path)
+	if err != nil {
+		return nil, err
+	}
+	for i, line := range strings.Split(text, "\n") {
+		if err := l.parse(strings.TrimSpace(line)); err != nil {
+			return nil, fmt.Errorf("%s, line %d: %w", path, i+1, err)
+		}
+	}
+	return l, nil
+}
+
+// readProtected reads a file that only root and this process's user can change, or returns "" if there is none.
+func readProtected(path string) (string, error) {
+	f, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return "", err
+	}
+	owner := int(info.Sys().(*syscall.Stat_t).Uid)
+	switch {
+	case owner != 0 && owner != os.Geteuid() || info.Mode().Perm()&0o022 != 0:
+		return "", fmt.Errorf("%s can be changed by other users than root: chown it to root, and chmod 600 it", path)
+	case info.Size() > maxFile:
+		return "", fmt.Errorf("%s is larger than %d MiB", path, maxFile>>20)
+	}
+	text, err := io.ReadAll(io.LimitReader(f, maxFile))
+	return string(text), err
+}
+
+// assignment parses NAME=VALUE. The value may be in quotes.
+func assignment(line string) (name, value string, ok bool) {
+	name, value, ok = strings.Cut(line, "=")
+	value = strings.TrimSpace(value)
+	if n := len(value); n >= 2 && value[0] == value[n-1] && strings.ContainsAny(value[:1], `"'`) {
+		value = value[1 : n-1]
+	}
+	return strings.TrimSpace(name), value, ok
+}
+
+// parse adds one line. Its errors quote nothing that may be a secret.
+func (l *AllowList) parse(line string) (err error) {
+	if line == "" || line[0] == '#' {
+		return nil
+	}
+	if line[0] == '[' && line[len(line)-1] == ']' {
+		location, err := Location(line[1 : len(line)-1])
+		if err != nil {
+			return err
+		}
+		a, listed := l.Find(location)
+		if listed {
+			return fmt.Errorf("%s is listed twice", location)
+		}
+		return l.Set(a)
+	}
+	name, value, ok := assignment(line)
+	if !ok || len(l.Repositories) == 0 {
+		return errors.New("want [REPOSITORY], followed by lines of NAME=VALUE")
+	}
+	switch a := &l.Repositories[len(l.Repositories)-1]; {
+	case name == varMinKeep:
+		if a.MinKeep, err = retention.Parse(value); err == nil && len(ByTime(a.MinKeep)) == 0 {
+			err = fmt.Errorf("%s needs a unit of time, as in 7d", varMinKeep)
+		}
+	case name == varMinExpiry:
+		days, err := strconv.ParseUint(strings.TrimSuffix(value, "d"), 10, 16)
+		if err != nil || days == 0 {
+			return fmt.Errorf("%s must be from 1d to %dd", varMinExpiry, math.MaxUint16)
+		}
+		a.MinExpiry = time.Duration(days) * day
+	case name == varAdopt:
+		a.Adopt = strings.Split(value, ",")
+	case name == VarKey, name == varKeyFile, name == "SSL_CERT_FILE", strings.HasPrefix(name, "AWS_"):
+		a.Settings[name] = value
+	default:
+		return errors.New("unknown variable")
+	}
+	return err
+}
+
+// ByTime returns the rules of p that count periods. The others count runs, which any administrator can
+// start, so they guarantee nothing.
+func ByTime(p retention.Policy) retention.Policy {
+	return slices.DeleteFunc(slices.Clone(p), func(r retention.Rule) bool { return r.Period == 0 })
+}
+
+// Location returns the canonical form of a repository's location, in which jobs and lists name it.
+func Location(where string) (location string, err error) {
+	switch {
+	case strings.HasPrefix(where, "s3://"):
+		location = strings.TrimRight(where, "/")
+	case where == "" || strings.Contains(where, "://") || strings.HasPrefix(where, "s3:"):
+		return "", fmt.Errorf("%.100q is neither a directory nor s3://BUCKET/FOLDER", where)
+	default:
+		location, err = filepath.Abs(where)
+	}
+	if len(location) > fsm.MaxLocation || strings.ContainsFunc(location, func(r rune) bool { return !fsm.Visible(r) }) {
+		return "", fmt.Errorf("repository %.100q: the location must have at most %d bytes, and only visible characters", location, fsm.MaxLocation)
+	}
+	return location, err
+}
+
+// Find returns a copy of the section of a repository, or a new one if it is not listed.
+func (l *AllowList) Find(location string) (a Allowed, listed bool) {
+	i := slices.IndexFunc(l.Repositories, func(a Allowed) bool { return a.Location == location })
+	if i < 0 {
+		return Allowed{Location: location, Settings: make(map[string]string), shared: l.shared}, false
+	}
+	a = l.Repositories[i]
+	a.Settings, a.Adopt = maps.Clone(a.Settings), slices.Clone(a.Adopt)
+	return a, true
+}
+
+// Set adds or replaces a section.
+func (l *AllowList) Set(a Allowed) error {
+	i := slices.IndexFunc(l.Repositories, func(other Allowed) bool { return other.Location == a.Location })
+	switch {
+	case i >= 0:
+		l.Repositories[i] = a
+	case len(l.Repositories) >= fsm.MaxAllowed:
+		return fmt.Errorf("at most %d repositories are allowed: remove one from %s", fsm.MaxAllowed, l.Path)
+	default:
+		l.Repositories = append(l.Repositories, a)
+	}
+	return nil
+}
+
+// Write atomically replaces the file.
+func (l *AllowList) Write() error {
+	text := []byte(fileHeader)
+	for _, a := range l.Repositories {
+		text = fmt.Appendf(text, "\n[%s]\n", a.Location)
+		values := maps.Clone(a.Settings)
+		values[varMinKeep], values[varAdopt] = PolicyText(a.MinKeep), strings.Join(a.Adopt, ",")
+		if a.MinExpiry > 0 {
+			values[varMinExpiry] = fmt.Sprintf("%dd", (a.MinExpiry+day-1)/day)
+		}
+		for _, name := range slices.Sorted(maps.Keys(values)) {
+			if strings.ContainsAny(values[name], "\r\n") {
+				return fmt.Errorf("%s contains a line break", name)
+			}
+			if values[name] != "" {
+				text = fmt.Appendf(text, "%s=%s\n", name, values[name])
+			}
+		}
+	}
+	if err := durable.MkdirAll(filepath.Dir(l.Path), 0o755); err != nil {
+		return err
+	}
+	return durable.WriteFile(l.Path, text)
+}
+
+// PolicyText returns a policy with months as "mo", which no reader takes for minutes.
+func PolicyText(p retention.Policy) string {
+	return strings.TrimSuffix(strings.ReplaceAll(p.String()+",", "m,", "mo,"), ",")
+}

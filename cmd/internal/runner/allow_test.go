@@ -1,0 +1,79 @@
+package runner
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+)
+
+func readText(t *testing.T, text string, mode os.FileMode) (*AllowList, error) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "repositories.conf")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Chmod(path, mode); err != nil {
+		t.Fatal(err)
+	}
+	return ReadAllowList(path)
+}
+
+func TestAllowListRejectsMistakes(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"KEY=secret":                  "line 1",
+		"[/a]\n[/a/]":                 "listed twice",
+		"[/a]\nMINKEEP=7d":            "unknown variable",
+		"[/a]\nMIN_KEEP=10":           "unit of time",
+		"[/a]\nMIN_EXPIRE_DELETED=1h": "from 1d",
+		"[/a]\nsecret":                "line 2",
+	} {
+		if _, err := readText(t, text, 0o600); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%q: %v, want %q", text, err, want)
+		}
+	}
+	if _, err := readText(t, "[/a]", 0o660); err == nil {
+		t.Error("a list that a group can change was accepted")
+	}
+}
+
+// Whatever a job's settings are, and however often it runs, the minimum of the allow-list applies.
+func TestNoJobGoesBelowTheMinimum(t *testing.T) {
+	t.Parallel()
+	list, err := readText(t, "[s3://b/x/]\nMIN_KEEP=3d,2mo\nMIN_EXPIRE_DELETED=30d\n[/unlimited]", 0o600)
+	if err == nil {
+		err = list.Write()
+	}
+	if err == nil {
+		list, err = ReadAllowList(list.Path)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	plan := client.BackupPlan{Keep: "1", ExpireDeleted: 1}
+	a, _ := list.Find("s3://b/x")
+	o, err := a.pruneOptions(plan, backup.Job{})
+	if err != nil || *o.ExpireDeleted != 30*day {
+		t.Fatalf("options %+v, %v", o, err)
+	}
+	noon := time.Date(2026, 6, 20, 12, 0, 0, 0, time.UTC)
+	var times []time.Time
+	for i := range 1000 {
+		times = append(times, noon.Add(-time.Duration(i)*time.Second))
+	}
+	times = append(times, noon.Add(-day), noon.Add(-2*day), noon.Add(-30*day))
+	for _, kept := range [][]bool{o.Keep(times), o.Job.Minimum(times)} {
+		if !kept[1000] || !kept[1001] || !kept[1002] || kept[1] {
+			t.Errorf("after a flood of runs, the earlier days' backups are kept as %v", kept[1000:])
+		}
+	}
+	a, _ = list.Find("/unlimited")
+	if o, err := a.pruneOptions(plan, backup.Job{}); err != nil || o.Keep != nil || o.ExpireDeleted != nil {
+		t.Errorf("without a minimum, the job prunes with %+v, %v", o, err)
+	}
+}

@@ -1,0 +1,83 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/backup/place"
+	"github.com/localsnap/localsnap/cluster/identity"
+)
+
+// lockTimeout is how long a run waits for a lock of the repository. That of a killed runner expires after
+// three minutes.
+const lockTimeout = 10 * time.Minute
+
+// getenv returns a setting from the section, the shared file, or the environment. The parts of a
+// credential all come from the same one.
+func (a Allowed) getenv(name string) string {
+	decisive := name
+	if name == "AWS_SECRET_ACCESS_KEY" || name == "AWS_SESSION_TOKEN" {
+		decisive = "AWS_ACCESS_KEY_ID"
+	}
+	for _, settings := range []map[string]string{a.Settings, a.shared} {
+		if settings[decisive] != "" {
+			return settings[name]
+		}
+	}
+	return os.Getenv(name)
+}
+
+// KeyText returns the encryption key, or "" if there is none.
+func (a Allowed) KeyText() (string, error) {
+	if a.Settings[VarKey] != "" || a.getenv(varKeyFile) == "" {
+		return a.Settings[VarKey], nil
+	}
+	text, err := identity.ReadSecret(a.getenv(varKeyFile))
+	return string(text), err
+}
+
+// OpenOptions controls [Allowed.Open].
+type OpenOptions struct {
+	Create   bool          // create the repository if there is none
+	Patience time.Duration // how long each request is retried
+	Log      *slog.Logger
+}
+
+// Open opens the repository. The caller must call release, or its disk cannot be unmounted.
+func (a Allowed) Open(ctx context.Context, o OpenOptions) (r *backup.Repository, release func(), err error) {
+	var key *backup.Key
+	text, err := a.KeyText()
+	if err == nil && text != "" {
+		key, err = backup.ParseKey(text)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("the key of %s: %w", a.Location, err)
+	}
+	backend, err := place.Open(a.Location, a.getenv)
+	if err != nil {
+		return nil, nil, err
+	}
+	release = func() {}
+	if c, ok := backend.(io.Closer); ok {
+		release = func() { _ = c.Close() } // all writes are synced
+	}
+	log := cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	backend = place.Patient(backend, o.Patience, log)
+	if o.Create {
+		err = backup.Init(ctx, backend, key)
+	}
+	if err == nil {
+		r, err = backup.Open(ctx, backend, key, lockTimeout, log)
+	}
+	if err != nil {
+		release()
+		return nil, nil, err
+	}
+	return r, release, nil
+}

@@ -1,0 +1,226 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
+	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// patience is how long a task retries a request. It exceeds maxOutage, so that an outage of this machine
+// hands the run over instead of failing it.
+const patience = 3 * time.Minute
+
+// A task is one attempt at a run.
+type task struct {
+	run     client.BackupRun
+	plan    client.BackupPlan
+	allowed Allowed
+	cluster *transfer.Cluster
+	work    *backup.Work
+	log     *slog.Logger
+	confirm func(context.Context) error // renews the lease
+
+	repository *backup.Repository
+	done       []string // the parts of the summary
+	found      string   // the backups that a search has found, as JSON
+}
+
+// result is what the leader learns about a task.
+type result struct {
+	state            client.RunState
+	summary, backups string
+}
+
+func (r *Runner) newTask(claim client.ClaimReply, allowed Allowed) *task {
+	t := &task{run: *claim.Run, plan: claim.Plan, allowed: allowed, cluster: new(r.Cluster), work: &backup.Work{Limit: claim.Plan.Limit}}
+	t.log = r.Log.With("job", t.run.Job, "run", t.run.Number)
+	t.cluster.User, t.cluster.Job, t.cluster.Log = fsm.Root, t.run.Job, t.log
+	t.cluster.Patience, t.cluster.FirstPatience = patience, 0
+	if t.plan.Check != nil {
+		t.work.CheckPeriod = time.Duration(*t.plan.Check) * time.Second
+	}
+	return t
+}
+
+func (t *task) execute(ctx context.Context) result {
+	if err := t.openAndRun(ctx); err != nil {
+		return result{state: client.RunFailed, summary: err.Error()}
+	}
+	return result{client.RunSucceeded, strings.Join(t.done, "; "), t.found}
+}
+
+func (t *task) openAndRun(ctx context.Context) error {
+	r, release, err := t.allowed.Open(ctx, OpenOptions{Patience: patience, Log: t.log})
+	if err != nil {
+		return err
+	}
+	defer release()
+	if r.ID() != t.plan.RepositoryID {
+		return fmt.Errorf("%v is not the job's repository: check what is mounted there", r)
+	}
+	t.repository = r
+	switch t.run.Kind {
+	case client.RunBackup:
+		return t.backUp(ctx)
+	case client.RunFollow:
+		return t.follow(ctx)
+	case client.RunFind:
+		return t.find(ctx)
+	case client.RunRestore:
+		return t.restore(ctx)
+	}
+	return fmt.Errorf("runs of kind %q need a newer runner", t.run.Kind)
+}
+
+// ask sends a request to the cluster.
+func ask[Request, Reply any](ctx context.Context, do func(context.Context, Request) (Reply, error), request Request) (Reply, error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	return do(ctx, request)
+}
+
+// backUp also prunes after a failure: one bad volume must not fill the repository, and a full one needs
+// pruning most.
+func (t *task) backUp(ctx context.Context) error {
+	who, err := ask(ctx, t.cluster.API.GetCaller, client.CallerRequest{})
+	if err != nil {
+		return err
+	}
+	job := backup.Job{Cluster: who.Cluster, Name: t.run.Job}
+	if slices.Contains(t.allowed.Adopt, job.Name) {
+		job.Adopt = t.plan.Directory
+	}
+	results, err := t.cluster.BackupAll(ctx, t.plan.Directory, t.repository, t.work)
+	t.done = append(t.done, transfer.Summary(results))
+	if t.plan.Directory == "/" {
+		err = errors.Join(err, t.saveMetadata(ctx, job))
+	}
+	return errors.Join(err, t.prune(ctx, job))
+}
+
+func (t *task) saveMetadata(ctx context.Context, job backup.Job) error {
+	reply, err := ask(ctx, t.cluster.API.GetBackup, client.GetBackupRequest{})
+	if err == nil {
+		err = t.repository.PutMetadata(ctx, job, time.Now(), reply.File)
+	}
+	if err != nil {
+		return fmt.Errorf("save the metadata: %w", err)
+	}
+	t.done = append(t.done, "saved the metadata")
+	return nil
+}
+
+// pruneOptions returns the job's retention, extended to the minimum that root has set.
+func (a Allowed) pruneOptions(plan client.BackupPlan, job backup.Job) (o backup.PruneOptions, err error) {
+	o.Job = &job
+	if plan.ExpireDeleted > 0 && a.MinExpiry > 0 {
+		o.ExpireDeleted = new(max(time.Duration(plan.ExpireDeleted)*time.Second, a.MinExpiry))
+	}
+	if plan.Keep == "" || a.MinKeep == nil {
+		return o, nil
+	}
+	keep, err := retention.Parse(plan.Keep)
+	o.Keep, o.Job.Minimum = slices.Concat(keep, a.MinKeep).Keep, a.MinKeep.Keep
+	return o, err
+}
+
+func (t *task) prune(ctx context.Context, job backup.Job) error {
+	o, err := t.allowed.pruneOptions(t.plan, job)
+	if t.plan.Keep != "" && o.Keep == nil {
+		t.done = append(t.done, "the retention was not applied, because the runner's allow-list has no "+varMinKeep)
+	}
+	if err != nil || o.Keep == nil && o.ExpireDeleted == nil {
+		return err
+	}
+	if err := t.confirm(ctx); err != nil { // the job may have been paused
+		return err
+	}
+	if o.Keep != nil {
+		if err := t.repository.PruneMetadata(ctx, job, o.Keep); err != nil {
+			return fmt.Errorf("prune the copies of the metadata: %w", err)
+		}
+	}
+	pruned, err := t.repository.PruneWith(ctx, o)
+	switch {
+	case err != nil:
+		return fmt.Errorf("prune: %w", err)
+	case len(pruned.Touched) > 0:
+		return fmt.Errorf("%d backups are damaged, and the next run repairs the data that their volumes still have: %s", len(pruned.Touched), strings.Join(pruned.Touched, ", "))
+	}
+	t.done = append(t.done, fmt.Sprintf("pruned %d backups, which freed %s", len(pruned.Deleted), bytesize.About(pruned.Freed)))
+	return nil
+}
+
+// Pools converts the arguments NAME and OLD=NEW to [transfer.RestoreAllOptions.Pools].
+func Pools(arguments []string) map[string]string {
+	pools := make(map[string]string)
+	for _, text := range arguments {
+		if old, name, mapped := strings.Cut(text, "="); mapped {
+			pools[old] = name
+		} else {
+			pools[""] = text
+		}
+	}
+	return pools
+}
+
+// follow never overwrites a volume that was written here. Only an operator's command does.
+func (t *task) follow(ctx context.Context) error {
+	options := transfer.RestoreAllOptions{From: t.plan.From, Directory: t.plan.Directory, Pools: Pools(t.plan.Pools), Follow: true}
+	results, err := t.cluster.RestoreAll(ctx, t.repository, options, t.work)
+	t.done = append(t.done, transfer.Summary(results))
+	return err
+}
+
+// find lists the backups that were made at a path, and those of the volume that has the path now.
+func (t *task) find(ctx context.Context) error {
+	files, err := ask(ctx, t.cluster.API.ListFile, client.ListFileRequest{User: fsm.Root, File: t.run.File})
+	if err != nil && !client.Refused(err, client.NotExist) {
+		return err
+	}
+	all, err := t.repository.List(ctx)
+	if _, unreadable := errors.AsType[*backup.ManifestError](err); unreadable {
+		t.done = append(t.done, err.Error())
+	} else if err != nil {
+		return err
+	}
+	var found []client.StoredBackup
+	for _, b := range all {
+		at := uint64(b.Time.UnixMicro())
+		matches := b.Volume == t.run.File || slices.ContainsFunc(files.FileInfos, func(f client.FileInfo) bool { return f.ID == b.ID })
+		if matches && (t.run.Time == 0 || at < t.run.Time) {
+			found = append(found, client.StoredBackup{Source: b.ID, Time: at, Size: b.Size, Data: b.Data(), Doubtful: b.Doubtful})
+		}
+	}
+	slices.SortFunc(found, func(a, b client.StoredBackup) int { return cmp.Compare(b.Time, a.Time) })
+	text, err := json.Marshal(found[:min(len(found), fsm.MaxFound)])
+	t.found = string(text)
+	return err
+}
+
+func (t *task) restore(ctx context.Context) error {
+	b, err := t.repository.At(ctx, t.run.Source, time.UnixMicro(int64(t.run.Time)))
+	if err != nil {
+		return err
+	}
+	// All runners reserve the volume under one name, so that any of them can resume.
+	options := transfer.RestoreOptions{Pool: t.run.Poolset, Machine: "the backup runners"}
+	if _, err := t.cluster.RestoreWith(ctx, b, t.repository, t.run.File, options, t.work); err != nil {
+		return err
+	}
+	t.done = append(t.done, fmt.Sprintf("restored %v to %s", b, t.run.File))
+	return nil
+}
