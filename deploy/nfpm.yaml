@@ -16,6 +16,7 @@ suggests: [haproxy, xfsprogs, btrfs-progs, qemu-utils, xz-utils, libnbd-bin]
 contents:
   - {src: bin/localsnap, dst: /usr/bin/localsnap, file_info: {mode: 0755}}
   - {src: deploy/systemd/localsnap-node.service, dst: /lib/systemd/system/localsnap-node.service}
+  - {src: deploy/systemd/localsnap-runner.service, dst: /lib/systemd/system/localsnap-runner.service}
   - {src: deploy/systemd/localsnap-drives.service, dst: /lib/systemd/system/localsnap-drives.service}
   - {src: deploy/systemd/localsnap-server.service, dst: /lib/systemd/system/localsnap-server.service}
   - {src: deploy/systemd/localsnap-chunkserver.service, dst: /lib/systemd/system/localsnap-chunkserver.service}

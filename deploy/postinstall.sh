@@ -14,6 +14,10 @@ done
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
   systemctl start localsnap-roles.target # starts no service; only sets the shutdown order
+  # A machine that an earlier version set up gets its backup runner. Restarting one loses no work.
+  if systemctl is-enabled -q localsnap-node || { systemctl is-enabled -q localsnap-server && systemctl is-enabled -q localsnap-gateway; }; then
+    systemctl enable -q localsnap-runner && systemctl --no-block restart localsnap-runner || true # it may be masked
+  fi
 fi
 # No role is started, because /etc/localsnap must be configured first. None is restarted
 # either: localsnap cluster restart does that, one machine at a time.

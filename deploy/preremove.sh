@@ -1,6 +1,6 @@
 #!/bin/sh
 set -e
 [ "$1" != upgrade ] && [ -d /run/systemd/system ] || exit 0
-systemctl disable --now localsnap-node localsnap-gateway localsnap-chunkserver localsnap-server localsnap-backup.timer localsnap-backup-all.timer localsnap-follow.timer
+systemctl disable --now localsnap-runner localsnap-node localsnap-gateway localsnap-chunkserver localsnap-server localsnap-backup.timer localsnap-backup-all.timer localsnap-follow.timer
 systemctl stop 'localsnap-chunkserver@*' localsnap-drives
 systemctl disable localsnap-chunkserver@.service

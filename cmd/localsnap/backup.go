@@ -30,6 +30,7 @@ import (
 
 type backupCmd struct {
 	Create   backupCreate   `cmd:"" help:"Back up a volume, a snapshot, a directory or all volumes. Only changed blocks are uploaded."`
+	Job      backupJobCmd   `cmd:"" help:"Manage the jobs with which the cluster backs itself up, or follows a repository."`
 	List     backupList     `cmd:"" help:"List the backups in a repository."`
 	Restore  backupRestore  `cmd:"" help:"Restore a backup to a new volume or an image file, or restore or follow all volumes of a cluster."`
 	Failover backupFailover `cmd:"" help:"Put the volumes of a standby cluster into service."`
@@ -40,6 +41,8 @@ type backupCmd struct {
 	Prune    backupPrune    `cmd:"" help:"Apply a retention policy and delete unreferenced data."`
 	Delete   backupDelete   `cmd:"" help:"Delete one backup."`
 	Upgrade  backupUpgrade  `cmd:"" help:"Upgrade a repository, so that it stores volumes that are not whole GiB."`
+	Metadata backupMetadata `cmd:"" help:"List or fetch the copies of the metadata that jobs have stored."`
+	Runner   backupRunner   `cmd:"" help:"Run the service that executes backup jobs."`
 	Key      backupKey      `cmd:"" help:"Generate an encryption key for backups."`
 }
 
@@ -158,7 +161,7 @@ interruption, the next backup reuses the data that was already uploaded. For exa
 With --all or a directory, a volume that fails does not stop the others, and the exit code is 1. Administrators back up the volumes of all users.
 
 S3 uses the standard settings: AWS_ENDPOINT_URL, AWS_REGION, and credentials from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, ~/.aws/credentials, or an IAM
-role. See docs/site-recovery.md for nightly backups. To save the cluster's metadata, use localsnap cluster backup.`
+role. For nightly backups, use localsnap backup job set. To save the cluster's metadata, use localsnap cluster backup.`
 }
 
 // maxCheck is the limit of --check.

@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
+	"github.com/localsnap/localsnap/cmd/internal/runner"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -59,6 +60,11 @@ func (c *backupCreate) runAll(ctx context.Context, a *access, dir string) error 
 
 // runAll restores a catalog.
 func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer.Cluster, from *backup.Repository) error {
+	if a.User == fsm.Root && (!c.Follow || c.Overwrite) { // a plain --follow may be a timer's, beside this cluster's own jobs
+		if err := pauseForRestore(ctx, a.within(c.Waiting), from.ID()); err != nil {
+			return err
+		}
+	}
 	options := transfer.RestoreAllOptions{From: c.From, Directory: path.Clean("/" + c.Backup), Pools: c.pools(), Follow: c.Follow, Overwrite: c.Overwrite}
 	var results []transfer.Result
 	var done uint64
@@ -71,17 +77,7 @@ func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer
 }
 
 // pools returns the --pool flags as a map from old to new names. A plain name has the key "".
-func (c *backupRestore) pools() map[string]string {
-	pools := make(map[string]string)
-	for _, text := range c.Pool {
-		if old, name, mapped := strings.Cut(text, "="); mapped {
-			pools[old] = name
-		} else {
-			pools[""] = text
-		}
-	}
-	return pools
-}
+func (c *backupRestore) pools() map[string]string { return runner.Pools(c.Pool) }
 
 // showResults prints the outcome for each volume, and a summary that ends with totals. It returns err.
 func (a *access) showResults(results []transfer.Result, err error, totals string) error {
@@ -92,18 +88,6 @@ func (a *access) showResults(results []transfer.Result, err error, totals string
 		}
 	}
 	return errors.Join(err, a.show(append([]transfer.Result{}, results...), func(w io.Writer) error {
-		var outcomes []transfer.Outcome
-		counts := make(map[transfer.Outcome]int)
-		for _, r := range results {
-			counts[r.Outcome]++
-			if counts[r.Outcome] == 1 {
-				outcomes = append(outcomes, r.Outcome)
-			}
-		}
-		summary := make([]string, len(outcomes))
-		for i, o := range outcomes {
-			summary[i] = fmt.Sprintf("%d %s", counts[o], o)
-		}
 		err := table(w, "VOLUME\tRESULT\tBACKUP\tNOTE", len(results), func(i int) row {
 			r, at := results[i], "-"
 			if !r.Time.IsZero() {
@@ -111,7 +95,7 @@ func (a *access) showResults(results []transfer.Result, err error, totals string
 			}
 			return row{r.Volume, r.Outcome, at, cmp.Or(strings.ReplaceAll(r.Note, "\n", "; "), "-")}
 		})
-		fmt.Fprintln(w, plain(cmp.Or(strings.Join(summary, ", "), "no volumes")+totals))
+		fmt.Fprintln(w, plain(transfer.Summary(results)+totals))
 		return err
 	}))
 }
@@ -124,7 +108,7 @@ type backupFailover struct {
 
 func (*backupFailover) Help() string {
 	return `Run this against the cluster that follows a repository (backup restore --all --follow). Each standby volume returns to its last completed update, and
-its schedule starts. Later attempts to follow fail unless they have --overwrite. The repository is not needed. For example:
+its schedule starts. The follow job is paused. Later attempts to follow fail unless they have --overwrite. The repository is not needed. For example:
 
   localsnap backup failover
 
@@ -137,6 +121,9 @@ func (c *backupFailover) Run(ctx context.Context, a *access) error {
 	}
 	cluster := &transfer.Cluster{API: a.api, User: a.User, Patience: a.Timeout}
 	results, err := cluster.Failover(ctx, path.Clean(c.Directory))
+	if len(results) > 0 {
+		noteFailover(ctx, a)
+	}
 	return a.showResults(results, err, "")
 }
 

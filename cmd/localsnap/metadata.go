@@ -46,19 +46,11 @@ func (c *clusterBackup) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	content, err := gzip.NewReader(bytes.NewReader(reply.File))
+	tmp, found, err := unpackBeside(c.File, reply.File)
 	if err != nil {
-		return fmt.Errorf("read the backup: %w", err)
-	}
-	tmp, err := writeBeside(c.File, content)
-	if err != nil {
-		return fmt.Errorf("write the backup: %w", err)
+		return err
 	}
 	defer os.Remove(tmp)
-	found, err := examine(tmp)
-	if err != nil {
-		return fmt.Errorf("check the backup: %w", err)
-	}
 	retained, err := retainForeign(c.File, found.origin)
 	if err != nil {
 		return fmt.Errorf("%s may be another cluster's only backup, so it was not replaced; move it elsewhere: %w", c.File, err)
@@ -70,6 +62,21 @@ func (c *clusterBackup) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.say(found, "saved cluster %s, as of log entry %d, in %s; volumes: %d, snapshots: %d", found.Cluster, found.Entry, c.File, found.Volumes, found.Snapshots)
+}
+
+// unpackBeside writes a compressed backup to a temporary file in the directory of path, and verifies it.
+func unpackBeside(path string, compressed []byte) (tmp string, found backedUp, err error) {
+	content, err := gzip.NewReader(bytes.NewReader(compressed))
+	if err != nil {
+		return "", found, fmt.Errorf("read the backup: %w", err)
+	}
+	if tmp, err = writeBeside(path, content); err != nil {
+		return "", found, fmt.Errorf("write the backup: %w", err)
+	}
+	if found, err = examine(tmp); err != nil {
+		return "", found, errors.Join(fmt.Errorf("check the backup: %w", err), os.Remove(tmp))
+	}
+	return tmp, found, nil
 }
 
 // writeBeside writes and syncs a temporary file in the directory of path, and returns its name.
@@ -196,5 +203,6 @@ func (c *clusterRestore) Run(_ context.Context, a *access) error {
 		return err
 	}
 	return a.say(struct{ ID, Data string }{c.ID, c.Data}, `created %s: start server %s with it, then join other servers with empty directories.
-Later metadata changes are discarded. Never restart the other old servers.`, c.Data, c.ID)
+Later metadata changes are discarded. Never restart the other old servers.
+Backup jobs start paused: see localsnap backup job list.`, c.Data, c.ID)
 }

@@ -1,0 +1,65 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/runner"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// allowListFlag selects the file that lists the repositories of a machine's runner.
+type allowListFlag struct {
+	Repositories string `env:"LOCALSNAP_REPOSITORIES" placeholder:"FILE" help:"The repositories that this machine's runner may use. Default: /etc/localsnap/repositories.conf (env ${env})."`
+}
+
+func (f allowListFlag) allowList() string {
+	return cmp.Or(f.Repositories, filepath.Join(installed().ConfigDir, "repositories.conf"))
+}
+
+type backupRunner struct {
+	access        `embed:""`
+	Gateway       gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Gateway socket or HOST:PORT. Default: the socket of the installed gateway, or of localsnap dev (env ${env})."`
+	diskState     `embed:""`
+	allowListFlag `embed:""`
+
+	Name string `placeholder:"NAME" help:"Name under which the cluster lists this runner. Default: the name of this machine's node, or the host name."`
+}
+
+func (*backupRunner) Help() string {
+	return `localsnap-runner.service runs this on each node that has a metadata server and a gateway. Elsewhere, it needs --servers, --gateway and an
+administrator's credentials. It uses only the repositories in its file, and notices changes to that without a restart.`
+}
+
+func (c *backupRunner) Run(ctx context.Context, a *access) error {
+	log, here := newLog(a.err, slog.LevelInfo), installed()
+	name, err := os.Hostname()
+	if err != nil {
+		return err
+	}
+	if node := here.configured(); node != nil && a.Socket == here.serverSocket() {
+		if !node.has(identity.Server) || !node.has(identity.Gateway) {
+			log.Info("this node needs no backup runner, because it lacks a metadata server or a gateway")
+			return nil
+		}
+		name = cmp.Or(node.ID, name)
+	}
+	name = cmp.Or(c.Name, name)
+	if err := fsm.CheckNewName(name); err != nil {
+		return fmt.Errorf("--name: %w", err)
+	}
+	a.User = fsm.Root
+	cluster, err := a.transfers(c.Gateway, repository{})
+	if err != nil {
+		return err
+	}
+	cluster.Frozen = c.local(a).Frozen
+	log.Info("backup runner started", "name", name, "repositories", c.allowList())
+	(&runner.Runner{Name: name, AllowList: c.allowList(), Cluster: *cluster, Log: log}).Run(ctx)
+	return nil
+}
