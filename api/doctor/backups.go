@@ -22,7 +22,7 @@ func checkDoubtfulBackups(e *Evidence, found *findings) {
 // checkBackups reports the volumes that have no recent backup, once any volume has a backup.
 func checkBackups(e *Evidence, found *findings) {
 	b := e.Backups
-	const backUp = "check the timer (systemctl status localsnap-backup-all), or run localsnap backup create --all REPOSITORY"
+	const backUp = "check the jobs (localsnap backup job list) or the timer (systemctl status localsnap-backup-all), or run localsnap backup create --all REPOSITORY"
 	if b.TotalCount > 0 {
 		var volumes []string
 		for _, f := range b.FileInfos {
@@ -33,7 +33,7 @@ func checkBackups(e *Evidence, found *findings) {
 		}
 		do := []Action{hand(backUp), hand("for a volume that needs fewer backups: localsnap backup expect PATH AGE").or()}
 		if slices.ContainsFunc(b.FileInfos, func(f client.FileInfo) bool { return f.Restored != nil && f.Restored.State == client.Standby }) {
-			do = append(do, hand("for standby volumes, check the source's backups and the follower: systemctl status localsnap-follow").or())
+			do = append(do, hand("for standby volumes, check the source's backups and the follow job, or systemctl status localsnap-follow").or())
 		}
 		found.add(Warning, fmt.Sprintf("%d volumes have a stale backup, and %d have none: %s", b.TotalCount-b.Missing, b.Missing, strings.Join(volumes, ", ")),
 			"If the cluster is lost, so is the data written to these volumes since their last backup.", do...)

@@ -28,6 +28,8 @@ type Evidence struct {
 	Late    client.SchedulesReply      // first page of the overdue schedules
 	Backups client.OverdueBackupsReply // first page
 
+	BackupJobs client.BackupJobsReply // empty if the leader predates them
+
 	Asked []Asked              // metadata servers, queried directly
 	Ends  map[string]time.Time // certificate expiry times, by address
 	Roles []Role               // roles with a data directory on this machine
@@ -90,7 +92,7 @@ func Judge(e *Evidence) []Finding {
 		checkNodes, checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
 		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkRolledBack, checkCopysets, checkRebuild, checkSlowDisks, checkPlacement,
 		checkSpace, checkProvisioning, checkDamage, checkComparisons, checkPools, checkPoolSettings, checkNarrowClasses, checkConversion,
-		checkDisks, checkPairs, checkRoles, checkSchedules, checkBackups, checkDoubtfulBackups, checkTrash,
+		checkDisks, checkPairs, checkRoles, checkSchedules, checkBackupJobs, checkBackups, checkDoubtfulBackups, checkTrash,
 	} {
 		check(e, &found)
 	}

@@ -64,7 +64,7 @@ func collect(ctx context.Context, c *client.Client) (e *doctor.Evidence, when ar
 	if e.Servers, e.Refusal = c.ListServers(ctx, client.ListServersRequest{}); e.Refusal != nil {
 		return e, when
 	}
-	var errs [7]error
+	var errs [8]error
 	e.Fleet, errs[0] = c.ListChunkservers(ctx, client.ListChunkserversRequest{})
 	when.chunkservers = time.Now()
 	e.Pool, errs[1] = c.ListCopysets(ctx, client.ListCopysetsRequest{})
@@ -80,6 +80,9 @@ func collect(ctx context.Context, c *client.Client) (e *doctor.Evidence, when ar
 	}
 	if e.Nodes, err = c.ListNodes(ctx, client.ListNodesRequest{}); !client.Refused(err, client.BadRequest) && !client.Refused(err, client.NotSupported) {
 		errs[6] = err // an older leader does not know about nodes
+	}
+	if e.BackupJobs, err = c.ListBackupJobs(ctx, client.ListBackupJobsRequest{}); !client.Refused(err, client.BadRequest) {
+		errs[7] = err // an older leader has no backup jobs
 	}
 	if e.Pools, err = c.ListPools(ctx, client.ListPoolsRequest{}); client.Refused(err, client.BadRequest) {
 		err = nil // an older leader has no pools

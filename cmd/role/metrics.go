@@ -110,6 +110,7 @@ func serverFigures(node *cluster.Node, c *coordinator.Coordinator) collector {
 		if s, err := c.Stats(); err == nil {
 			clusterFigures(f, s)
 			poolFigures(f, c)
+			backupJobFigures(f, c)
 		}
 	}
 }

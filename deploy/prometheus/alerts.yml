@@ -123,13 +123,20 @@ groups:
         annotations:
           summary: '{{ $value }} volumes have missed a scheduled snapshot'
           description: Run localsnap schedule list --late to see the volumes and the cause.
+      - alert: LocalsnapBackupJobFailing
+        expr: max by (name, state) (localsnap_backup_job_state{state=~"failed|missed"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Backup job {{ $labels.name }} has a {{ $labels.state }} run'
+          description: Run localsnap doctor to see the cause.
       - alert: LocalsnapBackupsOverdue
         expr: sum(localsnap_backups_overdue) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: '{{ $value }} volumes have a stale backup, or none'
-          description: Run localsnap doctor to see the volumes. Check the timer with systemctl status localsnap-backup-all.
+          description: Run localsnap doctor to see the volumes. Check the jobs with localsnap backup job list.
       - alert: LocalsnapHandovers
         expr: localsnap_pair_handovers > 1000
         labels: {severity: critical}

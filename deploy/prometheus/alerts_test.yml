@@ -26,6 +26,7 @@ tests:
       - {series: localsnap_schedules_late, values: 1x250}
       - {series: localsnap_pair_handovers, values: 0+900x250}
       - {series: localsnap_pair_age_seconds, values: 80000+60x250}
+      - {series: 'localsnap_backup_job_state{name="nightly",state="missed"}', values: 1x250}
       - {series: 'localsnap_backups_overdue{state="stale"}', values: 1x250}
       - {series: 'localsnap_job_volumes{kind="flatten"}', values: 1x250}
       - {series: 'localsnap_job_chunks_total{kind="flatten"}', values: 7x250}
@@ -67,6 +68,7 @@ tests:
           - {labels: '{alertname="LocalsnapJobStuck"}', value: 1}
           - {labels: '{alertname="LocalsnapNoLeader"}', value: 1}
           - {labels: '{alertname="LocalsnapSchedulesLate"}', value: 1}
+          - {labels: '{alertname="LocalsnapBackupJobFailing"}', value: 1}
           - {labels: '{alertname="LocalsnapBackupsOverdue"}', value: 1}
           - {labels: '{alertname="LocalsnapReplicasDiffer"}', value: 1}
           - {labels: '{alertname="LocalsnapScrubOverdue"}', value: 1}
@@ -98,6 +100,7 @@ tests:
       - {series: localsnap_schedules_late, values: 0x250}
       - {series: localsnap_pair_handovers, values: 12x250}
       - {series: localsnap_pair_age_seconds, values: 0+60x250}
+      - {series: 'localsnap_backup_job_state{name="nightly",state="ok"}', values: 1x250}
       - {series: 'localsnap_backups_overdue{state="stale"}', values: 0x250}
       - {series: 'localsnap_job_volumes{kind="flatten"}', values: 1x250}
       - {series: 'localsnap_job_chunks_total{kind="flatten"}', values: 0+5x250}

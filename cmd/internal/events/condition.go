@@ -33,6 +33,7 @@ type lists struct {
 	fleet    client.ChunkserversReply
 	pools    client.PoolsReply
 	machines client.MachinesReply
+	jobs     client.BackupJobsReply
 	backups  client.OverdueBackupsReply
 }
 
@@ -40,20 +41,21 @@ type lists struct {
 // seem to be removed.
 func (w *Watcher) conditions(ctx context.Context, t *term) ([]condition, error) {
 	var l lists
-	var errs [6]error
+	var errs [7]error
 	l.nodes, errs[0] = w.API.ListNodes(ctx, client.ListNodesRequest{})
 	l.servers, errs[1] = w.API.ListServers(ctx, client.ListServersRequest{})
 	l.fleet, errs[2] = w.API.ListChunkservers(ctx, client.ListChunkserversRequest{})
 	l.pools, errs[3] = w.API.ListPools(ctx, client.ListPoolsRequest{})
 	l.machines, errs[4] = w.API.ListMachines(ctx, client.ListMachinesRequest{})
 	l.backups, errs[5] = w.API.ListOverdueBackups(ctx, client.OverdueBackupsRequest{Page: client.Page{Limit: 5}})
+	l.jobs, errs[6] = w.API.ListBackupJobs(ctx, client.ListBackupJobsRequest{})
 	if err := errors.Join(errs[:]...); err != nil {
 		return nil, err
 	}
 	if w.Expiries != nil && time.Since(t.probed) > probePeriod {
 		w.probe(ctx, t, &l)
 	}
-	return slices.Concat(l.ofNodes(), l.ofServers(), l.ofPools(), l.ofDamage(t.damaged), l.ofCertificates(t.expiries),
+	return slices.Concat(l.ofNodes(), l.ofServers(), l.ofPools(), l.ofDamage(t.damaged), l.ofCertificates(t.expiries), l.ofBackupJobs(),
 		[]condition{l.ofRebuild(), l.ofBackups(), l.ofDoubtfulBackups(), w.ofWebhook()}), nil
 }
 
@@ -200,6 +202,30 @@ func (l *lists) ofDoubtfulBackups() condition {
 	}
 	return condition{key: "doubtful backups", severity: fsm.Problem, what: "backups are doubtful", immediate: true,
 		why: "a later backup found and stored blocks that they may have missed: " + l.backups.DoubtfulText()}
+}
+
+func (l *lists) ofBackupJobs() (all []condition) {
+	for _, j := range l.jobs.Jobs {
+		name := "backup job " + j.Name
+		runs := condition{key: name, why: j.Trouble}
+		switch {
+		case j.Fault == client.JobFailed:
+			runs.severity, runs.what, runs.immediate = fsm.Problem, name+" has failed", true
+		case j.Fault == client.JobMissed:
+			runs.severity, runs.what = fsm.Problem, name+" has missed a run"
+		case j.Paused == "" && (j.Current == nil || j.Current.State == client.RunRunning):
+			runs.severity, runs.what = fsm.Resolved, name+" works again"
+		}
+		pause := condition{key: name + " pause", severity: fsm.Note, what: name + " is paused", why: "the cause is the " + string(j.Paused), immediate: true}
+		switch j.Paused {
+		case "":
+			pause.severity, pause.what, pause.why = fsm.Resolved, name+" was resumed", ""
+		case client.PausedByRestore:
+			pause.severity, pause.why = fsm.Warning, "the cluster was restored; resume the job with localsnap backup job resume"
+		}
+		all = append(all, runs, pause)
+	}
+	return all
 }
 
 func (l *lists) ofBackups() condition {

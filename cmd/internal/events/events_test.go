@@ -94,6 +94,7 @@ func (r *rig) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	defer r.mu.Unlock()
 	reply := map[string]interface{ Head() *client.Reply }{
 		"ListNodes": &r.nodes, "ListServers": &r.servers, "ListChunkservers": &r.fleet, "ListPools": &r.pools, "ListMachines": &r.machines, "ListOverdueBackups": &r.backups,
+		"ListBackupJobs": &r.jobs,
 	}[request.FormValue("Action")]
 	reply.Head().Message = "any"
 	json.NewEncoder(w).Encode(reply)
@@ -144,6 +145,18 @@ func (r *rig) received(want ...string) {
 		r.t.Errorf("the webhook received %q, want %q", r.messages, want)
 	}
 	r.messages = nil
+}
+
+func TestBackupJobEvents(t *testing.T) {
+	run(t, func(r *rig) {
+		r.expect(func() { r.jobs.Jobs = []client.BackupJob{{Name: "n"}} })
+		j := &r.jobs.Jobs[0]
+		r.expect(func() { j.Fault, j.Trouble = client.JobMissed, "no runner" }, "problem: backup job n has missed a run: no runner")
+		r.expect(func() { j.Fault, j.Trouble = client.JobFailed, "full" }, "problem: backup job n has failed: full")
+		r.received("backup job n has missed a run", "backup job n has failed")
+		r.expect(func() { j.Fault, j.Trouble, j.Paused = "", "", client.PausedByRestore }, "warning: backup job n is paused: the cluster was restored")
+		r.expect(func() { j.Paused = "" }, "resolved: backup job n was resumed", "resolved: backup job n works again")
+	})
 }
 
 func TestEveryKindOfEvent(t *testing.T) {
