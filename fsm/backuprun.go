@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // BackupRun is a piece of work on a job's repository. A runner claims it under a lease, which it renews
@@ -219,7 +221,7 @@ func (c QueueBackupRun) check(s *State, j BackupJob) error {
 		return err
 	case j.Kind():
 		if j.Paused != "" {
-			return refuse(BadStatus, "backup job %s is paused: resume it with localsnap backup job resume %[1]s", j.Name)
+			return refuse(BadStatus, "backup job %s is paused: resume it with localsnap backup job resume %[1]s", quote.Argument(j.Name))
 		}
 		return nil
 	}

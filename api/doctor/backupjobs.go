@@ -13,12 +13,12 @@ import (
 // checkBackupJobs reports the jobs that fail, are paused, or depend on too few runners.
 func checkBackupJobs(e *Evidence, found *findings) {
 	for _, j := range e.BackupJobs.Jobs {
-		name, arg := "backup job "+j.Name, quote.Argument(j.Name)
+		name := "backup job " + j.Name
 		impact := "If the cluster is lost, so is the data written since the job's last successful run."
 		if j.Follow {
 			impact = "The standby volumes lack the backups made since the job's last successful run."
 		}
-		resume := hand("localsnap backup job resume " + arg)
+		resume := hand("localsnap backup job resume " + quote.Argument(j.Name))
 		switch {
 		case j.Paused == client.PausedByRestore:
 			found.add(Warning, name+" is paused, because the cluster was restored", impact,
@@ -29,7 +29,7 @@ func checkBackupJobs(e *Evidence, found *findings) {
 		case j.Paused != "":
 			found.add(Note, name+" is paused", impact, resume)
 		case j.Fault == client.JobFailed:
-			found.add(Problem, fmt.Sprintf("%s failed on %s: %s", name, j.Last.Runner, j.Trouble), impact, hand("remove the cause"), hand("localsnap backup job run "+arg))
+			found.add(Problem, fmt.Sprintf("%s failed on %s: %s", name, j.Last.Runner, j.Trouble), impact, hand("remove the cause"), hand("localsnap backup job run "+quote.Argument(j.Name)))
 		case j.Fault == client.JobMissed:
 			found.add(Problem, name+" has missed a run: "+j.Trouble, impact, enableRunners(j)...)
 			continue

@@ -207,7 +207,7 @@ func (c *backupJobRun) Run(ctx context.Context, a *access) error {
 	bar.end()
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w; the run remains in the cluster: check it with localsnap backup job list %s", err, c.Name)
+		return fmt.Errorf("%w; the run remains in the cluster: check it with localsnap backup job list %s", err, argument(c.Name))
 	case r.State == client.RunFailed:
 		return fmt.Errorf("run %d of job %s failed on %s: %s", r.Number, c.Name, r.Runner, r.Summary)
 	case r.State != client.RunSucceeded:
@@ -288,7 +288,7 @@ func pauseForRestore(ctx context.Context, a *access, repositoryID string) error 
 		if err := tell(ctx, a, a.api.PauseBackupJob, client.PauseBackupJobRequest{Name: j.Name, Reason: client.PausedByRestore}); err != nil {
 			return err
 		}
-		fmt.Fprintf(a.err, "note: paused job %s; resume it after the restore with localsnap backup job resume %[1]s\n", plain(j.Name))
+		fmt.Fprintf(a.err, "note: paused job %s; resume it after the restore with localsnap backup job resume %[1]s\n", argument(j.Name))
 	}
 	return err
 }

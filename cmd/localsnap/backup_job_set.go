@@ -203,9 +203,9 @@ func (c *backupJobSet) Run(ctx context.Context, a *access) error {
 	}
 	lines := []string{fmt.Sprintf("job %s %s, %s", j.Name, jobWork(j), jobSchedule(j.BackupPlan))}
 	if j.Paused != "" {
-		lines = append(lines, "it is paused; to resume it: localsnap backup job resume "+j.Name)
+		lines = append(lines, "it is paused; to resume it: localsnap backup job resume "+argument(j.Name))
 	} else {
-		lines = append(lines, fmt.Sprintf("its next run is at %s; to run it now: localsnap backup job run %s", timeText(j.Next), j.Name))
+		lines = append(lines, fmt.Sprintf("its next run is at %s; to run it now: localsnap backup job run %s", timeText(j.Next), argument(j.Name)))
 	}
 	return a.say(j, "%s", strings.Join(slices.Concat(lines, notes, c.adviseRunners(ctx, a, j)), "\n"))
 }

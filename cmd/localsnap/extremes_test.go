@@ -70,7 +70,7 @@ type extremeSite struct {
 	server  string
 	gateway string
 	api     *client.Client
-	ran     map[string]bool // commands, by their first two arguments
+	ran     map[string]bool // commands, by their first two and three arguments
 }
 
 func newExtremeSite(t *testing.T) *extremeSite {
@@ -95,7 +95,7 @@ func (s *extremeSite) run(args ...string) string {
 	if !slices.Contains(args, "--user=ann") {
 		flags = append(flags, "--user=root")
 	}
-	if args[0] == "backup" && args[1] != "failover" || slices.Contains(args, "import") || slices.Contains(args, "export") {
+	if args[0] == "backup" && args[1] != "failover" && args[1] != "job" || slices.Contains(args, "import") || slices.Contains(args, "export") {
 		flags = append(flags, "--gateway="+s.gateway)
 	}
 	return s.execute(append(args, flags...)...)
@@ -105,6 +105,7 @@ func (s *extremeSite) run(args ...string) string {
 func (s *extremeSite) execute(args ...string) string {
 	s.t.Helper()
 	s.ran[args[0]+" "+args[1]] = true
+	s.ran[strings.Join(args[:min(3, len(args))], " ")] = true
 	var stdout, stderr bytes.Buffer
 	code := execute(s.t.Context(), args, &stdout, &stderr)
 	output := stdout.String() + stderr.String()
@@ -135,7 +136,7 @@ func (s *extremeSite) showAll(u *extremeUser) {
 		{"volume", "space", u.volume}, {"snapshot", "list", "--all"}, {"snapshot", "list", u.volume}, {"snapshot", "show", u.snapshot},
 		{"snapshot", "diff", u.snapshot}, {"clone", "list", u.volume}, {"task", "list", "--all"}, {"task", "show", u.task},
 		{"schedule", "list"}, {"reservation", "list"}, {"quota", "list"}, {"token", "list"}, {"pool", "list"}, {"node", "list"},
-		{"drive", "list"}, {"notify", "show"},
+		{"drive", "list"}, {"notify", "show"}, {"backup", "job", "list"},
 		{"copyset", "list"}, {"chunkserver", "list"}, {"cluster", "status"}, {"status"}, {"top", "--once"}, {"doctor", "--data=" + s.t.TempDir()},
 	} {
 		s.run(args...)
