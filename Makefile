@@ -121,9 +121,10 @@ test-kubernetes: ## test the Helm chart and the CSI driver with a real Kubernete
 # A real S3 server. It takes minutes to build, so it is cached outside the checkout.
 VERSITYGW ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/localsnap/versitygw
 
-test-s3: ## test backups with a real S3 server
+test-s3: ## test backups and the site drill with a real S3 server
 	test -x $(VERSITYGW) || GOBIN=$(dir $(VERSITYGW)) $(GO) install -ldflags '-s -w' github.com/versity/versitygw/cmd/versitygw@v1.8.0
 	$(GO) test -count=1 -timeout 10m ./chunkserver/backup -versitygw $(VERSITYGW)
+	$(GO) test -count=1 -timeout 20m -v -run TestSiteDrill ./integration -versitygw $(VERSITYGW)
 
 lint: export GOGC = 400
 lint: lint-text lint-perl ## run gofmt, vet, staticcheck, apidiff, perlcritic and the text checks
