@@ -42,6 +42,7 @@ type field struct {
 	now               func() string // computes an initial value that depends on the time
 	Admin             bool          // shown only to administrators
 	Check             bool          // a checkbox
+	Hidden            bool          // passes a value from the link to the submission
 	Optional          bool          // may be empty
 	Options           []option      // the choices, if it is a list
 	size              bool          // a size, which is rounded up
@@ -166,6 +167,14 @@ var actions = map[string]action{
 	"schedule":        scheduleAction,
 	"remove-schedule": removeScheduleAction,
 	"expect-backup":   expectBackupAction,
+	"add-job":         addJobAction,
+	"change-job":      changeJobAction,
+	"run-job":         runJobAction,
+	"pause-job":       pauseJobAction,
+	"resume-job":      resumeJobAction,
+	"remove-job":      removeJobAction,
+	"find-backups":    findBackupsAction,
+	"restore-backup":  restoreBackupAction,
 	"quota":           quotaAction,
 	"create-pool":     createPoolAction,
 	"change-pool":     changePoolAction,

@@ -3,10 +3,8 @@ package page
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/http"
 	"net/url"
-	"strconv"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -26,11 +24,18 @@ var backupColumns = columns[client.FileInfo]{
 	},
 }
 
-// backups lists the last backup of every volume, the overdue ones first.
+// backups lists the jobs, and the last backup of every volume, the overdue ones first.
 func (p *page) backups(w http.ResponseWriter, r *http.Request, v *visitor) {
 	l := newListing(r)
 	rows, err := backupColumns.arrange(l, client.Walk("/", v.lister(r.Context())))
-	p.showList(w, r, v, "Backups", l, rows, err)
+	var all client.BackupJobsReply
+	if err == nil {
+		all, err = v.jobs(r.Context())
+	}
+	p.showList(w, r, v, "Backups", l, struct {
+		Volumes []client.FileInfo
+		Jobs    []client.BackupJob
+	}{rows, all.Jobs}, err)
 }
 
 var expectBackupAction = action{
@@ -43,9 +48,9 @@ var expectBackupAction = action{
 		return err
 	},
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-		age, err := strconv.ParseUint(form.Get("MaxAge"), 10, 64)
+		age, err := chosenPeriod(form, "MaxAge")
 		if err != nil {
-			return "", fmt.Errorf("invalid deadline %.64q: choose one from the list", form.Get("MaxAge"))
+			return "", err
 		}
 		file := form.Get("File")
 		return volumePage(file), v.api.ExpectBackup(ctx, client.ExpectBackupRequest{User: v.user(), File: file, MaxAge: age})

@@ -1,5 +1,5 @@
 // Package page implements the web UI. It shows the cluster's nodes, status, events, volumes, schedules,
-// backups, quotas, pools and tokens, and offers a form for each common operation on them.
+// backups and their jobs, quotas, pools and tokens, and offers a form for each common operation on them.
 //
 // The UI is an ordinary API client. Every metadata server serves it and calls the API in-process
 // as the visitor, so the API's access rules apply unchanged. It keeps no sessions, so any server
@@ -90,6 +90,8 @@ func (u *UI) Handler(api http.Handler) http.Handler {
 	mux.HandleFunc("GET /volume", p.authenticated(p.volume))
 	mux.HandleFunc("GET /schedules", p.authenticated(p.schedules))
 	mux.HandleFunc("GET /backups", p.authenticated(p.backups))
+	mux.HandleFunc("GET /job", p.authenticated(p.job))
+	mux.HandleFunc("GET /run", p.authenticated(p.run))
 	mux.HandleFunc("GET /quotas", p.authenticated(p.quotas))
 	mux.HandleFunc("GET /pools", p.authenticated(p.pools))
 	mux.HandleFunc("GET /do/{action}", p.authenticated(p.showForm))
@@ -172,17 +174,20 @@ var templates = sync.OnceValue(parse)
 
 func parse() map[string]*template.Template {
 	functions := template.FuncMap{
-		"about":   func(n uint64) string { return bytesize.About(n) },
-		"size":    bytesize.Text,
-		"rate":    func(n float64) string { return fmt.Sprintf("%.0f", n) },
-		"speed":   speed,
-		"plural":  plural,
-		"period":  period,
-		"every":   func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
-		"pool":    poolOf,
-		"keeps":   keeps,
-		"gauge":   func(value, limit uint64) gauge { return gauge{value, limit} },
-		"when":    func(micros uint64) time.Time { return time.UnixMicro(int64(micros)).UTC() },
+		"about":  func(n uint64) string { return bytesize.About(n) },
+		"size":   bytesize.Text,
+		"rate":   func(n float64) string { return fmt.Sprintf("%.0f", n) },
+		"speed":  speed,
+		"plural": plural,
+		"period": period,
+		"every":  func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
+		"pool":   poolOf,
+		"keeps":  keeps,
+		"gauge":  func(value, limit uint64) gauge { return gauge{value, limit} },
+		"when":   func(micros uint64) time.Time { return time.UnixMicro(int64(micros)).UTC() },
+		"took": func(began, ended uint64) time.Duration {
+			return (time.Duration(ended-began) * time.Microsecond).Round(time.Second)
+		},
 		"shown":   shown,
 		"link":    link,
 		"sum":     func(a, b uint64) uint64 { return a + b },

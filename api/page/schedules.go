@@ -2,6 +2,7 @@ package page
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -122,4 +123,13 @@ func (f *field) offerPeriods(current uint64, periods ...uint64) {
 		f.Options = append(f.Options, option{strconv.FormatUint(seconds, 10), label})
 	}
 	f.Value = strconv.FormatUint(current, 10)
+}
+
+// chosenPeriod returns the seconds in a field that offerPeriods has filled.
+func chosenPeriod(form url.Values, name string) (uint64, error) {
+	seconds, err := strconv.ParseUint(form.Get(name), 10, 64)
+	if err != nil {
+		return 0, fmt.Errorf("invalid period %.64q: choose one from the list", form.Get(name))
+	}
+	return seconds, nil
 }
