@@ -34,10 +34,11 @@ var actions = map[string]action{
 	"Rename":      rename,
 	"RestoreFile": restoreFile,
 
-	"CreateFile": createFile,
-	"Extend":     extend,
-	"LabelFile":  labelFile,
-	"LowerLimit": lowerLimit,
+	"CreateFile":   createFile,
+	"Extend":       extend,
+	"LabelFile":    labelFile,
+	"SetEncrypted": setEncrypted,
+	"LowerLimit":   lowerLimit,
 
 	"CreateSnapshot":      createSnapshot,
 	"CreateSnapshots":     createSnapshots,

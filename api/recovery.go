@@ -114,7 +114,7 @@ func beginUpdate(p *params) operation {
 func commitUpdate(p *params) operation {
 	c := fsm.CommitUpdate{
 		User: p.required("User"), Reservation: p.requiredUUID("UUID"), Size: p.volumeSize(), ReadOnly: p.flag("Readonly"),
-		Base: p.flag("Base"), Name: p.optional("Name"),
+		Base: p.flag("Base"), Name: p.optional("Name"), Encrypted: p.flag("Encrypted"),
 	}
 	p.required("Time")
 	c.Time = p.number("Time", math.MaxInt64, 0)

@@ -124,6 +124,7 @@ func renderSnapshot(s *fsm.State, n fsm.Snapshot) client.Snapshot {
 		Name:       n.Name,
 		Time:       n.Time,
 		FileLength: n.Size,
+		Encrypted:  n.Encrypted,
 		Status:     client.SnapshotStatus(n.Status),
 		Progress:   n.Progress,
 		Holds:      renderHolds(n.Holds, s.Clock()),

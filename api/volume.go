@@ -18,9 +18,21 @@ func createFile(p *params) operation {
 			Unit:  p.number("StripeUnit", math.MaxUint64, 0),
 			Count: p.number("StripeCount", math.MaxUint64, 0),
 		},
-		Pool: p.optional("Poolset"),
+		Pool:      p.optional("Poolset"),
+		Encrypted: p.flag("Encrypted"),
 	}
-	return sizing(p, c.Size, namingFile(c.Path, just(c)))
+	create := namingFile(c.Path, just(c))
+	if !c.Encrypted {
+		return sizing(p, c.Size, create)
+	}
+	if c.Size <= client.EncryptionHeader {
+		p.fail("an encrypted volume must be larger than its header of %d bytes", client.EncryptionHeader)
+	}
+	return guarded((*fsm.State).CheckExactSize, create) // the same format has both; an older one would drop the field
+}
+
+func setEncrypted(p *params) operation {
+	return just(fsm.SetEncrypted{User: p.required("User"), Path: p.required("File"), Encrypted: p.flag("Encrypted")})
 }
 
 func extend(p *params) operation {
@@ -51,6 +63,7 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		Mark:        client.Mark(v.Mark),
 		DataLost:    v.Loss.Unreadable,
 		Label:       v.Label,
+		Encrypted:   v.Encrypted,
 		Deleting:    v.Deleting,
 		Limit:       renderLimit(v.Limit),
 		Space:       spaceOf(m, v.ID),

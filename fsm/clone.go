@@ -277,7 +277,7 @@ func (s *State) clone(c Clone, source Volume, snap Snapshot) Task {
 	}
 	v := Volume{
 		ID: t.Volume, Path: c.Destination, User: c.User, Time: c.Time,
-		Size: snap.Size, Layout: source.Layout, Pool: source.Pool, ReadOnly: c.ReadOnly,
+		Size: snap.Size, Encrypted: snap.Encrypted, Layout: source.Layout, Pool: source.Pool, ReadOnly: c.ReadOnly,
 		Range: source.Range, Root: source.Root, Seq: 1, Lineage: chunk.NewLineage(),
 		Origin: &Origin{Task: c.UUID, Source: t.Source, Lazy: c.Lazy, ReadOnly: c.ReadOnly},
 		Parent: snap.UUID, Flattening: !c.Lazy,

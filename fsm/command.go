@@ -113,6 +113,7 @@ var commands = [...]struct {
 	89: {1, ClaimBackupRun{}},
 	90: {1, UpdateBackupRun{}},
 	91: {1, ReportRunner{}},
+	92: {1, SetEncrypted{}},
 }
 
 // types is the inverse of commands.

@@ -42,7 +42,7 @@ const (
 	//	   nodes, drives and their jobs (node.go, nodejob.go);
 	//	   backup jobs, their runs and runners (backupjob.go, backuprun.go, runner.go);
 	//	   pairs of reservations (pair.go) and their keys (key.go);
-	//	   exact sizes (size.go); healed backups (lastbackup.go);
+	//	   exact sizes (size.go); healed backups (lastbackup.go); encrypted volumes (encryption.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	Format uint64 = 7
 )
@@ -108,6 +108,7 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[FinishRetirement]():  7,
 	reflect.TypeFor[MaintainNode]():      7,
 	reflect.TypeFor[Restart]():           7,
+	reflect.TypeFor[SetEncrypted]():      7,
 	reflect.TypeFor[Pair]():              7,
 }
 

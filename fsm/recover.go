@@ -59,7 +59,7 @@ func (c Recover) apply(s *State) (any, error) {
 	v = s.volume(v.ID)
 	abandoned := v.Lineage.Freeze(v.Seq)
 	v.Seq++
-	v.Lineage, v.Size = n.Lineage.Rollback(v.Seq), n.Size
+	v.Lineage, v.Size, v.Encrypted = n.Lineage.Rollback(v.Seq), n.Size, n.Encrypted
 	v.Recovered, v.Mark = c.UUID, ""
 	s.addGarbage(&v, difference(abandoned, n.Lineage)...)
 	s.markChanged(&v)

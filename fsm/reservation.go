@@ -59,9 +59,10 @@ type Reservation struct {
 	Owner string `json:",omitempty"`
 
 	// The remaining fields are set by queries.
-	Path string `json:"-"` // of the volume
-	Name string `json:"-"` // of the snapshot
-	Mark Mark   `json:"-"` // of the volume
+	Path      string `json:"-"` // of the volume
+	Name      string `json:"-"` // of the snapshot
+	Mark      Mark   `json:"-"` // of the volume
+	Encrypted bool   `json:"-"` // of the volume or snapshot
 }
 
 func (r Reservation) table() string { return "reservations" }
@@ -184,9 +185,10 @@ func (s *State) Reservation(user string, id uuid.UUID) (Reservation, error) {
 // complete sets the fields of r that are not stored.
 func (s *State) complete(r Reservation) Reservation {
 	v := s.volume(r.Volume)
-	r.Path, r.Mark = v.Path, v.Mark
+	r.Path, r.Mark, r.Encrypted = v.Path, v.Mark, v.Encrypted
 	if r.Snapshot != uuid.Nil {
-		r.Name = s.snapshot(r.Snapshot).Name
+		n := s.snapshot(r.Snapshot)
+		r.Name, r.Encrypted = n.Name, n.Encrypted
 	}
 	return r
 }

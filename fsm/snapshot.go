@@ -31,6 +31,8 @@ type Snapshot struct {
 	Status   SnapshotStatus
 	Progress int // percent of creation (always 100), or of deletion
 
+	Encrypted bool `json:",omitempty"` // see encryption.go
+
 	Holds  []Hold `json:",omitempty"` // may include expired holds; see held
 	MadeBy Maker  `json:",omitempty"`
 	Until  uint64 `json:",omitempty"` // expiry on the cluster clock; 0 for none
@@ -332,7 +334,7 @@ func (s *State) checkWriter(v Volume, writer chunk.Token) error {
 
 // freeze stores snapshot n of v and advances v to the next sequence number.
 func (s *State) freeze(v Volume, n Snapshot) Snapshot {
-	n.Volume, n.Path, n.User, n.Size = v.ID, v.Path, v.User, v.Size
+	n.Volume, n.Path, n.User, n.Size, n.Encrypted = v.ID, v.Path, v.User, v.Size, v.Encrypted
 	n.Seq, n.Lineage = v.Seq, v.Lineage.Freeze(v.Seq)
 	n.Status, n.Progress = SnapshotDone, 100
 	put(s, n)

@@ -84,6 +84,7 @@ type CommitUpdate struct {
 	Time        uint64 // of the backup; also becomes the time of the snapshot
 	Size        uint64 // of the backup; the client has zeroed the volume beyond it
 	ReadOnly    bool   // see Restored
+	Encrypted   bool   `json:",omitempty" since:"7"` // of the backup
 
 	// Base means that the backup is of an earlier snapshot, from which clones will be created. The
 	// volume then stays marked. With a Name, the snapshot is a user snapshot.
@@ -244,7 +245,7 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 	}
 	s.unreserve(r)
 	had := v.Restored
-	v.Size = c.Size
+	v.Size, v.Encrypted = c.Size, c.Encrypted
 	if !c.Base {
 		v.Mark, v.BackedUp = "", c.Time
 		v.Restored.Snapshot, v.Restored.Time, v.Restored.ReadOnly = n.UUID, c.Time, c.ReadOnly

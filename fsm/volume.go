@@ -38,7 +38,8 @@ type Volume struct {
 	Recovered  uuid.UUID // last recover task, until the volume is next modified
 	Was        string    // path before the last rename or restore, to detect a repeated command
 
-	Mark Mark `json:",omitempty"` // set while the content is incomplete
+	Mark      Mark `json:",omitempty"` // set while the content is incomplete
+	Encrypted bool `json:",omitempty"` // see encryption.go
 
 	Limit chunk.Limit `json:",omitzero"`  // see LimitVolume
 	Label string      `json:",omitempty"` // see LabelVolume
@@ -130,6 +131,8 @@ type CreateVolume struct {
 	Size   uint64 // bytes
 	Layout chunk.Layout
 	Pool   string // empty for the default
+
+	Encrypted bool `json:",omitempty" since:"7"`
 }
 
 // Rename moves a volume to another path. Its value is the Volume.
@@ -244,7 +247,7 @@ func (c CreateVolume) create(s *State, checkQuota quotaCheck) (any, error) {
 	id := chunk.VolumeID(s.next(counterFile))
 	v := Volume{
 		ID: id, Path: c.Path, User: c.User, Time: c.Time, Size: c.Size, Layout: c.Layout, Pool: c.Pool,
-		Range: s.rangeForNew(c.Pool), Root: id, Seq: 1, Lineage: chunk.NewLineage(), Progress: 100,
+		Range: s.rangeForNew(c.Pool), Root: id, Seq: 1, Lineage: chunk.NewLineage(), Progress: 100, Encrypted: c.Encrypted,
 	}
 	put(s, v)
 	return v, nil
@@ -260,7 +263,7 @@ func (c CreateVolume) checkLayout() error {
 // made reports whether f could be the result of an identical command.
 func (c CreateVolume) made(f File) bool {
 	v := f.Volume
-	return v != nil && v.Origin == nil && v.User == c.User && v.Size == c.Size && v.Layout == c.Layout && v.Pool == c.Pool
+	return v != nil && v.Origin == nil && v.User == c.User && v.Size == c.Size && v.Layout == c.Layout && v.Pool == c.Pool && v.Encrypted == c.Encrypted
 }
 
 func (c Rename) apply(s *State) (any, error) {

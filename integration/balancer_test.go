@@ -375,6 +375,7 @@ func (l *life) follow(ctx context.Context, api *client.Client, volume string) {
 		l.must(fmt.Errorf("redeem a login link that does not exist: %v", err))
 	}
 	l.must(api.ExpectBackup(ctx, client.ExpectBackupRequest{User: user, File: volume, MaxAge: 3600}))
+	l.must(api.SetEncrypted(ctx, client.SetEncryptedRequest{User: user, File: volume}))
 	l.must(api.LabelFile(ctx, client.LabelFileRequest{User: user, File: volume, Label: l.name}))
 	l.must(api.LowerLimit(ctx, client.LowerLimitRequest{User: user, File: volume, IOPS: 100}))
 }

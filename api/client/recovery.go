@@ -192,12 +192,13 @@ type BeginUpdateRequest struct {
 
 // CommitUpdateRequest is the request of [Client.CommitUpdate].
 type CommitUpdateRequest struct {
-	User     string
-	UUID     string // of the reservation
-	Time     uint64 // of the backup, in microseconds since the Unix epoch; the snapshot gets this time
-	Size     uint64 `query:"or=Bytes"` // GiB; a larger volume shrinks to it, and must be zeroed beyond it
-	Bytes    uint64 `query:"omitzero"` // instead of Size; see CreateFileRequest
-	Readonly bool   // make the volume read-only when it is activated
+	User      string
+	UUID      string // of the reservation
+	Time      uint64 // of the backup, in microseconds since the Unix epoch; the snapshot gets this time
+	Size      uint64 `query:"or=Bytes"` // GiB; a larger volume shrinks to it, and must be zeroed beyond it
+	Bytes     uint64 `query:"omitzero"` // instead of Size; see CreateFileRequest
+	Readonly  bool   // make the volume read-only when it is activated
+	Encrypted bool   `query:"omitzero"` // of the backup
 
 	// Base means that the content is that of an earlier snapshot, from which clones will be created.
 	// The volume then stays marked. With Name, the snapshot is a user's, and has that name if it is free.

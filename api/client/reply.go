@@ -51,6 +51,8 @@ type FileInfo struct {
 	Label    string            `json:",omitempty"` // see Client.LabelFile
 	Deleting bool              `json:",omitempty"` // see DeleteFileRequest.Deferred
 
+	Encrypted bool `json:",omitempty"` // clients encrypt it with LUKS; see Usable
+
 	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none
 	Space *Space `json:",omitempty"` // space used by the volume and its snapshots; nil while unknown
 	ID    string `json:",omitempty"` // identifies the volume across renames; unique across clusters
@@ -99,6 +101,8 @@ type Snapshot struct {
 
 	Holds  []Hold `json:",omitempty"` // unexpired holds
 	MadeBy Maker  `json:",omitempty"`
+
+	Encrypted bool `json:",omitempty"` // as in FileInfo
 }
 
 // SnapshotStatus is the state of a snapshot. Servers send only SnapshotDone and SnapshotDeleting;

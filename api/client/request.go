@@ -16,6 +16,7 @@ type CreateFileRequest struct {
 	StripeUnit  uint64 // bytes; a multiple of 4 KiB that divides the chunk size, or 0 for no striping
 	StripeCount uint64 // 1 to 64, or 0 for no striping
 	PoolSet     string // empty means "default"
+	Encrypted   bool   `query:"omitzero"` // the size must then include EncryptionHeader
 }
 
 // CreateDirRequest is the request of [Client.CreateDir].

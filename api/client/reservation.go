@@ -169,6 +169,8 @@ type Reservation struct {
 	// since the metadata was saved. The disk's I/O waits until [Client.TakeOver] confirms it.
 	Doubtful bool `json:",omitempty"`
 
+	Encrypted bool `json:",omitempty"` // of the volume or snapshot
+
 	Peer      string `json:",omitempty"` // UUID of the reservation that this one is paired with
 	Handovers uint64 `json:",omitempty"` // how often this disk has received the volume since it was paired
 

@@ -88,6 +88,11 @@ var actions = map[string]action{
 			if err != nil {
 				return "", err
 			}
+			found, err := v.api.ListFile(ctx, client.ListFileRequest{User: v.user(), File: form.Get("File")})
+			if err != nil {
+				return "", err
+			}
+			size = client.WithHeader(size, len(found.FileInfos) == 1 && found.FileInfos[0].Encrypted)
 			return volumePage(form.Get("File")), v.api.Extend(ctx, client.ExtendRequest{User: v.user(), File: form.Get("File"), Bytes: size})
 		},
 	},

@@ -27,6 +27,8 @@ type Backup struct {
 	Snapshot string    // UUID of the snapshot
 	Sent     uint64    // bytes uploaded for this backup
 
+	Encrypted bool `json:",omitempty"` // the volume's clients encrypt it; unrelated to the repository's key
+
 	// Cluster is the UUID of the volume's cluster. If the volume is a standby volume that was put into
 	// service, Source is the ID of the volume that it followed, and SourceTime is the Time of the last
 	// backup that it applied. Earlier versions did not record these fields.

@@ -74,6 +74,13 @@ func volumeState(f client.FileInfo) string {
 // poolOf returns the name of a volume's pool.
 func poolOf(f client.FileInfo) string { return cmp.Or(f.Poolset, fsm.DefaultPool) }
 
+func encryptedText(f client.FileInfo) string {
+	if f.Encrypted {
+		return "yes"
+	}
+	return "-"
+}
+
 // optionalColumns follow the fixed columns of a volume table, each only if some volume needs it.
 var optionalColumns = []struct {
 	header string
@@ -83,6 +90,7 @@ var optionalColumns = []struct {
 	{"POOL", func(f client.FileInfo) bool { return poolOf(f) != fsm.DefaultPool }, poolOf},
 	{"BACKUP", func(f client.FileInfo) bool { return f.Backup != nil }, backupText},
 	{"LABEL", func(f client.FileInfo) bool { return f.Label != "" }, func(f client.FileInfo) string { return cmp.Or(f.Label, "-") }},
+	{"ENCRYPTED", func(f client.FileInfo) bool { return f.Encrypted }, encryptedText},
 }
 
 func printVolumes(w io.Writer, files []client.FileInfo) error {
@@ -95,7 +103,7 @@ func printVolumes(w io.Writer, files []client.FileInfo) error {
 	}
 	return table(w, header, len(files), func(i int) row {
 		f := files[i]
-		size, state := bytesize.Text(f.FileLength), volumeState(f)
+		size, state := bytesize.Text(f.Usable()), volumeState(f)
 		if f.Type == client.Directory {
 			size, state = "-", "directory"
 		}
@@ -150,7 +158,7 @@ func printSnapshots(w io.Writer, list []client.Snapshot) error {
 		if maker == client.ByUser {
 			maker = "user"
 		}
-		return row{s.File + "@" + s.Name, bytesize.Text(s.FileLength), snapshotState(s), s.User, timeText(s.Time), s.UUID, maker}
+		return row{s.File + "@" + s.Name, bytesize.Text(s.Usable()), snapshotState(s), s.User, timeText(s.Time), s.UUID, maker}
 	})
 }
 

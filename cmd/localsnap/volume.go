@@ -37,6 +37,7 @@ type volumeCreate struct {
 	Path        string     `arg:"" help:"Volume path, such as /vol or /team/vol. The parent directory must exist."`
 	Size        volumeSize `arg:"" help:"Size, such as 10G, 2.2G or a byte count. It is rounded up to whole GiB."`
 	Exact       bool       `help:"Round the size up only to a multiple of 4 KiB, and to at least 64 KiB."`
+	Encrypt     bool       `help:"Require a key to attach the volume. The first attach encrypts it with LUKS2. The volume gets another 16 MiB for the header."`
 	StripeUnit  uint64     `placeholder:"BYTES" help:"Stripe data across chunks in units of this size. Requires --stripe-count."`
 	StripeCount uint64     `placeholder:"N" help:"Number of chunks per stripe, at most 64."`
 	Poolset     string     `aliases:"pool" placeholder:"NAME" help:"Pool that stores the data. Alias: --pool. Default: the pool named default."`
@@ -52,7 +53,7 @@ func (c *volumeCreate) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	size := c.Size.round(c.Exact, a.err)
-	err = tell(ctx, a, a.api.CreateFile, client.CreateFileRequest{User: a.User, File: c.Path, Bytes: size,
+	err = tell(ctx, a, a.api.CreateFile, client.CreateFileRequest{User: a.User, File: c.Path, Bytes: client.WithHeader(size, c.Encrypt), Encrypted: c.Encrypt,
 		StripeUnit: c.StripeUnit, StripeCount: c.StripeCount, PoolSet: c.Poolset})
 	if c.Poolset != "" && client.Refused(err, client.NotExist) {
 		if _, failed := a.directory(ctx, path.Dir(c.Path), window{Limit: 1}); failed == nil {
@@ -166,8 +167,8 @@ func (c *volumeExtend) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	size := c.Size.from(before.FileLength, c.Exact, a.err)
-	err = tell(ctx, a, a.api.Extend, client.ExtendRequest{User: a.User, File: c.Path, Bytes: size})
+	size := c.Size.from(before.Usable(), c.Exact, a.err)
+	err = tell(ctx, a, a.api.Extend, client.ExtendRequest{User: a.User, File: c.Path, Bytes: client.WithHeader(size, before.Encrypted)})
 	if err != nil {
 		return advise(err, c.Path)
 	}

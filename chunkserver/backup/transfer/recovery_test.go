@@ -198,7 +198,7 @@ func wantSame(a, b *site, dir string, options ...cmp.Option) {
 		for _, f := range files {
 			v := describeVolume(f)
 			v.ID, v.Source = "", ""
-			all = append(all, v, f.Mark, f.FileLength, f.Status)
+			all = append(all, v, f.Mark, f.FileLength, f.Status, f.Encrypted)
 			if f.Type == client.Volume {
 				all = append(all, s.read(f.File))
 			}
@@ -219,7 +219,7 @@ func TestRecovery(t *testing.T) {
 		run  func(t *testing.T, a, b *site)
 	}{
 		{"all", testRestoreAll}, {"follow", testFollow}, {"killed", testKilledUpdate}, {"failures", testFailingVolume}, {"single", testSingleRestore},
-		{"healing", testHealing},
+		{"healing", testHealing}, {"encrypted", testEncrypted},
 		{"pools", testPools}, {"sites", testFailoverAndBack}, {"uncataloged", testUncataloged}, {"unlisted", testUnlisted},
 		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes},
 	} {

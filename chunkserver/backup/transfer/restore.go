@@ -130,7 +130,7 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 		}
 		return nil, fmt.Errorf("%w; %s is incomplete: %s with localsnap reservation delete %s && localsnap volume delete %s", err, volume, resume, r.Export(), quote.Argument(volume))
 	}
-	err = send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: r.UUID})
+	err = c.complete(ctx, r, volume, b)
 	to.close(err == nil)
 	if err == nil {
 		err = send(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID})
@@ -140,6 +140,16 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 	}
 	pin.Release(ctx)
 	return damage, nil
+}
+
+// complete makes a restored volume usable.
+func (c *Cluster) complete(ctx context.Context, r client.Reservation, volume string, b backup.Backup) error {
+	if b.Encrypted {
+		if err := send(ctx, c, c.API.SetEncrypted, client.SetEncryptedRequest{User: c.User, File: volume, Encrypted: true}); err != nil {
+			return err
+		}
+	}
+	return send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: r.UUID})
 }
 
 // volumeSpec describes the volume that a restore creates.

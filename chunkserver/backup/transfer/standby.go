@@ -318,6 +318,7 @@ func (r *volumeRestore) apply(ctx context.Context, s step) error {
 	}
 	commit := client.CommitUpdateRequest{
 		User: r.User, UUID: held.UUID, Time: uint64(s.backup.Time.UnixMicro()), Bytes: s.backup.Size, Readonly: r.entry.ReadOnly, Base: s.base != nil,
+		Encrypted: s.backup.Encrypted,
 	}
 	if s.base != nil && !s.base.System {
 		commit.Name = s.base.Name

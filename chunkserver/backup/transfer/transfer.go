@@ -129,7 +129,10 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	}()
 	from := &snapshot{device: c.open(volume + "@" + name), cluster: c, volume: v, uuid: s.UUID}
 	defer from.close(true)
-	b := backup.Backup{Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: who.cluster, Job: c.Job}
+	b := backup.Backup{
+		Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Encrypted: s.Encrypted,
+		Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: who.cluster, Job: c.Job,
+	}
 	if had := v.Restored; had != nil && had.State != client.Standby {
 		b.Source, b.SourceTime = had.Source, micros(had.Time)
 	}
