@@ -12,7 +12,7 @@ description: |
   take milliseconds at any size.
 license: Apache-2.0
 depends: [adduser, e2fsprogs, procps]
-suggests: [haproxy, xfsprogs, btrfs-progs, qemu-utils, xz-utils, libnbd-bin]
+suggests: [haproxy, cryptsetup-bin, xfsprogs, btrfs-progs, qemu-utils, xz-utils, libnbd-bin]
 contents:
   - {src: bin/localsnap, dst: /usr/bin/localsnap, file_info: {mode: 0755}}
   - {src: deploy/systemd/localsnap-node.service, dst: /lib/systemd/system/localsnap-node.service}

@@ -63,7 +63,7 @@ func (m *Machine) Attach(ctx context.Context, w Wish) (Disk, error) {
 	}
 	err = m.createDevice(ctx, r, w)
 	// If the cluster neither granted nor rejected the reservation, it may exist: keep the record.
-	if err != nil && fresh && (r.disk.Reservation != "" || errors.As(err, new(*client.Error))) {
+	if err != nil && fresh && (r.disk.Reservation != "" || errors.As(err, new(*client.Error)) || errors.Is(err, ErrNoKey)) {
 		err = errors.Join(err, m.rollBack(context.WithoutCancel(ctx), r))
 	}
 	return r.disk, err
@@ -110,6 +110,9 @@ func (m *Machine) reattach(ctx context.Context, r *record, w Wish, found error) 
 	if found != nil || r.disk.Fuse && !(fuse{}).running(r.disk) {
 		return r.disk.failed()
 	}
+	if w.Key != "" && !r.disk.Encrypted {
+		return fmt.Errorf("%s is already attached without encryption: detach it first", r.disk.Volume)
+	}
 	if w.SectorSize != 0 {
 		size, err := r.disk.deviceSectorSize()
 		if err != nil {
@@ -122,10 +125,12 @@ func (m *Machine) reattach(ctx context.Context, r *record, w Wish, found error) 
 	if reserved, err = m.activate(ctx, r.disk, reserved, w.TakeOver); err != nil {
 		return err
 	}
-	if err := r.disk.link(); err != nil {
-		return err
+	if w.Key != "" {
+		if err := m.checkKey(ctx, r, w.Key); err != nil {
+			return err
+		}
 	}
-	err = m.format(ctx, r, w, reserved.Mark)
+	err = m.prepare(ctx, r, w, reserved)
 	if errors.Is(err, ErrHasData) { // it may be empty, but a check would race with the device's users
 		err = fmt.Errorf("%s is already attached and has no recognized file system: detach it first", r.disk.Volume)
 	}
@@ -138,35 +143,80 @@ func (m *Machine) createDevice(ctx context.Context, r *record, w Wish) error {
 	if err != nil {
 		return err
 	}
+	key, err := m.keyFor(w, reserved.Encrypted)
+	if err != nil {
+		return err
+	}
 	// A killed attach may have left a connection, and the gateway allows one per disk.
 	if err := r.disk.driver().disconnect(r.disk); err != nil {
 		return err
 	}
 	var found content
 	err = m.withGateway(ctx, func() (err error) {
-		found, err = inspect(ctx, r.disk.Gateway, r.disk.export(), w.FileSystem != "" && reserved.Mark == "")
+		found, err = inspect(ctx, r.disk.Gateway, r.disk.export(), (w.FileSystem != "" || key != "") && reserved.Mark == "")
 		return err
 	})
+	if err == nil && key != "" {
+		err = checkEncryptable(w, reserved, found, key)
+	}
 	if err != nil {
 		return err
 	}
-	r.disk.SectorSize = cmp.Or(w.SectorSize, found.sectorSize)
+	r.disk.SectorSize, r.disk.Encrypted = cmp.Or(w.SectorSize, found.sectorSize), key != ""
 	if err := r.write(); err != nil {
 		return err
 	}
 	if found.empty {
-		r.blank, reserved.Mark = true, client.Formatting
-		if err := m.mark(ctx, r.disk, client.Formatting); err != nil {
+		if err := m.markBlank(ctx, r, &reserved); err != nil {
 			return err
 		}
 	}
-	if err := m.withGateway(ctx, func() error { return r.connect(ctx) }); err != nil {
+	if err := m.connect(ctx, r); err != nil {
 		return err
 	}
-	if m.Container && r.disk.Fuse {
+	if key != "" {
+		if err := m.unlock(ctx, r, w, key, reserved.Mark); err != nil {
+			return errors.Join(err, r.disk.driver().disconnect(r.disk))
+		}
+		// Holes read as noise through the mapping. Another program's header may also be shorter.
+		size, err := r.disk.Size()
+		if err == nil && found.headerOnly && w.FileSystem != "" && found.size-int64(size) >= client.EncryptionHeader {
+			err = m.markBlank(ctx, r, &reserved)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return m.prepare(ctx, r, w, reserved)
+}
+
+// markBlank marks a volume that holds no data as Formatting.
+func (m *Machine) markBlank(ctx context.Context, r *record, reserved *client.Reservation) error {
+	r.blank, reserved.Mark = true, client.Formatting
+	return m.mark(ctx, r.disk, client.Formatting)
+}
+
+// connect creates the device of a disk's transport.
+func (m *Machine) connect(ctx context.Context, r *record) error {
+	err := m.withGateway(ctx, func() (err error) {
+		r.disk.Device, err = r.disk.transport().connect(ctx, r.disk)
+		return err
+	})
+	if err == nil && m.Container && r.disk.Fuse {
 		if err := (fuse{}).leaveCgroup(r.disk, "/sys/fs/cgroup"); err != nil {
 			m.log().Warn("the disk will fail when this container stops", "volume", r.disk.Volume, "err", err)
 		}
+	}
+	return err
+}
+
+// prepare makes a disk that has its device ready for use.
+func (m *Machine) prepare(ctx context.Context, r *record, w Wish, reserved client.Reservation) error {
+	if err := r.disk.link(); err != nil {
+		return err
+	}
+	if err := m.recordEncryption(ctx, r.disk, reserved); err != nil {
+		return err
 	}
 	return m.format(ctx, r, w, reserved.Mark)
 }

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
@@ -38,7 +39,10 @@ func (d Disk) deviceSectorSize() (int, error) {
 
 // content is what Attach needs to know about a volume before it creates the device.
 type content struct {
+	size       int64
 	empty      bool // no block is allocated
+	headerOnly bool // it starts with a LUKS header, and no block after client.EncryptionHeader is allocated
+	luks       bool // it starts with a LUKS header
 	sectorSize int
 }
 
@@ -49,9 +53,18 @@ func inspect(ctx context.Context, gateway, export string, checkEmpty bool) (c co
 		return c, err
 	}
 	defer remote.Close(false) // true would tell the gateway that the disk is finished
-	c.sectorSize, err = detectSectorSize(remote.Info().Size, func(off, n int64) ([]byte, error) { return remote.Read(ctx, off, n) })
-	if err == nil && checkEmpty {
-		c.empty, err = isEmpty(ctx, remote)
+	c.size = remote.Info().Size
+	c.sectorSize, err = detectSectorSize(c.size, func(off, n int64) ([]byte, error) {
+		data, err := remote.Read(ctx, off, n)
+		c.luks = c.luks || off == 0 && hasMagic(data, 0, luksMagic)
+		return data, err
+	})
+	switch {
+	case err != nil || !checkEmpty:
+	case c.luks:
+		c.headerOnly, err = isEmpty(ctx, remote, client.EncryptionHeader)
+	default:
+		c.empty, err = isEmpty(ctx, remote, 0)
 	}
 	if err != nil {
 		return c, fmt.Errorf("inspect %s: %w", export, err)
@@ -62,8 +75,9 @@ func inspect(ctx context.Context, gateway, export string, checkEmpty bool) (c co
 // statusRange is how many bytes one block status request covers.
 const statusRange = 1 << 31
 
-func isEmpty(ctx context.Context, remote *nbd.Remote) (bool, error) {
-	for at, size := int64(0), remote.Info().Size; at < size; {
+// isEmpty reports whether an export has no allocated block at or after the offset from.
+func isEmpty(ctx context.Context, remote *nbd.Remote, from int64) (bool, error) {
+	for at, size := from, remote.Info().Size; at < size; {
 		extents, err := remote.Extents(ctx, at, min(size-at, statusRange))
 		if err != nil {
 			return false, err
@@ -160,7 +174,7 @@ const signatureRange = 68 << 10
 
 var signatures = []signature{
 	{0, "XFSB", "xfs"},
-	{0, "LUKS\xba\xbe", "crypto_LUKS"},
+	{0, luksMagic, "crypto_LUKS"},
 	{510, "\x55\xaa", ""}, // FAT, NTFS or an extended partition
 	{512, "LABELONE", "LVM2_member"},
 	{1080, "\x53\xef", "ext4"}, // or ext2 or ext3, which its driver mounts too

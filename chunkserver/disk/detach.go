@@ -111,6 +111,12 @@ func (d Disk) removeDevice(ctx context.Context) error {
 	if err := d.removeReadOnlyDevices(); err != nil {
 		return err
 	}
+	if d.Encrypted {
+		f.Close() // the kernel removes a mapping only if it is not open
+		if err := d.whenIdle(ctx, func() error { return d.removeMapping(0) }); err != nil {
+			return err
+		}
+	}
 	return d.driver().disconnect(d)
 }
 

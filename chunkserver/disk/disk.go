@@ -31,6 +31,7 @@
 //     number, which the kernel reuses.
 //   - A disk that is in use is detached only by force.
 //   - mkfs runs only on a volume without allocated blocks, or after an interrupted mkfs.
+//   - The key of an encrypted disk is never stored, and a wrong one changes nothing (luks.go).
 //   - A process that changes a disk holds the lock on its record. Reconnecting takes no lock,
 //     because the lock's holder may be blocked in I/O on the disk.
 package disk
@@ -66,6 +67,10 @@ var (
 	ErrNoFileSystem = errors.New("has no recognized file system")
 	// ErrMountFailed means that the kernel has rejected a file system or its mount options.
 	ErrMountFailed = errors.New("cannot mount the file system")
+	// ErrNoKey means that the volume is encrypted, and no key was given or found.
+	ErrNoKey = errors.New("is encrypted, and needs its key")
+	// ErrWrongKey means that the key does not open the volume's LUKS header.
+	ErrWrongKey = errors.New("does not accept this key")
 	// ErrReplaced means that the disk has lost its reservation, usually to a takeover.
 	ErrReplaced = errors.New("another disk has taken over the volume")
 	// ErrRenamed means that the disk attached under a path holds a volume that now has
@@ -99,6 +104,10 @@ type Machine struct {
 
 	// Dir holds the disk records and must survive a reboot. Empty means DefaultDir.
 	Dir string
+
+	// Keys is the directory in which FindKey looks for the key of an encrypted volume, unless Wish.Key
+	// is set. It may be empty.
+	Keys string
 
 	// Container means that this process runs in a privileged container that has the host's PID
 	// namespace and /sys. The programs that serve a Fuse disk then move to the root cgroup, because
@@ -151,6 +160,10 @@ type Wish struct {
 	// MkfsOptions are further arguments of the mkfs program, separated by spaces.
 	MkfsOptions string
 
+	// Key opens a volume that is encrypted with LUKS. A volume without allocated blocks becomes
+	// encrypted, and Attach fails for any other.
+	Key string
+
 	// SectorSize is the logical sector size, 512 or 4096 bytes. Zero means 512, unless the
 	// volume's partition table or boot sector was written for 4096.
 	SectorSize int
@@ -181,6 +194,7 @@ type Disk struct {
 	SectorSize  int    `json:",omitempty"` // in bytes; zero in records written by version 0.2
 	Copy        string `json:",omitempty"` // path of the clone that stands in for the snapshot
 	Fuse        bool   `json:",omitempty"`
+	Encrypted   bool   `json:",omitempty"` // Device is a dm-crypt mapping
 	Gateway     string
 	ID          string // random and unique; the Device of its reservation
 	Reservation string // UUID of its reservation
@@ -202,6 +216,14 @@ func (d Disk) Path() string { return linkPath(d.Name) }
 func (d Disk) export() string { return client.Reservation{UUID: d.Reservation}.Export() }
 
 func (d Disk) driver() driver {
+	if d.Encrypted {
+		return mapped{d.transport()}
+	}
+	return d.transport()
+}
+
+// transport returns the driver of the device that holds the volume's own bytes.
+func (d Disk) transport() driver {
 	if d.Fuse {
 		return fuse{}
 	}

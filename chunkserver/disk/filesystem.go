@@ -60,13 +60,16 @@ func (m *Machine) format(ctx context.Context, r *record, w Wish, mark client.Mar
 	if mark != client.Formatting {
 		return r.disk.verifyFileSystem(ctx, kind)
 	}
-	if kind == "" {
+	if kind == "" && !r.disk.Encrypted {
 		return fmt.Errorf("formatting %s was interrupted: attach it with --fs to start over", r.disk.Volume)
 	}
 	if !r.blank { // an interrupted mkfs may have left data
 		if err := r.erase(ctx); err != nil {
 			return err
 		}
+	}
+	if kind == "" { // the LUKS header is all that was wanted
+		return m.mark(ctx, r.disk, "")
 	}
 	r.blank = false
 	if err := r.mkfs(ctx, fileSystems[kind], strings.Fields(w.MkfsOptions)); err != nil {
@@ -87,6 +90,9 @@ func (r *record) erase(ctx context.Context) error {
 // mkfs creates a file system on an empty disk and flushes it.
 func (r *record) mkfs(ctx context.Context, how fileSystem, options []string) error {
 	device := []string{r.disk.Device}
+	if r.disk.Encrypted { // its holes read as noise
+		how.zeroed = nil
+	}
 	_, err := run(ctx, r.dir, how.mkfs[0], slices.Concat(how.mkfs[1:], how.zeroed, options, device)...)
 	if err != nil && how.zeroed != nil {
 		_, err = run(ctx, r.dir, how.mkfs[0], slices.Concat(how.mkfs[1:], options, device)...)
@@ -264,7 +270,7 @@ func (m *Machine) grow(ctx context.Context, name string, withFileSystem bool) er
 	if r.disk.ReadOnly || r.disk.Copy != "" {
 		return nil
 	}
-	if err := m.growDevice(ctx, r.disk); err != nil {
+	if err := m.growDevice(ctx, r); err != nil {
 		return err
 	}
 	if !withFileSystem {
@@ -284,7 +290,8 @@ func (m *Machine) grow(ctx context.Context, name string, withFileSystem bool) er
 	return nil
 }
 
-func (m *Machine) growDevice(ctx context.Context, d Disk) error {
+func (m *Machine) growDevice(ctx context.Context, r *record) error {
+	d := r.disk
 	reserved, err := m.reservation(ctx, d) // has the volume's current path
 	if err != nil {
 		return err
@@ -293,7 +300,11 @@ func (m *Machine) growDevice(ctx context.Context, d Disk) error {
 	if err != nil {
 		return err
 	}
-	size, err := d.Size()
+	below, err := d.transport().find(d)
+	if err != nil {
+		return err
+	}
+	size, err := Disk{Device: below}.Size()
 	if err != nil {
 		return err
 	}
@@ -302,6 +313,11 @@ func (m *Machine) growDevice(ctx context.Context, d Disk) error {
 			return fmt.Errorf("%s was extended while %w, and a --fuse disk cannot grow online: detach it and attach it again", d.Volume, ErrInUse)
 		}
 		if _, err := (kernel{}).reconnect(ctx, d); err != nil { // NBD reports the size only in the handshake
+			return err
+		}
+	}
+	if d.Encrypted { // also if the watcher has grown the device below
+		if err := m.cryptsetup(ctx, r, "", "resize", "--disable-keyring", d.mapping()); err != nil {
 			return err
 		}
 	}

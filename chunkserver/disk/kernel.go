@@ -57,6 +57,16 @@ type kernel struct{}
 // backendPrefix turns a disk's name into the path of its link below /dev/disk, for the udev rule.
 const backendPrefix = "by-localsnap/"
 
+// cipherPrefix precedes the backend identifier of an encrypted disk, whose link belongs to its mapping.
+const cipherPrefix = "luks "
+
+func (d Disk) backend() string {
+	if d.Encrypted {
+		return cipherPrefix + backendPrefix + d.Name
+	}
+	return backendPrefix + d.Name
+}
+
 func (kernel) check() error {
 	c, err := openControl()
 	if err == nil {
@@ -216,7 +226,7 @@ func (c *control) connect(l *link, d Disk) (int, error) {
 		ae.Uint64(attrTimeout, 0)
 		ae.Uint64(attrDeadTimeout, uint64(d.Patience/time.Second))
 		ae.Uint64(attrServerFlags, uint64(l.flags))
-		ae.String(attrBackend, backendPrefix+d.Name)
+		ae.String(attrBackend, d.backend())
 		socket(ae, l)
 	})
 	if err != nil {
@@ -253,9 +263,10 @@ func (c *control) replace(ctx context.Context, d Disk) (taken bool, err error) {
 
 // reconfigure changes a device. The kernel rejects the change unless the device belongs to the named disk.
 func (c *control) reconfigure(index int, name string, set func(*netlink.AttributeEncoder)) error {
+	backend, _ := readSysfs(index, "backend") // empty if it is not connected
 	_, err := c.command(nbdReconfigure, netlink.Request|netlink.Acknowledge, func(ae *netlink.AttributeEncoder) {
 		ae.Uint32(attrIndex, uint32(index))
-		ae.String(attrBackend, backendPrefix+name)
+		ae.String(attrBackend, Disk{Name: name, Encrypted: strings.HasPrefix(backend, cipherPrefix)}.backend())
 		set(ae)
 	})
 	return err
@@ -387,7 +398,7 @@ func nameOfDevice(index int) string {
 	if err != nil { // not connected
 		return ""
 	}
-	return strings.TrimPrefix(backend, backendPrefix)
+	return strings.TrimPrefix(strings.TrimPrefix(backend, cipherPrefix), backendPrefix)
 }
 
 // setResend makes the kernel resend requests that were lost with their connection.

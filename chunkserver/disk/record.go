@@ -30,7 +30,7 @@ type record struct {
 	dir  *os.File
 	disk Disk // has no ID if disk.json does not exist yet
 
-	// blank is set while the volume is marked Formatting and known to be empty.
+	// blank is set while the volume is marked Formatting and known to be empty, but for a complete LUKS header.
 	blank bool
 }
 
@@ -152,14 +152,6 @@ func (r *record) find() (err error) {
 		err = fmt.Errorf("%s %w", r.disk.Volume, err)
 	}
 	return err
-}
-
-// connect creates the disk's device and its link.
-func (r *record) connect(ctx context.Context) (err error) {
-	if r.disk.Device, err = r.disk.driver().connect(ctx, r.disk); err != nil {
-		return err
-	}
-	return r.disk.link()
 }
 
 // lostFile exists while a disk waits for a connection. It is written without the disk's lock.

@@ -53,7 +53,7 @@ func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved clie
 		reserved, err = m.pair(ctx, request, w)
 	}
 	if client.Refused(err, client.Occupied) && w.TakeOver {
-		if request.After, err = m.holder(ctx, request.File+snapshotSuffix(request.Name)); err == nil {
+		if request.After, err = m.holder(ctx, request.File+snapshotSuffix(request.Name), w); err == nil {
 			reserved, err = call(ctx, m, m.API.CreateReservation, request)
 		}
 	}
@@ -92,9 +92,13 @@ func (m *Machine) reservationsOf(ctx context.Context, volume string) iter.Seq2[c
 	}
 }
 
-// holder returns the UUID of the reservation that holds a volume, or "" if there is none.
-func (m *Machine) holder(ctx context.Context, volume string) (string, error) {
+// holder returns the UUID of the reservation that holds a volume, or "" if there is none. It
+// fails if w lacks the key to use the volume after a takeover.
+func (m *Machine) holder(ctx context.Context, volume string, w Wish) (string, error) {
 	for r, err := range m.reservationsOf(ctx, volume) {
+		if err == nil {
+			_, err = m.keyFor(w, r.Encrypted)
+		}
 		if err != nil || r.After == "" {
 			return r.UUID, err
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 )
 
@@ -48,13 +49,18 @@ func run(ctx context.Context, lock *os.File, program string, args ...string) (st
 	if err != nil {
 		return "", err
 	}
+	return output(cmd, lock)
+}
+
+// output is run for a prepared command.
+func output(cmd *exec.Cmd, lock *os.File) (string, error) {
 	if lock != nil {
 		cmd.ExtraFiles = []*os.File{lock}
 	}
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("%s: %w: %s", program, err, strings.TrimSpace(stdout.String()+stderr.String()))
+		return "", fmt.Errorf("%s: %w: %s", filepath.Base(cmd.Path), err, strings.TrimSpace(stdout.String()+stderr.String()))
 	}
 	return strings.TrimSpace(stdout.String()), nil
 }

@@ -29,6 +29,7 @@ import (
 // disks holds the flags of commands that attach disks.
 type disks struct {
 	Gateway   gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Socket path or HOST:PORT of the gateway. Default: the socket of the installed package, or else the gateway of localsnap dev (env ${env})."`
+	Keys      string         `env:"LOCALSNAP_KEYS" default:"/etc/localsnap/keys" hidden:"" help:"Directory of the keys of encrypted volumes."`
 	diskState `embed:""`
 }
 
@@ -76,7 +77,7 @@ func (s diskState) local(a *access) *disk.Machine {
 // machine returns the disks of this machine, with the gateway for new ones.
 func (d disks) machine(a *access) *disk.Machine {
 	m := d.local(a)
-	m.Gateway = d.Gateway.address()
+	m.Gateway, m.Keys = d.Gateway.address(), d.Keys
 	if d.Gateway == "" && a.hasGateway { // even if it is restarting
 		m.Gateway = gatewaySocket
 	}
@@ -107,6 +108,7 @@ type attachCmd struct {
 	Volume     string        `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
 	Mount      string        `placeholder:"DIR" help:"Also mount the file system at DIR. For a snapshot, mount a writable copy that is deleted on detach."`
 	FS         string        `name:"fs" placeholder:"KIND" help:"Create this file system if the volume is empty: ext4, xfs or btrfs."`
+	KeyFile    string        `placeholder:"FILE" help:"Key of an encrypted volume. An empty volume becomes encrypted. Default for an encrypted volume: its file in /etc/localsnap/keys."`
 	ReadOnly   bool          `help:"Attach read-only. Other machines can then read the volume, but not write to it."`
 	Patience   time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage of the gateway or the cluster before it fails. Alias: --io-timeout. Default: ${default}."`
 	SectorSize int           `placeholder:"BYTES" help:"Logical sector size, 512 or 4096. Default: 512, unless the partition table on the volume was written for 4096."`
@@ -150,6 +152,13 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return a.diskError(err)
 	}
+	var key string
+	if c.KeyFile != "" {
+		key, err = disk.ReadKey(c.KeyFile)
+		if err != nil {
+			return a.diskError(err)
+		}
+	}
 	if repeated { // the disk may be waiting for a watcher, and Attach reads it
 		if err := ensureWatcher(m, a, c.Fuse); err != nil {
 			return err
@@ -157,7 +166,7 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	}
 	d, err := m.Attach(ctx, disk.Wish{
 		Volume: c.Volume, Name: name, ReadOnly: c.ReadOnly, Patience: c.Patience, Purpose: c.Mount, FileSystem: c.FS,
-		Copy: c.Mount != "", TakeOver: c.TakeOver, PairWith: c.PairWith, Fuse: c.Fuse, SectorSize: c.SectorSize,
+		Copy: c.Mount != "", TakeOver: c.TakeOver, PairWith: c.PairWith, Fuse: c.Fuse, SectorSize: c.SectorSize, Key: key,
 	})
 	if err != nil {
 		return a.diskError(err)
@@ -185,8 +194,11 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	where := ""
+	if d.Encrypted {
+		where = ", encrypted"
+	}
 	if d.Mount != "" {
-		where = ", mounted at " + d.Mount
+		where += ", mounted at " + d.Mount
 	}
 	return a.say(shownDisk(d), "attached %s as %s (%s)%s", c.Volume, d.Path(), d.Device, where)
 }
@@ -196,6 +208,8 @@ func (a *access) diskError(err error) error {
 	switch {
 	case errors.Is(err, disk.ErrNoDriver), errors.Is(err, disk.ErrOldKernel):
 		err = fmt.Errorf("%w; attach --fuse works without that driver", err)
+	case errors.Is(err, disk.ErrNoKey):
+		err = fmt.Errorf("%w, or name it with --key-file", err)
 	case errors.Is(err, disk.ErrNoFileSystem):
 		err = fmt.Errorf("%w; if it is empty, --fs ext4 creates one", err)
 	}
@@ -325,10 +339,12 @@ type diskInfo struct {
 	ReadOnly bool
 	Mount    string `json:",omitempty"`
 	State    string
+
+	Encrypted bool `json:",omitempty"`
 }
 
 func shownDisk(d disk.Disk) diskInfo {
-	info := diskInfo{Volume: d.Volume, Path: d.Path(), Device: d.Device, ReadOnly: d.ReadOnly, Mount: d.At, State: "connected"}
+	info := diskInfo{Volume: d.Volume, Path: d.Path(), Device: d.Device, ReadOnly: d.ReadOnly, Mount: d.At, State: "connected", Encrypted: d.Encrypted}
 	switch {
 	case d.Device == "":
 		info.State = "not connected: attach or detach it"
