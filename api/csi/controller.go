@@ -135,13 +135,13 @@ func (c controller) ControllerExpandVolume(ctx context.Context, r *csi.Controlle
 		return nil, err
 	}
 	// The request lacks the parameters of the class, so the current size decides.
-	size, err := sizeOf(r.CapacityRange, found.FileLength%gib != 0)
+	size, err := sizeOf(r.CapacityRange, found.Usable()%gib != 0)
 	if err != nil {
 		return nil, err
 	}
-	if has := found.FileLength; has > size {
+	if has := found.Usable(); has > size {
 		size = has
-	} else if err := c.driver.API.Extend(ctx, client.ExtendRequest{User: c.driver.User, File: r.VolumeId, Bytes: size}); err != nil {
+	} else if err := c.driver.API.Extend(ctx, client.ExtendRequest{User: c.driver.User, File: r.VolumeId, Bytes: client.WithHeader(size, found.Encrypted)}); err != nil {
 		err = c.sizeError(ctx, err, size-has)
 		if client.Refused(err, client.InvalidStatus) { // being flattened; the resizer retries Aborted
 			err = refuse(codes.Aborted, err.Error())
@@ -241,7 +241,7 @@ func (c controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest) 
 	reply := &csi.ListVolumesResponse{NextToken: next(page, len(found.FileInfos))}
 	for _, f := range found.FileInfos {
 		if f.Type != client.Directory && !f.Deleting {
-			reply.Entries = append(reply.Entries, &csi.ListVolumesResponse_Entry{Volume: &csi.Volume{VolumeId: f.File, CapacityBytes: int64(f.FileLength)}})
+			reply.Entries = append(reply.Entries, &csi.ListVolumesResponse_Entry{Volume: &csi.Volume{VolumeId: f.File, CapacityBytes: int64(f.Usable())}})
 		}
 	}
 	return reply, nil

@@ -53,15 +53,16 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	// An unflattened clone is left over from an interrupted call and can still be
 	// extended. Any other volume may have been returned already, so it keeps its size.
 	if err == nil && existing.Status != client.Unflattened {
-		if !fits(existing.FileLength, r.CapacityRange) {
-			return nil, refuse(codes.AlreadyExists, fmt.Sprintf("%s already exists with %d bytes, which is outside capacity_range", file, existing.FileLength))
+		if !fits(existing.Usable(), r.CapacityRange) {
+			return nil, refuse(codes.AlreadyExists, fmt.Sprintf("%s already exists with %d bytes, which is outside capacity_range", file, existing.Usable()))
 		}
-		size = existing.FileLength
+		size = existing.Usable()
 	}
 	if r.VolumeContentSource == nil {
-		err = c.sizeError(ctx, d.API.CreateFile(ctx, client.CreateFileRequest{User: d.User, File: file, Bytes: size, PoolSet: class.pool}), size)
+		request := client.CreateFileRequest{User: d.User, File: file, Bytes: client.WithHeader(size, class.encrypted), PoolSet: class.pool, Encrypted: class.encrypted}
+		err = c.sizeError(ctx, d.API.CreateFile(ctx, request), request.Bytes)
 	} else {
-		size, err = c.clone(ctx, r, file, class.pool, size)
+		size, err = c.clone(ctx, r, file, class, size)
 	}
 	if err == nil {
 		err = c.configure(ctx, file, class)
@@ -79,35 +80,39 @@ func fits(length uint64, r *csi.CapacityRange) bool {
 	return length >= uint64(r.GetRequiredBytes()) && (r.GetLimitBytes() == 0 || length <= uint64(r.GetLimitBytes()))
 }
 
-// clone creates file from the request's content source with at least size bytes,
-// and returns its size.
+// clone creates file from the request's content source with at least size usable bytes,
+// and returns their number.
 //
 // The orchestrator never deletes a volume whose creation failed. An error is
 // therefore either final and leaves no volume, or has a code that is retried.
-func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file, pool string, size uint64) (uint64, error) {
+func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file string, class parameters, size uint64) (uint64, error) {
 	d := c.driver
-	source, length, err := c.source(ctx, r.VolumeContentSource)
+	source, content, err := c.source(ctx, r.VolumeContentSource)
 	if codeOf(err) == codes.NotFound {
-		source, length, err = c.deletedSource(ctx, r.VolumeContentSource, file, err)
+		source, content, err = c.deletedSource(ctx, r.VolumeContentSource, file, err)
 	}
 	if err != nil {
 		return 0, err
 	}
-	if limit := r.CapacityRange.GetLimitBytes(); limit > 0 && length > uint64(limit) {
-		return 0, refuse(codes.OutOfRange, fmt.Sprintf("the content source has %d bytes, more than limit_bytes (%d)", length, limit))
+	if content.Encrypted != class.encrypted {
+		return 0, refuse(codes.InvalidArgument, fmt.Sprintf(`a clone has the encryption and the key of its source: use a class with the parameter encrypted: "%t"`, content.Encrypted))
+	}
+	size = client.WithHeader(size, class.encrypted)
+	if limit := r.CapacityRange.GetLimitBytes(); limit > 0 && content.Usable() > uint64(limit) {
+		return 0, refuse(codes.OutOfRange, fmt.Sprintf("the content source has %d bytes, more than limit_bytes (%d)", content.Usable(), limit))
 	}
 	var created client.FileInfo
 	err = d.frozen(ctx, r.VolumeContentSource.GetVolume().GetVolumeId(), func() (err error) {
-		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Bytes: size, PoolSet: pool})
+		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Bytes: size, PoolSet: class.pool})
 		return err
 	})
 	switch {
 	case err == nil:
-		return created.FileLength, nil
+		return created.Usable(), nil
 	case !rejected(err): // the clone may exist, and a retry completes it
 		return 0, refuse(codes.Unavailable, err.Error())
 	case created.Status != client.Unflattened: // Clone itself was rejected
-		return 0, c.quotaError(ctx, err, length)
+		return 0, c.quotaError(ctx, err, content.FileLength)
 	}
 	if failed := d.API.DeleteFile(ctx, client.DeleteFileRequest{User: d.User, File: file}); failed != nil {
 		return 0, refuse(codes.Unavailable, fmt.Sprintf("%v; delete the incomplete clone %s: %v", err, file, failed))
@@ -116,28 +121,28 @@ func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file,
 }
 
 // source returns the API's name for a content source, which is a snapshot's
-// UUID or a volume's path, and its length in bytes.
-func (c controller) source(ctx context.Context, from *csi.VolumeContentSource) (source string, length uint64, err error) {
+// UUID or a volume's path, and its length and encryption.
+func (c controller) source(ctx context.Context, from *csi.VolumeContentSource) (source string, content client.FileInfo, err error) {
 	if s := from.GetSnapshot(); s != nil {
 		found, err := c.snapshot(ctx, s.SnapshotId)
-		return found.UUID, found.FileLength, err
+		return found.UUID, client.FileInfo{FileLength: found.FileLength, Encrypted: found.Encrypted}, err
 	}
 	found, err := c.volume(ctx, from.GetVolume().GetVolumeId())
-	return found.File, found.FileLength, err
+	return found.File, found, err
 }
 
 // deletedSource is like source for a retry whose content source was deleted
 // after file was cloned from it. It reads the source from the clone's task. If
 // file is not such a clone, it returns notFound.
-func (c controller) deletedSource(ctx context.Context, from *csi.VolumeContentSource, file string, notFound error) (source string, length uint64, err error) {
+func (c controller) deletedSource(ctx context.Context, from *csi.VolumeContentSource, file string, notFound error) (source string, content client.FileInfo, err error) {
 	d := c.driver
 	tasks, err := d.API.GetCloneTasks(ctx, client.CloneTasksRequest{User: d.User, File: file})
 	if err != nil && !client.Refused(err, client.NotExist) {
-		return "", 0, err
+		return "", content, err
 	}
 	i := slices.IndexFunc(tasks.TaskInfos, func(t client.TaskInfo) bool { return t.TaskType == client.TaskClone })
 	if i < 0 {
-		return "", 0, notFound
+		return "", content, notFound
 	}
 	task := tasks.TaskInfos[i]
 	same := task.Src == from.GetVolume().GetVolumeId()
@@ -145,15 +150,15 @@ func (c controller) deletedSource(ctx context.Context, from *csi.VolumeContentSo
 		// A snapshot's name is deleted with it, so any deleted snapshot matches.
 		found, err := d.API.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: d.User, UUID: task.Src})
 		if err != nil && !client.Refused(err, client.NotExist) {
-			return "", 0, err
+			return "", content, err
 		}
 		same = len(found.Snapshots) == 0
 	}
 	if !same {
-		return "", 0, notFound
+		return "", content, notFound
 	}
 	existing, err := c.volume(ctx, file)
-	return task.Src, existing.FileLength, err
+	return task.Src, existing, err
 }
 
 // rejected reports whether err is the cluster's final rejection of a request,

@@ -162,7 +162,7 @@ var clientCodes = map[client.Code]codes.Code{
 
 // diskErrors are the errors of package disk that a retry alone does not fix.
 var diskErrors = []error{
-	disk.ErrInUse, disk.ErrHasData, disk.ErrOtherFileSystem, disk.ErrNoFileSystem, disk.ErrReplaced,
+	disk.ErrInUse, disk.ErrHasData, disk.ErrNoKey, disk.ErrWrongKey, disk.ErrOtherFileSystem, disk.ErrNoFileSystem, disk.ErrReplaced,
 	disk.ErrRenamed, disk.ErrFailed, disk.ErrNoDriver, disk.ErrOldKernel,
 }
 

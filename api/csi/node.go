@@ -104,6 +104,7 @@ type stageRequest interface {
 	GetVolumeCapability() *csi.VolumeCapability
 	GetVolumeContext() map[string]string
 	GetPublishContext() map[string]string
+	GetSecrets() map[string]string
 }
 
 // stage attaches a volume and, unless it is used as a block device, mounts it at
@@ -112,6 +113,10 @@ func (n node) stage(ctx context.Context, r stageRequest) error {
 	volume, dir, use := r.GetVolumeId(), r.GetStagingTargetPath(), r.GetVolumeCapability()
 	d, name, mount := n.driver, disk.NameOf(volume), use.GetMount()
 	wish := disk.Wish{Volume: volume, ReadOnly: readOnly(use), Purpose: Purpose, Fuse: d.Fuse, MkfsOptions: r.GetVolumeContext()[keyMkfs]}
+	wish.Key = r.GetSecrets()[secretKey]
+	if wish.Key == "" && r.GetVolumeContext()[keyEncrypted] == "true" {
+		return fmt.Errorf("%s %w: the class must name a Secret with the entry %q as its node-stage and node-publish secret", volume, disk.ErrNoKey, secretKey)
+	}
 	if mount != nil && !wish.ReadOnly {
 		wish.FileSystem = cmp.Or(mount.FsType, "ext4")
 		if err := disk.CheckFileSystem(wish.FileSystem); err != nil {

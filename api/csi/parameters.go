@@ -24,7 +24,11 @@ const (
 	keyMkfs       = "mkfsOptions"
 	keyReplay     = "replayJournal" // "true" lets a node write to a read-only claim to replay its journal
 	keyMigratable = "migratable"    // "true" allows ReadWriteMany; see migration.go
+	keyEncrypted  = "encrypted"     // "true" requires secretKey
 )
+
+// secretKey names the key of an encrypted volume in the secrets of a Node request.
+const secretKey = "key"
 
 // The lowest rate limits that the cluster accepts. The driver checks them itself, because a final
 // error of CreateVolume must leave no volume.
@@ -38,6 +42,7 @@ type parameters struct {
 	pool       string
 	mkfs       string
 	migratable bool
+	encrypted  bool
 	exact      bool // sizes are not rounded up to whole GiB
 	iops       uint64
 	bandwidth  bytesize.Bandwidth
@@ -52,10 +57,9 @@ func parseParameters(given map[string]string) (p parameters, err error) {
 		case key == keyMkfs:
 			p.mkfs = value
 		case key == "exactSize":
-			p.exact, err = strconv.ParseBool(value)
-			if err != nil {
-				return p, refuse(codes.InvalidArgument, fmt.Sprintf(`parameter exactSize is %q: use "true" or "false"`, value))
-			}
+			p.exact, err = parseSwitch(key, value)
+		case key == keyEncrypted:
+			p.encrypted, err = parseSwitch(key, value)
 		case key == keyMigratable:
 			if value != "true" && value != "false" {
 				return p, refuse(codes.InvalidArgument, fmt.Sprintf(`parameter migratable is %q: use "true" or "false"`, value))
@@ -70,11 +74,22 @@ func parseParameters(given map[string]string) (p parameters, err error) {
 				return p, refuse(codes.InvalidArgument, fmt.Sprintf("parameter bandwidth is %q: use a rate of at least 1MB/s", value))
 			}
 		case !strings.HasPrefix(key, kubernetesPrefix):
-			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, exactSize, mkfsOptions, migratable, iops, bandwidth or %sfstype", key, kubernetesPrefix))
+			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, exactSize, encrypted, mkfsOptions, migratable, iops, bandwidth or %sfstype", key, kubernetesPrefix))
+		}
+		if err != nil {
+			return p, err
 		}
 	}
 	p.claim = path.Join(given[kubernetesPrefix+"pvc/namespace"], given[kubernetesPrefix+"pvc/name"])
 	return p, nil
+}
+
+func parseSwitch(key, value string) (bool, error) {
+	on, err := strconv.ParseBool(value)
+	if err != nil {
+		return false, refuse(codes.InvalidArgument, fmt.Sprintf(`parameter %s is %q: use "true" or "false"`, key, value))
+	}
+	return on, nil
 }
 
 // volumeContext returns the context of the volume that r creates.
@@ -85,6 +100,9 @@ func (p parameters) volumeContext(r *csi.CreateVolumeRequest) map[string]string 
 	}
 	if p.migratable {
 		values[keyMigratable] = "true"
+	}
+	if p.encrypted {
+		values[keyEncrypted] = "true"
 	}
 	if r.VolumeContentSource != nil && slices.ContainsFunc(r.VolumeCapabilities, readOnly) {
 		values[keyReplay] = "true"

@@ -59,7 +59,7 @@ func checkSnapshotName(name string) error {
 
 func render(s client.Snapshot) *csi.Snapshot {
 	return &csi.Snapshot{
-		SnapshotId: s.File + "@" + s.Name, SourceVolumeId: s.File, SizeBytes: int64(s.FileLength), GroupSnapshotId: groupOf(s.Name),
+		SnapshotId: s.File + "@" + s.Name, SourceVolumeId: s.File, SizeBytes: int64(s.Usable()), GroupSnapshotId: groupOf(s.Name),
 		CreationTime: timestamppb.New(time.UnixMicro(int64(s.Time))), ReadyToUse: s.Status == client.SnapshotDone,
 	}
 }

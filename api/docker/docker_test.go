@@ -98,7 +98,7 @@ func TestPlugin(t *testing.T) {
 		t.Fatal(err)
 	}
 	succeeds("VolumeDriver.Create", `{"Name":"new","Opts":{"size":"2.5G","pool":"default"}}`)
-	if err := p.format(t.Context(), options{size: 1 << 30, fs: "xfs"}, p.draft("again")); err != nil {
+	if err := p.format(t.Context(), options{size: 1 << 30, fs: "xfs"}, p.draft("again"), ""); err != nil {
 		t.Fatal(err)
 	}
 	succeeds("VolumeDriver.Create", `{"Name":"again","Opts":{"size":"1G","fs":"btrfs"}}`)

@@ -39,6 +39,7 @@ type Plugin struct {
 	Dir   string // cluster directory of the volumes
 	Disks disk.Disks
 	Fuse  bool   // see disk.Wish
+	Keys  string // as in disk.Machine
 	State string // local directory for mount points and state files
 	Log   *slog.Logger
 

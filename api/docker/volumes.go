@@ -32,6 +32,8 @@ type options struct {
 	fs   string
 	from string // source of a clone: VOLUME or VOLUME@SNAPSHOT
 	pool string // empty for the default pool, or that of the source
+
+	encrypted bool
 }
 
 func parse(given map[string]string) (o options, err error) {
@@ -47,6 +49,11 @@ func parse(given map[string]string) (o options, err error) {
 			if err != nil {
 				return o, fmt.Errorf("exact=%s: use true or false", value)
 			}
+		case "encrypted":
+			o.encrypted, err = strconv.ParseBool(value)
+			if err != nil {
+				return o, fmt.Errorf("encrypted=%s: use true or false", value)
+			}
 		case "fs":
 			if err := disk.CheckFileSystem(value); err != nil {
 				return o, err
@@ -60,7 +67,7 @@ func parse(given map[string]string) (o options, err error) {
 		case "pool":
 			o.pool = value
 		default:
-			return o, fmt.Errorf("unknown option %q: the options are size=10G, exact=true, fs=ext4|xfs|btrfs, pool=NAME and from=VOLUME[@SNAPSHOT]", key)
+			return o, fmt.Errorf("unknown option %q: the options are size=10G, exact=true, encrypted=true, fs=ext4|xfs|btrfs, pool=NAME and from=VOLUME[@SNAPSHOT]", key)
 		}
 	}
 	if o.size != 0 {
@@ -94,6 +101,13 @@ func (p *Plugin) create(ctx context.Context, r request) (none response, err erro
 	if _, err := p.lookup(ctx, r.Name, requestTimeout); !errors.Is(err, errNoVolume) {
 		return none, err // nil if the volume exists
 	}
+	var key string
+	if wanted.encrypted {
+		key, err = disk.FindKey(p.Keys, p.file(r.Name))
+		if err != nil {
+			return none, err
+		}
+	}
 	if err := p.API.CreateDir(ctx, client.CreateDirRequest{User: p.User, File: p.Dir}); err != nil {
 		return none, err
 	}
@@ -101,7 +115,7 @@ func (p *Plugin) create(ctx context.Context, r request) (none response, err erro
 	if wanted.from != "" {
 		err = p.copy(ctx, wanted, draft)
 	} else {
-		err = p.format(ctx, wanted, draft)
+		err = p.format(ctx, wanted, draft, key)
 	}
 	if err != nil {
 		// The engine cannot see a draft, which would count against the quota and pin
@@ -130,16 +144,17 @@ func (p *Plugin) flatten(ctx context.Context, file string) error {
 }
 
 // format creates a draft with an empty file system.
-func (p *Plugin) format(ctx context.Context, wanted options, draft string) error {
-	err := p.API.CreateFile(ctx, client.CreateFileRequest{User: p.User, File: draft, Bytes: uint64(cmp.Or(wanted.size, defaultSize)), PoolSet: wanted.pool})
+func (p *Plugin) format(ctx context.Context, wanted options, draft, key string) error {
+	size := client.WithHeader(uint64(cmp.Or(wanted.size, defaultSize)), wanted.encrypted)
+	err := p.API.CreateFile(ctx, client.CreateFileRequest{User: p.User, File: draft, Bytes: size, PoolSet: wanted.pool, Encrypted: wanted.encrypted})
 	var d disk.Disk
 	if err == nil {
-		d, err = p.Disks.Attach(ctx, disk.Wish{Volume: draft, FileSystem: cmp.Or(wanted.fs, defaultFileSystem), Purpose: "docker volume create", Fuse: p.Fuse})
+		d, err = p.Disks.Attach(ctx, disk.Wish{Volume: draft, FileSystem: cmp.Or(wanted.fs, defaultFileSystem), Key: key, Purpose: "docker volume create", Fuse: p.Fuse})
 	}
-	// An interrupted request left a draft with another size, pool or file system.
-	if client.Refused(err, client.Exists) || errors.Is(err, disk.ErrOtherFileSystem) {
+	// An interrupted request left a draft with another size, pool, file system or key.
+	if client.Refused(err, client.Exists) || errors.Is(err, disk.ErrOtherFileSystem) || errors.Is(err, disk.ErrWrongKey) {
 		if err = p.discard(ctx, draft); err == nil {
-			return p.format(ctx, wanted, draft)
+			return p.format(ctx, wanted, draft, key)
 		}
 	}
 	if err != nil {
@@ -150,14 +165,20 @@ func (p *Plugin) format(ctx context.Context, wanted options, draft string) error
 
 // copy creates a draft that is a clone of a volume or snapshot.
 func (p *Plugin) copy(ctx context.Context, wanted options, draft string) error {
-	source, length, err := p.source(ctx, wanted.from)
+	source, content, err := p.source(ctx, wanted.from)
 	if err != nil {
 		return err
 	}
-	if has := bytesize.Bytes(length); wanted.size > 0 && has > wanted.size {
+	if wanted.encrypted && !content.Encrypted {
+		return fmt.Errorf("%s is not encrypted, so a clone cannot be: copy its files to a new volume", wanted.from)
+	}
+	if has := bytesize.Bytes(content.Usable()); wanted.size > 0 && has > wanted.size {
 		return fmt.Errorf("size=%v is smaller than the source %s (%v)", wanted.size, wanted.from, has)
 	}
-	request := client.CopyRequest{User: p.User, Source: source, Destination: draft, Bytes: uint64(wanted.size), Lazy: true, PoolSet: wanted.pool}
+	request := client.CopyRequest{User: p.User, Source: source, Destination: draft, Lazy: true, PoolSet: wanted.pool}
+	if wanted.size > 0 {
+		request.Bytes = client.WithHeader(uint64(wanted.size), content.Encrypted)
+	}
 	clone := func() error {
 		_, err := p.API.Copy(ctx, request)
 		return err
@@ -182,21 +203,22 @@ func (p *Plugin) frozen(ctx context.Context, source string, do func() error) err
 }
 
 // source resolves the from option to a volume's path or a snapshot's UUID, and
-// returns its length in bytes.
-func (p *Plugin) source(ctx context.Context, from string) (source string, length uint64, err error) {
+// returns its length and encryption.
+func (p *Plugin) source(ctx context.Context, from string) (source string, content client.FileInfo, err error) {
 	file, name := disk.SplitSnapshot(from)
 	if name == "" {
 		found, err := p.API.ListFile(ctx, client.ListFileRequest{User: p.User, File: from})
 		if err != nil || len(found.FileInfos) != 1 {
-			return "", 0, cmp.Or(err, fmt.Errorf("%s is not a volume", from))
+			return "", content, cmp.Or(err, fmt.Errorf("%s is not a volume", from))
 		}
-		return from, found.FileInfos[0].FileLength, nil
+		return from, found.FileInfos[0], nil
 	}
 	found, err := p.API.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: p.User, File: file, Name: name})
 	if err != nil || len(found.Snapshots) != 1 {
-		return "", 0, cmp.Or(err, fmt.Errorf("%s is not a snapshot", from))
+		return "", content, cmp.Or(err, fmt.Errorf("%s is not a snapshot", from))
 	}
-	return found.Snapshots[0].UUID, found.Snapshots[0].FileLength, nil
+	s := found.Snapshots[0]
+	return s.UUID, client.FileInfo{FileLength: s.FileLength, Encrypted: s.Encrypted}, nil
 }
 
 // discard detaches and deletes a draft.
@@ -264,5 +286,5 @@ func (p *Plugin) render(f client.FileInfo) volume {
 
 // status returns the details that "docker volume inspect" prints.
 func status(f client.FileInfo) map[string]any {
-	return map[string]any{"volume": f.File, "size": bytesize.Text(f.FileLength), "pool": cmp.Or(f.Poolset, "default")}
+	return map[string]any{"volume": f.File, "size": bytesize.Text(f.Usable()), "pool": cmp.Or(f.Poolset, "default"), "encrypted": f.Encrypted}
 }

@@ -48,6 +48,6 @@ func (c *dockerCmd) Run(ctx context.Context, a *access) error {
 	defer rememberHosts(c.Data, a.Servers, log)()
 	machine := c.machine(a)
 	machine.Staging = true
-	plugin := docker.Plugin{API: a.api, User: a.User, Dir: c.Directory, Disks: machine, Fuse: c.Fuse, State: c.Data, Log: log}
+	plugin := docker.Plugin{API: a.api, User: a.User, Dir: c.Directory, Disks: machine, Fuse: c.Fuse, Keys: c.Keys, State: c.Data, Log: log}
 	return plugin.Serve(ctx, engine)
 }
