@@ -18,6 +18,7 @@ type proxmoxCmd struct {
 	Operation string `arg:"" help:"The operation, such as activate."`
 	Directory string `required:"" help:"Directory of the storage's volumes."`
 	Pool      string `help:"Pool of new volumes."`
+	KeyFile   string `help:"Key of an encrypted storage. The operation add creates it."`
 
 	Volume       string `help:"The volume, as Proxmox names it."`
 	Snapshot     string `help:"One of its snapshots."`
@@ -44,7 +45,7 @@ func (c *proxmoxCmd) Run(ctx context.Context, a *access) error {
 	m := c.machine(a)
 	transfers.Frozen = m.Frozen
 	s := proxmox.Storage{
-		API: a.api, User: a.User, Dir: c.Directory, Pool: c.Pool, Disks: m, Fuse: c.Fuse, Transfer: transfers,
+		API: a.api, User: a.User, Dir: c.Directory, Pool: c.Pool, KeyFile: c.KeyFile, Disks: m, Fuse: c.Fuse, Transfer: transfers,
 		Config: c.Config, In: os.Stdin, Out: a.out, Notes: a.err,
 	}
 	defer survivePipe()()

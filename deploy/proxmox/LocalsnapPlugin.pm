@@ -17,6 +17,7 @@ use parent qw(PVE::Storage::Plugin);
 
 my $NEWEST_API = 15;
 my $DIRECTORY  = 'localsnap-directory';
+my $ENCRYPTED  = 'localsnap-encrypted';
 my $SERVERS    = 'localsnap-servers';
 my $TOKEN      = 'localsnap-token';
 my $NODE_TLS   = '/etc/localsnap/tls';
@@ -61,6 +62,7 @@ sub call {
         pool      => $scfg->{pool},
         servers   => $scfg->{$SERVERS},
     );
+    $flags{'key-file'} = token_dir() . "/$storeid.localsnap-key" if $scfg->{$ENCRYPTED};
     if (-e token_file($storeid)) {
         $flags{'token-file'} = token_file($storeid);
         $flags{tls}          = $NODE_TLS if -e "$NODE_TLS/ca-cert.pem";
@@ -96,6 +98,7 @@ sub plugindata {
 sub properties {
     return {
         $DIRECTORY => { type => 'string', description => 'Directory of the volumes. Default: /proxmox/CLUSTER/STORAGE.' },
+        $ENCRYPTED => { type => 'boolean', description => 'Encrypt all volumes with LUKS2 on the Proxmox nodes.' },
         $SERVERS   => { type => 'string', description => 'Metadata servers, comma-separated. Default: those that the node has joined.' },
         $TOKEN     => { type => 'string', description => 'Token of the user root, for nodes without a metadata server.' },
     };
@@ -104,6 +107,7 @@ sub properties {
 sub options {
     return {
         $DIRECTORY => { optional => 1, fixed => 1 },
+        $ENCRYPTED => { optional => 1, fixed => 1 },
         map { $_ => { optional => 1 } } $SERVERS, $TOKEN, qw(pool nodes disable content bwlimit),
     };
 }
@@ -257,12 +261,13 @@ sub volume_has_feature {
           $snapname                            ? qw(copy clone snapshot)
         : ($class->parse_volname($volname))[5] ? qw(copy clone sparseinit)
         :                                        qw(copy snapshot sparseinit template rename);
+    return if $feature eq 'sparseinit' && $scfg->{$ENCRYPTED};    # its holes read as noise
     return (any { $_ eq $feature } @features) ? 1 : undef;
 }
 
 sub volume_import_formats {
     my ($class, $scfg, $storeid, $volname, $snapname, $base_snapshot, $with_snapshots) = @_;
-    return $with_snapshots || defined $base_snapshot ? () : ('raw+size');
+    return $with_snapshots || defined $base_snapshot || $scfg->{$ENCRYPTED} ? () : ('raw+size');
 }
 
 sub volume_export_formats {
@@ -271,21 +276,22 @@ sub volume_export_formats {
 }
 
 sub check_stream {
-    my ($format, $base_snapshot, $with_snapshots) = @_;
+    my ($scfg, $format, $base_snapshot, $with_snapshots) = @_;
+    die "an encrypted localsnap storage has no streams: move the disk to another storage first\n" if $scfg->{$ENCRYPTED};
     return if $format eq 'raw+size' && !defined $base_snapshot && !$with_snapshots;
     die "localsnap transfers only the format raw+size, without snapshots\n";
 }
 
 sub volume_export {
     my ($class, $scfg, $storeid, $fh, $volname, $format, $snapname, $base_snapshot, $with_snapshots) = @_;
-    check_stream($format, $base_snapshot, $with_snapshots);
+    check_stream($scfg, $format, $base_snapshot, $with_snapshots);
     call($storeid, $scfg, 'export', { volume => $volname, snapshot => $snapname }, output => untaint('>&' . fileno $fh));
     return;
 }
 
 sub volume_import {
     my ($class, $scfg, $storeid, $fh, $volname, $format, $snapname, $base_snapshot, $with_snapshots, $allow_rename) = @_;
-    check_stream($format, $base_snapshot, $with_snapshots);
+    check_stream($scfg, $format, $base_snapshot, $with_snapshots);
     my $flags = { volume => $volname, 'allow-rename' => $allow_rename ? 'true' : 'false' };
     return "$storeid:" . call($storeid, $scfg, 'import', $flags, input => untaint('<&' . fileno $fh))->{Name};
 }

@@ -12,7 +12,7 @@ description: |
   with snapshots, linked clones, live migration and HA.
 license: Apache-2.0
 # Before 8.3.5, Proxmox would write the token to storage.cfg.
-depends: [localsnap, perl, kmod, libpve-storage-perl (>= 8.3.5)]
+depends: [localsnap, perl, kmod, cryptsetup-bin, libpve-storage-perl (>= 8.3.5)]
 contents:
   # pve-manager has a trigger on this tree, which reloads its daemons.
   - {src: deploy/proxmox/LocalsnapPlugin.pm, dst: /usr/share/perl5/PVE/Storage/Custom/LocalsnapPlugin.pm}

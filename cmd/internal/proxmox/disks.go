@@ -84,12 +84,16 @@ func (s *Storage) attach(ctx context.Context, v volume, snapshot, migratedFrom s
 		return err
 	}
 	w := disk.Wish{Volume: v.at(snapshot), Name: disk.NameOf(v.at(snapshot)), SectorSize: guestSector, Purpose: n.purpose(), Fuse: s.Fuse}
+	w.Key, err = s.key()
+	if err != nil {
+		return err
+	}
 	own, others, err := s.workingDisk(ctx, n, w.Name, all)
 	if err != nil {
 		return err
 	}
 	if own == nil {
-		if err := checkLVM(ctx, disk.Disk{Name: w.Name}.Path()); err != nil {
+		if err := s.checkLVM(ctx, disk.Disk{Name: w.Name}.Path()); err != nil {
 			return err
 		}
 	}

@@ -11,9 +11,11 @@ import (
 
 var errLVM = errors.New(`LVM on this node would activate the volume groups of guests: add "r|/dev/nbd.*|" at the start of global_filter in /etc/lvm/lvm.conf`)
 
+var errLVMMappings = errors.New(`LVM on this node would activate the volume groups of encrypted guests: add "r|/dev/mapper/localsnap-.*|" at the start of global_filter in /etc/lvm/lvm.conf`)
+
 // checkLVM returns an error unless the host's LVM ignores a disk with the given stable path. A volume
 // group that is active on both the host and the guest can be corrupted, and keeps the disk in use.
-func checkLVM(ctx context.Context, link string) error {
+func (s *Storage) checkLVM(ctx context.Context, link string) error {
 	setting, err := exec.CommandContext(ctx, "lvmconfig", "--typeconfig", "full", "devices/global_filter").Output()
 	if errors.Is(err, exec.ErrNotFound) {
 		return nil
@@ -21,13 +23,13 @@ func checkLVM(ctx context.Context, link string) error {
 	if err != nil {
 		return fmt.Errorf("read LVM's filter with lvmconfig: %w", err)
 	}
-	return checkFilter(string(setting), link)
+	return checkFilter(string(setting), link, s.encrypted())
 }
 
 var quoted = regexp.MustCompile(`"((?:[^"\\]|\\.)*)"`)
 
 // checkFilter evaluates a filter, such as global_filter=["a|sda|","r|.*|"], for some of the kernel's disks.
-func checkFilter(setting, link string) error {
+func checkFilter(setting, link string, encrypted bool) error {
 	type rule struct {
 		accepts bool
 		pattern *regexp.Regexp
@@ -58,6 +60,11 @@ func checkFilter(setting, link string) error {
 		if r := first(device); r.pattern == nil || r.accepts || first(link).accepts {
 			return errLVM
 		}
+	}
+	const mapping = "localsnap-6ba7b810-9dad-41d1-80b4-00c04fd430c8"
+	r := first("/dev/mapper/" + mapping)
+	if encrypted && (r.pattern == nil || r.accepts || first("/dev/dm-12").accepts || first("/dev/disk/by-id/dm-name-"+mapping).accepts) {
+		return errLVMMappings
 	}
 	return nil
 }

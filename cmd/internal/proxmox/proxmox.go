@@ -34,6 +34,7 @@ type Storage struct {
 	User     string
 	Dir      string // holds the volumes
 	Pool     string // of new volumes; empty for the default
+	KeyFile  string // empty unless the volumes are encrypted
 	Disks    *disk.Machine
 	Fuse     bool              // see disk.Wish
 	Transfer *transfer.Cluster // for import and export

@@ -118,9 +118,17 @@ func TestCheckFilter(t *testing.T) {
 		`["r|/dev/zd.*|","r|/dev/rbd.*|"]`: false, `["a|.*|","r|/dev/nbd.*|"]`: false, `"r|/dev/nbd0|"`: false,
 		`["r|nbd|","a|.*|"]`: false, // LVM accepts the disk by its link
 	} {
-		err := checkFilter("global_filter="+filter, "/dev/disk/by-localsnap/d/vm-100-disk-0")
+		err := checkFilter("global_filter="+filter, "/dev/disk/by-localsnap/d/vm-100-disk-0", false)
 		if hides && err != nil || !hides && !errors.Is(err, errLVM) {
 			t.Errorf("%s: %v", filter, err)
+		}
+	}
+	for filter, want := range map[string]error{
+		`["r|/dev/mapper/localsnap-.*|","r|/dev/nbd.*|"]`: nil, `["a|^/dev/sd|","r|.*|"]`: nil,
+		`["r|/dev/nbd.*|"]`: errLVMMappings, `["r|nbd|","r|localsnap|","a|.*|"]`: errLVMMappings,
+	} {
+		if err := checkFilter("global_filter="+filter, "/dev/disk/by-localsnap/d/vm-100-disk-0", true); !errors.Is(err, want) {
+			t.Errorf("%s, encrypted: %v", filter, err)
 		}
 	}
 }

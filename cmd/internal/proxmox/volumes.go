@@ -24,7 +24,7 @@ type Volume struct {
 }
 
 func describe(v volume, f client.FileInfo) Volume {
-	d := Volume{Name: v.String(), Guest: v.guest, Size: f.FileLength, Created: f.Time / 1e6}
+	d := Volume{Name: v.String(), Guest: v.guest, Size: f.Usable(), Created: f.Time / 1e6}
 	if f.Space != nil {
 		d.Used = f.Space.Used
 	}
@@ -36,10 +36,13 @@ func (s *Storage) add(ctx context.Context, r Request) (none Reply, err error) {
 	if _, err := s.status(ctx, r); err != nil {
 		return none, err
 	}
-	if err := checkLVM(ctx, disk.Disk{Name: disk.NameOf(s.Dir)}.Path()); err != nil {
+	if err := s.checkLVM(ctx, disk.Disk{Name: disk.NameOf(s.Dir)}.Path()); err != nil {
 		return none, err
 	}
-	return none, s.mkdir(ctx, s.Dir)
+	if err := s.mkdir(ctx, s.Dir); err != nil {
+		return none, err
+	}
+	return none, s.prepareKey(ctx)
 }
 
 // mkdir creates a directory and its missing parents.
@@ -180,8 +183,17 @@ func (s *Storage) allocate(ctx context.Context, r Request) (Reply, error) {
 	if err != nil {
 		return Reply{}, err
 	}
+	key, err := s.key()
+	if err != nil {
+		return Reply{}, err
+	}
 	s.sweep(ctx)
-	return Reply{Name: v.name}, s.API.CreateFile(ctx, client.CreateFileRequest{User: s.User, File: v.path, Bytes: size, PoolSet: s.Pool})
+	size = client.WithHeader(size, s.encrypted())
+	err = s.API.CreateFile(ctx, client.CreateFileRequest{User: s.User, File: v.path, Bytes: size, PoolSet: s.Pool, Encrypted: s.encrypted()})
+	if err == nil && s.encrypted() {
+		err = s.writeHeader(ctx, v, key)
+	}
+	return Reply{Name: v.name}, err
 }
 
 // clone creates a lazy clone. A flatten would block resizing, renaming and rollbacks.
@@ -293,7 +305,7 @@ func (s *Storage) resize(ctx context.Context, r Request) (none Reply, err error)
 	if err != nil {
 		return none, err
 	}
-	if err := s.API.Extend(ctx, client.ExtendRequest{User: s.User, File: v.path, Bytes: size}); err != nil {
+	if err := s.API.Extend(ctx, client.ExtendRequest{User: s.User, File: v.path, Bytes: client.WithHeader(size, s.encrypted())}); err != nil {
 		return none, err
 	}
 	d, err := s.Disks.Disk(disk.NameOf(v.path))
@@ -308,6 +320,11 @@ func (s *Storage) resize(ctx context.Context, r Request) (none Reply, err error)
 	}
 	// The watcher may have made the new connection, and then sets the size a moment later.
 	return none, retry(ctx, vacateTime, func(error) bool { return true }, func() error {
+		if d.Encrypted { // its mapping does not follow by itself
+			if err := s.Disks.GrowDevice(ctx, d.Name); err != nil {
+				return err
+			}
+		}
 		now, err := d.Size()
 		if err == nil && now < size {
 			err = fmt.Errorf("%s was extended, but %s still has %d bytes: repeat the resize", v.path, d.Device, now)
