@@ -110,7 +110,7 @@ test-containers: deps ## test a cluster of containers, and volumes in Docker and
 	$(GO) test -v -count=1 -timeout 10m ./integration -containers
 
 test-kernel: deps ## test the kernel's nbd driver, libvirt and live migration in virtual machines, and a reboot with a disk; takes up to half an hour
-	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod libvirtd:libvirt-daemon-system virsh:libvirt-clients'
+	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev libvirtd:libvirt-daemon-system virsh:libvirt-clients'
 	$(GO) test -v -count=1 -timeout 60m ./integration -kernel
 	$(GO) test -v -count=1 -timeout 15m ./integration/nemesis -long -run '^TestGuestSurvivesMigrations$$'
 

@@ -30,7 +30,7 @@ func TestKernel(t *testing.T) {
 	if !*withKernel {
 		t.Skip("takes minutes: make test-kernel")
 	}
-	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs")
+	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm")
 	t.Parallel()
 	dir := t.TempDir()
 	build := exec.CommandContext(t.Context(), "kernel/build")
@@ -48,6 +48,7 @@ func TestKernel(t *testing.T) {
 	}{
 		{"mounts", []string{"-m", "1536"}},
 		{"reconnect", []string{"-m", "1024"}},
+		{"encryption", []string{"-m", "1536"}},
 		{"proxmox", []string{"-m", "1024"}},
 		// With -icount the guest's clock counts instructions. Emulation is slower, but measured
 		// times do not depend on the host's load.

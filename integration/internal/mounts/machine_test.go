@@ -33,6 +33,8 @@ type machine struct {
 	root string // below tmp; volumes are mounted under it
 	dir  string // the test's directory in the cluster
 	fs   string // file system of new volumes
+
+	encrypted bool // of new volumes
 }
 
 var machines atomic.Int32
@@ -107,7 +109,7 @@ func (m *machine) volume(name string) string { return path.Join(m.dir, name) }
 func (m *machine) command(args ...string) *exec.Cmd {
 	cmd := exec.Command(*binary, args...)
 	cmd.Env = append(os.Environ(), "LOCALSNAP_USER="+user, "LOCALSNAP_SERVERS="+*servers,
-		"LOCALSNAP_GATEWAY="+*gateway, "LOCALSNAP_DISKS="+filepath.Join(m.tmp, "disks"))
+		"LOCALSNAP_GATEWAY="+*gateway, "LOCALSNAP_DISKS="+filepath.Join(m.tmp, "disks"), "LOCALSNAP_KEYS="+m.keys())
 	return cmd
 }
 
@@ -191,7 +193,7 @@ type frontend interface {
 type commandLine struct{ *machine }
 
 func (c commandLine) create(name string) error {
-	return c.run("volume", "create", c.volume(name), "1G")
+	return c.run("volume", "create", c.volume(name), "1G", fmt.Sprint("--encrypt=", c.encrypted))
 }
 
 func (c commandLine) clone(source, name string) error {
@@ -216,6 +218,7 @@ type kubelet struct {
 	use     *csi.VolumeCapability
 	context map[string]string // the volume context of every stage and publish call
 	granted map[string]string // their publish context
+	secrets map[string]string
 }
 
 func newKubelet(m *machine) *kubelet {
@@ -233,13 +236,20 @@ func (k *kubelet) staging(name string) string    { return filepath.Join(k.root, 
 func (k *kubelet) target(name, id string) string { return filepath.Join(k.root, "pods", id, name) }
 
 func (k *kubelet) create(name string) error {
-	_, err := k.CreateVolume(k.Context(), &csi.CreateVolumeRequest{Name: name, VolumeCapabilities: []*csi.VolumeCapability{k.use}})
+	created, err := k.CreateVolume(k.Context(), &csi.CreateVolumeRequest{Name: name, VolumeCapabilities: []*csi.VolumeCapability{k.use}, Parameters: k.class()})
+	if k.encrypted {
+		k.context, k.secrets = created.GetVolume().GetVolumeContext(), map[string]string{"key": testKey}
+	}
 	return err
+}
+
+func (k *kubelet) class() map[string]string {
+	return map[string]string{"encrypted": fmt.Sprint(k.encrypted)}
 }
 
 func (k *kubelet) clone(source, name string) error {
 	_, err := k.CreateVolume(k.Context(), &csi.CreateVolumeRequest{
-		Name: name, VolumeCapabilities: []*csi.VolumeCapability{k.use}, CapacityRange: &csi.CapacityRange{RequiredBytes: 2 * gib},
+		Name: name, VolumeCapabilities: []*csi.VolumeCapability{k.use}, CapacityRange: &csi.CapacityRange{RequiredBytes: 2 * gib}, Parameters: k.class(),
 		VolumeContentSource: &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: k.volume(source)}}},
 	})
 	return err
@@ -248,7 +258,7 @@ func (k *kubelet) clone(source, name string) error {
 func (k *kubelet) stage(name string) error {
 	_, err := k.NodeStageVolume(k.Context(), &csi.NodeStageVolumeRequest{
 		VolumeId: k.volume(name), StagingTargetPath: k.staging(name), VolumeCapability: k.use, VolumeContext: k.context,
-		PublishContext: k.granted,
+		PublishContext: k.granted, Secrets: k.secrets,
 	})
 	return err
 }
@@ -256,7 +266,7 @@ func (k *kubelet) stage(name string) error {
 func (k *kubelet) publish(name, id string, readOnly bool) (string, error) {
 	_, err := k.NodePublishVolume(k.Context(), &csi.NodePublishVolumeRequest{
 		VolumeId: k.volume(name), StagingTargetPath: k.staging(name), TargetPath: k.target(name, id), VolumeCapability: k.use, Readonly: readOnly,
-		VolumeContext: k.context, PublishContext: k.granted,
+		VolumeContext: k.context, PublishContext: k.granted, Secrets: k.secrets,
 	})
 	return k.target(name, id), err
 }
@@ -323,7 +333,7 @@ func (e *engine) call(method string, r pluginRequest) (string, error) {
 }
 
 func (e *engine) create(name string) error {
-	_, err := e.call("Create", pluginRequest{Name: name, Opts: map[string]string{"size": "1G", "fs": e.fs}})
+	_, err := e.call("Create", pluginRequest{Name: name, Opts: map[string]string{"size": "1G", "fs": e.fs, "encrypted": fmt.Sprint(e.encrypted)}})
 	return err
 }
 

@@ -68,8 +68,8 @@ func lifeCycle(m *machine, f frontend) {
 	m.unmount(f, "db", "1", "2")
 
 	// The blocks of the deleted file were discarded.
-	if found := m.search("db", "kept", "deleted"); !found["kept"] || found["deleted"] {
-		m.Errorf("files with data in the volume: got %v, want only kept", found)
+	if found := m.search("db", "kept", "deleted"); found["kept"] == m.encrypted || found["deleted"] {
+		m.Errorf("files with data in the volume: got %v, want only kept, and none if it is encrypted", found)
 	}
 
 	// The file system of a larger clone grows. If it cannot, it is still mounted.
