@@ -363,6 +363,13 @@ func pveGuards(p *pveCluster, a, b, _ *pveNode) {
 	time.AfterFunc(time.Second, func() { running.Close() })
 	a.deactivate(v)
 
+	// TestKernel/encryption covers the disks of an encrypted storage.
+	encrypted := p.section() + "\tlocalsnap-encrypted 1\n"
+	a.refuses("/dev/mapper/localsnap-", "add", "ls", encrypted)
+	a.call("configure", encrypted)
+	a.refuses("ls.localsnap-key", "activate_volumes", []string{v})
+	a.want("null", "volume_has_feature", "sparseinit", v)
+
 	// The servers accept connections, but never reply.
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	a.must(err)

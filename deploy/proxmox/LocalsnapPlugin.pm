@@ -261,7 +261,7 @@ sub volume_has_feature {
           $snapname                            ? qw(copy clone snapshot)
         : ($class->parse_volname($volname))[5] ? qw(copy clone sparseinit)
         :                                        qw(copy snapshot sparseinit template rename);
-    return if $feature eq 'sparseinit' && $scfg->{$ENCRYPTED};    # its holes read as noise
+    @features = grep { $_ ne 'sparseinit' } @features if $scfg->{$ENCRYPTED};    # its holes read as noise
     return (any { $_ eq $feature } @features) ? 1 : undef;
 }
 
