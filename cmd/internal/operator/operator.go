@@ -14,8 +14,10 @@
 //   - A node keeps a role for as long as the cluster has replicas or a member there.
 //   - A pod is ready only while its replicas and its server are current. A disruption budget thus
 //     makes drains wait for a resync. No pod waits for readiness to start or to get its DNS name.
-//   - A running pod is restarted only while all other nodes are healthy, and only by an eviction. The
-//     same budget therefore keeps an upgrade and a drain from stopping two nodes.
+//   - Only the operator of the chart's latest revision acts, even while an older one still runs.
+//   - A running pod is restarted only after its new image has run on its node, only while all other nodes
+//     are healthy, and only by an eviction. The same budget therefore keeps an upgrade and a drain
+//     from stopping two nodes.
 package operator
 
 import (
@@ -23,6 +25,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"slices"
@@ -56,18 +59,20 @@ type Operator struct {
 	Kube      *kube.Client
 	Namespace string
 	// Template names the PodTemplate of the storage pods. The chart derives the name from all its
-	// values, so an operator whose settings are outdated does not find it, and does nothing.
+	// values, so it identifies the revision that started this operator.
 	Template string
 	Choice   Choice
 	Dir      string // private directory; its subdirectory admin gets an administrator's certificate
 	Log      *slog.Logger
 
-	dial    func(ctx context.Context, address string) (net.Conn, error) // default TCP
-	cluster *client.Client
-	pods    *http.Client // for the Gate of a storage pod
-	nodes   []node
-	listed  time.Time   // when nodes was read
-	settled atomic.Bool // set once the cluster has matched the settings
+	dial     func(ctx context.Context, address string) (net.Conn, error) // default TCP
+	cluster  *client.Client
+	pods     *http.Client // for the Gate of a storage pod
+	nodes    []node
+	nodePods []nodePod
+	listed   time.Time   // when nodes and nodePods were read
+	claimed  bool        // the record has named Template
+	settled  atomic.Bool // set once the cluster has matched the settings
 }
 
 // Run works until ctx ends. It serves /healthz on probes, and /readyz, which succeeds once all storage
@@ -108,6 +113,17 @@ func (o *Operator) round(ctx context.Context, now time.Time) (waiting []string, 
 	if err != nil {
 		return nil, err
 	}
+	r, err := o.readRecord(ctx)
+	if err != nil {
+		return nil, err
+	}
+	latest, err := o.latestTemplate(ctx, t, r)
+	if err != nil {
+		return nil, err
+	}
+	if latest != o.Template {
+		return []string{"the operator of PodTemplate " + latest + " replaces this one"}, nil
+	}
 	slow := now.Sub(o.listed) >= slowPeriod
 	if slow {
 		if err := o.renewCertificates(ctx, now); err != nil {
@@ -116,11 +132,10 @@ func (o *Operator) round(ctx context.Context, now time.Time) (waiting []string, 
 		if o.nodes, err = kube.List[node](ctx, o.Kube, "/api/v1/nodes", ""); err != nil {
 			return nil, err
 		}
+		if o.nodePods, err = kube.List[nodePod](ctx, o.Kube, o.core("pods"), nodePodLabels); err != nil {
+			return nil, err
+		}
 		o.listed = now
-	}
-	r, err := o.readRecord(ctx)
-	if err != nil {
-		return nil, err
 	}
 	sets, pods, err := o.readWorkloads(ctx)
 	if err != nil {
@@ -158,10 +173,36 @@ func (o *Operator) round(ctx context.Context, now time.Time) (waiting []string, 
 	if slow && v != nil {
 		errs = append(errs, o.publishCapacity(ctx, t.owner, v.pools))
 	}
-	if err = errors.Join(errs...); err == nil && len(waiting) == 0 {
+	unfit, noneFit := o.unfitNodes()
+	for _, node := range slices.Sorted(maps.Keys(unfit)) {
+		p.notes = append(p.notes, "node "+node+" cannot use volumes: "+unfit[node])
+		if slow {
+			errs = append(errs, o.publishUnfit(ctx, node, unfit[node], now))
+		}
+	}
+	if err = errors.Join(errs...); err == nil && len(waiting) == 0 && !noneFit {
 		o.settled.Store(true)
 	}
 	return append(waiting, p.notes...), err
+}
+
+// latestTemplate returns the PodTemplate of the revision that was applied last. Tools other than Helm
+// leave older templates in place, and the Deployment keeps the old operator until the new one is ready.
+//
+// The chart names it on a Service, so it also follows a rollback. If that annotation is missing, the
+// operator that started last wins.
+func (o *Operator) latestTemplate(ctx context.Context, t template, r *record) (string, error) {
+	if t.latest != "" {
+		return t.latest, nil
+	}
+	if !o.claimed || r.template == "" {
+		r.template = o.Template
+		if err := o.writeRecord(ctx, r); err != nil {
+			return "", err
+		}
+		o.claimed = true
+	}
+	return r.template, nil
 }
 
 // connect creates the clients that use the administrator's certificate in dir.
@@ -223,6 +264,7 @@ type record struct {
 	created  bool     // a cluster has existed on these nodes
 	servers  []string // nodes of the metadata servers, by slot
 	replicas int      // the highest count that growPool has set
+	template string   // see latestTemplate
 
 	version string // resourceVersion; empty if the ConfigMap does not exist
 }
@@ -238,6 +280,7 @@ func (o *Operator) readRecord(ctx context.Context) (*record, error) {
 		return nil, err
 	}
 	r := &record{created: stored.Data["created"] == "true", servers: strings.Fields(stored.Data["servers"]), version: stored.Metadata.ResourceVersion}
+	r.template = stored.Data["template"]
 	r.replicas, _ = strconv.Atoi(stored.Data["replicas"]) // 0 is safe: growPool never lowers the count of a pool in use
 	return r, nil
 }
@@ -247,6 +290,9 @@ func (o *Operator) writeRecord(ctx context.Context, r *record) error {
 	stored := configMap{
 		Metadata: metadata{Name: recordName, ResourceVersion: r.version},
 		Data:     map[string]string{"created": strconv.FormatBool(r.created), "servers": strings.Join(r.servers, " "), "replicas": strconv.Itoa(r.replicas)},
+	}
+	if r.template != "" {
+		stored.Data["template"] = r.template
 	}
 	err := o.Kube.Save(ctx, o.core("configmaps"), recordName, r.version != "", &stored)
 	r.version = stored.Metadata.ResourceVersion

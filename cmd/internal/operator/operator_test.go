@@ -59,7 +59,6 @@ func newWorld(t *testing.T, nodes string) *world {
 	for _, n := range nodesOf(nodes) {
 		w.put("nodes/"+n.Metadata.Name, n)
 	}
-	w.put("services/"+storageService, object{metadata{UID: "first"}})
 	w.install("v1")
 	return w
 }
@@ -97,13 +96,13 @@ func (w *world) setView(v *view) {
 	w.view = v
 }
 
-// install does what helm install or upgrade does.
+// install does what kubectl apply does, which leaves older templates in place.
 func (w *world) install(revision string) {
-	w.remove("podtemplates/")
 	w.o.Template = "template-" + revision
+	w.put("services/"+storageService, object{metadata{UID: "first", Annotations: map[string]string{templateAnnotation: w.o.Template}}})
 	w.o.settled.Store(false)
 	w.put("podtemplates/"+w.o.Template, fields{"template": fields{
-		"metadata": metadata{Annotations: map[string]string{revisionAnnotation: revision}},
+		"metadata": metadata{Annotations: map[string]string{revisionAnnotation: revision, imageAnnotation: revision}},
 		"spec":     fields{"containers": items{fields{"args": items{"node"}}}, "volumes": items{fields{"name": "tls"}}},
 	}})
 }
@@ -124,7 +123,7 @@ func (w *world) serveKubernetes(out http.ResponseWriter, r *http.Request) {
 	case parent == ".":
 		var list [][]byte
 		for name, text := range w.objects {
-			if path.Dir(name) == key {
+			if path.Dir(name) == key && strings.HasPrefix(name, "pods/node-") == (r.FormValue("labelSelector") == nodePodLabels) {
 				list = append(list, text)
 			}
 		}
@@ -349,7 +348,48 @@ func TestOutdatedOperatorDoesNothing(t *testing.T) {
 	w.settle()
 	w.install("v2")
 	w.o.Template = "template-v1"
+	w.round("PodTemplate template-v2 replaces this one")
+	w.install("v1") // a rollback
+	w.round("")
+	w.remove("podtemplates/")
 	w.round("PodTemplate template-v1 does not exist")
+}
+
+// check adds a node pod whose init container has run, and has reported what the node lacks.
+func (w *world) check(node, image, lacks string) {
+	p := nodePod{Metadata: metadata{Annotations: map[string]string{imageAnnotation: image}}}
+	p.Spec.NodeName, p.Status.InitContainerStatuses = node, make([]checkStatus, 1)
+	p.Status.InitContainerStatuses[0].State.Terminated = &checkResult{Message: lacks}
+	w.put("pods/node-"+node+"-"+image, p)
+}
+
+func TestRestartWaitsForTheImage(t *testing.T) {
+	w := newWorld(t, "a b c")
+	w.settle()
+	for _, node := range []string{"a", "b", "c"} {
+		w.check(node, "v1", "")
+	}
+	w.install("v2")
+	w.round("node b: the new image has not run there yet")
+	w.check("c", "v2", "")
+	w.round("outdated", "evict pods/storage-c-0")
+}
+
+func TestUnfitNodes(t *testing.T) {
+	w := newWorld(t, "a b c")
+	w.put("nodes/windows", node{Metadata: metadata{Name: "windows", Labels: map[string]string{osLabel: "windows"}}})
+	w.settle()
+	w.o.settled.Store(false)
+	w.check("a", "v1", "no nbd")
+	w.round("node a cannot use volumes: no nbd")
+	if w.o.settled.Load() {
+		t.Error("the operator is ready although no node can use volumes")
+	}
+	w.check("b", "v1", "")
+	w.round("node a cannot use volumes: no nbd")
+	if !w.o.settled.Load() {
+		t.Error("one node blocks the installation")
+	}
 }
 
 func TestPoolGrowsWithTheNodes(t *testing.T) {

@@ -14,12 +14,13 @@ import (
 const (
 	maxServers  = 3
 	maxReplicas = 3
+	osLabel     = "kubernetes.io/os"
 	zoneLabel   = "topology.kubernetes.io/zone"
 )
 
 // Choice selects the nodes of the cluster.
 type Choice struct {
-	// A node stores data if it is in Nodes, has all labels of Selector, and has no taint that the pods
+	// A Linux node stores data if it is in Nodes, has all labels of Selector, and has no taint that the pods
 	// do not tolerate. An empty field matches all nodes.
 	Nodes    []string
 	Selector map[string]string
@@ -61,6 +62,9 @@ func (n node) available() bool {
 }
 
 func (c Choice) matches(n node, tolerations []kube.Toleration) bool {
+	if cmp.Or(n.Metadata.Labels[osLabel], "linux") != "linux" {
+		return false
+	}
 	for key, want := range c.Selector {
 		if value, ok := n.Metadata.Labels[key]; !ok || value != want {
 			return false

@@ -31,6 +31,8 @@ const (
 	// by the member.
 	revisionAnnotation = "localsnap.csi/revision"
 	memberAnnotation   = "localsnap.csi/member"
+	// templateAnnotation, on storageService, names the PodTemplate of the latest revision.
+	templateAnnotation = "localsnap.csi/template"
 )
 
 // template is the chart's description of a storage pod.
@@ -38,7 +40,8 @@ type template struct {
 	metadata    metadata
 	spec        json.RawMessage
 	tolerations []kube.Toleration
-	owner       owner // of the objects that must disappear with the chart
+	owner       owner  // of the objects that must disappear with the chart
+	latest      string // see templateAnnotation
 }
 
 func (o *Operator) readTemplate(ctx context.Context) (t template, err error) {
@@ -57,7 +60,10 @@ func (o *Operator) readTemplate(ctx context.Context) (t template, err error) {
 	}
 	var spec struct{ Tolerations []kube.Toleration }
 	err = json.Unmarshal(stored.Template.Spec, &spec)
-	return template{stored.Template.Metadata, stored.Template.Spec, spec.Tolerations, owner{"v1", "Service", storageService, service.Metadata.UID}}, err
+	return template{
+		metadata: stored.Template.Metadata, spec: stored.Template.Spec, tolerations: spec.Tolerations,
+		owner: owner{"v1", "Service", storageService, service.Metadata.UID}, latest: service.Metadata.Annotations[templateAnnotation],
+	}, err
 }
 
 // revision identifies the pod that t and m describe.
@@ -264,6 +270,8 @@ func (o *Operator) restartOutdated(ctx context.Context, t template, p plan, pods
 				waiting = append(waiting, "node "+m.Node+": its storage pod does not exist yet")
 			}
 		case pod.terminating() || pod.Metadata.Annotations[revisionAnnotation] == t.revision(m):
+		case pod.running() && o.lacksImage(t, m.Node):
+			waiting = append(waiting, "node "+m.Node+": the new image has not run there yet")
 		case pod.running():
 			outdated = append(outdated, m.Node)
 		default:
