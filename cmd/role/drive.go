@@ -56,7 +56,7 @@ func (d *drive) attempt(ctx context.Context, a attempt) error {
 	})
 	c := d.template
 	c.Store.FS = claimed.fs
-	c.Store.KeepFreeBytes = int64(claimed.record.KeepFree)
+	c.Store.KeepFreeBytes = int64(max(claimed.record.KeepFree, kubeletShare(d.dir, d.set.node.KubeletFile)))
 	c.Store.CacheBytes = d.set.cacheBytes(c.Store.CacheBytes)
 	ready := a.ready
 	a.ready = func() {
@@ -250,6 +250,17 @@ func (d *drive) observe(ctx context.Context, found string) (result drives.Record
 		d.log.Warn("the drive is on the system's own file system, which suits only a trial; see localsnap drive replace", "keptFree", result.KeepFree)
 	}
 	return result
+}
+
+// kubeletShare returns the bytes that a store in dir leaves free if it shares the file system of a
+// kubelet's file. By default, the kubelet evicts pods when less than 15% is available.
+func kubeletShare(dir, kubeletFile string) uint64 {
+	var drive, kubelet unix.Stat_t
+	var shared unix.Statfs_t
+	if kubeletFile == "" || errors.Join(unix.Stat(dir, &drive), unix.Stat(kubeletFile, &kubelet), unix.Statfs(dir, &shared)) != nil || drive.Dev != kubelet.Dev {
+		return 0
+	}
+	return shared.Blocks * uint64(shared.Bsize) / 5
 }
 
 // keepFree returns the bytes that a new store leaves to the other users of the system's file system: a

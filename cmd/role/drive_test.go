@@ -278,3 +278,11 @@ func TestNodeAddsDrive(t *testing.T) {
 		t.Errorf("before: %+v, after: %+v", before, after)
 	}
 }
+
+func TestKubeletShare(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if shared, apart := kubeletShare(dir, t.TempDir()), kubeletShare(dir, "/proc/self"); shared == 0 || apart != 0 {
+		t.Errorf("a drive leaves %d bytes of the kubelet's file system, and %d of its own", shared, apart)
+	}
+}

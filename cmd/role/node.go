@@ -62,6 +62,8 @@ type Node struct {
 	// Manager names what starts the process again when it exits, such as "systemd". If it is set, Run
 	// returns nil when a rolling restart reaches the node.
 	Manager string
+	// KubeletFile is any file on the kubelet's file system. A drive there leaves a fifth of it free.
+	KubeletFile string
 
 	Dir     string           // the node's own directory, for its drives and the addresses that it has learned
 	Servers []address.Server // metadata servers; may include this node's
