@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"time"
 
@@ -15,13 +14,16 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/csi"
+	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/cmd/internal/evict"
+	"github.com/localsnap/localsnap/cmd/internal/handover"
 	"github.com/localsnap/localsnap/cmd/internal/kube"
 )
 
 type csiCmd struct {
-	access `embed:""`
-	disks  `embed:""`
+	access  `embed:""`
+	disks   `embed:""`
+	podTurn `embed:""`
 
 	Listen    string `default:"/csi/csi.sock" placeholder:"PATH" help:"Unix socket for the CSI services. Default: ${default}."`
 	Registry  string `placeholder:"DIR" help:"The kubelet's plugin registration directory, such as /var/lib/kubelet/plugins_registry. Without it, a separate registrar must register the driver."`
@@ -29,7 +31,7 @@ type csiCmd struct {
 	Node      string `env:"LOCALSNAP_NODE" placeholder:"NAME" help:"The node's name in Kubernetes (env ${env}). Default: the host name."`
 	Directory string `default:"/kubernetes" help:"Cluster directory for new volumes. Default: ${default}."`
 	Fuse      bool   `env:"LOCALSNAP_FUSE" help:"Use nbdfuse and loop devices instead of the nbd kernel module; see localsnap attach --help (env ${env})."`
-	Evict     bool   `xor:"place" help:"Fence dead Kubernetes nodes and delete their pods, so that the pods start elsewhere. For the controller's pods, whose service account it uses; see docs/kubernetes-failover.md."`
+	Evict     bool   `xor:"place" help:"Fence dead Kubernetes nodes and delete their pods, so that the pods start elsewhere. Uses the service account of its pod; see docs/kubernetes-failover.md."`
 }
 
 func (*csiCmd) Help() string {
@@ -56,9 +58,22 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 	if err := os.MkdirAll(filepath.Dir(c.Listen), 0o700); err != nil {
 		return err
 	}
-	defer rememberHosts(filepath.Dir(c.Listen), a.Servers, log)()
 	machine := c.machine(a)
 	machine.Name, machine.Container, machine.Staging = cmp.Or(c.Node, host), c.Root != "", true
+	return c.inTurn(ctx, handover.Process{Name: driverProcess, Socket: c.Listen, Idle: machine.Idle, Log: log}, func(ctx context.Context) error {
+		return c.serve(ctx, a, machine, log)
+	})
+}
+
+func (c *csiCmd) serve(ctx context.Context, a *access, machine *disk.Machine, log *slog.Logger) error {
+	defer rememberHosts(filepath.Dir(c.Listen), a.Servers, log)()
+	registry := c.Registry
+	if c.Root != "" && registry != "" {
+		if err := checkRegistry(registry); err != nil {
+			log.Error("this node cannot use volumes", "err", err)
+			registry = ""
+		}
+	}
 	driver := csi.Driver{
 		API: a.api, User: a.User, Dir: c.Directory, Version: version, Log: log,
 		Node: machine.Name, Disks: machine, Mounts: csi.System{}, Fuse: c.Fuse,
@@ -72,12 +87,9 @@ func (c *csiCmd) Run(ctx context.Context, a *access) error {
 		evictor := evict.Evictor{Kube: kubernetes, API: a.api, User: a.User, Dir: c.Directory, Log: log}
 		group.Go(func() error { evictor.Run(ctx); return nil })
 	}
-	group.Go(func() error { return driver.Serve(ctx, c.Listen, c.Registry) })
+	group.Go(func() error { return driver.Serve(ctx, c.Listen, registry) })
 	if c.Root != "" && !c.Fuse { // outside a container, localsnap-disks.service does this
-		if out, err := exec.CommandContext(ctx, "modprobe", "nbd").CombinedOutput(); err != nil {
-			log.Warn("modprobe nbd failed", "err", err, "out", string(out)) // nbd may be built into the kernel
-		}
-		group.Go(func() error { return machine.Watch(ctx) })
+		group.Go(func() error { return watchOnceLoaded(ctx, machine, log) })
 	}
 	if c.Root != "" && c.Fuse {
 		group.Go(func() error { machine.WatchFuse(ctx, fenceCheck); return nil })

@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/handover"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
@@ -22,6 +23,7 @@ type gatewayCmd struct {
 	LogLevel slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
 
 	exposed `embed:""`
+	podTurn `embed:""`
 }
 
 // gatewaySettings holds the flags that localsnap gateway and localsnap node share.
@@ -77,8 +79,10 @@ func (c *gatewayCmd) Run(ctx context.Context) (err error) {
 	if g.Identity, err = c.identity(identity.Gateway, "", g.Log); err != nil {
 		return err
 	}
-	defer guardMemory(ctx, g.Log)()
-	defer rememberHosts(c.Data, c.Servers, g.Log)()
-	g.Ready = func() { notifyReady(ctx, g.Log) }
-	return choose(g.Run(ctx), c.Metrics, "--metrics", "--nbd-port")
+	return c.inTurn(ctx, handover.Process{Name: "gateway", Socket: c.NbdSocket, Log: g.Log}, func(ctx context.Context) error {
+		defer guardMemory(ctx, g.Log)()
+		defer rememberHosts(c.Data, c.Servers, g.Log)()
+		g.Ready = func() { notifyReady(ctx, g.Log) }
+		return choose(g.Run(ctx), c.Metrics, "--metrics", "--nbd-port")
+	})
 }

@@ -97,6 +97,7 @@ type commands struct {
 	CSI          csiCmd          `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver."`
 	Operator     operatorCmd     `cmd:"" help:"Run the Kubernetes operator of the Helm chart."`
 	Proxmox      proxmoxCmd      `cmd:"" hidden:"" help:"Run an operation of the Proxmox VE storage plugin."`
+	CheckNode    checkNodeCmd    `cmd:"" hidden:"" help:"Report what a Kubernetes node lacks to use volumes."`
 	Probe        probeCmd        `cmd:"" hidden:"" help:"Succeed if a Unix socket accepts connections."`
 	LibvirtSetup libvirtSetupCmd `cmd:"" help:"Set this machine up to run libvirt's virtual machines on volumes."`
 	LibvirtHook  libvirtHookCmd  `cmd:"" help:"Move reservations when a virtual machine migrates. Called by libvirt."`

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/handover"
 	"github.com/localsnap/localsnap/cmd/internal/kube"
 	"github.com/localsnap/localsnap/cmd/internal/operator"
 	"github.com/localsnap/localsnap/cmd/role"
@@ -54,10 +55,28 @@ func (c *operatorCmd) Run(ctx context.Context) error {
 	return o.Run(ctx, probes)
 }
 
+// driverProcess is the name of the CSI node service in a handover.
+const driverProcess = "driver"
+
+// podTurn holds the flag of the commands that serve the disks of a Kubernetes node.
+type podTurn struct {
+	Handover string `hidden:"" placeholder:"DIR" help:"Directory in which the pods of one node order their starts and stops."`
+}
+
+// inTurn calls serve as the process p, or directly without --handover.
+func (t podTurn) inTurn(ctx context.Context, p handover.Process, serve func(context.Context) error) error {
+	if t.Handover == "" {
+		return serve(ctx)
+	}
+	p.Dir = t.Handover
+	return p.Run(ctx, serve)
+}
+
 // nodePod is node serve in a storage pod. It listens on all addresses, because DNS may not have the
 // pod's address yet, and because kubectl port-forward connects to the loopback address.
 type nodePod struct {
-	Serve nodeServe `embed:""`
+	Serve   nodeServe `embed:""`
+	podTurn `embed:""`
 }
 
 func (c *nodePod) Validate() error {
@@ -71,10 +90,15 @@ func (c *nodePod) Validate() error {
 }
 
 func (c *nodePod) Run(ctx context.Context) error {
+	return c.inTurn(ctx, handover.Process{Name: "storage", Log: newLog(os.Stderr, c.Serve.LogLevel)}, c.run)
+}
+
+func (c *nodePod) run(ctx context.Context) error {
 	return c.Serve.run(ctx, func(n *role.Node) error {
 		gate := operator.Gate{Dirs: []string{filepath.Join(c.Serve.Data, "server"), filepath.Join(c.Serve.Data, "chunkserver")}, Identity: n.Identity, Log: n.Log}
 		n.Manager = "kubernetes"
 		n.AllAddresses = true
+		n.KubeletFile = "/etc/hosts" // bind-mounted from the pod's directory
 		if n.Server != nil {
 			n.Server.AllAddresses = true
 		}
@@ -105,10 +129,15 @@ func (c *nodePod) Run(ctx context.Context) error {
 
 // probeCmd is the kubelet's probe of a container that listens only on a Unix socket.
 type probeCmd struct {
-	Socket string `arg:"" help:"Path of the socket."`
+	Socket  string `arg:"" help:"Path of the socket."`
+	podTurn `embed:""`
 }
 
 func (c *probeCmd) Run() error {
+	// The predecessor stops only after this probe has succeeded, and may listen on another socket.
+	if c.Handover != "" && (handover.Process{Dir: c.Handover, Name: driverProcess}).Waits() {
+		return nil
+	}
 	conn, err := net.DialTimeout("unix", c.Socket, time.Second)
 	if err != nil {
 		return err
