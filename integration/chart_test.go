@@ -123,6 +123,14 @@ func lint(t *testing.T, o tree, all map[string]tree) (faults []string) {
 	spec := pod["spec"].(tree)
 	want(spec["priorityClassName"] != nil, "it has no priority class")
 	want(spec["automountServiceAccountToken"] == false || exists("ServiceAccount", spec["serviceAccountName"]), "its service account is missing")
+	want(at(spec, "nodeSelector", "kubernetes.io/os") == "linux", "it can be scheduled to Windows")
+	if kind == "DaemonSet" {
+		want(at(o, "spec", "updateStrategy", "rollingUpdate", "maxUnavailable") == 0, "it stops a pod before the next has its image")
+	}
+	rules, _ := at(all[fmt.Sprint("ClusterRole/", spec["serviceAccountName"])], "rules").([]any)
+	deletesPods := slices.ContainsFunc(rules, func(rule any) bool {
+		return slices.Contains(at(rule, "resources").([]any), "pods") && slices.Contains(at(rule, "verbs").([]any), "delete")
+	})
 	for _, c := range spec["containers"].([]any) {
 		c := c.(tree)
 		want(at(c, "resources", "requests", "cpu") != nil && at(c, "resources", "requests", "memory") != nil, "%s has no requests", c["name"])
@@ -131,6 +139,7 @@ func lint(t *testing.T, o tree, all map[string]tree) (faults []string) {
 		}
 		if image := c["image"].(string); !strings.Contains(image, "localsnap") {
 			want(strings.Contains(readChartFile(t, "../../kubernetes/driver.yaml"), image+"\n"), "deploy/kubernetes does not use %s", image)
+			want(!deletesPods, "the sidecar %s can delete any pod", c["name"])
 			continue
 		}
 		want(c["readinessProbe"] != nil || c["startupProbe"] != nil, "%s has no probe", c["name"])

@@ -21,6 +21,7 @@ spec:
     spec:
       serviceAccountName: controller
       priorityClassName: system-cluster-critical
+      nodeSelector: {kubernetes.io/os: linux}
       # Replace these pods quickly, in case both were on the node that died.
       tolerations:
       - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
@@ -34,7 +35,7 @@ spec:
       - name: driver
         image: localhost/localsnap
         imagePullPolicy: IfNotPresent
-        args: [csi, --tls=/etc/localsnap/user, --evict] # see docs/kubernetes-failover.md
+        args: [csi, --tls=/etc/localsnap/user]
         envFrom: [configMapRef: {name: localsnap}]
         securityContext: &unprivileged
           allowPrivilegeEscalation: false
@@ -71,6 +72,9 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: node, namespace: localsnap}
 spec:
+  # The old pod stops only once its successor runs, which waits for it because of --handover.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
+  minReadySeconds: 5
   selector: {matchLabels: {app: node}}
   template:
     metadata: {labels: {app: node}}
@@ -80,7 +84,9 @@ spec:
       hostPID: true
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
+      nodeSelector: {kubernetes.io/os: linux}
       tolerations: [{operator: Exists}]
+      terminationGracePeriodSeconds: 75 # includes up to 45 s of --handover
       containers:
       - name: gateway
         image: localhost/localsnap
@@ -91,11 +97,13 @@ spec:
         - --servers=$(LOCALSNAP_SERVERS)
         - --data=/var/lib/localsnap/kubernetes
         - --nbd-socket=/run/localsnap-kubernetes/nbd.sock
+        - --handover=/run/localsnap-kubernetes
         - --nbd-port=0 # only the socket is used
         envFrom: [configMapRef: {name: localsnap}]
         securityContext:
           readOnlyRootFilesystem: true
           capabilities: {drop: [ALL], add: [SYS_RESOURCE]} # for PR_SET_IO_FLUSHER, which avoids writeback deadlocks
+          seLinuxOptions: {type: spc_t} # may write the node's directories
         resources: {requests: {cpu: 100m, memory: 128Mi}}
         volumeMounts:
         - {name: gateway, mountPath: /etc/localsnap/gateway}
@@ -110,6 +118,7 @@ spec:
         - csi
         - --root=/node
         - --tls=user
+        - --handover=/run/localsnap-kubernetes
         - --gateway=/run/localsnap-kubernetes/nbd.sock
         - --listen=/var/lib/kubelet/plugins/localsnap.csi/csi.sock
         - --registry=/var/lib/kubelet/plugins_registry
@@ -151,23 +160,6 @@ kind: ClusterRoleBinding
 metadata: {name: localsnap-controller}
 subjects: [{kind: ServiceAccount, name: controller, namespace: localsnap}]
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: localsnap-controller}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata: {name: localsnap-failover} # for --evict
-rules:
-- {apiGroups: [""], resources: [nodes], verbs: [get, list]}
-- {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
-- {apiGroups: [""], resources: [pods], verbs: [list, delete]}
-- {apiGroups: [""], resources: [persistentvolumeclaims, persistentvolumes], verbs: [get]}
-- {apiGroups: [""], resources: [events], verbs: [create]}
-- {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, delete]}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata: {name: localsnap-failover}
-subjects: [{kind: ServiceAccount, name: controller, namespace: localsnap}]
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: localsnap-failover}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

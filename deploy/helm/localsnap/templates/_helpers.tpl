@@ -22,9 +22,12 @@ retains the pod's resolver after it has changed its root directory to the node's
 {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 {{- end }}
 
-{{/* SYS_RESOURCE is for PR_SET_IO_FLUSHER and IPC_LOCK for mlock. Both avoid deadlocks in writeback. */}}
+{{/*
+SYS_RESOURCE is for PR_SET_IO_FLUSHER and IPC_LOCK for mlock. Both avoid deadlocks in writeback.
+SELinux denies ordinary containers the node's directories, and the kubelet does not relabel those.
+*/}}
 {{- define "localsnap.flusher" -}}
-{allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL], add: [SYS_RESOURCE, IPC_LOCK]}}
+{allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL], add: [SYS_RESOURCE, IPC_LOCK]}, seLinuxOptions: {type: spc_t}}
 {{- end }}
 
 {{/* The tolerations of a Deployment, which leaves a dead node after 5 s instead of 5 minutes. */}}
@@ -36,7 +39,7 @@ retains the pod's resolver after it has changed its root directory to the node's
 {{- end }}
 {{- end }}
 
-{{/* The name of the PodTemplate changes with every setting, which disables the operator of an earlier revision. */}}
+{{/* The name of the PodTemplate changes with every setting, and so identifies the operator of a revision. */}}
 {{- define "localsnap.template" -}}
 localsnap-storage-{{ print (toJson .Values) (include "localsnap.storagePod" .) | sha256sum | trunc 10 }}
 {{- end }}
@@ -48,7 +51,8 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 dnsConfig: {{ include "localsnap.dns" . }}
-terminationGracePeriodSeconds: 60
+terminationGracePeriodSeconds: 100 # includes up to 45 s of --handover
+nodeSelector: {kubernetes.io/os: linux}
 readinessGates: [conditionType: localsnap.csi/in-sync]
 tolerations:
 - {key: node.kubernetes.io/unreachable, operator: Exists}
@@ -67,6 +71,7 @@ containers:
   - node
   - pod
   - --tls=/etc/localsnap/tls
+  - --handover=/run/localsnap-kubernetes
   - {{ print "--data=" .Values.storage.directory | quote }}
   {{- range .Values.storage.args }}
   - {{ quote . }}
@@ -77,8 +82,10 @@ containers:
   livenessProbe: {httpGet: {scheme: HTTPS, port: 5554, path: /healthz}, periodSeconds: 20, timeoutSeconds: 10, failureThreshold: 6}
   volumeMounts:
   - {name: tls, mountPath: /etc/localsnap/tls}
+  - {name: run, mountPath: /run/localsnap-kubernetes}
   - {name: data, mountPath: {{ quote .Values.storage.directory }}}
 volumes:
 - {name: tls, secret: {secretName: localsnap-chunkserver}}
+- {name: run, hostPath: {path: /run/localsnap-kubernetes, type: DirectoryOrCreate}}
 - {name: data, hostPath: {path: {{ quote .Values.storage.directory }}, type: DirectoryOrCreate}}
 {{- end }}

@@ -23,6 +23,7 @@ spec:
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       dnsConfig: {{ include "localsnap.dns" . }}
+      nodeSelector: {kubernetes.io/os: linux}
       tolerations:
       {{- include "localsnap.mobile" . | nindent 6 }}
       topologySpreadConstraints:
@@ -39,9 +40,6 @@ spec:
         - csi
         - --tls=/etc/localsnap/user
         - --servers={{ include "localsnap.servers" . }}
-        {{- if .Values.failover }}
-        - --evict
-        {{- end }}
         securityContext: {{ include "localsnap.unprivileged" . }}
         resources: {requests: {cpu: 10m, memory: 32Mi}}
         startupProbe: {exec: {command: [/localsnap, probe, /csi/csi.sock]}, periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 60}
@@ -120,11 +118,6 @@ rules:
 - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotclasses], verbs: [get, list, watch]}
 - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents], verbs: [get, list, watch, update, patch]}
 - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents/status], verbs: [update, patch]}
-{{- if .Values.failover }}
-- {apiGroups: [""], resources: [pods], verbs: [delete]}
-- {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
-- {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [delete]}
-{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

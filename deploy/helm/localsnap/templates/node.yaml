@@ -6,12 +6,14 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels: {{ include "localsnap.labels" "node" }}
 spec:
-  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
+  # The old pod stops only once its successor runs, which waits for it because of --handover.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
   minReadySeconds: 5
   selector: {matchLabels: {{ include "localsnap.labels" "node" }}}
   template:
     metadata:
       labels: {{ include "localsnap.labels" "node" }}
+      annotations: {localsnap.csi/image: {{ quote .Values.image }}}
     spec:
       # The nbd netlink interface exists only in the host's network namespace. The host's PIDs are needed to find a disk's users.
       hostNetwork: true
@@ -24,6 +26,20 @@ spec:
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {kubernetes.io/os: linux}
       tolerations: [{operator: Exists}]
+      terminationGracePeriodSeconds: 75 # includes up to 45 s of --handover
+      initContainers:
+      - name: check # always succeeds; the operator publishes its termination message
+        image: {{ quote .Values.image }}
+        imagePullPolicy: IfNotPresent
+        args:
+        - check-node
+        - --root=/node
+        - {{ print "--kubelet=" .Values.kubeletDirectory | quote }}
+        - --fs={{ .Values.storageClass.fsType }}
+        - --fuse={{ .Values.fuse }}
+        securityContext: {privileged: true}
+        resources: {requests: {cpu: 10m, memory: 32Mi}}
+        volumeMounts: [{name: node, mountPath: /node}]
       containers:
       - name: driver
         image: {{ quote .Values.image }}
@@ -34,6 +50,7 @@ spec:
         - csi
         - --root=/node
         - --tls=user
+        - --handover=/run/localsnap-kubernetes
         - --servers={{ include "localsnap.servers" . }}
         - --gateway=/run/localsnap-kubernetes/nbd.sock
         - --listen={{ .Values.kubeletDirectory }}/plugins/localsnap.csi/csi.sock
@@ -44,7 +61,11 @@ spec:
         env: [{name: LOCALSNAP_NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
         securityContext: {privileged: true}
         resources: {requests: {cpu: 10m, memory: 32Mi}}
-        startupProbe: {exec: {command: [/localsnap, probe, /csi/csi.sock]}, periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 60}
+        startupProbe:
+          exec: {command: [/localsnap, probe, /csi/csi.sock, --handover=/node/run/localsnap-kubernetes]}
+          periodSeconds: 2
+          timeoutSeconds: 10
+          failureThreshold: 60
         volumeMounts:
         - {name: user, mountPath: /etc/localsnap/user}
         - {name: node, mountPath: /node, mountPropagation: Bidirectional}
@@ -58,6 +79,7 @@ spec:
         - --servers={{ include "localsnap.servers" . }}
         - --data=/var/lib/localsnap/kubernetes
         - --nbd-socket=/run/localsnap-kubernetes/nbd.sock
+        - --handover=/run/localsnap-kubernetes
         - --nbd-port=0 # only the socket is used
         securityContext: {{ include "localsnap.flusher" . }}
         resources: {{ toJson .Values.gateway.resources }}

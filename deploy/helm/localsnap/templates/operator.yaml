@@ -19,6 +19,7 @@ spec:
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       dnsConfig: {{ include "localsnap.dns" . }}
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532}
+      nodeSelector: {kubernetes.io/os: linux}
       tolerations:
       {{- include "localsnap.mobile" . | nindent 6 }}
       containers:
@@ -76,6 +77,7 @@ kind: ClusterRole
 metadata: {name: localsnap-operator}
 rules:
 - {apiGroups: [""], resources: [nodes], verbs: [list]}
+- {apiGroups: [""], resources: [events], verbs: [create]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

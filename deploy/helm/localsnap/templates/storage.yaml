@@ -8,7 +8,9 @@ metadata:
 template:
   metadata:
     labels: {{ include "localsnap.labels" "storage" }}
-    annotations: {localsnap.csi/revision: {{ include "localsnap.storagePod" . | sha256sum | quote }}}
+    annotations:
+      localsnap.csi/revision: {{ include "localsnap.storagePod" . | sha256sum | quote }}
+      localsnap.csi/image: {{ quote .Values.image }}
   spec:
     {{- include "localsnap.storagePod" . | nindent 4 }}
 ---
@@ -30,6 +32,7 @@ metadata:
   name: localsnap-storage
   namespace: {{ quote .Release.Namespace }}
   labels: {{ include "localsnap.labels" "storage" }}
+  annotations: {localsnap.csi/template: {{ include "localsnap.template" . }}} # stops the operators of other revisions
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
