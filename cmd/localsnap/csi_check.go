@@ -57,6 +57,7 @@ var kubeletDirectories = []string{"/var/lib/k0s/kubelet", "/var/snap/microk8s/co
 // checkRegistry returns an error unless dir is the plugin registration directory of a kubelet. The manifests
 // of other drivers may have created a directory of that name, but not its sibling pods.
 func checkRegistry(dir string) error {
+	dir = filepath.Clean(dir)
 	hasKubelet := func(root string) bool {
 		_, err := os.Stat(filepath.Join(root, "pods"))
 		return err == nil
