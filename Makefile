@@ -114,15 +114,17 @@ test-kernel: deps ## test the kernel's nbd driver, libvirt and live migration in
 	$(GO) test -v -count=1 -timeout 60m ./integration -kernel
 	$(GO) test -v -count=1 -timeout 15m ./integration/nemesis -long -run '^TestGuestSurvivesMigrations$$'
 
-test-kubernetes: ## test the Helm chart and the CSI driver with a real Kubernetes; needs Docker, and takes half an hour
-	$(MAKE) deps PACKAGES='nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 /usr/lib/cni/ptp:containernetworking-plugins'
-	$(GO) test -v -count=1 -timeout 3h ./integration -kubernetes
-
 # A real S3 server. It takes minutes to build, so it is cached outside the checkout.
 VERSITYGW ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/localsnap/versitygw
 
-test-s3: ## test backups and the site drill with a real S3 server
-	test -x $(VERSITYGW) || GOBIN=$(dir $(VERSITYGW)) $(GO) install -ldflags '-s -w' github.com/versity/versitygw/cmd/versitygw@v1.8.0
+$(VERSITYGW):
+	GOBIN=$(dir $@) $(GO) install -ldflags '-s -w' github.com/versity/versitygw/cmd/versitygw@v1.8.0
+
+test-kubernetes: $(VERSITYGW) ## test the Helm chart and the CSI driver with a real Kubernetes; needs Docker, and takes half an hour
+	$(MAKE) deps PACKAGES='nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 /usr/lib/cni/ptp:containernetworking-plugins'
+	VERSITYGW=$(VERSITYGW) $(GO) test -v -count=1 -timeout 3h ./integration -kubernetes
+
+test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server
 	$(GO) test -count=1 -timeout 10m ./chunkserver/backup -versitygw $(VERSITYGW)
 	$(GO) test -count=1 -timeout 20m -v -run TestSiteDrill ./integration -versitygw $(VERSITYGW)
 

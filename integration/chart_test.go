@@ -30,6 +30,7 @@ var chartCases = []struct {
 	apis         apiVersions
 }{
 	{"defaults", "{}", nil},
+	{"standby", "backup: {repository: s3://bucket/a, follow: true, encrypted: false}", nil},
 	{"everything", `
 image: registry.example/localsnap:1
 imagePullSecrets: [{name: registry}]
@@ -40,6 +41,7 @@ servers: [n1, n2, n3]
 storage: {directory: /mnt/my disk, args: [--cache-size=1G]}
 failover: false
 storageClass: {default: true, fsType: xfs}
+backup: {repository: s3://bucket/a, expireDeleted: 30d, args: [--limit=50M]}
 ui: {serviceType: NodePort}
 kubeletDirectory: /var/lib/k0s/kubelet
 fuse: true`, apiVersions{"snapshot.storage.k8s.io/v1", "groupsnapshot.storage.k8s.io/v1", "cdi.kubevirt.io/v1beta1"}},
@@ -65,6 +67,9 @@ func TestChart(t *testing.T) {
 					t.Errorf("%s is missing", name)
 				}
 			}
+			if has := objects["Deployment/localsnap-runner"] != nil; has != strings.Contains(c.values, "repository:") {
+				t.Errorf("there are runners: %v", has)
+			}
 			for _, name := range []string{"VolumeSnapshotClass/localsnap", "StorageClass/localsnap-vm", "StorageProfile/localsnap-vm"} {
 				if has := objects[name] != nil; has != (c.apis != nil) {
 					t.Errorf("there is a %s: %v, with the APIs %q", name, has, c.apis)
@@ -77,7 +82,7 @@ func TestChart(t *testing.T) {
 // The schema and the manual know every value.
 func TestChartValues(t *testing.T) {
 	t.Parallel()
-	page := readChartFile(t, "../../../docs/kubernetes.md")
+	page := readChartFile(t, "../../../docs/kubernetes.md") + readChartFile(t, "../../../docs/kubernetes-backup.md")
 	var walk func(prefix string, values, schema tree)
 	walk = func(prefix string, values, schema tree) {
 		for key, value := range values {
@@ -116,7 +121,7 @@ func lint(t *testing.T, o tree, all map[string]tree) (faults []string) {
 	}
 	pod, ok := at(o, "spec", "template").(tree)
 	if ok {
-		want(cmp.Equal(at(o, "spec", "selector", "matchLabels"), at(pod, "metadata", "labels")), "it does not select its pods")
+		want(kind == "Job" || cmp.Equal(at(o, "spec", "selector", "matchLabels"), at(pod, "metadata", "labels")), "it does not select its pods")
 	} else if pod, ok = o["template"].(tree); !ok {
 		return faults
 	}
@@ -142,11 +147,12 @@ func lint(t *testing.T, o tree, all map[string]tree) (faults []string) {
 			want(!deletesPods, "the sidecar %s can delete any pod", c["name"])
 			continue
 		}
-		want(c["readinessProbe"] != nil || c["startupProbe"] != nil, "%s has no probe", c["name"])
 		var args []string
 		for _, arg := range c["args"].([]any) {
 			args = append(args, arg.(string))
 		}
+		// Nothing connects to the backup pods, and doctor reports their faults.
+		want(c["readinessProbe"] != nil || c["startupProbe"] != nil || args[0] == "backup", "%s has no probe", c["name"])
 		_, err := run(t.Context(), "", binary, append(args, "--help")...)
 		want(err == nil, "%s has invalid arguments: %v", c["name"], err)
 	}

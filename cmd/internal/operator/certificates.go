@@ -58,6 +58,7 @@ func (o *Operator) certificates() []certificate {
 		{chunkserverSecret, holder("storage", identity.Chunkserver), []string{pods}},
 		{"localsnap-gateway", holder("kubernetes", identity.Gateway), nil},
 		{"localsnap-user", holder("kubernetes", identity.User), nil},
+		{"localsnap-runner", holder("runner", identity.Admin), nil},
 	}
 }
 

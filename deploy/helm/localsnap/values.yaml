@@ -34,6 +34,19 @@ storageClass:
   default: false
   fsType: ext4 # ext4, xfs or btrfs; to change it later, first delete the class
 
+# Nightly backups; see docs/kubernetes-backup.md.
+backup:
+  repository: "" # s3://BUCKET/FOLDER
+  secret: localsnap-backup # the AWS_* variables, and backup.key
+  encrypted: true
+  at: "02:00"
+  zone: UTC
+  keep: 7d,4w,12mo
+  expireDeleted: never
+  follow: false # keep standby volumes up to date with the repository instead
+  # Further flags of "localsnap backup job set", such as --limit=50M.
+  args: []
+
 ui:
   serviceType: ClusterIP
 
