@@ -1,0 +1,78 @@
+package integration
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/internal/launch"
+)
+
+var runnerVolumes = flag.Int("volumes", 1000, "number of volumes in BenchmarkRunner")
+
+// BenchmarkRunner measures the CPU time and peak memory of a runner for one run of a job over unchanged
+// volumes, with checking off and an encrypted repository. The goal is 10 s of CPU time for 1,000 volumes.
+// Each run adds a backup of each volume to the repository, and the figures are those of the last run.
+func BenchmarkRunner(b *testing.B) {
+	ctx, dir := b.Context(), b.TempDir()
+	c, err := Start(ctx, binary, dir)
+	if err != nil {
+		b.Fatal(err)
+	}
+	b.Cleanup(c.Kill)
+	var group errgroup.Group
+	group.SetLimit(8)
+	api := c.Client()
+	for i := range *runnerVolumes {
+		group.Go(func() error {
+			volume := fmt.Sprint("/volume-", i)
+			if err := api.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: volume, Size: 10}); err != nil {
+				return err
+			}
+			disk, err := nbd.Client{Address: filepath.Join(c.dir, "nbd.sock")}.Open(ctx, volume)
+			if err != nil {
+				return err
+			}
+			defer disk.Close(true)
+			return disk.WriteAt(ctx, fmt.Appendf(nil, "%4096d", i), 0)
+		})
+	}
+	if err := group.Wait(); err != nil {
+		b.Fatal(err)
+	}
+	key, list := filepath.Join(dir, "key"), "--repositories="+filepath.Join(dir, "repositories.conf")
+	c.must(b, "backup", "key", key)
+	c.must(b, "backup", "job", "set", "nightly", b.TempDir(), list, "--init", "--key", key, "--check=never", "--keep=23", "--min-keep=1d")
+	// Each run has a runner of its own, whose whole life counts.
+	run := func() (cpu, peak float64) {
+		cmd := c.command(ctx, "backup", "runner", list)
+		runner := launch.Command(b, cmd, filepath.Join(dir, "runner.log"))
+		result := c.must(b, "backup", "job", "run", "nightly")
+		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", runner.Pid()))
+		_, field, _ := strings.Cut(string(status), "VmHWM:")
+		if _, missing := fmt.Sscan(field, &peak); err != nil || missing != nil {
+			b.Fatal(err, missing)
+		}
+		if err := runner.Signal(syscall.SIGTERM); err != nil || runner.Wait() != nil || !strings.Contains(result, fmt.Sprint(*runnerVolumes, " backed up")) {
+			b.Fatalf("%v: %s", err, result)
+		}
+		cpu, peak = (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds(), peak/1024
+		b.Logf("%.1f s of CPU time and %.0f MiB: %s", cpu, peak, strings.TrimSpace(result[strings.LastIndex(result, "run "):]))
+		return cpu, peak
+	}
+	run()
+	var cpu, peak float64
+	for b.Loop() {
+		cpu, peak = run()
+	}
+	b.ReportMetric(cpu, "CPU-s/run")
+	b.ReportMetric(peak, "MiB")
+}
