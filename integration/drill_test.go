@@ -75,6 +75,7 @@ func newNodeSite(t *testing.T) *nodeSite {
 	machines := newPretended(t)
 	s := &nodeSite{manual{t, machines}, machines, nodeHosts[0]}
 	s.install(testContext(t, 5*time.Minute))
+	s.await(testContext(t, time.Minute), s.first, "localsnap volume delete /disk") // the install page creates it on every site
 	for _, host := range nodeHosts {
 		s.startRunner(host)
 	}
@@ -83,7 +84,8 @@ func newNodeSite(t *testing.T) *nodeSite {
 
 // startRunner runs the command of the runner's unit, without the S3 variables.
 func (s *nodeSite) startRunner(host string) {
-	s.on(s.t.Context(), host, `eval "LOCALSNAP_DISKS=disks $(sed -n 's|=/v|=v|; s|=/r|=r|; s|^ExecStart=/usr/bin/||p' "$DEPLOY/systemd/localsnap-runner.service") </dev/null >>log 2>&1 &"
+	s.on(s.t.Context(), host, `mkdir -p "$PWD-runner"
+		eval "LOCALSNAP_DISKS=disks $(sed -n 's|=/v|=v|; s|=/r|=r|; s|^ExecStart=/usr/bin/||p' "$DEPLOY/systemd/localsnap-runner.service") </dev/null >>$PWD-runner/log 2>&1 &"
 		echo $! >run/localsnap-runner.pid`)
 }
 
@@ -91,7 +93,7 @@ func (s *nodeSite) end(host string, units ...string) {
 	s.t.Helper()
 	for _, unit := range units {
 		if err := s.kill(host, unit); err != nil {
-			s.t.Fatal(err)
+			s.t.Fatalf("kill the %s of %s: %v", unit, host, err)
 		}
 		s.on(s.t.Context(), host, "rm run/localsnap-"+unit+".pid")
 	}

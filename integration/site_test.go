@@ -186,7 +186,8 @@ func (m *siteManual) follow(disturb func()) {
 	m.timed("the way back", func() {
 		m.next("job run nightly", `pruned 0 backups`)
 		out := m.next("--overwrite", `/team/db +updated .* before-overwrite-`, `/team/new +restored`)
-		m.io(siteA, "/team/db@"+regexp.MustCompile(`before-overwrite-[0-9.-]+`).FindString(out), "read -P 2 0 8M", "read -P 3 9M 4k")
+		saved := regexp.MustCompile(`/team/db .* (before-overwrite-[0-9.-]+)`).FindStringSubmatch(out)[1]
+		m.io(siteA, "/team/db@"+saved, "read -P 2 0 8M", "read -P 3 9M 4k")
 		m.io(siteB, "/team/new", "write -P 5 0 4k")
 		m.next("job pause nightly")
 		m.next("backup failover")

@@ -358,9 +358,9 @@ func (c *backupJobSet) adviseRunners(ctx context.Context, a *access, j client.Ba
 	}
 	var copies []string
 	nodes, _ := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{}) // the job is set, with or without this advice
+	here := installed().configured()
 	for _, n := range nodes.Nodes {
-		here := installed().configured()
-		if n.Server != "" && n.Gateway != "" && (here == nil || here.ID != n.Name) {
+		if len(nodes.Nodes) > 1 && n.Server != "" && n.Gateway != "" && (here == nil || here.ID != n.Name) {
 			copies = append(copies, fmt.Sprintf("  scp -p %s %s", files, argument("root@"+scpHost(n.Address)+":/etc/localsnap/")))
 		}
 	}
