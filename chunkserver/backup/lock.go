@@ -148,7 +148,7 @@ type other struct {
 	owner   owner
 }
 
-// others returns the locks that conflict with l. It deletes expired locks and those of dead processes.
+// others returns the locks that conflict with l. It deletes expired locks, and conflicting ones of dead processes.
 func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 	found, err := l.r.backend.List(ctx, locks)
 	if err != nil {
@@ -162,6 +162,10 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 			continue // this lock, or a stray file
 		}
 		theirs := other{purpose: purpose(name[:cut-1])}
+		expired := now.Sub(o.Time) > lockTime
+		if !expired && !l.purpose.conflicts(theirs.purpose) {
+			continue
+		}
 		text, err := l.r.getConfirmed(ctx, o.Name)
 		if errors.Is(err, place.ErrNotExist) {
 			continue
@@ -172,11 +176,11 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 		if json.Unmarshal(text, &theirs.owner) != nil {
 			theirs.owner = owner{Who: "an unknown process"}
 		}
-		if now.Sub(o.Time) > lockTime || theirs.owner.dead() {
+		if expired || theirs.owner.dead() {
 			if err := l.r.backend.Delete(ctx, o.Name); err != nil {
 				return nil, err
 			}
-		} else if l.purpose.conflicts(theirs.purpose) {
+		} else {
 			conflicting = append(conflicting, theirs)
 		}
 	}
