@@ -200,6 +200,20 @@ func (c *checker) volumes() {
 		if writers > 1 || writers == 1 && (readers > 0 || v.ReadOnly) {
 			c.fail("volume %d has %d writers and %d readers", v.ID, writers, readers)
 		}
+		if v.grouped() {
+			c.membership(v)
+		}
+	}
+}
+
+// membership checks a volume against its group.
+func (c *checker) membership(v Volume) {
+	ids := c.MemberIDs(v)
+	if len(ids) > maxGroupSize {
+		c.fail("the group of volume %d has %d members", v.ID, len(ids))
+	}
+	if first := c.volume(ids[0]).Schedule; (first == nil) != (v.Schedule == nil) || first != nil && !first.same(v.Schedule) {
+		c.fail("volumes %d and %d are in one group, but have different schedules", ids[0], v.ID)
 	}
 }
 

@@ -3,8 +3,8 @@ package fsm
 import "cmp"
 
 // ChangeOwner gives a directory, or a volume with its snapshots and tasks, to another user. The
-// entries of a directory and the clones of a volume keep their owners. The new owner may end up over
-// quota.
+// entries of a directory and the clones of a volume keep their owners. The volume leaves its group.
+// The new owner may end up over quota.
 type ChangeOwner struct {
 	Path  string
 	Owner string
@@ -51,7 +51,7 @@ func (s *State) setOwner(v Volume, owner string) Volume {
 		}
 	}
 	remove(s, v) // takes its size off the former owner's account
-	v.User = owner
+	v.User, v.Group = owner, ""
 	put(s, v)
 	return v
 }

@@ -114,6 +114,10 @@ var commands = [...]struct {
 	90: {1, UpdateBackupRun{}},
 	91: {1, ReportRunner{}},
 	92: {1, SetEncrypted{}},
+	93: {1, GroupVolume{}},
+	94: {1, RunGroupSchedule{}},
+	95: {1, RecoverGroup{}},
+	96: {1, CommitStaged{}},
 }
 
 // types is the inverse of commands.

@@ -43,6 +43,7 @@ const (
 	//	   backup jobs, their runs and runners (backupjob.go, backuprun.go, runner.go);
 	//	   pairs of reservations (pair.go) and their keys (key.go);
 	//	   exact sizes (size.go); healed backups (lastbackup.go); encrypted volumes (encryption.go);
+	//	   groups of volumes (membership.go), and staged updates (standby.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	Format uint64 = 7
 )
@@ -110,6 +111,10 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[Restart]():           7,
 	reflect.TypeFor[SetEncrypted]():      7,
 	reflect.TypeFor[Pair]():              7,
+	reflect.TypeFor[GroupVolume]():       7,
+	reflect.TypeFor[RunGroupSchedule]():  7,
+	reflect.TypeFor[RecoverGroup]():      7,
+	reflect.TypeFor[CommitStaged]():      7,
 }
 
 var keyFormat = []byte("format")

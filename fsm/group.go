@@ -18,6 +18,8 @@ type CreateSnapshots struct {
 	Time    uint64
 	Group   uuid.UUID // shared by the new snapshots
 	Members []Member
+
+	MadeBy Maker `json:",omitempty" since:"7"` // ByUser or ByBackup
 }
 
 // Member is one volume of a CreateSnapshots command.
@@ -29,7 +31,7 @@ type Member struct {
 	Left   uint64      // Volume.Left before the first writer advanced
 }
 
-// maxGroupSize is the maximum number of members of a CreateSnapshots command.
+// maxGroupSize is the maximum number of members of a CreateSnapshots command, and of a group.
 const maxGroupSize = 64
 
 // Writers returns the volumes of c's members and the grants of their writers, with nil for a volume
@@ -76,14 +78,14 @@ func (s *State) members(c CreateSnapshots) (volumes []Volume, done []Snapshot, e
 	}
 	if len(done) > 0 {
 		for _, n := range done {
-			if len(done) < len(volumes) || n.Status != SnapshotDone || n.Group == uuid.Nil || n.Group != done[0].Group {
+			if len(done) < len(volumes) || n.Status != SnapshotDone || n.Group == uuid.Nil || n.Group != done[0].Group || n.MadeBy != c.MadeBy {
 				return nil, nil, refuse(Exists, "%s already has a snapshot %s that is not part of this group", n.Path, n.Name)
 			}
 		}
 		return nil, done, nil
 	}
 	for i, v := range volumes {
-		if err := cmp.Or(s.checkQuota(v.User, 0), s.canFreeze(v, c.Members[i].UUID, ByUser)); err != nil {
+		if err := cmp.Or(s.checkSnapshotQuota(v, c.MadeBy), s.canFreeze(v, c.Members[i].UUID, c.MadeBy)); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -91,21 +93,36 @@ func (s *State) members(c CreateSnapshots) (volumes []Volume, done []Snapshot, e
 }
 
 func (c CreateSnapshots) apply(s *State) (any, error) {
+	if err := checkMaker(c.MadeBy); err != nil {
+		return nil, err
+	}
 	volumes, snapshots, err := s.members(c)
 	if err != nil || snapshots != nil {
 		return snapshots, err
 	}
+	if err := s.checkWriters(c, volumes); err != nil {
+		return nil, err
+	}
+	return s.freezeAll(c, volumes), nil
+}
+
+// checkWriters returns a Stale error unless c has advanced the writers of its volumes.
+func (s *State) checkWriters(c CreateSnapshots, volumes []Volume) error {
 	for i, v := range volumes {
 		if err := s.checkWriter(v, c.Members[i].Writer); err != nil {
-			return nil, err
+			return err
 		}
 		if v.Left != c.Members[i].Left {
-			return nil, refuse(Stale, "%s has had another writer in the meantime", v.Path)
+			return refuse(Stale, "%s has had another writer in the meantime", v.Path)
 		}
 	}
+	return nil
+}
+
+func (s *State) freezeAll(c CreateSnapshots, volumes []Volume) (snapshots []Snapshot) {
 	for i, v := range volumes {
 		m := c.Members[i]
-		snapshots = append(snapshots, s.freeze(v, Snapshot{UUID: m.UUID, Name: m.Name, Time: c.Time, Group: c.Group}))
+		snapshots = append(snapshots, s.freeze(v, Snapshot{UUID: m.UUID, Name: m.Name, Time: c.Time, Group: c.Group, MadeBy: c.MadeBy}))
 	}
-	return snapshots, nil
+	return snapshots
 }

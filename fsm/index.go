@@ -55,6 +55,7 @@ const (
 	byVolume      index = 'v' // visible snapshots; key: volume, sequence number; value: UUID
 	byDeletion    index = 'd' // snapshots being deleted; group: volume; key: sequence number; value: UUID
 	bySchedule    index = 'k' // volumes with a schedule; group: user, or allUsers; key: path; value: id
+	byGroup       index = 'G' // members of groups; group: user, or allUsers; key: owner, name of the group, id; value: id
 	byDue         index = 'l' // volumes with a schedule; group: wall clock, cluster clock, or missed; key: due time, id
 	byEnd         index = 'E' // snapshots that expire; key: expiry, UUID; value: UUID
 	byHold        index = 'H' // held snapshots; key: expiry of the first hold, UUID; value: UUID

@@ -54,6 +54,17 @@ func checkSnapshot(name string) error {
 	return nil
 }
 
+// checkGroup validates the name of a group.
+func checkGroup(name string) error {
+	if err := checkName(name); err != nil {
+		return refuse(InvalidArgument, "group %.300q: %v", name, err)
+	}
+	if strings.ContainsAny(name, "/@") {
+		return refuse(InvalidArgument, "group %q: the name must not contain / or @", name)
+	}
+	return nil
+}
+
 // checkUser validates the name of a user.
 func checkUser(user string) error {
 	if err := checkName(user); err != nil {

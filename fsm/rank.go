@@ -29,7 +29,7 @@ const (
 // ranked marks the indexes that support paging. The others count only entire groups.
 var ranked = [256]bool{
 	byName: true, byPossession: true, bySeq: true, byOwner: true, byVolume: true, byNumber: true, byUser: true, byDestination: true, byReserved: true,
-	bySchedule: true,
+	bySchedule: true, byGroup: true,
 }
 
 // fence returns the highest level on which the entry's key is a fence, or 0.

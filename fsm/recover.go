@@ -49,12 +49,26 @@ func (c Recover) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v := s.volume(n.Volume)
-	if t, ok := load[Task](s, v.Recovered[:]); ok && t.Source == n.UUID.String() && t.User == c.User && t.Lazy == c.Lazy {
-		return s.withStatus(t), nil
+	if t, ok := s.recovered(c, v, n); ok {
+		return t, nil
 	}
 	if err := s.canRecover(c, v, n, s.checkIdle); err != nil {
 		return nil, err
 	}
+	return s.rollBack(c, v, n), nil
+}
+
+// recovered detects a repeated command: it returns the task that has rolled v back to n.
+func (s *State) recovered(c Recover, v Volume, n Snapshot) (Task, bool) {
+	t, ok := load[Task](s, v.Recovered[:])
+	if !ok || t.Source != n.UUID.String() || t.User != c.User || t.Lazy != c.Lazy {
+		return Task{}, false
+	}
+	return s.withStatus(t), true
+}
+
+// rollBack executes a rollback that canRecover has allowed.
+func (s *State) rollBack(c Recover, v Volume, n Snapshot) Task {
 	undo := s.keepUndo(c, v, n)
 	v = s.volume(v.ID)
 	abandoned := v.Lineage.Freeze(v.Seq)
@@ -70,16 +84,13 @@ func (c Recover) apply(s *State) (any, error) {
 	return s.record(Task{
 		UUID: c.UUID, User: c.User, Type: TaskRecover, Source: n.UUID.String(), FromSnapshot: true,
 		Destination: v.Path, Volume: v.ID, Time: c.Time, Lazy: c.Lazy, Undo: undo,
-	}), nil
+	})
 }
 
 // keepUndo preserves the content of v before a rollback and returns the name of the snapshot that
 // holds it. If no snapshot can be taken, it returns "" and the rollback proceeds without one.
 func (s *State) keepUndo(c Recover, v Volume, to Snapshot) (name string) {
-	last := uint64(defaultUndo)
-	if c.Undo != nil {
-		last = *c.Undo
-	}
+	last := undoTime(c.Undo)
 	if s.Format() < 5 || last == 0 || v.Saved == to.UUID {
 		return ""
 	}
@@ -97,14 +108,29 @@ func (s *State) keepUndo(c Recover, v Volume, to Snapshot) (name string) {
 	if s.canFreeze(v, id, ByRollback) != nil {
 		return ""
 	}
-	n := s.freeze(v, Snapshot{UUID: id, Name: s.timestampName(v, c.Time), Time: c.Time, MadeBy: ByRollback, Until: until})
+	name = s.timestampName(c.Time, v)
+	s.freezeUndo(v, Snapshot{UUID: id, Name: name, Time: c.Time, Until: until})
+	return name
+}
+
+// undoTime returns the value of Recover.Undo, or its default.
+func undoTime(given *uint64) uint64 {
+	if given == nil {
+		return defaultUndo
+	}
+	return *given
+}
+
+// freezeUndo stores the undo snapshot n, and deletes those beyond maxUndo.
+func (s *State) freezeUndo(v Volume, n Snapshot) {
+	n.MadeBy = ByRollback
+	s.freeze(v, n)
 	had := s.madeBy(v, ByRollback)
 	for _, older := range had[min(maxUndo, len(had)):] {
 		if s.unused(older) {
 			s.deleteSnapshot(older)
 		}
 	}
-	return n.Name
 }
 
 // endUndo deletes the undo snapshots that have expired on the cluster clock.

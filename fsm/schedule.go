@@ -23,6 +23,8 @@ import (
 //
 // A run takes no snapshot if the volume has had no writer since the last one. Retention therefore
 // covers the last hours, days and weeks in which the volume was in use.
+//
+// The members of a group have equal schedules, and one [RunGroupSchedule] runs them all.
 type Schedule struct {
 	Every uint64 // microseconds
 	Keep  string // a retention.Policy
@@ -43,8 +45,8 @@ const (
 	maxKept = 1024
 )
 
-// SetSchedule sets or replaces the schedule of a volume. The first run is due immediately. Its
-// value is the Volume.
+// SetSchedule sets or replaces the schedule of a volume and its group. The first run is due
+// immediately. Its value is the Volume.
 type SetSchedule struct {
 	User  string
 	Time  uint64
@@ -54,8 +56,8 @@ type SetSchedule struct {
 	Clock uint64 // the leader's reading of the cluster clock
 }
 
-// RemoveSchedule removes the schedule of a volume. If Snapshots is set, it also deletes the
-// scheduled snapshots that are not in use.
+// RemoveSchedule removes the schedule of a volume and its group. If Snapshots is set, it also deletes
+// the scheduled snapshots that are not in use.
 type RemoveSchedule struct {
 	User      string
 	Path      string
@@ -72,6 +74,16 @@ type RunSchedule struct {
 	Clock  uint64 // the leader's reading of the cluster clock
 	UUID   uuid.UUID
 	Writer chunk.Token
+}
+
+// RunGroupSchedule is RunSchedule for a member of a group. It takes a set of the group, or no snapshot
+// at all. Its value is the []Snapshot, or nil as for RunSchedule. If the group has changed since
+// [State.GroupRun], the run stays due.
+type RunGroupSchedule struct {
+	Volume chunk.VolumeID
+	Next   uint64
+	Clock  uint64
+	Set    CreateSnapshots
 }
 
 // scheduleEntries returns the index entries for a volume's schedule.
@@ -97,7 +109,7 @@ func (v Volume) scheduleEntries() []indexEntry {
 }
 
 const (
-	allUsers = "\x00" // the bySchedule group that lists every user's volumes
+	allUsers = "\x00" // the index group that lists every user's volumes
 
 	dueByWall  = "w"
 	dueByClock = "c"
@@ -107,6 +119,11 @@ const (
 // Schedules returns one page of a user's volumes that have a schedule, sorted by path, and their
 // total number. Root sees those of all users.
 func (s *State) Schedules(user string, p Page) ([]Volume, int, error) {
+	return s.pageByUser(bySchedule, user, p)
+}
+
+// pageByUser returns one page of an index of volumes whose groups are the users and allUsers.
+func (s *State) pageByUser(i index, user string, p Page) ([]Volume, int, error) {
 	if err := checkUser(user); err != nil {
 		return nil, 0, err
 	}
@@ -114,7 +131,7 @@ func (s *State) Schedules(user string, p Page) ([]Volume, int, error) {
 	if user == Root {
 		group = allUsers
 	}
-	volumes, total := page(s, bySchedule, group, p, func(id []byte) Volume { return s.volume(chunk.VolumeID(fromNumber(id))) }, nil)
+	volumes, total := page(s, i, group, p, func(id []byte) Volume { return s.volume(chunk.VolumeID(fromNumber(id))) }, nil)
 	return volumes, total, nil
 }
 
@@ -172,24 +189,33 @@ func (c SetSchedule) apply(s *State) (any, error) {
 	if v.Schedule != nil {
 		next.Last = v.Schedule.Last
 	}
-	v.Schedule = &next
-	put(s, v)
-	return v, nil
+	s.shareSchedule(v, next)
+	return s.volume(v.ID), nil
 }
+
+// shareSchedule gives a schedule to v and the other members of its group.
+func (s *State) shareSchedule(v Volume, d Schedule) {
+	for _, m := range s.Members(v) {
+		m.Schedule = &d
+		put(s, m)
+	}
+}
+
+// same reports whether two schedules have the same settings.
+func (d Schedule) same(other *Schedule) bool { return d.Every == other.Every && d.Keep == other.Keep }
 
 func (c RemoveSchedule) apply(s *State) (any, error) {
 	v, err := s.liveVolume(c.User, c.Path)
 	if err != nil {
 		return nil, err
 	}
-	v.Schedule = nil
-	put(s, v)
+	members := s.Members(v)
+	for _, m := range members {
+		m.Schedule = nil
+		put(s, m)
+	}
 	if c.Snapshots {
-		for _, n := range s.madeBy(v, BySchedule) {
-			if s.unused(n) {
-				s.deleteSnapshot(n)
-			}
-		}
+		s.retain(members, func(times []time.Time) []bool { return make([]bool, len(times)) })
 	}
 	return nil, nil
 }
@@ -198,8 +224,8 @@ func (c RunSchedule) apply(s *State) (any, error) {
 	if err := checkUUID(c.UUID); err != nil {
 		return nil, err
 	}
-	v, ok := load[Volume](s, Volume{ID: c.Volume}.key())
-	if !ok || v.Purging || v.Trash != nil || v.Schedule == nil || v.Schedule.Next != c.Next {
+	v, ok := s.pendingRun(c.Volume, c.Next)
+	if !ok || v.grouped() {
 		return nil, nil
 	}
 	if err := s.checkWriter(v, c.Writer); err != nil {
@@ -218,9 +244,71 @@ func (c RunSchedule) apply(s *State) (any, error) {
 		return nil, nil
 	}
 	v.Schedule = &next
-	n := s.freeze(v, Snapshot{UUID: c.UUID, Name: s.timestampName(v, c.Time), Time: c.Time, MadeBy: BySchedule})
-	s.retain(v, next)
+	n := s.freeze(v, Snapshot{UUID: c.UUID, Name: s.timestampName(c.Time, v), Time: c.Time, MadeBy: BySchedule})
+	s.retain([]Volume{v}, next.policy().Keep)
 	return n, nil
+}
+
+// pendingRun returns a volume, and whether next identifies the next run of its schedule.
+func (s *State) pendingRun(id chunk.VolumeID, next uint64) (Volume, bool) {
+	v, ok := load[Volume](s, Volume{ID: id}.key())
+	return v, ok && !v.Purging && v.Trash == nil && v.Schedule != nil && v.Schedule.Next == next
+}
+
+// GroupRun returns the next run of v's schedule, or false if v is not a member of a group. The UUIDs
+// are derived from id.
+func (s *State) GroupRun(v Volume, time, clock uint64, id uuid.UUID) (RunGroupSchedule, bool) {
+	if !v.grouped() || v.Schedule == nil {
+		return RunGroupSchedule{}, false
+	}
+	members := s.Members(v)
+	set := newSet(Root, members, s.timestampName(time, members...), time, id)
+	set.MadeBy = BySchedule
+	return RunGroupSchedule{Volume: v.ID, Next: v.Schedule.Next, Clock: clock, Set: set}, true
+}
+
+func (c RunGroupSchedule) apply(s *State) (any, error) {
+	if err := checkUUID(c.Set.Group); err != nil {
+		return nil, err
+	}
+	v, ok := s.pendingRun(c.Volume, c.Next)
+	if !ok {
+		return nil, nil
+	}
+	current, ok := s.GroupRun(v, c.Set.Time, c.Clock, c.Set.Group)
+	sameMember := func(a, b Member) bool { return a.Path == b.Path && a.Name == b.Name && a.UUID == b.UUID }
+	if !ok || c.Set.MadeBy != BySchedule || !slices.EqualFunc(current.Set.Members, c.Set.Members, sameMember) {
+		return nil, nil
+	}
+	volumes, _, refusal := s.members(c.Set)
+	if err := s.checkWriters(c.Set, volumes); err != nil {
+		return nil, err
+	}
+	next := v.Schedule.after(s.MemberIDs(v)[0], c.Set.Time, max(s.Clock(), c.Clock))
+	var taken any
+	if refusal != nil {
+		next.Missed = refusal.(*Error).Kind
+	} else if !s.savedBySchedule(volumes) {
+		taken = s.freezeAll(c.Set, volumes)
+		s.retain(s.Members(v), next.policy().Keep)
+	}
+	for _, m := range s.Members(v) {
+		m.Schedule = new(next)
+		if m.Mark != "" {
+			m.Schedule.Missed = BadStatus
+		}
+		put(s, m)
+	}
+	return taken, nil
+}
+
+// savedBySchedule reports whether one scheduled set has the current content of all the volumes.
+func (s *State) savedBySchedule(volumes []Volume) bool {
+	first, _ := load[Snapshot](s, volumes[0].Saved[:])
+	return first.Group != uuid.Nil && !slices.ContainsFunc(volumes, func(v Volume) bool {
+		n, _ := load[Snapshot](s, v.Saved[:])
+		return n.Group != first.Group || n.MadeBy != BySchedule || n.Status != SnapshotDone
+	})
 }
 
 // policy returns the parsed form of d.Keep, which SetSchedule has validated.
@@ -242,16 +330,28 @@ func (d Schedule) after(id chunk.VolumeID, wall, clock uint64) Schedule {
 	return Schedule{Every: d.Every, Keep: d.Keep, Next: next, Late: clock + d.Every + d.Every/8, Last: wall}
 }
 
-// retain deletes the unused scheduled snapshots that the retention policy does not keep.
-func (s *State) retain(v Volume, d Schedule) {
-	snapshots := s.madeBy(v, BySchedule)
-	times := make([]time.Time, len(snapshots))
-	for i, n := range snapshots {
-		times[i] = time.UnixMicro(int64(n.Time))
+// retain applies a retention policy to the scheduled snapshots of each volume. It deletes a set only as a
+// whole, once none of its snapshots is kept or in use.
+func (s *State) retain(volumes []Volume, keep func(times []time.Time) []bool) {
+	var expired []Snapshot
+	needed := make(map[uuid.UUID]bool) // sets
+	for _, v := range volumes {
+		snapshots := s.madeBy(v, BySchedule)
+		times := make([]time.Time, len(snapshots))
+		for i, n := range snapshots {
+			times[i] = time.UnixMicro(int64(n.Time))
+		}
+		for i, stays := range keep(times) {
+			if n := snapshots[i]; !stays && s.unused(n) {
+				expired = append(expired, n)
+			} else if n.Group != uuid.Nil {
+				needed[n.Group] = true
+			}
+		}
 	}
-	for i, stays := range d.policy().Keep(times) {
-		if !stays && s.unused(snapshots[i]) {
-			s.deleteSnapshot(snapshots[i])
+	for _, n := range expired {
+		if !needed[n.Group] {
+			s.deleteSnapshot(n)
 		}
 	}
 }
@@ -268,11 +368,13 @@ func (s *State) madeBy(v Volume, by Maker) []Snapshot {
 	return snapshots
 }
 
-// timestampName returns an unused name for a system snapshot, based on its UTC creation time.
-func (s *State) timestampName(v Volume, micros uint64) string {
+// timestampName returns a name for a system snapshot that none of the volumes uses, based on its UTC
+// creation time.
+func (s *State) timestampName(micros uint64, volumes ...Volume) string {
 	moment := time.UnixMicro(int64(micros)).UTC().Format("2006-01-02T15:04:05Z")
 	name := moment
-	for i := 2; s.find(bySnapshot, number(v.ID), name) != nil; i++ {
+	uses := func(v Volume) bool { return s.find(bySnapshot, number(v.ID), name) != nil }
+	for i := 2; slices.ContainsFunc(volumes, uses); i++ {
 		name = fmt.Sprintf("%s-%d", moment, i)
 	}
 	return name

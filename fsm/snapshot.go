@@ -37,7 +37,7 @@ type Snapshot struct {
 	MadeBy Maker  `json:",omitempty"`
 	Until  uint64 `json:",omitempty"` // expiry on the cluster clock; 0 for none
 
-	Group uuid.UUID `json:",omitzero"` // shared by the snapshots of one CreateSnapshots command
+	Group uuid.UUID `json:",omitzero"` // shared by the snapshots that one command took of several volumes
 }
 
 // Maker identifies the creator of a snapshot. Any value other than ByUser denotes a system
@@ -266,10 +266,7 @@ func (s *State) snapshotsOf(v Volume) []Snapshot {
 }
 
 func (c CreateSnapshot) apply(s *State) (any, error) {
-	if c.MadeBy != ByUser && c.MadeBy != ByBackup {
-		return nil, refuse(InvalidArgument, "MadeBy must be empty or %s, not %q", ByBackup, string(c.MadeBy))
-	}
-	if err := cmp.Or(checkUser(c.User), checkPath(c.Path), checkSnapshot(c.Name), checkUUID(c.UUID)); err != nil {
+	if err := cmp.Or(checkMaker(c.MadeBy), checkUser(c.User), checkPath(c.Path), checkSnapshot(c.Name), checkUUID(c.UUID)); err != nil {
 		return nil, err
 	}
 	v, err := s.liveVolume(c.User, c.Path)
@@ -286,15 +283,26 @@ func (c CreateSnapshot) apply(s *State) (any, error) {
 		}
 		return n, nil
 	}
-	if c.MadeBy == ByUser {
-		err = s.checkQuota(v.User, 0)
-	} else {
-		err = s.checkSystemQuota(v, c.MadeBy)
-	}
-	if err := cmp.Or(err, s.canFreeze(v, c.UUID, c.MadeBy), s.checkWriter(v, c.Writer)); err != nil {
+	if err := cmp.Or(s.checkSnapshotQuota(v, c.MadeBy), s.canFreeze(v, c.UUID, c.MadeBy), s.checkWriter(v, c.Writer)); err != nil {
 		return nil, err
 	}
 	return s.freeze(v, Snapshot{UUID: c.UUID, Name: c.Name, Time: c.Time, MadeBy: c.MadeBy}), nil
+}
+
+// checkMaker validates the Maker that a client gives to its snapshot.
+func checkMaker(by Maker) error {
+	if by != ByUser && by != ByBackup {
+		return refuse(InvalidArgument, "MadeBy must be empty or %s, not %q", ByBackup, string(by))
+	}
+	return nil
+}
+
+// checkSnapshotQuota returns an error if the quota of v's owner forbids another snapshot.
+func (s *State) checkSnapshotQuota(v Volume, by Maker) error {
+	if by == ByUser {
+		return s.checkQuota(v.User, 0)
+	}
+	return s.checkSystemQuota(v, by)
 }
 
 func checkUUID(id uuid.UUID) error {

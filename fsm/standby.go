@@ -19,6 +19,10 @@ import (
 // The volume is therefore either marked or complete, and a rollback to Restored.Snapshot discards an
 // interrupted update. ActivateStandby puts the volume into service. Until then its schedule does not
 // run, and quotas do not limit what Root does to it, because the source may be over quota too.
+//
+// The members of a group must not end up with different updates. Their CommitUpdate only stages the
+// update: the volume stays marked, and Restored.Snapshot stays the same. One CommitStaged then completes
+// the updates of all of them.
 
 // Restored links a volume to the source whose backups it was restored from.
 type Restored struct {
@@ -31,6 +35,8 @@ type Restored struct {
 	// the backup was of another source.
 	Snapshot uuid.UUID `json:",omitzero"`
 	Time     uint64    `json:",omitempty"`
+
+	Staged uuid.UUID `json:",omitzero"` // snapshot of an update that awaits CommitStaged
 
 	ReadOnly bool `json:",omitempty"` // the volume becomes read-only when it is activated
 }
@@ -90,6 +96,15 @@ type CommitUpdate struct {
 	// volume then stays marked. With a Name, the snapshot is a user snapshot.
 	Base bool
 	Name string
+
+	// Stage leaves the update incomplete until a CommitStaged. It has no effect with Base.
+	Stage bool `json:",omitempty" since:"7"`
+}
+
+// CommitStaged completes the staged updates that have these snapshots, or none of them.
+type CommitStaged struct {
+	User      string
+	Snapshots []uuid.UUID
 }
 
 // ActivateStandby puts a complete standby volume into service.
@@ -190,10 +205,23 @@ func (c BeginUpdate) apply(s *State) (any, error) {
 			v.Restored.Time = had.Time
 		}
 	}
+	if had.Source == c.Source {
+		v.Restored.Staged = had.Staged // the client can continue from it
+	}
 	v.Size, v.Recovered, v.Saved = max(v.Size, c.Size), uuid.Nil, uuid.Nil
 	s.markChanged(&v)
 	put(s, v)
+	if had.Source != c.Source {
+		s.dropUpdate(had.Staged)
+	}
 	return nil, nil
+}
+
+// dropUpdate deletes the snapshot of an obsolete update, if that exists, as soon as it is unused.
+func (s *State) dropUpdate(id uuid.UUID) {
+	if n, ok := load[Snapshot](s, id[:]); ok && n.Status == SnapshotDone {
+		s.expireUpdate(n, 0)
+	}
 }
 
 // lastUpdate returns the snapshot of the last completed update, unless it is deleted.
@@ -233,7 +261,7 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.Name = s.timestampName(v, c.Time)
+	n.Name = s.timestampName(c.Time, v)
 	if c.Base && c.Name != "" {
 		n.MadeBy = ByUser
 		if s.find(bySnapshot, number(v.ID), c.Name) == nil {
@@ -247,20 +275,54 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 	had := v.Restored
 	v.Size, v.Encrypted = c.Size, c.Encrypted
 	if !c.Base {
-		v.Mark, v.BackedUp = "", c.Time
-		v.Restored.Snapshot, v.Restored.Time, v.Restored.ReadOnly = n.UUID, c.Time, c.ReadOnly
+		v.Restored.Staged, v.Restored.ReadOnly = n.UUID, c.ReadOnly
 	}
 	n = s.freeze(v, n)
 	switch {
 	case !c.Base:
 		s.holdUpdate(n)
-		if before, ok := s.lastUpdate(had); ok {
-			s.expireUpdate(before, 0)
+		s.dropUpdate(had.Staged)
+		if !c.Stage {
+			s.completeUpdate(n)
 		}
 	case n.MadeBy != ByUser:
 		s.expireUpdate(n, updateRetention)
 	}
 	return s.snapshot(n.UUID), nil
+}
+
+// completeUpdate makes the staged snapshot n the last update of its volume.
+func (s *State) completeUpdate(n Snapshot) {
+	v := s.volume(n.Volume)
+	before := v.Restored.Snapshot
+	v.Mark, v.BackedUp = "", n.Time
+	v.Restored.Snapshot, v.Restored.Time, v.Restored.Staged = n.UUID, n.Time, uuid.Nil
+	put(s, v)
+	s.dropUpdate(before)
+}
+
+func (c CommitStaged) apply(s *State) (any, error) {
+	if len(c.Snapshots) == 0 || len(c.Snapshots) > maxGroupSize {
+		return nil, refuse(InvalidArgument, "updates of %d volumes: must be 1 to %d", len(c.Snapshots), maxGroupSize)
+	}
+	var staged []Snapshot
+	for _, id := range c.Snapshots {
+		n, err := s.SnapshotByUUID(c.User, id, "")
+		if err != nil {
+			return nil, err
+		}
+		switch v := s.volume(n.Volume); {
+		case v.Restored.Snapshot == id || slices.ContainsFunc(staged, func(other Snapshot) bool { return other.UUID == id }):
+		case v.Restored.Staged != id || v.Saved != id || v.Mark != Restoring || n.Status != SnapshotDone:
+			return nil, refuse(BadStatus, "%s no longer has the staged update %s", v.Path, n.Name)
+		default:
+			staged = append(staged, n)
+		}
+	}
+	for _, n := range staged {
+		s.completeUpdate(n)
+	}
+	return nil, nil
 }
 
 // canCommit returns an error if the state of v, or a quota, forbids the snapshot n of an update.
@@ -280,10 +342,7 @@ func (s *State) canCommit(c CommitUpdate, v Volume, n Snapshot) error {
 	if err := cmp.Or(s.checkVacant(v, false), s.canFreeze(v, n.UUID, n.MadeBy)); err != nil || !v.quotaApplies(c.User) {
 		return err
 	}
-	if n.MadeBy == ByUser {
-		return s.checkQuota(v.User, 0)
-	}
-	return s.checkSystemQuota(v, n.MadeBy)
+	return s.checkSnapshotQuota(v, n.MadeBy)
 }
 
 func (c ActivateStandby) apply(s *State) (any, error) {
@@ -313,7 +372,10 @@ func (c ActivateStandby) apply(s *State) (any, error) {
 	if v.Schedule != nil {
 		v.Schedule = &Schedule{Every: v.Schedule.Every, Keep: v.Schedule.Keep, Next: c.Time, Late: s.Clock(), Last: v.Schedule.Last}
 	}
+	staged := v.Restored.Staged
+	v.Restored.Staged = uuid.Nil
 	put(s, v)
+	s.dropUpdate(staged)
 	if n, ok := s.lastUpdate(v.Restored); ok {
 		s.expireUpdate(n, updateRetention)
 	}

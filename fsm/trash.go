@@ -198,6 +198,7 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	}
 	if v.Deleting {
 		v.Deleting = false
+		s.rejoin(&v)
 		put(s, v)
 		return v, nil
 	}
@@ -223,6 +224,7 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	}
 	trash := *v.Trash
 	v.Trash = nil
+	s.rejoin(&v)
 	v = s.move(v, trash.Path)
 	if trash.Task != nil {
 		put(s, *trash.Task)

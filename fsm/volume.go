@@ -43,6 +43,7 @@ type Volume struct {
 
 	Limit chunk.Limit `json:",omitzero"`  // see LimitVolume
 	Label string      `json:",omitempty"` // see LabelVolume
+	Group string      `json:",omitempty"` // see membership.go
 
 	Deleting bool `json:",omitempty"` // deletion is deferred; see deferred.go
 
@@ -100,6 +101,7 @@ func (v Volume) entries() []indexEntry {
 	if v.Eroding {
 		entries = append(entries, indexEntry{byErosion, "", number(v.ID), ""})
 	}
+	entries = append(entries, v.groupEntries()...)
 	return append(append(entries, v.backupEntries()...), v.scheduleEntries()...)
 }
 

@@ -34,7 +34,7 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 			return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
 		}
 	case fsm.CreateSnapshots:
-		return l.writers.snapshotGroup(ctx, c)
+		return l.writers.snapshotGroup(ctx, c, func(c fsm.CreateSnapshots) fsm.Command { return c })
 	case fsm.Delete:
 		c.Clock = l.chunkservers.clock()
 		return l.node.Apply(ctx, c)
@@ -45,11 +45,10 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		c.Clock = l.chunkservers.clock()
 		return l.node.Apply(ctx, c)
 	case fsm.Recover:
-		if c.Undo == nil && l.undo != nil {
-			undo := uint64(l.undo.Microseconds())
-			c.Undo = &undo
-		}
-		c.Clock = l.chunkservers.clock()
+		c.Undo, c.Clock = l.undoTime(c.Undo), l.chunkservers.clock()
+		return l.node.Apply(ctx, c)
+	case fsm.RecoverGroup:
+		c.Undo, c.Clock = l.undoTime(c.Undo), l.chunkservers.clock()
 		return l.node.Apply(ctx, c)
 	case fsm.Pair:
 		return l.gateways.pairWaiting(ctx, c)
@@ -71,4 +70,12 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		}
 	}
 	return l.node.Apply(ctx, command)
+}
+
+// undoTime returns how long a rollback can be undone: as requested, or else as this server is configured.
+func (l *leader) undoTime(requested *uint64) *uint64 {
+	if requested == nil && l.undo != nil {
+		return new(uint64(l.undo.Microseconds()))
+	}
+	return requested
 }

@@ -37,12 +37,13 @@ const (
 // errNotAtomic means that the writers did not all switch within maxSilence.
 var errNotAtomic = errors.New("the volumes' writers could not be paused at the same time")
 
-// snapshotGroup snapshots several volumes at one point in time.
-func (ws *writers) snapshotGroup(ctx context.Context, c fsm.CreateSnapshots) (any, error) {
+// snapshotGroup snapshots several volumes at one point in time. It applies the command that wrap makes
+// of c, once that has the writers' tokens.
+func (ws *writers) snapshotGroup(ctx context.Context, c fsm.CreateSnapshots, wrap func(fsm.CreateSnapshots) fsm.Command) (any, error) {
 	c.Members = slices.Clone(c.Members)
 	delays := backoff.Delays{Min: minRecovery, Max: maxRecovery}
 	for {
-		value, err := ws.trySnapshotGroup(ctx, c)
+		value, err := ws.trySnapshotGroup(ctx, c, wrap)
 		if !errors.Is(err, errNotAtomic) && !refused(err, fsm.Stale) {
 			return value, err
 		}
@@ -60,14 +61,14 @@ type cutting struct {
 	switched  bool // it has switched
 }
 
-func (ws *writers) trySnapshotGroup(ctx context.Context, c fsm.CreateSnapshots) (any, error) {
+func (ws *writers) trySnapshotGroup(ctx context.Context, c fsm.CreateSnapshots, wrap func(fsm.CreateSnapshots) fsm.Command) (any, error) {
 	writers, leave, err := ws.enterAll(ctx, &c)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
 	if len(writers) == 0 {
-		return ws.node.Apply(ctx, c)
+		return ws.node.Apply(ctx, wrap(c))
 	}
 	round := rand.Uint64()
 	brief, cancel := context.WithTimeout(ctx, maxSilence)
@@ -79,7 +80,7 @@ func (ws *writers) trySnapshotGroup(ctx context.Context, c fsm.CreateSnapshots) 
 			c.Members[w.member].Writer = w.Token
 		}
 		var value any
-		if value, err = ws.node.Apply(ctx, c); err == nil {
+		if value, err = ws.node.Apply(ctx, wrap(c)); err == nil {
 			return value, nil
 		}
 	} else if !refused(err, fsm.Unsupported) {

@@ -19,15 +19,27 @@ const (
 	scheduledTimeout = 10 * time.Second
 )
 
-// due returns up to limit volumes whose schedules are due, starting at from.
+// due returns up to limit volumes whose schedules are due, starting at from. One member stands for
+// its group.
 func (s *scheduler) due(state *fsm.State, from chunk.VolumeID, limit int) []chunk.VolumeID {
 	due := state.Due(now(), s.chunkservers.clock())
 	first, _ := slices.BinarySearch(due, from)
-	due = due[first:]
-	return due[:min(len(due), limit)]
+	isDue := func(id chunk.VolumeID) bool { _, found := slices.BinarySearch(due, id); return found }
+	var runs []chunk.VolumeID
+	for _, id := range due[first:] {
+		if len(runs) >= limit {
+			break
+		}
+		v, _ := state.VolumeByID(id) // it exists, because it is due
+		members := state.MemberIDs(v)
+		if i := slices.IndexFunc(members, isDue); i < 0 || v.Deleting || members[i] == id {
+			runs = append(runs, id)
+		}
+	}
+	return runs
 }
 
-// runSchedule takes a volume's scheduled snapshot.
+// runSchedule takes a volume's scheduled snapshot, or those of its group.
 func (s *scheduler) runSchedule(ctx context.Context, id chunk.VolumeID) error {
 	ctx, cancel := context.WithTimeout(ctx, scheduledTimeout)
 	defer cancel()
@@ -36,14 +48,21 @@ func (s *scheduler) runSchedule(ctx context.Context, id chunk.VolumeID) error {
 	}
 	volume := func(state *fsm.State) (fsm.Volume, error) { return state.VolumeByID(id) }
 	var v fsm.Volume
+	var group fsm.RunGroupSchedule
+	var grouped bool
 	err := s.node.ReadLocal(func(state *fsm.State) (err error) {
 		v, err = volume(state)
+		group, grouped = state.GroupRun(v, now(), s.chunkservers.clock(), uuid.New())
 		return err
 	})
 	if refused(err, fsm.NotExist) || v.Schedule == nil {
 		return nil
 	}
 	if err != nil {
+		return err
+	}
+	if grouped {
+		_, err := s.writers.snapshotGroup(ctx, group.Set, func(set fsm.CreateSnapshots) fsm.Command { group.Set = set; return group })
 		return err
 	}
 	run := fsm.RunSchedule{Volume: id, Next: v.Schedule.Next, Time: now(), Clock: s.chunkservers.clock(), UUID: uuid.New()}
