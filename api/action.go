@@ -53,6 +53,11 @@ var actions = map[string]action{
 	"GetFileSnapshotList": getFileSnapshotList,
 	"GetChangedRanges":    getChangedRanges,
 
+	"GroupFile":     groupFile,
+	"GetGroups":     getGroups,
+	"SnapshotGroup": snapshotGroup,
+	"RecoverGroup":  recoverGroup,
+
 	"Clone":             clone,
 	"Flatten":           flatten,
 	"Children":          children,
@@ -78,6 +83,7 @@ var actions = map[string]action{
 	"CreateStandby":   createStandby,
 	"BeginUpdate":     beginUpdate,
 	"CommitUpdate":    commitUpdate,
+	"CommitStaged":    commitStaged,
 	"ActivateStandby": activateStandby,
 
 	"GetCaller": getCaller,

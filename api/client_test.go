@@ -152,6 +152,9 @@ func TestClientSendsZeros(t *testing.T) {
 				if field.Name == "ID" {
 					list = []string{"1"}
 				}
+				if name == "CommitStaged" {
+					list = []string{exampleUUID}
+				}
 				value.Set(reflect.ValueOf(list))
 			}
 		}

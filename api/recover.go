@@ -19,11 +19,16 @@ func recoverVolume(p *params) operation {
 	} else {
 		c.Path, c.Name = p.required("File"), p.required("Name")
 	}
-	if p.has("Undo") {
-		undo := p.number("Undo", maxUndo, 0) * second
-		c.Undo = &undo
-	}
+	c.Undo = undoTime(p)
 	return change(c, renderTaskUUID)
+}
+
+// undoTime returns the parameter Undo in microseconds, or nil if it is absent.
+func undoTime(p *params) *uint64 {
+	if !p.has("Undo") {
+		return nil
+	}
+	return new(p.number("Undo", maxUndo, 0) * second)
 }
 
 func checkRecover(p *params) operation {

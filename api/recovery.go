@@ -114,7 +114,7 @@ func beginUpdate(p *params) operation {
 func commitUpdate(p *params) operation {
 	c := fsm.CommitUpdate{
 		User: p.required("User"), Reservation: p.requiredUUID("UUID"), Size: p.volumeSize(), ReadOnly: p.flag("Readonly"),
-		Base: p.flag("Base"), Name: p.optional("Name"), Encrypted: p.flag("Encrypted"),
+		Base: p.flag("Base"), Name: p.optional("Name"), Encrypted: p.flag("Encrypted"), Stage: p.flag("Stage"),
 	}
 	p.required("Time")
 	c.Time = p.number("Time", math.MaxInt64, 0)
@@ -122,6 +122,18 @@ func commitUpdate(p *params) operation {
 		c.Name = "" // the snapshot is named after its time
 	}
 	return sizing(p, c.Size, change(c, func(n fsm.Snapshot) reply { return &client.UUIDReply{UUID: n.UUID.String()} }))
+}
+
+func commitStaged(p *params) operation {
+	c := fsm.CommitStaged{User: p.required("User")}
+	for _, text := range p.list("Snapshot") {
+		id, err := uuid.Parse(text)
+		if err != nil {
+			p.fail("parameter Snapshot: %.64q is not a UUID", text)
+		}
+		c.Snapshots = append(c.Snapshots, id)
+	}
+	return just(c)
 }
 
 func activateStandby(p *params) operation {
@@ -133,5 +145,5 @@ func renderRestored(r fsm.Restored) *client.Restored {
 	if r.State == "" {
 		return nil
 	}
-	return &client.Restored{State: client.RestoreState(r.State), Cluster: r.Cluster, Source: r.Source, Snapshot: given(r.Snapshot), Time: r.Time}
+	return &client.Restored{State: client.RestoreState(r.State), Cluster: r.Cluster, Source: r.Source, Snapshot: given(r.Snapshot), Time: r.Time, Staged: given(r.Staged)}
 }

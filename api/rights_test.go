@@ -41,7 +41,8 @@ var aboutThings = []string{
 	"TakeOver&UUID={reservation}", "PairReservation&UUID={reservation}", "MarkFile&UUID={reservation}", "DeleteReservation&UUID={reservation}",
 	"RecordBackup&UUID={snapshot}", "ExpectBackup&File={volume}&MaxAge=0", "ActivateStandby&File={volume}",
 	"CreateStandby&File={dir}/standby&Size=1&Cluster=c&Source=s&Machine=m&Device=d",
-	"CreateSnapshots&Snapshot.1={volume}@u",
+	"CreateSnapshots&Snapshot.1={volume}@u", "CommitStaged&Snapshot.1={snapshot}",
+	"GroupFile&File={volume}&Group=g", "GetGroups&File={volume}", "SnapshotGroup&File={volume}&Name=g", "RecoverGroup&File={volume}&Name=g",
 	"SetSchedule&File={volume}&Every=60&Keep=1", "RemoveSchedule&File={volume}",
 	"HoldSnapshot&File={volume}&Name=s&Owner=o&Seconds=9", "ReleaseSnapshot&UUID={snapshot}&Owner=o",
 	"DeleteSnapshot&File={volume}&Name=s", "DeleteSnapshot&UUID={snapshot}",
@@ -52,7 +53,7 @@ var aboutThings = []string{
 var aboutMany = []string{
 	"ListFile&Dir=/&Limit=99", "ListFile&Dir=/RecycleBin&Limit=99", "ListFile&Dir=/common&Limit=99",
 	"GetFileSnapshotInfo&Limit=99", "GetFileSnapshotList&Limit=99", "GetCloneTasks&Limit=99", "GetCloneTaskList&Limit=99", "GetReservations&Limit=99", "GetSchedules&Limit=99", "GetSchedules&Late=1&Limit=99",
-	"GetCaller&", "ListPools&", "GetQuota&", "GetDeletions&", "GetAttachments&", "RecordBackupFailure&Reason=r",
+	"GetGroups&Limit=99", "GetCaller&", "ListPools&", "GetQuota&", "GetDeletions&", "GetAttachments&", "RecordBackupFailure&Reason=r",
 }
 
 // belongings creates objects for a user, each with the user's name in its name, and returns a
@@ -71,6 +72,7 @@ func belongings(t *testing.T, w *world, user string) *strings.Replacer {
 	w.must(t, fsm.CreateVolume{User: user, Path: disk, Size: 1 << 30})
 	reservation := w.must(t, fsm.Reserve{User: user, Path: disk, Machine: "m", Device: "d", UUID: uuid.New()}).(fsm.Reservation)
 	w.must(t, fsm.SetSchedule{User: user, Path: disk, Every: 3600_000_000, Keep: "1"})
+	w.must(t, fsm.GroupVolume{User: user, Path: disk, Group: "disks"})
 	deleted := w.volume(t, trash).ID
 	w.must(t, fsm.Delete{User: user, Path: trash})
 	return strings.NewReplacer("{volume}", url.PathEscape(volume), "{dir}", url.PathEscape(dir), "{clone}", url.PathEscape(clone),

@@ -65,13 +65,21 @@ func renderSchedules(volumes []fsm.Volume, total int, late func(fsm.Volume) bool
 		d := v.Schedule
 		schedules[i] = client.Schedule{
 			File: v.Path, User: v.User, SnapshotSchedule: client.SnapshotSchedule{Every: d.Every / second, Keep: d.Keep},
-			Next: d.Next, Last: d.Last, Late: late(v), Trouble: missReasons[d.Missed],
+			Next: d.Next, Last: d.Last, Late: late(v), Trouble: missReason(v),
 		}
 	}
 	return &client.SchedulesReply{TotalCount: total, Schedules: schedules}
 }
 
-// missReasons explains why a scheduled snapshot was missed.
+// missReason explains why a volume's last scheduled snapshot was missed, or returns "".
+func missReason(v fsm.Volume) string {
+	reason := missReasons[v.Schedule.Missed]
+	if reason != "" && v.Group != "" && v.Schedule.Missed != fsm.BadStatus {
+		return "a volume of its group cannot be snapshotted: " + reason
+	}
+	return reason
+}
+
 var missReasons = map[fsm.Kind]string{
 	fsm.SnapshotLimit: "it has reached the limit of system snapshots",
 	fsm.BadStatus:     "it is still being formatted or restored",

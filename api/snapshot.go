@@ -39,14 +39,19 @@ func createSnapshots(p *params) operation {
 		names = cmp.Or(names, fsm.CheckNewSnapshot(name))
 	}
 	// Group snapshots are newer than the naming rules, so no existing one has a disallowed name.
-	return naming(names, func(*fsm.State) error { return names }, func(ctx context.Context, m Metadata) (reply, error) {
+	return naming(names, func(*fsm.State) error { return names }, takeSnapshots(c))
+}
+
+// takeSnapshots returns the operation that executes c and replies with its snapshots.
+func takeSnapshots(c fsm.CreateSnapshots) operation {
+	return func(ctx context.Context, m Metadata) (reply, error) {
 		value, err := m.Do(ctx, c)
 		if err != nil {
 			return nil, err
 		}
 		snapshots := value.([]fsm.Snapshot)
 		return query(func(s *fsm.State) (reply, error) { return renderSnapshots(s, snapshots, len(snapshots)), nil })(ctx, m)
-	})
+	}
 }
 
 // deleteSnapshot selects the snapshot by File and Name, or else by UUID.

@@ -64,6 +64,7 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		DataLost:    v.Loss.Unreadable,
 		Label:       v.Label,
 		Encrypted:   v.Encrypted,
+		Group:       v.Group,
 		Deleting:    v.Deleting,
 		Limit:       renderLimit(v.Limit),
 		Space:       spaceOf(m, v.ID),

@@ -366,7 +366,8 @@ func (l *life) follow(ctx context.Context, api *client.Client, volume string) {
 	})
 	l.must(err)
 	l.must(api.BeginUpdate(ctx, client.BeginUpdateRequest{User: user, UUID: disk.UUID, Cluster: cluster, Source: source, Size: 3}))
-	update := l.uuid(api.CommitUpdate(ctx, client.CommitUpdateRequest{User: user, UUID: disk.UUID, Time: 1e15, Size: 3}))
+	update := l.uuid(api.CommitUpdate(ctx, client.CommitUpdateRequest{User: user, UUID: disk.UUID, Time: 1e15, Size: 3, Stage: true}))
+	l.must(api.CommitStaged(ctx, client.CommitStagedRequest{User: user, Snapshot: []string{update}}))
 	l.must(api.ActivateStandby(ctx, client.ActivateStandbyRequest{User: user, File: volume}))
 	l.must(api.RecordBackup(ctx, client.RecordBackupRequest{User: user, UUID: update}))
 	l.must(api.RecordBackupFailure(ctx, client.BackupFailureRequest{User: user, Reason: "a test of " + l.name}))
@@ -378,6 +379,13 @@ func (l *life) follow(ctx context.Context, api *client.Client, volume string) {
 	l.must(api.SetEncrypted(ctx, client.SetEncryptedRequest{User: user, File: volume}))
 	l.must(api.LabelFile(ctx, client.LabelFileRequest{User: user, File: volume, Label: l.name}))
 	l.must(api.LowerLimit(ctx, client.LowerLimitRequest{User: user, File: volume, IOPS: 100}))
+	l.must(api.GroupFile(ctx, client.GroupFileRequest{User: user, File: volume, Group: l.name}))
+	_, err = api.GetGroups(ctx, client.GroupsRequest{User: user, File: volume})
+	l.must(err)
+	_, err = api.SnapshotGroup(ctx, client.SnapshotGroupRequest{User: user, File: volume, Name: "set", MadeBy: client.ByBackup})
+	l.must(err)
+	_, err = api.RecoverGroup(ctx, client.RecoverGroupRequest{User: user, File: volume, Name: "set", Undo: new(uint64)})
+	l.must(err)
 }
 
 // move reserves a volume for one machine, then hands it over to another.

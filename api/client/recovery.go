@@ -55,6 +55,12 @@ func (c *Client) CommitUpdate(ctx context.Context, r CommitUpdateRequest) (strin
 	return reply.UUID, explainBytes(err, r.Size, r.Bytes)
 }
 
+// CommitStaged completes several staged updates at once, or none of them; see
+// [CommitUpdateRequest.Stage].
+func (c *Client) CommitStaged(ctx context.Context, r CommitStagedRequest) error {
+	return c.do(ctx, "CommitStaged", r, new(Reply))
+}
+
 // ActivateStandby puts a complete standby volume into service, which starts its schedule.
 func (c *Client) ActivateStandby(ctx context.Context, r ActivateStandbyRequest) error {
 	return c.do(ctx, "ActivateStandby", r, new(Reply))
@@ -77,6 +83,7 @@ type Restored struct {
 	Source   string // the source's FileInfo.ID
 	Snapshot string `json:",omitempty"` // UUID of the snapshot of the last completed update; it may be deleted
 	Time     uint64 `json:",omitempty"` // of the backup in that snapshot, in microseconds since the Unix epoch
+	Staged   string `json:",omitempty"` // UUID of the snapshot of an update that awaits Client.CommitStaged
 }
 
 // RestoreState is the state of a restored volume.
@@ -204,6 +211,15 @@ type CommitUpdateRequest struct {
 	// The volume then stays marked. With Name, the snapshot is a user's, and has that name if it is free.
 	Base bool
 	Name string
+
+	// Stage leaves the volume marked, and its last update in place, until [Client.CommitStaged].
+	Stage bool `query:"omitzero"`
+}
+
+// CommitStagedRequest is the request of [Client.CommitStaged].
+type CommitStagedRequest struct {
+	User     string
+	Snapshot []string // 1 to 64 UUIDs that CommitUpdate has returned
 }
 
 // ActivateStandbyRequest is the request of [Client.ActivateStandby].

@@ -49,6 +49,7 @@ type FileInfo struct {
 	DataLost bool              `json:",omitempty"` // part of the volume was lost with a disk, and returns I/O errors
 	Schedule *SnapshotSchedule `json:",omitempty"`
 	Label    string            `json:",omitempty"` // see Client.LabelFile
+	Group    string            `json:",omitempty"` // see Client.GroupFile
 	Deleting bool              `json:",omitempty"` // see DeleteFileRequest.Deferred
 
 	Encrypted bool `json:",omitempty"` // clients encrypt it with LUKS; see Usable
