@@ -29,6 +29,11 @@ type Backup struct {
 
 	Encrypted bool `json:",omitempty"` // the volume's clients encrypt it; unrelated to the repository's key
 
+	// Group is the name of the volume's group, and Members are the IDs of all volumes that were
+	// snapshotted with it, including its own. Both are empty for a volume that was backed up alone. See set.go.
+	Group   string   `json:",omitempty"`
+	Members []string `json:",omitempty"`
+
 	// Cluster is the UUID of the volume's cluster. If the volume is a standby volume that was put into
 	// service, Source is the ID of the volume that it followed, and SourceTime is the Time of the last
 	// backup that it applied. Earlier versions did not record these fields.

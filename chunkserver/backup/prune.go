@@ -55,7 +55,8 @@ func (r *Repository) Prune(ctx context.Context, keep func(times []time.Time) []b
 //
 // Regardless of the policy, it retains each volume's latest backup, pinned backups, and backups dated in
 // the future. If some backups are damaged, it also retains those that the policy selects from the intact
-// ones. It deletes nothing if a manifest, or a block list of a retained backup, is unreadable.
+// ones, and likewise from the complete sets of a group. It deletes a set only as a whole. It deletes
+// nothing if a manifest, or a block list of a retained backup, is unreadable.
 func (r *Repository) PruneWith(ctx context.Context, o PruneOptions) (Pruned, error) {
 	p := &pruner{r: r, PruneOptions: o}
 	if o.DryRun {
@@ -257,17 +258,17 @@ func (p *pruner) applyPolicy(ctx context.Context) (err error) {
 	return err
 }
 
-// selectRetained returns the misdated backups, and those that the policy selects either from all
-// correctly dated backups or from the intact ones among them, and those that the options do not cover.
-// It omits expired backups.
+// selectRetained returns the misdated backups, those that the options do not cover, and those that the
+// policy selects from all correctly dated backups, from the intact ones among them, or from those that
+// can be restored with their group. It completes their sets, and omits expired backups.
 func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
 	selected := p.minimum()
-	for _, volume := range p.manifests.volumes {
-		for _, onlyIntact := range []bool{false, true} {
+	for _, eligible := range []func(Backup) bool{func(Backup) bool { return true }, intact, p.restorable(intact)} {
+		for _, volume := range p.manifests.volumes {
 			var candidates []*entry
 			var times []time.Time
 			for _, e := range slices.Backward(volume) {
-				if !e.misdated && !p.foreign[e] && (!onlyIntact || intact(e.Backup)) {
+				if !e.misdated && !p.foreign[e] && eligible(e.Backup) {
 					candidates, times = append(candidates, e), append(times, e.Time)
 				}
 			}
@@ -278,13 +279,8 @@ func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
 				selected[candidates[i]] = selected[candidates[i]] || keep || i == 0
 			}
 		}
-		for _, e := range volume {
-			if !p.expired[e] && (p.Keep == nil || e.misdated || selected[e] || !p.covers(e)) {
-				retained = append(retained, e.Backup)
-			}
-		}
 	}
-	return retained
+	return p.withSets(selected)
 }
 
 // recheckPins reads the pins after the manifests have been deleted (see pin.go). It returns the backups

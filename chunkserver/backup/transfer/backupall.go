@@ -17,6 +17,8 @@ import (
 // BackupAll backs up the volumes below dir that c.User can access, and writes a catalog from which
 // [Cluster.RestoreAll] recreates them with their directories and settings. It also records which
 // volumes the cluster has deleted. A volume that fails does not stop the others, but causes an error.
+//
+// The members of a group are backed up from one instant, including those outside dir.
 func (c *Cluster) BackupAll(ctx context.Context, dir string, to *backup.Repository, w *backup.Work) ([]Result, error) {
 	patient := *c
 	patient.readTimeout = c.Patience // or a volume whose replicas are down would block the others
@@ -32,6 +34,7 @@ type clusterBackup struct {
 	results results
 	catalog *catalog
 	files   map[string]client.FileInfo // the volumes of the catalog, by ID
+	groups  map[groupKey][]volumeEntry
 
 	mu       sync.Mutex
 	vanished map[string]bool // IDs of volumes that were gone before their first backup; guarded by mu
@@ -51,7 +54,9 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 			return err
 		}
 	}
-	if err := job.results.each(ctx, throttledLast(job.catalog.generations()), job.backUp); err != nil {
+	stages := throttledLast(job.catalog.generations())
+	job.groups = job.byGroups(stages)
+	if err := each(ctx, stages, job.backUp); err != nil {
 		return err
 	}
 	job.catalog.Volumes = slices.DeleteFunc(job.catalog.Volumes, func(v volumeEntry) bool { return job.vanished[v.ID] })
@@ -76,11 +81,11 @@ const (
 	throttledBandwidth = 16 << 20
 )
 
-// throttledLast moves the throttled volumes to groups of their own, at the end. Any owner can lower a
+// throttledLast moves the throttled volumes to stages of their own, at the end. Any owner can lower a
 // rate limit, which also applies to backups, and such volumes would occupy all workers for hours.
-func throttledLast(groups [][]volumeEntry) [][]volumeEntry {
-	first, last := make([][]volumeEntry, len(groups)), make([][]volumeEntry, len(groups))
-	for i, volumes := range groups {
+func throttledLast(stages [][]volumeEntry) [][]volumeEntry {
+	first, last := make([][]volumeEntry, len(stages)), make([][]volumeEntry, len(stages))
+	for i, volumes := range stages {
 		for _, v := range volumes {
 			if v.IOPS > 0 && v.IOPS < throttledIOPS || v.Bandwidth > 0 && v.Bandwidth < throttledBandwidth {
 				last[i] = append(last[i], v)
@@ -163,7 +168,7 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 func describeVolume(f client.FileInfo) volumeEntry {
 	v := volumeEntry{
 		Path: f.File, ID: f.ID, Owner: f.User, Pool: poolOf(f),
-		StripeUnit: f.StripeUnit, StripeCount: f.StripeCount, ReadOnly: f.Readonly, Label: f.Label,
+		StripeUnit: f.StripeUnit, StripeCount: f.StripeCount, ReadOnly: f.Readonly, Label: f.Label, Group: f.Group,
 	}
 	if s := f.Schedule; s != nil {
 		v.Every, v.Keep = s.Every, s.Keep
@@ -240,15 +245,58 @@ func (job *clusterBackup) describeQuotas(ctx context.Context) error {
 	return err
 }
 
-// backUp backs up a volume, and then the snapshots from which it was cloned. In that order, the latest
-// backup is never an old snapshot.
-func (job *clusterBackup) backUp(ctx context.Context, v volumeEntry) (Result, error) {
-	f := job.files[v.ID]
-	if f.Mark != "" {
-		return job.skip(f, "incomplete: "+string(f.Mark)), nil
+// backUp backs up a volume, or the group that it stands for, and records the results.
+func (job *clusterBackup) backUp(ctx context.Context, last volumeEntry) error {
+	entries := job.groups[last.group()]
+	if entries == nil {
+		entries = []volumeEntry{last}
 	}
-	made, err := job.Backup(ctx, v.Path, "", job.to, job.work)
-	if err != nil || made.ID != v.ID {
+	var attempts []attempt
+	for _, v := range entries {
+		f := job.files[v.ID]
+		if f.Mark != "" {
+			job.results.add(job.skip(f, "incomplete: "+string(f.Mark)), nil)
+			continue
+		}
+		if !slices.ContainsFunc(attempts, func(a attempt) bool { return a.volume.ID == v.ID }) {
+			more, err := job.attempt(ctx, f)
+			if err != nil {
+				return err
+			}
+			attempts = append(attempts, more...)
+		}
+		r, err := job.complete(ctx, v, attemptOf(f, attempts))
+		if stopsAll(ctx, err) {
+			return err
+		}
+		r.Volume = v.Path
+		job.results.add(r, err)
+	}
+	for _, a := range attempts {
+		if _, listed := job.files[a.volume.ID]; !listed {
+			job.results.add(Result{Volume: a.volume.File, Outcome: BackedUp, Time: a.made.Time.UTC(), Note: "in group " + a.volume.Group}, a.err)
+		}
+	}
+	return nil
+}
+
+// attempt backs up a volume of the catalog together with the group that it is in by now.
+func (job *clusterBackup) attempt(ctx context.Context, listed client.FileInfo) ([]attempt, error) {
+	f, err := job.volume(ctx, listed.File)
+	if err == nil && f.ID != listed.ID {
+		err = errors.New("another volume has taken its path")
+	}
+	if err != nil {
+		return []attempt{{volume: listed, err: err}}, nil
+	}
+	return job.backUpHead(ctx, f, job.to, job.work)
+}
+
+// complete follows the backup of a volume with those of the snapshots from which it was cloned. In that
+// order, the latest backup is never an old snapshot.
+func (job *clusterBackup) complete(ctx context.Context, v volumeEntry, a attempt) (Result, error) {
+	f, made, err := job.files[v.ID], a.made, a.err
+	if err != nil {
 		if now, again := job.volume(ctx, v.Path); client.Refused(again, client.NotExist) || again == nil && now.ID != v.ID {
 			return job.skip(f, "deleted or renamed meanwhile"), nil
 		}
@@ -278,7 +326,7 @@ func (job *clusterBackup) skip(f client.FileInfo, why string) Result {
 	job.mu.Lock()
 	defer job.mu.Unlock()
 	job.vanished[f.ID] = f.Backup == nil || f.Backup.Time == 0
-	return Result{Outcome: Skipped, Note: why}
+	return Result{Volume: f.File, Outcome: Skipped, Note: why}
 }
 
 // holder identifies the pins of the catalog's bases.

@@ -92,6 +92,7 @@ type volumeEntry struct {
 	StripeCount uint64  `json:",omitempty"`
 	ReadOnly    bool    `json:",omitempty"`
 	Label       string  `json:",omitempty"`
+	Group       string  `json:",omitempty"`
 	Every       uint64  `json:",omitempty"` // interval of the schedule, in seconds
 	Keep        string  `json:",omitempty"`
 	IOPS        uint64  `json:",omitempty"`
@@ -284,7 +285,7 @@ func chooseCatalog(ctx context.Context, from *backup.Repository, cluster, except
 // maxDepth is the length of the longest chain of clones.
 const maxDepth = 64
 
-// generations groups the volumes so that each clone comes in a later group than its parent.
+// generations divides the volumes into stages, so that each clone comes in a later one than its parent.
 func (c *catalog) generations() (all [][]volumeEntry) {
 	parents := make(map[string]string)
 	for _, v := range c.Volumes {

@@ -102,10 +102,14 @@ func (s *results) end(err error) ([]Result, error) {
 	return s.all, err
 }
 
-// each calls do for the volumes of one group after another, and records the results.
-// It continues after a failure, unless that would fail every volume.
-func (s *results) each(ctx context.Context, groups [][]volumeEntry, do func(context.Context, volumeEntry) (Result, error)) error {
-	for _, volumes := range groups {
+// stopsAll reports whether err would fail every other volume too.
+func stopsAll(ctx context.Context, err error) bool {
+	return err != nil && (ctx.Err() != nil || errors.Is(err, ErrWrongGateway) || errors.Is(err, errNoGateway))
+}
+
+// each calls do for the volumes of one stage after another, and stops at the first error.
+func each(ctx context.Context, stages [][]volumeEntry, do func(context.Context, volumeEntry) error) error {
+	for _, volumes := range stages {
 		group, inner := errgroup.WithContext(ctx)
 		group.SetLimit(volumesAtOnce)
 		for _, v := range volumes {
@@ -113,13 +117,7 @@ func (s *results) each(ctx context.Context, groups [][]volumeEntry, do func(cont
 				if inner.Err() != nil {
 					return nil
 				}
-				r, err := do(inner, v)
-				if err != nil && (inner.Err() != nil || errors.Is(err, ErrWrongGateway) || errors.Is(err, errNoGateway)) {
-					return err
-				}
-				r.Volume = cmp.Or(r.Volume, v.Path)
-				s.add(r, err)
-				return nil
+				return do(inner, v)
 			})
 		}
 		if err := cmp.Or(group.Wait(), ctx.Err()); err != nil {
@@ -194,6 +192,9 @@ var lastTime = time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
 func micros(t uint64) time.Time {
 	return time.UnixMicro(int64(min(t, uint64(lastTime.UnixMicro())))).UTC()
 }
+
+// timeText formats the time of a backup.
+func timeText(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // maxPath is the API's limit for a path, in bytes.
 const maxPath = 4096

@@ -1,9 +1,11 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -11,12 +13,19 @@ import (
 // Failover puts the standby volumes below dir into service. It stops their updates, and rolls those
 // that were interrupted back to the last completed one. It needs neither the repository nor a gateway.
 // A volume that fails does not stop the others, but causes an error.
+//
+// A group fails over as a whole, including its members outside dir. It is an error if they do not end up
+// at the same instant.
 func (c *Cluster) Failover(ctx context.Context, dir string) ([]Result, error) {
 	var all results
 	files, err := c.walk(ctx, dir, all.unlisted)
 	if err != nil {
 		return nil, err
 	}
+	if files, err = c.withGroups(ctx, files); err != nil {
+		return nil, err
+	}
+	instants := make(map[groupKey][]Result)
 	for _, f := range files {
 		switch stateOf(f) {
 		case client.Standby:
@@ -25,6 +34,9 @@ func (c *Cluster) Failover(ctx context.Context, dir string) ([]Result, error) {
 				return all.end(ctx.Err())
 			}
 			all.add(r, err)
+			if group := (groupKey{f.User, f.Group}); f.Group != "" && err == nil {
+				instants[group] = append(instants[group], r)
+			}
 		case client.FailedOver:
 			all.add(Result{Volume: f.File, Outcome: Unchanged, Note: "already in service"}, nil)
 		}
@@ -32,7 +44,47 @@ func (c *Cluster) Failover(ctx context.Context, dir string) ([]Result, error) {
 	if len(all.all) == 0 {
 		return nil, fmt.Errorf("%s has no standby volumes: check --servers", dir)
 	}
-	return all.end(nil)
+	return all.end(checkInstants(files, instants))
+}
+
+// withGroups adds the other members of the groups that have a standby volume among files.
+func (c *Cluster) withGroups(ctx context.Context, files []client.FileInfo) ([]client.FileInfo, error) {
+	listed, seen := make(map[string]bool), make(map[groupKey]bool)
+	for _, f := range files {
+		listed[f.ID] = true
+	}
+	for _, f := range files {
+		group := groupKey{f.User, f.Group}
+		if f.Group == "" || stateOf(f) != client.Standby || seen[group] {
+			continue
+		}
+		seen[group] = true
+		members, err := c.members(ctx, f.File)
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, slices.DeleteFunc(members, func(m client.FileInfo) bool { return listed[m.ID] })...)
+	}
+	return files, nil
+}
+
+// checkInstants returns an error for each group whose activated members differ in their time, from each other
+// or from the members among files that were restored and in service before.
+func checkInstants(files []client.FileInfo, activated map[groupKey][]Result) (err error) {
+	for _, f := range files {
+		group := groupKey{f.User, f.Group}
+		if state := stateOf(f); activated[group] != nil && state != "" && state != client.Standby && !f.Readonly {
+			activated[group] = append(activated[group], Result{Volume: f.File, Time: micros(f.Restored.Time)})
+		}
+	}
+	for group, members := range activated {
+		first := members[0]
+		if i := slices.IndexFunc(members, func(r Result) bool { return !r.Time.Equal(first.Time) }); i >= 0 {
+			err = errors.Join(err, fmt.Errorf("group %s is in service, but not from one instant: %s is from %s, and %s from %s; check the application's data",
+				group.name, first.Volume, timeText(first.Time), members[i].Volume, timeText(members[i].Time)))
+		}
+	}
+	return err
 }
 
 func (c *Cluster) failOver(ctx context.Context, volume string) (Result, error) {
@@ -78,8 +130,19 @@ func (c *Cluster) discardUpdate(ctx context.Context, volume string) (f client.Fi
 			return err
 		}
 		interrupted = true
-		_, err = get(ctx, c, c.API.Recover, client.RecoverRequest{User: c.User, Source: f.Restored.Snapshot, Destination: volume, Undo: new(uint64)})
+		f, err = c.rollBack(ctx, f)
 		return err
 	})
 	return f, interrupted, err
+}
+
+// rollBack returns a standby volume to its last completed update. A staged update has no reservation to fence,
+// so it may complete until the rollback takes effect.
+func (c *Cluster) rollBack(ctx context.Context, f client.FileInfo) (client.FileInfo, error) {
+	_, refusal := get(ctx, c, c.API.Recover, client.RecoverRequest{User: c.User, Source: f.Restored.Snapshot, Destination: f.File, Undo: new(uint64)})
+	now, err := c.volume(ctx, f.File)
+	if err == nil && stateOf(now) == client.Standby && now.Restored.Snapshot != f.Restored.Snapshot {
+		return c.rollBack(ctx, now)
+	}
+	return f, cmp.Or(refusal, err)
 }

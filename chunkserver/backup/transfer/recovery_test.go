@@ -221,7 +221,7 @@ func TestRecovery(t *testing.T) {
 		{"all", testRestoreAll}, {"follow", testFollow}, {"killed", testKilledUpdate}, {"failures", testFailingVolume}, {"single", testSingleRestore},
 		{"healing", testHealing}, {"encrypted", testEncrypted},
 		{"pools", testPools}, {"sites", testFailoverAndBack}, {"uncataloged", testUncataloged}, {"unlisted", testUnlisted},
-		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes},
+		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes}, {"group", testGroup},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

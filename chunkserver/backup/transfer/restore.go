@@ -35,6 +35,9 @@ func (c *Cluster) Choose(ctx context.Context, candidates []backup.Backup, volume
 		}
 	}
 	c.warnIfReplaced(ctx, latest)
+	if len(latest.Members) > 1 {
+		c.Log.Warn("restoring only one volume of a group; localsnap group restore restores all from the same instant", "backup", latest, "group", latest.Group)
+	}
 	return latest, nil
 }
 

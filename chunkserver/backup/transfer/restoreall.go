@@ -28,6 +28,7 @@ type RestoreAllOptions struct {
 // what is missing, so repeating it resumes an interrupted call or follows newer backups. It never
 // deletes a volume. It also restores, with default settings, the volumes that have a backup but are
 // missing from the catalog. A volume that fails does not stop the others, but causes an error.
+// The members of a group get their latest complete set; see restoregroup.go.
 //
 // Owners, limits, quotas and pools are restored only if c.User is root and may administer the cluster.
 // Any other user gets only their own volumes.
@@ -47,6 +48,7 @@ type clusterRestore struct {
 	results results
 	machine string
 	catalog *catalog
+	groups  map[groupKey]*groupRestore
 	serving map[string]bool // owners with a volume that is in service here, and so does not follow
 
 	mu    sync.Mutex
@@ -98,7 +100,8 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	misplaced := job.arrange(ctx, tree, matches)
 	// Quotas come first so that a failover finds them. They do not limit what root does to standby volumes.
 	quotas := job.restoreQuotas(ctx)
-	return errors.Join(job.results.each(ctx, job.catalog.generations(), job.restoreVolume), unreadable, misplaced, quotas)
+	job.groups = job.catalog.groups()
+	return errors.Join(each(ctx, job.catalog.generations(), job.restoreVolume), unreadable, misplaced, quotas)
 }
 
 // foreign reports whether the caller may not restore the entries of an owner.
@@ -320,7 +323,7 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 			if stateOf(f) == client.Standby {
 				r.Time = micros(f.Restored.Time)
 			}
-			job.results.add(r, nil)
+			job.results.add(r, job.ungroup(ctx, f)) // it is no longer updated with its group
 		}
 	}
 	return problems
@@ -393,16 +396,20 @@ func (job *clusterRestore) restoreOwner(ctx context.Context, v volumeEntry, f cl
 
 // restoreSettings gives a volume the owner and settings of its source.
 func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f client.FileInfo) error {
-	if v.implied {
-		return job.restoreOwner(ctx, v, f)
-	}
 	have, user := describeVolume(f), job.User
 	errs := []error{job.restoreOwner(ctx, v, f)}
+	regroups := have.group() != v.group() && have.Group+v.Group != ""
+	if regroups {
+		errs = append(errs, job.regroup(ctx, v, f))
+	}
+	if v.implied {
+		return errors.Join(errs...)
+	}
 	if have.Label != v.Label {
 		errs = append(errs, send(ctx, job.Cluster, job.API.LabelFile, client.LabelFileRequest{User: user, File: f.File, Label: v.Label}))
 	}
 	switch {
-	case have.Every == v.Every && have.Keep == v.Keep:
+	case have.Every == v.Every && have.Keep == v.Keep && !regroups:
 	case v.Every == 0:
 		errs = append(errs, send(ctx, job.Cluster, job.API.RemoveSchedule, client.RemoveScheduleRequest{User: user, File: f.File}))
 	default:

@@ -47,15 +47,34 @@ type landmark struct {
 type volumeRestore struct {
 	*clusterRestore
 	entry  volumeEntry
+	group  *groupRestore   // nil if it is in none
 	file   client.FileInfo // of this cluster's volume; zero until that exists
-	latest backup.Backup
-	notes  []string
+	before client.FileInfo // the same, at the start
+	latest backup.Backup   // that the volume is to have
+
+	outcome Outcome
+	notes   []string
+	err     error
 }
 
-func (job *clusterRestore) restoreVolume(ctx context.Context, v volumeEntry) (Result, error) {
-	r := &volumeRestore{clusterRestore: job, entry: v}
-	outcome, err := r.run(ctx)
-	return Result{Volume: r.file.File, Outcome: outcome, Time: r.latest.Time.UTC(), Note: strings.Join(r.notes, "; ")}, err
+// restoreVolume restores a volume and records the result. It returns an error only if that would fail
+// the other volumes too.
+func (job *clusterRestore) restoreVolume(ctx context.Context, v volumeEntry) error {
+	r := &volumeRestore{clusterRestore: job, entry: v, group: job.groups[v.group()]}
+	r.outcome, r.err = r.run(ctx)
+	switch {
+	case stopsAll(ctx, r.err):
+		return r.err
+	case r.group != nil:
+		job.endGroupMember(ctx, r)
+	default:
+		job.results.add(r.result(), r.err)
+	}
+	return nil
+}
+
+func (r *volumeRestore) result() Result {
+	return Result{Volume: cmp.Or(r.file.File, r.entry.Path), Outcome: r.outcome, Time: r.latest.Time.UTC(), Note: strings.Join(r.notes, "; ")}
 }
 
 // localPath returns the path of the volume that belongs to a catalog entry, or "".
@@ -65,36 +84,54 @@ func (job *clusterRestore) localPath(id string) string {
 	return job.paths[id]
 }
 
-func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
-	if r.latest, err = r.from.Latest(ctx, r.entry.ID); err != nil {
-		return "", fmt.Errorf("find its latest backup: %w", err)
-	}
+// lookUp sets r.file, if the volume exists.
+func (r *volumeRestore) lookUp(ctx context.Context) (err error) {
 	if at := r.localPath(r.entry.ID); at != "" {
-		if r.file, err = r.volume(ctx, at); err != nil {
-			return "", err
-		}
+		r.file, err = r.volume(ctx, at)
 	}
-	before := r.file
-	inService := before.ID != "" && stateOf(before) != client.Standby
-	switch {
-	case inService && r.current() && !r.Overwrite && !r.Follow:
-		return Unchanged, nil
-	case before.Readonly && (before.ID == r.entry.Source || before.Restored != nil && before.Restored.Source == r.entry.ID):
-		if !r.mirrors(before.User) {
-			return Unchanged, nil
-		}
-		return Unchanged, r.restoreSettings(ctx, r.entry, before) // the content of neither volume can have changed
-	}
-	if outcome, err = r.restoreData(ctx); err != nil {
+	return err
+}
+
+func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
+	if err := r.lookUp(ctx); err != nil {
 		return "", err
 	}
-	if had := before.Restored; had != nil && had.Time != 0 && (!r.Follow || had.Source != r.entry.ID || !micros(had.Time).Equal(r.latest.Time)) {
+	r.before = r.file
+	if err := r.choose(ctx); err != nil {
+		return "", fmt.Errorf("find its latest backup: %w", err)
+	}
+	switch {
+	case r.inServiceAndCurrent(), r.frozen() && !r.mirrors(r.file.User):
+		return Unchanged, nil
+	case r.frozen():
+		return Unchanged, r.restoreSettings(ctx, r.entry, r.file)
+	}
+	if outcome, err = r.restoreData(ctx); err != nil || r.staged() {
+		return outcome, err
+	}
+	return outcome, r.finish(ctx)
+}
+
+// inServiceAndCurrent reports whether an earlier call has completed the restore of the volume.
+func (r *volumeRestore) inServiceAndCurrent() bool {
+	return stateOf(r.file) != client.Standby && r.current() && !r.Overwrite && !r.Follow
+}
+
+// frozen reports whether the volume is a read-only copy of its source. The content of neither can have changed.
+func (r *volumeRestore) frozen() bool {
+	f := r.file
+	return f.Readonly && (f.ID == r.entry.Source || f.Restored != nil && f.Restored.Source == r.entry.ID)
+}
+
+// finish restores the settings of a volume whose data is complete, and activates it unless it follows.
+func (r *volumeRestore) finish(ctx context.Context) error {
+	if had := r.before.Restored; had != nil && had.Time != 0 && (!r.Follow || had.Source != r.entry.ID || !micros(had.Time).Equal(r.latest.Time)) {
 		r.from.Unretain(ctx, backup.Backup{ID: had.Source, Time: micros(had.Time)}, r.holder())
 	}
 	if err := r.restoreSettings(ctx, r.entry, r.file); err != nil || r.Follow {
-		return outcome, err
+		return err
 	}
-	return outcome, send(ctx, r.Cluster, r.API.ActivateStandby, client.ActivateStandbyRequest{User: r.User, File: r.file.File})
+	return send(ctx, r.Cluster, r.API.ActivateStandby, client.ActivateStandbyRequest{User: r.User, File: r.file.File})
 }
 
 // holder identifies the standing pins of this cluster.
@@ -129,6 +166,11 @@ func (r *volumeRestore) restoreData(ctx context.Context) (Outcome, error) {
 		if _, err := r.needsSaving(ctx); err != nil { // reject early, without disturbing the volume's user
 			return "", err
 		}
+	}
+	if r.group.includes(r.entry) && r.group.blocked != nil {
+		return "", r.group.blocked
+	}
+	if r.file.ID != "" {
 		if err := r.restoreOwner(ctx, r.entry, r.file); err != nil { // or the former owner could read the new one's data
 			return "", err
 		}
@@ -319,6 +361,7 @@ func (r *volumeRestore) apply(ctx context.Context, s step) error {
 	commit := client.CommitUpdateRequest{
 		User: r.User, UUID: held.UUID, Time: uint64(s.backup.Time.UnixMicro()), Bytes: s.backup.Size, Readonly: r.entry.ReadOnly, Base: s.base != nil,
 		Encrypted: s.backup.Encrypted,
+		Stage:     r.group.includes(r.entry) && len(r.group.entries) > 1,
 	}
 	if s.base != nil && !s.base.System {
 		commit.Name = s.base.Name
@@ -484,6 +527,8 @@ func (r *volumeRestore) nearest(ctx context.Context) (landmark, error) {
 			b = own
 		case had != nil && had.Snapshot == s.UUID:
 			b, err = r.optional(r.from.At(ctx, had.Source, micros(had.Time)))
+		case had != nil && had.Staged == s.UUID:
+			b, err = r.optional(r.from.At(ctx, had.Source, micros(s.Time)))
 		case slices.ContainsFunc(r.entry.Bases, func(base baseEntry) bool { return base.Time.Equal(micros(s.Time)) }):
 			b, err = r.optional(r.from.At(ctx, r.entry.ID, micros(s.Time)))
 		}

@@ -77,7 +77,8 @@ func send[Request any](ctx context.Context, c *Cluster, do func(context.Context,
 // errOld means that the servers do not report volume IDs.
 var errOld = errors.New("the metadata servers are older than this program: upgrade them first")
 
-// Backup backs up the named snapshot of a volume. If name is empty, it takes a new snapshot.
+// Backup backs up the named snapshot of a volume. If name is empty, it takes a new snapshot. If the
+// volume is in a group, it then backs up all members from the same instant, and fails if one of them does.
 func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Repository, w *backup.Work) (made backup.Backup, err error) {
 	v, err := c.volume(ctx, volume)
 	if err != nil {
@@ -86,18 +87,19 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	if v.ID == "" {
 		return made, errOld
 	}
+	if name == "" {
+		return c.backUpWithGroup(ctx, v, to, w)
+	}
+	return c.backUpSnapshot(ctx, v, name, false, nil, to, w)
+}
+
+// backUpSnapshot backs up a snapshot of v. Own means that it was taken for this backup, and set holds the IDs
+// of the volumes of v's group if they were snapshotted together.
+func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name string, own bool, set []string, to *backup.Repository, w *backup.Work) (made backup.Backup, err error) {
+	volume := v.File
 	who, err := c.identify(ctx)
 	if err != nil {
 		return made, err
-	}
-	own := name == ""
-	if own {
-		if err := to.CheckSize(v.FileLength); err != nil {
-			return made, err
-		}
-		if name, err = c.snapshot(ctx, volume, to); err != nil {
-			return made, err
-		}
 	}
 	reply, err := get(ctx, c, c.API.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: c.User, File: volume, Name: name})
 	if err == nil && len(reply.Snapshots) != 1 {
@@ -133,6 +135,9 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 		Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Encrypted: s.Encrypted,
 		Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: who.cluster, Job: c.Job,
 	}
+	if set != nil {
+		b.Group, b.Members = v.Group, set
+	}
 	if had := v.Restored; had != nil && had.State != client.Standby {
 		b.Source, b.SourceTime = had.Source, micros(had.Time)
 	}
@@ -167,31 +172,45 @@ func (c *Cluster) volume(ctx context.Context, path string) (client.FileInfo, err
 // prefix returns the name prefix of the snapshots taken for a repository.
 func prefix(to *backup.Repository) string { return "backup-" + to.ID()[:8] + "-" }
 
-// snapshot takes a snapshot for a backup and returns its name. While no server responds it retries, and
-// thaws the volume between attempts.
-func (c *Cluster) snapshot(ctx context.Context, volume string, to *backup.Repository) (name string, err error) {
+// snapshot takes a snapshot for a backup and returns its name.
+func (c *Cluster) snapshot(ctx context.Context, volume string, to *backup.Repository) (string, error) {
+	return c.snapshotWith(ctx, []string{volume}, to, func(ctx context.Context, name string) error {
+		_, err := c.API.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: c.User, File: volume, Name: name, MadeBy: client.ByBackup, AnySize: true})
+		return err
+	})
+}
+
+// snapshotWith calls create to snapshot volumes for a backup, and returns the name of the snapshots. While no
+// server responds it retries, and thaws the volumes between attempts.
+func (c *Cluster) snapshotWith(ctx context.Context, volumes []string, to *backup.Repository, create func(ctx context.Context, name string) error) (name string, err error) {
+	take := func() error {
+		brief, cancel := context.WithTimeoutCause(ctx, frozenTime, errFrozenTimeout)
+		defer cancel()
+		return create(brief, name)
+	}
+	for _, volume := range slices.Sorted(slices.Values(volumes)) { // Frozen takes a lock, and a fixed order prevents deadlock
+		inner := take
+		take = func() error { return c.Frozen(ctx, volume, inner) }
+	}
 	cleaned := false
 	for began := time.Now(); ; {
 		// Each attempt uses a new name: a request that timed out may have been applied after the thaw.
 		name = prefix(to) + time.Now().UTC().Format("20060102-150405.000")
-		err = c.Frozen(ctx, volume, func() error {
-			brief, cancel := context.WithTimeoutCause(ctx, frozenTime, errFrozenTimeout)
-			defer cancel()
-			_, err := c.API.CreateSnapshot(brief, client.CreateSnapshotRequest{User: c.User, File: volume, Name: name, MadeBy: client.ByBackup, AnySize: true})
-			return err
-		})
+		err = take()
 		if client.Refused(err, client.InvalidStatus) && !cleaned {
 			// A user over quota may have only a few backup snapshots, and killed backups leave theirs behind.
 			cleaned = true
-			if err := c.deleteOrphans(ctx, volume, to); err != nil {
-				c.Log.Warn("cannot delete the snapshots of interrupted backups", "volume", volume, "error", err)
+			for _, volume := range volumes {
+				if err := c.deleteOrphans(ctx, volume, to); err != nil {
+					c.Log.Warn("cannot delete the snapshots of interrupted backups", "volume", volume, "error", err)
+				}
 			}
 			continue
 		}
 		if !errors.Is(err, errFrozenTimeout) || time.Since(began) > c.Patience {
 			return name, err
 		}
-		if _, err := c.volume(ctx, volume); err != nil { // blocks until a server responds
+		if _, err := c.volume(ctx, volumes[0]); err != nil { // blocks until a server responds
 			return name, err
 		}
 	}

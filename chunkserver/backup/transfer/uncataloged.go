@@ -53,7 +53,7 @@ func (job *clusterRestore) addUncataloged(ctx context.Context) (unreadable, err 
 			job.leaveOut(b, Skipped, "a volume with a newer backup has this path")
 		default:
 			added[b.Volume] = true
-			c.Volumes = append(c.Volumes, volumeEntry{Path: b.Volume, ID: b.ID, Owner: b.User, Pool: defaultPool, Source: b.Source, implied: true})
+			c.Volumes = append(c.Volumes, volumeEntry{Path: b.Volume, ID: b.ID, Owner: b.User, Pool: defaultPool, Group: b.Group, Source: b.Source, implied: true})
 		}
 	}
 	c.addParents()

@@ -1,0 +1,165 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+)
+
+// maxMembers is the size of the largest group.
+const maxMembers = 64
+
+// groupKey identifies a group. Its name is empty for a volume that is in none.
+type groupKey struct{ owner, name string }
+
+func (v volumeEntry) group() groupKey { return groupKey{v.Owner, v.Group} }
+
+// members returns the volumes of the group that a volume is in.
+func (c *Cluster) members(ctx context.Context, volume string) ([]client.FileInfo, error) {
+	found, err := get(ctx, c, c.API.GetGroups, client.GroupsRequest{User: c.User, File: volume, Page: client.Page{Limit: maxMembers}})
+	return found.FileInfos, err
+}
+
+// inSets reports whether a volume is snapshotted together with a group.
+func inSets(f client.FileInfo) bool {
+	return f.Group != "" && f.Mark == "" && !f.Deleting && stateOf(f) != client.Standby
+}
+
+// attempt is the outcome of the backup of one volume.
+type attempt struct {
+	volume client.FileInfo
+	made   backup.Backup
+	err    error
+}
+
+// backUpHead takes a snapshot of a volume and backs it up. If the volume is in a group, it does that for
+// all members, at one instant. The error is set if the caller cannot continue with other volumes.
+func (c *Cluster) backUpHead(ctx context.Context, v client.FileInfo, to *backup.Repository, w *backup.Work) ([]attempt, error) {
+	if !inSets(v) {
+		made, err := c.backUpAlone(ctx, v, to, w)
+		return []attempt{{v, made, err}}, nil
+	}
+	members, err := c.members(ctx, v.File)
+	if err != nil {
+		return []attempt{{volume: v, err: err}}, nil
+	}
+	members = slices.DeleteFunc(members, func(f client.FileInfo) bool { return !inSets(f) })
+	taken, ids, err := c.snapshotGroup(ctx, v, members, to)
+	var attempts []attempt
+	if err != nil {
+		for _, f := range members {
+			attempts = append(attempts, attempt{volume: f, err: fmt.Errorf("snapshot group %s: %w", v.Group, err)})
+		}
+		return attempts, nil
+	}
+	for i, s := range taken {
+		a := attempt{volume: members[slices.IndexFunc(members, func(f client.FileInfo) bool { return f.File == s.File })]}
+		a.made, a.err = c.backUpSnapshot(ctx, a.volume, s.Name, true, ids, to, w)
+		if stopsAll(ctx, a.err) {
+			c.discardSnapshots(ctx, taken[i:])
+			return nil, a.err
+		}
+		attempts = append(attempts, a)
+	}
+	return attempts, nil
+}
+
+// backUpAlone takes a snapshot of one volume and backs it up.
+func (c *Cluster) backUpAlone(ctx context.Context, v client.FileInfo, to *backup.Repository, w *backup.Work) (backup.Backup, error) {
+	if err := to.CheckSize(v.FileLength); err != nil {
+		return backup.Backup{}, err
+	}
+	name, err := c.snapshot(ctx, v.File, to)
+	if err != nil {
+		return backup.Backup{}, err
+	}
+	return c.backUpSnapshot(ctx, v, name, true, nil, to, w)
+}
+
+// snapshotGroup takes a set of v's group for a backup. It returns the snapshots and the IDs of their
+// volumes, all of which are among members.
+func (c *Cluster) snapshotGroup(ctx context.Context, v client.FileInfo, members []client.FileInfo, to *backup.Repository) (taken []client.Snapshot, ids []string, err error) {
+	if len(members) == 0 {
+		return nil, nil, errors.New("it has no volumes left")
+	}
+	var paths []string
+	for _, f := range members {
+		paths = append(paths, f.File)
+	}
+	_, err = c.snapshotWith(ctx, paths, to, func(ctx context.Context, name string) error {
+		reply, err := c.API.SnapshotGroup(ctx, client.SnapshotGroupRequest{User: c.User, File: v.File, Name: name, MadeBy: client.ByBackup})
+		taken = reply.Snapshots
+		return err
+	})
+	for _, s := range taken {
+		i := slices.Index(paths, s.File)
+		if i < 0 {
+			c.discardSnapshots(ctx, taken)
+			return nil, nil, fmt.Errorf("%s has joined it or was renamed meanwhile: repeat the backup", s.File)
+		}
+		ids = append(ids, members[i].ID)
+	}
+	return taken, ids, err
+}
+
+// discardSnapshots deletes snapshots that will not be backed up, even if ctx is canceled. The next backup
+// deletes those that remain.
+func (c *Cluster) discardSnapshots(ctx context.Context, snapshots []client.Snapshot) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
+	defer cancel()
+	for _, s := range snapshots {
+		if err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: s.UUID, Held: true}); err != nil {
+			c.Log.Warn("cannot clean up the backup's snapshot", "snapshot", s.File+"@"+s.Name, "error", err)
+			return
+		}
+	}
+}
+
+// backUpWithGroup implements [Cluster.Backup] for a new snapshot.
+func (c *Cluster) backUpWithGroup(ctx context.Context, v client.FileInfo, to *backup.Repository, w *backup.Work) (backup.Backup, error) {
+	attempts, err := c.backUpHead(ctx, v, to, w)
+	if err != nil {
+		return backup.Backup{}, err
+	}
+	own := attemptOf(v, attempts)
+	if own.err != nil {
+		return own.made, own.err
+	}
+	for _, a := range attempts {
+		if a.err != nil {
+			err = errors.Join(err, fmt.Errorf("%s was backed up, but not %s of its group: %w", v.File, a.volume.File, a.err))
+		}
+	}
+	return own.made, err
+}
+
+// attemptOf returns the attempt for v.
+func attemptOf(v client.FileInfo, attempts []attempt) attempt {
+	if i := slices.IndexFunc(attempts, func(a attempt) bool { return a.volume.ID == v.ID }); i >= 0 {
+		return attempts[i]
+	}
+	return attempt{volume: v, err: fmt.Errorf("%s has left group %s meanwhile: repeat the backup", v.File, v.Group)}
+}
+
+// byGroups reduces each group to its last member, and returns the members that each remaining entry stands for.
+func (job *clusterBackup) byGroups(stages [][]volumeEntry) map[groupKey][]volumeEntry {
+	groups := make(map[groupKey][]volumeEntry)
+	for _, volumes := range stages {
+		for _, v := range volumes {
+			if v.Group != "" {
+				groups[v.group()] = append(groups[v.group()], v)
+			}
+		}
+	}
+	for i := range stages {
+		stages[i] = slices.DeleteFunc(stages[i], func(v volumeEntry) bool {
+			members := groups[v.group()]
+			return len(members) > 0 && members[len(members)-1].ID != v.ID
+		})
+	}
+	return groups
+}
