@@ -232,7 +232,11 @@ func (c *backupCreate) run(ctx context.Context, a *access) error {
 	if err != nil {
 		return a.transferError(err)
 	}
-	return a.say(shownBackup(made), "backed up %v to %v: %s, of which %s were sent", made, to, bytesize.About(made.Data()), bytesize.About(made.Sent))
+	others := ""
+	if len(made.Members) > 1 {
+		others = "; also the other volumes of group " + made.Group
+	}
+	return a.say(shownBackup(made), "backed up %v to %v: %s, of which %s were sent%s", made, to, bytesize.About(made.Data()), bytesize.About(made.Sent), others)
 }
 
 // transferError adds the command's name and advice to an error from a backup or restore.

@@ -29,9 +29,16 @@ func (c *volumeChown) Validate() error {
 }
 
 func (c *volumeChown) Run(ctx context.Context, a *access) error {
+	root := *a
+	root.User = fsm.Root
+	before, _ := root.volume(ctx, c.Path) // only for the message; ChangeOwner reports any error
 	if err := tell(ctx, a, a.api.ChangeOwner, client.ChangeOwnerRequest{File: c.Path, Owner: c.Owner}); err != nil {
 		return advise(err, c.Path)
 	}
 	a.User = c.Owner // the caller's own user may no longer see it
-	return a.sayVolume(ctx, c.Path, "%s now belongs to %s", c.Path, c.Owner)
+	left := ""
+	if before.Group != "" && before.User != c.Owner {
+		left = ", and has left group " + before.Group
+	}
+	return a.sayVolume(ctx, c.Path, "%s now belongs to %s%s", c.Path, c.Owner, left)
 }

@@ -89,6 +89,7 @@ var optionalColumns = []struct {
 }{
 	{"POOL", func(f client.FileInfo) bool { return poolOf(f) != fsm.DefaultPool }, poolOf},
 	{"BACKUP", func(f client.FileInfo) bool { return f.Backup != nil }, backupText},
+	{"GROUP", func(f client.FileInfo) bool { return f.Group != "" }, func(f client.FileInfo) string { return cmp.Or(f.Group, "-") }},
 	{"LABEL", func(f client.FileInfo) bool { return f.Label != "" }, func(f client.FileInfo) string { return cmp.Or(f.Label, "-") }},
 	{"ENCRYPTED", func(f client.FileInfo) bool { return f.Encrypted }, encryptedText},
 }

@@ -16,9 +16,9 @@ import (
 type scheduleCmd struct {
 	access `embed:""`
 
-	Set    scheduleSet    `cmd:"" help:"Set or replace the snapshot schedule of a volume."`
+	Set    scheduleSet    `cmd:"" help:"Set or replace the snapshot schedule of a volume and its group."`
 	List   scheduleList   `cmd:"" help:"List the schedules of your volumes."`
-	Remove scheduleRemove `cmd:"" help:"Remove the schedule of a volume."`
+	Remove scheduleRemove `cmd:"" help:"Remove the schedule of a volume and its group."`
 }
 
 type scheduleSet struct {
@@ -41,7 +41,7 @@ func (c *scheduleSet) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return advise(err, c.Volume)
 	}
-	return a.sayVolume(ctx, c.Volume, "%s: %s", c.Volume, scheduleWords(&client.SnapshotSchedule{Every: uint64(c.Every), Keep: c.Keep.String()}))
+	return a.sayVolume(ctx, c.Volume, "%s%s: %s", c.Volume, a.groupNote(ctx, c.Volume, " and its group "), scheduleWords(&client.SnapshotSchedule{Every: uint64(c.Every), Keep: c.Keep.String()}))
 }
 
 // keepFlag is the value of a --keep flag.
@@ -121,7 +121,7 @@ func (c *scheduleRemove) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return advise(err, c.Volume)
 	}
-	return a.sayVolume(ctx, c.Volume, "%s has no schedule", c.Volume)
+	return a.sayVolume(ctx, c.Volume, "%s has no schedule%s", c.Volume, a.groupNote(ctx, c.Volume, ", nor has its group "))
 }
 
 // scheduleText formats a schedule for a table cell, as in "1h:24h,7d".

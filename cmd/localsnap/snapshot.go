@@ -72,16 +72,20 @@ func (c *snapshotCreate) together(ctx context.Context, a *access) error {
 		request.Snapshot = append(request.Snapshot, name.String())
 		volumes = append(volumes, name.file)
 	}
-	// Frozen locks the disk. Taking each lock once, in sorted order, prevents deadlock.
-	slices.Sort(volumes)
-	for _, volume := range slices.Compact(volumes) {
-		inner := take
-		take = func() error { return c.local(a).Frozen(ctx, volume, inner) }
-	}
-	if err := take(); err != nil {
+	if err := c.frozen(ctx, a, volumes, take); err != nil {
 		return advise(err, c.Snapshots[0].file)
 	}
 	return a.say(made.Snapshots, "created %s", strings.Join(request.Snapshot, " "))
+}
+
+// frozen calls take while those of the volumes that are mounted on this machine are frozen.
+func (d diskState) frozen(ctx context.Context, a *access, volumes []string, take func() error) error {
+	// Frozen locks the disk. Taking each lock once, in sorted order, prevents deadlock.
+	for _, volume := range slices.Compact(slices.Sorted(slices.Values(volumes))) {
+		inner := take
+		take = func() error { return d.local(a).Frozen(ctx, volume, inner) }
+	}
+	return take()
 }
 
 // snapshot looks up a snapshot by name.
@@ -164,7 +168,8 @@ func (c *snapshotRollback) Run(ctx context.Context, a *access) error {
 	if t.Undo != "" {
 		undo = "; to undo it: localsnap snapshot rollback " + argument(c.Snapshot.file+"@"+t.Undo)
 	}
-	return a.say(t, "rolled %s back to %v%s", c.Snapshot.file, c.Snapshot, undo)
+	others := a.groupNote(ctx, c.Snapshot.file, ", but not the other volumes of group ")
+	return a.say(t, "rolled %s back to %v%s%s", c.Snapshot.file, c.Snapshot, others, undo)
 }
 
 type snapshotDelete struct {
