@@ -77,6 +77,10 @@ func pveDisks(p *pveCluster, a, b, _ *pveNode) {
 	a.refuses("does not exist", "volume_size_info", cloudinit)
 	a.want(cloudinit, "vdisk_alloc", "ls", 100, "raw", "vm-100-cloudinit", 4095)
 	a.want("4194304", "volume_size_info", cloudinit)
+	group, err := p.api.GetGroups(p.Context(), client.GroupsRequest{User: "root", File: p.path(efi), Page: client.Page{Limit: 9}})
+	if err != nil || group.TotalCount != 2 {
+		p.Errorf("the group of guest 100 has %+v, %v; want both disks", group.FileInfos, err)
+	}
 
 	a.want(a.text("path", efi), "map_volume", efi)
 	a.activate(efi)

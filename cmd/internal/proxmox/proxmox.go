@@ -72,6 +72,7 @@ const (
 	changeTime = 2 * time.Minute
 	// vacateTime covers the lease of a gateway that still has a volume open.
 	vacateTime = 20 * time.Second
+	groupTime  = 5 * time.Second
 	retryPause = 100 * time.Millisecond
 )
 
@@ -122,7 +123,15 @@ func (s *Storage) Do(ctx context.Context, operation string, r Request) (Reply, e
 		}
 		defer held.Close()
 	}
-	return op.run(s, ctx, r)
+	reply, err := op.run(s, ctx, r)
+	switch {
+	case err != nil:
+	case reply.Name != "":
+		s.group(ctx, reply.Name)
+	case operation == "activate" && r.Snapshot == "": // the disk may have been restored or created without the plugin
+		s.group(ctx, r.Volume)
+	}
+	return reply, err
 }
 
 func withTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
