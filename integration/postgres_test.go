@@ -1,0 +1,40 @@
+package integration
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+var ungrouped = flag.Bool("ungrouped", false, "run TestPostgresGroup without its group, to see it fail")
+
+// PostgreSQL runs under pgbench with its data and its log on two volumes. A scheduled set, a restored
+// backup and a standby site after its failover must each recover, and pass pg_amcheck and pgbench's invariant.
+func TestPostgresGroup(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long")
+	}
+	need(t, "pg_ctlcluster", "nbdfuse", "mkfs.ext4")
+	if os.Getuid() != 0 {
+		t.Skip("attaching disks needs root")
+	}
+	t.Parallel()
+	dir := t.TempDir()
+	site := func(name string, c *Cluster) string {
+		return fmt.Sprintf("%s() { export LOCALSNAP_SERVERS=%s LOCALSNAP_GATEWAY=127.0.0.1:%d LOCALSNAP_DISKS=%s/disks-%[1]s; }\n", name, c.server(0), c.port+nbdOffset, dir)
+	}
+	script, err := os.ReadFile("testdata/postgres-group.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	preamble := fmt.Sprintf("PATH=%s:$PATH:/usr/sbin:/sbin GROUPED=%t\n", filepath.Dir(binary), !*ungrouped) + site("site_a", start(t, t.TempDir())) + site("site_b", start(t, t.TempDir()))
+	// The namespaces take the servers, disks and mounts with them, however the script ends.
+	out, err := run(testContext(t, 8*time.Minute), dir, "unshare", "--mount", "--pid", "--ipc", "--kill-child", "--mount-proc", "bash", "-euo", "pipefail", "-c", preamble+string(script))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Log(out)
+}
