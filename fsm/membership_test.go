@@ -59,21 +59,9 @@ func TestScheduledSets(t *testing.T) {
 	f := newGroup(t)
 	do(t, f, SetSchedule{User: "ann", Path: "/log", Every: hour, Keep: "1"})
 	runs := uint64(0)
-	run := func() (set []Snapshot) {
+	run := func() []Snapshot {
 		runs++
-		c := ask(t, f, func(s *State) (RunGroupSchedule, error) {
-			v, err := s.Volume(Root, "/db")
-			c, _ := s.GroupRun(v, runs*hour, runs*hour, id(100+runs))
-			for i, m := range s.Members(v) {
-				c.Set.Members[i].Left = m.Left
-			}
-			return c, err
-		})
-		set, _ = do(t, f, c).([]Snapshot)
-		if again := do(t, f, c); again != nil {
-			t.Fatalf("a run has taken effect twice: %v", again)
-		}
-		return set
+		return runGroup(t, f, runs)
 	}
 	want := func(n int) {
 		t.Helper()
@@ -106,4 +94,41 @@ func TestScheduledSets(t *testing.T) {
 	do(t, f, RecoverGroup{User: "ann", Path: "/log", Name: undo, UUID: id(2)}, ReleaseSnapshot{User: "ann", UUID: first[0].UUID, Owner: "test"})
 	run()
 	want(1)
+}
+
+// A member that cannot be snapshotted makes the run take and delete nothing. The group goes on without it.
+func TestScheduleBlockedByMember(t *testing.T) {
+	t.Parallel()
+	f := newGroup(t)
+	do(t, f, SetSchedule{User: "ann", Path: "/db", Every: hour, Keep: "1"})
+	first := runGroup(t, f, 1)
+	// Taking the UUID of the next snapshot is much cheaper than reaching the limit.
+	do(t, f, CreateSnapshot{User: "ann", Path: "/log", Name: "s", UUID: derive(id(102), "snapshot", volume(t, f, "/log"))})
+	touch(t, f, "/db")
+	if set := runGroup(t, f, 2); set != nil || volume(t, f, "/db").Schedule.Missed != Exists {
+		t.Fatalf("the run took %v, and recorded %+v", set, volume(t, f, "/db").Schedule)
+	}
+	kept := ask(t, f, func(s *State) ([]Snapshot, error) { return s.madeBy(s.volume(first[0].Volume), BySchedule), nil })
+	do(t, f, GroupVolume{User: "ann", Path: "/log"})
+	if set := runGroup(t, f, 3); len(kept) != 1 || len(set) != 1 || volume(t, f, "/db").Schedule.Missed != 0 {
+		t.Errorf("the blocked run kept %v, and the next took %v", kept, set)
+	}
+}
+
+// runGroup executes the nth hourly run of the group of /db, twice.
+func runGroup(t *testing.T, f *FSM, n uint64) []Snapshot {
+	t.Helper()
+	c := ask(t, f, func(s *State) (RunGroupSchedule, error) {
+		v, err := s.Volume(Root, "/db")
+		c, _ := s.GroupRun(v, n*hour, n*hour, id(100+n))
+		for i, m := range s.Members(v) {
+			c.Set.Members[i].Left = m.Left
+		}
+		return c, err
+	})
+	set, _ := do(t, f, c).([]Snapshot)
+	if again := do(t, f, c); again != nil {
+		t.Fatalf("a run has taken effect twice: %v", again)
+	}
+	return set
 }
