@@ -30,7 +30,7 @@ type Backup struct {
 	Encrypted bool `json:",omitempty"` // the volume's clients encrypt it; unrelated to the repository's key
 
 	// Group is the name of the volume's group, and Members are the IDs of all volumes that were
-	// snapshotted with it, including its own. Both are empty for a volume that was backed up alone. See set.go.
+	// snapshotted with it, including its own. Members is empty for a volume that was backed up alone. See set.go.
 	Group   string   `json:",omitempty"`
 	Members []string `json:",omitempty"`
 

@@ -96,6 +96,9 @@ func (r *Repository) create(ctx context.Context, c *creation) (Backup, error) {
 	if exists && !c.baseDamaged && !c.full {
 		return c.base, nil
 	}
+	if exists { // a repair replaces the manifest
+		c.made.Group, c.made.Members, c.made.Job = c.base.Group, c.base.Members, c.base.Job
+	}
 	c.share = share(c.base, b, c.work.CheckPeriod)
 	if c.full {
 		c.share = []Range{{0, int64(b.Size)}}

@@ -79,7 +79,8 @@ func (r *Repository) inCompleteSet(ctx context.Context, b Backup) (bool, error) 
 	return len(b.Members) > 0, nil
 }
 
-// restorable returns a test for the backups that are intact, as are all the others of their set.
+// restorable returns a test for the backups that are intact, as are all the others of their set. A member
+// of a group that was backed up alone fails it.
 func (p *pruner) restorable(intact func(Backup) bool) func(Backup) bool {
 	counts := make(map[setKey]int)
 	for _, e := range slices.Concat(p.manifests.volumes...) {
@@ -87,18 +88,21 @@ func (p *pruner) restorable(intact func(Backup) bool) func(Backup) bool {
 			counts[e.set()]++
 		}
 	}
-	return func(b Backup) bool { return intact(b) && counts[b.set()] >= len(b.Members) }
+	return func(b Backup) bool {
+		alone := b.Group != "" && len(b.Members) == 0
+		return intact(b) && !alone && counts[b.set()] >= len(b.Members)
+	}
 }
 
 // withSets returns the backups that remain, given those that the policy has selected. A set remains or goes as a whole:
-// it is covered by the options if one of its backups is, and remains if one of them is selected.
+// it is covered by the options if one of its backups is, and remains if one of them is selected or foreign.
 func (p *pruner) withSets(selected map[*entry]bool) (retained []Backup) {
 	all := slices.DeleteFunc(slices.Concat(p.manifests.volumes...), func(e *entry) bool { return p.expired[e] })
 	covered, needed := make(map[setKey]bool), make(map[setKey]bool)
 	for _, e := range all {
 		if set := e.set(); set != (setKey{}) {
 			covered[set] = covered[set] || p.covers(e)
-			needed[set] = needed[set] || selected[e]
+			needed[set] = needed[set] || selected[e] || p.foreign[e]
 		}
 	}
 	for _, e := range all {

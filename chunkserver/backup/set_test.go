@@ -33,3 +33,66 @@ func TestPruneKeepsSets(t *testing.T) {
 		}
 	}
 }
+
+// saveSet backs up volumes as a complete set of a job.
+func saveSet(t *testing.T, r *Repository, jobs []string, volumes ...*volume) (set []Backup) {
+	t.Helper()
+	for i, v := range volumes {
+		b := v.snapshot()
+		b.Group, b.Members, b.Cluster, b.Job = "pg", []string{"db", "log"}, "a", jobs[i]
+		made, err := r.Create(t.Context(), b, v.source(b), new(Work))
+		check(t, err)
+		set = append(set, made)
+	}
+	return set
+}
+
+// Backups of members that were made alone do not displace the last complete set.
+func TestPruneKeepsSetBehindLoneBackups(t *testing.T) {
+	t.Parallel()
+	r, db, log := open(t, new(placetest.Memory), nil), newVolume("db", 1), newVolume("log", 1)
+	saveSet(t, r, []string{"", ""}, db, log)
+	for _, step := range []struct {
+		group   string
+		deleted int
+	}{{"pg", 0}, {"", 4}} {
+		for _, v := range []*volume{db, log} {
+			b := v.snapshot()
+			b.Group = step.group
+			_, err := r.Create(t.Context(), b, v.source(b), new(Work))
+			check(t, err)
+		}
+		if done, err := r.Prune(t.Context(), keepLast(1)); err != nil || len(done.Deleted) != step.deleted {
+			t.Errorf("in group %q, prune deleted %v (%v), want %d backups", step.group, done.Deleted, err, step.deleted)
+		}
+	}
+}
+
+// A job that has adopted only one member deletes no part of the sets that others wrote.
+func TestJobBreaksNoForeignSet(t *testing.T) {
+	t.Parallel()
+	r, db, log := open(t, new(placetest.Memory), nil), newVolume("db", 1), newVolume("log", 1)
+	saveSet(t, r, []string{"j", "other"}, db, log)
+	saveSet(t, r, []string{"j", "j"}, db, log)
+	done, err := r.PruneWith(t.Context(), PruneOptions{Keep: keepLast(1), Job: &Job{Cluster: "a", Name: "j"}})
+	if err != nil || len(done.Deleted) > 0 {
+		t.Errorf("deleted %v, %v", done.Deleted, err)
+	}
+}
+
+// A backup that is repaired through the name of its snapshot stays in its set and job.
+func TestRepairKeepsSet(t *testing.T) {
+	t.Parallel()
+	at := new(placetest.Memory)
+	r, db, log := open(t, at, nil), newVolume("db", 1), newVolume("log", 1)
+	db.write(0, 1)
+	had := saveSet(t, r, []string{"j", "j"}, db, log)[0]
+	check(t, at.Delete(t.Context(), pieceObject(had.lists[0].name)))
+	again := had
+	again.Group, again.Members, again.Job = "", nil, ""
+	_, err := r.Create(t.Context(), again, db.source(again), &Work{Full: true})
+	check(t, err)
+	if b, err := r.Latest(t.Context(), "db"); err != nil || b.Group != "pg" || len(b.Members) != 2 || b.Job != "j" {
+		t.Errorf("the repaired backup has group %q, members %v and job %q: %v", b.Group, b.Members, b.Job, err)
+	}
+}
