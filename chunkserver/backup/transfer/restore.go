@@ -76,6 +76,8 @@ type RestoreOptions struct {
 	Pool    string // of the new volume; empty for the default
 	Partial bool   // see RestorePartial
 	Machine string // restores with the same name resume each other; empty for the host name
+
+	group string // that the volume joins before it is complete
 }
 
 // RestoreWith is Restore with options. It returns a DamageError as its first result only for a partial restore.
@@ -133,7 +135,7 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 		}
 		return nil, fmt.Errorf("%w; %s is incomplete: %s with localsnap reservation delete %s && localsnap volume delete %s", err, volume, resume, r.Export(), quote.Argument(volume))
 	}
-	err = c.complete(ctx, r, volume, b)
+	err = c.complete(ctx, r, volume, o.group, b)
 	to.close(err == nil)
 	if err == nil {
 		err = send(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID})
@@ -146,7 +148,12 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 }
 
 // complete makes a restored volume usable.
-func (c *Cluster) complete(ctx context.Context, r client.Reservation, volume string, b backup.Backup) error {
+func (c *Cluster) complete(ctx context.Context, r client.Reservation, volume, group string, b backup.Backup) error {
+	if group != "" {
+		if err := send(ctx, c, c.API.GroupFile, client.GroupFileRequest{User: c.User, File: volume, Group: group}); err != nil {
+			return err
+		}
+	}
 	if b.Encrypted {
 		if err := send(ctx, c, c.API.SetEncrypted, client.SetEncryptedRequest{User: c.User, File: volume, Encrypted: true}); err != nil {
 			return err

@@ -39,9 +39,14 @@ func (c *Cluster) RestoreSet(ctx context.Context, candidates []backup.Backup, fr
 		case client.Refused(err, client.NotExist):
 		case err != nil:
 			return nil, err
+		case f.Mark == client.Restoring:
 		case f.Group == group:
-			done[i] = true
-		case f.Mark != client.Restoring:
+			found, err := get(ctx, c, c.API.GetReservations, client.ReservationsRequest{User: c.User, File: f.File})
+			if err != nil {
+				return nil, err
+			}
+			done[i] = !slices.ContainsFunc(found.Reservations, func(r client.Reservation) bool { return r.Device == deviceName(b) })
+		default:
 			return nil, fmt.Errorf("%s already exists, and is not from the set of %s: select another directory", f.File, timeText(b.Time))
 		}
 	}
@@ -77,15 +82,13 @@ func (c *Cluster) latestSet(ctx context.Context, candidates []backup.Backup, fro
 	return nil, fmt.Errorf("%w; select another time, or restore the volumes one by one with localsnap backup restore", newest)
 }
 
-// restoreMember restores one volume of a set. Its membership records that it is complete.
+// restoreMember restores one volume of a set. Its membership records which set it is from.
 func (c *Cluster) restoreMember(ctx context.Context, b backup.Backup, from *backup.Repository, volume, group, pool string, w *backup.Work) error {
 	if err := c.createParents(ctx, volume); err != nil {
 		return err
 	}
-	if _, err := c.RestoreWith(ctx, b, from, volume, RestoreOptions{Pool: pool}, w); err != nil {
-		return err
-	}
-	return send(ctx, c, c.API.GroupFile, client.GroupFileRequest{User: c.User, File: volume, Group: group})
+	_, err := c.RestoreWith(ctx, b, from, volume, RestoreOptions{Pool: pool, group: group}, w)
+	return err
 }
 
 // createParents creates the missing directories that lead to a path.
