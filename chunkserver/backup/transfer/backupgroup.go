@@ -49,13 +49,10 @@ func (c *Cluster) backUpHead(ctx context.Context, v client.FileInfo, to *backup.
 	}
 	members = slices.DeleteFunc(members, func(f client.FileInfo) bool { return !inSets(f) })
 	taken, ids, err := c.snapshotGroup(ctx, v, members, to)
-	var attempts []attempt
 	if err != nil {
-		for _, f := range members {
-			attempts = append(attempts, attempt{volume: f, err: fmt.Errorf("snapshot group %s: %w", v.Group, err)})
-		}
-		return attempts, nil
+		return c.backUpApart(ctx, members, fmt.Errorf("snapshot group %s: %w", v.Group, err), to, w)
 	}
+	var attempts []attempt
 	for i, s := range taken {
 		a := attempt{volume: members[slices.IndexFunc(members, func(f client.FileInfo) bool { return f.File == s.File })]}
 		a.made, a.err = c.backUpSnapshot(ctx, a.volume, s.Name, true, ids, to, w)
@@ -64,6 +61,23 @@ func (c *Cluster) backUpHead(ctx context.Context, v client.FileInfo, to *backup.
 			return nil, a.err
 		}
 		attempts = append(attempts, a)
+	}
+	return attempts, nil
+}
+
+// backUpApart backs up the members of a group whose snapshot has failed, each at its own instant, so that
+// one member cannot leave the others without backups. All attempts still count as failed.
+func (c *Cluster) backUpApart(ctx context.Context, members []client.FileInfo, cause error, to *backup.Repository, w *backup.Work) ([]attempt, error) {
+	var attempts []attempt
+	for _, f := range members {
+		made, err := c.backUpAlone(ctx, f, to, w)
+		if stopsAll(ctx, err) {
+			return nil, err
+		}
+		if err == nil {
+			err = fmt.Errorf("it was backed up, but not at the same instant as the other members: %w", cause)
+		}
+		attempts = append(attempts, attempt{f, made, err})
 	}
 	return attempts, nil
 }

@@ -222,6 +222,7 @@ func TestRecovery(t *testing.T) {
 		{"healing", testHealing}, {"encrypted", testEncrypted},
 		{"pools", testPools}, {"sites", testFailoverAndBack}, {"uncataloged", testUncataloged}, {"unlisted", testUnlisted},
 		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes}, {"group", testGroup},
+		{"noset", testGroupWithoutSet}, {"kin", testGroupClones}, {"resumed", testResumedSet},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

@@ -134,9 +134,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 	b := backup.Backup{
 		Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Encrypted: s.Encrypted,
 		Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: who.cluster, Job: c.Job,
-	}
-	if set != nil {
-		b.Group, b.Members = v.Group, set
+		Group: v.Group, Members: set,
 	}
 	if had := v.Restored; had != nil && had.State != client.Standby {
 		b.Source, b.SourceTime = had.Source, micros(had.Time)
