@@ -59,6 +59,7 @@ func (c *backupRunner) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	cluster.Frozen = c.local(a).Frozen
+	defer rememberHosts(filepath.Join(here.DataDir, "runner"), a.Servers, log)()
 	log.Info("backup runner started", "name", name, "repositories", c.allowList())
 	(&runner.Runner{Name: name, AllowList: c.allowList(), Cluster: *cluster, Log: log}).Run(ctx)
 	return nil

@@ -34,7 +34,7 @@ var imports = map[string][]string{
 	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/relay", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/hosts", "internal/poll"},
 	// Sees volumes as byte ranges, so tests keep them in memory.
 	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"},
-	"chunkserver/backup/place":           {"chunkserver/sleep", "internal/backoff"},
+	"chunkserver/backup/place":           {"chunkserver/sleep", "internal/backoff", "internal/hosts"},
 	"chunkserver/backup/place/placetest": {"chunkserver/backup/place"},
 	// An ordinary client of the cluster.
 	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff"},

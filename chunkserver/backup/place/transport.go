@@ -2,21 +2,32 @@ package place
 
 import (
 	"bufio"
+	"context"
 	"crypto/x509"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"regexp"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 	"golang.org/x/crypto/x509roots/fallback/bundle"
+
+	"github.com/localsnap/localsnap/internal/hosts"
 )
+
+// dialTimeout limits the wait for a connection, as in the client's own transport.
+const dialTimeout = 30 * time.Second
 
 // newTransport returns the HTTP transport for S3 and its credential services.
 func newTransport() (*http.Transport, error) {
 	transport, err := minio.DefaultTransport(true)
 	if err != nil {
 		return nil, err
+	}
+	transport.DialContext = func(ctx context.Context, _, address string) (net.Conn, error) {
+		return hosts.Dial(ctx, &net.Dialer{Timeout: dialTimeout}, address)
 	}
 	transport.TLSClientConfig.RootCAs, err = rootCAs()
 	return transport, err

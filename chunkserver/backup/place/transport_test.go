@@ -2,10 +2,14 @@ package place
 
 import (
 	"crypto/x509"
+	"log/slog"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // A scratch container has no root certificates. The standard library loads them once per process, so
@@ -31,4 +35,28 @@ func TestBuiltInRoots(t *testing.T) {
 	if roots := transport.TLSClientConfig.RootCAs; roots == nil || roots.Equal(x509.NewCertPool()) {
 		t.Error("the transport trusts no root certificate")
 	}
+}
+
+func TestDialWithoutDNS(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	const name = "no..such" // malformed, so the resolver sends no query
+	file := filepath.Join(t.TempDir(), "hosts")
+	if err := os.WriteFile(file, []byte(`{"`+name+`": ["127.0.0.1"]}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	defer hosts.Remember(file, func([]byte) error { return nil }, slog.New(slog.DiscardHandler))()
+	transport, err := newTransport()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, port, _ := net.SplitHostPort(l.Addr().String())
+	conn, err := transport.DialContext(t.Context(), "tcp", net.JoinHostPort(name, port))
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn.Close()
 }
