@@ -377,3 +377,13 @@ func TestPageLoginLink(t *testing.T) {
 		}
 	}
 }
+
+func TestPageShowsGroup(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/db", Size: 1 << 30})
+	w.must(t, fsm.GroupVolume{User: "ann", Path: "/db", Group: "<pg>"})
+	if _, text, _ := browse(t, w).get("/volume?file=%2Fdb"); !strings.Contains(text, "<bdi>&lt;pg&gt;</bdi>") {
+		t.Errorf("the page lacks the group: %s", text)
+	}
+}
