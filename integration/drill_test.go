@@ -93,7 +93,7 @@ func (s *nodeSite) end(host string, units ...string) {
 	s.t.Helper()
 	for _, unit := range units {
 		if err := s.kill(host, unit); err != nil {
-			s.t.Fatalf("kill the %s of %s: %v", unit, host, err)
+			s.t.Fatalf("kill the %s of %s: %v; the log of its runner:\n%s", unit, host, err, Tail(s.machines.machine(host)+"-runner/log"))
 		}
 		s.on(s.t.Context(), host, "rm run/localsnap-"+unit+".pid")
 	}
