@@ -88,7 +88,13 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	o.run(append(o.cover("localsnap backup create --all REPOSITORY")[:3], repository, "--init", "--gateway="+filepath.Join(dir, "none"))...)
 	o.run(append(o.cover("localsnap backup restore --all REPOSITORY")[:3], "--help")...) // TestSiteRecovery runs it
 	o.run(append(o.cover("localsnap backup expect PATH AGE")[:2], "/v", "never")...)
+	o.run(append(o.cover("localsnap backup create --all --full REPOSITORY")[:4], "--help")...) // a comparison needs a gateway
 	o.follow("localsnap volume list -r")
+	o.run(append(o.cover("localsnap backup job set"), "nightly", repository, "--repositories="+filepath.Join(dir, "repositories.conf"))...)
+	o.run("backup", "job", "pause", "nightly")
+	o.run(append(o.cover("localsnap backup job resume"), "nightly")...)
+	o.run(append(o.cover("localsnap backup job run"), "nightly", "--no-wait")...)
+	o.run(append(o.cover("localsnap backup job list"), "nightly")...)
 
 	// A drain that cannot finish is canceled, and one that can ends in a removal.
 	o.follow("localsnap chunkserver drain %s", "1")

@@ -136,7 +136,7 @@ func (s *extremeSite) showAll(u *extremeUser) {
 		{"volume", "space", u.volume}, {"snapshot", "list", "--all"}, {"snapshot", "list", u.volume}, {"snapshot", "show", u.snapshot},
 		{"snapshot", "diff", u.snapshot}, {"clone", "list", u.volume}, {"task", "list", "--all"}, {"task", "show", u.task},
 		{"schedule", "list"}, {"reservation", "list"}, {"quota", "list"}, {"token", "list"}, {"pool", "list"}, {"node", "list"},
-		{"drive", "list"}, {"notify", "show"}, {"backup", "job", "list"},
+		{"drive", "list"}, {"notify", "show"}, {"backup", "job", "list"}, {"group", "list"},
 		{"copyset", "list"}, {"chunkserver", "list"}, {"cluster", "status"}, {"status"}, {"top", "--once"}, {"doctor", "--data=" + s.t.TempDir()},
 	} {
 		s.run(args...)
