@@ -65,7 +65,7 @@ func (d *Driver) Serve(ctx context.Context, socket, registry string) error {
 			c := controller{driver: d, creating: new(keyed.Locks[string])}
 			csi.RegisterControllerServer(s, c)
 			csi.RegisterGroupControllerServer(s, groups{controller: c})
-			csi.RegisterNodeServer(s, node{driver: d, changing: new(keyed.Locks[string])})
+			csi.RegisterNodeServer(s, node{driver: d, changing: new(keyed.Locks[string]), stopping: ctx.Done()})
 		})
 	})
 	if registry != "" {

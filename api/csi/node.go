@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path"
+	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
@@ -27,6 +28,7 @@ type node struct {
 	csi.UnimplementedNodeServer
 	driver   *Driver
 	changing *keyed.Locks[string] // serializes calls by volume, because a failed call detaches its disk
+	stopping <-chan struct{}      // closed when the driver begins to stop
 }
 
 func (node) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
@@ -91,10 +93,29 @@ func (n node) NodeStageVolume(ctx context.Context, r *csi.NodeStageVolumeRequest
 		return nil, err
 	}
 	defer unlock()
+	ctx, cancel := n.outlast(ctx)
+	defer cancel()
 	if err := n.stage(ctx, r); err != nil {
 		return nil, err
 	}
 	return &csi.NodeStageVolumeResponse{}, nil
+}
+
+// stageTimeout bounds the staging of a volume, which includes mkfs.
+const stageTimeout = time.Hour
+
+// outlast returns a context that continues after a call has ended, unless the driver is stopping.
+// The kubelet ends a call after two minutes and retries it. A slower mkfs would start over each time.
+func (n node) outlast(call context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(call), stageTimeout)
+	go func() {
+		select {
+		case <-n.stopping:
+			context.AfterFunc(call, cancel)
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
 }
 
 // A stageRequest is the request of NodeStageVolume or NodePublishVolume.

@@ -2,16 +2,20 @@ package csi
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os/exec"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 
 	"github.com/localsnap/localsnap/api/apitest"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/cluster/keyed"
 )
 
@@ -32,5 +36,39 @@ func TestFailedResize(t *testing.T) {
 	}
 	if _, err := n.NodeExpandVolume(t.Context(), &csi.NodeExpandVolumeRequest{VolumeId: "/db", VolumePath: dir}); codeOf(err) != codes.FailedPrecondition {
 		t.Errorf("NodeExpandVolume: got %v (%v), want FailedPrecondition", codeOf(err), err)
+	}
+}
+
+// slowFormat is a machine whose Attach takes five minutes, and then returns errFormatted.
+type slowFormat struct{ *apitest.Machine }
+
+var errFormatted = errors.New("mkfs has finished")
+
+func (slowFormat) Attach(ctx context.Context, _ disk.Wish) (disk.Disk, error) {
+	select {
+	case <-time.After(5 * time.Minute):
+		return disk.Disk{}, errFormatted
+	case <-ctx.Done():
+		return disk.Disk{}, ctx.Err()
+	}
+}
+
+// The kubelet's deadline interrupts mkfs only if the driver is stopping.
+func TestStageOutlastsCall(t *testing.T) {
+	t.Parallel()
+	for stop, want := range map[bool]error{false: errFormatted, true: context.Canceled} {
+		synctest.Test(t, func(t *testing.T) {
+			stopping := make(chan struct{})
+			if stop {
+				close(stopping)
+			}
+			n := node{driver: &Driver{Disks: slowFormat{&apitest.Machine{}}}, changing: new(keyed.Locks[string]), stopping: stopping}
+			call, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			defer cancel()
+			_, err := n.NodeStageVolume(call, &csi.NodeStageVolumeRequest{VolumeId: "/db", StagingTargetPath: t.TempDir(), VolumeCapability: ext4})
+			if !errors.Is(err, want) {
+				t.Errorf("stopping %v: got %v, want %v", stop, err, want)
+			}
+		})
 	}
 }
