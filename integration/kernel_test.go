@@ -30,14 +30,8 @@ func TestKernel(t *testing.T) {
 	if !*withKernel {
 		t.Skip("takes minutes: make test-kernel")
 	}
-	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm")
 	t.Parallel()
-	dir := t.TempDir()
-	build := exec.CommandContext(t.Context(), "kernel/build")
-	build.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary)
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build the virtual machine: %v\n%s", err, out)
-	}
+	dir := buildGuest(t)
 	// Small journals save the chunkservers from zeroing hundreds of MiB at each boot.
 	for i := range chunkservers {
 		beginSmall(t, filepath.Join(dir, "root", "small", fmt.Sprint("c", i+1)))
@@ -61,6 +55,18 @@ func TestKernel(t *testing.T) {
 			runGuest(t, dir, guest.job, guest.options)
 		})
 	}
+}
+
+// buildGuest builds the virtual machine, and returns its directory.
+func buildGuest(t *testing.T) string {
+	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm")
+	dir := t.TempDir()
+	build := exec.CommandContext(t.Context(), "kernel/build")
+	build.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary)
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build the virtual machine: %v\n%s", err, out)
+	}
+	return dir
 }
 
 // runGuest boots the virtual machine built in dir, and fails unless it completes the job.

@@ -26,6 +26,26 @@ func TestKubernetes(t *testing.T) {
 	if !*withKubernetes {
 		t.Skip("runs with make test-kubernetes")
 	}
+	programs := prepareKubernetes(t)
+	compareWithHelm(t, filepath.Join(programs, "helm"))
+	if t.Failed() {
+		return
+	}
+	runKubernetes(t, programs)
+}
+
+// TestKubernetesNBD runs a kubelet in a virtual machine, whose kernel has nbd and dm-crypt.
+// The checks are in kubernetes/nbd.
+func TestKubernetesNBD(t *testing.T) {
+	if !*withKubernetes || os.Getenv("PARTS") != "" {
+		t.Skip("runs with make test-kubernetes, unless PARTS is set")
+	}
+	programs := prepareKubernetes(t)
+	runKubernetes(t, programs, "NODES=1", "JOB="+absolute(t, "kubernetes/nbd"), "GUEST="+buildGuest(t))
+}
+
+// prepareKubernetes checks what the cluster script needs, and returns the directory of the Kubernetes and Helm binaries.
+func prepareKubernetes(t *testing.T) string {
 	need(t, "docker", "etcd", "containerd", "ctr", "runc", "busybox", "openssl", "unshare", "ip", "nbdfuse", "qemu-nbd", "mkfs.xfs", "dnsmasq", "curl", "pgrep")
 	if os.Getuid() != 0 {
 		t.Fatal("-kubernetes needs root")
@@ -34,10 +54,11 @@ func TestKubernetes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	compareWithHelm(t, filepath.Join(programs, "helm"))
-	if t.Failed() {
-		return
-	}
+	return programs
+}
+
+// runKubernetes runs the cluster script with further environment variables, and fails unless it completes its job.
+func runKubernetes(t *testing.T, programs string, env ...string) {
 	const snapshotAPI = "github.com/kubernetes-csi/external-snapshotter/client/v8"
 	if _, err := run(t.Context(), "kubernetes", "go", "mod", "download", snapshotAPI); err != nil {
 		t.Fatal(err)
@@ -63,6 +84,7 @@ func TestKubernetes(t *testing.T) {
 	cluster.Dir = "kubernetes"
 	cluster.Env = append(os.Environ(), "DIR="+filepath.Join(dir, "cluster"), "PROGRAMS="+programs, "IMAGE="+image,
 		"RESOURCES="+strings.TrimSpace(module)+"/config/crd", "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"))
+	cluster.Env = append(cluster.Env, env...)
 	said, err := cluster.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)

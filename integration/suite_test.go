@@ -16,7 +16,7 @@ func selectSuites() {
 	for enabled, tests := range map[*bool][]func(*testing.T){
 		withContainers: {TestContainers, TestDockerVolumes, TestPodmanVolumes},
 		withKernel:     {TestKernel, TestReboot, TestLibvirt},
-		withKubernetes: {TestKubernetes},
+		withKubernetes: {TestKubernetes, TestKubernetesNBD},
 		withMachines:   {TestOperations, TestDisaster},
 	} {
 		for _, test := range tests {
