@@ -62,6 +62,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		}
 	}
 	must(users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 1}))
+	must(users.SetBackupJob(ctx, client.SetBackupJobRequest{Name: "nightly", BackupPlan: client.BackupPlan{Repository: "/mnt/backup"}}))
 	v, err := d.gateway.session.Attach(ctx, wire.Open{Path: "/v"})
 	must(err)
 	data := make([]byte, 1<<20)
