@@ -139,13 +139,12 @@ var errAmbivalent = errors.New("it has several signatures")
 // it knows only the TYPE of the common ones.
 func (d Disk) probe(ctx context.Context, tag string) (string, error) {
 	value, err := run(ctx, nil, "blkid", "--probe", "--output=value", "--match-tag="+tag, d.Device)
-	var exit *exec.ExitError
-	switch exited := errors.As(err, &exit); {
+	switch {
 	case errors.Is(err, exec.ErrNotFound) && tag == "TYPE":
 		value, err = readType(d.Device)
-	case exited && exit.ExitCode() == blkidNotFound:
+	case exitedWith(err, blkidNotFound):
 		err = nil
-	case exited && exit.ExitCode() == blkidAmbivalent:
+	case exitedWith(err, blkidAmbivalent):
 		err = errAmbivalent
 	}
 	if errors.Is(err, errAmbivalent) {

@@ -3,10 +3,8 @@ package disk
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"strconv"
 	"strings"
 
@@ -130,9 +128,4 @@ func (m *Machine) cryptsetup(ctx context.Context, r *record, key string, args ..
 		return fmt.Errorf("%s %w: use the key that it was first attached with, or for a clone that of its source", r.disk.Volume, ErrWrongKey)
 	}
 	return err
-}
-
-func exitedWith(err error, code int) bool {
-	exit, ok := errors.AsType[*exec.ExitError](err)
-	return ok && exit.ExitCode() == code
 }

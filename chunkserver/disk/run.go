@@ -3,6 +3,7 @@ package disk
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -63,4 +64,10 @@ func output(cmd *exec.Cmd, lock *os.File) (string, error) {
 		return "", fmt.Errorf("%s: %w: %s", filepath.Base(cmd.Path), err, strings.TrimSpace(stdout.String()+stderr.String()))
 	}
 	return strings.TrimSpace(stdout.String()), nil
+}
+
+// exitedWith reports whether err is that of a program that exited with code.
+func exitedWith(err error, code int) bool {
+	exit, ok := errors.AsType[*exec.ExitError](err)
+	return ok && exit.ExitCode() == code
 }
