@@ -291,8 +291,8 @@ func TestRefusals(t *testing.T) {
 }
 
 // handedOver detects another reference to the socket. A duplicate descriptor stands in for the kernel.
+// The test is not parallel, because a child that another test forks holds such a reference until exec.
 func TestHandedOver(t *testing.T) {
-	t.Parallel()
 	for _, taken := range []bool{true, false} {
 		l, err := dial(t.Context(), serve(t, exports{-1}), "/db")
 		if err != nil {
