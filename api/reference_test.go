@@ -12,12 +12,12 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// TestReference fails if docs/api*.md omits an action, or its example, parameters, reply fields or
+// TestReference fails if docs/api/*.md omits an action, or its example, parameters, reply fields or
 // codes, or if it describes an action that does not exist.
 func TestReference(t *testing.T) {
 	t.Parallel()
 	text := "\n" // so that the first title is not taken for a heading
-	for _, path := range glob(t, "../docs/api*.md") {
+	for _, path := range glob(t, "../docs/api/*.md") {
 		text += strings.Join(lines(t, path), "\n") + "\n"
 	}
 	// Level 3 headings are actions, and level 4 headings are the objects in replies.

@@ -1,5 +1,5 @@
 // Package api implements the HTTP API. It translates requests into commands and queries of package
-// fsm, and their results into the reply types of package client. docs/api.md is the reference.
+// fsm, and their results into the reply types of package client. docs/api/README.md is the reference.
 //
 // # Path of a request
 //

@@ -41,7 +41,7 @@ contents:
   - {src: cmd/localsnap/completion/fish, dst: /usr/share/fish/vendor_completions.d/localsnap.fish}
   # Not conffiles, because localsnap writes to them and dpkg would ask about that. postinstall.sh copies them.
   - {src: deploy/conf, dst: /usr/share/localsnap/conf, type: tree}
-  - {src: docs/localsnap.1, dst: /usr/share/man/man1/localsnap.1}
+  - {src: docs/reference/localsnap.1, dst: /usr/share/man/man1/localsnap.1}
   # The documentation keeps the layout of the repository, so that its links work.
   - {src: CONTRIBUTING.md, dst: /usr/share/doc/localsnap/CONTRIBUTING.md}
   - {src: docs, dst: /usr/share/doc/localsnap/docs, type: tree}
@@ -52,17 +52,17 @@ contents:
   - {src: deploy, dst: /usr/share/doc/localsnap/deploy, type: tree}
   - {src: deploy/copyright, dst: /usr/share/doc/localsnap/copyright}
   # Version 0.2.0 installed the manual at these paths.
-  - {src: /usr/share/doc/localsnap/docs/install.md, dst: /usr/share/doc/localsnap/deploy/README.md, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/security.md, dst: /usr/share/doc/localsnap/deploy/SECURITY.md, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/backup.md, dst: /usr/share/doc/localsnap/deploy/backup.md, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/disaster-recovery.md, dst: /usr/share/doc/localsnap/deploy/disaster.md, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/disks.md, dst: /usr/share/doc/localsnap/deploy/disks.md, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/operations.md, dst: /usr/share/doc/localsnap/deploy/operate.md, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/guarantees.md, dst: /usr/share/doc/localsnap/deploy/promises.md, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/web-ui.png, dst: /usr/share/doc/localsnap/deploy/page.png, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/kubernetes-external.md, dst: /usr/share/doc/localsnap/deploy/kubernetes/README.md, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/libvirt.md, dst: /usr/share/doc/localsnap/deploy/libvirt/README.md, type: symlink}
-  - {src: /usr/share/doc/localsnap/docs/monitoring.md, dst: /usr/share/doc/localsnap/deploy/prometheus/README.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/install/machines.md, dst: /usr/share/doc/localsnap/deploy/README.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/install/security.md, dst: /usr/share/doc/localsnap/deploy/SECURITY.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/protect/backup.md, dst: /usr/share/doc/localsnap/deploy/backup.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/protect/lost-metadata-servers.md, dst: /usr/share/doc/localsnap/deploy/disaster.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/use/disks.md, dst: /usr/share/doc/localsnap/deploy/disks.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/operate/operations.md, dst: /usr/share/doc/localsnap/deploy/operate.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/reference/guarantees.md, dst: /usr/share/doc/localsnap/deploy/promises.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/use/web-ui.png, dst: /usr/share/doc/localsnap/deploy/page.png, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/reference/kubernetes-external.md, dst: /usr/share/doc/localsnap/deploy/kubernetes/README.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/use/libvirt.md, dst: /usr/share/doc/localsnap/deploy/libvirt/README.md, type: symlink}
+  - {src: /usr/share/doc/localsnap/docs/operate/monitoring.md, dst: /usr/share/doc/localsnap/deploy/prometheus/README.md, type: symlink}
 scripts:
   postinstall: deploy/postinstall.sh
   preremove: deploy/preremove.sh

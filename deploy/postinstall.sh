@@ -6,7 +6,7 @@ fi
 # Roles and disks have their own subdirectories. The first to start may have created the
 # parent with a private mode.
 install -d -m 0755 /var/lib/localsnap
-# Holds the machine's certificate; see docs/install.md.
+# Holds the machine's certificate; see docs/install/machines.md.
 install -d -o localsnap -g localsnap -m 0700 /etc/localsnap/tls
 for template in /usr/share/localsnap/conf/*; do
   [ -e "/etc/localsnap/${template##*/}" ] || install -m 0644 "$template" /etc/localsnap

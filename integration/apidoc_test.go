@@ -29,8 +29,8 @@ cmp() { qemu-img compare -f raw -F raw "$@"; }        # skips the holes of spars
 `
 	ctx := testContext(t, 3*time.Minute)
 	// The administration page comes last because it creates a token.
-	for _, page := range []string{"api", "api-tour", "api-volumes", "api-snapshots", "api-recovery", "api-jobs", "api-pools", "api-admin"} {
-		text, err := os.ReadFile("../docs/" + page + ".md")
+	for _, page := range []string{"README", "tour", "volumes", "snapshots", "recovery", "jobs", "pools", "admin"} {
+		text, err := os.ReadFile("../docs/api/" + page + ".md")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -24,10 +24,10 @@ func TestDisaster(t *testing.T) {
 	m.install(ctx)
 	// The nodes check in most often just after they start, so this is the quickest time for it.
 	m.on(ctx, "10.0.0.3", "cp -r /etc/localsnap/tls /mnt/backup/stolen")
-	m.do(ctx, "security.md", "Replace the issuer")
+	m.do(ctx, "install/security.md", "Replace the issuer")
 	m.on(ctx, "10.0.0.3", "(env -u LOCALSNAP_SOCKET localsnap volume list --servers 10.0.0.1:5555 --tls /mnt/backup/stolen 2>&1 || true) | grep 'issuer .* is revoked'")
-	m.do(ctx, "install.md", "3. Add users")
-	m.do(ctx, "load-balancer.md", "Set up HAProxy")
+	m.do(ctx, "install/machines.md", "3. Add users")
+	m.do(ctx, "install/load-balancer.md", "Set up HAProxy")
 	m.await(ctx, yours, "curl -fsS --cacert admin/ca-cert.pem https://10.0.0.10:5555/readyz")
 	m.on(ctx, yours, commander+"localsnap volume create /kept 1G")
 	const volume = "'nbd+unix:////kept?socket=/run/localsnap-gateway/nbd.sock'"
@@ -41,25 +41,25 @@ func TestDisaster(t *testing.T) {
 		m.await(ctx, "10.0.0.1", "qemu-img compare -f raw -F raw /mnt/backup/image "+volume)
 	}
 	fill()
-	m.do(ctx, "upgrade.md", "Restart by hand")
+	m.do(ctx, "operate/upgrade.md", "Restart by hand")
 	compare()
 	// Who uses the socket of that section notices nothing when the gateway is restarted, nor of what follows.
 	m.on(ctx, "10.0.0.1", `(echo write -P 7 0 1M; systemctl restart localsnap-node; echo read -P 7 0 1M) |
 		qemu-io -f raw 'nbd+unix:///?socket=/run/disk.sock'`)
 
 	m.on(ctx, "10.0.0.1", "mkdir /var/lib/localsnap/chunkserver2") // stands for the mounted disk
-	m.do(ctx, "scaling.md", "Add a machine")
-	m.do(ctx, "scaling.md", "Add or replace a chunkserver")
+	m.do(ctx, "operate/scaling.md", "Add a machine")
+	m.do(ctx, "operate/scaling.md", "Add or replace a chunkserver")
 	m.await(ctx, yours, commander+"test $(localsnap chunkserver list | grep -c connected) = 5")
 	fill()
-	m.do(ctx, "disaster-recovery.md", "Back up")
+	m.do(ctx, "protect/lost-metadata-servers.md", "Back up")
 	fill()
 
 	m.on(ctx, yours, commander+"localsnap node token early --address 10.0.0.10 | ssh root@10.0.0.2 'cat >/mnt/backup/token'")
 	m.loseServers("10.0.0.2", "10.0.0.3")
 	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node") // waits for a cluster to join
-	m.do(ctx, "disaster-recovery.md", "One server is left")
-	m.do(ctx, "disaster-recovery.md", "Add the other servers")
+	m.do(ctx, "protect/lost-metadata-servers.md", "One server is left")
+	m.do(ctx, "protect/lost-metadata-servers.md", "Add the other servers")
 	compare()
 	fill()
 
@@ -67,14 +67,14 @@ func TestDisaster(t *testing.T) {
 
 	m.loseServers("10.0.0.1", "10.0.0.2", "10.0.0.3")
 	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node")
-	m.do(ctx, "disaster-recovery.md", "Only a backup is left")
-	m.do(ctx, "disaster-recovery.md", "Add the other servers")
+	m.do(ctx, "protect/lost-metadata-servers.md", "Only a backup is left")
+	m.do(ctx, "protect/lost-metadata-servers.md", "Add the other servers")
 	compare()
 	fill()
 	compare()
 	m.await(ctx, yours, commander+"localsnap cluster status | grep 'One more server may fail'")
 
-	m.do(ctx, "scaling.md", "Add or replace a metadata server")
+	m.do(ctx, "operate/scaling.md", "Add or replace a metadata server")
 	m.await(ctx, yours, commander+"test $(localsnap cluster status | grep -cE 'leader|voter') = 4")
 	m.on(ctx, yours, commander+"localsnap cluster leave m1")
 	m.await(ctx, "10.0.0.1", "test ! -e /var/lib/localsnap/server/admin.sock") // its other roles continue
@@ -98,11 +98,11 @@ func TestSeparateRoles(t *testing.T) {
 	m := &manual{t, newSite(t)}
 	m.installPackage(ctx)
 	for _, heading := range []string{"Create certificates", "Configure the roles", "Start"} {
-		m.do(ctx, "separate-roles.md", heading)
+		m.do(ctx, "reference/separate-roles.md", heading)
 	}
 	const volume = " 'nbd+unix:////disk?socket=/run/localsnap-gateway/nbd.sock'"
 	m.on(ctx, "10.0.0.1", "qemu-io -f raw -c 'write -P 7 0 1M'"+volume)
-	m.do(ctx, "separate-roles.md", "Switch to one process")
+	m.do(ctx, "reference/separate-roles.md", "Switch to one process")
 	m.await(ctx, "10.0.0.1", "qemu-io -f raw -c 'read -P 7 0 1M'"+volume)
 	m.on(ctx, yours, commander+"test $(localsnap chunkserver list | grep -c '10.0.0..:5585') = 3")
 }

@@ -24,7 +24,7 @@ func TestHangingDrive(t *testing.T) {
 			t.Errorf("thaw the device: %v\n%s", err, out)
 		}
 	})
-	o.do(o.ctx, "drives.md", "Add a drive")
+	o.do(o.ctx, "operate/drives.md", "Add a drive")
 	o.awaitAdmin(`localsnap drive list --json | grep -A20 m3:2 | grep '"Replicas": [1-9]'; localsnap copyset list --wait`)
 
 	// Large writes make the journal roll and the garbage collector run, which a thread that is stuck in a raw system call would block.

@@ -19,7 +19,7 @@ import (
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
-// With the TLS setup from docs/install.md, the load balancer sends users' tokens only to
+// With the TLS setup from docs/install/machines.md, the load balancer sends users' tokens only to
 // metadata servers, not to other holders of a cluster certificate.
 func TestBalancerVerifiesServers(t *testing.T) {
 	need(t, "haproxy")

@@ -18,10 +18,10 @@ var gatewayUnits = map[string]string{"a": "localsnap-node", "b": "localsnap-gate
 // libvirtHosts are two hosts with libvirtd and a gateway each. Host a is the cluster's only node.
 type libvirtHosts struct {
 	*testHosts
-	page string // docs/libvirt.md
+	page string // docs/use/libvirt.md
 }
 
-// TestLibvirt runs the commands and definitions of docs/libvirt.md with the real libvirtd and
+// TestLibvirt runs the commands and definitions of docs/use/libvirt.md with the real libvirtd and
 // an unprivileged QEMU.
 func TestLibvirt(t *testing.T) {
 	if !*withKernel {
@@ -157,7 +157,7 @@ func (h *libvirtHosts) useReservation() {
 }
 
 func newLibvirtHosts(t *testing.T) *libvirtHosts {
-	page, err := os.ReadFile("../docs/libvirt.md")
+	page, err := os.ReadFile("../docs/use/libvirt.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -195,7 +195,7 @@ func (h *libvirtHosts) block(text string) string {
 			return match[1]
 		}
 	}
-	h.t.Fatalf("docs/libvirt.md has no code block with %q", text)
+	h.t.Fatalf("docs/use/libvirt.md has no code block with %q", text)
 	return ""
 }
 

@@ -59,7 +59,7 @@ func (m *manual) do(ctx context.Context, page, heading string) {
 			for i := 1; i <= apiServers; i++ {
 				m.on(ctx, fmt.Sprint("10.0.0.", i), fmt.Sprintf("i=%d\n%s", i, b[1]))
 			}
-		case on[1] == yours && page != "install.md": // the shell of the install page is still open
+		case on[1] == yours && page != "install/machines.md": // the shell of the install page is still open
 			m.on(ctx, yours, "test ! -d admin || "+commander+b[1])
 		default:
 			m.on(ctx, on[1], b[1])
@@ -105,7 +105,7 @@ const commander = "export LOCALSNAP_TLS=$PWD/admin LOCALSNAP_SERVERS=10.0.0.1:55
 func (m *manual) installPackage(ctx context.Context) {
 	m.t.Helper()
 	if *withMachines {
-		m.do(ctx, "install.md", "1. Install")
+		m.do(ctx, "install/machines.md", "1. Install")
 		m.on(ctx, yours, "scp bin/localsnap_*.deb root@10.0.0.4:")
 		m.on(ctx, "10.0.0.4", "apt install ./localsnap_*.deb")
 	}
@@ -120,7 +120,7 @@ func (m *manual) install(ctx context.Context) {
 			m.t.Fatalf("insert drives: %v\n%s", err, out)
 		}
 	}
-	m.do(ctx, "install.md", "2. Create the cluster")
+	m.do(ctx, "install/machines.md", "2. Create the cluster")
 	m.await(ctx, yours, commander+"localsnap cluster status | grep 'One more server may fail'")
 }
 

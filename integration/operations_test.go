@@ -93,7 +93,7 @@ func (o *operator) installOnDrives() {
 
 func (o *operator) setUpClient() {
 	o.admin("scp bin/localsnap_*.deb root@10.0.0.10:; ssh root@10.0.0.10 'apt install ./localsnap_*.deb'")
-	o.do(o.ctx, "disks.md", "Set up a machine that only uses volumes")
+	o.do(o.ctx, "use/disks.md", "Set up a machine that only uses volumes")
 
 	// boot returns when logins are possible. This disk waits forever, as if the cluster were down.
 	o.on(o.ctx, clientHost, `mkdir /etc/systemd/system/localsnap-disk@.service.d
@@ -166,15 +166,15 @@ func (o *operator) changeDrives() {
 	const process = "systemctl show -p MainPID localsnap-node"
 	o.on(o.ctx, "10.0.0.3", process+" >process")
 	o.handle("insert 3 sdc; insert 3 sdd")
-	o.do(o.ctx, "drives.md", "Add a drive")
+	o.do(o.ctx, "operate/drives.md", "Add a drive")
 	o.awaitMetrics("m3:2")
 	o.awaitAdmin("localsnap drive list --json | grep -A20 m3:2 | grep '\"Replicas\": [1-9]'; localsnap copyset list --wait")
 
 	o.handle("destroy 3 sdc")
 	o.awaitMessage("m3:2")
 	o.awaitAdmin(`(localsnap doctor || true) | tee advice; grep 'm3:2.*/dev/loop' advice; grep 'localsnap drive replace m3:2' advice`)
-	o.do(o.ctx, "drives.md", "Replace a drive")
-	o.do(o.ctx, "drives.md", "Remove a drive")
+	o.do(o.ctx, "operate/drives.md", "Replace a drive")
+	o.do(o.ctx, "operate/drives.md", "Remove a drive")
 	o.on(o.ctx, "10.0.0.3", process+" | cmp - process")
 }
 
@@ -200,13 +200,13 @@ func (o *operator) fillSystemDisk() {
 }
 
 func (o *operator) maintainAndUpgrade() {
-	o.do(o.ctx, "upgrade.md", "Maintenance")
+	o.do(o.ctx, "operate/upgrade.md", "Maintenance")
 	const processes = "for i in 1 2 3 10; do ssh root@10.0.0.$i systemctl show -p MainPID localsnap-node; done"
 	o.on(o.ctx, clientHost, "systemctl start localsnap-docker")
 	o.admin(processes + ` >before
 		for i in 1 2 3 10; do ssh root@10.0.0.$i 'apt-get install -y --reinstall ./localsnap_*.deb' </dev/null; done
 		` + processes + ` | cmp - before`)
-	o.do(o.ctx, "upgrade.md", "Restart the cluster")
+	o.do(o.ctx, "operate/upgrade.md", "Restart the cluster")
 	o.admin(processes + ` | paste - before | awk '$1 == $2 { print "not restarted:", $1; exit 1 }'`)
 	o.awaitAdmin("localsnap node list --json | grep localsnap-docker") // it still runs the old binary
 }
@@ -215,13 +215,13 @@ func (o *operator) replaceMachine() {
 	o.handle("scrap 3; assemble 3; boot 3; insert 3 sdb")
 	o.awaitMessage("[Nn]ode m3")
 	o.admin("scp bin/localsnap_*.deb root@10.0.0.3:; ssh root@10.0.0.3 'apt install ./localsnap_*.deb'")
-	o.do(o.ctx, "scaling.md", "Replace a dead machine")
+	o.do(o.ctx, "operate/scaling.md", "Replace a dead machine")
 }
 
 func (o *operator) retireMachine() {
-	o.do(o.ctx, "scaling.md", "Add a machine")
-	o.do(o.ctx, "scaling.md", "Add or replace a metadata server")
+	o.do(o.ctx, "operate/scaling.md", "Add a machine")
+	o.do(o.ctx, "operate/scaling.md", "Add or replace a metadata server")
 	o.awaitAdmin("test $(localsnap cluster status | grep -cE 'leader|voter') = 4")
-	o.do(o.ctx, "scaling.md", "Retire a machine")
+	o.do(o.ctx, "operate/scaling.md", "Retire a machine")
 	o.admin("localsnap node list | grep '^m1 *revoked'")
 }

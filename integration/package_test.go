@@ -67,7 +67,7 @@ func TestNodesUpgrade(t *testing.T) {
 
 	o.handle("insert 3 sdb")
 	o.on(o.ctx, "10.0.0.3", "localsnap drive replace m3:1 /dev/sdb")
-	o.do(o.ctx, "upgrade.md", "Restart the cluster")
+	o.do(o.ctx, "operate/upgrade.md", "Restart the cluster")
 	o.awaitHealth()
 	o.on(o.ctx, "10.0.0.3", "qemu-io -f raw -c 'read -P 7 0 64M'"+volume+"; localsnap copyset verify")
 }

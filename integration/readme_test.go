@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// TestReadme runs the sh blocks of README.md and docs/operations.md, with other ports and
+// TestReadme runs the sh blocks of README.md and docs/operate/operations.md, with other ports and
 // directories. Every command and API request must succeed.
 func TestReadme(t *testing.T) {
 	needTools(t)
@@ -18,7 +18,7 @@ func TestReadme(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	operate, err := os.ReadFile("../docs/operations.md")
+	operate, err := os.ReadFile("../docs/operate/operations.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -93,7 +93,7 @@ func TestReboot(t *testing.T) {
 		units=$DIR/a/root/etc/systemd/system
 		mkdir "$units/localsnap-disk@.service.d"
 		printf '[Service]\nExecStart=\nExecStart=/usr/bin/localsnap attach --fuse --timeout 10m /%%I\n' >"$units/localsnap-disk@.service.d/fuse.conf"
-		sed -nE "s|^echo '(/dev/disk/by-localsnap/db .*)' >>/etc/fstab|\1|p" ../docs/disks.md | grep . >"$DIR/fstab"
+		sed -nE "s|^echo '(/dev/disk/by-localsnap/db .*)' >>/etc/fstab|\1|p" ../docs/use/disks.md | grep . >"$DIR/fstab"
 		SYSTEMD_FSTAB=$DIR/fstab /lib/systemd/system-generators/systemd-fstab-generator "$units" "$units" "$units"`)
 	const boot = `boot a --private-network --bind=/dev/fuse $(printf -- '--bind=%s ' /dev/loop*)`
 	h.run(boot)

@@ -10,11 +10,11 @@ import (
 	"time"
 )
 
-// runRecipe runs a section of docs/recipes.md in dir against a new cluster, between two scripts of
+// runRecipe runs a section of docs/use/recipes.md in dir against a new cluster, between two scripts of
 // the test. It returns the output. The command prefix may place the shell in namespaces.
 func runRecipe(t *testing.T, dir, heading, before, after string, prefix ...string) string {
 	t.Helper()
-	text, err := os.ReadFile("../docs/recipes.md")
+	text, err := os.ReadFile("../docs/use/recipes.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -25,7 +25,7 @@ func runRecipe(t *testing.T, dir, heading, before, after string, prefix ...strin
 		recipe.WriteString(b[1])
 	}
 	if recipe.Len() == 0 {
-		t.Fatalf("docs/recipes.md has no commands under %q", heading)
+		t.Fatalf("docs/use/recipes.md has no commands under %q", heading)
 	}
 	c := start(t, dir)
 	script := fmt.Sprintf("export PATH=%s:$PATH:/usr/sbin:/sbin LOCALSNAP_SERVERS=%s LOCALSNAP_GATEWAY=127.0.0.1:10809 LOCALSNAP_DISKS=%s/disks\n%s\n%s\n%s",

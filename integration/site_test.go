@@ -24,7 +24,7 @@ type backupSite interface {
 	boot()
 }
 
-// siteManual runs the blocks of docs/site-recovery.md in their order, on the site that each names.
+// siteManual runs the blocks of docs/protect/lost-cluster.md in their order, on the site that each names.
 type siteManual struct {
 	t      *testing.T
 	blocks []string // that have not run yet
@@ -45,7 +45,7 @@ const (
 
 func newSiteManual(t *testing.T) *siteManual {
 	need(t, "curl")
-	text, err := os.ReadFile("../docs/site-recovery.md")
+	text, err := os.ReadFile("../docs/protect/lost-cluster.md")
 	if err != nil {
 		t.Fatal(err)
 	}

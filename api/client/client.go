@@ -1,7 +1,7 @@
 // Package client is a Go client for the localsnap HTTP API.
 //
 // Each action of the API is a method of [Client] that takes a request struct. The struct's fields
-// are the action's parameters; docs/api.md describes them in full. Paths are absolute. The User
+// are the action's parameters; docs/api/README.md describes them in full. Paths are absolute. The User
 // field names the owner of the object, or "root", who may access all objects.
 //
 //	c := client.New("10.0.0.1:5555", "10.0.0.2:5555", "10.0.0.3:5555")

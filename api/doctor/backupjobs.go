@@ -25,7 +25,7 @@ func checkBackupJobs(e *Evidence, found *findings) {
 				hand("make sure that the restore is complete, and that the original cluster no longer runs"), resume)
 		case j.Paused == client.PausedByFailover:
 			found.add(Note, name+" is paused after a failover", "This cluster no longer follows the other site.",
-				hand("to follow it again, see docs/site-recovery.md, \"The way back\""))
+				hand("to follow it again, see docs/protect/lost-cluster.md, \"The way back\""))
 		case j.Paused != "":
 			found.add(Note, name+" is paused", impact, resume)
 		case j.Fault == client.JobFailed:

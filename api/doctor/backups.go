@@ -66,5 +66,5 @@ func checkDataLoss(e *Evidence, found *findings) {
 	}
 	found.add(Problem, what, "A metadata backup holds no volume data. The volumes are listed, but I/O on them blocks, and this cluster cannot store new ones.",
 		hand("if a chunkserver's original directory survives, start it from that"),
-		hand("create a new cluster on empty directories, and run localsnap backup restore --all REPOSITORY (docs/site-recovery.md, \"The cluster is lost\")").or())
+		hand("create a new cluster on empty directories, and run localsnap backup restore --all REPOSITORY (docs/protect/lost-cluster.md, \"The cluster is lost\")").or())
 }

@@ -82,7 +82,7 @@ func checkRejected(s client.Stranger, found *findings) {
 	default:
 		found.add(Problem, rejected+fmt.Sprintf("its replicas of %d copysets predate the cluster restore", s.Copies),
 			"They may hold writes that the other replicas have lost, so its directory is not modified.",
-			hand("decide whether to keep them: docs/disaster-recovery.md, \"A chunkserver comes back too late\"", on))
+			hand("decide whether to keep them: docs/protect/lost-metadata-servers.md, \"A chunkserver comes back too late\"", on))
 	}
 }
 

@@ -143,7 +143,7 @@ func (e *Evidence) rewriteOne(a Action) Action {
 	case a.Do == Keep && d.State == client.DriveRemoving:
 		b.Command = fmt.Sprintf("localsnap drive remove %s --cancel", quote.Argument(d.Name))
 	case a.Do == Add && at.manager == kubernetes:
-		b.Command = driveWording.Replace(a.Hint) + ` (see "Add and remove nodes" in docs/kubernetes.md)`
+		b.Command = driveWording.Replace(a.Hint) + ` (see "Add and remove nodes" in docs/install/kubernetes.md)`
 	case a.Do == Add:
 		b.Command = driveWording.Replace(a.Hint) + " (on a node: localsnap drive add DEVICE)"
 	case a.Do == Mend:

@@ -157,7 +157,7 @@ func (e *Evidence) impact(n client.Node) string {
 // replaceNode returns the actions for a node that is permanently lost.
 func (e *Evidence) replaceNode(n client.Node) []Action {
 	if n.Manager == kubernetes {
-		return []Action{hand(`see "Add and remove nodes" in docs/kubernetes.md`).in(Lost)}
+		return []Action{hand(`see "Add and remove nodes" in docs/install/kubernetes.md`).in(Lost)}
 	}
 	var roles []string
 	if n.Server != "" {
@@ -253,7 +253,7 @@ func revive(n client.Node, d client.Drive) Action {
 func replaceDrive(n client.Node, d client.Drive) Action {
 	at := installOf(n)
 	if at.manager == kubernetes {
-		return at.do(Mend, `replace the disk as "Add and remove nodes" in docs/kubernetes.md describes`)
+		return at.do(Mend, `replace the disk as "Add and remove nodes" in docs/install/kubernetes.md describes`)
 	}
 	return at.do(Mend, fmt.Sprintf("localsnap drive replace %s DEVICE", quote.Argument(d.Name)))
 }

@@ -69,7 +69,7 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 			"problem: node m3 (10.0.0.3) is down -> on m3: start its node process   (if it is permanently lost: localsnap node retire m3 --dead; " +
 				"or localsnap node token m3 --replace --address ADDRESS --role chunkserver,gateway; then, on its successor: localsnap node join)"},
 		{kubernetes, plants{down}, "problem: node m3 (storage-m3-0.localsnap-storage.space.svc) is down -> kubectl -n space describe pod storage-m3-0" +
-			`   (if it is permanently lost: see "Add and remove nodes" in docs/kubernetes.md)`},
+			`   (if it is permanently lost: see "Add and remove nodes" in docs/install/kubernetes.md)`},
 		{systemd, plants{maintained}, "note: node m3 (10.0.0.3) is in maintenance for another 1m0s -> wait; or localsnap node maintenance m3 --end"},
 		{systemd, plants{down, maintained}, "warning: node m3 (10.0.0.3) is down for maintenance, which ends in 1m0s -> on m3: systemctl start localsnap-node; " +
 			"journalctl -u localsnap-node   (if it is permanently lost: localsnap node maintenance m3 --end)"},

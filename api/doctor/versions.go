@@ -71,7 +71,7 @@ func checkVersions(e *Evidence, found *findings) {
 	if len(older) == 0 {
 		what = "different versions are running: " + strings.Join(all, ", ")
 	}
-	do := hand("finish the upgrade: see docs/upgrade.md")
+	do := hand("finish the upgrade: see docs/operate/upgrade.md")
 	if len(e.Nodes.Nodes) > 0 && !slices.ContainsFunc(e.Nodes.Nodes, func(n client.Node) bool { return n.Manager != systemd }) {
 		do = hand("install the new package on every node, then: localsnap cluster restart")
 	}

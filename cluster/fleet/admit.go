@@ -101,7 +101,7 @@ func (s *Stranger) Refusal() error {
 		return fmt.Errorf("%w, or to an earlier state of this one: the data directory is an older copy of that of chunkserver %d and is left untouched: run localsnap doctor", wire.ErrForeign, s.CopyOf)
 	}
 	return fmt.Errorf("%w: the cluster was restored and resumed without this chunkserver, whose replicas may hold writes that are lost elsewhere. "+
-		"Its directory is left untouched: see docs/disaster-recovery.md", wire.ErrForeign)
+		"Its directory is left untouched: see docs/protect/lost-metadata-servers.md", wire.ErrForeign)
 }
 
 // A call is a stranger's latest registration attempt.

@@ -217,7 +217,7 @@ func TestTroubles(t *testing.T) {
 	}
 }
 
-// The CA rotation in docs/security.md never rejects a valid peer, and finally rejects certificates
+// The CA rotation in docs/install/security.md never rejects a valid peer, and finally rejects certificates
 // of the old CA.
 func TestAuthorityIsReplaced(t *testing.T) {
 	t.Parallel()

@@ -40,7 +40,7 @@ func NewIssuer(authority string, valid time.Duration) (*Issuer, error) {
 	}
 	if root.Leaf.MaxPathLenZero {
 		return nil, fmt.Errorf("the authority in %s was created by an older version and does not allow intermediate certificates: "+
-			"replace it as docs/security.md describes, or continue with localsnap cert node", authority)
+			"replace it as docs/install/security.md describes, or continue with localsnap cert node", authority)
 	}
 	template, err := newTemplate(min(valid, time.Until(root.Leaf.NotAfter)-time.Second))
 	if err != nil {

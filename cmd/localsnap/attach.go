@@ -38,7 +38,7 @@ type diskState struct {
 	State string `env:"LOCALSNAP_DISKS" hidden:"" help:"Directory of the disk records."`
 }
 
-// gatewaySocket is where the gateway of the installed package listens; see docs/install.md.
+// gatewaySocket is where the gateway of the installed package listens; see docs/install/machines.md.
 const gatewaySocket = "/run/localsnap-gateway/nbd.sock"
 
 // devGateway is where the gateway of localsnap dev listens.
@@ -124,7 +124,7 @@ file system if the volume was extended. For example, as root:
   localsnap attach --fs ext4 --mount /srv/db /db
   localsnap attach --mount /mnt/monday /db@monday
 
-While the gateway restarts or is upgraded, I/O waits and does not fail. To attach a disk at boot, see docs/disks.md.`
+While the gateway restarts or is upgraded, I/O waits and does not fail. To attach a disk at boot, see docs/use/disks.md.`
 }
 
 func (c *attachCmd) Validate() error {

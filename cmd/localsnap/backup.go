@@ -365,7 +365,7 @@ meanwhile, so that prune skips it. For example:
   localsnap backup restore /mnt/backup /db@latest --to-file db.raw
 
 An administrator's restore keeps the owner, unless --user names another one. With --all, a repeated command applies only what is missing or has changed, and
-never deletes a volume. See docs/site-recovery.md.
+never deletes a volume. See docs/protect/lost-cluster.md.
 
   localsnap backup restore --all /mnt/backup --pool fast=default
   localsnap backup restore --all --follow /mnt/backup`

@@ -31,14 +31,14 @@ type csiCmd struct {
 	Node      string `env:"LOCALSNAP_NODE" placeholder:"NAME" help:"The node's name in Kubernetes (env ${env}). Default: the host name."`
 	Directory string `default:"/kubernetes" help:"Cluster directory for new volumes. Default: ${default}."`
 	Fuse      bool   `env:"LOCALSNAP_FUSE" help:"Use nbdfuse and loop devices instead of the nbd kernel module; see localsnap attach --help (env ${env})."`
-	Evict     bool   `xor:"place" help:"Fence dead Kubernetes nodes and delete their pods, so that the pods start elsewhere. Uses the service account of its pod; see docs/kubernetes-failover.md."`
+	Evict     bool   `xor:"place" help:"Fence dead Kubernetes nodes and delete their pods, so that the pods start elsewhere. Uses the service account of its pod; see docs/operate/kubernetes-failover.md."`
 }
 
 func (*csiCmd) Help() string {
 	return `One process serves both the CSI Controller and Node services. On a node it must share the network namespace
 and PID namespace of the host. With --root it also reconnects the node's disks, as localsnap disks does on other machines.
 
-The Helm chart in deploy/helm and the manifests in deploy/kubernetes run it; see docs/kubernetes.md.`
+The Helm chart in deploy/helm and the manifests in deploy/kubernetes run it; see docs/install/kubernetes.md.`
 }
 
 func (c *csiCmd) Run(ctx context.Context, a *access) error {

@@ -27,7 +27,7 @@ func (*dockerCmd) Help() string {
   docker volume create -d localsnap -o from=/docker/db@monday yesterday
   docker run --mount type=volume,src=db,dst=/var/lib/postgresql/data postgres
 
-The plugin can be restarted while containers run. See docs/docker.md for the volume options and for Podman.`
+The plugin can be restarted while containers run. See docs/use/docker.md for the volume options and for Podman.`
 }
 
 func (c *dockerCmd) Run(ctx context.Context, a *access) error {

@@ -199,7 +199,7 @@ type nodeRevoke struct {
 func (*nodeRevoke) Help() string {
 	return `The machine's certificate is no longer renewed, and enrolled nodes reject its new connections within a minute. Open
 connections remain until the nodes restart. localsnap node retire also removes its drives and its server.
-If a server was stolen, also replace the issuer: see docs/security.md.`
+If a server was stolen, also replace the issuer: see docs/install/security.md.`
 }
 
 func (c *nodeRevoke) Run(ctx context.Context, a *access) error {

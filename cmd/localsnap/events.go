@@ -55,7 +55,7 @@ type notifySet struct {
 
 func (*notifySet) Help() string {
 	return `The leader posts JSON with the fields text, title and message. If the test message fails, nothing changes. The URL is
-stored in the metadata and its backups. docs/monitoring.md has the URLs for Slack, Gotify and ntfy.`
+stored in the metadata and its backups. docs/operate/monitoring.md has the URLs for Slack, Gotify and ntfy.`
 }
 
 func (c *notifySet) Run(ctx context.Context, a *access) error {

@@ -29,7 +29,7 @@ type groupCmd struct {
 }
 
 func (*groupCmd) Help() string {
-	return "A group holds up to 64 volumes of one owner, such as the data and the log of a database. Schedules, backups, restores and failovers treat them as one. See docs/groups.md."
+	return "A group holds up to 64 volumes of one owner, such as the data and the log of a database. Schedules, backups, restores and failovers treat them as one. See docs/protect/groups.md."
 }
 
 type groupAdd struct {

@@ -37,7 +37,7 @@ type libvirtHookCmd struct {
 }
 
 func (*libvirtHookCmd) Help() string {
-	return `It reads the definition of the virtual machine from standard input. The script deploy/libvirt/qemu calls it; see docs/libvirt.md. For example:
+	return `It reads the definition of the virtual machine from standard input. The script deploy/libvirt/qemu calls it; see docs/use/libvirt.md. For example:
 
   virsh dumpxml vm1 | localsnap libvirt-hook vm1 release end -`
 }
@@ -128,7 +128,7 @@ func (c *libvirtHookCmd) prepare(ctx context.Context, d domainDisk) error {
 }
 
 func errNoReconnect(export string) error {
-	return fmt.Errorf("%s has no <reconnect>, so a gateway restart would fail the guest's I/O; libvirt before 9.2 drops that element: define the disk with <qemu:commandline> as in docs/libvirt.md", export)
+	return fmt.Errorf("%s has no <reconnect>, so a gateway restart would fail the guest's I/O; libvirt before 9.2 drops that element: define the disk with <qemu:commandline> as in docs/use/libvirt.md", export)
 }
 
 func (c *libvirtHookCmd) createSuccessor(ctx context.Context, want export) error {

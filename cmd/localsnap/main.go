@@ -3,7 +3,7 @@
 // The server, chunkserver and gateway commands each run one role from package
 // role; node and dev run several in one process. Most other commands are clients of
 // the HTTP API. Each command group is in the file of its name, and access.go
-// holds the client code that they share. docs/commands.md lists all commands.
+// holds the client code that they share. docs/reference/commands.md lists all commands.
 package main
 
 import (

@@ -168,7 +168,7 @@ restored cluster. Use the more recent of these sources:
     Those deleted since reappear without their data.
 
 Data written to volumes is preserved. Never restart the lost servers with their old data directories.
-docs/disaster-recovery.md describes the full procedure. For example:
+docs/protect/lost-metadata-servers.md describes the full procedure. For example:
 
   localsnap cluster restore /mnt/backup/localsnap-07 --data ./new --id s1 --server s1=127.0.0.1:5555
   localsnap server --data ./new --id s1 --server s1=127.0.0.1:5555`

@@ -165,7 +165,7 @@ func warnOfIssuer(w io.Writer, name string, machines []client.Machine) {
 	}) {
 		fmt.Fprintf(w, `warning: %s had the role server, so it has the issuer's key and can still sign itself any certificate.
 Unless you erase its disk, copy a new issuer to the other servers (localsnap cert issuer) once it is no longer a
-member, and revoke the old issuer. See "Replace the issuer" in docs/security.md.
+member, and revoke the old issuer. See "Replace the issuer" in docs/install/security.md.
 `, argument(name))
 	}
 }

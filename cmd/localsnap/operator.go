@@ -32,7 +32,7 @@ type operatorCmd struct {
 
 func (*operatorCmd) Help() string {
 	return `Issues the certificates, starts a storage pod on each chosen node, and restarts those pods one at a time after an upgrade.
-The Helm chart in deploy/helm runs it; see docs/kubernetes.md.`
+The Helm chart in deploy/helm runs it; see docs/install/kubernetes.md.`
 }
 
 func (c *operatorCmd) choice() operator.Choice {

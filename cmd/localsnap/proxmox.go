@@ -33,7 +33,7 @@ type proxmoxCmd struct {
 }
 
 func (*proxmoxCmd) Help() string {
-	return "The package localsnap-proxmox calls this command. See docs/proxmox.md. For example:\n\n  localsnap proxmox status --directory /proxmox"
+	return "The package localsnap-proxmox calls this command. See docs/use/proxmox.md. For example:\n\n  localsnap proxmox status --directory /proxmox"
 }
 
 func (c *proxmoxCmd) Run(ctx context.Context, a *access) error {

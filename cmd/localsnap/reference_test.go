@@ -12,7 +12,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-var update = flag.Bool("update", false, "rewrite docs/commands.md and docs/localsnap.1")
+var update = flag.Bool("update", false, "rewrite docs/reference/commands.md and docs/reference/localsnap.1")
 
 const regenerate = "go test ./cmd/localsnap -run TestReference -update"
 
@@ -23,7 +23,7 @@ func TestReference(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for path, w := range map[string]referenceWriter{"../../docs/commands.md": new(markdown), "../../docs/localsnap.1": new(manPage)} {
+	for path, w := range map[string]referenceWriter{"../../docs/reference/commands.md": new(markdown), "../../docs/reference/localsnap.1": new(manPage)} {
 		writeReference(w, parser.Model.Node)
 		if *update {
 			if err := os.WriteFile(path, []byte(w.String()), 0o644); err != nil {

@@ -59,7 +59,7 @@ func (n *Node) checkInPeriodically(ctx context.Context) {
 func (n *Node) renewExpired() {
 	switch renewed, err := enroll.RenewExpired(n.Identity); {
 	case err != nil:
-		n.log.Error("cannot renew the expired certificate; see \"Join tokens and renewal\" in docs/security.md", "err", err)
+		n.log.Error("cannot renew the expired certificate; see \"Join tokens and renewal\" in docs/install/security.md", "err", err)
 	case renewed:
 		n.log.Warn("the certificate had expired; signed a temporary one with the issuer", "until", n.Identity.Certificate().NotAfter)
 	}

@@ -5,7 +5,7 @@
 #
 # The API listens on 127.0.0.1:5555 and NBD on 127.0.0.1:10809. This setup is for evaluation:
 # it has no authentication (--insecure), so any client that reaches these ports has full
-# access. See docs/install.md to secure a cluster.
+# access. See docs/install/machines.md to secure a cluster.
 
 version: "3.8"
 

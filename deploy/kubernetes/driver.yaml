@@ -1,4 +1,4 @@
-# The localsnap CSI driver: a controller Deployment and a node DaemonSet. See docs/kubernetes-external.md for the prerequisites.
+# The localsnap CSI driver: a controller Deployment and a node DaemonSet. See docs/reference/kubernetes-external.md for the prerequisites.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: localsnap.csi}

@@ -1,4 +1,4 @@
-# Moves pods off dead nodes; see docs/kubernetes-failover.md. It has its own pods, so that the controller's sidecars cannot delete pods.
+# Moves pods off dead nodes; see docs/operate/kubernetes-failover.md. It has its own pods, so that the controller's sidecars cannot delete pods.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: failover, namespace: localsnap}

@@ -1,4 +1,4 @@
-# Critical alerts should page; warnings can wait until the next day. docs/monitoring.md
+# Critical alerts should page; warnings can wait until the next day. docs/operate/monitoring.md
 # describes the metrics, and "localsnap doctor" diagnoses a cluster in more detail.
 groups:
   - name: localsnap-nodes

@@ -194,7 +194,7 @@ func (f *fleet) openAt(socket, export string) (d *disk) {
 }
 
 // reconnector runs QEMU between a gateway, at its socket, and clients of an
-// export that can't connect again by themselves, as docs/install.md says.
+// export that can't connect again by themselves, as docs/install/machines.md says.
 func (f *fleet) reconnector(gateway, export string) (socket string) {
 	f.t.Helper()
 	f.openAt(gateway, export).close() // it asks only once in the beginning

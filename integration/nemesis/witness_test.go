@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
-// A site is the cluster of docs/two-machines.md, with a client that writes through one of its
+// A site is the cluster of docs/install/two-machines.md, with a client that writes through one of its
 // gateways. Each machine is a network namespace that runs localsnap node.
 type site struct {
 	*fleet
@@ -69,7 +69,7 @@ func (s *site) machines() []*process { return []*process{s.m1, s.m2, s.witness} 
 
 // commands returns the lines of the sh blocks below a heading of the page.
 func (s *site) commands(heading string) (lines []string) {
-	text, err := os.ReadFile("../../docs/two-machines.md")
+	text, err := os.ReadFile("../../docs/install/two-machines.md")
 	must(s.t, err)
 	_, section, _ := strings.Cut(string(text), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
@@ -221,7 +221,7 @@ func (s *site) end() {
 	s.until("localsnap copyset verify && echo verified", "verified")
 }
 
-// TestStaleMachineReturnsFirst follows docs/two-machines.md. No write is lost until the operator
+// TestStaleMachineReturnsFirst follows docs/install/two-machines.md. No write is lost until the operator
 // accepts that.
 func TestStaleMachineReturnsFirst(t *testing.T) {
 	s := startSite(t)
@@ -255,7 +255,7 @@ func TestStaleMachineReturnsFirst(t *testing.T) {
 	s.end()
 }
 
-// TestTwoMachines fails each machine and cuts each link of docs/two-machines.md under load.
+// TestTwoMachines fails each machine and cuts each link of docs/install/two-machines.md under load.
 func TestTwoMachines(t *testing.T) {
 	s := startSite(t)
 	s.use(s.m1)

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values.
+# docs/install/kubernetes.md explains these values.
 
 # The image of "make image". Give each version its own tag: pods restart only if a value changes.
 image: localhost/localsnap
@@ -34,7 +34,7 @@ storageClass:
   default: false
   fsType: ext4 # ext4, xfs or btrfs; to change it later, first delete the class
 
-# Nightly backups; see docs/kubernetes-backup.md.
+# Nightly backups; see docs/protect/kubernetes-backup.md.
 backup:
   repository: "" # s3://BUCKET/FOLDER
   secret: localsnap-backup # the AWS_* variables, and backup.key
