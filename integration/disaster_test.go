@@ -41,7 +41,8 @@ func TestDisaster(t *testing.T) {
 		m.await(ctx, "10.0.0.1", "qemu-img compare -f raw -F raw /mnt/backup/image "+volume)
 	}
 	fill()
-	m.do(ctx, "operate/upgrade.md", "Restart by hand")
+	m.do(ctx, "reference/older-ways.md", "Restart by hand")
+	m.do(ctx, "install/client.md", "NBD clients")
 	compare()
 	// Who uses the socket of that section notices nothing when the gateway is restarted, nor of what follows.
 	m.on(ctx, "10.0.0.1", `(echo write -P 7 0 1M; systemctl restart localsnap-node; echo read -P 7 0 1M) |
@@ -49,10 +50,10 @@ func TestDisaster(t *testing.T) {
 
 	m.on(ctx, "10.0.0.1", "mkdir /var/lib/localsnap/chunkserver2") // stands for the mounted disk
 	m.do(ctx, "operate/scaling.md", "Add a machine")
-	m.do(ctx, "operate/scaling.md", "Add or replace a chunkserver")
+	m.do(ctx, "reference/older-ways.md", "Drives that you mount yourself")
 	m.await(ctx, yours, commander+"test $(localsnap chunkserver list | grep -c connected) = 5")
 	fill()
-	m.do(ctx, "protect/lost-metadata-servers.md", "Back up")
+	m.do(ctx, "reference/older-ways.md", "Timer for the metadata")
 	fill()
 
 	m.on(ctx, yours, commander+"localsnap node token early --address 10.0.0.10 | ssh root@10.0.0.2 'cat >/mnt/backup/token'")

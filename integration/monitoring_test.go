@@ -32,7 +32,7 @@ func metricsIn(t *testing.T, path string) (names []string) {
 // that the documented metrics are the exported ones.
 func TestAlertsAndDashboardUseDocumentedMetrics(t *testing.T) {
 	t.Parallel()
-	written := metricsIn(t, "../docs/operate/monitoring.md")
+	written := metricsIn(t, "../docs/reference/metrics.md")
 	for _, path := range []string{"../deploy/prometheus/alerts.yml", "../deploy/prometheus/alerts_test.yml", "../deploy/grafana/localsnap.json"} {
 		used := metricsIn(t, path)
 		if len(used) < 10 {
@@ -40,7 +40,7 @@ func TestAlertsAndDashboardUseDocumentedMetrics(t *testing.T) {
 		}
 		for _, name := range used {
 			if !slices.Contains(written, name) {
-				t.Errorf("%s uses %s, which is not in docs/operate/monitoring.md", path, name)
+				t.Errorf("%s uses %s, which is not in docs/reference/metrics.md", path, name)
 			}
 		}
 	}

@@ -93,7 +93,7 @@ func (o *operator) installOnDrives() {
 
 func (o *operator) setUpClient() {
 	o.admin("scp bin/localsnap_*.deb root@10.0.0.10:; ssh root@10.0.0.10 'apt install ./localsnap_*.deb'")
-	o.do(o.ctx, "use/disks.md", "Set up a machine that only uses volumes")
+	o.do(o.ctx, "install/client.md", "Join as a client")
 
 	// boot returns when logins are possible. This disk waits forever, as if the cluster were down.
 	o.on(o.ctx, clientHost, `mkdir /etc/systemd/system/localsnap-disk@.service.d

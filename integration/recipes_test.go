@@ -30,7 +30,7 @@ func runRecipe(t *testing.T, dir, heading, before, after string, prefix ...strin
 	c := start(t, dir)
 	script := fmt.Sprintf("export PATH=%s:$PATH:/usr/sbin:/sbin LOCALSNAP_SERVERS=%s LOCALSNAP_GATEWAY=127.0.0.1:10809 LOCALSNAP_DISKS=%s/disks\n%s\n%s\n%s",
 		filepath.Dir(binary), c.server(0), dir, before, &recipe, after)
-	script = strings.NewReplacer("10809", strconv.Itoa(c.port+nbdOffset), "localsnap attach ", "localsnap attach --fuse ").Replace(script)
+	script = strings.NewReplacer("/run/localsnap-gateway/nbd.sock", filepath.Join(c.dir, "nbd.sock"), "10809", strconv.Itoa(c.port+nbdOffset), "localsnap attach ", "localsnap attach --fuse ").Replace(script)
 	args := append(prefix, "bash", "-euo", "pipefail", "-c", script)
 	out, err := run(testContext(t, 4*time.Minute), dir, args[0], args[1:]...)
 	if err != nil {
@@ -70,6 +70,6 @@ func TestGoldenImageRecipe(t *testing.T) {
 qemu-img create -q -f qcow2 base.qcow2 1G
 qemu-io base.qcow2 -c 'write -P 0x5a 0 4M' -c 'write -P 0x17 900M 64k'`, `
 for vm in web1 web2; do
-  qemu-img compare --image-opts driver=qcow2,file.filename=base.qcow2 driver=nbd,host=127.0.0.1,port=10809,export=/$vm
+  qemu-img compare --image-opts driver=qcow2,file.filename=base.qcow2 driver=nbd,path=/run/localsnap-gateway/nbd.sock,export=/$vm
 done`)
 }

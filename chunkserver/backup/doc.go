@@ -22,7 +22,7 @@
 //
 // The marker is plain text and damage records are empty. All other objects are compressed with zstd
 // and then, if the repository has a key, encrypted with age. Block lists are text, so that a shell
-// script with those two tools can restore a volume (docs/protect/backup.md). Each line maps a run of 4 KiB
+// script with those two tools can restore a volume (docs/protect/restore.md). Each line maps a run of 4 KiB
 // blocks:
 //
 //	AT COUNT FROM [PIECE TOTAL]

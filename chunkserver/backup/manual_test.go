@@ -21,16 +21,16 @@ func needProgram(t *testing.T, name string) {
 	}
 }
 
-// manualScript returns the shell script from the section "Without a cluster" of docs/protect/backup.md, as a
+// manualScript returns the shell script from the section "Without a cluster" of docs/protect/restore.md, as a
 // command that restores a manifest in dir to image.
 func manualScript(t *testing.T, dir, manifest, image string, env ...string) *exec.Cmd {
 	t.Helper()
 	needProgram(t, "zstd")
-	manual, err := os.ReadFile("../../docs/protect/backup.md")
+	manual, err := os.ReadFile("../../docs/protect/restore.md")
 	check(t, err)
 	script := regexp.MustCompile("(?s)```sh\n(piece\\(\\).*?)```").FindSubmatch(manual)
 	if script == nil {
-		t.Fatal("docs/protect/backup.md has no restore script")
+		t.Fatal("docs/protect/restore.md has no restore script")
 	}
 	shell := exec.Command("bash", "-c", string(script[1])) // no -e: users paste it into a plain shell
 	shell.Dir, shell.Env = dir, append(append(os.Environ(), "key=", "backup="+manifest, "image="+image), env...)

@@ -129,7 +129,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		}
 	}
 
-	text, err := os.ReadFile("../../docs/operate/monitoring.md")
+	text, err := os.ReadFile("../../docs/reference/metrics.md")
 	must(err)
 	documented := ownMetric.FindAllString(string(text), -1)
 	slices.Sort(documented)

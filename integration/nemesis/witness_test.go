@@ -57,7 +57,7 @@ func startSite(t *testing.T) *site {
 		}
 	}
 	t.Cleanup(s.abandon)
-	for _, line := range s.commands("Install") {
+	for _, line := range s.commands("install/two-machines.md", "Install") {
 		s.must(line)
 		s.startEnrolled()
 	}
@@ -67,9 +67,9 @@ func startSite(t *testing.T) *site {
 
 func (s *site) machines() []*process { return []*process{s.m1, s.m2, s.witness} }
 
-// commands returns the lines of the sh blocks below a heading of the page.
-func (s *site) commands(heading string) (lines []string) {
-	text, err := os.ReadFile("../../docs/install/two-machines.md")
+// commands returns the lines of the sh blocks below a heading of a page.
+func (s *site) commands(page, heading string) (lines []string) {
+	text, err := os.ReadFile(filepath.Join("../../docs", page))
 	must(s.t, err)
 	_, section, _ := strings.Cut(string(text), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
@@ -81,7 +81,7 @@ func (s *site) commands(heading string) (lines []string) {
 		}
 	}
 	if len(lines) == 0 {
-		s.t.Fatalf("the page has no commands below %q", heading)
+		s.t.Fatalf("%s has no commands below %q", page, heading)
 	}
 	return lines
 }
@@ -221,7 +221,7 @@ func (s *site) end() {
 	s.until("localsnap copyset verify && echo verified", "verified")
 }
 
-// TestStaleMachineReturnsFirst follows docs/install/two-machines.md. No write is lost until the operator
+// TestStaleMachineReturnsFirst follows docs/protect/lost-replicas.md. No write is lost until the operator
 // accepts that.
 func TestStaleMachineReturnsFirst(t *testing.T) {
 	s := startSite(t)
@@ -235,7 +235,7 @@ func TestStaleMachineReturnsFirst(t *testing.T) {
 	must(t, err)
 	s.abandon()
 	s.strand()
-	commands := s.commands("The current replica is lost")
+	commands := s.commands("protect/lost-replicas.md", "The current replica is lost")
 	if out, err := s.sh(commands[0]); err == nil || !strings.Contains(out, "/disk") || s.inSync()[2] {
 		t.Fatalf("%s must list the volume, change nothing and fail:\n%s", commands[0], out)
 	}
@@ -302,7 +302,7 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	}
 	s.m2.kill()
 	s.until("localsnap doctor", "localsnap copyset recreate 2")
-	t.Log(s.must(s.commands("No replica is left")[0]))
+	t.Log(s.must(s.commands("protect/lost-replicas.md", "No replica is left")[0]))
 	polltest.AwaitWithin(t, patient, "the old client to be fenced", func() bool { return d.writeAt(data, 0) != nil })
 	d.close()
 	polltest.AwaitWithin(t, 3*patient, "the gateway to stop rejecting the fenced client", func() bool {
