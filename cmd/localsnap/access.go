@@ -50,20 +50,8 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 		k.Bind(a)
 		return nil
 	}
-	var name string
-	var err error
-	if len(a.Servers) == 0 && a.Socket == "" {
-		var dev []address.Server
-		for _, m := range (&role.Dev{APIPort: defaultAPIPort}).Members() {
-			dev = append(dev, m.At)
-		}
-		here := installed()
-		if a.Socket, a.Servers, a.noServer = nearest(here.serverSocket(), dev); a.noServer != nil {
-			a.Servers = dev // not yet an error: cluster restore works offline
-			a.useJoined(here)
-		}
-	}
-	if a.api, name, err = a.client(a.Servers, a.err); err != nil {
+	name, err := a.connect()
+	if err != nil {
 		return err
 	}
 	if a.User == "" && a.TokenFile != "" && a.Socket == "" { // a token takes precedence over a certificate
@@ -82,6 +70,23 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	}
 	k.Bind(a)
 	return nil
+}
+
+// connect selects the servers and builds the client. It returns the user name of the certificate, if there is one.
+func (a *access) connect() (name string, err error) {
+	if len(a.Servers) == 0 && a.Socket == "" {
+		var dev []address.Server
+		for _, m := range (&role.Dev{APIPort: defaultAPIPort}).Members() {
+			dev = append(dev, m.At)
+		}
+		here := installed()
+		if a.Socket, a.Servers, a.noServer = nearest(here.serverSocket(), dev); a.noServer != nil {
+			a.Servers = dev // not yet an error: cluster restore works offline
+			a.useJoined(here)
+		}
+	}
+	a.api, name, err = a.client(a.Servers, a.err)
+	return name, err
 }
 
 // nearest selects the default servers: the local admin socket if it accepts a

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cmd/internal/bundle"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 )
@@ -25,14 +26,22 @@ import (
 type doctorCmd struct {
 	access `embed:""`
 
-	Data []string `default:"/var/lib/localsnap,./data" placeholder:"DIR" help:"Data directories of local roles, or their parent directories. Default: ${default}."`
+	Data   []string `default:"/var/lib/localsnap,./data" placeholder:"DIR" help:"Data directories of local roles, or their parent directories. Default: ${default}."`
+	Bundle string   `placeholder:"FILE" help:"Write a tar.gz archive for a bug report instead of printing the findings. FILE must not exist."`
 }
 
 func (*doctorCmd) Help() string {
 	return `Checks the cluster and the roles on this machine; the local checks may require root. Each finding states the
 fault, its impact and the fix. The exit code is 1 if there is a problem or warning. For example:
 
-  localsnap doctor --servers 10.0.0.1:5555,10.0.0.2:5555,10.0.0.3:5555`
+  localsnap doctor
+  localsnap doctor --bundle report.tar.gz
+
+A bundle holds the findings, versions, nodes, drives, pools, jobs, events and metrics, and this machine's kernel version,
+settings and recent log lines. Create one as root on each affected machine. It needs no working cluster: its index lists
+the parts that failed, and the exit code is 0 once the file is written.
+
+` + bundle.Reveals
 }
 
 // errUnhealthy means that doctor found a problem or warning.
@@ -48,8 +57,11 @@ systemctl reload-or-restart localsnap-node. To stop one role, remove it from --r
 `
 
 func (c *doctorCmd) Run(ctx context.Context, a *access) error {
+	if c.Bundle != "" {
+		return c.writeBundle(ctx, a)
+	}
 	e := a.examine(ctx, c.Data)
-	found := append(doctor.Judge(e), caFindings(installed().ConfigDir)...)
+	found := diagnose(e)
 	healthy := !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
 	err := a.show(found, func(w io.Writer) error {
 		for _, f := range found {
@@ -73,6 +85,11 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 		err = errUnhealthy
 	}
 	return err
+}
+
+// diagnose returns the findings for e and for this machine's CA files.
+func diagnose(e *doctor.Evidence) []doctor.Finding {
+	return append(doctor.Judge(e), caFindings(installed().ConfigDir)...)
 }
 
 // examineTime is the timeout of each phase of examine.
@@ -120,9 +137,8 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 // marks lists the file that identifies each role's data directory.
 var marks = []struct{ file, role string }{{"raft.db", "server"}, {"format", "chunkserver"}, {"gateway", "gateway"}}
 
-// localRoles finds the roles in dirs and their subdirectories, and queries them concurrently.
-func localRoles(ctx context.Context, dirs []string) []doctor.Role {
-	var roles []doctor.Role
+// findRoles returns the roles in dirs and their subdirectories.
+func findRoles(dirs []string) (roles []doctor.Role) {
 	for _, dir := range dirs {
 		below, _ := filepath.Glob(filepath.Join(dir, "*"))
 		for _, path := range append([]string{dir}, below...) {
@@ -133,6 +149,12 @@ func localRoles(ctx context.Context, dirs []string) []doctor.Role {
 			}
 		}
 	}
+	return roles
+}
+
+// localRoles finds the roles in dirs, and queries them concurrently.
+func localRoles(ctx context.Context, dirs []string) []doctor.Role {
+	roles := findRoles(dirs)
 	var all sync.WaitGroup
 	for i := range roles {
 		all.Go(func() { examineRole(ctx, &roles[i]) })
