@@ -3,38 +3,43 @@
 GO      ?= go
 BIN     := bin/localsnap
 DATA    ?= ./data
-# doctor compares versions, so an untagged build is named after its commit time.
-VERSION := $(shell git describe --tags 2>/dev/null || TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M%S --format=0.0.0-%cd.%h 2>/dev/null || echo unknown)
-VERSION := $(VERSION)$(shell git status --porcelain -uno 2>/dev/null | grep -q . && echo -dirty)
+# The file VERSION names the release, and the script adds the commit to an untagged build.
+VERSION  = $(or $(shell deploy/release/version),$(error this source tree has no valid version))
 export CGO_ENABLED ?= 0
 # -trimpath lets all clones share the build cache. The linker drops debug information anyway, and
 # generating it takes a tenth of the compiler's time.
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-long lint lint-api lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package release test-release vulncheck test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-long lint lint-api lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # Freed memory stays mapped until the machine needs it (GODEBUG=madvdontneed=0, which go:debug cannot set).
 # Faulting it back in page by page would take half the time of a large write.
-LDFLAGS := -s -w -X main.version=$(VERSION) -X runtime.godebugDefault=madvdontneed=0
+LDFLAGS = -s -w -X main.version=$(VERSION) -X runtime.godebugDefault=madvdontneed=0
 
 build: ## build the static binary bin/localsnap
 	$(GO) build -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/localsnap
 
 ARCH ?= $(shell $(GO) env GOARCH)
 
-image: ## build the container image localsnap, for ARCH=amd64 or arm64
-	GOARCH=$(ARCH) $(GO) build -ldflags '$(LDFLAGS)' -o bin/$(ARCH)/localsnap ./cmd/localsnap
-	docker build --platform linux/$(ARCH) -t localsnap -f deploy/docker/Dockerfile bin/$(ARCH)
+RELEASE = GO='$(GO)' VERSION='$(VERSION)' LDFLAGS='$(LDFLAGS)' deploy/release/build
 
-NFPM := github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.45.2
+release: ## build all files of a release into dist, which it replaces
+	rm -rf bin/dist
+	$(RELEASE) bin/dist 'amd64 arm64' packages archives images chart notices sboms checksums
+	rm -rf dist
+	mv bin/dist dist
 
-package: build ## build the Debian packages localsnap and localsnap-proxmox
-	ARCH=$$($(GO) env GOARCH) VERSION=$(VERSION) $(GO) run $(NFPM) package --config deploy/nfpm.yaml --packager deb --target bin/
-	VERSION=$(VERSION) $(GO) run $(NFPM) package --config deploy/proxmox/nfpm.yaml --packager deb --target bin/
+package: build ## build the Debian packages localsnap and localsnap-proxmox into bin
+	$(RELEASE) bin $(ARCH) packages
+
+image: ## load the container image localsnap into Docker, for ARCH=amd64 or arm64
+	$(RELEASE) bin $(ARCH) images
+	docker load -i bin/localsnap-image-$(VERSION)-$(ARCH).tar
+	docker tag localhost/localsnap:$(subst +,_,$(VERSION)) localsnap
 
 run: build ## start a whole cluster in one process, with its data under ./data
 	$(BIN) dev --data $(DATA)
@@ -128,6 +133,12 @@ test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server
 	$(GO) test -count=1 -timeout 10m ./chunkserver/backup -versitygw $(VERSITYGW)
 	$(GO) test -count=1 -timeout 20m -v -run TestSiteDrill ./integration -versitygw $(VERSITYGW)
 
+test-release: deps ## build the release of the last commit twice, compare the bytes, and inspect the files
+	$(GO) test -v -count=1 -timeout 30m ./integration -run '^TestRelease$$' -release
+
+vulncheck: ## look for known vulnerabilities in the code that the binary can reach; needs the Go vulnerability database
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./cmd/localsnap
+
 lint: export GOGC = 400
 lint: lint-text lint-perl ## run gofmt, vet, staticcheck, apidiff, perlcritic and the text checks
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
@@ -158,7 +169,7 @@ lint-text:
 	@git grep -Ilz '' -- $(TEXT) | xargs -0 $(GO) tool misspell -error -source text -locale US -i neighbours
 
 # COMMAND:PACKAGE for each outside program that the tests run.
-PACKAGES := gcc:gcc nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age pg_ctlcluster:postgresql perlcritic:libperl-critic-perl
+PACKAGES := gcc:gcc nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age jq:jq pg_ctlcluster:postgresql perlcritic:libperl-critic-perl
 
 deps: ## install the Debian packages that the tests and the demo use
 	@missing=; for p in $(PACKAGES); do \
@@ -178,7 +189,7 @@ fuzz: ## run every fuzz target for FUZZTIME
 	  for target in $$($(GO) test -list '^Fuzz' $$pkg | grep ^Fuzz); do \
 	    echo "$$pkg $$target"; $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) $$pkg; done; done
 
-# The releases from which the upgrade tests start: versions 0.1.0 and 0.2.0.
+# The releases from which the upgrade tests start: versions 0.1.0, 0.2.0 and 0.3.0.
 PREVIOUS ?= e9f4634 27a315d bdad5f0
 
 chaos: ## run the long random tests in two hours, or in BUDGET=15m; TARGETS='soak mutants' selects some
@@ -194,4 +205,4 @@ bench-io: build deps ## as root: run fio against clusters on unshaped and 1 GbE 
 	$(GO) run ./integration/bench --binary $(BIN) $(if $(BASELINE),--baseline $(BASELINE)) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)
 
 clean: ## remove build outputs and the data of make run
-	rm -rf bin $(DATA)
+	rm -rf bin dist $(DATA)

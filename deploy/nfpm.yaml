@@ -1,4 +1,4 @@
-# The Debian package; "make package" builds it.
+# The Debian package. deploy/release/build runs nfpm on a copy of the source files, with the binary and the notices in bin.
 name: localsnap
 arch: ${ARCH}
 platform: linux
@@ -49,6 +49,8 @@ contents:
   - {src: ARCHITECTURE.md, dst: /usr/share/doc/localsnap/ARCHITECTURE.md}
   - {src: CHANGELOG.md, dst: /usr/share/doc/localsnap/CHANGELOG.md}
   - {src: LICENSE, dst: /usr/share/doc/localsnap/LICENSE}
+  - {src: SECURITY.md, dst: /usr/share/doc/localsnap/SECURITY.md}
+  - {src: bin/THIRD-PARTY-NOTICES, dst: /usr/share/doc/localsnap/THIRD-PARTY-NOTICES}
   - {src: deploy, dst: /usr/share/doc/localsnap/deploy, type: tree}
   - {src: deploy/copyright, dst: /usr/share/doc/localsnap/copyright}
   # Version 0.2.0 installed the manual at these paths.

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -96,7 +97,7 @@ func TestPackageIsComplete(t *testing.T) {
 	}
 	packaged := make(map[string]string) // where each file and directory comes from
 	for _, entry := range regexp.MustCompile(`src: ([^,]+), dst: ([^,}]+)`).FindAllStringSubmatch(string(config), -1) {
-		if entry[1] == "bin/localsnap" {
+		if strings.HasPrefix(entry[1], "bin/") {
 			continue // not built yet
 		}
 		if filepath.IsAbs(entry[1]) { // a symbolic link
@@ -183,7 +184,8 @@ func TestContainers(t *testing.T) {
 	if err := Build(filepath.Join(build, "localsnap")); err != nil {
 		t.Fatal(err)
 	}
-	must("docker", "build", "-q", "-t", project, "-f", absolute(t, "../deploy/docker/Dockerfile"), ".")
+	must(absolute(t, "../deploy/release/image"), "image.tar", project+":latest", runtime.GOARCH, "localsnap")
+	must("docker", "load", "-i", "image.tar")
 	t.Cleanup(func() { exec.Command("docker", "rmi", "-f", project).Run() })
 	compose := func(args ...string) *exec.Cmd {
 		cmd := exec.Command("docker-compose", append([]string{"-p", project, "-f", absolute(t, "../deploy/docker/docker-compose.yml")}, args...)...)

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -68,15 +69,9 @@ func runKubernetes(t *testing.T, programs string, env ...string) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	name, image := fmt.Sprint("localsnap-test-", os.Getpid()), filepath.Join(dir, "image")
-	for _, args := range [][]string{
-		{"build", "-q", "-t", name, "-f", absolute(t, "../deploy/docker/Dockerfile"), filepath.Dir(binary)},
-		{"save", "-o", image, name},
-		{"rmi", "-f", name},
-	} {
-		if _, err := run(t.Context(), dir, "docker", args...); err != nil {
-			t.Fatal(err)
-		}
+	image := filepath.Join(dir, "image")
+	if _, err := run(t.Context(), dir, absolute(t, "../deploy/release/image"), image, "localhost/localsnap:test", runtime.GOARCH, binary); err != nil {
+		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), kubernetesLimit)
 	defer cancel()

@@ -16,10 +16,27 @@ import (
 // later) or 0.0.0-20261220113000 (a commit time). Early builds report only a commit hash.
 var orderly = regexp.MustCompile(`^v?\d+([.-]\d+\b)+`)
 
-// compareVersions orders two versions by their numeric prefixes. Two versions without
-// one compare as equal.
+// untagged matches a build before a release (1.2.3-dev) or after it (1.2.3+dev), and its commit time.
+var untagged = regexp.MustCompile(`^[\d.]+([-+])dev(?:\.(\d{14}))?`)
+
+// compareVersions orders two versions by their numeric prefixes, and then the untagged builds
+// around a release. Two versions without a prefix compare as equal.
 func compareVersions(a, b string) int {
-	return slices.CompareFunc(numbers(a), numbers(b), cmp.Compare[uint64])
+	sideA, timeA := position(a)
+	sideB, timeB := position(b)
+	return cmp.Or(slices.CompareFunc(numbers(a), numbers(b), cmp.Compare[uint64]), cmp.Compare(sideA, sideB), cmp.Compare(timeA, timeB))
+}
+
+// position returns -1, 0 or 1 for a build before, at or after its release, and its commit time if known.
+func position(version string) (side int, committed string) {
+	switch match := untagged.FindStringSubmatch(version); {
+	case match == nil:
+		return 0, ""
+	case match[1] == "-":
+		return -1, match[2]
+	default:
+		return 1, match[2]
+	}
 }
 
 // numbers returns the numeric components of version.

@@ -16,7 +16,6 @@ import (
 	"os"
 	"os/signal"
 	"reflect"
-	"runtime/debug"
 	"strconv"
 	"strings"
 	"syscall"
@@ -26,20 +25,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/trace"
 )
-
-// version is set by the linker, which requires that it has no computed initializer.
-// Under go install it is empty, and init reads it from the build information.
-var version string
-
-func init() {
-	if version != "" {
-		return
-	}
-	version = "unknown"
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
-		version = info.Main.Version
-	}
-}
 
 func main() {
 	becomeFlusher(os.Args)

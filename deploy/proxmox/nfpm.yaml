@@ -1,4 +1,4 @@
-# The Debian package of the Proxmox VE plugin; "make package" builds it.
+# The Debian package of the Proxmox VE plugin; deploy/release/build builds it.
 name: localsnap-proxmox
 arch: all
 platform: linux

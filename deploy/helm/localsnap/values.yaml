@@ -1,6 +1,6 @@
 # docs/install/kubernetes.md explains these values.
 
-# The image of "make image". Give each version its own tag: pods restart only if a value changes.
+# The image of localsnap. Give each version its own tag: pods restart only if a value changes.
 image: localhost/localsnap
 imagePullSecrets: [] # such as [{name: registry}]
 sidecarRegistry: registry.k8s.io/sig-storage

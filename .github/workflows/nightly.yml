@@ -1,0 +1,37 @@
+# This workflow has not run on a hosted service. See docs/develop/releasing.md.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    name: ${{ matrix.target }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        # chaos includes test-long.
+        target: [chaos, fuzz, test-containers, test-kernel, test-kubernetes, test-release, test-s3, vulncheck]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the version and the upgrade tests need the history
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true
+      # The tests need root for loop devices and network namespaces.
+      - run: sudo env "PATH=$PATH" CI=true make deps ${{ matrix.target }}
+      - uses: actions/upload-artifact@v4
+        if: failure() && matrix.target == 'chaos'
+        with:
+          name: chaos-logs
+          path: bin/chaos/*.log
