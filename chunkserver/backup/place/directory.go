@@ -181,8 +181,12 @@ func (d *directory) Stat(ctx context.Context, name string) (Object, error) {
 	return Object{name, info.Size(), info.ModTime()}, nil
 }
 
-func (d *directory) List(ctx context.Context, folder string) (found []Object, err error) {
-	err = fs.WalkDir(d.root.FS(), path.Clean(folder), func(name string, entry fs.DirEntry, err error) error {
+func (d *directory) List(ctx context.Context, folder string) ([]Object, error) {
+	return list(ctx, d, folder)
+}
+
+func (d *directory) scan(ctx context.Context, folder string, visit func(Object)) error {
+	err := fs.WalkDir(d.root.FS(), path.Clean(folder), func(name string, entry fs.DirEntry, err error) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -200,14 +204,14 @@ func (d *directory) List(ctx context.Context, folder string) (found []Object, er
 		}
 		info, err := entry.Info()
 		if err == nil {
-			found = append(found, Object{name, info.Size(), info.ModTime()})
+			visit(Object{name, info.Size(), info.ModTime()})
 		}
 		return ignoreNotExist(err)
 	})
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, err // not ErrNotExist: worth a retry
+		return err // not ErrNotExist: worth a retry
 	}
-	return found, classify(err)
+	return classify(err)
 }
 
 // ignoreNotExist returns nil if err reports a missing file, and err otherwise.

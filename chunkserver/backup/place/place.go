@@ -42,6 +42,32 @@ type Place interface {
 	String() string
 }
 
+// Scan calls visit for each object that List would return. The backends of this package do not hold the
+// listing in memory. Visit can see an object again after a retry.
+func Scan(ctx context.Context, b Backend, folder string, visit func(Object)) error {
+	if s, ok := b.(scanner); ok {
+		return s.scan(ctx, folder, visit)
+	}
+	found, err := b.List(ctx, folder)
+	for _, o := range found {
+		visit(o)
+	}
+	return err
+}
+
+// scanner is a backend that implements Scan itself.
+type scanner interface {
+	scan(ctx context.Context, folder string, visit func(Object)) error
+}
+
+// list implements List for a scanner that does not retry.
+func list(ctx context.Context, s scanner, folder string) (found []Object, err error) {
+	if err := s.scan(ctx, folder, func(o Object) { found = append(found, o) }); err != nil {
+		return nil, err
+	}
+	return found, nil
+}
+
 // Object describes a stored object.
 type Object struct {
 	Name string

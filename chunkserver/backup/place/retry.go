@@ -51,6 +51,10 @@ func (p *retrier) List(ctx context.Context, folder string) (found []Object, err 
 	return found, err
 }
 
+func (p *retrier) scan(ctx context.Context, folder string, visit func(Object)) error {
+	return p.try(ctx, func(ctx context.Context) error { return Scan(ctx, p.Backend, folder, visit) })
+}
+
 func (p *retrier) Delete(ctx context.Context, name string) error {
 	return p.try(ctx, func(ctx context.Context) error { return p.Backend.Delete(ctx, name) })
 }

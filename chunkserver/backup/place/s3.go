@@ -96,14 +96,18 @@ func (b *bucket) Stat(ctx context.Context, name string) (Object, error) {
 	return Object{name, info.Size, info.LastModified}, err
 }
 
-func (b *bucket) List(ctx context.Context, folder string) (found []Object, err error) {
+func (b *bucket) List(ctx context.Context, folder string) ([]Object, error) {
+	return list(ctx, b, folder)
+}
+
+func (b *bucket) scan(ctx context.Context, folder string, visit func(Object)) error {
 	for o := range b.api.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix + folder + "/", Recursive: true}) {
 		if o.Err != nil {
-			return nil, b.classify(o.Err)
+			return b.classify(o.Err)
 		}
-		found = append(found, Object{strings.TrimPrefix(o.Key, b.prefix), o.Size, o.LastModified})
+		visit(Object{strings.TrimPrefix(o.Key, b.prefix), o.Size, o.LastModified})
 	}
-	return found, ctx.Err()
+	return ctx.Err()
 }
 
 func (b *bucket) Delete(ctx context.Context, name string) error {
