@@ -129,14 +129,18 @@ func (r *Repository) publish(ctx context.Context, l *lock, b Backup) error {
 	if err != nil {
 		return err
 	}
+	sealed, err := r.seal(text)
+	if err != nil {
+		return err
+	}
 	draft := r.object(unfinished, b)
-	if err := r.put(ctx, draft, text); err != nil {
+	if err := r.backend.Put(ctx, draft, sealed); err != nil {
 		return err
 	}
 	if err := l.held(ctx); err != nil {
 		return errors.Join(err, r.backend.Delete(ctx, draft))
 	}
-	if err := r.put(ctx, r.object(backups, b), text); err != nil {
+	if err := r.backend.Put(ctx, r.object(backups, b), sealed); err != nil {
 		return err
 	}
 	if err := r.cleanUp(ctx, draft); err != nil { // the backup is complete regardless

@@ -194,13 +194,22 @@ func (l *lock) now() time.Time {
 	return l.renewed.Add(time.Since(l.at))
 }
 
+// sealOwner returns the stored form of this process's locks.
+func (r *Repository) sealOwner() ([]byte, error) {
+	text, err := json.Marshal(self())
+	if err != nil {
+		return nil, err
+	}
+	return r.seal(text)
+}
+
 // renew rewrites the lock object, and sets l.lost if the lock may have expired since the last renewal.
 func (l *lock) renew(ctx context.Context) error {
-	text, err := json.Marshal(self())
+	sealed, err := l.r.sealedOwner()
 	if err != nil {
 		return err
 	}
-	if err := l.r.put(ctx, l.object, text); err != nil {
+	if err := l.r.backend.Put(ctx, l.object, sealed); err != nil {
 		return err
 	}
 	found, err := l.r.backend.Stat(ctx, l.object)

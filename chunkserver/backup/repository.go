@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -30,8 +31,9 @@ type Repository struct {
 	decoder *zstd.Decoder
 	slots   chan struct{} // semaphore that bounds the pieces in memory
 
-	lockTimeout time.Duration // how long to wait for a conflicting lock
-	upgraded    *atomic.Bool  // the repository has format 2 (format.go)
+	lockTimeout time.Duration          // how long to wait for a conflicting lock
+	sealedOwner func() ([]byte, error) // the result of sealOwner, which each backup needs twice
+	upgraded    *atomic.Bool           // the repository has format 2 (format.go)
 }
 
 // Top-level names in a repository. The package comment describes them.
@@ -157,7 +159,9 @@ func newRepository(backend place.Backend, key *Key, log *slog.Logger) (*Reposito
 	if err != nil {
 		return nil, err
 	}
-	return &Repository{backend: backend, key: key, log: log, encoder: encoder, decoder: decoder, slots: make(chan struct{}, maxPieces), upgraded: new(atomic.Bool)}, nil
+	r := &Repository{backend: backend, key: key, log: log, encoder: encoder, decoder: decoder, slots: make(chan struct{}, maxPieces), upgraded: new(atomic.Bool)}
+	r.sealedOwner = sync.OnceValues(r.sealOwner)
+	return r, nil
 }
 
 // ID returns the repository's UUID, which does not depend on its location.
