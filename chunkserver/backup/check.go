@@ -33,11 +33,11 @@ func (r *Repository) checkIsDue(ctx context.Context, now time.Time) (bool, error
 	return err != nil || now.Sub(last) >= checkInterval || last.Sub(now) > clockTolerance, nil
 }
 
-// recordCheck records the damage that a listing has found, and then that the check began at the given
-// time. It returns the names of the damaged backups. It only logs a failure, after which backups do not
+// recordCheck records the damage that a survey has found in some backups, and then that the check began at
+// the given time. It returns the names of the damaged backups. It only logs a failure, after which backups do not
 // rely on any earlier check either.
-func (r *Repository) recordCheck(ctx context.Context, s *survey, began time.Time) (affected []string) {
-	affected, err := r.writeDamageRecords(ctx, s.backups, s.damageOf)
+func (r *Repository) recordCheck(ctx context.Context, s *survey, damaged []Backup, began time.Time) (affected []string) {
+	affected, err := r.writeDamageRecords(ctx, damaged, s.damageOf)
 	if err == nil {
 		err = r.put(ctx, checked, []byte(began.UTC().Format(time.RFC3339)))
 	}
@@ -50,31 +50,49 @@ func (r *Repository) recordCheck(ctx context.Context, s *survey, began time.Time
 // check lists all pieces on behalf of all volumes. It surveys the backups that can become a base: the
 // given one, and the latest of each volume.
 func (r *Repository) check(ctx context.Context, base Backup, records damageRecords, now time.Time) (*survey, error) {
-	m, err := r.readManifests(ctx, backups)
+	lists := listsOf(base)
+	err := r.eachBase(ctx, func(b Backup) { lists.add(b) })
 	if err != nil {
 		return nil, err
 	}
-	bases := []Backup{base}
-	for _, volume := range m.volumes {
-		for _, e := range slices.Backward(volume) {
-			if e.err == nil {
-				bases = append(bases, e.Backup)
+	s := new(survey)
+	if len(lists) > 0 {
+		if s, err = r.survey(ctx, lists, records); err != nil {
+			return nil, err
+		}
+	}
+	damaged := []Backup{base}
+	if len(s.damaged) > 0 {
+		err := r.eachBase(ctx, func(b Backup) {
+			if s.affects(b) {
+				damaged = append(damaged, b)
+			}
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	if affected := r.recordCheck(ctx, s, damaged, now); len(affected) > 0 {
+		r.log.Warn("backups have missing or corrupt files; the next backup of each volume uploads their data again", "backups", affected)
+	}
+	return s, nil
+}
+
+// eachBase calls visit for the latest readable backup of each volume, and for the misdated ones after it.
+func (r *Repository) eachBase(ctx context.Context, visit func(Backup)) error {
+	return r.eachBatch(ctx, func(batch *manifests) {
+		for _, volume := range batch.volumes {
+			for _, e := range slices.Backward(volume) {
+				if e.err != nil {
+					continue
+				}
+				visit(e.Backup)
 				if !e.misdated {
 					break
 				}
 			}
 		}
-	}
-	s := new(survey)
-	if slices.ContainsFunc(bases, func(b Backup) bool { return len(b.lists) > 0 }) {
-		if s, err = r.survey(ctx, bases, records); err != nil {
-			return nil, err
-		}
-	}
-	if affected := r.recordCheck(ctx, s, now); len(affected) > 0 {
-		r.log.Warn("backups have missing or corrupt files; the next backup of each volume uploads their data again", "backups", affected)
-	}
-	return s, nil
+	})
 }
 
 // errUnrecorded means that a backup must start over with a check.
@@ -114,7 +132,7 @@ func (c *creation) surveyBase(ctx context.Context, now time.Time) (s *survey, er
 		}
 	}
 	if !c.checks && len(c.records) > 0 && c.records.digest(nil) != c.base.avoids {
-		if s, err = c.r.surveyWith(ctx, nil, []Backup{c.base}, c.records); err != nil {
+		if s, err = c.r.surveyWith(ctx, nil, listsOf(c.base), c.records); err != nil {
 			return nil, err
 		}
 		c.checks = slices.ContainsFunc(s.damageOf(c.base), func(piece string) bool { return c.records[piece] == nil })

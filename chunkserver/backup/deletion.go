@@ -37,16 +37,15 @@ func (r *Repository) RecordDeletions(ctx context.Context, cluster string, ids []
 	if len(ids) == 0 {
 		return nil
 	}
-	found, err := r.backend.List(ctx, backups)
-	if err != nil {
-		return err
-	}
 	latest := make(map[string]time.Time) // by folder
-	for _, o := range found {
-		folder := path.Base(path.Dir(o.Name))
+	err := place.Scan(ctx, r.backend, backups, func(o place.Object) {
+		folder := folderOf(o.Name)
 		if t, ok := manifestTime(o.Name); ok && t.After(latest[folder]) {
 			latest[folder] = t
 		}
+	})
+	if err != nil {
+		return err
 	}
 	recorded, err := r.readDeletions(ctx)
 	if err != nil {

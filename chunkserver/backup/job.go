@@ -21,7 +21,7 @@ type Job struct {
 }
 
 // findForeign sets p.foreign.
-func (p *pruner) findForeign() {
+func (p *policy) findForeign() {
 	p.foreign = make(map[*entry]bool)
 	if p.Job == nil {
 		return
@@ -37,7 +37,7 @@ func (p *pruner) findForeign() {
 }
 
 // minimum returns the backups that the job's Minimum retains.
-func (p *pruner) minimum() map[*entry]bool {
+func (p *policy) minimum() map[*entry]bool {
 	retained := make(map[*entry]bool)
 	if p.Job == nil || p.Job.Minimum == nil {
 		return retained

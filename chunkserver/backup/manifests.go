@@ -17,7 +17,7 @@ import (
 // S3 allows the same skew.
 const clockTolerance = 15 * time.Minute
 
-// manifests holds the contents of backups/ or unfinished/.
+// manifests holds the contents of backups/ or unfinished/, or a batch of them (batch.go).
 type manifests struct {
 	volumes [][]*entry     // one slice per volume, oldest first
 	strays  []place.Object // files that are not named like a manifest
@@ -69,6 +69,11 @@ func (r *Repository) readManifests(ctx context.Context, top string) (*manifests,
 	if err != nil {
 		return nil, err
 	}
+	return r.loadManifests(ctx, top, found)
+}
+
+// loadManifests is readManifests for a part of the listing. That has all or none of a volume's manifests.
+func (r *Repository) loadManifests(ctx context.Context, top string, found []place.Object) (*manifests, error) {
 	slices.SortFunc(found, func(a, b place.Object) int { return strings.Compare(a.Name, b.Name) })
 	m := new(manifests)
 	var entries []*entry
@@ -82,7 +87,7 @@ func (r *Repository) readManifests(ctx context.Context, top string) (*manifests,
 			m.strays = append(m.strays, o)
 		}
 	}
-	err = inParallel(ctx, entries, func(ctx context.Context, e *entry) error {
+	err := inParallel(ctx, entries, func(ctx context.Context, e *entry) error {
 		b, err := r.load(ctx, e.object.Name)
 		switch {
 		case err == nil:

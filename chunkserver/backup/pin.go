@@ -132,11 +132,11 @@ type storedPin struct {
 	err      error // why the content is unreadable
 }
 
-// readPins returns all pins, including expired ones.
-func (r *Repository) readPins(ctx context.Context) (all []storedPin, err error) {
+// eachPin calls visit for all pins, including expired ones, and stops at the first error.
+func (r *Repository) eachPin(ctx context.Context, visit func(storedPin) error) error {
 	found, err := r.backend.List(ctx, pins)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	for _, o := range found {
 		folder, rest, _ := strings.Cut(strings.TrimPrefix(o.Name, pins+"/"), "-")
@@ -154,15 +154,17 @@ func (r *Repository) readPins(ctx context.Context) (all []storedPin, err error) 
 				p.backup, err = parseManifest(manifest)
 			}
 		case !errors.Is(err, ErrDamaged) && !errors.Is(err, place.ErrDenied):
-			return nil, err
+			return err
 		}
 		p.err = err
 		if err != nil {
 			p.pinHeader = pinHeader{Seconds: int64(pinLifetime.Seconds())}
 		}
-		all = append(all, p)
+		if err := visit(p); err != nil {
+			return err
+		}
 	}
-	return all, nil
+	return nil
 }
 
 // expired reports whether the pin has outlived its lifetime at now, by the backend's clock.

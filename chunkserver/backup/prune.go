@@ -113,14 +113,11 @@ type pruner struct {
 	done Pruned
 
 	// Set by deleteManifests.
-	manifests *manifests
 	deletions map[string]deletion // by folder; read only for ExpireDeleted
-	foreign   map[*entry]bool     // not of the Job
-	expired   map[*entry]bool
 	records   damageRecords
-	retained  *survey           // of the backups that the policy retains
-	remaining map[string]Backup // retained and pinned backups, by object name
-	pinned    []Backup          // backups that remain only because they are pinned
+	selection *selection
+	retained  *survey // of the backups that the policy retains
+	protected listSet // of the pinned and unfinished backups
 }
 
 func (p *pruner) run(ctx context.Context, l pruneLock) error {
@@ -132,13 +129,14 @@ func (p *pruner) run(ctx context.Context, l pruneLock) error {
 	if err := p.deleteManifests(ctx, l.now()); err != nil {
 		return err
 	}
-	p.r.warnMisdated(p.manifests.entries())
-	pinned, obsolete, err := p.recheckPins(ctx, l.now())
+	p.r.warnMisdated(p.selection.misdated)
+	p.protected.add(drafts...)
+	obsolete, err := p.recheckPins(ctx, l.now())
 	if err != nil {
 		return fmt.Errorf("no space was freed: %w", err)
 	}
 	referenced := pieceSet{slices.Clone(p.retained.referenced.keys)}
-	unreadable, err := p.r.addReferences(ctx, &referenced, slices.Concat(drafts, p.pinned, pinned))
+	unreadable, err := p.r.addReferences(ctx, &referenced, p.protected)
 	if err != nil {
 		return err
 	}
@@ -179,137 +177,136 @@ func (p *pruner) readDrafts(ctx context.Context, now time.Time) (drafts []Backup
 }
 
 // deleteManifests applies the retention policy. Now is the backend's time. Without a lock it is
-// zero, and no pin counts as expired.
+// zero, no volume expires, and no pin counts as expired.
 func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error) {
-	if p.manifests, err = p.r.readManifests(ctx, backups); err != nil {
-		return err
+	if p.ExpireDeleted != nil && !now.IsZero() {
+		if p.deletions, err = p.r.readDeletions(ctx); err != nil {
+			return err
+		}
 	}
-	if err := p.manifests.err(); err != nil {
-		return fmt.Errorf("nothing was pruned: %w", err)
-	}
-	p.findForeign()
-	if p.Volume != "" && len(p.done.Deleted) == 0 && !slices.ContainsFunc(p.manifests.entries(), p.covers) {
-		return fmt.Errorf("nothing was pruned: %v has no backup of %s", p.r, p.Volume)
-	}
-	if err := p.findExpired(ctx, now); err != nil {
-		return err
-	}
-	if err := p.applyPolicy(ctx); err != nil {
+	if err := p.applyPolicy(ctx, now); err != nil {
 		return err
 	}
 	if now.IsZero() {
-		p.done.Touched = p.r.recordDamage(ctx, p.retained.backups, p.retained.damageOf)
+		p.done.Touched = p.r.recordDamage(ctx, p.selection.damaged, p.retained.damageOf)
 	} else {
-		p.done.Touched = p.r.recordCheck(ctx, p.retained, now)
+		p.done.Touched = p.r.recordCheck(ctx, p.retained, p.selection.damaged, now)
 	}
 	if err := firstError(p.retained.unreadable); err != nil {
 		return fmt.Errorf("nothing was pruned: cannot read a block list: %w; back up the volume again to repair it, or delete the damaged backups: %v",
 			err, p.done.Touched)
 	}
-	all, err := p.r.readPins(ctx)
+	pinned := make(map[string]bool) // by object name
+	err = p.r.eachPin(ctx, func(pin storedPin) error {
+		if !pin.expired(now) {
+			pinned[pin.manifest] = true
+		}
+		return nil
+	})
 	if err != nil {
 		return err
 	}
-	p.remaining, p.pinned, p.done.Pinned = make(map[string]Backup), nil, nil
-	for _, b := range p.retained.backups {
-		p.remaining[p.r.object(backups, b)] = b
-	}
-	for _, e := range p.manifests.entries() {
-		if _, retained := p.remaining[e.object.Name]; retained {
-			continue
+	p.protected, p.done.Pinned, p.done.Kept = make(listSet), nil, p.selection.retained
+	for _, s := range p.selection.surplus {
+		if pinned[s.object] {
+			err = p.spare(ctx, s)
+		} else {
+			err = p.delete(ctx, s)
 		}
-		if slices.ContainsFunc(all, func(pin storedPin) bool { return pin.manifest == e.object.Name && !pin.expired(now) }) {
-			p.remaining[e.object.Name] = e.Backup
-			p.pinned, p.done.Pinned = append(p.pinned, e.Backup), append(p.done.Pinned, e.String())
-			continue
-		}
-		if err := p.r.backend.Delete(ctx, e.object.Name); err != nil {
+		if err != nil {
 			return err
 		}
-		p.done.Deleted = append(p.done.Deleted, e.String())
-		if p.expired[e] {
-			p.done.Expired = append(p.done.Expired, e.String())
-		}
 	}
-	p.done.Kept = len(p.remaining)
 	return nil
 }
 
-// covers reports whether the options allow deleting a backup.
-func (p *pruner) covers(e *entry) bool {
-	return !p.foreign[e] && (p.Volume == "" || e.Volume == p.Volume)
+// spare keeps a backup that only a pin protects.
+func (p *pruner) spare(ctx context.Context, s surplus) error {
+	b, err := p.r.load(ctx, s.object)
+	if errors.Is(err, place.ErrNotExist) { // a user has deleted it
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	p.protected.add(b)
+	p.selection.folders[folderOf(s.object)] = true
+	p.done.Pinned = append(p.done.Pinned, s.name)
+	p.done.Kept++
+	return nil
 }
 
-// applyPolicy sets p.records and p.retained. It surveys the other backups only if a retained one is damaged.
-func (p *pruner) applyPolicy(ctx context.Context) (err error) {
+func (p *pruner) delete(ctx context.Context, s surplus) error {
+	if err := p.r.backend.Delete(ctx, s.object); err != nil {
+		return err
+	}
+	p.done.Deleted = append(p.done.Deleted, s.name)
+	if s.expired {
+		p.done.Expired = append(p.done.Expired, s.name)
+	}
+	return nil
+}
+
+// applyPolicy sets p.records, p.selection and p.retained. It surveys the other backups, and reads the
+// manifests again, only if a retained one is damaged.
+func (p *pruner) applyPolicy(ctx context.Context, now time.Time) (err error) {
+	if p.selection, err = p.selectBackups(ctx, new(survey), now); err != nil {
+		return err
+	}
+	if p.Volume != "" && len(p.done.Deleted) == 0 && !p.selection.covered {
+		return fmt.Errorf("nothing was pruned: %v has no backup of %s", p.r, p.Volume)
+	}
 	if p.records, err = p.r.readDamageRecords(ctx); err != nil {
 		return err
 	}
-	p.retained, err = p.r.survey(ctx, p.selectRetained(func(Backup) bool { return true }), p.records)
+	p.retained, err = p.r.survey(ctx, p.selection.lists, p.records)
 	if err != nil || len(p.retained.damaged) == 0 {
 		return err
 	}
-	// The retained set can only grow, so the inventory's garbage includes all that will be unreferenced.
-	all, err := p.r.surveyWith(ctx, p.retained.inventory, p.manifests.backups(), p.records)
+	// The sweep deletes only what is garbage by the inventory and also unreferenced by the final selection.
+	maps.Copy(p.selection.surplusLists, p.selection.lists)
+	all, err := p.r.surveyWith(ctx, p.retained.inventory, p.selection.surplusLists, p.records)
 	if err != nil {
 		return err
 	}
-	p.retained, err = p.r.surveyWith(ctx, all.inventory, p.selectRetained(func(b Backup) bool { return len(all.damageOf(b)) == 0 }), p.records)
+	if p.selection, err = p.selectBackups(ctx, all, now); err != nil {
+		return err
+	}
+	p.retained, err = p.r.surveyWith(ctx, all.inventory, p.selection.lists, p.records)
 	return err
 }
 
-// selectRetained returns the misdated backups, those that the options do not cover, and those that the
-// policy selects from all correctly dated backups, from the intact ones among them, or from those that
-// can be restored with their group. It completes their sets, and omits expired backups.
-func (p *pruner) selectRetained(intact func(Backup) bool) (retained []Backup) {
-	selected := p.minimum()
-	for _, eligible := range []func(Backup) bool{func(Backup) bool { return true }, intact, p.restorable(intact)} {
-		for _, volume := range p.manifests.volumes {
-			var candidates []*entry
-			var times []time.Time
-			for _, e := range slices.Backward(volume) {
-				if !e.misdated && !p.foreign[e] && eligible(e.Backup) {
-					candidates, times = append(candidates, e), append(times, e.Time)
-				}
-			}
-			if len(candidates) == 0 || p.Keep == nil {
-				continue
-			}
-			for i, keep := range p.Keep(times) {
-				selected[candidates[i]] = selected[candidates[i]] || keep || i == 0
-			}
+// recheckPins reads the pins after the manifests have been deleted (see pin.go). It adds the backups that
+// they protect to p.protected, and returns the names of the pins that no longer protect anything. A pin of a
+// deleted backup counts only while its holder runs, because a restore of that backup cannot be resumed.
+func (p *pruner) recheckPins(ctx context.Context, now time.Time) (obsolete []string, err error) {
+	err = p.r.eachPin(ctx, func(pin storedPin) error {
+		if pin.expired(now) {
+			obsolete = append(obsolete, pin.object.Name)
+			return nil
 		}
-	}
-	return p.withSets(selected)
-}
-
-// recheckPins reads the pins after the manifests have been deleted (see pin.go). It returns the backups
-// that they protect, and the names of the pins that no longer protect anything. A pin of a deleted
-// backup counts only while its holder runs, because a restore of that backup cannot be resumed.
-func (p *pruner) recheckPins(ctx context.Context, now time.Time) (pinned []Backup, obsolete []string, err error) {
-	all, err := p.r.readPins(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	for _, pin := range all {
-		_, exists := p.remaining[pin.manifest]
+		_, err := p.r.getConfirmed(ctx, pin.manifest)
+		gone := errors.Is(err, place.ErrNotExist)
 		switch {
-		case pin.expired(now) || !exists && !pin.active(now):
+		case err != nil && !gone:
+			return err
+		case gone && !pin.active(now):
 			obsolete = append(obsolete, pin.object.Name)
 		case pin.err == nil:
-			pinned = append(pinned, pin.backup)
-		case !exists:
-			return nil, nil, fmt.Errorf("cannot read the pin %s of a running restore or mount: %w", pin.object.Name, pin.err)
+			p.protected.add(pin.backup)
+		case gone:
+			return fmt.Errorf("cannot read the pin %s of a running restore or mount: %w", pin.object.Name, pin.err)
 		}
-	}
-	return pinned, obsolete, nil
+		return nil
+	})
+	return obsolete, err
 }
 
 // protectStrays adds the pieces of stray files that are manifests, such as one that a user or a file
 // synchronization tool has renamed. Other stray files are ignored.
 func (p *pruner) protectStrays(ctx context.Context, referenced *pieceSet) error {
 	var found []Backup
-	for _, o := range p.manifests.strays {
+	for _, o := range p.selection.strays {
 		if o.Size == 0 || o.Size > maxStray {
 			continue
 		}
@@ -325,7 +322,7 @@ func (p *pruner) protectStrays(ctx context.Context, referenced *pieceSet) error 
 			found = append(found, b)
 		}
 	}
-	_, err := p.r.addReferences(ctx, referenced, found) // its block lists may have been pruned long ago
+	_, err := p.r.addReferences(ctx, referenced, listsOf(found...)) // its block lists may have been pruned long ago
 	return err
 }
 

@@ -81,7 +81,7 @@ func (r *Repository) inCompleteSet(ctx context.Context, b Backup) (bool, error) 
 
 // restorable returns a test for the backups that are intact, as are all the others of their set. A member
 // of a group that was backed up alone fails it.
-func (p *pruner) restorable(intact func(Backup) bool) func(Backup) bool {
+func (p *policy) restorable(intact func(Backup) bool) func(Backup) bool {
 	counts := make(map[setKey]int)
 	for _, e := range slices.Concat(p.manifests.volumes...) {
 		if intact(e.Backup) {
@@ -96,7 +96,7 @@ func (p *pruner) restorable(intact func(Backup) bool) func(Backup) bool {
 
 // withSets returns the backups that remain, given those that the policy has selected. A set remains or goes as a whole:
 // it is covered by the options if one of its backups is, and remains if one of them is selected or foreign.
-func (p *pruner) withSets(selected map[*entry]bool) (retained []Backup) {
+func (p *policy) withSets(selected map[*entry]bool) map[*entry]bool {
 	all := slices.DeleteFunc(slices.Concat(p.manifests.volumes...), func(e *entry) bool { return p.expired[e] })
 	covered, needed := make(map[setKey]bool), make(map[setKey]bool)
 	for _, e := range all {
@@ -105,10 +105,9 @@ func (p *pruner) withSets(selected map[*entry]bool) (retained []Backup) {
 			needed[set] = needed[set] || selected[e] || p.foreign[e]
 		}
 	}
+	retained := make(map[*entry]bool)
 	for _, e := range all {
-		if p.Keep == nil || e.misdated || p.foreign[e] || selected[e] || needed[e.set()] || !p.covers(e) && !covered[e.set()] {
-			retained = append(retained, e.Backup)
-		}
+		retained[e] = p.Keep == nil || e.misdated || p.foreign[e] || selected[e] || needed[e.set()] || !p.covers(e) && !covered[e.set()]
 	}
 	return retained
 }

@@ -47,9 +47,26 @@ func (s *pieceSet) has(piece string) bool {
 	return ok
 }
 
-// addReferences adds the block lists and data pieces of some backups to set. It returns the block
-// lists that are corrupt or missing; if there are any, the set is incomplete.
-func (r *Repository) addReferences(ctx context.Context, set *pieceSet, all []Backup) (unreadable map[string]error, err error) {
+// listSet holds the distinct block lists of some backups. It maps the name of each to its region.
+type listSet map[string]int
+
+func listsOf(all ...Backup) listSet {
+	s := make(listSet)
+	s.add(all...)
+	return s
+}
+
+func (s listSet) add(all ...Backup) {
+	for _, b := range all {
+		for region, l := range b.lists {
+			s[l.name] = region
+		}
+	}
+}
+
+// addReferences adds some block lists and their data pieces to set. It returns the block lists that
+// are corrupt or missing; if there are any, the set is incomplete.
+func (r *Repository) addReferences(ctx context.Context, set *pieceSet, all listSet) (unreadable map[string]error, err error) {
 	unreadable = make(map[string]error)
 	err = r.eachList(ctx, all, func(list string, pieces []stored, err error) {
 		if err != nil {
@@ -61,18 +78,12 @@ func (r *Repository) addReferences(ctx context.Context, set *pieceSet, all []Bac
 	return unreadable, err
 }
 
-// eachList reads each distinct block list of some backups, and calls visit with its content or with
+// eachList reads some block lists, and calls visit with the content of each or with
 // an error that satisfies isDamage. Lists are read concurrently, but the calls are serialized.
-func (r *Repository) eachList(ctx context.Context, all []Backup, visit func(list string, pieces []stored, err error)) error {
-	regions := make(map[string]int)
-	for _, b := range all {
-		for region, l := range b.lists {
-			regions[l.name] = region
-		}
-	}
+func (r *Repository) eachList(ctx context.Context, all listSet, visit func(list string, pieces []stored, err error)) error {
 	var mu sync.Mutex
-	return inParallel(ctx, slices.Collect(maps.Keys(regions)), func(ctx context.Context, name string) error {
-		pieces, err := r.list(ctx, regions[name], name)
+	return inParallel(ctx, slices.Collect(maps.Keys(all)), func(ctx context.Context, name string) error {
+		pieces, err := r.list(ctx, all[name], name)
 		if err != nil && !isDamage(err) {
 			return err
 		}
@@ -159,7 +170,7 @@ func (r *Repository) takeInventory(ctx context.Context, referenced *pieceSet) (*
 
 // survey holds the pieces that some backups reference, and the damage among them.
 type survey struct {
-	backups    []Backup
+	lists      listSet
 	referenced pieceSet
 	inventory  *inventory // nil if the pieces were not listed
 
@@ -169,8 +180,8 @@ type survey struct {
 }
 
 // newSurvey reads the block lists of some backups. The caller completes the survey with assess.
-func (r *Repository) newSurvey(ctx context.Context, all []Backup) (s *survey, err error) {
-	s = &survey{backups: all, damaged: make(map[string]bool)}
+func (r *Repository) newSurvey(ctx context.Context, all listSet) (s *survey, err error) {
+	s = &survey{lists: all, damaged: make(map[string]bool)}
 	if s.unreadable, err = r.addReferences(ctx, &s.referenced, all); err != nil {
 		return nil, err
 	}
@@ -181,7 +192,7 @@ func (r *Repository) newSurvey(ctx context.Context, all []Backup) (s *survey, er
 }
 
 // survey finds the damage of some backups. It lists all pieces.
-func (r *Repository) survey(ctx context.Context, all []Backup, records damageRecords) (*survey, error) {
+func (r *Repository) survey(ctx context.Context, all listSet, records damageRecords) (*survey, error) {
 	s, err := r.newSurvey(ctx, all)
 	if err != nil {
 		return nil, err
@@ -194,7 +205,7 @@ func (r *Repository) survey(ctx context.Context, all []Backup, records damageRec
 
 // surveyWith is like survey, but uses an earlier inventory. If that is nil, it does not find missing
 // pieces unless they have a damage record.
-func (r *Repository) surveyWith(ctx context.Context, known *inventory, all []Backup, records damageRecords) (*survey, error) {
+func (r *Repository) surveyWith(ctx context.Context, known *inventory, all listSet, records damageRecords) (*survey, error) {
 	s, err := r.newSurvey(ctx, all)
 	if err != nil {
 		return nil, err
@@ -248,7 +259,7 @@ func (r *Repository) locateDamage(ctx context.Context, s *survey) error {
 	if len(s.damaged) == 0 && !slices.ContainsFunc(s.referenced.keys, s.missing) {
 		return nil
 	}
-	return r.eachList(ctx, s.backups, func(list string, pieces []stored, err error) {
+	return r.eachList(ctx, s.lists, func(list string, pieces []stored, err error) {
 		if err != nil {
 			s.damaged[list] = true
 		}
@@ -268,3 +279,6 @@ func (s *survey) damageOf(b Backup) (names []string) {
 	}
 	return names
 }
+
+// affects reports whether one of the surveyed backups is damaged.
+func (s *survey) affects(b Backup) bool { return len(s.damageOf(b)) > 0 }

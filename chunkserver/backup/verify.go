@@ -27,7 +27,7 @@ func (r *Repository) Verify(ctx context.Context, w *Work) (Verified, error) {
 	}
 	r.warnMisdated(c.entries())
 	all := c.backups()
-	s, err := r.survey(ctx, all, nil)
+	s, err := r.survey(ctx, listsOf(all...), nil)
 	if err != nil {
 		return Verified{}, err
 	}
