@@ -1,26 +1,34 @@
 package integration
 
 import (
+	"context"
 	"flag"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 var runnerVolumes = flag.Int("volumes", 1000, "number of volumes in BenchmarkRunner")
 
+const retainedBackups = 23
+
 // BenchmarkRunner measures the CPU time and peak memory of a runner for one run of a job over unchanged
 // volumes, with checking off and an encrypted repository. The goal is 10 s of CPU time for 1,000 volumes.
-// Each run adds a backup of each volume to the repository, and the figures are those of the last run.
+// The repository retains 23 backups of each volume, as --keep 7d,4w,12mo does after a year. Each run adds one
+// and prunes one. The figures are those of the last run.
 func BenchmarkRunner(b *testing.B) {
 	ctx, dir := b.Context(), b.TempDir()
 	c, err := Start(ctx, binary, dir)
@@ -48,9 +56,10 @@ func BenchmarkRunner(b *testing.B) {
 	if err := group.Wait(); err != nil {
 		b.Fatal(err)
 	}
-	key, list := filepath.Join(dir, "key"), "--repositories="+filepath.Join(dir, "repositories.conf")
+	key, repository := filepath.Join(dir, "key"), b.TempDir()
+	list := "--repositories=" + filepath.Join(dir, "repositories.conf")
 	c.must(b, "backup", "key", key)
-	c.must(b, "backup", "job", "set", "nightly", b.TempDir(), list, "--init", "--key", key, "--check=never", "--keep=23", "--min-keep=1d")
+	c.must(b, "backup", "job", "set", "nightly", repository, list, "--init", "--key", key, "--check=never", fmt.Sprint("--keep=", retainedBackups), "--min-keep=1d")
 	// Each run has a runner of its own, whose whole life counts.
 	run := func() (cpu, peak float64) {
 		cmd := c.command(ctx, "backup", "runner", list)
@@ -69,10 +78,53 @@ func BenchmarkRunner(b *testing.B) {
 		return cpu, peak
 	}
 	run()
+	ageRepository(b, repository, key)
 	var cpu, peak float64
 	for b.Loop() {
 		cpu, peak = run()
 	}
 	b.ReportMetric(cpu, "CPU-s/run")
 	b.ReportMetric(peak, "MiB")
+}
+
+// ageRepository gives each backup predecessors from earlier days, up to retainedBackups for each volume.
+func ageRepository(b *testing.B, dir, keyFile string) {
+	check := func(err error) {
+		if err != nil {
+			b.Fatal(err)
+		}
+	}
+	text, err := os.ReadFile(keyFile)
+	check(err)
+	key, err := backup.ParseKey(string(text))
+	check(err)
+	backend, err := place.Open(dir, nil)
+	check(err)
+	r, err := backup.Open(b.Context(), backend, key, time.Minute, slog.New(slog.DiscardHandler))
+	check(err)
+	all, err := r.List(b.Context())
+	check(err)
+	var group errgroup.Group
+	group.SetLimit(8)
+	for _, earlier := range all {
+		group.Go(func() error {
+			for range retainedBackups - 1 {
+				earlier.Time = earlier.Time.AddDate(0, 0, -1)
+				if _, err := r.Create(b.Context(), earlier, unchangedSource{}, new(backup.Work)); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	check(group.Wait())
+}
+
+// unchangedSource is a snapshot that equals the volume's latest backup. A backup does not read it.
+type unchangedSource struct{ backup.Source }
+
+func (unchangedSource) Knows(context.Context, string) (bool, error) { return true, nil }
+
+func (unchangedSource) Changed(context.Context, string, int64, int64) ([]backup.Range, error) {
+	return nil, nil
 }
