@@ -111,7 +111,7 @@ func TestManualCitations(t *testing.T) {
 	t.Parallel()
 	r := readSourceTree(t)
 	for file, content := range r {
-		if path.Ext(file) == ".md" {
+		if path.Ext(file) == ".md" || !strings.Contains(content, ".md") && !strings.Contains(content, "manual ") {
 			continue
 		}
 		for _, c := range citations {
