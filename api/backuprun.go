@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
@@ -64,7 +66,7 @@ func renderRun(r fsm.BackupRun, now uint64) client.BackupRun {
 	case r.State == fsm.RunRunning:
 		shown.State, shown.Ended, shown.Summary = client.RunQueued, 0, "its runner has stopped responding"
 	case r.State == fsm.RunAbandoned:
-		shown.State, shown.Summary = client.RunFailed, fmt.Sprintf("the run was interrupted %d times: see the log of the runner on %s", r.Attempts, r.Runner)
+		shown.State, shown.Summary = client.RunFailed, fmt.Sprintf("the run was interrupted %s: see the log of the runner on %s", english.Plural(r.Attempts, "time", ""), r.Runner)
 	}
 	for _, b := range r.Backups {
 		shown.Backups = append(shown.Backups, client.StoredBackup(b))

@@ -73,7 +73,7 @@ var removals = map[string]struct{ format, parameter string }{
 	"DeletePool":        {"pool %s was deleted", "Name"},
 	"DiscardCopysets":   {"unknown copysets were discarded", ""},
 	"RemoveBackupJob":   {"backup job %s was removed", "Name"},
-	"SetBackupJob":      {"the settings of backup job %s were replaced", "Name"},
+	"SetBackupJob":      {"backup job %s was created or changed", "Name"},
 	"RemoveWebhook":     {"the webhook was removed", ""},
 }
 

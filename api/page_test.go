@@ -215,7 +215,7 @@ func TestPageForms(t *testing.T) {
 		{"/do/snapshot?File=%2Fvol", []string{"Name", "monday"}, "/vol@monday already exists"},
 		{"/do/clone?File=%2Fvol&Name=monday", []string{"Destination", "/copy"}, "Flatten"},
 		{"/do/clone?File=%2Fvol", []string{"Destination", "/twin", "Flatten", "yes"}, "flattening, 0%"},
-		{"/do/delete-snapshot?File=%2Fvol&Name=monday", nil, "has 1 clones"},
+		{"/do/delete-snapshot?File=%2Fvol&Name=monday", nil, "has 1 clone that is"},
 		{"/do/flatten?File=%2Fcopy", nil, "Flattening started."},
 		{"/do/rollback?File=%2Fvol&Name=monday", nil, "Volume rolled back."},
 		{"/do/delete?File=%2Fvol", nil, "snapshots"},
@@ -276,9 +276,9 @@ func TestPageEncodesNBDAddress(t *testing.T) {
 	w := newWorld(t, func(*fsm.Settings) {})
 	b := browse(t, w)
 	for file, want := range map[string]string{
-		"/vol":       "nbd://GATEWAY:10809//vol",
-		"/a b?c#5%é": "nbd://GATEWAY:10809//a%20b%3Fc%235%25%C3%A9",
-		"/r&d's":     "'nbd://GATEWAY:10809//r&d%27s'",
+		"/vol":       "'nbd+unix:////vol?socket=/run/localsnap-gateway/nbd.sock'",
+		"/a b?c#5%é": "'nbd+unix:////a%20b%3Fc%235%25%C3%A9?socket=/run/localsnap-gateway/nbd.sock'",
+		"/r&d's":     "'nbd+unix:////r&d%27s?socket=/run/localsnap-gateway/nbd.sock'",
 	} {
 		w.must(t, fsm.CreateVolume{User: "ann", Path: file, Size: 1 << 30})
 		if _, text, _ := b.get("/volume?file=" + url.QueryEscape(file)); !strings.Contains(html.UnescapeString(text), "nbdinfo "+want+"<") {

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
@@ -102,7 +103,7 @@ func (n *Node) checkRemovable(ctx context.Context, seats []raftMember, i int, de
 		return refuse(fsm.BadStatus, "server %s is the last voter", id)
 	}
 	if need := majority(voters); running < need {
-		return refuse(fsm.BadStatus, "without server %s there are %d voters, of which %d respond: the cluster would lose its quorum of %d", id, voters, running, need)
+		return refuse(fsm.BadStatus, "without server %s only %d of %s would respond: the cluster would lose its quorum of %d", id, running, english.Plural(voters, "voter", ""), need)
 	}
 	return nil
 }

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
+
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -74,7 +76,8 @@ func (n *Node) promote(ctx context.Context, id raft.ServerID) error {
 		}
 		voters, running := countVoters(seats, replies)
 		if need := majority(voters + 1); running < need && voters > 1 {
-			return nil, refuse(fsm.BadStatus, "cannot promote server %s yet: there are %d voters, %d respond, and the new quorum is %d", id, voters, running, need)
+			return nil, refuse(fsm.BadStatus, "cannot promote server %s yet: only %d of %s %s, and the new quorum is %d",
+				id, running, english.Plural(voters, "voter", ""), english.PluralWord(running, "responds", "respond"), need)
 		}
 		n.config.Log.Info("cluster: promoting a server that has caught up", "id", id)
 		return func() raft.Future { return n.raft.AddVoter(id, seats[i].Address, 0, 0) }, nil

@@ -187,7 +187,7 @@ func TestNoVoteWhileAnotherIsDead(t *testing.T) {
 		for err != nil && strings.Contains(err.Error(), "must catch up first") { // the leader goes on to note things
 			err = promote()
 		}
-		refused(t, err, "there are 3 voters, 2 respond, and the new quorum is 3")
+		refused(t, err, "only 2 of 3 voters respond, and the new quorum is 3")
 		c.kill(joiner)
 		c.put(1, "one")
 		c.start(joiner)
@@ -209,7 +209,7 @@ func TestReplaceDeadMember(t *testing.T) {
 		if c.node[(dead+1)%3].self.ID == c.config[c.leader()].ID {
 			other = c.config[(dead+2)%3].ID
 		}
-		refused(t, c.remove(other, false), "there are 2 voters, of which 1 respond")
+		refused(t, c.remove(other, false), "only 1 of 2 voters would respond")
 		refused(t, c.remove(c.config[c.leader()].ID, false), "lose its quorum of 2")
 		if err := c.remove(id, true); err != nil {
 			t.Fatal(err)

@@ -6,7 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -194,7 +196,7 @@ func (c RemoveChunkserver) apply(s *State) (any, error) {
 		}
 	}
 	if held > 0 {
-		return nil, refuse(BadStatus, "chunkserver %d is a member of %d copysets", c.Chunkserver, held)
+		return nil, refuse(BadStatus, "chunkserver %d is a member of %s", c.Chunkserver, english.Plural(held, "copyset", ""))
 	}
 	if cs.Awaited && len(seeking) > 0 && !c.Lost {
 		return nil, refuse(BadStatus, "chunkserver %d may have the newest replicas of copysets %s, which are waiting for it: start it, or remove it as lost", c.Chunkserver, Ranges(seeking))

@@ -3,7 +3,9 @@ package fsm
 import (
 	"cmp"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -245,10 +247,10 @@ func (s *State) canClone(c Clone, source Volume, snap *Snapshot, checkQuota quot
 		return refuse(Exists, "%s already exists", c.Destination)
 	}
 	if c.Pool != source.Pool {
-		return refuse(Unsupported, "%s is in poolset %s: its clone cannot be in poolset %s", source.Path, source.Pool, c.Pool)
+		return refuse(Unsupported, "%s is in pool %s: its clone cannot be in pool %s", source.Path, source.Pool, c.Pool)
 	}
 	if s.depth(source) >= chunk.MaxDepth {
-		return refuse(Unsupported, "%s is %d clones deep: flatten it first", source.Path, chunk.MaxDepth)
+		return refuse(Unsupported, "%s is %s deep: flatten it first", source.Path, english.Plural(chunk.MaxDepth, "clone", ""))
 	}
 	if _, ok := load[Task](s, c.UUID[:]); ok {
 		return refuse(Exists, "another task has the UUID %s", c.UUID)

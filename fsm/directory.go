@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -202,7 +204,7 @@ func (d Directory) delete(s *State) error {
 		return refuse(Unsupported, "directory %s is built in and cannot be deleted", d.Path)
 	}
 	if n := s.count(byName, text(d.Path)); n > 0 {
-		return refuse(BadStatus, "directory %s has %d entries", d.Path, n)
+		return refuse(BadStatus, "directory %s has %s", d.Path, english.Plural(n, "entry", "entries"))
 	}
 	remove(s, d)
 	return nil

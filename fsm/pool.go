@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -140,7 +142,7 @@ func (p pool) describe() Pool {
 func (s *State) pool(name string) (pool, error) {
 	p, ok := load[pool](s, []byte(name))
 	if !ok && name != DefaultPool {
-		return p, refuse(NotExist, "poolset %q does not exist", name)
+		return p, refuse(NotExist, "pool %q does not exist", name)
 	}
 	p.Name = name
 	return p, nil
@@ -319,7 +321,7 @@ func (c SetPool) checkChange(s *State, before, after Pool) error {
 	case len(before.Ranges) == 0:
 		return nil
 	case lowered && !c.Confirm:
-		return refuse(BadStatus, "going from %d to %d replicas deletes replicas of pool %s: repeat the request with confirmation", before.Replicas, after.Replicas, c.Name)
+		return refuse(BadStatus, "going from %d to %s deletes replicas of pool %s: repeat the request with confirmation", before.Replicas, english.Plural(after.Replicas, "replica", ""), c.Name)
 	case lowered && after.Class == before.Class:
 		return nil
 	}

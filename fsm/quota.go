@@ -1,5 +1,9 @@
 package fsm
 
+import (
+	"github.com/localsnap/localsnap/internal/size"
+)
+
 // Account holds the usage and quotas of a user. It exists for each user with volumes or a quota.
 type Account struct {
 	User string
@@ -107,11 +111,11 @@ func (s *State) checkSizeQuota(user string, more uint64) error {
 	case a.Quota == 0 || a.Size+more <= a.Quota:
 		return nil
 	case more == 0:
-		return refuse(OverQuota, "%s has provisioned %s and has a quota of %d GiB: delete volumes, or ask an administrator to raise the quota",
-			user, sizeText(a.Size), a.Quota>>30)
+		return refuse(OverQuota, "%s has provisioned %s and has a quota of %s: delete volumes, or ask an administrator to raise the quota",
+			user, size.About(a.Size), size.Exact(a.Quota))
 	}
-	return refuse(OverQuota, "%s has provisioned %s, and %s more would exceed the quota of %d GiB: delete volumes, or ask an administrator to raise the quota",
-		user, sizeText(a.Size), sizeText(more), a.Quota>>30)
+	return refuse(OverQuota, "%s has provisioned %s, and %s more would exceed the quota of %s: delete volumes, or ask an administrator to raise the quota",
+		user, size.About(a.Size), size.Exact(more), size.Exact(a.Quota))
 }
 
 // maxPinnedOverQuota is the number of pinned system snapshots of one kind at which a volume whose

@@ -3,7 +3,9 @@ package fsm
 import (
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -79,7 +81,7 @@ func (s *State) Recent(promised chunk.Epoch) bool {
 
 func (c Revive) apply(s *State) (any, error) {
 	if c.Time == 0 || c.Chunkservers < 1 {
-		return nil, refuse(InvalidArgument, "invalid revival at %d with %d chunkservers", c.Time, c.Chunkservers)
+		return nil, refuse(InvalidArgument, "invalid revival at %d with %s", c.Time, english.Plural(int(c.Chunkservers), "chunkserver", ""))
 	}
 	pools := all[pool](s)
 	if len(s.Pools()) == 0 {

@@ -1,9 +1,8 @@
 package fsm
 
 import (
-	"fmt"
-
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/size"
 )
 
 // A size is exact if it is not a multiple of 1 GiB. Servers of every format store and apply such a
@@ -25,28 +24,16 @@ func (s *State) CheckExactSize() error {
 	return nil
 }
 
-func (s *State) checkSize(size uint64) error {
+func (s *State) checkSize(bytes uint64) error {
 	limits := s.Settings()
 	if s.Format() >= 7 {
 		limits.MinSize = min(limits.MinSize, minExactSize)
 	}
-	if size < limits.MinSize || size > limits.MaxSize {
-		return refuse(InvalidArgument, "the size of a volume must be %s to %s", sizeText(limits.MinSize), sizeText(limits.MaxSize))
+	if bytes < limits.MinSize || bytes > limits.MaxSize {
+		return refuse(InvalidArgument, "the size of a volume must be %s to %s", size.Exact(limits.MinSize), size.Exact(limits.MaxSize))
 	}
-	if size%chunk.BlockSize != 0 {
-		return refuse(InvalidArgument, "size of %d bytes: must be a multiple of %d", size, chunk.BlockSize)
+	if bytes%chunk.BlockSize != 0 {
+		return refuse(InvalidArgument, "size of %d bytes: must be a multiple of %d", bytes, chunk.BlockSize)
 	}
 	return nil
-}
-
-// sizeText formats a size in the largest unit, up to GiB, that divides it.
-func sizeText(size uint64) string {
-	unit := "bytes"
-	for _, larger := range []string{"KiB", "MiB", "GiB"} {
-		if size%1024 != 0 {
-			break
-		}
-		size, unit = size/1024, larger
-	}
-	return fmt.Sprint(size, " ", unit)
 }

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -326,7 +328,7 @@ func (s *State) canFreeze(v Volume, id uuid.UUID, by Maker) error {
 		had, limit = others, maxSystemSnapshots
 	}
 	if had >= limit || users+others >= maxSnapshotLimit {
-		return refuse(SnapshotLimit, "%s has %d snapshots, which is the limit: delete some first", v.Path, had)
+		return refuse(SnapshotLimit, "%s has %s, which is the limit: delete some first", v.Path, english.Plural(had, "snapshot", ""))
 	}
 	return nil
 }
@@ -361,7 +363,7 @@ func (c DeleteSnapshot) apply(s *State) (any, error) {
 		return nil, err
 	}
 	if clones := s.count(byParent, children(n.UUID, true)); clones > 0 {
-		return nil, refuse(SnapshotInUse, "snapshot %s of %s has %d clones that are not flattened", n.Name, n.Path, clones)
+		return nil, refuse(SnapshotInUse, "snapshot %s of %s has %s not flattened", n.Name, n.Path, english.Plural(clones, "clone that is", "clones that are"))
 	}
 	if r, ok := s.snapshotReserved(n); ok {
 		return nil, refuse(SnapshotInUse, "%v", s.reservedError("snapshot "+n.Name+" of "+n.Path, r))

@@ -4,7 +4,9 @@ import (
 	"cmp"
 
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/size"
 )
 
 // DefaultPool is the pool of volumes that do not specify one. It is valid even before it has
@@ -342,7 +344,7 @@ func (c Extend) apply(s *State) (any, error) {
 	case c.Size == v.Size:
 		return v, nil
 	case c.Size < v.Size:
-		return nil, refuse(InvalidArgument, "size of %s: %s has %s and cannot shrink", sizeText(c.Size), c.Path, sizeText(v.Size))
+		return nil, refuse(InvalidArgument, "%s has %s and cannot shrink to %s", c.Path, size.Exact(v.Size), size.Exact(c.Size))
 	case v.Flattening:
 		return nil, refuse(BadStatus, "%s is being flattened", c.Path)
 	}

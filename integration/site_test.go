@@ -288,9 +288,9 @@ func TestBackupTimers(t *testing.T) {
 		return "set +u; export " + value("Environment") + "\n" + value("ExecStart")
 	}
 	m.on(siteA, "localsnap volume create /db 1G; localsnap backup create --all s3://bucket/localsnap --init")
-	m.on(siteA, service("localsnap-backup-all"), `/db +backed up`, `deleted \d backups`)
+	m.on(siteA, service("localsnap-backup-all"), `/db +backed up`, `deleted \d backups? and`)
 	m.on(siteA, "localsnap backup job set nightly s3://bucket/localsnap; localsnap backup job run nightly", `pruned 0 backups`)
-	m.on(siteA, "localsnap backup job set nightly s3://bucket/localsnap --adopt; localsnap backup job run nightly", `pruned [12] backups`)
+	m.on(siteA, "localsnap backup job set nightly s3://bucket/localsnap --adopt; localsnap backup job run nightly", `pruned (1 backup|2 backups),`)
 	m.on(siteB, service("localsnap-follow"), `/db +restored`)
 	m.on(siteB, "localsnap backup job set standby s3://bucket/localsnap --follow; localsnap backup restore --all s3://bucket/localsnap", `paused job standby`)
 }

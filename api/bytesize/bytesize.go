@@ -5,8 +5,9 @@ import (
 	"fmt"
 	"math/big"
 	"regexp"
-	"strconv"
 	"strings"
+
+	"github.com/localsnap/localsnap/internal/size"
 )
 
 // GiB is a size in gibibytes, the API's unit. Its text form is like 10G, 2.2G or 512M, or a byte
@@ -99,25 +100,9 @@ func parse(text string) (bytes uint64, ok bool) {
 
 func (g GiB) String() string { return Text(uint64(g) << 30) }
 
-// Text formats a size exactly, in the largest unit in which it is at least 1.
-func Text(bytes uint64) string {
-	value, unit := scaled(bytes)
-	return strconv.FormatFloat(value, 'f', -1, 64) + " " + unit
-}
+// Text formats a size exactly, so that it can be parsed back. It uses the largest unit that needs at most
+// two decimal places: 1.5 GiB, but 2111 GiB. Use it for sizes that a user has chosen.
+func Text(bytes uint64) string { return size.Exact(bytes) }
 
-// About is like Text but rounds to one decimal place. Use it for measured values.
-func About(bytes uint64) string {
-	value, unit := scaled(bytes)
-	return fmt.Sprintf("%.1f %s", value, unit)
-}
-
-func scaled(bytes uint64) (value float64, unit string) {
-	value, unit = float64(bytes), "B"
-	for _, larger := range []string{"KiB", "MiB", "GiB", "TiB", "PiB"} {
-		if value < 1024 {
-			break
-		}
-		value, unit = value/1024, larger
-	}
-	return value, unit
-}
+// About rounds a size to one decimal place. Use it for measured values and for sums.
+func About(bytes uint64) string { return size.About(bytes) }

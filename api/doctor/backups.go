@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -35,11 +37,11 @@ func checkBackups(e *Evidence, found *findings) {
 		if slices.ContainsFunc(b.FileInfos, func(f client.FileInfo) bool { return f.Restored != nil && f.Restored.State == client.Standby }) {
 			do = append(do, hand("for standby volumes, check the source's backups and the follow job, or systemctl status localsnap-follow").or())
 		}
-		found.add(Warning, fmt.Sprintf("%d volumes have a stale backup, and %d have none: %s", b.TotalCount-b.Missing, b.Missing, strings.Join(volumes, ", ")),
+		found.add(Warning, fmt.Sprintf("%s a stale backup, and %s none: %s", english.Plural(b.TotalCount-b.Missing, "volume has", "volumes have"), english.Plural(b.Missing, "has", "have"), strings.Join(volumes, ", ")),
 			"If the cluster is lost, so is the data written to these volumes since their last backup.", do...)
 	}
 	if b.Pending > 0 {
-		found.add(Note, fmt.Sprintf("%d new volumes have no backup yet", b.Pending), "The next backup of all volumes includes them.",
+		found.add(Note, english.Plural(b.Pending, "new volume has", "new volumes have")+" no backup yet", "The next backup of all volumes includes them.",
 			wait("to see which: localsnap volume list -r"))
 	}
 }
@@ -62,7 +64,7 @@ func checkDataLoss(e *Evidence, found *findings) {
 	}
 	what := "the data of all volumes is gone: the metadata was restored, but every chunkserver is empty"
 	if down := e.away(func(c client.Chunkserver) bool { return c.Awaited && !empty[c.Address] }); len(down) > 0 {
-		what = fmt.Sprintf("the data of all volumes is gone, unless one of the %d chunkservers that are down still has it: all others are empty", len(down))
+		what = fmt.Sprintf("the data of all volumes is gone, unless a chunkserver that is down (%d in all) still has it: all others are empty", len(down))
 	}
 	found.add(Problem, what, "A metadata backup holds no volume data. The volumes are listed, but I/O on them blocks, and this cluster cannot store new ones.",
 		hand("if a chunkserver's original directory survives, start it from that"),

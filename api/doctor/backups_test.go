@@ -15,7 +15,7 @@ func TestBackupFindings(t *testing.T) {
 		t.Errorf("without backups: %+v", found)
 	}
 	checkBackups(&Evidence{Backups: client.OverdueBackupsReply{TotalCount: 3, Missing: 1, Pending: 4, FileInfos: []client.FileInfo{{File: "/a"}, {File: "/b"}}}}, &found)
-	if len(found) != 2 || found[0].Severity != Warning || found[0].What != "2 volumes have a stale backup, and 1 have none: /a, /b, ..." || found[1].Severity != Note {
+	if len(found) != 2 || found[0].Severity != Warning || found[0].What != "2 volumes have a stale backup, and 1 has none: /a, /b, ..." || found[1].Severity != Note {
 		t.Errorf("findings: %+v", found)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -48,8 +50,8 @@ func disk(c client.Chunkserver, more string) Action { return handAt(c, more+"sma
 
 func checkChunkservers(e *Evidence, found *findings) {
 	if n, needed := len(e.Fleet.Chunkservers), e.maxReplicas(); e.Refusal == nil && n < needed {
-		found.add(Problem, fmt.Sprintf("only %d chunkservers have registered", n),
-			fmt.Sprintf("Data is to have %d replicas, and each needs its own chunkserver.", needed), add("start more: localsnap chunkserver serve --help"))
+		found.add(Problem, "only "+english.Plural(n, "chunkserver has", "chunkservers have")+" registered",
+			"Data is to have "+english.Plural(needed, "replica", "")+", and each needs its own chunkserver.", add("start more: localsnap chunkserver serve --help"))
 	}
 	for _, s := range e.Fleet.Strangers {
 		checkRejected(s, found)
@@ -80,7 +82,7 @@ func checkRejected(s client.Stranger, found *findings) {
 			"It is admitted only if that chunkserver stays down until its replicas are due to be rebuilt.",
 			hand("stop it, or restart it with an empty directory", on), wait("if the original is permanently lost, wait").or())
 	default:
-		found.add(Problem, rejected+fmt.Sprintf("its replicas of %d copysets predate the cluster restore", s.Copies),
+		found.add(Problem, rejected+"its replicas of "+english.Plural(s.Copies, "copyset", "")+" predate the cluster restore",
 			"They may hold writes that the other replicas have lost, so its directory is not modified.",
 			hand("decide whether to keep them: docs/protect/lost-metadata-servers.md, \"A chunkserver comes back too late\"", on))
 	}
@@ -133,7 +135,7 @@ func checkDisconnected(e *Evidence, c client.Chunkserver, found *findings) {
 		if e.needed(c) {
 			lost = add("start another chunkserver to take over its replicas")
 		}
-		found.add(Problem, e.name(c)+" is down", fmt.Sprintf("%d copysets are degraded. I/O blocks on any copyset with too few available replicas.", c.Copysets), append(e.start(c), lost.in(Lost))...)
+		found.add(Problem, e.name(c)+" is down", english.Plural(c.Copysets, "copyset is", "copysets are")+" degraded. I/O blocks on any copyset with too few available replicas.", append(e.start(c), lost.in(Lost))...)
 	case e.needed(c):
 		found.add(Problem, e.name(c)+" is down, and too few others can accept replicas", "Degraded copysets cannot return to their replica count.",
 			append(e.start(c), add("start another chunkserver").in(Lost))...)
@@ -184,7 +186,7 @@ func (e *Evidence) leftOut(c client.Chunkserver) bool {
 func checkComparisons(e *Evidence, found *findings) {
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Search != nil && c.Search.Differing > 0 {
-			found.add(Problem, fmt.Sprintf("%d chunks on %s differ from another replica", c.Search.Differing, e.name(c)),
+			found.add(Problem, fmt.Sprintf("%s has %s from another replica", e.name(c), english.Plural(int(c.Search.Differing), "chunk that differs", "chunks that differ")),
 				"Both replicas match their own checksums, so one has missed or altered a write. Reads may return either version.",
 				handAt(c, "find the chunkserver that differs from both others: journalctl -u 'localsnap-*' -g 'replicas differ'"),
 				hand("test the memory of its machine, and drain that chunkserver"))
@@ -207,13 +209,13 @@ func checkDamage(e *Evidence, found *findings) {
 		}
 		switch {
 		case left > 0 && c.Search == nil:
-			found.add(Problem, fmt.Sprintf("%s could not repair corrupt blocks (%d attempts)", e.name(c), left),
+			found.add(Problem, fmt.Sprintf("%s could not repair corrupt blocks (%s)", e.name(c), english.Plural(int(left), "attempt", "")),
 				"No other replica had them at the time. Reads of these blocks fail; corrupt data is never returned.", e.repair(c)...)
 		case left > 0:
-			found.add(Problem, fmt.Sprintf("%s has %d unrepaired corrupt blocks or index pages%s", e.name(c), left, scrub),
+			found.add(Problem, fmt.Sprintf("%s has %s%s", e.name(c), english.Plural(int(left), "unrepaired corrupt block or index page", "unrepaired corrupt blocks or index pages"), scrub),
 				"No other replica had them at the last attempt; the repair is retried. Reads of these blocks fail; corrupt data is never returned.", e.repair(c)...)
 		case damaged && c.Search == nil:
-			found.add(Warning, fmt.Sprintf("%s found and repaired %d corrupt blocks", e.name(c), c.Damaged),
+			found.add(Warning, fmt.Sprintf("%s found and repaired %s", e.name(c), english.Plural(int(c.Damaged), "corrupt block", "")),
 				"A disk that has corrupted data is likely to do so again.", append([]Action{disk(c, "")}, e.replace(c)...)...)
 		case damaged:
 			found.add(Warning, fmt.Sprintf("%s found and repaired corrupt blocks%s", e.name(c), scrub),

@@ -3,6 +3,8 @@ package doctor
 import (
 	"fmt"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -71,30 +73,30 @@ func checkCopysets(e *Evidence, found *findings) {
 			lacking.add(set)
 		}
 	}
-	of := func(g group, what string) string {
-		return fmt.Sprintf("%d of %d copysets %s", g.copysets, len(e.Pool.Copysets), what)
+	of := func(g group, one, many string) string {
+		return fmt.Sprintf("%d of %d copysets %s", g.copysets, len(e.Pool.Copysets), english.PluralWord(g.copysets, one, many))
 	}
 	if awaited := e.away(func(c client.Chunkserver) bool { return c.Awaited }); seeking.copysets > 0 && len(awaited) == 0 { // checkDisconnected reports awaited chunkservers
 		do := []Action{hand("start the chunkservers that joined after the backup; to see what is missing: journalctl -u localsnap-server -g 'copysets.*wait'"), unknown}
 		if sparse { // they wait even then if no complete replica is left
 			do = append(do, Action{Do: Recreate, Role: "chunkserver", IDs: []string{"0"}, If: Lost, GivesUp: true})
 		}
-		found.add(Problem, of(seeking, "have not located their replicas"),
+		found.add(Problem, of(seeking, "has not located its replicas", "have not located their replicas"),
 			"The cluster was restored, and chunkservers unknown to it are missing. They may hold the latest replicas, so continuing without them can lose acknowledged writes.", do...)
 	}
 	if do, _ := e.complete(waiting); waiting.copysets > 0 {
-		found.add(Problem, of(waiting, "have fewer than two replicas in sync"), "Writes to them block, because a write needs two durable replicas.",
+		found.add(Problem, of(waiting, "has fewer than two replicas in sync", "have fewer than two replicas in sync"), "Writes to them block, because a write needs two durable replicas.",
 			append(do, hand("check the replica states: localsnap copyset list"))...)
 	}
 	if do, _ := e.complete(alone); alone.copysets > 0 {
-		found.add(Problem, of(alone, "have only one of two replicas in sync"), e.alone(alone), do...)
+		found.add(Problem, of(alone, "has only one of two replicas in sync", "have only one of two replicas in sync"), e.alone(alone), do...)
 	}
 	if do, unclear := e.complete(lacking); lacking.copysets > 0 && unclear { // a known cause has its own finding
-		found.add(Problem, of(lacking, "are degraded, and no resync is running"), "If another replica fails, I/O blocks.",
+		found.add(Problem, of(lacking, "is degraded, and no resync is running", "are degraded, and no resync is running"), "If another replica fails, I/O blocks.",
 			append(do, hand("check the replica states: localsnap copyset list"))...)
 	}
 	if syncing.copysets > 0 {
-		found.add(Warning, of(syncing, "are resyncing"), "They tolerate one failure fewer until the resync finishes.", wait("wait, and do not restart chunkservers meanwhile: localsnap top"))
+		found.add(Warning, of(syncing, "is resyncing", "are resyncing"), "They tolerate one failure fewer until the resync finishes.", wait("wait, and do not restart chunkservers meanwhile: localsnap top"))
 	}
 }
 

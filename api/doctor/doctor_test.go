@@ -112,7 +112,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 			e.Open.Gateways[0].Version = "c2cdd43"
 		}, []string{"warning: different versions are running: gateway 8f14e45f on m1 (c2cdd43), server s1, server s2, server s3, chunkserver 1, chunkserver 2, chunkserver 3 (e9f4634)"}},
 		{"overprovisioned", func(e *Evidence) { e.Fleet.Promised = 5 << 40 },
-			[]string{"note: 5.0 TiB is provisioned, but the disks hold only 2.0 TiB with three replicas"}},
+			[]string{"note: 5.0 TiB is provisioned, but the disks hold only 2.0 TiB with 3 replicas"}},
 		{"overprovisioned with a chunkserver down", func(e *Evidence) { e.Fleet.Promised, e.Fleet.Chunkservers[0].Connected = 5<<40, false },
 			[]string{"problem: chunkserver 1 (c1) is down"}},
 		{"a certificate ends", func(e *Evidence) {
@@ -140,16 +140,16 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 			}
 		}, []string{"problem: chunkserver 1 (c1) is down"}},
 		{"a replica is out", func(e *Evidence) { e.Pool.Copysets[9].Members[0].State = client.MemberOut },
-			[]string{"problem: 1 of 64 copysets are degraded, and no resync is running"}},
+			[]string{"problem: 1 of 64 copysets is degraded, and no resync is running"}},
 		{"one copy is left", func(e *Evidence) {
 			e.Pool.Copysets[7].Members[0].State, e.Pool.Copysets[7].Members[1].State = client.MemberOut, client.MemberSyncing
-		}, []string{"problem: 1 of 64 copysets have fewer than two replicas in sync"}},
+		}, []string{"problem: 1 of 64 copysets has fewer than two replicas in sync"}},
 		{"one copy is left, as disks are full", func(e *Evidence) {
 			e.Pool.Copysets[7].Members[0].State, e.Pool.Copysets[7].Members[1].State = client.MemberOut, client.MemberOut
 			e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[1].Full = true, true
-		}, []string{"problem: 1 of 64 copysets have fewer than two replicas in sync", "problem: chunkserver 1 (c1) is full", "problem: chunkserver 2 (c2) is full"}},
+		}, []string{"problem: 1 of 64 copysets has fewer than two replicas in sync", "problem: chunkserver 1 (c1) is full", "problem: chunkserver 2 (c2) is full"}},
 		{"resync", func(e *Evidence) { e.Pool.Copysets[7].Members[1].State = client.MemberSyncing },
-			[]string{"warning: 1 of 64 copysets are resyncing"}},
+			[]string{"warning: 1 of 64 copysets is resyncing"}},
 		{"a chunkserver stalls", func(e *Evidence) { e.Fleet.Chunkservers[1].Silent = 4e6 },
 			[]string{"problem: chunkserver 2 (c2) has sent no heartbeat for 4.0 s"}},
 		{"one is cut off", func(e *Evidence) {
@@ -166,7 +166,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 			e.Pool.Copysets[7].Members = nil
 		}, []string{"problem: chunkserver 2 (c2) is down, and I/O is waiting for it"}},
 		{"more are awaited than are known", func(e *Evidence) { e.Pool.Copysets[7].Members = nil },
-			[]string{"problem: 1 of 64 copysets have not located their replicas"}},
+			[]string{"problem: 1 of 64 copysets has not located its replicas"}},
 		{"one comes back too late", func(e *Evidence) { e.Fleet.Strangers = []client.Stranger{{Address: "c4", Copies: 3}} },
 			[]string{"problem: a chunkserver (c4) was rejected: its replicas of 3 copysets predate the cluster restore"}},
 		{"one is of another cluster", func(e *Evidence) {
@@ -190,9 +190,9 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		}, []string{"problem: chunkserver 1 (c1) is full, although it stores only 1.0 MiB"}},
 		{"no room to come back", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Crowded, e.Pool.Copysets[9].Members[0].State = 1, client.MemberOut
-		}, []string{"problem: chunkserver 1 (c1) has too little space to resync 1 copysets"}},
+		}, []string{"problem: chunkserver 1 (c1) has too little space to resync 1 copyset"}},
 		{"damage", func(e *Evidence) { e.Fleet.Chunkservers[0].Damaged, e.Fleet.Chunkservers[1].Unmended = 3, 1 },
-			[]string{"problem: chunkserver 2 (c2) could not repair corrupt blocks (1 attempts)", "warning: chunkserver 1 (c1) found and repaired 3 corrupt blocks"}},
+			[]string{"problem: chunkserver 2 (c2) could not repair corrupt blocks (1 attempt)", "warning: chunkserver 1 (c1) found and repaired 3 corrupt blocks"}},
 		{"corruption with scrub status", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Damaged, e.Fleet.Chunkservers[0].Unmended, e.Fleet.Chunkservers[0].Search = 3, 3, &client.Search{Done: 1}
 			e.Fleet.Chunkservers[1].Search = &client.Search{Suspect: true, Done: 0.25}
@@ -202,12 +202,12 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		{"replicas differ", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Search = &client.Search{Compared: 9, Differing: 2, Changing: 1}
 		},
-			[]string{"problem: 2 chunks on chunkserver 2 (c2) differ from another replica"}},
+			[]string{"problem: chunkserver 2 (c2) has 2 chunks that differ from another replica"}},
 		{"inodes", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[0].Files = true, 65536
 			e.Fleet.Chunkservers[1].FreeFiles, e.Fleet.Chunkservers[1].Files = 5000, 65536
 			e.Fleet.Chunkservers[2].FreeFiles, e.Fleet.Chunkservers[2].Files = 50000, 65536
-		}, []string{"problem: chunkserver 1 (c1) is full: its file system has no inodes left", "warning: chunkserver 2 (c2) has only 5000 free inodes"}},
+		}, []string{"problem: chunkserver 1 (c1) is full: its file system has no inodes left", "warning: chunkserver 2 (c2) has only 5,000 free inodes"}},
 		{"a disk loses writes", func(e *Evidence) { e.Fleet.Chunkservers[1].Forgetful = true },
 			[]string{"problem: chunkserver 2 (c2) has lost acknowledged writes"}},
 		{"two disks lose writes", func(e *Evidence) { e.Fleet.Chunkservers[1].Forgetful, e.Fleet.Chunkservers[2].Forgetful = true, true },
@@ -215,7 +215,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		{"a chunkserver lags", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Slow, e.Pool.Copysets[9].Members[1].State = true, client.MemberOut
 		},
-			[]string{"problem: 1 of 64 copysets are degraded, and no resync is running", "warning: chunkserver 2 (c2) cannot keep up with the other chunkservers"}},
+			[]string{"problem: 1 of 64 copysets is degraded, and no resync is running", "warning: chunkserver 2 (c2) cannot keep up with the other chunkservers"}},
 		{"a chunkserver has lagged", func(e *Evidence) { e.Fleet.Chunkservers[1].Slow = true },
 			[]string{"note: chunkserver 2 (c2) is keeping up again after repeatedly falling behind"}},
 		{"two machines", func(e *Evidence) { e.Fleet.Chunkservers[2].Host = "c2" }, []string{"note: two of three replicas share a machine, because there are only two"}},

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -35,7 +37,7 @@ func checkNetwork(e *Evidence, found *findings) {
 			why = "Their shared copysets continue on one of them. Gateways that cannot reach that one wait."
 		}
 		if n := e.partitioned(c); n > 0 {
-			why = fmt.Sprintf("I/O on %d copysets blocks until the connection returns or a replica is rebuilt elsewhere.", n)
+			why = "I/O on " + english.Plural(n, "copyset", "") + " blocks until the connection returns or a replica is rebuilt elsewhere."
 		}
 		found.add(Problem, fmt.Sprintf("%s and %s cannot reach each other", e.name(c), strings.Join(others, ", ")), why,
 			handAt(c, "check the network and firewalls between them: journalctl -u localsnap-chunkserver"))

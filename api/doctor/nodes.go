@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/quote"
 )
@@ -210,7 +212,7 @@ func checkDrive(e *Evidence, n client.Node, d client.Drive, found *findings) {
 		found.add(Note, what+" is on the system's own file system", "That suits a trial. Other programs compete for its space and its I/O.", replaceDrive(n, d))
 		return
 	case d.State == client.DriveStarting:
-		found.add(Warning, what+" is starting", fmt.Sprintf("It serves none of its %d replicas yet.", d.Replicas), wait("wait: localsnap drive list"), revive(n, d).or())
+		found.add(Warning, what+" is starting", "It does not serve its "+english.Plural(d.Replicas, "replica", "")+" yet.", wait("wait: localsnap drive list"), revive(n, d).or())
 		return
 	case d.State == client.DriveMissing:
 		what += " is missing"
@@ -222,7 +224,7 @@ func checkDrive(e *Evidence, n client.Node, d client.Drive, found *findings) {
 	if d.LastError != "" {
 		what += ": " + d.LastError
 	}
-	severity, why := Problem, fmt.Sprintf("%d copysets are degraded.", d.Replicas)
+	severity, why := Problem, english.Plural(d.Replicas, "copyset is", "copysets are")+" degraded."
 	switch {
 	case d.Replicas > 0:
 	case registered && e.degraded(c):

@@ -77,9 +77,9 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 			"note: drive m3:2 (/dev/sdb) is on the system's own file system -> on m3: localsnap drive replace m3:2 DEVICE"},
 		{systemd, plants{func(e *Evidence) { e.Servers.Servers[2].Connected = false }}, "problem: server s3 (10.0.0.3:5555) is unreachable from the leader -> " +
 			"on m3: the node retries by itself: journalctl -u localsnap-node   (if it is permanently lost: localsnap cluster remove-dead s3)"},
-		{systemd, plants{corrupt}, "problem: drive m3:2 (/dev/sdb) has 1 unrepaired corrupt blocks or index pages; a scrub is 100% complete -> " +
+		{systemd, plants{corrupt}, "problem: drive m3:2 (/dev/sdb) has 1 unrepaired corrupt block or index page; a scrub is 100% complete -> " +
 			"on m3: journalctl -u localsnap-node -g 'corrupt|damage'; smartctl -a /dev/sdb"},
-		{kubernetes, plants{corrupt}, "problem: drive m3:2 (/dev/sdb) has 1 unrepaired corrupt blocks or index pages; a scrub is 100% complete -> " +
+		{kubernetes, plants{corrupt}, "problem: drive m3:2 (/dev/sdb) has 1 unrepaired corrupt block or index page; a scrub is 100% complete -> " +
 			"kubectl -n space logs storage-m3-0 | grep -E 'corrupt|damage'; on m3: smartctl -a /dev/sdb"},
 		{systemd, plants{func(e *Evidence) { e.Fleet.Chunkservers[2].Full = true }}, "problem: drive m3:2 (/dev/sdb) is full -> delete unneeded snapshots and volumes: " +
 			"localsnap snapshot list --all; or add a drive; replicas move to it automatically (on a node: localsnap drive add DEVICE)"},

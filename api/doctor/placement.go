@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/quote"
 )
@@ -116,7 +118,8 @@ func checkSpread(copysets []client.Copyset, kind string, domains map[string][]ui
 	}
 	switch {
 	case colocated > 0:
-		found.add(Warning, fmt.Sprintf("%d of %d copysets have replicas that needlessly share a %s", colocated, len(copysets), kind), fmt.Sprintf("If that %s fails, I/O may block.", kind),
+		found.add(Warning, fmt.Sprintf("%d of %d copysets %s replicas that needlessly share a %s", colocated, len(copysets), english.PluralWord(colocated, "has", "have"), kind),
+			fmt.Sprintf("If that %s fails, I/O may block.", kind),
 			wait("wait for the replicas to move: localsnap copyset list --wait"), add(fmt.Sprintf("if some remain, the other %ss are out of space: start chunkservers there", kind)))
 	case len(domains) == 2 && slices.ContainsFunc(copysets, func(set client.Copyset) bool { return set.ReplicaCount() == 3 }):
 		found.add(Note, fmt.Sprintf("two of three replicas share a %s, because there are only two", kind), fmt.Sprintf("No better placement exists. If that %s fails, I/O blocks.", kind),

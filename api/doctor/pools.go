@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/quote"
@@ -21,7 +23,8 @@ func checkPools(e *Evidence, found *findings) {
 	for _, p := range e.Pools.Pools {
 		switch p.Health {
 		case client.PoolUnavailable:
-			found.add(Problem, fmt.Sprintf("pool %s is unavailable: %d of its %d copysets accept no writes", p.Name, p.Waiting+p.Unavailable, p.Copysets),
+			blocked := p.Waiting + p.Unavailable
+			found.add(Problem, fmt.Sprintf("pool %s is unavailable: %d of its %d copysets %s no writes", p.Name, blocked, p.Copysets, english.PluralWord(blocked, "accepts", "accept")),
 				"I/O on its volumes waits. Pools on other chunkservers are not affected.", do)
 		case client.PoolFull:
 			what := fmt.Sprintf("pool %s is full", p.Name)
@@ -30,7 +33,8 @@ func checkPools(e *Evidence, found *findings) {
 			}
 			found.add(Problem, what, "Writes to its volumes can fail. Pools on other chunkservers are not affected.", do)
 		case client.PoolDegraded:
-			found.add(Warning, fmt.Sprintf("pool %s is degraded: %d of its %d copysets have fewer than %s in sync", p.Name, p.Degraded, p.Copysets, replicaWords(p.Replicas)),
+			found.add(Warning, fmt.Sprintf("pool %s is degraded: %d of its %d copysets %s fewer than %s in sync",
+				p.Name, p.Degraded, p.Copysets, english.PluralWord(p.Degraded, "has", "have"), english.Plural(p.Replicas, "replica", "")),
 				"Its volumes tolerate fewer failures until all replicas are in sync.", do)
 		}
 	}
@@ -47,10 +51,10 @@ func checkPoolSettings(e *Evidence, found *findings) {
 		switch {
 		case p.Unconfirmed:
 			found.add(Warning, fmt.Sprintf("pool %s has replicas that its restored settings would remove", p.Name),
-				fmt.Sprintf("The backup specifies %s on class %s, which may have been changed since. The pool is not rebalanced until you decide.", replicaWords(p.Replicas), class),
+				fmt.Sprintf("The backup specifies %s on class %s, which may have been changed since. The pool is not rebalanced until you decide.", english.Plural(p.Replicas, "replica", ""), class),
 				hand(fmt.Sprintf("set the right --class and --replicas, or apply these: localsnap pool set %s --confirm", quote.Argument(p.Name))))
 		case disks[p.Class] < p.Replicas && len(e.Fleet.Chunkservers) >= e.maxReplicas(): // else see checkChunkservers
-			found.add(Problem, fmt.Sprintf("pool %s needs %s, but class %s has %d chunkservers", p.Name, replicaWords(p.Replicas), class, disks[p.Class]),
+			found.add(Problem, fmt.Sprintf("pool %s needs %s, but class %s has %s", p.Name, english.Plural(p.Replicas, "replica", ""), class, english.Plural(disks[p.Class], "chunkserver", "")),
 				"Each replica needs its own chunkserver of that class.",
 				add(fmt.Sprintf("start more with --class %s, or change the pool: localsnap pool set --help", class)))
 		}
@@ -103,7 +107,7 @@ func Overprovisioned(r client.ChunkserversReply, pools []client.Pool, class stri
 			if len(pools) > 1 {
 				where = " in pool " + p.Name
 			}
-			return fmt.Sprintf("%s is provisioned%s, but the disks hold only %s with %s", bytesize.About(p.Promised), where, bytesize.About(usable), replicaWords(p.Replicas)), true
+			return fmt.Sprintf("%s is provisioned%s, but the disks hold only %s with %s", bytesize.About(p.Promised), where, bytesize.About(usable), english.Plural(p.Replicas, "replica", "")), true
 		}
 		names, needed = append(names, p.Name), needed+p.Promised*uint64(p.Replicas)
 	}
@@ -112,13 +116,6 @@ func Overprovisioned(r client.ChunkserversReply, pools []client.Pool, class stri
 			bytesize.About(needed), strings.Join(names, ", "), bytesize.About(raw)), true
 	}
 	return "", false
-}
-
-func replicaWords(n int) string {
-	if words := []string{"one replica", "two replicas", "three replicas"}; n >= 1 && n <= len(words) {
-		return words[n-1]
-	}
-	return fmt.Sprint(n, " replicas")
 }
 
 // capacity returns how many bytes, used and free, fleet can store with n replicas. known is false if

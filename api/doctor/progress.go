@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -20,14 +22,11 @@ func ProgressOf(r *client.Rebuild) *Progress {
 	if r == nil {
 		return nil
 	}
-	verb, noun := "rebalancing", "copysets"
+	verb := "rebalancing"
 	if r.Missing {
 		verb = "rebuilding"
 	}
-	if r.Copysets == 1 {
-		noun = "copyset"
-	}
-	p := &Progress{What: fmt.Sprintf("%s %d %s", verb, r.Copysets, noun), Detail: bytesize.About(r.Done)}
+	p := &Progress{What: verb + " " + english.Plural(r.Copysets, "copyset", ""), Detail: bytesize.About(r.Done)}
 	if r.Total > 0 {
 		p.Percent = int(min(99, 100*float64(r.Done)/float64(r.Total)))
 		p.Detail += " of " + bytesize.About(max(r.Total, r.Done))
@@ -57,7 +56,7 @@ func roughly(micros uint64) string {
 	case minutes < 48*60:
 		return fmt.Sprintf("about %d h %d min", minutes/60, minutes%60)
 	default:
-		return fmt.Sprintf("about %d days", (minutes+12*60)/(24*60))
+		return "about " + english.Plural(int((minutes+12*60)/(24*60)), "day", "")
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -94,7 +96,8 @@ func checkStranded(e *Evidence, found *findings) {
 		}
 		last := to(giveUp, current...).in(Lost)
 		last.On, last.GivesUp = nil, true
-		found.add(Problem, fmt.Sprintf("%d of %d copysets have current replicas only on %s", g.copysets, len(e.Pool.Copysets), strings.Join(names, ", ")),
+		found.add(Problem, fmt.Sprintf("%d of %d copysets %s current replicas only on %s",
+			g.copysets, len(e.Pool.Copysets), english.PluralWord(g.copysets, "has", "have"), strings.Join(names, ", ")),
 			why, append(e.start(current...), last)...)
 	}
 	report(stale, fmt.Sprintf("I/O waits. The other replicas have been stale since %s, and continuing from them loses all later writes.", e.when(stale.since)), AcceptLoss)

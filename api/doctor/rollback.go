@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -64,7 +66,8 @@ func checkRolledBack(e *Evidence, found *findings) {
 	do := e.start(e.away(func(c client.Chunkserver) bool { return down[c.ID] })...)
 	accept := to(AcceptLoss, lost...).in(Lost)
 	accept.On, accept.GivesUp = nil, true
-	found.add(Problem, fmt.Sprintf("%d of %d copysets have no current replica: an older copy of the directory is in use on %s", waiting, len(e.Pool.Copysets), strings.Join(names, ", ")),
+	found.add(Problem, fmt.Sprintf("%d of %d copysets %s no current replica: an older copy of the directory is in use on %s",
+		waiting, len(e.Pool.Copysets), english.PluralWord(waiting, "has", "have"), strings.Join(names, ", ")),
 		"I/O waits, and no replica is modified. Continuing from the copies loses the writes made since they were taken.",
 		append(do, hand("restart each on its latest directory"), accept)...)
 }

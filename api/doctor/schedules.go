@@ -3,6 +3,8 @@ package doctor
 import (
 	"fmt"
 	"strings"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // checkSchedules reports volumes whose scheduled snapshot is overdue.
@@ -21,6 +23,6 @@ func checkSchedules(e *Evidence, found *findings) {
 	if e.Late.TotalCount > len(volumes) {
 		volumes = append(volumes, "...")
 	}
-	found.add(Warning, fmt.Sprintf("%d scheduled snapshots are overdue: %s", e.Late.TotalCount, strings.Join(volumes, ", ")),
+	found.add(Warning, fmt.Sprintf("%s overdue: %s", english.Plural(e.Late.TotalCount, "scheduled snapshot is", "scheduled snapshots are"), strings.Join(volumes, ", ")),
 		"No snapshot protects the data written to these volumes since their last one.", hand("localsnap schedule list --late"))
 }

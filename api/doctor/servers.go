@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -38,7 +40,7 @@ func checkServers(e *Evidence, found *findings) {
 		case !s.Connected:
 			found.add(Problem, name+" is unreachable from the leader", MayFail(e.Servers.MayFail), toServer(Start, s), toServer(Remove, s).in(Lost))
 		case !s.Healthy || s.Role != client.ServerJoining && s.Behind > maxBehind:
-			found.add(Warning, fmt.Sprintf("%s is %d entries behind, and last heard from the leader %.1f s ago", name, s.Behind, float64(s.Silent)/1e6),
+			found.add(Warning, fmt.Sprintf("%s is %s behind, and last heard from the leader %.1f s ago", name, english.Plural(int(s.Behind), "entry", "entries"), float64(s.Silent)/1e6),
 				"It cannot take over as leader. "+MayFail(e.Servers.MayFail),
 				hand("check its disk and network", machine(s.Address)), toServer(Restart, s))
 		}
@@ -53,7 +55,7 @@ func MayFail(n int) string {
 	case 1:
 		return "One more server may fail."
 	}
-	return fmt.Sprintf("%d more servers may fail.", n)
+	return english.Plural(n, "more server", "") + " may fail."
 }
 
 // checkLeader explains why the leader could not be queried.

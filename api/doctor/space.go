@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 )
 
@@ -18,7 +20,7 @@ const (
 func checkSpace(e *Evidence, found *findings) {
 	const why = "Writes skip the replicas on a full chunkserver, and fail once too few replicas have space."
 	do := []Action{free(), add("start another chunkserver; replicas move to it automatically").or()}
-	files := append(slices.Clone(do), hand("provide more inodes, since each layer of a chunk is a file: use XFS, or mkfs.ext4 -i 16384").or())
+	files := append(slices.Clone(do), hand("find what uses the inodes of its file system: df -i").or())
 	for _, c := range e.Fleet.Chunkservers {
 		switch {
 		case !c.Connected:
@@ -30,11 +32,11 @@ func checkSpace(e *Evidence, found *findings) {
 		case c.Full:
 			found.add(Problem, e.name(c)+" is full", why, do...)
 		case c.Crowded > 0:
-			found.add(Problem, fmt.Sprintf("%s has too little space to resync %d copysets", e.name(c), c.Crowded), "They stay degraded until the missing data fits.", do...)
+			found.add(Problem, fmt.Sprintf("%s has too little space to resync %s", e.name(c), english.Plural(c.Crowded, "copyset", "")), "They stay degraded until the missing data fits.", do...)
 		case float64(c.Free) < lowSpace*float64(c.Used+c.Free):
 			found.add(Warning, fmt.Sprintf("%s has only %s free", e.name(c), bytesize.About(c.Free)), why, do...)
 		case float64(c.FreeFiles) < lowSpace*float64(c.Files):
-			found.add(Warning, fmt.Sprintf("%s has only %d free inodes", e.name(c), c.FreeFiles), why, files...)
+			found.add(Warning, fmt.Sprintf("%s has only %s", e.name(c), english.Plural(int(c.FreeFiles), "free inode", "")), why, files...)
 		}
 	}
 }

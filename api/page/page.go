@@ -34,6 +34,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
@@ -162,14 +164,6 @@ func link(path string, pairs ...string) string {
 	return path + "?" + values.Encode()
 }
 
-// plural returns n with its noun, as in "1 clone" or "2 clones".
-func plural(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprint(n, " ", noun)
-}
-
 var templates = sync.OnceValue(parse)
 
 func parse() map[string]*template.Template {
@@ -178,7 +172,7 @@ func parse() map[string]*template.Template {
 		"size":   bytesize.Text,
 		"rate":   func(n float64) string { return fmt.Sprintf("%.0f", n) },
 		"speed":  speed,
-		"plural": plural,
+		"plural": func(n int, noun string) string { return english.Plural(n, noun, "") },
 		"period": period,
 		"every":  func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
 		"pool":   poolOf,

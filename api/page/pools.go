@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -58,7 +60,7 @@ func offerPools(ctx context.Context, v *visitor, form *actionView) error {
 	}
 	f := form.field("Pool")
 	for _, p := range pools {
-		f.Options = append(f.Options, option{p.Name, fmt.Sprintf("%s (%s, %s free)", p.Name, plural(p.Replicas, "replica"), bytesize.About(p.Free))})
+		f.Options = append(f.Options, option{p.Name, fmt.Sprintf("%s (%s, %s free)", p.Name, english.Plural(p.Replicas, "replica", ""), bytesize.About(p.Free))})
 	}
 	return nil
 }
@@ -75,13 +77,13 @@ func offerClasses(ctx context.Context, v *visitor, form *actionView, current str
 		sizes[class]++
 	}
 	for _, class := range slices.Compact(slices.Sorted(slices.Values(classes))) {
-		f.Options = append(f.Options, option{class, fmt.Sprintf("%s (%s)", class, plural(sizes[class], "chunkserver"))})
+		f.Options = append(f.Options, option{class, fmt.Sprintf("%s (%s)", class, english.Plural(sizes[class], "chunkserver", ""))})
 	}
 	return err
 }
 
 var (
-	classField    = field{Name: "Class", Label: "Class of chunkservers", Hint: "A chunkserver gets its class from localsnap chunkserver --class."}
+	classField    = field{Name: "Class", Label: "Class of chunkservers", Hint: "A chunkserver gets its class from localsnap drive add --class."}
 	replicasField = field{
 		Name: "Replicas", Label: "Replicas", Value: "3", Options: []option{{"3", "3"}, {"2", "2"}, {"1", "1"}},
 		Hint: "With 3, every write is on at least two disks. With 2, writes are on one disk while the other is down. With 1, a lost disk damages every volume.",

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/retention"
 )
@@ -107,10 +109,10 @@ func period(seconds uint64) string {
 		name    string
 	}{{week, "week"}, {day, "day"}, {hour, "hour"}, {minute, "minute"}} {
 		if seconds%u.seconds == 0 {
-			return plural(int(seconds/u.seconds), u.name)
+			return english.Plural(int(seconds/u.seconds), u.name, "")
 		}
 	}
-	return plural(int(seconds), "second")
+	return english.Plural(int(seconds), "second", "")
 }
 
 // offerPeriods makes f a choice among periods and the current value, which it selects.

@@ -49,13 +49,13 @@ var snapshotColumns = columns[snapshotRow]{
 // maxAttached is the number of disks, and of other NBD clients, that a volume's page lists.
 const maxAttached = 5
 
-// URI returns the volume's NBD URI, with a placeholder for the gateway.
+// URI returns the volume's NBD URI at the socket of an installed gateway, which works with and without TLS.
 func (v *volumeView) URI() string {
 	names := strings.Split(v.File, "/")
 	for i, name := range names {
 		names[i] = url.PathEscape(name)
 	}
-	return "nbd://GATEWAY:10809/" + strings.Join(names, "/")
+	return "nbd+unix:///" + strings.Join(names, "/") + "?socket=/run/localsnap-gateway/nbd.sock"
 }
 
 // inTrash reports whether file is the path of a deleted volume.

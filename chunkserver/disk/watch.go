@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
@@ -209,7 +211,7 @@ func (w *watcher) replaceStuckLoops(ctx context.Context) (err error) {
 		switch {
 		case time.Since(l.attempt) < stuckAfter:
 		case w.stuck >= maxStuck:
-			err = fmt.Errorf("%d attempts to reconnect are stuck", w.stuck)
+			err = fmt.Errorf("%s stuck", english.Plural(w.stuck, "attempt to reconnect is", "attempts to reconnect are"))
 		default:
 			l.cancel()
 			w.stuck++

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
@@ -198,7 +200,7 @@ func (r *reconciler) commit(ctx context.Context, configs []chunk.Copyset, reason
 	command.Time = now()
 	r.mu.Unlock()
 	if _, err := r.node.Apply(ctx, command); err != nil {
-		return fmt.Errorf("configure %d copysets: %w", len(configs), err)
+		return fmt.Errorf("configure %s: %w", english.Plural(len(configs), "copyset", ""), err)
 	}
 	for _, e := range evictions {
 		r.log.Warn("evicted replicas", "chunkserver", e.Chunkserver, "because", "it "+cmp.Or(reason, e.Reason), "copysets", fsm.Ranges(slices.Sorted(slices.Values(e.Copysets))))
@@ -261,7 +263,7 @@ func (r *reconciler) recordPositions(ctx context.Context) error {
 		return nil
 	}
 	if _, err := r.node.Apply(ctx, command); err != nil {
-		return fmt.Errorf("record the positions of %d replicas: %w", len(command.Positions), err)
+		return fmt.Errorf("record the positions of %s: %w", english.Plural(len(command.Positions), "replica", ""), err)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/space"
@@ -360,7 +362,7 @@ func (s *source) measureLive(ctx context.Context, pool int, volumes []wire.Space
 			return err
 		}
 		if n := len(answer.Lives); n == 0 || n > len(volumes)-done {
-			return fmt.Errorf("requested the usage of %d volumes, got %d", len(volumes)-done, n)
+			return fmt.Errorf("requested the usage of %s, got %d", english.Plural(len(volumes)-done, "volume", ""), n)
 		}
 		for i, encoded := range answer.Lives {
 			lives, err := space.Parse(encoded)

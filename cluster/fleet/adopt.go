@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
@@ -118,7 +120,7 @@ func (f *Fleet) complete(p fsm.Pool, known []fsm.Chunkserver, awaited int) error
 	case len(away) > 0:
 		return fmt.Errorf("chunkservers that may hold the latest replicas are down: %s", strings.Join(away, ", "))
 	case with < awaited:
-		return fmt.Errorf("%d of %d chunkservers with replicas have registered", with, awaited)
+		return fmt.Errorf("%d of %s with replicas %s registered", with, english.Plural(awaited, "chunkserver", ""), english.PluralWord(with, "has", "have"))
 	}
 	return nil
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -45,9 +47,10 @@ func (f *Fleet) checkEnoughServers(now time.Time) error {
 	}
 	switch {
 	case disks < p.Replicas:
-		return fmt.Errorf("%d of %d chunkservers of class %s have registered", disks, p.Replicas, cmp.Or(p.Class, fsm.DefaultClass))
+		return fmt.Errorf("%d of %s of class %s %s registered",
+			disks, english.Plural(p.Replicas, "chunkserver", ""), cmp.Or(p.Class, fsm.DefaultClass), english.PluralWord(disks, "has", "have"))
 	case len(machines) < p.Replicas && now.Sub(f.latestRegistration()) < f.cfg.Gather:
-		return fmt.Errorf("chunkservers have registered on only %d machines: waiting for more", len(machines))
+		return fmt.Errorf("chunkservers have registered on only %s: waiting for more", english.Plural(len(machines), "machine", ""))
 	}
 	return nil
 }

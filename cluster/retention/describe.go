@@ -3,6 +3,8 @@ package retention
 import (
 	"fmt"
 	"strings"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 var periodNames = map[Period]string{Minute: "minute", Hour: "hour", Day: "day", Week: "week", Month: "month", Year: "year"}
@@ -15,17 +17,12 @@ func (p Policy) Describe() string {
 		switch {
 		case rule.Period == 0:
 			parts = append(parts, fmt.Sprint("the newest ", rule.Count))
-		case rule.Count == 1:
-			periods = append(periods, "1 "+periodNames[rule.Period])
 		default:
-			periods = append(periods, fmt.Sprint(rule.Count, " ", periodNames[rule.Period], "s"))
+			periods = append(periods, english.Plural(int(rule.Count), periodNames[rule.Period], ""))
 		}
 	}
-	if last := len(periods) - 1; last > 0 {
-		periods = []string{strings.Join(periods[:last], ", "), periods[last]}
-	}
 	if len(periods) > 0 {
-		parts = append(parts, "the newest of each of the last "+strings.Join(periods, " and ")+" (UTC)")
+		parts = append(parts, "the newest of each of the last "+english.WordSeries(periods, "and")+" (UTC)")
 	}
 	return strings.Join(parts, " and ")
 }

@@ -225,7 +225,12 @@ const (
 var errUsage = errors.New("--help")
 
 // usage returns a usage error that points to the help of command.
-func usage(command, why string) error { return fmt.Errorf("%s; see %s %w", why, command, errUsage) }
+func usage(command, why string) error {
+	if strings.HasSuffix(why, "?") { // the parser suggests a spelling
+		return fmt.Errorf("%s See %s %w", why, command, errUsage)
+	}
+	return fmt.Errorf("%s; see %s %w", why, command, errUsage)
+}
 
 func exitCode(err error) int {
 	switch {

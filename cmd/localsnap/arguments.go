@@ -95,7 +95,7 @@ type taskID string
 
 func (t *taskID) UnmarshalText(text []byte) error {
 	if _, err := uuid.ParseBytes(text); err != nil {
-		return fmt.Errorf("invalid task UUID %q; see localsnap task list", text)
+		return fmt.Errorf("invalid task UUID %q: localsnap task list shows the UUIDs", text)
 	}
 	*t = taskID(text)
 	return nil

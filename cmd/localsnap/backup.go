@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/alecthomas/kong"
+	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
@@ -142,7 +143,7 @@ type backupCreate struct {
 	Volume string `arg:"" optional:"" help:"The volume, VOLUME@SNAPSHOT, or a directory of volumes. Omit it with --all."`
 	Place  string `arg:"" optional:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
 	All    bool   `help:"Back up all volumes, with a catalog of their directories, owners and settings."`
-	Init   bool   `help:"Create the repository if it does not exist. Without this flag, an unmounted backup disk is an error."`
+	Init   bool   `help:"Create the repository if there is none. Its directory or bucket must exist. Without this flag, an unmounted backup disk is an error."`
 
 	Check backupAge `default:"30d" placeholder:"DURATION" help:"Time within which successive backups compare all unchanged blocks with the repository, or never. Default: ${default}."`
 	Full  bool      `help:"Compare all blocks with the repository now, and store those that differ."`
@@ -474,9 +475,10 @@ func (c *backupVerify) Run(ctx context.Context, k *kong.Context) error {
 		return err
 	}
 	if found.Damaged == 0 && err == nil {
-		return c.say(found, "no damage found: backups: %d, pieces: %d", found.Backups, found.Pieces)
+		return c.say(found, "no damage found in %s with %s", english.Plural(found.Backups, "backup", ""), english.Plural(found.Pieces, "piece", ""))
 	}
-	return errors.Join(c.say(found, "checked %d readable backups: %d of %d pieces are corrupt or missing", found.Backups, found.Damaged, found.Pieces),
+	return errors.Join(c.say(found, "checked %s: %d of %s %s corrupt or missing",
+		english.Plural(found.Backups, "readable backup", ""), found.Damaged, english.Plural(found.Pieces, "piece", ""), english.PluralWord(found.Damaged, "is", "are")),
 		damagedBackups(found.Touched), c.adviseUnreadable(err))
 }
 

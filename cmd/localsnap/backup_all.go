@@ -107,7 +107,7 @@ type backupFailover struct {
 }
 
 func (*backupFailover) Help() string {
-	return `Run this against the cluster that follows a repository (backup restore --all --follow). Each standby volume returns to its last completed update, and
+	return `Run this against the cluster that follows a repository (backup job set --follow). Each standby volume returns to its last completed update, and
 its schedule starts. The follow job is paused. Later attempts to follow fail unless they have --overwrite. The repository is not needed. For example:
 
   localsnap backup failover

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/alecthomas/kong"
+	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/backup"
@@ -76,5 +77,6 @@ func (c *backupMetadata) save(ctx context.Context, r *backup.Repository, m backu
 	if err := durable.Replace(tmp, c.File); err != nil {
 		return err
 	}
-	return c.say(found, "saved cluster %s, as of %s, in %s; volumes: %d, snapshots: %d", found.Cluster, m.Time.Format(time.RFC3339), c.File, found.Volumes, found.Snapshots)
+	return c.say(found, "saved cluster %s, as of %s, in %s: %s and %s",
+		found.Cluster, m.Time.Format(time.RFC3339), c.File, english.Plural(found.Volumes, "volume", ""), english.Plural(found.Snapshots, "snapshot", ""))
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/alecthomas/kong"
+	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/backup"
@@ -78,9 +79,9 @@ func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
 
 func (c *backupPrune) summary(done backup.Pruned) string {
 	var lines []string
-	format, deleted, kept := "deleted %d backups and kept %d, which frees %s", "deleted", "kept"
+	format, deleted, kept := "deleted %s and kept %d, which freed %s", "deleted", "kept"
 	if c.DryRun {
-		format, deleted, kept = "would delete %d backups and keep %d, which would free %s", "would delete", "would keep"
+		format, deleted, kept = "would delete %s and keep %d, which would free %s", "would delete", "would keep"
 	}
 	expired := slices.Sorted(slices.Values(done.Expired))
 	for _, name := range done.Deleted {
@@ -90,7 +91,7 @@ func (c *backupPrune) summary(done backup.Pruned) string {
 			lines = append(lines, deleted+" "+word(name))
 		}
 	}
-	lines = append(lines, fmt.Sprintf(format, len(done.Deleted), done.Kept, bytesize.About(done.Freed)))
+	lines = append(lines, fmt.Sprintf(format, english.Plural(len(done.Deleted), "backup", ""), done.Kept, bytesize.About(done.Freed)))
 	for _, name := range done.Pinned {
 		lines = append(lines, fmt.Sprintf("%s %s: it is pinned by a restore, a mount, a standby cluster or a catalog", kept, word(name)))
 	}

@@ -24,14 +24,14 @@ type certCmd struct {
 }
 
 func (*certCmd) Help() string {
-	return `For example, for a machine and a user:
+	return `localsnap node init --new-ca creates the CA, and nodes get and renew their certificates by themselves. Use these commands
+for users, load balancers and separate roles. For example:
 
-  localsnap cert ca --out ca
-  localsnap cert node m1 --ca ca --role server,chunkserver --host 10.0.0.1 --out m1
   localsnap cert user ann --ca ca --out ann
+  localsnap cert node m1 --ca ca --role server,chunkserver --host 10.0.0.1 --out m1
 
 Copy m1 to its machine and start the roles there with --tls m1. No cluster machine needs the ca directory;
-store it privately. To renew a certificate, issue it again. Running roles reload it without a restart.`
+store it privately. To renew such a certificate, issue it again. Running roles reload it without a restart.`
 }
 
 type certCA struct {

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
@@ -57,7 +59,9 @@ type chunkserverSettings struct {
 }
 
 func (*chunkserverServe) Help() string {
-	return `A pool needs a chunkserver of its class for each replica, which by default means three. For example:
+	return `This runs the role in a process of its own. On a node, use localsnap drive add instead.
+
+A pool needs a chunkserver of its class for each replica, which by default means three. For example:
 
   localsnap chunkserver --data ./c1 --listen 127.0.0.1:5585 --servers 127.0.0.1:5555,127.0.0.1:5556,127.0.0.1:5557
 
@@ -193,7 +197,8 @@ type chunkserverDrain struct {
 
 func (*chunkserverDrain) Help() string {
 	return `Each copyset syncs a new replica before it drops the old one, so draining needs a spare chunkserver of the same class.
-I/O continues. The drain is complete when localsnap chunkserver list shows 0 copysets. For example:
+I/O continues. The drain is complete when localsnap chunkserver list shows 0 copysets. For a drive of a node, use
+localsnap drive remove instead. For example:
 
   localsnap chunkserver drain 2`
 }
@@ -215,7 +220,8 @@ func (c *chunkserverDrain) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if needed, staying := drainNeeds(c.ID, reply.Chunkservers, pools); staying < needed {
-		return a.say(struct{ ID uint64 }{c.ID}, "draining chunkserver %d needs %d other chunkservers of its class, and there are %d: start another one", c.ID, needed, staying)
+		return a.say(struct{ ID uint64 }{c.ID}, "draining chunkserver %d needs %s of its class, but finds %d: start another one",
+			c.ID, english.Plural(needed, "other chunkserver", ""), staying)
 	}
 	return a.say(struct{ ID uint64 }{c.ID}, "draining chunkserver %d; localsnap chunkserver list shows the remaining copysets", c.ID)
 }
@@ -251,7 +257,7 @@ type chunkserverRemove struct {
 }
 
 func (*chunkserverRemove) Help() string {
-	return `Do not reuse the data directory of a removed chunkserver. For example:
+	return `For a drive of a node, use localsnap drive remove instead. Do not reuse the data directory of a removed chunkserver. For example:
 
   localsnap chunkserver remove 2
 

@@ -48,7 +48,7 @@ func (c *cloneCreate) Validate() error {
 func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 	had, err := a.volume(ctx, c.Destination)
 	if err == nil && c.Flatten && had.Status != client.FileDone { // an earlier command was interrupted
-		return fmt.Errorf("%s exists already but is not flattened yet: continue with localsnap clone flatten %s --wait", c.Destination, argument(c.Destination))
+		return fmt.Errorf("%s already exists but is not flattened yet: continue with localsnap clone flatten %s --wait", c.Destination, argument(c.Destination))
 	}
 	if err := missing(c.Destination, err); err != nil {
 		return err
@@ -63,7 +63,7 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 			return err
 		}
 	}
-	return a.sayTask(ctx, id, "made %s of %v", c.Destination, c.Source)
+	return a.sayTask(ctx, id, "created %s as a clone of %v", c.Destination, c.Source)
 }
 
 // clone creates the clone and returns the ID of its task. A source volume that is attached here

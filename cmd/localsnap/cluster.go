@@ -79,7 +79,8 @@ type clusterJoin struct {
 }
 
 func (*clusterJoin) Help() string {
-	return `A server started with --join requests admission itself. This command lets an administrator do so on its behalf. For example:
+	return `A server started with --join requests admission itself. This command lets an administrator do so on its behalf.
+It is for separate roles: to add a node, use localsnap node token. For example:
 
   localsnap server --id s4 --data ./s4 --server s4=127.0.0.1:5558 --join 127.0.0.1:5555 &
   localsnap cluster join s4=127.0.0.1:5558 --wait`
@@ -158,7 +159,8 @@ type clusterLeave struct {
 
 func (*clusterLeave) Help() string {
 	return `A leader transfers its leadership first. The server's process exits with code 4, and its data directory cannot
-be reused. The command fails if the remaining servers would have no quorum. For example:
+be reused. The command fails if the remaining servers would have no quorum. To remove a whole node, use
+localsnap node retire. For example:
 
   localsnap cluster leave s3`
 }
@@ -194,7 +196,8 @@ type clusterRemoveDead struct {
 
 func (*clusterRemoveDead) Help() string {
 	return `Use this for a server that will not return or has lost its data directory. The command fails if the server
-responds, or if the remaining servers would have no quorum. A replacement may reuse the ID:
+responds, or if the remaining servers would have no quorum. For a whole node, use localsnap node retire --dead
+or localsnap node token --replace. With separate roles, a replacement may reuse the ID:
 
   localsnap cluster remove-dead s3
   localsnap server --id s3 --data ./new --server s3=127.0.0.1:5557 --join 127.0.0.1:5555`

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -33,7 +35,8 @@ type copysetList struct {
 }
 
 func (*copysetList) Help() string {
-	return `The primary, marked with *, serves reads and writes. For example, between restarts of two chunkservers:
+	return `The primary, marked with *, orders the writes. It also serves the reads that a node cannot serve from its own replica.
+For example, to wait for a resync:
 
   localsnap copyset list --wait`
 }
@@ -122,7 +125,7 @@ func (s syncState) blockers() string {
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.behind)) {
 		if !slices.Contains(s.away, id) {
-			reasons = append(reasons, fmt.Sprintf("%d replicas on chunkserver %d are not in sync", s.behind[id], id))
+			reasons = append(reasons, fmt.Sprintf("%s on chunkserver %d %s not in sync", english.Plural(s.behind[id], "replica", ""), id, english.PluralWord(s.behind[id], "is", "are")))
 		}
 	}
 	switch {
@@ -167,7 +170,7 @@ func (c *copysetVerify) Run(ctx context.Context, a *access) error {
 	err = a.show(reply.Copysets, func(w io.Writer) error {
 		fmt.Fprintf(w, "%d of %d copysets: all in-sync replicas are identical\n", len(reply.Copysets)-len(failing), len(reply.Copysets))
 		if degraded > 0 {
-			fmt.Fprintf(w, "%d copysets have members that are not in sync\n", degraded)
+			fmt.Fprintf(w, "%s members that are not in sync\n", english.Plural(degraded, "copyset has", "copysets have"))
 		}
 		if len(failing) == 0 {
 			return nil
@@ -180,7 +183,7 @@ func (c *copysetVerify) Run(ctx context.Context, a *access) error {
 	case len(failing) > 0:
 		return fmt.Errorf("%w: %d of %d copysets", errNotIdentical, len(failing), len(reply.Copysets))
 	case degraded > 0:
-		return fmt.Errorf("%w: %d of %d copysets have members that are not in sync", errNotIdentical, degraded, len(reply.Copysets))
+		return fmt.Errorf("%w: %d of %d copysets %s members that are not in sync", errNotIdentical, degraded, len(reply.Copysets), english.PluralWord(degraded, "has", "have"))
 	}
 	return nil
 }

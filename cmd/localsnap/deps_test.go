@@ -19,7 +19,7 @@ const module = "github.com/localsnap/localsnap/"
 var imports = map[string][]string{
 	"api":          {"api/bytesize", "api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/inventory", "internal/webhook"},
 	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration", "internal/launch"},
-	"api/bytesize": {},
+	"api/bytesize": {"internal/size"},
 	// For outside programs: pulls in nothing else.
 	"api/client": {},
 	// An ordinary client of the cluster.
@@ -119,7 +119,7 @@ var imports = map[string][]string{
 	"cmd/role/scrape":   {},
 	"deploy/prometheus": {},
 	// No Raft and no clock, so a log is a slice.
-	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention"},
+	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention", "internal/size"},
 	// Drives the binary; uses store only to create small journals.
 	"integration":                 {"api/client", "chunkserver/store", "internal/launch"},
 	"integration/bench":           {"api/client", "internal/launch"},
@@ -142,6 +142,7 @@ var imports = map[string][]string{
 	"internal/memnet":            {},
 	"internal/poll":              {},
 	"internal/poll/polltest":     {},
+	"internal/size":              {},
 	"internal/quote":             {},
 }
 

@@ -80,10 +80,10 @@ func banner(took time.Duration, servers []address.Server, nbd int, socket string
 
 Next, in another terminal, create a 1 GiB volume and write to it:
 
-  curl '%s/SnapshotCloneService?Version=1.5&User=ann&Action=CreateFile&File=/test1&Size=1'
+  localsnap volume create /test1 1G --servers %s
   head -c 64M /dev/urandom | nbdcopy --flush - nbd://127.0.0.1:%d//test1
   nbdinfo nbd://127.0.0.1:%d//test1
 
 Ctrl-C stops everything.
-`, took.Round(time.Millisecond), strings.Join(urls, " "), nbd, socket, urls[0], urls[0], nbd, nbd)
+`, took.Round(time.Millisecond), strings.Join(urls, " "), nbd, socket, urls[0], servers[0], nbd, nbd)
 }

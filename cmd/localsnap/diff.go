@@ -49,7 +49,7 @@ func (c *snapshotDiff) Run(ctx context.Context, a *access) error {
 		for _, r := range changed {
 			total += r.Length
 		}
-		_, err := fmt.Fprintf(w, "%s of %s\n", bytesize.Text(total), bytesize.Text(page.FileLength))
+		_, err := fmt.Fprintf(w, "%s of %s changed\n", bytesize.About(total), bytesize.Text(page.FileLength))
 		return err
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/doctor"
@@ -74,8 +75,8 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 			printPoolUsage(w, e.Pools.Pools)
 			fmt.Fprintln(w)
 		}
-		_, err := fmt.Fprintf(w, "checked %d servers, %d chunkservers, %d copysets and %d roles on this machine\n",
-			len(e.Servers.Servers), len(e.Fleet.Chunkservers), len(e.Pool.Copysets), len(e.Roles))
+		_, err := fmt.Fprintf(w, "checked %s, %s, %s and %s on this machine\n",
+			english.Plural(len(e.Servers.Servers), "server", ""), english.Plural(len(e.Fleet.Chunkservers), "chunkserver", ""), english.Plural(len(e.Pool.Copysets), "copyset", ""), english.Plural(len(e.Roles), "role", ""))
 		if healthy {
 			fmt.Fprintln(w, "nothing is wrong")
 		}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -82,7 +84,7 @@ func (*notifyShow) Run(ctx context.Context, a *access) error {
 	if reply.URL == "" {
 		return a.say(reply, "there is no webhook")
 	}
-	return a.say(reply, "%s\n%d events are undelivered", reply.URL, reply.Undelivered)
+	return a.say(reply, "%s\n%s undelivered", reply.URL, english.Plural(reply.Undelivered, "event is", "events are"))
 }
 
 type notifyRemove struct{}

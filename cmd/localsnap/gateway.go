@@ -38,7 +38,9 @@ type gatewaySettings struct {
 }
 
 func (*gatewayCmd) Help() string {
-	return `Volumes are exported by their paths, snapshots as PATH@SNAPSHOT. For example:
+	return `This runs the role in a process of its own. A node includes a gateway: see localsnap node.
+
+Volumes are exported by their paths, snapshots as PATH@SNAPSHOT. For example:
 
   localsnap gateway --data ./g1 --servers 127.0.0.1:5555,127.0.0.1:5556,127.0.0.1:5557
   nbdinfo --list nbd://127.0.0.1:10809

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/alecthomas/kong"
+	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
@@ -125,7 +126,7 @@ func (c *groupRemove) Run(ctx context.Context, a *access) error {
 		}
 		files[i].Group = ""
 	}
-	return a.say(files, "in no group: %s", strings.Join(c.Volumes, " "))
+	return a.say(files, "%s %s in no group now", english.WordSeries(c.Volumes, "and"), english.PluralWord(len(c.Volumes), "is", "are"))
 }
 
 type groupList struct{ window }
@@ -210,7 +211,7 @@ func (c *groupSnapshot) Run(ctx context.Context, a *access) error {
 	for _, s := range made.Snapshots {
 		names = append(names, s.File+"@"+s.Name)
 	}
-	return a.say(made.Snapshots, "created %s", strings.Join(names, " "))
+	return a.say(made.Snapshots, "created %s", english.WordSeries(names, "and"))
 }
 
 type groupRollback struct {
@@ -246,7 +247,7 @@ func (c *groupRollback) Run(ctx context.Context, a *access) error {
 		Volumes    []string
 		Name, Undo string
 	}{members, c.Snapshot.name, reply.Undo}
-	return a.say(done, "rolled %s back to %s%s", strings.Join(members, " "), c.Snapshot.name, undo)
+	return a.say(done, "rolled %s back to %s%s", english.WordSeries(members, "and"), c.Snapshot.name, undo)
 }
 
 type groupRestore struct {

@@ -71,7 +71,7 @@ type quotaCmd struct {
 type quotaSet struct {
 	Name string        `arg:"" help:"The user."`
 	Size bytesize.GiB  `arg:"" optional:"" help:"Maximum total size of the user's volumes, written or not, as in 500G or 2T."`
-	Used *bytesize.GiB `placeholder:"SIZE" help:"Maximum disk space of the user's volumes and snapshots, counting one of the three replicas."`
+	Used *bytesize.GiB `placeholder:"SIZE" help:"Maximum disk space of the user's volumes and snapshots, before replication."`
 }
 
 func (c *quotaSet) Validate() error {
@@ -148,7 +148,7 @@ func (c *quotaList) Run(ctx context.Context, a *access) error {
 			if q.Used != nil {
 				takes = bytesize.About(*q.Used)
 			}
-			return row{q.User, bytesize.Text(q.Size), most, takes, mostTaken}
+			return row{q.User, bytesize.About(q.Size), most, takes, mostTaken}
 		})
 	})
 }

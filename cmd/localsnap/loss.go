@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -73,18 +75,18 @@ func (c *lossArgs) accept(ctx context.Context, a *access, recreate bool) error {
 }
 
 func printLoss(w io.Writer, request client.AcceptLossRequest, reply client.LossReply) error {
-	would := "would "
+	would, subject := "would ", english.Plural(len(reply.Copysets), "copyset", "")+" would continue"
 	if request.Confirm {
-		would = ""
+		would, subject = "", english.Plural(len(reply.Copysets), "copyset continues", "copysets continue")
 	}
 	switch {
 	case request.Recreate:
-		fmt.Fprintf(w, "%d copysets %scontinue empty. Parts of the affected volumes %sreturn I/O errors.\n", len(reply.Copysets), would, would)
+		fmt.Fprintf(w, "%s empty. Parts of the affected volumes %sreturn I/O errors.\n", subject, would)
 	case reply.Since == 0:
-		fmt.Fprintf(w, "%d copysets %scontinue from older copies. The affected volumes %slose writes made since those were taken.\n", len(reply.Copysets), would, would)
+		fmt.Fprintf(w, "%s from older copies. The affected volumes %slose writes made since those were taken.\n", subject, would)
 	default:
 		since := time.UnixMicro(int64(reply.Since)).UTC().Format("2006-01-02 15:04:05 UTC")
-		fmt.Fprintf(w, "%d copysets %scontinue from stale replicas. The affected volumes %slose writes made since %s.\n", len(reply.Copysets), would, would, since)
+		fmt.Fprintf(w, "%s from stale replicas. The affected volumes %slose writes made since %s.\n", subject, would, since)
 	}
 	if len(reply.Volumes) == 0 {
 		return nil

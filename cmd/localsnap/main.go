@@ -160,7 +160,7 @@ func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err erro
 	options = append(options, unitMappers(func() io.Writer { return parser.Stderr })...)
 	return kong.New(c, append(options,
 		kong.Name("localsnap"),
-		kong.Description("Replicated block volumes over NBD, with snapshots, clones and flatten.\n\nTo start a local cluster, run: localsnap dev\n\n"+shortcutsHelp+"\n\n"+unitsHelp+"\n\n"+
+		kong.Description("Replicated block volumes with snapshots, clones and backups.\n\nTo start a local cluster, run: localsnap dev\n\n"+shortcutsHelp+"\n\n"+unitsHelp+"\n\n"+
 			"Exit codes: 0 success, 1 failure, 2 usage error, 3 no server reachable, 4 this server was removed from its cluster."),
 		kong.Vars{"version": version, "apiPort": strconv.Itoa(defaultAPIPort)},
 		kong.PostBuild(func(k *kong.Kong) error { addAliases(k.Model.Node); return nil }),

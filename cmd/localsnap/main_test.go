@@ -119,7 +119,7 @@ func TestBanner(t *testing.T) {
 	t.Parallel()
 	servers := []address.Server{{HostPort: address.Loopback(6000)}, {HostPort: address.Loopback(6002)}}
 	text := banner(1234567*time.Microsecond, servers, 7000, "d/nbd.sock")
-	for _, want := range []string{"1.235s", "http://127.0.0.1:6002", "'http://127.0.0.1:6000/", "nbd://127.0.0.1:7000//test1", "d/nbd.sock"} {
+	for _, want := range []string{"1.235s", "http://127.0.0.1:6002", "--servers 127.0.0.1:6000", "nbd://127.0.0.1:7000//test1", "d/nbd.sock"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the banner lacks %q:\n%s", want, text)
 		}

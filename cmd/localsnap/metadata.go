@@ -14,6 +14,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
@@ -30,7 +32,8 @@ type clusterBackup struct {
 
 func (*clusterBackup) Help() string {
 	return `The cluster stays online. The file appears only after it is complete, verified and synced. It contains names,
-snapshot records and permissions, but no volume data; use localsnap backup for that. For example, hourly to a remote disk:
+snapshot records and permissions, but no volume data; use localsnap backup for that. A backup job for all volumes
+also saves the metadata with each run. For example:
 
   localsnap cluster backup /mnt/backup/localsnap-$(date +%H) --force`
 }
@@ -61,7 +64,8 @@ func (c *clusterBackup) Run(ctx context.Context, a *access) error {
 	if err := durable.Replace(tmp, c.File); err != nil {
 		return err
 	}
-	return a.say(found, "saved cluster %s, as of log entry %d, in %s; volumes: %d, snapshots: %d", found.Cluster, found.Entry, c.File, found.Volumes, found.Snapshots)
+	return a.say(found, "saved cluster %s, as of log entry %d, in %s: %s and %s",
+		found.Cluster, found.Entry, c.File, english.Plural(found.Volumes, "volume", ""), english.Plural(found.Snapshots, "snapshot", ""))
 }
 
 // unpackBeside writes a compressed backup to a temporary file in the directory of path, and verifies it.

@@ -31,10 +31,10 @@ type nodeCmd struct {
 }
 
 func (*nodeCmd) Help() string {
-	return `For example, on a machine that holds the CA and can reach the others:
+	return `For example, as root on the first machine:
 
-  localsnap cert issuer --ca ca | ssh root@10.0.0.1 localsnap node init m1 --address 10.0.0.1
-  localsnap node token m2 --address 10.0.0.2 | ssh root@10.0.0.2 localsnap node join
+  localsnap node init --new-ca /root/cluster --drive /dev/sdb
+  localsnap node token m2 --address 10.0.0.2 | ssh root@10.0.0.2 localsnap node join --drive /dev/sdb
 
 The default subcommand is serve, which localsnap-node.service runs: see localsnap node serve --help.`
 }
@@ -66,7 +66,7 @@ type nodeServe struct {
 	ID          string           `help:"ID of this machine's metadata server."`
 	Servers     []address.Server `placeholder:"HOST:PORT" help:"API addresses of metadata servers. A server with an empty directory joins them."`
 	Bootstrap   bool             `help:"Create a new cluster if the server's directory is empty. Use it only for the first start of the first node; node init needs no such flag."`
-	Disk        []nodeDisk       `sep:"none" placeholder:"DIR[,class=NAME]" help:"Data directory of one more chunkserver, which gets the next port. Repeat for each additional disk. The class defaults to --class."`
+	Disk        []nodeDisk       `sep:"none" placeholder:"DIR[,class=NAME]" help:"Data directory of one more chunkserver, which gets the next port. Repeat for each. The class defaults to --class. localsnap drive add needs no such flag."`
 	MetricsPort *uint16          `placeholder:"PORT" help:"Port at --address for the Prometheus metrics of all roles; 0 disables it. Default: 5 above --port."`
 	Metrics     address.HostPort `placeholder:"HOST:PORT" help:"Additional address for the first chunkserver's Prometheus metrics. The gateway uses PORT+1, and additional chunkservers the ports from PORT+2."`
 	network     `embed:""`

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
@@ -32,11 +34,11 @@ type poolCreate struct {
 }
 
 func (*poolCreate) Help() string {
-	return `The class needs a running chunkserver for each replica; see localsnap chunkserver serve --class. Pools of one
+	return `The class needs a running chunkserver for each replica; see localsnap drive add --class. Pools of one
 class share its chunkservers. With one replica, the loss of any disk damages every volume of the pool. For example:
 
   localsnap pool create fast --class ssd
-  localsnap volume create /db 10G --poolset fast`
+  localsnap volume create /db 10G --pool fast`
 }
 
 func (c *poolCreate) Validate() error { return checkReplicas(&c.Replicas) }
@@ -83,11 +85,7 @@ func (a *access) pool(ctx context.Context, name string) (client.Pool, error) {
 }
 
 func poolSettings(p client.Pool) string {
-	replicas := fmt.Sprintf("%d replicas", p.Replicas)
-	if p.Replicas == 1 {
-		replicas = "1 replica"
-	}
-	return replicas + " on class " + cmp.Or(p.Class, fsm.DefaultClass)
+	return english.Plural(p.Replicas, "replica", "") + " on class " + cmp.Or(p.Class, fsm.DefaultClass)
 }
 
 type poolList struct{}
@@ -127,7 +125,7 @@ func poolUsed(p client.Pool) string {
 func poolState(p client.Pool) string {
 	state := []string{string(p.Health)}
 	if p.Moving > 0 {
-		state = append(state, fmt.Sprintf("%d copysets to move", p.Moving))
+		state = append(state, english.Plural(p.Moving, "copyset", "")+" to move")
 	}
 	if p.Narrowed {
 		state = append(state, "class too narrow")
@@ -193,14 +191,14 @@ func (c *poolSet) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if left := unplaced(p); left > 0 {
-		return a.say(p, "pool %s has %s; %d copysets are not there yet, see localsnap pool list", p.Name, poolSettings(p), left)
+		return a.say(p, "pool %s has %s; %s still to be changed: see localsnap pool list", p.Name, poolSettings(p), english.Plural(left, "copyset is", "copysets are"))
 	}
 	return a.say(p, "pool %s has %s", p.Name, poolSettings(p))
 }
 
 // confirmLowering asks on a terminal whether to delete replicas, and fails elsewhere.
 func (a *access) confirmLowering(ctx context.Context, p client.Pool, replicas uint8) error {
-	effect := fmt.Sprintf("going from %d to %d deletes replicas of every volume in pool %s", p.Replicas, replicas, p.Name)
+	effect := fmt.Sprintf("going from %d to %s deletes replicas of every volume in pool %s", p.Replicas, english.Plural(int(replicas), "replica", ""), p.Name)
 	if !isTerminal(os.Stdin) || !isTerminal(a.err) {
 		return fmt.Errorf("%s: add --confirm", effect)
 	}

@@ -19,7 +19,7 @@ const nearQuota = 80
 func (a *access) warnAboutSpace(ctx context.Context, path string, before uint64) {
 	if own, err := get(ctx, a, a.api.GetQuota, client.QuotaRequest{User: a.User}); err == nil {
 		if q := own.Quota; q.MaxSize > 0 && q.Size >= q.MaxSize/100*nearQuota {
-			fmt.Fprintf(a.err, "%s has provisioned %s of a quota of %s\n", plain(q.User), bytesize.Text(q.Size), bytesize.Text(q.MaxSize))
+			fmt.Fprintf(a.err, "%s has provisioned %s of a quota of %s\n", plain(q.User), bytesize.About(q.Size), bytesize.Text(q.MaxSize))
 		}
 		if q := own.Quota; q.MaxUsed > 0 && q.Used != nil && *q.Used >= q.MaxUsed/100*nearQuota {
 			fmt.Fprintf(a.err, "%s uses %s of disk space, with a quota of %s\n", plain(q.User), bytesize.About(*q.Used), bytesize.Text(q.MaxUsed))

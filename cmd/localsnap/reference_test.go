@@ -187,7 +187,7 @@ func (m *manPage) begin() {
 	fmt.Fprintf(m, `.\" Generated from the help texts. Do not edit; run: %s
 .TH LOCALSNAP 1 "" localsnap "User Commands"
 .SH NAME
-localsnap \- replicated block volumes with snapshots and clones
+localsnap \- replicated block volumes with snapshots, clones and backups
 .SH SYNOPSIS
 .B localsnap
 .I command

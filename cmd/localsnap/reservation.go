@@ -216,23 +216,23 @@ func (c *reservationRelease) Run(ctx context.Context, a *access) error {
 	r, err := a.reservation(ctx, c.Export)
 	switch {
 	case client.Refused(err, client.NotExist):
-		return a.say(r, "%v has ended", c.Export)
+		return a.say(r, "the reservation %v has ended", c.Export)
 	case err != nil:
 		return err
 	case r.Key != "" && !r.Parked, r.Peer != "":
 		if err := tell(ctx, a, a.api.DeleteReservation, client.DeleteReservationRequest{User: a.User, UUID: r.UUID, Park: true}); err != nil {
 			return err
 		}
-		return a.say(r, "%v has ended", c.Export)
+		return a.say(r, "the reservation %v has ended", c.Export)
 	case r.Next != "":
 		if r, err = get(ctx, a, a.api.TakeOver, client.TakeOverRequest{User: a.User, UUID: r.Next}); err != nil {
 			return err
 		}
-		return a.say(r, "%s has taken its place", r.Export())
+		return a.say(r, "%s has replaced %v", r.Export(), c.Export)
 	case r.After != "":
 		return a.deleteReservation(ctx, c.Export)
 	}
-	return a.say(r, "%v keeps %s", c.Export, r.File)
+	return a.say(r, "%s stays reserved for %v", r.File, c.Export)
 }
 
 type reservationTakeOver struct {
@@ -244,7 +244,7 @@ func (c *reservationTakeOver) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	return a.say(r, "%v has %s", c.Export, r.File)
+	return a.say(r, "%v has taken over %s", c.Export, r.File)
 }
 
 type reservationDelete struct {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/retention"
 )
@@ -64,14 +66,6 @@ func (k keepFlag) warn(w io.Writer) {
 	if k.ambiguous != "" {
 		fmt.Fprintf(w, "warning: m in --keep means months: write %[1]smo for months or %[1]smin for minutes\n", k.ambiguous)
 	}
-}
-
-// quantity returns n with its unit, as in "1 day" or "2 days".
-func quantity(n uint64, unit string) string {
-	if n != 1 {
-		unit += "s"
-	}
-	return fmt.Sprint(n, " ", unit)
 }
 
 type scheduleList struct {
@@ -174,8 +168,8 @@ func (t interval) String() string {
 func (t interval) words() string {
 	for _, unit := range intervalUnits {
 		if uint64(t)%unit.seconds == 0 {
-			return strings.TrimPrefix(quantity(uint64(t)/unit.seconds, unit.name), "1 ")
+			return strings.TrimPrefix(english.Plural(int(uint64(t)/unit.seconds), unit.name, ""), "1 ")
 		}
 	}
-	return quantity(uint64(t), "second")
+	return english.Plural(int(t), "second", "")
 }

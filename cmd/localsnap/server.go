@@ -36,7 +36,9 @@ type serverSettings struct {
 }
 
 func (*serverCmd) Help() string {
-	return `A cluster of three servers tolerates the failure of one. For example, the first of three on one machine:
+	return `This runs the role in a process of its own. To install a cluster, use localsnap node init instead.
+
+A cluster of three servers tolerates the failure of one. For example, the first of three on one machine:
 
   localsnap server --id s1 --data ./s1 --server s1=127.0.0.1:5555 --server s2=127.0.0.1:5556 --server s3=127.0.0.1:5557
 

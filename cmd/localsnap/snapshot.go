@@ -5,7 +5,8 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
+
+	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -27,7 +28,7 @@ type snapshotCreate struct {
 }
 
 func (*snapshotCreate) Help() string {
-	return "A snapshot takes milliseconds regardless of the volume's size. If the volume is mounted on this machine, its file system is flushed and frozen first. For example:\n\n  localsnap snapshot create /vol@monday\n  nbdcopy nbd://127.0.0.1:10809//vol@monday monday.raw\n\n" +
+	return "A snapshot takes milliseconds regardless of the volume's size. If the volume is mounted on this machine, its file system is flushed and frozen first. For example:\n\n  localsnap snapshot create /vol@monday\n  localsnap volume export /vol@monday monday.raw\n\n" +
 		"Snapshots of several volumes are crash-consistent with each other: if one contains a write, the others contain all writes acknowledged before it was sent. For example:\n\n" +
 		"  localsnap snapshot create /db@monday /log@monday"
 }
@@ -75,7 +76,7 @@ func (c *snapshotCreate) together(ctx context.Context, a *access) error {
 	if err := c.frozen(ctx, a, volumes, take); err != nil {
 		return advise(err, c.Snapshots[0].file)
 	}
-	return a.say(made.Snapshots, "created %s", strings.Join(request.Snapshot, " "))
+	return a.say(made.Snapshots, "created %s", english.WordSeries(request.Snapshot, "and"))
 }
 
 // frozen calls take while those of the volumes that are mounted on this machine are frozen.

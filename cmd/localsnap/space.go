@@ -19,8 +19,8 @@ type volumeSpace struct {
 
 func (*volumeSpace) Help() string {
 	return `HAS is the data that a snapshot references. FREES is the space freed by deleting only that snapshot; the rest is
-shared with other snapshots or the volume. CURRENT is the part shared with the volume. Sizes are logical: the
-disks store three replicas. For example:
+shared with other snapshots or the volume. CURRENT is the part shared with the volume. Sizes count one replica: the
+drives store as many as the volume's pool specifies. For example:
 
   localsnap volume space /vol`
 }

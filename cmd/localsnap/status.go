@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
@@ -119,7 +121,7 @@ func (s *status) print(w io.Writer) error {
 		volumes += ", " + bytesize.About(s.Taken) + " used with snapshots, before replication"
 	}
 	f.add("volumes", volumes)
-	f.add("activity", quantity(uint64(s.Attachments), "volume")+" open", fmt.Sprintf("%.0f reads/s (%s/s), %.0f writes/s (%s/s)",
+	f.add("activity", english.Plural(s.Attachments, "volume", "")+" open", fmt.Sprintf("%.0f reads/s (%s/s), %.0f writes/s (%s/s)",
 		s.ReadsPerSecond, bytesize.About(uint64(s.ReadBytesPerSecond)), s.WritesPerSecond, bytesize.About(uint64(s.WrittenBytesPerSecond))))
 	f.add("jobs", s.jobsText())
 	if err := f.print(w); err != nil || len(s.Pools) == 0 {
@@ -155,14 +157,14 @@ func (s *status) healthLines() []string {
 }
 
 func (s *status) jobsText() string {
-	count := make(map[string]uint64)
+	count := make(map[string]int)
 	for _, j := range s.Jobs {
 		count[j.Job]++
 	}
 	var parts []string
 	for _, kind := range [][2]string{{"flatten", "flatten"}, {"delete", "snapshot deletion"}} {
 		if n := count[kind[0]]; n > 0 {
-			parts = append(parts, quantity(n, kind[1]))
+			parts = append(parts, english.Plural(n, kind[1], ""))
 		}
 	}
 	if len(parts) == 0 {
@@ -195,7 +197,7 @@ func (a *access) ownStatus(ctx context.Context) error {
 	var f form
 	f.add("pools", lines...)
 	f.add("user", word(q.User))
-	f.add("provisioned", bytesize.Text(q.Size)+of(q.MaxSize))
+	f.add("provisioned", bytesize.About(q.Size)+of(q.MaxSize))
 	if q.Used != nil {
 		f.add("used", bytesize.About(*q.Used)+of(q.MaxUsed))
 	}

@@ -6,7 +6,9 @@ import (
 	"io"
 
 	"github.com/alecthomas/kong"
+	"github.com/dustin/go-humanize/english"
 
+	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 )
@@ -135,12 +137,12 @@ func (r *storeReport) print(w io.Writer) error {
 		cluster = "cluster " + r.Cluster
 	}
 	j := r.Journal
-	fmt.Fprintf(w, "store %s of %s, version %d, with %s of data\n", r.Store, cluster, r.Version, mebibytes(r.Data))
-	fmt.Fprintf(w, "journal segments %d to %d of %s each, %d spare; %d records since the last checkpoint, replayed in memory\n\n",
-		j.First, j.Last, mebibytes(uint64(j.SegmentBytes)), j.Spares, j.Pending)
+	fmt.Fprintf(w, "store %s of %s, version %d, with %s of data\n", r.Store, cluster, r.Version, bytesize.About(r.Data))
+	fmt.Fprintf(w, "journal segments %d to %d of %s each, %d spare; %s since the last checkpoint, replayed in memory\n\n",
+		j.First, j.Last, bytesize.Text(uint64(j.SegmentBytes)), j.Spares, english.Plural(j.Pending, "record", ""))
 	err := table(w, "VOLUME\tCHUNKS\tLAYERS\tDATA\tZEROS", len(r.Volumes), func(i int) row {
 		v := r.Volumes[i]
-		return row{v.Volume, v.Chunks, v.Layers, mebibytes(v.Data), mebibytes(v.Zeros)}
+		return row{v.Volume, v.Chunks, v.Layers, bytesize.About(v.Data), bytesize.About(v.Zeros)}
 	})
 	if err != nil {
 		return err
@@ -157,7 +159,7 @@ func (r *storeReport) print(w io.Writer) error {
 		fmt.Fprintln(w)
 		err = table(w, "VOLUME\tCHUNK\tSEQUENCE NUMBER\tDATA\tZEROS", len(r.Layers), func(i int) row {
 			l := r.Layers[i]
-			return row{l.Volume, l.Chunk, l.Seq, mebibytes(l.Data), mebibytes(l.Zeros)}
+			return row{l.Volume, l.Chunk, l.Seq, bytesize.About(l.Data), bytesize.About(l.Zeros)}
 		})
 	}
 	for _, d := range r.Damage {
@@ -165,9 +167,6 @@ func (r *storeReport) print(w io.Writer) error {
 	}
 	return err
 }
-
-// mebibytes formats a size in a fixed unit, so that the rows of a column are comparable.
-func mebibytes(n uint64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
 
 type storeVerify struct{ storeDir }
 
@@ -218,7 +217,7 @@ func (c *storeVerify) Run(ctx context.Context, s *storeCmd) error {
 		Findings []storeFinding
 	}{i.ID, done, findings}
 	err = show(s.out, s.JSON, result, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "verified %s of data: %d findings\n", mebibytes(done), len(findings))
+		_, err := fmt.Fprintf(w, "verified %s of data: %s\n", bytesize.About(done), english.Plural(len(findings), "finding", ""))
 		return err
 	})
 	if err == nil && len(findings) > 0 {

@@ -60,20 +60,20 @@ func TestStoreInspect(t *testing.T) {
 	t.Parallel()
 	dir := stoppedStore(t)
 	text, _ := localsnap(t, 0, "store", "inspect", dir, "--layers")
-	const want = `store UUID of no cluster yet, version N, with 0.0 MiB of data
-journal segments 1 to N of 1.0 MiB each, N spare; 0 records since the last checkpoint, replayed in memory
+	const want = `store UUID of no cluster yet, version N, with 4.0 KiB of data
+journal segments 1 to N of 1 MiB each, N spare; 0 records since the last checkpoint, replayed in memory
 
 VOLUME  CHUNKS  LAYERS  DATA     ZEROS
-3       1       2       0.0 MiB  1.0 MiB
-5       1       1       0.0 MiB  2.0 MiB
+3       1       2       4.0 KiB  1.0 MiB
+5       1       1       0 B      2.0 MiB
 
 COPYSET  EPOCH  LAST  COMMITTED  PROMISED EPOCH
 8        4      3     2          0
 
 VOLUME  CHUNK  SEQUENCE NUMBER  DATA     ZEROS
-3       0      1                0.0 MiB  0.0 MiB
-3       0      2                0.0 MiB  1.0 MiB
-5       7      1                0.0 MiB  2.0 MiB
+3       0      1                4.0 KiB  0 B
+3       0      2                0 B      1.0 MiB
+5       7      1                0 B      2.0 MiB
 `
 	text = regexp.MustCompile(`store \S{36} `).ReplaceAllString(text, "store UUID ")
 	text = regexp.MustCompile(`version \d+`).ReplaceAllString(text, "version N")
@@ -97,7 +97,7 @@ func TestStoreVerify(t *testing.T) {
 	t.Parallel()
 	dir := stoppedStore(t)
 	text, progress := localsnap(t, 0, "store", "verify", dir)
-	if text != "verified 0.0 MiB of data: 0 findings\n" || !strings.Contains(progress, "verifying "+dir+": 100%") {
+	if text != "verified 4.0 KiB of data: 0 findings\n" || !strings.Contains(progress, "verifying "+dir+": 100%") {
 		t.Errorf("stdout %q, stderr %q", text, progress)
 	}
 

@@ -107,7 +107,7 @@ func (c *taskWait) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	return a.say(t, "done: %s", t.File)
+	return a.say(t, "the %s task of %s is done", taskType(t.TaskType), t.File)
 }
 
 type taskClean struct {

@@ -67,7 +67,7 @@ func TestFirstToken(t *testing.T) {
 		t.Fatal(err)
 	}
 	run(0, "volume", "create", "/v", "2G", "--token-file", file)
-	if text, _ := run(0, "status", "--token-file", file); !strings.Contains(text, "provisioned  2 GiB, no quota") {
+	if text, _ := run(0, "status", "--token-file", file); !strings.Contains(text, "provisioned  2.0 GiB, no quota") {
 		t.Errorf("a user's status is:\n%s", text)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/bytesize"
@@ -91,7 +92,7 @@ func screen(w io.Writer, now *overview.Cluster, stale bool) {
 	}
 	lines := strings.Split(strings.TrimRight(text.String(), "\n"), "\n")
 	if len(lines) > rows {
-		lines = append(lines[:rows-1], fmt.Sprintf("... %d more lines: localsnap top --once shows all", len(lines)-rows+1))
+		lines = append(lines[:rows-1], "... "+english.Plural(len(lines)-rows+1, "more line", "")+": localsnap top --once shows all")
 	}
 	for i, line := range lines {
 		lines[i] = truncate(line, columns)

@@ -48,12 +48,12 @@ default  degraded  3         20.0 GiB     4.0 GiB  1.0 MiB
 
 CHUNKSERVER  ADDRESS        STATE            USED     FREE     READS/S  WRITES/S  READ/S   WRITTEN/S
 1            10.0.0.1:5585  connected, full  5.0 GiB  1.0 MiB  1234     56        4.8 MiB  224.0 KiB
-2            10.0.0.2:5585  away, draining   0.0 B    0.0 B    0        0         0.0 B    0.0 B
-3            10.0.0.3:5585  silent, slow     0.0 B    0.0 B    0        0         0.0 B    0.0 B
+2            10.0.0.2:5585  away, draining   0 B      0 B      0        0         0 B      0 B
+3            10.0.0.3:5585  silent, slow     0 B      0 B      0        0         0 B      0 B
 
 OPEN VOLUME   MODE   GATEWAY   READS/S  WRITES/S  READ/S   WRITTEN/S
 /disk         write  0a1b2c3d  1234     56        4.8 MiB  224.0 KiB
-/disk@monday  read   g (gone)  0        0         0.0 B    0.0 B
+/disk@monday  read   g (gone)  0        0         0 B      0 B
 
 JOB      OF            PROGRESS
 flatten  /copy         [########............] 40%

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"path"
@@ -44,7 +45,7 @@ type volumeCreate struct {
 }
 
 func (*volumeCreate) Help() string {
-	return "For example:\n\n  localsnap volume create /vol 10G\n  nbdcopy image.raw nbd://127.0.0.1:10809//vol"
+	return "For example:\n\n  localsnap volume create /vol 10G\n  sudo localsnap attach --fs ext4 --mount /mnt/vol /vol"
 }
 
 func (c *volumeCreate) Run(ctx context.Context, a *access) error {
@@ -159,7 +160,8 @@ type volumeExtend struct {
 }
 
 func (*volumeExtend) Help() string {
-	return "Existing snapshots keep their size. A connected client sees the new size after it reconnects. For example:\n\n  localsnap volume extend /vol +10G"
+	return "Existing snapshots keep their size. An NBD client sees the new size after it reconnects. To grow an attached disk and its " +
+		"file system, repeat localsnap attach. For example:\n\n  localsnap volume extend /vol +10G"
 }
 
 func (c *volumeExtend) Run(ctx context.Context, a *access) error {
@@ -309,8 +311,15 @@ type volumeMkdir struct {
 func (*volumeMkdir) Help() string { return "For example:\n\n  localsnap volume mkdir -p /team/ci" }
 
 func (c *volumeMkdir) Run(ctx context.Context, a *access) error {
+	_, absent := a.volume(ctx, c.Path)
+	if errors.Is(absent, errUnreachable) {
+		return absent
+	}
 	if err := c.create(ctx, a, c.Path); err != nil {
 		return unmade(err, c.Path)
+	}
+	if absent == nil {
+		return a.sayVolume(ctx, c.Path, "directory %s already exists", c.Path)
 	}
 	return a.sayVolume(ctx, c.Path, "created %s", c.Path)
 }

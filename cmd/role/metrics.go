@@ -125,7 +125,7 @@ func clusterFigures(f figures, s coordinator.Stats) {
 	f.gauge("localsnap_gateways", "Connected gateways.", float64(s.Gateways))
 
 	f.gauge("localsnap_copysets", "Copysets. Each stores an equal share of the data.", float64(s.Copysets))
-	f.gauge("localsnap_copysets_degraded", "Copysets with fewer than three replicas in sync.", float64(s.Lacking))
+	f.gauge("localsnap_copysets_degraded", "Copysets with fewer replicas in sync than their pool specifies.", float64(s.Lacking))
 	const members, membersHelp = "localsnap_copies", "Replicas of copysets by state: in_sync, syncing (resync in progress) or out."
 	f.by("state", "in_sync", members, membersHelp, float64(s.Copies[chunk.InSync]))
 	f.by("state", "syncing", members, membersHelp, float64(s.Copies[chunk.Syncing]))
@@ -137,7 +137,7 @@ func clusterFigures(f figures, s coordinator.Stats) {
 	f.by("state", "missing", overdue, overdueHelp, float64(s.MissingBackups))
 	f.gauge("localsnap_promised_bytes", "Total provisioned size of all volumes.", float64(s.Promised))
 	for user, taken := range s.Taken {
-		f.by("user", user, "localsnap_taken_bytes", "Space used by a user's volumes and snapshots, counting one of the three replicas.", float64(taken))
+		f.by("user", user, "localsnap_taken_bytes", "Space used by a user's volumes and snapshots, before replication.", float64(taken))
 	}
 
 	const attached, attachedHelp = "localsnap_attachments", "Volumes and snapshots that gateways have open."

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/backup"
 )
 
@@ -266,7 +268,7 @@ func chooseCatalog(ctx context.Context, from *backup.Repository, cluster, except
 	for _, id := range slices.Sorted(maps.Keys(byCluster)) {
 		if c := mergeCatalogs(byCluster[id]); id != except && (len(c.Volumes)+len(c.Partial) > 0 || cluster != "") {
 			candidates = append(candidates, c)
-			names = append(names, fmt.Sprintf("%s (%d volumes, backed up at %s)", id, len(c.Volumes), c.Time.UTC().Format(time.RFC3339)))
+			names = append(names, fmt.Sprintf("%s (%s, backed up at %s)", id, english.Plural(len(c.Volumes), "volume", ""), c.Time.UTC().Format(time.RFC3339)))
 		}
 	}
 	switch {

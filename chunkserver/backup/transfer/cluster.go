@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -97,7 +98,7 @@ func (s *results) unlisted(dir string, err error) {
 func (s *results) end(err error) ([]Result, error) {
 	slices.SortStableFunc(s.all, func(a, b Result) int { return strings.Compare(a.Volume, b.Volume) })
 	if failed := slices.DeleteFunc(slices.Clone(s.all), func(r Result) bool { return r.Outcome != Failed }); len(failed) > 0 {
-		err = errors.Join(err, fmt.Errorf("%d of %d volumes failed; the first is %s: %s", len(failed), len(s.all), failed[0].Volume, failed[0].Note))
+		err = errors.Join(err, fmt.Errorf("%d of %s failed; the first is %s: %s", len(failed), english.Plural(len(s.all), "volume", ""), failed[0].Volume, failed[0].Note))
 	}
 	return s.all, err
 }

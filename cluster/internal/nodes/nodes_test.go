@@ -172,7 +172,7 @@ func TestRetirementNeedsIdleGateway(t *testing.T) {
 	}
 	r.apply(fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30}, nil)
 	r.apply(fsm.Attach{Path: "/v", Gateway: "g1"}, nil)
-	if err := retire("m1"); !strings.Contains(reason(err), "the gateway of m1 has 1 attachments") {
+	if err := retire("m1"); !strings.Contains(reason(err), "the gateway of m1 has 1 attachment:") {
 		t.Errorf("with an attachment: got %v, want a refusal", err)
 	}
 	if err := retire("m2"); err != nil {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inventory"
@@ -157,7 +159,7 @@ func (v *View) awaitsResync(n *node) string {
 		}
 	}
 	if stale > 0 {
-		return fmt.Sprintf("%d replicas on %s are resyncing", stale, n.Name)
+		return fmt.Sprintf("%s on %s %s resyncing", english.Plural(stale, "replica", ""), n.Name, english.PluralWord(stale, "is", "are"))
 	}
 	return ""
 }

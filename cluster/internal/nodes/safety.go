@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/quote"
@@ -48,7 +50,7 @@ func (v *View) checkDowntime(n *node) error {
 			}
 		}
 		if running <= voters/2 {
-			return refuse("without %s, %d of %d metadata servers would be available, which is no quorum: %s, %s", n.Name, running, voters, v.remedy(n, "add servers"), next)
+			return refuse("without %s, %d of %s would be available, which is no quorum: %s, %s", n.Name, running, english.Plural(voters, "metadata server", ""), v.remedy(n, "add servers"), next)
 		}
 	}
 	short := 0
@@ -60,7 +62,7 @@ func (v *View) checkDowntime(n *node) error {
 		short += count(affected && others < config.WriteMinimum())
 	}
 	if short > 0 {
-		return refuse("without %s, %d copysets would have too few replicas for writes: %s, %s", n.Name, short, v.remedy(n, "wait for any resync, add machines or replicas"), next)
+		return refuse("without %s, %s would have too few replicas for writes: %s, %s", n.Name, english.Plural(short, "copyset", ""), v.remedy(n, "wait for any resync, add machines or replicas"), next)
 	}
 	return nil
 }
@@ -105,7 +107,7 @@ func (v *View) checkServerRemoval(n *node, removal fsm.Removal, replacements int
 		return refuse("without %s, the metadata servers would have no quorum: %s", n.Name, v.remedy(n, "first add a node with the role server"))
 	}
 	if staying < tolerantServers && removal != fsm.DegradingRemoval {
-		return refuse("without %s, %d metadata servers would remain, which tolerate no failure: first add a node with the role server, or accept that with --allow-degraded", n.Name, staying)
+		return refuse("without %s, %s would remain, and no failure could be tolerated: first add a node with the role server, or accept that with --allow-degraded", n.Name, english.Plural(staying, "metadata server", ""))
 	}
 	return nil
 }

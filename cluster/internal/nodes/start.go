@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/fsm"
@@ -171,7 +172,7 @@ func (v *View) startRetirement(n *node, job inventory.Job) ([]Step, error) {
 func (n *node) responds() bool { return n.up || n.server != nil && n.server.Healthy }
 
 func (n *node) attachments() string {
-	return fmt.Sprintf("the gateway of %s has %d attachments: disconnect its disks and NBD clients, which localsnap top lists", n.Name, n.attached)
+	return fmt.Sprintf("the gateway of %s has %s: disconnect its disks and NBD clients, which localsnap top lists", n.Name, english.Plural(n.attached, "attachment", ""))
 }
 
 // checkDrives returns the first obstacle to the removal of all drives of a node.

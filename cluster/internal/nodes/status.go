@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -121,7 +122,7 @@ func (v *View) maintenanceWaits(n *node) string {
 		moving += count(primary.drive.node == n && primary.present && primary.Maintenance > v.clock && slices.ContainsFunc(config.Members, other))
 	}
 	if moving > 0 {
-		return fmt.Sprintf("%d primaries are moving", moving)
+		return english.Plural(moving, "primary is", "primaries are") + " moving"
 	}
 	return ""
 }

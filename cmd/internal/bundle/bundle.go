@@ -83,7 +83,7 @@ func Write(ctx context.Context, path string, secrets *Secrets, parts []Part) (in
 	}
 
 	s := secrets.scrubber()
-	index := fmt.Sprintf("Collected by localsnap doctor --bundle at %s.\n\n%s\n\n", began.UTC().Format(time.RFC3339), Reveals)
+	index := fmt.Sprintf("This bundle of localsnap was collected at %s.\n\n%s\n\n", began.UTC().Format(time.RFC3339), Reveals)
 	var files []file
 	for i, p := range parts {
 		text, err := results[i].render(s)

@@ -13,6 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
 )
@@ -29,7 +31,7 @@ const (
 // textFields lists the JSON fields whose text may enter a bundle. Numbers and booleans always do. A field
 // that the API gains is therefore left out until it is listed here.
 var textFields = set(`
-	Code Message Cluster ID Name Address Addresses RaftAddress Host Zone Class Version State Health Fault Roles
+	Code Message RequestId Cluster ID Name Address Addresses RaftAddress Host Zone Class Version State Health Fault Roles
 	Manager Server Gateway Metrics Waiting Outdated Done Pending Failure Store Dir Device Model Serial LastError
 	Pool Poolset Pools File Snapshot User Src SrcName
 	Repository RepositoryID Location Directory At Keep MinKeep From Paused Trouble Runner Runners Unable Job Kind Summary
@@ -40,7 +42,7 @@ func Findings(diagnose func(context.Context) []doctor.Finding) Part {
 	return Part{"doctor.txt", "the findings of localsnap doctor", doctorTime, func(ctx context.Context) (content, error) {
 		found := diagnose(ctx)
 		return func(s *scrubber) string {
-			text := fmt.Sprintf("findings: %d\n", len(found))
+			text := english.Plural(len(found), "finding", "") + "\n"
 			for _, f := range found {
 				text += fmt.Sprintf("\n%s: %s\n%s\n-> %s\n", f.Severity, s.text(f.What), s.text(f.Why), s.text(f.Do))
 			}

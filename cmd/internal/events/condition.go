@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
@@ -145,7 +147,8 @@ func (l *lists) ofPools() (all []condition) {
 		case p.Copysets == 0: // a new cluster
 		case p.Health == client.PoolUnavailable:
 			writes.severity, writes.what = fsm.Problem, name+" is unavailable"
-			writes.why = fmt.Sprintf("%d of its %d copysets accept no writes", p.Waiting+p.Unavailable, p.Copysets)
+			blocked := p.Waiting + p.Unavailable
+			writes.why = fmt.Sprintf("%d of its %d copysets %s no writes", blocked, p.Copysets, english.PluralWord(blocked, "accepts", "accept"))
 		case p.Health == client.PoolFull:
 			writes.severity, writes.what, writes.why = fsm.Problem, name+" is full", space.why
 		}
@@ -170,7 +173,7 @@ func (l *lists) ofDamage(damaged map[uint64]uint64) (all []condition) {
 		switch {
 		case !s.Connected || s.Search == nil:
 		case s.Search.Left > 0:
-			c.severity, c.what, c.why = fsm.Problem, name+" has unrepaired corrupt blocks", fmt.Sprintf("no other replica has supplied %d blocks", s.Search.Left)
+			c.severity, c.what, c.why = fsm.Problem, name+" has unrepaired corrupt blocks", "no other replica has supplied "+english.Plural(int(s.Search.Left), "block", "")
 			c.immediate = false // the repair may be in progress
 		case s.Search.Suspect, counted && s.Damaged > before:
 			c.severity, c.what, c.why = fsm.Warning, "corruption on "+name+" was repaired", "blocks failed their checksums, and were copied from another replica"
@@ -237,7 +240,7 @@ func (l *lists) ofBackups() condition {
 		volumes = append(volumes, f.File)
 	}
 	return condition{key: "backups", severity: fsm.Warning, what: "backups are overdue",
-		why: fmt.Sprintf("%d volumes have no recent backup, including %s", l.backups.TotalCount, strings.Join(volumes, ", "))}
+		why: fmt.Sprintf("%s no recent backup, including %s", english.Plural(l.backups.TotalCount, "volume has", "volumes have"), strings.Join(volumes, ", "))}
 }
 
 const (

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/backoff"
@@ -62,7 +64,7 @@ func (w *Watcher) sendEvents(ctx context.Context, url string, events []fsm.Event
 	for _, e := range events {
 		line := fmt.Sprintf("%s %s: %.200s (%.400s)", time.UnixMicro(int64(e.Time)).UTC().Format("Jan 2 15:04:05 UTC"), e.Severity, e.What, e.Why)
 		if e.Count > 1 {
-			line += fmt.Sprintf(", %d times", e.Count)
+			line += ", " + english.Plural(e.Count, "time", "")
 		}
 		size += len(line)
 		if size > maxMessage && len(lines) > 0 {

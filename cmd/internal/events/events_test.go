@@ -180,7 +180,7 @@ func TestEveryKindOfEvent(t *testing.T) {
 		r.expect(func() { c.Search.Left = 3 }, "problem: drive m1:1 has unrepaired corrupt blocks")
 		r.expect(func() { *c.Search = client.Search{Suspect: true} }, "warning: corruption on drive m1:1 was repaired")
 
-		r.expect(func() { p.Used, p.Free = 80, 20 }, "warning: pool p is over 80% full: 80.0 B used")
+		r.expect(func() { p.Used, p.Free = 80, 20 }, "warning: pool p is over 80% full: 80 B used")
 		r.expect(func() { p.Used, p.Free = 79, 21 })
 		r.expect(func() { p.Used, p.Free = 70, 30 }, "resolved: pool p is below 75% again")
 		r.expect(func() { p.Health = client.PoolFull }, "problem: pool p is full")

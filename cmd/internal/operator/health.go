@@ -3,9 +3,10 @@ package operator
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
+
+	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -101,7 +102,7 @@ func (v *view) problems(pods map[string]pod) map[string]string {
 		}
 	}
 	for node, n := range stale {
-		found[node] = fmt.Sprintf("%d replicas are not in sync", n)
+		found[node] = english.Plural(n, "replica is", "replicas are") + " not in sync"
 	}
 	// Both ends report a broken link. The usual cause is that DNS still has the old address of the newer pod.
 	created := func(c client.Chunkserver) time.Time { return pods[c.Host].Metadata.CreationTimestamp }

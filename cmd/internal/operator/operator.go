@@ -34,6 +34,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -237,7 +239,7 @@ func (o *Operator) growPool(ctx context.Context, p plan, r *record, v *view) (wa
 	pool, want := v.pools[0], min(p.chosen, maxReplicas)
 	if want > r.replicas {
 		if pool.Copysets > 0 && pool.Replicas < want && v.connectedHosts() < want {
-			return []string{fmt.Sprintf("pool %s needs %d running chunkservers for as many replicas", pool.Name, want)}, nil
+			return []string{fmt.Sprintf("pool %s needs %s, one for each replica", pool.Name, english.Plural(want, "running chunkserver", ""))}, nil
 		}
 		if pool.Copysets == 0 || pool.Replicas < want {
 			o.Log.Info("setting the replica count", "pool", pool.Name, "replicas", want)

@@ -315,7 +315,7 @@ func TestUpgrade(t *testing.T) {
 		v.copysets[0].Members[node[0]-'a'].State = client.MemberSyncing
 		w.setView(v)
 		w.start(node)
-		w.round("node " + node + ": 1 replicas are not in sync")
+		w.round("node " + node + ": 1 replica is not in sync")
 		for pod, unready := range w.unready {
 			if unready != (pod == setName(node)+"-0") || w.o.settled.Load() {
 				t.Fatalf("while %s resyncs, the unready pods are %v, and the operator is ready: %v", node, w.unready, w.o.settled.Load())

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
@@ -158,9 +160,9 @@ func (t *task) prune(ctx context.Context, job backup.Job) error {
 	case err != nil:
 		return fmt.Errorf("prune: %w", err)
 	case len(pruned.Touched) > 0:
-		return fmt.Errorf("%d backups are damaged, and the next run repairs the data that their volumes still have: %s", len(pruned.Touched), strings.Join(pruned.Touched, ", "))
+		return fmt.Errorf("%s damaged, and the next run repairs the data that is still in the volumes: %s", english.Plural(len(pruned.Touched), "backup is", "backups are"), strings.Join(pruned.Touched, ", "))
 	}
-	t.done = append(t.done, fmt.Sprintf("pruned %d backups, which freed %s", len(pruned.Deleted), bytesize.About(pruned.Freed)))
+	t.done = append(t.done, fmt.Sprintf("pruned %s, which freed %s", english.Plural(len(pruned.Deleted), "backup", ""), bytesize.About(pruned.Freed)))
 	return nil
 }
 
