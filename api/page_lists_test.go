@@ -94,7 +94,7 @@ func TestPageSettingsForms(t *testing.T) {
 		{"/do/quota", []string{"Name", "ann", "Size", "50G", "Used", "lots"}, "invalid size"},
 		{"/do/quota", []string{"Name", "ann", "Size", "50G", "Used", "20G"}, "</meter> 50 GiB"},
 		{"/do/quota?Name=ann", nil, `name="Used" value="20G"`},
-		{"/do/quota", []string{"Name", "ann", "Size", "", "Used", "30G"}, "4 GiB<td>none"},
+		{"/do/quota", []string{"Name", "ann", "Size", "", "Used", "30G"}, "4.0 GiB<td>none"},
 		{"/quotas", nil, "30 GiB"},
 		{"/do/change-pool?Name=none", nil, "pool none does not exist"},
 		{"/do/delete-pool?Name=default", []string{}, `class="refusal"`},

@@ -109,7 +109,7 @@ func TestPlugin(t *testing.T) {
 	refused("VolumeDriver.Create", `{"Name":"fast","Opts":{"from":"/docker/db","pool":"nvme"}}`, "nvme")
 
 	// A rejected Create leaves no draft, and a repeated Remove succeeds.
-	refused("VolumeDriver.Create", `{"Name":"huge","Opts":{"from":"/docker/db","size":"999T"}}`, "GiB")
+	refused("VolumeDriver.Create", `{"Name":"huge","Opts":{"from":"/docker/db","size":"999T"}}`, "to 20 TiB")
 	if _, err := api.ListFile(t.Context(), client.ListFileRequest{User: "docker", File: p.draft("huge")}); !client.Refused(err, client.NotExist) {
 		t.Errorf("draft of a rejected clone: got %v, want NotExist", err)
 	}

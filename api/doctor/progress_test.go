@@ -21,7 +21,7 @@ func TestRebuildProgress(t *testing.T) {
 			t.Errorf("found %+v, want %q", found, want)
 		}
 	}
-	for micros, want := range map[uint64]string{100e6: "about 2 min", 3590e6: "about 1 h 0 min", 250000e6: "about 3 days", math.MaxUint64: "about 213503982 days"} {
+	for micros, want := range map[uint64]string{100e6: "about 2 min", 3590e6: "about 1 h 0 min", 250000e6: "about 3 days", math.MaxUint64: "about 213,503,982 days"} {
 		if got := roughly(micros); got != want {
 			t.Errorf("%d microseconds are %q, want %q", micros, got, want)
 		}

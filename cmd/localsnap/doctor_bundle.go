@@ -27,7 +27,11 @@ func (c *doctorCmd) writeBundle(ctx context.Context, a *access) error {
 	secrets.AddVariables(os.Environ())
 
 	var servers []bundle.Role
-	if a.Socket == "" && a.noServer == nil { // the server behind a socket is a local role
+	switch {
+	case a.noServer != nil:
+	case a.Socket != "":
+		servers = []bundle.Role{{Name: a.Socket, Client: a.api.HTTP, URL: "http://localhost"}}
+	default:
 		for _, s := range a.Servers {
 			servers = append(servers, bundle.Role{Name: s.String(), Client: a.api.HTTP, URL: "http://" + s.String()})
 		}

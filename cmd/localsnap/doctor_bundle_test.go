@@ -130,7 +130,7 @@ func TestBundleHoldsNoSecrets(t *testing.T) {
 
 	// A user who is not an administrator gets the rest.
 	text = bundleOf(t, servers, "--tls", in("ca"), "--token-file", in("user-token"), "--data", t.TempDir())
-	wantParts(t, text, "FAILED: ListServers", `"Replicas": 3`, "kernel: ")
+	wantParts(t, text, "FAILED: ListServers", "FAILED: no role was found", `"Replicas": 3`, "kernel: ")
 }
 
 func TestBundleOfDeadCluster(t *testing.T) {

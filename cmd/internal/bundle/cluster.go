@@ -154,6 +154,9 @@ var quotedValue = regexp.MustCompile(quoted)
 func pages(name, about, path string, find func() []Role) Part {
 	return Part{name, about, partTime, func(ctx context.Context) (content, error) {
 		roles := find()
+		if len(roles) == 0 {
+			return nil, errors.New("no role was found: there is none, or only root can see it")
+		}
 		texts, errs := make([]string, len(roles)), make([]error, len(roles))
 		var all sync.WaitGroup
 		for i, r := range roles {
