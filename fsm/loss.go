@@ -163,7 +163,7 @@ func (c AcceptLoss) check(s *State, to Successor, rolledBack bool) (copyset, err
 			err = refuse(BadStatus, "copyset %d has an in-sync replica that is not lost, or a successor that is not a member", to.Copyset)
 		}
 	case record.WriteMinimum() > 1:
-		err = refuse(Unsupported, "copyset %d has three replicas: see docs/protect/lost-metadata-servers.md", to.Copyset)
+		err = refuse(Unsupported, "copyset %d has three replicas: see docs/protect/lost-replicas.md", to.Copyset)
 	case len(record.Members) == 0 && !s.Lost(p.Name):
 		err = refuse(BadStatus, "copyset %d is still locating its replicas after a restore", to.Copyset)
 	case slices.ContainsFunc(record.Members, survives), slices.Contains(c.Lost, to.Chunkserver):
