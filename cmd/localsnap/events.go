@@ -93,7 +93,7 @@ func (*notifyRemove) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.RemoveWebhook, client.WebhookRequest{}); err != nil {
 		return err
 	}
-	return a.say(struct{}{}, "removed the webhook")
+	return a.say(struct{}{}, "the cluster now has no webhook")
 }
 
 // reportTimeout limits the report of a failed backup, whose cause may be an unreachable cluster.
