@@ -195,21 +195,18 @@ func (l *lock) now() time.Time {
 }
 
 // sealOwner returns the stored form of this process's locks.
-func (r *Repository) sealOwner() ([]byte, error) {
+func (r *Repository) sealOwner() (string, error) {
 	text, err := json.Marshal(self())
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	return r.seal(text)
+	sealed, err := r.seal(text)
+	return string(sealed), err
 }
 
 // renew rewrites the lock object, and sets l.lost if the lock may have expired since the last renewal.
 func (l *lock) renew(ctx context.Context) error {
-	sealed, err := l.r.sealedOwner()
-	if err != nil {
-		return err
-	}
-	if err := l.r.backend.Put(ctx, l.object, sealed); err != nil {
+	if err := l.r.backend.Put(ctx, l.object, []byte(l.r.lockContent)); err != nil {
 		return err
 	}
 	found, err := l.r.backend.Stat(ctx, l.object)

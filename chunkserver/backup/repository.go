@@ -9,7 +9,6 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,9 +30,9 @@ type Repository struct {
 	decoder *zstd.Decoder
 	slots   chan struct{} // semaphore that bounds the pieces in memory
 
-	lockTimeout time.Duration          // how long to wait for a conflicting lock
-	sealedOwner func() ([]byte, error) // the result of sealOwner, which each backup needs twice
-	upgraded    *atomic.Bool           // the repository has format 2 (format.go)
+	lockTimeout time.Duration // how long to wait for a conflicting lock
+	lockContent string        // as stored; it is the same for all locks of this process
+	upgraded    *atomic.Bool  // the repository has format 2 (format.go)
 }
 
 // Top-level names in a repository. The package comment describes them.
@@ -160,8 +159,8 @@ func newRepository(backend place.Backend, key *Key, log *slog.Logger) (*Reposito
 		return nil, err
 	}
 	r := &Repository{backend: backend, key: key, log: log, encoder: encoder, decoder: decoder, slots: make(chan struct{}, maxPieces), upgraded: new(atomic.Bool)}
-	r.sealedOwner = sync.OnceValues(r.sealOwner)
-	return r, nil
+	r.lockContent, err = r.sealOwner()
+	return r, err
 }
 
 // ID returns the repository's UUID, which does not depend on its location.
