@@ -37,6 +37,7 @@ var untried = map[string]string{
 	"lease.go: if r := l.runs[id]; r == nil || !r.connected {":                                                                                 "a connection is closed long before its gateway is lost, if that does not hang",
 	"lease.go: func (l *Lessor) Heard(id uuid.UUID) time.Time { return l.runs[id].lastContact }":                                               notDeciding,
 	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }":                           notDeciding,
+	"lease.go: func (l *Lessor) Gone(now time.Time, g Gateway) bool {":                                                                         "no simulated disk is paired",
 
 	"adopt.go: if d.span.replicas == 0 {":                                                                       "a new range is on connected disks of its class",
 	"fleet.go: if len(configs) == maxConfigured {":                                                              "simulated clusters have few copysets",
