@@ -30,7 +30,7 @@ const (
 	lookupTimeout = 15 * time.Second
 	// Every refreshPeriod, the refreshBatch names with the oldest lookups are looked up again. The
 	// load on DNS thus does not grow with the square of the cluster's size.
-	refreshPeriod, refreshBatch = 20 * time.Second, 16
+	refreshPeriod, refreshBatch = 5 * time.Second, 4
 	// savePause is the interval between attempts to save the table.
 	savePause = 2 * time.Second
 	// maxNames bounds the table. Further names replace the least recently used.
@@ -239,13 +239,13 @@ func split(address string) (t *table, host, port string) {
 	return current.Load(), host, port
 }
 
-// Expect resolves addresses of the form HOST:PORT in the background. A failover dials machines to which
-// the process has never been connected.
+// Expect resolves addresses of the form HOST:PORT in the background, unless this process has done so. A failover
+// dials machines to which it has never been connected, and their saved addresses may be old.
 func Expect(addresses ...string) {
 	for _, address := range addresses {
 		if t, host, _ := split(address); t != nil {
 			t.mu.Lock()
-			if e := t.entry(host); len(e.addresses) == 0 && e.err == nil {
+			if e := t.entry(host); e.asked.IsZero() {
 				t.start(host, e)
 			}
 			t.mu.Unlock()

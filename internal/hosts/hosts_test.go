@@ -56,8 +56,15 @@ func TestLastKnownAddresses(t *testing.T) {
 		check("hang", "10.0.0.3")
 		stop()
 
-		defer start(file, reply)()
+		stop = start(file, reply)
 		check("refuse", "10.0.0.3")
+		stop()
+
+		reply.Store("10.0.0.4") // while the process was down
+		defer start(file, reply)()
+		Expect("n1:5555")
+		synctest.Wait()
+		check("refuse", "10.0.0.4")
 		if _, err := current.Load().lookup(t.Context(), "n2"); err == nil {
 			t.Error("an unknown name was resolved")
 		}
