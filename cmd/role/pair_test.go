@@ -209,6 +209,55 @@ func TestPairEndsUnknownAttachment(t *testing.T) {
 	})
 }
 
+// A snapshot moves the holder to the next sequence number, and is then abandoned. The peer must not
+// write with the earlier number, below the holder's last write.
+func TestPairAfterAbandonedSnapshot(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		f := startFleet(t, nil)
+		var delay atomic.Int64
+		dial := func(ctx context.Context, to string) (net.Conn, error) {
+			conn, err := memnet.Dial(ctx, to)
+			if err != nil || !slices.Contains(address.Controls(f.addresses), to) {
+				return conn, err
+			}
+			return slowSender{conn, &delay}, nil
+		}
+		disks, _ := f.openPair([2]*gateway.Gateway{f.gateway("a", dial), f.gateway("b", nil)})
+		write := func(disk int, value byte) {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			defer cancel()
+			if err := disks[disk].WriteAt(ctx, []byte{value}, 0); err != nil {
+				t.Fatal(err)
+			}
+		}
+		write(0, 1)
+		delay.Store(int64(300 * time.Millisecond))
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		if _, err := f.users.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: "ann", File: "/v", Name: "abandoned"}); err == nil {
+			t.Fatal("the snapshot did not wait for the holder")
+		}
+		delay.Store(0)
+		write(0, 2)
+		write(1, 3)
+		if data, err := disks[0].Read(t.Context(), 0, 1); err != nil || data[0] != 3 {
+			t.Errorf("read %v, %v; want the peer's write", data, err)
+		}
+	})
+}
+
+// slowSender is a connection that delays each write.
+type slowSender struct {
+	net.Conn
+	delay *atomic.Int64 // nanoseconds
+}
+
+func (s slowSender) Write(p []byte) (int, error) {
+	time.Sleep(time.Duration(s.delay.Load()))
+	return s.Conn.Write(p)
+}
+
 // laggard is a connection whose data arrives after random delays.
 type laggard struct {
 	net.Conn
@@ -292,7 +341,8 @@ func TestPairMutants(t *testing.T) {
 				delete(s.volumes, old)
 			}
 			s.volumes[v] = struct{}{}`}}},
-		{Name: "drop the sequence number", File: volume + "volume.go", Old: "Seq: v.attachment.now().Token.Seq, Closed", New: "Seq: 1, Closed"},
+		{Name: "drop the sequence number", File: volume + "volume.go", Old: "Seq: v.attachment.now().Token.Seq, Closed", New: "Seq: 1, Closed",
+			By: "TestPairAfterAbandonedSnapshot"},
 	})
 }
 
