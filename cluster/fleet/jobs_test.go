@@ -142,6 +142,7 @@ func (s *site) finish(accepted map[inventory.Kind]int) {
 	w.run(w.now+resumed, nil)
 	for _, m := range slices.Clone(s.machines) {
 		if m.lost && !s.retiring(m) {
+			s.endMaintenance()
 			if !s.await(complete, func() bool { return s.replace(m) }) {
 				w.fail(finished, "%s cannot be replaced", m.name)
 			}
@@ -161,6 +162,15 @@ func (s *site) finish(accepted map[inventory.Kind]int) {
 		w.fail(finished, "jobs are left: %+v", s.status())
 	}
 	w.calm()
+}
+
+// endMaintenance ends each maintenance, since one can block the replacement of another machine.
+func (s *site) endMaintenance() {
+	for _, m := range s.machines {
+		if record, _ := s.w.state.State().NodeRecord(m.name); record.Maintenance != 0 {
+			s.ask(inventory.Job{Kind: inventory.Maintain, Name: m.name, Cancel: true})
+		}
+	}
 }
 
 func (s *site) retiring(m *machine) bool {
