@@ -39,6 +39,11 @@ ssh() {
 if test -f exports; then . ./exports; fi
 `
 
+// siteSystemctl leaves a mark when a command starts the node's unit.
+const siteSystemctl = `#!/bin/sh
+if [ "$1" = restart ]; then touch "$LOCALSNAP_CONFIG_DIR/started"; fi
+`
+
 func startSite(t *testing.T) *site {
 	t.Helper()
 	needLong(t)
@@ -46,7 +51,7 @@ func startSite(t *testing.T) *site {
 	s := &site{fleet: f, m1: f.newProcess("m1"), m2: f.newProcess("m2"), witness: f.newProcess("witness"), ledger: newLedger()}
 	must(t, os.Mkdir(filepath.Join(f.dir, "bin"), 0o755))
 	must(t, os.Symlink(f.program, filepath.Join(f.dir, "bin", "localsnap")))
-	must(t, os.WriteFile(filepath.Join(f.dir, "bin", "systemctl"), []byte("#!/bin/sh\n"), 0o755))
+	must(t, os.WriteFile(filepath.Join(f.dir, "bin", "systemctl"), []byte(siteSystemctl), 0o755))
 	for _, m := range s.machines() {
 		must(t, os.Symlink(m.dir, filepath.Join(f.dir, m.address)))
 		must(t, os.WriteFile(filepath.Join(m.dir, "netns"), []byte(m.host.name), 0o644))
@@ -58,11 +63,28 @@ func startSite(t *testing.T) *site {
 	}
 	t.Cleanup(s.abandon)
 	for _, line := range s.commands("install/two-machines.md", "Install") {
-		s.must(line)
-		s.startEnrolled()
+		s.install(line)
 	}
 	s.settle()
 	return s
+}
+
+// install runs a command, and meanwhile starts the node that the command waits for.
+func (s *site) install(line string) {
+	s.t.Helper()
+	failure := make(chan error, 1)
+	go func() {
+		out, err := s.sh(line)
+		if err != nil {
+			err = fmt.Errorf("%s: %s", line, out)
+		}
+		failure <- err
+	}()
+	polltest.AwaitWithin(s.t, 3*patient, line, func() bool {
+		s.startEnrolled()
+		return len(failure) > 0
+	})
+	must(s.t, <-failure)
 }
 
 func (s *site) machines() []*process { return []*process{s.m1, s.m2, s.witness} }
@@ -123,10 +145,11 @@ func (s *site) until(line, want string) (out string) {
 // startEnrolled starts the nodes that have just been configured, as their unit would.
 func (s *site) startEnrolled() {
 	for _, m := range s.machines() {
-		config, err := os.ReadFile(filepath.Join(m.dir, "etc", "node.conf"))
-		if err != nil || m.cmd != nil {
+		if _, err := os.Stat(filepath.Join(m.dir, "etc", "started")); err != nil || m.cmd != nil {
 			continue
 		}
+		config, err := os.ReadFile(filepath.Join(m.dir, "etc", "node.conf"))
+		must(s.t, err)
 		m.args = []string{"node", "--data=" + filepath.Join(m.dir, "data"), "--nbd-socket=" + socket(m)}
 		for line := range strings.Lines(string(config)) {
 			_, flags, _ := strings.Cut(line, "=")
@@ -236,6 +259,7 @@ func TestStaleMachineReturnsFirst(t *testing.T) {
 	s.abandon()
 	s.strand()
 	commands := s.commands("protect/lost-replicas.md", "The current replica is lost")
+	s.until(commands[0], "/disk") // a new leader first waits for m1 to register
 	if out, err := s.sh(commands[0]); err == nil || !strings.Contains(out, "/disk") || s.inSync()[2] {
 		t.Fatalf("%s must list the volume, change nothing and fail:\n%s", commands[0], out)
 	}
