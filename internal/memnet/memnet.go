@@ -5,11 +5,14 @@ package memnet
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"sync"
 	"syscall"
+	"time"
 
 	"google.golang.org/grpc/test/bufconn"
 )
@@ -105,8 +108,8 @@ func Dial(ctx context.Context, address string) (net.Conn, error) {
 		return nil, fmt.Errorf("dial %s: %w", address, syscall.ECONNREFUSED)
 	}
 	from := newAddress()
-	l.waiting <- conn{Conn: far, local: l.address, remote: from}
-	return conn{Conn: near, local: from, remote: l.address}, nil
+	l.waiting <- &conn{Conn: far, local: l.address, remote: from}
+	return &conn{Conn: near, local: from, remote: l.address}, nil
 }
 
 // pipe returns both ends of a buffered connection. With net.Pipe, two peers that both write first
@@ -124,7 +127,40 @@ func pipe() (near, far net.Conn) {
 type conn struct {
 	net.Conn
 	local, remote net.Addr
+
+	mu           sync.Mutex
+	readDeadline time.Time // guarded by mu
 }
 
-func (c conn) LocalAddr() net.Addr  { return c.local }
-func (c conn) RemoteAddr() net.Addr { return c.remote }
+func (c *conn) LocalAddr() net.Addr  { return c.local }
+func (c *conn) RemoteAddr() net.Addr { return c.remote }
+
+func (c *conn) SetDeadline(t time.Time) error {
+	return errors.Join(c.SetReadDeadline(t), c.SetWriteDeadline(t))
+}
+
+func (c *conn) SetReadDeadline(t time.Time) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.readDeadline = t
+	return c.Conn.SetReadDeadline(t)
+}
+
+// Read ignores the timeout of a deadline that has been replaced. bufconn can still deliver that, and
+// net/http would then cancel all further requests on the connection.
+func (c *conn) Read(p []byte) (int, error) {
+	for {
+		n, err := c.Conn.Read(p)
+		if !os.IsTimeout(err) || !c.rearm() {
+			return n, err
+		}
+	}
+}
+
+// rearm sets the read deadline again, unless it has passed.
+func (c *conn) rearm() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	pending := c.readDeadline.IsZero() || time.Now().Before(c.readDeadline)
+	return pending && c.Conn.SetReadDeadline(c.readDeadline) == nil
+}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"os"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -52,4 +53,21 @@ func TestClosedListener(t *testing.T) {
 	if _, err := Dial(t.Context(), l.Addr().String()); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("dial: %v", err)
 	}
+}
+
+// The timer of a deadline can fire after the deadline was cleared.
+func TestReplacedDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := pipe()
+		c := &conn{Conn: near}
+		near.SetReadDeadline(time.Now()) // as that timer does
+		time.AfterFunc(time.Second, func() { far.Write([]byte{1}) })
+		if _, err := c.Read(make([]byte, 1)); err != nil {
+			t.Errorf("a read without a deadline: %v", err)
+		}
+		c.SetDeadline(time.Now().Add(time.Second))
+		if _, err := c.Read(make([]byte, 1)); !os.IsTimeout(err) {
+			t.Errorf("a read with a deadline: %v", err)
+		}
+	})
 }
