@@ -63,9 +63,10 @@ func pveLibrary() string {
 
 func newPVECluster(t *testing.T, c *Cluster, names ...string) *pveCluster {
 	p := &pveCluster{T: t, cluster: c, api: c.Client(), dir: "/" + t.Name(), guests: make(map[int]map[string]string)}
+	cluster := filepath.Base(t.Name()) // parallel tests must not share the groups of their guests
 	for _, name := range names {
 		n := startPVENode(t, c, name)
-		n.writeFile("pve/.members", `{"nodename": "`+name+`", "cluster": {"name": "test"}, "nodelist": {"a": {}, "b": {}, "c": {}}}`)
+		n.writeFile("pve/.members", `{"nodename": "`+name+`", "cluster": {"name": "`+cluster+`"}, "nodelist": {"a": {}, "b": {}, "c": {}}}`)
 		n.writeFile("pve/.vmlist", `{"version": 1}`)
 		n.setQuorum(true)
 		t.Logf("node %s has storage API %s", name, n.call("add", "ls", p.section())[0])
