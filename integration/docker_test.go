@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 // plugin between steps.
 func TestDockerVolumes(t *testing.T) {
 	e := newEngine(t, "docker")
+	e.startDaemon()
 	e.importImage()
 	c := e.cluster
 
@@ -158,6 +160,32 @@ func newEngine(t *testing.T, program string) *engine {
 }
 
 func (e *engine) socket() string { return filepath.Join("/run/docker/plugins", e.name+".sock") }
+
+// startDaemon starts a Docker daemon for this test. The machine's daemon would remember the plugin, and
+// then wait 15 seconds for it at every lookup of a volume.
+func (e *engine) startDaemon() {
+	e.t.Helper()
+	need(e.t, "dockerd", "unshare")
+	at := func(name string) string { return filepath.Join(e.dir, name) }
+	if err := os.WriteFile(at("daemon.json"), []byte("{}"), 0o600); err != nil {
+		e.t.Fatal(err)
+	}
+	host := "unix://" + at("docker.sock")
+	e.t.Setenv("DOCKER_HOST", host)
+	// Without a network namespace, it would delete the bridge of the machine's daemon.
+	cmd := exec.Command("unshare", "--net", "dockerd", "--host="+host, "--config-file="+at("daemon.json"), "--pidfile="+at("dockerd.pid"),
+		"--data-root="+at("images"), "--exec-root="+at("run"), "--storage-driver=vfs", "--bridge=none", "--iptables=false")
+	daemon := launch.Command(e.t, cmd, at("dockerd.log"))
+	e.t.Cleanup(func() {
+		daemon.Signal(syscall.SIGTERM) // so that it stops its containerd
+		daemon.Wait()
+		syscall.Unmount(at("run/netns/default"), syscall.MNT_DETACH)
+	})
+	e.until("the Docker daemon to respond", func() bool {
+		_, err := e.try("version")
+		return err == nil
+	})
+}
 
 // importImage creates an image that contains only busybox.
 func (e *engine) importImage() {
