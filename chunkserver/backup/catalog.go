@@ -72,7 +72,7 @@ func (r *Repository) Catalogs(ctx context.Context, cluster string) (contents [][
 // Latest returns the latest backup of the volume with an ID, or [ErrNoBackup]. Like
 // [Repository.Find] it never substitutes an older backup, but it reads only one manifest.
 func (r *Repository) Latest(ctx context.Context, id string) (Backup, error) {
-	found, err := r.backend.List(ctx, path.Join(backups, r.folder(id)))
+	found, err := r.listVolume(ctx, id)
 	if err != nil {
 		return Backup{}, err
 	}

@@ -81,11 +81,8 @@ func (r *Repository) create(ctx context.Context, c *creation) (Backup, error) {
 	}
 	defer l.release(ctx)
 	c.damaged, c.repaired = make(map[string]bool), make(map[string]bool)
-	c.base, err = r.load(ctx, r.object(backups, b))
-	exists := err == nil
-	if isDamage(err) {
-		c.base, err = r.base(ctx, b, from)
-	}
+	var exists bool
+	c.base, exists, err = r.base(ctx, b, from)
 	if err == nil {
 		err = c.findDamage(ctx, l.now())
 	}
@@ -149,28 +146,41 @@ func (r *Repository) publish(ctx context.Context, l *lock, b Backup) error {
 	return nil
 }
 
-// base returns the backup to which the new one is incremental: the volume's latest usable backup, or else
-// that of its closest clone ancestor. It returns the zero Backup if there is none.
-func (r *Repository) base(ctx context.Context, b Backup, from Source) (Backup, error) {
-	found, err := r.latest(ctx, b.ID, from)
-	if err != nil || found.ID != "" {
-		return found, err
+// base returns the backup to which the new one is incremental: b itself if it exists, the volume's latest
+// usable backup, or else that of its closest clone ancestor. It returns the zero Backup if there is none.
+func (r *Repository) base(ctx context.Context, b Backup, from Source) (found Backup, exists bool, err error) {
+	listed, err := r.listVolume(ctx, b.ID)
+	if err != nil {
+		return found, false, err
+	}
+	own := r.object(backups, b)
+	if slices.ContainsFunc(listed, func(o place.Object) bool { return o.Name == own }) {
+		if found, err = r.load(ctx, own); !isDamage(err) {
+			return found, err == nil, err
+		}
+	}
+	if found, err = r.latest(ctx, listed, from); err != nil || found.ID != "" {
+		return found, false, err
 	}
 	origins, err := from.Origins(ctx)
 	for _, id := range origins {
-		if found, err = r.latest(ctx, id, from); err != nil || found.ID != "" {
+		if listed, err = r.listVolume(ctx, id); err != nil {
+			break
+		}
+		if found, err = r.latest(ctx, listed, from); err != nil || found.ID != "" {
 			break
 		}
 	}
-	return found, err
+	return found, false, err
 }
 
-// latest returns the latest backup of a volume whose snapshot the source can compare against.
-func (r *Repository) latest(ctx context.Context, id string, from Source) (Backup, error) {
-	found, err := r.backend.List(ctx, path.Join(backups, r.folder(id)))
-	if err != nil {
-		return Backup{}, err
-	}
+// listVolume lists the folder of a volume's manifests.
+func (r *Repository) listVolume(ctx context.Context, id string) ([]place.Object, error) {
+	return r.backend.List(ctx, path.Join(backups, r.folder(id)))
+}
+
+// latest returns the latest backup in a volume's listing whose snapshot the source can compare against.
+func (r *Repository) latest(ctx context.Context, found []place.Object, from Source) (Backup, error) {
 	found = slices.DeleteFunc(found, func(o place.Object) bool { _, ok := manifestTime(o.Name); return !ok })
 	slices.SortFunc(found, func(a, b place.Object) int { return strings.Compare(b.Name, a.Name) })
 	for _, o := range found {

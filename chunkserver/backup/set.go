@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"time"
 
@@ -47,7 +46,7 @@ func (r *Repository) Set(ctx context.Context, b Backup) ([]Backup, error) {
 
 // LatestInSet is like [Repository.Latest], but considers only the backups of complete sets.
 func (r *Repository) LatestInSet(ctx context.Context, id string) (Backup, error) {
-	found, err := r.backend.List(ctx, path.Join(backups, r.folder(id)))
+	found, err := r.listVolume(ctx, id)
 	if err != nil {
 		return Backup{}, err
 	}
