@@ -86,6 +86,26 @@ func TestOverlappingJobsTakeTurns(t *testing.T) {
 	}
 }
 
+func TestJobsThatShareAGroupTakeTurns(t *testing.T) {
+	w := newJobWorld(t)
+	for name, group := range map[string]string{"data": "pg", "log": "pg", "mail": "mail"} {
+		plan := planOf(false)
+		plan.Directory = "/" + name
+		volume := plan.Directory + "/v"
+		do(t, w.f, CreateDir{User: "ann", Path: plan.Directory}, CreateVolume{User: "ann", Path: volume, Size: gib},
+			GroupVolume{User: "ann", Path: volume, Group: group}, SetBackupJob{Name: name, Plan: plan, Time: 1})
+	}
+	if w.claim("data", 1, 10) == 0 || w.claim("mail", 2, 10) == 0 {
+		t.Fatal("jobs with different groups wait for each other")
+	}
+	if w.claim("log", 3, 10) != 0 {
+		t.Fatal("two jobs back up one group at once")
+	}
+	if w.update("data", 1, 11, RunSucceeded) != 0 || w.claim("log", 4, 12) == 0 {
+		t.Error("the second job of the group still waits")
+	}
+}
+
 func TestRunsAreBounded(t *testing.T) {
 	w := newJobWorld(t)
 	for i := range uint64(maxPastRuns + 5) {

@@ -132,10 +132,30 @@ func (s *State) BackupRuns(j BackupJob) []BackupRun {
 // that is a backup of the same volumes to the same repository, which would delete this one's snapshots.
 func (s *State) Blocked(j BackupJob, kind RunKind, now uint64) bool {
 	return slices.ContainsFunc(s.BackupJobs(), func(other BackupJob) bool {
-		overlaps := other.Repository == j.Repository && (below(j.Directory, other.Directory) || below(other.Directory, j.Directory))
-		return (other.Name == j.Name || kind == RunBackup && overlaps) &&
-			slices.ContainsFunc(other.Open, func(r BackupRun) bool { return r.Kind == kind && r.Leased(now) })
+		if !slices.ContainsFunc(other.Open, func(r BackupRun) bool { return r.Kind == kind && r.Leased(now) }) {
+			return false
+		}
+		return other.Name == j.Name || kind == RunBackup && other.Repository == j.Repository && s.backupsOverlap(j.Directory, other.Directory)
 	})
+}
+
+// backupsOverlap reports whether the backups of two directories can include the same volume. A backup
+// includes whole groups, and with them the members outside its directory.
+func (s *State) backupsOverlap(a, b string) bool {
+	if below(a, b) || below(b, a) {
+		return true
+	}
+	groupsInA, groupsInB := make(map[string]bool), make(map[string]bool)
+	for _, id := range s.allMemberIDs() {
+		v := s.volume(id)
+		group := v.groupKey()
+		groupsInA[group] = groupsInA[group] || below(v.Path, a)
+		groupsInB[group] = groupsInB[group] || below(v.Path, b)
+		if groupsInA[group] && groupsInB[group] {
+			return true
+		}
+	}
+	return false
 }
 
 // enqueue adds a run to j, which the caller must store.

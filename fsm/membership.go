@@ -59,6 +59,15 @@ func (s *State) Grouped(user string, p Page) ([]Volume, int, error) {
 // MemberIDs returns the members of the group that v names, in ascending order.
 func (s *State) MemberIDs(v Volume) []chunk.VolumeID { return s.ids(byGroup, allUsers+v.groupKey()) }
 
+// allMemberIDs returns the members of all groups.
+func (s *State) allMemberIDs() (ids []chunk.VolumeID) {
+	s.scan(byGroup, allUsers, "", func(_, value []byte) bool {
+		ids = append(ids, chunk.VolumeID(fromNumber(value)))
+		return true
+	})
+	return ids
+}
+
 // Members returns the members of v's group, or only v if it is in none.
 func (s *State) Members(v Volume) []Volume {
 	if !v.grouped() {
