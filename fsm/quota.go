@@ -97,8 +97,8 @@ func (s *State) sizes() map[string]uint64 {
 // provisioning more bytes would exceed the size quota. For a snapshot, more is 0.
 func (s *State) checkQuota(user string, more uint64) error {
 	if a := s.account(user); a.SpaceQuota > 0 && a.Space >= a.SpaceQuota {
-		return refuse(OverQuota, "%s uses %d GiB of disk space and has a quota of %d GiB: delete volumes or snapshots, or ask an administrator to raise the quota",
-			user, a.Space>>30, a.SpaceQuota>>30)
+		return refuse(OverQuota, "%s uses %s of disk space and has a quota of %s: delete volumes or snapshots, or ask an administrator to raise the quota",
+			user, size.About(a.Space), size.Exact(a.SpaceQuota))
 	}
 	return s.checkSizeQuota(user, more)
 }
