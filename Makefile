@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-long lint lint-api lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package release test-release vulncheck test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -140,7 +140,10 @@ vulncheck: ## look for known vulnerabilities in the code that the binary can rea
 	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./cmd/localsnap
 
 lint: export GOGC = 400
-lint: lint-text lint-perl ## run gofmt, vet, staticcheck, apidiff, perlcritic and the text checks
+lint: lint-text lint-perl lint-go ## run gofmt, vet, staticcheck, apidiff, perlcritic and the text checks
+
+# A target of its own, so that it compiles while lint-perl waits for the packages of a new machine.
+lint-go:
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	if [ -n "$$unformatted" ]; then echo "gofmt these files:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
