@@ -16,12 +16,14 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/flock"
 )
 
 // DB is a bbolt database whose View and Update return corruption as an error.
 type DB struct {
 	*bbolt.DB
 	path    string
+	reader  *os.File // bbolt's file, if it is read-only
 	damaged atomic.Bool
 
 	updating    sync.Mutex // held during Update; acquired before beginning
@@ -33,6 +35,9 @@ type DB struct {
 // Open is like bbolt.Open. If the file has no stored freelist, call [Check] first.
 func Open(path string, mode os.FileMode, options *bbolt.Options) (*DB, error) {
 	db := &DB{path: path}
+	if options != nil && options.ReadOnly {
+		options = db.keepReader(*options)
+	}
 	err := Try(path, func() (err error) {
 		if db.DB, err = bbolt.Open(path, mode, options); err != nil {
 			return fmt.Errorf("open %s: %w", path, err)
@@ -43,6 +48,22 @@ func Open(path string, mode os.FileMode, options *bbolt.Options) (*DB, error) {
 		return nil, err
 	}
 	return db, nil
+}
+
+// keepReader returns options with which bbolt.Open sets db.reader.
+func (db *DB) keepReader(options bbolt.Options) *bbolt.Options {
+	open := options.OpenFile
+	if open == nil {
+		open = os.OpenFile
+	}
+	options.OpenFile = func(name string, flag int, mode os.FileMode) (*os.File, error) {
+		file, err := open(name, flag, mode)
+		if db.reader == nil { // bbolt opens more files to make copies
+			db.reader = file
+		}
+		return file, err
+	}
+	return &options
 }
 
 // View calls fn in a read-only transaction.
@@ -105,6 +126,9 @@ func (db *DB) Damaged() bool { return db.damaged.Load() }
 // Close closes the database. After a panic in which bbolt may have kept a lock, the file stays open
 // until the process exits.
 func (db *DB) Close() error {
+	if db.reader != nil {
+		_ = flock.Unlock(db.reader) // bbolt unlocks only writable files; fails only if already closed
+	}
 	if db.Damaged() && db.stuck() {
 		return nil
 	}

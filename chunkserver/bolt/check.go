@@ -10,6 +10,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/flock"
 )
 
 // Check verifies the page structure of the bbolt file at path, if it exists. When bbolt opens a
@@ -37,7 +39,7 @@ func Check(path string) error {
 	} else if err != nil {
 		return err
 	}
-	defer file.Close()
+	defer flock.Close(file)
 	if unix.Flock(int(file.Fd()), unix.LOCK_SH|unix.LOCK_NB) != nil {
 		return nil // another process has it open for writing, which bbolt.Open reports
 	}

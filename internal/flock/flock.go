@@ -11,8 +11,9 @@ import (
 // Try takes an exclusive lock on f. The error is unix.EWOULDBLOCK if another open file has a lock.
 func Try(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) }
 
-// Close unlocks and closes f. Closing alone does not suffice: a child that another goroutine is starting
+// Unlock releases the lock of f. Closing f does not suffice: a child that another goroutine is starting
 // shares the lock until it has executed its program, so the next Try could fail.
-func Close(f *os.File) error {
-	return errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_UN), f.Close())
-}
+func Unlock(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_UN) }
+
+// Close unlocks and closes f.
+func Close(f *os.File) error { return errors.Join(Unlock(f), f.Close()) }
