@@ -38,7 +38,7 @@ var imports = map[string][]string{
 	"chunkserver/backup/place/placetest": {"chunkserver/backup/place"},
 	// An ordinary client of the cluster.
 	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff"},
-	"chunkserver/bolt":            {"chunkserver/chunk"},
+	"chunkserver/bolt":            {"chunkserver/chunk", "internal/flock"},
 	"chunkserver/buffer":          {},
 	// The vocabulary: every package may import it.
 	"chunkserver/chunk": {},
