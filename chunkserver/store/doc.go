@@ -90,6 +90,9 @@
 //   - A rebuild of index.db reads the whole index. It fails if both copies of a copyset's state are
 //     corrupt (mirror.go), or both lists of chunks. That takes two corrupt pages, unless the store
 //     has so few chunks that one page holds both.
+//   - A purge keeps the blocks of intact entries that only a lost entry hides. If writes replace all
+//     of that entry before it is restored, the replica's digest differs until the chunk's next purge.
+//     No view reads those blocks.
 //   - A volume's tokens are retained permanently, even after the volume is purged.
 //   - Writes that are not whole parts are written twice, to the journal and to a slot. Writing them
 //     once would take two disk round trips.

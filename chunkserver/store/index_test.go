@@ -2,6 +2,7 @@ package store
 
 import (
 	"errors"
+	"math"
 	"slices"
 	"testing"
 
@@ -82,6 +83,33 @@ func TestCorruptIndexPage(t *testing.T) {
 			}
 			r.expectSound()
 		})
+	}
+}
+
+// A purge keeps the blocks that only a lost entry hides. Other replicas free them, so a resync must
+// compare the intact entries of that part too.
+func TestSurveyListsEntriesBesideLostOnes(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.apply(writeOp(ref10, 2, 0, stamped(1, 1)))
+	r.reopen()
+	r.disk.Spoil(indexFile, 0)
+	r.apply(writeOp(ref10, 1, 0, stamped(2, 2)))
+	r.apply(writeOp(ref10, 1, mib, stamped(4, 1)))
+	r.apply(chunk.Op{Kind: chunk.OpPurge, Ref: ref10, Views: []*chunk.View{frozen(1, 2, nil)}, UpTo: 2})
+	for trusted, want := range map[chunk.LSN][]uint64{
+		r.lsn:          {1, 1},
+		math.MaxUint64: {0, 1}, // only the lost entry
+	} {
+		surveys, err := r.SurveyChunks([]chunk.Ref{ref10}, trusted)
+		must(t, err)
+		var fresh []uint64
+		for _, l := range surveys[0].Layers {
+			fresh = append(fresh, l.Fresh)
+		}
+		if !slices.Equal(fresh, want) {
+			t.Errorf("fresh parts of the layers after LSN %d = %x, want %x", trusted, fresh, want)
+		}
 	}
 }
 

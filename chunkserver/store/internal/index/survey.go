@@ -2,6 +2,7 @@ package index
 
 import (
 	"cmp"
+	"math"
 	"math/bits"
 	"slices"
 
@@ -13,6 +14,9 @@ import (
 
 // Survey summarizes the layers of a chunk. Parts that changed after trusted are fresh. Parts in
 // lost or unreadable entries are fresh too, and count as full; unknown is their bitmap.
+//
+// The intact entries of a part that has a lost one count as changed at the highest LSN. A purge
+// cannot tell what the lost entry hid, so they may retain blocks that other replicas have freed.
 func (t *Table) Survey(ref chunk.Ref, trusted chunk.LSN) (layers []chunk.LayerSurvey, unknown uint64, err error) {
 	s, err := t.snapshot(ref)
 	if err != nil || len(s.layers) == 0 {
@@ -30,7 +34,11 @@ func (t *Table) Survey(ref chunk.Ref, trusted chunk.LSN) (layers []chunk.LayerSu
 			for j := range Each(e.zero) {
 				sums[n].Toggle(first+j, true, 0)
 			}
-			if l := &layers[n]; e.lsn() > trusted && s.layers[n].lost&bit == 0 {
+			changed := e.lsn()
+			if lost&bit != 0 {
+				changed = math.MaxUint64
+			}
+			if l := &layers[n]; changed > trusted && s.layers[n].lost&bit == 0 {
 				l.Fresh, l.Sizes = l.Fresh|bit, append(l.Sizes, byte(bits.OnesCount64(e.data)))
 			}
 		}
