@@ -267,3 +267,30 @@ func TestOwnersFollowOverwrites(t *testing.T) {
 		}
 	}
 }
+
+// A write can change the lifetime of a block that a correction has moved to a branch. The total is
+// exact before the next checkpoint too.
+func TestTotalIsExactWithStaleCorrection(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	of := Whole{ID: 1, UpTo: 4, Turns: []space.Turn{{At: 4, After: 1}}}
+	expectTotal := func(want uint64) {
+		t.Helper()
+		lives, err := livesOf(r.Store, of, everyChunk)
+		must(t, err)
+		var total uint64
+		for _, n := range lives {
+			total += n
+		}
+		if total != want {
+			t.Errorf("%d blocks are counted, want %d: %v", total, want, lives)
+		}
+	}
+	r.apply(writeOp(ref10, 1, 0, stamped(1, 1)))
+	r.apply(writeOp(ref10, 3, 0, stamped(2, 1)))
+	r.apply(writeOp(ref10, 4, 0, stamped(3, 1)))
+	r.save()
+	expectTotal(3)
+	r.apply(writeOp(ref10, 2, 0, stamped(4, 1)))
+	expectTotal(4)
+}

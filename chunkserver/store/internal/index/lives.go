@@ -90,7 +90,8 @@ func (t *Table) Lives(q Query) (lives space.Lives, stale bool) {
 }
 
 // removeDeficits removes negative counts, which mean that a writer has subtracted blocks that a
-// stale correction had moved. It takes them from the shared blocks of the same lifetime.
+// stale correction had moved. It takes them from the shared blocks of the same lifetime, and the rest
+// from other lifetimes of the same layer, so that the total stays exact.
 func removeDeficits(lives space.Lives) {
 	deficits := make(map[space.Life]uint64)
 	for life, n := range lives {
@@ -103,6 +104,16 @@ func removeDeficits(lives space.Lives) {
 		unshared := space.Life{From: life.From, Until: life.Until}
 		if taken := min(n, deficits[unshared]); taken > 0 {
 			deficits[unshared] -= taken
+			addLife(lives, life, -taken)
+		}
+	}
+	byLayer := make(map[chunk.Seq]uint64)
+	for life, n := range deficits {
+		byLayer[life.From] += n
+	}
+	for life, n := range lives {
+		if taken := min(n, byLayer[life.From]); taken > 0 {
+			byLayer[life.From] -= taken
 			addLife(lives, life, -taken)
 		}
 	}
