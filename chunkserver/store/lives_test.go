@@ -278,11 +278,7 @@ func TestTotalIsExactWithStaleCorrection(t *testing.T) {
 		t.Helper()
 		lives, err := livesOf(r.Store, of, everyChunk)
 		must(t, err)
-		var total uint64
-		for _, n := range lives {
-			total += n
-		}
-		if total != want {
+		if total, _, _ := lives.Blocks(); total != want {
 			t.Errorf("%d blocks are counted, want %d: %v", total, want, lives)
 		}
 	}
