@@ -22,7 +22,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/enroll"
-	"github.com/localsnap/localsnap/cmd/internal/events"
+	"github.com/localsnap/localsnap/cmd/internal/health/events"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/internal/hosts"
 	"github.com/localsnap/localsnap/internal/inprocess"
