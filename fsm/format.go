@@ -45,7 +45,8 @@ const (
 	//	   exact sizes (size.go); healed backups (lastbackup.go); encrypted volumes (encryption.go);
 	//	   groups of volumes (membership.go), and staged updates (standby.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
-	Format uint64 = 7
+	//	8  members that are out but still current (copyset.go)
+	Format uint64 = 8
 )
 
 // newer maps each command that is not in the oldest format to the format that introduced it.
