@@ -175,7 +175,8 @@ func (e *Evidence) replaceNode(n client.Node) []Action {
 	if len(roles) == 1 || len(roles) == 2 {
 		command += " --role " + strings.Join(roles, ",")
 	}
-	replace := hand(command + "; then, on its successor: localsnap node join").in(Lost)
+	join := "localsnap node join" + strings.Repeat(" --drive DEVICE", len(n.Drives))
+	replace := hand(command + "; then, on its successor: " + join).in(Lost)
 	needed := func(d client.Drive) bool { return !e.spare(d, n.Drives) }
 	if n.Server != "" && len(e.Servers.Servers) <= 3 || slices.ContainsFunc(n.Drives, needed) {
 		return []Action{replace}

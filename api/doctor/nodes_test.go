@@ -64,10 +64,10 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 		{systemd, plants{drive(client.DriveMissing, ""), fourth}, "problem: drive m3:2 (/dev/sdb) is missing -> on m3: connect the drive, or mount it at '/a b'; the node then starts it" +
 			"   (if it is permanently lost: on m3: localsnap drive replace m3:2 DEVICE; or localsnap drive remove m3:2)"},
 		{systemd, plants{down}, "problem: node m3 (10.0.0.3) is down -> on m3: systemctl start localsnap-node; journalctl -u localsnap-node" +
-			"   (if it is permanently lost: localsnap node token m3 --replace --address ADDRESS; then, on its successor: localsnap node join)"},
+			"   (if it is permanently lost: localsnap node token m3 --replace --address ADDRESS; then, on its successor: localsnap node join --drive DEVICE)"},
 		{"", plants{down, fourth, func(e *Evidence) { e.Nodes.Nodes[2].Server, e.Servers.Servers = "", e.Servers.Servers[:2] }},
 			"problem: node m3 (10.0.0.3) is down -> on m3: start its node process   (if it is permanently lost: localsnap node retire m3 --dead; " +
-				"or localsnap node token m3 --replace --address ADDRESS --role chunkserver,gateway; then, on its successor: localsnap node join)"},
+				"or localsnap node token m3 --replace --address ADDRESS --role chunkserver,gateway; then, on its successor: localsnap node join --drive DEVICE)"},
 		{kubernetes, plants{down}, "problem: node m3 (storage-m3-0.localsnap-storage.space.svc) is down -> kubectl -n space describe pod storage-m3-0" +
 			`   (if it is permanently lost: see "Add and remove nodes" in docs/install/kubernetes.md)`},
 		{systemd, plants{maintained}, "note: node m3 (10.0.0.3) is in maintenance for another 1m0s -> wait; or localsnap node maintenance m3 --end"},

@@ -3,6 +3,7 @@ package doctor
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -118,30 +119,40 @@ func Overprovisioned(r client.ChunkserversReply, pools []client.Pool, class stri
 	return "", false
 }
 
-// capacity returns how many bytes, used and free, fleet can store with n replicas. known is false if
-// a disk's size is unknown or there are fewer than n. A disk shared by several chunkservers is counted
-// once for each.
+// capacity returns how many bytes, used and free, fleet can store with n replicas that span as many
+// machines as possible. known is false if a drive's size is unknown or there are fewer than n. A drive
+// shared by several chunkservers is counted once for each.
 func capacity(fleet []client.Chunkserver, n int) (bytes uint64, known bool) {
-	var disks []uint64
-	var total uint64
+	var drives []uint64
+	machines := make(map[string]uint64)
 	for _, c := range fleet {
 		switch {
 		case c.Connected && c.Used+c.Free == 0, !c.Connected && c.Copysets > 0:
 			return 0, false
 		case c.Connected && !c.Draining:
-			disks, total = append(disks, c.Used+c.Free), total+c.Used+c.Free
+			drives = append(drives, c.Used+c.Free)
+			machines[c.Host] += c.Used + c.Free
 		}
 	}
-	if len(disks) < n {
+	if len(drives) < n {
 		return 0, false
 	}
-	slices.Sort(disks)
-	// Each replica of a chunk needs its own chunkserver, so if a few disks are much larger than the
-	// rest, the smaller disks set the limit.
-	bytes = total
+	onMachines := fit(slices.Collect(maps.Values(machines)), min(n, len(machines)))
+	return min(fit(drives, n), onMachines), true
+}
+
+// fit returns how many bytes fit n times into containers of the given sizes, each time into another
+// one. If a few containers are much larger than the rest, the smaller ones set the limit.
+func fit(sizes []uint64, n int) uint64 {
+	var total uint64
+	for _, size := range sizes {
+		total += size
+	}
+	slices.Sort(sizes)
+	bytes := total
 	for large := range n {
 		bytes = min(bytes, total/uint64(n-large))
-		total -= disks[len(disks)-1-large]
+		total -= sizes[len(sizes)-1-large]
 	}
-	return bytes, true
+	return bytes
 }

@@ -31,3 +31,20 @@ func TestCapacity(t *testing.T) {
 		}
 	}
 }
+
+// A machine with several drives still holds only one replica of a chunk, while there are enough machines.
+func TestCapacityCountsMachines(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		hosts string // of drives of 30 bytes each
+		want  uint64
+	}{{"abbcc", 30}, {"aabbcc", 60}, {"abccc", 30}, {"abcdd", 45}, {"abbbbb", 30}, {"aaabbb", 60}, {"aaaa", 40}} {
+		var fleet []client.Chunkserver
+		for _, host := range tt.hosts {
+			fleet = append(fleet, client.Chunkserver{Connected: true, Host: string(host), Free: 30})
+		}
+		if got, _ := capacity(fleet, 3); got != tt.want {
+			t.Errorf("drives on %s hold %d, want %d", tt.hosts, got, tt.want)
+		}
+	}
+}
