@@ -19,7 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/memory"
+	"github.com/localsnap/localsnap/cmd/internal/node/memory"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
 )

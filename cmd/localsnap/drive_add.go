@@ -14,8 +14,8 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/drives"
-	"github.com/localsnap/localsnap/cmd/internal/drivesetup"
+	"github.com/localsnap/localsnap/cmd/internal/node/drives"
+	"github.com/localsnap/localsnap/cmd/internal/node/drivesetup"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inventory"

@@ -8,7 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 )
 
 type driveReplace struct {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/enroll"
+	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/fsm"
 )
 

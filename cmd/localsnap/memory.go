@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"sync"
 
-	"github.com/localsnap/localsnap/cmd/internal/memory"
+	"github.com/localsnap/localsnap/cmd/internal/node/memory"
 )
 
 // guardMemory prepares a role for a machine that runs low on memory (see package memory).

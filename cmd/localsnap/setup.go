@@ -18,7 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/enroll"
+	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
 )

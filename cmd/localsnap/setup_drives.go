@@ -13,8 +13,8 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cmd/internal/drives"
-	"github.com/localsnap/localsnap/cmd/internal/drivesetup"
+	"github.com/localsnap/localsnap/cmd/internal/node/drives"
+	"github.com/localsnap/localsnap/cmd/internal/node/drivesetup"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 

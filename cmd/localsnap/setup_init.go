@@ -20,7 +20,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/enroll"
+	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/fsm"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cmd/internal/enroll"
+	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/internal/backoff"
 )
 

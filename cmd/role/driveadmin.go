@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"path/filepath"
 
-	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 

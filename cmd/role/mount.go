@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cmd/internal/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 )
 
 // serverMountFile, in a Node's directory, names the mount point of the server's directory.

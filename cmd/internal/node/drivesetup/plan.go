@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/api/bytesize"
-	"github.com/localsnap/localsnap/cmd/internal/blockdev"
-	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 )
 
 // minSize is the smallest device that has space for data beside a store's reserve and journal.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
-	"github.com/localsnap/localsnap/cmd/internal/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 )
 
 // Store identifies a chunkserver's store by UUIDs.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
-	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 )
 
 const (

@@ -21,7 +21,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cmd/internal/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/internal/flock"
 )
 

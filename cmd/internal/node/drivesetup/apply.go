@@ -18,8 +18,8 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
-	"github.com/localsnap/localsnap/cmd/internal/blockdev"
-	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/internal/poll"
 )
 

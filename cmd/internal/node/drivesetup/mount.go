@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cmd/internal/blockdev"
-	"github.com/localsnap/localsnap/cmd/internal/drives"
+	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/internal/poll"
 )
 

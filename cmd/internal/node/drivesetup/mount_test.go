@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/localsnap/localsnap/cmd/internal/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
