@@ -66,7 +66,7 @@ OTHERS   = $(filter-out $(CLUSTERS) $(STORES),$(shell $(GO) list ./...))
 RACED    = $(shell $(GO) list ./api ./chunkserver ./chunkserver/gateway ./cluster ./cluster/coordinator)
 TWICE    = ./chunkserver/nbd ./chunkserver/turn ./chunkserver/volume ./chunkserver/wire
 # SHORT packages run with -short. test-long runs them in full.
-SHORT    = $(shell $(GO) list ./chunkserver/backup ./chunkserver/backup/transfer ./cmd/internal/image)
+SHORT    = $(shell $(GO) list ./chunkserver/backup ./chunkserver/backup/transfer ./cmd/internal/backup/image)
 # PURE packages start no goroutines, so the race detector has nothing to find there.
 PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./chunkserver/replica ./chunkserver/resync ./chunkserver/space \
              ./cluster/address ./cluster/awake ./cluster/fleet ./cluster/lease ./cluster/retention)

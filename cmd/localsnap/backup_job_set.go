@@ -23,7 +23,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cluster/retention"
-	"github.com/localsnap/localsnap/cmd/internal/runner"
+	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/poll"
 )

@@ -18,9 +18,9 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/cluster/local"
-	"github.com/localsnap/localsnap/cmd/internal/diskmount"
-	"github.com/localsnap/localsnap/cmd/internal/image"
-	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+	"github.com/localsnap/localsnap/cmd/internal/backup/diskmount"
+	"github.com/localsnap/localsnap/cmd/internal/backup/image"
+	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
 // This file has the commands that read a backup without a cluster.

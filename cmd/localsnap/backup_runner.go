@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/runner"
+	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
 	"github.com/localsnap/localsnap/fsm"
 )
 

@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
-	"github.com/localsnap/localsnap/cmd/internal/image"
-	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+	"github.com/localsnap/localsnap/cmd/internal/backup/image"
+	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
 // imageTransfer holds the flags that import and export share.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
-	"github.com/localsnap/localsnap/cmd/internal/image"
+	"github.com/localsnap/localsnap/cmd/internal/backup/image"
 )
 
 // Offline and remote migrations use Proxmox's stream format raw+size: the length in 8 bytes, little-endian,

@@ -10,7 +10,7 @@ import (
 	"io"
 	"os/exec"
 
-	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
 // qemuImage is an image file that qemu-img reads.

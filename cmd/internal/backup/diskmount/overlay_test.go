@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
 // memory is a disk that can only be read.

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/localsnap/localsnap/chunkserver/backup"
-	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
 const blockSize = 4096

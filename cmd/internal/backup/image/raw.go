@@ -12,7 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
-	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
 // rawFile is a raw image in a regular file or on a block device. It implements nbdserve.Disk.

@@ -22,7 +22,7 @@ import (
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
 // Options specifies a mount.

@@ -16,7 +16,7 @@ import (
 	"sync/atomic"
 
 	"github.com/localsnap/localsnap/chunkserver/backup"
-	"github.com/localsnap/localsnap/cmd/internal/nbdserve"
+	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
 // Format is an image format, by its usual extension.
