@@ -15,9 +15,9 @@ import (
 
 	"github.com/localsnap/localsnap/api/csi"
 	"github.com/localsnap/localsnap/chunkserver/disk"
-	"github.com/localsnap/localsnap/cmd/internal/evict"
-	"github.com/localsnap/localsnap/cmd/internal/handover"
-	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/evict"
+	"github.com/localsnap/localsnap/cmd/internal/platform/handover"
+	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
 )
 
 type csiCmd struct {

@@ -97,22 +97,22 @@ var imports = map[string][]string{
 	"cmd/internal/health/bundle": {"api/client", "api/doctor"},
 	"cmd/internal/node/drives":   {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.
-	"cmd/internal/node/drivesetup": {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/poll"},
-	"cmd/internal/node/enroll":     {"api/client", "chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
-	"cmd/internal/health/events":   {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
-	"cmd/internal/evict":           {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/kube"},
-	"cmd/internal/handover":        {"chunkserver/sleep"},
-	"cmd/internal/kube":            {},
-	"cmd/internal/operator":        {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/kube", "internal/hosts"},
-	"cmd/internal/proxmox":         {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "internal/poll"},
-	"cmd/internal/backup/runner":   {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/sleep", "cluster/durable", "cluster/identity", "cluster/retention", "fsm"},
-	"cmd/internal/node/memory":     {"chunkserver/buffer"},
+	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/poll"},
+	"cmd/internal/node/enroll":       {"api/client", "chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
+	"cmd/internal/health/events":     {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
+	"cmd/internal/platform/evict":    {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/platform/kube"},
+	"cmd/internal/platform/handover": {"chunkserver/sleep"},
+	"cmd/internal/platform/kube":     {},
+	"cmd/internal/platform/operator": {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/platform/kube", "internal/hosts"},
+	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "internal/poll"},
+	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/sleep", "cluster/durable", "cluster/identity", "cluster/retention", "fsm"},
+	"cmd/internal/node/memory":       {"chunkserver/buffer"},
 	// These three see a disk only as bytes, so they serve backups and volumes alike.
 	"cmd/internal/backup/diskmount": {"chunkserver/backup", "cmd/internal/backup/nbdserve"},
 	"cmd/internal/backup/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/backup/nbdserve", "internal/flock"},
 	"cmd/internal/backup/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/health/bundle", "cmd/internal/backup/diskmount", "cmd/internal/node/drives", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/internal/evict", "cmd/internal/handover", "cmd/internal/backup/image", "cmd/internal/kube", "cmd/internal/node/memory", "cmd/internal/backup/nbdserve", "cmd/internal/operator", "cmd/internal/proxmox", "cmd/internal/backup/runner", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/inventory", "internal/poll"},
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/health/bundle", "cmd/internal/backup/diskmount", "cmd/internal/node/drives", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/internal/platform/evict", "cmd/internal/platform/handover", "cmd/internal/backup/image", "cmd/internal/platform/kube", "cmd/internal/node/memory", "cmd/internal/backup/nbdserve", "cmd/internal/platform/operator", "cmd/internal/platform/proxmox", "cmd/internal/backup/runner", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/inventory", "internal/poll"},
 	// Wires the packages together.
 	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "cmd/internal/node/enroll", "cmd/internal/health/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/flock", "internal/hosts", "internal/inprocess", "internal/inventory"},
 	// Uses HTTP, so it works with any version.

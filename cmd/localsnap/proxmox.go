@@ -7,7 +7,7 @@ import (
 	"os"
 
 	"github.com/localsnap/localsnap/chunkserver/disk"
-	"github.com/localsnap/localsnap/cmd/internal/proxmox"
+	"github.com/localsnap/localsnap/cmd/internal/platform/proxmox"
 )
 
 // proxmoxCmd is private to the Perl module in deploy/proxmox, which is installed in the same version.

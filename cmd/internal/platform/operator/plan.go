@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
 )
 
 const (

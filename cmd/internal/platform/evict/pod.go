@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/csi"
-	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
 )
 
 // A pod is a pod on a suspect that uses localsnap volumes.

@@ -25,7 +25,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
 )
 
 // world is a Kubernetes API server and a localsnap cluster in memory, with a real Gate in each pod.

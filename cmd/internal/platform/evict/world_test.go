@@ -33,7 +33,7 @@ import (
 	gateway "github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 

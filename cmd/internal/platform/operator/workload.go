@@ -14,7 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/csi"
-	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
 )
 
 // Names that the chart uses too.

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
 )
 
 // An intent records that a pod may have lost its disks. Without it, a pod would run on with failed

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
 )
 
 // nodesOf parses NAME[@ZONE][!TAINT] for each node, oldest first.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/csi"
-	"github.com/localsnap/localsnap/cmd/internal/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
 )
 
 // A volume is a localsnap volume as one suspect uses it.
