@@ -71,6 +71,19 @@ type ChunkserversReply struct {
 
 	Rebuild       *Rebuild      `json:",omitempty"` // nil unless a resync is running
 	RebuildLimits RebuildLimits `json:",omitzero"`
+
+	// Unreadable lists lost data, by volume and offset. MoreUnreadable means that the list is cut off.
+	Unreadable     []UnreadableRange `json:",omitempty"`
+	MoreUnreadable bool              `json:",omitempty"`
+}
+
+// UnreadableRange is a range that is corrupt on all in-sync replicas. Reads of it fail in the volume, or
+// in some of its snapshots or clones.
+type UnreadableRange struct {
+	File, User     string
+	Offset, Length uint64 // bytes
+	Copyset        uint64
+	Retained       bool `json:",omitempty"` // a replica retains an older version, which Client.AcceptLoss can restore
 }
 
 // Stranger is a chunkserver that the cluster refuses to register. Either its directory belongs to
@@ -139,6 +152,10 @@ type Chunkserver struct {
 	// Behind lists the copysets in which it had a current replica, but now runs on an older copy of its
 	// directory. It serves none of them.
 	Behind []uint64 `json:",omitempty"`
+
+	// LastCopies lists the volumes with unreadable ranges of which it may have the last intact or older
+	// copy. The cluster does not remove those replicas until an administrator confirms that.
+	LastCopies []string `json:",omitempty"`
 }
 
 // Search is the state of a chunkserver's scrubber, which reads the disk to detect corruption.
