@@ -45,7 +45,8 @@ const (
 	//	   exact sizes (size.go); healed backups (lastbackup.go); encrypted volumes (encryption.go);
 	//	   groups of volumes (membership.go), and staged updates (standby.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
-	//	8  members that are out but still current (copyset.go)
+	//	8  members that are out but still current (copyset.go);
+	//	   a successor ends the maintenance of the drives (nodejob.go)
 	Format uint64 = 8
 )
 

@@ -115,7 +115,7 @@ func (c FinishRetirement) apply(s *State) (any, error) {
 }
 
 // succeedNode gives the name of a dead or retired node to a new machine. The removal of the old
-// drives continues.
+// drives continues, and their maintenance ends with that of the node.
 func (s *State) succeedNode(name string) {
 	n, _ := s.NodeRecord(name)
 	if n.Retirement == nil || !n.Retirement.Dead && !n.Retirement.Done {
@@ -123,6 +123,15 @@ func (s *State) succeedNode(name string) {
 	}
 	n.Retirement, n.Maintenance, n.Reports = nil, 0, false // the successor may have another address
 	s.updateDrives(n, func(d *Drive) { d.Former = true })
+	if s.Format() < 8 {
+		return
+	}
+	for _, cs := range s.Chunkservers() {
+		if slices.ContainsFunc(n.Drives, func(d Drive) bool { return d.Store == cs.Store && d.Address == cs.Address }) {
+			cs.Maintenance = 0
+			put(s, cs)
+		}
+	}
 }
 
 // MaintainNode sets the cluster clock time at which the maintenance of a node and its chunkservers ends.

@@ -25,10 +25,12 @@ type rig struct {
 	stores []string
 }
 
-func newRig(t *testing.T) *rig {
+func newRig(t *testing.T) *rig { return newRigOfFormat(t, fsm.Format) }
+
+func newRigOfFormat(t *testing.T, format uint64) *rig {
 	r := &rig{T: t, now: time.Now(), state: fsm.NewTrial(), fleet: fleet.New(fleet.Config{Copies: 3, Copysets: 1, Patience: time.Minute})}
 	r.fleet.Stir(r.now)
-	r.apply(fsm.Upgrade{Format: fsm.Format}, nil)
+	r.apply(fsm.Upgrade{Format: format}, nil)
 	for i := range 3 {
 		r.register(i+1, 5585, 100, 900)
 	}

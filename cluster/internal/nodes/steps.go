@@ -34,7 +34,7 @@ func (v *View) Steps() (steps []Step) {
 		for _, d := range n.drives {
 			steps = append(steps, v.removalStep(d)...)
 		}
-		if n.Maintenance != 0 && !v.inMaintenance(n) {
+		if v.staleMaintenance(n) {
 			steps = append(steps, commit(fsm.MaintainNode{Node: n.NodeInfo, Chunkservers: n.chunkserverIDs()})...)
 		}
 		if n.retiring() && disruptive == nil {
@@ -45,6 +45,21 @@ func (v *View) Steps() (steps []Step) {
 		}
 	}
 	return append(steps, disruptive...)
+}
+
+// staleMaintenance reports whether a node is not in maintenance, but its record or one of its chunkservers
+// still has one. That happens when a maintenance expires, and when a node adopts a drive from another.
+func (v *View) staleMaintenance(n *node) bool {
+	if v.inMaintenance(n) {
+		return false
+	}
+	if n.Maintenance != 0 {
+		return true
+	}
+	if !n.Reports && len(n.Drives) > 0 { // its successor is joining, and MaintainNode would drop the record
+		return false
+	}
+	return slices.ContainsFunc(n.drives, func(d *drive) bool { return d.cs != nil && d.cs.Maintenance != 0 })
 }
 
 // nextLeader returns a server other than the leader that no job is about to stop, or "".
