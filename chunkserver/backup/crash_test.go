@@ -173,6 +173,38 @@ func TestSuspendedBackup(t *testing.T) {
 	})
 }
 
+// slowToPublish suspends its process for an hour before it writes a finished manifest.
+type slowToPublish struct{ sleeper }
+
+func (s slowToPublish) Put(ctx context.Context, name string, data []byte) error {
+	if strings.HasPrefix(name, backups) {
+		s.sleep(time.Hour)
+	}
+	return s.sleeper.Put(ctx, name, data)
+}
+
+// A backup is suspended after the last check of its lock. Only its unfinished manifest protects its pieces.
+func TestBackupSuspendedWhilePublishing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		at, v := new(placetest.Memory), newVolume("db", 1)
+		v.write(0, 3*pieceBlocks)
+		process := slowToPublish{sleeper{at, new(atomic.Int64)}}
+		r := open(t, process, nil)
+		done := make(chan Backup, 1)
+		go func() { done <- create(t, r, v) }()
+		time.Sleep(time.Minute)
+		awake := open(t, at, nil)
+		if pruned, err := awake.Prune(t.Context(), keepLast(1)); err != nil || pruned.Freed != 0 {
+			t.Errorf("prune: %+v, %v; want nothing freed", pruned, err)
+		}
+		if !process.asleep() {
+			t.Error("the other process waited instead of expiring the lock")
+		}
+		wantRestored(t, awake, v, <-done)
+	})
+}
+
 // A prune that was suspended does not delete pieces that a newer backup references.
 func TestSuspendedPrune(t *testing.T) {
 	t.Parallel()

@@ -1,0 +1,28 @@
+package runner
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// Another disk, with a repository of its own, may be mounted where the job's was.
+func TestRunChecksRepository(t *testing.T) {
+	t.Parallel()
+	allowed := Allowed{Location: t.TempDir()}
+	repository, release, err := allowed.Open(t.Context(), OpenOptions{Create: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	release()
+	r := &Runner{Log: slog.New(slog.DiscardHandler)}
+	// The check precedes the work of every kind of run. An unknown kind needs no cluster.
+	for id, want := range map[string]string{repository.ID(): "need a newer runner", "another": "is not the job's repository"} {
+		claim := client.ClaimReply{Run: &client.BackupRun{Kind: "unknown"}, Plan: client.BackupPlan{RepositoryID: id}}
+		if got := r.newTask(claim, allowed).execute(t.Context()); got.state != client.RunFailed || !strings.Contains(got.summary, want) {
+			t.Errorf("repository %s: got %+v, want a failure with %q", id, got, want)
+		}
+	}
+}
