@@ -182,19 +182,14 @@ func TestImportOrder(t *testing.T) {
 	}
 }
 
-// ARCHITECTURE.md describes every package and gives a reason for every module.
-func TestPackagesAndModulesAreListed(t *testing.T) {
+// ARCHITECTURE.md gives a reason for every module.
+func TestModulesAreListed(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../ARCHITECTURE.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	packages, modules, _ := strings.Cut(string(text), "\n## Dependencies\n")
-	for name := range imports {
-		if !strings.Contains(packages, "\n| `"+name+"` |") {
-			t.Errorf("ARCHITECTURE.md does not list package %s", name)
-		}
-	}
+	_, modules, _ := strings.Cut(string(text), "\n## Dependencies\n")
 	text, err = exec.Command("go", "mod", "edit", "-json", "../../go.mod").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -218,7 +213,7 @@ func TestPackagesAndModulesAreListed(t *testing.T) {
 
 func TestImports(t *testing.T) {
 	t.Parallel()
-	out, err := exec.Command("go", "list", "-json=ImportPath,Imports", "../../...").Output()
+	out, err := exec.Command("go", "list", "-json=ImportPath,Imports,Doc,GoFiles", "../../...").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -226,6 +221,8 @@ func TestImports(t *testing.T) {
 		var pkg struct {
 			ImportPath string
 			Imports    []string
+			Doc        string
+			GoFiles    []string
 		}
 		if err := dec.Decode(&pkg); errors.Is(err, io.EOF) {
 			break
@@ -236,6 +233,9 @@ func TestImports(t *testing.T) {
 		allowed, known := imports[name]
 		if !known {
 			t.Errorf("package %s is missing from the imports table", name)
+		}
+		if pkg.Doc == "" && len(pkg.GoFiles) > 0 { // ARCHITECTURE.md relies on these comments
+			t.Errorf("package %s has no package comment", name)
 		}
 		for _, imported := range pkg.Imports {
 			if ours, ok := strings.CutPrefix(imported, module); ok && ours != everywhere && !slices.Contains(allowed, ours) {
