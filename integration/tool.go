@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // tools are the programs that a Story runs.
@@ -19,17 +21,9 @@ var tools = []string{"nbdcopy", "nbdinfo", "qemu-img", "qemu-io", "fio", "mkfs.e
 // pollInterval is the minimum delay between two polls in wait.
 const pollInterval = 5 * time.Millisecond
 
-// LookPath is like exec.LookPath but also searches /usr/sbin and /sbin, which an unprivileged
-// user's PATH may omit.
-func LookPath(tool string) (string, error) {
-	path, err := exec.LookPath(tool)
-	for _, dir := range []string{"/usr/sbin", "/sbin"} {
-		if err != nil {
-			path, err = exec.LookPath(filepath.Join(dir, tool))
-		}
-	}
-	return path, err
-}
+// LookPath is like exec.LookPath but also searches the directories, such as /usr/sbin, that an
+// unprivileged user's PATH may omit.
+func LookPath(tool string) (string, error) { return program.Find(tool) }
 
 // builtVersion is the version that Build stamps into the binary.
 const builtVersion = "0.0.0-built"

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // A fileSystem describes how one type of file system is created, mounted and grown.
@@ -142,9 +143,9 @@ func (d Disk) probe(ctx context.Context, tag string) (string, error) {
 	switch {
 	case errors.Is(err, exec.ErrNotFound) && tag == "TYPE":
 		value, err = readType(d.Device)
-	case exitedWith(err, blkidNotFound):
+	case program.ExitedWith(err, blkidNotFound):
 		err = nil
-	case exitedWith(err, blkidAmbivalent):
+	case program.ExitedWith(err, blkidAmbivalent):
 		err = errAmbivalent
 	}
 	if errors.Is(err, errAmbivalent) {

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // fuse creates a disk without the kernel's nbd driver: nbdfuse presents the export as a file,
@@ -34,8 +36,8 @@ const fuseStart = 40 * time.Second
 func fuseDir(d Disk) string { return "/run/localsnap/disks/" + d.ID }
 
 func (fuse) check() error {
-	for _, program := range []string{"nbdfuse", "qemu-nbd", "losetup", "setsid"} {
-		if _, err := lookPath(program); err != nil {
+	for _, name := range []string{"nbdfuse", "qemu-nbd", "losetup", "setsid"} {
+		if _, err := program.Find(name); err != nil {
 			return fmt.Errorf("%w: --fuse needs the Debian packages libnbd-bin, qemu-utils, mount and util-linux", err)
 		}
 	}

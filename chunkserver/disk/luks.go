@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // An encrypted volume is an ordinary LUKS2 image, which cryptsetup formats and opens. Its header is
@@ -39,7 +40,7 @@ func checkEncryptable(w Wish, reserved client.Reservation, found content, key st
 	case len(key) < minKey:
 		return fmt.Errorf("the key for %s has %d bytes: use at least %d random bytes", w.Volume, len(key), minKey)
 	}
-	if _, err := lookPath("cryptsetup"); err != nil {
+	if _, err := program.Find("cryptsetup"); err != nil {
 		return fmt.Errorf("%w: encrypted volumes need the Debian package cryptsetup-bin", err)
 	}
 	if _, err := os.Stat(mapperControl); err != nil {
@@ -71,7 +72,7 @@ func (m *Machine) unlock(ctx context.Context, r *record, w Wish, key string, mar
 func (m *Machine) ensureHeader(ctx context.Context, r *record, w Wish, key string) error {
 	if !r.blank {
 		err := m.cryptsetup(ctx, r, key, "open", "--test-passphrase", r.disk.Device)
-		if !exitedWith(err, cryptsetupInvalid) {
+		if !program.ExitedWith(err, cryptsetupInvalid) {
 			return err
 		}
 		if err := r.erase(ctx); err != nil {
@@ -124,7 +125,7 @@ func (m *Machine) cryptsetup(ctx context.Context, r *record, key string, args ..
 		cmd.Env = append(cmd.Env, "DM_DISABLE_UDEV=1")
 	}
 	_, err = output(cmd, r.dir)
-	if key != "" && exitedWith(err, cryptsetupWrongKey) {
+	if key != "" && program.ExitedWith(err, cryptsetupWrongKey) {
 		return fmt.Errorf("%s %w: use the key that it was first attached with, or for a clone that of its source", r.disk.Volume, ErrWrongKey)
 	}
 	return err

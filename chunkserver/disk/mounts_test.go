@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // TestMain runs the tests in a private mount namespace. Otherwise a namespace that another
@@ -358,8 +359,8 @@ func TestWithoutUtilLinux(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			m, d, _ := loopDisk(t, kind)
 			t.Setenv("PATH", "")
-			defer func(dirs []string) { systemPath = dirs }(systemPath)
-			systemPath = nil
+			defer func(dirs []string) { program.SystemPath = dirs }(program.SystemPath)
+			program.SystemPath = nil
 			if missing := fmt.Sprint(Missing(false, kind)); !strings.Contains(missing, "mkfs."+kind+" is not installed") {
 				t.Errorf("Missing = %s", missing)
 			}

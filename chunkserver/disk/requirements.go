@@ -1,5 +1,7 @@
 package disk
 
+import "github.com/localsnap/localsnap/internal/program"
+
 // Missing returns what this machine lacks to attach disks, and to create and grow a file system
 // of the given type. It checks the requirements of Fuse disks if useFuse is set.
 func Missing(useFuse bool, fileSystem string) (missing []error) {
@@ -10,8 +12,8 @@ func Missing(useFuse bool, fileSystem string) (missing []error) {
 	if !ok {
 		return missing
 	}
-	for _, program := range []string{how.mkfs[0], how.grow("", "")[0]} {
-		if _, err := lookPath(program); err != nil {
+	for _, name := range []string{how.mkfs[0], how.grow("", "")[0]} {
+		if _, err := program.Find(name); err != nil {
 			missing = append(missing, err)
 		}
 	}

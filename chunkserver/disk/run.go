@@ -1,43 +1,20 @@
 package disk
 
 import (
-	"bytes"
 	"context"
-	"errors"
-	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"strings"
+
+	"github.com/localsnap/localsnap/internal/program"
 )
 
-// systemPath lists the directories that are searched after PATH, which has no sbin under cron.
-var systemPath = []string{"/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"}
-
-// lookPath finds a program in PATH or systemPath.
-func lookPath(program string) (string, error) {
-	path, err := exec.LookPath(program)
-	if err == nil {
-		return path, nil
-	}
-	for _, dir := range systemPath {
-		if path, err := exec.LookPath(dir + "/" + program); err == nil {
-			return path, nil
-		}
-	}
-	return "", fmt.Errorf("%s is not installed: %w", program, exec.ErrNotFound)
-}
-
-// command prepares a system program. It extends PATH, because mount and nbdfuse start other programs.
-func command(ctx context.Context, program string, args ...string) (*exec.Cmd, error) {
-	path, err := lookPath(program)
+// command prepares a system program, in a working directory that keeps no file system busy.
+func command(ctx context.Context, name string, args ...string) (*exec.Cmd, error) {
+	cmd, err := program.Command(ctx, name, args...)
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, path, args...)
 	cmd.Dir = "/"
-	search := strings.TrimPrefix(os.Getenv("PATH")+":"+strings.Join(systemPath, ":"), ":")
-	cmd.Env = append(os.Environ(), "PATH="+search)
 	return cmd, nil
 }
 
@@ -45,8 +22,8 @@ func command(ctx context.Context, program string, args ...string) (*exec.Cmd, er
 //
 // A program that changes a disk inherits lock, the locked directory of the disk's record. If it
 // outlives this process, the next process waits for it to exit.
-func run(ctx context.Context, lock *os.File, program string, args ...string) (string, error) {
-	cmd, err := command(ctx, program, args...)
+func run(ctx context.Context, lock *os.File, name string, args ...string) (string, error) {
+	cmd, err := command(ctx, name, args...)
 	if err != nil {
 		return "", err
 	}
@@ -58,16 +35,5 @@ func output(cmd *exec.Cmd, lock *os.File) (string, error) {
 	if lock != nil {
 		cmd.ExtraFiles = []*os.File{lock}
 	}
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("%s: %w: %s", filepath.Base(cmd.Path), err, strings.TrimSpace(stdout.String()+stderr.String()))
-	}
-	return strings.TrimSpace(stdout.String()), nil
-}
-
-// exitedWith reports whether err is that of a program that exited with code.
-func exitedWith(err error, code int) bool {
-	exit, ok := errors.AsType[*exec.ExitError](err)
-	return ok && exit.ExitCode() == code
+	return program.Output(cmd)
 }

@@ -43,7 +43,7 @@ var imports = map[string][]string{
 	// The vocabulary: every package may import it.
 	"chunkserver/chunk": {},
 	// Privileged, so it uses the cluster only through the API.
-	"chunkserver/disk":          {"api/client", "chunkserver/nbd", "chunkserver/sleep", "cluster/durable"},
+	"chunkserver/disk":          {"api/client", "chunkserver/nbd", "chunkserver/sleep", "cluster/durable", "internal/program"},
 	"chunkserver/gateway":       {"chunkserver/chunk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/trace", "chunkserver/volume", "chunkserver/wire", "cluster/identity", "cluster/local", "fsm"},
 	"chunkserver/internal/race": {},
 	// Knows no store and no copyset: it only orders messages.
@@ -93,8 +93,8 @@ var imports = map[string][]string{
 	"cluster/lease":              {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
 	"cluster/local":              {"internal/hosts"},
 	"cluster/retention":          {},
-	"cmd/internal/node/blockdev": {"internal/poll"},
-	"cmd/internal/health/bundle": {"api/client", "api/doctor"},
+	"cmd/internal/node/blockdev": {"internal/poll", "internal/program"},
+	"cmd/internal/health/bundle": {"api/client", "api/doctor", "internal/program"},
 	"cmd/internal/node/drives":   {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.
 	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/poll"},
@@ -108,7 +108,7 @@ var imports = map[string][]string{
 	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/sleep", "cluster/durable", "cluster/identity", "cluster/retention", "fsm"},
 	"cmd/internal/node/memory":       {"chunkserver/buffer"},
 	// These three see a disk only as bytes, so they serve backups and volumes alike.
-	"cmd/internal/backup/diskmount": {"chunkserver/backup", "cmd/internal/backup/nbdserve"},
+	"cmd/internal/backup/diskmount": {"chunkserver/backup", "cmd/internal/backup/nbdserve", "internal/program"},
 	"cmd/internal/backup/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/backup/nbdserve", "internal/flock"},
 	"cmd/internal/backup/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
@@ -121,7 +121,7 @@ var imports = map[string][]string{
 	// No Raft and no clock, so a log is a slice.
 	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention", "internal/size"},
 	// Drives the binary; uses store only to create small journals.
-	"integration":                 {"api/client", "chunkserver/store", "internal/launch"},
+	"integration":                 {"api/client", "chunkserver/store", "internal/launch", "internal/program"},
 	"integration/bench":           {"api/client", "internal/launch"},
 	"integration/demo":            {"integration"},
 	"integration/figures":         {},
@@ -142,6 +142,7 @@ var imports = map[string][]string{
 	"internal/memnet":            {},
 	"internal/poll":              {},
 	"internal/poll/polltest":     {},
+	"internal/program":           {},
 	"internal/size":              {},
 	"internal/quote":             {},
 }

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // Options specifies a mount.
@@ -41,8 +42,8 @@ func Check() error {
 	if os.Geteuid() != 0 {
 		return errors.New("only root can mount")
 	}
-	for _, program := range []string{"nbdfuse", "blkid", "partx", "mount"} {
-		if _, err := lookPath(program); err != nil {
+	for _, name := range []string{"nbdfuse", "blkid", "partx", "mount"} {
+		if _, err := program.Find(name); err != nil {
 			return fmt.Errorf("%w: install the Debian packages libnbd-bin, mount and util-linux", err)
 		}
 	}
@@ -142,12 +143,12 @@ func mount(ctx context.Context, file int, dir string, o Options) (device uint64,
 	if p.kind == "xfs" {
 		options += ",nouuid" // the original may be mounted too
 	}
-	_, err = run(ctx, "mount", "-t", p.kind, "-o", options, loop.Name(), dir)
+	_, err = program.Run(ctx, "mount", "-t", p.kind, "-o", options, loop.Name(), dir)
 	if now, statErr := deviceOf(dir); statErr == nil && now != before {
 		device = now
 	}
 	if err == nil {
-		_, err = run(ctx, "mount", "-o", "remount,ro", dir)
+		_, err = program.Run(ctx, "mount", "-o", "remount,ro", dir)
 	}
 	return device, err
 }

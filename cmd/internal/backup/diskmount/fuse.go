@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // fuse is a running nbdfuse, which presents an NBD export as a file. It exits when the last
@@ -35,7 +37,7 @@ const (
 
 // startFuse starts nbdfuse in the directory of socket, opens its file, and detaches its mount.
 func startFuse(ctx context.Context, socket string) (*fuse, error) {
-	program, err := lookPath("nbdfuse")
+	nbdfuse, err := program.Find("nbdfuse")
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +46,7 @@ func startFuse(ctx context.Context, socket string) (*fuse, error) {
 		return nil, err
 	}
 	name := filepath.Join(dir, "disk")
-	f := &fuse{cmd: exec.Command(program, name, "--unix", socket), exited: make(chan struct{})}
+	f := &fuse{cmd: exec.Command(nbdfuse, name, "--unix", socket), exited: make(chan struct{})}
 	f.cmd.Stdout, f.cmd.Stderr = &f.output, &f.output
 	// Its own process group lets it outlive Ctrl-C until the file system is unmounted. If this process
 	// is killed, it must die too: that fails the I/O in which a thread of this process may be blocked.
@@ -115,27 +117,4 @@ func (f *fuse) stop(timeout time.Duration) bool {
 	f.cmd.Process.Kill() // fails only if it has just exited
 	<-f.exited
 	return false
-}
-
-// lookPath finds a program in PATH or in the sbin directories, which PATH lacks under cron and su.
-func lookPath(program string) (string, error) {
-	for _, prefix := range []string{"", "/usr/sbin/", "/sbin/"} {
-		if path, err := exec.LookPath(prefix + program); err == nil {
-			return path, nil
-		}
-	}
-	return "", fmt.Errorf("%s is not installed", program)
-}
-
-// run runs a system program and returns its standard output.
-func run(ctx context.Context, program string, args ...string) (string, error) {
-	path, err := lookPath(program)
-	if err != nil {
-		return "", err
-	}
-	out, err := exec.CommandContext(ctx, path, args...).Output()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		err = fmt.Errorf("%s: %w: %s", program, err, bytes.TrimSpace(exit.Stderr))
-	}
-	return strings.TrimSpace(string(out)), err
 }

@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // partition is a part of a disk. Number 0 is the whole disk.
@@ -78,7 +80,7 @@ func probeDisk(ctx context.Context, file int, sectorSize uint32) (all []partitio
 	if err := whole.probe(ctx, loop.Name()); err != nil || whole.kind != "" {
 		return []partition{whole}, err
 	}
-	table, err := run(ctx, "partx", "--raw", "--noheadings", "--output=NR,START,SECTORS", "-", loop.Name())
+	table, err := program.Run(ctx, "partx", "--raw", "--noheadings", "--output=NR,START,SECTORS", "-", loop.Name())
 	if _, none := errors.AsType[*exec.ExitError](err); err != nil && !none || ctx.Err() != nil {
 		return nil, errors.Join(err, ctx.Err())
 	}
@@ -113,7 +115,7 @@ func (p *partition) probe(ctx context.Context, device string) (err error) {
 
 // signature returns the type of the partition's content, if it has one of blkid's usages.
 func (p *partition) signature(ctx context.Context, device, usages string) (string, error) {
-	found, err := run(ctx, "blkid", "--probe", "--usages="+usages, "--output=value", "--match-tag=TYPE",
+	found, err := program.Run(ctx, "blkid", "--probe", "--usages="+usages, "--output=value", "--match-tag=TYPE",
 		fmt.Sprint("--offset=", p.offset), fmt.Sprint("--size=", p.size), device)
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == blkidNotFound {
 		return "", nil

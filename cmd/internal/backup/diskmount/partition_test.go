@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // A typical Linux disk has /boot in one partition, and all other files in LVM.
@@ -36,7 +38,7 @@ func TestLVMIsReported(t *testing.T) {
 	if err := os.WriteFile(path, disk, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := run(t.Context(), "mkfs.ext4", "-q", "-F", "-E", "offset=1048576,nodiscard", path, "4M"); err != nil {
+	if _, err := program.Run(t.Context(), "mkfs.ext4", "-q", "-F", "-E", "offset=1048576,nodiscard", path, "4M"); err != nil {
 		t.Fatal(err)
 	}
 	file, err := os.OpenFile(path, os.O_RDWR, 0)

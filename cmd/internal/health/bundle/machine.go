@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // Machine returns the parts that describe this machine. They add the credentials that they find in
@@ -160,26 +162,17 @@ func journal(ctx context.Context) (content, error) {
 
 // output runs a program. Text on its standard error counts as a failure, because that is the only way
 // in which journalctl reports that it hides other users' lines.
-func output(ctx context.Context, program string, args ...string) (string, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, program, args...)
-	var complaint strings.Builder
-	cmd.Stderr, cmd.WaitDelay = &complaint, time.Second
-	stdout, err := cmd.StdoutPipe()
-	if err != nil {
-		return "", err
+func output(ctx context.Context, name string, args ...string) (string, error) {
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.WaitDelay = time.Second
+	stdout, complaint, err := program.Capture(cmd, maxPart)
+	if cmd.Process == nil {
+		return "", fmt.Errorf("cannot run %s: %w", name, cmp.Or(errors.Unwrap(err), err))
 	}
-	if err := cmd.Start(); err != nil {
-		return "", fmt.Errorf("cannot run %s: %w", program, cmp.Or(errors.Unwrap(err), err))
-	}
-	text, unread := readLines(stdout)
-	if unread != nil {
-		cancel()
-	}
-	err = cmp.Or(unread, cmd.Wait())
-	if complaint.Len() > 0 {
-		err = errors.Join(err, errors.New(strings.TrimSpace(complaint.String())))
+	text, unread := readLines(strings.NewReader(stdout))
+	err = cmp.Or(unread, err)
+	if complaint != "" {
+		err = errors.Join(err, errors.New(strings.TrimSpace(complaint)))
 	}
 	return text, err
 }

@@ -5,12 +5,10 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
-	"os/exec"
 	"runtime"
 	"slices"
 	"strings"
@@ -18,6 +16,8 @@ import (
 
 	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // Label is the label of the file systems that [Device.Format] creates.
@@ -127,8 +127,10 @@ func (d Device) CheckFormat() error {
 	if d.sysfs.read("ro") == "1" {
 		return fmt.Errorf("%s is read-only: name another device", d.Path)
 	}
-	_, err := lookPath("mkfs.ext4")
-	return err
+	if _, err := program.Find("mkfs.ext4"); err != nil {
+		return withPackages(err)
+	}
+	return nil
 }
 
 // Format erases the device's signatures, and creates an ext4 file system. Both steps fail if the kernel
@@ -146,42 +148,23 @@ func (d Device) Format(ctx context.Context, id uuid.UUID) error {
 const maxOutput = 64 << 10
 
 // run runs a program of util-linux or e2fsprogs, which dies with this process.
-func run(ctx context.Context, program string, args ...string) (out []byte, complaint string, err error) {
-	path, err := lookPath(program)
+func run(ctx context.Context, name string, args ...string) (out []byte, complaint string, err error) {
+	cmd, err := program.Command(ctx, name, args...)
 	if err != nil {
-		return nil, "", err
+		return nil, "", withPackages(err)
 	}
 	runtime.LockOSThread() // Pdeathsig follows the thread
 	defer runtime.UnlockOSThread()
-	var stdout, stderr cappedBuffer
-	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.Env = append(os.Environ(), "LC_ALL=C")
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = &stdout, &stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	err = cmd.Run()
-	complaint = strings.Join(strings.Fields(string(stderr)), " ")
+	cmd.Env = append(cmd.Env, "LC_ALL=C")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	stdout, stderr, err := program.Capture(cmd, maxOutput)
+	complaint = strings.Join(strings.Fields(stderr), " ")
 	if err != nil {
-		err = fmt.Errorf("%s %s: %w: %s", program, args[len(args)-1], err, complaint)
+		err = fmt.Errorf("%s %s: %w: %s", name, args[len(args)-1], err, complaint)
 	}
-	return stdout, complaint, err
+	return []byte(stdout), complaint, err
 }
 
-// A cappedBuffer refuses more than maxOutput bytes.
-type cappedBuffer []byte
-
-func (b *cappedBuffer) Write(p []byte) (int, error) {
-	if len(*b)+len(p) > maxOutput {
-		return 0, errors.New("the output is too long")
-	}
-	*b = append(*b, p...)
-	return len(p), nil
-}
-
-// lookPath also searches the directories that su without a login leaves out of PATH.
-func lookPath(program string) (string, error) {
-	for _, dir := range []string{"", "/usr/sbin/", "/sbin/"} {
-		if path, err := exec.LookPath(dir + program); err == nil {
-			return path, nil
-		}
-	}
-	return "", fmt.Errorf("%s is not installed: install the packages e2fsprogs and util-linux", program)
+func withPackages(err error) error {
+	return fmt.Errorf("%w: install the packages e2fsprogs and util-linux", err)
 }

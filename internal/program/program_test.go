@@ -1,0 +1,27 @@
+package program
+
+import (
+	"errors"
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+func TestRun(t *testing.T) {
+	t.Setenv("PATH", "")
+	if out, err := Run(t.Context(), "sh", "-c", "echo text | cat"); out != "text" || err != nil {
+		t.Errorf("without PATH: %q, %v", out, err)
+	}
+	if _, err := Run(t.Context(), "sh", "-c", "echo reason >&2; exit 3"); !ExitedWith(err, 3) || !strings.Contains(err.Error(), "reason") {
+		t.Errorf("got %v, want exit code 3 with its reason", err)
+	}
+	if _, err := Run(t.Context(), "no-such-program"); !errors.Is(err, exec.ErrNotFound) {
+		t.Errorf("got %v, want ErrNotFound", err)
+	}
+}
+
+func TestEndlessOutput(t *testing.T) {
+	if out, _, err := Capture(exec.CommandContext(t.Context(), "yes"), 5); out != "y\ny\ny" || err == nil {
+		t.Errorf("got %q, %v; want five bytes and an error", out, err)
+	}
+}
