@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/internal/paths"
 )
 
 // BackupJob periodically backs up volumes to a repository, or updates standby volumes from one. Runners,
@@ -231,11 +232,8 @@ func (s *State) pauseAllJobs() {
 // pauseFollowers pauses the jobs that would update a volume after its failover.
 func (s *State) pauseFollowers(volume string, now uint64) {
 	for _, j := range s.BackupJobs() {
-		if j.Follow && j.Paused == "" && below(volume, j.Directory) {
+		if j.Follow && j.Paused == "" && paths.Within(volume, j.Directory) {
 			s.pause(j, PausedByFailover, now)
 		}
 	}
 }
-
-// below reports whether path is dir or is inside it.
-func below(path, dir string) bool { return path == dir || strings.HasPrefix(path, join(dir, "")) }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/internal/paths"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -142,15 +143,15 @@ func (s *State) Blocked(j BackupJob, kind RunKind, now uint64) bool {
 // backupsOverlap reports whether the backups of two directories can include the same volume. A backup
 // includes whole groups, and with them the members outside its directory.
 func (s *State) backupsOverlap(a, b string) bool {
-	if below(a, b) || below(b, a) {
+	if paths.Within(a, b) || paths.Within(b, a) {
 		return true
 	}
 	groupsInA, groupsInB := make(map[string]bool), make(map[string]bool)
 	for _, id := range s.allMemberIDs() {
 		v := s.volume(id)
 		group := v.groupKey()
-		groupsInA[group] = groupsInA[group] || below(v.Path, a)
-		groupsInB[group] = groupsInB[group] || below(v.Path, b)
+		groupsInA[group] = groupsInA[group] || paths.Within(v.Path, a)
+		groupsInB[group] = groupsInB[group] || paths.Within(v.Path, b)
 		if groupsInA[group] && groupsInB[group] {
 			return true
 		}

@@ -37,7 +37,7 @@ var imports = map[string][]string{
 	"chunkserver/backup/place":           {"chunkserver/sleep", "internal/backoff", "internal/hosts"},
 	"chunkserver/backup/place/placetest": {"chunkserver/backup/place"},
 	// An ordinary client of the cluster.
-	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff"},
+	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff", "internal/paths"},
 	"chunkserver/bolt":            {"chunkserver/chunk", "internal/flock"},
 	"chunkserver/buffer":          {},
 	// The vocabulary: every package may import it.
@@ -97,7 +97,7 @@ var imports = map[string][]string{
 	"cmd/internal/health/bundle": {"api/client", "api/doctor", "internal/program"},
 	"cmd/internal/node/drives":   {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.
-	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/poll"},
+	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/paths", "internal/poll"},
 	"cmd/internal/node/enroll":       {"api/client", "chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
 	"cmd/internal/health/events":     {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
 	"cmd/internal/platform/evict":    {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/platform/kube"},
@@ -112,14 +112,14 @@ var imports = map[string][]string{
 	"cmd/internal/backup/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/backup/nbdserve", "internal/flock"},
 	"cmd/internal/backup/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/health/bundle", "cmd/internal/backup/diskmount", "cmd/internal/node/drives", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/internal/platform/evict", "cmd/internal/platform/handover", "cmd/internal/backup/image", "cmd/internal/platform/kube", "cmd/internal/node/memory", "cmd/internal/backup/nbdserve", "cmd/internal/platform/operator", "cmd/internal/platform/proxmox", "cmd/internal/backup/runner", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/inventory", "internal/poll"},
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/backup/diskmount", "cmd/internal/backup/image", "cmd/internal/backup/nbdserve", "cmd/internal/backup/runner", "cmd/internal/health/bundle", "cmd/internal/node/drives", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/internal/node/memory", "cmd/internal/platform/evict", "cmd/internal/platform/handover", "cmd/internal/platform/kube", "cmd/internal/platform/operator", "cmd/internal/platform/proxmox", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/inventory", "internal/paths", "internal/poll"},
 	// Wires the packages together.
 	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "cmd/internal/node/enroll", "cmd/internal/health/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/flock", "internal/hosts", "internal/inprocess", "internal/inventory"},
 	// Uses HTTP, so it works with any version.
 	"cmd/role/scrape":   {},
 	"deploy/prometheus": {},
 	// No Raft and no clock, so a log is a slice.
-	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention", "internal/size"},
+	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention", "internal/paths", "internal/size"},
 	// Drives the binary; uses store only to create small journals.
 	"integration":                 {"api/client", "chunkserver/store", "internal/launch", "internal/program"},
 	"integration/bench":           {"api/client", "internal/launch"},
@@ -140,6 +140,7 @@ var imports = map[string][]string{
 	"internal/inventory":         {},
 	"internal/launch":            {},
 	"internal/memnet":            {},
+	"internal/paths":             {},
 	"internal/poll":              {},
 	"internal/poll/polltest":     {},
 	"internal/program":           {},

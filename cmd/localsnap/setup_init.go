@@ -22,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/paths"
 )
 
 const (
@@ -147,7 +148,7 @@ func (c *nodeInit) checkCA(ctx context.Context, stderr io.Writer) (issuer *ident
 		return nil, err
 	}
 	for _, own := range []string{m.ConfigDir, m.DataDir} {
-		if strings.HasPrefix(c.NewCA+"/", own+"/") {
+		if paths.Within(c.NewCA, own) {
 			return nil, fmt.Errorf("--new-ca %s is inside %s, which the node reads and backups copy: name a private directory, such as /root/cluster", c.NewCA, own)
 		}
 	}

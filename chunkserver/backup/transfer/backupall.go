@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/internal/paths"
 )
 
 // BackupAll backs up the volumes below dir that c.User can access, and writes a catalog from which
@@ -119,7 +120,7 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 		return err
 	case who.cluster == "":
 		return errOld
-	case within(dir, client.RecycleBin):
+	case paths.Within(dir, client.RecycleBin):
 		return fmt.Errorf("%s holds deleted volumes, which cannot be backed up", dir)
 	}
 	c := &catalog{Format: catalogFormat, Cluster: who.cluster, Directory: dir, User: job.User, Time: time.Now().UTC()}

@@ -16,6 +16,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/internal/paths"
 )
 
 // catalogFormat is the version of the catalogs that this program writes and reads. New fields that
@@ -127,12 +128,7 @@ func (c *catalog) scope() string { return c.User + "\n" + c.Directory }
 
 // covers reports whether the catalog would list an entry with this path and owner.
 func (c *catalog) covers(path, owner string) bool {
-	return within(path, c.Directory) && (c.User == root || c.User == owner) && !slices.Contains(c.Partial, owner)
-}
-
-// within reports whether path is dir or lies below it.
-func within(path, dir string) bool {
-	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
+	return paths.Within(path, c.Directory) && (c.User == root || c.User == owner) && !slices.Contains(c.Partial, owner)
 }
 
 // encode returns the JSON of a catalog or an entry, without the escapes for HTML that take six bytes each.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/internal/paths"
 )
 
 // RestoreAllOptions controls [Cluster.RestoreAll].
@@ -144,9 +145,9 @@ func (job *clusterRestore) mirrors(owner string) bool {
 // selectEntries reduces the catalog to the directory and the owners that are to be restored.
 func (job *clusterRestore) selectEntries() error {
 	c := job.catalog
-	c.Volumes = slices.DeleteFunc(c.Volumes, func(v volumeEntry) bool { return !within(v.Path, job.Directory) })
+	c.Volumes = slices.DeleteFunc(c.Volumes, func(v volumeEntry) bool { return !paths.Within(v.Path, job.Directory) })
 	c.Directories = slices.DeleteFunc(c.Directories, func(d directoryEntry) bool {
-		return job.foreign(d.Owner) || !within(d.Path, job.Directory) && !within(job.Directory, d.Path)
+		return job.foreign(d.Owner) || !paths.Within(d.Path, job.Directory) && !paths.Within(job.Directory, d.Path)
 	})
 	all := len(c.Volumes)
 	c.Volumes = slices.DeleteFunc(c.Volumes, func(v volumeEntry) bool { return job.foreign(v.Owner) })
@@ -318,7 +319,7 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 		job.paths[source] = t.paths[id]
 	}
 	for _, f := range t.files {
-		if !t.matched[f.ID] && (job.movable(t, f) || job.replaced(t, f)) && within(f.File, job.Directory) {
+		if !t.matched[f.ID] && (job.movable(t, f) || job.replaced(t, f)) && paths.Within(f.File, job.Directory) {
 			r := Result{Volume: f.File, Outcome: Skipped, Note: "not in the catalog; delete it when it is no longer needed"}
 			if stateOf(f) == client.Standby {
 				r.Time = micros(f.Restored.Time)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/internal/paths"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -23,7 +24,7 @@ func (c *Cluster) RestoreSet(ctx context.Context, candidates []backup.Backup, fr
 	}
 	common := path.Dir(set[0].Volume)
 	for _, b := range set {
-		for common != path.Dir(common) && !within(b.Volume, common) {
+		for common != path.Dir(common) && !paths.Within(b.Volume, common) {
 			common = path.Dir(common)
 		}
 	}

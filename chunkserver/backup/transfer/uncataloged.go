@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/internal/paths"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -37,7 +38,7 @@ func (job *clusterRestore) addUncataloged(ctx context.Context) (unreadable, err 
 	}
 	added := make(map[string]bool) // paths
 	for _, b := range others {
-		if c.outlived(b) || !within(b.Volume, job.Directory) || job.foreign(b.User) {
+		if c.outlived(b) || !paths.Within(b.Volume, job.Directory) || job.foreign(b.User) {
 			continue
 		}
 		switch {

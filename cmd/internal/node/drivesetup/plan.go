@@ -8,6 +8,7 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
+	"github.com/localsnap/localsnap/internal/paths"
 )
 
 // minSize is the smallest device that has space for data beside a store's reserve and journal.
@@ -95,7 +96,7 @@ func (p *Plan) planNew() error {
 		return err
 	}
 	if s.device == nil {
-		if outer := table.Find(func(r drives.Record) bool { return !r.Removed && within(s.dir, r.Dir) }); outer != nil {
+		if outer := table.Find(func(r drives.Record) bool { return !r.Removed && paths.Within(s.dir, r.Dir) }); outer != nil {
 			return fmt.Errorf("%s is inside drive %d: name another directory", s.path, outer.Number)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
+	"github.com/localsnap/localsnap/internal/paths"
 )
 
 // Store identifies a chunkserver's store by UUIDs.
@@ -230,7 +231,7 @@ func (m Machine) checkFstab(ctx context.Context, d blockdev.Device) error {
 
 func (m Machine) surveyDirectory(path string, entries []entry) (survey, error) {
 	s := survey{path: path}
-	if info, err := os.Stat(path); err != nil || !info.IsDir() || within(path, "/dev") && !within(path, "/dev/shm") {
+	if info, err := os.Stat(path); err != nil || !info.IsDir() || paths.Within(path, "/dev") && !paths.Within(path, "/dev/shm") {
 		return s, fmt.Errorf("%s is neither a block device nor a directory for data", path)
 	}
 	at, err := blockdev.Locate(path)
@@ -241,13 +242,13 @@ func (m Machine) surveyDirectory(path string, entries []entry) (survey, error) {
 		return s, attachedError(path)
 	}
 	if below, err := mountinfo.GetMounts(func(i *mountinfo.Info) (skip, stop bool) {
-		return i.Mountpoint == path || !within(i.Mountpoint, path), false
+		return i.Mountpoint == path || !paths.Within(i.Mountpoint, path), false
 	}); err != nil || len(below) > 0 {
 		return s, errors.Join(fmt.Errorf("a file system is mounted below %s: name an empty directory", path), err)
 	}
 	s.readDirectory(path)
 	data, err := filepath.EvalSymlinks(m.DataDir)
-	if err == nil && within(path, data) { // the unit may write here
+	if err == nil && paths.Within(path, data) { // the unit may write here
 		name, _ := filepath.Rel(data, path) // both are absolute
 		top, _, _ := strings.Cut(name, "/")
 		if slices.Contains([]string{".", "node", "server", "gateway", "disks"}, top) || strings.HasPrefix(top, "drive-") {
@@ -266,16 +267,11 @@ func (m Machine) surveyDirectory(path string, entries []entry) (survey, error) {
 			if mounted, _ := blockdev.Mounted(e.SourceMount); !mounted {
 				return s, fmt.Errorf("the drive of %s is missing: mount it at %s, or delete %s to use the directory without it", path, e.SourceMount, m.entryFile(e))
 			}
-		case e.id == s.entry.id, e.Source != "" && within(path, e.Source):
+		case e.id == s.entry.id, e.Source != "" && paths.Within(path, e.Source):
 			return s, fmt.Errorf("%s conflicts with the drive in %s: name another directory", path, m.entryFile(e))
 		}
 	}
 	return s, nil
-}
-
-// within reports whether path is dir or is below it.
-func within(path, dir string) bool {
-	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }
 
 // checkStopped returns an error if a chunkserver runs on a directory.
