@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // caller is the sender of a request. The zero value is anonymous.
@@ -309,10 +310,7 @@ func checkOrigin(r *http.Request) error {
 	if !ok || !local.IP.IsLoopback() {
 		return nil
 	}
-	host := r.Host
-	if name, _, err := net.SplitHostPort(host); err == nil {
-		host = name
-	}
+	host := hosts.Of(r.Host)
 	if net.ParseIP(strings.Trim(host, "[]")) == nil && strings.Contains(host, ".") {
 		return refuse(client.InvalidUser, "Host %.64q is not allowed on a loopback connection, to prevent DNS rebinding: "+
 			"use localhost or 127.0.0.1; a load balancer on this machine must rewrite the header, as deploy/haproxy.cfg does", host)

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/internal/nodes"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/hosts"
 	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/poll"
 )
@@ -38,14 +38,9 @@ type machines struct {
 func newMachines(cs *chunkservers, gs *gateways) *machines {
 	m := &machines{chunkservers: cs, gateways: gs, turn: make(chan struct{}, 1), started: make(chan struct{}, 1)}
 	for _, s := range cs.node.Servers() { // until the first poll, which precedes each decision
-		m.tracker.Servers = append(m.tracker.Servers, nodes.Server{ID: s.ID, Host: hostOf(s.API), Healthy: true, Leader: s.ID == cs.node.Self().ID})
+		m.tracker.Servers = append(m.tracker.Servers, nodes.Server{ID: s.ID, Host: hosts.Of(s.API), Healthy: true, Leader: s.ID == cs.node.Self().ID})
 	}
 	return m
-}
-
-func hostOf(address string) string {
-	host, _, _ := net.SplitHostPort(address)
-	return host
 }
 
 // Nodes returns the status of all nodes.
@@ -144,7 +139,7 @@ func (m *machines) receive(ctx context.Context, from inventory.Sender, r invento
 func (m *machines) pollServers(ctx context.Context) {
 	var servers []nodes.Server
 	for _, member := range m.node.Members(ctx) {
-		s := nodes.Server{ID: member.ID, Host: hostOf(member.API), Voter: member.Voter, Leader: member.Leader}
+		s := nodes.Server{ID: member.ID, Host: hosts.Of(member.API), Voter: member.Voter, Leader: member.Leader}
 		if h := member.Health; h != nil {
 			s.Healthy, s.Version = h.Silent < maxServerSilence, h.Version
 		}

@@ -17,7 +17,7 @@ const module = "github.com/localsnap/localsnap/"
 
 // imports lists the project packages that each package may import. Any other import fails the test.
 var imports = map[string][]string{
-	"api":          {"api/bytesize", "api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/inventory", "internal/webhook"},
+	"api":          {"api/bytesize", "api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/hosts", "internal/inventory", "internal/webhook"},
 	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration", "internal/launch"},
 	"api/bytesize": {"internal/size"},
 	// For outside programs: pulls in nothing else.
@@ -81,13 +81,13 @@ var imports = map[string][]string{
 	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm", "internal/flock", "internal/poll"},
 	"cluster/address":     {"cluster"},
 	"cluster/awake":       {},
-	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/internal/nodes", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff", "internal/inventory", "internal/poll"},
+	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/internal/nodes", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff", "internal/hosts", "internal/inventory", "internal/poll"},
 	"cluster/durable":     {},
 	// Pure, like lease.
 	"cluster/fleet":    {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
 	"cluster/identity": {"chunkserver/turn", "cluster/durable", "cluster/local"},
 	// Pure, like fleet.
-	"cluster/internal/nodes": {"chunkserver/chunk", "cluster/fleet", "fsm", "internal/inventory"},
+	"cluster/internal/nodes": {"chunkserver/chunk", "cluster/fleet", "fsm", "internal/hosts", "internal/inventory"},
 	"cluster/keyed":          {},
 	// Decides on plain values: no sessions and no clock.
 	"cluster/lease":              {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},

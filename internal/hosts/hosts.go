@@ -312,3 +312,11 @@ func dialAny(ctx context.Context, d *net.Dialer, addresses []netip.Addr, port st
 	}
 	return conns[0], nil
 }
+
+// Of returns the host of an address that may have no port.
+func Of(address string) string {
+	if host, _, err := net.SplitHostPort(address); err == nil {
+		return host
+	}
+	return address
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/hosts"
 	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/quote"
 )
@@ -110,7 +111,7 @@ func (d *drive) mark(removal fsm.Removal) []Step {
 
 // belongsTo reports whether a drive is on the machine that has a certificate.
 func (d *drive) belongsTo(holder string) bool {
-	return d.node.Holder == holder && (d.cs == nil || hostOf(d.cs.Address) == hostOf(d.node.Address))
+	return d.node.Holder == holder && (d.cs == nil || hosts.Of(d.cs.Address) == hosts.Of(d.node.Address))
 }
 
 func (v *View) startRemoval(job inventory.Job) ([]Step, error) {

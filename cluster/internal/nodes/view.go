@@ -3,7 +3,6 @@ package nodes
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"slices"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/hosts"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 
@@ -119,7 +119,7 @@ func (v *View) addChunkservers(records []fsm.Chunkserver, f *fleet.Fleet, machin
 		}
 		d := v.claimant(cs)
 		if d == nil {
-			host := hostOf(cs.Address)
+			host := hosts.Of(cs.Address)
 			n := v.nodeAt(cmp.Or(cs.Host, host), host, machines)
 			d = &drive{node: n}
 			n.drives = append(n.drives, d)
@@ -185,7 +185,7 @@ func (v *View) nodeAt(host, address string, machines []fsm.Machine) *node {
 func (v *View) addServers(machines []fsm.Machine) {
 	for i := range v.servers {
 		s := &v.servers[i]
-		n := v.find(func(n *node) bool { return n.Server == s.ID && hostOf(n.Address) == s.Host })
+		n := v.find(func(n *node) bool { return n.Server == s.ID && hosts.Of(n.Address) == s.Host })
 		if n == nil {
 			n = v.find(func(n *node) bool { return !n.Reports && n.Server == "" && n.Address == s.Host })
 		}
@@ -201,7 +201,7 @@ func (v *View) addGateways(gateways []Gateway, machines []fsm.Machine) {
 	for _, g := range gateways {
 		n := v.find(func(n *node) bool { return n.Gateway == g.ID })
 		if n == nil {
-			n = v.find(func(n *node) bool { return g.Host == "" && n.leads() || g.Host == hostOf(n.Address) })
+			n = v.find(func(n *node) bool { return g.Host == "" && n.leads() || g.Host == hosts.Of(n.Address) })
 		}
 		if n == nil && g.Host != "" {
 			n = v.nodeAt(g.Host, g.Host, machines)
@@ -302,14 +302,6 @@ func (d *drive) reported() *inventory.Drive {
 		return &drives[i]
 	}
 	return nil
-}
-
-// hostOf returns the host of an address that may have no port.
-func hostOf(address string) string {
-	if host, _, err := net.SplitHostPort(address); err == nil {
-		return host
-	}
-	return address
 }
 
 // count returns 1 for true and 0 for false.
