@@ -94,7 +94,7 @@ var imports = map[string][]string{
 	"cluster/local":              {"internal/hosts"},
 	"cluster/retention":          {},
 	"cmd/internal/node/blockdev": {"internal/poll", "internal/program"},
-	"cmd/internal/health/bundle": {"api/client", "api/doctor", "internal/program"},
+	"cmd/internal/health/bundle": {"api/client", "api/doctor", "internal/envfile", "internal/program"},
 	"cmd/internal/node/drives":   {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.
 	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/paths", "internal/poll"},
@@ -105,7 +105,7 @@ var imports = map[string][]string{
 	"cmd/internal/platform/kube":     {},
 	"cmd/internal/platform/operator": {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/platform/kube", "internal/hosts"},
 	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "internal/poll"},
-	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/sleep", "cluster/durable", "cluster/identity", "cluster/retention", "fsm"},
+	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/sleep", "cluster/durable", "cluster/identity", "cluster/retention", "fsm", "internal/envfile"},
 	"cmd/internal/node/memory":       {"chunkserver/buffer"},
 	// These three see a disk only as bytes, so they serve backups and volumes alike.
 	"cmd/internal/backup/diskmount": {"chunkserver/backup", "cmd/internal/backup/nbdserve", "internal/program"},
@@ -133,6 +133,7 @@ var imports = map[string][]string{
 	"integration/mutants":        {},
 	"integration/nemesis":        {},
 	"internal/backoff":           {},
+	"internal/envfile":           {},
 	"internal/flock":             {},
 	"internal/hosts":             {},
 	"internal/inprocess":         {},

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/retention"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/envfile"
 )
 
 // AllowList is the file in which root lists the repositories that a machine's runner may use:
@@ -79,7 +80,7 @@ func ReadAllowList(path string) (*AllowList, error) {
 		return nil, err
 	}
 	for line := range strings.Lines(shared) {
-		if name, value, ok := assignment(line); ok {
+		if name, value, ok := envfile.Cut(line); ok {
 			l.shared[name] = value
 		}
 	}
@@ -120,16 +121,6 @@ func readProtected(path string) (string, error) {
 	return string(text), err
 }
 
-// assignment parses NAME=VALUE. The value may be in quotes.
-func assignment(line string) (name, value string, ok bool) {
-	name, value, ok = strings.Cut(line, "=")
-	value = strings.TrimSpace(value)
-	if n := len(value); n >= 2 && value[0] == value[n-1] && strings.ContainsAny(value[:1], `"'`) {
-		value = value[1 : n-1]
-	}
-	return strings.TrimSpace(name), value, ok
-}
-
 // parse adds one line. Its errors quote nothing that may be a secret.
 func (l *AllowList) parse(line string) (err error) {
 	if line == "" || line[0] == '#' {
@@ -146,7 +137,7 @@ func (l *AllowList) parse(line string) (err error) {
 		}
 		return l.Set(a)
 	}
-	name, value, ok := assignment(line)
+	name, value, ok := envfile.Cut(line)
 	if !ok || len(l.Repositories) == 0 {
 		return errors.New("want [REPOSITORY], followed by lines of NAME=VALUE")
 	}

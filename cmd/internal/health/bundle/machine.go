@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/internal/envfile"
 	"github.com/localsnap/localsnap/internal/program"
 )
 
@@ -111,7 +112,7 @@ func settings(dir string, secrets *Secrets) (content, error) {
 		secrets.AddVariables(lines)
 		fmt.Fprintf(&text, "# %s\n", path)
 		for _, line := range lines {
-			switch name, value := assignment(line); {
+			switch name, value, _ := envfile.Cut(line); {
 			case flagVariables[name]:
 				fmt.Fprintf(&text, "%s=%s\n", name, filterFlags(value))
 			case knownVariables[name]:

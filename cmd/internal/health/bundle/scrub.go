@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/localsnap/localsnap/internal/envfile"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -46,16 +47,10 @@ var secretVariable = regexp.MustCompile(`^(KEY|AWS_ACCESS_KEY_ID|AWS_SECRET_ACCE
 // AddVariables records the secrets among assignments of the form NAME=VALUE.
 func (s *Secrets) AddVariables(assignments []string) {
 	for _, line := range assignments {
-		if name, value := assignment(line); secretVariable.MatchString(name) {
+		if name, value, _ := envfile.Cut(line); secretVariable.MatchString(name) {
 			s.Add(value)
 		}
 	}
-}
-
-// assignment parses NAME=VALUE, and removes quotes around the value.
-func assignment(line string) (name, value string) {
-	name, value, _ = strings.Cut(line, "=")
-	return strings.TrimSpace(name), strings.Trim(strings.TrimSpace(value), `"'`)
 }
 
 // scrubber removes secrets from text.
