@@ -17,8 +17,9 @@ import (
 	"path"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/internal/columns"
 )
 
 func main() {
@@ -125,14 +126,13 @@ func (f figure) comparison() (unit string, ok bool) {
 }
 
 func printTable(out io.Writer, figures []figure) {
-	table := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(table, "what\tgoal\treached\tabsolute\thow measured")
+	rows := [][]string{{"what", "goal", "reached", "absolute", "how measured"}}
 	for _, f := range figures {
 		unit, _ := f.comparison()
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\ttimes %s\n", f.what, f.goal(), f.reached(unit), f.absolute(),
-			strings.ReplaceAll(strings.TrimPrefix(unit, comparisonPrefix), "-", " "))
+		how := "times " + strings.ReplaceAll(strings.TrimPrefix(unit, comparisonPrefix), "-", " ")
+		rows = append(rows, []string{f.what, f.goal(), f.reached(unit), f.absolute(), how})
 	}
-	table.Flush()
+	columns.Print(out, rows)
 }
 
 func (f figure) goal() string {

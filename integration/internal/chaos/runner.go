@@ -9,8 +9,9 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"text/tabwriter"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/internal/columns"
 )
 
 // A runner runs targets one after the other.
@@ -164,14 +165,13 @@ func (r runner) writeRecord(t target, res result) {
 }
 
 func (r runner) printTable(targets []target, results map[string]result) {
-	table := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "\nTARGET\tRESULT\tTIME\tBUDGET\tROUNDS\tDETAIL")
+	rows := [][]string{{}, {"TARGET", "RESULT", "TIME", "BUDGET", "ROUNDS", "DETAIL"}}
 	for _, t := range targets {
 		res := results[t.name]
-		fmt.Fprintf(table, "%s\t%s\t%v\t%v\t%d\t%s\n",
-			t.name, res.outcome, res.Took.Round(time.Second), res.Budget.Round(time.Second), res.Rounds, res.detail)
+		took, budget := res.Took.Round(time.Second), res.Budget.Round(time.Second)
+		rows = append(rows, []string{t.name, string(res.outcome), took.String(), budget.String(), fmt.Sprint(res.Rounds), res.detail})
 	}
-	table.Flush()
+	columns.Print(r.out, rows)
 }
 
 // exitCode returns 0 if at least one target passed and all others passed or were skipped.

@@ -4,7 +4,8 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"text/tabwriter"
+
+	"github.com/localsnap/localsnap/integration/internal/columns"
 )
 
 // A target judges a figure. first is the same figure at the first size, with the data likewise stored
@@ -85,28 +86,28 @@ func (t *table) print(out io.Writer) {
 	if len(t.rows) == 0 {
 		return
 	}
-	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprint(w, "\nper chunkserver\ttarget")
+	header := []string{"per chunkserver", "target"}
 	for _, c := range t.columns {
-		fmt.Fprint(w, "\t", c.title)
+		header = append(header, c.title)
 	}
+	rows := [][]string{{}, header}
 	for _, r := range t.rows {
-		fmt.Fprint(w, "\n", r.name, "\t", r.target.text)
+		cells := []string{r.name, r.target.text}
 		first := make(map[bool]float64)
 		for _, c := range t.columns {
 			value, measured := c.values[r.name]
 			if !measured {
-				fmt.Fprint(w, "\tnot measured")
+				cells = append(cells, "not measured")
 				continue
 			}
 			if _, known := first[c.discard]; !known {
 				first[c.discard] = value
 			}
-			fmt.Fprint(w, "\t", number(value), r.target.verdict(value, first[c.discard]))
+			cells = append(cells, number(value)+r.target.verdict(value, first[c.discard]))
 		}
+		rows = append(rows, cells)
 	}
-	fmt.Fprintln(w)
-	w.Flush()
+	columns.Print(out, rows)
 }
 
 func (t target) verdict(value, first float64) string {
