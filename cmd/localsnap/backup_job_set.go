@@ -10,7 +10,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -21,9 +20,8 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
-	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cluster/retention"
-	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
+	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/poll"
 )
@@ -111,7 +109,7 @@ func (c *backupJobSet) Validate() error {
 		return fmt.Errorf("--from: %.64q is not the UUID of a cluster", c.From)
 	case c.Check != nil && *c.Check > maxCheck:
 		return errors.New("--check must be at most 366d, or never")
-	case c.MinKeep.Policy != nil && len(runner.ByTime(c.MinKeep.Policy)) == 0:
+	case c.MinKeep.Policy != nil && len(allowlist.ByTime(c.MinKeep.Policy)) == 0:
 		return errors.New("--min-keep needs a unit of time, as in 7d")
 	case c.Place == "" && (changesList || c.Init), c.NoAllow && changesList:
 		return errors.New("--min-keep, --min-expire-deleted, --adopt and --init need the repository argument, and the first three exclude --no-allow")
@@ -149,7 +147,7 @@ func (c *backupJobSet) plan(existing *client.BackupJob) (p client.BackupPlan, er
 		p = client.BackupPlan{Directory: "/", At: "02:00", Zone: localZone(), Every: uint64(day.Seconds()), Keep: defaultKeep}
 	}
 	p.At, p.Zone, p.Every = cmp.Or(c.At, p.At), cmp.Or(c.Zone, p.Zone), cmp.Or(uint64(c.Every), p.Every)
-	p.Directory, p.From, p.Keep = path.Clean(cmp.Or(c.Directory, p.Directory)), cmp.Or(c.From, p.From), cmp.Or(runner.PolicyText(c.Keep.Policy), p.Keep)
+	p.Directory, p.From, p.Keep = path.Clean(cmp.Or(c.Directory, p.Directory)), cmp.Or(c.From, p.From), cmp.Or(allowlist.PolicyText(c.Keep.Policy), p.Keep)
 	if c.Limit != nil {
 		p.Limit = uint64(*c.Limit)
 	}
@@ -163,7 +161,7 @@ func (c *backupJobSet) plan(existing *client.BackupJob) (p client.BackupPlan, er
 		p.Pools = c.Pool
 	}
 	if c.Place != "" {
-		location, err := runner.Location(c.Place)
+		location, err := allowlist.Location(c.Place)
 		if err != nil {
 			return p, err
 		}
@@ -213,7 +211,7 @@ func (c *backupJobSet) Run(ctx context.Context, a *access) error {
 // allow opens or creates the repository, records its identity in p, and adds it to the allow-list. It
 // returns notes for the operator.
 func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPlan) (notes []string, err error) {
-	list, err := runner.ReadAllowList(c.allowList())
+	list, err := allowlist.Read(c.allowList())
 	if errors.Is(err, fs.ErrPermission) {
 		err = fmt.Errorf("%w: run this command as root", err)
 	}
@@ -224,11 +222,11 @@ func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPla
 	if c.NoAllow && !listed {
 		return nil, fmt.Errorf("%s does not list %s", list.Path, p.Repository)
 	}
-	if err := c.applyCredentials(&allowed); err != nil {
+	if err := allowed.SetCredentials(c.Key); err != nil {
 		return nil, err
 	}
 	if !c.NoAllow {
-		if err := cmp.Or(c.applyMinimum(&allowed, *p), list.Set(allowed)); err != nil {
+		if err := cmp.Or(allowed.SetMinimum(c.minimum(p.Follow)), list.Set(allowed)); err != nil {
 			return nil, err
 		}
 	}
@@ -241,7 +239,7 @@ func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPla
 		}
 	}
 	if !p.Follow && allowed.MinKeep != nil {
-		notes = append(notes, fmt.Sprintf("%s sets the minimum retention %s, which only --min-keep changes", list.Path, runner.PolicyText(allowed.MinKeep)))
+		notes = append(notes, fmt.Sprintf("%s sets the minimum retention %s, which only --min-keep changes", list.Path, allowlist.PolicyText(allowed.MinKeep)))
 	}
 	if key, _ := allowed.KeyText(); key != "" {
 		notes = append(notes, "keep a copy of the key outside the cluster: the backups cannot be restored without it")
@@ -249,67 +247,23 @@ func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPla
 	return notes, nil
 }
 
-// s3Variables are the settings that job set copies from its environment. The first three belong together.
-var s3Variables = []string{
-	"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN",
-	"AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_REGION", "AWS_DEFAULT_REGION", "AWS_EC2_METADATA_DISABLED", "SSL_CERT_FILE",
-}
-
-var ageKey = regexp.MustCompile(`(?m)^\s*(AGE-SECRET-KEY-1\w+)`)
-
-func (c *backupJobSet) applyCredentials(allowed *runner.Allowed) error {
-	for i, name := range s3Variables {
-		given := os.Getenv(name) != "" || i < 3 && os.Getenv(s3Variables[0]) != ""
-		if given && strings.HasPrefix(allowed.Location, "s3://") {
-			allowed.Settings[name] = os.Getenv(name)
-		}
+// minimum returns the limits of pruning that the flags ask for.
+func (c *backupJobSet) minimum(follow bool) allowlist.Minimum {
+	m := allowlist.Minimum{Keep: c.MinKeep.Policy, Expiry: (*time.Duration)(c.MinExpireDeleted), JobExpiry: (*time.Duration)(c.ExpireDeleted)}
+	if !follow {
+		m.JobKeep, _ = retention.Parse(cmp.Or(c.Keep.String(), defaultKeep)) // both are valid
 	}
-	text, err := allowed.KeyText()
-	if c.Key != "" {
-		var content []byte
-		if content, err = identity.ReadSecret(c.Key); err == nil {
-			text = string(content)
-			_, err = backup.ParseKey(text)
-		}
+	if c.Adopt {
+		m.Adopt = c.Name
 	}
-	if err != nil {
-		return fmt.Errorf("--key: %w", err)
-	}
-	if key := ageKey.FindStringSubmatch(text); key != nil { // so that one file is all that another machine needs
-		allowed.Settings[runner.VarKey] = key[1]
-	}
-	return nil
-}
-
-// applyMinimum records the limits of pruning. Other flags only fill in those that are missing. The job's
-// stored settings never do, because a stolen token may have changed them.
-func (c *backupJobSet) applyMinimum(allowed *runner.Allowed, p client.BackupPlan) error {
-	if c.MinKeep.Policy != nil {
-		allowed.MinKeep = c.MinKeep.Policy
-	}
-	if keep, err := retention.Parse(cmp.Or(c.Keep.String(), defaultKeep)); allowed.MinKeep == nil && !p.Follow && err == nil {
-		allowed.MinKeep = runner.ByTime(keep)
-		if len(allowed.MinKeep) == 0 {
-			return fmt.Errorf("--keep %s counts runs, so a stolen token could replace all backups at once: add a minimum by time, such as --min-keep 7d", p.Keep)
-		}
-	}
-	switch {
-	case c.MinExpireDeleted != nil:
-		allowed.MinExpiry = time.Duration(*c.MinExpireDeleted)
-	case allowed.MinExpiry == 0 && c.ExpireDeleted != nil:
-		allowed.MinExpiry = time.Duration(*c.ExpireDeleted)
-	}
-	if c.Adopt && !slices.Contains(allowed.Adopt, c.Name) {
-		allowed.Adopt = append(allowed.Adopt, c.Name)
-	}
-	return nil
+	return m
 }
 
 // identify returns the ID of the repository. It creates one unasked only for a new job or location, and
 // not in what may be an empty mount point.
-func (c *backupJobSet) identify(ctx context.Context, a *access, allowed runner.Allowed, p client.BackupPlan) (string, error) {
+func (c *backupJobSet) identify(ctx context.Context, a *access, allowed allowlist.Entry, p client.BackupPlan) (string, error) {
 	create := !p.Follow && (c.Init || p.RepositoryID == "" && !onRootFileSystem(p.Repository))
-	r, release, err := allowed.Open(ctx, runner.OpenOptions{Create: create, Patience: a.Timeout, Log: newLog(a.err, slog.LevelWarn)})
+	r, release, err := allowed.Open(ctx, allowlist.OpenOptions{Create: create, Patience: a.Timeout, Log: newLog(a.err, slog.LevelWarn)})
 	switch {
 	case errors.Is(err, backup.ErrNone) && p.Follow:
 		return "", fmt.Errorf("%w: check the location and that it is mounted", err)
@@ -351,7 +305,7 @@ func (c *backupJobSet) adviseRunners(ctx context.Context, a *access, j client.Ba
 	if c.Place == "" || c.NoAllow {
 		return lines
 	}
-	list := runner.AllowList{Path: c.allowList()}
+	list := allowlist.List{Path: c.allowList()}
 	files := argument(list.Path)
 	if _, err := os.Stat(list.SharedFile()); err == nil {
 		files += " " + argument(list.SharedFile())

@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 )
 
 const (
@@ -29,8 +30,8 @@ var (
 // canceled, so each attempt has a goroutine that nothing waits for, and only one runs at a time.
 type probe struct {
 	mu      sync.Mutex
-	allowed Allowed   // of the last attempt
-	began   time.Time // of the last attempt
+	allowed allowlist.Entry // of the last attempt
+	began   time.Time       // of the last attempt
 	running bool
 	id      string    // of the repository, if err is nil
 	err     error     // of the last attempt that has ended
@@ -38,7 +39,7 @@ type probe struct {
 }
 
 // refresh starts an attempt if one is due, or if the settings have changed.
-func (p *probe) refresh(ctx context.Context, a Allowed) {
+func (p *probe) refresh(ctx context.Context, a allowlist.Entry) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	period := probePeriod
@@ -60,10 +61,10 @@ func (p *probe) refresh(ctx context.Context, a Allowed) {
 	}()
 }
 
-func identify(ctx context.Context, a Allowed) (string, error) {
+func identify(ctx context.Context, a allowlist.Entry) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	r, release, err := a.Open(ctx, OpenOptions{Patience: time.Second})
+	r, release, err := a.Open(ctx, allowlist.OpenOptions{Patience: time.Second})
 	if errors.Is(err, backup.ErrNone) {
 		err = fmt.Errorf("%w: is it mounted?", err)
 	}
@@ -78,7 +79,7 @@ func identify(ctx context.Context, a Allowed) (string, error) {
 func (p *probe) status() (status client.AllowedRepository, good time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	status = client.AllowedRepository{Location: p.allowed.Location, MinKeep: PolicyText(p.allowed.MinKeep)}
+	status = client.AllowedRepository{Location: p.allowed.Location, MinKeep: allowlist.PolicyText(p.allowed.MinKeep)}
 	switch {
 	case p.running && time.Since(p.began) > probeTimeout:
 		status.Trouble = errHung.Error()

@@ -7,24 +7,25 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // An empty directory is not initialized, and a repository that hangs is reported without blocking the others.
 func TestProbes(t *testing.T) {
 	t.Parallel()
-	good, empty, pipe := Allowed{Location: t.TempDir()}, Allowed{Location: t.TempDir()}, filepath.Join(t.TempDir(), "pipe")
-	hung := Allowed{Location: t.TempDir(), Settings: map[string]string{varKeyFile: pipe}}
+	good, empty, pipe := allowlist.Entry{Location: t.TempDir()}, allowlist.Entry{Location: t.TempDir()}, filepath.Join(t.TempDir(), "pipe")
+	hung := allowlist.Entry{Location: t.TempDir(), Settings: map[string]string{allowlist.VarKeyFile: pipe}}
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	repository, release, err := good.Open(t.Context(), OpenOptions{Create: true})
+	repository, release, err := good.Open(t.Context(), allowlist.OpenOptions{Create: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	release()
 	r := &Runner{probes: make(map[string]*probe)}
-	r.refreshProbes(t.Context(), &AllowList{Repositories: []Allowed{hung, empty, good}})
+	r.refreshProbes(t.Context(), &allowlist.List{Repositories: []allowlist.Entry{hung, empty, good}})
 	defer os.WriteFile(pipe, nil, 0o600) // ends the hang
 	polltest.Await(t, "the probes that can end", func() bool {
 		opened, _ := r.probes[good.Location].status()

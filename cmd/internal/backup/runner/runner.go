@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 )
 
 // Runner serves the jobs of one cluster. Set its exported fields before Run.
@@ -67,9 +68,9 @@ func (r *Runner) Run(ctx context.Context) {
 
 // look reports the state of the repositories, and claims the runs that this runner can execute.
 func (r *Runner) look(ctx context.Context) error {
-	list, unreadable := ReadAllowList(r.AllowList)
+	list, unreadable := allowlist.Read(r.AllowList)
 	if unreadable != nil {
-		list = new(AllowList)
+		list = new(allowlist.List)
 	}
 	r.refreshProbes(ctx, list)
 	brief, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -106,7 +107,7 @@ func (r *Runner) look(ctx context.Context) error {
 	return nil
 }
 
-func (r *Runner) refreshProbes(ctx context.Context, list *AllowList) {
+func (r *Runner) refreshProbes(ctx context.Context, list *allowlist.List) {
 	maps.DeleteFunc(r.probes, func(location string, _ *probe) bool {
 		_, listed := list.Find(location)
 		return !listed
@@ -120,7 +121,7 @@ func (r *Runner) refreshProbes(ctx context.Context, list *AllowList) {
 }
 
 // sendReport reports the repositories, unless the leader has a recent report with the same content.
-func (r *Runner) sendReport(ctx context.Context, list *AllowList, unreadable error) error {
+func (r *Runner) sendReport(ctx context.Context, list *allowlist.List, unreadable error) error {
 	var all []client.AllowedRepository
 	for _, a := range list.Repositories {
 		status, _ := r.probes[a.Location].status()

@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
-	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -29,7 +29,7 @@ const patience = 3 * time.Minute
 type task struct {
 	run     client.BackupRun
 	plan    client.BackupPlan
-	allowed Allowed
+	allowed allowlist.Entry
 	cluster *transfer.Cluster
 	work    *backup.Work
 	log     *slog.Logger
@@ -46,7 +46,7 @@ type result struct {
 	summary, backups string
 }
 
-func (r *Runner) newTask(claim client.ClaimReply, allowed Allowed) *task {
+func (r *Runner) newTask(claim client.ClaimReply, allowed allowlist.Entry) *task {
 	t := &task{run: *claim.Run, plan: claim.Plan, allowed: allowed, cluster: new(r.Cluster), work: &backup.Work{Limit: claim.Plan.Limit}}
 	t.log = r.Log.With("job", t.run.Job, "run", t.run.Number)
 	t.cluster.User, t.cluster.Job, t.cluster.Log = fsm.Root, t.run.Job, t.log
@@ -65,7 +65,7 @@ func (t *task) execute(ctx context.Context) result {
 }
 
 func (t *task) openAndRun(ctx context.Context) error {
-	r, release, err := t.allowed.Open(ctx, OpenOptions{Patience: patience, Log: t.log})
+	r, release, err := t.allowed.Open(ctx, allowlist.OpenOptions{Patience: patience, Log: t.log})
 	if err != nil {
 		return err
 	}
@@ -125,24 +125,10 @@ func (t *task) saveMetadata(ctx context.Context, job backup.Job) error {
 	return nil
 }
 
-// pruneOptions returns the job's retention, extended to the minimum that root has set.
-func (a Allowed) pruneOptions(plan client.BackupPlan, job backup.Job) (o backup.PruneOptions, err error) {
-	o.Job = &job
-	if plan.ExpireDeleted > 0 && a.MinExpiry > 0 {
-		o.ExpireDeleted = new(max(time.Duration(plan.ExpireDeleted)*time.Second, a.MinExpiry))
-	}
-	if plan.Keep == "" || a.MinKeep == nil {
-		return o, nil
-	}
-	keep, err := retention.Parse(plan.Keep)
-	o.Keep, o.Job.Minimum = slices.Concat(keep, a.MinKeep).Keep, a.MinKeep.Keep
-	return o, err
-}
-
 func (t *task) prune(ctx context.Context, job backup.Job) error {
-	o, err := t.allowed.pruneOptions(t.plan, job)
+	o, err := t.allowed.PruneOptions(t.plan, job)
 	if t.plan.Keep != "" && o.Keep == nil {
-		t.done = append(t.done, "the retention was not applied, because the runner's allow-list has no "+varMinKeep)
+		t.done = append(t.done, "the retention was not applied, because the runner's allow-list has no "+allowlist.VarMinKeep)
 	}
 	if err != nil || o.Keep == nil && o.ExpireDeleted == nil {
 		return err

@@ -6,13 +6,14 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 )
 
 // Another disk, with a repository of its own, may be mounted where the job's was.
 func TestRunChecksRepository(t *testing.T) {
 	t.Parallel()
-	allowed := Allowed{Location: t.TempDir()}
-	repository, release, err := allowed.Open(t.Context(), OpenOptions{Create: true})
+	allowed := allowlist.Entry{Location: t.TempDir()}
+	repository, release, err := allowed.Open(t.Context(), allowlist.OpenOptions{Create: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package runner
+package allowlist
 
 import (
 	"cmp"
@@ -20,7 +20,7 @@ const lockTimeout = 10 * time.Minute
 
 // getenv returns a setting from the section, the shared file, or the environment. The parts of a
 // credential all come from the same one.
-func (a Allowed) getenv(name string) string {
+func (a Entry) getenv(name string) string {
 	decisive := name
 	if name == "AWS_SECRET_ACCESS_KEY" || name == "AWS_SESSION_TOKEN" {
 		decisive = "AWS_ACCESS_KEY_ID"
@@ -34,15 +34,15 @@ func (a Allowed) getenv(name string) string {
 }
 
 // KeyText returns the encryption key, or "" if there is none.
-func (a Allowed) KeyText() (string, error) {
-	if a.Settings[VarKey] != "" || a.getenv(varKeyFile) == "" {
-		return a.Settings[VarKey], nil
+func (a Entry) KeyText() (string, error) {
+	if a.Settings[varKey] != "" || a.getenv(VarKeyFile) == "" {
+		return a.Settings[varKey], nil
 	}
-	text, err := identity.ReadSecret(a.getenv(varKeyFile))
+	text, err := identity.ReadSecret(a.getenv(VarKeyFile))
 	return string(text), err
 }
 
-// OpenOptions controls [Allowed.Open].
+// OpenOptions controls [Entry.Open].
 type OpenOptions struct {
 	Create   bool          // create the repository if there is none
 	Patience time.Duration // how long each request is retried
@@ -50,7 +50,7 @@ type OpenOptions struct {
 }
 
 // Open opens the repository. The caller must call release, or its disk cannot be unmounted.
-func (a Allowed) Open(ctx context.Context, o OpenOptions) (r *backup.Repository, release func(), err error) {
+func (a Entry) Open(ctx context.Context, o OpenOptions) (r *backup.Repository, release func(), err error) {
 	var key *backup.Key
 	text, err := a.KeyText()
 	if err == nil && text != "" {

@@ -1,4 +1,6 @@
-package runner
+// Package allowlist reads and writes the file in which root lists the repositories that a machine's backup
+// runner may use, and opens those repositories.
+package allowlist
 
 import (
 	"errors"
@@ -21,22 +23,22 @@ import (
 	"github.com/localsnap/localsnap/internal/envfile"
 )
 
-// AllowList is the file in which root lists the repositories that a machine's runner may use:
+// List is the content of the file:
 //
 //	[s3://bucket/folder]
 //	MIN_KEEP=7d,4w,12mo
 //	AWS_ACCESS_KEY_ID=...
 //
 // No API action changes it, so a stolen token can neither direct backups elsewhere nor shorten their retention.
-type AllowList struct {
+type List struct {
 	Path         string
-	Repositories []Allowed
+	Repositories []Entry
 
 	shared map[string]string // the variables of SharedFile
 }
 
-// Allowed is one section of an AllowList.
-type Allowed struct {
+// Entry is one section of a List.
+type Entry struct {
 	Location string
 
 	MinKeep   retention.Policy // nil if no job may prune
@@ -50,13 +52,13 @@ type Allowed struct {
 
 // The variables of a section that are not credentials.
 const (
-	varMinKeep   = "MIN_KEEP"
+	VarMinKeep   = "MIN_KEEP"
 	varMinExpiry = "MIN_EXPIRE_DELETED"
 	varAdopt     = "ADOPT"
-	varKeyFile   = "LOCALSNAP_BACKUP_KEY"
+	VarKeyFile   = "LOCALSNAP_BACKUP_KEY"
 
-	// VarKey holds the encryption key itself.
-	VarKey = "KEY"
+	// varKey holds the encryption key itself.
+	varKey = "KEY"
 )
 
 const (
@@ -70,11 +72,11 @@ const (
 )
 
 // SharedFile returns the path of the settings that the repositories share with the backup timers.
-func (l *AllowList) SharedFile() string { return filepath.Join(filepath.Dir(l.Path), "backup.conf") }
+func (l *List) SharedFile() string { return filepath.Join(filepath.Dir(l.Path), "backup.conf") }
 
-// ReadAllowList reads the file at path. If that does not exist, no repository is allowed.
-func ReadAllowList(path string) (*AllowList, error) {
-	l := &AllowList{Path: path, shared: make(map[string]string)}
+// Read reads the file at path. If that does not exist, no repository is allowed.
+func Read(path string) (*List, error) {
+	l := &List{Path: path, shared: make(map[string]string)}
 	shared, err := readProtected(l.SharedFile())
 	if err != nil {
 		return nil, err
@@ -122,7 +124,7 @@ func readProtected(path string) (string, error) {
 }
 
 // parse adds one line. Its errors quote nothing that may be a secret.
-func (l *AllowList) parse(line string) (err error) {
+func (l *List) parse(line string) (err error) {
 	if line == "" || line[0] == '#' {
 		return nil
 	}
@@ -142,9 +144,9 @@ func (l *AllowList) parse(line string) (err error) {
 		return errors.New("want [REPOSITORY], followed by lines of NAME=VALUE")
 	}
 	switch a := &l.Repositories[len(l.Repositories)-1]; {
-	case name == varMinKeep:
+	case name == VarMinKeep:
 		if a.MinKeep, err = retention.Parse(value); err == nil && len(ByTime(a.MinKeep)) == 0 {
-			err = fmt.Errorf("%s needs a unit of time, as in 7d", varMinKeep)
+			err = fmt.Errorf("%s needs a unit of time, as in 7d", VarMinKeep)
 		}
 	case name == varMinExpiry:
 		days, err := strconv.ParseUint(strings.TrimSuffix(value, "d"), 10, 16)
@@ -154,7 +156,7 @@ func (l *AllowList) parse(line string) (err error) {
 		a.MinExpiry = time.Duration(days) * day
 	case name == varAdopt:
 		a.Adopt = strings.Split(value, ",")
-	case name == VarKey, name == varKeyFile, name == "SSL_CERT_FILE", strings.HasPrefix(name, "AWS_"):
+	case name == varKey, name == VarKeyFile, name == "SSL_CERT_FILE", strings.HasPrefix(name, "AWS_"):
 		a.Settings[name] = value
 	default:
 		return errors.New("unknown variable")
@@ -185,10 +187,10 @@ func Location(where string) (location string, err error) {
 }
 
 // Find returns a copy of the section of a repository, or a new one if it is not listed.
-func (l *AllowList) Find(location string) (a Allowed, listed bool) {
-	i := slices.IndexFunc(l.Repositories, func(a Allowed) bool { return a.Location == location })
+func (l *List) Find(location string) (a Entry, listed bool) {
+	i := slices.IndexFunc(l.Repositories, func(a Entry) bool { return a.Location == location })
 	if i < 0 {
-		return Allowed{Location: location, Settings: make(map[string]string), shared: l.shared}, false
+		return Entry{Location: location, Settings: make(map[string]string), shared: l.shared}, false
 	}
 	a = l.Repositories[i]
 	a.Settings, a.Adopt = maps.Clone(a.Settings), slices.Clone(a.Adopt)
@@ -196,8 +198,8 @@ func (l *AllowList) Find(location string) (a Allowed, listed bool) {
 }
 
 // Set adds or replaces a section.
-func (l *AllowList) Set(a Allowed) error {
-	i := slices.IndexFunc(l.Repositories, func(other Allowed) bool { return other.Location == a.Location })
+func (l *List) Set(a Entry) error {
+	i := slices.IndexFunc(l.Repositories, func(other Entry) bool { return other.Location == a.Location })
 	switch {
 	case i >= 0:
 		l.Repositories[i] = a
@@ -210,12 +212,12 @@ func (l *AllowList) Set(a Allowed) error {
 }
 
 // Write atomically replaces the file.
-func (l *AllowList) Write() error {
+func (l *List) Write() error {
 	text := []byte(fileHeader)
 	for _, a := range l.Repositories {
 		text = fmt.Appendf(text, "\n[%s]\n", a.Location)
 		values := maps.Clone(a.Settings)
-		values[varMinKeep], values[varAdopt] = PolicyText(a.MinKeep), strings.Join(a.Adopt, ",")
+		values[VarMinKeep], values[varAdopt] = PolicyText(a.MinKeep), strings.Join(a.Adopt, ",")
 		if a.MinExpiry > 0 {
 			values[varMinExpiry] = fmt.Sprintf("%dd", (a.MinExpiry+day-1)/day)
 		}

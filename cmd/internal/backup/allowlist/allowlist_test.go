@@ -1,4 +1,4 @@
-package runner
+package allowlist
 
 import (
 	"os"
@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 )
 
-func readText(t *testing.T, text string, mode os.FileMode) (*AllowList, error) {
+func readText(t *testing.T, text string, mode os.FileMode) (*List, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "repositories.conf")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -20,7 +20,7 @@ func readText(t *testing.T, text string, mode os.FileMode) (*AllowList, error) {
 	if err := os.Chmod(path, mode); err != nil {
 		t.Fatal(err)
 	}
-	return ReadAllowList(path)
+	return Read(path)
 }
 
 func TestAllowListRejectsMistakes(t *testing.T) {
@@ -50,14 +50,14 @@ func TestNoJobGoesBelowTheMinimum(t *testing.T) {
 		err = list.Write()
 	}
 	if err == nil {
-		list, err = ReadAllowList(list.Path)
+		list, err = Read(list.Path)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	plan := client.BackupPlan{Keep: "1", ExpireDeleted: 1}
 	a, _ := list.Find("s3://b/x")
-	o, err := a.pruneOptions(plan, backup.Job{})
+	o, err := a.PruneOptions(plan, backup.Job{})
 	if err != nil || *o.ExpireDeleted != 30*day {
 		t.Fatalf("options %+v, %v", o, err)
 	}
@@ -73,7 +73,7 @@ func TestNoJobGoesBelowTheMinimum(t *testing.T) {
 		}
 	}
 	a, _ = list.Find("/unlimited")
-	if o, err := a.pruneOptions(plan, backup.Job{}); err != nil || o.Keep != nil || o.ExpireDeleted != nil {
+	if o, err := a.PruneOptions(plan, backup.Job{}); err != nil || o.Keep != nil || o.ExpireDeleted != nil {
 		t.Errorf("without a minimum, the job prunes with %+v, %v", o, err)
 	}
 }
