@@ -53,7 +53,7 @@ func (s *Server) findDiff(ctx context.Context, question []byte) (found chunk.Dif
 	answers := make(chan error, len(asked))
 	for id, c := range asked {
 		c.request(func(t replica.Ticket) replica.Event {
-			return replica.Read{Ticket: t, Epoch: req.Epochs[id], Token: req.Token, Ref: chunk.Ref{Volume: req.View.Volume()}}
+			return replica.Read{Ticket: t, Epoch: req.Epochs[id], Token: req.Token, Ref: chunk.Ref{Volume: req.View.Volume()}, View: req.View}
 		}, func(reply replica.Reply) { answers <- c.refusal(reply.Err) })
 	}
 	for range asked {

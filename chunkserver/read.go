@@ -148,7 +148,7 @@ func (q *readRequest) releaseLocked() {
 	if !ok {
 		return
 	}
-	read := replica.Read{Ticket: ticket, Epoch: q.Epoch, Token: q.Token, Ref: q.ref, Off: q.Off, Len: q.Len}
+	read := replica.Read{Ticket: ticket, Epoch: q.Epoch, Token: q.Token, Ref: q.ref, Off: q.Off, Len: q.Len, View: q.view}
 	if q.Local {
 		c.execute(c.core.Step(replica.LocalRead(read)))
 	} else {

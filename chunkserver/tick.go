@@ -39,7 +39,7 @@ func (c *copyset) tick() {
 	c.server.active.Store(true)
 	c.execute(c.core.Step(replica.Tick{}))
 	var report *wire.Report
-	if r := wire.ReportOf(c.core); len(r.Synced)+len(r.Lagging) > 0 {
+	if r := wire.ReportOf(c.core); !r.Empty() {
 		report = &r
 	}
 	if last := c.report.Swap(report); report != last && (report == nil || last == nil || !report.Equal(*last)) {

@@ -1,6 +1,9 @@
 package chunk
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // CopysetID identifies a copyset in the cluster. IDs count up from 0; see [CopysetRange].
 type CopysetID uint32
@@ -35,6 +38,10 @@ type Member struct {
 	Chunkserver ChunkserverID `json:"Node"`
 	Incarnation Incarnation   // the process to which State applies
 	State       MemberState
+
+	// Current marks a member that is not in sync, but still has every acknowledged write, because the
+	// copyset has accepted none since it was taken out. The copyset can continue from it.
+	Current bool `json:",omitempty"`
 }
 
 // Copyset is the configuration of a group of chunkservers that replicate the same chunks. Only the
@@ -52,6 +59,16 @@ type Copyset struct {
 
 	// Loss is zero unless an operator has accepted the loss of the copyset's current replicas.
 	Loss Loss `json:",omitzero"`
+
+	// Fences are set when the copyset continues from a current member, which may have missed them. Its
+	// primary orders them before it serves.
+	Fences []Fence `json:",omitempty"`
+}
+
+// Fence rejects the writers of a volume whose tokens are smaller than Token.
+type Fence struct {
+	Volume VolumeID
+	Token  Token
 }
 
 // Loss describes the consequences of continuing a copyset from a stale or empty replica. Both
@@ -88,6 +105,11 @@ func (c *Copyset) WriteMinimum() int { return max(1, c.ReplicaCount()-1) }
 // Redundancy returns the number of in-sync members below which the copyset has lost all of its
 // intended redundancy: two, unless it has a single replica by design.
 func (c *Copyset) Redundancy() int { return min(2, c.ReplicaCount()) }
+
+// HasCurrent reports whether any member is marked as current.
+func (c *Copyset) HasCurrent() bool {
+	return slices.ContainsFunc(c.Members, func(m Member) bool { return m.Current })
+}
 
 // Member returns the member with the given ID, or nil.
 func (c *Copyset) Member(id ChunkserverID) *Member {

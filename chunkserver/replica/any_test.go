@@ -98,7 +98,7 @@ func anyEvent(t *rapid.T, c *Core, ticket Ticket) Event {
 	case 2, 3, 4:
 		return Submit{ticket, epoch, op, rapid.Bool().Draw(t, "own")}
 	case 5:
-		return Read{ticket, epoch, op.Token, op.Ref, op.Off, op.Len}
+		return Read{ticket, epoch, op.Token, op.Ref, op.Off, op.Len, nil}
 	case 6, 7:
 		return Durable{min(anyLSN(t, c), c.tail.last())}
 	case 8:

@@ -173,6 +173,10 @@ func (s *sim) pump(c *client) {
 			s.reset(c)
 			return
 		}
+		if r.op.Kind == chunk.OpFence && !s.recordFence(c.config, &r.op) {
+			s.reset(c)
+			return
+		}
 		cs := s.chunkserver(c.config.Primary)
 		s.tickets++
 		r.ticket = s.tickets

@@ -131,6 +131,14 @@ func (c *cluster) deliver(from, to chunk.ChunkserverID) {
 // receive has a chunkserver take in a message, knowing from whom it is.
 func (c *cluster) receive(from, to chunk.ChunkserverID, m Message) {
 	m.Rechecks = !c.chunkserver(from).old
+	if m.Kind == Appoint { // an older sender knows neither fences nor current members
+		config := *m.Config
+		config.Members, config.Fences = slices.Clone(config.Members), nil
+		for i := range config.Members {
+			config.Members[i].Current = false
+		}
+		m.Config = &config
+	}
 	c.step(c.chunkserver(to), Receive{from, m})
 }
 

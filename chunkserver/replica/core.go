@@ -284,9 +284,10 @@ func (c *Core) answerSettled() {
 	}
 }
 
-// reliable reports whether the local history is a prefix of the current primary's.
+// reliable reports whether the local history is a prefix of the current primary's. For a member that
+// is catching up, the primary checks that before it sends an entry or counts an acknowledgment.
 func (c *Core) reliable() bool {
-	return c.memberState == chunk.InSync || c.memberState == chunk.Syncing && c.joined != 0
+	return c.memberState == chunk.InSync || c.memberState == chunk.Syncing && c.joined != 0 || c.catchingUp()
 }
 
 func (c *Core) peerUp(id chunk.ChunkserverID) {

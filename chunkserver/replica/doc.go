@@ -54,9 +54,9 @@
 // # Epochs
 //
 // A new epoch begins when the metadata leader commits a configuration and sends it to any member
-// ([Configure]). The leader is not needed after that. A member that learns of a configuration
-// durably promises to reject smaller epochs and notifies the new primary ([Appoint]), which probes
-// the other members.
+// ([Configure]). A member that learns of a configuration durably promises to reject smaller epochs
+// and notifies the new primary ([Appoint]), which probes the other members. Only a primary that is
+// the sole in-sync member must receive the configuration from the leader itself.
 //
 // Any in-sync member can become the primary. The histories of in-sync members differ only in
 // length, and an entry that only some of them have was never acknowledged. A probed member sends
@@ -130,6 +130,25 @@
 // Doing so abandons its history: the remaining content matches no LSN and is useful only as a base
 // for a resync. With only one member in sync, it keeps everything until it is resynced.
 //
+// # Current members
+//
+// When one of the last two in-sync members of three replicas fails, writes are blocked until another
+// member is resynced. The primary cannot serve a resync while it waits for the failed member, so the
+// leader takes that one out. But no write is acknowledged without it, so the leader marks it as
+// current ([chunk.Member]), until the first configuration that permits writes (current.go).
+//
+//   - While any member is current, the primary commits nothing. It acknowledges fences and purges once
+//     they are durable, and keeps them in its tail, up to a bound. It rejects reads of blocks that have
+//     an uncommitted write, and all reads through a volume that has an uncommitted fence.
+//   - If the primary fails too, the leader makes a current member the only one in sync. That member has
+//     every committed entry. The configuration lists the fences that it may have missed, and it orders
+//     them before it serves. The leader repeats the purges. The other members abandon their histories
+//     when they are resynced, as they do with any uncommitted entries.
+//   - If a current member returns to a running primary, it catches up without a resync, and so stays
+//     complete throughout. The one with the shorter history receives the other's entries. The member
+//     is then needed, and reported as synced. If each has entries that the other lacks, the primary
+//     reports the member as diverged, and leaves it alone.
+//
 // # Accepted losses
 //
 // If all in-sync members are lost, an operator can continue the copyset from a stale or an empty
@@ -142,8 +161,8 @@
 // # Invariants
 //
 //  1. An in-sync member's history is a prefix of the primary's.
-//  2. Committed operations are durable, as entries or as their effects, on every in-sync member and
-//     on every member reported as synced.
+//  2. Committed operations are durable, as entries or as their effects, on every in-sync member, on
+//     every current member, and on every member reported as synced.
 //  3. An epoch and an LSN identify one operation, and only that epoch's primary assigns them.
 //  4. After promising an epoch, a member accepts, acknowledges and serves nothing under a smaller
 //     one, even after a restart.

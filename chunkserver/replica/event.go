@@ -54,8 +54,9 @@ type Read struct {
 	Epoch  chunk.Epoch
 	Token  chunk.Token // set only if the volume's writer is reading
 	Ref    chunk.Ref
-	Off    uint32 // bytes
-	Len    uint32 // bytes; 0 means the whole volume
+	Off    uint32      // bytes
+	Len    uint32      // bytes; 0 means the whole volume
+	View   *chunk.View // through which the data was read; may be nil unless the volume is a clone
 }
 
 // LocalRead is a [Read] at a secondary. The shell must have read the data after [Core.Following]

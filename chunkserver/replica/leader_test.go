@@ -63,12 +63,14 @@ func (s *sim) reconfigure(turn bool) {
 	next.Epoch++
 	next.Members = slices.Clone(next.Members)
 	for i, m := range next.Members {
-		if s.rng.IntN(2) == 0 && !s.swapDisk(m) {
+		if s.rng.IntN(2) == 0 && (m.Current || !s.swapDisk(m)) {
 			next.Members[i] = s.nextState(&next, m, r)
 		}
 	}
 	s.recount(&next)
 	s.move(&next)
+	s.continueFromCurrent(&next)
+	s.markCurrent(&next, r)
 	if p := next.Member(next.Primary); p == nil || p.State != chunk.InSync || turn {
 		next.Primary = s.successor(&next)
 	}
@@ -82,6 +84,9 @@ func (s *sim) reconfigure(turn bool) {
 		}
 		if before.State == chunk.Syncing && m != nil && m.State == chunk.InSync {
 			s.tally.joins++
+			if before.Current {
+				s.tally.caughtUp++
+			}
 		}
 	}
 	s.logf("configuration %+v", next)
@@ -103,7 +108,7 @@ func (s *sim) move(next *chunk.Copyset) {
 	}
 	if spare := s.spare(next); spare != nil {
 		next.Members = append(next.Members, chunk.Member{Chunkserver: spare.id, Incarnation: spare.run, State: chunk.Syncing})
-	} else if i := s.rng.IntN(len(next.Members)); len(next.Members) > next.ReplicaCount() && (s.forgetful == 0 || len(next.Members) > 3) &&
+	} else if i := s.rng.IntN(len(next.Members)); len(next.Members) > next.ReplicaCount() && (s.forgetful == 0 || len(next.Members) > 3) && !next.Members[i].Current &&
 		(next.Members[i].State != chunk.InSync || inSync(next) > 2 || inSync(next) > next.WriteMinimum() && s.forgetful == 0) {
 		s.tally.left++
 		next.Members = slices.Delete(next.Members, i, i+1)
@@ -128,7 +133,7 @@ func (s *sim) nextState(next *chunk.Copyset, m chunk.Member, r *report) chunk.Me
 	restarted := cs.core != nil && cs.run != m.Incarnation
 	switch m.State {
 	case chunk.Out:
-		if spare := s.spare(next); spare != nil && s.rng.IntN(8) == 0 {
+		if spare := s.spare(next); spare != nil && !m.Current && s.rng.IntN(8) == 0 {
 			s.tally.replaced++
 			return chunk.Member{Chunkserver: spare.id, Incarnation: spare.run, State: chunk.Syncing}
 		}
@@ -146,7 +151,7 @@ func (s *sim) nextState(next *chunk.Copyset, m chunk.Member, r *report) chunk.Me
 		}
 	case chunk.InSync:
 		switch {
-		case fresh && slices.Contains(r.Suspects, cs.id) && inSync(next) > 1, s.mayDrop(next, cs) && (lagging || !s.quiet && s.rng.IntN(16) == 0):
+		case fresh && slices.Contains(r.Suspects, cs.id) && inSync(next) > 1, s.mayDrop(next, cs) && (lagging || !s.quiet && s.rng.IntN(s.patience) == 0):
 			m.State = chunk.Out
 		case restarted:
 			m.Incarnation = cs.run
@@ -156,10 +161,10 @@ func (s *sim) nextState(next *chunk.Copyset, m chunk.Member, r *report) chunk.Me
 }
 
 // mayDrop reports whether a member in sync can be spared. The last but one of three replicas is only
-// when it is down. Neither of the last two may have lost writes.
+// when it is down, or the leader is impatient. Neither of the last two may have lost writes.
 func (s *sim) mayDrop(next *chunk.Copyset, cs *chunkserver) bool {
 	left := inSync(next)
-	return left > 2 || left == 2 && s.forgetful == 0 && !s.quiet && (!s.alive(cs) || next.WriteMinimum() == 1)
+	return left > 2 || left == 2 && s.forgetful == 0 && !s.quiet && (!s.alive(cs) || next.WriteMinimum() == 1 || s.patience == impatient)
 }
 
 // An adoption is a leader's attempt to find out who has what, as after a disaster,
@@ -237,11 +242,11 @@ func (s *sim) seal(a *adoption, cs *chunkserver) {
 func (s *sim) conclude(a *adoption) {
 	next := a.base
 	next.Epoch++
-	if latest, ok := a.latest(); ok {
+	if latest, ok := a.latest(); ok && len(s.fences)+len(next.Fences) == 0 { // a real restore fences all writers again
 		next.Members = slices.Clone(next.Members)
 		for i := range next.Members {
 			m, found := &next.Members[i], a.answers[next.Members[i].Chunkserver]
-			m.Incarnation, m.State = found.run, chunk.Syncing
+			m.Incarnation, m.State, m.Current = found.run, chunk.Syncing, false
 			if found.whole && found.compare(latest) == 0 {
 				m.State = chunk.InSync
 			} else if m.Chunkserver == s.forgetful {

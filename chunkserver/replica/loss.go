@@ -31,8 +31,7 @@ func (c *Core) recordLoss() {
 	if token == c.tokens[lossVolume] || c.primary.inSync > 1 {
 		return
 	}
-	op := chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: lossVolume}, Token: token}
-	c.order(slot{entry: chunk.Entry{Copyset: c.config.ID, Epoch: c.config.Epoch, LSN: c.tail.next, Commit: c.commit, Op: op}})
+	c.orderOwn(chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: lossVolume}, Token: token})
 }
 
 // checkLoss returns an error if an accepted loss rules out a read or write of a volume. token is

@@ -13,6 +13,8 @@ type primary struct {
 	loss         chunk.Loss // see loss.go
 	start        chunk.LSN  // known end of the history of earlier epochs
 	active       bool       // entries up to start are durable on all in-sync members
+	agreed       chunk.LSN  // entries up to it are durable on all required members
+	provisional  bool       // members are current, so entries up to agreed are not committed
 	missingEntry bool       // a committed entry is missing locally
 	idle         int        // ticks for which entries have waited for the local disk
 	reads        []waiting  // unordered
@@ -38,6 +40,11 @@ type peer struct {
 	joined  chunk.LSN // LSN at which it joined the stream; once needed, its milestone
 	needed  bool      // it has pulled everything, and commits require it
 	aborted bool      // its stream stalled and was ended; a new connection restarts it
+
+	// State of a syncing peer that is current.
+	current  bool
+	shared   chunk.LSN // the end of the primary's history, as long as all that it has added came from this peer
+	diverged bool      // each has entries that the other lacks
 
 	rechecks bool     // see Message
 	purges   []purged // sent to it but not yet acknowledged
@@ -81,15 +88,16 @@ func (l *primary) peer(id chunk.ChunkserverID) *peer {
 
 // becomePrimary begins an epoch as its primary.
 func (c *Core) becomePrimary() {
-	l := &primary{inSync: inSync(&c.config), loss: c.loss()}
-	for _, m := range c.config.Members {
-		if m.Chunkserver != c.self && m.State != chunk.Out {
-			l.peers = append(l.peers, peer{id: m.Chunkserver, syncing: m.State == chunk.Syncing})
-		}
-	}
+	l := &primary{inSync: inSync(&c.config), provisional: c.config.HasCurrent(), loss: c.loss()}
 	c.primary = l
 	c.recordLoss()
+	c.reissueFences()
 	l.start = c.tail.last()
+	for _, m := range c.config.Members {
+		if m.Chunkserver != c.self && m.State != chunk.Out {
+			l.peers = append(l.peers, peer{id: m.Chunkserver, syncing: m.State == chunk.Syncing, current: m.Current, shared: l.start})
+		}
+	}
 	for i := range l.peers {
 		c.probe(&l.peers[i])
 	}
@@ -165,7 +173,7 @@ func (c *Core) submit(e Submit) {
 		c.refuse(e.Ticket, chunk.ErrNotReady)
 		return
 	}
-	if !c.primary.canSend(&e.Op) {
+	if !c.primary.canSend(&e.Op) || c.backlogged(e.Op.Kind) {
 		c.refuse(e.Ticket, chunk.ErrNotReady)
 		return
 	}
@@ -203,6 +211,11 @@ func (c *Core) order(s slot) {
 	}
 }
 
+// orderOwn orders an operation for which no client waits.
+func (c *Core) orderOwn(op chunk.Op) {
+	c.order(slot{entry: chunk.Entry{Copyset: c.config.ID, Epoch: c.config.Epoch, LSN: c.tail.next, Commit: c.commit, Op: op}})
+}
+
 // inherit appends an entry of an earlier epoch that an in-sync member has and the primary is
 // missing.
 func (c *Core) inherit(e *chunk.Entry) {
@@ -236,6 +249,10 @@ func (c *Core) read(e Read) {
 		c.refuse(e.Ticket, err)
 		return
 	}
+	if c.primary.provisional && c.undecided(&e) {
+		c.refuse(e.Ticket, chunk.ErrNotReady)
+		return
+	}
 	if lsn := c.tail.changes(e.Ref, e.Off, e.Len); lsn != 0 {
 		if c.primary.stuck() {
 			c.refuse(e.Ticket, chunk.ErrNotReady)
@@ -252,8 +269,7 @@ func (c *Core) probe(p *peer) {
 	p.round++
 	c.leaveStream(p)
 	p.floor, p.sentCommit, p.streaming, p.aborted = max(p.acked, c.commit), 0, false, false
-	config := c.config
-	c.send(p.id, Message{Kind: Probe, Round: p.round, Last: c.tail.last(), LastEpoch: c.lastEpoch, Config: &config})
+	c.send(p.id, Message{Kind: Probe, Round: p.round, Last: c.tail.last(), LastEpoch: c.lastEpoch, Config: c.configFor(p.id)})
 }
 
 // handleStatus handles a peer's Status.
@@ -262,6 +278,10 @@ func (c *Core) handleStatus(p *peer, m *Message) {
 		return // a reply to an older probe, or the stream was ended
 	}
 	if !p.streaming {
+		if p.current && !p.needed {
+			c.catchUp(p, m)
+			return
+		}
 		if p.syncing && !p.needed {
 			p.rechecks = m.Rechecks
 			c.reset(p)
@@ -323,7 +343,8 @@ func (c *Core) acked(p *peer, lsn chunk.LSN) {
 	c.resume()
 }
 
-// advance commits the entries that are durable on all required members.
+// advance acknowledges the entries that are durable on all required members. It commits them, unless
+// a current member may lack them.
 func (c *Core) advance() {
 	l := c.primary
 	lsn := c.durable
@@ -337,7 +358,12 @@ func (c *Core) advance() {
 		}
 		lsn = min(lsn, p.acked)
 	}
-	c.commitTo(lsn)
+	if l.provisional {
+		c.acknowledgeTo(lsn)
+	} else {
+		c.commitTo(lsn)
+	}
+	l.agreed = max(l.agreed, lsn)
 	l.active = l.active || lsn >= l.start
 	c.answerReads()
 }
@@ -368,7 +394,7 @@ func (c *Core) Idle() bool {
 			return false
 		}
 	}
-	return !c.suspect && !l.missingEntry && l.idle == 0 && c.durable == c.tail.last()
+	return !c.suspect && !l.missingEntry && l.idle == 0 && c.durable == c.tail.last() && !c.backlogged(chunk.OpPurge)
 }
 
 // tick sends the commit point to peers that have not received it with an entry, and detects members

@@ -7,7 +7,7 @@ import (
 )
 
 func (c *Core) receive(from chunk.ChunkserverID, m *Message) {
-	if m.Config != nil && (m.Config.Primary == from || m.Config.Primary == c.self) {
+	if m.Config != nil && (m.Config.Primary == from || m.Config.Primary == c.self && appoints(m.Config)) {
 		c.configure(*m.Config)
 	}
 	if m.Epoch != c.config.Epoch {
@@ -31,7 +31,11 @@ func (c *Core) receiveAsPrimary(from chunk.ChunkserverID, m *Message) {
 	case Ack:
 		c.acked(p, m.LSN)
 	case Append:
-		c.inherit(&m.Entry)
+		if p.current {
+			c.inheritFrom(p, &m.Entry)
+		} else {
+			c.inherit(&m.Entry)
+		}
 	}
 }
 
@@ -44,9 +48,15 @@ func (c *Core) appoint() {
 	}
 }
 
-// awaitsProbe reports whether this is a secondary that the primary has not probed in this epoch.
+// appoints reports whether a secondary may pass a configuration on to its primary. A sole in-sync
+// member takes it only from the leader, because messages between members omit the fences and the
+// marks of current members.
+func appoints(config *chunk.Copyset) bool { return inSync(config) > 1 }
+
+// awaitsProbe reports whether this is a secondary that must appoint its primary, which has not probed
+// it in this epoch.
 func (c *Core) awaitsProbe() bool {
-	return c.primary == nil && c.round == 0 && c.follows(c.config.Primary)
+	return c.primary == nil && c.round == 0 && c.follows(c.config.Primary) && appoints(&c.config)
 }
 
 // follows reports whether this member is a secondary and id is its primary.
@@ -142,9 +152,13 @@ func (c *Core) shed(e Shed) {
 }
 
 // offer sends the primary the entries after the end of its history, as given in its probe. A local
-// history that ends in an earlier epoch cannot be longer.
+// history that ends in an earlier epoch cannot be longer. That of a current member may have diverged.
 func (c *Core) offer(probe *Message) {
-	if c.memberState != chunk.InSync || probe.LastEpoch > c.lastEpoch {
+	longer := c.memberState == chunk.InSync && probe.LastEpoch <= c.lastEpoch
+	if c.catchingUp() {
+		longer = c.extends(probe.Last, probe.LastEpoch)
+	}
+	if !longer {
 		return
 	}
 	for lsn := max(probe.Last+1, c.tail.first); lsn < c.tail.next; lsn++ {

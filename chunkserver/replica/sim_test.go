@@ -38,7 +38,8 @@ func TestSim(t *testing.T) {
 		t.Fatalf("%sseed %d: %v\nits story: go test ./chunkserver/replica -run TestSim -seed %d -seeds 1", &story, r.seed, r.err, r.seed)
 	}
 	t.Logf("%d schedules: %+v", count, r.tally)
-	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20 || r.alone < n || r.recounted < n/20 || r.local < n || r.dropped < n/100) {
+	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20 || r.alone < n || r.recounted < n/20 || r.local < n || r.dropped < n/100 ||
+		r.continued < n/20 || r.caughtUp < n/20 || r.inherited < n/1000 || r.diverged < n/200 || r.reissued < n/500) {
 		t.Errorf("that is too little to mean something")
 	}
 }
@@ -87,6 +88,7 @@ type sim struct {
 	slow      chunk.ChunkserverID // gets and stores little; 0 if none
 	cut       *link               // carries nothing for a while; nil if none
 	purging   bool                // most operations are purges and flattens
+	patience  int                 // a leader takes an in-sync member out in one of so many chances
 	adoptions []*adoption
 	reports   [2]report // that leaders have heard
 }
@@ -131,6 +133,7 @@ func simulate(seed uint64, story *strings.Builder) (w *world, err error) {
 		s.noSpace = func() bool { return !s.quiet && rng.IntN(4) == 0 }
 	}
 	s.purging = rng.IntN(4) == 0
+	s.patience = []int{16, 16, 16, impatient}[rng.IntN(4)]
 	defer func() {
 		if v := recover(); v != nil {
 			found, ok := v.(violation)

@@ -31,7 +31,7 @@ type purged struct {
 // the chunk again. A peer that is not streaming will join after op.
 func (p *peer) canSend(op *chunk.Op) bool {
 	switch {
-	case !p.syncing, !p.streaming && !p.needed:
+	case !p.syncing, p.current, !p.streaming && !p.needed:
 		return true
 	case op.Kind == chunk.OpPurge:
 		return p.rechecks
@@ -171,9 +171,9 @@ func (c *Core) mayRelease(p *peer) {
 	}
 }
 
-// synced reports whether a syncing peer has every committed entry. That stays true for the rest of
-// the epoch, because nothing is committed without a needed peer.
-func (c *Core) synced(p *peer) bool { return p.needed && c.commit >= p.joined }
+// synced reports whether a syncing peer has every acknowledged entry. That stays true for the rest of
+// the epoch, because nothing is acknowledged without a needed peer.
+func (c *Core) synced(p *peer) bool { return p.needed && c.primary.agreed >= p.joined }
 
 func (c *Core) hold(e Hold) {
 	if _, err := c.onStream(e.Epoch, e.Chunkserver, e.Round); err != nil {
@@ -241,11 +241,16 @@ func (c *Core) need(e Need) {
 		return
 	}
 	if !p.needed {
-		p.needed, p.joined = true, c.tail.next
-		c.order(slot{entry: chunk.Entry{Copyset: c.config.ID, Epoch: c.config.Epoch, LSN: c.tail.next, Commit: c.commit, Op: milestone}})
+		c.require(p)
 	}
 	c.reply(Reply{Ticket: e.Ticket})
 	c.advance()
+}
+
+// require makes acknowledgments wait for a syncing peer from now on, and orders its milestone.
+func (c *Core) require(p *peer) {
+	p.needed, p.joined = true, c.tail.next
+	c.orderOwn(milestone)
 }
 
 // Report is a primary's assessment of the members, for the metadata leader.
@@ -253,6 +258,9 @@ type Report struct {
 	Synced   []chunk.ChunkserverID // syncing members that the next configuration may mark in sync
 	Lagging  []chunk.ChunkserverID // members that stall operations
 	Suspects []chunk.ChunkserverID // members that contradict their own acknowledgments
+	Diverged []chunk.ChunkserverID // current members that cannot catch up without a resync
+
+	Backlogged bool // purges wait, because current members keep too many entries uncommitted
 }
 
 // Report returns the primary's report. It is empty on other members.
@@ -267,10 +275,13 @@ func (c *Core) Report() (r Report) {
 	if c.primary.idle >= maxIdle {
 		r.Lagging = append(r.Lagging, c.self)
 	}
+	r.Backlogged = c.backlogged(chunk.OpPurge)
 	for i := range c.primary.peers {
 		switch p := &c.primary.peers[i]; {
 		case p.suspect:
 			r.Suspects = append(r.Suspects, p.id)
+		case p.diverged:
+			r.Diverged = append(r.Diverged, p.id)
 		case p.idle >= maxIdle:
 			r.Lagging = append(r.Lagging, p.id)
 		case p.syncing && p.streaming && c.synced(p):

@@ -77,3 +77,13 @@ func (t *tail) changes(ref chunk.Ref, off, n uint32) chunk.LSN {
 	}
 	return 0
 }
+
+// fences reports whether the tail has a fence for a volume.
+func (t *tail) fences(volume chunk.VolumeID) bool {
+	for lsn := t.first; lsn < t.next; lsn++ {
+		if op := &t.at(lsn).entry.Op; op.Kind == chunk.OpFence && op.Ref.Volume == volume {
+			return true
+		}
+	}
+	return false
+}

@@ -51,10 +51,14 @@ type world struct {
 	placed    map[uint64]chunk.LSN // of each operation, where it is committed last
 	floors    map[block]chunk.LSN  // what the next read must show at least
 	tokens    map[chunk.VolumeID]chunk.Token
+
+	fences   []chunk.Fence                  // recorded by the leader while members are current
+	promised map[chunk.VolumeID]chunk.Token // the largest of the fences that were acknowledged
+	final    map[block]shownRead            // reads after which no earlier writer may change the block
 }
 
 // A tally tells whether enough happens.
-type tally struct{ committed, epochs, suspects, joins, copies, waited, replaced, left, adopted, alone, recounted, local, dropped int }
+type tally struct{ committed, epochs, suspects, joins, copies, waited, replaced, left, adopted, alone, recounted, local, dropped, continued, caughtUp, inherited, diverged, reissued int }
 
 func (t *tally) add(o *tally) {
 	t.committed += o.committed
@@ -70,6 +74,11 @@ func (t *tally) add(o *tally) {
 	t.recounted += o.recounted
 	t.local += o.local
 	t.dropped += o.dropped
+	t.continued += o.continued
+	t.caughtUp += o.caughtUp
+	t.inherited += o.inherited
+	t.diverged += o.diverged
+	t.reissued += o.reissued
 }
 
 type position struct {
@@ -112,6 +121,8 @@ func newWorld(chunkservers, members int, story *strings.Builder) *world {
 		placed:   make(map[uint64]chunk.LSN),
 		floors:   make(map[block]chunk.LSN),
 		tokens:   make(map[chunk.VolumeID]chunk.Token),
+		promised: make(map[chunk.VolumeID]chunk.Token),
+		final:    make(map[block]shownRead),
 		pulls:    make(map[chunk.ChunkserverID]*pull),
 		needs:    make(map[*Core]chunk.Epoch),
 		reported: make(map[chunk.ChunkserverID]bool),
@@ -156,7 +167,8 @@ func (w *world) check(cs *chunkserver, e Event, effects Effects) {
 		e := &effects.Journal[i]
 		w.checkAuthor(e)
 		w.purged(cs, e)
-		if cs.core.Standing() == chunk.Syncing && (e.Op.Kind == chunk.OpFlatten || e.Op.Kind == chunk.OpPurge && cs.old) {
+		w.tallyEntry(cs, e)
+		if cs.core.Standing() == chunk.Syncing && !cs.core.catchingUp() && (e.Op.Kind == chunk.OpFlatten || e.Op.Kind == chunk.OpPurge && cs.old) {
 			w.fail("chunkserver %d, which is syncing, executes %v", cs.id, shownOp(e.Op))
 		}
 	}
@@ -166,6 +178,7 @@ func (w *world) check(cs *chunkserver, e Event, effects Effects) {
 	if epoch := cs.core.Serving(); epoch != 0 {
 		w.checkStanding(cs, epoch)
 		w.checkStart(cs)
+		w.checkFences(cs)
 	}
 	for _, suspect := range effects.Suspects {
 		if cs.core.config.Epoch < w.config.Epoch {
@@ -218,7 +231,7 @@ func (w *world) checkCounted(cs *chunkserver) {
 			return
 		}
 	}
-	if c.commit > lsn && c.commit > c.primary.start || c.commit < lsn && w.needs[c] != c.config.Epoch {
+	if c.commit > lsn && c.commit > c.primary.start || c.commit < lsn && w.needs[c] != c.config.Epoch && !c.config.HasCurrent() {
 		w.fail("chunkserver %d commits up to %d, when the members in sync have %d", cs.id, c.commit, lsn)
 	}
 }
@@ -234,6 +247,7 @@ func (w *world) checkReported(cs *chunkserver) {
 			w.logf("chunkserver %d reports that %d is synced", cs.id, id)
 			w.reported[id] = true
 			w.checkMember(id)
+			w.checkAgreed(cs, id)
 		}
 	}
 }
@@ -271,7 +285,7 @@ func (w *world) checkStart(cs *chunkserver) {
 	}
 	w.started[cs.core] = cs.core.Serving()
 	for _, m := range cs.core.config.Members {
-		if now := w.config.Member(m.Chunkserver); now == nil || now.State != chunk.InSync {
+		if now := w.config.Member(m.Chunkserver); now == nil || now.State != chunk.InSync || m.Current {
 			continue
 		}
 		disk := &w.chunkserver(m.Chunkserver).disk
@@ -289,7 +303,13 @@ func (w *world) checkStart(cs *chunkserver) {
 // checkCommit: what is committed stays, the same everywhere, and all members
 // in sync are durable.
 func (w *world) checkCommit(cs *chunkserver, lsn chunk.LSN) {
-	for at := max(w.commits[cs.core], cs.disk.joined) + 1; at <= lsn; at++ {
+	w.commit(cs, max(w.commits[cs.core], cs.disk.joined), lsn)
+	w.commits[cs.core] = lsn
+}
+
+// commit records that a chunkserver's entries after one LSN and up to another are committed.
+func (w *world) commit(cs *chunkserver, after, lsn chunk.LSN) {
+	for at := after + 1; at <= lsn; at++ {
 		e := cs.entry(at)
 		if e == nil {
 			w.fail("chunkserver %d takes %d for committed, which it doesn't have", cs.id, at)
@@ -307,16 +327,15 @@ func (w *world) checkCommit(cs *chunkserver, lsn chunk.LSN) {
 		w.content.execute(e)
 		w.checkHeld(at)
 		w.checkToken(e)
-		if e.Op.Ref != milestone.Ref { // no client submitted the milestone
+		if len(e.Op.Data) > 0 { // a client submitted it
 			w.placed[binary.LittleEndian.Uint64(e.Op.Data)] = at
 		}
 	}
-	w.commits[cs.core] = lsn
 }
 
 // relied reports whether a member must have what is committed.
 func (w *world) relied(m chunk.Member) bool {
-	return (m.State == chunk.InSync || w.reported[m.Chunkserver]) && m.Chunkserver != w.forgetful
+	return (m.State == chunk.InSync || m.Current || w.reported[m.Chunkserver]) && m.Chunkserver != w.forgetful
 }
 
 // checkHeld, invariant 2: every member in sync has a committed entry on its disk.
@@ -354,6 +373,10 @@ func (w *world) checkToken(e *chunk.Entry) {
 // reconfigured has the metadata servers commit a configuration.
 func (w *world) reconfigured(next chunk.Copyset) {
 	w.config, w.configs[next.Epoch] = next, next
+	w.commitJoined()
+	if !next.HasCurrent() {
+		w.fences = nil
+	}
 	clear(w.reported)
 	w.checkCopies()
 }
@@ -375,12 +398,9 @@ func (w *world) checkMember(id chunk.ChunkserverID) {
 	for i := range w.committed {
 		w.checkEntry(id, chunk.LSN(i+1))
 	}
-	if int(disk.joined) > len(w.committed) {
-		w.fail("chunkserver %d is in sync, and was put on the stream at %d, but only %d is committed", id, disk.joined, len(w.committed))
-	}
 	want := w.content
 	for i := len(w.committed); i < len(disk.entries); i++ {
-		want.execute(&disk.entries[i])
+		want.execute(w.entryOf(id, chunk.LSN(i+1)))
 	}
 	for i := range want {
 		if !want[i].equal(&disk.content[i]) {
@@ -431,7 +451,7 @@ func (w *world) answered(cs *chunkserver, r Reply) {
 		w.checkRead(wait)
 		w.readAnswered(cs, wait)
 	} else {
-		w.acknowledged(req)
+		w.acknowledged(cs, req)
 		c.heard = Committed{Epoch: wait.epoch, LSN: cs.core.commit}
 	}
 }
@@ -452,15 +472,20 @@ func (w *world) checkFenced(cs *chunkserver, r *request) {
 	w.fail("writer %v of volume %d is told that it is fenced", r.op.Token, r.client.volume)
 }
 
-// acknowledged: what is acknowledged is committed.
-func (w *world) acknowledged(r *request) {
+// acknowledged checks that an acknowledged operation is committed. The exceptions are the fences and
+// purges of a primary that has current members.
+func (w *world) acknowledged(cs *chunkserver, r *request) {
 	lsn := w.placed[r.id]
-	if lsn == 0 {
+	provisional := cs.core.config.HasCurrent() && (r.op.Kind == chunk.OpFence || r.op.Kind == chunk.OpPurge)
+	if lsn == 0 && !provisional {
 		w.fail("operation %d is acknowledged but not committed", r.id)
 	}
 	c := r.client
 	if r.op.Kind == chunk.OpFence {
 		c.attached = true
+		if r.op.Token.Compare(w.promised[c.volume]) > 0 {
+			w.promised[c.volume] = r.op.Token
+		}
 		for _, other := range w.clients {
 			other.replaced = other.replaced || other.volume == c.volume && other.token.Attachment < c.token.Attachment
 		}
@@ -504,6 +529,7 @@ func (w *world) checkRead(wait *wait) {
 	}
 	b := blocksOf(&wait.request.op)[0]
 	w.floors[b] = max(w.floors[b], lsn)
+	w.checkFinal(b, shownRead{token.Attachment, lsn})
 }
 
 // checkEnd: in the end every request is answered unless its process has died,

@@ -22,6 +22,10 @@ type Register struct {
 	Class string `json:",omitempty"` // kind of disk; empty for the default class
 	Pools bool   `json:",omitempty"` // it supports pools and ranges; older chunkservers omit it
 
+	// CatchesUp means that it follows the rules for current members (see chunk.Member). Older
+	// chunkservers omit it.
+	CatchesUp bool `json:",omitempty"`
+
 	// Format is the newest store format that the program supports. Older chunkservers omit it.
 	Format int `json:",omitempty"`
 
@@ -158,6 +162,10 @@ type Report struct {
 	// Suspects lists members that contradict their own acknowledgments, and so have lost or changed
 	// data. Older primaries list them only as Lagging.
 	Suspects []chunk.ChunkserverID `json:",omitempty"`
+	// Diverged lists current members that cannot catch up without a resync.
+	Diverged []chunk.ChunkserverID `json:",omitempty"`
+	// Backlogged means that purges wait, because current members keep too many entries uncommitted.
+	Backlogged bool `json:",omitempty"`
 }
 
 // ReportOf returns the report of a copyset's primary. Suspects are also listed as Lagging, for
@@ -166,13 +174,19 @@ func ReportOf(c *replica.Core) Report {
 	r, config := c.Report(), c.Config()
 	return Report{
 		Copyset: config.ID, Epoch: config.Epoch, Synced: r.Synced, Lagging: slices.Concat(r.Lagging, r.Suspects), Suspects: r.Suspects,
+		Diverged: r.Diverged, Backlogged: r.Backlogged,
 	}
+}
+
+// Empty reports whether the leader needs no report.
+func (r Report) Empty() bool {
+	return len(r.Synced)+len(r.Lagging)+len(r.Diverged) == 0 && !r.Backlogged
 }
 
 // Equal reports whether two reports are identical.
 func (r Report) Equal(o Report) bool {
 	return r.Copyset == o.Copyset && r.Epoch == o.Epoch && slices.Equal(r.Synced, o.Synced) &&
-		slices.Equal(r.Lagging, o.Lagging) && slices.Equal(r.Suspects, o.Suspects)
+		slices.Equal(r.Lagging, o.Lagging) && slices.Equal(r.Suspects, o.Suspects) && slices.Equal(r.Diverged, o.Diverged) && r.Backlogged == o.Backlogged
 }
 
 // Configure sends a chunkserver copyset configurations and the addresses of all chunkservers.

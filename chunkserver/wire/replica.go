@@ -98,12 +98,19 @@ func appendMessage(b []byte, m *replica.Message) []byte {
 	return b
 }
 
-// appendConfig appends a configuration without its ID and epoch.
+// currentFlag is set in the encoded state of a current member. Older versions reject it.
+const currentFlag = 1 << 8
+
+// appendConfig appends a configuration without its ID, epoch and fences.
 func appendConfig(b []byte, config *chunk.Copyset) []byte {
 	b = binary.LittleEndian.AppendUint32(b, uint32(config.Primary))
 	for _, m := range config.Members {
 		b = binary.LittleEndian.AppendUint32(b, uint32(m.Chunkserver))
-		b = binary.LittleEndian.AppendUint32(b, uint32(m.State))
+		state := uint32(m.State)
+		if m.Current {
+			state |= currentFlag
+		}
+		b = binary.LittleEndian.AppendUint32(b, state)
 		b = binary.LittleEndian.AppendUint64(b, uint64(m.Incarnation))
 	}
 	if extended(config) {
@@ -246,13 +253,15 @@ func parseConfig(m *replica.Message, b []byte) bool {
 		b = b[:members]
 	}
 	for ; len(b) > 0; b = b[memberLen:] {
-		state := binary.LittleEndian.Uint32(b[4:])
+		flagged := binary.LittleEndian.Uint32(b[4:])
+		state := flagged &^ currentFlag
 		if state < uint32(chunk.InSync) || state > uint32(chunk.Out) {
 			return false
 		}
 		config.Members = append(config.Members, chunk.Member{
 			Chunkserver: chunk.ChunkserverID(binary.LittleEndian.Uint32(b)),
 			State:       chunk.MemberState(state),
+			Current:     flagged&currentFlag != 0,
 			Incarnation: chunk.Incarnation(binary.LittleEndian.Uint64(b[8:])),
 		})
 	}
