@@ -73,6 +73,7 @@ func (c *checker) indexes() {
 	enter[Machine](c, index)
 	enter[Reservation](c, index)
 	enter[Deletion](c, index)
+	enter[reissue](c, index)
 
 	must(c.bucket(bucketIndex).ForEach(func(k, v []byte) error {
 		e, ok := index[string(k)]

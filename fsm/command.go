@@ -118,6 +118,7 @@ var commands = [...]struct {
 	94: {1, RunGroupSchedule{}},
 	95: {1, RecoverGroup{}},
 	96: {1, CommitStaged{}},
+	97: {1, RecordFence{}},
 }
 
 // types is the inverse of commands.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -31,10 +32,12 @@ type CreatePool struct {
 // In-sync members hold every acknowledged operation. To preserve that, a member can become in sync
 // only from Syncing, within the same process; a member that is out or new cannot do so in one step.
 // At least one member is always in sync, and their number drops below the write minimum only in a
-// step in which another member is syncing. So when one of the last two of three replicas goes down,
-// both stay in sync: writes block either way, and since none is acknowledged, either replica alone
-// remains complete. The replica count, and with it the write minimum, rises only when that many
-// members are in sync.
+// step in which another member is syncing. The replica count, and with it the write minimum, rises
+// only when that many members are in sync.
+//
+// Since format 8, a member that leaves the in-sync set may be marked as current, for as long as the
+// copyset accepts no writes. It may then become the only in-sync member in one step (current.go). The
+// state sets the Fences of each configuration itself.
 //
 // A copyset without members, as Revive leaves it, may get any members, and a loss that was
 // accepted after the backup. Its volumes are then marked as by [AcceptLoss].
@@ -55,7 +58,12 @@ func (c copyset) table() string { return "copysets" }
 
 func (c copyset) key() []byte { return []byte(text(c.Pool) + number(c.ID)) }
 
-func (c copyset) entries() []indexEntry { return nil }
+func (c copyset) entries() []indexEntry {
+	if !c.HasCurrent() {
+		return nil
+	}
+	return []indexEntry{{byCurrent, "", number(c.ID), number(c.Epoch)}}
+}
 
 // Copysets returns the copysets of a pool, sorted by ID. The result is empty before the pool is
 // created.
@@ -180,6 +188,8 @@ func mayBecome(before *chunk.Member, m chunk.Member) bool {
 	switch {
 	case before == nil:
 		return m.State == chunk.Syncing
+	case m.State == chunk.InSync && before.Current:
+		return true // see checkCurrent
 	case m.State == chunk.InSync && before.State == chunk.Syncing:
 		return m.Incarnation == before.Incarnation
 	case m.State == chunk.InSync:
@@ -224,19 +234,26 @@ func (c Reconfigure) apply(s *State) (any, error) {
 		if !ok {
 			return nil, refuse(NotExist, "copyset %d of poolset %s does not exist", set.ID, c.Pool)
 		}
-		if err := checkFollows(present.Copyset, set); err != nil {
+		if err := cmp.Or(checkFollows(present.Copyset, set), checkCurrent(present.Copyset, set)); err != nil {
 			return nil, err
 		}
 	}
 	losses := make(map[chunk.CopysetID]chunk.Loss)
+	var continued []chunk.CopysetID
 	for _, set := range c.Copysets {
 		present, _ := s.copyset(poolOf(set.ID), set.ID)
 		if set.Loss != present.Loss {
 			losses[set.ID] = set.Loss
 		}
+		if continues(present.Copyset, set) {
+			continued = append(continued, set.ID)
+		}
+		set.Fences = s.nextFences(present.Copyset, set)
 		put(s, present.advance(set, c.Time))
 		s.prunePositions(set)
 	}
+	s.reissuePurges(continued)
+	s.dropReissues()
 	if len(losses) > 0 && s.Format() >= 6 {
 		s.recoverLosses(losses)
 	}

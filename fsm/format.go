@@ -45,7 +45,7 @@ const (
 	//	   exact sizes (size.go); healed backups (lastbackup.go); encrypted volumes (encryption.go);
 	//	   groups of volumes (membership.go), and staged updates (standby.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
-	//	8  members that are out but still current (copyset.go);
+	//	8  members that are out but still current (current.go);
 	//	   a successor ends the maintenance of the drives (nodejob.go)
 	Format uint64 = 8
 )
@@ -117,6 +117,7 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[RunGroupSchedule]():  7,
 	reflect.TypeFor[RecoverGroup]():      7,
 	reflect.TypeFor[CommitStaged]():      7,
+	reflect.TypeFor[RecordFence]():       8,
 }
 
 var keyFormat = []byte("format")
@@ -181,6 +182,9 @@ func admit(c Command, format uint64) (Command, error) {
 		return nil, errNotUpgraded
 	}
 	if r, ok := c.(Reserve); ok && r != withoutNewer(r, format) { // it would be a different reservation
+		return nil, errNotUpgraded
+	}
+	if r, ok := c.(Reconfigure); ok && format < 8 && r.marksCurrent() {
 		return nil, errNotUpgraded
 	}
 	return withoutNewer(c, format), nil

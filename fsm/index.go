@@ -74,6 +74,8 @@ const (
 	byDeleted     index = 'Y' // deletions; group: owner, or allUsers; key: number
 	byHash        index = 'T' // tokens; key: hash
 	byRevocation  index = 'M' // revoked machines; key: key ID
+	byCurrent     index = 'C' // copysets with current members; key: id; value: epoch
+	byFence       index = 'F' // reissues with a fence; key: volume
 )
 
 const (
@@ -90,7 +92,7 @@ var buckets = []string{
 	Attachment{}.table(), Chunkserver{}.table(), pool{}.table(), copyset{}.table(), Token{}.table(), Reservation{}.table(), Account{}.table(),
 	login{}.table(), Event{}.table(), BackupJob{}.table(), BackupRun{}.table(), Runner{}.table(),
 	JoinToken{}.table(), Machine{}.table(), NodeRecord{}.table(),
-	Deletion{}.table(), positions{}.table(),
+	Deletion{}.table(), positions{}.table(), reissue{}.table(),
 }
 
 // number encodes n for use in a key.

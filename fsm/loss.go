@@ -182,7 +182,7 @@ func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, rolled
 		record := records[to.Copyset]
 		members := []chunk.Member{{Chunkserver: to.Chunkserver, Incarnation: to.Incarnation, State: chunk.InSync}}
 		for _, m := range record.Members {
-			m.State = chunk.Out
+			m.State, m.Current = chunk.Out, false
 			if m.Chunkserver != to.Chunkserver {
 				members = append(members, m)
 			}
@@ -191,7 +191,7 @@ func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, rolled
 		if rolledBack[to.Copyset] {
 			record.Epoch++ // so that no delayed position of the successor's lost history applies
 		}
-		record.Loss.Attachment = fence
+		record.Loss.Attachment, record.Fences = fence, nil // the loss fences all writers
 		if c.Recreate {
 			record.Loss.Volume = chunk.VolumeID(s.last(counterFile))
 		}
@@ -201,6 +201,7 @@ func (c AcceptLoss) commit(s *State, records map[chunk.CopysetID]copyset, rolled
 	for _, v := range affected {
 		s.markLoss(v, fence, c.Recreate)
 	}
+	s.dropReissues()
 	s.endReservations(fence)
 }
 

@@ -345,6 +345,7 @@ func (c DeletePool) apply(s *State) (any, error) {
 		remove(s, copyset{Pool: c.Name, Copyset: set})
 		s.forgetPositions(set.ID)
 	}
+	s.dropReissues()
 	unused := s.Unused()
 	for _, r := range p.ranges() {
 		unused = append(unused, Unused{Range: r, Epoch: last + 1})

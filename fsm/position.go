@@ -39,8 +39,9 @@ func (p ReplicaPosition) Applies(config chunk.Copyset) bool {
 	return (config.Epoch == p.Epoch || config.Epoch == p.Epoch+1) && keepsHistory(config.Member(p.Chunkserver))
 }
 
-// keepsHistory reports whether m is a member that is not being resynced.
-func keepsHistory(m *chunk.Member) bool { return m != nil && m.State != chunk.Syncing }
+// keepsHistory reports whether m is a member that is not being resynced. A current member catches
+// up instead.
+func keepsHistory(m *chunk.Member) bool { return m != nil && (m.State != chunk.Syncing || m.Current) }
 
 // RecordPositions records the positions of replicas. It ignores those that no longer apply.
 type RecordPositions struct {

@@ -135,6 +135,7 @@ func (c PurgeDone) apply(s *State) (any, error) {
 	for _, id := range c.Snapshots {
 		remove(s, Snapshot{UUID: id})
 	}
+	s.recordPurge(v)
 	dirty := len(v.Dirty)
 	v.Dirty = slices.DeleteFunc(v.Dirty, func(d DirtyRange) bool { return d.Index <= c.Garbage })
 	switch {

@@ -125,11 +125,12 @@ func (c Revive) apply(s *State) (any, error) {
 		}
 		put(s, p)
 		for _, set := range copysets {
-			set.Epoch, set.Primary, set.Members = max(set.Epoch+1, chunk.Epoch(c.Time)), 0, nil
+			set.Epoch, set.Primary, set.Members, set.Fences = max(set.Epoch+1, chunk.Epoch(c.Time)), 0, nil, nil
 			put(s, copyset{Pool: p.Name, Copyset: set})
 			s.forgetPositions(set.ID)
 		}
 	}
+	s.dropReissues()
 	return nil, nil
 }
 

@@ -24,10 +24,36 @@ const copysetTimeout = 30 * time.Second
 // submit commits an operation in a copyset, and retries like retryOnPrimary.
 func (cs *chunkservers) submit(ctx context.Context, copyset chunk.CopysetID, op chunk.Op) error {
 	return cs.retryOnPrimary(ctx, copyset, op.Kind, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
+		if op.Kind == chunk.OpFence {
+			if err := cs.recordFence(ctx, copyset, epoch, chunk.Fence{Volume: op.Ref.Volume, Token: op.Token}); err != nil {
+				return errors.Join(wire.ErrUnavailable, err)
+			}
+		}
 		request := wire.Submit{Copyset: copyset, Epoch: epoch, Op: op}
 		_, err := primary.Call(ctx, wire.KindSubmit, request.AppendHead(nil), op.Data)
 		return err
 	})
+}
+
+// recordFence records a fence in the metadata, if the copyset has current members that would miss it.
+// It fails if epoch has ended.
+func (cs *chunkservers) recordFence(ctx context.Context, copyset chunk.CopysetID, epoch chunk.Epoch, fence chunk.Fence) error {
+	cs.mu.Lock()
+	config := cs.fleet.Copysets()[copyset]
+	cs.mu.Unlock()
+	if config.Epoch == epoch && !config.HasCurrent() {
+		return nil
+	}
+	command, recorded := fsm.RecordFence{Copyset: copyset, Epoch: epoch, Fence: fence}, false
+	err := cs.node.ReadLocal(func(state *fsm.State) error {
+		recorded = state.FenceRecorded(command)
+		return nil
+	})
+	if err != nil || recorded {
+		return err
+	}
+	_, err = cs.node.Apply(ctx, command)
+	return err
 }
 
 // retryOnPrimary runs call on a copyset's primary, and retries temporary errors until ctx is
