@@ -150,7 +150,7 @@ func (s *State) checkMembers(set chunk.Copyset) error {
 }
 
 // checkFollows returns an error unless next is a valid successor of present.
-func checkFollows(present, next chunk.Copyset) error {
+func checkFollows(present, next chunk.Copyset, format uint64) error {
 	if next.Epoch != present.Epoch+1 {
 		return refuse(Stale, "copyset %d is in epoch %d: epoch %d does not follow", next.ID, present.Epoch, next.Epoch)
 	}
@@ -172,7 +172,8 @@ func checkFollows(present, next chunk.Copyset) error {
 	if next.Loss != present.Loss {
 		return refuse(InvalidArgument, "epoch %d of copyset %d changes the accepted loss", next.Epoch, next.ID)
 	}
-	if n < least && count(next, chunk.Syncing) == 0 {
+	onlyTwo := format >= 8 && len(present.Members) == 2 // one must go out before it can be resynced
+	if n < least && count(next, chunk.Syncing) == 0 && !onlyTwo {
 		return refuse(InvalidArgument, "copyset %d would have %d members in sync and none that is being synced: must be %d", next.ID, n, least)
 	}
 	for _, m := range present.Members {
@@ -234,7 +235,7 @@ func (c Reconfigure) apply(s *State) (any, error) {
 		if !ok {
 			return nil, refuse(NotExist, "copyset %d of poolset %s does not exist", set.ID, c.Pool)
 		}
-		if err := cmp.Or(checkFollows(present.Copyset, set), checkCurrent(present.Copyset, set)); err != nil {
+		if err := cmp.Or(checkFollows(present.Copyset, set, s.Format()), checkCurrent(present.Copyset, set)); err != nil {
 			return nil, err
 		}
 	}

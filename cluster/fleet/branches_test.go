@@ -79,7 +79,7 @@ const (
 
 // simulated matches the tests that run in the simulator: TestCluster, and the scenarios for events
 // that no random schedule has, such as an accepted loss.
-const simulated = "^Test(Cluster$|Jobs|AcceptLoss|HalfResynced|Recreate|Restore|Rollback|SpreadSurvives|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds)"
+const simulated = "^Test(Cluster$|Jobs|Blocked|Machines|AcceptLoss|HalfResynced|Recreate|Restore|Rollback|SpreadSurvives|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds)"
 
 // TestBranches: the simulator alone takes every branch of the decisions, and passes it by.
 func TestBranches(t *testing.T) {

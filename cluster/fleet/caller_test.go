@@ -8,6 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // A caller asks the primary of a copyset for one thing after the other.
@@ -84,8 +85,16 @@ func (c *caller) try(pause time.Duration, ask func(*shell, *attempt), done func(
 	ask(s, a)
 }
 
-// submit passes an operation to the primary s.
+// submit passes an operation to the primary s. Like the coordinator, it first records a fence that
+// current members would miss.
 func (a *attempt) submit(s *shell, op *chunk.Op) {
+	if config := s.core.Config(); op.Kind == chunk.OpFence && config.HasCurrent() {
+		record := fsm.RecordFence{Copyset: config.ID, Epoch: config.Epoch, Fence: chunk.Fence{Volume: op.Ref.Volume, Token: op.Token}}
+		if _, err := a.caller.w.apply(record); err != nil {
+			a.again()
+			return
+		}
+	}
 	ticket := s.ticket(func(r replica.Reply) { a.answer(r.Err) })
 	s.step(replica.Submit{Ticket: ticket, Epoch: s.core.Config().Epoch, Op: *op})
 }

@@ -55,6 +55,8 @@ type chunkserver struct {
 	news    bool            // the leader is to be told at once
 	beats   int
 	load    wire.DiskLoad
+
+	pacedUntil time.Duration // when the rebuild limit allows its next pull
 }
 
 // A directory makes a chunkserver what it is.
@@ -75,7 +77,7 @@ const maxChunkservers = 16
 func (w *world) newChunkserver(machine int) *chunkserver {
 	cs := &chunkserver{w: w, index: len(w.chunkservers), host: fmt.Sprint("m", machine)}
 	cs.space = 2*blocks*w.copysets + 8 + maxSnapshots*blocks*(w.busy+maxClones)
-	if w.tight {
+	if w.tight && (!w.unequal || machine == 0) {
 		cs.space = blocks*w.copysets*3/4 + 3 + blocks // one volume has a snapshot
 	}
 	if w.pooled {
@@ -150,7 +152,9 @@ func (cs *chunkserver) introduce() wire.Register {
 		said.Host += "b"
 	}
 	said.Class, said.Pools, said.Past.Copysets = cs.class, true, new([]wire.PastCopyset)
-	said.Past.Ends = true
+	// Older versions record no positions, so their rollbacks go unnoticed until another member returns.
+	// Such clusters are upgraded only to a version that still waits for that member.
+	said.Past.Ends, said.CatchesUp = true, !cs.w.aged || !cs.w.forgetful
 	for id, d := range cs.disks {
 		if d.promised > 0 {
 			end := chunk.Position{Epoch: d.lastEpoch, LSN: d.last}
@@ -356,7 +360,7 @@ func (cs *chunkserver) sign(sign *wire.Heartbeat) {
 			continue
 		}
 		sign.Disk.Pending = sign.Disk.Pending || len(s.pending) > 0 && !cs.old
-		if len(s.told.Synced)+len(s.told.Lagging) > 0 {
+		if !s.told.Empty() {
 			r := s.told
 			if cs.old {
 				r.Suspects = nil
@@ -404,7 +408,7 @@ func (cs *chunkserver) join(id chunk.ChunkserverID) {
 			if s == nil {
 				continue
 			}
-			if s.held == nil && (!s.core.Idle() || len(s.told.Synced)+len(s.told.Lagging) > 0) {
+			if s.held == nil && (!s.core.Idle() || !s.told.Empty()) {
 				s.step(replica.Tick{})
 				s.report()
 			}

@@ -3,6 +3,7 @@ package fleet_test
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -157,17 +158,17 @@ func (c *client) wrote(err error) {
 	c.pause()
 }
 
-// refused checks that no write is rejected for long while two members have plenty of room.
+// refused checks that no write is rejected for long while members on two machines have plenty of room.
 func (c *client) refused() {
 	w := c.w
 	config := w.configs()[c.copyset]
 	w.lasts(resumed, func() bool {
-		roomy, s := 0, c.primary()
-		for _, m := range fleet.InSync(config) {
+		s := c.primary()
+		roomy := slices.DeleteFunc(fleet.InSync(config), func(m chunk.Member) bool {
 			cs := w.byID(m.Chunkserver)
-			roomy += count(cs != nil && w.sound(cs) && cs.free() > blocks)
-		}
-		return roomy >= fsm.MinInSync && w.configs()[c.copyset].Epoch == config.Epoch && s != nil && !s.admits()
+			return cs == nil || !w.sound(cs) || cs.free() <= blocks
+		})
+		return len(roomy) >= fsm.MinInSync && w.machinesOf(roomy) >= min(2, w.machinesOf(fleet.InSync(config))) && w.configs()[c.copyset].Epoch == config.Epoch && s != nil && !s.admits()
 	}, func() {
 		w.fail(admitted, "for %v writes to copyset %d failed for lack of space, though two members have some: %s", resumed, config.ID, shown(config))
 	})

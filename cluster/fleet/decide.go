@@ -12,8 +12,9 @@ import (
 // outlook is the input for decisions, apart from the configurations. Errors in it cannot endanger
 // data.
 type outlook struct {
-	spans  []span // the ranges of all pools
-	copies int    // replicas per copyset, if there are no spans
+	spans   []span // the ranges of all pools
+	copies  int    // replicas per copyset, if there are no spans
+	format8 bool   // the metadata can store the marks of current members
 
 	chunkservers map[chunk.ChunkserverID]serverStatus
 
@@ -46,11 +47,16 @@ type serverStatus struct {
 	standing            standing
 	incarnation         chunk.Incarnation     // of the connected process
 	unreachable         []chunk.ChunkserverID // peers that it cannot reach
+	cutOff              []chunk.ChunkserverID // those that have been unreachable for blockedPatience
 	severed             []chunk.ChunkserverID // those that have been unreachable for long
 	full                bool                  // it accepts no more writes
 	noResyncSpace       []chunk.CopysetID     // copysets whose resync does not fit
 	fitsWithoutHeadroom []chunk.CopysetID     // those of noResyncSpace that fit without headroom
 	inBackoff           bool                  // in backoff after lagging
+	justLagged          bool                  // it has lagged within blockedBackoff
+	overdue             bool                  // down for blockedPatience
+	releasing           bool                  // it has just been told to drop a replica that does not fit
+	catchesUp           bool                  // see wire.Register
 	slow                bool                  // it has lagged repeatedly
 	away                bool                  // down long enough to be replaced
 	draining            bool                  // an operator is removing its replicas
@@ -69,7 +75,8 @@ func (s *serverStatus) equal(o *serverStatus) bool {
 		slices.Equal(s.unreachable, o.unreachable) && slices.Equal(s.severed, o.severed) && slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
 		s.full == o.full && s.inBackoff == o.inBackoff && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.acceptsReplicas == o.acceptsReplicas &&
 		s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone && s.disk == o.disk &&
-		s.removal == o.removal && s.maintenance == o.maintenance
+		s.removal == o.removal && s.maintenance == o.maintenance &&
+		slices.Equal(s.cutOff, o.cutOff) && s.justLagged == o.justLagged && s.overdue == o.overdue && s.releasing == o.releasing && s.catchesUp == o.catchesUp
 }
 
 // holds reports whether a resync of the copyset fits.
@@ -81,6 +88,11 @@ func (s serverStatus) holds(id chunk.CopysetID) bool {
 // frees its stale blocks.
 func (s serverStatus) mayFitWithoutHeadroom(id chunk.CopysetID) bool {
 	return !slices.Contains(s.noResyncSpace, id) || slices.Contains(s.fitsWithoutHeadroom, id)
+}
+
+// rests reports whether a chunkserver that has lagged must wait before it is resynced in a copyset.
+func (s serverStatus) rests(config chunk.Copyset) bool {
+	return s.inBackoff && (s.justLagged || countInSync(config) >= config.WriteMinimum())
 }
 
 // standing is a chunkserver's availability.
@@ -111,6 +123,9 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if next, ok = o.lowerCount(config); ok {
 		return next, true
 	}
+	if next, ok = o.disqualify(config); ok {
+		return next, true
+	}
 	if next, ok = o.removeSuspect(config); ok {
 		return next, true
 	}
@@ -126,7 +141,7 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 		next.Members[i] = o.nextState(config, m)
 	}
 	next.Primary = o.successor(next)
-	parted := o.removeUnhealthy(&next)
+	o.removeUnhealthy(&next)
 	o.evictSlow(&next)
 	for i := range next.Members {
 		m := &next.Members[i]
@@ -138,7 +153,7 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if next.Primary == config.Primary && slices.Equal(next.Members, config.Members) {
 		return o.raiseCount(config)
 	}
-	return next, (parted || countInSync(next) >= minInSync(config)) && o.chunkservers[next.Primary].standing == present
+	return next, countInSync(next) >= minInSync(config) && o.chunkservers[next.Primary].standing == present
 }
 
 // faultFree reports whether all members are in sync and no fault is known. That is true for almost
@@ -154,7 +169,7 @@ func (o *outlook) faultFree(config chunk.Copyset) bool {
 }
 
 // minInSync returns how many members must be in sync in the next configuration, unless the last two are
-// separated (see part).
+// separated (see unblock).
 func minInSync(config chunk.Copyset) int { return min(config.WriteMinimum(), countInSync(config)) }
 
 // removeSuspect takes a suspect in-sync member out, as soon as a consistent one is present, which has every
@@ -162,14 +177,11 @@ func minInSync(config chunk.Copyset) int { return min(config.WriteMinimum(), cou
 // members remain, fsm.Reconfigure requires a syncing one. That may be a member that is down, which
 // the next decision takes out again.
 func (o *outlook) removeSuspect(config chunk.Copyset) (next chunk.Copyset, ok bool) {
-	r := o.reports[config.ID]
-	if len(r.Suspects) == 0 && !o.hasBehind(config) {
+	if len(o.reports[config.ID].Suspects) == 0 && !o.hasBehind(config) {
 		return config, false
 	}
 	members := InSync(config)
-	contradicted := func(m chunk.Member) bool {
-		return r.Epoch == config.Epoch && slices.Contains(r.Suspects, m.Chunkserver) || o.isBehind(config, m)
-	}
+	contradicted := func(m chunk.Member) bool { return o.contradicted(config, m) }
 	reliable := func(m chunk.Member) bool {
 		return !contradicted(m) && o.chunkservers[m.Chunkserver].standing == present
 	}
@@ -201,6 +213,12 @@ func (o *outlook) removeSuspect(config chunk.Copyset) (next chunk.Copyset, ok bo
 	return next, o.chunkservers[next.Primary].standing == present
 }
 
+// contradicted reports whether a member lacks writes that it has acknowledged.
+func (o *outlook) contradicted(config chunk.Copyset, m chunk.Member) bool {
+	r := o.reports[config.ID]
+	return r.Epoch == config.Epoch && slices.Contains(r.Suspects, m.Chunkserver) || o.isBehind(config, m)
+}
+
 // preservesSuspect reports whether a suspect's data must be preserved for now. If the only in-sync replica
 // fails, the suspect may be the best one left, so another member is resynced first if possible.
 func (o *outlook) preservesSuspect(config chunk.Copyset, id chunk.ChunkserverID) bool {
@@ -210,30 +228,21 @@ func (o *outlook) preservesSuspect(config chunk.Copyset, id chunk.ChunkserverID)
 	}
 	return suspected(id) && countInSync(config) < redundant && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 		seen := o.chunkservers[m.Chunkserver]
-		return m.State != chunk.InSync && !suspected(m.Chunkserver) && seen.standing != failed && seen.holds(config.ID) && !seen.inBackoff && !o.partitioned(config.Primary, m.Chunkserver)
+		return m.State != chunk.InSync && !suspected(m.Chunkserver) && seen.standing != failed && seen.holds(config.ID) && !seen.rests(config) && !o.partitioned(config.Primary, m.Chunkserver)
 	})
 }
 
-// writesBlocked reports whether a copyset that should have several replicas has at most one that is
-// in sync, up and reachable from the primary. Its writes are then blocked or stored on one disk, so
-// a resync takes priority over free space.
-func (o *outlook) writesBlocked(config chunk.Copyset) bool {
-	there := 0
-	for _, m := range config.Members {
-		there += count(m.State == chunk.InSync && o.chunkservers[m.Chunkserver].standing != failed && !o.severed(config.Primary, m.Chunkserver))
-	}
-	return there < config.Redundancy()
-}
-
 // nextState returns a member's next state. An out member that is present and has space starts
-// syncing, and becomes in sync when the primary reports it.
+// syncing, and becomes in sync when the primary reports it. A current member needs no space to catch up.
 func (o *outlook) nextState(config chunk.Copyset, m chunk.Member) chunk.Member {
 	seen := o.chunkservers[m.Chunkserver]
-	fits := seen.holds(config.ID) || m.State == chunk.Syncing && seen.mayFitWithoutHeadroom(config.ID) && o.writesBlocked(config)
+	fits := seen.holds(config.ID) || m.Current || m.State == chunk.Syncing && seen.mayFitWithoutHeadroom(config.ID) && o.writesBlocked(config)
 	there := seen.standing == present && fits && !o.partitioned(config.Primary, m.Chunkserver)
-	rests := seen.inBackoff || (seen.disk.evicted || o.refuses(m.Chunkserver, config.ID)) && !o.writesBlocked(config)
+	rests := seen.rests(config) || (seen.disk.evicted || o.refuses(m.Chunkserver, config.ID)) && !o.writesBlocked(config)
 	switch {
 	case seen.standing == failed:
+		m.State = chunk.Out
+	case m.Current && seen.standing == present && !seen.catchesUp:
 		m.State = chunk.Out
 	case m.State == chunk.Syncing && (!fits || o.lags(config, m.Chunkserver)):
 		m.State = chunk.Out
@@ -251,15 +260,17 @@ func (o *outlook) nextState(config chunk.Copyset, m chunk.Member) chunk.Member {
 // than two would remain, it leaves them in: a primary cannot start before all in-sync members have
 // replied, and with three replicas it cannot accept writes alone.
 //
-// If a member hangs, full ones count among those that remain.
-//
-// There are two more exceptions. With a write minimum of one, continueAlone decides. Otherwise, after a
-// partition has lasted for ReplaceAfter, the primary continues alone if it can resync another
-// member, and removeUnhealthy returns true. No write is acknowledged until that resync completes.
-func (o *outlook) removeUnhealthy(config *chunk.Copyset) (parted bool) {
-	staying := slices.DeleteFunc(InSync(*config), func(m chunk.Member) bool {
-		return o.chunkservers[m.Chunkserver].full || o.delays(*config, m.Chunkserver) || o.partitioned(config.Primary, m.Chunkserver)
+// Full members also stay if the others are on one machine, so writes fail before a lack of space costs
+// a copyset its second machine. If a member hangs, full ones count among those that remain. With a write
+// minimum of one, continueAlone decides.
+func (o *outlook) removeUnhealthy(config *chunk.Copyset) {
+	working := slices.DeleteFunc(InSync(*config), func(m chunk.Member) bool {
+		return o.delays(*config, m.Chunkserver) || o.partitioned(config.Primary, m.Chunkserver)
 	})
+	staying := slices.DeleteFunc(slices.Clone(working), func(m chunk.Member) bool { return o.chunkservers[m.Chunkserver].full })
+	if o.canContinue(staying) && o.losesSecondMachine(working, staying) {
+		staying = working
+	}
 	hangs := func(m chunk.Member) bool { return o.hangs(*config, m.Chunkserver) }
 	if !o.canContinue(staying) && slices.ContainsFunc(InSync(*config), hangs) {
 		// A full member still serves reads and deletions, but a hung one blocks them.
@@ -268,22 +279,14 @@ func (o *outlook) removeUnhealthy(config *chunk.Copyset) (parted bool) {
 	if !o.canContinue(staying) {
 		if config.WriteMinimum() == 1 {
 			o.continueAlone(config)
-			return false
 		}
-		staying = slices.DeleteFunc(InSync(*config), func(m chunk.Member) bool { return o.severed(config.Primary, m.Chunkserver) })
-		parted = len(staying) < countInSync(*config) && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
-			return m.State == chunk.Syncing && o.chunkservers[m.Chunkserver].standing == present && !o.partitioned(config.Primary, m.Chunkserver)
-		})
-		if !parted {
-			return false
-		}
+		return
 	}
 	for i := range config.Members {
 		if m := &config.Members[i]; m.State == chunk.InSync && !slices.Contains(staying, *m) {
 			m.State = chunk.Out
 		}
 	}
-	return parted
 }
 
 // canContinue reports whether members could continue alone, because one of them reaches another.
@@ -318,6 +321,11 @@ func (o *outlook) partitions() (parted map[chunk.ChunkserverID][]chunk.Chunkserv
 		parted[id] = slices.Compact(others) // both sides may report the partition
 	}
 	return parted
+}
+
+// cutOff reports whether two chunkservers have been partitioned for longer than blockedPatience.
+func (o *outlook) cutOff(a, b chunk.ChunkserverID) bool {
+	return o.partitioned(a, b) && (slices.Contains(o.chunkservers[a].cutOff, b) || slices.Contains(o.chunkservers[b].cutOff, a))
 }
 
 // severed reports whether two chunkservers have been partitioned for longer than ReplaceAfter.

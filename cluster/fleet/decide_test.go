@@ -223,7 +223,7 @@ func TestSevered(t *testing.T) {
 		severed              bool
 		want                 string
 	}{
-		{"iis", "ppp", true, "1: 1"},
+		{"iis", "ppp", true, "2 out"},
 		{"iis", "ppp", false, ""},
 		{"iis", "ppa", true, ""},
 		{"ii", "pp", true, ""},
@@ -232,11 +232,12 @@ func TestSevered(t *testing.T) {
 		o.miss(1, 2)
 		if tc.severed {
 			first := o.chunkservers[1]
-			first.severed = first.unreachable
+			first.cutOff, first.severed = first.unreachable, first.unreachable
 			o.chunkservers[1] = first
 		}
-		if got := o.decided(testConfig(tc.config)); got != tc.want {
-			t.Errorf("%+v: got %q", tc, got)
+		pool := []chunk.Copyset{testConfig(tc.config)}
+		if changes, _ := o.plan(pool); planned(pool, changes) != tc.want {
+			t.Errorf("%+v: got %q", tc, planned(pool, changes))
 		}
 	}
 }

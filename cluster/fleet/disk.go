@@ -218,7 +218,7 @@ func (o *outlook) delays(config chunk.Copyset, id chunk.ChunkserverID) bool {
 }
 
 // evictSlow takes an evicted disk out of a copyset in which two other members are in sync, present
-// and healthy.
+// and healthy, unless they are all on one machine and it is not.
 func (o *outlook) evictSlow(config *chunk.Copyset) {
 	i := slices.IndexFunc(config.Members, func(m chunk.Member) bool {
 		return m.State == chunk.InSync && o.chunkservers[m.Chunkserver].disk.evicted
@@ -230,7 +230,7 @@ func (o *outlook) evictSlow(config *chunk.Copyset) {
 		seen := o.chunkservers[m.Chunkserver]
 		return seen.disk.evicted || seen.standing != present || seen.full || o.lags(*config, m.Chunkserver)
 	})
-	if o.canContinue(others) {
+	if o.canContinue(others) && !o.losesSecondMachine(InSync(*config), others) {
 		config.Members[i].State = chunk.Out
 	}
 }

@@ -36,11 +36,11 @@
 // into configurations (decide.go).
 //
 // When an out member returns, the primary resyncs it and reports when it is in sync. Of three
-// replicas, writes need two, so the copyset waits for its last two in-sync members. If one of them
-// stays down, or they are partitioned for as long, the other resyncs a replacement, and writes are
-// blocked until that completes. Of two replicas, either continues alone (replicas.go). An out member
-// never becomes the primary, unless an operator accepts the loss of the writes that it missed
-// (loss.go).
+// replicas, writes need two. If one of the last two is down, hung or partitioned for 15 seconds, the
+// other resyncs a second member, and writes are blocked until that completes. The one that was taken out
+// stays current meanwhile, and the copyset can continue from it (blocked.go). Of two replicas, either
+// continues alone (replicas.go). Any other out member becomes the primary only if an operator accepts
+// the loss of the writes that it missed (loss.go).
 //
 // A member that lagged is retried with exponential backoff (reports.go), and so is a disk that is
 // much slower than the others (disk.go). One whose resync does not fit is retried when it reports
@@ -66,7 +66,9 @@
 //
 // The members of a copyset are spread over as many machines and zones as possible (spread.go). An
 // optional move must improve that spread, or preserve it and improve the balance. A move to the pool's
-// class must preserve it too, unless an operator has accepted fewer machines.
+// class must preserve it too, unless an operator has accepted fewer machines. A lack of space may cost
+// a copyset its third machine, but not its second. A member on a dead machine stays listed until its
+// replacement is on a machine of its own (replace.go).
 //
 // The operator's jobs on nodes add a few exceptions (jobs.go).
 //
@@ -131,6 +133,7 @@ type Fleet struct {
 	version      uint64 // of the three above; see fsm.State.PlacementVersion
 	changes      int    // how often copysets has changed
 	format6      bool   // the metadata can store classes
+	format8      bool   // and the marks of current members
 	known        []fsm.Chunkserver
 	chunkservers map[chunk.ChunkserverID]*fsm.Chunkserver // elements of known
 	addresses    map[chunk.ChunkserverID]string
@@ -203,6 +206,7 @@ func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 		f.clock = clock{shown: f.kept, ran: f.Ran(now)}
 	}
 	changed, f.format6, f.positions.supported = f.learnPools(state), state.Format() >= 6, state.Format() >= 7
+	f.format8 = state.Format() >= 8
 	if !slices.Equal(f.known, known) {
 		f.known = known
 		changed = f.index() || changed
@@ -271,6 +275,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	f.last.behind = f.allBehind()
 	next, f.waiting = f.last.plan(configs)
 	f.suspectRemoved(next)
+	f.recordReleases(now, next)
 	f.idle = len(next) == 0
 	return next, f.waiting
 }

@@ -235,6 +235,11 @@ func (l *leader) decide() {
 	l.checkTurns(next)
 	l.checkRests(next)
 	l.checkEvictions(next)
+	for _, config := range next {
+		l.checkSpread(l.fleet.Copysets()[config.ID], config)
+		l.checkPatient(l.fleet.Copysets()[config.ID], config)
+		l.checkStaysCurrent(l.fleet.Copysets()[config.ID], config)
+	}
 	l.busy = true
 	l.later(l.w.between(time.Millisecond, 30*time.Millisecond), func() {
 		l.busy = false
@@ -274,11 +279,24 @@ func (l *leader) checkRests(next []chunk.Copyset) {
 	}
 }
 
+// checkPatient checks that no member is added beside two in-sync ones while the third is expected back.
+func (l *leader) checkPatient(before, next chunk.Copyset) {
+	if len(before.Members) < 3 || l.w.replicasOf(before) < 3 || len(next.Members) <= len(before.Members) || len(fleet.InSync(before)) != fsm.MinInSync || len(fleet.InSync(next)) != fsm.MinInSync {
+		return
+	}
+	seen := l.fleet.Presences(l.time())
+	for _, m := range before.Members {
+		if p := seen[m.Chunkserver]; m.State == chunk.Out && p.Session == nil && p.Replaced > 0 && !p.Draining && !l.w.pooled {
+			l.w.fail(patient, "copyset %d is to be %s after %s", next.ID, shown(next), shown(before))
+		}
+	}
+}
+
 // hasTwo reports whether the leader sees two members in sync that are there, and reach all others.
 func (l *leader) hasTwo(config chunk.Copyset) bool {
 	seen, there := l.fleet.Presences(l.time()), 0
 	for _, m := range fleet.InSync(config) {
-		there += count(seen[m.Chunkserver].Present && len(seen[m.Chunkserver].Unreachable) == 0)
+		there += count(seen[m.Chunkserver].Present && len(seen[m.Chunkserver].Unreachable) == 0 && !seen[m.Chunkserver].Forgetful && !l.w.lagged[m.Chunkserver])
 	}
 	return there >= fsm.MinInSync
 }
@@ -321,9 +339,6 @@ func (l *leader) commit(next []chunk.Copyset) {
 			switch {
 			case old == nil:
 				w.tally.Replaced++
-				if len(before.Members) >= 3 && len(config.Members) > len(before.Members) && len(fleet.InSync(before)) == fsm.MinInSync && len(fleet.InSync(config)) == fsm.MinInSync {
-					w.fail(patient, "chunkserver %d joins copyset %d: %s after %s", m.Chunkserver, config.ID, shown(config), shown(before))
-				}
 			case old.State == chunk.Syncing && m.State == chunk.InSync:
 				w.tally.Joined++
 				w.checkJoined(config, m)
@@ -358,7 +373,7 @@ func (w *world) checkJoined(config chunk.Copyset, m chunk.Member) {
 }
 
 // shown prints a configuration: the primary is marked, who is syncing has an s, who is
-// out is in brackets.
+// out is in brackets, and a current member has a c.
 type shown chunk.Copyset
 
 func (config shown) String() string {
@@ -372,6 +387,9 @@ func (config shown) String() string {
 			text += "s"
 		case m.State == chunk.Out:
 			text = "(" + text + ")"
+		}
+		if m.Current {
+			text += "c"
 		}
 		members = append(members, text)
 	}
@@ -501,6 +519,7 @@ func (l *leader) hearLater(d time.Duration, s *fleet.Session, sign wire.Heartbea
 func (l *leader) hear(cs *chunkserver, s *fleet.Session, sign *wire.Heartbeat) {
 	cs.heard = l.w.now
 	l.fleet.Hear(l.time(), s)
+	l.w.ranShort = l.w.ranShort || sign.Full || len(sign.Crowded) > 0
 	if sign.Full && s.Sign.Full {
 		for _, config := range l.fleet.Copysets() {
 			if config.Member(s.Chunkserver.ID) != nil {

@@ -44,6 +44,7 @@ type diskSpace struct {
 	capacity float64   // bytes, within capacityTolerance; 0 until its first heartbeat
 	system   bool      // it is on the system's own file system
 	ranOut   time.Time // when it last reported a lack of space
+	released time.Time // when a replica was last taken from it for that reason
 }
 
 // watchSpace updates a chunkserver's space from its latest heartbeat.

@@ -55,11 +55,11 @@ var decisionMutants = []mutants.Mutant{
 
 	// Copies and rollbacks.
 	{Name: "count an older copy as in sync", File: "position.go", By: "TestRollbackOfAll",
-		Old: "return m.State == chunk.InSync && s != nil &&", New: "return false && s != nil &&"},
+		Old: "return (m.State == chunk.InSync || m.Current) && s != nil &&", New: "return false && s != nil &&"},
 	{Name: "keep positions only in the leader's memory", File: "position.go", By: "TestRollbackOfAll",
 		Old: "if len(p.pending) == 0 ||", New: "if true ||"},
 	{Name: "rearrange a copyset that has no current replica", File: "plan.go", By: "TestRollbackKeepsSurplusReplica",
-		Old: "case o.held(config):", New: "case false:"},
+		Old: "case o.held(config) && !config.HasCurrent(),", New: "case false,"},
 	{Name: "admit an older copy while its original restarts", File: "admit.go", By: "TestRollbackAtOtherAddress",
 		Old: "if cs.Address == said.Address ||", New: "if true ||"},
 	{Name: "keep the original out for its older copy", File: "admit.go", By: "TestRollbackAtOtherAddress",
@@ -102,21 +102,21 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "name who is in sync as it was before a restart", File: "decide.go",
 		Old: "m.State == chunk.InSync && seen.standing == present {", New: "false && seen.standing == present {"},
 	{Name: "leave a copyset that is short as it is", File: "plan.go",
-		Old: "if next, ok := p.part(config); ok {", New: "if next, ok := p.part(config); ok && false {"},
+		Old: "if next, ok := p.unblock(config); ok {", New: "if next, ok := p.unblock(config); ok && false {"},
 	{Name: "keep members that are not needed", File: "plan.go",
 		Old: "if surplus := p.leaving[config.ID]; len(surplus) > 0 {", New: "if surplus := p.leaving[config.ID]; false {"},
-	{Name: "never replace a member that stays down", File: "plan.go",
-		Old: "seen.away || seen.draining || p.", New: "seen.full || seen.draining || p."},
+	{Name: "never replace a member that stays down", File: "replace.go",
+		Old: "case seen.away, seen.draining,", New: "case seen.draining,"},
 	{Name: "make a primary of who misses others", File: "plan.go",
 		Old: "|| seen.disk.demoted || o.missing(config, m.Chunkserver) > 0 {", New: "|| seen.disk.demoted {"},
 	{Name: "name who is full as in sync", File: "decide.go",
-		Old: "return o.chunkservers[m.Chunkserver].full || o.delays(", New: "return o.delays("},
+		Old: "{ return o.chunkservers[m.Chunkserver].full })", New: "{ return false })"},
 	{Name: "make a primary of who is slow", File: "plan.go", Old: "|| seen.slow ||", New: "||"},
 	{Name: "never balance primaries", File: "plan.go",
 		Old: "if len(led[at]) <= len(led[first])-2 {", New: "if len(led) < 0 {"},
 	{Name: "decide nothing when a chunkserver has stayed down", File: "decide.go", Old: "s.away == o.away && ", New: ""},
 
-	{Name: "move copies while a member is expected to be back", File: "plan.go", Old: "if countInSync(config) != p.wanted(config) {\n\t\treturn next, false", New: "if false {\n\t\treturn next, false"},
+	{Name: "move copies while a member is expected to be back", File: "replace.go", Old: "if len(config.Members)-len(gone) >= p.wanted(config) {", New: "if false {"},
 
 	// What chunkservers are told, and what they compare.
 	{Name: "take what was sent for confirmed", File: "fleet.go", Old: "if !confirmed {", New: "if false {"},
@@ -131,8 +131,8 @@ var decisionMutants = []mutants.Mutant{
 		Old: "case kind == chunk.OpFence, kind == chunk.OpPurge:", New: "case kind == chunk.OpFence:"},
 	{Name: "spare room that writes wait for", File: "../../chunkserver/resync/room.go",
 		Old: "if awaited {", New: "if false {"},
-	{Name: "leave disks as they are that are full of what is gone", File: "plan.go",
-		Old: "if !ok && p.writesBlocked(config) {", New: "if false {", By: "TestLastCopyAmongFullDisks"},
+	{Name: "leave disks as they are that are full of what is gone", File: "blocked.go",
+		Old: "if m.State == chunk.Out && !m.Current && p.mayResync(", New: "if false && p.mayResync(", By: "TestLastCopyAmongFullDisks"},
 	{Name: "try again and again who runs full", File: "decide.go",
 		Old: "(seen.disk.evicted || o.refuses(m.Chunkserver, config.ID))", New: "seen.disk.evicted"},
 	{Name: "wait for better copies than there will be", File: "adopt.go",
@@ -141,7 +141,7 @@ var decisionMutants = []mutants.Mutant{
 		Old: "return max(s.Epoch, s.InSync)", New: "return s.Epoch", By: "TestAssemble"},
 
 	// Pools, classes and ranges.
-	{Name: "pick candidates from the default class", File: "spread.go", Old: "for _, d := range p.targets[s.class] {\n\t\tif config", New: "for _, d := range p.targets[\"\"] {\n\t\tif config"},
+	{Name: "pick candidates from the default class", File: "spread.go", Old: "return p.targets[class]\n", New: "return p.targets[\"\"]\n"},
 	{Name: "leave replicas in their old class", File: "pool.go", Old: "return !s.restored && o.chunkservers[id].class != s.class", New: "return s.restored && id == 0"},
 	{Name: "move replicas to a restored class unconfirmed", File: "adopt.go", By: "TestRestoredClassMovesNothing",
 		Old: " && !p.Unwanted(f.copysets, f.known) {", New: " {"},
@@ -164,6 +164,22 @@ var decisionMutants = []mutants.Mutant{
 		Old: "s.awaitAgain(cs.Store)", New: ""},
 	{Name: "ignore capacities", File: "plan.go", By: "TestGrowth", Old: "(d.load + weight) / max(1, d.capacity)", New: "d.load + weight"},
 	{Name: "refill a disk that ran full", File: "load.go", By: "TestDiskThatRanFullIsNotRefilledAtOnce", Old: "d.ranOut = s.lastContact", New: "_ = d"},
+
+	// Blocked writes.
+	{Name: "blocked: wait until a member would be replaced", File: "watch.go", Old: "patience := min(blockedPatience, f.cfg.ReplaceAfter)", New: "patience := f.cfg.ReplaceAfter"},
+	{Name: "blocked: wait for a member that hangs", File: "blocked.go", Old: "o.cutOff(survivor, id) || o.hangs(config, id)", New: "o.cutOff(survivor, id)"},
+	{Name: "blocked: wait for the end of a backoff", File: "watch.go", By: "TestBlockedEndsBackoff", Old: "now.Sub(b.failed) < blockedBackoff", New: "true"},
+	{Name: "blocked: wait for other rebuilds", File: "spread.go", By: "TestBlockedCopysetOvertakesRebuilds", Old: "return d.unblocking >= maxJoining", New: "return d.busy()"},
+	{Name: "blocked: mark no member as current", File: "blocked.go", By: "TestBlockedContinuesFromCurrent", Old: "m.Current = true", New: "m.Current = false"},
+	{Name: "blocked: continue without the fences", File: "../../fsm/current.go", By: "TestBlockedContinuesFromCurrent", Old: "if r.Fence != (chunk.Token{}) && r.Copysets", New: "if false && r.Copysets"},
+	{Name: "blocked: continue without the purges", File: "../../fsm/current.go", By: "TestBlockedContinuesFromCurrent", Old: "if len(continued) == 0 {", New: "if true {"},
+	{Name: "blocked: resync a current member beside another", File: "decide.go", Old: "m.State, m.Incarnation = chunk.Syncing, seen.incarnation", New: "m.State, m.Incarnation, m.Current = chunk.Syncing, seen.incarnation, false"},
+
+	// Machines.
+	{Name: "machines: pass over a busy drive", File: "spread.go", By: "TestMachinesKeptByReplacement", Old: "case inSync < min(redundant, p.wanted(config)):", New: "case inSync < p.wanted(config):"},
+	{Name: "machines: drop the member on a dead machine", File: "replace.go", Old: "|| p.sharesHost(id, staying) ||", New: "|| true ||"},
+	{Name: "machines: take out a full member on the second machine", File: "decide.go", Old: "if o.canContinue(staying) && o.losesSecondMachine(working, staying) {", New: "if false {"},
+	{Name: "machines: move all replicas off a full drive", File: "replace.go", By: "TestMachinesLostOnlyAsNecessary", Old: "return after < p.machines(config.Members) &&", New: "return false && after < p.machines(config.Members) &&"},
 
 	// Jobs on nodes and drives.
 	{Name: "rebuild the replicas of a node in maintenance", File: "jobs.go", By: "TestJobsMaintenance", Old: "return seen.maintenance &&", New: "return false && seen.maintenance &&"},

@@ -347,10 +347,11 @@ func (w *world) attend() {
 		w.unknown = nil
 		w.must(fsm.DiscardCopysets{}) // a chunkserver that came late may have reported more
 	}
-	w.run(w.now+lull+round, nil) // until the leader has heard that all is well
+	w.run(w.now+lull+round, nil)                                                                                      // until the leader has heard that all is well
+	listed := slices.ContainsFunc(w.inUse(), func(c chunk.Copyset) bool { return len(c.Members) > c.ReplicaCount() }) // a lost member, for the operator to remove
 	for _, f := range w.examine() {
 		narrow := strings.Contains(f.What, "replicas on one machine") // the operator adds machines below
-		if f.Severity != doctor.Note && !narrow && !slices.ContainsFunc(f.Actions, func(a doctor.Action) bool { return a.If == doctor.Replaced }) {
+		if f.Severity != doctor.Note && !narrow && !listed && !slices.ContainsFunc(f.Actions, func(a doctor.Action) bool { return a.If == doctor.Replaced }) {
 			w.fail(quiet, "all is well, and doctor finds a %s: %s", f.Severity, f.What)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/fsm"
 )
 
 // maxJoining bounds how many copysets a chunkserver joins at a time, so that some moves finish
@@ -21,25 +20,25 @@ const maxJoining = 4
 // The plan depends only on the configurations and the outlook, so a new leader continues where the
 // last one stopped. Every optional move improves spread or balance, so moves terminate.
 func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waiting int) {
-	var short []chunk.Copyset
+	var stuck []chunk.Copyset
 	resting := make([]chunk.Copyset, 0, len(configs))
 	for _, config := range configs {
 		next, ok := o.decide(config)
 		switch {
 		case ok:
-			changes = append(changes, next)
-		case o.held(config):
+			changes = append(changes, o.markCurrent(config, next))
+		case o.held(config) && !config.HasCurrent(), config.WriteMinimum() == 1 && countInSync(next) == 0:
 			waiting++
-		case countInSync(next) < minInSync(config):
-			short = append(short, config)
+		case o.stuck(config):
+			stuck = append(stuck, config)
 		case o.isIdle(config):
 			resting = append(resting, config)
 		}
 	}
 	p := o.measure(configs)
-	for _, config := range short {
-		if next, ok := p.part(config); ok {
-			changes = append(changes, next)
+	for _, config := range stuck {
+		if next, ok := p.unblock(config); ok {
+			changes = append(changes, o.markCurrent(config, next))
 		} else {
 			waiting++
 		}
@@ -68,27 +67,33 @@ func (o *outlook) isIdle(config chunk.Copyset) bool {
 }
 
 // mayReceive reports whether a chunkserver may receive replicas.
-func (s serverStatus) mayReceive() bool {
-	return s.standing == present && !s.full && !s.draining && !s.inBackoff && !s.disk.evicted
+func (s serverStatus) mayReceive() bool { return s.mayUnblock() && !s.inBackoff && !s.disk.evicted }
+
+// mayUnblock reports whether a chunkserver may receive a replica for which writes wait.
+func (s serverStatus) mayUnblock() bool {
+	return s.standing == present && !s.full && !s.draining && !(s.inBackoff && s.justLagged)
 }
 
 // placement tracks the load of each chunkserver while moves are planned.
 type placement struct {
 	*outlook
-	disks    map[chunk.ChunkserverID]*disk
-	targets  map[string][]*disk // by class, those that may receive replicas
-	leaving  map[chunk.CopysetID][]chunk.ChunkserverID
-	degraded map[string]bool             // classes with a degraded copyset, which are not rebalanced
-	lowest   map[chunk.CopysetID]float64 // cache of lowestFill, by the first ID of each span
-	all      []disk                      // backs disks
+	disks     map[chunk.ChunkserverID]*disk
+	targets   map[string][]*disk // by class, those that may receive replicas
+	reserves  map[string][]*disk // by class, the others that may receive a replica for which writes wait
+	narrowing map[string]bool    // classes in which a replica is moving to a machine that has another
+	leaving   map[chunk.CopysetID][]chunk.ChunkserverID
+	degraded  map[string]bool             // classes with a degraded copyset, which are not rebalanced
+	lowest    map[chunk.CopysetID]float64 // cache of lowestFill, by the first ID of each span
+	all       []disk                      // backs disks
 }
 
 // A disk is a chunkserver in a placement.
 type disk struct {
 	serverStatus
-	id      chunk.ChunkserverID
-	load    float64 // sum of its replicas' weights, excluding those about to be removed
-	joining int     // resyncs in progress
+	id         chunk.ChunkserverID
+	load       float64 // sum of its replicas' weights, excluding those about to be removed
+	joining    int     // resyncs in progress
+	unblocking int     // those of them for which writes wait
 }
 
 // fillWith returns the load per byte of capacity, if the load were larger by weight.
@@ -113,6 +118,8 @@ func (p *placement) reset(o *outlook) {
 	clear(p.disks)
 	clear(p.leaving)
 	clear(p.degraded)
+	clear(p.narrowing)
+	clear(p.reserves)
 	clear(p.lowest)
 	for class, targets := range p.targets {
 		p.targets[class] = targets[:0]
@@ -124,6 +131,8 @@ func (p *placement) reset(o *outlook) {
 		p.disks[id] = d
 		if d.mayReceive() {
 			p.targets[d.class] = append(p.targets[d.class], d)
+		} else if d.mayUnblock() {
+			set(&p.reserves, d.class, append(p.reserves[d.class], d))
 		}
 	}
 }
@@ -142,7 +151,9 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 		for _, m := range config.Members {
 			d := p.disk(m.Chunkserver)
 			d.load += s.weight
-			d.joining += count(m.State == chunk.Syncing)
+			if m.State == chunk.Syncing {
+				p.countResync(config, d)
+			}
 		}
 		if countInSync(config) < o.wanted(config) {
 			set(&p.degraded, s.class, true)
@@ -164,8 +175,17 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 	return p
 }
 
-// surplus returns the members that a copyset will not need once its resyncs complete: all out
-// members, and then the most dispensable ones.
+// countResync counts a resync of a copyset on d.
+func (p *placement) countResync(config chunk.Copyset, d *disk) {
+	d.joining++
+	d.unblocking += count(countInSync(config) < config.WriteMinimum())
+	if p.sharesHost(d.id, InSync(config)) {
+		set(&p.narrowing, d.class, true)
+	}
+}
+
+// surplus returns the members that a copyset will not need once its resyncs complete: the most
+// dispensable ones of those that are not out, and the out members that add no machine.
 func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID) {
 	staying := make([]chunk.Member, 0, 4)
 	for _, m := range config.Members {
@@ -176,11 +196,6 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 	if len(staying) < p.wanted(config) {
 		return nil
 	}
-	for _, m := range config.Members {
-		if m.State == chunk.Out {
-			surplus = append(surplus, m.Chunkserver)
-		}
-	}
 	for len(staying) > p.wanted(config) {
 		first := slices.MaxFunc(staying, func(a, b chunk.Member) int {
 			x, y := p.removalRank(config, staying, a), p.removalRank(config, staying, b)
@@ -189,18 +204,25 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 		surplus = append(surplus, first.Chunkserver)
 		staying = without(staying, []chunk.ChunkserverID{first.Chunkserver})
 	}
-	return surplus
+	var out []chunk.ChunkserverID
+	for _, m := range config.Members {
+		if m.State == chunk.Out {
+			out = append(out, m.Chunkserver)
+		}
+	}
+	return append(surplus, p.dispensable(config, staying, out)...)
 }
 
 // removalRank ranks a member for removal; ranks compare lexicographically. It prefers in-sync
 // members, then those that are partitioned, draining, full, share failure domains with others, are of
 // another class, or are fullest, and finally non-primaries. The class comes before the failure
-// domains as far as an operator has accepted that.
-func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) [10]float64 {
+// domains as far as an operator has accepted that. A full member stays if it is on the second machine.
+func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) [11]float64 {
 	d, misplaced := p.disk(m.Chunkserver), p.misplaced(config, m.Chunkserver)
 	accepted := misplaced && p.narrowingAccepted(config, p.machines(staying, d.id))
+	keepsTwo := p.machines(staying, d.id) >= min(redundant, p.machines(staying))
 	return [...]float64{
-		penalty(m.State == chunk.InSync), penalty(p.splits(config, d.id)), penalty(d.draining), penalty(d.full), penalty(accepted),
+		penalty(m.State == chunk.InSync), penalty(p.splits(config, d.id)), penalty(d.draining), penalty(accepted || keepsTwo), penalty(d.full), penalty(accepted),
 		penalty(p.machines(staying, d.id) == p.machines(staying)), float64(p.common(d, staying)), penalty(misplaced), d.fillWith(0), penalty(d.id != config.Primary),
 	}
 }
@@ -216,96 +238,19 @@ func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool)
 	if next, ok = p.shed(config); ok {
 		return next, true
 	}
-	if len(config.Members) < p.wanted(config) {
-		return p.fill(config)
+	if countInSync(config) < p.wanted(config) {
+		return p.replaceOut(config)
 	}
-	for _, m := range config.Members {
-		if m.State != chunk.Out || p.postponed(config, m.Chunkserver) {
-			continue
-		}
-		if config.WriteMinimum() == 1 && countInSync(config) == 1 && p.severed(config.Primary, m.Chunkserver) {
-			return p.fill(config) // writes would stay on one disk for as long as the partition lasts
-		}
-		if seen := p.chunkservers[m.Chunkserver]; seen.away || seen.draining || p.mayChangeClass(config, m.Chunkserver) || !seen.holds(config.ID) && p.hasSpaceFor(config, m.Chunkserver, !seen.full) {
-			if countInSync(config) < fsm.MinInSync {
-				return p.fill(config) // keep m: it is the fallback if the only in-sync replica fails
-			}
-			return p.fill(config, m.Chunkserver)
-		}
+	inSync := config
+	if len(config.Members) > p.wanted(config) { // the others are listed only for their machines
+		inSync.Members = InSync(config)
 	}
-	if countInSync(config) != p.wanted(config) {
-		return next, false // a member is expected to return
-	}
-	move, ok := p.move(config)
-	if !ok {
+	move, ok := p.move(inSync)
+	if !ok || config.Member(move.to) != nil {
 		return next, false
 	}
 	p.release(config, move.from)
 	return p.join(config, move.to), true
-}
-
-// hasSpaceFor reports whether another chunkserver can take a replica that does not fit on member id.
-// If plenty is set, it must have ample space; otherwise the replica might be passed on again.
-func (p *placement) hasSpaceFor(config chunk.Copyset, id chunk.ChunkserverID, plenty bool) bool {
-	to, ok := p.bestCandidate(config, id)
-	return ok && (p.chunkservers[to].acceptsReplicas || !plenty) && !p.refuses(to, config.ID)
-}
-
-// part takes out in-sync members that have been down for long, although too few remain, and starts
-// a resync of another member. This is safe: every in-sync member has all acknowledged writes, and
-// none is acknowledged until two are in sync again.
-func (p *placement) part(config chunk.Copyset) (next chunk.Copyset, ok bool) {
-	for _, m := range InSync(config) {
-		if seen := p.chunkservers[m.Chunkserver]; !seen.away && seen.standing != present {
-			return next, false
-		}
-	}
-	next, _ = p.decide(config)
-	if p.chunkservers[next.Primary].standing != present {
-		return next, false
-	}
-	for _, m := range next.Members {
-		if m.State == chunk.Syncing && p.chunkservers[m.Chunkserver].standing == present {
-			return next, true
-		}
-	}
-	var out []chunk.ChunkserverID
-	for _, m := range next.Members {
-		if m.State == chunk.Out {
-			out = append(out, m.Chunkserver)
-		}
-	}
-	newcomer, ok := p.bestCandidate(config, out...)
-	if !ok {
-		return p.forceResync(next)
-	}
-	next.Members = append(next.Members, p.admit(config, newcomer))
-	return next, true
-}
-
-// forceResync starts the resync of an out member despite low space, because writes are blocked. Other
-// out members are retained, since one may be the best surviving replica.
-func (p *placement) forceResync(config chunk.Copyset) (next chunk.Copyset, ok bool) {
-	next = config
-	next.Members = slices.Clone(config.Members)
-	for i := range next.Members {
-		m := &next.Members[i]
-		seen := p.chunkservers[m.Chunkserver]
-		if m.State == chunk.Out && seen.standing == present && seen.mayFitWithoutHeadroom(config.ID) && !seen.inBackoff && !p.partitioned(config.Primary, m.Chunkserver) && !p.preservesSuspect(config, m.Chunkserver) {
-			m.State, m.Incarnation = chunk.Syncing, seen.incarnation
-			return next, true
-		}
-	}
-	return config, false
-}
-
-// fill adds a member to a degraded copyset, replacing the given out members.
-func (p *placement) fill(config chunk.Copyset, instead ...chunk.ChunkserverID) (next chunk.Copyset, ok bool) {
-	newcomer, ok := p.bestCandidate(config, instead...)
-	if !ok {
-		return next, false
-	}
-	return p.join(config, newcomer, instead...), true
 }
 
 // join adds newcomer to a copyset, replacing the given out members.
@@ -321,7 +266,7 @@ func (p *placement) join(config chunk.Copyset, newcomer chunk.ChunkserverID, ins
 func (p *placement) admit(config chunk.Copyset, newcomer chunk.ChunkserverID) chunk.Member {
 	d := p.disk(newcomer)
 	d.load += p.span(config.ID).weight
-	d.joining++
+	p.countResync(config, d)
 	return chunk.Member{Chunkserver: newcomer, Incarnation: d.incarnation, State: chunk.Syncing}
 }
 

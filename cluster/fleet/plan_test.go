@@ -47,7 +47,7 @@ func TestPlan(t *testing.T) {
 	for _, tc := range []struct {
 		name         string
 		config       string // see testConfig
-		chunkservers string // see seen; A for away and D for draining, R for present without much room
+		chunkservers string // see seen; A for away, O for overdue and D for draining, R for present without much room
 		want         string
 	}{
 		{"all is well", "iii", "pppp", ""},
@@ -67,12 +67,14 @@ func TestPlan(t *testing.T) {
 		{"one of the last two stays away, and one is being resynced", "iis", "pApp", "2 out"},
 		{"one of the last two stays away, and the other one may be back", "ii", "aAp", ""},
 		{"the last two stay away", "iio", "AApp", ""},
-		{"one is left in sync, one stays away and has everything, too", "ioo", "pAfp", "+4 syncing"},
-		{"one is left in sync, and another one that has everything is full", "ioo", "pFfp", "+4 syncing"},
+		{"one is left in sync, one stays away and has everything, too", "ioo", "pAOp", "+4 syncing"},
+		{"one is left in sync, and another one that has everything is full", "ioo", "pFOp", "+4 syncing"},
 		{"one is left in sync, and there is little room for others", "ioo", "pFc", "2 syncing"},
 		{"one is left in sync, and there is no room for another one", "ioo", "pCf", ""},
 		{"one of the last two stays away, and there is little room for another one", "iio", "pAc", "2 out, 3 syncing"},
 		{"one of the last two stays away, and there is no room for another one", "iio", "pAC", ""},
+		{"one is left in sync, and the others may be restarting", "ioo", "pffp", ""},
+		{"one of the last two is overdue, and cannot be marked as current", "iio", "pOpp", ""},
 		{"there are but two", "ii", "ppp", "+3 syncing"},
 		{"a secondary is to leave", "iii", "pDpp", "+4 syncing"},
 		{"the primary is to leave", "iii", "Dppp", "+4 syncing"},
@@ -95,7 +97,9 @@ func TestPlan(t *testing.T) {
 				id := chunk.ChunkserverID(i + 1)
 				switch c {
 				case away:
-					o.chunkservers[id] = serverStatus{standing: failed, away: true}
+					o.chunkservers[id] = serverStatus{standing: failed, overdue: true, away: true}
+				case 'O':
+					o.chunkservers[id] = serverStatus{standing: failed, overdue: true}
 				case draining:
 					o.chunkservers[id] = serverStatus{standing: present, incarnation: 1, draining: true}
 				}
@@ -416,6 +420,7 @@ func (p *park) happen() {
 func (p *park) pass(chance float64) (changes []chunk.Copyset) {
 	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus), reports: make(map[chunk.CopysetID]wire.Report)}
 	for id, n := range p.chunkservers {
+		n.overdue = n.away
 		o.chunkservers[id] = *n
 	}
 	for _, config := range p.sets {
@@ -510,11 +515,22 @@ func (p *park) check() {
 			members[id], primaries[id] = 0, 0
 		}
 	}
-	for _, config := range p.sets {
+	for i, config := range p.sets {
+		hosts := make(map[string]bool)
+		for _, m := range InSync(config) {
+			hosts[p.chunkservers[m.Chunkserver].host] = true
+		}
+		config.Members = slices.DeleteFunc(slices.Clone(config.Members), func(m chunk.Member) bool { // listed only for its machine
+			return m.State == chunk.Out && len(hosts) < copies && !hosts[p.chunkservers[m.Chunkserver].host]
+		})
+		p.sets[i] = config
 		if len(config.Members) != copies || len(InSync(config)) != copies {
 			p.t.Fatalf("copies are missing, or too many, in %+v of %s", config, p.describe())
 		}
 		for _, m := range config.Members {
+			if p.chunkservers[m.Chunkserver].full && len(hosts) == redundant {
+				return // it stays for the second machine, so neither spread nor shares can be ideal
+			}
 			if !p.chunkservers[m.Chunkserver].mayReceive() {
 				p.t.Fatalf("chunkserver %d has not been left by %+v, of %s", m.Chunkserver, config, p.describe())
 			}
@@ -599,5 +615,29 @@ func TestRefusedCopiesRest(t *testing.T) {
 			t.Errorf("%d copies are moved before %v are over", got, pause)
 		}
 		now = now.Add(2 * time.Second)
+	}
+}
+
+// The only spare drive has as many resyncs as it may, in copysets that accept writes.
+func TestBlockedCopysetOvertakesRebuilds(t *testing.T) {
+	t.Parallel()
+	o := outlook{copies: copies, chunkservers: seen("ppfpf")}
+	for _, id := range []chunk.ChunkserverID{3, 5} {
+		o.chunkservers[id] = serverStatus{standing: failed, overdue: true, away: true}
+	}
+	o.chunkservers[2] = serverStatus{standing: present, incarnation: 1, full: true}
+	var pool []chunk.Copyset
+	for i := range chunk.CopysetID(maxJoining + 1) {
+		config := testConfig("iios")
+		if i == maxJoining {
+			config = testConfig("ioo")
+			config.Members[1].Chunkserver = 5
+		}
+		config.ID = i
+		pool = append(pool, config)
+	}
+	changes, _ := o.plan(pool)
+	if got, want := planned(pool, changes), "+4 syncing"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -128,11 +128,11 @@ func endsOf(said wire.Register) map[chunk.CopysetID]chunk.Position {
 	return ends
 }
 
-// behind reports whether an in-sync member is connected with a process that the configuration does
+// behind reports whether an in-sync or current member is connected with a process that the configuration does
 // not name yet, and that has less than the member once reported.
 func (f *Fleet) behind(copyset chunk.CopysetID, m chunk.Member) bool {
 	s := f.sessions[m.Chunkserver]
-	return m.State == chunk.InSync && s != nil && s.Chunkserver.Incarnation != m.Incarnation && s.ends != nil &&
+	return (m.State == chunk.InSync || m.Current) && s != nil && s.Chunkserver.Incarnation != m.Incarnation && s.ends != nil &&
 		s.ends[copyset].Behind(f.positions.of(copyID{copyset, m.Chunkserver}))
 }
 

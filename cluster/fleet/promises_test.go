@@ -13,7 +13,7 @@ const (
 	equal    promise = "a resynced replica is identical to the primary's"
 	serving  promise = "writes go on within resumed if two members that have everything are there, and when all trouble is over"
 	unhurt   promise = "no write waits for the disk of a lagging third member"
-	admitted promise = "no write is rejected because a third member is full"
+	admitted promise = "no write is rejected because a third member is full, unless it is on the second machine"
 	shared   promise = "no chunkserver has two more primaries than one that could take one over"
 	patient  promise = "no replica is added while one of three members is expected back"
 	fenced   promise = "what a lost writer has sent changes nothing when there is another one"
@@ -42,8 +42,6 @@ const (
 	sluggish = 5 * time.Second
 	// complete is when all copies have to be there: who has failed to keep up rests before.
 	complete = 15 * time.Minute
-	// longestBackoff is how long a chunkserver that has lagged again and again waits for its resync.
-	longestBackoff = 10 * time.Minute
 	// forgiven is the time after which every backoff has expired.
 	forgiven = 80 * time.Minute
 	// settled is for how long nothing may move then.

@@ -27,10 +27,11 @@ const (
 )
 
 // lowerCount lowers a copyset's replica count, and so its write minimum, to that of its pool. The
-// surplus members leave in later steps.
+// surplus members leave in later steps. That ends the marks of current members, so it waits until the
+// copyset no longer depends on them.
 func (o *outlook) lowerCount(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	wanted := o.wanted(config)
-	if wanted >= config.ReplicaCount() {
+	if wanted >= config.ReplicaCount() || config.HasCurrent() && !o.usable(config, *config.Member(config.Primary)) {
 		return config, false
 	}
 	config.SetReplicaCount(wanted)

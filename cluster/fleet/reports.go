@@ -21,6 +21,7 @@ const (
 type backoff struct {
 	length time.Duration
 	ends   time.Time
+	failed time.Time // the latest failure
 }
 
 // lagging returns the backoff after a failure at now.
@@ -28,6 +29,7 @@ func (r backoff) lagging(now time.Time) backoff { return r.extend(now, minBackof
 
 // extend returns the backoff after a failure at now, given the length of a first one.
 func (r backoff) extend(now time.Time, first time.Duration) backoff {
+	r.failed = now
 	switch {
 	case now.Before(r.ends):
 		return r
@@ -121,7 +123,8 @@ func (f *Fleet) observe(now time.Time) (changed bool) {
 	reports := f.reports(now) // first, because it updates the backoffs
 	refused, hung := f.refused(now), f.hung(now, reports)
 	changed = !maps.EqualFunc(o.reports, reports, wire.Report.Equal) || !maps.Equal(o.refused, refused) || !maps.Equal(o.hung, hung)
-	o.reports, o.refused, o.hung = reports, refused, hung
+	changed = changed || o.format8 != f.format8
+	o.reports, o.refused, o.hung, o.format8 = reports, refused, hung, f.format8
 	if !maps.Equal(o.suspects, f.suspects) {
 		o.suspects, changed = maps.Clone(f.suspects), true
 	}

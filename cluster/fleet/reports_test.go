@@ -149,7 +149,7 @@ func TestRest(t *testing.T) {
 	if r.length != minBackoff || r.slow(now) {
 		t.Fatalf("at first: %+v", r)
 	}
-	if again := r.lagging(now.Add(time.Second)); again != r {
+	if again := r.lagging(now.Add(time.Second)); again.length != r.length || again.ends != r.ends {
 		t.Errorf("while it rests: %+v", again)
 	}
 	for want := 2 * minBackoff; r.length < maxBackoff; want = min(2*want, maxBackoff) {

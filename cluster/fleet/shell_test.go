@@ -397,7 +397,7 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 		ticket := s.ticket(func(r replica.Reply) { result(r.Err) })
 		s.step(replica.Shed{Ticket: ticket, Epoch: p.epoch, Parts: t.Parts})
 	case resync.Copy:
-		p.get(t.Part, result)
+		p.pace(func() { p.get(t.Part, result) })
 	case resync.Finish:
 		room.Release(s.id)
 		s.consult(p.primary, func(o *shell, reply func(error)) {
@@ -405,6 +405,22 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 			o.step(replica.Need{Ticket: ticket, Epoch: p.epoch, Chunkserver: p.self, Round: p.round})
 		}, result)
 	}
+}
+
+// pace calls get when the rebuild limit allows another part.
+func (p *pull) pace(get func()) {
+	cs, w := p.shell.cs, p.shell.cs.w
+	if w.partTime == 0 {
+		get()
+		return
+	}
+	cs.pacedUntil = max(cs.pacedUntil, w.now) + w.partTime
+	cs.later(cs.pacedUntil-w.now, func() {
+		if p.attempt != nil {
+			w.stir()
+			get()
+		}
+	})
 }
 
 // untold leaves out what earlier versions don't tell.

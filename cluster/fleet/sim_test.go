@@ -155,6 +155,7 @@ func (s schedule) play(state *fsm.Trial, story *strings.Builder) (tally, error) 
 	return s.inWorld(state, story, func(w *world) {
 		w.chooseReplicas()
 		w.choosePools()
+		w.chooseHardware()
 		w.begin()
 		w.trouble()
 		w.calm()
@@ -248,6 +249,7 @@ func (w *world) watch() {
 		if !slices.ContainsFunc(w.clients, func(c *client) bool { return c.copyset == config.ID }) {
 			continue // nothing is written that could be blocked
 		}
+		w.checkUnblocked(config)
 		if decided := w.decided[config.ID]; len(decided) > 0 && w.now-decided[len(decided)-1] < resumed {
 			continue
 		}
@@ -369,9 +371,14 @@ func (w *world) parted() {
 
 // answers checks that no request waits for longer than a while in a copyset.
 func (w *world) answers(config chunk.Copyset, within time.Duration, though string) {
+	w.answersAs(serving, config, within, though)
+}
+
+// answersAs is answers for another promise.
+func (w *world) answersAs(p promise, config chunk.Copyset, within time.Duration, though string) {
 	for _, c := range w.callers {
 		if c.copyset == config.ID && c.asked >= 0 && w.now-c.asked >= within {
-			w.fail(serving, "no reply for %v in copyset %d, though %s: %s", w.now-c.asked, c.copyset, though, shown(config))
+			w.fail(p, "no reply for %v in copyset %d, though %s: %s", w.now-c.asked, c.copyset, though, shown(config))
 		}
 	}
 }
@@ -406,12 +413,12 @@ func (w *world) calm() {
 		}
 		return w.callers[i]
 	}
-	within := resumed
+	within := resumed + w.rebuildTime()
 	if w.doubtful != nil { // a copy may be gone permanently
 		within += w.replaceAfter + 2*lull // a leader may make no pass between two
 	}
 	if slices.ContainsFunc(w.inUse(), w.awaitsBackoff) {
-		within += longestBackoff
+		within += unblockedWithin
 	}
 	w.run(began+within, func() bool { return waiting() == nil })
 	if c := waiting(); c != nil {
@@ -477,7 +484,7 @@ func (w *world) unshared() string {
 			led[config.Primary]++
 		}
 		for _, config := range configs {
-			for _, m := range config.Members {
+			for _, m := range fleet.InSync(config) {
 				if led[config.Primary] >= led[m.Chunkserver]+2 && !w.lagged[m.Chunkserver] && !w.demoted(m.Chunkserver) {
 					return fmt.Sprintf("chunkserver %d is the primary of %d copysets, and chunkserver %d of %d: %s", config.Primary, led[config.Primary], m.Chunkserver, led[m.Chunkserver], shown(config))
 				}
@@ -518,6 +525,9 @@ func (w *world) lacks() (broken promise, how string) {
 				on[cs.host], in[cs.zone] = true, true
 			}
 		}
+		if len(on) < w.replicasOf(config) { // a lost member stays listed for its machine, until an operator removes it
+			config.Members = slices.DeleteFunc(slices.Clone(config.Members), func(m chunk.Member) bool { return m.State == chunk.Out && w.byID(m.Chunkserver) == nil })
+		}
 		switch n := w.replicasOf(config); {
 		case len(config.Members) != n || config.ReplicaCount() != n || slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return m.State != chunk.InSync || w.byID(m.Chunkserver) == nil }):
 			return whole, fmt.Sprintf("copyset %d has not all its copies: %s", config.ID, shown(config))
@@ -553,6 +563,7 @@ func (w *world) untidy() string {
 func (w *world) checkCopies() {
 	volumes := w.state.State().Roots()
 	for _, config := range w.inUse() {
+		config.Members = fleet.InSync(config)
 		first := w.byID(config.Members[0].Chunkserver).disks[config.ID]
 		for _, m := range config.Members {
 			d := w.byID(m.Chunkserver).disks[config.ID]
@@ -568,7 +579,7 @@ func (w *world) checkCopies() {
 		}
 	}
 	for _, v := range w.volumes {
-		for _, m := range w.configs()[v.copyset].Members {
+		for _, m := range fleet.InSync(w.configs()[v.copyset]) {
 			d := w.byID(m.Chunkserver).disks[v.copyset]
 			for _, c := range v.clients {
 				if found := c.shownBy(d); found.id < c.certain {

@@ -49,14 +49,27 @@ func (p *placement) common(d *disk, members []chunk.Member) (sum int) {
 
 // machines returns the number of machines that members span, without those in except. A chunkserver
 // without a host counts as a machine of its own.
-func (p *placement) machines(members []chunk.Member, except ...chunk.ChunkserverID) (n int) {
+func (o *outlook) machines(members []chunk.Member, except ...chunk.ChunkserverID) (n int) {
 	hosts := make([]string, 0, 8)
 	for _, m := range members {
-		if host := p.disk(m.Chunkserver).host; !slices.Contains(except, m.Chunkserver) && (host == "" || !slices.Contains(hosts, host)) {
+		if host := o.chunkservers[m.Chunkserver].host; !slices.Contains(except, m.Chunkserver) && (host == "" || !slices.Contains(hosts, host)) {
 			hosts = append(hosts, host)
 		}
 	}
 	return len(hosts)
+}
+
+// sharesHost reports whether a chunkserver is on the machine of any other of members.
+func (o *outlook) sharesHost(id chunk.ChunkserverID, members []chunk.Member) bool {
+	host := o.chunkservers[id].host
+	return host != "" && slices.ContainsFunc(members, func(m chunk.Member) bool {
+		return m.Chunkserver != id && o.chunkservers[m.Chunkserver].host == host
+	})
+}
+
+// losesSecondMachine reports whether some members are on several machines, and those that stay on one.
+func (o *outlook) losesSecondMachine(members, staying []chunk.Member) bool {
+	return len(staying) < len(members) && o.machines(staying) < min(redundant, o.machines(members))
 }
 
 // narrowingAccepted reports whether an operator has accepted that a copyset's class leaves it on so
@@ -121,23 +134,37 @@ func penalty(so bool) float64 { return float64(count(so)) }
 
 // bestCandidate returns the best chunkserver of a copyset's class to join it in place of the leaving
 // members. It prefers free space, then low overlap with the remaining members, few resyncs in
-// progress, and a low fill. For a degraded copyset, busy chunkservers are skipped.
+// progress, and a low fill. The caller must wait if the result is busy.
+//
+// A replica that must be placed, for another reason than space, goes to a machine of its own even if
+// that has little space left. An in-sync one that leaves for lack of space does not go where all others are.
 func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
-	s, urgent := p.span(config.ID), countInSync(config) < p.wanted(config)
-	staying := make([]*disk, 0, 4)
+	s := p.span(config.ID)
+	forSpace, needed := false, countInSync(config) < p.wanted(config)
+	for _, id := range leaving {
+		forSpace = forSpace || p.lacksSpace(config, id) && !p.disk(id).draining
+		needed = needed || p.disk(id).draining
+	}
+	staying, live := make([]*disk, 0, 4), make([]chunk.Member, 0, 4)
 	for _, m := range config.Members {
-		if !slices.Contains(leaving, m.Chunkserver) {
-			staying = append(staying, p.disk(m.Chunkserver))
+		if slices.Contains(leaving, m.Chunkserver) {
+			continue
+		}
+		staying = append(staying, p.disk(m.Chunkserver))
+		if m.State != chunk.Out {
+			live = append(live, m)
 		}
 	}
-	var least [7]float64
-	for _, d := range p.targets[s.class] {
-		if config.Member(d.id) != nil || urgent && d.busy() {
+	needsSecond := forSpace && p.wanted(config) > 1 && p.losesSecondMachine(config.Members, live)
+	var least [8]float64
+	for _, d := range p.candidates(config) {
+		shares := (needsSecond || needed && !forSpace) && p.sharesHost(d.id, live)
+		if config.Member(d.id) != nil || shares && needsSecond && countInSync(config) >= p.wanted(config) {
 			continue
 		}
 		// Ranks compare lexicographically.
 		rank := [...]float64{
-			penalty(p.refuses(d.id, config.ID)), penalty(!d.acceptsReplicas), float64(d.overlap(staying)),
+			penalty(p.refuses(d.id, config.ID)), penalty(shares), penalty(!d.acceptsReplicas), float64(d.overlap(staying)),
 			penalty(d.busy()) + penalty(!d.hasRoom()), d.fillWith(s.weight), scramble(d.id, uint32(config.ID)), float64(d.id),
 		}
 		if (!ok || slices.Compare(rank[:], least[:]) < 0) && p.canJoin(config, d.id) {
@@ -145,6 +172,19 @@ func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.Chunkse
 		}
 	}
 	return best, ok
+}
+
+// candidates returns the chunkservers that a copyset may use or wait for. With one in-sync member it
+// waits for none. If its writes are blocked, only resyncs of the same urgency make a chunkserver busy.
+func (p *placement) candidates(config chunk.Copyset) []*disk {
+	class, inSync := p.span(config.ID).class, countInSync(config)
+	switch {
+	case inSync < config.WriteMinimum():
+		return slices.DeleteFunc(slices.Concat(p.targets[class], p.reserves[class]), func(d *disk) bool { return d.unblocking >= maxJoining })
+	case inSync < min(redundant, p.wanted(config)):
+		return slices.DeleteFunc(slices.Clone(p.targets[class]), (*disk).busy)
+	}
+	return p.targets[class]
 }
 
 // refuses reports whether a replica is known not to fit on a chunkserver.
@@ -177,7 +217,7 @@ func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 	for _, m := range config.Members {
 		to, found := p.bestCandidate(config, m.Chunkserver)
 		if !found {
-			return best, false
+			continue
 		}
 		next := p.replacing(config, p.disk(m.Chunkserver), p.disk(to))
 		rank := cmp.Or(count(next.must)-count(best.must), count(next.misplaced)-count(best.misplaced),
@@ -186,17 +226,20 @@ func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 			best, ok = next, true
 		}
 	}
-	switch to := p.disk(best.to); {
+	if !ok {
+		return best, false
+	}
+	switch from, to := p.disk(best.from), p.disk(best.to); {
 	case to.busy():
 		return best, false // wait for the best target
 	case p.refuses(best.to, config.ID):
 		return best, false
 	case to.maintenance:
 		return best, false // wait for the best target
-	case best.spread < 0 && p.disk(best.from).removal == fsm.SafeRemoval:
+	case best.spread < 0 && from.removal == fsm.SafeRemoval:
 		return best, false // the operator has not accepted fewer machines or zones
 	case best.must:
-		return best, true
+		return best, from.draining || !p.mustRation(config, from.id, to.id)
 	case !to.acceptsReplicas || s.restored:
 		return best, false
 	case best.misplaced:

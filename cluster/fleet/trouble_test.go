@@ -20,6 +20,7 @@ func (w *world) trouble() {
 	// Data is lost if a disk drops writes while the other replicas are permanently down.
 	// So there are schedules of either kind.
 	forgetful := w.rng.IntN(2) == 0 && !w.sparse
+	w.forgetful = forgetful
 	longest := 3 * w.replaceAfter
 	if forgetful {
 		longest = w.replaceAfter / 4

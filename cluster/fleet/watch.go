@@ -142,10 +142,10 @@ func (s *Session) miss(now time.Time) {
 }
 
 // severed returns the connected peers that a chunkserver has been unable to reach for longer than
-// ReplaceAfter. As with silence, only time during which this process ran counts.
-func (f *Fleet) severed(now time.Time, s *Session) (severed []chunk.ChunkserverID) {
+// limit. As with silence, only time during which this process ran counts.
+func (f *Fleet) severed(now time.Time, s *Session, limit time.Duration) (severed []chunk.ChunkserverID) {
 	for id, since := range s.unreachable {
-		if o := f.sessions[id]; o != nil && f.Silent(now, since) > f.cfg.ReplaceAfter && f.Silent(now, o.since) > f.cfg.ReplaceAfter {
+		if o := f.sessions[id]; o != nil && f.Silent(now, since) > limit && f.Silent(now, o.since) > limit {
 			severed = append(severed, id)
 		}
 	}
@@ -203,16 +203,20 @@ func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus
 	seen.removal, seen.maintenance = cs.Removal, f.maintenanceLeft(now, id) > 0
 	if b, lagged := f.backoffs[id]; lagged {
 		seen.inBackoff, seen.slow = now.Before(b.ends), b.slow(now)
+		seen.justLagged = now.Sub(b.failed) < blockedBackoff
 	}
+	patience := min(blockedPatience, f.cfg.ReplaceAfter)
 	switch seen.standing {
 	case failed:
-		seen.away = f.absence(now, id) > f.cfg.ReplaceAfter
+		absence := f.absence(now, id)
+		seen.overdue, seen.away = absence > patience, absence > f.cfg.ReplaceAfter
 	case present:
 		s := f.sessions[id]
 		seen.incarnation, seen.full, seen.noResyncSpace, seen.fitsWithoutHeadroom = s.Chunkserver.Incarnation, s.Sign.Full, s.Sign.Crowded, s.Sign.Cramped
 		if len(s.Sign.Silent) > 0 {
-			seen.unreachable, seen.severed = f.unreachable(now, s), f.severed(now, s)
+			seen.unreachable, seen.cutOff, seen.severed = f.unreachable(now, s), f.severed(now, s, patience), f.severed(now, s, f.cfg.ReplaceAfter)
 		}
+		seen.catchesUp, seen.releasing = s.Said.CatchesUp, now.Sub(f.space[id].released) < releaseTime
 		seen.disk = f.diskStatus(now, s)
 		seen.acceptsReplicas = s.Sign.Free > (s.Sign.Used+s.Sign.Free)/headroomShare
 	}

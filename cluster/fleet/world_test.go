@@ -47,6 +47,9 @@ type world struct {
 	pooled       bool          // there are two classes and several pools
 	aged         bool          // the cluster has begun with an earlier version
 	tight        bool          // disks can't hold all that clients may write
+	forgetful    bool          // disks may lose what they have acknowledged
+	unequal      bool          // only those of the first machine are that small
+	partTime     time.Duration // the rebuild limit: a drive pulls one part in this time
 	frugal       bool          // clients write nothing that takes room
 	still        bool          // only operators have something to do
 	plain        bool          // volumes only have what clients write, until all is to be deleted
@@ -91,6 +94,7 @@ type world struct {
 	counted    []uuid.UUID  // stores that an operator has counted beside those of the last backup; nil: he has miscounted
 	uncounted  *chunkserver // is in neither the last backup nor that count; nil if none
 	bereft     bool         // a restore has lacked copies that may have been in sync
+	ranShort   bool         // a chunkserver has reported a lack of space
 	strange    bool         // there may be chunkservers that are refused
 
 	lagged    map[chunk.ChunkserverID]bool // ever
@@ -428,6 +432,10 @@ func (w *world) apply(command fsm.Command) (any, error) {
 		if err == nil && w.present != nil { // it takes long to read them
 			w.present = slices.Clone(w.present)
 			for _, config := range c.Copysets {
+				if before := w.present[config.ID]; before.HasCurrent() || len(before.Fences) > 0 { // the state sets the fences
+					w.present = nil
+					break
+				}
 				w.present[config.ID] = config
 			}
 		}

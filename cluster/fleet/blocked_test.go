@@ -1,0 +1,172 @@
+package fleet_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/fleet"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+const (
+	unblocked promise = "if a current replica, the leader and room for a second replica are reachable, writes resume within unblockedWithin"
+	untouched promise = "a current member is neither resynced nor removed while another member can become the second"
+)
+
+// unblockedWithin is below the shortest replaceAfter of any world. It has two lulls and a backoff.
+const unblockedWithin = 90 * time.Second
+
+// checkUnblocked checks that a copyset answers if some current replica could resync a second one.
+func (w *world) checkUnblocked(config chunk.Copyset) {
+	within := unblockedWithin + w.rebuildTime()
+	if w.now-w.disturbed < within || w.old() || w.aged && w.forgetful || w.recovering > 0 || config.WriteMinimum() == 1 {
+		return
+	}
+	works := func(cs *chunkserver) bool {
+		return cs != nil && cs.up && cs.frozen <= w.now && cs.slow == 0 && cs.session != nil && w.talks(cs.index, theLeader)
+	}
+	for _, m := range config.Members {
+		if cs := w.byID(m.Chunkserver); cs != nil && cs.slow > 0 && cs.slow != hanging {
+			return // a disk that is slow, but makes progress, may be waited for
+		}
+	}
+	pool, _ := w.poolOf(config.ID)
+	for _, m := range config.Members {
+		holder := w.byID(m.Chunkserver)
+		if m.State != chunk.InSync && !m.Current || !works(holder) || holder.rotten() {
+			continue
+		}
+		for _, cs := range w.chunkservers {
+			known, err := w.state.State().Chunkserver(cs.id)
+			eligible := config.Member(cs.id) != nil || err == nil && !known.Draining && cs.class == pool.Class
+			if cs != holder && eligible && works(cs) && w.talks(holder.index, cs.index) && cs.spare() > holder.used() {
+				w.answersAs(unblocked, config, within, "a current replica reaches a drive with room")
+			}
+		}
+	}
+}
+
+// rebuildTime returns how long the rebuild limit may delay the resyncs of all copysets onto one drive.
+func (w *world) rebuildTime() (sum time.Duration) {
+	for _, cs := range w.chunkservers {
+		sum = max(sum, time.Duration(cs.used())*w.partTime)
+	}
+	return sum
+}
+
+// checkStaysCurrent checks that a decision ends the mark of a current member only if writes are then
+// permitted, another member has completed a resync, or no other is syncing.
+func (l *leader) checkStaysCurrent(before, next chunk.Copyset) {
+	seen := l.fleet.Presences(l.time())
+	for _, m := range before.Members {
+		after := next.Member(m.Chunkserver)
+		if !m.Current || after != nil && (after.Current || after.State == chunk.InSync) || l.w.doubtful != nil || seen[m.Chunkserver].Forgetful {
+			continue
+		}
+		otherSyncs := slices.ContainsFunc(next.Members, func(o chunk.Member) bool {
+			return o.State == chunk.Syncing && !o.Current && o.Chunkserver != m.Chunkserver && seen[o.Chunkserver].Present && len(seen[o.Chunkserver].Unreachable) == 0
+		})
+		if len(fleet.InSync(next)) < next.WriteMinimum() && next.Primary == before.Primary && (after == nil || otherSyncs) {
+			l.w.fail(untouched, "copyset %d is to be %s after %s", next.ID, shown(next), shown(before))
+		}
+	}
+}
+
+// beginBlocked starts three machines with one drive each. The third misses writes, and the second dies
+// under load. The third then returns, and its resyncs are slow.
+func (w *world) beginBlocked() (first, second, third *chunkserver) {
+	w.replaceAfter = time.Hour
+	w.beginOn(3, 4, 3, 1)
+	first, second, third = w.chunkservers[0], w.chunkservers[1], w.chunkservers[2]
+	third.die()
+	w.load(10*time.Second, nil)
+	second.die()
+	w.partTime = time.Hour
+	third.start()
+	w.all(30*time.Second, "start a resync", func(config chunk.Copyset) bool { return config.Member(third.id).State == chunk.Syncing })
+	return first, second, third
+}
+
+// all fails unless every copyset gets into a state within a time.
+func (w *world) all(within time.Duration, what string, so func(chunk.Copyset) bool) {
+	not := func(config chunk.Copyset) bool { return !so(config) }
+	if !w.load(within, func() bool { return !slices.ContainsFunc(w.configs(), not) }) {
+		config := w.configs()[slices.IndexFunc(w.configs(), not)]
+		w.fail(unblocked, "copyset %d does not %s within %v: %s", config.ID, what, within, shown(config))
+	}
+}
+
+func writable(config chunk.Copyset) bool { return len(fleet.InSync(config)) >= fsm.MinInSync }
+
+// endRebuildLimit lifts the limit, and restarts a chunkserver whose resyncs wait for it.
+func (w *world) endRebuildLimit(cs *chunkserver) {
+	w.partTime, cs.pacedUntil = 0, 0
+	cs.die()
+	cs.start()
+}
+
+// recoverAll starts all chunkservers, and checks their replicas in the end.
+func (w *world) recoverAll() {
+	for _, cs := range w.chunkservers {
+		cs.start()
+	}
+	w.calm()
+}
+
+// The only in-sync member dies during the resync, and the one that was taken out for it returns.
+func TestBlockedContinuesFromCurrent(t *testing.T) {
+	scenario(t, 8, func(w *world) {
+		first, second, third := w.beginBlocked()
+		purged := w.tally.Purged
+		w.tidyUp() // fences all writers, and deletes their volumes
+		w.load(time.Minute, nil)
+		if w.tally.Purged == purged {
+			w.fail(relieved, "the only in-sync member has purged nothing")
+		}
+		first.die()
+		second.start()
+		w.endRebuildLimit(third)
+		w.all(time.Minute, "accept writes", writable)
+		for id, d := range first.disks {
+			for volume, token := range d.tokens {
+				if got := second.disks[id].tokens[volume]; got.Attachment < token.Attachment {
+					w.fail(fenced, "copyset %d continues with the token %v of volume %d, after the fence %v", id, got, volume, token)
+				}
+			}
+		}
+		w.recoverAll()
+	})
+}
+
+// The member that was taken out returns long before the resync would end.
+func TestBlockedCatchesUp(t *testing.T) {
+	scenario(t, 8, func(w *world) {
+		_, second, third := w.beginBlocked()
+		second.start()
+		w.all(5*time.Second, "accept writes", func(config chunk.Copyset) bool {
+			return writable(config) || slices.ContainsFunc(w.byID(config.Primary).cores[config.ID].core.Report().Diverged, func(id chunk.ChunkserverID) bool { return id == second.id })
+		})
+		w.endRebuildLimit(third)
+		w.recoverAll()
+	})
+}
+
+// The only other member has lagged so often that its backoff is minutes long.
+func TestBlockedEndsBackoff(t *testing.T) {
+	scenario(t, 4, func(w *world) {
+		w.replaceAfter = time.Hour
+		w.beginOn(3, 4, 3, 1)
+		second, third := w.chunkservers[1], w.chunkservers[2]
+		third.slow = hanging
+		w.load(10*time.Minute, nil)
+		second.die()
+		third.slow = 0
+		w.endRebuildLimit(third)
+		w.all(30*time.Second, "start a resync", func(config chunk.Copyset) bool { return config.Member(third.id).State != chunk.Out })
+		w.all(time.Minute, "accept writes", writable)
+		w.recoverAll()
+	})
+}
+
