@@ -17,7 +17,7 @@ import (
 
 const (
 	// maxPulling is the maximum number of concurrent resyncs on this chunkserver. It applies
-	// separately to rebalancing, which must not delay the replacement of a missing replica.
+	// separately to each urgency, so that no resync waits for less urgent ones.
 	maxPulling = 4
 	// surveyed is the number of chunks per survey batch.
 	surveyed = 256
@@ -66,10 +66,7 @@ func (c *copyset) follow() {
 // that one blocked copyset does not starve the others.
 func (p *pull) run(ctx context.Context) {
 	s := p.copyset.server
-	slots := s.rebuilding
-	if p.urgency == rebalancing {
-		slots = s.rebalancing
-	}
+	slots := s.pulling[p.urgency]
 	delays := backoff.Delays{Min: minBackoff, Max: maxBackoff}
 	for {
 		if slots.Acquire(ctx, 1) != nil {

@@ -100,9 +100,8 @@ type Server struct {
 	views        views
 	router       *relay.Router
 	payloads     relay.Payloads
-	reading      *semaphore.Weighted // bytes held by reads in flight
-	rebuilding   *semaphore.Weighted // concurrent resyncs of missing replicas
-	rebalancing  *semaphore.Weighted // concurrent other resyncs
+	reading      *semaphore.Weighted               // bytes held by reads in flight
+	pulling      [critical + 1]*semaphore.Weighted // concurrent resyncs, by urgency
 	pace         pace
 	progress     progress
 	supplied     atomic.Uint64 // bytes copied to others
@@ -162,8 +161,7 @@ func New(cfg Config) (*Server, error) {
 		boot:         boot,
 		log:          cfg.Log,
 		reading:      semaphore.NewWeighted(maxReading),
-		rebuilding:   semaphore.NewWeighted(maxPulling),
-		rebalancing:  semaphore.NewWeighted(maxPulling),
+		pulling:      [...]*semaphore.Weighted{semaphore.NewWeighted(maxPulling), semaphore.NewWeighted(maxPulling), semaphore.NewWeighted(maxPulling)},
 		room:         resync.NewRoom(minFreeSpace),
 		flattenings:  flattenings{of: make(map[chunk.VolumeID]int)},
 		recordsLost:  make(chan struct{}, 1),
