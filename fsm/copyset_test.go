@@ -64,7 +64,7 @@ func TestConfigurationSuccessors(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			if err := checkFollows(config(1, tc.present...), config(2, tc.next...)); (err == nil) != tc.ok {
+			if err := checkFollows(config(1, tc.present...), config(2, tc.next...), 7); (err == nil) != tc.ok {
 				// An empty in-sync set is for checkMembers to refuse, too.
 				t.Errorf("got %v", err)
 			}

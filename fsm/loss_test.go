@@ -31,7 +31,7 @@ func TestReplicaCountSuccessors(t *testing.T) {
 		"raised after the resync":       {counted(2, 1, "1:i", "2:i", "3:i"), counted(3, 2, "1:i", "2:i", "3:i"), true},
 		"a loss is forgotten":           {forgotten, counted(2, 2, "1:i"), false},
 	} {
-		if err := checkFollows(tc.present, tc.next); (err == nil) != tc.ok {
+		if err := checkFollows(tc.present, tc.next, Format); (err == nil) != tc.ok {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}
