@@ -169,4 +169,3 @@ func TestBlockedEndsBackoff(t *testing.T) {
 		w.recoverAll()
 	})
 }
-
