@@ -219,12 +219,18 @@ func TestInitKeepsExistingRepository(t *testing.T) {
 	wantRestored(t, open(t, at, nil), v, b)
 }
 
-// The repositories in testdata/v0.2.0 were written by that release. Each has two backups of a 2 GiB
-// volume: the first after writing 64 KiB of byte 1 at offset 0 and 8 KiB of byte 2 at 1 GiB, the
-// second after writing 4 KiB of byte 3 at 8 KiB.
-func TestRepositoryOfVersion020(t *testing.T) {
+// The repositories in testdata were written by the releases that name them: 0.2.0 in format 1, and 0.4.0
+// in format 2. Each has two backups of one volume: the first after writing 64 KiB of byte 1 at offset 0
+// and 8 KiB of byte 2 at 1 GiB, the second after writing 4 KiB of byte 3 at 8 KiB.
+func TestReleasedRepositories(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("testdata/v0.2.0/key")
+	for release, size := range map[string]uint64{"v0.2.0": 2 * regionSize, "v0.4.0": 2*regionSize + blockSize} {
+		t.Run(release, func(t *testing.T) { testReleasedRepositories(t, filepath.Join("testdata", release), size) })
+	}
+}
+
+func testReleasedRepositories(t *testing.T, testdata string, size uint64) {
+	text, err := os.ReadFile(filepath.Join(testdata, "key"))
 	check(t, err)
 	key, err := ParseKey(string(text))
 	check(t, err)
@@ -232,11 +238,11 @@ func TestRepositoryOfVersion020(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			check(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata/v0.2.0", name))))
+			check(t, os.CopyFS(dir, os.DirFS(filepath.Join(testdata, name))))
 			r := openDir(t, dir, key)
 			all, err := r.List(t.Context())
-			if err != nil || len(all) != 2 {
-				t.Fatalf("List = %v, %v; want 2 backups", all, err)
+			if err != nil || len(all) != 2 || all[0].Size != size {
+				t.Fatalf("List = %v, %v; want 2 backups of %d bytes", all, err, size)
 			}
 			want := make(map[int][]byte)
 			set := func(first, count int, value byte) {
