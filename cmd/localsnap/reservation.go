@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strings"
 
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/internal/platform/libvirt"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -34,22 +34,22 @@ are for virtual machines; localsnap attach manages its own reservations. For exa
 }
 
 type reservationCreate struct {
-	Volume   string `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
-	ReadOnly bool   `help:"Reserve for reading only. Other readers are allowed."`
-	For      string `placeholder:"TEXT" help:"Purpose of the disk, shown in listings and errors."`
-	VM       bool   `name:"vm" help:"Print an export vm:KEY for libvirt, which stays the same when the virtual machine migrates."`
-	Key      vmKey  `placeholder:"vm:KEY" help:"Like --vm, but reuse the key of a deleted reservation, so that its definition works again."`
+	Volume   string      `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
+	ReadOnly bool        `help:"Reserve for reading only. Other readers are allowed."`
+	For      string      `placeholder:"TEXT" help:"Purpose of the disk, shown in listings and errors."`
+	VM       bool        `name:"vm" help:"Print an export vm:KEY for libvirt, which stays the same when the virtual machine migrates."`
+	Key      libvirt.Key `placeholder:"vm:KEY" help:"Like --vm, but reuse the key of a deleted reservation, so that its definition works again."`
 }
 
 func (c *reservationCreate) Run(ctx context.Context, a *access) error {
 	file, name := fsm.SplitSnapshot(c.Volume)
 	request := client.CreateReservationRequest{
-		User: a.User, File: file, Name: name, Readonly: c.ReadOnly, Device: uuid.NewString(), Purpose: c.For, Key: c.Key.uuid,
+		User: a.User, File: file, Name: name, Readonly: c.ReadOnly, Device: uuid.NewString(), Purpose: c.For, Key: c.Key.UUID,
 	}
-	if c.Key.uuid != "" {
-		had, err := a.reservationsOfKey(ctx, c.Key.uuid)
+	if c.Key.UUID != "" {
+		had, err := a.reservations(ctx, c.Key.UUID)
 		if err == nil {
-			return fmt.Errorf("%s%s is still in use for %s: see localsnap reservation list", keyPrefix, c.Key.uuid, had[0].File)
+			return fmt.Errorf("%s%s is still in use for %s: see localsnap reservation list", libvirt.KeyPrefix, c.Key.UUID, had[0].File)
 		}
 		if !client.Refused(err, client.NotExist) {
 			return err
@@ -73,36 +73,20 @@ func (a *access) reserve(ctx context.Context, request client.CreateReservationRe
 	case r.Key != request.Key:
 		return errors.Join(errNoKeys, tell(ctx, a, a.api.DeleteReservation, client.DeleteReservationRequest{User: a.User, UUID: r.UUID}))
 	case r.Key != "":
-		return a.say(r, "%s%s", keyPrefix, r.Key)
+		return a.say(r, "%s%s", libvirt.KeyPrefix, r.Key)
 	}
 	return a.say(r, "%s", r.Export())
 }
 
-// keyPrefix starts the export name that a virtual machine's reservations share.
-const keyPrefix = "vm:"
-
 var errNoKeys = errors.New("the metadata servers are too old for vm:KEY exports: upgrade them")
 
-// vmKey is the export name vm:KEY.
-type vmKey struct{ uuid string }
-
-func (k *vmKey) UnmarshalText(text []byte) error {
-	rest, ok := strings.CutPrefix(string(text), keyPrefix)
-	id, err := uuid.Parse(rest)
-	if err != nil || !ok || id == uuid.Nil {
-		return fmt.Errorf("invalid key %q: want vm:KEY, as printed by localsnap reservation create --vm", text)
-	}
-	k.uuid = id.String()
-	return nil
-}
-
-// reservationsOfKey returns the reservations that have a key. There is at least one.
-func (a *access) reservationsOfKey(ctx context.Context, key string) ([]client.Reservation, error) {
+// reservations returns all reservations, or those of a key. A key has at least one.
+func (a *access) reservations(ctx context.Context, key string) ([]client.Reservation, error) {
 	all, err := collect(window{}, func(p client.Page) ([]client.Reservation, error) {
 		reply, err := get(ctx, a, a.api.GetReservations, client.ReservationsRequest{User: a.User, Key: key, Page: p})
 		return reply.Reservations, err
 	})
-	if err == nil && (len(all) == 0 || all[0].Key != key) { // older servers ignore the parameter
+	if err == nil && key != "" && (len(all) == 0 || all[0].Key != key) { // older servers ignore the parameter
 		err = errNoKeys
 	}
 	return all, err
@@ -130,7 +114,7 @@ func (c *reservationList) Run(ctx context.Context, a *access) error {
 			}
 			state := stateOf(r)
 			if r.Key != "" {
-				state += ", as " + keyPrefix + r.Key
+				state += ", as " + libvirt.KeyPrefix + r.Key
 			}
 			return row{r.Export(), volume, r.Machine, r.Purpose, timeText(r.Time), state}
 		})
@@ -154,23 +138,9 @@ func stateOf(r client.Reservation) string {
 	return "writes"
 }
 
-// export is the name of a disk's export: disk:UUID.
-type export struct{ uuid string }
-
-func (e *export) UnmarshalText(text []byte) error {
-	id, ok := strings.CutPrefix(string(text), "disk:")
-	if _, err := uuid.Parse(id); err != nil || !ok {
-		return fmt.Errorf("invalid export %q: want disk:UUID, as shown by localsnap reservation list", text)
-	}
-	e.uuid = id
-	return nil
-}
-
-func (e export) String() string { return "disk:" + e.uuid }
-
 // reservation returns the reservation of a disk.
-func (a *access) reservation(ctx context.Context, of export) (client.Reservation, error) {
-	reply, err := get(ctx, a, a.api.GetReservations, client.ReservationsRequest{User: a.User, UUID: of.uuid})
+func (a *access) reservation(ctx context.Context, of libvirt.Export) (client.Reservation, error) {
+	reply, err := get(ctx, a, a.api.GetReservations, client.ReservationsRequest{User: a.User, UUID: of.UUID})
 	if err == nil && len(reply.Reservations) != 1 {
 		err = fmt.Errorf("the server returned %d reservations for %v, want one", len(reply.Reservations), of)
 	}
@@ -181,8 +151,8 @@ func (a *access) reservation(ctx context.Context, of export) (client.Reservation
 }
 
 type reservationMove struct {
-	Export export `arg:"" help:"Export of the disk to replace."`
-	For    string `placeholder:"TEXT" help:"Purpose of the disk, shown in listings and errors."`
+	Export libvirt.Export `arg:"" help:"Export of the disk to replace."`
+	For    string         `placeholder:"TEXT" help:"Purpose of the disk, shown in listings and errors."`
 }
 
 func (*reservationMove) Help() string {
@@ -204,7 +174,7 @@ func (c *reservationMove) Run(ctx context.Context, a *access) error {
 }
 
 type reservationRelease struct {
-	Export export `arg:"" help:"Export of the disk."`
+	Export libvirt.Export `arg:"" help:"Export of the disk."`
 }
 
 func (*reservationRelease) Help() string {
@@ -236,11 +206,11 @@ func (c *reservationRelease) Run(ctx context.Context, a *access) error {
 }
 
 type reservationTakeOver struct {
-	Export export `arg:"" help:"Export of the waiting disk."`
+	Export libvirt.Export `arg:"" help:"Export of the waiting disk."`
 }
 
 func (c *reservationTakeOver) Run(ctx context.Context, a *access) error {
-	r, err := get(ctx, a, a.api.TakeOver, client.TakeOverRequest{User: a.User, UUID: c.Export.uuid})
+	r, err := get(ctx, a, a.api.TakeOver, client.TakeOverRequest{User: a.User, UUID: c.Export.UUID})
 	if err != nil {
 		return err
 	}
@@ -248,17 +218,17 @@ func (c *reservationTakeOver) Run(ctx context.Context, a *access) error {
 }
 
 type reservationDelete struct {
-	Export export `arg:"" help:"Export of the disk."`
+	Export libvirt.Export `arg:"" help:"Export of the disk."`
 }
 
 func (c *reservationDelete) Run(ctx context.Context, a *access) error {
 	return a.deleteReservation(ctx, c.Export)
 }
 
-func (a *access) deleteReservation(ctx context.Context, of export) error {
-	err := tell(ctx, a, a.api.DeleteReservation, client.DeleteReservationRequest{User: a.User, UUID: of.uuid})
+func (a *access) deleteReservation(ctx context.Context, of libvirt.Export) error {
+	err := tell(ctx, a, a.api.DeleteReservation, client.DeleteReservationRequest{User: a.User, UUID: of.UUID})
 	if err != nil {
 		return err
 	}
-	return a.say(map[string]string{"UUID": of.uuid}, "deleted %v", of)
+	return a.say(map[string]string{"UUID": of.UUID}, "deleted %v", of)
 }

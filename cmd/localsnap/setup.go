@@ -15,12 +15,14 @@ import (
 	"time"
 
 	"github.com/alecthomas/kong"
+
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // nodeUnit is the systemd unit that runs localsnap node.
@@ -163,7 +165,7 @@ func (s *nodeSetup) start(ctx context.Context, out io.Writer, what string, timeo
 		return err
 	}
 	for _, verb := range []string{"enable", "restart"} {
-		if err := systemctl(ctx, verb, nodeUnit); err != nil {
+		if err := program.Systemctl(ctx, verb, nodeUnit); err != nil {
 			return fmt.Errorf("configured %s, but %w", what, err)
 		}
 	}

@@ -51,6 +51,14 @@ func Run(ctx context.Context, name string, args ...string) (string, error) {
 	return Output(cmd)
 }
 
+// Systemctl runs systemctl.
+func Systemctl(ctx context.Context, args ...string) error {
+	if _, err := Run(ctx, "systemctl", args...); err != nil {
+		return fmt.Errorf("systemctl %s failed: %w", strings.Join(args, " "), err)
+	}
+	return nil
+}
+
 // Output is [Run] for a prepared command.
 func Output(cmd *exec.Cmd) (string, error) {
 	stdout, stderr, err := Capture(cmd, maxOutput)

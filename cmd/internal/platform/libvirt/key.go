@@ -1,4 +1,4 @@
-package main
+package libvirt
 
 import (
 	"context"
@@ -25,17 +25,17 @@ import (
 // refused, and a restore of saved memory has -incoming too.
 
 // notePath returns the file whose existence is the note. It does not survive a reboot.
-func (c *libvirtHookCmd) notePath() string {
-	return filepath.Join(c.StateDir, c.Domain+".localsnap-migration")
+func (h *Hook) notePath() string {
+	return filepath.Join(h.StateDir, h.Domain+".localsnap-migration")
 }
 
-func (c *libvirtHookCmd) noted() bool {
-	_, err := os.Stat(c.notePath())
+func (h *Hook) noted() bool {
+	_, err := os.Stat(h.notePath())
 	return err == nil
 }
 
-func (c *libvirtHookCmd) removeNote() error {
-	err := os.Remove(c.notePath())
+func (h *Hook) removeNote() error {
+	err := os.Remove(h.notePath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -43,63 +43,63 @@ func (c *libvirtHookCmd) removeNote() error {
 }
 
 // device returns the Device of the domain's keyed reservations.
-func (c *libvirtHookCmd) device() string { return "libvirt " + c.Domain }
+func (h *Hook) device() string { return "libvirt " + h.Domain }
 
 // keyed returns the reservations of a key, and the index of this domain's on this machine, or -1.
-func (c *libvirtHookCmd) keyed(ctx context.Context, key string) (all []client.Reservation, own int, err error) {
-	all, err = c.reservationsOfKey(ctx, key)
-	return all, slices.IndexFunc(all, func(r client.Reservation) bool { return r.Machine == c.machine && r.Device == c.device() }), err
+func (h *Hook) keyed(ctx context.Context, key string) (all []client.Reservation, own int, err error) {
+	all, err = h.Cluster.Reservations(ctx, key)
+	return all, slices.IndexFunc(all, func(r client.Reservation) bool { return r.Machine == h.machine && r.Device == h.device() }), err
 }
 
 // prepareKeyed creates the reservation for a new QEMU.
-func (c *libvirtHookCmd) prepareKeyed(ctx context.Context, d domainDisk) error {
+func (h *Hook) prepareKeyed(ctx context.Context, d domainDisk) error {
 	if !d.waits {
-		return errNoReconnect(keyPrefix + d.key)
+		return errNoReconnect(KeyPrefix + d.key)
 	}
-	if err := c.releaseKeyed(ctx, d); err != nil { // a crash of this host may have left one
+	if err := h.releaseKeyed(ctx, d); err != nil { // a crash of this host may have left one
 		return err
 	}
-	all, _, err := c.keyed(ctx, d.key)
+	all, _, err := h.keyed(ctx, d.key)
 	if err != nil {
 		return err
 	}
 	holder := all[max(0, slices.IndexFunc(all, func(r client.Reservation) bool { return r.After == "" }))]
 	request := client.CreateReservationRequest{
-		User: c.User, File: holder.File, Name: holder.Name, Readonly: holder.Readonly, Key: d.key,
-		Machine: c.machine, Device: c.device(), Purpose: "virtual machine " + c.Domain,
+		File: holder.File, Name: holder.Name, Readonly: holder.Readonly, Key: d.key,
+		Machine: h.machine, Device: h.device(), Purpose: "virtual machine " + h.Domain,
 	}
 	switch {
 	case holder.Readonly:
-	case holder.Parked, c.noted():
+	case holder.Parked, h.noted():
 		request.After = holder.UUID
 	default:
 		return errRunning(holder)
 	}
-	r, err := get(ctx, &c.access, c.api.CreateReservation, request)
+	r, err := h.Cluster.Create(ctx, request)
 	if err == nil && holder.Parked && r.After == holder.UUID {
-		_, err = get(ctx, &c.access, c.api.TakeOver, client.TakeOverRequest{User: c.User, UUID: r.UUID})
+		err = h.Cluster.TakeOver(ctx, r.UUID)
 	}
 	return err
 }
 
 // startedKeyed pairs the disk of an incoming guest. It fails for a guest that must not continue, and
 // libvirt then kills that QEMU.
-func (c *libvirtHookCmd) startedKeyed(ctx context.Context, d domainDisk) error {
-	all, own, err := c.keyed(ctx, d.key)
+func (h *Hook) startedKeyed(ctx context.Context, d domainDisk) error {
+	all, own, err := h.keyed(ctx, d.key)
 	if err != nil {
 		return err
 	}
 	if own < 0 {
-		return fmt.Errorf("the reservation of %s on this host has ended during the start: start it again", c.Domain)
+		return fmt.Errorf("the reservation of %s on this host has ended during the start: start it again", h.Domain)
 	}
-	r, migrating := all[own], c.noted() && slices.Contains(c.qemuArguments(), "-incoming")
+	r, migrating := all[own], h.noted() && slices.Contains(h.qemuArguments(), "-incoming")
 	holder := slices.IndexFunc(all, func(other client.Reservation) bool { return other.UUID == r.After })
 	switch {
 	case r.Readonly:
 	case migrating && r.After == "" && r.Peer == "":
-		return fmt.Errorf("the source of %s has lost %s, so its memory may not match the disk: destroy it there, and start it again", c.Domain, r.File)
+		return fmt.Errorf("the source of %s has lost %s, so its memory may not match the disk: destroy it there, and start it again", h.Domain, r.File)
 	case migrating:
-		_, err = get(ctx, &c.access, c.api.PairReservation, client.PairReservationRequest{User: c.User, UUID: r.UUID})
+		err = h.Cluster.Pair(ctx, r.UUID)
 	case holder >= 0:
 		return errRunning(all[holder])
 	}
@@ -112,10 +112,10 @@ func errRunning(holder client.Reservation) error {
 }
 
 // releaseKeyed ends the domain's reservation on this machine, if it has one.
-func (c *libvirtHookCmd) releaseKeyed(ctx context.Context, d domainDisk) error {
-	all, own, err := c.keyed(ctx, d.key)
+func (h *Hook) releaseKeyed(ctx context.Context, d domainDisk) error {
+	all, own, err := h.keyed(ctx, d.key)
 	if err != nil || own < 0 {
 		return err
 	}
-	return tell(ctx, &c.access, c.api.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: all[own].UUID, Park: true})
+	return h.Cluster.Delete(ctx, all[own].UUID, true)
 }

@@ -1,25 +1,25 @@
-package main
+package libvirt
 
 import (
 	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
-	"os/exec"
 	"os/user"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 
-	"github.com/alecthomas/kong"
-
 	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 const (
+	nodeUnit    = "localsnap-node"
 	gatewayUnit = "localsnap-gateway"
 
 	// The installed hook is a link, so that it follows upgrades of the package.
@@ -44,25 +44,15 @@ SupplementaryGroups=%[1]s
 Environment=LOCALSNAP_NBD_SOCKET_GROUP=%[1]s
 `
 
-type libvirtSetupCmd struct {
-	Group string `placeholder:"GROUP" help:"Group of the user that runs QEMU. Default: libvirt-qemu, qemu or kvm, whichever exists."`
-}
-
-func (*libvirtSetupCmd) Help() string {
-	return `It gives QEMU's group access to the gateway's socket, also in AppArmor, and installs libvirt's hook. The first run restarts the node or
-gateway of this machine, so set up one machine at a time. Running guests continue. Repeating the command is safe. For example, as root:
-
-  localsnap libvirt-setup`
-}
-
-func (c *libvirtSetupCmd) Run(ctx context.Context, k *kong.Context) error {
+// Setup gives QEMU access to the gateway, and installs the hook. The group of QEMU may be empty.
+func Setup(ctx context.Context, groupName string, out io.Writer) error {
 	if os.Geteuid() != 0 {
 		return errors.New("only root can set up libvirt")
 	}
 	if err := checkHooks(); err != nil {
 		return err
 	}
-	group, err := c.qemuGroup()
+	group, err := qemuGroup(groupName)
 	if err != nil {
 		return err
 	}
@@ -82,7 +72,7 @@ func (c *libvirtSetupCmd) Run(ctx context.Context, k *kong.Context) error {
 	if err := installHook(ctx); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(k.Stdout, "installed %s; the group %s can open reserved disks at %s\n", installedHook, group.Name, unitSocket)
+	_, err = fmt.Fprintf(out, "installed %s; the group %s can open reserved disks at %s\n", installedHook, group.Name, unitSocket)
 	return err
 }
 
@@ -104,10 +94,10 @@ func checkHooks() error {
 	return nil
 }
 
-func (c *libvirtSetupCmd) qemuGroup() (*user.Group, error) {
+func qemuGroup(given string) (*user.Group, error) {
 	names := qemuGroups
-	if c.Group != "" {
-		names = []string{c.Group}
+	if given != "" {
+		names = []string{given}
 	}
 	for _, name := range names {
 		if group, err := user.LookupGroup(name); err == nil {
@@ -119,15 +109,7 @@ func (c *libvirtSetupCmd) qemuGroup() (*user.Group, error) {
 
 // activeUnits returns those of the units that are running.
 func activeUnits(ctx context.Context, units ...string) []string {
-	return slices.DeleteFunc(units, func(unit string) bool { return systemctl(ctx, "is-active", unit) != nil })
-}
-
-func systemctl(ctx context.Context, args ...string) error {
-	text, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("systemctl %s failed: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(text))
-	}
-	return nil
+	return slices.DeleteFunc(units, func(unit string) bool { return program.Systemctl(ctx, "is-active", unit) != nil })
 }
 
 // shareGateway configures the unit of the gateway, and restarts it unless its socket has the group.
@@ -136,10 +118,10 @@ func shareGateway(ctx context.Context, unit string, group *user.Group) error {
 	if err := writePublic(dropIn, fmt.Appendf(nil, libvirtDropIn, group.Name)); err != nil {
 		return err
 	}
-	if err := systemctl(ctx, "daemon-reload"); err != nil || socketHas(group) {
+	if err := program.Systemctl(ctx, "daemon-reload"); err != nil || socketHas(group) {
 		return err
 	}
-	if err := systemctl(ctx, "restart", unit); err != nil {
+	if err := program.Systemctl(ctx, "restart", unit); err != nil {
 		return err
 	}
 	if !socketHas(group) {
@@ -196,7 +178,7 @@ func installHook(ctx context.Context) error {
 		return err
 	}
 	for _, unit := range activeUnits(ctx, "libvirtd", "virtqemud") {
-		if err := systemctl(ctx, "restart", unit); err != nil {
+		if err := program.Systemctl(ctx, "restart", unit); err != nil {
 			return err
 		}
 	}
