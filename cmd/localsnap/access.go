@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
@@ -79,8 +80,8 @@ func (a *access) connect() (name string, err error) {
 		for _, m := range (&role.Dev{APIPort: defaultAPIPort}).Members() {
 			dev = append(dev, m.At)
 		}
-		here := installed()
-		if a.Socket, a.Servers, a.noServer = nearest(here.serverSocket(), dev); a.noServer != nil {
+		here := setup.Installed()
+		if a.Socket, a.Servers, a.noServer = nearest(here.ServerSocket(), dev); a.noServer != nil {
 			a.Servers = dev // not yet an error: cluster restore works offline
 			a.useJoined(here)
 		}
@@ -238,7 +239,7 @@ func exitCode(err error) int {
 		return 0
 	case errors.Is(err, errUsage):
 		return exitUsage
-	case errors.Is(err, errUnreachable):
+	case errors.Is(err, errUnreachable), errors.Is(err, setup.ErrUnreachable):
 		return exitUnreachable
 	case errors.Is(err, cluster.ErrExpelled):
 		return exitExpelled

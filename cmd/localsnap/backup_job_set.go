@@ -22,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/cluster/retention"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/poll"
 )
@@ -312,7 +313,7 @@ func (c *backupJobSet) adviseRunners(ctx context.Context, a *access, j client.Ba
 	}
 	var copies []string
 	nodes, _ := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{}) // the job is set, with or without this advice
-	here := installed().configured()
+	here := configured(setup.Installed())
 	for _, n := range nodes.Nodes {
 		if len(nodes.Nodes) > 1 && n.Server != "" && n.Gateway != "" && (here == nil || here.ID != n.Name) {
 			copies = append(copies, fmt.Sprintf("  scp -p %s %s", files, argument("root@"+scpHost(n.Address)+":/etc/localsnap/")))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -19,7 +20,7 @@ type allowListFlag struct {
 }
 
 func (f allowListFlag) allowList() string {
-	return cmp.Or(f.Repositories, filepath.Join(installed().ConfigDir, "repositories.conf"))
+	return cmp.Or(f.Repositories, filepath.Join(setup.Installed().ConfigDir, "repositories.conf"))
 }
 
 type backupRunner struct {
@@ -37,12 +38,12 @@ administrator's credentials. It uses only the repositories in its file, and noti
 }
 
 func (c *backupRunner) Run(ctx context.Context, a *access) error {
-	log, here := newLog(a.err, slog.LevelInfo), installed()
+	log, here := newLog(a.err, slog.LevelInfo), setup.Installed()
 	name, err := os.Hostname()
 	if err != nil {
 		return err
 	}
-	if node := here.configured(); node != nil && a.Socket == here.serverSocket() {
+	if node := configured(here); node != nil && a.Socket == here.ServerSocket() {
 		if !node.has(identity.Server) || !node.has(identity.Gateway) {
 			log.Info("this node needs no backup runner, because it lacks a metadata server or a gateway")
 			return nil

@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/health/bundle"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 )
@@ -90,7 +91,7 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 
 // diagnose returns the findings for e and for this machine's CA files.
 func diagnose(e *doctor.Evidence) []doctor.Finding {
-	return append(doctor.Judge(e), caFindings(installed().ConfigDir)...)
+	return append(doctor.Judge(e), caFindings(setup.Installed().ConfigDir)...)
 }
 
 // examineTime is the timeout of each phase of examine.

@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/health/bundle"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
@@ -45,7 +46,7 @@ func (c *doctorCmd) writeBundle(ctx context.Context, a *access) error {
 	parts := []bundle.Part{bundle.Findings(func(ctx context.Context) []doctor.Finding { return diagnose(a.examine(ctx, c.Data)) })}
 	parts = append(parts, bundle.Cluster(a.api, a.noServer, &secrets)...)
 	parts = append(parts, bundle.Roles(servers, local)...)
-	parts = append(parts, bundle.Machine(version, installed().ConfigDir, &secrets)...)
+	parts = append(parts, bundle.Machine(version, setup.Installed().ConfigDir, &secrets)...)
 	incomplete, err := bundle.Write(ctx, c.Bundle, &secrets, parts)
 	if err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -109,7 +110,7 @@ func removeDrive(ctx context.Context, a *access, r client.RemoveDriveRequest) er
 	if err := tell(ctx, a, a.api.RemoveDrive, r); err != nil {
 		return err
 	}
-	named := findDrive(before, func(node string, d client.Drive) bool {
+	named := setup.FindDrive(before, func(node string, d client.Drive) bool {
 		return d.Name == r.Name || d.Store == r.Name || fmt.Sprintf("%s:c%d", node, d.Chunkserver) == r.Name
 	})
 	if named == nil { // it had been removed
@@ -120,7 +121,7 @@ func removeDrive(ctx context.Context, a *access, r client.RemoveDriveRequest) er
 		return d.Address == named.Address && d.Store == named.Store || d.Name == named.Name && (d.Store == "" || named.Store == "")
 	}
 	examine := func(reply client.NodesReply) (jobProgress, error) {
-		switch d := findDrive(reply, same); {
+		switch d := setup.FindDrive(reply, same); {
 		case d == nil:
 			return jobProgress{done: true}, nil
 		case d.State != client.DriveRemoving:
@@ -130,16 +131,4 @@ func removeDrive(ctx context.Context, a *access, r client.RemoveDriveRequest) er
 		}
 	}
 	return nodeJob{what: "the removal of drive " + named.Name, again: "drive list", examine: examine}.follow(ctx, a)
-}
-
-// findDrive returns the first drive that matches, or nil.
-func findDrive(reply client.NodesReply, matches func(node string, d client.Drive) bool) *client.Drive {
-	for _, n := range reply.Nodes {
-		for _, d := range n.Drives {
-			if matches(n.Name, d) {
-				return &d
-			}
-		}
-	}
-	return nil
 }

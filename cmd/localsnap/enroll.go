@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -16,9 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
-	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -83,61 +80,11 @@ func (c *nodeJoin) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
-	applicant, err := c.inspect(ctx, k.Stderr, token)
+	n, err := c.node(k, c.Timeout)
 	if err != nil {
 		return err
 	}
-	roles := fsm.MachineRoles() // a token of an older version does not list them
-	if token.Profile != nil {
-		roles = token.Profile.Roles
-	}
-	first, err := c.planDrives(ctx, k, roles, false)
-	if err != nil {
-		return err
-	}
-	e, err := identity.BeginEnrollment(c.tlsDir(), c.Replace)
-	if errors.Is(err, identity.ErrEnrolled) {
-		return fmt.Errorf("%w: start it with systemctl enable --now %s, or get a new one with --replace", err, nodeUnit)
-	}
-	if err != nil {
-		return err
-	}
-	limited, cancel := context.WithTimeout(ctx, c.Timeout)
-	defer cancel()
-	reply, err := enroll.Join(limited, token, e, applicant)
-	switch {
-	case enroll.Rejected(err):
-		return errors.Join(err, e.Abort())
-	case err != nil:
-		return fmt.Errorf("%w: %w; repeat the command with the same token", errUnreachable, err)
-	}
-	if err := reply.Check(); err != nil {
-		return err
-	}
-	if token.Profile == nil {
-		if _, err := c.check(k.Stderr, reply.Profile, reply.Servers); err != nil {
-			return err
-		}
-	}
-	return c.finish(ctx, k, e, reply, first, c.Timeout)
-}
-
-// inspect checks this machine before the token is used, and describes it for the leader's checks.
-func (c *nodeJoin) inspect(ctx context.Context, stderr io.Writer, token enroll.Token) (a enroll.Applicant, err error) {
-	if token.Profile == nil { // of an older version; check the flags with a stand-in for the machine
-		_, err = c.parse(fsm.Profile{Name: "node", Roles: fsm.MachineRoles(), Addresses: []string{"localhost"}}, token.Servers)
-	} else {
-		a.Elsewhere, err = c.check(stderr, *token.Profile, token.Servers)
-	}
-	if err != nil {
-		return a, err
-	}
-	a.Name = c.currentName()
-	// A server of an older version does not reply. If its directory is unusable, finish reports that.
-	if owner, err := role.ServerOwner(ctx, filepath.Join(c.DataDir, "server")); err == nil {
-		a.Server = &owner
-	}
-	return a, nil
+	return n.Join(ctx, token, c.Replace)
 }
 
 // maxTokenLife is the longest lifetime of a join token that the API accepts.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 )
 
 func TestJoinedMachineFindsItsCluster(t *testing.T) {
@@ -43,7 +44,7 @@ func TestJoinedMachineFindsItsCluster(t *testing.T) {
 			}
 		}
 		a := access{noServer: errUnreachable, credentials: credentials{TLS: c.flagTLS}}
-		a.useJoined(&nodeSetup{ConfigDir: dir, DataDir: dir})
+		a.useJoined(setup.Dirs{ConfigDir: dir, DataDir: dir})
 		if c.refusal != "" {
 			if a.noServer == nil || !strings.Contains(a.noServer.Error(), c.refusal) {
 				t.Errorf("%s: got %v, want a refusal with %q", name, a.noServer, c.refusal)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 )
 
 type nodeList struct {
@@ -138,7 +139,7 @@ func (c *nodeRetire) Run(ctx context.Context, a *access) error {
 	if c.Dead {
 		return a.say(struct{ Name string }{c.Name}, "retired node %s", c.Name)
 	}
-	return a.say(struct{ Name string }{c.Name}, "retired node %s; stop it there with systemctl disable --now %s", c.Name, nodeUnit)
+	return a.say(struct{ Name string }{c.Name}, "retired node %s; stop it there with systemctl disable --now %s", c.Name, setup.Unit)
 }
 
 func (c *nodeRetire) examine(reply client.NodesReply) (p jobProgress, err error) {

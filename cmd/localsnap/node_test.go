@@ -2,20 +2,15 @@ package main
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-
-	"github.com/localsnap/localsnap/fsm"
 )
 
 // parseNode parses the flags that node init would store.
 func parseNode(roles, flags string) (*nodeServe, error) {
-	setup := nodeSetup{ConfigDir: "/conf", DataDir: "/data", Flags: strings.Fields(flags)}
-	return setup.parse(fsm.Profile{Name: "m1", Roles: strings.Split(roles, ","), Addresses: []string{"127.0.0.1"}}, nil)
+	return parseServe("/data", strings.Fields("--id=m1 --address=127.0.0.1 --tls=/conf/tls --role="+roles+" "+flags))
 }
 
 func TestNodeLayout(t *testing.T) {
@@ -56,26 +51,10 @@ func TestNodeRejectsFlags(t *testing.T) {
 		{"server,chunkserver", "--disk=/data/chunkserver/", "already the directory"},
 		{"server,chunkserver", "--disk=/a,hdd", "DIR,class=NAME"},
 		{"server,chunkserver", "--port=65530", "--port be from"},
-		{"server", "--zone=$HOME", "cannot be stored"},
 		{"server", "--unknown", "unknown flag"},
 	} {
 		if _, err := parseNode(c.roles, c.flags); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s with %q: got %v, want %q", c.roles, c.flags, err, c.want)
 		}
-	}
-}
-
-// Joining again retains the operator's flags and comments.
-func TestWriteNodeConfig(t *testing.T) {
-	t.Parallel()
-	path := filepath.Join(t.TempDir(), "node.conf")
-	if err := os.WriteFile(path, []byte("# comment\nLOCALSNAP_ARGS=--zone=a\nLOCALSNAP_NODE=--id=old"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := writeNodeConfig(path, []string{"--id=new", "--role=server"}, nil); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := os.ReadFile(path); err != nil || string(got) != "# comment\nLOCALSNAP_ARGS=--zone=a\nLOCALSNAP_NODE=--id=new --role=server\n" {
-		t.Errorf("got %q, %v", got, err)
 	}
 }

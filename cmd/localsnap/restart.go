@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 )
 
 // restartOutage is for how long cluster restart waits for a server that it has restarted.
@@ -35,7 +36,7 @@ func (c *clusterRestart) Run(ctx context.Context, a *access) error {
 	before, err := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{})
 	if predatesNodes(err) {
 		return fmt.Errorf("the leader's version cannot restart nodes: save a backup with localsnap cluster backup FILE, then run systemctl restart %s "+
-			"on one machine at a time, the leader last, with localsnap copyset list --wait in between", nodeUnit)
+			"on one machine at a time, the leader last, with localsnap copyset list --wait in between", setup.Unit)
 	}
 	if err != nil {
 		return err
@@ -104,7 +105,7 @@ func warnOfOthers(ctx context.Context, a *access, nodes client.NodesReply) error
 		switch {
 		case n.State == client.NodeRetired:
 		case !slices.Contains(done, n.Name):
-			fmt.Fprintf(a.err, "warning: %s (version %s) cannot be told to restart: run systemctl restart %s there, or restart its separate roles\n", plain(n.Name), plain(cmp.Or(n.Version, "unknown")), nodeUnit)
+			fmt.Fprintf(a.err, "warning: %s (version %s) cannot be told to restart: run systemctl restart %s there, or restart its separate roles\n", plain(n.Name), plain(cmp.Or(n.Version, "unknown")), setup.Unit)
 		case n.Version != newest:
 			fmt.Fprintf(a.err, "warning: node %s runs version %s, not %s: install the same package everywhere\n", plain(n.Name), plain(n.Version), plain(newest))
 		}

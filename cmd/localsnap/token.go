@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -102,7 +103,7 @@ including your own and those of attached disks, Docker, CSI and the web UI.
 	socket := a.Socket
 	if socket == "" { // a socket found on this machine could belong to another cluster
 		socket = "SOCKET"
-		fmt.Fprintf(a.err, "Every server has an admin SOCKET that needs no token: %s, or data/server1/%s of localsnap dev.\n", installed().serverSocket(), role.AdminSocket)
+		fmt.Fprintf(a.err, "Every server has an admin SOCKET that needs no token: %s, or data/server1/%s of localsnap dev.\n", setup.Installed().ServerSocket(), role.AdminSocket)
 	}
 	fmt.Fprintf(a.err, `To get back in as an administrator:
   (umask 077; localsnap token create root --admin --socket %s >root.token)

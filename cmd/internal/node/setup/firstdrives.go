@@ -1,21 +1,20 @@
-package main
+package setup
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
-
-	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/cmd/internal/node/drivesetup"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // firstDrives are the drives that node init and node join have checked.
@@ -28,15 +27,15 @@ type firstDrives struct {
 
 // planDrives checks the drives of --drive, and changes nothing. In a new cluster, every store is foreign.
 // The result is nil if there are none.
-func (s *nodeSetup) planDrives(ctx context.Context, k *kong.Context, roles []string, newCluster bool) (f *firstDrives, err error) {
-	if len(s.Drive) == 0 {
+func (s *Node) planDrives(ctx context.Context, roles []string, newCluster bool) (f *firstDrives, err error) {
+	if len(s.Drives) == 0 {
 		return nil, nil
 	}
 	if !slices.Contains(roles, "chunkserver") {
 		return nil, errors.New("--drive requires the role chunkserver")
 	}
 	f = new(firstDrives)
-	if f.machine, err = s.dirs().machine(); err != nil {
+	if f.machine, err = s.DriveSetup(); err != nil {
 		return nil, err
 	}
 	table, err := drives.Load(f.machine.NodeDir())
@@ -46,7 +45,7 @@ func (s *nodeSetup) planDrives(ctx context.Context, k *kong.Context, roles []str
 	_, err = os.Stat(filepath.Join(f.machine.NodeDir(), role.LockFile))
 	f.unused = errors.Is(err, fs.ErrNotExist)
 	var paths []string
-	for _, path := range s.Drive {
+	for _, path := range s.Drives {
 		p, err := f.machine.Plan(ctx, drivesetup.Request{Path: path, Wipe: s.Wipe, Table: table})
 		switch {
 		case err != nil:
@@ -67,7 +66,7 @@ func (s *nodeSetup) planDrives(ctx context.Context, k *kong.Context, roles []str
 	}
 	for _, p := range f.now {
 		if p.Action == drivesetup.Erase {
-			if err := s.wiping.confirm(ctx, k.Stderr, p, ""); err != nil {
+			if err := s.ConfirmErase(ctx, p, ""); err != nil {
 				return nil, err
 			}
 		}
@@ -77,7 +76,7 @@ func (s *nodeSetup) planDrives(ctx context.Context, k *kong.Context, roles []str
 
 // prepare formats, mounts and records the drives that need no running node. It also keeps the node from
 // creating a store in its default directory.
-func (f *firstDrives) prepare(ctx context.Context, k *kong.Context) error {
+func (f *firstDrives) prepare(ctx context.Context, out io.Writer) error {
 	if f == nil || !f.unused {
 		return nil
 	}
@@ -98,7 +97,7 @@ func (f *firstDrives) prepare(ctx context.Context, k *kong.Context) error {
 		table.Drives = append(table.Drives, drives.Record{Dir: standard, Removed: true})
 	}
 	for _, p := range f.now {
-		r, err := p.Apply(ctx, k.Stdout)
+		r, err := p.Apply(ctx, out)
 		if err != nil {
 			return err
 		}
@@ -110,19 +109,18 @@ func (f *firstDrives) prepare(ctx context.Context, k *kong.Context) error {
 }
 
 // addLater adds the remaining drives to the running node or, with --no-start, prints their commands.
-func (s *nodeSetup) addLater(ctx context.Context, k *kong.Context, f *firstDrives, timeout time.Duration) error {
+func (s *Node) addLater(ctx context.Context, f *firstDrives) error {
 	if f == nil {
 		return nil
 	}
 	var errs []error
 	for _, path := range f.later {
 		if s.NoStart {
-			fmt.Fprintf(k.Stdout, "then run: localsnap drive add %s\n", argument(path))
+			fmt.Fprintf(s.Out, "then run: localsnap drive add %s\n", quote.Argument(path))
 			continue
 		}
-		add := driveAdd{newDrive{Path: path, wiping: s.wiping, Timeout: timeout, nodeDirs: s.dirs()}}
-		if err := add.Run(ctx, k); err != nil {
-			errs = append(errs, fmt.Errorf("%w; the node runs, so continue with localsnap drive add %s", err, argument(path)))
+		if err := s.AddDrive(ctx, path, ""); err != nil {
+			errs = append(errs, fmt.Errorf("%w; the node runs, so continue with localsnap drive add %s", err, quote.Argument(path)))
 		}
 	}
 	return errors.Join(errs...)
