@@ -15,7 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/backup"
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/cmd/internal/backup/metafile"
 )
 
 type backupMetadata struct {
@@ -69,12 +69,8 @@ func (c *backupMetadata) save(ctx context.Context, r *backup.Repository, m backu
 	if err != nil {
 		return fmt.Errorf("%w; select an earlier copy with --time", err)
 	}
-	tmp, found, err := unpackBeside(c.File, content)
+	found, _, err := metafile.Save(c.File, content)
 	if err != nil {
-		return err
-	}
-	defer os.Remove(tmp)
-	if err := durable.Replace(tmp, c.File); err != nil {
 		return err
 	}
 	return c.say(found, "saved cluster %s, as of %s, in %s: %s and %s",

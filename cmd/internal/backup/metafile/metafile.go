@@ -1,0 +1,118 @@
+// Package metafile stores a backup of the cluster's metadata in a local file.
+package metafile
+
+import (
+	"bytes"
+	"compress/gzip"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+
+	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// Save unpacks and verifies a compressed backup, and then atomically replaces the file at path. If that has
+// a backup of another origin, it is retained under the name that Save returns.
+func Save(path string, compressed []byte) (found Summary, retained string, err error) {
+	tmp, found, err := unpackBeside(path, compressed)
+	if err != nil {
+		return found, "", err
+	}
+	defer os.Remove(tmp)
+	if retained, err = retainForeign(path, found.origin); err != nil {
+		return found, "", fmt.Errorf("%s may be another cluster's only backup, so it was not replaced; move it elsewhere: %w", path, err)
+	}
+	return found, retained, durable.Replace(tmp, path)
+}
+
+// unpackBeside writes a compressed backup to a temporary file in the directory of path, and verifies it.
+func unpackBeside(path string, compressed []byte) (tmp string, found Summary, err error) {
+	content, err := gzip.NewReader(bytes.NewReader(compressed))
+	if err != nil {
+		return "", found, fmt.Errorf("read the backup: %w", err)
+	}
+	if tmp, err = writeBeside(path, content); err != nil {
+		return "", found, fmt.Errorf("write the backup: %w", err)
+	}
+	if found, err = examine(tmp); err != nil {
+		return "", found, errors.Join(fmt.Errorf("check the backup: %w", err), os.Remove(tmp))
+	}
+	return tmp, found, nil
+}
+
+// writeBeside writes and syncs a temporary file in the directory of path, and returns its name.
+func writeBeside(path string, content io.Reader) (string, error) {
+	tmp, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.tmp")
+	if err != nil {
+		return "", err
+	}
+	_, err = io.Copy(tmp, content)
+	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
+		return "", errors.Join(err, os.Remove(tmp.Name()))
+	}
+	return tmp.Name(), nil
+}
+
+// retainForeign copies the file at path if it is a backup with another origin, and returns the name of
+// the copy. It does not rename the file, because another machine may replace that at any time.
+func retainForeign(path, origin string) (string, error) {
+	f, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	scratch, err := writeBeside(path, f) // examine modifies its file
+	if err != nil {
+		return "", err
+	}
+	previous, err := examine(scratch)
+	_ = os.Remove(scratch)
+	switch {
+	case errors.Is(err, fsm.ErrUnsealed), previous.origin == origin: // a restore rejects an unsealed file
+		return "", nil
+	case err != nil:
+		return "", err
+	}
+	tmp, err := writeBeside(path, io.NewSectionReader(f, 0, math.MaxInt64))
+	if err != nil {
+		return "", err
+	}
+	defer os.Remove(tmp)
+	retained := path + "." + previous.origin
+	return retained, durable.Replace(tmp, retained)
+}
+
+// Summary summarizes a metadata backup.
+type Summary struct {
+	Cluster            string
+	Entry              uint64 // index of the last Raft log entry included
+	Volumes, Snapshots int
+
+	origin string // the cluster and its last restore; a later backup of the same origin supersedes this one
+}
+
+// examine verifies and summarizes the backup at path.
+func examine(path string) (found Summary, err error) {
+	state, err := fsm.Open(path)
+	if err != nil {
+		return found, err
+	}
+	err = errors.Join(state.Check(), state.View(func(s *fsm.State) error {
+		found = Summary{Cluster: s.Settings().Cluster.String(), Entry: state.Applied(), Volumes: len(s.Roots())}
+		found.origin = found.Cluster
+		if s.Revived() != 0 {
+			found.origin += fmt.Sprint("-", s.Revived())
+		}
+		_, found.Snapshots, err = s.Snapshots(fsm.SnapshotFilter{}, fsm.Page{})
+		return err
+	}))
+	return found, errors.Join(err, state.Close()) // Close syncs the file
+}
