@@ -109,7 +109,7 @@ var imports = map[string][]string{
 	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "internal/poll"},
 	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/transfer", "chunkserver/sleep", "cmd/internal/backup/allowlist", "fsm"},
 	"cmd/internal/node/memory":       {"chunkserver/buffer"},
-	"cmd/internal/node/setup":        {"api/client", "cluster/address", "cluster/durable", "cluster/identity", "cmd/internal/node/drives", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/role", "fsm", "internal/inventory", "internal/paths", "internal/poll", "internal/program"},
+	"cmd/internal/node/setup":        {"api/client", "cluster/address", "cluster/durable", "cluster/identity", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/role", "fsm", "internal/inventory", "internal/paths", "internal/poll", "internal/program"},
 	// These three see a disk only as bytes, so they serve backups and volumes alike.
 	"cmd/internal/backup/diskmount": {"chunkserver/backup", "cmd/internal/backup/nbdserve", "internal/program"},
 	"cmd/internal/backup/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/backup/nbdserve", "internal/flock"},

@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -132,8 +133,16 @@ func (c *nodeToken) Run(ctx context.Context, a *access) error {
 		machines, _ := get(ctx, a, a.api.ListMachines, client.ListMachinesRequest{}) // only for a warning
 		warnOfIssuer(a.err, c.Name, machines.Machines)
 	}
+	stores := slices.Contains(c.Role, string(identity.Chunkserver))
+	if c.Replace && stores {
+		fmt.Fprintf(a.err, "note: give localsnap node join a --drive DEVICE for each drive, or the replicas of %s are rebuilt on its successor's system disk\n", plain(c.Name))
+	}
 	if isTerminal(a.out) {
-		fmt.Fprintf(a.err, "On %s, run localsnap node join --drive DEVICE as root within %v, and paste this token:\n", c.Name, c.Expires)
+		join := "localsnap node join"
+		if stores {
+			join = "localsnap node join --drive DEVICE"
+		}
+		fmt.Fprintf(a.err, "On %s, run %s as root within %v, and paste this token:\n", plain(c.Name), join, c.Expires)
 	}
 	return a.say(map[string]string{"Token": token}, "%s", token)
 }

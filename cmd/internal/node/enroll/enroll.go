@@ -72,6 +72,8 @@ type Token struct {
 	// Profile lets the machine check itself before it uses the token. The cluster ignores it, and
 	// older tokens lack it.
 	Profile *fsm.Profile `json:",omitempty"`
+	// Replace tells the machine that it succeeds a dead node. The cluster ignores this too.
+	Replace bool `json:",omitempty"`
 }
 
 // tokenPrefix marks version 1 of the text form. The rest is JSON in unpadded URL-safe base64.

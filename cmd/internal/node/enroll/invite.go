@@ -14,7 +14,7 @@ func Invite(ctx context.Context, c *client.Client, servers []string, r client.Cr
 	if err != nil {
 		return "", err
 	}
-	token := Token{Profile: &fsm.Profile{Name: r.Name, Roles: strings.Split(r.Roles, ","), Addresses: r.Address}}
+	token := Token{Profile: &fsm.Profile{Name: r.Name, Roles: strings.Split(r.Roles, ","), Addresses: r.Address}, Replace: r.Replace}
 	for _, s := range members.Servers {
 		token.Servers = append(token.Servers, s.Address)
 	}

@@ -5,11 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // ErrUnreachable means that no server replied to a join, which may have taken effect.
@@ -36,6 +40,7 @@ func (s *Node) Join(ctx context.Context, token enroll.Token, newCertificate bool
 	if err != nil {
 		return err
 	}
+	s.warnOfDefaultDrive(token, roles)
 	limited, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 	reply, err := enroll.Join(limited, token, e, applicant)
@@ -72,4 +77,34 @@ func (s *Node) inspect(ctx context.Context, token enroll.Token) (a enroll.Applic
 		a.Server = &owner
 	}
 	return a, nil
+}
+
+// warnOfDefaultDrive warns if a machine without --drive will store replicas on its system disk, or all
+// those of its predecessor in its data directory.
+func (s *Node) warnOfDefaultDrive(token enroll.Token, roles []string) {
+	m, err := s.DriveSetup()
+	if err != nil || len(s.Drives) > 0 || !slices.Contains(roles, string(identity.Chunkserver)) {
+		return
+	}
+	if table, err := drives.Load(m.NodeDir()); err != nil || len(table.Drives) > 0 { // it has been a node before
+		return
+	}
+	where := filepath.Join(m.DataDir, "chunkserver")
+	at, _ := blockdev.Locate(where) // only for the warning
+	if at.System {
+		where += ", on the system disk"
+	}
+	name := "NODE"
+	if token.Profile != nil {
+		name = token.Profile.Name
+	}
+	what := "this node stores its replicas"
+	switch {
+	case token.Replace:
+		what = "all replicas of the dead node are rebuilt"
+	case !at.System:
+		return
+	}
+	fmt.Fprintln(s.Err, quote.Text(fmt.Sprintf("warning: without --drive, %s in %s; to move them to a drive, run localsnap drive replace %s DEVICE here",
+		what, where, quote.Argument(name+":1"))))
 }

@@ -1,0 +1,34 @@
+package setup
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+func TestJoinWithoutDriveWarns(t *testing.T) {
+	t.Parallel()
+	const onSystem = "/var/no-such-directory" // it is only looked at
+	for name, c := range map[string]struct {
+		role, dataDir string
+		drives        []string
+		replace       bool
+		want          string
+	}{
+		"successor":            {role: "chunkserver", dataDir: onSystem, replace: true, want: "dead node are rebuilt in " + onSystem + "/chunkserver, on the system disk"},
+		"successor, own mount": {role: "chunkserver", dataDir: "/dev/shm/no-such-directory", replace: true, want: "localsnap drive replace m3:1 DEVICE"},
+		"new node":             {role: "chunkserver", dataDir: onSystem, want: "on the system disk"},
+		"new node, own mount":  {role: "chunkserver", dataDir: "/dev/shm/no-such-directory"},
+		"with a drive":         {role: "chunkserver", dataDir: onSystem, replace: true, drives: []string{"DEVICE"}},
+		"witness":              {role: "server", dataDir: onSystem, replace: true},
+	} {
+		var stderr strings.Builder
+		n := Node{Machine: Machine{Dirs: Dirs{DataDir: c.dataDir}, Err: &stderr}, Drives: c.drives}
+		n.warnOfDefaultDrive(enroll.Token{Profile: &fsm.Profile{Name: "m3"}, Replace: c.replace}, []string{c.role})
+		if got := stderr.String(); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
