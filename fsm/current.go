@@ -48,7 +48,7 @@ func (c RecordFence) apply(s *State) (any, error) {
 	}
 	r, _ := load[reissue](s, reissue{Volume: c.Fence.Volume}.key())
 	if r.Fence == (chunk.Token{}) && s.count(byFence, "") >= maxReissues {
-		return nil, refuse(Occupied, "%d volumes have been fenced while writes are blocked: start the nodes that are down", maxReissues)
+		return nil, refuse(Occupied, "too many volumes have been fenced while writes are blocked: start the nodes that are down")
 	}
 	if c.Fence.Token.Compare(r.Fence) <= 0 {
 		return nil, nil
