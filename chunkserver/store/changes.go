@@ -28,7 +28,7 @@ func (s *Store) Changes(copyset chunk.CopysetID, after chunk.Ref, limit int, tru
 	if !complete {
 		return nil, ErrChangesUnknown
 	}
-	return s.SurveyChunks(refs, trusted)
+	return s.SurveyChunks(withoutShadows(refs), trusted)
 }
 
 // SurveyChunks surveys the given chunks. The result is parallel to refs, and has no layers for a

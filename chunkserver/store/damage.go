@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/internal/backoff"
 )
 
@@ -57,6 +58,7 @@ func (s *scrubber) markDamaged(id chunk.LayerID, block int) {
 	defer s.mu.Unlock()
 	d := &s.damage
 	d.suspect, d.last = true, d.pass
+	s.anyDamage.Store(true)
 	if len(d.blocks) == 0 {
 		d.blocks = make(map[damagedBlock]int)
 		d.delays = backoff.Delays{Min: firstRetry, Max: lastRetry}
@@ -76,6 +78,48 @@ func (s *scrubber) markRepaired(id chunk.LayerID, block int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.damage.blocks, damagedBlock{id, block})
+}
+
+// markReplaced records that some blocks of a part have new content.
+func (s *scrubber) markReplaced(of chunk.Part, blocks uint64) {
+	if !s.anyDamage.Load() {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for j := range index.Each(blocks) {
+		delete(s.damage.blocks, damagedBlock{chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks + j})
+	}
+	s.anyDamage.Store(len(s.damage.blocks) > 0)
+}
+
+// corruptIn returns the known corrupt blocks of a part.
+func (s *scrubber) corruptIn(of chunk.Part) (blocks uint64) {
+	if !s.anyDamage.Load() {
+		return 0
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for j := range chunk.PartBlocks {
+		if _, known := s.damage.blocks[damagedBlock{chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks + j}]; known {
+			blocks |= 1 << j
+		}
+	}
+	return blocks
+}
+
+// corrupt returns the known corrupt blocks. complete is false if there are others, which only the
+// current or next pass will locate.
+func (s *scrubber) corrupt() (blocks map[chunk.Part]uint64, complete bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	blocks = make(map[chunk.Part]uint64)
+	for b := range s.damage.blocks {
+		if b.block >= 0 {
+			blocks[partOf(b.layer, b.block/chunk.PartBlocks)] |= 1 << (b.block % chunk.PartBlocks)
+		}
+	}
+	return blocks, s.damage.before == 0 && len(s.damage.blocks) < maxDamaged
 }
 
 // passed records the end of a pass, and forgets the blocks that it did not find corrupt.
@@ -100,7 +144,7 @@ func (s *scrubber) due() (blocks []damagedBlock) {
 		return nil
 	}
 	for block := range d.blocks {
-		if block.layer.Ref.Volume != 0 {
+		if volume := block.layer.Ref.Volume; volume != 0 && !isShadow(volume) {
 			blocks = append(blocks, block)
 		}
 	}

@@ -58,7 +58,10 @@
 //   - A block is returned only if it matches its checksum. Flatten, compaction and conversion keep
 //     checksums instead of recomputing them.
 //   - A lost index record never exposes an older layer. Its part is unreadable until a copy from
-//     another replica restores it (lost.go).
+//     another replica restores it (lost.go). Each layer's last change is recorded apart from its
+//     records, so that a stale replica can prove that it has the current ones (unreadable.go).
+//   - A resync never erases a block in favor of a lost one. The replica retains its older version,
+//     unreadable, until the block is restored, overwritten or purged (retain.go).
 //   - Corruption in index.db stops the store before any call uses it, and the next Open rebuilds
 //     the file (rebuild.go). No transaction that matters is the file's last (meta.commit).
 //   - All blocks are scrubbed periodically, so that corruption is repaired while another replica
@@ -93,6 +96,9 @@
 //   - A purge keeps the blocks of intact entries that only a lost entry hides. If writes replace all
 //     of that entry before it is restored, the replica's digest differs until the chunk's next purge.
 //     No view reads those blocks.
+//   - A stale replica cannot supply or retain the lost records of a flatten that it has missed.
+//   - A layer counts as changed when a copy changes it, so a replica that was rebuilt or resynced
+//     lately can vouch for fewer stale ones. Those still retain their blocks.
 //   - A volume's tokens are retained permanently, even after the volume is purged.
 //   - Writes that are not whole parts are written twice, to the journal and to a slot. Writing them
 //     once would take two disk round trips.

@@ -94,6 +94,7 @@ func (s *Store) write(op *chunk.Op, in []slots.ID, by index.Stamp) error {
 		if err != nil {
 			return err
 		}
+		s.scrubber.markReplaced(partOf(id, i), blocks)
 	}
 	if in == nil {
 		s.smallWrites.Store(true)
@@ -126,7 +127,8 @@ func (s *Store) setZero(of chunk.Part, blocks uint64, by index.Stamp) error {
 // setLost marks an entry as lost, because it depends on one that is.
 func (s *Store) setLost(of chunk.Part, keep uint64, by index.Stamp) error {
 	return s.index.Edit(of, by, func(entry *index.Entry) error {
-		entry.Data, entry.Zero, entry.Lost = entry.Data&keep, entry.Zero&keep, true
+		entry.Data, entry.Zero = entry.Data&keep, entry.Zero&keep
+		entry.Forget()
 		return nil
 	})
 }
@@ -157,7 +159,9 @@ func (s *Store) flatten(op *chunk.Op, by index.Stamp) error {
 				for j := range index.Each(from.Blocks & source.Data) {
 					entry.Set(j, source.Locations[j], source.Sums[j])
 				}
-				entry.Lost = entry.Lost || from.Blocks&^source.Data != 0
+				if from.Blocks&^source.Data != 0 {
+					entry.Forget()
+				}
 				return nil
 			}))
 		}
@@ -219,14 +223,24 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 			sums = sums[1:]
 		}
 	}
+	if err := s.index.Source(c.Part, &source); err != nil {
+		return err
+	}
+	if missing := c.Data &^ c.Sent &^ c.Lost &^ shared.Data &^ source.Data; missing != 0 {
+		return fmt.Errorf("%w: copy of %v omits blocks %x, which this replica does not have", ErrNotReady, c.Part, missing)
+	}
+	stale := s.Whole(by.Copyset) == 0
+	if stale && c.Lost != 0 {
+		if err := s.retain(c, by.Copyset); err != nil {
+			return err
+		}
+	}
+	s.scrubber.markReplaced(c.Part, c.Sent|shared.Data)
 	edit := s.index.Edit
 	if shared.Data != 0 {
 		edit = s.index.Inherit
 	}
 	return edit(c.Part, by, func(entry *index.Entry) error {
-		if missing := c.Data &^ c.Sent &^ c.Lost &^ shared.Data &^ entry.Data; missing != 0 {
-			return fmt.Errorf("%w: copy of %v omits blocks %x, which this replica does not have", ErrNotReady, c.Part, missing)
-		}
 		sent, unknown := 0, unknownBlocks(c)
 		for j := range index.Each(c.Data &^ unknown) {
 			switch bit := uint64(1) << j; {
@@ -239,7 +253,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 			case shared.Data&bit != 0:
 				entry.Set(j, shared.Locations[j], shared.Sums[j])
 			case c.Lost&bit != 0:
-				sum := c.LostSums[bits.OnesCount64(c.Lost&(bit-1))]
+				sum := lostSum(c, j)
 				if entry.Data&bit == 0 || entry.Sums[j] != sum {
 					entry.Set(j, index.Missing+index.Location(j), sum)
 				}
@@ -247,8 +261,9 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 				s.scrubber.markDamaged(chunk.LayerID{Ref: c.Ref, Seq: c.Seq}, int(c.Part.Part)*chunk.PartBlocks+j)
 			}
 		}
-		if s.Whole(by.Copyset) == 0 { // the replica is stale
-			entry.Data, entry.Zero, entry.Lost = 0, 0, true
+		if stale && unknown != 0 {
+			entry.Data, entry.Zero = 0, 0
+			entry.Forget()
 		}
 		entry.Data = c.Data&^unknown | entry.Data&unknown
 		entry.Zero = c.Zero | entry.Zero&unknown

@@ -255,7 +255,11 @@ func TestOneCheckpointAtATime(t *testing.T) {
 	for c.journal.Backlog() <= c.opts.CheckpointBytes {
 		c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
 	}
-	<-syncing
+	select {
+	case <-syncing:
+	case <-time.After(time.Minute):
+		t.Fatal("no checkpoint has begun")
+	}
 	for range 3 {
 		c.must(t, writeOp(ref10, 1, 0, filled(1, 2)))
 	}

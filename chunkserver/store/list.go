@@ -2,6 +2,7 @@ package store
 
 import (
 	"math"
+	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
@@ -9,7 +10,8 @@ import (
 
 // Volumes returns the volumes that have layers in the store, in ascending order.
 func (s *Store) Volumes() ([]chunk.VolumeID, error) {
-	return s.index.Volumes()
+	volumes, err := s.index.Volumes()
+	return slices.DeleteFunc(volumes, isShadow), err
 }
 
 // Chunks returns the indices of the chunks that have a layer in any of the volumes, in ascending

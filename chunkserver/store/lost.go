@@ -38,7 +38,8 @@ func (s *Store) IncompleteChunks(copyset chunk.CopysetID, after chunk.Ref, limit
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	return s.index.LostIn(copyset, after, limit)
+	refs, err := s.index.LostIn(copyset, after, limit)
+	return withoutShadows(refs), err
 }
 
 // Lost checks the index pages of a chunk, and returns its lost records.
@@ -58,6 +59,15 @@ func (s *Store) Lost(ref chunk.Ref) (Lost, error) {
 		s.scrubber.markRepaired(chunk.LayerID{Ref: ref}, -1)
 	}
 	return lost, err
+}
+
+// Backdate lowers [Lost].At of a chunk's layers to those of another replica, after the caller has copied
+// all that this replica knows of their lost entries. It skips layers whose At has changed since it was
+// before. A crash may undo it.
+func (s *Store) Backdate(ref chunk.Ref, before, other map[chunk.Seq]chunk.LSN) error {
+	return s.change(func() error {
+		return s.freeing(func() error { return s.index.Backdate(ref, before, other) })
+	})
 }
 
 // salvage gives up the corrupt index pages of a chunk.
@@ -86,19 +96,22 @@ func corruptPage(ref chunk.Ref) Finding {
 }
 
 // unknownSum is the checksum of a lost block in a [chunk.Copy] whose state the sender does not know.
-// A whole replica keeps its own state of the block, and the record of any other becomes lost. Older
-// versions store the block as corrupt instead.
+// A whole replica keeps its own state of the block. Any other retains that state (retain.go), and its
+// record becomes lost. Version 0.3.0 stores the block as corrupt instead.
 const unknownSum = 0
 
 // unknownBlocks returns the blocks of c that have unknownSum.
 func unknownBlocks(c *chunk.Copy) (unknown uint64) {
 	for j := range index.Each(c.Lost) {
-		if c.LostSums[bits.OnesCount64(c.Lost&(1<<j-1))] == unknownSum {
+		if lostSum(c, j) == unknownSum {
 			unknown |= 1 << j
 		}
 	}
 	return unknown
 }
+
+// lostSum returns the checksum of block j, which must be in c.Lost.
+func lostSum(c *chunk.Copy, j int) uint32 { return c.LostSums[bits.OnesCount64(c.Lost&(1<<j-1))] }
 
 // Reclaim frees the blocks of lost records, which no call can find any more. It reads the whole
 // index, unless there are none. The store remains in use meanwhile.

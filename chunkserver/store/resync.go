@@ -81,7 +81,7 @@ func (s *Store) Survey(copyset chunk.CopysetID, after chunk.Ref, limit int, trus
 	}
 	for {
 		refs, err := s.index.ChunksOf(copyset, after, limit)
-		if err != nil || len(refs) == 0 {
+		if refs = withoutShadows(refs); err != nil || len(refs) == 0 {
 			return nil, err
 		}
 		var chunks []chunk.Survey

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -24,6 +25,8 @@ type scrubber struct {
 	hurry   func(ctx context.Context, bytes int) error
 	damaged func(Finding)
 	alarm   chan struct{} // holds a token after corruption was found
+
+	anyDamage atomic.Bool // damage.blocks has had an element, which spares writes the lock
 
 	mu     sync.Mutex
 	state  Scrub
@@ -144,7 +147,7 @@ func (s *Store) scrub(ctx context.Context) error {
 	if err := s.meta.db.Check(ctx.Err); err != nil {
 		return err
 	}
-	volumes, err := s.Volumes()
+	volumes, err := s.index.Volumes()
 	if err != nil {
 		return err
 	}
@@ -181,7 +184,9 @@ func (s *Store) scrub(ctx context.Context) error {
 // damage records and reports a finding of the scrub.
 func (s *Store) damage(f Finding) {
 	s.record(f)
-	s.notify(f)
+	if !isShadow(f.Ref.Volume) { // ReleaseRetained gives up a corrupt block of a shadow
+		s.notify(f)
+	}
 }
 
 // record logs and counts a finding, and makes the disk suspect.

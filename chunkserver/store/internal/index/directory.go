@@ -23,6 +23,7 @@ type directory struct {
 	inherits bool      // layer 0 or 1 may share blocks with a volume that has a smaller ID
 	layers   []layerParts
 	pages    []pageUse // never modified, only replaced
+	pruned   chunk.LSN // of the last change that removed an entry; see stamps.go
 }
 
 // layerParts lists the parts of a layer. A directory has them in ascending order.
@@ -30,6 +31,7 @@ type layerParts struct {
 	seq   chunk.Seq
 	parts uint64 // Invariant: not 0
 	lost  uint64 // subset of parts; see Entry.Lost
+	layerStamps
 }
 
 // A page holds the records of some parts of one chunk, each preceded by its length as a uvarint.
@@ -130,7 +132,7 @@ func (d *directory) parts() (parts, lost uint64) {
 }
 
 // size estimates the memory that d takes, in bytes.
-func (d *directory) size() int64 { return int64(320 + 24*cap(d.layers) + pageBytes*len(d.pages)) }
+func (d *directory) size() int64 { return int64(320 + 40*cap(d.layers) + pageBytes*len(d.pages)) }
 
 func (d *directory) encode() []byte {
 	b := make([]byte, 0, 24+12*len(d.layers)+32*len(d.pages))

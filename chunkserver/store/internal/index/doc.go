@@ -20,6 +20,7 @@
 //     is detected like a flipped bit. Values in bbolt have checksums too (package kv).
 //   - The entries of a corrupt page become lost (lost.go). A view cannot read through a lost entry,
 //     and surveys report it as fresh. Its blocks stay allocated until a [Reclaim].
+//   - The LSN of each layer's last change outlasts the loss of a page or of the directory (stamps.go).
 //   - Corruption in bbolt fails the call that finds it. The database is then rebuilt (rebuild.go).
 //   - A read error costs a page only if the device is otherwise readable ([blockspace.Diagnose]).
 //   - Reference counts change in the transaction that saves the references.

@@ -218,6 +218,7 @@ func (t *Table) updateDirectory(c *state, i int, entries []Entry, blocks int64, 
 	c.copyset, c.lsn = by.Copyset, max(c.lsn, by.LSN)
 	for n := range entries {
 		c.setPart(i, &entries[n])
+		c.stamp(&entries[n], by, why)
 		c.hasLost = c.hasLost || entries[n].Lost
 	}
 	if len(c.layers) == 0 {
@@ -301,7 +302,8 @@ func (t *Table) Delete(ref chunk.Ref, by Stamp) error {
 	t.dirtyBytes.Add(int64(len(c.pages)) * chunk.BlockSize) // bounds the reads of the next checkpoint
 	t.blocks.Add(-c.blocks)
 	t.freeing.Store(true)
-	empty := &state{version: version{ref: ref, directory: directory{copyset: by.Copyset, lsn: max(c.lsn, by.LSN)}}, released: true}
+	lsn := max(c.lsn, by.LSN)
+	empty := &state{version: version{ref: ref, directory: directory{copyset: by.Copyset, lsn: lsn, pruned: lsn}}, released: true}
 	t.chunks[ref] = empty
 	t.touch(empty)
 	return nil

@@ -101,12 +101,16 @@ func (t *Table) Chunks(volumes []chunk.VolumeID) (indices []uint32, err error) {
 }
 
 // Volumes returns the volumes that have chunks, in ascending order.
-func (t *Table) Volumes() (volumes []chunk.VolumeID, err error) {
+func (t *Table) Volumes() ([]chunk.VolumeID, error) { return t.VolumesFrom(0) }
+
+// VolumesFrom is like Volumes, but omits those before first.
+func (t *Table) VolumesFrom(first chunk.VolumeID) (volumes []chunk.VolumeID, err error) {
 	t.mu.Lock()
 	candidates := slices.Collect(maps.Keys(t.unsaved))
 	t.mu.Unlock()
+	candidates = slices.DeleteFunc(candidates, func(id chunk.VolumeID) bool { return id < first })
 	err = t.db.View(func(tx *bbolt.Tx) error {
-		for next, found := chunk.VolumeID(0), true; found; next++ {
+		for next, found := first, true; found; next++ {
 			found = false
 			for key := range bucketChunks.All(tx, nil, volumeKey(next)) {
 				next = chunk.VolumeID(be.Uint64(key))
@@ -193,7 +197,7 @@ func (t *Table) LostIn(copyset chunk.CopysetID, after chunk.Ref, limit int) ([]c
 }
 
 // Changed is like ChunksOf for the chunks that changed after since, including deleted ones, and
-// those with lost entries. It reads 40 bytes per chunk of the copyset. complete is false if since
+// those with lost entries. It reads about 50 bytes per chunk of the copyset, and 5 per layer. complete is false if since
 // is before the copyset's horizon, up to which deletions are not recorded.
 func (t *Table) Changed(copyset chunk.CopysetID, since chunk.LSN, after chunk.Ref, limit int) (refs []chunk.Ref, complete bool, err error) {
 	refs, err = t.members(copyset, after, limit, func(m member) bool { return m.lsn > since || m.lost })

@@ -33,19 +33,23 @@ type Lost struct {
 	Copyset chunk.CopysetID
 	Parts   map[chunk.Seq]uint64 // by layer; empty if none is lost
 	Changed chunk.LSN            // of the last change of any entry
+
+	// At has an LSN for each layer in Parts. Its lost entries have all later changes, except purges.
+	At map[chunk.Seq]chunk.LSN
+
+	Inherits bool // a flatten may have given the chunk blocks of another volume
 }
 
 // Lost returns the lost entries of a chunk.
 func (t *Table) Lost(ref chunk.Ref) (Lost, error) {
-	c, err := t.lock(ref, true)
+	v, err := t.stamped(ref)
 	if err != nil {
 		return Lost{}, err
 	}
-	defer t.unlock()
-	lost := Lost{Copyset: c.copyset, Changed: c.lsn, Parts: make(map[chunk.Seq]uint64)}
-	for _, l := range c.layers {
+	lost := Lost{Copyset: v.copyset, Changed: v.lsn, Inherits: v.inherits, Parts: make(map[chunk.Seq]uint64), At: make(map[chunk.Seq]chunk.LSN)}
+	for _, l := range v.layers {
 		if l.lost != 0 {
-			lost.Parts[l.seq] = l.lost
+			lost.Parts[l.seq], lost.At[l.seq] = l.lost, l.lostAt
 		}
 	}
 	return lost, nil
@@ -56,7 +60,7 @@ func (t *Table) Lost(ref chunk.Ref) (Lost, error) {
 func (t *Table) Salvage(ref chunk.Ref) error {
 	for {
 		epoch := t.pages.Epoch()
-		v, err := t.outline(ref)
+		v, err := t.stamped(ref)
 		if err != nil {
 			return err
 		}
@@ -65,7 +69,7 @@ func (t *Table) Salvage(ref chunk.Ref) error {
 			return err
 		}
 		if t.pages.Epoch() == epoch { // otherwise the pages may have been reused
-			return t.abandon(ref, blocks, corrupt)
+			return t.abandon(&v, blocks, corrupt)
 		}
 	}
 }
@@ -95,13 +99,15 @@ func (t *Table) inspect(v *version) (blocks int64, corrupt []pageUse, err error)
 	return blocks, corrupt, nil
 }
 
-// abandon replaces the records in corrupt pages. The chunk's other records have that many blocks.
-func (t *Table) abandon(ref chunk.Ref, blocks int64, corrupt []pageUse) error {
-	c, err := t.lock(ref, true)
+// abandon replaces the records in corrupt pages of v, which has all its stamps. The chunk's other
+// records have that many blocks.
+func (t *Table) abandon(v *version, blocks int64, corrupt []pageUse) error {
+	c, err := t.lock(v.ref, true)
 	if err != nil {
 		return err
 	}
 	defer t.unlock()
+	c.layers = v.layers
 	for _, p := range corrupt {
 		for i := range Each(p.live) {
 			var r record
@@ -120,14 +126,17 @@ func (t *Table) abandon(ref chunk.Ref, blocks int64, corrupt []pageUse) error {
 	t.blocks.Add(blocks - c.blocks)
 	c.blocks = blocks
 	t.freeing.Store(true)
-	t.Corrupt(ref)
+	t.Corrupt(v.ref)
 	return nil
 }
 
-// markLost marks some parts as lost in all layers that have them.
+// markLost marks some parts as lost in all layers that have them. d must have all its stamps.
 func (d *directory) markLost(parts uint64) {
 	for i := range d.layers {
-		d.layers[i].lost |= d.layers[i].parts & parts
+		if l := &d.layers[i]; l.parts&parts != 0 {
+			l.lost |= l.parts & parts
+			l.lostAt = max(l.lostAt, l.written)
+		}
 	}
 }
 

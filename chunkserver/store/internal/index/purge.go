@@ -40,10 +40,7 @@ func (t *Table) Purge(op *chunk.Op, by Stamp) error {
 				seqs = append(seqs, raws[n].seq)
 			}
 		}
-		invisible := func(seq chunk.Seq) bool {
-			n, _ := v.find(seq)
-			return seq <= op.UpTo && !seen[n]
-		}
+		invisible := func(seq chunk.Seq) bool { return seq <= op.UpTo && !showsUnknown(raws, seq, op.Views) }
 		for _, seq := range p.lost {
 			if invisible(seq) && !slices.Contains(seqs, seq) {
 				seqs = append(seqs, seq)
@@ -67,6 +64,22 @@ func (t *Table) Purge(op *chunk.Op, by Stamp) error {
 		}
 	}
 	return nil
+}
+
+// showsUnknown reports whether any view reads a block of a lost entry that was not written since the loss.
+func showsUnknown(entries []rawEntry, lost chunk.Seq, views []*chunk.View) bool {
+	return slices.ContainsFunc(views, func(v *chunk.View) bool {
+		if !v.Lineage().Sees(lost) {
+			return false
+		}
+		var known uint64
+		for n := 0; n < len(entries) && entries[n].seq >= lost; n++ {
+			if v.Lineage().Sees(entries[n].seq) {
+				known |= entries[n].has()
+			}
+		}
+		return known != all
+	})
 }
 
 // PrefetchPurge caches the records that a purge needs.

@@ -1,6 +1,7 @@
 package index
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -29,7 +30,7 @@ const rebuildBatch = 1024
 // A rebuild is the state of one call of Rebuild.
 type rebuild struct {
 	*Table
-	listed      map[chunk.Ref]member
+	listed      map[chunk.Ref][]byte // encoded members
 	adopted     map[chunk.Ref]bool
 	data, pages blockspace.Audit
 	batch       int
@@ -43,13 +44,13 @@ func (t *Table) Rebuild(old *kv.Remains, ends map[chunk.CopysetID]chunk.LSN, pin
 	if !old.Complete(bucketChunks) && !old.Complete(bucketLayers) && !onePage {
 		return 0, fmt.Errorf("%w: both lists of chunks", chunk.ErrDamaged)
 	}
-	r := &rebuild{Table: t, listed: make(map[chunk.Ref]member), adopted: make(map[chunk.Ref]bool)}
+	r := &rebuild{Table: t, listed: make(map[chunk.Ref][]byte), adopted: make(map[chunk.Ref]bool)}
 	t.horizons = ends // the tombstones are not copied
 	t.leaks.add()
 	t.Corrupt = func(chunk.Ref) { lost++ }
 	err = old.Each(bucketMembers, func(key, value []byte) error {
-		if m := decodeMember(value); m.deleted == 0 {
-			r.listed[parseChunkKey(key[4:])] = m
+		if decodeMember(value).deleted == 0 {
+			r.listed[parseChunkKey(key[4:])] = bytes.Clone(value)
 		}
 		return nil
 	})
@@ -74,10 +75,20 @@ func (t *Table) Rebuild(old *kv.Remains, ends map[chunk.CopysetID]chunk.LSN, pin
 // adoptSaved adopts a directory, unless the chunk's membership shows that it is an older version.
 func (r *rebuild) adoptSaved(key, value []byte) error {
 	v := version{ref: parseChunkKey(key), directory: decodeDirectory(value)}
-	if m, known := r.listed[v.ref]; known && m.lsn != v.lsn || r.adopted[v.ref] {
+	if m, known := r.listed[v.ref]; known && decodeMember(m).lsn != v.lsn || r.adopted[v.ref] {
 		return nil
 	}
+	r.restoreStamps(&v)
 	return r.adopt(v)
+}
+
+// restoreStamps gives v the stamps of its membership, or bounds them by its last change if that is lost.
+func (r *rebuild) restoreStamps(v *version) {
+	if m, known := r.listed[v.ref]; known {
+		v.addStamps(m)
+	} else {
+		v.raiseStamps(v.lsn)
+	}
 }
 
 // adoptMissing adopts the chunks that have layers but no directory.
@@ -87,7 +98,7 @@ func (r *rebuild) adoptMissing(old *kv.Remains, ends map[chunk.CopysetID]chunk.L
 		g := parseLayerGroup(key)
 		for index := range g.chunks(value) {
 			if ref := (chunk.Ref{Volume: g.volume, Index: index}); !r.adopted[ref] {
-				missing[ref] = directory{copyset: g.copyset, inherits: true, layers: append(missing[ref].layers, layerParts{g.seq, all, all})}
+				missing[ref] = directory{copyset: g.copyset, inherits: true, layers: append(missing[ref].layers, layerParts{seq: g.seq, parts: all})}
 			}
 		}
 		return nil
@@ -99,9 +110,15 @@ func (r *rebuild) adoptMissing(old *kv.Remains, ends map[chunk.CopysetID]chunk.L
 		d := missing[ref]
 		slices.SortFunc(d.layers, func(a, b layerParts) int { return cmp.Compare(a.seq, b.seq) })
 		d.layers = slices.Compact(d.layers)
-		d.lsn = cmp.Or(r.listed[ref].lsn, ends[d.copyset])
+		d.lsn = ends[d.copyset] + 1 // a copy counts as the next change
+		if m, known := r.listed[ref]; known {
+			d.lsn = decodeMember(m).lsn
+		}
+		v := version{ref: ref, directory: d}
+		r.restoreStamps(&v)
+		v.markLost(all)
 		r.Corrupt(ref)
-		if err := r.adopt(version{ref: ref, directory: d}); err != nil {
+		if err := r.adopt(v); err != nil {
 			return err
 		}
 	}

@@ -51,6 +51,7 @@ type Entry struct {
 	// Lost means that the entry was in a corrupt page. It has only the blocks written since, and
 	// the state of the others is unknown.
 	Lost      bool
+	forgot    bool                     // see Forget
 	Sums      [chunk.PartBlocks]uint32 // of the blocks in Data
 	Locations [chunk.PartBlocks]Location
 }
@@ -66,6 +67,27 @@ func (e *Entry) Set(i int, at Location, sum uint32) {
 func (e *Entry) SetZero(blocks uint64) {
 	e.Data &^= blocks
 	e.Zero |= blocks
+}
+
+// Forget marks e as lost, because the current change has an unknown effect on it.
+func (e *Entry) Forget() { e.Lost, e.forgot = true, true }
+
+// Unknown returns the blocks whose state is lost.
+func (e *Entry) Unknown() uint64 {
+	if !e.Lost {
+		return 0
+	}
+	return ^(e.Data | e.Zero)
+}
+
+// Unstored returns the data blocks whose location is [Missing].
+func (e *Entry) Unstored() (blocks uint64) {
+	for j := range Each(e.Data) {
+		if at := e.Locations[j]; at >= Missing && at < InLayerFile {
+			blocks |= 1 << j
+		}
+	}
+	return blocks
 }
 
 func (e *Entry) empty() bool { return e.Data|e.Zero == 0 }

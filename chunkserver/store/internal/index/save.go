@@ -23,7 +23,7 @@ import (
 const (
 	bucketChunks     kv.Bucket = "chunks"     // chunk -> its directory
 	bucketRelatives  kv.Bucket = "relatives"  // u32 index, u64 volume -> u32 copyset
-	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost
+	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost, stamps (stamps.go)
 	bucketTombstones kv.Bucket = "tombstones" // i64 time of deletion, u32 copyset, chunk -> nothing
 	bucketLost       kv.Bucket = "lost"       // u32 copyset, chunk -> nothing
 	bucketTable      kv.Bucket = "table"      // "state" -> u64 blocks, u64 unmoved blocks, and each u32 copyset, u64 horizon; "leaks" -> u8 see leaks
@@ -52,8 +52,11 @@ func memberKey(copyset chunk.CopysetID, ref chunk.Ref) []byte {
 	return appendChunk(be.AppendUint32(make([]byte, 0, 16), uint32(copyset)), ref)
 }
 
+// memberLen is the length of an encoded member without its stamps.
+const memberLen = 17
+
 func (m member) encode() []byte {
-	b := append(le.AppendUint64(le.AppendUint64(make([]byte, 0, 24), uint64(m.lsn)), uint64(m.deleted)), 0)
+	b := append(le.AppendUint64(le.AppendUint64(make([]byte, 0, 48), uint64(m.lsn)), uint64(m.deleted)), 0)
 	if m.lost {
 		b[16] = 1
 	}
@@ -403,7 +406,8 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 		}
 	}
 	m, inCopyset := c.member(now), memberKey(c.copyset, c.ref)
-	b.set(bucketMembers, inCopyset, m.encode())
+	c.addStamps(bucketMembers.Get(tx, inCopyset))
+	b.set(bucketMembers, inCopyset, c.appendStamps(m.encode()))
 	if was := old.member(now); was.lost != m.lost {
 		b.mark(bucketLost, inCopyset, m.lost)
 	}

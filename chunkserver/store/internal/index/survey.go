@@ -118,7 +118,7 @@ func (t *Table) Shares(of chunk.Part) (shares []chunk.Share, err error) {
 	if err != nil || own.Data == 0 {
 		return nil, err
 	}
-	volumes, err := t.relatives(copyset, of.Ref)
+	volumes, err := t.Relatives(copyset, of.Ref)
 	left := own.Data
 	for _, volume := range volumes {
 		ref := chunk.Ref{Volume: volume, Index: of.Ref.Index}
@@ -141,8 +141,8 @@ func (t *Table) Shares(of chunk.Part) (shares []chunk.Share, err error) {
 	return shares, err
 }
 
-// relatives returns the volumes before ref's that may have a chunk with its index in the copyset.
-func (t *Table) relatives(copyset chunk.CopysetID, ref chunk.Ref) (volumes []chunk.VolumeID, err error) {
+// Relatives returns the volumes before ref's that may have a chunk with its index in the copyset.
+func (t *Table) Relatives(copyset chunk.CopysetID, ref chunk.Ref) (volumes []chunk.VolumeID, err error) {
 	t.mu.Lock()
 	for volume, of := range t.unsaved {
 		if c := of[ref.Index]; c != nil && c.copyset == copyset && volume < ref.Volume {

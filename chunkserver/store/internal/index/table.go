@@ -425,7 +425,7 @@ func (t *Table) Entry(of chunk.Part) (e Entry, err error) {
 
 // decode sets e to the entry of a layer, which may be empty.
 func (p *part) decode(seq chunk.Seq, e *Entry) {
-	e.Seq, e.LSN, e.Data, e.Zero, e.Lost = seq, 0, 0, 0, false
+	e.Seq, e.LSN, e.Data, e.Zero, e.Lost, e.forgot = seq, 0, 0, 0, false, false
 	if raw, ok := p.find(seq); ok {
 		raw.decode(e)
 	}
