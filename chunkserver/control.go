@@ -152,12 +152,15 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 	if incomplete := s.incomplete.Load(); incomplete != nil {
 		sign.Incomplete = *incomplete
 	}
+	var report uint64
+	sign.Unreadable, report = s.unreadable.next()
 	var ack wire.Heard
 	if err := wire.Ask(ctx, conn, wire.KindHeartbeat, sign, &ack); err != nil {
 		return err
 	}
 	s.servers.Learn(ack)
 	s.pace.setLimits(ack.Limits)
+	s.unreadable.heard(report, ack.Verify)
 	return nil
 }
 
@@ -213,6 +216,8 @@ func (h leaderCalls) Handle(r *wire.Request) {
 		h.s.answerFlatten(r)
 	case wire.KindPurge:
 		wire.Answer(r, h.s.purge)
+	case wire.KindAcceptOlder:
+		wire.Answer(r, h.s.acceptOlder)
 	case wire.KindSpace:
 		wire.Answer(r, h.s.space)
 	case wire.KindSubmit:

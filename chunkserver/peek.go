@@ -177,7 +177,8 @@ func (c *copyset) vouch(req wire.Peek, ref chunk.Ref) (last chunk.LSN, err error
 	if !pulling || epoch != req.Epoch || req.Changed == 0 {
 		return 0, errNotInSync
 	}
-	// As in a resync, a chunk that neither side has changed since the trusted LSN is identical.
+	// Only version 0.4.0 asks this; see wire.PeekOlder. A chunk that neither side has changed since the
+	// trusted LSN is identical.
 	own, err := c.server.store.Lost(ref)
 	if err == nil && max(own.Changed, req.Changed) > c.server.store.Trusted(c.id) {
 		err = errNotInSync
@@ -201,7 +202,11 @@ func (s *Server) peekLayers(ctx context.Context, req wire.PeekLayers) (reply wir
 		}
 	}
 	reply.Until, err = s.peeked(ctx, req.Peek, first, func() (err error) {
-		reply.Chunks, err = s.layers(&req)
+		if reply.Chunks, err = s.layers(&req); err != nil || len(req.Chunks) != 1 {
+			return err
+		}
+		lost, err := s.store.Lost(first)
+		reply.LostAt = lost.At
 		return err
 	})
 	return reply, err

@@ -239,6 +239,10 @@ func (p *peerCalls) Handle(r *wire.Request) {
 		wire.Answer(r, p.s.peekLayers)
 	case wire.KindPeekParts:
 		p.s.peekParts(r)
+	case wire.KindPeekOlder:
+		p.s.peekOlder(r)
+	case wire.KindRescue:
+		wire.Answer(r, p.s.rescue)
 	case wire.KindBlock:
 		wire.Answer(r, p.s.block)
 	default:

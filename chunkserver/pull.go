@@ -48,7 +48,7 @@ func (p *pull) parts(ctx context.Context, t resync.Pull) error {
 func (p *pull) outline(t resync.Pull) (wire.PullAll, error) {
 	s := p.copyset.server
 	// Salvage accepts a loss. Otherwise one corrupt block would prevent any new replica.
-	req := wire.PullAll{Share: t.Share, Salvage: true}
+	req := wire.PullAll{Share: t.Share, Salvage: true, Retains: true}
 	for _, part := range t.Parts {
 		has, err := s.store.Outline(part)
 		if err != nil {

@@ -18,7 +18,15 @@ const repairTimeout = 10 * time.Second
 
 // block reads a block for a peer whose own copy is corrupt.
 func (s *Server) block(_ context.Context, req wire.Block) ([]byte, error) {
-	return s.store.Block(req.Part.Ref, req.Part.Seq, int(req.Part.Part)*chunk.PartBlocks+int(req.Block))
+	block := int(req.Part.Part)*chunk.PartBlocks + int(req.Block)
+	content, err := s.store.Block(req.Part.Ref, req.Part.Seq, block)
+	if req.Sum == 0 || err == nil && chunk.Checksum(content) == req.Sum {
+		return content, err
+	}
+	if found, failure := s.store.Find(req.Copyset, req.Part.Ref, block, req.Sum); found != nil || failure != nil {
+		return found, failure
+	}
+	return content, err
 }
 
 // repair restores a corrupt block from a peer. Any peer will do, whatever its role or LSN, because
@@ -29,6 +37,14 @@ func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 	req := wire.Block{
 		Part:  chunk.Part{Ref: d.Ref, Seq: d.Seq, Part: uint8(d.Block / chunk.PartBlocks)},
 		Block: uint8(d.Block % chunk.PartBlocks),
+	}
+	c := s.copysetOf(d.Ref)
+	unanswered := make(map[chunk.ChunkserverID]bool)
+	if c != nil {
+		req.Copyset, req.Sum = c.id, s.store.Sum(chunk.LayerID{Ref: d.Ref, Seq: d.Seq}, d.Block)
+		for _, id := range c.inSyncPeers() {
+			unanswered[id] = true
+		}
 	}
 	type answer struct {
 		id      chunk.ChunkserverID
@@ -49,7 +65,7 @@ func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 		})
 	}
 	var failures []error
-	unanswered := s.inSyncPeers(d.Ref)
+	differs := false // an in-sync replica has another version of the block
 	for range peers {
 		a := <-answers
 		if a.err == nil {
@@ -59,10 +75,16 @@ func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 			s.repairs.Add(1)
 			return nil
 		}
+		differs = differs || unanswered[a.id] && errors.Is(a.err, chunk.ErrInvalid)
 		if errors.Is(a.err, chunk.ErrDamaged) || errors.Is(a.err, chunk.ErrInvalid) {
 			delete(unanswered, a.id)
 		}
 		failures = append(failures, fmt.Errorf("from chunkserver %d: %w", a.id, a.err))
+	}
+	if differs && c.inSyncEpoch() != 0 {
+		if repaired, err := c.repairPart(ctx, req); repaired || err != nil {
+			return err
+		}
 	}
 	s.failures.Add(1)
 	s.log.Error("cannot repair a corrupt block", "err", errors.Join(d, errors.Join(failures...)))
@@ -72,6 +94,19 @@ func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 	return fmt.Errorf("%w, and no peer has an intact replica", d)
 }
 
+// repairPart gives a corrupt block the state that it has on the in-sync members, and reports whether it
+// is readable afterward.
+func (c *copyset) repairPart(ctx context.Context, b wire.Block) (repaired bool, err error) {
+	err = c.restoreWith(ctx, b.Part.Ref, func(r *restoration) error { return r.copyReadable(ctx, b.Part) })
+	if errors.Is(err, chunk.ErrInvalid) {
+		return false, nil // a member of version 0.3.0
+	} else if err != nil {
+		return false, fmt.Errorf("%w: copy %v from an in-sync replica: %v", chunk.ErrNotReady, b.Part, err)
+	}
+	gaps, err := c.server.store.Gaps(b.Part)
+	return gaps.Corrupt>>b.Block&1 == 0, err
+}
+
 // copysetOf returns the copyset of a chunk that the store holds, or nil.
 func (s *Server) copysetOf(ref chunk.Ref) *copyset {
 	lost, err := s.store.Lost(ref)
@@ -79,17 +114,6 @@ func (s *Server) copysetOf(ref chunk.Ref) *copyset {
 		return nil
 	}
 	return s.known(lost.Copyset)
-}
-
-// inSyncPeers returns the other in-sync members of a chunk's copyset.
-func (s *Server) inSyncPeers(ref chunk.Ref) map[chunk.ChunkserverID]bool {
-	peers := make(map[chunk.ChunkserverID]bool)
-	if c := s.copysetOf(ref); c != nil {
-		for _, id := range c.inSyncPeers() {
-			peers[id] = true
-		}
-	}
-	return peers
 }
 
 // inSyncPeers returns the other in-sync members.
@@ -107,14 +131,24 @@ func (c *copyset) inSyncPeers() (ids []chunk.ChunkserverID) {
 // withRepair calls read, and retries after repairing each corrupt block and restoring each lost index
 // record that it reports.
 func (s *Server) withRepair(ctx context.Context, read func() error) error {
-	// A failed repair counts only if read meets the same damage again. A write may have replaced the
-	// block meanwhile, and a chunk that is restored in part may have what read needs.
-	outcomes := make(map[store.DamageError]error)
+	return s.continueRepair(ctx, make(repairOutcomes), read)
+}
+
+// repairOutcomes has the error to return for each damage whose repair was attempted. A failed repair
+// counts only if a read meets the same damage again. A write may have replaced the block meanwhile, and a
+// chunk that is restored in part may have what the read needs.
+type repairOutcomes map[store.DamageError]error
+
+// lostRecordsOf returns the key for the lost records of a chunk.
+func lostRecordsOf(ref chunk.Ref) store.DamageError { return store.DamageError{Ref: ref, Block: -1} }
+
+// continueRepair is withRepair for one of several reads, which share their attempts.
+func (s *Server) continueRepair(ctx context.Context, outcomes repairOutcomes, read func() error) error {
 	for {
 		err := read()
 		damage, isBlock := errors.AsType[*store.DamageError](err)
 		if lost, ok := lostRecord(err); ok {
-			damage = &store.DamageError{Ref: lost.Ref, Block: -1}
+			damage = new(lostRecordsOf(lost.Ref))
 		} else if !isBlock {
 			return err
 		}

@@ -27,7 +27,7 @@ var (
 )
 
 // restore restores the lost records of a chunk. It returns [chunk.ErrDamaged] only if every in-sync
-// member has replied, and some records are still lost.
+// and syncing member has replied, and some records are still lost.
 func (c *copyset) restore(ctx context.Context, ref chunk.Ref) (err error) {
 	share := true
 	for range maxRestoreAttempts {
@@ -43,13 +43,19 @@ func (c *copyset) restore(ctx context.Context, ref chunk.Ref) (err error) {
 	return errInterrupted
 }
 
-// restoreOnce asks one member after the other, until no record of the chunk is lost.
+// restoreOnce makes one attempt, if any record of the chunk is lost.
 func (c *copyset) restoreOnce(ctx context.Context, ref chunk.Ref, share bool) error {
-	s := c.server
-	lost, err := s.store.Lost(ref)
-	if err != nil || len(lost.Parts) == 0 {
+	if lost, err := c.server.store.Lost(ref); err != nil || len(lost.Parts) == 0 {
 		return err
 	}
+	return c.restoreWith(ctx, ref, func(r *restoration) error {
+		r.share = share
+		return r.askMembers(ctx)
+	})
+}
+
+// restoreWith calls fn with a restoration of a chunk. Only one of a copyset runs at a time.
+func (c *copyset) restoreWith(ctx context.Context, ref chunk.Ref, fn func(*restoration) error) error {
 	if err := c.restoring.Acquire(ctx, 1); err != nil {
 		return err
 	}
@@ -59,37 +65,61 @@ func (c *copyset) restoreOnce(ctx context.Context, ref chunk.Ref, share bool) er
 		return err
 	}
 	defer c.unwatch(w)
-	if lost, err = s.store.Lost(ref); err != nil || len(lost.Parts) == 0 {
+	return fn(&restoration{copyset: c, watch: w, peek: w.Peek, ref: ref})
+}
+
+// askMembers asks one member after the other, until no record of the chunk is lost.
+func (r *restoration) askMembers(ctx context.Context) error {
+	s := r.server
+	lost, err := s.store.Lost(r.ref)
+	if err != nil || len(lost.Parts) == 0 {
 		return err
 	}
-	r := &restoration{copyset: c, watch: w, peek: w.Peek, ref: ref, share: share}
-	r.peek.Changed = lost.Changed
 	var unanswered error
-	inSync := c.partners(chunk.InSync)
-	for _, id := range append(inSync, c.partners(chunk.Syncing)...) {
-		err := r.copyFrom(ctx, id, lost)
+	inSync := r.partners(chunk.InSync)
+	for _, id := range append(inSync, r.partners(chunk.Syncing)...) {
+		var err error
+		if slices.Contains(inSync, id) {
+			err = r.copyFrom(ctx, id, lost)
+		} else {
+			err = r.copyFromStale(ctx, id, lost)
+		}
 		_, local := lostRecord(err)
 		switch {
 		case local, errors.Is(err, errInterrupted), errors.Is(err, errUnshared):
 			return err
 		case errors.Is(err, chunk.ErrInvalid):
-			c.oldPeers.Store(true)
-		case err != nil && slices.Contains(inSync, id):
-			unanswered = fmt.Errorf("%w: restore the index records of chunk %v from chunkserver %d: %v", chunk.ErrNotReady, ref, id, err)
+			r.oldPeers.Store(true)
+		case err != nil:
+			unanswered = fmt.Errorf("%w: restore the index records of chunk %v from chunkserver %d: %v", chunk.ErrNotReady, r.ref, id, err)
 		}
-		if lost, err = s.store.Lost(ref); err != nil {
+		if lost, err = s.store.Lost(r.ref); err != nil {
 			return err
 		}
 		if len(lost.Parts) == 0 {
 			s.restored.Add(1)
-			s.log.Warn("index records restored", "chunk", ref, "from", id)
+			s.log.Warn("index records restored", "chunk", r.ref, "from", id)
 			return nil
 		}
 	}
 	if unanswered != nil {
 		return unanswered
 	}
-	return fmt.Errorf("%w: no in-sync replica has the lost index records of chunk %v", chunk.ErrDamaged, ref)
+	return fmt.Errorf("%w: no replica has the lost index records of chunk %v", chunk.ErrDamaged, r.ref)
+}
+
+// copyFromStale copies the lost parts that are still current on a syncing member.
+func (r *restoration) copyFromStale(ctx context.Context, id chunk.ChunkserverID, lost store.Lost) error {
+	if err := r.copyUnchanged(ctx, id, lost); !errors.Is(err, chunk.ErrInvalid) {
+		return err
+	}
+	// Version 0.4.0 vouches only for a whole chunk, and otherwise replies that it is not ready.
+	old := *r
+	old.peek.Changed = lost.Changed
+	if err := old.copyFrom(ctx, id, lost); !errors.Is(err, chunk.ErrNotReady) {
+		return err
+	}
+	return nil
 }
 
 // A restoration is one attempt to restore the records of a chunk.
@@ -125,7 +155,16 @@ func (r *restoration) copyFrom(ctx context.Context, id chunk.ChunkserverID, lost
 		}
 		parts = parts[len(reply.Copies):]
 	}
-	return nil
+	if len(theirs.LostAt) == 0 {
+		return nil
+	}
+	// The entries that are still lost now have all changes that the member's have. It may have lost them
+	// earlier, so that more stale replicas qualify. Ask again, in case it has lost more meanwhile.
+	var after wire.PeekedLayers
+	if err := s.callPeer(ctx, id, wire.KindPeekLayers, req, &after); err != nil {
+		return err
+	}
+	return s.store.Backdate(r.ref, lost.At, after.LostAt)
 }
 
 // partsToRestore returns the parts to copy, by position. If the peer has the record of a lost part,
@@ -161,24 +200,29 @@ func partsToRestore(lost store.Lost, ours, theirs chunk.Survey) (parts []chunk.P
 }
 
 // fetch returns a member's copies of the first few parts.
-func (r *restoration) fetch(ctx context.Context, id chunk.ChunkserverID, parts []chunk.Part) (reply wire.PeekedParts, err error) {
+func (r *restoration) fetch(ctx context.Context, id chunk.ChunkserverID, parts []chunk.Part) (wire.PeekedParts, error) {
+	return r.call(ctx, id, wire.KindPeekParts, wire.PeekParts{Peek: r.peek, Parts: parts, Share: r.share}, parts)
+}
+
+// call sends a JSON request to which a member replies with copies of the first few parts.
+func (r *restoration) call(ctx context.Context, id chunk.ChunkserverID, kind wire.Kind, request any, parts []chunk.Part) (reply wire.PeekedParts, err error) {
 	conn := r.server.link(id)
 	if conn == nil {
 		return reply, fmt.Errorf("%w: no connection to chunkserver %d", wire.ErrUnavailable, id)
 	}
-	req, err := json.Marshal(wire.PeekParts{Peek: r.peek, Parts: parts, Share: r.share})
+	req, err := json.Marshal(request)
 	if err != nil {
 		return reply, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	b, err := conn.Call(ctx, wire.KindPeekParts, req, nil)
+	b, err := conn.Call(ctx, kind, req, nil)
 	if err != nil {
 		return reply, err
 	}
 	reply, err = wire.ParsePeekedParts(b)
 	n := len(reply.Copies)
-	if err != nil || n > len(parts) || !slices.EqualFunc(reply.Copies, parts[:n], func(c chunk.Copy, p chunk.Part) bool { return c.Part == p }) {
+	if err != nil || n == 0 || n > len(parts) || !slices.EqualFunc(reply.Copies, parts[:n], func(c chunk.Copy, p chunk.Part) bool { return c.Part == p }) {
 		return reply, fmt.Errorf("chunkserver %d sent other parts than requested: %v", id, err)
 	}
 	return reply, nil

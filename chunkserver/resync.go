@@ -95,8 +95,11 @@ func (p *pull) try(ctx context.Context, out bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answers := make(chan resync.Answer)
-	local := p.copyset.server.store
-	attempt, tasks := resync.Start(resync.Options{Trusted: local.Trusted(p.stream.Copyset), Out: out, Sharing: true})
+	trusted := p.copyset.server.store.Trusted(p.stream.Copyset)
+	if err := p.awaitRescue(ctx, trusted); err != nil {
+		return fmt.Errorf("offer blocks to the primary: %w", err)
+	}
+	attempt, tasks := resync.Start(resync.Options{Trusted: trusted, Out: out, Sharing: true})
 	for inFlight := 0; ; inFlight-- {
 		inFlight += len(tasks)
 		for _, task := range tasks {
@@ -143,10 +146,19 @@ func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 	case resync.Shed:
 		answer.Err = p.shed(ctx, t)
 	case resync.Finish:
-		p.copyset.server.room.Release(p.stream.Copyset)
-		answer.Err = p.copyset.server.callPeer(ctx, p.primary, wire.KindPulled, wire.Pulled{Stream: p.stream}, nil)
+		answer.Err = p.finish(ctx)
 	}
 	return answer
+}
+
+// finish tells the primary that the replica is complete.
+func (p *pull) finish(ctx context.Context) error {
+	s := p.copyset.server
+	s.room.Release(p.stream.Copyset)
+	if err := p.copyset.reportResync(ctx, s.store.Trusted(p.stream.Copyset) == 0); err != nil {
+		return err
+	}
+	return s.callPeer(ctx, p.primary, wire.KindPulled, wire.Pulled{Stream: p.stream}, nil)
 }
 
 // changes fetches the next changed chunks from the primary or the local store.

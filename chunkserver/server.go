@@ -20,6 +20,9 @@
 //     rejected while a required member is full (room.go).
 //   - Corrupt blocks are repaired from a peer (repair.go). Lost index records are restored from a
 //     member, when a request needs them (restore.go) or in the background (incomplete.go).
+//   - A stale replica supplies the blocks that are provably current before it frees anything (older.go,
+//     rescue.go). It retains its version of the other lost blocks, which an operator can accept.
+//     Heartbeats report both (unreadable.go).
 //   - With each scrub, the members compare the digests of their chunks (compare.go).
 //   - The chunkserver finds the metadata leader, sends it heartbeats and executes its requests
 //     (control.go). Heartbeats include the speed of the disk (latency.go), and how far each replica
@@ -110,6 +113,7 @@ type Server struct {
 	failures     atomic.Uint64 // failed repairs
 	restored     atomic.Uint64 // chunks whose index records were restored
 	compared     atomic.Pointer[verdict]
+	unreadable   *damageReports
 	recordsLost  chan struct{} // signals that the store has lost index records
 	configureSeq atomic.Uint64 // numbers the Configure requests received
 	active       atomic.Bool   // a copyset was not idle since the last round of pings
@@ -164,6 +168,7 @@ func New(cfg Config) (*Server, error) {
 		pulling:      [...]*semaphore.Weighted{semaphore.NewWeighted(maxPulling), semaphore.NewWeighted(maxPulling), semaphore.NewWeighted(maxPulling)},
 		room:         resync.NewRoom(minFreeSpace),
 		flattenings:  flattenings{of: make(map[chunk.VolumeID]int)},
+		unreadable:   newDamageReports(),
 		recordsLost:  make(chan struct{}, 1),
 		heartbeatDue: make(chan struct{}, 1),
 		joined:       make(chan struct{}),
@@ -218,6 +223,8 @@ func (s *Server) Run(ctx context.Context) error {
 	s.running.Go(s.measure)
 	s.running.Go(s.restoreRecords)
 	s.running.Go(s.reclaimSpace)
+	s.running.Go(s.watchDamage)
+	s.running.Go(s.verifyReplicas)
 	s.running.Go(s.compareReplicas)
 	s.running.Go(s.freeSpace)
 	s.running.Go(func() {

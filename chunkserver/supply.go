@@ -177,11 +177,14 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 		off := req.Parts[i].Part.Off()
 		from, until = min(from, off), max(until, off+chunk.PartSize)
 	}
+	repairs := make(repairOutcomes)
 	if len(c.inSyncPeers()) == 0 {
-		// The member may have records that are lost here. It cannot vouch for them after the first copy.
-		if err := c.restore(ctx, first.Ref); err != nil && !errors.Is(err, chunk.ErrDamaged) {
+		// The member may have records that are lost here. Restoring them now blocks no writes.
+		err := c.restore(ctx, first.Ref)
+		if failed(err) {
 			return reply, err
 		}
+		repairs[lostRecordsOf(first.Ref)] = err
 	}
 	ticket, err := c.hold(to, req.Parts[0].Stream, replica.Hold{Ref: first.Ref, Off: from, Len: until - from, Relatives: req.Share})
 	if err != nil {
@@ -190,7 +193,7 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 	var copies []chunk.Copy
 	for began := time.Now(); len(copies) < len(req.Parts); {
 		var copied chunk.Copy
-		if copied, err = s.readCopy(ctx, &req.Parts[len(copies)], req); err != nil {
+		if copied, err = s.readCopy(ctx, &req.Parts[len(copies)], req, repairs); err != nil {
 			copies = nil
 			break
 		}
@@ -217,13 +220,16 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 }
 
 // readCopy returns the copy that makes a member's part identical to the local one.
-func (s *Server) readCopy(ctx context.Context, part *wire.Pull, req *wire.PullAll) (c chunk.Copy, err error) {
-	err = s.withRepair(ctx, func() (err error) {
+func (s *Server) readCopy(ctx context.Context, part *wire.Pull, req *wire.PullAll, repairs repairOutcomes) (c chunk.Copy, err error) {
+	err = s.continueRepair(ctx, repairs, func() (err error) {
 		c, _, err = s.store.Differ(part.Part, part.Has)
 		return err
 	})
 	if errors.Is(err, chunk.ErrDamaged) && req.Salvage {
 		c, _, err = s.store.Remains(part.Part, part.Has)
+		if err == nil && !req.Retains {
+			err = checkNotErased(&c, part.Has)
+		}
 		return c, err
 	}
 	if err != nil || !req.Share {
@@ -232,6 +238,15 @@ func (s *Server) readCopy(ctx context.Context, part *wire.Pull, req *wire.PullAl
 	c.Shared, err = s.store.Shared(part.Part)
 	omit(&c, c.SharedBlocks())
 	return c, err
+}
+
+// checkNotErased returns an error if c would make a member of an older version erase intact blocks, of
+// which the local replica has no current version.
+func checkNotErased(c *chunk.Copy, has chunk.Outline) error {
+	if c.Lost&has.Data == 0 || has.Hashes[0] == (chunk.Hash{}) { // that hash stands for a lost record
+		return nil
+	}
+	return fmt.Errorf("%w: this replica has the last copy of %v, which its version would erase: upgrade this chunkserver", chunk.ErrNotReady, c.Part)
 }
 
 // omit removes blocks from the content of c, in place.
@@ -287,6 +302,11 @@ func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.
 		}
 		return err
 	})
+	if err == nil && release.Copy != nil {
+		if err = checkNotErased(&differs, req.Has); err != nil {
+			release.Copy = nil
+		}
+	}
 	stepErr := c.step(release)
 	if err == nil {
 		err = stepErr

@@ -1,6 +1,9 @@
 package chunk
 
-import "fmt"
+import (
+	"fmt"
+	"iter"
+)
 
 // MaxStripes is the maximum Layout.Count.
 const MaxStripes = 64
@@ -41,6 +44,24 @@ func (l Layout) Locate(off uint64) (index uint32, in uint32, run uint32) {
 	index = uint32(row/rows*l.Count + column)
 	in = uint32(row%rows*l.Unit + within)
 	return index, in, uint32(l.Unit - within)
+}
+
+// Extents is the inverse of Locate. It iterates over the volume offset and length of each contiguous piece
+// of n bytes at offset in of a chunk.
+func (l Layout) Extents(index, in, n uint32) iter.Seq2[uint64, uint64] {
+	return func(yield func(off, n uint64) bool) {
+		unit, row := uint64(Size), uint64(l.row())
+		if l.Count > 1 {
+			unit = l.Unit
+		}
+		for at, end := uint64(in), uint64(in)+uint64(n); at < end; {
+			run := min(end-at, unit-at%unit)
+			if !yield(l.Begin(index)+(at/unit*row+uint64(index)%row)*unit+at%unit, run) {
+				return
+			}
+			at += run
+		}
+	}
 }
 
 // Chunks returns the number of chunks that a volume of size bytes can have, rounded up to whole

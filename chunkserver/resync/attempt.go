@@ -17,6 +17,9 @@
 //  2. It computes how much space these chunks need, and reserves it.
 //  3. It copies every part that may differ, and then tells the primary that it is complete.
 //
+// Before an attempt, the chunkserver lets the primary repair corrupt blocks from the stale replica. The
+// store retains its version of any block that the primary then still reports as lost.
+//
 // # Purges
 //
 // The member executes purges during the resync, and may free the wrong blocks while its content is

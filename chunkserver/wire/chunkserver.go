@@ -100,6 +100,8 @@ type Heartbeat struct {
 	Positions []Position `json:",omitempty"`
 	// System means that the store is on the system's own file system, whose size is not meant for replicas.
 	System bool `json:",omitempty"`
+
+	Unreadable *Unreadable `json:",omitempty"` // nil before version 0.5.0
 }
 
 // DiskLoad counts a chunkserver's durable writes since the process began. They are timed in rounds.
@@ -131,6 +133,10 @@ type Heard struct {
 	Convert bool `json:",omitempty"`
 
 	Limits RebuildLimits `json:",omitzero"`
+
+	// Verify lists the copysets whose replica the chunkserver should read in full, because it is about to
+	// become the only one.
+	Verify []chunk.CopysetID `json:",omitempty"`
 }
 
 // Damage counts the corrupt blocks that a chunkserver has found and repaired since it started.

@@ -39,6 +39,8 @@ const (
 	KindInspect    Kind = 64 // Inspect -> []chunk.Survey; unknown to older chunkservers
 	KindPeekLayers Kind = 65 // PeekLayers -> PeekedLayers; unknown to older chunkservers
 	KindPeekParts  Kind = 66 // PeekParts; the reply is a PeekedParts; unknown to older chunkservers
+	KindPeekOlder  Kind = 67 // PeekOlder; the reply is a PeekedParts; unknown to older chunkservers
+	KindRescue     Kind = 68 // Rescue -> Continued; unknown to older chunkservers
 	KindPing       Kind = 10 // empty -> Alive; empty from older versions
 
 	// From chunkservers to the metadata leader.
@@ -53,6 +55,8 @@ const (
 	KindFlatten   Kind = 28 // Flatten -> Flattened; older chunkservers don't know it
 	KindSpace     Kind = 29 // Space -> Spaced; older chunkservers don't know it
 	KindPurge     Kind = 30 // Purge -> Purged; older chunkservers don't know it
+
+	KindAcceptOlder Kind = 69 // AcceptOlder -> Continued; older chunkservers don't know it
 
 	// From gateways to the metadata leader.
 	KindOpen    Kind = 32 // Open -> Opened

@@ -31,6 +31,10 @@ type PeekLayers struct {
 type PeekedLayers struct {
 	Chunks []chunk.Survey
 	Until  chunk.LSN // no later operation is reflected
+
+	// LostAt is set if the request names one chunk. For each layer with lost records, it has the LSN after
+	// which those records miss no change. Older versions omit it.
+	LostAt map[chunk.Seq]chunk.LSN `json:",omitempty"`
 }
 
 // PeekParts asks for copies of some parts of one chunk.

@@ -40,6 +40,11 @@ type Pulled struct {
 type Block struct {
 	Part  chunk.Part
 	Block uint8 // within the part
+
+	// Sum, if not 0, is the checksum of the wanted content. The callee then looks for it in other layers of
+	// Copyset too. Older versions ignore both fields.
+	Sum     uint32          `json:",omitempty"`
+	Copyset chunk.CopysetID `json:",omitempty"`
 }
 
 // Pull asks the primary to send a part of a layer. Has describes the caller's version of the part.
