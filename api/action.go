@@ -105,6 +105,7 @@ var administration = map[string]action{
 	"RemoveChunkserver": removeChunkserver,
 	"LimitRebuild":      limitRebuild,
 	"AcceptLoss":        acceptLoss,
+	"DiscardLastCopies": discardLastCopies,
 	"ListCopysets":      listCopysets,
 	"ListAttachments":   listAttachments,
 	"GetBackup":         getBackup,

@@ -139,6 +139,9 @@ func TestClientSendsZeros(t *testing.T) {
 		}
 		request := reflect.New(method.Type().In(1)).Elem()
 		for _, field := range reflect.VisibleFields(request.Type()) {
+			if name == "AcceptLoss" && field.Name == "File" { // it excludes ID
+				continue
+			}
 			value := request.FieldByIndex(field.Index)
 			switch value.Kind() {
 			case reflect.String:

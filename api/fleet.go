@@ -48,6 +48,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 		answer.Strangers = append(answer.Strangers, client.Stranger(s))
 	}
 	answer.Promised = s.Provisioned()
+	answer.Unreadable, answer.MoreUnreadable = renderUnreadable(s, presences, func(fsm.Volume) bool { return true })
 	answer.Rebuild, answer.RebuildLimits = renderRebuild(plannedCopysets(s), known, presences), client.RebuildLimits(s.RebuildLimits())
 	seeking := slices.ContainsFunc(s.AllPools(), func(p fsm.Pool) bool {
 		copysets, _ := s.Seeking(p.Name)
@@ -80,7 +81,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			Crowded: p.Crowded, Slow: p.Slow, Forgetful: p.Forgetful,
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable, Behind: behind,
 			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
-			Traffic: client.Traffic(p.Traffic),
+			Traffic: client.Traffic(p.Traffic), LastCopies: lastCopyPaths(s, p.LastCopies),
 			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()), Hung: uint64(p.Hung.Microseconds()),
 		})
 	}

@@ -9,8 +9,14 @@ import (
 )
 
 // acceptLoss continues the copysets whose current replicas are all on lost chunkservers. The
-// coordinator chooses the replicas from which they continue.
+// coordinator chooses the replicas from which they continue. With File, it accepts older blocks instead.
 func acceptLoss(p *params) operation {
+	if path := p.optional("File"); path != "" {
+		if p.has("ID.1") || p.flag("Recreate") {
+			p.fail("parameter File excludes ID.N and Recreate")
+		}
+		return acceptOlderBlocks(path, p.flag("Confirm"))
+	}
 	c := fsm.AcceptLoss{Recreate: p.flag("Recreate"), Confirm: p.flag("Confirm")}
 	for _, text := range p.list("ID") {
 		id, err := strconv.ParseUint(text, 10, 32)

@@ -14,6 +14,8 @@ type Presence struct {
 	Away      time.Duration // downtime so far, unless it is Connected
 	Replaced  time.Duration // time until its replicas are rebuilt elsewhere, if it stays down
 
+	LastCopies []LastCopy // its replicas that are not removed without an operator's consent
+
 	// The remaining fields are valid only if it is Connected.
 	Silent     time.Duration // time since its last heartbeat
 	Used, Free uint64        // disk space in bytes, as of that heartbeat
@@ -49,6 +51,26 @@ type Presence struct {
 	// Behind lists the copysets, in order, in which the metadata has it in sync although its directory
 	// is an older copy. It serves none of them.
 	Behind []chunk.CopysetID
+
+	// Unreadable lists the ranges that no in-sync replica can read, in the copysets of which it is the
+	// primary. MoreUnreadable means that the list is cut off.
+	Unreadable     []UnreadableRange
+	MoreUnreadable bool
+}
+
+// UnreadableRange is a range of a chunk that is corrupt in some layer.
+type UnreadableRange struct {
+	Copyset  chunk.CopysetID
+	Chunk    chunk.Ref
+	Off, Len uint32 // bytes
+	Retained bool   // a replica has an older version
+}
+
+// LastCopy is a replica that may have the last intact or older copy of unreadable ranges.
+type LastCopy struct {
+	Copyset chunk.CopysetID
+	Volumes []chunk.VolumeID // the first few that have such ranges
+	Kept    bool             // a removal has stopped because of it
 }
 
 // Rebuild is the progress of a chunkserver's current series of resyncs. It is zero if there is none.

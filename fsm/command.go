@@ -119,6 +119,8 @@ var commands = [...]struct {
 	95: {1, RecoverGroup{}},
 	96: {1, CommitStaged{}},
 	97: {1, RecordFence{}},
+	98: {1, AcceptOlderBlocks{}},
+	99: {1, DiscardLastCopies{}},
 }
 
 // types is the inverse of commands.

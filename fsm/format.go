@@ -46,7 +46,8 @@ const (
 	//	   groups of volumes (membership.go), and staged updates (standby.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	//	8  members that are out but still current (current.go);
-	//	   a successor ends the maintenance of the drives (nodejob.go)
+	//	   a successor ends the maintenance of the drives (nodejob.go);
+	//	   accepted older blocks, and waivers of last copies (unreadable.go)
 	Format uint64 = 8
 )
 
@@ -118,6 +119,8 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[RecoverGroup]():      7,
 	reflect.TypeFor[CommitStaged]():      7,
 	reflect.TypeFor[RecordFence]():       8,
+	reflect.TypeFor[AcceptOlderBlocks](): 8,
+	reflect.TypeFor[DiscardLastCopies](): 8,
 }
 
 var keyFormat = []byte("format")

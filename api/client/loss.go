@@ -7,14 +7,16 @@ import (
 
 // AcceptLoss continues the copysets of one or two replicas whose current replicas are all on
 // permanently lost chunkservers, and those of any size whose chunkservers run on older copies of their
-// directories. Acknowledged writes are lost. Only administrators may call it.
+// directories. With File, it replaces the unreadable ranges of a volume with the older blocks that replicas
+// retain. Acknowledged writes are lost. Only administrators may call it.
 func (c *Client) AcceptLoss(ctx context.Context, r AcceptLossRequest) (LossReply, error) {
 	return get[LossReply](ctx, c, "AcceptLoss", r)
 }
 
 // AcceptLossRequest is the request of [Client.AcceptLoss].
 type AcceptLossRequest struct {
-	ID []string // the lost chunkservers
+	ID   []string // the lost chunkservers
+	File string   // instead of ID and Recreate: the volume whose older blocks to accept
 
 	// Recreate selects the copysets that have no complete stale replica, and continues them empty.
 	// Without it, the copysets that have one continue from it.
@@ -30,6 +32,31 @@ type LossReply struct {
 	Copysets []uint64
 	Since    uint64 `json:",omitempty"` // time of the earliest write that may be lost, in microseconds; 0 with Recreate or after a rollback
 	Volumes  []AffectedVolume
+
+	// With File, only these are set. They describe the volume before the change.
+	Unreadable     []UnreadableRange `json:",omitempty"`
+	MoreUnreadable bool              `json:",omitempty"`
+}
+
+// DiscardLastCopies lists the volumes with unreadable ranges of which a chunkserver or a pool may have the
+// last copy. If confirmed, it lets a drain, a move or a lower replica count discard that copy. Only
+// administrators may call it.
+func (c *Client) DiscardLastCopies(ctx context.Context, r DiscardLastCopiesRequest) (LastCopiesReply, error) {
+	return get[LastCopiesReply](ctx, c, "DiscardLastCopies", r)
+}
+
+// DiscardLastCopiesRequest is the request of [Client.DiscardLastCopies]. It has either ID or Pool.
+type DiscardLastCopiesRequest struct {
+	ID      uint64 `query:"omitzero"` // a chunkserver that drains, or is about to
+	Pool    string // a pool whose surplus replicas may be removed
+	Confirm bool
+}
+
+// LastCopiesReply is the reply of [Client.DiscardLastCopies].
+type LastCopiesReply struct {
+	Reply
+	Files   []string
+	Stopped bool `json:",omitempty"` // the removal of such a replica is waiting
 }
 
 // AffectedVolume is a volume that may lose data.

@@ -57,13 +57,13 @@ func (s *chunkserver) heartbeat(_ context.Context, sign wire.Heartbeat) (wire.He
 	cs := s.of
 	cs.mu.Lock()
 	news := cs.fleet.Heartbeat(s.Session, sign)
-	format, limits := cs.fleet.Format(), cs.limits
+	format, limits, verify := cs.fleet.Format(), cs.limits, cs.fleet.Verify(s.Session)
 	cs.mu.Unlock()
 	if news {
 		cs.wake()
 	}
 	ack := cs.acknowledge()
-	ack.Format, ack.Limits = format, limits
+	ack.Format, ack.Limits, ack.Verify = format, limits, verify
 	return ack, nil
 }
 

@@ -60,6 +60,10 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		return l.gateways.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) { return l.node.Apply(ctx, c) })
 	case fsm.AcceptLoss:
 		return l.reconciler.acceptLoss(ctx, c)
+	case fsm.AcceptOlderBlocks:
+		return nil, l.reconciler.acceptOlderBlocks(ctx, c)
+	case fsm.DiscardLastCopies:
+		return nil, l.reconciler.discardLastCopies(ctx, c)
 	case fsm.AddPool:
 		return nil, l.reconciler.addPool(ctx, c)
 	case fsm.SetPool:

@@ -39,7 +39,27 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			Latency: seen.Latency, UsualLatency: seen.UsualLatency, Hung: seen.Hung, Behind: seen.Behind,
 		}
 	}
+	addLosses(presences, f)
 	return presences
+}
+
+// addLosses adds the unreadable ranges to the presences of their primaries, and the last copies to those
+// of their chunkservers.
+func addLosses(presences map[chunk.ChunkserverID]cluster.Presence, f *fleet.Fleet) {
+	for _, config := range f.Damaged() {
+		p := presences[config.Primary]
+		ranges, more := f.Unreadable(config)
+		for _, r := range ranges {
+			p.Unreadable = append(p.Unreadable, cluster.UnreadableRange{Copyset: r.Copyset, Chunk: r.Layer.Ref, Off: r.Off, Len: r.Len, Retained: r.Retained})
+		}
+		p.MoreUnreadable = p.MoreUnreadable || more
+		presences[config.Primary] = p
+	}
+	for _, last := range f.LastCopies() {
+		p := presences[last.Chunkserver]
+		p.LastCopies = append(p.LastCopies, cluster.LastCopy{Copyset: last.Copyset, Volumes: last.Volumes, Kept: last.Kept})
+		presences[last.Chunkserver] = p
+	}
 }
 
 // Strangers returns the chunkservers that are denied admission, sorted by address.

@@ -70,6 +70,9 @@
 // a copyset its third machine, but not its second. A member on a dead machine stays listed until its
 // replacement is on a machine of its own (replace.go).
 //
+// No step removes a replica that may have the last copy of some blocks, unless an operator waives it
+// (lastcopy.go).
+//
 // The operator's jobs on nodes add a few exceptions (jobs.go).
 //
 // # Growth and scatter
@@ -148,7 +151,8 @@ type Fleet struct {
 
 	strangers map[string]call // rejected chunkservers, by address
 
-	positions positions
+	positions  positions
+	lastCopies lastCopies
 
 	refusals map[copyID]refusal // replicas that did not fit (reports.go)
 
@@ -212,6 +216,7 @@ func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 		changed = f.index() || changed
 	}
 	f.agree()
+	f.lastCopies.waivers = state.Waivers()
 	f.idle = f.idle && !changed
 	return changed
 }
@@ -277,7 +282,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	f.suspectRemoved(next)
 	f.recordReleases(now, next)
 	f.idle = len(next) == 0
-	return next, f.waiting
+	return f.keepLastCopies(next), f.waiting
 }
 
 // Orphans returns the copysets that have no members because their replicas have not been located

@@ -191,8 +191,9 @@ func chunkserverState(s client.Chunkserver) string {
 type chunkserverDrain struct {
 	access `embed:""`
 
-	ID     uint64 `arg:"" help:"Chunkserver ID from localsnap chunkserver list."`
-	Cancel bool   `help:"Cancel the drain and keep the chunkserver in service."`
+	ID      uint64 `arg:"" help:"Chunkserver ID from localsnap chunkserver list."`
+	Confirm bool   `help:"Continue although the chunkserver may have the last copy of data that is unreadable on the others."`
+	Cancel  bool   `help:"Cancel the drain and keep the chunkserver in service."`
 }
 
 func (*chunkserverDrain) Help() string {
@@ -204,6 +205,15 @@ localsnap drive remove instead. For example:
 }
 
 func (c *chunkserverDrain) Run(ctx context.Context, a *access) error {
+	last := removal{
+		DiscardLastCopiesRequest: client.DiscardLastCopiesRequest{ID: c.ID, Confirm: c.Confirm},
+		what:                     fmt.Sprintf("draining chunkserver %d", c.ID), command: fmt.Sprintf("chunkserver drain %d", c.ID),
+	}
+	if !c.Cancel {
+		if err := last.check(ctx, a); err != nil {
+			return err
+		}
+	}
 	err := tell(ctx, a, a.api.DrainChunkserver, client.DrainChunkserverRequest{ID: c.ID, Cancel: c.Cancel})
 	if err != nil {
 		return err

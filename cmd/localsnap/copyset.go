@@ -24,7 +24,7 @@ type copysetCmd struct {
 	List   copysetList   `cmd:"" help:"List copysets and the state of their replicas."`
 	Verify copysetVerify `cmd:"" help:"Check that the replicas of each copyset are identical."`
 
-	AcceptLoss copysetAcceptLoss `cmd:"" help:"Continue from stale replicas after the only current ones were lost."`
+	AcceptLoss copysetAcceptLoss `cmd:"" help:"Continue from stale replicas after the only current ones were lost, or from older blocks after corruption."`
 	Recreate   copysetRecreate   `cmd:"" help:"Recreate copysets whose only replicas were lost. Their data is gone."`
 	Discard    copysetDiscard    `cmd:"" help:"Delete the replicas of copysets that restored metadata does not know."`
 }

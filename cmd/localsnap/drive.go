@@ -75,6 +75,7 @@ func driveState(d client.Drive) string {
 type driveRemove struct {
 	Name          string `arg:"" placeholder:"DRIVE" help:"Name from localsnap drive list, such as m3:2."`
 	AllowDegraded bool   `help:"Accept fewer replicas, or replicas that share a machine. The write minimum always remains."`
+	Confirm       bool   `help:"Continue although the drive may have the last copy of data that is unreadable on the others."`
 	Cancel        bool   `help:"Cancel the removal, and return the drive to service."`
 	access        `embed:""`
 }
@@ -95,26 +96,34 @@ func (c *driveRemove) Run(ctx context.Context, a *access) error {
 		}
 		return a.say(struct{ Name string }{c.Name}, "drive %s stays in service", c.Name)
 	}
-	if err := removeDrive(ctx, a, request); err != nil {
+	if err := removeDrive(ctx, a, request, c.Confirm); err != nil {
 		return err
 	}
 	return a.say(struct{ Name string }{c.Name}, "removed drive %s; its data is not erased", c.Name)
 }
 
-// removeDrive requests the removal of a drive, and shows its progress until the drive is gone.
-func removeDrive(ctx context.Context, a *access, r client.RemoveDriveRequest) error {
+// removeDrive requests the removal of a drive, and shows its progress until the drive is gone. discard
+// gives up the last copies that it may have.
+func removeDrive(ctx context.Context, a *access, r client.RemoveDriveRequest, discard bool) error {
 	before, err := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{})
 	if err != nil {
-		return err
-	}
-	if err := tell(ctx, a, a.api.RemoveDrive, r); err != nil {
 		return err
 	}
 	named := setup.FindDrive(before, func(node string, d client.Drive) bool {
 		return d.Name == r.Name || d.Store == r.Name || fmt.Sprintf("%s:c%d", node, d.Chunkserver) == r.Name
 	})
-	if named == nil { // it had been removed
-		return nil
+	if named == nil { // it does not exist, or had been removed
+		return tell(ctx, a, a.api.RemoveDrive, r)
+	}
+	last := removal{
+		DiscardLastCopiesRequest: client.DiscardLastCopiesRequest{ID: named.Chunkserver, Confirm: discard},
+		what:                     "the removal of drive " + named.Name, command: "drive remove " + argument(named.Name),
+	}
+	if err := last.check(ctx, a); err != nil {
+		return err
+	}
+	if err := tell(ctx, a, a.api.RemoveDrive, r); err != nil {
+		return err
 	}
 	// A new drive may take the name, and the store may be listed on a second node.
 	same := func(_ string, d client.Drive) bool {
@@ -126,9 +135,11 @@ func removeDrive(ctx context.Context, a *access, r client.RemoveDriveRequest) er
 			return jobProgress{done: true}, nil
 		case d.State != client.DriveRemoving:
 			return jobProgress{}, fmt.Errorf("the removal of drive %s was canceled", named.Name)
+		case d.Waiting != "":
+			return jobProgress{left: d.Replicas, waiting: d.Waiting}, last.checkStopped(ctx, a)
 		default:
-			return jobProgress{left: d.Replicas, waiting: d.Waiting}, nil
+			return jobProgress{left: d.Replicas}, nil
 		}
 	}
-	return nodeJob{what: "the removal of drive " + named.Name, again: "drive list", examine: examine}.follow(ctx, a)
+	return nodeJob{what: last.what, again: "drive list", examine: examine}.follow(ctx, a)
 }

@@ -122,7 +122,7 @@ func (c *driveReplace) Run(ctx context.Context, k *kong.Context) error {
 		return err
 	}
 	if old != "" {
-		if err := removeDrive(ctx, a, client.RemoveDriveRequest{Name: old, AllowDegraded: c.AllowDegraded}); err != nil {
+		if err := removeDrive(ctx, a, client.RemoveDriveRequest{Name: old, AllowDegraded: c.AllowDegraded}, false); err != nil {
 			return err
 		}
 	}

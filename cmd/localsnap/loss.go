@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,12 +16,13 @@ import (
 
 // lossArgs holds the arguments of the commands that give up data.
 type lossArgs struct {
-	ID      []uint32 `arg:"" help:"IDs of the chunkservers that are permanently lost or were rolled back, from localsnap chunkserver list."`
+	ID      []uint32 `arg:"" optional:"" help:"IDs of the chunkservers that are permanently lost or were rolled back, from localsnap chunkserver list."`
 	Confirm bool     `help:"Apply the change, which cannot be undone. Without this flag, only list the affected volumes."`
 }
 
 type copysetAcceptLoss struct {
 	lossArgs `embed:""`
+	Volume   string `placeholder:"PATH" help:"Instead of IDs: replace the unreadable ranges of this volume with the older blocks that replicas retain."`
 }
 
 func (*copysetAcceptLoss) Help() string {
@@ -31,10 +33,65 @@ directories. The command then continues from the newest replica, and the writes 
 affected volumes are disconnected and must attach them again. For example:
 
   localsnap copyset accept-loss 1
-  localsnap copyset accept-loss 1 --confirm`
+  localsnap copyset accept-loss 1 --confirm
+
+If a range is corrupt on all current replicas, its reads fail, and a replica that was stale retains its older blocks. With
+--volume, the command lists those ranges, and --confirm makes the older blocks readable. Start all drives first, because
+one that is down may have the current blocks. For example:
+
+  localsnap copyset accept-loss --volume /vm/db --confirm`
 }
 
-func (c *copysetAcceptLoss) Run(ctx context.Context, a *access) error { return c.accept(ctx, a, false) }
+func (c *copysetAcceptLoss) Validate() error {
+	if (len(c.ID) > 0) == (c.Volume != "") {
+		return errors.New("specify either the IDs of chunkservers or --volume")
+	}
+	return nil
+}
+
+func (c *copysetAcceptLoss) Run(ctx context.Context, a *access) error {
+	if c.Volume != "" {
+		return c.acceptOlderBlocks(ctx, a)
+	}
+	return c.accept(ctx, a, false)
+}
+
+func (c *copysetAcceptLoss) acceptOlderBlocks(ctx context.Context, a *access) error {
+	reply, err := get(ctx, a, a.api.AcceptLoss, client.AcceptLossRequest{File: c.Volume, Confirm: c.Confirm})
+	if err != nil {
+		return err
+	}
+	ranges := append([]client.UnreadableRange{}, reply.Unreadable...)
+	if len(ranges) == 0 && !reply.MoreUnreadable {
+		return a.say(ranges, "no range of %s is known to be unreadable", c.Volume)
+	}
+	if err := a.show(ranges, func(w io.Writer) error { return printUnreadable(w, reply, c.Confirm) }); err != nil {
+		return err
+	}
+	switch {
+	case !reply.MoreUnreadable && !slices.ContainsFunc(ranges, func(r client.UnreadableRange) bool { return r.Retained }):
+		return fmt.Errorf("no replica retains older blocks of %s: start any drive that is down, overwrite the ranges, or restore a backup", argument(c.Volume))
+	case !c.Confirm:
+		return errors.New("nothing was changed: start any drive that is down; to accept the older blocks, repeat the command with --confirm")
+	}
+	return nil
+}
+
+func printUnreadable(w io.Writer, reply client.LossReply, accepted bool) error {
+	err := table(w, "OFFSET\tLENGTH\tOLDER BLOCKS", len(reply.Unreadable), func(i int) row {
+		r, older := reply.Unreadable[i], "none"
+		if r.Retained && accepted {
+			older = "accepted"
+		} else if r.Retained {
+			older = "retained"
+		}
+		return row{r.Offset, r.Length, older}
+	})
+	if reply.MoreUnreadable {
+		fmt.Fprintln(w, "The list is incomplete. The command applies to all ranges.")
+	}
+	return err
+}
 
 type copysetRecreate struct {
 	lossArgs `embed:""`
@@ -47,6 +104,13 @@ I/O errors, never zeros. Delete those volumes, or copy what remains of them. For
 
   localsnap copyset recreate 4
   localsnap copyset recreate 4 --confirm`
+}
+
+func (c *copysetRecreate) Validate() error {
+	if len(c.ID) == 0 {
+		return errors.New("specify the IDs of the lost chunkservers")
+	}
+	return nil
 }
 
 func (c *copysetRecreate) Run(ctx context.Context, a *access) error { return c.accept(ctx, a, true) }

@@ -140,7 +140,7 @@ type poolSet struct {
 	Name     string `arg:"" help:"Name of the pool."`
 	Class    string `placeholder:"NAME" help:"New class, or default for the chunkservers without one."`
 	Replicas *uint8 `placeholder:"N" help:"New number of replicas: 1, 2 or 3."`
-	Confirm  bool   `help:"Permit the removal of replicas: lower the count, move to a class on fewer machines or zones, or apply the settings that a cluster restore brought back."`
+	Confirm  bool   `help:"Permit the removal of replicas: lower the count, move to a class on fewer machines or zones, apply the settings that a cluster restore brought back, or discard the last copy of unreadable data."`
 
 	Wait        bool          `short:"w" help:"Wait until all replicas are in place, and show progress."`
 	GiveUpAfter time.Duration `default:"1h" placeholder:"DURATION" help:"With --wait, exit with code 1 after this long without progress. Default: ${default}."`
@@ -170,9 +170,15 @@ func (c *poolSet) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	lowers := c.Replicas != nil && int(*c.Replicas) < p.Replicas
+	if lowers || c.Class != "" || c.Confirm && (c.Replicas == nil || int(*c.Replicas) == p.Replicas) {
+		if err := c.removal().check(ctx, a); err != nil {
+			return err
+		}
+	}
 	if c.Replicas != nil {
 		request.Replicas = uint64(*c.Replicas)
-		if int(*c.Replicas) < p.Replicas && p.Copysets > 0 && !c.Confirm {
+		if lowers && p.Copysets > 0 && !c.Confirm {
 			if err := a.confirmLowering(ctx, p, *c.Replicas); err != nil {
 				return err
 			}
@@ -194,6 +200,18 @@ func (c *poolSet) Run(ctx context.Context, a *access) error {
 		return a.say(p, "pool %s has %s; %s still to be changed: see localsnap pool list", p.Name, poolSettings(p), english.Plural(left, "copyset is", "copysets are"))
 	}
 	return a.say(p, "pool %s has %s", p.Name, poolSettings(p))
+}
+
+// removal describes the replicas that the change removes.
+func (c *poolSet) removal() removal {
+	command := "pool set " + argument(c.Name)
+	if c.Class != "" {
+		command += " --class " + argument(c.Class)
+	}
+	if c.Replicas != nil {
+		command += fmt.Sprint(" --replicas ", *c.Replicas)
+	}
+	return removal{DiscardLastCopiesRequest: client.DiscardLastCopiesRequest{Pool: c.Name, Confirm: c.Confirm}, what: "the change of pool " + c.Name, command: command}
 }
 
 // confirmLowering asks on a terminal whether to delete replicas, and fails elsewhere.
@@ -223,6 +241,9 @@ func (c *poolSet) wait(ctx context.Context, a *access) error {
 		left := unplaced(p)
 		if left != before {
 			before, changed = left, time.Now()
+		}
+		if err := c.removal().checkStopped(ctx, a); err != nil {
+			return 0, false, err
 		}
 		done = left == 0 && p.Copysets > 0
 		if !done && time.Since(changed) >= c.GiveUpAfter {

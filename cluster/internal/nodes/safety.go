@@ -245,6 +245,9 @@ func (v *View) checkErase(store string) error {
 	}
 	d := v.drive(store)
 	known := d != nil && d.cs != nil
+	if known && d.cs.lastCopy {
+		return refuse("store %s may have the last copy of unreadable data: start its drive, or run localsnap drive remove %s", store, quote.Argument(d.name()))
+	}
 	for _, config := range v.copysets {
 		// A store that the cluster rejects may hold a replica of any copyset.
 		if known && config.Member(d.cs.ID) == nil {

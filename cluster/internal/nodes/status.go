@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // Status describes the nodes, their drives and their jobs.
@@ -102,6 +103,8 @@ func (v *View) removalWaits(d *drive) string {
 	switch {
 	case v.restoring:
 		return errRestoring.Error()
+	case d.cs != nil && d.cs.kept:
+		return fmt.Sprintf("it may have the last copy of unreadable data: localsnap drive remove %s names the volumes", quote.Argument(d.name()))
 	case v.empty(d) && d.cs != nil && d.cs.connected && (!d.recorded || d.node.report == nil):
 		return fmt.Sprintf("it is empty: stop and disable the chunkserver at %s", d.cs.Address)
 	}

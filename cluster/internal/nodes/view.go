@@ -60,6 +60,7 @@ type chunkserver struct {
 	version            string
 	used, free         uint64
 	behind             []chunk.CopysetID
+	lastCopy, kept     bool // see fleet.LastCopy
 	replicas           int
 }
 
@@ -127,6 +128,11 @@ func (v *View) addChunkservers(records []fsm.Chunkserver, f *fleet.Fleet, machin
 		d.cs, cs.drive, v.chunkservers[cs.ID] = cs, d, cs
 		d.node.up = d.node.up || !cs.failed
 		d.node.Version = cmp.Or(d.node.Version, cs.version)
+	}
+	for _, last := range f.LastCopies() {
+		if cs := v.chunkservers[last.Chunkserver]; cs != nil {
+			cs.lastCopy, cs.kept = true, cs.kept || last.Kept
+		}
 	}
 	for _, config := range f.Copysets() {
 		if len(config.Members) > 0 {
