@@ -337,11 +337,11 @@ func TestVolumes(t *testing.T) {
 	for _, volume := range []chunk.VolumeID{5, 2, shadowBit - 1} {
 		c.must(t, writeOp(chunk.Ref{Volume: volume, Index: 3}, 1, 0, filled(1, 1)))
 	}
-	check(2, 5, shadowBit - 1)
+	check(2, 5, shadowBit-1)
 	must(t, s.Checkpoint(context.Background()))
 	c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: 5, Index: 3}, UpTo: chunk.MaxSeq})
 	c.must(t, writeOp(chunk.Ref{Volume: 7, Index: 3}, 1, 0, filled(1, 1)))
-	check(2, 7, shadowBit - 1)
+	check(2, 7, shadowBit-1)
 }
 
 // Two stores have equal digests after the same operations, and different ones if a single block
