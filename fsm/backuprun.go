@@ -26,6 +26,8 @@ type BackupRun struct {
 	Lease    uuid.UUID `json:",omitzero"`  // of the last claim
 	Attempts int       `json:",omitempty"` // number of claims
 
+	Lag string `json:",omitempty"` // what a RunFollow has left out of date
+
 	Queued  uint64
 	Began   uint64 `json:",omitempty"`
 	Updated uint64 // time of the last change; for a finished run, its end
@@ -309,6 +311,7 @@ type UpdateBackupRun struct {
 	Lease    uuid.UUID
 	Progress RunProgress
 	Time     uint64
+	Lag      string `json:",omitempty" since:"8"`
 }
 
 func (c UpdateBackupRun) apply(s *State) (any, error) {
@@ -335,7 +338,7 @@ func (c UpdateBackupRun) apply(s *State) (any, error) {
 	}
 	r := j.Open[i]
 	p.Summary = clip(p.Summary)
-	r.RunProgress, r.Updated = p, c.Time
+	r.RunProgress, r.Updated, r.Lag = p, c.Time, clip(c.Lag)
 	j.Open = slices.Clone(j.Open)
 	j.Open[i] = r
 	if ends {

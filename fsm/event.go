@@ -1,8 +1,8 @@
 package fsm
 
 import (
+	"bytes"
 	"fmt"
-	"slices"
 )
 
 // Event is an entry in the cluster's event log.
@@ -16,6 +16,7 @@ type Event struct {
 
 	Severity  Severity
 	What, Why string
+	Do        string `json:",omitempty"` // what the operator should do, one step on each line; since format 8
 
 	Time  uint64 // wall clock of the last occurrence, in microseconds since the epoch
 	First uint64 // the same for the first one
@@ -42,6 +43,8 @@ const (
 	MaxEvents = 1000
 	// maxEventText is the number of characters after which an event's texts are cut.
 	maxEventText = 1000
+	// maxEventSteps is the same for all of its steps together.
+	maxEventSteps = 4000
 	// mergeWithin is how soon an event must recur to be merged, in microseconds.
 	mergeWithin = 3600 * 1_000_000
 
@@ -51,6 +54,9 @@ const (
 // Events lists the retained events, oldest first.
 func (s *State) Events() []Event { return all[Event](s) }
 
+// LastEvent returns the highest Number so far, which changes whenever the events do.
+func (s *State) LastEvent() uint64 { return s.last(counterEvent) }
+
 // RecordEvents appends events, and drops the oldest beyond MaxEvents. It sets their Number, First and
 // Count. An event replaces a recent one with the same Key and What.
 type RecordEvents struct {
@@ -58,27 +64,55 @@ type RecordEvents struct {
 }
 
 func (c RecordEvents) apply(s *State) (any, error) {
-	log := s.Events()
 	for _, e := range c.Events {
-		e.Key, e.What, e.Why = clip(e.Key), clip(e.What), clip(e.Why)
+		e.Key, e.What, e.Why, e.Do = clip(e.Key), clip(e.What), clip(e.Why), s.clipSteps(e.Do)
 		e.First, e.Count = e.Time, 1
-		i := slices.IndexFunc(log, func(old Event) bool { return old.Key == e.Key && old.What == e.What && e.Time < old.Time+mergeWithin })
-		if i >= 0 {
-			if log[i].Time == e.Time { // a retry
+		if old, recurs := s.recentEvent(e); recurs {
+			if old.Time == e.Time { // a retry
 				continue
 			}
-			e.First, e.Count = log[i].First, log[i].Count+1
-			remove(s, log[i])
-			log = slices.Delete(log, i, i+1)
+			e.First, e.Count = old.First, old.Count+1
+			remove(s, old)
 		}
 		e.Number = s.next(counterEvent)
 		put(s, e)
-		log = append(log, e)
 	}
-	for _, e := range log[:max(0, len(log)-MaxEvents)] {
-		remove(s, e)
-	}
+	s.dropOldEvents()
 	return nil, nil
+}
+
+// recentEvent returns the event that e replaces. It decodes only the records that contain e's What.
+func (s *State) recentEvent(e Event) (Event, bool) {
+	what := marshal(e.What)
+	c := s.bucket(e.table()).cursor()
+	for key, data := c.First(); key != nil; key, data = c.Next() {
+		if !bytes.Contains(data, what) {
+			continue
+		}
+		if old := parse[Event](data); old.Key == e.Key && old.What == e.What && e.Time < old.Time+mergeWithin {
+			return old, true
+		}
+	}
+	return Event{}, false
+}
+
+// dropOldEvents removes the oldest events beyond MaxEvents.
+func (s *State) dropOldEvents() {
+	var numbers []uint64
+	c := s.bucket(Event{}.table()).cursor()
+	for key, _ := c.First(); key != nil; key, _ = c.Next() {
+		numbers = append(numbers, fromNumber(key))
+	}
+	for _, n := range numbers[:max(0, len(numbers)-MaxEvents)] {
+		remove(s, Event{Number: n})
+	}
+}
+
+func (s *State) clipSteps(steps string) string {
+	if s.Format() < 8 {
+		return ""
+	}
+	return fmt.Sprintf("%.*s", maxEventSteps, steps)
 }
 
 func clip(text string) string { return fmt.Sprintf("%.*s", maxEventText, text) }
@@ -137,4 +171,36 @@ func (c RecordDelivery) apply(s *State) (any, error) {
 	w.Delivered = max(w.Delivered, c.Number)
 	must(s.bucket(bucketMeta).Put(keyWebhook, marshal(w)))
 	return nil, nil
+}
+
+// Heartbeat is the monitor that the leader calls periodically. Its URL is a credential, like the webhook's.
+type Heartbeat struct {
+	URL       string // empty if there is none
+	Suspended bool   `json:",omitempty"` // the cluster was revived since the URL was set
+}
+
+var keyHeartbeat = []byte("heartbeat")
+
+// Heartbeat returns the cluster's monitor.
+func (s *State) Heartbeat() Heartbeat {
+	h, _ := lookUp[Heartbeat](s.bucket(bucketMeta), keyHeartbeat)
+	return h
+}
+
+// SetHeartbeat sets the cluster's monitor, or removes it if URL is empty. It ends a suspension.
+type SetHeartbeat struct {
+	URL string
+}
+
+func (c SetHeartbeat) apply(s *State) (any, error) {
+	must(s.bucket(bucketMeta).Put(keyHeartbeat, marshal(Heartbeat{URL: c.URL})))
+	return nil, nil
+}
+
+// suspendHeartbeat is part of a revival. This cluster may be a test, and must not answer for the original.
+func (s *State) suspendHeartbeat() {
+	if h := s.Heartbeat(); h.URL != "" {
+		h.Suspended = true
+		must(s.bucket(bucketMeta).Put(keyHeartbeat, marshal(h)))
+	}
 }

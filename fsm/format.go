@@ -46,6 +46,7 @@ const (
 	//	   groups of volumes (membership.go), and staged updates (standby.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	//	8  members that are out but still current (current.go);
+	//	   the steps of events, and the heartbeat (event.go); the lag of a run (backuprun.go);
 	//	   a successor ends the maintenance of the drives (nodejob.go);
 	//	   accepted older blocks, and waivers of last copies (unreadable.go)
 	Format uint64 = 8
@@ -121,6 +122,7 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[RecordFence]():       8,
 	reflect.TypeFor[AcceptOlderBlocks](): 8,
 	reflect.TypeFor[DiscardLastCopies](): 8,
+	reflect.TypeFor[SetHeartbeat]():      8,
 }
 
 var keyFormat = []byte("format")

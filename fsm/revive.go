@@ -96,6 +96,7 @@ func (c Revive) apply(s *State) (any, error) {
 	s.dropJoinTokens(func(JoinToken) bool { return true })
 	s.dropNodeJobs()
 	s.pauseAllJobs()
+	s.suspendHeartbeat()
 	for _, counter := range []counter{counterFile, counterTask, counterAttachment} {
 		s.setMeta(string(counter), max(s.last(counter), c.Time))
 	}
