@@ -103,6 +103,9 @@ func renderJob(s *fsm.State, j fsm.BackupJob, runners []client.Runner, now uint6
 	if j.Last != nil {
 		shown.Last = new(renderRun(*j.Last, now))
 	}
+	if i := slices.IndexFunc(j.Open, func(r fsm.BackupRun) bool { return r.Kind == fsm.RunRestore && r.Leased(now) }); i >= 0 {
+		shown.Restoring = new(renderRun(j.Open[i], now))
+	}
 	shown.Claimable = slices.ContainsFunc(j.Open, func(r fsm.BackupRun) bool { return !s.Blocked(j, r.Kind, now) })
 	if j.Paused != "" {
 		return shown

@@ -58,7 +58,7 @@ func renderRun(r fsm.BackupRun, now uint64) client.BackupRun {
 		Number: r.Number, Job: r.Job, Kind: client.RunKind(r.Kind), State: client.RunState(r.State),
 		File: r.Path, Source: r.Source, Time: r.Time, Poolset: r.Pool,
 		Runner: r.Runner, Attempts: r.Attempts, Queued: r.Queued, Began: r.Began, Ended: r.Updated,
-		Total: r.Total, Done: r.Done, Sent: r.Sent, Summary: r.Summary,
+		Total: r.Total, Done: r.Done, Sent: r.Sent, Summary: r.Summary, Lag: r.Lag,
 	}
 	switch {
 	case r.Leased(now), r.State == fsm.RunQueued:
@@ -117,7 +117,7 @@ func claimBackupRun(p *params) operation {
 
 // updateBackupRun also records the end of a run as an event.
 func updateBackupRun(p *params) operation {
-	c := fsm.UpdateBackupRun{Job: p.required("Name"), Lease: p.requiredUUID("Lease"), Time: p.now, Progress: fsm.RunProgress{
+	c := fsm.UpdateBackupRun{Job: p.required("Name"), Lease: p.requiredUUID("Lease"), Time: p.now, Lag: p.optional("Lag"), Progress: fsm.RunProgress{
 		State: fsm.RunState(p.required("State")), Summary: p.optional("Summary"), Backups: array[fsm.StoredBackup](p, "Backups"),
 		Total: p.number("Total", math.MaxUint64, 0), Done: p.number("Done", math.MaxUint64, 0), Sent: p.number("Sent", math.MaxUint64, 0),
 	}}

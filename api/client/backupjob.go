@@ -132,6 +132,7 @@ type BackupJob struct {
 	Next      uint64     `json:",omitempty"` // when the next scheduled run is due; 0 while paused
 	Current   *BackupRun `json:",omitempty"` // the backup or update that is queued or running
 	Last      *BackupRun `json:",omitempty"` // the last one that ended and was not canceled
+	Restoring *BackupRun `json:",omitempty"` // the restore that is running
 	Succeeded uint64     `json:",omitempty"` // when the last successful one began
 	Claimable bool       `json:",omitempty"` // a run of any kind waits for a runner
 
@@ -188,6 +189,7 @@ type BackupRun struct {
 
 	Summary string         `json:",omitempty"` // what was done, or why the run failed or was interrupted
 	Backups []StoredBackup `json:",omitempty"` // of a RunFind: the newest 100, newest first
+	Lag     string         `json:",omitempty"` // of a RunFollow: which volumes it has left on an older backup, and why
 }
 
 // RunKind is the kind of work of a run.
@@ -289,4 +291,5 @@ type UpdateBackupRunRequest struct {
 	Total, Done, Sent uint64
 	Summary           string
 	Backups           string // a JSON array of StoredBackup
+	Lag               string
 }

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // maxFailing bounds the set of failing volumes.
@@ -28,14 +30,20 @@ type jobs struct {
 
 	mu      sync.Mutex
 	busy    map[chunk.VolumeID]struct{} // volumes with a running job
-	failing map[chunk.VolumeID]struct{} // volumes whose failure has been logged; at most maxFailing
+	failing map[chunk.VolumeID]failure  // volumes whose last job has failed; at most maxFailing
+}
+
+// A failure is a series of failed jobs on one volume.
+type failure struct {
+	since time.Time
+	last  error
 }
 
 // list returns up to limit volumes that need work, in ascending order starting at from.
 type list func(state *fsm.State, from chunk.VolumeID, limit int) []chunk.VolumeID
 
 func newJobs(t *term, kind string, width int, list list, work func(context.Context, chunk.VolumeID) error) *jobs {
-	return &jobs{term: t, kind: kind, width: width, list: list, work: work, busy: make(map[chunk.VolumeID]struct{}), failing: make(map[chunk.VolumeID]struct{})}
+	return &jobs{term: t, kind: kind, width: width, list: list, work: work, busy: make(map[chunk.VolumeID]struct{}), failing: make(map[chunk.VolumeID]failure)}
 }
 
 // run schedules jobs until the term ends.
@@ -118,14 +126,57 @@ func (j *jobs) release(id chunk.VolumeID, err error) (first bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	delete(j.busy, id)
-	_, again := j.failing[id]
+	f, again := j.failing[id]
 	if err == nil {
 		delete(j.failing, id)
 		return false
 	}
-	if len(j.failing) >= maxFailing { // some entries may be obsolete
-		clear(j.failing)
+	if !again {
+		f.since = time.Now()
 	}
-	j.failing[id] = struct{}{}
+	if !again && len(j.failing) >= maxFailing {
+		j.forgetNewest()
+	}
+	f.last = err
+	j.failing[id] = f
 	return !again
+}
+
+// forgetNewest makes room in j.failing. The oldest failures are the ones to report. j.mu must be held.
+func (j *jobs) forgetNewest() {
+	newest := slices.MaxFunc(slices.Collect(maps.Keys(j.failing)), func(a, b chunk.VolumeID) int { return j.failing[a].since.Compare(j.failing[b].since) })
+	delete(j.failing, newest)
+}
+
+// maxReported limits the failing jobs of one kind that FailingJobs returns.
+const maxReported = 20
+
+// FailingJobs returns the flattens and purges that have failed for the longest time. It fails unless this
+// server is the leader.
+func (c *Coordinator) FailingJobs() (failing []inventory.FailingJob, err error) {
+	l, err := c.current()
+	if err != nil {
+		return nil, err
+	}
+	err = l.node.ReadLocal(func(state *fsm.State) error {
+		failing = append(l.flattens.failures(state), l.purges.failures(state)...)
+		return nil
+	})
+	return failing, err
+}
+
+// failures returns the oldest failures, and forgets those of volumes that no longer need the job.
+func (j *jobs) failures(state *fsm.State) (failing []inventory.FailingJob) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	maps.DeleteFunc(j.failing, func(id chunk.VolumeID, _ failure) bool { return !slices.Contains(j.list(state, id, 1), id) })
+	ids := slices.SortedFunc(maps.Keys(j.failing), func(a, b chunk.VolumeID) int { return j.failing[a].since.Compare(j.failing[b].since) })
+	for _, id := range ids[:min(len(ids), maxReported)] {
+		f := inventory.FailingJob{Kind: j.kind, Volume: "a deleted volume", Since: j.failing[id].since, Err: j.failing[id].last}
+		if v, err := state.VolumeByID(id); err == nil && v.Path != "" {
+			f.Volume = v.Path
+		}
+		failing = append(failing, f)
+	}
+	return failing
 }

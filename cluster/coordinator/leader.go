@@ -20,14 +20,15 @@ type leader struct {
 	*term
 	undo *time.Duration // see Config
 
-	chunkservers *chunkservers // chunkserver sessions and requests
-	gateways     *gateways     // gateway sessions and leases
-	reconciler   *reconciler   // copyset configurations
-	writers      *writers      // snapshots of volumes that are being written
-	scheduler    *scheduler    // periodic tasks
-	maintenance  *maintenance  // flatten and purge jobs
-	spaces       *spaces       // space usage
-	nodes        *machines     // nodes, drives and their jobs
+	chunkservers     *chunkservers // chunkserver sessions and requests
+	gateways         *gateways     // gateway sessions and leases
+	reconciler       *reconciler   // copyset configurations
+	writers          *writers      // snapshots of volumes that are being written
+	scheduler        *scheduler    // periodic tasks
+	maintenance      *maintenance  // flatten and purge jobs
+	flattens, purges *jobs         // their schedulers
+	spaces           *spaces       // space usage
+	nodes            *machines     // nodes, drives and their jobs
 }
 
 // newLeader starts a term. A cluster's first term assigns the cluster ID.
@@ -48,6 +49,8 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l.writers = &writers{term: t, gateways: l.gateways}
 	l.scheduler = &scheduler{term: t, chunkservers: l.chunkservers, writers: l.writers}
 	l.maintenance = newMaintenance(t, l.chunkservers)
+	l.flattens = newJobs(t, "flatten", maxJobs, (*fsm.State).Flattening, l.maintenance.flatten)
+	l.purges = newJobs(t, "purge", maxPurges, (*fsm.State).Purges, l.maintenance.purge)
 	l.spaces = newSpaces(t, l.chunkservers)
 	l.nodes = newMachines(l.chunkservers, l.gateways)
 	// Load the copysets now, so that requests to all of them do not see an empty pool.
@@ -71,8 +74,8 @@ func (l *leader) run() {
 		l.loop(time.Second, l.scheduler.expireTrash),
 		l.loop(time.Second, l.scheduler.sweep),
 		newJobs(l.term, "scheduled snapshot", maxScheduled, l.scheduler.due, l.scheduler.runSchedule).run,
-		newJobs(l.term, "flatten", maxJobs, (*fsm.State).Flattening, l.maintenance.flatten).run,
-		newJobs(l.term, "purge", maxPurges, (*fsm.State).Purges, l.maintenance.purge).run,
+		l.flattens.run,
+		l.purges.run,
 		l.spaces.measure,
 		l.nodes.run,
 	} {

@@ -38,6 +38,7 @@ type Result struct {
 	Outcome Outcome
 	Time    time.Time `json:",omitzero"`  // of the backup that was made, or that the volume holds
 	Note    string    `json:",omitempty"` // for Failed, the error
+	Lags    bool      `json:",omitempty"` // the volume has newer backups, which are not part of a complete set of its group
 }
 
 // Outcome summarizes what happened to a volume.

@@ -99,7 +99,7 @@ func (r *volumeRestore) choose(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if newest.Time.After(r.latest.Time) {
+	if r.lags = newest.Time.After(r.latest.Time); r.lags {
 		r.notes = append(r.notes, "its newer backups are not part of a complete set of its group")
 	}
 	if g.includes(r.entry) && len(g.set.Members) > len(g.entries) {

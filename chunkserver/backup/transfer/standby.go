@@ -54,6 +54,7 @@ type volumeRestore struct {
 
 	outcome Outcome
 	notes   []string
+	lags    bool // see Result.Lags
 	err     error
 }
 
@@ -74,7 +75,7 @@ func (job *clusterRestore) restoreVolume(ctx context.Context, v volumeEntry) err
 }
 
 func (r *volumeRestore) result() Result {
-	return Result{Volume: cmp.Or(r.file.File, r.entry.Path), Outcome: r.outcome, Time: r.latest.Time.UTC(), Note: strings.Join(r.notes, "; ")}
+	return Result{Volume: cmp.Or(r.file.File, r.entry.Path), Outcome: r.outcome, Time: r.latest.Time.UTC(), Note: strings.Join(r.notes, "; "), Lags: r.lags}
 }
 
 // localPath returns the path of the volume that belongs to a catalog entry, or "".

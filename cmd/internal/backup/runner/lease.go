@@ -32,7 +32,9 @@ func (l *lease) hold(ctx context.Context) {
 	working, stop := context.WithCancel(ctx)
 	defer stop()
 	results := make(chan result, 1)
-	l.confirm = func(ctx context.Context) error { return l.update(ctx, result{state: client.RunRunning}) }
+	l.confirm = func(ctx context.Context) error {
+		return l.update(ctx, result{state: client.RunRunning, summary: *l.phase.Load()})
+	}
 	go func() { results <- l.execute(working) }()
 	r, err := l.renew(ctx, results)
 	if err != nil {
@@ -81,7 +83,7 @@ func (l *lease) renew(ctx context.Context, results chan result) (result, error) 
 func (l *lease) update(ctx context.Context, r result) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	request := client.UpdateBackupRunRequest{Name: l.run.Job, Lease: l.id, State: r.state, Summary: clip(r.summary, maxSummary), Backups: r.backups}
+	request := client.UpdateBackupRunRequest{Name: l.run.Job, Lease: l.id, State: r.state, Summary: clip(r.summary, maxSummary), Backups: r.backups, Lag: clip(r.lag, maxSummary)}
 	request.Total, request.Done, request.Sent = l.work.Progress()
 	return l.cluster.API.UpdateBackupRun(ctx, request)
 }

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -36,14 +37,16 @@ type task struct {
 	confirm func(context.Context) error // renews the lease
 
 	repository *backup.Repository
-	done       []string // the parts of the summary
-	found      string   // the backups that a search has found, as JSON
+	done       []string               // the parts of the summary
+	found      string                 // the backups that a search has found, as JSON
+	lag        string                 // see client.BackupRun.Lag
+	phase      atomic.Pointer[string] // what it is doing, for the finding about a run that stalls
 }
 
 // result is what the leader learns about a task.
 type result struct {
-	state            client.RunState
-	summary, backups string
+	state                 client.RunState
+	summary, backups, lag string
 }
 
 func (r *Runner) newTask(claim client.ClaimReply, allowed allowlist.Entry) *task {
@@ -54,14 +57,18 @@ func (r *Runner) newTask(claim client.ClaimReply, allowed allowlist.Entry) *task
 	if t.plan.Check != nil {
 		t.work.CheckPeriod = time.Duration(*t.plan.Check) * time.Second
 	}
+	t.enter("it is opening the repository")
 	return t
 }
+
+// enter records the phase that begins. The leader receives it as the summary of the unfinished run.
+func (t *task) enter(phase string) { t.phase.Store(&phase) }
 
 func (t *task) execute(ctx context.Context) result {
 	if err := t.openAndRun(ctx); err != nil {
 		return result{state: client.RunFailed, summary: err.Error()}
 	}
-	return result{client.RunSucceeded, strings.Join(t.done, "; "), t.found}
+	return result{client.RunSucceeded, strings.Join(t.done, "; "), t.found, t.lag}
 }
 
 func (t *task) openAndRun(ctx context.Context) error {
@@ -74,6 +81,7 @@ func (t *task) openAndRun(ctx context.Context) error {
 		return fmt.Errorf("%v is not the job's repository: check what is mounted there", r)
 	}
 	t.repository = r
+	t.enter("it is transferring data between the volumes and the repository")
 	switch t.run.Kind {
 	case client.RunBackup:
 		return t.backUp(ctx)
@@ -114,6 +122,7 @@ func (t *task) backUp(ctx context.Context) error {
 }
 
 func (t *task) saveMetadata(ctx context.Context, job backup.Job) error {
+	t.enter("it is saving the metadata in the repository")
 	reply, err := ask(ctx, t.cluster.API.GetBackup, client.GetBackupRequest{})
 	if err == nil {
 		err = t.repository.PutMetadata(ctx, job, time.Now(), reply.File)
@@ -136,6 +145,7 @@ func (t *task) prune(ctx context.Context, job backup.Job) error {
 	if err := t.confirm(ctx); err != nil { // the job may have been paused
 		return err
 	}
+	t.enter("it is pruning the repository")
 	if o.Keep != nil {
 		if err := t.repository.PruneMetadata(ctx, job, o.Keep); err != nil {
 			return fmt.Errorf("prune the copies of the metadata: %w", err)
@@ -170,7 +180,20 @@ func (t *task) follow(ctx context.Context) error {
 	options := transfer.RestoreAllOptions{From: t.plan.From, Directory: t.plan.Directory, Pools: Pools(t.plan.Pools), Follow: true}
 	results, err := t.cluster.RestoreAll(ctx, t.repository, options, t.work)
 	t.done = append(t.done, transfer.Summary(results))
+	if t.lag = lagOf(results); t.lag != "" {
+		t.done = append(t.done, t.lag)
+	}
 	return err
+}
+
+// lagOf describes the volume that is furthest behind its newest backup, or returns "" if none is behind.
+func lagOf(results []transfer.Result) string {
+	lagging := slices.DeleteFunc(slices.Clone(results), func(r transfer.Result) bool { return !r.Lags })
+	if len(lagging) == 0 {
+		return ""
+	}
+	oldest := slices.MinFunc(lagging, func(a, b transfer.Result) int { return a.Time.Compare(b.Time) })
+	return fmt.Sprintf("%s stays at its backup of %s, because its newer backups are not part of a complete set of its group", oldest.Volume, oldest.Time.Format(time.RFC3339))
 }
 
 // find lists the backups that were made at a path, and those of the volume that has the path now.
