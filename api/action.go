@@ -120,10 +120,13 @@ var administration = map[string]action{
 	"ListTokens":  listTokens,
 	"CreateLogin": createLogin,
 
-	"ListEvents":    listEvents,
-	"SetWebhook":    setWebhook,
-	"RemoveWebhook": removeWebhook,
-	"GetWebhook":    getWebhook,
+	"ListEvents":      listEvents,
+	"SetWebhook":      setWebhook,
+	"RemoveWebhook":   removeWebhook,
+	"GetWebhook":      getWebhook,
+	"SetHeartbeat":    setHeartbeat,
+	"RemoveHeartbeat": removeHeartbeat,
+	"GetWatch":        getWatch,
 
 	"ListNodes":      listNodes,
 	"RemoveDrive":    removeDrive,

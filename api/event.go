@@ -5,9 +5,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/webhook"
 )
 
@@ -18,7 +20,7 @@ func listEvents(p *params) operation {
 		events, superseded := []client.Event{}, make(map[string]bool)
 		for _, e := range slices.Backward(s.Events()) {
 			events = append(events, client.Event{
-				Severity: string(e.Severity), What: e.What, Why: e.Why, Open: e.Open && !superseded[e.Key], Time: e.Time, First: e.First, Count: e.Count,
+				Severity: string(e.Severity), What: e.What, Why: e.Why, Do: e.Do, Open: e.Open && !superseded[e.Key], Time: e.Time, First: e.First, Count: e.Count,
 			})
 			superseded[e.Key] = true
 		}
@@ -32,8 +34,9 @@ func setWebhook(p *params) operation {
 	if err := webhook.Check(address); err != nil {
 		p.fail("parameter URL: %v", err)
 	}
+	test := webhook.Message{Title: "localsnap: test message", Text: "The cluster reports new problems and their resolutions here.", Urgency: webhook.Urgent}
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		if err := webhook.Send(ctx, address, "localsnap: test message", "The cluster reports new problems and their resolutions here."); err != nil {
+		if err := webhook.Send(ctx, address, test); err != nil {
 			return nil, refuse(client.InvalidArgument, "the test message failed: %v; check the URL, and that the metadata servers can reach it", err)
 		}
 		return just(fsm.SetWebhook{URL: address})(ctx, m)
@@ -44,8 +47,49 @@ func removeWebhook(*params) operation { return just(fsm.SetWebhook{}) }
 
 func getWebhook(*params) operation {
 	return query(func(s *fsm.State) (reply, error) {
-		return &client.WebhookReply{URL: s.Webhook().URL, Undelivered: len(s.Undelivered())}, nil
+		heartbeat := s.Heartbeat()
+		return &client.WebhookReply{URL: s.Webhook().URL, Undelivered: len(s.Undelivered()), Heartbeat: heartbeat.URL, HeartbeatSuspended: heartbeat.Suspended}, nil
 	})
+}
+
+// setHeartbeat stores a URL once it has accepted a call.
+func setHeartbeat(p *params) operation {
+	address := p.secret("URL")
+	if err := webhook.Check(address); err != nil {
+		p.fail("parameter URL: %v", err)
+	}
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		if err := webhook.Ping(ctx, address); err != nil {
+			return nil, refuse(client.InvalidArgument, "the first heartbeat failed: %v; check the URL, and that the metadata servers can reach it", err)
+		}
+		return just(fsm.SetHeartbeat{URL: address})(ctx, m)
+	}
+}
+
+func removeHeartbeat(*params) operation { return just(fsm.SetHeartbeat{}) }
+
+// watcher is a Metadata whose server observes the cluster over time.
+type watcher interface {
+	Watch() (client.WatchReply, error)
+	FailingJobs() ([]inventory.FailingJob, error)
+}
+
+func getWatch(*params) operation {
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		w, ok := m.(watcher)
+		if !ok {
+			return nil, refuse(client.NotSupported, "this server does not watch the cluster")
+		}
+		failing, err := w.FailingJobs()
+		if err != nil {
+			return nil, err
+		}
+		answer, err := w.Watch()
+		for _, j := range failing {
+			answer.FailingJobs = append(answer.FailingJobs, client.FailingJob{Job: j.Kind, File: j.Volume, Error: j.Err.Error(), Age: uint64(time.Since(j.Since).Microseconds())})
+		}
+		return &answer, err
+	}
 }
 
 // maxReason is the maximum length of the reason for a failed backup, in bytes.
@@ -75,6 +119,7 @@ var removals = map[string]struct{ format, parameter string }{
 	"RemoveBackupJob":   {"backup job %s was removed", "Name"},
 	"SetBackupJob":      {"backup job %s was created or changed", "Name"},
 	"RemoveWebhook":     {"the webhook was removed", ""},
+	"RemoveHeartbeat":   {"the heartbeat was removed", ""},
 }
 
 // audited returns an operation that records an event after do, if the action is in removals.

@@ -3,8 +3,10 @@ package api
 import (
 	"context"
 	"math"
+	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
@@ -63,7 +65,7 @@ func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, tak
 	disks := make(map[chunk.ChunkserverID]poolDisk)
 	classSizes := make(map[string]int)
 	for _, cs := range s.Chunkservers() {
-		disks[cs.ID] = poolDisk{presences[cs.ID], cs.Class}
+		disks[cs.ID] = poolDisk{presences[cs.ID], cs.Class, cs.Host, cs.Draining}
 		classSizes[cs.Class]++
 	}
 	var answer client.PoolsReply
@@ -73,7 +75,7 @@ func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, tak
 			Name: p.Name, Class: p.Class, Replicas: p.Replicas, Chunkservers: classSizes[p.Class],
 			Promised: s.ProvisionedIn(p.Name), Free: writable(p.Newest().Of(copysets), disks),
 		}
-		full := false
+		full, machines := false, min(p.Replicas, machinesOf(p.Class, disks))
 		for _, r := range p.Ranges {
 			rendered.Ranges = append(rendered.Ranges, renderRange(r))
 			rendered.Copysets += r.Count
@@ -81,12 +83,15 @@ func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, tak
 			rendered.Used, rendered.Unmeasured = rendered.Used+used, rendered.Unmeasured || !measured
 			for _, set := range r.Of(copysets) {
 				full = countCopyset(&rendered, set, disks) || full
+				if colocated(set, machines, disks) {
+					rendered.Colocated++
+				}
 			}
 		}
 		if rendered.Unmeasured {
 			rendered.Used = 0
 		}
-		rendered.Health = healthOf(rendered, full)
+		rendered.Health = doctor.HealthOf(rendered, full)
 		rendered.Unconfirmed = p.Restored && rendered.Waiting == 0 && p.Unwanted(copysets, s.Chunkservers())
 		rendered.Narrowed = rendered.Moving > 0 && !p.Restored && s.Narrowed(p)
 		answer.Pools = append(answer.Pools, rendered)
@@ -102,7 +107,8 @@ func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, tak
 // poolDisk is what Pools needs to know about a chunkserver.
 type poolDisk struct {
 	cluster.Presence
-	class string
+	class, host string
+	draining    bool
 }
 
 func renderRange(r chunk.CopysetRange) client.CopysetRange {
@@ -134,16 +140,34 @@ func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.Chunkserver
 	return full
 }
 
-func healthOf(p client.Pool, full bool) client.PoolHealth {
-	switch {
-	case p.Copysets == 0 || p.Waiting+p.Unavailable > 0:
-		return client.PoolUnavailable
-	case full:
-		return client.PoolFull
-	case p.Degraded > 0:
-		return client.PoolDegraded
+// machinesOf counts the machines that can store replicas of a class. It returns 0 if one is unknown.
+func machinesOf(class string, disks map[chunk.ChunkserverID]poolDisk) int {
+	hosts := make(map[string]bool)
+	for _, d := range disks {
+		if d.class == class && !d.draining && (d.Connected || d.Unheard) {
+			hosts[d.host] = true
+		}
 	}
-	return client.PoolHealthy
+	if hosts[""] {
+		return 0
+	}
+	return len(hosts)
+}
+
+// colocated reports whether the replicas of a copyset are on fewer than the wanted number of machines,
+// although there are enough of them.
+func colocated(set chunk.Copyset, wanted int, disks map[chunk.ChunkserverID]poolDisk) bool {
+	hosts, replicas := make([]string, 0, 4), 0
+	for _, m := range set.Members {
+		if m.State == chunk.Out {
+			continue
+		}
+		replicas++
+		if host := disks[m.Chunkserver].host; !slices.Contains(hosts, host) {
+			hosts = append(hosts, host)
+		}
+	}
+	return len(hosts) < min(wanted, replicas)
 }
 
 // writable estimates how many bytes fit into a range before the first of its connected

@@ -183,7 +183,7 @@ func (s *service) recordRequest(ctx context.Context, action, query string, code 
 	if isQuery(action) || action == "ReportRunner" || action == "UpdateBackupRun" {
 		level = slog.LevelDebug
 	}
-	if action == "SetWebhook" || strings.Contains(query, "URL=") { // its URL is a credential
+	if action == "SetWebhook" || action == "SetHeartbeat" || strings.Contains(query, "URL=") { // its URL is a credential
 		query = "Action=" + action
 	}
 	s.log.Log(ctx, level, "api: answered", "code", int(code), "took", took, "query", fmt.Sprintf("%.512s", query))

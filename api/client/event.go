@@ -24,6 +24,17 @@ func (c *Client) GetWebhook(ctx context.Context, r WebhookRequest) (WebhookReply
 	return get[WebhookReply](ctx, c, "GetWebhook", r)
 }
 
+// SetHeartbeat calls a URL and, if that succeeds, makes the leader call it every minute. A monitor at that
+// URL then notices a dead cluster. Only administrators may call it.
+func (c *Client) SetHeartbeat(ctx context.Context, r SetWebhookRequest) error {
+	return c.do(ctx, "SetHeartbeat", r, &Reply{})
+}
+
+// RemoveHeartbeat stops those calls. Only administrators may call it.
+func (c *Client) RemoveHeartbeat(ctx context.Context, r WebhookRequest) error {
+	return c.do(ctx, "RemoveHeartbeat", r, &Reply{})
+}
+
 // RecordBackupFailure records an event about a backup that has failed.
 func (c *Client) RecordBackupFailure(ctx context.Context, r BackupFailureRequest) error {
 	return c.do(ctx, "RecordBackupFailure", r, &Reply{})
@@ -45,20 +56,22 @@ type EventsReply struct {
 type Event struct {
 	Severity  string // problem, warning, resolved or note
 	What, Why string
+	Do        string `json:",omitempty"` // what the operator should do, one step on each line
 	Open      bool   // the condition still holds
 	Time      uint64 // of the last occurrence, in microseconds since the Unix epoch
 	First     uint64 // of the first occurrence
 	Count     int
 }
 
-// SetWebhookRequest is the request of [Client.SetWebhook].
+// SetWebhookRequest is the request of [Client.SetWebhook] and [Client.SetHeartbeat].
 type SetWebhookRequest struct {
 	URL string // sent in a header, which proxies do not log
 }
 
 func (SetWebhookRequest) private() {}
 
-// WebhookRequest is the request of [Client.GetWebhook] and [Client.RemoveWebhook]. It has no parameters.
+// WebhookRequest is the request of [Client.GetWebhook], [Client.RemoveWebhook] and [Client.RemoveHeartbeat].
+// It has no parameters.
 type WebhookRequest struct{}
 
 // WebhookReply is the reply of [Client.GetWebhook].
@@ -66,6 +79,9 @@ type WebhookReply struct {
 	Reply
 	URL         string // empty if there is no webhook
 	Undelivered int    // events that it has yet to receive
+
+	Heartbeat          string `json:",omitempty"` // the URL that the leader calls every minute, if any
+	HeartbeatSuspended bool   `json:",omitempty"` // it does not, because the cluster was restored since
 }
 
 // BackupFailureRequest is the request of [Client.RecordBackupFailure].

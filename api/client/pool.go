@@ -99,6 +99,10 @@ type Pool struct {
 	Degraded    int `json:",omitempty"` // copysets with fewer in-sync replicas than Replicas
 	Moving      int `json:",omitempty"` // copysets with a replica too many, or one in another class
 
+	// Colocated counts the copysets whose replicas span fewer machines than they could. The pool is
+	// then degraded.
+	Colocated int `json:",omitempty"`
+
 	// Unconfirmed means that a metadata restore brought back a class or replica count that would
 	// remove replicas. They are kept until SetPool is called with Confirm.
 	Unconfirmed bool `json:",omitempty"`
@@ -113,7 +117,7 @@ type PoolHealth string
 
 const (
 	PoolHealthy     PoolHealth = "healthy"
-	PoolDegraded    PoolHealth = "degraded"    // replicas are missing, but I/O continues
+	PoolDegraded    PoolHealth = "degraded"    // replicas are missing or share a machine, but I/O continues
 	PoolFull        PoolHealth = "full"        // some writes fail for lack of space
 	PoolUnavailable PoolHealth = "unavailable" // some I/O waits for chunkservers
 )

@@ -1,9 +1,9 @@
 package doctor
 
 import (
-	"cmp"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -39,6 +39,13 @@ const (
 	Replaced Case = "replaced" // the role's disk is no longer trusted
 )
 
+func (c Case) text() string {
+	if c == Lost {
+		return "if it is permanently lost"
+	}
+	return "to replace it"
+}
+
 // Action is one step of a finding's advice. The steps are performed in order. A step
 // with If set applies only in that case.
 type Action struct {
@@ -48,48 +55,63 @@ type Action struct {
 	On   []string `json:",omitempty"` // machines to run it on; empty means this or any machine
 	If   Case     `json:",omitempty"`
 	Or   bool     `json:",omitempty"` // this is an alternative to the previous action
-	Hint string   `json:",omitempty"`
+	Hint string   `json:",omitempty"` // the purpose of Command, or a step that has no command
 
-	// Command, if set, is the action's text for a machine that runs localsnap node.
+	// Command is a shell command, in which words in capitals are placeholders.
 	Command string `json:",omitempty"`
 
 	// GivesUp is set if the action discards data that only this role holds.
 	GivesUp bool `json:",omitempty"`
 }
 
-// String returns the action as an instruction or a shell command.
+// String returns the action's machines, its hint and its command.
 func (a Action) String() string {
-	text := a.Hint
+	var parts []string
+	if len(a.On) > 0 {
+		parts = append(parts, "on "+strings.Join(a.On, ", "))
+	}
+	if a.Hint != "" {
+		parts = append(parts, a.Hint)
+	}
+	if command := a.command(); command != "" {
+		parts = append(parts, command)
+	}
+	return strings.Join(parts, ": ")
+}
+
+// command returns Command, or else the command that the verb means for a separate role.
+func (a Action) command() string {
+	if a.Command != "" || a.Role == "node" {
+		return a.Command
+	}
+	var arguments []string
+	for _, id := range a.IDs {
+		arguments = append(arguments, quote.Argument(id))
+	}
+	ids := strings.Join(arguments, " ")
 	switch a.Do {
-	case Start:
-		text = fmt.Sprintf("systemctl start localsnap-%s; journalctl -u localsnap-%[1]s", a.Role)
-	case Restart:
-		text = "systemctl restart localsnap-" + a.Role
+	case Start, Restart:
+		return fmt.Sprintf("systemctl %s localsnap-%s", a.Do, a.Role)
 	case Stop:
-		text = "systemctl disable --now localsnap-" + a.Role
+		return "systemctl disable --now localsnap-" + a.Role
 	case Drain:
-		text = fmt.Sprintf("localsnap chunkserver drain %s", quote.Argument(a.IDs[0]))
+		return fmt.Sprintf("localsnap chunkserver drain %s", ids)
 	case Keep:
-		text = fmt.Sprintf("localsnap chunkserver drain --cancel %s", quote.Argument(a.IDs[0]))
+		return fmt.Sprintf("localsnap chunkserver drain --cancel %s", ids)
 	case Remove:
 		switch {
 		case a.Role == "server":
-			text = fmt.Sprintf("localsnap cluster remove-dead %s", quote.Argument(a.IDs[0]))
+			return fmt.Sprintf("localsnap cluster remove-dead %s", ids)
 		case a.GivesUp:
-			text = fmt.Sprintf("localsnap chunkserver remove %s --lost", quote.Argument(a.IDs[0]))
-		default:
-			text = fmt.Sprintf("localsnap chunkserver remove %s", quote.Argument(a.IDs[0]))
+			return fmt.Sprintf("localsnap chunkserver remove %s --lost", ids)
 		}
+		return fmt.Sprintf("localsnap chunkserver remove %s", ids)
 	case AcceptLoss, Recreate:
-		text = fmt.Sprintf("localsnap copyset %s %s", a.Do, strings.Join(a.IDs, " "))
+		return fmt.Sprintf("localsnap copyset %s %s", a.Do, ids)
 	case Free:
-		text = "delete unneeded snapshots and volumes: localsnap snapshot list --all"
+		return "localsnap snapshot list --all"
 	}
-	text = cmp.Or(a.Command, text)
-	if len(a.On) > 0 {
-		return "on " + strings.Join(a.On, ", ") + ": " + text
-	}
-	return text
+	return ""
 }
 
 // inWords joins actions into one line, with conditional actions in parentheses.
@@ -102,7 +124,7 @@ func inWords(actions []Action) string {
 			if in != "" {
 				b.WriteString(")")
 			}
-			fmt.Fprintf(&b, "   (%s: ", map[Case]string{Lost: "if it is permanently lost", Replaced: "to replace it"}[a.If])
+			fmt.Fprintf(&b, "   (%s: ", a.If.text())
 		case a.Or:
 			b.WriteString("; or ")
 		case i > 0:
@@ -117,16 +139,50 @@ func inWords(actions []Action) string {
 	return b.String()
 }
 
-// free returns the action that frees space.
-func free() Action { return Action{Do: Free} }
+// distinct returns actions with their commands set, and without repetitions. The drives of one node
+// have the same steps.
+func distinct(actions []Action) (once []Action) {
+	for _, a := range actions {
+		a.Command = a.command()
+		same := func(b Action) bool {
+			return a.String() == b.String() && (a.Role == "node" || slices.Equal(a.IDs, b.IDs))
+		}
+		if !slices.ContainsFunc(once, same) {
+			once = append(once, a)
+		}
+	}
+	return once
+}
 
-// hand returns a manual action.
-func hand(hint string, on ...string) Action { return Action{Do: Mend, Hint: hint, On: on} }
+func steps(actions ...Action) []Action { return actions }
 
-func wait(hint string) Action { return Action{Do: Wait, Hint: hint} }
+// run returns a step that runs a command on any machine. hint may be empty.
+func run(hint, command string) Action { return Action{Do: Mend, Hint: hint, Command: command} }
 
-// add returns an action that starts another chunkserver.
-func add(hint string) Action { return Action{Do: Add, Role: "chunkserver", Hint: hint} }
+// hand returns a step that has no command.
+func hand(hint string) Action { return Action{Do: Mend, Hint: hint} }
+
+// wait returns a step that waits. The command, if any, shows the progress.
+func wait(hint, command string) Action { return Action{Do: Wait, Hint: hint, Command: command} }
+
+// free returns the step that frees space.
+func free() Action { return Action{Do: Free, Hint: "delete unneeded snapshots and volumes"} }
+
+// call returns a step that calls the API for chunkservers.
+func call(do Verb, chunkservers ...client.Chunkserver) Action {
+	a := Action{Do: do, Role: "chunkserver"}
+	for _, c := range chunkservers {
+		a.IDs = append(a.IDs, fmt.Sprint(c.ID))
+	}
+	return a
+}
+
+// giveUp returns a step that discards the data of chunkservers that are permanently lost.
+func giveUp(do Verb, chunkservers ...client.Chunkserver) Action {
+	a := call(do, chunkservers...).in(Lost)
+	a.GivesUp = true
+	return a
+}
 
 // in makes a conditional on c.
 func (a Action) in(c Case) Action {
@@ -137,34 +193,6 @@ func (a Action) in(c Case) Action {
 // or marks a as an alternative to the previous action.
 func (a Action) or() Action {
 	a.Or = true
-	return a
-}
-
-// to returns an action on chunkservers. Actions other than API calls name their machines.
-func to(do Verb, chunkservers ...client.Chunkserver) Action {
-	a := Action{Do: do, Role: "chunkserver"}
-	for _, c := range chunkservers {
-		a.IDs = append(a.IDs, fmt.Sprint(c.ID))
-		if do != Drain && do != Keep && do != Remove {
-			a.On = append(a.On, machine(c.Address))
-		}
-	}
-	return a
-}
-
-// handAt returns a manual action on the machine of c.
-func handAt(c client.Chunkserver, hint string) Action {
-	a := to(Mend, c)
-	a.Hint = hint
-	return a
-}
-
-// toServer returns an action on a metadata server.
-func toServer(do Verb, s client.Server) Action {
-	a := Action{Do: do, Role: "server", IDs: []string{s.ID}}
-	if do != Remove {
-		a.On = []string{machine(s.Address)}
-	}
 	return a
 }
 

@@ -5,46 +5,147 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
+const (
+	// A run has stalled after one period of its job without progress, within these bounds.
+	minRunPause = 90 * time.Second
+	maxRunPause = 30 * time.Minute
+	// maxRunnerPause is how long a runner may be absent, as during a restart, before that is a message.
+	maxRunnerPause = 2 * time.Minute
+	// maxLag is how long a follow job may skip newer backups. The source may still be completing their set.
+	maxLag = time.Hour
+)
+
 // checkBackupJobs reports the jobs that fail, are paused, or depend on too few runners.
-func checkBackupJobs(e *Evidence, found *findings) {
+func checkBackupJobs(e *examination) {
 	for _, j := range e.BackupJobs.Jobs {
-		name := "backup job " + j.Name
-		impact := "If the cluster is lost, so is the data written since the job's last successful run."
-		if j.Follow {
-			impact = "The standby volumes lack the backups made since the job's last successful run."
+		checkPause(e, j)
+		checkLastRun(e, j)
+		if j.Paused == "" {
+			checkRunners(e, j)
 		}
-		resume := hand("localsnap backup job resume " + quote.Argument(j.Name))
-		switch {
-		case j.Paused == client.PausedByRestore:
-			found.add(Warning, name+" is paused, because the cluster was restored", impact,
-				hand("make sure that the restore is complete, and that the original cluster no longer runs"), resume)
-		case j.Paused == client.PausedByFailover:
-			found.add(Note, name+" is paused after a failover", "This cluster no longer follows the other site.",
-				hand("to follow it again, see docs/protect/lost-cluster.md, \"The way back\""))
-		case j.Paused != "":
-			found.add(Note, name+" is paused", impact, resume)
-		case j.Fault == client.JobFailed:
-			found.add(Problem, fmt.Sprintf("%s failed on %s: %s", name, j.Last.Runner, j.Trouble), impact, hand("remove the cause"), hand("localsnap backup job run "+quote.Argument(j.Name)))
-		case j.Fault == client.JobMissed:
-			found.add(Problem, name+" has missed a run: "+j.Trouble, impact, enableRunners(j)...)
+	}
+}
+
+// impactOf describes the effect of a job that does not run.
+func impactOf(j client.BackupJob) string {
+	if j.Follow {
+		return "The standby volumes lack the backups made since the job's last successful run."
+	}
+	return "If the cluster is lost, so is the data written since the job's last successful run."
+}
+
+func checkPause(e *examination, j client.BackupJob) {
+	title := jobKey(j) + " is paused"
+	resume := run("", "localsnap backup job resume "+quote.Argument(j.Name))
+	f := Finding{Key: pauseKey(j), Severity: Note, Title: title, What: title, Why: impactOf(j), Actions: steps(resume)}
+	switch j.Paused {
+	case "":
+		e.sound(f.Key, jobKey(j)+" was resumed").immediately()
+	case client.PausedByRestore:
+		f.Severity, f.What = Warning, title+", because the cluster was restored"
+		f.Actions = steps(hand("make sure that the restore is complete, and that the original cluster no longer runs"), resume)
+		e.add(f).immediately()
+	case client.PausedByFailover:
+		f.What, f.Why = title+" after a failover", "This cluster no longer follows the other site."
+		f.Actions = steps(hand(`to follow it again, see docs/protect/lost-cluster.md, "The way back"`))
+		e.add(f).logged()
+	default:
+		e.add(f).logged()
+	}
+}
+
+func checkLastRun(e *examination, j client.BackupJob) {
+	switch k := jobKey(j); {
+	case j.Fault == client.JobFailed:
+		e.add(Finding{
+			Key: k, Severity: Problem, Title: k + " has failed", What: fmt.Sprintf("%s failed on %s: %s", k, j.Last.Runner, j.Trouble),
+			Why: impactOf(j), Actions: steps(hand("remove the cause"), run("", "localsnap backup job run "+quote.Argument(j.Name))),
+		}).immediately()
+	case j.Fault == client.JobMissed:
+		e.add(Finding{Key: k, Severity: Problem, Title: k + " has missed a run", What: k + " has missed a run: " + j.Trouble, Why: impactOf(j), Actions: enableRunners(j)})
+	case j.Paused == "" && (j.Current == nil || j.Current.State == client.RunRunning):
+		e.sound(k, k+" works again")
+	default:
+		e.unknown(k)
+	}
+}
+
+func checkRunners(e *examination, j client.BackupJob) {
+	f := Finding{Key: key("runners", j.Name), Severity: Warning, Actions: enableRunners(j)}
+	cause := ""
+	switch {
+	case len(j.Runners) == 0:
+		f.Title, f.Why = "no runner can serve "+jobKey(j), "The job will miss its next run."
+	case len(j.Runners) == 1:
+		f.Title, f.Why = fmt.Sprintf("only the runner on %s can serve %s", j.Runners[0], jobKey(j)), "The job stops if that machine fails."
+		if len(e.Servers.Servers) == 1 { // the cluster depends on one machine anyway
+			f.Severity = Note
+		}
+	default:
+		return
+	}
+	if j.Fault == client.JobMissed {
+		cause = jobKey(j)
+	}
+	for _, n := range e.Nodes.Nodes {
+		if n.Server != "" && len(j.Unable) == 0 { // such a node has a runner
+			cause = cmp.Or(cause, e.absence(n))
+		}
+	}
+	f.What = f.Title + unable(j)
+	e.add(f).absorbedBy(cause).quietFor(maxRunnerPause)
+}
+
+// checkBackupRuns reports the runs that make no progress, and the follow jobs that succeed but lag.
+func checkBackupRuns(e *examination) {
+	for _, j := range e.BackupJobs.Jobs {
+		period := min(max(time.Duration(j.Every)*time.Second, minRunPause), maxRunPause)
+		checkRun(e, j.Current, Finding{Key: key("stalled-run", j.Name), Title: jobKey(j), Why: "Later runs do not start. " + impactOf(j)}, period)
+		if r := j.Restoring; r != nil {
+			checkRun(e, r, Finding{Key: key("stalled-restore", j.Name), Title: "the restore of " + r.File, Why: "The volume stays incomplete."}, stallLimit)
+		}
+		if j.Last == nil || j.Last.Lag == "" || j.Paused != "" {
 			continue
 		}
-		switch {
-		case j.Paused != "":
-		case len(j.Runners) == 0:
-			found.add(Warning, "no runner can serve "+name+unable(j), "The job will miss its next run.", enableRunners(j)...)
-		case len(j.Runners) == 1:
-			severity := Warning
-			if len(e.Servers.Servers) == 1 { // the cluster depends on one machine anyway
-				severity = Note
-			}
-			found.add(severity, fmt.Sprintf("only the runner on %s can serve %s%s", j.Runners[0], name, unable(j)), "The job stops if that machine fails.", enableRunners(j)...)
+		f := Finding{
+			Key: key("lag", j.Name), Severity: Note, Title: jobKey(j) + " lags", What: jobKey(j) + " lags: " + j.Last.Lag,
+			Why: "A failover would lose the writes since then.", Actions: steps(run("at the other site, find why a volume of the group has no backup", "localsnap backup job list")),
 		}
+		if _, stalled := e.stalled(f.Key, j.Last.Lag, maxLag); stalled {
+			f.Severity = Warning
+		}
+		e.add(f)
+	}
+}
+
+// checkRun reports r if it has made no progress for limit. f has the key, the run's name as its title, and the effect.
+func checkRun(e *examination, r *client.BackupRun, f Finding, limit time.Duration) {
+	if r == nil {
+		return
+	}
+	name := f.Title
+	// A run that passes from runner to runner has stalled too.
+	idle, stalled := e.stalled(f.Key, fmt.Sprint(r.Number, r.Total, r.Done, r.Sent), limit)
+	switch {
+	case r.State != client.RunRunning: // see checkLastRun
+		e.unknown(f.Key)
+	case stalled:
+		f.Severity, f.Title = Problem, name+" makes no progress"
+		f.What = fmt.Sprintf("%s has made no progress on %s for %v: %s", name, r.Runner, idle, cmp.Or(r.Summary, "its repository or a volume does not respond"))
+		at := install{manager: separate, name: r.Runner, role: "runner"}
+		if e.anywhere("").manager == kubernetes {
+			at = e.anywhere("")
+		}
+		f.Actions = steps(at.hand("check that the repository accepts reads and writes"), at.logs("read the runner's log"))
+		e.add(f)
+	default:
+		e.sound(f.Key, name+" makes progress again")
 	}
 }
 
@@ -60,6 +161,6 @@ func enableRunners(j client.BackupJob) []Action {
 	from := cmp.Or(append(slices.Clone(j.Runners), "the machine that ran localsnap backup job set")...)
 	return []Action{
 		hand("copy /etc/localsnap/repositories.conf from " + from + " to each node with a metadata server and a gateway"),
-		hand("check that they reach the repository, and there: systemctl status localsnap-runner"),
+		run("check there that the runner reaches the repository", "systemctl status localsnap-runner"),
 	}
 }

@@ -20,8 +20,7 @@ func TestBackupJobFindings(t *testing.T) {
 		"note: backup job n is paused after a failover":                         {Paused: client.PausedByFailover},
 	} {
 		j.Name = "n"
-		var found findings
-		checkBackupJobs(&Evidence{BackupJobs: client.BackupJobsReply{Jobs: []client.BackupJob{j}}}, &found)
+		found := judgeBy("backup-jobs", &Evidence{BackupJobs: client.BackupJobsReply{Jobs: []client.BackupJob{j}}})
 		var got []string
 		for _, f := range found {
 			got = append(got, string(f.Severity)+": "+f.What)

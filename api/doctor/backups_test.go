@@ -9,12 +9,11 @@ import (
 
 func TestBackupFindings(t *testing.T) {
 	t.Parallel()
-	var found findings
-	checkBackups(new(Evidence), &found)
+	found := judgeBy("backups", new(Evidence))
 	if len(found) > 0 {
 		t.Errorf("without backups: %+v", found)
 	}
-	checkBackups(&Evidence{Backups: client.OverdueBackupsReply{TotalCount: 3, Missing: 1, Pending: 4, FileInfos: []client.FileInfo{{File: "/a"}, {File: "/b"}}}}, &found)
+	found = judgeBy("backups", &Evidence{Backups: client.OverdueBackupsReply{TotalCount: 3, Missing: 1, Pending: 4, FileInfos: []client.FileInfo{{File: "/a"}, {File: "/b"}}}})
 	if len(found) != 2 || found[0].Severity != Warning || found[0].What != "2 volumes have a stale backup, and 1 has none: /a, /b, ..." || found[1].Severity != Note {
 		t.Errorf("findings: %+v", found)
 	}
@@ -22,9 +21,7 @@ func TestBackupFindings(t *testing.T) {
 
 func TestDoubtfulBackups(t *testing.T) {
 	t.Parallel()
-	var found findings
-	checkDoubtfulBackups(new(Evidence), &found)
-	checkDoubtfulBackups(&Evidence{Backups: client.OverdueBackupsReply{DoubtfulCount: 2, Doubtful: []client.DoubtfulBackups{{File: "/a", Before: 1e6}}}}, &found)
+	found := judgeBy("doubtful-backups", &Evidence{Backups: client.OverdueBackupsReply{DoubtfulCount: 2, Doubtful: []client.DoubtfulBackups{{File: "/a", Before: 1e6}}}})
 	if len(found) != 1 || found[0].What != "backups are doubtful: /a before 1970-01-01T00:00:01Z, ..." {
 		t.Errorf("findings: %+v", found)
 	}
@@ -48,8 +45,7 @@ func TestDataLoss(t *testing.T) {
 	} {
 		e := new(Evidence)
 		e.Fleet.Chunkservers, e.Pool.Copysets = c.chunkservers, []client.Copyset{{Members: c.members}}
-		var found findings
-		checkDataLoss(e, &found)
+		found := judgeBy("empty-restore", e)
 		if len(found) > 0 != (c.want != "") || len(found) > 0 && (!strings.Contains(found[0].What, c.want) || !strings.Contains(found[0].Do, "restore --all")) {
 			t.Errorf("%s: %+v, want %q", name, found, c.want)
 		}

@@ -1,26 +1,32 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
+	"slices"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// away returns the chunkservers that are known to be down and satisfy which.
-func (e *Evidence) away(which func(client.Chunkserver) bool) (away []client.Chunkserver) {
-	for i := range e.Fleet.Chunkservers {
-		if c := &e.Fleet.Chunkservers[i]; !c.Connected && !c.Unheard && which(*c) {
-			away = append(away, *c)
-		}
-	}
-	return away
-}
+// maxResyncDelay is how long a replica may wait for its resync before that is a message.
+const maxResyncDelay = 2 * time.Minute
+
+var (
+	resyncKey     = key("resync", "")
+	singleKey     = key("single", "")
+	lackingKey    = key("degraded", "")
+	checkReplicas = run("check the replica states", "localsnap copyset list")
+	watchResync   = wait("wait for the resync to finish", "localsnap top")
+)
 
 // A group counts copysets in the same condition and records the state of their members.
 type group struct {
 	copysets int
+	pools    map[string]bool
 	members  map[uint64]client.MemberState // worst state, by chunkserver
 	current  map[uint64]bool               // the members that are in sync in any of the copysets
 	since    uint64                        // the earliest StaleSince
@@ -30,33 +36,38 @@ func (g *group) add(set client.Copyset) {
 	g.copysets++
 	g.since = earliest(g.since, set.StaleSince)
 	if g.members == nil {
-		g.members, g.current = make(map[uint64]client.MemberState), make(map[uint64]bool)
+		g.pools, g.members, g.current = make(map[string]bool), make(map[uint64]client.MemberState), make(map[uint64]bool)
 	}
+	g.pools[set.Pool] = true
 	for _, m := range set.Members {
 		g.members[m.Chunkserver] = max(g.members[m.Chunkserver], m.State)
 		g.current[m.Chunkserver] = g.current[m.Chunkserver] || m.State == client.MemberInSync
 	}
 }
 
-// unknown stops copysets from waiting for chunkservers that are not in the metadata.
-var unknown = Action{Do: Remove, Role: "chunkserver", IDs: []string{"0"}, If: Lost, GivesUp: true}
+func (g *group) has(c client.Chunkserver) bool { return g.members[c.ID] != 0 }
 
-func checkCopysets(e *Evidence, found *findings) {
-	up := make(map[uint64]bool)
-	for _, c := range e.Fleet.Chunkservers {
-		up[c.ID] = c.Connected || c.Unheard
+// inPools names the pools of g. With one pool, that goes without saying.
+func (e *examination) inPools(g group) string {
+	if len(e.Pools.Pools) < 2 {
+		return ""
 	}
+	return fmt.Sprintf(" in %s %s", english.PluralWord(len(g.pools), "pool", ""), firstFew(slices.Sorted(maps.Keys(g.pools))))
+}
+
+// count begins a sentence about g with the singular or the plural predicate.
+func (e *examination) count(g group, one, many string) string {
+	return fmt.Sprintf("%d of %d copysets %s", g.copysets, len(e.Pool.Copysets), english.PluralWord(g.copysets, one, many))
+}
+
+// checkCopysets reports the copysets that lack replicas, unless a finding about their cause does.
+func checkCopysets(e *examination) {
 	var seeking, waiting, alone, lacking, syncing group
 	rolledBack := e.rolledBack()
 	sparse := false // a copyset in seeking has fewer than three replicas
 	for _, set := range e.Pool.Copysets {
-		there := make(map[client.MemberState]int)
-		for _, m := range set.Members {
-			if up[m.Chunkserver] {
-				there[m.State]++
-			}
-		}
-		inSync, replicas := there[client.MemberInSync], set.ReplicaCount()
+		inSync, replicas := e.current(set), set.ReplicaCount()
+		resyncs := func(m client.CopysetMember) bool { return m.State == client.MemberSyncing && e.up(m.Chunkserver) }
 		switch {
 		case len(set.Members) == 0:
 			seeking.add(set)
@@ -67,54 +78,80 @@ func checkCopysets(e *Evidence, found *findings) {
 			alone.add(set)
 		case inSync < 2 && replicas == 3:
 			waiting.add(set)
-		case inSync < replicas && there[client.MemberSyncing] > 0:
+		case inSync < replicas && slices.ContainsFunc(set.Members, resyncs):
 			syncing.add(set)
 		case inSync < replicas:
 			lacking.add(set)
 		}
 	}
-	of := func(g group, one, many string) string {
-		return fmt.Sprintf("%d of %d copysets %s", g.copysets, len(e.Pool.Copysets), english.PluralWord(g.copysets, one, many))
-	}
-	if awaited := e.away(func(c client.Chunkserver) bool { return c.Awaited }); seeking.copysets > 0 && len(awaited) == 0 { // checkDisconnected reports awaited chunkservers
-		do := []Action{hand("start the chunkservers that joined after the backup; to see what is missing: journalctl -u localsnap-server -g 'copysets.*wait'"), unknown}
-		if sparse { // they wait even then if no complete replica is left
-			do = append(do, Action{Do: Recreate, Role: "chunkserver", IDs: []string{"0"}, If: Lost, GivesUp: true})
-		}
-		found.add(Problem, of(seeking, "has not located its replicas", "have not located their replicas"),
-			"The cluster was restored, and chunkservers unknown to it are missing. They may hold the latest replicas, so continuing without them can lose acknowledged writes.", do...)
-	}
-	if do, _ := e.complete(waiting); waiting.copysets > 0 {
-		found.add(Problem, of(waiting, "has fewer than two replicas in sync", "have fewer than two replicas in sync"), "Writes to them block, because a write needs two durable replicas.",
-			append(do, hand("check the replica states: localsnap copyset list"))...)
-	}
-	if do, _ := e.complete(alone); alone.copysets > 0 {
-		found.add(Problem, of(alone, "has only one of two replicas in sync", "have only one of two replicas in sync"), e.alone(alone), do...)
-	}
-	if do, unclear := e.complete(lacking); lacking.copysets > 0 && unclear { // a known cause has its own finding
-		found.add(Problem, of(lacking, "is degraded, and no resync is running", "are degraded, and no resync is running"), "If another replica fails, I/O blocks.",
-			append(do, hand("check the replica states: localsnap copyset list"))...)
+	reportSeeking(e, seeking, sparse)
+	if waiting.copysets > 0 {
+		e.add(Finding{
+			Key: key("blocked", ""), Severity: Problem, Title: "writes are blocked", What: e.count(waiting, "has fewer than two replicas in sync", "have fewer than two replicas in sync"),
+			Why: "Writes to them block, because a write needs two durable replicas.", Actions: append(e.complete(waiting), checkReplicas),
+		}).absorbedBy(e.unavailablePool(waiting))
 	}
 	if syncing.copysets > 0 {
-		found.add(Warning, of(syncing, "is resyncing", "are resyncing"), "They tolerate one failure fewer until the resync finishes.", wait("wait, and do not restart chunkservers meanwhile: localsnap top"))
+		e.add(Finding{
+			Key: resyncKey, Severity: Warning, Title: "copysets are resyncing", What: e.count(syncing, "is resyncing", "are resyncing") + e.inPools(syncing),
+			Why: "They tolerate one failure fewer until the resync finishes.", Actions: steps(wait("wait, and do not restart chunkservers meanwhile", "localsnap top")),
+		}).quiet(copying).absorbedBy(e.outage(anyChunkserver))
+	}
+	if alone.copysets > 0 {
+		e.add(Finding{
+			Key: singleKey, Severity: Problem, Title: "data has only one replica", What: e.count(alone, "has only one of two replicas in sync", "have only one of two replicas in sync"),
+			Why: e.alone(alone), Actions: append(e.complete(alone), checkReplicas),
+		}).absorbedBy(e.outage(alone.has)).quiet(e.whileCopying()).quietFor(maxResyncDelay)
+	}
+	if lacking.copysets > 0 {
+		e.add(Finding{
+			Key: lackingKey, Severity: Problem, Title: "replicas are missing", What: e.count(lacking, "is degraded, and no resync is running", "are degraded, and no resync is running"),
+			Why: fmt.Sprintf("If another replica fails, I/O blocks%s.", e.inPools(lacking)), Actions: append(e.complete(lacking), checkReplicas),
+		}).absorbedBy(e.whyLacking(lacking)).quietFor(maxResyncDelay)
 	}
 }
 
-// complete returns the actions that restore g's missing replicas: start stopped members,
-// free space, or wait for a resync. If none applies, the cause is unclear and the only
-// action is to investigate.
-func (e *Evidence) complete(g group) (do []Action, unclear bool) {
-	if g.copysets == 0 {
-		return nil, false
+// reportSeeking reports the copysets that have not found their replicas after a restore.
+func reportSeeking(e *examination, seeking group, sparse bool) {
+	if seeking.copysets == 0 || len(e.away(func(c client.Chunkserver) bool { return c.Awaited })) > 0 { // see checkChunkservers
+		return
 	}
-	do = e.start(e.away(func(c client.Chunkserver) bool { return g.members[c.ID] != 0 })...)
-	var out []client.Chunkserver
+	unlisted := client.Chunkserver{ID: 0} // stands for those that are not in the metadata
+	do := steps(hand("start the chunkservers that joined after the backup"), e.anywhere("server").search("see what is missing", "copysets.*wait"), giveUp(Remove, unlisted))
+	if sparse { // they wait even then if no complete replica is left
+		do = append(do, giveUp(Recreate, unlisted))
+	}
+	e.add(Finding{
+		Key: key("unlocated", ""), Severity: Problem, Title: "copysets have not located their replicas", What: e.count(seeking, "has not located its replicas", "have not located their replicas"),
+		Why:     "The cluster was restored, and chunkservers unknown to it may hold the latest replicas, so continuing without them can lose acknowledged writes.",
+		Actions: do,
+	})
+}
+
+// whyLacking returns the key of a finding that explains why g is not being resynced, or "".
+func (e *examination) whyLacking(g group) string {
+	cause := e.outage(g.has)
+	for _, c := range e.filter(func(c client.Chunkserver) bool { return g.members[c.ID] == client.MemberOut }) {
+		cause = cmp.Or(cause, e.shown(keyOf("slow", c)))
+		if c.Full || c.Crowded > 0 {
+			cause = cmp.Or(cause, e.shown(keyOf("space", c)))
+		}
+	}
+	return cmp.Or(cause, e.shown(resyncKey)) // the leader starts only a few resyncs at a time
+}
+
+// complete returns the steps that restore g's missing replicas: start stopped members,
+// free space, or wait for a resync. If none applies, the only step is to investigate.
+func (e *examination) complete(g group) (do []Action) {
+	do = e.start(e.away(g.has)...)
+	var investigate []Action
 	full, syncing := false, false
 	for _, c := range e.Fleet.Chunkservers {
 		switch {
 		case !c.Connected:
 		case g.members[c.ID] == client.MemberOut:
-			out, full = append(out, c), full || c.Full || c.Crowded > 0
+			full = full || c.Full || c.Crowded > 0
+			investigate = append(investigate, e.at(c).logs("check its drive and network, and why its replica is out"))
 		case g.members[c.ID] == client.MemberSyncing:
 			syncing = true
 		}
@@ -123,12 +160,10 @@ func (e *Evidence) complete(g group) (do []Action, unclear bool) {
 		do = append(do, free())
 	}
 	if syncing {
-		do = append(do, wait("wait for the resync to finish: localsnap top"))
+		do = append(do, watchResync)
 	}
 	if len(do) > 0 {
-		return do, false
+		return do
 	}
-	look := to(Mend, out...)
-	look.Hint = "check its disk and network, and why its replica is out: journalctl -u localsnap-chunkserver"
-	return []Action{look}, true
+	return investigate
 }

@@ -1,105 +1,122 @@
-// Package doctor diagnoses a cluster. Each [Finding] states a fault, its impact and the fix.
+// Package doctor has the only rules of a cluster's health. Each [Finding] states a fault, its effect and
+// the steps that end it.
 //
-// The package does no I/O. The caller collects the [Evidence], so the command line and
-// the web UI report the same findings, and a simulator can test them. The advice text is
-// generated from machine-readable actions, which the simulator executes.
+// The package does no I/O and has no memory. The caller collects the [Evidence], so the command line, the
+// web UI and the leader's event log report the same findings, and a simulator can execute their steps.
+// [Judge] returns the findings. [Assess] also tells the leader which of them deserve a message, and
+// what to observe over time.
 package doctor
 
 import (
 	"slices"
-	"time"
-
-	"github.com/localsnap/localsnap/api/client"
+	"strings"
 )
 
-// Evidence is the observed state of a cluster, including the queries that failed.
-type Evidence struct {
-	Now time.Time
-
-	// The leader's replies. Refusal is the error if it could not be queried.
-	Refusal error
-	Servers client.ServersReply
-	Fleet   client.ChunkserversReply
-	Nodes   client.NodesReply // empty if the leader predates them
-	Pool    client.CopysetsReply
-	Pools   client.PoolsReply // empty if the leader predates pools
-	Open    client.AttachmentsReply
-	Trash   int                        // volumes in the recycle bin
-	Late    client.SchedulesReply      // first page of the overdue schedules
-	Backups client.OverdueBackupsReply // first page
-
-	BackupJobs client.BackupJobsReply // empty if the leader predates them
-
-	Asked []Asked              // metadata servers, queried directly
-	Ends  map[string]time.Time // certificate expiry times, by address
-	Roles []Role               // roles with a data directory on this machine
-
-	OnNode bool // this machine runs localsnap node
+// A check judges one aspect of the evidence.
+type check struct {
+	name string // a label of the metric, so it never changes
+	run  func(*examination)
 }
 
-// Asked is the result of querying one metadata server directly.
-type Asked struct {
-	Address string
-	Err     error         // set if the query failed
-	Refused bool          // the server responded but denied access
-	Ahead   time.Duration // lower bound of its clock's offset from the local clock
-	Figures
+// checks are in the order of cause and effect, because a check can refer to earlier findings.
+var checks = []check{
+	{"leader", checkLeader},
+	{"certificates", checkCertificates},
+	{"nodes", checkNodes},
+	{"drives", checkDrives},
+	{"servers", checkServers},
+	{"clocks", checkClocks},
+	{"versions", checkVersions},
+	{"empty-restore", checkDataLoss},
+	{"chunkservers", checkChunkservers},
+	{"stalled-drives", checkStalledDrives},
+	{"slow-drives", checkSlowDrives},
+	{"network", checkNetwork},
+	{"pools", checkPools},
+	{"pool-space", checkPoolSpace},
+	{"drive-space", checkSpace},
+	{"stranded", checkStranded},
+	{"rolled-back", checkRolledBack},
+	{"copysets", checkCopysets},
+	{"rebuild", checkRebuild},
+	{"pool-redundancy", checkRedundancy},
+	{"placement", checkPlacement},
+	{"provisioning", checkProvisioning},
+	{"lost-writes", checkLostWrites},
+	{"lost-data", checkLostData},
+	{"last-copies", checkLastCopies},
+	{"corruption", checkDamage},
+	{"comparisons", checkComparisons},
+	{"pool-settings", checkPoolSettings},
+	{"narrow-classes", checkNarrowClasses},
+	{"conversion", checkConversion},
+	{"node-jobs", checkNodeJobs},
+	{"moves", checkMoves},
+	{"volume-jobs", checkVolumeJobs},
+	{"disks", checkDisks},
+	{"pairs", checkPairs},
+	{"local-roles", checkRoles},
+	{"local-ca", checkCA},
+	{"schedules", checkSchedules},
+	{"backup-jobs", checkBackupJobs},
+	{"backup-runs", checkBackupRuns},
+	{"backups", checkBackups},
+	{"doubtful-backups", checkDoubtfulBackups},
+	{"notifications", checkNotifications},
+	{"trash", checkTrash},
 }
 
-// Role is the state of a role whose data directory is on this machine.
-type Role struct {
-	Role       string // server, chunkserver or gateway
-	Dir        string
-	Dev        string // directory of the enclosing dev cluster, if any
-	Err        error  // set if the query failed; fs.ErrPermission if access was denied
-	Filesystem int64  // statfs magic number
-	Free, Size uint64 // bytes
-	Figures
+// Checks returns the values of [Finding.Check].
+func Checks() (names []string) {
+	for _, c := range checks {
+		names = append(names, c.name)
+	}
+	return names
 }
 
-// Figures holds values from a role's metrics. A zero field was not reported.
-type Figures struct {
-	CertificateEnd time.Time
-	Troubles       []string      // errors from loading certificate files
-	MaxFiles       uint64        // limit on open file descriptors
-	Sync           time.Duration // mean latency of a journal fsync
-	Clients        uint64        // a gateway's client connections
-	MaxClients     uint64        // a gateway's connection limit
-}
-
-// Severity is the urgency of a finding.
-type Severity string
-
-// Severities, most urgent first.
-const (
-	Problem Severity = "problem" // something does not work, or will not survive the next failure
-	Warning Severity = "warning" // something will become a problem
-	Note    Severity = "note"    // informational
-)
-
-// Finding is one diagnosis. What states the fault and Why its impact.
-type Finding struct {
-	Severity  Severity
-	What, Why string
-	Do        string // Actions as text
-	Actions   []Action
+// ConcernsPools reports whether the finding is about the availability, redundancy or space of pools.
+func (f Finding) ConcernsPools() bool {
+	return strings.HasPrefix(f.Check, "pool") ||
+		slices.Contains([]string{"nodes", "drives", "drive-space", "stranded", "rolled-back", "copysets", "placement", "narrow-classes"}, f.Check)
 }
 
 // Judge returns the findings for e, most severe first.
-func Judge(e *Evidence) []Finding {
-	found := findings{}
-	for _, check := range []func(*Evidence, *findings){
-		checkNodes, checkServers, checkLeader, checkClocks, checkVersions, checkCertificates,
-		checkDataLoss, checkChunkservers, checkNetwork, checkStranded, checkRolledBack, checkCopysets, checkRebuild, checkSlowDisks, checkPlacement,
-		checkSpace, checkProvisioning, checkDamage, checkComparisons, checkPools, checkPoolSettings, checkNarrowClasses, checkConversion,
-		checkDisks, checkPairs, checkRoles, checkSchedules, checkBackupJobs, checkBackups, checkDoubtfulBackups, checkTrash,
-	} {
-		check(e, &found)
+func Judge(e *Evidence) []Finding { return Assess(e).Findings() }
+
+// A Verdict is the result of all checks.
+type Verdict struct {
+	// Subjects has one entry for each key. A subject that is absent is sound, or no longer exists.
+	Subjects []Subject
+
+	// Observed has the values whose age the checks need, by name. The leader reports in [Evidence.Watch]
+	// how long each has been the same.
+	Observed map[string]string
+}
+
+// Assess runs all checks.
+func Assess(evidence *Evidence) Verdict {
+	e := examine(evidence)
+	for _, c := range checks {
+		e.check = c.name
+		first := len(e.entries)
+		c.run(e)
+		for _, added := range e.entries[first:] {
+			e.finish(added)
+		}
 	}
-	if len(e.Nodes.Nodes) > 0 || e.Refusal != nil {
-		for i := range found {
-			found[i].Actions = e.adapt(found[i].Actions)
-			found[i].Do = inWords(found[i].Actions)
+	v := Verdict{Observed: e.observed}
+	for _, entry := range e.entries {
+		v.Subjects = append(v.Subjects, entry.Subject)
+	}
+	return v
+}
+
+// Findings returns the findings to show, most severe first.
+func (v Verdict) Findings() []Finding {
+	found := []Finding{}
+	for _, s := range v.Subjects {
+		if s.Status == Reported || s.Status == Logged || s.Status == Quiet {
+			found = append(found, s.Finding)
 		}
 	}
 	order := []Severity{Problem, Warning, Note}
@@ -109,9 +126,7 @@ func Judge(e *Evidence) []Finding {
 	return found
 }
 
-// findings accumulates the results of the checks.
-type findings []Finding
-
-func (f *findings) add(severity Severity, what, why string, do ...Action) {
-	*f = append(*f, Finding{severity, what, why, inWords(do), do})
+// Healthy reports whether findings has no problem and no warning.
+func Healthy(findings []Finding) bool {
+	return !slices.ContainsFunc(findings, func(f Finding) bool { return f.Severity != Note })
 }

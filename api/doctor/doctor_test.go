@@ -40,6 +40,11 @@ func healthy() *Evidence {
 	return e
 }
 
+// judgeBy returns the findings of one check.
+func judgeBy(check string, e *Evidence) []Finding {
+	return slices.DeleteFunc(Judge(e), func(f Finding) bool { return f.Check != check })
+}
+
 // locate puts the chunkservers on machines, with addresses there.
 func (e *Evidence) locate(hosts ...string) {
 	for i, host := range hosts {
@@ -124,10 +129,10 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 			e.Fleet.Chunkservers[0].Connected = false
 			e.Ends = map[string]time.Time{"m1": e.Now.Add(100 * 24 * time.Hour), "m2": time.Unix(1_700_000_000, 0), "c1": time.Unix(1_700_000_000, 0), "c2": time.Unix(1_800_000_000, 0)}
 			e.Now = time.Unix(1_800_000_000-1, 0)
-		}, []string{"problem: the certificate of chunkserver 1 (c1), server m2 expired on 2023-11-14", "warning: the certificate of chunkserver 2 (c2) expires on 2027-01-15"}},
+		}, []string{"problem: the certificate of c1 expired on 2023-11-14", "problem: the certificate of m2 expired on 2023-11-14", "warning: the certificate of c2 expires on 2027-01-15"}},
 		{"all certificates have ended", func(e *Evidence) {
 			*e = Evidence{Now: e.Now, Refusal: down, Asked: []Asked{{Address: "m1", Err: down}}, Ends: map[string]time.Time{"m1": time.Unix(1_700_000_000, 0)}}
-		}, []string{"problem: the certificate of server m1 expired on 2023-11-14"}},
+		}, []string{"problem: the certificate of m1 expired on 2023-11-14"}},
 		{"a revocation does not count", func(e *Evidence) {
 			e.Roles[2].Troubles = []string{"line 3"}
 		}, []string{"problem: the gateway in /var/lib/localsnap/gateway has a certificate error: line 3"}},
@@ -147,7 +152,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		{"one copy is left, as disks are full", func(e *Evidence) {
 			e.Pool.Copysets[7].Members[0].State, e.Pool.Copysets[7].Members[1].State = client.MemberOut, client.MemberOut
 			e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[1].Full = true, true
-		}, []string{"problem: 1 of 64 copysets has fewer than two replicas in sync", "problem: chunkserver 1 (c1) is full", "problem: chunkserver 2 (c2) is full"}},
+		}, []string{"problem: chunkserver 1 (c1) is full", "problem: chunkserver 2 (c2) is full", "problem: 1 of 64 copysets has fewer than two replicas in sync"}},
 		{"resync", func(e *Evidence) { e.Pool.Copysets[7].Members[1].State = client.MemberSyncing },
 			[]string{"warning: 1 of 64 copysets is resyncing"}},
 		{"a chunkserver stalls", func(e *Evidence) { e.Fleet.Chunkservers[1].Silent = 4e6 },
@@ -171,7 +176,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 			[]string{"problem: a chunkserver (c4) was rejected: its replicas of 3 copysets predate the cluster restore"}},
 		{"one is of another cluster", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Connected, e.Fleet.Strangers = false, []client.Stranger{{Address: "c2", Copies: 3, Cluster: "8f14e45f"}}
-		}, []string{"problem: a chunkserver (c2) was rejected: its directory belongs to cluster 8f14e45f", "problem: chunkserver 2 (c2) is down"}},
+		}, []string{"problem: chunkserver 2 (c2) is down", "problem: a chunkserver (c2) was rejected: its directory belongs to cluster 8f14e45f"}},
 		{"another one runs in its place", func(e *Evidence) {
 			e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c2", Host: "c2", Connected: true, Free: 1 << 40, Version: "1.0"})
 			e.Fleet.Chunkservers[1].Connected = false
@@ -215,7 +220,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		{"a chunkserver lags", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Slow, e.Pool.Copysets[9].Members[1].State = true, client.MemberOut
 		},
-			[]string{"problem: 1 of 64 copysets is degraded, and no resync is running", "warning: chunkserver 2 (c2) cannot keep up with the other chunkservers"}},
+			[]string{"warning: chunkserver 2 (c2) cannot keep up with the other chunkservers"}},
 		{"a chunkserver has lagged", func(e *Evidence) { e.Fleet.Chunkservers[1].Slow = true },
 			[]string{"note: chunkserver 2 (c2) is keeping up again after repeatedly falling behind"}},
 		{"two machines", func(e *Evidence) { e.Fleet.Chunkservers[2].Host = "c2" }, []string{"note: two of three replicas share a machine, because there are only two"}},
@@ -299,7 +304,7 @@ func TestDisksAreReplacedOneByOne(t *testing.T) {
 		return do
 	}
 	e.Fleet.Chunkservers[1].Forgetful, e.Fleet.Chunkservers[2].Forgetful = true, true
-	if got, want := advice(), []string{"start another chunkserver; localsnap chunkserver drain 2", "first replace chunkserver 2"}; !slices.Equal(got, want) {
+	if got, want := advice(), []string{"start another chunkserver: localsnap chunkserver serve --help; localsnap chunkserver drain 2", "first replace chunkserver 2"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	e.Fleet.Chunkservers[1].Draining = true

@@ -1,176 +1,318 @@
 package doctor
 
 import (
-	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
-// The checks advise in terms of separate roles. This file rewrites their actions for machines that
-// run localsnap node.
+// The checks get their steps from this file, which words each for the way that its machine is installed.
 
-// The values of client.Node.Manager.
+// The ways to run the roles. The first three are the values of client.Node.Manager.
 const (
+	byHand     = ""
 	systemd    = "systemd"
 	kubernetes = "kubernetes"
+	separate   = "separate" // each role has its own systemd unit
 )
 
-// An install is how a machine runs localsnap node.
+const nodesInKubernetes = `see "Add and remove nodes" in docs/install/kubernetes.md`
+
+// An install is how and where a role runs.
 type install struct {
-	manager string // empty if the operator has started the process
-	name    string // of the machine
+	manager string
+	name    string // of the machine; empty for this or any machine
 	host    string
+	role    string   // as in Action
+	ids     []string // as in Action
+	device  string   // of a drive, if known
 }
 
-func installOf(n client.Node) install { return install{n.Manager, n.Name, machine(n.Address)} }
+func installOf(n client.Node) install {
+	return install{manager: n.Manager, name: n.Name, host: machine(n.Address), role: "node"}
+}
+
+// at returns the install of a chunkserver.
+func (e *examination) at(c client.Chunkserver) install {
+	at := install{manager: separate, name: machine(c.Address), role: "chunkserver"}
+	if n, d, ok := e.driveOf(c.ID); ok {
+		at = installOf(n)
+		at.role, at.device = "chunkserver", d.Device
+	}
+	at.ids = []string{fmt.Sprint(c.ID)}
+	return at
+}
+
+// atServer returns the install of a metadata server.
+func (e *examination) atServer(s client.Server) install {
+	at := install{manager: separate, name: machine(s.Address)}
+	if n, ok := e.findNode(func(n client.Node) bool { return n.Reports && n.Server == s.ID }); ok {
+		at = installOf(n)
+	}
+	at.role, at.ids = "server", []string{s.ID}
+	return at
+}
+
+// atAddress returns the install of a role that the leader does not list.
+func (e *examination) atAddress(address, role string) install {
+	host := machine(address)
+	if n, ok := e.findNode(func(n client.Node) bool { return n.Reports && machine(n.Address) == host }); ok {
+		return installOf(n)
+	}
+	at := install{manager: separate, name: host, host: host, role: role}
+	switch {
+	case podHost.MatchString(host):
+		at.manager = kubernetes
+	case e.OnNode && len(e.Nodes.Nodes) == 0:
+		at.manager = systemd
+	}
+	return at
+}
+
+// here returns the install of a role on this machine.
+func (e *examination) here(role string) install {
+	if !e.OnNode {
+		return install{manager: separate, role: role}
+	}
+	if len(e.Nodes.Nodes) == 0 {
+		return install{manager: systemd, role: role}
+	}
+	return e.anywhere(role)
+}
+
+// anywhere returns the install of the cluster's machines in general.
+func (e *examination) anywhere(role string) install {
+	if n, ok := e.findNode(func(n client.Node) bool { return n.Reports }); ok {
+		return install{manager: n.Manager, role: role}
+	}
+	return install{manager: separate, role: role}
+}
 
 // podHost matches the DNS name of a storage pod, and captures the pod and its namespace.
 var podHost = regexp.MustCompile(`^([a-z0-9-]+)\.localsnap-storage\.([a-z0-9-]+)\.svc`)
 
-// kubectl returns a command on the machine's storage pod.
-func (i install) kubectl(verb string) string {
+// kubectl returns a step on the machine's storage pod, which runs wherever kubectl does.
+func (i install) kubectl(do Verb, hint, verb string) Action {
+	command := "kubectl " + verb + " POD"
 	if m := podHost.FindStringSubmatch(i.host); m != nil {
-		return fmt.Sprintf("kubectl -n %s %s %s", m[2], verb, m[1])
+		command = fmt.Sprintf("kubectl -n %s %s %s", m[2], verb, m[1])
 	}
-	return "kubectl " + verb + " POD"
+	i.name = ""
+	return i.step(do, hint, command)
 }
 
-// choose returns the text that suits the install.
-func (i install) choose(withSystemd, inKubernetes, byHand string) string {
-	return cmp.Or(map[string]string{systemd: withSystemd, kubernetes: inKubernetes}[i.manager], byHand)
-}
-
-func (i install) logs() string {
-	return i.choose("journalctl -u localsnap-node", i.kubectl("logs"), "see the node's log")
-}
-
-// do returns an action on the machine.
-func (i install) do(verb Verb, command string) Action {
-	a := Action{Do: verb, Command: command}
-	if i.name != "" && !strings.HasPrefix(command, "kubectl") {
+// step returns a step on the machine.
+func (i install) step(do Verb, hint, command string) Action {
+	a := Action{Do: do, Role: i.role, IDs: i.ids, Hint: hint, Command: command}
+	if i.manager != separate && (do == Start || do == Restart || do == Stop) {
+		a.Role = "node" // the process that runs all roles
+	}
+	if i.name != "" {
 		a.On = []string{i.name}
 	}
 	return a
 }
 
-// adapt rewrites actions for the machines that they concern.
-func (e *Evidence) adapt(actions []Action) (adapted []Action) {
-	for _, a := range actions {
-		for _, b := range e.rewrite(a) {
-			if b.Command == "" || !slices.ContainsFunc(adapted, func(c Action) bool { return c.String() == b.String() }) {
-				adapted = append(adapted, b)
-			}
-		}
+func (i install) run(hint, command string) Action { return i.step(Mend, hint, command) }
+
+func (i install) hand(hint string) Action { return i.step(Mend, hint, "") }
+
+func (i install) unit() string {
+	if i.manager == separate {
+		return "localsnap-" + i.role
 	}
-	return adapted
+	return "localsnap-node"
 }
 
-// rewrite returns a, or one action for each of its machines if any of them is a node.
-func (e *Evidence) rewrite(a Action) (each []Action) {
-	if len(a.On) < 2 || len(a.IDs) != len(a.On) {
-		return []Action{e.rewriteOne(a)}
+// logs returns the step that reads the log.
+func (i install) logs(hint string) Action {
+	switch i.manager {
+	case kubernetes:
+		return i.kubectl(Mend, hint, "logs")
+	case byHand:
+		return i.hand(hint + ", in the node's log")
 	}
-	for i := range a.On {
-		one := a
-		one.IDs, one.On, one.Or = a.IDs[i:i+1], a.On[i:i+1], a.Or && i == 0
-		each = append(each, e.rewriteOne(one))
-	}
-	if !slices.ContainsFunc(each, func(a Action) bool { return a.Command != "" }) {
-		return []Action{a}
-	}
-	return each
+	return i.run(hint, "journalctl -u "+i.unit())
 }
 
-// target returns the node and drive that an action concerns, as far as they are known. at is how that
-// machine or, for an action on any machine, the cluster is installed. ok is false for separate roles.
-func (e *Evidence) target(a Action) (at install, n client.Node, d client.Drive, ok bool) {
-	switch {
-	case len(a.IDs) == 1 && a.Role == "chunkserver":
-		id, _ := strconv.ParseUint(a.IDs[0], 10, 64) // 0 matches no drive
-		n, d, ok = e.driveOf(id)
-	case len(a.IDs) == 1:
-		n, ok = e.findNode(func(n client.Node) bool { return n.Server == a.IDs[0] })
-	case len(a.On) == 1:
-		n, ok = e.findNode(func(n client.Node) bool { return machine(n.Address) == a.On[0] })
+// search returns the step that finds a regular expression in the log.
+func (i install) search(hint, pattern string) Action {
+	a := i.logs(hint)
+	switch i.manager {
+	case kubernetes:
+		a.Command += " | grep -E " + quote.Argument(pattern)
+	case byHand:
+		a.Hint += ", at " + quote.Argument(pattern)
 	default:
-		some, isNode := e.findNode(func(client.Node) bool { return true })
-		if isNode && (a.Role == "" || a.Do == Add || e.OnNode) {
-			return install{manager: some.Manager}, n, d, true
-		}
+		a.Command += " -g " + quote.Argument(pattern)
 	}
-	if ok || len(e.Nodes.Nodes) > 0 {
-		return installOf(n), n, d, ok
-	}
-	host := strings.Join(a.On, "") // the leader has not replied
-	if podHost.MatchString(host) {
-		return install{kubernetes, host, host}, n, d, true
-	}
-	return install{systemd, host, host}, n, d, e.OnNode && len(a.IDs) == 0
-}
-
-var (
-	roleLogs     = regexp.MustCompile(`journalctl -u (?:localsnap-server|localsnap-chunkserver|'localsnap-\*')( -g)?`)
-	driveWording = strings.NewReplacer("start another chunkserver", "add a drive", "start a chunkserver", "add a drive", "add a chunkserver", "add a drive",
-		"start chunkservers", "add drives", "start more", "add drives", ": localsnap chunkserver serve --help", "", ": localsnap chunkserver list", "")
-)
-
-// rewriteOne rewrites an action on at most one machine.
-func (e *Evidence) rewriteOne(a Action) Action {
-	at, n, d, ok := e.target(a)
-	if !ok || a.Command != "" {
-		return a
-	}
-	var b Action
-	switch {
-	case a.Do == Start && n.Up && d.Name != "":
-		b = revive(n, d)
-	case a.Do == Start && n.Up:
-		b = at.do(Mend, "the node retries by itself: "+at.logs())
-	case a.Do == Start:
-		b = at.do(Start, at.choose("systemctl start localsnap-node; "+at.logs(), at.kubectl("describe pod"), "start its node process"))
-	case a.Do == Restart:
-		b = at.do(Restart, at.choose("systemctl restart localsnap-node", at.kubectl("delete pod"), "restart its node process"))
-	case a.Do == Stop && d.Name == "":
-		b = at.do(Stop, at.choose("systemctl disable --now localsnap-node", "exclude it from the chart's nodes", "stop its node process"))
-	case d.Name != "" && (a.Do == Drain || a.Do == Stop || a.Do == Remove && !a.GivesUp):
-		b.Command = fmt.Sprintf("localsnap drive remove %s", quote.Argument(d.Name))
-	case a.Do == Keep && d.State == client.DriveRemoving:
-		b.Command = fmt.Sprintf("localsnap drive remove %s --cancel", quote.Argument(d.Name))
-	case a.Do == Add && at.manager == kubernetes:
-		b.Command = driveWording.Replace(a.Hint) + ` (see "Add and remove nodes" in docs/install/kubernetes.md)`
-	case a.Do == Add:
-		b.Command = driveWording.Replace(a.Hint) + " (on a node: localsnap drive add DEVICE)"
-	case a.Do == Mend:
-		b = at.do(Mend, at.reword(a.Hint, d))
-		if b.Command == a.Hint && n.Name == "" {
-			return a
-		}
-	default:
-		return a
-	}
-	a.Command, a.On = b.Command, b.On
 	return a
 }
 
-// reword puts the node's log and the drive's device into a hint.
-func (i install) reword(hint string, d client.Drive) string {
-	if d.Device != "" {
-		check := "smartctl -a " + quote.Argument(d.Device)
-		if i.manager == kubernetes && strings.HasPrefix(hint, "journalctl") { // only this part runs on the machine
-			check = "on " + i.name + ": " + check
-		}
-		hint = strings.Replace(hint, "smartctl -a on its disk", check, 1)
+// start returns the steps that start the process.
+func (i install) start() []Action {
+	switch i.manager {
+	case kubernetes:
+		return steps(i.kubectl(Start, "find why its pod does not run", "describe pod"))
+	case byHand:
+		return steps(i.step(Start, "start its node process", ""))
 	}
-	return roleLogs.ReplaceAllStringFunc(hint, func(command string) string {
-		if strings.HasSuffix(command, " -g") {
-			return i.logs() + i.choose(" -g", " | grep -E", ", at")
+	start := i.step(Start, "", "systemctl start "+i.unit())
+	i.role, i.ids = start.Role, nil
+	return steps(start, i.logs("find why it stopped"))
+}
+
+func (i install) restart() Action {
+	switch i.manager {
+	case kubernetes:
+		return i.kubectl(Restart, "", "delete pod")
+	case byHand:
+		return i.step(Restart, "restart its node process", "")
+	}
+	return i.step(Restart, "", "systemctl restart "+i.unit())
+}
+
+// stop returns the step that stops the process permanently.
+func (i install) stop() Action {
+	switch i.manager {
+	case kubernetes:
+		return i.step(Stop, "exclude it from the chart's nodes", "")
+	case byHand:
+		return i.step(Stop, "stop its node process", "")
+	}
+	return i.step(Stop, "", "systemctl disable --now "+i.unit())
+}
+
+// smart returns the step that reads the drive's own diagnosis.
+func (i install) smart() Action {
+	if i.device == "" {
+		return i.run("check the drive", "smartctl -a DEVICE")
+	}
+	return i.run("check the drive", "smartctl -a "+quote.Argument(i.device))
+}
+
+// addDrive returns the step that adds storage. detail continues the hint, and may be empty.
+func (e *examination) addDrive(detail string) Action {
+	a := Action{Do: Add, Role: "chunkserver"}
+	switch e.anywhere("").manager {
+	case separate:
+		a.Hint, a.Command = strings.TrimSpace("start another chunkserver "+detail), "localsnap chunkserver serve --help"
+	case kubernetes:
+		a.Hint = strings.TrimSpace("add a drive "+detail) + "; " + nodesInKubernetes
+	default:
+		a.Hint, a.Command = strings.TrimSpace("add a drive "+detail), "localsnap drive add DEVICE"
+	}
+	return a
+}
+
+// revive returns the step that brings back a drive of a node that is up.
+func revive(n client.Node, d client.Drive) Action {
+	at := installOf(n)
+	if d.State == client.DriveMissing {
+		return at.hand("connect the drive, or mount it at " + quote.Argument(d.Dir) + "; the node then starts it")
+	}
+	return at.logs("the node retries by itself; find why the drive fails")
+}
+
+// replaceDrive returns the step that puts another drive in the place of d.
+func replaceDrive(n client.Node, d client.Drive) Action {
+	at := installOf(n)
+	if at.manager == kubernetes {
+		return at.hand("replace the drive; " + nodesInKubernetes)
+	}
+	return at.run("", fmt.Sprintf("localsnap drive replace %s DEVICE", quote.Argument(d.Name)))
+}
+
+func removeDrive(d client.Drive) Action {
+	return run("", fmt.Sprintf("localsnap drive remove %s", quote.Argument(d.Name)))
+}
+
+// remove returns the steps that remove a chunkserver without replicas.
+func (e *examination) remove(c client.Chunkserver) []Action {
+	remove := call(Remove, c)
+	if _, d, ok := e.driveOf(c.ID); ok {
+		remove.Command = removeDrive(d).Command
+	} else if c.Connected {
+		return steps(e.at(c).stop(), remove)
+	}
+	return steps(remove)
+}
+
+// keep returns the step that cancels the drain of a chunkserver.
+func (e *examination) keep(c client.Chunkserver) Action {
+	keep := call(Keep, c)
+	if d := e.drives[c.ID].drive; d.State == client.DriveRemoving {
+		keep.Command = cancelRemoval(d).Command
+	}
+	return keep
+}
+
+func cancelRemoval(d client.Drive) Action {
+	return run("", fmt.Sprintf("localsnap drive remove %s --cancel", quote.Argument(d.Name)))
+}
+
+// start returns the steps that bring disconnected chunkservers back.
+func (e *examination) start(away ...client.Chunkserver) (do []Action) {
+	runs := make(map[string]bool)     // by address
+	rejected := make(map[string]bool) // with its own directory
+	for _, s := range e.Fleet.Strangers {
+		runs[s.Address], rejected[s.Address] = true, s.Newer
+	}
+	for _, c := range e.Fleet.Chunkservers {
+		runs[c.Address] = runs[c.Address] || c.Connected
+	}
+	for _, c := range away {
+		n, d, _ := e.driveOf(c.ID)
+		switch {
+		case rejected[c.Address]:
+			do = append(do, wait("resolve the finding about its rejection", ""))
+		case runs[c.Address]:
+			do = append(do, e.at(c).hand("restart it with its original directory: it is running with a different one"))
+		case e.ended(c.Address):
+			do = append(do, e.at(c).run("renew its certificate", "localsnap cert node --help"))
+		case n.Up:
+			do = append(do, revive(n, d))
+		default:
+			do = append(do, e.at(c).start()...)
 		}
-		return i.logs()
-	})
+	}
+	return do
+}
+
+// startServer returns the steps that bring a disconnected metadata server back.
+func (e *examination) startServer(s client.Server) []Action {
+	at := e.atServer(s)
+	if slices.ContainsFunc(e.Nodes.Nodes, func(n client.Node) bool { return n.Reports && n.Up && n.Server == s.ID }) {
+		return steps(at.logs("the node retries by itself; find why the server fails"))
+	}
+	return at.start()
+}
+
+// replace returns the steps that replace a chunkserver with a suspect drive. Chunkservers
+// are replaced one at a time, so that replicas do not move to one that is also leaving.
+func (e *examination) replace(c client.Chunkserver) (do []Action) {
+	if c.Draining {
+		return nil // already being replaced; its removal is advised once it is empty
+	}
+	for _, o := range e.Fleet.Chunkservers {
+		if o.Draining && o.Copysets > 0 || o.Forgetful && o.ID < c.ID {
+			return steps(wait("first replace "+e.brief(o), "").in(Replaced))
+		}
+	}
+	if n, d, ok := e.driveOf(c.ID); ok {
+		return steps(replaceDrive(n, d).in(Replaced))
+	}
+	if e.needed(c) {
+		do = append(do, e.addDrive("").in(Replaced))
+	}
+	return append(do, call(Drain, c).in(Replaced))
+}
+
+// suspect returns the steps for a drive that misbehaves: first, a check of the drive, and its replacement.
+func (e *examination) suspect(c client.Chunkserver, first ...Action) []Action {
+	return slices.Concat(first, steps(e.at(c).smart()), e.replace(c))
 }

@@ -1,18 +1,21 @@
 package doctor
 
 import (
-	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
 )
 
+// maxReconnect is how long chunkservers may take to find each other after a restart.
+const maxReconnect = 20 * time.Second
+
 // checkNetwork reports chunkservers that reach the leader but not each other. A
 // chunkserver that is partitioned from several others gets a single finding.
-func checkNetwork(e *Evidence, found *findings) {
+func checkNetwork(e *examination) {
 	var most []client.Chunkserver
 	for _, c := range e.Fleet.Chunkservers {
 		if len(c.Unreachable) > 0 {
@@ -39,15 +42,18 @@ func checkNetwork(e *Evidence, found *findings) {
 		if n := e.partitioned(c); n > 0 {
 			why = "I/O on " + english.Plural(n, "copyset", "") + " blocks until the connection returns or a replica is rebuilt elsewhere."
 		}
-		found.add(Problem, fmt.Sprintf("%s and %s cannot reach each other", e.name(c), strings.Join(others, ", ")), why,
-			handAt(c, "check the network and firewalls between them: journalctl -u localsnap-chunkserver"))
+		pair := e.name(c) + " and " + strings.Join(others, ", ")
+		e.add(Finding{
+			Key: keyOf("unreachable", c), Severity: Problem, Title: e.label(c) + " cannot reach other drives", What: pair + " cannot reach each other",
+			Why: why, Actions: steps(e.at(c).logs("check the network and firewalls between them")),
+		}).waitFor(maxReconnect, pair+" do not reach each other yet", "Chunkservers reconnect for some seconds after a crash, so waiting is enough for now.")
 	}
 }
 
 // partitioned counts the copysets whose primary cannot reach an in-sync member, where
 // c is either of the two.
-func (e *Evidence) partitioned(c client.Chunkserver) (n int) {
-	for _, set := range e.Pool.Copysets {
+func (e *examination) partitioned(c client.Chunkserver) (n int) {
+	for _, set := range e.memberships[c.ID] {
 		if slices.ContainsFunc(set.Members, func(m client.CopysetMember) bool {
 			return m.State == client.MemberInSync && (set.Primary == c.ID && slices.Contains(c.Unreachable, m.Chunkserver) ||
 				m.Chunkserver == c.ID && slices.Contains(c.Unreachable, set.Primary))

@@ -1,7 +1,6 @@
 package doctor
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,153 +12,149 @@ import (
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
-// The findings in this file concern nodes that report to the leader. Separate roles and nodes of
-// older versions are judged by their chunkservers and servers.
+const planned = "the operator has asked for it"
 
-// findNode returns the first reporting node that satisfies which.
-func (e *Evidence) findNode(which func(client.Node) bool) (client.Node, bool) {
+func nodeName(n client.Node) string { return fmt.Sprintf("node %s (%s)", n.Name, machine(n.Address)) }
+
+// checkNodes reports the machines that are down. Each of these findings absorbs those about the
+// machine's drives and its server.
+func checkNodes(e *examination) {
 	for _, n := range e.Nodes.Nodes {
-		if n.Reports && which(n) {
-			return n, true
-		}
-	}
-	return client.Node{}, false
-}
-
-// driveOf returns the drive of a chunkserver, and its node.
-func (e *Evidence) driveOf(id uint64) (n client.Node, d client.Drive, ok bool) {
-	is := func(d client.Drive) bool { return id != 0 && d.Chunkserver == id }
-	n, ok = e.findNode(func(n client.Node) bool { return slices.ContainsFunc(n.Drives, is) })
-	if ok {
-		d = n.Drives[slices.IndexFunc(n.Drives, is)]
-	}
-	return n, d, ok
-}
-
-// chunkserverOf returns the chunkserver of a drive, if it has registered.
-func (e *Evidence) chunkserverOf(d client.Drive) (client.Chunkserver, bool) {
-	i := slices.IndexFunc(e.Fleet.Chunkservers, func(c client.Chunkserver) bool { return c.ID == d.Chunkserver })
-	if i < 0 {
-		return client.Chunkserver{}, false
-	}
-	return e.Fleet.Chunkservers[i], true
-}
-
-// name returns the name of a chunkserver's drive, or else its ID and address.
-func (e *Evidence) name(c client.Chunkserver) string {
-	if _, d, ok := e.driveOf(c.ID); ok {
-		return driveName(d)
-	}
-	return fmt.Sprintf("chunkserver %d (%s)", c.ID, c.Address)
-}
-
-// brief is name without the device or address.
-func (e *Evidence) brief(c client.Chunkserver) string {
-	if _, d, ok := e.driveOf(c.ID); ok {
-		return "drive " + d.Name
-	}
-	return fmt.Sprint("chunkserver ", c.ID)
-}
-
-func driveName(d client.Drive) string {
-	return fmt.Sprintf("drive %s (%s)", d.Name, cmp.Or(d.Device, d.Dir, d.Address))
-}
-
-// explained reports whether checkNodes reports why a chunkserver is down.
-func (e *Evidence) explained(c client.Chunkserver) bool {
-	n, d, ok := e.driveOf(c.ID)
-	return ok && (!n.Up || d.State == client.DriveMissing || d.State == client.DriveFailed || d.State == client.DriveStarting)
-}
-
-// removing reports whether the leader will remove a chunkserver by itself.
-func (e *Evidence) removing(c client.Chunkserver) bool {
-	_, d, _ := e.driveOf(c.ID)
-	return d.State == client.DriveRemoving
-}
-
-func checkNodes(e *Evidence, found *findings) {
-	for _, n := range e.Nodes.Nodes {
-		if !n.Reports {
-			continue
-		}
-		checkNode(e, n, found)
-		for _, d := range n.Drives {
-			if n.Up {
-				checkDrive(e, n, d, found)
-			}
-			if d.State == client.DriveRemoving && n.State != client.NodeRetiring {
-				found.add(Note, driveName(d)+" is being removed", waitsFor(d.Waiting), wait("wait: localsnap drive list"),
-					hand(fmt.Sprintf("localsnap drive remove %s --cancel", quote.Argument(d.Name))).or())
-			}
-		}
-	}
-	if r := e.Nodes.Restart; r != nil && r.Failure != "" {
-		found.add(Warning, "the rolling restart has stopped: "+r.Failure, "These nodes were not restarted: "+strings.Join(r.Pending, ", ")+".",
-			hand("resolve that, and repeat it: localsnap cluster restart"), hand("localsnap cluster restart --cancel").or())
+		checkNode(e, n)
+		checkMaintenance(e, n)
 	}
 }
 
-func waitsFor(waiting string) string {
-	if waiting == "" {
-		return "The leader finishes this by itself."
-	}
-	return "Progress: " + waiting + "."
-}
-
-func checkNode(e *Evidence, n client.Node, found *findings) {
-	name := fmt.Sprintf("node %s (%s)", n.Name, machine(n.Address))
-	start := Action{Do: Start, Role: "node", On: []string{machine(n.Address)}}
-	left := (time.Duration(n.Maintenance) * time.Microsecond).Round(time.Second)
-	end := hand(fmt.Sprintf("localsnap node maintenance %s --end", quote.Argument(n.Name)))
+func checkNode(e *examination, n client.Node) {
+	k, name := nodeKey(n), nodeName(n)
 	switch {
 	case n.State == client.NodeRetired:
-		found.add(Note, name+" is retired, but still runs", "The cluster no longer uses it.", Action{Do: Stop, Role: "node", On: start.On})
-	case n.State == client.NodeRetiring:
-		severity, what := Note, name+" is being retired"
-		if !n.Up {
-			severity, what = Warning, name+" is down, and being retired"
-		}
-		found.add(severity, what, waitsFor(n.Waiting), wait("wait: localsnap drive list"),
-			hand(fmt.Sprintf("localsnap node retire %s --cancel", quote.Argument(n.Name))).or())
+		e.add(Finding{Key: k, Severity: Note, What: name + " is retired, but still runs", Why: "The cluster no longer uses it.", Actions: steps(installOf(n).stop())})
 	case n.State == client.NodeRestarting:
-		found.add(Warning, name+" is restarting", "The cluster tolerates one failure fewer until it has resynced.", wait("wait: localsnap drive list"))
-	case n.State == client.NodeMaintenance && n.Up:
-		found.add(Note, fmt.Sprintf("%s is in maintenance for another %v", name, left), "It can be shut down without a rebuild.", wait("wait"), end.or())
-	case n.State == client.NodeMaintenance:
-		found.add(Warning, fmt.Sprintf("%s is down for maintenance, which ends in %v", name, left),
-			"Its replicas are not rebuilt until then, so the cluster tolerates one failure fewer.", start, end.in(Lost))
-	case n.Up, e.expired(n): // checkCertificates reports an expired certificate
-	case n.Server == "" && len(n.Drives) == 0:
-		found.add(Note, name+" is down", "It stores no data.", append([]Action{start}, e.replaceNode(n)...)...)
+		e.add(Finding{
+			Key: k, Severity: Warning, What: name + " is restarting",
+			Why: "The cluster tolerates one failure fewer until it has resynced.", Actions: steps(watchDrives),
+		}).quiet(planned)
+	case n.State == client.NodeMaintenance, n.State == client.NodeRetiring && n.Up:
+		e.unknown(k)
+	case n.Up:
+		e.sound(k, k+" is back")
+	case n.State == client.NodeRetiring:
+		e.add(Finding{
+			Key: k, Severity: Problem, Title: k + " is down", What: name + " is down, and being retired",
+			Why: e.impact(n), Actions: steps(watchDrives, cancelRetirement(n).or()),
+		})
 	default:
-		found.add(Problem, name+" is down", e.impact(n), append([]Action{start}, e.replaceNode(n)...)...)
+		severity := Problem
+		if n.Server == "" && len(n.Drives) == 0 { // it only uses volumes
+			severity = Warning
+		}
+		e.add(Finding{
+			Key: k, Severity: severity, Title: k + " is down", What: name + " is down" + rolesOf(n),
+			Why: e.impact(n), Actions: append(e.startNode(n), e.replaceNode(n)...),
+		}).absorbedBy(e.expiredOn(n))
 	}
 }
 
-// expired reports whether one of a node's roles presents an expired certificate.
-func (e *Evidence) expired(n client.Node) bool {
-	return e.ended(n.Address) || slices.ContainsFunc(n.Drives, func(d client.Drive) bool { return e.ended(d.Address) })
+var watchDrives = wait("wait", "localsnap drive list")
+
+func checkMaintenance(e *examination, n client.Node) {
+	if n.State != client.NodeMaintenance {
+		e.sound(maintenanceKey(n), "the maintenance of "+nodeKey(n)+" ended").immediately()
+		return
+	}
+	left := micros(n.Maintenance).Round(time.Second)
+	end := run("", fmt.Sprintf("localsnap node maintenance %s --end", quote.Argument(n.Name)))
+	f := Finding{
+		Key: maintenanceKey(n), Severity: Note, Title: nodeKey(n) + " is in maintenance", What: fmt.Sprintf("%s is in maintenance for another %v", nodeName(n), left),
+		Why: "It can be shut down without a rebuild.", Actions: steps(wait("wait", ""), end.or()),
+	}
+	stopped := func(c client.Chunkserver) bool { return !e.up(c.ID) }
+	if !n.Up || slices.ContainsFunc(e.chunkserversOf(n.Drives...), stopped) {
+		f.Severity, f.What = Warning, fmt.Sprintf("%s is down for maintenance, which ends in %v", nodeName(n), left)
+		f.Why, f.Actions = "Its replicas are not rebuilt until then, so the cluster tolerates one failure fewer.", steps(e.startNode(n)[0], end.in(Lost))
+	}
+	e.add(f).logged()
+}
+
+// absence returns the key of the finding that explains why the roles of a node are down, or "".
+func (e *examination) absence(n client.Node) string {
+	if n.State == client.NodeMaintenance {
+		return e.shown(maintenanceKey(n))
+	}
+	return e.shown(nodeKey(n))
+}
+
+// excuse returns the reason to send no message about the roles of a node, or "".
+func excuse(n client.Node) string {
+	if n.State == client.NodeMaintenance || n.State == client.NodeRestarting {
+		return planned
+	}
+	return ""
+}
+
+// expiredOn returns the key of the finding that a certificate of a node has expired, or "".
+func (e *examination) expiredOn(n client.Node) string {
+	cause := e.expiry(n.Address)
+	for _, d := range n.Drives {
+		if cause == "" {
+			cause = e.expiry(d.Address)
+		}
+	}
+	return cause
+}
+
+// rolesOf names what the cluster loses with a node, as the end of a sentence.
+func rolesOf(n client.Node) string {
+	var roles, drives []string
+	for _, d := range n.Drives {
+		drives = append(drives, d.Name)
+	}
+	if len(drives) > 0 {
+		roles = append(roles, english.PluralWord(len(drives), "drive", "")+" "+firstFew(drives))
+	}
+	if n.Server != "" {
+		roles = append(roles, "a metadata server")
+	}
+	if len(roles) == 0 {
+		return ""
+	}
+	return ", with " + strings.Join(roles, " and ")
 }
 
 // impact describes the effect of a node's absence.
-func (e *Evidence) impact(n client.Node) string {
-	var sentences, names []string
-	for _, d := range n.Drives {
-		names = append(names, d.Name)
+func (e *examination) impact(n client.Node) string {
+	effect := e.risk(e.chunkserversOf(n.Drives...)...)
+	if n.Server != "" && e.Servers.MayFail == 0 {
+		effect += " " + MayFail(0)
 	}
-	if len(names) > 0 {
-		sentences = append(sentences, "Its drives are unavailable: "+strings.Join(names, ", ")+".")
-	}
-	if n.Server != "" {
-		sentences = append(sentences, MayFail(e.Servers.MayFail))
-	}
-	return strings.Join(sentences, " ")
+	return effect
 }
 
-// replaceNode returns the actions for a node that is permanently lost.
-func (e *Evidence) replaceNode(n client.Node) []Action {
-	if n.Manager == kubernetes {
-		return []Action{hand(`see "Add and remove nodes" in docs/install/kubernetes.md`).in(Lost)}
+// startNode returns the steps that start the roles of a machine.
+func (e *examination) startNode(n client.Node) (do []Action) {
+	if n.Reports && !n.Up {
+		return installOf(n).start()
+	}
+	for _, s := range e.Servers.Servers {
+		if s.ID == n.Server && !s.Connected {
+			do = e.startServer(s)
+		}
+	}
+	away := slices.DeleteFunc(e.chunkserversOf(n.Drives...), func(c client.Chunkserver) bool { return c.Connected })
+	if do = append(do, e.start(away...)...); len(do) == 0 {
+		return steps(hand("start its roles"))
+	}
+	return do
+}
+
+// replaceNode returns the steps for a node that is permanently lost.
+func (e *examination) replaceNode(n client.Node) []Action {
+	switch {
+	case !n.Reports:
+		return e.replaceRoles(n)
+	case n.Manager == kubernetes:
+		return steps(hand(nodesInKubernetes).in(Lost))
 	}
 	var roles []string
 	if n.Server != "" {
@@ -171,22 +166,32 @@ func (e *Evidence) replaceNode(n client.Node) []Action {
 	if n.Gateway != "" {
 		roles = append(roles, "gateway")
 	}
-	command := fmt.Sprintf("localsnap node token %s --replace --address ADDRESS", quote.Argument(n.Name))
+	token := run("", fmt.Sprintf("localsnap node token %s --replace --address ADDRESS", quote.Argument(n.Name))).in(Lost)
 	if len(roles) == 1 || len(roles) == 2 {
-		command += " --role " + strings.Join(roles, ",")
+		token.Command += " --role " + strings.Join(roles, ",")
 	}
-	join := "localsnap node join" + strings.Repeat(" --drive DEVICE", len(n.Drives))
-	replace := hand(command + "; then, on its successor: " + join).in(Lost)
+	join := run("on its successor", "localsnap node join"+strings.Repeat(" --drive DEVICE", len(n.Drives))).in(Lost)
 	needed := func(d client.Drive) bool { return !e.spare(d, n.Drives) }
 	if n.Server != "" && len(e.Servers.Servers) <= 3 || slices.ContainsFunc(n.Drives, needed) {
-		return []Action{replace}
+		return steps(token, join)
 	}
-	return []Action{hand(fmt.Sprintf("localsnap node retire %s --dead", quote.Argument(n.Name))).in(Lost), replace.or()}
+	return steps(run("", fmt.Sprintf("localsnap node retire %s --dead", quote.Argument(n.Name))).in(Lost), token.or(), join)
+}
+
+// replaceRoles is replaceNode for a machine with separate roles.
+func (e *examination) replaceRoles(n client.Node) (do []Action) {
+	if n.Server != "" {
+		do = append(do, removeServer(n.Server))
+	}
+	for _, c := range e.chunkserversOf(n.Drives...) {
+		do = append(do, e.replaceLost(c)...)
+	}
+	return do
 }
 
 // spare reports whether the replicas of d fit on enough machines without the drives in leaving.
-func (e *Evidence) spare(d client.Drive, leaving []client.Drive) bool {
-	c, registered := e.chunkserverOf(d)
+func (e *examination) spare(d client.Drive, leaving []client.Drive) bool {
+	c, registered := e.chunkservers[d.Chunkserver]
 	if !registered {
 		return true
 	}
@@ -202,72 +207,4 @@ func (e *Evidence) spare(d client.Drive, leaving []client.Drive) bool {
 	}
 	slices.Sort(hosts)
 	return len(slices.Compact(hosts)) >= e.replicas(c)
-}
-
-// checkDrive judges a drive of a node that is up.
-func checkDrive(e *Evidence, n client.Node, d client.Drive, found *findings) {
-	c, registered := e.chunkserverOf(d)
-	what := driveName(d)
-	switch {
-	case d.State == client.DriveOK && d.System:
-		found.add(Note, what+" is on the system's own file system", "That suits a trial. Other programs compete for its space and its I/O.", replaceDrive(n, d))
-		return
-	case d.State == client.DriveStarting:
-		found.add(Warning, what+" is starting", "It does not serve its "+english.Plural(d.Replicas, "replica", "")+" yet.", wait("wait: localsnap drive list"), revive(n, d).or())
-		return
-	case d.State == client.DriveMissing:
-		what += " is missing"
-	case d.State == client.DriveFailed:
-		what += " has failed"
-	default:
-		return
-	}
-	if d.LastError != "" {
-		what += ": " + d.LastError
-	}
-	severity, why := Problem, english.Plural(d.Replicas, "copyset is", "copysets are")+" degraded."
-	switch {
-	case d.Replicas > 0:
-	case registered && e.degraded(c):
-		why = "Its replicas have not been rebuilt on other drives."
-	default:
-		severity, why = Warning, "It holds no replicas."
-	}
-	do := []Action{revive(n, d)}
-	if !c.Awaited && !e.holdsLast(c) { // these have findings of their own, with the risk
-		do = append(do, replaceDrive(n, d).in(Lost))
-		if e.spare(d, []client.Drive{d}) {
-			do = append(do, hand(fmt.Sprintf("localsnap drive remove %s", quote.Argument(d.Name))).in(Lost).or())
-		}
-	}
-	found.add(severity, what, why, do...)
-}
-
-// revive returns the action that brings back a drive of a node that is up.
-func revive(n client.Node, d client.Drive) Action {
-	at := installOf(n)
-	if d.State == client.DriveMissing {
-		return at.do(Mend, "connect the drive, or mount it at "+quote.Argument(d.Dir)+"; the node then starts it")
-	}
-	return at.do(Mend, "check the drive; the node retries by itself: "+at.logs())
-}
-
-// replaceDrive returns the action that puts another drive in the place of d.
-func replaceDrive(n client.Node, d client.Drive) Action {
-	at := installOf(n)
-	if at.manager == kubernetes {
-		return at.do(Mend, `replace the disk as "Add and remove nodes" in docs/install/kubernetes.md describes`)
-	}
-	return at.do(Mend, fmt.Sprintf("localsnap drive replace %s DEVICE", quote.Argument(d.Name)))
-}
-
-// degraded reports whether a copyset on the chunkservers of c's class lacks an in-sync replica.
-func (e *Evidence) degraded(c client.Chunkserver) bool {
-	classes := make(map[uint64]string)
-	for _, o := range e.Fleet.Chunkservers {
-		classes[o.ID] = o.Class
-	}
-	return slices.ContainsFunc(e.Pool.Copysets, func(set client.Copyset) bool {
-		return len(set.Members) > 0 && classes[set.Primary] == c.Class && len(inSync(set)) < set.ReplicaCount()
-	})
 }

@@ -59,33 +59,33 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 		want    string // "severity: what -> advice" of each finding
 	}{
 		{systemd, nil, ""},
-		{systemd, plants{drive(client.DriveFailed, "I/O error")}, "problem: drive m3:2 (/dev/sdb) has failed: I/O error -> on m3: check the drive; the node retries by itself: " +
+		{systemd, plants{drive(client.DriveFailed, "I/O error")}, "problem: drive m3:2 (/dev/sdb) has failed: I/O error -> on m3: the node retries by itself; find why the drive fails: " +
 			"journalctl -u localsnap-node   (if it is permanently lost: on m3: localsnap drive replace m3:2 DEVICE)"},
 		{systemd, plants{drive(client.DriveMissing, ""), fourth}, "problem: drive m3:2 (/dev/sdb) is missing -> on m3: connect the drive, or mount it at '/a b'; the node then starts it" +
 			"   (if it is permanently lost: on m3: localsnap drive replace m3:2 DEVICE; or localsnap drive remove m3:2)"},
-		{systemd, plants{down}, "problem: node m3 (10.0.0.3) is down -> on m3: systemctl start localsnap-node; journalctl -u localsnap-node" +
-			"   (if it is permanently lost: localsnap node token m3 --replace --address ADDRESS; then, on its successor: localsnap node join --drive DEVICE)"},
+		{systemd, plants{down}, "problem: node m3 (10.0.0.3) is down, with drive m3:2 and a metadata server -> on m3: systemctl start localsnap-node; on m3: find why it stopped: journalctl -u localsnap-node" +
+			"   (if it is permanently lost: localsnap node token m3 --replace --address ADDRESS; on its successor: localsnap node join --drive DEVICE)"},
 		{"", plants{down, fourth, func(e *Evidence) { e.Nodes.Nodes[2].Server, e.Servers.Servers = "", e.Servers.Servers[:2] }},
-			"problem: node m3 (10.0.0.3) is down -> on m3: start its node process   (if it is permanently lost: localsnap node retire m3 --dead; " +
-				"or localsnap node token m3 --replace --address ADDRESS --role chunkserver,gateway; then, on its successor: localsnap node join --drive DEVICE)"},
-		{kubernetes, plants{down}, "problem: node m3 (storage-m3-0.localsnap-storage.space.svc) is down -> kubectl -n space describe pod storage-m3-0" +
+			"problem: node m3 (10.0.0.3) is down, with drive m3:2 -> on m3: start its node process   (if it is permanently lost: localsnap node retire m3 --dead; " +
+				"or localsnap node token m3 --replace --address ADDRESS --role chunkserver,gateway; on its successor: localsnap node join --drive DEVICE)"},
+		{kubernetes, plants{down}, "problem: node m3 (storage-m3-0.localsnap-storage.space.svc) is down, with drive m3:2 and a metadata server -> find why its pod does not run: kubectl -n space describe pod storage-m3-0" +
 			`   (if it is permanently lost: see "Add and remove nodes" in docs/install/kubernetes.md)`},
 		{systemd, plants{maintained}, "note: node m3 (10.0.0.3) is in maintenance for another 1m0s -> wait; or localsnap node maintenance m3 --end"},
-		{systemd, plants{down, maintained}, "warning: node m3 (10.0.0.3) is down for maintenance, which ends in 1m0s -> on m3: systemctl start localsnap-node; " +
-			"journalctl -u localsnap-node   (if it is permanently lost: localsnap node maintenance m3 --end)"},
+		{systemd, plants{down, maintained}, "warning: node m3 (10.0.0.3) is down for maintenance, which ends in 1m0s -> on m3: systemctl start localsnap-node" +
+			"   (if it is permanently lost: localsnap node maintenance m3 --end)"},
 		{systemd, plants{func(e *Evidence) { e.Nodes.Nodes[2].Drives[0].System = true }},
 			"note: drive m3:2 (/dev/sdb) is on the system's own file system -> on m3: localsnap drive replace m3:2 DEVICE"},
 		{systemd, plants{func(e *Evidence) { e.Servers.Servers[2].Connected = false }}, "problem: server s3 (10.0.0.3:5555) is unreachable from the leader -> " +
-			"on m3: the node retries by itself: journalctl -u localsnap-node   (if it is permanently lost: localsnap cluster remove-dead s3)"},
+			"on m3: the node retries by itself; find why the server fails: journalctl -u localsnap-node   (if it is permanently lost: localsnap cluster remove-dead s3)"},
 		{systemd, plants{corrupt}, "problem: drive m3:2 (/dev/sdb) has 1 unrepaired corrupt block or index page; a scrub is 100% complete -> " +
-			"on m3: journalctl -u localsnap-node -g 'corrupt|damage'; smartctl -a /dev/sdb"},
+			"on m3: list the blocks: journalctl -u localsnap-node -g 'corrupt|damage'; on m3: check the drive: smartctl -a /dev/sdb"},
 		{kubernetes, plants{corrupt}, "problem: drive m3:2 (/dev/sdb) has 1 unrepaired corrupt block or index page; a scrub is 100% complete -> " +
-			"kubectl -n space logs storage-m3-0 | grep -E 'corrupt|damage'; on m3: smartctl -a /dev/sdb"},
+			"list the blocks: kubectl -n space logs storage-m3-0 | grep -E 'corrupt|damage'; on m3: check the drive: smartctl -a /dev/sdb"},
 		{systemd, plants{func(e *Evidence) { e.Fleet.Chunkservers[2].Full = true }}, "problem: drive m3:2 (/dev/sdb) is full -> delete unneeded snapshots and volumes: " +
-			"localsnap snapshot list --all; or add a drive; replicas move to it automatically (on a node: localsnap drive add DEVICE)"},
+			"localsnap snapshot list --all; or add a drive for replicas to move to: localsnap drive add DEVICE"},
 		{systemd, plants{func(e *Evidence) { e.Fleet.Chunkservers[2].Version = "0.9" }},
-			"warning: versions older than 1.0 are still running: drive m3:2 (0.9) -> install the new package on every node, then: localsnap cluster restart"},
-		{systemd, plants{leaderless}, "problem: server 10.0.0.3:5555 is unreachable: refused -> on 10.0.0.3: systemctl start localsnap-node; journalctl -u localsnap-node; or correct --servers\n" +
+			"warning: versions older than 1.0 are still running: drive m3:2 (0.9) -> install the new package on every node; localsnap cluster restart"},
+		{systemd, plants{leaderless}, "problem: server 10.0.0.3:5555 is unreachable: refused -> on 10.0.0.3: systemctl start localsnap-node; on 10.0.0.3: find why it stopped: journalctl -u localsnap-node; or correct --servers\n" +
 			"problem: the cluster has no leader -> start the unreachable servers; if all are running, check their Raft connections (API port + 10): journalctl -u localsnap-node"},
 	} {
 		e := onNodes(tt.manager)

@@ -16,7 +16,7 @@ const (
 )
 
 // checkPairs reports pairs of reservations that are not those of a migration.
-func checkPairs(e *Evidence, found *findings) {
+func checkPairs(e *examination) {
 	seen := make(map[string]client.Reservation)
 	var busy, old []string
 	for _, r := range e.Open.Reservations {
@@ -33,14 +33,21 @@ func checkPairs(e *Evidence, found *findings) {
 			old = append(old, name)
 		}
 	}
-	const end = "delete the reservation of the machine that should not have the volume: localsnap reservation list; localsnap reservation delete disk:UUID"
+	end := steps(listReservations, run("delete the reservation of the machine that should not have the volume", "localsnap reservation delete disk:UUID"))
 	if len(busy) > 0 {
-		found.add(Problem, fmt.Sprintf("two machines are using the same volume: %s", firstFew(busy)),
-			"A pair is for a migration. If a guest runs on both machines, they destroy its file system: stop one, and check the file system.", hand(end))
+		const title = "two machines are using the same volume"
+		e.add(Finding{
+			Key: key("pairs", "busy"), Severity: Problem, Title: title, What: title + ": " + firstFew(busy),
+			Why:     "A pair is for a migration: if a guest runs on both machines, they destroy its file system.",
+			Actions: append(steps(hand("stop one guest, and check the file system")), end...),
+		})
 	}
 	if len(old) > 0 {
-		found.add(Warning, fmt.Sprintf("volumes have been open on two machines for over a day: %s", firstFew(old)),
-			"A migration has probably left a disk behind. That disk can still write, and it blocks the next migration.", hand(end))
+		const title = "volumes have been open on two machines for over a day"
+		e.add(Finding{
+			Key: key("pairs", "old"), Severity: Warning, Title: title, What: title + ": " + firstFew(old),
+			Why: "A migration has probably left a disk behind, which can still write, and blocks the next migration.", Actions: end,
+		})
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 )
 
 // checkPlacement checks that replicas are spread across the machines and zones of their class.
-func checkPlacement(e *Evidence, found *findings) {
+func checkPlacement(e *examination) {
 	fleet := make([]client.Chunkserver, 0, len(e.Fleet.Chunkservers)) // chunkservers that placement considers
 	classes := make(map[uint64]string)
 	for _, c := range e.Fleet.Chunkservers {
@@ -24,28 +24,32 @@ func checkPlacement(e *Evidence, found *findings) {
 		}
 	}
 	if i := slices.IndexFunc(fleet, func(c client.Chunkserver) bool { return c.Zone == "" }); i >= 0 && len(split(fleet, zoneOf)) > 1 {
-		found.add(Warning, e.name(fleet[i])+" has no zone, but others do", "Replicas are not moved between machines or zones until every chunkserver has a zone.",
-			hand("start it with --zone: localsnap chunkserver serve --help"))
+		e.add(Finding{
+			Key: key("zones", ""), Severity: Warning, Title: "some chunkservers have no zone", What: e.name(fleet[i]) + " has no zone, but others do",
+			Why: "Replicas are not moved between machines or zones until every chunkserver has a zone.", Actions: steps(run("start it with --zone", "localsnap chunkserver serve --help")),
+		}).quietFor(stallLimit) // zones are set one machine at a time
 		return
 	}
 	named := slices.ContainsFunc(fleet, func(c client.Chunkserver) bool { return !strings.Contains(c.Address, c.Host) })
 	if len(split(fleet, hostOf)) == 1 && named { // not worth a note if the addresses show a single machine
-		found.add(Note, "all chunkservers have the same --host", "Replicas are not spread across machines.",
-			hand("if they run on different machines, give each machine its own --host: localsnap chunkserver list"))
+		e.add(Finding{
+			Key: key("hosts", ""), Severity: Note, What: "all chunkservers have the same --host", Why: "Replicas are not spread across machines.",
+			Actions: steps(run("if they run on different machines, give each machine its own --host", "localsnap chunkserver list")),
+		})
 	}
-	checkHosts(fleet, found)
+	checkHosts(e, fleet)
 	for _, class := range slices.Compact(slices.Sorted(maps.Values(classes))) {
 		disks := slices.DeleteFunc(slices.Clone(fleet), func(c client.Chunkserver) bool { return c.Class != class })
 		copysets := slices.DeleteFunc(slices.Clone(e.Pool.Copysets), func(set client.Copyset) bool {
 			return slices.ContainsFunc(set.Members, func(m client.CopysetMember) bool { return classes[m.Chunkserver] != class })
 		})
-		checkSpread(copysets, "machine", split(disks, hostOf), found)
-		checkSpread(copysets, "zone", split(disks, zoneOf), found)
+		checkSpread(e, class, copysets, "machine", split(disks, hostOf))
+		checkSpread(e, class, copysets, "zone", split(disks, zoneOf))
 	}
 }
 
 // checkNarrowClasses reports the pools whose class spans too few machines or zones.
-func checkNarrowClasses(e *Evidence, found *findings) {
+func checkNarrowClasses(e *examination) {
 	staying := slices.DeleteFunc(slices.Clone(e.Fleet.Chunkservers), func(c client.Chunkserver) bool { return c.Draining })
 	for _, p := range e.Pools.Pools {
 		disks := slices.DeleteFunc(slices.Clone(staying), func(c client.Chunkserver) bool { return c.Class != p.Class })
@@ -53,16 +57,20 @@ func checkNarrowClasses(e *Evidence, found *findings) {
 		if _, unknown := machines[""]; unknown || len(disks) < p.Replicas { // see checkPoolSettings
 			continue
 		}
-		more := add(fmt.Sprintf("start chunkservers with --class %s on more machines", class))
-		switch {
+		more := e.addDrive(fmt.Sprintf("with --class %s on more machines", quote.Argument(class)))
+		switch k := key("narrow", p.Name); {
 		case p.Unconfirmed:
 		case p.Narrowed:
-			found.add(Warning, fmt.Sprintf("pool %s has replicas outside class %s, which spans fewer machines or zones", p.Name, class),
-				"They stay where they are, because one failure would otherwise take more replicas.",
-				more, hand("choose another class: localsnap pool set --help").or(), hand(fmt.Sprintf("accept that: localsnap pool set %s --class %s --confirm", quote.Argument(p.Name), quote.Argument(class))).or())
+			accept := run("accept that", fmt.Sprintf("localsnap pool set %s --class %s --confirm", quote.Argument(p.Name), quote.Argument(class)))
+			e.add(Finding{
+				Key: k, Severity: Warning, What: fmt.Sprintf("pool %s has replicas outside class %s, which spans fewer machines or zones", p.Name, class),
+				Why: "They stay where they are, because one failure would otherwise take more replicas.", Actions: steps(more, changePool.or(), accept.or()),
+			})
 		case len(machines) == 1 && p.Moving == 0 && p.Replicas > 1 && len(split(staying, hostOf)) > 1:
-			found.add(Warning, fmt.Sprintf("pool %s has all its replicas on one machine, because class %s has no other", p.Name, class),
-				"If that machine fails, its volumes are unavailable or lost.", more)
+			e.add(Finding{
+				Key: k, Severity: Warning, What: fmt.Sprintf("pool %s has all its replicas on one machine, because class %s has no other", p.Name, class),
+				Why: "If that machine fails, its volumes are unavailable or lost.", Actions: steps(more),
+			})
 		}
 	}
 }
@@ -73,7 +81,7 @@ func zoneOf(c client.Chunkserver) string { return c.Zone }
 
 // checkHosts reports machines that count as several because their chunkservers use
 // different host names. A cluster on a single machine is assumed to be a test setup.
-func checkHosts(fleet []client.Chunkserver, found *findings) {
+func checkHosts(e *examination, fleet []client.Chunkserver) {
 	machines := make(map[string][]string) // host names, by kernel boot ID
 	for _, c := range fleet {
 		if hosts := machines[c.Boot]; c.Boot != "" && !slices.Contains(hosts, c.Host) {
@@ -82,8 +90,11 @@ func checkHosts(fleet []client.Chunkserver, found *findings) {
 	}
 	for _, boot := range slices.Sorted(maps.Keys(machines)) {
 		if hosts := machines[boot]; len(hosts) > 1 && len(machines) > 1 {
-			found.add(Warning, fmt.Sprintf("%s are one machine but count as %d", strings.Join(hosts, ", "), len(hosts)),
-				"Several replicas of a chunk may be placed on that machine.", hand("start its chunkservers with the same --host: localsnap chunkserver serve --help"))
+			e.add(Finding{
+				Key: key("hosts", boot), Severity: Warning, What: fmt.Sprintf("%s are one machine but count as %d", strings.Join(hosts, ", "), len(hosts)),
+				Why:     "Several replicas of a chunk may be placed on that machine.",
+				Actions: steps(run("start its chunkservers with the same --host", "localsnap chunkserver serve --help")),
+			})
 		}
 	}
 }
@@ -99,30 +110,57 @@ func split(fleet []client.Chunkserver, domain func(client.Chunkserver) string) m
 
 // checkSpread checks that each copyset spans as many failure domains as possible. It
 // reports nothing if any chunkserver's domain is unknown.
-func checkSpread(copysets []client.Copyset, kind string, domains map[string][]uint64, found *findings) {
+func checkSpread(e *examination, class string, copysets []client.Copyset, kind string, domains map[string][]uint64) {
 	if _, unknown := domains[""]; unknown || len(domains) < 2 || len(copysets) == 0 {
 		return
 	}
-	colocated := 0
-	for _, set := range copysets {
-		members := slices.DeleteFunc(slices.Clone(set.Members), func(m client.CopysetMember) bool { return m.State == client.MemberOut })
-		used := 0
-		for _, ids := range domains {
-			if slices.ContainsFunc(members, func(m client.CopysetMember) bool { return slices.Contains(ids, m.Chunkserver) }) {
-				used++
+	k := key("shared-"+kind, class)
+	switch colocated := countColocated(copysets, domains); {
+	case colocated > 0:
+		cause := e.outage(func(c client.Chunkserver) bool { return c.Class == class && c.Copysets > 0 })
+		for _, p := range e.Pools.Pools {
+			if p.Class == class {
+				cause = cmp.Or(cause, e.shown(key("colocated", p.Name)))
 			}
 		}
-		if used < min(set.ReplicaCount(), len(members), len(domains)) {
+		e.add(Finding{
+			Key: k, Severity: Warning, Title: "replicas needlessly share a " + kind,
+			What:    fmt.Sprintf("%d of %d copysets %s replicas that needlessly share a %s", colocated, len(copysets), english.PluralWord(colocated, "has", "have"), kind),
+			Why:     fmt.Sprintf("If that %s fails, I/O may block.", kind),
+			Actions: steps(watchMoves, e.addDrive(fmt.Sprintf("in the other %ss if some remain, because those are then out of space", kind))),
+		}).absorbedBy(cause).quiet(e.whileCopying()).quietFor(maxResyncDelay)
+	case len(domains) == 2 && slices.ContainsFunc(copysets, func(set client.Copyset) bool { return set.ReplicaCount() == 3 }):
+		e.add(Finding{
+			Key: k, Severity: Note, What: fmt.Sprintf("two of three replicas share a %s, because there are only two", kind),
+			Why: fmt.Sprintf("No better placement exists, and I/O blocks if that %s fails.", kind), Actions: steps(e.addDrive(fmt.Sprintf("in a third %s, for replicas to move to", kind))),
+		})
+	}
+}
+
+// countColocated counts the copysets that span fewer failure domains than they could.
+func countColocated(copysets []client.Copyset, domains map[string][]uint64) (colocated int) {
+	domainOf := make(map[uint64]string)
+	for domain, ids := range domains {
+		for _, id := range ids {
+			domainOf[id] = domain
+		}
+	}
+	var used []string
+	for _, set := range copysets {
+		used = used[:0]
+		members := 0
+		for _, m := range set.Members {
+			if m.State == client.MemberOut {
+				continue
+			}
+			members++
+			if domain, placed := domainOf[m.Chunkserver]; placed && !slices.Contains(used, domain) {
+				used = append(used, domain)
+			}
+		}
+		if len(used) < min(set.ReplicaCount(), members, len(domains)) {
 			colocated++
 		}
 	}
-	switch {
-	case colocated > 0:
-		found.add(Warning, fmt.Sprintf("%d of %d copysets %s replicas that needlessly share a %s", colocated, len(copysets), english.PluralWord(colocated, "has", "have"), kind),
-			fmt.Sprintf("If that %s fails, I/O may block.", kind),
-			wait("wait for the replicas to move: localsnap copyset list --wait"), add(fmt.Sprintf("if some remain, the other %ss are out of space: start chunkservers there", kind)))
-	case len(domains) == 2 && slices.ContainsFunc(copysets, func(set client.Copyset) bool { return set.ReplicaCount() == 3 }):
-		found.add(Note, fmt.Sprintf("two of three replicas share a %s, because there are only two", kind), fmt.Sprintf("No better placement exists. If that %s fails, I/O blocks.", kind),
-			add(fmt.Sprintf("start a chunkserver in a third %s; replicas move to it automatically", kind)))
-	}
+	return colocated
 }

@@ -14,35 +14,117 @@ import (
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
-// checkPools names the pools that the faults of chunkservers and copysets affect. With one pool,
-// that is all volumes, and goes without saying.
-func checkPools(e *Evidence, found *findings) {
-	if len(e.Pools.Pools) < 2 {
-		return
+// HealthOf returns the health of a pool, from its counts of copysets. full is set if a full drive makes
+// one of them reject writes.
+func HealthOf(p client.Pool, full bool) client.PoolHealth {
+	switch {
+	case p.Copysets == 0 || p.Waiting+p.Unavailable > 0:
+		return client.PoolUnavailable
+	case full:
+		return client.PoolFull
+	case p.Degraded+p.Colocated > 0:
+		return client.PoolDegraded
 	}
-	do := wait("resolve any findings about its chunkservers, and wait for its resyncs: localsnap top")
+	return client.PoolHealthy
+}
+
+// checkPools reports the pools that accept no writes. Nothing absorbs these findings.
+func checkPools(e *examination) {
 	for _, p := range e.Pools.Pools {
-		switch p.Health {
-		case client.PoolUnavailable:
+		k := poolKey(p)
+		switch {
+		case p.Copysets > 0 && p.Health == client.PoolUnavailable: // a new cluster has no copysets
 			blocked := p.Waiting + p.Unavailable
-			found.add(Problem, fmt.Sprintf("pool %s is unavailable: %d of its %d copysets %s no writes", p.Name, blocked, p.Copysets, english.PluralWord(blocked, "accepts", "accept")),
-				"I/O on its volumes waits. Pools on other chunkservers are not affected.", do)
-		case client.PoolFull:
-			what := fmt.Sprintf("pool %s is full", p.Name)
+			e.add(Finding{
+				Key: k, Severity: Problem, Title: k + " is unavailable",
+				What: fmt.Sprintf("%s is unavailable: %d of its %d copysets %s no writes", k, blocked, p.Copysets, english.PluralWord(blocked, "accepts", "accept")),
+				Why:  "I/O on its volumes waits until enough replicas are back.", Actions: append(e.complete(e.blockedIn(p)), checkReplicas),
+			})
+		case p.Health == client.PoolFull:
+			what := k + " is full"
 			if !p.Unmeasured {
 				what += fmt.Sprintf(", with %s used", bytesize.About(p.Used))
 			}
-			found.add(Problem, what, "Writes to its volumes can fail. Pools on other chunkservers are not affected.", do)
-		case client.PoolDegraded:
-			found.add(Warning, fmt.Sprintf("pool %s is degraded: %d of its %d copysets %s fewer than %s in sync",
-				p.Name, p.Degraded, p.Copysets, english.PluralWord(p.Degraded, "has", "have"), english.Plural(p.Replicas, "replica", "")),
-				"Its volumes tolerate fewer failures until all replicas are in sync.", do)
+			if full := e.filter(func(c client.Chunkserver) bool { return c.Full && c.Class == p.Class }); len(full) > 0 {
+				what += ": there is no space on " + e.names(full)
+			}
+			e.add(Finding{Key: k, Severity: Problem, Title: k + " is full", What: what, Why: "No data is lost, but writes to its volumes can fail.", Actions: e.makeSpace()})
+		default:
+			e.sound(k, k+" accepts writes again")
 		}
 	}
 }
 
+// blockedIn returns the copysets of a pool that accept no writes.
+func (e *examination) blockedIn(p client.Pool) (g group) {
+	for _, set := range e.Pool.Copysets {
+		if set.Pool == p.Name && e.blocked(set) {
+			g.add(set)
+		}
+	}
+	return g
+}
+
+// unavailablePool returns the key of the finding that a pool of g is unavailable, or "".
+func (e *examination) unavailablePool(g group) string {
+	for _, p := range e.Pools.Pools {
+		if g.pools[p.Name] && p.Health == client.PoolUnavailable {
+			return e.shown(poolKey(p))
+		}
+	}
+	return ""
+}
+
+// checkRedundancy reports why a pool is degraded, unless another finding does.
+func checkRedundancy(e *examination) {
+	for _, p := range e.Pools.Pools {
+		outage := e.outage(func(c client.Chunkserver) bool { return c.Class == p.Class && c.Copysets > 0 })
+		if p.Degraded > 0 {
+			cause := outage
+			for _, k := range []string{poolKey(p), lackingKey, resyncKey, singleKey} {
+				cause = cmp.Or(cause, e.shown(k))
+			}
+			e.add(Finding{
+				Key: key("degraded-pool", p.Name), Severity: Warning, Title: poolKey(p) + " is degraded",
+				What: fmt.Sprintf("%s is degraded: %d of its %d copysets %s fewer than %s in sync",
+					poolKey(p), p.Degraded, p.Copysets, english.PluralWord(p.Degraded, "has", "have"), english.Plural(p.Replicas, "replica", "")),
+				Why: "Its volumes tolerate fewer failures until all replicas are in sync.", Actions: steps(watchResync),
+			}).absorbedBy(cause).quietFor(stallLimit)
+		}
+		checkColocated(e, p, outage)
+	}
+}
+
+// checkColocated reports a pool whose replicas span fewer machines than its class has.
+func checkColocated(e *examination, p client.Pool, outage string) {
+	k := key("colocated", p.Name)
+	switch {
+	case p.Colocated == 0 && p.Health == client.PoolHealthy:
+		e.sound(k, "the replicas of "+poolKey(p)+" are spread across its machines again")
+		return
+	case p.Colocated == 0: // only the replicas that are not out count
+		e.unknown(k)
+		return
+	}
+	f := Finding{
+		Key: k, Severity: Warning, Title: poolKey(p) + " would not survive the loss of a machine",
+		What: fmt.Sprintf("%d of the %d copysets of %s %s replicas that share a machine", p.Colocated, p.Copysets, poolKey(p), english.PluralWord(p.Colocated, "has", "have")),
+		Why:  "No data is lost, but I/O on the pool may block if that machine fails.", Actions: steps(watchMoves),
+	}
+	short := e.filter(func(c client.Chunkserver) bool { return c.Class == p.Class && tight(c) })
+	if len(short) == 0 {
+		e.add(f).absorbedBy(outage).quiet(e.whileCopying()).quietFor(maxResyncDelay)
+		return
+	}
+	f.What += ", for lack of space on " + e.names(short)
+	f.Actions = steps(free(), e.addDrive("on the same machine").or())
+	e.add(f).absorbedBy(outage)
+}
+
+var watchMoves = wait("wait for the replicas to move", "localsnap copyset list --wait")
+
 // checkPoolSettings reports pools and classes that need an operator's decision.
-func checkPoolSettings(e *Evidence, found *findings) {
+func checkPoolSettings(e *examination) {
 	disks := make(map[string]int) // by class
 	for _, c := range e.Fleet.Chunkservers {
 		disks[c.Class]++
@@ -51,13 +133,17 @@ func checkPoolSettings(e *Evidence, found *findings) {
 		class := cmp.Or(p.Class, "default")
 		switch {
 		case p.Unconfirmed:
-			found.add(Warning, fmt.Sprintf("pool %s has replicas that its restored settings would remove", p.Name),
-				fmt.Sprintf("The backup specifies %s on class %s, which may have been changed since. The pool is not rebalanced until you decide.", english.Plural(p.Replicas, "replica", ""), class),
-				hand(fmt.Sprintf("set the right --class and --replicas, or apply these: localsnap pool set %s --confirm", quote.Argument(p.Name))))
+			e.add(Finding{
+				Key: key("pool-settings", p.Name), Severity: Warning, What: poolKey(p) + " has replicas that its restored settings would remove",
+				Why:     fmt.Sprintf("The backup specifies %s on class %s, which may have been changed since, so the pool is not rebalanced until you decide.", english.Plural(p.Replicas, "replica", ""), class),
+				Actions: steps(run("set the right --class and --replicas, or apply these", fmt.Sprintf("localsnap pool set %s --confirm", quote.Argument(p.Name)))),
+			})
 		case disks[p.Class] < p.Replicas && len(e.Fleet.Chunkservers) >= e.maxReplicas(): // else see checkChunkservers
-			found.add(Problem, fmt.Sprintf("pool %s needs %s, but class %s has %s", p.Name, english.Plural(p.Replicas, "replica", ""), class, english.Plural(disks[p.Class], "chunkserver", "")),
-				"Each replica needs its own chunkserver of that class.",
-				add(fmt.Sprintf("start more with --class %s, or change the pool: localsnap pool set --help", class)))
+			e.add(Finding{
+				Key: key("pool-settings", p.Name), Severity: Problem, Title: poolKey(p) + " has too few chunkservers",
+				What: fmt.Sprintf("%s needs %s, but class %s has %s", poolKey(p), english.Plural(p.Replicas, "replica", ""), class, english.Plural(disks[p.Class], "chunkserver", "")),
+				Why:  "Each replica needs its own chunkserver of that class.", Actions: steps(e.addDrive("with --class "+quote.Argument(class)), changePool.or()),
+			})
 		}
 	}
 	if len(e.Pools.Unknown) > 0 {
@@ -65,21 +151,32 @@ func checkPoolSettings(e *Evidence, found *findings) {
 		for _, r := range e.Pools.Unknown {
 			ranges = append(ranges, r.String())
 		}
-		found.add(Warning, fmt.Sprintf("copysets %s are unknown to the restored metadata", strings.Join(ranges, ", ")),
-			"They were created after the backup. Their volumes cannot be opened, and their replicas use space.",
-			hand("restore a newer metadata backup if there is one, or else delete them: localsnap copyset discard --confirm"))
+		e.add(Finding{
+			Key: key("unknown-copysets", ""), Severity: Warning, Title: "copysets are unknown to the restored metadata",
+			What:    fmt.Sprintf("copysets %s are unknown to the restored metadata", strings.Join(ranges, ", ")),
+			Why:     "They were created after the backup, so their volumes cannot be opened, and their replicas use space.",
+			Actions: steps(hand("restore a newer metadata backup if there is one"), discard),
+		})
 	}
 }
 
+var (
+	changePool = run("change the pool", "localsnap pool set --help")
+	discard    = Action{Do: Mend, Or: true, Hint: "delete them", Command: "localsnap copyset discard --confirm", GivesUp: true}
+)
+
 // checkProvisioning reports each class of chunkservers that is overprovisioned.
-func checkProvisioning(e *Evidence, found *findings) {
+func checkProvisioning(e *examination) {
 	classes := []string{""}
 	for _, p := range e.Pools.Pools {
 		classes = append(classes, p.Class)
 	}
 	for _, class := range slices.Compact(slices.Sorted(slices.Values(classes))) {
 		if text, over := Overprovisioned(e.Fleet, e.Pools.Pools, class); over {
-			found.add(Note, text, "Volumes are thin-provisioned. Writes fail when the disks are full.", add("add a chunkserver before they fill up: localsnap chunkserver list"))
+			e.add(Finding{
+				Key: key("provisioning", class), Severity: Note, Title: "volumes are overprovisioned", What: text,
+				Why: "Volumes are thin-provisioned, so writes fail when the disks are full.", Actions: steps(e.addDrive("before they fill up")),
+			})
 		}
 	}
 }

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -60,36 +61,75 @@ func roughly(micros uint64) string {
 	}
 }
 
+// copying is the reason why reduced redundancy is no message while replicas are being copied.
+const copying = "replicas are being copied, and a rebuild that stalls has its own finding"
+
+// whileCopying returns copying if a resync is running, or else "".
+func (e *Evidence) whileCopying() string {
+	if e.Fleet.Rebuild == nil {
+		return ""
+	}
+	return copying
+}
+
 // checkRebuild reports the progress of resyncs. checkCopysets reports the risk.
-func checkRebuild(e *Evidence, found *findings) {
+func checkRebuild(e *examination) {
+	const began = "a rebuild began"
 	r := e.Fleet.Rebuild
+	lacking := slices.ContainsFunc(e.Pools.Pools, func(p client.Pool) bool { return p.Waiting+p.Unavailable+p.Degraded > 0 })
+	switch {
+	case r != nil && r.Missing:
+		f := Finding{
+			Key: rebuildKey, Severity: Note, Title: began, What: ProgressOf(r).String(),
+			Why: "The rebuild shares the disks with client I/O, so the remaining time depends on the load.", Actions: steps(watchProgress),
+		}
+		if limit := e.Fleet.RebuildLimits.Rebuild; limit > 0 {
+			f.Why += fmt.Sprintf(" It is limited to %v per chunkserver.", bytesize.Bandwidth(limit))
+			f.Actions = append(f.Actions, run("raise the limit", "localsnap chunkserver limit --help").or())
+		}
+		e.add(f).logged()
+	case lacking:
+		e.unknown(rebuildKey)
+	default:
+		e.sound(rebuildKey, "the rebuild ended").immediately()
+	}
 	if r == nil {
 		return
 	}
-	why, do := "These copysets have lost no replica, so the copying yields to client I/O.", []Action{wait("wait, and watch the progress: localsnap top")}
-	if r.Missing {
-		why = "The rebuild shares the disks with client I/O, so the remaining time depends on the load."
+	job := stall{key: key("stalled-rebuild", ""), name: "the rebuild", progress: e.copied(), severity: Problem, effect: "Copysets stay without a replica, so one more failure can block I/O."}
+	if !r.Missing {
+		job.name, job.severity, job.effect = "the rebalancing", Warning, "No data is at risk, but replicas do not reach their new drives."
+		e.add(Finding{
+			Key: key("rebalance", ""), Severity: Note, Title: "replicas are moving", What: ProgressOf(r).String(),
+			Why: "These copysets have lost no replica, so the copying yields to client I/O.", Actions: steps(watchProgress),
+		})
 	}
-	if limit := e.Fleet.RebuildLimits.Rebuild; r.Missing && limit > 0 {
-		why += fmt.Sprintf(" It is limited to %v per chunkserver.", bytesize.Bandwidth(limit))
-		do = append(do, hand("raise the limit: localsnap chunkserver limit --help").or())
-	}
-	found.add(Note, ProgressOf(r).String(), why, do...)
+	e.checkStall(job)
 }
 
+var watchProgress = wait("wait, and watch the progress", "localsnap top")
+
 // checkConversion reports the chunkservers whose directories move to a newer format.
-func checkConversion(e *Evidence, found *findings) {
+func checkConversion(e *examination) {
 	const why = "After an upgrade, chunkservers convert their directories to the new format while they serve."
-	do := wait("wait, and watch the progress: localsnap chunkserver list")
+	do := steps(wait("wait, and watch the progress", "localsnap chunkserver list"))
 	waiting := 0
 	for _, c := range e.Fleet.Chunkservers {
 		if c.Converting {
-			found.add(Note, fmt.Sprintf("%s is converting its directory: %.0f%%", e.name(c), min(99, 100*c.Converted)), why, do)
+			e.add(Finding{
+				Key: keyOf("conversion", c), Severity: Note, Title: e.label(c) + " is converting its directory",
+				What: fmt.Sprintf("%s is converting its directory: %.0f%%", e.name(c), min(99, 100*c.Converted)), Why: why, Actions: do,
+			})
+			e.checkStall(stall{
+				key: keyOf("stalled-conversion", c), name: "the conversion of " + e.label(c), progress: fmt.Sprint(c.Converted), severity: Warning,
+				effect: "The other chunkservers wait to convert theirs.", steps: steps(e.at(c).logs("find why")),
+			})
 		} else if c.Outdated {
 			waiting++
 		}
 	}
 	if waiting > 0 {
-		found.add(Note, fmt.Sprint("chunkservers that wait to convert their directories: ", waiting), why, do)
+		const title = "chunkservers that wait to convert their directories"
+		e.add(Finding{Key: key("conversion", ""), Severity: Note, Title: title, What: fmt.Sprint(title, ": ", waiting), Why: why, Actions: do})
 	}
 }

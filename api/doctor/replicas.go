@@ -3,32 +3,20 @@ package doctor
 import (
 	"cmp"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
-
-	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
 )
 
 // replicas returns the largest replica count among the pools and copysets stored on c's class.
-func (e *Evidence) replicas(c client.Chunkserver) (n int) {
+func (e *examination) replicas(c client.Chunkserver) int {
 	if len(e.Pool.Copysets) == 0 {
 		return e.maxReplicas()
 	}
+	n := e.classes[c.Class].replicas
 	for _, p := range e.Pools.Pools { // its copysets may not have reached its count yet
 		if p.Class == c.Class {
 			n = max(n, p.Replicas)
-		}
-	}
-	classes := make(map[uint64]string)
-	for _, o := range e.Fleet.Chunkservers {
-		classes[o.ID] = o.Class
-	}
-	for _, set := range e.Pool.Copysets {
-		if len(set.Members) == 0 || classes[set.Primary] == c.Class {
-			n = max(n, set.ReplicaCount())
 		}
 	}
 	return n
@@ -48,60 +36,43 @@ func (e *Evidence) maxReplicas() (n int) {
 }
 
 // needed reports whether the other chunkservers of c's class are too few to hold all replicas.
-func (e *Evidence) needed(c client.Chunkserver) bool { return e.takers(c) < e.replicas(c) }
-
-// holdsLast reports whether c has the only current replica of any copyset.
-func (e *Evidence) holdsLast(c client.Chunkserver) bool {
-	return slices.ContainsFunc(e.Pool.Copysets, func(set client.Copyset) bool {
-		return set.ReplicaCount() < 3 && slices.Equal(inSync(set), []uint64{c.ID})
+func (e *examination) needed(c client.Chunkserver) bool {
+	takers := e.filter(func(o client.Chunkserver) bool {
+		return o.ID != c.ID && o.Class == c.Class && e.up(o.ID) && !o.Draining && !o.Full
 	})
-}
-
-// inSync returns the IDs of a copyset's in-sync members.
-func inSync(set client.Copyset) (ids []uint64) {
-	for _, m := range set.Members {
-		if m.State == client.MemberInSync {
-			ids = append(ids, m.Chunkserver)
-		}
-	}
-	return ids
+	return len(takers) < e.replicas(c)
 }
 
 // checkStranded reports the copysets of one or two replicas whose in-sync members are all down. Only
 // the operator can decide that those will not return.
-func checkStranded(e *Evidence, found *findings) {
-	down := e.away(func(client.Chunkserver) bool { return true })
-	isUp := func(id uint64) bool {
-		return !slices.ContainsFunc(down, func(c client.Chunkserver) bool { return c.ID == id })
-	}
+func checkStranded(e *examination) {
 	var stale, gone group
 	rolledBack := e.rolledBack()
 	for _, set := range e.Pool.Copysets {
 		switch {
-		case set.ReplicaCount() == 3, len(set.Members) == 0, rolledBack[set.ID], slices.ContainsFunc(inSync(set), isUp):
+		case set.ReplicaCount() == 3, len(set.Members) == 0, rolledBack[set.ID], e.current(set) > 0:
 		case len(set.Fallback) > 0:
 			stale.add(set)
 		default:
 			gone.add(set)
 		}
 	}
-	report := func(g group, why string, giveUp Verb) {
+	report := func(kind string, g group, why string, last Verb) {
 		if g.copysets == 0 {
 			return
 		}
 		current := e.away(func(c client.Chunkserver) bool { return g.current[c.ID] })
-		var names []string
-		for _, c := range current {
-			names = append(names, e.name(c))
+		found := e.add(Finding{
+			Key: key("stranded", kind), Severity: Problem, Title: "the " + kind + " replicas of some data are down",
+			What: e.count(g, "has", "have") + " current replicas only on " + e.names(current),
+			Why:  why, Actions: append(e.start(current...), giveUp(last, current...)),
+		})
+		if e.unavailablePool(g) != "" {
+			found.quietFor(firm) // until then it would say no more than the pool's finding
 		}
-		last := to(giveUp, current...).in(Lost)
-		last.On, last.GivesUp = nil, true
-		found.add(Problem, fmt.Sprintf("%d of %d copysets %s current replicas only on %s",
-			g.copysets, len(e.Pool.Copysets), english.PluralWord(g.copysets, "has", "have"), strings.Join(names, ", ")),
-			why, append(e.start(current...), last)...)
 	}
-	report(stale, fmt.Sprintf("I/O waits. The other replicas have been stale since %s, and continuing from them loses all later writes.", e.when(stale.since)), AcceptLoss)
-	report(gone, "I/O waits, and there is no other replica. Recreating the copysets damages every volume that has data in them.", Recreate)
+	report("current", stale, fmt.Sprintf("I/O waits. The other replicas have been stale since %s, and continuing from them loses all later writes.", e.when(stale.since)), AcceptLoss)
+	report("only", gone, "I/O waits, and there is no other replica. Recreating the copysets damages every volume that has data in them.", Recreate)
 }
 
 // when formats a time in microseconds since the epoch, and its age.
@@ -111,27 +82,12 @@ func (e *Evidence) when(micros uint64) string {
 }
 
 // alone describes the risk to copysets that run on one of their two replicas.
-func (e *Evidence) alone(g group) string {
+func (e *examination) alone(g group) string {
 	since := ""
 	if g.since != 0 {
 		since = " since " + e.when(g.since)
 	}
-	return fmt.Sprintf("Writes%s are on one disk only, and are lost if it fails.", since)
-}
-
-// checkSlowDisks reports disks that the leader has demoted for being slow.
-func checkSlowDisks(e *Evidence, found *findings) {
-	for _, c := range e.Fleet.Chunkservers {
-		if c.Latency == 0 {
-			continue
-		}
-		severity, why := Note, "It is not chosen as a primary. Writes wait for it while it is in sync."
-		if e.leftOut(c) {
-			severity, why = Warning, "Its copysets run degraded without it. It is resynced after a delay that grows each time."
-		}
-		found.add(severity, fmt.Sprintf("%s has a slow disk: %.1f ms per sync, other disks %.1f ms", e.name(c), float64(c.Latency)/1e3, float64(c.UsualLatency)/1e3),
-			why, append([]Action{disk(c, "iostat -x 1; ")}, e.replace(c)...)...)
-	}
+	return fmt.Sprintf("Writes%s%s are on one drive only, and are lost if it fails.", e.inPools(g), since)
 }
 
 // earliest returns the smaller of two times, ignoring zeros.

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -32,7 +33,7 @@ func (e *Evidence) stale() {
 
 func TestFewerReplicas(t *testing.T) {
 	t.Parallel()
-	const start = "systemctl start localsnap-chunkserver; journalctl -u localsnap-chunkserver"
+	const start = "systemctl start localsnap-chunkserver; on c2: find why it stopped: journalctl -u localsnap-chunkserver"
 	for name, tc := range map[string]struct {
 		plant func(*Evidence)
 		want  []string // what, why and advice of the last finding
@@ -41,9 +42,9 @@ func TestFewerReplicas(t *testing.T) {
 		"one machine is down": {
 			func(e *Evidence) { e.stale(); e.Fleet.Chunkservers[1].Connected = false },
 			[]string{
-				"64 of 64 copysets have only one of two replicas in sync",
-				"Writes since 2026-01-02 03:00:00 UTC (1h0m0s ago) are on one disk only, and are lost if it fails.",
-				"on c2: " + start,
+				"chunkserver 2 (c2) is down",
+				"Writes since 2026-01-02 03:00:00 UTC (1h0m0s ago) are on one drive only, and are lost if it fails.",
+				"on c2: " + start + "   (if it is permanently lost: start another chunkserver to take over its replicas: localsnap chunkserver serve --help)",
 			},
 		},
 		"the stale machine returns first": {
@@ -51,7 +52,7 @@ func TestFewerReplicas(t *testing.T) {
 			[]string{
 				"64 of 64 copysets have current replicas only on chunkserver 1 (c1)",
 				"I/O waits. The other replicas have been stale since 2026-01-02 03:00:00 UTC (1h0m0s ago), and continuing from them loses all later writes.",
-				"on c1: " + start + "   (if it is permanently lost: localsnap copyset accept-loss 1)",
+				"on c1: " + strings.ReplaceAll(start, "c2", "c1") + "   (if it is permanently lost: localsnap copyset accept-loss 1)",
 			},
 		},
 		"the only replica is down": {
@@ -74,8 +75,9 @@ func TestFewerReplicas(t *testing.T) {
 			},
 			[]string{
 				"chunkserver 2 (c2) has a slow disk: 100.0 ms per sync, other disks 1.5 ms",
-				"It is not chosen as a primary. Writes wait for it while it is in sync.",
-				"on c2: iostat -x 1; smartctl -a on its disk   (to replace it: start another chunkserver; localsnap chunkserver drain 2)",
+				"It is not chosen as a primary, and writes wait for it while it is in sync.",
+				"on c2: watch its load: iostat -x 1; on c2: check the drive: smartctl -a DEVICE   " +
+					"(to replace it: start another chunkserver: localsnap chunkserver serve --help; localsnap chunkserver drain 2)",
 			},
 		},
 	} {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -28,27 +29,38 @@ var unfit = map[int64]string{
 
 func (r *Role) name() string { return fmt.Sprintf("the %s in %s", r.Role, r.Dir) }
 
-func checkRoles(e *Evidence, found *findings) {
+// finding returns a finding about the role. fault continues its name.
+func (r *Role) finding(kind string, severity Severity, fault, why string, do ...Action) Finding {
+	return Finding{Key: key(kind, r.Dir), Severity: severity, What: r.name() + " " + fault, Why: why, Actions: do}
+}
+
+func checkRoles(e *examination) {
 	for i := range e.Roles {
 		r := &e.Roles[i]
-		state, do := "is not running", Start
+		state, do := "is not running", e.here(r.Role).start()
 		if errors.Is(r.Err, context.DeadlineExceeded) {
-			state, do = "is not responding", Restart
+			state, do = "is not responding", steps(e.here(r.Role).restart())
 		}
 		switch {
 		case errors.Is(r.Err, fs.ErrPermission): // presumably running
-			found.add(Note, "no permission to query "+r.name(), "Its file limit, disk and version were not checked.", hand("sudo localsnap doctor"))
+			e.add(Finding{
+				Key: key("role", r.Dir), Severity: Note, What: "no permission to query " + r.name(),
+				Why: "Its file limit, disk and version were not checked.", Actions: steps(run("", "sudo localsnap doctor")),
+			})
 		case r.Err != nil && r.Dev != "":
 			if i == 0 || e.Roles[i-1].Dev != r.Dev { // one finding for all of its roles
-				found.add(Problem, "the dev cluster in "+r.Dev+" "+state, "Its volumes are unavailable.", hand(fmt.Sprintf("localsnap dev --data %s", quote.Argument(r.Dev))))
+				e.add(Finding{
+					Key: key("role", r.Dev), Severity: Problem, What: "the dev cluster in " + r.Dev + " " + state,
+					Why: "Its volumes are unavailable.", Actions: steps(run("", fmt.Sprintf("localsnap dev --data %s", quote.Argument(r.Dev)))),
+				})
 			}
 		case r.Err != nil:
-			found.add(Problem, r.name()+" "+state, "Its data directory is on this machine, so it probably should be.", Action{Do: do, Role: r.Role})
+			e.add(r.finding("role", Problem, state, "Its data directory is on this machine, so it probably should be.", do...))
 		}
 		if r.Role == "gateway" {
-			checkClients(r, found)
+			checkClients(e, r)
 		} else {
-			checkDisk(r, found)
+			checkDisk(e, r)
 		}
 	}
 }
@@ -60,33 +72,40 @@ func (e *Evidence) devStopped(address string) bool {
 }
 
 // checkClients reports a gateway that has reached its connection limit.
-func checkClients(r *Role, found *findings) {
+func checkClients(e *examination, r *Role) {
 	if r.MaxClients > 0 && r.Clients >= r.MaxClients {
-		found.add(Problem, fmt.Sprintf("%s has reached its limit of %d client connections", r.name(), r.Clients), "It rejects new connections.",
-			hand("restart it with a larger --nbd-memory: localsnap gateway --help"), hand("move clients to another gateway").or())
+		e.add(r.finding("connections", Problem, fmt.Sprintf("has reached its limit of %d client connections", r.Clients), "It rejects new connections.",
+			run("restart it with a larger --nbd-memory", "localsnap gateway --help"), hand("move clients to another gateway").or()))
 	}
 }
 
-func checkDisk(r *Role, found *findings) {
+func checkDisk(e *examination, r *Role) {
 	if is, bad := unfit[r.Filesystem]; bad {
-		found.add(Warning, r.name()+" stores its data on "+is, "Acknowledged writes may be lost if the machine fails.", hand("use ext4 or XFS on a dedicated disk"))
+		e.add(r.finding("file-system", Warning, "stores its data on "+is, "Acknowledged writes may be lost if the machine fails.", hand("use ext4 or XFS on a dedicated disk")))
 	}
 	if float64(r.Free) < lowSpace*float64(r.Size) && r.Role == "server" {
-		found.add(Warning, fmt.Sprintf("%s has %s left on its disk", r.name(), bytesize.About(r.Free)), "A server exits if it cannot write.", hand("df -h "+r.Dir))
+		e.add(r.finding("role-space", Warning, fmt.Sprintf("has %s left on its disk", bytesize.About(r.Free)), "A server exits if it cannot write.",
+			run("", "df -h "+quote.Argument(r.Dir))))
 	}
 	if r.MaxFiles > 0 && r.MaxFiles < leastFiles && r.Role == "chunkserver" {
-		found.add(Warning, fmt.Sprintf("%s may open only %d files", r.name(), r.MaxFiles), "It has to reopen files constantly, which slows I/O.",
-			hand("set LimitNOFILE=1048576 in its unit, or ulimit -n before it starts"))
+		e.add(r.finding("open-files", Warning, fmt.Sprintf("may open only %d files", r.MaxFiles), "It has to reopen files constantly, which slows I/O.",
+			hand("set LimitNOFILE=1048576 in its unit, or ulimit -n before it starts")))
 	}
 	if r.Sync > maxSync {
-		found.add(Warning, fmt.Sprintf("%s has a mean fsync latency of %d ms", r.name(), r.Sync.Milliseconds()), "Every client write waits for an fsync.",
-			hand("check what else uses the disk: iostat -x 1"))
+		e.add(r.finding("fsync", Warning, fmt.Sprintf("has a mean fsync latency of %d ms", r.Sync.Milliseconds()), "Every client write waits for an fsync.",
+			run("check what else uses the disk", "iostat -x 1")))
 	}
 }
 
-func checkTrash(e *Evidence, found *findings) {
-	if e.Trash > 0 {
-		found.add(Note, fmt.Sprintf("deleted volumes in /RecycleBin: %d", e.Trash), "They use space until their retention period ends or you delete them there.",
-			hand("localsnap volume list /RecycleBin"))
+// checkCA reports that the key of the cluster's CA is on this machine.
+func checkCA(e *examination) {
+	if e.CADir == "" {
+		return
 	}
+	ca := filepath.Join(e.CADir, "ca")
+	e.add(Finding{
+		Key: key("ca", ""), Severity: Warning, What: "the key of the cluster's CA is still on this machine, in " + ca,
+		Why:     "An intruder on this machine could create certificates that cannot be revoked, and the key is lost if the machine dies.",
+		Actions: steps(hand("copy "+e.CADir+" to a private place outside the cluster"), run("", "rm -r "+quote.Argument(ca))),
+	})
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // checkSchedules reports volumes whose scheduled snapshot is overdue.
-func checkSchedules(e *Evidence, found *findings) {
+func checkSchedules(e *examination) {
 	if e.Late.TotalCount == 0 {
 		return
 	}
@@ -23,6 +23,9 @@ func checkSchedules(e *Evidence, found *findings) {
 	if e.Late.TotalCount > len(volumes) {
 		volumes = append(volumes, "...")
 	}
-	found.add(Warning, fmt.Sprintf("%s overdue: %s", english.Plural(e.Late.TotalCount, "scheduled snapshot is", "scheduled snapshots are"), strings.Join(volumes, ", ")),
-		"No snapshot protects the data written to these volumes since their last one.", hand("localsnap schedule list --late"))
+	e.add(Finding{
+		Key: key("schedules", ""), Severity: Warning, Title: "scheduled snapshots are overdue",
+		What: fmt.Sprintf("%s overdue: %s", english.Plural(e.Late.TotalCount, "scheduled snapshot is", "scheduled snapshots are"), strings.Join(volumes, ", ")),
+		Why:  "No snapshot protects the data written to these volumes since their last one.", Actions: steps(run("", "localsnap schedule list --late")),
+	})
 }

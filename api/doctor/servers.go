@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,35 +16,61 @@ import (
 // Thresholds for metadata servers.
 const (
 	maxClockOffset = time.Second
-	maxBehind      = 5000 // Raft log entries
+	maxBehind      = 5000        // Raft log entries
+	maxCatchUp     = time.Minute // after which a server that lags is a message
 )
 
-func checkServers(e *Evidence, found *findings) {
+func checkServers(e *examination) {
 	for _, s := range e.Servers.Servers {
-		name := fmt.Sprintf("server %s (%s)", s.ID, s.Address)
-		_, nodeDown := e.findNode(func(n client.Node) bool { return n.Server == s.ID && !n.Up })
-		switch {
-		case !s.Connected && e.ended(s.Address): // reported by checkCertificates
-		case !s.Connected && nodeDown && s.Fault == "": // reported by checkNodes
-		case !s.Connected && s.Fault != "":
-			found.add(Problem, name+" has exited with an error", s.Fault,
-				hand("follow the advice in that error and in the log: journalctl -u localsnap-server", machine(s.Address)))
-		case s.Fault != "":
-			var away []Action
-			for _, other := range e.Servers.Servers {
-				if !other.Connected {
-					away = append(away, toServer(Start, other))
-				}
-			}
-			found.add(Problem, name+": "+s.Fault, "At least one of them is wrong, and too few servers are reachable to determine which.",
-				append(away, wait("the server that differs from the majority then exits"))...)
-		case !s.Connected:
-			found.add(Problem, name+" is unreachable from the leader", MayFail(e.Servers.MayFail), toServer(Start, s), toServer(Remove, s).in(Lost))
-		case !s.Healthy || s.Role != client.ServerJoining && s.Behind > maxBehind:
-			found.add(Warning, fmt.Sprintf("%s is %s behind, and last heard from the leader %.1f s ago", name, english.Plural(int(s.Behind), "entry", "entries"), float64(s.Silent)/1e6),
-				"It cannot take over as leader. "+MayFail(e.Servers.MayFail),
-				hand("check its disk and network", machine(s.Address)), toServer(Restart, s))
+		n, _ := e.findNode(func(n client.Node) bool { return n.Server == s.ID })
+		if s.Connected {
+			e.sound(serverKey(s), serverKey(s)+" is back")
+			checkFollower(e, s, n)
+			continue
 		}
+		e.unknown(key("follower", s.ID))
+		f := Finding{
+			Key: serverKey(s), Severity: Problem, Title: serverKey(s) + " is down", What: serverName(s) + " is unreachable from the leader",
+			Why: MayFail(e.Servers.MayFail), Actions: append(e.startServer(s), removeServer(s.ID)),
+		}
+		cause := e.absence(n)
+		if s.Fault != "" {
+			f.What, f.Why = serverName(s)+" has exited with an error", s.Fault
+			f.Actions, cause = steps(e.atServer(s).logs("follow the advice in that error")), ""
+		}
+		e.add(f).quiet(excuse(n)).absorbedBy(cmp.Or(e.expiry(s.Address), cause))
+	}
+}
+
+func serverName(s client.Server) string { return fmt.Sprintf("server %s (%s)", s.ID, s.Address) }
+
+func removeServer(id string) Action {
+	return Action{Do: Remove, Role: "server", IDs: []string{id}, If: Lost}
+}
+
+// checkFollower reports a connected server whose state differs or lags. n is its node.
+func checkFollower(e *examination, s client.Server, n client.Node) {
+	k := key("follower", s.ID)
+	switch {
+	case s.Fault != "":
+		var do []Action
+		for _, other := range e.Servers.Servers {
+			if !other.Connected {
+				do = append(do, e.startServer(other)...)
+			}
+		}
+		e.add(Finding{
+			Key: k, Severity: Problem, Title: "the state of " + serverKey(s) + " differs", What: serverName(s) + ": " + s.Fault,
+			Why:     "At least one of them is wrong, and too few servers are reachable to determine which.",
+			Actions: append(do, wait("the server that differs from the majority then exits", "")),
+		})
+	case !s.Healthy || s.Role != client.ServerJoining && s.Behind > maxBehind:
+		at := e.atServer(s)
+		e.add(Finding{
+			Key: k, Severity: Warning, Title: serverKey(s) + " lags",
+			What: fmt.Sprintf("%s is %s behind, and last heard from the leader %.1f s ago", serverName(s), english.Plural(int(s.Behind), "entry", "entries"), float64(s.Silent)/1e6),
+			Why:  "It cannot take over as leader. " + MayFail(e.Servers.MayFail), Actions: steps(at.hand("check its drive and network"), at.restart()),
+		}).quiet(excuse(n)).absorbedBy(e.absence(n)).quietFor(maxCatchUp)
 	}
 }
 
@@ -59,7 +86,7 @@ func MayFail(n int) string {
 }
 
 // checkLeader explains why the leader could not be queried.
-func checkLeader(e *Evidence, found *findings) {
+func checkLeader(e *examination) {
 	if e.Refusal == nil {
 		return
 	}
@@ -70,8 +97,10 @@ func checkLeader(e *Evidence, found *findings) {
 		if refused && answer.Detail != "" { // clearer than the API's fixed Message
 			reason = fmt.Sprintf("%s (%d)", answer.Detail, answer.Code)
 		}
-		found.add(Problem, "the cluster denied the status request: "+reason, "Only this machine was checked.",
-			hand("authenticate with --tls or --token-file, or run as root on a server machine with --socket /var/lib/localsnap/server/admin.sock"))
+		e.add(Finding{
+			Key: key("leader", ""), Severity: Problem, What: "the cluster denied the status request: " + reason, Why: "Only this machine was checked.",
+			Actions: steps(hand("authenticate with --tls or --token-file"), hand("run as root on a server machine with --socket /var/lib/localsnap/server/admin.sock").or()),
+		})
 		return
 	}
 	explained := false
@@ -79,15 +108,32 @@ func checkLeader(e *Evidence, found *findings) {
 		if e.ended(s.Address) || e.devStopped(s.Address) { // reported by checkCertificates or checkRoles
 			explained = true
 		} else if s.Err != nil {
-			found.add(Problem, fmt.Sprintf("server %s is unreachable: %s", s.Address, short(s.Err)),
-				"Creating, opening and deleting volumes requires a quorum of servers.",
-				Action{Do: Start, Role: "server", On: []string{machine(s.Address)}}, hand("correct --servers").or())
+			e.add(Finding{
+				Key: key("unreachable-server", s.Address), Severity: Problem, What: fmt.Sprintf("server %s is unreachable: %s", s.Address, short(s.Err)),
+				Why: "Creating, opening and deleting volumes requires a quorum of servers.", Actions: append(e.startUnlisted(s.Address), hand("correct --servers").or()),
+			})
 		}
 	}
 	if !explained {
-		found.add(Problem, "the cluster has no leader", "Open volumes remain usable, but none can be created, opened or deleted, and there is no failover.",
-			hand("start the unreachable servers; if all are running, check their Raft connections (API port + 10): journalctl -u localsnap-server"))
+		e.add(Finding{
+			Key: key("leader", ""), Severity: Problem, What: "the cluster has no leader",
+			Why:     "Open volumes remain usable, but none can be created, opened or deleted, and there is no failover.",
+			Actions: steps(hand("start the unreachable servers"), e.here("server").logs("if all are running, check their Raft connections (API port + 10)")),
+		})
 	}
+}
+
+// startUnlisted returns the steps that start a server, while no leader can tell how it is installed.
+func (e *examination) startUnlisted(address string) []Action {
+	at := e.atAddress(address, "server")
+	if at.manager != separate || len(e.Roles) > 0 { // this machine is presumably like that one
+		return at.start()
+	}
+	node := at
+	node.manager = systemd
+	ofRole := at.start()[0].or()
+	ofRole.Hint = "with separate roles"
+	return steps(node.start()[0], ofRole)
 }
 
 // short returns the innermost part of err's message, which omits the address.
@@ -96,12 +142,15 @@ func short(err error) string {
 	return parts[len(parts)-1]
 }
 
-func checkClocks(e *Evidence, found *findings) {
+func checkClocks(e *examination) {
 	for _, s := range e.Asked {
 		if s.Ahead.Abs() > maxClockOffset {
-			found.add(Warning, fmt.Sprintf("the clock of server %s differs from that of this machine by %v", s.Address, s.Ahead.Abs().Round(100*time.Millisecond)),
-				"Snapshot timestamps and certificate validity depend on the clock. Data consistency does not.",
-				hand("on both: timedatectl; systemctl enable --now systemd-timesyncd"))
+			e.add(Finding{
+				Key: key("clock", s.Address), Severity: Warning, Title: "the clock of server " + s.Address + " differs",
+				What:    fmt.Sprintf("the clock of server %s differs from that of this machine by %v", s.Address, s.Ahead.Abs().Round(100*time.Millisecond)),
+				Why:     "Snapshot timestamps and certificate validity depend on the clock, but data consistency does not.",
+				Actions: steps(run("check both machines", "timedatectl"), run("synchronize them", "systemctl enable --now systemd-timesyncd")),
+			})
 		}
 	}
 }

@@ -8,9 +8,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 )
+
+// maxUpgrade is how long versions may be mixed before that is a message.
+const maxUpgrade = 24 * time.Hour
 
 // orderly matches the comparable prefix of a version: 1.2, v1.2-30-g1a2b3c4 (30 commits
 // later) or 0.0.0-20261220113000 (a commit time). Early builds report only a commit hash.
@@ -52,7 +56,7 @@ func numbers(version string) (all []uint64) {
 }
 
 // checkVersions reports an unfinished upgrade.
-func checkVersions(e *Evidence, found *findings) {
+func checkVersions(e *examination) {
 	running := make(map[string][]string) // roles, by version
 	for _, s := range e.Servers.Servers {
 		if s.Version != "" {
@@ -88,9 +92,12 @@ func checkVersions(e *Evidence, found *findings) {
 	if len(older) == 0 {
 		what = "different versions are running: " + strings.Join(all, ", ")
 	}
-	do := hand("finish the upgrade: see docs/operate/upgrade.md")
+	do := steps(hand("finish the upgrade: see docs/operate/upgrade.md"))
 	if len(e.Nodes.Nodes) > 0 && !slices.ContainsFunc(e.Nodes.Nodes, func(n client.Node) bool { return n.Manager != systemd }) {
-		do = hand("install the new package on every node, then: localsnap cluster restart")
+		do = steps(hand("install the new package on every node"), run("", "localsnap cluster restart"))
 	}
-	found.add(Warning, what, "Mixed versions are supported only during an upgrade. New metadata features are enabled once all servers are upgraded.", do)
+	e.add(Finding{
+		Key: key("versions", ""), Severity: Warning, Title: "an upgrade is unfinished", What: what,
+		Why: "Mixed versions are supported only during an upgrade, and new metadata features wait until all servers are upgraded.", Actions: do,
+	}).quietFor(maxUpgrade)
 }

@@ -5,7 +5,6 @@ package overview
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -49,51 +48,9 @@ type Job struct {
 // maxJobs limits the jobs listed of each kind.
 const maxJobs = 1000
 
-// Ask collects the evidence for doctor, which requires an administrator. Failed requests are
-// recorded in the evidence.
-func Ask(ctx context.Context, c *client.Client) *doctor.Evidence {
-	e, _ := collect(ctx, c)
-	return e
-}
-
-// arrivals holds the arrival times of the replies that contain relative times.
-type arrivals struct{ chunkservers, attachments time.Time }
-
-func collect(ctx context.Context, c *client.Client) (e *doctor.Evidence, when arrivals) {
-	e = &doctor.Evidence{Now: time.Now()}
-	if e.Servers, e.Refusal = c.ListServers(ctx, client.ListServersRequest{}); e.Refusal != nil {
-		return e, when
-	}
-	var errs [8]error
-	e.Fleet, errs[0] = c.ListChunkservers(ctx, client.ListChunkserversRequest{})
-	when.chunkservers = time.Now()
-	e.Pool, errs[1] = c.ListCopysets(ctx, client.ListCopysetsRequest{})
-	e.Open, errs[2] = c.ListAttachments(ctx, client.ListAttachmentsRequest{})
-	when.attachments = time.Now()
-	trash, err := c.ListFile(ctx, client.ListFileRequest{User: "root", Dir: "/RecycleBin", Page: client.Page{Limit: 1}})
-	e.Trash, errs[3] = trash.TotalCount, err
-	if e.Late, err = c.GetSchedules(ctx, client.SchedulesRequest{User: "root", Late: true, Page: client.Page{Limit: 5}}); !client.Refused(err, client.BadRequest) {
-		errs[4] = err // an older leader has no schedules
-	}
-	if e.Backups, err = c.ListOverdueBackups(ctx, client.OverdueBackupsRequest{Page: client.Page{Limit: 5}}); !client.Refused(err, client.BadRequest) {
-		errs[5] = err // an older leader does not know about backups
-	}
-	if e.Nodes, err = c.ListNodes(ctx, client.ListNodesRequest{}); !client.Refused(err, client.BadRequest) && !client.Refused(err, client.NotSupported) {
-		errs[6] = err // an older leader does not know about nodes
-	}
-	if e.BackupJobs, err = c.ListBackupJobs(ctx, client.ListBackupJobsRequest{}); !client.Refused(err, client.BadRequest) {
-		errs[7] = err // an older leader has no backup jobs
-	}
-	if e.Pools, err = c.ListPools(ctx, client.ListPoolsRequest{}); client.Refused(err, client.BadRequest) {
-		err = nil // an older leader has no pools
-	}
-	e.Refusal = errors.Join(append(errs[:], err)...)
-	return e, when
-}
-
 // Look returns the cluster's status and the evidence from which it was derived.
 func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *doctor.Evidence, error) {
-	e, when := collect(ctx, c)
+	e, when := new(Collector).collect(ctx, c)
 	if e.Refusal != nil {
 		return nil, e, e.Refusal
 	}

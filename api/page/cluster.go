@@ -61,7 +61,7 @@ func newClusterView(now *overview.Cluster, e *doctor.Evidence) clusterView {
 			view.RebuildLimit = e.Fleet.RebuildLimits.Rebuild
 		}
 	}
-	view.Well = !slices.ContainsFunc(view.Findings, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
+	view.Well = doctor.Healthy(view.Findings)
 	for _, c := range now.Chunkservers {
 		view.All = view.All.Plus(c.Rate)
 		view.Used += c.Used

@@ -187,6 +187,7 @@ func parse() map[string]*template.Template {
 		"sum":     func(a, b uint64) uint64 { return a + b },
 		"quoted":  quoted,
 		"silent":  doctor.Silent,
+		"lines":   func(text string) []string { return strings.FieldsFunc(text, func(r rune) bool { return r == '\n' }) },
 		"percent": func(used, free uint64) string { return fmt.Sprintf("%.0f", 100*float64(used)/float64(used+free)) },
 		"minutes": func(micros uint64) uint64 { return micros/60e6 + 1 },
 		"rooted":  func(n client.Node) bool { return n.Reports && n.Manager != "kubernetes" }, // it has the drive commands

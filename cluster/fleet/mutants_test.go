@@ -40,7 +40,7 @@ var decisionMutants = []mutants.Mutant{
 		Old: "r.length = min(2*r.length, maxBackoff)", New: "r.length = minBackoff"},
 	{Name: "take in disks of another cluster", File: "admit.go",
 		Old: "case cluster != \"\" && cluster != state.Settings().Cluster.String():", New: "case false:"},
-	{Name: "say for ever that a disk was damaged", File: "../../api/doctor/chunkservers.go",
+	{Name: "say for ever that a disk was damaged", File: "../../api/doctor/damage.go",
 		Old: "left, damaged = s.Left, s.Suspect", New: "left, damaged = s.Left, c.Damaged > 0"},
 	{Name: "keep trimmed parts on a full disk", File: "../../chunkserver/resync/survey.go",
 		Old: "b.stale.Parts = append(b.stale.Parts, part)", New: "_ = part"},
@@ -77,11 +77,11 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "count only chunkservers with copies after a restore", File: "admit.go",
 		Old: "r.Copies = past.Copies > 0 || cluster != \"\" && !known", New: "r.Copies = past.Copies > 0"},
 	{Name: "forget at once who was not taken in", File: "admit.go", Old: "const strangerExpiry = 10 * time.Second", New: "const strangerExpiry = 0"},
-	{Name: "advise to start what runs with another disk", File: "../../api/doctor/chunkservers.go",
+	{Name: "advise to start what runs with another disk", File: "../../api/doctor/install.go",
 		Old: "case runs[c.Address]:", New: "case false:"},
 
 	// What doctor says.
-	{Name: "advise to start what runs with a certificate that has ended", File: "../../api/doctor/chunkservers.go",
+	{Name: "advise to start what runs with a certificate that has ended", File: "../../api/doctor/install.go",
 		Old: "case e.ended(c.Address):", New: "case false:"},
 	{Name: "find nothing wrong where members can't reach each other", File: "../../api/doctor/network.go",
 		Old: "if len(others) == 0 {", New: "if len(others) >= 0 {"},

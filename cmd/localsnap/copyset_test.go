@@ -91,7 +91,7 @@ func TestClusterIsShown(t *testing.T) {
 		return strings.Count(text, "connected") == 2 && strings.Count(text, "away, replaced in ") == 1
 	})
 	text, complaint := localsnap(t, 1, "doctor", servers, "--data", dir)
-	for _, want := range []string{"PROBLEM  chunkserver ", "is down\n", "-> on 127.0.0.1: systemctl start localsnap-chunkserver", nodeAdvice} {
+	for _, want := range []string{"PROBLEM  chunkserver ", "is down\n", "-> on 127.0.0.1: systemctl start localsnap-chunkserver"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("doctor output is missing %q: %s%s", want, text, complaint)
 		}

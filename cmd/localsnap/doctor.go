@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -49,28 +48,20 @@ the parts that failed, and the exit code is 0 once the file is written.
 // errUnhealthy means that doctor found a problem or warning.
 var errUnhealthy = errors.New("the cluster needs attention")
 
-// roleUnit matches the unit of a separate role. Advice also names those units where doctor cannot tell
-// how a machine runs its roles: without a leader, or for a node of an older version.
-var roleUnit = regexp.MustCompile(`\blocalsnap-(server|chunkserver|gateway)\b`)
-
-const nodeAdvice = `On a machine that runs localsnap node, the only unit is localsnap-node. Start it, or its failed roles, with
-systemctl reload-or-restart localsnap-node. To stop one role, remove it from --role or --disk in node.conf.
-
-`
-
 func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 	if c.Bundle != "" {
 		return c.writeBundle(ctx, a)
 	}
 	e := a.examine(ctx, c.Data)
-	found := diagnose(e)
-	healthy := !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
+	found := doctor.Judge(e)
+	healthy := doctor.Healthy(found)
 	err := a.show(found, func(w io.Writer) error {
 		for _, f := range found {
-			fmt.Fprintf(w, "%-8s %s\n         %s\n         -> %s\n\n", strings.ToUpper(string(f.Severity)), plain(f.What), plain(f.Why), plain(f.Do))
-		}
-		if slices.ContainsFunc(found, func(f doctor.Finding) bool { return roleUnit.MatchString(f.Do) }) {
-			fmt.Fprint(w, nodeAdvice)
+			fmt.Fprintf(w, "%-8s %s\n         %s\n", strings.ToUpper(string(f.Severity)), plain(f.What), plain(f.Why))
+			for _, step := range f.Steps() {
+				fmt.Fprintf(w, "         -> %s\n", plain(step))
+			}
+			fmt.Fprintln(w)
 		}
 		if len(e.Pools.Pools) > 0 {
 			printPoolUsage(w, e.Pools.Pools)
@@ -89,11 +80,6 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 	return err
 }
 
-// diagnose returns the findings for e and for this machine's CA files.
-func diagnose(e *doctor.Evidence) []doctor.Finding {
-	return append(doctor.Judge(e), caFindings(setup.Installed().ConfigDir)...)
-}
-
 // examineTime is the timeout of each phase of examine.
 const examineTime = 5 * time.Second
 
@@ -110,7 +96,7 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 			addresses = append(addresses, s.Address)
 		}
 	}
-	e.Now = time.Now()
+	e.Now, e.CADir = time.Now(), setup.Installed().KeptCA()
 	e.OnNode = slices.ContainsFunc(dirs, func(dir string) bool {
 		_, err := os.Stat(filepath.Join(dir, "node"))
 		return err == nil
@@ -123,12 +109,7 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 	done()
 	secured := func(s doctor.Asked) bool { return !s.CertificateEnd.IsZero() }
 	if a.TLS != "" || slices.ContainsFunc(e.Asked, secured) {
-		for _, s := range e.Servers.Servers {
-			addresses = append(addresses, s.Address)
-		}
-		for _, c := range e.Fleet.Chunkservers {
-			addresses = append(addresses, c.Address)
-		}
+		addresses = append(addresses, e.Addresses()...)
 		asking, done = context.WithTimeout(ctx, examineTime) // an unresponsive role may have used up the previous timeout
 		defer done()
 		e.Ends = scrape.CertificateEnds(asking, addresses)

@@ -43,7 +43,7 @@ func (c *doctorCmd) writeBundle(ctx context.Context, a *access) error {
 		}
 		return roles
 	}
-	parts := []bundle.Part{bundle.Findings(func(ctx context.Context) []doctor.Finding { return diagnose(a.examine(ctx, c.Data)) })}
+	parts := []bundle.Part{bundle.Findings(func(ctx context.Context) []doctor.Finding { return doctor.Judge(a.examine(ctx, c.Data)) })}
 	parts = append(parts, bundle.Cluster(a.api, a.noServer, &secrets)...)
 	parts = append(parts, bundle.Roles(servers, local)...)
 	parts = append(parts, bundle.Machine(version, setup.Installed().ConfigDir, &secrets)...)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -46,32 +47,53 @@ func (c *eventsCmd) Run(ctx context.Context, a *access) error {
 type notifyCmd struct {
 	access `embed:""`
 
-	Set    notifySet    `cmd:"" help:"Send a test message to a URL, and then new problems and their resolutions."`
-	Show   notifyShow   `cmd:"" help:"Print the webhook's URL."`
-	Remove notifyRemove `cmd:"" help:"Stop sending messages."`
+	Set    notifySet    `cmd:"" help:"Set the webhook for problems and their resolutions, or the heartbeat URL."`
+	Show   notifyShow   `cmd:"" help:"Print the URLs of the webhook and the heartbeat."`
+	Remove notifyRemove `cmd:"" help:"Stop sending messages, or heartbeats."`
 }
 
 type notifySet struct {
-	URL string `arg:"" optional:"" name:"url" help:"URL of the webhook. Default: read it from the standard input, where other users cannot see it."`
+	URL       string  `arg:"" optional:"" name:"url" help:"URL of the webhook. Default, without --heartbeat: read it from the standard input, where other users cannot see it."`
+	Heartbeat *string `placeholder:"URL" help:"Have the leader call this URL every minute, so that a monitor notices a dead cluster. With -, read it from the standard input."`
 }
 
 func (*notifySet) Help() string {
-	return `The leader posts JSON with the fields text, title and message. If the test message fails, nothing changes. The URL is
-stored in the metadata and its backups. docs/operate/monitoring.md has the URLs for Slack, Gotify and ntfy.`
+	return `The leader posts JSON with the fields text, title and message to the webhook, and sends GET to the heartbeat URL. A URL
+is stored only if a first request to it succeeds, and setting one leaves the other unchanged. Both are stored in the
+metadata and its backups. docs/operate/monitoring.md has the URLs for Slack, Discord, Gotify and ntfy.`
 }
 
 func (c *notifySet) Run(ctx context.Context, a *access) error {
-	if c.URL == "" {
-		text, err := readInput(ctx, a.err, "the webhook's URL")
+	var done []string
+	if c.URL != "" || c.Heartbeat == nil {
+		if err := a.setURL(ctx, a.api.SetWebhook, cmp.Or(c.URL, "-"), "the webhook's URL"); err != nil {
+			return err
+		}
+		done = append(done, "the webhook, which has accepted a test message")
+	}
+	if c.Heartbeat != nil {
+		err := a.setURL(ctx, a.api.SetHeartbeat, *c.Heartbeat, "the heartbeat URL")
+		if err != nil && len(done) > 0 {
+			return fmt.Errorf("set the webhook, but not the heartbeat: %w", err)
+		}
 		if err != nil {
 			return err
 		}
-		c.URL = strings.TrimSpace(string(text))
+		done = append(done, "the heartbeat URL, which has accepted a first call")
 	}
-	if err := tell(ctx, a, a.api.SetWebhook, client.SetWebhookRequest{URL: c.URL}); err != nil {
-		return err
+	return a.say(struct{}{}, "set %s", strings.Join(done, ", and "))
+}
+
+// setURL sends a secret URL, which it reads from the standard input if it is "-".
+func (a *access) setURL(ctx context.Context, set func(context.Context, client.SetWebhookRequest) error, url, name string) error {
+	if url == "-" {
+		text, err := readInput(ctx, a.err, name)
+		if err != nil {
+			return err
+		}
+		url = strings.TrimSpace(string(text))
 	}
-	return a.say(struct{}{}, "set the webhook, which has accepted a test message")
+	return tell(ctx, a, set, client.SetWebhookRequest{URL: url})
 }
 
 type notifyShow struct{}
@@ -81,19 +103,35 @@ func (*notifyShow) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	if reply.URL == "" {
-		return a.say(reply, "there is no webhook")
-	}
-	return a.say(reply, "%s\n%s undelivered", reply.URL, english.Plural(reply.Undelivered, "event is", "events are"))
+	return a.show(reply, func(w io.Writer) error {
+		lines := []string{"there is no webhook"}
+		if reply.URL != "" {
+			lines = []string{plain(reply.URL), english.Plural(reply.Undelivered, "event is", "events are") + " undelivered"}
+		}
+		if reply.Heartbeat != "" {
+			lines = append(lines, "heartbeat: "+plain(reply.Heartbeat))
+		}
+		if reply.HeartbeatSuspended {
+			lines = append(lines, "the heartbeat is suspended, because the cluster was restored: set it again to resume it")
+		}
+		_, err := fmt.Fprintln(w, strings.Join(lines, "\n"))
+		return err
+	})
 }
 
-type notifyRemove struct{}
+type notifyRemove struct {
+	Heartbeat bool `help:"Remove the heartbeat URL instead of the webhook."`
+}
 
-func (*notifyRemove) Run(ctx context.Context, a *access) error {
-	if err := tell(ctx, a, a.api.RemoveWebhook, client.WebhookRequest{}); err != nil {
+func (c *notifyRemove) Run(ctx context.Context, a *access) error {
+	remove, name := a.api.RemoveWebhook, "webhook"
+	if c.Heartbeat {
+		remove, name = a.api.RemoveHeartbeat, "heartbeat URL"
+	}
+	if err := tell(ctx, a, remove, client.WebhookRequest{}); err != nil {
 		return err
 	}
-	return a.say(struct{}{}, "the cluster now has no webhook")
+	return a.say(struct{}{}, "the cluster now has no %s", name)
 }
 
 // reportTimeout limits the report of a failed backup, whose cause may be an unreachable cluster.

@@ -15,6 +15,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -103,6 +105,7 @@ func (c *poolList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(reply.Pools, func(w io.Writer) error {
+		defer a.printPoolFindings(ctx)
 		return table(w, "POOL\tCLASS\tREPLICAS\tCHUNKSERVERS\tCOPYSETS\tUSED\tFREE\tHEALTH", len(reply.Pools), func(i int) row {
 			p, details := reply.Pools[i], row{"-", "-", "-"}
 			if p.Chunkservers+p.Copysets > 0 {
@@ -111,6 +114,22 @@ func (c *poolList) Run(ctx context.Context, a *access) error {
 			return slices.Concat(row{p.Name, cmp.Or(p.Class, fsm.DefaultClass), p.Replicas}, details, row{bytesize.About(p.Free), poolState(p)})
 		})
 	})
+}
+
+// printPoolFindings prints doctor's problems and warnings, which explain the health of the pools. They go
+// to the standard error, so that the table stays parsable. Only administrators have any.
+func (a *access) printPoolFindings(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, examineTime)
+	defer cancel()
+	e := overview.Ask(ctx, a.api)
+	if e.Refusal != nil {
+		return
+	}
+	for _, f := range doctor.Judge(e) {
+		if f.Severity != doctor.Note && f.ConcernsPools() {
+			fmt.Fprintf(a.err, "%s: %s\n", f.Severity, plain(f.What))
+		}
+	}
 }
 
 // poolUsed returns the space used in a pool, or "-" if that is unknown.

@@ -14,7 +14,6 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/fsm"
@@ -99,21 +98,6 @@ func readIssuer(ctx context.Context, stderr io.Writer) (*identity.Issuer, error)
 		return nil, fmt.Errorf("standard input: %w", err)
 	}
 	return issuer, nil
-}
-
-// caFindings warns while the key of the CA that node init has created is on this machine.
-func caFindings(configDir string) []doctor.Finding {
-	dir := setup.Dirs{ConfigDir: configDir}.KeptCA()
-	if dir == "" {
-		return nil
-	}
-	ca := filepath.Join(dir, "ca")
-	return []doctor.Finding{{
-		Severity: doctor.Warning,
-		What:     fmt.Sprintf("the key of the cluster's CA is still on this machine, in %s", ca),
-		Why:      "An intruder on this machine could create certificates that cannot be revoked. If the machine dies, the key is lost.",
-		Do:       fmt.Sprintf("copy %s to a private place outside the cluster, then run: rm -r %s", dir, argument(ca)),
-	}}
 }
 
 func (c *nodeInit) printNextSteps(ctx context.Context, k *kong.Context) {

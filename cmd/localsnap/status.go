@@ -84,7 +84,7 @@ func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 		Copysets: now.Copysets, Degraded: now.Degraded, Promised: e.Fleet.Promised, Taken: e.Fleet.Taken, Attachments: len(now.Attachments), Jobs: now.Jobs,
 		Pools: now.Pools, Rebuild: now.Rebuild,
 	}
-	s.Healthy = !slices.ContainsFunc(s.Findings, func(f doctor.Finding) bool { return f.Severity != doctor.Note })
+	s.Healthy = doctor.Healthy(s.Findings)
 	for _, server := range now.Servers {
 		if server.Healthy {
 			s.HealthyServers++

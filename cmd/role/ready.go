@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api"
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/coordinator"
+	"github.com/localsnap/localsnap/cmd/internal/health/events"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -21,9 +23,13 @@ const startupHold = 5 * time.Second
 type metadata struct {
 	*coordinator.Coordinator
 	api.Credentials
+	watcher *events.Watcher
 	ready   chan struct{}         // closed when startup has finished
 	delayed atomic.Pointer[error] // why startup is delayed; nil if it is not
 }
+
+// Watch returns what this server has observed as the leader.
+func (m *metadata) Watch() (client.WatchReply, error) { return m.watcher.Watch() }
 
 // Ready returns nil once startup has finished, and otherwise the reason that /readyz reports.
 func (m *metadata) Ready() error {

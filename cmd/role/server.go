@@ -134,6 +134,10 @@ func (s *Server) open(ctx context.Context) (err error) {
 		KeepSlowDisks: s.KeepSlowDisks,
 	})
 	s.metadata = &metadata{Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{})}
+	s.metadata.watcher = &events.Watcher{Server: s.ID, Metadata: s.metadata, Log: s.log}
+	if s.Identity != nil {
+		s.metadata.watcher.Expiries = scrape.CertificateEnds
+	}
 	return nil
 }
 
@@ -167,6 +171,7 @@ func (s *Server) membership(ctx context.Context) cluster.Config {
 // serve serves until ctx ends or the member fails, and closes everything.
 func (s *Server) serve(ctx context.Context) error {
 	metrics := newRegistry(roleRegistry("server", s.Version, serverFigures(s.node, s.coordinator)), s.Identity)
+	metrics.MustRegister(findingFigures(s.metadata.watcher))
 	s.admin.serveMetrics(metrics)
 	leaving := ctx.Done()
 	ctx, cancel := withGracePeriod(ctx, s.node.Yield, s.Linger) // close waits for Yield
@@ -184,7 +189,7 @@ func (s *Server) serve(ctx context.Context) error {
 	s.admin.mux.Handle("/", administration)
 	s.admin.mux.Handle(pathOwner, serveJSON(s.node.Owner))
 	g.Go(func() error { ui.Record(ctx, administration); return nil })
-	g.Go(func() error { s.watcher(administration).Run(ctx); return nil })
+	g.Go(func() error { s.metadata.watcher.Run(ctx, clientOfHandler(administration)); return nil })
 	g.Go(func() error { return s.admin.Run(ctx) })
 	g.Go(func() error { return s.Identity.Watch(ctx) })
 	g.Go(func() error {
@@ -214,15 +219,6 @@ func (s *Server) serve(ctx context.Context) error {
 		}
 	})
 	return errors.Join(g.Wait(), s.close())
-}
-
-// watcher returns the recorder of events. admin is the API for administrators.
-func (s *Server) watcher(admin http.Handler) *events.Watcher {
-	w := &events.Watcher{Server: s.ID, Metadata: s.metadata, API: clientOfHandler(admin), Log: s.log}
-	if s.Identity != nil {
-		w.Expiries = scrape.CertificateEnds
-	}
-	return w
 }
 
 // clientOfHandler returns a client that calls the API without a connection.

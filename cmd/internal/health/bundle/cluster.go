@@ -34,7 +34,7 @@ var textFields = set(`
 	Code Message RequestId Cluster ID Name Address Addresses RaftAddress Host Zone Class Version State Health Fault Roles
 	Manager Server Gateway Metrics Waiting Outdated Done Pending Failure Store Dir Device Model Serial LastError
 	Pool Poolset Pools File Snapshot User Src SrcName
-	Repository RepositoryID Location Directory At Keep MinKeep From Paused Trouble Runner Runners Unable Job Kind Summary
+	Repository RepositoryID Location Directory At Keep MinKeep From Paused Trouble Runner Runners Unable Job Kind Summary Lag
 	Severity What Why Do`)
 
 // Findings returns the part with doctor's findings.
@@ -70,6 +70,7 @@ func Cluster(api *client.Client, unusable error, secrets *Secrets) []Part {
 		query("webhook.json", "whether there is a webhook, and its backlog", func(ctx context.Context, r client.WebhookRequest) (client.WebhookReply, error) {
 			reply, err := api.GetWebhook(ctx, r)
 			secrets.Add(reply.URL)
+			secrets.Add(reply.Heartbeat)
 			return reply, err
 		}, client.WebhookRequest{}),
 	}

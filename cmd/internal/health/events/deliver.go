@@ -2,6 +2,7 @@ package events
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -41,9 +42,27 @@ func (w *Watcher) deliver(ctx context.Context) {
 				sent = time.Now()
 			}
 		}
-		w.setFailure(err)
+		w.record(&w.delivery, err)
 		if err == nil {
 			delays.Reset()
+		}
+		w.pause(ctx, url, retryAfter(err))
+	}
+}
+
+// retryAfter returns the pause that the receiver has asked for with err, if any.
+func retryAfter(err error) time.Duration {
+	if status, ok := errors.AsType[*webhook.StatusError](err); ok {
+		return status.RetryAfter
+	}
+	return 0
+}
+
+// pause waits for d, or until the webhook is no longer url.
+func (w *Watcher) pause(ctx context.Context, url string, d time.Duration) {
+	for end := time.Now().Add(d); time.Now().Before(end) && sleep.For(ctx, min(period, time.Until(end))) == nil; {
+		if current, _ := w.undelivered(); current != url {
+			return
 		}
 	}
 }
@@ -59,58 +78,76 @@ func (w *Watcher) undelivered() (url string, events []fsm.Event) {
 
 // sendEvents sends as many of events as fit one message, and records that.
 func (w *Watcher) sendEvents(ctx context.Context, url string, events []fsm.Event) error {
-	var lines []string
-	size := 0
-	for _, e := range events {
-		line := fmt.Sprintf("%s %s: %.200s (%.400s)", time.UnixMicro(int64(e.Time)).UTC().Format("Jan 2 15:04:05 UTC"), e.Severity, e.What, e.Why)
-		if e.Count > 1 {
-			line += ", " + english.Plural(e.Count, "time", "")
-		}
-		size += len(line)
-		if size > maxMessage && len(lines) > 0 {
-			break
-		}
-		lines = append(lines, strings.ReplaceAll(line, "\n", " "))
-	}
-	title := fmt.Sprintf("%.200s", strings.ReplaceAll(events[0].What, "\n", " "))
-	if len(lines) > 1 {
-		title += fmt.Sprintf(", and %d more", len(lines)-1)
-	}
-	if err := w.post(ctx, url, title, strings.Join(lines, "\n")); err != nil {
+	m, n := compose(events)
+	if err := w.post(ctx, url, m); err != nil {
 		return err
 	}
-	if _, err := w.Metadata.Do(ctx, fsm.RecordDelivery{Number: events[len(lines)-1].Number}); err != nil {
+	if _, err := w.Metadata.Do(ctx, fsm.RecordDelivery{Number: events[n-1].Number}); err != nil {
 		w.Log.Info("cannot record a delivery to the webhook; it will be repeated", "err", err)
 	}
 	return nil
 }
 
-func (w *Watcher) post(ctx context.Context, url, title, message string) error {
-	send := w.send
-	if send == nil {
-		send = webhook.Send
+var urgencies = map[fsm.Severity]webhook.Urgency{fsm.Problem: webhook.Urgent, fsm.Warning: webhook.Normal, fsm.Resolved: webhook.Calm}
+
+// compose returns a message of the first n events. Its title is that of the most urgent one.
+func compose(events []fsm.Event) (m webhook.Message, n int) {
+	for _, e := range events {
+		text := describe(e)
+		if n > 0 {
+			text = "\n" + text
+		}
+		if n > 0 && len(m.Text)+len(text) > maxMessage {
+			break
+		}
+		m.Text += text
+		n++
+		if urgencies[e.Severity] > m.Urgency {
+			m.Title, m.Urgency = oneLine(e.What, 200), urgencies[e.Severity]
+		}
 	}
-	err := send(ctx, url, "localsnap: "+title, message)
+	if n > 1 {
+		m.Title += fmt.Sprintf(", and %d more", n-1)
+	}
+	return m, n
+}
+
+// describe returns an event's lines of a message: the fault, its effect, and as many steps as fit.
+func describe(e fsm.Event) string {
+	text := fmt.Sprintf("%s %s: %s", time.UnixMicro(int64(e.Time)).UTC().Format("Jan 2 15:04:05 UTC"), e.Severity, oneLine(e.What, 200))
+	if e.Severity == fsm.Resolved {
+		text += " (" + oneLine(e.Why, 200) + ")"
+	}
+	if e.Count > 1 {
+		text += ", " + english.Plural(e.Count, "time", "")
+	}
+	if e.Severity != fsm.Resolved {
+		text += "\n" + oneLine(e.Why, 600)
+	}
+	const more = "\n- for the other steps: localsnap doctor"
+	for _, step := range strings.FieldsFunc(e.Do, func(r rune) bool { return r == '\n' }) {
+		line := "\n- " + oneLine(step, maxMessage)
+		if len(text)+len(line)+len(more) > maxMessage {
+			return text + more
+		}
+		text += line
+	}
+	return text
+}
+
+// oneLine returns text without line breaks, cut to a number of bytes.
+func oneLine(text string, limit int) string {
+	text = strings.ReplaceAll(text, "\n", " ")
+	return strings.ToValidUTF8(text[:min(len(text), limit)], "")
+}
+
+func (w *Watcher) post(ctx context.Context, url string, m webhook.Message) error {
+	m.Title = "localsnap: " + m.Title
+	err := w.send(ctx, url, m)
 	if err != nil && ctx.Err() == nil {
 		w.Log.Warn("cannot deliver a message; retrying", "err", err)
 	}
 	return err
-}
-
-func (w *Watcher) setFailure(err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.failure = err
-}
-
-// ofWebhook returns the condition of the deliveries. It is a note, so that it is not delivered itself.
-func (w *Watcher) ofWebhook() condition {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.failure != nil {
-		return condition{key: "webhook", severity: fsm.Note, what: "deliveries to the webhook fail", why: w.failure.Error()}
-	}
-	return condition{key: "webhook", severity: fsm.Resolved, what: "deliveries to the webhook no longer fail"}
 }
 
 // watchLeader reports that this server knows no leader, and that it does again. Without a leader no
@@ -126,14 +163,20 @@ func (w *Watcher) watchLeader(ctx context.Context) {
 		if leaderless == reported {
 			continue
 		}
-		title, message := "the cluster has a leader again", fmt.Sprintf("Server %s has found a leader.", w.Server)
+		m := webhook.Message{Title: "the cluster has a leader again", Text: fmt.Sprintf("Server %s has found a leader.", w.Server), Urgency: webhook.Calm}
 		if leaderless {
-			title = "the cluster has no leader"
-			message = fmt.Sprintf("Server %s has seen no leader since %s. Volumes cannot be opened, and there is no failover. Run localsnap doctor.",
+			m.Title, m.Urgency = "the cluster has no leader", webhook.Urgent
+			m.Text = fmt.Sprintf("Server %s has seen no leader since %s. Volumes cannot be opened, and there is no failover. Run localsnap doctor.",
 				w.Server, led.UTC().Format("Jan 2 15:04:05 UTC"))
 		}
-		if url, _ := w.undelivered(); url == "" || w.post(ctx, url, title, message) == nil {
+		var err error
+		url, _ := w.undelivered()
+		if url != "" {
+			err = w.post(ctx, url, m)
+		}
+		if err == nil {
 			reported = leaderless
 		}
+		w.pause(ctx, url, retryAfter(err))
 	}
 }

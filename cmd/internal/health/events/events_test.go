@@ -17,7 +17,20 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inprocess"
+	"github.com/localsnap/localsnap/internal/webhook"
 )
+
+// lists holds the replies of a rig's API.
+type lists struct {
+	nodes    client.NodesReply
+	servers  client.ServersReply
+	fleet    client.ChunkserversReply
+	pools    client.PoolsReply
+	copysets client.CopysetsReply
+	machines client.MachinesReply
+	jobs     client.BackupJobsReply
+	backups  client.OverdueBackupsReply
+}
 
 // rig is a cluster with real metadata and made-up lists, in virtual time.
 type rig struct {
@@ -25,16 +38,23 @@ type rig struct {
 	state *fsm.FSM
 	stop  func() // kills the current Watcher
 
+	watcher *Watcher
+
 	mu sync.Mutex
 	lists
 	leaderless bool
 	refusal    error    // of the webhook
 	messages   []string // that it has accepted
+	beats      int      // calls of the heartbeat URL
+	attempts   int      // to send a message
 	expiry     time.Time
 	read       uint64 // number of the last event that expect has seen
 }
 
-func run(t *testing.T, test func(*rig)) {
+func run(t *testing.T, test func(*rig)) { runAt(t, fsm.Format, test) }
+
+// runAt runs a test on metadata of a format.
+func runAt(t *testing.T, format uint64, test func(*rig)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		state, err := fsm.Open(filepath.Join(t.TempDir(), "state"))
@@ -43,11 +63,11 @@ func run(t *testing.T, test func(*rig)) {
 		}
 		defer state.Close()
 		r := &rig{t: t, state: state, expiry: time.Now().AddDate(1, 0, 0)}
-		r.nodes.Nodes = []client.Node{{Name: "m1", State: client.NodeUp, Server: "s1", Drives: []client.Drive{{Name: "m1:1", Chunkserver: 1, Device: "/dev/sdb", State: client.DriveOK}}}}
-		r.servers.Servers = []client.Server{{ID: "s1", Address: "h1:1", Connected: true}}
-		r.fleet.Chunkservers = []client.Chunkserver{{ID: 1, Address: "h1:2", Connected: true, Search: &client.Search{}}}
-		r.pools.Pools = []client.Pool{{Name: "p", Copysets: 1, Free: 100}}
-		r.Do(t.Context(), fsm.Upgrade{Format: fsm.Format})
+		r.nodes.Nodes = []client.Node{{Name: "m1", State: client.NodeUp, Up: true, Reports: true, Manager: "systemd", Server: "s1", Drives: []client.Drive{{Name: "m1:1", Chunkserver: 1, Device: "/dev/sdb", State: client.DriveOK}}}}
+		r.servers.Servers = []client.Server{{ID: "s1", Address: "h1:1", Connected: true, Healthy: true}}
+		r.fleet.Chunkservers = []client.Chunkserver{{ID: 1, Address: "h1:2", Connected: true, Free: 100, Search: &client.Search{}}}
+		r.pools.Pools = []client.Pool{{Name: "p", Replicas: 1, Copysets: 1, Free: 100, Health: client.PoolHealthy}}
+		r.Do(t.Context(), fsm.Upgrade{Format: format})
 		r.Do(t.Context(), fsm.SetWebhook{URL: "http://hook"})
 		r.start()
 		defer func() { r.stop() }()
@@ -58,8 +78,10 @@ func run(t *testing.T, test func(*rig)) {
 
 // start runs a new Watcher, as a new leader would.
 func (r *rig) start() {
-	w := &Watcher{Server: "s1", Metadata: r, API: client.New("localhost"), Log: slog.New(slog.DiscardHandler), send: r.send}
-	w.API.HTTP.Transport = inprocess.Transport{Handler: r}
+	w := &Watcher{Server: "s1", Metadata: r, Log: slog.New(slog.DiscardHandler), send: r.send, ping: r.ping}
+	r.watcher = w
+	api := client.New("localhost")
+	api.HTTP.Transport = inprocess.Transport{Handler: r}
 	w.Expiries = func(context.Context, []string) map[string]time.Time {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -67,7 +89,7 @@ func (r *rig) start() {
 	}
 	ctx, cancel := context.WithCancel(r.t.Context())
 	var running sync.WaitGroup
-	running.Go(func() { w.Run(ctx) })
+	running.Go(func() { w.Run(ctx, api) })
 	r.stop = func() { cancel(); running.Wait() }
 }
 
@@ -90,24 +112,46 @@ func (r *rig) Leader() (string, bool, bool) {
 }
 
 func (r *rig) ServeHTTP(w http.ResponseWriter, request *http.Request) {
+	watch, _ := r.watcher.Watch()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	reply := map[string]interface{ Head() *client.Reply }{
+	reply, listed := map[string]interface{ Head() *client.Reply }{
 		"ListNodes": &r.nodes, "ListServers": &r.servers, "ListChunkservers": &r.fleet, "ListPools": &r.pools, "ListMachines": &r.machines, "ListOverdueBackups": &r.backups,
-		"ListBackupJobs": &r.jobs,
+		"ListBackupJobs": &r.jobs, "ListCopysets": &r.copysets, "GetWatch": &watch,
 	}[request.FormValue("Action")]
+	if !listed {
+		reply = new(client.Reply)
+	}
 	reply.Head().Message = "any"
 	json.NewEncoder(w).Encode(reply)
 }
 
-func (r *rig) send(_ context.Context, _, title, message string) error {
+func (r *rig) send(_ context.Context, _ string, m webhook.Message) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.attempts++
 	if r.refusal == nil {
-		r.messages = append(r.messages, title+"\n"+message)
+		r.messages = append(r.messages, m.Title+"\n"+m.Text)
 	}
 	return r.refusal
 }
+
+func (r *rig) ping(context.Context, string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.beats++
+	return nil
+}
+
+// setNode changes the state of the node, and of the roles that depend on it. r.mu must be held.
+func (r *rig) setNode(state client.NodeState, up bool) {
+	n := &r.nodes.Nodes[0]
+	n.State, n.Up, n.Drives[0].State = state, up, map[bool]client.DriveState{true: client.DriveOK, false: client.DriveDown}[up]
+	r.servers.Servers[0].Connected, r.fleet.Chunkservers[0].Connected = up, up
+}
+
+func (r *rig) down() { r.setNode(client.NodeDown, false) }
+func (r *rig) up()   { r.setNode(client.NodeUp, true) }
 
 // after makes a change, and lets time pass.
 func (r *rig) after(d time.Duration, change func()) {
@@ -149,42 +193,52 @@ func (r *rig) received(want ...string) {
 
 func TestBackupJobEvents(t *testing.T) {
 	run(t, func(r *rig) {
-		r.expect(func() { r.jobs.Jobs = []client.BackupJob{{Name: "n"}} })
+		r.expect(func() {
+			r.jobs.Jobs = []client.BackupJob{{Name: "n", Runners: []string{"a", "b"}, Last: &client.BackupRun{Runner: "a"}}}
+		})
 		j := &r.jobs.Jobs[0]
-		r.expect(func() { j.Fault, j.Trouble = client.JobMissed, "no runner" }, "problem: backup job n has missed a run: no runner")
-		r.expect(func() { j.Fault, j.Trouble = client.JobFailed, "full" }, "problem: backup job n has failed: full")
+		r.expect(func() { j.Fault, j.Trouble = client.JobMissed, "no runner" }, "problem: backup job n has missed a run: backup job n has missed a run: no runner")
+		r.expect(func() { j.Fault, j.Trouble = client.JobFailed, "full" }, "problem: backup job n has failed: backup job n failed on a: full")
 		r.received("backup job n has missed a run", "backup job n has failed")
-		r.expect(func() { j.Fault, j.Trouble, j.Paused = "", "", client.PausedByRestore }, "warning: backup job n is paused: the cluster was restored")
+		r.expect(func() { j.Fault, j.Trouble, j.Paused = "", "", client.PausedByRestore }, "warning: backup job n is paused: backup job n is paused, because the cluster was restored")
 		r.expect(func() { j.Paused = "" }, "resolved: backup job n was resumed", "resolved: backup job n works again")
 	})
 }
 
 func TestEveryKindOfEvent(t *testing.T) {
 	run(t, func(r *rig) {
-		n, s, c, p := &r.nodes.Nodes[0], &r.servers.Servers[0], &r.fleet.Chunkservers[0], &r.pools.Pools[0]
-		d := &n.Drives[0]
-		r.expect(func() { d.State, d.LastError = client.DriveFailed, "I/O error" }, "problem: drive m1:1 has failed: /dev/sdb: I/O error")
-		r.expect(func() { d.State, d.Replicas = client.DriveStarting, 1 }, "problem: drive m1:1 is down: /dev/sdb: its chunkserver has not finished starting")
+		d, s, c, p := &r.nodes.Nodes[0].Drives[0], &r.servers.Servers[0], &r.fleet.Chunkservers[0], &r.pools.Pools[0]
+		r.expect(func() { d.State, d.LastError = client.DriveFailed, "I/O error" }, "problem: drive m1:1 has failed: drive m1:1 (/dev/sdb) has failed: I/O error")
+		r.expect(func() { d.State, d.Replicas = client.DriveStarting, 1 })
+		r.after(time.Minute, func() {})
+		r.expect(func() {}, "problem: drive m1:1 is down: drive m1:1 (/dev/sdb) is starting, and has not finished replaying")
 		r.expect(func() { d.State = client.DriveOK }, "resolved: drive m1:1 is back: after ")
-		r.expect(func() { n.State, d.State, s.Connected = client.NodeDown, client.DriveDown, false }, "problem: node m1 is down: the leader")
-		r.expect(func() { n.State, d.State = client.NodeUp, client.DriveOK }, "resolved: node m1 is back", "problem: server s1 is down")
+		r.expect(r.down, "problem: node m1 is down")
+		r.expect(func() { r.up(); s.Connected = false }, "resolved: node m1 is back", "problem: server s1 is down")
 		r.expect(func() { s.Connected = true }, "resolved: server s1 is back")
-		r.expect(func() { n.State, d.State = client.NodeMaintenance, client.DriveDown }, "note: node m1 is in maintenance")
-		r.expect(func() { n.State, d.State = client.NodeUp, client.DriveOK }, "note: the maintenance of node m1 ended")
+		r.expect(func() { r.setNode(client.NodeMaintenance, false) }, "note: node m1 is in maintenance")
+		r.expect(func() { r.setNode(client.NodeMaintenance, true) })
+		r.expect(r.up, "note: the maintenance of node m1 ended")
+		r.expect(func() { r.setNode(client.NodeRestarting, false) })
+		r.expect(r.up)
 
 		r.expect(func() { r.fleet.Rebuild, p.Degraded = &client.Rebuild{Missing: true, Copysets: 2}, 2 }, "note: a rebuild began: rebuilding 2 copysets")
 		r.expect(func() { r.fleet.Rebuild = nil }) // it has stalled
 		r.expect(func() { p.Degraded = 0 }, "note: the rebuild ended")
 
-		r.expect(func() { c.Damaged++ }, "warning: corruption on drive m1:1 was repaired", "resolved: drive m1:1 has passed a scrub")
-		r.expect(func() { c.Search.Left = 3 }, "problem: drive m1:1 has unrepaired corrupt blocks")
+		r.expect(func() { c.Damaged++ }, "warning: corruption on drive m1:1 was repaired")
+		r.after(time.Minute, func() {})
+		r.expect(func() {}, "resolved: drive m1:1 has passed a scrub")
+		r.expect(func() { c.Search.Left = 9 }) // the repair may be in progress
+		r.after(30*time.Second, func() { c.Search.Left = 3 })
+		r.expect(func() {}, "problem: drive m1:1 has unrepaired corrupt blocks")
 		r.expect(func() { *c.Search = client.Search{Suspect: true} }, "warning: corruption on drive m1:1 was repaired")
 
-		r.expect(func() { p.Used, p.Free = 80, 20 }, "warning: pool p is over 80% full: 80 B used")
+		r.expect(func() { p.Used, p.Free = 80, 20 }, "warning: pool p is over 80% full: pool p is 80% full, with 80 B used")
 		r.expect(func() { p.Used, p.Free = 79, 21 })
 		r.expect(func() { p.Used, p.Free = 70, 30 }, "resolved: pool p is below 75% again")
 		r.expect(func() { p.Health = client.PoolFull }, "problem: pool p is full")
-		r.expect(func() { r.pools.Pools = nil }, "resolved: no longer applies: pool p is full")
+		r.expect(func() { p.Name, p.Health = "q", client.PoolHealthy }, "resolved: no longer applies: pool p is full")
 
 		r.expect(func() { r.backups.TotalCount = 1 }, "warning: backups are overdue")
 		r.expect(func() { r.backups.TotalCount = 0 }, "resolved: no backup is overdue")
@@ -192,7 +246,7 @@ func TestEveryKindOfEvent(t *testing.T) {
 		r.expect(func() { r.backups.DoubtfulCount = 0 }, "resolved: no backup has been found wrong")
 
 		r.after(probePeriod, func() { r.expiry = time.Now().AddDate(0, 0, 29) })
-		r.expect(func() {}, "warning: the certificate of h1 expires soon: it is valid until 2000-01-30")
+		r.expect(func() {}, "warning: the certificate of h1 expires soon: the certificate of h1 expires on 2000-01-30")
 		r.expect(func() {
 			r.machines.Machines = []client.Machine{{Name: "m9", Addresses: []string{"h9"}, State: client.MachineExpired, Expires: 1}}
 		}, "problem: the certificate of m9 has expired")
@@ -202,10 +256,9 @@ func TestEveryKindOfEvent(t *testing.T) {
 // A restart that takes a few seconds is no event, and a failed query resolves nothing.
 func TestOnlyLastingChangesAreRecorded(t *testing.T) {
 	run(t, func(r *rig) {
-		n := &r.nodes.Nodes[0]
-		r.after(period, func() { n.State = client.NodeDown })
-		r.expect(func() { n.State = client.NodeUp })
-		r.expect(func() { n.State = client.NodeDown }, "problem: node m1 is down")
+		r.after(period, r.down)
+		r.expect(r.up)
+		r.expect(r.down, "problem: node m1 is down")
 		r.expect(func() { r.nodes = client.NodesReply{Reply: client.Reply{Code: client.Internal}} })
 	})
 }
@@ -213,30 +266,28 @@ func TestOnlyLastingChangesAreRecorded(t *testing.T) {
 // The next leader neither repeats an open event nor loses an undelivered one.
 func TestDeliverySurvivesTheLeader(t *testing.T) {
 	run(t, func(r *rig) {
-		n := &r.nodes.Nodes[0]
-		r.after(time.Minute, func() { n.State, r.refusal = client.NodeDown, errors.New("refused") })
-		r.expect(func() {}, "problem: node m1 is down", "note: deliveries to the webhook fail: refused")
+		r.after(time.Minute, func() { r.down(); r.refusal = errors.New("refused") })
+		r.expect(func() {}, "problem: node m1 is down", "note: deliveries to the webhook fail: deliveries to the webhook fail: refused")
 		r.stop()
 		r.start()
 		r.expect(func() { r.refusal = nil }, "note: deliveries to the webhook no longer fail")
 		r.received("node m1 is down")
 		r.stop()
 		r.start()
-		r.expect(func() { n.State = client.NodeUp }, "resolved: node m1 is back")
+		r.expect(r.up, "resolved: node m1 is back")
 		r.received("node m1 is back")
 	})
 }
 
 func TestFlappingFloodsNothing(t *testing.T) {
 	run(t, func(r *rig) {
-		n := &r.nodes.Nodes[0]
 		for range 20 {
-			r.after(3*period, func() { n.State = client.NodeDown })
-			r.after(3*period, func() { n.State = client.NodeUp })
+			r.after(3*period, r.down)
+			r.after(3*period, r.up)
 		}
 		r.after(repeatPause, func() {})
 		r.expect(func() {}, "problem: node m1 is down", "resolved: node m1 is back")
-		if last := r.messages[len(r.messages)-1]; len(r.messages) > 2*maxPrompt+3 || !strings.Contains(last, "is back") || !strings.HasSuffix(last, "20 times") {
+		if last := r.messages[len(r.messages)-1]; len(r.messages) > 2*maxPrompt+3 || !strings.Contains(last, "is back") || !strings.Contains(last, "20 times") {
 			r.t.Errorf("the webhook received %q", r.messages)
 		}
 	})

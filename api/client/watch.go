@@ -1,0 +1,50 @@
+package client
+
+import "context"
+
+// GetWatch returns what the leader has observed over time, which package doctor needs besides the
+// lists. Only administrators may call it.
+func (c *Client) GetWatch(ctx context.Context, r WatchRequest) (WatchReply, error) {
+	return get[WatchReply](ctx, c, "GetWatch", r)
+}
+
+// WatchRequest is the request of [Client.GetWatch]. It has no parameters.
+type WatchRequest struct{}
+
+// WatchReply is the reply of [Client.GetWatch]. Its durations are in microseconds.
+type WatchReply struct {
+	Reply
+	Term         uint64        // how long this leader has been watching
+	Observations []Observation `json:",omitempty"`
+	Open         []OpenEvent   `json:",omitempty"`
+	FailingJobs  []FailingJob  `json:",omitempty"` // at most 20 of each kind, oldest first
+
+	// Certificates has the expiry of the certificate at each address that has responded, in microseconds
+	// since the Unix epoch.
+	Certificates map[string]uint64 `json:",omitempty"`
+
+	DeliveryFailure    string `json:",omitempty"` // why the last message to the webhook failed, if it did
+	HeartbeatFailure   string `json:",omitempty"` // the same for the heartbeat URL
+	HeartbeatSuspended bool   `json:",omitempty"` // the metadata was restored since that URL was set
+}
+
+// Observation is a value that the leader compares at each look. Names and values may change between releases.
+type Observation struct {
+	Name, Value string
+	Age         uint64 // how long it has been the same
+	Changed     bool   `json:",omitempty"` // this leader has seen another value before
+}
+
+// OpenEvent is an event whose condition still holds.
+type OpenEvent struct {
+	Key, Severity, What string
+	Age                 uint64
+}
+
+// FailingJob is a background job on a volume whose last attempt has failed.
+type FailingJob struct {
+	Job   string // "flatten" or "purge"
+	File  string
+	Error string
+	Age   uint64 // since the first of its consecutive failures
+}

@@ -1,0 +1,106 @@
+package doctor
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+const (
+	// lostWritesMemory is how long lost writes stay reported after the leader that saw them.
+	lostWritesMemory = 7 * 24 * time.Hour
+	// repairMemory is how long a repair stays reported if a scrub has passed since.
+	repairMemory = time.Minute
+	// Corrupt blocks count as being repaired for maxRepair, unless their number is the same for maxRepairPause.
+	maxRepair      = 10 * time.Minute
+	maxRepairPause = 30 * time.Second
+)
+
+// checkLostWrites reports the drives that have lost writes which they had acknowledged.
+func checkLostWrites(e *examination) {
+	for _, c := range e.Fleet.Chunkservers {
+		k := keyOf("lost-writes", c)
+		if event, open := e.open[k]; c.Forgetful || open && micros(event.Age) < lostWritesMemory {
+			e.add(Finding{
+				Key: k, Severity: Problem, Title: e.label(c) + " has lost acknowledged writes", What: e.name(c) + " has lost acknowledged writes",
+				Why:     "Its drive does not honor fsync, or its directory was restored from an old copy; a power failure of all replicas can then lose data.",
+				Actions: e.suspect(c, e.at(c).hand("check that its write cache survives power loss")),
+			}).immediately()
+		}
+	}
+}
+
+// checkDamage reports corrupt blocks.
+func checkDamage(e *examination) {
+	for _, c := range e.Fleet.Chunkservers {
+		if c.Connected {
+			checkBlocks(e, c)
+		} else {
+			e.unknown(corruptionKey(c))
+		}
+	}
+}
+
+func checkBlocks(e *examination, c client.Chunkserver) {
+	k := corruptionKey(c)
+	left, damaged := c.Unmended, c.Damaged > 0 // older versions report only counters since their start
+	unrepaired := fmt.Sprintf("could not repair corrupt blocks (%s)", english.Plural(int(left), "attempt", ""))
+	repaired := "found and repaired " + english.Plural(int(c.Damaged), "corrupt block", "")
+	if s := c.Search; s != nil {
+		left, damaged = s.Left, s.Suspect
+		scrub := fmt.Sprintf("; a scrub is %.0f%% complete", 100*s.Done)
+		unrepaired = "has " + english.Plural(int(left), "unrepaired corrupt block or index page", "unrepaired corrupt blocks or index pages") + scrub
+		repaired = "found and repaired corrupt blocks" + scrub
+	}
+	// The counter reveals a repair and a scrub that both ended between two looks.
+	since, changed := e.observe("damaged "+k, fmt.Sprint(c.Damaged))
+	damaged = damaged || changed && c.Damaged > 0 && since < repairMemory
+	switch {
+	case left > 0:
+		patience := maxRepair
+		if unchanged, _ := e.observe("left "+k, fmt.Sprint(left)); unchanged >= maxRepairPause || e.open[k].Severity == string(Problem) {
+			patience = 0
+		}
+		at := e.at(c)
+		e.add(Finding{
+			Key: k, Severity: Problem, Title: e.label(c) + " has unrepaired corrupt blocks", What: e.name(c) + " " + unrepaired,
+			Why: "No other replica has supplied them so far, so reads of these blocks fail; corrupt data is never returned.",
+			// Chunkservers that are down may hold intact replicas.
+			Actions: append(e.start(e.away(anyChunkserver)...), at.search("list the blocks", "corrupt|damage"), at.smart()),
+		}).waitFor(patience, fmt.Sprintf("%s is repairing %s", e.name(c), english.Plural(int(left), "corrupt block or index page", "corrupt blocks or index pages")),
+			"It copies them from the other replicas, so waiting is enough for now.")
+	case damaged:
+		e.add(Finding{
+			Key: k, Severity: Warning, Title: "corruption on " + e.label(c) + " was repaired", What: e.name(c) + " " + repaired,
+			Why: "No data is lost, but a drive that has corrupted data is likely to do so again.", Actions: e.suspect(c),
+		}).immediately()
+	default:
+		e.sound(k, e.label(c)+" has passed a scrub").immediately()
+	}
+}
+
+// checkComparisons reports replicas whose digests differ. A difference has two sides, so all
+// chunkservers share one finding.
+func checkComparisons(e *examination) {
+	k := key("comparisons", "")
+	differing := e.filter(func(c client.Chunkserver) bool { return c.Search != nil && c.Search.Differing > 0 })
+	if len(differing) == 0 {
+		if len(e.filter(func(c client.Chunkserver) bool { return !c.Connected && c.Copysets > 0 })) > 0 {
+			e.unknown(k)
+		}
+		return
+	}
+	var counts []string
+	for _, c := range differing {
+		counts = append(counts, e.name(c)+" has "+english.Plural(int(c.Search.Differing), "chunk that differs", "chunks that differ"))
+	}
+	e.add(Finding{
+		Key: k, Severity: Problem, Title: "replicas differ", What: firstFew(counts) + " from another replica",
+		Why: "Both replicas match their own checksums, so one has missed or altered a write, and reads may return either version.",
+		Actions: steps(e.at(differing[0]).search("find the chunkserver that differs from both others", "replicas differ"),
+			hand("test the memory of its machine, and drain that chunkserver")),
+	})
+}

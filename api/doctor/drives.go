@@ -1,0 +1,225 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+const (
+	// maxSilence is the longest normal gap between a connected chunkserver's heartbeats.
+	maxSilence = 2 * time.Second
+	// maxStart is how long a drive may take to start before that is a message.
+	maxStart = time.Minute
+)
+
+// checkDrives reports the drives and chunkservers that do not serve.
+func checkDrives(e *examination) {
+	for _, n := range e.Nodes.Nodes {
+		for _, d := range n.Drives {
+			checkDrive(e, n, d)
+			if d.System && n.Up && d.State == client.DriveOK {
+				e.add(Finding{
+					Key: key("system-drive", d.Name), Severity: Note, What: driveName(d) + " is on the system's own file system",
+					Why: "That suits a trial, but other programs compete for its space and its I/O.", Actions: steps(replaceDrive(n, d)),
+				})
+			}
+		}
+	}
+	for _, c := range e.Fleet.Chunkservers {
+		if _, listed := e.drives[c.ID]; !listed && !c.Connected {
+			checkDisconnected(e, c)
+		}
+	}
+}
+
+func checkDrive(e *examination, n client.Node, d client.Drive) {
+	k := driveKey(d)
+	c, registered := e.chunkservers[d.Chunkserver]
+	switch {
+	case d.State == client.DriveStarting && n.Up:
+		checkStarting(e, n, d).quiet(excuse(n))
+	case (d.State == client.DriveMissing || d.State == client.DriveFailed) && n.Up:
+		checkBroken(e, n, d).quiet(excuse(n))
+	case !registered:
+		e.unknown(k)
+	case c.Connected:
+		e.sound(k, k+" is back")
+	default:
+		checkDisconnected(e, c).absorbedBy(e.absence(n))
+	}
+}
+
+func checkStarting(e *examination, n client.Node, d client.Drive) *entry {
+	f := Finding{
+		Key: driveKey(d), Severity: Problem, Title: driveKey(d) + " is down",
+		What: driveName(d) + " is starting, and has not finished replaying its journal or rebuilding its index",
+		Why:  e.risk(e.chunkserversOf(d)...), Actions: steps(installOf(n).logs("see whether it makes progress"), e.at(e.chunkservers[d.Chunkserver]).smart()),
+	}
+	if d.Replicas == 0 {
+		f.Severity, f.Title, f.Actions = Warning, driveKey(d)+" does not start", steps(revive(n, d))
+	}
+	return e.add(f).waitFor(maxStart, driveName(d)+" is starting", "After a crash it first replays its journal, so waiting is enough.")
+}
+
+// checkBroken reports a drive that is missing or has failed.
+func checkBroken(e *examination, n client.Node, d client.Drive) *entry {
+	fault := " has failed"
+	if d.State == client.DriveMissing {
+		fault = " is missing"
+	}
+	f := Finding{Key: driveKey(d), Severity: Problem, Title: driveKey(d) + fault, What: driveName(d) + fault, Why: e.risk(e.chunkserversOf(d)...), Actions: steps(revive(n, d))}
+	if d.LastError != "" {
+		f.What += ": " + d.LastError
+	}
+	if c := e.chunkservers[d.Chunkserver]; !c.Awaited && !e.holdsLast(c) { // these have findings of their own, with the risk
+		f.Actions = append(f.Actions, replaceDrive(n, d).in(Lost))
+		if e.spare(d, []client.Drive{d}) {
+			f.Actions = append(f.Actions, removeDrive(d).in(Lost).or())
+		}
+	}
+	return e.add(f)
+}
+
+// checkDisconnected reports a chunkserver that is down for no known reason.
+func checkDisconnected(e *examination, c client.Chunkserver) *entry {
+	placed, listed := e.drives[c.ID]
+	f := Finding{
+		Key: e.downKey(c), Severity: Problem, Title: e.label(c) + " is down", What: e.name(c) + " is down",
+		Why: e.risk(c), Actions: append(e.start(c), e.replaceLost(c)...),
+	}
+	quiet, cause := excuse(placed.node), e.expiry(c.Address)
+	switch {
+	case c.Unheard:
+		f.Severity, f.What = Note, "the leader was just elected and has no heartbeat yet from "+e.name(c)
+		f.Why, f.Actions = "It is not known to be down.", steps(wait("check again in a few seconds", ""))
+		quiet = "the leader is new"
+	case c.Awaited:
+		cause = cmp.Or(cause, keyOf("awaited", c))
+	case e.holdsLast(c):
+		f.Actions = e.start(c) // checkStranded has the steps for its loss
+	case placed.drive.State == client.DriveRemoving:
+		f.What, f.Actions = f.What+", and being removed", append(steps(watchDrives), e.start(c)...)
+		if e.isOpen(f.Key) {
+			quiet = "its failure has been reported"
+		}
+	case c.Copysets > 0:
+	case e.needed(c):
+		f.What += ", and too few others can accept replicas"
+	case e.degraded(c):
+		f.What += ", and its replicas have not been rebuilt"
+	default:
+		f.What += " and holds no replicas"
+		if c.Draining || !listed {
+			f.Severity, f.Actions = Note, e.remove(c)
+		}
+	}
+	return e.add(f).quiet(quiet).absorbedBy(cause)
+}
+
+// replaceLost returns the steps for a chunkserver that is permanently lost.
+func (e *examination) replaceLost(c client.Chunkserver) []Action {
+	switch {
+	case c.Awaited, e.holdsLast(c): // these have findings of their own, with the risk
+		return nil
+	case e.needed(c):
+		return steps(e.addDrive("to take over its replicas").in(Lost))
+	case c.Copysets > 0 && c.ReplacedIn > 0:
+		return steps(wait(fmt.Sprintf("its replicas are rebuilt automatically, in %v", micros(c.ReplacedIn).Round(time.Second)), "").in(Lost))
+	case c.Copysets > 0 && !e.degraded(c) && !c.Draining: // they were rebuilt on machines that had one already
+		return steps(call(Drain, c).in(Lost))
+	case c.Copysets > 0:
+		return steps(wait("its replicas are rebuilt automatically", "").in(Lost))
+	case e.degraded(c):
+		return steps(wait("resolve the findings about the others", "").in(Lost))
+	}
+	return steps(e.remove(c)[0].in(Lost))
+}
+
+// Silent reports whether c is connected but its heartbeats are overdue.
+func Silent(c client.Chunkserver) bool { return c.Connected && micros(c.Silent) > maxSilence }
+
+// checkStalledDrives reports the chunkservers that are connected, but do not work.
+func checkStalledDrives(e *examination) {
+	e.judgeConnected("stall", func(k string, c client.Chunkserver) {
+		at := e.at(c)
+		switch {
+		case Silent(c):
+			e.add(Finding{
+				Key: k, Severity: Problem, Title: e.label(c) + " sends no heartbeats", What: fmt.Sprintf("%s has sent no heartbeat for %.1f s", e.name(c), float64(c.Silent)/1e6),
+				Why: "I/O on its copysets stalls or fails over to the other replicas.", Actions: steps(at.logs("check its drive, network and load")),
+			}).quiet(excuse(e.drives[c.ID].node))
+		case c.Hung > 0:
+			e.add(Finding{
+				Key: k, Severity: Problem, Title: e.label(c) + " has stalled writes", What: fmt.Sprintf("%s has stalled writes for %.0f s", e.name(c), float64(c.Hung)/1e6),
+				Why: "Writes wait on the copysets that cannot continue without it.", Actions: steps(at.run("look for I/O errors", "dmesg"), at.smart()),
+			})
+		default:
+			e.sound(k, e.label(c)+" responds again")
+		}
+	})
+}
+
+// checkSlowDrives reports the drives that the leader has demoted, or that fall behind the others.
+func checkSlowDrives(e *examination) {
+	e.judgeConnected("slow", func(k string, c client.Chunkserver) {
+		if c.Latency == 0 && !c.Slow {
+			e.sound(k, e.label(c)+" keeps up again")
+			return
+		}
+		f := Finding{Key: k, Severity: Note, Title: e.label(c) + " keeps up again", Actions: e.suspect(c, e.at(c).run("watch its load", "iostat -x 1"))}
+		out := e.leftOut(c)
+		switch {
+		case c.Latency > 0:
+			f.What = fmt.Sprintf("%s has a slow disk: %.1f ms per sync, other disks %.1f ms", e.name(c), float64(c.Latency)/1e3, float64(c.UsualLatency)/1e3)
+			f.Why = "It is not chosen as a primary, and writes wait for it while it is in sync."
+		case out:
+			f.What = e.name(c) + " cannot keep up with the other chunkservers"
+		default:
+			f.What, f.Why = e.name(c)+" is keeping up again after repeatedly falling behind", "It is not chosen as a primary until it has kept up for an hour."
+		}
+		if !out {
+			e.add(f).quiet("it may fall behind again")
+			return
+		}
+		f.Severity, f.Title, f.Why = Warning, e.label(c)+" is too slow", "Its copysets run degraded without it, and the delay before each resync grows."
+		e.add(f).quiet(excuse(e.drives[c.ID].node))
+	})
+}
+
+// risk describes what the absence of some chunkservers means for the data.
+func (e *examination) risk(down ...client.Chunkserver) string {
+	var blocked, alone, degraded group
+	seen := make(map[uint64]bool) // copysets
+	unrebuilt := false
+	for _, c := range down {
+		unrebuilt = unrebuilt || e.degraded(c)
+		for _, set := range e.memberships[c.ID] {
+			switch current := e.current(*set); {
+			case seen[set.ID]:
+			case e.blocked(*set):
+				blocked.add(*set)
+			case current == 1 && set.ReplicaCount() == 2:
+				alone.add(*set)
+			default:
+				degraded.add(*set)
+			}
+			seen[set.ID] = true
+		}
+	}
+	switch {
+	case blocked.copysets > 0:
+		return fmt.Sprintf("I/O on %s%s waits, because too few of their replicas are left.", english.Plural(blocked.copysets, "copyset", ""), e.inPools(blocked))
+	case alone.copysets > 0:
+		return e.alone(alone)
+	case degraded.copysets > 0:
+		return fmt.Sprintf("No data is lost and I/O continues%s, but one more failure can block it.", e.inPools(degraded))
+	case unrebuilt:
+		return "No data is lost, but not all replicas have been rebuilt on other drives."
+	}
+	return "No data is at risk, because it holds no replicas."
+}

@@ -1,0 +1,68 @@
+package doctor
+
+import (
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// Evidence is the observed state of a cluster, including the queries that failed.
+type Evidence struct {
+	Now time.Time
+
+	// The leader's replies. Refusal is the error if it could not be queried.
+	Refusal error
+	Servers client.ServersReply
+	Fleet   client.ChunkserversReply
+	Nodes   client.NodesReply // empty if the leader predates them
+	Pool    client.CopysetsReply
+	Pools   client.PoolsReply // empty if the leader predates pools
+	Open    client.AttachmentsReply
+	Trash   int                        // volumes in the recycle bin
+	Late    client.SchedulesReply      // first page of the overdue schedules
+	Backups client.OverdueBackupsReply // first page
+
+	BackupJobs client.BackupJobsReply // empty if the leader predates them
+	Machines   client.MachinesReply
+
+	// Watch is how the cluster has changed over time. It is nil if the leader predates it. Nothing then
+	// counts as recent, or as stalled.
+	Watch *client.WatchReply
+
+	Asked []Asked              // metadata servers, queried directly
+	Ends  map[string]time.Time // certificate expiry times, by address
+	Roles []Role               // roles with a data directory on this machine
+
+	OnNode bool   // this machine runs localsnap node
+	CADir  string // the directory in which this machine has the key of the cluster's CA, if it does
+}
+
+// Asked is the result of querying one metadata server directly.
+type Asked struct {
+	Address string
+	Err     error         // set if the query failed
+	Refused bool          // the server responded but denied access
+	Ahead   time.Duration // lower bound of its clock's offset from the local clock
+	Figures
+}
+
+// Role is the state of a role whose data directory is on this machine.
+type Role struct {
+	Role       string // server, chunkserver or gateway
+	Dir        string
+	Dev        string // directory of the enclosing dev cluster, if any
+	Err        error  // set if the query failed; fs.ErrPermission if access was denied
+	Filesystem int64  // statfs magic number
+	Free, Size uint64 // bytes
+	Figures
+}
+
+// Figures holds values from a role's metrics. A zero field was not reported.
+type Figures struct {
+	CertificateEnd time.Time
+	Troubles       []string      // errors from loading certificate files
+	MaxFiles       uint64        // limit on open file descriptors
+	Sync           time.Duration // mean latency of a journal fsync
+	Clients        uint64        // a gateway's client connections
+	MaxClients     uint64        // a gateway's connection limit
+}

@@ -1,0 +1,118 @@
+package events
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// maxOpen limits the open events, so that they cannot push each other out of the log.
+const maxOpen = fsm.MaxEvents / 2
+
+// openEvents caches the open events of the log.
+type openEvents struct {
+	mu    sync.Mutex
+	last  uint64 // State.LastEvent when byKey was read
+	byKey map[string]fsm.Event
+}
+
+// read returns the open events by key. The caller must not modify them.
+func (o *openEvents) read(s *fsm.State) map[string]fsm.Event {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.byKey != nil && o.last == s.LastEvent() {
+		return o.byKey
+	}
+	o.last, o.byKey = s.LastEvent(), make(map[string]fsm.Event)
+	for _, e := range s.Events() {
+		delete(o.byKey, e.Key)
+		if e.Open {
+			o.byKey[e.Key] = e
+		}
+	}
+	return o.byKey
+}
+
+// changes returns the events by which the open ones come to match subjects. A change is recorded once
+// it has lasted for two looks.
+func (t *term) changes(open map[string]fsm.Event, subjects []doctor.Subject, format uint64) (events []fsm.Event) {
+	room := maxOpen - len(open)
+	current := make(map[string]doctor.Subject)
+	for _, s := range withVanished(subjects, open) {
+		current[s.Key] = s
+		last, isOpen := open[s.Key]
+		before := t.previous[s.Key]
+		sameKind := before.Title == s.Title || !isOpen && before.Severity == s.Severity // a failure may alternate between forms
+		lasting := s.Immediate || before.Key != "" && before.Status == s.Status && sameKind
+		switch {
+		case s.Status == doctor.Quiet, s.Status == doctor.Absorbed, s.Status == doctor.Unknown, !lasting:
+		case s.Status == doctor.Sound, s.Status == doctor.Reported && s.Severity == doctor.Note:
+			if isOpen {
+				events = append(events, resolution(last, s.Title))
+			}
+		case s.Since8() && format < 8:
+		case isOpen && last.What == s.Title && last.Severity == severityOf(s):
+		case isOpen:
+			events = append(events, opening(s, format))
+		case room > 0:
+			room--
+			events = append(events, opening(s, format))
+		}
+	}
+	t.previous = current
+	return events
+}
+
+// withVanished adds a sound subject for each open event that has none.
+func withVanished(subjects []doctor.Subject, open map[string]fsm.Event) []doctor.Subject {
+	vanished := maps.Clone(open)
+	for _, s := range subjects {
+		delete(vanished, s.Key)
+	}
+	for _, key := range slices.Sorted(maps.Keys(vanished)) {
+		subjects = append(subjects, doctor.Subject{Finding: doctor.Finding{Key: key, Title: "no longer applies: " + open[key].What}, Status: doctor.Sound})
+	}
+	return subjects
+}
+
+func severityOf(s doctor.Subject) fsm.Severity {
+	if s.Status == doctor.Logged {
+		return fsm.Note
+	}
+	return fsm.Severity(s.Severity)
+}
+
+// opening returns the event that reports the finding of s.
+func opening(s doctor.Subject, format uint64) fsm.Event {
+	e := fsm.Event{Key: s.Key, Open: true, Severity: severityOf(s), What: s.Title, Why: s.Why, Time: now()}
+	if s.What != s.Title {
+		e.Why = fmt.Sprintf("%.600s. %s", strings.TrimSuffix(s.What, "."), s.Why)
+	}
+	if format >= 8 {
+		steps := s.Steps()
+		for i := range steps {
+			steps[i] = strings.ReplaceAll(steps[i], "\n", " ") // a name must not begin a step of its own
+		}
+		e.Do = strings.Join(steps, "\n")
+	}
+	return e
+}
+
+// resolution returns the event that ends open.
+func resolution(open fsm.Event, what string) fsm.Event {
+	e := fsm.Event{Key: open.Key, Severity: fsm.Resolved, What: what, Why: fmt.Sprint("after ", ageOf(open).Round(time.Second)), Time: now()}
+	if open.Severity == fsm.Note {
+		e.Severity = fsm.Note
+	}
+	return e
+}
+
+func now() uint64 { return uint64(time.Now().UnixMicro()) }
+
+func ageOf(e fsm.Event) time.Duration { return max(0, time.Since(time.UnixMicro(int64(e.Time)))) }

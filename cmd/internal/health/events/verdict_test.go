@@ -1,0 +1,144 @@
+package events
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/webhook"
+)
+
+// newLeader replaces the Watcher.
+func (r *rig) newLeader() {
+	r.stop()
+	r.start()
+}
+
+// The events of format 7 stay as they are, and new keys wait for format 8, because an old leader would close them.
+func TestUpgradeRepeatsNoEvent(t *testing.T) {
+	runAt(t, 7, func(r *rig) {
+		old := []fsm.Event{
+			{Key: "drive m1:1", Severity: fsm.Problem, What: "drive m1:1 is missing"},
+			{Key: "pool p space", Severity: fsm.Warning, What: "pool p is over 80% full"},
+			{Key: "corruption 1", Severity: fsm.Warning, What: "corruption on drive m1:1 was repaired"},
+			{Key: "backups", Severity: fsm.Warning, What: "backups are overdue"},
+			{Key: "doubtful backups", Severity: fsm.Problem, What: "backups are doubtful"},
+			{Key: "backup job n", Severity: fsm.Problem, What: "backup job n has missed a run"},
+			{Key: "the certificate of m9", Severity: fsm.Problem, What: "the certificate of m9 has expired"},
+		}
+		for i := range old {
+			old[i].Open, old[i].Time = true, now()
+		}
+		r.stop()
+		r.Do(t.Context(), fsm.RecordEvents{Events: old})
+		r.read += uint64(len(old))
+		r.start()
+		r.expect(func() {
+			c, p := &r.fleet.Chunkservers[0], &r.pools.Pools[0]
+			r.nodes.Nodes[0].Drives[0].State, c.Search.Suspect, c.Forgetful = client.DriveMissing, true, true
+			p.Used, p.Free, r.backups.TotalCount, r.backups.DoubtfulCount = 77, 23, 1, 1
+			r.jobs.Jobs = []client.BackupJob{{Name: "n", Fault: client.JobMissed}}
+			r.machines.Machines = []client.Machine{{Name: "m9", Addresses: []string{"h9"}, State: client.MachineExpired, Expires: 1}}
+		})
+		r.Do(t.Context(), fsm.Upgrade{Format: 8})
+		r.expect(func() {}, "problem: drive m1:1 has lost acknowledged writes")
+	})
+}
+
+func TestAbsorbedOrUnknownFindingIsNotResolved(t *testing.T) {
+	run(t, func(r *rig) {
+		c, d := &r.fleet.Chunkservers[0], &r.nodes.Nodes[0].Drives[0]
+		r.expect(func() { c.Search.Differing, c.Copysets = 1, 1 }, "problem: replicas differ")
+		r.expect(func() { c.Search.Differing = 7 }) // a figure
+		r.expect(func() { d.State, c.Connected, c.Search = client.DriveFailed, false, nil }, "problem: drive m1:1 has failed")
+		r.expect(r.down, "problem: node m1 is down")
+		r.newLeader()
+		r.expect(func() {})
+		r.expect(r.up, "resolved: node m1 is back", "resolved: drive m1:1 is back", "resolved: no longer applies: replicas differ")
+	})
+}
+
+// Only one leader sees that a drive has lost writes.
+func TestLostWritesOutliveTheLeader(t *testing.T) {
+	run(t, func(r *rig) {
+		c := &r.fleet.Chunkservers[0]
+		r.expect(func() { c.Forgetful = true }, "problem: drive m1:1 has lost acknowledged writes")
+		r.newLeader()
+		r.expect(func() { c.Forgetful = false })
+		if found, _ := r.watcher.Findings(); len(found) != 1 {
+			t.Errorf("the new leader finds %+v", found)
+		}
+	})
+}
+
+func TestStalledRunOutlivesTheLeader(t *testing.T) {
+	run(t, func(r *rig) {
+		current := &client.BackupRun{State: client.RunRunning, Runner: "a", Summary: "it is pruning"}
+		r.expect(func() { r.jobs.Jobs = []client.BackupJob{{Name: "n", Runners: []string{"a", "b"}, Current: current}} })
+		for range 5 {
+			r.after(time.Minute, func() { current.Done++ })
+		}
+		r.expect(func() { current.Done++ })
+		r.after(time.Minute, func() {})
+		r.expect(func() {}, "problem: backup job n makes no progress: backup job n has made no progress on a for 1m35s: it is pruning")
+		r.newLeader()
+		r.expect(func() {})
+		r.expect(func() { current.Done++ }, "resolved: backup job n makes progress again")
+	})
+}
+
+// expectBeats makes a change, and checks the calls of the heartbeat URL in the ten minutes after it has settled.
+func (r *rig) expectBeats(want int, change func()) {
+	r.t.Helper()
+	r.after(5*time.Minute, change)
+	r.after(10*time.Minute, func() { r.beats = 0 })
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.beats != want {
+		r.t.Errorf("the heartbeat URL was called %d times, want %d", r.beats, want)
+	}
+}
+
+func TestHeartbeatStopsWhenTheOperatorWouldHearNothing(t *testing.T) {
+	run(t, func(r *rig) {
+		r.expectBeats(0, func() {})
+		r.Do(t.Context(), fsm.SetHeartbeat{URL: "http://monitor"})
+		r.expectBeats(10, r.down) // a fault is no reason to stop
+		r.expectBeats(0, func() { r.pools.Code = client.Internal })
+		r.expectBeats(10, func() { r.pools.Code = 0 })
+		r.expectBeats(0, func() { r.up(); r.refusal = errors.New("refused") })
+		r.expectBeats(10, func() { r.refusal = nil })
+		r.expectBeats(0, func() { r.leaderless = true })
+	})
+}
+
+func TestDeliveryHonorsRetryAfter(t *testing.T) {
+	run(t, func(r *rig) {
+		r.after(time.Minute, func() { r.down(); r.refusal = &webhook.StatusError{Status: 429, RetryAfter: 10 * time.Minute} })
+		r.after(9*time.Minute, func() { r.refusal = nil })
+		r.received()
+		r.after(time.Minute, func() {})
+		r.received("node m1 is down")
+		if r.attempts != 2 {
+			t.Errorf("%d attempts, want 2", r.attempts)
+		}
+	})
+}
+
+func TestMessageIsBoundedAndLeadsWithTheWorst(t *testing.T) {
+	t.Parallel()
+	m, n := compose([]fsm.Event{{Severity: fsm.Resolved, What: "a"}, {Severity: fsm.Problem, What: "b", Do: "c d"}})
+	if n != 2 || m.Title != "b, and 1 more" || m.Urgency != webhook.Urgent || !strings.HasSuffix(m.Text, "\n- c d") {
+		t.Errorf("%d events yield %+v", n, m)
+	}
+	long := strings.Repeat("é", 1000)
+	huge := fsm.Event{Severity: fsm.Warning, What: long, Why: long, Do: long}
+	m, n = compose([]fsm.Event{huge, huge})
+	if n != 1 || len(m.Text) > maxMessage || strings.Contains(fmt.Sprintf("%q", m.Text), `\x`) {
+		t.Errorf("%d events yield %d bytes: %q", n, len(m.Text), m.Text)
+	}
+}
