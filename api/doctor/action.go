@@ -84,34 +84,38 @@ func (a Action) command() string {
 	if a.Command != "" || a.Role == "node" {
 		return a.Command
 	}
-	var arguments []string
-	for _, id := range a.IDs {
-		arguments = append(arguments, quote.Argument(id))
-	}
-	ids := strings.Join(arguments, " ")
 	switch a.Do {
 	case Start, Restart:
 		return fmt.Sprintf("systemctl %s localsnap-%s", a.Do, a.Role)
 	case Stop:
 		return "systemctl disable --now localsnap-" + a.Role
 	case Drain:
-		return fmt.Sprintf("localsnap chunkserver drain %s", ids)
+		return fmt.Sprintf("localsnap chunkserver drain %s", arguments(a.IDs))
 	case Keep:
-		return fmt.Sprintf("localsnap chunkserver drain --cancel %s", ids)
+		return fmt.Sprintf("localsnap chunkserver drain --cancel %s", arguments(a.IDs))
 	case Remove:
 		switch {
 		case a.Role == "server":
-			return fmt.Sprintf("localsnap cluster remove-dead %s", ids)
+			return fmt.Sprintf("localsnap cluster remove-dead %s", arguments(a.IDs))
 		case a.GivesUp:
-			return fmt.Sprintf("localsnap chunkserver remove %s --lost", ids)
+			return fmt.Sprintf("localsnap chunkserver remove %s --lost", arguments(a.IDs))
 		}
-		return fmt.Sprintf("localsnap chunkserver remove %s", ids)
+		return fmt.Sprintf("localsnap chunkserver remove %s", arguments(a.IDs))
 	case AcceptLoss, Recreate:
-		return fmt.Sprintf("localsnap copyset %s %s", a.Do, ids)
+		return fmt.Sprintf("localsnap copyset %s %s", a.Do, arguments(a.IDs))
 	case Free:
 		return "localsnap snapshot list --all"
 	}
 	return ""
+}
+
+// arguments returns IDs as operands of a shell command.
+func arguments(ids []string) string {
+	var quoted []string
+	for _, id := range ids {
+		quoted = append(quoted, quote.Argument(id))
+	}
+	return strings.Join(quoted, " ")
 }
 
 // inWords joins actions into one line, with conditional actions in parentheses.

@@ -59,7 +59,7 @@ func reportLostData(e *examination, k, volume string, ranges []client.Unreadable
 // copy of some blocks.
 func checkLastCopies(e *examination) {
 	for _, c := range e.filter(func(c client.Chunkserver) bool { return c.Draining && len(c.LastCopies) > 0 }) {
-		discard := run("to discard that copy", fmt.Sprintf("localsnap chunkserver drain %d --confirm", c.ID)).or()
+		discard := run("to discard that copy", fmt.Sprintf("localsnap chunkserver drain %s --confirm", quote.Argument(fmt.Sprint(c.ID)))).or()
 		if _, d, ok := e.driveOf(c.ID); ok {
 			discard.Command = fmt.Sprintf("localsnap drive remove %s --confirm", quote.Argument(d.Name))
 		}

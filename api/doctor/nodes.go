@@ -142,7 +142,8 @@ func (e *examination) startNode(n client.Node) (do []Action) {
 		}
 	}
 	away := slices.DeleteFunc(e.chunkserversOf(n.Drives...), func(c client.Chunkserver) bool { return c.Connected })
-	if do = append(do, e.start(away...)...); len(do) == 0 {
+	do = append(do, e.start(away...)...)
+	if len(do) == 0 {
 		return steps(hand("start its roles"))
 	}
 	return do

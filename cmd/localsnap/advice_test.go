@@ -17,6 +17,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/internal/launch"
@@ -62,6 +63,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		"localsnap chunkserver list", "localsnap copyset list", "localsnap reservation list", "localsnap schedule list --late",
 		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top",
 		"localsnap pool list", "localsnap pool set --help", "localsnap chunkserver limit --help", "localsnap cluster restore --help",
+		"localsnap notify show", "localsnap notify remove --heartbeat", "localsnap backup restore --help",
 	} {
 		o.follow(command)
 	}
@@ -71,12 +73,15 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		o.follow("localsnap copyset %s %s", string(do), "--help")
 	}
 
+	o.run(append(o.cover("localsnap copyset accept-loss --volume"), "/v", "--help")...) // package role runs it after corruption
+	o.run(append(o.cover("localsnap notify set --heartbeat URL"), "--help")...)
+
 	// The advice for nodes is only parsed here. TestAdviceForNodes in package integration follows it.
 	o.follow("localsnap drive list")
 	for _, command := range []string{
 		"localsnap drive remove %s", "localsnap drive remove %s --cancel", "localsnap node maintenance %s --end", "localsnap node retire %s --dead",
 		"localsnap node retire %s --cancel", "localsnap node token %s --replace --address ADDRESS", "localsnap node join",
-		"localsnap cluster restart", "localsnap cluster restart --cancel",
+		"localsnap cluster restart", "localsnap cluster restart --cancel", "localsnap drive remove %s --confirm",
 	} {
 		o.run(append(o.cover(command), "--help")...)
 	}
@@ -101,6 +106,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	o.followAdvised("localsnap chunkserver drain --cancel %s", "1")
 	startChunkserver(4)
 	o.follow("localsnap chunkserver drain %s", "4")
+	o.follow("localsnap chunkserver drain %s --confirm", "4")
 	o.awaitAdvice("localsnap chunkserver remove 4")
 	stop["c4"]()
 	o.follow("localsnap chunkserver remove %s", "4")
@@ -242,14 +248,15 @@ func (o *administrator) awaitAdvice(line string) {
 	polltest.Await(o.t, "doctor to advise "+line, func() bool { return o.advises(line) })
 }
 
-// advises runs doctor and reports whether its advice contains line.
+// advises reports whether doctor's advice contains line. It drops the leader's history from the evidence,
+// because doctor otherwise withholds destructive steps for a minute.
 func (o *administrator) advises(line string) bool {
-	o.t.Helper()
-	var stdout, stderr strings.Builder
-	execute(o.ctx, append([]string{"doctor", "--json", o.noRoles}, o.flags...), &stdout, &stderr) // exits with 1 if it finds a problem
-	var found []doctor.Finding
-	if err := json.Unmarshal([]byte(stdout.String()), &found); err != nil {
-		o.t.Fatalf("doctor: %v: %s", err, &stderr)
-	}
-	return slices.ContainsFunc(found, func(f doctor.Finding) bool { return strings.Contains(f.Do, line) })
+	servers := strings.TrimPrefix(o.flags[len(o.flags)-1], "--servers=")
+	c := client.New(strings.Split(servers, ",")...)
+	defer c.HTTP.CloseIdleConnections()
+	ctx, cancel := context.WithTimeout(o.ctx, examineTime)
+	defer cancel()
+	evidence := overview.Ask(ctx, c)
+	evidence.Watch = nil
+	return slices.ContainsFunc(doctor.Judge(evidence), func(f doctor.Finding) bool { return strings.Contains(f.Do, line) })
 }

@@ -48,7 +48,7 @@ func TestRestoreWithoutReplicas(t *testing.T) {
 	}
 	o.run("cluster", "restore", metadata, "--data", filepath.Join(dir, "restored"), "--id=s1", "--server=s1="+servers[0].String())
 	start("restored", 1)
-	o.awaitAdvice("create a new cluster on empty directories, and run localsnap backup restore --all")
+	o.awaitAdvice("localsnap backup restore --all REPOSITORY")
 	for _, args := range [][]string{{"create", "--all", repository}, {"restore", "--all", repository}, {"restore", repository, "/v", "/v"}} {
 		var stderr strings.Builder
 		code := execute(ctx, slices.Concat([]string{"backup"}, args, []string{gateway}, o.flags), io.Discard, &stderr)

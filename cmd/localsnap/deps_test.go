@@ -17,7 +17,7 @@ const module = "github.com/localsnap/localsnap/"
 
 // imports lists the project packages that each package may import. Any other import fails the test.
 var imports = map[string][]string{
-	"api":          {"api/bytesize", "api/client", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/hosts", "internal/inventory", "internal/webhook"},
+	"api":          {"api/bytesize", "api/client", "api/doctor", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/hosts", "internal/inventory", "internal/webhook"},
 	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration", "internal/launch"},
 	"api/bytesize": {"internal/size"},
 	// For outside programs: pulls in nothing else.
@@ -100,7 +100,7 @@ var imports = map[string][]string{
 	// Privileged, so it knows nothing of the cluster.
 	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/paths", "internal/poll"},
 	"cmd/internal/node/enroll":       {"api/client", "chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
-	"cmd/internal/health/events":     {"api/bytesize", "api/client", "api/doctor", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
+	"cmd/internal/health/events":     {"api/bytesize", "api/client", "api/doctor", "api/overview", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
 	"cmd/internal/platform/evict":    {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/platform/kube"},
 	"cmd/internal/platform/handover": {"chunkserver/sleep"},
 	"cmd/internal/platform/kube":     {},
@@ -118,7 +118,7 @@ var imports = map[string][]string{
 	// An ordinary client that also inspects the directories of stopped roles.
 	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/backup/allowlist", "cmd/internal/backup/diskmount", "cmd/internal/backup/image", "cmd/internal/backup/metafile", "cmd/internal/backup/nbdserve", "cmd/internal/backup/runner", "cmd/internal/health/bundle", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/internal/node/memory", "cmd/internal/node/setup", "cmd/internal/platform/evict", "cmd/internal/platform/handover", "cmd/internal/platform/kube", "cmd/internal/platform/libvirt", "cmd/internal/platform/operator", "cmd/internal/platform/proxmox", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/poll"},
 	// Wires the packages together.
-	"cmd/role": {"api", "api/client", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "cmd/internal/node/enroll", "cmd/internal/health/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/flock", "internal/hosts", "internal/inprocess", "internal/inventory"},
+	"cmd/role": {"api", "api/client", "api/doctor", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "cmd/internal/node/enroll", "cmd/internal/health/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/flock", "internal/hosts", "internal/inprocess", "internal/inventory"},
 	// Uses HTTP, so it works with any version.
 	"cmd/role/scrape":   {},
 	"deploy/prometheus": {},

@@ -18,7 +18,7 @@ var (
 	// formatVerb matches a verb of package fmt, and its explicit argument index.
 	formatVerb = regexp.MustCompile(`%[-+# 0-9.]*(?:\[(\d+)\])?[a-zA-Z%]`)
 	// safeOperand matches expressions that are quoted, or that hold no text of a user.
-	safeOperand = regexp.MustCompile(`^(argument|quote\.Argument)\(|\.Export\(\)$|UUID$|^role$`)
+	safeOperand = regexp.MustCompile(`^(arguments?|quote\.Argument)\(|\.Export\(\)$|UUID$|^role$`)
 )
 
 // Every name that a message formats into a suggested command is quoted for the shell.
