@@ -50,10 +50,11 @@ func restoreFile(p *params) operation {
 
 func renderFiles(m Metadata, s *fsm.State, now uint64, files []fsm.File, total int) reply {
 	infos := make([]client.FileInfo, len(files))
+	health := volumeHealth(m, s)
 	for i, f := range files {
 		infos[i] = renderFile(m, f)
 		if f.Volume != nil {
-			infos[i].Backup = renderBackup(s, *f.Volume, now)
+			infos[i].Backup, infos[i].Health = renderBackup(s, *f.Volume, now), health(*f.Volume)
 		}
 	}
 	return &client.FilesReply{TotalCount: total, FileInfos: infos}

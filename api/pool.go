@@ -62,11 +62,9 @@ func listPools(*params) operation {
 // Pools builds the administrators' reply of ListPools from the metadata, the leader's view of each
 // chunkserver, and the bytes used in each range. taken may be nil.
 func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, taken map[chunk.CopysetRange]uint64) client.PoolsReply {
-	disks := make(map[chunk.ChunkserverID]poolDisk)
-	classSizes := make(map[string]int)
-	for _, cs := range s.Chunkservers() {
-		disks[cs.ID] = poolDisk{presences[cs.ID], cs.Class, cs.Host, cs.Draining}
-		classSizes[cs.Class]++
+	disks, classSizes := poolDisks(s, presences), make(map[string]int)
+	for _, d := range disks {
+		classSizes[d.class]++
 	}
 	var answer client.PoolsReply
 	copysets := s.AllCopysets()
@@ -111,6 +109,11 @@ type poolDisk struct {
 	draining    bool
 }
 
+// serves reports whether the chunkserver, as member m of a copyset, is in sync and not known to be down.
+func (d poolDisk) serves(set chunk.Copyset, m chunk.Member) bool {
+	return m.State == chunk.InSync && (d.Connected || d.Unheard) && !isBehind(d.Presence, set.ID)
+}
+
 func renderRange(r chunk.CopysetRange) client.CopysetRange {
 	return client.CopysetRange{First: uint64(r.First), Count: r.Count}
 }
@@ -118,11 +121,14 @@ func renderRange(r chunk.CopysetRange) client.CopysetRange {
 // countCopyset adds a copyset to the counters of its pool, and reports whether a full disk makes it
 // reject writes.
 func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) (full bool) {
-	up, misplaced := 0, false
+	up, placed, misplaced := 0, 0, false
 	for _, m := range set.Members {
 		d := disks[m.Chunkserver]
 		misplaced = misplaced || d.class != p.Class
-		if m.State == chunk.InSync && (d.Connected || d.Unheard) && !isBehind(d.Presence, set.ID) {
+		if m.State != chunk.Out || d.draining { // another out member is listed only for its machine
+			placed++
+		}
+		if d.serves(set, m) {
 			up++
 			full = full || d.Full
 		}
@@ -134,7 +140,7 @@ func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.Chunkserver
 		p.Unavailable++
 	case up < p.Replicas:
 		p.Degraded++
-	case misplaced || len(set.Members) > p.Replicas:
+	case misplaced || placed > p.Replicas:
 		p.Moving++
 	}
 	return full

@@ -160,7 +160,7 @@ func (m *siteManual) follow(disturb func()) {
 	shared := m.repository
 	m.sites[siteC], m.repository = m.newSite(), m.duplicate()
 	m.timed("restore into a new cluster", func() { m.next("backup restore --all s3", `/team/db +restored`) })
-	m.on(siteC, "localsnap backup job run nightly; localsnap volume list /team --user ann", `pruned 0 backups`, `BACKUP\n/team/db +1 GiB +ready +ann .* 1h:24h `)
+	m.on(siteC, "localsnap backup job run nightly; localsnap volume list /team --user ann", `pruned 0 backups`, `BACKUP +HEALTH\n/team/db +1 GiB +ready +ann .* 1h:24h `)
 	m.io(siteC, "/team/db", "read -P 1 0 1M")
 	m.sites[siteC].fail()
 	m.repository = shared

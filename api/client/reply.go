@@ -46,6 +46,7 @@ type FileInfo struct {
 	Poolset string `json:",omitempty"` // pool that stores the volume; empty for the default pool
 
 	Mark     Mark              `json:",omitempty"` // set while the volume's content is incomplete
+	Health   VolumeHealth      `json:",omitempty"` // only in the reply of ListFile
 	DataLost bool              `json:",omitempty"` // part of the volume was lost with a disk, and returns I/O errors
 	Schedule *SnapshotSchedule `json:",omitempty"`
 	Label    string            `json:",omitempty"` // see Client.LabelFile
@@ -222,3 +223,14 @@ type Relative struct {
 	FileInfo
 	Parent *Snapshot `json:",omitempty"`
 }
+
+// VolumeHealth tells whether a volume is available, and whether it would survive the loss of a machine.
+type VolumeHealth string
+
+// The values of VolumeHealth.
+const (
+	VolumeHealthy     VolumeHealth = "healthy"     // I/O would continue after the loss of any one machine
+	VolumeAtRisk      VolumeHealth = "at-risk"     // it is available, but the loss of one machine can block it
+	VolumeFull        VolumeHealth = "full"        // some writes fail for lack of space
+	VolumeUnavailable VolumeHealth = "unavailable" // some I/O waits for drives
+)

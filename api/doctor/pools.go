@@ -28,6 +28,20 @@ func HealthOf(p client.Pool, full bool) client.PoolHealth {
 	return client.PoolHealthy
 }
 
+// VolumeHealthOf returns the health of a volume. counts and full describe its range of copysets, as for
+// [HealthOf]. survives is set if all of them would accept writes after the loss of any one machine.
+func VolumeHealthOf(counts client.Pool, full, survives bool) client.VolumeHealth {
+	switch health := HealthOf(counts, full); {
+	case health == client.PoolUnavailable:
+		return client.VolumeUnavailable
+	case health == client.PoolFull:
+		return client.VolumeFull
+	case !survives:
+		return client.VolumeAtRisk
+	}
+	return client.VolumeHealthy
+}
+
 // checkPools reports the pools that accept no writes. Nothing absorbs these findings.
 func checkPools(e *examination) {
 	for _, p := range e.Pools.Pools {
@@ -108,7 +122,7 @@ func checkColocated(e *examination, p client.Pool, outage string) {
 	}
 	f := Finding{
 		Key: k, Severity: Warning, Title: poolKey(p) + " would not survive the loss of a machine",
-		What: fmt.Sprintf("%d of the %d copysets of %s %s replicas that share a machine", p.Colocated, p.Copysets, poolKey(p), english.PluralWord(p.Colocated, "has", "have")),
+		What: fmt.Sprintf("%s of %s %s replicas that share a machine", english.Plural(p.Colocated, "copyset", ""), poolKey(p), english.PluralWord(p.Colocated, "has", "have")),
 		Why:  "No data is lost, but I/O on the pool may block if that machine fails.", Actions: steps(watchMoves),
 	}
 	short := e.filter(func(c client.Chunkserver) bool { return c.Class == p.Class && tight(c) })

@@ -19,6 +19,17 @@ func (c *Coordinator) Presences() (map[chunk.ChunkserverID]cluster.Presence, err
 	return Presences(l.chunkservers.fleet, time.Now()), nil
 }
 
+// Copysets returns the configurations of all copysets, indexed by ID. The caller must not modify them.
+func (c *Coordinator) Copysets() ([]chunk.Copyset, error) {
+	l, err := c.current()
+	if err != nil {
+		return nil, err
+	}
+	l.chunkservers.mu.Lock()
+	defer l.chunkservers.mu.Unlock()
+	return l.chunkservers.fleet.Copysets(), nil
+}
+
 // Presences returns the status of all chunkservers in f.
 func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Presence {
 	presences := make(map[chunk.ChunkserverID]cluster.Presence)

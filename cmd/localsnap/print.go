@@ -92,6 +92,7 @@ var optionalColumns = []struct {
 	{"GROUP", func(f client.FileInfo) bool { return f.Group != "" }, func(f client.FileInfo) string { return cmp.Or(f.Group, "-") }},
 	{"LABEL", func(f client.FileInfo) bool { return f.Label != "" }, func(f client.FileInfo) string { return cmp.Or(f.Label, "-") }},
 	{"ENCRYPTED", func(f client.FileInfo) bool { return f.Encrypted }, encryptedText},
+	{"HEALTH", func(f client.FileInfo) bool { return f.Health != "" }, func(f client.FileInfo) string { return cmp.Or(string(f.Health), "-") }},
 }
 
 func printVolumes(w io.Writer, files []client.FileInfo) error {
