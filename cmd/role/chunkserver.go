@@ -118,17 +118,18 @@ func (c *Chunkserver) open() (err error) {
 }
 
 // serve is like serveOnce, but opens the store again if that rebuilds its corrupt database.
-func (c *Chunkserver) serve(ctx context.Context) error {
-	for {
-		err := c.serveOnce(ctx)
-		if !errors.Is(err, store.ErrReopen) || sleep.For(ctx, minRestartPause) != nil {
-			return err
-		}
+func (c *Chunkserver) serve(ctx context.Context) error { return c.serveAgain(ctx, c.serveOnce(ctx)) }
+
+// serveAgain continues serve after serveOnce has returned err.
+func (c *Chunkserver) serveAgain(ctx context.Context, err error) error {
+	for errors.Is(err, store.ErrReopen) && sleep.For(ctx, minRestartPause) == nil {
 		c.admin, c.server = nil, nil
 		if err := c.open(); err != nil {
 			return err
 		}
+		err = c.serveOnce(ctx)
 	}
+	return err
 }
 
 // serveOnce serves until ctx ends or the store fails, and closes everything.

@@ -179,18 +179,22 @@ func (d *Dev) serve(ctx context.Context) error {
 		})
 	}
 	// Start the chunkservers in order, so that their IDs match their directory names.
+	// One that fails before it joins, as with a corrupt database, must not hold back the others.
 	first := make(chan struct{})
 	close(first)
-	before := (<-chan struct{})(first)
+	var joined, failed <-chan struct{} = first, nil
 	for _, c := range d.chunkservers {
-		previous := before
-		before = c.server.Joined()
+		previousJoined, previousFailed, ended := joined, failed, make(chan struct{})
+		joined, failed = c.server.Joined(), ended
 		g.Go(func() error {
 			select {
-			case <-previous:
+			case <-previousJoined:
+			case <-previousFailed:
 			case <-others.Done():
 			}
-			return c.serve(others)
+			err := c.serveOnce(others)
+			close(ended)
+			return c.serveAgain(others, err)
 		})
 	}
 	g.Go(func() error {
