@@ -84,12 +84,13 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		return len(open.Gateways) == 1 && open.Gateways[0].Version == d.Version
 	})
 
-	// The flatten and the measurement of used space run in the background.
+	// The flatten, the measurement of used space and the health checks run in the background.
 	for ; ; leader, chunkserver, gateway = scrapeRoles(t, d) {
 		if leader.Sum("localsnap_raft_term") != term {
 			return false
 		}
-		if leader.Sum("localsnap_job_chunks_total", "kind", "flatten") > 0 && leader.Sum("localsnap_taken_bytes", "user", "ann") > 0 &&
+		_, judged := leader["localsnap_findings"]
+		if judged && leader.Sum("localsnap_job_chunks_total", "kind", "flatten") > 0 && leader.Sum("localsnap_taken_bytes", "user", "ann") > 0 &&
 			leader.Sum("localsnap_copysets_degraded") == 0 { // a busy machine can drop a replica briefly
 			break
 		}
