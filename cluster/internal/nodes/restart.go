@@ -78,21 +78,33 @@ func (v *View) restartStep() (steps []Step, waiting string) {
 	if !r.Running() {
 		return nil, ""
 	}
-	late := v.clock > r.Since+uint64(RestartTimeout.Microseconds())
 	if r.Current == "" {
 		steps, waiting = v.restartNext()
-	} else if n := v.node(r.Current); n == nil || n.Retired() {
-		steps = v.restarted()
-	} else if waiting = v.awaitsReturn(n); waiting == "" {
-		late, waiting = false, v.awaitsResync(n)
-		if waiting == "" {
-			steps = v.restarted()
+		if steps == nil {
+			return v.stopIfLate(waiting), waiting
 		}
+		return steps, waiting
 	}
-	if steps == nil && late {
-		return v.stopRestart(fmt.Sprintf("after %v, %s", RestartTimeout, waiting)), waiting
+	n := v.node(r.Current)
+	if n == nil || n.Retired() {
+		return v.restarted(), ""
 	}
-	return steps, waiting
+	if missing := v.awaitsReturn(n); missing != "" {
+		return v.stopIfLate(missing), missing
+	}
+	// A resync has no timeout, because its duration depends on the data.
+	if stale := v.awaitsResync(n); stale != "" {
+		return nil, stale
+	}
+	return v.restarted(), ""
+}
+
+// stopIfLate stops a rolling restart that has waited for longer than RestartTimeout.
+func (v *View) stopIfLate(waiting string) []Step {
+	if v.clock <= v.restart.Since+uint64(RestartTimeout.Microseconds()) {
+		return nil
+	}
+	return v.stopRestart(fmt.Sprintf("after %v, %s", RestartTimeout, waiting))
 }
 
 // restartNext picks the next node. The leader's is the last, so that the leadership moves only once.

@@ -113,9 +113,9 @@ func (v *View) checkServerRemoval(n *node, removal fsm.Removal, replacements int
 }
 
 // checkPlacement simulates the moves of all drives that are draining, and of those in requested. It
-// returns the first obstacle of each drive.
-func (v *View) checkPlacement(requested map[*drive]fsm.Removal) map[*drive]error {
-	p := placement{View: v, leaving: make(map[*drive]fsm.Removal), spare: make(map[*drive]float64)}
+// returns the first obstacle of each drive. retiring is the node that would leave with them, or nil.
+func (v *View) checkPlacement(requested map[*drive]fsm.Removal, retiring *node) map[*drive]error {
+	p := placement{View: v, retiring: retiring, leaving: make(map[*drive]fsm.Removal), spare: make(map[*drive]float64)}
 	for _, n := range v.nodes {
 		for _, d := range n.drives {
 			switch removal, asked := requested[d]; {
@@ -158,9 +158,18 @@ func (v *View) checkPlacement(requested map[*drive]fsm.Removal) map[*drive]error
 // A placement tracks the space of the drives while moves are simulated.
 type placement struct {
 	*View
-	leaving map[*drive]fsm.Removal
-	targets []*drive
-	spare   map[*drive]float64 // bytes of each target beyond its headroom
+	leaving  map[*drive]fsm.Removal
+	retiring *node
+	targets  []*drive
+	spare    map[*drive]float64 // bytes of each target beyond its headroom
+}
+
+// whereToAdd names the machines on which a new drive could take over from one that leaves.
+func (p *placement) whereToAdd(from *drive) string {
+	if from.node == p.retiring {
+		return "a new machine"
+	}
+	return from.node.Name + " or to a new machine"
 }
 
 // relocate returns the drive that takes over the replica on from, or nil if none has to. The members in
@@ -190,9 +199,9 @@ func (p *placement) relocate(config chunk.Copyset, from *drive, staying, later [
 	case best != nil:
 		return nil, refuse("the other drives have too little space for the replicas of %s: first add a drive of class %s, or delete data", from.name(), class)
 	case narrower:
-		return nil, refuse("without %s, some replicas would share a machine or zone: first add a drive of class %s to %s or to a new machine, or accept that with --allow-degraded", from.name(), class, from.node.Name)
+		return nil, refuse("without %s, some replicas would share a machine or zone: first add a drive of class %s to %s, or accept that with --allow-degraded", from.name(), class, p.whereToAdd(from))
 	case !degrading:
-		return nil, refuse("no other drive can take the replicas of %s: first add a drive of class %s to %s or to a new machine, or accept fewer replicas with --allow-degraded", from.name(), class, from.node.Name)
+		return nil, refuse("no other drive can take the replicas of %s: first add a drive of class %s to %s, or accept fewer replicas with --allow-degraded", from.name(), class, p.whereToAdd(from))
 	}
 	// Members that the simulation has added are not in config.
 	added := len(slices.DeleteFunc(slices.Clone(staying), func(d *drive) bool { return config.Member(d.cs.ID) != nil }))

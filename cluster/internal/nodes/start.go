@@ -130,7 +130,7 @@ func (v *View) startRemoval(job inventory.Job) ([]Step, error) {
 	case d.removal() >= removal:
 		return nil, nil
 	}
-	if err := v.checkPlacement(map[*drive]fsm.Removal{d: removal})[d]; err != nil {
+	if err := v.checkPlacement(map[*drive]fsm.Removal{d: removal}, nil)[d]; err != nil {
 		return nil, err
 	}
 	return d.mark(removal), nil
@@ -182,11 +182,10 @@ func (v *View) checkDrives(n *node, removal fsm.Removal) error {
 	for _, d := range n.drives {
 		requested[d] = removal
 	}
-	obstacles := v.checkPlacement(requested)
+	obstacles := v.checkPlacement(requested, n)
 	for _, d := range n.drives {
 		if err := obstacles[d]; err != nil {
-			// A drive on the same node would leave too.
-			return refuse("%s", strings.Replace(err.Error(), " to "+n.Name+" or to a new machine", " to a new machine", 1))
+			return err
 		}
 	}
 	return nil

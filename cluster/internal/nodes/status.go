@@ -18,7 +18,7 @@ import (
 // Status describes the nodes, their drives and their jobs.
 func (v *View) Status() inventory.Status {
 	var status inventory.Status
-	obstacles := v.checkPlacement(nil)
+	obstacles := v.checkPlacement(nil, nil)
 	for _, n := range v.nodes {
 		s := inventory.NodeStatus{
 			Name: n.Name, Address: n.Address, Version: n.Version, Holder: n.Holder, State: v.nodeState(n), Up: n.up, Reports: n.Reports,

@@ -156,17 +156,19 @@ func (v *View) chunkserver(id chunk.ChunkserverID) *chunkserver {
 // is in two records, and belongs to the one at whose address it last registered. A drive that has been
 // missing since its node first reported is known only by its address.
 func (v *View) claimant(cs *chunkserver) (best *drive) {
-	most := 0
+	var strongest []int
 	for _, n := range v.nodes {
 		for _, d := range n.drives {
 			there := d.Address == cs.Address
-			matches := d.Store == cs.Store && (there || !cs.connected) || d.Store == uuid.Nil && d.Error != "" && there && !d.Former
-			if !matches || d.cs != nil {
+			byStore := d.Store == cs.Store && (there || !cs.connected)
+			byAddress := d.Store == uuid.Nil && d.Error != "" && there && !d.Former
+			if d.cs != nil || !byStore && !byAddress {
 				continue
 			}
-			rank := 1 + 8*count(d.Store == cs.Store) + 4*count(there) + 2*count(!d.Former) + count(n.report != nil)
-			if rank > most {
-				best, most = d, rank
+			// The first criterion in which two claims differ decides.
+			claim := []int{count(d.Store == cs.Store), count(there), count(!d.Former), count(n.report != nil)}
+			if slices.Compare(claim, strongest) > 0 {
+				best, strongest = d, claim
 			}
 		}
 	}
