@@ -428,6 +428,9 @@ func TestDamageIsTold(t *testing.T) {
 			return nil
 		})
 		told(true, 1)
+		if stats, err := cell.hosts[0].server.Stats(); err != nil || !stats.Damage.Search.Recent {
+			t.Errorf("the corruption is not reported as recent: %+v, %v", stats.Damage.Search, err)
+		}
 		cell.reopen(1, func(*store.Options) {})
 		cell.mu.Lock()
 		delete(cell.signs, 1)

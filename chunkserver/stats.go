@@ -1,6 +1,8 @@
 package chunkserver
 
 import (
+	"time"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/store"
@@ -60,12 +62,16 @@ func (s *Server) Stats() (Stats, error) {
 	return stats, err
 }
 
+// recentDamage is how long a chunkserver reports corruption although a scrub has passed since. The
+// repair and the scrub can end within a second, and a new leader must still learn of them.
+const recentDamage = time.Minute
+
 func (s *Server) damage() wire.Damage {
 	at, last := s.store.Scrub(), s.compared.Load()
 	return wire.Damage{
 		Found: at.Damaged, Mended: s.repairs.Load(), Unmended: s.failures.Load(),
 		Search: &wire.Search{
-			Suspect: at.Suspect, Left: at.Left, Done: at.Done,
+			Suspect: at.Suspect, Recent: time.Since(at.Found) < recentDamage, Left: at.Left, Done: at.Done,
 			Compared: last.chunks, Differing: last.differing, Changing: last.changing,
 		},
 	}

@@ -84,6 +84,7 @@ type Rebuild struct {
 // Search is the status of a chunkserver's scrub.
 type Search struct {
 	Suspect bool    // corruption was found, and no full scrub has been clean since
+	Recent  bool    `json:",omitempty"` // corruption was found in the last minute
 	Left    uint64  // known corrupt blocks that are not repaired
 	Done    float64 // completed fraction of the current scrub; 1 between scrubs
 

@@ -161,6 +161,7 @@ type Chunkserver struct {
 // Search is the state of a chunkserver's scrubber, which reads the disk to detect corruption.
 type Search struct {
 	Suspect bool    // corruption was found, and no full scrub has passed cleanly since
+	Recent  bool    `json:",omitempty"` // corruption was found in the last minute
 	Left    uint64  // known corrupt blocks that are not yet repaired
 	Done    float64 // completed fraction of the current scrub; 1 between scrubs
 

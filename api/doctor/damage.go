@@ -12,8 +12,6 @@ import (
 const (
 	// lostWritesMemory is how long lost writes stay reported after the leader that saw them.
 	lostWritesMemory = 7 * 24 * time.Hour
-	// repairMemory is how long a repair stays reported if a scrub has passed since.
-	repairMemory = time.Minute
 	// Corrupt blocks count as being repaired for maxRepair, unless their number is the same for maxRepairPause.
 	maxRepair      = 10 * time.Minute
 	maxRepairPause = 30 * time.Second
@@ -50,14 +48,11 @@ func checkBlocks(e *examination, c client.Chunkserver) {
 	unrepaired := fmt.Sprintf("could not repair corrupt blocks (%s)", english.Plural(int(left), "attempt", ""))
 	repaired := "found and repaired " + english.Plural(int(c.Damaged), "corrupt block", "")
 	if s := c.Search; s != nil {
-		left, damaged = s.Left, s.Suspect
+		left, damaged = s.Left, s.Suspect || s.Recent
 		scrub := fmt.Sprintf("; a scrub is %.0f%% complete", 100*s.Done)
 		unrepaired = "has " + english.Plural(int(left), "unrepaired corrupt block or index page", "unrepaired corrupt blocks or index pages") + scrub
 		repaired = "found and repaired corrupt blocks" + scrub
 	}
-	// The counter reveals a repair and a scrub that both ended between two looks.
-	since, changed := e.observe("damaged "+k, fmt.Sprint(c.Damaged))
-	damaged = damaged || changed && c.Damaged > 0 && since < repairMemory
 	switch {
 	case left > 0:
 		patience := maxRepair

@@ -15,6 +15,8 @@ type damage struct {
 	pass    int  // number of the current scrub pass
 	last    int  // the last pass that found corruption
 
+	found time.Time // when corruption was last found
+
 	blocks map[damagedBlock]int // unrepaired blocks, each with the last pass that found it
 	before uint64               // unrepaired count from before the restart, until a pass completes
 
@@ -57,7 +59,7 @@ func (s *scrubber) markDamaged(id chunk.LayerID, block int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d := &s.damage
-	d.suspect, d.last = true, d.pass
+	d.suspect, d.last, d.found = true, d.pass, time.Now()
 	s.anyDamage.Store(true)
 	if len(d.blocks) == 0 {
 		d.blocks = make(map[damagedBlock]int)

@@ -44,6 +44,8 @@ type Scrub struct {
 
 	Suspect bool   // corruption was found, and no full pass has been clean since
 	Left    uint64 // known corrupt blocks that are not yet repaired
+
+	Found time.Time // when corruption was last found; zero if none was since Open
 }
 
 // Scrub returns the state of the scrub.
@@ -52,6 +54,7 @@ func (s *Store) Scrub() Scrub {
 	defer s.scrubber.mu.Unlock()
 	at := s.scrubber.state
 	at.Suspect, at.Left = s.scrubber.damage.suspect, s.scrubber.damage.left()
+	at.Found = s.scrubber.damage.found
 	return at
 }
 

@@ -150,6 +150,7 @@ type Damage struct {
 // Search is the state of a chunkserver's scrubber.
 type Search struct {
 	Suspect bool    // corruption was found, and no clean full scrub has completed since
+	Recent  bool    `json:",omitempty"` // corruption was found in the last minute
 	Left    uint64  // known corrupt blocks not yet repaired
 	Done    float64 // completed fraction of the current scrub; 1 when idle
 

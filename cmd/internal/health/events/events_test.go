@@ -226,9 +226,8 @@ func TestEveryKindOfEvent(t *testing.T) {
 		r.expect(func() { r.fleet.Rebuild = nil }) // it has stalled
 		r.expect(func() { p.Degraded = 0 }, "note: the rebuild ended")
 
-		r.expect(func() { c.Damaged++ }, "warning: corruption on drive m1:1 was repaired")
-		r.after(time.Minute, func() {})
-		r.expect(func() {}, "resolved: drive m1:1 has passed a scrub")
+		r.expect(func() { c.Search.Recent = true }, "warning: corruption on drive m1:1 was repaired")
+		r.expect(func() { c.Search.Recent = false }, "resolved: drive m1:1 has passed a scrub")
 		r.expect(func() { c.Search.Left = 9 }) // the repair may be in progress
 		r.after(30*time.Second, func() { c.Search.Left = 3 })
 		r.expect(func() {}, "problem: drive m1:1 has unrepaired corrupt blocks")
